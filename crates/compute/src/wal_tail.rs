@@ -13,7 +13,8 @@ use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 
 use pgwal::decode::Decoder;
-use pgwal::layout::{WAL_PAGE_SIZE, page_of, segment_name};
+use pgwal::error::RecordProblem;
+use pgwal::layout::{WAL_PAGE_SIZE, page, page_of, record, segment_name};
 use pgwal::{Record, WalError};
 use types::{Lsn, Timeline};
 
@@ -133,7 +134,7 @@ impl WalTail {
         let at = self.decoder.position();
         let zeros = self.decoder.waiting() == pgwal::decode::Waiting::Zeros;
         if zeros && at.plus(WAL_PAGE_SIZE as u64) < last_page(written) {
-            let problem = pgwal::error::RecordProblem::Length;
+            let problem = RecordProblem::Length;
             let source = WalError::Record { start: at, length: 0, problem };
             return Err(TailError::Damaged { written, source });
         }
@@ -176,6 +177,12 @@ fn must_be_whole(error: &WalError, written: Lsn) -> bool {
     let last = last_page(written);
     match error {
         WalError::Page { at, .. } => *at < last,
+        // Its header is judged without the rest.
+        WalError::Record {
+            start,
+            problem: RecordProblem::Length | RecordProblem::Prev { .. },
+            ..
+        } => start.plus((record::SIZE + page::LONG_SIZE) as u64) <= last,
         WalError::Record { start, length, .. } => {
             // Page headers lengthen a record by less than a hundredth.
             let span = u64::from(*length) + u64::from(*length) / 128 + 2 * WAL_PAGE_SIZE as u64;
@@ -185,5 +192,20 @@ fn must_be_whole(error: &WalError, written: Lsn) -> bool {
         WalError::Malformed { .. } | WalError::Unknown { .. } | WalError::CustomManager { .. } => {
             true // the checksum held
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_wrong_header_below_the_last_page_is_damage_however_long_its_record_claims_to_be() {
+        let page = WAL_PAGE_SIZE as u64;
+        let start = Lsn(page - 8); // it goes on behind the next page's header
+        let problem = RecordProblem::Prev { found: Lsn(1), expected: Lsn(8) };
+        let error = WalError::Record { start, length: 1 << 20, problem };
+        assert!(!must_be_whole(&error, Lsn(2 * page)), "that page may be half-written");
+        assert!(must_be_whole(&error, Lsn(2 * page + 1)));
     }
 }

@@ -378,17 +378,24 @@ impl Decoder {
         }
         if let Some(bytes) = self.payload.get(header::PREV..).and_then(|rest| rest.first_chunk()) {
             let found = Lsn(u64::from_le_bytes(*bytes));
-            match self.prev {
-                Some(expected) if found != expected => {
-                    return Err(wrong(RecordProblem::Prev { found, expected }));
-                }
-                None if found >= start => {
-                    return Err(wrong(RecordProblem::Prev { found, expected: Lsn::ZERO }));
-                }
-                _ => {}
+            let problem = match self.prev {
+                Some(expected) if found != expected => RecordProblem::Prev { found, expected },
+                None if found >= start => RecordProblem::Prev { found, expected: Lsn::ZERO },
+                _ => return Ok(Some(length)),
+            };
+            if !self.is_header_lost(start) {
+                return Err(wrong(problem));
             }
         }
         Ok(Some(length))
+    }
+
+    /// Whether the rest of the record's header would lie on a page that begins afresh: a crash lost it, and what is
+    /// read there is another record's.
+    fn is_header_lost(&self, start: Lsn) -> bool {
+        let end = self.payload_at + header::SIZE as u64;
+        let mut next = self.marks.iter().filter(|mark| mark.page > start && mark.at < end);
+        next.any(|mark| mark.header.abandons())
     }
 
     /// Checks the headers of the pages that the record runs into.

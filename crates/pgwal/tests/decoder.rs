@@ -212,10 +212,18 @@ fn bytes_that_do_not_continue_the_stream_are_refused() {
 
 #[test]
 fn a_record_lost_in_a_crash_is_passed_over_when_the_log_says_so() {
+    pass_over_the_second(100);
+    // Of this one only length and transaction lie on the first page.
+    let begins = log(&[300, 9000]).1[1].start.bytes_since(START);
+    pass_over_the_second(300 + (PAGE - 8 - begins) as usize);
+}
+
+fn pass_over_the_second(first: usize) {
     // After a crash PostgreSQL marks the page on which the lost record would have gone on, and
     // begins it with a record that names the lost one.
-    let (mut bytes, spans) = log(&[100, 9000]);
+    let (mut bytes, spans) = log(&[first, 9000]);
     let lost = spans[1].start;
+    assert!(lost < START.plus(PAGE));
     let page_at = START.plus(PAGE);
     let overwrite = |names: Lsn, info: u8| {
         let main = [names.0.to_le_bytes(), 0u64.to_le_bytes()].concat().into();
