@@ -306,10 +306,12 @@ fn a_torn_tail_is_the_end_of_the_log_and_what_is_lost_before_it_is_rebuilt() -> 
         ensure!(said == (structure != Structure::LogTail), "{structure:?} of {node}: {said}");
         ledger.wait_for_progress(20, PATIENCE)?;
     }
-    // A page file is gone: nothing can be told of the segment.
+    // Its page files are gone: nothing can be told of the segment. All of them, because a merge that was cut
+    // off leaves some that it does not need.
     cluster.kill("c2", "KILL")?;
-    let files = NodeDisk::of(&cluster, "c2").page_files()?;
-    std::fs::remove_file(files.first().context("a page file")?)?;
+    for path in NodeDisk::of(&cluster, "c2").page_files()? {
+        std::fs::remove_file(path)?;
+    }
     cluster.start("c2")?;
     cluster.wait_until("all members are healthy", healthy)?;
     ensure!(log_of(&cluster, "c2")?.contains(rebuilt), "it is not noticed");

@@ -9,7 +9,7 @@ use types::{
     Epoch, EpochStart, GroupId, History, Holder, Lsn, Members, MembershipEpoch, NodeId, SegmentId,
     Span, Timeline, VolumeId,
 };
-use wire::{Batch, Message, Peer, SegmentReport, SegmentSpec};
+use wire::{Batch, Message, Peer, Refusal, SegmentReport, SegmentSpec};
 
 const EPOCH: Epoch = Epoch(3);
 const GROUP: GroupId = GroupId(0);
@@ -274,4 +274,33 @@ fn a_segment_tells_the_newest_member_set_it_was_told() {
     out.clear();
     segment.handle(Input::Members(spec()), &mut out);
     assert_eq!((segment.report().membership, out.len()), (THIRD, 0));
+}
+
+/// A copy may wait behind others for hours. Whoever pulled meanwhile would hear again and again that the log is
+/// forgotten, and take from the writer what it cannot link.
+#[test]
+fn a_copy_of_files_is_waited_for_however_long_it_takes() {
+    let (mut segment, mut out) = (Segment::blank(node(6), spec()), Vec::new());
+    for index in 0..3 {
+        let (from_peer, report, batches) = (node(index), report(100, FIRST), Vec::new());
+        segment.handle(Input::Filled { from_peer, report, batches }, &mut out);
+    }
+    let persisted = |output: &Output| match output {
+        Output::Persist { seq, .. } => Some(*seq),
+        _ => None,
+    };
+    let seq = out.iter().filter_map(persisted).max().unwrap();
+    segment.handle(Input::Persisted { seq }, &mut out);
+    let pulled = |output: &Output| match output {
+        Output::Ask { peer, message: Message::Pull { .. } } => Some(*peer),
+        _ => None,
+    };
+    let peer = out.iter().find_map(pulled).unwrap();
+    out.clear();
+    let refusal = Some(Refusal::Forgotten { horizon: Lsn(50), asked: Lsn(0) });
+    segment.handle(Input::PeerRefused { peer, refusal }, &mut out);
+    assert!(matches!(&out[..], [Output::Hydrate { .. }]));
+    out.clear();
+    (0..1_000_000).for_each(|_| segment.handle(Input::Tick, &mut out));
+    assert!(out.is_empty(), "it asks on: {out:?}");
 }

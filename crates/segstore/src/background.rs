@@ -57,15 +57,37 @@ impl Store {
             if piled_up && self.merge(work)? {
                 return Ok(true);
             }
-            return match self.flush(work, segment) {
-                Err(full) if full.is_full() => self.make_room(work)?.then_some(true).ok_or(full),
-                done => done.map(|_| true),
+            let freed = if self.is_log_overlong() { self.retire(work) } else { Ok(false) };
+            let done = match freed {
+                Ok(false) => self.flush(work, segment).map(|_| true),
+                done => done,
             };
+            return self.or_make_room(work, done);
         }
-        if self.retire_damaged(work)? || self.retire(work)? {
-            return Ok(true);
+        let freed = match self.retire_damaged(work) {
+            Ok(false) => self.retire(work),
+            done => done,
+        };
+        Ok(self.or_make_room(work, freed)? || self.merge(work)?)
+    }
+
+    /// What was done; where there was no room for it, something is freed instead.
+    fn or_make_room(
+        &self,
+        work: &mut Work,
+        done: Result<bool, StoreError>,
+    ) -> Result<bool, StoreError> {
+        match done {
+            Err(full) if full.is_full() => self.make_room(work)?.then_some(true).ok_or(full),
+            done => done,
         }
-        self.merge(work)
+    }
+
+    /// Whether flushes have been due for so long that most of the log is flushed, and waits to be let go of.
+    fn is_log_overlong(&self) -> bool {
+        let unflushed = OWED_TOTALS.saturating_mul(self.options.flush_total_bytes);
+        let oldest = lock(&self.log).oldest_needed();
+        self.lives.bytes_from(oldest) > self.log_retained().saturating_add(unflushed)
     }
 
     /// Frees what can be freed without writing page files: what the merge under way has written so far, which a
@@ -75,7 +97,11 @@ impl Store {
             self.abandon(work, job)?;
             return Ok(true);
         }
-        Ok(self.retire_damaged(work)? || self.retire(work)?)
+        let freed = match self.retire_damaged(work) {
+            Err(full) if full.is_full() => false,
+            done => done?,
+        };
+        Ok(freed || self.retire(work)?)
     }
 
     fn bury(&self, work: &mut Work) -> Result<bool, StoreError> {

@@ -214,6 +214,8 @@ impl Store {
             let what = format!("segment {id}");
             return Err(StoreError::Damaged { what, why });
         }
+        let lives = self.longer_retained() / self.options.log_file_bytes;
+        self.copied_until.store(self.lives.newest() + lives, Ordering::Relaxed);
         let mut said = manifest.clone();
         said.state = index.state.clone();
         let manifest = Bytes::from(said.encode());

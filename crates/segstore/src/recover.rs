@@ -319,7 +319,11 @@ impl Opening {
         for place in [covered, state_at, origin] {
             *place = end.min(*place);
         }
-        self.index.state_at = end.min(self.index.state_at);
+        // What has begun again is not full, whatever the log up to here says of its state.
+        self.index.state_at = match self.damage {
+            Some(_) => end,
+            None => end.min(self.index.state_at),
+        };
         self.index.applied = end.min(self.index.applied);
     }
 

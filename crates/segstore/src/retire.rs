@@ -8,12 +8,14 @@ use wire::Batch;
 use crate::background::Work;
 use crate::error::StoreError;
 use crate::index::Run;
-use crate::log::{Entry, Kind};
+use crate::log::{Entry, Kind, LogError};
 use crate::segment::Segment;
 use crate::store::{Store, lock};
 
 /// Batches copied forward at once: appends wait meanwhile.
 const PORTION_RUNS: usize = 16;
+/// So many times the usual is held while peers copy files.
+const COPY_RETAINS: u64 = 8;
 
 impl Store {
     /// Frees the log's oldest lives when more than the retention is held.
@@ -23,7 +25,7 @@ impl Store {
             (log.oldest_needed(), log.position().life)
         };
         let segments = self.all_segments();
-        let retain = self.options.log_retain_bytes;
+        let retain = self.log_retained();
         let mut bytes = 0;
         for life in (oldest..newest).take_while(|life| self.lives.bytes_from(*life) > retain) {
             self.flush_out_of(work, &segments, life)?;
@@ -35,7 +37,38 @@ impl Store {
                 return self.empty(&segments, life);
             }
         }
-        Ok(false)
+        self.renew_the_log()
+    }
+
+    /// Bytes of log that are held beyond what is flushed. Whoever copies files needs what came after them, too, and that
+    /// is much where the copy takes minutes: without it all would be copied again.
+    pub(crate) fn log_retained(&self) -> u64 {
+        let longer = self.longer_retained();
+        let is_copied = || self.lives.newest() < self.copied_until.load(Ordering::Relaxed);
+        let has_room = || {
+            let free = self.disk.free_bytes(&self.log_dir());
+            free.is_ok_and(|free| free >= longer.saturating_add(self.options.reserve_bytes))
+        };
+        if is_copied() && has_room() { longer } else { self.options.log_retain_bytes }
+    }
+
+    pub(crate) fn longer_retained(&self) -> u64 {
+        self.options.log_retain_bytes.saturating_mul(COPY_RETAINS)
+    }
+
+    /// Begins a new life when the newest does not know yet that most of the log is retired. Lives only know that as
+    /// they begin, so without this much would stay, and be read by the next opening, where little is written after it.
+    fn renew_the_log(&self) -> Result<bool, StoreError> {
+        let mut log = lock(&self.log);
+        if !log.is_mostly_retired() {
+            return Ok(false);
+        }
+        match log.roll(0) {
+            Ok(_) => Ok(true),
+            // The next append that needs a new life has to wait for room; this does not.
+            Err(LogError::NoRoom(_)) => Ok(false),
+            Err(error) => Err(self.log_failed(error)),
+        }
     }
 
     /// Empties the oldest log file that is damaged or missing, and those before it: what they held is in

@@ -78,7 +78,10 @@ impl Store {
     pub(crate) fn plan_scrub(&self, only: Option<&dyn Fn(SegmentId) -> bool>) -> Scrub {
         let wanted = |id: &SegmentId| only.is_none_or(|only| only(*id));
         let segments = self.all_segments();
-        let ids: Vec<SegmentId> = segments.iter().map(|s| s.id).filter(wanted).collect();
+        let mut ids: Vec<SegmentId> = segments.iter().map(|s| s.id).filter(wanted).collect();
+        // A node that is started again before it is through begins with others.
+        let first = self.lives.newest() % ids.len().max(1) as u64;
+        ids.rotate_left(first as usize);
         let files = segments.iter().filter(|segment| wanted(&segment.id));
         let files = files.flat_map(|segment| segment.read().files.to_vec());
         let mut planned: u64 = files.map(|file| file.meta.bytes).sum();
@@ -221,7 +224,7 @@ impl Store {
             return Ok(());
         }
         self.identity.save(&*self.disk, self.dir()).map_err(|error| match error {
-            StoreError::Disk(error) => self.fatal(&error),
+            StoreError::Disk(error) => self.replaced(&error),
             other => other,
         })?;
         self.counters.count_rewritten();

@@ -47,6 +47,8 @@ pub struct Store {
     pub(crate) counters: Counters,
     pub(crate) leisure: Arc<Leisure>,
     pub(crate) claims: Claims,
+    /// Until this life begins, peers may be copying files from here.
+    pub(crate) copied_until: AtomicU64,
     pub(crate) known_damage: Mutex<Known>,
 }
 
@@ -127,19 +129,29 @@ impl Store {
                 found.incarnation
             )));
         }
+        // Whoever wrote it may have been killed before its name was durable: see S16.
+        disk.sync_dir(dir)?;
         let log_dir = dir.join("log");
         let seg_dir = dir.join("seg");
         let mut openings = recover::load_segments(&*disk, &seg_dir)?;
         let incarnation = identity.incarnation;
-        let replayed = recover::replay_log(&*disk, &log_dir, &seg_dir, incarnation, &mut openings)?;
-        let bytes = options.log_file_bytes;
-        let log = Log::start(Arc::clone(&disk), log_dir, incarnation, bytes, replayed.tail)?;
+        let mut replayed =
+            recover::replay_log(&*disk, &log_dir, &seg_dir, incarnation, &mut openings)?;
         let (mut segments, mut restored) = (BTreeMap::new(), Vec::new());
         for (id, opening) in openings {
             let (segment, told) = opening.finish();
+            // What has been lost stays so, whatever becomes of the log or the files that told. In a log with a newer
+            // life nothing tells of it any more.
+            if told.damage.is_some() {
+                segment.commit(&*disk, None, |_| {})?;
+                let noted = Noted::of(&segment.manifest()).entry();
+                replayed.tail.ledger.insert(id, noted.payload);
+            }
             segments.insert(id, Arc::new(segment));
             restored.push(told);
         }
+        let bytes = options.log_file_bytes;
+        let log = Log::start(Arc::clone(&disk), log_dir, incarnation, bytes, replayed.tail)?;
         let store = Store {
             disk,
             engine,
@@ -155,21 +167,19 @@ impl Store {
             counters: Counters::default(),
             leisure: Arc::default(),
             claims: Claims::default(),
+            copied_until: AtomicU64::new(0),
             known_damage: Mutex::default(),
         };
-        // What has been lost stays so, whatever becomes of the log or the files that told.
-        for told in restored.iter().filter(|told| told.damage.is_some()) {
-            store.save(&*store.segment(told.spec.segment)?, None, |_| {})?;
-        }
         recipes::remove_all(&*store.disk, &store.log_dir(), &replayed.unreadable)?;
         Ok((store, restored))
     }
 
     /// The newest life of the log in `dir`, without opening the store; none when that cannot be told. Lives
-    /// only ascend: a disk whose newest is older than one seen before is an earlier copy, put back.
+    /// only ascend: a disk whose newest is older than one seen before is an earlier copy, put back. What
+    /// is told is durable: the newest life's header is written again.
     ///
     /// # Errors
-    /// When the directory cannot be read.
+    /// When the directory cannot be read, or the header not be written.
     pub fn life_found(
         disk: &dyn Disk,
         dir: &Path,
@@ -304,8 +314,8 @@ impl Store {
         Ok(gone)
     }
 
-    /// The error of replacing a manifest: while the new one is written aside, a full disk costs nothing.
-    fn replaced(&self, error: &DiskError) -> StoreError {
+    /// The error of replacing a manifest or the identity: while the new one is written aside, a full disk costs nothing.
+    pub(crate) fn replaced(&self, error: &DiskError) -> StoreError {
         match error.operation {
             Operation::Rename | Operation::SyncDir => self.fatal(error),
             _ => self.unless_full(error),

@@ -5,7 +5,7 @@ mod common;
 use bytes::Bytes;
 use common::*;
 use env::{Disk as _, MemDisk, Mode};
-use segstore::{Export, SegmentState, Store, StoreError};
+use segstore::{Chain, Export, SegmentState, Store, StoreError};
 use types::Lsn;
 
 const KEYS: u64 = 9;
@@ -46,6 +46,28 @@ fn copy(
         install.supply(&spoil(want.file, want.offset, bytes))?;
     }
     target.finish_install(install)
+}
+
+#[test]
+fn what_comes_while_a_long_copy_goes_on_is_kept_for_it_for_a_while() {
+    let (store, mut model) = source();
+    let begun = model.tail();
+    drop(store.export(SEGMENT).expect("exports"));
+    // In times of what is held usually; eight times that is held now.
+    for (times, kept) in [(4, true), (16, false)] {
+        let until = store.stats().log_bytes_written + times * small().log_retain_bytes;
+        while store.stats().log_bytes_written < until {
+            let batch = model.batch(vec![(vec![apply(1)], body(model.next, 2000))]);
+            store.append(&[batch_entry(batch)]).expect("appends");
+            model.settle(Lsn::MAX);
+            store.advance(SEGMENT, &model.report());
+            work_off(&store);
+        }
+        let found = store.read_chain(SEGMENT, begun, Lsn::MAX, 1).expect("reads");
+        assert_eq!(matches!(found, Chain::Batches(_)), kept, "after {times}: {found:?}");
+    }
+    let held = store.stats().log_bytes;
+    assert!(held <= 2 * small().log_retain_bytes, "{held} bytes of log are still held");
 }
 
 #[test]

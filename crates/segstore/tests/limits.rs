@@ -1,17 +1,12 @@
-//! Failing and full disks stop the store; endless work does not fill one.
+//! Failing disks stop the store; endless work does not fill one.
 
 mod common;
 
 use common::*;
-use env::{MemDisk, Operation, Survive};
-use segstore::{Options, Store, StoreError};
+use env::{MemDisk, Operation};
+use segstore::{Options, StoreError};
 use types::{GroupId, Lsn, SegmentId};
 use wire::{Change, PageAnswer};
-
-fn one_more(store: &Store, model: &mut Model) -> Result<(), StoreError> {
-    let batch = model.batch(vec![(vec![apply(1)], body(model.next, 60))]);
-    store.append(&[batch_entry(batch)])
-}
 
 #[test]
 fn a_failed_write_or_sync_stops_the_store_for_good() {
@@ -36,133 +31,6 @@ fn a_failed_write_or_sync_stops_the_store_for_good() {
         assert!(store.poisoned().is_some());
         assert!(matches!(store.read_page(SEGMENT, &key(1), Lsn::MAX), PageAnswer::Page { .. }));
     }
-}
-
-#[test]
-fn a_full_disk_keeps_what_was_acknowledged_and_takes_more_when_there_is_room_again() {
-    let disk = MemDisk::new();
-    let store = create(&disk, small());
-    let mut model = Model::new();
-    let full_at = disk.used_bytes() + (40 << 10);
-    disk.set_capacity(Some(full_at));
-    let waiting = loop {
-        let batch = model.batch(vec![(vec![apply(1)], body(model.next, 60))]);
-        match store.append(&[batch_entry(batch.clone())]) {
-            Ok(()) => assert!(model.parts.len() < 10_000),
-            Err(StoreError::Full(why)) => {
-                assert!(why.contains("the file system is full"), "{why}");
-                break batch;
-            }
-            Err(error) => panic!("{error}"),
-        }
-    };
-    let mut acknowledged = model.clone();
-    acknowledged.parts.pop();
-    for _ in 0..3 {
-        let again = store.append(&[batch_entry(waiting.clone())]);
-        assert!(matches!(again, Err(StoreError::Full(_))), "{again:?}");
-        assert_eq!(store.poisoned(), None);
-        acknowledged.check(&store, 3, &[acknowledged.tail()]);
-        let left = disk.crash(Survive::Nothing);
-        left.set_capacity(None);
-        let (again, restored) = open(&left, small()).expect("opens");
-        assert_eq!(
-            (restored[0].held.len(), &restored[0].damage),
-            (acknowledged.parts.len(), &None)
-        );
-        acknowledged.check(&again, 3, &[acknowledged.tail()]);
-    }
-    assert!(disk.used_bytes() <= full_at, "nothing is left of what did not fit");
-    disk.set_capacity(None);
-    store.append(&[batch_entry(waiting)]).expect("there is room again");
-    for _ in 0..50 {
-        one_more(&store, &mut model).expect("appends");
-    }
-    model.check(&store, 3, &[Lsn::MAX]);
-}
-
-/// The simulator found it: older lives still said that the segment was held, and its directory was gone.
-#[test]
-fn a_drop_that_a_full_disk_did_not_let_the_log_know_is_known_from_the_next_life_on() {
-    let disk = MemDisk::new();
-    let (store, mut model) = (create(&disk, small()), Model::new());
-    store.add_segment(&spec(OTHER), &first_state()).expect("adds");
-    disk.set_capacity(Some(disk.used_bytes()));
-    while one_more(&store, &mut model).is_ok() {}
-    model.parts.pop();
-    store.drop_segment(OTHER).expect("a full disk is made room on");
-    let found = |disk: &MemDisk| {
-        disk.set_capacity(None);
-        let (_, restored) = open(disk, small()).expect("opens");
-        restored.into_iter().map(|told| (told.spec.segment, told.damage.is_some())).collect()
-    };
-    let lost: Vec<_> = found(&disk.crash(Survive::Nothing));
-    assert_eq!(lost.len(), 2, "{lost:?}");
-    assert!(lost.contains(&(OTHER, true)), "what is not known to be dropped is gone: {lost:?}");
-    disk.set_capacity(None);
-    let life = store.life();
-    one_more(&store, &mut model).expect("there is room again");
-    assert_eq!(store.life(), life + 1);
-    let held: Vec<_> = found(&disk.crash(Survive::Nothing));
-    assert_eq!(held, [(SEGMENT, false)]);
-}
-
-/// Whatever the background work is at when the room ends, it gives up without a trace and goes on later.
-#[test]
-fn background_work_survives_a_full_disk_wherever_it_meets_it() {
-    let (mut met, mut done) = (0, 0);
-    for spare in (0..4000).step_by(50) {
-        let disk = MemDisk::new();
-        let store = create(&disk, small());
-        let mut model = Model::new();
-        for number in 0..60u64 {
-            let parts = (0..4).map(|i| (vec![apply((number + i) % 9)], body(number, 60))).collect();
-            store.append(&[batch_entry(model.batch(parts))]).expect("appends");
-            if number % 6 == 5 && number < 50 {
-                model.settle(Lsn::ZERO);
-                store.advance(SEGMENT, &model.report());
-                store.flush_segment(SEGMENT).expect("flushes");
-            }
-        }
-        model.settle(Lsn::MAX);
-        store.advance(SEGMENT, &model.report());
-        disk.set_capacity(Some(disk.used_bytes() + spare));
-        loop {
-            match store.flush_segment(SEGMENT).and_then(|_| store.background()) {
-                Ok(true) => {}
-                Ok(false) => {
-                    done += 1;
-                    break;
-                }
-                Err(StoreError::Full(_)) => {
-                    met += 1;
-                    break;
-                }
-                Err(error) => panic!("{spare}: {error}"),
-            }
-        }
-        model.check(&store, 9, &[Lsn::MAX]);
-        let left = disk.crash(Survive::Nothing);
-        left.set_capacity(None);
-        let (again, restored) = open(&left, small()).expect("opens");
-        assert_eq!(restored[0].damage, None);
-        model.check(&again, 9, &[Lsn::MAX]);
-        disk.set_capacity(None);
-        // More has come since the flush that did not fit.
-        for _ in 0..5 {
-            one_more(&store, &mut model).expect("appends");
-        }
-        model.settle(Lsn::MAX);
-        store.advance(SEGMENT, &model.report());
-        store.flush_segment(SEGMENT).expect("flushes");
-        work_off(&store);
-        model.check(&store, 9, &[Lsn::MAX]);
-        let seg = env::Disk::list(&disk, &dir().join("seg")).expect("lists").remove(0);
-        let names = env::Disk::list(&disk, &dir().join("seg").join(seg)).expect("lists");
-        let pages = names.iter().filter(|name| name.ends_with(".pages")).count();
-        assert_eq!(pages as u64, store.stats().files, "no rubbish: {names:?}");
-    }
-    assert!(met > 20 && done > 5, "{met} {done}");
 }
 
 #[test]
@@ -224,6 +92,30 @@ fn what_one_volume_leaves_unfinished_does_not_keep_the_log_of_others() {
     let held =
         restored.iter().find(|segment| segment.spec.segment == OTHER).map(|other| other.held.len());
     assert_eq!(held, Some(20));
+}
+
+#[test]
+fn the_log_is_let_go_of_though_flushes_are_always_due() {
+    let disk = MemDisk::new();
+    let options = Options { flush_total_bytes: 8 << 10, ..small() };
+    let store = create(&disk, options);
+    let ids = [3, 4, 5].map(|group| SegmentId { group: GroupId(group), ..SEGMENT });
+    ids[1..].iter().for_each(|id| store.add_segment(&spec(*id), &first_state()).expect("adds"));
+    let mut models = ids.map(|_| Model::new());
+    for number in 0..500 {
+        for (id, model) in ids.iter().zip(&mut models) {
+            let mut batch = model.batch(vec![(vec![apply(number % 7)], body(number, 2000))]);
+            batch.header.segment = *id;
+            store.append(&[(*id, segstore::LogEntry::Batch(batch))]).expect("appends");
+            model.settle(Lsn::MAX);
+            store.advance(*id, &model.report());
+        }
+        // One of three is flushed before there is more for each.
+        let flushes = store.stats().flushes;
+        while store.stats().flushes == flushes && store.background().expect("works") {}
+    }
+    let stats = store.stats();
+    assert!(stats.log_bytes < 160 << 10, "{stats:?}");
 }
 
 #[test]
@@ -402,6 +294,10 @@ fn while_a_part_is_missing_the_log_grows_and_later_shrinks() {
     assert!(stats.log_writes < 700, "batches are not copied again and again");
     assert_eq!(stats.flushes, 0);
     store.append(&[batch_entry(missing)]).expect("appends");
+    store.advance(SEGMENT, &model.report());
+    work_off(&store);
+    let files = env::Disk::list(&disk, &dir().join("log")).expect("lists").len();
+    assert!(files < 8, "{files} files are left, though nothing came after it");
     for number in 0..100 {
         let batch = model.batch(vec![(vec![apply(number % 7)], body(number, 400))]);
         store.append(&[batch_entry(batch)]).expect("appends");
@@ -511,35 +407,18 @@ fn what_waits_for_a_missing_part_is_bounded_and_makes_no_other_segment_due() {
     model.check(&store, 3, &[Lsn::MAX]);
 }
 
-/// The flush that was due failed again and again, and kept the merge, whose files took the room, from going on.
 #[test]
-fn a_flush_that_is_due_on_a_full_disk_takes_the_room_of_the_merge_under_way() {
-    let disk = MemDisk::new();
-    let (store, mut model) = (create(&disk, small()), Model::new());
-    let mut write = |number: u64| {
-        let put = Change::Put(key(number % 90), vec![number as u8; 1000].into());
-        let batch = model.batch(vec![(vec![put], bytes::Bytes::new())]);
-        store.append(&[batch_entry(batch)]).expect("appends");
-        model.settle(Lsn::MAX);
-        store.advance(SEGMENT, &model.report());
-    };
-    let taken_by_merge = || {
-        let is_page_file = |path: &std::path::Path| path.extension().is_some_and(|e| e == "pages");
-        let files = disk.files().into_iter().filter(|(path, _)| is_page_file(path));
-        files.map(|(_, bytes)| bytes).sum::<u64>() - store.stats().file_bytes
-    };
-    (0..400).for_each(&mut write);
-    while taken_by_merge() < 8 << 10 {
-        assert!(store.background().expect("works"), "no merge was long enough");
-    }
-    let flushes = store.stats().flushes;
-    disk.set_capacity(Some(disk.used_bytes()));
-    (400..405).for_each(write);
-    for _ in 0..20 {
-        store.background().expect("there is room for it");
-        if store.stats().flushes > flushes {
-            return;
+fn background_work_ends_however_small_the_logs_files_are() {
+    for (file, retained) in [(1024, 0), (1024, 2048), (2048, 0), (2048, 2048)] {
+        let options = Options { log_file_bytes: file, log_retain_bytes: retained, ..small() };
+        for length in (0..2000).step_by(100) {
+            let (store, mut model) = (create(&MemDisk::new(), options.clone()), Model::new());
+            // Nothing says that it is durable, so it stays in the log; notes fill what comes after it.
+            let batch = model.batch(vec![(vec![apply(1)], body(1, length))]);
+            store.append(&[batch_entry(batch)]).expect("appends");
+            (0..6).for_each(|_| store.add_segment(&spec(SEGMENT), &first_state()).expect("notes"));
+            let works = |_: &u32| store.background().expect("works");
+            assert!((0..200).take_while(works).count() < 200, "{file} {retained} {length}");
         }
     }
-    panic!("nothing was flushed");
 }

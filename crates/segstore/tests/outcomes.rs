@@ -283,7 +283,7 @@ const CASES: &[Case] = &[
         },
     },
     Case {
-        name: "merge uppers",
+        name: "merge uppers, and free log that they held",
         prepare: |disk| {
             let mut world = based(disk, 2000)?;
             (0..4).try_for_each(|_| world.flushed(1))?;
@@ -420,7 +420,8 @@ fn the_cases_do_what_their_names_say() {
         let copied = after.log_bytes < before.log_bytes;
         assert_eq!(flushed, case.name.contains("flush") || case.name.contains("recycle"));
         assert_eq!(merged, case.name.contains("merge"), "{}", case.name);
-        assert_eq!(copied, case.name.contains("recycle"), "{}", case.name);
+        let freed = case.name.contains("recycle") || case.name.contains("free log");
+        assert_eq!(copied, freed, "{}", case.name);
     }
 }
 
@@ -492,6 +493,28 @@ fn a_format_cut_off_anywhere_leaves_an_empty_disk_or_a_store() {
             let names: BTreeSet<String> =
                 left.list(Path::new("node/store")).expect("lists").into_iter().collect();
             assert_eq!(names, BTreeSet::from(["identity.json", "log", "seg"].map(str::to_owned)));
+        }
+    }
+}
+
+#[test]
+fn a_store_whose_format_was_killed_anywhere_survives_a_loss_of_power_later() {
+    for point in 0.. {
+        let disk = MemDisk::new();
+        disk.freeze_at(point);
+        let is_whole = try_create(&disk, tiny()).is_ok();
+        disk.thaw();
+        let store = match open(&disk, tiny()) {
+            Ok((store, _)) => store,
+            Err(StoreError::Foreign(_)) => create(&disk, tiny()),
+            Err(error) => panic!("at {point}: {error}"),
+        };
+        store.add_segment(&spec(SEGMENT), &SegmentState::default()).expect("adds");
+        drop(store);
+        let (_, restored) = open(&disk.crash(Survive::Nothing), tiny()).expect("is still there");
+        assert_eq!(restored.len(), 1, "at {point}");
+        if is_whole {
+            break;
         }
     }
 }

@@ -59,9 +59,26 @@ fn told(restored: &[RestoredSegment], segment: SegmentId) -> &RestoredSegment {
     restored.iter().find(|told| told.spec.segment == segment).expect("is held")
 }
 
+/// An opening that is cut off anywhere does not make the next one forget that the segment has lost something.
+fn stays_lost(disk: &MemDisk, options: &Options) {
+    for step in 0.. {
+        let cut = disk.crash(Survive::Everything);
+        cut.freeze_at(cut.sync_points() + step);
+        if open(&cut, options.clone()).is_ok() {
+            assert!(step > 2, "{step} sync points only");
+            break;
+        }
+        for kept in [Survive::Nothing, Survive::Everything, Survive::Random(step)] {
+            let (_, restored) = open(&cut.crash(kept), options.clone()).expect("opens");
+            assert!(!told(&restored, SEGMENT).state.full, "cut off at {step}, {kept:?}");
+        }
+    }
+}
+
 /// The segment has lost what it had, says so now and after the next restart, knows its members, and can
 /// be rebuilt from a peer, once and for all.
 fn begins_again(disk: &MemDisk, model: &Model, peer: &Store, options: &Options) {
+    stays_lost(disk, options);
     let (store, restored) = open(disk, options.clone()).expect("opens");
     let first = told(&restored, SEGMENT);
     assert!(first.damage.is_some() && !first.state.full, "{first:?}");
@@ -151,7 +168,10 @@ fn the_same_directory_put_back_is_whole() {
 fn a_directory_that_is_gone_is_not_taken_for_a_segment_never_held() {
     for manifest_only in [false, true] {
         let disk = MemDisk::new();
-        let (model, peer) = filled(&disk, &|_, _| ());
+        // The log says that it was full.
+        let (model, peer) = filled(&disk, &|store, model| {
+            store.append(&[(SEGMENT, LogEntry::State(model.state()))]).expect("appends");
+        });
         let gone = disk.list(&place(SEGMENT)).expect("lists").into_iter();
         for name in gone.filter(|name| !manifest_only || name == "MANIFEST") {
             disk.remove(&place(SEGMENT).join(name)).expect("removes");

@@ -398,6 +398,25 @@ fn a_rotten_manifest_or_identity_is_written_again_from_memory() {
 }
 
 #[test]
+fn a_rotten_manifest_or_identity_on_a_full_disk_waits_for_room() {
+    for ending in ["MANIFEST", "identity.json"] {
+        let target = member(&filled(), 90, small());
+        let (path, length) = files(&target.disk, ending).remove(0);
+        target.disk.flip(&path, length / 2, 1).expect("flips");
+        target.disk.set_capacity(Some(target.disk.used_bytes()));
+        let mut scrub = target.store.begin_scrub(None);
+        let mut scrubbed = Ok(true);
+        while matches!(scrubbed, Ok(true)) {
+            scrubbed = target.store.scrub(&mut scrub, u64::MAX);
+        }
+        assert!(scrubbed.is_err_and(|error| error.is_full()), "{ending}");
+        target.disk.set_capacity(None);
+        scrub_all(&target.store);
+        assert!(target.store.stats().damage_mended > 0, "{ending}");
+    }
+}
+
+#[test]
 fn a_manifest_older_than_files_that_are_being_written_is_no_damage() {
     let model = filled();
     let target = member(&model, 30, small());
@@ -551,4 +570,19 @@ fn a_mend_of_a_segment_that_was_dropped_removes_no_file_of_the_next_one() {
         }
         done.check(&store, KEYS, &[Lsn::MAX]);
     }
+}
+
+#[test]
+fn a_scrub_begins_with_another_segment_after_a_restart() {
+    let disk = MemDisk::new();
+    let store = create(&disk, small());
+    store.add_segment(&spec(OTHER), &first_state()).expect("adds");
+    let first = |store: &Store| {
+        let mut scrub = store.begin_scrub(None);
+        while store.scrub(&mut scrub, 1).expect("scrubs") {}
+        scrub.segments.first().expect("two segments").segment
+    };
+    let before = first(&store);
+    drop(store);
+    assert_ne!(first(&open(&disk, small()).expect("opens").0), before);
 }

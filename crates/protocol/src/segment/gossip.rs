@@ -19,8 +19,9 @@ use crate::rules::Rules;
 const PULL_BYTES_MAX: u32 = 1 << 20;
 /// Turns after which an unanswered question is asked again, of another.
 const PATIENCE_TURNS: u32 = 3;
-/// Turns after which a copy of files that reports nothing is given up.
-const HYDRATION_TURNS: u32 = 100_000;
+/// Turns after which a copy of files that reports nothing is given up: far more than the longest takes, the wait for
+/// its turn behind others included. Whoever copies tells how every copy ends.
+const HYDRATION_TURNS: u32 = 10_000_000;
 
 /// What a segment knows of its peers.
 pub(super) struct Gossip {

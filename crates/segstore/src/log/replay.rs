@@ -6,6 +6,7 @@
 //! gone: that is damage, reported and never cut off silently (rule S5).
 
 use std::collections::BTreeMap;
+use std::io::IoSlice;
 use std::path::Path;
 
 use env::{Disk, DiskError, File, Mode};
@@ -169,8 +170,13 @@ pub(crate) fn newest_life(
     incarnation: Incarnation,
 ) -> Result<Option<u64>, DiskError> {
     let Sorted { lives, unreadable, .. } = sort(disk, dir, incarnation)?;
-    let newest = lives.keys().next_back().copied().unwrap_or(0);
-    Ok(unreadable.is_empty().then_some(newest))
+    let newest = lives.last_key_value();
+    if let Some((_, Candidate { file, header: Some(header), .. })) = newest {
+        // Others will remember it, so it must be on the medium: see S16.
+        let encoded = header.encode(incarnation);
+        file.file.write_at_durable(0, &[IoSlice::new(&encoded)])?;
+    }
+    Ok(unreadable.is_empty().then_some(newest.map_or(0, |(life, _)| *life)))
 }
 
 fn log_names(disk: &dyn Disk, dir: &Path) -> Result<Vec<String>, DiskError> {

@@ -296,17 +296,17 @@ impl Log {
         };
         let ledger: Vec<Entry> = self.ledger.iter().map(note).collect();
         let ledger_bytes = unit::unit_bytes(unit::entries_bytes(&ledger));
-        let bytes = (FILE_HEADER + ledger_bytes + needed).max(self.file_bytes);
+        let least = FILE_HEADER + ledger_bytes + needed;
+        let bytes = least.max(self.file_bytes);
         let file = match self.spare.iter().position(|file| file.bytes >= bytes) {
             Some(index) => self.spare.remove(index),
-            None => {
-                self.next_name += 1;
-                let made = create(&*self.disk, &self.dir, self.next_name - 1, bytes);
-                made.map_err(|error| match error.kind {
-                    ErrorKind::Full => LogError::NoRoom(error),
-                    _ => LogError::Failed(error),
-                })?
-            }
+            None => match self.make(bytes) {
+                // A short life is enough to say which older ones may go, and that makes room.
+                Err(LogError::NoRoom(_)) if self.oldest_needed > self.oldest_durable => {
+                    self.make(least)?
+                }
+                made => made?,
+            },
         };
         let header = FileHeader {
             life: self.at.life + 1,
@@ -327,6 +327,15 @@ impl Log {
         Ok(written)
     }
 
+    fn make(&mut self, bytes: u64) -> Result<LogFile, LogError> {
+        self.next_name += 1;
+        let made = create(&*self.disk, &self.dir, self.next_name - 1, bytes);
+        made.map_err(|error| match error.kind {
+            ErrorKind::Full => LogError::NoRoom(error),
+            _ => LogError::Failed(error),
+        })
+    }
+
     /// Says that lives up to this one are no longer needed; they are recycled after the next roll.
     pub(crate) fn retire(&mut self, life: u64) {
         self.oldest_needed = self.oldest_needed.max(life + 1);
@@ -340,6 +349,13 @@ impl Log {
     /// Lowest life that an opening would read.
     pub(crate) fn oldest_durable(&self) -> u64 {
         self.oldest_durable
+    }
+
+    /// Whether an opening would read more of what is no longer needed than of what is, and of the life that it
+    /// would take to say so.
+    pub(crate) fn is_mostly_retired(&self) -> bool {
+        let read = self.lives.bytes_from(self.oldest_durable);
+        read > 2 * (self.lives.bytes_from(self.oldest_needed) + self.active.bytes)
     }
 
     /// Lives that an opening would read and find damaged or missing, with what is wrong, oldest first.

@@ -372,3 +372,9 @@ impl Random {
         self.next() % limit
     }
 }
+
+/// Appends a batch of one part.
+pub fn one_more(store: &Store, model: &mut Model) -> Result<(), StoreError> {
+    let batch = model.batch(vec![(vec![apply(1)], body(model.next, 60))]);
+    store.append(&[batch_entry(batch)])
+}
