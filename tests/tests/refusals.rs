@@ -212,6 +212,13 @@ fn two_clusters_do_not_share_a_directory_or_a_node() -> Result<()> {
     expect_refusal(&output, 1, &["already"])?;
     let output = one.try_sixfold(&["dev", "kill", "nobody"])?;
     expect_refusal(&output, 1, &["nobody"])?;
+    let output = run_to_its_end(
+        Command::new(sixfold_binary())
+            .args(["node", "--name", "a1", "--az", "a", "--listen", "127.0.0.1:0"])
+            .args(["--control", &one.control_address()?, "--dir"])
+            .arg(one.data_dir().join("nodes/a1")),
+    )?;
+    expect_refusal(&output, 1, &["another node may be running on it"])?;
     let output = one.try_sixfold(&["dev", "wipe", "a1"])?;
     expect_refusal(&output, 1, &["a1", "running"])
 }

@@ -45,13 +45,13 @@ impl Reader {
             let mut asked = Vec::new();
             let ended =
                 self.lines.receive(TURN_BYTES, |line, messages| asked.push((line, messages)));
-            self.closed(ended);
             for (line, messages) in asked {
                 for (request, message) in messages {
                     self.take(line, request, message);
                 }
                 self.flush(); // one line's answers do not wait for another's pages
             }
+            self.closed(ended); // after its last questions, which may have pinned files
             self.flush();
         }
         Ok(())

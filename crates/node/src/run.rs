@@ -1,5 +1,7 @@
 //! The `sixfold node` process: the PostgreSQL engine, the real disk, signals.
 
+use std::fs::File;
+use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::thread;
@@ -18,6 +20,7 @@ pub fn run(config: &NodeConfig) -> anyhow::Result<()> {
     telemetry::init_logging("node", config.name.as_str())?;
     telemetry::stop_on_panic();
     telemetry::raise_open_files();
+    let _lock = lock(&config.data_dir)?;
     let signals = block_signals().context("cannot block signals")?;
     let order = Arc::new(StopOrder::default());
     let ordered = Arc::clone(&order);
@@ -36,6 +39,17 @@ pub fn run(config: &NodeConfig) -> anyhow::Result<()> {
         Err(_) if stopping() => Ok(()),
         Err(error) => Err(error),
     }
+}
+
+/// One node a directory: two would write into the same log, each over what the other has acknowledged.
+fn lock(dir: &Path) -> anyhow::Result<File> {
+    let name = dir.display();
+    let directory = std::fs::create_dir_all(dir).and_then(|()| File::open(dir));
+    let directory = directory.with_context(|| format!("cannot open {name}"))?;
+    directory.try_lock().with_context(|| {
+        format!("cannot lock {name}: another node may be running on it; stop that one first")
+    })?;
+    Ok(directory)
 }
 
 /// A signal's order to stop, which may come before there is a node to be stopped.
