@@ -198,6 +198,44 @@ fn refused_replica(cluster: &Cluster, name: &str, volume: &str, words: &str) -> 
     Ok(())
 }
 
+/// PostgreSQL's own ways to promote know nothing of the volume: what a client was told there nobody would keep.
+#[test]
+fn a_replica_promoted_past_sixfold_takes_no_write_and_follows_again() -> Result<()> {
+    let cluster = Cluster::up(Options::with(&["--replicas", "1"]))?;
+    let mut writer = cluster.connect()?;
+    writer.batch_execute("create table promised (n int)")?;
+    let mut session = replica(&cluster, "replica-1")?;
+    catch_up(&mut writer, &mut session)?;
+    let started = |client: &mut Client| -> Result<String> {
+        Ok(client.query_one("select pg_postmaster_start_time()::text", &[])?.get(0))
+    };
+    let born = started(&mut session)?;
+    let promoted = session.query_one("select pg_promote()", &[]);
+    let refusal = promoted.err().map(|error| format!("{error:?}")).unwrap_or_default();
+    ensure!(refusal.contains("could not create file"), "it is not refused: {refusal}");
+    // As `pg_ctl promote` does.
+    let status = cluster.status()?;
+    let found = instance(&status, "replica-1").context("it is listed")?;
+    let place = std::path::Path::new(found["data_dir"].as_str().context("its directory")?);
+    std::fs::write(place.join("promote"), "")?;
+    let postmaster = found["pid"].as_u64().context("its server")?.to_string();
+    ensure!(Command::new("kill").args(["-USR1", &postmaster]).status()?.success());
+    let begun = Instant::now();
+    while !replica(&cluster, "replica-1").is_ok_and(|mut client| {
+        let taken = client.execute("insert into promised values (1)", &[]);
+        assert!(taken.is_err(), "it takes writes");
+        started(&mut client).is_ok_and(|now| now != born)
+    }) {
+        ensure!(begun.elapsed() < PATIENCE, "it does not begin again\n{}", cluster.logs());
+        std::thread::sleep(Duration::from_millis(20));
+    }
+    writer.batch_execute("insert into promised values (2)")?;
+    let mut session = replica(&cluster, "replica-1")?;
+    catch_up(&mut writer, &mut session)?;
+    ensure!(count(&mut session, "select sum(n) from promised")? == 2);
+    Ok(())
+}
+
 #[test]
 fn replicas_follow_a_writer_opened_again_and_hold_back_nothing_for_long() -> Result<()> {
     let cluster = Cluster::up(Options::with(&["--replicas", "2"]))?;

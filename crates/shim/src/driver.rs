@@ -140,6 +140,11 @@ fn exchange(fd: i32, request: &Request) -> Result<Reply, i32> {
 /// Stops the server: a newer epoch has taken over. Never returns, so no call reports success.
 pub fn stop() -> ! {
     complain(b"sixfold: FENCED: another server has opened this volume; stopping this one, nothing acknowledged is lost\n");
+    stop_server()
+}
+
+/// Ends the server and this process.
+pub fn stop_server() -> ! {
     if let Ok(board) = process::board()
         && let Ok(pid @ 1..) = i32::try_from(board.postmaster_pid())
     {

@@ -36,8 +36,7 @@ unsafe fn truncate_path(path: *const c_char, bytes: off_t) -> c_int {
     let Place::Inside(FileKind::Relation(name)) = (unsafe { place::of(HERE, path) }) else {
         return unsafe { raw::truncate(path, bytes) };
     };
-    let Some(instance) = process::instance() else { return failed(libc::EIO) };
-    match process::quietly(|| Map::open(instance, &name)) {
+    match process::quietly(|| relation::map(&name)) {
         Ok(Some(map)) => {
             let fd = unsafe { raw::openat(HERE, path, libc::O_RDWR | libc::O_CLOEXEC, 0) };
             if fd < 0 {
@@ -160,7 +159,7 @@ unsafe fn unlink_at(at: c_int, path: *const c_char, flags: c_int) -> c_int {
 /// fills what is going; a file of the same name made later starts with a map of its own (H9).
 fn remove_relation(name: &SegmentName, unlink: impl FnOnce() -> c_int) -> c_int {
     let Some(instance) = process::instance() else { return unlink() };
-    let opened = process::quietly(|| match Map::open(instance, name)? {
+    let opened = process::quietly(|| match relation::map(name)? {
         Some(map) => process::claimant().map(|claimant| Some((map, claimant))),
         None => Ok(None),
     });

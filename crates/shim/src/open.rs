@@ -8,14 +8,14 @@
     reason = "every block passes on the promises of the C caller about its own arguments"
 )]
 
-use std::ffi::{c_char, c_int};
+use std::ffi::{CStr, c_char, c_int};
 
 use libc::mode_t;
 use seam::{FileKind, Map, Request, SegmentName, sys};
 
 use crate::place::{self, Place};
 use crate::table::{self, Meaning, Wal};
-use crate::{driver, files, process, raw};
+use crate::{driver, files, process, raw, relation, replay};
 
 #[cfg(not(any(target_arch = "x86_64", target_arch = "aarch64")))]
 compile_error!(
@@ -101,8 +101,7 @@ fn open_relation(name: &SegmentName, flags: c_int, open: impl Fn(c_int) -> c_int
         return fd;
     }
     let noted = process::quietly(|| {
-        process::board()?;
-        let map = Map::open(instance, name)?;
+        let map = relation::map(name)?;
         table::set_relation(fd, name, map).then_some(()).ok_or(libc::EMFILE)
     });
     if let Err(errno) = noted {
@@ -142,8 +141,7 @@ fn duplicate(fd: c_int, copy: c_int) -> c_int {
         Meaning::Relation(name, None) => Ok(table::set_relation(copy, &name, None)),
         // A mapping of its own, so that either may be closed first.
         Meaning::Relation(name, Some(_)) => process::quietly(|| {
-            let instance = process::instance().ok_or(libc::EIO)?;
-            Map::open(instance, &name).map(|map| table::set_relation(copy, &name, map))
+            relation::map(&name).map(|map| table::set_relation(copy, &name, map))
         }),
     };
     match noted {
@@ -191,6 +189,14 @@ unsafe fn openat_checked(at: c_int, path: *const c_char, flags: c_int) -> c_int 
 unsafe fn open_stream(path: *const c_char, mode: *const c_char) -> *mut libc::FILE {
     if let Place::Inside(FileKind::Relation(_)) = unsafe { place::of(HERE, path) } {
         sys::set_errno(libc::EOPNOTSUPP);
+        return std::ptr::null_mut();
+    }
+    // `pg_promote()` would make a second writer of a replica.
+    if process::in_pgdata() && unsafe { CStr::from_ptr(path) } == c"promote" && replay::follows() {
+        driver::complain(
+            b"sixfold: a replica becomes the writer by `sixfold failover`, not by pg_promote()\n",
+        );
+        sys::set_errno(libc::EPERM);
         return std::ptr::null_mut();
     }
     unsafe { raw::fopen(path, mode) }

@@ -24,6 +24,17 @@ fn has_no_room(board: &Board) -> bool {
     board.no_room() && !replay::in_recovery()
 }
 
+/// The map of a relation's file, if it has one. Once another server has taken over, the map of this name is that one's:
+/// what has outlived its own server must not say in it which blocks are there.
+pub fn map(name: &SegmentName) -> Result<Option<Map>, i32> {
+    let instance = process::instance().ok_or(libc::EIO)?;
+    let map = Map::open(instance, name)?;
+    match process::board()?.is_fenced() {
+        true => driver::stop(),
+        false => Ok(map),
+    }
+}
+
 /// Reads one piece of a file: `read` is the system call on exactly that piece.
 pub fn read(map: &Map, name: &SegmentName, piece: Extent, read: impl FnMut() -> isize) -> isize {
     let fetch = |first, count| process::quietly(|| driver::fetch(name, first, count));

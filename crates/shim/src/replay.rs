@@ -1,6 +1,6 @@
 //! Replay, and what a standby adds: where it is, told to the driver by whoever misses or writes a block.
 //!
-//! PostgreSQL exports two functions that tell it from shared memory. They are called only in processes
+//! PostgreSQL exports functions that tell it from shared memory. They are called only in processes
 //! of a standby (the board says so), which read relations only once they are attached to that memory.
 
 use std::ffi::{CStr, c_void};
@@ -18,6 +18,9 @@ static UNDER_WAY: AtomicPtr<c_void> = AtomicPtr::new(std::ptr::null_mut());
 /// `InRecovery`: whether the process replays the log.
 static IN_RECOVERY: AtomicPtr<c_void> = AtomicPtr::new(std::ptr::null_mut());
 
+/// `RecoveryInProgress`: whether the server may not write yet, whoever asks.
+static RECOVERS: AtomicPtr<c_void> = AtomicPtr::new(std::ptr::null_mut());
+
 /// Finds the server's functions; other programs have none.
 pub fn load() {
     let find = |name: &CStr| {
@@ -27,6 +30,7 @@ pub fn load() {
     REPLAYED.store(find(c"GetXLogReplayRecPtr"), SeqCst);
     UNDER_WAY.store(find(c"GetCurrentReplayRecPtr"), SeqCst);
     IN_RECOVERY.store(find(c"InRecovery"), SeqCst);
+    RECOVERS.store(find(c"RecoveryInProgress"), SeqCst);
 }
 
 /// Whether this program is the server, not one that it has started.
@@ -51,6 +55,24 @@ fn call(function: &AtomicPtr<c_void>) -> Option<u64> {
     unsafe {
         let function: extern "C" fn(*mut u32) -> u64 = std::mem::transmute(function);
         Some(function(std::ptr::null_mut()))
+    }
+}
+
+/// Whether the server is a replica's.
+pub fn follows() -> bool {
+    process::board().is_ok_and(|board| board.mode() == Mode::Follow)
+}
+
+/// Whether the server of a replica takes writes. Only the driver may make it a writer, which it says on the board first.
+pub fn has_left_recovery() -> bool {
+    let function = RECOVERS.load(SeqCst);
+    if function.is_null() || !follows() {
+        return false;
+    }
+    // SAFETY: it is `bool f(void)`, and whoever flushes the log is attached to the memory that it reads.
+    unsafe {
+        let function: extern "C" fn() -> bool = std::mem::transmute(function);
+        !function()
     }
 }
 

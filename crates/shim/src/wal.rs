@@ -3,7 +3,7 @@
 use seam::Flush;
 
 use crate::table::Wal;
-use crate::{driver, process};
+use crate::{driver, process, replay};
 
 /// After a write to the log at `offset` of its file: counts it (rule H1).
 pub fn wrote(wal: Wal, offset: u64, result: isize) -> isize {
@@ -22,7 +22,17 @@ pub fn wrote(wal: Wal, offset: u64, result: isize) -> isize {
 }
 
 /// Waits until everything written to the log is durable. Returns only then.
+///
+/// A replica's log is durable already, but for what it writes itself: once an operator has promoted it by hand
+/// (`pg_promote()`, `pg_ctl promote`) it would promise what nobody keeps.
 pub fn flush() {
+    if replay::has_left_recovery() {
+        driver::complain(
+            b"sixfold: a replica was promoted past Sixfold; it is stopped and begins again, and the writer writes on. \
+              To change writers use `sixfold failover`\n",
+        );
+        driver::stop_server();
+    }
     process::quietly(|| match process::board().map(|board| board.flush(driver::ring)) {
         Ok(Flush::Durable) => {}
         Ok(Flush::Fenced) => driver::stop(),
