@@ -64,6 +64,32 @@ fn are_ready(status: &Value, names: &[&str]) -> bool {
     names.iter().enumerate().all(is)
 }
 
+/// Has a place go to `spare` by `sixfold node CHANGE`. The leader is struck in the middle of that, and another finishes
+/// it. Returns who was struck.
+fn lead_elsewhere_during(
+    cluster: &mut Deployment,
+    change @ [_, leaving]: [&str; 2],
+    spare: &str,
+    strike: impl Fn(&mut Deployment, &str) -> Result<()>,
+) -> Result<&'static str> {
+    cluster.signal(spare, libc::SIGSTOP)?;
+    let mut command = cluster.command(&[&["node"], &change[..]].concat());
+    let command =
+        command.stdout(Stdio::null()).stderr(Stdio::piped()).spawn().context("start it")?;
+    cluster.wait_until("the place is being filled", |status| places(status).1 == [spare])?;
+    let leader = cluster.leader()?;
+    strike(cluster, leader)?;
+    cluster.signal(spare, libc::SIGCONT)?;
+    cluster.wait_until("the place is the other's", |status| {
+        let (members, joining) = places(status);
+        members.contains(&spare) && !members.contains(&leaving) && joining.is_empty()
+    })?;
+    let done = command.wait_with_output()?;
+    ensure!(done.status.success(), "{change:?}: {}", String::from_utf8_lossy(&done.stderr));
+    ensure!(cluster.leader()? != leader, "{leader} still leads");
+    Ok(leader)
+}
+
 #[test]
 fn what_a_leader_began_another_finishes_and_commits_need_none() -> Result<()> {
     let mut cluster = Deployment::start()?;
@@ -104,24 +130,20 @@ fn what_a_leader_began_another_finishes_and_commits_need_none() -> Result<()> {
     // A place is being handed over when the leader stands still; it comes back when another leads.
     let status = cluster.wait_until("a writer works", |status| places(status).0.len() == 6)?;
     let (members, _) = places(&status);
-    let spare = ["a1", "a2", "a3"].into_iter().find(|node| !members.contains(node));
-    let (spare, leaving) = (spare.context("one of three")?, members[0].to_owned());
-    cluster.signal(spare, libc::SIGSTOP)?;
-    let mut drain = cluster.command(&["node", "drain", &leaving]);
-    let drain = drain.stdout(Stdio::null()).stderr(Stdio::piped()).spawn().context("drain")?;
-    cluster.wait_until("the place is handed over", |status| places(status).1 == [spare])?;
-    let third = cluster.leader()?;
-    cluster.signal(third, libc::SIGSTOP)?;
-    cluster.signal(spare, libc::SIGCONT)?;
-    cluster.wait_until("the place is the other's", |status| {
-        let (members, joining) = places(status);
-        members.contains(&spare) && !members.contains(&leaving.as_str()) && joining.is_empty()
-    })?;
-    let drained = drain.wait_with_output()?;
-    ensure!(drained.status.success(), "{}", String::from_utf8_lossy(&drained.stderr));
-    let fourth = cluster.leader()?;
-    ensure!(fourth != third, "{third} still leads");
+    let (held, free): (Vec<_>, Vec<_>) =
+        ["a1", "a2", "a3"].into_iter().partition(|node| members.contains(node));
+    let stop = |cluster: &mut Deployment, leader: &str| cluster.signal(leader, libc::SIGSTOP);
+    let third = lead_elsewhere_during(&mut cluster, ["drain", held[0]], free[0], stop)?;
     cluster.signal(third, libc::SIGCONT)?;
+
+    // A node is lost for good, and the leader dies while what it held is rebuilt on a new one.
+    cluster.launch("a4")?;
+    cluster.wait_until("the new node is known", |status| {
+        status["processes"].as_array().is_some_and(|all| all.iter().any(|one| one["name"] == "a4"))
+    })?;
+    cluster.kill(held[1])?;
+    let fourth = lead_elsewhere_during(&mut cluster, ["replace", held[1]], "a4", Deployment::kill)?;
+    cluster.launch(fourth)?;
 
     // Nobody leads and nothing could be changed: commits go on.
     CONTROLS.iter().try_for_each(|name| cluster.kill(name))?;

@@ -297,15 +297,17 @@ impl Service {
         let heard = inner.heard.get(&node.name);
         let lives = heard.is_some_and(|heard| heard.elapsed() < HEARD_WITHIN);
         let changes = decide::register(&inner.state, node, lives)?;
-        let changed = !changes.is_empty();
-        if changed {
+        // A node tells of each new file of its log, too.
+        let is_other = |known: &NodeRecord| known.pid != node.pid || known.address != node.address;
+        let has_started = inner.state.nodes.get(&node.name).is_none_or(is_other);
+        if has_started {
             tracing::info!(node = %node.name, az = %node.az, address = node.address, incarnation = %node.incarnation, "node registered");
         }
         inner.commit(changes)?;
         inner.heard.insert(node.name, Instant::now());
         inner.findings.note_room(node);
         inner.pulse.told(node.name, &node.writers);
-        if changed {
+        if has_started {
             self.measure(&inner);
         }
         let (cluster, news) = (inner.state.cluster, inner.news);
@@ -319,10 +321,14 @@ impl Service {
         Ok(NodeRegistered { cluster, news, segments, deleted })
     }
 
-    /// Whether at least half of the nodes are heard.
+    /// Whether at least half of the nodes are heard that hold something. Others may have been switched off for good:
+    /// nobody would hear them.
     pub(crate) fn hears_most(&self) -> bool {
         let inner = self.lock();
-        let there = inner.state.nodes.values().filter(|node| node.duty != Duty::Lost);
+        let loads = inner.state.loads();
+        let holds = |node: &NodeRecord| loads.is_empty() || loads.contains_key(&node.name);
+        let nodes = inner.state.nodes.values();
+        let there = nodes.filter(|node| node.duty != Duty::Lost && holds(node));
         let is_heard = |node: &&NodeRecord| {
             inner.heard.get(&node.name).is_some_and(|heard| heard.elapsed() < HEARD_WITHIN)
         };

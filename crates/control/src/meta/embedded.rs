@@ -14,7 +14,7 @@ use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use anyhow::{Context as _, anyhow, bail};
-use env::{RealDisk, room};
+use env::{Disk as _, RealDisk, recipes, room};
 use redb::{
     Database, DatabaseError, ReadableDatabase as _, ReadableTable as _, StorageError,
     TableDefinition, TableError, TableHandle as _,
@@ -79,7 +79,14 @@ impl Embedded {
         let path = dir.join(FILE);
         if !path.exists() {
             room::require(&RealDisk, dir, ROOM, "a control plane")?;
+            // It has its name once it is whole: whoever is killed meanwhile leaves nothing that cannot be opened.
+            let aside = format!("{FILE}{}", recipes::ASIDE);
+            recipes::remove_all(&RealDisk, dir, std::slice::from_ref(&aside))?;
+            let made = Database::create(dir.join(&aside));
+            drop(made.with_context(|| format!("cannot make {}", path.display()))?);
+            RealDisk.rename(&dir.join(aside), &path)?;
         }
+        RealDisk.sync_dir(dir)?;
         let mut database = match Database::create(&path) {
             Ok(database) => database,
             Err(DatabaseError::DatabaseAlreadyOpen) => bail!(
