@@ -1,14 +1,14 @@
 //! Kill -9 of the compute host: nothing acknowledged is lost, nothing is there by half.
 
 use std::sync::mpsc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use postgres::Client;
 use tests::cluster::{PATIENCE, connect_to, signal};
 use tests::following::{instance, port_of};
 use tests::tools::amcheck;
-use tests::{Cluster, Ledger, Moments, Network, Options};
+use tests::{Cluster, Ledger, Moments, Network, Options, ledger};
 
 #[test]
 fn twenty_kills_of_the_writer_lose_no_acknowledged_transaction() -> Result<()> {
@@ -150,6 +150,40 @@ fn a_killed_backend_is_postgres_own_crash_restart() -> Result<()> {
     let promises = ledger.stop();
     promises.verify(&mut cluster.connect_when_ready()?)?;
     amcheck(&cluster)?;
+    cluster.verify_volume().map(drop)
+}
+
+#[test]
+fn a_promotion_whose_daemon_dies_at_any_moment_loses_nothing() -> Result<()> {
+    let cluster = Cluster::up(Options::with(&["--replicas", "1"]))?;
+    Ledger::create(&mut cluster.connect()?)?;
+    let mut moments = Moments::default();
+    let ports = [port_of(&cluster, "writer")?, port_of(&cluster, "replica-1")?];
+    let [mut old, mut new] = ["writer", "replica-1"];
+    for round in 0..4 {
+        port_of(&cluster, new)?;
+        let ledger = Ledger::follow(&ports, round * 10, 4);
+        ledger.wait_for_progress(50, PATIENCE)?;
+        let log = cluster.data_dir().join("log").join(format!("{new}.log"));
+        let told = || -> Result<usize> {
+            Ok(std::fs::read_to_string(&log)?.matches("told to take over").count())
+        };
+        let (daemon, before, begun) = (cluster.pid(new)?, told()?, Instant::now());
+        cluster.kill(old, "KILL")?;
+        while told()? == before {
+            ensure!(begun.elapsed() < PATIENCE, "{new} is not told to take over");
+            std::thread::sleep(Duration::from_millis(1));
+        }
+        moments.pause(500);
+        signal(daemon, libc::SIGKILL);
+        cluster.wait_until("the daemon is seen dead", |_| cluster.pid(new).is_err())?;
+        cluster.start(new)?;
+        ledger.wait_for_progress(50, PATIENCE)?;
+        let promises = ledger.stop();
+        promises.verify(&mut ledger::connect(&ports)?)?;
+        cluster.start(old)?;
+        (old, new) = (new, old);
+    }
     cluster.verify_volume().map(drop)
 }
 

@@ -154,10 +154,46 @@ fn a_reader_in_the_way_of_the_replay_does_not_hold_up_a_failover() -> Result<()>
     Ok(())
 }
 
+/// Waits until new transactions are refused that would write.
+fn refuses_writes(client: &mut Client) -> Result<()> {
+    let refuses = "select current_setting('default_transaction_read_only') = 'on'";
+    while !client.query_one(refuses, &[])?.get::<_, bool>(0) {
+        std::thread::sleep(Duration::from_millis(5));
+    }
+    Ok(())
+}
+
+#[test]
+fn a_writer_whose_daemon_dies_while_it_makes_way_writes_on_if_the_other_does_not_come() -> Result<()>
+{
+    let cluster = Cluster::up(Options::with(&["--replicas", "1"]))?;
+    let ports = all_ready(&cluster, 2)?;
+    let mut client = cluster.connect()?;
+    client.batch_execute("create table kept(n int)")?;
+    client.batch_execute("begin; insert into kept values (1)")?;
+    let (daemon, before) = (cluster.pid("writer")?, epoch(&cluster)?);
+    std::thread::scope(|scope| -> Result<()> {
+        let order = scope.spawn(|| cluster.try_sixfold(&["failover", "--target", "replica-1"]));
+        let mut other = connect_to(ports["writer"])?;
+        refuses_writes(&mut other)?;
+        cluster.kill("replica-1", "STOP")?;
+        signal(daemon, libc::SIGKILL);
+        cluster.wait_until("the daemon is seen dead", |_| cluster.pid("writer").is_err())?;
+        cluster.start("writer")?;
+        cluster.wait_until("it is back", |status| {
+            is(status, "writer", "writer") && status["volume"]["epoch"].as_u64() > Some(before)
+        })?;
+        let mut another = connect_to(ports["writer"])?;
+        another.batch_execute("insert into kept values (2)").context("it writes on")?;
+        cluster.kill("replica-1", "CONT")?;
+        order.join().expect("no panic").map(drop)
+    })
+}
+
 #[test]
 fn a_transaction_under_way_has_time_to_finish_before_another_instance_writes() -> Result<()> {
     let cluster = Cluster::up(Options::with(&["--replicas", "1"]))?;
-    all_ready(&cluster, 2)?;
+    let ports = all_ready(&cluster, 2)?;
     let mut client = cluster.connect()?;
     client.batch_execute("create table kept(n int)")?;
     client.batch_execute("begin; insert into kept values (1)")?;
@@ -166,14 +202,15 @@ fn a_transaction_under_way_has_time_to_finish_before_another_instance_writes() -
     std::thread::scope(|scope| -> Result<()> {
         let order = scope.spawn(|| cluster.sixfold(&["failover", "--target", "replica-1"]));
         let mut other = cluster.connect()?;
-        let refuses = "select current_setting('default_transaction_read_only') = 'on'";
-        while !other.query_one(refuses, &[])?.get::<_, bool>(0) {
-            std::thread::sleep(Duration::from_millis(5));
-        }
+        refuses_writes(&mut other)?;
         let refusal = other.batch_execute("insert into kept values (4)").expect_err("too late");
         ensure!(refusal.code() == Some(&SqlState::READ_ONLY_SQL_TRANSACTION), "{refusal}");
         client.batch_execute("insert into kept values (2); commit").context("it was under way")?;
-        order.join().expect("no panic").map(drop)
+        order.join().expect("no panic")?;
+        let is_replica = "select pg_is_in_recovery()";
+        let is_replica: bool = connect_to(ports["replica-1"])?.query_one(is_replica, &[])?.get(0);
+        ensure!(!is_replica, "the order was said to be carried out before it was");
+        Ok(())
     })?;
     let told = endless.batch_execute("commit").expect_err("it had its time");
     ensure!(told.code() == Some(&SqlState::ADMIN_SHUTDOWN) || told.is_closed(), "{told}");
@@ -278,6 +315,51 @@ fn fifteen_replicas_follow_a_failover_and_there_is_no_sixteenth() -> Result<()> 
     Ok(())
 }
 
+/// Sends a signal to an instance's server: to the postmaster and all its children.
+fn strike_server(instance: &Value, stroke: i32) -> Result<()> {
+    let postmaster = u32::try_from(instance["pid"].as_u64().context("a pid")?)?;
+    let children =
+        std::fs::read_to_string(format!("/proc/{postmaster}/task/{postmaster}/children"))?;
+    signal(postmaster, stroke);
+    for child in children.split_whitespace() {
+        signal(child.parse()?, stroke);
+    }
+    Ok(())
+}
+
+#[test]
+fn a_replica_whose_postgres_hangs_takes_over_all_the_same_when_there_is_no_other() -> Result<()> {
+    let cluster = Cluster::up(Options::with(&["--replicas", "1"]))?;
+    all_ready(&cluster, 2)?;
+    cluster.connect()?.batch_execute("create table kept(n int); insert into kept values (1)")?;
+    let replica = instance(&cluster.status()?, "replica-1").context("it is listed")?;
+    strike_server(&replica, libc::SIGSTOP)?;
+    cluster.kill("writer", "KILL")?;
+    let next = successor(&cluster, "writer")?;
+    let mut client = connect_to(all_ready(&cluster, 1)?[&next])?;
+    let kept: i64 = client.query_one("select count(*) from kept", &[])?.get(0);
+    ensure!(kept == 1, "{kept} of one row");
+    Ok(())
+}
+
+#[test]
+fn a_replica_whose_postgres_hangs_while_it_takes_over_is_given_up_and_the_volume_opened_anew()
+-> Result<()> {
+    // Its cache is evicted all the time, which asks the server how far it is.
+    let evicting = vec![("SIXFOLD_EVICT_EVERYTHING".to_owned(), "true".to_owned())];
+    let options = Options { environment: evicting, ..Options::with(&["--replicas", "1"]) };
+    let cluster = Cluster::up(options)?;
+    all_ready(&cluster, 2)?;
+    let replica = instance(&cluster.status()?, "replica-1").context("it is listed")?;
+    cluster.kill("writer", "KILL")?;
+    let until = Instant::now() + PATIENCE;
+    while !cluster.logs().contains("told to take over") {
+        ensure!(Instant::now() < until, "nobody was told to take over");
+    }
+    strike_server(&replica, libc::SIGSTOP)?;
+    successor(&cluster, "writer").map(drop)
+}
+
 #[test]
 fn without_a_replica_a_dead_or_hung_postgres_is_opened_again_where_it_was() -> Result<()> {
     let cluster = Cluster::up(Options::default())?;
@@ -286,13 +368,7 @@ fn without_a_replica_a_dead_or_hung_postgres_is_opened_again_where_it_was() -> R
     for stroke in [libc::SIGKILL, libc::SIGSTOP] {
         ledger.wait_for_progress(100, PATIENCE)?;
         let (before, writer) = (epoch(&cluster)?, cluster.writer()?);
-        let postmaster = u32::try_from(writer["pid"].as_u64().context("a pid")?)?;
-        let children =
-            std::fs::read_to_string(format!("/proc/{postmaster}/task/{postmaster}/children"))?;
-        signal(postmaster, stroke);
-        for child in children.split_whitespace() {
-            signal(child.parse()?, stroke);
-        }
+        strike_server(&writer, stroke)?;
         cluster.wait_until("it is open again", |status| {
             is(status, "writer", "writer") && status["volume"]["epoch"].as_u64() > Some(before)
         })?;

@@ -133,7 +133,10 @@ impl FreeSpace {
                 self.vacuum_since = None;
             }
         }
-        if leaving {
+        // After a daemon that died nothing is known of these files, nor of who was in the middle of a transaction: on a
+        // server that is only read nobody would ever say, and no page could leave the cache.
+        let unknown = self.looked_at.is_none() && Instant::now() >= self.rest_until;
+        if leaving || unknown {
             self.checkpoint()?;
         }
         let checkpoints = self.shared.router().signs.checkpoints;

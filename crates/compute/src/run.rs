@@ -7,7 +7,7 @@ use std::time::Instant;
 use anyhow::{Context as _, anyhow, bail};
 use bytes::Bytes;
 use prometheus_client::metrics::gauge::Gauge;
-use protocol::Timelines;
+use protocol::{RecoveryError, Timelines};
 use registry::{Client, InstanceRole, ProblemCode, VolumeInfo};
 use seam::{Board, Instance, Mode, SharedBoard};
 use telemetry::{HttpServer, Metrics};
@@ -26,7 +26,7 @@ use crate::opening::Opening;
 use crate::pages::PageReader;
 use crate::router::Router;
 use crate::serve::Serving;
-use crate::skeleton::{Contents, Skeleton, laid_out_absent, make_directory};
+use crate::skeleton::{Contents, Skeleton, laid_out_absent, make_directory, write_file};
 use crate::startpoint::StartPoint;
 use crate::supervise::{Server, ServerConfig};
 use crate::tend::Fenced;
@@ -158,7 +158,7 @@ impl<'a> Daemon<'a> {
         })?;
         let mut opening = Opening::begin(&self.host, volume, begun)?;
         if let Some(mut server) = Server::running(&self.host.server)? {
-            match self.reattach(volume, &mut opening) {
+            match self.reattach(volume, &server, &mut opening) {
                 Ok((threads, attachment)) => {
                     return Serving { server, threads, attachment }.run(&self.host, opening);
                 }
@@ -280,13 +280,11 @@ impl<'a> Daemon<'a> {
         directories::make_afresh(&self.host.config.dir, "shm/maps")?;
         let board = Board::create(&self.host.instance, Mode::Write, point.segment_size.into())
             .map_err(|error| anyhow!("{error}"))?;
-        let mut configuration = settings::configuration(&self.host.config.settings)?;
-        configuration += &settings::for_subscriptions(catalog, &configuration);
         let contents = Contents {
             control: point.control.clone(),
             wal: point.wal.clone(),
             histories: point.histories.clone(),
-            configuration,
+            configuration: self.configuration(catalog)?,
             auto_configuration: settings::of_volume(catalog, self.host.config.ignore_alter_system),
             authentication: self.host.authentication()?,
             signal: "recovery.signal",
@@ -298,10 +296,18 @@ impl<'a> Daemon<'a> {
         Ok(board)
     }
 
+    /// `postgresql.conf`.
+    fn configuration(&self, catalog: &Catalog) -> anyhow::Result<String> {
+        let configuration = settings::configuration(&self.host.config.settings)?;
+        let more = settings::for_subscriptions(catalog, &configuration);
+        Ok(configuration + &more)
+    }
+
     /// The server that runs already goes on under a new epoch on its own timeline.
     fn reattach(
         &self,
         volume: &VolumeInfo,
+        server: &Server,
         opening: &mut Opening,
     ) -> anyhow::Result<(Threads, Attachment)> {
         let before = Attachment::load(&self.host.config.dir)?;
@@ -321,6 +327,10 @@ impl<'a> Daemon<'a> {
         }
         let (catalog, state) = self.catalog(&opened, &mut |_, _, _| Ok(()))?;
         let state = state.context("the volume holds no database")?;
+        // It may have been told to refuse writes, for another instance that never came.
+        let configuration = self.configuration(&catalog)?;
+        write_file(&self.host.server.pgdata().join("postgresql.conf"), configuration.as_bytes())?;
+        server.reload()?;
         let next_xid = opened.opened.watermark.max(state.checkpoint.next_xid);
         let commit_timestamps = state.parameters.track_commit_timestamp;
         let router = Router::new(catalog, Xids::reattached(next_xid), commit_timestamps);
@@ -349,5 +359,6 @@ fn is_succeeded(error: &anyhow::Error) -> bool {
     let asked = error.downcast_ref::<registry::Error>();
     let late = asked.is_some_and(|e| e.is_fenced() || e.code() == Some(ProblemCode::Changed));
     let fenced = matches!(error.downcast_ref(), Some(LogError::Fenced { .. }));
-    late || fenced || matches!(error.downcast_ref(), Some(Fenced::Succeeded(_)))
+    let sealed = matches!(error.downcast_ref(), Some(RecoveryError::Fenced(_)));
+    late || fenced || sealed || matches!(error.downcast_ref(), Some(Fenced::Succeeded(_)))
 }

@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, bail};
-use registry::{Client, ControlStatus, SwitchBegun, SwitchOver, VolumeInfo};
+use registry::{Client, ControlStatus, InstanceRole, SwitchBegun, SwitchOver, VolumeInfo};
 use serde::Serialize;
 use serde_json::json;
 
@@ -101,7 +101,7 @@ fn ready_writer(status: &ControlStatus, volume: &VolumeInfo) -> Option<String> {
     let writer = beats.find(|beat| {
         volume.writer.as_ref() == Some(&beat.name)
             && (beat.volume, beat.epoch) == (volume.id, volume.epoch)
-            && beat.state == "ready"
+            && (beat.role, beat.state.as_str()) == (InstanceRole::Writer, "ready")
     });
     writer.map(|beat| beat.name.clone())
 }

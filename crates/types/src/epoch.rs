@@ -94,7 +94,8 @@ impl History {
     /// or below its start.
     #[must_use]
     pub fn is_live(&self, epoch: Epoch, start: Lsn) -> bool {
-        !self.0.iter().any(|later| later.epoch > epoch && later.begins <= start)
+        let mut later = self.0.iter().rev().take_while(|later| later.epoch > epoch);
+        !later.any(|later| later.begins <= start)
     }
 
     /// This history with one more, newer epoch.

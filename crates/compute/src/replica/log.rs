@@ -6,13 +6,15 @@
 //!   record that was under way when the block was written.
 
 use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Instant;
 
 use postgres::Client;
 use seam::SharedBoard;
 use types::Lsn;
 
 use crate::cache::Log;
+use crate::lease::Vitals;
 use crate::supervise::ServerConfig;
 
 /// Whether the process that replays is kept from it by a reader: by its snapshot, its lock or its page.
@@ -24,6 +26,7 @@ pub struct ReplicaLog {
     board: SharedBoard,
     server: ServerConfig,
     session: Mutex<Option<Client>>,
+    vitals: Mutex<Vitals>,
     /// No block is read as of an earlier position.
     floor: Arc<AtomicU64>,
 }
@@ -38,7 +41,17 @@ impl ReplicaLog {
     /// Asks this server how far it has replayed.
     #[must_use]
     pub fn new(board: SharedBoard, server: ServerConfig, floor: Arc<AtomicU64>) -> ReplicaLog {
-        ReplicaLog { board, server, session: Mutex::new(None), floor }
+        let vitals = Mutex::new(Vitals::new(Instant::now()));
+        ReplicaLog { board, server, session: Mutex::new(None), vitals, floor }
+    }
+
+    fn vitals(&self) -> MutexGuard<'_, Vitals> {
+        self.vitals.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Looks at the server: whether it hangs (rule D36).
+    pub fn hangs(&self) -> bool {
+        self.vitals().hangs(Lsn(self.board.replayed()), Instant::now())
     }
 
     /// How far the server has replayed; where it was last known to be when it does not answer.
@@ -79,10 +92,16 @@ impl ReplicaLog {
         question: impl FnOnce(&mut Client) -> Result<T, postgres::Error>,
     ) -> Option<T> {
         let mut session = self.session.lock().unwrap_or_else(PoisonError::into_inner);
-        if session.is_none() && self.server.says().is_some_and(|status| status == "ready") {
+        if session.is_none() && self.server.says().is_none_or(|status| status != "ready") {
+            return None;
+        }
+        self.vitals().asked();
+        if session.is_none() {
             *session = self.server.connect().ok();
         }
-        let answer = question(session.as_mut()?);
+        let answer = session.as_mut().map(question);
+        self.vitals().answered();
+        let answer = answer?;
         if let Err(error) = &answer {
             tracing::debug!(%error, "the server does not answer");
             *session = None;

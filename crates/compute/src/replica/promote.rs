@@ -32,10 +32,12 @@ use crate::serve::Serving;
 use crate::settings;
 use crate::signals::{asked_to_stop, check_stop};
 use crate::skeleton::{Skeleton, write_file};
-use crate::supervise::Server;
+use crate::supervise::{Server, ask};
 use crate::threads::{Host, Threads, Writing};
 use crate::wal_tail::WalTail;
 
+/// Without a quorum for so long the volume is opened anew, by then perhaps with other members at other addresses.
+const RECORD_LIMIT: Duration = Duration::from_secs(30);
 /// A server that has not replayed the rest by then is thrown away: opening the volume replays nothing.
 const REPLAY_LIMIT: Duration = Duration::from_secs(10);
 /// A replay that has not moved for so long is looked after: readers may be in its way.
@@ -107,6 +109,9 @@ pub(super) fn go_on(
     beating.hurry();
     let replayed = replay(host, &mut standby, volume, &mut opening);
     let Standby { mut server, cache, .. } = standby;
+    if replayed.is_err() {
+        server.finish(board); // it may hang, and the cache's threads wait for its answers
+    }
     drop(cache); // whoever misses a page waits for the next one
     let begun =
         replayed.and_then(|(start, writing)| take_over(host, board, &mut server, start, writing));
@@ -153,9 +158,11 @@ fn replay(
     };
     let Beginning { volume, router, record, .. } = beginning;
     let mut writing = Writing::begin(host, volume, router, Some(record), true);
+    let begun = Instant::now();
     while writing.durable() < start.end {
         writing.turn()?;
         check_stop()?;
+        ensure!(begun.elapsed() < RECORD_LIMIT, "no quorum for the epoch's first record");
     }
     opening.done_with("first record");
     let own = (start.attachment.timeline, start.end);
@@ -169,7 +176,9 @@ fn replay(
 /// writes of everybody are worth more.
 fn follow(standby: &mut Standby, writing: &mut Writing, end: Lsn) -> anyhow::Result<()> {
     let begun = Instant::now();
-    let (mut at, mut moved, mut by_force) = (standby.log.replayed(), begun, false);
+    let log = Arc::clone(&standby.log);
+    let replayed = || answered(&log, begun, ReplicaLog::replayed);
+    let (mut at, mut moved, mut by_force) = (replayed()?, begun, false);
     while at < end {
         writing.turn()?;
         check_stop()?;
@@ -180,15 +189,25 @@ fn follow(standby: &mut Standby, writing: &mut Writing, end: Lsn) -> anyhow::Res
             begun.elapsed() < REPLAY_LIMIT,
             "PostgreSQL is only at {at} of {end} after {REPLAY_LIMIT:?}"
         );
-        let now = standby.log.replayed();
+        let now = replayed()?;
         if now != at {
             (at, moved, by_force) = (now, Instant::now(), false);
         } else if moved.elapsed() > STANDS_STILL {
-            standby.log.clear_the_way(by_force);
+            answered(&log, begun, move |log| log.clear_the_way(by_force))?;
             (moved, by_force) = (Instant::now(), true);
         }
     }
     Ok(())
+}
+
+/// Asks a server that may hang, as long as it has time to replay.
+fn answered<T: Send + 'static>(
+    log: &Arc<ReplicaLog>,
+    begun: Instant,
+    question: impl FnOnce(&ReplicaLog) -> T + Send + 'static,
+) -> anyhow::Result<T> {
+    let log = Arc::clone(log);
+    ask(move || Ok(question(&log)), &|| begun.elapsed() > REPLAY_LIMIT)
 }
 
 /// Puts the driver's threads in the place of the replica's, and has the server end its recovery.
@@ -212,7 +231,14 @@ fn take_over(
     board.begin_writing(start.end.0, attachment.timeline.0);
     Skeleton::resume(&host.config.dir).reach(start.next.0, start.next.1)?;
     let threads = Threads::start(host, writing, start.tail, board, &attachment)?;
-    server.promote()?;
-    attachment.save(&host.config.dir)?; // after it: a daemon that comes next goes on only with a server that writes
-    Ok((threads, attachment))
+    // Saved after it: a daemon that comes next goes on only with a server that writes.
+    let promoted = server.promote().and_then(|()| attachment.save(&host.config.dir));
+    match promoted {
+        Ok(()) => Ok((threads, attachment)),
+        Err(error) => {
+            server.finish(board); // one of the threads may wait for it
+            threads.finish()?;
+            Err(error)
+        }
+    }
 }

@@ -159,7 +159,7 @@ fn attach(
     pulse.set(|beat| beat.state = "starting".to_owned());
     let mut server = Server::start(&host.server, InstanceRole::Replica)?;
     pulse.set(|beat| beat.pid = Some(server.pid()));
-    let watch = Watch { host, pulse, cache: &cache, archive: &archive };
+    let watch = Watch { host, pulse, cache: &cache, archive: &archive, log: &log };
     let end = watch.serve(&mut server, &relay, || {
         tracing::info!("attached in {} ms", begun.elapsed().as_millis());
         beating.hurry();
@@ -263,6 +263,7 @@ struct Watch<'a> {
     pulse: &'a Pulse,
     cache: &'a Cache,
     archive: &'a Archive,
+    log: &'a ReplicaLog,
 }
 
 impl Watch<'_> {
@@ -275,8 +276,12 @@ impl Watch<'_> {
         ready: impl FnOnce() -> anyhow::Result<T>,
     ) -> anyhow::Result<Outcome> {
         let (host, pulse) = (self.host, self.pulse);
-        let mut writer =
-            Followed { relay: relay.to_owned(), epoch: None, ask_at: Instant::now() + ASK_AGAIN };
+        let mut writer = Followed {
+            relay: relay.to_owned(),
+            epoch: None,
+            ask_at: Instant::now() + ASK_AGAIN,
+            asked: Arc::default(),
+        };
         let (mut fallen, mut followed) = (None, Instant::now());
         let started = server.wait_ready(Duration::MAX, &mut |server| {
             check_stop()?;
@@ -302,6 +307,9 @@ impl Watch<'_> {
             if server.ended_within(LOOK_EVERY) {
                 let how = server.verdict();
                 return Ok(Outcome::Fallen(format!("PostgreSQL ended by itself ({how})")));
+            }
+            if self.log.hangs() {
+                return Ok(Outcome::Fallen("PostgreSQL neither answers nor replays".to_owned()));
             }
             if let Some(epoch) = pulse.called().filter(|epoch| tried < *epoch) {
                 tried = epoch;
@@ -351,9 +359,12 @@ impl Watch<'_> {
                 write_primary(&self.host.server.pgdata(), name, &now.relay)?;
                 server.reload()?;
                 writer.relay = now.relay;
+                // Another one is asked, whatever became of the question to the one before.
+                writer.asked = Arc::default();
             }
-            if writer.epoch != Some(now.epoch) && writer.ask_at <= Instant::now() {
-                match self.outgrown(&writer.relay) {
+            let is_asked = Arc::strong_count(&writer.asked) > 1;
+            if writer.epoch != Some(now.epoch) && writer.ask_at <= Instant::now() && !is_asked {
+                match self.outgrown(writer) {
                     Ok(None) => writer.epoch = Some(now.epoch),
                     Ok(Some(setting)) => {
                         return Ok(Some(format!("its writer was started with more {setting}")));
@@ -370,9 +381,11 @@ impl Watch<'_> {
     }
 
     /// A setting that the writer has more of than the server: its replay pauses then.
-    fn outgrown(&self, relay: &str) -> anyhow::Result<Option<String>> {
-        let (relay, server) = (relay.to_owned(), self.host.server.clone());
+    fn outgrown(&self, writer: &Followed) -> anyhow::Result<Option<String>> {
+        let (relay, server) = (writer.relay.clone(), self.host.server.clone());
+        let asked = Arc::clone(&writer.asked);
         let question = move || {
+            let _until_then = asked;
             let mut own = server.connect()?;
             origin::outgrown(&mut origin::connect(&relay)?, &mut own)
         };
@@ -390,4 +403,6 @@ struct Followed {
     epoch: Option<u64>,
     /// Not before.
     ask_at: Instant,
+    /// Shared with a question that it has not answered yet: each takes one of its sessions.
+    asked: Arc<()>,
 }

@@ -15,6 +15,7 @@ use std::net::{Ipv4Addr, TcpListener};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, bail, ensure};
+use env::{RealDisk, recipes};
 use serde::{Deserialize, Serialize};
 
 use crate::cli::{DevNodes, Tuning};
@@ -200,11 +201,8 @@ impl Layout {
 
     /// Writes `dev.json`, whole or not at all.
     pub fn save(&self, saved: &Saved) -> anyhow::Result<()> {
-        let (path, draft) = (self.saved_file(), self.dir.join("dev.json.new"));
-        let text = serde_json::to_string_pretty(saved).context("options are plain values")?;
-        fs::write(&draft, text + "\n")
-            .and_then(|()| fs::rename(&draft, &path))
-            .with_context(|| format!("cannot write {}", path.display()))
+        let text = serde_json::to_string_pretty(saved).context("options are plain values")? + "\n";
+        Ok(recipes::replace(&RealDisk, &self.saved_file(), text.as_bytes())?)
     }
 
     /// Makes the directories.
@@ -396,12 +394,11 @@ impl Saved {
 
     /// Makes the instances' directory, with what all of them need there.
     pub fn create_instances(&self) -> anyhow::Result<()> {
-        let hba = self.hba();
-        let draft = hba.with_extension("new");
-        let write = || fs::write(&draft, HBA).and_then(|()| fs::rename(&draft, &hba));
-        fs::create_dir_all(&self.instances)
-            .and_then(|()| if hba.exists() { Ok(()) } else { write() })
-            .with_context(|| format!("cannot write in {}", self.instances.display()))
+        recipes::create_dir(&RealDisk, &self.instances)?;
+        match self.hba() {
+            hba if hba.exists() => Ok(()),
+            hba => Ok(recipes::replace(&RealDisk, &hba, HBA.as_bytes())?),
+        }
     }
 
     /// Where clients connect that write.
