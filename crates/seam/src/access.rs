@@ -62,11 +62,14 @@ fn block_count(blocks: u64) -> u32 {
 /// Runs `read` until everything it read was present throughout (rule R2), fetching what is absent.
 /// `extent` is at most one [`Extent::piece`].
 ///
+/// A write under way is waited for (rule H12), and only then is `claimant` asked for.
+///
 /// # Errors
-/// What `fetch` fails with.
-pub fn read_present<T>(
+/// What `claimant` or `fetch` fails with.
+pub fn read_present<'a, T>(
     map: &Map,
     extent: Extent,
+    claimant: impl Fn() -> Result<Claimant<'a>, i32>,
     mut fetch: impl FnMut(u32, u32) -> Result<(), i32>,
     mut read: impl FnMut() -> T,
 ) -> Result<T, i32> {
@@ -75,6 +78,10 @@ pub fn read_present<T>(
         let mut absent = None;
         for (block, state) in extent.blocks().zip(before.iter_mut()) {
             *state = map.look(block);
+            if state.is_being_written() {
+                map.wait_unclaimed(block, claimant()?);
+                *state = map.look(block);
+            }
             if state.is_absent() {
                 let (first, _) = absent.unwrap_or((block, block));
                 absent = Some((first, block));

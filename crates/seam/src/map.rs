@@ -81,6 +81,12 @@ impl State {
         self.0 & OWNER != 0
     }
 
+    /// A write by PostgreSQL has begun and not ended. It never will if its process is dead.
+    #[must_use]
+    pub fn is_being_written(self) -> bool {
+        self.0 & WRITING != 0
+    }
+
     /// Whether bytes read between the two looks are the block's: present at both, and not made
     /// absent in between.
     #[must_use]

@@ -126,9 +126,11 @@ impl<'a> Claimant<'a> {
     }
 }
 
-/// Undoes the claims of every dead process. The driver calls this when it takes over a board.
+/// Undoes the claims of every dead process, also those that nobody waits for. It asks the system
+/// only about processes that hold claims, so the driver can do it often.
 pub fn sweep(board: &Board, instance: &Instance) {
-    for index in 1..SLOTS {
+    let claims = |slot: &Slot| slot.active.load(SeqCst) != 0;
+    for index in (1..SLOTS).filter(|index| board.slot(*index).is_some_and(claims)) {
         undo(board, instance, index);
     }
 }

@@ -105,9 +105,13 @@ impl World {
             Ok(())
         };
         let file = &self.data;
-        read_present(&self.map, extent, fetch, || {
-            file.read_exact_at(&mut bytes, at(block)).expect("read")
-        })
+        read_present(
+            &self.map,
+            extent,
+            || Ok(claimant),
+            fetch,
+            || file.read_exact_at(&mut bytes, at(block)).expect("read"),
+        )
         .expect("fetched");
         bytes.chunks_exact(8).map(|word| u64::from_le_bytes(word.try_into().expect("8"))).collect()
     }
@@ -277,18 +281,35 @@ fn reads_are_never_zeros_nor_stale_while_blocks_come_and_go() {
     std::fs::remove_dir_all(&directory).expect("scratch");
 }
 
+/// A process that was killed while it wrote the first two blocks.
+fn killed_while_it_writes(world: &World, directory: &Path) -> std::process::Child {
+    let mut holder = child(directory, "hold");
+    while world.cell(501).load(SeqCst) == 0 {
+        std::thread::sleep(Duration::from_millis(5));
+    }
+    assert!(world.map.state(0).is_claimed());
+    holder.kill().expect("own child");
+    holder
+}
+
+#[test]
+fn a_block_that_a_killed_process_has_half_written_is_not_read() {
+    let directory = scratch("torn");
+    let world = World::make(&directory, false);
+    killed_while_it_writes(&world, &directory).wait().expect("own child");
+    world.data.write_all_at(&page(7)[..BLOCK / 2], at(1)).expect("write");
+    world.stored(1).store(7, SeqCst);
+    assert!(world.read(1, world.claimant()).iter().all(|word| *word == 7));
+    std::fs::remove_dir_all(&directory).expect("scratch");
+}
+
 #[test]
 fn claims_of_a_killed_process_are_undone_and_what_it_wrote_is_absent() {
     let directory = scratch("killed");
     let world = World::make(&directory, false);
     world.map.claim_write(2, world.claimant());
     world.map.release_present(2);
-    let mut holder = child(&directory, "hold");
-    while world.cell(501).load(SeqCst) == 0 {
-        std::thread::sleep(Duration::from_millis(5));
-    }
-    assert!(world.map.state(0).is_claimed());
-    holder.kill().expect("own child");
+    let mut holder = killed_while_it_writes(&world, &directory);
     // Not reaped on purpose: a zombie is dead to us.
     let started = Instant::now();
     world.stored(1).store(7, SeqCst);

@@ -38,7 +38,7 @@ pub fn map(name: &SegmentName) -> Result<Option<Map>, i32> {
 /// Reads one piece of a file: `read` is the system call on exactly that piece.
 pub fn read(map: &Map, name: &SegmentName, piece: Extent, read: impl FnMut() -> isize) -> isize {
     let fetch = |first, count| process::quietly(|| driver::fetch(name, first, count));
-    access::read_present(map, piece, fetch, read).unwrap_or_else(failed)
+    access::read_present(map, piece, process::claimant, fetch, read).unwrap_or_else(failed)
 }
 
 /// Writes one piece of a file: `write` is the system call on exactly that piece.

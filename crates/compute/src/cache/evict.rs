@@ -12,7 +12,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use seam::{Claimant, NoRoom};
+use seam::{Claimant, NoRoom, slot};
 use types::Lsn;
 
 use crate::cache::local::{BLOCK, Local};
@@ -132,6 +132,8 @@ impl Evictor {
     pub fn run(mut self, stop: &AtomicBool) {
         let mut failing_since: Option<Instant> = None;
         while !stop.load(Ordering::SeqCst) {
+            // A block that a dead process has claimed could neither go nor be compared.
+            slot::sweep(self.claimants.board(), self.claimants.instance());
             let turned = if self.everything { self.evict_everything() } else { self.turn() };
             match (turned, failing_since) {
                 (Ok(_), _) => failing_since = None,

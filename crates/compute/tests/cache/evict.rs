@@ -1,9 +1,10 @@
 //! Present to absent: rule R4, case by case.
 
-use std::sync::atomic::Ordering::SeqCst;
+use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
+use std::time::Duration;
 
 use compute::cache::CacheStats;
-use seam::{Map, SegmentName};
+use seam::{Claimant, Map, SegmentName};
 
 use crate::world::{NAME, World, page};
 
@@ -202,4 +203,30 @@ fn growth_is_refused_past_the_limit_and_allowed_again_below_it() {
     evictor.turn().expect("evicted");
     evictor.turn().expect("evicted");
     assert!(!world.board.no_room());
+}
+
+/// PostgreSQL's crash restart ended a backend while it grew a file, and nobody ever used that block.
+#[test]
+fn a_claim_of_a_dead_process_is_undone_though_nobody_waits_for_it() {
+    let world = World::present(2);
+    let map = world.map();
+    // SAFETY: the child makes system calls and writes shared memory only, and ends without a return.
+    unsafe {
+        if libc::fork() == 0 {
+            if let Some(claimant) = Claimant::enter(world.board, &world.instance) {
+                claimant.publish(&NAME, 1, 1);
+                map.claim_write(1, claimant);
+            }
+            libc::_exit(0);
+        }
+    }
+    let (evictor, stop) = (world.evictor(ROOM, ROOM), AtomicBool::new(false));
+    std::thread::scope(|scope| {
+        scope.spawn(|| evictor.run(&stop));
+        for _ in (0..3_000).take_while(|_| !map.state(1).is_absent()) {
+            std::thread::sleep(Duration::from_millis(10));
+        }
+        stop.store(true, SeqCst);
+    });
+    assert_eq!(world.absent_blocks(2), [1]);
 }
