@@ -84,9 +84,33 @@ pub(crate) fn plan(state: &State, nodes: &Nodes<'_>) -> Vec<Change> {
                 volume.get_or_insert_with(|| known.clone()).groups[index] = after;
             }
         }
+        let pending = known.pending.as_ref().map(|group| without_lost(state, group, nodes.health));
+        if pending != known.pending {
+            volume.get_or_insert_with(|| known.clone()).pending = pending;
+        }
         changes.extend(volume.map(Change::Volume));
     }
     changes
+}
+
+/// A pending group with other nodes in the places of lost ones. Nobody has written to it, so there is nothing to
+/// copy: they are among its first members.
+fn without_lost(
+    state: &State,
+    pending: &GroupRecord,
+    health: &dyn Fn(NodeId) -> Health,
+) -> GroupRecord {
+    let mut group = pending.clone();
+    for (place, member) in pending.members.iter().enumerate() {
+        if is_gone(state, member.node, health)
+            && let Some(new) = replacement(state, &state.loads(), &group, member.node, health)
+        {
+            begin(&mut group, place, new);
+            take_over(&mut group, place);
+            group.members[place].since = registry::first_members();
+        }
+    }
+    group
 }
 
 /// One group's places: those of lost nodes before those of others.

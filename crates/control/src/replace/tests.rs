@@ -329,3 +329,20 @@ fn a_node_that_is_doubtful_is_given_no_place() {
     let back = |node: NodeId| if node.as_str() == "a1" { Health::Doubtful } else { Health::Alive };
     assert_eq!(planned(&mut state, &back), "3 a1 a2 b1 b2 c1 c2: a3", "it is back all the same");
 }
+
+#[test]
+fn a_group_whose_nodes_are_lost_before_its_first_use_gets_others_and_joins() {
+    let mut state = state();
+    let volume = VolumeRecord { groups: Vec::new(), pending: Some(group(0)), ..example::volume() };
+    state.volumes.insert(VOLUME, volume);
+    assert_eq!(plan(&state, &but(Health::Silent, &["a1", "b1", "c1"])), []);
+    let changes = plan(&state, &but(Health::Lost, &["a1", "b1", "c1"]));
+    take(&mut state, changes);
+    assert!(decide::segments(&state, name("a3"))[0].fresh, "there is nothing to copy");
+    let living = ["a2", "a3", "b2", "b3", "c2"].map(|text| (name(text), node(text).incarnation));
+    let confirmed = decide::confirm(&state, VOLUME, 0, &living).expect("it is there");
+    take(&mut state, confirmed);
+    let joined = decide::join_group(&state, VOLUME, None).expect("five hold it");
+    take(&mut state, joined);
+    assert_eq!(shown(&state), "5 a3 a2 b3 b2 c1 c2: a1 b1");
+}
