@@ -262,12 +262,43 @@ impl SegmentBuilder {
     /// When `record` is shorter than a record's header: a programmer's error.
     pub fn push(&mut self, record: &[u8]) -> Span {
         assert!(record.len() >= header::SIZE, "{} bytes are no record", record.len());
+        let start = self.next_start();
+        let mut end = self.lay(record, Lsn::MAX).aligned();
+        if record[header::RMID] == op::rm::XLOG && record[header::INFO] & 0xf0 == op::xlog::SWITCH {
+            end = Lsn(end.0.next_multiple_of(u64::from(self.segment_size)));
+        }
+        self.at = end;
+        Span { start, end }
+    }
+
+    /// Appends the beginning of a record whose rest a crash has lost, and begins the page at `until` afresh, as
+    /// PostgreSQL does then (`XLP_FIRST_IS_OVERWRITE_CONTRECORD`, `access/xlog_internal.h`). Nobody has kept that
+    /// record: it is zeros here, but for the length and the link to `prev`, which a reader checks on its way.
+    ///
+    /// # Errors
+    /// [`BuildError`] when no record that begins here can be cut off at `until`.
+    pub fn push_cut_off(&mut self, prev: Lsn, until: Lsn) -> Result<(), BuildError> {
+        let kept = until.0.saturating_sub(self.next_start().0);
+        let length = kept.saturating_add(header::SIZE as u64);
+        if kept == 0 || layout::page_of(until) != until || length > header::LENGTH_MAX.into() {
+            return Err(BuildError("it cannot have been cut off there"));
+        }
+        let mut record = vec![0; length as usize];
+        record[..4].copy_from_slice(&(length as u32).to_le_bytes());
+        record[header::PREV..][..8].copy_from_slice(&prev.0.to_le_bytes());
+        self.lay(&record, until);
+        self.marked_page_header(until, page::FIRST_IS_OVERWRITE_CONTRECORD, 0);
+        self.at = layout::record_start(until, self.segment_size);
+        Ok(())
+    }
+
+    /// Writes a record over pages, but nothing from the page at `until` on; where that has ended.
+    fn lay(&mut self, record: &[u8], until: Lsn) -> Lsn {
         let page_size = WAL_PAGE_SIZE as u64;
         if self.at.0.is_multiple_of(page_size) {
             self.page_header(self.at, 0);
         }
-        let start = self.next_start();
-        let mut at = start;
+        let mut at = self.next_start();
         let mut rest = record;
         loop {
             let room = (page_size - at.0 % page_size) as usize;
@@ -275,18 +306,12 @@ impl SegmentBuilder {
             self.write(at, now);
             at = at.plus(now.len() as u64);
             rest = later;
-            if rest.is_empty() {
-                break;
+            if rest.is_empty() || at == until {
+                return at;
             }
             self.page_header(at, rest.len() as u32);
             at = layout::record_start(at, self.segment_size);
         }
-        let mut end = at.aligned();
-        if record[header::RMID] == op::rm::XLOG && record[header::INFO] & 0xf0 == op::xlog::SWITCH {
-            end = Lsn(end.0.next_multiple_of(u64::from(self.segment_size)));
-        }
-        self.at = end;
-        Span { start, end }
     }
 
     /// The segments, in order; the last is filled up with zeros.
@@ -303,8 +328,12 @@ impl SegmentBuilder {
     }
 
     fn page_header(&mut self, at: Lsn, remaining: u32) {
+        let info = if remaining > 0 { page::FIRST_IS_CONTRECORD } else { 0 };
+        self.marked_page_header(at, info, remaining);
+    }
+
+    fn marked_page_header(&mut self, at: Lsn, mut info: u16, remaining: u32) {
         let long = at.0.is_multiple_of(u64::from(self.segment_size));
-        let mut info = if remaining > 0 { page::FIRST_IS_CONTRECORD } else { 0 };
         info |= if long { page::LONG_HEADER } else { 0 };
         info |= if self.removable { page::BKP_REMOVABLE } else { 0 };
         let header = PageHeader {

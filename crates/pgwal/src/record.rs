@@ -9,7 +9,7 @@ use types::{Lsn, Span};
 use crate::cursor::Cursor;
 use crate::error::{RecordProblem, WalError};
 use crate::keys::{Fork, Rel};
-use crate::layout::{BLOCK_SIZE, block as flag, record as layout};
+use crate::layout::{BLOCK_SIZE, block as flag, op, record as layout};
 
 /// Where a record's bytes are: shared ([`Bytes`]: views keep the buffer) or borrowed (`&[u8]`: nothing
 /// is counted, for whoever only reads the record while it has the bytes).
@@ -68,6 +68,16 @@ pub struct Record<B = Bytes> {
 }
 
 impl Record {
+    /// Of the record with these bytes, if it stands where the rest of another was lost in a crash: where that
+    /// one began (`xl_overwrite_contrecord`, `access/xlog_internal.h`).
+    #[must_use]
+    pub fn overwrites(bytes: &[u8]) -> Option<Lsn> {
+        let kind = (*bytes.get(layout::RMID)?, bytes.get(layout::INFO)? & 0xf0);
+        // The main data begins with it, behind a header of two bytes.
+        let lost = u64::from_le_bytes(*bytes.get(layout::SIZE + 2..)?.first_chunk()?);
+        (kind == (op::rm::XLOG, op::xlog::OVERWRITE_CONTRECORD)).then_some(Lsn(lost))
+    }
+
     /// The checksum that PostgreSQL stores in a record's header; zero for less than a header.
     #[must_use]
     pub fn checksum(bytes: &[u8]) -> u32 {

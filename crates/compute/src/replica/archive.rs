@@ -12,8 +12,9 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, anyhow, bail, ensure};
 use bytes::Bytes;
 use link::Party;
+use pgwal::Record;
 use pgwal::build::SegmentBuilder;
-use pgwal::layout::record_start;
+use pgwal::layout::{page_of, record_start};
 use seam::SharedBoard;
 use types::{GroupId, Lsn, Span, Timeline};
 use wire::Message;
@@ -62,6 +63,13 @@ struct Found {
     span: Span,
     prev: Lsn,
     bytes: Bytes,
+}
+
+impl Found {
+    /// Where its stretch of the log begins: before itself, when it follows a record that a crash has cut off.
+    fn begins(&self) -> Lsn {
+        Record::overwrites(&self.bytes).unwrap_or(self.span.start)
+    }
 }
 
 impl Archive {
@@ -141,11 +149,11 @@ impl Archive {
         let first = records.first().with_context(|| format!("no log at {start}"))?;
         // The volume's log begins within a segment; what was replayed is not read again.
         let begins = record_start(start.max(Lsn(self.board.replayed())), self.segment_size);
-        ensure!(first.span.start <= begins, "the log begins at {}, not {start}", first.span.start);
+        ensure!(first.begins() <= begins, "the log begins at {}, not {start}", first.begins());
         for pair in records.windows(2) {
             let [before, after] = pair else { continue };
             let follows = after.prev == before.span.start
-                && after.span.start == record_start(before.span.end, self.segment_size);
+                && after.begins() == record_start(before.span.end, self.segment_size);
             ensure!(follows, "between {} and {} a record is missing", before.span, after.span);
         }
         let last = records.last().map_or(start, |record| record.span.end);
@@ -185,10 +193,10 @@ impl Archive {
                 if span.end <= start {
                     continue;
                 }
-                if span.start >= end {
+                let new = Found { span, prev: part.meta.prev, bytes: part.body };
+                if new.begins() >= end {
                     return Ok(());
                 }
-                let new = Found { span, prev: part.meta.prev, bytes: part.body };
                 match found.entry(span.start) {
                     std::collections::btree_map::Entry::Vacant(place) => drop(place.insert(new)),
                     std::collections::btree_map::Entry::Occupied(mut known) => {
@@ -204,11 +212,14 @@ impl Archive {
 
     /// The segment that starts at `start`, with these records.
     fn build(&self, lineage: &Lineage, records: &[Found], start: Lsn) -> anyhow::Result<Vec<u8>> {
-        let first = records.first().context("a segment of no records")?.span.start;
+        let first = records.first().context("a segment of no records")?.begins();
         let timeline = lineage.at(first);
         let mut builder = SegmentBuilder::new(timeline, self.system_id, self.segment_size, first);
         for record in records {
             builder.set_timeline(lineage.at(record.span.start));
+            if record.begins() != record.span.start {
+                builder.push_cut_off(record.prev, page_of(record.span.start))?;
+            }
             let span = builder.push(&record.bytes);
             ensure!(span == record.span, "record {} was laid out at {span}", record.span);
         }
