@@ -28,6 +28,8 @@ enum Event {
     Stop,
     /// It reaches neither storage nor control plane any more, nor they it.
     Cut,
+    /// It reaches the control plane, and only three storage nodes.
+    Strand,
     /// `sixfold failover`.
     Switch,
 }
@@ -74,8 +76,10 @@ const SUMMARY: [Column; 6] = [
 pub fn run(arguments: &Arguments, report: &mut Report) -> Result<()> {
     let replicas = arguments.replicas.to_string();
     // Relays between the processes would cost the other events something.
-    let cut = arguments.events.contains(&Event::Cut);
-    ensure!(!cut || arguments.events.len() == 1, "`cut` is measured by itself: --events cut");
+    let cuts = |event: &Event| matches!(event, Event::Cut | Event::Strand);
+    let cut = arguments.events.iter().any(cuts);
+    let alike = !cut || arguments.events.iter().all(cuts);
+    ensure!(alike, "cuts are measured by themselves: --events cut,strand");
     let network = cut.then(Network::new).transpose()?;
     let options = ["--replicas", &replicas];
     let binary = arguments.files.sixfold();
@@ -110,6 +114,7 @@ fn name(event: Event) -> &'static str {
         Event::Kill => "killed",
         Event::Stop => "stopped",
         Event::Cut => "cut off",
+        Event::Strand => "stranded",
         Event::Switch => "exchanged",
     }
 }
@@ -126,11 +131,13 @@ fn one(
     let ledger = Ledger::follow(&[port], 0, 4);
     let mut pgbench = pgbench(port, arguments.clients)?;
     ledger.wait_for_progress(200, PATIENCE)?;
+    let relays = || network.context("a network that can be cut");
     let begun = Instant::now();
     match event {
         Event::Kill => drop(cluster.command(&["dev", "kill", &writer])?),
         Event::Stop => drop(cluster.command(&["dev", "kill", &writer, "--signal", "STOP"])?),
-        Event::Cut => network.context("a network that can be cut")?.cut(&writer),
+        Event::Cut => relays()?.cut(&writer),
+        Event::Strand => relays()?.cut_from(&writer, &["a1", "a2", "b1"]),
         Event::Switch => drop(cluster.command(&["failover"])?),
     }
     let took = first_write(port, begun)?;

@@ -17,6 +17,8 @@ use serde_json::Value;
 const CALLED: [&str; 10] = ["control", "a1", "a2", "a3", "b1", "b2", "b3", "c1", "c2", "c3"];
 const BUFFER_BYTES: usize = 64 << 10;
 
+type Cut = (String, Option<&'static str>);
+
 /// See the module's description. It relays as long as this process lives.
 #[derive(Debug, Default)]
 pub struct Network {
@@ -29,7 +31,8 @@ pub struct Network {
 struct State {
     /// The cluster's directory, once there is one.
     cluster: OnceLock<PathBuf>,
-    cut: Mutex<BTreeSet<String>>,
+    /// Who is cut off, and from whom of those that it calls; none: from everybody.
+    cut: Mutex<BTreeSet<Cut>>,
     /// How many of the next pieces to and from whom are to be changed.
     spoil: Mutex<BTreeMap<String, u32>>,
     calls: Mutex<Vec<Weak<Call>>>,
@@ -83,12 +86,17 @@ impl Network {
 
     /// Cuts a node off from everybody.
     pub fn cut(&self, name: &str) {
-        self.state.cut().insert(name.to_owned());
+        self.state.cut().insert((name.to_owned(), None));
+    }
+
+    /// Cuts an instance off from these only.
+    pub fn cut_from(&self, name: &str, called: &[&'static str]) {
+        self.state.cut().extend(called.iter().map(|to| (name.to_owned(), Some(*to))));
     }
 
     /// Joins it again.
     pub fn join(&self, name: &str) {
-        self.state.cut().remove(name);
+        self.state.cut().retain(|(who, _)| who != name);
         for call in self.state.calls().iter().filter_map(Weak::upgrade) {
             if call.torn.load(Ordering::SeqCst) {
                 call.close();
@@ -119,7 +127,7 @@ impl State {
         self.spoil.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn cut(&self) -> MutexGuard<'_, BTreeSet<String>> {
+    fn cut(&self) -> MutexGuard<'_, BTreeSet<Cut>> {
         self.cut.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -153,9 +161,10 @@ impl State {
     }
 
     fn is_cut(&self, call: &Call) -> bool {
-        let cut = self.cut();
-        !cut.is_empty()
-            && (cut.contains(call.to) || self.caller(call).is_some_and(|from| cut.contains(from)))
+        self.cut().iter().any(|(who, from)| match from {
+            None => who == call.to || self.caller(call) == Some(who),
+            Some(from) => *from == call.to && self.caller(call) == Some(who),
+        })
     }
 
     fn caller<'a>(&self, call: &'a Call) -> Option<&'a String> {

@@ -10,6 +10,7 @@ use postgres::error::SqlState;
 use serde_json::Value;
 use tests::cluster::{PATIENCE, Question, connect_to, signal};
 use tests::following::catch_up;
+use tests::hard::value;
 use tests::tools::amcheck;
 use tests::{Cluster, Ledger, Network, Options};
 
@@ -386,4 +387,85 @@ fn without_a_replica_a_dead_or_hung_postgres_is_opened_again_where_it_was() -> R
     cluster.start("writer")?;
     cluster.connect_when_ready()?;
     cluster.verify_volume().map(drop)
+}
+
+#[test]
+fn a_writer_and_its_successor_that_reach_control_but_only_three_nodes_make_way() -> Result<()> {
+    let network = Network::new()?;
+    let options = Options { network: Some(network.clone()), ..Options::with(&["--replicas", "2"]) };
+    let cluster = Cluster::up(options)?;
+    Ledger::create(&mut cluster.connect()?)?;
+    let ports: Vec<u16> = all_ready(&cluster, 3)?.into_values().collect();
+    let ledger = Ledger::follow(&ports, 0, 4);
+    ledger.wait_for_progress(100, PATIENCE)?;
+    // Where the nodes are away for everybody another writer would do no better.
+    let (three, before) = (["a1", "a2", "b1"], epoch(&cluster)?);
+    three.iter().for_each(|node| network.cut(node));
+    std::thread::sleep(Duration::from_secs(5));
+    three.iter().for_each(|node| network.join(node));
+    ledger.wait_for_progress(100, PATIENCE)?;
+    ensure!(epoch(&cluster)? == before, "the writer was replaced\n{}", cluster.logs());
+    // Of two replicas that are equally far the first is tried first.
+    let stranded = ["writer", "replica-1"];
+    stranded.iter().for_each(|name| network.cut_from(name, &three));
+    cluster.wait_until("the one that can writes", |status| is(status, "replica-2", "writer"))?;
+    ledger.wait_for_progress(100, PATIENCE)?;
+    stranded.iter().for_each(|name| network.join(name));
+    cluster.wait_until("the others follow", |status| {
+        stranded.iter().all(|name| is(status, name, "replica"))
+    })?;
+    ledger.stop().verify(&mut cluster.connect()?)?;
+    cluster.verify_volume().map(drop)
+}
+
+/// Has PostgreSQL crash while all but the last page of a record of so many bytes is in its log.
+fn crash_within_a_record(cluster: &Cluster, bytes: u32) -> Result<()> {
+    for _ in 0..10 {
+        let mut client = cluster.connect_when_ready()?;
+        let message = format!(
+            "select pg_backend_pid(), pg_logical_emit_message(false, '', repeat('x', {bytes}))::text"
+        );
+        let row = client.query_one(&message, &[])?;
+        let (pid, end): (i32, String) = (row.get(0), row.get(1));
+        // Of a record that nobody waits for only whole pages are written.
+        let unwritten = format!("select ('{end}' - pg_current_wal_flush_lsn())::bigint");
+        let began = Instant::now();
+        while value::<i64>(&mut client, &unwritten)? >= 8192 {
+            ensure!(began.elapsed() < PATIENCE, "the record is not written");
+            std::thread::sleep(Duration::from_millis(10));
+        }
+        if value::<i64>(&mut client, &unwritten)? > 0 {
+            let mut other = cluster.connect()?;
+            signal(u32::try_from(pid)?, libc::SIGKILL);
+            ensure!(other.batch_execute("select pg_sleep(60)").is_err(), "it has not crashed");
+            return Ok(());
+        }
+    }
+    anyhow::bail!("somebody else has flushed the log every time")
+}
+
+#[test]
+fn a_replica_keeps_its_sessions_when_it_takes_over_behind_a_record_that_a_crash_cut_off()
+-> Result<()> {
+    // Within a segment of the log, and over the end of one.
+    for bytes in [30_000, 17 << 20] {
+        let cluster = Cluster::up(Options::with(&["--replicas", "1"]))?;
+        let mut reader = connect_to(all_ready(&cluster, 2)?["replica-1"])?;
+        // It is to get that record from the volume, not from the writer.
+        let receiver = "select max(pid) from pg_stat_wal_receiver where status = 'streaming'";
+        let receiver = loop {
+            match value::<Option<i32>>(&mut reader, receiver)? {
+                Some(pid) => break u32::try_from(pid)?,
+                None => std::thread::sleep(Duration::from_millis(10)),
+            }
+        };
+        signal(receiver, libc::SIGSTOP);
+        crash_within_a_record(&cluster, bytes)?;
+        cluster.connect_when_ready()?.batch_execute("create table behind as select 42 n")?;
+        cluster.kill("writer", "KILL")?;
+        signal(receiver, libc::SIGCONT);
+        successor(&cluster, "writer")?;
+        ensure!(value::<i32>(&mut reader, "select n from behind")? == 42);
+    }
+    Ok(())
 }

@@ -223,6 +223,7 @@ fn registration(segments: usize) -> NodeRegistration {
         log_life: Some(1),
         holds: Some((0..segments).map(held).collect()),
         disk_full: false,
+        listens: false,
         news: Some(u64::MAX),
         writers: Vec::new(),
     }

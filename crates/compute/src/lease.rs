@@ -18,6 +18,8 @@ const LEASE: Duration = Duration::from_secs(2);
 /// While the writer is connected to no node: the control plane takes one that has hung up on them for dead when it
 /// misses two heartbeats (`control` C24), and something else may have closed the connections.
 const LEASE_ALONE: Duration = Duration::from_millis(400);
+/// Looks, of four a second, that find no new answer of a quorum: then it is not merely late.
+const UNANSWERED_LOOKS: u32 = 6;
 /// A server that does nothing for so long hangs.
 const HANGS_AFTER: Duration = Duration::from_secs(3);
 /// The most that counts between two looks; they come twenty times a second.
@@ -74,6 +76,22 @@ impl Witnesses {
         let mut heard: Vec<Instant> = members.places().iter().filter_map(of_place).collect();
         heard.sort_unstable_by(|a, b| b.cmp(a));
         heard.get(WRITE_QUORUM - 1).copied()
+    }
+}
+
+/// For how long no write quorum has answered. Counted in looks: a driver that was busy has not asked.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Silence {
+    confirmed: Option<Instant>,
+    looks: u32,
+}
+
+impl Silence {
+    /// Looks at what the nodes have confirmed by now: whether the writer is unanswered (rule D41).
+    pub fn lasts(&mut self, confirmed: Option<Instant>) -> bool {
+        let looks = if confirmed == self.confirmed { self.looks.saturating_add(1) } else { 0 };
+        *self = Silence { confirmed, looks };
+        looks >= UNANSWERED_LOOKS
     }
 }
 
@@ -169,6 +187,13 @@ mod tests {
         assert_eq!(witnesses.confirmed(&joint), Some(at(100)), "the place may be b3's by now");
         witnesses.heard(joining, at(600));
         assert_eq!(witnesses.confirmed(&joint), Some(at(600)));
+    }
+
+    #[test]
+    fn one_answer_of_a_quorum_ends_a_silence() {
+        let mut silence = Silence::default();
+        assert_eq!((1..99).find(|_| silence.lasts(None)), Some(UNANSWERED_LOOKS));
+        assert!(!silence.lasts(Some(Instant::now())));
     }
 
     #[test]

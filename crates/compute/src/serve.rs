@@ -89,6 +89,10 @@ impl Serving {
             }
             if self.threads.is_to_retire() {
                 tracing::info!("another instance is to write");
+                if self.threads.is_unanswered() {
+                    tracing::warn!("too few storage nodes answer: PostgreSQL is ended by force");
+                    return Ok(self.free("retired"));
+                }
                 break self.free("retired");
             }
         };

@@ -196,6 +196,7 @@ impl Tender {
             live_bytes: Some(self.shared.live_bytes()),
             filled: self.shared.filled(),
             seen: self.shared.seen(),
+            unanswered: self.shared.is_unanswered(),
             tier: self.config.tier,
             wait_ms: 0,
         };

@@ -327,6 +327,12 @@ impl Threads {
         self.shared.lease_is_over()
     }
 
+    /// Whether no write quorum has answered for seconds, so that the server cannot stop in good order (rule D41).
+    #[must_use]
+    pub fn is_unanswered(&self) -> bool {
+        self.shared.is_unanswered()
+    }
+
     /// Whether another instance is to write.
     #[must_use]
     pub fn is_to_retire(&self) -> bool {

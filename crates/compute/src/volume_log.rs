@@ -13,7 +13,7 @@ use registry::{Filled, GroupInfo, Member};
 use types::{Epoch, GroupId, Holder, Lsn, Members, MembershipEpoch, NodeId, Place, Span};
 use wire::{BatchHeader, Message, Refusal};
 
-use crate::lease::Witnesses;
+use crate::lease::{Silence, Witnesses};
 use crate::links::{LinkEvent, Links};
 use crate::metrics::DriverMetrics;
 use crate::suspicion::Suspicion;
@@ -73,6 +73,7 @@ pub struct VolumeLog {
     adopt_at: Instant,
     suspicion: Suspicion,
     witnesses: Witnesses,
+    silence: Silence,
     judge_at: Instant,
 }
 
@@ -130,6 +131,7 @@ impl VolumeLog {
             adopt_at: Instant::now(),
             suspicion: Suspicion::default(),
             witnesses: Witnesses::default(),
+            silence: Silence::default(),
             judge_at: Instant::now(),
         };
         log.groups = groups.iter().map(|info| GroupId(info.id)).collect();
@@ -243,8 +245,8 @@ impl VolumeLog {
             let is_up = |(node, _): &(NodeId, u64)| self.links.is_up(*node);
             self.shared.set_alone(!self.nodes.iter().any(is_up));
         }
-        if acknowledged {
-            self.confirm();
+        if acknowledged && let Some(at) = self.confirmed() {
+            self.shared.confirm(at);
         }
         if self.adopt_at <= Instant::now() {
             self.adopt();
@@ -316,9 +318,13 @@ impl VolumeLog {
         }
         let suspects = self.suspicion.suspects().collect::<Vec<_>>();
         let quiet = self.suspicion.quiet(now.checked_sub(ASK_AFTER).unwrap_or(now));
-        let asked: Vec<NodeId> = quiet.filter(|node| !suspects.contains(node)).collect();
-        for node in asked.into_iter().chain(suspects.iter().copied()) {
-            self.writer.ask(node);
+        let quiet: Vec<NodeId> = quiet.collect();
+        let unanswered = self.silence.lasts(self.confirmed());
+        self.shared.set_unanswered(unanswered);
+        for (node, _) in &self.nodes {
+            if unanswered || quiet.contains(node) || suspects.contains(node) {
+                self.writer.ask(*node);
+            }
         }
         let queued = self.nodes.iter().map(|(node, _)| self.links.queued_bytes(*node));
         self.metrics.queued_bytes.set(queued.max().unwrap_or(0) as i64);
@@ -327,12 +333,9 @@ impl VolumeLog {
         self.send();
     }
 
-    fn confirm(&self) {
+    fn confirmed(&self) -> Option<Instant> {
         let first = self.writer.groups().find(|setup| setup.group == GroupId(0));
-        let confirmed = first.and_then(|setup| self.witnesses.confirmed(&setup.members));
-        if let Some(at) = confirmed {
-            self.shared.confirm(at);
-        }
+        first.and_then(|setup| self.witnesses.confirmed(&setup.members))
     }
 
     /// While places are handed over: asks how far the joining nodes are, and makes known which of them

@@ -5,7 +5,7 @@
 //! waits for the network.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{
     Mutex, MutexGuard, OnceLock, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard,
 };
@@ -65,6 +65,7 @@ pub struct Shared {
     hold: AtomicU64,
     /// When the epoch was confirmed last.
     lease: Mutex<Lease>,
+    unanswered: AtomicBool,
     /// Where the server reads until when it may answer.
     board: OnceLock<SharedBoard>,
 }
@@ -84,6 +85,7 @@ impl Shared {
             limit: AtomicU64::new(u64::MAX),
             hold: AtomicU64::new(u64::MAX),
             lease: Mutex::default(),
+            unanswered: AtomicBool::new(false),
             board: OnceLock::new(),
             router: RwLock::new(router),
             positions: Mutex::new(positions),
@@ -166,6 +168,16 @@ impl Shared {
     /// Notes whether the writer is connected to any node.
     pub(crate) fn set_alone(&self, is_alone: bool) {
         self.change_lease(|lease| lease.is_alone = is_alone);
+    }
+
+    /// Whether no write quorum has answered for seconds (rule D41).
+    #[must_use]
+    pub fn is_unanswered(&self) -> bool {
+        self.unanswered.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn set_unanswered(&self, unanswered: bool) {
+        self.unanswered.store(unanswered, Ordering::Relaxed);
     }
 
     fn change_lease(&self, change: impl FnOnce(&mut Lease)) {

@@ -90,6 +90,7 @@ pub(crate) fn registration(name: &str, cluster: Option<ClusterId>) -> NodeRegist
         log_life: None,
         holds: None,
         disk_full: false,
+        listens: false,
         news: None,
         writers: Vec::new(),
     }

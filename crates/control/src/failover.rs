@@ -1,8 +1,9 @@
-//! Who writes next, and who is told to do what about it. Pure (rules C24 to C27).
+//! Who writes next, and who is told to do what about it. Pure (rules C24 to C27, C30).
 //!
 //! ```text
 //!   the writer works                      nothing to do
 //!     and another is wished for           it is told to retire
+//!   it does not reach the nodes           it is told to retire
 //!   it has retired, failed or is lost     the best instance is told to take over, from this epoch
 //! ```
 //!
@@ -27,6 +28,8 @@ use crate::state::{Change, SwitchRecord, VolumeRecord};
 const LOST_AFTER: Duration = Duration::from_millis(2_500);
 /// Nodes speak only every second, so they need to have said no more than that the lease is over.
 const UNHEARD_FOR: Duration = Duration::from_millis(2_100);
+/// One that is heard here, and for which nodes have listened in vain for so long, does not reach them.
+const STRANDED_AFTER: Duration = Duration::from_secs(3);
 /// One whose connections to the nodes have ended needs to miss only two heartbeats: its server answers nobody then.
 const DEAD_AFTER: Duration = Duration::from_millis(500);
 /// So many nodes that it has hung up on are enough, when it is connected to none.
@@ -51,6 +54,8 @@ pub(crate) struct Seen<'a> {
 pub(crate) struct DataPath {
     /// For how long three places of the first group have not, so that the others cannot confirm its epoch.
     pub silent: Duration,
+    /// For how much of that they have listened for it.
+    pub awaited: Duration,
     /// Those that it is connected to, and those that it has hung up on.
     pub connected: usize,
     pub hung_up: usize,
@@ -90,6 +95,8 @@ pub(crate) enum Step {
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Writer {
     Works,
+    /// It does not reach the nodes. Its server answers readers, so it must retire before another begins.
+    Stranded,
     /// It writes no more; its successor may begin at once.
     Over(String),
 }
@@ -178,18 +185,38 @@ impl<'a> Scene<'a> {
             let ms = silent.min(self.nodes.silent).as_millis();
             return Writer::Over(format!("neither the nodes nor we have heard it for {ms} ms"));
         }
-        Writer::Works
+        seen.filter(|_| self.nodes.awaited >= STRANDED_AFTER)
+            .map_or(Writer::Works, |writer| self.judge_awaited(writer))
+    }
+
+    /// A writer for which the nodes listen in vain (rule C30). It stays where nobody could do better, and where it
+    /// may only be busy.
+    fn judge_awaited(&self, writer: &Seen<'a>) -> Writer {
+        let mut others = self.instances.iter().filter(|seen| seen.beat.name != writer.beat.name);
+        // A replica says that it is one until it has opened the volume.
+        let opens = writer.follows() || writer.beat.state == "opening";
+        if !others.any(Seen::is_able) {
+            Writer::Works
+        } else if opens && self.nodes.connected < types::WRITE_QUORUM {
+            Writer::Over("it reaches too few nodes to open the volume".to_owned())
+        } else if writer.beat.unanswered && writer.beat.epoch == self.volume.epoch {
+            Writer::Stranded
+        } else {
+            Writer::Works
+        }
     }
 
     /// The best to take over: replicas by tier, then by how far they are; else who has no server to lose.
-    /// Whoever was told in vain comes last.
+    /// Whoever was told in vain comes last, but for one that has the volume and does not reach its nodes.
     fn best(&self) -> Option<&Seen<'a>> {
         let in_vain = |seen: &Seen<'_>| {
             self.told().is_some_and(|told| told.to == seen.beat.name && told.ago >= ORDER_PATIENCE)
         };
         let rank = |seen: &&Seen<'a>| {
             let far = Reverse(seen.replayed());
-            (in_vain(seen), !seen.follows(), seen.beat.tier, far, seen.beat.name.as_str())
+            let stranded = self.nodes.awaited >= STRANDED_AFTER
+                && self.volume.writer.as_ref() == Some(&seen.beat.name);
+            (stranded, in_vain(seen), !seen.follows(), seen.beat.tier, far, seen.beat.name.as_str())
         };
         self.instances.iter().filter(|seen| seen.is_able()).min_by_key(rank)
     }
@@ -232,6 +259,11 @@ pub(crate) fn decide(scene: &Scene<'_>) -> Step {
                 None => Step::GiveUp { why: format!("{} cannot take over any more", wish.to) },
             }
         }
+        (Writer::Stranded, _) => Step::Tell {
+            to: writer.clone(),
+            order: Order::Retire { epoch },
+            why: "it reaches too few storage nodes".to_owned(),
+        },
         (Writer::Over(why), _) => match scene.successor() {
             Some(next) => Step::Tell {
                 to: next.beat.name.clone(),

@@ -11,7 +11,7 @@ use registry::{Order, WriterHeard};
 use types::{NodeId, READ_QUORUM, VolumeId};
 
 use crate::failover::{DataPath, Ordered};
-use crate::state::{GroupRecord, VolumeRecord};
+use crate::state::VolumeRecord;
 
 /// The most that passes between two looks at the clock.
 const STEP_MAX: Duration = Duration::from_millis(200);
@@ -30,6 +30,8 @@ pub(crate) struct Pulse {
     nodes: BTreeMap<NodeId, Told>,
     /// Who was last told to take over which volume.
     ordered: BTreeMap<VolumeId, (String, u64, Duration)>,
+    /// When each volume's epoch was given out, if by this process.
+    opened: BTreeMap<VolumeId, Duration>,
     /// What each instance is to do.
     orders: BTreeMap<String, Order>,
 }
@@ -39,6 +41,8 @@ pub(crate) struct Pulse {
 struct Told {
     first: Duration,
     last: Duration,
+    /// Since when it has listened for writers, and been heard here, without a break.
+    listens_since: Duration,
     writers: BTreeMap<VolumeId, ByNode>,
 }
 
@@ -67,6 +71,7 @@ impl Pulse {
             instances: BTreeMap::new(),
             nodes: BTreeMap::new(),
             ordered: BTreeMap::new(),
+            opened: BTreeMap::new(),
             orders: BTreeMap::new(),
         }
     }
@@ -88,11 +93,19 @@ impl Pulse {
         self.instances.insert(instance.to_owned(), self.now);
     }
 
-    /// A node tells which writers it hears.
-    pub(crate) fn told(&mut self, node: NodeId, writers: &[WriterHeard]) {
+    /// A volume has a new epoch, of which no node can have heard yet.
+    pub(crate) fn opened(&mut self, volume: VolumeId) {
+        self.opened.insert(volume, self.now);
+    }
+
+    /// A node tells which writers it hears, and whether it listens for them.
+    pub(crate) fn told(&mut self, node: NodeId, writers: &[WriterHeard], listens: bool) {
         let now = self.now;
-        let anew = || Told { first: now, last: now, writers: BTreeMap::new() };
+        let anew = || Told { first: now, last: now, listens_since: now, writers: BTreeMap::new() };
         let told = self.nodes.entry(node).or_insert_with(anew);
+        if !listens || now - told.last >= TOLD_WITHIN {
+            told.listens_since = now;
+        }
         told.last = now;
         for one in writers {
             let at = now.saturating_sub(Duration::from_millis(one.heard_ms_ago));
@@ -112,23 +125,35 @@ impl Pulse {
         let by_nodes = self.nodes.values().filter_map(|told| told.writers.get(&volume.id));
         let heard = by_nodes.filter(|heard| heard.epoch == volume.epoch);
         let connected = heard.clone().filter(|heard| heard.connected).count();
-        let silent = volume.groups.first().map_or(Duration::ZERO, |first| {
-            let place = |place: usize| self.place_silent(volume, first, place);
-            let mut places: Vec<Duration> = (0..first.members.len()).map(place).collect();
-            places.sort_unstable_by(|a, b| b.cmp(a));
-            places.get(READ_QUORUM - 1).copied().unwrap_or_default()
-        });
-        DataPath { silent, connected, hung_up: heard.count() - connected }
+        let silent = |told: &Told| told.silent(volume.id, volume.epoch);
+        let opened = self.opened.get(&volume.id).copied().unwrap_or_default();
+        let listened = |told: &Told| told.last.saturating_sub(told.listens_since.max(opened));
+        DataPath {
+            silent: self.at_three_places(volume, &silent),
+            awaited: self.at_three_places(volume, &|told| silent(told).min(listened(told))),
+            connected,
+            hung_up: heard.count() - connected,
+        }
     }
 
-    /// For how long a place has not heard the writer: one of its holders, since both must to confirm an epoch
-    /// (`compute` D35). None where that is not known.
-    fn place_silent(&self, volume: &VolumeRecord, group: &GroupRecord, place: usize) -> Duration {
-        let joining = group.joining.iter().filter(|joining| joining.place == place);
-        let holders = joining.map(|joining| &joining.member).chain(group.members.get(place));
-        let told = holders.filter_map(|holder| self.nodes.get(&holder.node));
-        let lately = told.filter(|told| self.now - told.last < TOLD_WITHIN);
-        lately.map(|told| told.silent(volume.id, volume.epoch)).max().unwrap_or_default()
+    /// For how long something has lasted at three places of the first group. One holder speaks for a place, since
+    /// both must hear a writer to confirm its epoch (`compute` D35). None where that is not known.
+    fn at_three_places(
+        &self,
+        volume: &VolumeRecord,
+        lasted: &dyn Fn(&Told) -> Duration,
+    ) -> Duration {
+        let Some(group) = volume.groups.first() else { return Duration::ZERO };
+        let at_place = |place: usize| {
+            let joining = group.joining.iter().filter(|joining| joining.place == place);
+            let holders = joining.map(|joining| &joining.member).chain(group.members.get(place));
+            let told = holders.filter_map(|holder| self.nodes.get(&holder.node));
+            let lately = told.filter(|told| self.now - told.last < TOLD_WITHIN);
+            lately.map(lasted).max().unwrap_or_default()
+        };
+        let mut places: Vec<Duration> = (0..group.members.len()).map(at_place).collect();
+        places.sort_unstable_by(|a, b| b.cmp(a));
+        places.get(READ_QUORUM - 1).copied().unwrap_or_default()
     }
 
     /// Who was last told to take over a volume.
@@ -177,7 +202,7 @@ mod tests {
                 connected: true,
             };
             let heard: Vec<_> = heard.iter().copied().map(one).collect();
-            pulse.told(node.parse().expect("valid"), &heard);
+            pulse.told(node.parse().expect("valid"), &heard, true);
         }
         pulse.now = begun + Duration::from_millis(3_000);
         u64::try_from(pulse.data_path(&volume()).silent.as_millis()).expect("short")
@@ -191,6 +216,25 @@ mod tests {
         let hears = ("c1", 900, Some(10));
         assert_eq!(silent(&[quiet("a1"), quiet("b1"), hears]), 10);
         assert_eq!(silent(&[quiet("a1"), quiet("b1"), hears, ("c2", 0, Some(2_000))]), 2_000);
+    }
+
+    #[test]
+    fn a_writer_is_awaited_only_while_nodes_listen_are_heard_and_its_epoch_exists() {
+        let mut pulse = Pulse::new(Instant::now());
+        let after = |pulse: &mut Pulse, seconds, listens| {
+            pulse.now += Duration::from_secs(seconds);
+            for node in ["a1", "b1", "c1"] {
+                pulse.told(node.parse().expect("valid"), &[], listens);
+            }
+            pulse.data_path(&volume()).awaited.as_secs()
+        };
+        for (seconds, listens, awaited) in
+            [(0, true, 0), (2, true, 2), (1, false, 0), (1, true, 1), (3, true, 0), (2, true, 2)]
+        {
+            assert_eq!(after(&mut pulse, seconds, listens), awaited);
+        }
+        pulse.opened(VOLUME);
+        assert_eq!(after(&mut pulse, 1, true), 1);
     }
 
     #[test]

@@ -306,7 +306,7 @@ impl Service {
         inner.commit(changes)?;
         inner.heard.insert(node.name, Instant::now());
         inner.findings.note_room(node);
-        inner.pulse.told(node.name, &node.writers);
+        inner.pulse.told(node.name, &node.writers, node.listens);
         if has_started {
             self.measure(&inner);
         }
@@ -374,6 +374,7 @@ impl Service {
         let change = decide::open(&inner.state, id, wish)?;
         inner.commit(vec![change])?;
         self.gauges.opens.inc();
+        inner.pulse.opened(id);
         inner.accounts.note_opened(id, &wish.instance);
         self.stir.send_replace(());
         let info = inner.volume_info(id)?;

@@ -90,6 +90,7 @@ impl FakeNode {
             log_life: None,
             holds: None,
             disk_full: false,
+            listens: false,
             news: None,
             writers: Vec::new(),
         }

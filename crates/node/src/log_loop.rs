@@ -204,7 +204,9 @@ impl LogLoop {
     fn turn(&mut self) -> anyhow::Result<bool> {
         let look = self.outrun.then_some(self.look);
         let due = self.pace.next().into_iter().chain(self.unwritten.again()).chain(look).min();
+        self.shared.writers.listen(self.has_time_for_writers());
         let woken = self.lines.wait(due).context("cannot wait for events")?;
+        self.shared.writers.listen(false);
         let begin = Instant::now();
         if woken.accepting {
             self.accept();
@@ -341,9 +343,13 @@ impl LogLoop {
 
     /// Reads from all writers again when there is nothing left to wait for.
     fn read_writers(&mut self) {
-        if !self.unwritten.is_waiting() && !self.outrun {
+        if self.has_time_for_writers() {
             self.lines.resume();
         }
+    }
+
+    fn has_time_for_writers(&self) -> bool {
+        !self.unwritten.is_waiting() && !self.outrun
     }
 
     /// Feeds the segments and persists, until neither leads to more.

@@ -54,8 +54,16 @@ pub(crate) fn run(
         let log_life = if taken { Some(shared.store.life()) } else { registration.log_life };
         let disk_full = shared.metrics.disk_full.get() > 0;
         let writers = shared.writers.tell(Instant::now());
-        let now =
-            NodeRegistration { holds, news, log_life, disk_full, writers, ..registration.clone() };
+        let listens = shared.writers.has_listened();
+        let now = NodeRegistration {
+            holds,
+            news,
+            log_life,
+            disk_full,
+            writers,
+            listens,
+            ..registration.clone()
+        };
         match client.register_node(&now) {
             Ok(registered) => {
                 taken = true;

@@ -64,6 +64,7 @@ pub(crate) fn start(
         log_life: life_found(disk.as_ref(), &config.data_dir, found.as_ref())?,
         holds: None,
         disk_full: false,
+        listens: false,
         news: None,
         writers: Vec::new(),
     };

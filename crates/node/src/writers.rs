@@ -23,6 +23,9 @@ pub(crate) struct Writers {
     heard: Mutex<BTreeMap<VolumeId, Heard>>,
     /// Whether one has hung up since the control plane was told.
     news: AtomicBool,
+    /// Whether the log loop waits for writers now, and whether it has since the control plane was told.
+    listens: AtomicBool,
+    listened: AtomicBool,
     /// The thread that tells it.
     teller: OnceLock<Thread>,
 }
@@ -43,6 +46,18 @@ impl Writers {
     /// The thread to wake when a writer has hung up.
     pub(crate) fn teller_is(&self, thread: Thread) {
         self.teller.get_or_init(|| thread);
+    }
+
+    /// Whether the log loop waits for what writers may say, from now on.
+    pub(crate) fn listen(&self, listens: bool) {
+        if self.listens.swap(listens, Ordering::Relaxed) {
+            self.listened.store(true, Ordering::Relaxed);
+        }
+    }
+
+    /// Whether it has at some time since this was asked last. If not, a writer's silence is no fault of the writer.
+    pub(crate) fn has_listened(&self) -> bool {
+        self.listened.swap(false, Ordering::Relaxed) || self.listens.load(Ordering::Relaxed)
     }
 
     /// A writer of this epoch has spoken on a line.
@@ -96,6 +111,16 @@ impl Writers {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_loop_that_is_stuck_in_one_turn_has_not_listened() {
+        let writers = Writers::default();
+        writers.listen(true);
+        assert!(writers.has_listened() && writers.has_listened(), "it sleeps");
+        writers.listen(false);
+        assert!(writers.has_listened(), "it is busy");
+        assert!(!writers.has_listened());
+    }
 
     #[test]
     fn the_newest_writer_is_told_of_until_it_has_been_gone_for_long() {

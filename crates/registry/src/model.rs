@@ -43,6 +43,9 @@ pub struct NodeRegistration {
     /// The writers that it hears.
     #[serde(default)]
     pub writers: Vec<WriterHeard>,
+    /// Whether it would have heard any writer that spoke since it told last: it is not held up by its disk.
+    #[serde(default)]
+    pub listens: bool,
 }
 
 /// What a node keeps of one segment.
@@ -486,6 +489,9 @@ pub struct InstanceHeartbeat {
     /// How it finds its nodes (a writer's).
     #[serde(default)]
     pub seen: Vec<NodeSeen>,
+    /// Whether it has asked its nodes for seconds, and no write quorum has answered (a writer's).
+    #[serde(default)]
+    pub unanswered: bool,
     /// Replicas of a lower tier take over first, 0 to 15.
     #[serde(default)]
     pub tier: u8,
@@ -522,6 +528,7 @@ impl InstanceHeartbeat {
             live_bytes: None,
             filled: Vec::new(),
             seen: Vec::new(),
+            unanswered: false,
             tier: 0,
             wait_ms: 0,
         }

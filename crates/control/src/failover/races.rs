@@ -220,7 +220,9 @@ impl World {
         let heard = WriterHeard { volume: VOLUME, epoch, heard_ms_ago, connected: true };
         for node in ["a1", "b1", "c1"] {
             let node: NodeId = node.parse().expect("valid");
-            self.leaders.iter_mut().for_each(|l| l.pulse.told(node, std::slice::from_ref(&heard)));
+            self.leaders
+                .iter_mut()
+                .for_each(|l| l.pulse.told(node, std::slice::from_ref(&heard), true));
         }
     }
 

@@ -38,12 +38,21 @@ struct World {
     ordered: Option<(&'static str, u64, u64)>,
     /// Milliseconds since the process that decides began.
     listened: u64,
+    /// Milliseconds for which nodes have listened for the writer in vain.
+    awaited: u64,
 }
 
 impl World {
     fn new(nodes: Nodes, instances: &[&str]) -> World {
         let instances = instances.iter().map(|line| instance(line)).collect();
-        World { volume: volume(None), instances, nodes, ordered: None, listened: 60_000 }
+        World {
+            volume: volume(None),
+            instances,
+            nodes,
+            ordered: None,
+            listened: 60_000,
+            awaited: 0,
+        }
     }
 
     fn wishing(self, to: &str, epoch: u64) -> World {
@@ -64,7 +73,8 @@ impl World {
             ago: Duration::from_millis(ago),
         });
         let silent = Duration::from_millis(silent);
-        let nodes = DataPath { silent, connected, hung_up };
+        let awaited = Duration::from_millis(self.awaited);
+        let nodes = DataPath { silent, awaited, connected, hung_up };
         let (instances, listened) = (instances.collect(), Duration::from_millis(self.listened));
         Scene { volume: &self.volume, instances, nodes, ordered, listened }
     }
@@ -92,7 +102,7 @@ fn a_writer_is_over_when_it_says_so_or_when_nobody_hears_it() {
         ("w writer ready 5 100 0 0", HEARD, "-"),
         // It is cut off from here, or stands still for a moment: the nodes hear it.
         ("w writer ready 5 60000 0 0", HEARD, "-"),
-        // The nodes are cut off, or it has nothing to say: it is heard here.
+        // The nodes were cut off, or held up by their disks: it is heard here.
         ("w writer ready 5 100 0 0", (60_000, 6, 0), "-"),
         ("w writer ready 5 100 0 0", (60_000, 0, 6), "-"),
         ("w writer ready 5 2499 0 0", (60_000, 6, 0), "-"),
@@ -223,5 +233,24 @@ fn a_switch_that_cannot_be_is_refused_with_the_reason() {
     ] {
         let answer = switched(instances, target);
         assert!(answer.contains(says), "{instances:?} {target:?}: {answer}");
+    }
+}
+
+#[test]
+fn a_writer_that_is_heard_here_and_does_not_reach_the_nodes_makes_way() {
+    let (serves, promoted) = ("w writer ready 5 100 0 0", "w replica ready 5 100 0 999");
+    for (instances, unanswered, awaited, connected, decided) in [
+        (vec![serves, A], true, 3_000, 6, "w retires"),
+        (vec![serves, A], true, 2_999, 6, "-"),
+        (vec![serves, A], false, 9_000, 6, "-"), // it is busy, and has not asked
+        (vec![serves], true, 9_000, 6, "-"),     // readers are served at least
+        (vec![promoted, A], false, 3_000, 3, "a takes over"),
+        (vec![promoted, A], false, 9_000, 4, "-"), // it has sealed them, and is busy
+        (vec![promoted], false, 9_000, 3, "-"),
+        (vec!["w writer opening 5 100 0 0", A], false, 3_000, 0, "a takes over"),
+    ] {
+        let mut world = World { awaited, ..World::new((9_000, connected, 0), &instances) };
+        world.instances[0].0.unanswered = unanswered;
+        assert_eq!(world.decided(), decided, "{instances:?} {unanswered} {awaited} {connected}");
     }
 }
