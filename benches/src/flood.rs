@@ -38,6 +38,9 @@ pub struct Arguments {
     /// The flood's megabytes a second, one copy; 0 for all that it can.
     #[arg(long, default_value_t = 0)]
     megabytes: u64,
+    /// Floods six other nodes: what it costs to share only this machine.
+    #[arg(long)]
+    apart: bool,
     #[command(flatten)]
     common: Common,
 }
@@ -63,10 +66,12 @@ const WHOLE: [Column; 5] = [
 /// # Errors
 /// When a process fails.
 pub fn run(arguments: &Arguments, report: &mut Report) -> Result<()> {
-    let Arguments { megabytes, common } = arguments;
+    let Arguments { megabytes, apart, common } = arguments;
     let nodes = Nodes::up(common.files.sixfold())?;
     let mut small = Writer::open(&nodes.control(), "small")?;
-    let flood = Flood::start(Writer::open(&nodes.control(), "flood")?, *megabytes);
+    let others = apart.then(|| Nodes::up(common.files.sixfold())).transpose()?;
+    let flooded = others.as_ref().unwrap_or(&nodes);
+    let flood = Flood::start(Writer::open(&flooded.control(), "flood")?, *megabytes);
     let seconds = Duration::from_secs(common.seconds.into());
     commits(&mut small, Duration::from_secs(1))?; // warm
     let (mut alone, mut beside) = (Vec::new(), Vec::new());
