@@ -51,7 +51,7 @@ fn files_hold_what_was_written(disk: &dyn Disk, root: &Path) -> Result<(), DiskE
 /// Durable writes of whole sectors may take another way to the disk: reads see them all the same.
 fn whole_sectors_and_other_writes_mix(disk: &dyn Disk, root: &Path) -> Result<(), DiskError> {
     let path = root.join("sectors");
-    let file = recipes::create_zeroed(disk, &path, 16384)?;
+    let file = recipes::create_zeroed(disk, &path, 16384, recipes::AT_ONCE)?;
     let mut expected = vec![0; 16384];
     let mut write = |at: usize, bytes: &[u8], durable: bool| {
         expected[at..at + bytes.len()].copy_from_slice(bytes);
@@ -128,7 +128,8 @@ fn recipes_leave_what_they_promise(disk: &dyn Disk, root: &Path) -> Result<(), D
     recipes::replace(disk, &path, b"first")?;
     recipes::replace(disk, &path, b"second")?;
     assert_eq!(recipes::read_all(disk, &path)?.as_deref(), Some(b"second".as_slice()));
-    let zeroed = recipes::create_zeroed(disk, &place.join("zeros"), (1 << 20) + 5)?;
+    let zeroed =
+        recipes::create_zeroed(disk, &place.join("zeros"), (1 << 20) + 5, recipes::AT_ONCE)?;
     assert_eq!(zeroed.len()?, (1 << 20) + 5);
     assert_eq!(disk.list(&place)?, ["content", "zeros"], "nothing is left aside");
     recipes::remove_all(disk, &place, &["zeros".to_owned(), "gone".to_owned()])?;

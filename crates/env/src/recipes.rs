@@ -40,6 +40,13 @@ pub fn replace(disk: &dyn Disk, path: &Path, content: &[u8]) -> Result<(), DiskE
     disk.sync_dir(parent(path))
 }
 
+/// How bytes are made durable at an offset of a file.
+pub type Write<'a> = &'a dyn Fn(&dyn File, u64, &[u8]) -> Result<(), DiskError>;
+
+/// As quickly as the disk can.
+pub const AT_ONCE: Write<'static> =
+    &|file, at, bytes| file.write_at_durable(at, &[IoSlice::new(bytes)]);
+
 /// Creates a file of `length` zeros, durably.
 ///
 /// # Errors
@@ -48,6 +55,7 @@ pub fn create_zeroed(
     disk: &dyn Disk,
     path: &Path,
     length: u64,
+    write: Write<'_>,
 ) -> Result<Arc<dyn File>, DiskError> {
     const CHUNK: u64 = 1 << 20;
     let file = disk.open(path, Mode::Create)?;
@@ -57,10 +65,11 @@ pub fn create_zeroed(
         let count = (length - offset).min(CHUNK);
         let part = zeros.get(..usize::try_from(count).unwrap_or(0)).unwrap_or(&zeros);
         // Durable piece by piece, so that nobody's write on the same disk waits behind all of it.
-        file.write_at_durable(offset, &[IoSlice::new(part)])?;
+        write(&*file, offset, part)?;
         offset += count;
     }
     file.sync()?;
+    file.uncache(0, length); // or every direct write would have to drop its share first
     disk.sync_dir(parent(path))?;
     let (operation, kind) = (Operation::Write, ErrorKind::Failed);
     match file.len()? == length {

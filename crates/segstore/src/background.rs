@@ -132,7 +132,10 @@ impl Store {
         }
         let Some(name) = wanted else { return Ok(false) };
         let bytes = self.options.log_file_bytes;
-        match log::ring::create(&*self.disk, &self.log_dir(), name, bytes) {
+        // A group's six nodes want one at the same moment, so no quorum hides what it costs commits.
+        let write: env::recipes::Write<'_> =
+            &|file, at, zeros| self.leisure.write_durable(file, at, zeros);
+        match log::ring::create(&*self.disk, &self.log_dir(), name, bytes, write) {
             Ok(file) => lock(&self.log).add_spare(file),
             // Other work may free a file.
             Err(error) if error.kind == ErrorKind::Full => return Ok(false),

@@ -42,6 +42,32 @@ impl Leisure {
         self.hurried.store(hurried, Ordering::Relaxed);
     }
 
+    /// Counts a piece; how long the rest after it is, none where nobody commits.
+    fn next_rests(&self) -> Option<u32> {
+        if self.pieces.fetch_add(1, Ordering::Relaxed) >= QUIET {
+            self.pieces.store(QUIET, Ordering::Relaxed);
+            return None;
+        }
+        Some(if self.hurried.load(Ordering::Relaxed) { 0 } else { RESTS })
+    }
+
+    /// Writes bytes that are durable afterwards.
+    pub(crate) fn write_durable(
+        &self,
+        file: &dyn File,
+        offset: u64,
+        bytes: &[u8],
+    ) -> Result<(), DiskError> {
+        for (done, piece) in (0..).step_by(PIECE).zip(bytes.chunks(PIECE)) {
+            let at = offset + done as u64;
+            match self.next_rests() {
+                Some(rests) => file.write_at_leisure(at, &[IoSlice::new(piece)], rests)?,
+                None => return file.write_at_durable(at, &[IoSlice::new(&bytes[done..])]),
+            }
+        }
+        Ok(())
+    }
+
     /// Writes bytes of a file that is synced before anything refers to it.
     pub(crate) fn write(
         &self,
@@ -52,9 +78,9 @@ impl Leisure {
         let mut at = offset;
         for piece in bytes.chunks(PIECE) {
             let slices = [IoSlice::new(piece)];
-            let before = self.pieces.fetch_add(1, Ordering::Relaxed);
-            if before >= QUIET {
-                self.pieces.store(QUIET, Ordering::Relaxed);
+            if let Some(rests) = self.next_rests() {
+                file.write_at_leisure(at, &slices, rests)?;
+            } else {
                 file.write_at(at, &slices)?;
                 let end = at + piece.len() as u64;
                 if at / AHEAD < end / AHEAD {
@@ -62,9 +88,6 @@ impl Leisure {
                 } else if at / BURST < end / BURST {
                     file.uncache(at / BURST * BURST, BURST);
                 }
-            } else {
-                let rests = if self.hurried.load(Ordering::Relaxed) { 0 } else { RESTS };
-                file.write_at_leisure(at, &slices, rests)?;
             }
             at += piece.len() as u64;
         }
@@ -97,8 +120,8 @@ mod tests {
             self.0.lock().expect("no panic").push((offset, None));
             Ok(())
         }
-        fn write_at_durable(&self, _: u64, _: &[IoSlice<'_>]) -> Result<(), DiskError> {
-            unreachable!("rests are said")
+        fn write_at_durable(&self, offset: u64, slices: &[IoSlice<'_>]) -> Result<(), DiskError> {
+            self.write_at_leisure(offset, slices, 0)
         }
         fn write_at_leisure(
             &self,
@@ -122,6 +145,15 @@ mod tests {
         fn set_len(&self, _: u64) -> Result<(), DiskError> {
             Ok(())
         }
+    }
+
+    #[test]
+    fn what_must_be_durable_rests_for_commits_and_ends_in_one_write_without_them() {
+        let (leisure, file) = (Leisure::default(), Asked::default());
+        leisure.write_durable(&file, 7, &vec![0; 2 * PIECE * QUIET as usize]).expect("written");
+        let piece =
+            |n: u32| (7 + u64::from(n) * PIECE as u64, Some(if n < QUIET { RESTS } else { 0 }));
+        assert_eq!(file.take(), (0..=QUIET).map(piece).collect::<Vec<_>>());
     }
 
     #[test]

@@ -194,7 +194,7 @@ impl Log {
             Some(file) => file.clone(),
             None => {
                 next_name += 1;
-                let file = create(&*disk, &dir, next_name - 1, file_bytes)?;
+                let file = create(&*disk, &dir, next_name - 1, file_bytes, recipes::AT_ONCE)?;
                 spare.push(file.clone());
                 file
             }
@@ -329,7 +329,7 @@ impl Log {
 
     fn make(&mut self, bytes: u64) -> Result<LogFile, LogError> {
         self.next_name += 1;
-        let made = create(&*self.disk, &self.dir, self.next_name - 1, bytes);
+        let made = create(&*self.disk, &self.dir, self.next_name - 1, bytes, recipes::AT_ONCE);
         made.map_err(|error| match error.kind {
             ErrorKind::Full => LogError::NoRoom(error),
             _ => LogError::Failed(error),
@@ -403,6 +403,7 @@ pub(crate) fn create(
     dir: &std::path::Path,
     name: u64,
     bytes: u64,
+    write: recipes::Write<'_>,
 ) -> Result<LogFile, DiskError> {
     let name = format!("{name:08}.log");
     let path = dir.join(&name);
@@ -413,7 +414,7 @@ pub(crate) fn create(
         let (operation, kind) = (Operation::Allocate, ErrorKind::Full);
         return Err(DiskError { operation, path, offset: 0, kind, detail });
     }
-    match recipes::create_zeroed(disk, &path, bytes) {
+    match recipes::create_zeroed(disk, &path, bytes, write) {
         Ok(file) => Ok(LogFile { file, name, bytes }),
         Err(error) => {
             if error.kind == ErrorKind::Full {
