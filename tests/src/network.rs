@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{Read as _, Write as _};
 use std::net::{Shutdown, TcpListener, TcpStream};
+use std::os::fd::FromRawFd as _;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
@@ -161,7 +162,8 @@ impl State {
     }
 
     fn is_cut(&self, call: &Call) -> bool {
-        self.cut().iter().any(|(who, from)| match from {
+        let cut = self.cut().clone(); // no other connection waits while a caller is looked for
+        cut.iter().any(|(who, from)| match from {
             None => who == call.to || self.caller(call) == Some(who),
             Some(from) => *from == call.to && self.caller(call) == Some(who),
         })
@@ -225,10 +227,8 @@ impl Call {
 /// The process of the cluster that holds the other end.
 fn caller_name(dir: &std::path::Path, caller: &TcpStream) -> Option<String> {
     let (caller, relay) = (caller.peer_addr().ok()?, caller.local_addr().ok()?);
-    let ends = format!("0100007F:{:04X} 0100007F:{:04X}", caller.port(), relay.port());
-    let table = std::fs::read_to_string("/proc/net/tcp").ok()?;
-    let line = table.lines().find(|line| line.contains(&ends))?;
-    let socket = PathBuf::from(format!("socket:[{}]", line.split_whitespace().nth(9)?));
+    let inode = socket_inode(caller.port(), relay.port()).expect("the kernel tells of sockets")?;
+    let socket = PathBuf::from(format!("socket:[{inode}]"));
     let holds = |pid: &str| {
         let mut open = std::fs::read_dir(format!("/proc/{pid}/fd")).into_iter().flatten().flatten();
         open.any(|file| std::fs::read_link(file.path()).is_ok_and(|target| target == socket))
@@ -243,4 +243,40 @@ fn caller_name(dir: &std::path::Path, caller: &TcpStream) -> Option<String> {
         }
     }
     None
+}
+
+/// The inode of the loopback socket between these ports, while a process has it open. It is asked for by itself
+/// (`sock_diag(7)`): on a busy machine callers give up sooner than all of `/proc/net/tcp` is read, and call again.
+fn socket_inode(from: u16, to: u16) -> std::io::Result<Option<u32>> {
+    const BY_FAMILY: [u8; 2] = 20u16.to_ne_bytes();
+    const LOOPBACK: [u8; 16] = (0x7f00_0001u128 << 96).to_be_bytes();
+    /// Of `idiag_inode` in an answer.
+    const INODE_AT: usize = 84;
+    let request: [&[u8]; 12] = [
+        &72u32.to_ne_bytes(), // `nlmsghdr`: length, type, flags, sequence and sender
+        &BY_FAMILY,
+        &(libc::NLM_F_REQUEST as u16).to_ne_bytes(),
+        &[0; 8],
+        &[libc::AF_INET as u8, libc::IPPROTO_TCP as u8, 0, 0], // `inet_diag_req_v2`
+        &[0xff; 4],                                            // in any state
+        &from.to_be_bytes(),
+        &to.to_be_bytes(),
+        &LOOPBACK,
+        &LOOPBACK,
+        &[0; 4],    // on any interface
+        &[0xff; 8], // with any cookie
+    ];
+    let kind = libc::SOCK_DGRAM | libc::SOCK_CLOEXEC;
+    // SAFETY: a new descriptor has no other owner.
+    let mut kernel = unsafe {
+        match libc::socket(libc::AF_NETLINK, kind, libc::NETLINK_SOCK_DIAG) {
+            -1 => return Err(std::io::Error::last_os_error()),
+            fd => std::fs::File::from_raw_fd(fd),
+        }
+    };
+    kernel.write_all(&request.concat())?;
+    let mut answer = [0; INODE_AT + 4];
+    let is_found = kernel.read(&mut answer)? == answer.len() && answer[4..6] == BY_FAMILY;
+    let inode = answer.last_chunk().map(|inode| u32::from_ne_bytes(*inode));
+    Ok(inode.filter(|inode| is_found && *inode != 0))
 }
