@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use anyhow::{Result, ensure};
+use anyhow::{Result, bail};
 use postgres::Client;
 
 use crate::Cluster;
@@ -38,7 +38,12 @@ pub fn wait_for_sessions(
                    where state = 'active' and query like $1 and wait_event = any($2)";
     let began = Instant::now();
     while client.query_one(waiting, &[&statement, &events])?.get::<_, i64>(0) != count {
-        ensure!(began.elapsed() < PATIENCE, "`{statement}` does not wait for {events:?}");
+        if began.elapsed() >= PATIENCE {
+            let sessions =
+                "select array_agg((query, state, wait_event))::text from pg_stat_activity";
+            let sessions: String = client.query_one(sessions, &[])?.get(0);
+            bail!("`{statement}` does not wait for {events:?}: {sessions}");
+        }
         std::thread::sleep(Duration::from_millis(10));
     }
     Ok(())

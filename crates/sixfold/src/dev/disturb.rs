@@ -36,6 +36,11 @@ pub(crate) fn kill(layout: &Layout, name: &str, signal: SignalName) -> anyhow::R
         SignalName::Term => (Some(STOPPED_WITHIN), terminate(member, layout, &saved)?),
     };
     println!("sent {} to {name} ({count} processes)", format!("{signal:?}").to_uppercase());
+    // A process's other threads work on until the one that takes the signal has had a processor.
+    let running = || look().into_iter().filter(|process| !process.is_stopped()).collect();
+    if matches!(signal, SignalName::Stop) && !wait_gone(KILLED_WITHIN, running) {
+        eprintln!("{name} does not stand still yet; it will when its system calls return");
+    }
     if let Some(limit) = limit
         && !wait_gone(limit, look)
     {
