@@ -18,14 +18,15 @@ use types::Engine;
 use wire::{Speaker, Welcome};
 
 use crate::config::NodeConfig;
-use crate::lines::Lines;
-use crate::log_loop::{LogLoop, Parts};
-use crate::mail::{self, Mail, Post};
+use crate::log::event_loop::{LogLoop, Parts};
 use crate::metrics::NodeMetrics;
-use crate::reader::Reader;
+use crate::net::channels::{self, Mail, Post};
+use crate::net::connections::Lines;
+use crate::read::event_loop::Reader;
+use crate::repair::{check, scrub, segment_copy};
 use crate::shared::Shared;
 use crate::start::{self, Addresses, Started};
-use crate::{background, check, hydrate, registrar, scrub};
+use crate::{heartbeat, maintenance};
 
 /// Why and whether a node has ended.
 #[derive(Default)]
@@ -135,7 +136,7 @@ impl Node {
             .collect::<Result<_, _>>()
             .context("cannot create an event loop")?;
         let wakers = loops.iter().map(Lines::waker).collect::<Result<_, _>>();
-        let (post, boxes) = mail::boxes(wakers.context("cannot create an event loop's waker")?);
+        let (post, boxes) = channels::boxes(wakers.context("cannot create an event loop's waker")?);
         let stopper = Stopper {
             shared: Arc::clone(&shared),
             post: post.clone(),
@@ -143,7 +144,7 @@ impl Node {
             sleepers: Arc::default(),
         };
         let mut node = Node { address, http, stopper, threads: Vec::new() };
-        let (hydrator, orders) = hydrate::orders();
+        let (hydrator, orders) = segment_copy::orders();
         let mut loops = loops.into_iter().zip(boxes).enumerate();
         if let Some((_, (lines, mail))) = loops.next() {
             let (shared, post) = (Arc::clone(&shared), post.clone());
@@ -156,22 +157,22 @@ impl Node {
             let reader = Reader::new(at, Arc::clone(&shared), lines, post.clone(), mail);
             node.spawn(&format!("read-{at}"), move || reader.run())?;
         }
-        for at in 0..hydrate::COPIES_MAX {
+        for at in 0..segment_copy::COPIES_MAX {
             let (with, mailbox, orders) = (Arc::clone(&shared), post.clone(), orders.clone());
             node.spawn(&format!("hydrate-{at}"), move || {
-                hydrate::run(&with, &mailbox, &orders);
+                segment_copy::run(&with, &mailbox, &orders);
                 Ok(())
             })?;
         }
         let (with, hold) = (Arc::clone(&shared), config.hold_background);
         let mailbox = post.clone();
-        node.spawn("background", move || background::run(&with, &mailbox, hold))?;
+        node.spawn("background", move || maintenance::run(&with, &mailbox, hold))?;
         let (with, interval) = (Arc::clone(&shared), config.scrub_interval);
         let mailbox = post.clone();
         node.spawn("scrub", move || scrub::run(&with, &mailbox, &desk, interval))?;
         let stopper = node.stopper();
         node.spawn_detached("registrar", move || {
-            let outcome = registrar::run(&shared, &post, &client, &registration, registered);
+            let outcome = heartbeat::run(&shared, &post, &client, &registration, registered);
             if let Err(error) = outcome {
                 tracing::error!(reason = format!("{error:#}"), "the node ends");
                 stopper.finish(Err(error));

@@ -11,8 +11,8 @@ use segstore::{Store, Usage};
 use types::{Lsn, SegmentId};
 use wire::{Refusal, SegmentReport};
 
+use crate::log::writers::Writers;
 use crate::metrics::NodeMetrics;
-use crate::writers::Writers;
 
 type Accounts = BTreeMap<SegmentId, Arc<Mutex<SegmentReport>>>;
 

@@ -10,8 +10,8 @@ use segstore::{Chain, Export};
 use types::{Lsn, PageKey, SegmentId};
 use wire::{Message, PageAnswer, Refusal};
 
-use crate::lines::LineId;
-use crate::mail::ChainJob;
+use crate::net::channels::ChainJob;
+use crate::net::connections::LineId;
 use crate::shared::Shared;
 
 /// Bytes of pages in one answer; what is beyond fails and is asked for again.

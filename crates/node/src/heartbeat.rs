@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use anyhow::Context as _;
 use registry::{Client, NodeRegistered, NodeRegistration, ProblemCode};
 
-use crate::mail::{LOG_LOOP, Mail, Post};
+use crate::net::channels::{LOG_LOOP, Mail, Post};
 use crate::shared::Shared;
 
 const INTERVAL: Duration = Duration::from_secs(1);

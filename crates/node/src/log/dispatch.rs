@@ -14,10 +14,10 @@ use registry::{Member, SegmentPlace};
 use types::{Epoch, GroupId, Holder, MembershipEpoch, NodeId, SegmentId, VolumeId};
 use wire::{Message, Peer, Refusal, SegmentSpec};
 
-use crate::lines::LineId;
-use crate::log_loop::LogLoop;
-use crate::mail::{Asker, LOG_LOOP, Mail};
-use crate::serve;
+use crate::log::event_loop::LogLoop;
+use crate::net::channels::{Asker, LOG_LOOP, Mail};
+use crate::net::connections::LineId;
+use crate::read::handlers;
 
 impl LogLoop {
     /// Handles what one line said in this turn.
@@ -28,7 +28,7 @@ impl LogLoop {
             }
             return;
         }
-        let reads = messages.first().is_some_and(|(_, message)| serve::is_read(message));
+        let reads = messages.first().is_some_and(|(_, message)| handlers::is_read(message));
         if reads && !self.log_lines.contains(&line) {
             return self.hand_over(line, messages);
         }
@@ -55,7 +55,7 @@ impl LogLoop {
             let own = "files are read on a connection that begins with AskManifest".to_owned();
             return self.refuse(from, Refusal::Malformed(own));
         }
-        if serve::is_read(&message) {
+        if handlers::is_read(&message) {
             if !self.post.post(self.reader_of(from.line), Mail::Ask { from, message }) {
                 let busy = "the readers are too far behind; ask another node".to_owned();
                 self.refuse(from, Refusal::Malformed(busy));

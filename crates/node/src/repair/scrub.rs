@@ -13,10 +13,10 @@ use anyhow::Context as _;
 use segstore::{Damage, Scrub};
 use types::SegmentId;
 
-use crate::background::yield_to_everybody;
-use crate::check::{Check, Desk};
-use crate::mail::{LOG_LOOP, Mail, Post};
-use crate::mend::{self, Forgotten};
+use crate::maintenance::yield_to_everybody;
+use crate::net::channels::{LOG_LOOP, Mail, Post};
+use crate::repair::check::{Check, Desk};
+use crate::repair::pages::{self, Forgotten};
 use crate::shared::Shared;
 
 /// Bytes read in a step, about.
@@ -129,10 +129,11 @@ impl Medic {
             }
             self.again.remove(&segment);
             let surveyed = match self.surveyed.insert(segment) {
-                true => mend::survey(shared, segment),
+                true => pages::survey(shared, segment),
                 false => Ok(()),
             };
-            if let Err(error) = surveyed.and_then(|()| mend::mend(shared, segment, self.failed)) {
+            if let Err(error) = surveyed.and_then(|()| pages::repair(shared, segment, self.failed))
+            {
                 if shared.store.poisoned().is_some() {
                     return Err(error).context("mend a segment");
                 }

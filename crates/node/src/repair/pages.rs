@@ -49,7 +49,7 @@ pub(crate) fn survey(shared: &Shared, segment: SegmentId) -> anyhow::Result<()> 
 
 /// Gets what is damaged from peers and has background work put it in place. Nothing is done when a mend
 /// is under way. Which peer is asked first depends on the turn.
-pub(crate) fn mend(shared: &Shared, segment: SegmentId, turn: usize) -> anyhow::Result<()> {
+pub(crate) fn repair(shared: &Shared, segment: SegmentId, turn: usize) -> anyhow::Result<()> {
     let Some(mut mend) = shared.store.begin_mend(segment)? else { return Ok(()) };
     match fetch(shared, &mut mend, turn) {
         Ok(pages) => {

@@ -23,17 +23,17 @@ use protocol::{Input, Output, Segment};
 use types::{Epoch, History, Lsn, MembershipEpoch, NodeId, SegmentId, Span, VolumeId};
 use wire::{Message, SegmentSpec};
 
-use crate::asks::Asks;
-use crate::given_away::GivenAway;
-use crate::hydrate::{Hydrator, Order};
-use crate::lines::{LineId, Lines};
-use crate::mail::{Asker, ChainJob, LOG_LOOP, Mail, Post};
+use crate::log::fairness::Turns;
+use crate::log::tombstones::GivenAway;
+use crate::log::write_buffer::Unwritten;
 use crate::metrics::SegmentGauges;
-use crate::pace::Pace;
-use crate::peers::Peers;
+use crate::net::channels::{Asker, ChainJob, LOG_LOOP, Mail, Post};
+use crate::net::connections::{LineId, Lines};
+use crate::net::peers::Peers;
+use crate::net::requests::Asks;
+use crate::repair::gossip::Pace;
+use crate::repair::segment_copy::{Hydrator, Order};
 use crate::shared::Shared;
-use crate::turns::Turns;
-use crate::unwritten::Unwritten;
 
 /// A writer that spoke less than this ago will do so again.
 const FED: Duration = Duration::from_secs(1);

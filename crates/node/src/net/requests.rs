@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use crate::mail::Asker;
+use crate::net::channels::Asker;
 
 /// Requests remembered: more than all writers' windows hold, in batches.
 const REMEMBERED: usize = 1 << 17;

@@ -14,7 +14,7 @@ use registry::SegmentPlace;
 use types::{Lsn, MembershipEpoch, NodeId, SegmentId, VolumeId};
 use wire::{Message, SegmentReport};
 
-use crate::lines::LineId;
+use crate::net::connections::LineId;
 
 /// Letters a box holds.
 const LETTERS_MAX: usize = 8192;

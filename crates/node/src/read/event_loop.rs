@@ -6,9 +6,9 @@ use std::sync::mpsc::Receiver;
 use link::LinkError;
 use wire::{Message, frame};
 
-use crate::lines::{LineId, Lines};
-use crate::mail::{Asker, LOG_LOOP, Mail, Post};
-use crate::serve::{self, Exports};
+use crate::net::channels::{Asker, LOG_LOOP, Mail, Post};
+use crate::net::connections::{LineId, Lines};
+use crate::read::handlers::{self, Exports};
 use crate::shared::Shared;
 
 /// Bytes of questions read in one turn.
@@ -71,11 +71,12 @@ impl Reader {
                     }
                 }
                 Mail::Ask { from, message } => {
-                    let answer = serve::answer(&self.shared, &mut self.exports, from.line, message);
+                    let answer =
+                        handlers::answer(&self.shared, &mut self.exports, from.line, message);
                     self.answer(from, &answer);
                 }
                 Mail::Chain { to, job } => {
-                    let answer = serve::chain(&self.shared, job);
+                    let answer = handlers::chain(&self.shared, job);
                     self.answer(to, &answer);
                 }
                 Mail::Answer { line, bytes } => self.lines.send_bytes(line, bytes),
@@ -94,8 +95,8 @@ impl Reader {
     }
 
     fn take(&mut self, line: LineId, request: u64, message: Message) {
-        if serve::is_read(&message) {
-            let answer = serve::answer(&self.shared, &mut self.exports, line, message);
+        if handlers::is_read(&message) {
+            let answer = handlers::answer(&self.shared, &mut self.exports, line, message);
             self.lines.send(line, request, &answer);
             return;
         }

@@ -11,7 +11,7 @@ use registry::SegmentPlace;
 use types::{NodeId, SegmentId};
 use wire::{Message, SegmentSpec};
 
-use crate::lines::{LineId, Lines};
+use crate::net::connections::{LineId, Lines};
 
 /// After a failure, a peer is left alone for this long.
 const LEAVE_ALONE: Duration = Duration::from_millis(500);

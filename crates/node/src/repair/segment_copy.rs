@@ -19,8 +19,8 @@ use segstore::{Install, StoreError, Want};
 use types::{History, Lsn, MembershipEpoch, NodeId, SegmentId};
 use wire::{Message, SegmentReport};
 
-use crate::background::yield_to_everybody;
-use crate::mail::{LOG_LOOP, Mail, Post};
+use crate::maintenance::yield_to_everybody;
+use crate::net::channels::{LOG_LOOP, Mail, Post};
 use crate::shared::Shared;
 
 const TIMEOUT: Duration = Duration::from_secs(10);

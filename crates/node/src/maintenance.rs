@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 
-use crate::mail::{LOG_LOOP, Mail, Post};
+use crate::net::channels::{LOG_LOOP, Mail, Post};
 use crate::shared::Shared;
 
 /// Rest when there is nothing to do.

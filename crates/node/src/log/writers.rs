@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use registry::WriterHeard;
 use types::{Epoch, VolumeId};
 
-use crate::lines::LineId;
+use crate::net::connections::LineId;
 
 /// A writer that has hung up is told of for so long.
 const TOLD_FOR: Duration = Duration::from_secs(60);

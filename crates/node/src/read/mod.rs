@@ -1,0 +1,4 @@
+//! The read path: threads that serve pages, scans, log ranges and files.
+
+pub(crate) mod event_loop;
+pub(crate) mod handlers;

@@ -1,0 +1,10 @@
+//! Finding missing or corrupt data and fetching it from peers.
+//!
+//! Reading order: [`gossip`] (when to fill gaps in the log), [`segment_copy`] (whole segments),
+//! [`scrub`] and [`check`] (periodic and on-demand verification), [`pages`] (corrupt blocks).
+
+pub(crate) mod check;
+pub(crate) mod gossip;
+mod pages;
+pub(crate) mod scrub;
+pub(crate) mod segment_copy;
