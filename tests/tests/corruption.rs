@@ -212,7 +212,7 @@ fn yesterdays_segment_directories_put_back_are_noticed_and_rebuilt() -> Result<(
     cluster.start("b1")?;
     cluster.wait_until("all members are healthy", healthy)?;
     let said = log_of(&cluster, "b1")?;
-    ensure!(said.contains("an earlier copy of its directory was put back"), "{said}");
+    ensure!(said.contains("its directory was restored from an older copy"), "{said}");
     check(&cluster, ledger)
 }
 
@@ -291,7 +291,7 @@ fn a_torn_tail_is_the_end_of_the_log_and_what_is_lost_before_it_is_rebuilt() -> 
     let cluster = cluster(NEVER)?;
     let ledger = Ledger::start(cluster.port(), 0, 4);
     ledger.wait_for_progress(50, PATIENCE)?;
-    let rebuilt = "it is rebuilt from its peers";
+    let rebuilt = "rebuilding it from its peers";
     for (node, structure) in [
         ("a1", Structure::LogTail),
         ("b1", Structure::LogMiddle),

@@ -51,14 +51,18 @@ impl Client {
             .set_read_timeout(Some(timeout))
             .and_then(|()| stream.set_write_timeout(Some(timeout)))
             .map_err(io("cannot set up the connection to"))?;
-        (&stream).write_all(&frame::encode_hello(&party.hello())).map_err(io("cannot greet"))?;
+        (&stream)
+            .write_all(&frame::encode_hello(&party.hello()))
+            .map_err(io("cannot send the handshake to"))?;
         let mut decoder = Decoder::new();
         let mut scratch = vec![0; READ_BYTES];
         let answer = fill(&stream, &mut decoder, &mut scratch, &peer)?;
         let welcome = match answer {
             Frame::Welcome(welcome) => welcome,
             Frame::Refusal(refusal) => return Err(LinkError::Refused { peer, refusal }),
-            _ => return Err(LinkError::Unexpected { peer, what: "a message before its welcome" }),
+            _ => {
+                return Err(LinkError::Unexpected { peer, what: "a message before the handshake" });
+            }
         };
         LinkError::unless_wanted(node, &welcome, address)?;
         decoder.established();

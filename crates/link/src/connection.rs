@@ -270,7 +270,7 @@ impl Connection {
         // Fits any socket buffer; if it is not sent, the close says it less politely.
         match self.stream.write_all(&frame::encode_refusal(&refusal)) {
             Ok(()) => LinkError::TurnedAway { peer, refusal },
-            Err(source) => self.io("cannot answer", source),
+            Err(source) => self.io("cannot reply to", source),
         }
     }
 
@@ -284,7 +284,7 @@ impl Connection {
                 Ok(count) => self.greeting.advance(count),
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
                 Err(error) if not_yet(&error) => return Ok(Sent::Blocked),
-                Err(source) => return Err(self.io("cannot greet", source)),
+                Err(source) => return Err(self.io("cannot send the handshake to", source)),
             }
         }
         if self.peer.is_none() && !self.queue.is_empty() {

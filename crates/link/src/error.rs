@@ -33,7 +33,7 @@ pub enum LinkError {
         peer: String,
     },
     /// The peer sent what breaks the format.
-    #[error("{peer} sent bytes that are not understood: {source}")]
+    #[error("protocol error from {peer}: {source}")]
     Wire {
         /// Who.
         peer: String,
@@ -50,7 +50,7 @@ pub enum LinkError {
         refusal: Refusal,
     },
     /// Another node answers at the address: two must never count as one, nor one as two.
-    #[error("node {found} answers at {address}, not {wanted}")]
+    #[error("expected node {wanted} at {address} but found {found}; check the nodes' addresses")]
     Stranger {
         /// Where.
         address: String,
@@ -60,7 +60,7 @@ pub enum LinkError {
         wanted: NodeId,
     },
     /// The peer was turned away by us.
-    #[error("turned {peer} away: {refusal}")]
+    #[error("rejected connection from {peer}: {refusal}")]
     TurnedAway {
         /// Who.
         peer: String,
@@ -68,7 +68,7 @@ pub enum LinkError {
         refusal: Refusal,
     },
     /// A frame that has no place where it came.
-    #[error("{peer} sent {what} out of turn")]
+    #[error("protocol error: {peer} sent {what} unexpectedly")]
     Unexpected {
         /// Who.
         peer: String,

@@ -37,5 +37,7 @@ pub fn configure(socket: &impl AsFd) -> io::Result<()> {
 pub fn resolve(address: &str) -> Result<SocketAddr, LinkError> {
     let bad = |source| LinkError::Address { address: address.to_owned(), source };
     let mut found = address.to_socket_addrs().map_err(bad)?;
-    found.next().ok_or_else(|| bad(io::Error::new(io::ErrorKind::NotFound, "no address for it")))
+    found
+        .next()
+        .ok_or_else(|| bad(io::Error::new(io::ErrorKind::NotFound, "the name has no address")))
 }

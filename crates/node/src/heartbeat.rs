@@ -43,7 +43,9 @@ pub(crate) fn run(
             }
             // Told again as long as anything is left: a letter that is lost does no harm.
             if !deleted.is_empty() && !post.post(LOG_LOOP, Mail::Deleted(deleted)) {
-                tracing::debug!("the log loop will be told of deleted volumes again");
+                tracing::debug!(
+                    "log queue is full; deleted volumes will be dropped after the next heartbeat"
+                );
             }
         }
         rest(shared, INTERVAL);
@@ -68,17 +70,17 @@ pub(crate) fn run(
             Ok(registered) => {
                 taken = true;
                 if !reachable {
-                    tracing::info!(control = client.address(), "control plane is back");
+                    tracing::info!(control = client.address(), "reconnected to the control plane");
                 }
                 reachable = true;
                 answer = Some(registered);
             }
             Err(error) if error.code() == Some(ProblemCode::OlderDisk) => {
-                return Err(error).context("the control plane does not take this node any more");
+                return Err(error).context("the control plane no longer accepts this node");
             }
             Err(error) => {
                 if reachable {
-                    tracing::warn!(%error, "not registered; serving on, will keep trying");
+                    tracing::warn!(%error, "heartbeat to the control plane failed; still serving, will retry");
                 }
                 reachable = false;
             }

@@ -38,12 +38,12 @@ pub(crate) fn run(shared: &Arc<Shared>, post: &Post, hold: bool) -> anyhow::Resu
             Ok(true) => continue,
             Ok(false) => REST,
             Err(error) if shared.store.poisoned().is_some() => {
-                return Err(error).context("background work");
+                return Err(error).context("storage maintenance");
             }
             Err(error) => {
                 let why = Some(error.to_string());
                 if said != why {
-                    tracing::warn!(%error, "background work stopped short; it will be tried again");
+                    tracing::warn!(%error, "storage maintenance failed; will retry");
                 }
                 said = why;
                 REST_AFTER_ERROR

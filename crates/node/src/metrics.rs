@@ -75,55 +75,72 @@ impl NodeMetrics {
         let scl: Family<Labels, Gauge> = Family::default();
         let full: Family<Labels, Gauge> = Family::default();
         metrics.register(|registry| {
-            registry.register("segment_scl_lsn", "Complete and durable to here", scl.clone());
-            registry.register("segment_full", "1 when it votes and serves", full.clone());
+            registry.register(
+                "segment_scl_lsn",
+                "Segment complete LSN: the log is durable without gaps up to this position",
+                scl.clone(),
+            );
+            registry.register(
+                "segment_full",
+                "1 when the segment counts toward quorums and serves reads, 0 while it is rebuilt",
+                full.clone(),
+            );
         });
         let store = StoreGauges {
-            log_bytes: metrics.gauge("node_log_bytes", "Hot log in use"),
+            log_bytes: metrics.gauge("node_log_bytes", "Bytes of hot log in use"),
             log_writes: metrics.gauge("node_log_writes", "Durable writes to the hot log"),
             log_written_bytes: metrics
                 .gauge("node_log_written_bytes", "Bytes written to the hot log, padding included"),
             flushed_bytes: metrics
                 .gauge("node_flushed_bytes", "Bytes of page files written by flushes"),
             merged_bytes: metrics
-                .gauge("node_merged_bytes", "Bytes of page files written by merges"),
-            cold_parts_max: metrics
-                .gauge("node_cold_parts_max", "Most parts from page files applied for one page"),
-            unflushed_bytes: metrics.gauge("node_unflushed_bytes", "Parts not yet in page files"),
-            files: metrics.gauge("node_page_files", "Page files"),
+                .gauge("node_merged_bytes", "Bytes of page files written by compaction"),
+            cold_parts_max: metrics.gauge(
+                "node_cold_parts_max",
+                "Most log records read from page files to build one page",
+            ),
+            unflushed_bytes: metrics.gauge(
+                "node_unflushed_bytes",
+                "Bytes of log records not yet flushed to page files",
+            ),
+            files: metrics.gauge("node_page_files", "Number of page files"),
             file_bytes: metrics.gauge("node_page_file_bytes", "Bytes of page files"),
             images: metrics.gauge("node_images", "Page images in page files"),
-            deltas: metrics.gauge("node_deltas", "Unfolded parts in page files"),
-            engine_errors: metrics.gauge("node_engine_errors", "Chains that did not fold"),
-            damaged: metrics.gauge("node_damaged_segments", "Segments with damaged files"),
-            damage_found: metrics.gauge("node_damage_found", "Damaged places found"),
-            damage_mended: metrics.gauge("node_damage_mended", "Of those, mended"),
+            deltas: metrics
+                .gauge("node_deltas", "Log records in page files not yet applied to a page image"),
+            engine_errors: metrics
+                .gauge("node_engine_errors", "Pages whose redo failed during flush or compaction"),
+            damaged: metrics.gauge("node_damaged_segments", "Segments with corrupt files"),
+            damage_found: metrics.gauge("node_damage_found", "Corruptions detected"),
+            damage_mended: metrics.gauge("node_damage_mended", "Corruptions repaired"),
         };
         NodeMetrics {
             batches: metrics.counter("node_batches", "Batches received"),
-            batch_bytes: metrics.counter("node_batch_bytes", "Bytes of parts received in batches"),
+            batch_bytes: metrics
+                .counter("node_batch_bytes", "Bytes of log records received in batches"),
             syncs: metrics.counter("node_syncs", "Durable writes for batches and state"),
             sync_seconds: metrics.seconds("node_sync_seconds", "Duration of a durable write"),
             ack_seconds: metrics
-                .seconds("node_ack_seconds", "From having read a batch to sending its answer"),
-            pages: metrics.counter("node_page_reads", "Pages asked for"),
-            page_failures: metrics.counter("node_page_failures", "Pages not served"),
+                .seconds("node_ack_seconds", "Time from receiving a batch to acknowledging it"),
+            pages: metrics.counter("node_page_reads", "Pages requested"),
+            page_failures: metrics.counter("node_page_failures", "Page reads that failed"),
             read_seconds: metrics.seconds("node_read_seconds", "Duration of a page request"),
             scans: metrics.counter("node_scans", "Scans"),
-            pulls: metrics.counter("node_gossip_pulls", "Questions to peers"),
-            filled_batches: metrics.counter("node_gossip_batches", "Batches got from peers"),
+            pulls: metrics.counter("node_gossip_pulls", "Gossip requests sent to peers"),
+            filled_batches: metrics
+                .counter("node_gossip_batches", "Batches received from peers by gossip"),
             hydrations: metrics.counter("node_hydrations", "Segments copied from a peer"),
             refusals: metrics.counter("node_refusals", "Requests refused"),
-            connections: metrics.gauge("node_connections", "Open connections of the log loop"),
+            connections: metrics
+                .gauge("node_connections", "Open connections, excluding read-only ones"),
             writer_waits: metrics.counter(
                 "node_writer_waits",
-                "Times that writers waited because background work, or a copy from a peer, was far behind",
+                "Times writes were throttled by a flush or segment copy backlog",
             ),
-            disk_full: metrics
-                .gauge("node_disk_full", "1 while the log waits for room on the disk"),
-            scrubs: metrics.counter("node_scrubs", "Passes over everything that is stored"),
-            scrubbed_bytes: metrics.counter("node_scrubbed_bytes", "Bytes checked by them"),
-            mend_failures: metrics.counter("node_mend_failures", "Mends to be tried again"),
+            disk_full: metrics.gauge("node_disk_full", "1 while writes are blocked by a full disk"),
+            scrubs: metrics.counter("node_scrubs", "Completed scrubs of all stored data"),
+            scrubbed_bytes: metrics.counter("node_scrubbed_bytes", "Bytes verified by scrubs"),
+            mend_failures: metrics.counter("node_mend_failures", "Failed repair attempts"),
             scl,
             full,
             store: Arc::new(store),

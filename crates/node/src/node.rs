@@ -1,7 +1,7 @@
 //! A running node: its threads, and how it ends.
 //!
 //! Threads: `log` (segments and hot log), `read-N` (pages), `hydrate-N`, `background`, `scrub`,
-//! `registrar`, `http`. A thread that fails ends the node with its reason: half a node would answer as if it
+//! `heartbeat`, `http`. A thread that fails ends the node with its reason: half a node would answer as if it
 //! were whole, and peers handle a dead one.
 
 use std::net::SocketAddr;
@@ -171,15 +171,15 @@ impl Node {
         let mailbox = post.clone();
         node.spawn("scrub", move || scrub::run(&with, &mailbox, &desk, interval))?;
         let stopper = node.stopper();
-        node.spawn_detached("registrar", move || {
+        node.spawn_detached("heartbeat", move || {
             let outcome = heartbeat::run(&shared, &post, &client, &registration, registered);
             if let Err(error) = outcome {
-                tracing::error!(reason = format!("{error:#}"), "the node ends");
+                tracing::error!(reason = format!("{error:#}"), "node is stopping after an error");
                 stopper.finish(Err(error));
             }
         })?;
         let (name, az) = (config.name, config.az);
-        tracing::info!(%name, %az, %address, cluster = %cluster, "node serves");
+        tracing::info!(%name, %az, %address, cluster = %cluster, "node is ready");
         Ok(node)
     }
 
@@ -192,7 +192,7 @@ impl Node {
         let thread = thread::Builder::new().name(name.to_owned()).spawn(move || {
             if let Err(error) = work() {
                 let reason = format!("{error:#}");
-                tracing::error!(thread = thread_name, reason, "the node ends");
+                tracing::error!(thread = thread_name, reason, "node is stopping after an error");
                 stopper.finish(Err(error));
             }
         });
@@ -271,7 +271,7 @@ impl Node {
 fn bind(listen: &str) -> anyhow::Result<TcpListener> {
     let address = link::resolve(listen)?;
     TcpListener::bind(address)
-        .with_context(|| format!("cannot listen at {listen}; free it or choose another"))
+        .with_context(|| format!("cannot listen on {listen}; free the port or change --listen"))
 }
 
 /// The address that others are told.
@@ -279,7 +279,7 @@ fn reached_at(config: &NodeConfig, bound: SocketAddr) -> anyhow::Result<String> 
     match &config.advertise {
         Some(advertise) => Ok(advertise.clone()),
         None if bound.ip().is_unspecified() => {
-            bail!("others cannot reach {bound}; say where they can (advertise), as host:port")
+            bail!("other hosts cannot connect to {bound}; set --advertise to this node's host:port")
         }
         None => Ok(bound.to_string()),
     }

@@ -50,7 +50,10 @@ pub(crate) fn start(
     let found = Identity::load(disk.as_ref(), &config.data_dir)?;
     if let Some(identity) = found.filter(|identity| identity.node != config.name) {
         let (dir, owner) = (config.data_dir.display(), identity.node);
-        bail!("{dir} is the data directory of node {owner}, not of {}; name another", config.name);
+        bail!(
+            "{dir} is the data directory of node {owner}, not of {}; check --name and --dir",
+            config.name
+        );
     }
     let incarnation = found.map_or_else(new_incarnation, |found| Ok(found.incarnation))?;
     let registration = NodeRegistration {
@@ -85,14 +88,14 @@ pub(crate) fn start(
                 .with_context(|| format!("cannot create a store in {}", dir.display()))?;
             (identity, store, Vec::new())
         }
-        (None, None) => bail!("stopped before the control plane told the cluster"),
+        (None, None) => bail!("stopped before the first registration with the control plane"),
     };
     if registered.is_some() {
         // Before anything is acknowledged in this life of the log. Whoever does not answer now is told
         // with the next heartbeat.
         let news = NodeRegistration { log_life: Some(store.life()), ..registration.clone() };
         if let Err(error) = client.register_node(&news) {
-            tracing::warn!(%error, "the log's new life is not told yet");
+            tracing::warn!(%error, "cannot report the new log generation to the control plane");
         }
     }
     let segments = restored.into_iter().map(|one| restore(&identity, one)).collect();
@@ -113,15 +116,15 @@ fn introduce(
                 return Ok(Some(registered));
             }
             Err(error) if !error.is_temporary() => {
-                return Err(error).context("the control plane does not take this node");
+                return Err(error).context("the control plane rejected this node");
             }
             Err(error) if registration.cluster.is_some() => {
-                tracing::warn!(%error, "not registered; serving what the directory knows");
+                tracing::warn!(%error, "cannot register with the control plane; serving the segments on disk");
                 return Ok(None);
             }
             Err(error) => {
                 if !told {
-                    tracing::warn!(%error, "waiting for the control plane to tell the cluster");
+                    tracing::warn!(%error, "waiting for the control plane: a new node must register before it starts");
                 }
                 told = true;
                 thread::sleep(ASK_AGAIN);
@@ -141,7 +144,7 @@ fn once_there_is_room<T>(
         match open() {
             Err(error) if error.is_full() && !stopping() => {
                 if !told {
-                    tracing::error!(%error, "the disk has no room to open the store; waiting for some");
+                    tracing::error!(%error, "disk full: waiting for free space to open the store");
                 }
                 told = true;
                 thread::sleep(ASK_AGAIN);
@@ -166,7 +169,7 @@ fn check_cluster(ours: Option<ClusterId>, theirs: ClusterId) -> anyhow::Result<(
     match ours.filter(|ours| *ours != theirs) {
         Some(ours) => bail!(
             "the data directory belongs to cluster {ours}, the control plane runs cluster {theirs}; \
-             correct the one or the other"
+             check --dir and --control"
         ),
         None => Ok(()),
     }
@@ -176,9 +179,9 @@ fn restore(identity: &Identity, restored: RestoredSegment) -> (SegmentSpec, Segm
     let RestoredSegment { spec, state, flushed, held, damage } = restored;
     let (segment, parts, full) = (spec.segment, held.len(), state.full);
     if let Some(damage) = &damage {
-        tracing::warn!(%segment, damage, "segment is damaged; it is rebuilt from its peers");
+        tracing::warn!(%segment, damage, "segment is damaged; rebuilding it from its peers");
     }
-    tracing::info!(%segment, %flushed, parts, full, "segment restored");
+    tracing::info!(%segment, %flushed, parts, full, "segment opened");
     let segment = Segment::restore(identity.node, spec.clone(), state, flushed, held);
     (spec, segment)
 }

@@ -43,14 +43,14 @@ impl<'a> Reader<'a> {
 
     pub(crate) fn take(&mut self, count: usize) -> Result<&'a [u8], Malformed> {
         let end = self.at.checked_add(count).ok_or(Malformed("length"))?;
-        let taken = self.bytes.get(self.at..end).ok_or(Malformed("cut short"))?;
+        let taken = self.bytes.get(self.at..end).ok_or(Malformed("truncated"))?;
         self.at = end;
         Ok(taken)
     }
 
     pub(crate) fn fixed<const N: usize>(&mut self) -> Result<[u8; N], Malformed> {
         let taken = self.take(N)?;
-        Ok(*taken.first_chunk::<N>().ok_or(Malformed("cut short"))?)
+        Ok(*taken.first_chunk::<N>().ok_or(Malformed("truncated"))?)
     }
 
     pub(crate) fn byte(&mut self) -> Result<u8, Malformed> {
@@ -91,7 +91,7 @@ impl<'a> Reader<'a> {
     }
 
     pub(crate) fn text(&mut self) -> Result<&'a str, Malformed> {
-        std::str::from_utf8(self.bytes()?).map_err(|_| Malformed("not text"))
+        std::str::from_utf8(self.bytes()?).map_err(|_| Malformed("invalid UTF-8"))
     }
 }
 

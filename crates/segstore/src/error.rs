@@ -27,16 +27,16 @@ pub enum StoreError {
         why: String,
     },
     /// No such segment here.
-    #[error("segment {0} is not held here")]
+    #[error("segment {0} is not on this node")]
     NoSegment(SegmentId),
     /// The versions or parts asked for are no longer kept.
-    #[error("what is below {horizon} is no longer kept")]
+    #[error("data before LSN {horizon} is no longer retained")]
     Forgotten {
         /// Lowest position that can be asked for.
         horizon: Lsn,
     },
     /// A peer's files would take the place of some that hold more. It flushes on, and may be asked again.
-    #[error("a peer's files reach {peer}, those here {here}")]
+    #[error("the peer's page files (LSN {peer}) are older than the local ones (LSN {here})")]
     Outdated {
         /// Up to where the peer's go.
         peer: Lsn,

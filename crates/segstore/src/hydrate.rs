@@ -42,7 +42,7 @@ impl Export {
     pub fn read(&self, file: u64, offset: u64, length: u32) -> Result<Bytes, StoreError> {
         let found = self.files.iter().find(|known| known.meta.number == file);
         let found = found.ok_or_else(|| {
-            StoreError::Invalid(format!("file {file} is not in the manifest given out"))
+            StoreError::Invalid(format!("file {file} is not in the exported manifest"))
         })?;
         found.raw(offset, u64::from(length))
     }
@@ -157,7 +157,7 @@ impl Install {
         let Some((meta, file)) = self.targets.front().filter(|_| bytes.len() == want as usize)
         else {
             let found = bytes.len();
-            return Err(StoreError::Invalid(format!("{found} bytes came, {want} were wanted")));
+            return Err(StoreError::Invalid(format!("received {found} bytes, expected {want}")));
         };
         self.leisure.write(&**file, self.offset, bytes)?;
         self.claim.take(bytes.len() as u64);
@@ -192,10 +192,12 @@ fn length_at(file: &FileMeta, offset: u64) -> u32 {
 /// what is flushed, and nothing flushed beyond the durable point.
 fn check_claims(source: &Manifest) -> Result<(), StoreError> {
     layers::check(&source.files, source.flushed).map_err(|number| {
-        StoreError::Invalid(format!("file {number} of a copy is out of order"))
+        StoreError::Invalid(format!("file {number} of the copied manifest is out of order"))
     })?;
     if source.flushed > source.state.vdl.end || source.horizon > source.flushed {
-        return Err(StoreError::Invalid("a copy claims more than it can hold".to_owned()));
+        return Err(StoreError::Invalid(
+            "inconsistent positions in the copied manifest".to_owned(),
+        ));
     }
     Ok(())
 }
@@ -278,7 +280,9 @@ impl Store {
         self.sweep_dir(&segment)?;
         let needed = source.files.iter().fold(0, |sum: u64, file| sum.saturating_add(file.bytes));
         if !self.has_room(&segment, needed)? {
-            let what = format!("no room for {needed} bytes of files of segment {id} from a peer");
+            let what = format!(
+                "not enough free space to copy segment {id} from a peer: {needed} bytes needed"
+            );
             return Err(StoreError::Full(what));
         }
         let claim = self.claims.claim(needed);

@@ -50,10 +50,12 @@ impl Identity {
     pub fn load(disk: &dyn Disk, dir: &Path) -> Result<Option<Identity>, StoreError> {
         let path = dir.join("identity.json");
         let Some(content) = recipes::read_all(disk, &path)? else { return Ok(None) };
-        let damaged = || StoreError::Damaged {
+        let damaged = || {
+            StoreError::Damaged {
             what: path.display().to_string(),
-            why: "not a store's identity; wipe the directory, and its peers rebuild what it held"
+            why: "invalid identity file; empty the directory and the node will be rebuilt from its peers"
                 .to_owned(),
+        }
         };
         let text = std::str::from_utf8(&content).map_err(|_| damaged())?;
         match Identity::from_text(text).ok_or_else(damaged)? {

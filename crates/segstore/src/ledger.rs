@@ -44,7 +44,7 @@ impl Noted {
         let generation = reader.varint()?;
         let spec = get_spec(&mut reader)?;
         if spec.segment != segment || !reader.is_done() {
-            return Err(Malformed("note of another segment"));
+            return Err(Malformed("log entry belongs to another segment"));
         }
         Ok(Noted { origin, generation, spec })
     }

@@ -80,7 +80,7 @@ impl Manifest {
     }
 
     pub(crate) fn decode(segment: SegmentId, bytes: &[u8]) -> Result<Manifest, Malformed> {
-        let (content, crc) = bytes.split_last_chunk::<4>().ok_or(Malformed("cut short"))?;
+        let (content, crc) = bytes.split_last_chunk::<4>().ok_or(Malformed("truncated"))?;
         if *crc != crc32c::crc32c_append(codec::seed(segment, 0, 0), content).to_le_bytes() {
             return Err(Malformed("checksum"));
         }
@@ -114,12 +114,12 @@ impl Manifest {
             let from = match reader.byte()? {
                 0 => None,
                 1 => Some(reader.key()?),
-                _ => return Err(Malformed("kind of a file")),
+                _ => return Err(Malformed("unknown file type")),
             };
             files.push(FileMeta { from, ..file });
         }
         if !reader.is_done() {
-            return Err(Malformed("bytes after the manifest"));
+            return Err(Malformed("unexpected bytes after the manifest"));
         }
         Ok(Manifest {
             spec,

@@ -71,16 +71,16 @@ impl Mend {
         next: Option<PageKey>,
     ) -> Result<(), StoreError> {
         let (Some(range), Some(writer)) = (self.wanted.pop_front(), self.writer.as_mut()) else {
-            return Err(StoreError::Invalid("no page is wanted".to_owned()));
+            return Err(StoreError::Invalid("no page repair is in progress".to_owned()));
         };
         let upto = next.unwrap_or(range.end);
         let mut from = range.start;
         if upto <= from || upto > range.end {
-            return Err(StoreError::Invalid(format!("pages from {from} on end at {upto}")));
+            return Err(StoreError::Invalid(format!("pages starting at {from} end at {upto}")));
         }
         for (key, version, bytes) in pages {
             if key < from || key >= upto || version > self.read_point || version == Lsn::ZERO {
-                return Err(StoreError::Invalid(format!("page {key} at {version} is not wanted")));
+                return Err(StoreError::Invalid(format!("unexpected page {key} at {version}")));
             }
             from = crate::pages::bad::after(&key);
             // It stands after whatever the last record did.
@@ -141,7 +141,7 @@ impl Store {
         let Mend { segment, places, holes, read_point, wanted, writer } = mend;
         if let Some(range) = wanted.front() {
             let from = range.start;
-            return Err(StoreError::Invalid(format!("pages from {from} on have not come")));
+            return Err(StoreError::Invalid(format!("pages starting at {from} were not received")));
         }
         let mut work = self.work();
         let file = match writer {

@@ -132,20 +132,20 @@ impl Store {
     pub(crate) fn read_run(&self, id: SegmentId, run: &Run) -> Result<Batch, StoreError> {
         let damaged = |why: String| StoreError::Damaged {
             what: format!(
-                "batch of segment {id} in log life {} at offset {}",
+                "batch of segment {id} in log generation {} at offset {}",
                 run.location.life, run.location.offset
             ),
             why,
         };
         let file = self.lives.get(run.location.life);
-        let file = file.ok_or_else(|| damaged("its file is gone".to_owned()))?;
+        let file = file.ok_or_else(|| damaged("its file is missing".to_owned()))?;
         let mut raw = vec![0; run.location.length as usize];
         file.file.read_at(run.location.offset, &mut raw)?;
         let mut batch =
             Batch::decode(Bytes::from(raw)).map_err(|error| damaged(error.to_string()))?;
         let header = &batch.header;
         if header.segment != id || header.base != run.base || header.epoch != run.epoch {
-            return Err(damaged("another batch lies there".to_owned()));
+            return Err(damaged("found a different batch at that offset".to_owned()));
         }
         batch.parts.retain(|part| part.meta.span.end <= run.last);
         batch.header.last = run.last;

@@ -116,7 +116,7 @@ fn load_segment(
         let whole = PageFile::open(disk, dir, binding, *meta);
         match whole.and_then(|file| Ok((file.length()? == meta.bytes).then_some(file))) {
             Ok(Some(file)) => files.push(Arc::new(file)),
-            Ok(None) => damage = Some(format!("page file {} is cut short", meta.number)),
+            Ok(None) => damage = Some(format!("page file {} is truncated", meta.number)),
             Err(error) => damage = Some(error.to_string()),
         }
     }
@@ -252,7 +252,7 @@ fn reconcile(
                 let dir = dir.join(dir_name(*id));
                 recipes::create_dir(disk, &dir)?;
                 let mut opening = opening(*id, &dir, blank(noted.spec.clone()), Vec::new());
-                opening.damage = Some(format!("{} is gone", dir.display()));
+                opening.damage = Some(format!("{} is missing", dir.display()));
                 opening.hold_against(noted);
                 segments.insert(*id, opening);
             }
@@ -261,7 +261,7 @@ fn reconcile(
     for opening in segments.values_mut().filter(|opening| !notes.contains_key(&opening.id)) {
         // Only what was being added when the store was cut off has no note.
         if opening.manifest.origin.life + 1 < last_life {
-            opening.begin_again("the log does not know it any more".to_owned());
+            opening.begin_again("the log has no record of this segment".to_owned());
         }
     }
     Ok(())
@@ -291,7 +291,7 @@ impl Opening {
         let damaged = self.manifest.generation == 0;
         let earlier = !damaged && !noted.is_met_by(&self.manifest);
         if earlier {
-            self.begin_again("an earlier copy of its directory was put back".to_owned());
+            self.begin_again("its directory was restored from an older copy".to_owned());
         }
         if damaged || earlier {
             let membership = &mut self.index.state.membership;
@@ -312,7 +312,7 @@ impl Opening {
             }
         }
         if (*covered).max(*state_at).max(*origin) > end {
-            let what = "the log ends before what the manifest says was in it".to_owned();
+            let what = "the log ends before the position recorded in the manifest".to_owned();
             self.damage.get_or_insert(what);
         }
         // Places beyond the end will be given out again, to other entries.
@@ -332,7 +332,7 @@ impl Opening {
         if position <= self.manifest.origin {
             return Ok(());
         }
-        let place = || format!("log life {} at offset {}", location.life, location.offset);
+        let place = || format!("log generation {} at offset {}", location.life, location.offset);
         match entry.kind {
             Kind::Batch => {
                 let batch = Batch::decode(entry.payload.clone())

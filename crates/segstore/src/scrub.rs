@@ -135,7 +135,7 @@ impl Store {
                 scrub.log.files += 1;
                 let path = self.log_dir().join(&life.file.name);
                 if self.disk.open(&path, Mode::Read).is_err_and(|e| e.kind == ErrorKind::Missing) {
-                    self.lives.note_damage(number, format!("{} is gone", path.display()));
+                    self.lives.note_damage(number, format!("{} is missing", path.display()));
                     scrub.log.damaged += 1;
                     return Ok(true);
                 }

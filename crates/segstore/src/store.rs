@@ -97,7 +97,7 @@ impl Store {
     ) -> Result<Store, StoreError> {
         if Identity::load(&*disk, dir)?.is_some() {
             let what = dir.display();
-            return Err(StoreError::Foreign(format!("{what} holds a store already; open it")));
+            return Err(StoreError::Foreign(format!("{what} already contains a segment store")));
         }
         recipes::create_dir(&*disk, dir)?;
         for place in ["log", "seg"] {
@@ -118,8 +118,9 @@ impl Store {
         identity: Identity,
         options: Options,
     ) -> Result<(Store, Vec<RestoredSegment>), StoreError> {
-        let found = Identity::load(&*disk, dir)?
-            .ok_or_else(|| StoreError::Foreign(format!("{} holds no store", dir.display())))?;
+        let found = Identity::load(&*disk, dir)?.ok_or_else(|| {
+            StoreError::Foreign(format!("{} contains no segment store", dir.display()))
+        })?;
         if found != identity {
             return Err(StoreError::Foreign(format!(
                 "{} belongs to node {} of cluster {}, incarnation {}",

@@ -5,7 +5,7 @@
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum WireError {
     /// The first bytes are not those of `what`.
-    #[error("{what}: magic {found:#010x} is not ours; the peer speaks another protocol")]
+    #[error("{what}: bad magic number {found:#010x}; not the Sixfold storage protocol")]
     Magic {
         /// What was expected.
         what: &'static str,
@@ -13,7 +13,9 @@ pub enum WireError {
         found: u32,
     },
     /// Another version of the format.
-    #[error("protocol version {theirs} is not ours ({ours}); upgrade one side")]
+    #[error(
+        "unsupported wire protocol version {theirs} (this build has {ours}); upgrade the older side"
+    )]
     Version {
         /// Ours.
         ours: u16,
@@ -49,13 +51,13 @@ pub enum WireError {
         computed: u32,
     },
     /// The bytes end inside a value.
-    #[error("bytes end inside {what}")]
+    #[error("truncated {what}")]
     Short {
         /// What was being read.
         what: &'static str,
     },
     /// Bytes are left over after the last value.
-    #[error("{left} bytes are left over after {what}")]
+    #[error("{left} unexpected bytes after {what}")]
     Trailing {
         /// What was read.
         what: &'static str,
@@ -63,7 +65,7 @@ pub enum WireError {
         left: usize,
     },
     /// A value that no sender may send.
-    #[error("{what} is not possible")]
+    #[error("invalid encoding: {what}")]
     Invalid {
         /// What is wrong.
         what: &'static str,

@@ -63,7 +63,9 @@ pub struct Welcome {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Refusal {
     /// Another protocol version: upgrade one side.
-    #[error("protocol version {theirs} is not ours ({ours})")]
+    #[error(
+        "wire protocol version {theirs} is not supported by a peer at version {ours}; upgrade the older side"
+    )]
     Version {
         /// The answerer's.
         ours: u16,
@@ -71,7 +73,7 @@ pub enum Refusal {
         theirs: u16,
     },
     /// Another installation: the address is wrong.
-    #[error("belongs to cluster {ours}, not {theirs}")]
+    #[error("node belongs to cluster {ours}, not {theirs}; check the address")]
     Cluster {
         /// The answerer's.
         ours: ClusterId,
@@ -87,19 +89,19 @@ pub enum Refusal {
         current: Epoch,
     },
     /// A writer of the right epoch that has not been adopted here yet: send the history first.
-    #[error("epoch {epoch} has not announced its history here")]
+    #[error("volume recovery for epoch {epoch} has not reached this node yet")]
     NotAdopted {
         /// The epoch presented.
         epoch: Epoch,
     },
     /// This node holds no such segment.
-    #[error("segment {0} is not held here")]
+    #[error("segment {0} is not on this node")]
     NoSegment(SegmentId),
     /// The segment is being rebuilt and neither votes nor serves: ask another.
     #[error("segment {0} is being rebuilt from its peers")]
     Hydrating(SegmentId),
     /// The read point is above what is held here: ask another.
-    #[error("complete only to {scl}, asked for {asked}")]
+    #[error("segment is behind: complete to LSN {scl}, requested {asked}")]
     Behind {
         /// What is held.
         scl: Lsn,
@@ -107,7 +109,7 @@ pub enum Refusal {
         asked: Lsn,
     },
     /// The read point is below what is kept as versions.
-    #[error("versions below {horizon} are gone, asked for {asked}")]
+    #[error("LSN {asked} is no longer retained; the oldest available is {horizon}")]
     Forgotten {
         /// Oldest read point that can be answered.
         horizon: Lsn,

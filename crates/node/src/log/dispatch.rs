@@ -45,7 +45,7 @@ impl LogLoop {
         let connection = Box::new(connection);
         let mail = Mail::Handover { line, connection, messages };
         if !self.post.post(self.reader_of(line), mail) {
-            tracing::warn!(line, "a reading connection was closed: the readers are too far behind");
+            tracing::warn!(line, "closed a read connection: read queue is full");
         }
     }
 
@@ -57,7 +57,7 @@ impl LogLoop {
         }
         if handlers::is_read(&message) {
             if !self.post.post(self.reader_of(from.line), Mail::Ask { from, message }) {
-                let busy = "the readers are too far behind; ask another node".to_owned();
+                let busy = "read queue is full; try another node".to_owned();
                 self.refuse(from, Refusal::Malformed(busy));
             }
             return;
@@ -166,14 +166,14 @@ impl LogLoop {
                 (asked, Input::PeerRefused { peer, refusal: Some(refusal) })
             }
             other => {
-                tracing::warn!(%peer, kind = other.kind(), "a peer's answer makes no sense");
+                tracing::warn!(%peer, kind = other.kind(), "unexpected reply from a peer");
                 (asked, Input::PeerRefused { peer, refusal: None })
             }
         };
         if segment == asked {
             self.inputs.push_back((segment, input));
         } else {
-            tracing::warn!(%peer, %segment, %asked, "a peer answered for another segment");
+            tracing::warn!(%peer, %segment, %asked, "a peer replied for the wrong segment");
         }
     }
 
@@ -183,7 +183,7 @@ impl LogLoop {
         let mut met = true;
         for place in places {
             if let Err(refusal) = self.hold_as_told(spec_of(place)) {
-                tracing::warn!(%refusal, "an assigned segment is not created yet");
+                tracing::warn!(%refusal, "cannot create an assigned segment yet; will retry");
                 met = false;
             }
         }
@@ -206,11 +206,13 @@ impl LogLoop {
         }
         if spec.members.len() != types::COPIES {
             let count = spec.members.len();
-            return Err(Refusal::Malformed(format!("segment {id} with {count} members, not six")));
+            return Err(Refusal::Malformed(format!(
+                "segment {id} has {count} members; expected six"
+            )));
         }
         let since = spec.since(me);
         if since == MembershipEpoch(0) {
-            return Err(Refusal::Malformed(format!("segment {id} is not to be held by {me}")));
+            return Err(Refusal::Malformed(format!("{me} is not a member of segment {id}")));
         }
         if self.given_away.is_over(id, since) {
             return Err(Refusal::NoSegment(id)); // a late order, too
@@ -225,7 +227,7 @@ impl LogLoop {
             None => {}
         }
         if self.shared.is_dropping(id) {
-            let why = format!("an older copy of segment {id} is still being dropped; ask again");
+            let why = format!("an older copy of segment {id} is still being dropped; retry later");
             return Err(Refusal::Malformed(why));
         }
         let segment = match spec.fresh && since == MembershipEpoch::FIRST {
@@ -274,7 +276,7 @@ impl LogLoop {
     /// Lets go of a segment. Its disk is freed by the background thread, which may be in the middle of a
     /// long write: acknowledgements do not wait for that.
     fn forget(&mut self, id: SegmentId) {
-        tracing::info!(segment = %id, "its place was given away; dropping it");
+        tracing::info!(segment = %id, "dropping segment: it was moved to another node");
         self.release(id);
         self.shared.drop_later(id);
     }
@@ -298,7 +300,7 @@ impl LogLoop {
             self.given_away.forget(|id| id.volume == volume);
             let held = self.segments.keys().copied().filter(|id| id.volume == volume);
             for id in held.collect::<Vec<_>>() {
-                tracing::info!(segment = %id, "its volume was deleted; dropping it");
+                tracing::info!(segment = %id, "dropping segment: its volume was deleted");
                 self.release(id);
                 self.shared.drop_later(id);
             }

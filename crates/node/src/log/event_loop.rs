@@ -248,7 +248,7 @@ impl LogLoop {
                 Ok(()) => {
                     self.shared.metrics.connections.inc();
                 }
-                Err(error) => tracing::warn!(%from, %error, "connection not taken"),
+                Err(error) => tracing::warn!(%from, %error, "rejected a connection"),
             }
         }
     }
@@ -276,7 +276,7 @@ impl LogLoop {
                     self.pace.hurry(segment, Instant::now());
                 }
                 Mail::Hydrated { segment, .. } => {
-                    tracing::info!(%segment, "files were copied for a copy that is given up");
+                    tracing::info!(%segment, "discarding copied files: the segment was reassigned");
                 }
                 Mail::NotHydrated { segment, peer } => {
                     self.inputs.push_back((segment, Input::NotHydrated { peer }));
@@ -284,7 +284,7 @@ impl LogLoop {
                 Mail::CopyWhole { segment, peer } => self.copy_whole(segment, peer),
                 Mail::Dropped(segment) => self.dropped(segment),
                 Mail::Handover { .. } | Mail::Chain { .. } => {
-                    tracing::error!("the log loop got a reader's mail");
+                    tracing::error!("internal error: a read request reached the log thread");
                 }
             }
         }
@@ -314,7 +314,7 @@ impl LogLoop {
         let mut silent = self.peers.silent(now);
         silent.extend(self.lines.speechless(now));
         for line in &silent {
-            tracing::info!(line, "no answer or greeting on a connection; hanging up");
+            tracing::info!(line, "closing a connection: handshake or reply timed out");
         }
         silent.extend(self.lines.left());
         for line in silent {
@@ -332,11 +332,9 @@ impl LogLoop {
         }
         if outrun {
             self.shared.metrics.writer_waits.inc();
-            tracing::warn!(
-                "background work, or a copy from a peer, is far behind; writers wait for it"
-            );
+            tracing::warn!("throttling writes: flush or segment copy is too far behind");
         } else {
-            tracing::info!("it has caught up; writers go on");
+            tracing::info!("flush backlog cleared; writes are no longer throttled");
             self.read_writers();
         }
     }
@@ -402,7 +400,7 @@ impl LogLoop {
                 let job = ChainJob { segment: id, report, after, upto, bytes_max };
                 let reader = self.reader_of(to.line);
                 if !self.post.post(reader, Mail::Chain { to, job }) {
-                    tracing::warn!(segment = %id, "a peer's question was dropped; it will ask again");
+                    tracing::warn!(segment = %id, "dropped a gossip request: read queue is full; the peer will retry");
                 }
             }
             Output::Hydrate { peer, history } => self.order_copy(id, peer, history),
@@ -421,7 +419,7 @@ impl LogLoop {
         let Some(held) = self.segments.get(&segment) else { return };
         let history = held.segment.report().history;
         if self.order(segment, peer, history) {
-            tracing::warn!(%segment, %peer, "damage cannot be mended by pages; all files are copied");
+            tracing::warn!(%segment, %peer, "corruption cannot be repaired page by page; copying the segment from a peer");
         }
     }
 
@@ -461,8 +459,8 @@ impl LogLoop {
     fn persist(&mut self) -> anyhow::Result<()> {
         let begin = Instant::now();
         let written = self.unwritten.write(&self.shared.store).context(
-            "the hot log cannot be written, so nothing more is acknowledged by this node: if its \
-             disk is broken, replace it and the segments are rebuilt from their peers",
+            "the hot log cannot be written, so the node is stopping; if the disk has failed, \
+             replace it and the segments will be rebuilt from their peers",
         )?;
         self.shared.metrics.disk_full.set(i64::from(self.unwritten.is_waiting()));
         if self.unwritten.is_waiting() {
@@ -512,7 +510,7 @@ impl LogLoop {
         }
         let bytes = wire::frame::encode(to.request, message);
         if !self.post.post(to.at, Mail::Answer { line: to.line, bytes }) {
-            tracing::warn!(at = to.at, "an answer was lost; its asker will ask again");
+            tracing::warn!(at = to.at, "dropped a reply: queue is full; the client will retry");
         }
     }
 
@@ -525,13 +523,13 @@ impl LogLoop {
         for (line, error) in ended {
             match &error {
                 _ if self.peers.of_line(line).is_some() => {
-                    tracing::debug!(%error, "connection to a peer ended");
+                    tracing::debug!(%error, "peer connection closed");
                 }
-                LinkError::Closed { .. } => tracing::debug!(%error, "connection ended"),
+                LinkError::Closed { .. } => tracing::debug!(%error, "connection closed"),
                 LinkError::Wire { .. } | LinkError::TurnedAway { .. } => {
-                    tracing::warn!(%error, "connection ended");
+                    tracing::warn!(%error, "connection closed");
                 }
-                _ => tracing::info!(%error, "connection ended"),
+                _ => tracing::info!(%error, "connection closed"),
             }
             self.line_ended(line);
         }

@@ -78,7 +78,7 @@ impl Unwritten {
             Ok(()) => {
                 if let Some(full) = self.full.take() {
                     let seconds = full.since.elapsed().as_secs_f64();
-                    tracing::info!(seconds, "there is room on the disk again; acknowledging");
+                    tracing::info!(seconds, "disk space is available again; accepting writes");
                 }
                 self.entries.clear();
                 self.bytes = 0;
@@ -97,8 +97,7 @@ impl Unwritten {
         let full = self.full.get_or_insert_with(|| {
             tracing::error!(
                 why,
-                "the disk has no room for the log: nothing is acknowledged until there is some; \
-                 reads go on"
+                "disk full: writes are not acknowledged until space is freed; reads continue"
             );
             Full { since: now, again: now, interval: AGAIN }
         });

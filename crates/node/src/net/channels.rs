@@ -101,7 +101,7 @@ impl Post {
                 .inspect_err(|error| tracing::error!(%error, to, "cannot wake an event loop"))
                 .is_ok(),
             Err(TrySendError::Full(_)) => {
-                tracing::warn!(to, "an event loop is {LETTERS_MAX} letters behind");
+                tracing::warn!(to, "event loop queue is full ({LETTERS_MAX} messages)");
                 false
             }
             Err(TrySendError::Disconnected(_)) => false,

@@ -93,7 +93,7 @@ impl Lines {
     /// Takes a connection in; what is queued on it is sent at the next flush.
     pub(crate) fn add(&mut self, id: LineId, mut connection: Connection) -> io::Result<()> {
         if self.lines.len() >= LINES_MAX {
-            return Err(io::Error::other(format!("{LINES_MAX} connections are open already")));
+            return Err(io::Error::other(format!("too many connections (limit {LINES_MAX})")));
         }
         let token = Token(usize::try_from(id).unwrap_or(usize::MAX) + LINES_FROM);
         let both = Interest::READABLE | Interest::WRITABLE;
@@ -118,7 +118,7 @@ impl Lines {
             self.held.remove(&(due, id));
         }
         if let Err(error) = self.poll.registry().deregister(line.connection.source()) {
-            tracing::warn!(peer = line.connection.describe(), %error, "cannot deregister");
+            tracing::warn!(peer = line.connection.describe(), %error, "cannot remove a connection from the event loop");
             return None;
         }
         Some(line.connection)

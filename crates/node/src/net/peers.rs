@@ -94,7 +94,7 @@ impl Peers {
     ) -> bool {
         let now = Instant::now();
         let Some(peer) = self.peers.get_mut(&node) else {
-            tracing::debug!(peer = %node, "no address known");
+            tracing::debug!(peer = %node, "peer address is unknown");
             return false;
         };
         if peer.again.is_some_and(|again| now < again) || peer.asked >= ASKED_MAX {
@@ -105,7 +105,7 @@ impl Peers {
             None => match call(lines, party, (node, &peer.address), fresh_line) {
                 Ok(line) => *peer.line.insert(line),
                 Err(error) => {
-                    tracing::debug!(peer = %node, %error, "cannot call");
+                    tracing::debug!(peer = %node, %error, "cannot connect to peer");
                     peer.again = Some(now + LEAVE_ALONE);
                     return false;
                 }
@@ -127,7 +127,7 @@ impl Peers {
         if let Some(peer) = self.peers.get_mut(&node) {
             peer.asked = peer.asked.saturating_sub(1);
             if std::mem::take(&mut peer.away) {
-                tracing::info!(peer = %node, "peer answers again");
+                tracing::info!(peer = %node, "peer is reachable again");
             }
         }
         Some(asked.segment)
@@ -141,7 +141,7 @@ impl Peers {
             peer.asked = 0;
             peer.again = Some(Instant::now() + LEAVE_ALONE);
             if !std::mem::replace(&mut peer.away, true) {
-                tracing::info!(peer = %node, address = peer.address, "peer is away; will keep trying");
+                tracing::info!(peer = %node, address = peer.address, "peer is unreachable; will retry");
             }
         }
         let lost = self.asked.extract_if(.., |_, asked| asked.peer == node);

@@ -63,7 +63,7 @@ impl Reader {
                 Mail::Stop => return false,
                 Mail::Handover { line, connection, messages } => {
                     if let Err(error) = self.lines.add(line, *connection) {
-                        tracing::warn!(%error, "cannot take a connection over");
+                        tracing::warn!(%error, "cannot move a connection to a reader thread");
                         continue;
                     }
                     for (request, message) in messages {
@@ -87,7 +87,7 @@ impl Reader {
                 | Mail::NotHydrated { .. }
                 | Mail::CopyWhole { .. }
                 | Mail::Dropped(_) => {
-                    tracing::error!("a reader loop got the log loop's mail");
+                    tracing::error!("internal error: a log request reached a reader thread");
                 }
             }
         }
@@ -113,7 +113,7 @@ impl Reader {
         }
         let bytes = frame::encode(to.request, message);
         if !self.post.post(to.at, Mail::Answer { line: to.line, bytes }) {
-            tracing::warn!(at = to.at, "an answer was lost; its asker will ask again");
+            tracing::warn!(at = to.at, "dropped a reply: queue is full; the client will retry");
         }
     }
 
@@ -129,7 +129,7 @@ impl Reader {
 
     fn closed(&mut self, ended: Vec<(LineId, LinkError)>) {
         for (line, error) in ended {
-            tracing::debug!(%error, "reader connection ended");
+            tracing::debug!(%error, "read connection closed");
             self.exports.retain(|(owner, _), _| *owner != line);
         }
     }

@@ -73,7 +73,9 @@ pub(crate) fn answer(
                      manifest"
             ))),
         },
-        other => Err(Refusal::Malformed(format!("message kind {} is no question", other.kind()))),
+        other => {
+            Err(Refusal::Malformed(format!("message kind {} is not a read request", other.kind())))
+        }
     };
     result.unwrap_or_else(|refusal| {
         shared.metrics.refusals.inc();
@@ -111,7 +113,7 @@ fn read_pages(
             PageAnswer::Failed(refusal) => {
                 shared.metrics.page_failures.inc();
                 wake_for(shared, refusal);
-                tracing::warn!(%segment, %key, %read_point, %refusal, "page not served");
+                tracing::warn!(%segment, %key, %read_point, %refusal, "page read failed");
             }
         }
         pages.push(page);

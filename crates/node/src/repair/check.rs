@@ -87,7 +87,7 @@ impl Check {
         let Some(scrub) = &mut self.0 else { return Ok(false) };
         let more = shared.store.scrub(scrub, STEP_BYTES);
         if shared.store.poisoned().is_some() {
-            return more.context("check the store");
+            return more.context("cannot check the store");
         }
         let mut told = desk.lock();
         if told.waiting {

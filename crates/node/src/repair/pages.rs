@@ -34,7 +34,7 @@ pub(crate) struct Forgotten {
 
 impl fmt::Display for Forgotten {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} has forgotten the read point", self.peer)
+        write!(f, "{} no longer retains the read point", self.peer)
     }
 }
 
@@ -55,7 +55,7 @@ pub(crate) fn repair(shared: &Shared, segment: SegmentId, turn: usize) -> anyhow
         Ok(pages) => {
             let read_point = mend.read_point();
             shared.store.finish_mend(mend)?;
-            tracing::info!(%segment, pages, %read_point, "pages for what is damaged have come");
+            tracing::info!(%segment, pages, %read_point, "fetched replacement pages from a peer");
             Ok(())
         }
         Err(error) => {
@@ -97,7 +97,7 @@ impl<'a> Sources<'a> {
         let members = shared.store.spec(segment)?.members;
         let others = members.into_iter().filter(|peer| peer.holder.node != me);
         let holders = others.map(|peer| (peer.holder, peer.address)).collect();
-        let own = shared.report(segment).context("the segment is not held any more")?;
+        let own = shared.report(segment).context("the segment is no longer on this node")?;
         let (epoch, clients) = (own.history.last_epoch(), BTreeMap::new());
         Ok(Sources { shared, segment, read_point, epoch, holders, clients })
     }
@@ -129,7 +129,7 @@ impl<'a> Sources<'a> {
     }
 
     fn ask(&mut self, at: usize, message: &Message) -> anyhow::Result<ScanPage> {
-        let (holder, address) = self.holders.get(at).context("a holder")?;
+        let (holder, address) = self.holders.get(at).context("no such member")?;
         let holder = *holder;
         let mut client = match self.clients.remove(&holder.node) {
             Some(client) => client,
@@ -169,7 +169,7 @@ impl<'a> Sources<'a> {
 /// What it comes to when every peer has failed.
 fn no_pages(from: PageKey, failures: Vec<(NodeId, anyhow::Error)>) -> anyhow::Error {
     let reasons: Vec<String> = failures.iter().map(|(_, error)| format!("{error:#}")).collect();
-    let why = format!("no peer has the pages from {from} on whole ({})", reasons.join("; "));
+    let why = format!("no peer has intact pages starting at {from} ({})", reasons.join("; "));
     let forgot = |(peer, error): (NodeId, anyhow::Error)| {
         let refusal = error.downcast_ref::<LinkError>().and_then(LinkError::refusal);
         matches!(refusal, Some(Refusal::Forgotten { .. })).then_some(peer)
@@ -188,10 +188,10 @@ fn unfit(
     epoch: Epoch,
 ) -> Option<&'static str> {
     match report {
-        _ if report.since != holder.since => Some("has another copy than the member set names"),
-        _ if !report.full => Some("is being rebuilt itself"),
-        _ if report.scl < read_point => Some("is not complete to the read point"),
-        _ if report.history.last_epoch() < epoch => Some("follows an older history"),
+        _ if report.since != holder.since => Some("holds a copy from a different membership"),
+        _ if !report.full => Some("is itself being rebuilt"),
+        _ if report.scl < read_point => Some("has not caught up to the read point"),
+        _ if report.history.last_epoch() < epoch => Some("has an older epoch history"),
         _ => None,
     }
 }

@@ -74,7 +74,7 @@ impl Pass {
         let before = scrub.bytes_checked;
         let more = match shared.store.scrub(scrub, STEP_BYTES) {
             Err(error) if shared.store.poisoned().is_none() => {
-                tracing::warn!(%error, "scrubbing stopped short; it begins anew");
+                tracing::warn!(%error, "scrub failed; restarting it");
                 false
             }
             more => more.context("scrub")?,
@@ -135,10 +135,10 @@ impl Medic {
             if let Err(error) = surveyed.and_then(|()| pages::repair(shared, segment, self.failed))
             {
                 if shared.store.poisoned().is_some() {
-                    return Err(error).context("mend a segment");
+                    return Err(error).context("cannot repair a segment");
                 }
                 shared.metrics.mend_failures.inc();
-                tracing::warn!(%segment, error = format!("{error:#}"), "not mended; will try again");
+                tracing::warn!(%segment, error = format!("{error:#}"), "repair failed; will retry");
                 self.failed += 1;
                 self.again.insert(segment, Instant::now() + AGAIN);
                 if let Some(Forgotten { peer }) = error.downcast_ref() {
@@ -157,15 +157,15 @@ fn tell(before: &Damage, now: &Damage) {
         let known = before.segments.iter().find(|known| known.segment == found.segment);
         if known.is_none_or(|known| known.places < found.places) {
             let (segment, places, lost) = (found.segment, found.places, found.lost);
-            tracing::warn!(%segment, places, lost, why = found.why, "damage found");
+            tracing::warn!(%segment, places, lost, why = found.why, "corruption detected");
         }
     }
     for known in &before.segments {
         if !now.segments.iter().any(|found| found.segment == known.segment) {
-            tracing::info!(segment = %known.segment, "no damage is left");
+            tracing::info!(segment = %known.segment, "all corruption repaired");
         }
     }
     for why in now.log.iter().filter(|why| !before.log.contains(why)) {
-        tracing::warn!(why, "damage found in the log; it is written again from memory");
+        tracing::warn!(why, "corruption detected in the log; rewriting it from memory");
     }
 }

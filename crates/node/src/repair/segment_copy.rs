@@ -125,7 +125,7 @@ pub(crate) fn run(shared: &Arc<Shared>, post: &Post, orders: &Orders) {
                 Some((report, flushed))
             }
             Err(error) => {
-                tracing::warn!(%segment, address, error = format!("{error:#}"), "segment not copied; will try again");
+                tracing::warn!(%segment, address, error = format!("{error:#}"), "segment copy failed; will retry");
                 let begin = Instant::now();
                 let full = error.downcast_ref::<StoreError>().is_some_and(StoreError::is_full);
                 while full && begin.elapsed() < REST_WHEN_FULL && !shared.stopping() {
@@ -159,7 +159,7 @@ fn copy(
         let waits = begin.elapsed() < OUTDATED_MAX && !shared.stopping();
         match shared.store.begin_install(segment, &manifest) {
             Err(StoreError::Outdated { .. }) if waits => thread::sleep(ASK_AGAIN),
-            begun => break (report, begun.context("begin to install")?),
+            begun => break (report, begun.context("cannot start the segment copy")?),
         }
     };
     // Without this letter the copy may have to be made again; it is worth no more than that.
@@ -168,7 +168,7 @@ fn copy(
     match fetch(shared, &mut peer, (segment, since), &mut install) {
         Ok(copied) => {
             let flushed = shared.store.finish_install(install);
-            Ok((report, flushed.context("put the copied files in place")?, copied))
+            Ok((report, flushed.context("cannot install the copied files")?, copied))
         }
         Err(error) => {
             shared.store.abandon_install(install)?;
@@ -192,7 +192,7 @@ fn manifest(
         bail!("{address} sent the manifest of segment {named}");
     }
     if report.history.last_epoch() > history.last_epoch() {
-        bail!("{address} follows a newer history; gossip brings it first");
+        bail!("{address} has a newer epoch history; waiting for gossip to catch up");
     }
     Ok((report, manifest))
 }
@@ -210,7 +210,7 @@ fn fetch(
             bail!("the node is stopping");
         }
         if shared.report(segment).is_none_or(|report| report.since != since) {
-            bail!("its place was given away meanwhile");
+            bail!("the segment was moved to another node during the copy");
         }
         while asked.len() < ASKED_MAX
             && let Some(Want { file, offset, length }) = install.want()

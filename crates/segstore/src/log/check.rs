@@ -49,7 +49,7 @@ impl LifeCheck {
         let header = FileHeader::decode(&raw, self.incarnation);
         match header.filter(|header| header.life == self.number) {
             Some(_) => Ok(FILE_HEADER),
-            None => Err("its header".to_owned()),
+            None => Err("invalid file header".to_owned()),
         }
     }
 
@@ -58,11 +58,11 @@ impl LifeCheck {
         let header = unit::header(self.incarnation, offset, &raw);
         let ascends = |write: u64| self.write.is_none_or(|last| write == last + 1);
         let header = header.filter(|h| h.at.life == self.number && ascends(h.write));
-        let header = header.ok_or("a unit's header")?;
+        let header = header.ok_or("invalid log block header")?;
         self.write = Some(header.write);
         let bytes = unit::unit_bytes(u64::from(header.length));
         if offset + bytes > self.end {
-            return Err("a unit reaches too far".to_owned());
+            return Err("a log block extends past the end of the log".to_owned());
         }
         let body = self.read(offset + UNIT_HEADER as u64, header.length as usize)?;
         let entries = header.entries(self.incarnation, &body.into());

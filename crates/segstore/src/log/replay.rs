@@ -79,7 +79,7 @@ pub(crate) fn replay(
         Damage { life, end, what }
     };
     for life in doubled.into_iter().filter(|life| *life >= oldest) {
-        damage.push(whole(life, format!("two log files claim to be life {life}")));
+        damage.push(whole(life, format!("two log files have generation {life}")));
     }
     // Any of them may have been the newest.
     for name in &unreadable {
@@ -97,7 +97,7 @@ pub(crate) fn replay(
     };
     for life in oldest..=last_life {
         let Some(found) = lives.remove(&life) else {
-            let what = format!("log file of life {life} is missing from {}", dir.display());
+            let what = format!("log file of generation {life} is missing from {}", dir.display());
             damage.push(whole(life, what));
             continue;
         };

@@ -106,7 +106,7 @@ impl Lives {
         let newest = lives.last_key_value().map_or(0, |(life, _)| *life);
         let damage = |life: u64| match lives.get(&life) {
             Some(found) => found.damage.clone(),
-            None => Some(format!("log file of life {life} is missing")),
+            None => Some(format!("log file of generation {life} is missing")),
         };
         (oldest..=newest).filter_map(|life| Some((life, damage(life)?))).collect()
     }
@@ -410,7 +410,7 @@ pub(crate) fn create(
     let free = disk.free_bytes(dir)?;
     if free < bytes {
         // Found out beforehand, so that it does not take what little room others may need.
-        let detail = format!("{bytes} bytes are wanted, {free} are free");
+        let detail = format!("{bytes} bytes needed, {free} free");
         let (operation, kind) = (Operation::Allocate, ErrorKind::Full);
         return Err(DiskError { operation, path, offset: 0, kind, detail });
     }

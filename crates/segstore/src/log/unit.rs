@@ -195,7 +195,7 @@ impl UnitHeader {
         body: &Bytes,
     ) -> Result<Vec<(Entry, Location)>, Malformed> {
         if crc32c::crc32c_append(seed(incarnation, self.at), body) != self.body_crc {
-            return Err(Malformed("checksum of a log unit"));
+            return Err(Malformed("log block checksum mismatch"));
         }
         let mut reader = Reader::new(body);
         let mut entries = Vec::new();
@@ -205,7 +205,7 @@ impl UnitHeader {
                 1 => Kind::Batch,
                 2 => Kind::State,
                 3 => Kind::Ledger,
-                _ => return Err(Malformed("kind of a log entry")),
+                _ => return Err(Malformed("unknown log entry type")),
             };
             let length = reader.u32()?;
             let start = reader.at;

@@ -41,7 +41,7 @@ impl Binding {
         let crc = block.slice(content..);
         let block = block.slice(..content);
         if *crc != self.crc(offset, &block).to_le_bytes() {
-            return Err(Malformed("checksum of a block"));
+            return Err(Malformed("block checksum mismatch"));
         }
         Ok(block)
     }
@@ -78,19 +78,20 @@ pub(crate) fn entries(block: &Bytes) -> Result<Vec<(PageKey, Version)>, Malforme
         let first = reader.byte()?;
         let shared = usize::from(first & 0x1f);
         if shared > PageKey::SIZE {
-            return Err(Malformed("key of an entry"));
+            return Err(Malformed("invalid entry key"));
         }
         key.0[shared..].copy_from_slice(reader.take(PageKey::SIZE - shared)?);
         let number = u32::try_from(reader.varint()?).map_err(|_| Malformed("change number"))?;
         let end = reader.varint()?;
-        let start = end.checked_sub(reader.varint()?).ok_or(Malformed("span of an entry"))?;
+        let start =
+            end.checked_sub(reader.varint()?).ok_or(Malformed("invalid entry LSN range"))?;
         let length = reader.bytes()?.len();
         let body = block.slice(reader.at - length..reader.at);
         let what = match first >> 5 {
             0 => What::Apply(body),
             1 => What::Put(body),
             2 => What::Image(body),
-            _ => return Err(Malformed("kind of an entry")),
+            _ => return Err(Malformed("unknown entry type")),
         };
         let span = Span { start: Lsn(start), end: Lsn(end) };
         entries.push((key, Version { span, number, epoch: Epoch(0), what }));
@@ -122,7 +123,7 @@ pub(crate) fn get_index(bytes: &[u8], file_bytes: u64) -> Result<Vec<BlockAt>, M
     while !reader.is_done() {
         let block = BlockAt { first: reader.key()?, offset: reader.u64()?, length: reader.u32()? };
         if block.offset.checked_add(u64::from(block.length)).is_none_or(|end| end > file_bytes) {
-            return Err(Malformed("block beyond the file"));
+            return Err(Malformed("block extends past the end of the file"));
         }
         blocks.push(block);
     }
@@ -193,13 +194,13 @@ impl Footer {
             || get_segment(&mut reader)? != binding.segment
             || reader.u64()? != binding.birth
         {
-            return Err(Malformed("footer of another file"));
+            return Err(Malformed("footer belongs to another file"));
         }
         let mut section = || -> Result<Section, Malformed> {
             let found = Section { offset: reader.u64()?, length: reader.u64()? };
             let end = found.offset.checked_add(found.length);
             if end.is_none_or(|end| end > offset) || found.length < CRC as u64 {
-                return Err(Malformed("section beyond the file"));
+                return Err(Malformed("section extends past the end of the file"));
             }
             Ok(found)
         };

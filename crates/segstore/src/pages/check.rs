@@ -100,7 +100,7 @@ impl FileCheck {
         if (self.images, self.deltas, deletes) == (meta.images, meta.deltas, meta.deletes) {
             return Ok(());
         }
-        Err(self.file.damaged(0, "it holds less than its manifest says"))
+        Err(self.file.damaged(0, "fewer entries than the manifest records"))
     }
 }
 
@@ -124,8 +124,10 @@ impl PageFile {
         let found = disk.open(self.path(), Mode::Read).and_then(|file| file.len());
         match found {
             Ok(length) if length == self.meta.bytes => Ok(()),
-            Ok(length) => Err(self.damaged(length.min(self.meta.bytes), "its length is wrong")),
-            Err(error) if error.kind == ErrorKind::Missing => Err(self.damaged(0, "it is gone")),
+            Ok(length) => Err(self.damaged(length.min(self.meta.bytes), "wrong file size")),
+            Err(error) if error.kind == ErrorKind::Missing => {
+                Err(self.damaged(0, "file is missing"))
+            }
             Err(_) => Ok(()), // nothing is known of it
         }
     }

@@ -124,7 +124,7 @@ impl PageFile {
         let mut bytes = vec![0; usize::try_from(length).unwrap_or(0)];
         match self.file.read_at(offset, &mut bytes) {
             Ok(()) => Ok(Bytes::from(bytes)),
-            Err(error) if error.kind == ErrorKind::Eof => Err(self.damaged(offset, "cut short")),
+            Err(error) if error.kind == ErrorKind::Eof => Err(self.damaged(offset, "truncated")),
             // What the medium does not give back is as good as damaged: it is on other nodes.
             Err(error) => Err(self.damaged(offset, &error.to_string())),
         }
