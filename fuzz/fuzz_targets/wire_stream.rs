@@ -9,10 +9,10 @@ use libfuzzer_sys::fuzz_target;
 use wire::frame::{self, Decoder, Frame};
 
 /// A frame of this kind with this payload and right checksums.
-fn sealed(kind: u8, payload: &[u8]) -> Vec<u8> {
+fn sealed(version: u16, kind: u8, payload: &[u8]) -> Vec<u8> {
     let mut header = [0; frame::HEADER_SIZE];
     header[..4].copy_from_slice(b"6fF\n");
-    header[4..6].copy_from_slice(&wire::PROTOCOL_VERSION.to_le_bytes());
+    header[4..6].copy_from_slice(&version.to_le_bytes());
     header[6] = kind;
     header[8] = 1;
     header[16..20].copy_from_slice(&(payload.len() as u32).to_le_bytes());
@@ -43,7 +43,9 @@ fn drain(decoder: &mut Decoder, sent: &[u8]) {
 fuzz_target!(|input: &[u8]| {
     let Some((head, payload)) = input.split_first_chunk::<2>() else { return };
     within((64 << 10) + 192 * input.len(), || {
-        let sent = sealed(head[0], payload);
+        let newest = head[1] & 0x80 != 0;
+        let version = if newest { wire::PROTOCOL_VERSION } else { wire::version::OLDEST_VERSION };
+        let sent = sealed(version, head[0], payload);
         let mut decoder = Decoder::new();
         if head[1] & 1 != 0 {
             decoder.established();

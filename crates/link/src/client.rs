@@ -7,7 +7,7 @@ use std::thread;
 use std::time::Duration;
 
 use types::NodeId;
-use wire::{Decoder, Frame, Message, Welcome, frame};
+use wire::{Decoder, Frame, Message, Refusal, Welcome, frame, version};
 
 use crate::error::LinkError;
 use crate::party::Party;
@@ -51,9 +51,7 @@ impl Client {
             .set_read_timeout(Some(timeout))
             .and_then(|()| stream.set_write_timeout(Some(timeout)))
             .map_err(io("cannot set up the connection to"))?;
-        (&stream)
-            .write_all(&frame::encode_hello(&party.hello()))
-            .map_err(io("cannot send the handshake to"))?;
+        (&stream).write_all(&party.greeting()).map_err(io("cannot send the handshake to"))?;
         let mut decoder = Decoder::new();
         let mut scratch = vec![0; READ_BYTES];
         let answer = fill(&stream, &mut decoder, &mut scratch, &peer)?;
@@ -65,6 +63,10 @@ impl Client {
             }
         };
         LinkError::unless_wanted(node, &welcome, address)?;
+        if decoder.announced().is_some() {
+            let sent = (&stream).write_all(&frame::encode_version());
+            sent.map_err(io("cannot send the handshake to"))?;
+        }
         decoder.established();
         let delay = party.delay_to(welcome.az);
         Ok(Client { stream, decoder, scratch, peer, welcome, delay, request: 0 })
@@ -74,6 +76,12 @@ impl Client {
     #[must_use]
     pub fn welcome(&self) -> &Welcome {
         &self.welcome
+    }
+
+    /// The protocol version of this connection: messages up to it can be sent.
+    #[must_use]
+    pub fn version(&self) -> u16 {
+        version::negotiate(self.decoder.announced())
     }
 
     /// Changes the longest wait of each later step.
@@ -116,8 +124,13 @@ impl Client {
     /// Sends without waiting; returns the request's number.
     ///
     /// # Errors
-    /// When the connection is over.
+    /// `Refused` with [`Refusal::Version`] when the node is too old for the message (nothing is sent,
+    /// and the connection stays good); otherwise the connection is over.
     pub fn send(&mut self, message: &Message) -> Result<u64, LinkError> {
+        if message.version() > self.version() {
+            let refusal = Refusal::Version { ours: self.version(), theirs: message.version() };
+            return Err(LinkError::Refused { peer: self.peer.clone(), refusal });
+        }
         self.request += 1;
         let bytes = frame::encode(self.request, message);
         if !self.delay.is_zero() {

@@ -6,9 +6,10 @@
 //! [`Sent::Held`] has come.
 //!
 //! Invariants: frames leave in the order they were queued, each no sooner than the delay to the
-//! peer's zone allows; nothing but the greeting leaves before the handshake is done.
+//! peer's zone allows; nothing but the greeting leaves before the handshake is done; no frame
+//! leaves that is newer than the negotiated version.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::io::{self, IoSlice, Read as _, Write as _};
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
@@ -16,7 +17,8 @@ use std::time::{Duration, Instant};
 use bytes::{Buf as _, Bytes};
 use mio::net::TcpStream;
 use types::NodeId;
-use wire::{Decoder, Frame, Hello, Message, Welcome, frame};
+use wire::version::{self, NEGOTIATES};
+use wire::{Decoder, Frame, Hello, Message, PROTOCOL_VERSION, Refusal, Welcome, frame};
 
 use crate::error::LinkError;
 use crate::party::{Host, Party};
@@ -83,6 +85,8 @@ pub struct Connection {
     queued_bytes: usize,
     delay: Duration,
     delayed: bool,
+    /// Requests that the node is too old for, until it has answered their substitutes.
+    too_new: BTreeMap<u64, Refusal>,
 }
 
 impl Connection {
@@ -99,7 +103,7 @@ impl Connection {
         let named = address.to_string();
         let io = |source| LinkError::Io { what: "cannot connect to", peer: named.clone(), source };
         let stream = TcpStream::connect(address).map_err(io)?;
-        let greeting = frame::encode_hello(&party.hello());
+        let greeting = party.greeting();
         let delayed = !party.az_latency.is_zero();
         let side = Side::Caller { party: party.clone(), node };
         Connection::new(stream, side, named, greeting, delayed)
@@ -141,6 +145,7 @@ impl Connection {
             queued_bytes: 0,
             delay: Duration::ZERO,
             delayed,
+            too_new: BTreeMap::new(),
         })
     }
 
@@ -153,6 +158,13 @@ impl Connection {
     #[must_use]
     pub fn peer(&self) -> Option<&Peer> {
         self.peer.as_ref()
+    }
+
+    /// The protocol version of this connection, once the handshake is done. On the accepting side it
+    /// is final when the first message has arrived.
+    #[must_use]
+    pub fn version(&self) -> Option<u16> {
+        self.peer.as_ref().map(|_| version::negotiate(self.decoder.announced()))
     }
 
     /// The other side's name and address, for messages.
@@ -177,7 +189,8 @@ impl Connection {
         self.queued_bytes
     }
 
-    /// Queues a message.
+    /// Queues a message. If it is too new for the peer, the requester (this side or the other) receives
+    /// [`Refusal::Version`] under the same request number instead.
     pub fn send(&mut self, request: u64, message: &Message) {
         self.send_bytes(frame::encode(request, message));
     }
@@ -190,7 +203,17 @@ impl Connection {
 
     /// Queues bytes of whole frames.
     pub fn send_bytes(&mut self, bytes: Bytes) {
-        let since = self.delayed.then(Instant::now);
+        self.enqueue(self.delayed.then(Instant::now), bytes);
+    }
+
+    fn enqueue(&mut self, since: Option<Instant>, mut bytes: Bytes) {
+        if let Some(version) = self.version().filter(|version| *version < PROTOCOL_VERSION) {
+            bytes = frame::limit_to(version, bytes, |request, refusal| {
+                if matches!(self.side, Side::Caller { .. }) {
+                    self.too_new.insert(request, refusal);
+                }
+            });
+        }
         self.queued_bytes += bytes.len();
         self.queue.push_back(Queued { since, bytes });
     }
@@ -230,7 +253,8 @@ impl Connection {
             match next.map_err(|source| LinkError::Wire { peer: self.describe(), source })? {
                 None => return Ok(()),
                 Some(Frame::Message { request, message }) if self.peer.is_some() => {
-                    into.push((request, message));
+                    let refused = self.too_new.remove(&request).map(Message::Refused);
+                    into.push((request, refused.unwrap_or(message)));
                 }
                 Some(frame) => self.shake_hands(frame)?,
             }
@@ -243,11 +267,15 @@ impl Connection {
             return Err(out_of_turn("a second handshake"));
         }
         match (&self.side, frame) {
-            (Side::Host(host), Frame::Hello(hello)) => {
+            (Side::Host(host), Frame::Hello(mut hello)) => {
                 if let Err(refusal) = host.admit(&hello) {
                     return Err(self.turn_away(refusal));
                 }
                 self.greeting = frame::encode_welcome(&host.welcome);
+                if hello.az & NEGOTIATES != 0 {
+                    hello.az &= !NEGOTIATES;
+                    self.greeting = [&frame::encode_version()[..], &self.greeting].concat().into();
+                }
                 self.delay = host.delay_to(hello.az);
                 self.peer = Some(Peer::Guest(hello));
             }
@@ -255,6 +283,9 @@ impl Connection {
                 LinkError::unless_wanted(*node, &welcome, &self.address)?;
                 self.delay = party.delay_to(welcome.az);
                 self.peer = Some(Peer::Node(welcome));
+                if self.decoder.announced().is_some() {
+                    self.greeting = [&self.greeting[..], &frame::encode_version()].concat().into();
+                }
             }
             (Side::Caller { .. }, Frame::Refusal(refusal)) => {
                 return Err(LinkError::Refused { peer: self.address.clone(), refusal });
@@ -262,10 +293,15 @@ impl Connection {
             _ => return Err(out_of_turn("a frame before the handshake")),
         }
         self.decoder.established();
+        // What was queued before the version was known is checked against it now.
+        self.queued_bytes = 0;
+        for queued in std::mem::take(&mut self.queue) {
+            self.enqueue(queued.since, queued.bytes);
+        }
         Ok(())
     }
 
-    fn turn_away(&mut self, refusal: wire::Refusal) -> LinkError {
+    fn turn_away(&mut self, refusal: Refusal) -> LinkError {
         let peer = self.address.clone();
         // Fits any socket buffer; if it is not sent, the close says it less politely.
         match self.stream.write_all(&frame::encode_refusal(&refusal)) {

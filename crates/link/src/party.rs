@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use types::{Az, ClusterId};
+use wire::version::{NEGOTIATES, OLDEST_VERSION};
 use wire::{Hello, PROTOCOL_VERSION, Refusal, Speaker, Welcome};
 
 /// A zone as it travels: its letter, zero for none.
@@ -40,11 +41,17 @@ impl Party {
     #[must_use]
     pub fn hello(&self) -> Hello {
         Hello {
-            version: PROTOCOL_VERSION,
+            version: OLDEST_VERSION,
             cluster: self.cluster,
             from: self.from.clone(),
             az: letter(self.az),
         }
+    }
+
+    /// The encoded first frame, offering to negotiate a newer version.
+    pub(crate) fn greeting(&self) -> bytes::Bytes {
+        let hello = self.hello();
+        wire::frame::encode_hello(&Hello { az: hello.az | NEGOTIATES, ..hello })
     }
 
     /// How long to hold what is sent to a peer in zone `theirs`.
@@ -60,7 +67,7 @@ impl Host {
     /// # Errors
     /// The refusal to answer with.
     pub fn admit(&self, hello: &Hello) -> Result<(), Refusal> {
-        if hello.version != PROTOCOL_VERSION {
+        if !(OLDEST_VERSION..=PROTOCOL_VERSION).contains(&hello.version) {
             return Err(Refusal::Version { ours: PROTOCOL_VERSION, theirs: hello.version });
         }
         if hello.cluster != self.cluster {

@@ -1,12 +1,13 @@
 //! A blocking client against an event-loop host over real sockets.
 
+use std::io::{Read as _, Write as _};
 use std::time::{Duration, Instant};
 
 use link::{Client, Connection, Host, LinkError, Party, Received, Sent, letter};
 use mio::net::TcpListener;
 use mio::{Events, Interest, Poll, Token};
 use types::{ClusterId, Incarnation, NodeId};
-use wire::{Message, Refusal, Speaker, Welcome};
+use wire::{Decoder, Frame, Message, PROTOCOL_VERSION, Refusal, Speaker, Welcome, frame};
 
 const TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -85,6 +86,7 @@ fn a_large_message_goes_there_and_back_and_the_close_is_noticed() {
     let mut client = Client::connect(node("a1"), &address, &party(1, "b", Duration::ZERO), TIMEOUT)
         .expect("welcome");
     assert_eq!(client.welcome().node.as_str(), "a1");
+    assert_eq!(client.version(), PROTOCOL_VERSION);
     let large = Message::Chunk(vec![5; 3 << 20].into());
     assert_eq!(client.call(&large).expect("echoed"), large);
     assert_eq!(client.call(&Message::Done).expect("echoed"), Message::Done);
@@ -139,4 +141,128 @@ fn a_round_trip_between_zones_takes_the_latency_and_within_a_zone_does_not() {
         client.call(&Message::Done).expect("echoed");
         assert_eq!(begin.elapsed() >= latency, apart, "{:?}", begin.elapsed());
     }
+}
+
+/// Reads one frame as version 2 did: any other version in a header is fatal.
+fn read_as_version_2(stream: &mut std::net::TcpStream) -> Option<Frame> {
+    let mut bytes = vec![0; frame::HEADER_SIZE];
+    stream.read_exact(&mut bytes).ok()?;
+    assert_eq!(bytes[4..6], [2, 0], "a version 2 peer was sent a newer frame");
+    let length = u32::from_le_bytes(bytes[16..20].try_into().expect("four bytes"));
+    bytes.resize(frame::HEADER_SIZE + length as usize, 0);
+    stream.read_exact(&mut bytes[frame::HEADER_SIZE..]).expect("a payload");
+    let mut decoder = Decoder::new();
+    decoder.feed(&bytes);
+    Some(decoder.next().expect("well-formed").expect("complete"))
+}
+
+/// A version 2 node that echoes `Done` and refuses everything else.
+fn version_2_node() -> (String, std::thread::JoinHandle<()>) {
+    let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("a free port");
+    let address = listener.local_addr().expect("bound").to_string();
+    let thread = std::thread::spawn(move || {
+        let (mut stream, _) = listener.accept().expect("a client");
+        let hello = read_as_version_2(&mut stream);
+        assert!(matches!(&hello, Some(Frame::Hello(hello)) if hello.version == 2), "{hello:?}");
+        stream.write_all(&frame::encode_welcome(&host(1, Duration::ZERO).welcome)).expect("sent");
+        while let Some(Frame::Message { request, message }) = read_as_version_2(&mut stream) {
+            let reply = match message {
+                Message::Done => Message::Done,
+                _ => Message::Refused(Refusal::Malformed("not a request".to_owned())),
+            };
+            stream.write_all(&frame::encode(request, &reply)).expect("sent");
+        }
+    });
+    (address, thread)
+}
+
+/// A frame whose header says that it needs version 3.
+fn version_3_frame(request: u64) -> bytes::Bytes {
+    let mut bytes = frame::encode(request, &Message::Chunk(vec![1; 100].into())).to_vec();
+    bytes[4] = 3;
+    bytes.into()
+}
+
+/// Drives a connection until it has received `count` messages.
+fn exchange(connection: &mut Connection, count: usize) -> Vec<(u64, Message)> {
+    let (mut scratch, mut messages) = (vec![0; 4096], Vec::new());
+    let deadline = Instant::now() + 6 * TIMEOUT;
+    while messages.len() < count {
+        assert!(Instant::now() < deadline, "received only {messages:?}");
+        connection.flush().expect("open");
+        connection.receive(&mut scratch, false, &mut messages).expect("open");
+        std::thread::sleep(Duration::from_millis(1));
+    }
+    messages
+}
+
+const TOO_NEW: Message = Message::Refused(Refusal::Version { ours: 2, theirs: 3 });
+
+#[test]
+fn a_version_2_node_is_usable_and_is_never_sent_a_newer_frame() {
+    let party = party(1, "b", Duration::ZERO);
+    let (address, thread) = version_2_node();
+    let mut client = Client::connect(node("a1"), &address, &party, TIMEOUT).expect("welcome");
+    assert_eq!(client.version(), 2);
+    assert_eq!(client.call(&Message::Done).expect("echoed"), Message::Done);
+    drop(client);
+    thread.join().expect("the node could read everything");
+
+    let (address, thread) = version_2_node();
+    let address = address.parse().expect("an address");
+    let mut connection = Connection::connect(node("a1"), address, &party).expect("begun");
+    assert_eq!(connection.version(), None);
+    connection.send_bytes(version_3_frame(1));
+    connection.send(2, &Message::Done);
+    assert_eq!(exchange(&mut connection, 2), [(1, TOO_NEW), (2, Message::Done)]);
+    assert_eq!(connection.version(), Some(2));
+    let done = |request| frame::encode(request, &Message::Done);
+    connection.send_bytes([done(3), version_3_frame(4), done(5)].concat().into());
+    let replies = exchange(&mut connection, 3);
+    assert_eq!(replies, [(3, Message::Done), (4, TOO_NEW), (5, Message::Done)]);
+    assert_eq!(connection.queued_bytes(), 0);
+    drop(connection);
+    thread.join().expect("the node could read everything");
+}
+
+fn accept(listener: &std::net::TcpListener) -> Connection {
+    let (stream, from) = listener.accept().expect("a client");
+    stream.set_nonblocking(true).expect("a socket");
+    let stream = mio::net::TcpStream::from_std(stream);
+    Connection::accept(stream, from, &host(1, Duration::ZERO)).expect("set up")
+}
+
+#[test]
+fn a_version_2_client_is_served_and_is_never_sent_a_newer_frame() {
+    let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("a free port");
+    let address = listener.local_addr().expect("bound");
+    let mut client = std::net::TcpStream::connect(address).expect("connected");
+    let hello = wire::Hello { version: 2, cluster: ClusterId(1), from: Speaker::Control, az: b'b' };
+    client.write_all(&frame::encode_hello(&hello)).expect("sent");
+    client.write_all(&frame::encode(7, &Message::Done)).expect("sent");
+    let mut connection = accept(&listener);
+    assert_eq!(exchange(&mut connection, 1), [(7, Message::Done)]);
+    assert_eq!(connection.version(), Some(2));
+    connection.send_bytes(version_3_frame(7));
+    assert_eq!(connection.flush().expect("open"), Sent::All);
+    assert!(matches!(read_as_version_2(&mut client), Some(Frame::Welcome(_))));
+    let reply = read_as_version_2(&mut client);
+    assert_eq!(reply, Some(Frame::Message { request: 7, message: TOO_NEW }));
+}
+
+#[test]
+fn two_current_builds_agree_on_the_newest_version() {
+    let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("a free port");
+    let (address, party) = (listener.local_addr().expect("bound"), party(1, "b", Duration::ZERO));
+    let mut client = Connection::connect(node("a1"), address, &party).expect("begun");
+    client.send(1, &Message::Done);
+    let thread = std::thread::spawn(move || (exchange(&mut client, 1), client.version()));
+    let mut server = accept(&listener);
+    assert_eq!(exchange(&mut server, 1), [(1, Message::Done)]);
+    assert_eq!(server.version(), Some(PROTOCOL_VERSION));
+    assert_eq!(server.peer(), Some(&link::Peer::Guest(party.hello())));
+    server.send(1, &Message::Done);
+    server.flush().expect("open");
+    let expected = (vec![(1, Message::Done)], Some(PROTOCOL_VERSION));
+    assert_eq!(thread.join().expect("no panic"), expected);
 }

@@ -8,7 +8,7 @@
 //! Invariants: no payload byte is waited for before the header's checksum has vouched for the
 //! length, and no length above the decoder's limit is accepted. The payload checksum continues the
 //! header's first 20 bytes, so that a payload cannot pass under another's header; for an `Append`
-//! it is zero, since the batch carries its own.
+//! it is zero, since the batch carries its own. The version is the oldest that can read the frame.
 
 use bytes::{Buf, Bytes, BytesMut};
 
@@ -16,6 +16,7 @@ use crate::codec::{Reader, Wire};
 use crate::error::WireError;
 use crate::message::{Hello, Message, PROTOCOL_VERSION, Refusal, Welcome};
 use crate::message_codec::KIND_APPEND;
+use crate::version::{ANNOUNCING_VERSION, OLDEST_VERSION};
 
 /// Bytes of a frame's header.
 pub const HEADER_SIZE: usize = 28;
@@ -26,6 +27,7 @@ const MAGIC: u32 = u32::from_le_bytes(*b"6fF\n");
 const KIND_HELLO: u8 = 1;
 const KIND_WELCOME: u8 = 2;
 const KIND_REFUSAL: u8 = 3;
+const KIND_VERSION: u8 = 4;
 
 /// One frame.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -45,11 +47,17 @@ pub enum Frame {
     },
 }
 
-fn header(kind: u8, request: u64, length: usize, payload_crc: impl Fn(u32) -> u32) -> [u8; 28] {
+fn header(
+    version: u16,
+    kind: u8,
+    request: u64,
+    length: usize,
+    payload_crc: impl Fn(u32) -> u32,
+) -> [u8; 28] {
     let length = u32::try_from(length).expect("a payload is below 4 GiB");
     let mut header = [0; HEADER_SIZE];
     header[0..4].copy_from_slice(&MAGIC.to_le_bytes());
-    header[4..6].copy_from_slice(&PROTOCOL_VERSION.to_le_bytes());
+    header[4..6].copy_from_slice(&version.to_le_bytes());
     header[6] = kind;
     header[8..16].copy_from_slice(&request.to_le_bytes());
     header[16..20].copy_from_slice(&length.to_le_bytes());
@@ -60,9 +68,9 @@ fn header(kind: u8, request: u64, length: usize, payload_crc: impl Fn(u32) -> u3
     header
 }
 
-fn finish(mut out: Vec<u8>, kind: u8, request: u64) -> Bytes {
+fn finish(mut out: Vec<u8>, version: u16, kind: u8, request: u64) -> Bytes {
     let payload = &out[HEADER_SIZE..];
-    let header = header(kind, request, payload.len(), |seed| match kind {
+    let header = header(version, kind, request, payload.len(), |seed| match kind {
         KIND_APPEND => 0,
         _ => crc32c::crc32c_append(seed, payload),
     });
@@ -75,13 +83,13 @@ fn finish(mut out: Vec<u8>, kind: u8, request: u64) -> Bytes {
 pub fn encode(request: u64, message: &Message) -> Bytes {
     let mut out = vec![0; HEADER_SIZE];
     message.put_payload(&mut out);
-    finish(out, message.kind(), request)
+    finish(out, message.version(), message.kind(), request)
 }
 
 /// The header to send before a batch that is encoded already; the batch itself is not copied.
 #[must_use]
 pub fn append_header(request: u64, batch: &Bytes) -> Bytes {
-    Bytes::copy_from_slice(&header(KIND_APPEND, request, batch.len(), |_| 0))
+    Bytes::copy_from_slice(&header(OLDEST_VERSION, KIND_APPEND, request, batch.len(), |_| 0))
 }
 
 /// A connection's first frame.
@@ -89,7 +97,7 @@ pub fn append_header(request: u64, batch: &Bytes) -> Bytes {
 pub fn encode_hello(hello: &Hello) -> Bytes {
     let mut out = vec![0; HEADER_SIZE];
     hello.put(&mut out);
-    finish(out, KIND_HELLO, 0)
+    finish(out, OLDEST_VERSION, KIND_HELLO, 0)
 }
 
 /// The consenting answer to it.
@@ -97,7 +105,7 @@ pub fn encode_hello(hello: &Hello) -> Bytes {
 pub fn encode_welcome(welcome: &Welcome) -> Bytes {
     let mut out = vec![0; HEADER_SIZE];
     welcome.put(&mut out);
-    finish(out, KIND_WELCOME, 0)
+    finish(out, OLDEST_VERSION, KIND_WELCOME, 0)
 }
 
 /// The refusing answer to it.
@@ -105,10 +113,54 @@ pub fn encode_welcome(welcome: &Welcome) -> Bytes {
 pub fn encode_refusal(refusal: &Refusal) -> Bytes {
     let mut out = vec![0; HEADER_SIZE];
     refusal.put(&mut out);
-    finish(out, KIND_REFUSAL, 0)
+    finish(out, refusal.version(), KIND_REFUSAL, 0)
+}
+
+/// Announces this build's newest version, to a peer that is known to negotiate.
+#[must_use]
+pub fn encode_version() -> Bytes {
+    let mut out = vec![0; HEADER_SIZE];
+    PROTOCOL_VERSION.put(&mut out);
+    finish(out, ANNOUNCING_VERSION, KIND_VERSION, 0)
+}
+
+/// Makes encoded frames readable by a peer at `version`: each newer frame is replaced by a version
+/// refusal with the same request number, of which `replaced` is told.
+pub fn limit_to(version: u16, mut frames: Bytes, mut replaced: impl FnMut(u64, Refusal)) -> Bytes {
+    let mut at = 0;
+    // The bytes after an `append_header` are a batch, whose magic ends the search.
+    while let Some(header) = frames.get(at..).and_then(<[u8]>::first_chunk::<HEADER_SIZE>)
+        && u32_at(header, 0) == MAGIC
+    {
+        let (needed, request) = (version_of(header), request_of(header));
+        let end = frames.len().min(at + HEADER_SIZE + u32_at(header, 16) as usize);
+        if needed <= version {
+            at = end;
+            continue;
+        }
+        let refusal = Refusal::Version { ours: version, theirs: needed };
+        let substitute = encode(request, &Message::Refused(refusal.clone()));
+        replaced(request, refusal);
+        frames = [&frames[..at], &substitute, &frames[end..]].concat().into();
+        at += substitute.len();
+    }
+    frames
+}
+
+fn u32_at(header: &[u8; HEADER_SIZE], at: usize) -> u32 {
+    u32::from_le_bytes(*header[at..].first_chunk().expect("the header has a fixed size"))
+}
+
+fn version_of(header: &[u8; HEADER_SIZE]) -> u16 {
+    u16::from_le_bytes([header[4], header[5]])
+}
+
+fn request_of(header: &[u8; HEADER_SIZE]) -> u64 {
+    u64::from(u32_at(header, 8)) | u64::from(u32_at(header, 12)) << 32
 }
 
 struct Head {
+    version: u16,
     kind: u8,
     request: u64,
     length: usize,
@@ -122,6 +174,7 @@ pub struct Decoder {
     buffer: BytesMut,
     limit: usize,
     failed: Option<WireError>,
+    announced: Option<u16>,
 }
 
 impl Default for Decoder {
@@ -134,7 +187,19 @@ impl Decoder {
     /// A decoder for a fresh connection: frames up to [`HANDSHAKE_BYTES_MAX`] only.
     #[must_use]
     pub fn new() -> Decoder {
-        Decoder { buffer: BytesMut::new(), limit: HANDSHAKE_BYTES_MAX, failed: None }
+        Decoder {
+            buffer: BytesMut::new(),
+            limit: HANDSHAKE_BYTES_MAX,
+            failed: None,
+            announced: None,
+        }
+    }
+
+    /// The newest version that the peer speaks, once it has announced it. The announcement is not
+    /// yielded as a frame.
+    #[must_use]
+    pub fn announced(&self) -> Option<u16> {
+        self.announced
     }
 
     /// The peer has been welcomed: frames up to [`types::FRAME_BYTES_MAX`].
@@ -193,21 +258,44 @@ impl Decoder {
             let found = head.payload_crc;
             return Err(WireError::Checksum { what: "frame payload", found, computed });
         }
-        read_payload(head.kind, head.request, payload).map(Some)
+        if head.kind == KIND_VERSION {
+            self.take_announcement(&head, payload)?;
+            return self.cut();
+        }
+        let frame = read_payload(head.kind, head.request, payload)?;
+        let needed = match &frame {
+            Frame::Hello(_) | Frame::Welcome(_) => OLDEST_VERSION,
+            Frame::Refusal(refusal) => refusal.version(),
+            Frame::Message { message, .. } => message.version(),
+        };
+        if head.version != needed {
+            return Err(WireError::Invalid { what: "a frame whose version is not its content's" });
+        }
+        Ok(Some(frame))
+    }
+
+    fn take_announcement(&mut self, head: &Head, payload: Bytes) -> Result<(), WireError> {
+        let newest: u16 = whole(payload)?;
+        let well_formed = head.version == ANNOUNCING_VERSION && head.request == 0;
+        if !well_formed || newest < ANNOUNCING_VERSION || self.announced.is_some() {
+            return Err(WireError::Invalid {
+                what: "a malformed or repeated version announcement",
+            });
+        }
+        self.announced = Some(newest);
+        Ok(())
     }
 }
 
 fn read_head(header: &[u8; HEADER_SIZE], limit: usize) -> Result<Head, WireError> {
-    let u32_at = |at: usize| {
-        u32::from_le_bytes(*header[at..].first_chunk().expect("the header has a fixed size"))
-    };
+    let u32_at = |at| u32_at(header, at);
     if u32_at(0) != MAGIC {
         return Err(WireError::Magic { what: "frame", found: u32_at(0) });
     }
     // Before the checksum: another version may have another header beyond this field.
-    let theirs = u16::from_le_bytes([header[4], header[5]]);
-    if theirs != PROTOCOL_VERSION {
-        return Err(WireError::Version { ours: PROTOCOL_VERSION, theirs });
+    let version = version_of(header);
+    if !(OLDEST_VERSION..=PROTOCOL_VERSION).contains(&version) {
+        return Err(WireError::Version { ours: PROTOCOL_VERSION, theirs: version });
     }
     let (found, computed) = (u32_at(24), crc32c::crc32c(&header[..24]));
     if found != computed {
@@ -221,18 +309,19 @@ fn read_head(header: &[u8; HEADER_SIZE], limit: usize) -> Result<Head, WireError
     if header[7] != 0 {
         return Err(WireError::Unknown { what: "frame flags", value: header[7].into() });
     }
-    let request = u64::from(u32_at(8)) | u64::from(u32_at(12)) << 32;
+    let request = request_of(header);
     let payload_seed = crc32c::crc32c(&header[..20]);
-    Ok(Head { kind: header[6], request, length, payload_crc: u32_at(20), payload_seed })
+    Ok(Head { version, kind: header[6], request, length, payload_crc: u32_at(20), payload_seed })
+}
+
+fn whole<T: Wire>(payload: Bytes) -> Result<T, WireError> {
+    let mut from = Reader::new(payload);
+    let value = T::get(&mut from)?;
+    from.finish("handshake")?;
+    Ok(value)
 }
 
 fn read_payload(kind: u8, request: u64, payload: Bytes) -> Result<Frame, WireError> {
-    fn whole<T: Wire>(payload: Bytes) -> Result<T, WireError> {
-        let mut from = Reader::new(payload);
-        let value = T::get(&mut from)?;
-        from.finish("handshake")?;
-        Ok(value)
-    }
     if matches!(kind, KIND_HELLO | KIND_WELCOME | KIND_REFUSAL) && request != 0 {
         return Err(WireError::Invalid { what: "a handshake with a request number" });
     }

@@ -3,7 +3,8 @@
 //! Pure: bytes in, values out, and back. Whatever arrives is validated before anything is
 //! allocated for it; a frame that fails says which rule it broke ([`WireError`]).
 //!
-//! Reading order: [`batch`] (the unit of the log, on the wire and on disk), [`message`], [`frame`];
+//! Reading order: [`batch`] (the unit of the log, on the wire and on disk), [`message`], [`frame`],
+//! [`version`];
 //! `FORMAT.md` for the bytes.
 
 pub mod batch;
@@ -13,6 +14,7 @@ mod error;
 pub mod frame;
 pub mod message;
 mod message_codec;
+pub mod version;
 
 pub use batch::{Batch, BatchHeader, Change, Part, PartMeta};
 pub use codec::{CHANGES_MAX, PARTS_MAX, TEXT_BYTES_MAX};

@@ -11,13 +11,13 @@ use types::{
 
 use crate::batch::{Batch, PartMeta};
 
-/// Version of everything on the wire; a peer with another is refused by name.
-pub const PROTOCOL_VERSION: u16 = 2;
+/// The newest protocol version that this build speaks; see [`crate::version`] for older peers.
+pub const PROTOCOL_VERSION: u16 = 3;
 
 /// First frame of a connection, from the side that connected.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Hello {
-    /// [`PROTOCOL_VERSION`] of the speaker.
+    /// The oldest protocol version that the client speaks.
     pub version: u16,
     /// The installation it belongs to.
     pub cluster: ClusterId,

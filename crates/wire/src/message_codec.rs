@@ -1,7 +1,7 @@
 //! Messages and handshakes to bytes and back.
 //!
 //! Invariant: numbers of kinds and tags are never reused; a new kind gets a new number, and a
-//! number that is not known is refused by name. Evolution is by [`crate::PROTOCOL_VERSION`].
+//! number that is not known is refused by name. Evolution: [`crate::version`].
 
 use bytes::Bytes;
 use types::Holder;
@@ -21,7 +21,7 @@ macro_rules! wire_variants {
      { $($n1:literal $v1:ident,)* }
      { $($n2:literal $v2:ident,)* }) => {
         impl $type {
-            fn variant_number(&self) -> u8 {
+            pub(crate) fn variant_number(&self) -> u8 {
                 match self {
                     $($type::$v0 { .. } => $n0,)*
                     $($type::$v1(..) => $n1,)*

@@ -70,6 +70,27 @@ fn another_version_is_refused_by_its_number_even_if_its_header_differs() {
 }
 
 #[test]
+fn a_version_announcement_is_taken_once_and_is_no_frame() {
+    let mut decoder = Decoder::new();
+    decoder.feed(&[frame::encode_version(), frame::encode(1, &Message::Done)].concat());
+    assert_eq!(decoder.next(), Ok(Some(Frame::Message { request: 1, message: Message::Done })));
+    assert_eq!(decoder.announced(), Some(wire::PROTOCOL_VERSION));
+    decoder.feed(&frame::encode_version());
+    assert!(matches!(decoder.next(), Err(WireError::Invalid { .. })));
+    assert_eq!(wire::version::negotiate(Some(u16::MAX)), wire::PROTOCOL_VERSION);
+}
+
+#[test]
+fn a_message_has_one_version() {
+    let mut bytes = frame::encode(1, &Message::Done).to_vec();
+    bytes[4] = 3;
+    let crc = crc32c::crc32c(&bytes[..20]);
+    bytes[20..24].copy_from_slice(&crc.to_le_bytes());
+    reseal(&mut bytes);
+    assert!(matches!(decode(&bytes), Err(WireError::Invalid { .. })));
+}
+
+#[test]
 fn another_batch_format_is_refused_by_its_number() {
     let mut bytes = batch(1).encode().to_vec();
     bytes[3] = 7;
