@@ -1,8 +1,9 @@
 //! House rules as checks. Every complaint names the file, what is wrong and what to do.
 //!
-//! Reading order: [`ranks`] (who may depend on whom), [`sources`] (headers, sizes, purity),
+//! Reading order: [`ranks`] (who may depend on whom), [`cycles`] (the same within a crate), [`sources`] (headers, sizes, purity),
 //! [`size_ratchet`] (files that are too long, and may only shrink).
 
+mod cycles;
 mod ranks;
 mod size_ratchet;
 mod sources;
@@ -22,15 +23,17 @@ pub(crate) fn run(root: &Path) -> Result<Vec<String>> {
         rust_files(&root.join(dir), &mut files)?;
     }
     files.sort();
-    let mut sizes = Vec::new();
+    let (mut sizes, mut texts) = (Vec::new(), Vec::new());
     for file in files {
         let text =
             fs::read_to_string(&file).with_context(|| format!("cannot read {}", file.display()))?;
         let name = file.strip_prefix(root).unwrap_or(&file).display().to_string();
         complaints.extend(sources::check(&name, &text));
-        sizes.push((name, text.lines().count()));
+        sizes.push((name.clone(), text.lines().count()));
+        texts.push((name, text));
     }
     complaints.extend(size_ratchet::check(&sizes));
+    complaints.extend(cycles::check(&texts));
     Ok(complaints)
 }
 

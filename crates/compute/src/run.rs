@@ -12,29 +12,34 @@ use registry::{Client, InstanceRole, ProblemCode, VolumeInfo};
 use seam::{Board, Instance, Mode, SharedBoard};
 use telemetry::{HttpServer, Metrics};
 use types::{Epoch, Timeline};
+use volume::{LogError, find_volume, patiently};
 
-use crate::attach::Attachment;
-use crate::beginning::{Beginning, Found};
+use crate::bootstrap::checkpoint::StartPoint;
+use crate::bootstrap::create::create_database;
+use crate::bootstrap::datadir::{Contents, Skeleton, laid_out_absent};
+use crate::bootstrap::epoch_start::{Beginning, Found};
+use crate::bootstrap::open::{Volume, open_volume};
+use crate::bootstrap::progress::Opening;
 use crate::catalog::Catalog;
-use crate::config::ComputeConfig;
-use crate::create::create_database;
-use crate::directories;
-use crate::duty::{self, Duty, End};
-use crate::metrics::DriverMetrics;
-use crate::open::{Volume, find_volume, open_volume, patiently};
-use crate::opening::Opening;
-use crate::pages::PageReader;
-use crate::router::Router;
-use crate::serve::Serving;
-use crate::skeleton::{Contents, Skeleton, laid_out_absent, make_directory, write_file};
-use crate::startpoint::StartPoint;
-use crate::supervise::{Server, ServerConfig};
-use crate::tend::Fenced;
-use crate::threads::{Host, Threads, Writing};
-use crate::volume_log::LogError;
-use crate::wal_tail::WalTail;
-use crate::xids::Xids;
-use crate::{relay, replica, settings, signals};
+use crate::catalog::read::PageReader;
+use crate::daemon::config::ComputeConfig;
+use crate::daemon::host::Host;
+use crate::daemon::metrics::DriverMetrics;
+use crate::daemon::role::{self, Duty, End};
+use crate::daemon::signals;
+use crate::ingest::split::Router;
+use crate::ingest::wal_tail::WalTail;
+use crate::ingest::xids::Xids;
+use crate::relay;
+use crate::replica;
+use crate::server::attachment::Attachment;
+use crate::server::directories;
+use crate::server::files::{make_directory, write_file};
+use crate::server::process::{Server, ServerConfig};
+use crate::server::settings;
+use crate::writer::maintenance::Fenced;
+use crate::writer::serve::Serving;
+use crate::writer::threads::{Threads, Writing};
 
 /// Bytes that an instance writes until it is ready: a log segment, small files, presence maps.
 const ROOM_TO_OPEN: u64 = 40 << 20;
@@ -116,11 +121,11 @@ impl<'a> Daemon<'a> {
             };
             duty = match ended {
                 Ok(End::Asked) => return Ok(()),
-                Ok(End::Free { state, epoch }) => duty::next(&self.host, volume.id, state, epoch)?,
+                Ok(End::Free { state, epoch }) => role::next(&self.host, volume.id, state, epoch)?,
                 Err(error) if is_succeeded(&error) => {
                     let error = format!("{error:#}");
                     tracing::warn!(error, "this writer's epoch is over");
-                    self.begin(&duty::read(&self.host, volume.id)?)?
+                    self.begin(&role::read(&self.host, volume.id)?)?
                 }
                 Err(error) => return Err(error),
             };
@@ -129,9 +134,9 @@ impl<'a> Daemon<'a> {
     }
 
     fn begin(&self, volume: &VolumeInfo) -> anyhow::Result<Duty> {
-        match duty::first(&self.host, volume) {
+        match role::first(&self.host, volume) {
             Some(duty) => Ok(duty),
-            None => duty::next(&self.host, volume.id, "idle", 0),
+            None => role::next(&self.host, volume.id, "idle", 0),
         }
     }
 

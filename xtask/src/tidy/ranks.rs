@@ -18,9 +18,16 @@ const ENGINE_FREE: &[&str] = &[
     "sixfold-protocol",
     "sixfold-segstore",
     "sixfold-env",
+    "sixfold-link",
+    "sixfold-registry",
+    "sixfold-telemetry",
+    "sixfold-control",
+    "sixfold-volume",
 ];
-/// ... so they may not depend on what does.
-const ENGINE: &[&str] = &["sixfold-pgwal", "sixfold-redo", "sixfold-seam", "postgres"];
+/// ... so they may depend on no other crate of ours, nor on this one.
+const POSTGRES_CLIENT: &str = "postgres";
+/// Its examples and tests show that it is usable without an engine, so the rule covers them too.
+const CLIENT: &str = "sixfold-volume";
 
 /// One crate of the workspace.
 #[derive(Clone, Debug)]
@@ -99,8 +106,8 @@ pub(super) fn check(packages: &[Package]) -> Vec<String> {
                 ));
             }
         }
-        let engine = package.dependencies.iter().filter(|d| !d.dev).map(|d| d.name.as_str());
-        for other in engine.filter(|other| ENGINE.contains(other)) {
+        let used = package.dependencies.iter().filter(|d| !d.dev || name == CLIENT);
+        for other in used.map(|d| d.name.as_str()).filter(|other| knows_engine(other)) {
             if ENGINE_FREE.contains(&name.as_str()) {
                 complaints.push(format!(
                     "{name}: depends on {other}, but knows no PostgreSQL (rule R7); go through \
@@ -110,6 +117,10 @@ pub(super) fn check(packages: &[Package]) -> Vec<String> {
         }
     }
     complaints
+}
+
+fn knows_engine(name: &str) -> bool {
+    name == POSTGRES_CLIENT || (name.starts_with("sixfold-") && !ENGINE_FREE.contains(&name))
 }
 
 #[cfg(test)]
@@ -133,12 +144,14 @@ mod tests {
         let high = package("high", Some(2), &[("low", false), ("even", false)]);
         let even = package("even", Some(2), &[("high", true), ("sixfold-sim", true)]);
         let wire = package("sixfold-wire", Some(9), &[("postgres", false)]);
-        let complaints = check(&[low, high, even, wire, package("bare", None, &[])]);
+        let client = package(CLIENT, Some(5), &[("sixfold-link", false), ("sixfold-node", true)]);
+        let complaints = check(&[low, high, even, wire, client, package("bare", None, &[])]);
         let expected = [
             "low (rank 1): depends on high",
             "high (rank 2): depends on even",
             "even: depends on sixfold-sim",
             "sixfold-wire: depends on postgres",
+            "sixfold-volume: depends on sixfold-node",
             "bare: has no rank",
         ];
         assert_eq!(complaints.len(), expected.len(), "{complaints:#?}");

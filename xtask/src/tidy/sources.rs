@@ -27,9 +27,12 @@ const NOT_THROUGH_ENV: &[(&str, &str)] = &[
 
 /// What may look at the wall clock, and why. It jumps, and differs from host to host: nothing that must hold rests on it.
 const WALL_CLOCK: &[(&str, &str)] = &[
-    ("crates/compute/src/beginning.rs", "the time that PostgreSQL shows of a checkpoint"),
-    ("crates/compute/src/directories.rs", "a name that is new"),
-    ("crates/compute/src/free_space.rs", "times of files, of hints"),
+    (
+        "crates/compute/src/bootstrap/epoch_start.rs",
+        "the time that PostgreSQL shows of a checkpoint",
+    ),
+    ("crates/compute/src/server/directories.rs", "a name that is new"),
+    ("crates/compute/src/auxiliary/free_space.rs", "times of files, of hints"),
 ];
 const NO_WALL_CLOCK: &[(&str, &str)] = &[(
     "SystemTime::now",

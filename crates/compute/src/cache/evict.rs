@@ -15,10 +15,12 @@ use bytes::Bytes;
 use seam::{Claimant, NoRoom, slot};
 use types::Lsn;
 
+use crate::cache::claimants::Claimants;
 use crate::cache::local::{BLOCK, Local};
 use crate::cache::page::{self, HEADER};
 use crate::cache::resident::{self, Candidates, Clock};
-use crate::cache::{CacheStats, Claimants, FetchError, Log, PageSource, fork_of};
+use crate::cache::source::{FetchError, Log, PageSource, fork_of};
+use crate::cache::stats::CacheStats;
 
 /// Blocks let go at once: one wait for the log serves them all.
 const BATCH_BLOCKS: usize = 2048;

@@ -13,8 +13,10 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use seam::{Claimant, SegmentName, State};
 
+use crate::cache::claimants::Claimants;
 use crate::cache::local::{BLOCK, Local};
-use crate::cache::{CacheStats, Claimants, FetchError, PageSource, fork_of};
+use crate::cache::source::{FetchError, PageSource, fork_of};
+use crate::cache::stats::CacheStats;
 
 /// Most blocks asked for at once.
 const BATCH_BLOCKS: usize = 64;

@@ -12,7 +12,7 @@ use std::thread::{Builder, JoinHandle};
 
 use seam::{Instance, Reply, Request, SegmentName, SharedBoard, socket};
 
-use crate::cache::Filler;
+use crate::cache::fill::Filler;
 
 /// Stack of a connection's thread: it does little.
 const STACK_BYTES: usize = 256 << 10;

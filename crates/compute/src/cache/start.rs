@@ -8,11 +8,14 @@ use anyhow::Context as _;
 use link::Party;
 use seam::{Instance, SharedBoard};
 
+use crate::cache::claimants::Claimants;
+use crate::cache::evict::{Evictor, Limits};
+use crate::cache::fill::Filler;
 use crate::cache::server::Office;
-use crate::cache::{
-    CacheStats, Claimants, Evictor, Filler, Limits, Log, PageSource, Server, StorageReader,
-    VolumeView,
-};
+use crate::cache::server::Server;
+use crate::cache::source::{Log, PageSource};
+use crate::cache::stats::CacheStats;
+use crate::cache::storage::{StorageReader, VolumeView};
 
 /// What the cache is told.
 #[derive(Clone, Debug)]

@@ -6,14 +6,16 @@ use std::sync::{Arc, Mutex, PoisonError};
 use anyhow::Context as _;
 use pgwal::keys::{Fork, Rel};
 use types::{GroupId, Lsn, VolumeId};
+use volume::VolumeState;
 
-use crate::cache::{FetchError, Log, Route, VolumeView};
-use crate::supervise::ServerConfig;
-use crate::volume_view::Shared;
+use crate::cache::source::{FetchError, Log};
+use crate::cache::storage::{Route, VolumeView};
+use crate::ingest::state::Shared;
+use crate::server::process::ServerConfig;
 
 impl VolumeView for Shared {
     fn volume(&self) -> VolumeId {
-        Shared::volume(self)
+        VolumeState::volume(self)
     }
 
     fn group_of(&self, rel: Rel, fork: Fork, block: u32) -> Result<Option<GroupId>, FetchError> {
@@ -21,11 +23,7 @@ impl VolumeView for Shared {
     }
 
     fn route(&self, group: GroupId) -> Route {
-        let (read_point, complete_to, nodes) = self.readers(group);
-        let addresses = self.addresses();
-        let address = |node| addresses.get(&node).map(|address| (node, address.clone()));
-        let readers = nodes.into_iter().filter_map(address).collect();
-        Route { read_point, complete_to, readers, suspects: self.suspects() }
+        VolumeState::route(self, group)
     }
 }
 

@@ -3,8 +3,8 @@
 
 use pgwal::keys::{Fork, Key, Rel};
 
-use super::Catalog;
-use crate::draft::Draft;
+use crate::catalog::changes::Draft;
+use crate::catalog::mirror::Catalog;
 
 impl Catalog {
     /// A directory begins to be filled by copying: whatever was there is gone.

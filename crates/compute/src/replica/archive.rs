@@ -4,29 +4,22 @@
 //! - D31: nothing is given out beyond the durable point, and nothing with a gap: each record must follow
 //!   the one before it.
 
-use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, anyhow, bail, ensure};
-use bytes::Bytes;
 use link::Party;
 use pgwal::Record;
 use pgwal::build::SegmentBuilder;
 use pgwal::layout::{page_of, record_start};
 use seam::SharedBoard;
-use types::{GroupId, Lsn, Span, Timeline};
-use wire::Message;
+use types::{GroupId, Lsn, Timeline};
+use volume::{LogReader, LogRecord, NodeReader, Standing};
 
-use crate::cache::Standing;
-use crate::lineage::Lineage;
-use crate::pages::PageReader;
+use crate::bootstrap::timelines::Lineage;
 use crate::replica::view::Whereabouts;
-use crate::skeleton::write_file;
-
-/// About how much of a group's log is asked for at once.
-const PULL_BYTES: u32 = 8 << 20;
+use crate::server::files::write_file;
 
 /// See the module's description.
 #[derive(Debug)]
@@ -58,18 +51,9 @@ const MISSED_FOR: Duration = Duration::from_secs(20);
 /// The same segment is not built more often: a server that cannot stream asks all the time.
 const AGAIN_AFTER: Duration = Duration::from_secs(1);
 
-/// A record found in the volume.
-struct Found {
-    span: Span,
-    prev: Lsn,
-    bytes: Bytes,
-}
-
-impl Found {
-    /// Where its stretch of the log begins: before itself, when it follows a record that a crash has cut off.
-    fn begins(&self) -> Lsn {
-        Record::overwrites(&self.bytes).unwrap_or(self.span.start)
-    }
+/// Where a record's stretch of the log begins: before itself, when it follows a record that a crash has cut off.
+fn begins(record: &LogRecord) -> Lsn {
+    Record::overwrites(&record.bytes).unwrap_or(record.span.start)
 }
 
 impl Archive {
@@ -97,11 +81,9 @@ impl Archive {
         let size = u64::from(self.segment_size);
         let number = u64::from(high) * ((1 << 32) / size) + u64::from(low);
         let start = Lsn(number.checked_mul(size).context("a segment past the end of the log")?);
-        let Some((begins, ends)) = lineage.range(timeline) else { return Ok(false) };
+        let Some((first, ends)) = lineage.range(timeline) else { return Ok(false) };
         let end = ends.min(durable).min(Lsn(start.0.saturating_add(size)));
-        if begins.0 >= start.0.saturating_add(size)
-            || end <= start
-            || end.0 <= self.board.replayed()
+        if first.0 >= start.0.saturating_add(size) || end <= start || end.0 <= self.board.replayed()
         {
             return Ok(false);
         }
@@ -137,23 +119,22 @@ impl Archive {
     }
 
     /// The records of which bytes lie in `start..end`, without a gap.
-    fn records(&self, start: Lsn, end: Lsn, durable: Lsn) -> anyhow::Result<Vec<Found>> {
-        let mut found = BTreeMap::new();
-        let mut reader = PageReader::new(self.party.clone(), self.whereabouts.addresses());
+    fn records(&self, start: Lsn, end: Lsn, durable: Lsn) -> anyhow::Result<Vec<LogRecord>> {
+        let mut reader = NodeReader::new(self.party.clone(), self.whereabouts.addresses());
+        let mut log = LogReader::new(&mut reader, start, |record| begins(record) >= end);
         for group in self.whereabouts.groups() {
             let standing = self.whereabouts.standing_as_of(group, durable);
-            let standing = standing.map_err(|why| anyhow!(why))?;
-            self.pull(&mut reader, (group, &standing), (start, end), &mut found)?;
+            log.pull(self.whereabouts.segment(group), &standing.map_err(|why| anyhow!(why))?)?;
         }
-        let records: Vec<Found> = found.into_values().collect();
+        let records = log.into_records();
         let first = records.first().with_context(|| format!("no log at {start}"))?;
         // The volume's log begins within a segment; what was replayed is not read again.
-        let begins = record_start(start.max(Lsn(self.board.replayed())), self.segment_size);
-        ensure!(first.begins() <= begins, "the log begins at {}, not {start}", first.begins());
+        let needed = record_start(start.max(Lsn(self.board.replayed())), self.segment_size);
+        ensure!(begins(first) <= needed, "the log begins at {}, not {start}", begins(first));
         for pair in records.windows(2) {
             let [before, after] = pair else { continue };
             let follows = after.prev == before.span.start
-                && after.begins() == record_start(before.span.end, self.segment_size);
+                && begins(after) == record_start(before.span.end, self.segment_size);
             ensure!(follows, "between {} and {} a record is missing", before.span, after.span);
         }
         let last = records.last().map_or(start, |record| record.span.end);
@@ -164,60 +145,19 @@ impl Archive {
         }
     }
 
-    /// Adds one group's parts.
-    fn pull(
-        &self,
-        reader: &mut PageReader,
-        (group, standing): (GroupId, &Standing),
-        (start, end): (Lsn, Lsn),
-        found: &mut BTreeMap<Lsn, Found>,
-    ) -> anyhow::Result<()> {
-        let mut after = start;
-        while after < standing.complete_to {
-            let message = Message::Pull {
-                segment: self.whereabouts.segment(group),
-                history: standing.history.clone(),
-                after,
-                bytes_max: PULL_BYTES,
-            };
-            let Message::Fill { batches, .. } = reader.ask(&standing.readers, &message)? else {
-                bail!("a question for the log was answered by something else");
-            };
-            let Some(last) = batches.last().map(|batch| batch.header.last) else {
-                bail!("group {group} does not give its log after {after}");
-            };
-            ensure!(last > after, "the log of group {group} does not go on after {after}");
-            after = last;
-            for part in batches.into_iter().flat_map(|batch| batch.parts) {
-                let span = part.meta.span;
-                if span.end <= start {
-                    continue;
-                }
-                let new = Found { span, prev: part.meta.prev, bytes: part.body };
-                if new.begins() >= end {
-                    return Ok(());
-                }
-                match found.entry(span.start) {
-                    std::collections::btree_map::Entry::Vacant(place) => drop(place.insert(new)),
-                    std::collections::btree_map::Entry::Occupied(mut known) => {
-                        if known.get().bytes.is_empty() {
-                            known.insert(new);
-                        }
-                    }
-                }
-            }
-        }
-        Ok(())
-    }
-
     /// The segment that starts at `start`, with these records.
-    fn build(&self, lineage: &Lineage, records: &[Found], start: Lsn) -> anyhow::Result<Vec<u8>> {
-        let first = records.first().context("a segment of no records")?.begins();
+    fn build(
+        &self,
+        lineage: &Lineage,
+        records: &[LogRecord],
+        start: Lsn,
+    ) -> anyhow::Result<Vec<u8>> {
+        let first = begins(records.first().context("a segment of no records")?);
         let timeline = lineage.at(first);
         let mut builder = SegmentBuilder::new(timeline, self.system_id, self.segment_size, first);
         for record in records {
             builder.set_timeline(lineage.at(record.span.start));
-            if record.begins() != record.span.start {
+            if begins(record) != record.span.start {
                 builder.push_cut_off(record.prev, page_of(record.span.start))?;
             }
             let span = builder.push(&record.bytes);

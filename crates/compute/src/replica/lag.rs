@@ -12,11 +12,11 @@ use anyhow::Context as _;
 use prometheus_client::metrics::gauge::Gauge;
 use types::Lsn;
 
-use crate::relay::speech;
+use crate::relay::allowlist;
+use crate::replica::heartbeat::Pulse;
 use crate::replica::log::ReplicaLog;
 use crate::replica::origin;
-use crate::replica::pulse::Pulse;
-use crate::supervise::ask;
+use crate::server::process::ask;
 
 const MEASURE_EVERY: Duration = Duration::from_millis(250);
 /// Between two looks at the replay.
@@ -120,7 +120,7 @@ fn connect(relay: String) -> Option<postgres::Client> {
 /// The end of what the writer has made durable.
 fn durable(mut writer: postgres::Client) -> Option<(postgres::Client, Lsn)> {
     in_time(move || {
-        let rows = origin::rows(&mut writer, speech::DURABLE)?;
+        let rows = origin::rows(&mut writer, allowlist::DURABLE)?;
         let durable = rows.first().and_then(|row| row.first()?.parse().ok());
         Ok((writer, durable.context("no position")?))
     })

@@ -14,8 +14,8 @@ use seam::SharedBoard;
 use types::Lsn;
 
 use crate::cache::Log;
-use crate::lease::Vitals;
-use crate::supervise::ServerConfig;
+use crate::server::health::Vitals;
+use crate::server::process::ServerConfig;
 
 /// Whether the process that replays is kept from it by a reader: by its snapshot, its lock or its page.
 const WAITS_FOR_READERS: &str = "backend_type = 'startup' and (wait_event_type in ('Lock', 'BufferPin') \

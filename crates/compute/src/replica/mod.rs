@@ -5,15 +5,18 @@
 //! to D33 of the crate's README).
 //!
 //! Reading order: [`mod@run`] (its life), [`origin`] (what the writer says of itself), [`view`] (pages as of
-//! the replay), [`log`] (when a block may go), [`archive`] (files of the log from the volume), [`office`]
-//! (what the server asks), [`pulse`] (heartbeats), [`lag`] (how far behind it is), [`promote`] (it becomes the writer).
+//! the replay), [`log`] (when a block may go), [`archive`] (files of the log from the volume), [`requests`]
+//! (what the server asks), [`heartbeat`], [`lag`] (how far behind it is), [`promote`] (it becomes the writer).
 
 pub mod archive;
+pub mod heartbeat;
 pub mod lag;
 pub mod log;
-pub mod office;
 pub mod origin;
 pub mod promote;
-pub mod pulse;
+pub mod requests;
 pub mod run;
 pub mod view;
+
+#[doc(hidden)]
+pub use {heartbeat as pulse, requests as office};

@@ -9,7 +9,7 @@ use pgwal::control_file::DbState;
 use postgres::SimpleQueryMessage;
 use types::Lsn;
 
-use crate::relay::speech;
+use crate::relay::allowlist;
 
 /// The file is read while it may be written.
 const READS: u32 = 10;
@@ -23,7 +23,7 @@ pub struct Origin {
     pub least: Vec<(String, u64)>,
 }
 
-/// A session with the writer's server, by way of its daemon's relay, which takes the questions of `relay::speech`.
+/// A session with the writer's server, by way of its daemon's relay, which takes the questions of `relay::allowlist`.
 ///
 /// # Errors
 /// When it does not take one.
@@ -65,7 +65,7 @@ impl Origin {
     /// When the writer does not do it.
     pub fn ask(relay: &str) -> anyhow::Result<Origin> {
         let mut writer = connect(relay)?;
-        writer.batch_execute(speech::CHECKPOINT).context("the writer makes no checkpoint")?;
+        writer.batch_execute(allowlist::CHECKPOINT).context("the writer makes no checkpoint")?;
         let mut control = read_control(&mut writer);
         for _ in 1..READS {
             if control.is_ok() {
@@ -101,7 +101,7 @@ fn least(server: &mut postgres::Client) -> anyhow::Result<Vec<(String, u64)>> {
         Ok([name, value]) => Ok((name, value.parse().context("a setting that is no number")?)),
         Err(_) => bail!("a setting is a name and a value"),
     };
-    rows(server, speech::LEAST)?.into_iter().map(setting).collect()
+    rows(server, allowlist::LEAST)?.into_iter().map(setting).collect()
 }
 
 /// A setting that a writer has more of than a standby: its replay has paused then, for good.
@@ -119,7 +119,7 @@ pub fn outgrown(
 }
 
 fn read_control(writer: &mut postgres::Client) -> anyhow::Result<ControlFile> {
-    let text = rows(writer, speech::CONTROL)?.concat().concat();
+    let text = rows(writer, allowlist::CONTROL)?.concat().concat();
     let byte = |at: usize| u8::from_str_radix(text.get(at..at + 2)?, 16).ok();
     let file: Option<Vec<u8>> = (0..text.len()).step_by(2).map(byte).collect();
     let file = file.context("the writer does not give its control file")?;

@@ -17,24 +17,26 @@ use registry::InstanceRole;
 use seam::SharedBoard;
 use types::{Lsn, Timeline, VolumeId};
 
-use crate::attach::Attachment;
-use crate::beginning::{Beginning, Found};
+use crate::bootstrap::datadir::Skeleton;
+use crate::bootstrap::epoch_start::{Beginning, Found};
+use crate::bootstrap::open::{Volume, open_volume};
+use crate::bootstrap::progress::Opening;
 use crate::cache::Cache;
-use crate::duty::{self, End};
-use crate::open::{Volume, open_volume};
-use crate::opening::Opening;
-use crate::pages::PageReader;
+use crate::catalog::read::PageReader;
+use crate::daemon::host::Host;
+use crate::daemon::role::{self, End};
+use crate::daemon::signals::{asked_to_stop, check_stop};
+use crate::ingest::wal_tail::WalTail;
 use crate::replica::archive::Archive;
+use crate::replica::heartbeat::{Beating, Pulse};
 use crate::replica::log::ReplicaLog;
-use crate::replica::pulse::{Beating, Pulse};
 use crate::replica::run::leave_primary;
-use crate::serve::Serving;
-use crate::settings;
-use crate::signals::{asked_to_stop, check_stop};
-use crate::skeleton::{Skeleton, write_file};
-use crate::supervise::{Server, ask};
-use crate::threads::{Host, Threads, Writing};
-use crate::wal_tail::WalTail;
+use crate::server::attachment::Attachment;
+use crate::server::files::write_file;
+use crate::server::process::{Server, ask};
+use crate::server::settings;
+use crate::writer::serve::Serving;
+use crate::writer::threads::{Threads, Writing};
 
 /// Without a quorum for so long the volume is opened anew, by then perhaps with other members at other addresses.
 const RECORD_LIMIT: Duration = Duration::from_secs(30);
@@ -82,7 +84,7 @@ pub(super) fn open(
 ) -> anyhow::Result<(Volume, Opening)> {
     tracing::info!(epoch, "told to take over");
     let mut opening = Opening::untold();
-    let info = duty::read(host, volume)?;
+    let info = role::read(host, volume)?;
     ensure!(info.epoch == epoch, "epoch {} has begun", info.epoch);
     let timelines = Timelines::NextAfterOr(Timeline(1));
     let (party, stop) = (host.party(&info), &asked_to_stop);

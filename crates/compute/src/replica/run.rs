@@ -10,26 +10,30 @@ use prometheus_client::metrics::gauge::Gauge;
 use registry::{InstanceRole, VolumeInfo};
 use seam::{Board, Mode};
 use types::{GroupId, VolumeId};
+use volume::patiently;
 
+use crate::bootstrap::datadir::{Contents, Skeleton, laid_out_absent};
+use crate::bootstrap::open::Volume;
+use crate::bootstrap::progress::Opening;
 use crate::cache::{Cache, CacheConfig, Limits, Log, VolumeView};
 use crate::catalog::Catalog;
-use crate::duty::{self, End};
-use crate::open::{Volume, patiently, read_catalog};
-use crate::opening::Opening;
-use crate::pages::PageReader;
+use crate::catalog::read::PageReader;
+use crate::catalog::read::read_catalog;
+use crate::daemon::host::Host;
+use crate::daemon::role::{self, End};
+use crate::daemon::signals::{asked_to_stop, check_stop};
 use crate::replica::archive::Archive;
+use crate::replica::heartbeat::{Beating, Following, Pulse};
 use crate::replica::lag::LagMeter;
 use crate::replica::log::ReplicaLog;
-use crate::replica::office::ReplicaOffice;
 use crate::replica::origin::{self, Origin};
 use crate::replica::promote::{self, Standby};
-use crate::replica::pulse::{Beating, Following, Pulse};
+use crate::replica::requests::ReplicaOffice;
 use crate::replica::view::{ReplicaView, Whereabouts};
-use crate::signals::{asked_to_stop, check_stop};
-use crate::skeleton::{Contents, Skeleton, laid_out_absent, write_file};
-use crate::supervise::{Server, ask};
-use crate::threads::Host;
-use crate::{directories, settings};
+use crate::server::directories;
+use crate::server::files::write_file;
+use crate::server::process::{Server, ask};
+use crate::server::settings;
 
 /// Bytes that a replica writes until it is ready.
 const ROOM_TO_ATTACH: u64 = 40 << 20;
@@ -318,8 +322,8 @@ impl Watch<'_> {
                     Err(_) if asked_to_stop() => {}
                     Err(error) => {
                         let (error, now) =
-                            (format!("{error:#}"), duty::read(host, pulse.volume())?);
-                        if duty::is_own(host, &now) {
+                            (format!("{error:#}"), role::read(host, pulse.volume())?);
+                        if role::is_own(host, &now) {
                             tracing::warn!(
                                 error,
                                 "the volume was given to it, and it cannot open it"

@@ -18,10 +18,10 @@ use pgwal::keys::{Fork, Key, Rel};
 use registry::VolumeInfo;
 use seam::SharedBoard;
 use types::{GroupId, Lsn, NodeId, SegmentId, VolumeId};
+use volume::{ReadAt, Standing, Standings};
 
-use crate::cache::{CacheStats, FetchError, Route, Standing, Standings, StorageReader, VolumeView};
+use crate::cache::{CacheStats, FetchError, Route, StorageReader, VolumeView};
 use crate::catalog::Catalog;
-use crate::pages::ReadAt;
 
 /// Which nodes to ask as of the replay's position.
 #[derive(Debug)]

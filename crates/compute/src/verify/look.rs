@@ -11,7 +11,7 @@ use types::Lsn;
 use crate::cache::local::BLOCK;
 use crate::cache::page::lsn_of;
 use crate::catalog::Catalog;
-use crate::settings::accepted_auto_conf;
+use crate::server::settings::accepted_auto_conf;
 use crate::verify::held::{Files, Held, Listing};
 use crate::verify::judge::{self, Page, Verdict};
 use crate::verify::report::{Counts, Pages};

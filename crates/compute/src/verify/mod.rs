@@ -21,7 +21,7 @@ use pgwal::keys::Key;
 use registry::{Client, InstanceHeartbeat, InstanceRole, VolumeInfo};
 use types::Lsn;
 
-use crate::supervise::ServerConfig;
+use crate::server::process::ServerConfig;
 use crate::verify::held::Files;
 use crate::verify::look::{Finding, Look, Progress};
 use crate::verify::report::{Counts, Difference, Outcome, Report};

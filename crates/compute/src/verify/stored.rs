@@ -18,10 +18,11 @@ use registry::VolumeInfo;
 use types::{
     ClusterId, Epoch, GroupId, Lsn, NodeId, PageKey, READ_QUORUM, SegmentId, WRITE_QUORUM,
 };
+use volume::ReadAt;
 use wire::{Message, PageAnswer, SegmentReport, Speaker};
 
+use crate::catalog::read::PageReader;
 use crate::catalog::{Catalog, file};
-use crate::pages::{PageReader, ReadAt};
 
 /// A node that does not answer by then is not counted.
 const NODE_TIMEOUT: Duration = Duration::from_secs(2);

@@ -1,0 +1,13 @@
+//! From a volume to a data directory that PostgreSQL starts on.
+//!
+//! Reading order: [`open`], [`progress`]; for an empty volume [`create`] and [`import`]; then [`timelines`],
+//! [`checkpoint`], [`epoch_start`] and [`datadir`].
+
+pub mod checkpoint;
+pub mod create;
+pub mod datadir;
+pub mod epoch_start;
+pub mod import;
+pub mod open;
+pub mod progress;
+pub mod timelines;

@@ -1,0 +1,12 @@
+//! The catalog: which relations, databases and small files exist, and in which group each extent lies.
+//!
+//! Reading order: [`changes`], [`mirror`], `allocator`, `copying`, [`origins`], [`read`].
+
+mod allocator;
+pub mod changes;
+mod copying;
+pub mod mirror;
+pub mod origins;
+pub mod read;
+
+pub use mirror::{BLOCK_BYTES, Catalog, CatalogError, ForkInfo, extent_blocks, file};

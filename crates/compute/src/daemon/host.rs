@@ -1,0 +1,96 @@
+//! What every part of the daemon shares, whichever role the instance has.
+
+use std::path::PathBuf;
+
+use anyhow::Context as _;
+use link::Party;
+use registry::{Client, InstanceHeartbeat, InstanceRole, VolumeInfo};
+use seam::Instance;
+use types::VolumeId;
+use wire::Speaker;
+
+use crate::daemon::config::ComputeConfig;
+use crate::daemon::metrics::DriverMetrics;
+use crate::daemon::signals::asked_to_reload;
+use crate::server::files::write_file;
+use crate::server::process::{Server, ServerConfig};
+use crate::server::settings;
+
+/// What every part of the daemon on this host has in common.
+pub struct Host<'a> {
+    /// The daemon's configuration.
+    pub config: &'a ComputeConfig,
+    /// How to start and reach PostgreSQL.
+    pub server: ServerConfig,
+    /// Where the instance's files are.
+    pub instance: Instance,
+    /// The control plane.
+    pub control: Client,
+    /// Metrics.
+    pub metrics: DriverMetrics,
+    /// Where metrics are served.
+    pub http: String,
+    /// Where replicas reach the server.
+    pub relay: String,
+}
+
+impl std::fmt::Debug for Host<'_> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "Host of {}", self.config.name)
+    }
+}
+
+impl Host<'_> {
+    /// Content of `pg_hba.conf`: the operator's, behind what the daemon needs itself.
+    ///
+    /// # Errors
+    /// When it cannot be read.
+    pub fn authentication(&self) -> anyhow::Result<String> {
+        let read = |file: &PathBuf| {
+            std::fs::read_to_string(file).with_context(|| {
+                format!("cannot read {} (--hba); PostgreSQL's user must be able to", file.display())
+            })
+        };
+        let given = self.config.hba.as_ref().map_or_else(|| Ok(settings::HBA.to_owned()), read)?;
+        Ok(format!("{}{given}", settings::HBA_OWN))
+    }
+
+    /// Has the server take up what has changed in the operator's files, if somebody asked for that (SIGHUP).
+    pub fn reload_if_asked(&self, server: &Server) {
+        if !asked_to_reload() {
+            return;
+        }
+        let file = self.server.pgdata().join("pg_hba.conf");
+        let new = self.authentication().and_then(|text| write_file(&file, text.as_bytes()));
+        match new.and_then(|()| server.reload()) {
+            Ok(()) => tracing::info!("PostgreSQL reads its settings again"),
+            Err(error) => tracing::error!(error = format!("{error:#}"), "nothing is read again"),
+        }
+    }
+
+    /// How this instance introduces itself to the control plane.
+    #[must_use]
+    pub fn introduction(&self, role: InstanceRole, volume: VolumeId) -> InstanceHeartbeat {
+        InstanceHeartbeat {
+            az: self.config.az,
+            endpoint: self.config.endpoint(),
+            relay: self.relay.clone(),
+            http: Some(self.http.clone()),
+            daemon_pid: std::process::id(),
+            data_dir: self.server.pgdata().to_string_lossy().into_owned(),
+            tier: self.config.tier,
+            ..InstanceHeartbeat::first(self.config.name.to_string(), role, volume)
+        }
+    }
+
+    /// How this instance introduces itself to a volume's nodes.
+    #[must_use]
+    pub fn party(&self, volume: &VolumeInfo) -> Party {
+        Party {
+            cluster: volume.cluster,
+            from: Speaker::Instance { name: self.config.name, volume: volume.id },
+            az: self.config.az,
+            az_latency: self.config.az_latency,
+        }
+    }
+}

@@ -1,0 +1,112 @@
+//! What this instance is to its volume. Its own command line says only what it begins with: later the
+//! control plane decides who writes, and the others follow.
+//!
+//! - D34: whoever wrote a volume last goes on with it, from the epoch that it had; anybody else writes only
+//!   when ordered to. An instance without a server says so, and takes what comes: an order, or a writer to
+//!   follow. So two that are started at once, or again after a failover, do not fight.
+
+use std::time::{Duration, Instant};
+
+use anyhow::bail;
+use registry::{InstanceHeartbeat, InstanceRole, Order, VolumeInfo};
+use types::VolumeId;
+use volume::patiently;
+
+use crate::daemon::host::Host;
+use crate::daemon::signals::asked_to_stop;
+
+/// The answer to a heartbeat waits so long for an order.
+const WAIT_MS: u64 = 500;
+/// Between two heartbeats that were answered at once.
+const BREATH: Duration = Duration::from_millis(50);
+const EXPLAIN: Duration = Duration::from_secs(5);
+
+/// What an instance does.
+#[derive(Debug)]
+pub enum Duty {
+    /// It writes, from the epoch given here.
+    Write(VolumeInfo),
+    /// It is a replica of whoever writes.
+    Follow,
+}
+
+/// How a duty ended when nothing is wrong with this host.
+#[derive(Debug)]
+pub enum End {
+    /// The daemon was asked to stop.
+    Asked,
+    /// There is no server any more, and another duty may come.
+    Free {
+        /// What it says of itself meanwhile: `idle` or `retired`.
+        state: &'static str,
+        /// The epoch that it wrote in; 0 when it did not.
+        epoch: u64,
+    },
+}
+
+/// Whether it was this instance that opened the volume last.
+#[must_use]
+pub fn is_own(host: &Host<'_>, volume: &VolumeInfo) -> bool {
+    volume.writer.as_deref() == Some(host.config.name.as_str())
+}
+
+/// What the instance begins with; none when somebody else writes, or did.
+#[must_use]
+pub fn first(host: &Host<'_>, volume: &VolumeInfo) -> Option<Duty> {
+    match (&volume.writer, host.config.role) {
+        _ if is_own(host, volume) => Some(Duty::Write(volume.clone())),
+        (None, InstanceRole::Writer) => Some(Duty::Write(volume.clone())),
+        (_, InstanceRole::Replica) => Some(Duty::Follow),
+        (Some(_), InstanceRole::Writer) => None,
+    }
+}
+
+/// The volume as it is now.
+///
+/// # Errors
+/// When it is gone, or the daemon is asked to stop.
+pub fn read(host: &Host<'_>, volume: VolumeId) -> anyhow::Result<VolumeInfo> {
+    patiently("read the volume", &asked_to_stop, || host.control.volume(volume))
+}
+
+/// Waits to be told.
+///
+/// # Errors
+/// When the volume is gone, or the daemon is asked to stop.
+pub fn next(
+    host: &Host<'_>,
+    volume: VolumeId,
+    state: &'static str,
+    epoch: u64,
+) -> anyhow::Result<Duty> {
+    let role = if epoch > 0 { InstanceRole::Writer } else { InstanceRole::Replica };
+    let beat = InstanceHeartbeat {
+        state: state.to_owned(),
+        epoch,
+        wait_ms: WAIT_MS,
+        ..host.introduction(role, volume)
+    };
+    let mut told: Option<Instant> = None;
+    loop {
+        let answer =
+            patiently("hear what to do", &asked_to_stop, || host.control.heartbeat(&beat))?;
+        if let Some(Order::TakeOver { epoch }) = answer.order {
+            let now = read(host, volume)?;
+            if now.epoch == epoch {
+                return Ok(Duty::Write(now));
+            }
+        }
+        let other = answer.writer.filter(|writer| writer.endpoint != beat.endpoint);
+        if other.is_some_and(|writer| writer.state == "ready") {
+            return Ok(Duty::Follow);
+        }
+        if asked_to_stop() {
+            bail!("asked to stop while waiting for something to do");
+        }
+        if told.is_none_or(|at| at.elapsed() > EXPLAIN) {
+            told = Some(Instant::now());
+            tracing::info!(state, "waiting for an order, or for a writer to follow");
+        }
+        std::thread::sleep(BREATH);
+    }
+}

@@ -1,0 +1,119 @@
+//! What the daemon's threads see of the volume: the `volume` crate's state, and what the WAL has said so far.
+//!
+//! Only the shipping thread writes here, except that other threads add auxiliary payloads. It holds the
+//! router's lock while it splits a run of records.
+
+use std::ops::Deref;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
+
+use seam::SharedBoard;
+use types::{Epoch, GroupId, Lsn, VolumeId};
+use volume::{Owner, Positions, VolumeState};
+
+use crate::catalog::BLOCK_BYTES;
+use crate::ingest::split::Router;
+
+/// See the module's description.
+#[derive(Debug)]
+pub struct Shared {
+    state: VolumeState,
+    router: RwLock<Router>,
+    /// End of the last record routed.
+    routed: AtomicU64,
+    /// See [`crate::ingest::xids::Xids::oldest_running`].
+    oldest_running: AtomicU64,
+    /// End of the log bytes that PostgreSQL was told are durable.
+    published: AtomicU64,
+    /// Bytes of pages beyond which the volume may not grow.
+    limit: AtomicU64,
+}
+
+impl Deref for Shared {
+    type Target = VolumeState;
+
+    fn deref(&self) -> &VolumeState {
+        &self.state
+    }
+}
+
+impl Owner for Shared {
+    fn state(&self) -> &VolumeState {
+        &self.state
+    }
+
+    fn group_added(&self, group: GroupId) {
+        self.router_mut().catalog.add_group(group);
+    }
+}
+
+impl Shared {
+    /// A view of a volume just opened.
+    #[must_use]
+    pub fn new(volume: VolumeId, epoch: Epoch, router: Router, positions: Positions) -> Shared {
+        Shared {
+            routed: AtomicU64::new(positions.vdl.end.0),
+            oldest_running: AtomicU64::new(router.xids.oldest_running().0),
+            published: AtomicU64::new(u64::MAX),
+            limit: AtomicU64::new(u64::MAX),
+            router: RwLock::new(router),
+            state: VolumeState::new(volume, epoch, positions),
+        }
+    }
+
+    /// The router, to look things up in its catalog.
+    pub fn router(&self) -> RwLockReadGuard<'_, Router> {
+        self.router.read().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn router_mut(&self) -> RwLockWriteGuard<'_, Router> {
+        self.router.write().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Bytes of pages that exist in the volume, as of the last record routed.
+    #[must_use]
+    pub fn live_bytes(&self) -> u64 {
+        self.router().catalog.filled().values().sum::<u64>() * BLOCK_BYTES
+    }
+
+    /// Bytes of pages beyond which the volume may not grow.
+    #[must_use]
+    pub fn limit(&self) -> u64 {
+        self.limit.load(Ordering::Relaxed)
+    }
+
+    /// Notes the volume's limit; none is no bound.
+    pub fn set_limit(&self, bytes: Option<u64>) {
+        self.limit.store(bytes.unwrap_or(u64::MAX), Ordering::Relaxed);
+    }
+
+    /// Has this server's answers end with the lease (rule D35).
+    pub fn bound_answers(&self, board: SharedBoard) {
+        self.state.watch_lease(move |left| board.let_answer(left));
+    }
+
+    /// End of the last record routed, and the first record of the oldest transaction that was
+    /// running then (rule R4d).
+    #[must_use]
+    pub fn running(&self) -> (Lsn, Lsn) {
+        // Routed first: what runs is then known at least up to there.
+        let routed = Lsn(self.routed.load(Ordering::SeqCst));
+        (routed, Lsn(self.oldest_running.load(Ordering::SeqCst)))
+    }
+
+    /// End of the log bytes that PostgreSQL was told are durable; its flush position must not be
+    /// beyond (rule R3). [`Lsn::MAX`] before it was told anything.
+    #[must_use]
+    pub fn published(&self) -> Lsn {
+        Lsn(self.published.load(Ordering::SeqCst))
+    }
+
+    pub(crate) fn set_published(&self, end: Lsn) {
+        self.published.store(end.0, Ordering::SeqCst);
+    }
+
+    pub(crate) fn set_running(&self, routed: Lsn, oldest: Lsn) {
+        self.oldest_running.store(oldest.0, Ordering::SeqCst);
+        self.routed.store(routed.0, Ordering::SeqCst);
+    }
+}

@@ -1,0 +1,35 @@
+//! Files and directories that only the server's user may read.
+
+use std::fs::{self, DirBuilder, OpenOptions, Permissions};
+use std::io::{self, Write as _};
+use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _, PermissionsExt as _};
+use std::path::Path;
+
+use anyhow::Context as _;
+
+/// Makes a directory and those above it, for the owner only.
+///
+/// # Errors
+/// When the file system refuses.
+pub fn make_directory(path: &Path) -> anyhow::Result<()> {
+    DirBuilder::new()
+        .recursive(true)
+        .mode(0o700)
+        .create(path)
+        .and_then(|()| fs::set_permissions(path, Permissions::from_mode(0o700)))
+        .with_context(|| format!("cannot create the directory {}", path.display()))
+}
+
+pub(crate) fn open_for_writing(path: &Path) -> io::Result<fs::File> {
+    OpenOptions::new().write(true).create(true).truncate(false).mode(0o600).open(path)
+}
+
+/// Writes a whole file, for the owner only.
+///
+/// # Errors
+/// When the file system refuses.
+pub fn write_file(path: &Path, content: &[u8]) -> anyhow::Result<()> {
+    open_for_writing(path)
+        .and_then(|mut file| file.set_len(0).and_then(|()| file.write_all(content)))
+        .with_context(|| format!("cannot write {}", path.display()))
+}

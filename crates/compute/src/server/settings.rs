@@ -1,0 +1,300 @@
+//! PostgreSQL's settings: the ones the driver owns, the user's, and which of those are refused.
+//!
+//! - D5: what a promise rests on is given on the server's command line, where neither a
+//!   configuration file nor `ALTER SYSTEM` can change it.
+//! - D6: a user setting that contradicts it is refused with the reason before the server starts;
+//!   in `postgresql.auto.conf`, which must not make a volume unopenable, it is dropped and logged.
+
+use std::fmt::Write as _;
+use std::sync::OnceLock;
+
+use bytes::Bytes;
+use registry::InstanceRole;
+
+use crate::catalog::origins;
+use crate::catalog::{Catalog, file};
+
+/// Settings on every server's command line: a promise rests on each.
+const OWNED: &[(&str, &str)] = &[
+    ("fsync", "on"),
+    ("wal_sync_method", "fdatasync"),
+    ("wal_init_zero", "off"),
+    ("recovery_target_action", "promote"),
+    ("ignore_invalid_pages", "off"),
+    ("zero_damaged_pages", "off"),
+];
+
+/// A writer's, too. It answers only once it may write, not between its start and its new timeline.
+const OWNED_BY_WRITER: &[(&str, &str)] = &[
+    ("hot_standby", "off"),
+    ("recovery_target_timeline", "current"),
+    ("restore_command", "false"),
+];
+
+/// A replica's, too. The command is a request to the daemon (the preload library's rule L9).
+const OWNED_BY_REPLICA: &[(&str, &str)] = &[
+    ("hot_standby", "on"),
+    ("recovery_target_timeline", "latest"),
+    ("restore_command", "sixfold-restore %f"),
+];
+
+/// Names and values on a server's command line.
+pub fn owned(role: InstanceRole) -> impl Iterator<Item = &'static (&'static str, &'static str)> {
+    let own = match role {
+        InstanceRole::Writer => OWNED_BY_WRITER,
+        InstanceRole::Replica => OWNED_BY_REPLICA,
+    };
+    OWNED.iter().chain(own)
+}
+
+/// Slots beside those of the subscriptions there are: for new ones, whose progress replicas need room for, too.
+const SPARE_SLOTS: u64 = 10;
+
+/// Settings that the user may override.
+const DEFAULTS: &[(&str, &str)] = &[
+    ("wal_level", "replica"),
+    ("full_page_writes", "off"),
+    ("wal_recycle", "on"),
+    // No opening replays anything; but free space maps are as stale as the last checkpoint (D22).
+    ("checkpoint_timeout", "5min"),
+    ("max_wal_size", "2GB"),
+    ("min_wal_size", "80MB"),
+    ("archive_mode", "off"),
+    // Fifteen replicas, and some to spare.
+    ("max_wal_senders", "20"),
+    // A replica notices a writer that is silent, and looks for its log elsewhere.
+    ("wal_receiver_timeout", "10s"),
+    ("log_timezone", "'UTC'"),
+    ("timezone", "'UTC'"),
+    ("log_line_prefix", "'%m [%p] '"),
+    ("lc_messages", "'C.UTF-8'"),
+    ("dynamic_shared_memory_type", "posix"),
+];
+
+/// A user setting that cannot be granted.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("setting `{name} = {value}` is refused: {reason}")]
+pub struct Refused {
+    name: String,
+    value: String,
+    reason: &'static str,
+}
+
+/// Checks one user setting.
+///
+/// # Errors
+/// When it would break a promise, or is the driver's to choose.
+pub fn check(name: &str, value: &str) -> Result<(), Refused> {
+    let name = name.trim().to_ascii_lowercase();
+    let plain = value.trim().trim_matches('\'').to_ascii_lowercase();
+    let on = ["on", "true", "yes", "1"].contains(&plain.as_str());
+    let reason = match name.as_str() {
+        "fsync" if !on => Some("without it PostgreSQL asks for no durability at all; leave it on"),
+        "wal_sync_method" if plain != "fdatasync" => {
+            Some("the log becomes durable by fdatasync only; leave it out")
+        }
+        "wal_level" if plain == "minimal" => {
+            Some("minimal logs too little to build pages from; use replica or logical")
+        }
+        "hot_standby" => Some("it follows from the instance's role; leave it out"),
+        "wal_init_zero" if on => Some("the driver switches it off; leave it out"),
+        "data_directory" | "config_file" | "hba_file" | "ident_file" | "external_pid_file" => {
+            Some("the data directory is a cache that the driver lays out; leave it out")
+        }
+        "port" | "listen_addresses" | "unix_socket_directories" => {
+            Some("it is given to the daemon (--port, --listen); leave it out")
+        }
+        "restore_command"
+        | "primary_conninfo"
+        | "primary_slot_name"
+        | "promote_trigger_file"
+        | "archive_cleanup_command"
+        | "recovery_end_command" => {
+            Some("opening a volume replays nothing, and the driver runs it; leave it out")
+        }
+        "synchronous_standby_names" if !plain.is_empty() => {
+            Some("a commit is durable in the volume and waits for no replica; leave it out")
+        }
+        "wal_receiver_create_temp_slot" if on => Some(
+            "a replica needs no slot: what its writer has not got, the volume has; leave it out",
+        ),
+        "recovery_min_apply_delay" if plain.trim_end_matches(char::is_alphabetic) != "0" => Some(
+            "a replica that is late on purpose would lose its hold on the volume; leave it out",
+        ),
+        "archive_mode" if !["off", "false", "no", "0"].contains(&plain.as_str()) => Some(
+            "an archive of the log could not be restored beyond the volume's next opening; leave it out",
+        ),
+        "zero_damaged_pages" | "ignore_invalid_pages" if on => {
+            Some("it turns damage into silent loss; storage repairs pages instead")
+        }
+        name if name.starts_with("recovery_target") => {
+            Some("restores to a point in time are made by the volume, not by replay; leave it out")
+        }
+        _ => None,
+    };
+    match reason {
+        None => Ok(()),
+        Some(reason) => Err(Refused { name, value: value.to_owned(), reason }),
+    }
+}
+
+/// Content of `postgresql.conf`.
+///
+/// # Errors
+/// When a user setting is refused.
+pub fn configuration(user: &[(String, String)]) -> Result<String, Refused> {
+    for (name, value) in user {
+        check(name, value)?;
+    }
+    let mut text = "# Written by the driver at every open; ALTER SYSTEM is kept.\n".to_owned();
+    for (name, value) in DEFAULTS {
+        writeln!(text, "{name} = {value}").expect("writing to a String does not fail");
+    }
+    for (name, value) in user {
+        writeln!(text, "{name} = {}", quoted(value)).expect("writing to a String does not fail");
+    }
+    Ok(text)
+}
+
+/// `postgresql.auto.conf` as the volume has it, without what would break a promise (D6); nothing of it if that is ignored.
+#[must_use]
+pub fn of_volume(catalog: &Catalog, ignored: bool) -> String {
+    /// What was ignored first: what ALTER SYSTEM sets after that counts.
+    static IGNORED: OnceLock<Bytes> = OnceLock::new();
+    let kept = catalog.file(file::AUTO_CONF).cloned().unwrap_or_default();
+    if ignored && *IGNORED.get_or_init(|| kept.clone()) == kept {
+        tracing::warn!("what ALTER SYSTEM has set is ignored");
+        return String::new();
+    }
+    let (accepted, refused) = accepted_auto_conf(&String::from_utf8_lossy(&kept));
+    for reason in refused {
+        tracing::warn!(%reason, "dropped from postgresql.auto.conf");
+    }
+    accepted
+}
+
+/// What a standby has beyond [`configuration`]: `primary` is the file that names its writer.
+#[must_use]
+pub fn of_standby(primary: &str) -> String {
+    // A writer that is back, or is another, is followed at once.
+    format!("wal_retrieve_retry_interval = 200ms\ninclude '{primary}'\n")
+}
+
+/// Ends a standby's last file of settings. After a crash its replay would begin before what was read already: the
+/// replica attaches anew instead.
+pub const LAST_WORD_OF_STANDBY: &str = "restart_after_crash = off\n";
+
+/// Lines that raise settings to what a standby needs at least, where these files say less.
+#[must_use]
+pub fn raised(files: &[&str], least: &[(String, u64)]) -> String {
+    let lines = || files.iter().flat_map(|file| file.lines()).filter_map(|l| l.split_once('='));
+    least.iter().fold(String::new(), |mut text, (name, least)| {
+        let given = lines().filter(|(given, _)| given.trim().eq_ignore_ascii_case(name));
+        let given =
+            given.filter_map(|(_, value)| value.trim().trim_matches('\'').parse().ok()).max();
+        let value = given.unwrap_or(0).max(*least);
+        writeln!(text, "{name} = {value}").expect("writing to a String does not fail");
+        text
+    })
+}
+
+/// What [`configuration`] lacks for the volume's subscriptions: a server with fewer slots does not start.
+#[must_use]
+pub fn for_subscriptions(catalog: &Catalog, configuration: &str) -> String {
+    let count = catalog.file(file::ORIGINS).map_or(0, |file| origins::count(file));
+    let needed = (count > 0).then(|| ("max_replication_slots".to_owned(), count + SPARE_SLOTS));
+    raised(&[configuration], needed.as_slice())
+}
+
+/// A value as the configuration file wants it.
+fn quoted(value: &str) -> String {
+    let inner = value.trim();
+    let inner = inner.strip_prefix('\'').and_then(|v| v.strip_suffix('\'')).unwrap_or(inner);
+    format!("'{}'", inner.replace('\\', r"\\").replace('\'', "''"))
+}
+
+/// `postgresql.auto.conf` without the lines that are refused, and why they are.
+#[must_use]
+pub fn accepted_auto_conf(text: &str) -> (String, Vec<Refused>) {
+    let mut kept = String::new();
+    let mut refused = Vec::new();
+    for line in text.lines() {
+        let setting = line.split_once('=').filter(|_| !line.trim_start().starts_with('#'));
+        match setting.map(|(name, value)| check(name, value)) {
+            Some(Err(reason)) => refused.push(reason),
+            _ => {
+                kept.push_str(line);
+                kept.push('\n');
+            }
+        }
+    }
+    (kept, refused)
+}
+
+/// What the daemon needs itself, before everything else in `pg_hba.conf`. Only PostgreSQL's user reaches the socket.
+pub const HBA_OWN: &str = "\
+local all         postgres trust
+local replication postgres trust
+";
+
+/// The rest unless the operator has a file: by the socket, or with a password. This machine is not trusted, because a
+/// router on it passes on whoever calls.
+pub const HBA: &str = "\
+local all         all      trust
+host  all         all all  scram-sha-256
+host  replication all all  scram-sha-256
+";
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn refused(name: &str, value: &str) -> bool {
+        check(name, value).is_err()
+    }
+
+    #[test]
+    fn settings_that_break_a_promise_are_refused() {
+        assert!(refused("fsync", "off") && refused("FSYNC", "'off'"));
+        assert!(refused("wal_sync_method", "open_datasync"));
+        assert!(refused("wal_level", "minimal"));
+        assert!(refused("port", "1"));
+        assert!(refused("recovery_target_lsn", "0/1"));
+        assert!(refused("synchronous_standby_names", "'*'"));
+        assert!(!refused("synchronous_standby_names", "''"));
+        assert!(refused("wal_receiver_create_temp_slot", "on"));
+        assert!(refused("recovery_min_apply_delay", "5min"));
+        assert!(!refused("recovery_min_apply_delay", "0"));
+        assert!(refused("archive_mode", "always") && !refused("archive_mode", "'off'"));
+        for (name, value) in [
+            ("fsync", "on"),
+            ("wal_level", "logical"),
+            ("full_page_writes", "on"),
+            ("work_mem", "1GB"),
+        ] {
+            assert!(!refused(name, value), "{name} = {value} is harmless");
+        }
+    }
+
+    #[test]
+    fn a_refused_line_of_auto_conf_is_dropped_and_the_rest_kept() {
+        let (kept, refused) =
+            accepted_auto_conf("# comment = x\nfsync = 'off'\nwork_mem = '64MB'\n");
+        assert_eq!(kept, "# comment = x\nwork_mem = '64MB'\n");
+        assert_eq!(refused.len(), 1);
+    }
+
+    #[test]
+    fn a_standby_has_at_least_what_its_writer_has() {
+        let files = ["max_connections = '300'\nwork_mem = 9\n", "Max_Connections = 200\n"];
+        let least = [("max_connections".to_owned(), 100), ("max_worker_processes".to_owned(), 8)];
+        let text = raised(&files, &least);
+        assert_eq!(text, "max_connections = 300\nmax_worker_processes = 8\n");
+    }
+
+    #[test]
+    fn user_settings_come_last_and_quoted() {
+        let text = configuration(&[("search_path".into(), r"a'b\".into())]).expect("harmless");
+        assert!(text.ends_with("search_path = 'a''b\\\\'\n"), "{text}");
+    }
+}

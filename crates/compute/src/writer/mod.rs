@@ -1,0 +1,9 @@
+//! The writer role.
+//!
+//! Reading order: [`ship`] (the commit path), [`wakeup`], [`maintenance`], [`threads`], [`serve`].
+
+pub mod maintenance;
+pub mod serve;
+pub mod ship;
+pub mod threads;
+pub mod wakeup;

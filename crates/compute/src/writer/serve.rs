@@ -1,0 +1,184 @@
+//! A writer's server with the daemon's threads beside it, watched until something ends.
+
+use std::io::Write as _;
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, bail, ensure};
+use registry::WriterReady;
+use types::Timeline;
+use volume::patiently;
+
+use crate::bootstrap::progress::Opening;
+use crate::daemon::host::Host;
+use crate::daemon::role::End;
+use crate::daemon::signals::{self, check_stop};
+use crate::server::attachment::Attachment;
+use crate::server::directories;
+use crate::server::process::{Server, ask};
+use crate::writer::threads::Threads;
+
+/// Longest time from PostgreSQL's start to its readiness.
+const READY_LIMIT: Duration = Duration::from_secs(120);
+/// Longest orderly shutdown.
+const STOP_LIMIT: Duration = Duration::from_secs(60);
+/// How long transactions may go on when another instance is to write.
+const DRAIN_LIMIT: Duration = Duration::from_secs(2);
+const LOOK_EVERY: Duration = Duration::from_millis(50);
+
+/// A server that writes, or is about to.
+#[derive(Debug)]
+pub struct Serving {
+    /// The server.
+    pub server: Server,
+    /// The threads.
+    pub threads: Threads,
+    /// The epoch.
+    pub attachment: Attachment,
+}
+
+impl Serving {
+    /// Watches the server and the threads until something ends.
+    ///
+    /// # Errors
+    /// Why the daemon cannot go on.
+    pub fn run(mut self, host: &Host<'_>, opening: Opening) -> anyhow::Result<End> {
+        self.threads.set(|account| account.pid = Some(self.server.pid()));
+        let outcome = self.watch(host, opening);
+        self.threads.set(|account| account.state = "stopping");
+        self.threads.board.fence(); // also for a process that outlives its postmaster
+        if !self.server.ended_within(Duration::ZERO) {
+            self.server.finish(self.threads.board);
+        }
+        let ended = self.threads.finish();
+        ended.and(outcome) // the driver's own reason first, if it had one
+    }
+
+    fn free(&self, state: &'static str) -> End {
+        End::Free { state, epoch: self.attachment.epoch.0 }
+    }
+
+    fn watch(&mut self, host: &Host<'_>, opening: Opening) -> anyhow::Result<End> {
+        self.declare(host, opening)?;
+        let mut was_unconfirmed = false;
+        let end = loop {
+            let has_ended = self.server.ended_within(LOOK_EVERY);
+            self.threads.check()?;
+            if has_ended {
+                let how = self.server.verdict();
+                tracing::error!(how, "PostgreSQL ended by itself");
+                return Ok(self.free("idle"));
+            }
+            host.metrics.show(self.threads.cache.stats());
+            host.reload_if_asked(&self.server);
+            let is_unconfirmed = self.threads.is_unconfirmed();
+            if is_unconfirmed != was_unconfirmed {
+                was_unconfirmed = is_unconfirmed;
+                match is_unconfirmed {
+                    true => tracing::warn!(
+                        "nobody confirms this writer's epoch: PostgreSQL answers no client until somebody does"
+                    ),
+                    false => tracing::info!("the epoch is confirmed: PostgreSQL answers again"),
+                }
+            }
+            if self.threads.server_hangs() {
+                tracing::error!("PostgreSQL neither answers nor flushes anything: it is ended");
+                return Ok(self.free("idle"));
+            }
+            if signals::asked_to_stop() {
+                break End::Asked;
+            }
+            if self.threads.is_to_retire() {
+                tracing::info!("another instance is to write");
+                if self.threads.is_unanswered() {
+                    tracing::warn!("too few storage nodes answer: PostgreSQL is ended by force");
+                    return Ok(self.free("retired"));
+                }
+                break self.free("retired");
+            }
+        };
+        self.threads.set(|account| account.state = "stopping"); // routers lead nobody here any more
+        if self.threads.is_unconfirmed() {
+            tracing::warn!("nobody confirms this writer's epoch: PostgreSQL is ended by force");
+            return Ok(end);
+        }
+        self.threads.settle(); // while it still writes
+        if !matches!(end, End::Asked) {
+            drain(host, &self.server)?;
+        }
+        self.stop()?;
+        Ok(end)
+    }
+
+    /// An orderly shutdown: sessions are ended, a checkpoint is written.
+    fn stop(&mut self) -> anyhow::Result<()> {
+        tracing::info!("stopping PostgreSQL");
+        self.server.stop_fast()?;
+        let begun = Instant::now();
+        while !self.server.ended_within(LOOK_EVERY) {
+            self.threads.check()?;
+            ensure!(
+                begun.elapsed() < STOP_LIMIT,
+                "PostgreSQL did not stop within {STOP_LIMIT:?}; it was ended by force"
+            );
+        }
+        let ended_well = self.server.ended_well();
+        ensure!(ended_well, "PostgreSQL stopped badly: {}", self.server.verdict());
+        Ok(())
+    }
+
+    /// Waits until the server takes writes, and has the control plane know.
+    fn declare(&mut self, host: &Host<'_>, mut opening: Opening) -> anyhow::Result<()> {
+        let (pgdata, attachment, threads) = (host.server.pgdata(), self.attachment, &self.threads);
+        self.server.wait_ready(READY_LIMIT, &mut |_| {
+            threads.check()?;
+            check_stop()?;
+            check_timeline(&pgdata, attachment.timeline)
+        })?;
+        opening.done_with("postgres");
+        let ready = WriterReady { epoch: attachment.epoch.0, timeline: attachment.timeline.0 };
+        let give_up = || signals::asked_to_stop() || threads.check().is_err();
+        patiently("declare the writer ready", &give_up, || {
+            host.control.writer_ready(attachment.volume, &ready)
+        })?;
+        threads.set(|account| account.state = "ready");
+        tracing::info!(port = host.config.port, epoch = %attachment.epoch, "ready for writes");
+        opening.done_with("declared");
+        opening.report();
+        Ok(directories::sweep_later(&host.config.dir)?)
+    }
+}
+
+/// Refuses new transactions that would write, and lets those under way end.
+fn drain(host: &Host<'_>, server: &Server) -> anyhow::Result<()> {
+    // In the file that is this server's alone: the volume keeps what ALTER SYSTEM says.
+    let path = host.server.pgdata().join("postgresql.conf");
+    let refuse = || -> std::io::Result<()> {
+        let mut file = std::fs::OpenOptions::new().append(true).open(&path)?;
+        file.write_all(b"default_transaction_read_only = on\n")
+    };
+    refuse().with_context(|| format!("cannot write {}", path.display()))?;
+    server.reload()?;
+    let (config, begun) = (host.server.clone(), Instant::now());
+    let wait = move || {
+        let mut session = config.connect()?;
+        let writing = "select count(*) from pg_stat_activity where backend_xid is not null";
+        while session.query_one(writing, &[])?.try_get::<_, i64>(0)? > 0 {
+            std::thread::sleep(Duration::from_millis(10));
+        }
+        Ok(())
+    };
+    if let Err(error) = ask(wait, &|| begun.elapsed() > DRAIN_LIMIT) {
+        tracing::debug!(error = format!("{error:#}"), "some transactions are cut off");
+    }
+    Ok(())
+}
+
+/// PostgreSQL may not go past the epoch's timeline.
+fn check_timeline(pgdata: &Path, timeline: Timeline) -> anyhow::Result<()> {
+    let next = pgdata.join("pg_wal").join(format!("{:08X}.history", timeline.0 + 1));
+    if next.exists() {
+        bail!("PostgreSQL chose a timeline above {timeline}, which is this epoch's");
+    }
+    Ok(())
+}

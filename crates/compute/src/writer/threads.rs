@@ -1,0 +1,294 @@
+//! The threads beside the supervisor: the driver's, the tending one, the cache's.
+
+use std::path::Path;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::mpsc::channel;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::thread::JoinHandle;
+use std::time::{Duration, Instant};
+
+use anyhow::bail;
+use link::Party;
+use seam::SharedBoard;
+use types::{Epoch, Lsn};
+use volume::{LogError, VolumeLog};
+
+use crate::auxiliary::free_space::FreeSpace;
+use crate::auxiliary::message::Carrier;
+use crate::auxiliary::requests::Office;
+use crate::bootstrap::open::Volume;
+use crate::cache::{Cache, CacheConfig, Limits, VolumeView, WriterLog};
+use crate::daemon::host::Host;
+use crate::ingest::split::Router;
+use crate::ingest::state::Shared;
+use crate::ingest::wal_tail::WalTail;
+use crate::server::attachment::Attachment;
+use crate::server::health::Vitals;
+use crate::writer::maintenance::{Account, Fenced, Notes, Tender};
+use crate::writer::ship::Shipper;
+use crate::writer::wakeup::Bell;
+
+/// Longest time that an orderly stop waits for what is still to be put into the volume.
+const SETTLE_LIMIT: Duration = Duration::from_secs(10);
+
+/// A volume's log taken up by its new writer, before a server feeds it.
+#[derive(Debug)]
+pub struct Writing {
+    log: VolumeLog,
+    shared: Arc<Shared>,
+    party: Party,
+    geometry_epoch: u64,
+    has_run: bool,
+}
+
+impl Writing {
+    /// Takes up the log, with the epoch's first record unless a writer's server goes on under it. `has_run`: the
+    /// server is not started afresh.
+    #[must_use]
+    pub fn begin(
+        host: &Host<'_>,
+        volume: Volume,
+        router: Router,
+        first: Option<protocol::Record>,
+        has_run: bool,
+    ) -> Writing {
+        let party = host.party(&volume.info);
+        let (positions, addresses) = (volume.positions(), volume.addresses());
+        let epoch = Epoch(volume.info.epoch);
+        let shared = Arc::new(Shared::new(volume.info.id, epoch, router, positions));
+        shared.set_limit(volume.info.limit_bytes);
+        for (node, address) in &addresses {
+            shared.set_address(*node, address);
+        }
+        let geometry_epoch = volume.info.geometry_epoch;
+        let mut log = VolumeLog::new(
+            volume.links,
+            volume.opened,
+            &volume.info.groups,
+            Arc::clone(&shared),
+            &host.metrics,
+        );
+        if let Some(record) = first {
+            log.writer().submit(record, shared.router().xids.next());
+        }
+        host.metrics.epoch.set(epoch.0.cast_signed());
+        Writing { log, shared, party, geometry_epoch, has_run }
+    }
+
+    /// Moves the log on while no thread does.
+    ///
+    /// # Errors
+    /// When a newer epoch exists.
+    pub fn turn(&mut self) -> Result<(), LogError> {
+        self.log.send();
+        self.log.turn(Duration::from_millis(1)).map(drop)
+    }
+
+    /// The durable point.
+    #[must_use]
+    pub fn durable(&self) -> Lsn {
+        self.log.vdl().end
+    }
+}
+
+/// Running threads.
+#[derive(Debug)]
+pub struct Threads {
+    driver: JoinHandle<Result<(), LogError>>,
+    tender: JoinHandle<()>,
+    stop: Arc<AtomicBool>,
+    account: Arc<Mutex<Account>>,
+    fenced: Arc<Mutex<Option<Fenced>>>,
+    notes: Arc<Notes>,
+    shared: Arc<Shared>,
+    waker: Arc<mio::Waker>,
+    leave: Arc<AtomicBool>,
+    /// The board that the driver publishes on.
+    pub board: SharedBoard,
+    /// Dropped last, after PostgreSQL has ended.
+    pub cache: Cache,
+}
+
+impl Threads {
+    /// Starts the cache, the driver's thread and the tending one.
+    ///
+    /// # Errors
+    /// When a socket or a thread cannot be had.
+    pub fn start(
+        host: &Host<'_>,
+        writing: Writing,
+        tail: WalTail,
+        board: SharedBoard,
+        attachment: &Attachment,
+    ) -> anyhow::Result<Threads> {
+        let bell = Bell::open(Path::new(host.instance.wake().as_str()))?;
+        let Writing { log, shared, party, geometry_epoch, has_run } = writing;
+        shared.bound_answers(board);
+        let waker = log.links().waker();
+        let stop = Arc::new(AtomicBool::new(false));
+        let (orders, inbox) = channel();
+        let account = Arc::new(Mutex::new(Account {
+            state: "starting",
+            pid: None,
+            http: Some(host.http.clone()),
+            relay: host.relay.clone(),
+        }));
+        let fenced = Arc::new(Mutex::new(None));
+        let notes = Arc::new(Notes {
+            vitals: Mutex::new(Vitals::new(Instant::now())),
+            retire: AtomicBool::new(false),
+        });
+        let leave = Arc::new(AtomicBool::new(false));
+        let carrier = Arc::new(Carrier::new(Arc::clone(&shared), host.server.clone()));
+        let office = Office {
+            board,
+            carrier: Arc::clone(&carrier),
+            instance: host.instance,
+            shared: Arc::clone(&shared),
+        };
+        let cache = Cache::start(
+            CacheConfig {
+                instance: host.instance,
+                board,
+                party,
+                limits: Limits {
+                    cache_size: host.config.cache_size,
+                    cache_limit: host.config.cache_limit,
+                },
+                evict_everything: host.config.evict_everything,
+            },
+            Arc::clone(&shared) as Arc<dyn VolumeView>,
+            Arc::new(WriterLog::new(Arc::clone(&shared), host.server.clone())),
+            Box::new(move |request| office.answer(request)),
+        )?;
+        let shipper = Shipper::new(
+            board,
+            bell,
+            Arc::clone(&shared),
+            log,
+            tail,
+            inbox,
+            Arc::clone(&stop),
+            host.metrics.clone(),
+        )?;
+        let free_space = FreeSpace::new(
+            host.instance,
+            host.server.clone(),
+            Arc::clone(&shared),
+            carrier,
+            host.metrics.free_space_kept.clone(),
+            has_run,
+        );
+        let tender = Tender {
+            config: host.config.clone(),
+            server: host.server.clone(),
+            control: host.control.clone(),
+            shared: Arc::clone(&shared),
+            timeline: attachment.timeline,
+            geometry_epoch: geometry_epoch.into(),
+            news: AtomicU64::new(0),
+            memberships: Mutex::default(),
+            orders,
+            waker: Arc::clone(&waker),
+            account: Arc::clone(&account),
+            board,
+            fenced: Arc::clone(&fenced),
+            notes: Arc::clone(&notes),
+            stop: Arc::clone(&stop),
+            leave: Arc::clone(&leave),
+        };
+        let spawn = |name: &str| std::thread::Builder::new().name(name.to_owned());
+        let driver = spawn("driver").spawn(move || shipper.run())?;
+        let tender = spawn("tender").spawn(move || tender.run(free_space))?;
+        Ok(Threads {
+            driver,
+            tender,
+            stop,
+            account,
+            fenced,
+            notes,
+            shared,
+            waker,
+            leave,
+            board,
+            cache,
+        })
+    }
+
+    /// Changes what heartbeats tell.
+    pub fn set(&self, change: impl FnOnce(&mut Account)) {
+        change(&mut self.account.lock().unwrap_or_else(PoisonError::into_inner));
+    }
+
+    /// Whether the threads are well.
+    ///
+    /// # Errors
+    /// Why the daemon must stop.
+    pub fn check(&self) -> anyhow::Result<()> {
+        let fenced = self.fenced.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        if let Some(fenced) = fenced {
+            return Err(fenced.into());
+        }
+        if self.driver.is_finished() {
+            bail!("the driver's thread ended"); // its own reason is joined and comes first
+        }
+        Ok(())
+    }
+
+    /// Whether another writer may exist, so that the server may answer nobody (rule D35).
+    #[must_use]
+    pub fn is_unconfirmed(&self) -> bool {
+        self.shared.lease_is_over()
+    }
+
+    /// Whether no write quorum has answered for seconds, so that the server cannot stop in good order (rule D41).
+    #[must_use]
+    pub fn is_unanswered(&self) -> bool {
+        self.shared.is_unanswered()
+    }
+
+    /// Whether another instance is to write.
+    #[must_use]
+    pub fn is_to_retire(&self) -> bool {
+        self.notes.retire.load(Ordering::SeqCst)
+    }
+
+    /// Whether the server hangs (rule D36).
+    #[must_use]
+    pub fn server_hangs(&self) -> bool {
+        if self.is_unconfirmed() {
+            self.notes.excuse();
+            return false;
+        }
+        self.notes.hangs(self.shared.published())
+    }
+
+    /// Before an orderly stop: has what is still missing from the volume put there, and waits for
+    /// that, within reason.
+    pub fn settle(&self) {
+        let until = Instant::now() + SETTLE_LIMIT;
+        self.leave.store(true, Ordering::SeqCst);
+        while self.leave.load(Ordering::SeqCst) && self.check().is_ok() && Instant::now() < until {
+            std::thread::sleep(Duration::from_millis(10));
+        }
+    }
+
+    /// Ends the threads; the driver's reason if it had one.
+    ///
+    /// # Errors
+    /// The driver's reason to have stopped.
+    pub fn finish(self) -> anyhow::Result<()> {
+        self.set(|account| account.state = "stopped");
+        self.stop.store(true, Ordering::Relaxed);
+        if let Err(error) = self.waker.wake() {
+            tracing::debug!(%error, "the driver's thread cannot be woken");
+        }
+        if self.tender.join().is_err() {
+            tracing::error!("the tending thread panicked");
+        }
+        match self.driver.join() {
+            Ok(outcome) => Ok(outcome?),
+            Err(_) => bail!("the driver's thread panicked"),
+        }
+    }
+}

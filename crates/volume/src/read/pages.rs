@@ -1,0 +1,341 @@
+//! Pages from the storage nodes: from one member that is certainly complete for the read, the
+//! quickest first; another is asked when it is late, the next one when it refuses or fails. Never a
+//! quorum read.
+
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use link::{LinkError, Party};
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use types::{Lsn, NodeId, PageKey, SegmentId};
+use wire::{Message, PageAnswer};
+
+use super::hedging::Paces;
+use super::pool::{Had, Pool, Sent};
+
+/// Longest time for one request, all members together.
+const DEADLINE: Duration = Duration::from_secs(5);
+/// How long several are waited for at once before those without a connection are looked at again.
+const TURN: Duration = Duration::from_millis(4);
+/// Reading what has come.
+const AT_ONCE: Duration = Duration::from_millis(1);
+
+/// Where and as of when to read from one group.
+#[derive(Clone, Debug)]
+pub struct Route {
+    /// Read point.
+    pub read_point: Lsn,
+    /// End of the group's last part at or below it.
+    pub complete_to: Lsn,
+    /// Members known to hold everything up to there, and their addresses.
+    pub readers: Vec<(NodeId, String)>,
+    /// Those that the writer suspects of being slow.
+    pub suspects: Vec<NodeId>,
+}
+
+/// Reads pages by key; shared by threads.
+pub struct HedgedReader {
+    pool: Arc<Pool>,
+    paces: Mutex<Paces>,
+    on_hedge: Box<dyn Fn() + Send + Sync>,
+}
+
+impl std::fmt::Debug for HedgedReader {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("HedgedReader")
+    }
+}
+
+/// One member that is asked.
+struct Attempt {
+    node: NodeId,
+    address: String,
+    since: Instant,
+    /// None while its connection is being made.
+    sent: Option<Sent>,
+}
+
+/// One request and the members that are asked for it.
+struct Asking<'a> {
+    reader: &'a HedgedReader,
+    message: Message,
+    /// Members not asked yet, the next one last.
+    waiting: Vec<(NodeId, String)>,
+    attempts: Vec<Attempt>,
+    /// Why those that were asked have not answered.
+    reasons: Vec<String>,
+    began: Instant,
+    patience: Duration,
+    /// When one more is asked.
+    more_at: Instant,
+}
+
+impl Asking<'_> {
+    /// Asks the next member when nobody is asked or those who are are late.
+    fn ask_more(&mut self) {
+        while self.attempts.is_empty() || Instant::now() >= self.more_at {
+            self.more_at = Instant::now() + self.patience;
+            let second = !self.attempts.is_empty();
+            if second && self.waiting.is_empty() {
+                self.more_at = self.began + DEADLINE;
+                return;
+            }
+            if second && !self.reader.paces().may_repeat(self.began.elapsed()) {
+                return;
+            }
+            let Some((node, address)) = self.waiting.pop() else { return };
+            if second {
+                (self.reader.on_hedge)();
+            }
+            let had = self.reader.pool.want(node, &address);
+            let attempt = Attempt { node, address, since: Instant::now(), sent: None };
+            self.proceed(attempt, had);
+        }
+    }
+
+    /// An attempt goes on with what is had of its node.
+    fn proceed(&mut self, mut attempt: Attempt, had: Had) {
+        match had {
+            Had::Making => self.attempts.push(attempt),
+            Had::Failed(why) => self.failed(&attempt, &why),
+            Had::Idle(idle) => match idle.send(&self.message) {
+                Ok(sent) => {
+                    (attempt.sent, attempt.since) = (Some(sent), Instant::now());
+                    self.attempts.push(attempt);
+                }
+                // It had died unnoticed: one is made anew.
+                Err(_) => {
+                    self.reader.pool.forget(attempt.node);
+                    let had = self.reader.pool.want(attempt.node, &attempt.address);
+                    match had {
+                        Had::Failed(why) => self.failed(&attempt, &why),
+                        Had::Making | Had::Idle(_) => self.attempts.push(attempt),
+                    }
+                }
+            },
+        }
+    }
+
+    fn failed(&mut self, attempt: &Attempt, why: &str) {
+        self.reasons.push(format!("{}: {why}", attempt.node));
+        let waited = attempt.since.elapsed();
+        self.reader.paces().failed(attempt.node, waited, Instant::now());
+    }
+
+    /// Listens to those that are asked until one more is to be; the first acceptable answer.
+    fn hear(&mut self, accept: &dyn Fn(&Message) -> Result<(), String>) -> Option<Message> {
+        for attempt in
+            self.attempts.extract_if(.., |attempt| attempt.sent.is_none()).collect::<Vec<_>>()
+        {
+            let had = self.reader.pool.look(attempt.node, &attempt.address);
+            self.proceed(attempt, had);
+        }
+        let until = self.more_at.min(self.began + DEADLINE);
+        let time = until.saturating_duration_since(Instant::now()).max(AT_ONCE);
+        let asked = self.attempts.len();
+        let ready = match self.attempts.iter().filter(|attempt| attempt.sent.is_some()).count() {
+            0 => {
+                self.reader.pool.wait(time.min(TURN));
+                return None;
+            }
+            1 if asked == 1 => vec![(0, time)],
+            _ => readable(&self.attempts, time.min(TURN)).map(|at| (at, AT_ONCE)).collect(),
+        };
+        // From the last on: those that are done are taken out.
+        for (at, time) in ready.into_iter().rev() {
+            let sent = self.attempts.get_mut(at).and_then(|attempt| attempt.sent.as_mut());
+            match sent.map(|sent| sent.listen(time)) {
+                None | Some(Ok(None)) => {}
+                Some(outcome) => {
+                    let attempt = self.attempts.swap_remove(at);
+                    if let Some(answer) = self.done(attempt, outcome, accept) {
+                        return Some(answer);
+                    }
+                }
+            }
+        }
+        None
+    }
+
+    fn done(
+        &mut self,
+        attempt: Attempt,
+        outcome: Result<Option<Message>, LinkError>,
+        accept: &dyn Fn(&Message) -> Result<(), String>,
+    ) -> Option<Message> {
+        let judged = match outcome {
+            Ok(Some(Message::Refused(refusal))) => Err(refusal.to_string()),
+            Ok(Some(answer)) => accept(&answer).map(|()| answer),
+            Ok(None) => return None,
+            Err(error) => {
+                self.failed(&attempt, &error.to_string());
+                self.reader.pool.forget(attempt.node);
+                return None;
+            }
+        };
+        match judged {
+            Ok(answer) => {
+                self.reader.paces().answered(attempt.node, attempt.since.elapsed());
+                self.reader.put_back(attempt);
+                for late in self.attempts.drain(..) {
+                    self.reader.paces().late(late.node, late.since.elapsed());
+                    self.reader.put_back(late);
+                }
+                Some(answer)
+            }
+            Err(why) => {
+                self.failed(&attempt, &why);
+                self.reader.put_back(attempt);
+                None
+            }
+        }
+    }
+
+    /// Nobody has answered: who said what.
+    fn reasons(mut self) -> String {
+        for attempt in std::mem::take(&mut self.attempts) {
+            let waited = attempt.since.elapsed().as_millis();
+            self.failed(&attempt, &format!("no answer in {waited} ms"));
+        }
+        if self.reasons.is_empty() {
+            return "no member is known to be complete".to_owned();
+        }
+        self.reasons.join("; ")
+    }
+}
+
+/// Waits until one of several has answered; which have.
+fn readable(attempts: &[Attempt], time: Duration) -> impl Iterator<Item = usize> + use<> {
+    let sent = |(at, attempt): (usize, &Attempt)| attempt.sent.is_some().then_some(at);
+    let asked: Vec<usize> = attempts.iter().enumerate().filter_map(sent).collect();
+    let sockets = attempts.iter().filter_map(|attempt| attempt.sent.as_ref());
+    let mut sockets: Vec<PollFd<'_>> =
+        sockets.map(|sent| PollFd::from_borrowed_fd(sent.socket(), PollFlags::IN)).collect();
+    let time = Timespec { tv_sec: 0, tv_nsec: i64::from(time.subsec_nanos()) };
+    // Interrupted, or no events to be had: all are looked at.
+    let failed = poll(&mut sockets, Some(&time)).is_err();
+    let ready: Vec<usize> = asked
+        .into_iter()
+        .zip(&sockets)
+        .filter_map(|(at, socket)| (failed || !socket.revents().is_empty()).then_some(at))
+        .collect();
+    ready.into_iter()
+}
+
+impl HedgedReader {
+    /// A reader that introduces itself as `party` and calls `on_hedge` when it repeats a request at a second node.
+    #[must_use]
+    pub fn new(party: Party, on_hedge: impl Fn() + Send + Sync + 'static) -> HedgedReader {
+        HedgedReader {
+            pool: Pool::new(party),
+            paces: Mutex::new(Paces::new()),
+            on_hedge: Box::new(on_hedge),
+        }
+    }
+
+    /// The pages, in the order of their keys; `None` where a page does not exist.
+    ///
+    /// # Errors
+    /// What each member said, when none has all of them.
+    pub fn pages(
+        &self,
+        segment: SegmentId,
+        route: &Route,
+        keys: &[PageKey],
+    ) -> Result<Vec<Option<Bytes>>, String> {
+        let Route { read_point, complete_to, .. } = *route;
+        let message = Message::ReadPages { segment, read_point, complete_to, keys: keys.to_vec() };
+        self.ask(route, message, keys.len(), pages_in)
+    }
+
+    /// The end of the newest record that changed each page, without building the page.
+    ///
+    /// # Errors
+    /// As [`HedgedReader::pages`].
+    pub fn versions(
+        &self,
+        segment: SegmentId,
+        route: &Route,
+        keys: &[PageKey],
+    ) -> Result<Vec<Option<Lsn>>, String> {
+        let Route { read_point, complete_to, .. } = *route;
+        let message =
+            Message::ReadVersions { segment, read_point, complete_to, keys: keys.to_vec() };
+        self.ask(route, message, keys.len(), |answer| match answer {
+            Message::Versions(versions) => Ok(versions.clone()),
+            _ => Err("the answer is not versions".to_owned()),
+        })
+    }
+
+    fn paces(&self) -> MutexGuard<'_, Paces> {
+        self.paces.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn put_back(&self, attempt: Attempt) {
+        if let Some(sent) = attempt.sent {
+            self.pool.put_back(attempt.node, sent.into_idle());
+        }
+    }
+
+    /// Sends a request to the members of a group until one answers it acceptably.
+    fn ask<T>(
+        &self,
+        route: &Route,
+        message: Message,
+        keys: usize,
+        values: fn(&Message) -> Result<Vec<T>, String>,
+    ) -> Result<Vec<T>, String> {
+        let accept = |answer: &Message| match values(answer)?.len() {
+            count if count == keys => Ok(()),
+            count => Err(format!("{count} answers for {keys} keys")),
+        };
+        let began = Instant::now();
+        let (waiting, patience) = self.plan(route, began);
+        let mut asking = Asking {
+            reader: self,
+            message,
+            waiting,
+            attempts: Vec::new(),
+            reasons: Vec::new(),
+            began,
+            patience,
+            more_at: began,
+        };
+        while began.elapsed() < DEADLINE {
+            asking.ask_more();
+            if asking.attempts.is_empty() {
+                break;
+            }
+            if let Some(answer) = asking.hear(&accept) {
+                return values(&answer);
+            }
+        }
+        Err(asking.reasons())
+    }
+
+    /// Members with their addresses, the first to be asked last, and how long one is waited for.
+    fn plan(&self, route: &Route, now: Instant) -> (Vec<(NodeId, String)>, Duration) {
+        let suspect = |node: NodeId| (node, route.suspects.contains(&node));
+        let mut members: Vec<_> = route.readers.iter().map(|(node, _)| suspect(*node)).collect();
+        let mut paces = self.paces();
+        paces.order(&mut members, now);
+        let address = |(node, _): &(NodeId, bool)| {
+            route.readers.iter().find(|(reader, _)| reader == node).cloned()
+        };
+        (members.iter().rev().filter_map(address).collect(), paces.patience(&members))
+    }
+}
+
+/// The pages of an answer, which has all of them or is none.
+fn pages_in(answer: &Message) -> Result<Vec<Option<Bytes>>, String> {
+    let Message::Pages(answers) = answer else {
+        return Err("the answer is not pages".to_owned());
+    };
+    let page = |answer: &PageAnswer| match answer {
+        PageAnswer::Absent => Ok(None),
+        PageAnswer::Page { bytes, .. } => Ok(Some(bytes.clone())),
+        PageAnswer::Failed(refusal) => Err(refusal.to_string()),
+    };
+    answers.iter().map(page).collect()
+}

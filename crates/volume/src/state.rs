@@ -1,0 +1,267 @@
+//! What other threads see of a volume while one thread appends to its log.
+//!
+//! The log copies its positions here whenever they change, so a reader never waits for the network.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
+use std::time::{Duration, Instant};
+
+use protocol::Opened;
+use registry::{Filled, NodeSeen};
+use types::{Epoch, GroupId, Lsn, NodeId, SegmentId, Span, VolumeId};
+
+use crate::read::pages::Route;
+use crate::write::lease::Lease;
+
+/// One group as a reader of pages needs it.
+#[derive(Debug, Clone, Default)]
+pub struct GroupView {
+    /// End of the group's last part at or below the durable point: a reader's `complete_to`.
+    pub tail: Lsn,
+    /// Each member's SCL.
+    pub members: Vec<(NodeId, Lsn)>,
+}
+
+/// Positions at one moment.
+#[derive(Debug, Clone, Default)]
+pub struct Positions {
+    /// The durable point.
+    pub vdl: Span,
+    /// Everything below has all parts at four copies.
+    pub vcl: Lsn,
+    /// Low-water mark.
+    pub low_water: Lsn,
+    /// The groups.
+    pub groups: BTreeMap<GroupId, GroupView>,
+}
+
+impl Positions {
+    /// The positions that recovery found.
+    #[must_use]
+    pub fn of(opened: &Opened) -> Positions {
+        let mut groups: BTreeMap<GroupId, GroupView> = BTreeMap::new();
+        for setup in &opened.tails {
+            let view = groups.entry(setup.group).or_default();
+            view.tail = setup.tail;
+            let held = |node: &NodeId| opened.reports.get(&(setup.group, *node));
+            let present = setup.members.present();
+            view.members =
+                present.iter().filter_map(|node| Some((*node, held(node)?.scl))).collect();
+        }
+        Positions { vdl: opened.vdl, vcl: opened.vdl.end, low_water: opened.low_water, groups }
+    }
+}
+
+/// The state of a volume in one writer's epoch.
+pub struct VolumeState {
+    volume: VolumeId,
+    epoch: Epoch,
+    positions: Mutex<Positions>,
+    addresses: Mutex<BTreeMap<NodeId, String>>,
+    filled: Mutex<Vec<Filled>>,
+    seen: Mutex<Vec<NodeSeen>>,
+    /// Bytes of batches made for one copy.
+    shipped: AtomicU64,
+    /// The lowest position as of which a replica may still read.
+    hold: AtomicU64,
+    /// When the epoch was confirmed last.
+    lease: Mutex<Lease>,
+    unanswered: AtomicBool,
+    lease_watcher: OnceLock<LeaseWatcher>,
+}
+
+/// Called with the time left on the lease.
+type LeaseWatcher = Box<dyn Fn(Duration) + Send + Sync>;
+
+impl std::fmt::Debug for VolumeState {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "volume {} in epoch {}", self.volume, self.epoch)
+    }
+}
+
+impl VolumeState {
+    /// A view of a volume just opened.
+    #[must_use]
+    pub fn new(volume: VolumeId, epoch: Epoch, positions: Positions) -> VolumeState {
+        VolumeState {
+            volume,
+            epoch,
+            shipped: AtomicU64::new(0),
+            hold: AtomicU64::new(u64::MAX),
+            lease: Mutex::default(),
+            unanswered: AtomicBool::new(false),
+            lease_watcher: OnceLock::new(),
+            positions: Mutex::new(positions),
+            addresses: Mutex::new(BTreeMap::new()),
+            filled: Mutex::default(),
+            seen: Mutex::default(),
+        }
+    }
+
+    /// The volume.
+    #[must_use]
+    pub fn volume(&self) -> VolumeId {
+        self.volume
+    }
+
+    /// The writer's epoch.
+    #[must_use]
+    pub fn epoch(&self) -> Epoch {
+        self.epoch
+    }
+
+    /// A group's segment.
+    #[must_use]
+    pub fn segment(&self, group: GroupId) -> SegmentId {
+        SegmentId { volume: self.volume, group }
+    }
+
+    pub(crate) fn positions_mut(&self) -> MutexGuard<'_, Positions> {
+        self.positions.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The lowest position as of which a replica may still read; [`Lsn::MAX`] when there is none.
+    #[must_use]
+    pub fn hold(&self) -> Lsn {
+        Lsn(self.hold.load(Ordering::Relaxed))
+    }
+
+    /// Notes what the replicas hold back.
+    pub fn set_hold(&self, hold: Option<Lsn>) {
+        self.hold.store(hold.unwrap_or(Lsn::MAX).0, Ordering::Relaxed);
+    }
+
+    /// Calls `watcher` with the time left on the lease, now and after every change (rule D35).
+    ///
+    /// # Panics
+    /// When there is a watcher already: an epoch has one server.
+    pub fn watch_lease(&self, watcher: impl Fn(Duration) + Send + Sync + 'static) {
+        assert!(self.lease_watcher.set(Box::new(watcher)).is_ok(), "an epoch has one server");
+        self.change_lease(|_| ());
+    }
+
+    /// Notes that the epoch was still current at this moment.
+    pub fn confirm(&self, at: Instant) {
+        self.change_lease(|lease| lease.confirm(at));
+    }
+
+    /// Notes whether the writer is connected to any node.
+    pub(crate) fn set_alone(&self, is_alone: bool) {
+        self.change_lease(|lease| lease.is_alone = is_alone);
+    }
+
+    /// Whether no write quorum has answered for seconds (rule D41).
+    #[must_use]
+    pub fn is_unanswered(&self) -> bool {
+        self.unanswered.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn set_unanswered(&self, unanswered: bool) {
+        self.unanswered.store(unanswered, Ordering::Relaxed);
+    }
+
+    fn change_lease(&self, change: impl FnOnce(&mut Lease)) {
+        let mut lease = self.lease();
+        change(&mut lease);
+        if let Some(watcher) = self.lease_watcher.get() {
+            watcher(lease.left(Instant::now()));
+        }
+    }
+
+    /// Whether another writer may exist (rule D35).
+    #[must_use]
+    pub fn lease_is_over(&self) -> bool {
+        self.lease().is_over(Instant::now())
+    }
+
+    fn lease(&self) -> MutexGuard<'_, Lease> {
+        self.lease.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Positions at this moment.
+    #[must_use]
+    pub fn positions(&self) -> Positions {
+        self.positions_mut().clone()
+    }
+
+    /// Joining nodes that are whole, for the control plane.
+    #[must_use]
+    pub fn filled(&self) -> Vec<Filled> {
+        self.filled.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    pub(crate) fn set_filled(&self, filled: Vec<Filled>) {
+        *self.filled.lock().unwrap_or_else(PoisonError::into_inner) = filled;
+    }
+
+    /// How the writer finds its nodes, for the control plane.
+    #[must_use]
+    pub fn seen(&self) -> Vec<NodeSeen> {
+        self.seen.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    pub(crate) fn set_seen(&self, seen: Vec<NodeSeen>) {
+        *self.seen.lock().unwrap_or_else(PoisonError::into_inner) = seen;
+    }
+
+    /// Nodes that are suspect.
+    #[must_use]
+    pub fn suspects(&self) -> Vec<NodeId> {
+        let seen = self.seen.lock().unwrap_or_else(PoisonError::into_inner);
+        let suspect = seen.iter().filter(|seen| seen.suspect_ms.is_some());
+        suspect.map(|seen| seen.node).collect()
+    }
+
+    /// The durable point.
+    #[must_use]
+    pub fn vdl(&self) -> Span {
+        self.positions_mut().vdl
+    }
+
+    /// The read point and, for one group, the position it must be complete to and who is.
+    #[must_use]
+    pub fn readers(&self, group: GroupId) -> (Lsn, Lsn, Vec<NodeId>) {
+        let positions = self.positions_mut();
+        let view = positions.groups.get(&group);
+        let tail = view.map_or(Lsn::ZERO, |view| view.tail);
+        let complete = |view: &GroupView| {
+            let able = view.members.iter().filter(|(_, scl)| *scl >= tail);
+            able.map(|(node, _)| *node).collect()
+        };
+        (positions.vdl.end, tail, view.map(complete).unwrap_or_default())
+    }
+
+    /// How to read from a group at the durable point.
+    #[must_use]
+    pub fn route(&self, group: GroupId) -> Route {
+        let (read_point, complete_to, nodes) = self.readers(group);
+        let addresses = self.addresses();
+        let address = |node| addresses.get(&node).map(|address| (node, address.clone()));
+        let readers = nodes.into_iter().filter_map(address).collect();
+        Route { read_point, complete_to, readers, suspects: self.suspects() }
+    }
+
+    /// Where nodes are.
+    #[must_use]
+    pub fn addresses(&self) -> BTreeMap<NodeId, String> {
+        self.addresses.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    /// Notes where a node is; true when that is news.
+    pub fn set_address(&self, node: NodeId, address: &str) -> bool {
+        let mut addresses = self.addresses.lock().unwrap_or_else(PoisonError::into_inner);
+        addresses.insert(node, address.to_owned()).as_deref() != Some(address)
+    }
+
+    /// Bytes of batches made for one copy since the daemon started: what the best connected node
+    /// was sent. Exact while every node holds every group.
+    #[must_use]
+    pub fn shipped(&self) -> u64 {
+        self.shipped.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn set_shipped(&self, bytes: u64) {
+        self.shipped.store(bytes, Ordering::Relaxed);
+    }
+}
