@@ -4,39 +4,22 @@
 //! stays safe without it because the nodes enforce epochs themselves; what stops without it is
 //! change (opening, adding a group, new nodes).
 //!
-//! Reading order: [`state`] (what is remembered), [`placement`], [`decide`], [`volumes`] (limits and
-//! deletions), [`replace`] (members), [`failover`] (who writes next) and [`endpoints`] (where clients are led),
-//! pure: state and wish in, changes and answer out; [`meta`] (where records live), [`election`] (who may change
-//! them), [`store`] (changes made durable), [`care`] (volumes that nobody writes), [`accounts`], [`found`] and [`pulse`] (what is told), [`service`] (the order
-//! of these), [`gauges`], [`nodes`] (segments created at nodes), [`api`] (HTTP), [`terms`] (one leader after the other),
-//! [`front`] (what the others answer).
+//! Reading order: [`store`] (the records, and where they are kept), [`policy`] (decisions, pure), [`health`] (what
+//! nodes and instances report), [`service`] (decide, commit, act), [`node_client`] (commands to storage nodes),
+//! [`http`] (the API), [`leader`] (which process serves it), [`metrics`].
 
-mod accounts;
-mod api;
-mod care;
-mod decide;
-mod election;
-mod endpoints;
 #[cfg(test)]
-mod example;
-mod failover;
-mod found;
-mod front;
-mod gauges;
-mod home;
-pub mod meta;
-mod nodes;
-mod placement;
-mod pulse;
-mod replace;
-mod replicas;
+mod fixtures;
+mod health;
+mod http;
+mod leader;
+mod metrics;
+mod node_client;
+mod policy;
 #[doc(hidden)]
 pub mod scale;
 mod service;
-mod state;
 mod store;
-mod terms;
-mod volumes;
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -45,16 +28,17 @@ use std::time::Duration;
 use anyhow::bail;
 use telemetry::{HttpServer, Metrics, serve_http};
 
-pub use care::{Caretaker, Desk};
-use front::Front;
-use gauges::Gauges;
-use home::Home;
+use http::redirect::{self, Front};
+use leader::terms::{Candidate, Terms};
 use meta::MetaStore;
 use meta::embedded::Embedded;
 use meta::etcd::Etcd;
-pub use nodes::{LinkNodes, Nodes};
+use metrics::Gauges;
+pub use node_client::{LinkNodes, Nodes};
+pub use policy::idle_repair::{Caretaker, Desk};
 use service::Patience;
-use terms::{Candidate, Terms};
+use store::directory::Home;
+pub use store::meta;
 
 /// How to run a control plane.
 #[derive(Clone, Debug)]
@@ -118,7 +102,7 @@ impl Control {
         };
         let metrics = Metrics::new("control", "control");
         let front = Front::new();
-        let http = serve_http(&config.listen, &metrics, front::routes(Arc::clone(&front)))?;
+        let http = serve_http(&config.listen, &metrics, redirect::routes(Arc::clone(&front)))?;
         let bound = http.address();
         let address = config.advertise.clone().unwrap_or_else(|| bound.to_string());
         if config.etcd.is_some() && config.advertise.is_none() && bound.ip().is_unspecified() {

@@ -8,13 +8,13 @@ use anyhow::{anyhow, bail};
 use registry::{Duty, SegmentPlace, VolumeInfo};
 use types::{Incarnation, NodeId, VolumeId};
 
-use crate::decide;
-use crate::election::{Campaign, Seat};
-use crate::meta::MetaStore;
-use crate::meta::embedded::Embedded;
-use crate::replace::{self, Found, Health, Nodes};
-use crate::state::{Change, GroupRecord, MemberRecord, NodeRecord, State, VolumeRecord};
+use crate::leader::election::{Campaign, Seat};
+use crate::policy::decide;
+use crate::policy::replace::{self, Found, Health, Nodes};
 use crate::store::Store;
+use crate::store::meta::MetaStore;
+use crate::store::meta::embedded::Embedded;
+use crate::store::state::{Change, GroupRecord, MemberRecord, NodeRecord, State, VolumeRecord};
 
 /// A volume of many groups, spread over nodes of three zones.
 #[derive(Debug)]

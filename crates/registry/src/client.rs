@@ -13,12 +13,12 @@ use types::{NodeId, VolumeId};
 use crate::check::{CheckProgress, CheckWish};
 use crate::endpoints::Endpoints;
 use crate::error::{Error, NotLeader, Problem, ProblemCode};
-use crate::model::{
+use crate::failover::{SwitchBegun, SwitchOver};
+use crate::{
     AddGroup, ControlStatus, CreateVolume, DeleteVolume, Duty, GroupAdded, HeartbeatAnswer,
     InstanceHeartbeat, LimitVolume, NodeInfo, NodeRegistered, NodeRegistration, OpenVolume, Rescue,
     Rescued, SetDuty, Topology, VolumeInfo, VolumeUse, WriterReady,
 };
-use crate::succession::{SwitchBegun, SwitchOver};
 
 /// Longest wait for an answer. Creating segments waits for nodes, so it is not short.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(15);

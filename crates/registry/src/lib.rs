@@ -4,21 +4,29 @@
 //! is 32 hexadecimal digits, a log position `0/16B3748`), epochs as numbers. Fields may be added;
 //! readers ignore what they do not know.
 //!
-//! Reading order: [`text`] (how identities become JSON), [`model`] (nodes, volumes, instances),
-//! `succession` (who writes next), `check` (which nodes answer themselves), `endpoints` (what routers follow),
-//! [`error`] (what a caller does next), [`client`].
+//! Reading order: [`text`] (how identities become JSON); one module per resource: `nodes`, `groups`, `volumes`,
+//! `instances`, `failover`, `endpoints`, `status`, `check` (served by the nodes themselves); [`error`] (what a caller
+//! does next), [`client`].
 
 mod check;
 mod client;
 mod endpoints;
 mod error;
-mod model;
-mod succession;
+mod failover;
+mod groups;
+mod instances;
+mod nodes;
+mod status;
 pub mod text;
+mod volumes;
 
 pub use check::*;
 pub use client::Client;
 pub use endpoints::{Endpoints, ServerAt};
 pub use error::{Error, NotLeader, Problem, ProblemCode};
-pub use model::*;
-pub use succession::*;
+pub use failover::*;
+pub use groups::*;
+pub use instances::*;
+pub use nodes::*;
+pub use status::*;
+pub use volumes::*;

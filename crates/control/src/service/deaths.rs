@@ -13,10 +13,10 @@ use telemetry::Metrics;
 use types::Lsn;
 
 use super::*;
-use crate::election::{Campaign, Seat};
-use crate::example::{Willing, registration};
-use crate::meta::embedded::Embedded;
-use crate::meta::{Compare, Lease, MetaError, MetaStore, Snapshot, Write};
+use crate::fixtures::{Willing, registration};
+use crate::leader::election::{Campaign, Seat};
+use crate::store::meta::embedded::Embedded;
+use crate::store::meta::{Compare, Lease, MetaError, MetaStore, Snapshot, Write};
 
 const NODES: [&str; 7] = ["a1", "a2", "a3", "b1", "b2", "c1", "c2"];
 /// Rounds within which any workflow is through.
@@ -250,8 +250,8 @@ impl World {
         let end = now + EVERYBODY_IS_HEARD;
         while now < end {
             now += Duration::from_millis(100);
-            inner.pulse.tick(now);
-            self.cast.keys().for_each(|name| inner.pulse.heard(name));
+            inner.heartbeats.tick(now);
+            self.cast.keys().for_each(|name| inner.heartbeats.heard(name));
         }
     }
 

@@ -6,7 +6,7 @@ use registry::{HeartbeatAnswer, InstanceHeartbeat, InstanceRole, Problem, Writer
 use types::{Lsn, VolumeId};
 
 use super::{Inner, Service};
-use crate::{decide, replicas};
+use crate::policy::{decide, replicas};
 
 impl Inner {
     fn heard_instances(&self) -> Vec<(&InstanceHeartbeat, Duration)> {

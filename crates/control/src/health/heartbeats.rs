@@ -1,0 +1,248 @@
+//! When instances were last heard, here and by the nodes, and what they were told. In memory only: after a
+//! start everybody was heard just now, but for what nodes tell of the time before.
+//!
+//! Time is the time for which this process has listened. One that stood still heard nobody, and does not
+//! hold that against them.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use registry::{Order, WriterHeard};
+use types::{NodeId, READ_QUORUM, VolumeId};
+
+use crate::policy::failover::{DataPath, Ordered};
+use crate::store::state::VolumeRecord;
+
+/// The most that passes between two looks at the clock.
+const STEP_MAX: Duration = Duration::from_millis(200);
+/// Time before this process listened, of which nodes may tell.
+const BEFORE: Duration = Duration::from_secs(3600);
+/// A node speaks every second. Whom one hears that was silent for longer nobody knows.
+const TOLD_WITHIN: Duration = Duration::from_millis(2_500);
+
+/// See the module's description.
+#[derive(Debug)]
+pub(crate) struct Heartbeats {
+    looked: Instant,
+    /// For how long this process has listened, and [`BEFORE`].
+    now: Duration,
+    instances: BTreeMap<String, Duration>,
+    nodes: BTreeMap<NodeId, Told>,
+    /// Who was last told to take over which volume.
+    ordered: BTreeMap<VolumeId, (String, u64, Duration)>,
+    /// When each volume's epoch was given out, if by this process.
+    opened: BTreeMap<VolumeId, Duration>,
+    /// What each instance is to do.
+    orders: BTreeMap<String, Order>,
+}
+
+/// What a node has told of writers.
+#[derive(Debug)]
+struct Told {
+    first: Duration,
+    last: Duration,
+    /// Since when it has listened for writers, and been heard here, without a break.
+    listens_since: Duration,
+    writers: BTreeMap<VolumeId, ByNode>,
+}
+
+/// A volume's writer as one node hears it.
+#[derive(Clone, Copy, Debug)]
+struct ByNode {
+    epoch: u64,
+    at: Duration,
+    connected: bool,
+}
+
+impl Told {
+    /// For how long the node had not heard this epoch's writer when it spoke last.
+    fn silent(&self, volume: VolumeId, epoch: u64) -> Duration {
+        let heard = self.writers.get(&volume).filter(|heard| heard.epoch == epoch);
+        // Who names no writer may have begun anew.
+        self.last.saturating_sub(heard.map_or(self.first, |heard| heard.at))
+    }
+}
+
+impl Heartbeats {
+    pub(crate) fn new(now: Instant) -> Heartbeats {
+        Heartbeats {
+            looked: now,
+            now: BEFORE,
+            instances: BTreeMap::new(),
+            nodes: BTreeMap::new(),
+            ordered: BTreeMap::new(),
+            opened: BTreeMap::new(),
+            orders: BTreeMap::new(),
+        }
+    }
+
+    /// Looks at the clock.
+    pub(crate) fn tick(&mut self, now: Instant) {
+        let passed = now.saturating_duration_since(self.looked);
+        self.looked = now;
+        self.now += passed.min(STEP_MAX);
+    }
+
+    /// For how long it has listened.
+    pub(crate) fn listened(&self) -> Duration {
+        self.now - BEFORE
+    }
+
+    /// An instance has spoken.
+    pub(crate) fn heard(&mut self, instance: &str) {
+        self.instances.insert(instance.to_owned(), self.now);
+    }
+
+    /// A volume has a new epoch, of which no node can have heard yet.
+    pub(crate) fn opened(&mut self, volume: VolumeId) {
+        self.opened.insert(volume, self.now);
+    }
+
+    /// A node tells which writers it hears, and whether it listens for them.
+    pub(crate) fn told(&mut self, node: NodeId, writers: &[WriterHeard], listens: bool) {
+        let now = self.now;
+        let anew = || Told { first: now, last: now, listens_since: now, writers: BTreeMap::new() };
+        let told = self.nodes.entry(node).or_insert_with(anew);
+        if !listens || now - told.last >= TOLD_WITHIN {
+            told.listens_since = now;
+        }
+        told.last = now;
+        for one in writers {
+            let at = now.saturating_sub(Duration::from_millis(one.heard_ms_ago));
+            let heard = ByNode { epoch: one.epoch, at, connected: one.connected };
+            told.writers.insert(one.volume, heard);
+        }
+    }
+
+    /// Since when an instance has not been heard.
+    pub(crate) fn silent(&self, instance: &str) -> Duration {
+        let heard = self.instances.get(instance).copied().unwrap_or(BEFORE);
+        self.now.saturating_sub(heard)
+    }
+
+    /// How the nodes hear a volume's writer of the current epoch.
+    pub(crate) fn data_path(&self, volume: &VolumeRecord) -> DataPath {
+        let by_nodes = self.nodes.values().filter_map(|told| told.writers.get(&volume.id));
+        let heard = by_nodes.filter(|heard| heard.epoch == volume.epoch);
+        let connected = heard.clone().filter(|heard| heard.connected).count();
+        let silent = |told: &Told| told.silent(volume.id, volume.epoch);
+        let opened = self.opened.get(&volume.id).copied().unwrap_or_default();
+        let listened = |told: &Told| told.last.saturating_sub(told.listens_since.max(opened));
+        DataPath {
+            silent: self.at_three_places(volume, &silent),
+            awaited: self.at_three_places(volume, &|told| silent(told).min(listened(told))),
+            connected,
+            hung_up: heard.count() - connected,
+        }
+    }
+
+    /// For how long something has lasted at three places of the first group. One holder speaks for a place, since
+    /// both must hear a writer to confirm its epoch (`compute` D35). None where that is not known.
+    fn at_three_places(
+        &self,
+        volume: &VolumeRecord,
+        lasted: &dyn Fn(&Told) -> Duration,
+    ) -> Duration {
+        let Some(group) = volume.groups.first() else { return Duration::ZERO };
+        let at_place = |place: usize| {
+            let joining = group.joining.iter().filter(|joining| joining.place == place);
+            let holders = joining.map(|joining| &joining.member).chain(group.members.get(place));
+            let told = holders.filter_map(|holder| self.nodes.get(&holder.node));
+            let lately = told.filter(|told| self.now - told.last < TOLD_WITHIN);
+            lately.map(lasted).max().unwrap_or_default()
+        };
+        let mut places: Vec<Duration> = (0..group.members.len()).map(at_place).collect();
+        places.sort_unstable_by(|a, b| b.cmp(a));
+        places.get(READ_QUORUM - 1).copied().unwrap_or_default()
+    }
+
+    /// Who was last told to take over a volume.
+    pub(crate) fn ordered(&self, volume: VolumeId) -> Option<Ordered<'_>> {
+        let (to, epoch, at) = self.ordered.get(&volume)?;
+        Some(Ordered { to, epoch: *epoch, ago: self.now.saturating_sub(*at) })
+    }
+
+    /// What an instance is to do.
+    pub(crate) fn order(&self, instance: &str) -> Option<Order> {
+        self.orders.get(instance).copied()
+    }
+
+    /// Puts these orders in the place of those before; whether they are others.
+    pub(crate) fn give(&mut self, orders: BTreeMap<String, (VolumeId, Order)>) -> bool {
+        for (to, (volume, order)) in &orders {
+            let Order::TakeOver { epoch } = *order else { continue };
+            let before = self.ordered.get(volume);
+            if before.is_none_or(|(told, from, _)| (told, *from) != (to, epoch)) {
+                self.ordered.insert(*volume, (to.clone(), epoch, self.now));
+            }
+        }
+        let orders = orders.into_iter().map(|(to, (_, order))| (to, order)).collect();
+        let changed = self.orders != orders;
+        self.orders = orders;
+        changed
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fixtures::{VOLUME, volume};
+
+    /// For how long three places have not heard the writer, after nodes told this long ago (ms) that they had not
+    /// for so long (ms); one that names no writer says `None`.
+    fn silent(told: &[(&str, u64, Option<u64>)]) -> u64 {
+        let mut heartbeats = Heartbeats::new(Instant::now());
+        let begun = heartbeats.now;
+        for (node, ago, heard) in told {
+            heartbeats.now = begun + Duration::from_millis(3_000 - ago);
+            let one = |heard_ms_ago| WriterHeard {
+                volume: VOLUME,
+                epoch: 5,
+                heard_ms_ago,
+                connected: true,
+            };
+            let heard: Vec<_> = heard.iter().copied().map(one).collect();
+            heartbeats.told(node.parse().expect("valid"), &heard, true);
+        }
+        heartbeats.now = begun + Duration::from_millis(3_000);
+        u64::try_from(heartbeats.data_path(&volume()).silent.as_millis()).expect("short")
+    }
+
+    #[test]
+    fn a_writer_is_silent_when_three_places_say_so_whatever_the_others_hear() {
+        let quiet = |node| (node, 900, Some(8_000));
+        assert_eq!(silent(&[quiet("a1"), quiet("b1")]), 0, "four others may hear it");
+        assert_eq!(silent(&[quiet("a1"), quiet("b1"), quiet("c1")]), 8_000, "before we listened");
+        let hears = ("c1", 900, Some(10));
+        assert_eq!(silent(&[quiet("a1"), quiet("b1"), hears]), 10);
+        assert_eq!(silent(&[quiet("a1"), quiet("b1"), hears, ("c2", 0, Some(2_000))]), 2_000);
+    }
+
+    #[test]
+    fn a_writer_is_awaited_only_while_nodes_listen_are_heard_and_its_epoch_exists() {
+        let mut heartbeats = Heartbeats::new(Instant::now());
+        let after = |heartbeats: &mut Heartbeats, seconds, listens| {
+            heartbeats.now += Duration::from_secs(seconds);
+            for node in ["a1", "b1", "c1"] {
+                heartbeats.told(node.parse().expect("valid"), &[], listens);
+            }
+            heartbeats.data_path(&volume()).awaited.as_secs()
+        };
+        for (seconds, listens, awaited) in
+            [(0, true, 0), (2, true, 2), (1, false, 0), (1, true, 1), (3, true, 0), (2, true, 2)]
+        {
+            assert_eq!(after(&mut heartbeats, seconds, listens), awaited);
+        }
+        heartbeats.opened(VOLUME);
+        assert_eq!(after(&mut heartbeats, 1, true), 1);
+    }
+
+    #[test]
+    fn what_a_node_said_long_ago_or_before_it_began_anew_counts_for_nothing() {
+        let quiet = [("a1", 900, Some(8_000)), ("b1", 900, Some(8_000))];
+        let with = |more| silent(&[quiet.as_slice(), more].concat());
+        assert_eq!(with(&[("c1", 2_500, Some(8_000))]), 0, "it may be cut off from here only");
+        assert_eq!(with(&[("c1", 900, None)]), 0);
+        assert_eq!(with(&[("c1", 900, None), ("c1", 100, None)]), 800);
+    }
+}

@@ -1,0 +1,289 @@
+//! The HTTP face: paths to operations, problems to status codes. No decisions.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::extract::rejection::{JsonRejection, QueryRejection};
+use axum::extract::{Path, Query, State};
+use axum::http::StatusCode;
+use axum::response::{IntoResponse, Response};
+use axum::routing::{get, post};
+use axum::{Json, Router};
+use registry::{
+    AddGroup, CreateVolume, DeleteVolume, HeartbeatAnswer, InstanceHeartbeat, LimitVolume,
+    NodeRegistration, OpenVolume, Order, Problem, ProblemCode, Rescue, SetDuty, SwitchOver,
+    WriterReady,
+};
+use serde::{Deserialize, Serialize};
+use tokio::time::{Instant, timeout_at};
+use types::VolumeId;
+
+use crate::policy::decide::problem;
+use crate::service::Service;
+
+/// Longest time that the answer to a heartbeat waits.
+const ANSWER_WAITS_MAX_MS: u64 = 5_000;
+/// A question about endpoints is answered by then, news or none; its asker waits a little longer.
+const NEWS_WITHIN: Duration = Duration::from_secs(3);
+/// Silence is no event: it is looked for.
+const LOOK_EVERY: Duration = Duration::from_millis(250);
+
+type Shared = State<Arc<Service>>;
+type Body<T> = Result<Json<T>, JsonRejection>;
+
+/// Every path of the API.
+pub(crate) fn routes(service: Arc<Service>) -> Router {
+    Router::new()
+        .route("/nodes", post(register))
+        .route("/nodes/{name}/duty", post(duty))
+        .route("/topology", get(topology))
+        .route("/volumes", get(volumes).post(create_volume))
+        .route("/volumes/{id}", get(volume))
+        .route("/volumes/{id}/open", post(open))
+        .route("/volumes/{id}/ready", post(ready))
+        .route("/volumes/{id}/timeline", post(timeline))
+        .route("/volumes/{id}/groups", post(add_group))
+        .route("/volumes/{id}/endpoints", get(endpoints))
+        .route("/volumes/{id}/use", get(volume_use))
+        .route("/volumes/{id}/limit", post(limit))
+        .route("/volumes/{id}/delete", post(delete))
+        .route("/volumes/{id}/rescue", post(rescue))
+        .route("/volumes/{id}/switch", post(switch))
+        .route("/volumes/{id}/replicas", post(attach))
+        .route("/instances", post(heartbeat))
+        .route("/status", get(status))
+        .fallback(unknown)
+        .with_state(service)
+}
+
+async fn register(State(service): Shared, body: Body<NodeRegistration>) -> Response {
+    with_body(service, body, |service, node| service.register(&node)).await
+}
+
+async fn duty(State(service): Shared, Path(name): Path<String>, body: Body<SetDuty>) -> Response {
+    with_body(service, body, move |service, wish| service.set_duty(&name, wish.duty)).await
+}
+
+async fn rescue(State(service): Shared, Path(id): Path<String>, body: Body<Rescue>) -> Response {
+    with_body(service, body, move |service, wish| service.rescue(volume_id(&id)?, &wish)).await
+}
+
+async fn topology(State(service): Shared) -> Response {
+    perform(service, |service| Ok(service.topology())).await
+}
+
+async fn volumes(State(service): Shared) -> Response {
+    perform(service, |service| Ok(service.volumes())).await
+}
+
+async fn create_volume(State(service): Shared, body: Body<CreateVolume>) -> Response {
+    with_body(service, body, |service, wish| service.create_volume(&wish)).await
+}
+
+async fn volume(State(service): Shared, Path(id): Path<String>) -> Response {
+    perform(service, move |service| service.volume(volume_id(&id)?)).await
+}
+
+async fn open(State(service): Shared, Path(id): Path<String>, body: Body<OpenVolume>) -> Response {
+    with_body(service, body, move |service, wish| service.open(volume_id(&id)?, &wish)).await
+}
+
+async fn ready(
+    State(service): Shared,
+    Path(id): Path<String>,
+    body: Body<WriterReady>,
+) -> Response {
+    with_body(service, body, move |service, report| service.ready(volume_id(&id)?, &report, true))
+        .await
+}
+
+async fn timeline(
+    State(service): Shared,
+    Path(id): Path<String>,
+    body: Body<WriterReady>,
+) -> Response {
+    with_body(service, body, move |service, report| service.ready(volume_id(&id)?, &report, false))
+        .await
+}
+
+async fn add_group(
+    State(service): Shared,
+    Path(id): Path<String>,
+    body: Body<AddGroup>,
+) -> Response {
+    with_body(service, body, move |service, wish| service.add_group(volume_id(&id)?, &wish)).await
+}
+
+/// What the asker has got already.
+#[derive(Deserialize)]
+struct Known {
+    after: Option<u64>,
+}
+
+async fn endpoints(
+    State(service): Shared,
+    Path(id): Path<String>,
+    known: Result<Query<Known>, QueryRejection>,
+) -> Response {
+    let (id, known) = match (volume_id(&id), known) {
+        (Ok(id), Ok(Query(known))) => (id, known),
+        (Err(problem), _) => return refuse(problem),
+        (_, Err(rejection)) => return refuse(problem(ProblemCode::Invalid, rejection.body_text())),
+    };
+    let (until, mut stirred) = (Instant::now() + NEWS_WITHIN, service.stirred());
+    loop {
+        stirred.mark_unchanged();
+        let worker = Arc::clone(&service);
+        let found = tokio::task::spawn_blocking(move || worker.endpoints(id)).await;
+        match found {
+            Ok(Ok(same)) if known.after == Some(same.number) && Instant::now() < until => {}
+            Ok(found) => return perform(service, move |_| found).await,
+            Err(error) => return refuse(problem(ProblemCode::Internal, error.to_string())),
+        }
+        // Either way it is looked again.
+        tokio::time::timeout(LOOK_EVERY, stirred.changed()).await.ok();
+    }
+}
+
+async fn volume_use(State(service): Shared, Path(id): Path<String>) -> Response {
+    perform(service, move |service| service.volume_use(volume_id(&id)?)).await
+}
+
+async fn limit(
+    State(service): Shared,
+    Path(id): Path<String>,
+    body: Body<LimitVolume>,
+) -> Response {
+    with_body(service, body, move |service, wish| service.limit(volume_id(&id)?, &wish)).await
+}
+
+async fn delete(
+    State(service): Shared,
+    Path(id): Path<String>,
+    body: Body<DeleteVolume>,
+) -> Response {
+    with_body(service, body, move |service, wish| service.delete(volume_id(&id)?, &wish)).await
+}
+
+async fn switch(
+    State(service): Shared,
+    Path(id): Path<String>,
+    body: Body<SwitchOver>,
+) -> Response {
+    with_body(service, body, move |service, wish| service.switch_over(volume_id(&id)?, &wish)).await
+}
+
+/// An answer without an order waits for one, or for another writer, as long as the instance wants it to.
+async fn heartbeat(State(service): Shared, body: Body<InstanceHeartbeat>) -> Response {
+    let beat = match body {
+        Ok(Json(beat)) if beat.wait_ms > 0 => beat,
+        body => return with_body(service, body, |service, beat| service.heartbeat(beat)).await,
+    };
+    let mut stirred = service.stirred();
+    let until = Instant::now() + Duration::from_millis(beat.wait_ms.min(ANSWER_WAITS_MAX_MS));
+    let (volume, name) = (beat.volume, beat.name.clone());
+    let mut answer = blocking(&service, move |service| service.heartbeat(beat)).await;
+    let first = gist(&answer);
+    while first.as_ref().is_some_and(|(order, ..)| order.is_none())
+        && gist(&answer) == first
+        && let Ok(Ok(())) = timeout_at(until, stirred.changed()).await
+    {
+        let name = name.clone();
+        answer = blocking(&service, move |service| service.answer(volume, &name)).await;
+    }
+    respond(&service, answer)
+}
+
+/// What is worth answering for at once.
+type Gist = (Option<Order>, u64, Option<(String, String)>);
+
+fn gist(answer: &Result<HeartbeatAnswer, Problem>) -> Option<Gist> {
+    let answer = answer.as_ref().ok()?;
+    let writer = answer.writer.as_ref();
+    let writer = writer.map(|writer| (writer.endpoint.clone(), writer.state.clone()));
+    Some((answer.order, answer.epoch, writer))
+}
+
+async fn attach(
+    State(service): Shared,
+    Path(id): Path<String>,
+    body: Body<InstanceHeartbeat>,
+) -> Response {
+    with_body(service, body, move |service, beat| service.attach(volume_id(&id)?, beat)).await
+}
+
+async fn status(State(service): Shared) -> Response {
+    perform(service, |service| Ok(service.status())).await
+}
+
+async fn unknown() -> Response {
+    refuse(problem(ProblemCode::NotFound, "the control plane has no such path"))
+}
+
+fn volume_id(text: &str) -> Result<VolumeId, Problem> {
+    text.parse().map_err(|error: types::NameError| problem(ProblemCode::Invalid, error.to_string()))
+}
+
+async fn with_body<T, A, F>(service: Arc<Service>, body: Body<T>, operation: F) -> Response
+where
+    T: Send + 'static,
+    A: Serialize + Send + 'static,
+    F: FnOnce(&Service, T) -> Result<A, Problem> + Send + 'static,
+{
+    match body {
+        Ok(Json(body)) => perform(service, move |service| operation(service, body)).await,
+        Err(rejection) => {
+            service.refused();
+            refuse(problem(ProblemCode::Invalid, rejection.body_text()))
+        }
+    }
+}
+
+/// Runs an operation where it may block, and writes its outcome.
+async fn perform<A, F>(service: Arc<Service>, operation: F) -> Response
+where
+    A: Serialize + Send + 'static,
+    F: FnOnce(&Service) -> Result<A, Problem> + Send + 'static,
+{
+    let outcome = blocking(&service, operation).await;
+    respond(&service, outcome)
+}
+
+async fn blocking<A, F>(service: &Arc<Service>, operation: F) -> Result<A, Problem>
+where
+    A: Send + 'static,
+    F: FnOnce(&Service) -> Result<A, Problem> + Send + 'static,
+{
+    let worker = Arc::clone(service);
+    let done = tokio::task::spawn_blocking(move || operation(&worker)).await;
+    done.unwrap_or_else(|error| {
+        Err(problem(ProblemCode::Internal, format!("the request failed: {error}")))
+    })
+}
+
+fn respond<A: Serialize>(service: &Service, outcome: Result<A, Problem>) -> Response {
+    match outcome {
+        Ok(answer) => Json(answer).into_response(),
+        Err(problem) => {
+            service.refused();
+            refuse(problem)
+        }
+    }
+}
+
+fn refuse(problem: Problem) -> Response {
+    let status = match problem.code {
+        ProblemCode::Invalid => StatusCode::BAD_REQUEST,
+        ProblemCode::NotFound => StatusCode::NOT_FOUND,
+        ProblemCode::Deleted => StatusCode::GONE,
+        ProblemCode::Mismatch
+        | ProblemCode::OlderDisk
+        | ProblemCode::Changed
+        | ProblemCode::Fenced
+        | ProblemCode::InUse
+        | ProblemCode::NotReady => StatusCode::CONFLICT,
+        ProblemCode::TooFewNodes | ProblemCode::NotLeader => StatusCode::SERVICE_UNAVAILABLE,
+        ProblemCode::Internal => StatusCode::INTERNAL_SERVER_ERROR,
+    };
+    (status, Json(problem)).into_response()
+}

@@ -1,0 +1,110 @@
+//! Who leads: the one whose address is the record `leader`, written under a lease that it renews. Every change
+//! that it makes rests on that record being the one it wrote, so whoever has lost it can change nothing.
+
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::{Duration, Instant};
+
+use crate::store::meta::{Compare, Lease, MetaError, MetaStore, Write};
+
+/// The record's path.
+pub(crate) const LEADER: &str = "leader";
+/// How long a leader may be silent before another is chosen.
+const LEASE_LASTS: Duration = Duration::from_secs(3);
+/// How often it renews its lease.
+pub(crate) const RENEW_EVERY: Duration = Duration::from_secs(1);
+
+/// The lead, held in one term.
+pub(crate) struct Seat {
+    meta: Arc<dyn MetaStore>,
+    pub lease: Lease,
+    /// The change that wrote the record.
+    revision: u64,
+    /// When the last renewal that succeeded was asked for; none once the term is over.
+    sure: Mutex<Option<Instant>>,
+}
+
+/// How a campaign ends.
+pub(crate) enum Campaign {
+    Won(Seat),
+    Lost(Incumbent),
+}
+
+/// Who leads, as of a revision of the store.
+pub(crate) struct Incumbent {
+    pub address: String,
+    pub revision: u64,
+}
+
+impl Seat {
+    /// Takes the lead if nobody has it.
+    pub fn take(meta: &Arc<dyn MetaStore>, address: &str) -> Result<Campaign, MetaError> {
+        let found = meta.read(LEADER)?;
+        if let Some(leader) = found.records.get(LEADER) {
+            let (address, revision) = (leader.value.clone(), found.revision);
+            return Ok(Campaign::Lost(Incumbent { address, revision }));
+        }
+        let asked = Instant::now();
+        let lease = meta.grant(LEASE_LASTS)?;
+        let writes = [Write::leased(LEADER, address.to_owned(), lease)];
+        match meta.write(&[Compare::absent(LEADER)], &writes)? {
+            Some(revision) => {
+                let (meta, sure) = (Arc::clone(meta), Mutex::new(Some(asked)));
+                Ok(Campaign::Won(Seat { meta, lease, revision, sure }))
+            }
+            None => {
+                // Another was quicker; the next campaign finds it.
+                meta.revoke(lease)?;
+                let (address, revision) = (String::new(), found.revision);
+                Ok(Campaign::Lost(Incumbent { address, revision }))
+            }
+        }
+    }
+
+    /// What every change in this term rests on.
+    pub fn held(&self) -> Compare {
+        Compare::written(LEADER, self.revision)
+    }
+
+    fn set(&self, sure: impl FnOnce(Option<Instant>) -> Option<Instant>) {
+        let mut known = self.sure.lock().unwrap_or_else(PoisonError::into_inner);
+        *known = sure(*known);
+    }
+
+    fn sure(&self) -> Option<Instant> {
+        *self.sure.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Whether nobody else can lead now.
+    pub fn is_sure(&self) -> bool {
+        self.sure().is_some_and(|at| at.elapsed() < LEASE_LASTS)
+    }
+
+    /// Whether the term has ended, for good.
+    pub fn is_over(&self) -> bool {
+        self.sure().is_none()
+    }
+
+    /// Ends the term here: what was written by whom is to be read again first.
+    pub fn give_up(&self) {
+        self.set(|_| None);
+    }
+
+    /// Renews the lease; a store that does not answer ends no term by itself.
+    pub fn renew(&self) -> Result<(), MetaError> {
+        let asked = Instant::now();
+        if self.meta.renew(self.lease)? {
+            self.set(|known| known.map(|_| asked));
+        } else {
+            self.give_up();
+        }
+        Ok(())
+    }
+
+    /// Makes room for another leader at once.
+    pub fn resign(&self) {
+        self.give_up();
+        if let Err(error) = self.meta.revoke(self.lease) {
+            tracing::debug!(%error, "the lead is free when its lease ends");
+        }
+    }
+}

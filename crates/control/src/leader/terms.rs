@@ -1,0 +1,278 @@
+//! Terms as the leader, one after the other: campaign, read the records, serve them, renew the lease until it is
+//! lost. What was known in memory only ends with a term: every one begins as a start of the process does.
+//!
+//! What passes by itself (a store that does not answer, a lost lease) is waited for, and told to whoever asks.
+
+use std::sync::Arc;
+use std::sync::mpsc::{self, Receiver, RecvTimeoutError, Sender};
+use std::thread::JoinHandle;
+use std::time::{Duration, Instant};
+
+use anyhow::Context as _;
+
+use crate::http::api;
+use crate::http::redirect::{Answers, Front};
+use crate::leader::election::{Campaign, LEADER, RENEW_EVERY, Seat};
+use crate::metrics::Gauges;
+use crate::node_client::Nodes;
+use crate::policy::idle_repair::Caretaker;
+use crate::service::{Patience, Service};
+use crate::store::directory::Home;
+use crate::store::meta::{MetaError, MetaStore};
+use crate::store::{self, Store};
+
+/// Longest wait for the store to say that the leader is gone; then it is asked.
+const WATCH_FOR: Duration = Duration::from_secs(1);
+/// Who has made room stands for the lead again after so long: others have had it offered by then.
+const ROOM_FOR: Duration = Duration::from_secs(3);
+
+/// A control process, as it stands for the lead.
+pub(crate) struct Candidate {
+    pub meta: Arc<dyn MetaStore>,
+    pub home: Home,
+    /// Where clients reach it.
+    pub address: String,
+    pub nodes: Arc<dyn Nodes>,
+    pub caretaker: Option<Arc<dyn Caretaker>>,
+    pub gauges: Gauges,
+    pub patience: Patience,
+    pub front: Arc<Front>,
+    /// A leader that hears fewer than half of its nodes for so long makes room for others: they may be heard where
+    /// it is not, though all reach the store. None where there are no others.
+    pub yields_after: Option<Duration>,
+}
+
+struct Term {
+    seat: Arc<Seat>,
+    service: Arc<Service>,
+}
+
+/// How a term ended.
+#[derive(PartialEq, Eq)]
+enum End {
+    /// The process is to stop.
+    Stopped,
+    /// Another one may lead.
+    Lost,
+    /// Another one should.
+    Yields,
+}
+
+/// How things are after a campaign.
+enum Standing {
+    Leads(Term),
+    /// Another one does, as of this revision of the store.
+    Follows(u64),
+    /// The store does not answer.
+    Waits,
+}
+
+impl Candidate {
+    fn campaign(&self) -> Result<Standing, MetaError> {
+        let found = store::owner(&*self.meta)?;
+        self.home.check(found, &self.meta.place()).map_err(MetaError::Refused)?;
+        match Seat::take(&self.meta, &self.address)? {
+            Campaign::Won(seat) => {
+                let seat = Arc::new(seat);
+                let begun = self.begin(Arc::clone(&seat));
+                if begun.is_err() {
+                    seat.resign();
+                }
+                let failed =
+                    |error: anyhow::Error| error.downcast().unwrap_or_else(MetaError::Refused);
+                begun.map(Standing::Leads).map_err(failed)
+            }
+            Campaign::Lost(leader) => {
+                // An earlier life of this process leads until its lease ends.
+                let other = Some(leader.address).filter(|at| !at.is_empty() && *at != self.address);
+                self.front.set(match other {
+                    Some(address) => Answers::Elsewhere(address),
+                    None => Answers::Nobody("one is being chosen".to_owned()),
+                });
+                Ok(Standing::Follows(leader.revision))
+            }
+        }
+    }
+
+    fn begin(&self, seat: Arc<Seat>) -> anyhow::Result<Term> {
+        let store = Store::open(Arc::clone(&self.meta), Arc::clone(&seat))?;
+        let (nodes, caretaker) = (Arc::clone(&self.nodes), self.caretaker.clone());
+        let gauges = self.gauges.clone();
+        let service = Arc::new(Service::new(store, nodes, caretaker, gauges, self.patience)?);
+        self.home.belong_to(service.cluster())?;
+        service.start_threads()?;
+        self.front.set(Answers::Api(api::routes(Arc::clone(&service)), Arc::clone(&seat)));
+        self.gauges.leading.set(1);
+        tracing::info!(address = self.address, cluster = %service.cluster(), "this control process leads");
+        Ok(Term { seat, service })
+    }
+
+    /// Tells why there is no leader as far as is known here; that is waited out.
+    fn excuse(&self, error: &MetaError) -> Standing {
+        let reason = error.to_string();
+        if self.front.is_news(&reason) {
+            tracing::warn!(reason, "cannot stand for the lead; will keep trying");
+        }
+        self.front.set(Answers::Nobody(reason));
+        Standing::Waits
+    }
+
+    fn lead(&self, term: &Term, stopped: &Receiver<()>) -> End {
+        let (mut answers, mut heard) = (true, Instant::now());
+        while stopped.recv_timeout(RENEW_EVERY) == Err(RecvTimeoutError::Timeout) {
+            let renewed = term.seat.renew();
+            if let (Err(error), true) = (&renewed, answers) {
+                tracing::warn!(%error, "the lead cannot be renewed; will keep trying");
+            }
+            answers = renewed.is_ok();
+            if term.seat.is_over() {
+                tracing::warn!("this control process does not lead any more");
+                return End::Lost;
+            }
+            if term.service.hears_most() {
+                heard = Instant::now();
+            } else if self.yields_after.is_some_and(|after| heard.elapsed() > after) {
+                tracing::warn!("fewer than half of the nodes are heard here: another may lead");
+                return End::Yields;
+            }
+        }
+        End::Stopped
+    }
+
+    fn run(&self, mut standing: Standing, stopped: &Receiver<()>) {
+        loop {
+            match standing {
+                Standing::Leads(term) => {
+                    let end = self.lead(&term, stopped);
+                    self.front.set(Answers::Nobody("one is being chosen".to_owned()));
+                    self.gauges.leading.set(0);
+                    if end == End::Stopped {
+                        term.service.stop();
+                    }
+                    // Whatever is still at work for this term can change nothing any more.
+                    term.seat.resign();
+                    match end {
+                        End::Stopped => return,
+                        End::Lost => {}
+                        // Nothing is ever sent: this ends early when the process is to stop.
+                        End::Yields => drop(stopped.recv_timeout(ROOM_FOR)),
+                    }
+                }
+                Standing::Follows(revision) => {
+                    if let Err(error) = self.meta.wait(LEADER, revision, WATCH_FOR) {
+                        tracing::debug!(%error, "the leader is looked for without a watch");
+                        std::thread::sleep(WATCH_FOR / 4);
+                    }
+                }
+                Standing::Waits => std::thread::sleep(WATCH_FOR),
+            }
+            if stopped.try_recv() != Err(mpsc::TryRecvError::Empty) {
+                return;
+            }
+            standing = self.campaign().unwrap_or_else(|error| self.excuse(&error));
+        }
+    }
+}
+
+/// The thread that stands for the lead; it resigns when this is dropped.
+#[derive(Debug)]
+pub(crate) struct Terms {
+    stop: Option<Sender<()>>,
+    thread: Option<JoinHandle<()>>,
+}
+
+impl Terms {
+    /// Stands for the lead once before it returns, so that a control plane that is alone serves then.
+    ///
+    /// # Errors
+    /// What does not pass by itself: records that are not this control plane's.
+    pub fn start(candidate: Candidate) -> anyhow::Result<Terms> {
+        let first = match candidate.campaign() {
+            Err(MetaError::Refused(error)) => return Err(error),
+            Err(error) => candidate.excuse(&error),
+            Ok(standing) => standing,
+        };
+        let (stop, stopped) = mpsc::channel();
+        let thread = std::thread::Builder::new()
+            .name("terms".to_owned())
+            .spawn(move || candidate.run(first, &stopped))
+            .context("cannot start the thread that stands for the lead")?;
+        Ok(Terms { stop: Some(stop), thread: Some(thread) })
+    }
+}
+
+impl Drop for Terms {
+    fn drop(&mut self) {
+        self.stop = None;
+        if self.thread.take().is_some_and(|thread| thread.join().is_err()) {
+            tracing::error!("the thread that stands for the lead had panicked");
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use registry::CreateVolume;
+    use telemetry::Metrics;
+
+    use super::*;
+    use crate::fixtures::{Willing, registration};
+    use crate::store::meta::embedded::Embedded;
+
+    const PATIENCE: Patience =
+        Patience { replace_after: Duration::MAX, replace_slow_after: Duration::MAX };
+
+    fn leader(meta: &Arc<dyn MetaStore>) -> Option<String> {
+        let found = meta.read(LEADER).expect("in memory");
+        found.records.get(LEADER).map(|leader| leader.value.clone())
+    }
+
+    #[test]
+    fn a_leader_that_hears_few_of_its_nodes_makes_room_for_another() {
+        let meta: Arc<dyn MetaStore> = Arc::new(Embedded::in_memory());
+        let gauges = Gauges::new(&Metrics::new("control", "test"));
+        let dirs = [(); 2].map(|()| tempfile::tempdir().expect("scratch"));
+        let [one, other] = ["one", "other"].map(|address| Candidate {
+            meta: Arc::clone(&meta),
+            home: Home::of_cluster(dirs[usize::from(address == "other")].path()).expect("new"),
+            address: address.to_owned(),
+            nodes: Arc::new(Willing),
+            caretaker: None,
+            gauges: gauges.clone(),
+            patience: PATIENCE,
+            front: Front::new(),
+            yields_after: Some(Duration::from_secs(1)),
+        });
+        let Ok(Standing::Leads(term)) = one.campaign() else { panic!("it is the only one") };
+        for node in ["a1", "a2", "b1", "b2", "c1", "c2"] {
+            term.service.register(&registration(node, None)).expect("a new node");
+        }
+        assert!(term.service.hears_most());
+        let wish = CreateVolume { name: "main".to_owned(), group_bytes: None, limit_bytes: None };
+        term.service.create_volume(&wish).expect("there are six");
+        for node in ["a3", "a4", "b3", "b4", "c3", "c4", "c5"] {
+            term.service.register(&registration(node, None)).expect("a new node");
+        }
+        term.service.stop();
+        term.seat.resign();
+
+        // Nodes that hold nothing may have been switched off.
+        let Ok(Standing::Leads(term)) = one.campaign() else { panic!("it is the only one") };
+        assert!(!term.service.hears_most());
+        for node in ["a1", "a2", "b1", "b2", "c1", "c2"] {
+            term.service.register(&registration(node, None)).expect("it is known");
+        }
+        assert!(term.service.hears_most());
+        term.service.stop();
+        term.seat.resign();
+
+        let _one = Terms::start(one).expect("it leads");
+        assert_eq!(leader(&meta).as_deref(), Some("one"));
+        let _other = Terms::start(other).expect("it follows");
+        let end = Instant::now() + Duration::from_secs(60);
+        while leader(&meta).as_deref() != Some("other") {
+            assert!(Instant::now() < end, "it leads on though no node is heard there");
+            std::thread::sleep(Duration::from_millis(10));
+        }
+    }
+}

@@ -1,0 +1,336 @@
+//! Who writes next, and who is told to do what about it. Pure (rules C24 to C27, C30).
+//!
+//! ```text
+//!   the writer works                      nothing to do
+//!     and another is wished for           it is told to retire
+//!   it does not reach the nodes           it is told to retire
+//!   it has retired, failed or is lost     the best instance is told to take over, from this epoch
+//! ```
+//!
+//! An order names the epoch that it ends, and whoever carries it out raises the epoch from there by
+//! compare-and-set. So whatever dies, is told twice or is told to two of them: one takes over. What is
+//! decided here needs no memory but the records, and may be decided again by anybody.
+
+use std::cmp::Reverse;
+use std::time::Duration;
+
+use registry::{
+    InstanceHeartbeat, InstanceRole, Order, Problem, ProblemCode, SwitchBegun, SwitchOver,
+};
+use types::Lsn;
+
+use crate::health::heartbeats::Heartbeats;
+use crate::policy::decide::problem;
+use crate::store::state::{Change, SwitchRecord, VolumeRecord};
+
+/// A writer that this process has not heard for so long is lost if the nodes have not either. Above the lease after
+/// which it answers nobody by itself (`compute` D35).
+const LOST_AFTER: Duration = Duration::from_millis(2_500);
+/// Nodes speak only every second, so they need to have said no more than that the lease is over.
+const UNHEARD_FOR: Duration = Duration::from_millis(2_100);
+/// One that is heard here, and for which nodes have listened in vain for so long, does not reach them.
+const STRANDED_AFTER: Duration = Duration::from_secs(3);
+/// One whose connections to the nodes have ended needs to miss only two heartbeats: its server answers nobody then.
+const DEAD_AFTER: Duration = Duration::from_millis(500);
+/// So many nodes that it has hung up on are enough, when it is connected to none.
+const HUNG_UP_ON: usize = types::READ_QUORUM;
+/// An instance that was not heard for so long is told nothing: its heartbeats come twice a second. And a process
+/// that has listened for less does not know yet who is there.
+const AWAY_AFTER: Duration = Duration::from_millis(1_500);
+/// Somebody else is told when an order was not begun for so long.
+const ORDER_PATIENCE: Duration = Duration::from_secs(3);
+/// What a replica may have to replay when it is to take over from a writer that works.
+const BEHIND_BYTES_MAX: u64 = 256 << 20;
+
+/// An instance as it was last heard.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Seen<'a> {
+    pub beat: &'a InstanceHeartbeat,
+    pub silent: Duration,
+}
+
+/// How the nodes hear the writer of the current epoch.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct DataPath {
+    /// For how long three places of the first group have not, so that the others cannot confirm its epoch.
+    pub silent: Duration,
+    /// For how much of that they have listened for it.
+    pub awaited: Duration,
+    /// Those that it is connected to, and those that it has hung up on.
+    pub connected: usize,
+    pub hung_up: usize,
+}
+
+/// Who was last told to take over, from which epoch, and how long ago.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Ordered<'a> {
+    pub to: &'a str,
+    pub epoch: u64,
+    pub ago: Duration,
+}
+
+/// One volume at one moment.
+#[derive(Clone, Debug)]
+pub(crate) struct Scene<'a> {
+    pub volume: &'a VolumeRecord,
+    pub instances: Vec<Seen<'a>>,
+    pub nodes: DataPath,
+    pub ordered: Option<Ordered<'a>>,
+    /// For how long this process has listened.
+    pub listened: Duration,
+}
+
+/// What is to be done about a volume.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Step {
+    /// Nothing.
+    Rest,
+    /// An instance gets an order, for the reason given.
+    Tell { to: String, order: Order, why: String },
+    /// The wish for another writer is dropped: that one cannot take over any more.
+    GiveUp { why: String },
+}
+
+/// How a writer is.
+#[derive(Clone, Debug, PartialEq, Eq)]
+enum Writer {
+    Works,
+    /// It does not reach the nodes. Its server answers readers, so it must retire before another begins.
+    Stranded,
+    /// It writes no more; its successor may begin at once.
+    Over(String),
+}
+
+impl Seen<'_> {
+    fn is_here(&self) -> bool {
+        self.silent < AWAY_AFTER
+    }
+
+    /// Whether it follows the log and could go on from there.
+    fn follows(&self) -> bool {
+        self.beat.role == InstanceRole::Replica && self.beat.state == "ready"
+    }
+
+    /// Whether it has no server, and waits to be told what to do.
+    fn is_free(&self) -> bool {
+        matches!(self.beat.state.as_str(), "idle" | "retired")
+    }
+
+    fn is_able(&self) -> bool {
+        self.is_here() && (self.follows() || self.is_free())
+    }
+
+    fn replayed(&self) -> Lsn {
+        self.beat.replay_lsn.unwrap_or(Lsn::ZERO)
+    }
+}
+
+impl<'a> Scene<'a> {
+    /// A volume as the records, the instances' last words and what was heard since show it.
+    pub(crate) fn new(
+        volume: &'a VolumeRecord,
+        beats: impl Iterator<Item = &'a InstanceHeartbeat>,
+        heartbeats: &'a Heartbeats,
+    ) -> Scene<'a> {
+        let of_volume = beats.filter(|beat| beat.volume == volume.id);
+        Scene {
+            volume,
+            instances: of_volume
+                .map(|beat| Seen { beat, silent: heartbeats.silent(&beat.name) })
+                .collect(),
+            nodes: heartbeats.data_path(volume),
+            ordered: heartbeats.ordered(volume.id),
+            listened: heartbeats.listened(),
+        }
+    }
+
+    /// Whether there may be instances that have not been heard yet: nobody is given up for that, or passed over.
+    pub(crate) fn is_new(&self) -> bool {
+        self.listened < AWAY_AFTER
+    }
+
+    fn named(&self, name: &str) -> Option<&Seen<'a>> {
+        self.instances.iter().find(|seen| seen.beat.name == name)
+    }
+
+    /// The current writer's account of itself, in the current epoch.
+    fn writer(&self) -> Option<&Seen<'a>> {
+        self.named(self.volume.writer.as_deref()?)
+    }
+
+    /// A wish counts until somebody has taken over.
+    fn wish(&self) -> Option<&'a SwitchRecord> {
+        self.volume.switch.as_ref().filter(|wish| wish.epoch == self.volume.epoch)
+    }
+
+    fn judge(&self) -> Writer {
+        let seen = self.writer();
+        if let Some(Seen { beat, silent }) = seen
+            && beat.epoch == self.volume.epoch
+            && *silent < LOST_AFTER
+        {
+            match beat.state.as_str() {
+                "retired" => return Writer::Over("it has retired".to_owned()),
+                "idle" => return Writer::Over("its PostgreSQL has failed".to_owned()),
+                "stopped" | "fenced" => return Writer::Over("it has stopped".to_owned()),
+                _ => {}
+            }
+        }
+        let silent = seen.map_or(self.nodes.silent, |seen| seen.silent);
+        let has_hung_up = self.nodes.connected == 0 && self.nodes.hung_up >= HUNG_UP_ON;
+        if has_hung_up && silent >= DEAD_AFTER {
+            return Writer::Over("it has died".to_owned());
+        }
+        if silent >= LOST_AFTER && self.nodes.silent >= UNHEARD_FOR {
+            let ms = silent.min(self.nodes.silent).as_millis();
+            return Writer::Over(format!("neither the nodes nor we have heard it for {ms} ms"));
+        }
+        seen.filter(|_| self.nodes.awaited >= STRANDED_AFTER)
+            .map_or(Writer::Works, |writer| self.judge_awaited(writer))
+    }
+
+    /// A writer for which the nodes listen in vain (rule C30). It stays where nobody could do better, and where it
+    /// may only be busy.
+    fn judge_awaited(&self, writer: &Seen<'a>) -> Writer {
+        let mut others = self.instances.iter().filter(|seen| seen.beat.name != writer.beat.name);
+        // A replica says that it is one until it has opened the volume.
+        let opens = writer.follows() || writer.beat.state == "opening";
+        if !others.any(Seen::is_able) {
+            Writer::Works
+        } else if opens && self.nodes.connected < types::WRITE_QUORUM {
+            Writer::Over("it reaches too few nodes to open the volume".to_owned())
+        } else if writer.beat.unanswered && writer.beat.epoch == self.volume.epoch {
+            Writer::Stranded
+        } else {
+            Writer::Works
+        }
+    }
+
+    /// The best to take over: replicas by tier, then by how far they are; else who has no server to lose.
+    /// Whoever was told in vain comes last, but for one that has the volume and does not reach its nodes.
+    fn best(&self) -> Option<&Seen<'a>> {
+        let in_vain = |seen: &Seen<'_>| {
+            self.told().is_some_and(|told| told.to == seen.beat.name && told.ago >= ORDER_PATIENCE)
+        };
+        let rank = |seen: &&Seen<'a>| {
+            let far = Reverse(seen.replayed());
+            let stranded = self.nodes.awaited >= STRANDED_AFTER
+                && self.volume.writer.as_ref() == Some(&seen.beat.name);
+            (stranded, in_vain(seen), !seen.follows(), seen.beat.tier, far, seen.beat.name.as_str())
+        };
+        self.instances.iter().filter(|seen| seen.is_able()).min_by_key(rank)
+    }
+
+    /// Who was last told to take over from this epoch.
+    fn told(&self) -> Option<Ordered<'a>> {
+        self.ordered.filter(|told| told.epoch == self.volume.epoch)
+    }
+
+    /// Who takes over: whoever was told lately, so that two do not race for nothing; before that whoever is
+    /// wished for; else the best.
+    fn successor(&self) -> Option<&Seen<'a>> {
+        let preferred = match self.told() {
+            Some(told) => Some(told.to).filter(|_| told.ago < ORDER_PATIENCE),
+            None => self.wish().map(|wish| wish.to.as_str()),
+        };
+        let preferred = preferred.and_then(|name| self.named(name)).filter(|seen| seen.is_able());
+        preferred.or_else(|| self.best())
+    }
+}
+
+/// What is to be done about a volume now.
+pub(crate) fn decide(scene: &Scene<'_>) -> Step {
+    let (epoch, Some(writer)) = (scene.volume.epoch, &scene.volume.writer) else {
+        return Step::Rest; // nobody has written it yet
+    };
+    if scene.is_new() {
+        return Step::Rest;
+    }
+    match (scene.judge(), scene.wish()) {
+        (Writer::Works, None) => Step::Rest,
+        (Writer::Works, Some(wish)) => {
+            let target = scene.named(&wish.to).filter(|seen| seen.is_here() && seen.follows());
+            match target {
+                Some(_) => Step::Tell {
+                    to: writer.clone(),
+                    order: Order::Retire { epoch },
+                    why: format!("{} is to write", wish.to),
+                },
+                None => Step::GiveUp { why: format!("{} cannot take over any more", wish.to) },
+            }
+        }
+        (Writer::Stranded, _) => Step::Tell {
+            to: writer.clone(),
+            order: Order::Retire { epoch },
+            why: "it reaches too few storage nodes".to_owned(),
+        },
+        (Writer::Over(why), _) => match scene.successor() {
+            Some(next) => Step::Tell {
+                to: next.beat.name.clone(),
+                order: Order::TakeOver { epoch },
+                why: format!("{writer} writes no more: {why}"),
+            },
+            None => Step::Rest,
+        },
+    }
+}
+
+/// Takes an operator's wish for another writer.
+pub(crate) fn switch(
+    scene: &Scene<'_>,
+    wish: &SwitchOver,
+) -> Result<(Change, SwitchBegun), Problem> {
+    let (name, epoch) = (&scene.volume.name, scene.volume.epoch);
+    let invalid = |message: String| problem(ProblemCode::Invalid, message);
+    let writer = scene.volume.writer.as_ref().filter(|_| scene.judge() == Writer::Works);
+    let Some(writer) = writer else {
+        return Err(invalid(format!(
+            "volume {name} has no working writer to switch from; whoever can take over does so by itself"
+        )));
+    };
+    let replicas = || scene.instances.iter().filter(|seen| seen.follows() && seen.is_here());
+    if replicas().next().is_none() {
+        let message = format!(
+            "volume {name} has no replica that could take over from {writer}; start one first \
+             (`sixfold status` shows them)"
+        );
+        return Err(problem(ProblemCode::NotFound, message));
+    }
+    let to = match &wish.target {
+        Some(target) if target == writer => {
+            return Err(invalid(format!("{target} is the writer of volume {name} already")));
+        }
+        Some(target) => replicas().find(|seen| seen.beat.name == *target).ok_or_else(|| {
+            let names: Vec<_> = replicas().map(|seen| seen.beat.name.as_str()).collect();
+            let what = match scene.named(target) {
+                Some(seen) if seen.is_here() => {
+                    format!("{target} is {}, not ready", seen.beat.state)
+                }
+                Some(_) => format!("{target} does not answer"),
+                None => format!("volume {name} has no instance {target}"),
+            };
+            let names = names.join(" ");
+            problem(ProblemCode::NotFound, format!("{what}; those that could take over: {names}"))
+        })?,
+        None => scene.best().ok_or_else(|| invalid("no replica answers".to_owned()))?,
+    };
+    let durable = scene.writer().and_then(|seen| seen.beat.vdl).unwrap_or(Lsn::ZERO);
+    let behind = durable.0.saturating_sub(to.replayed().0);
+    if behind > BEHIND_BYTES_MAX {
+        return Err(invalid(format!(
+            "{} is {} MB of log behind {writer}; wait until it has caught up (`sixfold status` shows how \
+             far it is), or name another",
+            to.beat.name,
+            behind >> 20
+        )));
+    }
+    let to = to.beat.name.clone();
+    let switch = Some(SwitchRecord { to: to.clone(), epoch });
+    let change = Change::Volume(VolumeRecord { switch, ..scene.volume.clone() });
+    Ok((change, SwitchBegun { from: writer.clone(), to, epoch }))
+}
+
+#[cfg(test)]
+mod races;
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,13 @@
+//! The control plane's decisions. Pure: the records and a request in, the changes and the answer out (rule C2).
+//!
+//! Reading order: [`decide`] (nodes, volumes, epochs, groups), [`placement`], [`volumes`] (limits and deletion),
+//! [`replace`] (members), [`failover`], [`replicas`], [`endpoints`], [`idle_repair`].
+
+pub(crate) mod decide;
+pub(crate) mod endpoints;
+pub(crate) mod failover;
+pub(crate) mod idle_repair;
+mod placement;
+pub(crate) mod replace;
+pub(crate) mod replicas;
+pub(crate) mod volumes;

@@ -1,0 +1,148 @@
+//! Heartbeats of instances, and who is told to write next: `failover` decided on what is known, made durable,
+//! given out with the answers.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use registry::{
+    Filled, HeartbeatAnswer, InstanceHeartbeat, InstanceRole, Order, Problem, SwitchBegun,
+    SwitchOver,
+};
+use tokio::sync::watch;
+use types::VolumeId;
+
+use super::{Inner, Service};
+use crate::policy::decide;
+use crate::policy::failover::{self, Scene, Step};
+use crate::policy::{replace, replicas};
+use crate::store::state::{Change, VolumeRecord};
+
+/// Between two looks for instances that were not heard yet.
+const LOOK_AGAIN: Duration = Duration::from_millis(50);
+
+impl Inner {
+    fn answer(&self, volume: VolumeId, instance: &str) -> Result<HeartbeatAnswer, Problem> {
+        let volume = decide::find(&self.state, volume)?;
+        let (hold, writer) = self.of_replicas(volume.id, volume.epoch);
+        Ok(HeartbeatAnswer {
+            hold,
+            writer,
+            epoch: volume.epoch,
+            geometry_epoch: volume.geometry_epoch,
+            news: self.news,
+            order: self.heartbeats.order(instance),
+        })
+    }
+
+    pub(super) fn scene<'a>(&'a self, volume: &'a VolumeRecord) -> Scene<'a> {
+        Scene::new(volume, self.instances.values().map(|(beat, _)| beat), &self.heartbeats)
+    }
+}
+
+impl Service {
+    /// Changes whenever an answer may have.
+    pub(crate) fn stirred(&self) -> watch::Receiver<()> {
+        self.stir.subscribe()
+    }
+
+    /// What an instance is told, as things are.
+    pub(crate) fn answer(&self, id: VolumeId, instance: &str) -> Result<HeartbeatAnswer, Problem> {
+        self.lock().answer(id, instance)
+    }
+
+    pub(crate) fn heartbeat(&self, beat: InstanceHeartbeat) -> Result<HeartbeatAnswer, Problem> {
+        let mut inner = self.lock();
+        let epoch = decide::find(&inner.state, beat.volume)?.epoch;
+        // Nobody writes in epoch 0, which every instance names when it introduces itself.
+        if epoch > 0 && beat.epoch == epoch && beat.role == InstanceRole::Writer {
+            // Whoever writes has its name, also when another was heard first after a start of this process.
+            inner.findings.note(&beat, Instant::now());
+        } else {
+            let before = inner.instances.get(&beat.name);
+            let heard = before.map(|(before, at)| (before, at.elapsed()));
+            replicas::check_name(&beat, heard.as_slice())?;
+        }
+        self.hand_over(&mut inner, beat.volume, beat.epoch, &beat.filled)?;
+        let (volume, name) = (beat.volume, beat.name.clone());
+        inner.heartbeats.tick(Instant::now());
+        inner.heartbeats.heard(&name);
+        let told = (beat.role, beat.epoch, beat.state.clone());
+        let before = inner.instances.insert(name.clone(), (beat, Instant::now()));
+        if before.map(|(beat, _)| (beat.role, beat.epoch, beat.state)) != Some(told) {
+            self.stir.send_replace(()); // whoever follows it
+        }
+        inner.answer(volume, &name)
+    }
+
+    /// Gives joining nodes their places by the word of this epoch's writer.
+    pub(super) fn hand_over(
+        &self,
+        inner: &mut Inner,
+        volume: VolumeId,
+        epoch: u64,
+        filled: &[Filled],
+    ) -> Result<(), Problem> {
+        let (change, took) = replace::finish(&inner.state, volume, epoch, filled)?;
+        inner.commit(change.into_iter().collect())?;
+        self.gauges.replaced.inc_by(took.len() as u64);
+        for one in took {
+            tracing::info!(%volume, group = one.group, node = %one.node, "the node is whole and has the place");
+        }
+        Ok(())
+    }
+
+    /// Looks at every volume's writer, and gives out what is to be done.
+    pub(crate) fn watch_once(&self) {
+        let mut inner = self.lock();
+        let inner = &mut *inner;
+        inner.heartbeats.tick(Instant::now());
+        let (mut orders, mut changes) = (BTreeMap::new(), Vec::new());
+        for volume in inner.state.volumes.values() {
+            match failover::decide(&inner.scene(volume)) {
+                Step::Rest => {}
+                Step::Tell { to, order, why } => {
+                    if inner.heartbeats.order(&to) != Some(order) {
+                        tracing::warn!(volume = volume.name, to, ?order, why, "order given");
+                        let takes = matches!(order, Order::TakeOver { .. });
+                        self.gauges.takeovers.inc_by(u64::from(takes));
+                    }
+                    orders.insert(to, (volume.id, order));
+                }
+                Step::GiveUp { why } => {
+                    tracing::warn!(volume = volume.name, why, "the writer stays");
+                    changes.push(Change::Volume(VolumeRecord { switch: None, ..volume.clone() }));
+                }
+            }
+        }
+        if inner.heartbeats.give(orders) {
+            self.stir.send_replace(());
+        }
+        if let Err(problem) = inner.commit(changes) {
+            tracing::warn!(problem = problem.message, "a wish is not dropped yet");
+        }
+    }
+
+    pub(crate) fn switch_over(
+        &self,
+        id: VolumeId,
+        wish: &SwitchOver,
+    ) -> Result<SwitchBegun, Problem> {
+        loop {
+            let mut inner = self.lock();
+            inner.heartbeats.tick(Instant::now());
+            let (decided, may_change) = {
+                let scene = inner.scene(decide::find(&inner.state, id)?);
+                (failover::switch(&scene, wish), scene.is_new())
+            };
+            if decided.is_err() && may_change {
+                drop(inner);
+                std::thread::sleep(LOOK_AGAIN);
+                continue;
+            }
+            let (change, begun) = decided?;
+            inner.commit(vec![change])?;
+            tracing::info!(volume = %id, from = begun.from, to = begun.to, "the writer is to change");
+            return Ok(begun);
+        }
+    }
+}

@@ -1,0 +1,262 @@
+//! The records as text in a [`MetaStore`], in one term of one leader. A change is durable before anyone is told
+//! of it (rule C1), and rests on the lead (C19) and on the change before it: one that is late changes nothing.
+
+pub(crate) mod directory;
+pub mod meta;
+pub(crate) mod state;
+
+use std::fs;
+use std::io::Read as _;
+use std::sync::Arc;
+
+use anyhow::{Context as _, anyhow};
+use registry::{Problem, ProblemCode};
+use serde::Serialize;
+use types::ClusterId;
+
+use crate::leader::election::{LEADER, Seat};
+use crate::policy::decide::problem;
+use crate::store::meta::{Compare, MetaError, MetaStore, Write};
+use crate::store::state::{Change, State};
+
+/// Layout of the records; another one is refused by name.
+const FORMAT: &str = "sixfold-control-1";
+const FORMAT_PATH: &str = "meta/format";
+const CLUSTER_PATH: &str = "meta/cluster";
+/// Written with every change.
+const LAST_PATH: &str = "meta/last";
+
+/// The records, to be changed by the leader of one term.
+pub(crate) struct Store {
+    meta: Arc<dyn MetaStore>,
+    seat: Arc<Seat>,
+    /// The change that was made last.
+    last: u64,
+}
+
+/// The cluster whose records these are; none when there are none. Changes nothing.
+pub(crate) fn owner(meta: &dyn MetaStore) -> Result<Option<ClusterId>, MetaError> {
+    let found = meta.read("meta/")?.records;
+    let value = |path: &str| found.get(path).map(|record| record.value.as_str());
+    let refused = |reason: String| Err(MetaError::Refused(anyhow!("{}: {reason}", meta.place())));
+    match value(FORMAT_PATH) {
+        Some(FORMAT) => match value(CLUSTER_PATH).map(str::parse) {
+            Some(Ok(cluster)) => Ok(Some(cluster)),
+            _ => refused("it names no cluster".to_owned()),
+        },
+        Some(other) => refused(format!(
+            "its format is {other}, this version reads {FORMAT}; run the version that wrote it, or \
+             choose another place"
+        )),
+        None => {
+            let all = meta.read("")?.records;
+            if all.contains_key(FORMAT_PATH) {
+                return owner(meta); // made meanwhile, by another control process
+            }
+            match all.keys().find(|path| *path != LEADER) {
+                None => Ok(None),
+                Some(path) => refused(format!(
+                    "it holds something else than a control plane's records, `{path}` for one; \
+                     choose another place"
+                )),
+            }
+        }
+    }
+}
+
+impl Store {
+    /// The records, made with a new cluster identity when there are none.
+    pub fn open(meta: Arc<dyn MetaStore>, seat: Arc<Seat>) -> anyhow::Result<Store> {
+        if owner(&*meta)?.is_none() {
+            let cluster = ClusterId(random_id()?).to_string();
+            let writes =
+                [Write::put(FORMAT_PATH, FORMAT.to_owned()), Write::put(CLUSTER_PATH, cluster)];
+            let made = meta.write(&[seat.held(), Compare::absent(FORMAT_PATH)], &writes)?;
+            made.ok_or_else(|| MetaError::Away("another control process leads".to_owned()))?;
+        }
+        let found = meta.read(LAST_PATH)?.records;
+        let last = found.get(LAST_PATH).map_or(0, |record| record.revision);
+        Ok(Store { meta, seat, last })
+    }
+
+    /// Reads everything.
+    pub fn load(&self) -> anyhow::Result<State> {
+        let found = self.meta.read("")?.records;
+        let mut state = State::default();
+        for (path, record) in &found {
+            let (path, value) = (path.as_str(), record.value.as_str());
+            let read = match path.split_once('/') {
+                Some(("nodes", _)) => serde_json::from_str(value).map(Change::Node),
+                Some(("volumes", _)) => serde_json::from_str(value).map(Change::Volume),
+                Some(("deleted", _)) => serde_json::from_str(value).map(Change::Deleted),
+                _ => continue,
+            };
+            let what = || format!("cannot read `{path}` of {}", self.meta.place());
+            state.apply(read.with_context(what)?);
+        }
+        let cluster = found.get(CLUSTER_PATH).context("the records name no cluster")?;
+        state.cluster = cluster.value.parse()?;
+        Ok(state)
+    }
+
+    /// Makes changes durable, all or none. Whoever does not lead any more, or cannot know whether it was done,
+    /// does not go on: the next term reads everything again.
+    pub fn commit(&mut self, changes: &[Change]) -> Result<(), Problem> {
+        let over = |reason: &str| {
+            tracing::warn!(reason, "this term as the leader is over");
+            let message = format!("{reason}; ask again: whoever leads then knows");
+            problem(ProblemCode::NotLeader, message)
+        };
+        if self.seat.is_over() {
+            return Err(over("another control process leads, or will"));
+        }
+        match self.write(&self.rests_on(), changes) {
+            Ok(Some(revision)) => {
+                self.last = revision;
+                Ok(())
+            }
+            Ok(None) => {
+                self.seat.give_up();
+                Err(over("another control process leads"))
+            }
+            Err(MetaError::Away(reason)) => {
+                self.seat.give_up();
+                Err(over(&reason))
+            }
+            Err(MetaError::Refused(error)) => {
+                tracing::error!(error = format!("{error:#}"), "the store refuses changes");
+                let message = format!("the control plane's store failed: {error:#}");
+                Err(problem(ProblemCode::Internal, message))
+            }
+        }
+    }
+
+    fn rests_on(&self) -> [Compare; 2] {
+        [self.seat.held(), Compare::written(LAST_PATH, self.last)]
+    }
+
+    fn write(&self, compares: &[Compare], changes: &[Change]) -> Result<Option<u64>, MetaError> {
+        let mut writes = vec![Write::put(LAST_PATH, String::new())];
+        for change in changes {
+            let put = match change {
+                Change::Node(node) => put("nodes", &node.name.to_string(), node),
+                Change::Volume(volume) => put("volumes", &volume.id.to_string(), volume),
+                Change::Deleted(deleted) => {
+                    writes.push(Write::remove(&format!("volumes/{}", deleted.id)));
+                    put("deleted", &deleted.id.to_string(), deleted)
+                }
+            };
+            writes.push(put.map_err(|error| MetaError::Refused(error.into()))?);
+        }
+        self.meta.write(compares, &writes)
+    }
+}
+
+fn put(table: &str, key: &str, record: &impl Serialize) -> serde_json::Result<Write> {
+    Ok(Write::put(&format!("{table}/{key}"), serde_json::to_string(record)?))
+}
+
+/// 128 bits from the operating system.
+pub(crate) fn random_id() -> anyhow::Result<u128> {
+    let mut bytes = [0; 16];
+    fs::File::open("/dev/urandom")
+        .and_then(|mut source| source.read_exact(&mut bytes))
+        .context("cannot read random bytes from /dev/urandom")?;
+    Ok(u128::from_be_bytes(bytes))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::path::Path;
+
+    use super::*;
+    use crate::leader::election::Campaign;
+    use crate::store::meta::embedded::Embedded;
+    use crate::store::state::NodeRecord;
+
+    fn node(name: &str) -> Change {
+        Change::Node(NodeRecord {
+            name: name.parse().expect("valid"),
+            az: "a".parse().expect("valid"),
+            address: "127.0.0.1:1".to_owned(),
+            http: None,
+            incarnation: types::Incarnation(5),
+            pid: 1,
+            log_life: 0,
+            earlier: Vec::new(),
+            duty: registry::Duty::Serving,
+        })
+    }
+
+    fn embedded(dir: &Path) -> Arc<dyn MetaStore> {
+        Arc::new(Embedded::open(dir).expect("opened"))
+    }
+
+    fn lead(meta: &Arc<dyn MetaStore>) -> (Store, Arc<Seat>) {
+        let Campaign::Won(seat) = Seat::take(meta, "here").expect("answers") else {
+            panic!("another leads");
+        };
+        let seat = Arc::new(seat);
+        (Store::open(Arc::clone(meta), Arc::clone(&seat)).expect("opened"), seat)
+    }
+
+    #[test]
+    fn what_was_committed_is_there_after_reopening_and_the_cluster_stays() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let meta = embedded(dir.path());
+        assert_eq!(owner(&*meta).expect("read"), None);
+        let (mut store, _) = lead(&meta);
+        store.commit(&[node("a1")]).expect("written");
+        store.commit(&[node("a2")]).expect("written");
+        let before = store.load().expect("read");
+        drop((store, meta));
+        let (mut store, _) = lead(&embedded(dir.path()));
+        let after = store.load().expect("read");
+        assert_eq!((&after.nodes, after.cluster), (&before.nodes, before.cluster));
+        assert_eq!(after.nodes.len(), 2);
+        store.commit(&[node("a3")]).expect("it goes on");
+    }
+
+    #[test]
+    fn a_leader_that_was_deposed_changes_nothing() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let meta = embedded(dir.path());
+        let (mut old, seat) = lead(&meta);
+        assert!(
+            matches!(Seat::take(&meta, "there"), Ok(Campaign::Lost(other)) if other.address == "here")
+        );
+        // Its lease ends while it knows nothing of it.
+        meta.revoke(seat.lease).expect("ended");
+        let (mut new, _) = lead(&meta);
+        assert!(seat.is_sure());
+        let refused = old.commit(&[node("a1")]).expect_err("deposed");
+        assert_eq!(refused.code, ProblemCode::NotLeader);
+        assert!(seat.is_over());
+        assert!(new.load().expect("read").nodes.is_empty());
+        new.commit(&[node("a1")]).expect("it leads");
+    }
+
+    #[test]
+    fn a_change_that_comes_late_changes_nothing() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let meta = embedded(dir.path());
+        let (mut store, _) = lead(&meta);
+        let compares = store.rests_on();
+        store.commit(&[node("a1")]).expect("written");
+        assert_eq!(store.write(&compares, &[node("a2")]).expect("answers"), None);
+        assert_eq!(store.load().expect("read").nodes.len(), 1);
+    }
+
+    #[test]
+    fn what_is_no_control_planes_is_left_alone() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let meta = embedded(dir.path());
+        for (path, value) in [("other/thing", "x"), (FORMAT_PATH, "other-9")] {
+            meta.write(&[], &[Write::put(path, value.to_owned())]).expect("written");
+            let before = meta.read("").expect("read");
+            let error = owner(&*meta).expect_err("not ours").to_string();
+            assert!(error.contains(if path == FORMAT_PATH { value } else { path }), "{error}");
+            assert_eq!(meta.read("").expect("read"), before);
+        }
+    }
+}
