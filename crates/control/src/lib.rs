@@ -106,9 +106,9 @@ impl Control {
         let bound = http.address();
         let address = config.advertise.clone().unwrap_or_else(|| bound.to_string());
         if config.etcd.is_some() && config.advertise.is_none() && bound.ip().is_unspecified() {
-            bail!("others cannot reach {bound}; say where they can (--advertise), as HOST:PORT");
+            bail!("{bound} is not reachable from other hosts; set --advertise HOST:PORT");
         }
-        tracing::info!(address = %bound, records = meta.place(), "control plane listens");
+        tracing::info!(address = %bound, records = meta.place(), "control plane listening");
         let patience = Patience {
             replace_after: config.replace_after,
             replace_slow_after: config.replace_slow_after,

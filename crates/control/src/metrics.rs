@@ -29,25 +29,26 @@ impl Gauges {
         Gauges {
             leading: metrics.gauge(
                 "control_leading",
-                "1 while this control process leads; what the others say of the cluster is old",
+                "1 if this control process is the leader; the other control metrics are current \
+                 only on the leader",
             ),
             nodes: metrics.gauge("control_nodes", "Registered nodes"),
             volumes: metrics.gauge("control_volumes", "Volumes"),
             unconfirmed: metrics.gauge(
                 "control_segments_unconfirmed",
-                "Segments that their node has not confirmed in its present life",
+                "Assigned segments that their node has not yet confirmed on its current disk",
             ),
-            joining: metrics
-                .gauge("control_places_joint", "Places being handed over to another node"),
+            joining: metrics.gauge("control_places_joint", "Member replacements in progress"),
             suspect: metrics.gauge(
                 "control_nodes_suspect",
-                "Nodes that a writer finds far slower than the others",
+                "Nodes that a writer reports as much slower than the others",
             ),
-            opens: metrics.counter("control_opens", "Epochs given out"),
-            replaced: metrics
-                .counter("control_places_replaced", "Places handed over to another node"),
-            takeovers: metrics
-                .counter("control_takeovers_ordered", "Orders to an instance to become the writer"),
+            opens: metrics.counter("control_opens", "Writer epochs issued (volume opens)"),
+            replaced: metrics.counter("control_places_replaced", "Member replacements completed"),
+            takeovers: metrics.counter(
+                "control_takeovers_ordered",
+                "Commands sent to promote an instance to writer",
+            ),
             groups_added: metrics.counter("control_groups_added", "Groups added"),
             deletions: metrics.counter("control_deletions", "Volumes deleted"),
             refusals: metrics.counter("control_refusals", "Requests refused"),

@@ -108,7 +108,7 @@ pub(crate) fn create(
     };
     let life = nodes.create(cluster, (order.node, &order.address), ANSWER_TIMEOUT, spec)?;
     if life != order.incarnation {
-        return Err(format!("node {} has come back with another disk meanwhile", order.node));
+        return Err(format!("node {} restarted with a different disk", order.node));
     }
     Ok(Confirmed { node: order.node, group: place.group, incarnation: life })
 }
@@ -131,13 +131,13 @@ pub(crate) fn create_at_quorum(
         let work = move || {
             let answer = create(&*nodes, cluster, &order);
             if let Err(reason) = &answer {
-                tracing::warn!(node = %order.node, group = order.place.group, reason, "segment not created yet");
+                tracing::warn!(node = %order.node, group = order.place.group, reason, "segment not created yet; will retry");
             }
             // Nobody listens once four have answered; the retry finds out what this one did.
             drop(send.send(answer));
         };
         if let Err(error) = std::thread::Builder::new().name("create".to_owned()).spawn(work) {
-            tracing::error!(%error, "cannot start a thread to ask a node");
+            tracing::error!(%error, "cannot start a thread to contact a node");
         }
     }
     drop(send);
@@ -201,6 +201,6 @@ fn order(
     let mut link = Client::connect(node, address, &party, timeout).map_err(|e| e.to_string())?;
     match link.call(message).map_err(|e| e.to_string())? {
         Message::Done => Ok(link.welcome().incarnation),
-        _ => Err(format!("{address} answered another question")),
+        _ => Err(format!("unexpected reply from {address}")),
     }
 }

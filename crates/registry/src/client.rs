@@ -355,7 +355,7 @@ fn read<A: DeserializeOwned>(
             Err(Failure::NotLeader(refusal.unwrap_or(NotLeader { problem, leader: None })))
         }
         Ok(problem) => Err(Failure::Other(Error::Refused(problem))),
-        Err(_) => Err(foreign(format!("{path} answered {status}"))),
+        Err(_) => Err(foreign(format!("{path} returned {status}"))),
     }
 }
 

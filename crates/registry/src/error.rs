@@ -66,7 +66,7 @@ pub enum Error {
         reason: String,
     },
     /// An answer that is not this API's: something else listens there, or another version.
-    #[error("what answers at {address} is not this version's control plane: {reason}")]
+    #[error("the server at {address} is not a compatible Sixfold control plane: {reason}")]
     Foreign {
         /// Where.
         address: String,

@@ -53,7 +53,7 @@ impl Findings {
         if !node.disk_full {
             self.full.remove(&node.name);
         } else if self.full.insert(node.name) {
-            tracing::warn!(node = %node.name, "its disk is full: it acknowledges nothing");
+            tracing::warn!(node = %node.name, "node disk is full; it acknowledges no writes until space is freed");
         }
     }
 

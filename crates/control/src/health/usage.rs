@@ -132,8 +132,11 @@ impl VolumeGauges {
             family
         };
         VolumeGauges {
-            live: family("control_volume_live_bytes", "Pages of a volume, as its writer told"),
-            limit: family("control_volume_limit_bytes", "Pages beyond which it may not grow"),
+            live: family(
+                "control_volume_live_bytes",
+                "Size of the volume's pages, as reported by its writer",
+            ),
+            limit: family("control_volume_limit_bytes", "Size limit of the volume"),
             files: family("control_volume_file_bytes", "Page files of a volume, all copies"),
             log: family("control_volume_log_bytes", "Hot log of a volume, all copies"),
         }

@@ -217,7 +217,7 @@ async fn status(State(service): Shared) -> Response {
 }
 
 async fn unknown() -> Response {
-    refuse(problem(ProblemCode::NotFound, "the control plane has no such path"))
+    refuse(problem(ProblemCode::NotFound, "no such API path"))
 }
 
 fn volume_id(text: &str) -> Result<VolumeId, Problem> {

@@ -28,7 +28,7 @@ pub(crate) struct Front(Mutex<Answers>);
 impl Front {
     /// Nobody leads yet.
     pub fn new() -> Arc<Front> {
-        Arc::new(Front(Mutex::new(Answers::Nobody("it has just started".to_owned()))))
+        Arc::new(Front(Mutex::new(Answers::Nobody("this process has just started".to_owned()))))
     }
 
     /// From now on.
@@ -49,16 +49,16 @@ impl Front {
         match &*self.0.lock().unwrap_or_else(PoisonError::into_inner) {
             Answers::Api(api, seat) if seat.is_sure() => Ok(api.clone()),
             Answers::Api(..) => {
-                let message = "this control process cannot tell whether it still leads: its store does \
-                               not answer; data stays safe and commits go on meanwhile";
+                let message = "this control process cannot confirm that it is the leader: the control \
+                     store is not responding; commits are not affected";
                 refuse(message.to_owned(), None)
             }
             Answers::Elsewhere(leader) => refuse(
-                format!("this control process is not the leader; it is at {leader}"),
+                format!("this control process is not the leader; the leader is at {leader}"),
                 Some(leader.clone()),
             ),
             Answers::Nobody(reason) => refuse(
-                format!("no control process leads at the moment ({reason}); ask again"),
+                format!("no control-plane leader yet ({reason}); retry in a few seconds"),
                 None,
             ),
         }

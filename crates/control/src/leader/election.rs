@@ -104,7 +104,7 @@ impl Seat {
     pub fn resign(&self) {
         self.give_up();
         if let Err(error) = self.meta.revoke(self.lease) {
-            tracing::debug!(%error, "the lead is free when its lease ends");
+            tracing::debug!(%error, "could not revoke the leader lease; it will expire");
         }
     }
 }

@@ -87,7 +87,7 @@ impl Candidate {
                 let other = Some(leader.address).filter(|at| !at.is_empty() && *at != self.address);
                 self.front.set(match other {
                     Some(address) => Answers::Elsewhere(address),
-                    None => Answers::Nobody("one is being chosen".to_owned()),
+                    None => Answers::Nobody("election in progress".to_owned()),
                 });
                 Ok(Standing::Follows(leader.revision))
             }
@@ -103,7 +103,7 @@ impl Candidate {
         service.start_threads()?;
         self.front.set(Answers::Api(api::routes(Arc::clone(&service)), Arc::clone(&seat)));
         self.gauges.leading.set(1);
-        tracing::info!(address = self.address, cluster = %service.cluster(), "this control process leads");
+        tracing::info!(address = self.address, cluster = %service.cluster(), "elected control-plane leader");
         Ok(Term { seat, service })
     }
 
@@ -111,7 +111,7 @@ impl Candidate {
     fn excuse(&self, error: &MetaError) -> Standing {
         let reason = error.to_string();
         if self.front.is_news(&reason) {
-            tracing::warn!(reason, "cannot stand for the lead; will keep trying");
+            tracing::warn!(reason, "cannot take part in the leader election; retrying");
         }
         self.front.set(Answers::Nobody(reason));
         Standing::Waits
@@ -122,17 +122,20 @@ impl Candidate {
         while stopped.recv_timeout(RENEW_EVERY) == Err(RecvTimeoutError::Timeout) {
             let renewed = term.seat.renew();
             if let (Err(error), true) = (&renewed, answers) {
-                tracing::warn!(%error, "the lead cannot be renewed; will keep trying");
+                tracing::warn!(%error, "cannot renew the leader lease; retrying");
             }
             answers = renewed.is_ok();
             if term.seat.is_over() {
-                tracing::warn!("this control process does not lead any more");
+                tracing::warn!("lost control-plane leadership");
                 return End::Lost;
             }
             if term.service.hears_most() {
                 heard = Instant::now();
             } else if self.yields_after.is_some_and(|after| heard.elapsed() > after) {
-                tracing::warn!("fewer than half of the nodes are heard here: another may lead");
+                tracing::warn!(
+                    "stepping down as leader: fewer than half of the storage nodes are sending \
+                     heartbeats here"
+                );
                 return End::Yields;
             }
         }
@@ -144,7 +147,7 @@ impl Candidate {
             match standing {
                 Standing::Leads(term) => {
                     let end = self.lead(&term, stopped);
-                    self.front.set(Answers::Nobody("one is being chosen".to_owned()));
+                    self.front.set(Answers::Nobody("election in progress".to_owned()));
                     self.gauges.leading.set(0);
                     if end == End::Stopped {
                         term.service.stop();
@@ -160,7 +163,7 @@ impl Candidate {
                 }
                 Standing::Follows(revision) => {
                     if let Err(error) = self.meta.wait(LEADER, revision, WATCH_FOR) {
-                        tracing::debug!(%error, "the leader is looked for without a watch");
+                        tracing::debug!(%error, "cannot watch the leader key; polling instead");
                         std::thread::sleep(WATCH_FOR / 4);
                     }
                 }
@@ -196,7 +199,7 @@ impl Terms {
         let thread = std::thread::Builder::new()
             .name("terms".to_owned())
             .spawn(move || candidate.run(first, &stopped))
-            .context("cannot start the thread that stands for the lead")?;
+            .context("cannot start the leader election thread")?;
         Ok(Terms { stop: Some(stop), thread: Some(thread) })
     }
 }
@@ -205,7 +208,7 @@ impl Drop for Terms {
     fn drop(&mut self) {
         self.stop = None;
         if self.thread.take().is_some_and(|thread| thread.join().is_err()) {
-            tracing::error!("the thread that stands for the lead had panicked");
+            tracing::error!("the leader election thread panicked");
         }
     }
 }

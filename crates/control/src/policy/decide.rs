@@ -27,8 +27,8 @@ pub(crate) fn register(
         return Err(problem(
             ProblemCode::Mismatch,
             format!(
-                "node {}'s disk belongs to cluster {theirs}, this is {}; start it with its own \
-                 control plane's address, or wipe its directory",
+                "node {}'s disk belongs to cluster {theirs}, but this is cluster {}; point \
+                 --control at its own control plane, or wipe its directory",
                 node.name, state.cluster
             ),
         ));
@@ -38,7 +38,8 @@ pub(crate) fn register(
         return Err(problem(
             ProblemCode::Mismatch,
             format!(
-                "node {} is registered in zone {}, not {}; give a node of another zone another name",
+                "node {} is registered in zone {}, not {}; a node in a different zone needs a \
+                 different name",
                 node.name, known.az, node.az
             ),
         ));
@@ -53,8 +54,9 @@ pub(crate) fn register(
         return Err(problem(
             ProblemCode::InUse,
             format!(
-                "cluster {} has a node {} already, which lives at {}; give this one another name. If it \
-                 belongs to another cluster, so does its control plane: give that an --etcd-prefix of its own",
+                "cluster {} already has a node {}, running at {}; choose a different name. If \
+                 this node belongs to another cluster, give that cluster's control plane its own \
+                 --etcd-prefix",
                 state.cluster, node.name, known.address
             ),
         ));
@@ -64,9 +66,9 @@ pub(crate) fn register(
         return Err(problem(
             ProblemCode::OlderDisk,
             format!(
-                "node {0} has had another disk since this one, which knows nothing of what that one \
-                 acknowledged; wipe its directory (`sixfold dev wipe {0}` in a development cluster) and start \
-                 it: its peers rebuild it",
+                "node {0} has used a newer disk since this one, so this disk lacks writes that \
+                 the node acknowledged; wipe its directory (`sixfold dev wipe {0}` in a \
+                 development cluster) and start it: it is rebuilt from its peers",
                 node.name
             ),
         ));
@@ -79,9 +81,10 @@ pub(crate) fn register(
         return Err(problem(
             ProblemCode::OlderDisk,
             format!(
-                "node {0}'s disk is an earlier copy of itself: its log is at life {life}, and was at \
-                 {told} before, so it has forgotten what it acknowledged; wipe its directory \
-                 (`sixfold dev wipe {0}` in a development cluster) and start it: its peers rebuild it",
+                "node {0}'s disk is an earlier copy of itself: its log is at generation {life} \
+                 but had reached {told}, so it lacks acknowledged writes; wipe its directory \
+                 (`sixfold dev wipe {0}` in a development cluster) and start it: it is rebuilt \
+                 from its peers",
                 node.name
             ),
         ));
@@ -222,17 +225,18 @@ pub(crate) fn create(
     let allowed = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-';
     if wish.name.is_empty() || wish.name.len() > 63 || !wish.name.chars().all(allowed) {
         let rule = "1 to 63 lower-case letters, digits or hyphens";
-        let message = format!("`{}` is not a volume name; use {rule}", wish.name);
+        let message = format!("`{}` is not a valid volume name; use {rule}", wish.name);
         return Err(problem(ProblemCode::Invalid, message));
     }
     let group_bytes = wish.group_bytes.unwrap_or(GROUP_BYTES_DEFAULT);
     if group_bytes < GROUP_BYTES_MIN {
-        let message = format!("a group of {group_bytes} bytes is too small; the least is 1 MiB");
+        let message =
+            format!("a group size of {group_bytes} bytes is too small; the minimum is 1 MiB");
         return Err(problem(ProblemCode::Invalid, message));
     }
     check_limit(wish.limit_bytes)?;
     if state.volumes.contains_key(&new_id) || state.deleted.contains_key(&new_id) {
-        return Err(problem(ProblemCode::Internal, format!("id {new_id} is taken; ask again")));
+        return Err(problem(ProblemCode::Internal, format!("volume id {new_id} is in use; retry")));
     }
     let volume = VolumeRecord {
         id: new_id,
@@ -279,11 +283,12 @@ fn new_group(
 pub(crate) fn open(state: &State, id: VolumeId, wish: &OpenVolume) -> Result<Change, Problem> {
     let mut volume = find(state, id)?.clone();
     if wish.instance.is_empty() {
-        return Err(problem(ProblemCode::Invalid, "an open needs the instance's name"));
+        return Err(problem(ProblemCode::Invalid, "opening a volume requires an instance name"));
     }
     if volume.groups.is_empty() {
         let message = format!(
-            "volume {} is not yet held by {WRITE_QUORUM} nodes; start its nodes, then create it again",
+            "volume {} is not yet stored on {WRITE_QUORUM} nodes; start its nodes, then create \
+             it again",
             volume.name
         );
         return Err(problem(ProblemCode::TooFewNodes, message));
@@ -318,7 +323,8 @@ pub(crate) fn check_epoch(volume: &VolumeRecord, epoch: u64) -> Result<(), Probl
         return Ok(());
     }
     let message = format!(
-        "epoch {epoch} of volume {} is over, the current one is {}; this writer must stop",
+        "epoch {epoch} of volume {} has ended (the current epoch is {}); this writer is fenced \
+         and must stop",
         volume.name, volume.epoch
     );
     Err(problem(ProblemCode::Fenced, message))
@@ -388,8 +394,8 @@ pub(crate) fn join_group(
     let held = held.count();
     if held < WRITE_QUORUM {
         let message = format!(
-            "too few nodes: {held} of 6 hold group {} of volume {}, {WRITE_QUORUM} are needed; \
-             start more nodes and ask again",
+            "too few nodes: {held} of 6 store group {} of volume {}, {WRITE_QUORUM} are needed; \
+             start more nodes and retry",
             pending.id, volume.name
         );
         return Err(problem(ProblemCode::TooFewNodes, message));

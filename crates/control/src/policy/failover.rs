@@ -170,8 +170,8 @@ impl<'a> Scene<'a> {
             && *silent < LOST_AFTER
         {
             match beat.state.as_str() {
-                "retired" => return Writer::Over("it has retired".to_owned()),
-                "idle" => return Writer::Over("its PostgreSQL has failed".to_owned()),
+                "retired" => return Writer::Over("it has stepped down".to_owned()),
+                "idle" => return Writer::Over("its database server has failed".to_owned()),
                 "stopped" | "fenced" => return Writer::Over("it has stopped".to_owned()),
                 _ => {}
             }
@@ -179,11 +179,13 @@ impl<'a> Scene<'a> {
         let silent = seen.map_or(self.nodes.silent, |seen| seen.silent);
         let has_hung_up = self.nodes.connected == 0 && self.nodes.hung_up >= HUNG_UP_ON;
         if has_hung_up && silent >= DEAD_AFTER {
-            return Writer::Over("it has died".to_owned());
+            return Writer::Over("it has disconnected from the storage nodes".to_owned());
         }
         if silent >= LOST_AFTER && self.nodes.silent >= UNHEARD_FOR {
             let ms = silent.min(self.nodes.silent).as_millis();
-            return Writer::Over(format!("neither the nodes nor we have heard it for {ms} ms"));
+            return Writer::Over(format!(
+                "no contact with the control plane or the storage nodes for {ms} ms"
+            ));
         }
         seen.filter(|_| self.nodes.awaited >= STRANDED_AFTER)
             .map_or(Writer::Works, |writer| self.judge_awaited(writer))
@@ -254,9 +256,9 @@ pub(crate) fn decide(scene: &Scene<'_>) -> Step {
                 Some(_) => Step::Tell {
                     to: writer.clone(),
                     order: Order::Retire { epoch },
-                    why: format!("{} is to write", wish.to),
+                    why: format!("switchover to {} requested", wish.to),
                 },
-                None => Step::GiveUp { why: format!("{} cannot take over any more", wish.to) },
+                None => Step::GiveUp { why: format!("{} can no longer be promoted", wish.to) },
             }
         }
         (Writer::Stranded, _) => Step::Tell {
@@ -268,7 +270,7 @@ pub(crate) fn decide(scene: &Scene<'_>) -> Step {
             Some(next) => Step::Tell {
                 to: next.beat.name.clone(),
                 order: Order::TakeOver { epoch },
-                why: format!("{writer} writes no more: {why}"),
+                why: format!("writer {writer} is down: {why}"),
             },
             None => Step::Rest,
         },
@@ -285,14 +287,15 @@ pub(crate) fn switch(
     let writer = scene.volume.writer.as_ref().filter(|_| scene.judge() == Writer::Works);
     let Some(writer) = writer else {
         return Err(invalid(format!(
-            "volume {name} has no working writer to switch from; whoever can take over does so by itself"
+            "volume {name} has no working writer to switch from; failover to an available \
+             instance is automatic"
         )));
     };
     let replicas = || scene.instances.iter().filter(|seen| seen.follows() && seen.is_here());
     if replicas().next().is_none() {
         let message = format!(
-            "volume {name} has no replica that could take over from {writer}; start one first \
-             (`sixfold status` shows them)"
+            "volume {name} has no replica to promote in place of {writer}; start one first \
+             (`sixfold status` lists instances)"
         );
         return Err(problem(ProblemCode::NotFound, message));
     }
@@ -310,16 +313,19 @@ pub(crate) fn switch(
                 None => format!("volume {name} has no instance {target}"),
             };
             let names = names.join(" ");
-            problem(ProblemCode::NotFound, format!("{what}; those that could take over: {names}"))
+            problem(
+                ProblemCode::NotFound,
+                format!("{what}; replicas that can be promoted: {names}"),
+            )
         })?,
-        None => scene.best().ok_or_else(|| invalid("no replica answers".to_owned()))?,
+        None => scene.best().ok_or_else(|| invalid("no replica is responding".to_owned()))?,
     };
     let durable = scene.writer().and_then(|seen| seen.beat.vdl).unwrap_or(Lsn::ZERO);
     let behind = durable.0.saturating_sub(to.replayed().0);
     if behind > BEHIND_BYTES_MAX {
         return Err(invalid(format!(
-            "{} is {} MB of log behind {writer}; wait until it has caught up (`sixfold status` shows how \
-             far it is), or name another",
+            "{} is {} MB of log behind {writer}; wait for it to catch up (`sixfold status` shows \
+             the lag), or choose another replica",
             to.beat.name,
             behind >> 20
         )));

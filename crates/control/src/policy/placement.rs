@@ -67,8 +67,8 @@ fn too_few(candidates: &[Candidate]) -> String {
     let listed = listed.collect::<Vec<_>>().join("; ");
     let listed = if listed.is_empty() { "none".to_owned() } else { listed };
     format!(
-        "too few nodes: a volume needs two in each of three zones, registered are {listed}; \
-         start the missing ones with `sixfold node`"
+        "too few nodes: a volume needs two in each of three zones (registered: {listed}); start \
+         the missing ones with `sixfold node`"
     )
 }
 
@@ -117,6 +117,6 @@ mod tests {
         let nodes = ["a1", "a2", "a3", "b1", "b2", "b3"].map(|node| candidate(node, 0));
         let sentence = place(&nodes).expect_err("two zones only");
         assert!(sentence.contains("a: a1 a2 a3; b: b1 b2 b3"), "{sentence}");
-        assert!(place(&[]).expect_err("nothing").contains("registered are none"));
+        assert!(place(&[]).expect_err("nothing").contains("registered: none"));
     }
 }

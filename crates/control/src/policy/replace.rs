@@ -376,7 +376,7 @@ pub(crate) fn set_duty(
     health: &dyn Fn(NodeId) -> Health,
 ) -> Result<Option<Change>, Problem> {
     let Some(known) = state.nodes.get(&name) else {
-        let message = format!("this cluster has no node {name}; `sixfold node list` names them");
+        let message = format!("this cluster has no node {name}; see `sixfold node list`");
         return Err(problem(ProblemCode::NotFound, message));
     };
     if known.duty == duty {
@@ -388,8 +388,8 @@ pub(crate) fn set_duty(
         for group in groups.filter(|group| keeps(group, name)) {
             if replacement(state, &loads, group, name, health).is_none() {
                 let message = format!(
-                    "zone {} has no other living node that could take {name}'s segments; start one \
-                     there with `sixfold node`, then ask again",
+                    "zone {} has no other healthy node to take over {name}'s segments; start one \
+                     there with `sixfold node`, then retry",
                     known.az
                 );
                 return Err(problem(ProblemCode::TooFewNodes, message));

@@ -36,7 +36,7 @@ pub(crate) fn check_name(new: &InstanceHeartbeat, heard: &[Heard<'_>]) -> Result
     let mut others = living.filter(|beat| beat.name == new.name && place(beat) != place(new));
     let Some(other) = others.next() else { return Ok(()) };
     let message = format!(
-        "the name {} is in use by the instance at {}; choose another, or stop that one",
+        "the name {} is in use by the instance at {}; choose another name, or stop that instance",
         new.name, other.endpoint
     );
     Err(problem(ProblemCode::InUse, message))
@@ -64,7 +64,7 @@ pub(crate) fn admit(
         .count();
     if replicas >= REPLICAS_MAX {
         let message = format!(
-            "volume {name} has {replicas} replicas already, as many as it can have; stop one first"
+            "volume {name} already has {replicas} replicas, which is the maximum; stop one first"
         );
         return Err(problem(ProblemCode::InUse, message));
     }

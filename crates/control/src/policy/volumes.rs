@@ -28,7 +28,7 @@ pub(crate) fn check_limit(limit_bytes: Option<u64>) -> Result<(), Problem> {
     match limit_bytes.filter(|bytes| *bytes < LIMIT_BYTES_MIN) {
         None => Ok(()),
         Some(bytes) => {
-            let message = format!("a limit of {bytes} bytes is too small; the least is 64 MiB");
+            let message = format!("a limit of {bytes} bytes is too small; the minimum is 64 MiB");
             Err(problem(ProblemCode::Invalid, message))
         }
     }
@@ -60,8 +60,8 @@ pub(crate) fn delete(
     let volume = find(state, id)?;
     if let Some(OpenBy { instance, seen_ms_ago }) = open.filter(|_| !force) {
         let message = format!(
-            "instance {instance} has volume {} open (heard {seen_ms_ago} ms ago); stop it first, or \
-             force the deletion, which stops it",
+            "instance {instance} has volume {} open (last heartbeat {seen_ms_ago} ms ago); stop \
+             it first, or use --force, which stops it",
             volume.name
         );
         return Err(problem(ProblemCode::InUse, message));

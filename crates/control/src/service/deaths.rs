@@ -7,7 +7,9 @@
 //! are, obey.
 
 use registry::{
-    Filled, GroupInfo, HeartbeatAnswer, InstanceHeartbeat, InstanceRole, Joining, Order, SwitchOver,
+    AddGroup, CreateVolume, DeleteVolume, Duty, Filled, GroupInfo, HeartbeatAnswer,
+    InstanceHeartbeat, InstanceRole, Joining, OpenVolume, Order, SwitchOver, VolumeInfo,
+    WriterReady,
 };
 use telemetry::Metrics;
 use types::Lsn;

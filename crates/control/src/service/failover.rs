@@ -86,7 +86,7 @@ impl Service {
         inner.commit(change.into_iter().collect())?;
         self.gauges.replaced.inc_by(took.len() as u64);
         for one in took {
-            tracing::info!(%volume, group = one.group, node = %one.node, "the node is whole and has the place");
+            tracing::info!(%volume, group = one.group, node = %one.node, "new member has caught up; replacement complete");
         }
         Ok(())
     }
@@ -102,14 +102,20 @@ impl Service {
                 Step::Rest => {}
                 Step::Tell { to, order, why } => {
                     if inner.heartbeats.order(&to) != Some(order) {
-                        tracing::warn!(volume = volume.name, to, ?order, why, "order given");
+                        tracing::warn!(
+                            volume = volume.name,
+                            to,
+                            ?order,
+                            why,
+                            "failover command issued"
+                        );
                         let takes = matches!(order, Order::TakeOver { .. });
                         self.gauges.takeovers.inc_by(u64::from(takes));
                     }
                     orders.insert(to, (volume.id, order));
                 }
                 Step::GiveUp { why } => {
-                    tracing::warn!(volume = volume.name, why, "the writer stays");
+                    tracing::warn!(volume = volume.name, why, "switchover cancelled");
                     changes.push(Change::Volume(VolumeRecord { switch: None, ..volume.clone() }));
                 }
             }
@@ -118,7 +124,10 @@ impl Service {
             self.stir.send_replace(());
         }
         if let Err(problem) = inner.commit(changes) {
-            tracing::warn!(problem = problem.message, "a wish is not dropped yet");
+            tracing::warn!(
+                problem = problem.message,
+                "cannot record the cancelled switchover; will retry"
+            );
         }
     }
 
@@ -141,7 +150,7 @@ impl Service {
             }
             let (change, begun) = decided?;
             inner.commit(vec![change])?;
-            tracing::info!(volume = %id, from = begun.from, to = begun.to, "the writer is to change");
+            tracing::info!(volume = %id, from = begun.from, to = begun.to, "switchover started");
             return Ok(begun);
         }
     }

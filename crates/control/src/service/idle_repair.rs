@@ -30,13 +30,13 @@ impl Service {
     pub(super) fn care_once(&self) {
         let Some((caretaker, volume)) = self.caretaker.as_ref().zip(self.in_need()) else { return };
         let name = &volume.name;
-        tracing::info!(volume = name, "nobody writes it and copies are not whole: it is opened");
+        tracing::info!(volume = name, "opening idle volume to repair segments");
         let desk = AtWork { service: self, volume: volume.id, begun: Instant::now() };
         match caretaker.tend(&volume, &desk) {
-            Ok(()) => tracing::info!(volume = name, "closed again"),
+            Ok(()) => tracing::info!(volume = name, "closed idle volume after repair"),
             Err(error) => {
                 let error = format!("{error:#}");
-                tracing::warn!(volume = name, error, "not tended to the end");
+                tracing::warn!(volume = name, error, "repair of idle volume interrupted");
             }
         }
     }

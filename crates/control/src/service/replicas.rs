@@ -38,7 +38,7 @@ impl Service {
             // Until it knows better it may read as of where the low-water mark is now.
             let writer = inner.of_replicas(id, volume.epoch).1;
             beat.reads_from = writer.and_then(|writer| writer.low_water_mark);
-            tracing::info!(volume = volume.name, replica = beat.name, "a replica attaches");
+            tracing::info!(volume = volume.name, replica = beat.name, "replica attached");
         }
         self.heartbeat(InstanceHeartbeat { role: InstanceRole::Replica, volume: id, ..beat })
     }

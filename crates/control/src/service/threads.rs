@@ -57,7 +57,7 @@ impl Service {
         let (stops, threads): (Vec<_>, Vec<_>) = running.into_iter().unzip();
         drop(stops);
         if threads.into_iter().any(|thread| thread.join().is_err()) {
-            tracing::error!("a thread of the control plane had panicked");
+            tracing::error!("a control-plane thread panicked");
         }
     }
 }

@@ -22,8 +22,7 @@ impl Home {
     pub fn of_records(dir: &Path) -> anyhow::Result<Home> {
         ensure!(
             !dir.join(FILE).exists() || dir.join(embedded::FILE).exists(),
-            "{} is of a control plane whose records are in etcd; name it (--etcd), or choose another \
-             --dir",
+            "{} belongs to a control plane that uses etcd; pass --etcd, or choose another --dir",
             dir.display()
         );
         Ok(Home { file: None })
@@ -33,8 +32,8 @@ impl Home {
     pub fn of_cluster(dir: &Path) -> anyhow::Result<Home> {
         ensure!(
             !dir.join(embedded::FILE).exists(),
-            "{} holds the records of a control plane without etcd; start it without --etcd, or choose \
-             another --dir",
+            "{} contains an embedded control store; start without --etcd, or choose another \
+             --dir",
             dir.display()
         );
         std::fs::create_dir_all(dir)
@@ -48,8 +47,9 @@ impl Home {
             let text = String::from_utf8(text).ok()?;
             text.trim().parse().ok()
         };
-        let unreadable =
-            || format!("{} names no cluster; remove it if it is damaged", file.display());
+        let unreadable = || {
+            format!("{} does not contain a cluster id; remove it if it is damaged", file.display())
+        };
         found.map(|text| parse(text).with_context(unreadable)).transpose()
     }
 
@@ -58,17 +58,17 @@ impl Home {
         let Some(file) = &self.file else { return Ok(()) };
         match (self.cluster(file)?, found) {
             (Some(ours), Some(found)) if ours != found => bail!(
-                "{place} holds the records of cluster {found}, {} is of cluster {ours}; correct \
-                 --etcd-prefix or --dir",
+                "{place} holds the records of cluster {found}, but {} belongs to cluster {ours}; \
+                 correct --etcd-prefix or --dir",
                 file.display()
             ),
             (Some(ours), None) => bail!(
-                "{place} holds no records, {} is of cluster {ours}; give etcd its data back, correct \
-                 --etcd-prefix, or begin a new cluster with another --dir",
+                "{place} holds no records, but {} belongs to cluster {ours}; correct \
+                 --etcd-prefix, restore etcd, or start a new cluster with another --dir",
                 file.display()
             ),
             (None, Some(found)) => {
-                tracing::info!(cluster = %found, place, "joins the cluster whose records are there");
+                tracing::info!(cluster = %found, place, "joining the cluster found in the control store");
                 self.belong_to(found)
             }
             (Some(_), Some(_)) | (None, None) => Ok(()),

@@ -42,11 +42,11 @@ pub(crate) fn owner(meta: &dyn MetaStore) -> Result<Option<ClusterId>, MetaError
     match value(FORMAT_PATH) {
         Some(FORMAT) => match value(CLUSTER_PATH).map(str::parse) {
             Some(Ok(cluster)) => Ok(Some(cluster)),
-            _ => refused("it names no cluster".to_owned()),
+            _ => refused("the cluster id is missing".to_owned()),
         },
         Some(other) => refused(format!(
-            "its format is {other}, this version reads {FORMAT}; run the version that wrote it, or \
-             choose another place"
+            "the store's format is {other}, but this version reads {FORMAT}; run the version \
+             that wrote it, or choose another --dir or --etcd-prefix"
         )),
         None => {
             let all = meta.read("")?.records;
@@ -56,8 +56,8 @@ pub(crate) fn owner(meta: &dyn MetaStore) -> Result<Option<ClusterId>, MetaError
             match all.keys().find(|path| *path != LEADER) {
                 None => Ok(None),
                 Some(path) => refused(format!(
-                    "it holds something else than a control plane's records, `{path}` for one; \
-                     choose another place"
+                    "it contains data that is not a control store (for example `{path}`); choose \
+                     another --dir or --etcd-prefix"
                 )),
             }
         }
@@ -72,7 +72,9 @@ impl Store {
             let writes =
                 [Write::put(FORMAT_PATH, FORMAT.to_owned()), Write::put(CLUSTER_PATH, cluster)];
             let made = meta.write(&[seat.held(), Compare::absent(FORMAT_PATH)], &writes)?;
-            made.ok_or_else(|| MetaError::Away("another control process leads".to_owned()))?;
+            made.ok_or_else(|| {
+                MetaError::Away("another control process is the leader".to_owned())
+            })?;
         }
         let found = meta.read(LAST_PATH)?.records;
         let last = found.get(LAST_PATH).map_or(0, |record| record.revision);
@@ -94,7 +96,7 @@ impl Store {
             let what = || format!("cannot read `{path}` of {}", self.meta.place());
             state.apply(read.with_context(what)?);
         }
-        let cluster = found.get(CLUSTER_PATH).context("the records name no cluster")?;
+        let cluster = found.get(CLUSTER_PATH).context("the control store has no cluster id")?;
         state.cluster = cluster.value.parse()?;
         Ok(state)
     }
@@ -103,12 +105,12 @@ impl Store {
     /// does not go on: the next term reads everything again.
     pub fn commit(&mut self, changes: &[Change]) -> Result<(), Problem> {
         let over = |reason: &str| {
-            tracing::warn!(reason, "this term as the leader is over");
-            let message = format!("{reason}; ask again: whoever leads then knows");
+            tracing::warn!(reason, "stepping down as leader");
+            let message = format!("{reason}; retry in a few seconds");
             problem(ProblemCode::NotLeader, message)
         };
         if self.seat.is_over() {
-            return Err(over("another control process leads, or will"));
+            return Err(over("leadership has been lost"));
         }
         match self.write(&self.rests_on(), changes) {
             Ok(Some(revision)) => {
@@ -117,15 +119,15 @@ impl Store {
             }
             Ok(None) => {
                 self.seat.give_up();
-                Err(over("another control process leads"))
+                Err(over("another control process is the leader"))
             }
             Err(MetaError::Away(reason)) => {
                 self.seat.give_up();
                 Err(over(&reason))
             }
             Err(MetaError::Refused(error)) => {
-                tracing::error!(error = format!("{error:#}"), "the store refuses changes");
-                let message = format!("the control plane's store failed: {error:#}");
+                tracing::error!(error = format!("{error:#}"), "the control store rejected a write");
+                let message = format!("the control store failed: {error:#}");
                 Err(problem(ProblemCode::Internal, message))
             }
         }

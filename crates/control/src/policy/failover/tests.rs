@@ -224,7 +224,7 @@ fn a_switch_that_cannot_be_is_refused_with_the_reason() {
         (&[well, A, B][..], None, "b"),
         (&[well, A, B], Some("a"), "a"),
         (&[well, A, B], Some("w"), "the writer of volume main already"),
-        (&[well, A, B], Some("x"), "no instance x; those that could take over: a b"),
+        (&[well, A, B], Some("x"), "no instance x; replicas that can be promoted: a b"),
         (&[well, A, "b replica starting 5 1 0 0"], Some("b"), "b is starting, not ready"),
         (&[well, A, "b replica ready 5 9000 0 0"], Some("b"), "b does not answer"),
         (&[well], None, "has no replica"),

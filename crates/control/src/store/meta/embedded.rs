@@ -83,7 +83,7 @@ impl Embedded {
             let aside = format!("{FILE}{}", recipes::ASIDE);
             recipes::remove_all(&RealDisk, dir, std::slice::from_ref(&aside))?;
             let made = Database::create(dir.join(&aside));
-            drop(made.with_context(|| format!("cannot make {}", path.display()))?);
+            drop(made.with_context(|| format!("cannot create {}", path.display()))?);
             RealDisk.rename(&dir.join(aside), &path)?;
         }
         RealDisk.sync_dir(dir)?;
@@ -100,10 +100,7 @@ impl Embedded {
             }
             Err(error) => {
                 return Err(error).with_context(|| {
-                    format!(
-                        "{} is not a control plane's store; choose another --dir",
-                        path.display()
-                    )
+                    format!("{} is not a control store; choose another --dir", path.display())
                 });
             }
         };
@@ -164,7 +161,7 @@ impl Embedded {
         let mut memory = self.memory();
         let mut leases = writes.iter().filter_map(|write| write.lease);
         if let Some(ended) = leases.find(|lease| !memory.leases.contains(lease)) {
-            return Err(MetaError::Refused(anyhow!("lease {} has ended", ended.0)));
+            return Err(MetaError::Refused(anyhow!("lease {} has expired", ended.0)));
         }
         let row = |write: &'_ Write| {
             let (name, key) = row(&write.path)?;

@@ -92,7 +92,8 @@ impl Etcd {
 
     fn record(&self, found: &KeyValue) -> anyhow::Result<(String, Record)> {
         let key = String::from_utf8(STANDARD.decode(&found.key)?)?;
-        let path = key.strip_prefix(&self.prefix).context("a key that was not asked for")?;
+        let path =
+            key.strip_prefix(&self.prefix).context("etcd returned a key outside the prefix")?;
         let value = decompress(STANDARD.decode(&found.value)?);
         let value = value.with_context(|| format!("the value of {key} cannot be read"))?;
         Ok((path.to_owned(), Record { value, revision: found.mod_revision }))
@@ -123,7 +124,7 @@ fn decompress(value: Vec<u8>) -> anyhow::Result<String> {
     let mut text = String::new();
     let decoder = zstd::Decoder::new(value.as_slice())?;
     decoder.take(RECORD_BYTES_MAX + 1).read_to_string(&mut text)?;
-    ensure!(text.len() as u64 <= RECORD_BYTES_MAX, "it is longer than any record");
+    ensure!(text.len() as u64 <= RECORD_BYTES_MAX, "it exceeds the maximum record size");
     Ok(text)
 }
 
@@ -141,7 +142,7 @@ fn end_of(prefix: &[u8]) -> Vec<u8> {
 
 impl MetaStore for Etcd {
     fn place(&self) -> String {
-        format!("etcd at {} below {}", self.gateway.members(), self.prefix)
+        format!("etcd at {} (prefix {})", self.gateway.members(), self.prefix)
     }
 
     fn read(&self, prefix: &str) -> Result<Snapshot, MetaError> {
@@ -172,7 +173,7 @@ impl MetaStore for Etcd {
             Written { succeeded: true, header } => Ok(Some(header.revision)),
             // What it rested on may have been changed by the same request.
             _ if answer.repeated => {
-                let reason = "a member of etcd went away during a change; it may have been made";
+                let reason = "an etcd member failed during a write; its outcome is unknown";
                 Err(MetaError::Away(reason.to_owned()))
             }
             _ => Ok(None),

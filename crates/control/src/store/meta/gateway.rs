@@ -59,12 +59,12 @@ impl Gateway {
             .map(|member| member.trim().trim_end_matches('/').to_owned())
             .filter(|member| !member.is_empty())
             .collect();
-        ensure!(!members.is_empty(), "no member of etcd is named; give http://HOST:PORT,...");
+        ensure!(!members.is_empty(), "no etcd endpoint given; use http://HOST:PORT,...");
         for member in &members {
             let host = member.strip_prefix("http://").unwrap_or_default();
             ensure!(
                 host.contains(':') && !host.contains('/'),
-                "`{member}` is no member of etcd; give http://HOST:PORT (TLS is not spoken)"
+                "`{member}` is not an etcd endpoint; use http://HOST:PORT (TLS is not supported)"
             );
         }
         let config = ureq::Agent::config_builder()
@@ -121,14 +121,15 @@ impl Gateway {
         let text = answer.body_mut().with_config().limit(ANSWER_BYTES_MAX).read_to_string();
         let text = text.map_err(away)?;
         if answer.status().is_success() {
-            let foreign = |error| Failure::Refused(anyhow!("{path} answered no etcd: {error}"));
+            let foreign =
+                |error| Failure::Refused(anyhow!("the reply to {path} is not from etcd: {error}"));
             return serde_json::from_str(&text).map_err(foreign);
         }
         match serde_json::from_str::<Refusal>(&text) {
             Ok(refusal) if AWAY.contains(&refusal.code) => Err(Failure::Away(refusal.message)),
             Ok(refusal) => Err(Failure::Refused(anyhow!(refusal.message))),
             Err(_) => Err(Failure::Refused(anyhow!(
-                "{path} answered {}: this is no etcd of version 3.4 or newer",
+                "{path} returned {}: this is not etcd 3.4 or newer",
                 answer.status()
             ))),
         }

@@ -1,0 +1,108 @@
+//! Storage nodes: their heartbeats, their state as operators set it, the list of them.
+
+use std::time::Instant;
+
+use registry::{Duty, NodeInfo, NodeRegistered, NodeRegistration, Problem, ProblemCode, Topology};
+use types::NodeId;
+
+use super::{HEARD_WITHIN, Inner, Service};
+use crate::health::usage::milliseconds;
+use crate::policy::decide::{self, problem};
+use crate::policy::{replace, volumes};
+use crate::store::state::{Loads, NodeRecord, VolumeRecord};
+
+impl Inner {
+    /// `present` and `joining`: places that each node has, and is to have.
+    fn node_info(&self, node: &NodeRecord, present: &Loads, joining: &Loads) -> NodeInfo {
+        let of = |loads: &Loads| loads.get(&node.name).copied().unwrap_or(0);
+        NodeInfo {
+            name: node.name,
+            az: node.az,
+            address: node.address.clone(),
+            http: node.http.clone(),
+            incarnation: node.incarnation,
+            pid: node.pid,
+            seen_ms_ago: self.heard.get(&node.name).map(|heard| milliseconds(heard.elapsed())),
+            duty: node.duty,
+            suspect_ms: self.findings.suspect(node.name, Instant::now()).map(milliseconds),
+            segments: of(present),
+            filling: of(joining),
+            disk_full: self.findings.is_full(node.name),
+        }
+    }
+
+    pub(super) fn node_infos(&self) -> Vec<NodeInfo> {
+        let (mut present, mut joining) = (Loads::new(), Loads::new());
+        for group in self.state.volumes.values().flat_map(VolumeRecord::all_groups) {
+            let members = group.members.iter().map(|member| member.node);
+            members.for_each(|node| *present.entry(node).or_default() += 1);
+            let joins = group.joining.iter().map(|of| of.member.node);
+            joins.for_each(|node| *joining.entry(node).or_default() += 1);
+        }
+        let nodes = self.state.nodes.values();
+        nodes.map(|node| self.node_info(node, &present, &joining)).collect()
+    }
+}
+
+impl Service {
+    pub(crate) fn register(&self, node: &NodeRegistration) -> Result<NodeRegistered, Problem> {
+        let mut inner = self.lock();
+        let heard = inner.heard.get(&node.name);
+        let lives = heard.is_some_and(|heard| heard.elapsed() < HEARD_WITHIN);
+        let changes = decide::register(&inner.state, node, lives)?;
+        // A node tells of each new file of its log, too.
+        let is_other = |known: &NodeRecord| known.pid != node.pid || known.address != node.address;
+        let has_started = inner.state.nodes.get(&node.name).is_none_or(is_other);
+        if has_started {
+            tracing::info!(node = %node.name, az = %node.az, address = node.address, incarnation = %node.incarnation, "node registered");
+        }
+        inner.commit(changes)?;
+        inner.heard.insert(node.name, Instant::now());
+        inner.findings.note_room(node);
+        inner.heartbeats.told(node.name, &node.writers, node.listens);
+        if has_started {
+            self.measure(&inner);
+        }
+        let (cluster, news) = (inner.state.cluster, inner.news);
+        let segments = || decide::segments(&inner.state, node.name);
+        let segments = (node.news != Some(news)).then(segments);
+        let holds = node.holds.as_deref().unwrap_or_default();
+        let deleted = volumes::to_drop(&inner.state, holds);
+        if node.holds.is_some() {
+            inner.accounts.note_held(node.name, holds);
+        }
+        Ok(NodeRegistered { cluster, news, segments, deleted })
+    }
+
+    /// Whether at least half of the nodes are heard that hold something. Others may have been switched off for good:
+    /// nobody would hear them.
+    pub(crate) fn hears_most(&self) -> bool {
+        let inner = self.lock();
+        let loads = inner.state.loads();
+        let holds = |node: &NodeRecord| loads.is_empty() || loads.contains_key(&node.name);
+        let nodes = inner.state.nodes.values();
+        let there = nodes.filter(|node| node.duty != Duty::Lost && holds(node));
+        let is_heard = |node: &&NodeRecord| {
+            inner.heard.get(&node.name).is_some_and(|heard| heard.elapsed() < HEARD_WITHIN)
+        };
+        2 * there.clone().filter(is_heard).count() >= there.count()
+    }
+
+    pub(crate) fn topology(&self) -> Topology {
+        let inner = self.lock();
+        Topology { cluster: inner.state.cluster, nodes: inner.node_infos() }
+    }
+
+    pub(crate) fn set_duty(&self, name: &str, duty: Duty) -> Result<NodeInfo, Problem> {
+        let invalid = |error: types::NameError| problem(ProblemCode::Invalid, error.to_string());
+        let name: NodeId = name.parse().map_err(invalid)?;
+        self.place(|inner| {
+            Ok(((), replace::set_duty(&inner.state, name, duty, &inner.health())?))
+        })?;
+        tracing::info!(node = %name, ?duty, "node state changed");
+        let mut inner = self.lock();
+        inner.tend_members()?;
+        let node = inner.node_infos().into_iter().find(|node| node.name == name);
+        node.ok_or_else(|| problem(ProblemCode::Internal, "the node is missing"))
+    }
+}

@@ -1,0 +1,169 @@
+//! Volumes: creation, epochs, growth, limits, deletion.
+
+use std::time::Instant;
+
+use registry::{
+    AddGroup, CreateVolume, DeleteVolume, Endpoints, GroupAdded, LimitVolume, OpenVolume, Problem,
+    ProblemCode, Rescue, Rescued, VolumeInfo, VolumeUse, WriterReady,
+};
+use types::VolumeId;
+
+use super::{Inner, Service};
+use crate::health::usage::live_bytes;
+use crate::policy::decide::{self, problem};
+use crate::policy::{endpoints, replace, volumes};
+use crate::store::random_id;
+use crate::store::state::GroupRecord;
+
+impl Inner {
+    pub(super) fn volume_info(&self, id: VolumeId) -> Result<VolumeInfo, Problem> {
+        decide::find(&self.state, id).map(|volume| decide::volume_info(&self.state, volume))
+    }
+
+    fn volume_use(&self, id: VolumeId) -> Result<VolumeUse, Problem> {
+        let seen = |node| self.heard.get(&node).map(Instant::elapsed);
+        if let Some(deleted) = self.state.deleted.get(&id) {
+            let named = (id, deleted.name.clone(), true);
+            return Ok(self.accounts.of(named, deleted.nodes.iter().copied(), None, seen));
+        }
+        let volume = decide::find(&self.state, id)?;
+        let members = volume.all_groups().flat_map(GroupRecord::holders);
+        let named = (id, volume.name.clone(), false);
+        let live = live_bytes(volume, self.instances.values());
+        Ok(self.accounts.of(named, members.map(|member| member.node), live, seen))
+    }
+}
+
+impl Service {
+    pub(crate) fn volumes(&self) -> Vec<VolumeInfo> {
+        let inner = self.lock();
+        let volumes = inner.state.volumes.values();
+        let mut infos: Vec<_> =
+            volumes.map(|volume| decide::volume_info(&inner.state, volume)).collect();
+        infos.sort_by(|a, b| a.name.cmp(&b.name));
+        infos
+    }
+
+    pub(crate) fn volume(&self, id: VolumeId) -> Result<VolumeInfo, Problem> {
+        self.lock().volume_info(id)
+    }
+
+    pub(crate) fn create_volume(&self, wish: &CreateVolume) -> Result<VolumeInfo, Problem> {
+        let random =
+            random_id().map_err(|error| problem(ProblemCode::Internal, format!("{error:#}")))?;
+        let id =
+            self.place(|inner| decide::create(&inner.state, wish, VolumeId(random), inner.fit()))?;
+        self.create_segments(id);
+        let mut inner = self.lock();
+        if decide::find(&inner.state, id)?.groups.is_empty() {
+            let change = decide::join_group(&inner.state, id, None)?;
+            inner.commit(change.into_iter().collect())?;
+            tracing::info!(volume = wish.name, %id, "volume created");
+        }
+        self.measure(&inner);
+        inner.volume_info(id)
+    }
+
+    pub(crate) fn open(&self, id: VolumeId, wish: &OpenVolume) -> Result<VolumeInfo, Problem> {
+        let mut inner = self.lock();
+        let change = decide::open(&inner.state, id, wish)?;
+        inner.commit(vec![change])?;
+        self.gauges.opens.inc();
+        inner.heartbeats.opened(id);
+        inner.accounts.note_opened(id, &wish.instance);
+        self.stir.send_replace(());
+        let info = inner.volume_info(id)?;
+        tracing::info!(
+            volume = info.name,
+            epoch = info.epoch,
+            instance = wish.instance,
+            "volume opened"
+        );
+        Ok(info)
+    }
+
+    pub(crate) fn ready(
+        &self,
+        id: VolumeId,
+        report: &WriterReady,
+        initialized: bool,
+    ) -> Result<VolumeInfo, Problem> {
+        let mut inner = self.lock();
+        let change = decide::ready(&inner.state, id, report, initialized)?;
+        inner.commit(vec![change])?;
+        if initialized {
+            inner.declared.insert(id, report.epoch);
+            self.stir.send_replace(());
+        }
+        inner.volume_info(id)
+    }
+
+    pub(crate) fn add_group(&self, id: VolumeId, wish: &AddGroup) -> Result<GroupAdded, Problem> {
+        self.place(|inner| Ok(((), decide::assign_group(&inner.state, id, wish, inner.fit())?)))?;
+        self.create_segments(id);
+        let mut inner = self.lock();
+        let change = decide::join_group(&inner.state, id, Some(wish))?;
+        inner.commit(change.into_iter().collect())?;
+        self.gauges.groups_added.inc();
+        self.measure(&inner);
+        let info = inner.volume_info(id)?;
+        let group = info.groups.last().cloned();
+        let group =
+            group.ok_or_else(|| problem(ProblemCode::Internal, "the new group is missing"))?;
+        tracing::info!(
+            volume = info.name,
+            group = group.id,
+            geometry = info.geometry_epoch,
+            "group added"
+        );
+        Ok(GroupAdded { geometry_epoch: info.geometry_epoch, group })
+    }
+
+    pub(crate) fn volume_use(&self, id: VolumeId) -> Result<VolumeUse, Problem> {
+        self.lock().volume_use(id)
+    }
+
+    pub(crate) fn limit(&self, id: VolumeId, wish: &LimitVolume) -> Result<VolumeInfo, Problem> {
+        let mut inner = self.lock();
+        let changes = volumes::limit(&inner.state, id, wish.limit_bytes)?;
+        inner.commit(changes)?;
+        inner.volume_info(id)
+    }
+
+    pub(crate) fn delete(&self, id: VolumeId, wish: &DeleteVolume) -> Result<VolumeUse, Problem> {
+        if !wish.force {
+            // Whoever has it open must have had time to say so.
+            let wait = self.lock().accounts.until_heard();
+            std::thread::sleep(wait);
+        }
+        let mut inner = self.lock();
+        let open = inner.accounts.open_by(id, inner.instances.values());
+        let changes = volumes::delete(&inner.state, id, open, wish.force)?;
+        if !changes.is_empty() {
+            inner.commit(changes)?;
+            self.gauges.deletions.inc();
+            tracing::info!(volume = %id, forced = wish.force, "volume deleted");
+        }
+        self.measure(&inner);
+        inner.volume_use(id)
+    }
+
+    pub(crate) fn endpoints(&self, id: VolumeId) -> Result<Endpoints, Problem> {
+        let inner = self.lock();
+        let volume = decide::find(&inner.state, id)?;
+        let declared = inner.declared.get(&id).copied().unwrap_or(0);
+        let heard = inner.instances.values().map(|(beat, at)| (beat, at.elapsed()));
+        Ok(endpoints::endpoints(volume, declared, heard, inner.began.elapsed()))
+    }
+
+    pub(crate) fn rescue(&self, id: VolumeId, wish: &Rescue) -> Result<Rescued, Problem> {
+        let mut inner = self.lock();
+        let (change, places) = replace::rescue(&inner.state, id, wish, &inner.health())?;
+        inner.commit(change.into_iter().collect())?;
+        if places > 0 {
+            self.gauges.replaced.inc_by(places as u64);
+            tracing::warn!(volume = %id, epoch = wish.epoch, places, "replaced lost members with new nodes");
+        }
+        Ok(Rescued { places })
+    }
+}
