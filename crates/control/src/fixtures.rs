@@ -38,6 +38,7 @@ pub(crate) fn volume() -> VolumeRecord {
     VolumeRecord {
         id: VOLUME,
         name: "main".to_owned(),
+        engine: registry::EngineVersion::default(),
         epoch: 5,
         timeline: 3,
         geometry_epoch: 1,

@@ -62,6 +62,7 @@ impl Scale {
         let volume = VolumeRecord {
             id: VOLUME,
             name: "main".to_owned(),
+            engine: registry::EngineVersion::default(),
             epoch: 1,
             timeline: 1,
             geometry_epoch: u64::from(groups),

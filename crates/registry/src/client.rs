@@ -12,6 +12,7 @@ use types::{NodeId, VolumeId};
 
 use crate::check::{CheckProgress, CheckWish};
 use crate::endpoints::Endpoints;
+use crate::engine::WithEngine;
 use crate::error::{Error, NotLeader, Problem, ProblemCode};
 use crate::failover::{SwitchBegun, SwitchOver};
 use crate::{
@@ -112,6 +113,25 @@ impl Client {
     /// `TooFewNodes` until six nodes, two in each of three zones, are registered and four answer.
     pub fn create_volume(&self, wish: &CreateVolume) -> Result<VolumeInfo, Error> {
         self.post("/volumes", wish)
+    }
+
+    /// Creates a volume for an engine, or returns the one of this name, whatever its engine.
+    ///
+    /// # Errors
+    /// As [`Client::create_volume`].
+    pub fn create_volume_with_engine(
+        &self,
+        request: &WithEngine<CreateVolume>,
+    ) -> Result<WithEngine<VolumeInfo>, Error> {
+        self.post("/volumes", request)
+    }
+
+    /// One volume and its engine.
+    ///
+    /// # Errors
+    /// `NotFound`, `Deleted`.
+    pub fn volume_with_engine(&self, volume: VolumeId) -> Result<WithEngine<VolumeInfo>, Error> {
+        self.get(&format!("/volumes/{volume}"))
     }
 
     /// All volumes, by name.

@@ -5,12 +5,13 @@
 //! readers ignore what they do not know.
 //!
 //! Reading order: [`text`] (how identities become JSON); one module per resource: `nodes`, `groups`, `volumes`,
-//! `instances`, `failover`, `endpoints`, `status`, `check` (served by the nodes themselves); [`error`] (what a caller
+//! `engine`, `instances`, `failover`, `endpoints`, `status`, `check` (served by the nodes themselves); [`error`] (what a caller
 //! does next), [`client`].
 
 mod check;
 mod client;
 mod endpoints;
+mod engine;
 mod error;
 mod failover;
 mod groups;
@@ -23,6 +24,7 @@ mod volumes;
 pub use check::*;
 pub use client::Client;
 pub use endpoints::{Endpoints, ServerAt};
+pub use engine::{EngineVersion, WithEngine};
 pub use error::{Error, NotLeader, Problem, ProblemCode};
 pub use failover::*;
 pub use groups::*;

@@ -12,7 +12,7 @@ use axum::{Json, Router};
 use registry::{
     AddGroup, CreateVolume, DeleteVolume, HeartbeatAnswer, InstanceHeartbeat, LimitVolume,
     NodeRegistration, OpenVolume, Order, Problem, ProblemCode, Rescue, SetDuty, SwitchOver,
-    WriterReady,
+    WithEngine, WriterReady,
 };
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, timeout_at};
@@ -73,15 +73,23 @@ async fn topology(State(service): Shared) -> Response {
 }
 
 async fn volumes(State(service): Shared) -> Response {
-    perform(service, |service| Ok(service.volumes())).await
+    perform(service, |service| {
+        // One that has been deleted meanwhile is left out.
+        let volumes = service.volumes().into_iter();
+        Ok(volumes.filter_map(|volume| service.with_engine(volume).ok()).collect::<Vec<_>>())
+    })
+    .await
 }
 
-async fn create_volume(State(service): Shared, body: Body<CreateVolume>) -> Response {
-    with_body(service, body, |service, wish| service.create_volume(&wish)).await
+async fn create_volume(State(service): Shared, body: Body<WithEngine<CreateVolume>>) -> Response {
+    with_body(service, body, |service, wish| {
+        service.with_engine(service.create_volume(&wish.volume, &wish.engine)?)
+    })
+    .await
 }
 
 async fn volume(State(service): Shared, Path(id): Path<String>) -> Response {
-    perform(service, move |service| service.volume(volume_id(&id)?)).await
+    perform(service, move |service| service.with_engine(service.volume(volume_id(&id)?)?)).await
 }
 
 async fn open(State(service): Shared, Path(id): Path<String>, body: Body<OpenVolume>) -> Response {

@@ -252,7 +252,9 @@ mod tests {
         }
         assert!(term.service.hears_most());
         let wish = CreateVolume { name: "main".to_owned(), group_bytes: None, limit_bytes: None };
-        term.service.create_volume(&wish).expect("there are six");
+        term.service
+            .create_volume(&wish, &registry::EngineVersion::default())
+            .expect("there are six");
         for node in ["a3", "a4", "b3", "b4", "c3", "c4", "c5"] {
             term.service.register(&registration(node, None)).expect("a new node");
         }

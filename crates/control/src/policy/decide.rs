@@ -3,13 +3,13 @@
 //! Nothing here is durable yet: the caller stores the changes before it answers or acts on them.
 
 use registry::{
-    AddGroup, CreateVolume, Duty, GroupInfo, Joining, Member, NodeRegistration, OpenVolume,
-    Problem, ProblemCode, SegmentPlace, VolumeInfo, WriterReady,
+    AddGroup, CreateVolume, Duty, EngineVersion, GroupInfo, Joining, Member, NodeRegistration,
+    OpenVolume, Problem, ProblemCode, SegmentPlace, VolumeInfo, WriterReady,
 };
 use types::{GROUP_BYTES_DEFAULT, GROUP_BYTES_MIN, NodeId, VolumeId, WRITE_QUORUM};
 
 use crate::policy::placement::{Candidate, place};
-use crate::policy::volumes::check_limit;
+use crate::policy::volumes::{check_engine, check_limit};
 use crate::store::state::{Change, GroupRecord, MemberRecord, NodeRecord, State, VolumeRecord};
 
 pub(crate) fn problem(code: ProblemCode, message: impl Into<String>) -> Problem {
@@ -216,6 +216,7 @@ pub(crate) fn find(state: &State, volume: VolumeId) -> Result<&VolumeRecord, Pro
 pub(crate) fn create(
     state: &State,
     wish: &CreateVolume,
+    engine: &EngineVersion,
     new_id: VolumeId,
     alive: impl Fn(NodeId) -> bool,
 ) -> Result<(VolumeId, Option<Change>), Problem> {
@@ -235,12 +236,14 @@ pub(crate) fn create(
         return Err(problem(ProblemCode::Invalid, message));
     }
     check_limit(wish.limit_bytes)?;
+    check_engine(engine)?;
     if state.volumes.contains_key(&new_id) || state.deleted.contains_key(&new_id) {
         return Err(problem(ProblemCode::Internal, format!("volume id {new_id} is in use; retry")));
     }
     let volume = VolumeRecord {
         id: new_id,
         name: wish.name.clone(),
+        engine: engine.clone(),
         epoch: 0,
         timeline: 0,
         geometry_epoch: 0,

@@ -7,7 +7,7 @@
 
 use std::collections::BTreeSet;
 
-use registry::{Problem, ProblemCode, SegmentUse};
+use registry::{EngineVersion, Problem, ProblemCode, SegmentUse};
 use types::VolumeId;
 
 use crate::policy::decide::{find, problem};
@@ -32,6 +32,21 @@ pub(crate) fn check_limit(limit_bytes: Option<u64>) -> Result<(), Problem> {
             Err(problem(ProblemCode::Invalid, message))
         }
     }
+}
+
+/// Checks the spelling of an engine. Which engines exist is for the instances to know.
+pub(crate) fn check_engine(engine: &EngineVersion) -> Result<(), Problem> {
+    let made_of = |text: &str, allowed: fn(char) -> bool| {
+        (1..=32).contains(&text.len()) && text.chars().all(allowed)
+    };
+    if made_of(&engine.name, |c| matches!(c, 'a'..='z' | '0'..='9' | '-'))
+        && made_of(&engine.version, |c| matches!(c, '0'..='9' | '.'))
+    {
+        return Ok(());
+    }
+    let message = "`engine` must be a lower-case name such as \"postgresql\" and `engine_version` a \
+                   major version such as \"15\", each of at most 32 characters";
+    Err(problem(ProblemCode::Invalid, message))
 }
 
 /// Gives a volume another limit.

@@ -366,7 +366,9 @@ fn filled(group: &GroupInfo) -> Vec<Filled> {
 /// A volume is made and written for the first time.
 fn create(world: &mut World) {
     let wish = CreateVolume { name: "main".to_owned(), group_bytes: None, limit_bytes: None };
-    let made = world.ask(|service| service.create_volume(&wish)).expect("six nodes are there");
+    let engine = registry::EngineVersion::default();
+    let made =
+        world.ask(|service| service.create_volume(&wish, &engine)).expect("six nodes are there");
     world.volume = made.id;
     world.join_cast("w", InstanceRole::Writer);
     world.take_over("w", 0);

@@ -3,8 +3,9 @@
 use std::time::Instant;
 
 use registry::{
-    AddGroup, CreateVolume, DeleteVolume, Endpoints, GroupAdded, LimitVolume, OpenVolume, Problem,
-    ProblemCode, Rescue, Rescued, VolumeInfo, VolumeUse, WriterReady,
+    AddGroup, CreateVolume, DeleteVolume, Endpoints, EngineVersion, GroupAdded, LimitVolume,
+    OpenVolume, Problem, ProblemCode, Rescue, Rescued, VolumeInfo, VolumeUse, WithEngine,
+    WriterReady,
 };
 use types::VolumeId;
 
@@ -48,11 +49,25 @@ impl Service {
         self.lock().volume_info(id)
     }
 
-    pub(crate) fn create_volume(&self, wish: &CreateVolume) -> Result<VolumeInfo, Problem> {
+    /// A volume with its engine, which never changes.
+    pub(crate) fn with_engine(
+        &self,
+        volume: VolumeInfo,
+    ) -> Result<WithEngine<VolumeInfo>, Problem> {
+        let engine = decide::find(&self.lock().state, volume.id)?.engine.clone();
+        Ok(WithEngine { volume, engine })
+    }
+
+    pub(crate) fn create_volume(
+        &self,
+        wish: &CreateVolume,
+        engine: &EngineVersion,
+    ) -> Result<VolumeInfo, Problem> {
         let random =
             random_id().map_err(|error| problem(ProblemCode::Internal, format!("{error:#}")))?;
-        let id =
-            self.place(|inner| decide::create(&inner.state, wish, VolumeId(random), inner.fit()))?;
+        let id = self.place(|inner| {
+            decide::create(&inner.state, wish, engine, VolumeId(random), inner.fit())
+        })?;
         self.create_segments(id);
         let mut inner = self.lock();
         if decide::find(&inner.state, id)?.groups.is_empty() {

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use registry::{Duty, text};
+use registry::{Duty, EngineVersion, text};
 use serde::{Deserialize, Serialize};
 use types::{Az, ClusterId, Incarnation, NodeId, VolumeId};
 
@@ -106,6 +106,8 @@ pub(crate) struct VolumeRecord {
     #[serde(with = "text")]
     pub id: VolumeId,
     pub name: String,
+    #[serde(flatten)]
+    pub engine: EngineVersion,
     pub epoch: u64,
     pub timeline: u32,
     pub geometry_epoch: u64,
