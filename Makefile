@@ -73,20 +73,15 @@ run: install build
 # workspace: another choice of packages means other features of libraries, which would be compiled again. A suite waits
 # more than it works, so JOBS of them run at a time; each is printed when it has ended.
 JOBS ?= 2
-SUITES := $(patsubst tests/tests/%.rs,%,$(wildcard tests/tests/*.rs))
-OTHERS := $(filter-out $(SUITES),$(basename $(notdir $(wildcard crates/*/tests/*.rs))))
+SUITES := $(filter-out main,$(basename $(notdir $(wildcard tests/tests/e2e/*))))
 test: install-test
 	$(CARGO) build --locked --workspace --all-targets
-	@if $(CARGO) nextest --version >/dev/null 2>&1; then \
-	  $(CARGO) nextest run --locked --workspace -E 'not (package(sixfold-tests) & kind(test))' $(ARGS); \
-	else \
-	  $(CARGO) test --locked --workspace --lib --bins $(OTHERS:%=--test %) -- --test-threads=1; \
-	fi
-	$(CARGO) test --locked --workspace --doc -q
+	$(CARGO) test --locked --workspace --exclude sixfold-tests -- --test-threads=1
+	$(CARGO) test --locked -p sixfold-tests --lib
 	$(MAKE) --no-print-directory --jobs=$(JOBS) --output-sync=target $(SUITES:%=suite-%)
 
 suite-%:
-	$(CARGO) test --locked --workspace --test $* -- --test-threads=1
+	$(CARGO) test --locked --workspace --test e2e -- $*:: --test-threads=1
 
 # PostgreSQL's own suites, fetched with the package manager: sources, and the server's headers to compile
 # one library.
@@ -96,7 +91,7 @@ test-full: install build
 
 # Databases and fields of a gigabyte.
 test-large: install build
-	$(CARGO) test --release --locked -p sixfold-tests --test large --test hard_values -- --ignored --test-threads=1 --nocapture
+	$(CARGO) test --release --locked -p sixfold-tests --test e2e -- large:: hard_values:: --ignored --test-threads=1 --nocapture
 
 # The end-to-end suites and the large databases, every volume over many protection groups.
 test-groups: export SIXFOLD_TEST_GROUP_SIZE = 8MB

@@ -19,15 +19,15 @@ mod filled;
 mod flood;
 mod grey;
 // The end-to-end suites' own: nothing may depend on their crate.
-#[path = "../../tests/src/hold.rs"]
+#[path = "../../tests/src/faults/hold.rs"]
 mod hold;
 mod lag;
 #[expect(dead_code, reason = "the suites use more of it")]
-#[path = "../../tests/src/ledger.rs"]
+#[path = "../../tests/src/workloads/ledger.rs"]
 mod ledger;
 mod load;
 #[expect(dead_code, reason = "the suites use more of it")]
-#[path = "../../tests/src/network.rs"]
+#[path = "../../tests/src/faults/network.rs"]
 mod network;
 mod opening;
 mod redo;

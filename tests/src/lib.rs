@@ -1,39 +1,22 @@
-//! Harness of the end-to-end suites: a real cluster of real processes on this machine, driven
-//! through the commands an operator has, and clients that remember what they were promised.
+//! Harness of the end-to-end tests: a real cluster of real processes on this machine, driven through
+//! an operator's commands, and clients that remember which commits were acknowledged.
 //!
-//! Reading order: [`cluster`], [`whole`], [`following`], [`instance`], [`etcd`], [`deployment`], [`namespaces`], [`hosts`], [`clocks`],
-//! [`ledger`], [`moments`], [`metrics`],
-//! [`resident`], [`tools`], [`node_disk`],
-//! [`small_disk`], [`hold`], [`failing`], [`network`], [`stock`], [`waiting`],
-//! [`history`]; for the hard cases [`shared`], [`hard`], [`aged`]; [`suites`] are
-//! PostgreSQL's own tests.
+//! A test starts a [`cluster`], runs [`workloads`], injects [`faults`] and ends with [`checks`].
+//! [`history`] checks isolation levels; [`suites`] runs PostgreSQL's own tests.
 
-pub mod aged;
-pub mod clocks;
+pub mod checks;
 pub mod cluster;
-pub mod deployment;
-pub mod etcd;
-pub mod failing;
-pub mod following;
-pub mod hard;
+pub mod faults;
 pub mod history;
-pub mod hold;
-pub mod hosts;
-pub mod instance;
-pub mod ledger;
-pub mod metrics;
-pub mod moments;
-pub mod namespaces;
-pub mod network;
-pub mod node_disk;
-pub mod resident;
-pub mod shared;
-pub mod small_disk;
-pub mod stock;
 pub mod suites;
-pub mod tools;
-pub mod waiting;
-pub mod whole;
+pub mod workloads;
+
+pub use checks::{following, hard, metrics, resident, whole};
+pub use cluster::{aged, deployment, etcd, hosts, instance, shared, stock};
+pub use faults::{
+    clocks, failing, hold, moments, namespaces, network, node_disk, small_disk, waiting,
+};
+pub use workloads::{ledger, tools};
 
 pub use clocks::Clocks;
 pub use cluster::{Cluster, Options};

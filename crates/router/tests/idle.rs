@@ -1,5 +1,6 @@
 //! What thousands of idle sessions cost: this process is the router, another one holds both ends.
 
+#[path = "it/fake/mod.rs"]
 mod fake;
 
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};

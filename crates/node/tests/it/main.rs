@@ -1,0 +1,5 @@
+//! Integration tests of storage nodes, over loopback.
+
+mod cluster;
+mod common;
+mod disks;

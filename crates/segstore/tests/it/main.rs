@@ -1,0 +1,16 @@
+//! Integration tests of the segment store, on simulated and real disks.
+
+mod common;
+mod crash;
+mod damage;
+mod full;
+mod hydrate;
+mod layers;
+mod limits;
+mod model;
+mod outcomes;
+mod real;
+mod replaced;
+mod scrub;
+mod space;
+mod threads;

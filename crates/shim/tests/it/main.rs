@@ -1,0 +1,5 @@
+//! Integration tests of the preload library, under stock PostgreSQL.
+
+mod common;
+mod imports;
+mod postgres;

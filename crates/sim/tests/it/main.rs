@@ -1,0 +1,6 @@
+//! Simulation runs: random seeds, scripted failovers and injected bugs.
+
+mod planted;
+mod play;
+mod seeds;
+mod successions;

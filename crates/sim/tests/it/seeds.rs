@@ -1,0 +1,56 @@
+//! Every seed keeps every promise, and a seed is a run.
+
+use protocol::Sound;
+use sim::run::{Counts, run, run_neighbours, run_slow};
+
+use crate::play::play;
+
+#[test]
+fn two_thousand_seeds_keep_every_promise() {
+    let mut counts = Counts::default();
+    let sound = |seed| match run::<Sound>(seed, false) {
+        Ok(outcome) => outcome.counts,
+        Err(failure) => panic!("{failure:#?}"),
+    };
+    play(2_000, sound, |one| counts += one);
+    assert!(counts.promised > 100_000, "the seeds hardly write anything: {counts}");
+    assert!(counts.served > 200_000, "the seeds hardly read anything: {counts}");
+    assert!(counts.copies > 300, "the seeds hardly copy anything: {counts}");
+    assert!(counts.hurts > 500, "the seeds hardly hurt a disk: {counts}");
+    assert!(counts.mends > 50, "the seeds hardly mend anything: {counts}");
+}
+
+#[test]
+fn a_seed_reproduces_its_run() {
+    for seed in 1..=60 {
+        let (one, two) = (run::<Sound>(seed, false), run::<Sound>(seed, false));
+        assert_eq!(one, two, "seed {seed} took two courses");
+    }
+    let hash = |seed| run::<Sound>(seed, false).map(|outcome| outcome.hash);
+    assert_ne!(hash(1), hash(2), "the hash tells runs apart");
+}
+
+#[test]
+fn two_slow_members_of_six_slow_neither_writing_nor_an_opening() {
+    let slow = |seed| {
+        if let Err(failure) = run_slow::<Sound>(seed) {
+            panic!("{failure:#?}");
+        }
+    };
+    play(100, slow, |()| {});
+}
+
+#[test]
+fn another_volume_on_every_node_is_kept_and_deleted_whatever_happens_to_the_first() {
+    let (mut deletions, mut counts) = (0, Counts::default());
+    let sound = |seed| match run_neighbours::<Sound>(seed) {
+        Ok((outcome, deletions)) => (outcome.counts, deletions),
+        Err(failure) => panic!("{failure:#?}"),
+    };
+    play(300, sound, |(one, deleted)| {
+        counts += one;
+        deletions += deleted;
+    });
+    assert!(counts.promised > 15_000, "the seeds hardly write anything: {counts}");
+    assert!(deletions > 1_000, "{deletions} volumes were deleted");
+}

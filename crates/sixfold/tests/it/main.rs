@@ -1,0 +1,3 @@
+//! Tests of commands that need no cluster.
+
+mod verify_redo;

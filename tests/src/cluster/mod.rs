@@ -1,0 +1,18 @@
+//! Ways to run Sixfold, and stock PostgreSQL to compare it with.
+
+pub mod aged;
+pub mod deployment;
+mod dev;
+mod directories;
+pub mod etcd;
+pub mod hosts;
+pub mod instance;
+mod ports;
+mod processes;
+pub mod shared;
+pub mod stock;
+
+pub use dev::*;
+pub use directories::*;
+pub use ports::*;
+pub use processes::*;

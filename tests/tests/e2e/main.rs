@@ -1,0 +1,35 @@
+//! End-to-end tests: the real binary and real PostgreSQL. One module a subject; see `docs/testing.md`.
+
+mod behind;
+mod clocks;
+mod commits;
+mod conflicts;
+mod control_plane;
+mod copies;
+mod corruption;
+mod crashes;
+mod failover;
+mod fencing;
+mod free_space;
+mod grey;
+mod groups;
+mod hard_catalog;
+mod hard_decoding;
+mod hard_indexes;
+mod hard_pages;
+mod hard_transactions;
+mod hard_values;
+mod hard_wal;
+mod hard_wraparound;
+mod history;
+mod hosts;
+mod large;
+mod lifecycle;
+mod members;
+mod nodes;
+mod refusals;
+mod replicas;
+mod router;
+mod small_cache;
+mod verify_volume;
+mod volumes;
