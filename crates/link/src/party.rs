@@ -6,10 +6,19 @@ use types::{Az, ClusterId};
 use wire::version::{NEGOTIATES, OLDEST_VERSION};
 use wire::{Hello, PROTOCOL_VERSION, Refusal, Speaker, Welcome};
 
-/// A zone as it travels: its letter, zero for none.
+/// A zone as one byte on the wire: zero for none, a one-letter name itself, a longer name's hash above 127.
+///
+/// Only the simulated latency between zones uses it; placement uses the whole name. Names that differ in
+/// one character, as a region's zones do, never share a byte.
 #[must_use]
 pub fn letter(az: Option<Az>) -> u8 {
-    az.and_then(|az| az.to_string().bytes().next()).unwrap_or(0)
+    match az.as_ref().map_or("", Az::as_str).as_bytes() {
+        [] => 0,
+        [letter] => *letter,
+        name => {
+            name.iter().fold(0_u8, |hash, byte| hash.wrapping_mul(31).wrapping_add(*byte)) | 128
+        }
+    }
 }
 
 /// The side that connects.
@@ -85,4 +94,19 @@ impl Host {
 
 fn delay(ours: u8, theirs: u8, round_trip: Duration) -> Duration {
     if ours == theirs || ours == 0 || theirs == 0 { Duration::ZERO } else { round_trip / 2 }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn zones_of_one_region_are_apart_and_single_letters_travel_as_themselves() {
+        let byte = |name: &str| letter(name.parse().ok());
+        assert_eq!((letter(None), byte("a")), (0, b'a'));
+        let round_trip = Duration::from_millis(2);
+        let between = |ours, theirs| delay(byte(ours), byte(theirs), round_trip);
+        assert_eq!(between("us-east-1a", "us-east-1b"), round_trip / 2);
+        assert_eq!(between("us-east-1a", "us-east-1a"), Duration::ZERO);
+    }
 }

@@ -25,7 +25,7 @@ macro_rules! random_id {
             type Err = NameError;
 
             fn from_str(text: &str) -> Result<$name, NameError> {
-                let bad = || NameError { text: text.to_owned(), rule: "32 hexadecimal digits" };
+                let bad = || NameError::new(text, "32 hexadecimal digits");
                 if text.len() != 32 {
                     return Err(bad());
                 }
@@ -54,6 +54,17 @@ random_id! {
 pub struct NameError {
     text: String,
     rule: &'static str,
+}
+
+impl NameError {
+    /// Keeps only the start of a long text: it may be a whole request body.
+    fn new(text: &str, rule: &'static str) -> NameError {
+        let text = match text.char_indices().nth(80) {
+            Some((cut, _)) => format!("{}...", &text[..cut]),
+            None => text.to_owned(),
+        };
+        NameError { text, rule }
+    }
 }
 
 /// A protection group's number within its volume. Group 0 also holds the catalog.
@@ -104,13 +115,28 @@ impl fmt::Display for SegmentId {
     }
 }
 
-/// An availability zone, a single lower-case letter.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
-pub struct Az(u8);
+/// An availability zone's name, such as `a` or `us-east-1a`: 1 to 63 letters, digits, hyphens, underscores
+/// and dots. Letters are kept in lower case, so that two spellings of one zone never count as two zones.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct Az([u8; 63]);
+
+impl Az {
+    /// The name as text.
+    #[must_use]
+    pub fn as_str(&self) -> &str {
+        unpadded(&self.0)
+    }
+}
 
 impl fmt::Display for Az {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}", char::from(self.0))
+        f.pad(self.as_str())
+    }
+}
+
+impl fmt::Debug for Az {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.as_str())
     }
 }
 
@@ -118,10 +144,10 @@ impl FromStr for Az {
     type Err = NameError;
 
     fn from_str(text: &str) -> Result<Az, NameError> {
-        match text.as_bytes() {
-            [letter] if letter.is_ascii_lowercase() => Ok(Az(*letter)),
-            _ => Err(NameError { text: text.to_owned(), rule: "one letter, a to z" }),
-        }
+        let allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
+        let rule = "1 to 63 letters, digits, hyphens, underscores or dots, such as us-east-1a";
+        let name = padded(text, allowed).ok_or_else(|| NameError::new(text, rule))?;
+        Ok(Az(name.map(|byte| byte.to_ascii_lowercase())))
     }
 }
 
@@ -133,8 +159,7 @@ impl NodeId {
     /// The name as text.
     #[must_use]
     pub fn as_str(&self) -> &str {
-        let length = self.0.iter().position(|byte| *byte == 0).unwrap_or(self.0.len());
-        self.0.get(..length).and_then(|name| std::str::from_utf8(name).ok()).unwrap_or("")
+        unpadded(&self.0)
     }
 }
 
@@ -155,19 +180,21 @@ impl FromStr for NodeId {
 
     fn from_str(text: &str) -> Result<NodeId, NameError> {
         let allowed = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-';
-        let mut name = [0; 15];
-        let bytes = text.as_bytes();
-        match name.get_mut(..bytes.len()) {
-            Some(place) if !bytes.is_empty() && bytes.iter().all(|byte| allowed(*byte)) => {
-                place.copy_from_slice(bytes);
-                Ok(NodeId(name))
-            }
-            _ => Err(NameError {
-                text: text.to_owned(),
-                rule: "1 to 15 lower-case letters, digits or hyphens",
-            }),
-        }
+        let rule = "1 to 15 lower-case letters, digits or hyphens";
+        padded(text, allowed).map(NodeId).ok_or_else(|| NameError::new(text, rule))
     }
+}
+
+/// The name followed by zero bytes; `None` if it is empty, too long or has a byte that is not allowed.
+fn padded<const N: usize>(text: &str, allowed: impl Fn(u8) -> bool) -> Option<[u8; N]> {
+    let mut name = [0; N];
+    name.get_mut(..text.len())?.copy_from_slice(text.as_bytes());
+    (!text.is_empty() && text.bytes().all(allowed)).then_some(name)
+}
+
+fn unpadded(name: &[u8]) -> &str {
+    let length = name.iter().position(|byte| *byte == 0).unwrap_or(name.len());
+    name.get(..length).and_then(|name| std::str::from_utf8(name).ok()).unwrap_or("")
 }
 
 #[cfg(test)]
@@ -181,10 +208,26 @@ mod tests {
         for bad in ["", "A1", "a_1", "abcdefghijklmnop", "é"] {
             assert!(bad.parse::<NodeId>().is_err(), "{bad} must be refused");
         }
-        assert!("b".parse::<Az>().is_ok());
-        assert!("bb".parse::<Az>().is_err());
         let volume = VolumeId(7);
         assert_eq!(volume.to_string().parse(), Ok(volume));
+    }
+
+    #[test]
+    fn zones_have_the_names_that_clouds_and_data_centres_give_them() {
+        for name in ["b", "1", "us-east-1a", "northamerica-northeast1-a", "dc1.rack_2"] {
+            assert_eq!(name.parse::<Az>().expect(name).to_string(), name);
+        }
+        assert_eq!("US-East-1A".parse::<Az>(), "us-east-1a".parse());
+        assert_ne!("us-east-1a".parse::<Az>(), "us-east-1b".parse());
+        for bad in ["", "a b", "a,b", "é", &"a".repeat(64)] {
+            assert!(bad.parse::<Az>().is_err(), "{bad} must be refused");
+        }
+    }
+
+    #[test]
+    fn an_error_quotes_only_the_start_of_a_long_name() {
+        let error = "é".repeat(1 << 20).parse::<NodeId>().expect_err("too long");
+        assert!(error.to_string().len() < 300);
     }
 
     #[test]

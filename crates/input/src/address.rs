@@ -1,0 +1,89 @@
+//! Network addresses as text: `HOST:PORT`, with an IPv6 host in brackets.
+
+use std::net::Ipv6Addr;
+
+use crate::text::quoted;
+
+/// `HOST:PORT`, with brackets around an IPv6 host.
+#[must_use]
+pub fn join(host: &str, port: u16) -> String {
+    match unbracketed(host) {
+        host if host.contains(':') => format!("[{host}]:{port}"),
+        host => format!("{host}:{port}"),
+    }
+}
+
+/// The host, without brackets, and the port of `HOST:PORT`.
+#[must_use]
+pub fn split(address: &str) -> Option<(&str, u16)> {
+    let (host, port) = address.rsplit_once(':')?;
+    Some((unbracketed(host), port.parse().ok()?))
+}
+
+/// The host without the brackets around an IPv6 address, as libpq and `listen_addresses` want it.
+#[must_use]
+pub fn unbracketed(host: &str) -> &str {
+    host.strip_prefix('[').and_then(|host| host.strip_suffix(']')).unwrap_or(host)
+}
+
+/// `HOST:PORT` of an HTTP server that may be given as a URL, such as `http://10.0.0.1:7300/`.
+#[must_use]
+pub fn without_http(text: &str) -> &str {
+    let text = text.trim();
+    match text.split_at_checked("http://".len()) {
+        Some((scheme, rest)) if scheme.eq_ignore_ascii_case("http://") => rest,
+        _ => text,
+    }
+    .trim_end_matches('/')
+}
+
+/// Parses an address to listen on or to advertise. `:PORT` and `*:PORT` mean every IPv4 interface.
+///
+/// # Errors
+/// When it is not `HOST:PORT`.
+pub fn parse(text: &str) -> Result<String, String> {
+    let invalid = |advice: &str| format!("{} is not an address; {advice}", quoted(text));
+    let usual = || invalid("use HOST:PORT, such as 10.0.0.1:7300, db1:7300 or [::1]:7300");
+    let address = without_http(text);
+    let (host, port) = split(address).ok_or_else(usual)?;
+    if host.contains(['/', ',', '[', ']']) || host.contains(char::is_whitespace) {
+        return Err(usual());
+    }
+    // `::1` is a host without a port, not port 1 of host `:`.
+    if !address.starts_with('[') && address.parse::<Ipv6Addr>().is_ok() && host.ends_with(':') {
+        return Err(invalid("put an IPv6 host in brackets and add the port, such as [::1]:7300"));
+    }
+    Ok(join(if matches!(host, "" | "*") { "0.0.0.0" } else { host }, port))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn addresses_are_brought_into_one_spelling() {
+        for (text, address) in [
+            ("10.0.0.1:7300", "10.0.0.1:7300"),
+            (" db1:7300 ", "db1:7300"),
+            ("HTTP://db1:7300/", "db1:7300"),
+            ("http://[::1]:7300", "[::1]:7300"),
+            ("::1:7300", "[::1]:7300"),
+            ("[::]:0", "[::]:0"),
+            (":5432", "0.0.0.0:5432"),
+            ("*:5432", "0.0.0.0:5432"),
+        ] {
+            assert_eq!(parse(text).as_deref(), Ok(address), "{text}");
+        }
+        for text in ["", "db1", "db1:99999", "::1", "[::1]", "tcp://db1:1", "a:1,b:2", "a b:1"] {
+            assert!(parse(text).is_err_and(|why| why.contains("[::1]:7300")), "{text}");
+        }
+    }
+
+    #[test]
+    fn an_ipv6_host_has_brackets_only_beside_a_port() {
+        assert_eq!(join("::1", 5432), "[::1]:5432");
+        assert_eq!(join("[::1]", 5432), "[::1]:5432");
+        assert_eq!(split("[::1]:5432"), Some(("::1", 5432)));
+        assert_eq!(split("db1:5432"), Some(("db1", 5432)));
+    }
+}

@@ -1,0 +1,105 @@
+//! Durations: `500ms`, `5m`, `1.5h`, `1h 30min`, `7 days`. A bare number is in the option's own unit.
+
+use std::time::Duration;
+
+use crate::text::{has_split_number, quoted};
+
+/// Longer durations are cut to this, a century: it means "never", and adding it to a clock cannot overflow.
+pub const LONGEST: Duration = Duration::from_secs(100 * 365 * 86_400);
+
+/// Parses a duration whose bare number means seconds.
+///
+/// # Errors
+/// When it is no duration.
+pub fn seconds(text: &str) -> Result<Duration, String> {
+    parse(text, Duration::from_secs, "seconds")
+}
+
+/// Parses a duration whose bare number means milliseconds.
+///
+/// # Errors
+/// When it is no duration.
+pub fn milliseconds(text: &str) -> Result<Duration, String> {
+    parse(text, Duration::from_millis, "milliseconds")
+}
+
+/// The duration in a spelling that the parsers read back exactly, such as `1m 30s`.
+#[must_use]
+pub fn format(duration: Duration) -> String {
+    humantime::format_duration(duration).to_string()
+}
+
+fn parse(text: &str, bare: fn(u64) -> Duration, bare_unit: &str) -> Result<Duration, String> {
+    let invalid = || {
+        let text = quoted(text);
+        format!("{text} is not a duration; use {bare_unit} or a unit, such as 500ms, 30s, 5m or 2h")
+    };
+    let trimmed = text.trim();
+    if trimmed.split(|c: char| !c.is_alphabetic()).any(|unit| unit == "M") {
+        return Err(format!("{} is ambiguous; use m for minutes or d for days", quoted(text)));
+    }
+    let mut spelled = trimmed.strip_prefix('+').unwrap_or(trimmed).to_lowercase().replace('_', "");
+    if let Ok(number) = spelled.parse() {
+        return Ok(bare(number).min(LONGEST));
+    }
+    if spelled.bytes().all(|byte| byte.is_ascii_digit() || byte == b'.') {
+        spelled.push_str(bare_unit);
+    }
+    for (long, short) in [("milliseconds", "ms"), ("millisecond", "ms"), ("microseconds", "us")] {
+        spelled = spelled.replace(long, short);
+    }
+    if spelled.starts_with('.') {
+        spelled.insert(0, '0');
+    }
+    if has_split_number(&spelled) {
+        return Err(invalid());
+    }
+    // The library panics on a sum of exactly 2^64 seconds. No such sum fits these bounds.
+    let is_long = |digits: &str| digits.len() > 10;
+    if spelled.len() > 100 || spelled.split(|c: char| !c.is_ascii_digit()).any(is_long) {
+        return Err(invalid());
+    }
+    humantime::parse_duration(&spelled).map(|parsed| parsed.min(LONGEST)).map_err(|_| invalid())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_bare_number_is_in_the_options_unit() {
+        assert_eq!(seconds("300"), Ok(Duration::from_secs(300)));
+        assert_eq!(milliseconds("300"), Ok(Duration::from_millis(300)));
+        assert_eq!(seconds("1.5"), Ok(Duration::from_millis(1500)));
+        assert_eq!(milliseconds("0.5"), Ok(Duration::from_micros(500)));
+        assert_eq!(seconds("0"), Ok(Duration::ZERO));
+        assert_eq!(seconds("18446744073709551615"), Ok(LONGEST));
+    }
+
+    #[test]
+    fn a_unit_means_the_same_in_every_option() {
+        for (text, millis) in [
+            ("500ms", 500),
+            ("500 milliseconds", 500),
+            ("30S", 30_000),
+            (".5s", 500),
+            ("5m", 300_000),
+            (" 5 min ", 300_000),
+            ("1.5h", 5_400_000),
+            ("1h30m", 5_400_000),
+            ("7 days", 604_800_000),
+        ] {
+            let expected = Ok(Duration::from_millis(millis));
+            assert_eq!((seconds(text), milliseconds(text)), (expected.clone(), expected), "{text}");
+        }
+    }
+
+    #[test]
+    fn what_could_be_misread_is_refused() {
+        for text in ["", "s", "-1", "1 5s", "1,5s", "5m30", "1:30", "5MB", "soon"] {
+            assert!(seconds(text).is_err_and(|why| why.contains("500ms")), "{text}");
+        }
+        assert!(seconds("5M").is_err_and(|why| why.contains("ambiguous")));
+        assert!(seconds("18446744073709551615s 1000ms").is_err());
+    }
+}
