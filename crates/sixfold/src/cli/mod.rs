@@ -1,0 +1,172 @@
+//! The command tree. Each command's options and help text are in `commands/<noun>/args.rs`.
+
+mod cluster;
+mod config_file;
+mod options;
+
+use clap::{Parser, Subcommand};
+pub(crate) use cluster::ClusterArgs;
+pub(crate) use config_file::parse;
+pub(crate) use options::{
+    DirArg, FileArg, ListArgs, Supervised, VolumeArgs, group_size, name_value,
+};
+
+use crate::commands::compute::args::ComputeArgs;
+use crate::commands::control::args::ControlArgs;
+use crate::commands::dev::args::DevCommand;
+use crate::commands::failover::args::FailoverArgs;
+use crate::commands::node::args::NodeArgs;
+use crate::commands::replica::args::ReplicaCommand;
+use crate::commands::router::args::RouterArgs;
+use crate::commands::segment::args::SegmentCommand;
+use crate::commands::status::args::StatusArgs;
+use crate::commands::verify_redo::args::VerifyRedoArgs;
+use crate::commands::verify_volume::args::VerifyVolumeArgs;
+use crate::commands::volume::args::VolumeCommand;
+
+/// Aurora-style storage for stock PostgreSQL 15: six copies in three zones, four to commit.
+#[derive(Debug, Parser)]
+#[command(
+    name = "sixfold",
+    version,
+    after_help = "Examples:
+  sixfold dev up                     start a complete cluster on this machine
+  sixfold status                     show its state
+  sixfold dev kill c1                kill a storage node
+  sixfold dev start c1               restart it
+
+Sizes take a unit (64MB, 1.5GB, 8Gi), always a power of 1024. Durations take a unit too (500ms, 30s, 5m, 7d).
+Addresses are HOST:PORT, with an IPv6 host in brackets: [::1]:7300.
+
+Exit status: 0 success, 1 failure, 2 wrong usage."
+)]
+pub(crate) struct Cli {
+    #[command(subcommand)]
+    pub command: Command,
+}
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum Command {
+    /// Run a storage node, or list, drain and replace nodes.
+    Node(NodeArgs),
+    /// Run a database instance: PostgreSQL and its storage daemon.
+    Compute(ComputeArgs),
+    /// Run the control plane.
+    Control(ControlArgs),
+    /// Run a router: stable writer and reader endpoints.
+    Router(RouterArgs),
+    /// Show a volume's state, processes, protection groups and instances.
+    Status(StatusArgs),
+    /// Promote a replica (planned switchover).
+    Failover(FailoverArgs),
+    /// Compare the pages in storage with the writer's local files.
+    VerifyVolume(VerifyVolumeArgs),
+    /// Replay WAL and compare the result with PostgreSQL's own page images.
+    VerifyRedo(VerifyRedoArgs),
+    /// Create, list, limit and delete volumes.
+    #[command(subcommand)]
+    Volume(VolumeCommand),
+    /// Add, remove and list read replicas.
+    #[command(subcommand)]
+    Replica(ReplicaCommand),
+    /// Verify the data on the storage nodes.
+    #[command(subcommand)]
+    Segment(SegmentCommand),
+    /// Run a development cluster on this machine and inject failures.
+    #[command(subcommand)]
+    Dev(DevCommand),
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::CommandFactory as _;
+
+    use super::*;
+    use crate::commands::dev::args::SignalName;
+    use crate::commands::node::args::NodeCommand;
+
+    fn parse(line: &str) -> Result<Cli, clap::Error> {
+        Cli::try_parse_from(line.split(' '))
+    }
+
+    #[test]
+    fn the_command_line_is_consistent_and_every_command_has_help_with_an_example() {
+        let mut root = Cli::command();
+        root.clone().debug_assert();
+        fn visit(command: &mut clap::Command) {
+            let leaf = command.get_subcommands().next().is_none();
+            let after = command.get_after_help().map(ToString::to_string).unwrap_or_default();
+            assert!(!leaf || after.contains("Example"), "{} has no example", command.get_name());
+            assert!(command.get_about().is_some(), "{} says nothing", command.get_name());
+            command.get_subcommands_mut().filter(|c| c.get_name() != "help").for_each(visit);
+        }
+        visit(&mut root);
+    }
+
+    #[test]
+    fn dev_up_takes_what_the_contract_says() {
+        let line = "sixfold dev up --dir d --port 6000 --replicas 0 --group-size 8MB \
+                    --az-latency 2 --cache-size 32MB --set fsync=on --set a=b=c";
+        let line = line.split_whitespace().collect::<Vec<_>>().join(" ");
+        let Command::Dev(DevCommand::Up(up)) = parse(&line).expect("valid").command else {
+            panic!("another command");
+        };
+        assert_eq!((up.port, up.tuning.group_size), (Some(6000), Some(8 << 20)));
+        assert_eq!(up.tuning.az_latency, Some(std::time::Duration::from_millis(2)));
+        assert_eq!(up.tuning.cache_size, Some(32 << 20));
+        assert_eq!(up.tuning.set[1], ("a".to_owned(), "b=c".to_owned()));
+    }
+
+    #[test]
+    fn kill_sends_kill_unless_told_otherwise() {
+        for (line, signal) in [
+            ("sixfold dev kill a1", SignalName::Kill),
+            ("sixfold dev kill a1 --signal STOP", SignalName::Stop),
+            ("sixfold dev kill --signal CONT a1 --dir d", SignalName::Cont),
+            ("sixfold dev kill writer --signal term", SignalName::Term),
+        ] {
+            let Command::Dev(DevCommand::Kill(kill)) = parse(line).expect("valid").command else {
+                panic!("another command");
+            };
+            assert_eq!(kill.signal, signal, "{line}");
+        }
+    }
+
+    #[test]
+    fn node_runs_one_or_does_something_with_those_that_run() {
+        let run = parse("sixfold node --name a1 --az a --listen x:1 --control y --dir d");
+        let Command::Node(args) = run.expect("valid").command else { panic!("another command") };
+        assert!(args.command.is_none() && args.name.is_some() && args.dir.is_some());
+        let list = parse("sixfold node list --json --dir d").expect("valid").command;
+        let Command::Node(args) = list else { panic!("another command") };
+        assert!(matches!(args.command, Some(NodeCommand::List(_))));
+    }
+
+    #[test]
+    fn wrong_usage_is_refused_with_status_two() {
+        for line in [
+            "sixfold",
+            "sixfold dev up --no-such-flag",
+            "sixfold dev up --port 65535",
+            "sixfold dev kill",
+            "sixfold dev kill a1 --signal HUP",
+            "sixfold dev up --group-size big",
+            "sixfold dev up --set nonsense",
+            "sixfold volume create",
+            "sixfold volume limit main much",
+            "sixfold node --name A1 --az a --listen x:1 --control y --dir d",
+            "sixfold node",
+            "sixfold node drain",
+            "sixfold router --control x",
+            "sixfold router --control x --custom 1:1=",
+        ] {
+            assert_eq!(parse(line).expect_err(line).exit_code(), 2, "{line}");
+        }
+    }
+
+    #[test]
+    fn version_and_help_succeed() {
+        assert_eq!(parse("sixfold --version").expect_err("prints").exit_code(), 0);
+        assert_eq!(parse("sixfold dev up --help").expect_err("prints").exit_code(), 0);
+    }
+}

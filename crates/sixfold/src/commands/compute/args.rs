@@ -1,0 +1,111 @@
+//! Options and help of `sixfold compute`.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use clap::{Args, ValueEnum};
+use input::{address, duration, size};
+use types::{Az, NodeId};
+
+use crate::cli::{FileArg, Supervised, group_size, name_value};
+
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:
+  sixfold compute --name writer --control 10.0.0.1:7300 --dir /var/lib/sixfold/writer --port 5432
+  sixfold compute --name writer --control 10.0.0.1:7300 --dir /fast/writer --port 5432 \\
+      --listen '*' --cache-size 64GB --set shared_buffers=8GB
+  sixfold compute --role replica --name reader-1 --control 10.0.0.1:7300 --dir /fast/reader-1
+  sixfold compute --config /etc/sixfold/compute.toml
+
+Everything in --dir is a cache. When started as root, PostgreSQL and the daemon run as --user.")]
+pub(crate) struct ComputeArgs {
+    /// Instance name, unique in the cluster.
+    #[arg(long)]
+    pub name: NodeId,
+    /// Control plane, as HOST:PORT or http://HOST:PORT; separate several with commas.
+    #[arg(long, value_name = "ADDRESS")]
+    pub control: String,
+    /// Role at startup.
+    #[arg(long, value_enum, ignore_case = true, default_value_t = RoleName::Writer)]
+    pub role: RoleName,
+    /// Failover priority, 0 to 15; the lowest tier is promoted first.
+    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u8).range(0..=15))]
+    pub tier: u8,
+    /// Cache directory; losing it loses no committed data.
+    #[arg(long)]
+    pub dir: PathBuf,
+    /// Volume to open; a writer creates it if it does not exist.
+    #[arg(long, default_value = "main")]
+    pub volume: String,
+    /// PostgreSQL's port.
+    #[arg(long, default_value_t = 5432)]
+    pub port: u16,
+    /// PostgreSQL's listen_addresses.
+    #[arg(long, default_value = "127.0.0.1")]
+    pub listen: String,
+    /// Address from which replicas on other hosts stream WAL; clients cannot connect here.
+    #[arg(long, value_name = "ADDRESS", default_value = "127.0.0.1:0", value_parser = address::parse)]
+    pub relay: String,
+    /// Client authentication rules in pg_hba.conf format, reloaded on SIGHUP [default: trust on the Unix
+    /// socket, passwords over TCP].
+    #[arg(long, value_name = "FILE")]
+    pub hba: Option<PathBuf>,
+    /// Directory of PostgreSQL's programs [default: /usr/lib/postgresql/15/bin].
+    #[arg(long, value_name = "DIR", env = "SIXFOLD_PG_BIN")]
+    pub pg_bin: Option<PathBuf>,
+    /// Preload library [default: libsixfold_shim.so next to this program].
+    #[arg(long, value_name = "FILE", env = "SIXFOLD_SHIM")]
+    pub shim: Option<PathBuf>,
+    #[command(flatten)]
+    pub tuning: Tuning,
+    /// Availability zone, such as a or us-east-1a.
+    #[arg(long, default_value = "a")]
+    pub az: Az,
+    /// Address for /metrics and /healthz.
+    #[arg(long, value_name = "ADDRESS", default_value = "127.0.0.1:0", value_parser = address::parse)]
+    pub http: String,
+    /// Start once without the ALTER SYSTEM settings, when one of them keeps PostgreSQL from starting. The next
+    /// ALTER SYSTEM replaces all of them.
+    #[arg(long, env = "SIXFOLD_IGNORE_ALTER_SYSTEM")]
+    pub ignore_alter_system: bool,
+    /// For tests: evict every page as early as possible, after comparing it with storage.
+    #[arg(long, hide = true, env = "SIXFOLD_EVICT_EVERYTHING")]
+    pub evict_everything: bool,
+    /// Operating system user to run as when started as root.
+    #[arg(long, default_value = "postgres")]
+    pub user: String,
+    #[command(flatten)]
+    pub file: FileArg,
+    #[command(flatten)]
+    pub supervised: Supervised,
+}
+
+/// An instance's role.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub(crate) enum RoleName {
+    /// Accepts reads and writes.
+    Writer,
+    /// Accepts reads, and can be promoted.
+    Replica,
+}
+
+/// Options that `compute` and `dev up` share.
+#[derive(Clone, Debug, Default, Args)]
+pub(crate) struct Tuning {
+    /// Size of a protection group; fixed when the volume is created [default: 10GB].
+    #[arg(long, value_name = "SIZE", value_parser = group_size)]
+    pub group_size: Option<u64>,
+    /// Simulated round-trip time between zones; a bare number is milliseconds [default: 0].
+    #[arg(long, value_name = "DURATION", value_parser = duration::milliseconds)]
+    pub az_latency: Option<Duration>,
+    /// Target size of the local page cache [default: 8GB].
+    #[arg(long, value_name = "SIZE", value_parser = size::parse)]
+    pub cache_size: Option<u64>,
+    /// Hard limit of the cache while a transaction or an index build pins pages; beyond it statements fail
+    /// with "no space left" [default: the disk's free space].
+    #[arg(long, value_name = "SIZE", value_parser = size::parse)]
+    pub cache_limit: Option<u64>,
+    /// Set a PostgreSQL parameter; may be repeated.
+    #[arg(long, value_name = "NAME=VALUE", value_parser = name_value)]
+    pub set: Vec<(String, String)>,
+}

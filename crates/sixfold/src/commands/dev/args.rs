@@ -1,0 +1,110 @@
+//! Options and help of `sixfold dev`.
+
+use std::time::Duration;
+
+use clap::{Args, Subcommand, ValueEnum};
+use input::duration;
+
+use crate::cli::{DirArg, name_value};
+use crate::commands::compute::args::Tuning;
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum DevCommand {
+    /// Start six storage nodes, the control plane, a writer and a router, or resume an existing cluster.
+    Up(UpArgs),
+    /// Kill or signal a process; for an instance, both its daemon and PostgreSQL.
+    Kill(KillArgs),
+    /// Restart a process that is down.
+    Start(NameArgs),
+    /// Delete a stopped node's data or a stopped instance's cache.
+    Wipe(NameArgs),
+}
+
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:
+  sixfold dev up                                      in ./sixfold-dev, PostgreSQL on port 5432
+  sixfold dev up --dir /tmp/demo --port 6000 --az-latency 2ms
+  sixfold dev up --replicas 2                         with two read replicas
+  sixfold dev up --group-size 8MB --cache-size 32MB   small sizes, to watch growth and eviction
+  sixfold dev up --set shared_buffers=1GB --set max_connections=300
+
+Prints `ready: URL` once the cluster accepts writes, and stops everything on Ctrl-C or SIGTERM. Options that
+you leave out keep their values from the last run in the same directory.")]
+pub(crate) struct UpArgs {
+    #[command(flatten)]
+    pub dir: DirArg,
+    /// Port of the writer endpoint; the reader endpoint uses the next port [default: 5432].
+    #[arg(long, value_parser = clap::value_parser!(u16).range(1..i64::from(u16::MAX)))]
+    pub port: Option<u16>,
+    /// Number of read replicas, at most 15 [default: 0].
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(0..=15))]
+    pub replicas: Option<u8>,
+    #[command(flatten)]
+    pub nodes: DevNodes,
+    #[command(flatten)]
+    pub tuning: Tuning,
+}
+
+/// A development cluster's storage nodes, and when they are replaced.
+#[derive(Clone, Debug, Default, Args)]
+pub(crate) struct DevNodes {
+    /// Add a spare node to each zone (a3, b3, c3) to replace failed or drained nodes.
+    #[arg(long)]
+    pub spares: bool,
+    /// Rebuild an unresponsive node's segments on other nodes of its zone after this long; a bare number is
+    /// seconds [default: 5m].
+    #[arg(long, value_name = "DURATION", value_parser = duration::seconds)]
+    pub replace_after: Option<Duration>,
+    /// Replace a node that is much slower than its peers after this long; a bare number is seconds
+    /// [default: 15m].
+    #[arg(long, value_name = "DURATION", value_parser = duration::seconds)]
+    pub replace_slow_after: Option<Duration>,
+    /// For tests: reach this node, or the control plane, through a proxy at this address.
+    #[arg(long, hide = true, value_name = "NAME=ADDRESS", value_parser = name_value)]
+    pub through: Vec<(String, String)>,
+}
+
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:
+  sixfold dev kill c1                  simulate a crash
+  sixfold dev kill primary             kill the current writer
+  sixfold dev kill b2 --signal STOP    simulate a hang; --signal CONT resumes it")]
+pub(crate) struct KillArgs {
+    #[command(flatten)]
+    pub dir: DirArg,
+    /// A node (a1 a2 b1 b2 c1 c2), an instance (`writer`, `replica-1`...), `router`, `control`, or `primary`
+    /// for the instance that is the writer now.
+    pub name: String,
+    /// Signal to send.
+    #[arg(long, value_enum, ignore_case = true, default_value_t = SignalName::Kill)]
+    pub signal: SignalName,
+}
+
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:
+  sixfold dev start c1
+  sixfold dev kill writer && sixfold dev wipe writer && sixfold dev start writer")]
+pub(crate) struct NameArgs {
+    #[command(flatten)]
+    pub dir: DirArg,
+    /// A node (a1 a2 b1 b2 c1 c2), an instance (`writer`, `replica-1`...), `router` or `control`.
+    pub name: String,
+}
+
+/// Signals that `dev kill` sends.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+#[value(rename_all = "UPPER")]
+pub(crate) enum SignalName {
+    /// Kill immediately.
+    #[value(alias = "SIGKILL", alias = "9")]
+    Kill,
+    /// Suspend.
+    #[value(alias = "SIGSTOP")]
+    Stop,
+    /// Resume.
+    #[value(alias = "SIGCONT")]
+    Cont,
+    /// Shut down cleanly.
+    #[value(alias = "SIGTERM", alias = "15")]
+    Term,
+}

@@ -1,0 +1,37 @@
+//! `sixfold dev`: a complete cluster on one machine, each service in its own process.
+//!
+//! - V1: `dev up` is the parent of every process and restarts none by itself; what was killed stays
+//!   down until `dev start`.
+//! - V2: one `dev up` per directory, enforced by a file lock that ends with the process.
+//! - V3: a directory that is not a cluster's, or has another format, is left untouched.
+//! - V4: killing an instance kills its daemon and every process that works in its directory.
+//!
+//! Reading order: [`args`], [`layout`] (files, addresses, saved options), [`member`] (the processes and their
+//! command lines), [`up`] (with [`supervisor`], [`ready`] and [`free_space`]), [`request`] (`dev start`),
+//! [`faults`] (`dev kill`, `dev wipe`).
+
+pub(crate) mod args;
+mod faults;
+mod free_space;
+pub(crate) mod layout;
+pub(crate) mod member;
+mod ready;
+pub(crate) mod request;
+mod saved_duration;
+mod supervisor;
+mod up;
+
+use args::DevCommand;
+use layout::Layout;
+
+/// Runs a subcommand.
+pub(crate) fn run(command: &DevCommand) -> anyhow::Result<()> {
+    match command {
+        DevCommand::Up(args) => up::run(args),
+        DevCommand::Start(args) => request::start(&Layout::new(&args.dir.dir)?, &args.name),
+        DevCommand::Kill(args) => {
+            faults::kill(&Layout::new(&args.dir.dir)?, &args.name, args.signal)
+        }
+        DevCommand::Wipe(args) => faults::wipe(&Layout::new(&args.dir.dir)?, &args.name),
+    }
+}

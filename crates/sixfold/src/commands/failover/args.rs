@@ -1,0 +1,22 @@
+//! Options and help of `sixfold failover`.
+
+use clap::Args;
+
+use crate::cli::VolumeArgs;
+
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:
+  sixfold failover                        promote the best replica of the development cluster
+  sixfold failover --target replica-2
+  sixfold failover --control 10.0.0.1:7300 --volume orders
+
+New transactions become read-only and running ones get two seconds to finish. Then sessions are closed and
+the replica is promoted. No acknowledged commit is lost, and the old writer restarts as a replica.
+Failover after a crash is automatic and does not need this command.")]
+pub(crate) struct FailoverArgs {
+    /// Replica to promote [default: the most up-to-date replica of the lowest tier].
+    #[arg(long, value_name = "NAME")]
+    pub target: Option<String>,
+    #[command(flatten)]
+    pub of: VolumeArgs,
+}

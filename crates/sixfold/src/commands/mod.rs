@@ -1,0 +1,38 @@
+//! One folder per command. `args.rs` has its options and help text, `mod.rs` runs it.
+
+pub(crate) mod compute;
+pub(crate) mod control;
+pub(crate) mod dev;
+pub(crate) mod failover;
+pub(crate) mod node;
+pub(crate) mod replica;
+pub(crate) mod router;
+pub(crate) mod segment;
+mod service;
+pub(crate) mod status;
+pub(crate) mod verify_redo;
+pub(crate) mod verify_volume;
+pub(crate) mod volume;
+
+use std::process::ExitCode;
+
+use crate::cli::Command;
+
+/// Runs a command.
+pub(crate) fn run(command: Command) -> anyhow::Result<ExitCode> {
+    match command {
+        Command::VerifyVolume(args) => return Ok(verify_volume::run(&args.of)),
+        Command::Segment(command) => return Ok(segment::run(&command)),
+        Command::VerifyRedo(args) => return Ok(verify_redo::run(&args)),
+        Command::Node(args) => node::run(args),
+        Command::Compute(args) => compute::run(args),
+        Command::Control(args) => control::run(args),
+        Command::Router(args) => router::run(args),
+        Command::Status(args) => status::run(&args.of),
+        Command::Failover(args) => failover::run(&args),
+        Command::Volume(command) => volume::run(command),
+        Command::Replica(command) => replica::run(&command),
+        Command::Dev(command) => dev::run(&command),
+    }?;
+    Ok(ExitCode::SUCCESS)
+}

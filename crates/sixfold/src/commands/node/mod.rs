@@ -1,0 +1,46 @@
+//! `sixfold node`: runs a storage node. Its subcommands are in [`manage`] and [`wait`].
+
+pub(crate) mod args;
+mod manage;
+mod wait;
+
+use std::time::Duration;
+
+use super::service::{STORAGE_GRACE, begin, follow};
+use args::NodeArgs;
+
+/// Smallest file of a node's log.
+const LOG_FILE_BYTES_MIN: u64 = 1 << 20;
+/// Between two polls while waiting for the nodes.
+const POLL_EVERY: Duration = Duration::from_millis(200);
+/// Between two progress lines.
+const REPORT_EVERY: Duration = Duration::from_secs(2);
+
+/// Runs the subcommand, or else a node until it is asked to stop.
+pub(crate) fn run(args: NodeArgs) -> anyhow::Result<()> {
+    if let Some(command) = args.command {
+        return manage::run(command);
+    }
+    let (Some(name), Some(az), Some(listen), Some(control), Some(dir)) =
+        (args.name, args.az, args.listen, args.control, args.dir)
+    else {
+        unreachable!("the command line requires them");
+    };
+    begin("node", name.as_str(), &args.file)?;
+    follow(&args.supervised, STORAGE_GRACE)?;
+    let mut config = node::NodeConfig::new(name, az, &listen, &control, dir);
+    config.advertise = args.advertise;
+    config.http_listen = Some(args.http);
+    config.az_latency = args.az_latency;
+    config.hold_background = args.hold_background;
+    if let Some(bytes) = args.log_retain {
+        config.store.log_retain_bytes = bytes;
+        // Kept and freed by whole files.
+        let file = &mut config.store.log_file_bytes;
+        *file = (bytes / 4).clamp(LOG_FILE_BYTES_MIN, *file);
+    }
+    config.scrub_interval = args.scrub_interval.unwrap_or(config.scrub_interval);
+    config.store.log_file_bytes = args.log_file_size.unwrap_or(config.store.log_file_bytes);
+    config.store.flush_bytes = args.flush_size.unwrap_or(config.store.flush_bytes);
+    node::run(&config)
+}

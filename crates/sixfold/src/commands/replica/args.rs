@@ -1,0 +1,45 @@
+//! Options and help of `sixfold replica`.
+
+use clap::{Args, Subcommand};
+
+use crate::cli::{DirArg, VolumeArgs};
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum ReplicaCommand {
+    /// Add a replica to a running development cluster.
+    #[command(after_help = "Examples:
+  sixfold replica add
+  sixfold replica add replica-7
+
+A replica copies no data and accepts queries within seconds. In a deployment, add one by running
+`sixfold compute --role replica`.")]
+    Add(AddArgs),
+    /// Stop a development cluster's replica and delete its cache.
+    #[command(after_help = "Example:
+  sixfold replica remove replica-1")]
+    Remove(RemoveArgs),
+    /// List a volume's replicas with their replay position and lag.
+    #[command(after_help = "Examples:
+  sixfold replica list
+  sixfold replica list --json | jq '.replicas[] | {name, lag_ms}'
+  sixfold replica list --control 10.0.0.1:7300
+
+Lag is the time from a commit on the writer until it is visible on the replica; `-` means unknown.")]
+    List(VolumeArgs),
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct AddArgs {
+    #[command(flatten)]
+    pub dir: DirArg,
+    /// Replica name, replica-1 to replica-15 [default: the first unused one].
+    pub name: Option<String>,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct RemoveArgs {
+    #[command(flatten)]
+    pub dir: DirArg,
+    /// Replica name.
+    pub name: String,
+}

@@ -1,0 +1,29 @@
+//! `sixfold router`: runs the writer, reader and custom endpoints.
+
+pub(crate) mod args;
+
+use router::{RouterConfig, Wish};
+
+use super::service::{STORAGE_GRACE, begin, follow};
+use crate::system::signals;
+use args::RouterArgs;
+
+/// Runs a router until it is asked to stop.
+pub(crate) fn run(args: RouterArgs) -> anyhow::Result<()> {
+    begin("router", "router", &args.file)?;
+    signals::install()?;
+    follow(&args.supervised, STORAGE_GRACE)?;
+    let readers = Wish::Readers { lag_max: args.lag_limit, or_writer: args.reader_or_writer };
+    let writer = args.writer.map(|address| (address, Wish::Writer));
+    let reader = args.reader.map(|address| (address, readers));
+    let custom = args.custom.into_iter().map(|(address, names)| (address, Wish::Named(names)));
+    let config = RouterConfig {
+        control: args.control,
+        volume: args.volume,
+        http: args.http,
+        endpoints: writer.into_iter().chain(reader).chain(custom).collect(),
+        hold_for: args.hold,
+        hold_max: args.hold_limit,
+    };
+    router::run(&config, signals::wait)
+}

@@ -1,0 +1,91 @@
+//! The status for people: short tables, aligned.
+
+use super::report::{Instance, Report};
+use crate::output::{row, table};
+
+/// The report as text.
+pub(crate) fn text(report: &Report) -> String {
+    let mut out = String::new();
+    let volume = &report.volume;
+    let number = |n: Option<u64>| n.map_or_else(|| "?".to_owned(), |n| n.to_string());
+    let lsn = |lsn: &Option<String>| lsn.clone().unwrap_or_else(|| "?".to_owned());
+    let line = format!(
+        "volume {}: {}; epoch {}, timeline {}, VCL {}, VDL {}, low-water mark {}\n",
+        volume.name,
+        volume.state,
+        number(volume.epoch),
+        number(volume.timeline.map(u64::from)),
+        lsn(&volume.vcl),
+        lsn(&volume.vdl),
+        lsn(&volume.low_water_mark),
+    );
+    out.push_str(&line);
+    if let (Some(writer), Some(reader)) = (&report.endpoints.writer, &report.endpoints.reader) {
+        out.push_str(&format!("connect to {writer} to write, to {reader} to read\n"));
+    }
+    let mut rows = vec![row(["process", "role", "az", "pid", "address", "state"])];
+    rows.extend(report.processes.iter().map(|p| {
+        let az = p.az.as_deref().unwrap_or("-");
+        row([&p.name, &p.role, az, &optional(p.pid), &p.address, &p.state])
+    }));
+    table(&mut out, &rows);
+    let mut rows = vec![row(["group", "member", "SCL", "state"])];
+    for group in &report.groups {
+        rows.extend(group.members.iter().map(|m| {
+            row([&group.id.to_string(), &m.node, m.scl.as_deref().unwrap_or("-"), &m.state])
+        }));
+        rows.extend(group.joining.iter().map(|m| {
+            let state = format!("joining, {}", m.state);
+            row([&group.id.to_string(), &m.node, m.scl.as_deref().unwrap_or("-"), &state])
+        }));
+    }
+    table(&mut out, &rows);
+    instances(&mut out, &report.instances);
+    out
+}
+
+/// A table of instances.
+pub(crate) fn instances(out: &mut String, instances: &[Instance]) {
+    let head = ["instance", "role", "endpoint", "postgres", "daemon", "replayed", "lag", "state"];
+    let mut rows = vec![row(head)];
+    rows.extend(instances.iter().map(|i| {
+        let (pid, daemon) = (optional(i.pid), optional(i.daemon_pid));
+        let replayed = i.replay_lsn.as_deref().unwrap_or("-");
+        let lag = i.lag_ms.map_or_else(|| "-".to_owned(), |lag| format!("{lag} ms"));
+        row([&i.name, &i.role, &i.endpoint, &pid, &daemon, replayed, &lag, &i.state])
+    }));
+    table(out, &rows);
+}
+
+fn optional(number: Option<u32>) -> String {
+    number.map_or_else(|| "-".to_owned(), |number| number.to_string())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::report::{Group, GroupMember, ProcessLine};
+    use super::*;
+
+    #[test]
+    fn the_json_has_exactly_the_fields_that_scripts_rely_on() {
+        let report = Report {
+            processes: vec![ProcessLine::default()],
+            groups: vec![Group { members: vec![GroupMember::default()], ..Group::default() }],
+            instances: vec![Instance::default()],
+            ..Report::default()
+        };
+        let json = serde_json::to_value(&report).expect("plain values");
+        for (pointer, fields) in [
+            ("/volume", "epoch timeline vcl vdl low_water_mark"),
+            ("/endpoints", "writer reader"),
+            ("/processes/0", "role name az pid address state"),
+            ("/groups/0", "id membership_epoch members joining"),
+            ("/groups/0/members/0", "node scl state"),
+            ("/instances/0", "name role endpoint pid daemon_pid data_dir replay_lsn lag_ms"),
+        ] {
+            for field in fields.split(' ') {
+                assert!(json.pointer(pointer).expect(pointer).get(field).is_some(), "{field}");
+            }
+        }
+    }
+}

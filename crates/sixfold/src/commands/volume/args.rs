@@ -1,0 +1,101 @@
+//! Options and help of `sixfold volume`.
+
+use clap::{Args, Subcommand};
+use input::size;
+
+use crate::cli::{ListArgs, group_size};
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum VolumeCommand {
+    /// List the volumes and their sizes.
+    #[command(after_help = "Examples:
+  sixfold volume list                          the development cluster in ./sixfold-dev
+  sixfold volume list --json | jq '.volumes[] | {name, live_bytes}'
+  sixfold volume list --control 10.0.0.1:7300  a deployment")]
+    List(ListArgs),
+    /// Show a volume's protection groups and its disk usage on each node.
+    #[command(after_help = "Examples:
+  sixfold volume show main
+  sixfold volume show main --json | jq .volume.file_bytes
+
+`live` is the size of the database's pages, as reported by the writer. `files` and `log` are disk usage on the
+storage nodes, summed over all copies.")]
+    Show(NameArgs),
+    /// Create an empty volume; the first writer that opens it runs initdb.
+    #[command(after_help = "Examples:
+  sixfold volume create orders
+  sixfold volume create orders --group-size 1GB --limit 50GB
+  sixfold compute --volume orders --name orders-1 --control 10.0.0.1:7300 --dir /var/lib/sixfold/orders")]
+    Create(CreateArgs),
+    /// Permanently delete a volume and all its data.
+    #[command(after_help = "Examples:
+  sixfold volume delete orders
+  sixfold volume delete orders --force      also if it is in use; its instances are stopped
+
+Returns when all reachable nodes have freed the space. A node that is down frees it when it comes back.")]
+    Delete(DeleteArgs),
+    /// Set or remove a volume's size limit.
+    #[command(after_help = "Examples:
+  sixfold volume limit orders 100GB
+  sixfold volume limit orders none
+
+At the limit, statements that extend a table or an index fail with \"no space left on device\"; all others
+keep working. The limit is checked every 50 ms, so a volume can exceed it by a few megabytes. DROP and TRUNCATE
+free space.")]
+    Limit(LimitArgs),
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct NameArgs {
+    /// Volume name.
+    pub name: String,
+    #[command(flatten)]
+    pub to: ListArgs,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct CreateArgs {
+    /// Volume name: 1 to 63 lower-case letters, digits or hyphens.
+    pub name: String,
+    /// Size of a protection group; cannot be changed later [default: 10GB].
+    #[arg(long, value_name = "SIZE", value_parser = group_size)]
+    pub group_size: Option<u64>,
+    /// Size limit [default: none].
+    #[arg(long, value_name = "SIZE", value_parser = limit)]
+    pub limit: Option<Limit>,
+    #[command(flatten)]
+    pub to: ListArgs,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct DeleteArgs {
+    /// Volume name.
+    pub name: String,
+    /// Delete the volume even if it is in use, and stop its instances.
+    #[arg(long)]
+    pub force: bool,
+    #[command(flatten)]
+    pub to: ListArgs,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct LimitArgs {
+    /// Volume name.
+    pub name: String,
+    /// Size limit, such as 100GB, or `none`.
+    #[arg(value_parser = limit)]
+    pub limit: Limit,
+    #[command(flatten)]
+    pub to: ListArgs,
+}
+
+/// A size limit in bytes, or none.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Limit(pub Option<u64>);
+
+fn limit(text: &str) -> Result<Limit, String> {
+    match text.trim().to_ascii_lowercase().as_str() {
+        "none" | "unlimited" => Ok(Limit(None)),
+        _ => size::parse(text).map(|bytes| Limit(Some(bytes))),
+    }
+}

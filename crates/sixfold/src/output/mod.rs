@@ -1,0 +1,22 @@
+//! What commands print: results on standard output, progress and warnings on standard error.
+
+mod table;
+
+use std::io::Write as _;
+
+use anyhow::Context as _;
+pub(crate) use table::{row, table};
+
+/// Writes a line to standard error. A closed pipe or a full disk there must not stop the command.
+pub(crate) fn say(line: &str) {
+    writeln!(std::io::stderr(), "{line}").unwrap_or_default();
+}
+
+/// Writes a result to standard output.
+pub(crate) fn print_result(text: &str) -> anyhow::Result<()> {
+    match writeln!(std::io::stdout(), "{}", text.trim_end()) {
+        // The reader, `head` for example, has seen enough.
+        Err(error) if error.kind() == std::io::ErrorKind::BrokenPipe => Ok(()),
+        written => written.context("cannot write to standard output"),
+    }
+}

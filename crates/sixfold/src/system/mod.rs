@@ -1,0 +1,6 @@
+//! The local machine: PostgreSQL's programs, users, processes and signals.
+
+pub(crate) mod postgres;
+pub(crate) mod privileges;
+pub(crate) mod processes;
+pub(crate) mod signals;
