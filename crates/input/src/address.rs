@@ -56,6 +56,26 @@ pub fn parse(text: &str) -> Result<String, String> {
     Ok(join(if matches!(host, "" | "*") { "0.0.0.0" } else { host }, port))
 }
 
+/// Parses HTTP servers separated by commas, each `HOST:PORT` or `http://HOST:PORT`, into the first form.
+///
+/// # Errors
+/// When there is none, or one is neither.
+pub fn parse_servers(text: &str) -> Result<String, String> {
+    let server = |given: &str| match without_http(given) {
+        url if url.to_ascii_lowercase().starts_with("https://") => {
+            Err(format!("{}: TLS is not supported; use http://HOST:PORT", quoted(given)))
+        }
+        // A host alone is on HTTP's own port.
+        host if !host.contains(':') || host.ends_with(']') => parse(&format!("{host}:80")),
+        _ => parse(given),
+    };
+    let given = text.split([',', ' ']).filter(|given| !without_http(given).is_empty());
+    match given.map(server).collect::<Result<Vec<_>, _>>()? {
+        servers if servers.is_empty() => Err("no address is given; use HOST:PORT".to_owned()),
+        servers => Ok(servers.join(",")),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -77,6 +97,14 @@ mod tests {
         for text in ["", "db1", "db1:99999", "::1", "[::1]", "tcp://db1:1", "a:1,b:2", "a b:1"] {
             assert!(parse(text).is_err_and(|why| why.contains("[::1]:7300")), "{text}");
         }
+    }
+
+    #[test]
+    fn servers_may_be_urls() {
+        let servers = parse_servers("http://db1:7300/, [::1]:7300,db2,");
+        assert_eq!(servers.as_deref(), Ok("db1:7300,[::1]:7300,db2:80"));
+        assert!(parse_servers("https://db1:7300").is_err_and(|why| why.contains("TLS")));
+        assert!(parse_servers(" , ").is_err() && parse_servers("db1:7300/status").is_err());
     }
 
     #[test]

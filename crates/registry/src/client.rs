@@ -46,8 +46,8 @@ pub struct Client {
 }
 
 impl Client {
-    /// A client of the control plane at `addresses`: `host:port`, several separated by commas. Connects when
-    /// first used.
+    /// A client of the control plane at `addresses`: `host:port` or `http://host:port`, several separated by
+    /// commas. Connects when first used.
     #[must_use]
     pub fn new(addresses: &str) -> Client {
         let config = ureq::Agent::config_builder()
@@ -347,7 +347,7 @@ enum Failure {
 }
 
 fn split(addresses: &str) -> impl Iterator<Item = &str> {
-    addresses.split(',').map(str::trim).filter(|address| !address.is_empty())
+    addresses.split(',').map(input::address::without_http).filter(|address| !address.is_empty())
 }
 
 fn url(address: &str, path: &str) -> String {
@@ -441,6 +441,7 @@ mod tests {
             );
             assert_eq!(asked.load(Ordering::SeqCst), 1);
         }
+        assert!(Client::new(&format!("http://{leader}/")).volumes().is_ok(), "given as a URL");
         // Found by asking all.
         let (chooses, _) = not_leader(None);
         assert!(Client::new(&format!("{chooses},{leader}")).volumes().is_ok());

@@ -9,7 +9,7 @@ use axum::http::header::CONTENT_TYPE;
 use axum::routing::get;
 use tokio::sync::oneshot;
 
-use crate::Metrics;
+use crate::{Metrics, requests};
 
 /// A running server; it stops when this is dropped.
 #[derive(Debug)]
@@ -31,7 +31,7 @@ impl Drop for HttpServer {
     fn drop(&mut self) {
         self.stop = None; // its receiver wakes, which ends the server
         if self.thread.take().is_some_and(|thread| thread.join().is_err()) {
-            tracing::error!("the HTTP thread had panicked");
+            tracing::error!("the HTTP thread panicked");
         }
     }
 }
@@ -44,14 +44,15 @@ impl Drop for HttpServer {
 /// When the address cannot be bound.
 pub fn serve_http(address: &str, metrics: &Metrics, routes: Router) -> anyhow::Result<HttpServer> {
     let listener = TcpListener::bind(address).with_context(|| {
-        format!("cannot listen for HTTP at {address}; free it or choose another")
+        format!("cannot listen for HTTP on {address}; stop the process that uses it or choose another address")
     })?;
     listener.set_nonblocking(true).context("cannot make the HTTP socket non-blocking")?;
     let local = listener.local_addr().context("the HTTP socket has no address")?;
     let metrics = metrics.clone();
     let router = routes
         .route("/healthz", get(|| async { "ok\n" }))
-        .route("/metrics", get(move || async move { render(&metrics) }));
+        .route("/metrics", get(move || async move { render(&metrics) }))
+        .layer(axum::middleware::from_fn(requests::guard));
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
