@@ -35,7 +35,7 @@ impl Known {
             self.writer.send_if_modified(|known| {
                 let moved = **known != *address;
                 if moved {
-                    tracing::info!(address, name = writer.name, "clients that write are led there");
+                    tracing::info!(address, name = writer.name, "writer endpoint changed");
                     *known = address.into();
                 }
                 moved
@@ -65,7 +65,7 @@ pub(crate) fn follow(control: Client, volume: String, known: Weak<Known>) -> any
                 Ok(news) => known.tell(news),
                 Err(error) => {
                     drop(known);
-                    tracing::debug!(%error, "no news of the volume's servers");
+                    tracing::debug!(%error, "cannot get the volume's endpoints");
                     std::thread::sleep(ASK_AGAIN_AFTER);
                 }
             }

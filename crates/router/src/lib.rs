@@ -1,5 +1,5 @@
-//! Stable endpoints for clients of a volume: one leads to whoever writes, one to those who read, and more to
-//! some instances by name. A router passes bytes on and authenticates nobody.
+//! Stable endpoints for a volume's clients: the writer, the readers, and custom sets of instances.
+//! A router forwards bytes and does no authentication.
 //!
 //! Reading order: [`routes`] (which server; pure); then `seats` (who is where), `refusal` (what a client is told), `relay` (bytes),
 //! `session` (a client from beginning to end), `known` (news of the servers), `measures`.
@@ -92,7 +92,7 @@ impl Router {
         for (listen, wish) in &config.endpoints {
             let handle = &handles[addresses.len() % threads];
             let listener = handle.block_on(TcpListener::bind(listen)).with_context(|| {
-                format!("cannot listen at {listen}; stop what does, or choose another address")
+                format!("cannot listen on {listen}; stop the process that uses it, or choose another address")
             })?;
             addresses.push(listener.local_addr().context("a bound socket has an address")?);
             let (hall, wish) = (Arc::clone(&hall), Arc::new(wish.clone()));
@@ -122,7 +122,7 @@ impl Drop for Router {
         self.sessions.recv_timeout(END_WITHIN).ok();
         self.stop = None;
         if self.workers.drain(..).any(|worker| worker.join().is_err()) {
-            tracing::error!("a worker had panicked");
+            tracing::error!("a worker thread panicked");
         }
     }
 }
@@ -164,7 +164,7 @@ impl Door {
             let (client, from) = match accepted {
                 Ok(accepted) => accepted,
                 Err(error) => {
-                    tracing::warn!(%error, "cannot take a connection");
+                    tracing::warn!(%error, "cannot accept a connection");
                     sleep(ACCEPT_AGAIN_AFTER).await;
                     continue;
                 }
@@ -193,7 +193,7 @@ pub fn run(config: &RouterConfig, wait_for_stop: impl FnOnce()) -> anyhow::Resul
     let router = Router::start(config, &metrics)?;
     let control = Client::new(&config.control);
     known::follow(control, config.volume.clone(), Arc::downgrade(router.known()))?;
-    tracing::info!(addresses = ?router.addresses(), "router listens");
+    tracing::info!(addresses = ?router.addresses(), "router is listening");
     wait_for_stop();
     drop(router);
     tracing::info!("router stopped");

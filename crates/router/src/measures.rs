@@ -11,7 +11,7 @@ use crate::refusal::Refusal;
 pub(crate) struct Measures {
     clients: Gauge,
     connections: Counter,
-    /// Connections that had to wait for a server.
+    /// Connections that had to wait for an instance.
     pub held: Counter,
     refused: Counter,
     cut: Counter,
@@ -23,13 +23,15 @@ impl Measures {
     pub fn new(metrics: &Metrics) -> Measures {
         Measures {
             clients: metrics.gauge("router_clients", "Open client connections"),
-            connections: metrics.counter("router_connections", "Client connections taken"),
-            held: metrics.counter("router_held", "Connections that had to wait for a server"),
-            refused: metrics
-                .counter("router_refused", "Connections refused: malformed, slow, no server"),
+            connections: metrics.counter("router_connections", "Client connections accepted"),
+            held: metrics.counter("router_held", "Connections that had to wait for an instance"),
+            refused: metrics.counter(
+                "router_refused",
+                "Connections refused: malformed or slow startup packet, or no instance available",
+            ),
             cut: metrics.counter(
                 "router_cut",
-                "Sessions cut: their server was gone, or no longer the writer",
+                "Sessions terminated because their instance failed or was no longer the writer",
             ),
             cancels: metrics.counter("router_cancels", "Cancel requests"),
         }

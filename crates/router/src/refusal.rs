@@ -37,8 +37,7 @@ impl From<Malformed> for Refusal {
     }
 }
 
-const AGAIN: &str = "Connect again and repeat the transaction; if its COMMIT was under way, look first \
-                     whether it was done.";
+const AGAIN: &str = "Reconnect and retry the transaction. If COMMIT was in progress, first check whether it succeeded.";
 
 impl Refusal {
     /// The last message to the client.
@@ -47,25 +46,33 @@ impl Refusal {
             Refusal::Malformed(why) => fatal(why.sqlstate(), &why.to_string(), ""),
             Refusal::Slow => fatal("08P01", "timed out waiting for the startup packet", ""),
             Refusal::NoServer { writer, trouble } => {
-                let who =
-                    if *writer { "the volume has no writer now" } else { "no reader is well now" };
+                let who = if *writer {
+                    "no writer is available"
+                } else {
+                    "no healthy reader is available"
+                };
                 let trouble = if trouble.is_empty() { "" } else { &format!(" ({trouble})") };
-                let hint = "Try again in some seconds; if it stays so, `sixfold status` shows what is \
-                            missing.";
+                let hint = "Retry in a few seconds. If the error persists, check `sixfold status`.";
                 fatal("57P03", &format!("{who}{trouble}"), hint)
             }
             Refusal::Crowded => {
-                let message = "too many connections wait for a server already";
-                fatal("57P03", message, "Try again in some seconds, with fewer connections.")
+                let message = "too many connections are waiting for an instance";
+                fatal(
+                    "57P03",
+                    message,
+                    "Retry in a few seconds, or raise the router's --hold-limit.",
+                )
             }
-            Refusal::Lost => {
-                fatal("57P01", "terminating connection because its server is gone", AGAIN)
-            }
+            Refusal::Lost => fatal(
+                "57P01",
+                "terminating connection because the database instance went away",
+                AGAIN,
+            ),
             Refusal::Moved => {
-                fatal("57P01", "terminating connection because another server writes now", AGAIN)
+                fatal("57P01", "terminating connection due to failover to another instance", AGAIN)
             }
             Refusal::Stopping => {
-                fatal("57P01", "terminating connection because the router is stopping", AGAIN)
+                fatal("57P01", "terminating connection because the router is shutting down", AGAIN)
             }
             Refusal::Gone | Refusal::Unspoken => return None,
         };

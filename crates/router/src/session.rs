@@ -195,11 +195,11 @@ impl Hall {
                         return Ok((Link { stream, seat }, answer));
                     }
                     Ok(Err(why)) => why,
-                    Err(_) => "it does not answer".to_owned(),
+                    Err(_) => "no response".to_owned(),
                 };
                 seat.answered(false, Instant::now());
                 trouble = format!("{}: {failed}", seat.server);
-                tracing::debug!(trouble, "a server did not take a client");
+                tracing::debug!(trouble, "instance rejected a connection");
                 if Instant::now() < until {
                     continue;
                 }
@@ -234,7 +234,7 @@ impl Hall {
         }
         while let Some(outcome) = asked.join_next().await {
             if let Ok(Ok(Err(error))) = outcome {
-                tracing::debug!(%error, "a cancel request was not passed on");
+                tracing::debug!(%error, "cannot forward a cancel request");
             }
         }
     }
@@ -266,7 +266,7 @@ async fn reach(
         Some(stream) => stream,
         None => {
             let connected = timeout(CONNECT_WITHIN, TcpStream::connect(server)).await;
-            let stream = connected.map_err(|_| "its host does not answer".to_owned())?;
+            let stream = connected.map_err(|_| "connection timed out".to_owned())?;
             let stream = stream.map_err(text)?;
             prepare(&stream).ok(); // as for the client's
             stream
@@ -276,7 +276,7 @@ async fn reach(
     let mut answer = Vec::new();
     loop {
         if read_more(&stream, &mut answer).await.map_err(text)? == 0 {
-            return Err("it ended the connection".to_owned());
+            return Err("connection closed by the server".to_owned());
         }
         match first(&answer) {
             First::Incomplete => {}

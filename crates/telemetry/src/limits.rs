@@ -7,6 +7,6 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 pub fn raise_open_files() {
     let limit = getrlimit(Resource::Nofile);
     if let Err(error) = setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit }) {
-        tracing::warn!(%error, ?limit, "cannot raise the limit of open files");
+        tracing::warn!(%error, ?limit, "cannot raise the open file limit");
     }
 }

@@ -17,7 +17,7 @@ use tracing_subscriber::fmt::writer::BoxMakeWriter;
 pub fn init_logging(role: &str, name: &str) -> anyhow::Result<()> {
     let wanted = std::env::var("SIXFOLD_LOG").unwrap_or_else(|_| "info".to_owned());
     let filter = EnvFilter::try_new(&wanted).with_context(|| {
-        format!("SIXFOLD_LOG={wanted} is not a filter such as `info` or `node=debug,info`")
+        format!("SIXFOLD_LOG={wanted} is not a valid filter; try `info` or `node=debug,info`")
     })?;
     let writer = match std::env::var_os("SIXFOLD_LOG_FILE") {
         None => BoxMakeWriter::new(std::io::stderr),
@@ -56,7 +56,7 @@ pub fn stop_on_panic() {
     let report = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |info| {
         report(info);
-        tracing::error!(panic = %info, "stopping: a thread panicked");
+        tracing::error!(panic = %info, "aborting: a thread panicked");
         std::process::abort();
     }));
 }

@@ -94,7 +94,7 @@ fn a_dead_writer_is_replaced_and_another_exchanged_while_readers_read_on() -> Re
         (["failover", "--target", next.as_str()], "is the writer"),
         (
             ["replica", "remove", next.as_str()],
-            "writes volume main; have another instance write first",
+            "is the writer of volume main; promote another instance first",
         ),
     ] {
         let refused = cluster.try_sixfold(&command)?;
@@ -150,7 +150,7 @@ fn a_reader_in_the_way_of_the_replay_does_not_hold_up_a_failover() -> Result<()>
     cluster.kill("writer", "KILL")?;
     successor(&cluster, "writer")?;
     let takes_writes = "select pg_is_in_recovery()";
-    ensure!(!waits.query_one(takes_writes, &[])?.get::<_, bool>(0), "another server");
+    ensure!(!waits.query_one(takes_writes, &[])?.get::<_, bool>(0), "due to failover");
     ensure!(reader.query_one("select 1", &[]).is_err(), "the reader was not in the way");
     Ok(())
 }
@@ -289,7 +289,7 @@ fn fifteen_replicas_follow_a_failover_and_there_is_no_sixteenth() -> Result<()> 
     let mut ports = all_ready(&cluster, 16)?;
     let refused = cluster.try_sixfold(&["replica", "add"])?;
     let said = String::from_utf8_lossy(&refused.stderr).into_owned();
-    ensure!(!refused.status.success() && said.contains("fifteen replicas already"), "{said}");
+    ensure!(!refused.status.success() && said.contains("maximum of 15 replicas"), "{said}");
 
     let everywhere: Vec<u16> = ports.values().copied().collect();
     let ledger = Ledger::follow(&everywhere, 0, 4);

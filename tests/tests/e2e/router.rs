@@ -72,7 +72,10 @@ fn clients_find_the_writer_wherever_it_is() -> Result<()> {
     wait_for_sleep(&mut direct)?;
     cluster.kill("writer", "KILL")?;
     let said = errors_of(sleeping)?;
-    ensure!(said.contains("terminating connection because its server is gone"), "{said}");
+    ensure!(
+        said.contains("terminating connection because the database instance went away"),
+        "{said}"
+    );
     let waiting: Vec<_> = [write, write, read]
         .map(|port| {
             std::thread::spawn(move || -> Result<i64> {

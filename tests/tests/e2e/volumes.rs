@@ -154,7 +154,7 @@ fn two_instances_are_killed_in_turn_and_neither_notices_the_other() -> Result<()
     cluster.sixfold(&["verify-volume", "--volume", "second"])?;
     second.stop()?;
     let deleted = cluster.sixfold(&["volume", "delete", "second"])?;
-    ensure!(deleted.contains("freed by a1 a2 b1 b2 c1 c2"), "{deleted}");
+    ensure!(deleted.contains("freed on a1 a2 b1 b2 c1 c2"), "{deleted}");
     Ok(())
 }
 

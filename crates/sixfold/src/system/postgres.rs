@@ -14,7 +14,7 @@ pub(crate) fn programs(given: Option<&Path>) -> anyhow::Result<PathBuf> {
     let advice = "install it (Debian, Ubuntu: `apt-get install postgresql-15`) or set \
                   SIXFOLD_PG_BIN to the directory of its programs";
     if !["postgres", "initdb"].iter().all(|program| dir.join(program).is_file()) {
-        bail!("PostgreSQL 15 (postgresql-15) is not in {}; {advice}", dir.display());
+        bail!("PostgreSQL 15 (postgresql-15) was not found in {}; {advice}", dir.display());
     }
     let answer = Command::new(dir.join("postgres"))
         .arg("--version")
@@ -23,7 +23,7 @@ pub(crate) fn programs(given: Option<&Path>) -> anyhow::Result<PathBuf> {
     let version = String::from_utf8_lossy(&answer.stdout).trim().to_owned();
     if !version.starts_with("postgres (PostgreSQL) 15.") {
         bail!(
-            "{} holds `{version}`, PostgreSQL 15 (postgresql-15) is needed; {advice}",
+            "{} contains `{version}`, but PostgreSQL 15 (postgresql-15) is required; {advice}",
             dir.display()
         );
     }
@@ -33,14 +33,14 @@ pub(crate) fn programs(given: Option<&Path>) -> anyhow::Result<PathBuf> {
 /// The preload library: the one given, else the one beside this program.
 pub(crate) fn shim(given: Option<&Path>) -> anyhow::Result<PathBuf> {
     let beside = || {
-        let program = std::env::current_exe().context("cannot find this program's own file")?;
+        let program = std::env::current_exe().context("cannot locate the sixfold executable")?;
         Ok::<_, anyhow::Error>(program.with_file_name("libsixfold_shim.so"))
     };
     let path = given.map_or_else(beside, |path| Ok(path.to_owned()))?;
     if !path.is_file() {
         bail!(
             "the preload library {} is missing; build it (`cargo build -p sixfold-shim`, with \
-             --release for a release build) or set SIXFOLD_SHIM to its file",
+             --release for a release build) or set SIXFOLD_SHIM to its path",
             path.display()
         );
     }

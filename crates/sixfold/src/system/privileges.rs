@@ -32,8 +32,7 @@ impl User {
         match text.lines().find_map(|line| parse(line, name)) {
             Some(user) => Ok(user),
             None => bail!(
-                "there is no user `{name}` to run PostgreSQL as (it refuses root); install \
-                 postgresql-15, which creates `postgres`, or name another with --user"
+                "user `{name}` does not exist, and PostgreSQL cannot run as root; install postgresql-15, which creates `postgres`, or choose another user with --user"
             ),
         }
     }
@@ -53,8 +52,7 @@ impl User {
 
     /// Makes `dir` and all in it the user's. Cheap when the top is already.
     pub fn own(&self, dir: &Path) -> anyhow::Result<()> {
-        let meta =
-            fs::metadata(dir).with_context(|| format!("cannot look at {}", dir.display()))?;
+        let meta = fs::metadata(dir).with_context(|| format!("cannot stat {}", dir.display()))?;
         if meta.uid() == self.uid && meta.gid() == self.gid {
             return Ok(());
         }
@@ -62,7 +60,7 @@ impl User {
     }
 
     fn own_tree(&self, path: &Path) -> anyhow::Result<()> {
-        let what = || format!("cannot hand {} over to user {}", path.display(), self.name);
+        let what = || format!("cannot change the owner of {} to {}", path.display(), self.name);
         if fs::symlink_metadata(path).with_context(what)?.is_dir() {
             for entry in fs::read_dir(path).with_context(what)? {
                 self.own_tree(&entry.with_context(what)?.path())?;
@@ -74,19 +72,20 @@ impl User {
 
     /// Makes one file or directory the user's.
     pub fn own_one(&self, path: &Path) -> anyhow::Result<()> {
-        chown(path, Some(self.uid), Some(self.gid))
-            .with_context(|| format!("cannot hand {} over to user {}", path.display(), self.name))
+        chown(path, Some(self.uid), Some(self.gid)).with_context(|| {
+            format!("cannot change the owner of {} to {}", path.display(), self.name)
+        })
     }
 
     /// Becomes the user, for good.
     pub fn become_for_good(&self) -> anyhow::Result<()> {
-        let name = CString::new(self.name.as_str()).context("a user's name has no zero byte")?;
+        let name = CString::new(self.name.as_str()).context("invalid user name")?;
         // SAFETY: plain system calls; `name` outlives the call. No other thread runs yet, and the C
         // library applies the change to all threads anyway.
         unsafe {
-            ensure!(libc::initgroups(name.as_ptr(), self.gid) == 0, self.failed("its groups"));
-            ensure!(libc::setgid(self.gid) == 0, self.failed("its group"));
-            ensure!(libc::setuid(self.uid) == 0, self.failed("the user"));
+            ensure!(libc::initgroups(name.as_ptr(), self.gid) == 0, self.failed("initgroups"));
+            ensure!(libc::setgid(self.gid) == 0, self.failed("setgid"));
+            ensure!(libc::setuid(self.uid) == 0, self.failed("setuid"));
             // A change of user hides /proc/self from the process itself; undo that.
             ensure!(libc::prctl(libc::PR_SET_DUMPABLE, 1, 0, 0, 0) == 0, self.failed("prctl"));
         }
@@ -95,7 +94,7 @@ impl User {
 
     fn failed(&self, what: &str) -> String {
         let error = std::io::Error::last_os_error();
-        format!("cannot become user {} ({what}): {error}", self.name)
+        format!("cannot switch to user {} ({what}): {error}", self.name)
     }
 }
 

@@ -65,11 +65,11 @@ impl Process {
             return Ok(false);
         }
         let pid = i32::try_from(self.pid).ok().and_then(Pid::from_raw);
-        match kill_process(pid.context("a process number is positive")?, signal) {
+        match kill_process(pid.context("invalid process id")?, signal) {
             Ok(()) => Ok(true),
             Err(Errno::SRCH) => Ok(false),
             Err(Errno::PERM) => bail!(
-                "not allowed to signal process {}; run this as the user who started the cluster",
+                "no permission to signal process {}; run this as the user who started the cluster",
                 self.pid
             ),
             Err(error) => Err(error).with_context(|| format!("cannot signal process {}", self.pid)),

@@ -41,14 +41,14 @@ pub(crate) fn follow(supervisor: u32, grace: Duration, patience: Duration) -> an
     let pid = i32::try_from(supervisor).ok().and_then(Pid::from_raw).context("--supervisor")?;
     let watched = match pidfd_open(pid, PidfdFlags::empty()) {
         Ok(watched) => watched,
-        Err(error) => bail!("the supervisor, process {supervisor}, is gone: {error}"),
+        Err(error) => bail!("the supervisor (process {supervisor}) is not running: {error}"),
     };
     let work = move || {
         while poll(&mut [PollFd::new(&watched, PollFlags::IN)], None).is_err() {}
         std::thread::sleep(grace);
-        tracing::warn!(supervisor, "the supervisor is gone, stopping");
+        tracing::warn!(supervisor, "the supervisor exited; shutting down");
         if let Err(error) = kill_process(getpid(), Signal::TERM) {
-            tracing::error!(%error, "cannot signal myself");
+            tracing::error!(%error, "cannot send SIGTERM to this process");
         }
         std::thread::sleep(patience);
         std::process::exit(1);

@@ -75,7 +75,7 @@ fn equal_pages_are_counted_by_record_type_and_the_status_is_zero() {
     // seen, pages, compared, different, restored, confirmed, not known, other
     assert_eq!(line("XLOG/FPI ")[1..], ["1", "1", "-", "-", "1", "1", "-", "-"]);
     assert_eq!(line("Generic/Generic")[1..], ["4", "4", "3", "-", "-", "-", "1", "-"]);
-    assert!(out.contains("1 pages were not known"), "{out}");
+    assert!(out.contains("1 pages could not be compared"), "{out}");
 }
 
 #[test]

@@ -37,7 +37,8 @@ pub(crate) fn run(args: ComputeArgs) -> anyhow::Result<()> {
         user.become_for_good()?;
     }
     // Whatever runs for this instance is found by its working directory.
-    std::env::set_current_dir(&dir).with_context(|| format!("cannot enter {}", dir.display()))?;
+    std::env::set_current_dir(&dir)
+        .with_context(|| format!("cannot change directory to {}", dir.display()))?;
     follow(&args.supervised, Duration::ZERO)?;
     let cache_size = args.tuning.cache_size.unwrap_or(CACHE_BYTES_DEFAULT);
     let config = compute::ComputeConfig {
@@ -89,8 +90,7 @@ fn take_shim(shim: &Path, dir: &Path) -> anyhow::Result<PathBuf> {
 fn hand_over(user: &User, dir: &Path) -> anyhow::Result<()> {
     if !user.reaches(dir) {
         bail!(
-            "user {} cannot reach {}; let it pass (chmod o+x) on the way there, or choose another \
-             --dir",
+            "user {} cannot access {}; run `chmod o+x` on its parent directories, or choose another --dir",
             user.name,
             dir.display()
         );

@@ -1,4 +1,4 @@
-//! `dev kill` and `dev wipe`: what goes wrong in a data centre, on order.
+//! `dev kill` and `dev wipe`: fault injection.
 
 use std::fs;
 use std::time::Duration;
@@ -39,13 +39,13 @@ pub(crate) fn kill(layout: &Layout, name: &str, signal: SignalName) -> anyhow::R
     // A process's other threads work on until the one that takes the signal has had a processor.
     let running = || look().into_iter().filter(|process| !process.is_stopped()).collect();
     if matches!(signal, SignalName::Stop) && !wait_gone(KILLED_WITHIN, running) {
-        eprintln!("{name} does not stand still yet; it will when its system calls return");
+        eprintln!("{name} is not suspended yet; it will be when its system calls return");
     }
     if let Some(limit) = limit
         && !wait_gone(limit, look)
     {
         bail!(
-            "{name} has not ended within {} s; see {}, or `sixfold dev kill {name}`",
+            "{name} did not exit within {} s; see {}, or run `sixfold dev kill {name}`",
             limit.as_secs(),
             layout.log(name).display()
         );
@@ -55,9 +55,10 @@ pub(crate) fn kill(layout: &Layout, name: &str, signal: SignalName) -> anyhow::R
 
 /// The instance that writes, whatever its name.
 fn primary(saved: &Saved) -> anyhow::Result<String> {
-    let volumes = Client::new(saved.control()).volumes().context("only the control plane knows")?;
+    let volumes =
+        Client::new(saved.control()).volumes().context("cannot look up the current writer")?;
     let writer = volumes.into_iter().find(|volume| volume.name == "main");
-    writer.and_then(|volume| volume.writer).context("nobody has written yet")
+    writer.and_then(|volume| volume.writer).context("the volume has no writer yet")
 }
 
 /// An orderly stop: the daemon is asked, which stops its PostgreSQL. Without a daemon nothing can
@@ -78,13 +79,12 @@ pub(crate) fn wipe(layout: &Layout, name: &str) -> anyhow::Result<()> {
     let member = find(&saved, name)?;
     if member.role == Role::Control {
         bail!(
-            "{CONTROL}'s store is the only record of epochs and members, without it the volume \
-             cannot be opened; to start over, stop the cluster and remove {}",
+            "refusing to wipe {CONTROL}: its store records the volumes, epochs and members; to start over, stop the cluster and remove {}",
             layout.dir.display()
         );
     }
     if member.role == Role::Router {
-        bail!("{ROUTER} keeps nothing that could be wiped");
+        bail!("{ROUTER} stores no data, so there is nothing to wipe");
     }
     if !member.processes(layout, &saved).is_empty() {
         bail!("{name} is running; stop it first with `sixfold dev kill {name}`");

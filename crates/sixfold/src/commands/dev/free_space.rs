@@ -26,7 +26,7 @@ pub(crate) fn check(layout: &Layout, saved: &Saved) -> anyhow::Result<()> {
     // Until the control plane has been asked there is nothing.
     let (what, needs) = match saved.cluster {
         None => ("a new cluster", NEW),
-        Some(_) => ("this cluster again", AGAIN),
+        Some(_) => ("restarting this cluster", AGAIN),
     };
     let (dir, instances) = (&layout.dir, &saved.instances);
     if device(dir) == device(instances) {
@@ -40,7 +40,7 @@ pub(crate) fn check(layout: &Layout, saved: &Saved) -> anyhow::Result<()> {
 pub(crate) fn hint(layout: &Layout, saved: &Saved) -> String {
     let full = |dir: &&&Path| room::free(&RealDisk, dir).is_ok_and(|free| free < FULL);
     match [layout.dir.as_path(), &saved.instances].iter().find(full) {
-        Some(dir) => format!("where {} lies {}; ", dir.display(), room::FULL),
+        Some(dir) => format!("{}: {}; ", dir.display(), room::FULL),
         None => String::new(),
     }
 }

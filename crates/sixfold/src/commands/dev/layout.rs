@@ -161,7 +161,7 @@ impl Layout {
         let format = json.get("format").and_then(serde_json::Value::as_u64);
         ensure!(
             format == Some(FORMAT.into()),
-            "{} was written by another version (format {}, this one reads {FORMAT}); run that \
+            "{} was written by another version (format {}, this version reads {FORMAT}); run that \
              version, or choose another --dir",
             path.display(),
             format.map_or_else(|| "unknown".to_owned(), |format| format.to_string()),
@@ -176,7 +176,7 @@ impl Layout {
                 entries.all(|entry| entry.is_ok_and(|entry| {
                     LEFT_BEFORE_BEGUN.iter().any(|ours| entry.file_name() == *ours)
                 })),
-                "{} is not empty and not a cluster of ours; choose another --dir",
+                "{} is not empty and does not contain a Sixfold cluster; choose another --dir",
                 self.dir.display()
             ),
             Err(error) if error.kind() == ErrorKind::NotFound => {}
@@ -250,8 +250,7 @@ impl Saved {
         };
         if given.group_size.is_some() && given.group_size != saved.group_size {
             bail!(
-                "the group size is fixed when the database is created (here {}); leave \
-                 --group-size out, or choose another --dir",
+                "the group size is fixed when the database is created (here {}); omit --group-size, or choose another --dir",
                 saved
                     .group_size
                     .map_or_else(|| "10GB".to_owned(), |bytes| format!("{bytes} bytes"))
@@ -333,15 +332,14 @@ impl Saved {
         let free = |name: &&str| !self.replicas.contains_key(*name);
         let name = match name {
             None => REPLICAS.into_iter().find(free).context(
-                "there are fifteen replicas already, as many as a volume can have; remove one \
-                 first (`sixfold replica remove NAME`)",
+                "the volume already has the maximum of 15 replicas; remove one first with `sixfold replica remove NAME`",
             )?,
             Some(name) => {
                 let known = REPLICAS.into_iter().find(|known| *known == name);
                 let known = known.with_context(|| {
-                    format!("`{name}` is no replica's name here: replica-1 to replica-15")
+                    format!("`{name}` is not a valid replica name; use replica-1 to replica-15")
                 })?;
-                ensure!(free(&known), "{name} exists already; leave the name out for the next one");
+                ensure!(free(&known), "{name} already exists; omit the name to get the first unused one");
                 known
             }
         };

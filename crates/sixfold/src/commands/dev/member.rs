@@ -55,7 +55,7 @@ pub(crate) fn find(saved: &Saved, name: &str) -> anyhow::Result<Member> {
         Some(member) => Ok(member),
         None => {
             let names: Vec<_> = all(saved).map(|member| member.name).collect();
-            bail!("there is no `{name}` in this cluster; it has {}", names.join(" "))
+            bail!("there is no `{name}` in this cluster; choose one of {}", names.join(" "))
         }
     }
 }
@@ -123,7 +123,7 @@ impl Member {
             .append(true)
             .open(&path)
             .with_context(|| format!("cannot open {}", path.display()))?;
-        let program = std::env::current_exe().context("cannot find this program's own file")?;
+        let program = std::env::current_exe().context("cannot locate the sixfold executable")?;
         let mut command = Command::new(&program);
         command.args(self.arguments(saved));
         if self.role != Role::Router {
@@ -132,12 +132,12 @@ impl Member {
         command.args(["--supervisor", &std::process::id().to_string()]);
         // A group of its own keeps the terminal's Ctrl-C from it: `dev up` stops it in order.
         command.process_group(0).current_dir(&dir).stdin(Stdio::null());
-        command.stdout(log.try_clone().context("cannot share the log")?).stderr(log);
+        command.stdout(log.try_clone().context("cannot redirect output to the log")?).stderr(log);
         let child =
             command.spawn().with_context(|| format!("cannot start {}", program.display()))?;
         // The child is collected by the supervisor, which collects orphans as well.
         let process = Process::of_child(child.id())
-            .with_context(|| format!("cannot see {} in /proc", self.name))?;
+            .with_context(|| format!("cannot find {} in /proc", self.name))?;
         process.write_file(&layout.pid_file(self.name))?;
         Ok(process)
     }

@@ -47,7 +47,7 @@ fn wait_for(
         let logs = supervisor.layout.logs();
         ensure!(
             begun.elapsed() < LIMIT,
-            "waited in vain for {what}; see the logs in {}",
+            "timed out waiting for {what}; see the logs in {}",
             logs.display()
         );
     }
@@ -60,7 +60,7 @@ fn failure(supervisor: &Supervisor, name: &str) -> String {
     let how = supervisor.end_of(name).unwrap_or("for an unknown reason");
     let log = layout.log(name);
     let hint = free_space::hint(layout, saved);
-    format!("{hint}{name} ended {how}; the end of {}:\n{}", log.display(), log_tail(&log, 15))
+    format!("{hint}{name} exited {how}; last lines of {}:\n{}", log.display(), log_tail(&log, 15))
 }
 
 /// Waits until the control plane answers; notes the cluster's identity.
@@ -75,8 +75,7 @@ pub(crate) fn control(supervisor: &mut Supervisor) -> anyhow::Result<bool> {
     if let (Some(before), Some(now)) = (&before, &cluster) {
         ensure!(
             before == now,
-            "{} holds cluster {now}, the directory was made for cluster {before}; put the right \
-             store back, or choose another --dir",
+            "{} belongs to cluster {now}, but this directory was created for cluster {before}; restore the right store, or choose another --dir",
             supervisor.layout.control().display()
         );
     }
@@ -105,7 +104,7 @@ pub(crate) fn write(supervisor: &mut Supervisor) -> anyhow::Result<bool> {
     };
     // The router would hold us, and a failure meanwhile be seen late: it is asked when the server is there.
     let (server, endpoint) = (supervisor.saved.instance_port(WRITER), supervisor.saved.port);
-    wait_for(supervisor, "a first write", &[WRITER, ROUTER, CONTROL], WRITING_SPARES, || {
+    wait_for(supervisor, "the first write", &[WRITER, ROUTER, CONTROL], WRITING_SPARES, || {
         let Ok(mut client) = connect(server) else { return Ok(false) };
         // Leaves a message in the log and nothing in the database; commits, so it waits for four.
         let written =

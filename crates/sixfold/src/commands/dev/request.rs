@@ -18,7 +18,7 @@ const SOCKET: &str = "dev.sock";
 /// Longer than an instance may take to stop.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A wish.
+/// What `dev up` is asked to do.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum Request {
@@ -55,7 +55,7 @@ pub(crate) fn listen(layout: &Layout) -> anyhow::Result<UnixListener> {
         std::fs::remove_file(&path).with_context(|| format!("cannot remove {}", path.display()))?;
     }
     let listener = with_path(&run, UnixListener::bind)
-        .with_context(|| format!("cannot listen at {}", path.display()))?;
+        .with_context(|| format!("cannot listen on {}", path.display()))?;
     listener.set_nonblocking(true).context("cannot make the socket non-blocking")?;
     Ok(listener)
 }
@@ -66,16 +66,16 @@ pub(crate) fn serve(
     carry_out: impl FnOnce(&Request) -> anyhow::Result<(String, Option<u32>)>,
 ) -> anyhow::Result<()> {
     stream.set_nonblocking(false).context("cannot make the socket blocking")?;
-    stream.set_read_timeout(Some(Duration::from_secs(1))).context("cannot bound the wait")?;
+    stream.set_read_timeout(Some(Duration::from_secs(1))).context("cannot set a socket timeout")?;
     let mut line = String::new();
     BufReader::new(stream).read_line(&mut line).context("cannot read the request")?;
-    let request: Request = serde_json::from_str(&line).context("not a request")?;
+    let request: Request = serde_json::from_str(&line).context("invalid request")?;
     let answer = match carry_out(&request) {
         Ok((name, pid)) => Answer { name: Some(name), pid, error: None },
         Err(error) => Answer { name: None, pid: None, error: Some(format!("{error:#}")) },
     };
     let text = serde_json::to_string(&answer).context("an answer is plain values")?;
-    (&mut &*stream).write_all(format!("{text}\n").as_bytes()).context("cannot answer")
+    (&mut &*stream).write_all(format!("{text}\n").as_bytes()).context("cannot send the reply")
 }
 
 /// `sixfold dev start NAME`.
@@ -93,12 +93,14 @@ pub(crate) fn ask(layout: &Layout, wish: &Request) -> anyhow::Result<(String, Op
         format!("no `sixfold dev up` is running on {dir}; run `sixfold dev up --dir {dir}` first")
     };
     let stream = with_path(&layout.run(), UnixStream::connect).with_context(not_up)?;
-    stream.set_read_timeout(Some(TIMEOUT)).context("cannot bound the wait")?;
+    stream.set_read_timeout(Some(TIMEOUT)).context("cannot set a socket timeout")?;
     let text = serde_json::to_string(wish).context("a request is plain values")?;
-    (&stream).write_all(format!("{text}\n").as_bytes()).context("cannot ask `dev up`")?;
+    (&stream)
+        .write_all(format!("{text}\n").as_bytes())
+        .context("cannot send the request to `dev up`")?;
     let mut line = String::new();
-    BufReader::new(&stream).read_line(&mut line).context("`dev up` does not answer")?;
-    let answer: Answer = serde_json::from_str(&line).context("`dev up` answered nonsense")?;
+    BufReader::new(&stream).read_line(&mut line).context("`dev up` did not respond")?;
+    let answer: Answer = serde_json::from_str(&line).context("invalid reply from `dev up`")?;
     match answer {
         Answer { error: Some(error), .. } => bail!(error),
         Answer { name, pid, .. } => Ok((name.unwrap_or_default(), pid)),

@@ -35,7 +35,7 @@ impl Supervisor {
     /// A supervisor with no children yet. Orphans of killed children become its own, so that they
     /// are collected.
     pub fn new(layout: Layout, saved: Saved) -> anyhow::Result<Supervisor> {
-        set_child_subreaper(Some(getpid())).context("cannot adopt orphans")?;
+        set_child_subreaper(Some(getpid())).context("cannot become a child subreaper")?;
         let socket = request::listen(&layout)?;
         Ok(Supervisor { layout, saved, socket, children: BTreeMap::new(), ends: BTreeMap::new() })
     }
@@ -44,7 +44,7 @@ impl Supervisor {
     pub fn start(&mut self, member: Member) -> anyhow::Result<u32> {
         self.collect();
         if let Some(process) = member.process(&self.layout) {
-            bail!("{} is running already (process {})", member.name, process.pid);
+            bail!("{} is already running (process {})", member.name, process.pid);
         }
         let process = member.spawn(&self.layout, &self.saved)?;
         self.ends.remove(member.name);
@@ -75,7 +75,7 @@ impl Supervisor {
                 Request::Remove(name) => self.remove_replica(name),
             });
             if let Err(error) = served {
-                say(&format!("a request was not served: {error:#}"));
+                say(&format!("request failed: {error:#}"));
             }
         }
         self.collect();
@@ -95,10 +95,7 @@ impl Supervisor {
     /// Stops a read replica, in order if it can, and removes its cache.
     fn remove_replica(&mut self, name: &str) -> anyhow::Result<(String, Option<u32>)> {
         let member = member::find(&self.saved, name)?;
-        ensure!(
-            member.is_replica(),
-            "{name} is no read replica; `sixfold replica list` shows them"
-        );
+        ensure!(member.is_replica(), "{name} is not a read replica; see `sixfold replica list`");
         self.stop_all(&[member], INSTANCE_STOPS_WITHIN, signals::requests());
         let dir = member.dir(&self.layout, &self.saved);
         if dir.exists() {
@@ -117,7 +114,7 @@ impl Supervisor {
             let pid = u32::try_from(pid.as_raw_nonzero().get()).unwrap_or(0);
             let Some(member) = self.children.remove(&pid) else { continue };
             let how = describe(status);
-            say(&format!("{} (process {pid}) ended: {how}", member.name));
+            say(&format!("{} (process {pid}) exited {how}", member.name));
             self.ends.insert(member.name, how);
         }
     }
@@ -159,7 +156,9 @@ impl Supervisor {
                     .map(|member| member.name)
                     .collect();
                 let names = names.join(" ");
-                say(&format!("killing {names}: not stopped in order; nothing is lost"));
+                say(&format!(
+                    "killing {names}: clean shutdown did not finish; no committed data is lost"
+                ));
                 report(signal_all(Signal::KILL, || look(&self.layout, &self.saved)).map(drop));
                 break;
             }
@@ -182,9 +181,9 @@ fn report(result: anyhow::Result<()>) {
 
 fn describe(status: WaitStatus) -> String {
     match (status.exit_status(), status.terminating_signal()) {
-        (Some(0), _) => "in good order".to_owned(),
+        (Some(0), _) => "normally".to_owned(),
         (Some(code), _) => format!("with status {code}"),
-        (None, Some(signal)) => format!("by signal {signal}"),
+        (None, Some(signal)) => format!("on signal {signal}"),
         (None, None) => "for an unknown reason".to_owned(),
     }
 }

@@ -72,9 +72,9 @@ fn end_strays(layout: &Layout, saved: &Saved) -> anyhow::Result<()> {
     let look = || member::all(saved).flat_map(|member| member.processes(layout, saved)).collect();
     let count = signal_all(Signal::KILL, look)?;
     if count > 0 {
-        say(&format!("ended {count} processes left behind by an earlier run"));
+        say(&format!("killed {count} processes left over from an earlier run"));
         if !wait_gone(Duration::from_secs(10), look) {
-            bail!("processes of an earlier run do not end; see `ps`, then try again");
+            bail!("processes from an earlier run did not exit; check `ps`, then try again");
         }
     }
     Ok(())
@@ -84,8 +84,7 @@ fn check_port(port: u16) -> anyhow::Result<()> {
     match TcpListener::bind(("127.0.0.1", port)) {
         Ok(_) => Ok(()),
         Err(error) => bail!(
-            "port {port} cannot be used ({error}); stop what listens there, or choose another with \
-             --port, which is the writer's endpoint and below the readers'"
+            "cannot listen on port {port} ({error}); stop the process that uses it, or choose another --port (the writer endpoint; the reader endpoint uses the next port)"
         ),
     }
 }
@@ -95,8 +94,7 @@ fn prepare(layout: Layout, mut saved: Saved) -> anyhow::Result<Supervisor> {
     saved.create_instances()?;
     if is_root() && !User::find("postgres")?.reaches(&saved.instances) {
         bail!(
-            "user postgres cannot reach {}; let it pass (chmod o+x) on the way there, or choose \
-             another --dir",
+            "user postgres cannot access {}; run `chmod o+x` on its parent directories, or choose another --dir",
             saved.instances.display()
         );
     }
@@ -116,7 +114,7 @@ fn bring_up(supervisor: &mut Supervisor) -> anyhow::Result<bool> {
     if !ready::nodes(supervisor)? {
         return Ok(false);
     }
-    say("the storage nodes are up, opening the volume");
+    say("storage nodes are up; starting the writer");
     supervisor.start(member::find(&supervisor.saved, WRITER)?)?;
     start(supervisor, Role::Router)?;
     if !ready::write(supervisor)? {

@@ -1,4 +1,4 @@
-//! `sixfold failover`: another instance writes, by an operator's wish.
+//! `sixfold failover`: promotes a replica in a planned switchover.
 
 pub(crate) mod args;
 
@@ -33,9 +33,8 @@ pub(crate) fn run(args: &FailoverArgs) -> anyhow::Result<()> {
     let client = Client::new(&args.of.cluster.control_address()?);
     let name = &args.of.volume;
     let found = client.volumes()?.into_iter().find(|volume| volume.name == *name);
-    let volume = found.with_context(|| {
-        format!("there is no volume {name}; `sixfold volume list` lists those there are")
-    })?;
+    let volume = found
+        .with_context(|| format!("volume {name} does not exist; see `sixfold volume list`"))?;
     let started = Instant::now();
     let begun = client.switch_over(volume.id, &SwitchOver { target: args.target.clone() })?;
     let done = wait(&client, &volume, &begun, started)?;
@@ -44,11 +43,11 @@ pub(crate) fn run(args: &FailoverArgs) -> anyhow::Result<()> {
     }
     let Done { from, to, epoch, ms } = done;
     print_result(&format!(
-        "{to} writes volume {name} in the place of {from}: epoch {epoch}, after {ms} ms"
+        "promoted {to} to writer of volume {name}, replacing {from} (epoch {epoch}, {ms} ms)"
     ))
 }
 
-/// Waits until somebody else writes.
+/// Waits until another instance is the writer.
 fn wait(
     client: &Client,
     volume: &VolumeInfo,
@@ -67,7 +66,7 @@ fn wait(
             {
                 if writer != *to {
                     bail!(
-                        "{to} could not take over; {writer} writes volume {} now, epoch {}",
+                        "promotion of {to} failed; {writer} is now the writer of volume {} (epoch {})",
                         now.name,
                         now.epoch
                     );
@@ -76,20 +75,23 @@ fn wait(
                 return Ok(Done { from: from.clone(), to: writer, epoch: now.epoch, ms });
             }
             if now.epoch == *epoch && now.next_writer.is_none() {
-                bail!("{to} could not take over any more; {from} still writes volume {}", now.name);
+                bail!(
+                    "promotion of {to} was cancelled; {from} is still the writer of volume {}",
+                    now.name
+                );
             }
         }
         if told.elapsed() >= REPORT_EVERY {
             told = Instant::now();
             let phase = match now.is_some_and(|now| now.epoch > *epoch) {
-                true => format!("{to} is taking over"),
-                false => format!("{from} is stopping"),
+                true => format!("promoting {to}"),
+                false => format!("stopping {from}"),
             };
             say(&format!("{phase} ({} s)", started.elapsed().as_secs()));
         }
         std::thread::sleep(POLL_EVERY);
     }
-    bail!("not over after {OVER_WITHIN:?}; it goes on, `sixfold status` shows how far it is")
+    bail!("the switchover is still running after {OVER_WITHIN:?}; follow it with `sixfold status`")
 }
 
 fn find<'a>(status: &'a ControlStatus, volume: &VolumeInfo) -> Option<&'a VolumeInfo> {

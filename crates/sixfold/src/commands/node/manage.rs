@@ -84,16 +84,16 @@ fn move_away(args: &ListArgs, name: NodeId, duty: Duty) -> anyhow::Result<()> {
     let mut told: Option<Instant> = None;
     while node.segments > 0 {
         if told.is_none_or(|told| told.elapsed() >= REPORT_EVERY) {
-            say(&format!("{} segments of {name} are still to move", node.segments));
+            say(&format!("{name}: {} segments left to move", node.segments));
             told = Some(Instant::now());
         }
         std::thread::sleep(POLL_EVERY);
         let nodes = client.topology()?.nodes;
         let found = nodes.into_iter().find(|node| node.name == name);
-        node = found.with_context(|| format!("node {name} is not listed any more"))?;
+        node = found.with_context(|| format!("node {name} is no longer registered"))?;
         anyhow::ensure!(
             node.duty == duty,
-            "somebody else has changed what {name} is for; see `sixfold node list`"
+            "another command cancelled or changed the move of {name}; see `sixfold node list`"
         );
     }
     print(args, &[Node::from(&node)])

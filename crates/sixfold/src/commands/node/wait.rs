@@ -1,4 +1,4 @@
-//! `sixfold node wait`: until a zone may be taken away.
+//! `sixfold node wait`: waits until a zone can be stopped safely.
 //!
 //! Clients write on, so the copies are never all at one place. What counts is that each has what the most complete
 //! one of its group had when the wait began.
@@ -29,12 +29,12 @@ pub(super) fn run(args: &WaitArgs) -> anyhow::Result<()> {
         let reached = reached.get_or_insert_with(|| furthest(&answers));
         let behind = behind(&status.volumes, &answers, reached);
         if behind.is_empty() {
-            return print_result("every copy is whole");
+            return print_result("all copies have caught up");
         }
         let names = behind.into_iter().collect::<Vec<_>>().join(", ");
         ensure!(
             begun.elapsed() < limit,
-            "not every copy is whole after {limit:?}: wait for {names}, or see `sixfold status`"
+            "timed out after {limit:?} waiting for {names} to catch up; see `sixfold status`"
         );
         if told.is_none_or(|told| told.elapsed() >= REPORT_EVERY) {
             say(&format!("waiting for {names}"));

@@ -48,11 +48,11 @@ pub(crate) fn run(command: &ReplicaCommand) -> anyhow::Result<()> {
 /// A replica that has taken over is no replica now: its clients are not to lose it by this.
 fn check_it_only_reads(control: &str, name: &str) -> anyhow::Result<()> {
     let volumes = Client::new(control).volumes();
-    let volumes = volumes.with_context(|| format!("cannot find out whether {name} writes"))?;
+    let volumes = volumes.with_context(|| format!("cannot check whether {name} is the writer"))?;
     let written = volumes.iter().find(|volume| volume.writer.as_deref() == Some(name));
     written.map_or(Ok(()), |volume| {
         bail!(
-            "{name} writes volume {}; have another instance write first (`sixfold failover`)",
+            "{name} is the writer of volume {}; promote another instance first with `sixfold failover`",
             volume.name
         )
     })

@@ -1,5 +1,5 @@
-//! `sixfold segment verify`: every block on the nodes' disks is read and checked. Exit status: 0 sound, or
-//! mended; 1 damage remains; 2 a node could not be asked.
+//! `sixfold segment verify`: every block on the nodes' disks is read and checked. Exit status: 0 intact or
+//! repaired; 1 damage remains; 2 a node could not be asked.
 //!
 //! Reading order: [`args`] (the command line), here (asking the nodes, and what is printed; field names
 //! are a contract with scripts).
@@ -68,7 +68,7 @@ pub(crate) fn run(command: &SegmentCommand) -> ExitCode {
         Ok(nodes) if nodes.iter().any(|node| node.error.is_some()) => ExitCode::from(2),
         Ok(_) => ExitCode::SUCCESS,
         Err(error) => {
-            say(&format!("sixfold: the segments cannot be verified: {error:#}"));
+            say(&format!("sixfold: cannot verify segments: {error:#}"));
             ExitCode::from(2)
         }
     }
@@ -110,14 +110,23 @@ fn ask(args: &VerifyArgs) -> anyhow::Result<Vec<Asked>> {
     let volume = match &args.volume {
         Some(name) => {
             let found = control.volumes()?.into_iter().find(|volume| volume.name == *name);
-            Some(found.with_context(|| format!("there is no volume {name}"))?.id)
+            Some(
+                found
+                    .with_context(|| {
+                        format!("volume {name} does not exist; see `sixfold volume list`")
+                    })?
+                    .id,
+            )
         }
         None => None,
     };
     let wish = CheckWish { volume, group: args.group };
     let nodes = control.topology()?.nodes;
     for name in &args.node {
-        ensure!(nodes.iter().any(|node| node.name == *name), "there is no node {name}");
+        ensure!(
+            nodes.iter().any(|node| node.name == *name),
+            "node {name} does not exist; see `sixfold node list`"
+        );
     }
     let meant = |node: &&registry::NodeInfo| args.node.is_empty() || args.node.contains(&node.name);
     let begin = |node: &registry::NodeInfo| {
@@ -127,20 +136,20 @@ fn ask(args: &VerifyArgs) -> anyhow::Result<Vec<Asked>> {
                 let begun = client.begin_check(&wish);
                 begun.map(|progress| (client, progress.id)).map_err(|_| no_answer(address))
             }
-            None => Err("it was started without --http".to_owned()),
+            None => Err("no HTTP address; restart the node with --http".to_owned()),
         };
         let (name, progress) = (node.name.to_string(), CheckProgress::default());
         Asked { name, check: begun, progress, heard: Instant::now() }
     };
     let asked: Vec<Asked> = nodes.iter().filter(meant).map(begin).collect();
     if asked.is_empty() {
-        bail!("there is no node");
+        bail!("no storage node is registered; start one with `sixfold node`");
     }
     Ok(asked)
 }
 
 fn no_answer(address: &str) -> String {
-    format!("it does not answer at {address}")
+    format!("no response from {address}")
 }
 
 impl Asked {
@@ -150,7 +159,7 @@ impl Asked {
             Ok(progress) if progress.id == *id => {
                 (self.progress, self.heard) = (progress, Instant::now());
             }
-            Ok(_) => self.check = Err("another check has taken over, or it was restarted".into()),
+            Ok(_) => self.check = Err("interrupted by another check or a restart".into()),
             Err(_) if self.heard.elapsed() < SILENCE_MAX => {}
             Err(_) => self.check = Err(no_answer(client.address())),
         }
@@ -171,7 +180,7 @@ impl Asked {
             let of = (size::format(bytes_checked), size::format(bytes_planned));
             say(&format!("{}: {} of about {} checked", self.name, of.0, of.1));
         } else if self.is_damaged() {
-            say(&format!("{}: being mended", self.name));
+            say(&format!("{}: repairing", self.name));
         }
     }
 

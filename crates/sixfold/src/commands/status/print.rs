@@ -21,7 +21,7 @@ pub(crate) fn text(report: &Report) -> String {
     );
     out.push_str(&line);
     if let (Some(writer), Some(reader)) = (&report.endpoints.writer, &report.endpoints.reader) {
-        out.push_str(&format!("connect to {writer} to write, to {reader} to read\n"));
+        out.push_str(&format!("writer endpoint {writer}, reader endpoint {reader}\n"));
     }
     let mut rows = vec![row(["process", "role", "az", "pid", "address", "state"])];
     rows.extend(report.processes.iter().map(|p| {

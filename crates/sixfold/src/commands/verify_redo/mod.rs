@@ -205,9 +205,10 @@ fn words(report: &Report) -> String {
     }
     let counts = &report.pages;
     if counts.not_known > 0 {
-        let hint = if report.from.is_some() { "" } else { "; --from gives pages to begin with" };
+        let hint =
+            if report.from.is_some() { "" } else { "; use --from to supply the initial pages" };
         out.push_str(&format!(
-            "{} pages were not known before their record and could not be compared{hint}\n",
+            "{} pages could not be compared because their earlier content is not known{hint}\n",
             counts.not_known
         ));
     }

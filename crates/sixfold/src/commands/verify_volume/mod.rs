@@ -1,5 +1,5 @@
-//! `sixfold verify-volume`: what storage gives against the writer's own files. Exit status: 0 the same,
-//! 1 different, 2 it could not be told.
+//! `sixfold verify-volume`: what storage gives against the writer's own files. Exit status: 0 identical,
+//! 1 different, 2 inconclusive.
 
 pub(crate) mod args;
 
@@ -24,7 +24,7 @@ pub(crate) fn run(args: &VolumeArgs) -> ExitCode {
         Ok(Outcome::Different) => ExitCode::from(1),
         Ok(Outcome::Unsettled) => ExitCode::from(2),
         Err(error) => {
-            say(&format!("sixfold: the volume cannot be compared: {error:#}"));
+            say(&format!("sixfold: cannot verify the volume: {error:#}"));
             ExitCode::from(2)
         }
     }
@@ -49,20 +49,20 @@ fn text(report: &Report) -> String {
     let mut out = format!(
         "{} at {} (epoch {}, checkpoint of {} at {}, {})\n",
         match report.outcome {
-            Outcome::Same => "the same",
+            Outcome::Same => "identical",
             Outcome::Different => "DIFFERENT",
-            Outcome::Unsettled => "not told: the server never stood still",
+            Outcome::Unsettled => "inconclusive (pages kept changing)",
         },
         report.read_point,
         report.epoch,
         report.writer,
         report.checkpoint,
-        plural(u64::from(report.rounds), "look"),
+        plural(u64::from(report.rounds), "round"),
     );
     let slru: Vec<String> =
         counts.slru_pages.iter().map(|(directory, pages)| format!("{directory} {pages}")).collect();
     let lines = [
-        ("relations", format!("{}, {} of forks", counts.relations, plural(counts.sizes, "length"))),
+        ("relations", format!("{}, {}", counts.relations, plural(counts.sizes, "fork size"))),
         ("main forks", forks(&counts.main)),
         ("visibility maps", forks(&counts.vm)),
         ("init forks", forks(&counts.init)),
@@ -70,7 +70,7 @@ fn text(report: &Report) -> String {
         ("relation maps", counts.relation_maps.to_string()),
         (
             "directories",
-            format!("{} of databases, {} tablespaces", counts.databases, counts.tablespaces),
+            format!("{} databases, {} tablespaces", counts.databases, counts.tablespaces),
         ),
         ("prepared", plural(counts.prepared_transactions, "transaction")),
         (
@@ -97,13 +97,13 @@ fn text(report: &Report) -> String {
         .expect("writing to a String does not fail");
     }
     list(&mut out, "different", &report.differences);
-    list(&mut out, "never stood still", &report.unsettled);
+    list(&mut out, "kept changing", &report.unsettled);
     out
 }
 
 fn forks(pages: &Pages) -> String {
     format!(
-        "{}: {} compared, {} not held locally, {} grown and not yet logged",
+        "{}: {} compared, {} not cached, {} extended but not yet logged",
         pages.forks,
         plural(pages.compared, "page"),
         pages.not_held,

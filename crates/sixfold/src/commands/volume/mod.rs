@@ -82,7 +82,7 @@ fn print_one(client: &Client, args: &ListArgs, name: &str) -> anyhow::Result<()>
 }
 
 fn no_such(name: &str) -> String {
-    format!("there is no volume {name}; `sixfold volume list` lists those there are")
+    format!("volume {name} does not exist; see `sixfold volume list`")
 }
 
 fn find(client: &Client, name: &str) -> anyhow::Result<Option<VolumeInfo>> {
@@ -94,7 +94,7 @@ fn create(args: &CreateArgs) -> anyhow::Result<()> {
     let name = &args.name;
     // One that an earlier try has left half made is taken up.
     if find(&client, name)?.is_some_and(|volume| !volume.groups.is_empty()) {
-        bail!("there is a volume {name} already; choose another name, or delete it first");
+        bail!("volume {name} already exists; choose another name, or delete it first");
     }
     client.create_volume(&CreateVolume {
         name: name.clone(),

@@ -165,7 +165,7 @@ pub(crate) fn list(volumes: &[Volume]) -> String {
 pub(crate) fn show(volume: &Volume) -> String {
     let mut out = list(std::slice::from_ref(volume));
     let line = format!(
-        "\nid {}, epoch {}, timeline {}, geometry {}, groups of {}\n",
+        "\nid {}, epoch {}, timeline {}, geometry epoch {}, group size {}\n",
         volume.id,
         volume.epoch,
         volume.timeline,
@@ -185,13 +185,13 @@ pub(crate) fn show(volume: &Volume) -> String {
 
 /// A deletion's outcome.
 pub(crate) fn deleted(deleted: &Deleted) -> String {
-    let mut out = format!("volume {} is deleted", deleted.name);
+    let mut out = format!("deleted volume {}", deleted.name);
     if !deleted.freed.is_empty() {
-        write!(out, "; freed by {}", deleted.freed.join(" "))
+        write!(out, "; space freed on {}", deleted.freed.join(" "))
             .expect("writing to a String does not fail");
     }
     if !deleted.holding.is_empty() {
-        write!(out, "; still to be freed, as soon as they answer: {}", deleted.holding.join(" "))
+        write!(out, "; pending on {}", deleted.holding.join(" "))
             .expect("writing to a String does not fail");
     }
     out
