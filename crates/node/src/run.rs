@@ -8,6 +8,8 @@ use std::thread;
 
 use anyhow::Context as _;
 use env::RealDisk;
+use signal_hook::consts::{SIGINT, SIGTERM};
+use signal_hook::iterator::Signals;
 
 use crate::config::NodeConfig;
 use crate::node::{Node, Stopper};
@@ -21,12 +23,12 @@ pub fn run(config: &NodeConfig) -> anyhow::Result<()> {
     telemetry::stop_on_panic();
     telemetry::raise_open_files();
     let _lock = lock(&config.data_dir)?;
-    let signals = block_signals().context("cannot block signals")?;
+    let mut signals = Signals::new([SIGTERM, SIGINT]).context("cannot handle signals")?;
     let order = Arc::new(StopOrder::default());
     let ordered = Arc::clone(&order);
     thread::Builder::new()
         .name("signals".to_owned())
-        .spawn(move || ordered.give(wait_for_signal(&signals)))
+        .spawn(move || signals.forever().for_each(|signal| ordered.give(signal)))
         .context("cannot start the signals thread")?;
     let stopping = || order.given.load(Ordering::Acquire);
     let started =
@@ -74,30 +76,4 @@ impl StopOrder {
         }
         *to = Some(stopper);
     }
-}
-
-/// Keeps SIGTERM and SIGINT for [`wait_for_signal`], in this thread and those it starts.
-#[expect(unsafe_code, reason = "no safe wrapper among our dependencies")]
-fn block_signals() -> std::io::Result<libc::sigset_t> {
-    // SAFETY: `set` is a plain C value that sigemptyset initialises before any other use; the
-    // pointers are to locals that outlive the calls.
-    unsafe {
-        let mut set = std::mem::zeroed();
-        libc::sigemptyset(&mut set);
-        libc::sigaddset(&mut set, libc::SIGTERM);
-        libc::sigaddset(&mut set, libc::SIGINT);
-        match libc::pthread_sigmask(libc::SIG_BLOCK, &set, std::ptr::null_mut()) {
-            0 => Ok(set),
-            error => Err(std::io::Error::from_raw_os_error(error)),
-        }
-    }
-}
-
-#[expect(unsafe_code, reason = "no safe wrapper among our dependencies")]
-fn wait_for_signal(set: &libc::sigset_t) -> i32 {
-    let mut signal = 0;
-    // SAFETY: both pointers are to live values; sigwait fails only for an invalid set, which this
-    // is not.
-    unsafe { libc::sigwait(set, &mut signal) };
-    signal
 }
