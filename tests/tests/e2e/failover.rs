@@ -150,7 +150,7 @@ fn a_reader_in_the_way_of_the_replay_does_not_hold_up_a_failover() -> Result<()>
     cluster.kill("writer", "KILL")?;
     successor(&cluster, "writer")?;
     let takes_writes = "select pg_is_in_recovery()";
-    ensure!(!waits.query_one(takes_writes, &[])?.get::<_, bool>(0), "due to failover");
+    ensure!(!waits.query_one(takes_writes, &[])?.get::<_, bool>(0), "another server");
     ensure!(reader.query_one("select 1", &[]).is_err(), "the reader was not in the way");
     Ok(())
 }

@@ -4,8 +4,10 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, bail};
 use clap::Args;
+use input::address;
 
 use super::{DirArg, config_file};
+use crate::commands::control::args::LISTEN_DEFAULT;
 use crate::commands::dev::layout::Layout;
 
 /// Selects a cluster.
@@ -14,7 +16,7 @@ pub(crate) struct ClusterArgs {
     #[command(flatten)]
     pub dir: DirArg,
     /// Control plane of a deployment, as HOST:PORT or http://HOST:PORT; separate several with commas.
-    #[arg(long, value_name = "ADDRESS")]
+    #[arg(long, value_name = "ADDRESS", value_parser = address::parse_servers)]
     pub control: Option<String>,
     /// Take the control plane's address from a node, compute, router or control configuration file.
     #[arg(long, value_name = "FILE")]
@@ -40,14 +42,56 @@ impl ClusterArgs {
     }
 }
 
-/// Reads `control = "HOST:PORT"`.
+/// The control plane that a file names, or that it configures.
 fn control_of(file: &Path) -> anyhow::Result<String> {
-    let text =
-        std::fs::read_to_string(file).with_context(|| format!("cannot read {}", file.display()))?;
-    let table: toml::Table =
-        text.parse().with_context(|| format!("{} is not TOML", file.display()))?;
-    match table.get("control").and_then(config_file::plain) {
-        Some(address) => Ok(address),
-        None => bail!("{} does not say `control = \"HOST:PORT\"`", file.display()),
+    let keys = config_file::read(file).map_err(anyhow::Error::msg)?;
+    let value = |key: &str| keys.get(key).and_then(config_file::plain);
+    // Nodes and instances have a `dir` too, but also a name.
+    let is_control_file =
+        ["dir", "listen", "advertise", "etcd"].iter().any(|key| keys.contains_key(*key))
+            && !["name", "az"].iter().any(|key| keys.contains_key(*key));
+    let given = match value("control") {
+        Some(addresses) => addresses,
+        None if is_control_file => {
+            value("advertise").or(value("listen")).unwrap_or_else(|| LISTEN_DEFAULT.to_owned())
+        }
+        None => {
+            bail!("{} has no `control = \"HOST:PORT\"`; add it, or use --control", file.display())
+        }
+    };
+    let addresses = address::parse_servers(&given).map_err(anyhow::Error::msg);
+    let addresses = addresses.with_context(|| file.display().to_string())?;
+    // A process that listens on every interface is reached over loopback.
+    Ok(match address::split(&addresses) {
+        Some(("0.0.0.0", port)) => address::join("127.0.0.1", port),
+        Some(("::", port)) => address::join("::1", port),
+        _ => addresses,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_services_file_leads_to_the_control_plane() {
+        let control_in = |text: &str| {
+            let file = tempfile::NamedTempFile::new().expect("a file");
+            std::fs::write(&file, text).expect("written");
+            control_of(file.path()).map_err(|error| error.to_string())
+        };
+        let control = include_str!("../../../../deploy/etc/control.toml");
+        let node = include_str!("../../../../deploy/etc/node-a1.toml");
+        for (text, address) in [
+            (control, "10.0.0.1:7300"),
+            (node, "10.0.0.1:7300,10.0.0.2:7300,10.0.0.3:7300"),
+            ("listen = '0.0.0.0:1'\nadvertise = 'db1:2'", "db1:2"),
+            ("listen = '[::]:1'", "[::1]:1"),
+            ("dir = '/x'", LISTEN_DEFAULT),
+        ] {
+            assert_eq!(control_in(text).as_deref(), Ok(address), "{text}");
+        }
+        let error = control_in("name = 'a1'\nlisten = 'a1:7400'").expect_err("a node's address");
+        assert!(error.contains("--control"), "{error}");
     }
 }

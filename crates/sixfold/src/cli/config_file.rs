@@ -1,17 +1,26 @@
-//! A role's options from a file: `sixfold node --config FILE`. A key is an option's name without its dashes, so
-//! there is one list of options, and one check of what they are given. The command line wins.
+//! A service's options from a file: `sixfold node --config FILE`. A key is an option's name without its leading
+//! dashes, so files and command lines share one list of options and one validation. The command line wins.
 
-use std::ffi::OsString;
+use std::collections::BTreeMap;
+use std::ffi::{OsStr, OsString};
+use std::fs::File;
+use std::io::Read as _;
+use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
 
 use clap::error::ErrorKind;
 use clap::{ArgAction, Command, CommandFactory as _, FromArgMatches as _, Parser as _};
+use input::abbreviate;
 use toml::Value;
 
 use crate::cli::Cli;
 
-/// Commands that take a file of options. What others call `--config` names a cluster.
+/// Commands that take their options from a file. For the others, `--config` selects a cluster.
 const ROLES: [&str; 4] = ["node", "compute", "control", "router"];
+/// Largest configuration file.
+const FILE_BYTES_MAX: u64 = 1 << 20;
+/// Longest error message about one; it may quote the file.
+const MESSAGE_BYTES_MAX: usize = 1000;
 
 /// Reads the command line, and the file that it names.
 ///
@@ -40,9 +49,9 @@ fn named(given: &[OsString]) -> Option<PathBuf> {
     if !ROLES.contains(&text(1)?) || !text(2)?.starts_with('-') {
         return None;
     }
-    (2..given.len()).find_map(|at| match text(at)?.strip_prefix("--config")? {
-        "" => given.get(at + 1).map(PathBuf::from),
-        value => value.strip_prefix('=').map(PathBuf::from),
+    (2..given.len()).find_map(|at| match given[at].as_bytes().strip_prefix(b"--config")? {
+        [] => given.get(at + 1).map(PathBuf::from),
+        value => value.strip_prefix(b"=").map(|path| OsStr::from_bytes(path).into()),
     })
 }
 
@@ -50,43 +59,81 @@ fn named(given: &[OsString]) -> Option<PathBuf> {
 fn gist(error: &clap::Error) -> String {
     let text = error.to_string();
     let first = text.split("\n\n").next().unwrap_or_default();
-    first.trim_start_matches("error: ").to_owned()
+    abbreviate(first.trim_start_matches("error: "), MESSAGE_BYTES_MAX).into_owned()
+}
+
+/// Reads a configuration file. Its keys are spelled as options are: `lag_limit` becomes `lag-limit`.
+pub(super) fn read(file: &Path) -> Result<BTreeMap<String, Value>, String> {
+    let name = file.display();
+    let table: toml::Table = read_text(file)?.parse().map_err(|why: toml::de::Error| {
+        let why = why.to_string();
+        let why = abbreviate(why.trim_end(), MESSAGE_BYTES_MAX);
+        format!("{name} is not TOML; write `key = \"value\"`, with quotes around sizes and durations too: {why}")
+    })?;
+    let mut keys = BTreeMap::new();
+    for (key, value) in table {
+        let key = key.trim_start_matches('-').to_ascii_lowercase().replace('_', "-");
+        if keys.insert(key.clone(), value).is_some() {
+            return Err(format!("{name}: `{}` is set twice; remove one", abbreviate(&key, 80)));
+        }
+    }
+    Ok(keys)
+}
+
+/// The file's text. Windows editors write a byte order mark, and some of them UTF-16.
+fn read_text(file: &Path) -> Result<String, String> {
+    let (name, mut bytes) = (file.display(), Vec::new());
+    File::open(file)
+        .and_then(|file| file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes))
+        .map_err(|why| format!("cannot read {name}: {why}"))?;
+    if bytes.len() as u64 > FILE_BYTES_MAX {
+        return Err(format!("{name} is over 1MB, too large for a configuration file"));
+    }
+    let utf16 = |bytes: &[u8], unit: fn([u8; 2]) -> u16| match bytes.as_chunks() {
+        (pairs, []) => {
+            String::from_utf16(&pairs.iter().copied().map(unit).collect::<Vec<_>>()).ok()
+        }
+        _ => None,
+    };
+    let text = match bytes.as_slice() {
+        [0xff, 0xfe, rest @ ..] => utf16(rest, u16::from_le_bytes),
+        [0xfe, 0xff, rest @ ..] => utf16(rest, u16::from_be_bytes),
+        [0xef, 0xbb, 0xbf, rest @ ..] | rest => String::from_utf8(rest.to_vec()).ok(),
+    };
+    text.ok_or_else(|| format!("{name} has an unknown text encoding; save it as UTF-8"))
 }
 
 /// The file's keys as options of a command line.
 fn options(role: &Command, file: &Path) -> Result<Vec<OsString>, String> {
     let name = file.display();
-    let text = std::fs::read_to_string(file).map_err(|why| format!("cannot read {name}: {why}"))?;
-    let table: toml::Table = text.parse().map_err(|why| format!("{name} is not TOML: {why}"))?;
     let mut options = Vec::new();
-    for (key, value) in &table {
+    for (key, value) in &read(file)? {
         let known = role.get_arguments().find(|option| option.get_long() == Some(key.as_str()));
         let known = known.filter(|option| !option.is_hide_set() && key != "config");
         let known = known.ok_or_else(|| {
-            let role = role.get_name();
+            let (role, key) = (role.get_name(), abbreviate(key, 80));
             format!("{name}: there is no option `{key}`; `sixfold {role} --help` lists them")
         })?;
-        let given = option(key, known.get_action(), value);
         let given =
-            given.ok_or_else(|| format!("{name}: `{key}` cannot be a {}", value.type_str()))?;
+            option(key, known.get_action(), value).ok_or_else(|| match known.get_action() {
+                ArgAction::SetTrue => format!("{name}: `{key}` must be true or false"),
+                _ => format!("{name}: `{key}` cannot be a {}", value.type_str()),
+            })?;
         options.extend(given.into_iter().map(OsString::from));
     }
     Ok(options)
 }
 
-/// One key as it is on a command line; none when such a value is none there.
+/// One key as it is on a command line; `None` if the option takes no such value.
 fn option(key: &str, action: &ArgAction, value: &Value) -> Option<Vec<String>> {
     match (action, value) {
-        (ArgAction::SetTrue, Value::Boolean(wanted)) => {
-            Some(wanted.then(|| format!("--{key}")).into_iter().collect())
-        }
-        (ArgAction::Append, Value::Table(pairs)) => {
-            let pair = |(name, value): (&String, &Value)| {
-                Some(format!("--{key}={name}={}", plain(value)?))
-            };
-            pairs.iter().map(pair).collect()
-        }
-        // Each element once more: one may have commas in it.
+        (ArgAction::SetTrue, _) => match plain(value)?.trim().to_ascii_lowercase().as_str() {
+            "true" | "on" | "yes" | "1" => Some(vec![format!("--{key}")]),
+            "false" | "off" | "no" | "0" => Some(Vec::new()),
+            _ => None,
+        },
+        (ArgAction::Append, Value::Table(table)) => pairs(&format!("--{key}="), table),
+        // One option per element, which may contain commas.
         (ArgAction::Append, Value::Array(all)) => {
             all.iter().map(|one| Some(format!("--{key}={}", plain(one)?))).collect()
         }
@@ -94,8 +141,17 @@ fn option(key: &str, action: &ArgAction, value: &Value) -> Option<Vec<String>> {
     }
 }
 
+/// `NAME=VALUE` of each entry, after a prefix. TOML reads `auto_explain.log_analyze` as a nested table.
+fn pairs(prefix: &str, table: &toml::Table) -> Option<Vec<String>> {
+    let entry = |(name, value): (&String, &Value)| match value {
+        Value::Table(nested) => pairs(&format!("{prefix}{name}."), nested),
+        _ => Some(vec![format!("{prefix}{name}={}", plain(value)?)]),
+    };
+    Some(table.iter().map(entry).collect::<Option<Vec<_>>>()?.concat())
+}
+
 /// A value as it is written on a command line; a list has commas there.
-pub(crate) fn plain(value: &Value) -> Option<String> {
+pub(super) fn plain(value: &Value) -> Option<String> {
     match value {
         Value::String(text) => Some(text.clone()),
         Value::Integer(number) => Some(number.to_string()),
@@ -115,16 +171,16 @@ mod tests {
     use crate::commands::router::args::RouterArgs;
 
     /// A command line, FILE being a file with this in it.
-    fn with(text: &str, line: &str) -> Result<Cli, String> {
+    fn with(text: impl AsRef<[u8]>, line: &str) -> Result<Cli, String> {
         let mut file = tempfile::NamedTempFile::new().expect("a file");
-        file.write_all(text.as_bytes()).expect("written");
+        file.write_all(text.as_ref()).expect("written");
         let path = file.path().to_str().expect("plain");
         let line = line.replace("FILE", path);
         parse(line.split(' ').map(OsString::from).collect())
             .map_err(|error| error.to_string().replace(path, "FILE"))
     }
 
-    fn router(text: &str, line: &str) -> RouterArgs {
+    fn router(text: impl AsRef<[u8]>, line: &str) -> RouterArgs {
         match with(text, line).expect("valid").command {
             Role::Router(args) => args,
             _ => panic!("another command"),
@@ -160,10 +216,50 @@ mod tests {
     }
 
     #[test]
+    fn keys_values_and_encodings_may_be_as_people_write_them() {
+        let text = "control = 'http://[::1]:7300/'\r\nWriter = ':5432'\r\nlag_limit = '1.5s'\r\n\
+                    hold = '500ms'\r\nreader_or_writer = 'on'\r\n";
+        let marked = format!("\u{feff}{text}");
+        let utf16 = |bytes: fn(u16) -> [u8; 2]| marked.encode_utf16().flat_map(bytes).collect();
+        let files: [Vec<u8>; 4] =
+            [text.into(), marked.clone().into(), utf16(u16::to_le_bytes), utf16(u16::to_be_bytes)];
+        for file in files {
+            let args = router(file, "sixfold router --config FILE");
+            assert_eq!(
+                (&*args.control, args.writer.as_deref()),
+                ("[::1]:7300", Some("0.0.0.0:5432"))
+            );
+            assert_eq!((args.lag_limit.as_millis(), args.hold.as_millis()), (1500, 500));
+            assert!(args.reader_or_writer);
+        }
+    }
+
+    #[test]
+    fn an_extensions_setting_keeps_its_dot_and_underscores() {
+        let text = "name = 'db1'\ncontrol = 'x'\ndir = 'd'\naz = 'us-east-1a'\ncache_size = '8Gi'\n\
+                    [set]\nauto_explain.log_analyze = true";
+        let cli = with(text, "sixfold compute --config FILE").expect("valid");
+        let Role::Compute(args) = cli.command else { panic!("another command") };
+        assert_eq!(args.tuning.set, [("auto_explain.log_analyze".into(), "true".into())]);
+        assert_eq!((args.az.as_str(), args.tuning.cache_size), ("us-east-1a", Some(8 << 30)));
+    }
+
+    #[test]
+    fn an_error_does_not_repeat_a_huge_file() {
+        let long = "x".repeat(500_000);
+        for text in
+            [format!("name = '{long}'"), format!("{long} = 1"), long.clone(), long.repeat(3)]
+        {
+            let error = with(text, "sixfold node --config FILE").expect_err("invalid");
+            assert!(error.len() < 2000, "{} bytes", error.len());
+        }
+    }
+
+    #[test]
     fn settings_are_a_table_or_a_list() {
         let instance = "name = 'db1'\ncontrol = 'x'\ndir = 'd'\n";
         for set in ["[set]\na = 1\nb = 'x,y'", "set = ['a=1', 'b=x,y']"] {
-            let cli = with(&format!("{instance}{set}"), "sixfold compute --config FILE");
+            let cli = with(format!("{instance}{set}"), "sixfold compute --config FILE");
             let Role::Compute(args) = cli.expect("valid").command else {
                 panic!("another command")
             };
@@ -181,6 +277,8 @@ mod tests {
             ("config = 'x'", "FILE: there is no option `config`"),
             ("name = { a = 1 }", "FILE: `name` cannot be"),
             ("name = ", "FILE is not TOML"),
+            ("scrub-interval = 5m", "quotes around sizes and durations"),
+            ("log_retain = 1\nlog-retain = 2", "FILE: `log-retain` is set twice"),
             ("name = 'A1'", "invalid value 'A1' for '--name <NAME>'"),
             ("name = 'A1'", "(with FILE)"),
             (node, "--dir <DIR>"),

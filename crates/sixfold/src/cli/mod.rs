@@ -118,6 +118,41 @@ mod tests {
     }
 
     #[test]
+    fn every_size_and_duration_option_takes_units() {
+        fn visit(command: &clap::Command, seen: &mut usize) {
+            for option in command.get_arguments() {
+                let value =
+                    match option.get_value_names().and_then(<[_]>::first).map(|n| n.as_str()) {
+                        Some("SIZE") => "1.5Gi",
+                        Some("DURATION") => "1m30s",
+                        Some(unit @ ("SECONDS" | "MS" | "BYTES")) => {
+                            panic!("{option} takes only {unit}")
+                        }
+                        _ => continue,
+                    };
+                let alone = clap::Arg::new("value").value_parser(option.get_value_parser().clone());
+                let parsed = clap::Command::new("x").arg(alone).try_get_matches_from(["x", value]);
+                assert!(parsed.is_ok(), "{:?} refuses {value}", option.get_id());
+                *seen += 1;
+            }
+            command.get_subcommands().for_each(|command| visit(command, seen));
+        }
+        let mut seen = 0;
+        visit(&Cli::command(), &mut seen);
+        assert!(seen > 20, "{seen}");
+    }
+
+    #[test]
+    fn addresses_are_passed_on_in_the_form_that_their_users_need() {
+        let line = "sixfold compute --name w --dir d --control http://[::1]:1/ --listen [::1],db1";
+        let Command::Compute(args) = parse(line).expect("valid").command else { panic!("{line}") };
+        assert_eq!((&*args.control, &*args.listen), ("[::1]:1", "::1,db1"));
+        let line = "sixfold control --dir d --etcd a:2379,http://[::1]:2379/";
+        let Command::Control(args) = parse(line).expect("valid").command else { panic!("{line}") };
+        assert_eq!(args.etcd.as_deref(), Some("http://a:2379,http://[::1]:2379"));
+    }
+
+    #[test]
     fn kill_sends_kill_unless_told_otherwise() {
         for (line, signal) in [
             ("sixfold dev kill a1", SignalName::Kill),
@@ -157,6 +192,9 @@ mod tests {
             "sixfold node --name A1 --az a --listen x:1 --control y --dir d",
             "sixfold node",
             "sixfold node drain",
+            "sixfold status --control https://db1:7300",
+            "sixfold control --dir d --etcd db1",
+            "sixfold compute --name w --dir d --control x --listen 10.0.0.1:5432",
             "sixfold router --control x",
             "sixfold router --control x --custom 1:1=",
         ] {

@@ -5,6 +5,10 @@ use std::process::Command;
 
 use anyhow::{Context as _, bail};
 
+use crate::output::say;
+
+/// From this minor release on, PostgreSQL ignores a free space map entry past the relation's end.
+const MINOR_MIN: u32 = 7;
 /// Where Debian's packages for version 15 put the programs.
 const DEBIAN: &str = "/usr/lib/postgresql/15/bin";
 
@@ -27,7 +31,24 @@ pub(crate) fn programs(given: Option<&Path>) -> anyhow::Result<PathBuf> {
             dir.display()
         );
     }
-    Ok(dir.to_owned())
+    if let Some(warning) = too_old(&version) {
+        say(&warning);
+    }
+    absolute(dir)
+}
+
+/// A warning if the output of `postgres --version` names a release before [`MINOR_MIN`].
+fn too_old(version: &str) -> Option<String> {
+    let mut digits = version.split_once(" 15.")?.1.split(|c: char| !c.is_ascii_digit());
+    let minor: u32 = digits.next()?.parse().ok()?;
+    (minor < MINOR_MIN).then(|| {
+        format!("warning: PostgreSQL 15.{minor} is older than 15.{MINOR_MIN} and trusts stale free space maps, so inserts can fail after a failover; upgrade to the latest 15.x")
+    })
+}
+
+/// An instance changes its working directory before it uses these paths.
+fn absolute(path: &Path) -> anyhow::Result<PathBuf> {
+    std::path::absolute(path).context("cannot find the current directory")
 }
 
 /// The preload library: the one given, else the one beside this program.
@@ -44,12 +65,26 @@ pub(crate) fn shim(given: Option<&Path>) -> anyhow::Result<PathBuf> {
             path.display()
         );
     }
-    Ok(path)
+    absolute(&path)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_release_before_15_7_gets_a_warning() {
+        let warning = too_old("postgres (PostgreSQL) 15.6 (Debian 15.6-0+deb12u1)").expect("old");
+        assert!(warning.contains("15.6") && warning.contains("15.7"), "{warning}");
+        for minor in ["7", "10 (Ubuntu 15.1-1)", "18-custom"] {
+            assert_eq!(too_old(&format!("postgres (PostgreSQL) 15.{minor}")), None);
+        }
+    }
+
+    #[test]
+    fn a_relative_path_is_made_absolute() {
+        assert!(shim(Some(Path::new("Cargo.toml"))).expect("a file").is_absolute());
+    }
 
     #[test]
     fn a_missing_server_or_library_is_named_with_what_to_do() {

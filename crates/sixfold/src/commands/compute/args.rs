@@ -23,7 +23,7 @@ pub(crate) struct ComputeArgs {
     #[arg(long)]
     pub name: NodeId,
     /// Control plane, as HOST:PORT or http://HOST:PORT; separate several with commas.
-    #[arg(long, value_name = "ADDRESS")]
+    #[arg(long, value_name = "ADDRESS", value_parser = address::parse_servers)]
     pub control: String,
     /// Role at startup.
     #[arg(long, value_enum, ignore_case = true, default_value_t = RoleName::Writer)]
@@ -41,7 +41,7 @@ pub(crate) struct ComputeArgs {
     #[arg(long, default_value_t = 5432)]
     pub port: u16,
     /// PostgreSQL's listen_addresses.
-    #[arg(long, default_value = "127.0.0.1")]
+    #[arg(long, default_value = "127.0.0.1", value_parser = listen_addresses)]
     pub listen: String,
     /// Address from which replicas on other hosts stream WAL; clients cannot connect here.
     #[arg(long, value_name = "ADDRESS", default_value = "127.0.0.1:0", value_parser = address::parse)]
@@ -108,4 +108,15 @@ pub(crate) struct Tuning {
     /// Set a PostgreSQL parameter; may be repeated.
     #[arg(long, value_name = "NAME=VALUE", value_parser = name_value)]
     pub set: Vec<(String, String)>,
+}
+
+/// Parses hosts separated by commas. PostgreSQL takes an IPv6 address only without brackets.
+fn listen_addresses(text: &str) -> Result<String, String> {
+    let host = |given: &str| match address::unbracketed(given.trim()) {
+        host if host.matches(':').count() == 1 || host.contains(']') => {
+            Err(format!("`{host}` has a port; give only the host here, and the port with --port"))
+        }
+        host => Ok(host.to_owned()),
+    };
+    Ok(text.split(',').map(host).collect::<Result<Vec<_>, _>>()?.join(","))
 }

@@ -25,7 +25,7 @@ pub(crate) struct ControlArgs {
     #[arg(long)]
     pub dir: PathBuf,
     /// Keep the store in etcd 3.4 or newer: http://HOST:PORT of each member, separated by commas.
-    #[arg(long, value_name = "MEMBERS")]
+    #[arg(long, value_name = "MEMBERS", value_parser = etcd_members)]
     pub etcd: Option<String>,
     /// Key prefix in etcd; each Sixfold cluster needs its own.
     #[arg(long, value_name = "PREFIX", default_value = "/sixfold", requires = "etcd")]
@@ -48,4 +48,17 @@ pub(crate) struct ControlArgs {
     pub file: FileArg,
     #[command(flatten)]
     pub supervised: Supervised,
+}
+
+/// Parses etcd's members, which `etcdctl` takes with or without `http://`.
+pub(crate) fn etcd_members(text: &str) -> Result<String, String> {
+    let members = address::parse_servers(text)?;
+    if let Some(host) = text
+        .split(',')
+        .map(address::without_http)
+        .find(|member| !member.is_empty() && address::split(member).is_none())
+    {
+        return Err(format!("`{host}` has no port; etcd's default is 2379"));
+    }
+    Ok(members.split(',').map(|member| format!("http://{member}")).collect::<Vec<_>>().join(","))
 }

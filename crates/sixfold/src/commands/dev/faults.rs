@@ -8,7 +8,7 @@ use registry::Client;
 use rustix::process::Signal;
 
 use super::args::SignalName;
-use super::layout::{CONTROL, Layout, ROUTER, Saved};
+use super::layout::{CONTROL, Layout, MAIN_VOLUME, ROUTER, Saved};
 use super::member::{Member, Role, find};
 use crate::system::processes::{signal_all, wait_gone};
 
@@ -57,7 +57,7 @@ pub(crate) fn kill(layout: &Layout, name: &str, signal: SignalName) -> anyhow::R
 fn primary(saved: &Saved) -> anyhow::Result<String> {
     let volumes =
         Client::new(saved.control()).volumes().context("cannot look up the current writer")?;
-    let writer = volumes.into_iter().find(|volume| volume.name == "main");
+    let writer = volumes.into_iter().find(|volume| volume.name == MAIN_VOLUME);
     writer.and_then(|volume| volume.writer).context("the volume has no writer yet")
 }
 

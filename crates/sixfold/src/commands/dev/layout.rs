@@ -29,6 +29,8 @@ const FORMAT: u32 = 1;
 pub(crate) const NODES: [&str; 6] = ["a1", "a2", "b1", "b2", "c1", "c2"];
 /// A third node in each zone, to move segments to.
 pub(crate) const SPARES: [&str; 3] = ["a3", "b3", "c3"];
+/// The volume of the cluster's own instances and router.
+pub(crate) const MAIN_VOLUME: &str = "main";
 pub(crate) const CONTROL: &str = "control";
 pub(crate) const WRITER: &str = "writer";
 /// As many read replicas as a volume can have, by name.
@@ -113,6 +115,15 @@ impl Layout {
         Ok(Layout { dir: absolute.canonicalize().unwrap_or(absolute) })
     }
 
+    /// The directory as it can be pasted into a shell.
+    pub fn shell_word(&self) -> String {
+        let dir = self.dir.to_string_lossy();
+        match dir.chars().all(|c| c.is_alphanumeric() || "/._-".contains(c)) {
+            true => dir.into_owned(),
+            false => format!("'{}'", dir.replace('\'', r"'\''")),
+        }
+    }
+
     pub fn saved_file(&self) -> PathBuf {
         self.dir.join("dev.json")
     }
@@ -192,7 +203,7 @@ impl Layout {
     /// What is remembered of a cluster that must be there.
     pub fn require(&self) -> anyhow::Result<Saved> {
         let none = || {
-            let dir = self.dir.display();
+            let dir = self.shell_word();
             format!("there is no cluster in {dir}; start one with `sixfold dev up --dir {dir}`")
         };
         if !self.saved_file().exists() {
@@ -436,11 +447,12 @@ fn random() -> anyhow::Result<u16> {
 }
 
 /// Where instances go: in the cluster's directory, unless PostgreSQL's user cannot get there (a
-/// clone under /root) or the path is too long for its socket; they are only a cache.
+/// clone under /root) or the path is too long for its socket, or is not the UTF-8 that `dev.json` needs.
+/// They are only a cache.
 fn instances_dir(layout: &Layout) -> anyhow::Result<PathBuf> {
     let inside = layout.dir.join("instances");
     let reachable = if is_root() { User::find("postgres")?.reaches(&layout.dir) } else { true };
-    if reachable && inside.as_os_str().len() <= INSTANCES_PATH_MAX {
+    if reachable && inside.to_str().is_some_and(|path| path.len() <= INSTANCES_PATH_MAX) {
         return Ok(inside);
     }
     let name = format!("sixfold-{:04x}{:04x}{:04x}", random()?, random()?, random()?);

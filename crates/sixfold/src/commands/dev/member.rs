@@ -129,6 +129,12 @@ impl Member {
         if self.role != Role::Router {
             command.arg("--dir").arg(&dir);
         }
+        // The child has another working directory.
+        for variable in ["SIXFOLD_PG_BIN", "SIXFOLD_SHIM", "SIXFOLD_LOG_FILE"] {
+            if let Some(Ok(path)) = std::env::var_os(variable).map(std::path::absolute) {
+                command.env(variable, path);
+            }
+        }
         command.args(["--supervisor", &std::process::id().to_string()]);
         // A group of its own keeps the terminal's Ctrl-C from it: `dev up` stops it in order.
         command.process_group(0).current_dir(&dir).stdin(Stdio::null());

@@ -89,7 +89,7 @@ pub(crate) fn start(layout: &Layout, name: &str) -> anyhow::Result<()> {
 /// Has the running `dev up` do something: whom it concerned, and the process if there is one now.
 pub(crate) fn ask(layout: &Layout, wish: &Request) -> anyhow::Result<(String, Option<u32>)> {
     let not_up = || {
-        let dir = layout.dir.display();
+        let dir = layout.shell_word();
         format!("no `sixfold dev up` is running on {dir}; run `sixfold dev up --dir {dir}` first")
     };
     let stream = with_path(&layout.run(), UnixStream::connect).with_context(not_up)?;

@@ -32,7 +32,7 @@ pub(crate) struct NodeArgs {
     #[arg(long, value_name = "ADDRESS", value_parser = address::parse)]
     pub advertise: Option<String>,
     /// Control plane, as HOST:PORT or http://HOST:PORT; separate several with commas.
-    #[arg(long, value_name = "ADDRESS", required = true)]
+    #[arg(long, value_name = "ADDRESS", required = true, value_parser = address::parse_servers)]
     pub control: Option<String>,
     /// Data directory.
     #[arg(long, required = true)]

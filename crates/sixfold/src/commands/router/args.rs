@@ -19,7 +19,7 @@ Clients connect to a router as they would to PostgreSQL; TLS, authentication and
 Routers keep no state, so you can run any number of them.")]
 pub(crate) struct RouterArgs {
     /// Control plane, as HOST:PORT or http://HOST:PORT; separate several with commas.
-    #[arg(long, value_name = "ADDRESS")]
+    #[arg(long, value_name = "ADDRESS", value_parser = address::parse_servers)]
     pub control: String,
     /// Volume whose instances receive the connections.
     #[arg(long, default_value = "main")]

@@ -10,7 +10,7 @@ use types::{ClusterId, Lsn, NodeId, SegmentId, VolumeId};
 use wire::{Message, SegmentReport, Speaker};
 
 use super::report::{Endpoints, Group, GroupMember, Instance, ProcessLine, Report, Volume};
-use crate::commands::dev::layout::{Layout, Saved, WRITER};
+use crate::commands::dev::layout::{Layout, MAIN_VOLUME, Saved, WRITER};
 use crate::commands::dev::member::{self, Role};
 use crate::system::processes::Process;
 
@@ -100,23 +100,43 @@ pub(crate) fn development(layout: &Layout, saved: &Saved, volume: &str) -> Repor
             .to_owned(),
         }
     });
-    let instances = local_instances(layout, saved, status.as_ref());
-    let endpoints =
-        Endpoints { writer: Some(saved.endpoint()), reader: Some(saved.reader_endpoint()) };
+    let id = status.as_ref().and_then(|status| {
+        status.volumes.iter().find(|known| known.name == volume).map(|known| known.id)
+    });
+    let told = status.iter().flat_map(|status| &status.instances);
+    let told: Vec<_> = told.filter(|told| Some(told.heartbeat.volume) == id).collect();
+    // The cluster's own instances and its router serve the main volume only.
+    let (instances, endpoints) = if volume == MAIN_VOLUME {
+        let (writer, reader) = (Some(saved.endpoint()), Some(saved.reader_endpoint()));
+        (local_instances(layout, saved, &told, status.is_some()), Endpoints { writer, reader })
+    } else {
+        let instances: Vec<_> = told.into_iter().map(instance_line).collect();
+        let endpoints = direct_endpoints(&instances);
+        (instances, endpoints)
+    };
     let report = assemble(status.as_ref(), &answers, volume, processes.collect(), instances);
     Report { endpoints, ..report }
 }
 
-/// The cluster's own instances as this machine shows them, and whoever else has said hello.
+/// Endpoints of a volume that has no router: its writer's address, and a replica's if there is one.
+fn direct_endpoints(instances: &[Instance]) -> Endpoints {
+    let ready = |role: &str| {
+        let found = instances.iter().find(|one| one.role == role && one.state == "ready");
+        found.map(|one| one.endpoint.clone())
+    };
+    Endpoints { writer: ready("writer"), reader: ready("replica").or_else(|| ready("writer")) }
+}
+
+/// The cluster's own instances as this machine shows them, and the others that sent a heartbeat.
 fn local_instances(
     layout: &Layout,
     saved: &Saved,
-    status: Option<&ControlStatus>,
+    told: &[&InstanceInfo],
+    control_is_up: bool,
 ) -> Vec<Instance> {
-    let told = status.map(|status| status.instances.as_slice()).unwrap_or_default();
     let mut lines = Vec::new();
     for own in member::all(saved).filter(|member| member.role == Role::Compute) {
-        let heard = told.iter().find(|told| told.heartbeat.name == own.name);
+        let heard = told.iter().copied().find(|told| told.heartbeat.name == own.name);
         let mut line = heard.map(instance_line).unwrap_or_else(|| Instance {
             name: own.name.to_owned(),
             role: if own.is_replica() { "replica" } else { WRITER }.to_owned(),
@@ -131,7 +151,7 @@ fn local_instances(
         line.state = match daemon {
             None => "down".to_owned(),
             Some(process) if process.is_stopped() => "stopped".to_owned(),
-            Some(_) if status.is_none() && line.pid.is_some() => "running".to_owned(),
+            Some(_) if !control_is_up && line.pid.is_some() => "running".to_owned(),
             // What was heard may be of the daemon before.
             Some(process) if told_by != Some(process.pid) => "opening".to_owned(),
             Some(_) => line.state,
@@ -139,7 +159,7 @@ fn local_instances(
         lines.push(line);
     }
     let strangers = told.iter().filter(|told| lines.iter().all(|l| l.name != told.heartbeat.name));
-    let strangers: Vec<Instance> = strangers.map(instance_line).collect();
+    let strangers: Vec<Instance> = strangers.copied().map(instance_line).collect();
     lines.extend(strangers);
     lines
 }
@@ -210,6 +230,10 @@ fn assemble(
     instances: Vec<Instance>,
 ) -> Report {
     let info = status.and_then(|status| status.volumes.iter().find(|volume| volume.name == name));
+    // Without a control plane, what the nodes hold is taken for the main volume, and for no other.
+    let none = Answers::new();
+    let is_known = info.is_some() || status.is_none() && name == MAIN_VOLUME;
+    let answers = if is_known { answers } else { &none };
     let groups = match info {
         Some(info) => groups_of(info, answers),
         None => groups_held(answers, &processes),
