@@ -1,0 +1,29 @@
+//! Any text as a size, a duration or an address: a short error, or a value that survives printing.
+
+#![no_main]
+
+use fuzz::within;
+use input::{address, duration, size};
+use libfuzzer_sys::fuzz_target;
+
+fn check<T: PartialEq + std::fmt::Debug>(
+    text: &str,
+    parse: fn(&str) -> Result<T, String>,
+    print: fn(&T) -> String,
+) {
+    match parse(text) {
+        Ok(value) => assert_eq!(parse(&print(&value)), Ok(value)),
+        Err(message) => assert!(message.len() < 400, "{message}"),
+    }
+}
+
+fuzz_target!(|bytes: &[u8]| {
+    within((32 << 10) + 128 * bytes.len(), || {
+        let text = String::from_utf8_lossy(bytes);
+        check(&text, size::parse, u64::to_string);
+        check(&text, duration::seconds, |value| duration::format(*value));
+        check(&text, duration::milliseconds, |value| duration::format(*value));
+        check(&text, address::parse, String::clone);
+        check(&text, address::parse_servers, String::clone);
+    });
+});
