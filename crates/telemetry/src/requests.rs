@@ -1,12 +1,13 @@
 //! What every HTTP API does about bad requests: 413 for an oversized body, a warning for each unknown JSON
 //! field, and error messages of bounded length.
 
+use std::collections::BTreeMap;
 use std::future::poll_fn;
 use std::pin::Pin;
 use std::sync::{Arc, OnceLock};
 
 use axum::Json;
-use axum::body::{Body, HttpBody as _};
+use axum::body::{Body, Bytes, HttpBody as _};
 use axum::extract::rejection::JsonRejection;
 use axum::extract::{FromRequest, Request};
 use axum::http::StatusCode;
@@ -14,8 +15,8 @@ use axum::http::header::{CONTENT_LENGTH, EXPECT};
 use axum::middleware::Next;
 use axum::response::{IntoResponse as _, Response};
 use input::abbreviate;
-use serde::de::DeserializeOwned;
-use serde::{Deserialize, Deserializer};
+use serde::Serialize;
+use serde::de::{DeserializeOwned, IgnoredAny};
 use serde_json::{Map, Value, json};
 
 /// Largest request body.
@@ -28,44 +29,44 @@ const MESSAGE_BYTES_MAX: usize = 2000;
 /// Most warnings in one reply.
 const WARNINGS_MAX: usize = 10;
 
-/// A JSON request body. Fields that `T` does not know are ignored, so that newer clients keep working, and
-/// are listed under `warnings` in the reply, so that a typing error is noticed.
+/// A JSON request body. Top-level fields that `T` does not know are ignored, so that newer clients keep working,
+/// and are listed under `warnings` in the reply, so that a typing error is noticed.
+///
+/// The known fields are those that `T` serializes: unlike a deserializer, that sees through `serde(flatten)`.
 #[derive(Debug)]
 pub struct JsonBody<T>(pub T);
 
-impl<T: DeserializeOwned, S: Send + Sync> FromRequest<S> for JsonBody<T> {
+impl<T: DeserializeOwned + Serialize, S: Send + Sync> FromRequest<S> for JsonBody<T> {
     type Rejection = JsonRejection;
 
     async fn from_request(request: Request, state: &S) -> Result<Self, JsonRejection> {
-        let slot = request.extensions().get::<Warnings>().cloned();
-        let Json(Parsed { value, warnings }) = Json::from_request(request, state).await?;
-        if let Some(slot) = slot.filter(|_| !warnings.is_empty()) {
-            slot.0.get_or_init(|| warnings);
+        let exchange = request.extensions().get::<Arc<Exchange>>().cloned();
+        let Json(value) = Json::from_request(request, state).await?;
+        if let Some(exchange) = exchange {
+            exchange.warnings.get_or_init(|| unknown_fields(&exchange.body, &value));
         }
         Ok(JsonBody(value))
     }
 }
 
-/// Carries warnings from [`JsonBody`] to [`guard`].
-#[derive(Clone, Default)]
-struct Warnings(Arc<OnceLock<Vec<String>>>);
-
-struct Parsed<T> {
-    value: T,
-    warnings: Vec<String>,
+/// What [`guard`] and [`JsonBody`] share about one request.
+struct Exchange {
+    body: Bytes,
+    warnings: OnceLock<Vec<String>>,
 }
 
-impl<'de, T: Deserialize<'de>> Deserialize<'de> for Parsed<T> {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        let mut warnings = Vec::new();
-        let value = serde_ignored::deserialize(deserializer, |path| {
-            if warnings.len() < WARNINGS_MAX {
-                let path = path.to_string();
-                warnings.push(format!("unknown field `{}` was ignored", abbreviate(&path, 80)));
-            }
-        })?;
-        Ok(Parsed { value, warnings })
-    }
+/// A warning for each field of the body that the value has no use for.
+fn unknown_fields(body: &[u8], value: &impl Serialize) -> Vec<String> {
+    let fields = |json: &[u8]| -> BTreeMap<String, IgnoredAny> {
+        serde_json::from_slice(json).unwrap_or_default()
+    };
+    let known = fields(&serde_json::to_vec(value).unwrap_or_default());
+    let warning = |field: String| {
+        let known = known.keys().cloned().collect::<Vec<_>>().join(", ");
+        format!("unknown field `{}` was ignored; known fields: {known}", abbreviate(&field, 80))
+    };
+    let unknown = fields(body).into_keys().filter(|field| !known.contains_key(field));
+    unknown.take(WARNINGS_MAX).map(warning).collect()
 }
 
 /// Middleware around every route.
@@ -73,16 +74,16 @@ pub(crate) async fn guard(request: Request, next: Next) -> Response {
     let (mut head, body) = request.into_parts();
     let waits_for_consent = head.headers.contains_key(EXPECT);
     let body = match read(body, waits_for_consent).await {
-        Ok(body) => body,
+        Ok(body) => Bytes::from(body),
         Err((status, message)) => {
             return (status, Json(json!({ "code": "invalid", "message": message })))
                 .into_response();
         }
     };
-    let warnings = Warnings::default();
-    head.extensions.insert(warnings.clone());
+    let exchange = Arc::new(Exchange { body: body.clone(), warnings: OnceLock::new() });
+    head.extensions.insert(Arc::clone(&exchange));
     let response = next.run(Request::from_parts(head, Body::from(body))).await;
-    match warnings.0.get() {
+    match exchange.warnings.get().filter(|warnings| !warnings.is_empty()) {
         None if response.status().is_success() => response,
         warnings => amend(response, warnings).await,
     }

@@ -15,6 +15,7 @@ use registry::{
     WithEngine, WriterReady,
 };
 use serde::{Deserialize, Serialize};
+use telemetry::JsonBody;
 use tokio::time::{Instant, timeout_at};
 use types::VolumeId;
 
@@ -29,7 +30,7 @@ const NEWS_WITHIN: Duration = Duration::from_secs(3);
 const LOOK_EVERY: Duration = Duration::from_millis(250);
 
 type Shared = State<Arc<Service>>;
-type Body<T> = Result<Json<T>, JsonRejection>;
+type Body<T> = Result<JsonBody<T>, JsonRejection>;
 
 /// Every path of the API.
 pub(crate) fn routes(service: Arc<Service>) -> Router {
@@ -184,7 +185,7 @@ async fn switch(
 /// An answer without an order waits for one, or for another writer, as long as the instance wants it to.
 async fn heartbeat(State(service): Shared, body: Body<InstanceHeartbeat>) -> Response {
     let beat = match body {
-        Ok(Json(beat)) if beat.wait_ms > 0 => beat,
+        Ok(JsonBody(beat)) if beat.wait_ms > 0 => beat,
         body => return with_body(service, body, |service, beat| service.heartbeat(beat)).await,
     };
     let mut stirred = service.stirred();
@@ -239,7 +240,7 @@ where
     F: FnOnce(&Service, T) -> Result<A, Problem> + Send + 'static,
 {
     match body {
-        Ok(Json(body)) => perform(service, move |service| operation(service, body)).await,
+        Ok(JsonBody(body)) => perform(service, move |service| operation(service, body)).await,
         Err(rejection) => {
             service.refused();
             refuse(problem(ProblemCode::Invalid, rejection.body_text()))

@@ -1,3 +1,4 @@
 //! Integration tests of the control plane.
 
 mod api;
+mod bad_requests;

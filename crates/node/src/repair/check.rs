@@ -9,6 +9,7 @@ use axum::routing::get;
 use axum::{Json, Router};
 use registry::{CheckProgress, CheckWish, CheckedLog, CheckedSegment, SegmentDamage};
 use segstore::{Damage, DamagedSegment, Scrub};
+use telemetry::JsonBody;
 use types::SegmentId;
 
 use crate::shared::Shared;
@@ -64,8 +65,9 @@ impl Desk {
 
 /// The routes for the node's HTTP server.
 pub(crate) fn routes(desk: Arc<Desk>) -> Router {
-    let ask =
-        async |State(desk): State<Arc<Desk>>, Json(wish): Json<CheckWish>| Json(desk.ask(wish));
+    let ask = async |State(desk): State<Arc<Desk>>, JsonBody(wish): JsonBody<CheckWish>| {
+        Json(desk.ask(wish))
+    };
     let tell = async |State(desk): State<Arc<Desk>>| Json(desk.lock().progress.clone());
     Router::new().route("/check", get(tell).post(ask)).with_state(desk)
 }
