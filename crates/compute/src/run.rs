@@ -52,6 +52,11 @@ const ROOM_TO_CREATE: u64 = 120 << 20;
 /// One line that says why it ended, when it was not asked to.
 pub fn run(config: &ComputeConfig) -> anyhow::Result<()> {
     let begun = Instant::now();
+    anyhow::ensure!(
+        config.dir.to_str().is_some(),
+        "{} is not UTF-8; use a symbolic link to it",
+        config.dir.display()
+    );
     signals::install();
     telemetry::raise_open_files();
     settings::configuration(&config.settings)?;

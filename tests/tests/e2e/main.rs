@@ -23,6 +23,7 @@ mod hard_wal;
 mod hard_wraparound;
 mod history;
 mod hosts;
+mod input;
 mod large;
 mod lifecycle;
 mod members;

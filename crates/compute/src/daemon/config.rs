@@ -1,6 +1,6 @@
 //! What the `sixfold compute` process is told.
 
-use std::net::{IpAddr, SocketAddr, UdpSocket};
+use std::net::{IpAddr, SocketAddr, ToSocketAddrs as _, UdpSocket};
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -59,12 +59,17 @@ impl ComputeConfig {
     /// which this host reaches the control plane.
     #[must_use]
     pub fn endpoint(&self) -> String {
-        let first = self.listen.split(',').next().unwrap_or_default().trim();
+        let hosts = || self.listen.split(',').map(str::trim);
+        let first = hosts().next().unwrap_or_default();
+        // PostgreSQL's `::` is IPv6 only, and its `0.0.0.0` IPv4 only.
+        let listens_on = |own: &IpAddr| {
+            let any = if own.is_ipv6() { "::" } else { "0.0.0.0" };
+            hosts().any(|host| host == "*" || host == any)
+        };
         let any = ["*", "0.0.0.0", "::"].contains(&first);
-        let own = any.then(|| own_address(&self.control)).flatten();
-        match own {
-            Some(own) => format!("{own}:{}", self.port),
-            None => format!("{first}:{}", self.port),
+        match any.then(|| own_address(&self.control)).flatten().filter(listens_on) {
+            Some(own) => SocketAddr::new(own, self.port).to_string(),
+            None => input::address::join(first, self.port),
         }
     }
 
@@ -72,6 +77,8 @@ impl ComputeConfig {
     #[must_use]
     pub fn reached(&self, address: SocketAddr) -> String {
         let own = address.ip().is_unspecified().then(|| own_address(&self.control)).flatten();
+        // A socket on `[::]` takes IPv4 too; one on `0.0.0.0` takes no IPv6.
+        let own = own.filter(|own| own.is_ipv4() || address.is_ipv6());
         own.map_or(address, |own| SocketAddr::new(own, address.port())).to_string()
     }
 }
@@ -79,8 +86,9 @@ impl ComputeConfig {
 /// The address from which this host would send to the first of these that it has a way to. Nothing is sent.
 fn own_address(others: &str) -> Option<IpAddr> {
     let own = |other: &str| {
-        let socket = UdpSocket::bind("0.0.0.0:0").ok()?;
-        socket.connect(other.trim()).ok()?;
+        let other = input::address::without_http(other).to_socket_addrs().ok()?.next()?;
+        let socket = UdpSocket::bind(if other.is_ipv6() { "[::]:0" } else { "0.0.0.0:0" }).ok()?;
+        socket.connect(other).ok()?;
         Some(socket.local_addr().ok()?.ip())
     };
     others.split(',').find_map(own)
@@ -93,6 +101,7 @@ mod tests {
     #[test]
     fn a_host_that_listens_everywhere_is_reached_where_it_reaches_the_control_plane() {
         assert_eq!(own_address("127.0.0.1:1"), Some(IpAddr::from([127, 0, 0, 1])));
+        assert_eq!(own_address("http://127.0.0.1:1/"), Some(IpAddr::from([127, 0, 0, 1])));
         assert_eq!(own_address("nonsense"), None);
         assert_eq!(own_address("nonsense, 127.0.0.1:1"), Some(IpAddr::from([127, 0, 0, 1])));
     }

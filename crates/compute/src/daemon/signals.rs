@@ -1,24 +1,19 @@
 //! SIGTERM and SIGINT, and SIGHUP, as flags that the supervisor looks at.
 
-#![expect(unsafe_code, reason = "installing a signal handler is a foreign call")]
-
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, LazyLock};
 
-static ASKED_TO_STOP: AtomicBool = AtomicBool::new(false);
-static ASKED_TO_RELOAD: AtomicBool = AtomicBool::new(false);
+use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 
-extern "C" fn note(signal: libc::c_int) {
-    let asked = if signal == libc::SIGHUP { &ASKED_TO_RELOAD } else { &ASKED_TO_STOP };
-    asked.store(true, Ordering::Relaxed);
-}
+static ASKED_TO_STOP: LazyLock<Arc<AtomicBool>> = LazyLock::new(Arc::default);
+static ASKED_TO_RELOAD: LazyLock<Arc<AtomicBool>> = LazyLock::new(Arc::default);
 
 /// From now on these signals only set their flag.
 pub fn install() {
-    for signal in [libc::SIGTERM, libc::SIGINT, libc::SIGHUP] {
-        // SAFETY: the handler only stores to an atomic, which is async-signal-safe.
-        let previous = unsafe { libc::signal(signal, note as *const () as libc::sighandler_t) };
-        if previous == libc::SIG_ERR {
-            tracing::error!(signal, "cannot handle the signal; it will end the process at once");
+    let flags = [(SIGTERM, &ASKED_TO_STOP), (SIGINT, &ASKED_TO_STOP), (SIGHUP, &ASKED_TO_RELOAD)];
+    for (signal, flag) in flags {
+        if let Err(error) = signal_hook::flag::register(signal, Arc::clone(flag)) {
+            tracing::error!(signal, %error, "cannot handle the signal; it will kill the process");
         }
     }
 }

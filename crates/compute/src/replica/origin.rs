@@ -28,10 +28,10 @@ pub struct Origin {
 /// # Errors
 /// When it does not take one.
 pub fn connect(relay: &str) -> anyhow::Result<postgres::Client> {
-    let (host, port) = relay.rsplit_once(':').context("a relay is HOST:PORT")?;
+    let (host, port) = input::address::split(relay).context("a relay is HOST:PORT")?;
     postgres::Config::new()
         .host(host)
-        .port(port.parse().context("a relay is HOST:PORT")?)
+        .port(port)
         .user("postgres")
         .dbname("postgres")
         .application_name("sixfold")

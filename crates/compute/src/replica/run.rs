@@ -253,7 +253,7 @@ pub(super) fn leave_primary(pgdata: &Path) -> anyhow::Result<()> {
 
 /// Tells the server where its writer is; takes effect when it reads its settings.
 fn write_primary(pgdata: &Path, name: &str, relay: &str) -> anyhow::Result<()> {
-    let (host, port) = relay.rsplit_once(':').context("a relay is HOST:PORT")?;
+    let (host, port) = input::address::split(relay).context("a relay is HOST:PORT")?;
     let text = format!(
         "primary_conninfo = 'host={host} port={port} user=postgres application_name={name} \
          connect_timeout=2 sslmode=disable gssencmode=disable'\n"

@@ -4,5 +4,6 @@ pub mod attachment;
 pub mod directories;
 pub mod files;
 pub mod health;
+mod preload;
 pub mod process;
 pub mod settings;

@@ -20,6 +20,7 @@ use rustix::process::{Pid, PidfdFlags, Signal, kill_process, pidfd_open, pidfd_s
 
 use seam::SharedBoard;
 
+use super::preload;
 use crate::server::files::make_directory;
 use crate::server::settings::owned;
 
@@ -176,19 +177,20 @@ impl Server {
         let mut command = Command::new(&program);
         command.arg("-D").arg(config.pgdata());
         command.arg("-p").arg(config.port.to_string());
+        command.env_remove("PGDATA").current_dir(&config.instance);
         let mut set = |name: &str, value: &str| {
             command.arg("-c").arg(format!("{name}={value}"));
         };
         set("listen_addresses", &config.listen);
         let sockets = config.socket_directory();
         make_directory(&sockets)?;
-        set("unix_socket_directories", &sockets.to_string_lossy());
+        // The setting is a list: a comma, a quote or a space at the end needs quoting.
+        let quoted = format!("\"{}\"", sockets.to_string_lossy().replace('"', "\"\""));
+        set("unix_socket_directories", &quoted);
         owned(role).for_each(|(name, value)| set(name, value));
         if let Some(shim) = &config.shim {
-            command.env("LD_PRELOAD", shim);
-            command.env(seam::Instance::VARIABLE, &config.instance);
+            preload::apply(&mut command, shim, &config.instance)?;
         }
-        command.env_remove("PGDATA").current_dir(&config.instance);
         command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);
         let child =
             command.spawn().with_context(|| format!("cannot start {}", program.display()))?;
