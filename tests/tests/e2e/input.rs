@@ -194,3 +194,22 @@ fn a_development_cluster_runs_in_an_odd_directory_and_tells_its_volumes_apart() 
     ensure!(values(&status["instances"], "name") == ["writer"], "{status:#}");
     Ok(())
 }
+
+#[test]
+fn an_old_minor_release_of_postgresql_gets_a_warning() -> Result<()> {
+    let dir = tempfile::tempdir()?;
+    for program in ["postgres", "initdb"] {
+        let script =
+            "echo '#!/bin/sh\necho \"postgres (PostgreSQL) 15.6\"' > \"$0\"; chmod +x \"$0\"";
+        // Written by another process: a file that this one has had open may be busy when it is run.
+        Command::new("sh").args(["-c", script]).arg(dir.path().join(program)).status()?;
+    }
+    for words in ["dev up --dir", "compute --name db1 --control 127.0.0.1:1 --dir"] {
+        let mut command = sixfold(words, &dir.path().join("unused"));
+        // Without a preload library the command ends right after the warning.
+        command.env("SIXFOLD_PG_BIN", dir.path()).env("SIXFOLD_SHIM", dir.path().join("missing"));
+        let said = String::from_utf8(command.output()?.stderr)?;
+        ensure!(said.contains("15.6 is older than 15.7") && said.contains("preload"), "{said}");
+    }
+    Ok(())
+}

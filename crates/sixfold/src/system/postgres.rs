@@ -32,7 +32,11 @@ pub(crate) fn programs(given: Option<&Path>) -> anyhow::Result<PathBuf> {
         );
     }
     if let Some(warning) = too_old(&version) {
-        say(&warning);
+        // `dev up` has no log.
+        match tracing::enabled!(tracing::Level::WARN) {
+            true => tracing::warn!("{warning}"),
+            false => say(&format!("warning: {warning}")),
+        }
     }
     absolute(dir)
 }
@@ -42,7 +46,7 @@ fn too_old(version: &str) -> Option<String> {
     let mut digits = version.split_once(" 15.")?.1.split(|c: char| !c.is_ascii_digit());
     let minor: u32 = digits.next()?.parse().ok()?;
     (minor < MINOR_MIN).then(|| {
-        format!("warning: PostgreSQL 15.{minor} is older than 15.{MINOR_MIN} and trusts stale free space maps, so inserts can fail after a failover; upgrade to the latest 15.x")
+        format!("PostgreSQL 15.{minor} is older than 15.{MINOR_MIN} and trusts stale free space maps, so inserts can fail after a failover; upgrade to the latest 15.x")
     })
 }
 
