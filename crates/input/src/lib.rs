@@ -7,7 +7,4 @@ pub mod duration;
 pub mod size;
 mod text;
 
-#[cfg(test)]
-mod properties;
-
 pub use text::abbreviate;

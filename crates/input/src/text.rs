@@ -25,14 +25,3 @@ pub(crate) fn has_split_number(text: &str) -> bool {
     let words = || text.split_whitespace();
     words().zip(words().skip(1)).any(|(a, b)| a.ends_with(numeric) && b.starts_with(numeric))
 }
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_long_text_keeps_both_ends() {
-        assert_eq!(abbreviate("short", 5), "short");
-        assert_eq!(abbreviate("aéééééz", 4), "a[10 bytes omitted]z");
-    }
-}

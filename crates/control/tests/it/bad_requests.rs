@@ -41,7 +41,8 @@ fn unknown_fields_get_a_warning_large_bodies_413_and_errors_stay_short() {
 
     let incarnation = "0".repeat(31) + "1";
     let mut node = json!({
-        "name": "a1", "az": "us-east-1a", "address": "127.0.0.1:1", "incarnation": incarnation, "pid": 1
+        "name": "a1", "az": "us-east-1a", "address": "127.0.0.1:1", "incarnation": incarnation,
+        "cluster": null, "pid": 1
     });
     let (status, reply) = post("/nodes", node.clone());
     assert_eq!((status, reply.get("warnings")), (200, None), "{reply}");

@@ -6,7 +6,7 @@ use std::time::Duration;
 use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
 
-use crate::{address, duration, size};
+use input::{address, duration, size};
 
 /// Text made of the pieces that the parsers look for.
 fn nearly_valid() -> impl Strategy<Value = String> {
