@@ -194,6 +194,7 @@ impl<R: Rules> Instance<R> {
             Some(Err(error)) => Err(Violation(error.to_string())),
             Some(Ok(opened)) => {
                 oracle.opened(&opened)?;
+                oracle.load_holds(&opened)?;
                 self.watermark = opened.watermark;
                 self.low_water = opened.low_water;
                 let tails = opened.tails.clone();
@@ -370,7 +371,8 @@ fn submit<R: Rules>(
             (group, changes, Bytes::from(body))
         };
         let parts = chosen.into_iter().map(part).collect();
-        let record = Record { span, prev: last.start, parts };
+        let mut record = Record { span, prev: last.start, parts };
+        oracle.hold(writer.epoch(), &mut record, rng);
         *watermark += 1;
         oracle.submitted(writer.epoch(), &record, *watermark);
         writer.submit(record, *watermark);

@@ -3,8 +3,9 @@
 //!
 //! Reading order: [`mod@run`] (one seed), [`successions`] (one writer after another), [`options`], [`world`] and its `copies`, `nemesis`, `members`,
 //! [`disks`] and `endings` (its faults), [`node`] and its [`storage`], [`instance`], [`net`], [`engine`],
-//! [`oracle`] and its [`pages`] (the checkers), [`planted`] (bugs that must be caught), [`rng`], [`trace`].
+//! [`oracle`] with its [`pages`] and [`consumers`] (the checkers), [`planted`] (bugs that must be caught), [`rng`], [`trace`].
 
+pub mod consumers;
 mod copies;
 pub mod disks;
 mod endings;

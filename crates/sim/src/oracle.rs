@@ -14,7 +14,9 @@ use segstore::{Chain, Store, StoreError};
 use types::{Epoch, GroupId, History, Lsn, PageKey, SegmentId, Span};
 use wire::{PageAnswer, Part, PartMeta, Refusal};
 
+use crate::consumers::{Consumers, Promised};
 use crate::pages::Pages;
+use crate::rng::Rng;
 
 /// A record as its writer made it.
 #[derive(Clone, Debug)]
@@ -46,6 +48,8 @@ pub struct Oracle {
     tails: BTreeMap<GroupId, Lsn>,
     /// Highest low-water mark that any writer told.
     low_water: Lsn,
+    /// Consumers that hold the log, in runs that have them.
+    pub(crate) consumers: Option<Consumers>,
     /// Opens that completed.
     pub opens: u64,
     /// Pages served that were right.
@@ -63,6 +67,26 @@ impl Oracle {
     pub fn submitted(&mut self, epoch: Epoch, record: &Record, watermark: u64) {
         let made = Made { record: record.clone(), watermark };
         self.made.insert((record.span.start, epoch), made);
+    }
+
+    /// A writer is about to submit a record: its consumers move, and it is held for them.
+    pub(crate) fn hold(&mut self, epoch: Epoch, record: &mut Record, rng: &mut Rng) {
+        if let Some(consumers) = &mut self.consumers {
+            consumers.append(epoch, record, rng);
+        }
+    }
+
+    /// A writer that has opened the volume loads its holds.
+    pub(crate) fn load_holds(&mut self, opened: &Opened) -> Checked {
+        let Some(consumers) = &mut self.consumers else { return Ok(()) };
+        let log = &self.promised[..self.promised.partition_point(|(_, s)| s.end <= opened.vdl.end)];
+        consumers.open(opened.epoch(), &mut Promised(&self.pages, opened.vdl.end), log)
+    }
+
+    /// What the consumers find in one copy of the group that holds their log; the records they read.
+    pub(crate) fn check_holds(&self, store: &Store, segment: SegmentId) -> Result<u64, Violation> {
+        let check = |consumers: &Consumers| consumers.check_copy(store, segment, &self.promised);
+        self.consumers.as_ref().map_or(Ok(0), check)
     }
 
     /// The last record promised.

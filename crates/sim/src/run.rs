@@ -204,7 +204,7 @@ pub(crate) fn guarded<R: Rules>(
     }
 }
 
-fn phases<R: Rules>(world: &mut World<R>) -> Result<(), Violation> {
+pub(crate) fn phases<R: Rules>(world: &mut World<R>) -> Result<(), Violation> {
     let until = world.options.safety_micros;
     world.run(until, |_| false)?;
     settle(world)

@@ -23,6 +23,7 @@ pub use open::epoch::{find_volume, open_volume};
 pub use open::recover::{Means, Recovered, recover};
 pub use open::retry::patiently;
 pub use read::completeness::{Standing, Standings};
+pub use read::held::HeldPages;
 pub use read::log::{LogReader, LogRecord};
 pub use read::pages::{HedgedReader, Route};
 pub use read::scan::{NodeReader, ReadAt};

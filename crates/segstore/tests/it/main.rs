@@ -4,6 +4,7 @@ mod common;
 mod crash;
 mod damage;
 mod full;
+mod holds;
 mod hydrate;
 mod layers;
 mod limits;

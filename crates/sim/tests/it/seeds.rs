@@ -54,3 +54,18 @@ fn another_volume_on_every_node_is_kept_and_deleted_whatever_happens_to_the_firs
     assert!(counts.promised > 15_000, "the seeds hardly write anything: {counts}");
     assert!(deletions > 1_000, "{deletions} volumes were deleted");
 }
+
+#[test]
+fn consumers_find_their_held_log_in_every_copy_whatever_happens() {
+    let (mut read, mut counts) = (0, Counts::default());
+    let sound = |seed| match sim::consumers::run_consumers::<Sound>(seed) {
+        Ok((outcome, read)) => (outcome.counts, read),
+        Err(failure) => panic!("{failure:#?}"),
+    };
+    play(150, sound, |(one, records)| {
+        counts += one;
+        read += records;
+    });
+    assert!(read > 5_000, "only {read} held records were read");
+    assert!(counts.copies > 10 && counts.opens > 300, "the seeds are too calm: {counts}");
+}

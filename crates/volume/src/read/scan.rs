@@ -13,7 +13,7 @@ use wire::Message;
 /// Longest wait for one answer.
 const TIMEOUT: Duration = Duration::from_secs(5);
 /// Bytes asked for at once by a scan.
-const SCAN_BYTES: u32 = 4 << 20;
+pub(crate) const SCAN_BYTES: u32 = 4 << 20;
 
 /// Where and as of when to read.
 #[derive(Debug, Clone)]
