@@ -2,7 +2,7 @@
 //! The README has the numbered rules (D1 and on) that comments cite.
 //!
 //! Reading order, each part using only those before it: [`catalog`], [`ingest`], [`server`], [`cache`],
-//! [`daemon`], [`bootstrap`], [`auxiliary`], [`writer`], [`relay`], [`replica`], [`mod@run`]; and
+//! [`daemon`], [`bootstrap`], `slots`, [`auxiliary`], [`writer`], [`relay`], [`replica`], [`mod@run`]; and
 //! [`mod@verify`]. The storage client is the `volume` crate.
 
 pub mod auxiliary;
@@ -16,6 +16,7 @@ pub mod relay;
 pub mod replica;
 pub mod run;
 pub mod server;
+mod slots;
 pub mod verify;
 pub mod writer;
 

@@ -271,6 +271,7 @@ impl<'a> Daemon<'a> {
         let catalog = &beginning.router.catalog;
         let files = catalog.forks().count();
         let board = self.lay_out(catalog, &beginning.point)?;
+        crate::slots::restore(&self.host, &beginning)?;
         opening.done_with(&format!("layout of {files} relation forks"));
         let (attachment, tail) =
             (beginning.attachment(), beginning.tail(&self.host.server.pgdata()));
@@ -310,6 +311,8 @@ impl<'a> Daemon<'a> {
     fn configuration(&self, catalog: &Catalog) -> anyhow::Result<String> {
         let configuration = settings::configuration(&self.host.config.settings)?;
         let more = settings::for_subscriptions(catalog, &configuration);
+        let configuration = configuration + &more;
+        let more = crate::slots::settings(&catalog.holds, &configuration);
         Ok(configuration + &more)
     }
 

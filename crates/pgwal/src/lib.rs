@@ -4,7 +4,7 @@
 //! [`page`] and [`decode`] (the stream decoder), [`keys`] (names of pages and catalog entries in a
 //! volume), [`vm`], [`fsm`] and [`slru`] (where recovery keeps what), [`mod@effects`] (implicit changes
 //! of a record), [`image`] and [`pglz`] (full-page images), [`build`] (records and segments from
-//! parts), [`checkpoint`] and [`control_file`], [`error`].
+//! parts), [`checkpoint`] and [`control_file`], [`slot`], [`error`].
 
 pub mod build;
 pub mod checkpoint;
@@ -20,6 +20,7 @@ pub mod layout;
 pub mod page;
 pub mod pglz;
 pub mod record;
+pub mod slot;
 pub mod slru;
 pub mod vm;
 

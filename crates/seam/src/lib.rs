@@ -25,6 +25,6 @@ pub mod sys;
 pub use board::{Board, BoardError, Flush, Mode, NoRoom, SharedBoard};
 pub use instance::{Instance, PathText};
 pub use map::{BLOCK_BYTES, BLOCKS_PER_SEGMENT, Map, State};
-pub use name::{FileKind, SegmentName, classify};
+pub use name::{FileKind, STAGED_SLOTS, SegmentName, classify};
 pub use request::{Reply, Request};
 pub use slot::Claimant;

@@ -12,6 +12,8 @@ pub const DEFAULT_TABLESPACE: u32 = 1663;
 pub const GLOBAL_TABLESPACE: u32 = 1664;
 /// Directory of a tablespace's files below `pg_tblspc/<oid>/` (PostgreSQL 15's catalog version).
 pub const TABLESPACE_DIRECTORY: &str = "PG_15_202209061";
+/// Where the daemon stages the volume's replication slots for a standby's promotion, in the data directory.
+pub const STAGED_SLOTS: &std::ffi::CStr = c"pg_logical/staged";
 
 const FORK_SUFFIXES: [&[u8]; 4] = [b"", b"_fsm", b"_vm", b"_init"];
 
@@ -49,6 +51,10 @@ pub enum FileKind {
     LockFile,
     /// The file that will replace `postgresql.auto.conf`.
     Settings,
+    /// `pg_replslot`, which is synced whenever a replication slot is created, saved or dropped.
+    Slots,
+    /// `standby.signal`, whose removal promotes a standby.
+    StandbySignal,
     /// The directory of a database in a tablespace.
     Database {
         /// Tablespace oid.
@@ -72,6 +78,8 @@ pub fn classify(path: &[u8]) -> FileKind {
     }
     let mut parts = path.split(|byte| *byte == b'/');
     let kind = match parts.next() {
+        Some(b"pg_replslot") => Some(FileKind::Slots),
+        Some(b"standby.signal") => Some(FileKind::StandbySignal),
         Some(b"pg_wal") => parts.next().and_then(wal_segment),
         Some(b"global") => parts.next().and_then(|file| relation(GLOBAL_TABLESPACE, 0, file)),
         Some(b"base") => {

@@ -70,6 +70,19 @@ pub enum Request {
         /// The upper and lower number of a segment; none for the timeline's history.
         segment: Option<(u32, u32)>,
     },
+    /// `pg_replslot` has changed. Answered when the next record that the daemon reads will store it.
+    Slots,
+    /// A standby that is being promoted wants the staged slots ([`crate::STAGED_SLOTS`]) put in place.
+    InstallSlots,
+    /// A writer wants a WAL segment rebuilt in `pg_wal`. Answered: ENOENT when the volume does not hold it.
+    HeldSegment {
+        /// Timeline of the file.
+        timeline: u32,
+        /// The name's middle eight digits.
+        high: u32,
+        /// The name's last eight digits.
+        low: u32,
+    },
 }
 
 /// The driver's answer.
@@ -95,6 +108,12 @@ impl Request {
             }
             Request::Fetch { name, first, count, hint } => (2, 0, 0, name, first, count, hint),
             Request::Prefetch { name, first, count } => (3, 0, 0, name, first, count, 0),
+            Request::Slots => (20, 0, 0, SegmentName::default(), 0, 0, 0),
+            Request::InstallSlots => (21, 0, 0, SegmentName::default(), 0, 0, 0),
+            Request::HeldSegment { timeline, high: tablespace, low: database } => {
+                let name = SegmentName { tablespace, database, ..SegmentName::default() };
+                (22, timeline, 0, name, 0, 0, 0)
+            }
             Request::Settings => (4, 0, 0, SegmentName::default(), 0, 0, 0),
             Request::Directory { tablespace, database, pid } => {
                 let name = SegmentName { tablespace, database, ..SegmentName::default() };
@@ -163,6 +182,9 @@ impl Request {
                 let segment = (relation != 0).then_some((tablespace, database));
                 Some(Request::Restore { timeline: pid, segment })
             }
+            20 => Some(Request::Slots),
+            21 => Some(Request::InstallSlots),
+            22 => Some(Request::HeldSegment { timeline: pid, high: tablespace, low: database }),
             _ => None,
         }
     }
@@ -209,6 +231,9 @@ mod tests {
             Request::Fetch { name, first: 131_071, count: 1, hint: 9 },
             Request::Prefetch { name, first: 0, count: 64 },
             Request::Settings,
+            Request::Slots,
+            Request::InstallSlots,
+            Request::HeldSegment { timeline: 3, high: 1, low: 7 },
             Request::Directory { tablespace: 16400, database: 5, pid: 9 },
             Request::NewDirectory { tablespace: 16400, database: 5 },
             Request::Restore { timeline: 3, segment: Some((0, 7)) },

@@ -92,6 +92,9 @@ fn sync(fd: c_int, plain: impl FnOnce() -> c_int) -> c_int {
     }
     match table::meaning(fd) {
         Meaning::Wal(_) => wal::flush(),
+        Meaning::Told(Request::Slots) => {
+            return process::quietly(crate::slots::saved).map_or_else(failed, |()| 0);
+        }
         Meaning::Told(request) => {
             if let Err(errno) = process::quietly(|| driver::tell(&request)) {
                 return failed(errno);
@@ -151,6 +154,7 @@ unsafe fn unlink_at(at: c_int, path: *const c_char, flags: c_int) -> c_int {
     let plain = || unsafe { raw::unlinkat(at, path, flags) };
     match unsafe { place::of(at, path) } {
         Place::Inside(FileKind::Relation(name)) => remove_relation(&name, plain),
+        Place::Inside(FileKind::StandbySignal) => crate::slots::promoted(plain),
         _ => plain(),
     }
 }

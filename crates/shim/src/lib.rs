@@ -8,7 +8,7 @@
 //! knows), [`place`] (what a path means here), [`table`] (what a descriptor means), [`driver`]
 //! (talking to it), [`replay`] (what a standby adds), [`wal`] (rule R1), [`relation`] (rules R2, R2a), and
 //! then the exported names: [`open`], [`io`], [`files`], [`tablespace`],
-//! [`restore`], [`answer`].
+//! [`restore`], [`slots`], [`answer`].
 
 #![expect(unsafe_code, reason = "exports of the C library's names, with its signatures")]
 
@@ -23,6 +23,7 @@ mod raw;
 mod relation;
 mod replay;
 mod restore;
+mod slots;
 mod table;
 mod tablespace;
 mod wal;

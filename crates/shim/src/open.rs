@@ -33,13 +33,14 @@ unsafe fn open_at(at: c_int, path: *const c_char, flags: c_int, mode: mode_t) ->
     match place {
         Place::Outside => plain(flags),
         Place::Inside(FileKind::Settings) => told(plain(flags), Request::Settings),
+        Place::Inside(FileKind::Slots) => told(plain(flags), Request::Slots),
         Place::Inside(FileKind::Database { tablespace, database })
             if process::has_made(tablespace, database) =>
         {
             let pid = sys::own_pid();
             told(plain(flags), Request::Directory { tablespace, database, pid })
         }
-        Place::Inside(FileKind::Other | FileKind::Database { .. }) => {
+        Place::Inside(FileKind::Other | FileKind::StandbySignal | FileKind::Database { .. }) => {
             let fd = plain(flags);
             table::set_local(fd);
             fd
@@ -56,7 +57,8 @@ unsafe fn open_at(at: c_int, path: *const c_char, flags: c_int, mode: mode_t) ->
             plain(flags)
         }
         Place::Inside(FileKind::Wal { timeline, high, low }) => {
-            open_wal(plain(flags), timeline, (high, low), flags)
+            let held = Request::HeldSegment { timeline, high, low };
+            open_wal(crate::slots::open_segment(held, flags, plain), timeline, (high, low), flags)
         }
         Place::Inside(FileKind::Relation(name)) => open_relation(&name, flags, plain),
     }

@@ -21,6 +21,7 @@ const WAL: u32 = 2;
 const RELATION: u32 = 3;
 const SETTINGS: u32 = 4;
 const DATABASE: u32 = 5;
+const SLOTS: u32 = 20;
 
 struct Entry {
     kind: AtomicU32,
@@ -100,6 +101,7 @@ pub fn meaning(fd: c_int) -> Meaning {
             Meaning::Relation(SegmentName { tablespace, database, relation, fork, segment }, map)
         }
         SETTINGS => Meaning::Told(Request::Settings),
+        SLOTS => Meaning::Told(Request::Slots),
         DATABASE => {
             let [tablespace, database, ..] = entry.numbers();
             let pid = seam::sys::own_pid();
@@ -148,6 +150,7 @@ pub fn set_told(fd: c_int, request: Request) -> bool {
     let Some(entry) = entry(fd) else { return false };
     let (kind, numbers) = match request {
         Request::Settings => (SETTINGS, [0, 0]),
+        Request::Slots => (SLOTS, [0, 0]),
         Request::Directory { tablespace, database, .. } => (DATABASE, [tablespace, database]),
         _ => return false,
     };

@@ -1,6 +1,5 @@
 //! Logical decoding while the writer is lost: a decoder shows what is flushed, and flushed means
-//! durable, so what it has shown to anybody is there on the next host. (Slots are not: each host begins
-//! with none.)
+//! durable, so what it has shown to anybody is there on the next host.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

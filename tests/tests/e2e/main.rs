@@ -31,6 +31,7 @@ mod nodes;
 mod refusals;
 mod replicas;
 mod router;
+mod slots;
 mod small_cache;
 mod verify_volume;
 mod volumes;

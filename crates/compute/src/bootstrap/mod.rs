@@ -1,6 +1,6 @@
 //! From a volume to a data directory that PostgreSQL starts on.
 //!
-//! Reading order: [`open`], [`progress`]; for an empty volume [`create`] and [`import`]; then [`timelines`],
+//! Reading order: [`open`], [`progress`]; for an empty volume [`create`] and [`import`]; then [`timelines`], `rebuild`,
 //! [`checkpoint`], [`epoch_start`] and [`datadir`].
 
 pub mod checkpoint;
@@ -10,4 +10,5 @@ pub mod epoch_start;
 pub mod import;
 pub mod open;
 pub mod progress;
+pub(crate) mod rebuild;
 pub mod timelines;

@@ -2,13 +2,14 @@
 
 use std::collections::BTreeMap;
 
+use anyhow::Context as _;
 use bytes::Bytes;
 use link::Party;
 use pgwal::keys::Slru;
-use protocol::{Opened, Timelines};
+use protocol::{Holds, Opened, Timelines};
 use registry::{Client, VolumeInfo};
 use types::{GroupId, Lsn, NodeId, SegmentId, Timeline};
-use volume::{Links, Positions, ReadAt, Recovered};
+use volume::{HeldPages, Links, Positions, ReadAt, Recovered};
 
 use crate::bootstrap::progress::Opening;
 use crate::catalog::Catalog;
@@ -79,20 +80,26 @@ impl Volume {
     ) -> anyhow::Result<(Catalog, Option<redo::State>)> {
         let groups = self.opened.tails.iter().map(|setup| setup.group);
         let catalog = Catalog::new(self.info.group_bytes, groups);
-        let positions = self.positions();
-        let view = positions.groups.get(&GroupId(0)).cloned().unwrap_or_default();
-        if view.tail == Lsn::ZERO {
+        let at = self.catalog_at();
+        if at.complete_to == Lsn::ZERO {
             return Ok((catalog, None)); // nothing was ever written
         }
-        let mut readers = view.members.clone();
-        readers.retain(|(_, scl)| *scl >= view.tail);
-        let at = ReadAt {
+        let (mut catalog, state) = read_catalog(reader, &at, catalog, slru)?;
+        let holds = Holds::load(&mut HeldPages::new(&mut reader.0, || at.clone()), self.opened.vdl);
+        catalog.holds = holds.context("cannot read the log holds")?;
+        Ok((catalog, state))
+    }
+
+    /// Where group 0 is read as of the durable point.
+    pub(crate) fn catalog_at(&self) -> ReadAt {
+        let view = self.positions().groups.remove(&GroupId(0)).unwrap_or_default();
+        let complete = view.members.iter().filter(|(_, scl)| *scl >= view.tail);
+        ReadAt {
             segment: SegmentId { volume: self.info.id, group: GroupId(0) },
             read_point: self.opened.vdl.end,
             complete_to: view.tail,
-            readers: readers.into_iter().map(|(node, _)| node).collect(),
-        };
-        read_catalog(reader, &at, catalog, slru)
+            readers: complete.map(|(node, _)| *node).collect(),
+        }
     }
 
     /// The timeline of the new epoch.

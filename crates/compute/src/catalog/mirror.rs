@@ -69,6 +69,8 @@ pub struct Catalog {
     files: BTreeMap<u32, Bytes>,
     /// Pages assigned to each group, by length of the forks that lie there.
     filled: BTreeMap<GroupId, u64>,
+    /// The volume's log holds, which group 0 stores too. Only a writer loads them.
+    pub(crate) holds: protocol::Holds,
 }
 
 /// Blocks of an extent in a volume whose groups take `group_bytes`.
@@ -93,6 +95,7 @@ impl Catalog {
             copies: BTreeMap::new(),
             files: BTreeMap::new(),
             filled: groups.into_iter().map(|group| (group, 0)).collect(),
+            holds: protocol::Holds::default(),
         }
     }
 

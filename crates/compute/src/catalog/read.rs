@@ -14,7 +14,7 @@ use crate::catalog::mirror::Catalog;
 
 /// A [`NodeReader`] that knows PostgreSQL's keys.
 #[derive(Debug)]
-pub struct PageReader(NodeReader);
+pub struct PageReader(pub(crate) NodeReader);
 
 impl PageReader {
     /// A reader that knows where the nodes are.

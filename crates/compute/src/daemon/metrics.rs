@@ -34,8 +34,28 @@ pub struct DriverMetrics {
     pub free_space_seen: Gauge,
     /// Of those: what they found is in the volume.
     pub free_space_kept: Gauge,
+    pub(crate) slots: SlotMetrics,
     /// The cache's counters, in the order of [`CACHE`].
     cache: [Gauge; CACHE.len()],
+}
+
+/// The writer's replication slots and the log held for them, in the order of [`SLOTS`].
+#[derive(Clone, Debug)]
+pub(crate) struct SlotMetrics([Gauge; SLOTS.len()]);
+
+const SLOTS: [(&str, &str); 4] = [
+    ("replication_slots", "Replication slots stored in the volume"),
+    ("replication_slots_lost", "Replication slots that are invalidated"),
+    ("replication_slots_unprotected", "Replication slots that a failover would invalidate"),
+    ("held_log_bytes", "Log that the volume holds for its consumers"),
+];
+
+impl SlotMetrics {
+    pub(crate) fn set(&self, values: [i64; SLOTS.len()]) {
+        for (gauge, value) in self.0.iter().zip(values) {
+            gauge.set(value);
+        }
+    }
 }
 
 /// One of the cache's counters.
@@ -72,6 +92,7 @@ impl DriverMetrics {
             free_space_seen: metrics.gauge("free_space_seen", "Records of VACUUM routed"),
             free_space_kept: metrics
                 .gauge("free_space_kept", "Of those: the free space found is in the volume"),
+            slots: SlotMetrics(SLOTS.map(|(name, help)| metrics.gauge(name, help))),
             cache: CACHE.map(|(name, help, _)| metrics.gauge(name, help)),
         }
     }

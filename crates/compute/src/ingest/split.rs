@@ -97,7 +97,7 @@ impl Router {
         }
         self.implicit_pages(&mut draft, &effects);
         for change in &effects.catalog {
-            self.catalog_change(&mut draft, change, record.span)?;
+            self.catalog_change(&mut draft, change, record)?;
         }
         if effects.checkpoint == Some(CheckpointKind::Shutdown) {
             self.catalog.void_copies(&mut draft); // every process of before has ended
@@ -108,7 +108,9 @@ impl Router {
         self.note_signs(record, &effects);
         self.xids.note(record.span, record.xid, &effects);
         self.note_parameters(record);
-        Ok(finish(draft, record))
+        let mut split = finish(draft, record);
+        self.catalog.holds.append(&mut split);
+        Ok(split)
     }
 
     /// Whether commits set timestamps is what the log last said, as in recovery.
@@ -167,9 +169,9 @@ impl Router {
         &mut self,
         draft: &mut Draft,
         change: &CatalogChange,
-        span: Span,
+        record: &pgwal::Record,
     ) -> Result<(), RouteError> {
-        let catalog = &mut self.catalog;
+        let (catalog, span) = (&mut self.catalog, record.span);
         match change {
             CatalogChange::Created(rel, fork) => catalog.create_fork(draft, *rel, *fork),
             CatalogChange::Dropped(rel) => catalog.drop_relation(draft, *rel),
@@ -208,8 +210,9 @@ impl Router {
                 let file = origins::changed(&file, *node, *remote, *backwards);
                 catalog.put_file(draft, file::ORIGINS, file);
             }
-            // Rewrite maps of logical slots stay with the host, as the slots do.
-            CatalogChange::LogicalMapping(_) => {}
+            CatalogChange::LogicalMapping(piece) => {
+                catalog.holds.attach(piece.start, record.bytes.clone());
+            }
         }
         Ok(())
     }

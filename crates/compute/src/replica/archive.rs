@@ -8,15 +8,14 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
 
-use anyhow::{Context as _, anyhow, bail, ensure};
+use anyhow::{Context as _, anyhow, ensure};
 use link::Party;
-use pgwal::Record;
-use pgwal::build::SegmentBuilder;
-use pgwal::layout::{page_of, record_start};
+use pgwal::layout::record_start;
 use seam::SharedBoard;
 use types::{GroupId, Lsn, Timeline};
 use volume::{LogReader, LogRecord, NodeReader, Standing};
 
+use crate::bootstrap::rebuild::{begins, segments};
 use crate::bootstrap::timelines::Lineage;
 use crate::replica::view::Whereabouts;
 use crate::server::files::write_file;
@@ -50,11 +49,6 @@ const MISSED_FOR: Duration = Duration::from_secs(20);
 
 /// The same segment is not built more often: a server that cannot stream asks all the time.
 const AGAIN_AFTER: Duration = Duration::from_secs(1);
-
-/// Where a record's stretch of the log begins: before itself, when it follows a record that a crash has cut off.
-fn begins(record: &LogRecord) -> Lsn {
-    Record::overwrites(&record.bytes).unwrap_or(record.span.start)
-}
 
 impl Archive {
     /// Puts a file where PostgreSQL looks for it; false when there is none, or nothing new in it.
@@ -92,13 +86,14 @@ impl Archive {
         if own.is_none() && last.is_some_and(|(_, _, since)| since.elapsed() < AGAIN_AFTER) {
             return Ok(false);
         }
-        let records = self.records(start, end, durable);
-        self.note_missed(records.is_err());
-        let records = records?;
-        let bytes = self.build(&lineage, &records, start)?;
-        let last = records.last().map_or(start, |record| record.span.end);
-        tracing::info!(%timeline, from = %start, to = %last, "log rebuilt from the volume");
-        write_file(&directory.join("RECOVERYXLOG"), &bytes)?;
+        let geometry = (self.system_id, self.segment_size);
+        let rebuilt = self.records(start, end, durable);
+        let rebuilt = rebuilt.and_then(|records| segments(&lineage, geometry, &records));
+        self.note_missed(rebuilt.is_err());
+        let segment = rebuilt?.into_iter().find(|segment| segment.start == start);
+        let segment = segment.context("the records lie elsewhere")?;
+        tracing::info!(%timeline, from = %start, to = %end, "log rebuilt from the volume");
+        write_file(&directory.join("RECOVERYXLOG"), &segment.bytes)?;
         *given = Some((timeline, start, Instant::now()));
         Ok(true)
     }
@@ -118,7 +113,7 @@ impl Archive {
         stuck.then(|| format!("nobody has the log behind {at} any more"))
     }
 
-    /// The records of which bytes lie in `start..end`, without a gap.
+    /// The records of which bytes lie in `start..end`.
     fn records(&self, start: Lsn, end: Lsn, durable: Lsn) -> anyhow::Result<Vec<LogRecord>> {
         let mut reader = NodeReader::new(self.party.clone(), self.whereabouts.addresses());
         let mut log = LogReader::new(&mut reader, start, |record| begins(record) >= end);
@@ -131,39 +126,8 @@ impl Archive {
         // The volume's log begins within a segment; what was replayed is not read again.
         let needed = record_start(start.max(Lsn(self.board.replayed())), self.segment_size);
         ensure!(begins(first) <= needed, "the log begins at {}, not {start}", begins(first));
-        for pair in records.windows(2) {
-            let [before, after] = pair else { continue };
-            let follows = after.prev == before.span.start
-                && begins(after) == record_start(before.span.end, self.segment_size);
-            ensure!(follows, "between {} and {} a record is missing", before.span, after.span);
-        }
         let last = records.last().map_or(start, |record| record.span.end);
         ensure!(last >= end, "the log ends at {last}, not {end}");
-        match records.iter().find(|record| record.bytes.is_empty()) {
-            Some(record) => bail!("no group has the bytes of record {}", record.span),
-            None => Ok(records),
-        }
-    }
-
-    /// The segment that starts at `start`, with these records.
-    fn build(
-        &self,
-        lineage: &Lineage,
-        records: &[LogRecord],
-        start: Lsn,
-    ) -> anyhow::Result<Vec<u8>> {
-        let first = begins(records.first().context("a segment of no records")?);
-        let timeline = lineage.at(first);
-        let mut builder = SegmentBuilder::new(timeline, self.system_id, self.segment_size, first);
-        for record in records {
-            builder.set_timeline(lineage.at(record.span.start));
-            if begins(record) != record.span.start {
-                builder.push_cut_off(record.prev, page_of(record.span.start))?;
-            }
-            let span = builder.push(&record.bytes);
-            ensure!(span == record.span, "record {} was laid out at {span}", record.span);
-        }
-        let segment = builder.finish().into_iter().find(|segment| segment.start == start);
-        Ok(segment.context("the records lie elsewhere")?.bytes)
+        Ok(records)
     }
 }

@@ -4,7 +4,7 @@
 //! 2. the new epoch's first record, a checkpoint on the timeline before, becomes durable;
 //! 3. the server leaves the old writer, and replays from the volume to the end of that record;
 //! 4. the driver's threads take over, as those of a restarted daemon do: flushes wait for the quorum;
-//! 5. the server is told to end its recovery, and goes on under the epoch's own timeline.
+//! 5. the server is told to end its recovery, loads the replication slots, and goes on under the epoch's own timeline.
 //!
 //! Whatever goes wrong after 1: the server is thrown away, and the volume opened anew by whoever is told to.
 
@@ -35,6 +35,7 @@ use crate::server::attachment::Attachment;
 use crate::server::files::write_file;
 use crate::server::process::{Server, ask};
 use crate::server::settings;
+use crate::slots;
 use crate::writer::serve::Serving;
 use crate::writer::threads::{Threads, Writing};
 
@@ -118,6 +119,13 @@ pub(super) fn go_on(
     let begun =
         replayed.and_then(|(start, writing)| take_over(host, board, &mut server, start, writing));
     beating.hand_over();
+    let begun = begun.and_then(|(threads, attachment)| {
+        let Err(error) = slots::await_loaded(&host.server.pgdata(), &mut server) else {
+            return Ok((threads, attachment));
+        };
+        server.finish(board); // one of the threads may wait for it
+        threads.finish().and(Err(error))
+    });
     match begun {
         Ok((threads, attachment)) => {
             opening.done_with("threads");
@@ -158,6 +166,7 @@ fn replay(
         end: beginning.point.checkpoint.span.end,
         next: (beginning.point.next_xid, beginning.point.commit_timestamps),
     };
+    slots::stage(host, &beginning)?;
     let Beginning { volume, router, record, .. } = beginning;
     let mut writing = Writing::begin(host, volume, router, Some(record), true);
     let begun = Instant::now();

@@ -44,6 +44,8 @@ impl ReplicaOffice {
                 }
             }
             Request::Fetch { .. } | Request::Prefetch { .. } => libc::EINVAL,
+            // Only a writer's server sends these.
+            Request::Slots | Request::InstallSlots | Request::HeldSegment { .. } => libc::EINVAL,
         }
     }
 }

@@ -59,6 +59,8 @@ const DEFAULTS: &[(&str, &str)] = &[
     ("checkpoint_timeout", "5min"),
     ("max_wal_size", "2GB"),
     ("min_wal_size", "80MB"),
+    // The volume holds the log for slots too, six times over.
+    ("max_slot_wal_keep_size", "8GB"),
     ("archive_mode", "off"),
     // Fifteen replicas, and some to spare.
     ("max_wal_senders", "20"),

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use anyhow::bail;
 use link::Party;
 use seam::SharedBoard;
-use types::{Epoch, Lsn};
+use types::{Epoch, History, Lsn};
 use volume::{LogError, VolumeLog};
 
 use crate::auxiliary::free_space::FreeSpace;
@@ -24,6 +24,7 @@ use crate::ingest::state::Shared;
 use crate::ingest::wal_tail::WalTail;
 use crate::server::attachment::Attachment;
 use crate::server::health::Vitals;
+use crate::slots::Slots;
 use crate::writer::maintenance::{Account, Fenced, Notes, Tender};
 use crate::writer::ship::Shipper;
 use crate::writer::wakeup::Bell;
@@ -37,6 +38,7 @@ pub struct Writing {
     log: VolumeLog,
     shared: Arc<Shared>,
     party: Party,
+    history: History,
     geometry_epoch: u64,
     has_run: bool,
 }
@@ -61,6 +63,7 @@ impl Writing {
             shared.set_address(*node, address);
         }
         let geometry_epoch = volume.info.geometry_epoch;
+        let history = volume.opened.history.clone();
         let mut log = VolumeLog::new(
             volume.links,
             volume.opened,
@@ -72,7 +75,7 @@ impl Writing {
             log.writer().submit(record, shared.router().xids.next());
         }
         host.metrics.epoch.set(epoch.0.cast_signed());
-        Writing { log, shared, party, geometry_epoch, has_run }
+        Writing { log, shared, party, history, geometry_epoch, has_run }
     }
 
     /// Moves the log on while no thread does.
@@ -122,7 +125,7 @@ impl Threads {
         attachment: &Attachment,
     ) -> anyhow::Result<Threads> {
         let bell = Bell::open(Path::new(host.instance.wake().as_str()))?;
-        let Writing { log, shared, party, geometry_epoch, has_run } = writing;
+        let Writing { log, shared, party, history, geometry_epoch, has_run } = writing;
         shared.bound_answers(board);
         let waker = log.links().waker();
         let stop = Arc::new(AtomicBool::new(false));
@@ -146,6 +149,7 @@ impl Threads {
             instance: host.instance,
             shared: Arc::clone(&shared),
         };
+        let slots = Slots::start(host, &shared, (party.clone(), history), attachment)?;
         let cache = Cache::start(
             CacheConfig {
                 instance: host.instance,
@@ -159,7 +163,9 @@ impl Threads {
             },
             Arc::clone(&shared) as Arc<dyn VolumeView>,
             Arc::new(WriterLog::new(Arc::clone(&shared), host.server.clone())),
-            Box::new(move |request| office.answer(request)),
+            Box::new(move |request| {
+                slots.answer(request).unwrap_or_else(|| office.answer(request))
+            }),
         )?;
         let shipper = Shipper::new(
             board,

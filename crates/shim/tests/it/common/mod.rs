@@ -378,9 +378,11 @@ impl Server {
             let errno = match Request::decode(&bytes).expect("well-formed") {
                 Request::Hello { .. }
                 | Request::Settings
+                | Request::Slots
+                | Request::InstallSlots
                 | Request::Directory { .. }
                 | Request::NewDirectory { .. } => Some(0),
-                Request::Restore { .. } => Some(libc::ENOENT),
+                Request::Restore { .. } | Request::HeldSegment { .. } => Some(libc::ENOENT),
                 Request::Fetch { name, first, count, .. } => {
                     self.fill(&name, first, count, claimant);
                     Some(0)

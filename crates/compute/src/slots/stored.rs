@@ -1,0 +1,68 @@
+//! A replication slot as a log hold. Pure.
+//!
+//! The hold is named `slot/<name>`. Its state is the slot's file, then, if decoding restarts from a snapshot, that
+//! snapshot's position (8 bytes, little-endian) and file.
+
+use anyhow::ensure;
+use bytes::{Buf as _, Bytes};
+use pgwal::layout::segment_start;
+use pgwal::slot::SlotFile;
+use protocol::{Hold, Holds};
+use types::Lsn;
+
+const PREFIX: &str = "slot/";
+
+/// The volume keeps at most this much log for a slot, whatever `max_slot_wal_keep_size` allows.
+const LIMIT_BYTES: u64 = 64 << 30;
+
+/// A slot and what it needs besides the log.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct StoredSlot {
+    pub(super) file: SlotFile,
+    /// Without it a decoder would skip the transactions that commit before it has built another.
+    pub(super) snapshot: Option<(Lsn, Bytes)>,
+}
+
+pub(super) fn hold_name(slot: &str) -> String {
+    format!("{PREFIX}{slot}")
+}
+
+/// The names of the slots among a volume's holds, and their holds.
+pub(super) fn slot_holds(holds: &Holds) -> impl Iterator<Item = (&str, &Hold)> {
+    holds.iter().filter_map(|(name, hold)| Some((name.strip_prefix(PREFIX)?, hold)))
+}
+
+/// The slots that outlive their server, each with the position from which it needs log.
+pub(super) fn persistent(holds: &Holds) -> impl Iterator<Item = (StoredSlot, Option<Lsn>)> {
+    let slots =
+        slot_holds(holds).filter_map(|(_, hold)| Some((StoredSlot::of(hold).ok()?, hold.from)));
+    slots.filter(|(slot, _)| slot.file.is_persistent())
+}
+
+impl StoredSlot {
+    pub(super) fn of(hold: &Hold) -> anyhow::Result<StoredSlot> {
+        let mut rest = hold.state.clone();
+        ensure!(rest.len() >= SlotFile::SIZE, "its state is cut short");
+        let file = SlotFile::decode(&rest.split_to(SlotFile::SIZE))?;
+        let snapshot = rest.try_get_u64_le().ok().map(|position| (Lsn(position), rest));
+        Ok(StoredSlot { file, snapshot })
+    }
+
+    /// The slot's hold. `created` is a position no later than the slot's creation.
+    pub(super) fn hold(&self, created: Lsn, segment_size: u32) -> Hold {
+        let from = match (self.file.restart(), self.file.is_logical()) {
+            (Some(restart), true) => Some(restart),
+            // Physical consumers read whole segments.
+            (Some(restart), false) => Some(segment_start(restart, segment_size)),
+            // It is about to reserve the log from the insert position on, and says so only afterwards.
+            (None, true) if !self.file.is_invalidated() => Some(created),
+            (None, _) => None,
+        };
+        let mut state = self.file.bytes().to_vec();
+        if let Some((position, content)) = &self.snapshot {
+            state.extend_from_slice(&position.0.to_le_bytes());
+            state.extend_from_slice(content);
+        }
+        Hold { from, limit_bytes: LIMIT_BYTES, state: state.into() }
+    }
+}

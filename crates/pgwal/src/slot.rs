@@ -1,0 +1,211 @@
+//! `pg_replslot/<name>/state`: a replication slot as PostgreSQL 15 saves it (version 2), and the names of the
+//! files in `pg_logical` that logical decoding needs besides the log.
+//!
+//! ```text
+//!   0 magic 4 | checksum 4 (of all that follows) | version 4 | length 4
+//!  16 name 64 | database 4 | persistency 4 | xmin 4 | catalog_xmin 4
+//!  96 restart_lsn 8 | invalidated_at 8 | confirmed_flush 8 | two_phase_at 8 | two_phase 1 | plugin 64 | padding
+//! ```
+
+use bytes::Buf as _;
+use types::Lsn;
+
+use crate::effects::LogicalMapping;
+
+const MAGIC: u32 = 0x0105_1ca1;
+const VERSION: u32 = 2;
+
+const CHECKSUM_AT: usize = 4;
+const VERSION_AT: usize = 8;
+const NAME_AT: usize = 16;
+const DATABASE_AT: usize = 80;
+const PERSISTENCY_AT: usize = 84;
+const RESTART_AT: usize = 96;
+const INVALIDATED_AT: usize = 104;
+const CONFIRMED_AT: usize = 112;
+
+/// A file that is not a slot's state.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[error("not a replication slot of PostgreSQL 15: wrong {0}")]
+pub struct SlotFileError(&'static str);
+
+/// The content of a state file, checked.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct SlotFile([u8; SlotFile::SIZE]);
+
+impl SlotFile {
+    /// Bytes of the file.
+    pub const SIZE: usize = 200;
+
+    /// Checks a file.
+    ///
+    /// # Errors
+    /// When PostgreSQL 15 would not load it.
+    pub fn decode(bytes: &[u8]) -> Result<SlotFile, SlotFileError> {
+        let file = SlotFile(bytes.try_into().map_err(|_| SlotFileError("length"))?);
+        if file.word(0) != MAGIC || file.word(VERSION_AT) != VERSION {
+            return Err(SlotFileError("magic number or version"));
+        }
+        if file.word(CHECKSUM_AT) != file.checksum() {
+            return Err(SlotFileError("checksum"));
+        }
+        match is_slot_name(file.name()) {
+            true => Ok(file),
+            false => Err(SlotFileError("name")),
+        }
+    }
+
+    /// The file's bytes.
+    #[must_use]
+    pub fn bytes(&self) -> &[u8] {
+        &self.0
+    }
+
+    /// The slot's name, which is safe to use as a directory's.
+    #[must_use]
+    pub fn name(&self) -> &str {
+        let name = self.0[NAME_AT..DATABASE_AT].split(|byte| *byte == 0).next();
+        name.and_then(|name| std::str::from_utf8(name).ok()).unwrap_or_default()
+    }
+
+    /// Whether it is a logical slot, not a physical one.
+    #[must_use]
+    pub fn is_logical(&self) -> bool {
+        self.word(DATABASE_AT) != 0
+    }
+
+    /// Whether it outlives a restart. Temporary slots do not, nor does one that is still being created.
+    #[must_use]
+    pub fn is_persistent(&self) -> bool {
+        self.word(PERSISTENCY_AT) == 0
+    }
+
+    /// Where its consumer needs the log from; `None` before it has reserved any, and once it is invalidated.
+    #[must_use]
+    pub fn restart(&self) -> Option<Lsn> {
+        Some(self.position(RESTART_AT)).filter(|restart| *restart != Lsn::ZERO)
+    }
+
+    /// Up to where a logical slot's consumer has confirmed what it received.
+    #[must_use]
+    pub fn confirmed(&self) -> Lsn {
+        self.position(CONFIRMED_AT)
+    }
+
+    /// Whether `pg_replication_slots` shows it as `lost`.
+    #[must_use]
+    pub fn is_invalidated(&self) -> bool {
+        self.restart().is_none() && self.position(INVALIDATED_AT) != Lsn::ZERO
+    }
+
+    /// Marks it as `lost`, as PostgreSQL does when it removes log that a slot needs.
+    pub fn invalidate(&mut self) {
+        if self.restart().is_some() {
+            self.0.copy_within(RESTART_AT..INVALIDATED_AT, INVALIDATED_AT);
+            self.0[RESTART_AT..INVALIDATED_AT].fill(0);
+            let checksum = self.checksum();
+            self.0[CHECKSUM_AT..VERSION_AT].copy_from_slice(&checksum.to_le_bytes());
+        }
+    }
+
+    fn checksum(&self) -> u32 {
+        crc32c::crc32c(&self.0[VERSION_AT..])
+    }
+
+    fn word(&self, at: usize) -> u32 {
+        (&self.0[at..]).get_u32_le()
+    }
+
+    fn position(&self, at: usize) -> Lsn {
+        Lsn((&self.0[at..]).get_u64_le())
+    }
+}
+
+/// Whether PostgreSQL allows a slot this name. Directories of slots that are being created or dropped have none.
+#[must_use]
+pub fn is_slot_name(name: &str) -> bool {
+    let allowed = |byte: u8| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'_');
+    (1..64).contains(&name.len()) && name.bytes().all(allowed)
+}
+
+/// Name of the file in `pg_logical/snapshots` with the decoder's snapshot at a position.
+#[must_use]
+pub fn snapshot_name(position: Lsn) -> String {
+    format!("{:X}-{:X}.snap", position.0 >> 32, position.0 as u32)
+}
+
+/// The position that a snapshot file's name tells; `None` for any other name.
+#[must_use]
+pub fn snapshot_position(name: &str) -> Option<Lsn> {
+    let (high, low) = name.strip_suffix(".snap")?.split_once('-')?;
+    let half = |digits| u32::from_str_radix(digits, 16).ok().map(u64::from);
+    Some(Lsn(half(high)? << 32 | half(low)?))
+}
+
+/// Name of the file in `pg_logical/mappings` that a piece of a rewrite mapping belongs to.
+#[must_use]
+pub fn mapping_name(piece: &LogicalMapping) -> String {
+    let LogicalMapping { database, relation, start, mapped_xid, xid, .. } = piece;
+    let (high, low) = (start.0 >> 32, start.0 as u32);
+    format!("map-{database:x}-{relation:x}-{high:X}_{low:X}-{mapped_xid:x}-{xid:x}")
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    /// A logical slot of database 5 at 1/28.
+    fn file(name: &str) -> Vec<u8> {
+        let mut file = SlotFile([0; SlotFile::SIZE]);
+        let mut put = |at: usize, bytes: &[u8]| file.0[at..][..bytes.len()].copy_from_slice(bytes);
+        put(0, &MAGIC.to_le_bytes());
+        put(VERSION_AT, &[2, 0, 0, 0, 184]);
+        put(NAME_AT, name.as_bytes());
+        put(DATABASE_AT, &[5]);
+        put(RESTART_AT, &[0x28, 0, 0, 0, 1]);
+        let checksum = file.checksum().to_le_bytes();
+        file.0[CHECKSUM_AT..VERSION_AT].copy_from_slice(&checksum);
+        file.0.to_vec()
+    }
+
+    #[test]
+    fn an_invalidated_slot_still_loads_and_needs_no_log() {
+        let mut slot = SlotFile::decode(&file("cdc")).expect("decodes");
+        assert_eq!((slot.name(), slot.restart()), ("cdc", Some(Lsn(0x1_0000_0028))));
+        assert!(slot.is_logical() && slot.is_persistent() && !slot.is_invalidated());
+        slot.invalidate();
+        let slot = SlotFile::decode(slot.bytes()).expect("decodes");
+        assert!(slot.is_invalidated() && slot.restart().is_none());
+    }
+
+    #[test]
+    fn a_name_that_is_no_slot_s_is_refused() {
+        for name in ["", "../x", "a.tmp", &"a".repeat(64)] {
+            assert_eq!(SlotFile::decode(&file(name)), Err(SlotFileError("name")), "{name}");
+        }
+    }
+
+    proptest! {
+        #![proptest_config(ProptestConfig {
+            rng_seed: proptest::test_runner::RngSeed::Fixed(15),
+            ..ProptestConfig::default()
+        })]
+
+        #[test]
+        fn a_changed_or_short_file_is_refused(at in 0..SlotFile::SIZE, bits in 1..=255u8) {
+            let mut bytes = file("cdc");
+            prop_assert!(SlotFile::decode(&bytes[..at]).is_err());
+            bytes[at] ^= bits;
+            prop_assert!(SlotFile::decode(&bytes).is_err());
+        }
+
+        #[test]
+        fn a_snapshot_s_name_tells_its_position(position: u64) {
+            let name = snapshot_name(Lsn(position));
+            prop_assert_eq!(snapshot_position(&name), Some(Lsn(position)));
+            prop_assert_eq!(snapshot_position(&(name + ".17.tmp")), None);
+        }
+    }
+}

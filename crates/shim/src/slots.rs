@@ -1,0 +1,172 @@
+//! Replication slots: their state is made durable in the volume, their log is fetched from it, and a standby loads
+//! them when it is promoted (rules L20 to L22).
+//!
+//! This file calls functions that PostgreSQL 15 exports, from places where the server may call them itself.
+
+use std::ffi::{CStr, c_char, c_int, c_void};
+
+use seam::{Request, sys};
+
+use crate::{driver, raw, replay};
+
+/// `MyAuxProcType` of a process that serves a client.
+const NOT_AUXILIARY: c_int = -1;
+/// `WALSNDSTATE_STOPPING`: the shutdown checkpoint no longer waits for this WAL sender.
+const SENDER_STOPPING: c_int = 4;
+/// `RM_XLOG_ID` and `XLOG_NOOP`.
+const NO_OPERATION: (u8, u8) = (0, 0x20);
+/// `XLOG_MARK_UNIMPORTANT`: the record does not make an idle server look busy.
+const UNIMPORTANT: u8 = 0x02;
+/// `CHECKPOINT_IMMEDIATE | CHECKPOINT_WAIT`.
+const AT_ONCE_AND_WAIT: c_int = 0x04 | 0x20;
+/// Offset of `ReplicationSlotAllocationLock` in `MainLWLockArray`.
+const ALLOCATION_LOCK_AT: usize = 36 * 128;
+/// `LW_EXCLUSIVE`.
+const EXCLUSIVE: c_int = 0;
+/// The field that is searched for lies among so many first words of `XLogCtl`, which is longer.
+const SEARCHED_WORDS: usize = 48;
+
+/// Address of one of the server's symbols.
+fn symbol(name: &CStr) -> Result<*mut c_void, i32> {
+    // SAFETY: a terminated name; the program's own symbols are searched.
+    let address = unsafe { libc::dlsym(libc::RTLD_DEFAULT, name.as_ptr()) };
+    if address.is_null() { Err(libc::ENOSYS) } else { Ok(address) }
+}
+
+/// Calls a function of the server, given its C signature. Returns ENOSYS from the caller where there is none.
+macro_rules! call {
+    ($name:literal($($value:expr => $type:ty),*) $(-> $result:ty)?) => {
+        std::mem::transmute::<*mut c_void, unsafe extern "C" fn($($type),*) $(-> $result)?>(
+            symbol($name)?,
+        )($($value),*)
+    };
+}
+
+/// Whether this is a backend or a WAL sender, not the checkpointer, the startup process or another program.
+fn serves_a_client() -> bool {
+    // SAFETY: an enum of the program, there as long as the process.
+    symbol(c"MyAuxProcType").is_ok_and(|kind| unsafe { *kind.cast::<c_int>() } == NOT_AUXILIARY)
+}
+
+/// L20: `pg_replslot` is being synced, so a slot was created, saved or dropped.
+///
+/// The daemon stores the slots with the next record that it reads, which comes before any record that relies on the
+/// change. A client's process then logs a record and waits for it. The checkpointer must not, and need not: its own
+/// record follows.
+pub fn saved() -> Result<(), i32> {
+    if replay::follows() {
+        return Ok(());
+    }
+    driver::tell(&Request::Slots)?;
+    if !serves_a_client() {
+        return Ok(());
+    }
+    // SAFETY: the signatures are those of `xlog.h` and `xloginsert.h`. The server syncs this directory in a critical
+    // section, with no record under construction. `MyWalSnd` is null or points at a pid, followed by the state.
+    unsafe {
+        let sender = *symbol(c"MyWalSnd")?.cast::<*const c_int>();
+        let stopping = !sender.is_null() && sender.add(1).read_volatile() == SENDER_STOPPING;
+        if stopping || call!(c"RecoveryInProgress"() -> bool) {
+            return Ok(());
+        }
+        let (text, (manager, kind)) = (b"sixfold slots", NO_OPERATION);
+        call!(c"XLogBeginInsert"());
+        call!(c"XLogRegisterData"(text.as_ptr() => *const u8, text.len() as c_int => c_int));
+        call!(c"XLogSetRecordFlags"(UNIMPORTANT => u8));
+        let end = call!(c"XLogInsert"(manager => u8, kind => u8) -> u64);
+        call!(c"XLogFlush"(end => u64));
+    }
+    Ok(())
+}
+
+/// L21: opens a WAL segment. One that a writer's client wants to read and that is not here is rebuilt from the log
+/// that the volume holds.
+pub fn open_segment(request: Request, flags: c_int, open: impl Fn(c_int) -> c_int) -> c_int {
+    let fd = open(flags);
+    if fd >= 0 || sys::errno() != libc::ENOENT || flags & libc::O_ACCMODE != libc::O_RDONLY {
+        return fd;
+    }
+    let is_held = serves_a_client() && !replay::follows();
+    match if is_held { driver::tell(&request) } else { Err(libc::ENOENT) } {
+        Ok(()) => open(flags),
+        Err(errno) => {
+            sys::set_errno(errno);
+            -1
+        }
+    }
+}
+
+/// L22: the startup process removes `standby.signal`. Replay has ended and nothing has been vacuumed yet, so this is
+/// when the slots that the daemon has staged are loaded. An error ends the server.
+pub fn promoted(unlink: impl FnOnce() -> c_int) -> c_int {
+    if !replay::in_recovery() || replay::follows() {
+        return unlink();
+    }
+    let is_staged = sys::identity(seam::STAGED_SLOTS).is_ok();
+    let loaded = if is_staged { load() } else { Ok(()) };
+    // The daemon ignores `pg_replslot` while the signal file exists.
+    let unlinked = loaded.and_then(|()| if unlink() == 0 { Ok(()) } else { Err(sys::errno()) });
+    let Err(errno) = unlinked.and_then(|()| driver::tell(&Request::Slots)) else { return 0 };
+    driver::complain(b"sixfold: this replica cannot load the volume's replication slots; a new server will be started\n");
+    sys::set_errno(errno);
+    -1
+}
+
+fn load() -> Result<(), i32> {
+    let pgdata = crate::process::instance().ok_or(libc::EIO)?.pgdata();
+    let pgdata = pgdata.as_c_str().ok_or(libc::ENAMETOOLONG)?;
+    // SAFETY: the signatures are those of `bgwriter.h`, `lwlock.h` and `slot.h`, and the startup process calls each
+    // of these functions in stock PostgreSQL too. It holds no lock here.
+    unsafe {
+        // A restartpoint that began without the slots would remove their snapshots and then invalidate them. After
+        // this one there is no other, because no more checkpoints are replayed.
+        call!(c"RequestCheckpoint"(AT_ONCE_AND_WAIT => c_int));
+        let lock = (*symbol(c"MainLWLockArray")?.cast::<*mut u8>()).add(ALLOCATION_LOCK_AT);
+        call!(c"LWLockAcquire"(lock => *mut u8, EXCLUSIVE => c_int) -> bool);
+        driver::tell(&Request::InstallSlots)?;
+        forget_removed_segments()?;
+        // It loads every slot in `./pg_replslot`, and the replica's own are loaded already.
+        change_directory(seam::STAGED_SLOTS)?;
+        call!(c"StartupReplicationSlots"());
+        change_directory(pgdata)?;
+        call!(c"LWLockRelease"(lock => *mut u8));
+    }
+    Ok(())
+}
+
+fn change_directory(path: &CStr) -> Result<(), i32> {
+    // SAFETY: a terminated path.
+    if unsafe { raw::chdir(path.as_ptr()) } == 0 { Ok(()) } else { Err(sys::errno()) }
+}
+
+/// Resets the number of the last WAL segment removed, as a restart does: WAL senders refuse every segment up to it,
+/// even one that is there again.
+///
+/// The field has no setter. It follows one that has, so it is found by setting that one, and checked with its getter
+/// before and after. `StartupReplicationSlots` then computes the other field again.
+fn forget_removed_segments() -> Result<(), i32> {
+    const MARKER: u64 = u64::from_be_bytes(*b"sixfold!");
+    // SAFETY: the signatures are those of `xlog.h` and `shmem.h`. The structure is aligned and longer than what is
+    // searched. Only the checkpointer writes the field, and it is idle.
+    unsafe {
+        let removed = call!(c"XLogGetLastRemovedSegno"() -> u64);
+        if removed == 0 {
+            return Ok(());
+        }
+        let (size, mut found) = (call!(c"XLOGShmemSize"() -> usize), false);
+        let control = call!(c"ShmemInitStruct"(
+            c"XLOG Ctl".as_ptr() => *const c_char,
+            size => usize,
+            &raw mut found => *mut bool
+        ) -> *mut u64);
+        call!(c"XLogSetReplicationSlotMinimumLSN"(MARKER => u64));
+        let word = |index: usize| control.add(index).read_volatile();
+        let is_field = |index: &usize| word(index - 1) == MARKER && word(*index) == removed;
+        let field = (1..SEARCHED_WORDS).find(is_field).ok_or(libc::ENOTSUP)?;
+        control.add(field).write_volatile(0);
+        match call!(c"XLogGetLastRemovedSegno"() -> u64) {
+            0 => Ok(()),
+            _ => Err(libc::ENOTSUP),
+        }
+    }
+}
