@@ -352,6 +352,16 @@ impl<R: Rules> Recovery<R> {
             }
             return;
         }
+        // Only this recovery may add its epoch to a history, and it has not yet.
+        if report.history.last_epoch() >= self.epoch {
+            let what = format!(
+                "epoch {} was already used, so the control store is out of date; stop the control \
+                 plane and run `sixfold control recover`",
+                self.epoch
+            );
+            self.outcome = Some(Err(RecoveryError::Contradiction { node, group, what }));
+            return;
+        }
         if report.history.last_epoch() > self.newest.last_epoch() {
             self.newest = report.history.clone();
         }

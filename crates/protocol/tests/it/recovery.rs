@@ -224,3 +224,18 @@ fn a_newer_epoch_or_an_unknown_group_ends_the_attempt() {
     let error = lost.outcome().unwrap().unwrap_err();
     assert!(matches!(error, RecoveryError::UnknownGroup { group: TWO, .. }), "{error}");
 }
+
+#[test]
+fn an_epoch_that_was_issued_twice_is_an_error_and_nothing_is_adopted() {
+    let mut recovery = recovery(&[ONE]);
+    commands(&mut recovery);
+    let used = SegmentReport { history: history(&[(1, 0), (5, 100)]), ..report(100) };
+    (0..4).for_each(|index| tell(&mut recovery, index, ONE, used.clone()));
+    for index in 0..4 {
+        let (node, after, base, parts) = (node(index), Lsn(100), Lsn(96), Vec::new());
+        recovery.handle(Event::Tail { node, group: ONE, history: EPOCH, after, base, parts });
+    }
+    let error = recovery.outcome().unwrap().unwrap_err().to_string();
+    assert!(error.contains("sixfold control recover"), "{error}");
+    assert_eq!(commands(&mut recovery), []);
+}
