@@ -12,7 +12,7 @@ use registry::{Client, InstanceRole, ProblemCode, VolumeInfo};
 use seam::{Board, Instance, Mode, SharedBoard};
 use telemetry::{HttpServer, Metrics};
 use types::{Epoch, Timeline};
-use volume::{LogError, find_volume, patiently};
+use volume::{LogError, find_volume_for, patiently};
 
 use crate::bootstrap::checkpoint::StartPoint;
 use crate::bootstrap::create::create_database;
@@ -148,16 +148,21 @@ impl<'a> Daemon<'a> {
     /// The volume; only a writer makes one.
     fn find_volume(&self) -> anyhow::Result<VolumeInfo> {
         let (config, stop) = (self.host.config, &signals::asked_to_stop);
+        let (engine, control) =
+            (registry::EngineVersion::new("postgresql", "15"), &self.host.control);
         if config.role == InstanceRole::Writer {
-            return find_volume(&self.host.control, &config.volume, config.group_bytes, stop);
+            return find_volume_for(&engine, control, &config.volume, config.group_bytes, stop);
         }
         let name = &config.volume;
         let volumes = patiently("look for the volume", stop, || self.host.control.volumes())?;
-        volumes.into_iter().find(|volume| volume.name == *name).with_context(|| {
+        let volume = volumes.into_iter().find(|volume| volume.name == *name).with_context(|| {
             format!(
                 "there is no volume `{name}` to replicate; `sixfold volume list` shows those there are"
             )
-        })
+        })?;
+        let found = patiently("read the volume", stop, || control.volume_with_engine(volume.id))?;
+        engine.check_volume(name, &found.engine).map_err(anyhow::Error::msg)?;
+        Ok(found.volume)
     }
 
     /// Writes the volume until something ends that.

@@ -19,7 +19,7 @@ pub mod write;
 pub use connections::{LinkEvent, Links};
 pub use membership::{addresses, members};
 pub use metrics::LogMetrics;
-pub use open::epoch::{find_volume, open_volume};
+pub use open::epoch::{find_volume, find_volume_for, open_volume};
 pub use open::recover::{Means, Recovered, recover};
 pub use open::retry::patiently;
 pub use read::completeness::{Standing, Standings};

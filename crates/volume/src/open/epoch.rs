@@ -6,7 +6,10 @@
 use anyhow::bail;
 use link::Party;
 use protocol::{Crippled, Timelines};
-use registry::{Client, CreateVolume, CrippledGroup, OpenVolume, ProblemCode, Rescue, VolumeInfo};
+use registry::{
+    Client, CreateVolume, CrippledGroup, EngineVersion, OpenVolume, ProblemCode, Rescue,
+    VolumeInfo, WithEngine,
+};
 use types::{Epoch, NodeId, VolumeId};
 use wire::Speaker;
 
@@ -25,6 +28,26 @@ pub fn find_volume(
 ) -> anyhow::Result<VolumeInfo> {
     let wish = CreateVolume { name: name.to_owned(), group_bytes, limit_bytes: None };
     patiently("find or make the volume", stop, || control.create_volume(&wish))
+}
+
+/// The volume of this name, created for `engine` if there is none.
+///
+/// # Errors
+/// When the control plane refuses, or the volume belongs to another engine or major version.
+pub fn find_volume_for(
+    engine: &EngineVersion,
+    control: &Client,
+    name: &str,
+    group_bytes: Option<u64>,
+    stop: &dyn Fn() -> bool,
+) -> anyhow::Result<VolumeInfo> {
+    let volume = CreateVolume { name: name.to_owned(), group_bytes, limit_bytes: None };
+    let request = WithEngine { volume, engine: engine.clone() };
+    let found = patiently("find or create the volume", stop, || {
+        control.create_volume_with_engine(&request)
+    })?;
+    engine.check_volume(name, &found.engine).map_err(anyhow::Error::msg)?;
+    Ok(found.volume)
 }
 
 /// Raises the epoch and recovers the volume. `expected_epoch` makes it fail when somebody else has

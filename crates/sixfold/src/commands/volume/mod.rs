@@ -60,7 +60,8 @@ fn volumes(client: &Client, name: Option<&str>) -> anyhow::Result<Vec<Volume>> {
     for info in status.volumes.iter().filter(|info| name.is_none_or(|name| info.name == name)) {
         let used = client.volume_use(info.id)?;
         if !used.deleted {
-            found.push(Volume::new(&status, info, &used));
+            let engine = client.volume_with_engine(info.id)?.engine;
+            found.push(Volume::new(&status, info, engine, &used));
         }
     }
     Ok(found)

@@ -3,7 +3,7 @@
 use std::fmt::Write as _;
 
 use input::size;
-use registry::{ControlStatus, InstanceInfo, VolumeInfo, VolumeUse};
+use registry::{ControlStatus, EngineVersion, InstanceInfo, VolumeInfo, VolumeUse};
 use serde::Serialize;
 
 use crate::output::{row, table};
@@ -16,6 +16,9 @@ const SILENT_MS: u64 = 5_000;
 pub(crate) struct Volume {
     pub name: String,
     pub id: String,
+    /// `engine` and `engine_version`.
+    #[serde(flatten)]
+    pub engine: EngineVersion,
     /// `open`, `closed`, `empty` (no database in it yet), `being created` or `deleted`.
     pub state: String,
     /// The instance that writes it.
@@ -64,7 +67,12 @@ pub(crate) struct Deleted {
 }
 
 impl Volume {
-    pub(crate) fn new(status: &ControlStatus, info: &VolumeInfo, used: &VolumeUse) -> Volume {
+    pub(crate) fn new(
+        status: &ControlStatus,
+        info: &VolumeInfo,
+        engine: EngineVersion,
+        used: &VolumeUse,
+    ) -> Volume {
         let mut open = status.instances.iter().filter(|told| has_open(told, info)).peekable();
         let is_open = open.peek().is_some();
         let writer = open.find(|told| info.writer.as_ref() == Some(&told.heartbeat.name));
@@ -72,6 +80,7 @@ impl Volume {
         Volume {
             name: info.name.clone(),
             id: info.id.to_string(),
+            engine,
             state: match (info.groups.is_empty(), is_open, info.initialized) {
                 (true, _, _) => "being created",
                 (_, true, _) => "open",
@@ -165,7 +174,8 @@ pub(crate) fn list(volumes: &[Volume]) -> String {
 pub(crate) fn show(volume: &Volume) -> String {
     let mut out = list(std::slice::from_ref(volume));
     let line = format!(
-        "\nid {}, epoch {}, timeline {}, geometry epoch {}, group size {}\n",
+        "\n{}, id {}, epoch {}, timeline {}, geometry epoch {}, group size {}\n",
+        volume.engine,
         volume.id,
         volume.epoch,
         volume.timeline,
@@ -214,7 +224,7 @@ mod tests {
             (
                 "",
                 "name id state writer epoch timeline geometry_epoch group_bytes limit_bytes \
-                 live_bytes file_bytes log_bytes groups",
+                 engine engine_version live_bytes file_bytes log_bytes groups",
             ),
             ("/groups/0", "id membership_epoch file_bytes log_bytes members"),
             ("/groups/0/members/0", "node file_bytes log_bytes"),
