@@ -23,6 +23,7 @@ pub(crate) fn node(name: &str) -> NodeRecord {
         log_life: 0,
         earlier: Vec::new(),
         duty: Duty::Serving,
+        keeps_metadata: false,
     }
 }
 
@@ -49,6 +50,8 @@ pub(crate) fn volume() -> VolumeRecord {
         groups: vec![group(0)],
         pending: None,
         switch: None,
+        announced: 0,
+        revision: 0,
     }
 }
 

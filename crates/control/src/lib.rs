@@ -6,7 +6,7 @@
 //!
 //! Reading order: [`store`] (the records, and where they are kept), [`policy`] (decisions, pure), [`health`] (what
 //! nodes and instances report), [`service`] (decide, commit, act), [`node_client`] (commands to storage nodes),
-//! [`http`] (the API), [`leader`] (which process serves it), [`metrics`].
+//! [`http`] (the API), [`leader`] (which process serves it), [`metrics`], [`recover`] (rebuilding the store).
 
 #[cfg(test)]
 mod fixtures;
@@ -16,6 +16,7 @@ mod leader;
 mod metrics;
 mod node_client;
 mod policy;
+pub mod recover;
 #[doc(hidden)]
 pub mod scale;
 mod service;

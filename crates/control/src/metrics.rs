@@ -10,6 +10,7 @@ use crate::health::usage::VolumeGauges;
 #[derive(Clone)]
 pub(crate) struct Gauges {
     pub leading: Gauge,
+    pub stale: Gauge,
     pub nodes: Gauge,
     pub volumes: Gauge,
     pub unconfirmed: Gauge,
@@ -31,6 +32,10 @@ impl Gauges {
                 "control_leading",
                 "1 if this control process is the leader; the other control metrics are current \
                  only on the leader",
+            ),
+            stale: metrics.gauge(
+                "control_store_stale",
+                "1 if a storage node knows more than the control store; run `sixfold control recover`",
             ),
             nodes: metrics.gauge("control_nodes", "Registered nodes"),
             volumes: metrics.gauge("control_volumes", "Volumes"),

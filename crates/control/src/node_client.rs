@@ -5,7 +5,7 @@ use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::{Duration, Instant};
 
 use link::{Client, Party};
-use registry::{Member, SegmentPlace};
+use registry::{Member, SegmentPlace, VolumeDescription};
 use types::{
     ClusterId, GroupId, Holder, Incarnation, MembershipEpoch, NodeId, SegmentId, VolumeId,
     WRITE_QUORUM,
@@ -48,6 +48,20 @@ pub trait Nodes: Send + Sync {
         segment: SegmentId,
         by: MembershipEpoch,
     ) -> Result<(), String>;
+
+    /// Has a node store a volume's description; returns once it has, durably.
+    ///
+    /// # Errors
+    /// Why it has not. By default always: the control plane asks only nodes that say they keep metadata.
+    fn describe(
+        &self,
+        _cluster: ClusterId,
+        _to: (NodeId, &str),
+        _timeout: Duration,
+        _volume: &VolumeDescription,
+    ) -> Result<(), String> {
+        Err("these nodes store no volume descriptions".to_owned())
+    }
 }
 
 /// One node is to hold one segment.
@@ -162,6 +176,33 @@ fn collect(answers: &mpsc::Receiver<Result<Confirmed, String>>) -> Vec<Confirmed
     }
 }
 
+/// Has these nodes store a description, all at once. Returns how many have, as soon as that is `needed`.
+pub(crate) fn describe(
+    nodes: &Arc<dyn Nodes>,
+    cluster: ClusterId,
+    to: Vec<(NodeId, String)>,
+    volume: &VolumeDescription,
+    needed: usize,
+) -> usize {
+    let (send, answers) = mpsc::channel();
+    for (node, address) in to {
+        let (nodes, send, volume) = (Arc::clone(nodes), send.clone(), volume.clone());
+        let work = move || match nodes.describe(cluster, (node, &address), ANSWER_TIMEOUT, &volume)
+        {
+            Ok(()) => send.send(()).unwrap_or_default(),
+            // It gets the description with a later heartbeat.
+            Err(reason) => tracing::debug!(%node, reason, "volume description not stored"),
+        };
+        if let Err(error) = std::thread::Builder::new().name("describe".to_owned()).spawn(work) {
+            tracing::error!(%error, "cannot start a thread to contact a node");
+        }
+    }
+    drop(send);
+    let deadline = Instant::now() + ANSWER_TIMEOUT;
+    let next = || answers.recv_timeout(deadline.saturating_duration_since(Instant::now())).ok();
+    std::iter::from_fn(next).take(needed).count()
+}
+
 /// Nodes over the network.
 #[derive(Debug)]
 pub struct LinkNodes;
@@ -187,6 +228,17 @@ impl Nodes for LinkNodes {
     ) -> Result<(), String> {
         let message = Message::DropSegment { segment, membership: by };
         order(cluster, to, timeout, &message).map(drop)
+    }
+
+    fn describe(
+        &self,
+        cluster: ClusterId,
+        to: (NodeId, &str),
+        timeout: Duration,
+        volume: &VolumeDescription,
+    ) -> Result<(), String> {
+        let json = serde_json::to_vec(volume).map_err(|error| error.to_string())?;
+        order(cluster, to, timeout, &Message::DescribeVolume(json.into())).map(drop)
     }
 }
 

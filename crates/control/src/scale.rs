@@ -44,6 +44,7 @@ impl Scale {
                     log_life: 0,
                     earlier: Vec::new(),
                     duty: Duty::Serving,
+                    keeps_metadata: false,
                 };
                 state.apply(Change::Node(node));
             }
@@ -73,6 +74,8 @@ impl Scale {
             groups: (0..groups).map(group).collect(),
             pending: None,
             switch: None,
+            announced: 0,
+            revision: 0,
         };
         state.apply(Change::Volume(volume));
         Scale { state }

@@ -7,7 +7,10 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
-use registry::{Client, NodeRegistered, NodeRegistration, ProblemCode};
+use registry::{
+    Client, NodeHeartbeat, NodeHeartbeatAnswer, NodeMetadata, NodeRegistered, NodeRegistration,
+    ProblemCode,
+};
 
 use crate::net::channels::{LOG_LOOP, Mail, Post};
 use crate::shared::Shared;
@@ -21,7 +24,7 @@ pub(crate) fn run(
     post: &Post,
     client: &Client,
     registration: &NodeRegistration,
-    first: Option<NodeRegistered>,
+    first: Option<NodeHeartbeatAnswer>,
 ) -> anyhow::Result<()> {
     shared.writers.teller_is(thread::current());
     let mut answer = first;
@@ -30,8 +33,23 @@ pub(crate) fn run(
     let mut taken = answer.is_some();
     // What the control plane told last, the number of it, and whether the log loop has yet to hear it.
     let (mut assigned, mut news, mut untold) = (None, None, false);
+    // The first heartbeat leaves at once: no volume is opened until its members have reported their segments.
+    let (mut pause, mut saves) = (Duration::ZERO, true);
     while !shared.stopping() {
-        if let Some(NodeRegistered { news: number, segments, deleted, .. }) = answer.take() {
+        if let Some(NodeHeartbeatAnswer { registered, metadata }) = answer.take() {
+            let NodeRegistered { news: number, segments, deleted, .. } = registered;
+            // Before segments are created or dropped. On a full disk they are dropped all the same.
+            let update = metadata.zip(segments.clone());
+            let update = update.map(|(metadata, segments)| NodeMetadata { segments, ..metadata });
+            let holds = shared.store.usage().iter().map(|usage| usage.segment.volume).collect();
+            let saved = shared.metadata.update(update.as_ref(), &holds);
+            if let (Err(error), true) = (&saved, saves) {
+                tracing::warn!(
+                    error = format!("{error:#}"),
+                    "cannot write the metadata file; will retry"
+                );
+            }
+            saves = saved.is_ok();
             news = Some(number);
             if segments.is_some() && segments != assigned {
                 (assigned, untold) = (segments, true);
@@ -48,7 +66,7 @@ pub(crate) fn run(
                 );
             }
         }
-        rest(shared, INTERVAL);
+        rest(shared, std::mem::replace(&mut pause, INTERVAL));
         if shared.stopping() {
             return Ok(());
         }
@@ -66,7 +84,9 @@ pub(crate) fn run(
             listens,
             ..registration.clone()
         };
-        match client.register_node(&now) {
+        shared.metadata.registers_as(NodeRegistration { log_life, ..registration.clone() });
+        let summary = Some(shared.metadata.summary(&shared.copies()));
+        match client.node_heartbeat(&NodeHeartbeat { node: now, summary }) {
             Ok(registered) => {
                 taken = true;
                 if !reachable {

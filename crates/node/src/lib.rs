@@ -4,12 +4,14 @@
 //! Rules N1 and on: `README.md`.
 //!
 //! Reading order: [`config`], [`node`] (threads), [`start`] (opening the store), [`log`] (the commit
-//! path), [`read`] (page reads), [`net`] (connections), [`repair`], [`maintenance`], [`heartbeat`].
+//! path), [`read`] (page reads), [`net`] (connections), [`repair`], [`maintenance`], [`heartbeat`],
+//! [`metadata`].
 
 mod config;
 mod heartbeat;
 mod log;
 mod maintenance;
+mod metadata;
 mod metrics;
 mod net;
 mod node;

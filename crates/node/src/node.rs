@@ -113,7 +113,7 @@ impl Node {
         };
         let client = Client::new(&config.control);
         let started = start::start(config, disk, engine, addresses, &client, stopping)?;
-        let Started { store, identity, segments, registration, registered } = started;
+        let Started { store, metadata, identity, segments, registration, registered } = started;
         let welcome = Welcome {
             node: identity.node,
             incarnation: identity.incarnation,
@@ -123,7 +123,8 @@ impl Node {
         let (cluster, az_latency) = (identity.cluster, config.az_latency);
         let host = Host { cluster, welcome, az_latency };
         let party = Party { cluster, from, az: Some(config.az), az_latency };
-        let shared = Arc::new(Shared::new(store, host, party, NodeMetrics::new(&metrics)));
+        let shared =
+            Arc::new(Shared::new(store, metadata, host, party, NodeMetrics::new(&metrics)));
         let looked_at = Arc::downgrade(&shared);
         metrics.look_before_render(move || {
             if let Some(shared) = looked_at.upgrade() {

@@ -6,12 +6,13 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, RwLock};
 use std::thread::Thread;
 
 use link::{Host, Party};
-use registry::SegmentUse;
+use registry::{SegmentCopy, SegmentUse};
 use segstore::{Store, Usage};
 use types::{Lsn, SegmentId};
 use wire::{Refusal, SegmentReport};
 
 use crate::log::writers::Writers;
+use crate::metadata::{self, Metadata};
 use crate::metrics::NodeMetrics;
 
 type Accounts = BTreeMap<SegmentId, Arc<Mutex<SegmentReport>>>;
@@ -19,6 +20,7 @@ type Accounts = BTreeMap<SegmentId, Arc<Mutex<SegmentReport>>>;
 /// Shared by all threads of one node.
 pub(crate) struct Shared {
     pub(crate) store: Store,
+    pub(crate) metadata: Metadata,
     pub(crate) host: Host,
     pub(crate) party: Party,
     pub(crate) metrics: NodeMetrics,
@@ -34,11 +36,18 @@ pub(crate) struct Shared {
 }
 
 impl Shared {
-    pub(crate) fn new(store: Store, host: Host, party: Party, metrics: NodeMetrics) -> Shared {
+    pub(crate) fn new(
+        store: Store,
+        metadata: Metadata,
+        host: Host,
+        party: Party,
+        metrics: NodeMetrics,
+    ) -> Shared {
         let (accounts, dropping) = (RwLock::default(), Mutex::default());
         let (scrubber, background, assign_again, stopping) = Default::default();
         Shared {
             store,
+            metadata,
             host,
             party,
             metrics,
@@ -137,6 +146,15 @@ impl Shared {
             full: self.look(usage.segment, |report| report.full).unwrap_or(true),
         };
         self.store.usage().into_iter().map(told).collect()
+    }
+
+    /// The state of every segment, without its members.
+    pub(crate) fn copies(&self) -> Vec<SegmentCopy> {
+        let accounts = self.accounts.read().unwrap_or_else(PoisonError::into_inner);
+        let copy = |(id, account): (&SegmentId, &Arc<Mutex<SegmentReport>>)| {
+            metadata::copy_of(*id, &account.lock().unwrap_or_else(PoisonError::into_inner), None)
+        };
+        accounts.iter().map(copy).collect()
     }
 
     pub(crate) fn report(&self, segment: SegmentId) -> Option<SegmentReport> {

@@ -11,12 +11,13 @@ use std::time::Duration;
 use anyhow::{Context as _, bail};
 use env::{Disk, room};
 use protocol::Segment;
-use registry::{Client, NodeRegistered, NodeRegistration};
+use registry::{Client, NodeHeartbeat, NodeHeartbeatAnswer, NodeRegistration};
 use segstore::{Identity, RestoredSegment, Store, StoreError};
 use types::{ClusterId, Engine, Incarnation};
 use wire::SegmentSpec;
 
 use crate::config::NodeConfig;
+use crate::metadata::Metadata;
 
 const ASK_AGAIN: Duration = Duration::from_millis(300);
 /// A new store takes the room of so many log files: one in use, one ready for when it is full, and
@@ -26,10 +27,11 @@ const FILES_AT_FIRST: u64 = 3;
 /// What a node starts with.
 pub(crate) struct Started {
     pub(crate) store: Store,
+    pub(crate) metadata: Metadata,
     pub(crate) identity: Identity,
     pub(crate) segments: Vec<(SegmentSpec, Segment)>,
     pub(crate) registration: NodeRegistration,
-    pub(crate) registered: Option<NodeRegistered>,
+    pub(crate) registered: Option<NodeHeartbeatAnswer>,
 }
 
 /// Where the node is reached.
@@ -71,7 +73,9 @@ pub(crate) fn start(
         news: None,
         writers: Vec::new(),
     };
-    let registered = introduce(client, &registration, stopping)?;
+    let metadata = Metadata::load(Arc::clone(&disk), &config.data_dir, &registration);
+    let heartbeat = |node| NodeHeartbeat { node, summary: Some(metadata.summary(&[])) };
+    let registered = introduce(client, &heartbeat(registration.clone()), stopping)?;
     let (dir, options) = (&config.data_dir, config.store.clone());
     let (identity, store, restored) = match (found, &registered) {
         (Some(identity), _) => {
@@ -80,7 +84,7 @@ pub(crate) fn start(
                 .with_context(|| format!("cannot open the store in {}", dir.display()))?;
             (identity, store, restored)
         }
-        (None, Some(registered)) => {
+        (None, Some(NodeHeartbeatAnswer { registered, .. })) => {
             let what = format!("node {}", config.name);
             room::require(disk.as_ref(), dir, FILES_AT_FIRST * options.log_file_bytes, &what)?;
             let identity = Identity { cluster: registered.cluster, node: config.name, incarnation };
@@ -90,30 +94,33 @@ pub(crate) fn start(
         }
         (None, None) => bail!("stopped before the first registration with the control plane"),
     };
+    let registration = NodeRegistration { cluster: Some(identity.cluster), ..registration };
     if registered.is_some() {
         // Before anything is acknowledged in this life of the log. Whoever does not answer now is told
         // with the next heartbeat.
         let news = NodeRegistration { log_life: Some(store.life()), ..registration.clone() };
-        if let Err(error) = client.register_node(&news) {
+        metadata.registers_as(news.clone());
+        if let Err(error) = client.node_heartbeat(&heartbeat(news)) {
             tracing::warn!(%error, "cannot report the new log generation to the control plane");
         }
     }
     let segments = restored.into_iter().map(|one| restore(&identity, one)).collect();
-    Ok(Started { store, identity, segments, registration, registered })
+    Ok(Started { store, metadata, identity, segments, registration, registered })
 }
 
 /// Registers; waits for the control plane only when nothing can be done without it.
 fn introduce(
     client: &Client,
-    registration: &NodeRegistration,
+    heartbeat: &NodeHeartbeat,
     stopping: &dyn Fn() -> bool,
-) -> anyhow::Result<Option<NodeRegistered>> {
+) -> anyhow::Result<Option<NodeHeartbeatAnswer>> {
+    let registration = &heartbeat.node;
     let mut told = false;
     while !stopping() {
-        match client.register_node(registration) {
-            Ok(registered) => {
-                check_cluster(registration.cluster, registered.cluster)?;
-                return Ok(Some(registered));
+        match client.node_heartbeat(heartbeat) {
+            Ok(answer) => {
+                check_cluster(registration.cluster, answer.registered.cluster)?;
+                return Ok(Some(answer));
             }
             Err(error) if !error.is_temporary() => {
                 return Err(error).context("the control plane rejected this node");

@@ -15,6 +15,7 @@ use crate::endpoints::Endpoints;
 use crate::engine::WithEngine;
 use crate::error::{Error, NotLeader, Problem, ProblemCode};
 use crate::failover::{SwitchBegun, SwitchOver};
+use crate::metadata::{NodeHeartbeat, NodeHeartbeatAnswer};
 use crate::{
     AddGroup, ControlStatus, CreateVolume, DeleteVolume, Duty, GroupAdded, HeartbeatAnswer,
     InstanceHeartbeat, LimitVolume, NodeInfo, NodeRegistered, NodeRegistration, OpenVolume, Rescue,
@@ -81,6 +82,14 @@ impl Client {
     /// `Mismatch` when the name, zone or disk belongs elsewhere.
     pub fn register_node(&self, node: &NodeRegistration) -> Result<NodeRegistered, Error> {
         self.send("/nodes", node, BEAT_TIMEOUT)
+    }
+
+    /// [`Client::register_node`] for a node that keeps metadata.
+    ///
+    /// # Errors
+    /// The same; `Internal` when the node knows more than the control store.
+    pub fn node_heartbeat(&self, heartbeat: &NodeHeartbeat) -> Result<NodeHeartbeatAnswer, Error> {
+        self.send("/nodes", heartbeat, BEAT_TIMEOUT)
     }
 
     /// Says what a node is for: its segments stay, move away, or are rebuilt elsewhere.

@@ -48,7 +48,7 @@ pub enum ProblemCode {
     TooFewNodes,
     /// Another control process leads, or will: ask that one ([`NotLeader::leader`]), or again later.
     NotLeader,
-    /// The control plane's own trouble (its store): look at its log.
+    /// The control plane's own trouble (its store has failed, or is stale): look at the message and its log.
     Internal,
 }
 

@@ -5,7 +5,7 @@
 //! readers ignore what they do not know.
 //!
 //! Reading order: [`text`] (how identities become JSON); one module per resource: `nodes`, `groups`, `volumes`,
-//! `engine`, `instances`, `failover`, `endpoints`, `status`, `check` (served by the nodes themselves); [`error`] (what a caller
+//! `engine`, `instances`, `failover`, `metadata`, `endpoints`, `status`, `check` (served by the nodes themselves); [`error`] (what a caller
 //! does next), [`client`].
 
 mod check;
@@ -16,6 +16,7 @@ mod error;
 mod failover;
 mod groups;
 mod instances;
+mod metadata;
 mod nodes;
 mod status;
 pub mod text;
@@ -29,6 +30,7 @@ pub use error::{Error, NotLeader, Problem, ProblemCode};
 pub use failover::*;
 pub use groups::*;
 pub use instances::*;
+pub use metadata::*;
 pub use nodes::*;
 pub use status::*;
 pub use volumes::*;

@@ -94,7 +94,8 @@ impl Follower {
                 let volumes = self.control.volumes()?;
                 let Some(found) = volumes.iter().find(|volume| volume.name == self.volume) else {
                     std::thread::sleep(ASK_AGAIN_AFTER);
-                    return Ok(Endpoints::default());
+                    // A control store that was lost does not know the volume; its servers still run.
+                    return Ok(self.heard.clone());
                 };
                 self.heard = Endpoints::default();
                 *self.id.insert(found.id)
@@ -110,6 +111,9 @@ impl Follower {
                 // Another may be made under its name.
                 if matches!(error.code(), Some(ProblemCode::Deleted | ProblemCode::NotFound)) {
                     self.id = None;
+                }
+                if error.code() == Some(ProblemCode::Deleted) {
+                    self.heard = Endpoints::default();
                 }
                 Err(error)
             }

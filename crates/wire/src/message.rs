@@ -374,6 +374,12 @@ pub enum Message {
     ListSegments,
     /// The segments of this node.
     Segments(Vec<(SegmentId, SegmentReport)>),
+    /// What does this node know of its cluster? Answered by `Inventory`.
+    AskInventory,
+    /// The node's segments and its copy of control metadata, as JSON (`registry::Inventory`).
+    Inventory(Bytes),
+    /// Store this description of a volume, JSON (`registry::VolumeDescription`); answered by `Done`.
+    DescribeVolume(Bytes),
     /// Done, durably.
     Done,
     /// Not done.

@@ -141,8 +141,9 @@ wire_variants!(Message, "message kind",
         42 DropSegment { segment, membership },
         43 AskStanding { segment },
     }
-    { 16 Append, 29 Chunk, 31 Pages, 33 Versions, 36 CreateSegment, 39 Segments, 41 Refused, }
-    { 38 ListSegments, 40 Done, }
+    { 16 Append, 29 Chunk, 31 Pages, 33 Versions, 36 CreateSegment, 39 Segments, 41 Refused,
+      45 Inventory, 46 DescribeVolume, }
+    { 38 ListSegments, 40 Done, 44 AskInventory, }
 );
 
 /// Kind of a frame whose payload is exactly one encoded batch, which carries its own checksums.

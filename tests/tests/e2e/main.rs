@@ -5,6 +5,7 @@ mod clocks;
 mod commits;
 mod conflicts;
 mod control_plane;
+mod control_recovery;
 mod copies;
 mod corruption;
 mod crashes;

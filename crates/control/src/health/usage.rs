@@ -45,6 +45,11 @@ impl Accounts {
         self.held.insert(node, holds.to_vec());
     }
 
+    /// Whether the node has listed its segments in this term.
+    pub(crate) fn has_reported(&self, node: NodeId) -> bool {
+        self.held.contains_key(&node)
+    }
+
     /// Whether a node's copy of a group votes and serves, as it last said.
     pub(crate) fn is_whole(&self, volume: VolumeId, group: u32, node: NodeId) -> Option<bool> {
         let mut held = self.held.get(&node)?.iter();

@@ -11,7 +11,7 @@ use axum::routing::{get, post};
 use axum::{Json, Router};
 use registry::{
     AddGroup, CreateVolume, DeleteVolume, HeartbeatAnswer, InstanceHeartbeat, LimitVolume,
-    NodeRegistration, OpenVolume, Order, Problem, ProblemCode, Rescue, SetDuty, SwitchOver,
+    NodeHeartbeat, OpenVolume, Order, Problem, ProblemCode, Rescue, SetDuty, SwitchOver,
     WithEngine, WriterReady,
 };
 use serde::{Deserialize, Serialize};
@@ -57,8 +57,12 @@ pub(crate) fn routes(service: Arc<Service>) -> Router {
         .with_state(service)
 }
 
-async fn register(State(service): Shared, body: Body<NodeRegistration>) -> Response {
-    with_body(service, body, |service, node| service.register(&node)).await
+async fn register(State(service): Shared, body: Body<NodeHeartbeat>) -> Response {
+    let Ok(JsonBody(beat)) = body else { return with_body(service, body, |_, _| Ok(())).await };
+    // Heard while the store is stale, too: the heartbeat is what shows that.
+    let register = move |service: &Service| service.register(&beat.node, beat.summary.as_ref());
+    let answer = spawn(&service, register).await;
+    respond(&service, answer)
 }
 
 async fn duty(State(service): Shared, Path(name): Path<String>, body: Body<SetDuty>) -> Response {
@@ -258,7 +262,16 @@ where
     respond(&service, outcome)
 }
 
+/// Runs an operation where it may block, unless the store is stale.
 async fn blocking<A, F>(service: &Arc<Service>, operation: F) -> Result<A, Problem>
+where
+    A: Send + 'static,
+    F: FnOnce(&Service) -> Result<A, Problem> + Send + 'static,
+{
+    spawn(service, |service| service.check_store().and_then(|()| operation(service))).await
+}
+
+async fn spawn<A, F>(service: &Arc<Service>, operation: F) -> Result<A, Problem>
 where
     A: Send + 'static,
     F: FnOnce(&Service) -> Result<A, Problem> + Send + 'static,

@@ -21,19 +21,22 @@ pub(crate) fn problem(code: ProblemCode, message: impl Into<String>) -> Problem 
 pub(crate) fn register(
     state: &State,
     node: &NodeRegistration,
+    keeps_metadata: bool,
     lives: bool,
 ) -> Result<Vec<Change>, Problem> {
     if let Some(theirs) = node.cluster.filter(|theirs| *theirs != state.cluster) {
         return Err(problem(
             ProblemCode::Mismatch,
             format!(
-                "node {}'s disk belongs to cluster {theirs}, but this is cluster {}; point \
-                 --control at its own control plane, or wipe its directory",
+                "node {}'s disk belongs to cluster {theirs}, but this is cluster {}; point --control \
+                 at its own control plane. If that cluster's control store is lost, stop this control \
+                 plane and run `sixfold control recover`. Wipe the node only if its data is not needed",
                 node.name, state.cluster
             ),
         ));
     }
     let known = state.nodes.get(&node.name);
+    let known = known.filter(|known| known.incarnation != NodeRecord::UNKNOWN_DISK);
     if let Some(known) = known.filter(|known| known.az != node.az) {
         return Err(problem(
             ProblemCode::Mismatch,
@@ -98,7 +101,8 @@ pub(crate) fn register(
         incarnation: node.incarnation,
         pid: node.pid,
         earlier,
-        duty: known.map_or(Duty::Serving, |known| known.duty),
+        duty: state.nodes.get(&node.name).map_or(Duty::Serving, |known| known.duty),
+        keeps_metadata,
     };
     if known == Some(&record) {
         return Ok(Vec::new());
@@ -151,8 +155,7 @@ pub(crate) fn segment_place(
         membership_epoch: group.membership_epoch,
         members: group.members.iter().filter_map(|member| shown(state, member)).collect(),
         joining: joining(state, group),
-        // Who was given a place later has to copy what the group holds by then.
-        fresh: node.incarnation == member.assigned && member.since == registry::first_members(),
+        fresh: member.is_fresh_on(node),
     })
 }
 
@@ -223,12 +226,7 @@ pub(crate) fn create(
     if let Some(existing) = state.volumes.values().find(|volume| volume.name == wish.name) {
         return Ok((existing.id, None));
     }
-    let allowed = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-';
-    if wish.name.is_empty() || wish.name.len() > 63 || !wish.name.chars().all(allowed) {
-        let rule = "1 to 63 lower-case letters, digits or hyphens";
-        let message = format!("`{}` is not a valid volume name; use {rule}", wish.name);
-        return Err(problem(ProblemCode::Invalid, message));
-    }
+    check_name(&wish.name)?;
     let group_bytes = wish.group_bytes.unwrap_or(GROUP_BYTES_DEFAULT);
     if group_bytes < GROUP_BYTES_MIN {
         let message =
@@ -254,8 +252,21 @@ pub(crate) fn create(
         groups: Vec::new(),
         pending: Some(new_group(state, 0, alive)?),
         switch: None,
+        announced: 0,
+        revision: 0,
     };
     Ok((new_id, Some(Change::Volume(volume))))
+}
+
+/// Checks a volume's name.
+pub(crate) fn check_name(name: &str) -> Result<(), Problem> {
+    let allowed = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-';
+    if name.is_empty() || name.len() > 63 || !name.chars().all(allowed) {
+        let rule = "1 to 63 lower-case letters, digits or hyphens";
+        let message = format!("`{}` is not a valid volume name; use {rule}", name);
+        return Err(problem(ProblemCode::Invalid, message));
+    }
+    Ok(())
 }
 
 /// A group assigned to six nodes in their present lives.
@@ -318,6 +329,7 @@ pub(crate) fn ready(
     check_epoch(&volume, report.epoch)?;
     volume.timeline = report.timeline;
     volume.initialized |= initialized;
+    volume.revision += 1;
     Ok(Change::Volume(volume))
 }
 
@@ -380,6 +392,15 @@ pub(crate) fn confirm(
     Ok((volume != *known).then_some(Change::Volume(volume)))
 }
 
+/// Marks the pending group as announced, once a write quorum holds it. No change when none is pending.
+pub(crate) fn announce_group(state: &State, id: VolumeId) -> Result<Option<Change>, Problem> {
+    let mut volume = find(state, id)?.clone();
+    let Some(pending) = &volume.pending else { return Ok(None) };
+    check_held(&volume.name, pending)?;
+    volume.announced = pending.id + 1;
+    Ok(Some(Change::Volume(volume)))
+}
+
 /// Lets the pending group join once a write quorum holds it in the life it was assigned to.
 /// `wish` is checked again: the writer may have been fenced while the nodes were asked.
 pub(crate) fn join_group(
@@ -393,19 +414,24 @@ pub(crate) fn join_group(
         check_geometry(&volume, wish.expected_geometry)?;
     }
     let Some(pending) = volume.pending.take() else { return Ok(None) };
+    check_held(&volume.name, &pending)?;
+    volume.groups.push(pending);
+    volume.geometry_epoch += 1;
+    Ok(Some(Change::Volume(volume)))
+}
+
+fn check_held(volume: &str, pending: &GroupRecord) -> Result<(), Problem> {
     let held = pending.members.iter().filter(|member| member.created == Some(member.assigned));
     let held = held.count();
     if held < WRITE_QUORUM {
         let message = format!(
             "too few nodes: {held} of 6 store group {} of volume {}, {WRITE_QUORUM} are needed; \
              start more nodes and retry",
-            pending.id, volume.name
+            pending.id, volume
         );
         return Err(problem(ProblemCode::TooFewNodes, message));
     }
-    volume.groups.push(pending);
-    volume.geometry_epoch += 1;
-    Ok(Some(Change::Volume(volume)))
+    Ok(())
 }
 
 /// Members that have not confirmed their segment in their present life: to be asked (again).

@@ -1,7 +1,7 @@
 //! The control plane's decisions. Pure: the records and a request in, the changes and the answer out (rule C2).
 //!
 //! Reading order: [`decide`] (nodes, volumes, epochs, groups), [`placement`], [`volumes`] (limits and deletion),
-//! [`replace`] (members), [`failover`], [`replicas`], [`endpoints`], [`idle_repair`].
+//! [`replace`] (members), [`failover`], [`replicas`], [`endpoints`], [`idle_repair`], [`staleness`].
 
 pub(crate) mod decide;
 pub(crate) mod endpoints;
@@ -10,4 +10,5 @@ pub(crate) mod idle_repair;
 mod placement;
 pub(crate) mod replace;
 pub(crate) mod replicas;
+pub(crate) mod staleness;
 pub(crate) mod volumes;

@@ -11,7 +11,7 @@ use registry::{EngineVersion, Problem, ProblemCode, SegmentUse};
 use types::VolumeId;
 
 use crate::policy::decide::{find, problem};
-use crate::store::state::{Change, DeletedRecord, State};
+use crate::store::state::{Change, DeletedRecord, State, VolumeRecord};
 
 /// Smallest limit: an empty database takes half of it.
 const LIMIT_BYTES_MIN: u64 = 64 << 20;
@@ -57,9 +57,11 @@ pub(crate) fn limit(
 ) -> Result<Vec<Change>, Problem> {
     check_limit(limit_bytes)?;
     let known = find(state, id)?;
-    let mut volume = known.clone();
-    volume.limit_bytes = limit_bytes;
-    Ok(if volume == *known { Vec::new() } else { vec![Change::Volume(volume)] })
+    if known.limit_bytes == limit_bytes {
+        return Ok(Vec::new());
+    }
+    let revision = known.revision + 1;
+    Ok(vec![Change::Volume(VolumeRecord { limit_bytes, revision, ..known.clone() })])
 }
 
 /// Deletes a volume; nothing to do when it was deleted before.
@@ -89,6 +91,7 @@ pub(crate) fn delete(
         id,
         name: volume.name.clone(),
         nodes: nodes.into_iter().collect(),
+        epoch: Some(volume.epoch),
     })])
 }
 

@@ -237,9 +237,9 @@ impl World {
         self.run(Service::watch_once);
         for name in NODES {
             let cluster = self.cluster;
-            let told = self.run(|service| service.register(&registration(name, cluster)));
+            let told = self.run(|service| service.register(&registration(name, cluster), None));
             let Some(told) = told else { return };
-            let told = told.expect("of this cluster").cluster;
+            let told = told.expect("of this cluster").registered.cluster;
             assert_eq!(*self.cluster.get_or_insert(told), told, "the cluster is another one");
         }
         // The writer first: what replicas need is kept before they have said so.

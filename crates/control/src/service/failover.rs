@@ -52,7 +52,12 @@ impl Service {
 
     pub(crate) fn heartbeat(&self, beat: InstanceHeartbeat) -> Result<HeartbeatAnswer, Problem> {
         let mut inner = self.lock();
-        let epoch = decide::find(&inner.state, beat.volume)?.epoch;
+        let volume = decide::find(&inner.state, beat.volume)?;
+        let epoch = volume.epoch;
+        if beat.epoch > epoch {
+            // The store may be stale, and an answer would extend this writer's lease.
+            inner.verification.check(volume)?;
+        }
         // Nobody writes in epoch 0, which every instance names when it introduces itself.
         if epoch > 0 && beat.epoch == epoch && beat.role == InstanceRole::Writer {
             // Whoever writes has its name, also when another was heard first after a start of this process.
@@ -82,6 +87,9 @@ impl Service {
         epoch: u64,
         filled: &[Filled],
     ) -> Result<(), Problem> {
+        if !inner.is_current(volume) {
+            return Ok(()); // The writer reports them again.
+        }
         let (change, took) = replace::finish(&inner.state, volume, epoch, filled)?;
         inner.commit(change.into_iter().collect())?;
         self.gauges.replaced.inc_by(took.len() as u64);
@@ -97,7 +105,7 @@ impl Service {
         let inner = &mut *inner;
         inner.heartbeats.tick(Instant::now());
         let (mut orders, mut changes) = (BTreeMap::new(), Vec::new());
-        for volume in inner.state.volumes.values() {
+        for volume in inner.state.volumes.values().filter(|volume| inner.is_current(volume.id)) {
             match failover::decide(&inner.scene(volume)) {
                 Step::Rest => {}
                 Step::Tell { to, order, why } => {
@@ -137,7 +145,7 @@ impl Service {
         wish: &SwitchOver,
     ) -> Result<SwitchBegun, Problem> {
         loop {
-            let mut inner = self.lock();
+            let mut inner = self.lock_current(id)?;
             inner.heartbeats.tick(Instant::now());
             let (decided, may_change) = {
                 let scene = inner.scene(decide::find(&inner.state, id)?);

@@ -46,7 +46,9 @@ impl Service {
         let mut inner = self.lock();
         let is_in_need = |volume: &&VolumeRecord| {
             let scene = inner.scene(volume);
-            idle_repair::is_closed(&scene, inner.replace_after) && inner.lacks(&scene)
+            inner.is_current(volume.id)
+                && idle_repair::is_closed(&scene, inner.replace_after)
+                && inner.lacks(&scene)
         };
         let (last, volumes) = (inner.tended, &inner.state.volumes);
         let later = volumes.range((Excluded(last), Unbounded)).chain(volumes.range(..=last));

@@ -5,6 +5,7 @@ mod idle_repair;
 mod nodes;
 mod replicas;
 mod segments;
+mod staleness;
 mod threads;
 mod volumes;
 
@@ -25,15 +26,14 @@ use crate::node_client::Nodes;
 use crate::policy::decide;
 use crate::policy::idle_repair::Caretaker;
 use crate::policy::replace::{self, Health};
+use crate::policy::staleness::Verification;
 use crate::store::state::{Change, GroupRecord, State};
-use crate::store::{Store, random_id};
+use crate::store::{CHANGES_AT_ONCE, Store, random_id};
 
 /// A node not heard for this long is placed last.
 const SILENT_AFTER: Duration = Duration::from_secs(10);
 /// Nodes that live are heard within this time of a start.
 const HEARD_WITHIN: Duration = Duration::from_secs(3);
-/// Volumes whose members change in one step of the store: etcd takes 128 records and 1.5 MiB.
-const CHANGES_AT_ONCE: usize = 16;
 
 /// The control plane's operations.
 pub struct Service {
@@ -72,6 +72,9 @@ struct Inner {
     heartbeats: Heartbeats,
     /// The closed volume that was cared for last.
     tended: VolumeId,
+    /// Which volumes the nodes have confirmed in this term.
+    verification: Verification,
+    stale: Option<staleness::Stale>,
 }
 
 impl std::fmt::Debug for Service {
@@ -86,6 +89,7 @@ impl Inner {
         if changes.is_empty() {
             return Ok(());
         }
+        self.check_store()?;
         self.store.commit(&changes)?;
         let news = changes.iter().any(|change| self.state.is_news(change));
         changes.into_iter().for_each(|change| self.state.apply(change));
@@ -129,10 +133,13 @@ impl Inner {
         }
         let now = Instant::now();
         let found = |volume, node| self.findings.of(volume, node, now);
-        let changes = {
+        let mut changes = {
             let health = self.health();
             replace::plan(&self.state, &replace::Nodes { health: &health, found: &found })
         };
+        changes.retain(
+            |change| matches!(change, Change::Volume(volume) if self.is_current(volume.id)),
+        );
         for change in &changes {
             if let Change::Volume(volume) = change {
                 let joint = |group: &GroupRecord| {
@@ -165,6 +172,8 @@ impl Service {
         let state = store.load()?;
         let inner = Inner {
             store,
+            verification: Verification::new(&state),
+            stale: None,
             state,
             news: random_id()? as u64,
             heard: BTreeMap::new(),
@@ -202,6 +211,7 @@ impl Service {
     ) -> Result<T, Problem> {
         loop {
             let mut inner = self.lock();
+            inner.check_store()?;
             let decided = decide(&inner);
             let rests_on_nodes = match &decided {
                 Ok((_, change)) => change.is_some(),
@@ -219,6 +229,7 @@ impl Service {
 
     fn measure(&self, inner: &Inner) {
         let count = |n: usize| i64::try_from(n).unwrap_or(i64::MAX);
+        self.gauges.stale.set(i64::from(inner.check_store().is_err()));
         self.gauges.nodes.set(count(inner.state.nodes.len()));
         self.gauges.volumes.set(count(inner.state.volumes.len()));
         self.gauges.unconfirmed.set(count(decide::unconfirmed(&inner.state).len()));

@@ -2,13 +2,16 @@
 
 use std::time::Instant;
 
-use registry::{Duty, NodeInfo, NodeRegistered, NodeRegistration, Problem, ProblemCode, Topology};
+use registry::{
+    Duty, MetadataSummary, NodeHeartbeatAnswer, NodeInfo, NodeRegistered, NodeRegistration,
+    Problem, ProblemCode, Topology,
+};
 use types::NodeId;
 
 use super::{HEARD_WITHIN, Inner, Service};
 use crate::health::usage::milliseconds;
 use crate::policy::decide::{self, problem};
-use crate::policy::{replace, volumes};
+use crate::policy::{replace, staleness, volumes};
 use crate::store::state::{Loads, NodeRecord, VolumeRecord};
 
 impl Inner {
@@ -45,11 +48,19 @@ impl Inner {
 }
 
 impl Service {
-    pub(crate) fn register(&self, node: &NodeRegistration) -> Result<NodeRegistered, Problem> {
+    pub(crate) fn register(
+        &self,
+        node: &NodeRegistration,
+        summary: Option<&MetadataSummary>,
+    ) -> Result<NodeHeartbeatAnswer, Problem> {
         let mut inner = self.lock();
+        if let Some(summary) = summary {
+            inner.compare(node, summary);
+        }
+        inner.check_store()?;
         let heard = inner.heard.get(&node.name);
         let lives = heard.is_some_and(|heard| heard.elapsed() < HEARD_WITHIN);
-        let changes = decide::register(&inner.state, node, lives)?;
+        let changes = decide::register(&inner.state, node, summary.is_some(), lives)?;
         // A node tells of each new file of its log, too.
         let is_other = |known: &NodeRecord| known.pid != node.pid || known.address != node.address;
         let has_started = inner.state.nodes.get(&node.name).is_none_or(is_other);
@@ -63,21 +74,36 @@ impl Service {
         if has_started {
             self.measure(&inner);
         }
-        let (cluster, news) = (inner.state.cluster, inner.news);
-        let segments = || decide::segments(&inner.state, node.name);
-        let segments = (node.news != Some(news)).then(segments);
         let holds = node.holds.as_deref().unwrap_or_default();
         let deleted = volumes::to_drop(&inner.state, holds);
         if node.holds.is_some() {
             inner.accounts.note_held(node.name, holds);
         }
-        Ok(NodeRegistered { cluster, news, segments, deleted })
+        inner.verify(false);
+        let (cluster, news) = (inner.state.cluster, inner.news);
+        let segments = (node.news != Some(news)).then(|| {
+            let mut segments = decide::segments(&inner.state, node.name);
+            // A stale record would have a replaced member create an empty segment that votes.
+            segments.retain(|place| summary.is_none() || inner.is_current(place.volume));
+            segments
+        });
+        let metadata = summary.and(segments.as_deref()).map(|segments| {
+            let held = holds.iter().map(|one| one.volume).collect();
+            staleness::metadata(&inner.state, node.name, segments, &held)
+        });
+        Ok(NodeHeartbeatAnswer {
+            registered: NodeRegistered { cluster, news, segments, deleted },
+            metadata,
+        })
     }
 
     /// Whether at least half of the nodes are heard that hold something. Others may have been switched off for good:
     /// nobody would hear them.
     pub(crate) fn hears_most(&self) -> bool {
         let inner = self.lock();
+        if inner.check_store().is_err() {
+            return true; // Heartbeats are refused, and another leader would have to find that out again.
+        }
         let loads = inner.state.loads();
         let holds = |node: &NodeRecord| loads.is_empty() || loads.contains_key(&node.name);
         let nodes = inner.state.nodes.values();

@@ -19,7 +19,7 @@ impl Service {
     pub(super) fn create_segments(&self, id: VolumeId) {
         let (cluster, orders) = {
             let inner = self.lock();
-            let volume = inner.state.volumes.get(&id);
+            let volume = inner.state.volumes.get(&id).filter(|_| inner.is_current(id));
             let Some(group) = volume.and_then(|volume| volume.pending.as_ref()) else { return };
             (inner.state.cluster, node_client::orders(&inner.state, id, group))
         };
@@ -54,7 +54,8 @@ impl Service {
             self.gauges.of_volumes.show(&inner.state, &inner.accounts, instances);
             let alive = inner.alive();
             let missing = decide::unconfirmed(&inner.state).into_iter();
-            let orders = missing.filter(|(_, _, node)| alive(*node));
+            let orders =
+                missing.filter(|(volume, _, node)| alive(*node) && inner.is_current(*volume));
             (inner.state.cluster, node_client::orders_for(&inner.state, orders))
         };
         // One that does not answer is asked for nothing more this time: others are waiting.
@@ -84,7 +85,11 @@ impl Service {
                 let node = inner.state.nodes.get(&former.node).filter(|node| alive(node.name))?;
                 Some((volume, group, former, node.address.clone()))
             };
-            replace::forgets(&inner.state).into_iter().filter_map(order).collect()
+            replace::forgets(&inner.state)
+                .into_iter()
+                .filter(|(volume, ..)| inner.is_current(*volume))
+                .filter_map(order)
+                .collect()
         };
         for (volume, group, former, address) in orders {
             if dumb.contains(&former.node) {

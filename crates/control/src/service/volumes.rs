@@ -68,7 +68,12 @@ impl Service {
         let id = self.place(|inner| {
             decide::create(&inner.state, wish, engine, VolumeId(random), inner.fit())
         })?;
-        self.create_segments(id);
+        let is_new = decide::find(&self.lock().state, id)?.groups.is_empty();
+        if is_new {
+            drop(self.lock_current(id)?);
+            self.create_segments(id);
+            self.announce_group(id)?;
+        }
         let mut inner = self.lock();
         if decide::find(&inner.state, id)?.groups.is_empty() {
             let change = decide::join_group(&inner.state, id, None)?;
@@ -80,7 +85,7 @@ impl Service {
     }
 
     pub(crate) fn open(&self, id: VolumeId, wish: &OpenVolume) -> Result<VolumeInfo, Problem> {
-        let mut inner = self.lock();
+        let mut inner = self.lock_current(id)?;
         let change = decide::open(&inner.state, id, wish)?;
         inner.commit(vec![change])?;
         self.gauges.opens.inc();
@@ -103,7 +108,7 @@ impl Service {
         report: &WriterReady,
         initialized: bool,
     ) -> Result<VolumeInfo, Problem> {
-        let mut inner = self.lock();
+        let mut inner = self.lock_current(id)?;
         let change = decide::ready(&inner.state, id, report, initialized)?;
         inner.commit(vec![change])?;
         if initialized {
@@ -114,8 +119,10 @@ impl Service {
     }
 
     pub(crate) fn add_group(&self, id: VolumeId, wish: &AddGroup) -> Result<GroupAdded, Problem> {
+        drop(self.lock_current(id)?);
         self.place(|inner| Ok(((), decide::assign_group(&inner.state, id, wish, inner.fit())?)))?;
         self.create_segments(id);
+        self.announce_group(id)?;
         let mut inner = self.lock();
         let change = decide::join_group(&inner.state, id, Some(wish))?;
         inner.commit(change.into_iter().collect())?;
@@ -172,7 +179,7 @@ impl Service {
     }
 
     pub(crate) fn rescue(&self, id: VolumeId, wish: &Rescue) -> Result<Rescued, Problem> {
-        let mut inner = self.lock();
+        let mut inner = self.lock_current(id)?;
         let (change, places) = replace::rescue(&inner.state, id, wish, &inner.health())?;
         inner.commit(change.into_iter().collect())?;
         if places > 0 {

@@ -59,12 +59,12 @@ impl Home {
         match (self.cluster(file)?, found) {
             (Some(ours), Some(found)) if ours != found => bail!(
                 "{place} holds the records of cluster {found}, but {} belongs to cluster {ours}; \
-                 correct --etcd-prefix or --dir",
+                 correct --etcd-prefix or --dir, or remove that file if the store was just recovered",
                 file.display()
             ),
             (Some(ours), None) => bail!(
-                "{place} holds no records, but {} belongs to cluster {ours}; correct \
-                 --etcd-prefix, restore etcd, or start a new cluster with another --dir",
+                "{place} holds no records, but {} belongs to cluster {ours}; correct --etcd-prefix or, \
+                 if etcd has lost its data, run `sixfold control recover`",
                 file.display()
             ),
             (None, Some(found)) => {

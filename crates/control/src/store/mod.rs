@@ -9,7 +9,7 @@ use std::fs;
 use std::io::Read as _;
 use std::sync::Arc;
 
-use anyhow::{Context as _, anyhow};
+use anyhow::{Context as _, anyhow, ensure};
 use registry::{Problem, ProblemCode};
 use serde::Serialize;
 use types::ClusterId;
@@ -25,6 +25,10 @@ const FORMAT_PATH: &str = "meta/format";
 const CLUSTER_PATH: &str = "meta/cluster";
 /// Written with every change.
 const LAST_PATH: &str = "meta/last";
+/// Exists while `sixfold control recover` replaces the records.
+const RECOVERING_PATH: &str = "meta/recovering";
+/// Records written in one step: etcd takes 128 operations and 1.5 MiB.
+pub(crate) const CHANGES_AT_ONCE: usize = 16;
 
 /// The records, to be changed by the leader of one term.
 pub(crate) struct Store {
@@ -64,6 +68,26 @@ pub(crate) fn owner(meta: &dyn MetaStore) -> Result<Option<ClusterId>, MetaError
     }
 }
 
+/// Reads every record.
+pub(crate) fn load(meta: &dyn MetaStore) -> anyhow::Result<State> {
+    let found = meta.read("")?.records;
+    let mut state = State::default();
+    for (path, record) in &found {
+        let (path, value) = (path.as_str(), record.value.as_str());
+        let read = match path.split_once('/') {
+            Some(("nodes", _)) => serde_json::from_str(value).map(Change::Node),
+            Some(("volumes", _)) => serde_json::from_str(value).map(Change::Volume),
+            Some(("deleted", _)) => serde_json::from_str(value).map(Change::Deleted),
+            _ => continue,
+        };
+        let what = || format!("cannot read `{path}` of {}", meta.place());
+        state.apply(read.with_context(what)?);
+    }
+    let cluster = found.get(CLUSTER_PATH).context("the control store has no cluster id")?;
+    state.cluster = cluster.value.parse()?;
+    Ok(state)
+}
+
 impl Store {
     /// The records, made with a new cluster identity when there are none.
     pub fn open(meta: Arc<dyn MetaStore>, seat: Arc<Seat>) -> anyhow::Result<Store> {
@@ -83,22 +107,45 @@ impl Store {
 
     /// Reads everything.
     pub fn load(&self) -> anyhow::Result<State> {
-        let found = self.meta.read("")?.records;
-        let mut state = State::default();
-        for (path, record) in &found {
-            let (path, value) = (path.as_str(), record.value.as_str());
-            let read = match path.split_once('/') {
-                Some(("nodes", _)) => serde_json::from_str(value).map(Change::Node),
-                Some(("volumes", _)) => serde_json::from_str(value).map(Change::Volume),
-                Some(("deleted", _)) => serde_json::from_str(value).map(Change::Deleted),
-                _ => continue,
-            };
-            let what = || format!("cannot read `{path}` of {}", self.meta.place());
-            state.apply(read.with_context(what)?);
+        ensure!(
+            self.meta.read(RECOVERING_PATH)?.records.is_empty(),
+            "{}: a recovery of this store was interrupted; run `sixfold control recover` again",
+            self.meta.place()
+        );
+        load(&*self.meta)
+    }
+
+    /// Replaces every record. That takes several steps; until the last, [`Store::load`] refuses the store.
+    pub fn replace(meta: Arc<dyn MetaStore>, seat: Arc<Seat>, state: &State) -> anyhow::Result<()> {
+        let store = Store { meta, seat, last: 0 };
+        let held = [store.seat.held()];
+        let done = |written: Option<u64>| written.context("the leader lease expired");
+        let begin = [
+            Write::put(RECOVERING_PATH, String::new()),
+            Write::put(FORMAT_PATH, FORMAT.to_owned()),
+            Write::put(CLUSTER_PATH, state.cluster.to_string()),
+        ];
+        let old = owner(&*store.meta)?.map(|_| load(&*store.meta)).transpose()?.unwrap_or_default();
+        done(store.meta.write(&held, &begin)?)?;
+        let nodes = state.nodes.values().cloned().map(Change::Node);
+        let volumes = state.volumes.values().cloned().map(Change::Volume);
+        let deleted = state.deleted.values().cloned().map(Change::Deleted);
+        for some in deleted.chain(nodes).collect::<Vec<_>>().chunks(CHANGES_AT_ONCE) {
+            done(store.write(&held, some)?)?;
         }
-        let cluster = found.get(CLUSTER_PATH).context("the control store has no cluster id")?;
-        state.cluster = cluster.value.parse()?;
-        Ok(state)
+        // One at a time: a large volume's record may take most of what etcd accepts in one request.
+        for volume in volumes {
+            done(store.write(&held, &[volume])?)?;
+        }
+        let nodes = old.nodes.keys().filter(|name| !state.nodes.contains_key(name));
+        let volumes = old.volumes.keys().filter(|id| !state.volumes.contains_key(id));
+        let gone = nodes
+            .map(|name| format!("nodes/{name}"))
+            .chain(volumes.map(|id| format!("volumes/{id}")));
+        for path in gone.chain([RECOVERING_PATH.to_owned()]) {
+            done(store.meta.write(&held, &[Write::remove(&path)])?)?;
+        }
+        Ok(())
     }
 
     /// Makes changes durable, all or none. Whoever does not lead any more, or cannot know whether it was done,
@@ -187,6 +234,7 @@ mod tests {
             log_life: 0,
             earlier: Vec::new(),
             duty: registry::Duty::Serving,
+            keeps_metadata: false,
         })
     }
 

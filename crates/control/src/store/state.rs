@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use registry::{Duty, EngineVersion, text};
+use registry::{Duty, EngineVersion, Tombstone, text};
 use serde::{Deserialize, Serialize};
 use types::{Az, ClusterId, Incarnation, NodeId, VolumeId};
 
@@ -26,6 +26,14 @@ pub(crate) struct NodeRecord {
     pub earlier: Vec<Incarnation>,
     #[serde(default)]
     pub duty: Duty,
+    /// Whether its version keeps a copy of control metadata and reports it.
+    #[serde(default)]
+    pub keeps_metadata: bool,
+}
+
+impl NodeRecord {
+    /// The disk of a node that a recovery could not reach. Such a record is a guess until the node registers.
+    pub const UNKNOWN_DISK: Incarnation = Incarnation(0);
 }
 
 /// A holder of a place of a group's member set.
@@ -49,6 +57,14 @@ impl MemberRecord {
     /// A place newly given to a node, in the life that its disk has now.
     pub fn new(node: &NodeRecord, since: u64) -> MemberRecord {
         MemberRecord { node: node.name, assigned: node.incarnation, created: None, since }
+    }
+
+    /// Whether an empty segment on this node is a true copy. A member that was added later, or has changed its disk,
+    /// has to copy what the group holds.
+    pub fn is_fresh_on(&self, node: &NodeRecord) -> bool {
+        self.assigned == node.incarnation
+            && self.assigned != NodeRecord::UNKNOWN_DISK
+            && self.since == registry::first_members()
     }
 }
 
@@ -124,6 +140,12 @@ pub(crate) struct VolumeRecord {
     /// An operator's wish for another writer.
     #[serde(default)]
     pub switch: Option<SwitchRecord>,
+    /// Groups that the members of group 0 may have been told of; see [`VolumeRecord::groups_announced`].
+    #[serde(default)]
+    pub announced: u32,
+    /// Counts changes of the limit, timeline and `initialized`, so that a recovery finds the newest.
+    #[serde(default)]
+    pub revision: u64,
 }
 
 /// Another instance is to write instead of the one that does.
@@ -135,6 +157,11 @@ pub(crate) struct SwitchRecord {
 }
 
 impl VolumeRecord {
+    /// The groups that have joined, and the pending one once it is announced (rule C33).
+    pub fn groups_announced(&self) -> u32 {
+        self.announced.max(self.groups.last().map_or(0, |group| group.id + 1))
+    }
+
     /// Every group, the pending one last.
     pub fn all_groups(&self) -> impl Iterator<Item = &GroupRecord> {
         self.groups.iter().chain(&self.pending)
@@ -156,6 +183,16 @@ pub(crate) struct DeletedRecord {
     /// Who held it.
     #[serde(with = "text::list")]
     pub nodes: Vec<NodeId>,
+    /// Its last epoch; earlier versions did not record it.
+    #[serde(default)]
+    pub epoch: Option<u64>,
+}
+
+impl DeletedRecord {
+    /// As nodes keep it.
+    pub fn tombstone(&self) -> Tombstone {
+        Tombstone { id: self.id, name: self.name.clone(), epoch: self.epoch }
+    }
 }
 
 /// Segments on each node that has any.
@@ -180,6 +217,11 @@ pub(crate) enum Change {
 }
 
 impl State {
+    /// Whether no volume was ever created.
+    pub fn is_empty(&self) -> bool {
+        self.volumes.is_empty() && self.deleted.is_empty()
+    }
+
     /// Whether a change concerns others: a node's log that goes on does not.
     pub fn is_news(&self, change: &Change) -> bool {
         let Change::Node(node) = change else { return true };

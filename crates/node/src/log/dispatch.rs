@@ -5,7 +5,7 @@
 //! | `Append`, `Seal`, `Adopt`, `AskReport`, `AskTail`, `Pull` | the segment |
 //! | `Fill`, `Report`, `Refused` on a line we opened | the segment that asked |
 //! | pages, versions, scans, files | a reader loop; the whole line when it begins with one |
-//! | `CreateSegment`, `DropSegment`, `ListSegments` | here |
+//! | `CreateSegment`, `DropSegment`, `ListSegments`, `AskInventory`, `DescribeVolume` | here |
 
 use std::time::Instant;
 
@@ -15,6 +15,7 @@ use types::{Epoch, GroupId, Holder, MembershipEpoch, NodeId, SegmentId, VolumeId
 use wire::{Message, Peer, Refusal, SegmentSpec};
 
 use crate::log::event_loop::LogLoop;
+use crate::metadata;
 use crate::net::channels::{Asker, LOG_LOOP, Mail};
 use crate::net::connections::LineId;
 use crate::read::handlers;
@@ -72,6 +73,19 @@ impl LogLoop {
                 let reports = segments.map(|(id, held)| (*id, held.segment.report())).collect();
                 self.answer(from, &Message::Segments(reports));
             }
+            Message::AskInventory => {
+                let copies = self.segments.iter().map(|(id, held)| {
+                    metadata::copy_of(*id, &held.segment.report(), Some(&held.spec))
+                });
+                match self.shared.metadata.inventory(copies.collect()) {
+                    Ok(json) => self.answer(from, &Message::Inventory(json.into())),
+                    Err(error) => self.refuse(from, Refusal::Malformed(error.to_string())),
+                }
+            }
+            Message::DescribeVolume(json) => match self.shared.metadata.describe(&json) {
+                Ok(()) => self.answer(from, &Message::Done),
+                Err(error) => self.refuse(from, Refusal::Malformed(format!("{error:#}"))),
+            },
             other => self.take_for_segment(from, other),
         }
     }

@@ -63,7 +63,7 @@ fn gist(error: &clap::Error) -> String {
 }
 
 /// Reads a configuration file. Its keys are spelled as options are: `lag_limit` becomes `lag-limit`.
-pub(super) fn read(file: &Path) -> Result<BTreeMap<String, Value>, String> {
+pub(crate) fn read(file: &Path) -> Result<BTreeMap<String, Value>, String> {
     let name = file.display();
     let table: toml::Table = read_text(file)?.parse().map_err(|why: toml::de::Error| {
         let why = why.to_string();
@@ -151,7 +151,7 @@ fn pairs(prefix: &str, table: &toml::Table) -> Option<Vec<String>> {
 }
 
 /// A value as it is written on a command line; a list has commas there.
-pub(super) fn plain(value: &Value) -> Option<String> {
+pub(crate) fn plain(value: &Value) -> Option<String> {
     match value {
         Value::String(text) => Some(text.clone()),
         Value::Integer(number) => Some(number.to_string()),

@@ -1,7 +1,7 @@
 //! The command tree. Each command's options and help text are in `commands/<noun>/args.rs`.
 
 mod cluster;
-mod config_file;
+pub(crate) mod config_file;
 mod options;
 
 use clap::{Parser, Subcommand};

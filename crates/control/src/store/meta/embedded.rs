@@ -106,8 +106,8 @@ impl Embedded {
         };
         // Without this only what a reader happens to meet would be checked, and an earlier state could come back.
         let damaged = format!(
-            "{} is damaged, so it is not known which epochs were given out; bring back the newest copy of the \
-             directory, or begin a new cluster in another --dir",
+            "{} is damaged; move it away and run `sixfold control recover` to rebuild it from the \
+             storage nodes",
             path.display()
         );
         match database.check_integrity() {

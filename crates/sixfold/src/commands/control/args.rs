@@ -3,27 +3,32 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use clap::Args;
+use clap::{Args, Subcommand};
 use input::{address, duration};
+use types::VolumeId;
 
-use crate::cli::{FileArg, Supervised};
+use crate::cli::{FileArg, Supervised, group_size};
 
 /// Where the control plane listens by default.
 pub(crate) const LISTEN_DEFAULT: &str = "127.0.0.1:7300";
 
 #[derive(Debug, Args)]
+#[command(args_conflicts_with_subcommands = true, subcommand_negates_reqs = true)]
 #[command(after_help = "Examples:
   sixfold control --listen 10.0.0.1:7300 --dir /var/lib/sixfold-control    one process, embedded store
   sixfold control --listen 10.0.0.1:7300 --dir /var/lib/sixfold-control \\
       --etcd http://10.0.0.1:2379,http://10.0.0.2:2379,http://10.0.0.3:2379
   sixfold control --config /etc/sixfold/control.toml
+  sixfold control recover --help    rebuild a lost or outdated store
 
 For high availability, use etcd and run one process on each of several hosts; they elect a leader. List all of
 them in other commands: --control 10.0.0.1:7300,10.0.0.2:7300,10.0.0.3:7300.")]
 pub(crate) struct ControlArgs {
+    #[command(subcommand)]
+    pub command: Option<ControlCommand>,
     /// Data directory; holds the store unless --etcd is given.
-    #[arg(long)]
-    pub dir: PathBuf,
+    #[arg(long, required = true)]
+    pub dir: Option<PathBuf>,
     /// Keep the store in etcd 3.4 or newer: http://HOST:PORT of each member, separated by commas.
     #[arg(long, value_name = "MEMBERS", value_parser = etcd_members)]
     pub etcd: Option<String>,
@@ -61,4 +66,65 @@ pub(crate) fn etcd_members(text: &str) -> Result<String, String> {
         return Err(format!("`{host}` has no port; etcd's default is 2379"));
     }
     Ok(members.split(',').map(|member| format!("http://{member}")).collect::<Vec<_>>().join(","))
+}
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum ControlCommand {
+    /// Rebuild a lost or outdated control store from the storage nodes.
+    Recover(RecoverArgs),
+}
+
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:
+  sixfold control recover --dry-run      show what would be written, for the development cluster in ./sixfold-dev
+  sixfold control recover --dir /tmp/demo
+  sixfold control recover --dir /var/lib/sixfold-control --nodes 10.0.0.1:7400,10.0.0.2:7400,10.0.0.3:7400
+  sixfold control recover --etcd http://10.0.0.1:2379 --nodes 10.0.0.1:7400,10.0.0.2:7400 --json
+  sixfold control recover --config /etc/sixfold/control.toml --nodes 10.0.0.1:7400
+
+Stop every control process first, and leave the storage nodes running; those of a stopped development cluster are
+started for you. Four of the six members of every protection group must answer, so a zone may be down. The command
+changes nothing on the nodes and is safe to repeat. Running writers restart once the control plane is back.")]
+pub(crate) struct RecoverArgs {
+    /// A development cluster's directory, or the control plane's own [default: ./sixfold-dev, unless --nodes or
+    /// --etcd is given].
+    #[arg(long)]
+    pub dir: Option<PathBuf>,
+    /// Storage nodes to ask, as HOST:PORT, separated by commas. Nodes that share a group with them are asked too.
+    #[arg(long, visible_alias = "node", value_name = "ADDRESSES", value_delimiter = ',', value_parser = address::parse)]
+    pub nodes: Vec<String>,
+    /// The store is in etcd: http://HOST:PORT of each member, separated by commas.
+    #[arg(long, value_name = "MEMBERS")]
+    pub etcd: Option<String>,
+    /// Key prefix in etcd [default: /sixfold].
+    #[arg(long, value_name = "PREFIX")]
+    pub etcd_prefix: Option<String>,
+    /// Take --dir, --etcd and --etcd-prefix from the control plane's configuration file.
+    #[arg(long, value_name = "FILE")]
+    pub config: Option<PathBuf>,
+    /// Show what would be written, and write nothing.
+    #[arg(long)]
+    pub dry_run: bool,
+    /// Accept three members per group instead of four, when a zone and one more node are lost for good.
+    #[arg(long)]
+    pub read_quorum: bool,
+    /// Give a volume this name; may be repeated.
+    #[arg(long, value_name = "ID=NAME", value_parser = volume_name)]
+    pub name: Vec<(VolumeId, String)>,
+    /// Group size of volumes for which no node knows it [default: 10GB].
+    #[arg(long, value_name = "SIZE", value_parser = group_size)]
+    pub group_size: Option<u64>,
+    /// Give up a volume: it is recorded as deleted, and its nodes erase what is left of it; may be repeated.
+    #[arg(long, value_name = "ID")]
+    pub delete_volume: Vec<VolumeId>,
+    /// Print JSON.
+    #[arg(long)]
+    pub json: bool,
+}
+
+fn volume_name(text: &str) -> Result<(VolumeId, String), String> {
+    let (id, name) =
+        text.split_once('=').ok_or("expected ID=NAME, with an id as --dry-run prints it")?;
+    let id = id.trim().parse().map_err(|error: types::NameError| error.to_string())?;
+    Ok((id, name.trim().to_owned()))
 }

@@ -1,23 +1,28 @@
-//! `sixfold control`: runs the control plane.
+//! `sixfold control`: runs the control plane, or rebuilds its store.
 
 pub(crate) mod args;
+mod recover;
 mod repair_writer;
 
 use std::sync::Arc;
 
 use super::service::{STORAGE_GRACE, begin, follow};
 use crate::system::signals;
-use args::ControlArgs;
+use args::{ControlArgs, ControlCommand};
 use repair_writer::RepairWriter;
 
 /// Runs the control plane until it is asked to stop.
 pub(crate) fn run(args: ControlArgs) -> anyhow::Result<()> {
+    if let Some(ControlCommand::Recover(args)) = args.command {
+        return recover::run(args);
+    }
     begin("control", "control", &args.file)?;
     signals::install()?;
     follow(&args.supervised, STORAGE_GRACE)?;
     let replace_after = args.replace_after.unwrap_or(control::REPLACE_AFTER_DEFAULT);
     let replace_slow_after = args.replace_slow_after.unwrap_or(control::REPLACE_SLOW_AFTER_DEFAULT);
     let ControlArgs { dir, listen, advertise, etcd_prefix: prefix, .. } = args;
+    let dir = dir.expect("the command line requires it");
     let etcd = args.etcd.map(|members| control::EtcdConfig { members, prefix });
     let config =
         control::ControlConfig { dir, etcd, listen, advertise, replace_after, replace_slow_after };

@@ -8,7 +8,7 @@
 //!
 //! Reading order: [`args`], [`layout`] (files, addresses, saved options), [`member`] (the processes and their
 //! command lines), [`up`] (with [`supervisor`], [`ready`] and [`free_space`]), [`request`] (`dev start`),
-//! [`faults`] (`dev kill`, `dev wipe`).
+//! [`faults`] (`dev kill`, `dev wipe`), [`recover`] (nodes for `control recover`).
 
 pub(crate) mod args;
 mod faults;
@@ -16,6 +16,7 @@ mod free_space;
 pub(crate) mod layout;
 pub(crate) mod member;
 mod ready;
+pub(crate) mod recover;
 pub(crate) mod request;
 mod saved_duration;
 mod supervisor;

@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{bail, ensure};
-use registry::Client;
+use registry::{Client, ProblemCode};
 
 use super::free_space;
 use super::layout::{CONTROL, NODES, ROUTER, WRITER};
@@ -18,6 +18,8 @@ const LIMIT: Duration = Duration::from_secs(300);
 const WRITING_SPARES: usize = 2;
 /// After so long without progress, and again and again, it is said what is waited for.
 const SAY_EVERY: Duration = Duration::from_secs(5);
+/// How often the control plane is asked whether it has found its store to be stale.
+const CHECK_STORE_EVERY: Duration = Duration::from_millis(500);
 
 /// Supervises until `done`. Ends with an error when one of `needed` ends or more than `spare` of the
 /// nodes do, or with `false` when the operator asks to stop.
@@ -29,7 +31,7 @@ fn wait_for(
     mut done: impl FnMut() -> anyhow::Result<bool>,
 ) -> anyhow::Result<bool> {
     let begun = Instant::now();
-    let mut said = begun;
+    let (mut said, mut checked) = (begun, begun);
     while !done()? {
         supervisor.turn()?;
         if signals::requests() > 0 {
@@ -39,6 +41,10 @@ fn wait_for(
         let dead = needed.iter().find(ended).or_else(|| NODES.iter().filter(ended).nth(spare));
         if let Some(name) = dead {
             bail!(failure(supervisor, name));
+        }
+        if checked.elapsed() > CHECK_STORE_EVERY {
+            check_store(supervisor)?;
+            checked = Instant::now();
         }
         if said.elapsed() > SAY_EVERY {
             say(&format!("still waiting for {what} ({} s)", begun.elapsed().as_secs()));
@@ -52,6 +58,16 @@ fn wait_for(
         );
     }
     Ok(true)
+}
+
+/// Fails when the control plane refuses to use its store: waiting does not help.
+fn check_store(supervisor: &Supervisor) -> anyhow::Result<()> {
+    match Client::new(supervisor.saved.control()).topology() {
+        Err(error) if error.code() == Some(ProblemCode::Internal) => {
+            bail!("{error}\nrun: sixfold control recover --dir {}", supervisor.layout.shell_word())
+        }
+        _ => Ok(()),
+    }
 }
 
 /// What to say of a member that ended when it was needed.
@@ -75,8 +91,9 @@ pub(crate) fn control(supervisor: &mut Supervisor) -> anyhow::Result<bool> {
     if let (Some(before), Some(now)) = (&before, &cluster) {
         ensure!(
             before == now,
-            "{} belongs to cluster {now}, but this directory was created for cluster {before}; restore the right store, or choose another --dir",
-            supervisor.layout.control().display()
+            "{} belongs to cluster {now}, but this directory was created for cluster {before}; the control store was lost or replaced. Rebuild it from the storage nodes with `sixfold control recover --dir {}`",
+            supervisor.layout.control().display(),
+            supervisor.layout.shell_word()
         );
     }
     supervisor.saved.cluster = cluster.or(before);

@@ -48,7 +48,7 @@ pub(crate) fn run(args: &UpArgs) -> anyhow::Result<()> {
 }
 
 /// Makes this the directory's only `dev up` (rule V2).
-fn lock(layout: &Layout) -> anyhow::Result<File> {
+pub(super) fn lock(layout: &Layout) -> anyhow::Result<File> {
     layout.create()?;
     let path = layout.run().join("dev.lock");
     let file = OpenOptions::new()
@@ -68,7 +68,7 @@ fn lock(layout: &Layout) -> anyhow::Result<File> {
 }
 
 /// Ends what a killed `dev up` may have left behind. The lock is held: nobody else uses it.
-fn end_strays(layout: &Layout, saved: &Saved) -> anyhow::Result<()> {
+pub(super) fn end_strays(layout: &Layout, saved: &Saved) -> anyhow::Result<()> {
     let look = || member::all(saved).flat_map(|member| member.processes(layout, saved)).collect();
     let count = signal_all(Signal::KILL, look)?;
     if count > 0 {
@@ -89,7 +89,7 @@ fn check_port(port: u16) -> anyhow::Result<()> {
     }
 }
 
-fn prepare(layout: Layout, mut saved: Saved) -> anyhow::Result<Supervisor> {
+pub(super) fn prepare(layout: Layout, mut saved: Saved) -> anyhow::Result<Supervisor> {
     saved.assign_addresses()?;
     saved.create_instances()?;
     if is_root() && !User::find("postgres")?.reaches(&saved.instances) {

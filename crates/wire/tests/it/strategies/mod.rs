@@ -266,6 +266,9 @@ fn admin_message() -> impl Strategy<Value = Message> {
             Message::DropSegment { segment, membership: MembershipEpoch(membership) }
         }),
         Just(Message::ListSegments),
+        Just(Message::AskInventory),
+        bytes().prop_map(Message::Inventory),
+        bytes().prop_map(Message::DescribeVolume),
         vec((segment(), report()), 0..4).prop_map(Message::Segments),
         Just(Message::Done),
         refusal().prop_map(Message::Refused),

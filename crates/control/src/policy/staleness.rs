@@ -1,0 +1,167 @@
+//! Whether the control store is as new as the storage nodes. Pure (rules C31 and C32).
+//!
+//! A store restored from a backup would reuse epochs, open a volume without its newer groups (which truncates the
+//! log), and have replaced members create empty segments that vote. Two things prevent that:
+//!
+//! - [`evidence`]: one node that knows something newer than the store proves it stale.
+//! - [`Verification`]: nothing is done with a volume until enough members of each group have shown no such thing.
+//!   An epoch is sealed, and a group announced, at four members, so any three include one that knows; any four do
+//!   even if one of them has been replaced since.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use registry::{
+    MetadataSummary, NodeMetadata, Problem, ProblemCode, SegmentPlace, VolumeDescription,
+    VolumeSummary,
+};
+use types::{NodeId, READ_QUORUM, VolumeId};
+
+use crate::policy::decide::problem;
+use crate::store::state::{DeletedRecord, GroupRecord, MemberRecord, State, VolumeRecord};
+
+/// The error of every request while the store is known to be stale. Clients treat it as temporary.
+pub(crate) fn refusal(evidence: &str) -> Problem {
+    let message = format!(
+        "the control store is out of date: {evidence}. It may have been restored from a backup or \
+         lost. No volume is opened or changed; stop the control plane and run `sixfold control \
+         recover` to rebuild the store from the storage nodes"
+    );
+    problem(ProblemCode::Internal, message)
+}
+
+/// Something that the node knows and the store does not, if there is any.
+pub(crate) fn evidence(state: &State, node: NodeId, summary: &MetadataSummary) -> Option<String> {
+    let mut volumes = summary.volumes.iter().filter(|seen| !state.deleted.contains_key(&seen.id));
+    let newer = volumes.find_map(|seen| match state.volumes.get(&seen.id) {
+        Some(volume) => newer_than(volume, seen),
+        None if seen.epoch == 0 && seen.groups == 0 && seen.groups_used == 0 => None,
+        None => {
+            let name = seen.name.clone().unwrap_or_else(|| seen.id.to_string());
+            Some(format!("has volume {name}, which the store does not list"))
+        }
+    });
+    let deleted = || {
+        summary.deleted.iter().find_map(|deleted| {
+            let volume =
+                state.volumes.get(&deleted.id).filter(|live| deleted.covers(live.epoch))?;
+            Some(format!("has deleted volume {}, which the store still lists", volume.name))
+        })
+    };
+    newer.or_else(deleted).map(|what| format!("node {node} {what}"))
+}
+
+fn newer_than(volume: &VolumeRecord, seen: &VolumeSummary) -> Option<String> {
+    let (name, joined) = (&volume.name, volume.groups.len());
+    if seen.epoch > volume.epoch {
+        let (theirs, ours) = (seen.epoch, volume.epoch);
+        return Some(format!("has volume {name} at epoch {theirs}, the store at epoch {ours}"));
+    }
+    // An announcement from before a recovery may be of a group that no writer was ever given.
+    let announced = seen.epoch == volume.epoch && seen.groups > volume.groups_announced();
+    if announced || seen.groups_used as usize > joined {
+        let theirs = seen.groups.max(seen.groups_used);
+        return Some(format!("knows {theirs} groups of volume {name}, the store {joined}"));
+    }
+    seen.memberships.iter().find_map(|(group, theirs)| {
+        let ours = volume.groups.get(*group as usize)?.membership_epoch;
+        (*theirs > ours).then(|| {
+            format!(
+                "has group {group} of volume {name} at membership epoch {theirs}, the store at {ours}"
+            )
+        })
+    })
+}
+
+/// A volume as its nodes keep it.
+pub(crate) fn describe(volume: &VolumeRecord) -> VolumeDescription {
+    VolumeDescription {
+        id: volume.id,
+        name: volume.name.clone(),
+        engine: volume.engine.clone(),
+        group_bytes: volume.group_bytes,
+        limit_bytes: volume.limit_bytes,
+        epoch: volume.epoch,
+        groups: volume.groups_announced(),
+        revision: volume.revision,
+        timeline: volume.timeline,
+        initialized: volume.initialized,
+        writer: volume.writer.clone(),
+    }
+}
+
+/// What a node is to keep that is assigned these segments and has some of the volumes `held`.
+pub(crate) fn metadata(
+    state: &State,
+    node: NodeId,
+    segments: &[SegmentPlace],
+    held: &BTreeSet<VolumeId>,
+) -> NodeMetadata {
+    let assigned: BTreeSet<VolumeId> = segments.iter().map(|place| place.volume).collect();
+    let concerns =
+        |deleted: &&DeletedRecord| deleted.nodes.contains(&node) || held.contains(&deleted.id);
+    NodeMetadata {
+        duty: state.nodes.get(&node).map(|node| node.duty),
+        volumes: assigned.iter().filter_map(|id| state.volumes.get(id)).map(describe).collect(),
+        segments: Vec::new(),
+        deleted: state.deleted.values().filter(concerns).map(DeletedRecord::tombstone).collect(),
+    }
+}
+
+/// Whether a member that has reported its segments vouches for its group. `full` is the state of its copy, if it has
+/// one. Without a complete copy it knows nothing, unless it has yet to create a segment that starts out empty.
+pub(crate) fn vouches(state: &State, member: &MemberRecord, full: Option<bool>) -> bool {
+    let starts_empty =
+        || state.nodes.get(&member.node).is_some_and(|node| member.is_fresh_on(node));
+    full.unwrap_or_else(|| member.created.is_none() && starts_empty())
+}
+
+/// The volumes that the nodes have not confirmed yet in this term, each with the first group still in doubt.
+#[derive(Debug)]
+pub(crate) struct Verification(BTreeMap<VolumeId, usize>);
+
+impl Verification {
+    /// Nothing is confirmed at the start of a term. Volumes created later need no confirmation.
+    pub(crate) fn new(state: &State) -> Verification {
+        Verification(state.volumes.keys().map(|id| (*id, 0)).collect())
+    }
+
+    /// Confirms the groups for which `needed` members vouch. Returns whether that completed a volume.
+    pub(crate) fn advance(
+        &mut self,
+        state: &State,
+        needed: usize,
+        vouches: &dyn Fn(VolumeId, &GroupRecord, &MemberRecord) -> bool,
+    ) -> bool {
+        let before = self.0.len();
+        self.0.retain(|id, next| {
+            let Some(volume) = state.volumes.get(id) else { return false };
+            // An announced group may have been written to, though this store has it as pending.
+            let groups = volume.all_groups().take(volume.groups_announced() as usize);
+            for group in groups.skip(*next) {
+                let members = group.members.iter();
+                if members.filter(|member| vouches(*id, group, member)).count() < needed {
+                    return true;
+                }
+                *next += 1;
+            }
+            false
+        });
+        self.0.len() < before
+    }
+
+    pub(crate) fn is_confirmed(&self, volume: VolumeId) -> bool {
+        !self.0.contains_key(&volume)
+    }
+
+    /// Refuses a volume that is not confirmed, with a temporary error.
+    pub(crate) fn check(&self, volume: &VolumeRecord) -> Result<(), Problem> {
+        let Some(group) = self.0.get(&volume.id) else { return Ok(()) };
+        let message = format!(
+            "too few nodes: fewer than {READ_QUORUM} complete members of group {group} of volume {} \
+             have reported to this control process, so it cannot tell whether its store is current; \
+             start the storage nodes and retry",
+            volume.name
+        );
+        Err(problem(ProblemCode::TooFewNodes, message))
+    }
+}

@@ -1,0 +1,167 @@
+//! `sixfold control recover`: rebuilds the control store from the storage nodes (rule C34).
+//!
+//! The command holds the leadership from before it asks the nodes until it has written the store, so no control
+//! process changes anything in between. It changes nothing on the nodes.
+//!
+//! Reading order: [`survey`] (asking the nodes), [`rebuild`] and [`groups`] (the decision, pure), [`report`].
+
+mod groups;
+mod rebuild;
+mod report;
+#[cfg(test)]
+mod simulation;
+mod survey;
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::mpsc::{self, RecvTimeoutError};
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, anyhow, bail};
+use types::VolumeId;
+
+use crate::EtcdConfig;
+use crate::leader::election::{Campaign, RENEW_EVERY, Seat};
+use crate::store::directory::Home;
+use crate::store::meta::MetaStore;
+use crate::store::meta::embedded::{self, Embedded};
+use crate::store::meta::etcd::Etcd;
+use crate::store::{self, Store};
+pub use report::{RecoveredGroup, RecoveredNode, RecoveredVolume, Report};
+
+/// How long to wait for the lease of a control process that has been killed.
+const LEADER_GONE_WITHIN: Duration = Duration::from_secs(8);
+
+/// What to recover, and where to.
+#[derive(Clone, Debug, Default)]
+#[non_exhaustive]
+pub struct Options {
+    /// The control plane's directory. Required for the embedded store.
+    pub dir: Option<PathBuf>,
+    /// The store, if it is in etcd.
+    pub etcd: Option<EtcdConfig>,
+    /// Addresses of storage nodes. The nodes that they or the old store name are asked too.
+    pub nodes: Vec<String>,
+    /// Decide and report, but write nothing.
+    pub dry_run: bool,
+    /// Accept three answering members per group instead of four.
+    pub read_quorum: bool,
+    /// Names for volumes, in place of those that the nodes know or lack.
+    pub names: BTreeMap<VolumeId, String>,
+    /// The group size of volumes for which no node knows it.
+    pub group_bytes: Option<u64>,
+    /// Volumes to record as deleted. Their nodes remove them.
+    pub delete: BTreeSet<VolumeId>,
+}
+
+/// Rebuilds the store. `progress` is called with a line for each step.
+///
+/// # Errors
+/// When a control process is running, too few nodes answer, or the store belongs to another cluster. The store is then
+/// unchanged. After an error while writing, the control plane refuses the store until this has been run again.
+pub fn run(options: &Options, progress: &dyn Fn(&str)) -> anyhow::Result<Report> {
+    let open = || -> anyhow::Result<Arc<dyn MetaStore>> {
+        match (&options.etcd, &options.dir) {
+            (Some(etcd), _) => Ok(Arc::new(Etcd::new(&etcd.members, &etcd.prefix)?)),
+            (None, Some(dir)) => Ok(Arc::new(Embedded::open(dir)?)),
+            (None, None) => bail!("name the control store with --dir or --etcd"),
+        }
+    };
+    if options.dry_run {
+        let is_missing = |dir: &PathBuf| !dir.join(embedded::FILE).exists();
+        if options.etcd.is_none() && options.dir.as_ref().is_some_and(is_missing) {
+            return Ok(decide(options, None, progress)?.1);
+        }
+        return match open() {
+            Ok(meta) => Ok(decide(options, Some(&*meta), progress)?.1),
+            // A running control plane holds the embedded store.
+            Err(error) if options.etcd.is_none() => {
+                let mut report = decide(options, None, progress)?.1;
+                report.warnings.push(format!("the existing store was not read: {error:#}"));
+                Ok(report)
+            }
+            Err(error) => Err(error),
+        };
+    }
+    let home = match (&options.dir, &options.etcd) {
+        (Some(dir), Some(_)) => Some(Home::of_cluster(dir)?),
+        (Some(dir), None) => Some(Home::of_records(dir)?),
+        (None, _) => None,
+    };
+    let meta = open()?;
+    store::owner(&*meta)?;
+    let seat = Arc::new(take_leadership(&meta)?);
+    let outcome = while_renewing(&seat, || {
+        let (state, report) = decide(options, Some(&*meta), progress)?;
+        progress(&format!("writing {}", meta.place()));
+        Store::replace(Arc::clone(&meta), Arc::clone(&seat), &state)
+            .context("the store was not written completely; run `sixfold control recover` again")?;
+        home.map_or(Ok(()), |home| home.belong_to(state.cluster))?;
+        Ok(report)
+    });
+    seat.resign();
+    outcome
+}
+
+fn decide(
+    options: &Options,
+    meta: Option<&dyn MetaStore>,
+    progress: &dyn Fn(&str),
+) -> anyhow::Result<(store::state::State, Report)> {
+    let old = match meta {
+        Some(meta) if store::owner(meta)?.is_some() => Some(store::load(meta)?),
+        _ => None,
+    };
+    let survey = survey::ask(&options.nodes, old.as_ref(), progress);
+    let rebuilt =
+        rebuild::rebuild(old.as_ref(), &survey.inventories, options).map_err(|reasons| {
+            let silent = survey
+                .failures
+                .iter()
+                .map(|(address, why)| format!("no answer from {address}: {why}"));
+            let lines: Vec<String> = reasons.into_iter().chain(silent).collect();
+            anyhow!(
+                "cannot recover the control store; nothing was changed:\n  {}",
+                lines.join("\n  ")
+            )
+        })?;
+    let report = Report::new(&rebuilt, &survey, options.dry_run);
+    Ok((rebuilt.state, report))
+}
+
+fn take_leadership(meta: &Arc<dyn MetaStore>) -> anyhow::Result<Seat> {
+    let began = Instant::now();
+    loop {
+        // Without an address, control processes that start meanwhile send no client here.
+        match Seat::take(meta, "")? {
+            Campaign::Won(seat) => return Ok(seat),
+            Campaign::Lost(leader) if began.elapsed() > LEADER_GONE_WITHIN => {
+                match leader.address.as_str() {
+                    "" => bail!("another `sixfold control recover` is running on {}", meta.place()),
+                    address => bail!(
+                        "the control plane is running at {address}; stop every control process, then run \
+                     this command again"
+                    ),
+                }
+            }
+            Campaign::Lost(_) => std::thread::sleep(RENEW_EVERY / 4),
+        }
+    }
+}
+
+fn while_renewing<T>(seat: &Seat, work: impl FnOnce() -> T) -> T {
+    let (done, is_done) = mpsc::channel::<()>();
+    std::thread::scope(|scope| {
+        scope.spawn(move || {
+            while is_done.recv_timeout(RENEW_EVERY) == Err(RecvTimeoutError::Timeout) {
+                // If the lease expires, the writes fail and say so.
+                seat.renew().ok();
+            }
+        });
+        let _done = done;
+        work()
+    })
+}

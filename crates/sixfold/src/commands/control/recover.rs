@@ -1,0 +1,121 @@
+//! `sixfold control recover`: finds the store and the nodes, runs the recovery, prints its report.
+
+use std::path::PathBuf;
+
+use anyhow::{Context as _, ensure};
+use control::EtcdConfig;
+use control::recover::{Options, RecoveredVolume, Report};
+use input::size;
+
+use super::args::RecoverArgs;
+use crate::cli::config_file;
+use crate::commands::dev::layout::Layout;
+use crate::commands::dev::recover::with_nodes;
+use crate::output::{print_result, row, say, table};
+
+pub(super) fn run(mut args: RecoverArgs) -> anyhow::Result<()> {
+    if let Some(file) = &args.config {
+        let keys = config_file::read(file).map_err(anyhow::Error::msg)?;
+        let value = |key: &str| keys.get(key).and_then(config_file::plain);
+        ensure!(
+            value("control").is_none(),
+            "{} is not a control plane's configuration file",
+            file.display()
+        );
+        args.dir = args.dir.or_else(|| value("dir").map(PathBuf::from));
+        args.etcd = args.etcd.or_else(|| value("etcd"));
+        args.etcd_prefix = args.etcd_prefix.or_else(|| value("etcd-prefix"));
+    }
+    ensure!(args.etcd.is_some() || args.etcd_prefix.is_none(), "--etcd-prefix requires --etcd");
+    let prefix = args.etcd_prefix.unwrap_or_else(|| "/sixfold".to_owned());
+    let mut options = Options::default();
+    options.etcd = args.etcd.map(|members| EtcdConfig { members, prefix });
+    (options.dir, options.nodes) = (args.dir, args.nodes);
+    (options.dry_run, options.read_quorum) = (args.dry_run, args.read_quorum);
+    options.names = args.name.into_iter().collect();
+    options.group_bytes = args.group_size;
+    options.delete = args.delete_volume.into_iter().collect();
+    let report = match development_cluster(&options)? {
+        Some(layout) => with_nodes(&layout, options.dry_run, |saved| {
+            options.dir = Some(layout.control());
+            options.nodes.extend(saved.nodes().map(|name| saved.address(name).to_owned()));
+            options.group_bytes = options.group_bytes.or(saved.group_size);
+            control::recover::run(&options, &say)
+        })?,
+        None => {
+            ensure!(
+                !options.nodes.is_empty(),
+                "name the storage nodes with --nodes HOST:PORT,..., or a development cluster with --dir"
+            );
+            control::recover::run(&options, &say)?
+        }
+    };
+    match args.json {
+        true => print_result(&serde_json::to_string_pretty(&report).context("plain values")?),
+        false => print_result(&text(&report)),
+    }
+}
+
+/// The development cluster that is meant, if it is one.
+fn development_cluster(options: &Options) -> anyhow::Result<Option<Layout>> {
+    match &options.dir {
+        _ if options.etcd.is_some() => Ok(None),
+        Some(dir) => Ok(Some(Layout::new(dir)?).filter(|layout| layout.saved_file().exists())),
+        None if options.nodes.is_empty() => {
+            let dir = std::env::var_os("SIXFOLD_DIR").unwrap_or_else(|| "./sixfold-dev".into());
+            Layout::new(&PathBuf::from(dir)).map(Some)
+        }
+        None => Ok(None),
+    }
+}
+
+fn text(report: &Report) -> String {
+    let mut out = format!("cluster {}\n", report.cluster);
+    let mut rows = vec![row(["node", "zone", "address", "answered"])];
+    for node in &report.nodes {
+        rows.push(row([
+            &node.name,
+            &node.az,
+            &node.address,
+            if node.answered { "yes" } else { "no" },
+        ]));
+    }
+    table(&mut out, &rows);
+    let mut rows = vec![row([
+        "volume",
+        "id",
+        "engine",
+        "epoch",
+        "groups",
+        "replacing",
+        "group size",
+        "limit",
+    ])];
+    rows.extend(report.volumes.iter().map(volume_row));
+    table(&mut out, &rows);
+    let mut lines = vec![out];
+    if !report.deleted.is_empty() {
+        lines.push(format!("deleted volumes: {}", report.deleted.join(" ")));
+    }
+    lines.extend(report.stale.iter().map(|why| format!("the old store was out of date: {why}")));
+    lines.extend(report.warnings.iter().map(|warning| format!("warning: {warning}")));
+    lines.push(match report.dry_run {
+        true => "dry run: nothing was written".to_owned(),
+        false => "the control store is rebuilt; start the control plane".to_owned(),
+    });
+    lines.join("\n")
+}
+
+fn volume_row(volume: &RecoveredVolume) -> Vec<String> {
+    let replacing: usize = volume.groups.iter().map(|group| group.joining.len()).sum();
+    row([
+        &volume.name,
+        &volume.id,
+        &volume.engine.to_string(),
+        &volume.epoch.to_string(),
+        &volume.groups.len().to_string(),
+        &replacing.to_string(),
+        &size::format(volume.group_bytes),
+        &volume.limit_bytes.map_or_else(|| "none".to_owned(), size::format),
+    ])
+}
