@@ -2,7 +2,7 @@
 SHELL := /bin/bash
 .SHELLFLAGS := -euo pipefail -c
 .DEFAULT_GOAL := help
-.PHONY: help install install-test install-ci build run test test-full test-large test-groups soak bench sim plants fmt lint tidy docs fuzz instructions ci clean
+.PHONY: help install install-test install-ci build run test test-full test-postgres test-large test-groups soak bench sim plants fmt lint tidy docs fuzz instructions ci clean
 
 CARGO ?= cargo
 DIR ?= ./sixfold-dev
@@ -15,21 +15,23 @@ PACKAGES := postgresql-15 postgresql-client-15
 PG_BIN := $(or $(SIXFOLD_PG_BIN),/usr/lib/postgresql/15/bin)
 
 help:
-	@echo "make run            a whole cluster on this machine, in $(DIR) (DIR=... ARGS='--port 6000')"
-	@echo "make test           every test, end-to-end suites included"
-	@echo "make test-full      PostgreSQL's own suites, on stock and here with forced eviction, and kills in their middle"
-	@echo "make test-large     databases of a gigabyte"
-	@echo "make test-groups    the end-to-end tests and the large databases over many protection groups"
-	@echo "make soak HOURS=N   pgbench, a ledger and a bank for N hours, with a fault every half minute"
-	@echo "make bench          side by side with what PostgreSQL users run today (ARGS=...)"
-	@echo "make sim SEEDS=N    N simulated worlds"
-	@echo "make plants         bugs planted in a copy of the store, each of which simulated worlds must notice"
-	@echo "make fuzz SECONDS=N N seconds of arbitrary bytes for each decoder and for redo (TARGETS='redo_page ...')"
-	@echo "make instructions   instructions of fixed work against those on record"
-	@echo "make ci             formatting, lints, tidy, documentation, every test, instructions, fuzz"
+	@echo "make run             Start a local cluster in $(DIR) (DIR=... ARGS='--port 6000')"
+	@echo "make build           Build the release binary and the preload library"
+	@echo "make test            Run the unit, integration and end-to-end tests (ARGS=FILTER, JOBS=N)"
+	@echo "make test-full       Run them with all seeds and rounds, then PostgreSQL's own test suites"
+	@echo "make test-postgres   Run only PostgreSQL's regression, isolation and contrib suites (ARGS=SUITE)"
+	@echo "make test-large      Test gigabyte-sized databases and values"
+	@echo "make test-groups     Run the end-to-end and large tests with many protection groups"
+	@echo "make soak HOURS=N    Run workloads for N hours, injecting a fault every 30 seconds"
+	@echo "make bench           Benchmark against stock PostgreSQL (ARGS=...)"
+	@echo "make sim SEEDS=N     Run the simulator with N seeds"
+	@echo "make plants          Inject bugs into the segment store and check that the simulator finds them"
+	@echo "make fuzz SECONDS=N  Fuzz each parser and redo for N seconds (TARGETS='redo_page ...')"
+	@echo "make instructions    Compare instruction counts with the recorded ones"
+	@echo "make ci              Check formatting, lints and docs; run test, instructions and fuzz"
 
-# PostgreSQL comes from the distribution, and so does the C compiler that Rust links with. As root both
-# are installed; otherwise it is said what to install.
+# PostgreSQL and the C compiler that Rust links with come from the distribution. Root installs them;
+# other users are told what to install.
 install:
 	@missing=""; \
 	[ -x "$(PG_BIN)/postgres" ] && [ -x "$(PG_BIN)/pgbench" ] || missing="$(PACKAGES)"; \
@@ -45,23 +47,29 @@ install:
 	apt-get update -qq; \
 	DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends $$missing
 
-# What only the tests need: etcd, of which they start members of their own (the package's server stays off); `ip`,
-# to make hosts; and libfaketime, without which the test of clocks is skipped.
+# For tests only: etcd (tests start their own members; the packaged service stays off), `ip` for network
+# namespaces, openssl for certificates, libfaketime for clock skew and systemd-analyze for the unit files.
+# Tests that need one of the last two are skipped without it, which `make ci` does not accept.
 FAKETIME := /usr/lib/x86_64-linux-gnu/faketime/libfaketimeMT.so.1
 install-test: install
-	@if [ "$$(id -u)" = 0 ] && ! [ -e $(FAKETIME) ]; then \
-	  apt-get update -qq -o Acquire::Retries=0 -o Acquire::http::Timeout=10 && \
-	  DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends libfaketime || \
-	  echo "libfaketime cannot be installed; the test of clocks is skipped"; fi
-	@missing=""; \
+	@missing=""; optional=""; \
 	command -v etcd >/dev/null || missing="etcd-server"; \
 	command -v ip >/dev/null || missing="$$missing iproute2"; \
-	[ -n "$$missing" ] || exit 0; \
-	if [ "$$(id -u)" != 0 ]; then echo "Missing: $$missing. Install them (sudo apt-get install $$missing)." >&2; exit 1; fi; \
-	echo "installing $$missing"; \
-	command -v etcd >/dev/null || ln -sf /dev/null /etc/systemd/system/etcd.service; \
-	apt-get update -qq; \
-	DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends $$missing
+	command -v openssl >/dev/null || missing="$$missing openssl"; \
+	[ -e $(FAKETIME) ] || optional="libfaketime"; \
+	command -v systemd-analyze >/dev/null || optional="$$optional systemd"; \
+	[ -n "$$missing$$optional" ] || exit 0; \
+	if [ "$$(id -u)" != 0 ]; then \
+	  echo "Missing: $$missing $$optional. Install them (sudo apt-get install $$missing $$optional)." >&2; \
+	  [ -z "$$missing" ]; exit; \
+	fi; \
+	echo "installing $$missing $$optional"; \
+	command -v etcd >/dev/null || { install -d /etc/systemd/system; ln -sf /dev/null /etc/systemd/system/etcd.service; }; \
+	export DEBIAN_FRONTEND=noninteractive; \
+	apt-get update -qq -o Acquire::Retries=0 -o Acquire::http::Timeout=30 || [ -z "$$missing" ]; \
+	[ -z "$$missing" ] || apt-get install -y -qq --no-install-recommends $$missing; \
+	[ -z "$$optional" ] || apt-get install -y -qq --no-install-recommends $$optional || \
+	  echo "cannot install $$optional; the tests that need it will be skipped" >&2
 
 build:
 	$(CARGO) build --release --locked -p sixfold-sixfold -p sixfold-shim
@@ -69,23 +77,21 @@ build:
 run: install build
 	./target/release/sixfold dev up --dir "$(DIR)" $(ARGS)
 
-# The end-to-end suites run the binary and the preload library beside their own executables. Every step takes the whole
-# workspace: another choice of packages means other features of libraries, which would be compiled again. A suite waits
-# more than it works, so JOBS of them run at a time; each is printed when it has ended.
-JOBS ?= 2
-SUITES := $(filter-out main,$(basename $(notdir $(wildcard tests/tests/e2e/*))))
+# docs/testing.md describes these targets.
+TEST = $(CARGO) xtask test $(if $(JOBS),--jobs $(JOBS)) $(TEST_FLAGS)
 test: install-test
-	$(CARGO) build --locked --workspace --all-targets
-	$(CARGO) test --locked --workspace --exclude sixfold-tests -- --test-threads=1
-	$(CARGO) test --locked -p sixfold-tests --lib
-	$(MAKE) --no-print-directory --jobs=$(JOBS) --output-sync=target $(SUITES:%=suite-%)
+	$(TEST) $(ARGS)
 
-suite-%:
-	$(CARGO) test --locked --workspace --test e2e -- $*:: --test-threads=1
+# With ARGS, only those of PostgreSQL's suites.
+test-full: install-test
+ifeq ($(ARGS),)
+	$(TEST) --full
+	$(CARGO) test --release --locked -p sixfold-model -- --ignored --test-threads=1
+endif
+	$(MAKE) --no-print-directory test-postgres
 
-# PostgreSQL's own suites, fetched with the package manager: sources, and the server's headers to compile
-# one library.
-test-full: install build
+# The suites' sources, and the server's headers for one library, are fetched with the package manager.
+test-postgres: install build
 	@command -v bzip2 >/dev/null || { echo "bzip2 is missing: apt-get install bzip2" >&2; exit 1; }
 	$(CARGO) run --release --locked -p sixfold-tests --bin full -- $(ARGS)
 
@@ -95,14 +101,13 @@ test-large: install build
 
 # The end-to-end suites and the large databases, every volume over many protection groups.
 test-groups: export SIXFOLD_TEST_GROUP_SIZE = 8MB
-test-groups: install-test build
-	$(CARGO) build --locked -p sixfold-sixfold -p sixfold-shim
-	$(CARGO) test --locked -p sixfold-tests -- --test-threads=1
+test-groups: install-test
+	$(TEST) e2e::
 	$(MAKE) test-large
 
 # The report goes to REPORT.
 HOURS ?= 2
-REPORT ?= docs/soak.md
+REPORT ?= target/soak.md
 soak: install build
 	$(CARGO) run --release --locked -p sixfold-tests --bin soak -- --hours $(HOURS) --report $(REPORT)
 
@@ -132,9 +137,11 @@ FUZZ_FLAGS := -Cpasses=sancov-module -Cllvm-args=-sanitizer-coverage-level=4 \
   -Cllvm-args=-sanitizer-coverage-inline-8bit-counters -Cllvm-args=-sanitizer-coverage-pc-table \
   -Cllvm-args=-sanitizer-coverage-trace-compares --cfg fuzzing -Cforce-frame-pointers
 FUZZ_HOST := x86_64-unknown-linux-gnu
+# Clippy takes the same options as the build, so that libFuzzer is compiled once.
+FUZZ_CARGO = cd fuzz && RUSTFLAGS="$(FUZZ_FLAGS)" $(CARGO) $(1) --release --locked --target $(FUZZ_HOST)
 
 fuzz: install-ci
-	cd fuzz && RUSTFLAGS="$(FUZZ_FLAGS)" $(CARGO) build --release --locked --bins --target $(FUZZ_HOST)
+	$(call FUZZ_CARGO,build) --bins
 	@mkdir -p fuzz/artifacts $(foreach t,$(TARGETS),fuzz/target/corpus/$(t))
 	@printf '%s\n' $(TARGETS) | xargs -P "$$(nproc)" -I{} bash -c ' \
 	  if fuzz/target/$(FUZZ_HOST)/release/{} -max_total_time=$(SECONDS) -timeout=10 -rss_limit_mb=1024 \
@@ -150,8 +157,9 @@ fmt:
 	$(CARGO) fmt --all --check
 	cd fuzz && $(CARGO) fmt --check
 
-lint:
+lint: install-ci
 	$(CARGO) clippy --locked --workspace --all-targets -- -D warnings
+	$(call FUZZ_CARGO,clippy) --all-targets -- -D warnings
 
 tidy:
 	$(CARGO) xtask tidy
@@ -159,8 +167,9 @@ tidy:
 docs:
 	RUSTDOCFLAGS="-D warnings -A rustdoc::private_intra_doc_links" $(CARGO) doc --locked --workspace --no-deps --document-private-items -q
 
-# Long enough to meet what is kept in fuzz/corpus, and a little more.
-ci: SECONDS = 10
+# Each fuzz target replays all of fuzz/corpus before it tries new inputs.
+ci: SECONDS = 5
+ci: TEST_FLAGS = --strict
 ci: install-ci fmt tidy lint docs test instructions fuzz
 
 clean:

@@ -19,7 +19,7 @@ pub use faults::{
 pub use workloads::{ledger, tools};
 
 pub use clocks::Clocks;
-pub use cluster::{Cluster, Options};
+pub use cluster::{Cluster, Options, rounds};
 pub use deployment::Deployment;
 pub use etcd::Etcd;
 pub use hosts::Hosts;

@@ -1,9 +1,11 @@
-//! The project's own chores. `cargo xtask tidy` checks what no compiler checks; `cargo xtask
+//! The project's own chores. `cargo xtask test` runs every test;
+//! `cargo xtask tidy` checks what no compiler checks; `cargo xtask
 //! instructions` counts the instructions of fixed work; `cargo xtask plants` plants bugs in a copy of the
 //! store, each of which the simulator must notice.
 
 mod instructions;
 mod plants;
+mod test;
 mod tidy;
 
 use std::path::Path;
@@ -16,6 +18,7 @@ fn main() -> ExitCode {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("xtask lies in the workspace");
     let result = match arguments.iter().map(String::as_str).collect::<Vec<_>>().as_slice() {
+        ["test", arguments @ ..] => test::run(root, arguments),
         ["tidy"] => tidy::run(root),
         ["instructions"] => instructions::run(root, false),
         ["instructions", "--record"] => instructions::run(root, true),
@@ -23,7 +26,7 @@ fn main() -> ExitCode {
         ["plants", word] => plants::run(root, PLANT_SEEDS, word),
         _ => {
             eprintln!(
-                "usage: cargo xtask tidy\n       cargo xtask instructions [--record]\n       cargo xtask plants [WORD]"
+                "usage: cargo xtask test [--full] [--strict] [--jobs N] [FILTER...]\n       cargo xtask tidy\n       cargo xtask instructions [--record]\n       cargo xtask plants [WORD]"
             );
             return ExitCode::from(2);
         }

@@ -73,7 +73,7 @@ impl Deployment {
                 .args(["node", "--name", name, "--az", &name[..1], "--listen", "127.0.0.1:0"])
                 .args(["--control", &self.control()]),
         };
-        command.envs(self.environment(name)?);
+        command.envs(self.environment(name)?).envs(super::speed::node_environment());
         let log = File::options().create(true).append(true).open(self.log(name))?;
         let child = command
             .arg("--dir")

@@ -16,11 +16,16 @@ use serde_json::Value;
 use super::directories::open_to_everyone;
 use super::ports::{free_port_pair, port_of};
 use super::processes::{signal, sixfold_binary, terminate, wait_for_exit};
+use super::speed;
 use crate::Network;
 
-/// How long anything that should take seconds may take before a test gives up: a new cluster writes 600 MB, on
-/// a disk that others may use, too.
-pub const PATIENCE: Duration = Duration::from_secs(600);
+/// How long anything that should take seconds may take before a test gives up.
+pub const PATIENCE: Duration = Duration::from_secs(180);
+
+/// The limit of a cluster's own waits: longer outside `make test`, where databases may be large.
+fn patience() -> Duration {
+    if speed::is_quick_run() { PATIENCE } else { Duration::from_secs(600) }
+}
 
 /// What a test asks of its cluster.
 #[derive(Clone, Debug, Default)]
@@ -93,6 +98,7 @@ impl Cluster {
             .arg(self.data_dir())
             .args(["--port", &self.writer_port.to_string()])
             .args(self.arguments())
+            .envs(self.default_environment()?)
             .envs(self.options.environment.iter().cloned())
             .stdin(Stdio::null())
             .stdout(Stdio::piped())
@@ -108,7 +114,7 @@ impl Cluster {
                 }
             }
         });
-        match wait.recv_timeout(PATIENCE) {
+        match wait.recv_timeout(patience()) {
             Ok(line) => {
                 let expected =
                     format!("ready: postgres://postgres@127.0.0.1:{}/postgres", self.writer_port);
@@ -140,6 +146,17 @@ impl Cluster {
         arguments
     }
 
+    /// What makes the cluster cheaper, unless the test's own environment says otherwise.
+    fn default_environment(&self) -> Result<Vec<(&'static str, PathBuf)>> {
+        // Nodes derive the size of log files from how much log they retain.
+        let sets_retention =
+            self.options.environment.iter().any(|(name, _)| name == "SIXFOLD_LOG_RETAIN");
+        let nodes = speed::node_environment().filter(|_| !sets_retention);
+        let nodes = nodes.map(|(name, value)| (name, value.into()));
+        let programs = speed::programs_with_cached_initdb()?.map(|dir| ("SIXFOLD_PG_BIN", dir));
+        Ok(nodes.into_iter().chain(programs).collect())
+    }
+
     /// Stops everything cleanly, as Ctrl-C would.
     ///
     /// # Errors
@@ -147,7 +164,7 @@ impl Cluster {
     pub fn down(&mut self) -> Result<()> {
         let mut child = self.up.take().context("the cluster is up")?;
         signal(child.id(), libc::SIGTERM);
-        let status = wait_for_exit(&mut child, PATIENCE)?;
+        let status = wait_for_exit(&mut child, patience())?;
         ensure!(status.success(), "dev up ended with {status}\n{}", self.logs());
         Ok(())
     }
@@ -204,7 +221,7 @@ impl Cluster {
         loop {
             match self.connect() {
                 Ok(client) => return Ok(client),
-                Err(error) if started.elapsed() > PATIENCE => {
+                Err(error) if started.elapsed() > patience() => {
                     return Err(error.context(self.logs()));
                 }
                 Err(_) => std::thread::sleep(Duration::from_millis(50)),
@@ -309,7 +326,7 @@ impl Cluster {
                 self.wait_until("a writer is ready", |status| ready_port(status).is_some())?;
             match connect_to(ready_port(&status).context("a writer's port")?) {
                 Ok(client) => return Ok(client),
-                Err(error) if started.elapsed() > PATIENCE => return Err(error),
+                Err(error) if started.elapsed() > patience() => return Err(error),
                 Err(_) => std::thread::sleep(Duration::from_millis(100)),
             }
         }
@@ -328,7 +345,7 @@ impl Cluster {
             if row.get::<_, i64>(0) == 0 {
                 return Ok(());
             }
-            ensure!(started.elapsed() < PATIENCE, "autovacuum does not get through");
+            ensure!(started.elapsed() < patience(), "autovacuum does not get through");
             std::thread::sleep(Duration::from_millis(200));
         }
     }
@@ -383,7 +400,7 @@ impl Cluster {
                 return Ok(status);
             }
             ensure!(
-                started.elapsed() < PATIENCE,
+                started.elapsed() < patience(),
                 "waited in vain until {what}; status {status:#}\n{}",
                 self.logs()
             );
@@ -413,6 +430,10 @@ impl Cluster {
 
 impl Drop for Cluster {
     fn drop(&mut self) {
+        // A test that returns an error cannot be told from one that passes; only a failed test's output is shown.
+        if speed::is_quick_run() {
+            eprintln!("{}", self.logs());
+        }
         if let Some(mut child) = self.up.take() {
             terminate(&mut child);
         }

@@ -95,7 +95,7 @@ impl Hosts {
             _ => {
                 let role = service.split('-').next().unwrap_or(service);
                 let mut command = self.network.command(host, sixfold_binary());
-                command.arg(role).arg("--config");
+                command.envs(super::speed::node_environment()).arg(role).arg("--config");
                 command.arg(self.file(host, service));
                 if service == "compute" {
                     // Three of them share this machine.

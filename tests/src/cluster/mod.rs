@@ -10,9 +10,11 @@ pub mod instance;
 mod ports;
 mod processes;
 pub mod shared;
+mod speed;
 pub mod stock;
 
 pub use dev::*;
 pub use directories::*;
 pub use ports::*;
 pub use processes::*;
+pub use speed::{is_full_run, rounds};

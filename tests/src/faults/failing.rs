@@ -49,7 +49,7 @@ pub fn fail_once(pid: u32, name: &str, what: Failing) -> Result<bool> {
         fail_next(thread, what, &given_up)
     });
     if let Some(error) = hear.recv().context("the tracing thread ended")? {
-        eprintln!("skipped: no system call can be made to fail here: {error}");
+        eprintln!("skipped (no privilege): no system call can be made to fail here: {error}");
         return Ok(false);
     }
     let begun = Instant::now();

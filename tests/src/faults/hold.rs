@@ -43,7 +43,7 @@ impl Held {
         match hear.recv().context("the holding thread ended")? {
             Ok(()) => Ok(Some(Held { release, holder: Some(holder) })),
             Err(error) => {
-                eprintln!("skipped: no thread can be held here: {error}");
+                eprintln!("skipped (no privilege): no thread can be held here: {error}");
                 Ok(None)
             }
         }

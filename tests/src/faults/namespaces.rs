@@ -36,7 +36,7 @@ impl Namespaces {
         match made.set_up() {
             Ok(()) => Some(made),
             Err(error) => {
-                eprintln!("skipped: no hosts can be made here: {error:#}");
+                eprintln!("skipped (no privilege): no hosts can be made here: {error:#}");
                 None
             }
         }

@@ -27,7 +27,10 @@ impl SmallDisk {
             .context("run mount")?;
         if !output.status.success() {
             let said = String::from_utf8_lossy(&output.stderr);
-            eprintln!("skipped: no small file system can be mounted here: {}", said.trim());
+            eprintln!(
+                "skipped (no privilege): no small file system can be mounted here: {}",
+                said.trim()
+            );
             return Ok(None);
         }
         Ok(Some(SmallDisk { dir }))

@@ -3,18 +3,25 @@
 //! Every transaction puts the same number into two tables. Afterwards each acknowledged number must
 //! be in both, and no number may be in only one.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use postgres::config::TargetSessionAttrs;
 use postgres::{Client, NoTls};
 
+/// A paced client's rest after each transaction.
+const REST: Duration = Duration::from_millis(20);
+/// How long paced clients keep their full speed after a test has waited for them.
+const FULL_SPEED: Duration = Duration::from_millis(300);
+
 /// A running set of clients.
 pub struct Ledger {
     stop: Arc<AtomicBool>,
+    /// From when on the clients rest between transactions; never, unless they are paced.
+    rest_from: Arc<Mutex<Option<Instant>>>,
     clients: Vec<LedgerClient>,
 }
 
@@ -64,18 +71,32 @@ impl Ledger {
     #[must_use]
     pub fn connecting(config: &postgres::Config, first: i32, count: i32) -> Ledger {
         let stop = Arc::new(AtomicBool::new(false));
+        let rest_from = Arc::new(Mutex::new(None));
         let clients = (first..first + count)
             .map(|number| {
                 let (stop, acknowledged) = (Arc::clone(&stop), Arc::new(AtomicU64::new(0)));
                 let errors = Arc::new(AtomicU64::new(0));
                 let (seen, failed) = (Arc::clone(&acknowledged), Arc::clone(&errors));
-                let at = config.clone();
-                let thread =
-                    std::thread::spawn(move || write_on(&at, number, &stop, &seen, &failed));
+                let (at, rest_from) = (config.clone(), Arc::clone(&rest_from));
+                let thread = std::thread::spawn(move || {
+                    write_on(&at, number, &stop, &rest_from, &seen, &failed)
+                });
                 LedgerClient { number, acknowledged, errors, thread }
             })
             .collect();
-        Ledger { stop, clients }
+        Ledger { stop, rest_from, clients }
+    }
+
+    /// For tests that wait for timeouts: the clients write at full speed while the test waits for their
+    /// progress and for a moment after, so that a fault injected then meets full load. Otherwise each
+    /// makes at most 50 transactions a second, which leaves the CPU to other tests. No effect in
+    /// `make test-full`.
+    #[must_use]
+    pub fn paced(self) -> Ledger {
+        if std::env::var_os("SIXFOLD_TEST_FULL").is_none() {
+            *self.rest_from.lock().expect("no panic") = Some(Instant::now() + FULL_SPEED);
+        }
+        self
     }
 
     /// Transactions acknowledged so far.
@@ -95,13 +116,16 @@ impl Ledger {
     /// # Errors
     /// When that does not happen within `limit`.
     pub fn wait_for_progress(&self, more: u64, limit: Duration) -> Result<()> {
-        let (started, before) = (std::time::Instant::now(), self.acknowledged());
+        let (started, before) = (Instant::now(), self.acknowledged());
         while self.acknowledged() < before + more {
             ensure!(
                 started.elapsed() < limit,
                 "only {} of {more} transactions in {limit:?}",
                 self.acknowledged() - before
             );
+            if let Some(from) = self.rest_from.lock().expect("no panic").as_mut() {
+                *from = Instant::now() + FULL_SPEED;
+            }
             std::thread::sleep(Duration::from_millis(10));
         }
         Ok(())
@@ -186,6 +210,7 @@ fn write_on(
     config: &postgres::Config,
     number: i32,
     stop: &AtomicBool,
+    rest_from: &Mutex<Option<Instant>>,
     seen: &AtomicU64,
     failed: &AtomicU64,
 ) -> Vec<i64> {
@@ -209,6 +234,10 @@ fn write_on(
             }
             acknowledged.push(next);
             seen.fetch_add(1, Ordering::SeqCst);
+            let rests = rest_from.lock().expect("no panic").is_some_and(|at| at <= Instant::now());
+            if rests {
+                std::thread::sleep(REST);
+            }
         }
     }
     acknowledged

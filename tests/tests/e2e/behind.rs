@@ -15,7 +15,7 @@ fn the_only_replica_takes_over_with_everything_though_it_and_each_node_missed_so
     let cluster = Cluster::up(Options::with(&["--replicas", "1"]))?;
     Ledger::create(&mut cluster.connect()?)?;
     let ports = [cluster.port(), port_of(&cluster, "replica-1")?];
-    let ledger = Ledger::follow(&ports, 0, 4);
+    let ledger = Ledger::follow(&ports, 0, 4).paced();
     ledger.wait_for_progress(50, PATIENCE)?;
     cluster.kill("replica-1", "STOP")?;
     // One after the other, the next before the last one has filled up. Those that were away last are there in the

@@ -29,7 +29,7 @@ fn clocks_that_differ_by_hours_and_jump_change_nothing() -> Result<()> {
     };
     let before = cluster.wait_until("both are ready", ready)?["volume"]["epoch"].clone();
     let ports = [writer.port(), replica.port()];
-    let ledger = Ledger::follow(&ports, 0, 4);
+    let ledger = Ledger::follow(&ports, 0, 4).paced();
     for hours in [1, -1, 24 * 365] {
         for (at, name) in everybody().enumerate() {
             cluster.set_clock(name, if at % 2 == 0 { hours * HOUR } else { -hours * HOUR })?;

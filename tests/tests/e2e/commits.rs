@@ -67,6 +67,7 @@ fn a_commit_that_waits_for_the_quorum_is_seen_by_nobody_whatever_becomes_of_its_
                 ensure!(count(client)? == 0, "seen before it is durable");
             }
             ensure!(!waiting.iter().any(|one| one.is_finished()), "told before it is durable");
+            std::thread::sleep(Duration::from_millis(5));
         }
         Ok(waiting)
     })?;

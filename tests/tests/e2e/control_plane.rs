@@ -124,7 +124,7 @@ fn what_a_leader_began_another_finishes_and_commits_need_none() -> Result<()> {
     let writer = opening.join().expect("no panic").with_context(|| cluster.logs())?;
     cluster.launch(second)?;
     Ledger::create(&mut writer.connect()?)?;
-    let ledger = Ledger::start(writer.port(), 0, 4);
+    let ledger = Ledger::start(writer.port(), 0, 4).paced();
     ledger.wait_for_progress(50, PATIENCE)?;
 
     // A place is being handed over when the leader stands still; it comes back when another leads.
@@ -200,7 +200,7 @@ fn attachments_and_failovers_in_which_the_leader_dies_are_finished_by_another() 
     let two = start("two").join().expect("no panic").with_context(|| cluster.logs())?;
     cluster.wait_until("both follow", |status| are_ready(status, &["writer", "one", "two"]))?;
     let ports = [writer.port(), one.port(), two.port()];
-    let ledger = Ledger::follow(&ports, 0, 4);
+    let ledger = Ledger::follow(&ports, 0, 4).paced();
     ledger.wait_for_progress(50, PATIENCE)?;
 
     // The writer has died, and whoever gave its successor an epoch does, too.

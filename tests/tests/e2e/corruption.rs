@@ -102,7 +102,7 @@ fn check(cluster: &Cluster, ledger: Ledger) -> Result<()> {
 fn every_structure_that_rots_on_a_running_node_is_found_and_mended_and_no_client_hears_of_it()
 -> Result<()> {
     let cluster = cluster(1)?;
-    let ledger = Ledger::start(cluster.port(), 0, 4);
+    let ledger = Ledger::start(cluster.port(), 0, 4).paced();
     ledger.wait_for_progress(50, PATIENCE)?;
     for (turn, structure) in STRUCTURES.into_iter().enumerate() {
         let node = NODES[turn % NODES.len()];
@@ -174,7 +174,7 @@ fn different_blocks_rotten_on_all_six_and_one_on_three_are_read_from_each_other_
         let (found, mended) = counted(&cluster, node)?;
         ensure!(found > 0 && found == mended, "{node}: {found} found, {mended} mended");
     }
-    let ledger = Ledger::start(cluster.port(), 0, 4);
+    let ledger = Ledger::start(cluster.port(), 0, 4).paced();
     check(&cluster, ledger)?;
     ensure!(pgbench_fingerprint(&cluster)? == before, "something else is read");
     let again = verify_segments(&cluster)?;
@@ -193,7 +193,7 @@ fn copy(from: &std::path::Path, to: &std::path::Path) -> Result<()> {
 #[test]
 fn yesterdays_segment_directories_put_back_are_noticed_and_rebuilt() -> Result<()> {
     let cluster = cluster(NEVER)?;
-    let ledger = Ledger::start(cluster.port(), 0, 4);
+    let ledger = Ledger::start(cluster.port(), 0, 4).paced();
     ledger.wait_for_progress(50, PATIENCE)?;
     let disk = NodeDisk::of(&cluster, "b1");
     let (seg, saved) = (disk.dir().join("seg"), cluster.data_dir().join("yesterday"));
@@ -219,7 +219,7 @@ fn yesterdays_segment_directories_put_back_are_noticed_and_rebuilt() -> Result<(
 #[test]
 fn yesterdays_whole_disk_put_back_is_refused_by_name_and_rebuilt_once_it_is_wiped() -> Result<()> {
     let cluster = cluster(NEVER)?;
-    let ledger = Ledger::start(cluster.port(), 0, 4);
+    let ledger = Ledger::start(cluster.port(), 0, 4).paced();
     let (disk, saved) = (NodeDisk::of(&cluster, "b1"), cluster.data_dir().join("yesterday"));
     cluster.kill("b1", "KILL")?;
     copy(disk.dir(), &saved)?;
@@ -255,7 +255,7 @@ fn is_down(status: &Value, name: &str) -> bool {
 #[test]
 fn disks_swapped_between_two_nodes_are_refused_by_name() -> Result<()> {
     let cluster = cluster(NEVER)?;
-    let ledger = Ledger::start(cluster.port(), 0, 4);
+    let ledger = Ledger::start(cluster.port(), 0, 4).paced();
     ledger.wait_for_progress(50, PATIENCE)?;
     for node in ["a1", "b2"] {
         cluster.kill(node, "KILL")?;
@@ -289,7 +289,7 @@ fn disks_swapped_between_two_nodes_are_refused_by_name() -> Result<()> {
 #[test]
 fn a_torn_tail_is_the_end_of_the_log_and_what_is_lost_before_it_is_rebuilt() -> Result<()> {
     let cluster = cluster(NEVER)?;
-    let ledger = Ledger::start(cluster.port(), 0, 4);
+    let ledger = Ledger::start(cluster.port(), 0, 4).paced();
     ledger.wait_for_progress(50, PATIENCE)?;
     let rebuilt = "rebuilding it from its peers";
     for (node, structure) in [
@@ -358,7 +358,14 @@ fn full_disks_on_up_to_three_nodes_cost_no_client_an_error_and_nothing_is_lost()
         }
     }
     // Everybody is told, and three of six take nothing: commits wait, and reads are answered.
-    cluster.wait_until("they are listed", |_| full(&cluster) == ["a1", "b1", "c1"])?;
+    // A node that has removed a file since has space again, and finds out otherwise only when it writes.
+    let begun = Instant::now();
+    while full(&cluster) != ["a1", "b1", "c1"] {
+        ensure!(begun.elapsed() < PATIENCE, "full: {:?}\n{}", full(&cluster), cluster.logs());
+        disks.iter().try_for_each(|(_, small)| small.fill(true))?;
+        client.execute(MEGABYTE_OF_LOG, &[])?;
+        std::thread::sleep(Duration::from_millis(200));
+    }
     let rows = cluster.connect()?.query_one("select count(*) from pgbench_accounts", &[])?;
     ensure!(rows.get::<_, i64>(0) == 200_000);
     for (_, small) in &disks {
@@ -382,7 +389,7 @@ fn full(cluster: &Cluster) -> Vec<String> {
 fn a_write_or_a_sync_that_fails_once_ends_the_node_with_the_reason_and_costs_no_client_an_error()
 -> Result<()> {
     let cluster = cluster(NEVER)?;
-    let ledger = Ledger::start(cluster.port(), 0, 4);
+    let ledger = Ledger::start(cluster.port(), 0, 4).paced();
     ledger.wait_for_progress(50, PATIENCE)?;
     for (node, thread, failing) in
         [("b1", "log", Failing::DurableWrite), ("c2", "background", Failing::Sync)]

@@ -8,14 +8,14 @@ use postgres::Client;
 use tests::cluster::{PATIENCE, connect_to, signal};
 use tests::following::{instance, port_of};
 use tests::tools::amcheck;
-use tests::{Cluster, Ledger, Moments, Network, Options, ledger};
+use tests::{Cluster, Ledger, Moments, Network, Options, ledger, rounds};
 
 #[test]
-fn twenty_kills_of_the_writer_lose_no_acknowledged_transaction() -> Result<()> {
+fn repeated_kills_of_the_writer_lose_no_acknowledged_transaction() -> Result<()> {
     let cluster = Cluster::up(Options::default())?;
     Ledger::create(&mut cluster.connect()?)?;
     let mut moments = Moments::default();
-    for round in 0..20 {
+    for round in 0..rounds(5, 20) {
         let ledger = Ledger::start(cluster.port(), round * 10, 6);
         ledger.wait_for_progress(20, PATIENCE)?;
         moments.pause(700);
@@ -121,7 +121,7 @@ fn recovery_killed_at_random_moments_ends_right() -> Result<()> {
     ledger.wait_for_progress(100, PATIENCE)?;
     cluster.kill("writer", "KILL")?;
     let promises = ledger.stop();
-    for _ in 0..12 {
+    for _ in 0..rounds(6, 12) {
         // `start` may report that what it started died; that is the point here.
         cluster.try_sixfold(&["dev", "start", "writer"])?;
         moments.pause(600);
@@ -160,7 +160,7 @@ fn a_promotion_whose_daemon_dies_at_any_moment_loses_nothing() -> Result<()> {
     let mut moments = Moments::default();
     let ports = [port_of(&cluster, "writer")?, port_of(&cluster, "replica-1")?];
     let [mut old, mut new] = ["writer", "replica-1"];
-    for round in 0..4 {
+    for round in 0..rounds(2, 4) {
         port_of(&cluster, new)?;
         let ledger = Ledger::follow(&ports, round * 10, 4);
         ledger.wait_for_progress(50, PATIENCE)?;

@@ -70,7 +70,7 @@ fn a_dead_writer_is_replaced_and_another_exchanged_while_readers_read_on() -> Re
     Ledger::create(&mut cluster.connect()?)?;
     let ports = all_ready(&cluster, 3)?;
     let everywhere: Vec<u16> = ports.values().copied().collect();
-    let ledger = Ledger::follow(&everywhere, 0, 4);
+    let ledger = Ledger::follow(&everywhere, 0, 4).paced();
     ledger.wait_for_progress(100, PATIENCE)?;
     let mut readers = BTreeMap::new();
     for name in ["replica-1", "replica-2"] {
@@ -230,7 +230,7 @@ fn a_writer_that_hangs_or_is_cut_off_is_replaced_and_says_nothing_more() -> Resu
     let mut old = "writer".to_owned();
     for (round, hangs) in [(0, true), (1, false)] {
         let ports = all_ready(&cluster, 3)?;
-        let ledger = Ledger::follow(&[ports[&old]], round * 10, 4);
+        let ledger = Ledger::follow(&[ports[&old]], round * 10, 4).paced();
         ledger.wait_for_progress(100, PATIENCE)?;
         let status = cluster.status()?;
         let postgres = instance(&status, &old).and_then(|i| i["pid"].as_u64()).context("a pid")?;
@@ -292,7 +292,7 @@ fn fifteen_replicas_follow_a_failover_and_there_is_no_sixteenth() -> Result<()> 
     ensure!(!refused.status.success() && said.contains("maximum of 15 replicas"), "{said}");
 
     let everywhere: Vec<u16> = ports.values().copied().collect();
-    let ledger = Ledger::follow(&everywhere, 0, 4);
+    let ledger = Ledger::follow(&everywhere, 0, 4).paced();
     ledger.wait_for_progress(50, PATIENCE)?;
     ports.remove("writer");
     let mut readers = Vec::new();
@@ -365,7 +365,7 @@ fn a_replica_whose_postgres_hangs_while_it_takes_over_is_given_up_and_the_volume
 fn without_a_replica_a_dead_or_hung_postgres_is_opened_again_where_it_was() -> Result<()> {
     let cluster = Cluster::up(Options::default())?;
     Ledger::create(&mut cluster.connect()?)?;
-    let ledger = Ledger::start(cluster.port(), 0, 4);
+    let ledger = Ledger::start(cluster.port(), 0, 4).paced();
     for stroke in [libc::SIGKILL, libc::SIGSTOP] {
         ledger.wait_for_progress(100, PATIENCE)?;
         let (before, writer) = (epoch(&cluster)?, cluster.writer()?);
@@ -396,7 +396,7 @@ fn a_writer_and_its_successor_that_reach_control_but_only_three_nodes_make_way()
     let cluster = Cluster::up(options)?;
     Ledger::create(&mut cluster.connect()?)?;
     let ports: Vec<u16> = all_ready(&cluster, 3)?.into_values().collect();
-    let ledger = Ledger::follow(&ports, 0, 4);
+    let ledger = Ledger::follow(&ports, 0, 4).paced();
     ledger.wait_for_progress(100, PATIENCE)?;
     // Where the nodes are away for everybody another writer would do no better.
     let (three, before) = (["a1", "a2", "b1"], epoch(&cluster)?);

@@ -1,5 +1,5 @@
 //! Grey failure: nodes that are not gone, but slow, or of use on one path only. A thread of a node is held
-//! still: the log's acknowledges batches, the registrar's tells the control plane that the node lives.
+//! still: the log's acknowledges batches, the heartbeat's tells the control plane that the node lives.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,7 +18,7 @@ const SIX: &str = "a1 a2 b1 b2 c1 c2";
 fn cluster(arguments: &[&str]) -> Result<(Cluster, Ledger)> {
     let cluster = Cluster::up(Options::with(arguments))?;
     Ledger::create(&mut cluster.connect()?)?;
-    let ledger = Ledger::start(cluster.port(), 0, 4);
+    let ledger = Ledger::start(cluster.port(), 0, 4).paced();
     ledger.wait_for_progress(200, PATIENCE)?;
     Ok((cluster, ledger))
 }
@@ -94,7 +94,7 @@ fn a_node_whose_syncs_take_two_seconds_is_suspect_until_they_do_not() -> Result<
 #[test]
 fn a_node_that_acknowledges_is_not_replaced_though_it_is_not_heard() -> Result<()> {
     let (cluster, ledger) = cluster(&["--spares", "--replace-after", "12"])?;
-    let Some(held) = hold(&cluster, "a2", "registrar", 0)? else { return Ok(()) };
+    let Some(held) = hold(&cluster, "a2", "heartbeat", 0)? else { return Ok(()) };
     let silent = |node: &Value| node["seen_ms_ago"].as_u64().is_some_and(|ms| ms > 30_000);
     wait_for(&cluster, "a2", "a2 is not heard for long", silent)?;
     ensure!(node(&cluster, "a2")?["state"] == "silent" && !suspect(&node(&cluster, "a2")?));
@@ -130,7 +130,7 @@ fn with_network() -> Result<(Cluster, Ledger, Arc<Network>)> {
     let options = Options { network: Some(Arc::clone(&network)), ..Options::default() };
     let cluster = Cluster::up(options)?;
     Ledger::create(&mut cluster.connect()?)?;
-    let ledger = Ledger::start(cluster.port(), 0, 4);
+    let ledger = Ledger::start(cluster.port(), 0, 4).paced();
     ledger.wait_for_progress(200, PATIENCE)?;
     Ok((cluster, ledger, network))
 }

@@ -7,7 +7,7 @@ use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 use tests::cluster::PATIENCE;
 use tests::tools::{amcheck, check_pgbench_sums, pgbench};
-use tests::{Cluster, Ledger, Options};
+use tests::{Cluster, Ledger, Options, rounds};
 
 #[test]
 fn a_volume_of_small_groups_grows_survives_kills_and_keeps_records_whole() -> Result<()> {
@@ -15,10 +15,10 @@ fn a_volume_of_small_groups_grows_survives_kills_and_keeps_records_whole() -> Re
     pgbench(&cluster, &["-i", "-q", "-s", "4"])?;
     let groups = cluster.status()?["groups"].as_array().context("groups")?.len();
     ensure!(groups >= 4, "about 60 MB of pages lie in {groups} groups of 8 MB");
-    pgbench(&cluster, &["-c", "8", "-j", "2", "-T", "8"])?;
+    pgbench(&cluster, &["-c", "8", "-j", "2", "-T", rounds("3", "8")])?;
     cluster.verify_volume()?;
     Ledger::create(&mut cluster.connect()?)?;
-    for round in 0..4 {
+    for round in 0..rounds(2, 4) {
         let ledger = Ledger::start(cluster.port(), round * 10, 4);
         ledger.wait_for_progress(150, PATIENCE)?;
         cluster.kill("writer", "KILL")?;

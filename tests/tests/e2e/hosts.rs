@@ -25,7 +25,7 @@ fn writer(status: &Value) -> Option<String> {
 /// Clients that write through the routers.
 fn follow(hosts: &Hosts, first: i32) -> Result<Ledger> {
     let config = hosts.clients(WRITE);
-    let ledger = hosts.as_client(|| Ok(Ledger::connecting(&config, first, 4)))?;
+    let ledger = hosts.as_client(|| Ok(Ledger::connecting(&config, first, 4).paced()))?;
     ledger.wait_for_progress(100, PATIENCE).with_context(|| hosts.logs())?;
     Ok(ledger)
 }

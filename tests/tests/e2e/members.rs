@@ -45,7 +45,7 @@ fn a_lost_node_is_rebuilt_on_another_of_its_zone_while_writing_goes_on() -> Resu
     let mut client = cluster.connect()?;
     Ledger::create(&mut client)?;
     pgbench(&cluster, &["-i", "-q", "-s", "2"])?;
-    let ledger = Ledger::start(cluster.port(), 0, 4);
+    let ledger = Ledger::start(cluster.port(), 0, 4).paced();
     ledger.wait_for_progress(50, PATIENCE)?;
     cluster.kill("b1", "KILL")?;
     cluster.wait_until_whole("b3 has b1's place", |status| has(status, "a1 a2 b2 b3 c1 c2"))?;
@@ -65,7 +65,7 @@ fn a_lost_node_is_rebuilt_on_another_of_its_zone_while_writing_goes_on() -> Resu
 fn three_nodes_lost_for_good_are_replaced_and_writing_resumes_by_itself() -> Result<()> {
     let cluster = with_spares("12")?;
     Ledger::create(&mut cluster.connect()?)?;
-    let ledger = Ledger::start(cluster.port(), 0, 4);
+    let ledger = Ledger::start(cluster.port(), 0, 4).paced();
     ledger.wait_for_progress(50, PATIENCE)?;
     for name in ["a1", "b1", "c1"] {
         cluster.kill(name, "KILL")?;
@@ -85,7 +85,7 @@ fn three_nodes_lost_for_good_are_replaced_and_writing_resumes_by_itself() -> Res
 fn with_three_nodes_and_the_writer_lost_the_volume_opens_on_new_ones() -> Result<()> {
     let cluster = with_spares("12")?;
     Ledger::create(&mut cluster.connect()?)?;
-    let ledger = Ledger::start(cluster.port(), 0, 4);
+    let ledger = Ledger::start(cluster.port(), 0, 4).paced();
     ledger.wait_for_progress(200, PATIENCE)?;
     for name in ["a1", "b1", "c1", "writer"] {
         cluster.kill(name, "KILL")?;
@@ -105,7 +105,7 @@ fn with_three_nodes_and_the_writer_lost_the_volume_opens_on_new_ones() -> Result
 fn a_closed_volumes_copies_are_made_whole_though_four_disks_go_one_after_the_other() -> Result<()> {
     let cluster = Cluster::up(Options::with(&["--replace-after", "3"]))?;
     Ledger::create(&mut cluster.connect()?)?;
-    let ledger = Ledger::start(cluster.port(), 0, 4);
+    let ledger = Ledger::start(cluster.port(), 0, 4).paced();
     ledger.wait_for_progress(200, PATIENCE)?;
     let promises = ledger.stop();
     cluster.kill("writer", "TERM")?;
@@ -124,7 +124,7 @@ fn a_closed_volumes_copies_are_made_whole_though_four_disks_go_one_after_the_oth
 fn a_node_is_drained_and_another_given_up_when_the_lost_one_is_back() -> Result<()> {
     let cluster = with_spares("600")?;
     Ledger::create(&mut cluster.connect()?)?;
-    let ledger = Ledger::start(cluster.port(), 0, 4);
+    let ledger = Ledger::start(cluster.port(), 0, 4).paced();
     cluster.sixfold(&["node", "drain", "c2"])?;
     cluster.wait_until_whole("c3 has c2's place", |status| has(status, "a1 a2 b1 b2 c1 c3"))?;
     let drained = node(&cluster, "c2")?;

@@ -11,7 +11,7 @@ use tests::{Cluster, Ledger, Options};
 fn an_az_is_lost_without_an_error_and_a_third_node_makes_commits_wait() -> Result<()> {
     let cluster = Cluster::up(Options::default())?;
     Ledger::create(&mut cluster.connect()?)?;
-    let ledger = Ledger::start(cluster.port(), 0, 4);
+    let ledger = Ledger::start(cluster.port(), 0, 4).paced();
     ledger.wait_for_progress(50, PATIENCE)?;
     cluster.kill("c1", "KILL")?;
     cluster.kill("c2", "KILL")?;
@@ -50,7 +50,7 @@ fn a_node_that_was_down_fills_from_its_peers_without_a_writer() -> Result<()> {
     let cluster = Cluster::up(Options::default())?;
     Ledger::create(&mut cluster.connect()?)?;
     cluster.kill("a2", "KILL")?;
-    let ledger = Ledger::start(cluster.port(), 0, 4);
+    let ledger = Ledger::start(cluster.port(), 0, 4).paced();
     ledger.wait_for_progress(500, PATIENCE)?;
     let promises = ledger.stop();
     cluster.kill("writer", "KILL")?;
@@ -83,7 +83,7 @@ fn a_wiped_node_is_rebuilt_from_its_peers() -> Result<()> {
 fn every_node_killed_in_turn_under_load_costs_no_client_an_error() -> Result<()> {
     let cluster = Cluster::up(Options::default())?;
     Ledger::create(&mut cluster.connect()?)?;
-    let ledger = Ledger::start(cluster.port(), 0, 4);
+    let ledger = Ledger::start(cluster.port(), 0, 4).paced();
     for name in ["a1", "a2", "b1", "b2", "c1", "c2"] {
         ledger.wait_for_progress(100, PATIENCE)?;
         cluster.kill(name, "KILL")?;
@@ -119,7 +119,7 @@ fn with_four_of_six_lost_a_volume_does_not_open_says_why_and_is_whole_when_two_r
 {
     let cluster = Cluster::up(Options::default())?;
     Ledger::create(&mut cluster.connect()?)?;
-    let ledger = Ledger::start(cluster.port(), 0, 4);
+    let ledger = Ledger::start(cluster.port(), 0, 4).paced();
     ledger.wait_for_progress(200, PATIENCE)?;
     for name in ["a1", "b1", "c1", "c2", "writer"] {
         cluster.kill(name, "KILL")?;

@@ -12,7 +12,7 @@ use tests::following::{catch_up, instance, is_ready, port_of};
 use tests::metrics::metric;
 use tests::tools::pgbench;
 use tests::whole::lsn;
-use tests::{Cluster, Ledger, Options};
+use tests::{Cluster, Ledger, Options, rounds};
 
 /// A session on a replica, once it takes one.
 fn replica(cluster: &Cluster, name: &str) -> Result<Client> {
@@ -157,7 +157,8 @@ fn reads_as_of_its_replay(
         writer.batch_execute("update mine set n = n + 1000")?;
         writer.batch_execute("vacuum mine")?;
     }
-    pgbench(cluster, &["-n", "-c", "2", "-T", "11"])?; // without -n it empties the history
+    // It is the time that counts; without -n it empties the history.
+    pgbench(cluster, &["-n", "-c", "2", "-T", "11", "-R", rounds("100", "100000")])?;
     let sum: i64 = replica.query_one("select coalesce(sum(n), 0) from mine", &[])?.get(0);
     ensure!(sum == 500_500, "a replica that stands still read {sum}");
     Ok(replica.batch_execute("select pg_wal_replay_resume()")?)
@@ -240,7 +241,7 @@ fn a_replica_promoted_past_sixfold_takes_no_write_and_follows_again() -> Result<
 fn replicas_follow_a_writer_opened_again_and_hold_back_nothing_for_long() -> Result<()> {
     let cluster = Cluster::up(Options::with(&["--replicas", "2"]))?;
     Ledger::create(&mut cluster.connect()?)?;
-    let ledger = Ledger::start(cluster.port(), 1, 4);
+    let ledger = Ledger::start(cluster.port(), 1, 4).paced();
     let mut session = replica(&cluster, "replica-1")?;
     let started = "select pg_postmaster_start_time()::text";
     let born: String = session.query_one(started, &[])?.get(0);

@@ -100,7 +100,7 @@ fn clients_find_the_writer_wherever_it_is() -> Result<()> {
     // Another writer takes over: clients are led there, and those of the old one sent away.
     let mut before = connect_to(write)?;
     Ledger::create(&mut before)?;
-    let ledger = Ledger::start(write, 0, 4);
+    let ledger = Ledger::start(write, 0, 4).paced();
     ledger.wait_for_progress(50, PATIENCE)?;
     let mut second = Instance::start(&cluster, "writer-2", "main")?;
     let port = second.port();

@@ -3,7 +3,7 @@
 use anyhow::{Result, ensure};
 use tests::resident::wait_for_resident_below;
 use tests::tools::{amcheck, check_pgbench_sums, pgbench};
-use tests::{Cluster, Options};
+use tests::{Cluster, Options, rounds};
 
 #[test]
 fn a_small_cache_gives_right_results_and_stays_small() -> Result<()> {
@@ -15,7 +15,7 @@ fn a_small_cache_gives_right_results_and_stays_small() -> Result<()> {
     let settings = ["--cache-size", "32MB", "--set", quiet, "--set", "shared_buffers=16MB"];
     let cluster = Cluster::up(Options::with(&settings))?;
     pgbench(&cluster, &["-i", "-q", "-s", "8"])?;
-    pgbench(&cluster, &["-c", "4", "-j", "2", "-T", "8"])?;
+    pgbench(&cluster, &["-c", "4", "-j", "2", "-T", rounds("4", "8")])?;
     check_pgbench_sums(&cluster)?;
     cluster.verify_volume()?;
     wait_for_resident_below(&cluster, CACHE + SLACK)?;

@@ -71,7 +71,7 @@ fn one_volume_is_written_while_another_is_deleted_under_its_writer_and_leaves_ev
         "create table only_here as select n, repeat('x', 500) from generate_series(1, 20000) n",
     )?;
     Ledger::create(&mut cluster.connect()?)?;
-    let ledger = Ledger::start(cluster.port(), 0, 2);
+    let ledger = Ledger::start(cluster.port(), 0, 2).paced();
     ledger.wait_for_progress(50, PATIENCE)?;
     ensure!(
         cluster
@@ -131,9 +131,9 @@ fn two_instances_are_killed_in_turn_and_neither_notices_the_other() -> Result<()
     let mut second = Instance::start(&cluster, "second-1", "second")?;
     Ledger::create(&mut cluster.connect()?)?;
     Ledger::create(&mut second.connect()?)?;
-    let first = Ledger::start(cluster.port(), 0, 2);
+    let first = Ledger::start(cluster.port(), 0, 2).paced();
     for round in 0..3 {
-        let ledger = Ledger::start(second.port(), round * 10, 2);
+        let ledger = Ledger::start(second.port(), round * 10, 2).paced();
         ledger.wait_for_progress(50, PATIENCE)?;
         second.kill();
         let promises = ledger.stop();
@@ -142,7 +142,7 @@ fn two_instances_are_killed_in_turn_and_neither_notices_the_other() -> Result<()
         first.wait_for_progress(20, PATIENCE)?;
     }
     ensure!(first.errors() == 0, "{} errors while the other was killed", first.errors());
-    let ledger = Ledger::start(second.port(), 90, 2);
+    let ledger = Ledger::start(second.port(), 90, 2).paced();
     cluster.kill("writer", "KILL")?;
     let promises = first.stop();
     ledger.wait_for_progress(50, PATIENCE)?;

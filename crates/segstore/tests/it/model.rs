@@ -151,7 +151,11 @@ impl World {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { max_shrink_iters: 3000, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig {
+        cases: ProptestConfig::default().cases.div_ceil(crate::common::seeds(4, 1)),
+        max_shrink_iters: 3000,
+        ..ProptestConfig::default()
+    })]
 
     #[test]
     fn the_store_answers_as_the_model_does(ops in prop::collection::vec(op(), 1..90)) {

@@ -92,7 +92,7 @@ impl World {
 
 #[test]
 fn files_stay_below_twice_the_live_pages_while_merges_are_under_way() {
-    for seed in 0..4 {
+    for seed in 0..crate::common::seeds(1, 4) {
         let pages = 400;
         let mut world = World::new(seed, pages as usize);
         let puts = (0..pages).map(|page| vec![Change::Put(key(page), vec![3; PAGE].into())]);
@@ -120,7 +120,7 @@ fn files_stay_below_twice_the_live_pages_while_merges_are_under_way() {
 
 #[test]
 fn what_grows_shrinks_and_grows_again_stays_bounded_and_right() {
-    for seed in 10..14 {
+    for seed in 10..10 + crate::common::seeds(1, 4) {
         let mut world = World::new(seed, 300);
         for round in 0..6 {
             for pages in [60u64, 150, 300] {

@@ -5,24 +5,30 @@ use sim::run::{Counts, run, run_neighbours, run_slow};
 
 use crate::play::play;
 
+/// So many seeds in `make test-full`, and a quarter of them otherwise.
+fn seeds(full: u64) -> u64 {
+    if std::env::var_os("SIXFOLD_TEST_FULL").is_some() { full } else { full / 4 }
+}
+
 #[test]
-fn two_thousand_seeds_keep_every_promise() {
+fn every_seed_keeps_every_promise() {
+    let seeds = seeds(2_000);
     let mut counts = Counts::default();
     let sound = |seed| match run::<Sound>(seed, false) {
         Ok(outcome) => outcome.counts,
         Err(failure) => panic!("{failure:#?}"),
     };
-    play(2_000, sound, |one| counts += one);
-    assert!(counts.promised > 100_000, "the seeds hardly write anything: {counts}");
-    assert!(counts.served > 200_000, "the seeds hardly read anything: {counts}");
-    assert!(counts.copies > 300, "the seeds hardly copy anything: {counts}");
-    assert!(counts.hurts > 500, "the seeds hardly hurt a disk: {counts}");
-    assert!(counts.mends > 50, "the seeds hardly mend anything: {counts}");
+    play(seeds, sound, |one| counts += one);
+    assert!(counts.promised > 50 * seeds, "the seeds hardly write anything: {counts}");
+    assert!(counts.served > 100 * seeds, "the seeds hardly read anything: {counts}");
+    assert!(counts.copies > seeds * 3 / 20, "the seeds hardly copy anything: {counts}");
+    assert!(counts.hurts > seeds / 4, "the seeds hardly hurt a disk: {counts}");
+    assert!(counts.mends > seeds / 40, "the seeds hardly mend anything: {counts}");
 }
 
 #[test]
 fn a_seed_reproduces_its_run() {
-    for seed in 1..=60 {
+    for seed in 1..=seeds(60) {
         let (one, two) = (run::<Sound>(seed, false), run::<Sound>(seed, false));
         assert_eq!(one, two, "seed {seed} took two courses");
     }
@@ -37,7 +43,7 @@ fn two_slow_members_of_six_slow_neither_writing_nor_an_opening() {
             panic!("{failure:#?}");
         }
     };
-    play(100, slow, |()| {});
+    play(seeds(100), slow, |()| {});
 }
 
 #[test]
@@ -47,12 +53,13 @@ fn another_volume_on_every_node_is_kept_and_deleted_whatever_happens_to_the_firs
         Ok((outcome, deletions)) => (outcome.counts, deletions),
         Err(failure) => panic!("{failure:#?}"),
     };
-    play(300, sound, |(one, deleted)| {
+    let seeds = seeds(300);
+    play(seeds, sound, |(one, deleted)| {
         counts += one;
         deletions += deleted;
     });
-    assert!(counts.promised > 15_000, "the seeds hardly write anything: {counts}");
-    assert!(deletions > 1_000, "{deletions} volumes were deleted");
+    assert!(counts.promised > 50 * seeds, "the seeds hardly write anything: {counts}");
+    assert!(deletions > seeds * 10 / 3, "{deletions} volumes were deleted");
 }
 
 #[test]

@@ -86,7 +86,7 @@ impl Notes {
 #[test]
 fn every_type_of_record_makes_the_pages_that_postgres_says_it_makes() {
     if !is_installed() {
-        eprintln!("PostgreSQL 15 is not installed: nothing to compare with");
+        eprintln!("skipped: PostgreSQL 15 is not installed");
         return;
     }
     let mut server = Server::create("oracle", SETTINGS);

@@ -377,3 +377,8 @@ pub fn one_more(store: &Store, model: &mut Model) -> Result<(), StoreError> {
     let batch = model.batch(vec![(vec![apply(1)], body(model.next, 60))]);
     store.append(&[batch_entry(batch)])
 }
+
+/// How many seeds to try: `quick` in `make test`, `full` in `make test-full`.
+pub fn seeds<T>(quick: T, full: T) -> T {
+    if std::env::var_os("SIXFOLD_TEST_FULL").is_some() { full } else { quick }
+}

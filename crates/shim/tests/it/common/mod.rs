@@ -38,8 +38,15 @@ pub fn as_user(program: impl AsRef<Path>) -> Command {
 }
 
 /// The library built from this crate, where any user can load it. Cargo does not build a `cdylib`
-/// for a test by itself.
+/// for a test by itself; `make test` has built it, and other tests are using it.
 pub fn library(directory: &Path) -> PathBuf {
+    let built = std::env::var_os("SIXFOLD_SHIM").map_or_else(build_library, PathBuf::from);
+    let copy = directory.join("libsixfold_shim.so");
+    fs::copy(built, &copy).expect("it was built");
+    copy
+}
+
+fn build_library() -> PathBuf {
     static BUILT: std::sync::Once = std::sync::Once::new();
     let own = std::env::current_exe().expect("own path");
     let profile = own.ancestors().nth(2).expect("target/<profile>/deps/<test>");
@@ -53,9 +60,7 @@ pub fn library(directory: &Path) -> PathBuf {
         }
         run(&mut cargo);
     });
-    let copy = directory.join("libsixfold_shim.so");
-    fs::copy(profile.join("libsixfold_shim.so"), &copy).expect("built just now");
-    copy
+    profile.join("libsixfold_shim.so")
 }
 
 pub struct World {

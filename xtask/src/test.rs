@@ -1,0 +1,106 @@
+//! `cargo xtask test`: every test of the workspace, several modules at a time.
+//!
+//! `cargo test` runs one binary after another, and end-to-end tests mostly wait. Here each module of
+//! tests is a process of its own; libtest still runs the tests and prints their results.
+//!
+//! Reading order: [`plan`] (what runs, in which order), [`job`] (one process), [`scratch`] (where test
+//! files go), [`report`] (what is printed).
+
+mod job;
+mod plan;
+mod report;
+mod scratch;
+
+use std::collections::VecDeque;
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, Result, bail};
+
+use job::Running;
+use scratch::Scratch;
+
+/// Modules that run at a time, at most. More do not shorten a run, which cannot end before its longest
+/// module, and each needs memory.
+const JOBS_MAX: usize = 8;
+
+/// The command line.
+#[derive(Debug, Default, PartialEq, Eq)]
+struct Options {
+    /// All seeds and rounds, on a real disk.
+    full: bool,
+    /// A test that is skipped for a missing program fails the run.
+    strict: bool,
+    jobs: Option<usize>,
+    /// Only tests whose `binary::module::name` contains one of these.
+    filters: Vec<String>,
+}
+
+impl Options {
+    fn parse(arguments: &[&str]) -> Result<Options> {
+        let (mut options, mut arguments) = (Options::default(), arguments.iter());
+        while let Some(&argument) = arguments.next() {
+            match argument {
+                "--full" => options.full = true,
+                "--strict" => options.strict = true,
+                "--jobs" => {
+                    let jobs = arguments.next().and_then(|jobs| jobs.parse().ok());
+                    let jobs = jobs.filter(|jobs| *jobs > 0);
+                    options.jobs = Some(jobs.context("--jobs takes a number above 0")?);
+                }
+                _ if argument.starts_with('-') => {
+                    bail!("unknown option {argument}; there are --full, --strict and --jobs N")
+                }
+                filter => options.filters.push(filter.to_owned()),
+            }
+        }
+        Ok(options)
+    }
+}
+
+/// Builds and runs the tests; one complaint for each failure.
+pub(crate) fn run(root: &Path, arguments: &[&str]) -> Result<Vec<String>> {
+    let options = Options::parse(arguments)?;
+    let cores = std::thread::available_parallelism().map_or(1, usize::from);
+    // Not more: a writer that gets no CPU for 2.5 seconds is replaced, which fails its test.
+    let slots = options.jobs.unwrap_or((cores + 1).min(JOBS_MAX));
+    let build = plan::build(root)?;
+    let mut waiting = VecDeque::from(plan::jobs(root, &build, &options.filters)?);
+    let scratch = Scratch::new(slots, !options.full)?;
+    let began = Instant::now();
+    let (mut running, mut finished) = (Vec::new(), Vec::new());
+    while !(waiting.is_empty() && running.is_empty()) {
+        while running.len() < slots
+            && let Some(job) = waiting.pop_front()
+        {
+            running.push(Running::start(job, &build, &scratch, options.full)?);
+        }
+        std::thread::sleep(Duration::from_millis(50));
+        for mut job in std::mem::take(&mut running) {
+            match job.poll()? {
+                Some(outcome) => {
+                    report::job(&outcome);
+                    finished.push(outcome);
+                }
+                None => running.push(job),
+            }
+        }
+    }
+    report::summary(&finished, began.elapsed(), &build.directory.join("test-times.txt"))?;
+    Ok(finished.iter().flat_map(|outcome| report::complaints(outcome, options.strict)).collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn options_and_filters_are_told_apart_and_mistakes_are_refused() {
+        let options = Options::parse(&["--jobs", "3", "e2e::grey", "--full"]).expect("valid");
+        let filters = vec!["e2e::grey".to_owned()];
+        assert_eq!(options, Options { full: true, strict: false, jobs: Some(3), filters });
+        for wrong in [&["--jobs"][..], &["--jobs", "0"], &["--fill"]] {
+            assert!(Options::parse(wrong).is_err(), "{wrong:?}");
+        }
+    }
+}

@@ -1,0 +1,181 @@
+//! One test process: its output goes to files, each test is timed, and one that hangs is killed.
+
+use std::fs::{self, File};
+use std::path::PathBuf;
+use std::process::{Child, Command, Stdio};
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, Result};
+
+use super::plan::{Build, Job};
+use super::scratch::Scratch;
+
+/// A test that takes longer hangs. It is above the harness's own limits, which give better messages.
+const TEST_TIME_MAX: Duration = Duration::from_secs(420);
+/// The same with all seeds and rounds.
+const FULL_TEST_TIME_MAX: Duration = Duration::from_secs(1800);
+
+/// A job that was started.
+#[derive(Debug)]
+pub(super) struct Running {
+    name: String,
+    binary: String,
+    child: Child,
+    stdout: PathBuf,
+    stderr: PathBuf,
+    limit: Duration,
+    began: Instant,
+    test_began: Instant,
+    tests: Vec<Test>,
+    was_killed: bool,
+}
+
+/// A test that has ended.
+#[derive(Clone, Debug)]
+pub(super) struct Test {
+    /// `binary::module::name`.
+    pub name: String,
+    pub verdict: Verdict,
+    pub time: Duration,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Verdict {
+    Passed,
+    Failed,
+    Ignored,
+}
+
+/// A job that has ended.
+#[derive(Debug, Default)]
+pub(super) struct Outcome {
+    pub name: String,
+    /// How its process ended, unless it succeeded.
+    pub failure: Option<String>,
+    pub tests: Vec<Test>,
+    pub time: Duration,
+    /// Of the test process and of the descendants that were waited for.
+    pub cpu_time: Duration,
+    pub stdout: String,
+    pub stderr: String,
+}
+
+impl Running {
+    pub(super) fn start(job: Job, build: &Build, scratch: &Scratch, full: bool) -> Result<Running> {
+        let Job { name, binary, mut command } = job;
+        let (stdout, stderr) = (scratch.new_file(), scratch.new_file());
+        command.env("SIXFOLD_SHIM", &build.shim).env("TMPDIR", scratch.directory_for(&name));
+        match full {
+            true => command.env("SIXFOLD_TEST_FULL", "1"),
+            false => command.env("SIXFOLD_TEST_CACHE", scratch.cache()),
+        };
+        // Files, not pipes: a process that a test leaves behind would keep a pipe open.
+        command.stdin(Stdio::null()).stdout(File::create(&stdout)?).stderr(File::create(&stderr)?);
+        Ok(Running {
+            child: command.spawn().with_context(|| format!("cannot start {name}"))?,
+            name,
+            binary,
+            stdout,
+            stderr,
+            limit: if full { FULL_TEST_TIME_MAX } else { TEST_TIME_MAX },
+            began: Instant::now(),
+            test_began: Instant::now(),
+            tests: Vec::new(),
+            was_killed: false,
+        })
+    }
+
+    /// Notes the tests that have ended; the outcome, once all have.
+    pub(super) fn poll(&mut self) -> Result<Option<Outcome>> {
+        let cpu_before = children_cpu_time()?;
+        let status = self.child.try_wait()?;
+        let stdout = String::from_utf8_lossy(&fs::read(&self.stdout)?).into_owned();
+        for (name, verdict) in stdout.lines().filter_map(verdict).skip(self.tests.len()) {
+            let name = format!("{}::{name}", self.binary);
+            self.tests.push(Test { name, verdict, time: self.test_began.elapsed() });
+            self.test_began = Instant::now();
+        }
+        let Some(status) = status else {
+            if self.test_began.elapsed() > self.limit && !self.was_killed {
+                self.was_killed = true;
+                kill_tree(self.child.id())?;
+            }
+            return Ok(None);
+        };
+        let failure = match self.was_killed {
+            true => Some(format!("killed: a test took more than {} s", self.limit.as_secs())),
+            false => (!status.success()).then(|| status.to_string()),
+        };
+        Ok(Some(Outcome {
+            name: self.name.clone(),
+            failure,
+            tests: std::mem::take(&mut self.tests),
+            time: self.began.elapsed(),
+            cpu_time: children_cpu_time()?.saturating_sub(cpu_before),
+            stdout,
+            stderr: String::from_utf8_lossy(&fs::read(&self.stderr)?).into_owned(),
+        }))
+    }
+}
+
+/// Reads libtest's `test NAME ... ok`.
+fn verdict(line: &str) -> Option<(&str, Verdict)> {
+    let (name, result) = line.strip_prefix("test ")?.split_once(" ... ")?;
+    match result {
+        "ok" => Some((name, Verdict::Passed)),
+        "FAILED" => Some((name, Verdict::Failed)),
+        _ => result.starts_with("ignored").then_some((name, Verdict::Ignored)),
+    }
+}
+
+/// CPU time of the children that this process has waited for: `cutime` and `cstime` of proc(5).
+fn children_cpu_time() -> Result<Duration> {
+    let stat = fs::read_to_string("/proc/self/stat")?;
+    let (_, fields) = stat.rsplit_once(") ").context("/proc/self/stat")?;
+    let ticks = fields.split(' ').skip(13).take(2).map(str::parse::<u64>);
+    Ok(Duration::from_millis(ticks.sum::<Result<u64, _>>()? * 10))
+}
+
+/// Kills a process and its descendants. They share our process group, so that Ctrl-C reaches them.
+fn kill_tree(root: u32) -> Result<()> {
+    let (mut found, mut next) = (vec![root.to_string()], 0);
+    while let Some(pid) = found.get(next) {
+        for thread in fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten() {
+            let children = fs::read_to_string(thread.path().join("children")).unwrap_or_default();
+            found.extend(children.split_whitespace().map(str::to_owned));
+        }
+        next += 1;
+    }
+    // Some may have ended by now, so its status says nothing.
+    let mut kill = Command::new("sh");
+    kill.args(["-c", "kill -KILL \"$@\"", "sh"]).args(found).output().context("cannot run sh")?;
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_lines_of_finished_tests_are_verdicts() {
+        assert_eq!(verdict("test a::b ... ok"), Some(("a::b", Verdict::Passed)));
+        assert_eq!(verdict("test a::b ... FAILED"), Some(("a::b", Verdict::Failed)));
+        assert_eq!(verdict("test b ... ignored, minutes"), Some(("b", Verdict::Ignored)));
+        assert_eq!(verdict("test a::b ... "), None);
+        assert_eq!(verdict("test result: ok. 1 passed; 0 failed"), None);
+    }
+
+    #[test]
+    fn a_hanging_process_is_killed_with_its_descendants() -> Result<()> {
+        let mut shell = Command::new("sh");
+        shell.args(["-c", "sleep 1000 & echo started; wait"]).stdout(Stdio::piped());
+        let mut shell = shell.spawn()?;
+        let mut output = std::io::BufReader::new(shell.stdout.take().context("piped")?);
+        std::io::BufRead::read_line(&mut output, &mut String::new())?;
+        kill_tree(shell.id())?;
+        assert!(!shell.wait()?.success());
+        // The pipe ends only when `sleep` has ended, too.
+        assert_eq!(std::io::read_to_string(output)?, "");
+        Ok(())
+    }
+}

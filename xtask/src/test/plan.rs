@@ -1,0 +1,159 @@
+//! Builds the workspace, asks each test binary for its tests and groups them into jobs.
+
+use std::collections::BTreeMap;
+use std::ffi::OsString;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+
+use anyhow::{Context as _, Result, ensure};
+use serde_json::Value;
+
+/// Jobs that start first, longest first, so that the run does not end with one of them alone.
+const LONGEST: &[&str] = &[
+    "e2e::corruption",
+    "e2e::failover",
+    "e2e::grey",
+    "e2e::copies",
+    "e2e::members",
+    "e2e::hosts",
+    "e2e::hard_indexes",
+    "e2e::crashes",
+    "e2e::replicas",
+    "e2e::control_plane",
+    "e2e::volumes",
+];
+/// The name of the job that runs the examples in documentation.
+const DOC_TESTS: &str = "doc-tests";
+
+/// What was built.
+#[derive(Debug)]
+pub(super) struct Build {
+    /// `target/debug`.
+    pub directory: PathBuf,
+    /// The preload library.
+    pub shim: PathBuf,
+    binaries: Vec<Binary>,
+}
+
+#[derive(Debug)]
+struct Binary {
+    name: String,
+    is_integration: bool,
+    executable: PathBuf,
+    package: PathBuf,
+}
+
+/// Tests that run in one process, one after another.
+#[derive(Debug)]
+pub(super) struct Job {
+    /// `binary::module` for integration tests, the crate's name for unit tests.
+    pub name: String,
+    /// What comes before a test's own name in filters and reports.
+    pub binary: String,
+    pub command: Command,
+}
+
+fn cargo(root: &Path) -> Command {
+    let mut command = Command::new(std::env::var_os("CARGO").unwrap_or(OsString::from("cargo")));
+    command.current_dir(root);
+    command
+}
+
+/// Builds the whole workspace at once: a choice of packages would change the features of
+/// dependencies, and compile them again.
+pub(super) fn build(root: &Path) -> Result<Build> {
+    let output = cargo(root)
+        .args(["build", "--locked", "--workspace", "--lib", "--bins", "--tests", "--examples"])
+        .arg("--message-format=json-render-diagnostics")
+        .stderr(Stdio::inherit())
+        .output()
+        .context("cannot run cargo")?;
+    ensure!(output.status.success(), "the tests do not build");
+    let (mut binaries, mut shim) = (Vec::new(), None);
+    for line in String::from_utf8_lossy(&output.stdout).lines() {
+        let message: Value = serde_json::from_str(line).context("cargo's output")?;
+        let path = |value: &Value| value.as_str().map(PathBuf::from);
+        let target = &message["target"];
+        if message["profile"]["test"] == true {
+            let manifest = path(&message["manifest_path"]).context("a test's manifest")?;
+            binaries.push(Binary {
+                name: target["name"].as_str().context("a test's name")?.to_owned(),
+                is_integration: target["kind"][0] == "test",
+                executable: path(&message["executable"]).context("a test's executable")?,
+                package: manifest.parent().context("a package's directory")?.to_owned(),
+            });
+        } else if target["name"] == "sixfold_shim" {
+            shim = shim.or(path(&message["filenames"][0]));
+        }
+    }
+    let shim = shim.context("the preload library was not built")?;
+    let directory = shim.parent().context("the build's directory")?.to_owned();
+    Ok(Build { directory, shim, binaries })
+}
+
+/// The jobs that run the tests chosen by `filters`, in the order in which they start.
+pub(super) fn jobs(root: &Path, build: &Build, filters: &[String]) -> Result<Vec<Job>> {
+    let is_chosen = |name: &str| filters.is_empty() || filters.iter().any(|f| name.contains(f));
+    let mut jobs = Vec::new();
+    for binary in &build.binaries {
+        let mut tests = list(binary)?;
+        tests.retain(|test| is_chosen(&format!("{}::{test}", binary.name)));
+        for (name, tests) in group(&binary.name, binary.is_integration, tests) {
+            let mut command = Command::new(&binary.executable);
+            command.args(["--test-threads=1", "--show-output", "--exact"]).args(tests);
+            command.current_dir(&binary.package).env("CARGO_MANIFEST_DIR", &binary.package);
+            jobs.push(Job { name, binary: binary.name.clone(), command });
+        }
+    }
+    if is_chosen(DOC_TESTS) {
+        let mut command = cargo(root);
+        command.args(["test", "--locked", "--workspace", "--doc", "--no-fail-fast"]);
+        jobs.push(Job { name: DOC_TESTS.to_owned(), binary: DOC_TESTS.to_owned(), command });
+    }
+    ensure!(!jobs.is_empty(), "no test's name contains {}", filters.join(" or "));
+    // Tests that only compute come last: they keep every core busy to the end.
+    jobs.sort_by_key(|job| {
+        let place = LONGEST.iter().position(|name| *name == job.name);
+        (place.unwrap_or(LONGEST.len()), job.binary != "e2e", job.name.clone())
+    });
+    Ok(jobs)
+}
+
+fn list(binary: &Binary) -> Result<Vec<String>> {
+    let output = Command::new(&binary.executable)
+        .args(["--list", "--format=terse"])
+        .stderr(Stdio::inherit())
+        .output()
+        .with_context(|| format!("cannot run {}", binary.executable.display()))?;
+    ensure!(output.status.success(), "{} does not list its tests", binary.name);
+    let listed = String::from_utf8_lossy(&output.stdout);
+    Ok(listed.lines().filter_map(|line| line.strip_suffix(": test")).map(str::to_owned).collect())
+}
+
+/// Tests by the name of their job.
+fn group(binary: &str, by_module: bool, tests: Vec<String>) -> BTreeMap<String, Vec<String>> {
+    let mut groups = BTreeMap::<_, Vec<_>>::new();
+    for test in tests {
+        let name = match test.split_once("::") {
+            Some((module, _)) if by_module => format!("{binary}::{module}"),
+            _ => binary.to_owned(),
+        };
+        groups.entry(name).or_default().push(test);
+    }
+    groups
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_test_is_in_exactly_one_job() {
+        let tests = || ["a::one", "a::b::two", "ab::three", "four"].map(str::to_owned).to_vec();
+        let groups = group("it", true, tests());
+        assert_eq!(groups.keys().collect::<Vec<_>>(), ["it", "it::a", "it::ab"]);
+        assert_eq!(groups["it::a"], ["a::one", "a::b::two"]);
+        assert_eq!(groups.values().flatten().count(), 4);
+        assert_eq!(group("unit", false, tests())["unit"], tests());
+    }
+}
