@@ -100,7 +100,7 @@ impl<'a> Daemon<'a> {
             listen: config.listen.clone(),
             port: config.port,
         };
-        let relay = relay::start(&config.relay, server.socket())?;
+        let relay = relay::start_for(&config.relay, &server)?;
         let host = Host {
             config,
             server,

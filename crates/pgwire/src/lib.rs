@@ -1,6 +1,8 @@
 //! PostgreSQL's client protocol, as far as whoever passes it on must know it. Pure: bytes in, values out.
 //!
-//! Reading order: [`startup`] (a client's first packets), [`messages`] (what a server says).
+//! Reading order: [`startup`] (a client's first packets), [`messages`] (what a server says),
+//! [`replies`] (answering in a server's place).
 
 pub mod messages;
+pub mod replies;
 pub mod startup;

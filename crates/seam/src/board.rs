@@ -20,7 +20,7 @@ use crate::{Instance, PathText};
 /// First bytes of a board: "SIXBOARD" read as a number.
 const MAGIC: u64 = 0x4452_414f_4258_4953;
 /// Layout version; both sides come from one build, a mismatch is refused.
-const VERSION: u32 = 3;
+const VERSION: u32 = 4;
 /// How long a waiter sleeps before it looks at the fence again and wakes the driver once more.
 const RECHECK_MILLISECONDS: u32 = 200;
 /// Places for processes that hold claims; also the number of owners a map word can name.

@@ -200,6 +200,12 @@ impl Instance {
         self.below(b"/shm/driver.sock")
     }
 
+    /// The socket of the background worker in the server.
+    #[must_use]
+    pub fn worker_socket(&self) -> PathText {
+        self.below(b"/shm/worker.sock")
+    }
+
     /// The FIFO that wakes the driver. Both sides open it for reading and writing, so that neither
     /// meets the other's end when it dies; what is written means nothing.
     #[must_use]

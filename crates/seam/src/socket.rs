@@ -14,8 +14,16 @@ const ADDRESS_MAX: usize = 107;
 /// # Errors
 /// The errno; ECONNREFUSED or ENOENT when there is no driver.
 pub fn connect(instance: &Instance) -> Result<i32, i32> {
-    let fd = sys::move_high(new_socket()?)?;
-    let connected = with_address(&instance.socket(), |address, length| {
+    connect_socket(sys::move_high(new_socket()?)?, &instance.socket())
+}
+
+/// Connects to the socket at this path.
+pub(crate) fn connect_to(path: &PathText) -> Result<i32, i32> {
+    connect_socket(new_socket()?, path)
+}
+
+fn connect_socket(fd: i32, path: &PathText) -> Result<i32, i32> {
+    let connected = with_address(path, |address, length| {
         // SAFETY: `address` is a valid socket address of `length` bytes during the call.
         check(unsafe { libc::syscall(libc::SYS_connect, fd, address, length) })
     });
@@ -33,13 +41,20 @@ pub fn connect(instance: &Instance) -> Result<i32, i32> {
 /// # Errors
 /// The errno.
 pub fn listen(instance: &Instance) -> Result<i32, i32> {
-    let path = instance.socket();
+    listen_at(instance, &instance.socket())
+}
+
+/// The same for another of the instance's sockets.
+///
+/// # Errors
+/// The errno.
+pub fn listen_at(instance: &Instance, path: &PathText) -> Result<i32, i32> {
     match sys::unlink(path.as_c_str().ok_or(libc::ENAMETOOLONG)?) {
         Ok(()) | Err(libc::ENOENT) => {}
         Err(errno) => return Err(errno),
     }
     let fd = new_socket()?;
-    let bound = with_address(&path, |address, length| {
+    let bound = with_address(path, |address, length| {
         // SAFETY: as in `connect`.
         check(unsafe { libc::syscall(libc::SYS_bind, fd, address, length) })
     });
@@ -52,6 +67,24 @@ pub fn listen(instance: &Instance) -> Result<i32, i32> {
         return Err(errno);
     }
     Ok(fd)
+}
+
+/// Accepts a connection on which receiving fails with EAGAIN after `timeout`.
+///
+/// # Errors
+/// The errno.
+pub fn accept(listener: i32, timeout: &libc::timeval) -> Result<i32, i32> {
+    // SAFETY: no address is asked for.
+    let fd = check(unsafe {
+        libc::syscall(libc::SYS_accept4, listener, 0usize, 0usize, libc::SOCK_CLOEXEC)
+    })?;
+    let fd = i32::try_from(fd).map_err(|_| libc::EMFILE)?;
+    let (value, bytes) = (std::ptr::from_ref(timeout), size_of::<libc::timeval>());
+    // SAFETY: `value` is valid for reading for so many bytes.
+    let set = check(unsafe {
+        libc::syscall(libc::SYS_setsockopt, fd, libc::SOL_SOCKET, libc::SO_RCVTIMEO, value, bytes)
+    });
+    set.map(|_| fd).inspect_err(|_| sys::close(fd))
 }
 
 /// Sends bytes without raising SIGPIPE; with `wait` false, fails with EAGAIN rather than wait.

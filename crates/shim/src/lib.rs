@@ -8,7 +8,7 @@
 //! knows), [`place`] (what a path means here), [`table`] (what a descriptor means), [`driver`]
 //! (talking to it), [`replay`] (what a standby adds), [`wal`] (rule R1), [`relation`] (rules R2, R2a), and
 //! then the exported names: [`open`], [`io`], [`files`], [`tablespace`],
-//! [`restore`], [`slots`], [`answer`].
+//! [`restore`], [`slots`], [`answer`]. [`worker`] runs the daemon's commands inside the server.
 
 #![expect(unsafe_code, reason = "exports of the C library's names, with its signatures")]
 
@@ -27,3 +27,4 @@ mod slots;
 mod table;
 mod tablespace;
 mod wal;
+mod worker;

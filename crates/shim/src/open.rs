@@ -54,6 +54,12 @@ unsafe fn open_at(at: c_int, path: *const c_char, flags: c_int, mode: mode_t) ->
                 );
                 return failed(errno);
             }
+            if flags & libc::O_CREAT != 0
+                && crate::replay::is_server()
+                && let Err(errno) = process::quietly(crate::worker::register)
+            {
+                return failed(errno);
+            }
             plain(flags)
         }
         Place::Inside(FileKind::Wal { timeline, high, low }) => {

@@ -107,6 +107,9 @@ extern "C" fn load() {
         crate::driver::exit_process(2);
     }
     crate::replay::load();
+    if crate::replay::is_server() {
+        crate::worker::keep_library_open();
+    }
     moved();
 }
 

@@ -34,5 +34,7 @@ mod replicas;
 mod router;
 mod slots;
 mod small_cache;
+mod supervision;
 mod verify_volume;
+mod volume_client;
 mod volumes;

@@ -143,8 +143,7 @@ impl FreeSpace {
     /// Has PostgreSQL write its buffers, those of the maps among them, to its files.
     fn checkpoint(&mut self) -> anyhow::Result<()> {
         let begun = Instant::now();
-        let mut client = self.server.connect().context("cannot connect to PostgreSQL")?;
-        client.batch_execute("CHECKPOINT").context("cannot make a checkpoint")?;
+        self.server.worker().checkpoint().context("cannot make a checkpoint")?;
         self.rest_until = Instant::now() + (begun.elapsed() * REST_FACTOR).max(REST_MIN);
         Ok(())
     }

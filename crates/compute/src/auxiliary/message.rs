@@ -1,15 +1,14 @@
 //! Makes the server write the records that riders ride on, and waits until those are durable.
 //!
-//! One session, connected when first needed and again after failures. Whoever comes while it is at
-//! work waits: what is carried is small or has time.
+//! The background worker writes them. One thread carries at a time: what is carried is small or has time.
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use anyhow::{Context as _, ensure};
+use anyhow::ensure;
 use postgres::error::SqlState;
 
-use crate::ingest::payload::{LOAD_BYTES, PREFIX, Rider};
+use crate::ingest::payload::{LOAD_BYTES, Rider};
 use crate::ingest::state::Shared;
 use crate::server::process::ServerConfig;
 
@@ -30,7 +29,7 @@ pub enum Mood {
 pub struct Carrier {
     shared: Arc<Shared>,
     server: ServerConfig,
-    session: Mutex<Option<postgres::Client>>,
+    turn: Mutex<()>,
 }
 
 impl std::fmt::Debug for Carrier {
@@ -43,7 +42,7 @@ impl Carrier {
     /// A carrier to this server's log.
     #[must_use]
     pub fn new(shared: Arc<Shared>, server: ServerConfig) -> Carrier {
-        Carrier { shared, server, session: Mutex::new(None) }
+        Carrier { shared, server, turn: Mutex::new(()) }
     }
 
     /// Puts the riders into the volume; returns when they are durable there.
@@ -54,16 +53,16 @@ impl Carrier {
         if riders.is_empty() {
             return Ok(());
         }
-        let mut session = self.session.lock().unwrap_or_else(PoisonError::into_inner);
+        let _turn = self.turn.lock().unwrap_or_else(PoisonError::into_inner);
         let bytes: usize = riders.iter().map(Rider::bytes).sum();
         // Before any record is asked for: the driver's thread finds them when it routes it.
         let last = self.shared.router_mut().riders.add(riders);
         let mut attempt = 1;
-        // Only a transaction of ours that began its commit after the last rider had left says that all
-        // are durable: they may have left with a carrier whose session ended before its commit was,
-        // or with a message of somebody else's that has our prefix.
+        // Only a flush of ours that began after the last rider had left says that all are durable: they may
+        // have left with a carrier whose worker ended before its flush did, or with a user's message that has
+        // our prefix.
         loop {
-            let written = self.write_messages(&mut session, bytes / LOAD_BYTES + 1);
+            let written = self.server.worker().emit(bytes / LOAD_BYTES + 1);
             let carried = written.and_then(|()| {
                 let left = self.shared.router().riders.has_left(last);
                 // Carriers that take nothing along are in the log of a server that has come after ours.
@@ -76,7 +75,6 @@ impl Carrier {
                 return Err(error);
             }
             tracing::debug!(error = format!("{error:#}"), "the riders have not left");
-            *session = None;
             attempt += 1;
             std::thread::sleep(PAUSE);
         }
@@ -89,42 +87,24 @@ impl Carrier {
     pub fn mood(&self, patience: Duration) -> anyhow::Result<Mood> {
         let begun = Instant::now();
         loop {
-            let asked = self.server.connect().and_then(|mut client| {
-                client.query_one("SELECT pg_is_in_recovery()", &[])?.try_get(0)
-            });
-            match asked {
-                Ok(true) => return Ok(Mood::Recovering),
-                Ok(false) => return Ok(Mood::Running),
-                Err(error) if error.code() == Some(&SqlState::CANNOT_CONNECT_NOW) => {
-                    // It says so when it stops, too, and did so in its lock file before.
-                    let stopping = self.server.says().is_some_and(|status| status == "stopping");
-                    ensure!(!stopping, "PostgreSQL is stopping");
-                    return Ok(Mood::Recovering);
-                }
-                Err(error) if begun.elapsed() > patience => {
-                    return Err(error).context("cannot connect to PostgreSQL");
-                }
-                Err(_) => std::thread::sleep(PAUSE),
+            let error = match self.server.worker().status() {
+                Ok(status) if status.in_recovery => return Ok(Mood::Recovering),
+                Ok(_) => return Ok(Mood::Running),
+                Err(error) => error,
+            };
+            // After a backend's crash the worker starts only once replay is done. Until then the postmaster
+            // refuses every connection before it looks at roles or databases.
+            let refused = self.server.connect().err();
+            if refused.is_some_and(|error| error.code() == Some(&SqlState::CANNOT_CONNECT_NOW)) {
+                // It says so when it stops, too, and did so in its lock file before.
+                let stopping = self.server.says().is_some_and(|status| status == "stopping");
+                ensure!(!stopping, "PostgreSQL is stopping");
+                return Ok(Mood::Recovering);
             }
+            if begun.elapsed() > patience {
+                return Err(error);
+            }
+            std::thread::sleep(PAUSE);
         }
-    }
-
-    /// Has so many carriers written, in one transaction whose commit waits for the quorum.
-    fn write_messages(
-        &self,
-        session: &mut Option<postgres::Client>,
-        count: usize,
-    ) -> anyhow::Result<()> {
-        if session.is_none() {
-            let mut client = self.server.connect().context("cannot connect to PostgreSQL")?;
-            client.batch_execute("SET synchronous_commit = local")?;
-            *session = Some(client);
-        }
-        let client = session.as_mut().context("just connected")?;
-        let count = i32::try_from(count).unwrap_or(i32::MAX);
-        let sql = "SELECT count(pg_logical_emit_message(true, $2::text, '')) \
-                   FROM generate_series(1, $1::int4)";
-        client.query_one(sql, &[&count, &PREFIX]).context("cannot write to PostgreSQL's log")?;
-        Ok(())
     }
 }

@@ -1,7 +1,7 @@
 //! What the cache knows of a writer's volume and log, from the driver's shared view and from
 //! PostgreSQL itself.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use anyhow::Context as _;
 use pgwal::keys::{Fork, Rel};
@@ -28,39 +28,17 @@ impl VolumeView for Shared {
 }
 
 /// A writer's log, as eviction sees it.
+#[derive(Debug)]
 pub struct WriterLog {
     shared: Arc<Shared>,
     server: ServerConfig,
-    session: Mutex<Option<postgres::Client>>,
-}
-
-impl std::fmt::Debug for WriterLog {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("WriterLog").field("shared", &self.shared).finish_non_exhaustive()
-    }
 }
 
 impl WriterLog {
-    /// Asks this server where it inserts; connects when first needed, and again after failures.
+    /// The log of this server.
     #[must_use]
     pub fn new(shared: Arc<Shared>, server: ServerConfig) -> WriterLog {
-        WriterLog { shared, server, session: Mutex::new(None) }
-    }
-}
-
-impl WriterLog {
-    /// Runs a query whose one result is text.
-    fn ask(&self, query: &str) -> anyhow::Result<String> {
-        let mut session = self.session.lock().unwrap_or_else(PoisonError::into_inner);
-        if session.is_none() {
-            *session = Some(self.server.connect().context("cannot connect to PostgreSQL")?);
-        }
-        let Some(client) = session.as_mut() else { anyhow::bail!("not connected to PostgreSQL") };
-        let row = client.query_one(query, &[]);
-        if row.is_err() {
-            *session = None;
-        }
-        Ok(row?.try_get(0)?)
+        WriterLog { shared, server }
     }
 }
 
@@ -70,25 +48,15 @@ impl Log for WriterLog {
     }
 
     fn insert_position(&self) -> anyhow::Result<Lsn> {
-        let inserted = self
-            .ask("select pg_current_wal_insert_lsn()::text")
-            .context("cannot ask PostgreSQL where it inserts")?;
-        Ok(inserted.parse()?)
+        Ok(Lsn(self.server.worker().writer_status()?.inserted))
     }
 
     fn is_vacuuming(&self) -> anyhow::Result<bool> {
-        // The lock of everything that removes entries from indexes. Its progress may not be reported.
-        let query = "select exists (select from pg_locks where granted \
-                     and mode = 'ShareUpdateExclusiveLock')::text";
-        let found = self.ask(query).context("cannot ask PostgreSQL whether it vacuums")?;
-        Ok(found != "false")
+        Ok(self.server.worker().activity()?.is_vacuuming)
     }
 
     fn hurry(&self) -> anyhow::Result<()> {
-        // A transaction's message: its commit flushes everything before it.
-        self.ask("select pg_logical_emit_message(true, 'sixfold', '')::text")
-            .map(drop)
-            .context("cannot make PostgreSQL flush its log")
+        self.server.worker().emit(1).context("cannot make PostgreSQL flush its WAL")
     }
 
     fn running(&self) -> (Lsn, Lsn) {

@@ -59,6 +59,11 @@ impl Refused {
 /// # Errors
 /// When it is no replica.
 pub fn admit(packet: &[u8]) -> Result<(Purpose, Vec<u8>), Refused> {
+    admit_as(packet, "postgres")
+}
+
+/// The same, with the user under which a standby streams.
+pub(super) fn admit_as(packet: &[u8], streams_as: &str) -> Result<(Purpose, Vec<u8>), Refused> {
     if !matches!(parse(packet, &mut Asked::default())?, Some((Packet::Start, _))) {
         return Err(Refused::Stranger("it takes neither encryption nor cancel requests"));
     }
@@ -69,7 +74,7 @@ pub fn admit(packet: &[u8]) -> Result<(Purpose, Vec<u8>), Refused> {
     let name = ("application_name", option("application_name"));
     match (option("user"), option("replication")) {
         ("postgres", "true") => {
-            let wish = [("user", "postgres"), ("replication", "true"), name];
+            let wish = [("user", streams_as), ("replication", "true"), name];
             Ok((Purpose::Log, start(&wish)))
         }
         ("postgres", "") => {

@@ -5,22 +5,27 @@
 //!   at the storage nodes, and change nothing.
 
 pub mod allowlist;
+mod answers;
 
 use std::io::{self, BufRead as _, BufReader, ErrorKind, Read as _, Write as _};
 use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
 use std::os::unix::net::UnixStream;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::thread::Builder;
 use std::time::Duration;
 
 use anyhow::Context as _;
 use pgwire::messages::fatal;
+use pgwire::replies;
 use pgwire::startup::{Asked, parse};
 
 #[doc(hidden)]
 pub use allowlist as speech;
-use allowlist::{Purpose, Refused, admit};
+use allowlist::{Purpose, Refused, admit_as};
+
+use crate::server::process::ServerConfig;
+use crate::server::worker::Worker;
 
 /// Fifteen replicas have three sessions each at most.
 const SESSIONS_MAX: usize = 64;
@@ -37,6 +42,8 @@ const ACCEPT_AGAIN_AFTER: Duration = Duration::from_millis(200);
 enum Ended {
     /// It is told so.
     Refused { sqlstate: &'static str, message: String },
+    /// The server is not a running writer. Replicas keep asking, so this is not logged.
+    Unavailable(String),
     /// Nobody is left to be told.
     Gone,
 }
@@ -53,11 +60,30 @@ impl From<Refused> for Ended {
     }
 }
 
-/// Listens as long as this process lives, for the server with this socket; where.
+/// The server behind a relay.
+struct Target {
+    socket: PathBuf,
+    /// None without the preload library: everything then goes through sessions of the role `postgres`.
+    worker: Option<Worker>,
+}
+
+/// Listens as long as this process lives, for an instance's server; returns the address.
+///
+/// # Errors
+/// When the address cannot be had.
+pub fn start_for(listen: &str, server: &ServerConfig) -> anyhow::Result<SocketAddr> {
+    spawn(listen, Target { socket: server.socket(), worker: Some(server.worker()) })
+}
+
+/// The same for a server with this socket that runs without the preload library.
 ///
 /// # Errors
 /// When the address cannot be had.
 pub fn start(listen: &str, server: PathBuf) -> anyhow::Result<SocketAddr> {
+    spawn(listen, Target { socket: server, worker: None })
+}
+
+fn spawn(listen: &str, server: Target) -> anyhow::Result<SocketAddr> {
     let listener = TcpListener::bind(listen).with_context(|| {
         format!("cannot listen for replicas at {listen}; free it or choose another (--relay)")
     })?;
@@ -81,7 +107,7 @@ pub fn start(listen: &str, server: PathBuf) -> anyhow::Result<SocketAddr> {
 }
 
 /// Serves one session to its end. The server is shared by those that run.
-fn serve(caller: &TcpStream, server: &Arc<PathBuf>) {
+fn serve(caller: &TcpStream, server: &Arc<Target>) {
     // One is the listener's.
     let crowded = Arc::strong_count(server) > SESSIONS_MAX + 1;
     let ended = if crowded {
@@ -90,20 +116,29 @@ fn serve(caller: &TcpStream, server: &Arc<PathBuf>) {
     } else {
         relay(caller, server)
     };
-    if let Err(Ended::Refused { sqlstate, message }) = ended {
-        let from = caller.peer_addr().map_or_else(|_| "?".to_owned(), |from| from.to_string());
-        tracing::warn!(from, message, "refused at the replicas' address");
-        let mut caller = caller;
-        caller.write_all(&fatal(sqlstate, &message, "")).ok(); // it may be gone already
-    }
+    let reply = match ended {
+        Err(Ended::Refused { sqlstate, message }) => {
+            let from = caller.peer_addr().map_or_else(|_| "?".to_owned(), |from| from.to_string());
+            tracing::warn!(from, message, "refused a connection to the replication relay");
+            fatal(sqlstate, &message, "")
+        }
+        Err(Ended::Unavailable(message)) => fatal("57P03", &message, ""),
+        Ok(()) | Err(Ended::Gone) => return,
+    };
+    let mut caller = caller;
+    caller.write_all(&reply).ok(); // it may be gone already
 }
 
-fn relay(caller: &TcpStream, server: &Path) -> Result<(), Ended> {
+fn relay(caller: &TcpStream, target: &Target) -> Result<(), Ended> {
     link::configure(caller)?;
     caller.set_read_timeout(Some(PACKET_WITHIN))?;
-    let (purpose, greeting) = admit(&first_packet(caller)?)?;
+    let user = if target.worker.is_some() { seam::worker::REPLICATION_USER } else { "postgres" };
+    let (purpose, greeting) = admit_as(&first_packet(caller)?, user)?;
     caller.set_read_timeout(None)?;
-    let server = UnixStream::connect(server).map_err(|error| Ended::Refused {
+    if let (Purpose::Questions, Some(worker)) = (purpose, &target.worker) {
+        return answer(caller, worker);
+    }
+    let server = UnixStream::connect(&target.socket).map_err(|error| Ended::Refused {
         sqlstate: "57P03",
         message: format!("this instance has no server now ({error})"),
     })?;
@@ -111,9 +146,22 @@ fn relay(caller: &TcpStream, server: &Path) -> Result<(), Ended> {
     std::thread::scope(|scope| {
         let answers = Builder::new().name("relay".to_owned());
         answers.spawn_scoped(scope, || pass_on(&server, caller))?;
-        let ended = listen(purpose, caller, &server);
+        let ended =
+            listen(purpose, caller, |head, body| Ok((&server).write_all(&[head, body].concat())?));
         server.shutdown(Shutdown::Both).ok(); // ends the other thread; it may have done so
         ended
+    })
+}
+
+/// Serves a replica's daemon in the server's place.
+fn answer(caller: &TcpStream, worker: &Worker) -> Result<(), Ended> {
+    let mut to = caller;
+    to.write_all(&replies::welcome())?;
+    listen(Purpose::Questions, caller, |head, body| {
+        let ([b'Q', ..], [query @ .., 0]) = (head, body) else { return Err(Ended::Gone) };
+        let rows = answers::rows(worker, &String::from_utf8_lossy(query));
+        let unavailable = |error| Ended::Unavailable(format!("{error:#}"));
+        Ok(to.write_all(&replies::result(&rows.map_err(unavailable)?))?)
     })
 }
 
@@ -131,7 +179,11 @@ fn first_packet(mut caller: &TcpStream) -> Result<Vec<u8>, Ended> {
 }
 
 /// Passes a caller's messages on, each once it is whole and found to be a replica's.
-fn listen(purpose: Purpose, caller: &TcpStream, mut server: &UnixStream) -> Result<(), Ended> {
+fn listen(
+    purpose: Purpose,
+    caller: &TcpStream,
+    mut take: impl FnMut(&[u8], &[u8]) -> Result<(), Ended>,
+) -> Result<(), Ended> {
     let mut caller = BufReader::with_capacity(MESSAGE_BYTES_MAX, caller);
     let (mut head, mut body) = ([0; 5], Vec::new());
     while !caller.fill_buf()?.is_empty() {
@@ -144,7 +196,7 @@ fn listen(purpose: Purpose, caller: &TcpStream, mut server: &UnixStream) -> Resu
         if !purpose.allows(kind, &body) {
             return Err(Refused::Statement.into());
         }
-        server.write_all(&[&head[..], &body].concat())?;
+        take(&head, &body)?;
     }
     Ok(())
 }

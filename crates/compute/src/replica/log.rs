@@ -9,23 +9,18 @@ use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
-use postgres::Client;
 use seam::SharedBoard;
 use types::Lsn;
 
 use crate::cache::Log;
 use crate::server::health::Vitals;
 use crate::server::process::ServerConfig;
-
-/// Whether the process that replays is kept from it by a reader: by its snapshot, its lock or its page.
-const WAITS_FOR_READERS: &str = "backend_type = 'startup' and (wait_event_type in ('Lock', 'BufferPin') \
-     or wait_event like 'RecoveryConflict%')";
+use crate::server::worker::Worker;
 
 /// See the module's description.
 pub struct ReplicaLog {
     board: SharedBoard,
     server: ServerConfig,
-    session: Mutex<Option<Client>>,
     vitals: Mutex<Vitals>,
     /// No block is read as of an earlier position.
     floor: Arc<AtomicU64>,
@@ -42,7 +37,7 @@ impl ReplicaLog {
     #[must_use]
     pub fn new(board: SharedBoard, server: ServerConfig, floor: Arc<AtomicU64>) -> ReplicaLog {
         let vitals = Mutex::new(Vitals::new(Instant::now()));
-        ReplicaLog { board, server, session: Mutex::new(None), vitals, floor }
+        ReplicaLog { board, server, vitals, floor }
     }
 
     fn vitals(&self) -> MutexGuard<'_, Vitals> {
@@ -56,11 +51,8 @@ impl ReplicaLog {
 
     /// How far the server has replayed; where it was last known to be when it does not answer.
     pub fn replayed(&self) -> Lsn {
-        let told = self.ask(|client| {
-            client.query_one("select pg_last_wal_replay_lsn()::text", &[])?.try_get::<_, String>(0)
-        });
-        if let Some(replayed) = told.and_then(|text| text.parse::<Lsn>().ok()) {
-            self.board.note_replayed(replayed.0);
+        if let Some(status) = self.ask(Worker::status) {
+            self.board.note_replayed(status.replayed);
         }
         Lsn(self.board.replayed())
     }
@@ -68,45 +60,21 @@ impl ReplicaLog {
     /// Has a replay that was paused go on, and readers give way to one that waits for them: their statements, or
     /// `by_force` the sessions that are in a transaction.
     pub fn clear_the_way(&self, by_force: bool) {
-        let (end, whose) = match by_force {
-            false => ("pg_cancel_backend", "state = 'active'"),
-            true => ("pg_terminate_backend", "xact_start is not null"),
-        };
-        let ended = self.ask(|client| {
-            client.batch_execute("select pg_wal_replay_resume()")?;
-            let readers = format!(
-                "select {end}(pid) from pg_stat_activity
-                 where backend_type = 'client backend' and {whose} and pid <> pg_backend_pid()
-                   and exists (select from pg_stat_activity where {WAITS_FOR_READERS})"
-            );
-            client.query(&readers, &[]).map(|rows| rows.len())
-        });
+        let ended = self.ask(|worker| worker.unblock_replay(by_force));
         if let Some(ended) = ended.filter(|ended| *ended > 0) {
             tracing::warn!(ended, by_force, "readers were in the way of the replay");
         }
     }
 
     /// Asks the server something; nothing when it does not answer.
-    fn ask<T>(
-        &self,
-        question: impl FnOnce(&mut Client) -> Result<T, postgres::Error>,
-    ) -> Option<T> {
-        let mut session = self.session.lock().unwrap_or_else(PoisonError::into_inner);
-        if session.is_none() && self.server.says().is_none_or(|status| status != "ready") {
+    fn ask<T>(&self, question: impl FnOnce(&Worker) -> anyhow::Result<T>) -> Option<T> {
+        if self.server.says().is_none_or(|status| status != "ready") {
             return None;
         }
         self.vitals().asked();
-        if session.is_none() {
-            *session = self.server.connect().ok();
-        }
-        let answer = session.as_mut().map(question);
+        let answer = question(&self.server.worker());
         self.vitals().answered();
-        let answer = answer?;
-        if let Err(error) = &answer {
-            tracing::debug!(%error, "the server does not answer");
-            *session = None;
-        }
-        answer.ok()
+        answer.inspect_err(|error| tracing::debug!(%error, "no status from PostgreSQL")).ok()
     }
 }
 

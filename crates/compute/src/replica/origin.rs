@@ -112,7 +112,18 @@ pub fn outgrown(
     writer: &mut postgres::Client,
     standby: &mut postgres::Client,
 ) -> anyhow::Result<Option<String>> {
-    let (theirs, ours) = (least(writer)?, least(standby)?);
+    exceeded(writer, &least(standby)?)
+}
+
+/// The same for a standby with these values.
+///
+/// # Errors
+/// When the writer does not answer.
+pub fn exceeded(
+    writer: &mut postgres::Client,
+    ours: &[(String, u64)],
+) -> anyhow::Result<Option<String>> {
+    let theirs = least(writer)?;
     let less =
         |(name, value): &(String, u64)| ours.iter().any(|(of, own)| of == name && own < value);
     Ok(theirs.into_iter().find(less).map(|(name, _)| name))

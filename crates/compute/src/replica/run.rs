@@ -390,8 +390,7 @@ impl Watch<'_> {
         let asked = Arc::clone(&writer.asked);
         let question = move || {
             let _until_then = asked;
-            let mut own = server.connect()?;
-            origin::outgrown(&mut origin::connect(&relay)?, &mut own)
+            origin::exceeded(&mut origin::connect(&relay)?, &server.worker().limits()?)
         };
         let until = Instant::now() + ASK_AGAIN;
         let wanted = || self.pulse.called().is_some() || asked_to_stop();

@@ -7,3 +7,4 @@ pub mod health;
 mod preload;
 pub mod process;
 pub mod settings;
+pub mod worker;

@@ -23,6 +23,7 @@ use seam::SharedBoard;
 use super::preload;
 use crate::server::files::make_directory;
 use crate::server::settings::owned;
+use crate::server::worker::Worker;
 
 /// Longest path of a socket, with its final zero.
 const SOCKET_PATH_MAX: usize = 108;
@@ -88,6 +89,12 @@ impl ServerConfig {
     pub fn says(&self) -> Option<String> {
         let lock = fs::read_to_string(self.pgdata().join("postmaster.pid")).ok()?;
         lock.lines().nth(7).map(|status| status.trim().to_owned())
+    }
+
+    /// The server's background worker.
+    #[must_use]
+    pub fn worker(&self) -> Worker {
+        Worker::new(&self.instance)
     }
 
     /// A connection through the server's own socket, as the superuser.
@@ -324,11 +331,11 @@ impl Server {
             let mut last = "it starts".to_owned();
             // Asking earlier would only make it fork processes that say no.
             if self.config.says().is_some_and(|status| status == "ready") {
-                let (config, asked) = (self.config.clone(), Instant::now());
-                let recovers = move || {
-                    let row = config.connect()?.query_one("SELECT pg_is_in_recovery()", &[])?;
-                    Ok(row.try_get::<_, bool>(0)?)
-                };
+                if self.config.shim.is_none() {
+                    return Ok(()); // it has no worker to ask
+                }
+                let (worker, asked) = (self.config.worker(), Instant::now());
+                let recovers = move || Ok(worker.status()?.in_recovery);
                 match ask(recovers, &|| asked.elapsed() > ANSWERS_WITHIN) {
                     Ok(recovers) if recovers == (self.role == InstanceRole::Replica) => {
                         return Ok(());

@@ -237,6 +237,7 @@ pub fn accepted_auto_conf(text: &str) -> (String, Vec<Refused>) {
 pub const HBA_OWN: &str = "\
 local all         postgres trust
 local replication postgres trust
+local replication sixfold_replication____________________________________________ trust
 ";
 
 /// The rest unless the operator has a file: by the socket, or with a password. This machine is not trusted, because a

@@ -21,7 +21,7 @@ use pgwal::keys::Key;
 use registry::{Client, InstanceHeartbeat, InstanceRole, VolumeInfo};
 use types::Lsn;
 
-use crate::server::process::ServerConfig;
+use crate::server::worker::Worker;
 use crate::verify::held::Files;
 use crate::verify::look::{Finding, Look, Progress};
 use crate::verify::report::{Counts, Difference, Outcome, Report};
@@ -57,14 +57,14 @@ pub fn run(control: &Client, volume: &str, tell: &mut dyn FnMut(&str)) -> anyhow
     tell("looking for the writer");
     let (info, writer) = find(control, volume)?;
     let files = Files::new(Path::new(&writer.data_dir))?;
-    let mut server = connect(&writer)?;
+    let server = connect(&writer)?;
     let mut rounds = Rounds::default();
     let mut pause = PAUSE_MIN;
     let (moment, read_point) = loop {
         // Afresh each time: the volume may have grown by a group.
         let mut storage = Storage::new(same_epoch(control, &info)?)?;
         tell("checkpoint");
-        let moment = checkpoint(&mut server)?;
+        let moment = checkpoint(&server)?;
         storage.move_to(moment.flushed)?;
         tell("reading the catalog");
         let again: BTreeSet<Key> = rounds.suspects.keys().copied().collect();
@@ -73,7 +73,7 @@ pub fn run(control: &Client, volume: &str, tell: &mut dyn FnMut(&str)) -> anyhow
             storage: &mut storage,
             checkpoint: moment.checkpoint,
             only: (rounds.count > 0).then_some(&again),
-            newer: &mut || flushed(&mut server),
+            newer: &mut || flushed(&server),
             tell: &mut teller(rounds.count, tell),
             counts: Counts::default(),
             found: Vec::new(),
@@ -90,7 +90,7 @@ pub fn run(control: &Client, volume: &str, tell: &mut dyn FnMut(&str)) -> anyhow
         pause = (pause * 2).min(PAUSE_MAX);
     };
     tell("counters");
-    let found = counters(&mut Storage::new(same_epoch(control, &info)?)?, &files, &mut server)?;
+    let found = counters(&mut Storage::new(same_epoch(control, &info)?)?, &files, &server)?;
     rounds.differences.extend(found.map(|how| Difference::new(Key::State, how, None)));
     same_epoch(control, &info)?;
     Ok(rounds.report(&info, writer.name, read_point, moment))
@@ -101,7 +101,7 @@ pub fn run(control: &Client, volume: &str, tell: &mut dyn FnMut(&str)) -> anyhow
 fn counters(
     storage: &mut Storage,
     files: &Files,
-    server: &mut postgres::Client,
+    server: &Worker,
 ) -> anyhow::Result<Option<String>> {
     let mut found = None;
     for _ in 0..2 {
@@ -224,40 +224,23 @@ fn find(control: &Client, name: &str) -> anyhow::Result<(VolumeInfo, InstanceHea
     }
 }
 
-fn connect(writer: &InstanceHeartbeat) -> anyhow::Result<postgres::Client> {
-    let port = writer.endpoint.rsplit(':').next().and_then(|port| port.parse().ok());
-    let config = ServerConfig {
-        pg_bin: Default::default(),
-        shim: None,
-        instance: Path::new(&writer.data_dir).parent().map(Into::into).unwrap_or_default(),
-        listen: String::new(),
-        port: port.with_context(|| format!("`{}` has no port", writer.endpoint))?,
-    };
-    let mut server = config.connect().with_context(|| {
-        format!("cannot connect to {}'s PostgreSQL; does it run? (`sixfold status`)", writer.name)
+fn connect(writer: &InstanceHeartbeat) -> anyhow::Result<Worker> {
+    let worker = Worker::new(Path::new(&writer.data_dir).parent().unwrap_or(Path::new("")));
+    worker.writer_status().with_context(|| {
+        format!("cannot reach {}'s PostgreSQL; is it running? (`sixfold status`)", writer.name)
     })?;
-    server.batch_execute("set statement_timeout = 0").context("PostgreSQL does not answer")?;
-    Ok(server)
+    Ok(worker)
 }
 
-fn checkpoint(server: &mut postgres::Client) -> anyhow::Result<Moment> {
-    server.batch_execute("checkpoint").context("PostgreSQL makes no checkpoint")?;
-    let row = server
-        .query_one(
-            "select (select redo_lsn from pg_control_checkpoint())::text,
-                    pg_current_wal_flush_lsn()::text,
-                    not exists (select from pg_stat_activity where backend_xid is not null)
-                    and not exists (select from pg_stat_progress_create_index)",
-            &[],
-        )
-        .context("PostgreSQL does not say where it stands")?;
-    let (checkpoint, flushed): (String, String) = (row.try_get(0)?, row.try_get(1)?);
-    Ok(Moment { checkpoint: checkpoint.parse()?, flushed: flushed.parse()?, idle: row.try_get(2)? })
+fn checkpoint(server: &Worker) -> anyhow::Result<Moment> {
+    let control = server.checkpoint().context("cannot make a checkpoint")?;
+    let (flushed, activity) = (flushed(server)?, server.activity()?);
+    let idle = !activity.is_writing && !activity.is_vacuuming;
+    Ok(Moment { checkpoint: control.checkpoint_copy.redo, flushed, idle })
 }
 
-fn flushed(server: &mut postgres::Client) -> anyhow::Result<Lsn> {
-    let row = server.query_one("select pg_current_wal_flush_lsn()::text", &[])?;
-    Ok(row.try_get::<_, String>(0)?.parse()?)
+fn flushed(server: &Worker) -> anyhow::Result<Lsn> {
+    Ok(Lsn(server.writer_status()?.flushed))
 }
 
 /// Puts a look's progress into words: at once, then every second.

@@ -126,7 +126,7 @@ impl Tender {
             scope.spawn(|| free_space.run(&self.stop, &self.leave));
             scope.spawn(|| self.every(LOOK_EVERY, || self.grow()));
             scope.spawn(|| self.bound());
-            scope.spawn(|| self.watch_server());
+            scope.spawn(|| self.every(FLUSH_CHECK_EVERY, || self.check_flush()));
             self.every(BEAT_EVERY, || self.heartbeat());
         });
         self.heartbeat();
@@ -142,12 +142,6 @@ impl Tender {
             }
             std::thread::sleep(LOOK_EVERY);
         }
-    }
-
-    /// Compares PostgreSQL's flush position with ours, in a session of our own.
-    fn watch_server(&self) {
-        let mut session = None;
-        self.every(FLUSH_CHECK_EVERY, || self.check_flush(&mut session));
     }
 
     fn account(&self) -> Account {
@@ -318,36 +312,21 @@ impl Tender {
         }
     }
 
-    fn check_flush(&self, session: &mut Option<postgres::Client>) {
+    /// The health check; it also compares PostgreSQL's flush position with ours.
+    fn check_flush(&self) {
         if self.account().state != "ready" {
             return;
         }
-        let sql = "SELECT pg_current_wal_flush_lsn()::text";
         self.notes.vitals().asked();
-        let flushed = self.query(session, sql);
+        let status = self.server.worker().writer_status();
         self.notes.vitals().answered(); // a refusal is an answer, too: one that hangs gives none
-        let Some(flushed) = flushed else { return };
-        let Ok(flushed) = flushed.parse::<Lsn>() else { return };
+        let Ok(flushed) = status.map(|status| Lsn(status.flushed)) else { return };
         let published = self.shared.published();
         if flushed > published {
             self.fence(Fenced::Broken(format!(
                 "PostgreSQL has flushed up to {flushed}, the driver only allowed {published}: \
                  something writes round the preload library (rule R3)"
             )));
-        }
-    }
-
-    fn query(&self, session: &mut Option<postgres::Client>, sql: &str) -> Option<String> {
-        if session.is_none() {
-            *session = self.server.connect().ok();
-        }
-        match session.as_mut()?.query_one(sql, &[]) {
-            Ok(row) => row.try_get(0).ok(),
-            Err(error) => {
-                tracing::debug!(%error, "the tending session ended");
-                *session = None;
-                None
-            }
         }
     }
 }

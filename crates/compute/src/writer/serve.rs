@@ -159,11 +159,9 @@ fn drain(host: &Host<'_>, server: &Server) -> anyhow::Result<()> {
     };
     refuse().with_context(|| format!("cannot write {}", path.display()))?;
     server.reload()?;
-    let (config, begun) = (host.server.clone(), Instant::now());
+    let (worker, begun) = (host.server.worker(), Instant::now());
     let wait = move || {
-        let mut session = config.connect()?;
-        let writing = "select count(*) from pg_stat_activity where backend_xid is not null";
-        while session.query_one(writing, &[])?.try_get::<_, i64>(0)? > 0 {
+        while worker.activity()?.is_writing {
             std::thread::sleep(Duration::from_millis(10));
         }
         Ok(())

@@ -262,7 +262,9 @@ impl Threads {
     /// Whether the server hangs (rule D36).
     #[must_use]
     pub fn server_hangs(&self) -> bool {
-        if self.is_unconfirmed() {
+        // A worker that is in the middle of a flush answers only once the quorum has.
+        let waits_for_quorum = self.shared.running().0 > self.shared.vdl().end;
+        if self.is_unconfirmed() || waits_for_quorum {
             self.notes.excuse();
             return false;
         }

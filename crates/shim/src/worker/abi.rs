@@ -1,0 +1,214 @@
+//! The part of PostgreSQL 15's C interface that the worker uses, found by name in the running program.
+//!
+//! A function that raises an error leaves by `longjmp` and its process exits, so callers hold nothing that
+//! needs dropping.
+
+use std::ffi::{CStr, c_char, c_int, c_long, c_void};
+use std::sync::OnceLock;
+
+/// `Pg_magic_struct`: the server loads a library only if this equals its own.
+#[repr(C)]
+pub struct Magic {
+    /// Its size, the version, `FUNC_MAX_ARGS`, `INDEX_MAX_KEYS`, `NAMEDATALEN`, `FLOAT8PASSBYVAL`.
+    numbers: [c_int; 6],
+    vendor: [u8; 32],
+}
+
+pub static MAGIC: Magic = Magic {
+    numbers: [size_of::<Magic>() as c_int, 1500, 100, 32, NAME_BYTES as c_int, 1],
+    vendor: padded(b"PostgreSQL"),
+};
+
+/// `NAMEDATALEN`.
+pub const NAME_BYTES: usize = 64;
+
+/// `BackgroundWorker`.
+#[repr(C)]
+pub struct BackgroundWorker {
+    pub name: [u8; 96],
+    pub kind: [u8; 96],
+    pub flags: c_int,
+    pub start_time: c_int,
+    pub restart_seconds: c_int,
+    pub library: [u8; 96],
+    pub function: [u8; 96],
+    pub argument: usize,
+    pub extra: [u8; 128],
+    pub notify_pid: c_int,
+}
+
+/// `LockData`.
+#[repr(C)]
+pub struct LockData {
+    pub count: c_int,
+    pub locks: *mut Lock,
+}
+
+/// `LockInstanceData`.
+#[repr(C)]
+pub struct Lock {
+    object: [u8; 14],
+    /// `LockTagType`.
+    pub kind: u8,
+    method: u8,
+    /// One bit for each mode held.
+    pub held: c_int,
+    awaited: [c_int; 3],
+    wait_start: i64,
+    /// Zero for a prepared transaction.
+    pub pid: c_int,
+    leader_pid: c_int,
+    is_fast_path: bool,
+}
+
+/// The start of `Port`.
+#[repr(C)]
+pub struct Port {
+    socket: [c_int; 3],
+    pub local: Address,
+    remote: Address,
+    remote_names: [*const c_char; 2],
+    remote_lookup: [c_int; 2],
+    remote_port: *const c_char,
+    admission: c_int,
+    database: *const c_char,
+    pub user: *mut c_char,
+}
+
+/// `SockAddr`.
+#[repr(C)]
+pub struct Address {
+    pub address: libc::sockaddr_storage,
+    length: libc::socklen_t,
+}
+
+/// `HeapTupleData`.
+#[repr(C)]
+pub struct Tuple {
+    identity: [u32; 4],
+    pub header: *mut TupleHeader,
+}
+
+/// The start of `HeapTupleHeaderData`.
+#[repr(C)]
+pub struct TupleHeader {
+    visibility: [u8; 22],
+    /// Where the columns begin.
+    pub data_offset: u8,
+}
+
+/// The start of `FormData_pg_authid`.
+#[repr(C)]
+pub struct Role {
+    oid: u32,
+    pub name: [u8; NAME_BYTES],
+    other_rights: [bool; 4],
+    pub can_login: bool,
+    pub can_replicate: bool,
+}
+
+const _: () = {
+    assert!(size_of::<BackgroundWorker>() == 544);
+    assert!(size_of::<Lock>() == 56 && std::mem::offset_of!(Lock, pid) == 40);
+    assert!(std::mem::offset_of!(Port, user) == 336);
+    assert!(std::mem::offset_of!(Role, can_login) == 72);
+};
+
+/// Text followed by zeros; what does not fit before a final zero is cut off.
+pub const fn padded<const N: usize>(text: &[u8]) -> [u8; N] {
+    let (mut bytes, mut at) = ([0; N], 0);
+    while at < text.len() && at + 1 < N {
+        bytes[at] = text[at];
+        at += 1;
+    }
+    bytes
+}
+
+pub type AuthenticationHook = Option<unsafe extern "C" fn(*mut Port, c_int)>;
+
+macro_rules! symbols {
+    ($($name:ident: $type:ty;)*) => {
+        /// Functions, and pointers to variables, under their C names.
+        #[expect(non_snake_case, reason = "PostgreSQL's names")]
+        pub struct Server {
+            $(pub $name: $type,)*
+        }
+
+        fn find() -> Result<Server, &'static str> {
+            Ok(Server {
+                // SAFETY: the type given for each name is that of its declaration in PostgreSQL 15.
+                $($name: unsafe { symbol(concat!(stringify!($name), "\0")) }?,)*
+            })
+        }
+    };
+}
+
+symbols! {
+    IsPostmasterEnvironment: *const bool;
+    process_shared_preload_libraries_in_progress: *mut bool;
+    RegisterBackgroundWorker: unsafe extern "C" fn(*const BackgroundWorker);
+    SetConfigOption: unsafe extern "C" fn(*const c_char, *const c_char, c_int, c_int);
+    BackgroundWorkerUnblockSignals: unsafe extern "C" fn();
+    pqsignal: unsafe extern "C" fn(c_int, *const c_void) -> *const c_void;
+    SignalHandlerForShutdownRequest: *const c_void;
+    ShutdownRequestPending: *const c_int;
+    MyLatch: *const *mut c_void;
+    WaitLatchOrSocket: unsafe extern "C" fn(*mut c_void, c_int, c_int, c_long, u32) -> c_int;
+    ResetLatch: unsafe extern "C" fn(*mut c_void);
+    proc_exit: unsafe extern "C" fn(c_int) -> !;
+
+    RecoveryInProgress: unsafe extern "C" fn() -> bool;
+    GetXLogInsertRecPtr: unsafe extern "C" fn() -> u64;
+    GetFlushRecPtr: unsafe extern "C" fn(*mut u32) -> u64;
+    GetXLogReplayRecPtr: unsafe extern "C" fn(*mut u32) -> u64;
+    CountDBBackends: unsafe extern "C" fn(u32) -> c_int;
+    LogLogicalMessage: unsafe extern "C" fn(*const c_char, *const c_char, usize, bool) -> u64;
+    XLogFlush: unsafe extern "C" fn(u64);
+    RequestCheckpoint: unsafe extern "C" fn(c_int);
+    SetRecoveryPause: unsafe extern "C" fn(bool);
+    WakeupRecovery: unsafe extern "C" fn();
+
+    MaxConnections: *const c_int;
+    max_locks_per_xact: *const c_int;
+    max_prepared_xacts: *const c_int;
+    max_wal_senders: *const c_int;
+    max_worker_processes: *const c_int;
+
+    GetLockStatusData: unsafe extern "C" fn() -> *mut LockData;
+    pfree: unsafe extern "C" fn(*mut c_void);
+    BackendPidGetProc: unsafe extern "C" fn(c_int) -> *const u8;
+    AuxiliaryPidGetProc: unsafe extern "C" fn(c_int) -> *const u8;
+    MyProc: *const *const u8;
+    my_wait_event_info: *const *const u8;
+    pgstat_get_wait_event: unsafe extern "C" fn(u32) -> *const c_char;
+
+    ClientAuthentication_hook: *mut AuthenticationHook;
+    am_walsender: *const bool;
+    am_db_walsender: *const bool;
+    SearchSysCache1: unsafe extern "C" fn(c_int, usize) -> *mut Tuple;
+    ReleaseSysCache: unsafe extern "C" fn(*mut Tuple);
+}
+
+// SAFETY: the pointers are to the program's own statics, and a server process has one thread.
+unsafe impl Send for Server {}
+// SAFETY: as above.
+unsafe impl Sync for Server {}
+
+/// The server's symbols, or the name of one that this program lacks.
+pub fn server() -> Result<&'static Server, &'static str> {
+    static FOUND: OnceLock<Result<Server, &'static str>> = OnceLock::new();
+    FOUND.get_or_init(find).as_ref().map_err(|name| *name)
+}
+
+/// # Safety
+/// `T` is a pointer or function type that matches the symbol.
+unsafe fn symbol<T: Copy>(terminated: &'static str) -> Result<T, &'static str> {
+    let name = CStr::from_bytes_with_nul(terminated.as_bytes()).map_err(|_| terminated)?;
+    // SAFETY: a terminated name.
+    let address = unsafe { libc::dlsym(libc::RTLD_DEFAULT, name.as_ptr()) };
+    if address.is_null() {
+        return Err(terminated.trim_end_matches('\0'));
+    }
+    // SAFETY: the caller's promise about `T`.
+    Ok(unsafe { std::mem::transmute_copy(&address) })
+}

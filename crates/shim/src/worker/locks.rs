@@ -1,0 +1,73 @@
+//! What the server's lock table says about its backends. Reading it waits for no user's lock.
+
+use std::ffi::{CStr, c_int};
+
+use seam::worker::Activity;
+
+use super::abi::{Lock, Server};
+
+/// `LOCKTAG_TRANSACTION`: held by a transaction that has an id.
+const TRANSACTION: u8 = 5;
+/// `LOCKTAG_VIRTUALTRANSACTION`: held by every transaction, and by the startup process of a hot standby.
+const VIRTUAL_TRANSACTION: u8 = 6;
+const SHARE_UPDATE_EXCLUSIVE: c_int = 1 << 4;
+const EXCLUSIVE: c_int = 1 << 7;
+/// `PG_WAIT_LOCK` and `PG_WAIT_BUFFER_PIN`, the top byte of a wait event.
+const WAITS_FOR_A_READER: [u32; 2] = [3, 4];
+
+/// Whether any backend writes or vacuums.
+pub fn activity(server: &Server) -> Activity {
+    with_locks(server, |locks| Activity {
+        is_writing: holders(locks, TRANSACTION).next().is_some(),
+        is_vacuuming: locks.iter().any(|lock| lock.held & SHARE_UPDATE_EXCLUSIVE != 0),
+    })
+}
+
+/// Signals every backend that is in a transaction, if replay waits for one of them; returns their number.
+pub fn signal_readers_if_replay_waits(server: &Server, signal: c_int) -> u64 {
+    with_locks(server, |locks| {
+        if !holders(locks, VIRTUAL_TRANSACTION).any(|pid| is_blocked_replay(server, pid)) {
+            return 0;
+        }
+        // SAFETY: a look-up in shared memory, then a signal to the backend found, as `pg_cancel_backend` does.
+        let signalled = |pid: &c_int| unsafe {
+            !(server.BackendPidGetProc)(*pid).is_null() && libc::kill(*pid, signal) == 0
+        };
+        holders(locks, VIRTUAL_TRANSACTION).filter(signalled).count() as u64
+    })
+}
+
+/// Whether the process is the startup process, waiting for a reader's snapshot, lock or pin.
+fn is_blocked_replay(server: &Server, pid: c_int) -> bool {
+    // SAFETY: `PGPROC`s stay in shared memory for good. Our own wait event lies in ours, which tells where it lies
+    // in another. An event's name is a static string, or null for no event.
+    unsafe {
+        let process = (server.AuxiliaryPidGetProc)(pid);
+        if process.is_null() {
+            return false;
+        }
+        let offset = (*server.my_wait_event_info).offset_from(*server.MyProc);
+        let event = process.offset(offset).cast::<u32>().read_volatile();
+        let name = (server.pgstat_get_wait_event)(event);
+        WAITS_FOR_A_READER.contains(&(event >> 24))
+            || (!name.is_null() && CStr::from_ptr(name).to_bytes().starts_with(b"RecoveryConflict"))
+    }
+}
+
+/// The processes that own a lock of this kind.
+fn holders(locks: &[Lock], kind: u8) -> impl Iterator<Item = c_int> {
+    let owned = move |lock: &&Lock| lock.kind == kind && lock.held & EXCLUSIVE != 0;
+    locks.iter().filter(owned).map(|lock| lock.pid).filter(|pid| *pid > 0)
+}
+
+fn with_locks<T>(server: &Server, read: impl FnOnce(&[Lock]) -> T) -> T {
+    // SAFETY: the server returns a private copy of `count` entries in two allocations, which are ours to free.
+    unsafe {
+        let data = (server.GetLockStatusData)();
+        let count = usize::try_from((*data).count).unwrap_or(0);
+        let result = read(std::slice::from_raw_parts((*data).locks, count));
+        (server.pfree)((*data).locks.cast());
+        (server.pfree)(data.cast());
+        result
+    }
+}

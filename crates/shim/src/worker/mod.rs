@@ -1,0 +1,12 @@
+//! Code that the daemon runs inside the server, so that supervision needs no SQL session (rules L15, L16).
+//!
+//! Reading order: [`abi`] (PostgreSQL 15's functions and structures), [`process`] (the background worker),
+//! [`commands`], [`locks`], and [`login`] (replicas' WAL senders).
+
+mod abi;
+mod commands;
+mod locks;
+mod login;
+mod process;
+
+pub use process::{keep_library_open, register};

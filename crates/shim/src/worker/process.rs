@@ -1,0 +1,147 @@
+//! The background worker `sixfold`: its registration in the postmaster, and its main loop.
+//!
+//! It is registered directly rather than through `shared_preload_libraries`, which belongs to the user. It
+//! connects to no database and takes no heavyweight lock, snapshot or connection slot.
+
+use std::ffi::{CStr, c_int, c_void};
+use std::sync::atomic::{AtomicBool, AtomicI32, Ordering::SeqCst};
+
+use seam::{PathText, socket, sys};
+
+use super::abi::{self, BackgroundWorker, Magic, Server, padded};
+use super::{commands, login};
+use crate::{driver, process};
+
+const SHMEM_ACCESS: c_int = 1;
+const START_WITH_POSTMASTER: c_int = 0;
+/// `PGC_POSTMASTER` and `PGC_S_OVERRIDE`.
+const AT_START: (c_int, c_int) = (1, 10);
+/// `WL_LATCH_SET | WL_SOCKET_READABLE | WL_EXIT_ON_PM_DEATH`.
+const WAKE_EVENTS: c_int = 1 | SOCKET_READABLE | 32;
+const SOCKET_READABLE: c_int = 2;
+/// `PG_WAIT_EXTENSION`.
+const WAIT_CLASS: u32 = 0x0700_0000;
+/// A daemon that connects and then stalls must not keep the server from shutting down.
+const RECEIVE_TIMEOUT: libc::timeval = libc::timeval { tv_sec: 5, tv_usec: 0 };
+const RETRY_MILLISECONDS: u32 = 100;
+
+/// This library's file. The server loads the worker through it: the path may be too long for a registration, and a
+/// package upgrade may replace the file while the server runs.
+static LIBRARY: AtomicI32 = AtomicI32::new(-1);
+
+/// Opens this library's file; called while it is being loaded.
+pub fn keep_library_open() {
+    // SAFETY: zeros are a valid `Dl_info`; on success `dladdr` sets its name to a terminated string.
+    let path = unsafe {
+        let mut found: libc::Dl_info = std::mem::zeroed();
+        if libc::dladdr(keep_library_open as *const c_void, &mut found) == 0 {
+            return;
+        }
+        CStr::from_ptr(found.dli_fname)
+    };
+    if let Ok(fd) = sys::open(path, libc::O_RDONLY, 0).and_then(sys::move_high) {
+        LIBRARY.store(fd, SeqCst);
+    }
+}
+
+/// Registers the worker, once the postmaster has read its settings and before it sizes shared memory.
+///
+/// # Errors
+/// An errno when the server cannot run the worker; the reason is in its log.
+pub fn register() -> Result<(), i32> {
+    static REGISTERED: AtomicBool = AtomicBool::new(false);
+    let server = abi::server().map_err(|name| {
+        driver::complain(b"sixfold: this server is not a supported PostgreSQL 15; it lacks ");
+        driver::complain(name.as_bytes());
+        driver::complain(b"\n");
+        libc::ENOSYS
+    })?;
+    // SAFETY: a variable of the program.
+    if !unsafe { *server.IsPostmasterEnvironment } || REGISTERED.swap(true, SeqCst) {
+        return Ok(());
+    }
+    let fd = u64::try_from(LIBRARY.load(SeqCst)).map_err(|_| {
+        driver::complain(b"sixfold: cannot open the preload library's own file\n");
+        libc::ENOENT
+    })?;
+    let mut library = PathText::new();
+    library.push(b"/proc/self/fd/").push_number(fd);
+    let worker = BackgroundWorker {
+        name: padded(b"sixfold"),
+        kind: padded(b"sixfold"),
+        flags: SHMEM_ACCESS,
+        start_time: START_WITH_POSTMASTER,
+        restart_seconds: 0,
+        library: padded(library.as_bytes()),
+        function: padded(b"sixfold_worker_main"),
+        argument: 0,
+        extra: [0; 128],
+        notify_pid: 0,
+    };
+    // SAFETY: this is the postmaster before it loads libraries, which is when they may do all of this.
+    unsafe {
+        if *server.max_worker_processes == 0 {
+            let (name, (context, source)) = (c"max_worker_processes", AT_START);
+            (server.SetConfigOption)(name.as_ptr(), c"1".as_ptr(), context, source);
+        }
+        *server.process_shared_preload_libraries_in_progress = true;
+        (server.RegisterBackgroundWorker)(&worker);
+        *server.process_shared_preload_libraries_in_progress = false;
+        *server.ClientAuthentication_hook = Some(login::after_authentication);
+    }
+    Ok(())
+}
+
+/// Lets the server load this library as a module.
+#[unsafe(export_name = "Pg_magic_func")]
+extern "C" fn magic() -> &'static Magic {
+    &abi::MAGIC
+}
+
+#[unsafe(no_mangle)]
+extern "C" fn sixfold_worker_main(_argument: usize) {
+    let Ok(server) = abi::server() else { return };
+    // SAFETY: a background worker's usual start. The handler only sets a flag and the latch.
+    unsafe {
+        (server.pqsignal)(libc::SIGTERM, server.SignalHandlerForShutdownRequest);
+        (server.BackgroundWorkerUnblockSignals)();
+    }
+    let listener = process::instance()
+        .ok_or(libc::EIO)
+        .and_then(|instance| socket::listen_at(instance, &instance.worker_socket()));
+    match listener {
+        Ok(listener) => serve(server, listener),
+        Err(_) => {
+            driver::complain(
+                b"sixfold: the background worker cannot create its socket; retrying\n",
+            );
+            sys::sleep(RETRY_MILLISECONDS);
+        }
+    }
+    // SAFETY: the way out of any server process. Status 1 has the postmaster restart it unless it is shutting down.
+    unsafe { (server.proc_exit)(1) }
+}
+
+/// Answers the daemon until the postmaster asks this process to stop.
+fn serve(server: &Server, listener: c_int) {
+    // SAFETY: the flag and the latch are this process's own.
+    unsafe {
+        while server.ShutdownRequestPending.read_volatile() == 0 {
+            let latch = *server.MyLatch;
+            let events = (server.WaitLatchOrSocket)(latch, WAKE_EVENTS, listener, -1, WAIT_CLASS);
+            (server.ResetLatch)(latch);
+            if events & SOCKET_READABLE != 0 {
+                answer_one(server, listener);
+            }
+        }
+    }
+}
+
+fn answer_one(server: &Server, listener: c_int) {
+    let Ok(fd) = socket::accept(listener, &RECEIVE_TIMEOUT) else {
+        return sys::sleep(RETRY_MILLISECONDS);
+    };
+    // A daemon that got no answer asks again.
+    let _answered = seam::worker::answer(fd, |command| commands::execute(server, command));
+    sys::close(fd);
+}
