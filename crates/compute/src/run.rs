@@ -67,7 +67,7 @@ pub fn run(config: &ComputeConfig) -> anyhow::Result<()> {
     let metrics = Metrics::new("compute", config.name.as_str());
     let http = telemetry::serve_http(&config.http, &metrics, axum::Router::new())?;
     let daemon = Daemon::new(config, &metrics, &http)?;
-    let lag = "Time from a commit on the writer until it shows here; -1: unknown";
+    let lag = "Time from a commit on the writer until it is visible on this replica; -1 if unknown";
     daemon.live(begun, &metrics.gauge("replay_lag_milliseconds", lag))
 }
 
@@ -76,8 +76,9 @@ fn lock(dir: &Path) -> anyhow::Result<std::fs::File> {
     let path = dir.join("daemon.lock");
     let file = std::fs::File::create(&path)
         .with_context(|| format!("cannot create {}", path.display()))?;
-    rustix::fs::flock(&file, rustix::fs::FlockOperation::NonBlockingLockExclusive)
-        .with_context(|| format!("another daemon runs on {}; stop it first", dir.display()))?;
+    rustix::fs::flock(&file, rustix::fs::FlockOperation::NonBlockingLockExclusive).with_context(
+        || format!("another daemon is running on {}; stop it first", dir.display()),
+    )?;
     Ok(file)
 }
 
@@ -129,7 +130,7 @@ impl<'a> Daemon<'a> {
                 Ok(End::Free { state, epoch }) => role::next(&self.host, volume.id, state, epoch)?,
                 Err(error) if is_succeeded(&error) => {
                     let error = format!("{error:#}");
-                    tracing::warn!(error, "this writer's epoch is over");
+                    tracing::warn!(error, "this writer has been replaced");
                     self.begin(&role::read(&self.host, volume.id)?)?
                 }
                 Err(error) => return Err(error),
@@ -168,7 +169,7 @@ impl<'a> Daemon<'a> {
     /// Writes the volume until something ends that.
     fn write(&self, volume: &VolumeInfo, begun: Instant) -> anyhow::Result<End> {
         let first = self.host.introduction(InstanceRole::Writer, volume.id);
-        patiently("introduce this instance", &signals::asked_to_stop, || {
+        patiently("register this instance", &signals::asked_to_stop, || {
             self.host.control.heartbeat(&first) // refused where its name is another's, who writes on
         })?;
         let mut opening = Opening::begin(&self.host, volume, begun)?;
@@ -180,7 +181,11 @@ impl<'a> Daemon<'a> {
                 Err(error) => {
                     let pid = server.pid();
                     let error = format!("{error:#}");
-                    tracing::warn!(error, pid, "cannot re-attach to PostgreSQL; it is ended");
+                    tracing::warn!(
+                        error,
+                        pid,
+                        "cannot re-attach to the running PostgreSQL; killing it"
+                    );
                     server.end(Board::open(&self.host.instance).ok())?;
                 }
             }
@@ -206,7 +211,10 @@ impl<'a> Daemon<'a> {
         if let Some(mut server) = Server::running(&self.host.server)? {
             server.end(Board::open(&self.host.instance).ok())?;
         }
-        bail!("{deleted}; {} is a cache of it: remove it to begin anew", dir.display())
+        bail!(
+            "{deleted}; {} is its cache: remove the directory to start with a new volume",
+            dir.display()
+        )
     }
 
     /// Opens the volume with a new epoch and timeline, and fills it first if it is empty.
@@ -230,7 +238,7 @@ impl<'a> Daemon<'a> {
                     return Ok(Found { volume: opened, catalog, state, template });
                 }
                 None if volume.initialized => bail!(
-                    "volume {} was in use, but holds no whole database at {}: restore it",
+                    "volume {} was in use but holds no complete database at {}; restore it from a backup",
                     volume.id,
                     opened.opened.vdl.end
                 ),
@@ -336,7 +344,7 @@ impl<'a> Daemon<'a> {
         if before.volume != volume.id {
             bail!("it runs on volume {}, not {}", before.volume, volume.id);
         }
-        tracing::info!(epoch = %before.epoch, "PostgreSQL runs: re-attaching to it");
+        tracing::info!(epoch = %before.epoch, "re-attaching to the running PostgreSQL");
         // Only if nobody else has opened the volume meanwhile.
         let keep = Timelines::KeepOr(before.timeline);
         let opened = self.open_once(volume, Some(before.epoch.0), keep, opening)?;

@@ -39,10 +39,14 @@ impl std::fmt::Display for BoardError {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
             BoardError::System(errno) => {
-                write!(f, "shared board: {}", std::io::Error::from_raw_os_error(*errno))
+                write!(
+                    f,
+                    "the instance's shared memory: {}",
+                    std::io::Error::from_raw_os_error(*errno)
+                )
             }
             BoardError::Foreign => f.write_str(
-                "shared board: not a board of this version; stop PostgreSQL and start the instance anew",
+                "the instance's shared memory is from another Sixfold version; restart PostgreSQL",
             ),
         }
     }

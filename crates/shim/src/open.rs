@@ -50,7 +50,7 @@ unsafe fn open_at(at: c_int, path: *const c_char, flags: c_int, mode: mode_t) ->
                 && let Err(errno) = process::quietly(driver::hello)
             {
                 driver::complain(
-                    b"sixfold: this server may not start: the driver does not let it\n",
+                    b"sixfold: this data directory is managed by `sixfold compute`, which is not running or refused the start\n",
                 );
                 return failed(errno);
             }

@@ -28,7 +28,7 @@ pub fn wrote(wal: Wal, offset: u64, result: isize) -> isize {
 pub fn flush() {
     if replay::has_left_recovery() {
         driver::complain(
-            b"sixfold: a replica was promoted past Sixfold; it is stopped and begins again, and the writer writes on. \
+            b"sixfold: this replica was promoted outside Sixfold and will be restarted; the writer is unaffected. \
               To change writers use `sixfold failover`\n",
         );
         driver::stop_server();

@@ -166,7 +166,7 @@ fn a_promotion_whose_daemon_dies_at_any_moment_loses_nothing() -> Result<()> {
         ledger.wait_for_progress(50, PATIENCE)?;
         let log = cluster.data_dir().join("log").join(format!("{new}.log"));
         let told = || -> Result<usize> {
-            Ok(std::fs::read_to_string(&log)?.matches("told to take over").count())
+            Ok(std::fs::read_to_string(&log)?.matches("promoting this replica").count())
         };
         let (daemon, before, begun) = (cluster.pid(new)?, told()?, Instant::now());
         cluster.kill(old, "KILL")?;

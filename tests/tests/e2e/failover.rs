@@ -354,7 +354,7 @@ fn a_replica_whose_postgres_hangs_while_it_takes_over_is_given_up_and_the_volume
     let replica = instance(&cluster.status()?, "replica-1").context("it is listed")?;
     cluster.kill("writer", "KILL")?;
     let until = Instant::now() + PATIENCE;
-    while !cluster.logs().contains("told to take over") {
+    while !cluster.logs().contains("promoting this replica") {
         ensure!(Instant::now() < until, "nobody was told to take over");
     }
     strike_server(&replica, libc::SIGSTOP)?;

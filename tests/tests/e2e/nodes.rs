@@ -104,7 +104,10 @@ fn wait_for_refusal(cluster: &Cluster, missing: &str) -> Result<()> {
     let (begun, said) = (Instant::now(), format!("not_connected=\"{missing}\""));
     loop {
         let log = std::fs::read_to_string(&path).context("the writer's log")?;
-        if log.lines().any(|line| line.contains("still opening") && line.contains(&said)) {
+        if log
+            .lines()
+            .any(|line| line.contains("volume recovery is waiting") && line.contains(&said))
+        {
             break;
         }
         ensure!(begun.elapsed() < PATIENCE, "nothing of {missing}\n{}", cluster.logs());

@@ -117,7 +117,11 @@ fn one_volume_is_written_while_another_is_deleted_under_its_writer_and_leaves_ev
     // Its instance makes nothing new by being started again; whoever wants the name may have it.
     second.launch()?;
     let status = second.wait_for_end()?;
-    ensure!(!status.success() && second.said().contains("begin anew"), "{}", second.said());
+    ensure!(
+        !status.success() && second.said().contains("start with a new volume"),
+        "{}",
+        second.said()
+    );
     ensure!(volumes(&cluster)?.len() == 1, "{:?}", volumes(&cluster)?);
     cluster.sixfold(&["volume", "create", "second"])?;
     ensure!(volume(&cluster, "second")?["id"] != *id, "an id is never used again");

@@ -102,7 +102,7 @@ pub fn keep_copy(
 fn ensure_alive(pid: u32) -> anyhow::Result<()> {
     match seam::sys::process_started(pid) {
         Some(_) => Ok(()),
-        None => bail!("the process {pid}, which copied a database, has ended"),
+        None => bail!("backend {pid} exited while copying a database"),
     }
 }
 
@@ -165,6 +165,9 @@ fn page(local: &Local, block: u32) -> anyhow::Result<Vec<u8>> {
     local.read(block, &mut page)?;
     // It may leave the cache once it is in the volume, which it is not, unless we were killed in
     // the middle of this.
-    ensure!(before.held_until(local.map.state(block)), "block {block} is not here; try again");
+    ensure!(
+        before.held_until(local.map.state(block)),
+        "block {block} is not in the local cache; try again"
+    );
     Ok(page)
 }

@@ -96,7 +96,7 @@ impl FreeSpace {
             if let Err(error) = self.turn(leaving) {
                 tracing::warn!(
                     error = format!("{error:#}"),
-                    "free space maps are not yet in the volume"
+                    "cannot save free space maps to the volume; retrying"
                 );
             }
             if leaving {

@@ -66,7 +66,7 @@ impl Carrier {
             let carried = written.and_then(|()| {
                 let left = self.shared.router().riders.has_left(last);
                 // Carriers that take nothing along are in the log of a server that has come after ours.
-                ensure!(left, "the server's log is not the one looked at");
+                ensure!(left, "PostgreSQL has been replaced by another server process");
                 Ok(())
             });
             let Err(error) = carried else { return Ok(()) };
@@ -74,7 +74,10 @@ impl Carrier {
                 self.shared.router_mut().riders.withdraw();
                 return Err(error);
             }
-            tracing::debug!(error = format!("{error:#}"), "the riders have not left");
+            tracing::debug!(
+                error = format!("{error:#}"),
+                "auxiliary payloads are not durable yet; retrying"
+            );
             attempt += 1;
             std::thread::sleep(PAUSE);
         }

@@ -44,13 +44,16 @@ impl Office {
             }
             // Of a standby that has just been told to write: it has everything already.
             Request::Restore { .. } => return libc::ENOENT,
-            other => Err(anyhow::anyhow!("{other:?} is not for this office")),
+            other => Err(anyhow::anyhow!("unexpected request {other:?}")),
         };
         match outcome {
             Ok(()) => 0,
             Err(error) => {
                 let error = format!("{error:#}");
-                tracing::error!(error, "cannot keep what PostgreSQL wants kept; it is told so");
+                tracing::error!(
+                    error,
+                    "cannot save PostgreSQL's files to the volume; the statement fails"
+                );
                 libc::EIO
             }
         }

@@ -86,7 +86,7 @@ pub fn start_point(
         &wanted,
     );
     if span.end != checkpoint_end(vdl.end, segment_size) {
-        bail!("the checkpoint at {span} is not where timelines are said to switch");
+        bail!("the checkpoint at {span} is not at the timeline switch");
     }
     let bytes = pgwal::build::shutdown_checkpoint(&checkpoint, vdl.start);
     let record = Record::parse(span, bytes).context("the synthesized checkpoint")?;
@@ -164,7 +164,7 @@ pub fn last_checkpoint(directory: &std::path::Path) -> anyhow::Result<(ControlFi
         pgwal::Decoder::new(control.checkpoint, None, size, Some(control.system_id), None);
     let bytes = wal.get(offset..).context("the checkpoint lies outside its segment")?;
     decoder.feed(control.checkpoint, bytes)?;
-    let record = decoder.next()?.context("the checkpoint's record is not whole")?;
+    let record = decoder.next()?.context("the checkpoint record is incomplete")?;
     Ok((control, record.span, record.bytes))
 }
 

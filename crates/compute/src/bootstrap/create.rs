@@ -120,6 +120,6 @@ pub fn create_database(
         log.send();
         check_stop()?;
     }
-    tracing::info!(vdl = %last.end, "the volume holds a database");
+    tracing::info!(vdl = %last.end, "database created");
     Ok(())
 }

@@ -141,7 +141,7 @@ impl Evictor {
                 (Ok(_), _) => failing_since = None,
                 (Err(_), None) => failing_since = Some(Instant::now()),
                 (Err(error), Some(since)) if since.elapsed() > COMPLAIN_AFTER => {
-                    tracing::warn!(%error, "the cache cannot let blocks go; trying on");
+                    tracing::warn!(%error, "cannot evict blocks from the cache; retrying");
                     failing_since = Some(Instant::now());
                 }
                 (Err(_), Some(_)) => {}
@@ -359,7 +359,7 @@ impl Evictor {
                 done.different += 1;
                 let segment = &local.name;
                 tracing::error!(?segment, block = verdict.block, lsn = %verdict.lsn, how,
-                    "a local page differs from storage's; it stays");
+                    "a cached page differs from storage; not evicting it");
             }
         }
         Ok(())

@@ -212,14 +212,14 @@ impl Filler {
                 Err(error) => error,
             };
             if let FetchError::Broken { .. } = error {
-                tracing::error!(%error, "a read by PostgreSQL fails");
+                tracing::error!(%error, "cannot fetch a page; PostgreSQL gets an I/O error");
                 return Err(libc::EIO);
             }
             CacheStats::add(&self.stats.retries, 1);
             if complained.elapsed() > COMPLAIN_EVERY {
                 complained = Instant::now();
                 let waited = began.elapsed().as_secs();
-                tracing::warn!(%error, waited_s = waited, "PostgreSQL waits for a page; trying on");
+                tracing::warn!(%error, waited_s = waited, "PostgreSQL is waiting for a page; retrying");
             }
             if self.stopped.load(SeqCst) {
                 return Err(libc::EIO);

@@ -123,7 +123,7 @@ fn accept(listener: &UnixListener, shared: &Arc<Shared>) {
         });
         if let Err(error) = started {
             // Out of descriptors or threads: PostgreSQL's process tries again by itself.
-            tracing::warn!(%error, "cannot take a connection from PostgreSQL");
+            tracing::warn!(%error, "cannot accept a connection from PostgreSQL");
             std::thread::sleep(std::time::Duration::from_millis(50));
         }
     }
@@ -135,7 +135,7 @@ fn serve(shared: &Shared, mut stream: &UnixStream) {
     // An end of the connection is an end of the process, in whatever way.
     while stream.read_exact(&mut bytes).is_ok() {
         let Some(request) = Request::decode(&bytes) else {
-            tracing::error!("a request on the cache's socket makes no sense; connection closed");
+            tracing::error!("invalid request on the cache socket; closing the connection");
             return;
         };
         let errno = match request {

@@ -62,7 +62,7 @@ impl Cache {
         let evictor = Evictor::new(claimants, pages, log, Arc::clone(&stats), config.limits);
         let evictor = if config.evict_everything {
             tracing::warn!(
-                "test mode: whatever may be evicted is evicted at once, and compared with storage"
+                "test mode: blocks are evicted as early as possible and compared with storage"
             );
             evictor.of_everything()
         } else {

@@ -63,8 +63,10 @@ impl Host<'_> {
         let file = self.server.pgdata().join("pg_hba.conf");
         let new = self.authentication().and_then(|text| write_file(&file, text.as_bytes()));
         match new.and_then(|()| server.reload()) {
-            Ok(()) => tracing::info!("PostgreSQL reads its settings again"),
-            Err(error) => tracing::error!(error = format!("{error:#}"), "nothing is read again"),
+            Ok(()) => tracing::info!("reloading PostgreSQL's configuration"),
+            Err(error) => {
+                tracing::error!(error = format!("{error:#}"), "configuration not reloaded")
+            }
         }
     }
 

@@ -63,16 +63,26 @@ type Field = fn(&CacheStats) -> &AtomicU64;
 
 /// Names and meanings of the cache's counters.
 const CACHE: [(&str, &str, Field); 10] = [
-    ("cache_demanded_blocks", "Blocks filled because PostgreSQL waited", |s| &s.demanded),
-    ("cache_prefetched_blocks", "Blocks filled ahead of need", |s| &s.prefetched),
-    ("cache_too_late_blocks", "Pages fetched and no longer wanted", |s| &s.too_late),
-    ("cache_retries", "Times that pages were asked for again", |s| &s.retries),
+    ("cache_demanded_blocks", "Blocks fetched on a cache miss", |s| &s.demanded),
+    ("cache_prefetched_blocks", "Blocks prefetched", |s| &s.prefetched),
+    ("cache_too_late_blocks", "Pages discarded because the block changed during the fetch", |s| {
+        &s.too_late
+    }),
+    ("cache_retries", "Page fetches retried", |s| &s.retries),
     ("cache_hedged", "Requests sent to a second node", |s| &s.hedged),
     ("cache_evicted_blocks", "Blocks evicted", |s| &s.evicted),
-    ("cache_pinned_blocks", "Candidates kept by rule R4", |s| &s.pinned),
-    ("cache_different_blocks", "Blocks unlike storage's: a defect", |s| &s.different),
+    (
+        "cache_pinned_blocks",
+        "Eviction candidates kept because storage does not have their latest state yet",
+        |s| &s.pinned,
+    ),
+    (
+        "cache_different_blocks",
+        "Cached blocks that differed from storage; anything but 0 is a bug",
+        |s| &s.different,
+    ),
     ("cache_resident_bytes", "Bytes of relation files on this host", |s| &s.resident_bytes),
-    ("cache_full", "Relation files may not grow", |s| &s.full),
+    ("cache_full", "1 while the cache is at its limit and relations cannot grow", |s| &s.full),
 ];
 
 impl DriverMetrics {
@@ -84,14 +94,15 @@ impl DriverMetrics {
             sent_bytes: metrics.counter("sent_bytes", "Bytes of batches sent, all copies"),
             vdl: metrics.gauge("vdl_lsn", "Durable point of the volume"),
             low_water: metrics.gauge("low_water_lsn", "Low-water mark"),
-            lead_bytes: metrics.gauge("lead_bytes", "Log routed and not yet durable"),
+            lead_bytes: metrics.gauge("lead_bytes", "Bytes of WAL sent and not yet durable"),
             groups: metrics.gauge("groups", "Protection groups of the volume"),
             epoch: metrics.gauge("epoch", "Epoch of this writer"),
-            queued_bytes: metrics.gauge("queued_bytes", "Most bytes that wait for a node's socket"),
+            queued_bytes: metrics
+                .gauge("queued_bytes", "Longest send queue to a storage node, in bytes"),
             suspect_nodes: metrics.gauge("suspect_nodes", "Nodes far slower than the others"),
-            free_space_seen: metrics.gauge("free_space_seen", "Records of VACUUM routed"),
+            free_space_seen: metrics.gauge("free_space_seen", "VACUUM records seen in the WAL"),
             free_space_kept: metrics
-                .gauge("free_space_kept", "Of those: the free space found is in the volume"),
+                .gauge("free_space_kept", "VACUUM records whose free space is saved in the volume"),
             slots: SlotMetrics(SLOTS.map(|(name, help)| metrics.gauge(name, help))),
             cache: CACHE.map(|(name, help, _)| metrics.gauge(name, help)),
         }

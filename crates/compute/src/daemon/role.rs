@@ -89,7 +89,7 @@ pub fn next(
     let mut told: Option<Instant> = None;
     loop {
         let answer =
-            patiently("hear what to do", &asked_to_stop, || host.control.heartbeat(&beat))?;
+            patiently("send a heartbeat", &asked_to_stop, || host.control.heartbeat(&beat))?;
         if let Some(Order::TakeOver { epoch }) = answer.order {
             let now = read(host, volume)?;
             if now.epoch == epoch {
@@ -101,11 +101,11 @@ pub fn next(
             return Ok(Duty::Follow);
         }
         if asked_to_stop() {
-            bail!("asked to stop while waiting for something to do");
+            bail!("asked to stop while waiting for a role");
         }
         if told.is_none_or(|at| at.elapsed() > EXPLAIN) {
             told = Some(Instant::now());
-            tracing::info!(state, "waiting for an order, or for a writer to follow");
+            tracing::info!(state, "waiting for a writer to follow, or to be promoted");
         }
         std::thread::sleep(BREATH);
     }

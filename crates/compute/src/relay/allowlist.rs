@@ -37,7 +37,7 @@ pub enum Refused {
     #[error("this address is for the volume's replicas only: {0}")]
     Stranger(&'static str),
     /// No replica says this.
-    #[error("replicas ask for nothing of this kind, and others are not served here")]
+    #[error("this statement is not allowed on the replication relay")]
     Statement,
 }
 
@@ -65,7 +65,7 @@ pub fn admit(packet: &[u8]) -> Result<(Purpose, Vec<u8>), Refused> {
 /// The same, with the user under which a standby streams.
 pub(super) fn admit_as(packet: &[u8], streams_as: &str) -> Result<(Purpose, Vec<u8>), Refused> {
     if !matches!(parse(packet, &mut Asked::default())?, Some((Packet::Start, _))) {
-        return Err(Refused::Stranger("it takes neither encryption nor cancel requests"));
+        return Err(Refused::Stranger("encryption and cancel requests are not supported"));
     }
     let option = |name: &str| {
         let found = options(packet).find(|(given, _)| *given == name.as_bytes());
@@ -81,7 +81,7 @@ pub(super) fn admit_as(packet: &[u8], streams_as: &str) -> Result<(Purpose, Vec<
             let wish = [("user", "postgres"), ("database", "postgres"), name];
             Ok((Purpose::Questions, start(&wish)))
         }
-        ("postgres", _) => Err(Refused::Stranger("replication is physical")),
+        ("postgres", _) => Err(Refused::Stranger("only physical replication is supported")),
         _ => Err(Refused::Stranger("clients connect to PostgreSQL's own port, or to a router")),
     }
 }

@@ -97,7 +97,7 @@ fn spawn(listen: &str, server: Target) -> anyhow::Result<SocketAddr> {
                 Builder::new().name("relay".to_owned()).spawn(serve)
             });
             if let Err(error) = taken {
-                tracing::warn!(%error, "cannot take a replica's connection");
+                tracing::warn!(%error, "cannot accept a replica's connection");
                 std::thread::sleep(ACCEPT_AGAIN_AFTER);
             }
         }
@@ -111,7 +111,7 @@ fn serve(caller: &TcpStream, server: &Arc<Target>) {
     // One is the listener's.
     let crowded = Arc::strong_count(server) > SESSIONS_MAX + 1;
     let ended = if crowded {
-        let message = format!("{SESSIONS_MAX} sessions of replicas are open already");
+        let message = format!("too many replica connections (the limit is {SESSIONS_MAX})");
         Err(Ended::Refused { sqlstate: "53300", message })
     } else {
         relay(caller, server)
@@ -140,7 +140,7 @@ fn relay(caller: &TcpStream, target: &Target) -> Result<(), Ended> {
     }
     let server = UnixStream::connect(&target.socket).map_err(|error| Ended::Refused {
         sqlstate: "57P03",
-        message: format!("this instance has no server now ({error})"),
+        message: format!("PostgreSQL is not running on this instance ({error})"),
     })?;
     (&server).write_all(&greeting)?;
     std::thread::scope(|scope| {

@@ -92,7 +92,7 @@ impl Archive {
         self.note_missed(rebuilt.is_err());
         let segment = rebuilt?.into_iter().find(|segment| segment.start == start);
         let segment = segment.context("the records lie elsewhere")?;
-        tracing::info!(%timeline, from = %start, to = %end, "log rebuilt from the volume");
+        tracing::info!(%timeline, from = %start, to = %end, "WAL segment rebuilt from the volume");
         write_file(&directory.join("RECOVERYXLOG"), &segment.bytes)?;
         *given = Some((timeline, start, Instant::now()));
         Ok(true)
@@ -110,7 +110,7 @@ impl Archive {
     pub fn stuck(&self) -> Option<String> {
         let (at, since) = *self.missed.lock().unwrap_or_else(PoisonError::into_inner).as_ref()?;
         let stuck = at == Lsn(self.board.replayed()) && since.elapsed() > MISSED_FOR;
-        stuck.then(|| format!("nobody has the log behind {at} any more"))
+        stuck.then(|| format!("the WAL after {at} is no longer available"))
     }
 
     /// The records of which bytes lie in `start..end`.

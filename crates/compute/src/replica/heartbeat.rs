@@ -138,7 +138,9 @@ impl Pulse {
         let low_water = self.writer()?.low_water_mark?;
         let replayed = lock(&self.following).as_ref()?.whereabouts.replayed();
         (replayed < low_water).then(|| {
-            format!("it is at {replayed}, and the volume keeps no versions below {low_water}")
+            format!(
+                "replay is at {replayed}, but the volume keeps no page versions below {low_water}"
+            )
         })
     }
 

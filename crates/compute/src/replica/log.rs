@@ -62,7 +62,7 @@ impl ReplicaLog {
     pub fn clear_the_way(&self, by_force: bool) {
         let ended = self.ask(|worker| worker.unblock_replay(by_force));
         if let Some(ended) = ended.filter(|ended| *ended > 0) {
-            tracing::warn!(ended, by_force, "readers were in the way of the replay");
+            tracing::warn!(ended, by_force, "cancelled queries that blocked WAL replay");
         }
     }
 

@@ -38,7 +38,7 @@ pub fn connect(relay: &str) -> anyhow::Result<postgres::Client> {
         .connect_timeout(Duration::from_secs(2))
         .connect(postgres::NoTls)
         .with_context(|| {
-            format!("cannot reach the writer at {relay}, the address it has for replicas (--relay)")
+            format!("cannot reach the writer's replication relay at {relay} (its --relay address)")
         })
 }
 
@@ -65,7 +65,9 @@ impl Origin {
     /// When the writer does not do it.
     pub fn ask(relay: &str) -> anyhow::Result<Origin> {
         let mut writer = connect(relay)?;
-        writer.batch_execute(allowlist::CHECKPOINT).context("the writer makes no checkpoint")?;
+        writer
+            .batch_execute(allowlist::CHECKPOINT)
+            .context("the writer did not complete a checkpoint")?;
         let mut control = read_control(&mut writer);
         for _ in 1..READS {
             if control.is_ok() {
@@ -133,6 +135,6 @@ fn read_control(writer: &mut postgres::Client) -> anyhow::Result<ControlFile> {
     let text = rows(writer, allowlist::CONTROL)?.concat().concat();
     let byte = |at: usize| u8::from_str_radix(text.get(at..at + 2)?, 16).ok();
     let file: Option<Vec<u8>> = (0..text.len()).step_by(2).map(byte).collect();
-    let file = file.context("the writer does not give its control file")?;
+    let file = file.context("the writer sent an invalid control file")?;
     ControlFile::decode(&file).context("the writer's control file")
 }

@@ -83,10 +83,10 @@ pub(super) fn open(
     volume: VolumeId,
     epoch: u64,
 ) -> anyhow::Result<(Volume, Opening)> {
-    tracing::info!(epoch, "told to take over");
+    tracing::info!(epoch, "promoting this replica");
     let mut opening = Opening::untold();
     let info = role::read(host, volume)?;
-    ensure!(info.epoch == epoch, "epoch {} has begun", info.epoch);
+    ensure!(info.epoch == epoch, "epoch {} is already open", info.epoch);
     let timelines = Timelines::NextAfterOr(Timeline(1));
     let (party, stop) = (host.party(&info), &asked_to_stop);
     let opened =
@@ -135,7 +135,7 @@ pub(super) fn go_on(
             server.finish(board);
             check_stop()?;
             let error = format!("{error:#}");
-            tracing::warn!(error, "the standby cannot go on as the writer; it is thrown away");
+            tracing::warn!(error, "cannot promote the running PostgreSQL; discarding it");
             Ok(End::Free { state: "idle", epoch })
         }
     }
@@ -154,7 +154,7 @@ fn replay(
     let mut reader = PageReader::new(host.party(&volume.info), volume.addresses());
     let (catalog, state) = volume.catalog(&mut reader, &mut |_, _, _| Ok(()))?;
     let whole = Found::whole(&volume, &catalog, state)?;
-    let (state, template) = whole.context("the volume holds no whole database")?;
+    let (state, template) = whole.context("the volume holds no complete database")?;
     opening.done_with("catalog");
     let settings = settings::of_volume(&catalog, host.config.ignore_alter_system);
     let beginning = Beginning::of(Found { volume, catalog, state, template })?;
@@ -194,7 +194,7 @@ fn follow(standby: &mut Standby, writing: &mut Writing, end: Lsn) -> anyhow::Res
         writing.turn()?;
         check_stop()?;
         if standby.server.ended_within(Duration::ZERO) {
-            bail!("PostgreSQL ended while it replayed ({})", standby.server.verdict());
+            bail!("PostgreSQL exited during replay ({})", standby.server.verdict());
         }
         ensure!(
             begun.elapsed() < REPLAY_LIMIT,

@@ -38,7 +38,12 @@ impl ReplicaOffice {
                     Ok(false) => libc::ENOENT,
                     Err(error) => {
                         let error = format!("{error:#}");
-                        tracing::warn!(error, timeline, ?segment, "no log from the volume now");
+                        tracing::warn!(
+                            error,
+                            timeline,
+                            ?segment,
+                            "cannot rebuild WAL from the volume"
+                        );
                         libc::EIO
                     }
                 }

@@ -78,12 +78,12 @@ pub fn run(host: &Host<'_>, volume: VolumeId, lag: &Gauge) -> anyhow::Result<End
         let beating = Beating::start(Arc::clone(&pulse))?;
         match attach(host, volume, &pulse, beating, lag, begun) {
             Ok(Outcome::Over(end)) => return Ok(end),
-            Ok(Outcome::Fallen(reason)) => tracing::warn!(reason, "the replica attaches anew"),
+            Ok(Outcome::Fallen(reason)) => tracing::warn!(reason, "restarting the replica"),
             Ok(Outcome::Asked | Outcome::Opened(..)) => break,
             Err(_) if asked_to_stop() => break,
             Err(error) => {
                 let error = format!("{error:#}");
-                tracing::warn!(error, "not attached; trying again");
+                tracing::warn!(error, "cannot attach the replica; retrying");
                 std::thread::sleep(PAUSE);
             }
         }
@@ -198,7 +198,7 @@ fn wait_for_writer(pulse: &Pulse) -> anyhow::Result<Option<String>> {
         }
         if told.elapsed() > Duration::from_secs(5) {
             told = Instant::now();
-            tracing::info!("waiting for the volume's writer, from which replicas start");
+            tracing::info!("waiting for a writer; a replica needs one to start");
         }
         std::thread::sleep(LOOK_EVERY);
     }
@@ -294,7 +294,7 @@ impl Watch<'_> {
                 followed = Instant::now();
             } else if followed.elapsed() > STARTS_ALONE {
                 // It may wait for what only a writer logs. Once it is given up, it can be made the writer.
-                fallen = Some("its writer was lost before it could answer".to_owned());
+                fallen = Some("the writer was lost before this replica became ready".to_owned());
             }
             if fallen.is_some() { bail!("fallen behind") } else { Ok(()) }
         });
@@ -310,10 +310,12 @@ impl Watch<'_> {
         loop {
             if server.ended_within(LOOK_EVERY) {
                 let how = server.verdict();
-                return Ok(Outcome::Fallen(format!("PostgreSQL ended by itself ({how})")));
+                return Ok(Outcome::Fallen(format!("PostgreSQL exited unexpectedly ({how})")));
             }
             if self.log.hangs() {
-                return Ok(Outcome::Fallen("PostgreSQL neither answers nor replays".to_owned()));
+                return Ok(Outcome::Fallen(
+                    "PostgreSQL is hung: no reply to health checks and no WAL replay".to_owned(),
+                ));
             }
             if let Some(epoch) = pulse.called().filter(|epoch| tried < *epoch) {
                 tried = epoch;
@@ -324,15 +326,16 @@ impl Watch<'_> {
                         let (error, now) =
                             (format!("{error:#}"), role::read(host, pulse.volume())?);
                         if role::is_own(host, &now) {
-                            tracing::warn!(
-                                error,
-                                "the volume was given to it, and it cannot open it"
-                            );
+                            tracing::warn!(error, "promotion failed: cannot open the volume");
                             let end = End::Free { state: "idle", epoch: now.epoch };
                             return Ok(Outcome::Over(end));
                         }
                         // Whoever was quicker is followed.
-                        tracing::warn!(error, epoch, "not the writer; it follows on");
+                        tracing::warn!(
+                            error,
+                            epoch,
+                            "another instance was promoted; remaining a replica"
+                        );
                     }
                 }
             }
@@ -344,7 +347,7 @@ impl Watch<'_> {
                 pulse.set(|beat| beat.state = "stopping".to_owned());
                 server.stop_fast()?;
                 if !server.ended_within(STOP_LIMIT) {
-                    tracing::warn!("PostgreSQL did not stop in order; it is ended by force");
+                    tracing::warn!("PostgreSQL did not shut down in time; killing it");
                     server.kill();
                 }
                 return Ok(Outcome::Asked);
@@ -358,7 +361,7 @@ impl Watch<'_> {
         self.host.reload_if_asked(server);
         if let Some(now) = self.pulse.writer().filter(|now| now.state == "ready") {
             if now.relay != writer.relay {
-                tracing::info!(relay = now.relay, "the writer is somewhere else now");
+                tracing::info!(relay = now.relay, "following a new writer");
                 let name = self.host.config.name.as_str();
                 write_primary(&self.host.server.pgdata(), name, &now.relay)?;
                 server.reload()?;
@@ -371,7 +374,7 @@ impl Watch<'_> {
                 match self.outgrown(writer) {
                     Ok(None) => writer.epoch = Some(now.epoch),
                     Ok(Some(setting)) => {
-                        return Ok(Some(format!("its writer was started with more {setting}")));
+                        return Ok(Some(format!("the writer was started with a higher {setting}")));
                     }
                     // The one starts, or the other is no writer any more.
                     Err(error) => {

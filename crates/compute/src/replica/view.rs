@@ -128,7 +128,7 @@ impl VolumeView for Whereabouts {
 
     fn route(&self, group: GroupId) -> Route {
         let standing = self.standing(group).unwrap_or_else(|why| {
-            tracing::debug!(%group, why, "nobody to read from");
+            tracing::debug!(%group, why, "no complete member to read from");
             Standing::default() // without readers: the read fails, and is tried again
         });
         let addresses = self.addresses();

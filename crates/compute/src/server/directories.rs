@@ -79,7 +79,7 @@ pub fn sweep_later(instance: &Path) -> io::Result<()> {
     let work = move || match sweep(&instance) {
         Ok(()) => {}
         Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-        Err(error) => tracing::warn!(%error, "cannot delete the directory before"),
+        Err(error) => tracing::warn!(%error, "cannot delete the previous data directory"),
     };
     std::thread::Builder::new().name("sweep".to_owned()).spawn(work).map(drop)
 }

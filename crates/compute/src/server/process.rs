@@ -301,7 +301,7 @@ impl Server {
         }
         self.kill();
         let (pid, gone) = (self.pid(), self.ended_within(ENDS_WITHIN));
-        ensure!(gone, "PostgreSQL (pid {pid}) does not end although it was killed");
+        ensure!(gone, "PostgreSQL (pid {pid}) is still running after SIGKILL");
         // Collected: the next server would take a dead one that is still listed for another postmaster.
         tracing::debug!(how = self.verdict(), "PostgreSQL has ended");
         Ok(())
@@ -310,7 +310,7 @@ impl Server {
     /// The same where nothing can be done about one that does not end.
     pub fn finish(&mut self, board: SharedBoard) {
         if let Err(error) = self.end(Some(board)) {
-            tracing::error!(error = format!("{error:#}"), "a server is left behind");
+            tracing::error!(error = format!("{error:#}"), "cannot stop PostgreSQL");
         }
     }
 
@@ -368,7 +368,7 @@ impl Drop for Server {
     fn drop(&mut self) {
         // The daemon goes on: one that has ended is collected.
         if let Some(Err(error)) = self.child.as_mut().map(Child::try_wait) {
-            tracing::warn!(%error, "PostgreSQL is not collected");
+            tracing::warn!(%error, "cannot reap the PostgreSQL process");
         }
     }
 }

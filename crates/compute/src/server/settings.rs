@@ -91,20 +91,20 @@ pub fn check(name: &str, value: &str) -> Result<(), Refused> {
     let plain = value.trim().trim_matches('\'').to_ascii_lowercase();
     let on = ["on", "true", "yes", "1"].contains(&plain.as_str());
     let reason = match name.as_str() {
-        "fsync" if !on => Some("without it PostgreSQL asks for no durability at all; leave it on"),
+        "fsync" if !on => Some("commits would not be durable; leave it on"),
         "wal_sync_method" if plain != "fdatasync" => {
-            Some("the log becomes durable by fdatasync only; leave it out")
+            Some("only fdatasync waits for the storage nodes; remove the setting")
         }
         "wal_level" if plain == "minimal" => {
             Some("minimal logs too little to build pages from; use replica or logical")
         }
-        "hot_standby" => Some("it follows from the instance's role; leave it out"),
-        "wal_init_zero" if on => Some("the driver switches it off; leave it out"),
+        "hot_standby" => Some("it follows from the instance's role; remove the setting"),
+        "wal_init_zero" if on => Some("Sixfold turns it off; remove the setting"),
         "data_directory" | "config_file" | "hba_file" | "ident_file" | "external_pid_file" => {
-            Some("the data directory is a cache that the driver lays out; leave it out")
+            Some("Sixfold manages the data directory; remove the setting")
         }
         "port" | "listen_addresses" | "unix_socket_directories" => {
-            Some("it is given to the daemon (--port, --listen); leave it out")
+            Some("use --port and --listen instead")
         }
         "restore_command"
         | "primary_conninfo"
@@ -112,25 +112,25 @@ pub fn check(name: &str, value: &str) -> Result<(), Refused> {
         | "promote_trigger_file"
         | "archive_cleanup_command"
         | "recovery_end_command" => {
-            Some("opening a volume replays nothing, and the driver runs it; leave it out")
+            Some("Sixfold manages recovery and replication; remove the setting")
         }
         "synchronous_standby_names" if !plain.is_empty() => {
-            Some("a commit is durable in the volume and waits for no replica; leave it out")
+            Some("a commit is durable in the volume and waits for no replica; remove the setting")
         }
         "wal_receiver_create_temp_slot" if on => Some(
-            "a replica needs no slot: what its writer has not got, the volume has; leave it out",
+            "replicas need no slot, as they read missing WAL from the volume; remove the setting",
         ),
-        "recovery_min_apply_delay" if plain.trim_end_matches(char::is_alphabetic) != "0" => Some(
-            "a replica that is late on purpose would lose its hold on the volume; leave it out",
-        ),
+        "recovery_min_apply_delay" if plain.trim_end_matches(char::is_alphabetic) != "0" => {
+            Some("the volume does not keep page versions for a delayed replica; remove the setting")
+        }
         "archive_mode" if !["off", "false", "no", "0"].contains(&plain.as_str()) => Some(
-            "an archive of the log could not be restored beyond the volume's next opening; leave it out",
+            "a WAL archive could not be replayed past the next writer start; remove the setting",
         ),
         "zero_damaged_pages" | "ignore_invalid_pages" if on => {
             Some("it turns damage into silent loss; storage repairs pages instead")
         }
         name if name.starts_with("recovery_target") => {
-            Some("restores to a point in time are made by the volume, not by replay; leave it out")
+            Some("Sixfold manages recovery; remove the setting")
         }
         _ => None,
     };
@@ -148,7 +148,9 @@ pub fn configuration(user: &[(String, String)]) -> Result<String, Refused> {
     for (name, value) in user {
         check(name, value)?;
     }
-    let mut text = "# Written by the driver at every open; ALTER SYSTEM is kept.\n".to_owned();
+    let mut text =
+        "# Rewritten by Sixfold at every start. Use ALTER SYSTEM or --set to change settings.\n"
+            .to_owned();
     for (name, value) in DEFAULTS {
         writeln!(text, "{name} = {value}").expect("writing to a String does not fail");
     }
@@ -165,7 +167,7 @@ pub fn of_volume(catalog: &Catalog, ignored: bool) -> String {
     static IGNORED: OnceLock<Bytes> = OnceLock::new();
     let kept = catalog.file(file::AUTO_CONF).cloned().unwrap_or_default();
     if ignored && *IGNORED.get_or_init(|| kept.clone()) == kept {
-        tracing::warn!("what ALTER SYSTEM has set is ignored");
+        tracing::warn!("ignoring ALTER SYSTEM settings (--ignore-alter-system)");
         return String::new();
     }
     let (accepted, refused) = accepted_auto_conf(&String::from_utf8_lossy(&kept));

@@ -256,9 +256,13 @@ impl Look<'_> {
                 Held::Absent if self.only.is_some() => self.evicted.push(key),
                 Held::Absent => self.pages(fork).not_held += 1,
                 Held::Beyond => {} // truncated meanwhile
-                Held::Busy => {
-                    self.find(key, "is written all the time".into(), Some(Lsn::MAX), &[], true)
-                }
+                Held::Busy => self.find(
+                    key,
+                    "changes too often to be compared".into(),
+                    Some(Lsn::MAX),
+                    &[],
+                    true,
+                ),
             }
         }
         let numbers: Vec<u32> = held.iter().map(|(block, _)| *block).collect();

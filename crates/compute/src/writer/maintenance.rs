@@ -159,7 +159,7 @@ impl Tender {
         if self.orders.send(order).is_ok()
             && let Err(error) = self.waker.wake()
         {
-            tracing::warn!(%error, "cannot wake the driver's thread");
+            tracing::warn!(%error, "cannot wake the WAL shipping thread");
         }
     }
 
@@ -269,7 +269,11 @@ impl Tender {
             let full = live >= limit;
             self.board.set_no_room(NoRoom::Volume, full);
             if full && !was_full {
-                tracing::warn!(live, limit, "the volume is at its limit: relations may not grow");
+                tracing::warn!(
+                    live,
+                    limit,
+                    "the volume has reached its size limit; relations cannot grow"
+                );
             }
             was_full = full;
         });
@@ -324,8 +328,8 @@ impl Tender {
         let published = self.shared.published();
         if flushed > published {
             self.fence(Fenced::Broken(format!(
-                "PostgreSQL has flushed up to {flushed}, the driver only allowed {published}: \
-                 something writes round the preload library (rule R3)"
+                "PostgreSQL has flushed up to {flushed}, but only {published} is durable: \
+                 a write bypassed the preload library"
             )));
         }
     }

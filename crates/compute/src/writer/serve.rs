@@ -66,7 +66,7 @@ impl Serving {
             self.threads.check()?;
             if has_ended {
                 let how = self.server.verdict();
-                tracing::error!(how, "PostgreSQL ended by itself");
+                tracing::error!(how, "PostgreSQL exited unexpectedly");
                 return Ok(self.free("idle"));
             }
             host.metrics.show(self.threads.cache.stats());
@@ -76,22 +76,24 @@ impl Serving {
                 was_unconfirmed = is_unconfirmed;
                 match is_unconfirmed {
                     true => tracing::warn!(
-                        "nobody confirms this writer's epoch: PostgreSQL answers no client until somebody does"
+                        "writer lease expired; holding client replies until the control plane or four storage nodes answer"
                     ),
-                    false => tracing::info!("the epoch is confirmed: PostgreSQL answers again"),
+                    false => tracing::info!("writer lease renewed; replying to clients again"),
                 }
             }
             if self.threads.server_hangs() {
-                tracing::error!("PostgreSQL neither answers nor flushes anything: it is ended");
+                tracing::error!(
+                    "PostgreSQL is hung (no reply to health checks, no WAL flushed); killing it"
+                );
                 return Ok(self.free("idle"));
             }
             if signals::asked_to_stop() {
                 break End::Asked;
             }
             if self.threads.is_to_retire() {
-                tracing::info!("another instance is to write");
+                tracing::info!("stepping down so that another instance can be promoted");
                 if self.threads.is_unanswered() {
-                    tracing::warn!("too few storage nodes answer: PostgreSQL is ended by force");
+                    tracing::warn!("no write quorum for a shutdown checkpoint; killing PostgreSQL");
                     return Ok(self.free("retired"));
                 }
                 break self.free("retired");
@@ -99,7 +101,7 @@ impl Serving {
         };
         self.threads.set(|account| account.state = "stopping"); // routers lead nobody here any more
         if self.threads.is_unconfirmed() {
-            tracing::warn!("nobody confirms this writer's epoch: PostgreSQL is ended by force");
+            tracing::warn!("writer lease expired; killing PostgreSQL");
             return Ok(end);
         }
         self.threads.settle(); // while it still writes
@@ -119,11 +121,11 @@ impl Serving {
             self.threads.check()?;
             ensure!(
                 begun.elapsed() < STOP_LIMIT,
-                "PostgreSQL did not stop within {STOP_LIMIT:?}; it was ended by force"
+                "PostgreSQL did not stop within {STOP_LIMIT:?}; it was killed"
             );
         }
         let ended_well = self.server.ended_well();
-        ensure!(ended_well, "PostgreSQL stopped badly: {}", self.server.verdict());
+        ensure!(ended_well, "PostgreSQL did not shut down cleanly: {}", self.server.verdict());
         Ok(())
     }
 
@@ -167,7 +169,10 @@ fn drain(host: &Host<'_>, server: &Server) -> anyhow::Result<()> {
         Ok(())
     };
     if let Err(error) = ask(wait, &|| begun.elapsed() > DRAIN_LIMIT) {
-        tracing::debug!(error = format!("{error:#}"), "some transactions are cut off");
+        tracing::debug!(
+            error = format!("{error:#}"),
+            "some write transactions are still open and will be aborted"
+        );
     }
     Ok(())
 }

@@ -178,7 +178,7 @@ impl Shipper {
             self.shared.set_running(self.tail.position(), router.xids.oldest_running());
         }
         if let Some(error) = failed {
-            let what = "PostgreSQL wrote a record that the volume cannot hold (rule D4)";
+            let what = "PostgreSQL wrote a record that the volume cannot store";
             return Err(error.context(what).into());
         }
         if held_back {

@@ -236,7 +236,7 @@ impl Threads {
             return Err(fenced.into());
         }
         if self.driver.is_finished() {
-            bail!("the driver's thread ended"); // its own reason is joined and comes first
+            bail!("the WAL shipping thread exited"); // its own reason is joined and comes first
         }
         Ok(())
     }
@@ -289,14 +289,14 @@ impl Threads {
         self.set(|account| account.state = "stopped");
         self.stop.store(true, Ordering::Relaxed);
         if let Err(error) = self.waker.wake() {
-            tracing::debug!(%error, "the driver's thread cannot be woken");
+            tracing::debug!(%error, "cannot wake the WAL shipping thread");
         }
         if self.tender.join().is_err() {
-            tracing::error!("the tending thread panicked");
+            tracing::error!("the maintenance thread panicked");
         }
         match self.driver.join() {
             Ok(outcome) => Ok(outcome?),
-            Err(_) => bail!("the driver's thread panicked"),
+            Err(_) => bail!("the WAL shipping thread panicked"),
         }
     }
 }

@@ -66,8 +66,11 @@ fn a_replica_gets_log_and_answers_and_nobody_gets_anything_else() {
     let said = psql(port, walreceiver, "IDENTIFY_SYSTEM");
     let system = format!("{}|1|", origin.control.system_id);
     assert!(String::from_utf8_lossy(&said.stdout).starts_with(&system), "{said:?}");
-    refused(&psql(port, walreceiver, "BASE_BACKUP"), "replicas ask for nothing");
-    refused(&psql(port, "user=postgres dbname=postgres", "select 1"), "replicas ask for nothing");
+    refused(&psql(port, walreceiver, "BASE_BACKUP"), "not allowed on the replication relay");
+    refused(
+        &psql(port, "user=postgres dbname=postgres", "select 1"),
+        "not allowed on the replication relay",
+    );
     refused(&psql(port, "user=postgres replication=database", "select 1"), "for the volume's");
     refused(&psql(port, "user=me", "select 1"), "for the volume's replicas only");
 
@@ -83,5 +86,8 @@ fn a_replica_gets_log_and_answers_and_nobody_gets_anything_else() {
     server.stop_fast().expect("signalled");
     assert!(server.ended_within(Duration::from_secs(60)), "it stops");
     rows(&mut session, relay::speech::DURABLE).expect_err("its server is gone");
-    refused(&psql(port, walreceiver, "IDENTIFY_SYSTEM"), "this instance has no server now");
+    refused(
+        &psql(port, walreceiver, "IDENTIFY_SYSTEM"),
+        "PostgreSQL is not running on this instance",
+    );
 }

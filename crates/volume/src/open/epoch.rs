@@ -27,7 +27,7 @@ pub fn find_volume(
     stop: &dyn Fn() -> bool,
 ) -> anyhow::Result<VolumeInfo> {
     let wish = CreateVolume { name: name.to_owned(), group_bytes, limit_bytes: None };
-    patiently("find or make the volume", stop, || control.create_volume(&wish))
+    patiently("find or create the volume", stop, || control.create_volume(&wish))
 }
 
 /// The volume of this name, created for `engine` if there is none.
@@ -78,7 +78,7 @@ pub fn open_volume(
         match control.rescue(volume.id, &wish) {
             Ok(rescued) => rescued.places,
             Err(error) => {
-                tracing::warn!(%error, "no members in the place of silent ones");
+                tracing::warn!(%error, "cannot replace unresponsive members");
                 0
             }
         }
@@ -109,7 +109,10 @@ fn next_epoch(
         if next != Some(now.epoch) || now.writer.as_deref() != Some(instance) {
             return Err(error);
         }
-        tracing::warn!(epoch = now.epoch, "given to this instance, which was not told; it asks on");
+        tracing::warn!(
+            epoch = now.epoch,
+            "the reply that granted this epoch was lost; requesting the next one"
+        );
         expected_epoch = next;
     }
 }

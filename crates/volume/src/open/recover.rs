@@ -89,7 +89,7 @@ pub fn recover(
                 return Ok(Recovered { info, opened, links });
             }
             Attempt::Futile(reason) => {
-                tracing::warn!(%epoch, reason, "opening the volume again, in a newer epoch");
+                tracing::warn!(%epoch, reason, "restarting volume recovery in a newer epoch");
             }
         }
         expected_epoch = Some(info.epoch);
@@ -160,7 +160,11 @@ fn attempt(
         if told.elapsed() >= EXPLAIN {
             told = Instant::now();
             let missing = missing(links);
-            tracing::warn!(waits_for = awaited, not_connected = missing, "still opening");
+            tracing::warn!(
+                waits_for = awaited,
+                not_connected = missing,
+                "volume recovery is waiting"
+            );
             let crippled = recovery.crippled();
             if !crippled.is_empty() && (means.rescue)(recovery.epoch(), crippled) > 0 {
                 return Ok(Attempt::Futile("lost members have been replaced".to_owned()));
@@ -184,7 +188,9 @@ fn take(recovery: &mut Recovery, event: LinkEvent) {
                 recovery.handle(event);
             }
         }
-        LinkEvent::Barred(node, why) => tracing::error!(%node, why, "a node refuses us"),
+        LinkEvent::Barred(node, why) => {
+            tracing::error!(%node, why, "a storage node rejected the connection")
+        }
         LinkEvent::Woken | LinkEvent::Bell => {}
     }
 }

@@ -84,7 +84,10 @@ impl Standings {
             let reports = self.ask(segment, members);
             let found = judge(&reports).ok_or_else(|| {
                 let count = reports.len();
-                format!("{count} members of group {} answer, of one history too few", segment.group)
+                format!(
+                    "{count} members of group {} answered; three with the newest epoch are needed",
+                    segment.group
+                )
             })?;
             *standing = Standing { through, found: Some(Instant::now()), ..found };
         }

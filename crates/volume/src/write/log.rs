@@ -239,7 +239,9 @@ impl VolumeLog {
                     }
                     self.message(node, tag, message)?;
                 }
-                LinkEvent::Barred(node, why) => tracing::error!(%node, why, "a node refuses us"),
+                LinkEvent::Barred(node, why) => {
+                    tracing::error!(%node, why, "a storage node rejected the connection")
+                }
                 LinkEvent::Bell => rang = true,
                 LinkEvent::Woken => {}
             }
@@ -316,9 +318,9 @@ impl VolumeLog {
         self.suspicion.retain(known, |node, group| writer.is_rebuilt(group, node));
         for (node, suspect) in self.suspicion.judge(now) {
             if suspect {
-                tracing::warn!(%node, "far slower than the others: the node is suspect");
+                tracing::warn!(%node, "storage node is much slower than the others; marking it suspect");
             } else {
-                tracing::info!(%node, "the node is suspect no more");
+                tracing::info!(%node, "storage node is no longer suspect");
             }
         }
         let suspects = self.suspicion.suspects().collect::<Vec<_>>();
@@ -383,7 +385,7 @@ impl VolumeLog {
         }
         self.adopt();
         self.owner.group_added(group);
-        tracing::info!(%group, "the volume has one more group");
+        tracing::info!(%group, "protection group added");
     }
 
     /// A group's members, with a link to each; none when the control plane's answer makes no sense.
@@ -417,7 +419,7 @@ impl VolumeLog {
             let view = positions.groups.entry(group).or_default();
             view.members.retain(|(node, _)| members.holders().any(|(_, of)| of.node == *node));
         }
-        tracing::info!(%group, %membership, joining = info.joining.len(), "the group's members have changed");
+        tracing::info!(%group, %membership, joining = info.joining.len(), "group membership changed");
         self.adopt();
         self.share();
     }
