@@ -13,6 +13,7 @@ use std::sync::mpsc::{RecvTimeoutError, channel};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, bail, ensure};
+use procfs::process::Process;
 use registry::InstanceRole;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::io::Errno;
@@ -143,9 +144,9 @@ impl Processes {
             return tell(error, self.postmaster);
         }
         let raw = self.postmaster.as_raw_nonzero().get();
-        let children = fs::read_to_string(format!("/proc/{raw}/task/{raw}/children"));
-        for child in children.unwrap_or_default().split_whitespace() {
-            if let Some(pid) = child.parse().ok().and_then(Pid::from_raw)
+        let children = Process::new(raw).and_then(|process| process.task_main_thread()?.children());
+        for child in children.unwrap_or_default() {
+            if let Some(pid) = Pid::from_raw(child.cast_signed())
                 && let Err(error) = kill_process(pid, Signal::KILL)
             {
                 tell(error, pid);
@@ -217,11 +218,10 @@ impl Server {
         let Some(pid) = pid.and_then(Pid::from_raw) else { return Ok(None) };
         let raw = u32::try_from(pid.as_raw_nonzero().get()).unwrap_or(0);
         // A pid may have been given to someone else since: the command line must be a server's.
-        let command = fs::read(format!("/proc/{raw}/cmdline")).unwrap_or_default();
+        let command = Process::new(raw.cast_signed()).and_then(|process| process.cmdline());
         let directory = config.pgdata();
-        let ours = command
-            .split(|byte| *byte == 0)
-            .any(|argument| argument == directory.as_os_str().as_encoded_bytes());
+        let ours =
+            command.unwrap_or_default().iter().any(|argument| Path::new(argument) == directory);
         if !ours || seam::sys::process_started(raw).is_none() {
             return Ok(None);
         }
