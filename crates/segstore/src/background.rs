@@ -44,7 +44,7 @@ pub(crate) struct Work {
 
 impl Store {
     pub(crate) fn work_unit(&self, work: &mut Work) -> Result<bool, StoreError> {
-        if self.bury(work)? || self.tidy_log()? {
+        if self.bury(work)? || self.tidy_log()? || self.maintain_reserve()? {
             return Ok(true);
         }
         let segments = self.all_segments();
@@ -78,7 +78,14 @@ impl Store {
         done: Result<bool, StoreError>,
     ) -> Result<bool, StoreError> {
         match done {
-            Err(full) if full.is_full() => self.make_room(work)?.then_some(true).ok_or(full),
+            Err(full) if full.is_full() => {
+                let news = self.note_low_on_space();
+                let freed = match self.make_room(work) {
+                    Err(full) if full.is_full() => false,
+                    freed => freed?,
+                };
+                (freed || news || self.release_reserve()?).then_some(true).ok_or(full)
+            }
             done => done,
         }
     }
@@ -118,7 +125,8 @@ impl Store {
         let (recycled, wanted) = {
             let mut log = lock(&self.log);
             let recycled = log.recycle();
-            let wanted = if recycled.is_none() { log.spare_wanted() } else { None };
+            let wants_spare = recycled.is_none() && !self.is_low_on_space();
+            let wanted = if wants_spare { log.spare_wanted() } else { None };
             (recycled, wanted)
         };
         match recycled {
@@ -290,9 +298,18 @@ impl Store {
         }
     }
 
-    /// Whether there is room for so many bytes of page files that can wait: a merge's, or a copy's.
+    /// Whether there is room for so many bytes of page files that can wait: a copy's, or a repair's.
     pub(crate) fn has_room(&self, segment: &Segment, needed: u64) -> Result<bool, StoreError> {
-        let kept = self.options.reserve_bytes + self.claims.bytes();
+        self.has_room_beside(self.options.reserve_bytes, segment, needed)
+    }
+
+    fn has_room_beside(
+        &self,
+        reserve: u64,
+        segment: &Segment,
+        needed: u64,
+    ) -> Result<bool, StoreError> {
+        let kept = reserve + self.claims.bytes();
         Ok(self.disk.free_bytes(&segment.dir)? >= needed.saturating_add(kept))
     }
 
@@ -312,7 +329,7 @@ impl Store {
                 continue;
             };
             let sources = Sources { files: files.to_vec(), what };
-            if !self.has_room(segment, sources.bytes())? {
+            if !self.has_room_beside(self.merge_reserve(), segment, sources.bytes())? {
                 continue;
             }
             work.turn = at + 1;

@@ -6,7 +6,7 @@
 //! Formats: `FORMAT.md`. Rules S1 and on: `README.md`.
 //!
 //! Reading order: [`entry`] (what goes into the log), [`store`] (the front), `log`, `index` and `table`
-//! (memory), `version` and `read`, `pages` (files), `layers`, `choose`, `leisure`, `background`, `retire`, `merge`, `fold`, `manifest`, `ledger`,
+//! (memory), `version` and `read`, `pages` (files), `layers`, `choose`, `leisure`, `background`, `retire`, `reserve`, `merge`, `fold`, `manifest`, `ledger`,
 //! `recover`, [`hydrate`], [`scrub`], [`damage`], [`mend`].
 
 mod background;
@@ -30,6 +30,7 @@ pub mod options;
 mod pages;
 mod read;
 mod recover;
+mod reserve;
 mod retire;
 pub mod scrub;
 mod segment;

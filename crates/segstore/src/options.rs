@@ -19,7 +19,8 @@ pub struct Options {
     pub base_bytes_min: u64,
     /// Bytes that one unit of background merging reads, about.
     pub merge_step_bytes: u64,
-    /// Free bytes below which no merge starts.
+    /// Bytes that copies from peers must leave free. Zero also turns off the reserve that lets a full
+    /// disk free its log.
     pub reserve_bytes: u64,
 }
 

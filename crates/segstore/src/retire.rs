@@ -43,6 +43,9 @@ impl Store {
     /// Bytes of log that are held beyond what is flushed. Whoever copies files needs what came after them, too, and that
     /// is much where the copy takes minutes: without it all would be copied again.
     pub(crate) fn log_retained(&self) -> u64 {
+        if self.is_low_on_space() {
+            return self.log_retained_when_low();
+        }
         let longer = self.longer_retained();
         let is_copied = || self.lives.newest() < self.copied_until.load(Ordering::Relaxed);
         let has_room = || {

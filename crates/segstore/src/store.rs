@@ -25,6 +25,7 @@ use crate::mend::Mend;
 use crate::options::Options;
 use crate::pages::PageFile;
 use crate::recover::{self, first_manifest};
+use crate::reserve::{self, Reserve};
 use crate::scrub::Scrub;
 use crate::segment::{NewFiles, Segment, dir_name};
 use crate::stats::{Counters, Stats, Usage};
@@ -47,6 +48,7 @@ pub struct Store {
     pub(crate) counters: Counters,
     pub(crate) leisure: Arc<Leisure>,
     pub(crate) claims: Claims,
+    pub(crate) reserve: Reserve,
     /// Until this life begins, peers may be copying files from here.
     pub(crate) copied_until: AtomicU64,
     pub(crate) known_damage: Mutex<Known>,
@@ -132,6 +134,7 @@ impl Store {
         }
         // Whoever wrote it may have been killed before its name was durable: see S16.
         disk.sync_dir(dir)?;
+        reserve::release_for_opening(&*disk, dir, &options)?;
         let log_dir = dir.join("log");
         let seg_dir = dir.join("seg");
         let mut openings = recover::load_segments(&*disk, &seg_dir)?;
@@ -168,6 +171,7 @@ impl Store {
             counters: Counters::default(),
             leisure: Arc::default(),
             claims: Claims::default(),
+            reserve: Reserve::default(),
             copied_until: AtomicU64::new(0),
             known_damage: Mutex::default(),
         };
@@ -358,6 +362,7 @@ impl Store {
         let raw: Vec<Entry> = entries.iter().map(|(id, entry)| entry::encode(*id, entry)).collect();
         let mut log = lock(&self.log);
         self.check()?;
+        self.admit(&log, &raw)?;
         let (locations, bytes) = log.append(&raw).map_err(|error| self.log_failed(error))?;
         // Indexed in the log's order, before another append may pass.
         for ((segment, (_, entry)), location) in segments.iter().zip(entries).zip(locations) {

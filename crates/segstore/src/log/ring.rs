@@ -19,6 +19,9 @@ use super::unit::{
     self, ENTRY_HEADER, Entry, FILE_HEADER, FileHeader, Kind, Location, Position, SECTOR,
 };
 
+/// A short life has room for notes of this fraction of a log file.
+const SHORT_LIFE_SHARE: u64 = 64;
+
 /// A log file in use or spare.
 #[derive(Clone)]
 pub(crate) struct LogFile {
@@ -194,7 +197,14 @@ impl Log {
             Some(file) => file.clone(),
             None => {
                 next_name += 1;
-                let file = create(&*disk, &dir, next_name - 1, file_bytes, recipes::AT_ONCE)?;
+                let make = |bytes| create(&*disk, &dir, next_name - 1, bytes, recipes::AT_ONCE);
+                let file = match make(file_bytes) {
+                    // On a full disk a short life is enough to serve reads and to free the log.
+                    Err(error) if error.kind == ErrorKind::Full => {
+                        make(short_bytes(&tail.ledger, file_bytes))?
+                    }
+                    made => made?,
+                };
                 spare.push(file.clone());
                 file
             }
@@ -214,7 +224,12 @@ impl Log {
             oldest_durable: tail.oldest.max(1),
             ledger: tail.ledger,
         };
-        match log.roll(0) {
+        let short = log.spare.pop_if(|file| file.bytes != file_bytes);
+        let begun = match short {
+            Some(file) => log.begin_life(file),
+            None => log.roll(0),
+        };
+        match begun {
             Ok(_) => Ok(log),
             Err(LogError::NoRoom(error) | LogError::Failed(error)) => Err(error),
         }
@@ -227,6 +242,11 @@ impl Log {
     /// Where the next unit goes.
     pub(crate) fn position(&self) -> Position {
         self.at
+    }
+
+    /// Whether these entries can be appended without beginning a new life.
+    pub(crate) fn fits(&self, entries: &[Entry]) -> bool {
+        self.at.offset + unit::unit_bytes(unit::entries_bytes(entries)) <= self.active.bytes
     }
 
     /// Writes entries durably; returns where each payload lies, and the bytes written.
@@ -289,14 +309,7 @@ impl Log {
     /// Begins a new life with room for `needed` bytes of units besides the ledger, and writes that.
     /// Returns the bytes of units written.
     pub(crate) fn roll(&mut self, needed: u64) -> Result<u64, LogError> {
-        let note = |(segment, payload): (&SegmentId, &Bytes)| Entry {
-            segment: *segment,
-            kind: Kind::Ledger,
-            payload: payload.clone(),
-        };
-        let ledger: Vec<Entry> = self.ledger.iter().map(note).collect();
-        let ledger_bytes = unit::unit_bytes(unit::entries_bytes(&ledger));
-        let least = FILE_HEADER + ledger_bytes + needed;
+        let least = opening_bytes(&self.ledger) + needed;
         let bytes = least.max(self.file_bytes);
         let file = match self.spare.iter().position(|file| file.bytes >= bytes) {
             Some(index) => self.spare.remove(index),
@@ -308,6 +321,17 @@ impl Log {
                 made => made?,
             },
         };
+        self.begin_life(file)
+    }
+
+    /// Begins a life in a small file, to make it durable which older ones may go.
+    pub(crate) fn roll_short(&mut self) -> Result<(), LogError> {
+        let file = self.make(short_bytes(&self.ledger, self.file_bytes))?;
+        self.begin_life(file).map(drop)
+    }
+
+    fn begin_life(&mut self, file: LogFile) -> Result<u64, LogError> {
+        let ledger = notes(&self.ledger);
         let header = FileHeader {
             life: self.at.life + 1,
             previous_end: self.at.offset,
@@ -358,6 +382,11 @@ impl Log {
         read > 2 * (self.lives.bytes_from(self.oldest_needed) + self.active.bytes)
     }
 
+    /// Bytes of the lives that are no longer needed and wait for a new life to say so.
+    pub(crate) fn retired_bytes(&self) -> u64 {
+        self.lives.bytes_from(self.oldest_durable) - self.lives.bytes_from(self.oldest_needed)
+    }
+
     /// Lives that an opening would read and find damaged or missing, with what is wrong, oldest first.
     pub(crate) fn damaged(&self) -> Vec<(u64, String)> {
         self.lives.damaged_from(self.oldest_durable)
@@ -387,6 +416,33 @@ impl Log {
     pub(crate) fn add_spare(&mut self, file: LogFile) {
         self.spare.push(file);
     }
+
+    pub(crate) fn spare_bytes(&self) -> u64 {
+        self.spare.iter().map(|file| file.bytes).sum()
+    }
+
+    /// Gives up a spare file; the caller removes the file of this name.
+    pub(crate) fn take_spare(&mut self) -> Option<String> {
+        self.spare.pop().map(|file| file.name)
+    }
+}
+
+fn notes(ledger: &BTreeMap<SegmentId, Bytes>) -> Vec<Entry> {
+    let note = |(segment, payload): (&SegmentId, &Bytes)| Entry {
+        segment: *segment,
+        kind: Kind::Ledger,
+        payload: payload.clone(),
+    };
+    ledger.iter().map(note).collect()
+}
+
+/// Bytes that every life begins with.
+fn opening_bytes(ledger: &BTreeMap<SegmentId, Bytes>) -> u64 {
+    FILE_HEADER + unit::unit_bytes(unit::entries_bytes(&notes(ledger)))
+}
+
+fn short_bytes(ledger: &BTreeMap<SegmentId, Bytes>, file_bytes: u64) -> u64 {
+    opening_bytes(ledger) + (file_bytes / SHORT_LIFE_SHARE).next_multiple_of(SECTOR)
 }
 
 /// What became of a file that left the ring.

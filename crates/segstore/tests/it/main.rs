@@ -12,6 +12,7 @@ mod model;
 mod outcomes;
 mod real;
 mod replaced;
+mod reserve;
 mod scrub;
 mod space;
 mod threads;
