@@ -129,7 +129,9 @@ impl Candidate {
                 tracing::warn!("lost control-plane leadership");
                 return End::Lost;
             }
-            if term.service.hears_most() {
+            // A write that waits for etcd holds the service's lock; renewals must not wait with it.
+            let Some(hears_most) = term.service.hears_most() else { continue };
+            if hears_most {
                 heard = Instant::now();
             } else if self.yields_after.is_some_and(|after| heard.elapsed() > after) {
                 tracing::warn!(
@@ -191,8 +193,8 @@ impl Terms {
     /// What does not pass by itself: records that are not this control plane's.
     pub fn start(candidate: Candidate) -> anyhow::Result<Terms> {
         let first = match candidate.campaign() {
-            Err(MetaError::Refused(error)) => return Err(error),
-            Err(error) => candidate.excuse(&error),
+            Err(error) if error.is_temporary() => candidate.excuse(&error),
+            Err(error) => return Err(error.into()),
             Ok(standing) => standing,
         };
         let (stop, stopped) = mpsc::channel();
@@ -225,6 +227,10 @@ mod tests {
     const PATIENCE: Patience =
         Patience { replace_after: Duration::MAX, replace_slow_after: Duration::MAX };
 
+    fn hears_most(term: &Term) -> bool {
+        std::iter::repeat_with(|| term.service.hears_most()).flatten().next() == Some(true)
+    }
+
     fn leader(meta: &Arc<dyn MetaStore>) -> Option<String> {
         let found = meta.read(LEADER).expect("in memory");
         found.records.get(LEADER).map(|leader| leader.value.clone())
@@ -250,7 +256,7 @@ mod tests {
         for node in ["a1", "a2", "b1", "b2", "c1", "c2"] {
             term.service.register(&registration(node, None), None).expect("a new node");
         }
-        assert!(term.service.hears_most());
+        assert!(hears_most(&term));
         let wish = CreateVolume { name: "main".to_owned(), group_bytes: None, limit_bytes: None };
         term.service
             .create_volume(&wish, &registry::EngineVersion::default())
@@ -263,11 +269,11 @@ mod tests {
 
         // Nodes that hold nothing may have been switched off.
         let Ok(Standing::Leads(term)) = one.campaign() else { panic!("it is the only one") };
-        assert!(!term.service.hears_most());
+        assert!(!hears_most(&term));
         for node in ["a1", "a2", "b1", "b2", "c1", "c2"] {
             term.service.register(&registration(node, None), None).expect("it is known");
         }
-        assert!(term.service.hears_most());
+        assert!(hears_most(&term));
         term.service.stop();
         term.seat.resign();
 

@@ -99,10 +99,12 @@ impl Service {
 
     /// Whether at least half of the nodes are heard that hold something. Others may have been switched off for good:
     /// nobody would hear them.
-    pub(crate) fn hears_most(&self) -> bool {
-        let inner = self.lock();
+    /// `None` while the state is locked.
+    pub(crate) fn hears_most(&self) -> Option<bool> {
+        let inner = self.inner.try_lock().ok()?;
         if inner.check_store().is_err() {
-            return true; // Heartbeats are refused, and another leader would have to find that out again.
+            // Heartbeats are refused, and another leader would have to find that out again.
+            return Some(true);
         }
         let loads = inner.state.loads();
         let holds = |node: &NodeRecord| loads.is_empty() || loads.contains_key(&node.name);
@@ -111,7 +113,7 @@ impl Service {
         let is_heard = |node: &&NodeRecord| {
             inner.heard.get(&node.name).is_some_and(|heard| heard.elapsed() < HEARD_WITHIN)
         };
-        2 * there.clone().filter(is_heard).count() >= there.count()
+        Some(2 * there.clone().filter(is_heard).count() >= there.count())
     }
 
     pub(crate) fn topology(&self) -> Topology {

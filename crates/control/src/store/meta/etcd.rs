@@ -187,7 +187,7 @@ impl MetaStore for Etcd {
 
     fn renew(&self, lease: Lease) -> Result<bool, MetaError> {
         let wish = json!({ "ID": lease.0.to_string() });
-        let renewed = self.gateway.call::<Renewed>("/v3/lease/keepalive", &wish)?.body;
+        let renewed = self.gateway.call_hedged::<Renewed>("/v3/lease/keepalive", &wish)?;
         Ok(renewed.result.ttl.is_some_and(|ttl| ttl != "0"))
     }
 

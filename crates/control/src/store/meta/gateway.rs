@@ -2,6 +2,7 @@
 
 use std::io::{BufRead as _, BufReader, Read as _};
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
 use anyhow::{anyhow, ensure};
@@ -11,10 +12,11 @@ use serde_json::Value;
 
 use super::MetaError;
 
-/// A member that takes no connection, or gives no answer, for so long is left for another. Two of these and
-/// a renewal fit into a leader's lease.
+/// A member that takes no connection, or gives no answer, for so long is left for another.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
+/// A request that cannot wait for those timeouts goes to the next member as well after this long.
+const HEDGE_AFTER: Duration = Duration::from_millis(250);
 /// The rest of an answer, once it has begun.
 const BODY_TIMEOUT: Duration = Duration::from_secs(20);
 /// Longest answer taken.
@@ -24,11 +26,24 @@ const EVENT_BYTES_MAX: u64 = 1 << 20;
 /// gRPC's codes for "somebody may know later": cancelled, deadline exceeded, unavailable.
 const AWAY: [i64; 3] = [1, 4, 14];
 
+/// gRPC's code for an exhausted resource: the space quota, or else the rate of requests.
+const EXHAUSTED: i64 = 8;
+
+/// etcd has raised its `NOSPACE` alarm and takes no writes until an operator clears it.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "etcd is full ({0}). Free space with `etcdctl compact REVISION` (`etcdctl endpoint status -w \
+     json` shows the revision) and `etcdctl defrag --cluster`, then run `etcdctl alarm disarm`. To \
+     prevent this, start etcd with --auto-compaction-retention=1. Commits are not affected"
+)]
+pub(crate) struct EtcdFull(String);
+
 /// The members of one etcd cluster.
+#[derive(Clone)]
 pub(crate) struct Gateway {
     members: Vec<String>,
     /// The one that answered last.
-    current: AtomicUsize,
+    current: Arc<AtomicUsize>,
     agent: ureq::Agent,
 }
 
@@ -75,7 +90,7 @@ impl Gateway {
             .proxy(None)
             .build();
         let agent = ureq::Agent::new_with_config(config);
-        Ok(Gateway { members, current: AtomicUsize::new(0), agent })
+        Ok(Gateway { members, current: Arc::default(), agent })
     }
 
     /// Its members, as they were given.
@@ -109,6 +124,47 @@ impl Gateway {
         Err(MetaError::Away(format!("etcd does not answer ({})", reasons.join("; "))))
     }
 
+    /// Like [`Gateway::call`], for a request that is safe to repeat and must not wait for a member that
+    /// hangs: the next member is asked as well after [`HEDGE_AFTER`], and the first answer counts.
+    pub fn call_hedged<A: DeserializeOwned + Send + 'static>(
+        &self,
+        path: &'static str,
+        body: &Value,
+    ) -> Result<A, MetaError> {
+        let (first, count) = (self.current.load(Ordering::Relaxed), self.members.len());
+        let (reply, replies) = mpsc::channel();
+        let mut reasons = Vec::new();
+        let mut take = |(member, outcome): (usize, Result<A, Failure>)| {
+            let reason = match outcome {
+                Ok(answer) => {
+                    self.current.store(member, Ordering::Relaxed);
+                    return Some(answer);
+                }
+                Err(Failure::Away(reason)) => reason,
+                Err(Failure::Refused(reason)) => format!("{reason:#}"),
+            };
+            reasons.push(format!("{}: {reason}", self.members[member]));
+            None
+        };
+        for member in (first..first + count).map(|index| index % count) {
+            let (gateway, body, reply) = (self.clone(), body.clone(), reply.clone());
+            let ask = move || {
+                let outcome = gateway.ask(&gateway.members[member], path, &body);
+                drop(reply.send((member, outcome))); // another member may have answered first
+            };
+            let spawned = std::thread::Builder::new().name("etcd".to_owned()).spawn(ask);
+            spawned.map_err(|error| MetaError::Away(format!("cannot start a thread: {error}")))?;
+            if let Some(answer) = replies.recv_timeout(HEDGE_AFTER).ok().and_then(&mut take) {
+                return Ok(answer);
+            }
+        }
+        drop(reply);
+        let answer = replies.into_iter().find_map(take);
+        answer.ok_or_else(|| {
+            MetaError::Away(format!("etcd does not answer ({})", reasons.join("; ")))
+        })
+    }
+
     fn ask<A: DeserializeOwned>(
         &self,
         member: &str,
@@ -126,7 +182,12 @@ impl Gateway {
             return serde_json::from_str(&text).map_err(foreign);
         }
         match serde_json::from_str::<Refusal>(&text) {
-            Ok(refusal) if AWAY.contains(&refusal.code) => Err(Failure::Away(refusal.message)),
+            Ok(Refusal { message, code: EXHAUSTED }) if message.contains("space exceeded") => {
+                Err(Failure::Refused(EtcdFull(message).into()))
+            }
+            Ok(refusal) if AWAY.contains(&refusal.code) || refusal.code == EXHAUSTED => {
+                Err(Failure::Away(refusal.message))
+            }
             Ok(refusal) => Err(Failure::Refused(anyhow!(refusal.message))),
             Err(_) => Err(Failure::Refused(anyhow!(
                 "{path} returned {}: this is not etcd 3.4 or newer",

@@ -142,7 +142,18 @@ pub enum MetaError {
     /// There is no answer: ask again later. Whether a change was made is unknown.
     #[error("{0}")]
     Away(String),
-    /// It cannot be done, and nothing was changed.
+    /// It cannot be done. Nothing was changed, except perhaps by the write that made etcd full: the
+    /// next change then fails its comparison.
     #[error("{0:#}")]
     Refused(anyhow::Error),
+}
+
+impl MetaError {
+    /// Whether it is temporary, so that a starting control process waits instead of exiting.
+    pub(crate) fn is_temporary(&self) -> bool {
+        match self {
+            MetaError::Away(_) => true,
+            MetaError::Refused(error) => error.is::<gateway::EtcdFull>(),
+        }
+    }
 }
