@@ -414,8 +414,40 @@ fn a_writer_and_its_successor_that_reach_control_but_only_three_nodes_make_way()
     cluster.wait_until("the others follow", |status| {
         stranded.iter().all(|name| is(status, name, "replica"))
     })?;
+    // A dead node counts together with two that only the writer cannot reach.
+    cluster.kill("a1", "KILL")?;
+    network.cut_from("replica-2", &["b1", "c1"]);
+    successor(&cluster, "replica-2")?;
+    ledger.wait_for_progress(100, PATIENCE)?;
+    network.join("replica-2");
+    cluster.start("a1")?;
     ledger.stop().verify(&mut cluster.connect()?)?;
     cluster.verify_volume().map(drop)
+}
+
+#[test]
+fn a_writer_that_reaches_its_first_group_and_not_a_later_one_makes_way() -> Result<()> {
+    let network = Network::new()?;
+    let arguments = ["--replicas", "1", "--spares", "--group-size", "8MB"];
+    let options = Options { network: Some(network.clone()), ..Options::with(&arguments) };
+    let cluster = Cluster::up(options)?;
+    Ledger::create(&mut cluster.connect()?)?;
+    let ports: Vec<u16> = all_ready(&cluster, 2)?.into_values().collect();
+    let ledger = Ledger::follow(&ports, 0, 4);
+    ledger.wait_for_progress(100, PATIENCE)?;
+    let status = cluster.status()?;
+    let holds = |group: usize, node: &str| {
+        let members = status["groups"][group]["members"].as_array();
+        members.is_some_and(|members| members.iter().any(|member| member["node"] == node))
+    };
+    let nodes = ["a1", "a2", "a3", "b1", "b2", "b3", "c1", "c2", "c3"].into_iter();
+    let later: Vec<_> = nodes.filter(|node| holds(1, node) && !holds(0, node)).collect();
+    ensure!(later.len() == 3, "{status:#}");
+    network.cut_from("writer", &later);
+    successor(&cluster, "writer")?;
+    ledger.wait_for_progress(100, PATIENCE)?;
+    network.join("writer");
+    ledger.stop().verify(&mut cluster.connect()?).map(drop)
 }
 
 /// Has PostgreSQL crash while all but the last page of a record of so many bytes is in its log.

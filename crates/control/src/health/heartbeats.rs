@@ -4,14 +4,15 @@
 //! Time is the time for which this process has listened. One that stood still heard nobody, and does not
 //! hold that against them.
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use registry::{Order, WriterHeard};
-use types::{NodeId, READ_QUORUM, VolumeId};
+use types::{NodeId, READ_QUORUM, VolumeId, WRITE_QUORUM};
 
 use crate::policy::failover::{DataPath, Ordered};
-use crate::store::state::VolumeRecord;
+use crate::store::state::{GroupRecord, VolumeRecord};
 
 /// The most that passes between two looks at the clock.
 const STEP_MAX: Duration = Duration::from_millis(200);
@@ -43,6 +44,9 @@ struct Told {
     last: Duration,
     /// Since when it has listened for writers, and been heard here, without a break.
     listens_since: Duration,
+    /// When it last said that it listens, or first spoke.
+    listened_at: Duration,
+    listens: bool,
     writers: BTreeMap<VolumeId, ByNode>,
 }
 
@@ -52,6 +56,32 @@ struct ByNode {
     epoch: u64,
     at: Duration,
     connected: bool,
+}
+
+/// What a node, or a membership slot, is to a volume's writer.
+#[derive(Clone, Copy, Debug)]
+struct Reach {
+    /// It sends heartbeats and listens for writers.
+    works: bool,
+    connected: bool,
+    /// For how long it has been down, or has listened for this writer in vain.
+    missed: Duration,
+}
+
+impl Reach {
+    /// A slot that is being handed over counts only with both its nodes.
+    fn and(self, other: Reach) -> Reach {
+        Reach {
+            works: self.works && other.works,
+            connected: self.connected && other.connected,
+            missed: self.missed.max(other.missed),
+        }
+    }
+}
+
+fn holders(group: &GroupRecord, slot: usize) -> impl Iterator<Item = NodeId> {
+    let joining = group.joining.iter().filter(move |joining| joining.place == slot);
+    joining.map(|joining| &joining.member).chain(group.members.get(slot)).map(|holder| holder.node)
 }
 
 impl Told {
@@ -101,12 +131,22 @@ impl Heartbeats {
     /// A node tells which writers it hears, and whether it listens for them.
     pub(crate) fn told(&mut self, node: NodeId, writers: &[WriterHeard], listens: bool) {
         let now = self.now;
-        let anew = || Told { first: now, last: now, listens_since: now, writers: BTreeMap::new() };
+        let anew = || Told {
+            first: now,
+            last: now,
+            listens_since: now,
+            listened_at: now,
+            listens,
+            writers: BTreeMap::new(),
+        };
         let told = self.nodes.entry(node).or_insert_with(anew);
         if !listens || now - told.last >= TOLD_WITHIN {
             told.listens_since = now;
         }
-        told.last = now;
+        (told.last, told.listens) = (now, listens);
+        if listens {
+            told.listened_at = now;
+        }
         for one in writers {
             let at = now.saturating_sub(Duration::from_millis(one.heard_ms_ago));
             let heard = ByNode { epoch: one.epoch, at, connected: one.connected };
@@ -132,7 +172,46 @@ impl Heartbeats {
             silent: self.at_three_places(volume, &silent),
             awaited: self.at_three_places(volume, &|told| silent(told).min(listened(told))),
             connected,
+            reached: connected,
             hung_up: heard.count() - connected,
+        }
+    }
+
+    /// [`Heartbeats::data_path`] for a writer that may be in trouble: looks at every group, and counts nodes
+    /// that are down together with those that listen for the writer in vain. They count only if every
+    /// group has a write quorum of working nodes, so that another writer could do better.
+    pub(crate) fn data_path_of_all_groups(&self, volume: &VolumeRecord) -> DataPath {
+        let first = self.data_path(volume);
+        let mut all = first;
+        for group in &volume.groups {
+            let mut slots: Vec<Reach> = (0..group.members.len())
+                .map(|slot| holders(group, slot).map(|node| self.reach(volume, node)))
+                .filter_map(|holders| holders.reduce(Reach::and))
+                .collect();
+            if slots.iter().filter(|slot| slot.works).count() < WRITE_QUORUM {
+                return first;
+            }
+            slots.sort_unstable_by_key(|slot| Reverse(slot.missed));
+            all.awaited = all.awaited.max(slots[READ_QUORUM - 1].missed);
+            all.reached = all.reached.min(slots.iter().filter(|slot| slot.connected).count());
+        }
+        all
+    }
+
+    fn reach(&self, volume: &VolumeRecord, node: NodeId) -> Reach {
+        let opened = self.opened.get(&volume.id).copied().unwrap_or(BEFORE);
+        let told = self.nodes.get(&node);
+        let Some(told) = told.filter(|told| told.listens && self.now - told.last < TOLD_WITHIN)
+        else {
+            let since = told.map_or(BEFORE, |told| told.listened_at).max(opened);
+            return Reach { works: false, connected: false, missed: self.now - since };
+        };
+        let listened = told.last.saturating_sub(told.listens_since.max(opened));
+        let heard = told.writers.get(&volume.id).filter(|heard| heard.epoch == volume.epoch);
+        Reach {
+            works: true,
+            connected: heard.is_some_and(|heard| heard.connected),
+            missed: told.silent(volume.id, volume.epoch).min(listened),
         }
     }
 
@@ -145,9 +224,7 @@ impl Heartbeats {
     ) -> Duration {
         let Some(group) = volume.groups.first() else { return Duration::ZERO };
         let at_place = |place: usize| {
-            let joining = group.joining.iter().filter(|joining| joining.place == place);
-            let holders = joining.map(|joining| &joining.member).chain(group.members.get(place));
-            let told = holders.filter_map(|holder| self.nodes.get(&holder.node));
+            let told = holders(group, place).filter_map(|node| self.nodes.get(&node));
             let lately = told.filter(|told| self.now - told.last < TOLD_WITHIN);
             lately.map(lasted).max().unwrap_or_default()
         };

@@ -54,11 +54,13 @@ pub(crate) struct Seen<'a> {
 pub(crate) struct DataPath {
     /// For how long three places of the first group have not, so that the others cannot confirm its epoch.
     pub silent: Duration,
-    /// For how much of that they have listened for it.
+    /// For how long three places of some group have listened for it in vain, or been down.
     pub awaited: Duration,
     /// Those that it is connected to, and those that it has hung up on.
     pub connected: usize,
     pub hung_up: usize,
+    /// The fewest places of any group that it is connected to.
+    pub reached: usize,
 }
 
 /// Who was last told to take over, from which epoch, and how long ago.
@@ -133,12 +135,24 @@ impl<'a> Scene<'a> {
         heartbeats: &'a Heartbeats,
     ) -> Scene<'a> {
         let of_volume = beats.filter(|beat| beat.volume == volume.id);
+        let instances: Vec<_> =
+            of_volume.map(|beat| Seen { beat, silent: heartbeats.silent(&beat.name) }).collect();
+        // A volume may have thousands of groups: they are looked at only if its writer is not well.
+        let is_well = |Seen { beat, .. }: &Seen<'_>| {
+            let writes = beat.role == InstanceRole::Writer && beat.epoch == volume.epoch;
+            writes && beat.state == "ready" && !beat.unanswered
+        };
+        let is_writer = |seen: &&Seen<'_>| volume.writer.as_ref() == Some(&seen.beat.name);
+        let nodes = match instances.iter().find(is_writer) {
+            Some(writer) if writer.is_here() && !is_well(writer) => {
+                heartbeats.data_path_of_all_groups(volume)
+            }
+            _ => heartbeats.data_path(volume),
+        };
         Scene {
             volume,
-            instances: of_volume
-                .map(|beat| Seen { beat, silent: heartbeats.silent(&beat.name) })
-                .collect(),
-            nodes: heartbeats.data_path(volume),
+            instances,
+            nodes,
             ordered: heartbeats.ordered(volume.id),
             listened: heartbeats.listened(),
         }
@@ -199,7 +213,7 @@ impl<'a> Scene<'a> {
         let opens = writer.follows() || writer.beat.state == "opening";
         if !others.any(Seen::is_able) {
             Writer::Works
-        } else if opens && self.nodes.connected < types::WRITE_QUORUM {
+        } else if opens && self.nodes.reached < types::WRITE_QUORUM {
             Writer::Over("it reaches too few nodes to open the volume".to_owned())
         } else if writer.beat.unanswered && writer.beat.epoch == self.volume.epoch {
             Writer::Stranded
@@ -336,6 +350,8 @@ pub(crate) fn switch(
     Ok((change, SwitchBegun { from: writer.clone(), to, epoch }))
 }
 
+#[cfg(test)]
+mod partitions;
 #[cfg(test)]
 mod races;
 #[cfg(test)]

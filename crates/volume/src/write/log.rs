@@ -326,7 +326,7 @@ impl VolumeLog {
         let suspects = self.suspicion.suspects().collect::<Vec<_>>();
         let quiet = self.suspicion.quiet(now.checked_sub(ASK_AFTER).unwrap_or(now));
         let quiet: Vec<NodeId> = quiet.collect();
-        let unanswered = self.silence.lasts(self.confirmed());
+        let unanswered = self.silence.lasts(self.answered_in_every_group());
         self.owner.state().set_unanswered(unanswered);
         for (node, _) in &self.nodes {
             if unanswered || quiet.contains(node) || suspects.contains(node) {
@@ -338,6 +338,11 @@ impl VolumeLog {
         self.metrics.suspect_nodes.set(suspects.len() as i64);
         self.owner.state().set_seen(self.suspicion.seen(now));
         self.send();
+    }
+
+    /// The last moment at which a write quorum of every group had answered.
+    fn answered_in_every_group(&self) -> Option<Instant> {
+        self.writer.groups().map(|setup| self.witnesses.confirmed(&setup.members)).min().flatten()
     }
 
     fn confirmed(&self) -> Option<Instant> {

@@ -74,7 +74,7 @@ impl World {
         });
         let silent = Duration::from_millis(silent);
         let awaited = Duration::from_millis(self.awaited);
-        let nodes = DataPath { silent, awaited, connected, hung_up };
+        let nodes = DataPath { silent, awaited, connected, hung_up, reached: connected };
         let (instances, listened) = (instances.collect(), Duration::from_millis(self.listened));
         Scene { volume: &self.volume, instances, nodes, ordered, listened }
     }
