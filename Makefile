@@ -2,7 +2,7 @@
 SHELL := /bin/bash
 .SHELLFLAGS := -euo pipefail -c
 .DEFAULT_GOAL := help
-.PHONY: help install install-test install-ci build run test test-full test-postgres test-large test-groups soak bench sim plants fmt lint tidy docs fuzz instructions ci clean
+.PHONY: help install install-test install-ci build run test test-full test-postgres test-upgrade released upgrade-fixtures test-large test-groups soak bench sim plants fmt lint tidy docs fuzz instructions ci clean
 
 CARGO ?= cargo
 DIR ?= ./sixfold-dev
@@ -18,8 +18,9 @@ help:
 	@echo "make run             Start a local cluster in $(DIR) (DIR=... ARGS='--port 6000')"
 	@echo "make build           Build the release binary and the preload library"
 	@echo "make test            Run the unit, integration and end-to-end tests (ARGS=FILTER, JOBS=N)"
-	@echo "make test-full       Run them with all seeds and rounds, then PostgreSQL's own test suites"
+	@echo "make test-full       Run them with all seeds and rounds, then test-upgrade and PostgreSQL's own suites"
 	@echo "make test-postgres   Run only PostgreSQL's regression, isolation and contrib suites (ARGS=SUITE)"
+	@echo "make test-upgrade    Test a rolling upgrade from the last release (SIXFOLD_RELEASE_DIR=... if it is built)"
 	@echo "make test-large      Test gigabyte-sized databases and values"
 	@echo "make test-groups     Run the end-to-end and large tests with many protection groups"
 	@echo "make soak HOURS=N    Run workloads for N hours, injecting a fault every 30 seconds"
@@ -87,6 +88,7 @@ test-full: install-test
 ifeq ($(ARGS),)
 	$(TEST) --full
 	$(CARGO) test --release --locked -p sixfold-model -- --ignored --test-threads=1
+	$(MAKE) --no-print-directory test-upgrade
 endif
 	$(MAKE) --no-print-directory test-postgres
 
@@ -94,6 +96,27 @@ endif
 test-postgres: install build
 	@command -v bzip2 >/dev/null || { echo "bzip2 is missing: apt-get install bzip2" >&2; exit 1; }
 	$(CARGO) run --release --locked -p sixfold-tests --bin full -- $(ARGS)
+
+# The last release, built from git history unless SIXFOLD_RELEASE_DIR names its binaries.
+RELEASE := 07f8ca0
+RELEASE_SOURCE := $(CURDIR)/target/released-$(RELEASE)
+RELEASE_DIR := $(abspath $(or $(SIXFOLD_RELEASE_DIR),$(RELEASE_SOURCE)/target/release))
+WITH_RELEASE := SIXFOLD_RELEASE_DIR="$(RELEASE_DIR)" $(CARGO) test --locked --workspace --test e2e -- --ignored --test-threads=1 --nocapture
+released: install-test
+ifndef SIXFOLD_RELEASE_DIR
+	@git cat-file -e '$(RELEASE)^{commit}' 2>/dev/null || \
+	  { echo "commit $(RELEASE) is not in this clone: run 'git fetch --unshallow', or set SIXFOLD_RELEASE_DIR" >&2; exit 1; }
+	mkdir -p "$(RELEASE_SOURCE)"
+	git archive $(RELEASE) | tar -x -C "$(RELEASE_SOURCE)"
+	cd "$(RELEASE_SOURCE)" && $(CARGO) build --release --locked --target-dir target -p sixfold-sixfold -p sixfold-shim
+endif
+
+test-upgrade: released
+	$(CARGO) build --locked --workspace
+	$(WITH_RELEASE) ::with_release_
+
+upgrade-fixtures: released
+	SIXFOLD_REGENERATE=1 $(WITH_RELEASE) upgrade::regenerate_fixtures
 
 # Databases and fields of a gigabyte.
 test-large: install build

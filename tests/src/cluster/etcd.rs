@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use control::meta::{MetaError, MetaStore, etcd};
+use serde_json::{Value, json};
 
 use crate::cluster::{PATIENCE, free_port_pair, signal};
 
@@ -87,10 +88,51 @@ impl Etcd {
         child.wait().context("wait for etcd").map(drop)
     }
 
+    /// The process of a member.
+    ///
+    /// # Errors
+    /// When it does not run.
+    pub fn pid(&self, member: usize) -> Result<u32> {
+        Ok(self.members[member].as_ref().context("it runs")?.id())
+    }
+
+    /// A member that is not etcd's own leader.
+    ///
+    /// # Errors
+    /// When the first member does not answer.
+    pub fn follower(&self) -> Result<usize> {
+        let status = self.post("/v3/maintenance/status", &json!({}))?;
+        Ok(usize::from(status["leader"] == status["header"]["member_id"]))
+    }
+
+    /// Raises or clears the alarm with which etcd refuses writes once its space quota is used up.
+    ///
+    /// # Errors
+    /// When the first member does not answer.
+    pub fn set_full(&self, full: bool) -> Result<()> {
+        let status = self.post("/v3/maintenance/status", &json!({}))?;
+        let action = if full { "ACTIVATE" } else { "DEACTIVATE" };
+        let member = &status["header"]["member_id"];
+        let alarm = json!({ "action": action, "memberID": member, "alarm": "NOSPACE" });
+        self.post("/v3/maintenance/alarm", &alarm).map(drop)
+    }
+
+    fn post(&self, path: &str, body: &Value) -> Result<Value> {
+        let request =
+            ureq::post(format!("{}{path}", self.endpoint(0))).config().proxy(None).build();
+        Ok(request.send_json(body)?.body_mut().read_json()?)
+    }
+
+    /// Where clients reach one member.
+    #[must_use]
+    pub fn endpoint(&self, member: usize) -> String {
+        format!("http://127.0.0.1:{}", self.ports[member])
+    }
+
     /// What `--etcd` takes.
     #[must_use]
     pub fn endpoints(&self) -> String {
-        self.ports.map(|port| format!("http://127.0.0.1:{port}")).join(",")
+        [0, 1, 2].map(|member| self.endpoint(member)).join(",")
     }
 
     /// The records below a prefix.

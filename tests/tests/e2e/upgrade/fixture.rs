@@ -1,0 +1,143 @@
+//! Data that the release left behind when it was killed opens whole: from `tests/released/data.tar.zst`,
+//! and freshly written.
+//!
+//! The archive has a local cluster (`dev`) and a deployment over etcd (`hosts`), without the instances'
+//! caches. etcd's records are kept as text, so that the archive does not depend on etcd's own format.
+
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::path::Path;
+use std::process::{Command, Stdio};
+
+use anyhow::{Context as _, Result, ensure};
+use control::meta::Write;
+use serde_json::Value;
+use tests::cluster::connect_to;
+
+use super::dev::Dev;
+use super::hosts::{ETCD_PREFIX, Hosts};
+use super::{Build, Cluster as _, data, outputs, released_file, scratch};
+
+const ARCHIVE: &str = "data.tar.zst";
+const RECORDS: &str = "etcd.json";
+/// Six copies of nearly the same bytes must lie within the compressor's window.
+const WINDOW_LOG: u32 = 29;
+
+fn crash_dev(release: &Build, dir: &Path) -> Result<()> {
+    let arguments = ["--group-size", "8MB", "--set", data::SETTING];
+    // Twice, so that the volume has a history of epochs.
+    drop(Dev::up(release, dir, &arguments)?);
+    let dev = Dev::up(release, dir, &[])?;
+    let mut client = dev.connect()?;
+    data::write(&dev, &mut client)?;
+    dev.crash()
+}
+
+fn crash_hosts(release: &Build, dir: &Path) -> Result<Hosts> {
+    let mut hosts = Hosts::new(release, dir)?;
+    hosts.start_database(release)?;
+    let mut client = connect_to(hosts.port("db-c"))?;
+    data::write(&hosts, &mut client)?;
+    hosts.crash();
+    Ok(hosts)
+}
+
+fn open_dev(dir: &Path) -> Result<Dev> {
+    let dev = Dev::up(&Build::current(), dir, &[])?;
+    data::check(&dev, &mut dev.connect()?)?;
+    Ok(dev)
+}
+
+fn open_hosts(mut hosts: Hosts) -> Result<()> {
+    hosts.cli = Build::current();
+    hosts.start_database(&Build::current())?;
+    data::check(&hosts, &mut connect_to(hosts.port("db-c"))?)
+}
+
+/// Points `dev.json` at another directory for caches.
+fn set_instances(dev: &Path, instances: &Path) -> Result<()> {
+    let mut saved: Value = serde_json::from_slice(&std::fs::read(dev.join("dev.json"))?)?;
+    saved["instances"] = instances.to_str().context("a path in UTF-8")?.into();
+    Ok(std::fs::write(dev.join("dev.json"), format!("{saved:#}\n"))?)
+}
+
+/// Writes the archive.
+pub fn write(release: &Build) -> Result<()> {
+    let dir = scratch()?;
+    crash_dev(release, &dir.path().join("dev"))?;
+    set_instances(&dir.path().join("dev"), Path::new("instances"))?;
+    let hosts = crash_hosts(release, &dir.path().join("hosts"))?;
+    let records = hosts.etcd.store(ETCD_PREFIX)?.read("")?.records;
+    // The leader's record ends with its lease.
+    let kept = records.into_iter().filter(|(path, _)| path != "leader");
+    let kept: BTreeMap<_, _> = kept.map(|(path, record)| (path, record.value)).collect();
+    std::fs::write(dir.path().join("hosts").join(RECORDS), serde_json::to_vec_pretty(&kept)?)?;
+
+    let left_out = ["dev/instances", "dev/log", "dev/run", "hosts/db-c", "hosts/log"];
+    let mut tar = Command::new("tar")
+        .args([
+            "--create",
+            "--sort=name",
+            "--owner=0",
+            "--group=0",
+            "--numeric-owner",
+            "--mtime=@0",
+        ])
+        .args(left_out.map(|path| format!("--exclude={path}")))
+        .args(["dev", "hosts"])
+        .current_dir(dir.path())
+        .stdout(Stdio::piped())
+        .spawn()?;
+    let mut encoder = zstd::Encoder::new(File::create(released_file(ARCHIVE))?, 12)?;
+    encoder.window_log(WINDOW_LOG)?;
+    encoder.long_distance_matching(true)?;
+    std::io::copy(tar.stdout.as_mut().context("piped")?, &mut encoder)?;
+    encoder.finish()?;
+    ensure!(tar.wait()?.success(), "tar failed");
+    Ok(())
+}
+
+fn unpack(member: &str) -> Result<tempfile::TempDir> {
+    let dir = scratch()?;
+    let mut tar = Command::new("tar")
+        .args(["--extract", "--no-same-owner", "--touch", member])
+        .current_dir(dir.path())
+        .stdin(Stdio::piped())
+        .spawn()?;
+    let archive = File::open(released_file(ARCHIVE)).context(ARCHIVE)?;
+    let mut decoder = zstd::Decoder::new(archive)?;
+    decoder.window_log_max(WINDOW_LOG)?;
+    std::io::copy(&mut decoder, &mut tar.stdin.take().context("piped")?)?;
+    ensure!(tar.wait()?.success(), "tar failed");
+    Ok(dir)
+}
+
+#[test]
+fn a_released_dev_directory_opens_whole_and_keeps_its_json_routes_and_metrics() -> Result<()> {
+    let scratch = unpack("dev")?;
+    let dir = scratch.path().join("dev");
+    set_instances(&dir, &dir.join("instances"))?;
+    outputs::check(&open_dev(&dir)?)
+}
+
+#[test]
+fn a_released_deployment_over_etcd_opens_whole() -> Result<()> {
+    let scratch = unpack("hosts")?;
+    let dir = scratch.path().join("hosts");
+    let hosts = Hosts::new(&Build::current(), &dir)?;
+    let records: BTreeMap<String, String> =
+        serde_json::from_slice(&std::fs::read(dir.join(RECORDS))?)?;
+    let writes: Vec<_> = records.into_iter().map(|(path, text)| Write::put(&path, text)).collect();
+    hosts.etcd.store(ETCD_PREFIX)?.write(&[], &writes)?.context("nothing was compared")?;
+    open_hosts(hosts)
+}
+
+/// Unlike the archive, these have the release's caches and lock files, and etcd's own data.
+#[test]
+#[ignore = "needs the release's binaries: make test-upgrade"]
+fn with_release_what_it_has_just_written_opens_in_place() -> Result<()> {
+    let (release, dir) = (Build::released()?, scratch()?);
+    crash_dev(&release, &dir.path().join("dev"))?;
+    open_dev(&dir.path().join("dev"))?.sixfold("verify-volume")?;
+    open_hosts(crash_hosts(&release, &dir.path().join("hosts"))?)
+}

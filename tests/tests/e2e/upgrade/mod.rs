@@ -1,0 +1,153 @@
+//! Compatibility with the last release: its data opens, its interfaces work, and a cluster can be
+//! upgraded from it while it runs. See `docs/upgrading.md`.
+//!
+//! Tests that need the release's binaries are ignored: `make test-upgrade` runs them. The others use
+//! what those binaries once wrote to `tests/released`.
+
+mod command_line;
+mod data;
+mod dev;
+mod fixture;
+mod hosts;
+mod outputs;
+mod rolling;
+
+use std::io::{Read as _, Write as _};
+use std::net::TcpStream;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, Result, ensure};
+use serde_json::Value;
+use tests::cluster::{PATIENCE, open_to_everyone, sixfold_binary};
+
+const NODES: [&str; 6] = ["a1", "a2", "b1", "b2", "c1", "c2"];
+
+/// A `sixfold` binary, with its preload library beside it.
+#[derive(Clone)]
+struct Build(PathBuf);
+
+impl Build {
+    fn current() -> Build {
+        Build(sixfold_binary())
+    }
+
+    fn released() -> Result<Build> {
+        let dir = std::env::var_os("SIXFOLD_RELEASE_DIR")
+            .context("set SIXFOLD_RELEASE_DIR to the directory of the release's binaries")?;
+        let binary = Path::new(&dir).join("sixfold");
+        let missing = || format!("SIXFOLD_RELEASE_DIR: there is no {}", binary.display());
+        binary.canonicalize().with_context(missing).map(Build)
+    }
+
+    fn command(&self) -> Command {
+        let mut command = Command::new(&self.0);
+        command.env_remove("SIXFOLD_SHIM").env("SIXFOLD_LOG_FILE_SIZE", "4MB").stdin(Stdio::null());
+        command
+    }
+}
+
+/// What the two kinds of cluster have in common.
+trait Cluster {
+    /// An operator's command, without the option that names the cluster.
+    fn command(&self, arguments: &[&str]) -> Command;
+    /// Where the logs of its processes are.
+    fn log_dir(&self) -> PathBuf;
+    /// Where a node serves metrics.
+    fn http_address(&self, name: &str) -> Result<String>;
+
+    fn sixfold(&self, arguments: &str) -> Result<String> {
+        let output = self.command(&arguments.split(' ').collect::<Vec<_>>()).output()?;
+        let (out, err) = (String::from_utf8(output.stdout)?, String::from_utf8(output.stderr)?);
+        ensure!(output.status.success(), "sixfold {arguments}: {out}{err}\n{}", self.logs());
+        Ok(out)
+    }
+
+    fn json(&self, arguments: &str) -> Result<Value> {
+        Ok(serde_json::from_str(&self.sixfold(&format!("{arguments} --json"))?)?)
+    }
+
+    /// Repeats a command until its JSON meets a condition.
+    fn wait_for(&self, arguments: &str, what: &str, met: impl Fn(&Value) -> bool) -> Result<Value> {
+        let started = Instant::now();
+        loop {
+            match self.json(arguments) {
+                Ok(found) if met(&found) => return Ok(found),
+                found => ensure!(
+                    started.elapsed() < PATIENCE,
+                    "timed out waiting until {what}: {found:?}\n{}",
+                    self.logs()
+                ),
+            }
+            std::thread::sleep(Duration::from_millis(100));
+        }
+    }
+
+    fn wait_for_instance(&self, name: &str, role: &str) -> Result<Value> {
+        self.wait_for("status", &format!("{name} is a ready {role}"), |status| {
+            let is_it = |one: &Value| one["name"] == name && one["role"] == role;
+            list(&status["instances"]).iter().any(|one| is_it(one) && one["state"] == "ready")
+        })
+    }
+
+    fn metric(&self, node: &str, name: &str) -> Result<f64> {
+        let (_, text) = http(&self.http_address(node)?, "GET", "/metrics", "")?;
+        let line = text.lines().find(|line| line.starts_with(&format!("{name}{{")));
+        let value = line.and_then(|line| line.rsplit(' ').next());
+        Ok(value.with_context(|| format!("{node} has no {name}"))?.parse()?)
+    }
+
+    fn logs(&self) -> String {
+        let tail = |path: PathBuf| {
+            let log = std::fs::read_to_string(&path).unwrap_or_default();
+            let lines: Vec<&str> = log.lines().collect();
+            format!(
+                "--- {}\n{}\n",
+                path.display(),
+                lines[lines.len().saturating_sub(12)..].join("\n")
+            )
+        };
+        let files = std::fs::read_dir(self.log_dir()).into_iter().flatten().flatten();
+        files.map(|file| tail(file.path())).collect()
+    }
+}
+
+fn list(value: &Value) -> &[Value] {
+    value.as_array().map_or(&[], Vec::as_slice)
+}
+
+/// One request: the status and the body of its response.
+fn http(address: &str, method: &str, path: &str, body: &str) -> Result<(u16, String)> {
+    let mut stream = TcpStream::connect(address)?;
+    let head = format!("Content-Type: application/json\r\nContent-Length: {}", body.len());
+    stream.write_all(format!("{method} {path} HTTP/1.0\r\n{head}\r\n\r\n{body}").as_bytes())?;
+    let mut response = String::new();
+    stream.read_to_string(&mut response)?;
+    let (head, body) = response.split_once("\r\n\r\n").context("an HTTP response")?;
+    Ok((head.split(' ').nth(1).context("a status")?.parse()?, body.to_owned()))
+}
+
+fn scratch() -> Result<tempfile::TempDir> {
+    let dir = tempfile::Builder::new().prefix("sixfold-e2e-").tempdir()?;
+    open_to_everyone(dir.path())?;
+    Ok(dir)
+}
+
+/// A file of `tests/released`.
+fn released_file(name: &str) -> PathBuf {
+    // Cargo sets it for each run, so that a build may be moved.
+    let package = std::env::var_os("CARGO_MANIFEST_DIR").unwrap_or_else(|| ".".into());
+    Path::new(&package).join("released").join(name)
+}
+
+/// Not a test: rewrites `tests/released` from the release's binaries (`make upgrade-fixtures`).
+#[test]
+#[ignore = "rewrites committed files"]
+fn regenerate_fixtures() -> Result<()> {
+    ensure!(std::env::var_os("SIXFOLD_REGENERATE").is_some(), "run `make upgrade-fixtures`");
+    let release = Build::released()?;
+    std::fs::write(released_file("command-line.txt"), command_line::describe(&release)?)?;
+    std::fs::write(released_file("outputs.txt"), outputs::describe(&release)?)?;
+    fixture::write(&release)
+}

@@ -1,0 +1,222 @@
+//! The release's JSON fields and states, HTTP routes and metrics are still there.
+//!
+//! One tour of a local cluster turns what it sees into lines. The release's lines are in
+//! `tests/released/outputs.txt`; the current build may add to them.
+
+use std::collections::BTreeSet;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, Result, ensure};
+use serde_json::Value;
+
+use super::dev::Dev;
+use super::{Build, Cluster as _, http, list, released_file, scratch};
+
+/// Fields whose values are words that programs compare.
+const WORDS: [&str; 5] = ["state", "role", "duty", "outcome", "code"];
+const GETS: [&str; 6] = [
+    "/status",
+    "/topology",
+    "/volumes",
+    "/volumes/{id}",
+    "/volumes/{id}/endpoints",
+    "/volumes/{id}/use",
+];
+/// Routes that only Sixfold's own processes call; `rolling` tests their bodies.
+const POSTS: [&str; 9] = [
+    "/instances",
+    "/nodes",
+    "/volumes/{id}/groups",
+    "/volumes/{id}/open",
+    "/volumes/{id}/ready",
+    "/volumes/{id}/replicas",
+    "/volumes/{id}/rescue",
+    "/volumes/{id}/switch",
+    "/volumes/{id}/timeline",
+];
+/// Some fields are filled by a later heartbeat: how long they are waited for.
+const SETTLE: Duration = Duration::from_secs(60);
+
+struct Tour<'a> {
+    dev: &'a Dev,
+    control: String,
+    seen: BTreeSet<String>,
+}
+
+impl Tour<'_> {
+    fn note(&mut self, source: &str, path: &str, value: &Value) {
+        let kind = match value {
+            Value::Null => None,
+            Value::Bool(_) => Some("boolean".to_owned()),
+            Value::Number(_) => Some("number".to_owned()),
+            Value::String(_) if path.rsplit('.').next().is_some_and(|key| WORDS.contains(&key)) => {
+                Some(value.to_string())
+            }
+            Value::String(_) => Some("string".to_owned()),
+            Value::Array(items) => {
+                items.iter().for_each(|item| self.note(source, &format!("{path}[]"), item));
+                Some("array".to_owned())
+            }
+            Value::Object(fields) => {
+                for (key, field) in fields {
+                    self.note(source, &format!("{path}.{key}"), field);
+                }
+                return;
+            }
+        };
+        self.seen.insert(format!("{source} | {path} {}", kind.as_deref().unwrap_or("null")));
+    }
+
+    fn run(&mut self, arguments: &str) -> Result<()> {
+        let output = self.dev.json(arguments)?;
+        self.note(arguments, "", &output);
+        Ok(())
+    }
+
+    fn request(&mut self, address: &str, route: &str, id: &str, body: &str) -> Result<Value> {
+        let (method, path) = route.split_once(' ').context("a method and a path")?;
+        let (status, text) = http(address, method, &path.replace("{id}", id), body)?;
+        let (source, reply) = (format!("{route} {status}"), serde_json::from_str(&text).ok());
+        self.seen.insert(source.clone());
+        reply.iter().for_each(|reply| self.note(&source, "", reply));
+        Ok(reply.unwrap_or_default())
+    }
+
+    /// What changes nothing, of a healthy cluster.
+    fn look(&mut self) -> Result<()> {
+        for command in ["status", "node list", "volume list", "volume show main", "replica list"] {
+            self.run(command)?;
+        }
+        let (status, control) = (self.dev.json("status")?, self.control.clone());
+        let id = status["volume"]["id"].as_str().context("the volume's id")?;
+        for path in GETS {
+            self.request(&control, &format!("GET {path}"), id, "")?;
+        }
+        for process in ["control", "a1", "writer", "replica-1", "router"] {
+            let address = self.dev.http_address(process).unwrap_or_else(|_| control.clone());
+            let (health, _) = http(&address, "GET", "/healthz", "")?;
+            self.seen.insert(format!("GET /healthz {health} | {process}"));
+            let (_, metrics) = http(&address, "GET", "/metrics", "")?;
+            let types = metrics.lines().filter_map(|line| line.strip_prefix("# TYPE "));
+            self.seen.extend(types.map(|metric| format!("metrics of {process} | {metric}")));
+        }
+        Ok(())
+    }
+
+    /// Operators' commands and requests that change something.
+    fn administer(&mut self) -> Result<()> {
+        for command in [
+            "volume create tour --limit 64MB",
+            "volume limit tour 128MB",
+            "volume delete tour",
+            "node drain a1 --cancel",
+            "segment verify --node a1",
+        ] {
+            self.run(command)?;
+        }
+        // It exits with 1 if autovacuum kept it from comparing a page.
+        let verified = self.dev.wait_for("verify-volume", "the volume is verified", |_| true)?;
+        self.note("verify-volume", "", &verified);
+        let (control, node) = (self.control.clone(), self.dev.http_address("a1")?);
+        let volume = r#"{"name": "by-http", "group_bytes": 8388608, "limit_bytes": 67108864}"#;
+        let created = self.request(&control, "POST /volumes", "", volume)?;
+        let id = created["id"].as_str().with_context(|| format!("no id in {created}"))?;
+        for path in POSTS {
+            self.request(&control, &format!("POST {path}"), id, "[")?;
+        }
+        self.request(&control, "POST /nodes/{id}/duty", "a1", r#"{"duty": "serving"}"#)?;
+        self.request(&control, "POST /volumes/{id}/limit", id, r#"{"limit_bytes": 134217728}"#)?;
+        self.request(&control, "POST /volumes/{id}/delete", id, r#"{"force": true}"#)?;
+        self.request(&control, "GET /volumes/{id}", id, "")?;
+        self.request(&node, "GET /check", "", "")?;
+        self.request(&node, "POST /check", "", "[")?;
+        self.run("failover")
+    }
+
+    /// The states of things that are down: each is waited for by its released name.
+    fn disturb(&self) -> Result<()> {
+        let has = |of: &Value, key: &str, state: &str| {
+            list(of).iter().any(|one| one[key] == "c2" && one["state"] == state)
+        };
+        self.dev.sixfold("dev kill c2")?;
+        self.dev.wait_for("status", "c2 is down", |status| {
+            has(&status["processes"], "name", "down")
+                && has(&status["groups"][0]["members"], "node", "down")
+        })?;
+        self.dev
+            .wait_for("node list", "c2 is silent", |all| has(&all["nodes"], "name", "silent"))?;
+        self.dev.sixfold("dev kill router --signal STOP")?;
+        self.dev.wait_for("status", "the router is stopped", |status| {
+            list(&status["processes"]).iter().any(|one| one["state"] == "stopped")
+        })?;
+        self.dev.sixfold("dev kill router --signal CONT").map(drop)
+    }
+}
+
+/// Takes the tour; the first part is repeated until `enough` has been seen, or for [`SETTLE`].
+fn tour(
+    dev: &Dev,
+    enough: impl Fn(&BTreeSet<String>, Duration) -> bool,
+) -> Result<BTreeSet<String>> {
+    dev.sixfold("replica add")?;
+    dev.wait_for_instance("replica-1", "replica")?;
+    dev.sixfold("node wait")?;
+    let mut tour =
+        Tour { dev, control: dev.address("addresses", "control")?, seen: BTreeSet::new() };
+    let started = Instant::now();
+    while !enough(&tour.seen, started.elapsed()) && started.elapsed() < SETTLE {
+        tour.look()?;
+        std::thread::sleep(Duration::from_millis(200));
+    }
+    tour.administer()?;
+    tour.disturb()?;
+    Ok(tour.seen)
+}
+
+/// Whether a released line was seen. A field that was null may have a value now.
+fn is_seen(seen: &BTreeSet<String>, line: &str) -> bool {
+    let field = line.strip_suffix(" null");
+    let is_field = |field| {
+        seen.iter()
+            .any(|other| other.strip_prefix(field).is_some_and(|rest| rest.starts_with([' ', '.'])))
+    };
+    seen.contains(line) || field.is_some_and(is_field)
+}
+
+/// The lines of a build.
+pub fn describe(build: &Build) -> Result<String> {
+    let dir = scratch()?;
+    let dev = Dev::up(build, &dir.path().join("dev"), &["--group-size", "8MB"])?;
+    let seen = tour(&dev, |_, elapsed| elapsed > Duration::from_secs(5))?;
+    Ok(seen.into_iter().map(|line| line + "\n").collect())
+}
+
+/// Checks that a cluster of the current build shows all of the release's lines.
+pub fn check(dev: &Dev) -> Result<()> {
+    let released = std::fs::read_to_string(released_file("outputs.txt"))?;
+    let source = |line: &str| line.split(" | ").next().unwrap_or_default().to_owned();
+    let seen = tour(dev, |seen, _| {
+        let sources: BTreeSet<String> = seen.iter().map(|line| source(line)).collect();
+        let mut due = released.lines().filter(|line| sources.contains(&source(line)));
+        !seen.is_empty() && due.all(|line| is_seen(seen, line))
+    })?;
+    let missing: Vec<&str> = released.lines().filter(|line| !is_seen(&seen, line)).collect();
+    ensure!(missing.is_empty(), "the release had these:\n{}", missing.join("\n"));
+    Ok(())
+}
+
+/// Words that a tour of a healthy cluster does not meet.
+#[test]
+fn released_error_codes_and_node_duties_keep_their_names() -> Result<()> {
+    let codes = "invalid mismatch older_disk not_found changed fenced deleted in_use not_ready \
+                 too_few_nodes not_leader internal";
+    for code in codes.split(' ').map(Value::from) {
+        let parsed: registry::ProblemCode = serde_json::from_value(code.clone())?;
+        ensure!(serde_json::to_value(parsed)? == code);
+    }
+    for duty in ["serving", "draining", "lost"].map(Value::from) {
+        let parsed: registry::Duty = serde_json::from_value(duty.clone())?;
+        ensure!(serde_json::to_value(parsed)? == duty);
+    }
+    Ok(())
+}
