@@ -19,7 +19,7 @@ fn check<T: PartialEq + std::fmt::Debug>(
 
 fuzz_target!(|bytes: &[u8]| {
     within((32 << 10) + 128 * bytes.len(), || {
-        let text = String::from_utf8_lossy(bytes);
+        let text = input::file::decode(bytes).unwrap_or_default();
         check(&text, size::parse, u64::to_string);
         check(&text, duration::seconds, |value| duration::format(*value));
         check(&text, duration::milliseconds, |value| duration::format(*value));

@@ -4,6 +4,7 @@
 
 pub mod address;
 pub mod duration;
+pub mod file;
 pub mod size;
 mod text;
 

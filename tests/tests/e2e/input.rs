@@ -108,7 +108,7 @@ fn a_deployment_runs_on_ipv6_with_real_zone_names_in_odd_directories() -> Result
     let [control, writer, endpoint] = [free_port_pair()?, free_port_pair()?, free_port_pair()?];
     let (config, hba) = (deep.join("control.toml"), deep.join("pg_hba.conf"));
     fs::write(&config, format!("listen = '[::1]:{control}'\nreplace_after = '1.5h'\n"))?;
-    fs::write(&hba, "host all all ::1/128 trust\n")?;
+    fs::write(&hba, b"\xef\xbb\xbf# caf\xe9\r\nhost all all ::1/128 trust\r\n")?;
     all.start(sixfold("control --dir", &deep.join("control")).arg("--config").arg(&config))?;
     let common = format!("--control http://[::1]:{control}/ --http [::1]:0");
     for name in ["a1", "a2", "b1", "b2", "c1", "c2"] {

@@ -47,9 +47,10 @@ impl Host<'_> {
     /// When it cannot be read.
     pub fn authentication(&self) -> anyhow::Result<String> {
         let read = |file: &PathBuf| {
-            std::fs::read_to_string(file).with_context(|| {
+            let bytes = std::fs::read(file).with_context(|| {
                 format!("cannot read {} (--hba); PostgreSQL's user must be able to", file.display())
-            })
+            })?;
+            input::file::decode(&bytes).map_err(|why| anyhow::anyhow!("{}: {why}", file.display()))
         };
         let given = self.config.hba.as_ref().map_or_else(|| Ok(settings::HBA.to_owned()), read)?;
         Ok(format!("{}{given}", settings::HBA_OWN))

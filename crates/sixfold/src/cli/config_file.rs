@@ -80,7 +80,6 @@ pub(crate) fn read(file: &Path) -> Result<BTreeMap<String, Value>, String> {
     Ok(keys)
 }
 
-/// The file's text. Windows editors write a byte order mark, and some of them UTF-16.
 fn read_text(file: &Path) -> Result<String, String> {
     let (name, mut bytes) = (file.display(), Vec::new());
     File::open(file)
@@ -89,18 +88,7 @@ fn read_text(file: &Path) -> Result<String, String> {
     if bytes.len() as u64 > FILE_BYTES_MAX {
         return Err(format!("{name} is over 1MB, too large for a configuration file"));
     }
-    let utf16 = |bytes: &[u8], unit: fn([u8; 2]) -> u16| match bytes.as_chunks() {
-        (pairs, []) => {
-            String::from_utf16(&pairs.iter().copied().map(unit).collect::<Vec<_>>()).ok()
-        }
-        _ => None,
-    };
-    let text = match bytes.as_slice() {
-        [0xff, 0xfe, rest @ ..] => utf16(rest, u16::from_le_bytes),
-        [0xfe, 0xff, rest @ ..] => utf16(rest, u16::from_be_bytes),
-        [0xef, 0xbb, 0xbf, rest @ ..] | rest => String::from_utf8(rest.to_vec()).ok(),
-    };
-    text.ok_or_else(|| format!("{name} has an unknown text encoding; save it as UTF-8"))
+    input::file::decode(&bytes).map_err(|why| format!("{name}: {why}"))
 }
 
 /// The file's keys as options of a command line.

@@ -14,7 +14,7 @@ const SHIM: &str = "libsixfold_shim.so";
 /// PostgreSQL does not start in a working directory longer than its `MAXPGPATH`, 1024.
 const PATH_BYTES_MAX: usize = 1000;
 /// The preload library builds paths in fixed buffers; a longer directory gets an alias.
-const DIRECT_BYTES_MAX: usize = 300;
+const DIRECT_BYTES_MAX: usize = 404;
 /// Where aliases are kept.
 const ALIASES: &str = "/var/tmp";
 

@@ -18,6 +18,7 @@ const CACHE_BYTES_DEFAULT: u64 = 8 << 30;
 /// Runs an instance until it is asked to stop.
 pub(crate) fn run(args: ComputeArgs) -> anyhow::Result<()> {
     begin("compute", args.name.as_str(), &args.file)?;
+    tracing::debug!(?args, "effective options");
     for (name, value) in &args.tuning.set {
         compute::settings::check(name, value)?;
     }

@@ -17,6 +17,7 @@ pub(crate) fn run(args: ControlArgs) -> anyhow::Result<()> {
         return recover::run(args);
     }
     begin("control", "control", &args.file)?;
+    tracing::debug!(?args, "effective options");
     signals::install()?;
     follow(&args.supervised, STORAGE_GRACE)?;
     let replace_after = args.replace_after.unwrap_or(control::REPLACE_AFTER_DEFAULT);

@@ -22,13 +22,14 @@ pub(crate) fn run(args: NodeArgs) -> anyhow::Result<()> {
         return manage::run(command);
     }
     let (Some(name), Some(az), Some(listen), Some(control), Some(dir)) =
-        (args.name, args.az, args.listen, args.control, args.dir)
+        (args.name, args.az, &args.listen, &args.control, &args.dir)
     else {
         unreachable!("the command line requires them");
     };
     begin("node", name.as_str(), &args.file)?;
+    tracing::debug!(?args, "effective options");
     follow(&args.supervised, STORAGE_GRACE)?;
-    let mut config = node::NodeConfig::new(name, az, &listen, &control, dir);
+    let mut config = node::NodeConfig::new(name, az, listen, control, dir.clone());
     config.advertise = args.advertise;
     config.http_listen = Some(args.http);
     config.az_latency = args.az_latency;

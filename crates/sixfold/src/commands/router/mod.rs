@@ -11,6 +11,7 @@ use args::RouterArgs;
 /// Runs a router until it is asked to stop.
 pub(crate) fn run(args: RouterArgs) -> anyhow::Result<()> {
     begin("router", "router", &args.file)?;
+    tracing::debug!(?args, "effective options");
     signals::install()?;
     follow(&args.supervised, STORAGE_GRACE)?;
     let readers = Wish::Readers { lag_max: args.lag_limit, or_writer: args.reader_or_writer };
