@@ -6,13 +6,22 @@
 /// # Errors
 /// When the encoding is none of these.
 pub fn decode(bytes: &[u8]) -> Result<String, String> {
-    match bytes {
+    let text = match bytes {
         [0xff, 0xfe, rest @ ..] => utf16(rest, u16::from_le_bytes),
         [0xfe, 0xff, rest @ ..] => utf16(rest, u16::from_be_bytes),
         [0xef, 0xbb, 0xbf, rest @ ..] | rest => {
             rest.split_inclusive(|byte| *byte == b'\n').zip(1..).map(utf8_line).collect()
         }
-    }
+    }?;
+    // With carriage returns alone, a first comment would swallow the whole file.
+    let text = if text.contains('\n') { text } else { text.replace('\r', "\n") };
+    Ok(text.split_inclusive('\n').map(plain_spaces).collect())
+}
+
+/// Replaces the no-break spaces of text copied from a web page, up to the line's first quote.
+fn plain_spaces(line: &str) -> String {
+    let (unquoted, rest) = line.split_at(line.find(['"', '\'']).unwrap_or(line.len()));
+    unquoted.replace('\u{a0}', " ") + rest
 }
 
 fn utf8_line((line, number): (&[u8], usize)) -> Result<&str, String> {

@@ -22,6 +22,10 @@ pub fn parse(text: &str) -> Result<u64, String> {
     if !is_number || !(is_unit || is_bytes && !number.contains('.')) {
         return Err(invalid());
     }
+    // The library's arithmetic overflows on a 21st digit.
+    if number.bytes().filter(u8::is_ascii_digit).count() > 20 {
+        return Err(format!("{} has too many digits for a size", quoted(text)));
+    }
     let zero = if number.starts_with('.') { "0" } else { "" };
     let binary = parse_size::Config::new().with_binary();
     binary.parse_size(format!("{zero}{}{unit}", number.trim_end())).map_err(|error| match error {

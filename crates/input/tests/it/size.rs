@@ -33,5 +33,6 @@ fn what_could_be_misread_is_refused() {
     for text in bad {
         assert!(parse(text).is_err_and(|why| why.contains("1.5GB")), "{text}");
     }
+    assert!(parse("184467440737095516155").is_err_and(|why| why.contains("too many digits")));
     assert!(parse("99999999999TB").is_err_and(|why| why.contains("too large")));
 }

@@ -17,3 +17,9 @@ fn a_file_may_have_a_byte_order_mark_and_comments_in_any_encoding() {
     assert!(decode(b"\nhost all caf\xe9 all reject").is_err_and(|why| why.contains("line 2")));
     assert!(decode(b"\xff\xfea").is_err());
 }
+
+#[test]
+fn carriage_returns_end_lines_and_no_break_spaces_matter_only_in_quotes() {
+    assert_eq!(decode(b"# note\ra = 1\r").as_deref(), Ok("# note\na = 1\n"));
+    assert_eq!(decode("a\u{a0}=\u{a0}'b\u{a0}c'".as_bytes()).as_deref(), Ok("a = 'b\u{a0}c'"));
+}
