@@ -107,7 +107,7 @@ pub fn promoted(unlink: impl FnOnce() -> c_int) -> c_int {
     // The daemon ignores `pg_replslot` while the signal file exists.
     let unlinked = loaded.and_then(|()| if unlink() == 0 { Ok(()) } else { Err(sys::errno()) });
     let Err(errno) = unlinked.and_then(|()| driver::tell(&Request::Slots)) else { return 0 };
-    driver::complain(b"sixfold: this replica cannot load the volume's replication slots; a new server will be started\n");
+    driver::complain(b"sixfold: this replica cannot load the volume's replication slots; it stops, and the volume is opened again\n");
     sys::set_errno(errno);
     -1
 }

@@ -114,6 +114,10 @@ fn slots_send_the_same_on_a_new_host_while_a_zone_is_lost() -> Result<()> {
     cluster.wait_until("the daemon is seen dead", |_| cluster.pid("writer").is_err())?;
     cluster.start("writer")?;
     run(&mut cluster.connect_when_ready()?, "checkpoint")?;
+    // So does a clean restart.
+    cluster.kill("writer", "TERM")?;
+    cluster.start("writer")?;
+    run(&mut cluster.connect_when_ready()?, "vacuum")?;
     // The first host's slots, and then those of a host that has never had their older log.
     run(&mut lose_host(&cluster)?, "vacuum; checkpoint")?;
     cluster.kill("a1", "KILL")?;
@@ -160,7 +164,18 @@ fn a_promoted_replica_loads_the_slots_and_keeps_its_sessions() -> Result<()> {
     same("changes", &backlog(&mut replica)?, &expected)?;
     let streamed = Receiver::run_to_end(&cluster, "plain", &mut replica)?;
     ensure!(streamed.contains("n[integer]:2\n") && streamed.contains(":3000 "), "{streamed:.500}");
-    Ok(())
+
+    // A replica that cannot load the slots is not promoted without them.
+    cluster.start("writer")?;
+    let mut other = connect_to(ready(&cluster, "writer", "replica")?)?;
+    run(&mut other, "select pg_create_physical_replication_slot('two_phase')")?;
+    cluster.try_sixfold(&["failover", "--target", "writer"])?;
+    ensure!(other.batch_execute("select").is_err(), "its server was kept");
+    let logical = "select count(*) from pg_logical_slot_peek_changes('two_phase', null, null)
+                   where data like 'PREPARE%'";
+    eventually(&cluster, "a new server has the slots", || {
+        Ok(value::<i64>(&mut connect_to(cluster.writer_port())?, logical)? == 1)
+    })
 }
 
 #[test]

@@ -8,3 +8,4 @@ mod properties;
 mod real_wal;
 mod record_types;
 mod server;
+mod slot;
