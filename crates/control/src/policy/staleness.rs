@@ -135,8 +135,9 @@ impl Verification {
         let before = self.0.len();
         self.0.retain(|id, next| {
             let Some(volume) = state.volumes.get(id) else { return false };
-            // An announced group may have been written to, though this store has it as pending.
-            let groups = volume.all_groups().take(volume.groups_announced() as usize);
+            // An announced group may have been written to, though this store has it as pending. So may group 0,
+            // announced or not: no other group would tell.
+            let groups = volume.all_groups().take(volume.groups_announced().max(1) as usize);
             for group in groups.skip(*next) {
                 let members = group.members.iter();
                 if members.filter(|member| vouches(*id, group, member)).count() < needed {

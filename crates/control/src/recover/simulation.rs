@@ -404,8 +404,8 @@ impl Cluster {
                 let is_covered = READ_QUORUM + replaced.max().unwrap_or(0) <= needed;
                 assert!(
                     !(is_covered && verification.is_confirmed(*id)),
-                    "a stale {} is confirmed",
-                    old.name
+                    "confirmed by {reported:?}: {old:?}, but it is {:?}",
+                    self.state.volumes[id]
                 );
             }
         }

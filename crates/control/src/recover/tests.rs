@@ -129,6 +129,16 @@ fn a_disk_that_the_old_store_knows_to_be_an_earlier_copy_does_not_count() {
 }
 
 #[test]
+fn a_backup_from_the_middle_of_a_creation_needs_the_members_word_too() {
+    let mut cluster = Cluster::new(1, 2);
+    let id = cluster.create("orders").expect("there are six nodes");
+    let mut verification = staleness::Verification::new(&cluster.state);
+    assert!(!verification.advance(&cluster.state, 3, &|_, _, _| false));
+    assert!(verification.advance(&cluster.state, 3, &|_, _, _| true));
+    assert!(verification.is_confirmed(id));
+}
+
+#[test]
 fn a_half_written_store_is_refused_until_the_recovery_is_repeated() {
     let (cluster, _) = cluster(["orders"]);
     let meta: Arc<dyn MetaStore> = Arc::new(Embedded::in_memory());
