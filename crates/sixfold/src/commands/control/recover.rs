@@ -7,7 +7,7 @@ use control::EtcdConfig;
 use control::recover::{Options, RecoveredVolume, Report};
 use input::size;
 
-use super::args::RecoverArgs;
+use super::args::{RecoverArgs, etcd_members};
 use crate::cli::config_file;
 use crate::commands::dev::layout::Layout;
 use crate::commands::dev::recover::with_nodes;
@@ -29,7 +29,8 @@ pub(super) fn run(mut args: RecoverArgs) -> anyhow::Result<()> {
     ensure!(args.etcd.is_some() || args.etcd_prefix.is_none(), "--etcd-prefix requires --etcd");
     let prefix = args.etcd_prefix.unwrap_or_else(|| "/sixfold".to_owned());
     let mut options = Options::default();
-    options.etcd = args.etcd.map(|members| EtcdConfig { members, prefix });
+    let members = args.etcd.as_deref().map(etcd_members).transpose().map_err(anyhow::Error::msg)?;
+    options.etcd = members.map(|members| EtcdConfig { members, prefix });
     (options.dir, options.nodes) = (args.dir, args.nodes);
     (options.dry_run, options.read_quorum) = (args.dry_run, args.read_quorum);
     options.names = args.name.into_iter().collect();
