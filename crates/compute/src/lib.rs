@@ -23,4 +23,5 @@ pub mod writer;
 #[doc(hidden)]
 pub use compat::*;
 pub use daemon::config::ComputeConfig;
-pub use run::run;
+pub use daemon::options::ComputeOptions;
+pub use run::{run, run_with};

@@ -15,16 +15,19 @@ use types::{Epoch, Timeline};
 use volume::{LogError, find_volume_for, patiently};
 
 use crate::bootstrap::checkpoint::StartPoint;
-use crate::bootstrap::create::create_database;
+use crate::bootstrap::create::create_database_with;
 use crate::bootstrap::datadir::{Contents, Skeleton, laid_out_absent};
 use crate::bootstrap::epoch_start::{Beginning, Found};
 use crate::bootstrap::open::{Volume, open_volume};
 use crate::bootstrap::progress::Opening;
+use crate::bootstrap::restart::{self, CleanStop};
+use crate::bootstrap::statistics;
 use crate::catalog::Catalog;
 use crate::catalog::read::PageReader;
 use crate::daemon::config::ComputeConfig;
 use crate::daemon::host::Host;
 use crate::daemon::metrics::DriverMetrics;
+use crate::daemon::options::ComputeOptions;
 use crate::daemon::role::{self, Duty, End};
 use crate::daemon::signals;
 use crate::ingest::split::Router;
@@ -34,7 +37,7 @@ use crate::relay;
 use crate::replica;
 use crate::server::attachment::Attachment;
 use crate::server::directories;
-use crate::server::files::{make_directory, write_file};
+use crate::server::files::make_directory;
 use crate::server::process::{Server, ServerConfig};
 use crate::server::settings;
 use crate::writer::maintenance::Fenced;
@@ -51,6 +54,14 @@ const ROOM_TO_CREATE: u64 = 120 << 20;
 /// # Errors
 /// One line that says why it ended, when it was not asked to.
 pub fn run(config: &ComputeConfig) -> anyhow::Result<()> {
+    run_with(config, &ComputeOptions::default())
+}
+
+/// [`run`] with further options.
+///
+/// # Errors
+/// As [`run`].
+pub fn run_with(config: &ComputeConfig, options: &ComputeOptions) -> anyhow::Result<()> {
     let begun = Instant::now();
     anyhow::ensure!(
         config.dir.to_str().is_some(),
@@ -66,7 +77,7 @@ pub fn run(config: &ComputeConfig) -> anyhow::Result<()> {
     let _lock = lock(&config.dir)?;
     let metrics = Metrics::new("compute", config.name.as_str());
     let http = telemetry::serve_http(&config.http, &metrics, axum::Router::new())?;
-    let daemon = Daemon::new(config, &metrics, &http)?;
+    let daemon = Daemon::new(config, options, &metrics, &http)?;
     let lag = "Time from a commit on the writer until it is visible on this replica; -1 if unknown";
     daemon.live(begun, &metrics.gauge("replay_lag_milliseconds", lag))
 }
@@ -89,6 +100,7 @@ struct Daemon<'a> {
 impl<'a> Daemon<'a> {
     fn new(
         config: &'a ComputeConfig,
+        options: &'a ComputeOptions,
         metrics: &Metrics,
         http: &HttpServer,
     ) -> anyhow::Result<Daemon<'a>> {
@@ -104,6 +116,7 @@ impl<'a> Daemon<'a> {
         let relay = relay::start_for(&config.relay, &server)?;
         let host = Host {
             config,
+            options,
             server,
             instance,
             control: Client::new(&config.control),
@@ -112,6 +125,7 @@ impl<'a> Daemon<'a> {
             relay: config.reached(relay),
         };
         host.authentication()?; // an unreadable file is told before anything is opened
+        host.user_maps()?;
         Ok(Daemon { host })
     }
 
@@ -127,6 +141,9 @@ impl<'a> Daemon<'a> {
             };
             duty = match ended {
                 Ok(End::Asked) => return Ok(()),
+                Ok(End::Free { state: role::REOPENING, .. }) => {
+                    self.begin(&role::read(&self.host, volume.id)?)?
+                }
                 Ok(End::Free { state, epoch }) => role::next(&self.host, volume.id, state, epoch)?,
                 Err(error) if is_succeeded(&error) => {
                     let error = format!("{error:#}");
@@ -190,8 +207,66 @@ impl<'a> Daemon<'a> {
                 }
             }
         }
-        let found = self.open(volume, &mut opening)?;
+        // Before the epoch rises: whoever writes now goes on when there is no room here.
+        let needed = if volume.initialized { ROOM_TO_OPEN } else { ROOM_TO_CREATE };
+        directories::make_room(&self.host.config.dir, needed)?;
+        let mut volume = volume.clone();
+        if let Some(stop) = CleanStop::find(&self.host.config.dir, &volume) {
+            let keep = Timelines::KeepOr(stop.timeline());
+            let opened = self.open_once(&volume, Some(volume.epoch), keep, &mut opening)?;
+            let (catalog, state) = self.catalog(&opened, &mut |_, _, _| Ok(()))?;
+            let state = state.context("the volume holds no database")?;
+            opening.done_with("catalog");
+            match stop.check(opened.timeline(), opened.opened.vdl, &state) {
+                Ok(template) => {
+                    let found = Found { volume: opened, catalog, state, template };
+                    return self.serve_again(found, opening);
+                }
+                Err(reason) => tracing::warn!(
+                    reason = format!("{reason:#}"),
+                    "the data directory is not reused; unlogged tables start empty"
+                ),
+            }
+            volume = opened.info;
+        }
+        let found = self.open(&volume, &mut opening)?;
         self.serve_fresh(found, opening)
+    }
+
+    /// Starts PostgreSQL on the directory that it shut down cleanly (D48), and serves.
+    fn serve_again(&self, found: Found, mut opening: Opening) -> anyhow::Result<End> {
+        let (host, Found { volume, catalog, state, template: control }) = (&self.host, found);
+        tracing::info!("reusing the data directory of the last clean stop");
+        host.write_configuration(&self.configuration(&catalog)?)?;
+        host.write_server_file("postgresql.auto.conf", &host.auto_configuration(&catalog))?;
+        host.prepare_start(&catalog)?;
+        let attachment = Attachment {
+            volume: volume.info.id,
+            epoch: Epoch(volume.info.epoch),
+            timeline: volume.timeline(),
+            system_id: control.system_id,
+            segment_size: control.wal_segment_size,
+        };
+        let board = Board::create(&host.instance, Mode::Write, attachment.segment_size.into())
+            .map_err(|error| anyhow!("{error}"))?;
+        let xids = Xids::new(volume.opened.watermark.max(state.checkpoint.next_xid));
+        let router = Router::new(catalog, xids, state.parameters.track_commit_timestamp);
+        let tail = self.tail_after(&volume, &attachment);
+        let writing = Writing::begin(host, volume, router, None, false);
+        let threads = Threads::start(host, writing, tail, board, &attachment)?;
+        attachment.save(&host.config.dir)?;
+        opening.hand_over();
+        restart::unmark(&host.config.dir)?;
+        let server = Server::start(&host.server, InstanceRole::Writer)?;
+        opening.done_with("threads");
+        Serving { server, threads, attachment }.run(host, opening)
+    }
+
+    /// The server's log from the volume's last record on.
+    fn tail_after(&self, volume: &Volume, attachment: &Attachment) -> WalTail {
+        let Attachment { timeline, segment_size, system_id, .. } = *attachment;
+        let (pgdata, last) = (self.host.server.pgdata(), volume.opened.vdl);
+        WalTail::new(&pgdata, timeline, segment_size, system_id, last.start, last.end)
     }
 
     /// An instance whose volume was deleted does not make another of the same name by being started
@@ -219,9 +294,6 @@ impl<'a> Daemon<'a> {
 
     /// Opens the volume with a new epoch and timeline, and fills it first if it is empty.
     fn open(&self, volume: &VolumeInfo, opening: &mut Opening) -> anyhow::Result<Found> {
-        // Before the epoch rises: whoever writes now goes on when there is no room here.
-        let needed = if volume.initialized { ROOM_TO_OPEN } else { ROOM_TO_CREATE };
-        directories::make_room(&self.host.config.dir, needed)?;
         // Only if nobody else has opened the volume meanwhile (D34).
         let mut from = volume.epoch;
         loop {
@@ -243,8 +315,8 @@ impl<'a> Daemon<'a> {
                     opened.opened.vdl.end
                 ),
                 None => {
-                    let config = self.host.config;
-                    create_database(opened, &config.pg_bin, &config.dir, &self.host.metrics)?;
+                    let Host { config, options, metrics, .. } = &self.host;
+                    create_database_with(opened, &config.pg_bin, &config.dir, metrics, options)?;
                     opening.done_with("creation");
                 }
             }
@@ -285,6 +357,7 @@ impl<'a> Daemon<'a> {
         let files = catalog.forks().count();
         let board = self.lay_out(catalog, &beginning.point)?;
         crate::slots::restore(&self.host, &beginning)?;
+        statistics::hand_over(&self.host.instance, &beginning.router.vacuum_counts.entries())?;
         opening.done_with(&format!("layout of {files} relation forks"));
         let (attachment, tail) =
             (beginning.attachment(), beginning.tail(&self.host.server.pgdata()));
@@ -309,7 +382,7 @@ impl<'a> Daemon<'a> {
             wal: point.wal.clone(),
             histories: point.histories.clone(),
             configuration: self.configuration(catalog)?,
-            auto_configuration: settings::of_volume(catalog, self.host.config.ignore_alter_system),
+            auto_configuration: self.host.auto_configuration(catalog),
             authentication: self.host.authentication()?,
             signal: "recovery.signal",
         };
@@ -317,14 +390,13 @@ impl<'a> Daemon<'a> {
         let skeleton = Skeleton::resume(&self.host.config.dir);
         skeleton.reach(point.next_xid, point.commit_timestamps)?;
         skeleton.finish(catalog, &contents, &mut laid_out_absent(&self.host.instance))?;
+        self.host.prepare_start(catalog)?;
         Ok(board)
     }
 
-    /// `postgresql.conf`.
+    /// `postgresql.conf`, with what the volume's replication slots need.
     fn configuration(&self, catalog: &Catalog) -> anyhow::Result<String> {
-        let configuration = settings::configuration(&self.host.config.settings)?;
-        let more = settings::for_subscriptions(catalog, &configuration);
-        let configuration = configuration + &more;
+        let configuration = self.host.configuration(catalog)?;
         let more = crate::slots::settings(&catalog.holds, &configuration);
         Ok(configuration + &more)
     }
@@ -354,22 +426,13 @@ impl<'a> Daemon<'a> {
         let (catalog, state) = self.catalog(&opened, &mut |_, _, _| Ok(()))?;
         let state = state.context("the volume holds no database")?;
         // It may have been told to refuse writes, for another instance that never came.
-        let configuration = self.configuration(&catalog)?;
-        write_file(&self.host.server.pgdata().join("postgresql.conf"), configuration.as_bytes())?;
+        self.host.write_configuration(&self.configuration(&catalog)?)?;
         server.reload()?;
         let next_xid = opened.opened.watermark.max(state.checkpoint.next_xid);
         let commit_timestamps = state.parameters.track_commit_timestamp;
         let router = Router::new(catalog, Xids::reattached(next_xid), commit_timestamps);
-        let vdl = opened.opened.vdl;
         let attachment = Attachment { epoch: Epoch(opened.info.epoch), ..before };
-        let tail = WalTail::new(
-            &self.host.server.pgdata(),
-            attachment.timeline,
-            attachment.segment_size,
-            attachment.system_id,
-            vdl.start,
-            vdl.end,
-        );
+        let tail = self.tail_after(&opened, &attachment);
         attachment.save(&self.host.config.dir)?;
         opening.done_with("catalog");
         opening.hand_over();

@@ -158,6 +158,12 @@ impl Instance {
         self.below(b"/shm/board")
     }
 
+    /// The real `PG_VERSION`, which the server sees in place of the data directory's.
+    #[must_use]
+    pub fn version_file(&self) -> PathText {
+        self.below(b"/shm/server_version")
+    }
+
     /// Directory of the presence maps.
     #[must_use]
     pub fn maps(&self) -> PathText {

@@ -8,7 +8,7 @@
 //! things are), [`board`] (the commit path), [`slot`] (who holds claims), [`map`] (presence maps and
 //! their words), `life` (whether the driver lives), [`access`] (reads, writes and discards that obey
 //! them), [`request`] (messages on the driver's socket), [`socket`] (its addresses), [`worker`] (commands from
-//! the daemon to the server).
+//! the daemon to the server), [`vacuum`] (row counts for autovacuum).
 
 #![expect(unsafe_code, reason = "shared memory and raw system calls are this crate's subject")]
 
@@ -22,6 +22,7 @@ pub mod request;
 pub mod slot;
 pub mod socket;
 pub mod sys;
+pub mod vacuum;
 pub mod worker;
 
 pub use board::{Board, BoardError, Flush, Mode, NoRoom, SharedBoard};

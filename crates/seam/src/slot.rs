@@ -135,6 +135,12 @@ pub fn sweep(board: &Board, instance: &Instance) {
     }
 }
 
+/// Whether any process, living or dead, has claims published.
+#[must_use]
+pub fn has_claims(board: &Board) -> bool {
+    (1..SLOTS).filter_map(|index| board.slot(index)).any(|slot| slot.active.load(SeqCst) != 0)
+}
+
 /// Frees a place whose process is dead, undoing its claims; `false` if it is free or its process
 /// lives. Whoever undoes takes the place first, so that it cannot be reused meanwhile; if that one
 /// dies too, the range is still published and the next one does it again.

@@ -8,11 +8,13 @@
 //! knows), [`place`] (what a path means here), [`table`] (what a descriptor means), [`driver`]
 //! (talking to it), [`replay`] (what a standby adds), [`wal`] (rule R1), [`relation`] (rules R2, R2a), and
 //! then the exported names: [`open`], [`io`], [`files`], [`tablespace`],
-//! [`restore`], [`slots`], [`answer`]. [`worker`] runs the daemon's commands inside the server.
+//! [`restore`], [`slots`], [`answer`], [`backup`]. [`worker`] runs the daemon's commands inside the server;
+//! [`vacuum_counts`] calls into it too, by [`symbols`].
 
 #![expect(unsafe_code, reason = "exports of the C library's names, with its signatures")]
 
 mod answer;
+mod backup;
 mod driver;
 mod files;
 mod io;
@@ -24,7 +26,9 @@ mod relation;
 mod replay;
 mod restore;
 mod slots;
+mod symbols;
 mod table;
 mod tablespace;
+mod vacuum_counts;
 mod wal;
 mod worker;

@@ -15,7 +15,7 @@ use seam::{FileKind, Map, Request, SegmentName, sys};
 
 use crate::place::{self, Place};
 use crate::table::{self, Meaning, Wal};
-use crate::{driver, files, process, raw, relation, replay};
+use crate::{backup, driver, files, process, raw, relation, replay, vacuum_counts};
 
 #[cfg(not(any(target_arch = "x86_64", target_arch = "aarch64")))]
 compile_error!(
@@ -40,11 +40,9 @@ unsafe fn open_at(at: c_int, path: *const c_char, flags: c_int, mode: mode_t) ->
             let pid = sys::own_pid();
             told(plain(flags), Request::Directory { tablespace, database, pid })
         }
-        Place::Inside(FileKind::Other | FileKind::StandbySignal | FileKind::Database { .. }) => {
-            let fd = plain(flags);
-            table::set_local(fd);
-            fd
-        }
+        Place::Inside(FileKind::Other | FileKind::StandbySignal | FileKind::Database { .. }) => unsafe {
+            open_local(at, path, flags, mode)
+        },
         Place::Inside(FileKind::LockFile) => {
             if flags & libc::O_CREAT != 0
                 && let Err(errno) = process::quietly(driver::hello)
@@ -68,6 +66,22 @@ unsafe fn open_at(at: c_int, path: *const c_char, flags: c_int, mode: mode_t) ->
         }
         Place::Inside(FileKind::Relation(name)) => open_relation(&name, flags, plain),
     }
+}
+
+/// Opens a file that is neither log nor relation.
+unsafe fn open_local(at: c_int, path: *const c_char, flags: c_int, mode: mode_t) -> c_int {
+    let name = unsafe { CStr::from_ptr(path) }.to_bytes();
+    if flags & libc::O_ACCMODE == libc::O_RDONLY {
+        if name == b"global/pg_control" {
+            process::quietly(backup::reading_control_file);
+        } else if name.ends_with(b"/pg_filenode.map") {
+            process::quietly(vacuum_counts::connecting);
+        }
+    }
+    let substitute = unsafe { backup::substitute(at, path) };
+    let fd = unsafe { raw::openat(at, backup::chosen(substitute.as_ref(), path), flags, mode) };
+    table::set_local(fd);
+    fd
 }
 
 fn open_wal(fd: c_int, timeline: u32, number: (u32, u32), flags: c_int) -> c_int {
@@ -207,7 +221,8 @@ unsafe fn open_stream(path: *const c_char, mode: *const c_char) -> *mut libc::FI
         sys::set_errno(libc::EPERM);
         return std::ptr::null_mut();
     }
-    unsafe { raw::fopen(path, mode) }
+    let substitute = unsafe { backup::substitute(HERE, path) };
+    unsafe { raw::fopen(backup::chosen(substitute.as_ref(), path), mode) }
 }
 
 unsafe fn create(path: *const c_char, mode: mode_t) -> c_int {

@@ -91,7 +91,7 @@ impl Stock {
     /// With what PostgreSQL's programs say.
     pub fn of_backup(from: u16, dir: &Path, arguments: &[&str]) -> Result<Stock> {
         directory_for_postgres(dir)?;
-        let (data, port) = (dir.join("data"), free_port_pair()?);
+        let data = dir.join("data");
         let status = unprivileged(&pg_bin().join("pg_basebackup"))?
             .args(["-h", "127.0.0.1", "-U", "postgres", "-p", &from.to_string()])
             .args(["--checkpoint=fast", "--no-sync", "-D"])
@@ -101,10 +101,29 @@ impl Stock {
             .status()
             .context("run pg_basebackup")?;
         ensure!(status.success(), "pg_basebackup ended with {status}");
+        Stock::adopt(dir)
+    }
+
+    /// Starts a server on the data directory that is in `dir` already, on a port of its own.
+    ///
+    /// # Errors
+    /// When it does not start.
+    pub fn adopt(dir: &Path) -> Result<Stock> {
+        let (data, port) = (dir.join("data"), free_port_pair()?);
         let settings = format!("port = {port}\nunix_socket_directories = '{}'\n", dir.display());
         // What comes last counts.
         let mut file = File::options().append(true).open(data.join("postgresql.auto.conf"))?;
         file.write_all(settings.as_bytes())?;
+        Stock::serve(dir, port)
+    }
+
+    /// Stops the server of `dir` cleanly and starts it again.
+    ///
+    /// # Errors
+    /// When it does not start.
+    pub fn restart(self, dir: &Path) -> Result<Stock> {
+        let port = self.port;
+        drop(self);
         Stock::serve(dir, port)
     }
 

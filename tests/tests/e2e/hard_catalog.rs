@@ -232,6 +232,7 @@ fn unlogged_tables_are_empty_and_usable_after_any_end() -> Result<()> {
 
 fn everything_stopped(cluster: &mut Cluster) -> Result<Client> {
     cluster.down()?;
+    cluster.wipe("writer")?;
     cluster.resume()?;
     cluster.connect()
 }

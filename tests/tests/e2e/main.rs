@@ -1,5 +1,6 @@
 //! End-to-end tests: the real binary and real PostgreSQL. One module a subject; see `docs/testing.md`.
 
+mod backups;
 mod behind;
 mod clocks;
 mod commits;
@@ -32,7 +33,9 @@ mod members;
 mod nodes;
 mod refusals;
 mod replicas;
+mod restart;
 mod router;
+mod settings;
 mod slots;
 mod small_cache;
 mod supervision;

@@ -115,6 +115,7 @@ fn a_closed_volumes_copies_are_made_whole_though_four_disks_go_one_after_the_oth
         cluster.start(name)?;
         cluster.sixfold(&["node", "wait"])?;
     }
+    cluster.wipe("writer")?; // pages are to come from the rebuilt copies
     cluster.start("writer")?;
     promises.verify(&mut cluster.connect_when_ready()?)?;
     cluster.verify_volume().map(drop)

@@ -1,6 +1,7 @@
 //! Fills an empty volume: stock `initdb` in a scratch directory, imported as images.
 
 use std::fs;
+use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -17,10 +18,12 @@ use crate::bootstrap::import::import;
 use crate::bootstrap::open::Volume;
 use crate::catalog::Catalog;
 use crate::daemon::metrics::DriverMetrics;
+use crate::daemon::options::ComputeOptions;
 use crate::daemon::signals::check_stop;
 use crate::ingest::split::Router;
 use crate::ingest::state::Shared;
 use crate::ingest::xids::Xids;
+use crate::server::settings;
 
 /// A data directory that is removed when it is no longer needed.
 #[derive(Debug)]
@@ -34,6 +37,15 @@ impl Scratch {
     /// # Errors
     /// When it fails; its output is in the message.
     pub fn initdb(pg_bin: &Path, instance: &Path) -> anyhow::Result<Scratch> {
+        Scratch::initdb_with(pg_bin, instance, &ComputeOptions::default())
+    }
+
+    fn initdb_with(
+        pg_bin: &Path,
+        instance: &Path,
+        options: &ComputeOptions,
+    ) -> anyhow::Result<Scratch> {
+        let locale = options.initdb_arguments();
         let path = instance.join("initdb");
         if path.exists() {
             fs::remove_dir_all(&path)
@@ -44,7 +56,8 @@ impl Scratch {
         let output = Command::new(&program)
             .arg("-D")
             .arg(&scratch.path)
-            .args(["-U", "postgres", "-A", "trust", "-E", "UTF8", "--locale=C.UTF-8"])
+            .args(["-U", "postgres", "-A", "trust"])
+            .args(&locale)
             .args(["--no-sync", "--no-instructions"])
             .env_remove("LD_PRELOAD")
             .output()
@@ -57,6 +70,12 @@ impl Scratch {
                 String::from_utf8_lossy(&output.stderr).trim()
             );
         }
+        let path = scratch.path.join("postgresql.conf");
+        let note = || -> std::io::Result<()> {
+            let mut file = fs::OpenOptions::new().append(true).open(&path)?;
+            file.write_all(settings::initdb_line(&locale).as_bytes())
+        };
+        note().with_context(|| format!("cannot write {}", path.display()))?;
         Ok(scratch)
     }
 
@@ -69,7 +88,10 @@ impl Scratch {
 
 impl Drop for Scratch {
     fn drop(&mut self) {
-        if let Err(error) = fs::remove_dir_all(&self.path) {
+        // An initdb that fails removes it itself.
+        if let Err(error) = fs::remove_dir_all(&self.path)
+            && error.kind() != std::io::ErrorKind::NotFound
+        {
             tracing::warn!(%error, path = %self.path.display(), "cannot remove the scratch directory");
         }
     }
@@ -86,8 +108,22 @@ pub fn create_database(
     instance: &Path,
     metrics: &DriverMetrics,
 ) -> anyhow::Result<()> {
+    create_database_with(volume, pg_bin, instance, metrics, &ComputeOptions::default())
+}
+
+/// [`create_database`] with the locale and encoding of these options.
+///
+/// # Errors
+/// As [`create_database`].
+pub fn create_database_with(
+    volume: Volume,
+    pg_bin: &Path,
+    instance: &Path,
+    metrics: &DriverMetrics,
+    options: &ComputeOptions,
+) -> anyhow::Result<()> {
     tracing::info!("the volume is empty: creating a database");
-    let scratch = Scratch::initdb(pg_bin, instance)?;
+    let scratch = Scratch::initdb_with(pg_bin, instance, options)?;
     let (control, span, body) = last_checkpoint(scratch.path())?;
     let state = Bytes::from(redo::State::of_control_file(&control).encode());
     let groups: Vec<GroupId> = volume.opened.tails.iter().map(|setup| setup.group).collect();

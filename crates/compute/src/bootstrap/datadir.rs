@@ -2,7 +2,7 @@
 //! files that have their sizes and none of their blocks.
 //!
 //! - D7: the directory is a cache. It is removed and laid out afresh at every open, except when the
-//!   daemon re-attaches to a living server. A crash at any point leaves nothing that matters.
+//!   daemon re-attaches to a living server or restarts one that stopped cleanly. A crash at any point leaves nothing that matters.
 //! - D8: tablespaces lie below the instance's directory, wherever they were created: a volume must
 //!   open on any host.
 
@@ -18,10 +18,12 @@ use pgwal::slru;
 use seam::name::{DEFAULT_TABLESPACE, GLOBAL_TABLESPACE, TABLESPACE_DIRECTORY};
 use seam::{BLOCKS_PER_SEGMENT, Instance, SegmentName};
 
+use crate::bootstrap::restart;
 use crate::catalog::origins;
 use crate::catalog::{BLOCK_BYTES, Catalog, file};
 use crate::server::directories;
 use crate::server::files::{make_directory, open_for_writing, write_file};
+use crate::server::operator_files;
 
 /// Directories of every data directory.
 const DIRECTORIES: &[&str] = &[
@@ -88,12 +90,15 @@ impl Skeleton {
     /// When the file system refuses.
     pub fn begin(instance: &Path) -> anyhow::Result<Skeleton> {
         let pgdata = instance.join("pgdata");
+        restart::unmark(instance)?;
+        operator_files::take_out(instance)?;
         directories::move_aside(instance, &["pgdata", "tablespaces"])?;
         directories::make_afresh(instance, "tablespaces")?;
         directories::make_afresh(instance, "pgdata")?;
         for name in DIRECTORIES {
             make_directory(&pgdata.join(name))?;
         }
+        operator_files::put_back(instance)?;
         Ok(Skeleton { instance: instance.to_owned(), pgdata })
     }
 

@@ -24,7 +24,7 @@ pub struct Found {
     pub catalog: Catalog,
     /// The server's counters.
     pub state: redo::State,
-    /// The control file that it was made with.
+    /// The control file that it was made with, or a later one.
     pub template: ControlFile,
 }
 

@@ -19,6 +19,7 @@ use wire::Change;
 
 use crate::catalog::changes::{CATALOG, Draft};
 use crate::catalog::{Catalog, file};
+use crate::server::settings;
 
 /// Bytes of pages put by one record.
 const CHUNK_BYTES: usize = 1 << 20;
@@ -145,12 +146,15 @@ impl Import<'_> {
         let version = self.read("PG_VERSION")?;
         let control = self.read("global/pg_control")?;
         let auto = self.read("postgresql.auto.conf")?;
+        let made = self.read("postgresql.conf")?;
+        let initial = settings::of_initdb(&String::from_utf8_lossy(&made));
         let extent = self.catalog.extent_blocks().to_le_bytes().to_vec();
         let files = [
             (file::PG_VERSION, version),
             (file::CONTROL_TEMPLATE, control),
             (file::AUTO_CONF, auto),
             (file::GEOMETRY, extent.into()),
+            (file::INITIAL_SETTINGS, initial.into()),
         ];
         for (number, content) in files {
             self.catalog.put_file(&mut self.draft, number, content);

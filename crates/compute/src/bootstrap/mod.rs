@@ -1,7 +1,7 @@
 //! From a volume to a data directory that PostgreSQL starts on.
 //!
 //! Reading order: [`open`], [`progress`]; for an empty volume [`create`] and [`import`]; then [`timelines`], `rebuild`,
-//! [`checkpoint`], [`epoch_start`] and [`datadir`].
+//! [`checkpoint`], [`epoch_start`], [`datadir`] and [`statistics`]; after a clean stop, [`restart`].
 
 pub mod checkpoint;
 pub mod create;
@@ -11,4 +11,6 @@ pub mod import;
 pub mod open;
 pub mod progress;
 pub(crate) mod rebuild;
+pub mod restart;
+pub mod statistics;
 pub mod timelines;

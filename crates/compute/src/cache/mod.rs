@@ -5,11 +5,12 @@
 //! present), [`server`] (requests from PostgreSQL's processes), [`source`] and [`storage`] (pages
 //! from storage nodes), [`resident`] (what is there, and what goes next), [`evict`] (present to
 //! absent), [`page`] (what eviction looks at in a page), [`writer`] (what a writer's cache knows of its
-//! volume), [`start`] (all of it together).
+//! volume), [`start`] (all of it together), [`init_forks`] (before a promotion).
 
 pub mod claimants;
 pub mod evict;
 pub mod fill;
+pub mod init_forks;
 pub mod local;
 pub mod page;
 pub mod resident;

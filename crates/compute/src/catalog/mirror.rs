@@ -35,6 +35,10 @@ pub mod file {
     pub const GEOMETRY: u32 = 4;
     /// Progress of subscriptions: see [`crate::catalog::origins`].
     pub const ORIGINS: u32 = 5;
+    /// The settings that initdb chose. Volumes of version 0.1.0 have none.
+    pub const INITIAL_SETTINGS: u32 = 6;
+    /// Row counts for autovacuum, as `seam::vacuum` encodes them.
+    pub const VACUUM_COUNTS: std::ops::Range<u32> = 0x1000..0x1400;
 }
 
 /// An entry that does not decode: the volume was written by something else, or is damaged.

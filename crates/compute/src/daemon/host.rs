@@ -11,15 +11,16 @@ use wire::Speaker;
 
 use crate::daemon::config::ComputeConfig;
 use crate::daemon::metrics::DriverMetrics;
-use crate::daemon::signals::asked_to_reload;
-use crate::server::files::write_file;
-use crate::server::process::{Server, ServerConfig};
+use crate::daemon::options::ComputeOptions;
+use crate::server::process::ServerConfig;
 use crate::server::settings;
 
 /// What every part of the daemon on this host has in common.
 pub struct Host<'a> {
     /// The daemon's configuration.
     pub config: &'a ComputeConfig,
+    /// Its further options.
+    pub options: &'a ComputeOptions,
     /// How to start and reach PostgreSQL.
     pub server: ServerConfig,
     /// Where the instance's files are.
@@ -54,21 +55,6 @@ impl Host<'_> {
         };
         let given = self.config.hba.as_ref().map_or_else(|| Ok(settings::HBA.to_owned()), read)?;
         Ok(format!("{}{given}", settings::HBA_OWN))
-    }
-
-    /// Has the server take up what has changed in the operator's files, if somebody asked for that (SIGHUP).
-    pub fn reload_if_asked(&self, server: &Server) {
-        if !asked_to_reload() {
-            return;
-        }
-        let file = self.server.pgdata().join("pg_hba.conf");
-        let new = self.authentication().and_then(|text| write_file(&file, text.as_bytes()));
-        match new.and_then(|()| server.reload()) {
-            Ok(()) => tracing::info!("reloading PostgreSQL's configuration"),
-            Err(error) => {
-                tracing::error!(error = format!("{error:#}"), "configuration not reloaded")
-            }
-        }
     }
 
     /// How this instance introduces itself to the control plane.

@@ -1,7 +1,9 @@
 //! What the writer and replica roles share: configuration, metrics, signals, and the choice of role.
 
 pub mod config;
+pub mod config_files;
 pub mod host;
 pub mod metrics;
+pub mod options;
 pub mod role;
 pub mod signals;

@@ -21,6 +21,9 @@ const WAIT_MS: u64 = 500;
 const BREATH: Duration = Duration::from_millis(50);
 const EXPLAIN: Duration = Duration::from_secs(5);
 
+/// The state in [`End::Free`] of an instance that has the volume and is to open it again, with a new server.
+pub const REOPENING: &str = "opening";
+
 /// What an instance does.
 #[derive(Debug)]
 pub enum Duty {

@@ -1,9 +1,10 @@
 //! From PostgreSQL's WAL to the volume's records.
 //!
-//! Reading order: [`wal_tail`], [`split`], [`xids`], [`payload`], [`state`].
+//! Reading order: [`wal_tail`], [`split`], [`xids`], [`vacuum_counts`], [`payload`], [`state`].
 
 pub mod payload;
 pub mod split;
 pub mod state;
+pub mod vacuum_counts;
 pub mod wal_tail;
 pub mod xids;

@@ -50,6 +50,8 @@ pub struct Riders {
     waiting: VecDeque<Rider>,
     /// How many ever came.
     came: u64,
+    /// A small file that does not wait for a carrier.
+    early: Option<(u32, Bytes)>,
 }
 
 impl Riders {
@@ -71,6 +73,17 @@ impl Riders {
     /// Those that have not left will not be carried.
     pub fn withdraw(&mut self) {
         self.waiting.clear();
+    }
+
+    /// Stores a small file with the next record of any kind, before every rider.
+    pub fn add_early_file(&mut self, number: u32, content: Bytes) {
+        self.early = Some((number, content));
+    }
+
+    pub(crate) fn put_early_file(&mut self, catalog: &mut Catalog, draft: &mut Draft) {
+        if let Some((number, content)) = self.early.take() {
+            catalog.put_file(draft, number, content);
+        }
     }
 
     /// A carrier takes its load.

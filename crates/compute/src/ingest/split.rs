@@ -23,6 +23,7 @@ use crate::catalog::changes::{CATALOG, Draft};
 use crate::catalog::origins;
 use crate::catalog::{Catalog, file};
 use crate::ingest::payload::{Riders, is_carrier};
+use crate::ingest::vacuum_counts::VacuumCounts;
 use crate::ingest::xids::Xids;
 
 /// What the log has shown that matters to free space maps.
@@ -73,6 +74,8 @@ pub struct Router {
     pub riders: Riders,
     /// What concerns free space maps.
     pub signs: Signs,
+    /// Changed rows per table.
+    pub vacuum_counts: VacuumCounts,
 }
 
 impl Router {
@@ -80,7 +83,8 @@ impl Router {
     #[must_use]
     pub fn new(catalog: Catalog, xids: Xids, commit_timestamps: bool) -> Router {
         let (riders, signs) = (Riders::default(), Signs::default());
-        Router { catalog, xids, commit_timestamps, riders, signs }
+        let vacuum_counts = VacuumCounts::of(&catalog);
+        Router { catalog, xids, commit_timestamps, riders, signs, vacuum_counts }
     }
 
     /// Splits one record. Records come in log order.
@@ -102,6 +106,8 @@ impl Router {
         if effects.checkpoint == Some(CheckpointKind::Shutdown) {
             self.catalog.void_copies(&mut draft); // every process of before has ended
         }
+        self.vacuum_counts.note(record, &effects, &mut self.catalog, &mut draft);
+        self.riders.put_early_file(&mut self.catalog, &mut draft);
         if is_carrier(record) {
             self.riders.board(&mut self.catalog, &mut draft);
         }

@@ -6,7 +6,7 @@
 //!
 //! Reading order: [`mod@run`] (its life), [`origin`] (what the writer says of itself), [`view`] (pages as of
 //! the replay), [`log`] (when a block may go), [`archive`] (files of the log from the volume), [`requests`]
-//! (what the server asks), [`heartbeat`], [`lag`] (how far behind it is), [`promote`] (it becomes the writer).
+//! (what the server asks), [`heartbeat`], [`settings`], [`lag`] (how far behind it is), [`promote`] (it becomes the writer).
 
 pub mod archive;
 pub mod heartbeat;
@@ -16,6 +16,7 @@ pub mod origin;
 pub mod promote;
 pub mod requests;
 pub mod run;
+pub mod settings;
 pub mod view;
 
 #[doc(hidden)]

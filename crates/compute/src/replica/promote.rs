@@ -21,7 +21,8 @@ use crate::bootstrap::datadir::Skeleton;
 use crate::bootstrap::epoch_start::{Beginning, Found};
 use crate::bootstrap::open::{Volume, open_volume};
 use crate::bootstrap::progress::Opening;
-use crate::cache::Cache;
+use crate::bootstrap::statistics;
+use crate::cache::{Cache, init_forks};
 use crate::catalog::read::PageReader;
 use crate::daemon::host::Host;
 use crate::daemon::role::{self, End};
@@ -31,10 +32,10 @@ use crate::replica::archive::Archive;
 use crate::replica::heartbeat::{Beating, Pulse};
 use crate::replica::log::ReplicaLog;
 use crate::replica::run::leave_primary;
+use crate::replica::settings::StandbySettings;
 use crate::server::attachment::Attachment;
 use crate::server::files::write_file;
 use crate::server::process::{Server, ask};
-use crate::server::settings;
 use crate::slots;
 use crate::writer::serve::Serving;
 use crate::writer::threads::{Threads, Writing};
@@ -58,7 +59,14 @@ pub(super) struct Standby {
     pub log: Arc<ReplicaLog>,
     /// Its files of the log.
     pub archive: Arc<Archive>,
+    /// Its settings.
+    pub settings: StandbySettings,
 }
+
+/// The standby runs with more of this setting than a writer is to have (D47).
+#[derive(Debug, thiserror::Error)]
+#[error("{0} was lowered: PostgreSQL is restarted instead of promoted")]
+struct Lowered(String);
 
 /// Where the server goes on as a writer.
 struct Start {
@@ -66,8 +74,12 @@ struct Start {
     tail: WalTail,
     /// History files of the timelines before its own.
     histories: Vec<(String, String)>,
+    /// A writer's `postgresql.conf`.
+    configuration: String,
     /// `postgresql.auto.conf` as the volume has it.
     settings: String,
+    /// Row counts for autovacuum.
+    counts: Vec<seam::vacuum::Entry>,
     /// End of the epoch's first record.
     end: Lsn,
     /// The next transaction, and whether commits are stamped.
@@ -134,6 +146,10 @@ pub(super) fn go_on(
         Err(error) => {
             server.finish(board);
             check_stop()?;
+            if error.is::<Lowered>() {
+                tracing::info!("{error}");
+                return Ok(End::Free { state: role::REOPENING, epoch });
+            }
             let error = format!("{error:#}");
             tracing::warn!(error, "cannot promote the running PostgreSQL; discarding it");
             Ok(End::Free { state: "idle", epoch })
@@ -156,13 +172,21 @@ fn replay(
     let whole = Found::whole(&volume, &catalog, state)?;
     let (state, template) = whole.context("the volume holds no complete database")?;
     opening.done_with("catalog");
-    let settings = settings::of_volume(&catalog, host.config.ignore_alter_system);
+    let (configuration, settings) =
+        (host.configuration(&catalog)?, host.auto_configuration(&catalog));
+    // Only a shutdown checkpoint is its own redo point.
+    let stopped_cleanly = state.checkpoint.redo == volume.opened.vdl.start;
+    if stopped_cleanly && let Some(name) = standby.settings.lowered(host, &settings) {
+        return Err(Lowered(name).into());
+    }
     let beginning = Beginning::of(Found { volume, catalog, state, template })?;
     let start = Start {
         attachment: beginning.attachment(),
         tail: beginning.tail(&host.server.pgdata()),
         histories: beginning.point.histories.clone(),
+        configuration,
         settings,
+        counts: beginning.router.vacuum_counts.entries(),
         end: beginning.point.checkpoint.span.end,
         next: (beginning.point.next_xid, beginning.point.commit_timestamps),
     };
@@ -233,9 +257,10 @@ fn take_over(
     for (name, text) in &start.histories {
         write_file(&pgdata.join("pg_wal").join(name), text.as_bytes())?;
     }
-    let configuration = settings::configuration(&host.config.settings)?;
-    write_file(&pgdata.join("postgresql.conf"), configuration.as_bytes())?;
-    write_file(&pgdata.join("postgresql.auto.conf"), start.settings.as_bytes())?;
+    host.write_configuration(&start.configuration)?;
+    host.write_server_file("postgresql.auto.conf", &start.settings)?;
+    statistics::hand_over(&host.instance, &start.counts)?;
+    init_forks::drop_blank_blocks(&host.instance, board).context("cannot read the init forks")?;
     server.reload()?;
     board.take_over();
     let attachment = start.attachment;

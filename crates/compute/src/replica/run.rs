@@ -29,11 +29,11 @@ use crate::replica::log::ReplicaLog;
 use crate::replica::origin::{self, Origin};
 use crate::replica::promote::{self, Standby};
 use crate::replica::requests::ReplicaOffice;
+use crate::replica::settings::StandbySettings;
 use crate::replica::view::{ReplicaView, Whereabouts};
 use crate::server::directories;
 use crate::server::files::write_file;
 use crate::server::process::{Server, ask};
-use crate::server::settings;
 
 /// Bytes that a replica writes until it is ready.
 const ROOM_TO_ATTACH: u64 = 40 << 20;
@@ -47,8 +47,8 @@ const ASK_AGAIN: Duration = Duration::from_secs(1);
 const STOP_LIMIT: Duration = Duration::from_secs(30);
 /// A server that starts and hears of no writer for so long is given up.
 const STARTS_ALONE: Duration = Duration::from_secs(10);
-/// Where the server finds its writer: alone in a file, to be replaced.
-const PRIMARY: &str = "primary.conf";
+/// Where the server finds its writer: alone in a file, to be replaced, which base backups leave out.
+const PRIMARY: &str = "pg_stat_tmp/primary.conf";
 
 /// How a replica's server is done with.
 enum Outcome {
@@ -131,7 +131,9 @@ fn attach(
     pulse.follow(Following { log: Arc::clone(&log), whereabouts: Arc::clone(&whereabouts) });
     beating.hurry();
     let catalog = catalog(host, &volume, &whereabouts, &laid)?;
-    lay_out(host, &laid, &catalog, &origin, &relay)?;
+    let storage = (Arc::clone(&whereabouts), party.clone());
+    let settings = StandbySettings::follow(host, &catalog, &origin.least, storage)?;
+    lay_out(host, &laid, &catalog, &origin, &settings, &relay)?;
     let archive = Arc::new(Archive {
         whereabouts: Arc::clone(&whereabouts),
         party: party.clone(),
@@ -163,7 +165,8 @@ fn attach(
     pulse.set(|beat| beat.state = "starting".to_owned());
     let mut server = Server::start(&host.server, InstanceRole::Replica)?;
     pulse.set(|beat| beat.pid = Some(server.pid()));
-    let watch = Watch { host, pulse, cache: &cache, archive: &archive, log: &log };
+    let watch =
+        Watch { host, pulse, cache: &cache, archive: &archive, log: &log, settings: &settings };
     let end = watch.serve(&mut server, &relay, || {
         tracing::info!("attached in {} ms", begun.elapsed().as_millis());
         beating.hurry();
@@ -171,7 +174,7 @@ fn attach(
     });
     match end {
         Ok(Outcome::Opened(volume, opening)) => {
-            let standby = Standby { server, cache, board, log, archive };
+            let standby = Standby { server, cache, board, log, archive, settings };
             let end = promote::go_on(host, standby, (pulse, beating), *volume, opening)?;
             return Ok(Outcome::Over(end));
         }
@@ -224,15 +227,10 @@ fn lay_out(
     laid: &Skeleton,
     catalog: &Catalog,
     origin: &Origin,
+    settings: &StandbySettings,
     relay: &str,
 ) -> anyhow::Result<()> {
-    let auto = settings::of_volume(catalog, host.config.ignore_alter_system);
-    let mut configuration = settings::configuration(&host.config.settings)?;
-    // The last file read has the last word.
-    let raised = settings::raised(&[&configuration, &auto], &origin.least);
-    let auto = format!("{auto}{raised}{}", settings::LAST_WORD_OF_STANDBY);
-    configuration += &settings::for_subscriptions(catalog, &configuration);
-    configuration += &settings::of_standby(PRIMARY);
+    let (configuration, auto) = settings.files(PRIMARY);
     let contents = Contents {
         control: origin.standby().encode(),
         wal: Vec::new(),
@@ -243,7 +241,8 @@ fn lay_out(
         signal: "standby.signal",
     };
     write_primary(&host.server.pgdata(), host.config.name.as_str(), relay)?;
-    laid.finish(catalog, &contents, &mut laid_out_absent(&host.instance))
+    laid.finish(catalog, &contents, &mut laid_out_absent(&host.instance))?;
+    host.prepare_start(catalog)
 }
 
 /// Has the server listen to nobody once it reads its settings again, and look for log in the volume at once.
@@ -268,6 +267,7 @@ struct Watch<'a> {
     cache: &'a Cache,
     archive: &'a Archive,
     log: &'a ReplicaLog,
+    settings: &'a StandbySettings,
 }
 
 impl Watch<'_> {
@@ -359,6 +359,7 @@ impl Watch<'_> {
     fn look(&self, server: &Server, writer: &mut Followed) -> anyhow::Result<Option<String>> {
         self.host.metrics.show(self.cache.stats());
         self.host.reload_if_asked(server);
+        self.settings.refresh(self.host, server)?;
         if let Some(now) = self.pulse.writer().filter(|now| now.state == "ready") {
             if now.relay != writer.relay {
                 tracing::info!(relay = now.relay, "following a new writer");

@@ -17,6 +17,7 @@ use env::{RealDisk, room};
 use rustix::fs::{IFlags, ioctl_getflags, ioctl_setflags};
 
 use crate::server::files::make_directory;
+use crate::server::operator_files;
 
 /// Where old directories wait, and new ones are begun.
 const ASIDE: &str = "old";
@@ -91,6 +92,9 @@ pub fn sweep_later(instance: &Path) -> io::Result<()> {
 /// When there is too little room even so, or the file system refuses.
 pub fn make_room(instance: &Path, needed: u64) -> anyhow::Result<()> {
     let is_enough = room::free(&RealDisk, instance)? >= needed;
+    if !is_enough {
+        operator_files::take_out(instance)?;
+    }
     for name in [ASIDE, "pgdata", "tablespaces", "shm/maps"].iter().filter(|_| !is_enough) {
         let path = instance.join(name);
         match fs::remove_dir_all(&path) {

@@ -33,3 +33,22 @@ pub fn write_file(path: &Path, content: &[u8]) -> anyhow::Result<()> {
         .and_then(|mut file| file.set_len(0).and_then(|()| file.write_all(content)))
         .with_context(|| format!("cannot write {}", path.display()))
 }
+
+/// Writes a whole file under another name and renames it: readers see the old content or the new.
+///
+/// # Errors
+/// When the file system refuses.
+pub fn replace_file(path: &Path, content: &[u8]) -> anyhow::Result<()> {
+    let mut draft = path.as_os_str().to_owned();
+    draft.push(".new");
+    let replace = || {
+        match fs::remove_file(&draft) {
+            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
+            _ => {}
+        }
+        let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&draft)?;
+        file.write_all(content)?;
+        fs::rename(&draft, path)
+    };
+    replace().with_context(|| format!("cannot write {}", path.display()))
+}

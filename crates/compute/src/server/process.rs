@@ -23,6 +23,7 @@ use seam::SharedBoard;
 
 use super::preload;
 use crate::server::files::make_directory;
+use crate::server::reset;
 use crate::server::settings::owned;
 use crate::server::worker::Worker;
 
@@ -122,6 +123,8 @@ pub struct Server {
     role: InstanceRole,
     processes: Processes,
     child: Option<Child>,
+    /// Length of the log when it was started.
+    log_from: u64,
 }
 
 /// A server's processes.
@@ -182,6 +185,7 @@ impl Server {
             .append(true)
             .open(&path)
             .with_context(|| format!("cannot open the server's log {}", path.display()))?;
+        let log_from = log.metadata()?.len();
         let mut command = Command::new(&program);
         command.arg("-D").arg(config.pgdata());
         command.arg("-p").arg(config.port.to_string());
@@ -203,7 +207,7 @@ impl Server {
         let child =
             command.spawn().with_context(|| format!("cannot start {}", program.display()))?;
         let processes = Processes::of(Pid::from_child(&child))?;
-        Ok(Server { config: config.clone(), role, processes, child: Some(child) })
+        Ok(Server { config: config.clone(), role, processes, child: Some(child), log_from })
     }
 
     /// The server that already runs on the data directory, if one does. Only one that writes is ever gone on with.
@@ -226,7 +230,7 @@ impl Server {
             return Ok(None);
         }
         let (processes, role) = (Processes::of(pid)?, InstanceRole::Writer);
-        Ok(Some(Server { config: config.clone(), role, processes, child: None }))
+        Ok(Some(Server { config: config.clone(), role, processes, child: None, log_from: 0 }))
     }
 
     /// The postmaster's process id.
@@ -314,6 +318,17 @@ impl Server {
         }
     }
 
+    /// The error for a server that ended while starting.
+    fn failed_start(&mut self) -> anyhow::Error {
+        let (how, log) = (self.verdict(), self.config.log());
+        let said = tail(&log, self.log_from);
+        let advice = reset::advice(&self.config.instance, &said);
+        anyhow::anyhow!(
+            "PostgreSQL ended while starting ({how}); the end of {}:\n{said}{advice}",
+            log.display()
+        )
+    }
+
     /// Waits until the server takes connections and, if it writes, is out of recovery. `tick` is called between
     /// attempts and may end the wait with an error.
     ///
@@ -345,13 +360,7 @@ impl Server {
                 }
             }
             if self.ended_within(LOOK_EVERY) {
-                bail!(
-                    "PostgreSQL ended while starting ({}; if a setting of ALTER SYSTEM is the reason, start \
-                     once with --ignore-alter-system); the end of {}:\n{}",
-                    self.verdict(),
-                    self.config.log().display(),
-                    tail(&self.config.log())
-                );
+                return Err(self.failed_start());
             }
             if begun.elapsed() > limit {
                 bail!("PostgreSQL is not ready after {limit:?}: {last}");
@@ -396,10 +405,11 @@ pub fn ask<T: Send + 'static>(
     }
 }
 
-/// The last lines of a log.
-fn tail(path: &Path) -> String {
+/// The last lines of a log, from this byte on.
+fn tail(path: &Path, from: u64) -> String {
     let text = fs::read(path).unwrap_or_default();
-    let text = String::from_utf8_lossy(&text);
+    let text = text.get(usize::try_from(from).unwrap_or(0)..).unwrap_or_default();
+    let text = String::from_utf8_lossy(text);
     let lines: Vec<_> = text.lines().collect();
     let from = lines.len().saturating_sub(15);
     lines.get(from..).unwrap_or_default().join("\n")

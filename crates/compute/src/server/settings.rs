@@ -8,7 +8,6 @@
 use std::fmt::Write as _;
 use std::sync::OnceLock;
 
-use bytes::Bytes;
 use registry::InstanceRole;
 
 use crate::catalog::origins;
@@ -53,7 +52,6 @@ const SPARE_SLOTS: u64 = 10;
 /// Settings that the user may override.
 const DEFAULTS: &[(&str, &str)] = &[
     ("wal_level", "replica"),
-    ("full_page_writes", "off"),
     ("wal_recycle", "on"),
     // No opening replays anything; but free space maps are as stale as the last checkpoint (D22).
     ("checkpoint_timeout", "5min"),
@@ -72,6 +70,14 @@ const DEFAULTS: &[(&str, &str)] = &[
     ("lc_messages", "'C.UTF-8'"),
     ("dynamic_shared_memory_type", "posix"),
 ];
+
+/// Defaults that are safe over a volume only. They are in a directory that base backups leave out.
+pub const NOT_BACKED_UP: &str = "full_page_writes = off\n";
+/// Their file, below the data directory.
+pub const NOT_BACKED_UP_FILE: &str = "pg_stat_tmp/sixfold.conf";
+
+/// Settings of initdb's for which [`DEFAULTS`] have another value on purpose.
+const NOT_FROM_INITDB: &[&str] = &["max_wal_size"];
 
 /// A user setting that cannot be granted.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -140,11 +146,19 @@ pub fn check(name: &str, value: &str) -> Result<(), Refused> {
     }
 }
 
-/// Content of `postgresql.conf`.
+/// Content of `postgresql.conf` for a volume that has no settings of initdb's.
 ///
 /// # Errors
 /// When a user setting is refused.
 pub fn configuration(user: &[(String, String)]) -> Result<String, Refused> {
+    configuration_over("", user)
+}
+
+/// Content of `postgresql.conf`: the defaults, then `initial` (see [`of_initdb`]), then the user's.
+///
+/// # Errors
+/// When a user setting is refused.
+pub fn configuration_over(initial: &str, user: &[(String, String)]) -> Result<String, Refused> {
     for (name, value) in user {
         check(name, value)?;
     }
@@ -154,6 +168,9 @@ pub fn configuration(user: &[(String, String)]) -> Result<String, Refused> {
     for (name, value) in DEFAULTS {
         writeln!(text, "{name} = {value}").expect("writing to a String does not fail");
     }
+    writeln!(text, "include_if_exists '{NOT_BACKED_UP_FILE}'")
+        .expect("writing to a String does not fail");
+    text += initial;
     for (name, value) in user {
         writeln!(text, "{name} = {}", quoted(value)).expect("writing to a String does not fail");
     }
@@ -163,14 +180,19 @@ pub fn configuration(user: &[(String, String)]) -> Result<String, Refused> {
 /// `postgresql.auto.conf` as the volume has it, without what would break a promise (D6); nothing of it if that is ignored.
 #[must_use]
 pub fn of_volume(catalog: &Catalog, ignored: bool) -> String {
+    of_stored(catalog.file(file::AUTO_CONF).map_or(&[], |file| file), ignored)
+}
+
+/// The same from that file's bytes.
+#[must_use]
+pub fn of_stored(kept: &[u8], ignored: bool) -> String {
     /// What was ignored first: what ALTER SYSTEM sets after that counts.
-    static IGNORED: OnceLock<Bytes> = OnceLock::new();
-    let kept = catalog.file(file::AUTO_CONF).cloned().unwrap_or_default();
-    if ignored && *IGNORED.get_or_init(|| kept.clone()) == kept {
+    static IGNORED: OnceLock<Vec<u8>> = OnceLock::new();
+    if ignored && *IGNORED.get_or_init(|| kept.to_vec()) == kept {
         tracing::warn!("ignoring ALTER SYSTEM settings (--ignore-alter-system)");
         return String::new();
     }
-    let (accepted, refused) = accepted_auto_conf(&String::from_utf8_lossy(&kept));
+    let (accepted, refused) = accepted_auto_conf(&String::from_utf8_lossy(kept));
     for reason in refused {
         tracing::warn!(%reason, "dropped from postgresql.auto.conf");
     }
@@ -181,7 +203,7 @@ pub fn of_volume(catalog: &Catalog, ignored: bool) -> String {
 #[must_use]
 pub fn of_standby(primary: &str) -> String {
     // A writer that is back, or is another, is followed at once.
-    format!("wal_retrieve_retry_interval = 200ms\ninclude '{primary}'\n")
+    format!("wal_retrieve_retry_interval = 200ms\ninclude_if_exists '{primary}'\n")
 }
 
 /// Ends a standby's last file of settings. After a crash its replay would begin before what was read already: the
@@ -191,11 +213,8 @@ pub const LAST_WORD_OF_STANDBY: &str = "restart_after_crash = off\n";
 /// Lines that raise settings to what a standby needs at least, where these files say less.
 #[must_use]
 pub fn raised(files: &[&str], least: &[(String, u64)]) -> String {
-    let lines = || files.iter().flat_map(|file| file.lines()).filter_map(|l| l.split_once('='));
     least.iter().fold(String::new(), |mut text, (name, least)| {
-        let given = lines().filter(|(given, _)| given.trim().eq_ignore_ascii_case(name));
-        let given =
-            given.filter_map(|(_, value)| value.trim().trim_matches('\'').parse().ok()).max();
+        let given = value_of(files, name).and_then(|value| value.parse().ok());
         let value = given.unwrap_or(0).max(*least);
         writeln!(text, "{name} = {value}").expect("writing to a String does not fail");
         text
@@ -208,6 +227,42 @@ pub fn for_subscriptions(catalog: &Catalog, configuration: &str) -> String {
     let count = catalog.file(file::ORIGINS).map_or(0, |file| origins::count(file));
     let needed = (count > 0).then(|| ("max_replication_slots".to_owned(), count + SPARE_SLOTS));
     raised(&[configuration], needed.as_slice())
+}
+
+/// Name and value of a line that the daemon or `ALTER SYSTEM` has written; the value without its outer quotes.
+#[must_use]
+pub fn assignment(line: &str) -> Option<(&str, &str)> {
+    let (name, value) = line.split_once('=')?;
+    let (name, value) = (name.trim(), value.trim());
+    let inner = value.strip_prefix('\'').and_then(|value| value.strip_suffix('\''));
+    (!name.is_empty() && !name.starts_with('#')).then_some((name, inner.unwrap_or(value)))
+}
+
+/// A setting's value in these files. The last line counts, as it does for PostgreSQL.
+#[must_use]
+pub fn value_of<'a>(files: &[&'a str], name: &str) -> Option<&'a str> {
+    let mut settings = files.iter().flat_map(|file| file.lines()).filter_map(assignment);
+    settings.rfind(|(given, _)| given.eq_ignore_ascii_case(name)).map(|(_, value)| value)
+}
+
+/// What a new volume keeps of the `postgresql.conf` that initdb has made: its settings, and [`initdb_line`].
+#[must_use]
+pub fn of_initdb(made: &str) -> String {
+    let is_kept = |line: &&str| {
+        line.starts_with(INITDB_LINE)
+            || assignment(line).is_some_and(|(name, _)| !NOT_FROM_INITDB.contains(&name))
+    };
+    // A tab begins the comment after a setting.
+    let lines = made.lines().filter_map(|line| line.split('\t').next());
+    lines.filter(is_kept).flat_map(|line| [line, "\n"]).collect()
+}
+
+const INITDB_LINE: &str = "# created by initdb ";
+
+/// A comment that records how a volume was created.
+#[must_use]
+pub fn initdb_line(arguments: &[String]) -> String {
+    format!("{INITDB_LINE}{}\n", arguments.join(" ").replace(char::is_control, " "))
 }
 
 /// A value as the configuration file wants it.
@@ -291,10 +346,33 @@ mod tests {
 
     #[test]
     fn a_standby_has_at_least_what_its_writer_has() {
-        let files = ["max_connections = '300'\nwork_mem = 9\n", "Max_Connections = 200\n"];
+        let files = ["max_connections = '400'\nwork_mem = 9\n", "Max_Connections = 300\n"];
         let least = [("max_connections".to_owned(), 100), ("max_worker_processes".to_owned(), 8)];
         let text = raised(&files, &least);
         assert_eq!(text, "max_connections = 300\nmax_worker_processes = 8\n");
+    }
+
+    #[test]
+    fn initdbs_choices_come_between_the_defaults_and_the_users() {
+        let made = "# x = 1\nmax_wal_size = 1GB\ntimezone = 'Asia/Tokyo'\t# zone\n\t\t# a = b\nlc_time = 'C'\n";
+        let initial = of_initdb(made);
+        assert_eq!(initial, "timezone = 'Asia/Tokyo'\nlc_time = 'C'\n");
+        let text = configuration_over(&initial, &[("lc_time".into(), "POSIX".into())]).expect("ok");
+        let value = |name| value_of(&[&text], name);
+        let values = ["timezone", "lc_time", "max_wal_size"].map(value);
+        assert_eq!(values, ["Asia/Tokyo", "POSIX", "2GB"].map(Some));
+    }
+
+    #[test]
+    fn any_line_is_an_assignment_of_its_own_text_or_none() {
+        let alphabet = ['=', '#', '\'', ' ', '\t', 'a', 'é', '\\'];
+        for seed in 0..alphabet.len().pow(5) {
+            let pick = |at: u32| alphabet[seed / alphabet.len().pow(at) % alphabet.len()];
+            let line: String = (0..5).map(pick).collect();
+            if let Some((name, value)) = assignment(&line) {
+                assert!(!name.is_empty() && line.contains(name) && line.contains(value), "{line}");
+            }
+        }
     }
 
     #[test]

@@ -10,16 +10,20 @@ use types::Timeline;
 use volume::patiently;
 
 use crate::bootstrap::progress::Opening;
+use crate::bootstrap::restart;
 use crate::daemon::host::Host;
 use crate::daemon::role::End;
 use crate::daemon::signals::{self, check_stop};
 use crate::server::attachment::Attachment;
 use crate::server::directories;
 use crate::server::process::{Server, ask};
+use crate::server::reset;
 use crate::writer::threads::Threads;
 
 /// Longest time from PostgreSQL's start to its readiness.
 const READY_LIMIT: Duration = Duration::from_secs(120);
+/// How long a starting server is spared by a request to stop, so that it can shut down cleanly.
+const START_GRACE: Duration = Duration::from_secs(5);
 /// Longest orderly shutdown.
 const STOP_LIMIT: Duration = Duration::from_secs(60);
 /// How long transactions may go on when another instance is to write.
@@ -50,7 +54,15 @@ impl Serving {
         if !self.server.ended_within(Duration::ZERO) {
             self.server.finish(self.threads.board);
         }
+        let board = self.threads.board;
         let ended = self.threads.finish();
+        // Not for a successor's sake, which waits for this.
+        if !matches!(outcome, Ok(End::Free { state: "retired", .. }))
+            && let Err(error) = restart::mark(&host.config.dir, &self.attachment, board)
+        {
+            let error = format!("{error:#}");
+            tracing::warn!(error, "the next start will not reuse the data directory");
+        }
         ended.and(outcome) // the driver's own reason first, if it had one
     }
 
@@ -132,12 +144,16 @@ impl Serving {
     /// Waits until the server takes writes, and has the control plane know.
     fn declare(&mut self, host: &Host<'_>, mut opening: Opening) -> anyhow::Result<()> {
         let (pgdata, attachment, threads) = (host.server.pgdata(), self.attachment, &self.threads);
+        let begun = Instant::now();
         self.server.wait_ready(READY_LIMIT, &mut |_| {
             threads.check()?;
-            check_stop()?;
+            if begun.elapsed() > START_GRACE {
+                check_stop()?;
+            }
             check_timeline(&pgdata, attachment.timeline)
         })?;
         opening.done_with("postgres");
+        reset::finish(&host.config.dir)?;
         let ready = WriterReady { epoch: attachment.epoch.0, timeline: attachment.timeline.0 };
         let give_up = || signals::asked_to_stop() || threads.check().is_err();
         patiently("declare the writer ready", &give_up, || {

@@ -18,12 +18,14 @@ use crate::auxiliary::message::Carrier;
 use crate::auxiliary::requests::Office;
 use crate::bootstrap::open::Volume;
 use crate::cache::{Cache, CacheConfig, Limits, VolumeView, WriterLog};
+use crate::catalog::file;
 use crate::daemon::host::Host;
 use crate::ingest::split::Router;
 use crate::ingest::state::Shared;
 use crate::ingest::wal_tail::WalTail;
 use crate::server::attachment::Attachment;
 use crate::server::health::Vitals;
+use crate::server::reset;
 use crate::slots::Slots;
 use crate::writer::maintenance::{Account, Fenced, Notes, Tender};
 use crate::writer::ship::Shipper;
@@ -50,10 +52,15 @@ impl Writing {
     pub fn begin(
         host: &Host<'_>,
         volume: Volume,
-        router: Router,
+        mut router: Router,
         first: Option<protocol::Record>,
         has_run: bool,
     ) -> Writing {
+        let stored = router.catalog.file(file::AUTO_CONF);
+        if let Some(kept) = stored.and_then(|stored| reset::applied(&host.config.dir, stored)) {
+            tracing::warn!("resetting settings of ALTER SYSTEM, as `sixfold settings reset` asked");
+            router.riders.add_early_file(file::AUTO_CONF, kept.into());
+        }
         let party = host.party(&volume.info);
         let (positions, addresses) = (volume.positions(), volume.addresses());
         let epoch = Epoch(volume.info.epoch);

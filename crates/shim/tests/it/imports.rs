@@ -10,10 +10,7 @@ use crate::common;
 
 /// Calls on files that the library leaves alone.
 const HARMLESS: &[(&str, &[&str])] = &[
-    (
-        "sizes and times of local files are the real ones",
-        &["stat", "lstat", "fstat", "access", "utime"],
-    ),
+    ("sizes and times of local files are the real ones", &["stat", "fstat", "access", "utime"]),
     ("moves the offset only; read and write ask the kernel for it", &["lseek"]),
     (
         "directories hold no blocks and no log",

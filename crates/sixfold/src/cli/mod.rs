@@ -19,6 +19,7 @@ use crate::commands::node::args::NodeArgs;
 use crate::commands::replica::args::ReplicaCommand;
 use crate::commands::router::args::RouterArgs;
 use crate::commands::segment::args::SegmentCommand;
+use crate::commands::settings::args::SettingsCommand;
 use crate::commands::status::args::StatusArgs;
 use crate::commands::verify_redo::args::VerifyRedoArgs;
 use crate::commands::verify_volume::args::VerifyVolumeArgs;
@@ -72,6 +73,9 @@ pub(crate) enum Command {
     /// Verify the data on the storage nodes.
     #[command(subcommand)]
     Segment(SegmentCommand),
+    /// Change PostgreSQL's settings while it is not running.
+    #[command(subcommand)]
+    Settings(SettingsCommand),
     /// Run a development cluster on this machine and inject failures.
     #[command(subcommand)]
     Dev(DevCommand),

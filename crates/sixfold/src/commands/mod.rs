@@ -9,6 +9,7 @@ pub(crate) mod replica;
 pub(crate) mod router;
 pub(crate) mod segment;
 mod service;
+pub(crate) mod settings;
 pub(crate) mod status;
 pub(crate) mod verify_redo;
 pub(crate) mod verify_volume;
@@ -32,6 +33,7 @@ pub(crate) fn run(command: Command) -> anyhow::Result<ExitCode> {
         Command::Failover(args) => failover::run(&args),
         Command::Volume(command) => volume::run(command),
         Command::Replica(command) => replica::run(&command),
+        Command::Settings(command) => settings::run(&command),
         Command::Dev(command) => dev::run(&command),
     }?;
     Ok(ExitCode::SUCCESS)

@@ -50,6 +50,10 @@ pub(crate) struct ComputeArgs {
     /// socket, passwords over TCP].
     #[arg(long, value_name = "FILE")]
     pub hba: Option<PathBuf>,
+    /// User name maps in pg_ident.conf format, reloaded on SIGHUP [default: pg_ident.conf next to --hba, if it
+    /// exists].
+    #[arg(long, value_name = "FILE")]
+    pub ident: Option<PathBuf>,
     /// Directory of PostgreSQL's programs [default: /usr/lib/postgresql/15/bin].
     #[arg(long, value_name = "DIR", env = "SIXFOLD_PG_BIN")]
     pub pg_bin: Option<PathBuf>,
@@ -65,7 +69,7 @@ pub(crate) struct ComputeArgs {
     #[arg(long, value_name = "ADDRESS", default_value = "127.0.0.1:0", value_parser = address::parse)]
     pub http: String,
     /// Start once without the ALTER SYSTEM settings, when one of them keeps PostgreSQL from starting. The next
-    /// ALTER SYSTEM replaces all of them.
+    /// ALTER SYSTEM replaces all of them; `sixfold settings reset` removes a single one.
     #[arg(long, env = "SIXFOLD_IGNORE_ALTER_SYSTEM")]
     pub ignore_alter_system: bool,
     /// For tests: evict every page as early as possible, after comparing it with storage.
@@ -95,6 +99,15 @@ pub(crate) struct Tuning {
     /// Size of a protection group; fixed when the volume is created [default: 10GB].
     #[arg(long, value_name = "SIZE", value_parser = group_size)]
     pub group_size: Option<u64>,
+    /// Locale, as for initdb; fixed when the volume is created [default: C.UTF-8].
+    #[arg(long, value_name = "NAME")]
+    pub locale: Option<String>,
+    /// Encoding, as for initdb; fixed when the volume is created [default: the locale's].
+    #[arg(long, value_name = "NAME")]
+    pub encoding: Option<String>,
+    /// Collate with this ICU locale; fixed when the volume is created.
+    #[arg(long, value_name = "NAME")]
+    pub icu_locale: Option<String>,
     /// Simulated round-trip time between zones; a bare number is milliseconds [default: 0].
     #[arg(long, value_name = "DURATION", value_parser = duration::milliseconds)]
     pub az_latency: Option<Duration>,

@@ -26,6 +26,12 @@ pub(crate) fn run(args: ComputeArgs) -> anyhow::Result<()> {
     let shim = postgres::shim(args.shim.as_deref())?;
     let hba = args.hba.map(std::path::absolute).transpose();
     let hba = hba.context("cannot find the current directory")?;
+    let ident = args.ident.map(std::path::absolute).transpose();
+    let mut options = compute::ComputeOptions::default();
+    options.ident = ident.context("cannot find the current directory")?;
+    options.locale = args.tuning.locale;
+    options.encoding = args.tuning.encoding;
+    options.icu_locale = args.tuning.icu_locale;
     let (dir, shim) = directory::enter(&args.dir, &shim, &args.user)?;
     follow(&args.supervised, Duration::ZERO)?;
     let cache_size = args.tuning.cache_size.unwrap_or(CACHE_BYTES_DEFAULT);
@@ -56,5 +62,5 @@ pub(crate) fn run(args: ComputeArgs) -> anyhow::Result<()> {
         ignore_alter_system: args.ignore_alter_system,
         evict_everything: args.evict_everything,
     };
-    compute::run(&config)
+    compute::run_with(&config, &options)
 }

@@ -5,7 +5,7 @@
 //! DIR/control           the control plane's store       DIR/run/dev.sock   `dev start` asks here
 //! DIR/nodes/NAME        a storage node's disk           DIR/run/NAME.pid   number and start time
 //! DIR/instances/NAME    an instance's cache             DIR/log/NAME.log
-//! DIR/instances/pg_hba.conf   who may log in to any of them
+//! DIR/instances/pg_hba.conf   who may log in to any of them; a pg_ident.conf beside it is used too
 //! ```
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -103,6 +103,9 @@ pub(crate) struct Saved {
     #[serde(default)]
     pub through: BTreeMap<String, String>,
     pub settings: BTreeMap<String, String>,
+    /// Options with which the database is created, by their names on the command line.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub locale: BTreeMap<String, String>,
     /// The cluster, once the control plane has been asked.
     #[serde(default)]
     pub cluster: Option<String>,
@@ -256,6 +259,7 @@ impl Saved {
                 replicas: BTreeMap::new(),
                 through: BTreeMap::new(),
                 settings: BTreeMap::new(),
+                locale: BTreeMap::new(),
                 cluster: None,
             },
         };
@@ -492,6 +496,7 @@ pub(crate) mod tests {
             replicas: BTreeMap::new(),
             through: BTreeMap::new(),
             settings: BTreeMap::new(),
+            locale: BTreeMap::new(),
             cluster: None,
         }
     }

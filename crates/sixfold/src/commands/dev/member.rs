@@ -185,6 +185,9 @@ impl Member {
                 if let Some(bytes) = saved.cache_limit {
                     flag("cache-limit", &bytes.to_string());
                 }
+                for (name, value) in &saved.locale {
+                    flag(name, value);
+                }
                 for (name, value) in &saved.settings {
                     flag("set", &format!("{name}={value}"));
                 }

@@ -14,6 +14,7 @@ pub(crate) mod args;
 mod faults;
 mod free_space;
 pub(crate) mod layout;
+mod locale;
 pub(crate) mod member;
 mod ready;
 pub(crate) mod recover;

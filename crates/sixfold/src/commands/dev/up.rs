@@ -38,7 +38,7 @@ pub(crate) fn run(args: &UpArgs) -> anyhow::Result<()> {
     free_space::check(&layout, &saved)?;
     signals::install()?;
     let mut supervisor = prepare(layout, saved)?;
-    let outcome = bring_up(&mut supervisor).and_then(|ready| match ready {
+    let outcome = bring_up(&mut supervisor, args).and_then(|ready| match ready {
         true => supervise(&mut supervisor),
         false => Ok(()),
     });
@@ -103,13 +103,14 @@ pub(super) fn prepare(layout: Layout, mut saved: Saved) -> anyhow::Result<Superv
 }
 
 /// Starts everything; false when asked to stop meanwhile.
-fn bring_up(supervisor: &mut Supervisor) -> anyhow::Result<bool> {
+fn bring_up(supervisor: &mut Supervisor, args: &UpArgs) -> anyhow::Result<bool> {
     let (dir, logs) = (&supervisor.layout.dir, supervisor.layout.logs());
     say(&format!("cluster in {}, logs in {}", dir.display(), logs.display()));
     start(supervisor, Role::Control)?;
     if !ready::control(supervisor)? {
         return Ok(false);
     }
+    super::locale::choose(supervisor, &args.tuning)?;
     start(supervisor, Role::Node)?;
     if !ready::nodes(supervisor)? {
         return Ok(false);

@@ -1,0 +1,197 @@
+//! Reuse of the data directory after a clean stop, with everything that only it has: unlogged rows, statistics,
+//! replication slots and the cached pages.
+//!
+//! - D48: a directory is reused only if the volume still ends with the shutdown checkpoint that its server wrote, and
+//!   no file of it has changed since. PostgreSQL then starts without recovery, on the same timeline.
+//!
+//! While the server runs nothing in the directory is synced. So the order is: the server ends, the directory is
+//! synced, the marker is written; and at the next start the marker is removed, durably, before anything is changed. A
+//! crash at any other moment leaves no marker, and the directory is laid out afresh.
+
+use std::fs::{self, File};
+use std::io::{self, Write as _};
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context as _, ensure};
+use pgwal::ControlFile;
+use pgwal::control_file::DbState;
+use registry::VolumeInfo;
+use seam::Board;
+use serde::{Deserialize, Serialize};
+use types::{Span, Timeline};
+
+use crate::server::attachment::Attachment;
+
+const MARKER: &str = "clean_stop.json";
+/// Changes when a directory of an earlier version must not be reused.
+const FORMAT: u32 = 1;
+
+/// Directories that must be exactly as the server left them. Logs and settings may change.
+const COMPARED: &[&str] = &[
+    "pgdata/base",
+    "pgdata/global",
+    "pgdata/pg_commit_ts",
+    "pgdata/pg_logical",
+    "pgdata/pg_multixact",
+    "pgdata/pg_subtrans",
+    "pgdata/pg_tblspc",
+    "pgdata/pg_twophase",
+    "pgdata/pg_wal",
+    "pgdata/pg_xact",
+    "shm/maps",
+    "tablespaces",
+];
+
+/// Files of a server that has not ended in order, or that would make it recover.
+const NOT_STOPPED: &[&str] =
+    &["postmaster.pid", "recovery.signal", "standby.signal", "backup_label"];
+
+/// What a clean stop left.
+#[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CleanStop {
+    format: u32,
+    volume: String,
+    timeline: u32,
+    /// Links to tablespaces are absolute, so a directory that was moved is not reused.
+    directory: PathBuf,
+    /// Number of files, and a checksum of their names, lengths and times.
+    files: (u64, u32),
+}
+
+/// Marks the directory as reusable if its server, which has ended, shut down cleanly. Returns whether it did.
+///
+/// # Errors
+/// When the directory cannot be read or synced; it is then not marked.
+pub fn mark(dir: &Path, attachment: &Attachment, board: &Board) -> anyhow::Result<bool> {
+    if stopped(dir, attachment.timeline).is_err() || seam::slot::has_claims(board) {
+        return Ok(false);
+    }
+    tracing::info!("syncing the data directory for the next start");
+    let stop = CleanStop {
+        format: FORMAT,
+        volume: attachment.volume.to_string(),
+        timeline: attachment.timeline.0,
+        directory: dir.to_owned(),
+        files: fingerprint(dir)?,
+    };
+    sync_file_systems(dir).with_context(|| format!("cannot sync {}", dir.display()))?;
+    // A marker that is cut short does not parse.
+    let path = dir.join(MARKER);
+    let write = || -> anyhow::Result<()> {
+        let mut file = File::create(&path)?;
+        file.write_all(&serde_json::to_vec(&stop)?)?;
+        file.sync_all()?;
+        Ok(File::open(dir)?.sync_all()?)
+    };
+    write().with_context(|| format!("cannot write {}", path.display()))?;
+    Ok(true)
+}
+
+/// Removes the marker, durably: the directory is about to change.
+///
+/// # Errors
+/// When the file system refuses.
+pub fn unmark(dir: &Path) -> anyhow::Result<()> {
+    let path = dir.join(MARKER);
+    match fs::remove_file(&path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        removed => removed
+            .and_then(|()| File::open(dir)?.sync_all())
+            .with_context(|| format!("cannot remove {}", path.display())),
+    }
+}
+
+impl CleanStop {
+    /// The directory's marker, unless the control plane already knows of a later writer.
+    #[must_use]
+    pub fn find(dir: &Path, volume: &VolumeInfo) -> Option<CleanStop> {
+        let stop: CleanStop = serde_json::from_slice(&fs::read(dir.join(MARKER)).ok()?).ok()?;
+        let fits = stop.format == FORMAT
+            && stop.directory == dir
+            && stop.volume == volume.id.to_string()
+            && stop.timeline >= volume.timeline;
+        fits.then_some(stop)
+    }
+
+    /// The timeline that the server wrote.
+    #[must_use]
+    pub fn timeline(&self) -> Timeline {
+        Timeline(self.timeline)
+    }
+
+    /// Checks the directory against a volume that was opened on `timeline` and ends with the record `last`; gives its
+    /// control file.
+    ///
+    /// # Errors
+    /// Why the directory cannot be reused.
+    pub fn check(
+        &self,
+        timeline: Timeline,
+        last: Span,
+        state: &redo::State,
+    ) -> anyhow::Result<ControlFile> {
+        ensure!(timeline == self.timeline(), "another writer has opened the volume since");
+        let control = stopped(&self.directory, timeline)?;
+        let (ours, theirs) = (&control.checkpoint_copy, &state.checkpoint);
+        ensure!(
+            last.start == control.checkpoint
+                && (ours.redo, ours.time) == (theirs.redo, theirs.time),
+            "the volume ends at {}, not with this directory's checkpoint at {}",
+            last.end,
+            control.checkpoint
+        );
+        ensure!(fingerprint(&self.directory)? == self.files, "its files have changed since");
+        Ok(control)
+    }
+}
+
+/// The control file of a server that wrote this timeline and shut down cleanly.
+fn stopped(dir: &Path, timeline: Timeline) -> anyhow::Result<ControlFile> {
+    let pgdata = dir.join("pgdata");
+    for name in NOT_STOPPED {
+        ensure!(!pgdata.join(name).try_exists()?, "it has a file {name}");
+    }
+    let control = fs::read(pgdata.join("global/pg_control")).context("cannot read pg_control")?;
+    let control = ControlFile::decode(&control)?;
+    ensure!(control.state == DbState::ShutDown, "its server was not shut down");
+    ensure!(control.checkpoint_copy.timeline == timeline, "it is on another timeline");
+    Ok(control)
+}
+
+/// A lost presence map would turn absent blocks into zeros, so every file counts.
+fn fingerprint(dir: &Path) -> anyhow::Result<(u64, u32)> {
+    let (mut count, mut checksum) = (0, 0);
+    let mut left: Vec<PathBuf> = COMPARED.iter().map(|name| dir.join(name)).collect();
+    while let Some(directory) = left.pop() {
+        let cannot = || format!("cannot list {}", directory.display());
+        let entries = fs::read_dir(&directory).and_then(Iterator::collect::<io::Result<Vec<_>>>);
+        let mut entries = entries.with_context(cannot)?;
+        entries.sort_by_cached_key(fs::DirEntry::file_name);
+        for entry in entries {
+            let (path, metadata) = (entry.path(), entry.metadata().with_context(cannot)?);
+            count += 1;
+            checksum = crc32c::crc32c_append(checksum, path.as_os_str().as_encoded_bytes());
+            if metadata.is_dir() {
+                left.push(path);
+                continue;
+            }
+            let facts = [metadata.len().cast_signed(), metadata.mtime(), metadata.mtime_nsec()];
+            checksum = crc32c::crc32c_append(checksum, facts.map(i64::to_le_bytes).as_flattened());
+        }
+    }
+    Ok((count, checksum))
+}
+
+fn sync_file_systems(dir: &Path) -> io::Result<()> {
+    let mut synced = Vec::new();
+    for name in COMPARED {
+        let directory = File::open(dir.join(name))?;
+        let device = directory.metadata()?.dev();
+        if !synced.contains(&device) {
+            rustix::fs::syncfs(&directory)?;
+            synced.push(device);
+        }
+    }
+    Ok(())
+}

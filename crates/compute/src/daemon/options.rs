@@ -1,0 +1,63 @@
+//! Options of the daemon beyond [`ComputeConfig`](crate::ComputeConfig), all of which have defaults.
+
+use std::path::PathBuf;
+
+/// Further options; begin with `ComputeOptions::default()`.
+#[derive(Debug, Clone, Default)]
+#[non_exhaustive]
+pub struct ComputeOptions {
+    /// The operator's `pg_ident.conf`. Without it, the one beside the operator's `pg_hba.conf` is used if it exists.
+    pub ident: Option<PathBuf>,
+    /// Locale of a new volume's databases; `C.UTF-8` by default.
+    pub locale: Option<String>,
+    /// Their encoding; by default the locale's.
+    pub encoding: Option<String>,
+    /// Their ICU locale, which makes ICU their collation provider.
+    pub icu_locale: Option<String>,
+}
+
+impl ComputeOptions {
+    /// Whether any option for a new volume was given.
+    #[must_use]
+    pub fn chooses_locale(&self) -> bool {
+        self.locale.is_some() || self.encoding.is_some() || self.icu_locale.is_some()
+    }
+
+    /// `initdb`'s arguments for locale and encoding.
+    #[must_use]
+    pub fn initdb_arguments(&self) -> Vec<String> {
+        let is_utf8 = |name: &str| {
+            let name = name.replace(['-', '_'], "");
+            name.eq_ignore_ascii_case("utf8") || name.eq_ignore_ascii_case("unicode")
+        };
+        // `C.UTF-8` goes with one encoding only; `C` goes with any, and by itself would mean `SQL_ASCII`.
+        let default = if self.encoding.as_deref().is_none_or(is_utf8) { "C.UTF-8" } else { "C" };
+        let locale = self.locale.as_deref().unwrap_or(default);
+        let is_plain = ["C", "POSIX", "C.UTF-8"].contains(&locale);
+        let encoding = self.encoding.as_deref().or(is_plain.then_some("UTF8"));
+        let mut arguments = vec![format!("--locale={locale}")];
+        arguments.extend(encoding.map(|encoding| format!("--encoding={encoding}")));
+        if let Some(icu) = &self.icu_locale {
+            arguments.extend(["--locale-provider=icu".to_owned(), format!("--icu-locale={icu}")]);
+        }
+        arguments
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_locale_or_an_encoding_alone_gets_a_partner_that_fits() {
+        let arguments = |locale: Option<&str>, encoding: Option<&str>| {
+            let (locale, encoding) = (locale.map(Into::into), encoding.map(Into::into));
+            ComputeOptions { locale, encoding, ..Default::default() }.initdb_arguments().join(" ")
+        };
+        assert_eq!(arguments(None, None), "--locale=C.UTF-8 --encoding=UTF8");
+        assert_eq!(arguments(None, Some("utf-8")), "--locale=C.UTF-8 --encoding=utf-8");
+        assert_eq!(arguments(None, Some("LATIN1")), "--locale=C --encoding=LATIN1");
+        assert_eq!(arguments(Some("C"), None), "--locale=C --encoding=UTF8");
+        assert_eq!(arguments(Some("de_DE.iso88591"), None), "--locale=de_DE.iso88591");
+    }
+}

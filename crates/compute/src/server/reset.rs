@@ -1,0 +1,186 @@
+//! `ALTER SYSTEM RESET` for a server that does not start.
+//!
+//! - D44: the settings are in the volume, which only a writer can change. So a reset is a request in the instance's
+//!   directory: the lines to leave out. Every start honours it, and a writer removes them from the volume with its
+//!   first record. A request names the value too, so it cannot undo a later `ALTER SYSTEM` of another value.
+
+use std::fs;
+use std::io::ErrorKind;
+use std::path::Path;
+
+use anyhow::{Context as _, ensure};
+
+use crate::server::files::replace_file;
+use crate::server::settings::assignment;
+
+const REQUEST: &str = "reset_settings.conf";
+
+/// Asks for these settings of `ALTER SYSTEM` to be reset when the instance next starts; all of them if `names` is
+/// empty. Returns the lines that will go.
+///
+/// # Errors
+/// When `dir` is no instance's, its server runs, or a setting is not among those that it was last started with.
+pub fn request(dir: &Path, names: &[String]) -> anyhow::Result<Vec<String>> {
+    let shown = dir.display();
+    let altered = altered(dir).with_context(|| {
+        format!("{shown} has no settings; give the --dir of the instance that failed to start")
+    })?;
+    ensure!(!is_serving(dir), "PostgreSQL is running in {shown}; use ALTER SYSTEM RESET instead");
+    let requested = requested(dir);
+    let settings = || altered.lines().chain(requested.lines()).filter_map(assignment);
+    for name in names {
+        let known: Vec<&str> = altered.lines().filter_map(assignment).map(|(of, _)| of).collect();
+        ensure!(
+            settings().any(|(of, _)| of.eq_ignore_ascii_case(name)),
+            "ALTER SYSTEM has not set `{name}`; it has set: {}",
+            if known.is_empty() { "nothing".to_owned() } else { known.join(", ") }
+        );
+    }
+    let is_meant = |line: &&str| {
+        let is_named = |of: &str| names.iter().any(|name| name.eq_ignore_ascii_case(of));
+        assignment(line).is_some_and(|(of, _)| names.is_empty() || is_named(of))
+    };
+    let mut lines: Vec<&str> = altered.lines().filter(is_meant).chain(requested.lines()).collect();
+    lines.sort_unstable();
+    lines.dedup();
+    let path = dir.join(REQUEST);
+    replace_file(&path, lines.join("\n").as_bytes())?;
+    // This may be root, and the daemon is not.
+    let owner = fs::metadata(dir).with_context(|| format!("cannot look at {shown}"))?;
+    std::os::unix::fs::lchown(&path, Some(std::os::unix::fs::MetadataExt::uid(&owner)), None)
+        .with_context(|| format!("cannot hand over {}", path.display()))?;
+    Ok(lines.into_iter().map(ToOwned::to_owned).collect())
+}
+
+/// The volume's settings without those that are to be reset; `None` when there are none such.
+#[must_use]
+pub fn applied(dir: &Path, stored: &[u8]) -> Option<Vec<u8>> {
+    let requested = requested(dir);
+    let stays = |line: &&[u8]| {
+        let line = String::from_utf8_lossy(line);
+        !requested.lines().any(|gone| gone == line.trim_end_matches('\n'))
+    };
+    let lines = stored.split_inclusive(|byte| *byte == b'\n');
+    let kept: Vec<u8> = lines.filter(stays).flatten().copied().collect();
+    (kept != stored).then_some(kept)
+}
+
+/// Drops the request: the volume has the settings no longer.
+///
+/// # Errors
+/// When the file system refuses.
+pub fn finish(dir: &Path) -> anyhow::Result<()> {
+    let path = dir.join(REQUEST);
+    match fs::remove_file(&path) {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
+        removed => removed.with_context(|| format!("cannot remove {}", path.display())),
+    }
+}
+
+/// What to tell an operator whose server ended while starting, having logged `log`; empty if `ALTER SYSTEM` has set
+/// nothing.
+#[must_use]
+pub fn advice(dir: &Path, log: &str) -> String {
+    let altered = altered(dir).unwrap_or_default();
+    let suspects = suspects(&altered, log);
+    let command = |what: &str| format!("`sixfold settings reset {what} --dir {}`", shell_word(dir));
+    if !suspects.is_empty() {
+        let command = command(&suspects.join(" "));
+        return format!("\nto undo what ALTER SYSTEM has set, run {command} and start again");
+    }
+    let names: Vec<&str> = altered.lines().filter_map(assignment).map(|(name, _)| name).collect();
+    match names.is_empty() {
+        true => String::new(),
+        false => format!(
+            "\nALTER SYSTEM has set {}; if one of them is the cause, run {} and start again",
+            names.join(", "),
+            command("NAME")
+        ),
+    }
+}
+
+/// Settings whose name, or quoted value, is in the server's complaints. Of a list, any item counts.
+fn suspects<'a>(altered: &'a str, log: &str) -> Vec<&'a str> {
+    let is_routine = |line: &&str| line.contains("listening on") || line.contains("starting Postg");
+    let log = log.lines().filter(|line| !is_routine(line)).collect::<Vec<_>>().join("\n");
+    let mentions = |name: &str| {
+        let mut words = log.split(|c: char| !c.is_alphanumeric() && c != '_' && c != '.');
+        words.any(|word| word.trim_end_matches('.').eq_ignore_ascii_case(name))
+    };
+    let quotes = |item: &str| {
+        let item = item.trim().trim_matches('"');
+        !item.is_empty() && log.contains(&format!("\"{item}\""))
+    };
+    let settings = altered.lines().filter_map(assignment);
+    let suspects = settings.filter(|(name, value)| mentions(name) || value.split(',').any(quotes));
+    suspects.map(|(name, _)| name).collect()
+}
+
+/// `postgresql.auto.conf` as the server was last started with it.
+fn altered(dir: &Path) -> std::io::Result<String> {
+    let bytes = fs::read(dir.join("pgdata/postgresql.auto.conf"))?;
+    Ok(String::from_utf8_lossy(&bytes).into_owned())
+}
+
+fn requested(dir: &Path) -> String {
+    fs::read_to_string(dir.join(REQUEST)).unwrap_or_default()
+}
+
+fn is_serving(dir: &Path) -> bool {
+    let lock = fs::read_to_string(dir.join("pgdata/postmaster.pid")).unwrap_or_default();
+    let pid = lock.lines().next().and_then(|pid| pid.trim().parse().ok());
+    let is_ready = lock.lines().nth(7).is_some_and(|status| status.trim() == "ready");
+    is_ready && pid.and_then(seam::sys::process_started).is_some()
+}
+
+fn shell_word(path: &Path) -> String {
+    let text = path.to_string_lossy();
+    match text.chars().all(|c| c.is_ascii_alphanumeric() || "/._-".contains(c)) {
+        true => text.into_owned(),
+        false => format!("'{}'", text.replace('\'', r"'\''")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const ALTERED: &str =
+        "# comment\nwork_mem = '17MB'\nshared_preload_libraries = 'auto_explain, \"no_such\"'\n";
+
+    fn instance() -> tempfile::TempDir {
+        let scratch = tempfile::Builder::new().prefix("it's here").tempdir().expect("a directory");
+        fs::create_dir(scratch.path().join("pgdata")).expect("made");
+        fs::write(scratch.path().join("pgdata/postgresql.auto.conf"), ALTERED).expect("written");
+        scratch
+    }
+
+    #[test]
+    fn a_request_removes_only_the_value_that_it_saw() {
+        let scratch = instance();
+        let dir = scratch.path();
+        assert_eq!(applied(dir, ALTERED.as_bytes()), None);
+        let error = request(dir, &["wrok_mem".to_owned()]).expect_err("not set").to_string();
+        assert!(error.contains("work_mem, shared_preload_libraries"), "{error}");
+        request(dir, &["Shared_Preload_Libraries".to_owned()]).expect("requested");
+        let kept = applied(dir, ALTERED.as_bytes());
+        assert_eq!(kept.as_deref(), Some(&b"# comment\nwork_mem = '17MB'\n"[..]));
+        assert_eq!(applied(dir, b"shared_preload_libraries = 'auto_explain'\n"), None);
+        request(dir, &[]).expect("all");
+        assert_eq!(applied(dir, ALTERED.as_bytes()).as_deref(), Some(&b"# comment\n"[..]));
+        finish(dir).expect("removed");
+        assert_eq!(applied(dir, ALTERED.as_bytes()), None);
+        request(&dir.join("pgdata"), &[]).expect_err("no instance");
+    }
+
+    #[test]
+    fn the_advice_names_the_setting_that_the_server_complains_of() {
+        let scratch = instance();
+        let advise = |log| advice(scratch.path(), log);
+        let said = advise("FATAL:  could not access file \"no_such\": No such file");
+        assert!(said.contains("reset shared_preload_libraries --dir '/"), "{said}");
+        assert!(said.contains(r"it'\''s here"), "{said}");
+        assert!(advise("HINT:  Reduce work_mem.").contains("reset work_mem --dir"));
+        assert!(advise("HINT:  Reduce maintenance_work_mem.").contains("reset NAME --dir"));
+    }
+}
