@@ -59,6 +59,8 @@ pub fn check(cluster: &impl Cluster, client: &mut Client) -> Result<()> {
     ensure!(value::<i64>(client, &differing)? == 0, "rows differ");
     ensure!(value::<bool>(client, "select body = repeat('sixfold', 100000) from documents")?);
     ensure!(value::<String>(client, "show work_mem")? == "7MB");
+    let search: String = value(client, "show default_text_search_config")?;
+    ensure!(search == "pg_catalog.simple", "an existing volume now searches with {search}");
     client.batch_execute("commit prepared 'across the upgrade'")?;
     ensure!(value::<i32>(client, "select n from prepared")? == 42);
     let by_index = format!(
