@@ -136,6 +136,7 @@ impl Shipper {
             }
             self.publish();
         }
+        self.log.announce_before_closing();
         Ok(())
     }
 

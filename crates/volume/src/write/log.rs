@@ -289,6 +289,12 @@ impl VolumeLog {
         IDLE
     }
 
+    /// Tells the nodes the final durable point, so that readers such as backup need not wait for the next writer.
+    pub fn announce_before_closing(&mut self) {
+        self.writer.announce();
+        self.send();
+    }
+
     /// Moves the low-water mark to where the durable point was a while ago, unless a replica still reads
     /// as of an earlier position.
     fn age(&mut self, now: Instant, vdl: Lsn) {
