@@ -95,6 +95,19 @@ impl Control {
         nodes: Arc<dyn Nodes>,
         caretaker: Option<Arc<dyn Caretaker>>,
     ) -> anyhow::Result<Control> {
+        Control::start_with_backup(config, nodes, caretaker, None)
+    }
+
+    /// The same; with `backup`, the storage nodes are told to back up every volume there.
+    ///
+    /// # Errors
+    /// Those of [`Control::start`].
+    pub fn start_with_backup(
+        config: &ControlConfig,
+        nodes: Arc<dyn Nodes>,
+        caretaker: Option<Arc<dyn Caretaker>>,
+        backup: Option<registry::BackupConfig>,
+    ) -> anyhow::Result<Control> {
         let (home, meta): (Home, Arc<dyn MetaStore>) = match &config.etcd {
             None => (Home::of_records(&config.dir)?, Arc::new(Embedded::open(&config.dir)?)),
             Some(EtcdConfig { members, prefix }) => {
@@ -121,6 +134,7 @@ impl Control {
             address,
             nodes,
             caretaker,
+            backup,
             gauges,
             patience,
             front,
@@ -145,7 +159,20 @@ pub fn run(
     caretaker: Arc<dyn Caretaker>,
     wait_for_stop: impl FnOnce(),
 ) -> anyhow::Result<()> {
-    let control = Control::start(config, Arc::new(LinkNodes), Some(caretaker))?;
+    run_with_backup(config, caretaker, None, wait_for_stop)
+}
+
+/// [`run`], with a backup location.
+///
+/// # Errors
+/// Those of [`Control::start`].
+pub fn run_with_backup(
+    config: &ControlConfig,
+    caretaker: Arc<dyn Caretaker>,
+    backup: Option<registry::BackupConfig>,
+    wait_for_stop: impl FnOnce(),
+) -> anyhow::Result<()> {
+    let control = Control::start_with_backup(config, Arc::new(LinkNodes), Some(caretaker), backup)?;
     wait_for_stop();
     drop(control);
     tracing::info!("control plane stopped");

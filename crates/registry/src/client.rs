@@ -260,7 +260,7 @@ impl Client {
         self.get("/status")
     }
 
-    fn get<A: DeserializeOwned>(&self, path: &str) -> Result<A, Error> {
+    pub(crate) fn get<A: DeserializeOwned>(&self, path: &str) -> Result<A, Error> {
         self.ask(|address| {
             let request = self.agent.get(url(address, path)).config();
             read(address, path, request.timeout_global(Some(PROMPT_TIMEOUT)).build().call())
@@ -283,7 +283,11 @@ impl Client {
         self.get("/check")
     }
 
-    fn post<A: DeserializeOwned>(&self, path: &str, body: &impl Serialize) -> Result<A, Error> {
+    pub(crate) fn post<A: DeserializeOwned>(
+        &self,
+        path: &str,
+        body: &impl Serialize,
+    ) -> Result<A, Error> {
         self.send(path, body, ANSWER_TIMEOUT)
     }
 

@@ -5,9 +5,10 @@
 //! readers ignore what they do not know.
 //!
 //! Reading order: [`text`] (how identities become JSON); one module per resource: `nodes`, `groups`, `volumes`,
-//! `engine`, `instances`, `failover`, `metadata`, `endpoints`, `status`, `check` (served by the nodes themselves); [`error`] (what a caller
+//! `engine`, `instances`, `failover`, `metadata`, `endpoints`, `status`, `backup`, `check` (served by the nodes themselves); [`error`] (what a caller
 //! does next), [`client`].
 
+mod backup;
 mod check;
 mod client;
 mod endpoints;
@@ -22,6 +23,7 @@ mod status;
 pub mod text;
 mod volumes;
 
+pub use backup::*;
 pub use check::*;
 pub use client::Client;
 pub use endpoints::{Endpoints, ServerAt};

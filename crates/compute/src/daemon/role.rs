@@ -56,7 +56,8 @@ pub fn is_own(host: &Host<'_>, volume: &VolumeInfo) -> bool {
 /// What the instance begins with; none when somebody else writes, or did.
 #[must_use]
 pub fn first(host: &Host<'_>, volume: &VolumeInfo) -> Option<Duty> {
-    match (&volume.writer, host.config.role) {
+    let writer = volume.writer.as_ref().filter(|name| *name != registry::RESTORE_WRITER);
+    match (writer, host.config.role) {
         _ if is_own(host, volume) => Some(Duty::Write(volume.clone())),
         (None, InstanceRole::Writer) => Some(Duty::Write(volume.clone())),
         (_, InstanceRole::Replica) => Some(Duty::Follow),

@@ -121,7 +121,9 @@ impl Archive {
             let standing = self.whereabouts.standing_as_of(group, durable);
             log.pull(self.whereabouts.segment(group), &standing.map_err(|why| anyhow!(why))?)?;
         }
-        let records = log.into_records();
+        let mut records = log.into_records();
+        // A restored volume's log begins with a record that has no bytes.
+        records.drain(..usize::from(records.first().is_some_and(|first| first.bytes.is_empty())));
         let first = records.first().with_context(|| format!("no log at {start}"))?;
         // The volume's log begins within a segment; what was replayed is not read again.
         let needed = record_start(start.max(Lsn(self.board.replayed())), self.segment_size);

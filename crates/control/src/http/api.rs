@@ -51,6 +51,9 @@ pub(crate) fn routes(service: Arc<Service>) -> Router {
         .route("/volumes/{id}/rescue", post(rescue))
         .route("/volumes/{id}/switch", post(switch))
         .route("/volumes/{id}/replicas", post(attach))
+        .route("/volumes/{id}/restored", post(restored))
+        .route("/backup", get(backup))
+        .route("/backup/heartbeats", post(backup_heartbeat))
         .route("/instances", post(heartbeat))
         .route("/status", get(status))
         .fallback(unknown)
@@ -223,6 +226,26 @@ async fn attach(
     body: Body<InstanceHeartbeat>,
 ) -> Response {
     with_body(service, body, move |service, beat| service.attach(volume_id(&id)?, beat)).await
+}
+
+async fn restored(
+    State(service): Shared,
+    Path(id): Path<String>,
+    body: Body<registry::FinishRestore>,
+) -> Response {
+    with_body(service, body, move |service, end| service.finish_restore(volume_id(&id)?, &end))
+        .await
+}
+
+async fn backup(State(service): Shared) -> Response {
+    perform(service, |service| Ok(service.backup_state())).await
+}
+
+async fn backup_heartbeat(
+    State(service): Shared,
+    body: Body<registry::BackupHeartbeat>,
+) -> Response {
+    with_body(service, body, |service, beat| Ok(service.backup_heartbeat(beat))).await
 }
 
 async fn status(State(service): Shared) -> Response {

@@ -34,6 +34,7 @@ pub(crate) struct Candidate {
     pub address: String,
     pub nodes: Arc<dyn Nodes>,
     pub caretaker: Option<Arc<dyn Caretaker>>,
+    pub backup: Option<registry::BackupConfig>,
     pub gauges: Gauges,
     pub patience: Patience,
     pub front: Arc<Front>,
@@ -98,7 +99,9 @@ impl Candidate {
         let store = Store::open(Arc::clone(&self.meta), Arc::clone(&seat))?;
         let (nodes, caretaker) = (Arc::clone(&self.nodes), self.caretaker.clone());
         let gauges = self.gauges.clone();
-        let service = Arc::new(Service::new(store, nodes, caretaker, gauges, self.patience)?);
+        let mut service = Service::new(store, nodes, caretaker, gauges, self.patience)?;
+        service.backup.clone_from(&self.backup);
+        let service = Arc::new(service);
         self.home.belong_to(service.cluster())?;
         service.start_threads()?;
         self.front.set(Answers::Api(api::routes(Arc::clone(&service)), Arc::clone(&seat)));
@@ -247,6 +250,7 @@ mod tests {
             address: address.to_owned(),
             nodes: Arc::new(Willing),
             caretaker: None,
+            backup: None,
             gauges: gauges.clone(),
             patience: PATIENCE,
             front: Front::new(),

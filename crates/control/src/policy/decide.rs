@@ -4,7 +4,8 @@
 
 use registry::{
     AddGroup, CreateVolume, Duty, EngineVersion, GroupInfo, Joining, Member, NodeRegistration,
-    OpenVolume, Problem, ProblemCode, SegmentPlace, VolumeInfo, WriterReady,
+    OpenVolume, Problem, ProblemCode, RESTORE_WRITER, RESTORING_SUFFIX, SegmentPlace, VolumeInfo,
+    WriterReady,
 };
 use types::{GROUP_BYTES_DEFAULT, GROUP_BYTES_MIN, NodeId, VolumeId, WRITE_QUORUM};
 
@@ -226,7 +227,16 @@ pub(crate) fn create(
     if let Some(existing) = state.volumes.values().find(|volume| volume.name == wish.name) {
         return Ok((existing.id, None));
     }
-    check_name(&wish.name)?;
+    check_name(wish.name.strip_suffix(RESTORING_SUFFIX).unwrap_or(&wish.name))?;
+    let restoring = format!("{}{RESTORING_SUFFIX}", wish.name);
+    if state.volumes.values().any(|volume| volume.name == restoring) {
+        let message = format!(
+            "the restore of volume {} has not finished; wait for it, run it again, or delete \
+             volume {restoring}",
+            wish.name
+        );
+        return Err(problem(ProblemCode::InUse, message));
+    }
     let group_bytes = wish.group_bytes.unwrap_or(GROUP_BYTES_DEFAULT);
     if group_bytes < GROUP_BYTES_MIN {
         let message =
@@ -298,6 +308,10 @@ pub(crate) fn open(state: &State, id: VolumeId, wish: &OpenVolume) -> Result<Cha
     let mut volume = find(state, id)?.clone();
     if wish.instance.is_empty() {
         return Err(problem(ProblemCode::Invalid, "opening a volume requires an instance name"));
+    }
+    if volume.name.ends_with(RESTORING_SUFFIX) && wish.instance != RESTORE_WRITER {
+        let message = format!("volume {} is an unfinished restore and cannot be used", volume.name);
+        return Err(problem(ProblemCode::NotReady, message));
     }
     if volume.groups.is_empty() {
         let message = format!(

@@ -3,6 +3,7 @@
 //! Reading order: [`decide`] (nodes, volumes, epochs, groups), [`placement`], [`volumes`] (limits and deletion),
 //! [`replace`] (members), [`failover`], [`replicas`], [`endpoints`], [`idle_repair`], [`staleness`].
 
+pub(crate) mod backup;
 pub(crate) mod decide;
 pub(crate) mod endpoints;
 pub(crate) mod failover;

@@ -1,5 +1,6 @@
 //! Wishes carried out: decide, make durable, act, answer. Blocking; called from HTTP's worker threads.
 
+mod backup;
 mod failover;
 mod idle_repair;
 mod nodes;
@@ -23,6 +24,7 @@ use crate::health::slow_nodes::Findings;
 use crate::health::usage::{Accounts, Heard, milliseconds};
 use crate::metrics::Gauges;
 use crate::node_client::Nodes;
+use crate::policy::backup::Archivers;
 use crate::policy::decide;
 use crate::policy::idle_repair::Caretaker;
 use crate::policy::replace::{self, Health};
@@ -40,6 +42,8 @@ pub struct Service {
     inner: Mutex<Inner>,
     nodes: Arc<dyn Nodes>,
     caretaker: Option<Arc<dyn Caretaker>>,
+    /// Where volumes are backed up.
+    pub(crate) backup: Option<registry::BackupConfig>,
     threads: threads::Threads,
     stopping: AtomicBool,
     gauges: Gauges,
@@ -67,6 +71,7 @@ struct Inner {
     instances: BTreeMap<String, Heard>,
     /// The newest epoch of each volume whose writer has declared that it works.
     declared: BTreeMap<VolumeId, u64>,
+    archivers: Archivers,
     accounts: Accounts,
     findings: Findings,
     heartbeats: Heartbeats,
@@ -182,6 +187,7 @@ impl Service {
             findings: Findings::new(patience.replace_slow_after, Instant::now()),
             instances: BTreeMap::new(),
             declared: BTreeMap::new(),
+            archivers: Archivers::new(Instant::now()),
             accounts: Accounts::new(),
             heartbeats: Heartbeats::new(Instant::now()),
             tended: VolumeId(0),
@@ -190,6 +196,7 @@ impl Service {
             inner: Mutex::new(inner),
             nodes,
             caretaker,
+            backup: None,
             threads: threads::Threads::default(),
             stopping: AtomicBool::new(false),
             stir: watch::Sender::new(()),
