@@ -13,6 +13,7 @@ const LONGEST: &[&str] = &[
     "e2e::corruption",
     "e2e::failover",
     "e2e::grey",
+    "e2e::backup",
     "e2e::copies",
     "e2e::members",
     "e2e::hosts",

@@ -23,6 +23,7 @@ const ENGINE_FREE: &[&str] = &[
     "sixfold-telemetry",
     "sixfold-control",
     "sixfold-volume",
+    "sixfold-backup",
 ];
 /// ... so they may depend on no other crate of ours, nor on this one.
 const POSTGRES_CLIENT: &str = "postgres";

@@ -1,0 +1,76 @@
+//! The object store behind four blocking calls. It must read and list what was written before; conditional writes
+//! are not needed.
+//!
+//! Reading order: here, `location` (URLs), `store` (S3 and directories), `http` (the S3 client's transport).
+
+mod http;
+mod location;
+mod store;
+
+use std::fmt::Display;
+
+use anyhow::Context as _;
+use bytes::Bytes;
+pub use location::Location;
+pub use store::Store;
+use types::VolumeId;
+
+use crate::format::keys::{Folder, Name};
+use crate::format::{FormatError, envelope};
+
+/// An object store below one prefix. It displays as its URL.
+pub trait Bucket: Display + Sync {
+    /// Stores an object durably, whole or not at all.
+    ///
+    /// # Errors
+    /// When the store fails; the object may exist all the same.
+    fn put(&self, key: &str, object: Bytes) -> anyhow::Result<()>;
+
+    /// An object; `None` if there is none.
+    ///
+    /// # Errors
+    /// When the store fails.
+    fn get(&self, key: &str) -> anyhow::Result<Option<Bytes>>;
+
+    /// The names of a folder's objects and subfolders.
+    ///
+    /// # Errors
+    /// When the store fails.
+    fn list(&self, folder: &str) -> anyhow::Result<Vec<String>>;
+
+    /// Deletes an object if it exists.
+    ///
+    /// # Errors
+    /// When the store fails.
+    fn delete(&self, key: &str) -> anyhow::Result<()>;
+}
+
+/// Checks and decodes an object; `None` if there is none.
+pub(crate) fn read<T>(
+    bucket: &dyn Bucket,
+    key: &str,
+    decode: fn(Bytes) -> Result<T, FormatError>,
+) -> anyhow::Result<Option<T>> {
+    let decoded = bucket.get(key)?.map(|object| envelope::open(key, object).and_then(decode));
+    decoded.transpose().with_context(|| format!("cannot use backup object {bucket}/{key}"))
+}
+
+/// Stores `content` in an envelope; returns the object's size.
+pub(crate) fn write(bucket: &dyn Bucket, key: &str, content: &[u8]) -> anyhow::Result<u64> {
+    let object = envelope::seal(key, content);
+    let bytes = object.len() as u64;
+    bucket.put(key, object).map(|()| bytes)
+}
+
+/// The objects that archivers wrote into a folder, oldest first.
+pub(crate) fn names(
+    bucket: &dyn Bucket,
+    volume: VolumeId,
+    folder: Folder,
+) -> anyhow::Result<Vec<Name>> {
+    let entries = bucket.list(&folder.of(volume))?;
+    let mut names: Vec<Name> =
+        entries.iter().filter_map(|entry| Name::parse(folder, entry)).collect();
+    names.sort_unstable();
+    Ok(names)
+}

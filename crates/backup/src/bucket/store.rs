@@ -1,0 +1,153 @@
+//! S3 and local directories, through `object_store`.
+
+use std::fmt;
+use std::time::Duration;
+
+use anyhow::{Context as _, anyhow, ensure};
+use bytes::Bytes;
+use object_store::aws::{AmazonS3, AmazonS3Builder};
+use object_store::local::LocalFileSystem;
+use object_store::path::Path;
+use object_store::{ObjectStore, ObjectStoreExt as _, RetryConfig};
+use tokio::runtime::{Builder, Runtime};
+
+use super::Bucket;
+use super::http::Transport;
+use super::location::Location;
+
+/// About six seconds of retries; after that the caller starts over.
+const RETRIES: usize = 6;
+const RETRY_FOR: Duration = Duration::from_secs(60);
+/// One of these says where credentials come from.
+const CREDENTIAL_VARIABLES: [&str; 4] = [
+    "AWS_ACCESS_KEY_ID",
+    "AWS_WEB_IDENTITY_TOKEN_FILE",
+    "AWS_CONTAINER_CREDENTIALS_RELATIVE_URI",
+    "AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE",
+];
+
+/// A real [`Bucket`].
+#[derive(Debug)]
+pub struct Store {
+    location: Location,
+    objects: Box<dyn ObjectStore>,
+    prefix: String,
+    runtime: Runtime,
+}
+
+impl Store {
+    /// A store to write to: a directory is created if it is missing.
+    ///
+    /// # Errors
+    /// As [`Store::open`].
+    pub fn create(location: &Location) -> anyhow::Result<Store> {
+        if let Location::Directory(path) = location {
+            use std::os::unix::fs::DirBuilderExt as _;
+            let made = std::fs::DirBuilder::new().recursive(true).mode(0o700).create(path);
+            made.with_context(|| format!("cannot create {}", path.display()))?;
+        }
+        Store::open(location)
+    }
+
+    /// A store that exists. S3's endpoint, region and credentials come from AWS's environment variables.
+    ///
+    /// # Errors
+    /// When the directory is missing, or the environment has no credentials.
+    pub fn open(location: &Location) -> anyhow::Result<Store> {
+        let (objects, prefix): (Box<dyn ObjectStore>, &str) = match location {
+            Location::S3 { bucket, prefix } => {
+                let s3 = s3(bucket).with_context(|| format!("cannot use {location}"))?;
+                (Box::new(s3), prefix)
+            }
+            Location::Directory(path) => {
+                ensure!(path.is_dir(), "there is no backup at {location}: no such directory");
+                (Box::new(LocalFileSystem::new_with_prefix(path)?.with_fsync(true)), "")
+            }
+        };
+        let runtime = Builder::new_current_thread().enable_time().build()?;
+        Ok(Store { location: location.clone(), objects, prefix: prefix.to_owned(), runtime })
+    }
+
+    fn path(&self, key: &str) -> anyhow::Result<Path> {
+        Ok(Path::parse(format!("{}/{key}", self.prefix))?)
+    }
+
+    fn failure(&self, what: &str, key: &str, error: &object_store::Error) -> anyhow::Error {
+        let text = error.to_string().replace('\n', " ");
+        let has = |codes: &[&str]| codes.iter().any(|code| text.contains(code));
+        let cause = if has(&["InvalidAccessKeyId", "SignatureDoesNotMatch", "ExpiredToken"]) {
+            "the store rejected the credentials; check AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY: "
+        } else if has(&["AccessDenied"]) {
+            "the credentials lack permission to get, put, list or delete objects there: "
+        } else if has(&["NoSuchBucket"]) {
+            "the bucket does not exist; create it first: "
+        } else {
+            ""
+        };
+        anyhow!("cannot {what} {self}/{key}: {cause}{text}")
+    }
+}
+
+fn s3(bucket: &str) -> anyhow::Result<AmazonS3> {
+    let variable = |name: &str| std::env::var(name).ok().filter(|value| !value.is_empty());
+    // Without credentials the library would ask the instance metadata service, which hangs outside EC2.
+    let instance_role = variable("AWS_EC2_METADATA_DISABLED").is_some_and(|value| value == "false");
+    ensure!(
+        instance_role || CREDENTIAL_VARIABLES.into_iter().any(|name| variable(name).is_some()),
+        "no credentials; set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or \
+         AWS_EC2_METADATA_DISABLED=false to use the EC2 instance's role"
+    );
+    let retry =
+        RetryConfig { max_retries: RETRIES, retry_timeout: RETRY_FOR, ..RetryConfig::default() };
+    let builder = AmazonS3Builder::from_env()
+        .with_bucket_name(bucket)
+        .with_allow_http(true)
+        .with_disable_bulk_delete(true)
+        .with_retry(retry)
+        .with_http_connector(Transport::new(variable("AWS_CA_BUNDLE").as_deref())?);
+    Ok(builder.build()?)
+}
+
+impl fmt::Display for Store {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.location.fmt(f)
+    }
+}
+
+/// A missing bucket is reported like a missing object, but is a failure.
+fn is_absent(error: &object_store::Error) -> bool {
+    matches!(error, object_store::Error::NotFound { .. })
+        && !error.to_string().contains("NoSuchBucket")
+}
+
+impl Bucket for Store {
+    fn put(&self, key: &str, object: Bytes) -> anyhow::Result<()> {
+        let put = self.runtime.block_on(self.objects.put(&self.path(key)?, object.into()));
+        put.map(drop).map_err(|error| self.failure("write", key, &error))
+    }
+
+    fn get(&self, key: &str) -> anyhow::Result<Option<Bytes>> {
+        let path = self.path(key)?;
+        match self.runtime.block_on(async { self.objects.get(&path).await?.bytes().await }) {
+            Ok(object) => Ok(Some(object)),
+            Err(error) if is_absent(&error) => Ok(None),
+            Err(error) => Err(self.failure("read", key, &error)),
+        }
+    }
+
+    fn list(&self, folder: &str) -> anyhow::Result<Vec<String>> {
+        let path = self.path(folder)?;
+        let listed = self.runtime.block_on(self.objects.list_with_delimiter(Some(&path)));
+        let listed = listed.map_err(|error| self.failure("list", folder, &error))?;
+        let objects = listed.objects.iter().map(|object| &object.location);
+        let paths = objects.chain(&listed.common_prefixes);
+        Ok(paths.filter_map(Path::filename).map(str::to_owned).collect())
+    }
+
+    fn delete(&self, key: &str) -> anyhow::Result<()> {
+        match self.runtime.block_on(self.objects.delete(&self.path(key)?)) {
+            Err(error) if !is_absent(&error) => Err(self.failure("delete", key, &error)),
+            _ => Ok(()),
+        }
+    }
+}

@@ -1,0 +1,30 @@
+//! The little that backup must know about a database engine.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use protocol::Record;
+use types::PageKey;
+
+use crate::time::Time;
+
+/// How far a writer's clock may be ahead of the archiver's before its commit times are distrusted.
+const CLOCK_SKEW_MAX: Duration = Duration::from_secs(2);
+
+/// The engine's functions.
+#[derive(Clone, Copy, Debug)]
+pub struct Engine {
+    /// When this record committed or prepared a transaction; `None` for every other record. The time must be taken
+    /// after the client asked, and before the record gets its place in the log.
+    pub commit_time: fn(&[u8]) -> Option<Time>,
+    /// The content that a restored volume gets wherever the backup stores a whole page.
+    pub restored_page: fn(&PageKey, Bytes) -> Bytes,
+}
+
+impl Engine {
+    /// The commit time of a record that had been written by `archived` (rule B6).
+    pub(crate) fn time_of(&self, record: &Record, archived: Time) -> Option<Time> {
+        let (_, _, body) = record.parts.iter().find(|(_, _, body)| !body.is_empty())?;
+        Some((self.commit_time)(body)?.min(archived.plus(CLOCK_SKEW_MAX)))
+    }
+}

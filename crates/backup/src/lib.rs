@@ -1,0 +1,22 @@
+//! Continuous backup of volumes to an object store, and restore to any moment, for any engine.
+//!
+//! A backup is a series of images (every page, read while the volume is in use) and the log from each image's
+//! start on. An index names what is restorable. `README.md` has the rules, `FORMAT.md` the bytes.
+//!
+//! Reading order: [`time`], [`engine`], [`mod@format`] (the objects), [`bucket`] (where they are stored), [`catalog`]
+//! (finding a backup, snapshots), [`source`] (reading a live volume), [`archive`] (writing a backup), [`restore`].
+
+pub mod archive;
+pub mod bucket;
+pub mod catalog;
+pub mod engine;
+pub mod format;
+pub mod restore;
+pub mod source;
+pub mod time;
+
+pub use bucket::{Bucket, Location};
+pub use engine::Engine;
+pub use format::index::Index;
+pub use restore::plan::{Plan, Target};
+pub use time::Time;

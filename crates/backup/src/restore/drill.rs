@@ -1,0 +1,121 @@
+//! Checks a backup: reads every object that its index names, restores it into a scratch volume, and has the nodes
+//! build every page of that volume.
+
+use std::ops::ControlFlow;
+use std::time::Duration;
+
+use anyhow::ensure;
+use link::Party;
+use registry::{Client, VolumeInfo};
+use serde::Serialize;
+use types::{GroupId, Lsn, PageKey};
+use wire::Speaker;
+
+use super::Report;
+use super::objects::Objects;
+use super::plan::Plan;
+use super::target::{create, discard, fill};
+use crate::bucket::Bucket;
+use crate::engine::Engine;
+use crate::format::index::{Image, Index};
+use crate::source::{LiveCluster, Reader};
+
+const SCAN_BYTES: u32 = 4 << 20;
+/// A scan is tried this often, at another member each time.
+const TRIES: usize = 6;
+
+/// What a drill has read.
+#[derive(Clone, Copy, Debug, Default, Serialize)]
+#[non_exhaustive]
+pub struct Checked {
+    /// Objects whose checksums and links are right.
+    pub objects: u64,
+    /// Pages that the scratch volume served.
+    pub pages: u64,
+}
+
+/// Reads the objects of every image and snapshot; returns their number.
+///
+/// # Errors
+/// Naming the first object that is missing, corrupt or out of place.
+pub fn check_objects(
+    bucket: &dyn Bucket,
+    index: &Index,
+    report: Report<'_>,
+) -> anyhow::Result<u64> {
+    let mut checked: Vec<&Image> = Vec::new();
+    let mut count = 0;
+    for image in index.images.iter().chain(index.snapshots.values()) {
+        let includes = |other: &&Image| {
+            (other.generation, &other.chunks) == (image.generation, &image.chunks)
+                && other.log.end >= image.log.end
+        };
+        if checked.iter().any(includes) {
+            continue;
+        }
+        let (objects, mut end) = (Objects { bucket, index, image }, image.start);
+        objects.chunks(("checking pages", &mut *report), |_| Ok(()))?;
+        objects.log(("checking the log", &mut *report), |object| {
+            end = object.records.last().map_or(end, |record| record.span.end);
+            Ok(ControlFlow::Continue(()))
+        })?;
+        ensure!(end == image.end, "the log after {} ends at {end}, not {}", image.start, image.end);
+        count += (image.chunks.clone().count() + image.log.clone().count()) as u64;
+        checked.push(image);
+    }
+    Ok(count)
+}
+
+/// Checks the objects, restores the plan, reads the result and deletes it.
+///
+/// # Errors
+/// Whatever a restore would meet, or a page that cannot be built.
+pub fn drill(
+    bucket: &dyn Bucket,
+    plan: &Plan,
+    engine: Engine,
+    control: &Client,
+    report: Report<'_>,
+) -> anyhow::Result<Checked> {
+    let objects = check_objects(bucket, &plan.index, &mut *report)?;
+    let volume = create(control, plan, &format!("verify-{}", plan.index.volume))?;
+    let pages = fill(bucket, plan, engine, control, &volume, &mut *report)
+        .and_then(|_| read_pages(control, &volume, plan.end, report));
+    discard(control, &volume);
+    Ok(Checked { objects, pages: pages? })
+}
+
+fn read_pages(
+    control: &Client,
+    volume: &VolumeInfo,
+    end: Lsn,
+    report: Report<'_>,
+) -> anyhow::Result<u64> {
+    let (cluster, from) = (volume.cluster, Speaker::Control);
+    let party = Party { cluster, from, az: None, az_latency: Duration::ZERO };
+    let mut reader = Reader::new(LiveCluster::new(control.clone(), party, volume.id))?;
+    let (groups, mut pages) = (reader.groups(), 0);
+    for group in (0..groups).map(GroupId) {
+        let mut from = PageKey::MIN;
+        while from != PageKey::MAX {
+            report("reading the restored groups", group.0.into(), groups.into())?;
+            let mut scan = || {
+                let chunk = reader.scan(group, from, SCAN_BYTES)?;
+                ensure!(
+                    chunk.read_point == end,
+                    "the nodes are at {}, not {end}",
+                    chunk.read_point
+                );
+                Ok(chunk)
+            };
+            let chunk = (1..TRIES).fold(scan(), |tried: anyhow::Result<_>, _| {
+                tried.or_else(|_| {
+                    std::thread::sleep(Duration::from_millis(500));
+                    scan()
+                })
+            })?;
+            (from, pages) = (chunk.to, pages + chunk.pages.len() as u64);
+        }
+    }
+    Ok(pages)
+}

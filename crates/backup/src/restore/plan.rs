@@ -1,0 +1,138 @@
+//! Chooses the image and the last record of a restore. It changes nothing, so a target that cannot be reached is
+//! refused before a volume exists.
+
+use std::fmt;
+use std::ops::ControlFlow;
+
+use anyhow::{Context as _, ensure};
+use types::Lsn;
+
+use super::Report;
+use super::objects::Objects;
+use crate::bucket::Bucket;
+use crate::engine::Engine;
+use crate::format::index::{Image, Index};
+use crate::time::Time;
+
+/// What to restore.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Target {
+    /// Everything that was archived.
+    Latest,
+    /// Every commit acknowledged before this moment, and none issued after it.
+    Time(Time),
+    /// Every record that ends at or below this position.
+    Lsn(Lsn),
+    /// A snapshot.
+    Snapshot(String),
+}
+
+impl fmt::Display for Target {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Target::Latest => f.write_str("the latest point"),
+            Target::Time(time) => time.fmt(f),
+            Target::Lsn(position) => write!(f, "LSN {position}"),
+            Target::Snapshot(name) => write!(f, "snapshot {name}"),
+        }
+    }
+}
+
+/// A restore that the backup can serve.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct Plan {
+    /// The backup.
+    pub index: Index,
+    /// The image to start from.
+    pub image: Image,
+    /// End of the last record to restore.
+    pub end: Lsn,
+    /// Time of the last commit in the log up to there.
+    pub last_commit: Option<Time>,
+    /// The number of groups that the new volume needs.
+    pub groups: u32,
+}
+
+impl Plan {
+    /// Reads the log up to the target (rule B6).
+    ///
+    /// # Errors
+    /// When the target is not restorable, or a log object before it is missing or corrupt.
+    pub fn new(
+        bucket: &dyn Bucket,
+        index: Index,
+        target: &Target,
+        engine: Engine,
+        report: Report<'_>,
+    ) -> anyhow::Result<Plan> {
+        let image = choose(&index, target).with_context(|| refusal(&index, target))?.clone();
+        let (mut end, mut last_commit, mut groups) = (image.start, None, image.groups);
+        let (mut groups_seen, mut is_past) = (groups, false);
+        let objects = Objects { bucket, index: &index, image: &image };
+        objects.log(("searching the log", report), |object| {
+            for record in &object.records {
+                let (time, at) = (engine.time_of(record, object.archived), record.span.end);
+                let is_required = at <= image.consistent;
+                let may_end_here = match *target {
+                    Target::Time(limit) => {
+                        is_past = !is_required && time.is_some_and(|time| time > limit);
+                        is_required || time.is_some()
+                    }
+                    Target::Lsn(limit) => {
+                        is_past = at > limit;
+                        true
+                    }
+                    Target::Latest | Target::Snapshot(_) => true,
+                };
+                if is_past {
+                    return Ok(ControlFlow::Break(()));
+                }
+                let used = record.parts.iter().map(|(group, ..)| group.0.saturating_add(1));
+                groups_seen = used.fold(groups_seen, u32::max);
+                if may_end_here {
+                    (end, last_commit, groups) = (at, time.or(last_commit), groups_seen);
+                }
+            }
+            Ok(ControlFlow::Continue(()))
+        })?;
+        let is_whole = end >= image.consistent
+            && (end == image.end || matches!(target, Target::Time(_) | Target::Lsn(_)));
+        ensure!(is_whole, "the log of {bucket} ends at {end}, before where its index says");
+        Ok(Plan { index, image, end, last_commit, groups })
+    }
+}
+
+/// The newest image that reaches the target.
+fn choose<'a>(index: &'a Index, target: &Target) -> Option<&'a Image> {
+    let mut images = index.images.iter().rev();
+    match target {
+        Target::Latest => images.next(),
+        Target::Time(time) => images.find(|image| image.covers(*time)),
+        Target::Lsn(at) => images.find(|image| (image.consistent..=image.end).contains(at)),
+        Target::Snapshot(name) => index.snapshots.get(name),
+    }
+}
+
+fn refusal(index: &Index, target: &Target) -> String {
+    let intervals = index.intervals().into_iter();
+    let (what, choices): (&str, Vec<String>) = match target {
+        Target::Snapshot(_) => ("snapshots", index.snapshots.keys().cloned().collect()),
+        Target::Time(_) => {
+            let times = intervals.filter_map(|interval| interval.times);
+            ("restorable times", times.map(|(from, to)| format!("{from} to {to}")).collect())
+        }
+        Target::Latest | Target::Lsn(_) => {
+            let positions = intervals.map(|interval| interval.positions);
+            ("restorable LSNs", positions.map(|(from, to)| format!("{from} to {to}")).collect())
+        }
+    };
+    let choices = match choices.is_empty() {
+        true => format!("it has no {what} yet"),
+        false => format!("its {what} are {}", choices.join(", ")),
+    };
+    let is_ahead = matches!(target, Target::Time(time) if Some(*time) > index.latest_time());
+    let advice = if is_ahead { "; a running backup is a few seconds behind" } else { "" };
+    format!("the backup of volume {} cannot restore {target}: {choices}{advice}", index.name)
+}

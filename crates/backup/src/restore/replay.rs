@@ -1,0 +1,118 @@
+//! The records of a restored volume: an image's chunks at the log's lowest positions, then the log without the
+//! changes that a chunk already contains (rule B10).
+
+use std::collections::BTreeMap;
+use std::ops::Bound::{Excluded, Included};
+use std::ops::ControlFlow;
+
+use anyhow::ensure;
+use bytes::Bytes;
+use protocol::Record;
+use types::{GroupId, Lsn, PageKey, Span};
+use wire::Change;
+
+use super::Report;
+use super::objects::Objects;
+use super::plan::Plan;
+use crate::bucket::Bucket;
+use crate::engine::Engine;
+
+/// Log positions that a chunk's record takes.
+const STEP: u64 = 8;
+
+/// Each chunk's first key and read point, by its group and the first key past it.
+#[derive(Default)]
+struct Chunks(BTreeMap<(GroupId, PageKey), (PageKey, Lsn)>);
+
+impl Chunks {
+    /// The group's chunks from the one that has `key` on: range and read point.
+    fn at(&self, group: GroupId, key: PageKey) -> impl Iterator<Item = (PageKey, PageKey, Lsn)> {
+        let chunks = self.0.range((Excluded((group, key)), Included((group, PageKey::MAX))));
+        chunks.map(|((_, to), (from, read_point))| (*from, *to, *read_point))
+    }
+
+    /// The part of these changes, made by a record that ends at `end`, that the chunks lack.
+    fn missing(&self, group: GroupId, end: Lsn, changes: Vec<Change>) -> Vec<Change> {
+        if self.at(group, PageKey::MIN).next().is_none() {
+            return changes;
+        }
+        let mut missing = Vec::new();
+        for change in changes {
+            match change {
+                Change::Apply(key) | Change::Put(key, _) => {
+                    let chunk = self.at(group, key).next();
+                    if chunk.is_none_or(|(.., read_point)| read_point < end) {
+                        missing.push(change);
+                    }
+                }
+                Change::Delete { from, to } => {
+                    let touched = self.at(group, from).take_while(|(first, ..)| *first < to);
+                    let older = touched.filter(|(.., read_point)| *read_point < end);
+                    missing.extend(older.map(|(first, past, _)| Change::Delete {
+                        from: from.max(first),
+                        to: to.min(past),
+                    }));
+                }
+            }
+        }
+        missing
+    }
+}
+
+/// Hands `write` each record of the new volume, with a watermark that covers it.
+///
+/// # Errors
+/// When an object is missing or corrupt, or `write` fails.
+pub fn replay(
+    bucket: &dyn Bucket,
+    plan: &Plan,
+    engine: Engine,
+    report: Report<'_>,
+    write: &mut dyn FnMut(Record, u64) -> anyhow::Result<()>,
+) -> anyhow::Result<()> {
+    let (image, mut chunks) = (&plan.image, Chunks::default());
+    let objects = Objects { bucket, index: &plan.index, image };
+    let mut last = Span::ZERO;
+    objects.chunks(("restoring pages", &mut *report), |chunk| {
+        chunks.0.insert((chunk.group, chunk.to), (chunk.from, chunk.read_point));
+        if chunk.pages.is_empty() {
+            return Ok(());
+        }
+        let start = last.end.max(Lsn(STEP));
+        let (span, prev) = (Span { start, end: start.plus(STEP) }, last.start);
+        ensure!(span.end <= image.start_record, "the image does not fit below LSN {}", image.start);
+        let put = |(key, page)| Change::Put(key, (engine.restored_page)(&key, page));
+        let changes = chunk.pages.into_iter().map(put).collect();
+        last = span;
+        write(Record { span, prev, parts: vec![(chunk.group, changes, Bytes::new())] }, 0)
+    })?;
+
+    // An empty record stands for the last one before the log, to which the next one links.
+    let span = Span { start: image.start_record, end: image.start };
+    let parts = vec![(GroupId(0), Vec::new(), Bytes::new())];
+    write(Record { span, prev: last.start, parts }, image.watermark)?;
+    if plan.end == image.start {
+        return Ok(());
+    }
+
+    objects.log(("restoring the log", report), |object| {
+        for mut record in object.records {
+            let end = record.span.end;
+            for (group, changes, _) in &mut record.parts {
+                if end <= image.consistent {
+                    *changes = chunks.missing(*group, end, std::mem::take(changes));
+                }
+                for change in changes {
+                    if let Change::Put(key, page) = change {
+                        *page = (engine.restored_page)(key, std::mem::take(page));
+                    }
+                }
+            }
+            write(record, object.watermark)?;
+            if end >= plan.end {
+                return Ok(ControlFlow::Break(()));
+            }
+        }
+        Ok(ControlFlow::Continue(()))
+    })
+}

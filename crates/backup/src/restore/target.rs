@@ -1,0 +1,115 @@
+//! Writes a restore into a new volume. Until it is complete the volume is called `NAME.restoring`, and no instance
+//! can open it or create `NAME` (rule B11).
+
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, ensure};
+use registry::{
+    AddGroup, Client, CreateVolume, DeleteVolume, FinishRestore, ProblemCode, RESTORE_WRITER,
+    RESTORING_SUFFIX, VolumeInfo, WithEngine,
+};
+use volume::{Session, patiently};
+
+use super::Report;
+use super::plan::Plan;
+use super::replay::replay;
+use crate::bucket::Bucket;
+use crate::engine::Engine;
+
+/// Longest wait for the control plane or a write quorum.
+const TIMEOUT: Duration = Duration::from_secs(120);
+/// Bytes that are written before waiting for them to be durable.
+const WINDOW_BYTES: usize = 8 << 20;
+
+fn ask<T>(what: &str, request: impl FnMut() -> Result<T, registry::Error>) -> anyhow::Result<T> {
+    let begun = Instant::now();
+    patiently(what, &|| begun.elapsed() > TIMEOUT, request)
+}
+
+/// Fails if the cluster has a volume of this name.
+///
+/// # Errors
+/// Also when the control plane does not answer.
+pub fn check_name_is_free(control: &Client, name: &str) -> anyhow::Result<()> {
+    let is_taken = control.volumes()?.iter().any(|volume| volume.name == name);
+    ensure!(!is_taken, "volume {name} already exists; a restore always creates a new volume");
+    Ok(())
+}
+
+/// Creates volume `name` with the plan's content.
+///
+/// # Errors
+/// When the name is taken, an object is missing or corrupt, or the cluster fails. The unfinished volume is deleted.
+pub fn restore(
+    bucket: &dyn Bucket,
+    plan: &Plan,
+    engine: Engine,
+    control: &Client,
+    name: &str,
+    report: Report<'_>,
+) -> anyhow::Result<VolumeInfo> {
+    let volume = create(control, plan, name)?;
+    let finished = fill(bucket, plan, engine, control, &volume, report).and_then(|epoch| {
+        ask("finish the restore", || control.finish_restore(volume.id, &FinishRestore { epoch }))
+    });
+    finished.inspect_err(|_| discard(control, &volume))
+}
+
+/// An empty volume for the plan. It replaces what an interrupted restore to the same name has left.
+pub(super) fn create(control: &Client, plan: &Plan, name: &str) -> anyhow::Result<VolumeInfo> {
+    check_name_is_free(control, name)?;
+    let name = format!("{name}{RESTORING_SUFFIX}");
+    if let Some(left) = control.volumes()?.into_iter().find(|volume| volume.name == name) {
+        control.delete_volume(left.id, &DeleteVolume { force: true })?;
+    }
+    let (group_bytes, limit_bytes) = (Some(plan.index.group_bytes), plan.index.limit_bytes);
+    let volume = CreateVolume { name, group_bytes, limit_bytes };
+    let request = WithEngine { volume, engine: plan.index.engine.clone() };
+    Ok(ask("create the volume", || control.create_volume_with_engine(&request))?.volume)
+}
+
+/// Deletes an unfinished volume.
+pub(super) fn discard(control: &Client, volume: &VolumeInfo) {
+    if let Err(error) = control.delete_volume(volume.id, &DeleteVolume { force: true }) {
+        tracing::warn!(%error, volume = volume.name, "cannot delete the unfinished volume");
+    }
+}
+
+/// Adds the groups and writes the records; returns the epoch in which it did.
+pub(super) fn fill(
+    bucket: &dyn Bucket,
+    plan: &Plan,
+    engine: Engine,
+    control: &Client,
+    volume: &VolumeInfo,
+    report: Report<'_>,
+) -> anyhow::Result<u64> {
+    let mut volume = volume.clone();
+    while volume.groups.len() < plan.groups as usize {
+        report("creating groups", volume.groups.len() as u64, plan.groups.into())?;
+        let request = AddGroup { epoch: volume.epoch, expected_geometry: volume.geometry_epoch };
+        volume = ask("add a group", || match control.add_group(volume.id, &request) {
+            // An earlier try succeeded without an answer.
+            Err(error) if error.code() != Some(ProblemCode::Changed) => Err(error),
+            _ => control.volume(volume.id),
+        })?;
+    }
+    let mut session = Session::open(control, &volume, RESTORE_WRITER, TIMEOUT)?;
+    let shared = "another restore is writing this volume";
+    ensure!(session.log().vdl() == types::Span::ZERO, shared);
+    let mut pending = 0;
+    replay(bucket, plan, engine, report, &mut |record, watermark| {
+        volume::write::limits::check_length(&record)?;
+        pending += crate::source::weight(&record);
+        session.log().writer().submit(record, watermark);
+        if pending >= WINDOW_BYTES {
+            pending = 0;
+            session.commit(TIMEOUT)?;
+        }
+        Ok(())
+    })?;
+    let durable = session.commit(TIMEOUT).context("cannot write the new volume")?;
+    ensure!(durable == plan.end, "the restore ended at {durable}, not at {}", plan.end);
+    session.log().announce_before_closing();
+    Ok(session.log().writer().epoch().0)
+}

@@ -1,0 +1,84 @@
+//! What an archiver needs of its surroundings: the volume's description, its nodes and a clock.
+
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
+use std::time::Duration;
+
+use link::{Client, LinkError, Party};
+use registry::{Member, VolumeInfo, WithEngine};
+use types::{NodeId, VolumeId};
+use wire::Message;
+
+use crate::time::Time;
+
+/// Longest wait for a connection or a report.
+const PROMPT_TIMEOUT: Duration = Duration::from_secs(2);
+/// Longest wait for log or pages.
+const READ_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// See the module's description.
+pub trait Cluster {
+    /// The volume as it is now.
+    ///
+    /// # Errors
+    /// When the control plane does not answer.
+    fn describe(&mut self) -> anyhow::Result<WithEngine<VolumeInfo>>;
+
+    /// A member's answer, which may be a refusal.
+    ///
+    /// # Errors
+    /// When the member does not answer.
+    fn ask(&mut self, member: &Member, message: &Message) -> anyhow::Result<Message>;
+
+    /// The clock.
+    fn now(&self) -> Time;
+}
+
+/// A volume of a running cluster.
+#[derive(Debug)]
+pub struct LiveCluster {
+    control: registry::Client,
+    party: Party,
+    volume: VolumeId,
+    clients: BTreeMap<NodeId, Client>,
+}
+
+impl LiveCluster {
+    /// Connects as `party` when first used.
+    #[must_use]
+    pub fn new(control: registry::Client, party: Party, volume: VolumeId) -> LiveCluster {
+        LiveCluster { control, party, volume, clients: BTreeMap::new() }
+    }
+}
+
+impl Cluster for LiveCluster {
+    fn describe(&mut self) -> anyhow::Result<WithEngine<VolumeInfo>> {
+        Ok(self.control.volume_with_engine(self.volume)?)
+    }
+
+    fn ask(&mut self, member: &Member, message: &Message) -> anyhow::Result<Message> {
+        let client = match self.clients.entry(member.node) {
+            Entry::Occupied(known) => known.into_mut(),
+            Entry::Vacant(new) => new.insert(Client::connect(
+                member.node,
+                &member.address,
+                &self.party,
+                PROMPT_TIMEOUT,
+            )?),
+        };
+        let is_prompt = matches!(message, Message::AskStanding { .. });
+        client.set_timeout(if is_prompt { PROMPT_TIMEOUT } else { READ_TIMEOUT })?;
+        match client.call(message) {
+            Ok(answer) => Ok(answer),
+            Err(LinkError::Refused { refusal, .. }) => Ok(Message::Refused(refusal)),
+            Err(error) => {
+                self.clients.remove(&member.node);
+                Err(error.into())
+            }
+        }
+    }
+
+    fn now(&self) -> Time {
+        Time::now()
+    }
+}

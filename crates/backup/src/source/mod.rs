@@ -1,0 +1,11 @@
+//! Reads a live volume from its storage nodes, without its writer and without changing it.
+//!
+//! Reading order: `cluster` (the requests), `reader` (whom to ask, and what to believe), `tailer` (parts to records).
+
+mod cluster;
+mod reader;
+mod tailer;
+
+pub use cluster::{Cluster, LiveCluster};
+pub(crate) use reader::{Pulled, Reader, Survey};
+pub(crate) use tailer::{Tailer, weight};

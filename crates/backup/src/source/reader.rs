@@ -1,0 +1,173 @@
+//! Decides which members to ask, and which of their answers are final (rules B1 and B3).
+
+use std::collections::BTreeMap;
+
+use anyhow::{Context as _, bail, ensure};
+use registry::{Member, VolumeInfo, WithEngine};
+use types::{Epoch, GroupId, History, Lsn, NodeId, PageKey, READ_QUORUM, SegmentId, Span};
+use wire::{Batch, Message, Refusal, SegmentReport};
+
+use super::cluster::Cluster;
+use super::tailer::HOLD_KEYS;
+use crate::format::chunk::Chunk;
+
+/// What three full members of a group that follow one history say. One of them holds whatever was durable before
+/// they were asked.
+#[derive(Debug)]
+pub(crate) struct Survey {
+    pub group: GroupId,
+    history: History,
+    /// Their highest SCL.
+    pub complete: Lsn,
+    /// All members, the most complete of the three first.
+    members: Vec<Member>,
+}
+
+/// The answer to a request for log.
+pub(crate) enum Pulled {
+    /// The group's batches, which are final up to this position.
+    Batches(Vec<Batch>, Lsn),
+    /// The members no longer retain it.
+    Forgotten,
+}
+
+/// See the module's description.
+pub(crate) struct Reader<C> {
+    pub cluster: C,
+    pub described: WithEngine<VolumeInfo>,
+    /// The highest durable point heard of.
+    pub durable: Span,
+    /// The last epoch of the history under which it was heard.
+    durable_epoch: Epoch,
+    /// The highest watermark heard of, which covers the durable point.
+    pub watermark: u64,
+    /// Nodes that failed are asked last, the latest failure last of all.
+    failed: BTreeMap<NodeId, u64>,
+    failures: u64,
+}
+
+impl<C: Cluster> Reader<C> {
+    pub fn new(mut cluster: C) -> anyhow::Result<Reader<C>> {
+        Ok(Reader {
+            described: cluster.describe()?,
+            cluster,
+            durable: Span::ZERO,
+            durable_epoch: Epoch(0),
+            watermark: 0,
+            failed: BTreeMap::new(),
+            failures: 0,
+        })
+    }
+
+    /// Learns the volume's groups and members as they are now.
+    pub fn refresh(&mut self) -> anyhow::Result<()> {
+        self.described = self.cluster.describe()?;
+        Ok(())
+    }
+
+    /// The number of groups; they are numbered from zero.
+    pub fn groups(&self) -> u32 {
+        self.described.volume.groups.last().map_or(0, |group| group.id + 1)
+    }
+
+    fn segment(&self, group: GroupId) -> SegmentId {
+        SegmentId { volume: self.described.volume.id, group }
+    }
+
+    fn ask(&mut self, member: &Member, message: &Message) -> anyhow::Result<Message> {
+        self.cluster.ask(member, message).inspect_err(|_| {
+            self.failures += 1;
+            self.failed.insert(member.node, self.failures);
+        })
+    }
+
+    /// Asks a group's members how far they are, until three agree on a history that is recent enough.
+    pub fn survey(&mut self, group: GroupId) -> anyhow::Result<Survey> {
+        let info = self.described.volume.groups.iter().find(|info| info.id == group.0);
+        let mut members =
+            info.with_context(|| format!("there is no group {group}"))?.members.clone();
+        members.sort_by_key(|member| self.failed.get(&member.node).copied());
+        let message = Message::AskStanding { segment: self.segment(group) };
+        let mut heard: BTreeMap<Epoch, Vec<(NodeId, SegmentReport)>> = BTreeMap::new();
+        for member in members.clone() {
+            let Ok(Message::Report { report, .. }) = self.ask(&member, &message) else { continue };
+            let epoch = report.history.last_epoch();
+            // A group that was just added follows no history yet, and is empty.
+            let is_recent = epoch >= self.durable_epoch || epoch == Epoch(0);
+            if !report.full || report.since.0 != member.since || !is_recent {
+                continue;
+            }
+            let agreeing = heard.entry(epoch).or_default();
+            agreeing.push((member.node, report));
+            if agreeing.len() < READ_QUORUM {
+                continue;
+            }
+            for (_, report) in agreeing.iter() {
+                self.watermark = self.watermark.max(report.watermark);
+                if report.vdl.end > self.durable.end {
+                    (self.durable, self.durable_epoch) = (report.vdl, epoch);
+                }
+            }
+            let best = agreeing.iter().max_by_key(|(_, report)| report.scl);
+            let (node, report) = best.expect("three have answered");
+            members.sort_by_key(|member| member.node != *node);
+            let (history, complete) = (report.history.clone(), report.scl);
+            return Ok(Survey { group, history, complete, members });
+        }
+        bail!("fewer than {READ_QUORUM} members of group {group} answer and are up to date")
+    }
+
+    /// The group's log after `after`.
+    pub fn pull(&mut self, survey: &Survey, after: Lsn, bytes_max: u32) -> anyhow::Result<Pulled> {
+        let (segment, history) = (self.segment(survey.group), survey.history.clone());
+        let message = Message::Pull { segment, history, after, bytes_max };
+        let mut forgotten = 0;
+        for member in &survey.members {
+            match self.ask(member, &message) {
+                Ok(Message::Fill { report, batches, .. }) if !batches.is_empty() => {
+                    // Under an older history, parts below the durable point may be ones that were truncated.
+                    let is_recent = report.history.last_epoch() >= self.durable_epoch;
+                    let durable = if is_recent { self.durable.end } else { report.vdl.end };
+                    return Ok(Pulled::Batches(batches, durable.min(report.scl)));
+                }
+                Ok(Message::Refused(Refusal::Forgotten { .. })) => forgotten += 1,
+                _ => {}
+            }
+        }
+        let group = survey.group;
+        ensure!(forgotten >= READ_QUORUM, "no member of group {group} sends its log after {after}");
+        Ok(Pulled::Forgotten)
+    }
+
+    /// About `bytes_max` of the group's pages from `from` on, as of a recent durable point.
+    pub fn scan(&mut self, group: GroupId, from: PageKey, bytes_max: u32) -> anyhow::Result<Chunk> {
+        // The first survey finds a read point that the group still serves; the second, made after that point was
+        // durable, finds a member that holds it.
+        self.survey(group)?;
+        let read_point = self.durable.end;
+        let survey = self.survey(group)?;
+        let (segment, complete_to) = (self.segment(group), survey.complete.min(read_point));
+        let (to, past) = match from < HOLD_KEYS.start {
+            true => (HOLD_KEYS.start, HOLD_KEYS.end),
+            false => (PageKey::MAX, PageKey::MAX),
+        };
+        let message = Message::Scan { segment, read_point, complete_to, from, to, bytes_max };
+        // Only this member is known to follow the right history; another may have as long a log that is stale.
+        let member = survey.members.first().context("a group has members")?;
+        match self.ask(member, &message)? {
+            Message::Entries { entries, next } if next.is_none_or(|next| next > from) => {
+                let pages = entries.into_iter().map(|(key, _, content)| (key, content)).collect();
+                Ok(Chunk { group, from, to: next.unwrap_or(past), read_point, pages })
+            }
+            other => {
+                self.failures += 1;
+                self.failed.insert(member.node, self.failures);
+                let node = member.node;
+                match other {
+                    Message::Refused(why) => bail!("{node} cannot scan group {group}: {why}"),
+                    _ => bail!("{node} answered a scan of group {group} with something else"),
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,406 @@
+//! A model of a volume and its bucket. Members lag, miss epochs, keep truncated parts and forget old log; the world
+//! moves on between any two requests.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::sync::{Mutex, MutexGuard};
+
+use anyhow::{bail, ensure};
+use bytes::Bytes;
+use protocol::Record;
+use registry::{EngineVersion, GroupInfo, Member, VolumeInfo, WithEngine};
+use types::{
+    ClusterId, Epoch, EpochStart, GroupId, History, Incarnation, Lsn, MembershipEpoch, PageKey,
+    SegmentId, Span, Timeline, VolumeId,
+};
+use wire::{Batch, BatchHeader, Change, Message, Part, PartMeta, Refusal, SegmentReport};
+
+use backup::source::Cluster;
+use backup::{Bucket, Engine, Time};
+
+pub const VOLUME: VolumeId = VolumeId(7);
+pub const ENGINE: Engine = Engine { commit_time, restored_page: |_, page| page };
+const NODES: [&str; 6] = ["a1", "a2", "b1", "b2", "c1", "c2"];
+const KEYS: u64 = 24;
+
+fn commit_time(body: &[u8]) -> Option<Time> {
+    Some(Time(i64::from_le_bytes(*body.strip_prefix(b"C")?.first_chunk()?)))
+}
+
+fn key(number: u64) -> PageKey {
+    PageKey([number as u8; PageKey::SIZE])
+}
+
+pub type Pages = BTreeMap<PageKey, Bytes>;
+
+/// Applying a record twice, or skipping one, gives another page.
+pub fn apply(pages: &mut Pages, changes: &[Change], body: &[u8]) {
+    for change in changes {
+        match change {
+            Change::Apply(key) => {
+                let page = pages.entry(*key).or_default();
+                let sum = crc32c::crc32c_append(crc32c::crc32c(page), body);
+                *page = sum.to_le_bytes().to_vec().into();
+            }
+            Change::Put(key, content) => drop(pages.insert(*key, content.clone())),
+            Change::Delete { from, to } => pages.retain(|key, _| key < from || key >= to),
+        }
+    }
+}
+
+/// A record of the live log.
+pub struct Written {
+    pub record: Record,
+    pub watermark: u64,
+    pub committed: Option<Time>,
+    pub acknowledged: Option<Time>,
+}
+
+#[derive(Default)]
+struct Replica {
+    history: History,
+    /// With their watermarks.
+    parts: Vec<(Part, u64)>,
+    vdl: Span,
+    watermark: u64,
+    floor: Lsn,
+}
+
+impl Replica {
+    fn scl(&self) -> Lsn {
+        self.parts.last().map_or(Lsn::ZERO, |(part, _)| part.meta.span.end)
+    }
+
+    fn report(&self) -> SegmentReport {
+        SegmentReport {
+            scl: self.scl(),
+            sealed: self.history.last_epoch(),
+            history: self.history.clone(),
+            vdl: self.vdl,
+            low_water: Lsn::ZERO,
+            watermark: self.watermark,
+            membership: MembershipEpoch::FIRST,
+            since: MembershipEpoch::FIRST,
+            full: true,
+        }
+    }
+}
+
+#[derive(Default)]
+pub struct World {
+    random: u64,
+    pub now: Time,
+    pub log: Vec<Written>,
+    /// Records of the log that are durable.
+    pub durable: usize,
+    watermark: u64,
+    history: History,
+    /// Each group's live parts, and its members.
+    groups: Vec<(Vec<(Part, u64)>, [Replica; 6])>,
+    pub objects: BTreeMap<String, Bytes>,
+    pub writing: bool,
+    pub faulty: bool,
+    /// Whether requests let the world move.
+    pub moving: bool,
+    pub truncated: usize,
+    pub deleted_chunks: usize,
+}
+
+impl World {
+    pub fn new(seed: u64) -> World {
+        let now = Time(1 << 50);
+        let mut world =
+            World { random: seed, now, writing: true, moving: true, ..World::default() };
+        world.groups.push(Default::default());
+        world.recover();
+        world
+    }
+
+    /// A number below `bound`, by SplitMix64.
+    pub fn below(&mut self, bound: u64) -> u64 {
+        self.random = self.random.wrapping_add(0x9e37_79b9_7f4a_7c15);
+        let z = (self.random ^ self.random >> 30).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+        let z = (z ^ z >> 27).wrapping_mul(0x94d0_49bb_1331_11eb);
+        (z ^ z >> 31) % bound
+    }
+
+    fn fails(&mut self, one_in: u64) -> bool {
+        self.moving && self.faulty && self.below(one_in) == 0
+    }
+
+    pub fn tick(&mut self) {
+        if !self.moving {
+            return;
+        }
+        self.now.0 += 1 + self.below(20_000) as i64;
+        match self.below(1000) {
+            0..150 if self.writing => self.write(),
+            150..153 if self.writing => self.recover(),
+            153 if self.writing && self.groups.len() < 4 => self.groups.push(Default::default()),
+            154..160 if self.faulty => self.forget(),
+            _ => {
+                let group = self.below(self.groups.len() as u64) as usize;
+                let (member, behind) = (self.below(6) as usize, self.below(3) as usize / 2);
+                // One member is much slower than the others.
+                if member != group || self.below(30) == 0 {
+                    self.replicate(group, member, behind);
+                    self.advance();
+                }
+            }
+        }
+    }
+
+    fn write(&mut self) {
+        let last = self.log.last().map_or(Span::ZERO, |written| written.record.span);
+        let start = last.end.max(Lsn(1 << 20)).plus(8 * (self.below(4) / 3));
+        let span = Span { start, end: start.plus(8 + 8 * self.below(2)) };
+        self.watermark += 1;
+        let committed = (self.below(3) == 0).then_some(self.now);
+        let kind: &[u8] = if committed.is_some() { b"C" } else { b"W" };
+        let body = Bytes::from([kind, &self.now.0.to_le_bytes()].concat());
+        let count = self.groups.len() as u64;
+        let mut groups = vec![self.below(count), self.below(count)];
+        groups.sort_unstable();
+        groups.dedup();
+        let mut parts = Vec::new();
+        for group in groups.iter().copied() {
+            let at = self.below(KEYS);
+            let changes = vec![match self.below(12) {
+                0 => Change::Delete { from: key(at), to: key(at + 1 + self.below(KEYS / 2)) },
+                1 => Change::Put(key(at), body.clone()),
+                _ => Change::Apply(key(at)),
+            }];
+            let others = groups.iter().filter(|other| **other != group);
+            let shared = others.map(|other| GroupId(*other as u32)).collect();
+            let meta = PartMeta { span, prev: last.start, shared };
+            let part = Part { meta, changes: changes.clone(), body: body.clone() };
+            self.groups[group as usize].0.push((part, self.watermark));
+            parts.push((GroupId(group as u32), changes, body.clone()));
+        }
+        let record = Record { span, prev: last.start, parts };
+        self.log.push(Written { record, watermark: self.watermark, committed, acknowledged: None });
+    }
+
+    /// A member adopts the history and gets all of its group's parts but the last `behind`.
+    fn replicate(&mut self, group: usize, member: usize, behind: usize) {
+        let vdl = self.log[..self.durable].last().map_or(Span::ZERO, |last| last.record.span);
+        let (parts, members) = &mut self.groups[group];
+        let replica = &mut members[member];
+        if replica.history != self.history {
+            let same = replica.parts.iter().zip(&*parts).take_while(|(a, b)| a.1 == b.1).count();
+            replica.parts.truncate(same);
+            replica.history = self.history.clone();
+        }
+        let held = replica.parts.len();
+        replica.parts.extend_from_slice(&parts[held..parts.len().saturating_sub(behind).max(held)]);
+        (replica.vdl, replica.watermark) = (vdl, self.watermark);
+    }
+
+    fn advance(&mut self) {
+        while let Some(written) = self.log.get_mut(self.durable) {
+            let end = written.record.span.end;
+            let holds = |member: &&Replica| member.history == self.history && member.scl() >= end;
+            let holders =
+                |group: GroupId| self.groups[group.0 as usize].1.iter().filter(holds).count();
+            if written.record.parts.iter().any(|(group, ..)| holders(*group) < 4) {
+                return;
+            }
+            written.acknowledged = Some(self.now);
+            self.durable += 1;
+        }
+    }
+
+    /// A new epoch keeps some of what is not durable. Two members of each group do not hear of it yet.
+    fn recover(&mut self) {
+        let kept =
+            self.durable + self.below((self.log.len() - self.durable) as u64 + 1) as usize / 2;
+        self.truncated += self.log.len() - kept;
+        self.log.truncate(kept);
+        let begins = self.log.last().map_or(Lsn::ZERO, |last| last.record.span.end);
+        let epoch = self.history.last_epoch().next();
+        self.history = self.history.with(EpochStart { epoch, begins, timeline: Timeline(1) });
+        for group in 0..self.groups.len() {
+            self.groups[group].0.retain(|(part, _)| part.meta.span.end <= begins);
+            let first = self.below(6) as usize;
+            (first..first + 4).for_each(|member| self.replicate(group, member % 6, 0));
+        }
+        self.advance();
+    }
+
+    /// Some members of a group drop their durable log.
+    fn forget(&mut self) {
+        let group = self.below(self.groups.len() as u64) as usize;
+        let count = if self.below(12) == 0 { 6 } else { 1 };
+        for replica in self.groups[group].1.iter_mut().take(count) {
+            let ends = replica.parts.iter().map(|(part, _)| part.meta.span.end);
+            replica.floor = ends.filter(|end| *end <= replica.vdl.end).max().unwrap_or_default();
+        }
+    }
+
+    fn answer(&mut self, member: usize, message: &Message) -> Message {
+        let cuts = [self.below(3) as usize, 1 + self.below(4) as usize];
+        let replica = |segment: &SegmentId| &self.groups[segment.group.0 as usize].1[member];
+        match message {
+            Message::AskStanding { segment } => {
+                Message::Report { segment: *segment, report: replica(segment).report() }
+            }
+            Message::Pull { segment, history, after, .. } => {
+                pull(replica(segment), *segment, history, *after, cuts)
+            }
+            Message::Scan { segment, read_point, complete_to, from, to, .. } => {
+                let replica = replica(segment);
+                if replica.scl() < *complete_to {
+                    let (scl, asked) = (replica.scl(), *complete_to);
+                    return Message::Refused(Refusal::Behind { scl, asked });
+                }
+                let mut pages = Pages::new();
+                let parts = replica.parts.iter().map(|(part, _)| part);
+                for part in parts.take_while(|part| part.meta.span.end <= *read_point) {
+                    apply(&mut pages, &part.changes, &part.body);
+                }
+                let mut found = pages.range(*from..*to);
+                let entries = found.by_ref().take(cuts[1]);
+                let entries =
+                    entries.map(|(key, page)| (*key, *read_point, page.clone())).collect();
+                Message::Entries { entries, next: found.next().map(|(key, _)| *key) }
+            }
+            other => panic!("an archiver only reads, but sent {other:?}"),
+        }
+    }
+}
+
+/// Batches that overlap, begin before `after`, and reach beyond the durable point.
+fn pull(
+    replica: &Replica,
+    segment: SegmentId,
+    history: &History,
+    after: Lsn,
+    [back, length]: [usize; 2],
+) -> Message {
+    let mut batches = Vec::new();
+    if *history == replica.history && after < replica.scl() {
+        if after < replica.floor {
+            return Message::Refused(Refusal::Forgotten { horizon: replica.floor, asked: after });
+        }
+        let all = &replica.parts;
+        let next = all.partition_point(|(part, _)| part.meta.span.end <= after);
+        for at in (next..all.len()).step_by(length).take(3) {
+            let first = at.saturating_sub(back);
+            let run = &all[first..all.len().min(at + length)];
+            let (last, watermark) = run.last().expect("a part");
+            let header = BatchHeader {
+                segment,
+                epoch: Epoch(1),
+                membership: MembershipEpoch::FIRST,
+                base: all[..first].last().map_or(Lsn::ZERO, |(part, _)| part.meta.span.end),
+                last: last.meta.span.end,
+                vdl: Span::ZERO,
+                low_water: Lsn::ZERO,
+                watermark: *watermark,
+            };
+            batches
+                .push(Batch { header, parts: run.iter().map(|(part, _)| part.clone()).collect() });
+        }
+    }
+    Message::Fill { segment, report: replica.report(), batches }
+}
+
+/// The world as a cluster and as a bucket.
+pub struct Shared(pub Mutex<World>);
+
+impl Shared {
+    pub fn lock(&self) -> MutexGuard<'_, World> {
+        self.0.lock().expect("no panic")
+    }
+
+    /// A request that may fail before or after it has taken effect.
+    fn request<T>(&self, work: impl FnOnce(&mut World) -> T) -> anyhow::Result<T> {
+        let mut world = self.lock();
+        world.tick();
+        ensure!(!world.fails(150), "injected: lost request");
+        let done = work(&mut world);
+        world.tick();
+        ensure!(!world.fails(150), "injected: lost answer");
+        Ok(done)
+    }
+}
+
+impl Cluster for &Shared {
+    fn describe(&mut self) -> anyhow::Result<WithEngine<VolumeInfo>> {
+        let member = |name: &str| Member {
+            node: name.parse().expect("a name"),
+            az: name[..1].parse().expect("a zone"),
+            address: String::new(),
+            incarnation: Incarnation(1),
+            since: 1,
+        };
+        let group = |id| {
+            let members = NODES.map(member).to_vec();
+            GroupInfo { id, membership_epoch: 1, members, joining: Vec::new() }
+        };
+        let volume = VolumeInfo {
+            cluster: ClusterId(1),
+            id: VOLUME,
+            name: "main".to_owned(),
+            epoch: 1,
+            timeline: 1,
+            geometry_epoch: 1,
+            group_bytes: 1 << 20,
+            limit_bytes: None,
+            initialized: true,
+            writer: None,
+            next_writer: None,
+            groups: (0..self.request(|world| world.groups.len() as u32)?).map(group).collect(),
+        };
+        Ok(WithEngine { volume, engine: EngineVersion::default() })
+    }
+
+    fn ask(&mut self, member: &Member, message: &Message) -> anyhow::Result<Message> {
+        if self.lock().fails(8) {
+            bail!("injected: the node is down");
+        }
+        let at = NODES.iter().position(|name| *name == member.node.as_str()).expect("a member");
+        self.request(|world| world.answer(at, message))
+    }
+
+    fn now(&self) -> Time {
+        self.lock().now
+    }
+}
+
+impl fmt::Display for Shared {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("sim:")
+    }
+}
+
+impl Bucket for Shared {
+    fn put(&self, key: &str, object: Bytes) -> anyhow::Result<()> {
+        self.request(|world| {
+            let is_new = world.objects.insert(key.to_owned(), object).is_none();
+            assert!(is_new || key.contains("/snapshots/"), "{key} was written twice");
+        })
+    }
+
+    fn get(&self, key: &str) -> anyhow::Result<Option<Bytes>> {
+        self.request(|world| world.objects.get(key).cloned())
+    }
+
+    fn list(&self, folder: &str) -> anyhow::Result<Vec<String>> {
+        let prefix = format!("{folder}/");
+        self.request(|world| {
+            let below = world.objects.range(prefix.clone()..);
+            let below = below.map_while(|(key, _)| key.strip_prefix(&prefix)?.split('/').next());
+            let mut names: Vec<String> = below.map(str::to_owned).collect();
+            names.dedup();
+            names
+        })
+    }
+
+    fn delete(&self, key: &str) -> anyhow::Result<()> {
+        self.request(|world| {
+            let existed = world.objects.remove(key).is_some();
+            world.deleted_chunks += usize::from(existed && key.contains("/chunks/"));
+        })
+    }
+}
