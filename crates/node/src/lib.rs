@@ -23,4 +23,4 @@ mod start;
 
 pub use config::{NodeConfig, SCRUB_INTERVAL_DEFAULT};
 pub use node::{Node, Stopper};
-pub use run::run;
+pub use run::{run, run_with};

@@ -75,6 +75,8 @@ impl Stopper {
 pub struct Node {
     address: SocketAddr,
     http: Option<HttpServer>,
+    metrics: Metrics,
+    party: Party,
     stopper: Stopper,
     threads: Vec<JoinHandle<()>>,
 }
@@ -124,7 +126,7 @@ impl Node {
         let host = Host { cluster, welcome, az_latency };
         let party = Party { cluster, from, az: Some(config.az), az_latency };
         let shared =
-            Arc::new(Shared::new(store, metadata, host, party, NodeMetrics::new(&metrics)));
+            Arc::new(Shared::new(store, metadata, host, party.clone(), NodeMetrics::new(&metrics)));
         let looked_at = Arc::downgrade(&shared);
         metrics.look_before_render(move || {
             if let Some(shared) = looked_at.upgrade() {
@@ -144,7 +146,7 @@ impl Node {
             end: Arc::default(),
             sleepers: Arc::default(),
         };
-        let mut node = Node { address, http, stopper, threads: Vec::new() };
+        let mut node = Node { address, http, metrics, party, stopper, threads: Vec::new() };
         let (hydrator, orders) = segment_copy::orders();
         let mut loops = loops.into_iter().zip(boxes).enumerate();
         if let Some((_, (lines, mail))) = loops.next() {
@@ -224,6 +226,18 @@ impl Node {
     #[must_use]
     pub fn address(&self) -> SocketAddr {
         self.address
+    }
+
+    /// Its metrics, to add more.
+    #[must_use]
+    pub fn metrics(&self) -> &Metrics {
+        &self.metrics
+    }
+
+    /// How it introduces itself to other nodes.
+    #[must_use]
+    pub fn party(&self) -> &Party {
+        &self.party
     }
 
     /// Where its metrics are.

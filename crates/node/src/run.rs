@@ -19,6 +19,17 @@ use crate::node::{Node, Stopper};
 /// # Errors
 /// When it cannot start, or must end because its disk failed (it no longer acknowledges then).
 pub fn run(config: &NodeConfig) -> anyhow::Result<()> {
+    run_with(config, |_| Ok(()))
+}
+
+/// The same; `beside` starts whatever else runs in the node's process, once the node serves.
+///
+/// # Errors
+/// Those of [`run`] and of `beside`.
+pub fn run_with(
+    config: &NodeConfig,
+    beside: impl FnOnce(&Node) -> anyhow::Result<()>,
+) -> anyhow::Result<()> {
     telemetry::init_logging("node", config.name.as_str())?;
     telemetry::stop_on_panic();
     telemetry::raise_open_files();
@@ -36,6 +47,7 @@ pub fn run(config: &NodeConfig) -> anyhow::Result<()> {
     match started {
         Ok(node) => {
             order.hand_to(node.stopper());
+            beside(&node)?;
             node.wait()
         }
         Err(_) if stopping() => Ok(()),

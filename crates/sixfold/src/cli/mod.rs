@@ -1,5 +1,6 @@
 //! The command tree. Each command's options and help text are in `commands/<noun>/args.rs`.
 
+pub(crate) mod backup;
 mod cluster;
 pub(crate) mod config_file;
 mod options;
@@ -11,15 +12,18 @@ pub(crate) use options::{
     DirArg, FileArg, ListArgs, Supervised, VolumeArgs, group_size, name_value,
 };
 
+use crate::commands::backup::args::BackupCommand;
 use crate::commands::compute::args::ComputeArgs;
 use crate::commands::control::args::ControlArgs;
 use crate::commands::dev::args::DevCommand;
 use crate::commands::failover::args::FailoverArgs;
 use crate::commands::node::args::NodeArgs;
 use crate::commands::replica::args::ReplicaCommand;
+use crate::commands::restore::args::RestoreArgs;
 use crate::commands::router::args::RouterArgs;
 use crate::commands::segment::args::SegmentCommand;
 use crate::commands::settings::args::SettingsCommand;
+use crate::commands::snapshot::args::SnapshotCommand;
 use crate::commands::status::args::StatusArgs;
 use crate::commands::verify_redo::args::VerifyRedoArgs;
 use crate::commands::verify_volume::args::VerifyVolumeArgs;
@@ -67,6 +71,14 @@ pub(crate) enum Command {
     /// Create, list, limit and delete volumes.
     #[command(subcommand)]
     Volume(VolumeCommand),
+    /// Show and verify backups.
+    #[command(subcommand)]
+    Backup(BackupCommand),
+    /// Restore a backup into a new volume, as of any moment.
+    Restore(RestoreArgs),
+    /// Create, list and delete snapshots.
+    #[command(subcommand)]
+    Snapshot(SnapshotCommand),
     /// Add, remove and list read replicas.
     #[command(subcommand)]
     Replica(ReplicaCommand),

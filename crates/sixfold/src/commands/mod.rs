@@ -1,15 +1,18 @@
 //! One folder per command. `args.rs` has its options and help text, `mod.rs` runs it.
 
+pub(crate) mod backup;
 pub(crate) mod compute;
 pub(crate) mod control;
 pub(crate) mod dev;
 pub(crate) mod failover;
 pub(crate) mod node;
 pub(crate) mod replica;
+pub(crate) mod restore;
 pub(crate) mod router;
 pub(crate) mod segment;
 mod service;
 pub(crate) mod settings;
+pub(crate) mod snapshot;
 pub(crate) mod status;
 pub(crate) mod verify_redo;
 pub(crate) mod verify_volume;
@@ -32,6 +35,9 @@ pub(crate) fn run(command: Command) -> anyhow::Result<ExitCode> {
         Command::Status(args) => status::run(&args.of),
         Command::Failover(args) => failover::run(&args),
         Command::Volume(command) => volume::run(command),
+        Command::Backup(command) => backup::run(&command),
+        Command::Restore(args) => restore::run(&args),
+        Command::Snapshot(command) => snapshot::run(&command),
         Command::Replica(command) => replica::run(&command),
         Command::Settings(command) => settings::run(&command),
         Command::Dev(command) => dev::run(&command),

@@ -7,6 +7,7 @@ use clap::{Args, Subcommand};
 use input::{address, duration};
 use types::VolumeId;
 
+use crate::cli::backup::{Destination, destination, retention};
 use crate::cli::{FileArg, Supervised, group_size};
 
 /// Where the control plane listens by default.
@@ -49,6 +50,13 @@ pub(crate) struct ControlArgs {
     /// [default: 15m].
     #[arg(long, value_name = "DURATION", value_parser = duration::seconds)]
     pub replace_slow_after: Option<Duration>,
+    /// Have the storage nodes back up every volume to s3://BUCKET/PREFIX or file:///PATH; they take S3's
+    /// endpoint and credentials from their AWS_* variables [default: off].
+    #[arg(long, value_name = "URL", value_parser = destination)]
+    pub backup: Option<Destination>,
+    /// How far back any moment can be restored [default: 7d].
+    #[arg(long, value_name = "DURATION", value_parser = retention)]
+    pub backup_retention: Option<Duration>,
     #[command(flatten)]
     pub file: FileArg,
     #[command(flatten)]

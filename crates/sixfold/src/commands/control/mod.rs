@@ -7,6 +7,7 @@ mod repair_writer;
 use std::sync::Arc;
 
 use super::service::{STORAGE_GRACE, begin, follow};
+use crate::cli::backup::RETENTION_DEFAULT;
 use crate::system::signals;
 use args::{ControlArgs, ControlCommand};
 use repair_writer::RepairWriter;
@@ -22,10 +23,13 @@ pub(crate) fn run(args: ControlArgs) -> anyhow::Result<()> {
     follow(&args.supervised, STORAGE_GRACE)?;
     let replace_after = args.replace_after.unwrap_or(control::REPLACE_AFTER_DEFAULT);
     let replace_slow_after = args.replace_slow_after.unwrap_or(control::REPLACE_SLOW_AFTER_DEFAULT);
+    let retention = args.backup_retention.unwrap_or(RETENTION_DEFAULT).as_secs();
+    let location = args.backup.as_ref().and_then(|given| given.0.as_ref());
+    let backup = location.map(|at| registry::BackupConfig::new(at.to_string(), retention));
     let ControlArgs { dir, listen, advertise, etcd_prefix: prefix, .. } = args;
     let dir = dir.expect("the command line requires it");
     let etcd = args.etcd.map(|members| control::EtcdConfig { members, prefix });
     let config =
         control::ControlConfig { dir, etcd, listen, advertise, replace_after, replace_slow_after };
-    control::run(&config, Arc::new(RepairWriter), signals::wait)
+    control::run_with_backup(&config, Arc::new(RepairWriter), backup, signals::wait)
 }

@@ -2,16 +2,21 @@
 
 use std::time::Duration;
 
+use backup::Location;
 use clap::{Args, Subcommand, ValueEnum};
 use input::duration;
 
+use crate::cli::backup::{Destination, destination, retention};
 use crate::cli::{DirArg, name_value};
 use crate::commands::compute::args::Tuning;
+use crate::commands::restore::args::TargetArgs;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum DevCommand {
     /// Start six storage nodes, the control plane, a writer and a router, or resume an existing cluster.
-    Up(UpArgs),
+    Up(Box<UpArgs>),
+    /// Start an instance on another volume, such as a restored one, and wait until it is ready.
+    Serve(ServeArgs),
     /// Kill or signal a process; for an instance, both its daemon and PostgreSQL.
     Kill(KillArgs),
     /// Restart a process that is down.
@@ -26,6 +31,8 @@ pub(crate) enum DevCommand {
   sixfold dev up --dir /tmp/demo --port 6000 --az-latency 2ms
   sixfold dev up --replicas 2                         with two read replicas
   sixfold dev up --group-size 8MB --cache-size 32MB   small sizes, to watch growth and eviction
+  sixfold dev up --backup s3://backups/demo           with AWS_* variables for endpoint and keys
+  sixfold dev up --dir new --restore-from s3://backups/demo --to-time 2026-03-01T14:02:30Z
   sixfold dev up --set shared_buffers=1GB --set max_connections=300
 
 Prints `ready: URL` once the cluster accepts writes, and stops everything on Ctrl-C or SIGTERM. Options that
@@ -43,6 +50,50 @@ pub(crate) struct UpArgs {
     pub nodes: DevNodes,
     #[command(flatten)]
     pub tuning: Tuning,
+    #[command(flatten)]
+    pub backup: DevBackup,
+}
+
+/// Where a development cluster's backups go, and the backup that it starts from.
+#[derive(Debug, Args)]
+#[command(mut_group("TargetArgs", |group| group.requires("restore_from")))]
+pub(crate) struct DevBackup {
+    /// Back up to s3://BUCKET/PREFIX or file:///PATH, or `off` [default: the folder `backup` in --dir].
+    #[arg(long, value_name = "URL", env = "SIXFOLD_BACKUP", value_parser = destination)]
+    pub backup: Option<Destination>,
+    /// How far back any moment can be restored [default: 7d].
+    #[arg(long, value_name = "DURATION", value_parser = retention)]
+    pub backup_retention: Option<Duration>,
+    /// Create the database from this backup: its latest point, or --to-time, --to-lsn or --snapshot.
+    #[arg(long, value_name = "URL")]
+    pub restore_from: Option<Location>,
+    /// Name or id of the volume in that backup [default: main].
+    #[arg(long, value_name = "VOLUME", requires = "restore_from")]
+    pub restore_volume: Option<String>,
+    #[command(flatten)]
+    pub target: TargetArgs,
+}
+
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:
+  sixfold dev serve before-drop --port 6000
+  sixfold dev serve before-drop --stop
+
+The instance runs until it is stopped or `dev up` ends.")]
+pub(crate) struct ServeArgs {
+    #[command(flatten)]
+    pub dir: DirArg,
+    /// The volume.
+    pub volume: String,
+    /// PostgreSQL's port.
+    #[arg(long, required_unless_present = "stop", value_parser = clap::value_parser!(u16).range(1..))]
+    pub port: Option<u16>,
+    /// Stop the volume's instance and delete its cache.
+    #[arg(long, conflicts_with = "port")]
+    pub stop: bool,
+    /// Print JSON.
+    #[arg(long)]
+    pub json: bool,
 }
 
 /// A development cluster's storage nodes, and when they are replaced.

@@ -6,6 +6,7 @@
 //! DIR/nodes/NAME        a storage node's disk           DIR/run/NAME.pid   number and start time
 //! DIR/instances/NAME    an instance's cache             DIR/log/NAME.log
 //! DIR/instances/pg_hba.conf   who may log in to any of them; a pg_ident.conf beside it is used too
+//! DIR/backup            backups, unless --backup says otherwise
 //! ```
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -52,6 +53,8 @@ pub(crate) const REPLICAS: [&str; 15] = [
     "replica-15",
 ];
 pub(crate) const ROUTER: &str = "router";
+/// The folder in the cluster's directory that backups go to by default.
+pub(crate) const OWN_BACKUP: &str = "backup";
 pub(crate) const DEFAULT_PORT: u16 = 5432;
 /// A path longer than this leaves no room for PostgreSQL's socket below it (the system's limit is 107).
 const INSTANCES_PATH_MAX: usize = 64;
@@ -109,6 +112,21 @@ pub(crate) struct Saved {
     /// The cluster, once the control plane has been asked.
     #[serde(default)]
     pub cluster: Option<String>,
+    /// Where backups go: a URL, or [`OWN_BACKUP`].
+    #[serde(default)]
+    pub backup: Option<String>,
+    #[serde(default)]
+    pub backup_retention: Option<Seconds>,
+    /// The instances of `dev serve`, by name.
+    #[serde(default)]
+    pub served: BTreeMap<String, Served>,
+}
+
+/// An instance on another volume.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Served {
+    pub volume: String,
+    pub port: u16,
 }
 
 impl Layout {
@@ -261,6 +279,9 @@ impl Saved {
                 settings: BTreeMap::new(),
                 locale: BTreeMap::new(),
                 cluster: None,
+                backup: None,
+                backup_retention: None,
+                served: BTreeMap::new(),
             },
         };
         if given.group_size.is_some() && given.group_size != saved.group_size {
@@ -395,7 +416,16 @@ impl Saved {
     /// The port of an instance's PostgreSQL.
     pub fn instance_port(&self, name: &str) -> u16 {
         let known = || self.address(name).rsplit_once(':')?.1.parse().ok();
-        self.replicas.get(name).copied().or_else(known).unwrap_or(0)
+        let served = self.served.get(name).map(|served| served.port);
+        self.replicas.get(name).copied().or(served).or_else(known).unwrap_or(0)
+    }
+
+    /// Where backups go; `None` when they are off.
+    pub fn backup_url(&self, layout: &Layout) -> Option<String> {
+        self.backup.as_ref().map(|url| match url == OWN_BACKUP {
+            true => format!("file://{}", layout.dir.join(OWN_BACKUP).display()),
+            false => url.clone(),
+        })
     }
 
     /// An instance's directory.
@@ -497,6 +527,9 @@ pub(crate) mod tests {
             through: BTreeMap::new(),
             settings: BTreeMap::new(),
             locale: BTreeMap::new(),
+            backup: None,
+            backup_retention: None,
+            served: BTreeMap::new(),
             cluster: None,
         }
     }

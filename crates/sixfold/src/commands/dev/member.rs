@@ -4,6 +4,7 @@ use std::fs::{self, OpenOptions};
 use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
+use std::sync::{Mutex, PoisonError};
 
 use anyhow::{Context as _, bail};
 
@@ -41,12 +42,25 @@ pub(crate) struct Member {
 /// All of them, in the order they are started.
 pub(crate) fn all(saved: &Saved) -> impl Iterator<Item = Member> + use<> {
     let nodes = saved.nodes().map(|name| Member { name, role: Role::Node });
+    let served: Vec<_> = saved.served.keys().map(|name| intern(name)).collect();
     [Member { name: CONTROL, role: Role::Control }]
         .into_iter()
         .chain(nodes)
         .chain([Member { name: WRITER, role: Role::Compute }])
         .chain(saved.replicas().map(|name| Member { name, role: Role::Compute }))
+        .chain(served.into_iter().map(|name| Member { name, role: Role::Compute }))
         .chain([Member { name: ROUTER, role: Role::Router }])
+}
+
+/// A member's name lives as long as the process.
+fn intern(name: &str) -> &'static str {
+    static NAMES: Mutex<Vec<&str>> = Mutex::new(Vec::new());
+    let mut names = NAMES.lock().unwrap_or_else(PoisonError::into_inner);
+    names.iter().copied().find(|known| *known == name).unwrap_or_else(|| {
+        let name: &str = name.to_owned().leak();
+        names.push(name);
+        name
+    })
 }
 
 /// The member of this name.
@@ -75,7 +89,7 @@ impl Member {
 
     /// Whether it is a read replica.
     pub fn is_replica(self) -> bool {
-        self.role == Role::Compute && self.name != WRITER
+        REPLICAS.contains(&self.name)
     }
 
     /// Its directory; the router keeps nothing and works in the cluster's.
@@ -129,6 +143,9 @@ impl Member {
         if self.role != Role::Router {
             command.arg("--dir").arg(&dir);
         }
+        if let Some(url) = saved.backup_url(layout).filter(|_| self.role == Role::Control) {
+            command.arg(format!("--backup={url}"));
+        }
         // The child has another working directory.
         for variable in ["SIXFOLD_PG_BIN", "SIXFOLD_SHIM", "SIXFOLD_LOG_FILE"] {
             if let Some(Ok(path)) = std::env::var_os(variable).map(std::path::absolute) {
@@ -162,6 +179,9 @@ impl Member {
                 if let Some(seconds) = saved.replace_slow_after {
                     flag("replace-slow-after", &seconds.to_flag());
                 }
+                if let Some(seconds) = saved.backup_retention {
+                    flag("backup-retention", &seconds.to_flag());
+                }
             }
             Role::Node => {
                 flag("name", self.name);
@@ -174,7 +194,9 @@ impl Member {
                 flag("name", self.name);
                 flag("port", &saved.instance_port(self.name).to_string());
                 flag("hba", &saved.hba().to_string_lossy());
-                if self.is_replica() {
+                if let Some(served) = saved.served.get(self.name) {
+                    flag("volume", &served.volume);
+                } else if self.is_replica() {
                     flag("role", "replica");
                 } else if let Some(bytes) = saved.group_size {
                     flag("group-size", &bytes.to_string());

@@ -8,9 +8,10 @@
 //!
 //! Reading order: [`args`], [`layout`] (files, addresses, saved options), [`member`] (the processes and their
 //! command lines), [`up`] (with [`supervisor`], [`ready`] and [`free_space`]), [`request`] (`dev start`),
-//! [`faults`] (`dev kill`, `dev wipe`), [`recover`] (nodes for `control recover`).
+//! [`faults`] (`dev kill`, `dev wipe`), [`recover`] (nodes for `control recover`), [`backup`], [`serve`].
 
 pub(crate) mod args;
+mod backup;
 mod faults;
 mod free_space;
 pub(crate) mod layout;
@@ -20,6 +21,7 @@ mod ready;
 pub(crate) mod recover;
 pub(crate) mod request;
 mod saved_duration;
+mod serve;
 mod supervisor;
 mod up;
 
@@ -30,6 +32,7 @@ use layout::Layout;
 pub(crate) fn run(command: &DevCommand) -> anyhow::Result<()> {
     match command {
         DevCommand::Up(args) => up::run(args),
+        DevCommand::Serve(args) => serve::run(args),
         DevCommand::Start(args) => request::start(&Layout::new(&args.dir.dir)?, &args.name),
         DevCommand::Kill(args) => {
             faults::kill(&Layout::new(&args.dir.dir)?, &args.name, args.signal)

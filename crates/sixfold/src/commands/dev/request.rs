@@ -11,7 +11,7 @@ use std::time::Duration;
 use anyhow::{Context as _, bail};
 use serde::{Deserialize, Serialize};
 
-use super::layout::Layout;
+use super::layout::{Layout, Served};
 use super::member::find;
 
 const SOCKET: &str = "dev.sock";
@@ -26,7 +26,9 @@ pub(crate) enum Request {
     Start(String),
     /// Add a read replica of this name, or of the next free one, and start it.
     Add(Option<String>),
-    /// Stop the replica of this name and forget it.
+    /// Start an instance of this name on another volume.
+    Serve(String, Served),
+    /// Stop the replica, or the instance on another volume, of this name and forget it.
     Remove(String),
 }
 

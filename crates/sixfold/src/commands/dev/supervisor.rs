@@ -72,6 +72,11 @@ impl Supervisor {
                     Ok((name.clone(), Some(self.start(member)?)))
                 }
                 Request::Add(name) => self.add_replica(name.as_deref()),
+                Request::Serve(name, served) => {
+                    self.saved.served.insert(name.clone(), served.clone());
+                    self.layout.save(&self.saved)?;
+                    Ok((name.clone(), Some(self.start(member::find(&self.saved, name)?)?)))
+                }
                 Request::Remove(name) => self.remove_replica(name),
             });
             if let Err(error) = served {
@@ -95,7 +100,8 @@ impl Supervisor {
     /// Stops a read replica, in order if it can, and removes its cache.
     fn remove_replica(&mut self, name: &str) -> anyhow::Result<(String, Option<u32>)> {
         let member = member::find(&self.saved, name)?;
-        ensure!(member.is_replica(), "{name} is not a read replica; see `sixfold replica list`");
+        let is_removable = member.is_replica() || self.saved.served.contains_key(name);
+        ensure!(is_removable, "{name} is not a read replica; see `sixfold replica list`");
         self.stop_all(&[member], INSTANCE_STOPS_WITHIN, signals::requests());
         let dir = member.dir(&self.layout, &self.saved);
         if dir.exists() {
@@ -103,6 +109,7 @@ impl Supervisor {
                 .with_context(|| format!("cannot remove {}", dir.display()))?;
         }
         self.saved.replicas.remove(name);
+        self.saved.served.remove(name);
         self.saved.http.remove(name);
         self.layout.save(&self.saved)?;
         Ok((name.to_owned(), None))
@@ -129,6 +136,7 @@ impl Supervisor {
         let (control, nodes): (Vec<_>, Vec<_>) =
             others.into_iter().partition(|member| member.role == Role::Control);
         self.stop_all(&instances, INSTANCE_STOPS_WITHIN, asked);
+        super::backup::catch_up(&self.layout, &self.saved, &|| signals::requests() > asked);
         self.stop_all(&nodes, OTHERS_STOP_WITHIN, asked);
         self.stop_all(&control, OTHERS_STOP_WITHIN, asked);
         self.collect();

@@ -14,7 +14,8 @@ use super::args::UpArgs;
 use super::layout::{Layout, Saved, WRITER};
 use super::member::{self, Role};
 use super::supervisor::Supervisor;
-use super::{free_space, ready};
+use super::{backup, free_space, ready};
+use crate::commands::restore::Planned;
 use crate::output::say;
 use crate::system::privileges::{User, is_root};
 use crate::system::processes::{signal_all, wait_gone};
@@ -29,16 +30,22 @@ pub(crate) fn run(args: &UpArgs) -> anyhow::Result<()> {
     let before = layout.load()?;
     postgres::programs(std::env::var_os("SIXFOLD_PG_BIN").as_deref().map(Path::new))?;
     postgres::shim(std::env::var_os("SIXFOLD_SHIM").as_deref().map(Path::new))?;
+    let (restore, is_new) = (backup::check(&args.backup, before.as_ref())?, before.is_none());
     let lock = lock(&layout)?;
-    let saved = Saved::merge(&layout, before, args.port, args.replicas, &args.nodes, &args.tuning)?;
+    let mut saved =
+        Saved::merge(&layout, before, args.port, args.replicas, &args.nodes, &args.tuning)?;
+    backup::configure(&args.backup, &mut saved, is_new);
     end_strays(&layout, &saved)?;
+    for name in std::mem::take(&mut saved.served).keys() {
+        std::fs::remove_dir_all(saved.instance(name)).ok(); // only a cache
+    }
     for port in [saved.port, saved.port.saturating_add(1)] {
         check_port(port)?;
     }
     free_space::check(&layout, &saved)?;
     signals::install()?;
     let mut supervisor = prepare(layout, saved)?;
-    let outcome = bring_up(&mut supervisor, args).and_then(|ready| match ready {
+    let outcome = bring_up(&mut supervisor, args, restore).and_then(|ready| match ready {
         true => supervise(&mut supervisor),
         false => Ok(()),
     });
@@ -103,7 +110,11 @@ pub(super) fn prepare(layout: Layout, mut saved: Saved) -> anyhow::Result<Superv
 }
 
 /// Starts everything; false when asked to stop meanwhile.
-fn bring_up(supervisor: &mut Supervisor, args: &UpArgs) -> anyhow::Result<bool> {
+fn bring_up(
+    supervisor: &mut Supervisor,
+    args: &UpArgs,
+    restore: Option<Planned>,
+) -> anyhow::Result<bool> {
     let (dir, logs) = (&supervisor.layout.dir, supervisor.layout.logs());
     say(&format!("cluster in {}, logs in {}", dir.display(), logs.display()));
     start(supervisor, Role::Control)?;
@@ -114,6 +125,9 @@ fn bring_up(supervisor: &mut Supervisor, args: &UpArgs) -> anyhow::Result<bool> 
     start(supervisor, Role::Node)?;
     if !ready::nodes(supervisor)? {
         return Ok(false);
+    }
+    if let Some(planned) = restore {
+        backup::restore(&planned, &supervisor.saved)?;
     }
     say("storage nodes are up; starting the writer");
     supervisor.start(member::find(&supervisor.saved, WRITER)?)?;

@@ -7,6 +7,7 @@ mod wait;
 use std::time::Duration;
 
 use super::service::{STORAGE_GRACE, begin, follow};
+use crate::system::engine::POSTGRES;
 use args::NodeArgs;
 
 /// Smallest file of a node's log.
@@ -43,5 +44,8 @@ pub(crate) fn run(args: NodeArgs) -> anyhow::Result<()> {
     config.scrub_interval = args.scrub_interval.unwrap_or(config.scrub_interval);
     config.store.log_file_bytes = args.log_file_size.unwrap_or(config.store.log_file_bytes);
     config.store.flush_bytes = args.flush_size.unwrap_or(config.store.flush_bytes);
-    node::run(&config)
+    node::run_with(&config, |node| {
+        let (control, party) = (registry::Client::new(&control), node.party().clone());
+        backup::archive::agent::start(name, control, party, POSTGRES, node.metrics())
+    })
 }

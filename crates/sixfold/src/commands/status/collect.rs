@@ -135,7 +135,9 @@ fn local_instances(
     control_is_up: bool,
 ) -> Vec<Instance> {
     let mut lines = Vec::new();
-    for own in member::all(saved).filter(|member| member.role == Role::Compute) {
+    for own in member::all(saved)
+        .filter(|member| member.role == Role::Compute && !saved.served.contains_key(member.name))
+    {
         let heard = told.iter().copied().find(|told| told.heartbeat.name == own.name);
         let mut line = heard.map(instance_line).unwrap_or_else(|| Instance {
             name: own.name.to_owned(),

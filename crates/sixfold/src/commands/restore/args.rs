@@ -1,0 +1,51 @@
+//! Options and help of `sixfold restore`.
+
+use backup::{Target, Time};
+use clap::Args;
+use types::Lsn;
+
+use crate::cli::backup::SourceArgs;
+
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:
+  sixfold restore --to-time '2026-03-01 14:02:30+00' --name before-drop
+  sixfold restore --snapshot release-42 --name staging
+  sixfold restore --from s3://backups/prod --volume orders --name orders --control 10.0.0.1:7300
+
+Creates a new volume and leaves the original as it is. Without a target it restores the latest point. Serve the
+volume with `sixfold dev serve NAME --port PORT` or `sixfold compute --volume NAME`.")]
+pub(crate) struct RestoreArgs {
+    /// Name of the new volume.
+    #[arg(long)]
+    pub name: String,
+    /// Name or id of the volume that was backed up.
+    #[arg(long, default_value = "main")]
+    pub volume: String,
+    #[command(flatten)]
+    pub target: TargetArgs,
+    #[command(flatten)]
+    pub source: SourceArgs,
+}
+
+/// The point to restore.
+#[derive(Debug, Args)]
+#[group(multiple = false)]
+pub(crate) struct TargetArgs {
+    /// Restore the commits up to this time, given with its zone: 2026-03-01T14:02:30Z or '2026-03-01 15:02:30+01'.
+    #[arg(long, value_name = "TIME")]
+    pub to_time: Option<Time>,
+    /// Restore the WAL up to this position, such as 0/16B3748.
+    #[arg(long, value_name = "LSN")]
+    pub to_lsn: Option<Lsn>,
+    /// Restore this snapshot.
+    #[arg(long, value_name = "NAME")]
+    pub snapshot: Option<String>,
+}
+
+impl TargetArgs {
+    /// The one that was given, or else the latest point.
+    pub fn target(&self) -> Target {
+        let given = self.to_time.map(Target::Time).or(self.to_lsn.map(Target::Lsn));
+        given.or(self.snapshot.clone().map(Target::Snapshot)).unwrap_or(Target::Latest)
+    }
+}
