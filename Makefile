@@ -2,7 +2,7 @@
 SHELL := /bin/bash
 .SHELLFLAGS := -euo pipefail -c
 .DEFAULT_GOAL := help
-.PHONY: help install install-test install-ci build run test test-full test-postgres test-upgrade released upgrade-fixtures test-large test-groups soak bench sim plants fmt lint tidy docs fuzz instructions ci clean
+.PHONY: help install install-test install-minio install-ci build run test test-full test-postgres test-upgrade released upgrade-fixtures test-large test-groups soak bench sim plants fmt lint tidy docs fuzz instructions ci clean
 
 CARGO ?= cargo
 DIR ?= ./sixfold-dev
@@ -52,7 +52,7 @@ install:
 # namespaces, openssl for certificates, libfaketime for clock skew and systemd-analyze for the unit files.
 # Tests that need one of the last two are skipped without it, which `make ci` does not accept.
 FAKETIME := /usr/lib/x86_64-linux-gnu/faketime/libfaketimeMT.so.1
-install-test: install
+install-test: install install-minio
 	@missing=""; optional=""; \
 	command -v etcd >/dev/null || missing="etcd-server"; \
 	command -v ip >/dev/null || missing="$$missing iproute2"; \
@@ -71,6 +71,13 @@ install-test: install
 	[ -z "$$missing" ] || apt-get install -y -qq --no-install-recommends $$missing; \
 	[ -z "$$optional" ] || apt-get install -y -qq --no-install-recommends $$optional || \
 	  echo "cannot install $$optional; the tests that need it will be skipped" >&2
+
+# The S3 server of the backup tests: one on the PATH, or conda-forge's under target/.
+install-minio:
+	@! command -v minio >/dev/null && ! [ -x target/minio/bin/minio ] || exit 0; \
+	if ! command -v micromamba >/dev/null; then echo "Missing: minio. Put it on the PATH, or install micromamba." >&2; exit 1; fi; \
+	echo "installing minio"; \
+	micromamba create --yes --quiet --prefix "$(CURDIR)/target/minio" --channel conda-forge minio-server
 
 build:
 	$(CARGO) build --release --locked -p sixfold-sixfold -p sixfold-shim

@@ -74,6 +74,7 @@ impl Sixfold {
             .arg(dir.path().join("cluster"))
             .args(arguments)
             .args(network.into_iter().flat_map(Network::arguments))
+            .env("SIXFOLD_BACKUP", "off")
             .envs(environment.iter().copied())
             .stdout(Stdio::piped())
             .spawn()

@@ -99,6 +99,7 @@ impl Cluster {
             .args(["--port", &self.writer_port.to_string()])
             .args(self.arguments())
             .envs(self.default_environment()?)
+            .env("SIXFOLD_BACKUP", "off")
             .envs(self.options.environment.iter().cloned())
             .stdin(Stdio::null())
             .stdout(Stdio::piped())

@@ -7,6 +7,7 @@ mod directories;
 pub mod etcd;
 pub mod hosts;
 pub mod instance;
+pub mod minio;
 mod ports;
 mod processes;
 pub mod shared;

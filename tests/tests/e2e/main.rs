@@ -1,5 +1,6 @@
 //! End-to-end tests: the real binary and real PostgreSQL. One module a subject; see `docs/testing.md`.
 
+mod backup;
 mod backups;
 mod behind;
 mod clocks;

@@ -1,0 +1,99 @@
+//! A MinIO server on loopback with one bucket and test keys, stopped when dropped.
+
+use std::fs::File;
+use std::io::{Read as _, Write as _};
+use std::net::TcpStream;
+use std::path::PathBuf;
+use std::process::{Child, Command, Stdio};
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result, ensure};
+
+use crate::cluster::{PATIENCE, free_port_pair, signal};
+
+/// The bucket's name.
+pub const BUCKET: &str = "backups";
+const ACCESS_KEY: &str = "sixfold-test";
+const SECRET_KEY: &str = "sixfold-test-secret";
+
+/// A running server.
+pub struct Minio {
+    _dir: tempfile::TempDir,
+    port: u16,
+    server: Child,
+}
+
+/// Where `make install-test` puts it, or else on the `PATH`.
+fn program() -> PathBuf {
+    let installed =
+        PathBuf::from(concat!(env!("CARGO_MANIFEST_DIR"), "/../target/minio/bin/minio"));
+    if installed.exists() { installed } else { "minio".into() }
+}
+
+impl Minio {
+    /// Starts it and waits until it answers.
+    ///
+    /// # Errors
+    /// When it is not installed, or does not answer for [`PATIENCE`].
+    pub fn start() -> Result<Minio> {
+        let dir = tempfile::Builder::new().prefix("sixfold-minio-").tempdir()?;
+        let (data, log, port) =
+            (dir.path().join("data"), dir.path().join("log"), free_port_pair()?);
+        std::fs::create_dir_all(data.join(BUCKET))?;
+        let output = File::create(&log)?;
+        let server = Command::new(program())
+            .args(["server", "--quiet", "--address", &format!("127.0.0.1:{port}")])
+            .arg(&data)
+            .env_clear()
+            .envs(std::env::var_os("PATH").map(|path| ("PATH", path)))
+            .env("HOME", dir.path())
+            .envs([("MINIO_ROOT_USER", ACCESS_KEY), ("MINIO_ROOT_PASSWORD", SECRET_KEY)])
+            .envs([("MINIO_UPDATE", "off"), ("MINIO_BROWSER", "off"), ("MINIO_CI_CD", "on")])
+            .stdin(Stdio::null())
+            .stdout(output.try_clone()?)
+            .stderr(output)
+            .spawn()
+            .context("start MinIO; `make install-test` installs it")?;
+        let (mut minio, begun) = (Minio { _dir: dir, port, server }, Instant::now());
+        while !minio.is_ready().unwrap_or(false) {
+            let is_starting = minio.server.try_wait()?.is_none() && begun.elapsed() < PATIENCE;
+            ensure!(is_starting, "MinIO did not start: {}", std::fs::read_to_string(&log)?);
+            std::thread::sleep(Duration::from_millis(100));
+        }
+        Ok(minio)
+    }
+
+    fn is_ready(&self) -> Result<bool> {
+        let mut stream = TcpStream::connect(("127.0.0.1", self.port))?;
+        stream.write_all(b"GET /minio/health/cluster HTTP/1.0\r\nHost: 127.0.0.1\r\n\r\n")?;
+        let mut answer = String::new();
+        stream.read_to_string(&mut answer)?;
+        Ok(answer.split(' ').nth(1) == Some("200"))
+    }
+
+    /// The variables that lead an S3 client here and nowhere else.
+    #[must_use]
+    pub fn environment(&self) -> Vec<(String, String)> {
+        let endpoint = format!("http://127.0.0.1:{}", self.port);
+        let variables = [
+            ("AWS_ENDPOINT_URL", endpoint.as_str()),
+            ("AWS_ENDPOINT_URL_S3", endpoint.as_str()),
+            ("AWS_REGION", "us-east-1"),
+            ("AWS_ACCESS_KEY_ID", ACCESS_KEY),
+            ("AWS_SECRET_ACCESS_KEY", SECRET_KEY),
+            ("AWS_EC2_METADATA_DISABLED", "true"),
+        ];
+        variables.map(|(name, value)| (name.to_owned(), value.to_owned())).into()
+    }
+
+    /// Makes it hang, or go on.
+    pub fn set_hanging(&self, hangs: bool) {
+        signal(self.server.id(), if hangs { libc::SIGSTOP } else { libc::SIGCONT });
+    }
+}
+
+impl Drop for Minio {
+    fn drop(&mut self) {
+        self.server.kill().and_then(|()| self.server.wait()).ok();
+    }
+}

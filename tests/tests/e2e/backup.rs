@@ -1,0 +1,267 @@
+//! Backup and restore: to MinIO under load with the whole cluster lost, and to a directory after a `DROP TABLE`.
+
+use std::process::{Command, Output};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicI64, Ordering::SeqCst};
+use std::thread::JoinHandle;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result, ensure};
+use postgres::Client;
+use serde_json::Value;
+use tests::cluster::minio::Minio;
+use tests::cluster::{PATIENCE, connect_to, free_port_pair, sixfold_binary};
+use tests::hard::value;
+use tests::{Cluster, Options};
+
+const URL: &str = "s3://backups/some prefix";
+
+/// Runs `sixfold ARGUMENTS --dir DIR` with this environment.
+fn run(cluster: &Cluster, environment: &[(String, String)], arguments: &[&str]) -> Result<Output> {
+    let mut command = Command::new(sixfold_binary());
+    command.args(arguments).arg("--dir").arg(cluster.data_dir()).envs(environment.iter().cloned());
+    Ok(command.output()?)
+}
+
+fn json(output: Output) -> Result<Value> {
+    ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    Ok(serde_json::from_slice(&output.stdout)?)
+}
+
+#[track_caller]
+fn assert_refused(output: Output, cause: &str) {
+    let said = String::from_utf8_lossy(&output.stderr);
+    assert!(!output.status.success() && said.contains(cause), "expected `{cause}` in: {said}");
+}
+
+/// Waits until `condition` holds for the backup of volume `main`.
+fn wait_for_backup(
+    cluster: &Cluster,
+    environment: &[(String, String)],
+    condition: impl Fn(&Value) -> bool,
+) -> Result<Value> {
+    let begun = Instant::now();
+    loop {
+        let status =
+            json(run(cluster, environment, &["backup", "status", "--volume=main", "--json"])?);
+        match status {
+            Ok(status) if condition(&status["volumes"][0]) => {
+                return Ok(status["volumes"][0].clone());
+            }
+            _ => ensure!(begun.elapsed() < PATIENCE / 4, "{status:#?}\n{}", cluster.logs()),
+        }
+        std::thread::sleep(Duration::from_millis(300));
+    }
+}
+
+/// The time in the form that `backup status` prints, which sorts as text.
+fn now(client: &mut Client) -> Result<String> {
+    value(
+        client,
+        r#"select to_char(clock_timestamp() at time zone 'UTC', 'YYYY-MM-DD"T"HH24:MI:SS.US"Z"')"#,
+    )
+}
+
+fn serve(cluster: &Cluster, volume: &str) -> Result<Client> {
+    let port = free_port_pair()?;
+    cluster.sixfold(&["dev", "serve", volume, "--port", &port.to_string()])?;
+    connect_to(port)
+}
+
+/// Heaps and indexes of the test's tables and of the main catalogs are sound.
+fn amcheck(client: &mut Client) -> Result<()> {
+    client.batch_execute("create extension amcheck")?;
+    let ours = "(relnamespace = 'public'::regnamespace or relname ~ '^pg_(class|attribute)')";
+    let indexes = format!(
+        "select bt_index_parent_check(oid, true) from pg_class where relkind = 'i' and {ours}"
+    );
+    client.batch_execute(&indexes)?;
+    let heaps =
+        format!("select count(*) from pg_class, verify_heapam(oid) where relkind = 'r' and {ours}");
+    ensure!(value::<i64>(client, &heaps)? == 0, "amcheck finds damaged rows");
+    Ok(())
+}
+
+/// One client that commits 1, 2, 3 and so on, each until it is acknowledged.
+struct Counter {
+    acknowledged: Arc<AtomicI64>,
+    stop: Arc<AtomicBool>,
+    thread: JoinHandle<()>,
+}
+
+/// A time, the last number acknowledged before it, and the last that may have been issued before it.
+type Moment = (String, i64, i64);
+
+impl Counter {
+    fn start(port: u16) -> Counter {
+        let (acknowledged, stop) = (Arc::new(AtomicI64::new(0)), Arc::new(AtomicBool::new(false)));
+        let (count, stopped) = (Arc::clone(&acknowledged), Arc::clone(&stop));
+        let thread = std::thread::spawn(move || {
+            let mut client = None;
+            while !stopped.load(SeqCst) {
+                client = client.or_else(|| connect_to(port).ok());
+                let next = count.load(SeqCst) + 1;
+                let insert = "insert into counted values ($1) on conflict do nothing";
+                match client.as_mut().map(|client| client.execute(insert, &[&next])) {
+                    Some(Ok(_)) => count.store(next, SeqCst),
+                    _ => client = None,
+                }
+                std::thread::sleep(Duration::from_millis(5));
+            }
+        });
+        Counter { acknowledged, stop, thread }
+    }
+
+    /// A moment, after twenty more commits.
+    fn moment(&self, cluster: &Cluster) -> Result<Moment> {
+        let (begun, first) = (Instant::now(), self.acknowledged.load(SeqCst));
+        while self.acknowledged.load(SeqCst) < first + 20 {
+            ensure!(begun.elapsed() < PATIENCE, "commits have stopped\n{}", cluster.logs());
+            std::thread::sleep(Duration::from_millis(10));
+        }
+        let mut client = cluster.connect_when_ready()?;
+        let before = self.acknowledged.load(SeqCst);
+        let time = now(&mut client)?;
+        Ok((time, before, self.acknowledged.load(SeqCst) + 1))
+    }
+}
+
+fn check_moment(client: &mut Client, (time, least, most): &Moment) -> Result<()> {
+    let row = client.query_one("select count(*), max(number) from counted", &[])?;
+    let (count, last): (i64, i64) = (row.get(0), row.get(1));
+    ensure!(count == last, "at {time}, {} commits are missing", last - count);
+    ensure!((least..=most).contains(&&last), "at {time}: {last} commits, not {least} to {most}");
+    amcheck(client)
+}
+
+#[test]
+fn a_lost_cluster_is_restored_from_s3_to_moments_across_failover_and_growth() -> Result<()> {
+    let minio = Minio::start()?;
+    let environment = minio.environment();
+    let with = |arguments: &[&str]| Options {
+        environment: environment.clone(),
+        ..Options::with(arguments)
+    };
+    let cluster = Cluster::up(with(&["--backup", URL, "--replicas=1", "--group-size", "32MB"]))?;
+    cluster.connect()?.batch_execute("create table counted(number bigint primary key)")?;
+    let counter = Counter::start(cluster.writer_port());
+    let first = wait_for_backup(&cluster, &environment, |of| of["latest_time"].is_string())?;
+    let mut moments = Vec::new();
+    let mut note = |cluster: &Cluster| {
+        let each = tests::rounds(1, 10);
+        (0..each).try_for_each(|_| counter.moment(cluster).map(|moment| moments.push(moment)))
+    };
+
+    // Commits go on while the bucket hangs, and the backup catches up afterwards.
+    minio.set_hanging(true);
+    note(&cluster)?;
+    minio.set_hanging(false);
+
+    let control = registry::Client::new(&cluster.control_address()?);
+    let groups = || anyhow::Ok(control.volumes()?[0].groups.len());
+    let (before, mut client) = (groups()?, cluster.connect()?);
+    client.batch_execute("create table filler(text text) with (fillfactor = 10)")?;
+    while groups()? == before {
+        client.batch_execute(
+            "insert into filler select repeat('x', 500) from generate_series(1, 500)",
+        )?;
+    }
+    client.batch_execute("create table late as select generate_series(1, 1000) n")?;
+    cluster.wait_until("the replica is ready", |status| {
+        let instances = status["instances"].as_array().map_or(&[][..], Vec::as_slice);
+        instances.iter().filter(|instance| instance["state"] == "ready").count() == 2
+    })?;
+    cluster.kill("writer", "KILL")?;
+    cluster.kill(first["archiver"]["node"].as_str().context("the archiver's node")?, "KILL")?;
+    note(&cluster)?;
+
+    let (last, ..) = moments.last().context("moments")?;
+    let status =
+        wait_for_backup(&cluster, &environment, |of| of["latest_time"].as_str() >= Some(last))?;
+    assert_eq!(status["intervals"].as_array().map(Vec::len), Some(1), "a gap: {status:#}");
+    for name in ["a1", "a2", "b1", "b2", "c1", "c2", "control", "replica-1"] {
+        cluster.try_sixfold(&["dev", "kill", name])?;
+    }
+    counter.stop.store(true, SeqCst);
+    drop(cluster);
+    counter.thread.join().expect("no panic");
+
+    let newest = moments.pop().context("moments")?;
+    let cluster = Cluster::up(with(&["--restore-from", URL, "--to-time", &newest.0]))?;
+    check_moment(&mut cluster.connect()?, &newest)?;
+    assert_eq!(value::<i64>(&mut cluster.connect()?, "select sum(n) from late")?, 500_500);
+    for moment in &moments {
+        let restore = ["restore", "--from", URL, "--to-time", &moment.0, "--name=past", "--json"];
+        json(run(&cluster, &environment, &restore)?)?;
+        check_moment(&mut serve(&cluster, "past")?, moment)?;
+        cluster.sixfold(&["dev", "serve", "past", "--stop"])?;
+        cluster.sixfold(&["volume", "delete", "past", "--force"])?;
+    }
+
+    let mut wrong = environment.clone();
+    wrong.push(("AWS_SECRET_ACCESS_KEY".to_owned(), "wrong".to_owned()));
+    let restore = |from| ["restore", "--name=x", "--from", from];
+    assert_refused(run(&cluster, &wrong, &restore(URL))?, "rejected the credentials");
+    assert_refused(run(&cluster, &environment, &restore("s3://absent"))?, "bucket does not exist");
+    assert_refused(run(&cluster, &environment, &restore("s3://backups/x"))?, "there is no backup");
+    assert_refused(
+        run(&cluster, &environment, &["dev", "up", "--backup", URL])?,
+        "another cluster",
+    );
+    Ok(())
+}
+
+#[test]
+fn a_dropped_table_comes_back_and_a_failed_restore_leaves_nothing() -> Result<()> {
+    let backups = tempfile::tempdir()?;
+    let url = format!("file://{}", backups.path().display());
+    let mut cluster = Cluster::up(Options::with(&["--backup", &url]))?;
+    let mut client = cluster.connect()?;
+    client.batch_execute("create table orders as select generate_series(1, 100) n")?;
+    cluster.sixfold(&["snapshot", "create", "hundred"])?;
+    assert_refused(cluster.try_sixfold(&["snapshot", "create", "hundred"])?, "already exists");
+    client.batch_execute("insert into orders values (101)")?;
+    let time: String = value(&mut client, "select clock_timestamp()::text")?;
+    client.batch_execute("drop table orders")?;
+
+    cluster.sixfold(&["restore", "--to-time", &time, "--name=before"])?;
+    let mut restored = serve(&cluster, "before")?;
+    assert_eq!(value::<i64>(&mut restored, "select count(*) from orders")?, 101);
+    assert_eq!(value::<String>(&mut restored, "show max_logical_replication_workers")?, "0");
+    cluster.sixfold(&["dev", "serve", "before", "--stop"])?;
+    cluster.sixfold(&["volume", "delete", "before", "--force"])?;
+
+    let restore = |more: &str| cluster.try_sixfold(&["restore", "--name=x", more]);
+    assert_refused(restore("--to-time=2020-01-01 00:00Z")?, "its restorable times are");
+    assert_refused(restore("--to-time=2020-01-01 00:00")?, "has no time zone");
+    assert_refused(cluster.try_sixfold(&["restore", "--name=main"])?, "already exists");
+    let verified = json(cluster.try_sixfold(&["backup", "verify", "--json"])?)?;
+    assert!(verified["verified"]["pages"].as_u64() > Some(1000), "{verified}");
+
+    let control = registry::Client::new(&cluster.control_address()?);
+    let chunks = backups.path().join(format!("volumes/{}/chunks", control.volumes()?[0].id));
+    let chunk = std::fs::read_dir(chunks)?.next().context("a chunk")??.path();
+    let intact = std::fs::read(&chunk)?;
+    std::fs::write(&chunk, &intact[..intact.len() - 1])?;
+    assert_refused(restore("--snapshot=hundred")?, &format!("{}: its checksum", chunk.display()));
+    std::fs::write(&chunk, intact)?;
+    assert_eq!(control.volumes()?.len(), 1, "{:#?}", control.volumes()?);
+
+    // What a killed restore leaves can be neither opened nor created over.
+    cluster.sixfold(&["volume", "create", "x.restoring"])?;
+    assert_refused(cluster.try_sixfold(&["volume", "create", "x"])?, "has not finished");
+    let open = registry::OpenVolume { instance: "any".to_owned(), expected_epoch: None };
+    let refusal = control.open_volume(control.volumes()?[1].id, &open).expect_err("unfinished");
+    assert!(refusal.to_string().contains("unfinished restore"), "{refusal}");
+    cluster.sixfold(&["restore", "--name=x", "--snapshot=hundred"])?;
+    assert_eq!(value::<i64>(&mut serve(&cluster, "x")?, "select count(*) from orders")?, 100);
+    cluster.sixfold(&["snapshot", "delete", "hundred"])?;
+    assert!(!cluster.sixfold(&["snapshot", "list"])?.contains("hundred"));
+
+    // A clean stop waits for the backup.
+    let stopped = now(&mut client)?;
+    cluster.down()?;
+    let status = json(cluster.try_sixfold(&["backup", "status", "--volume=main", "--json"])?)?;
+    assert!(status["volumes"][0]["latest_time"].as_str() > Some(&stopped), "{status:#}");
+    Ok(())
+}
