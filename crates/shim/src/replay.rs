@@ -3,12 +3,12 @@
 //! PostgreSQL exports functions that tell it from shared memory. They are called only in processes
 //! of a standby (the board says so), which read relations only once they are attached to that memory.
 
-use std::ffi::{CStr, c_void};
+use std::ffi::c_void;
 use std::sync::atomic::{AtomicPtr, Ordering::SeqCst};
 
 use seam::{Board, Mode};
 
-use crate::process;
+use crate::{process, symbols};
 
 /// `GetXLogReplayRecPtr`: end of the last record replayed.
 static REPLAYED: AtomicPtr<c_void> = AtomicPtr::new(std::ptr::null_mut());
@@ -23,10 +23,7 @@ static RECOVERS: AtomicPtr<c_void> = AtomicPtr::new(std::ptr::null_mut());
 
 /// Finds the server's functions; other programs have none.
 pub fn load() {
-    let find = |name: &CStr| {
-        // SAFETY: a terminated name; the program's own symbols are looked through.
-        unsafe { libc::dlsym(libc::RTLD_DEFAULT, name.as_ptr()) }
-    };
+    let find = |name| symbols::address(name).unwrap_or_default();
     REPLAYED.store(find(c"GetXLogReplayRecPtr"), SeqCst);
     UNDER_WAY.store(find(c"GetCurrentReplayRecPtr"), SeqCst);
     IN_RECOVERY.store(find(c"InRecovery"), SeqCst);

@@ -7,7 +7,7 @@ use std::ffi::{CStr, c_char, c_int, c_void};
 
 use seam::{Request, sys};
 
-use crate::{driver, raw, replay};
+use crate::{driver, raw, replay, symbols};
 
 /// `MyAuxProcType` of a process that serves a client.
 const NOT_AUXILIARY: c_int = -1;
@@ -28,9 +28,7 @@ const SEARCHED_WORDS: usize = 48;
 
 /// Address of one of the server's symbols.
 fn symbol(name: &CStr) -> Result<*mut c_void, i32> {
-    // SAFETY: a terminated name; the program's own symbols are searched.
-    let address = unsafe { libc::dlsym(libc::RTLD_DEFAULT, name.as_ptr()) };
-    if address.is_null() { Err(libc::ENOSYS) } else { Ok(address) }
+    symbols::address(name).ok_or(libc::ENOSYS)
 }
 
 /// Calls a function of the server, given its C signature. Returns ENOSYS from the caller where there is none.

@@ -11,13 +11,14 @@ pub enum Backend {
     WalSender,
 }
 
-fn address(name: &CStr) -> Option<*mut c_void> {
+/// The address of a function or variable.
+pub fn address(name: &CStr) -> Option<*mut c_void> {
     // SAFETY: a terminated name; the program's own symbols are looked through.
     let address = unsafe { libc::dlsym(libc::RTLD_DEFAULT, name.as_ptr()) };
     (!address.is_null()).then_some(address)
 }
 
-/// The function of this name. `F` must be a function pointer with its signature.
+/// The symbol of this name. `F` must be a function pointer with its signature, or a pointer to its type.
 pub unsafe fn function<F: Copy>(name: &CStr) -> Option<F> {
     const { assert!(size_of::<F>() == size_of::<*mut c_void>()) };
     // SAFETY: the caller's promise about `F`.

@@ -204,11 +204,6 @@ pub fn server() -> Result<&'static Server, &'static str> {
 /// `T` is a pointer or function type that matches the symbol.
 unsafe fn symbol<T: Copy>(terminated: &'static str) -> Result<T, &'static str> {
     let name = CStr::from_bytes_with_nul(terminated.as_bytes()).map_err(|_| terminated)?;
-    // SAFETY: a terminated name.
-    let address = unsafe { libc::dlsym(libc::RTLD_DEFAULT, name.as_ptr()) };
-    if address.is_null() {
-        return Err(terminated.trim_end_matches('\0'));
-    }
     // SAFETY: the caller's promise about `T`.
-    Ok(unsafe { std::mem::transmute_copy(&address) })
+    unsafe { crate::symbols::function(name) }.ok_or(terminated.trim_end_matches('\0'))
 }
