@@ -77,7 +77,8 @@ pub fn run_with(config: &ComputeConfig, options: &ComputeOptions) -> anyhow::Res
     let _lock = lock(&config.dir)?;
     let metrics = Metrics::new("compute", config.name.as_str());
     let http = telemetry::serve_http(&config.http, &metrics, axum::Router::new())?;
-    let daemon = Daemon::new(config, options, &metrics, &http)?;
+    options.install();
+    let daemon = Daemon::new(config, &metrics, &http)?;
     let lag = "Time from a commit on the writer until it is visible on this replica; -1 if unknown";
     daemon.live(begun, &metrics.gauge("replay_lag_milliseconds", lag))
 }
@@ -100,7 +101,6 @@ struct Daemon<'a> {
 impl<'a> Daemon<'a> {
     fn new(
         config: &'a ComputeConfig,
-        options: &'a ComputeOptions,
         metrics: &Metrics,
         http: &HttpServer,
     ) -> anyhow::Result<Daemon<'a>> {
@@ -116,7 +116,6 @@ impl<'a> Daemon<'a> {
         let relay = relay::start_for(&config.relay, &server)?;
         let host = Host {
             config,
-            options,
             server,
             instance,
             control: Client::new(&config.control),
@@ -315,7 +314,8 @@ impl<'a> Daemon<'a> {
                     opened.opened.vdl.end
                 ),
                 None => {
-                    let Host { config, options, metrics, .. } = &self.host;
+                    let (Host { config, metrics, .. }, options) =
+                        (&self.host, &ComputeOptions::current());
                     create_database_with(opened, &config.pg_bin, &config.dir, metrics, options)?;
                     opening.done_with("creation");
                 }
@@ -357,7 +357,10 @@ impl<'a> Daemon<'a> {
         let files = catalog.forks().count();
         let board = self.lay_out(catalog, &beginning.point)?;
         crate::slots::restore(&self.host, &beginning)?;
-        statistics::hand_over(&self.host.instance, &beginning.router.vacuum_counts.entries())?;
+        statistics::hand_over(
+            &self.host.instance,
+            &beginning.router.riders.vacuum_counts.entries(),
+        )?;
         opening.done_with(&format!("layout of {files} relation forks"));
         let (attachment, tail) =
             (beginning.attachment(), beginning.tail(&self.host.server.pgdata()));

@@ -8,6 +8,7 @@ use anyhow::Context as _;
 
 use crate::catalog::{Catalog, file};
 use crate::daemon::host::Host;
+use crate::daemon::options::ComputeOptions;
 use crate::daemon::signals::asked_to_reload;
 use crate::server::files::replace_file;
 use crate::server::process::Server;
@@ -49,13 +50,12 @@ impl Host<'_> {
     /// When the operator's cannot be read.
     pub fn user_maps(&self) -> anyhow::Result<String> {
         let beside = || Some(self.config.hba.as_ref()?.with_file_name("pg_ident.conf"));
-        let Some(path) = self.options.ident.clone().or_else(beside) else {
+        let given = ComputeOptions::current().ident;
+        let Some(path) = given.clone().or_else(beside) else {
             return Ok(IDENT_HEADER.to_owned());
         };
         let given = match fs::read_to_string(&path) {
-            Err(error) if error.kind() == ErrorKind::NotFound && self.options.ident.is_none() => {
-                String::new()
-            }
+            Err(error) if error.kind() == ErrorKind::NotFound && given.is_none() => String::new(),
             read => read.with_context(|| {
                 format!(
                     "cannot read {} (--ident); PostgreSQL's user must be able to",
@@ -125,8 +125,9 @@ impl Host<'_> {
 
     fn warn_of_other_locale(&self, catalog: &Catalog) {
         let initial = catalog.file(file::INITIAL_SETTINGS).cloned().unwrap_or_default();
-        let wanted = settings::initdb_line(&self.options.initdb_arguments());
-        if self.options.chooses_locale() && !initial.ends_with(wanted.as_bytes()) {
+        let options = ComputeOptions::current();
+        let wanted = settings::initdb_line(&options.initdb_arguments());
+        if options.chooses_locale() && !initial.ends_with(wanted.as_bytes()) {
             tracing::warn!(
                 "--locale, --encoding and --icu-locale apply to a new volume only, and this one \
                  was created with others; choose them for a database with CREATE DATABASE"

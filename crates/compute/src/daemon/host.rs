@@ -11,7 +11,6 @@ use wire::Speaker;
 
 use crate::daemon::config::ComputeConfig;
 use crate::daemon::metrics::DriverMetrics;
-use crate::daemon::options::ComputeOptions;
 use crate::server::process::ServerConfig;
 use crate::server::settings;
 
@@ -19,8 +18,6 @@ use crate::server::settings;
 pub struct Host<'a> {
     /// The daemon's configuration.
     pub config: &'a ComputeConfig,
-    /// Its further options.
-    pub options: &'a ComputeOptions,
     /// How to start and reach PostgreSQL.
     pub server: ServerConfig,
     /// Where the instance's files are.

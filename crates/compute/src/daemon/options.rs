@@ -1,6 +1,11 @@
 //! Options of the daemon beyond [`ComputeConfig`](crate::ComputeConfig), all of which have defaults.
 
 use std::path::PathBuf;
+use std::sync::{Mutex, PoisonError};
+
+/// A process runs one daemon. Its options are here because `Host` and `ComputeConfig` are released structs with
+/// public fields, to which none can be added.
+static CURRENT: Mutex<Option<ComputeOptions>> = Mutex::new(None);
 
 /// Further options; begin with `ComputeOptions::default()`.
 #[derive(Debug, Clone, Default)]
@@ -17,6 +22,16 @@ pub struct ComputeOptions {
 }
 
 impl ComputeOptions {
+    /// Makes these the options of this process's daemon.
+    pub(crate) fn install(&self) {
+        *CURRENT.lock().unwrap_or_else(PoisonError::into_inner) = Some(self.clone());
+    }
+
+    /// The options of this process's daemon.
+    pub(crate) fn current() -> ComputeOptions {
+        CURRENT.lock().unwrap_or_else(PoisonError::into_inner).clone().unwrap_or_default()
+    }
+
     /// Whether any option for a new volume was given.
     #[must_use]
     pub fn chooses_locale(&self) -> bool {

@@ -16,6 +16,7 @@ use wire::Change;
 
 use crate::catalog::Catalog;
 use crate::catalog::changes::Draft;
+use crate::ingest::vacuum_counts::VacuumCounts;
 
 /// Prefix of the carriers' messages.
 pub const PREFIX: &str = "sixfold";
@@ -52,6 +53,8 @@ pub struct Riders {
     came: u64,
     /// A small file that does not wait for a carrier.
     early: Option<(u32, Bytes)>,
+    /// Row counts for autovacuum, which are stored with the records that change them.
+    pub(crate) vacuum_counts: VacuumCounts,
 }
 
 impl Riders {

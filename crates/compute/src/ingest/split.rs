@@ -74,17 +74,15 @@ pub struct Router {
     pub riders: Riders,
     /// What concerns free space maps.
     pub signs: Signs,
-    /// Changed rows per table.
-    pub vacuum_counts: VacuumCounts,
 }
 
 impl Router {
     /// A router that goes on from this catalog.
     #[must_use]
     pub fn new(catalog: Catalog, xids: Xids, commit_timestamps: bool) -> Router {
-        let (riders, signs) = (Riders::default(), Signs::default());
-        let vacuum_counts = VacuumCounts::of(&catalog);
-        Router { catalog, xids, commit_timestamps, riders, signs, vacuum_counts }
+        let (mut riders, signs) = (Riders::default(), Signs::default());
+        riders.vacuum_counts = VacuumCounts::of(&catalog);
+        Router { catalog, xids, commit_timestamps, riders, signs }
     }
 
     /// Splits one record. Records come in log order.
@@ -106,7 +104,7 @@ impl Router {
         if effects.checkpoint == Some(CheckpointKind::Shutdown) {
             self.catalog.void_copies(&mut draft); // every process of before has ended
         }
-        self.vacuum_counts.note(record, &effects, &mut self.catalog, &mut draft);
+        self.riders.vacuum_counts.note(record, &effects, &mut self.catalog, &mut draft);
         self.riders.put_early_file(&mut self.catalog, &mut draft);
         if is_carrier(record) {
             self.riders.board(&mut self.catalog, &mut draft);

@@ -30,7 +30,7 @@ struct Table {
 }
 
 /// See the module's description.
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default)]
 pub struct VacuumCounts {
     /// By the catalog file that holds them.
     tables: BTreeMap<(u32, Rel), Table>,

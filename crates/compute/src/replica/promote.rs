@@ -186,7 +186,7 @@ fn replay(
         histories: beginning.point.histories.clone(),
         configuration,
         settings,
-        counts: beginning.router.vacuum_counts.entries(),
+        counts: beginning.router.riders.vacuum_counts.entries(),
         end: beginning.point.checkpoint.span.end,
         next: (beginning.point.next_xid, beginning.point.commit_timestamps),
     };

@@ -1,4 +1,4 @@
-//! `sixfold verify-volume`: what storage gives against the writer's own files (promise P4). Rules Q1..
+//! `sixfold verify-volume`: what storage gives against the writer's own files. Rules Q1..
 //! are this directory's README's.
 //!
 //! Reading order: [`report`] (what comes out), [`held`] (the writer's files), [`stored`] (what storage
