@@ -56,6 +56,15 @@ pub(super) struct Job {
 
 fn cargo(root: &Path) -> Command {
     let mut command = Command::new(std::env::var_os("CARGO").unwrap_or(OsString::from("cargo")));
+    // `cargo run` describes this package in the environment. Build scripts that watch these variables would run
+    // again, and everything that depends on them would be recompiled.
+    let is_inherited = |name: &OsString| {
+        let name = name.to_string_lossy();
+        name.starts_with("CARGO_PKG_") || name.starts_with("CARGO_MANIFEST_")
+    };
+    for name in std::env::vars_os().map(|(name, _)| name).filter(is_inherited) {
+        command.env_remove(name);
+    }
     command.current_dir(root);
     command
 }
