@@ -32,7 +32,7 @@ pub mod free_space {
 
 pub mod lease {
     pub use crate::server::health::Vitals;
-    pub use volume::write::lease::{Lease, Silence, Witnesses};
+    pub use volume::lease::{Lease, Silence, Witnesses};
 }
 
 pub mod open {

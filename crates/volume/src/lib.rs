@@ -4,9 +4,10 @@
 //! that it changes. [`Session`] puts the parts together for one thread; `examples/put_and_get.rs` shows it. A
 //! daemon with threads of its own uses the parts directly.
 //!
-//! Reading order: [`connections`], [`membership`], [`open`], [`state`], [`mod@write`], [`read`], [`session`], [`repair`].
+//! Reading order: [`connections`], [`membership`], [`open`], [`lease`], [`state`], [`mod@write`], [`read`], [`session`], [`repair`].
 
 pub mod connections;
+pub mod lease;
 pub mod membership;
 pub mod metrics;
 pub mod open;

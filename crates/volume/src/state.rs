@@ -11,8 +11,8 @@ use protocol::Opened;
 use registry::{Filled, NodeSeen};
 use types::{Epoch, GroupId, Lsn, NodeId, SegmentId, Span, VolumeId};
 
+use crate::lease::Lease;
 use crate::read::pages::Route;
-use crate::write::lease::Lease;
 
 /// One group as a reader of pages needs it.
 #[derive(Debug, Clone, Default)]

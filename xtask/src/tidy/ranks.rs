@@ -18,6 +18,7 @@ const ENGINE_FREE: &[&str] = &[
     "sixfold-protocol",
     "sixfold-segstore",
     "sixfold-env",
+    "sixfold-input",
     "sixfold-link",
     "sixfold-registry",
     "sixfold-telemetry",

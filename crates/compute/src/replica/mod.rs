@@ -17,6 +17,7 @@ pub mod promote;
 pub mod requests;
 pub mod run;
 pub mod settings;
+mod upstream;
 pub mod view;
 
 #[doc(hidden)]

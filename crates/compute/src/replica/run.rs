@@ -1,11 +1,10 @@
 //! A replica's life: attach, serve, and attach again when it has fallen out of everything.
 
-use std::path::Path;
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{Duration, Instant};
 
-use anyhow::{Context as _, anyhow, bail};
+use anyhow::{anyhow, bail};
 use prometheus_client::metrics::gauge::Gauge;
 use registry::{InstanceRole, VolumeInfo};
 use seam::{Board, Mode};
@@ -30,9 +29,9 @@ use crate::replica::origin::{self, Origin};
 use crate::replica::promote::{self, Standby};
 use crate::replica::requests::ReplicaOffice;
 use crate::replica::settings::StandbySettings;
+use crate::replica::upstream::{PRIMARY, write_primary};
 use crate::replica::view::{ReplicaView, Whereabouts};
 use crate::server::directories;
-use crate::server::files::write_file;
 use crate::server::process::{Server, ask};
 
 /// Bytes that a replica writes until it is ready.
@@ -47,8 +46,6 @@ const ASK_AGAIN: Duration = Duration::from_secs(1);
 const STOP_LIMIT: Duration = Duration::from_secs(30);
 /// A server that starts and hears of no writer for so long is given up.
 const STARTS_ALONE: Duration = Duration::from_secs(10);
-/// Where the server finds its writer: alone in a file, to be replaced, which base backups leave out.
-const PRIMARY: &str = "pg_stat_tmp/primary.conf";
 
 /// How a replica's server is done with.
 enum Outcome {
@@ -243,21 +240,6 @@ fn lay_out(
     write_primary(&host.server.pgdata(), host.config.name.as_str(), relay)?;
     laid.finish(catalog, &contents, &mut laid_out_absent(&host.instance))?;
     host.prepare_start(catalog)
-}
-
-/// Has the server listen to nobody once it reads its settings again, and look for log in the volume at once.
-pub(super) fn leave_primary(pgdata: &Path) -> anyhow::Result<()> {
-    write_file(&pgdata.join(PRIMARY), b"wal_retrieve_retry_interval = 2ms\n")
-}
-
-/// Tells the server where its writer is; takes effect when it reads its settings.
-fn write_primary(pgdata: &Path, name: &str, relay: &str) -> anyhow::Result<()> {
-    let (host, port) = input::address::split(relay).context("a relay is HOST:PORT")?;
-    let text = format!(
-        "primary_conninfo = 'host={host} port={port} user=postgres application_name={name} \
-         connect_timeout=2 sslmode=disable gssencmode=disable'\n"
-    );
-    write_file(&pgdata.join(PRIMARY), text.as_bytes())
 }
 
 /// What is looked at while a replica serves.

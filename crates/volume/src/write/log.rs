@@ -14,10 +14,10 @@ use types::{Epoch, GroupId, Lsn, Members, MembershipEpoch, NodeId, Span};
 use wire::{BatchHeader, Message, Refusal};
 
 use crate::connections::{LinkEvent, Links};
+use crate::lease::{Silence, Witnesses};
 use crate::membership::members;
 use crate::metrics::LogMetrics;
 use crate::state::{GroupView, VolumeState};
-use crate::write::lease::{Silence, Witnesses};
 use crate::write::slow_nodes::Suspicion;
 
 /// Quiet time after which the nodes are told the durable point.

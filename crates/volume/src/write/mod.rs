@@ -1,6 +1,5 @@
-//! Appending: the [`log`] and its [`limits`], the writer's [`lease`], and the detection of [`slow_nodes`].
+//! Appending: the [`log`], its [`limits`], and the detection of [`slow_nodes`].
 
-pub mod lease;
 pub mod limits;
 pub mod log;
 pub mod slow_nodes;

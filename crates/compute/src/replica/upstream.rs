@@ -1,0 +1,25 @@
+//! The configuration file that tells a standby where to stream from.
+
+use std::path::Path;
+
+use anyhow::Context as _;
+
+use crate::server::files::write_file;
+
+/// Where the server finds its writer: alone in a file, to be replaced, which base backups leave out.
+pub(super) const PRIMARY: &str = "pg_stat_tmp/primary.conf";
+
+/// Has the server listen to nobody once it reads its settings again, and look for log in the volume at once.
+pub(super) fn leave_primary(pgdata: &Path) -> anyhow::Result<()> {
+    write_file(&pgdata.join(PRIMARY), b"wal_retrieve_retry_interval = 2ms\n")
+}
+
+/// Tells the server where its writer is; takes effect when it reads its settings.
+pub(super) fn write_primary(pgdata: &Path, name: &str, relay: &str) -> anyhow::Result<()> {
+    let (host, port) = input::address::split(relay).context("a relay is HOST:PORT")?;
+    let text = format!(
+        "primary_conninfo = 'host={host} port={port} user=postgres application_name={name} \
+         connect_timeout=2 sslmode=disable gssencmode=disable'\n"
+    );
+    write_file(&pgdata.join(PRIMARY), text.as_bytes())
+}
