@@ -34,6 +34,8 @@ const GLANCE: Duration = Duration::from_millis(10);
 const UNHURRIED: Duration = Duration::from_millis(300);
 /// Pause between looks at the cache's size.
 const PAUSE: Duration = Duration::from_millis(200);
+/// Measuring examines every relation file, so a cache that is far below its limits is measured only this often.
+const MEASURE_AT_LEAST_EVERY: Duration = Duration::from_secs(3);
 /// How long eviction may fail before it is reported; a server that starts cannot be asked yet.
 const COMPLAIN_AFTER: Duration = Duration::from_secs(10);
 /// LSN of pages that a GiST build has not logged yet (`GistBuildLSN`, `access/gist.h`).
@@ -133,10 +135,28 @@ impl Evictor {
     /// Works until told to stop. Troubles are reported and tried again.
     pub fn run(mut self, stop: &AtomicBool) {
         let mut failing_since: Option<Instant> = None;
+        let mut measured: Option<(Instant, u64)> = None;
         while !stop.load(Ordering::SeqCst) {
             // A block that a dead process has claimed could neither go nor be compared.
             slot::sweep(self.claimants.board(), self.claimants.instance());
-            let turned = if self.everything { self.evict_everything() } else { self.turn() };
+            let (begun, grown) = (Instant::now(), self.claimants.board().grown_blocks());
+            let is_recent = measured.is_some_and(|(at, before)| {
+                at.elapsed() < MEASURE_AT_LEAST_EVERY
+                    && self.is_far_below_limits(grown.saturating_sub(before))
+            });
+            let turned = if self.everything {
+                self.evict_everything()
+            } else if is_recent {
+                Ok(Evicted::default())
+            } else {
+                measured = Some((begun, grown));
+                self.turn()
+            };
+            let pause = match (self.everything, &turned) {
+                (true, Ok(Evicted { blocks: 0, .. })) => (begun.elapsed() * 3).clamp(GLANCE, PAUSE),
+                (true, _) => GLANCE,
+                (false, _) => PAUSE,
+            };
             match (turned, failing_since) {
                 (Ok(_), _) => failing_since = None,
                 (Err(_), None) => failing_since = Some(Instant::now()),
@@ -147,7 +167,6 @@ impl Evictor {
                 (Err(_), Some(_)) => {}
             }
             let paused = Instant::now();
-            let pause = if self.everything { GLANCE } else { PAUSE };
             let stopping = || stop.load(Ordering::SeqCst);
             while paused.elapsed() < pause && !self.stats.is_crowded(0) && !stopping() {
                 std::thread::sleep(GLANCE);
@@ -200,6 +219,12 @@ impl Evictor {
         let done = self.evict(&all, true);
         self.measure()?;
         done
+    }
+
+    /// Whether the cache, grown by so many blocks since it was measured, is at most half of what it may be.
+    fn is_far_below_limits(&self, grown_blocks: u64) -> bool {
+        let resident = CacheStats::get(&self.stats.resident_bytes) + grown_blocks * BLOCK as u64;
+        resident < self.limits.cache_size.min(self.limits.cache_limit) / 2
     }
 
     /// Measures the cache and tells PostgreSQL's processes whether relation files may grow.
