@@ -264,6 +264,8 @@ impl Party {
             if self.task.stop.load(SeqCst) || self.look(&mut server).is_err() {
                 return;
             }
+            // Progress is counted in writes, and reads between two of them show nothing new.
+            std::thread::sleep(Duration::from_millis(crate::rounds(25, 0)));
         }
     }
 

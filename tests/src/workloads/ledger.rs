@@ -13,7 +13,7 @@ use postgres::config::TargetSessionAttrs;
 use postgres::{Client, NoTls};
 
 /// A paced client's rest after each transaction.
-const REST: Duration = Duration::from_millis(20);
+const REST: Duration = Duration::from_millis(50);
 /// How long paced clients keep their full speed after a test has waited for them.
 const FULL_SPEED: Duration = Duration::from_millis(300);
 
@@ -89,7 +89,7 @@ impl Ledger {
 
     /// For tests that wait for timeouts: the clients write at full speed while the test waits for their
     /// progress and for a moment after, so that a fault injected then meets full load. Otherwise each
-    /// makes at most 50 transactions a second, which leaves the CPU to other tests. No effect in
+    /// makes at most 20 transactions a second, which leaves the CPU to other tests. No effect in
     /// `make test-full`.
     #[must_use]
     pub fn paced(self) -> Ledger {

@@ -59,7 +59,7 @@ fn room_found_by_vacuum_is_used_after_the_host_is_lost() -> Result<()> {
         fill(server, 0)?;
     }
     let before = blocks(&mut client)?;
-    for round in 1..=4 {
+    for round in 1..=tests::rounds(2, 4) {
         thin_out(&mut client, round)?;
         thin_out(&mut beside, round)?;
         if round % 2 == 0 {

@@ -113,7 +113,7 @@ fn a_node_that_takes_nothing_costs_the_writer_a_bounded_queue_and_is_given_the_r
 -> Result<()> {
     let (cluster, ledger) = cluster(&[])?;
     cluster.kill("b2", "STOP")?;
-    pgbench(&cluster, &["-i", "-q", "-s", "5"])?;
+    pgbench(&cluster, &["-i", "-q", "-s", tests::rounds("3", "5")])?;
     wait_for(&cluster, "b2", "b2 is suspect", suspect)?;
     let queued = writer_metric(&cluster, "sixfold_queued_bytes")?;
     ensure!(queued <= f64::from(6 << 20), "{queued} bytes wait for b2");

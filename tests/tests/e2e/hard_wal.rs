@@ -156,7 +156,7 @@ fn switched_segments_are_passed_over_when_the_host_is_lost_right_after() -> Resu
     let mut client = cluster.connect()?;
     run(&mut client, "create table switched(n int primary key)")?;
     let mut expected = Vec::new();
-    for n in 0..12 {
+    for n in 0..tests::rounds(8, 12) {
         run(&mut client, &format!("insert into switched values ({n})"))?;
         expected.push(n);
         match n % 4 {
@@ -180,7 +180,7 @@ fn records_of_every_length_cut_by_kills_lose_nothing_acknowledged() -> Result<()
     let cluster = QUIET.take()?;
     let mut client = cluster.connect()?;
     run(&mut client, "create table cuts(who int, n int, pad text, primary key (who, n))")?;
-    for round in 0..6i32 {
+    for round in 0..tests::rounds(2i32, 6) {
         let port = cluster.port();
         let writers: Vec<_> = (0..3)
             .map(|who| {

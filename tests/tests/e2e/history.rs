@@ -20,8 +20,6 @@ const STUDIES: [(Workload, Isolation); 4] = [
     (Workload::Lists, Isolation::ReadCommitted),
     (Workload::Registers, Isolation::Serializable),
 ];
-/// Transactions of each kind that are made between two faults.
-const BETWEEN: u64 = 40;
 
 /// The instances that are ready in this role: their names and ports.
 fn ready(status: &Value, role: &str) -> Vec<(String, u16)> {
@@ -59,7 +57,8 @@ impl Studies {
     }
 
     fn wait_for_progress(&self) -> Result<()> {
-        self.0.iter().try_for_each(|(_, study)| study.wait_for_progress(BETWEEN))
+        let between_faults = tests::rounds(10, 40);
+        self.0.iter().try_for_each(|(_, study)| study.wait_for_progress(between_faults))
     }
 
     /// Ends them, and holds each to what its isolation level is promised.
@@ -112,7 +111,7 @@ fn stock_postgresql_with_a_streaming_replica_keeps_the_same_promises() -> Result
     let (replica, writer) = Stock::pair(dir.path())?;
     let places = Places { writer: writer.port, readers: replica.port, replicas: Vec::new() };
     let studies = Studies::start(&places)?;
-    for _ in 0..4 {
+    for _ in 0..tests::rounds(2, 4) {
         studies.wait_for_progress()?;
     }
     studies.check(&mut connect_to(writer.port)?)

@@ -7,7 +7,7 @@ use tests::{Cluster, Options, rounds};
 #[test]
 fn pages_from_storage_alone_pass_amcheck_and_keep_every_row() -> Result<()> {
     let mut cluster = Cluster::up(Options::default())?;
-    pgbench(&cluster, &["-i", "-q", "-s", "5"])?;
+    pgbench(&cluster, &["-i", "-q", "-s", rounds("2", "5")])?;
     pgbench(&cluster, &["-c", "8", "-j", "2", "-T", rounds("3", "10")])?;
     cluster.connect()?.batch_execute("vacuum")?;
     amcheck(&cluster)?;

@@ -44,7 +44,7 @@ fn a_lost_node_is_rebuilt_on_another_of_its_zone_while_writing_goes_on() -> Resu
     let cluster = with_spares("12")?;
     let mut client = cluster.connect()?;
     Ledger::create(&mut client)?;
-    pgbench(&cluster, &["-i", "-q", "-s", "2"])?;
+    pgbench(&cluster, &["-i", "-q", "-s", tests::rounds("1", "2")])?;
     let ledger = Ledger::start(cluster.port(), 0, 4).paced();
     ledger.wait_for_progress(50, PATIENCE)?;
     cluster.kill("b1", "KILL")?;

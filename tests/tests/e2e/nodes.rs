@@ -64,7 +64,7 @@ fn a_node_that_was_down_fills_from_its_peers_without_a_writer() -> Result<()> {
 #[test]
 fn a_wiped_node_is_rebuilt_from_its_peers() -> Result<()> {
     let cluster = Cluster::up(Options::default())?;
-    pgbench(&cluster, &["-i", "-q", "-s", "2"])?;
+    pgbench(&cluster, &["-i", "-q", "-s", tests::rounds("1", "2")])?;
     cluster.kill("b1", "KILL")?;
     cluster.wipe("b1")?;
     pgbench(&cluster, &["-c", "4", "-t", "100"])?;

@@ -205,7 +205,7 @@ fn what_is_changed_behind_the_server_s_back_is_found_and_named() -> Result<()> {
 #[test]
 fn under_load_pages_on_the_move_are_no_differences() -> Result<()> {
     let cluster = Cluster::up(Options::default())?;
-    pgbench(&cluster, &["-i", "-q", "-s", "2"])?;
+    pgbench(&cluster, &["-i", "-q", "-s", tests::rounds("1", "2")])?;
     std::thread::scope(|scope| {
         let load = scope.spawn(|| pgbench(&cluster, &["-c", "4", "-T", "8"]));
         for _ in 0..2 {

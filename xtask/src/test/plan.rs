@@ -10,6 +10,7 @@ use serde_json::Value;
 
 /// Jobs that start first, longest first, so that the run does not end with one of them alone.
 const LONGEST: &[&str] = &[
+    "e2e::hard_wal",
     "e2e::corruption",
     "e2e::failover",
     "e2e::grey",
@@ -19,6 +20,9 @@ const LONGEST: &[&str] = &[
     "e2e::hosts",
     "e2e::hard_indexes",
     "e2e::crashes",
+    "e2e::history",
+    "e2e::nodes",
+    "e2e::hard_wraparound",
     "e2e::replicas",
     "e2e::control_plane",
     "e2e::volumes",
