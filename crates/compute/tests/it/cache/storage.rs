@@ -236,7 +236,7 @@ fn when_nobody_answers_the_error_says_who_said_what() {
     let error = reader.pages(REL, Fork::Main, &[1]).expect_err("nobody can");
     assert!(began.elapsed() < Duration::from_secs(8));
     let FetchError::Unavailable { why, .. } = error else { panic!("{error}") };
-    assert!(why.contains("n1: no answer") && why.contains("n2: complete only to"), "{why}");
+    assert!(why.contains("n1: no answer") && why.contains("n2: segment is behind"), "{why}");
     let error = reader.pages(REL, Fork::Main, &[1500]).expect_err("nobody is there");
     assert!(error.to_string().contains("no member is known to be complete"), "{error}");
 }
