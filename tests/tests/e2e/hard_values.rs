@@ -164,8 +164,8 @@ fn field_of(megabytes: i64) -> Result<()> {
 }
 
 #[test]
-fn a_field_of_300_megabytes_is_whole_after_a_lost_host() -> Result<()> {
-    field_of(300)
+fn a_field_larger_than_a_batch_is_whole_after_a_lost_host() -> Result<()> {
+    field_of(tests::rounds(70, 300))
 }
 
 /// Takes minutes and six times a gigabyte of disk.

@@ -14,7 +14,8 @@ fn a_small_cache_gives_right_results_and_stays_small() -> Result<()> {
     let quiet = "autovacuum=off";
     let settings = ["--cache-size", "32MB", "--set", quiet, "--set", "shared_buffers=16MB"];
     let cluster = Cluster::up(Options::with(&settings))?;
-    pgbench(&cluster, &["-i", "-q", "-s", "8"])?;
+    let (scale, updated) = rounds((4, 100_000), (8, 300_000));
+    pgbench(&cluster, &["-i", "-q", "-s", &scale.to_string()])?;
     pgbench(&cluster, &["-c", "4", "-j", "2", "-T", rounds("4", "8")])?;
     check_pgbench_sums(&cluster)?;
     cluster.verify_volume()?;
@@ -29,7 +30,8 @@ fn a_small_cache_gives_right_results_and_stays_small() -> Result<()> {
         "select (select count(*) from copy), (select count(*) from pgbench_accounts)",
         &[],
     )?;
-    ensure!(counts.get::<_, i64>(0) == 800_000 && counts.get::<_, i64>(1) == 800_000);
+    let accounts: i64 = scale * 100_000;
+    ensure!(counts.get::<_, i64>(0) == accounts && counts.get::<_, i64>(1) == accounts);
     let probe: i64 = client
         .query_one("select count(*) from pgbench_accounts where aid between 5000 and 9000", &[])?
         .get(0);
@@ -37,12 +39,12 @@ fn a_small_cache_gives_right_results_and_stays_small() -> Result<()> {
 
     // A transaction must see its own rows as it wrote them, through a cursor opened before.
     let mut transaction = client.transaction()?;
-    transaction.batch_execute(
-        "declare before cursor for select aid, abalance from pgbench_accounts where aid <= 300000;
-         update pgbench_accounts set abalance = 1000000 + aid where aid <= 300000;
-         declare after cursor for select aid, abalance from pgbench_accounts where aid <= 300000;
+    transaction.batch_execute(&format!(
+        "declare before cursor for select aid, abalance from pgbench_accounts where aid <= {updated};
+         update pgbench_accounts set abalance = 1000000 + aid where aid <= {updated};
+         declare after cursor for select aid, abalance from pgbench_accounts where aid <= {updated};
          update pgbench_accounts set abalance = -1 where aid <= 1000",
-    )?;
+    ))?;
     let mut seen = 0;
     loop {
         let rows = transaction.query("fetch 10000 from after", &[])?;
@@ -55,14 +57,13 @@ fn a_small_cache_gives_right_results_and_stays_small() -> Result<()> {
         }
         seen += rows.len();
     }
-    ensure!(seen == 300_000, "the cursor saw {seen} rows");
-    let old: i64 = transaction
+    ensure!(seen == updated, "the cursor saw {seen} rows");
+    let old = transaction
         .query("fetch all from before", &[])?
         .iter()
         .filter(|row| row.get::<_, i32>(1) < 1_000_000 && row.get::<_, i32>(1) != -1)
-        .count()
-        .try_into()?;
-    ensure!(old >= 299_000, "the earlier cursor sees only {old} old rows");
+        .count();
+    ensure!(old >= updated - 1000, "the earlier cursor sees only {old} old rows");
     transaction.rollback()?;
     drop(client);
     check_pgbench_sums(&cluster)?;
