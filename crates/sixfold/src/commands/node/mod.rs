@@ -45,7 +45,7 @@ pub(crate) fn run(args: NodeArgs) -> anyhow::Result<()> {
     config.store.log_file_bytes = args.log_file_size.unwrap_or(config.store.log_file_bytes);
     config.store.flush_bytes = args.flush_size.unwrap_or(config.store.flush_bytes);
     node::run_with(&config, |node| {
-        let (control, party) = (registry::Client::new(&control), node.party().clone());
+        let (control, party) = (registry::Client::new(control), node.party().clone());
         backup::archive::agent::start(name, control, party, POSTGRES, node.metrics())
     })
 }
