@@ -86,6 +86,9 @@ impl Replica {
     }
 }
 
+/// A group's parts, each with its watermark.
+type GroupLog = Vec<(Part, u64)>;
+
 #[derive(Default)]
 pub struct World {
     random: u64,
@@ -96,7 +99,7 @@ pub struct World {
     watermark: u64,
     history: History,
     /// Each group's live parts, and its members.
-    groups: Vec<(Vec<(Part, u64)>, [Replica; 6])>,
+    groups: Vec<(GroupLog, [Replica; 6])>,
     pub objects: BTreeMap<String, Bytes>,
     pub writing: bool,
     pub faulty: bool,
