@@ -7,6 +7,7 @@
 #[path = "../../crates/backup/src/format"]
 mod format {
     pub mod chunk;
+    #[expect(dead_code, reason = "two errors belong to the envelope, which is not included")]
     pub mod fields;
     pub mod log;
 }
