@@ -18,6 +18,8 @@ const ENGINE_FREE: &[&str] = &[
     "sixfold-protocol",
     "sixfold-segstore",
     "sixfold-env",
+    "sixfold-tls",
+    "sixfold-encryption",
     "sixfold-input",
     "sixfold-link",
     "sixfold-registry",

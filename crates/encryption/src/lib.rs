@@ -1,0 +1,1 @@
+//! Encryption at rest: volume keys, master keys and sealed blocks.

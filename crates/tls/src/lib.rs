@@ -1,0 +1,1 @@
+//! Certificates, identities and mutual TLS between Sixfold's processes.
