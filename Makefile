@@ -24,7 +24,7 @@ help:
 	@echo "make test-large      Test gigabyte-sized databases and values"
 	@echo "make test-groups     Run the end-to-end and large tests with many protection groups"
 	@echo "make soak HOURS=N    Run workloads for N hours, injecting a fault every 30 seconds"
-	@echo "make bench           Benchmark against stock PostgreSQL (ARGS=...)"
+	@echo "make bench           Compare with a stock primary and two standbys (ARGS=--help lists the rest)"
 	@echo "make sim SEEDS=N     Run the simulator with N seeds"
 	@echo "make plants          Inject bugs into the segment store and check that the simulator finds them"
 	@echo "make fuzz SECONDS=N  Fuzz each parser and redo for N seconds (TARGETS='redo_page ...')"

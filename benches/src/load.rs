@@ -104,6 +104,8 @@ impl Counters {
 fn pgbench(system: &dyn System) -> Command {
     let mut command = Command::new(pg_bin().join("pgbench"));
     command.args(["-h", "127.0.0.1", "-U", "postgres", "-p", &system.port().to_string()]);
+    // Sixfold offers TLS and the stock servers do not.
+    command.env("PGSSLMODE", "disable");
     command
 }
 

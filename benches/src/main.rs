@@ -1,5 +1,6 @@
-//! Side-by-side benchmarks of commits, reads and opening, all systems alternating in one run.
+//! Side-by-side benchmarks. Without arguments: the [`table`], Sixfold beside a primary with two standbys.
 //!
+//! With options but no subcommand: commits, reads and opening, all systems alternating in one run.
 //! The systems: stock PostgreSQL alone; stock with six hot standbys, `ANY 4`; stock with six
 //! `pg_receivewal`, `ANY 4`; Sixfold with six storage nodes. All are set up first and stay up, so
 //! that each measurement of one is followed at once by the same measurement of the next and the
@@ -14,6 +15,8 @@
 mod arguments;
 mod attach;
 mod cpu;
+mod delay;
+mod disk;
 mod failover;
 mod filled;
 mod flood;
@@ -30,6 +33,7 @@ mod load;
 #[path = "../../tests/src/faults/network.rs"]
 mod network;
 mod opening;
+mod pgbench;
 mod redo;
 mod repair;
 mod report;
@@ -41,6 +45,7 @@ mod space;
 mod stock;
 mod storage;
 mod system;
+mod table;
 
 use anyhow::{Context, Result};
 use clap::{Parser, Subcommand};
@@ -52,11 +57,14 @@ use crate::system::System;
 #[global_allocator]
 static ALLOCATOR: scale::Counting = scale::Counting;
 
-/// Measures Sixfold beside stock PostgreSQL on this machine.
+/// Measures Sixfold beside stock PostgreSQL on this machine. Without arguments, runs `table`; with options but
+/// no subcommand, compares with six synchronous copies.
 #[derive(Parser, Debug)]
 #[command(
     args_conflicts_with_subcommands = true,
     after_help = "Examples:\n  \
+    sixfold-bench\n  \
+    sixfold-bench table --rows tpcb,select\n  \
     sixfold-bench --scale 50 --rounds 1\n  \
     sixfold-bench --systems alone,sixfold --workloads tpcb-like --clients 8 --seconds 10\n  \
     sixfold-bench --only opening\n  \
@@ -96,6 +104,8 @@ pub struct Arguments {
 
 #[derive(Subcommand, Debug)]
 enum Command {
+    /// Sixfold through its router beside a primary with two standbys, against the targets (the default).
+    Table(table::Arguments),
     /// Replays one log with stock PostgreSQL's recovery and with ours, in turn.
     Redo(redo::Arguments),
     /// Commits and page reads while one node is stopped, slow, or has slow syncs.
@@ -121,9 +131,13 @@ enum Command {
 }
 
 fn main() -> Result<()> {
-    let arguments = Arguments::parse();
+    let arguments = match std::env::args_os().len() {
+        1 => Arguments::parse_from(["sixfold-bench", "table"]),
+        _ => Arguments::parse(),
+    };
     let mut report = Report::default();
     match &arguments.command {
+        Some(Command::Table(arguments)) => return table::run(arguments, &mut report),
         Some(Command::Redo(arguments)) => return redo::run(arguments, &mut report),
         Some(Command::Grey(arguments)) => return grey::run(arguments, &mut report),
         Some(Command::Repair(arguments)) => return repair::run(arguments, &mut report),

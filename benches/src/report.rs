@@ -144,3 +144,11 @@ pub fn plain(value: &Value) -> &str {
 pub fn number(value: &Value, digits: usize) -> String {
     value.as_f64().map_or("-".to_owned(), |number| format!("{number:.digits$}"))
 }
+
+/// The median; none of no samples.
+pub fn median(samples: impl IntoIterator<Item = f64>) -> Option<f64> {
+    let mut sorted: Vec<f64> = samples.into_iter().collect();
+    sorted.sort_by(f64::total_cmp);
+    let (lower, upper) = (sorted.len().checked_sub(1)? / 2, sorted.len() / 2);
+    Some(f64::midpoint(sorted[lower], sorted[upper]))
+}

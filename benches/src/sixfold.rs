@@ -146,6 +146,22 @@ impl Sixfold {
         self.command(&["dev", "kill", "writer"])?;
         self.command(&["dev", "wipe", "writer"])?;
         crate::opening::drop_caches()?;
+        self.start_writer()
+    }
+
+    /// Replaces the writer's host by an empty one, with the nodes' files out of the page cache.
+    ///
+    /// # Errors
+    /// When the writer does not come back.
+    pub fn restart_cold(&self) -> Result<()> {
+        self.command(&["dev", "kill", "writer"])?;
+        self.command(&["dev", "wipe", "writer"])?;
+        crate::disk::evict(&self.cluster_dir().join("nodes"))?;
+        self.start_writer()?;
+        Ok(connect(self.endpoint_port)?.batch_execute("select 1")?)
+    }
+
+    fn start_writer(&self) -> Result<Duration> {
         let started = Instant::now();
         self.command(&["dev", "start", "writer"])?;
         loop {

@@ -1,4 +1,4 @@
-//! Stock PostgreSQL: alone, with six hot standbys, or with six `pg_receivewal`.
+//! Stock PostgreSQL: alone, with two or six hot standbys, or with six `pg_receivewal`.
 
 use std::net::TcpListener;
 use std::path::{Path, PathBuf};
@@ -24,16 +24,27 @@ pub struct Stock {
     port: u16,
     standbys: Vec<PathBuf>,
     receivers: Vec<Child>,
+    /// Between the primary and the standbys of `standbys2`.
+    round_trip: Duration,
 }
 
 impl Stock {
-    /// Sets up the primary of `alone`, `standbys6` or `receivers6`.
+    /// Sets up the primary of `alone`, `standbys2`, `standbys6` or `receivers6`.
     ///
     /// # Errors
     /// When PostgreSQL's programs fail.
     pub fn up(name: &str) -> Result<Stock> {
-        if !["alone", "nofsync", "standbys6", "receivers6"].contains(&name) {
-            bail!("no system `{name}`; there are alone, nofsync, standbys6, receivers6, sixfold");
+        Stock::with(name, "")
+    }
+
+    /// The same with further lines of `postgresql.conf`.
+    ///
+    /// # Errors
+    /// As [`Stock::up`].
+    pub fn with(name: &str, settings: &str) -> Result<Stock> {
+        let names = ["alone", "nofsync", "standbys2", "standbys6", "receivers6"];
+        if !names.contains(&name) {
+            bail!("no system `{name}`; there are {}, sixfold", names.join(", "));
         }
         let dir = tempfile::Builder::new().prefix("stock-").tempdir()?;
         give_to_postgres(dir.path())?;
@@ -41,10 +52,58 @@ impl Stock {
         let primary = dir.path().join("primary");
         run(as_postgres("initdb").arg("-D").arg(&primary).args(["-A", "trust", "-U", "postgres"]))?;
         let off = if name == "nofsync" { "fsync=off\nfull_page_writes=off\n" } else { "" };
-        configure(&primary, &format!("{SETTINGS}port={port}\n{off}"), dir.path())?;
-        let stock = Stock { name: name.to_owned(), dir, port, standbys: vec![], receivers: vec![] };
+        configure(&primary, &format!("{SETTINGS}port={port}\n{off}{settings}"), dir.path())?;
+        let (name, round_trip) = (name.to_owned(), Duration::ZERO);
+        let stock = Stock { name, dir, port, standbys: vec![], receivers: vec![], round_trip };
         stock.start(&primary)?;
         Ok(stock)
+    }
+
+    /// The directory with the primary and its copies.
+    #[must_use]
+    pub fn dir(&self) -> &Path {
+        self.dir.path()
+    }
+
+    /// Puts the standbys that are added later this far away.
+    pub fn set_round_trip(&mut self, round_trip: Duration) {
+        self.round_trip = round_trip;
+    }
+
+    /// Offers TLS to clients, with the kind of key that Sixfold makes. Standbys stream without it.
+    ///
+    /// # Errors
+    /// When the certificate cannot be written.
+    pub fn turn_tls_on(&self) -> Result<()> {
+        use std::os::unix::fs::PermissionsExt as _;
+        let made = rcgen::generate_simple_self_signed(["localhost".to_owned()])?;
+        for (name, pem) in
+            [("server.crt", made.cert.pem()), ("server.key", made.signing_key.serialize_pem())]
+        {
+            let path = self.primary().join(name);
+            std::fs::write(&path, pem)?;
+            std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o600))?;
+            give_to_postgres(&path)?;
+        }
+        configure(&self.primary(), "ssl=on", self.dir.path())?;
+        self.stop_cleanly()?;
+        self.start(&self.primary())
+    }
+
+    /// Restarts the primary cleanly, with its files out of the page cache.
+    ///
+    /// # Errors
+    /// When PostgreSQL does not come up.
+    pub fn restart_cold(&self) -> Result<()> {
+        self.stop_cleanly()?;
+        crate::disk::evict(&self.primary())?;
+        self.start(&self.primary())?;
+        Ok(connect(self.port)?.batch_execute("select 1")?)
+    }
+
+    fn stop_cleanly(&self) -> Result<()> {
+        let mut stop = as_postgres("pg_ctl");
+        run(stop.arg("-D").arg(self.primary()).args(["-m", "fast", "-t", "600", "stop"])).map(drop)
     }
 
     fn primary(&self) -> PathBuf {
@@ -87,9 +146,22 @@ impl Stock {
             .arg(&data)
             .args(["-R", "-c", "fast"]))?;
         let port = TcpListener::bind("127.0.0.1:0")?.local_addr()?.port();
-        let from =
-            format!("host=127.0.0.1 port={} user=postgres application_name=c{index}", self.port);
-        let settings = format!("port={port}\nshared_buffers=256MB\nprimary_conninfo='{from}'\n");
+        let upstream = match self.round_trip {
+            Duration::ZERO => self.port,
+            round_trip => crate::delay::relay(self.port, round_trip)?,
+        };
+        let from = format!(
+            "host=127.0.0.1 port={upstream} user=postgres sslmode=disable application_name=c{index}"
+        );
+        // One of two standbys must be able to take over: it has the primary's buffers, and a slot.
+        let own = if self.name == "standbys2" {
+            let slot = format!("select pg_create_physical_replication_slot('c{index}', true)");
+            connect(self.port)?.batch_execute(&slot)?;
+            format!("primary_slot_name=c{index}")
+        } else {
+            "shared_buffers=256MB".to_owned()
+        };
+        let settings = format!("port={port}\n{own}\nprimary_conninfo='{from}'\n");
         std::fs::remove_file(data.join("postgresql.auto.conf"))?;
         configure(&data, &settings, self.dir.path())?;
         self.standbys.push(data.clone());
@@ -134,17 +206,19 @@ impl System for Stock {
     }
 
     fn quorum(&mut self) -> Result<()> {
-        for index in 1..=6 {
+        let (copies, needed) = if self.name == "standbys2" { (2, 1) } else { (6, 4) };
+        for index in 1..=copies {
             match self.name.as_str() {
-                "standbys6" => drop(self.add_standby(index)?),
+                "standbys2" | "standbys6" => drop(self.add_standby(index)?),
                 "receivers6" => self.add_receiver(index)?,
                 _ => return Ok(()),
             }
         }
         let mut client = connect(self.port)?;
-        client.simple_query(
-            "alter system set synchronous_standby_names = 'ANY 4 (c1, c2, c3, c4, c5, c6)'",
-        )?;
+        let names = (1..=copies).map(|index| format!("c{index}")).collect::<Vec<_>>().join(", ");
+        client.simple_query(&format!(
+            "alter system set synchronous_standby_names = 'ANY {needed} ({names})'"
+        ))?;
         client.simple_query("select pg_reload_conf()")?;
         for _ in 0..300 {
             let ready: i64 = client
@@ -153,12 +227,12 @@ impl System for Stock {
                     &[],
                 )?
                 .get(0);
-            if ready == 6 {
+            if ready == i64::from(copies) {
                 return Ok(());
             }
             std::thread::sleep(Duration::from_millis(100));
         }
-        bail!("six synchronous copies did not come up")
+        bail!("{copies} synchronous copies did not come up")
     }
 
     fn compute_pids(&self) -> Result<Vec<u32>> {

@@ -1,0 +1,141 @@
+//! Either system, set up with the table's settings, and what its processes use.
+
+use std::path::PathBuf;
+use std::time::{Duration, Instant};
+
+use anyhow::Result;
+use serde_json::{Value, json};
+
+use super::{Arguments, Side};
+use crate::cpu;
+use crate::pgbench::{Pgbench, SslMode};
+use crate::sixfold::Sixfold;
+use crate::stock::Stock;
+use crate::system::System;
+
+/// Bytes of pgbench's tables per unit of scale.
+pub(super) const SCALE_BYTES: u64 = 15 << 20;
+/// The smallest caches that `--data-over-cache` sets.
+const CACHE_BYTES_MIN: u64 = 16 << 20;
+/// A system is idle when it uses less than this share of a core.
+const IDLE_SHARE: f64 = 0.2;
+const IDLE_SAMPLE: Duration = Duration::from_millis(400);
+const IDLE_WITHIN: Duration = Duration::from_secs(30);
+
+/// A running system.
+pub(super) struct Subject {
+    pub side: Side,
+    server: Server,
+    sslmode: SslMode,
+}
+
+enum Server {
+    Stock(Stock),
+    Sixfold(Sixfold),
+}
+
+/// CPU seconds so far.
+#[derive(Clone, Copy)]
+pub(super) struct Usage {
+    compute: f64,
+    storage: f64,
+}
+
+impl Subject {
+    /// Starts a system for about this much data. `stock` names stock's configuration.
+    pub fn up(arguments: &Arguments, side: Side, stock: &str, data_bytes: u64) -> Result<Subject> {
+        let cache = arguments.data_over_cache.map(|factor| (data_bytes as f64 / factor) as u64);
+        let cache = cache.map(|bytes| format!("{}MB", bytes.max(CACHE_BYTES_MIN) >> 20));
+        let buffers = format!("shared_buffers={}", cache.as_deref().unwrap_or("1GB"));
+        let server = match side {
+            Side::Stock => {
+                eprintln!("starting stock ({stock}) ...");
+                let mut stock = Stock::with(stock, &format!("{buffers}\nmax_wal_size=4GB\n"))?;
+                stock.set_round_trip(arguments.az_latency);
+                if arguments.sslmode == SslMode::Require {
+                    stock.turn_tls_on()?;
+                }
+                stock.quorum()?;
+                Server::Stock(stock)
+            }
+            Side::Sixfold => {
+                eprintln!("starting sixfold ...");
+                let latency = format!("{}us", arguments.az_latency.as_micros());
+                let mut options = vec!["--set", &buffers, "--set", "max_wal_size=4GB"];
+                options.extend(["--cache-size", cache.as_deref().unwrap_or("32GB")]);
+                options.extend(["--az-latency", &latency]);
+                options.extend(arguments.dev_arg.iter().map(String::as_str));
+                // The cold rows measure misses, which prewarming would hide.
+                let environment = [("SIXFOLD_PREWARM", "off")];
+                let environment = &environment[..usize::from(stock == "alone")];
+                Server::Sixfold(Sixfold::up_with(arguments.files.sixfold(), &options, environment)?)
+            }
+        };
+        Ok(Subject { side, server, sslmode: arguments.sslmode })
+    }
+
+    pub fn system(&self) -> &dyn System {
+        match &self.server {
+            Server::Stock(stock) => stock,
+            Server::Sixfold(sixfold) => sixfold,
+        }
+    }
+
+    /// Where clients connect: stock's primary, or Sixfold's writer endpoint.
+    pub fn clients(&self) -> Pgbench {
+        let port = match &self.server {
+            Server::Stock(stock) => stock.port(),
+            Server::Sixfold(sixfold) => sixfold.endpoint_port(),
+        };
+        Pgbench { port, sslmode: self.sslmode }
+    }
+
+    /// The directory with all durable copies.
+    pub fn copies(&self) -> PathBuf {
+        match &self.server {
+            Server::Stock(stock) => stock.dir().to_owned(),
+            Server::Sixfold(sixfold) => sixfold.cluster_dir().join("nodes"),
+        }
+    }
+
+    /// Restarts the server with nothing in its caches, or in the operating system's.
+    pub fn restart_cold(&self) -> Result<()> {
+        match &self.server {
+            Server::Stock(stock) => stock.restart_cold(),
+            Server::Sixfold(sixfold) => sixfold.restart_cold(),
+        }
+    }
+
+    pub fn usage(&self) -> Result<Usage> {
+        Ok(Usage {
+            compute: cpu::seconds_of(&self.system().compute_pids()?)?,
+            storage: cpu::seconds_of(&self.system().storage_pids()?)?,
+        })
+    }
+
+    /// A measurement's JSON line, with the CPU time used since `before`.
+    pub fn result(&self, measure: &str, before: Usage) -> Result<Value> {
+        let now = self.usage()?;
+        let rounded = |seconds: f64| (seconds * 100.0).round() / 100.0;
+        Ok(json!({
+            "measure": measure, "system": self.system().name(),
+            "compute_cpu_seconds": rounded(now.compute - before.compute),
+            "storage_cpu_seconds": rounded(now.storage - before.storage),
+        }))
+    }
+
+    /// Waits until background work has ended, so that it does not slow the next measurement.
+    pub fn settle(&self) -> Result<()> {
+        let pids = [self.system().compute_pids()?, self.system().storage_pids()?].concat();
+        let (started, mut before) = (Instant::now(), cpu::seconds_of(&pids)?);
+        while started.elapsed() < IDLE_WITHIN {
+            std::thread::sleep(IDLE_SAMPLE);
+            let now = cpu::seconds_of(&pids)?;
+            if now - before < IDLE_SHARE * IDLE_SAMPLE.as_secs_f64() {
+                break;
+            }
+            before = now;
+        }
+        crate::disk::sync(&self.copies())
+    }
+}
