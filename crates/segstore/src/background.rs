@@ -182,7 +182,7 @@ impl Store {
         let binding = Binding { segment: segment.id, birth: salt.rotate_left(32) ^ number };
         let bytes = self.options.block_bytes;
         let disk = (Arc::clone(&self.disk), Arc::clone(&self.leisure));
-        PageWriter::create(disk, &segment.dir, number, binding, range, bytes)
+        PageWriter::create(disk, &segment.dir, number, self.keys.new_format(binding)?, range, bytes)
     }
 
     /// Moves what may be flushed to a page file; false when there is nothing.
@@ -225,7 +225,7 @@ impl Store {
         }
         self.counters.engine_errors.fetch_add(folder.refused, Ordering::Relaxed);
         let file = writer.finish().map_err(|error| self.unless_full(&error))?.map(Arc::new);
-        let bytes = file.as_ref().map_or(0, |file| file.meta.bytes);
+        let bytes = file.as_ref().map_or(0, |file| file.meta.stored);
         let all: Vec<_> = file.iter().chain(files.iter()).cloned().collect();
         drop(files);
         let change = NewFiles { files: all, flushed: upto, horizon: low_water };
@@ -329,7 +329,7 @@ impl Store {
                 continue;
             };
             let sources = Sources { files: files.to_vec(), what };
-            if !self.has_room_beside(self.merge_reserve(), segment, sources.bytes())? {
+            if !self.has_room_beside(self.merge_reserve(), segment, sources.stored())? {
                 continue;
             }
             work.turn = at + 1;
@@ -347,7 +347,8 @@ impl Store {
         let metas = |files: &[Arc<PageFile>]| files.iter().map(|f| f.meta).collect::<Vec<_>>();
         let frees = freed_by_deletes(layers, low_water);
         let (uppers, base) = (metas(layers.uppers), metas(layers.base));
-        choose::merge(&uppers, &base, &frees, self.options.base_bytes_min)
+        let chosen = choose::merge(&uppers, &base, &frees, self.options.base_bytes_min);
+        chosen.or_else(|| self.keys.merge_to_encrypt(files))
     }
 
     /// Bytes of one of a segment's base files.
@@ -366,7 +367,7 @@ impl Store {
             let index = segment.read();
             (Arc::clone(&index.files), index.flushed)
         };
-        let bytes: u64 = outputs.iter().map(|file| file.meta.bytes).sum();
+        let bytes: u64 = outputs.iter().map(|file| file.meta.stored).sum();
         let all = merged(&files, &sources, &outputs);
         drop((files, sources));
         self.commit(work, &segment, NewFiles { files: all, flushed, horizon }, outputs)?;

@@ -16,7 +16,7 @@ use crate::error::StoreError;
 use crate::layers;
 use crate::leisure::Leisure;
 use crate::manifest::{self, Manifest};
-use crate::pages::block::Binding;
+use crate::pages::format::{Format, Layout};
 use crate::pages::writer::file_name;
 use crate::pages::{FileMeta, PageFile};
 use crate::segment::{NewFiles, Segment};
@@ -32,6 +32,8 @@ pub struct Export {
     /// The history that the files follow.
     pub history: History,
     files: Vec<Arc<PageFile>>,
+    /// The segment, if its files are shown as format 4.
+    as_v4: Option<SegmentId>,
 }
 
 impl Export {
@@ -44,7 +46,10 @@ impl Export {
         let found = found.ok_or_else(|| {
             StoreError::Invalid(format!("file {file} is not in the exported manifest"))
         })?;
-        found.raw(offset, u64::from(length))
+        match self.as_v4 {
+            Some(segment) => found.read_as_v4(segment, offset, u64::from(length)),
+            None => found.raw(offset, u64::from(length)),
+        }
     }
 }
 
@@ -121,7 +126,7 @@ pub struct Install {
     claim: Claim,
     source: Manifest,
     /// The source's files under their numbers here, in the source's order: those still to come.
-    targets: VecDeque<(FileMeta, Arc<dyn File>)>,
+    targets: VecDeque<(FileMeta, (Arc<dyn File>, Format))>,
     /// Those that are here, every block of them checked; not durable yet.
     files: Vec<(Arc<PageFile>, Arc<dyn File>)>,
     /// File and offset of what is to be asked for next.
@@ -143,7 +148,7 @@ impl Install {
         let file = self.source.files.get(at)?;
         let length = length_at(file, offset);
         let next = offset + u64::from(length);
-        self.asked = if next < file.bytes { (at, next) } else { (at + 1, 0) };
+        self.asked = if next < file.stored { (at, next) } else { (at + 1, 0) };
         Some(Want { file: file.number, offset, length })
     }
 
@@ -154,7 +159,7 @@ impl Install {
     /// When they are too few or too many, damaged, or cannot be written; the install is over then.
     pub fn supply(&mut self, bytes: &Bytes) -> Result<(), StoreError> {
         let want = self.targets.front().map_or(0, |(meta, _)| length_at(meta, self.offset));
-        let Some((meta, file)) = self.targets.front().filter(|_| bytes.len() == want as usize)
+        let Some((meta, (file, _))) = self.targets.front().filter(|_| bytes.len() == want as usize)
         else {
             let found = bytes.len();
             return Err(StoreError::Invalid(format!("received {found} bytes, expected {want}")));
@@ -162,7 +167,7 @@ impl Install {
         self.leisure.write(&**file, self.offset, bytes)?;
         self.claim.take(bytes.len() as u64);
         self.offset += bytes.len() as u64;
-        if self.offset >= meta.bytes {
+        if self.offset >= meta.stored {
             self.finish_file()?;
         }
         Ok(())
@@ -170,14 +175,13 @@ impl Install {
 
     /// What is read here was written a moment ago: it comes from memory, not from the medium.
     fn finish_file(&mut self) -> Result<(), StoreError> {
-        let Some((meta, file)) = self.targets.pop_front() else { return Ok(()) };
+        let Some((meta, (file, format))) = self.targets.pop_front() else { return Ok(()) };
         self.offset = 0;
-        let binding = Binding { segment: self.segment.id, birth: meta.birth };
         let path = self.segment.dir.join(file_name(meta.number));
-        let whole = Arc::new(PageFile::new(Arc::clone(&file), path, binding, meta));
+        let whole = Arc::new(PageFile::new(Arc::clone(&file), path, format, meta));
         whole.verify_written()?;
         // The system begins to write it while the next file comes, so that little is left to sync at the end.
-        file.uncache(0, meta.bytes);
+        file.uncache(0, meta.stored);
         self.files.push((whole, file));
         Ok(())
     }
@@ -185,7 +189,7 @@ impl Install {
 
 /// Bytes of a file that are asked for at once from here on.
 fn length_at(file: &FileMeta, offset: u64) -> u32 {
-    u32::try_from((file.bytes - offset).min(CHUNK)).expect("a chunk is small")
+    u32::try_from((file.stored - offset).min(CHUNK)).expect("a chunk is small")
 }
 
 /// Whether what a manifest says of its files fits together: ranges that follow each other, none beyond
@@ -208,6 +212,23 @@ impl Store {
     /// # Errors
     /// No such segment, or its files are damaged.
     pub fn export(&self, id: SegmentId) -> Result<Export, StoreError> {
+        self.export_as(id, Layout::V5)
+    }
+
+    /// The same for a node that reads only store format 4: it gets the files uncompressed.
+    ///
+    /// # Errors
+    /// Also when this store is encrypted: that node would store the pages in the clear.
+    pub fn export_as_v4(&self, id: SegmentId) -> Result<Export, StoreError> {
+        if self.keys.encrypts() {
+            return Err(StoreError::Invalid(format!(
+                "segment {id} is encrypted, which the requesting node does not support; upgrade it"
+            )));
+        }
+        self.export_as(id, Layout::V4)
+    }
+
+    fn export_as(&self, id: SegmentId, version: Layout) -> Result<Export, StoreError> {
         let segment = self.segment(id)?;
         // Under the manifest's lock, so that list and files are of one moment.
         let manifest = segment.manifest();
@@ -220,8 +241,11 @@ impl Store {
         self.copied_until.store(self.lives.newest() + lives, Ordering::Relaxed);
         let mut said = manifest.clone();
         said.state = index.state.clone();
-        let manifest = Bytes::from(said.encode());
-        Ok(Export { manifest, history: said.state.history, files: index.files.to_vec() })
+        let files = index.files.to_vec();
+        drop((index, manifest));
+        let manifest = Bytes::from(self.keys.attach(&said.files, said.encode_as(version)));
+        let as_v4 = (version == Layout::V4).then_some(id);
+        Ok(Export { manifest, history: said.state.history, files, as_v4 })
     }
 
     /// Removes files in a segment's directory that nothing refers to. A manifest written aside may be about to
@@ -263,6 +287,7 @@ impl Store {
     pub fn begin_install(&self, id: SegmentId, manifest: &Bytes) -> Result<Install, StoreError> {
         self.check()?;
         let segment = self.segment(id)?;
+        let (peer_keys, manifest) = self.keys.detach(manifest)?;
         let source = Manifest::decode(id, manifest).map_err(|Malformed(why)| {
             StoreError::Invalid(format!("manifest of segment {id} from a peer: {why}"))
         })?;
@@ -278,7 +303,7 @@ impl Store {
         // Files given out or still read are removed later all the same: their names are gone, and
         // removing a name twice is no error.
         self.sweep_dir(&segment)?;
-        let needed = source.files.iter().fold(0, |sum: u64, file| sum.saturating_add(file.bytes));
+        let needed = source.files.iter().fold(0, |sum: u64, file| sum.saturating_add(file.stored));
         if !self.has_room(&segment, needed)? {
             let what = format!(
                 "not enough free space to copy segment {id} from a peer: {needed} bytes needed"
@@ -288,9 +313,13 @@ impl Store {
         let claim = self.claims.claim(needed);
         let mut targets = VecDeque::new();
         for file in &source.files {
-            let number = segment.next_file();
-            let opened = self.disk.open(&segment.dir.join(file_name(number)), Mode::Create)?;
-            targets.push_back((FileMeta { number, ..*file }, opened));
+            let mut meta = FileMeta { number: segment.next_file(), ..*file };
+            let format = self.keys.adopt(&peer_keys, &mut meta).map_err(|error| match error {
+                StoreError::Disk(error) => self.replaced(&error),
+                other => other,
+            })?;
+            let opened = self.disk.open(&segment.dir.join(file_name(meta.number)), Mode::Create)?;
+            targets.push_back((meta, (opened, format)));
         }
         Ok(Install {
             _hold: Hold::on(&segment),

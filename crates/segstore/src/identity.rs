@@ -8,7 +8,9 @@ use types::{ClusterId, Incarnation, NodeId};
 use crate::error::StoreError;
 
 /// Version of everything a store writes.
-pub const FORMAT: u32 = 4;
+pub const FORMAT: u32 = 5;
+/// The oldest version that opens in place.
+const FORMAT_OLDEST: u32 = 4;
 
 /// Whose disk this is.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -59,7 +61,7 @@ impl Identity {
         };
         let text = std::str::from_utf8(&content).map_err(|_| damaged())?;
         match Identity::from_text(text).ok_or_else(damaged)? {
-            (FORMAT, identity) => Ok(Some(identity)),
+            (FORMAT_OLDEST..=FORMAT, identity) => Ok(Some(identity)),
             (other, _) => Err(StoreError::Foreign(format!(
                 "{} has format {other}; this program writes format {FORMAT}",
                 dir.display()
@@ -71,6 +73,12 @@ impl Identity {
     pub(crate) fn is_stored(self, disk: &dyn Disk, dir: &Path) -> Result<bool, StoreError> {
         let content = recipes::read_all(disk, &dir.join("identity.json"))?;
         Ok(content.is_some_and(|content| content == self.to_text().as_bytes()))
+    }
+
+    /// Marks a store of an older format as the current one, durably. That precedes every other write, so
+    /// an older program refuses the directory instead of taking new files for damaged ones.
+    pub(crate) fn upgrade(self, disk: &dyn Disk, dir: &Path) -> Result<(), StoreError> {
+        if self.is_stored(disk, dir)? { Ok(()) } else { self.save(disk, dir) }
     }
 
     /// Writes the identity: the last step of creating a store.

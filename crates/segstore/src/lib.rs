@@ -7,7 +7,7 @@
 //!
 //! Reading order: [`entry`] (what goes into the log), [`store`] (the front), `log`, `index` and `table`
 //! (memory), `version` and `read`, `pages` (files), `layers`, `choose`, `leisure`, `background`, `retire`, `reserve`, `merge`, `fold`, `manifest`, `ledger`,
-//! `recover`, [`hydrate`], [`scrub`], [`damage`], [`mend`].
+//! `keys`, `recover`, [`hydrate`], [`scrub`], [`damage`], [`mend`].
 
 mod background;
 mod choose;
@@ -19,6 +19,7 @@ mod fold;
 pub mod hydrate;
 pub mod identity;
 mod index;
+mod keys;
 mod layers;
 mod ledger;
 mod leisure;
@@ -44,6 +45,7 @@ pub use entry::{HeldPart, LogEntry, SegmentState};
 pub use error::StoreError;
 pub use hydrate::{Export, Hold, Install, Want};
 pub use identity::Identity;
+pub use keys::{Encryption, check_master_keys};
 pub use mend::Mend;
 pub use options::Options;
 pub use scrub::{Scrub, ScrubbedLog, ScrubbedSegment};

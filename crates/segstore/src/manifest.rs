@@ -16,11 +16,13 @@ use crate::entry::SegmentState;
 use crate::error::StoreError;
 use crate::log::Position;
 use crate::pages::FileMeta;
+use crate::pages::format::Layout;
 
 /// Name of the file in its segment's directory.
 pub(crate) const NAME: &str = "MANIFEST";
 
-const MAGIC: [u8; 8] = *b"6fMAN\0\0\x04";
+/// Followed by the version, one byte.
+const MAGIC: [u8; 7] = *b"6fMAN\0\0";
 
 /// What a manifest says.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -52,9 +54,42 @@ pub(crate) fn get_position(reader: &mut Reader<'_>) -> Result<Position, Malforme
     Ok(Position { life: reader.varint()?, offset: reader.varint()? })
 }
 
+fn get_layout(reader: &mut Reader<'_>) -> Result<Layout, Malformed> {
+    match reader.byte()? {
+        4 => Ok(Layout::V4),
+        5 => Ok(Layout::V5),
+        _ => Err(Malformed("unknown format version")),
+    }
+}
+
+/// Writes what version 5 added to a file's entry.
+fn put_storage(out: &mut Vec<u8>, file: &FileMeta) {
+    put_segment(out, file.origin);
+    out.push(file.layout as u8);
+    put_varint(out, file.stored);
+    codec::put_bytes(out, file.key.as_ref().map_or(&[][..], |key| key));
+}
+
+fn get_storage(reader: &mut Reader<'_>, file: &mut FileMeta) -> Result<(), Malformed> {
+    file.origin = get_segment(reader)?;
+    file.layout = get_layout(reader)?;
+    file.stored = reader.varint()?;
+    file.key = match reader.bytes()? {
+        [] => None,
+        key => Some(key.try_into().map_err(|_| Malformed("invalid file key"))?),
+    };
+    Ok(())
+}
+
 impl Manifest {
     pub(crate) fn encode(&self) -> Vec<u8> {
+        self.encode_as(Layout::V5)
+    }
+
+    /// Version 4 describes the files as [`crate::pages::PageFile::read_as_v4`] shows them.
+    pub(crate) fn encode_as(&self, version: Layout) -> Vec<u8> {
         let mut out = MAGIC.to_vec();
+        out.push(version as u8);
         put_segment(&mut out, self.spec.segment);
         put_spec(&mut out, &self.spec);
         put_varint(&mut out, self.generation);
@@ -67,12 +102,16 @@ impl Manifest {
         put_varint(&mut out, self.next_file);
         put_varint(&mut out, self.files.len() as u64);
         for file in &self.files {
-            let FileMeta { number, birth, bytes, low, high, images, deltas, deletes, from } = *file;
+            let FileMeta { number, birth, bytes, low, high, images, deltas, deletes, from, .. } =
+                *file;
             for value in [number, birth, bytes, low.0, high.0, images, deltas, deletes] {
                 put_varint(&mut out, value);
             }
             out.push(u8::from(from.is_some()));
             out.extend(from.iter().flat_map(|key| key.0));
+            if version != Layout::V4 {
+                put_storage(&mut out, file);
+            }
         }
         let crc = crc32c::crc32c_append(codec::seed(self.spec.segment, 0, 0), &out);
         out.extend_from_slice(&crc.to_le_bytes());
@@ -85,7 +124,8 @@ impl Manifest {
             return Err(Malformed("checksum"));
         }
         let mut reader = Reader::new(content);
-        if reader.fixed::<8>()? != MAGIC || get_segment(&mut reader)? != segment {
+        let (magic, version) = (reader.fixed()?, get_layout(&mut reader)?);
+        if magic != MAGIC || get_segment(&mut reader)? != segment {
             return Err(Malformed("manifest of another segment or format"));
         }
         let spec = get_spec(&mut reader)?;
@@ -109,14 +149,20 @@ impl Manifest {
                 images: next()?,
                 deltas: next()?,
                 deletes: next()?,
-                from: None,
+                origin: segment,
+                layout: Layout::V4,
+                ..FileMeta::default()
             };
             let from = match reader.byte()? {
                 0 => None,
                 1 => Some(reader.key()?),
                 _ => return Err(Malformed("unknown file type")),
             };
-            files.push(FileMeta { from, ..file });
+            let mut file = FileMeta { from, stored: file.bytes, ..file };
+            if version != Layout::V4 {
+                get_storage(&mut reader, &mut file)?;
+            }
+            files.push(file);
         }
         if !reader.is_done() {
             return Err(Malformed("unexpected bytes after the manifest"));

@@ -188,7 +188,7 @@ impl Store {
             let index = segment.read();
             (index.files.to_vec(), index.state.low_water)
         };
-        let needed: u64 = files.iter().map(|file| file.meta.bytes).sum();
+        let needed: u64 = files.iter().map(|file| file.meta.stored).sum();
         if !self.has_room(&segment, needed)? {
             work.mended.push_back(mended);
             return Ok(false);

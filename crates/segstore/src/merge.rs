@@ -116,7 +116,17 @@ impl Sources {
         (from(range.start).unwrap_or(PageKey::MIN), from(range.end))
     }
 
-    /// Bytes that are read, about.
+    /// Bytes that the inputs take on disk, about: the room that the outputs need.
+    pub(crate) fn stored(&self) -> u64 {
+        let sum = |files: &[Arc<PageFile>]| {
+            files.iter().fold((0, 0), |(a, b), file| (a + file.meta.bytes, b + file.meta.stored))
+        };
+        let ((plain, stored), (above, above_stored)) = (sum(self.replaced()), sum(self.uppers()));
+        let taken = u128::from(self.bytes().saturating_sub(plain));
+        stored + (taken * u128::from(above_stored) / u128::from(above.max(1))) as u64
+    }
+
+    /// Uncompressed bytes that are read, about.
     pub(crate) fn bytes(&self) -> u64 {
         let replaced: u64 = self.replaced().iter().map(|file| file.meta.bytes).sum();
         if matches!(self.what, Merge::Uppers(_)) {

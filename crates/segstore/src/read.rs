@@ -137,12 +137,8 @@ impl Store {
             ),
             why,
         };
-        let file = self.lives.get(run.location.life);
-        let file = file.ok_or_else(|| damaged("its file is missing".to_owned()))?;
-        let mut raw = vec![0; run.location.length as usize];
-        file.file.read_at(run.location.offset, &mut raw)?;
-        let mut batch =
-            Batch::decode(Bytes::from(raw)).map_err(|error| damaged(error.to_string()))?;
+        let payload = self.read_entry(run.location)?.payload;
+        let mut batch = Batch::decode(payload).map_err(|error| damaged(error.to_string()))?;
         let header = &batch.header;
         if header.segment != id || header.base != run.base || header.epoch != run.epoch {
             return Err(damaged("found a different batch at that offset".to_owned()));

@@ -12,12 +12,12 @@ use crate::codec::{Malformed, Reader, get_state};
 use crate::entry::{HeldPart, SegmentState};
 use crate::error::StoreError;
 use crate::index::Index;
+use crate::keys::Keys;
 use crate::ledger::Noted;
 use crate::log::replay::{self, Replayed};
-use crate::log::{Entry, Kind, Location, Position};
+use crate::log::{Entry, Kind, Location, Position, sealed};
 use crate::manifest::{self, Manifest};
 use crate::pages::PageFile;
-use crate::pages::block::Binding;
 use crate::segment::{Segment, dir_name, from_dir_name};
 use crate::store::RestoredSegment;
 
@@ -67,13 +67,14 @@ fn unknown(segment: SegmentId) -> SegmentSpec {
 pub(crate) fn load_segments(
     disk: &dyn Disk,
     dir: &Path,
+    keys: &Keys,
 ) -> Result<BTreeMap<SegmentId, Opening>, StoreError> {
     let mut found = BTreeMap::new();
     for name in disk.list(dir)? {
         let Some(id) = from_dir_name(&name) else { continue };
         let dir = dir.join(&name);
         let opening = match Manifest::load(disk, &dir, id) {
-            Ok(Some(manifest)) => load_segment(disk, id, &dir, manifest)?,
+            Ok(Some(manifest)) => load_segment(disk, id, &dir, manifest, keys)?,
             Ok(None) => {
                 let names = disk.list(&dir)?;
                 recipes::remove_all(disk, &dir, &names)?;
@@ -108,15 +109,17 @@ fn load_segment(
     id: SegmentId,
     dir: &Path,
     mut manifest: Manifest,
+    keys: &Keys,
 ) -> Result<Opening, StoreError> {
     let mut files = Vec::new();
     let mut damage = None;
     for meta in &manifest.files {
-        let binding = Binding { segment: id, birth: meta.birth };
-        let whole = PageFile::open(disk, dir, binding, *meta);
-        match whole.and_then(|file| Ok((file.length()? == meta.bytes).then_some(file))) {
+        let whole = PageFile::open(disk, dir, *meta, keys);
+        match whole.and_then(|file| Ok((file.length()? == meta.stored).then_some(file))) {
             Ok(Some(file)) => files.push(Arc::new(file)),
             Ok(None) => damage = Some(format!("page file {} is truncated", meta.number)),
+            // A missing key is not damage.
+            Err(error @ StoreError::Foreign(_)) => return Err(error),
             Err(error) => damage = Some(error.to_string()),
         }
     }
@@ -153,12 +156,21 @@ pub(crate) fn replay_log(
     disk: &dyn Disk,
     dir: &Path,
     seg_dir: &Path,
-    incarnation: Incarnation,
+    (incarnation, keys): (Incarnation, &Keys),
     segments: &mut BTreeMap<SegmentId, Opening>,
 ) -> Result<Replayed, StoreError> {
     let mut malformed: Vec<(SegmentId, String)> = Vec::new();
-    let mut notes = BTreeMap::new();
+    let (mut notes, mut locked) = (BTreeMap::new(), None);
     let mut replayed = replay::replay(disk, dir, incarnation, &mut |entry, location| {
+        let id = entry.segment;
+        let Some(entry) = sealed::open(keys, entry) else {
+            // What a dropped segment left in the log outlasts its key.
+            let needs = |opening: &Opening| {
+                opening.damage.is_none() && location.position() > opening.manifest.origin
+            };
+            locked = locked.or(segments.get(&id).is_some_and(needs).then_some(id.volume));
+            return;
+        };
         let taken = match (entry.kind, segments.get_mut(&entry.segment)) {
             (Kind::Ledger, _) => take_note(&mut notes, &entry, location),
             (_, Some(opening)) => opening.apply(&entry, location),
@@ -166,6 +178,9 @@ pub(crate) fn replay_log(
         };
         malformed.extend(taken.err().map(|why| (entry.segment, why)));
     })?;
+    if let Some(volume) = locked {
+        return Err(keys.do_not_fit(volume));
+    }
     settle(disk, segments, &notes)?;
     reconcile(disk, seg_dir, segments, &notes, replayed.tail.end.life)?;
     for (id, why) in malformed {
@@ -347,7 +362,7 @@ impl Opening {
                 self.index.set_state(&state);
                 self.index.state_at = position;
             }
-            Kind::State | Kind::Ledger => {}
+            Kind::State | Kind::Ledger | Kind::Sealed => {}
         }
         self.index.applied = self.index.applied.max(position);
         Ok(())

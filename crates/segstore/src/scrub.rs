@@ -75,6 +75,21 @@ enum Now {
 }
 
 impl Store {
+    /// Checks a segment's files and the log at once.
+    ///
+    /// # Errors
+    /// When anything is damaged.
+    pub fn verify(&self, id: SegmentId) -> Result<(), StoreError> {
+        let segment = self.segment(id)?;
+        let mut scrub = self.begin_scrub(Some(&|other| other == id));
+        while self.scrub(&mut scrub, u64::MAX)? {}
+        let log = self.damage().log.into_iter().next();
+        match segment.read().damage().or(log) {
+            Some(why) => Err(StoreError::Damaged { what: format!("segment {id}"), why }),
+            None => Ok(()),
+        }
+    }
+
     pub(crate) fn plan_scrub(&self, only: Option<&dyn Fn(SegmentId) -> bool>) -> Scrub {
         let wanted = |id: &SegmentId| only.is_none_or(|only| only(*id));
         let segments = self.all_segments();
@@ -84,7 +99,7 @@ impl Store {
         ids.rotate_left(first as usize);
         let files = segments.iter().filter(|segment| wanted(&segment.id));
         let files = files.flat_map(|segment| segment.read().files.to_vec());
-        let mut planned: u64 = files.map(|file| file.meta.bytes).sum();
+        let mut planned: u64 = files.map(|file| file.meta.stored).sum();
         // One segment's share of the log cannot be told apart from the others'.
         let lives = self.lives.numbers();
         let oldest = lock(&self.log).oldest_durable();

@@ -1,10 +1,11 @@
 //! Numbers for metrics.
 
-use std::sync::atomic::AtomicU64;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use types::SegmentId;
 
 use crate::index::Index;
+use crate::store::{Store, lock};
 
 /// Counted as it happens.
 #[derive(Default)]
@@ -76,7 +77,7 @@ pub struct Usage {
 
 impl Usage {
     pub(crate) fn of(segment: SegmentId, index: &Index) -> Usage {
-        let file_bytes = index.files.iter().map(|file| file.meta.bytes).sum();
+        let file_bytes = index.files.iter().map(|file| file.meta.stored).sum();
         Usage { segment, file_bytes, log_bytes: index.log_bytes }
     }
 }
@@ -87,9 +88,44 @@ impl Stats {
         self.damaged += u64::from(index.is_damaged());
         for file in index.files.iter() {
             self.files += 1;
-            self.file_bytes += file.meta.bytes;
+            self.file_bytes += file.meta.stored;
             self.images += file.meta.images;
             self.deltas += file.meta.deltas;
         }
+    }
+}
+
+impl Store {
+    /// Counters.
+    #[must_use]
+    pub fn stats(&self) -> Stats {
+        let oldest = lock(&self.log).oldest_needed();
+        let load = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
+        let mut stats = Stats {
+            log_writes: load(&self.counters.log_writes),
+            log_bytes_written: load(&self.counters.log_bytes_written),
+            log_bytes: self.lives.bytes_from(oldest),
+            flushes: load(&self.counters.flushes),
+            flushed_bytes: load(&self.counters.flushed_bytes),
+            merges: load(&self.counters.merges),
+            merged_bytes: load(&self.counters.merged_bytes),
+            cold_parts_max: load(&self.counters.cold_parts_max),
+            engine_errors: load(&self.counters.engine_errors),
+            damage_found: load(&self.counters.damage_found),
+            damage_mended: load(&self.counters.damage_mended),
+            mends: load(&self.counters.mends),
+            ..Stats::default()
+        };
+        for segment in self.all_segments() {
+            stats.add(&segment.read());
+        }
+        stats
+    }
+
+    /// What each segment takes on the disk.
+    #[must_use]
+    pub fn usage(&self) -> Vec<Usage> {
+        let segments = self.all_segments();
+        segments.iter().map(|segment| Usage::of(segment.id, &segment.read())).collect()
     }
 }

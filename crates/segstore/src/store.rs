@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, RwLock};
 
 use bytes::Bytes;
+use encryption::MasterKeys;
 use env::{Disk, DiskError, ErrorKind, Operation, recipes};
 use types::{Engine, Lsn, PageKey, SegmentId};
 use wire::{Batch, PageAnswer, SegmentReport, SegmentSpec};
@@ -17,6 +18,7 @@ use crate::error::StoreError;
 use crate::hydrate::Claims;
 use crate::identity::Identity;
 use crate::index::Index;
+use crate::keys::Keys;
 use crate::ledger::{self, Noted};
 use crate::leisure::Leisure;
 use crate::log::{Entry, Lives, Log, LogError};
@@ -28,7 +30,7 @@ use crate::recover::{self, first_manifest};
 use crate::reserve::{self, Reserve};
 use crate::scrub::Scrub;
 use crate::segment::{NewFiles, Segment, dir_name};
-use crate::stats::{Counters, Stats, Usage};
+use crate::stats::Counters;
 
 /// All segments of one node. Shared between threads.
 pub struct Store {
@@ -36,6 +38,7 @@ pub struct Store {
     pub(crate) engine: Arc<dyn Engine>,
     pub(crate) options: Options,
     pub(crate) identity: Identity,
+    pub(crate) keys: Arc<Keys>,
     dir: PathBuf,
     pub(crate) log: Mutex<Log>,
     pub(crate) lives: Lives,
@@ -97,6 +100,21 @@ impl Store {
         identity: Identity,
         options: Options,
     ) -> Result<Store, StoreError> {
+        Store::create_with_keys(disk, engine, dir, identity, options, None)
+    }
+
+    /// [`Store::create`]; with master keys, the store is encrypted.
+    ///
+    /// # Errors
+    /// The same.
+    pub fn create_with_keys(
+        disk: Arc<dyn Disk>,
+        engine: Arc<dyn Engine>,
+        dir: &Path,
+        identity: Identity,
+        options: Options,
+        masters: Option<&MasterKeys>,
+    ) -> Result<Store, StoreError> {
         if Identity::load(&*disk, dir)?.is_some() {
             let what = dir.display();
             return Err(StoreError::Foreign(format!("{what} already contains a segment store")));
@@ -106,7 +124,7 @@ impl Store {
             recipes::create_dir(&*disk, &dir.join(place))?;
         }
         identity.save(&*disk, dir)?;
-        Store::open(disk, engine, dir, identity, options).map(|(store, _)| store)
+        Store::open_with_keys(disk, engine, dir, identity, options, masters).map(|(store, _)| store)
     }
 
     /// Opens the store in `dir`: manifests, then the log's tail.
@@ -120,6 +138,21 @@ impl Store {
         identity: Identity,
         options: Options,
     ) -> Result<(Store, Vec<RestoredSegment>), StoreError> {
+        Store::open_with_keys(disk, engine, dir, identity, options, None)
+    }
+
+    /// [`Store::open`]; with master keys, the store is encrypted from now on.
+    ///
+    /// # Errors
+    /// Also when it is encrypted and the keys are missing or wrong. Nothing is changed then.
+    pub fn open_with_keys(
+        disk: Arc<dyn Disk>,
+        engine: Arc<dyn Engine>,
+        dir: &Path,
+        identity: Identity,
+        options: Options,
+        masters: Option<&MasterKeys>,
+    ) -> Result<(Store, Vec<RestoredSegment>), StoreError> {
         let found = Identity::load(&*disk, dir)?.ok_or_else(|| {
             StoreError::Foreign(format!("{} contains no segment store", dir.display()))
         })?;
@@ -132,15 +165,18 @@ impl Store {
                 found.incarnation
             )));
         }
+        let incarnation = identity.incarnation;
+        let keys = Arc::new(Keys::load(Arc::clone(&disk), dir, incarnation, masters)?);
         // Whoever wrote it may have been killed before its name was durable: see S16.
         disk.sync_dir(dir)?;
         reserve::release_for_opening(&*disk, dir, &options)?;
+        identity.upgrade(&*disk, dir)?;
         let log_dir = dir.join("log");
         let seg_dir = dir.join("seg");
-        let mut openings = recover::load_segments(&*disk, &seg_dir)?;
-        let incarnation = identity.incarnation;
+        let mut openings = recover::load_segments(&*disk, &seg_dir, &keys)?;
         let mut replayed =
-            recover::replay_log(&*disk, &log_dir, &seg_dir, incarnation, &mut openings)?;
+            recover::replay_log(&*disk, &log_dir, &seg_dir, (incarnation, &keys), &mut openings)?;
+        keys.ensure_all(&openings.keys().map(|id| id.volume).collect::<Vec<_>>())?;
         let (mut segments, mut restored) = (BTreeMap::new(), Vec::new());
         for (id, opening) in openings {
             let (segment, told) = opening.finish();
@@ -155,12 +191,14 @@ impl Store {
             restored.push(told);
         }
         let bytes = options.log_file_bytes;
-        let log = Log::start(Arc::clone(&disk), log_dir, incarnation, bytes, replayed.tail)?;
+        let medium = (Arc::clone(&disk), Arc::clone(&keys));
+        let log = Log::start(medium, log_dir, incarnation, bytes, replayed.tail)?;
         let store = Store {
             disk,
             engine,
             options,
             identity,
+            keys,
             dir: dir.to_owned(),
             lives: log.lives(),
             log: Mutex::new(log),
@@ -258,6 +296,7 @@ impl Store {
             self.save(&segment, None, |manifest| manifest.spec = spec.clone())?;
             return Ok(());
         }
+        let _key = self.keys.ensure(id.volume).map_err(|error| self.replaced(&error))?;
         let origin = lock(&self.log).position();
         let dir = self.dir.join("seg").join(dir_name(id));
         // Until it is noted, it is as if it had not been.
@@ -500,21 +539,6 @@ impl Store {
         self.scrub_on(scrub, bytes_max)
     }
 
-    /// Checks a segment's files and the log at once.
-    ///
-    /// # Errors
-    /// When anything is damaged.
-    pub fn verify(&self, id: SegmentId) -> Result<(), StoreError> {
-        let segment = self.segment(id)?;
-        let mut scrub = self.begin_scrub(Some(&|other| other == id));
-        while self.scrub(&mut scrub, u64::MAX)? {}
-        let log = self.damage().log.into_iter().next();
-        match segment.read().damage().or(log) {
-            Some(why) => Err(StoreError::Damaged { what: format!("segment {id}"), why }),
-            None => Ok(()),
-        }
-    }
-
     /// Everything that is known to be damaged and not yet mended.
     #[must_use]
     pub fn damage(&self) -> Damage {
@@ -556,39 +580,6 @@ impl Store {
     /// No such segment.
     pub fn spec(&self, segment: SegmentId) -> Result<SegmentSpec, StoreError> {
         Ok(self.segment(segment)?.manifest().spec.clone())
-    }
-
-    /// Counters.
-    #[must_use]
-    pub fn stats(&self) -> Stats {
-        let oldest = lock(&self.log).oldest_needed();
-        let load = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
-        let mut stats = Stats {
-            log_writes: load(&self.counters.log_writes),
-            log_bytes_written: load(&self.counters.log_bytes_written),
-            log_bytes: self.lives.bytes_from(oldest),
-            flushes: load(&self.counters.flushes),
-            flushed_bytes: load(&self.counters.flushed_bytes),
-            merges: load(&self.counters.merges),
-            merged_bytes: load(&self.counters.merged_bytes),
-            cold_parts_max: load(&self.counters.cold_parts_max),
-            engine_errors: load(&self.counters.engine_errors),
-            damage_found: load(&self.counters.damage_found),
-            damage_mended: load(&self.counters.damage_mended),
-            mends: load(&self.counters.mends),
-            ..Stats::default()
-        };
-        for segment in self.all_segments() {
-            stats.add(&segment.read());
-        }
-        stats
-    }
-
-    /// What each segment takes on the disk.
-    #[must_use]
-    pub fn usage(&self) -> Vec<Usage> {
-        let segments = self.all_segments();
-        segments.iter().map(|segment| Usage::of(segment.id, &segment.read())).collect()
     }
 
     /// Why the store is stopped, if it is.

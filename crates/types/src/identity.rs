@@ -101,7 +101,7 @@ impl MemberIndex {
 }
 
 /// A segment: one group's copy, wherever it is held. Its holder is named by the member set.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Debug)]
 pub struct SegmentId {
     /// The volume.
     pub volume: VolumeId,

@@ -63,10 +63,13 @@ fn dropped_and_truncated_tables_free_their_bytes_and_what_comes_next_uses_their_
     options.environment.push(("SIXFOLD_LOG_RETAIN".to_owned(), "16MB".to_owned()));
     let cluster = Cluster::up(options)?;
     let mut client = cluster.connect()?;
+    // Neighbouring rows have nothing in common, so that page files do not compress.
+    let noise = "select string_agg(sha512(int4send(i)), '') from generate_series(1, 900) i";
+    let row = format!("n, substring(({noise}) from n % 64 * 900 + 1 for 900)");
     let load = |client: &mut postgres::Client, rows: u32| {
         client.batch_execute(&format!(
-            "create table gone as select n, repeat('x', 900) from generate_series(1, {rows}) n;
-             create table cut as select n, repeat('y', 900) from generate_series(1, {rows}) n;
+            "create table gone as select {row} from generate_series(1, {rows}) n;
+             create table cut as select {row} from generate_series(1, {rows}) n;
              checkpoint"
         ))
     };

@@ -124,6 +124,11 @@ impl Lines {
         Some(line.connection)
     }
 
+    /// The wire protocol version of a line, once it has shaken hands.
+    pub(crate) fn version(&self, id: LineId) -> Option<u16> {
+        self.lines.get(&id)?.connection.version()
+    }
+
     /// Waits until something happens, but not beyond `deadline`.
     pub(crate) fn wait(&mut self, deadline: Option<Instant>) -> io::Result<Woken> {
         if let Some((due, _)) = self.held.first() {

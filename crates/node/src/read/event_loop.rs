@@ -71,8 +71,12 @@ impl Reader {
                     }
                 }
                 Mail::Ask { from, message } => {
-                    let answer =
-                        handlers::answer(&self.shared, &mut self.exports, from.line, message);
+                    let answer = handlers::answer(
+                        &self.shared,
+                        &mut self.exports,
+                        (from.line, None),
+                        message,
+                    );
                     self.answer(from, &answer);
                 }
                 Mail::Chain { to, job } => {
@@ -96,7 +100,8 @@ impl Reader {
 
     fn take(&mut self, line: LineId, request: u64, message: Message) {
         if handlers::is_read(&message) {
-            let answer = handlers::answer(&self.shared, &mut self.exports, line, message);
+            let asker = (line, self.lines.version(line));
+            let answer = handlers::answer(&self.shared, &mut self.exports, asker, message);
             self.lines.send(line, request, &answer);
             return;
         }

@@ -18,6 +18,8 @@ use crate::shared::Shared;
 const ANSWER_BYTES_MAX: usize = 32 << 20;
 /// Bytes of a file in one answer.
 const CHUNK_BYTES_MAX: u32 = 8 << 20;
+/// Nodes that speak this wire version or a later one read store format 5.
+const STORE_5_WIRE_VERSION: u16 = 3;
 
 /// Files pinned for each connection that asked for a manifest.
 pub(crate) type Exports = BTreeMap<(LineId, SegmentId), Export>;
@@ -35,11 +37,11 @@ pub(crate) fn is_read(message: &Message) -> bool {
     )
 }
 
-/// The answer to a reading request. `line` owns the files that it pins.
+/// The answer to a reading request. `line` owns the files that it pins, and speaks wire `version`.
 pub(crate) fn answer(
     shared: &Shared,
     exports: &mut Exports,
-    line: LineId,
+    (line, version): (LineId, Option<u16>),
     message: Message,
 ) -> Message {
     let result = match message {
@@ -62,7 +64,7 @@ pub(crate) fn answer(
             let report = shared.report(segment).ok_or(Refusal::NoSegment(segment));
             report.map(|report| Message::Report { segment, report })
         }
-        Message::AskManifest { segment } => manifest(shared, exports, line, segment),
+        Message::AskManifest { segment } => manifest(shared, exports, (line, version), segment),
         Message::AskFile { segment, file, offset, length } => match exports.get(&(line, segment)) {
             Some(export) => export
                 .read(file, offset, length.min(CHUNK_BYTES_MAX))
@@ -139,7 +141,7 @@ fn read_versions(
 fn manifest(
     shared: &Shared,
     exports: &mut Exports,
-    line: LineId,
+    (line, version): (LineId, Option<u16>),
     segment: SegmentId,
 ) -> Result<Message, Refusal> {
     // The account first: the files may then hold more than it says, never less.
@@ -147,7 +149,11 @@ fn manifest(
     if !report.full {
         return Err(Refusal::Hydrating(segment));
     }
-    let export = shared.store.export(segment).map_err(|error| error.refusal(Lsn::ZERO))?;
+    let export = match version {
+        Some(..STORE_5_WIRE_VERSION) => shared.store.export_as_v4(segment),
+        _ => shared.store.export(segment),
+    };
+    let export = export.map_err(|error| error.refusal(Lsn::ZERO))?;
     // The store hears of a new history before the account does.
     if export.history != report.history {
         return Err(Refusal::Hydrating(segment));

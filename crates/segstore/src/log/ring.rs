@@ -15,9 +15,11 @@ use bytes::Bytes;
 use env::{Disk, DiskError, ErrorKind, File, Operation, recipes};
 use types::{Incarnation, SegmentId};
 
+use super::sealed;
 use super::unit::{
     self, ENTRY_HEADER, Entry, FILE_HEADER, FileHeader, Kind, Location, Position, SECTOR,
 };
+use crate::keys::Keys;
 
 /// A short life has room for notes of this fraction of a log file.
 const SHORT_LIFE_SHARE: u64 = 64;
@@ -133,6 +135,7 @@ impl From<DiskError> for LogError {
 /// The appender.
 pub(crate) struct Log {
     disk: Arc<dyn Disk>,
+    keys: Arc<Keys>,
     dir: PathBuf,
     incarnation: Incarnation,
     file_bytes: u64,
@@ -167,7 +170,7 @@ pub(crate) struct Tail {
 impl Log {
     /// Goes on after what replay found, in a new life: bytes after a torn tail are never followed.
     pub(crate) fn start(
-        disk: Arc<dyn Disk>,
+        (disk, keys): (Arc<dyn Disk>, Arc<Keys>),
         dir: PathBuf,
         incarnation: Incarnation,
         file_bytes: u64,
@@ -211,6 +214,7 @@ impl Log {
         };
         let mut log = Log {
             disk,
+            keys,
             dir,
             incarnation,
             file_bytes,
@@ -246,7 +250,8 @@ impl Log {
 
     /// Whether these entries can be appended without beginning a new life.
     pub(crate) fn fits(&self, entries: &[Entry]) -> bool {
-        self.at.offset + unit::unit_bytes(unit::entries_bytes(entries)) <= self.active.bytes
+        let length = unit::entries_bytes(entries) + sealed::overhead(&self.keys, entries);
+        self.at.offset + unit::unit_bytes(length) <= self.active.bytes
     }
 
     /// Writes entries durably; returns where each payload lies, and the bytes written.
@@ -255,7 +260,8 @@ impl Log {
         let room = self.file_bytes - FILE_HEADER;
         let mut locations = Vec::with_capacity(entries.len());
         let mut written = 0;
-        let mut rest = entries;
+        let stored = sealed::seal(&self.keys, entries)?;
+        let mut rest = &*stored;
         while !rest.is_empty() {
             let mut count = 0;
             let mut length = 0u64;
@@ -294,6 +300,11 @@ impl Log {
     /// read after the older lives' notes of what was held.
     pub(crate) fn note_later(&mut self, entry: Entry) {
         self.ledger.insert(entry.segment, entry.payload);
+    }
+
+    /// Whether a segment was dropped and the log had no room to say so yet.
+    pub(crate) fn owes_notes(&self) -> bool {
+        self.ledger.values().any(Bytes::is_empty)
     }
 
     /// Remembers what every later life is to begin with.

@@ -50,6 +50,25 @@ pub(crate) enum Kind {
     Batch = 1,
     State = 2,
     Ledger = 3,
+    /// An entry of another kind, encrypted. Only found on disk: see [`super::sealed`].
+    Sealed = 4,
+}
+
+impl Kind {
+    pub(super) fn from_number(number: u32) -> Result<Kind, Malformed> {
+        match number {
+            1 => Ok(Kind::Batch),
+            2 => Ok(Kind::State),
+            3 => Ok(Kind::Ledger),
+            4 => Ok(Kind::Sealed),
+            _ => Err(Malformed("unknown log entry type")),
+        }
+    }
+}
+
+/// Reads an entry's segment, kind and payload length.
+pub(super) fn entry_header(reader: &mut Reader<'_>) -> Result<(SegmentId, Kind, u32), Malformed> {
+    Ok((get_segment(reader)?, Kind::from_number(reader.u32()?)?, reader.u32()?))
 }
 
 /// One entry, to write or as read.
@@ -200,14 +219,7 @@ impl UnitHeader {
         let mut reader = Reader::new(body);
         let mut entries = Vec::new();
         while !reader.is_done() {
-            let segment = get_segment(&mut reader)?;
-            let kind = match reader.u32()? {
-                1 => Kind::Batch,
-                2 => Kind::State,
-                3 => Kind::Ledger,
-                _ => return Err(Malformed("unknown log entry type")),
-            };
-            let length = reader.u32()?;
+            let (segment, kind, length) = entry_header(&mut reader)?;
             let start = reader.at;
             reader.take(length as usize)?;
             let payload = body.slice(start..reader.at);

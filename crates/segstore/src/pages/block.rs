@@ -6,6 +6,7 @@
 use bytes::Bytes;
 use types::{Epoch, Lsn, PageKey, SegmentId, Span};
 
+use super::format::Layout;
 use crate::codec::{self, Malformed, Reader, get_segment, put_segment, put_varint};
 use crate::version::{RangeDelete, Version, What};
 
@@ -14,11 +15,20 @@ pub(crate) const CRC: usize = 4;
 /// Bytes of the file's footer.
 pub(crate) const FOOTER: usize = 128;
 
-const FOOTER_MAGIC: [u8; 8] = *b"6fPAGE\0\x01";
+/// Bytes of an index entry in layout 4.
+pub(crate) const INDEX_ENTRY_V4: usize = PageKey::SIZE + 12;
+
+fn footer_magic(layout: Layout) -> [u8; 8] {
+    match layout {
+        Layout::V4 => *b"6fPAGE\0\x01",
+        Layout::V5 => *b"6fPAGE\0\x02",
+    }
+}
 
 /// What binds a file's checksums.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Binding {
+    /// The segment that first wrote the file.
     pub(crate) segment: SegmentId,
     /// Number given at the file's first writing, kept when it is copied.
     pub(crate) birth: u64,
@@ -27,6 +37,16 @@ pub(crate) struct Binding {
 impl Binding {
     fn crc(self, offset: u64, bytes: &[u8]) -> u32 {
         crc32c::crc32c_append(codec::seed(self.segment, self.birth, offset), bytes)
+    }
+
+    /// What encryption binds a block at `offset` to.
+    pub(crate) fn context(self, offset: u64) -> Vec<u8> {
+        let mut context = Vec::with_capacity(40);
+        context.extend_from_slice(b"page");
+        put_segment(&mut context, self.segment);
+        context.extend_from_slice(&self.birth.to_le_bytes());
+        context.extend_from_slice(&offset.to_le_bytes());
+        context
     }
 
     /// Ends a block that will lie at `offset`.
@@ -105,23 +125,34 @@ pub(crate) struct BlockAt {
     pub(crate) first: PageKey,
     pub(crate) offset: u64,
     pub(crate) length: u32,
+    /// Its length in layout 4: content and checksum.
+    pub(crate) plain: u32,
 }
 
-pub(crate) fn put_index(blocks: &[BlockAt]) -> Vec<u8> {
-    let mut out = Vec::with_capacity(blocks.len() * (PageKey::SIZE + 12));
+pub(crate) fn put_index(blocks: &[BlockAt], layout: Layout) -> Vec<u8> {
+    let mut out = Vec::with_capacity(blocks.len() * (INDEX_ENTRY_V4 + 4));
     for block in blocks {
         out.extend_from_slice(&block.first.0);
         out.extend_from_slice(&block.offset.to_le_bytes());
         out.extend_from_slice(&block.length.to_le_bytes());
+        if layout != Layout::V4 {
+            out.extend_from_slice(&block.plain.to_le_bytes());
+        }
     }
     out
 }
 
-pub(crate) fn get_index(bytes: &[u8], file_bytes: u64) -> Result<Vec<BlockAt>, Malformed> {
+pub(crate) fn get_index(
+    bytes: &[u8],
+    layout: Layout,
+    file_bytes: u64,
+) -> Result<Vec<BlockAt>, Malformed> {
     let mut reader = Reader::new(bytes);
-    let mut blocks = Vec::with_capacity(bytes.len() / (PageKey::SIZE + 12));
+    let mut blocks = Vec::with_capacity(bytes.len() / INDEX_ENTRY_V4);
     while !reader.is_done() {
-        let block = BlockAt { first: reader.key()?, offset: reader.u64()?, length: reader.u32()? };
+        let (first, offset, length) = (reader.key()?, reader.u64()?, reader.u32()?);
+        let plain = if layout == Layout::V4 { length } else { reader.u32()? };
+        let block = BlockAt { first, offset, length, plain };
         if block.offset.checked_add(u64::from(block.length)).is_none_or(|end| end > file_bytes) {
             return Err(Malformed("block extends past the end of the file"));
         }
@@ -173,9 +204,9 @@ pub(crate) struct Footer {
 }
 
 impl Footer {
-    pub(crate) fn encode(&self, binding: Binding, offset: u64) -> Vec<u8> {
+    pub(crate) fn encode(&self, binding: Binding, layout: Layout, offset: u64) -> Vec<u8> {
         let mut out = Vec::with_capacity(FOOTER);
-        out.extend_from_slice(&FOOTER_MAGIC);
+        out.extend_from_slice(&footer_magic(layout));
         put_segment(&mut out, binding.segment);
         out.extend_from_slice(&binding.birth.to_le_bytes());
         for section in [self.index, self.filter, self.deletes] {
@@ -187,10 +218,15 @@ impl Footer {
         out
     }
 
-    pub(crate) fn decode(binding: Binding, offset: u64, raw: Bytes) -> Result<Footer, Malformed> {
+    pub(crate) fn decode(
+        binding: Binding,
+        layout: Layout,
+        offset: u64,
+        raw: Bytes,
+    ) -> Result<Footer, Malformed> {
         let content = binding.open(offset, raw)?;
         let mut reader = Reader::new(&content);
-        if reader.fixed::<8>()? != FOOTER_MAGIC
+        if reader.fixed::<8>()? != footer_magic(layout)
             || get_segment(&mut reader)? != binding.segment
             || reader.u64()? != binding.birth
         {

@@ -70,7 +70,7 @@ impl FileCheck {
         self.next_block = usize::from(self.loaded.is_none());
         let blocks = self.loaded.iter().flat_map(|loaded| &loaded.blocks);
         let blocks: u64 = blocks.map(|block| u64::from(block.length)).sum();
-        let rest = self.file.meta.bytes.saturating_sub(blocks).max(FOOTER as u64);
+        let rest = self.file.meta.stored.saturating_sub(blocks).max(FOOTER as u64);
         Step { bytes: rest, damage }
     }
 
@@ -123,8 +123,8 @@ impl PageFile {
     fn has_its_name(&self, disk: &dyn Disk) -> Result<(), StoreError> {
         let found = disk.open(self.path(), Mode::Read).and_then(|file| file.len());
         match found {
-            Ok(length) if length == self.meta.bytes => Ok(()),
-            Ok(length) => Err(self.damaged(length.min(self.meta.bytes), "wrong file size")),
+            Ok(length) if length == self.meta.stored => Ok(()),
+            Ok(length) => Err(self.damaged(length.min(self.meta.stored), "wrong file size")),
             Err(error) if error.kind == ErrorKind::Missing => {
                 Err(self.damaged(0, "file is missing"))
             }

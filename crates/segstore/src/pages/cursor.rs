@@ -17,7 +17,7 @@ pub(crate) struct Cursor {
     entries: VecDeque<(PageKey, Version)>,
     /// Blocks that are passed over.
     without: BTreeSet<u64>,
-    /// Bytes of blocks read.
+    /// Uncompressed bytes of blocks read.
     pub(crate) bytes_read: u64,
 }
 
@@ -49,7 +49,7 @@ impl Cursor {
             let Some(at) = self.loaded.blocks.get(self.next_block) else { return Ok(None) };
             if !self.without.contains(&at.offset) {
                 self.entries = self.file.block(at)?.into();
-                self.bytes_read += u64::from(at.length);
+                self.bytes_read += u64::from(at.plain);
             }
             self.next_block += 1;
         }

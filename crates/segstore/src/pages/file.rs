@@ -7,13 +7,15 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
 use env::{Disk, DiskError, ErrorKind, File, Mode};
-use types::{Engine, Lsn, PageKey};
+use types::{Engine, Lsn, PageKey, SegmentId};
 
 use super::bad::{Bad, after};
 use super::block::{self, Binding, BlockAt, FOOTER, Footer, Section};
+use super::format::{Format, Layout, plain_length};
 use super::writer::file_name;
 use crate::codec::Malformed;
 use crate::error::StoreError;
+use crate::keys::{Keys, SealedKey};
 use crate::version::{Found, Place, RangeDelete, Version, newest_delete};
 
 /// What the manifest knows of a file.
@@ -21,9 +23,17 @@ use crate::version::{Found, Place, RangeDelete, Version, newest_delete};
 pub(crate) struct FileMeta {
     /// Its name here.
     pub(crate) number: u64,
+    /// The segment that first wrote it. Bound into its checksums, so it can be linked into another one.
+    pub(crate) origin: SegmentId,
     /// Bound into its checksums.
     pub(crate) birth: u64,
+    pub(crate) layout: Layout,
+    /// Its key, if it is encrypted.
+    pub(crate) key: Option<SealedKey>,
+    /// Its size without compression and encryption, as in layout 4. Merges are planned by this.
     pub(crate) bytes: u64,
+    /// Its size on disk.
+    pub(crate) stored: u64,
     /// Versions end in `(low, high]`.
     pub(crate) low: Lsn,
     pub(crate) high: Lsn,
@@ -34,11 +44,17 @@ pub(crate) struct FileMeta {
     pub(crate) from: Option<PageKey>,
 }
 
+impl FileMeta {
+    pub(crate) fn binding(&self) -> Binding {
+        Binding { segment: self.origin, birth: self.birth }
+    }
+}
+
 /// A finished page file.
 pub(crate) struct PageFile {
     file: Arc<dyn File>,
     path: PathBuf,
-    binding: Binding,
+    format: Format,
     pub(crate) meta: FileMeta,
     loaded: Mutex<Option<Arc<Loaded>>>,
     /// The block looked up last, by its offset: the file never changes, and scans and neighbouring
@@ -53,7 +69,7 @@ type Entries = Arc<Vec<(PageKey, Version)>>;
 /// What lookups need in memory.
 pub(crate) struct Loaded {
     pub(crate) blocks: Vec<BlockAt>,
-    filter: Bytes,
+    pub(super) filter: Bytes,
     pub(crate) deletes: Vec<RangeDelete>,
 }
 
@@ -61,23 +77,25 @@ impl PageFile {
     pub(crate) fn new(
         file: Arc<dyn File>,
         path: PathBuf,
-        binding: Binding,
+        format: Format,
         meta: FileMeta,
     ) -> PageFile {
         let (loaded, recent, bad) = Default::default();
-        PageFile { file, path, binding, meta, loaded, recent, bad }
+        PageFile { file, path, format, meta, loaded, recent, bad }
     }
 
     /// Opens a file that a manifest names. Its content is checked as it is used.
+    /// The error is `Foreign` if its key is not there, and `Disk` otherwise.
     pub(crate) fn open(
         disk: &dyn Disk,
         dir: &Path,
-        binding: Binding,
         meta: FileMeta,
-    ) -> Result<PageFile, DiskError> {
+        keys: &Keys,
+    ) -> Result<PageFile, StoreError> {
+        let format = keys.format_of(&meta)?;
         let path = dir.join(file_name(meta.number));
         let file = disk.open(&path, Mode::Read)?;
-        Ok(PageFile::new(file, path, binding, meta))
+        Ok(PageFile::new(file, path, format, meta))
     }
 
     pub(crate) fn name(&self) -> String {
@@ -120,7 +138,7 @@ impl PageFile {
 
     /// Raw bytes, short at the end of the file.
     pub(crate) fn raw(&self, offset: u64, length: u64) -> Result<Bytes, StoreError> {
-        let length = length.min(self.meta.bytes.saturating_sub(offset));
+        let length = length.min(self.meta.stored.saturating_sub(offset));
         let mut bytes = vec![0; usize::try_from(length).unwrap_or(0)];
         match self.file.read_at(offset, &mut bytes) {
             Ok(()) => Ok(Bytes::from(bytes)),
@@ -132,7 +150,8 @@ impl PageFile {
 
     fn section(&self, section: Section) -> Result<Bytes, StoreError> {
         let raw = self.raw(section.offset, section.length)?;
-        let opened = self.binding.open(section.offset, raw);
+        // Sections are not compressed.
+        let opened = self.format.decode(section.offset, raw, section.length);
         opened.map_err(|Malformed(why)| self.damaged(section.offset, why))
     }
 
@@ -151,7 +170,7 @@ impl PageFile {
 
     /// Checks what [`PageFile::loaded`] may know from memory.
     pub(super) fn read_sections_again(&self) -> Result<(), StoreError> {
-        self.uncache(0, self.meta.bytes);
+        self.uncache(0, self.meta.stored);
         self.read_sections().map(drop)
     }
 
@@ -165,26 +184,27 @@ impl PageFile {
     }
 
     fn read_sections(&self) -> Result<Loaded, StoreError> {
-        let at = self.meta.bytes.checked_sub(FOOTER as u64);
+        let at = self.meta.stored.checked_sub(FOOTER as u64);
         let at = at.ok_or_else(|| self.damaged(0, "too short for a page file"))?;
         let bad = |offset| move |Malformed(why)| self.damaged(offset, why);
         let footer = self.raw(at, FOOTER as u64)?;
-        let footer = Footer::decode(self.binding, at, footer).map_err(bad(at))?;
+        let Format { binding, layout, .. } = self.format;
+        let footer = Footer::decode(binding, layout, at, footer).map_err(bad(at))?;
         let index = self.section(footer.index)?;
         let deletes = self.section(footer.deletes)?;
         Ok(Loaded {
-            blocks: block::get_index(&index, self.meta.bytes).map_err(bad(footer.index.offset))?,
+            blocks: block::get_index(&index, layout, at).map_err(bad(footer.index.offset))?,
             filter: self.section(footer.filter)?,
             deletes: block::get_deletes(&deletes).map_err(bad(footer.deletes.offset))?,
         })
     }
 
-    /// Bytes of blocks that begin in these ranges, which are in order.
+    /// Uncompressed bytes of blocks that begin in these ranges, which are in order.
     pub(crate) fn bytes_in(&self, ranges: &[Range<PageKey>]) -> Result<u64, StoreError> {
         let blocks = &self.loaded()?.blocks;
         let begun = |key: &PageKey| blocks.partition_point(|block| block.first < *key);
         let of = |range: &Range<PageKey>| &blocks[begun(&range.start)..begun(&range.end)];
-        Ok(ranges.iter().flat_map(of).map(|block| u64::from(block.length)).sum())
+        Ok(ranges.iter().flat_map(of).map(|block| u64::from(block.plain)).sum())
     }
 
     /// Entries of one block, checked.
@@ -194,8 +214,32 @@ impl PageFile {
         })
     }
 
+    /// A block's content, checked and uncompressed.
+    pub(super) fn content(&self, at: &BlockAt) -> Result<Bytes, StoreError> {
+        self.unpack(at, self.raw(at.offset, u64::from(at.length))?)
+    }
+
+    fn unpack(&self, at: &BlockAt, raw: Bytes) -> Result<Bytes, StoreError> {
+        let plain = u64::from(at.plain);
+        let content = self.format.decode(at.offset, raw, plain);
+        let content = content.map_err(|Malformed(why)| self.damaged(at.offset, why))?;
+        if plain_length(&content) != plain {
+            return Err(self.damaged(at.offset, "block length differs from the index"));
+        }
+        Ok(content)
+    }
+
     pub(super) fn read_block(&self, at: &BlockAt) -> Result<Vec<(PageKey, Version)>, StoreError> {
-        let content = self.section(Section { offset: at.offset, length: u64::from(at.length) })?;
+        self.decode_block(at, self.raw(at.offset, u64::from(at.length))?)
+    }
+
+    /// The entries of a block, from its bytes as stored.
+    pub(super) fn decode_block(
+        &self,
+        at: &BlockAt,
+        raw: Bytes,
+    ) -> Result<Vec<(PageKey, Version)>, StoreError> {
+        let content = self.unpack(at, raw)?;
         block::entries(&content).map_err(|Malformed(why)| self.damaged(at.offset, why))
     }
 

@@ -1,13 +1,17 @@
 //! Immutable page files: versions sorted by key, then place.
 //!
-//! Reading order: [`block`] (entries), [`writer`], [`mod@file`] (lookups), [`bad`] (what is damaged),
-//! [`check`] (scrubbing), [`cursor`] (reading in order).
+//! Reading order: [`block`] (entries), [`compress`], [`mod@format`] (blocks as stored), [`writer`],
+//! [`mod@file`] (lookups), [`bad`] (what is damaged),
+//! [`check`] (scrubbing), [`cursor`] (reading in order), `downgrade` (for older nodes).
 
 pub(crate) mod bad;
 pub(crate) mod block;
 pub(crate) mod check;
+pub(crate) mod compress;
 pub(crate) mod cursor;
+mod downgrade;
 pub(crate) mod file;
+pub(crate) mod format;
 pub(crate) mod writer;
 
 pub(crate) use check::FileCheck;

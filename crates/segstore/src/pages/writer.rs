@@ -9,8 +9,10 @@ use std::sync::Arc;
 use env::{Disk, DiskError, ErrorKind, File, Mode, recipes};
 use types::{Lsn, PageKey};
 
-use super::block::{self, Binding, BlockAt, CRC, Footer, Section};
+use super::block::{self, BlockAt, CRC, FOOTER, Footer, INDEX_ENTRY_V4, Section};
+use super::compress::{Effort, Packer};
 use super::file::{FileMeta, PageFile};
+use super::format::{Format, plain_length};
 use crate::leisure::Leisure;
 use crate::version::{RangeDelete, Version, What};
 
@@ -22,7 +24,10 @@ pub(crate) struct PageWriter {
     leisure: Arc<Leisure>,
     path: PathBuf,
     file: Arc<dyn File>,
-    binding: Binding,
+    format: Format,
+    packer: Packer,
+    /// The block being stored.
+    packed: Vec<u8>,
     meta: FileMeta,
     block_bytes: usize,
     /// Bytes not yet handed to the file.
@@ -48,19 +53,30 @@ impl PageWriter {
         (disk, leisure): (Arc<dyn Disk>, Arc<Leisure>),
         dir: &Path,
         number: u64,
-        binding: Binding,
+        format: Format,
         (low, high): (Lsn, Lsn),
         block_bytes: usize,
     ) -> Result<PageWriter, DiskError> {
         let path = dir.join(file_name(number));
         let file = disk.open(&path, Mode::Create)?;
-        let meta = FileMeta { number, birth: binding.birth, low, high, ..FileMeta::default() };
+        let meta = FileMeta {
+            number,
+            origin: format.binding.segment,
+            birth: format.binding.birth,
+            layout: format.layout,
+            key: format.key.as_ref().map(|key| key.sealed),
+            low,
+            high,
+            ..FileMeta::default()
+        };
         Ok(PageWriter {
             disk,
             leisure,
             path,
             file,
-            binding,
+            format,
+            packer: Packer::default(),
+            packed: Vec::new(),
             meta,
             block_bytes,
             buffer: Vec::new(),
@@ -99,9 +115,9 @@ impl PageWriter {
         self.meta.from = Some(key);
     }
 
-    /// Bytes of versions so far.
+    /// Uncompressed bytes of versions so far.
     pub(crate) fn bytes(&self) -> u64 {
-        self.written + (self.buffer.len() + self.block.len()) as u64
+        self.meta.bytes + self.block.len() as u64
     }
 
     /// Adds a deletion, in any order.
@@ -113,18 +129,23 @@ impl PageWriter {
         if self.in_block.take().is_none() {
             return Ok(());
         }
-        let content = std::mem::take(&mut self.block);
-        let section = self.section(content)?;
-        let length = u32::try_from(section.length).expect("a block is about one version long");
-        self.blocks.push(BlockAt { first: self.block_first, offset: section.offset, length });
+        let mut content = std::mem::take(&mut self.block);
+        let effort = if self.meta.from.is_some() { Effort::Small } else { Effort::Fast };
+        let Section { offset, length } = self.section(&content, effort)?;
+        let [length, plain] = [length, plain_length(&content)]
+            .map(|bytes| u32::try_from(bytes).expect("a block is about one version long"));
+        self.blocks.push(BlockAt { first: self.block_first, offset, length, plain });
+        self.meta.bytes += u64::from(plain);
+        content.clear();
+        self.block = content;
         Ok(())
     }
 
-    fn section(&mut self, mut content: Vec<u8>) -> Result<Section, DiskError> {
+    fn section(&mut self, content: &[u8], effort: Effort) -> Result<Section, DiskError> {
         let offset = self.written + self.buffer.len() as u64;
-        let length = (content.len() + CRC) as u64;
-        self.binding.seal(offset, &mut content);
-        self.buffer.append(&mut content);
+        self.format.encode(offset, content, (&mut self.packer, effort), &mut self.packed);
+        let length = self.packed.len() as u64;
+        self.buffer.extend_from_slice(&self.packed);
         if self.buffer.len() >= BUFFER {
             self.drain()?;
         }
@@ -142,7 +163,7 @@ impl PageWriter {
     /// when the disk is full).
     pub(crate) fn finish(mut self) -> Result<Option<PageFile>, DiskError> {
         match self.complete() {
-            Ok(true) => Ok(Some(PageFile::new(self.file, self.path, self.binding, self.meta))),
+            Ok(true) => Ok(Some(PageFile::new(self.file, self.path, self.format, self.meta))),
             Ok(false) => self.abandon().map(|()| None),
             Err(error) if error.kind == ErrorKind::Full => self.abandon().and(Err(error)),
             Err(error) => Err(error),
@@ -157,15 +178,19 @@ impl PageWriter {
         }
         self.deletes.sort_by_key(|delete| (delete.from, delete.place()));
         self.meta.deletes = self.deletes.len() as u64;
-        let index = self.section(block::put_index(&self.blocks))?;
-        let filter = self.section(block::filter(&self.hashes))?;
-        let deletes = self.section(block::put_deletes(&self.deletes))?;
+        let Format { binding, layout, .. } = self.format;
+        let (filter, deletes) = (block::filter(&self.hashes), block::put_deletes(&self.deletes));
+        self.meta.bytes += plain_length(&filter) + plain_length(&deletes);
+        self.meta.bytes += (self.blocks.len() * INDEX_ENTRY_V4 + CRC + FOOTER) as u64;
+        let index = self.section(&block::put_index(&self.blocks, layout), Effort::None)?;
+        let filter = self.section(&filter, Effort::None)?;
+        let deletes = self.section(&deletes, Effort::None)?;
         let at = self.written + self.buffer.len() as u64;
-        let footer = Footer { index, filter, deletes }.encode(self.binding, at);
+        let footer = Footer { index, filter, deletes }.encode(binding, layout, at);
         self.buffer.extend_from_slice(&footer);
         self.drain()?;
         recipes::publish(&*self.disk, &self.path, &*self.file)?;
-        self.meta.bytes = self.written;
+        self.meta.stored = self.written;
         Ok(true)
     }
 

@@ -178,7 +178,7 @@ fn flush_on_a_full_disk(options: Options, log_room: u64, numbers: impl Iterator<
     let disk = MemDisk::new();
     let (store, mut model) = (create(&disk, options), Model::new());
     let mut write = |number: u64| {
-        let put = Change::Put(key(number % 90), vec![number as u8; 1000].into());
+        let put = Change::Put(key(number % 90), noise(number, 1000));
         let batch = model.batch(vec![(vec![put], bytes::Bytes::new())]);
         store.append(&[batch_entry(batch)]).expect("appends");
         model.settle(Lsn::MAX);

@@ -29,7 +29,7 @@ impl Writer {
 
     /// Writes one record and returns it as it was before it was held.
     fn append(&mut self, store: &Store) -> Record {
-        let body = body(self.model.next, 400);
+        let body = dense_body(self.model.next, 400);
         let mut batch = self.model.batch(vec![(vec![apply(self.model.next % 5)], body)]);
         let part = &mut batch.parts[0];
         let parts = vec![(GroupId(0), part.changes.clone(), part.body.clone())];

@@ -123,7 +123,7 @@ fn deleted_pages_free_their_space() {
     let store = create(&disk, small());
     let mut model = Model::new();
     for number in 0..400 {
-        let put = Change::Put(key(number), vec![number as u8; 1000].into());
+        let put = Change::Put(key(number), noise(number, 1000));
         let batch = model.batch(vec![(vec![put], bytes::Bytes::new())]);
         store.append(&[batch_entry(batch)]).expect("appends");
         model.settle(Lsn::MAX);
@@ -162,7 +162,7 @@ fn deletions_free_their_space_although_nothing_is_written_after_them() {
         work_off(&store);
     };
     for number in 0..400 {
-        append(&mut model, Change::Put(key(number), vec![number as u8; 1000].into()));
+        append(&mut model, Change::Put(key(number), noise(number, 1000)));
     }
     store.flush_segment(SEGMENT).expect("flushes");
     work_off(&store);
@@ -316,7 +316,7 @@ fn images_in_the_log_are_flushed_although_the_newest_part_waits() {
     for number in 0..500u64 {
         // The durable point is always one part behind.
         model.settle(Lsn::MAX);
-        let put = Change::Put(key(number % 30), vec![number as u8; 1000].into());
+        let put = Change::Put(key(number % 30), noise(number, 1000));
         let batch = model.batch(vec![(vec![put], bytes::Bytes::new())]);
         store.append(&[batch_entry(batch)]).expect("appends");
         while store.background().expect("works") {}

@@ -3,6 +3,8 @@
 mod common;
 mod crash;
 mod damage;
+mod encrypted;
+mod formats;
 mod full;
 mod holds;
 mod hydrate;

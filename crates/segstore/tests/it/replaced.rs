@@ -16,7 +16,8 @@ const KEYS: u64 = 9;
 
 fn fill(store: &Store, model: &mut Model, batches: u64) {
     for number in 0..batches {
-        let parts = (0..3).map(|i| (vec![apply((number + i) % KEYS)], body(number, 90))).collect();
+        let parts =
+            (0..3).map(|i| (vec![apply((number + i) % KEYS)], dense_body(number, 90))).collect();
         store.append(&[batch_entry(model.batch(parts))]).expect("appends");
         if number % 10 == 9 {
             model.settle(Lsn::ZERO);
@@ -237,7 +238,7 @@ fn a_directory_that_the_log_has_forgotten_is_not_believed() {
     store.drop_segment(SEGMENT).expect("drops");
     let mut other = Model::new();
     for number in 0..200 {
-        let mut batch = other.batch(vec![(vec![apply(1)], body(number, 400))]);
+        let mut batch = other.batch(vec![(vec![apply(1)], dense_body(number, 400))]);
         batch.header.segment = OTHER;
         store.append(&[(OTHER, LogEntry::Batch(batch))]).expect("appends");
         other.settle(Lsn::ZERO);
@@ -409,7 +410,7 @@ fn what_a_failed_sync_left_in_the_cache_is_on_the_medium_before_it_is_believed()
     let (store, mut model) = (create(&disk, small()), Model::new());
     fill(&store, &mut model, 5);
     disk.set_failing(Some(env::Operation::Write));
-    let batch = model.batch(vec![(vec![apply(1)], body(1, 60))]);
+    let batch = model.batch(vec![(vec![apply(1)], dense_body(1, 60))]);
     assert!(matches!(store.append(&[batch_entry(batch)]), Err(StoreError::Poisoned(_))));
     disk.set_failing(None);
     drop(store);

@@ -254,7 +254,7 @@ fn more_rot(known_before: u8) {
 fn six_members_with_different_blocks_rotten_answer_for_each_other_and_mend() {
     let mut model = Model::new();
     for number in 0..300 {
-        model.batch(vec![(vec![apply(number * 7 % KEYS)], body(number, 60))]);
+        model.batch(vec![(vec![apply(number * 7 % KEYS)], dense_body(number, 60))]);
     }
     // Alike, so that the same place is the same keys; and every read needs every version.
     let members: Vec<Member> = (0..6).map(|_| member(&model, 300, unfolded())).collect();

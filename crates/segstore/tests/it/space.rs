@@ -57,7 +57,7 @@ impl World {
     fn append(&mut self, changes: Vec<Vec<Change>>, length: u64) {
         let parts = changes.into_iter().map(|changes| {
             let length = 20 + self.random.below(length) as usize;
-            (changes, body(self.random.next(), length))
+            (changes, dense_body(self.random.next(), length))
         });
         let batch = self.model.batch(parts.collect());
         self.store.append(&[batch_entry(batch)]).expect("appends");
@@ -95,7 +95,7 @@ fn files_stay_below_twice_the_live_pages_while_merges_are_under_way() {
     for seed in 0..crate::common::seeds(1, 4) {
         let pages = 400;
         let mut world = World::new(seed, pages as usize);
-        let puts = (0..pages).map(|page| vec![Change::Put(key(page), vec![3; PAGE].into())]);
+        let puts = (0..pages).map(|page| vec![Change::Put(key(page), noise(page, PAGE))]);
         for chunk in puts.collect::<Vec<_>>().chunks(20) {
             world.append(chunk.to_vec(), 1);
         }

@@ -48,7 +48,7 @@ impl Engine for Toy {
         hash = digest(hash, body);
         page.clear();
         page.extend_from_slice(&hash.to_le_bytes());
-        page.resize(PAGE, hash as u8);
+        page.extend_from_slice(&noise(hash, PAGE - 8));
         Ok(())
     }
 
@@ -346,6 +346,20 @@ pub fn body(tag: u64, length: usize) -> Bytes {
     Bytes::from(body)
 }
 
+/// Bytes that do not compress.
+pub fn noise(seed: u64, length: usize) -> Bytes {
+    let (mut random, mut bytes) = (Random(seed), Vec::with_capacity(length + 8));
+    while bytes.len() < length {
+        bytes.extend_from_slice(&random.next().to_le_bytes());
+    }
+    Bytes::from(bytes).slice(..length)
+}
+
+/// Like [`body`], but it does not compress.
+pub fn dense_body(tag: u64, length: usize) -> Bytes {
+    [&[2], &noise(tag, length - 1)[..]].concat().into()
+}
+
 /// Background work until there is none.
 pub fn work_off(store: &Store) {
     for _ in 0..10_000 {
@@ -381,4 +395,19 @@ pub fn one_more(store: &Store, model: &mut Model) -> Result<(), StoreError> {
 /// How many seeds to try: `quick` in `make test`, `full` in `make test-full`.
 pub fn seeds<T>(quick: T, full: T) -> T {
     if std::env::var_os("SIXFOLD_TEST_FULL").is_some() { full } else { quick }
+}
+
+/// Copies [`SEGMENT`] into `target`, which holds it blank.
+pub fn install(export: &segstore::Export, target: &Store) -> Result<Lsn, StoreError> {
+    let mut install = target.begin_install(SEGMENT, &export.manifest)?;
+    while let Some(want) = install.want() {
+        install.supply(&export.read(want.file, want.offset, want.length)?)?;
+    }
+    target.finish_install(install)
+}
+
+/// Every file of a disk.
+pub fn contents(disk: &MemDisk) -> Vec<(std::path::PathBuf, Vec<u8>)> {
+    let read = |path: &Path| env::recipes::read_all(disk, path).expect("reads").expect("exists");
+    disk.files().into_iter().map(|(path, _)| (path.clone(), read(&path))).collect()
 }

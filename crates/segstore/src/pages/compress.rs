@@ -1,0 +1,169 @@
+//! Compression of one block: a byte that names the method, the content's length, then the data.
+//!
+//! Uppers are short-lived and get LZ4. A base file's blocks get LZ4 where that leaves a quarter or less,
+//! and otherwise zstd, which is about four times slower and far better on text and B-trees.
+
+use std::cell::RefCell;
+
+use bytes::Bytes;
+use zstd::bulk::{Compressor, Decompressor};
+
+use crate::codec::Malformed;
+
+/// Bytes before the data.
+const HEADER: usize = 5;
+/// No block is compressed, or decompressed, beyond this: a block ends with at most one batch's part.
+const CONTENT_BYTES_MAX: usize = types::FRAME_BYTES_MAX;
+const ZSTD_LEVEL: i32 = 1;
+/// LZ4 is good enough for a base file if it leaves one part in so many.
+const LZ4_RATIO_GOOD: usize = 4;
+/// After a block that needed zstd, so many more get it without a try of LZ4: neighbours are alike.
+const ZSTD_RUN: u32 = 15;
+
+const STORED: u8 = 0;
+const LZ4: u8 = 1;
+const ZSTD: u8 = 2;
+
+/// How much time a block is worth.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Effort {
+    None,
+    Fast,
+    Small,
+}
+
+/// Compresses the blocks of one file.
+#[derive(Default)]
+pub(crate) struct Packer {
+    zstd: Option<Compressor<'static>>,
+    zstd_run: u32,
+    scratch: Vec<u8>,
+}
+
+impl Packer {
+    /// Replaces `out` with the packed form of `content`.
+    pub(crate) fn pack(&mut self, content: &[u8], effort: Effort, out: &mut Vec<u8>) {
+        let packed = self.compress(content, effort).filter(|(_, bytes)| *bytes < content.len());
+        let (method, data) = match packed {
+            Some((method, bytes)) => (method, &self.scratch[..bytes]),
+            None => (STORED, content),
+        };
+        let length = u32::try_from(content.len()).expect("a section is below 4 GiB");
+        out.clear();
+        out.push(method);
+        out.extend_from_slice(&length.to_le_bytes());
+        out.extend_from_slice(data);
+    }
+
+    /// Compresses into `scratch`; returns the method and the bytes used.
+    fn compress(&mut self, content: &[u8], effort: Effort) -> Option<(u8, usize)> {
+        if effort == Effort::None || content.len() > CONTENT_BYTES_MAX {
+            return None;
+        }
+        let room = lz4_flex::block::get_maximum_output_size(content.len());
+        if self.scratch.len() < room {
+            self.scratch.resize(room, 0);
+        }
+        if effort == Effort::Small && self.zstd_run > 0 {
+            self.zstd_run -= 1;
+        } else {
+            let bytes = lz4_flex::block::compress_into(content, &mut self.scratch).ok()?;
+            if effort == Effort::Fast || bytes * LZ4_RATIO_GOOD <= content.len() {
+                return Some((LZ4, bytes));
+            }
+            self.zstd_run = ZSTD_RUN;
+        }
+        if self.zstd.is_none() {
+            self.zstd = Compressor::new(ZSTD_LEVEL).ok();
+        }
+        let bytes = self.zstd.as_mut()?.compress_to_buffer(content, &mut self.scratch[..]).ok()?;
+        Some((ZSTD, bytes))
+    }
+}
+
+thread_local! {
+    /// Making a context costs more than decompressing a block.
+    static DECOMPRESSOR: RefCell<Decompressor<'static>> = RefCell::default();
+}
+
+/// The content of a packed block, if it has at most `bytes_max` bytes.
+pub(crate) fn unpack(packed: &Bytes, bytes_max: u64) -> Result<Bytes, Malformed> {
+    let ([method, length @ ..], data) =
+        packed.split_first_chunk::<HEADER>().ok_or(Malformed("block too short"))?;
+    let length = u32::from_le_bytes(*length) as usize;
+    if length as u64 > bytes_max || (*method != STORED && length > CONTENT_BYTES_MAX) {
+        return Err(Malformed("block claims too much content"));
+    }
+    let content = match *method {
+        STORED => Some(packed.slice(HEADER..)),
+        LZ4 => lz4_flex::block::decompress(data, length).ok().map(Bytes::from),
+        ZSTD => {
+            let mut content = Vec::with_capacity(length);
+            let done =
+                DECOMPRESSOR.with_borrow_mut(|it| it.decompress_to_buffer(data, &mut content));
+            done.ok().map(|_| Bytes::from(content))
+        }
+        _ => return Err(Malformed("unknown compression method")),
+    };
+    content.filter(|content| content.len() == length).ok_or(Malformed("block does not decompress"))
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::collection::vec;
+    use proptest::prelude::*;
+    use proptest::test_runner::RngSeed;
+
+    use super::*;
+
+    fn pack(content: &[u8], effort: Effort) -> Bytes {
+        let mut out = Vec::new();
+        Packer::default().pack(content, effort, &mut out);
+        out.into()
+    }
+
+    fn noise(bytes: u32) -> Vec<u8> {
+        (0..bytes)
+            .map(|n| (crc32c::crc32c(n.to_string().as_bytes()).wrapping_mul(n | 1) >> 24) as u8)
+            .collect()
+    }
+
+    #[test]
+    fn the_method_follows_the_effort_and_the_content() {
+        let (zeros, noise) = (vec![0; 16 << 10], noise(16 << 10));
+        let digits: Vec<u8> = noise.iter().map(|byte| b'0' + byte % 8).collect();
+        for (content, effort, method) in [
+            (&zeros, Effort::None, STORED),
+            (&zeros, Effort::Fast, LZ4),
+            (&zeros, Effort::Small, LZ4),
+            (&digits, Effort::Small, ZSTD),
+            (&noise, Effort::Fast, STORED),
+            (&noise, Effort::Small, STORED),
+        ] {
+            let packed = pack(content, effort);
+            assert_eq!(packed[0], method, "{effort:?}");
+            assert!(packed.len() <= content.len() + HEADER);
+            assert_eq!(unpack(&packed, 16 << 10).as_deref(), Ok(&content[..]));
+            assert!(unpack(&packed, (16 << 10) - 1).is_err(), "the bound is ignored");
+        }
+    }
+
+    proptest! {
+        #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(5), ..ProptestConfig::default() })]
+
+        #[test]
+        fn blocks_round_trip_and_damaged_ones_stay_within_the_bound(
+            content in vec(0u8..4, 0..2000),
+            small: bool,
+            (at, byte): (prop::sample::Index, u8),
+        ) {
+            let packed = pack(&content, if small { Effort::Small } else { Effort::Fast });
+            prop_assert_eq!(unpack(&packed, 2000), Ok(Bytes::from(content)));
+            let mut damaged = packed.to_vec();
+            damaged[at.index(packed.len())] = byte;
+            for bytes in [damaged.into(), packed.slice(..at.index(packed.len()))] {
+                prop_assert!(unpack(&bytes, 2000).ok().is_none_or(|content| content.len() <= 2000));
+            }
+        }
+    }
+}
