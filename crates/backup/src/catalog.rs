@@ -2,11 +2,13 @@
 
 use anyhow::{Context as _, bail, ensure};
 use bytes::Bytes;
+use registry::NameSuffix;
 use types::{ClusterId, VolumeId};
 
 use crate::bucket::{Bucket, names, read};
 use crate::format::index::{Image, Index};
 use crate::format::keys::{Folder, OWNER, VOLUMES};
+use crate::restore::plan::Target;
 
 /// An index may be replaced between the listing and the read; it is looked for this often.
 const TRIES: usize = 5;
@@ -76,6 +78,36 @@ pub fn find(bucket: &dyn Bucket, volume: &str) -> anyhow::Result<Index> {
         format!("{bucket} has no backup of volume {volume}; --volume can be {}", names.join(", "))
     })?;
     Ok(all.swap_remove(at))
+}
+
+/// If `target` is from before `current` had the name, the backup of the volume that had it then (rule B13).
+///
+/// # Errors
+/// When the store cannot be listed.
+pub fn predecessor(
+    bucket: &dyn Bucket,
+    name: &str,
+    current: &Index,
+    target: &Target,
+) -> anyhow::Result<Option<Index>> {
+    let has_target = |index: &Index| match target {
+        Target::Time(time) => index.images.iter().any(|image| image.covers(*time)),
+        Target::Snapshot(snapshot) => index.snapshots.contains_key(snapshot),
+        _ => false,
+    };
+    let is_earlier = match target {
+        Target::Time(time) => current.images.iter().all(|image| *time < image.from),
+        Target::Snapshot(_) => !has_target(current),
+        _ => false,
+    };
+    if !is_earlier {
+        return Ok(None);
+    }
+    let had_name = |index: &Index| {
+        let (base, suffix) = NameSuffix::split(&index.name);
+        base == name && matches!(suffix, None | Some(NameSuffix::Before(_)))
+    };
+    Ok(indexes(bucket)?.0.into_iter().rfind(|index| had_name(index) && has_target(index)))
 }
 
 /// Checks a snapshot's name.

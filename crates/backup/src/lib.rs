@@ -4,7 +4,8 @@
 //! start on. An index names what is restorable. `README.md` has the rules, `FORMAT.md` the bytes.
 //!
 //! Reading order: [`time`], [`engine`], [`mod@format`] (the objects), [`bucket`] (where they are stored), [`catalog`]
-//! (finding a backup, snapshots), [`source`] (reading a live volume), [`archive`] (writing a backup), [`restore`].
+//! (finding a backup, snapshots), [`source`] (reading a live volume), [`archive`] (writing a backup), [`restore`],
+//! [`verification`].
 
 pub mod archive;
 pub mod bucket;
@@ -14,6 +15,7 @@ pub mod format;
 pub mod restore;
 pub mod source;
 pub mod time;
+pub mod verification;
 
 pub use bucket::{Bucket, Location};
 pub use engine::Engine;

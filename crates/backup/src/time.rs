@@ -31,7 +31,8 @@ impl Time {
     }
 
     /// Whether `period` has passed since `earlier`, or the clock was set back.
-    pub(crate) fn is_due(self, earlier: Time, period: Duration) -> bool {
+    #[must_use]
+    pub fn is_due(self, earlier: Time, period: Duration) -> bool {
         self < earlier || self.since(earlier) >= period
     }
 }

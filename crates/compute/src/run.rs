@@ -28,6 +28,7 @@ use crate::daemon::config::ComputeConfig;
 use crate::daemon::host::Host;
 use crate::daemon::metrics::DriverMetrics;
 use crate::daemon::options::ComputeOptions;
+use crate::daemon::rewind;
 use crate::daemon::role::{self, Duty, End};
 use crate::daemon::signals;
 use crate::ingest::split::Router;
@@ -130,9 +131,22 @@ impl<'a> Daemon<'a> {
 
     /// One duty after another, until it is asked to stop or something is wrong.
     fn live(&self, mut begun: Instant, lag: &Gauge) -> anyhow::Result<()> {
+        rewind::check_in_use(&self.host.config.volume)?;
         self.check_not_deleted(&signals::asked_to_stop)?;
-        let volume = self.find_volume()?;
-        let mut duty = self.begin(&volume)?;
+        loop {
+            let volume = self.find_volume()?;
+            match self.live_on(&volume, begun, lag) {
+                Err(error) if rewind::is_cause(&error, &self.host.control, volume.id) => {
+                    tracing::warn!("the volume was rewound; discarding the cache");
+                }
+                ended => return ended,
+            }
+            begun = Instant::now();
+        }
+    }
+
+    fn live_on(&self, volume: &VolumeInfo, mut begun: Instant, lag: &Gauge) -> anyhow::Result<()> {
+        let mut duty = self.begin(volume)?;
         loop {
             let ended = match &duty {
                 Duty::Write(volume) => self.write(volume, begun),
@@ -156,6 +170,7 @@ impl<'a> Daemon<'a> {
     }
 
     fn begin(&self, volume: &VolumeInfo) -> anyhow::Result<Duty> {
+        rewind::check_in_use(&volume.name)?;
         match role::first(&self.host, volume) {
             Some(duty) => Ok(duty),
             None => role::next(&self.host, volume.id, "idle", 0),
@@ -285,6 +300,10 @@ impl<'a> Daemon<'a> {
         if let Some(mut server) = Server::running(&self.host.server)? {
             server.end(Board::open(&self.host.instance).ok())?;
         }
+        let deleted = deleted.into();
+        if rewind::is_cause(&deleted, &self.host.control, before.volume) {
+            return Ok(());
+        }
         bail!(
             "{deleted}; {} is its cache: remove the directory to start with a new volume",
             dir.display()
@@ -296,7 +315,8 @@ impl<'a> Daemon<'a> {
         // Only if nobody else has opened the volume meanwhile (D34).
         let mut from = volume.epoch;
         loop {
-            let timelines = Timelines::NextAfterOr(Timeline(1));
+            // After a rewind the control plane's timeline is above the volume's own.
+            let timelines = Timelines::NextAfterOr(Timeline(volume.timeline).next());
             let opened = self.open_once(volume, Some(from), timelines, opening)?;
             from = opened.info.epoch;
             let laid = Skeleton::begin(&self.host.config.dir)?;

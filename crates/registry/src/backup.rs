@@ -44,13 +44,23 @@ pub struct ArchiverStatus {
     pub image_bytes: Option<u64>,
     /// Why it makes no progress.
     pub problem: Option<String>,
+    /// The volume's epoch, while its nodes hold log that they have not been told is durable.
+    #[serde(default)]
+    pub unannounced_in: Option<u64>,
 }
 
 impl ArchiverStatus {
     /// The status of an archiver that has just started.
     #[must_use]
     pub fn new(volume: VolumeId, node: NodeId) -> ArchiverStatus {
-        ArchiverStatus { volume, node, lag_bytes: 0, image_bytes: None, problem: None }
+        ArchiverStatus {
+            volume,
+            node,
+            lag_bytes: 0,
+            image_bytes: None,
+            problem: None,
+            unannounced_in: None,
+        }
     }
 }
 

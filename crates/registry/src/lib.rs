@@ -5,7 +5,7 @@
 //! readers ignore what they do not know.
 //!
 //! Reading order: [`text`] (how identities become JSON); one module per resource: `nodes`, `groups`, `volumes`,
-//! `engine`, `instances`, `failover`, `metadata`, `endpoints`, `status`, `backup`, `check` (served by the nodes themselves); [`error`] (what a caller
+//! `engine`, `instances`, `failover`, `metadata`, `endpoints`, `status`, `backup`, `rewind`, `check` (served by the nodes themselves); [`error`] (what a caller
 //! does next), [`client`].
 
 mod backup;
@@ -19,6 +19,7 @@ mod groups;
 mod instances;
 mod metadata;
 mod nodes;
+mod rewind;
 mod status;
 pub mod text;
 mod volumes;
@@ -34,5 +35,6 @@ pub use groups::*;
 pub use instances::*;
 pub use metadata::*;
 pub use nodes::*;
+pub use rewind::*;
 pub use status::*;
 pub use volumes::*;

@@ -10,7 +10,7 @@ use anyhow::{Context, Result, ensure};
 use postgres::Client;
 use serde_json::Value;
 use tests::cluster::minio::Minio;
-use tests::cluster::{PATIENCE, connect_to, free_port_pair, sixfold_binary};
+use tests::cluster::{PATIENCE, connect_to, free_port_pair, signal, sixfold_binary};
 use tests::hard::value;
 use tests::{Cluster, Options};
 
@@ -29,7 +29,7 @@ fn json(output: Output) -> Result<Value> {
 }
 
 #[track_caller]
-fn assert_refused(output: Output, cause: &str) {
+pub fn assert_refused(output: Output, cause: &str) {
     let said = String::from_utf8_lossy(&output.stderr);
     assert!(!output.status.success() && said.contains(cause), "expected `{cause}` in: {said}");
 }
@@ -48,7 +48,7 @@ fn wait_for_backup(
             Ok(status) if condition(&status["volumes"][0]) => {
                 return Ok(status["volumes"][0].clone());
             }
-            _ => ensure!(begun.elapsed() < PATIENCE / 4, "{status:#?}\n{}", cluster.logs()),
+            _ => ensure!(begun.elapsed() < PATIENCE, "{status:#?}\n{}", cluster.logs()),
         }
         std::thread::sleep(Duration::from_millis(300));
     }
@@ -237,6 +237,8 @@ fn a_dropped_table_comes_back_and_a_failed_restore_leaves_nothing() -> Result<()
     assert_refused(cluster.try_sixfold(&["restore", "--name=main"])?, "already exists");
     let verified = json(cluster.try_sixfold(&["backup", "verify", "--json"])?)?;
     assert!(verified["verified"]["pages"].as_u64() > Some(1000), "{verified}");
+    assert!(verified["verified"]["amcheck"]["indexes"].as_u64() > Some(200), "{verified}");
+    wait_for_backup(&cluster, &[], |of| of["verification"]["passed"] == true)?;
 
     let control = registry::Client::new(&cluster.control_address()?);
     let chunks = backups.path().join(format!("volumes/{}/chunks", control.volumes()?[0].id));
@@ -244,6 +246,9 @@ fn a_dropped_table_comes_back_and_a_failed_restore_leaves_nothing() -> Result<()
     let intact = std::fs::read(&chunk)?;
     std::fs::write(&chunk, &intact[..intact.len() - 1])?;
     assert_refused(restore("--snapshot=hundred")?, &format!("{}: its checksum", chunk.display()));
+    assert_refused(cluster.try_sixfold(&["backup", "verify"])?, "its checksum");
+    let failed = wait_for_backup(&cluster, &[], |of| of["verification"]["passed"] == false)?;
+    assert!(failed["verification"]["last_passed_time"].is_string(), "{failed:#}");
     std::fs::write(&chunk, intact)?;
     assert_eq!(control.volumes()?.len(), 1, "{:#?}", control.volumes()?);
 
@@ -263,5 +268,66 @@ fn a_dropped_table_comes_back_and_a_failed_restore_leaves_nothing() -> Result<()
     cluster.down()?;
     let status = json(cluster.try_sixfold(&["backup", "status", "--volume=main", "--json"])?)?;
     assert!(status["volumes"][0]["latest_time"].as_str() > Some(&stopped), "{status:#}");
+    Ok(())
+}
+
+#[test]
+fn positions_and_a_dead_writers_last_commit_restore_and_a_scheduled_drill_finds_corruption()
+-> Result<()> {
+    let backups = tempfile::tempdir()?;
+    let url = format!("file://{}", backups.path().display());
+    let cluster =
+        Cluster::up(Options::with(&["--backup", &url, "--set=max_prepared_transactions=1"]))?;
+    wait_for_backup(&cluster, &[], |of| of["latest_time"].is_string())?;
+    let mut client = cluster.connect()?;
+    client.batch_execute("create table orders as select generate_series(1, 100) n")?;
+    client.batch_execute(
+        "begin; lock orders; insert into orders values (101); prepare transaction 'p'",
+    )?;
+    let position: String = value(&mut client, "select pg_current_wal_flush_lsn()::text")?;
+    client.batch_execute("commit prepared 'p'")?;
+
+    // An index that misses a row, which only PostgreSQL can tell.
+    let set_ready =
+        |is| format!("update pg_index set indisready = {is} where indexrelid = 'by_n'::regclass");
+    client.batch_execute("create index by_n on orders(n)")?;
+    for sql in [&set_ready(false), "insert into orders values (102)", &set_ready(true)] {
+        client.batch_execute(sql)?;
+    }
+    let daemon = cluster.pid("writer")?;
+    client.batch_execute("insert into orders values (103)")?;
+    signal(daemon, libc::SIGSTOP);
+    cluster.kill("writer", "KILL")?;
+
+    cluster.sixfold(&["restore", "--name=latest"])?;
+    assert_eq!(value::<i64>(&mut serve(&cluster, "latest")?, "select count(*) from orders")?, 103);
+    cluster.sixfold(&["dev", "serve", "latest", "--stop"])?;
+    cluster.sixfold(&["volume", "delete", "latest", "--force"])?;
+
+    let mut schedule = Command::new(sixfold_binary());
+    schedule.args(["backup", "verify", "--all", "--every=1d", "--dir"]).arg(cluster.data_dir());
+    let mut schedule = schedule.spawn()?;
+    let status = wait_for_backup(&cluster, &[], |of| of["verification"].is_object());
+    signal(schedule.id(), libc::SIGTERM);
+    assert!(schedule.wait()?.success());
+    let status = status?;
+    let error = status["verification"]["error"].as_str().unwrap_or_default();
+    assert!(error.contains("database postgres: relation public.by_n"), "{status:#}");
+
+    cluster.sixfold(&["restore", "--name=prepared", "--to-lsn", &position])?;
+    let mut restored = serve(&cluster, "prepared")?;
+    restored.batch_execute("rollback prepared 'p'")?;
+    assert_eq!(value::<i64>(&mut restored, "select count(*) from orders")?, 100);
+    assert_refused(
+        cluster.try_sixfold(&["restore", "--name=x", "--to-lsn=0/1"])?,
+        "restorable LSNs",
+    );
+
+    let begun = Instant::now();
+    let failed = |node| tests::metrics::metric(&cluster, node, "sixfold_backup_verify_failed");
+    while ["a1", "a2", "b1", "b2", "c1", "c2"].into_iter().map(failed).sum::<Result<f64>>()? < 1.0 {
+        ensure!(begun.elapsed() < PATIENCE, "no node reports the failed drill");
+        std::thread::sleep(Duration::from_millis(200));
+    }
     Ok(())
 }

@@ -35,6 +35,7 @@ mod nodes;
 mod refusals;
 mod replicas;
 mod restart;
+mod rewind;
 mod router;
 mod settings;
 mod slots;

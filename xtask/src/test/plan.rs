@@ -15,6 +15,7 @@ const LONGEST: &[&str] = &[
     "e2e::failover",
     "e2e::grey",
     "e2e::backup",
+    "e2e::rewind",
     "e2e::copies",
     "e2e::members",
     "e2e::hosts",

@@ -27,6 +27,12 @@ use crate::time::Time;
 pub const SURVEY_EVERY: Duration = Duration::from_millis(500);
 /// Between two indexes, unless a log object is full or the log has become quiet.
 const PUBLISH_EVERY: Duration = Duration::from_secs(4);
+/// The most that one step counts as running time, however far the clock has moved.
+const STEP_MAX: Duration = Duration::from_secs(10);
+/// A time in the index that is further ahead was taken from a wrong clock.
+const AHEAD_MAX: Duration = Duration::from_secs(10);
+/// While the log is behind, an image gets only one step in so many: a gap would cost the image too.
+const SCAN_EVERY_WHILE_BEHIND: u64 = 8;
 /// Indexes that an archiver keeps, for readers that have just listed them.
 const INDEXES_KEPT: u64 = 3;
 /// Log that is requested from all groups together, and the least from one.
@@ -75,6 +81,8 @@ pub struct Progress {
     pub gaps: u64,
     /// Why the last step could not read the volume.
     pub problem: Option<String>,
+    /// The volume's epoch, while the nodes hold log above the durable point that they know.
+    pub unannounced_in: Option<u64>,
 }
 
 /// An image that is not in the index yet.
@@ -105,6 +113,11 @@ pub struct Archiver<'a, C> {
     surveys: Vec<Survey>,
     surveyed: Time,
     published: Time,
+    steps: u64,
+    stepped: Time,
+    /// A clock that does not jump, now and at the last index (rule B12).
+    steady: Time,
+    steady_published: Time,
     /// Snapshots that were requested, and when that was first seen.
     requests: BTreeMap<String, Time>,
     /// Counters, which the caller may take.
@@ -136,9 +149,9 @@ impl<'a, C: Cluster> Archiver<'a, C> {
         let claim = Name { folder: Folder::Claims, generation, number: 0 };
         bucket.put(&claim.key(volume), Bytes::new())?;
 
-        let created = reader.cluster.now();
+        let now = reader.cluster.now();
         let found = newest_intact_index(bucket, &reader)?;
-        let mut index = found.unwrap_or(Index { volume, created, ..Index::default() });
+        let mut index = found.unwrap_or(Index { volume, created: now, ..Index::default() });
         ensure!(index.generation < generation, "another node has taken over this volume's backup");
         drop_erased_images(bucket, &mut index)?;
         index.generation = generation;
@@ -163,6 +176,10 @@ impl<'a, C: Cluster> Archiver<'a, C> {
             surveys: Vec::new(),
             surveyed: Time(0),
             published: Time(0),
+            steps: 0,
+            stepped: now,
+            steady: now,
+            steady_published: now,
             requests: BTreeMap::new(),
             progress: Progress::default(),
         })
@@ -189,6 +206,8 @@ impl<'a, C: Cluster> Archiver<'a, C> {
     /// When the bucket fails or a later generation exists. The archiver must then be dropped.
     pub fn step(&mut self) -> anyhow::Result<bool> {
         let now = self.reader.cluster.now();
+        self.steady = self.steady.plus(now.since(self.stepped).min(STEP_MAX));
+        (self.stepped, self.steps) = (now, self.steps + 1);
         let surveying = now.is_due(self.surveyed, SURVEY_EVERY);
         if surveying {
             self.survey(now);
@@ -197,7 +216,8 @@ impl<'a, C: Cluster> Archiver<'a, C> {
         let is_intact = self.tail();
         let is_full = self.buffer_bytes >= self.settings.object_bytes as usize;
         let is_quiet = surveying && before > 0 && self.buffer.len() == before;
-        let scanned = is_intact && self.scan()?;
+        let may_scan = !is_full || self.steps.is_multiple_of(SCAN_EVERY_WHILE_BEHIND);
+        let scanned = is_intact && may_scan && self.scan()?;
         let awaited = self.unfinished.as_ref().is_some_and(|image| image.next.is_none());
         let awaited = (awaited || !self.requests.is_empty()) && (surveying || scanned);
         if !is_intact || is_full || is_quiet || awaited || now.is_due(self.published, PUBLISH_EVERY)
@@ -206,6 +226,12 @@ impl<'a, C: Cluster> Archiver<'a, C> {
         }
         let begun = self.buffer.is_empty() && self.begin_image(now);
         Ok(is_full || scanned || begun)
+    }
+
+    /// The latest commit time in the backup.
+    fn committed(&self) -> Time {
+        let earlier = self.index.images.iter().map(|image| image.committed);
+        earlier.fold(self.coverage.committed, Time::max)
     }
 
     fn noting<T>(&mut self, outcome: anyhow::Result<T>) -> Option<T> {
@@ -226,7 +252,11 @@ impl<'a, C: Cluster> Archiver<'a, C> {
             }
         }
         let bound = self.surveys.iter().map(|survey| survey.complete).max();
-        if let Some(bound) = bound.filter(|_| is_complete) {
+        let (bound, volume) = (bound.filter(|_| is_complete), &self.reader.described.volume);
+        let is_unannounced = bound > Some(self.reader.durable.end);
+        self.progress.unannounced_in = is_unannounced.then_some(volume.epoch);
+        // Moments after a rewind belong to the volume that has the name (rule B13).
+        if let Some(bound) = bound.filter(|_| !registry::is_set_aside(&volume.name)) {
             self.coverage.observe(now, bound);
         }
     }
@@ -280,7 +310,8 @@ impl<'a, C: Cluster> Archiver<'a, C> {
         let is_due = self.index.images.last().is_none_or(|last| {
             let is_old = now.since(last.from) >= self.settings.image_age && last.log_bytes > 0;
             let log_bytes_max = last.page_bytes.max(self.settings.image_log_bytes_min);
-            !last.open || is_old || last.log_bytes >= log_bytes_max
+            let is_ahead = last.from > now.max(self.committed()).plus(AHEAD_MAX);
+            !last.open || is_old || is_ahead || last.log_bytes >= log_bytes_max
         });
         // Every chunk must be read at or after the start.
         let durable = self.reader.durable;
@@ -362,6 +393,7 @@ impl<'a, C: Cluster> Archiver<'a, C> {
         for image in self.index.images.iter_mut().filter(|image| image.open).chain(unfinished) {
             (image.log.end, image.end_record, image.end) =
                 (self.index.next_log, end.start, end.end);
+            image.committed = image.committed.max(self.coverage.committed);
             image.log_bytes += content.len() as u64;
             image.stored_bytes += stored;
         }
@@ -371,7 +403,8 @@ impl<'a, C: Cluster> Archiver<'a, C> {
     /// Uploads the buffer, then an index that includes it.
     fn publish(&mut self, is_intact: bool) -> anyhow::Result<()> {
         let (now, volume) = (self.reader.cluster.now(), self.index.volume);
-        self.flush(now)?;
+        // A clock that was set back must not make commits look older than they are.
+        self.flush(now.max(self.steady))?;
         self.advance_images(now);
         self.take_snapshots(now)?;
         if !is_intact {
@@ -381,7 +414,8 @@ impl<'a, C: Cluster> Archiver<'a, C> {
             (self.tailer, self.unfinished) = (None, None);
             self.progress.gaps += 1;
         }
-        self.index.expire(now, self.settings.retention);
+        let elapsed = self.steady.since(std::mem::replace(&mut self.steady_published, self.steady));
+        self.index.expire(now, elapsed, self.settings.retention);
         let described = &self.reader.described;
         self.index.name.clone_from(&described.volume.name);
         self.index.engine.clone_from(&described.engine);
@@ -398,7 +432,7 @@ impl<'a, C: Cluster> Archiver<'a, C> {
         }
         self.next_index += 1;
         let unfinished = self.unfinished.as_ref().map(|unfinished| &unfinished.image);
-        self.collector.step(self.bucket, &self.index, unfinished, now)
+        self.collector.step(self.bucket, &self.index, unfinished, self.steady)
     }
 
     /// Adds an image whose log has reached its chunks, and closes the ones that it takes over from.
@@ -406,9 +440,13 @@ impl<'a, C: Cluster> Archiver<'a, C> {
         let is_ready =
             |new: &mut Unfinished| new.next.is_none() && new.image.consistent <= new.image.end;
         if let Some(Unfinished { mut image, .. }) = self.unfinished.take_if(is_ready) {
-            image.from = image.from.max(self.coverage.committed);
+            image.from = image.from.max(self.committed());
             tracing::info!(volume = %self.index.volume, bytes = image.page_bytes, "backup image complete");
             self.index.images.push(image);
+        }
+        // Either the clock was wrong then or it is now. Only a commit vouches for a moment in both cases.
+        for image in self.index.images.iter_mut().filter(|of| of.through > now.plus(AHEAD_MAX)) {
+            image.through = image.through.min(Time(image.committed.0.saturating_sub(1)));
         }
         let through = self.coverage.through(self.archived.end, now);
         let mut is_superseded = false;

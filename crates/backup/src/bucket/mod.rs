@@ -38,6 +38,14 @@ pub trait Bucket: Display + Sync {
     /// When the store fails.
     fn list(&self, folder: &str) -> anyhow::Result<Vec<String>>;
 
+    /// The names in a folder that has no subfolders, without holding them all in memory.
+    ///
+    /// # Errors
+    /// When the store fails.
+    fn visit(&self, folder: &str, each: &mut dyn FnMut(&str)) -> anyhow::Result<()> {
+        self.list(folder).map(|names| names.iter().for_each(|name| each(name)))
+    }
+
     /// Deletes an object if it exists.
     ///
     /// # Errors
@@ -68,9 +76,8 @@ pub(crate) fn names(
     volume: VolumeId,
     folder: Folder,
 ) -> anyhow::Result<Vec<Name>> {
-    let entries = bucket.list(&folder.of(volume))?;
-    let mut names: Vec<Name> =
-        entries.iter().filter_map(|entry| Name::parse(folder, entry)).collect();
+    let mut names = Vec::new();
+    bucket.visit(&folder.of(volume), &mut |entry| names.extend(Name::parse(folder, entry)))?;
     names.sort_unstable();
     Ok(names)
 }

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, anyhow, ensure};
 use bytes::Bytes;
+use futures_util::TryStreamExt as _;
 use object_store::aws::{AmazonS3, AmazonS3Builder};
 use object_store::local::LocalFileSystem;
 use object_store::path::Path;
@@ -142,6 +143,18 @@ impl Bucket for Store {
         let objects = listed.objects.iter().map(|object| &object.location);
         let paths = objects.chain(&listed.common_prefixes);
         Ok(paths.filter_map(Path::filename).map(str::to_owned).collect())
+    }
+
+    fn visit(&self, folder: &str, each: &mut dyn FnMut(&str)) -> anyhow::Result<()> {
+        let path = self.path(folder)?;
+        let listed = self.runtime.block_on(async {
+            let mut objects = self.objects.list(Some(&path));
+            while let Some(object) = objects.try_next().await? {
+                each(object.location.filename().unwrap_or_default());
+            }
+            Ok(())
+        });
+        listed.map_err(|error| self.failure("list", folder, &error))
     }
 
     fn delete(&self, key: &str) -> anyhow::Result<()> {

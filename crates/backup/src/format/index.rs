@@ -74,8 +74,12 @@ pub struct Image {
     pub from: Time,
     /// The last moment that it restores; may be before `from` while it is new.
     pub through: Time,
+    /// The latest commit time in its log.
+    pub committed: Time,
     /// Whether its log is still being extended.
     pub open: bool,
+    /// For how many milliseconds archivers have run since then. Unlike a clock, this cannot jump (rule B12).
+    pub closed_ms: u64,
     /// Bytes of its pages.
     pub page_bytes: u64,
     /// Bytes of its log before compression.
@@ -190,10 +194,16 @@ impl Index {
         each.into_values().fold(0, u64::saturating_add)
     }
 
-    /// Drops the images that restore nothing within `retention`; never the newest (rule B8).
-    pub fn expire(&mut self, now: Time, retention: Duration) {
+    /// Drops the images that restore nothing within `retention`; never the newest (rule B8). The archiver has run
+    /// for `elapsed` since the last call.
+    pub fn expire(&mut self, now: Time, elapsed: Duration, retention: Duration) {
+        for image in self.images.iter_mut().filter(|image| !image.open) {
+            image.closed_ms = image.closed_ms.saturating_add(elapsed.as_millis() as u64);
+        }
         let newest = self.images.pop();
-        self.images.retain(|image| image.open || now.since(image.through) <= retention);
+        self.images.retain(|image| {
+            now.since(image.through).min(Duration::from_millis(image.closed_ms)) <= retention
+        });
         self.images.extend(newest);
         let first = self.referenced().map(|image| image.log.start).min().unwrap_or(0);
         if let Some((&writer, _)) = self.log_generations.range(..=first).next_back() {

@@ -1,12 +1,12 @@
-//! Checks a backup: reads every object that its index names, restores it into a scratch volume, and has the nodes
-//! build every page of that volume.
+//! Checks a backup: reads every object that its index names, restores it into a scratch volume, has the nodes
+//! build every page of that volume, and lets the engine inspect it.
 
 use std::ops::ControlFlow;
 use std::time::Duration;
 
 use anyhow::ensure;
 use link::Party;
-use registry::{Client, VolumeInfo};
+use registry::{Client, NameSuffix, VolumeInfo};
 use serde::Serialize;
 use types::{GroupId, Lsn, PageKey};
 use wire::Speaker;
@@ -14,7 +14,7 @@ use wire::Speaker;
 use super::Report;
 use super::objects::Objects;
 use super::plan::Plan;
-use super::target::{create, discard, fill};
+use super::target::{discard, restore};
 use crate::bucket::Bucket;
 use crate::engine::Engine;
 use crate::format::index::{Image, Index};
@@ -66,21 +66,26 @@ pub fn check_objects(
     Ok(count)
 }
 
-/// Checks the objects, restores the plan, reads the result and deletes it.
+/// Checks the objects, restores the plan, reads the result, hands it to `inspect` and deletes it.
 ///
 /// # Errors
-/// Whatever a restore would meet, or a page that cannot be built.
+/// Whatever a restore would meet, a page that cannot be built, or the error of `inspect`.
 pub fn drill(
     bucket: &dyn Bucket,
     plan: &Plan,
     engine: Engine,
     control: &Client,
     report: Report<'_>,
+    inspect: &mut dyn FnMut(&VolumeInfo) -> anyhow::Result<()>,
 ) -> anyhow::Result<Checked> {
     let objects = check_objects(bucket, &plan.index, &mut *report)?;
-    let volume = create(control, plan, &format!("verify-{}", plan.index.volume))?;
-    let pages = fill(bucket, plan, engine, control, &volume, &mut *report)
-        .and_then(|_| read_pages(control, &volume, plan.end, report));
+    let name = format!("{}{}", plan.index.volume, NameSuffix::Verifying);
+    if let Some(left) = control.volumes()?.iter().find(|volume| volume.name == name) {
+        discard(control, left);
+    }
+    let volume = restore(bucket, plan, engine, control, &name, &mut *report)?;
+    let pages = read_pages(control, &volume, plan.end, report)
+        .and_then(|pages| inspect(&volume).map(|()| pages));
     discard(control, &volume);
     Ok(Checked { objects, pages: pages? })
 }

@@ -2,6 +2,7 @@
 
 mod format;
 mod parsers;
+mod scenarios;
 mod simulation;
 mod world;
 
@@ -10,4 +11,9 @@ use proptest::test_runner::{Config, RngSeed};
 /// Property tests see the same cases in every run.
 fn seeded() -> Config {
     Config { rng_seed: RngSeed::Fixed(6), failure_persistence: None, ..Config::default() }
+}
+
+/// Whether this is `make test-full`.
+fn is_full() -> bool {
+    std::env::var_os("SIXFOLD_TEST_FULL").is_some()
 }

@@ -16,19 +16,19 @@ use backup::restore::drill::check_objects;
 use backup::restore::replay::replay;
 use backup::{Index, Plan, Target, Time};
 
-fn settings() -> Settings {
-    let mut settings = Settings::new(Duration::from_secs(40));
+fn settings(retention: Duration, grace: Duration) -> Settings {
+    let mut settings = Settings::new(retention);
     (settings.object_bytes, settings.image_log_bytes_min) = (1500, 3000);
-    settings.grace = Duration::from_secs(3);
+    settings.grace = grace;
     settings
 }
 
-fn quiet(_: &'static str, _: u64, _: u64) -> anyhow::Result<()> {
+pub fn quiet(_: &'static str, _: u64, _: u64) -> anyhow::Result<()> {
     Ok(())
 }
 
 /// Restores a target and compares it with the log; returns where it ends.
-fn restore(shared: &Shared, index: &Index, target: &Target) -> anyhow::Result<Lsn> {
+pub fn restore(shared: &Shared, index: &Index, target: &Target) -> anyhow::Result<Lsn> {
     let plan = Plan::new(shared, index.clone(), target, ENGINE, &mut quiet)?;
     let mut restored: BTreeMap<GroupId, Pages> = BTreeMap::new();
     let (mut last, mut watermark) = (Span::ZERO, 0);
@@ -73,7 +73,7 @@ fn assert_has_commits_before(world: &World, time: Time, end: Lsn) {
 }
 
 #[derive(Debug, Default)]
-struct Seen {
+pub struct Seen {
     restores: usize,
     gaps: u64,
     generations: usize,
@@ -83,32 +83,47 @@ struct Seen {
     deleted_chunks: usize,
 }
 
-struct Run<'a> {
+pub struct Run<'a> {
     shared: &'a Shared,
     archivers: [Option<Archiver<'a, &'a Shared>>; 2],
     /// When each was requested, and where it ends once it is settled.
     snapshots: BTreeMap<String, (Time, Option<Lsn>)>,
     seen: &'a mut Seen,
+    pub grace: Duration,
 }
 
 impl<'a> Run<'a> {
-    fn new(shared: &'a Shared, seen: &'a mut Seen) -> Run<'a> {
-        Run { shared, archivers: [None, None], snapshots: BTreeMap::new(), seen }
+    pub fn new(shared: &'a Shared, seen: &'a mut Seen) -> Run<'a> {
+        let grace = Duration::from_secs(3);
+        Run { shared, archivers: [None, None], snapshots: BTreeMap::new(), seen, grace }
+    }
+
+    pub fn steps(&mut self, count: usize) {
+        (0..count).for_each(|_| self.step(0));
+    }
+
+    pub fn crash(&mut self) {
+        self.archivers[0] = None;
+    }
+
+    pub fn archiver(&self) -> &Archiver<'a, &'a Shared> {
+        self.archivers[0].as_ref().expect("it runs")
     }
 
     fn below(&self, bound: u64) -> u64 {
         self.shared.lock().below(bound)
     }
 
-    fn step(&mut self, which: usize) {
+    pub fn step(&mut self, which: usize) {
         let random = self.below(1 << 32) as u32;
+        let settings = settings(self.shared.lock().retention, self.grace);
         let slot = &mut self.archivers[which];
         let outcome = match slot {
             Some(archiver) => archiver.step().inspect(|_| {
                 self.seen.gaps += std::mem::take(&mut archiver.progress.gaps);
             }),
             None => {
-                Archiver::start(self.shared, self.shared, ENGINE, settings(), random).map(|new| {
+                Archiver::start(self.shared, self.shared, ENGINE, settings, random).map(|new| {
                     *slot = Some(new);
                     self.seen.generations += 1;
                     true
@@ -213,7 +228,7 @@ impl<'a> Run<'a> {
 
 #[test]
 fn every_advertised_point_restores_whatever_fails() {
-    let usual = if std::env::var_os("SIXFOLD_TEST_FULL").is_some() { 40 } else { 3 };
+    let usual = if crate::is_full() { 40 } else { 3 };
     let seeds =
         std::env::var("SIXFOLD_BACKUP_SEEDS").map_or(usual, |n| n.parse().expect("a number"));
     let mut seen = Seen::default();

@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::{Mutex, MutexGuard};
+use std::time::Duration;
 
 use anyhow::{bail, ensure};
 use bytes::Bytes;
@@ -71,6 +72,11 @@ impl Replica {
         self.parts.last().map_or(Lsn::ZERO, |(part, _)| part.meta.span.end)
     }
 
+    fn forget(&mut self) {
+        let ends = self.parts.iter().map(|(part, _)| part.meta.span.end);
+        self.floor = ends.filter(|end| *end <= self.vdl.end).max().unwrap_or_default();
+    }
+
     fn report(&self) -> SegmentReport {
         SegmentReport {
             scl: self.scl(),
@@ -107,6 +113,16 @@ pub struct World {
     pub moving: bool,
     pub truncated: usize,
     pub deleted_chunks: usize,
+    pub retention: Duration,
+    /// Microseconds that the archiver's clock is ahead.
+    pub skew: i64,
+    /// Whether members are told the durable point.
+    pub announcing: bool,
+    pub bucket_is_down: bool,
+    /// The archiver crashes after so many points just before and just after its writes and deletions.
+    pub crash_in: Option<usize>,
+    /// Follows the volume's name.
+    pub suffix: &'static str,
 }
 
 impl World {
@@ -114,6 +130,7 @@ impl World {
         let now = Time(1 << 50);
         let mut world =
             World { random: seed, now, writing: true, moving: true, ..World::default() };
+        (world.retention, world.announcing) = (Duration::from_secs(40), true);
         world.groups.push(Default::default());
         world.recover();
         world
@@ -196,7 +213,35 @@ impl World {
         }
         let held = replica.parts.len();
         replica.parts.extend_from_slice(&parts[held..parts.len().saturating_sub(behind).max(held)]);
-        (replica.vdl, replica.watermark) = (vdl, self.watermark);
+        replica.watermark = self.watermark;
+        if self.announcing {
+            replica.vdl = vdl;
+        }
+    }
+
+    /// The writer acknowledges one more commit, and tells no member that it is durable; returns when that was.
+    pub fn die_after_a_commit(&mut self) -> Time {
+        (self.writing, self.announcing) = (false, false);
+        self.write();
+        while self.log.last().is_some_and(|last| last.committed.is_none()) {
+            self.write();
+        }
+        while self.durable < self.log.len() {
+            self.tick();
+        }
+        self.now
+    }
+
+    /// Every member drops its durable log.
+    pub fn forget_everything(&mut self) {
+        self.groups.iter_mut().flat_map(|(_, members)| members).for_each(Replica::forget);
+    }
+
+    fn crash_point(&mut self) -> anyhow::Result<()> {
+        let is_due = self.crash_in == Some(0);
+        self.crash_in = self.crash_in.and_then(|points| points.checked_sub(1));
+        ensure!(!is_due, "injected: crash");
+        Ok(())
     }
 
     fn advance(&mut self) {
@@ -214,7 +259,7 @@ impl World {
     }
 
     /// A new epoch keeps some of what is not durable. Two members of each group do not hear of it yet.
-    fn recover(&mut self) {
+    pub fn recover(&mut self) {
         let kept =
             self.durable + self.below((self.log.len() - self.durable) as u64 + 1) as usize / 2;
         self.truncated += self.log.len() - kept;
@@ -234,10 +279,7 @@ impl World {
     fn forget(&mut self) {
         let group = self.below(self.groups.len() as u64) as usize;
         let count = if self.below(12) == 0 { 6 } else { 1 };
-        for replica in self.groups[group].1.iter_mut().take(count) {
-            let ends = replica.parts.iter().map(|(part, _)| part.meta.span.end);
-            replica.floor = ends.filter(|end| *end <= replica.vdl.end).max().unwrap_or_default();
-        }
+        self.groups[group].1.iter_mut().take(count).for_each(Replica::forget);
     }
 
     fn answer(&mut self, member: usize, message: &Message) -> Message {
@@ -326,6 +368,14 @@ impl Shared {
         ensure!(!world.fails(150), "injected: lost answer");
         Ok(done)
     }
+
+    /// A request that changes the bucket.
+    fn change(&self, work: impl FnOnce(&mut World)) -> anyhow::Result<()> {
+        ensure!(!self.lock().bucket_is_down, "injected: the bucket is down");
+        self.lock().crash_point()?;
+        self.request(work)?;
+        self.lock().crash_point()
+    }
 }
 
 impl Cluster for &Shared {
@@ -341,10 +391,11 @@ impl Cluster for &Shared {
             let members = NODES.map(member).to_vec();
             GroupInfo { id, membership_epoch: 1, members, joining: Vec::new() }
         };
+        let name = format!("main{}", self.lock().suffix);
         let volume = VolumeInfo {
             cluster: ClusterId(1),
             id: VOLUME,
-            name: "main".to_owned(),
+            name,
             epoch: 1,
             timeline: 1,
             geometry_epoch: 1,
@@ -367,7 +418,8 @@ impl Cluster for &Shared {
     }
 
     fn now(&self) -> Time {
-        self.lock().now
+        let world = self.lock();
+        Time(world.now.0 + world.skew)
     }
 }
 
@@ -379,9 +431,12 @@ impl fmt::Display for Shared {
 
 impl Bucket for Shared {
     fn put(&self, key: &str, object: Bytes) -> anyhow::Result<()> {
-        self.request(|world| {
+        self.change(|world| {
             let is_new = world.objects.insert(key.to_owned(), object).is_none();
-            assert!(is_new || key.contains("/snapshots/"), "{key} was written twice");
+            assert!(
+                is_new || key.contains("/snapshots/") || key.ends_with("/verification"),
+                "{key} was written twice"
+            );
         })
     }
 
@@ -401,7 +456,7 @@ impl Bucket for Shared {
     }
 
     fn delete(&self, key: &str) -> anyhow::Result<()> {
-        self.request(|world| {
+        self.change(|world| {
             let existed = world.objects.remove(key).is_some();
             world.deleted_chunks += usize::from(existed && key.contains("/chunks/"));
         })

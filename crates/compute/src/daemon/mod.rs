@@ -5,5 +5,6 @@ pub mod config_files;
 pub mod host;
 pub mod metrics;
 pub mod options;
+pub(crate) mod rewind;
 pub mod role;
 pub mod signals;

@@ -32,6 +32,8 @@ pub struct Pulse {
     steps: Mutex<Steps>,
     /// Why the control plane hears it no more.
     refused: Mutex<Option<String>>,
+    /// Whether a rewind has set the volume aside.
+    set_aside: AtomicBool,
     over: AtomicBool,
     /// Somebody else speaks for this instance from now on.
     handed_over: AtomicBool,
@@ -93,6 +95,7 @@ impl Pulse {
             following: Mutex::default(),
             steps: Mutex::default(),
             refused: Mutex::default(),
+            set_aside: AtomicBool::new(false),
             over: AtomicBool::new(false),
             handed_over: AtomicBool::new(false),
         })
@@ -121,6 +124,11 @@ impl Pulse {
             Order::TakeOver { epoch } => Some(epoch),
             Order::Retire { .. } => None,
         }
+    }
+
+    /// Whether the volume has lost its name, so that no writer will come.
+    pub(crate) fn is_set_aside(&self) -> bool {
+        self.set_aside.load(Ordering::SeqCst)
     }
 
     /// The volume.
@@ -161,6 +169,11 @@ impl Pulse {
             Err(error) if error.code() == Some(ProblemCode::InUse) => {
                 *lock(&self.refused) = Some(error.to_string());
                 return;
+            }
+            Err(error) if error.code() == Some(ProblemCode::Fenced) => {
+                *lock(&self.refused) = Some(error.to_string());
+                lock(&self.heard).writer = None;
+                return self.set_aside.store(true, Ordering::SeqCst);
             }
             Err(error) => return tracing::debug!(%error, "no heartbeat"),
         };

@@ -190,7 +190,7 @@ fn wait_for_writer(pulse: &Pulse) -> anyhow::Result<Option<String>> {
             return Ok(Some(writer.relay));
         }
         pulse.set(|beat| beat.state = "idle".to_owned());
-        if pulse.called().is_some() {
+        if pulse.called().is_some() || pulse.is_set_aside() {
             return Ok(None);
         }
         if asked_to_stop() {

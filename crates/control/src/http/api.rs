@@ -52,6 +52,7 @@ pub(crate) fn routes(service: Arc<Service>) -> Router {
         .route("/volumes/{id}/switch", post(switch))
         .route("/volumes/{id}/replicas", post(attach))
         .route("/volumes/{id}/restored", post(restored))
+        .route("/volumes/{id}/rewind", post(rewind))
         .route("/backup", get(backup))
         .route("/backup/heartbeats", post(backup_heartbeat))
         .route("/instances", post(heartbeat))
@@ -234,6 +235,15 @@ async fn restored(
     body: Body<registry::FinishRestore>,
 ) -> Response {
     with_body(service, body, move |service, end| service.finish_restore(volume_id(&id)?, &end))
+        .await
+}
+
+async fn rewind(
+    State(service): Shared,
+    Path(id): Path<String>,
+    body: Body<registry::Rewind>,
+) -> Response {
+    with_body(service, body, move |service, request| service.rewind(volume_id(&id)?, &request))
         .await
 }
 

@@ -60,6 +60,11 @@ impl Archivers {
         own.map(|status| status.volume).collect()
     }
 
+    /// Whether the volume's archiver waits for the writer of this epoch to announce its durable point.
+    pub fn awaits(&self, volume: VolumeId, epoch: u64) -> bool {
+        self.assigned.get(&volume).is_some_and(|status| status.unannounced_in == Some(epoch))
+    }
+
     /// The last report of each assigned archiver.
     pub fn statuses(&self) -> Vec<ArchiverStatus> {
         self.assigned.values().cloned().collect()

@@ -227,7 +227,10 @@ pub(crate) fn create(
     if let Some(existing) = state.volumes.values().find(|volume| volume.name == wish.name) {
         return Ok((existing.id, None));
     }
-    check_name(wish.name.strip_suffix(RESTORING_SUFFIX).unwrap_or(&wish.name))?;
+    check_name(match wish.name.strip_suffix(RESTORING_SUFFIX) {
+        Some(name) if registry::is_temporary(name) => registry::NameSuffix::split(name).0,
+        name => name.unwrap_or(&wish.name),
+    })?;
     let restoring = format!("{}{RESTORING_SUFFIX}", wish.name);
     if state.volumes.values().any(|volume| volume.name == restoring) {
         let message = format!(

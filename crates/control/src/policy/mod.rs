@@ -1,7 +1,7 @@
 //! The control plane's decisions. Pure: the records and a request in, the changes and the answer out (rule C2).
 //!
 //! Reading order: [`decide`] (nodes, volumes, epochs, groups), [`placement`], [`volumes`] (limits and deletion),
-//! [`replace`] (members), [`failover`], [`replicas`], [`endpoints`], [`idle_repair`], [`staleness`].
+//! [`replace`] (members), [`failover`], [`replicas`], [`endpoints`], [`idle_repair`], [`rewind`], [`staleness`].
 
 pub(crate) mod backup;
 pub(crate) mod decide;
@@ -11,5 +11,6 @@ pub(crate) mod idle_repair;
 mod placement;
 pub(crate) mod replace;
 pub(crate) mod replicas;
+pub(crate) mod rewind;
 pub(crate) mod staleness;
 pub(crate) mod volumes;

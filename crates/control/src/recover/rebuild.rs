@@ -11,7 +11,7 @@ use types::{
 
 use super::Options;
 use super::groups::GroupFacts;
-use crate::policy::{decide, staleness};
+use crate::policy::{decide, rewind, staleness};
 use crate::store::state::{Change, DeletedRecord, GroupRecord, NodeRecord, State, VolumeRecord};
 
 /// Recovered epochs start this far above the newest found. A node that is away, or a running instance, may know of
@@ -300,6 +300,10 @@ impl Rebuilt {
 
     /// Gives every volume a name of its own. Of two with one name, the one that holds a database keeps it.
     fn name_volumes(&mut self, options: &Options) -> Result<(), String> {
+        for (id, name) in rewind::interrupted(&self.state) {
+            self.warnings.push(format!("an unfinished rewind of volume {name} is taken back"));
+            self.state.volumes.entry(id).and_modify(|volume| volume.name = name);
+        }
         let is_alone = self.state.volumes.len() == 1;
         let mut volumes: Vec<&mut VolumeRecord> = self.state.volumes.values_mut().collect();
         volumes.sort_by_key(|one| {

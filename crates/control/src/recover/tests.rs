@@ -9,7 +9,7 @@ use super::rebuild::{Rebuilt, rebuild};
 use super::simulation::Cluster;
 use super::{Options, take_leadership};
 use crate::fixtures::registration;
-use crate::policy::{decide, staleness};
+use crate::policy::{decide, rewind, staleness};
 use crate::store::Store;
 use crate::store::meta::embedded::Embedded;
 use crate::store::meta::{MetaStore, Write};
@@ -156,4 +156,39 @@ fn a_half_written_store_is_refused_until_the_recovery_is_repeated() {
         (found.nodes, found.volumes),
         (cluster.state.nodes.clone(), cluster.state.volumes.clone())
     );
+}
+
+#[test]
+fn a_rewind_is_recovered_whole_or_not_at_all_whichever_nodes_had_heard_of_it() {
+    let (mut cluster, [old, new]) = cluster(["orders", "other"]);
+    for volume in cluster.state.volumes.values_mut() {
+        (volume.initialized, volume.engine) = (true, registry::EngineVersion::default());
+        if volume.id == new {
+            "orders.rewinding".clone_into(&mut volume.name);
+        }
+    }
+    for (from, to, kept) in [(old, new, "orders.before-1"), (new, old, "orders.undone-2")] {
+        cluster.settle();
+        let (stale, unaware) = (cluster.state.clone(), cluster.inventories(&[]));
+        let sealed = (from, stale.volumes[&from].epoch);
+        cluster.apply(rewind::move_name(&stale, sealed, to).expect("due"));
+        for (told, holder) in
+            [(vec![], from), (vec![from], from), (vec![to], to), (vec![from, to], to)]
+        {
+            let mut nodes = unaware.clone();
+            for id in &told {
+                nodes[0].metadata.describe(&staleness::describe(&cluster.state.volumes[id]));
+            }
+            for store in [None, Some(&stale)] {
+                let rebuilt = rebuild(store, &nodes, &Options::default()).expect("recovered");
+                assert_eq!(rebuilt.state.volumes[&holder].name, "orders", "{told:?}");
+                assert_eq!(rebuilt.stale.is_some(), store.is_some() && !told.is_empty());
+                assert!(told.len() < 2 || names(&rebuilt) == ["orders", kept]);
+            }
+        }
+    }
+    cluster.delete(old);
+    cluster.settle();
+    let rebuilt = rebuild(None, &cluster.inventories(&[]), &Options::default());
+    assert_eq!(names(&rebuilt.expect("recovered")), ["orders.undone-2"], "it stays set aside");
 }

@@ -1,25 +1,57 @@
-//! Backup assignments, and the end of a restore.
+//! Backup assignments, the last commits of a writer that died, and the end of a restore.
 
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use registry::{
     BackupAssignment, BackupHeartbeat, BackupState, FinishRestore, Problem, ProblemCode,
     RESTORING_SUFFIX, VolumeInfo,
 };
-use types::VolumeId;
+use types::{VolumeId, WRITE_QUORUM};
 
 use super::Service;
 use crate::policy::decide::{self, problem};
-use crate::store::state::Change;
+use crate::policy::idle_repair::is_closed;
+use crate::store::state::{Change, GroupRecord, VolumeRecord};
+
+/// A writer that is restarted within this time opens its volume itself.
+const ANNOUNCE_AFTER: Duration = Duration::from_secs(8);
 
 impl Service {
     pub(crate) fn backup_heartbeat(&self, beat: BackupHeartbeat) -> BackupAssignment {
         let mut inner = self.lock();
-        let wanted = inner.state.volumes.values().filter(|volume| volume.initialized);
+        let volumes = inner.state.volumes.values();
+        let wanted = volumes.filter(|of| of.initialized && !registry::is_temporary(&of.name));
         let wanted: Vec<VolumeId> =
             wanted.filter(|_| self.backup.is_some()).map(|volume| volume.id).collect();
         let volumes = inner.archivers.heartbeat(beat, &wanted, Instant::now());
         BackupAssignment { config: self.backup.clone(), volumes }
+    }
+
+    /// Opens the closed volumes whose backup waits for a durable point that their writer never announced (rule C29).
+    pub(super) fn announce_once(&self) {
+        let due: Vec<VolumeInfo> = {
+            let inner = self.lock();
+            let alive = inner.alive();
+            let can_open = |group: &GroupRecord| {
+                group.members.iter().filter(|member| alive(member.node)).count() >= WRITE_QUORUM
+            };
+            let is_due = |volume: &&VolumeRecord| {
+                inner.archivers.awaits(volume.id, volume.epoch)
+                    && inner.is_current(volume.id)
+                    && is_closed(&inner.scene(volume), ANNOUNCE_AFTER)
+                    && volume.groups.iter().all(&can_open)
+            };
+            let due = inner.state.volumes.values().filter(is_due);
+            due.map(|volume| decide::volume_info(&inner.state, volume)).collect()
+        };
+        for volume in due {
+            let name = volume.name.clone();
+            tracing::info!(volume = name, "opening idle volume to back up its last commits");
+            if let Err(error) = self.seal(volume) {
+                let error = format!("{error:#}");
+                tracing::warn!(volume = name, error, "cannot open the idle volume; will retry");
+            }
+        }
     }
 
     pub(crate) fn backup_state(&self) -> BackupState {

@@ -6,6 +6,8 @@
 //! Nodes and instances are small here and do what the real ones do: ask again until they are answered, tell how they
 //! are, obey.
 
+mod rewind;
+
 use registry::{
     AddGroup, CreateVolume, DeleteVolume, Duty, Filled, GroupInfo, HeartbeatAnswer,
     InstanceHeartbeat, InstanceRole, Joining, OpenVolume, Order, SwitchOver, VolumeInfo,
@@ -192,7 +194,13 @@ impl World {
         let store = Store::open(meta, Arc::new(seat))?;
         let (replace_after, replace_slow_after) = (Duration::MAX, Duration::MAX);
         let patience = Patience { replace_after, replace_slow_after };
-        Service::new(store, Arc::new(Willing), None, self.gauges.clone(), patience)
+        Service::new(
+            store,
+            Arc::new(Willing),
+            Some(Arc::new(rewind::Prompt)),
+            self.gauges.clone(),
+            patience,
+        )
     }
 
     /// Whoever leads; another process, if the last one is dead.
@@ -463,7 +471,7 @@ fn is_done(begin: Begin, work: Work, gauges: &Gauges, deaths: &[Death]) -> bool 
 #[test]
 fn whoever_leads_finishes_what_was_begun_whenever_the_leaders_before_have_died() {
     let gauges = Gauges::new(&Metrics::new("control", "test"));
-    let works: [(&str, Begin, Work); 7] = [
+    let works: [(&str, Begin, Work); 8] = [
         ("creation", World::new, create),
         ("growth", World::with_a_volume, grow),
         ("failover", World::with_a_volume, fail_over),
@@ -471,6 +479,7 @@ fn whoever_leads_finishes_what_was_begun_whenever_the_leaders_before_have_died()
         ("attachment", World::with_a_volume, attach),
         ("replacement", World::with_a_volume, replace),
         ("deletion", World::with_a_volume, delete),
+        ("rewind", rewind::with_a_restore, rewind::rewind_and_undo),
     ];
     for (name, begin, work) in works {
         let (mut steps, mut runs) = (0, 0);

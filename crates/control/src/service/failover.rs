@@ -14,7 +14,7 @@ use types::VolumeId;
 use super::{Inner, Service};
 use crate::policy::decide;
 use crate::policy::failover::{self, Scene, Step};
-use crate::policy::{replace, replicas};
+use crate::policy::{replace, replicas, rewind};
 use crate::store::state::{Change, VolumeRecord};
 
 /// Between two looks for instances that were not heard yet.
@@ -53,6 +53,7 @@ impl Service {
     pub(crate) fn heartbeat(&self, beat: InstanceHeartbeat) -> Result<HeartbeatAnswer, Problem> {
         let mut inner = self.lock();
         let volume = decide::find(&inner.state, beat.volume)?;
+        rewind::check_in_use(volume, registry::ProblemCode::Fenced)?;
         let epoch = volume.epoch;
         if beat.epoch > epoch {
             // The store may be stale, and an answer would extend this writer's lease.

@@ -75,7 +75,7 @@ impl Desk for AtWork<'_> {
         // In the name of whoever wrote last, who then goes on without being told to.
         let writer = self.service.volume(self.volume).map_err(told)?.writer;
         let wish = OpenVolume { instance: writer.unwrap_or_default(), expected_epoch };
-        self.service.open(self.volume, &wish).map_err(told)
+        self.service.raise_epoch(self.volume, &wish, |_| Ok(())).map_err(told)
     }
 
     fn is_over(&self) -> bool {

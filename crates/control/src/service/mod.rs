@@ -5,6 +5,8 @@ mod failover;
 mod idle_repair;
 mod nodes;
 mod replicas;
+mod rewind;
+mod seal;
 mod segments;
 mod staleness;
 mod threads;
@@ -72,6 +74,8 @@ struct Inner {
     /// The newest epoch of each volume whose writer has declared that it works.
     declared: BTreeMap<VolumeId, u64>,
     archivers: Archivers,
+    /// The volumes of rewinds that are under way.
+    rewinding: Vec<VolumeId>,
     accounts: Accounts,
     findings: Findings,
     heartbeats: Heartbeats,
@@ -188,6 +192,7 @@ impl Service {
             instances: BTreeMap::new(),
             declared: BTreeMap::new(),
             archivers: Archivers::new(Instant::now()),
+            rewinding: Vec::new(),
             accounts: Accounts::new(),
             heartbeats: Heartbeats::new(Instant::now()),
             tended: VolumeId(0),

@@ -114,6 +114,13 @@ impl Service {
         let mut inner = self.lock();
         let Some(change) = decide::announce_group(&inner.state, id)? else { return Ok(()) };
         inner.commit(vec![change])?;
+        drop(inner);
+        self.describe(id)
+    }
+
+    /// Has four members of group 0 store the volume's description as it is now.
+    pub(super) fn describe(&self, id: VolumeId) -> Result<(), Problem> {
+        let inner = self.lock();
         let volume = decide::find(&inner.state, id)?;
         let (cluster, description) = (inner.state.cluster, staleness::describe(volume));
         let members = volume.all_groups().take(1).flat_map(|group| &group.members);
@@ -127,7 +134,7 @@ impl Service {
             return Ok(());
         }
         let message = format!(
-            "too few nodes: {stored} members of group 0 of volume {} have recorded its new group, \
+            "too few nodes: {stored} members of group 0 of volume {} have recorded the change, \
              {needed} are needed; start more nodes and retry",
             description.name
         );

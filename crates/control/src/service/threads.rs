@@ -25,6 +25,7 @@ impl Service {
     pub(crate) fn start_threads(self: &Arc<Service>) -> anyhow::Result<()> {
         self.every("retry", RETRY_EVERY, Service::retry_once)?;
         self.every("care", CARE_EVERY, Service::care_once)?;
+        self.every("announce", CARE_EVERY, Service::announce_once)?;
         self.every("watch", WATCH_EVERY, Service::watch_once)
     }
 

@@ -12,7 +12,7 @@ use types::VolumeId;
 use super::{Inner, Service};
 use crate::health::usage::live_bytes;
 use crate::policy::decide::{self, problem};
-use crate::policy::{endpoints, replace, volumes};
+use crate::policy::{endpoints, replace, rewind, volumes};
 use crate::store::random_id;
 use crate::store::state::GroupRecord;
 
@@ -85,7 +85,17 @@ impl Service {
     }
 
     pub(crate) fn open(&self, id: VolumeId, wish: &OpenVolume) -> Result<VolumeInfo, Problem> {
+        self.raise_epoch(id, wish, |inner| inner.check_may_open(id, wish))
+    }
+
+    pub(super) fn raise_epoch(
+        &self,
+        id: VolumeId,
+        wish: &OpenVolume,
+        check: impl FnOnce(&Inner) -> Result<(), Problem>,
+    ) -> Result<VolumeInfo, Problem> {
         let mut inner = self.lock_current(id)?;
+        check(&inner)?;
         let change = decide::open(&inner.state, id, wish)?;
         inner.commit(vec![change])?;
         self.gauges.opens.inc();
@@ -162,7 +172,9 @@ impl Service {
         let open = inner.accounts.open_by(id, inner.instances.values());
         let changes = volumes::delete(&inner.state, id, open, wish.force)?;
         if !changes.is_empty() {
+            let is_scratch = registry::is_temporary(&decide::find(&inner.state, id)?.name);
             inner.commit(changes)?;
+            inner.instances.retain(|_, (beat, _)| !is_scratch || beat.volume != id);
             self.gauges.deletions.inc();
             tracing::info!(volume = %id, forced = wish.force, "volume deleted");
         }
@@ -173,6 +185,7 @@ impl Service {
     pub(crate) fn endpoints(&self, id: VolumeId) -> Result<Endpoints, Problem> {
         let inner = self.lock();
         let volume = decide::find(&inner.state, id)?;
+        rewind::check_in_use(volume, ProblemCode::NotFound)?;
         let declared = inner.declared.get(&id).copied().unwrap_or(0);
         let heard = inner.instances.values().map(|(beat, at)| (beat, at.elapsed()));
         Ok(endpoints::endpoints(volume, declared, heard, inner.began.elapsed()))

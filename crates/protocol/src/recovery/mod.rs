@@ -49,7 +49,7 @@ pub struct Crippled {
 /// Which timeline the new epoch writes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Timelines {
-    /// The one after the newest found; in a volume without any epoch, this one.
+    /// The one after the newest found, or this one if it is higher or the volume has no epoch.
     NextAfterOr(Timeline),
     /// The newest found: a driver that was restarted under a living engine.
     KeepOr(Timeline),
@@ -496,7 +496,9 @@ impl<R: Rules> Recovery<R> {
         };
         let last = self.newest.entries().last().map(|entry| entry.timeline);
         let timeline = match (self.timelines, last) {
-            (Timelines::NextAfterOr(_), Some(Timeline(last))) => Timeline(last.saturating_add(1)),
+            (Timelines::NextAfterOr(least), Some(Timeline(last))) => {
+                least.max(Timeline(last.saturating_add(1)))
+            }
             (Timelines::KeepOr(_), Some(last)) => last,
             (Timelines::NextAfterOr(first) | Timelines::KeepOr(first), None) => first,
         };

@@ -49,8 +49,8 @@ pub fn write(cluster: &impl Cluster, client: &mut Client) -> Result<()> {
     Ok(())
 }
 
-/// Checks a cluster that was written by [`write`], crashed, and has just been started.
-pub fn check(cluster: &impl Cluster, client: &mut Client) -> Result<()> {
+/// Checks the database that [`write`] has left, or a copy of it.
+pub fn check_database(client: &mut Client) -> Result<()> {
     let differing = format!(
         "with expected as ({EXPECTED})
          select count(*) from ((table accounts except all table expected)
@@ -71,7 +71,12 @@ pub fn check(cluster: &impl Cluster, client: &mut Client) -> Result<()> {
     ensure!(value::<bool>(client, &by_index)?, "the GIN index differs");
     amcheck(client)?;
     ensure!(value::<i32>(client, "insert into accounts default values returning id")? > 12000);
+    Ok(())
+}
 
+/// Checks a cluster that was written by [`write`], crashed, and has just been started.
+pub fn check(cluster: &impl Cluster, client: &mut Client) -> Result<()> {
+    check_database(client)?;
     ensure!(cluster.json("volume show spare")?["volume"]["limit_bytes"] == 64 << 20);
     ensure!(cluster.sixfold("volume show deleted").is_err(), "a deleted volume is back");
     cluster.sixfold("node wait")?;

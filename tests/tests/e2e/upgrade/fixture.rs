@@ -55,7 +55,7 @@ fn open_hosts(mut hosts: Hosts) -> Result<()> {
 }
 
 /// Points `dev.json` at another directory for caches.
-fn set_instances(dev: &Path, instances: &Path) -> Result<()> {
+pub fn set_instances(dev: &Path, instances: &Path) -> Result<()> {
     let mut saved: Value = serde_json::from_slice(&std::fs::read(dev.join("dev.json"))?)?;
     saved["instances"] = instances.to_str().context("a path in UTF-8")?.into();
     Ok(std::fs::write(dev.join("dev.json"), format!("{saved:#}\n"))?)
@@ -97,7 +97,7 @@ pub fn write(release: &Build) -> Result<()> {
     Ok(())
 }
 
-fn unpack(member: &str) -> Result<tempfile::TempDir> {
+pub fn unpack(member: &str) -> Result<tempfile::TempDir> {
     let dir = scratch()?;
     let mut tar = Command::new("tar")
         .args(["--extract", "--no-same-owner", "--touch", member])

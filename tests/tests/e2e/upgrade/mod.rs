@@ -4,6 +4,7 @@
 //! Tests that need the release's binaries are ignored: `make test-upgrade` runs them. The others use
 //! what those binaries once wrote to `tests/released`.
 
+mod backup;
 mod command_line;
 mod data;
 mod dev;

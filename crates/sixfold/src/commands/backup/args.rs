@@ -1,6 +1,10 @@
 //! Options and help of `sixfold backup`.
 
+use std::path::PathBuf;
+use std::time::Duration;
+
 use clap::{Args, Subcommand};
+use input::duration;
 
 use crate::cli::backup::SourceArgs;
 
@@ -8,7 +12,7 @@ use crate::cli::backup::SourceArgs;
 pub(crate) enum BackupCommand {
     /// Show what is restorable, how far the backup is behind, and its size.
     Status(StatusArgs),
-    /// Check every object of a backup, restore it into a scratch volume, and read every page.
+    /// Check every object of a backup, restore it into a scratch volume, and check that with PostgreSQL.
     Verify(VerifyArgs),
 }
 
@@ -28,12 +32,38 @@ pub(crate) struct StatusArgs {
 #[command(after_help = "Examples:
   sixfold backup verify
   sixfold backup verify --from s3://backups/prod --volume orders --control 10.0.0.1:7300
+  sixfold backup verify --all --every 1d --control 10.0.0.1:7300    as a service
 
-The scratch volume takes as much space as the original until the command ends.")]
+Starts PostgreSQL on this host and runs amcheck on every table and B-tree. The scratch volume takes as much space
+as the original until the drill ends. `sixfold backup status` and the nodes' metrics show the last result.")]
 pub(crate) struct VerifyArgs {
     /// Name or id of the volume that was backed up.
     #[arg(long, default_value = "main")]
     pub volume: String,
+    /// Every volume of the cluster, one after the other.
+    #[arg(long, conflicts_with_all = ["volume", "from"])]
+    pub all: bool,
+    /// Keep running, and repeat each drill when its last result is this old, such as 1d.
+    #[arg(long, value_name = "DURATION", value_parser = period)]
+    pub every: Option<Duration>,
+    /// Check the objects and the restored pages, but do not start PostgreSQL.
+    #[arg(long)]
+    pub storage_only: bool,
+    /// The database's superuser.
+    #[arg(long, value_name = "ROLE", default_value = "postgres")]
+    pub superuser: String,
+    /// Where the instance keeps its cache of about 1 GB [default: the system's temporary directory].
+    #[arg(long, value_name = "DIR")]
+    pub cache_dir: Option<PathBuf>,
     #[command(flatten)]
     pub source: SourceArgs,
+}
+
+fn period(text: &str) -> Result<Duration, String> {
+    match duration::seconds(text)? {
+        given if given.as_secs() < 60 => {
+            Err(format!("`{text}` is less than a minute; give a unit, such as 1d"))
+        }
+        given => Ok(given),
+    }
 }

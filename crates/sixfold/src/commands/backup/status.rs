@@ -1,10 +1,12 @@
 //! `sixfold backup status`. What is restorable comes from the bucket; the control plane adds the archivers' reports.
 //! The JSON field names are a contract.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use anyhow::{Context as _, bail};
 use backup::bucket::Store;
+use backup::verification::Verification;
 use backup::{Index, Time, catalog};
 use input::{duration, size};
 use registry::{ArchiverStatus, BackupState, Client, VolumeInfo};
@@ -34,6 +36,16 @@ struct Volume {
     images: usize,
     snapshots: usize,
     archiver: Option<ArchiverStatus>,
+    /// The last restore drill.
+    verification: Option<Drill>,
+}
+
+#[derive(Serialize)]
+struct Drill {
+    time: String,
+    passed: bool,
+    error: Option<String>,
+    last_passed_time: Option<String>,
 }
 
 #[derive(Serialize)]
@@ -47,23 +59,39 @@ struct Interval {
 pub(super) fn run(args: &StatusArgs) -> anyhow::Result<()> {
     let location = args.source.location()?;
     let url = location.to_string();
-    let (mut indexes, errors) = Store::open(&location)
-        .and_then(|bucket| catalog::indexes(&bucket))
-        .unwrap_or_else(|error| (Vec::new(), vec![error]));
+    let (mut indexes, mut errors, mut drills) = (Vec::new(), Vec::new(), BTreeMap::new());
+    match Store::open(&location).and_then(|bucket| Ok((catalog::indexes(&bucket)?, bucket))) {
+        Ok((found, bucket)) => {
+            (indexes, errors) = found;
+            for index in &indexes {
+                match Verification::read(&bucket, index.volume) {
+                    Ok(last) => drills.extend(last.map(|last| (index.volume, last))),
+                    Err(error) => errors.push(error),
+                }
+            }
+        }
+        Err(error) => errors.push(error),
+    }
     let is_own =
         |(state, _): &(BackupState, _)| state.config.as_ref().is_some_and(|of| of.url == url);
     let (state, live) = running(args).filter(is_own).unzip();
-    for volume in live.into_iter().flatten().filter(|volume| volume.initialized) {
-        if !indexes.iter().any(|index| index.volume == volume.id) {
-            indexes.push(Index { volume: volume.id, name: volume.name, ..Index::default() });
+    let live = live.into_iter().flatten();
+    for volume in live.filter(|of| of.initialized && !registry::is_temporary(&of.name)) {
+        match indexes.iter_mut().find(|index| index.volume == volume.id) {
+            // The index learns of a rewind a few seconds later.
+            Some(index) => index.name = volume.name,
+            None => {
+                indexes.push(Index { volume: volume.id, name: volume.name, ..Index::default() })
+            }
         }
     }
     let is_wanted = |index: &&Index| {
         args.volume.as_ref().is_none_or(|of| *of == index.name || *of == index.volume.to_string())
     };
     let archivers = state.as_ref().map_or(&[][..], |state| &state.archivers);
+    let describe = |index: &Index| volume(index, archivers, drills.remove(&index.volume));
     let report = Report {
-        volumes: indexes.iter().filter(is_wanted).map(|index| volume(index, archivers)).collect(),
+        volumes: indexes.iter().filter(is_wanted).map(describe).collect(),
         retention_seconds: state.and_then(|state| state.config).map(|of| of.retention_seconds),
         errors: errors.iter().map(|error| format!("{error:#}")).collect(),
         url,
@@ -84,7 +112,7 @@ fn running(args: &StatusArgs) -> Option<(BackupState, Vec<VolumeInfo>)> {
     Some((control.backup().ok()?, control.volumes().ok()?))
 }
 
-fn volume(index: &Index, archivers: &[ArchiverStatus]) -> Volume {
+fn volume(index: &Index, archivers: &[ArchiverStatus], drill: Option<Verification>) -> Volume {
     let intervals = index.intervals().into_iter().map(|interval| Interval {
         from_time: interval.times.map(|(from, _)| from.to_string()),
         to_time: interval.times.map(|(_, to)| to.to_string()),
@@ -96,11 +124,20 @@ fn volume(index: &Index, archivers: &[ArchiverStatus]) -> Volume {
         id: index.volume.to_string(),
         intervals: intervals.collect(),
         latest_time: index.latest_time().map(|time| time.to_string()),
-        lag_seconds: index.latest_time().map(|time| Time::now().since(time).as_secs()),
+        lag_seconds: index
+            .latest_time()
+            .filter(|_| !registry::is_set_aside(&index.name))
+            .map(|time| Time::now().since(time).as_secs()),
         stored_bytes: index.stored_bytes(),
         images: index.images.len(),
         snapshots: index.snapshots.len(),
         archiver: archivers.iter().find(|status| status.volume == index.volume).cloned(),
+        verification: drill.map(|last| Drill {
+            time: last.time.to_string(),
+            passed: last.error.is_none(),
+            error: last.error,
+            last_passed_time: last.passed.map(|time| time.to_string()),
+        }),
     }
 }
 
@@ -132,6 +169,16 @@ fn text(report: &Report) -> String {
         let Volume { images, snapshots, .. } = volume;
         let stored = size::format(volume.stored_bytes);
         line("stored", &format!("{stored} (images: {images}, snapshots: {snapshots})"));
+        line(
+            "verified",
+            &match &volume.verification {
+                None => "never; see `sixfold backup verify --help`".to_owned(),
+                Some(Drill { time, error: None, .. }) => format!("passed at {time}"),
+                Some(Drill { time, error: Some(error), .. }) => {
+                    format!("FAILED at {time}: {error}")
+                }
+            },
+        );
         let Some(archiver) = &volume.archiver else { continue };
         let image = archiver.image_bytes.map(size::format);
         let image = image.map(|read| format!(", taking an image ({read} so far)"));

@@ -62,7 +62,8 @@ pub(super) fn catch_up(layout: &Layout, saved: &Saved, give_up: &dyn Fn() -> boo
     let control = Client::new(saved.control());
     let Ok(volumes) = control.volumes() else { return };
     let wait = || -> anyhow::Result<()> {
-        for volume in volumes.iter().filter(|volume| volume.initialized) {
+        let in_use = |name: &str| registry::NameSuffix::split(name).1.is_none();
+        for volume in volumes.iter().filter(|of| of.initialized && in_use(&of.name)) {
             loop {
                 let archivers = control.backup()?.archivers;
                 let problem = archivers.into_iter().find(|status| status.volume == volume.id);

@@ -38,6 +38,11 @@ pub(super) fn run(args: &ServeArgs) -> anyhow::Result<()> {
     let found = Client::new(saved.control()).volumes()?.into_iter().find(|of| of.name == *volume);
     let found = found
         .with_context(|| format!("volume {volume} does not exist; see `sixfold volume list`"))?;
+    let instead = "restore it under another name, or undo the rewind";
+    ensure!(
+        !registry::is_set_aside(volume),
+        "volume {volume} was set aside by a rewind; {instead}"
+    );
     TcpListener::bind(("127.0.0.1", port))
         .with_context(|| format!("cannot listen on port {port}; choose another --port"))?;
     // Always the same name for a volume, so that the instance knows itself as the last writer.

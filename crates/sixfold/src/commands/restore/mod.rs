@@ -1,24 +1,19 @@
 //! `sixfold restore`: a new volume from a backup.
 
 pub(crate) mod args;
-
-use std::time::{Duration, Instant};
+pub(crate) mod wait;
 
 use backup::bucket::Store;
 use backup::restore::target::{check_name_is_free, restore};
-use backup::{Location, Plan, Target, Time, catalog};
+use backup::{Location, Plan, Target};
 use registry::{Client, VolumeInfo};
 use serde_json::json;
 
+use crate::output::print_result;
 use crate::output::progress::progress;
-use crate::output::{print_result, say};
 use crate::system::engine::POSTGRES;
 use crate::system::signals;
 use args::RestoreArgs;
-
-/// A running backup is at most about this far behind, so a more recent target is waited for.
-const ARCHIVED_WITHIN: Duration = Duration::from_secs(15);
-const POLL_EVERY: Duration = Duration::from_millis(250);
 
 /// A restore whose target has been found in the backup.
 pub(crate) struct Planned {
@@ -29,22 +24,18 @@ pub(crate) struct Planned {
 impl Planned {
     /// Finds the target. Changes nothing.
     pub fn new(from: &Location, volume: &str, target: &Target) -> anyhow::Result<Planned> {
-        let (bucket, begun) = (Store::open(from)?, Instant::now());
-        let mut index = catalog::find(&bucket, volume)?;
-        let is_coming = |index: &backup::Index| match *target {
-            Target::Time(time) => {
-                let is_recent = time <= Time::now() && Time::now() < time.plus(ARCHIVED_WITHIN);
-                is_recent && index.latest_time() < Some(time) && begun.elapsed() < ARCHIVED_WITHIN
-            }
-            _ => false,
-        };
-        if is_coming(&index) {
-            say(&format!("waiting for the backup to reach {target}"));
-        }
-        while is_coming(&index) && signals::requests() == 0 {
-            std::thread::sleep(POLL_EVERY);
-            index = catalog::find(&bucket, &index.volume.to_string())?;
-        }
+        Planned::in_cluster(None, from, volume, target)
+    }
+
+    /// The same; if the volume is one of this cluster's, its backup is known to be running.
+    pub fn in_cluster(
+        control: Option<&Client>,
+        from: &Location,
+        volume: &str,
+        target: &Target,
+    ) -> anyhow::Result<Planned> {
+        let bucket = Store::open(from)?;
+        let index = wait::index_for(&bucket, control, volume, target)?;
         let plan = Plan::new(&bucket, index, target, POSTGRES, &mut progress())?;
         Ok(Planned { bucket, plan })
     }
@@ -71,7 +62,8 @@ impl Planned {
 pub(crate) fn run(args: &RestoreArgs) -> anyhow::Result<()> {
     let control = Client::new(&args.source.cluster.control_address()?);
     check_name_is_free(&control, &args.name)?;
-    let planned = Planned::new(&args.source.location()?, &args.volume, &args.target.target())?;
+    let (location, target) = (args.source.location()?, args.target.target());
+    let planned = Planned::in_cluster(Some(&control), &location, &args.volume, &target)?;
     signals::install()?;
     let volume = planned.run(&control, &args.name)?;
     if !args.source.json {

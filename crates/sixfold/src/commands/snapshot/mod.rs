@@ -70,6 +70,11 @@ fn describe(name: &str, snapshot: &Image) -> Value {
 
 fn create(args: &NameArgs) -> anyhow::Result<()> {
     let ((bucket, volume), name) = (open(args)?, &args.name);
+    let of = &args.of.volume;
+    ensure!(
+        !registry::is_set_aside(of),
+        "volume {of} was set aside by a rewind and does not change"
+    );
     let is_new = find(&bucket, volume, name)?.is_none();
     ensure!(is_new, "snapshot {name} already exists; choose another name, or delete it first");
     signals::install()?;

@@ -43,6 +43,8 @@ At the limit, statements that extend a table or an index fail with \"no space le
 keep working. The limit is checked every 50 ms, so a volume can exceed it by a few megabytes. DROP and TRUNCATE
 free space.")]
     Limit(LimitArgs),
+    /// Take a volume back to an earlier point of its backup, or undo that.
+    Rewind(super::rewind::RewindArgs),
 }
 
 #[derive(Debug, Args)]

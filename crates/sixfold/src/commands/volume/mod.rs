@@ -5,6 +5,7 @@
 
 pub(crate) mod args;
 mod report;
+mod rewind;
 
 use std::time::{Duration, Instant};
 
@@ -35,6 +36,7 @@ pub(crate) fn run(command: VolumeCommand) -> anyhow::Result<()> {
         VolumeCommand::Create(args) => create(&args),
         VolumeCommand::Delete(args) => delete(&args),
         VolumeCommand::Limit(args) => limit(&args),
+        VolumeCommand::Rewind(args) => rewind::run(&args),
     }
 }
 

@@ -1,0 +1,32 @@
+//! An instance serves a name, and a rewind moves that name to another volume.
+//!
+//! - D64: an instance whose volume was set aside ends its server and begins again with the volume that has the name
+//!   now. Its directory records the old volume's id, so nothing in it is reused.
+
+use registry::{Client, Problem, ProblemCode, is_set_aside};
+use types::VolumeId;
+
+/// Fails, as the control plane would, if a volume of this name may not be used.
+///
+/// # Errors
+/// Then.
+pub(crate) fn check_in_use(name: &str) -> Result<(), registry::Error> {
+    if !is_set_aside(name) {
+        return Ok(());
+    }
+    let message = format!(
+        "volume {name} was set aside by a rewind and cannot be opened; see `sixfold volume rewind --help`"
+    );
+    Err(registry::Error::Refused(Problem { code: ProblemCode::Fenced, message }))
+}
+
+/// Whether the instance's work on `volume` ended with `error` because of a rewind.
+pub(crate) fn is_cause(error: &anyhow::Error, control: &Client, volume: VolumeId) -> bool {
+    match error.downcast_ref().and_then(registry::Error::code) {
+        Some(ProblemCode::Fenced) => true,
+        Some(ProblemCode::Deleted) => {
+            control.volume_use(volume).is_ok_and(|deleted| is_set_aside(&deleted.name))
+        }
+        _ => false,
+    }
+}

@@ -1,0 +1,113 @@
+//! The instance that a restore drill runs on its scratch volume. It is stopped, and its cache removed, when dropped.
+
+use std::fs::{self, File};
+use std::net::TcpListener;
+use std::os::unix::fs::DirBuilderExt as _;
+use std::os::unix::process::CommandExt as _;
+use std::path::PathBuf;
+use std::process::{Child, Command, Stdio};
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, bail, ensure};
+use compute::server::process::ServerConfig;
+use registry::{Client, VolumeInfo};
+use rustix::process::{Pid, Signal, kill_process};
+
+use super::args::VerifyArgs;
+use crate::commands::dev::member::log_tail;
+use crate::output::say;
+use crate::system::privileges::{User, is_root};
+use crate::system::signals;
+
+const READY_WITHIN: Duration = Duration::from_secs(300);
+const POLL_EVERY: Duration = Duration::from_millis(50);
+/// The copy must not act on the world, and must start whatever the original had prepared.
+const SERVER_SETTINGS: [&str; 4] = [
+    "max_logical_replication_workers=0",
+    "autovacuum=off",
+    "max_prepared_transactions=2000",
+    "unix_socket_permissions=0700",
+];
+/// These override what users have set for roles and databases.
+const SESSION_SETTINGS: &str = "-c search_path=pg_catalog -c statement_timeout=0 -c lock_timeout=0 \
+    -c default_transaction_read_only=off -c session_replication_role=replica -c role=none";
+
+/// See the module's description.
+pub(super) struct Scratch {
+    server: ServerConfig,
+    superuser: String,
+    daemon: Option<Child>,
+}
+
+impl Scratch {
+    /// Starts the instance, without the volume's `ALTER SYSTEM` settings, and waits until it is ready.
+    pub fn start(control: &str, volume: &VolumeInfo, args: &VerifyArgs) -> anyhow::Result<Scratch> {
+        let name = format!("verify-{:08x}", volume.id.0 >> 96);
+        let parent = args.cache_dir.clone().unwrap_or_else(std::env::temp_dir);
+        let cannot =
+            || format!("cannot create a directory in {}; see --cache-dir", parent.display());
+        let instance = parent.canonicalize().with_context(cannot)?.join(format!("sixfold-{name}"));
+        let port = TcpListener::bind("127.0.0.1:0")?.local_addr()?.port();
+        fs::DirBuilder::new().mode(0o700).create(&instance).with_context(cannot)?;
+        let (pg_bin, listen) = (PathBuf::new(), String::new());
+        let server = ServerConfig { pg_bin, shim: None, instance, listen, port };
+        let mut scratch = Scratch { server, superuser: args.superuser.clone(), daemon: None };
+        let (dir, log) = (&scratch.server.instance, scratch.log());
+        let output = File::create(&log).with_context(cannot)?;
+        if is_root() {
+            User::find("postgres")?.own(dir)?;
+        }
+
+        say("starting PostgreSQL on the restored volume");
+        let program = std::env::current_exe().context("cannot locate the sixfold executable")?;
+        let mut command = Command::new(program);
+        command.args(["compute", "--name", &name, "--control", control, "--volume", &volume.name]);
+        command.args(["--port", &port.to_string(), "--cache-size=1GB", "--ignore-alter-system"]);
+        command.args(SERVER_SETTINGS.iter().flat_map(|setting| ["--set", setting]));
+        command.args(["--supervisor", &std::process::id().to_string()]).arg("--dir").arg(dir);
+        command.process_group(0).stdin(Stdio::null()).stdout(output.try_clone()?).stderr(output);
+        let daemon = scratch.daemon.insert(command.spawn().context("cannot start the instance")?);
+
+        let (control, begun) = (Client::new(control), Instant::now());
+        loop {
+            let writer = control.endpoints(volume.id, None).ok().and_then(|known| known.writer);
+            if writer.is_some_and(|writer| writer.ready) {
+                return Ok(scratch);
+            }
+            ensure!(signals::requests() == 0, "interrupted");
+            if daemon.try_wait()?.is_some() || begun.elapsed() > READY_WITHIN {
+                bail!("PostgreSQL did not start on the restored volume:\n{}", log_tail(&log, 15));
+            }
+            std::thread::sleep(POLL_EVERY);
+        }
+    }
+
+    fn log(&self) -> PathBuf {
+        self.server.instance.join("daemon.log")
+    }
+
+    /// A superuser's session, through the socket.
+    pub fn connect(&self, database: &str) -> anyhow::Result<postgres::Client> {
+        let mut config = postgres::Config::new();
+        config.host_path(self.server.socket_directory()).port(self.server.port);
+        config.user(&self.superuser).dbname(database).options(SESSION_SETTINGS);
+        config.connect(postgres::NoTls).with_context(|| {
+            format!("cannot log in to database {database} as {} (--superuser)", self.superuser)
+        })
+    }
+}
+
+impl Drop for Scratch {
+    fn drop(&mut self) {
+        if let Some(mut daemon) = self.daemon.take()
+            && matches!(daemon.try_wait(), Ok(None))
+            && kill_process(Pid::from_child(&daemon), Signal::TERM).is_ok()
+        {
+            // The daemon kills a server that does not stop in time.
+            daemon.wait().ok();
+        }
+        if let Err(error) = fs::remove_dir_all(&self.server.instance) {
+            say(&format!("warning: cannot remove {}: {error}", self.server.instance.display()));
+        }
+    }
+}

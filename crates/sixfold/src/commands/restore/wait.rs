@@ -1,0 +1,115 @@
+//! Finds the backup that has a restore's target, and waits while a running backup has not reached it yet.
+
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, bail, ensure};
+use backup::{Bucket, Index, Target, Time, catalog};
+use input::{duration, size};
+use registry::{ArchiverStatus, Client, VolumeInfo};
+
+use crate::output::say;
+use crate::system::signals;
+
+/// A backup of another cluster that is further behind is taken to have ended.
+const RUNNING_WITHIN: Duration = Duration::from_secs(10);
+/// A backup of this cluster that makes no progress for so long is given up.
+const STALLED_AFTER: Duration = Duration::from_secs(60);
+/// A target that is further ahead of this host's clock is not waited for.
+const CLOCK_SKEW_MAX: Duration = Duration::from_secs(5);
+const POLL_EVERY: Duration = Duration::from_millis(250);
+const REPORT_EVERY: Duration = Duration::from_secs(5);
+
+/// The volume with this name or id, if the cluster backs it up to this bucket.
+pub(crate) fn live_volume(
+    control: &Client,
+    bucket: &dyn Bucket,
+    volume: &str,
+) -> Option<VolumeInfo> {
+    control.backup().ok()?.config.filter(|config| config.url == bucket.to_string())?;
+    let is_it = |of: &VolumeInfo| of.name == volume || of.id.to_string() == volume;
+    control.volumes().ok()?.into_iter().find(is_it).filter(|of| of.initialized)
+}
+
+/// The index to restore `target` from. It may still lack the target, which the plan then explains.
+pub(super) fn index_for(
+    bucket: &dyn Bucket,
+    control: Option<&Client>,
+    volume: &str,
+    target: &Target,
+) -> anyhow::Result<Index> {
+    let live = control.and_then(|control| live_volume(control, bucket, volume));
+    let runs = live.as_ref().is_some_and(|live| !registry::is_set_aside(&live.name));
+    let (asked, mut told) = (Time::now(), None::<Instant>);
+    let mut last = (Instant::now(), String::new());
+    loop {
+        let index = match &live {
+            None => catalog::find(bucket, volume)?,
+            Some(live) => catalog::newest_index(bucket, live.id)?.unwrap_or_else(|| Index {
+                volume: live.id,
+                name: live.name.clone(),
+                ..Index::default()
+            }),
+        };
+        if let Some(earlier) = catalog::predecessor(bucket, volume, &index, target)? {
+            return Ok(earlier);
+        }
+        if !is_behind(&index, target, asked) {
+            return Ok(index);
+        }
+        let is_recent = |latest| Time::now().since(latest) < RUNNING_WITHIN;
+        if !runs && !index.latest_time().is_some_and(is_recent) {
+            if let Some(latest) = index.latest_time().filter(|_| *target == Target::Latest) {
+                let age = duration::format(Duration::from_secs(asked.since(latest).as_secs()));
+                say(&format!("the backup ends at {latest}, {age} ago"));
+            }
+            return Ok(index);
+        }
+        let archiver = control.filter(|_| runs).and_then(|control| archiver(control, &index));
+        let state = state(&index, archiver.as_ref());
+        if state != last.1 {
+            last = (Instant::now(), state);
+        }
+        let problem = archiver.and_then(|archiver| archiver.problem);
+        let state = problem.map_or(last.1.clone(), |problem| format!("{}; {problem}", last.1));
+        if last.0.elapsed() > STALLED_AFTER {
+            let end = index.images.last().map(|image| image.end);
+            let end = end.with_context(|| format!("the backup makes no progress: {state}"))?;
+            bail!(
+                "the backup makes no progress: {state}. To restore what it has, use --to-lsn {end}"
+            );
+        }
+        if told.is_none_or(|at| at.elapsed() >= REPORT_EVERY) {
+            say(&format!("waiting for the backup to reach {target}: {state}"));
+            told = Some(Instant::now());
+        }
+        ensure!(signals::requests() == 0, "interrupted");
+        std::thread::sleep(POLL_EVERY);
+    }
+}
+
+/// Whether the backup would have more for this target if it caught up with the moment `asked`.
+fn is_behind(index: &Index, target: &Target, asked: Time) -> bool {
+    let lacks = |time| index.latest_time() < Some(time);
+    match *target {
+        Target::Latest => lacks(asked),
+        Target::Time(time) => lacks(time) && time <= asked.plus(CLOCK_SKEW_MAX),
+        Target::Lsn(at) => lacks(asked) && index.images.last().is_none_or(|image| image.end < at),
+        _ => false,
+    }
+}
+
+fn archiver(control: &Client, index: &Index) -> Option<ArchiverStatus> {
+    control.backup().ok()?.archivers.into_iter().find(|status| status.volume == index.volume)
+}
+
+/// How far the backup is; it changes whenever there is progress.
+fn state(index: &Index, archiver: Option<&ArchiverStatus>) -> String {
+    let reached = match (index.latest_time(), index.images.last()) {
+        (Some(time), Some(image)) => format!("it is at {time}, LSN {}", image.end),
+        _ => "nothing is restorable yet".to_owned(),
+    };
+    match archiver.and_then(|archiver| archiver.image_bytes) {
+        Some(bytes) => format!("{reached}, taking an image ({} so far)", size::format(bytes)),
+        None => reached,
+    }
+}
