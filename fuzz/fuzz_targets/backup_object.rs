@@ -18,7 +18,7 @@ mod time {
 }
 
 use bytes::Bytes;
-use format::chunk::Chunk;
+use format::chunk::{Chunk, Contents};
 use format::log::LogObject;
 use fuzz::within;
 use libfuzzer_sys::fuzz_target;
@@ -31,6 +31,10 @@ fuzz_target!(|input: &[u8]| {
         }
         if let Ok(chunk) = Chunk::decode(content.clone()) {
             assert_eq!(chunk.encode(), content);
+            assert!(chunk.extent().from < chunk.extent().to);
+        }
+        if let Ok(contents) = Contents::decode(content.clone()) {
+            assert_eq!(contents.encode(), content);
         }
     });
 });

@@ -5,13 +5,14 @@
 //!
 //! Reading order: [`time`], [`engine`], [`mod@format`] (the objects), [`bucket`] (where they are stored), [`catalog`]
 //! (finding a backup, snapshots), [`source`] (reading a live volume), [`archive`] (writing a backup), [`restore`],
-//! [`verification`].
+//! [`pins`], [`verification`].
 
 pub mod archive;
 pub mod bucket;
 pub mod catalog;
 pub mod engine;
 pub mod format;
+pub mod pins;
 pub mod restore;
 pub mod source;
 pub mod time;

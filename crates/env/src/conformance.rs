@@ -14,8 +14,26 @@ pub fn check_disk(disk: &dyn Disk, root: &Path) {
     files_hold_what_was_written(disk, root).expect("files");
     whole_sectors_and_other_writes_mix(disk, root).expect("sectors");
     names_follow_renames_and_removals(disk, root).expect("names");
+    a_linked_file_lives_until_its_last_name_is_removed(disk, root).expect("links");
     errors_say_what_they_are(disk, root);
     recipes_leave_what_they_promise(disk, root).expect("recipes");
+}
+
+fn a_linked_file_lives_until_its_last_name_is_removed(
+    disk: &dyn Disk,
+    root: &Path,
+) -> Result<(), DiskError> {
+    let (first, second) = (root.join("first"), root.join("second"));
+    let file = disk.open(&first, Mode::Create)?;
+    disk.link(&first, &second)?;
+    file.write_at(0, &[IoSlice::new(b"both")])?;
+    assert_eq!(disk.link_count(&second)?, 2);
+    assert_eq!(disk.link(&first, &second).map_err(|error| error.kind), Err(ErrorKind::Exists));
+    disk.remove(&first)?;
+    assert_eq!((disk.link_count(&second)?, disk.open(&second, Mode::Read)?.len()?), (1, 4));
+    disk.remove(&second)?;
+    assert_eq!(disk.link(&first, &second).map_err(|error| error.kind), Err(ErrorKind::Missing));
+    Ok(())
 }
 
 fn files_hold_what_was_written(disk: &dyn Disk, root: &Path) -> Result<(), DiskError> {

@@ -127,6 +127,25 @@ pub trait Disk: Send + Sync {
     /// `Missing`, or the system's failure.
     fn rename(&self, from: &Path, to: &Path) -> Result<(), DiskError>;
 
+    /// Gives a file a second name (a hard link). The new name is durable after `sync_dir` of its directory only;
+    /// the file lives until all its names are removed.
+    ///
+    /// # Errors
+    /// `Missing`, `Exists`, or the system's failure, also where it has no hard links.
+    fn link(&self, existing: &Path, new: &Path) -> Result<(), DiskError> {
+        let detail = format!("this disk cannot link to {}", existing.display());
+        let (operation, kind) = (Operation::Open, ErrorKind::Failed);
+        Err(DiskError { operation, path: new.to_owned(), offset: 0, kind, detail })
+    }
+
+    /// How many names a file has.
+    ///
+    /// # Errors
+    /// `Missing`, or the system's failure.
+    fn link_count(&self, path: &Path) -> Result<u64, DiskError> {
+        self.open(path, Mode::Read).map(|_| 1)
+    }
+
     /// Removes a file; open handles stay readable. Durable after `sync_dir` only.
     ///
     /// # Errors

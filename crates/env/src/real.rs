@@ -102,6 +102,15 @@ impl Disk for RealDisk {
         fs::rename(from, to).map_err(|e| failed(Operation::Rename, from, 0, &e))
     }
 
+    fn link(&self, existing: &Path, new: &Path) -> Result<(), DiskError> {
+        fs::hard_link(existing, new).map_err(|e| failed(Operation::Open, new, 0, &e))
+    }
+
+    fn link_count(&self, path: &Path) -> Result<u64, DiskError> {
+        let found = fs::metadata(path).map_err(|e| failed(Operation::Open, path, 0, &e))?;
+        Ok(std::os::unix::fs::MetadataExt::nlink(&found))
+    }
+
     fn remove(&self, path: &Path) -> Result<(), DiskError> {
         fs::remove_file(path).map_err(|e| failed(Operation::Remove, path, 0, &e))
     }

@@ -4,7 +4,7 @@
 //! Rules N1 and on: `README.md`.
 //!
 //! Reading order: [`config`], [`node`] (threads), [`start`] (opening the store), [`log`] (the commit
-//! path), [`read`] (page reads), [`net`] (connections), [`repair`], [`maintenance`], [`heartbeat`],
+//! path), [`read`] (page reads), [`net`] (connections), [`repair`], [`seed`], [`maintenance`], [`heartbeat`],
 //! [`metadata`].
 
 mod config;
@@ -18,6 +18,7 @@ mod node;
 mod read;
 mod repair;
 mod run;
+mod seed;
 mod shared;
 mod start;
 

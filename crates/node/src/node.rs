@@ -1,6 +1,6 @@
 //! A running node: its threads, and how it ends.
 //!
-//! Threads: `log` (segments and hot log), `read-N` (pages), `hydrate-N`, `background`, `scrub`,
+//! Threads: `log` (segments and hot log), `read-N` (pages), `hydrate-N`, `background`, `scrub`, `seed`, `download`, `fetch-N`,
 //! `heartbeat`, `http`. A thread that fails ends the node with its reason: half a node would answer as if it
 //! were whole, and peers handle a dead one.
 
@@ -24,6 +24,8 @@ use crate::net::channels::{self, Mail, Post};
 use crate::net::connections::Lines;
 use crate::read::event_loop::Reader;
 use crate::repair::{check, scrub, segment_copy};
+use crate::seed::requests::Seeding;
+use crate::seed::{download, worker};
 use crate::shared::Shared;
 use crate::start::{self, Addresses, Started};
 use crate::{heartbeat, maintenance};
@@ -148,11 +150,12 @@ impl Node {
         };
         let mut node = Node { address, http, metrics, party, stopper, threads: Vec::new() };
         let (hydrator, orders) = segment_copy::orders();
+        let seeding = node.spawn_seeding(&shared, &post)?;
         let mut loops = loops.into_iter().zip(boxes).enumerate();
         if let Some((_, (lines, mail))) = loops.next() {
             let (shared, post) = (Arc::clone(&shared), post.clone());
             let hold = config.hold_background;
-            let parts = Parts { shared, lines, post, mail, listener, hydrator, hold };
+            let parts = Parts { shared, lines, post, mail, listener, hydrator, seeding, hold };
             let log = LogLoop::new(parts, segments);
             node.spawn("log", move || log.run())?;
         }
@@ -184,6 +187,26 @@ impl Node {
         let (name, az) = (config.name, config.az);
         tracing::info!(%name, %az, %address, cluster = %cluster, "node is ready");
         Ok(node)
+    }
+
+    /// The threads of clones and lazy restores. Those that may hang in a request to an object store are not joined.
+    fn spawn_seeding(&mut self, shared: &Arc<Shared>, post: &Post) -> anyhow::Result<Seeding> {
+        let (sender, jobs) = worker::jobs();
+        let (with, mailbox) = (Arc::clone(shared), post.clone());
+        self.spawn_detached("seed", move || worker::run(&with, &mailbox, &jobs))?;
+        for at in 0..download::FETCHERS {
+            let (with, mailbox) = (Arc::clone(shared), post.clone());
+            let name = format!("fetch-{at}");
+            self.spawn_detached(&name, move || download::serve_reads(&with, &mailbox))?;
+        }
+        let with = Arc::clone(shared);
+        self.spawn_detached("download", move || download::run(&with))?;
+        Ok(Seeding::new(sender))
+    }
+
+    /// Lets the node read the backups that volumes are lazily restored from.
+    pub fn set_image_source(&self, source: Arc<dyn segstore::ImageSource>) {
+        self.stopper.shared.images.set_source(source);
     }
 
     fn spawn(

@@ -25,6 +25,7 @@ pub(crate) struct Shared {
     pub(crate) party: Party,
     pub(crate) metrics: NodeMetrics,
     pub(crate) writers: Writers,
+    pub(crate) images: crate::seed::download::Images,
     accounts: RwLock<Accounts>,
     /// Segments that nobody speaks for any more and that the background thread has not dropped yet.
     dropping: Mutex<BTreeSet<SegmentId>>,
@@ -52,6 +53,7 @@ impl Shared {
             party,
             metrics,
             writers: Writers::default(),
+            images: crate::seed::download::Images::new(),
             accounts,
             dropping,
             assign_again,

@@ -117,7 +117,7 @@ impl Client {
         self.get("/backup")
     }
 
-    /// Drops [`RESTORING_SUFFIX`] from a volume's name, so that instances can open it.
+    /// Drops [`RESTORING_SUFFIX`] or [`crate::CLONING_SUFFIX`] from a volume's name, so that instances can open it.
     ///
     /// # Errors
     /// `Fenced` when the epoch is over, `InUse` when the name is taken.

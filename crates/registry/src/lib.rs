@@ -5,7 +5,7 @@
 //! readers ignore what they do not know.
 //!
 //! Reading order: [`text`] (how identities become JSON); one module per resource: `nodes`, `groups`, `volumes`,
-//! `engine`, `instances`, `failover`, `metadata`, `endpoints`, `status`, `backup`, `rewind`, `check` (served by the nodes themselves); [`error`] (what a caller
+//! `engine`, `instances`, `failover`, `metadata`, `endpoints`, `status`, `backup`, `rewind`, `seed`, `check` (served by the nodes themselves); [`error`] (what a caller
 //! does next), [`client`].
 
 mod backup;
@@ -20,6 +20,7 @@ mod instances;
 mod metadata;
 mod nodes;
 mod rewind;
+mod seed;
 mod status;
 pub mod text;
 mod volumes;
@@ -36,5 +37,6 @@ pub use instances::*;
 pub use metadata::*;
 pub use nodes::*;
 pub use rewind::*;
+pub use seed::*;
 pub use status::*;
 pub use volumes::*;

@@ -236,7 +236,7 @@ impl Store {
     }
 
     /// Ends a file that could not be written: of a full disk nothing is left but the error.
-    fn give_up(&self, writer: PageWriter, error: &DiskError) -> StoreError {
+    pub(crate) fn give_up(&self, writer: PageWriter, error: &DiskError) -> StoreError {
         match writer.abandon() {
             Ok(()) => self.unless_full(error),
             Err(error) => self.fatal(&error),
@@ -344,6 +344,9 @@ impl Store {
 
     fn choose_merge(&self, files: &[Arc<PageFile>], low_water: Lsn) -> Option<Merge> {
         let layers = Layers::of(files);
+        if crate::image::stub(files).is_some() {
+            return crate::image::merge_above(layers.uppers);
+        }
         let metas = |files: &[Arc<PageFile>]| files.iter().map(|f| f.meta).collect::<Vec<_>>();
         let frees = freed_by_deletes(layers, low_water);
         let (uppers, base) = (metas(layers.uppers), metas(layers.base));

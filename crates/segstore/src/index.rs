@@ -89,6 +89,8 @@ pub(crate) struct Index {
     /// How many wait for a peer's files to take the place of all that are here. Nothing is flushed meanwhile:
     /// those here would reach beyond them.
     pub(crate) held_back: u32,
+    /// Nothing above the lowest of these is flushed: clones are being made there.
+    pub(crate) flush_limits: Vec<Lsn>,
 }
 
 impl Index {
@@ -117,6 +119,7 @@ impl Index {
             log_bytes: 0,
             lost: None,
             held_back: 0,
+            flush_limits: Vec::new(),
         }
     }
 
@@ -338,6 +341,7 @@ impl Index {
             return found;
         }
         let limit = self.contiguous.min(self.state.vdl.end);
+        let limit = self.flush_limits.iter().copied().fold(limit, Lsn::min);
         for link in self.links.values().take_while(|link| link.span.end <= limit) {
             found = (link.span.end, found.1 + link.bytes);
         }

@@ -79,6 +79,9 @@ impl<'a> Layers<'a> {
             if found.is_done() || enough(found) {
                 break;
             }
+            if file.meta.is_stub() {
+                return Err(crate::image::not_downloaded());
+            }
             file.collect(engine, key, (after, read_point), found)?;
         }
         Ok(())

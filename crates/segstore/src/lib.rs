@@ -7,7 +7,7 @@
 //!
 //! Reading order: [`entry`] (what goes into the log), [`store`] (the front), `log`, `index` and `table`
 //! (memory), `version` and `read`, `pages` (files), `layers`, `choose`, `leisure`, `background`, `retire`, `reserve`, `merge`, `fold`, `manifest`, `ledger`,
-//! `keys`, `recover`, [`hydrate`], [`scrub`], [`damage`], [`mend`].
+//! `keys`, `recover`, [`hydrate`], [`seed`], [`image`], [`scrub`], [`damage`], [`mend`].
 
 mod background;
 mod choose;
@@ -18,6 +18,7 @@ pub mod error;
 mod fold;
 pub mod hydrate;
 pub mod identity;
+pub mod image;
 mod index;
 mod keys;
 mod layers;
@@ -34,6 +35,7 @@ mod recover;
 mod reserve;
 mod retire;
 pub mod scrub;
+pub mod seed;
 mod segment;
 pub mod stats;
 pub mod store;
@@ -45,9 +47,11 @@ pub use entry::{HeldPart, LogEntry, SegmentState};
 pub use error::StoreError;
 pub use hydrate::{Export, Hold, Install, Want};
 pub use identity::Identity;
+pub use image::{ImageSource, NOT_DOWNLOADED};
 pub use keys::{Encryption, check_master_keys};
 pub use mend::Mend;
 pub use options::Options;
 pub use scrub::{Scrub, ScrubbedLog, ScrubbedSegment};
+pub use seed::{ClonePoint, FileSharing, FlushLimit, Seeded};
 pub use stats::{Stats, Usage};
 pub use store::{Chain, RestoredSegment, ScanPage, Store};

@@ -116,6 +116,10 @@ impl Store {
         let to_mend = {
             let index = segment.read();
             let damaged = index.files.iter().any(|file| file.damage().is_some());
+            // A mend merges all files, and a stub has no pages.
+            if damaged && crate::image::stub(&index.files).is_some() {
+                return Err(crate::image::not_downloaded());
+            }
             damaged && index.lost.is_none() && !index.is_replaced()
         };
         if !to_mend {

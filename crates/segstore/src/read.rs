@@ -47,7 +47,9 @@ impl Store {
             (found, Arc::clone(&index.files), index.state.vdl.end)
         };
         let in_memory = found.part_count();
-        Layers::of(&files).collect(&*self.engine, key, read_point, &mut found, &enough)?;
+        Layers::of(&files)
+            .collect(&*self.engine, key, read_point, &mut found, &enough)
+            .or_else(|error| self.collect_from_image(error, segment.id, key, &mut found))?;
         let cold = (found.part_count() - in_memory) as u64;
         self.counters.cold_parts_max.fetch_max(cold, Ordering::Relaxed);
         Ok((found, settled))
@@ -101,14 +103,14 @@ impl Store {
         bytes_max: usize,
     ) -> Result<ScanPage, StoreError> {
         let segment = self.segment(id)?;
-        let mut keys = Keys::new(&segment, from, *to, read_point)?;
+        let mut keys = Keys::new(self, &segment, from, *to, read_point)?;
         let mut out: Vec<(PageKey, Lsn, Bytes)> = Vec::new();
         let mut bytes = 0;
         loop {
             let last = out.last().map(|(key, _, _)| after(key));
             let key = match (keys.next(), last) {
                 (Ok(Some(key)), _) => key,
-                (Ok(None), _) => return Ok((out, None)),
+                (Ok(None), _) => return Ok((out, (keys.to < *to).then_some(keys.to))),
                 // Whoever asks goes on from here with another member.
                 (Err(StoreError::Damaged { .. }), Some(last)) => return Ok((out, Some(last))),
                 (Err(error), _) => return Err(error),
@@ -194,6 +196,7 @@ struct Keys {
 
 impl Keys {
     fn new(
+        store: &Store,
         segment: &Segment,
         from: &PageKey,
         to: PageKey,
@@ -204,9 +207,11 @@ impl Keys {
             index.check_horizon(read_point)?;
             (Arc::clone(&index.files), index.keys(*from..to))
         };
+        let to = store.scan_image(segment.id, &files, *from..to, &mut memory)?;
         memory.sort_unstable_by(|a, b| b.cmp(a));
         let files = Layers::of(&files).in_range(from, &to);
-        let wanted = files.into_iter().filter(|file| file.meta.low < read_point);
+        let wanted =
+            files.into_iter().filter(|file| file.meta.low < read_point && !file.meta.is_stub());
         let cursors = wanted.map(|file| Cursor::new(file, from));
         let cursors = cursors.collect::<Result<Vec<_>, _>>()?;
         Ok(Keys { cursors, memory, to })

@@ -51,6 +51,7 @@ pub struct Store {
     pub(crate) counters: Counters,
     pub(crate) leisure: Arc<Leisure>,
     pub(crate) claims: Claims,
+    pub(crate) images: crate::image::Cache,
     pub(crate) reserve: Reserve,
     /// Until this life begins, peers may be copying files from here.
     pub(crate) copied_until: AtomicU64,
@@ -209,6 +210,7 @@ impl Store {
             counters: Counters::default(),
             leisure: Arc::default(),
             claims: Claims::default(),
+            images: crate::image::Cache::default(),
             reserve: Reserve::default(),
             copied_until: AtomicU64::new(0),
             known_damage: Mutex::default(),

@@ -380,6 +380,42 @@ pub enum Message {
     Inventory(Bytes),
     /// Store this description of a volume, JSON (`registry::VolumeDescription`); answered by `Done`.
     DescribeVolume(Bytes),
+    /// Flush nothing of this volume until its clone is seeded on this connection, or the connection
+    /// ends; answered by `Segments` with the volume's segments.
+    PauseFlushes {
+        /// The volume that is about to be cloned.
+        volume: VolumeId,
+    },
+    /// Start a segment of a new volume from this node's segment of `source`, sharing its page files;
+    /// answered by `Done`.
+    SeedClone {
+        /// The new segment.
+        spec: SegmentSpec,
+        /// The volume that is cloned.
+        source: VolumeId,
+        /// The clone's last record, which is durable in the source.
+        at: Span,
+        /// The source's segment must follow a history of this epoch or a later one.
+        epoch: Epoch,
+        /// As in `ReadPages`, for the end of `at`.
+        complete_to: Lsn,
+        /// Covers every record up to `at`.
+        watermark: u64,
+    },
+    /// Start a segment of a new volume from an image in an object store; answered by `Done`.
+    SeedImage {
+        /// The new segment.
+        spec: SegmentSpec,
+        /// The first key of each range, ascending, and the object that has its pages. None in an empty group.
+        objects: Vec<(PageKey, Bytes)>,
+    },
+    /// Where are this volume's pages stored? Answered by `FileUse`.
+    AskFileUse {
+        /// The volume.
+        volume: VolumeId,
+    },
+    /// Its segments on this node, as JSON (a list of `registry::FileUse`).
+    FileUse(Bytes),
     /// Done, durably.
     Done,
     /// Not done.

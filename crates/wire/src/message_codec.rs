@@ -140,9 +140,13 @@ wire_variants!(Message, "message kind",
         35 Entries { entries, next },
         42 DropSegment { segment, membership },
         43 AskStanding { segment },
+        50 PauseFlushes { volume },
+        51 SeedClone { spec, source, at, epoch, complete_to, watermark },
+        52 SeedImage { spec, objects },
+        53 AskFileUse { volume },
     }
     { 16 Append, 29 Chunk, 31 Pages, 33 Versions, 36 CreateSegment, 39 Segments, 41 Refused,
-      45 Inventory, 46 DescribeVolume, }
+      45 Inventory, 46 DescribeVolume, 54 FileUse, }
     { 38 ListSegments, 40 Done, 44 AskInventory, }
 );
 

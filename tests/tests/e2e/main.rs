@@ -4,6 +4,7 @@ mod backup;
 mod backups;
 mod behind;
 mod clocks;
+mod clones;
 mod commits;
 mod conflicts;
 mod control_plane;

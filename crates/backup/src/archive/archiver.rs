@@ -13,10 +13,12 @@ use types::{GroupId, Lsn, PageKey, Span};
 
 use super::collector::Collector;
 use super::coverage::Coverage;
+use super::lull::Lull;
 use crate::bucket::{Bucket, names, read, write};
 use crate::catalog::{check_owner, is_newest, snapshot_name};
 use crate::engine::Engine;
 use crate::format::FormatError;
+use crate::format::chunk::Contents;
 use crate::format::index::{Image, Index};
 use crate::format::keys::{Folder, Name, OWNER};
 use crate::format::log::LogObject;
@@ -90,6 +92,7 @@ struct Unfinished {
     image: Image,
     /// Where its next chunk begins; `None` when it only waits for its log.
     next: Option<(GroupId, PageKey)>,
+    contents: Contents,
 }
 
 /// See the module's description.
@@ -109,6 +112,7 @@ pub struct Archiver<'a, C> {
     archived: Span,
     unfinished: Option<Unfinished>,
     coverage: Coverage,
+    lull: Lull,
     collector: Collector,
     surveys: Vec<Survey>,
     surveyed: Time,
@@ -172,6 +176,7 @@ impl<'a, C: Cluster> Archiver<'a, C> {
             archived: position.unwrap_or(Span::ZERO),
             unfinished: None,
             coverage: Coverage::default(),
+            lull: Lull::default(),
             collector: Collector::new(settings.grace),
             surveys: Vec::new(),
             surveyed: Time(0),
@@ -313,6 +318,8 @@ impl<'a, C: Cluster> Archiver<'a, C> {
             let is_ahead = last.from > now.max(self.committed()).plus(AHEAD_MAX);
             !last.open || is_old || is_ahead || last.log_bytes >= log_bytes_max
         });
+        let log_bytes_min = self.settings.image_log_bytes_min;
+        let is_due = self.lull.wants_image(&self.index, log_bytes_min, now) || is_due;
         // Every chunk must be read at or after the start.
         let durable = self.reader.durable;
         if !is_due || self.unfinished.is_some() || durable.end < self.archived.end.max(Lsn(1)) {
@@ -339,7 +346,8 @@ impl<'a, C: Cluster> Archiver<'a, C> {
             open: true,
             ..Image::default()
         };
-        self.unfinished = Some(Unfinished { image, next: Some((GroupId(0), PageKey::MIN)) });
+        let (next, contents) = (Some((GroupId(0), PageKey::MIN)), Contents::default());
+        self.unfinished = Some(Unfinished { image, next, contents });
         true
     }
 
@@ -353,7 +361,8 @@ impl<'a, C: Cluster> Archiver<'a, C> {
         let (content, number) = (chunk.encode(), self.next_chunk);
         let stored = self.upload(Folder::Chunks, number, &content)?;
         self.next_chunk += 1;
-        let Unfinished { image, next } = self.unfinished.as_mut().context("checked above")?;
+        let Unfinished { image, next, contents } =
+            self.unfinished.as_mut().context("checked above")?;
         image.chunks.end = self.next_chunk;
         image.consistent = chunk.read_point;
         image.from = self.reader.cluster.now();
@@ -364,6 +373,12 @@ impl<'a, C: Cluster> Archiver<'a, C> {
             PageKey::MAX => Some((GroupId(group.0 + 1), PageKey::MIN)),
             to => Some((group, to)),
         };
+        contents.0.push(chunk.extent());
+        if next.is_none() {
+            let content = contents.encode();
+            self.upload(Folder::Chunks, self.next_chunk, &content)?;
+            self.next_chunk += 1;
+        }
         Ok(true)
     }
 

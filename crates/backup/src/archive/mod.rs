@@ -7,3 +7,4 @@ pub mod agent;
 pub mod archiver;
 mod collector;
 mod coverage;
+mod lull;

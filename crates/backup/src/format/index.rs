@@ -47,7 +47,7 @@ pub struct Index {
 pub struct Image {
     /// The generation that wrote its chunks.
     pub generation: u64,
-    /// Numbers of its chunks.
+    /// Numbers of its chunks. The number after them is its table of contents.
     pub chunks: Range<u64>,
     /// Numbers of its log objects.
     pub log: Range<u64>,
@@ -104,9 +104,10 @@ impl Image {
         (self.from..=self.through).contains(&time)
     }
 
-    /// Whether one of its chunks has this name.
+    /// Whether one of its chunks, or its table of contents, has this name.
     pub(crate) fn has_chunk(&self, name: Name) -> bool {
-        name.generation == self.generation && self.chunks.contains(&name.number)
+        name.generation == self.generation
+            && (self.chunks.start..=self.chunks.end).contains(&name.number)
     }
 }
 

@@ -20,6 +20,8 @@ pub enum Folder {
     Chunks,
     /// One empty object per snapshot that is wanted.
     Snapshots,
+    /// One object per image that a lazily restored volume is reading.
+    Pins,
 }
 
 impl Folder {
@@ -32,6 +34,7 @@ impl Folder {
             Folder::Log => "log",
             Folder::Chunks => "chunks",
             Folder::Snapshots => "snapshots",
+            Folder::Pins => "pins",
         };
         format!("{VOLUMES}/{volume}/{name}")
     }

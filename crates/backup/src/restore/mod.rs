@@ -1,12 +1,18 @@
-//! Turns a backup into a new volume.
+//! Makes a new volume from a backup, or from a live volume.
 //!
 //! Reading order: [`plan`] (which image, and where the log ends), `objects` (reading them), [`replay`] (the records
-//! of the new volume), [`target`] (writing them), [`drill`] (`backup verify`).
+//! of the new volume), [`target`] (writing them), [`drill`] (`backup verify`); then, for volumes whose segments are
+//! seeded: [`seed`] (asking the nodes), [`lazy`] and [`download`] (lazy restore), [`clone_point`] and [`mod@clone`].
 
+pub mod clone;
+pub mod clone_point;
+pub mod download;
 pub mod drill;
+pub mod lazy;
 mod objects;
 pub mod plan;
 pub mod replay;
+pub mod seed;
 pub mod target;
 
 /// How far a long operation is: its phase, and how many of how many objects or groups it has read. An error stops it.

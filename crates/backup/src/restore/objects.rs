@@ -4,12 +4,12 @@ use std::ops::{ControlFlow, Range};
 
 use anyhow::{Context as _, anyhow, ensure};
 use bytes::Bytes;
-use types::{GroupId, PageKey, Span};
+use types::Span;
 
 use super::Report;
 use crate::bucket::{Bucket, read};
 use crate::format::FormatError;
-use crate::format::chunk::Chunk;
+use crate::format::chunk::{Chunk, Contents};
 use crate::format::index::{Image, Index};
 use crate::format::keys::{Folder, Name};
 use crate::format::log::LogObject;
@@ -62,28 +62,36 @@ impl Objects<'_> {
         Ok(())
     }
 
-    /// The chunks; they cover every key of every group once.
+    /// The table of contents.
+    pub fn contents(self) -> anyhow::Result<Contents> {
+        let Image { generation, start, consistent, groups, ref chunks, .. } = *self.image;
+        let key = Name { folder: Folder::Chunks, generation, number: chunks.end };
+        let (bucket, key) = (self.bucket, key.key(self.index.volume));
+        let contents = read(bucket, &key, Contents::decode)?;
+        let contents =
+            contents.with_context(|| format!("backup object {bucket}/{key} is missing"))?;
+        let fits = contents.0.len() as u64 == chunks.end.saturating_sub(chunks.start)
+            && contents.0.last().map_or(0, |last| last.group.0 + 1) == groups
+            && contents.0.iter().all(|extent| (start..=consistent).contains(&extent.read_point));
+        ensure!(fits, "backup object {bucket}/{key} does not fit into its image");
+        Ok(contents)
+    }
+
+    /// The chunks; they cover every key of every group once. Returns the table of contents.
     pub fn chunks(
         self,
         progress: (&'static str, Report<'_>),
         mut take: impl FnMut(Chunk) -> anyhow::Result<()>,
-    ) -> anyhow::Result<()> {
-        let Image { generation, start, consistent, groups, .. } = *self.image;
+    ) -> anyhow::Result<Contents> {
+        let (generation, contents) = (self.image.generation, self.contents()?);
         let name = |number| Name { folder: Folder::Chunks, generation, number };
-        let mut next = (GroupId(0), PageKey::MIN);
+        let mut extents = contents.0.iter();
         self.each(self.image.chunks.clone(), name, Chunk::decode, progress, |chunk, key| {
-            let fits = (chunk.group, chunk.from) == next
-                && chunk.group.0 < groups
-                && (start..=consistent).contains(&chunk.read_point);
+            let fits = extents.next() == Some(&chunk.extent());
             ensure!(fits, "backup object {}/{key} does not fit into its image", self.bucket);
-            next = match chunk.to {
-                PageKey::MAX => (GroupId(chunk.group.0 + 1), PageKey::MIN),
-                to => (chunk.group, to),
-            };
             take(chunk).map(ControlFlow::Continue)
         })?;
-        ensure!(next.0.0 == groups, "the image at {start} ends within group {}", next.0);
-        Ok(())
+        Ok(contents)
     }
 
     /// The log objects, until `take` breaks; each goes on where the one before ended.

@@ -16,15 +16,20 @@ use super::objects::Objects;
 use super::plan::Plan;
 use crate::bucket::Bucket;
 use crate::engine::Engine;
+use crate::format::chunk::{Contents, Extent};
 
 /// Log positions that a chunk's record takes.
 const STEP: u64 = 8;
 
 /// Each chunk's first key and read point, by its group and the first key past it.
-#[derive(Default)]
 struct Chunks(BTreeMap<(GroupId, PageKey), (PageKey, Lsn)>);
 
 impl Chunks {
+    fn of(contents: &Contents) -> Chunks {
+        let entry = |of: &Extent| ((of.group, of.to), (of.from, of.read_point));
+        Chunks(contents.0.iter().map(entry).collect())
+    }
+
     /// The group's chunks from the one that has `key` on: range and read point.
     fn at(&self, group: GroupId, key: PageKey) -> impl Iterator<Item = (PageKey, PageKey, Lsn)> {
         let chunks = self.0.range((Excluded((group, key)), Included((group, PageKey::MAX))));
@@ -70,11 +75,10 @@ pub fn replay(
     report: Report<'_>,
     write: &mut dyn FnMut(Record, u64) -> anyhow::Result<()>,
 ) -> anyhow::Result<()> {
-    let (image, mut chunks) = (&plan.image, Chunks::default());
+    let image = &plan.image;
     let objects = Objects { bucket, index: &plan.index, image };
     let mut last = Span::ZERO;
-    objects.chunks(("restoring pages", &mut *report), |chunk| {
-        chunks.0.insert((chunk.group, chunk.to), (chunk.from, chunk.read_point));
+    let contents = objects.chunks(("restoring pages", &mut *report), |chunk| {
         if chunk.pages.is_empty() {
             return Ok(());
         }
@@ -86,7 +90,23 @@ pub fn replay(
         last = span;
         write(Record { span, prev, parts: vec![(chunk.group, changes, Bytes::new())] }, 0)
     })?;
+    replay_log(bucket, plan, engine, (&contents, last), report, write)
+}
 
+/// Hands `write` the records that follow the image, whose pages were written by the records up to `last`.
+///
+/// # Errors
+/// When an object is missing or corrupt, or `write` fails.
+pub fn replay_log(
+    bucket: &dyn Bucket,
+    plan: &Plan,
+    engine: Engine,
+    (contents, last): (&Contents, Span),
+    report: Report<'_>,
+    write: &mut dyn FnMut(Record, u64) -> anyhow::Result<()>,
+) -> anyhow::Result<()> {
+    let (image, chunks) = (&plan.image, Chunks::of(contents));
+    let objects = Objects { bucket, index: &plan.index, image };
     // An empty record stands for the last one before the log, to which the next one links.
     let span = Span { start: image.start_record, end: image.start };
     let parts = vec![(GroupId(0), Vec::new(), Bytes::new())];

@@ -4,10 +4,12 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, ensure};
+use protocol::Record;
 use registry::{
     AddGroup, Client, CreateVolume, DeleteVolume, FinishRestore, ProblemCode, RESTORE_WRITER,
     RESTORING_SUFFIX, VolumeInfo, WithEngine,
 };
+use types::{Lsn, Span};
 use volume::{Session, patiently};
 
 use super::Report;
@@ -21,7 +23,10 @@ const TIMEOUT: Duration = Duration::from_secs(120);
 /// Bytes that are written before waiting for them to be durable.
 const WINDOW_BYTES: usize = 8 << 20;
 
-fn ask<T>(what: &str, request: impl FnMut() -> Result<T, registry::Error>) -> anyhow::Result<T> {
+pub(super) fn ask<T>(
+    what: &str,
+    request: impl FnMut() -> Result<T, registry::Error>,
+) -> anyhow::Result<T> {
     let begun = Instant::now();
     patiently(what, &|| begun.elapsed() > TIMEOUT, request)
 }
@@ -32,7 +37,10 @@ fn ask<T>(what: &str, request: impl FnMut() -> Result<T, registry::Error>) -> an
 /// Also when the control plane does not answer.
 pub fn check_name_is_free(control: &Client, name: &str) -> anyhow::Result<()> {
     let is_taken = control.volumes()?.iter().any(|volume| volume.name == name);
-    ensure!(!is_taken, "volume {name} already exists; a restore always creates a new volume");
+    ensure!(
+        !is_taken,
+        "volume {name} already exists; a restore or clone always creates a new volume"
+    );
     Ok(())
 }
 
@@ -49,10 +57,19 @@ pub fn restore(
     report: Report<'_>,
 ) -> anyhow::Result<VolumeInfo> {
     let volume = create(control, plan, name)?;
-    let finished = fill(bucket, plan, engine, control, &volume, report).and_then(|epoch| {
-        ask("finish the restore", || control.finish_restore(volume.id, &FinishRestore { epoch }))
+    finish(control, &volume, fill(bucket, plan, engine, control, &volume, report))
+}
+
+/// Gives a volume that was filled in this epoch its name, or else deletes it.
+pub(super) fn finish(
+    control: &Client,
+    volume: &VolumeInfo,
+    epoch: anyhow::Result<u64>,
+) -> anyhow::Result<VolumeInfo> {
+    let finished = epoch.and_then(|epoch| {
+        ask("finish the new volume", || control.finish_restore(volume.id, &FinishRestore { epoch }))
     });
-    finished.inspect_err(|_| discard(control, &volume))
+    finished.inspect_err(|_| discard(control, volume))
 }
 
 /// An empty volume for the plan. It replaces what an interrupted restore to the same name has left.
@@ -94,22 +111,45 @@ pub(super) fn fill(
             _ => control.volume(volume.id),
         })?;
     }
-    let mut session = Session::open(control, &volume, RESTORE_WRITER, TIMEOUT)?;
-    let shared = "another restore is writing this volume";
-    ensure!(session.log().vdl() == types::Span::ZERO, shared);
-    let mut pending = 0;
-    replay(bucket, plan, engine, report, &mut |record, watermark| {
+    let mut filler = Filler::open(control, &volume, Span::ZERO)?;
+    replay(bucket, plan, engine, report, &mut |record, watermark| filler.write(record, watermark))?;
+    filler.close(plan.end)
+}
+
+/// The writer of an unfinished volume.
+pub(super) struct Filler {
+    pub session: Session,
+    pending_bytes: usize,
+}
+
+impl Filler {
+    /// Opens a volume whose last record must be `last`.
+    pub fn open(control: &Client, volume: &VolumeInfo, last: Span) -> anyhow::Result<Filler> {
+        let mut session = Session::open(control, volume, RESTORE_WRITER, TIMEOUT)?;
+        ensure!(session.log().vdl() == last, "another restore is writing this volume");
+        Ok(Filler { session, pending_bytes: 0 })
+    }
+
+    pub fn write(&mut self, record: Record, watermark: u64) -> anyhow::Result<()> {
         volume::write::limits::check_length(&record)?;
-        pending += crate::source::weight(&record);
-        session.log().writer().submit(record, watermark);
-        if pending >= WINDOW_BYTES {
-            pending = 0;
-            session.commit(TIMEOUT)?;
+        self.pending_bytes += crate::source::weight(&record);
+        self.session.log().writer().submit(record, watermark);
+        if self.pending_bytes >= WINDOW_BYTES {
+            self.commit()?;
         }
         Ok(())
-    })?;
-    let durable = session.commit(TIMEOUT).context("cannot write the new volume")?;
-    ensure!(durable == plan.end, "the restore ended at {durable}, not at {}", plan.end);
-    session.log().announce_before_closing();
-    Ok(session.log().writer().epoch().0)
+    }
+
+    pub fn commit(&mut self) -> anyhow::Result<Lsn> {
+        self.pending_bytes = 0;
+        self.session.commit(TIMEOUT).context("cannot write the new volume")
+    }
+
+    /// Commits the records, which must end at `end`; returns the epoch.
+    pub fn close(mut self, end: Lsn) -> anyhow::Result<u64> {
+        let durable = self.commit()?;
+        ensure!(durable == end, "the new volume ends at {durable}, not at {end}");
+        self.session.log().announce_before_closing();
+        Ok(self.session.log().writer().epoch().0)
+    }
 }

@@ -8,4 +8,4 @@ mod tailer;
 
 pub use cluster::{Cluster, LiveCluster};
 pub(crate) use reader::{Pulled, Reader, Survey};
-pub(crate) use tailer::{Tailer, weight};
+pub(crate) use tailer::{HOLD_KEYS, Tailer, weight};

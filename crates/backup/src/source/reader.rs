@@ -16,7 +16,7 @@ use crate::format::chunk::Chunk;
 #[derive(Debug)]
 pub(crate) struct Survey {
     pub group: GroupId,
-    history: History,
+    pub history: History,
     /// Their highest SCL.
     pub complete: Lsn,
     /// All members, the most complete of the three first.

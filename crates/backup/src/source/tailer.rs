@@ -17,7 +17,7 @@ const fn key(first: u8) -> PageKey {
 
 /// The pages in which a volume keeps log for its consumers, such as replication slots. They are not backed up: a
 /// restored volume has no consumers.
-pub(super) const HOLD_KEYS: Range<PageKey> = key(0xf0)..key(0xf4);
+pub(crate) const HOLD_KEYS: Range<PageKey> = key(0xf0)..key(0xf4);
 
 /// See the module's description.
 #[derive(Debug)]

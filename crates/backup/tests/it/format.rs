@@ -7,7 +7,7 @@ use protocol::Record;
 use types::{GroupId, Lsn, PageKey, Span};
 use wire::Change;
 
-use backup::format::chunk::Chunk;
+use backup::format::chunk::{Chunk, Contents, Extent};
 use backup::format::envelope::{open, seal};
 use backup::format::index::Index;
 use backup::format::log::LogObject;
@@ -55,8 +55,27 @@ proptest! {
         for content in [Bytes::copy_from_slice(&content[..at]), content.into()] {
             LogObject::decode(content.clone()).ok();
             Chunk::decode(content.clone()).ok();
+            Contents::decode(content.clone()).ok();
             prop_assert!(Index::decode(content).is_err());
         }
+    }
+
+    #[test]
+    fn a_table_of_contents_survives_and_never_ends_within_a_group(
+        groups in vec(btree_map(1..255u8, any::<u64>(), 1..5), 1..4),
+    ) {
+        let mut contents = Contents::default();
+        for (group, cuts) in (0..).map(GroupId).zip(groups) {
+            let mut from = PageKey::MIN;
+            for (byte, read_point) in cuts.into_iter().chain([(255, 9)]) {
+                let to = PageKey([byte; PageKey::SIZE]);
+                contents.0.push(Extent { group, from, to, read_point: Lsn(read_point) });
+                from = to;
+            }
+        }
+        prop_assert_eq!(Contents::decode(contents.encode().into()), Ok(contents.clone()));
+        contents.0.pop();
+        prop_assert!(Contents::decode(contents.encode().into()).is_err());
     }
 
     #[test]

@@ -3,6 +3,7 @@
 mod format;
 mod parsers;
 mod scenarios;
+mod seeding;
 mod simulation;
 mod world;
 

@@ -16,6 +16,7 @@ use types::{
 };
 use wire::{Batch, BatchHeader, Change, Message, Part, PartMeta, Refusal, SegmentReport};
 
+use backup::restore::clone_point::ClonePoint;
 use backup::source::Cluster;
 use backup::{Bucket, Engine, Time};
 
@@ -282,6 +283,24 @@ impl World {
         self.groups[group].1.iter_mut().take(count).for_each(Replica::forget);
     }
 
+    /// What a member's page files hold when it is cloned at `at`, if it is fit for that.
+    pub fn cloned(&self, group: usize, member: usize, point: &ClonePoint) -> Option<Pages> {
+        let (replica, complete_to) = (&self.groups[group].1[member], point.complete_to[group]);
+        let is_fit = replica.history.last_epoch() >= point.epoch && replica.scl() >= complete_to;
+        let mut pages = Pages::new();
+        for (part, _) in replica.parts.iter().filter(|_| complete_to > Lsn::ZERO) {
+            if part.meta.span.end <= point.at.end {
+                apply(&mut pages, &part.changes, &part.body);
+            }
+        }
+        (is_fit || complete_to == Lsn::ZERO).then_some(pages)
+    }
+
+    /// What a member reports of its segments.
+    pub fn reports(&self, member: usize) -> Vec<SegmentReport> {
+        self.groups.iter().map(|(_, members)| members[member].report()).collect()
+    }
+
     fn answer(&mut self, member: usize, message: &Message) -> Message {
         let cuts = [self.below(3) as usize, 1 + self.below(4) as usize];
         let replica = |segment: &SegmentId| &self.groups[segment.group.0 as usize].1[member];
@@ -433,10 +452,10 @@ impl Bucket for Shared {
     fn put(&self, key: &str, object: Bytes) -> anyhow::Result<()> {
         self.change(|world| {
             let is_new = world.objects.insert(key.to_owned(), object).is_none();
-            assert!(
-                is_new || key.contains("/snapshots/") || key.ends_with("/verification"),
-                "{key} was written twice"
-            );
+            let may_change = key.contains("/snapshots/")
+                || key.contains("/pins/")
+                || key.ends_with("/verification");
+            assert!(is_new || may_change, "{key} was written twice");
         })
     }
 

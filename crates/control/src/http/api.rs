@@ -39,6 +39,7 @@ pub(crate) fn routes(service: Arc<Service>) -> Router {
         .route("/nodes/{name}/duty", post(duty))
         .route("/topology", get(topology))
         .route("/volumes", get(volumes).post(create_volume))
+        .route("/volumes/seeded", post(create_seeded))
         .route("/volumes/{id}", get(volume))
         .route("/volumes/{id}/open", post(open))
         .route("/volumes/{id}/ready", post(ready))
@@ -227,6 +228,10 @@ async fn attach(
     body: Body<InstanceHeartbeat>,
 ) -> Response {
     with_body(service, body, move |service, beat| service.attach(volume_id(&id)?, beat)).await
+}
+
+async fn create_seeded(State(service): Shared, body: Body<registry::CreateSeeded>) -> Response {
+    with_body(service, body, |service, request| service.create_seeded(&request)).await
 }
 
 async fn restored(

@@ -231,12 +231,11 @@ pub(crate) fn create(
         Some(name) if registry::is_temporary(name) => registry::NameSuffix::split(name).0,
         name => name.unwrap_or(&wish.name),
     })?;
-    let restoring = format!("{}{RESTORING_SUFFIX}", wish.name);
-    if state.volumes.values().any(|volume| volume.name == restoring) {
+    if let Some(unfinished) = crate::policy::seed::unfinished(state, &wish.name).next() {
         let message = format!(
-            "the restore of volume {} has not finished; wait for it, run it again, or delete \
-             volume {restoring}",
-            wish.name
+            "the restore or clone of volume {} has not finished; wait for it, run it again, or \
+             delete volume {}",
+            wish.name, unfinished.name
         );
         return Err(problem(ProblemCode::InUse, message));
     }
@@ -283,7 +282,7 @@ pub(crate) fn check_name(name: &str) -> Result<(), Problem> {
 }
 
 /// A group assigned to six nodes in their present lives.
-fn new_group(
+pub(crate) fn new_group(
     state: &State,
     id: u32,
     alive: impl Fn(NodeId) -> bool,
@@ -312,8 +311,9 @@ pub(crate) fn open(state: &State, id: VolumeId, wish: &OpenVolume) -> Result<Cha
     if wish.instance.is_empty() {
         return Err(problem(ProblemCode::Invalid, "opening a volume requires an instance name"));
     }
-    if volume.name.ends_with(RESTORING_SUFFIX) && wish.instance != RESTORE_WRITER {
-        let message = format!("volume {} is an unfinished restore and cannot be used", volume.name);
+    if registry::final_name(&volume.name).is_some() && wish.instance != RESTORE_WRITER {
+        let message =
+            format!("volume {} is an unfinished restore or clone and cannot be used", volume.name);
         return Err(problem(ProblemCode::NotReady, message));
     }
     if volume.groups.is_empty() {

@@ -12,5 +12,6 @@ mod placement;
 pub(crate) mod replace;
 pub(crate) mod replicas;
 pub(crate) mod rewind;
+pub(crate) mod seed;
 pub(crate) mod staleness;
 pub(crate) mod volumes;

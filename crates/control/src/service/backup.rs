@@ -3,8 +3,7 @@
 use std::time::{Duration, Instant};
 
 use registry::{
-    BackupAssignment, BackupHeartbeat, BackupState, FinishRestore, Problem, ProblemCode,
-    RESTORING_SUFFIX, VolumeInfo,
+    BackupAssignment, BackupHeartbeat, BackupState, FinishRestore, Problem, ProblemCode, VolumeInfo,
 };
 use types::{VolumeId, WRITE_QUORUM};
 
@@ -66,7 +65,7 @@ impl Service {
     ) -> Result<VolumeInfo, Problem> {
         let mut inner = self.lock_current(id)?;
         let mut volume = decide::find(&inner.state, id)?.clone();
-        if let Some(name) = volume.name.strip_suffix(RESTORING_SUFFIX).map(str::to_owned) {
+        if let Some(name) = registry::final_name(&volume.name).map(str::to_owned) {
             decide::check_epoch(&volume, request.epoch)?;
             if inner.state.volumes.values().any(|other| other.name == name) {
                 return Err(problem(ProblemCode::InUse, format!("volume {name} already exists")));

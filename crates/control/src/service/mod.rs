@@ -7,6 +7,7 @@ mod nodes;
 mod replicas;
 mod rewind;
 mod seal;
+mod seed;
 mod segments;
 mod staleness;
 mod threads;
@@ -76,6 +77,7 @@ struct Inner {
     archivers: Archivers,
     /// The volumes of rewinds that are under way.
     rewinding: Vec<VolumeId>,
+    clones: crate::policy::seed::UnfinishedClones,
     accounts: Accounts,
     findings: Findings,
     heartbeats: Heartbeats,
@@ -193,6 +195,7 @@ impl Service {
             declared: BTreeMap::new(),
             archivers: Archivers::new(Instant::now()),
             rewinding: Vec::new(),
+            clones: crate::policy::seed::UnfinishedClones::default(),
             accounts: Accounts::new(),
             heartbeats: Heartbeats::new(Instant::now()),
             tended: VolumeId(0),

@@ -24,6 +24,7 @@ impl Service {
     /// Starts the threads that try unconfirmed segments again, care for closed volumes and watch over writers.
     pub(crate) fn start_threads(self: &Arc<Service>) -> anyhow::Result<()> {
         self.every("retry", RETRY_EVERY, Service::retry_once)?;
+        self.every("clones", RETRY_EVERY, Service::delete_abandoned_clones)?;
         self.every("care", CARE_EVERY, Service::care_once)?;
         self.every("announce", CARE_EVERY, Service::announce_once)?;
         self.every("watch", WATCH_EVERY, Service::watch_once)

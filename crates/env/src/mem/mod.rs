@@ -9,7 +9,7 @@ mod content;
 mod faults;
 mod names;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsStr;
 use std::io::IoSlice;
 use std::ops::Range;
@@ -150,7 +150,8 @@ impl State {
     }
 
     fn used(&self) -> u64 {
-        self.named().map(|file| self.files[file].seen.len() as u64).sum()
+        let files: BTreeSet<usize> = self.named().collect();
+        files.into_iter().map(|file| self.files[file].seen.len() as u64).sum()
     }
 
     fn find(&self, path: &Path) -> Option<usize> {
@@ -221,13 +222,15 @@ impl MemDisk {
     pub fn crash(&self, survive: Survive) -> MemDisk {
         let state = lock(&self.state);
         let mut fate = Fate::new(survive);
-        let mut fresh = State::default();
+        let (mut fresh, mut numbers) = (State::default(), BTreeMap::new());
         for (path, directory) in &state.directories {
             let mut directory = directory.after(&mut fate);
-            // Files without a name are gone.
+            // Files without a name are gone; one with several names stays one file.
             directory.renumber(|file| {
-                fresh.files.push(state.files[file].after(&mut fate));
-                fresh.files.len() - 1
+                *numbers.entry(file).or_insert_with(|| {
+                    fresh.files.push(state.files[file].after(&mut fate));
+                    fresh.files.len() - 1
+                })
             });
             fresh.directories.insert(path.clone(), directory);
         }
@@ -239,8 +242,10 @@ impl MemDisk {
     pub fn outcomes(&self) -> u64 {
         let state = lock(&self.state);
         let names = state.directories.values().map(Directory::outcomes);
-        let files = state.directories.values().flat_map(Directory::reachable);
-        names.chain(files.map(|file| state.files[file].outcomes())).fold(1, u64::saturating_mul)
+        let files: BTreeSet<usize> =
+            state.directories.values().flat_map(Directory::reachable).collect();
+        let contents = files.into_iter().map(|file| state.files[file].outcomes());
+        names.chain(contents).fold(1, u64::saturating_mul)
     }
 }
 
@@ -312,6 +317,26 @@ impl Disk for MemDisk {
             state.directory(from).ok_or_else(missing)?.change(vec![gone]);
         }
         Ok(())
+    }
+
+    fn link(&self, existing: &Path, new: &Path) -> Result<(), DiskError> {
+        let mut state = lock(&self.state);
+        state.check(Operation::Open, new, false)?;
+        let failure = |kind| error(Operation::Open, new, 0, kind);
+        let file = state.find(existing).ok_or_else(|| failure(ErrorKind::Missing))?;
+        if state.find(new).is_some() {
+            return Err(failure(ErrorKind::Exists));
+        }
+        let directory = state.directory(new).ok_or_else(|| failure(ErrorKind::Missing))?;
+        directory.change(vec![(split(new).1.to_owned(), Some(file))]);
+        Ok(())
+    }
+
+    fn link_count(&self, path: &Path) -> Result<u64, DiskError> {
+        let state = lock(&self.state);
+        let missing = || error(Operation::Open, path, 0, ErrorKind::Missing);
+        let file = state.find(path).ok_or_else(missing)?;
+        Ok(state.named().filter(|other| *other == file).count() as u64)
     }
 
     fn remove(&self, path: &Path) -> Result<(), DiskError> {

@@ -6,6 +6,7 @@
 //! | `Fill`, `Report`, `Refused` on a line we opened | the segment that asked |
 //! | pages, versions, scans, files | a reader loop; the whole line when it begins with one |
 //! | `CreateSegment`, `DropSegment`, `ListSegments`, `AskInventory`, `DescribeVolume` | here |
+//! | `PauseFlushes`, `SeedClone`, `SeedImage`, `AskFileUse` | `seed` |
 
 use std::time::Instant;
 
@@ -86,6 +87,10 @@ impl LogLoop {
                 Ok(()) => self.answer(from, &Message::Done),
                 Err(error) => self.refuse(from, Refusal::Malformed(format!("{error:#}"))),
             },
+            Message::PauseFlushes { .. }
+            | Message::SeedClone { .. }
+            | Message::SeedImage { .. }
+            | Message::AskFileUse { .. } => self.take_seeding(from, message),
             other => self.take_for_segment(from, other),
         }
     }
@@ -230,6 +235,9 @@ impl LogLoop {
         }
         if self.given_away.is_over(id, since) {
             return Err(Refusal::NoSegment(id)); // a late order, too
+        }
+        if self.seeding.segments.contains(&id) {
+            return Ok(());
         }
         let held = self.copy_since(id);
         // One whose manifest was damaged has forgotten since when it is held.

@@ -33,6 +33,7 @@ use crate::net::peers::Peers;
 use crate::net::requests::Asks;
 use crate::repair::gossip::Pace;
 use crate::repair::segment_copy::{Hydrator, Order};
+use crate::seed::requests::Seeding;
 use crate::shared::Shared;
 
 /// A writer that spoke less than this ago will do so again.
@@ -99,6 +100,7 @@ pub(crate) struct LogLoop {
     pub(crate) deleted: BTreeSet<VolumeId>,
     pub(crate) turns: Turns,
     pub(crate) given_away: GivenAway,
+    pub(crate) seeding: Seeding,
     /// Who waits for a segment to have left the disk.
     pub(crate) forgetting: BTreeMap<SegmentId, Vec<Asker>>,
     listener: TcpListener,
@@ -123,6 +125,7 @@ pub(crate) struct Parts {
     pub(crate) mail: Receiver<Mail>,
     pub(crate) listener: TcpListener,
     pub(crate) hydrator: Hydrator,
+    pub(crate) seeding: Seeding,
     /// Background work is held, so that nobody can wait for it.
     pub(crate) hold: bool,
 }
@@ -130,7 +133,7 @@ pub(crate) struct Parts {
 impl LogLoop {
     /// A loop over restored segments.
     pub(crate) fn new(parts: Parts, restored: Vec<(SegmentSpec, Segment)>) -> LogLoop {
-        let Parts { shared, lines, post, mail, listener, hydrator, hold } = parts;
+        let Parts { shared, lines, post, mail, listener, hydrator, seeding, hold } = parts;
         let mut log = LogLoop {
             shared,
             lines,
@@ -144,6 +147,7 @@ impl LogLoop {
             deleted: BTreeSet::new(),
             turns: Turns::default(),
             given_away: GivenAway::default(),
+            seeding,
             forgetting: BTreeMap::new(),
             listener,
             mail,
@@ -282,6 +286,7 @@ impl LogLoop {
                     self.inputs.push_back((segment, Input::NotHydrated { peer }));
                 }
                 Mail::CopyWhole { segment, peer } => self.copy_whole(segment, peer),
+                Mail::Seeded { to, spec, outcome } => self.seeded(to, spec, outcome),
                 Mail::Dropped(segment) => self.dropped(segment),
                 Mail::Handover { .. } | Mail::Chain { .. } => {
                     tracing::error!("internal error: a read request reached the log thread");
@@ -305,6 +310,7 @@ impl LogLoop {
     }
 
     fn tick(&mut self, now: Instant) {
+        self.seeding.expire(now);
         for segment in self.pace.due(now) {
             // What gossip would bring now could only wait, too.
             if !self.unwritten.is_waiting() {
@@ -537,6 +543,7 @@ impl LogLoop {
 
     fn line_ended(&mut self, line: LineId) {
         self.log_lines.remove(&line);
+        self.seeding.line_ended(line);
         self.shared.writers.hung_up(line);
         match self.peers.ended(line) {
             Some((peer, segments)) => {

@@ -55,6 +55,8 @@ pub(crate) enum Mail {
     CopyWhole { segment: SegmentId, peer: NodeId },
     /// A segment that nobody speaks for any more has left the disk.
     Dropped(SegmentId),
+    /// A worker has seeded a segment, or failed to.
+    Seeded { to: Asker, spec: wire::SegmentSpec, outcome: Result<segstore::Seeded, wire::Refusal> },
     /// End the loop.
     Stop,
 }
@@ -90,6 +92,12 @@ impl Post {
     /// How many loops there are.
     pub(crate) fn loops(&self) -> usize {
         self.boxes.len()
+    }
+
+    /// Sends an answer from a thread that is no event loop. If it is lost, the client asks again.
+    pub(crate) fn answer(&self, to: Asker, message: &Message) {
+        let bytes = wire::frame::encode(to.request, message);
+        self.post(to.at, Mail::Answer { line: to.line, bytes });
     }
 
     /// Puts a letter into a loop's box and wakes it. False when the box is full or the loop ended.

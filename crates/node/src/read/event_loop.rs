@@ -9,6 +9,7 @@ use wire::{Message, frame};
 use crate::net::channels::{Asker, LOG_LOOP, Mail, Post};
 use crate::net::connections::{LineId, Lines};
 use crate::read::handlers::{self, Exports};
+use crate::seed::download::answer_or_defer;
 use crate::shared::Shared;
 
 /// Bytes of questions read in one turn.
@@ -71,13 +72,11 @@ impl Reader {
                     }
                 }
                 Mail::Ask { from, message } => {
-                    let answer = handlers::answer(
-                        &self.shared,
-                        &mut self.exports,
-                        (from.line, None),
-                        message,
-                    );
-                    self.answer(from, &answer);
+                    if let Some(answer) =
+                        answer_or_defer(&self.shared, &mut self.exports, (from, None), message)
+                    {
+                        self.answer(from, &answer);
+                    }
                 }
                 Mail::Chain { to, job } => {
                     let answer = handlers::chain(&self.shared, job);
@@ -90,6 +89,7 @@ impl Reader {
                 | Mail::Hydrated { .. }
                 | Mail::NotHydrated { .. }
                 | Mail::CopyWhole { .. }
+                | Mail::Seeded { .. }
                 | Mail::Dropped(_) => {
                     tracing::error!("internal error: a log request reached a reader thread");
                 }
@@ -99,13 +99,14 @@ impl Reader {
     }
 
     fn take(&mut self, line: LineId, request: u64, message: Message) {
+        let from = Asker { at: self.at, line, request };
         if handlers::is_read(&message) {
-            let asker = (line, self.lines.version(line));
-            let answer = handlers::answer(&self.shared, &mut self.exports, asker, message);
-            self.lines.send(line, request, &answer);
+            let asker = (from, self.lines.version(line));
+            if let Some(answer) = answer_or_defer(&self.shared, &mut self.exports, asker, message) {
+                self.lines.send(line, request, &answer);
+            }
             return;
         }
-        let from = Asker { at: self.at, line, request };
         if !self.post.post(LOG_LOOP, Mail::Ask { from, message }) {
             self.drop_line(line);
         }

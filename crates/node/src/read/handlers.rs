@@ -112,6 +112,7 @@ fn read_pages(
         match &page {
             PageAnswer::Page { bytes, .. } => room = room.saturating_sub(bytes.len()),
             PageAnswer::Absent => {}
+            PageAnswer::Failed(refusal) if crate::seed::download::is_not_downloaded(refusal) => {}
             PageAnswer::Failed(refusal) => {
                 shared.metrics.page_failures.inc();
                 wake_for(shared, refusal);

@@ -50,6 +50,13 @@ pub(crate) fn survey(shared: &Shared, segment: SegmentId) -> anyhow::Result<()> 
 /// Gets what is damaged from peers and has background work put it in place. Nothing is done when a mend
 /// is under way. Which peer is asked first depends on the turn.
 pub(crate) fn repair(shared: &Shared, segment: SegmentId, turn: usize) -> anyhow::Result<()> {
+    // Its pages cannot be mended before it is downloaded, and the damage may be what stops the download.
+    if shared.store.remote_objects(segment) > 0 {
+        let peers = Sources::new(shared, segment, Lsn::ZERO)?.holders;
+        let (holder, _) = peers.get(turn % peers.len().max(1)).context("it has no peers")?;
+        let error = anyhow::Error::new(Forgotten { peer: holder.node });
+        return Err(error.context("the segment is still being downloaded, so it is copied whole"));
+    }
     let Some(mut mend) = shared.store.begin_mend(segment)? else { return Ok(()) };
     match fetch(shared, &mut mend, turn) {
         Ok(pages) => {

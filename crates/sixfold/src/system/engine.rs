@@ -25,8 +25,13 @@ fn commit_time(bytes: &[u8]) -> Option<Time> {
     Some(Time(EPOCH.0.saturating_add(xact.time)))
 }
 
+/// The page that a restore or clone changes: `postgresql.auto.conf`.
+pub(crate) fn settings_page() -> PageKey {
+    Key::File(file::AUTO_CONF).encode()
+}
+
 fn restored_page(key: &PageKey, page: Bytes) -> Bytes {
-    if *key != Key::File(file::AUTO_CONF).encode() || page.ends_with(NO_SUBSCRIPTIONS) {
+    if *key != settings_page() || page.ends_with(NO_SUBSCRIPTIONS) {
         return page;
     }
     let newline: &[u8] = if page.ends_with(b"\n") { b"" } else { b"\n" };

@@ -6,6 +6,8 @@ mod wait;
 
 use std::time::Duration;
 
+use backup::restore::download::Downloader;
+
 use super::service::{STORAGE_GRACE, begin, follow};
 use crate::system::engine::POSTGRES;
 use args::NodeArgs;
@@ -45,6 +47,7 @@ pub(crate) fn run(args: NodeArgs) -> anyhow::Result<()> {
     config.store.log_file_bytes = args.log_file_size.unwrap_or(config.store.log_file_bytes);
     config.store.flush_bytes = args.flush_size.unwrap_or(config.store.flush_bytes);
     node::run_with(&config, |node| {
+        node.set_image_source(std::sync::Arc::new(Downloader::new(POSTGRES)));
         let (control, party) = (registry::Client::new(control), node.party().clone());
         backup::archive::agent::start(name, control, party, POSTGRES, node.metrics())
     })

@@ -25,7 +25,21 @@ pub(crate) struct RestoreArgs {
     #[command(flatten)]
     pub target: TargetArgs,
     #[command(flatten)]
+    pub method: MethodArgs,
+    #[command(flatten)]
     pub source: SourceArgs,
+}
+
+/// When the pages are downloaded.
+#[derive(Debug, Default, Args)]
+#[group(multiple = false)]
+pub(crate) struct MethodArgs {
+    /// Return before the pages are downloaded [default above 64 MB, if the storage nodes can read the backup].
+    #[arg(long)]
+    pub lazy: bool,
+    /// Download and check every page first, through this command.
+    #[arg(long)]
+    pub eager: bool,
 }
 
 /// The point to restore.

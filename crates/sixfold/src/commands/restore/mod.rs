@@ -1,10 +1,11 @@
 //! `sixfold restore`: a new volume from a backup.
 
 pub(crate) mod args;
+mod method;
 pub(crate) mod wait;
 
 use backup::bucket::Store;
-use backup::restore::target::{check_name_is_free, restore};
+use backup::restore::target::check_name_is_free;
 use backup::{Location, Plan, Target};
 use registry::{Client, VolumeInfo};
 use serde_json::json;
@@ -42,7 +43,7 @@ impl Planned {
 
     /// Creates the volume.
     pub fn run(&self, control: &Client, name: &str) -> anyhow::Result<VolumeInfo> {
-        restore(&self.bucket, &self.plan, POSTGRES, control, name, &mut progress())
+        Ok(self.run_by(&args::MethodArgs::default(), control, name)?.0)
     }
 
     /// What volume `name` holds afterwards.
@@ -65,7 +66,7 @@ pub(crate) fn run(args: &RestoreArgs) -> anyhow::Result<()> {
     let (location, target) = (args.source.location()?, args.target.target());
     let planned = Planned::in_cluster(Some(&control), &location, &args.volume, &target)?;
     signals::install()?;
-    let volume = planned.run(&control, &args.name)?;
+    let (volume, is_lazy) = planned.run_by(&args.method, &control, &args.name)?;
     if !args.source.json {
         return print_result(&planned.summary(&volume.name));
     }
@@ -73,6 +74,7 @@ pub(crate) fn run(args: &RestoreArgs) -> anyhow::Result<()> {
         "name": volume.name,
         "id": volume.id.to_string(),
         "source_id": planned.plan.index.volume.to_string(),
+        "lazy": is_lazy,
         "lsn": planned.plan.end.to_string(),
         "last_commit_time": planned.plan.last_commit.map(|time| time.to_string()),
     }});

@@ -27,6 +27,24 @@ storage nodes, summed over all copies.")]
   sixfold volume create orders --group-size 1GB --limit 50GB
   sixfold compute --volume orders --name orders-1 --control 10.0.0.1:7300 --dir /var/lib/sixfold/orders")]
     Create(CreateArgs),
+    /// Make an instant copy of a volume that shares its page files.
+    #[command(after_help = "Examples:
+  sixfold volume clone main experiment
+  sixfold dev serve experiment --port 6000
+  sixfold volume clone orders staging --json --control 10.0.0.1:7300
+
+The clone has every commit that was acknowledged before the command started. The source keeps running, and either
+volume can be changed or deleted without affecting the other. No backup is needed. To copy an earlier moment, use
+`sixfold restore`.")]
+    Clone(CloneArgs),
+    /// Show how much of a volume is shared with clones, private, or still only in a backup.
+    #[command(after_help = "Examples:
+  sixfold volume files experiment
+  sixfold volume files restored --wait         until a lazy restore no longer needs its backup
+  sixfold volume files restored --json | jq .files.remote_objects
+
+Sizes are page files on the storage nodes, summed over all copies.")]
+    Files(FilesArgs),
     /// Permanently delete a volume and all its data.
     #[command(after_help = "Examples:
   sixfold volume delete orders
@@ -65,6 +83,27 @@ pub(crate) struct CreateArgs {
     /// Size limit [default: none].
     #[arg(long, value_name = "SIZE", value_parser = limit)]
     pub limit: Option<Limit>,
+    #[command(flatten)]
+    pub to: ListArgs,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct CloneArgs {
+    /// The volume to copy.
+    pub source: String,
+    /// Name of the new volume: 1 to 63 lower-case letters, digits or hyphens.
+    pub new: String,
+    #[command(flatten)]
+    pub to: ListArgs,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct FilesArgs {
+    /// Volume name.
+    pub name: String,
+    /// Wait until the nodes that answer have downloaded everything.
+    #[arg(long)]
+    pub wait: bool,
     #[command(flatten)]
     pub to: ListArgs,
 }

@@ -4,6 +4,8 @@
 //! contract), here (asking the control plane).
 
 pub(crate) mod args;
+mod clone;
+pub(crate) mod files;
 mod report;
 mod rewind;
 
@@ -34,6 +36,8 @@ pub(crate) fn run(command: VolumeCommand) -> anyhow::Result<()> {
         VolumeCommand::List(args) => list(&args),
         VolumeCommand::Show(args) => show(&args),
         VolumeCommand::Create(args) => create(&args),
+        VolumeCommand::Clone(args) => clone::run(&args),
+        VolumeCommand::Files(args) => files::run(&args),
         VolumeCommand::Delete(args) => delete(&args),
         VolumeCommand::Limit(args) => limit(&args),
         VolumeCommand::Rewind(args) => rewind::run(&args),

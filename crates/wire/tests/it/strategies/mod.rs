@@ -275,8 +275,32 @@ fn admin_message() -> impl Strategy<Value = Message> {
     ]
 }
 
+fn seed_message() -> impl Strategy<Value = Message> {
+    let spec = || {
+        segment().prop_map(|segment| SegmentSpec {
+            segment,
+            membership: MembershipEpoch(2),
+            members: Vec::new(),
+            joining: Vec::new(),
+            fresh: false,
+        })
+    };
+    let clone = (spec(), segment(), span(), any::<u64>(), lsn(), any::<u64>());
+    prop_oneof![
+        segment().prop_map(|of| Message::PauseFlushes { volume: of.volume }),
+        clone.prop_map(|(spec, of, at, epoch, complete_to, watermark)| {
+            let (source, epoch) = (of.volume, Epoch(epoch));
+            Message::SeedClone { spec, source, at, epoch, complete_to, watermark }
+        }),
+        (spec(), vec((key(), bytes()), 0..4))
+            .prop_map(|(spec, objects)| Message::SeedImage { spec, objects }),
+        segment().prop_map(|of| Message::AskFileUse { volume: of.volume }),
+        bytes().prop_map(Message::FileUse),
+    ]
+}
+
 pub fn message() -> impl Strategy<Value = Message> {
-    prop_oneof![log_message(), repair_message(), page_message(), admin_message()]
+    prop_oneof![log_message(), repair_message(), page_message(), admin_message(), seed_message()]
 }
 
 pub fn hello() -> impl Strategy<Value = Hello> {

@@ -1,0 +1,138 @@
+//! Makes a clone: a new volume on the same nodes, which shares the page files of its source.
+//!
+//! The nodes pause the source's flushes, a [`ClonePoint`] is chosen, and each member flushes up to it and links its
+//! files. The clone is then opened like a restored volume, and gets the records after that point. Until then it is
+//! called `NAME.cloning` (rule B11).
+
+use std::collections::BTreeSet;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, ensure};
+use bytes::Bytes;
+use protocol::Record;
+use registry::{Client, CreateSeeded, VolumeInfo};
+use types::{GroupId, Lsn, NodeId, PageKey, Span};
+use wire::{Change, Message, SegmentReport, SegmentSpec};
+
+use super::Report;
+use super::clone_point::ClonePoint;
+use super::seed::{Nodes, party};
+use super::target::{Filler, ask, check_name_is_free, finish};
+use crate::engine::Engine;
+use crate::source::{HOLD_KEYS, LiveCluster};
+
+/// How long a failover of the source is waited out; the nodes pause for twice as long.
+const POINT_WITHIN: Duration = Duration::from_secs(15);
+const RETRY_EVERY: Duration = Duration::from_millis(100);
+/// A clone's last record ends this far into a block of log positions. An engine's log may have page headers, within
+/// which it could not continue.
+const LOG_BLOCK: u64 = 64 << 10;
+const INTO_BLOCK: u64 = 512;
+
+/// A finished clone.
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct Cloned {
+    /// The new volume.
+    pub volume: VolumeInfo,
+    /// End of the source's last record in it.
+    pub end: Lsn,
+    /// Nodes that could not take part. They copy their segments from peers instead.
+    pub missing: BTreeSet<NodeId>,
+}
+
+/// Creates volume `name` with every commit of `source` that was acknowledged before the call. `settings` are the
+/// pages of group 0 that [`Engine::restored_page`] changes.
+///
+/// # Errors
+/// When the name is taken, or fewer than four members of a group can be cloned. The unfinished volume is deleted.
+pub fn clone(
+    control: &Client,
+    source: &VolumeInfo,
+    name: &str,
+    (engine, settings): (Engine, &[PageKey]),
+    report: Report<'_>,
+) -> anyhow::Result<Cloned> {
+    check_name_is_free(control, name)?;
+    ensure!(
+        source.initialized,
+        "volume {} has no database yet; start its writer first",
+        source.name
+    );
+    let nodes = Nodes::connect(source, &Message::PauseFlushes { volume: source.id }, report)?;
+    nodes.check_quorum(source)?;
+    let point = find_point(control, source, &nodes, report)?;
+    let request = CreateSeeded {
+        name: name.to_owned(),
+        source: Some(source.id),
+        groups: u32::try_from(point.complete_to.len())?,
+        group_bytes: source.group_bytes,
+        limit_bytes: source.limit_bytes,
+        engine: point.source.engine.clone(),
+    };
+    let volume = ask("create the volume", || control.create_seeded(&request))?;
+    let end = point.tail.last().map_or(point.at, |record| record.span).end;
+    let mut missing = BTreeSet::new();
+    let request = |spec: SegmentSpec| Message::SeedClone {
+        complete_to: point.complete_to.get(spec.group().0 as usize).copied().unwrap_or(Lsn::MAX),
+        spec,
+        source: source.id,
+        at: point.at,
+        epoch: point.epoch,
+        watermark: point.watermark,
+    };
+    let epoch = nodes.seed(&volume, &request, report).and_then(|unseeded| {
+        missing = unseeded;
+        report("opening the clone", 0, 1)?;
+        detach(Filler::open(control, &volume, point.at)?, &point, engine, settings)
+    });
+    Ok(Cloned { volume: finish(control, &volume, epoch)?, end, missing })
+}
+
+fn find_point(
+    control: &Client,
+    source: &VolumeInfo,
+    nodes: &Nodes,
+    report: Report<'_>,
+) -> anyhow::Result<ClonePoint> {
+    let mut paused: Vec<SegmentReport> = Vec::new();
+    for answer in nodes.answers() {
+        if let Message::Segments(segments) = answer {
+            paused.extend(segments.iter().map(|(_, report)| report.clone()));
+        }
+    }
+    let begun = Instant::now();
+    loop {
+        let cluster = LiveCluster::new(control.clone(), party(source), source.id);
+        match ClonePoint::find(nodes.answering(cluster), &paused) {
+            Err(_) if begun.elapsed() < POINT_WITHIN => report("waiting for the source", 0, 1)?,
+            found => return found.with_context(|| format!("cannot clone volume {}", source.name)),
+        }
+        std::thread::sleep(RETRY_EVERY);
+    }
+}
+
+/// Writes the tail, and then one record that makes the clone like a restored volume: no log holds, and changed settings.
+fn detach(
+    mut filler: Filler,
+    point: &ClonePoint,
+    engine: Engine,
+    settings: &[PageKey],
+) -> anyhow::Result<u64> {
+    for record in &point.tail {
+        filler.write(record.clone(), point.watermark)?;
+    }
+    filler.commit()?;
+    let pages = filler.session.read_pages(GroupId(0), settings)?;
+    let put = |(key, page): (&PageKey, Option<Bytes>)| {
+        Change::Put(*key, (engine.restored_page)(key, page.unwrap_or_default()))
+    };
+    let mut changes: Vec<Change> = settings.iter().zip(pages).map(put).collect();
+    changes.push(Change::Delete { from: HOLD_KEYS.start, to: HOLD_KEYS.end });
+    let last = point.tail.last().map_or(point.at, |record| record.span);
+    let end = Lsn(last.end.0.next_multiple_of(LOG_BLOCK) + INTO_BLOCK);
+    let (span, parts) =
+        (Span { start: last.end.aligned(), end }, vec![(GroupId(0), changes, Bytes::new())]);
+    filler.write(Record { span, prev: last.start, parts }, point.watermark)?;
+    filler.close(end)
+}

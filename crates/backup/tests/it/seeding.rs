@@ -1,0 +1,178 @@
+//! Clones and lazy restores against the model (`world`): the point of a clone while members lag and epochs change,
+//! and the collector racing with a restore that is still downloading.
+
+use std::collections::BTreeMap;
+use std::sync::Mutex;
+use std::time::Duration;
+
+use backup::archive::archiver::{Archiver, Settings};
+use backup::catalog::newest_index;
+use backup::pins::PIN_LEASE;
+use backup::restore::clone_point::ClonePoint;
+use backup::restore::download::ChunkAddress;
+use backup::restore::lazy::PinnedImage;
+use backup::restore::replay::replay_log;
+use backup::{Plan, Target};
+use protocol::Record;
+use segstore::image::IMAGE_RECORD;
+use types::{GroupId, Lsn};
+
+use crate::world::{ENGINE, Pages, Shared, VOLUME, World, apply};
+
+fn seeds(quick: u64, full: u64) -> std::ops::Range<u64> {
+    0..if std::env::var_os("SIXFOLD_TEST_FULL").is_some() { full } else { quick }
+}
+
+fn quiet(_: &'static str, _: u64, _: u64) -> anyhow::Result<()> {
+    Ok(())
+}
+
+/// A group's pages after these records.
+fn after<'a>(mut pages: Pages, group: GroupId, records: impl Iterator<Item = &'a Record>) -> Pages {
+    for (_, changes, body) in records.flat_map(|of| &of.parts).filter(|(of, ..)| *of == group) {
+        apply(&mut pages, changes, body);
+    }
+    pages
+}
+
+/// A group's pages in the model, as of a durable position.
+fn expected(world: &World, group: GroupId, end: Lsn) -> Pages {
+    let records = world.log.iter().map(|written| &written.record);
+    after(Pages::new(), group, records.take_while(|record| record.span.end <= end))
+}
+
+#[test]
+fn a_clone_has_every_acknowledged_record_and_its_members_agree() {
+    let (mut found, mut with_tail, mut unfit) = (0, 0, 0);
+    for seed in seeds(6, 300) {
+        let shared = Shared(Mutex::new(World::new(seed)));
+        for round in 0..60 {
+            let mut world = shared.lock();
+            (world.faulty, world.writing) = (round % 3 == 0, true);
+            (0..60).for_each(|_| world.tick());
+            // Sometimes the writer dies just after its last acknowledgement.
+            world.moving = round % 4 != 0;
+            let promised = world.log[..world.durable].iter().map(|of| of.record.clone());
+            let promised: Vec<Record> = promised.collect();
+            let paused: Vec<_> = (0..4).flat_map(|at| world.reports((at + round) % 6)).collect();
+            drop(world);
+            let point = ClonePoint::find(&shared, &paused);
+            let mut world = shared.lock();
+            world.moving = true;
+            let Ok(point) = point else { continue };
+            let late: Vec<_> = promised.iter().filter(|of| of.span.end > point.at.end).collect();
+            let tail: Vec<_> = point.tail.iter().take(late.len()).collect();
+            assert_eq!(tail, late, "seed {seed}, round {round}");
+            let mut last = point.at;
+            for record in &point.tail {
+                assert_eq!(record.prev, std::mem::replace(&mut last, record.span).start);
+            }
+            let covered = world.log[..promised.len()].last().map_or(0, |last| last.watermark);
+            assert!(point.watermark >= covered, "the watermark is too low");
+            (0..20).for_each(|_| world.tick());
+            for (group, member) in
+                (0..point.complete_to.len()).flat_map(|g| (0..6).map(move |m| (g, m)))
+            {
+                match world.cloned(group, member, &point) {
+                    Some(pages) => {
+                        assert_eq!(pages, expected(&world, GroupId(group as u32), point.at.end));
+                    }
+                    None => unfit += 1,
+                }
+            }
+            found += 1;
+            with_tail += usize::from(!late.is_empty());
+        }
+    }
+    assert!(found > 100 && with_tail > 10 && unfit > 10, "too tame: {found} {with_tail} {unfit}");
+}
+
+/// A lazy restore that has written its log, and has yet to download its image.
+struct Restored {
+    plan: Plan,
+    image: PinnedImage,
+    log: Vec<Record>,
+}
+
+impl Restored {
+    fn check(&self, shared: &Shared) -> anyhow::Result<()> {
+        for group in (0..self.plan.groups).map(GroupId) {
+            let mut pages = Pages::new();
+            for (_, object) in self.image.objects(group) {
+                pages.extend(ChunkAddress::decode(&object)?.pages(shared, ENGINE)?);
+            }
+            let restored = after(pages, group, self.log.iter());
+            assert_eq!(restored, expected(&shared.lock(), group, self.plan.end));
+        }
+        Ok(())
+    }
+}
+
+struct Backup<'a>(&'a Shared, Option<Archiver<'a, &'a Shared>>);
+
+impl Backup<'_> {
+    fn run(&mut self, steps: u64) {
+        let mut settings = Settings::new(Duration::from_secs(2));
+        (settings.object_bytes, settings.image_log_bytes_min) = (1500, 1500);
+        self.0.lock().moving = true;
+        for _ in 0..steps {
+            let random = self.0.lock().below(1 << 32) as u32;
+            self.1 = match self.1.take() {
+                Some(mut archiver) => archiver.step().is_ok().then_some(archiver),
+                None => Archiver::start(self.0, self.0, ENGINE, settings, random).ok(),
+            };
+            (0..30).for_each(|_| self.0.lock().tick());
+        }
+        self.0.lock().moving = false;
+    }
+}
+
+#[test]
+fn the_collector_spares_a_pinned_image_until_its_lease_ends() {
+    let mut seen = BTreeMap::<&str, usize>::new();
+    for seed in seeds(1, 30) {
+        let shared = Shared(Mutex::new(World::new(seed)));
+        let (mut backup, mut restores) = (Backup(&shared, None), Vec::new());
+        for round in 0..10 {
+            shared.lock().faulty = round % 2 == 1;
+            backup.run(25);
+            let Some(index) = newest_index(&shared, VOLUME).expect("readable") else { continue };
+            let Some(at) = index.images.first().map(|oldest| oldest.end) else { continue };
+            let plan = Plan::new(&shared, index, &Target::Lsn(at), ENGINE, &mut quiet);
+            let plan = plan.expect("an advertised point");
+            // The image may expire between choosing and pinning it.
+            backup.run(round % 3 / 2 * 60);
+            let now = shared.lock().now;
+            let Ok(image) = PinnedImage::new(&shared, &plan, now) else {
+                *seen.entry("expired before it was pinned").or_default() += 1;
+                continue;
+            };
+            let (mut log, base) = (Vec::new(), (&image.contents, IMAGE_RECORD));
+            replay_log(&shared, &plan, ENGINE, base, &mut quiet, &mut |record, _| {
+                log.push(record);
+                Ok(())
+            })
+            .expect("the log is there");
+            restores.push(Restored { plan, image, log });
+        }
+        shared.lock().faulty = false;
+        backup.run(60);
+        let index = newest_index(&shared, VOLUME).expect("readable").expect("an index");
+        let is_expired =
+            |of: &Restored| index.images.iter().all(|i| i.start != of.plan.image.start);
+        restores.iter().for_each(|restored| restored.check(&shared).expect("pinned"));
+        restores.retain(is_expired);
+        *seen.entry("read after it expired").or_default() += restores.len();
+
+        let later = shared.lock().now.plus(PIN_LEASE);
+        (shared.lock().now, backup.1) = (later, None);
+        backup.run(60);
+        for restored in &restores {
+            let error = restored.check(&shared).expect_err("collected").to_string();
+            assert!(error.contains("is missing"), "{error}");
+        }
+        let pins = shared.lock().objects.keys().filter(|key| key.contains("/pins/")).count();
+        assert_eq!(pins, 0);
+    }
+    assert!(seen.len() == 2 && seen.values().all(|count| *count > 0), "too tame: {seen:?}");
+}

@@ -1,0 +1,198 @@
+//! The records of clones and lazy restores (rule C35). Pure.
+//!
+//! Their members count as added after the group began, so none ever starts with an empty segment that votes: it is
+//! seeded by the command, or else rebuilt from its peers.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use registry::{CLONING_SUFFIX, CreateSeeded, Problem, ProblemCode, RESTORING_SUFFIX, final_name};
+use types::{GROUP_BYTES_MIN, NodeId, VolumeId};
+
+use crate::policy::decide::{check_name, find, new_group, problem};
+use crate::policy::volumes::{check_engine, check_limit, delete};
+use crate::store::state::{Change, GroupRecord, MemberRecord, State, VolumeRecord};
+
+/// The first membership epoch of a seeded group.
+const SEEDED: u64 = 2;
+/// Groups that one request may ask for.
+const GROUPS_MAX: u32 = 16_384;
+/// A clone takes seconds; one that is unfinished for this long has lost its command.
+const ABANDONED_AFTER: Duration = Duration::from_secs(300);
+
+/// The unfinished restores and clones that are to get this name.
+pub(crate) fn unfinished<'a>(
+    state: &'a State,
+    name: &'a str,
+) -> impl Iterator<Item = &'a VolumeRecord> {
+    state.volumes.values().filter(move |volume| final_name(&volume.name) == Some(name))
+}
+
+/// Deletes what earlier attempts with this name have left.
+pub(crate) fn delete_unfinished(state: &State, name: &str) -> Result<Vec<Change>, Problem> {
+    let deletions = unfinished(state, name).map(|volume| delete(state, volume.id, None, true));
+    Ok(deletions.collect::<Result<Vec<_>, _>>()?.concat())
+}
+
+/// An unfinished volume with all its groups.
+pub(crate) fn create(
+    state: &State,
+    request: &CreateSeeded,
+    id: VolumeId,
+    alive: impl Fn(NodeId) -> bool,
+) -> Result<Change, Problem> {
+    let CreateSeeded { name, source, groups, group_bytes, limit_bytes, engine } = request;
+    let is_temporary = source.is_none() && registry::is_temporary(name);
+    check_name(if is_temporary { registry::NameSuffix::split(name).0 } else { name })?;
+    check_limit(*limit_bytes)?;
+    check_engine(engine)?;
+    if !(1..=GROUPS_MAX).contains(groups) || *group_bytes < GROUP_BYTES_MIN {
+        let message = format!("a volume needs 1 to {GROUPS_MAX} groups of at least 1 MiB");
+        return Err(problem(ProblemCode::Invalid, message));
+    }
+    let is_taken = |other: &VolumeRecord| final_name(&other.name).unwrap_or(&other.name) == name;
+    if state.volumes.values().any(is_taken) {
+        return Err(problem(ProblemCode::InUse, format!("volume {name} already exists")));
+    }
+    if state.volumes.contains_key(&id) || state.deleted.contains_key(&id) {
+        return Err(problem(ProblemCode::Internal, format!("volume id {id} is in use; retry")));
+    }
+    let suffix = if source.is_some() { CLONING_SUFFIX } else { RESTORING_SUFFIX };
+    let mut volume = VolumeRecord {
+        id,
+        name: format!("{name}{suffix}"),
+        engine: engine.clone(),
+        epoch: 0,
+        timeline: 0,
+        geometry_epoch: u64::from(*groups),
+        group_bytes: *group_bytes,
+        limit_bytes: *limit_bytes,
+        initialized: false,
+        writer: None,
+        groups: Vec::new(),
+        pending: None,
+        switch: None,
+        announced: *groups,
+        revision: 0,
+    };
+    volume.groups = match source {
+        Some(source) => beside(state, find(state, *source)?, *groups)?,
+        None => placed(state, &volume, *groups, alive)?,
+    };
+    Ok(Change::Volume(volume))
+}
+
+/// A group on the same nodes as `like`.
+fn seeded(state: &State, like: &GroupRecord) -> GroupRecord {
+    let member = |known: &MemberRecord| {
+        let assigned = state.nodes.get(&known.node).map_or(known.assigned, |node| node.incarnation);
+        MemberRecord { node: known.node, assigned, created: None, since: SEEDED }
+    };
+    let (members, joining, former) = (like.members.iter().map(member).collect(), vec![], vec![]);
+    GroupRecord { id: like.id, membership_epoch: SEEDED, members, joining, former }
+}
+
+fn beside(state: &State, source: &VolumeRecord, count: u32) -> Result<Vec<GroupRecord>, Problem> {
+    let groups = source.groups.get(..count as usize).ok_or_else(|| {
+        problem(
+            ProblemCode::Invalid,
+            format!("volume {} has fewer than {count} groups", source.name),
+        )
+    })?;
+    Ok(groups.iter().map(|group| seeded(state, group)).collect())
+}
+
+/// Groups that are placed one after the other, each seeing the load of those before it.
+fn placed(
+    state: &State,
+    volume: &VolumeRecord,
+    count: u32,
+    alive: impl Fn(NodeId) -> bool,
+) -> Result<Vec<GroupRecord>, Problem> {
+    let mut planned = state.clone();
+    for id in 0..count {
+        let group = seeded(state, &new_group(&planned, id, &alive)?);
+        planned.volumes.entry(volume.id).or_insert_with(|| volume.clone()).groups.push(group);
+    }
+    Ok(planned.volumes.remove(&volume.id).map(|volume| volume.groups).unwrap_or_default())
+}
+
+/// When each unfinished clone was first seen in this term.
+#[derive(Debug, Default)]
+pub(crate) struct UnfinishedClones(BTreeMap<VolumeId, Instant>);
+
+impl UnfinishedClones {
+    /// Those that have been unfinished for too long.
+    pub(crate) fn abandoned(&mut self, state: &State, now: Instant) -> Vec<VolumeId> {
+        let clones = state.volumes.values().filter(|volume| volume.name.ends_with(CLONING_SUFFIX));
+        let since = |id| (id, self.0.get(&id).copied().unwrap_or(now));
+        self.0 = clones.map(|volume| since(volume.id)).collect();
+        let old = self.0.iter().filter(|(_, since)| now.duration_since(**since) >= ABANDONED_AFTER);
+        old.map(|(id, _)| *id).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use registry::{OpenVolume, RESTORE_WRITER};
+
+    use super::*;
+    use crate::fixtures::{VOLUME, node, volume};
+    use crate::policy::decide;
+
+    fn state_and_request() -> (State, CreateSeeded) {
+        let mut state = State::default();
+        for name in ["a1", "a2", "a3", "a4", "b1", "b2", "c1", "c2"] {
+            state.apply(Change::Node(node(name)));
+        }
+        state.apply(Change::Volume(volume()));
+        let request = CreateSeeded {
+            name: "copy".to_owned(),
+            source: Some(VOLUME),
+            groups: 1,
+            group_bytes: 8 << 20,
+            limit_bytes: None,
+            engine: registry::EngineVersion::default(),
+        };
+        (state, request)
+    }
+
+    #[test]
+    fn an_unfinished_clone_has_no_fresh_member_cannot_be_opened_and_is_deleted_in_the_end() {
+        let ((mut state, request), id) = (state_and_request(), VolumeId(8));
+        state.apply(create(&state, &request, id, |_| true).expect("created"));
+        let places = decide::segments(&state, "a1".parse().expect("a name"));
+        assert!(places.iter().any(|place| place.volume == id && !place.fresh));
+        let open = |instance: &str| {
+            let request = OpenVolume { instance: instance.to_owned(), expected_epoch: None };
+            decide::open(&state, id, &request).is_ok()
+        };
+        assert!(open(RESTORE_WRITER) && !open("writer"));
+        assert!(create(&state, &request, VolumeId(9), |_| true).is_err(), "the name is reserved");
+        assert_eq!(delete_unfinished(&state, "copy").expect("deleted").len(), 1);
+        assert!(delete_unfinished(&state, "main").expect("nothing").is_empty());
+
+        let (mut clones, start) = (UnfinishedClones::default(), Instant::now());
+        assert_eq!(clones.abandoned(&state, start), []);
+        assert_eq!(clones.abandoned(&state, start + ABANDONED_AFTER / 2), []);
+        assert_eq!(clones.abandoned(&state, start + ABANDONED_AFTER), [id]);
+    }
+
+    #[test]
+    fn the_groups_of_a_restore_are_spread_and_bad_requests_are_refused() {
+        let (mut state, clone) = state_and_request();
+        for bad in [
+            CreateSeeded { groups: 2, ..clone.clone() },
+            CreateSeeded { groups: 0, ..clone.clone() },
+            CreateSeeded { name: "main".to_owned(), ..clone.clone() },
+            CreateSeeded { name: "copy.cloning".to_owned(), ..clone.clone() },
+            CreateSeeded { source: Some(VolumeId(1)), ..clone.clone() },
+        ] {
+            assert!(create(&state, &bad, VolumeId(8), |_| true).is_err(), "{bad:?}");
+        }
+        let restore = CreateSeeded { source: None, groups: 3, ..clone };
+        state.apply(create(&state, &restore, VolumeId(8), |_| true).expect("created"));
+        let loads: Vec<usize> = state.loads().into_values().collect();
+        assert_eq!(loads, [2, 2, 2, 2, 4, 4, 4, 4]);
+    }
+}

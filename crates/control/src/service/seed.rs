@@ -1,0 +1,58 @@
+//! Volumes for clones and lazy restores.
+
+use std::time::Instant;
+
+use registry::{CreateSeeded, Problem, ProblemCode, VolumeInfo};
+use types::VolumeId;
+
+use super::Service;
+use crate::policy::decide::problem;
+use crate::policy::{seed, volumes};
+use crate::store::random_id;
+
+impl Service {
+    pub(crate) fn create_seeded(&self, request: &CreateSeeded) -> Result<VolumeInfo, Problem> {
+        let random =
+            random_id().map_err(|error| problem(ProblemCode::Internal, format!("{error:#}")))?;
+        let id = VolumeId(random);
+        {
+            let mut inner = match request.source {
+                Some(source) => self.lock_current(source)?,
+                None => self.lock(),
+            };
+            let changes = seed::delete_unfinished(&inner.state, &request.name)?;
+            inner.commit(changes)?;
+            if request.source.is_some() {
+                // It is placed where its source is, so it need not wait to hear which nodes live.
+                let change = seed::create(&inner.state, request, id, |_| true)?;
+                inner.commit(vec![change])?;
+            }
+        }
+        if request.source.is_none() {
+            self.place(|inner| {
+                Ok(((), Some(seed::create(&inner.state, request, id, inner.fit())?)))
+            })?;
+        }
+        let described = self.describe(id);
+        let mut inner = self.lock();
+        if described.is_err() {
+            let changes = volumes::delete(&inner.state, id, None, true)?;
+            inner.commit(changes)?;
+        }
+        self.measure(&inner);
+        described.and_then(|()| inner.volume_info(id))
+    }
+
+    /// Deletes the clones whose command has died: they would keep their source's old page files for ever.
+    pub(super) fn delete_abandoned_clones(&self) {
+        let inner = &mut *self.lock();
+        for id in inner.clones.abandoned(&inner.state, Instant::now()) {
+            match volumes::delete(&inner.state, id, None, true).and_then(|all| inner.commit(all)) {
+                Ok(()) => tracing::warn!(volume = %id, "deleted a clone that was never finished"),
+                Err(problem) => {
+                    tracing::warn!(volume = %id, problem = problem.message, "cannot delete an unfinished clone; will retry");
+                }
+            }
+        }
+    }
+}

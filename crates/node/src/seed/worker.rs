@@ -1,0 +1,137 @@
+//! The thread that seeds segments. A clone whose source is not ready waits without holding up others.
+
+use std::collections::VecDeque;
+use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use registry::FileUse;
+use segstore::{ClonePoint, FlushLimit, Seeded};
+use types::{Lsn, PageKey, SegmentId, VolumeId};
+use wire::{Message, Refusal, SegmentSpec};
+
+use crate::net::channels::{Asker, LOG_LOOP, Mail, Post};
+use crate::shared::Shared;
+
+/// Jobs that may wait: one for each group of a large volume.
+const JOBS_MAX: usize = 16_384;
+/// Longest wait for a source that lacks parts, or is held by another clone.
+const READY_WITHIN: Duration = Duration::from_secs(20);
+const RETRY_EVERY: Duration = Duration::from_millis(5);
+/// How often an idle worker looks whether the node is stopping.
+const IDLE: Duration = Duration::from_millis(100);
+
+/// Where a segment's first content comes from.
+pub(crate) enum Origin {
+    /// The same group of another volume on this node.
+    Parent { source: SegmentId, limit: FlushLimit, point: ClonePoint, complete_to: Lsn },
+    /// A clone's group that has no parts.
+    Empty(ClonePoint),
+    /// Objects of a backup.
+    Image(Vec<(PageKey, Bytes)>),
+}
+
+/// A segment to seed.
+pub(crate) struct Seed {
+    pub(crate) from: Asker,
+    pub(crate) spec: SegmentSpec,
+    pub(crate) origin: Origin,
+    pub(crate) since: Instant,
+}
+
+/// Work that uses the disk, and so is kept off the log loop.
+pub(crate) enum Job {
+    Seed(Box<Seed>),
+    FileUse { from: Asker, volume: VolumeId },
+}
+
+/// The worker's queue.
+pub(crate) fn jobs() -> (SyncSender<Job>, Receiver<Job>) {
+    sync_channel(JOBS_MAX)
+}
+
+/// Works until the node stops.
+pub(crate) fn run(shared: &Shared, post: &Post, jobs: &Receiver<Job>) {
+    let mut waiting: VecDeque<Box<Seed>> = VecDeque::new();
+    while !shared.stopping() {
+        let first = jobs.recv_timeout(if waiting.is_empty() { IDLE } else { RETRY_EVERY });
+        for job in first.into_iter().chain(jobs.try_iter()) {
+            match job {
+                Job::Seed(seed) => waiting.push_back(seed),
+                Job::FileUse { from, volume } => post.answer(from, &file_use(shared, volume)),
+            }
+        }
+        for seed in std::mem::take(&mut waiting) {
+            match attempt(shared, &seed) {
+                Err(Attempt::NotReady(_)) if seed.since.elapsed() < READY_WITHIN => {
+                    waiting.push_back(seed);
+                }
+                Err(Attempt::NotReady(why) | Attempt::Failed(why)) => {
+                    hand_back(shared, post, *seed, &Err(why));
+                }
+                Ok(seeded) => hand_back(shared, post, *seed, &Ok(seeded)),
+            }
+        }
+    }
+}
+
+/// Why a segment was not seeded.
+enum Attempt {
+    NotReady(Refusal),
+    Failed(Refusal),
+}
+
+fn attempt(shared: &Shared, Seed { spec, origin, .. }: &Seed) -> Result<Seeded, Attempt> {
+    let failed = |error: segstore::StoreError| Attempt::Failed(error.refusal(Lsn::ZERO));
+    match origin {
+        Origin::Empty(point) => {
+            shared.store.seed_empty(spec, point.at, point.watermark).map_err(failed)
+        }
+        Origin::Image(objects) => {
+            if let Some((_, object)) = objects.first() {
+                let checked = shared.images.source().and_then(|source| source.check(object));
+                checked.map_err(|why| Attempt::Failed(Refusal::Malformed(why)))?;
+            }
+            shared.store.seed_image(spec, objects).map_err(failed)
+        }
+        Origin::Parent { source, limit, point, complete_to } => {
+            let report = shared.report(*source).filter(|report| report.full);
+            let report = report.ok_or(Attempt::Failed(Refusal::Hydrating(*source)))?;
+            // Under an older history it may hold parts below the point that were truncated since.
+            if report.history.last_epoch() < point.epoch {
+                return Err(Attempt::NotReady(Refusal::NotAdopted { epoch: point.epoch }));
+            }
+            if report.scl < *complete_to {
+                let (scl, asked) = (report.scl, *complete_to);
+                return Err(Attempt::NotReady(Refusal::Behind { scl, asked }));
+            }
+            let held = || Refusal::Malformed(format!("segment {source} cannot be flushed now"));
+            let seeded = shared.store.seed_clone(spec, limit, *point).map_err(failed)?;
+            seeded.ok_or_else(|| Attempt::NotReady(held()))
+        }
+    }
+}
+
+/// The segment is held by nobody until the log loop has this letter, so it must not be lost.
+fn hand_back(shared: &Shared, post: &Post, seed: Seed, outcome: &Result<Seeded, Refusal>) {
+    let Seed { from: to, spec, .. } = seed;
+    let letter = || Mail::Seeded { to, spec: spec.clone(), outcome: outcome.clone() };
+    while !post.post(LOG_LOOP, letter()) && !shared.stopping() {
+        thread::sleep(IDLE);
+    }
+}
+
+fn file_use(shared: &Shared, volume: VolumeId) -> Message {
+    let of = |id: SegmentId| {
+        let (sharing, mut used) = (shared.store.sharing(id).ok()?, FileUse::default());
+        (used.group, used.full) = (id.group.0, shared.report(id)?.full);
+        (used.shared_bytes, used.private_bytes) = (sharing.shared_bytes, sharing.private_bytes);
+        used.remote_objects = shared.store.remote_objects(id);
+        used.problem = shared.images.problem(id).filter(|_| used.remote_objects > 0);
+        Some(used)
+    };
+    let ids = shared.store.usage().into_iter().map(|usage| usage.segment);
+    let all: Vec<FileUse> = ids.filter(|id| id.volume == volume).filter_map(of).collect();
+    Message::FileUse(serde_json::to_vec(&all).expect("plain values").into())
+}

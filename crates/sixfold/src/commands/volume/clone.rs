@@ -1,0 +1,47 @@
+//! `sixfold volume clone`.
+
+use anyhow::Context as _;
+use backup::restore::clone::clone;
+use input::size;
+use serde_json::json;
+
+use super::args::CloneArgs;
+use super::files::Files;
+use super::{client, find, no_such, print};
+use crate::output::progress::progress;
+use crate::system::engine::{POSTGRES, settings_page};
+use crate::system::signals;
+
+pub(super) fn run(args: &CloneArgs) -> anyhow::Result<()> {
+    let control = client(&args.to)?;
+    let source = find(&control, &args.source)?.with_context(|| no_such(&args.source))?;
+    signals::install()?;
+    let engine = (POSTGRES, &[settings_page()][..]);
+    let cloned = clone(&control, &source, &args.new, engine, &mut progress())?;
+    let (volume, files) = (&cloned.volume, Files::of(&cloned.volume)?);
+    let missing: Vec<String> = cloned.missing.iter().map(ToString::to_string).collect();
+    let json = json!({ "cloned": {
+        "name": volume.name,
+        "id": volume.id.to_string(),
+        "source_id": source.id.to_string(),
+        "lsn": cloned.end.to_string(),
+        "shared_bytes": files.shared_bytes,
+        "private_bytes": files.private_bytes,
+        "missing_nodes": missing,
+    }});
+    print(&args.to, &json, || {
+        let (shared, private) =
+            (size::format(files.shared_bytes), size::format(files.private_bytes));
+        let rebuilt = match missing.is_empty() {
+            true => String::new(),
+            false => {
+                format!("\nCopies on {} will be rebuilt from their peers.", missing.join(", "))
+            }
+        };
+        format!(
+            "cloned volume {} to {} at LSN {}: {shared} shared, {private} private\n\
+             It has no replication slots, and its subscriptions are paused (max_logical_replication_workers = 0).{rebuilt}",
+            source.name, volume.name, cloned.end
+        )
+    })
+}

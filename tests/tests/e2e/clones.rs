@@ -1,0 +1,191 @@
+//! Volumes whose segments are seeded: clones, and lazy restores.
+
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, Result, ensure};
+use postgres::Client;
+use serde_json::Value;
+use tests::cluster::{PATIENCE, connect_to, free_port_pair};
+use tests::hard::value;
+use tests::{Cluster, Ledger, Options};
+
+/// Enough rows for several groups of 32 MB, or several chunks.
+const TABLE: &str = "create table big(n int primary key, text text) with (fillfactor = 10);
+    insert into big select n, repeat('x', 500) from generate_series(1, 2000) n";
+
+fn json(cluster: &Cluster, arguments: &[&str]) -> Result<Value> {
+    Ok(serde_json::from_str(&cluster.sixfold(&[arguments, &["--json"]].concat())?)?)
+}
+
+fn refusal(cluster: &Cluster, arguments: &[&str]) -> Result<String> {
+    let output = cluster.try_sixfold(arguments)?;
+    ensure!(!output.status.success(), "{arguments:?} succeeded");
+    Ok(String::from_utf8_lossy(&output.stderr).into_owned())
+}
+
+fn serve(cluster: &Cluster, volume: &str) -> Result<Client> {
+    let port = free_port_pair()?;
+    cluster.sixfold(&["dev", "serve", volume, "--port", &port.to_string()])?;
+    connect_to(port)
+}
+
+fn wait_for(cluster: &Cluster, arguments: &[&str], is: impl Fn(&Value) -> bool) -> Result<Value> {
+    let begun = Instant::now();
+    loop {
+        match json(cluster, arguments) {
+            Ok(found) if is(&found) => return Ok(found),
+            found => ensure!(begun.elapsed() < PATIENCE, "{found:#?}\n{}", cluster.logs()),
+        }
+        std::thread::sleep(Duration::from_millis(200));
+    }
+}
+
+fn nodes(files: &Value) -> impl Iterator<Item = &Value> {
+    files["files"]["nodes"].as_array().into_iter().flatten()
+}
+
+fn check_big(client: &mut Client) -> Result<()> {
+    client.batch_execute("create extension if not exists amcheck")?;
+    client.batch_execute("select bt_index_parent_check('big_pkey', true)")?;
+    ensure!(value::<i64>(client, "select sum(n) from big")? == 2_001_000, "rows are missing");
+    Ok(())
+}
+
+#[test]
+fn a_clone_under_load_with_a_node_down_is_cloned_again_and_outlives_both() -> Result<()> {
+    let cluster = Cluster::up(Options::with(&["--backup=off", "--group-size=32MB"]))?;
+    let mut main = cluster.connect()?;
+    main.batch_execute(TABLE)?;
+    main.batch_execute("select pg_create_physical_replication_slot('original', true)")?;
+    main.batch_execute("alter system set work_mem = '7MB'")?;
+    Ledger::create(&mut main)?;
+    let (before, during) = (Ledger::start(cluster.writer_port(), 0, 1), cluster.writer_port());
+    let during = Ledger::start(during, 1, 2).paced();
+    cluster.kill("c2", "KILL")?;
+    before.wait_for_progress(20, PATIENCE)?;
+    let promised = before.stop();
+    let cloned = json(&cluster, &["volume", "clone", "main", "first"])?["cloned"].take();
+    during.wait_for_progress(5, PATIENCE)?;
+    during.stop().verify(&mut main)?;
+    main.batch_execute("delete from big")?;
+    assert!(cloned["shared_bytes"].as_u64() > Some(1 << 20), "{cloned}");
+    assert!(cloned["missing_nodes"].as_array().context("a list")?.contains(&"c2".into()));
+    assert!(refusal(&cluster, &["volume", "clone", "main", "first"])?.contains("already exists"));
+    assert!(refusal(&cluster, &["volume", "clone", "main", "No"])?.contains("not a valid"));
+    assert!(refusal(&cluster, &["volume", "clone", "none", "x"])?.contains("does not exist"));
+
+    // The node that was down gets its copy from its peers.
+    cluster.start("c2")?;
+    let mut first = serve(&cluster, "first")?;
+    promised.verify(&mut first)?;
+    assert_eq!(value::<i64>(&mut first, "select count(*) from pg_replication_slots")?, 0);
+    assert_eq!(value::<String>(&mut first, "show max_logical_replication_workers")?, "0");
+    assert_eq!(value::<String>(&mut first, "show work_mem")?, "7MB");
+    wait_for(&cluster, &["volume", "files", "first"], |files| {
+        let has_pages = |node: &Value| node["shared_bytes"] != 0 || node["private_bytes"] != 0;
+        nodes(files).all(|node| has_pages(node) && node["rebuilding"] == 0)
+    })?;
+
+    // What a killed command leaves cannot be opened, and the next attempt replaces it.
+    let control = registry::Client::new(&cluster.control_address()?);
+    let source = control.volumes()?.remove(0);
+    let left = control.create_seeded(&registry::CreateSeeded {
+        name: "second".to_owned(),
+        source: Some(source.id),
+        groups: 1,
+        group_bytes: source.group_bytes,
+        limit_bytes: None,
+        engine: registry::EngineVersion::default(),
+    })?;
+    let open = registry::OpenVolume { instance: "any".to_owned(), expected_epoch: None };
+    let refused = control.open_volume(left.id, &open).expect_err("unfinished").to_string();
+    assert!(refused.contains("unfinished"), "{refused}");
+
+    first.batch_execute("create table later as select 42 n")?;
+    cluster.sixfold(&["volume", "clone", "first", "second"])?;
+    cluster.sixfold(&["dev", "serve", "first", "--stop"])?;
+    for name in ["first", "main"] {
+        cluster.sixfold(&["volume", "delete", name, "--force"])?;
+    }
+    let names: Vec<String> = control.volumes()?.into_iter().map(|volume| volume.name).collect();
+    assert_eq!(names, ["second"]);
+    let mut second = serve(&cluster, "second")?;
+    promised.verify(&mut second)?;
+    assert_eq!(value::<i32>(&mut second, "select n from later")?, 42);
+    check_big(&mut second)?;
+    wait_for(&cluster, &["volume", "files", "second"], |of| of["files"]["shared_bytes"] == 0)?;
+    Ok(())
+}
+
+/// The chunk with the most rows of table `big`.
+fn chunk_of_big(chunks: &Path) -> Result<std::path::PathBuf> {
+    let mut found = Vec::new();
+    for entry in std::fs::read_dir(chunks)? {
+        let path = entry?.path();
+        // After the envelope's magic, version and checksum.
+        let content = zstd::decode_all(&std::fs::read(&path)?[9..])?;
+        found.push((content.iter().filter(|byte| **byte == b'y').count(), path));
+    }
+    Ok(found.into_iter().max().context("a chunk")?.1)
+}
+
+#[test]
+fn a_lazy_restore_serves_and_commits_while_its_bucket_fails_and_a_zone_is_lost() -> Result<()> {
+    let backups = tempfile::tempdir()?;
+    let url = format!("file://{}", backups.path().display());
+    let cluster = Cluster::up(Options::with(&["--backup", &url, "--group-size=32MB"]))?;
+    cluster.connect()?.batch_execute(&TABLE.replace("'x'", "'y'"))?;
+    // A clone's backup begins with an image that has the table.
+    let source = json(&cluster, &["volume", "clone", "main", "source"])?["cloned"]["id"].take();
+    let status = ["backup", "status", "--volume=source"];
+    wait_for(&cluster, &status, |of| of["volumes"][0]["latest_time"].is_string())?;
+
+    let chunks = format!("volumes/{}/chunks", source.as_str().context("an id")?);
+    let chunk = chunk_of_big(&backups.path().join(chunks))?;
+    let (intact, restore) = (std::fs::read(&chunk)?, ["restore", "--volume=source", "--name=lazy"]);
+    let restore = [&restore[..], &["--lazy"]].concat();
+    std::fs::remove_file(&chunk)?;
+    assert!(refusal(&cluster, &restore)?.contains("is missing"));
+    std::fs::write(&chunk, &intact[..intact.len() - 1])?;
+    assert_eq!(json(&cluster, &restore)?["restored"]["lazy"], true);
+
+    // No node can finish its download, yet the volume serves and commits.
+    let mut lazy = serve(&cluster, "lazy")?;
+    assert_eq!(value::<String>(&mut lazy, "show max_logical_replication_workers")?, "0");
+    lazy.batch_execute("create table meanwhile as select 1 n")?;
+    let names_chunk = |node: &Value| {
+        node["problem"].as_str().is_some_and(|why| why.contains(&*chunk.to_string_lossy()))
+    };
+    let files = wait_for(&cluster, &["volume", "files", "lazy"], |of| nodes(of).all(names_chunk))?;
+    assert!(files["files"]["remote_objects"].as_u64() >= Some(6), "{files}");
+    let clone = refusal(&cluster, &["volume", "clone", "lazy", "early"])?;
+    assert!(clone.contains("still being downloaded"), "{clone}");
+    for node in ["a1", "a2"] {
+        cluster.kill(node, "KILL")?;
+    }
+    lazy.batch_execute("insert into meanwhile values (2)")?;
+    cluster.wipe("a1")?;
+    for node in ["a1", "a2"] {
+        cluster.start(node)?;
+    }
+
+    std::fs::write(&chunk, intact)?;
+    check_big(&mut lazy)?;
+    cluster.sixfold(&["volume", "files", "lazy", "--wait"])?;
+    wait_for(&cluster, &["volume", "files", "lazy"], |files| {
+        let is_whole = |node: &Value| node["private_bytes"] != 0 && node["rebuilding"] == 0;
+        files["files"]["remote_objects"] == 0 && nodes(files).all(is_whole)
+    })?;
+    // From here on it needs no bucket.
+    std::fs::remove_file(&chunk)?;
+    cluster.sixfold(&["volume", "clone", "lazy", "whole"])?;
+    let mut whole = serve(&cluster, "whole")?;
+    check_big(&mut whole)?;
+    assert_eq!(value::<i64>(&mut whole, "select sum(n) from meanwhile")?, 3);
+    for node in ["b1", "b2", "c1", "c2"] {
+        let log = std::fs::read_to_string(cluster.data_dir().join(format!("log/{node}.log")))?;
+        assert!(!log.contains("corruption"), "{log}");
+    }
+    Ok(())
+}
