@@ -2,7 +2,7 @@
 SHELL := /bin/bash
 .SHELLFLAGS := -euo pipefail -c
 .DEFAULT_GOAL := help
-.PHONY: help install install-test install-minio install-ci build run test test-full test-postgres test-upgrade released upgrade-fixtures test-large test-groups soak bench sim plants fmt lint tidy docs fuzz instructions ci clean
+.PHONY: help install install-test install-minio install-proxies install-ci build run test test-full test-postgres test-upgrade released upgrade-fixtures test-large test-groups soak bench sim plants fmt lint tidy docs fuzz instructions ci clean
 
 CARGO ?= cargo
 DIR ?= ./sixfold-dev
@@ -141,8 +141,20 @@ REPORT ?= target/soak.md
 soak: install build
 	$(CARGO) run --release --locked -p sixfold-tests --bin soak -- --hours $(HOURS) --report $(REPORT)
 
-bench: install build
+bench: install build $(if $(filter router,$(ARGS)),install-proxies)
 	$(CARGO) run --release --locked -p sixfold-bench -- $(ARGS)
+
+# The proxies that `make bench ARGS=router` compares with. It starts its own; the packaged services stay off.
+install-proxies:
+	@missing=""; \
+	for name in haproxy pgbouncer; do [ -x /usr/sbin/$$name ] || missing="$$missing $$name"; done; \
+	[ -n "$$missing" ] || exit 0; \
+	if [ "$$(id -u)" != 0 ]; then echo "Left out:$$missing. Install them (sudo apt-get install$$missing)." >&2; exit 0; fi; \
+	echo "installing$$missing"; \
+	install -d /etc/systemd/system; \
+	for name in $$missing; do ln -sf /dev/null /etc/systemd/system/$$name.service; done; \
+	apt-get update -qq; \
+	DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends $$missing
 
 sim:
 	$(CARGO) run --release --locked -p sixfold-sim -- --seeds $(SEEDS) $(ARGS)

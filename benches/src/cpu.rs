@@ -1,8 +1,14 @@
 //! Processor time of process trees, from /proc.
 
 use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
 
 use anyhow::Result;
+
+/// Processes are idle when they use less than this share of a core.
+const IDLE_SHARE: f64 = 0.2;
+const IDLE_SAMPLE: Duration = Duration::from_millis(400);
+const IDLE_WITHIN: Duration = Duration::from_secs(30);
 
 struct Process {
     parent: u32,
@@ -39,6 +45,23 @@ pub fn seconds_of(roots: &[u32]) -> Result<f64> {
     // SAFETY: sysconf(3) has no preconditions.
     let per_second = unsafe { libc::sysconf(libc::_SC_CLK_TCK) };
     Ok(ticks as f64 / per_second as f64)
+}
+
+/// Waits, for a limited time, until these process trees have ended their background work.
+///
+/// # Errors
+/// When /proc cannot be read.
+pub fn wait_until_idle(roots: &[u32]) -> Result<()> {
+    let (started, mut before) = (Instant::now(), seconds_of(roots)?);
+    while started.elapsed() < IDLE_WITHIN {
+        std::thread::sleep(IDLE_SAMPLE);
+        let now = seconds_of(roots)?;
+        if now - before < IDLE_SHARE * IDLE_SAMPLE.as_secs_f64() {
+            break;
+        }
+        before = now;
+    }
+    Ok(())
 }
 
 fn read(pid: u32) -> Option<Process> {

@@ -9,7 +9,7 @@
 //!
 //! Reading order: [`arguments`], [`system`] (what is measured), [`stock`] and [`sixfold`] (setting it up), [`load`]
 //! (pgbench), [`cpu`] (who spent the time), [`opening`] (cold start), [`report`]; [`redo`], [`grey`],
-//! [`repair`], [`router`], [`space`], [`restart`] (over [`filled`] stores), [`scale`] and [`flood`] (over [`storage`] without
+//! [`repair`], [`router`], [`security`], [`space`], [`restart`] (over [`filled`] stores), [`scale`] and [`flood`] (over [`storage`] without
 //! PostgreSQL), [`failover`], [`attach`] and [`lag`] are measurements of their own.
 
 mod arguments;
@@ -40,6 +40,7 @@ mod report;
 mod restart;
 mod router;
 mod scale;
+mod security;
 mod sixfold;
 mod space;
 mod stock;
@@ -72,6 +73,7 @@ static ALLOCATOR: scale::Counting = scale::Counting;
     sixfold-bench grey\n  \
     sixfold-bench repair\n  \
     sixfold-bench router\n  \
+    sixfold-bench security\n  \
     sixfold-bench space --seconds 60\n  \
     sixfold-bench flood --megabytes 10\n  \
     sixfold-bench failover --rounds 5\n  \
@@ -112,8 +114,10 @@ enum Command {
     Grey(grey::Arguments),
     /// Repair of a wiped node beside a plain copy, and commits meanwhile.
     Repair(repair::Arguments),
-    /// Queries and connections directly, through the router and through PgBouncer.
+    /// Queries and connections directly, through the router, HAProxy and PgBouncer.
     Router(router::Arguments),
+    /// Throughput with TLS and encryption at rest, against neither.
+    Security(security::Arguments),
     /// A node with gigabytes of segments, from its start to the first page.
     Restart(restart::Arguments),
     /// Memory, open time and traffic of driver, node and control plane for volumes of terabytes.
@@ -142,6 +146,7 @@ fn main() -> Result<()> {
         Some(Command::Grey(arguments)) => return grey::run(arguments, &mut report),
         Some(Command::Repair(arguments)) => return repair::run(arguments, &mut report),
         Some(Command::Router(arguments)) => return router::run(arguments, &mut report),
+        Some(Command::Security(arguments)) => return security::run(arguments, &mut report),
         Some(Command::Restart(arguments)) => return restart::run(arguments, &mut report),
         Some(Command::Scale(arguments)) => return scale::run(arguments, &mut report),
         Some(Command::Space(arguments)) => return space::run(arguments, &mut report),

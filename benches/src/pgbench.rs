@@ -54,6 +54,14 @@ impl Pgbench {
         self.tps(clients, &["-b", workload, "-T", &seconds.to_string()])
     }
 
+    /// Connections per second, each with one query of select-only.
+    ///
+    /// # Errors
+    /// When pgbench fails.
+    pub fn connections(self, clients: u32, seconds: u32) -> Result<f64> {
+        self.tps(clients, &["-b", "select-only", "--connect", "-T", &seconds.to_string()])
+    }
+
     /// Lookups per second of select-only's statement. As a script, since the built-in workloads read a table first.
     ///
     /// # Errors

@@ -98,6 +98,12 @@ impl Sixfold {
         port_of(instances.iter().find(|one| one["name"] == name).context("no such instance")?)
     }
 
+    /// The program that it runs.
+    #[must_use]
+    pub fn binary(&self) -> &Path {
+        &self.binary
+    }
+
     /// The cluster's directory.
     #[must_use]
     pub fn cluster_dir(&self) -> PathBuf {

@@ -1,6 +1,6 @@
 //! A database system under measurement.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Result, bail};
@@ -44,7 +44,12 @@ pub fn pg_bin() -> PathBuf {
 /// A command that runs one of PostgreSQL's programs as a user it accepts.
 #[must_use]
 pub fn as_postgres(program: &str) -> Command {
-    let path = pg_bin().join(program);
+    unprivileged(&pg_bin().join(program))
+}
+
+/// A command that runs a program that refuses root.
+#[must_use]
+pub fn unprivileged(path: &Path) -> Command {
     // SAFETY: geteuid(2) has no preconditions.
     if unsafe { libc::geteuid() } != 0 {
         return Command::new(path);

@@ -1,7 +1,6 @@
 //! Either system, set up with the table's settings, and what its processes use.
 
 use std::path::PathBuf;
-use std::time::{Duration, Instant};
 
 use anyhow::Result;
 use serde_json::{Value, json};
@@ -17,10 +16,6 @@ use crate::system::System;
 pub(super) const SCALE_BYTES: u64 = 15 << 20;
 /// The smallest caches that `--data-over-cache` sets.
 const CACHE_BYTES_MIN: u64 = 16 << 20;
-/// A system is idle when it uses less than this share of a core.
-const IDLE_SHARE: f64 = 0.2;
-const IDLE_SAMPLE: Duration = Duration::from_millis(400);
-const IDLE_WITHIN: Duration = Duration::from_secs(30);
 
 /// A running system.
 pub(super) struct Subject {
@@ -127,15 +122,7 @@ impl Subject {
     /// Waits until background work has ended, so that it does not slow the next measurement.
     pub fn settle(&self) -> Result<()> {
         let pids = [self.system().compute_pids()?, self.system().storage_pids()?].concat();
-        let (started, mut before) = (Instant::now(), cpu::seconds_of(&pids)?);
-        while started.elapsed() < IDLE_WITHIN {
-            std::thread::sleep(IDLE_SAMPLE);
-            let now = cpu::seconds_of(&pids)?;
-            if now - before < IDLE_SHARE * IDLE_SAMPLE.as_secs_f64() {
-                break;
-            }
-            before = now;
-        }
+        cpu::wait_until_idle(&pids)?;
         crate::disk::sync(&self.copies())
     }
 }
