@@ -21,6 +21,7 @@ const DIFFERENT: &[&str] = &[
     "recovery_target_action",
     "recovery_target_timeline",
     "restore_command",
+    "ssl",
     "wal_init_zero",
     "wal_receiver_timeout",
 ];

@@ -23,7 +23,7 @@ use crate::daemon::signals::check_stop;
 use crate::ingest::split::Router;
 use crate::ingest::state::Shared;
 use crate::ingest::xids::Xids;
-use crate::server::settings;
+use crate::server::{certificate, settings};
 
 /// A data directory that is removed when it is no longer needed.
 #[derive(Debug)]
@@ -73,6 +73,7 @@ impl Scratch {
         let path = scratch.path.join("postgresql.conf");
         let note = || -> std::io::Result<()> {
             let mut file = fs::OpenOptions::new().append(true).open(&path)?;
+            file.write_all(certificate::initial_setting(pg_bin).as_bytes())?;
             file.write_all(settings::initdb_line(&locale).as_bytes())
         };
         note().with_context(|| format!("cannot write {}", path.display()))?;

@@ -12,7 +12,7 @@ use crate::daemon::options::ComputeOptions;
 use crate::daemon::signals::asked_to_reload;
 use crate::server::files::replace_file;
 use crate::server::process::Server;
-use crate::server::{reset, settings};
+use crate::server::{certificate, reset, settings};
 
 /// What `PG_VERSION` says on disk (D45). PostgreSQL quotes up to 63 characters of it when it refuses to start.
 const NOT_A_BACKUP: &str = "0-Sixfold-cache-with-missing-pages;back-up-with-pg_basebackup\n";
@@ -120,7 +120,9 @@ impl Host<'_> {
         self.write_server_file(settings::NOT_BACKED_UP_FILE, settings::NOT_BACKED_UP)?;
         self.write_authentication()?;
         self.warn_of_other_locale(catalog);
-        Ok(())
+        let initial = catalog.file(file::INITIAL_SETTINGS).cloned().unwrap_or_default();
+        let (pgdata, name) = (self.server.pgdata(), self.config.name.as_str());
+        certificate::ensure(&pgdata, &String::from_utf8_lossy(&initial), name)
     }
 
     fn warn_of_other_locale(&self, catalog: &Catalog) {

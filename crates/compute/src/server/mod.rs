@@ -1,6 +1,7 @@
 //! The PostgreSQL server as a child process: its settings, directories, start, health and end.
 
 pub mod attachment;
+pub(crate) mod certificate;
 pub mod directories;
 pub mod files;
 pub mod health;
