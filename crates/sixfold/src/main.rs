@@ -17,6 +17,7 @@ fn main() -> ExitCode {
         Ok(cli) => cli,
         Err(error) => error.exit(),
     };
+    system::private::restrict_new_files();
     match commands::run(cli.command) {
         Ok(code) => code,
         Err(error) => {

@@ -2,6 +2,7 @@
 
 pub(crate) mod engine;
 pub(crate) mod postgres;
+pub(crate) mod private;
 pub(crate) mod privileges;
 pub(crate) mod processes;
 pub(crate) mod signals;

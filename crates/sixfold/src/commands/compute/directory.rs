@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, bail, ensure};
 
+use crate::system::private;
 use crate::system::privileges::{User, is_root};
 
 /// The instance's copy of the preload library.
@@ -27,7 +28,7 @@ pub(super) fn enter(dir: &Path, shim: &Path, user: &str) -> anyhow::Result<(Path
         length <= PATH_BYTES_MAX,
         "the path of --dir is {length} bytes long, and PostgreSQL supports at most {PATH_BYTES_MAX}; choose a shorter one"
     );
-    fs::create_dir_all(&dir).with_context(|| format!("cannot create {}", dir.display()))?;
+    private::create_passage(&dir).with_context(|| format!("cannot create {}", dir.display()))?;
     let dir = dir.canonicalize().with_context(|| format!("cannot find {}", dir.display()))?;
     take_shim(shim, &dir)?;
     if is_root() {
@@ -35,6 +36,7 @@ pub(super) fn enter(dir: &Path, shim: &Path, user: &str) -> anyhow::Result<(Path
         hand_over(&user, &dir)?;
         user.become_for_good()?;
     }
+    private::tighten(&dir, private::INSTANCE);
     // The processes of an instance are found by their working directory.
     std::env::set_current_dir(&dir)
         .with_context(|| format!("cannot change directory to {}", dir.display()))?;
@@ -57,7 +59,7 @@ fn alias(dir: &Path, aliases: &Path) -> anyhow::Result<PathBuf> {
         Err(error) if error.kind() == ErrorKind::AlreadyExists => Ok(()),
         made => made.with_context(cannot),
     };
-    or_exists(DirBuilder::new().mode(0o755).create(&home))?;
+    or_exists(DirBuilder::new().mode(0o700).create(&home))?;
     // The preload library is loaded through the link, so no other user may be able to redirect it.
     let found = fs::symlink_metadata(&home).with_context(cannot)?;
     let is_private =
@@ -90,7 +92,7 @@ fn take_shim(shim: &Path, dir: &Path) -> anyhow::Result<()> {
 
 /// Gives the directory to PostgreSQL's user.
 fn hand_over(user: &User, dir: &Path) -> anyhow::Result<()> {
-    if !user.reaches(dir) {
+    if !dir.parent().is_none_or(|parent| user.reaches(parent)) {
         bail!(
             "user {} cannot access {}; run `chmod o+x` on its parent directories, or choose another --dir",
             user.name,

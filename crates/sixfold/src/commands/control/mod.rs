@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use super::service::{STORAGE_GRACE, begin, follow};
 use crate::cli::backup::RETENTION_DEFAULT;
-use crate::system::signals;
+use crate::system::{private, signals};
 use args::{ControlArgs, ControlCommand};
 use repair_writer::RepairWriter;
 
@@ -25,9 +25,13 @@ pub(crate) fn run(args: ControlArgs) -> anyhow::Result<()> {
     let replace_slow_after = args.replace_slow_after.unwrap_or(control::REPLACE_SLOW_AFTER_DEFAULT);
     let retention = args.backup_retention.unwrap_or(RETENTION_DEFAULT).as_secs();
     let location = args.backup.as_ref().and_then(|given| given.0.as_ref());
+    if let Some(backup::Location::Directory(path)) = location {
+        private::tighten(path, private::BACKUP);
+    }
     let backup = location.map(|at| registry::BackupConfig::new(at.to_string(), retention));
     let ControlArgs { dir, listen, advertise, etcd_prefix: prefix, .. } = args;
     let dir = dir.expect("the command line requires it");
+    private::tighten(&dir, private::CONTROL);
     let etcd = args.etcd.map(|members| control::EtcdConfig { members, prefix });
     let config =
         control::ControlConfig { dir, etcd, listen, advertise, replace_after, replace_slow_after };

@@ -58,8 +58,6 @@ pub(crate) const OWN_BACKUP: &str = "backup";
 pub(crate) const DEFAULT_PORT: u16 = 5432;
 /// A path longer than this leaves no room for PostgreSQL's socket below it (the system's limit is 107).
 const INSTANCES_PATH_MAX: usize = 64;
-/// Everybody on this machine; the endpoints listen nowhere else.
-const HBA: &str = "host all all 127.0.0.1/32 trust\nhost replication all 127.0.0.1/32 trust\n";
 /// What is made before `dev.json` says that a directory is a cluster's.
 const LEFT_BEFORE_BEGUN: [&str; 5] = ["run", "log", "nodes", "instances", "dev.json.new"];
 /// Below the range from which the system takes ports for outgoing connections.
@@ -237,14 +235,6 @@ impl Layout {
     pub fn save(&self, saved: &Saved) -> anyhow::Result<()> {
         let text = serde_json::to_string_pretty(saved).context("options are plain values")? + "\n";
         Ok(recipes::replace(&RealDisk, &self.saved_file(), text.as_bytes())?)
-    }
-
-    /// Makes the directories.
-    pub fn create(&self) -> anyhow::Result<()> {
-        for dir in [self.run(), self.logs(), self.dir.join("nodes")] {
-            fs::create_dir_all(&dir).with_context(|| format!("cannot create {}", dir.display()))?;
-        }
-        Ok(())
     }
 }
 
@@ -436,15 +426,6 @@ impl Saved {
     /// Who may log in to the instances; the user's once it is written.
     pub fn hba(&self) -> PathBuf {
         self.instances.join("pg_hba.conf")
-    }
-
-    /// Makes the instances' directory, with what all of them need there.
-    pub fn create_instances(&self) -> anyhow::Result<()> {
-        recipes::create_dir(&RealDisk, &self.instances)?;
-        match self.hba() {
-            hba if hba.exists() => Ok(()),
-            hba => Ok(recipes::replace(&RealDisk, &hba, HBA.as_bytes())?),
-        }
     }
 
     /// Where clients connect that write.

@@ -12,6 +12,7 @@
 
 pub(crate) mod args;
 mod backup;
+mod directories;
 mod faults;
 mod free_space;
 pub(crate) mod layout;

@@ -10,6 +10,7 @@ use backup::restore::download::Downloader;
 
 use super::service::{STORAGE_GRACE, begin, follow};
 use crate::system::engine::POSTGRES;
+use crate::system::private;
 use args::NodeArgs;
 
 /// Smallest file of a node's log.
@@ -32,6 +33,7 @@ pub(crate) fn run(args: NodeArgs) -> anyhow::Result<()> {
     begin("node", name.as_str(), &args.file)?;
     tracing::debug!(?args, "effective options");
     follow(&args.supervised, STORAGE_GRACE)?;
+    private::tighten(dir, private::NODE);
     let mut config = node::NodeConfig::new(name, az, listen, control, dir.clone());
     config.advertise = args.advertise;
     config.http_listen = Some(args.http);

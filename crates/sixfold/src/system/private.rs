@@ -1,0 +1,149 @@
+//! Keeps other users out of Sixfold's files: new ones through the umask, existing ones at each start.
+//!
+//! A directory option may name a place that holds other things, so only entries with Sixfold's names are changed.
+
+use std::fs::{self, Metadata, Permissions};
+use std::io::{self, ErrorKind};
+use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
+use std::path::Path;
+
+use rustix::fs::Mode;
+
+use super::privileges::is_root;
+use crate::output::say;
+
+/// Entries of a storage node's directory.
+pub(crate) const NODE: &[&str] = &["identity.json", "log", "metadata", "reserve", "seg"];
+/// Entries of a control process's directory.
+pub(crate) const CONTROL: &[&str] = &["cluster", "control.redb"];
+/// Entries of a backup directory.
+pub(crate) const BACKUP: &[&str] = &["owner", "volumes"];
+/// Entries of an instance's directory.
+pub(crate) const INSTANCE: &[&str] = &[
+    "attachment.json",
+    "clean_stop.json",
+    "daemon.lock",
+    "initdb",
+    "kept",
+    "libsixfold_shim.so",
+    "old",
+    "pgdata",
+    "postgres.log",
+    "run",
+    "shm",
+    "tablespaces",
+];
+
+const OTHERS: u32 = 0o077;
+const SEARCH: u32 = 0o011;
+const STICKY: u32 = 0o1000;
+
+/// Makes everything that this process and its children create private to its owner.
+pub(crate) fn restrict_new_files() {
+    rustix::process::umask(Mode::from_raw_mode(OTHERS));
+}
+
+/// Creates a directory that PostgreSQL's user must pass through, with its missing parents. As root, others may
+/// search them but not list them.
+pub(crate) fn create_passage(dir: &Path) -> io::Result<()> {
+    let missing: Vec<_> = dir.ancestors().take_while(|dir| !dir.exists()).collect();
+    fs::create_dir_all(dir)?;
+    let mode = Permissions::from_mode(if is_root() { 0o700 | SEARCH } else { 0o700 });
+    missing.iter().try_for_each(|dir| fs::set_permissions(dir, mode.clone()))
+}
+
+/// Takes from an existing directory all that [`create_passage`] would not have given it.
+pub(crate) fn tighten_passage(dir: &Path) {
+    let denied = if is_root() { OTHERS & !SEARCH } else { OTHERS };
+    warn(dir, fs::metadata(dir).and_then(|found| deny(dir, &found, denied)));
+}
+
+/// Makes the named entries of `dir` private, with their contents, and `dir` too unless it is shared with other
+/// files or users. A failure is reported and does not keep a service from starting.
+pub(crate) fn tighten(dir: &Path, names: &[&str]) {
+    tighten_entries(dir, names);
+    let close = || {
+        let own = fs::metadata(dir)?;
+        let is_ours = |entry: io::Result<fs::DirEntry>| {
+            let Ok(entry) = entry else { return false };
+            let name = entry.file_name();
+            let is_private =
+                |found: Metadata| found.uid() == own.uid() && found.mode() & OTHERS == 0;
+            name == "lost+found"
+                || names.iter().any(|ours| name == *ours)
+                || entry.metadata().is_ok_and(is_private)
+        };
+        let is_exclusive = own.mode() & STICKY == 0 && fs::read_dir(dir)?.all(is_ours);
+        if is_exclusive { deny(dir, &own, OTHERS) } else { Ok(()) }
+    };
+    warn(dir, close());
+}
+
+/// Makes the named entries of `dir` private, with their contents.
+pub(crate) fn tighten_entries(dir: &Path, names: &[&str]) {
+    for name in names {
+        let path = dir.join(name);
+        // An operator may have moved one to another disk. Root follows no links: another user may have made them.
+        let path = if is_root() { path } else { path.canonicalize().unwrap_or(path) };
+        tighten_tree(&path);
+    }
+}
+
+/// A directory comes after its contents, so one that is private needs no visit.
+fn tighten_tree(path: &Path) {
+    let visit = || {
+        let found = fs::symlink_metadata(path)?;
+        if found.is_symlink() || found.mode() & OTHERS == 0 {
+            return Ok(());
+        }
+        if found.is_dir() {
+            fs::read_dir(path)?.flatten().for_each(|entry| tighten_tree(&entry.path()));
+        }
+        deny(path, &found, OTHERS)
+    };
+    warn(path, visit());
+}
+
+fn deny(path: &Path, found: &Metadata, bits: u32) -> io::Result<()> {
+    match found.mode() & bits {
+        0 => Ok(()),
+        _ => fs::set_permissions(path, Permissions::from_mode(found.mode() & 0o7777 & !bits)),
+    }
+}
+
+fn warn(path: &Path, outcome: io::Result<()>) {
+    match outcome {
+        Err(error) if !matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => {
+            let path = path.display();
+            say(&format!("warning: cannot make {path} private ({error}); run `chmod go=` on it"));
+        }
+        _ => {}
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_our_entries_are_changed_and_a_shared_directory_stays_open() {
+        let scratch = tempfile::tempdir().expect("a directory");
+        let dir = scratch.path();
+        let mode = |name: &str| fs::metadata(dir.join(name)).expect("there").mode() & 0o777;
+        fs::create_dir_all(dir.join("seg/a")).expect("made");
+        for name in ["seg/a/1.pages", "notes"] {
+            fs::write(dir.join(name), "x").expect("written");
+        }
+        std::os::unix::fs::symlink(dir.join("notes"), dir.join("seg/link")).expect("linked");
+        for name in ["", "seg", "seg/a", "seg/a/1.pages", "notes"] {
+            let open = if dir.join(name).is_dir() { 0o755 } else { 0o644 };
+            fs::set_permissions(dir.join(name), Permissions::from_mode(open)).expect("set");
+        }
+        tighten(dir, NODE);
+        let modes = ["", "seg", "seg/a", "seg/a/1.pages", "notes"].map(mode);
+        assert_eq!(modes, [0o755, 0o700, 0o700, 0o600, 0o644]);
+        fs::remove_file(dir.join("notes")).expect("removed");
+        tighten(dir, NODE);
+        assert_eq!(mode(""), 0o700);
+    }
+}
