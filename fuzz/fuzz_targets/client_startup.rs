@@ -6,6 +6,7 @@
 use fuzz::within;
 use libfuzzer_sys::fuzz_target;
 use pgwire::messages::{First, Messages, fatal, first};
+use pgwire::routed::{Note, PREAMBLE_BYTES, Preamble};
 use pgwire::startup::{Asked, PACKET_BYTES_MAX, Packet, options, parse};
 
 fn check_packet(input: &[u8]) {
@@ -39,9 +40,20 @@ fn check_messages(input: &[u8]) {
     }
 }
 
+fn check_routed(input: &[u8]) {
+    if let Some(preamble) = Preamble::decode(input) {
+        assert_eq!(preamble.encode(), input[..PREAMBLE_BYTES]);
+        assert!(parse(input, &mut Asked::default()).is_err(), "a client could send it");
+    }
+    if let Some((bytes, note)) = input.first_chunk().and_then(|b| Some((*b, Note::decode(*b)?))) {
+        assert_eq!(note.encode(), bytes);
+    }
+}
+
 fuzz_target!(|input: &[u8]| {
     within(1024 + 4 * input.len(), || {
         check_packet(input);
         check_messages(input);
+        check_routed(input);
     });
 });

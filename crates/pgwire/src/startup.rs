@@ -49,16 +49,13 @@ pub struct Asked {
 }
 
 /// Why a first packet is refused.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Malformed {
     /// Shorter than any packet or longer than allowed; not PostgreSQL's protocol, probably.
-    #[error("invalid length of startup packet: {0}")]
     Length(u32),
     /// Options that do not end as they must, or one without a name.
-    #[error("invalid startup packet layout: {0}")]
     Layout(&'static str),
     /// Another protocol.
-    #[error("unsupported frontend protocol {major}.{minor}: server supports 3.0")]
     Version {
         /// Upper half of the code.
         major: u32,
@@ -66,9 +63,24 @@ pub enum Malformed {
         minor: u32,
     },
     /// An encryption request again, or with bytes behind it that nobody has encrypted.
-    #[error("{0}")]
     Order(&'static str),
 }
+
+// Written out, so that the preload library has no procedural macros to build.
+impl std::fmt::Display for Malformed {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self {
+            Malformed::Length(length) => write!(f, "invalid length of startup packet: {length}"),
+            Malformed::Layout(why) => write!(f, "invalid startup packet layout: {why}"),
+            Malformed::Version { major, minor } => {
+                write!(f, "unsupported frontend protocol {major}.{minor}: server supports 3.0")
+            }
+            Malformed::Order(why) => f.write_str(why),
+        }
+    }
+}
+
+impl std::error::Error for Malformed {}
 
 impl Malformed {
     /// PostgreSQL's code for it.

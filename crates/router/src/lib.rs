@@ -1,11 +1,14 @@
 //! Stable endpoints for a volume's clients: the writer, the readers, and custom sets of instances.
-//! A router forwards bytes and does no authentication.
+//! A router forwards bytes, or hands the client's socket to a server on its host. It authenticates no clients.
 //!
 //! Reading order: [`routes`] (which server; pure); then `seats` (who is where), `refusal` (what a client is told), `relay` (bytes),
-//! `session` (a client from beginning to end), `known` (news of the servers), `measures`.
+//! `handoff` (sockets), `reach` (one attempt at a server), `session` (a client from beginning to end), `known` (news of the servers), `measures`.
 
+mod handoff;
 mod known;
 mod measures;
+mod options;
+mod reach;
 mod refusal;
 mod relay;
 pub mod routes;
@@ -28,6 +31,7 @@ use tokio::time::sleep;
 
 pub use known::Known;
 use measures::Measures;
+pub use options::RouterOptions;
 pub use routes::Wish;
 use session::{Hall, serve};
 
@@ -37,6 +41,8 @@ const END_WITHIN: Duration = Duration::from_secs(2);
 const THREADS_MAX: usize = 8;
 /// Pause when no connection can be taken, for want of files perhaps.
 const ACCEPT_AGAIN_AFTER: Duration = Duration::from_millis(200);
+/// Connections beyond the limit that are still read, to pass on a cancel request or to send an error.
+const OVER_LIMIT_MAX: usize = 64;
 
 /// How to run a router.
 #[derive(Clone, Debug)]
@@ -73,6 +79,19 @@ impl Router {
     /// # Errors
     /// When an address cannot be used.
     pub fn start(config: &RouterConfig, metrics: &Metrics) -> anyhow::Result<Router> {
+        Router::start_with(config, &RouterOptions::default(), metrics)
+    }
+
+    /// [`Router::start`] with further options.
+    ///
+    /// # Errors
+    /// As [`Router::start`].
+    pub fn start_with(
+        config: &RouterConfig,
+        options: &RouterOptions,
+        metrics: &Metrics,
+    ) -> anyhow::Result<Router> {
+        let accepted = Arc::new(Semaphore::new(options.clients_max() + OVER_LIMIT_MAX));
         let known = Arc::new(Known::default());
         let hall = Arc::new(Hall {
             known: known.servers(),
@@ -80,6 +99,9 @@ impl Router {
             seats: Arc::default(),
             waiting: Semaphore::new(config.hold_max.min(Semaphore::MAX_PERMITS)),
             hold_for: config.hold_for,
+            clients: Semaphore::new(options.clients_max()),
+            options: options.clone(),
+            unable: handoff::Unable::default(),
             measures: Measures::new(metrics),
         });
         let (stop, stopped) = watch::channel(());
@@ -96,7 +118,8 @@ impl Router {
             })?;
             addresses.push(listener.local_addr().context("a bound socket has an address")?);
             let (hall, wish) = (Arc::clone(&hall), Arc::new(wish.clone()));
-            let door = Door { hall, wish, workers: handles.clone(), session: session.clone() };
+            let (workers, accepted) = (handles.clone(), Arc::clone(&accepted));
+            let door = Door { hall, wish, workers, accepted, session: session.clone() };
             handle.spawn(door.keep(listener));
         }
         Ok(Router { known: Some(known), addresses, sessions, stop: Some(stop), workers })
@@ -146,6 +169,8 @@ struct Door {
     hall: Arc<Hall>,
     wish: Arc<Wish>,
     workers: Vec<Handle>,
+    /// Room for connections of all endpoints, whatever their state.
+    accepted: Arc<Semaphore>,
     session: mpsc::Sender<()>,
 }
 
@@ -169,14 +194,18 @@ impl Door {
                     continue;
                 }
             };
+            let Ok(room) = Arc::clone(&self.accepted).try_acquire_owned() else {
+                self.hall.measures.ended(&refusal::Refusal::Full);
+                continue;
+            };
             let (hall, wish, session) =
                 (Arc::clone(&self.hall), Arc::clone(&self.wish), self.session.clone());
             worker.spawn(async move {
                 match TcpStream::from_std(client) {
-                    Ok(client) => serve(hall, wish, client, from.ip()).await,
+                    Ok(client) => serve(hall, wish, client, from).await,
                     Err(error) => tracing::warn!(%error, "cannot serve a connection"),
                 }
-                drop(session);
+                drop((session, room));
             });
         }
     }
@@ -187,10 +216,22 @@ impl Door {
 /// # Errors
 /// Those of [`Router::start`], or when metrics cannot be served.
 pub fn run(config: &RouterConfig, wait_for_stop: impl FnOnce()) -> anyhow::Result<()> {
+    run_with(config, &RouterOptions::default(), wait_for_stop)
+}
+
+/// [`run`] with further options.
+///
+/// # Errors
+/// As [`run`].
+pub fn run_with(
+    config: &RouterConfig,
+    options: &RouterOptions,
+    wait_for_stop: impl FnOnce(),
+) -> anyhow::Result<()> {
     telemetry::raise_open_files();
     let metrics = Metrics::new("router", "router");
     let _http = telemetry::serve_http(&config.http, &metrics, axum::Router::new())?;
-    let router = Router::start(config, &metrics)?;
+    let router = Router::start_with(config, options, &metrics)?;
     let control = Client::new(&config.control);
     known::follow(control, config.volume.clone(), Arc::downgrade(router.known()))?;
     tracing::info!(addresses = ?router.addresses(), "router is listening");

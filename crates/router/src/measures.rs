@@ -13,6 +13,8 @@ pub(crate) struct Measures {
     connections: Counter,
     /// Connections that had to wait for an instance.
     pub held: Counter,
+    /// Sessions whose socket went to their server.
+    pub handoffs: Counter,
     refused: Counter,
     cut: Counter,
     /// Cancel requests.
@@ -25,9 +27,10 @@ impl Measures {
             clients: metrics.gauge("router_clients", "Open client connections"),
             connections: metrics.counter("router_connections", "Client connections accepted"),
             held: metrics.counter("router_held", "Connections that had to wait for an instance"),
+            handoffs: metrics.counter("router_handoffs", "Sessions whose socket was handed to an instance on this host"),
             refused: metrics.counter(
                 "router_refused",
-                "Connections refused: malformed or slow startup packet, or no instance available",
+                "Connections refused: malformed or slow startup packet, too many clients, or no instance available",
             ),
             cut: metrics.counter(
                 "router_cut",
@@ -51,7 +54,11 @@ impl Measures {
             Refusal::Lost | Refusal::Moved | Refusal::Stopping | Refusal::Unspoken => {
                 self.cut.inc();
             }
-            Refusal::Malformed(_) | Refusal::Slow | Refusal::NoServer { .. } | Refusal::Crowded => {
+            Refusal::Malformed(_)
+            | Refusal::Slow
+            | Refusal::NoServer { .. }
+            | Refusal::Crowded
+            | Refusal::Full => {
                 self.refused.inc();
             }
         }

@@ -1,7 +1,12 @@
 //! Why a client's connection ends, and what it is told: what happened, and what to do.
 
+use std::time::Duration;
+
 use pgwire::messages::fatal;
 use pgwire::startup::Malformed;
+
+/// Pause between a last error and the close: some clients drop an error that arrives together with it.
+pub(crate) const LAST_WORD: Duration = Duration::from_millis(50);
 
 /// A connection that ends otherwise than by its client's or server's wish.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -21,6 +26,8 @@ pub(crate) enum Refusal {
     },
     /// Too many wait already.
     Crowded,
+    /// The router has as many clients as it may.
+    Full,
     /// The server ended the session without a word.
     Lost,
     /// Another server writes now.
@@ -63,6 +70,11 @@ impl Refusal {
                     "Retry in a few seconds, or raise the router's --hold-limit.",
                 )
             }
+            Refusal::Full => fatal(
+                "53300",
+                "too many connections to this router",
+                "Use another router, or raise this one's --max-connections or its limit on open files.",
+            ),
             Refusal::Lost => fatal(
                 "57P01",
                 "terminating connection because the database instance went away",

@@ -7,7 +7,9 @@ use std::io::{self, ErrorKind};
 use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::task::{Poll, ready};
+use std::time::Duration;
 
+use pgwire::routed::{NOTE_BYTES, Note};
 use tokio::io::{AsyncRead as _, AsyncWrite as _, ReadBuf};
 use tokio::net::TcpStream;
 use tokio::net::tcp::{ReadHalf, WriteHalf};
@@ -123,6 +125,49 @@ pub(crate) async fn read_more(from: &TcpStream, into: &mut Vec<u8>) -> io::Resul
     }
 }
 
+/// No waiting for more to send, and notice when the other side is dead.
+pub(crate) fn prepare(stream: &TcpStream) -> io::Result<()> {
+    use rustix::net::sockopt;
+    stream.set_nodelay(true)?;
+    sockopt::set_socket_keepalive(stream, true)?;
+    sockopt::set_tcp_keepidle(stream, Duration::from_secs(30))?;
+    sockopt::set_tcp_keepintvl(stream, Duration::from_secs(10))?;
+    Ok(sockopt::set_tcp_keepcnt(stream, 3)?)
+}
+
+/// Waits for bytes and returns a copy of them, leaving them in the socket.
+pub(crate) async fn peek(from: &TcpStream) -> io::Result<Vec<u8>> {
+    poll_fn(|cx| {
+        BUFFER.with_borrow_mut(|buffer| {
+            let mut read = ReadBuf::new(buffer);
+            ready!(from.poll_peek(cx, &mut read))?;
+            Poll::Ready(Ok(read.filled().to_vec()))
+        })
+    })
+    .await
+}
+
+/// Reads exactly so many bytes.
+pub(crate) async fn read_exact(from: &TcpStream, mut into: &mut [u8]) -> io::Result<()> {
+    while !into.is_empty() {
+        from.readable().await?;
+        match from.try_read(into) {
+            Ok(0) => return Err(io::Error::other("connection closed by the server")),
+            Ok(count) => into = &mut into[count..],
+            Err(error) if is_early(&error) => {}
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(())
+}
+
+/// Reads a server's answer to a preamble; none if it is something else, such as an error message.
+pub(crate) async fn read_note(from: &TcpStream) -> io::Result<Option<Note>> {
+    let mut note = [0; NOTE_BYTES];
+    read_exact(from, &mut note).await?;
+    Ok(Note::decode(note))
+}
+
 /// Sends all of it.
 pub(crate) async fn write_all(to: &TcpStream, mut bytes: &[u8]) -> io::Result<()> {
     while !bytes.is_empty() {
@@ -142,8 +187,6 @@ fn is_early(error: &io::Error) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use tokio::net::TcpListener;
     use tokio::time::sleep;
 

@@ -5,37 +5,38 @@
 //!   first packet, which is asked anew at each server until one answers.
 //! - T3: a session ends with one error: the server's own, or ours where a message may begin.
 
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
-use pgwire::messages::{First, Messages, first};
+use pgwire::messages::Messages;
+use pgwire::routed::COMMIT;
 use pgwire::startup::{Asked, CancelKey, Packet, parse};
 use registry::Endpoints;
+use tokio::io::Interest;
 use tokio::net::TcpStream;
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::{Semaphore, SemaphorePermit, watch};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, sleep_until, timeout};
 
+use crate::handoff::{Handed, Unable};
 use crate::measures::Measures;
-use crate::refusal::Refusal;
-use crate::relay::{End, read_more, relay, write_all};
+use crate::options::RouterOptions;
+use crate::reach::{Answer, Request, reach};
+use crate::refusal::{LAST_WORD, Refusal};
+use crate::relay::{End, peek, prepare, read_exact, read_more, relay, write_all};
 use crate::routes::{Wish, choose};
 use crate::seats::{Seat, Seats, TRY_EVERY};
 
 /// A client that takes longer to send a packet of a few bytes does not mean to.
 const PACKET_WITHIN: Duration = Duration::from_secs(10);
-/// A host that does not take a connection by then is tried again.
-const CONNECT_WITHIN: Duration = Duration::from_secs(2);
 /// A reader that has not said its first word by then is given up for another.
 const READER_ANSWERS_WITHIN: Duration = Duration::from_secs(5);
 /// There is only one writer: it may be as slow as it is, as long as it is the writer.
 const WRITER_ANSWERS_WITHIN: Duration = Duration::from_secs(60);
 /// Longest wait for a server to take note of a cancel request.
 const CANCEL_WITHIN: Duration = Duration::from_secs(5);
-/// Clients there are that forget an error when the connection's end comes with it.
-const LAST_WORD: Duration = Duration::from_millis(50);
 /// Longest wait for a client to read its last error.
 const FAREWELL_WITHIN: Duration = Duration::from_secs(1);
 
@@ -52,6 +53,10 @@ pub(crate) struct Hall {
     pub waiting: Semaphore,
     /// How long they may.
     pub hold_for: Duration,
+    /// Room for clients.
+    pub clients: Semaphore,
+    pub options: RouterOptions,
+    pub unable: Unable,
     /// Counts.
     pub measures: Measures,
 }
@@ -63,11 +68,23 @@ struct Link {
 }
 
 /// Serves a client to its end.
-pub(crate) async fn serve(hall: Arc<Hall>, wish: Arc<Wish>, mut client: TcpStream, from: IpAddr) {
+pub(crate) async fn serve(
+    hall: Arc<Hall>,
+    wish: Arc<Wish>,
+    mut client: TcpStream,
+    from: SocketAddr,
+) {
     let _counted = hall.measures.connected();
     // Without these a client only waits a little longer, or its death is noticed later.
     prepare(&client).ok();
-    let Err(refusal) = hall.attend(&wish, &mut client, from).await else { return };
+    let mut room = None;
+    let ended = match hall.attend(&wish, &mut client, from, &mut room).await {
+        Ok(None) => None,
+        Ok(Some(link)) => hall.hand_over(client, link, from.ip()).await,
+        Err(refusal) => Some((client, refusal)),
+    };
+    drop(room);
+    let Some((client, refusal)) = ended else { return };
     hall.measures.ended(&refusal);
     if let Some(error) = refusal.to_client() {
         timeout(FAREWELL_WITHIN, farewell(&client, &error)).await.ok();
@@ -86,48 +103,88 @@ async fn farewell(client: &TcpStream, error: &[u8]) -> std::io::Result<()> {
     Ok(())
 }
 
-/// No waiting for more to send, and notice when the other side is dead.
-fn prepare(stream: &TcpStream) -> std::io::Result<()> {
-    use rustix::net::sockopt;
-    stream.set_nodelay(true)?;
-    sockopt::set_socket_keepalive(stream, true)?;
-    sockopt::set_tcp_keepidle(stream, Duration::from_secs(30))?;
-    sockopt::set_tcp_keepintvl(stream, Duration::from_secs(10))?;
-    Ok(sockopt::set_tcp_keepcnt(stream, 3)?)
-}
-
 impl Hall {
-    async fn attend(
-        &self,
+    /// Serves a session to its end, or returns the server that is ready to take its socket.
+    async fn attend<'a>(
+        &'a self,
         wish: &Wish,
         client: &mut TcpStream,
-        from: IpAddr,
-    ) -> Result<(), Refusal> {
+        from: SocketAddr,
+        room: &mut Option<SemaphorePermit<'a>>,
+    ) -> Result<Option<Link>, Refusal> {
         let mut asked = Asked::default();
         let mut before: Option<Link> = None;
         loop {
-            let packet = timeout(PACKET_WITHIN, next_packet(client, &mut asked)).await;
-            let (packet, bytes) = packet.map_err(|_| Refusal::Slow)??;
+            let leave_unread = self.options.handoff && before.is_none();
+            let packet =
+                timeout(PACKET_WITHIN, next_packet(client, &mut asked, leave_unread)).await;
+            let (packet, bytes, is_unread) = packet.map_err(|_| Refusal::Slow)??;
             if let Packet::Cancel(key) = packet {
-                self.cancel(key, &bytes, from).await;
-                return Ok(());
+                self.cancel(key, &bytes, from.ip()).await;
+                return Ok(None);
             }
-            let (mut link, answer) = self.place(wish, before.take(), &bytes, client).await?;
+            if room.is_none() {
+                *room = Some(self.clients.try_acquire().map_err(|_| Refusal::Full)?);
+            }
+            let request = Request { client, packet: &bytes, is_unread };
+            // Boxed, so that an idle session does not keep the memory of its start.
+            let (mut link, answer) = Box::pin(self.place(wish, before.take(), request)).await?;
+            let Answer::Bytes(answer) = answer else { return Ok(Some(link)) };
+            if is_unread {
+                read_exact(client, &mut vec![0; bytes.len()]).await.map_err(|_| Refusal::Gone)?;
+            }
             write_all(client, &answer).await.map_err(|_| Refusal::Gone)?;
             match (packet, answer.first()) {
                 // It has not got this encryption: the client may ask for the other, or go without.
                 (Packet::Tls | Packet::Gss, Some(b'N')) => before = Some(link),
                 (Packet::Tls | Packet::Gss, _) => {
-                    link.seat.seal(from);
-                    return self.converse(client, link, None).await;
+                    link.seat.seal(from.ip());
+                    return self.converse(client, link, None).await.map(|()| None);
                 }
                 (_, _) => {
                     let mut messages = Messages::default();
                     messages.follow(&answer);
                     link.seat.note_key(messages.key());
-                    return self.converse(client, link, Some(messages)).await;
+                    return self.converse(client, link, Some(messages)).await.map(|()| None);
                 }
             }
+        }
+    }
+
+    /// Lets the server have the socket, and watches the session. Returns a client whose server is gone, to be told.
+    async fn hand_over(
+        &self,
+        client: TcpStream,
+        link: Link,
+        from: IpAddr,
+    ) -> Option<(TcpStream, Refusal)> {
+        let Link { stream, mut seat } = link;
+        // Out of the event loop, or each of the client's queries would wake this thread.
+        let client = client.into_std().ok()?;
+        // A cancel request may overtake the note with its key.
+        seat.seal(from);
+        let displaced = self.displaced(&seat);
+        self.measures.handoffs.inc();
+        write_all(&stream, &[COMMIT]).await.ok(); // a server that is gone is noticed next
+        let mut session = Handed::new(stream, seat);
+        let why = tokio::select! {
+            ended = session.watch() => {
+                let why = ended.err()?;
+                return Some((TcpStream::from_std(client).ok()?, why));
+            }
+            why = displaced => why,
+        };
+        self.measures.ended(&session.cut(&client, why).await);
+        None
+    }
+
+    /// Returns when a session must end: its server is no longer the writer, or the router stops.
+    fn displaced(&self, seat: &Seat) -> impl Future<Output = Refusal> + use<> {
+        let (server, writes) = (Arc::clone(&seat.server), seat.writes);
+        let mut writer = self.writer.clone();
+        async move {
+            let moved = writer.wait_for(|writer| writes && *writer != server).await.is_ok();
+            if moved { Refusal::Moved } else { Refusal::Stopping }
         }
     }
 
@@ -140,9 +197,7 @@ impl Hall {
         mut messages: Option<Messages>,
     ) -> Result<(), Refusal> {
         let Link { mut stream, mut seat } = link;
-        let (server, writes) = (Arc::clone(&seat.server), seat.writes);
-        let mut writer = self.writer.clone();
-        let moved = async { writer.wait_for(|writer| writes && *writer != server).await.is_ok() };
+        let displaced = self.displaced(&seat);
         let see = |bytes: &[u8]| {
             let Some(messages) = &mut messages else { return };
             messages.follow(bytes);
@@ -154,22 +209,21 @@ impl Hall {
                 End::Client => return Ok(()),
                 End::Server => Refusal::Lost,
             },
-            moved = moved => if moved { Refusal::Moved } else { Refusal::Stopping },
+            why = displaced => why,
         };
         let may_speak =
             messages.is_some_and(|messages| messages.may_end_with_error()) && !owing.load(Relaxed);
         Err(if may_speak { refusal } else { Refusal::Unspoken })
     }
 
-    /// Finds a server that answers `packet`: the one `before`, if that still does. While there is none the
+    /// Finds a server that answers a request: the one `before`, if that still does. While there is none the
     /// client waits, as long and with as many others as may.
     async fn place(
         &self,
         wish: &Wish,
         mut before: Option<Link>,
-        packet: &[u8],
-        client: &TcpStream,
-    ) -> Result<(Link, Vec<u8>), Refusal> {
+        request: Request<'_>,
+    ) -> Result<(Link, Answer), Refusal> {
         let until = Instant::now() + self.hold_for;
         let patience = match wish {
             Wish::Writer => WRITER_ANSWERS_WITHIN,
@@ -184,17 +238,19 @@ impl Hall {
                 None => (self.seats.take(&now, wish, Instant::now()), None),
             };
             if let Some(seat) = seat {
+                let server = Arc::clone(&seat.server);
+                let attempt = reach(stream, &server, request, &self.unable);
                 let outcome = tokio::select! {
-                    outcome = timeout(patience, reach(stream, &seat.server, packet)) => outcome,
+                    outcome = timeout(patience, attempt) => outcome,
                     () = outdated(&mut known, wish, &seat.server) => continue,
-                    () = gone(client) => return Err(Refusal::Gone),
+                    () = gone(request) => return Err(Refusal::Gone),
                 };
                 let failed = match outcome {
                     Ok(Ok((stream, answer))) => {
                         seat.answered(true, Instant::now());
                         return Ok((Link { stream, seat }, answer));
                     }
-                    Ok(Err(why)) => why,
+                    Ok(Err(why)) => why.to_string(),
                     Err(_) => "no response".to_owned(),
                 };
                 seat.answered(false, Instant::now());
@@ -215,7 +271,7 @@ impl Hall {
                     let writer = *wish == Wish::Writer;
                     return Err(Refusal::NoServer { writer, trouble });
                 }
-                () = gone(client) => return Err(Refusal::Gone),
+                () = gone(request) => return Err(Refusal::Gone),
             }
         }
     }
@@ -240,48 +296,30 @@ impl Hall {
     }
 }
 
-/// Reads the client's next packet before its session.
-async fn next_packet(client: &TcpStream, asked: &mut Asked) -> Result<(Packet, Vec<u8>), Refusal> {
+/// Reads the client's next packet before its session. With `leave_unread`, a packet that arrives in one piece and
+/// begins a session stays in the socket; the last value says whether it did.
+async fn next_packet(
+    client: &TcpStream,
+    asked: &mut Asked,
+    leave_unread: bool,
+) -> Result<(Packet, Vec<u8>, bool), Refusal> {
+    if leave_unread {
+        let (bytes, mut after) = (peek(client).await.map_err(|_| Refusal::Gone)?, *asked);
+        if let Ok(Some((packet @ (Packet::Start | Packet::Tls | Packet::Gss), _))) =
+            parse(&bytes, &mut after)
+        {
+            *asked = after;
+            return Ok((packet, bytes, true));
+        }
+    }
     let mut bytes = Vec::new();
     loop {
         if let Some((packet, _)) = parse(&bytes, asked)? {
-            return Ok((packet, bytes));
+            return Ok((packet, bytes, false));
         }
         match read_more(client, &mut bytes).await {
             Ok(1..) => {}
             Ok(0) | Err(_) => return Err(Refusal::Gone),
-        }
-    }
-}
-
-/// Sends a server a packet, over a new connection unless there is one, and reads the beginning of its answer;
-/// fails when the server is not up.
-async fn reach(
-    connected: Option<TcpStream>,
-    server: &str,
-    packet: &[u8],
-) -> Result<(TcpStream, Vec<u8>), String> {
-    let text = |error: std::io::Error| error.to_string();
-    let stream = match connected {
-        Some(stream) => stream,
-        None => {
-            let connected = timeout(CONNECT_WITHIN, TcpStream::connect(server)).await;
-            let stream = connected.map_err(|_| "connection timed out".to_owned())?;
-            let stream = stream.map_err(text)?;
-            prepare(&stream).ok(); // as for the client's
-            stream
-        }
-    };
-    write_all(&stream, packet).await.map_err(text)?;
-    let mut answer = Vec::new();
-    loop {
-        if read_more(&stream, &mut answer).await.map_err(text)? == 0 {
-            return Err("connection closed by the server".to_owned());
-        }
-        match first(&answer) {
-            First::Incomplete => {}
-            First::NotNow(why) => return Err(why),
-            First::Answer => return Ok((stream, answer)),
         }
     }
 }
@@ -295,8 +333,11 @@ async fn outdated(known: &mut watch::Receiver<Arc<Endpoints>>, wish: &Wish, serv
 }
 
 /// Returns when a client that waits has given up. One that sends already is not looked after any more.
-async fn gone(client: &TcpStream) {
-    if let Ok(1..) = client.peek(&mut [0]).await {
+async fn gone(request: Request<'_>) {
+    if request.is_unread {
+        // This interest ignores ordinary data, but not the end of the connection.
+        request.client.ready(Interest::PRIORITY).await.ok();
+    } else if let Ok(1..) = request.client.peek(&mut [0]).await {
         std::future::pending().await
     }
 }

@@ -212,6 +212,12 @@ impl Instance {
         self.below(b"/shm/worker.sock")
     }
 
+    /// The socket at which the daemon authenticates routers that state a client's address.
+    #[must_use]
+    pub fn claims_socket(&self) -> PathText {
+        self.below(b"/shm/claims.sock")
+    }
+
     /// The FIFO that wakes the driver. Both sides open it for reading and writing, so that neither
     /// meets the other's end when it dies; what is written means nothing.
     #[must_use]

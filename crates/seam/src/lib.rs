@@ -8,12 +8,13 @@
 //! things are), [`board`] (the commit path), [`slot`] (who holds claims), [`map`] (presence maps and
 //! their words), `life` (whether the driver lives), [`access`] (reads, writes and discards that obey
 //! them), [`request`] (messages on the driver's socket), [`socket`] (its addresses), [`worker`] (commands from
-//! the daemon to the server), [`vacuum`] (row counts for autovacuum).
+//! the daemon to the server), [`vacuum`] (row counts for autovacuum), [`descriptor`] (passing sockets).
 
 #![expect(unsafe_code, reason = "shared memory and raw system calls are this crate's subject")]
 
 pub mod access;
 pub mod board;
+pub mod descriptor;
 pub mod instance;
 mod life;
 pub mod map;

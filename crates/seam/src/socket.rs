@@ -14,12 +14,33 @@ const ADDRESS_MAX: usize = 107;
 /// # Errors
 /// The errno; ECONNREFUSED or ENOENT when there is no driver.
 pub fn connect(instance: &Instance) -> Result<i32, i32> {
-    connect_socket(sys::move_high(new_socket()?)?, &instance.socket())
+    connect_socket(sys::move_high(new_socket(0)?)?, &instance.socket())
 }
 
 /// Connects to the socket at this path.
-pub(crate) fn connect_to(path: &PathText) -> Result<i32, i32> {
-    connect_socket(new_socket()?, path)
+///
+/// # Errors
+/// The errno.
+pub fn connect_to(path: &PathText) -> Result<i32, i32> {
+    connect_socket(new_socket(0)?, path)
+}
+
+/// Connects to a socket in the abstract namespace. Nothing waits on it, since any local user may be the listener.
+///
+/// # Errors
+/// The errno.
+pub fn connect_abstract(name: &[u8]) -> Result<i32, i32> {
+    let mut address = unnamed();
+    let path = address.sun_path.get_mut(1..=name.len()).ok_or(libc::ENAMETOOLONG)?;
+    for (place, byte) in path.iter_mut().zip(name) {
+        *place = byte.cast_signed();
+    }
+    let length = std::mem::offset_of!(libc::sockaddr_un, sun_path) + 1 + name.len();
+    let fd = new_socket(libc::SOCK_NONBLOCK)?;
+    // SAFETY: `address` is a valid socket address of at least `length` bytes.
+    let connected =
+        check(unsafe { libc::syscall(libc::SYS_connect, fd, &raw const address, length) });
+    connected.map(|_| fd).inspect_err(|_| sys::close(fd))
 }
 
 fn connect_socket(fd: i32, path: &PathText) -> Result<i32, i32> {
@@ -53,7 +74,7 @@ pub fn listen_at(instance: &Instance, path: &PathText) -> Result<i32, i32> {
         Ok(()) | Err(libc::ENOENT) => {}
         Err(errno) => return Err(errno),
     }
-    let fd = new_socket()?;
+    let fd = new_socket(0)?;
     let bound = with_address(path, |address, length| {
         // SAFETY: as in `connect`.
         check(unsafe { libc::syscall(libc::SYS_bind, fd, address, length) })
@@ -127,8 +148,28 @@ pub fn receive(fd: i32, into: &mut [u8]) -> Result<(), i32> {
     Ok(())
 }
 
-fn new_socket() -> Result<i32, i32> {
-    let kind = libc::SOCK_STREAM | libc::SOCK_CLOEXEC;
+/// Copies the bytes that have arrived, and leaves them to be received.
+///
+/// # Errors
+/// The errno; EAGAIN when there are none.
+pub fn peek(fd: i32, into: &mut [u8]) -> Result<usize, i32> {
+    let flags = libc::MSG_PEEK | libc::MSG_DONTWAIT;
+    // SAFETY: `into` is valid for writing for its length.
+    let count = check(unsafe {
+        libc::syscall(libc::SYS_recvfrom, fd, into.as_mut_ptr(), into.len(), flags, 0usize, 0usize)
+    })?;
+    Ok(usize::try_from(count).unwrap_or(0))
+}
+
+fn unnamed() -> libc::sockaddr_un {
+    // SAFETY: zeros are a valid socket address without a name.
+    let mut address: libc::sockaddr_un = unsafe { std::mem::zeroed() };
+    address.sun_family = libc::AF_UNIX.unsigned_abs().try_into().unwrap_or(1);
+    address
+}
+
+fn new_socket(flags: i32) -> Result<i32, i32> {
+    let kind = libc::SOCK_STREAM | libc::SOCK_CLOEXEC | flags;
     // SAFETY: no memory is involved.
     let fd = check(unsafe { libc::syscall(libc::SYS_socket, libc::AF_UNIX, kind, 0) })?;
     i32::try_from(fd).map_err(|_| libc::EMFILE)
@@ -152,9 +193,7 @@ fn with_address<T>(
         short = PathText::new();
         short.push(b"/proc/self/fd/").push_number(u64::from(fd.unsigned_abs())).push(name);
     }
-    // SAFETY: zeros are a valid socket address without a name.
-    let mut address: libc::sockaddr_un = unsafe { std::mem::zeroed() };
-    address.sun_family = libc::AF_UNIX.unsigned_abs().try_into().unwrap_or(1);
+    let mut address = unnamed();
     for (place, byte) in address.sun_path.iter_mut().zip(short.as_bytes()) {
         *place = byte.cast_signed();
     }

@@ -28,7 +28,7 @@ pub fn check(result: c_long) -> Result<i64, i32> {
     if result < 0 { Err(errno()) } else { Ok(result) }
 }
 
-fn restarting(mut call: impl FnMut() -> c_long) -> Result<i64, i32> {
+pub(crate) fn restarting(mut call: impl FnMut() -> c_long) -> Result<i64, i32> {
     loop {
         match check(call()) {
             Err(libc::EINTR) => {}

@@ -7,6 +7,7 @@ use libc::{size_t, ssize_t};
 use seam::{Board, sys};
 
 use crate::open::export;
+use crate::routed::handoff;
 use crate::{process, raw};
 
 /// How often one who waits looks again.
@@ -27,7 +28,12 @@ unsafe fn send_confirmed(fd: c_int, from: *const c_void, bytes: size_t, flags: c
         }
     }
     // SAFETY: the caller's promise about `from`.
-    unsafe { raw::send(fd, from, bytes, flags) }
+    let send = || unsafe { raw::send(fd, from, bytes, flags) };
+    if !handoff::is_client(fd) || from.is_null() {
+        return send();
+    }
+    // SAFETY: the same promise.
+    handoff::send(unsafe { std::slice::from_raw_parts(from.cast(), bytes) }, send)
 }
 
 fn board() -> Option<&'static Board> {

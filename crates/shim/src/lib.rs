@@ -9,7 +9,7 @@
 //! (talking to it), [`replay`] (what a standby adds), [`wal`] (rule R1), [`relation`] (rules R2, R2a), and
 //! then the exported names: [`open`], [`io`], [`files`], [`tablespace`],
 //! [`restore`], [`slots`], [`answer`], [`backup`]. [`worker`] runs the daemon's commands inside the server;
-//! [`vacuum_counts`] calls into it too, by [`symbols`].
+//! [`vacuum_counts`] calls into it too, by [`symbols`]. [`routed`] serves routers.
 
 #![expect(unsafe_code, reason = "exports of the C library's names, with its signatures")]
 
@@ -25,6 +25,7 @@ mod raw;
 mod relation;
 mod replay;
 mod restore;
+mod routed;
 mod slots;
 mod symbols;
 mod table;

@@ -257,6 +257,9 @@ fn dup2_any(fd: c_int, to: c_int) -> c_int {
 }
 
 unsafe fn fcntl_any(fd: c_int, command: c_int, argument: usize) -> c_int {
+    if command == libc::F_GETFL {
+        process::quietly(|| crate::routed::greet(fd));
+    }
     let result = unsafe { raw::fcntl(fd, command, argument) };
     match command {
         libc::F_DUPFD | libc::F_DUPFD_CLOEXEC => duplicate(fd, result),

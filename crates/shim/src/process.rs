@@ -86,6 +86,7 @@ extern "C" fn forked() {
     CLAIMANT.store(0, SeqCst);
     MADE.store(0, SeqCst);
     crate::driver::forget();
+    crate::routed::handoff::forget();
 }
 
 extern "C" fn load() {
@@ -109,11 +110,13 @@ extern "C" fn load() {
     crate::replay::load();
     if crate::replay::is_server() {
         crate::worker::keep_library_open();
+        crate::routed::load();
     }
     moved();
 }
 
 extern "C" fn unload() {
+    crate::routed::handoff::done();
     let index = CLAIMANT.swap(0, SeqCst);
     if let (Some(board), Some(instance), 1..) = (BOARD.get(), INSTANCE.get(), index) {
         Claimant::at(board, instance, index).leave();

@@ -3,6 +3,7 @@
 mod backup;
 mod backups;
 mod behind;
+mod clients;
 mod clocks;
 mod clones;
 mod commits;

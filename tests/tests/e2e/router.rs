@@ -40,6 +40,15 @@ fn psql(port: u16, further: &str, sql: &str) -> Command {
     command
 }
 
+/// The port that a connection string with several hosts leads to.
+fn found_by_libpq([first, second]: [u16; 2], wanted: &str) -> Result<u16> {
+    let hosts = format!("host=127.0.0.1,127.0.0.1 port={first},{second} connect_timeout=20");
+    let options = format!("user=postgres {hosts} target_session_attrs={wanted}");
+    let output = psql(first, &options, "show port").output()?;
+    ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    Ok(String::from_utf8(output.stdout)?.trim().parse()?)
+}
+
 /// Waits for its end, and gives what it said.
 fn errors_of(mut client: Child) -> Result<String> {
     wait_for_exit(&mut client, PATIENCE)?;
@@ -68,7 +77,7 @@ fn clients_find_the_writer_wherever_it_is() -> Result<()> {
     ensure!(error.code() == Some(&SqlState::QUERY_CANCELED), "{error}");
 
     // The writer's host is lost: its session ends with one error, and who comes now waits for the next.
-    let sleeping = psql(write, "user=postgres", SLEEP).spawn()?;
+    let sleeping = psql(write, "user=postgres sslmode=disable", SLEEP).spawn()?;
     wait_for_sleep(&mut direct)?;
     cluster.kill("writer", "KILL")?;
     let said = errors_of(sleeping)?;
@@ -111,6 +120,10 @@ fn clients_find_the_writer_wherever_it_is() -> Result<()> {
                 .any(|i| i["name"] == "writer-2" && i["role"] == "replica" && i["state"] == "ready")
         })
     })?;
+    // Without a router, libpq finds either role in a list of instances.
+    let direct_ports = [cluster.port(), port];
+    ensure!(found_by_libpq(direct_ports, "read-write")? == cluster.port());
+    ensure!(found_by_libpq(direct_ports, "standby")? == port);
     cluster.sixfold(&["failover", "--target", "writer-2"])?;
     let began = Instant::now();
     while connect_to(write).and_then(|mut client| server_port(&mut client)).ok() != Some(port) {
@@ -122,6 +135,7 @@ fn clients_find_the_writer_wherever_it_is() -> Result<()> {
         std::thread::sleep(Duration::from_millis(50));
     }
     ledger.wait_for_progress(50, PATIENCE)?;
+    ensure!(found_by_libpq(direct_ports, "read-write")? == port);
     ledger.stop().verify(&mut connect_to(port)?)?;
     connect_to(write)?.batch_execute("insert into kept values (2)")?;
     ensure!(before.batch_execute("insert into kept values (3)").is_err(), "the old writer goes on");

@@ -34,6 +34,10 @@ const INCIDENTAL: &[&str] = &[
     "port",
     "shared_memory_size",
     "shared_memory_size_in_huge_pages",
+    // Read from the session's socket, on which the router has set them.
+    "tcp_keepalives_count",
+    "tcp_keepalives_idle",
+    "tcp_keepalives_interval",
     "unix_socket_directories",
 ];
 

@@ -64,13 +64,15 @@ pub struct Lock {
 /// The start of `Port`.
 #[repr(C)]
 pub struct Port {
-    socket: [c_int; 3],
+    pub socket: c_int,
+    mode: [c_int; 2],
     pub local: Address,
-    remote: Address,
+    pub remote: Address,
     remote_names: [*const c_char; 2],
     remote_lookup: [c_int; 2],
     remote_port: *const c_char,
-    admission: c_int,
+    /// `CAC_state`: whether the postmaster takes connections.
+    pub admission: c_int,
     database: *const c_char,
     pub user: *mut c_char,
 }
@@ -79,7 +81,7 @@ pub struct Port {
 #[repr(C)]
 pub struct Address {
     pub address: libc::sockaddr_storage,
-    length: libc::socklen_t,
+    pub length: libc::socklen_t,
 }
 
 /// `HeapTupleData`.

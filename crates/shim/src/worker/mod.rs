@@ -9,4 +9,5 @@ mod locks;
 mod login;
 mod process;
 
+pub use abi::{Address, Port};
 pub use process::{keep_library_open, register};

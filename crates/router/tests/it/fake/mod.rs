@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use pgwire::messages::fatal;
 use registry::{Endpoints, ServerAt};
-use router::{Router, RouterConfig, Wish};
+use router::{Router, RouterConfig, RouterOptions, Wish};
 
 /// Longest wait for anything.
 pub const PATIENCE: Duration = Duration::from_secs(120);
@@ -184,6 +184,10 @@ impl Client {
 
 /// A router with a writer and a reader endpoint, and one for the server of number 3.
 pub fn router(hold_for: Duration, hold_max: usize) -> Router {
+    router_with(hold_for, hold_max, &RouterOptions::default())
+}
+
+pub fn router_with(hold_for: Duration, hold_max: usize, options: &RouterOptions) -> Router {
     let readers = Wish::Readers { lag_max: Duration::from_secs(1), or_writer: true };
     let listen = || "127.0.0.1:0".to_owned();
     let config = RouterConfig {
@@ -198,7 +202,8 @@ pub fn router(hold_for: Duration, hold_max: usize) -> Router {
         hold_for,
         hold_max,
     };
-    Router::start(&config, &telemetry::Metrics::new("router", "test")).expect("it listens")
+    Router::start_with(&config, options, &telemetry::Metrics::new("router", "test"))
+        .expect("it listens")
 }
 
 pub fn servers(epoch: u64, writer: Option<ServerAt>, replicas: &[&Server]) -> Endpoints {

@@ -1,5 +1,6 @@
 //! Options and help of `sixfold router`.
 
+use std::num::NonZero;
 use std::time::Duration;
 
 use clap::Args;
@@ -47,6 +48,12 @@ pub(crate) struct RouterArgs {
     /// Maximum number of waiting connections; further ones get an error.
     #[arg(long, value_name = "N", default_value_t = 1000)]
     pub hold_limit: usize,
+    /// Maximum number of clients; further ones get an error [default: what the limit on open files allows].
+    #[arg(long, value_name = "N")]
+    pub max_connections: Option<NonZero<usize>>,
+    /// Forward every session's bytes, instead of handing the client's socket to an instance on this host.
+    #[arg(long, env = "SIXFOLD_NO_HANDOFF")]
+    pub no_handoff: bool,
     /// Address for /metrics and /healthz.
     #[arg(long, value_name = "ADDRESS", default_value = "127.0.0.1:0", value_parser = address::parse)]
     pub http: String,

@@ -2,7 +2,7 @@
 
 pub(crate) mod args;
 
-use router::{RouterConfig, Wish};
+use router::{RouterConfig, RouterOptions, Wish};
 
 use super::service::{STORAGE_GRACE, begin, follow};
 use crate::system::signals;
@@ -26,5 +26,8 @@ pub(crate) fn run(args: RouterArgs) -> anyhow::Result<()> {
         hold_for: args.hold,
         hold_max: args.hold_limit,
     };
-    router::run(&config, signals::wait)
+    let mut options = RouterOptions::default();
+    options.handoff = !args.no_handoff;
+    options.clients_max = args.max_connections.map(usize::from);
+    router::run_with(&config, &options, signals::wait)
 }

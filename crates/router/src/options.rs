@@ -1,0 +1,24 @@
+//! Options beyond [`RouterConfig`](crate::RouterConfig), all of which have defaults.
+
+/// Further options; begin with `RouterOptions::default()`.
+#[derive(Clone, Debug, Default)]
+#[non_exhaustive]
+pub struct RouterOptions {
+    /// Give each client's socket to its server if that is on this host.
+    pub handoff: bool,
+    /// Most clients at once; by default as many as the limit on open files allows.
+    pub clients_max: Option<usize>,
+}
+
+/// Descriptors for listeners, the control plane, handoffs under way and clients that are being refused.
+const RESERVED_FILES: u64 = 256;
+
+impl RouterOptions {
+    /// A session takes two descriptors.
+    pub(crate) fn clients_max(&self) -> usize {
+        let files = rustix::process::getrlimit(rustix::process::Resource::Nofile).current;
+        let allowed = files.unwrap_or(u64::MAX).saturating_sub(RESERVED_FILES) / 2;
+        let clients = self.clients_max.unwrap_or(usize::try_from(allowed).unwrap_or(usize::MAX));
+        clients.clamp(1, tokio::sync::Semaphore::MAX_PERMITS / 2)
+    }
+}

@@ -1,0 +1,80 @@
+//! One attempt to get a client a server: connect, offer the socket, or send the client's packet and read the answer.
+//! An attempt may be abandoned at any point; the client has lost nothing.
+
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use pgwire::messages::{First, first};
+use pgwire::routed::Note;
+use tokio::net::TcpStream;
+use tokio::time::timeout;
+
+use crate::handoff::{self, Unable};
+use crate::relay::{prepare, read_more, write_all};
+
+/// A host that does not take a connection by then is tried again.
+const CONNECT_WITHIN: Duration = Duration::from_secs(2);
+/// Why a server sent [`Note::NotNow`].
+const NOT_NOW: &str = "the database system is starting up or shutting down";
+
+/// A client and the packet that it is waiting to have answered.
+#[derive(Clone, Copy)]
+pub(crate) struct Request<'a> {
+    pub client: &'a TcpStream,
+    pub packet: &'a [u8],
+    /// The packet is still in the client's socket, so a server could read it there.
+    pub is_unread: bool,
+}
+
+/// What a server that is up has done.
+pub(crate) enum Answer {
+    /// It sent these bytes for the client.
+    Bytes(Vec<u8>),
+    /// It has the client's socket, and waits for the router to commit.
+    Socket,
+}
+
+/// Asks a server, over a new connection unless there is one. The error says why it is not up.
+pub(crate) async fn reach(
+    connected: Option<TcpStream>,
+    server: &Arc<str>,
+    request: Request<'_>,
+    unable: &Unable,
+) -> io::Result<(TcpStream, Answer)> {
+    let mut stream = match connected {
+        Some(stream) => stream,
+        None => connect(server).await?,
+    };
+    if request.is_unread && handoff::is_local(&stream) && !unable.contains(server) {
+        match handoff::offer(&stream, request.client).await? {
+            Some(Note::Proceed) => return Ok((stream, Answer::Socket)),
+            Some(Note::Declined) => {}
+            Some(_) => return Err(io::Error::other(NOT_NOW)),
+            None => {
+                tracing::info!(%server, "instance does not support socket handoff; forwarding");
+                unable.add(server);
+                stream = connect(server).await?;
+            }
+        }
+    }
+    write_all(&stream, request.packet).await?;
+    let mut answer = Vec::new();
+    loop {
+        if read_more(&stream, &mut answer).await? == 0 {
+            return Err(io::Error::other("connection closed by the server"));
+        }
+        match first(&answer) {
+            First::Incomplete => {}
+            First::NotNow(why) => return Err(io::Error::other(why)),
+            First::Answer => return Ok((stream, Answer::Bytes(answer))),
+        }
+    }
+}
+
+async fn connect(server: &str) -> io::Result<TcpStream> {
+    let connected = timeout(CONNECT_WITHIN, TcpStream::connect(server)).await;
+    let stream = connected.map_err(|_| io::Error::other("connection timed out"))??;
+    prepare(&stream).ok(); // as for the client's
+    Ok(stream)
+}
