@@ -87,10 +87,11 @@ impl Pass {
         Ok(())
     }
 
-    /// How long the next step has time; none between passes.
+    /// Time until the next step, which is taken at the end of its share of the interval: a node that has just
+    /// started reads nothing yet. None between passes.
     fn due(&self) -> Option<Duration> {
         let scrub = self.scrub.as_ref()?;
-        let share = scrub.bytes_checked as f64 / scrub.bytes_planned.max(1) as f64;
+        let share = (scrub.bytes_checked + STEP_BYTES) as f64 / scrub.bytes_planned.max(1) as f64;
         Some(self.interval.mul_f64(share.min(1.0)).saturating_sub(self.began.elapsed()))
     }
 

@@ -331,8 +331,15 @@ fn rot_that_a_read_meets_is_mended_without_waiting_for_a_scrub() {
     for path in page_files(&cluster, "a1") {
         (0..20).for_each(|step| flip(&path, 0.045 * f64::from(step)));
     }
-    cluster.start_node("a1");
+    // A merge that was still due could find the damage first.
+    cluster.start_node_without_background_work("a1");
     assert_eq!(metric(&cluster, "a1", "node_damage_found"), 0);
+    let refused =
+        |block| matches!(read(&cluster, "a1", block, end(LAST)), Err(Refusal::Damaged(_)));
+    assert!((0..4).any(refused));
+    wait_for("it is found", || (metric(&cluster, "a1", "node_damage_found") > 0).then_some(()));
+    cluster.stop_node("a1");
+    cluster.start_node("a1");
     wait_for("every page is read", || {
         let whole = |block| match read(&cluster, "a1", block, end(LAST)) {
             Ok(page) => Ok(page) == read(&cluster, "b2", block, end(LAST)),

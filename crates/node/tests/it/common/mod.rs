@@ -163,8 +163,23 @@ impl Cluster {
     }
 
     pub fn start_node_on(&mut self, name: &'static str, disk: Arc<dyn env::Disk>) {
-        let config = self.config(name, &self.data_dir(name));
-        let node = Node::start(&config, disk, Arc::new(Concatenation));
+        self.start_configured(name, &self.config(name, &self.data_dir(name)), disk);
+    }
+
+    /// Starts a node that neither flushes nor merges, so that only requests read its files.
+    pub fn start_node_without_background_work(&mut self, name: &'static str) {
+        let config =
+            NodeConfig { hold_background: true, ..self.config(name, &self.data_dir(name)) };
+        self.start_configured(name, &config, Arc::new(env::RealDisk));
+    }
+
+    fn start_configured(
+        &mut self,
+        name: &'static str,
+        config: &NodeConfig,
+        disk: Arc<dyn env::Disk>,
+    ) {
+        let node = Node::start(config, disk, Arc::new(Concatenation));
         let node = node.expect("the node starts");
         self.addresses.insert(name, node.address().to_string());
         self.nodes.insert(name, node);
