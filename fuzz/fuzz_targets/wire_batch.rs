@@ -1,4 +1,4 @@
-//! Any bytes as a batch whose checksums are right: an error, or a batch that encodes to the same bytes
+//! Any bytes as a batch of either format whose checksums are right: an error, or a batch that encodes to the same bytes
 //! (rule F1), in bounded memory (rule F2).
 
 #![no_main]
@@ -6,13 +6,14 @@
 use bytes::Bytes;
 use fuzz::within;
 use libfuzzer_sys::fuzz_target;
-use wire::{Batch, BatchHeader};
+use wire::{Batch, BatchHeader, PackedBatch};
 
 /// Puts magic, length and checksums right.
 fn seal(bytes: &mut [u8]) {
     let Some((header, body)) = bytes.split_at_mut_checked(BatchHeader::SIZE) else { return };
     let seed = crc32c::crc32c(&[&header[16..36], &header[40..48]].concat());
-    header[..4].copy_from_slice(b"6fB\x01");
+    header[..3].copy_from_slice(b"6fB");
+    header[3] = 2 - header[3] % 2;
     header[12..16].copy_from_slice(&(body.len() as u32).to_le_bytes());
     header[8..12].copy_from_slice(&crc32c::crc32c_append(seed, body).to_le_bytes());
     let crc = crc32c::crc32c_append(seed, &header[8..]);
@@ -27,6 +28,12 @@ fuzz_target!(|input: &[u8]| {
         BatchHeader::peek(&bytes).ok();
         if let Ok(batch) = Batch::decode(bytes.clone()) {
             assert_eq!(batch.encode(), bytes, "one value has one encoding");
+        }
+    });
+    // LZ4 expands up to 255 times.
+    within((16 << 10) + 256 * 128 * input.len(), || {
+        if let Ok(packed) = PackedBatch::parse(bytes.clone()) {
+            assert_eq!(PackedBatch::to_plain(bytes.clone()), Ok(packed.unpack().encode()));
         }
     });
 });

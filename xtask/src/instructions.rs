@@ -13,8 +13,15 @@ use anyhow::{Context as _, Result, ensure};
 
 /// Where the counts are kept.
 const RECORD: &str = "benches/instructions.json";
-/// Each kind of work of `crates/redo/examples/instructions.rs`.
-const KINDS: [&str; 3] = ["decode", "effects", "redo"];
+/// Each kind of work, and the example of `redo` or `segstore` that does it.
+const KINDS: [(&str, &str); 6] = [
+    ("decode", "instructions"),
+    ("effects", "instructions"),
+    ("redo", "instructions"),
+    ("pack", "ingest"),
+    ("ingest", "ingest"),
+    ("flush", "ingest"),
+];
 const TIMES: [u64; 2] = [1, 5];
 /// How much a count may grow, in percent: other processors take other ways through `memcpy`.
 const TOLERANCE: f64 = 5.0;
@@ -23,8 +30,8 @@ const TOLERANCE: f64 = 5.0;
 pub fn run(root: &Path, record: bool) -> Result<Vec<String>> {
     build(root)?;
     let mut counts = BTreeMap::new();
-    for kind in KINDS {
-        counts.insert(kind.to_owned(), per_item(root, kind)?);
+    for (kind, example) in KINDS {
+        counts.insert(kind.to_owned(), per_item(root, example, kind)?);
     }
     let path = root.join(RECORD);
     if record {
@@ -59,8 +66,8 @@ fn compare(known: &BTreeMap<String, f64>, counts: &BTreeMap<String, f64>) -> Vec
 fn build(root: &Path) -> Result<()> {
     let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
     let status = Command::new(cargo)
-        .args(["build", "--release", "--locked", "-p", "sixfold-redo"])
-        .args(["--example", "instructions"])
+        .args(["build", "--release", "--locked", "-p", "sixfold-redo", "-p", "sixfold-segstore"])
+        .args(["--example", "instructions", "--example", "ingest"])
         .current_dir(root)
         .status()
         .context("cannot run cargo")?;
@@ -69,17 +76,17 @@ fn build(root: &Path) -> Result<()> {
 }
 
 /// Instructions for one item, to a tenth.
-fn per_item(root: &Path, kind: &str) -> Result<f64> {
-    let (few, _) = counted(root, kind, TIMES[0])?;
-    let (many, items) = counted(root, kind, TIMES[1])?;
+fn per_item(root: &Path, example: &str, kind: &str) -> Result<f64> {
+    let (few, _) = counted(root, example, kind, TIMES[0])?;
+    let (many, items) = counted(root, example, kind, TIMES[1])?;
     let all = many.saturating_sub(few) as f64 / (TIMES[1] - TIMES[0]) as f64;
     Ok((all / items as f64 * 10.0).round() / 10.0)
 }
 
 /// Instructions of a whole run, and the items that one time is.
-fn counted(root: &Path, kind: &str, times: u64) -> Result<(u64, u64)> {
+fn counted(root: &Path, example: &str, kind: &str, times: u64) -> Result<(u64, u64)> {
     let target = std::env::var_os("CARGO_TARGET_DIR").unwrap_or_else(|| "target".into());
-    let program = root.join(target).join("release/examples/instructions");
+    let program = root.join(target).join("release/examples").join(example);
     let output = Command::new("valgrind")
         .args(["--tool=callgrind", "--callgrind-out-file=/dev/null"])
         .arg(&program)

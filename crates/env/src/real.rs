@@ -4,13 +4,14 @@
 //! whole sectors and the file system lets it (half the processor time of a write-back that is waited
 //! for); on systems without it, a write and `fdatasync`.
 
+use std::cell::Cell;
 use std::fs;
 use std::io::{self, IoSlice};
 use std::os::fd::AsRawFd as _;
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use rustix::fs::{Advice, OFlags};
@@ -25,12 +26,15 @@ const SLICES_MAX: usize = 1024;
 const SECTOR: u64 = 512;
 /// Where its memory begins.
 const DIRECT_ALIGNMENT: usize = 4096;
-/// Longer writes gain nothing from going past the cache.
-const DIRECT_BYTES_MAX: usize = 1 << 20;
+/// Longer writes go through the cache. This bounds the aligned memory that a writing thread keeps.
+const DIRECT_BYTES_MAX: usize = 4 << 20;
 /// Longest rest after a write at leisure.
 const REST_MAX: Duration = Duration::from_millis(20);
-/// Memory for such writes that a file keeps for the next.
-const DIRECT_BYTES_KEPT: usize = 64 << 10;
+
+thread_local! {
+    /// Memory for writes past the page cache, used again and again.
+    static DIRECT_MEMORY: Cell<Vec<u8>> = const { Cell::new(Vec::new()) };
+}
 
 /// The machine's own file system.
 #[derive(Debug, Default, Clone, Copy)]
@@ -46,8 +50,6 @@ struct RealFile {
     direct: OnceLock<Option<fs::File>>,
     /// Cleared in a file opened to read, and once the system has refused such a write.
     direct_flag: AtomicBool,
-    /// Memory for such writes, used again and again.
-    memory: Mutex<Vec<u8>>,
 }
 
 fn failed(operation: Operation, path: &Path, offset: u64, error: &io::Error) -> DiskError {
@@ -81,7 +83,6 @@ impl Disk for RealDisk {
             durable_flag: AtomicBool::new(true),
             direct: OnceLock::new(),
             direct_flag: AtomicBool::new(!matches!(mode, Mode::Read)),
-            memory: Mutex::default(),
         }))
     }
 
@@ -149,7 +150,7 @@ impl RealFile {
         let Some(file) = self.direct.get_or_init(|| self.reopen_direct()) else {
             return Ok(false);
         };
-        let mut memory = self.memory.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut memory = DIRECT_MEMORY.take();
         memory.clear();
         memory.reserve(bytes + DIRECT_ALIGNMENT);
         let skip = memory.as_ptr().align_offset(DIRECT_ALIGNMENT);
@@ -157,9 +158,7 @@ impl RealFile {
         slices.iter().for_each(|slice| memory.extend_from_slice(slice));
         let aligned = [IoSlice::new(&memory[skip..])];
         let written = write_all(file, offset, &aligned, ReadWriteFlags::DSYNC);
-        if memory.capacity() > DIRECT_BYTES_KEPT {
-            *memory = Vec::new();
-        }
+        DIRECT_MEMORY.set(memory);
         match written {
             Ok(()) => Ok(true),
             // Not possible here, or no longer after a short write: the plain way begins anew.

@@ -201,6 +201,20 @@ impl Connection {
         self.send_bytes(batch);
     }
 
+    /// As [`Connection::send_batch`], for a batch of either format. An older peer gets it uncompressed.
+    ///
+    /// # Errors
+    /// When it has to be decompressed and is not a batch.
+    pub fn send_packed(&mut self, request: u64, batch: Bytes) -> Result<(), wire::WireError> {
+        if self.version().is_some_and(|version| version >= version::PACKED_VERSION) {
+            self.send_bytes(frame::append_packed_header(request, &batch));
+            self.send_bytes(batch);
+        } else {
+            self.send_batch(request, wire::PackedBatch::to_plain(batch)?);
+        }
+        Ok(())
+    }
+
     /// Queues bytes of whole frames.
     pub fn send_bytes(&mut self, bytes: Bytes) {
         self.enqueue(self.delayed.then(Instant::now), bytes);

@@ -25,3 +25,4 @@ mod start;
 pub use config::{NodeConfig, SCRUB_INTERVAL_DEFAULT};
 pub use node::{Node, Stopper};
 pub use run::{run, run_with};
+pub use segstore::MEMORY_BYTES_MIN;

@@ -10,13 +10,16 @@
 //! intervals only. Memory is thus bounded by what the writer may run ahead of the VDL, plus one
 //! interval a gap.
 //!
+//! Batches that simply continue the chain, which is nearly all of them, wait whole in the *tip* until
+//! they are settled. They are taken apart only if something else happens first.
+//!
 //! Invariants: `floor <= scl`; every recent part ends above the floor; the SCL is the end of a part.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::ops::Bound::{Excluded, Unbounded};
 
 use types::{Epoch, History, Lsn};
-use wire::{Batch, PartMeta};
+use wire::{Batch, PackedBatch, PackedParts, PartMeta};
 
 /// A part as a store remembers it: enough to rebuild the chain at a restart.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -38,6 +41,14 @@ impl HeldPart {
         let epoch = batch.header.epoch;
         let held = move |(base, meta): (Lsn, PartMeta)| HeldPart { epoch, base, meta };
         bases.zip(batch.parts.iter().map(|part| part.meta.clone())).map(held)
+    }
+
+    /// The parts of an encoded batch of this epoch.
+    pub fn of_packed(epoch: Epoch, parts: &PackedParts) -> impl Iterator<Item = HeldPart> + use<> {
+        let mut cursor = parts.cursor();
+        std::iter::from_fn(move || {
+            cursor.next().map(|part| HeldPart { epoch, base: part.base, meta: part.meta.clone() })
+        })
     }
 }
 
@@ -63,6 +74,26 @@ pub struct Chain {
     islands: BTreeMap<Lsn, Lsn>,
     /// Parts that may yet be voided, by end.
     recent: BTreeMap<Lsn, HeldPart>,
+    /// Batches without a gap up to the SCL, above everything else, each with parts that may be voided.
+    tip: VecDeque<Tip>,
+}
+
+/// A batch at the end of the chain.
+#[derive(Clone, Debug)]
+struct Tip {
+    epoch: Epoch,
+    last: Lsn,
+    parts: PackedParts,
+}
+
+impl Tip {
+    fn of(batch: &PackedBatch) -> Tip {
+        Tip { epoch: batch.header().epoch, last: batch.header().last, parts: batch.parts().clone() }
+    }
+
+    fn held(&self) -> impl Iterator<Item = HeldPart> + use<> {
+        HeldPart::of_packed(self.epoch, &self.parts)
+    }
 }
 
 impl Chain {
@@ -81,7 +112,7 @@ impl Chain {
     /// Parts that are held beyond a gap, or may yet be voided: what memory is spent on.
     #[must_use]
     pub fn loose(&self) -> usize {
-        self.recent.len() + self.islands.len()
+        self.recent.len() + self.islands.len() + self.tip.len()
     }
 
     /// Whether the live part that ends at `end` is held.
@@ -124,8 +155,38 @@ impl Chain {
         runs
     }
 
+    /// End of the last part held, with or without a gap before it.
+    pub(crate) fn highest(&self) -> Lsn {
+        let recent = self.recent.last_key_value().map(|(end, _)| *end);
+        let island = self.islands.last_key_value().map(|(_, last)| *last);
+        self.scl.max(recent.max(island).unwrap_or(Lsn::ZERO))
+    }
+
+    /// Adds a batch of live parts.
+    pub(crate) fn insert_batch(&mut self, batch: &PackedBatch) {
+        let tip = Tip::of(batch);
+        if batch.header().base != self.scl || self.highest() != self.scl {
+            return self.insert(tip.held());
+        }
+        self.scl = tip.last;
+        self.tip.push_back(tip);
+        self.settle(self.durable);
+    }
+
+    /// Lists the parts of the tip one by one.
+    fn unpack_tip(&mut self) {
+        if self.tip.is_empty() {
+            return;
+        }
+        for tip in std::mem::take(&mut self.tip) {
+            self.recent.extend(tip.held().map(|part| (part.meta.span.end, part)));
+        }
+        self.settle(self.durable);
+    }
+
     /// Adds live parts; those held already are ignored.
     pub fn insert(&mut self, parts: impl IntoIterator<Item = HeldPart>) {
+        self.unpack_tip();
         for part in parts {
             if !self.holds(part.meta.span.end) {
                 self.recent.insert(part.meta.span.end, part);
@@ -138,6 +199,7 @@ impl Chain {
     /// Everything at or below `durable` is durable at the quorum, and never voided again.
     pub fn settle(&mut self, durable: Lsn) {
         self.durable = self.durable.max(durable);
+        while self.tip.pop_front_if(|tip| tip.last <= self.durable).is_some() {}
         self.floor = self.floor.max(self.scl.min(self.durable_end()));
         while let Some(first) = self.recent.first_entry() {
             let part = first.get();
@@ -167,11 +229,13 @@ impl Chain {
         }
         // The part that crosses the durable point names the end of the one before it.
         let crossing = self.recent.range((Excluded(self.durable), Unbounded)).next();
-        crossing.map_or(self.floor, |(_, part)| part.base)
+        let tip = || self.tip.front().map(|tip| tip.parts.base());
+        crossing.map(|(_, part)| part.base).or_else(tip).unwrap_or(self.floor)
     }
 
     /// The segment's files hold every part up to `end`, the end of a durable part.
     pub fn raise_floor(&mut self, end: Lsn) {
+        self.unpack_tip();
         self.durable = self.durable.max(end);
         self.floor = self.floor.max(end);
         self.scl = self.scl.max(end);
@@ -182,6 +246,7 @@ impl Chain {
 
     /// Drops what `history` voids.
     pub fn void(&mut self, history: &History) {
+        self.unpack_tip();
         self.recent.retain(|_, part| history.is_live(part.epoch, part.meta.span.start));
         self.scl = self.floor;
         self.extend();
@@ -213,6 +278,11 @@ impl Chain {
     /// The parts live under `history` that end above `after`; the error is how far parts are no
     /// longer listed one by one.
     pub(crate) fn tail(&self, history: &History, after: Lsn) -> Result<TailOf, Lsn> {
+        if !self.tip.is_empty() {
+            let mut unpacked = self.clone();
+            unpacked.unpack_tip();
+            return unpacked.tail(history, after);
+        }
         if after < self.floor {
             return Err(self.floor);
         }
@@ -236,6 +306,12 @@ impl Chain {
     /// When an invariant does not hold.
     pub fn invariants(&self) {
         assert!(self.floor <= self.scl);
+        let mut at = self.scl;
+        for tip in self.tip.iter().rev() {
+            assert!(tip.last == at && at > self.durable && self.highest() == self.scl);
+            at = tip.parts.base();
+        }
+        assert!(self.floor <= at);
         for (end, part) in &self.recent {
             assert!(*end > self.floor && *end > self.durable && *end == part.meta.span.end);
             assert!(part.base <= part.meta.span.start && part.meta.span.start < *end);

@@ -4,8 +4,8 @@
 //! stops the store; a damaged input stops only the work on its segment.
 
 use std::collections::VecDeque;
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::sync::{Arc, Weak};
 
 use env::{DiskError, ErrorKind};
 use types::{Lsn, SegmentId};
@@ -18,17 +18,13 @@ use crate::log;
 use crate::log::ring::Recycled;
 use crate::mend::Mended;
 use crate::merge::{MergeJob, Merged, Sources, StepError, Sweep};
+use crate::options::{BACKLOG_TOTALS, Options};
 use crate::pages::bad::united;
 use crate::pages::block::Binding;
 use crate::pages::{PageFile, PageWriter};
 use crate::segment::{NewFiles, Segment};
 use crate::store::{Store, lock};
 use crate::version::RangeDelete;
-
-/// Flushes are owed above so many times the bytes at which they are due.
-const OWED_TOTALS: u64 = 4;
-/// So many times those bytes may wait for what peers have.
-const WAITING_TOTALS: u64 = 8;
 
 /// What background work remembers between units.
 #[derive(Default)]
@@ -38,8 +34,21 @@ pub(crate) struct Work {
     pub(crate) mended: VecDeque<Mended>,
     /// Files no manifest names, to be removed once nobody reads them.
     pub(crate) graveyard: Vec<(Arc<Segment>, Arc<PageFile>)>,
+    /// Uppers that are mostly long chains above the low-water mark, to be folded once it has passed them.
+    /// After a restart they wait for an ordinary merge.
+    unfolded: Vec<Weak<PageFile>>,
     /// Where the last merge choice looked, so that segments take turns.
     turn: usize,
+}
+
+impl Work {
+    /// The oldest upper that would shrink if it were written again now.
+    fn fold_due(&self, files: &[Arc<PageFile>], low_water: Lsn) -> Option<Merge> {
+        let is_unfolded = |file| self.unfolded.iter().any(|of| of.as_ptr() == Arc::as_ptr(file));
+        let mut uppers = Layers::of(files).uppers.iter();
+        let at = uppers.rposition(|file| file.meta.high <= low_water && is_unfolded(file))?;
+        Some(Merge::Uppers(at..at + 1))
+    }
 }
 
 impl Store {
@@ -92,7 +101,7 @@ impl Store {
 
     /// Whether flushes have been due for so long that most of the log is flushed, and waits to be let go of.
     fn is_log_overlong(&self) -> bool {
-        let unflushed = OWED_TOTALS.saturating_mul(self.options.flush_total_bytes);
+        let unflushed = BACKLOG_TOTALS.saturating_mul(self.options.flush_total_bytes);
         let oldest = lock(&self.log).oldest_needed();
         self.lives.bytes_from(oldest) > self.log_retained().saturating_add(unflushed)
     }
@@ -120,11 +129,17 @@ impl Store {
         Ok(true)
     }
 
+    /// Spare log files to keep: one flush frees several, and a new one has to be zeroed first.
+    fn spares_max(&self) -> usize {
+        let Options { log_retain_bytes, log_file_bytes, .. } = self.options;
+        (log_retain_bytes / 4 / log_file_bytes).clamp(2, 8) as usize
+    }
+
     fn tidy_log(&self) -> Result<bool, StoreError> {
         // Appends wait for this lock, so files are removed and zeroed outside of it.
         let (recycled, wanted) = {
             let mut log = lock(&self.log);
-            let recycled = log.recycle();
+            let recycled = log.recycle(self.spares_max());
             let wants_spare = recycled.is_none() && !self.is_low_on_space();
             let wanted = if wants_spare { log.spare_wanted() } else { None };
             (recycled, wanted)
@@ -157,15 +172,15 @@ impl Store {
     ///
     /// What waits for a durable point only does not count: appending is what brings that.
     pub(crate) fn is_outrun(&self) -> bool {
-        let limit = |totals| self.options.flush_total_bytes.saturating_mul(totals);
+        let limit = self.options.flush_total_bytes.saturating_mul(BACKLOG_TOTALS);
         let segments = self.all_segments();
         let unflushed_bytes: u64 = segments.iter().map(|segment| segment.read().bytes).sum();
-        if unflushed_bytes <= limit(OWED_TOTALS) {
+        if unflushed_bytes <= limit {
             return false;
         }
         let sizes: Vec<Unflushed> = segments.iter().map(|segment| unflushed(segment)).collect();
         let waiting: u64 = segments.iter().map(|segment| segment.read().waiting_for_peers()).sum();
-        choose::owed(&sizes) > limit(OWED_TOTALS) || waiting > limit(WAITING_TOTALS)
+        choose::owed(&sizes) + waiting > limit
     }
 
     pub(crate) fn writer(
@@ -214,11 +229,14 @@ impl Store {
         let (older, tight) = (Layers::of(&files), false);
         let mut folder = Folder { engine, low_water, fold_parts, tight, older, refused: 0 };
         let table = segment.write().freeze(upto);
+        let mut unfolded = 0;
         for key in table.sorted_keys() {
             let mut versions: Vec<_> = table.newest_first(&key, flushed, upto).collect();
             versions.reverse();
-            for version in folder.fold(&key, versions, &sweep.covering(&key)) {
-                if let Err(error) = writer.push(&key, &version) {
+            let versions = folder.fold(&key, versions, &sweep.covering(&key));
+            unfolded += folder.foldable_bytes(&versions);
+            for version in &versions {
+                if let Err(error) = writer.push(&key, version) {
                     return Err(self.give_up(writer, &error));
                 }
             }
@@ -226,6 +244,9 @@ impl Store {
         self.counters.engine_errors.fetch_add(folder.refused, Ordering::Relaxed);
         let file = writer.finish().map_err(|error| self.unless_full(&error))?.map(Arc::new);
         let bytes = file.as_ref().map_or(0, |file| file.meta.stored);
+        work.unfolded.retain(|file| file.strong_count() > 0);
+        work.unfolded
+            .extend(file.iter().filter(|file| unfolded > file.meta.bytes / 2).map(Arc::downgrade));
         let all: Vec<_> = file.iter().chain(files.iter()).cloned().collect();
         drop(files);
         let change = NewFiles { files: all, flushed: upto, horizon: low_water };
@@ -325,16 +346,17 @@ impl Store {
                 let index = segment.read();
                 (Arc::clone(&index.files), index.state.low_water, index.is_damaged())
             };
-            let Some(what) = self.choose_merge(&files, low_water).filter(|_| !damaged) else {
-                continue;
-            };
+            let files = &files[unsettled_uppers(&files, low_water)..];
+            let what =
+                self.choose_merge(files, low_water).or_else(|| work.fold_due(files, low_water));
+            let Some(what) = what.filter(|_| !damaged) else { continue };
             let sources = Sources { files: files.to_vec(), what };
             if !self.has_room_beside(self.merge_reserve(), segment, sources.stored())? {
                 continue;
             }
             work.turn = at + 1;
             let low_water = low_water.min(sources.range().1);
-            let piece = self.piece(&files);
+            let piece = self.piece(files);
             // What cannot be read remembers that, and is mended first.
             work.merge = MergeJob::new(Arc::clone(segment), sources, low_water, piece, None).ok();
             return Ok(true);
@@ -410,6 +432,13 @@ fn merged(
     uppers.retain(|file| file.meta.high > passed);
     uppers.extend(base);
     uppers
+}
+
+/// How many of the newest uppers a merge leaves alone, as if they had been flushed after it began.
+fn unsettled_uppers(files: &[Arc<PageFile>], low_water: Lsn) -> usize {
+    let Layers { uppers, base } = Layers::of(files);
+    let metas = |files: &[Arc<PageFile>]| files.iter().map(|f| f.meta).collect::<Vec<_>>();
+    choose::unsettled(&metas(uppers), &metas(base), low_water)
 }
 
 /// Whether so many uppers lie on a segment that they are merged before another one is put there.

@@ -5,8 +5,7 @@
 
 use std::ops::Range;
 
-#[cfg(test)]
-use types::{Lsn, PageKey};
+use types::Lsn;
 
 use crate::options::Options;
 use crate::pages::FileMeta;
@@ -26,7 +25,7 @@ const RUN: usize = 4;
 /// Uppers above which the newest are merged whatever their sizes.
 pub(crate) const UPPERS_MAX: usize = 12;
 /// A segment is not flushed for its size alone below so many bytes.
-const FLUSH_BYTES_MIN: u64 = 4 << 20;
+const FLUSH_BYTES_MIN: u64 = 16 << 20;
 
 /// A segment's changes that page files do not hold.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -87,6 +86,15 @@ pub(crate) fn piece(base_bytes: u64, least: u64) -> u64 {
     (base_bytes / PIECES).max(least)
 }
 
+/// How many of the newest uppers are not merged yet (S22). Versions above the low-water mark cannot be folded,
+/// so merging them would only copy them, unless reads meet too many files. An upper that some base file has
+/// reached is always merged: the new base file will claim to reach as far.
+pub(crate) fn unsettled(uppers: &[FileMeta], base: &[FileMeta], low_water: Lsn) -> usize {
+    let reached = base.iter().map(|file| file.high).max().unwrap_or(Lsn::ZERO);
+    let waits = |file: &&FileMeta| file.high > low_water && file.low >= reached;
+    if uppers.len() > 2 * UPPERS_MAX { 0 } else { uppers.iter().take_while(waits).count() }
+}
+
 /// Which files to merge (`layers`). `frees` are the bytes in each base file that deletions at or below the
 /// low-water mark cover, `least` is the size that base files have at least.
 ///
@@ -145,6 +153,8 @@ pub(crate) fn merge(
 
 #[cfg(test)]
 mod tests {
+    use types::PageKey;
+
     use super::*;
 
     #[test]
@@ -178,7 +188,7 @@ mod tests {
             let one = Unflushed { bytes, flushable: bytes, frees: 0, files };
             flush(&[one], &options).is_some()
         };
-        assert!(due(5 << 20, 0) && !due(3 << 20, 0));
+        assert!(due(17 << 20, 0) && !due(15 << 20, 0));
         assert!(due(26 << 20, 200 << 20) && !due(24 << 20, 200 << 20));
         assert!(due(49 << 20, 1 << 40) && !due(47 << 20, 1 << 40));
     }
@@ -204,6 +214,15 @@ mod tests {
             ..FileMeta::default()
         };
         files.iter().map(file).collect()
+    }
+
+    #[test]
+    fn uppers_above_the_low_water_mark_wait_unless_the_base_has_reached_them_or_they_are_many() {
+        let waiting =
+            |count, high, mark| unsettled(&uppers(&vec![1; count]), &base(&[(9, high)]), Lsn(mark));
+        assert_eq!([waiting(3, 500, 0), waiting(3, 500, 519), waiting(3, 500, 530)], [3, 2, 0]);
+        assert_eq!([waiting(3, 510, 0), waiting(3, 511, 0)], [2, 1]);
+        assert_eq!([waiting(24, 500, 0), waiting(25, 500, 0)], [24, 0]);
     }
 
     #[test]

@@ -27,7 +27,17 @@ pub(crate) struct Folder<'a> {
 /// A chain with this many bytes of parts is folded whatever its length, unless the page is larger.
 const CHAIN_BYTES: usize = 8192;
 
+/// Above the low-water mark an image is extra, as the parts stay too. There a chain gets one only after this
+/// many times `fold_parts` parts.
+const UNSETTLED_FOLDS: usize = 32;
+
 impl Folder<'_> {
+    /// Bytes that folding would replace once the low-water mark has passed these versions of a page.
+    pub(crate) fn foldable_bytes(&self, versions: &[Version]) -> u64 {
+        let bytes = || versions.iter().map(|version| version.bytes().len() as u64).sum();
+        if versions.len() > self.fold_parts { bytes() } else { 0 }
+    }
+
     /// Folds one page's versions (ascending, all of the files being written), given the deletions
     /// that cover it. Returns what is to be written.
     pub(crate) fn fold(
@@ -129,7 +139,7 @@ impl Folder<'_> {
         deletes: &[Place],
         whole: bool,
     ) -> Vec<Version> {
-        let interval = self.fold_parts * 2;
+        let interval = self.fold_parts * UNSETTLED_FOLDS;
         let is_part = |version: &&Version| matches!(version.what, What::Apply(_));
         if versions.iter().filter(is_part).count() <= interval {
             return versions;

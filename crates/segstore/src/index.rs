@@ -1,8 +1,7 @@
 //! What memory knows of one segment: parts that are not yet in page files, by page and by chain;
 //! where the log holds each batch; which page files hold the rest.
 //!
-//! Invariants: `links` are live; every part at or below `flushed` is in `files`;
-//! `contiguous` is the end of the unbroken chain from `flushed`; versions at or below `flushed` may
+//! Invariants: every part at or below `flushed` is in `files`; versions at or below `flushed` may
 //! linger and are ignored. While a flush is under way its versions stand still in `frozen`, which a
 //! void cannot reach (S6). One lock holds all of it, so a reader sees one moment.
 
@@ -12,31 +11,14 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use types::{Engine, Epoch, History, Lsn, PageKey, Span};
-use wire::{Batch, Change};
+use wire::{ChangeView, PackedBatch};
 
 use crate::entry::SegmentState;
+use crate::links::{Link, Links};
 use crate::log::{Location, Position};
 use crate::pages::PageFile;
 use crate::table::Table;
 use crate::version::{Found, RangeDelete, Version, What, newest_delete};
-
-/// Memory a change takes besides its bytes, about.
-const OVERHEAD: u64 = 72;
-
-fn change_bytes(change: &Change) -> u64 {
-    let image = if let Change::Put(_, bytes) = change { bytes.len() as u64 } else { 0 };
-    OVERHEAD + image
-}
-
-/// A live part above `flushed`.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct Link {
-    /// End of the group's part before it.
-    base: Lsn,
-    span: Span,
-    epoch: Epoch,
-    bytes: u64,
-}
 
 /// A batch in the log with live parts.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -71,11 +53,7 @@ pub(crate) struct Index {
     table: Table,
     frozen: Option<Frozen>,
     pub(crate) deletes: Vec<RangeDelete>,
-    contiguous: Lsn,
-    /// Bytes of parts above a missing one: of links beyond `contiguous`.
-    severed: u64,
-    /// By their ends. A gap may be filled below hundreds of thousands that came after it.
-    links: BTreeMap<Lsn, Link>,
+    links: Links,
     /// By `last` and `base`.
     runs: BTreeMap<(Lsn, Lsn), Run>,
     /// The log holds every live part above this.
@@ -100,6 +78,8 @@ impl Index {
         horizon: Lsn,
         files: Vec<Arc<PageFile>>,
     ) -> Index {
+        let mut links = Links::default();
+        links.restart(flushed);
         Index {
             state,
             applied: Position::default(),
@@ -110,9 +90,7 @@ impl Index {
             table: Table::default(),
             frozen: None,
             deletes: Vec::new(),
-            contiguous: flushed,
-            severed: 0,
-            links: BTreeMap::new(),
+            links,
             runs: BTreeMap::new(),
             floor: flushed,
             bytes: 0,
@@ -152,44 +130,36 @@ impl Index {
     }
 
     /// Takes a batch that the log now holds. Parts already known only change place.
-    pub(crate) fn insert(&mut self, batch: &Batch, location: Location) {
-        let header = &batch.header;
-        self.advance_under(header.epoch, header.vdl, header.low_water, header.watermark);
-        let mut base = header.base;
-        let mut fresh = false;
-        for part in &batch.parts {
+    pub(crate) fn insert(&mut self, batch: &PackedBatch, location: Location) {
+        let (header, parts) = (batch.header(), batch.parts());
+        let epoch = header.epoch;
+        self.advance_under(epoch, header.vdl, header.low_water, header.watermark);
+        let mut run =
+            Run { base: header.base, last: header.base, start: Lsn::MAX, epoch, location };
+        let highest = self.links.highest();
+        let (mut cursor, mut open) = (parts.cursor(), None);
+        while let Some(part) = cursor.next() {
             let span = part.meta.span;
-            if !self.is_live(header.epoch, span.start) {
+            if !self.is_live(epoch, span.start) {
                 break;
             }
-            let bytes = part.body.len() as u64 + part.changes.iter().map(change_bytes).sum::<u64>();
-            let link = Link { base, span, epoch: header.epoch, bytes };
-            if span.end > self.flushed && self.insert_link(link) {
-                self.severed += if span.end > self.contiguous { bytes } else { 0 };
-                // What continues the chain needs no search for where it goes on.
-                fresh |= !self.continues(&link);
-                self.bytes += bytes;
-                self.table.insert(span, header.epoch, &part.changes, &part.body);
-                self.insert_deletes(span, header.epoch, &part.changes);
+            (run.start, run.last) = (run.start.min(span.start), span.end);
+            let known = span.end <= highest && self.links.is_taken(epoch, span.end);
+            if known || span.end <= self.flushed {
+                self.bytes += open.take().map_or(0, |link| self.links.insert(link));
+                continue;
             }
-            base = span.end;
+            if open.is_none() {
+                self.table.begin(epoch, parts.bytes().clone());
+            }
+            open.get_or_insert_with(|| Link::new(part.base, epoch, parts)).push(part);
+            self.table.insert(span, &part.changes, &part.body);
+            self.insert_deletes(span, epoch, &part.changes);
         }
-        if base > header.base
-            && let Some(first) = batch.parts.first()
-        {
-            let start = first.meta.span.start;
-            let epoch = header.epoch;
-            self.insert_run(Run { base: header.base, last: base, start, epoch, location });
+        self.bytes += open.map_or(0, |link| self.links.insert(link));
+        if run.last > run.base {
+            self.insert_run(run);
         }
-        if fresh {
-            self.extend();
-        }
-    }
-
-    fn insert_link(&mut self, link: Link) -> bool {
-        let before = self.links.len();
-        self.links.entry(link.span.end).or_insert(link);
-        self.links.len() > before
     }
 
     fn insert_run(&mut self, run: Run) {
@@ -199,9 +169,9 @@ impl Index {
         }
     }
 
-    fn insert_deletes(&mut self, span: Span, epoch: Epoch, changes: &[Change]) {
+    fn insert_deletes(&mut self, span: Span, epoch: Epoch, changes: &[ChangeView]) {
         for (number, change) in changes.iter().enumerate() {
-            if let Change::Delete { from, to } = change {
+            if let ChangeView::Delete { from, to } = change {
                 let number = number as u32;
                 self.deletes.push(RangeDelete { from: *from, to: *to, span, number, epoch });
             }
@@ -247,40 +217,6 @@ impl Index {
         self.table.insert_image(*key, &newest, bytes);
     }
 
-    /// Takes the newest link as the chain's end, if it follows on.
-    fn continues(&mut self, link: &Link) -> bool {
-        let newest = self.links.last_key_value().is_some_and(|(_, last)| last == link);
-        let follows = newest && link.base <= self.contiguous;
-        if follows && link.span.end > self.contiguous {
-            self.join(link);
-        }
-        follows
-    }
-
-    fn join(&mut self, link: &Link) {
-        self.contiguous = link.span.end;
-        self.severed -= link.bytes;
-    }
-
-    fn links_after(&self, end: Lsn) -> impl Iterator<Item = &Link> {
-        self.links.range((Excluded(end), Unbounded)).map(|(_, link)| link)
-    }
-
-    /// Follows the chain on from where it stood.
-    fn extend(&mut self) {
-        let next = |index: &Index| index.links_after(index.contiguous).next().copied();
-        while let Some(link) = next(self).filter(|link| link.base <= self.contiguous) {
-            self.join(&link);
-        }
-    }
-
-    /// Follows the chain anew from here.
-    fn extend_from(&mut self, start: Lsn) {
-        self.contiguous = start;
-        self.severed = self.links_after(start).map(|link| link.bytes).sum();
-        self.extend();
-    }
-
     /// Follows a new state from here on, dropping what its history voids.
     pub(crate) fn set_state(&mut self, state: &SegmentState) {
         let changed = state.history != self.state.history;
@@ -307,15 +243,14 @@ impl Index {
     fn void(&mut self) {
         let history = self.state.history.clone();
         let live = |epoch: Epoch, span: Span| history.is_live(epoch, span.start);
-        self.links.retain(|_, link| live(link.epoch, link.span));
+        self.links.void(&history, self.flushed);
         self.deletes.retain(|delete| live(delete.epoch, delete.span));
-        self.table = self.table.filtered(live);
+        self.table = self.table.filtered(Lsn::ZERO, live);
         let cut = self.runs.values().map(|run| Run { last: self.live_end(run), ..*run });
         let cut = cut.filter(|run| history.is_live(run.epoch, run.start) && run.last > run.base);
         self.runs = cut.map(|run| ((run.last, run.base), run)).collect();
         self.count_log_bytes();
-        self.bytes = self.links.values().map(|link| link.bytes).sum();
-        self.extend_from(self.flushed);
+        self.bytes = self.links.bytes();
     }
 
     /// Where the live parts of a run end, now that dead links are gone.
@@ -323,9 +258,7 @@ impl Index {
         if run.last <= self.flushed {
             return run.last;
         }
-        let mine = |(_, link): &(&Lsn, &Link)| link.epoch == run.epoch && link.base >= run.base;
-        let last =
-            self.links.range(run.base.plus(1)..=run.last).rev().find(mine).map(|(end, _)| *end);
+        let last = self.links.last_of(run.epoch, run.base, run.last);
         last.unwrap_or(Lsn::ZERO).max(self.flushed.min(run.last))
     }
 
@@ -336,16 +269,9 @@ impl Index {
 
     /// Up to where parts may move to page files: held without gap, and never to be void.
     pub(crate) fn flushable(&self) -> (Lsn, u64) {
-        let mut found = (self.flushed, 0);
-        if self.is_replaced() {
-            return found;
-        }
-        let limit = self.contiguous.min(self.state.vdl.end);
-        let limit = self.flush_limits.iter().copied().fold(limit, Lsn::min);
-        for link in self.links.values().take_while(|link| link.span.end <= limit) {
-            found = (link.span.end, found.1 + link.bytes);
-        }
-        found
+        let limit = self.flush_limits.iter().copied().fold(self.state.vdl.end, Lsn::min);
+        let durable = self.links.prefix(limit);
+        durable.filter(|_| !self.is_replaced()).unwrap_or((self.flushed, 0))
     }
 
     /// Up to where the next flush goes: where the last one was to go, if a full disk kept it from that.
@@ -356,7 +282,7 @@ impl Index {
 
     /// Bytes of parts that wait for what peers have: for parts before them, or for files.
     pub(crate) fn waiting_for_peers(&self) -> u64 {
-        if self.is_replaced() { self.bytes } else { self.severed }
+        if self.is_replaced() { self.bytes } else { self.links.severed() }
     }
 
     /// Sets the versions up to the flush point apart for a flush; they are read from there until
@@ -366,7 +292,7 @@ impl Index {
         if let Some(frozen) = &self.frozen {
             return Arc::clone(&frozen.table);
         }
-        let later = self.table.filtered(|_, span| span.end > upto);
+        let later = self.table.filtered(upto, |_, _| true);
         let table = Arc::new(std::mem::replace(&mut self.table, later));
         self.frozen = Some(Frozen { table: Arc::clone(&table), upto });
         table
@@ -380,11 +306,10 @@ impl Index {
             return;
         }
         self.flushed = flushed;
-        self.links = self.links.split_off(&flushed.plus(1));
-        self.bytes = self.links.values().map(|link| link.bytes).sum();
+        self.links.drop_through(flushed);
+        self.bytes = self.links.bytes();
         self.deletes.retain(|delete| delete.span.end > flushed);
         self.frozen.take_if(|frozen| frozen.upto <= flushed);
-        self.extend_from(self.contiguous.max(flushed));
     }
 
     /// The log no longer holds this life.
@@ -416,8 +341,11 @@ impl Index {
 
     /// Runs that the page files do not cover yet and that lie in `life` or before.
     pub(crate) fn unflushed_in(&self, life: u64) -> Vec<Run> {
-        let old = |run: &&Run| run.last > self.flushed && run.location.life <= life;
-        self.runs.values().filter(old).copied().collect()
+        self.runs_after(self.flushed).filter(|run| run.location.life <= life).copied().collect()
+    }
+
+    fn runs_after(&self, end: Lsn) -> impl Iterator<Item = &Run> {
+        self.runs.range((Excluded((end, Lsn::MAX)), Unbounded)).map(|(_, run)| run)
     }
 
     /// Bytes of the above in the log.
@@ -427,8 +355,7 @@ impl Index {
 
     /// Everything of this segment before this position is in the manifest or in page files.
     pub(crate) fn covered(&self, flushed: Lsn) -> Position {
-        let lives = self.runs.values().filter(|run| run.last > flushed);
-        let first = lives.map(|run| run.location.life).min();
+        let first = self.runs_after(flushed).map(|run| run.location.life).min();
         first.map_or(self.applied, |life| Position { life, offset: 0 })
     }
 
@@ -437,8 +364,7 @@ impl Index {
         let mut out = Vec::new();
         let (mut at, mut bytes) = (after, 0);
         while at < upto && (out.is_empty() || bytes < bytes_max) {
-            let mut later = self.runs.range((Excluded((at, Lsn::MAX)), Unbounded));
-            let Some((_, run)) = later.find(|(_, run)| run.base <= at) else { break };
+            let Some(run) = self.runs_after(at).find(|run| run.base <= at) else { break };
             out.push(*run);
             bytes += run.location.length as usize;
             at = run.last;
@@ -450,7 +376,7 @@ impl Index {
     pub(crate) fn begin_again(&mut self) {
         self.files = Arc::default();
         (self.flushed, self.horizon) = (Lsn::ZERO, Lsn::ZERO);
-        self.extend_from(Lsn::ZERO);
+        self.links.restart(Lsn::ZERO);
     }
 
     /// Whether something is missing here or cannot be read, so that nothing is to be made from it.
@@ -469,7 +395,7 @@ impl Index {
 
     /// Whether this is a live part above `flushed`.
     pub(crate) fn holds(&self, epoch: Epoch, span: Span) -> bool {
-        self.links.get(&span.end).is_some_and(|link| link.epoch == epoch)
+        self.links.holds(epoch, span.end)
     }
 }
 
@@ -477,7 +403,7 @@ impl Index {
 mod tests {
     use bytes::Bytes;
     use types::{EngineError, EpochStart, GroupId, MembershipEpoch, SegmentId, Timeline, VolumeId};
-    use wire::{BatchHeader, Part, PartMeta};
+    use wire::{Batch, BatchHeader, Change, Part, PartMeta};
 
     use super::*;
 
@@ -531,7 +457,7 @@ mod tests {
             watermark: 0,
         };
         let location = Location { life: 1, offset: number * 100, length: 100 };
-        index.insert(&Batch { header, parts: vec![part] }, location);
+        index.insert(&PackedBatch::from(&Batch { header, parts: vec![part] }), location);
     }
 
     fn page(index: &Index, read_point: u64) -> (Lsn, Bytes) {
@@ -574,7 +500,7 @@ mod tests {
         add(&mut index, 0);
         assert_eq!(index.flush_point(), Lsn(PARTS * 10));
         add(&mut index, PARTS);
-        assert_eq!((index.flush_point(), index.severed), (Lsn(PARTS * 20), 0));
+        assert_eq!((index.flush_point(), index.links.severed()), (Lsn(PARTS * 20), 0));
     }
 
     /// The end was read twice: a flush of what came between wrote a file of a few parts, and kept the whole

@@ -9,6 +9,7 @@
 //! (memory), `version` and `read`, `pages` (files), `layers`, `choose`, `leisure`, `background`, `retire`, `reserve`, `merge`, `fold`, `manifest`, `ledger`,
 //! `keys`, `recover`, [`hydrate`], [`seed`], [`image`], [`scrub`], [`damage`], [`mend`].
 
+mod append;
 mod background;
 mod choose;
 mod codec;
@@ -24,6 +25,7 @@ mod keys;
 mod layers;
 mod ledger;
 mod leisure;
+mod links;
 mod log;
 mod manifest;
 pub mod mend;
@@ -43,14 +45,14 @@ mod table;
 mod version;
 
 pub use damage::{Damage, DamagedSegment};
-pub use entry::{HeldPart, LogEntry, SegmentState};
+pub use entry::{HeldPart, LogEntry, PackedEntry, SegmentState};
 pub use error::StoreError;
 pub use hydrate::{Export, Hold, Install, Want};
 pub use identity::Identity;
 pub use image::{ImageSource, NOT_DOWNLOADED};
 pub use keys::{Encryption, check_master_keys};
 pub use mend::Mend;
-pub use options::Options;
+pub use options::{MEMORY_BYTES_DEFAULT, MEMORY_BYTES_MIN, Options};
 pub use scrub::{Scrub, ScrubbedLog, ScrubbedSegment};
 pub use seed::{ClonePoint, FileSharing, FlushLimit, Seeded};
 pub use stats::{Stats, Usage};

@@ -1,5 +1,19 @@
 //! Sizes that the operator or a test may set. Values only; components are passed beside them.
 
+/// The memory budget of a node by default.
+pub const MEMORY_BYTES_DEFAULT: u64 = 400 << 20;
+/// The smallest memory budget.
+pub const MEMORY_BYTES_MIN: u64 = 192 << 20;
+/// The part of the budget that is not for the flush backlog: a writer's lead over the durable point,
+/// socket buffers, a merge's buffers and the process itself.
+const MEMORY_BYTES_FIXED: u64 = 144 << 20;
+/// Appends wait when the backlog is this many times `flush_total_bytes`.
+pub(crate) const BACKLOG_TOTALS: u64 = 4;
+
+fn flush_total_bytes(memory_bytes: u64) -> u64 {
+    (memory_bytes.max(MEMORY_BYTES_MIN) - MEMORY_BYTES_FIXED) / BACKLOG_TOTALS
+}
+
 /// Sizes of a store.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Options {
@@ -24,13 +38,20 @@ pub struct Options {
     pub reserve_bytes: u64,
 }
 
+impl Options {
+    /// Sizes the flush backlog so that the node stays within this much memory.
+    pub fn set_memory(&mut self, bytes: u64) {
+        self.flush_total_bytes = flush_total_bytes(bytes);
+    }
+}
+
 impl Default for Options {
     fn default() -> Options {
         Options {
-            log_file_bytes: 32 << 20,
+            log_file_bytes: 8 << 20,
             log_retain_bytes: 128 << 20,
             flush_bytes: 48 << 20,
-            flush_total_bytes: 128 << 20,
+            flush_total_bytes: flush_total_bytes(MEMORY_BYTES_DEFAULT),
             fold_parts: 16,
             block_bytes: 16 << 10,
             base_bytes_min: 4 << 20,

@@ -8,7 +8,7 @@ use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use types::{Lsn, PageKey, SegmentId};
-use wire::{Batch, PageAnswer};
+use wire::{Batch, PackedBatch, PageAnswer};
 
 use crate::error::StoreError;
 use crate::index::{Index, Run};
@@ -140,7 +140,8 @@ impl Store {
             why,
         };
         let payload = self.read_entry(run.location)?.payload;
-        let mut batch = Batch::decode(payload).map_err(|error| damaged(error.to_string()))?;
+        let packed = PackedBatch::parse(payload).map_err(|error| damaged(error.to_string()))?;
+        let mut batch = packed.unpack();
         let header = &batch.header;
         if header.segment != id || header.base != run.base || header.epoch != run.epoch {
             return Err(damaged("found a different batch at that offset".to_owned()));

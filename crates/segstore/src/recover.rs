@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use env::{Disk, DiskError, recipes};
 use types::{Incarnation, Lsn, MembershipEpoch, SegmentId};
-use wire::{Batch, SegmentSpec};
+use wire::{PackedBatch, SegmentSpec};
 
 use crate::codec::{Malformed, Reader, get_state};
 use crate::entry::{HeldPart, SegmentState};
@@ -350,10 +350,13 @@ impl Opening {
         let place = || format!("log generation {} at offset {}", location.life, location.offset);
         match entry.kind {
             Kind::Batch => {
-                let batch = Batch::decode(entry.payload.clone())
+                let batch = PackedBatch::parse(entry.payload.clone())
                     .map_err(|error| format!("{}: {error}", place()))?;
                 let flushed = self.manifest.flushed;
-                self.held.extend(HeldPart::of(&batch).filter(|p| p.meta.span.end > flushed));
+                if batch.header().last > flushed {
+                    let held = HeldPart::of_packed(batch.header().epoch, batch.parts());
+                    self.held.extend(held.filter(|part| part.meta.span.end > flushed));
+                }
                 self.index.insert(&batch, location);
             }
             Kind::State if position > self.manifest.state_at => {

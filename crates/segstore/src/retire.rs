@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use wire::Batch;
+use wire::PackedBatch;
 
 use crate::background::Work;
 use crate::error::StoreError;
@@ -140,17 +140,17 @@ impl Store {
         let mut batches = Vec::with_capacity(runs.len());
         for run in runs {
             match self.read_run(segment.id, run) {
-                Ok(batch) => batches.push(batch),
+                Ok(batch) => batches.push(PackedBatch::from(&batch)),
                 Err(error) => {
                     self.lives.note_damage(run.location.life, error.to_string());
                     return Ok(false);
                 }
             }
         }
-        let raw = |batch: &Batch| Entry {
+        let raw = |batch: &PackedBatch| Entry {
             segment: segment.id,
             kind: Kind::Batch,
-            payload: batch.encode(),
+            payload: batch.encoded().clone(),
         };
         let entries: Vec<Entry> = batches.iter().map(raw).collect();
         let mut log = lock(&self.log);

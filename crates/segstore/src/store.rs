@@ -13,7 +13,7 @@ use wire::{Batch, PageAnswer, SegmentReport, SegmentSpec};
 
 use crate::background::Work;
 use crate::damage::{Damage, Known};
-use crate::entry::{self, HeldPart, LogEntry, SegmentState};
+use crate::entry::{HeldPart, SegmentState};
 use crate::error::StoreError;
 use crate::hydrate::Claims;
 use crate::identity::Identity;
@@ -389,40 +389,6 @@ impl Store {
     /// Says that somebody is committing: background writes leave the disk to the log for a while (S20).
     pub fn note_commit(&self) {
         self.leisure.note_commit();
-    }
-
-    /// Makes entries durable, all in one write, and readable. A state entry's history voids at once.
-    ///
-    /// # Errors
-    /// No such segment: nothing was written. Full: nothing is acknowledged, and the same entries may be
-    /// appended again. Poisoned: this and every later call fails.
-    pub fn append(&self, entries: &[(SegmentId, LogEntry)]) -> Result<(), StoreError> {
-        self.check()?;
-        let segments: Vec<Arc<Segment>> =
-            entries.iter().map(|(id, _)| self.segment(*id)).collect::<Result<_, _>>()?;
-        let raw: Vec<Entry> = entries.iter().map(|(id, entry)| entry::encode(*id, entry)).collect();
-        let mut log = lock(&self.log);
-        self.check()?;
-        self.admit(&log, &raw)?;
-        let (locations, bytes) = log.append(&raw).map_err(|error| self.log_failed(error))?;
-        // Indexed in the log's order, before another append may pass.
-        for ((segment, (_, entry)), location) in segments.iter().zip(entries).zip(locations) {
-            let mut index = segment.write();
-            index.applied = location.position();
-            match entry {
-                LogEntry::Batch(batch) => {
-                    index.insert(batch, location);
-                }
-                LogEntry::State(state) => {
-                    index.set_state(state);
-                    index.state_at = location.position();
-                }
-            }
-        }
-        drop(log);
-        self.counters.log_writes.fetch_add(1, Ordering::Relaxed);
-        self.counters.log_bytes_written.fetch_add(bytes, Ordering::Relaxed);
-        Ok(())
     }
 
     /// Tells marks that came without a persisted batch: what may be flushed and folded. They count

@@ -1,9 +1,9 @@
 //! Changes in memory, by page: what the log holds and page files do not hold yet.
 //!
-//! Built for the acknowledgement's path: taking a change costs one hash lookup and a push, nothing is
-//! sorted until somebody asks for an order. Changes of a page are chained from the newest to the
-//! oldest, an image after the change that it includes; a part that comes late goes to its place in the chain. Nothing is
-//! removed: a table is filtered into a new one, or dropped whole after a flush.
+//! The table keeps each batch's bytes as they came and adds one slot per change: one hash lookup and a
+//! push. Nothing is sorted until a flush needs an order. A page's slots are chained from the newest to
+//! the oldest, an image after the change that it includes; a late part goes to its place in the chain.
+//! Nothing is removed: a table is filtered into a new one, or dropped whole after a flush.
 
 use std::cmp::Ordering;
 use std::ops::Range;
@@ -11,132 +11,171 @@ use std::ops::Range;
 use bytes::Bytes;
 use rustc_hash::FxHashMap;
 use types::{Epoch, Lsn, PageKey, Span};
-use wire::Change;
+use wire::ChangeView;
 
 use crate::version::{Version, What};
 
 /// End of a chain.
 const NONE: u32 = u32::MAX;
+/// Memory that a change takes besides its bytes.
+pub(crate) const SLOT_BYTES: u64 = size_of::<Slot>() as u64;
 
-/// What the versions of one part share.
-struct Part {
-    span: Span,
+/// A buffer that slots point into: a batch's parts, or an image.
+struct Source {
+    bytes: Bytes,
     epoch: Epoch,
-    body: Bytes,
+    /// Its slots stand together, from this one to the next source's first.
+    first_slot: u32,
+    /// None of its slots ends above this.
+    last: Lsn,
 }
 
-/// One change of one page. Slots stand in the order of their parts.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Kind {
+    Apply = 0,
+    Put = 1,
+    Image = 2,
+}
+
+/// One change of one page.
 #[derive(Clone, Copy)]
 struct Slot {
-    key: PageKey,
-    /// The next older one of the page.
+    span: Span,
+    page: u32,
+    /// The next older slot of the page.
     older: u32,
-    part: u32,
-    number: u32,
-    /// 0: the part's body is to be applied. Else the content with this number, from 1.
-    content: u32,
+    source: u32,
+    /// Where the body or content is in the source.
+    offset: u32,
+    length: u32,
+    /// The change's number within its part, and its kind in the lowest two bits.
+    tag: u32,
+}
+
+impl Slot {
+    fn new(span: Span, number: u32, kind: Kind, bytes: &Range<usize>) -> Slot {
+        let (offset, length) = (index(bytes.start), index(bytes.len()));
+        let tag = number << 2 | kind as u32;
+        Slot { span, page: NONE, older: NONE, source: NONE, offset, length, tag }
+    }
+
+    fn kind(&self) -> Kind {
+        match self.tag & 3 {
+            0 => Kind::Apply,
+            1 => Kind::Put,
+            _ => Kind::Image,
+        }
+    }
+
+    fn order(&self) -> (Lsn, u32, bool) {
+        (self.span.end, self.tag >> 2, self.kind() == Kind::Image)
+    }
+}
+
+struct Page {
+    key: PageKey,
+    newest: u32,
+    /// The slot before which the last late change was put. The next one goes there as well when a gap
+    /// is filled from its beginning, and a hot page's chain is long.
+    late: u32,
 }
 
 /// Changes by page.
 #[derive(Default)]
 pub(crate) struct Table {
-    /// The newest slot of each page.
-    pages: FxHashMap<PageKey, u32>,
-    /// Of pages that got a change late: the slot before which it was put. The next one goes there as well
-    /// when a gap is filled from its beginning, and a hot page's chain is long.
-    late: FxHashMap<PageKey, u32>,
+    numbers: FxHashMap<PageKey, u32>,
+    pages: Vec<Page>,
     slots: Vec<Slot>,
-    parts: Vec<Part>,
-    /// Whole pages, and whether they were made here.
-    contents: Vec<(bool, Bytes)>,
+    sources: Vec<Source>,
     /// No version ends above this.
     last: Lsn,
 }
 
 fn index(len: usize) -> u32 {
-    let len = u32::try_from(len).expect("a table is flushed long before it holds 2^32 changes");
-    assert!(len < NONE, "a table is flushed long before it holds 2^32 changes");
-    len
+    let len = u32::try_from(len).ok().filter(|len| *len < NONE);
+    len.expect("a table is flushed long before it holds 2^32 changes, and a batch is shorter")
 }
 
 impl Table {
+    /// The ranges of the parts inserted from now on refer to these bytes.
+    pub(crate) fn begin(&mut self, epoch: Epoch, bytes: Bytes) {
+        let first_slot = index(self.slots.len());
+        self.sources.push(Source { bytes, epoch, first_slot, last: Lsn::ZERO });
+    }
+
     /// Takes what one part does to pages; range deletions are not for here.
-    pub(crate) fn insert(&mut self, span: Span, epoch: Epoch, changes: &[Change], body: &Bytes) {
-        let part = index(self.parts.len());
-        self.parts.push(Part { span, epoch, body: body.clone() });
+    #[inline]
+    pub(crate) fn insert(&mut self, span: Span, changes: &[ChangeView], body: &Range<usize>) {
         let newest = span.end > self.last;
-        self.last = self.last.max(span.end);
-        for (number, change) in changes.iter().enumerate() {
-            let (key, content) = match change {
-                Change::Apply(key) => (*key, 0),
-                Change::Put(key, bytes) => (*key, self.keep(false, bytes.clone())),
-                Change::Delete { .. } => continue,
+        for (number, change) in (0..).zip(changes) {
+            let (key, kind, bytes) = match change {
+                ChangeView::Apply(key) => (key, Kind::Apply, body),
+                ChangeView::Put(key, content) => (key, Kind::Put, content),
+                ChangeView::Delete { .. } => continue,
             };
-            let slot = Slot { key, older: NONE, part, number: number as u32, content };
+            let slot = self.place(key, Slot::new(span, number, kind, bytes));
             if newest { self.push(slot) } else { self.chain(slot) }
         }
     }
 
-    /// Takes an image that includes everything up to `place`.
+    /// Takes an image that includes everything up to this version.
     pub(crate) fn insert_image(&mut self, key: PageKey, after: &Version, bytes: Bytes) {
-        let part = index(self.parts.len());
-        self.parts.push(Part { span: after.span, epoch: after.epoch, body: Bytes::new() });
-        let content = self.keep(true, bytes);
-        self.last = self.last.max(after.span.end);
-        self.chain(Slot { key, older: NONE, part, number: after.number, content });
+        let slot = Slot::new(after.span, after.number, Kind::Image, &(0..bytes.len()));
+        self.begin(after.epoch, bytes);
+        let slot = self.place(&key, slot);
+        self.chain(slot);
     }
 
-    fn keep(&mut self, image: bool, bytes: Bytes) -> u32 {
-        self.contents.push((image, bytes));
-        index(self.contents.len())
-    }
-
-    fn order(&self, slot: &Slot) -> (Lsn, u32, bool) {
-        let image = slot.content > 0 && self.contents[slot.content as usize - 1].0;
-        (self.parts[slot.part as usize].span.end, slot.number, image)
+    /// Gives a slot its page and the newest source.
+    #[inline]
+    fn place(&mut self, key: &PageKey, slot: Slot) -> Slot {
+        let page = *self.numbers.entry(*key).or_insert_with(|| {
+            self.pages.push(Page { key: *key, newest: NONE, late: NONE });
+            index(self.pages.len() - 1)
+        });
+        let source = self.sources.last_mut().expect("`begin` comes first");
+        source.last = source.last.max(slot.span.end);
+        self.last = self.last.max(slot.span.end);
+        Slot { page, source: index(self.sources.len() - 1), ..slot }
     }
 
     /// Puts a slot before all others of its page.
+    #[inline]
     fn push(&mut self, slot: Slot) {
-        let older = self.pages.insert(slot.key, index(self.slots.len())).unwrap_or(NONE);
+        let newest = &mut self.pages[slot.page as usize].newest;
+        let older = std::mem::replace(newest, index(self.slots.len()));
         self.slots.push(Slot { older, ..slot });
     }
 
     /// Puts a slot in its place; one that is there already changes nothing.
     fn chain(&mut self, slot: Slot) {
-        let order = self.order(&slot);
-        let late = self.late.get(&slot.key).copied();
-        let mut newer = late.filter(|at| self.order(&self.slots[*at as usize]) > order);
-        let mut next = match newer {
-            Some(at) => self.slots[at as usize].older,
-            None => self.pages.get(&slot.key).copied().unwrap_or(NONE),
+        let (order, page) = (slot.order(), &self.pages[slot.page as usize]);
+        let (mut newer, mut next) = match self.slots.get(page.late as usize) {
+            Some(late) if late.order() > order => (Some(page.late), late.older),
+            _ => (None, page.newest),
         };
         while let Some(there) = self.slots.get(next as usize) {
-            match self.order(there).cmp(&order) {
+            match there.order().cmp(&order) {
                 Ordering::Less => break,
                 Ordering::Equal => return,
                 Ordering::Greater => newer = Some(std::mem::replace(&mut next, there.older)),
             }
         }
         let Some(newer) = newer else { return self.push(slot) };
-        self.late.insert(slot.key, newer);
+        self.pages[slot.page as usize].late = newer;
         self.slots[newer as usize].older = index(self.slots.len());
         self.slots.push(Slot { older: next, ..slot });
     }
 
     fn version(&self, slot: &Slot) -> Version {
-        let part = &self.parts[slot.part as usize];
-        let what = match slot.content.checked_sub(1).map(|at| &self.contents[at as usize]) {
-            None => What::Apply(part.body.clone()),
-            Some((false, bytes)) => What::Put(bytes.clone()),
-            Some((true, bytes)) => What::Image(bytes.clone()),
+        let (source, offset) = (&self.sources[slot.source as usize], slot.offset as usize);
+        let bytes = source.bytes.slice(offset..offset + slot.length as usize);
+        let what = match slot.kind() {
+            Kind::Apply => What::Apply(bytes),
+            Kind::Put => What::Put(bytes),
+            Kind::Image => What::Image(bytes),
         };
-        Version { span: part.span, number: slot.number, epoch: part.epoch, what }
-    }
-
-    fn slots_from(&self, head: u32) -> impl Iterator<Item = &Slot> {
-        let slot = |at: u32| self.slots.get(at as usize);
-        std::iter::successors(slot(head), move |newer| slot(newer.older))
+        Version { span: slot.span, number: slot.tag >> 2, epoch: source.epoch, what }
     }
 
     /// Versions of a page with ends in `(after, upto]`, newest first.
@@ -146,57 +185,43 @@ impl Table {
         after: Lsn,
         upto: Lsn,
     ) -> impl Iterator<Item = Version> + use<'_> {
-        let head = self.pages.get(key).copied().unwrap_or(NONE);
-        let end = |slot: &Slot| self.parts[slot.part as usize].span.end;
-        self.slots_from(head)
-            .skip_while(move |slot| end(slot) > upto)
-            .take_while(move |slot| end(slot) > after)
+        let newest = self.numbers.get(key).map_or(NONE, |page| self.pages[*page as usize].newest);
+        let slot = |at: u32| self.slots.get(at as usize);
+        std::iter::successors(slot(newest), move |newer| slot(newer.older))
+            .skip_while(move |slot| slot.span.end > upto)
+            .take_while(move |slot| slot.span.end > after)
             .map(|slot| self.version(slot))
     }
 
     /// Keys in a range, in no order.
     pub(crate) fn keys(&self, range: Range<PageKey>) -> impl Iterator<Item = PageKey> {
-        self.pages.keys().copied().filter(move |key| range.contains(key))
+        self.pages.iter().map(|page| page.key).filter(move |key| range.contains(key))
     }
 
     /// All keys, ascending.
     pub(crate) fn sorted_keys(&self) -> Vec<PageKey> {
-        let mut keys: Vec<PageKey> = self.pages.keys().copied().collect();
+        let mut keys: Vec<PageKey> = self.pages.iter().map(|page| page.key).collect();
         keys.sort_unstable();
         keys
     }
 
-    /// A table of the versions that `wanted` wants. Costs little more than a look at every part when
-    /// only the last ones are wanted, as at a flush.
-    pub(crate) fn filtered(&self, wanted: impl Fn(Epoch, Span) -> bool) -> Table {
+    /// A table of the versions that end above `after` and are `wanted`. Sources at or below `after` are
+    /// passed over whole.
+    pub(crate) fn filtered(&self, after: Lsn, wanted: impl Fn(Epoch, Span) -> bool) -> Table {
         let mut out = Table::default();
-        let is_wanted = |part: &Part| wanted(part.epoch, part.span);
-        let Some(first) = self.parts.iter().position(is_wanted) else { return out };
-        // Where the wanted parts are in the new table.
-        let mut moved = Vec::with_capacity(self.parts.len() - first);
-        for part in &self.parts[first..] {
-            if is_wanted(part) {
-                moved.push(index(out.parts.len()));
-                out.parts.push(Part { body: part.body.clone(), ..*part });
-            } else {
-                moved.push(NONE);
+        for (at, source) in self.sources.iter().enumerate().filter(|(_, of)| of.last > after) {
+            let slots = self.slots[source.first_slot as usize..].iter();
+            let mut slots = slots
+                .take_while(|slot| slot.source as usize == at)
+                .filter(|slot| slot.span.end > after && wanted(source.epoch, slot.span))
+                .peekable();
+            if slots.peek().is_some() {
+                out.begin(source.epoch, source.bytes.clone());
             }
-        }
-        out.last = self.last;
-        let from = self.slots.partition_point(|slot| (slot.part as usize) < first);
-        for slot in &self.slots[from..] {
-            let part = moved[slot.part as usize - first];
-            if part == NONE {
-                continue;
+            for slot in slots {
+                let slot = out.place(&self.pages[slot.page as usize].key, *slot);
+                out.chain(slot);
             }
-            let content = match slot.content.checked_sub(1) {
-                None => 0,
-                Some(at) => {
-                    let (image, bytes) = &self.contents[at as usize];
-                    out.keep(*image, bytes.clone())
-                }
-            };
-            out.chain(Slot { part, content, ..*slot });
         }
         out
     }
@@ -222,11 +247,16 @@ mod tests {
         found.map(|version| version.span.end.0).collect()
     }
 
+    fn insert(table: &mut Table, span: Span, epoch: Epoch, pages: &[u8]) {
+        let changes: Vec<_> = pages.iter().map(|page| ChangeView::Apply(key(*page))).collect();
+        table.begin(epoch, Bytes::new());
+        table.insert(span, &changes, &(0..0));
+    }
+
     fn table(parts: &[(u64, u64, &[u8])]) -> Table {
         let mut table = Table::default();
         for (start, end, pages) in parts {
-            let changes: Vec<Change> = pages.iter().map(|p| Change::Apply(key(*p))).collect();
-            table.insert(span(*start, *end), Epoch(*start % 7), &changes, &Bytes::new());
+            insert(&mut table, span(*start, *end), Epoch(*start % 7), pages);
         }
         table
     }
@@ -235,7 +265,7 @@ mod tests {
     fn late_parts_go_to_their_place_and_known_ones_change_nothing() {
         let mut table = table(&[(0, 10, &[1]), (30, 40, &[1, 2]), (10, 20, &[1]), (20, 30, &[1])]);
         assert_eq!(ends(&table, 1, 0, 100), [40, 30, 20, 10]);
-        table.insert(span(10, 20), Epoch(3), &[Change::Apply(key(1))], &Bytes::new());
+        insert(&mut table, span(10, 20), Epoch(3), &[1]);
         assert_eq!(ends(&table, 1, 0, 100), [40, 30, 20, 10]);
         assert_eq!(ends(&table, 1, 10, 30), [30, 20]);
         assert_eq!(ends(&table, 2, 0, 39), [0; 0]);
@@ -247,10 +277,7 @@ mod tests {
     #[test]
     fn a_gap_below_a_long_chain_is_filled_without_walking_it_each_time() {
         let mut table = Table::default();
-        let mut take = |at: u64| {
-            let changes = [Change::Apply(key(1)), Change::Apply(key(2))];
-            table.insert(span(at, at + 1), Epoch(1), &changes, &Bytes::new());
-        };
+        let mut take = |at: u64| insert(&mut table, span(at, at + 1), Epoch(1), &[1, 2]);
         take(0);
         for at in 1..400_000 {
             take(500_000 + at);
@@ -269,8 +296,7 @@ mod tests {
             let mut table = Table::default();
             // Coprime to 101: every number once, in another order for each seed.
             for at in (0..101).map(|at| at * seed % 101) {
-                let changes = [Change::Apply(key(1))];
-                table.insert(span(at, at + 1), Epoch(1), &changes, &Bytes::new());
+                insert(&mut table, span(at, at + 1), Epoch(1), &[1]);
             }
             assert_eq!(ends(&table, 1, 0, 200), (1..=101).rev().collect::<Vec<_>>(), "{seed}");
         }
@@ -291,11 +317,11 @@ mod tests {
     #[test]
     fn a_filtered_table_holds_what_was_wanted_in_order() {
         let table = table(&[(0, 10, &[1, 3]), (20, 30, &[1]), (10, 20, &[1, 2])]);
-        let later = table.filtered(|_, span| span.end > Lsn(10));
+        let later = table.filtered(Lsn(10), |_, _| true);
         assert_eq!(ends(&later, 1, 0, 100), [30, 20]);
         assert_eq!(ends(&later, 3, 0, 100), [0; 0]);
         assert_eq!(later.sorted_keys(), [key(1), key(2)]);
-        let by_epoch = table.filtered(|epoch, _| epoch != Epoch(3));
+        let by_epoch = table.filtered(Lsn::ZERO, |epoch, _| epoch != Epoch(3));
         assert_eq!(ends(&by_epoch, 1, 0, 100), [30, 10]);
     }
 }

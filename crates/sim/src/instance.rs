@@ -9,7 +9,7 @@ use protocol::{
     Writer, WriterState,
 };
 use types::{Epoch, GroupId, Lsn, NodeId, PageKey, SegmentId, Span, Timeline};
-use wire::{Batch, Change, Message, Refusal};
+use wire::{Change, Message, PackedBatch, Refusal};
 
 use crate::oracle::{Oracle, Violation};
 use crate::rng::Rng;
@@ -274,9 +274,15 @@ impl<R: Rules> Instance<R> {
             }
             Role::Writing(writer, _) => {
                 for node in self.links.keys() {
-                    while let Some(bytes) = writer.poll_send(*node) {
-                        let batch = Batch::decode(bytes).expect("a writer's batch is well formed");
-                        sends.push((*node, batch.header.segment.group, Message::Append(batch)));
+                    while let Some(bytes) = writer.poll_send_packed(*node) {
+                        let batch = PackedBatch::parse(bytes).expect("it is well formed");
+                        let group = batch.header().segment.group;
+                        // Every fourth writer is of a release that speaks wire version 2.
+                        let message = match writer.epoch().0 % 4 {
+                            0 => Message::Append(batch.unpack()),
+                            _ => Message::AppendPacked(batch),
+                        };
+                        sends.push((*node, group, message));
                     }
                 }
             }

@@ -5,8 +5,7 @@
 //! What was durable of it must be there after any end of the node, page by page; what was deleted must stay so.
 
 use bytes::Bytes;
-use protocol::LogEntry;
-use segstore::{RestoredSegment, Store, StoreError};
+use segstore::{PackedEntry, RestoredSegment, Store, StoreError};
 use types::{
     Epoch, EpochStart, GroupId, History, Holder, Lsn, MembershipEpoch, NodeId, PageKey, SegmentId,
     Span, Timeline, VolumeId,
@@ -96,7 +95,7 @@ impl Neighbour {
             store.add_segment(&self.spec(node), &state())?;
             self.lodged = true;
         }
-        entries.push((self.segment(), LogEntry::Batch(self.batch())));
+        entries.push((self.segment(), PackedEntry::Batch((&self.batch()).into())));
         self.made += 1;
         Ok(())
     }

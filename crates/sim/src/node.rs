@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use env::{DiskError, MemDisk, Operation};
 use protocol::{Asker, Input, Output, Rules, Segment};
-use segstore::{Options, Store, StoreError};
+use segstore::{Options, PackedEntry, Store, StoreError};
 use types::{
     GroupId, History, Incarnation, Lsn, MembershipEpoch, NodeId, PageKey, SegmentId, Span,
 };
@@ -57,6 +57,14 @@ pub struct Copy<R: Rules> {
 struct Write {
     entries: Entries,
     last: BTreeMap<GroupId, u64>,
+}
+
+impl Write {
+    fn push(&mut self, group: GroupId, seq: u64, entry: PackedEntry, effects: &mut Vec<Effect>) {
+        self.entries.push((segment_id(group), entry));
+        self.last.insert(group, seq);
+        effects.push(Effect::Wrote);
+    }
 }
 
 /// A storage node.
@@ -349,6 +357,14 @@ impl<R: Rules> Node<R> {
         let from = self.asked;
         let input = match message {
             Message::Append(batch) => Input::Append { from, batch },
+            Message::AppendPacked(batch) if self.copies.contains_key(&route.group) => {
+                self.routes.insert(from, route);
+                return self.step(route.group, effects, |segment, outputs| {
+                    let seq = segment.append_packed(from, &batch, outputs)?;
+                    Some((seq, PackedEntry::Batch(batch)))
+                });
+            }
+            Message::AppendPacked(batch) => Input::Append { from, batch: batch.unpack() },
             Message::Seal { epoch, .. } => Input::Seal { from, epoch },
             Message::Adopt { history, vdl, until, peer, .. } => {
                 Input::Adopt { from, history, vdl, until, peer }
@@ -423,18 +439,31 @@ impl<R: Rules> Node<R> {
 
     /// A segment's input, and what comes of it.
     pub fn input(&mut self, group: GroupId, input: Input, effects: &mut Vec<Effect>) {
+        self.step(group, effects, |segment, outputs| {
+            segment.handle(input, outputs);
+            None
+        });
+    }
+
+    /// One call of a segment, which may return a batch to persist before its other outputs.
+    fn step(
+        &mut self,
+        group: GroupId,
+        effects: &mut Vec<Effect>,
+        call: impl FnOnce(&mut Segment<R>, &mut Vec<Output>) -> Option<(u64, PackedEntry)>,
+    ) {
         let Some(copy) = self.copies.get_mut(&group) else { return };
         let Some(store) = self.storage.store() else { return };
         let id = segment_id(group);
         let mut outputs = Vec::new();
-        copy.segment.handle(input, &mut outputs);
+        if let Some((seq, entry)) = call(&mut copy.segment, &mut outputs) {
+            self.waiting.push(group, seq, entry, effects);
+        }
         copy.segment.invariants();
         for output in outputs {
             match output {
                 Output::Persist { seq, entry } => {
-                    self.waiting.entries.push((id, entry));
-                    self.waiting.last.insert(group, seq);
-                    effects.push(Effect::Wrote);
+                    self.waiting.push(group, seq, (&entry).into(), effects);
                 }
                 Output::Reply { to, message } => {
                     // An adoption may be answered twice: its route stays.
@@ -483,7 +512,7 @@ impl<R: Rules> Node<R> {
     pub fn written(&mut self, effects: &mut Vec<Effect>) -> Result<(), StoreError> {
         let Some(store) = self.storage.store() else { return Ok(()) };
         let Some(write) = self.writing.take() else { return Ok(()) };
-        if let Err(error) = store.append(&write.entries) {
+        if let Err(error) = store.append_packed(&write.entries) {
             self.writing = Some(write);
             return Err(error);
         }

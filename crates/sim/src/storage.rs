@@ -5,7 +5,7 @@ use std::path::Path;
 use std::sync::{Arc, LazyLock};
 
 use env::{Disk as _, DiskError, MemDisk, Mode, Operation, Survive, recipes};
-use segstore::{Chain, Identity, LogEntry, Options, RestoredSegment, Store, StoreError};
+use segstore::{Chain, Identity, Options, PackedEntry, RestoredSegment, Store, StoreError};
 use types::{ClusterId, Engine, Incarnation, Lsn, NodeId, SegmentId};
 use wire::{Message, Refusal, SegmentReport};
 
@@ -18,7 +18,7 @@ static ENGINE: LazyLock<Arc<dyn Engine>> = LazyLock::new(|| Arc::new(Digest));
 const FILL_BYTES_MAX: usize = 1500;
 
 /// Entries of a node's segments, in the order in which they are to be durable.
-pub type Entries = Vec<(SegmentId, LogEntry)>;
+pub type Entries = Vec<(SegmentId, PackedEntry)>;
 
 /// A disk, and the store on it while its node runs.
 pub struct Storage {
@@ -129,7 +129,7 @@ impl Storage {
                     (0..3).for_each(|_| drop(store.background()));
                 }
                 if rng.chance(700) && !unfinished.is_empty() {
-                    drop(store.append(unfinished));
+                    drop(store.append_packed(unfinished));
                 }
             }
             None => {

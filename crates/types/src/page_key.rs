@@ -14,6 +14,20 @@ impl PageKey {
     pub const MIN: PageKey = PageKey([0; PageKey::SIZE]);
     /// The highest key.
     pub const MAX: PageKey = PageKey([0xff; PageKey::SIZE]);
+
+    /// How many leading bytes two keys have in common.
+    #[must_use]
+    #[inline]
+    pub fn common_prefix(&self, other: &PageKey) -> usize {
+        let (ours, theirs) = (self.0.as_chunks::<4>().0, other.0.as_chunks::<4>().0);
+        for (word, (ours, theirs)) in ours.iter().zip(theirs).enumerate() {
+            let difference = u32::from_be_bytes(*ours) ^ u32::from_be_bytes(*theirs);
+            if difference != 0 {
+                return word * 4 + difference.leading_zeros() as usize / 8;
+            }
+        }
+        PageKey::SIZE
+    }
 }
 
 impl fmt::Debug for PageKey {

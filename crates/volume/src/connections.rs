@@ -170,10 +170,14 @@ impl Links {
         self.with(node, |connection| connection.send(request, message))
     }
 
-    /// Queues an encoded batch; false when the node is not connected.
+    /// Queues an encoded batch of either format; false when the node is not connected.
     pub fn send_batch(&mut self, node: NodeId, tag: u32, batch: Bytes) -> bool {
         let request = self.number(tag);
-        self.with(node, |connection| connection.send_batch(request, batch))
+        self.with(node, |connection| {
+            if let Err(error) = connection.send_packed(request, batch) {
+                tracing::error!(%node, %error, "cannot send a malformed batch");
+            }
+        })
     }
 
     /// A request's number, which its answer repeats: the tag, and below it the time.

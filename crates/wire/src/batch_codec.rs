@@ -8,22 +8,30 @@
 use bytes::Bytes;
 use types::{Epoch, GroupId, Lsn, MembershipEpoch, PageKey, SegmentId, Span, VolumeId};
 
-use crate::batch::{Batch, BatchHeader, Change, Part, PartMeta};
-use crate::codec::{Reader, Wire, get_shared, put_shared, put_varint};
+use crate::batch::{Batch, BatchHeader, Change, Part};
+use crate::codec::{Reader, Wire, put_shared, put_varint};
 use crate::error::WireError;
+use crate::parts::PackedParts;
 
-const MAGIC: u32 = u32::from_le_bytes(*b"6fB\x01");
+const MAGIC: &[u8; 3] = b"6fB";
 
-const SMALL_COUNT: usize = 3;
-const SHARED_SHIFT: u32 = 2;
-const FLAG_PREV_IN_BATCH: u8 = 1 << 4;
-const FLAG_FOLLOWS: u8 = 1 << 5;
-const FLAGS_KNOWN: u8 = 0x3f;
+/// How a batch's body is stored: the byte after the magic.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Format {
+    Plain = 1,
+    Lz4 = 2,
+}
 
-const KIND_APPLY: u8 = 0;
-const KIND_PUT: u8 = 1;
-const KIND_DELETE: u8 = 2;
-const PREFIX_BITS: u32 = 5;
+pub(crate) const SMALL_COUNT: usize = 3;
+pub(crate) const SHARED_SHIFT: u32 = 2;
+pub(crate) const FLAG_PREV_IN_BATCH: u8 = 1 << 4;
+pub(crate) const FLAG_FOLLOWS: u8 = 1 << 5;
+pub(crate) const FLAGS_KNOWN: u8 = 0x3f;
+
+pub(crate) const KIND_APPLY: u8 = 0;
+pub(crate) const KIND_PUT: u8 = 1;
+pub(crate) const KIND_DELETE: u8 = 2;
+pub(crate) const PREFIX_BITS: u32 = 5;
 
 impl BatchHeader {
     /// Bytes of a header, before the body.
@@ -40,11 +48,12 @@ impl BatchHeader {
     }
 }
 
-struct RawHeader {
-    header: BatchHeader,
+pub(crate) struct RawHeader {
+    pub(crate) header: BatchHeader,
+    pub(crate) format: Format,
     body_length: usize,
     body_crc: u32,
-    part_count: u32,
+    pub(crate) part_count: u32,
 }
 
 fn seed(segment: SegmentId, epoch: Epoch) -> u32 {
@@ -56,16 +65,22 @@ fn seed(segment: SegmentId, epoch: Epoch) -> u32 {
 }
 
 impl RawHeader {
-    fn write(&self, out: &mut [u8]) {
-        let header = &self.header;
+    /// A whole batch with this body.
+    pub(crate) fn join(header: &BatchHeader, format: Format, count: u32, body: &[u8]) -> Bytes {
+        [&RawHeader::encode(header, format, count, body), body].concat().into()
+    }
+
+    fn encode(header: &BatchHeader, format: Format, part_count: u32, body: &[u8]) -> Vec<u8> {
+        let seed = seed(header.segment, header.epoch);
         let mut bytes = Vec::with_capacity(BatchHeader::SIZE);
-        MAGIC.put(&mut bytes);
+        bytes.extend_from_slice(MAGIC);
+        bytes.push(format as u8);
         0u32.put(&mut bytes);
-        self.body_crc.put(&mut bytes);
-        (self.body_length as u32).put(&mut bytes);
+        crc32c::crc32c_append(seed, body).put(&mut bytes);
+        u32::try_from(body.len()).expect("a batch is below 4 GiB").put(&mut bytes);
         header.segment.volume.put(&mut bytes);
         header.segment.group.put(&mut bytes);
-        self.part_count.put(&mut bytes);
+        part_count.put(&mut bytes);
         header.epoch.put(&mut bytes);
         header.membership.put(&mut bytes);
         header.base.put(&mut bytes);
@@ -73,12 +88,25 @@ impl RawHeader {
         header.vdl.put(&mut bytes);
         header.low_water.put(&mut bytes);
         header.watermark.put(&mut bytes);
-        let crc = crc32c::crc32c_append(seed(header.segment, header.epoch), &bytes[8..]);
+        let crc = crc32c::crc32c_append(seed, &bytes[8..]);
         bytes[4..8].copy_from_slice(&crc.to_le_bytes());
-        out.copy_from_slice(&bytes);
+        bytes
     }
 
-    fn read(bytes: &[u8]) -> Result<RawHeader, WireError> {
+    /// Takes one batch, which must be all that is left, and checks both checksums. Returns its body.
+    pub(crate) fn take(from: &mut Reader) -> Result<(RawHeader, Bytes), WireError> {
+        let raw = RawHeader::read(from.borrow(BatchHeader::SIZE, "batch header")?)?;
+        let body = from.take(raw.body_length, "batch body")?;
+        from.finish("batch")?;
+        let computed = crc32c::crc32c_append(seed(raw.header.segment, raw.header.epoch), &body);
+        if raw.body_crc != computed {
+            let found = raw.body_crc;
+            return Err(WireError::Checksum { what: "batch body", found, computed });
+        }
+        Ok((raw, body))
+    }
+
+    pub(crate) fn read(bytes: &[u8]) -> Result<RawHeader, WireError> {
         let bytes: &[u8; BatchHeader::SIZE] =
             bytes.first_chunk().ok_or(WireError::Short { what: "batch header" })?;
         let u32_at = |at: usize| {
@@ -87,12 +115,14 @@ impl RawHeader {
         let u64_at = |at: usize| {
             u64::from_le_bytes(*bytes[at..].first_chunk().expect("the header has a fixed size"))
         };
-        if u32_at(0) != MAGIC {
-            if u32_at(0) & 0xff_ffff == MAGIC & 0xff_ffff {
-                return Err(WireError::Unknown { what: "batch format", value: bytes[3].into() });
+        let format = match (bytes.starts_with(MAGIC), bytes[3]) {
+            (true, 1) => Format::Plain,
+            (true, 2) => Format::Lz4,
+            (true, value) => {
+                return Err(WireError::Unknown { what: "batch format", value: value.into() });
             }
-            return Err(WireError::Magic { what: "batch", found: u32_at(0) });
-        }
+            (false, _) => return Err(WireError::Magic { what: "batch", found: u32_at(0) }),
+        };
         let volume = u128::from(u64_at(16)) | u128::from(u64_at(24)) << 64;
         let segment = SegmentId { volume: VolumeId(volume), group: GroupId(u32_at(32)) };
         let header = BatchHeader {
@@ -116,18 +146,18 @@ impl RawHeader {
             return Err(WireError::Limit { what: "batch length", found, limit });
         }
         let (body_crc, body_length, part_count) = (u32_at(8), u32_at(12) as usize, u32_at(36));
-        Ok(RawHeader { header, body_length, body_crc, part_count })
+        Ok(RawHeader { header, format, body_length, body_crc, part_count })
     }
 }
 
 /// What a part is written relative to.
-struct Context {
-    previous: Span,
+pub(crate) struct Context {
+    pub(crate) previous: Span,
     key: PageKey,
 }
 
 impl Context {
-    fn new(base: Lsn) -> Context {
+    pub(crate) fn new(base: Lsn) -> Context {
         Context { previous: Span { start: Lsn::MAX, end: base }, key: PageKey::MIN }
     }
 }
@@ -152,15 +182,9 @@ impl Batch {
         out.resize(begin + BatchHeader::SIZE, 0);
         let mut context = Context::new(self.header.base);
         self.parts.iter().for_each(|part| put_part(out, &mut context, part));
-        let body = &out[begin + BatchHeader::SIZE..];
-        assert!(u32::try_from(body.len()).is_ok(), "a batch is below 4 GiB");
-        let raw = RawHeader {
-            header: self.header.clone(),
-            body_length: body.len(),
-            body_crc: crc32c::crc32c_append(seed(self.header.segment, self.header.epoch), body),
-            part_count: u32::try_from(self.parts.len()).expect("a batch has fewer parts"),
-        };
-        raw.write(&mut out[begin..begin + BatchHeader::SIZE]);
+        let (head, body) = out[begin..].split_at_mut(BatchHeader::SIZE);
+        let count = u32::try_from(self.parts.len()).expect("a batch has fewer parts");
+        head.copy_from_slice(&RawHeader::encode(&self.header, Format::Plain, count, body));
     }
 
     /// The batch that `bytes` hold, no more and no less; bodies share the buffer.
@@ -172,19 +196,14 @@ impl Batch {
     }
 
     pub(crate) fn decode_from(from: &mut Reader) -> Result<Batch, WireError> {
-        let header = from.take(BatchHeader::SIZE, "batch header")?;
-        let raw = RawHeader::read(&header)?;
-        let body = from.take(raw.body_length, "batch body")?;
-        from.finish("batch")?;
-        let header = raw.header;
-        let computed = crc32c::crc32c_append(seed(header.segment, header.epoch), &body);
-        if raw.body_crc != computed {
-            let found = raw.body_crc;
-            return Err(WireError::Checksum { what: "batch body", found, computed });
+        let (raw, bytes) = RawHeader::take(from)?;
+        if raw.format != Format::Plain {
+            return Err(WireError::Unknown { what: "batch format", value: raw.format as u64 });
         }
-        from.charge_parts(raw.part_count.into())?;
-        let parts = from.nested(body, |from| get_parts(from, &header, raw.part_count))?;
-        Ok(Batch { header, parts })
+        let packed = PackedParts { bytes, base: raw.header.base, count: raw.part_count };
+        let mut parts = Vec::new();
+        packed.check(from, raw.header.last, |view| parts.push(packed.to_part(view)))?;
+        Ok(Batch { header: raw.header, parts })
     }
 }
 
@@ -202,7 +221,7 @@ impl Part {
     }
 }
 
-fn put_part(out: &mut Vec<u8>, context: &mut Context, part: &Part) {
+pub(crate) fn put_part(out: &mut Vec<u8>, context: &mut Context, part: &Part) {
     let Part { meta, changes, body } = part;
     let gap = meta.span.start.0.wrapping_sub(context.previous.end.0);
     let prev_in_batch = meta.prev == context.previous.start;
@@ -246,117 +265,10 @@ fn put_change(out: &mut Vec<u8>, before: &mut PageKey, change: &Change) {
 
 /// A key as the number of leading bytes it has in common with the one before, and the rest.
 fn put_key(out: &mut Vec<u8>, before: &mut PageKey, kind: u8, key: &PageKey) {
-    let common = before.0.iter().zip(&key.0).take_while(|(a, b)| a == b).count();
+    let common = before.common_prefix(key);
     out.push(kind << PREFIX_BITS | common as u8);
     out.extend_from_slice(&key.0[common..]);
     *before = *key;
-}
-
-fn get_parts(
-    from: &mut Reader,
-    header: &BatchHeader,
-    part_count: u32,
-) -> Result<Vec<Part>, WireError> {
-    // flags, length and body length: no part is shorter.
-    if from.remaining() / 3 < part_count as usize {
-        return Err(WireError::Short { what: "parts" });
-    }
-    let mut context = Context::new(header.base);
-    let mut parts = Vec::with_capacity(part_count as usize);
-    for _ in 0..part_count {
-        parts.push(get_part(from, &mut context)?);
-    }
-    if context.previous.end != header.last {
-        return Err(WireError::Invalid { what: "a batch that does not end where its header says" });
-    }
-    from.finish("parts")?;
-    Ok(parts)
-}
-
-fn get_part(from: &mut Reader, context: &mut Context) -> Result<Part, WireError> {
-    let flags = from.byte("part")?;
-    if flags & !FLAGS_KNOWN != 0 {
-        return Err(WireError::Unknown { what: "part flags", value: flags.into() });
-    }
-    let gap = if flags & FLAG_FOLLOWS == 0 { nonzero(from, "gap before a part")? } else { 0 };
-    let length = nonzero(from, "length of a record")?;
-    let beyond = WireError::Invalid { what: "a position beyond 64 bits" };
-    let start = context.previous.end.0.checked_add(gap).ok_or(beyond.clone())?;
-    let end = start.checked_add(length).ok_or(beyond.clone())?;
-    let prev = if flags & FLAG_PREV_IN_BATCH == 0 {
-        let back = from.varint("distance to the previous record")?;
-        let prev = Lsn(start.checked_sub(back).ok_or(beyond)?);
-        if prev == context.previous.start {
-            return Err(WireError::Invalid { what: "a previous record written the long way" });
-        }
-        prev
-    } else if context.previous.start == Lsn::MAX {
-        return Err(WireError::Invalid {
-            what: "a first part whose previous record is in the batch",
-        });
-    } else {
-        context.previous.start
-    };
-    let shared_count = small_or_counted(from, usize::from(flags >> SHARED_SHIFT & 3), "sharers")?;
-    let shared = get_shared(from, shared_count)?;
-    let change_count = small_or_counted(from, usize::from(flags & 3), "changes")?;
-    from.charge_changes(change_count as u64)?;
-    let mut changes = Vec::with_capacity(change_count);
-    for _ in 0..change_count {
-        changes.push(get_change(from, &mut context.key)?);
-    }
-    let body = Bytes::get(from)?;
-    context.previous = Span { start: Lsn(start), end: Lsn(end) };
-    Ok(Part { meta: PartMeta { span: context.previous, prev, shared }, changes, body })
-}
-
-fn nonzero(from: &mut Reader, what: &'static str) -> Result<u64, WireError> {
-    match from.varint(what)? {
-        0 => Err(WireError::Invalid { what: "a gap or length of zero" }),
-        value => Ok(value),
-    }
-}
-
-fn small_or_counted(
-    from: &mut Reader,
-    small: usize,
-    what: &'static str,
-) -> Result<usize, WireError> {
-    if small < SMALL_COUNT {
-        return Ok(small);
-    }
-    match from.count(what, 1, crate::CHANGES_MAX)? {
-        count if count < SMALL_COUNT => Err(WireError::Invalid { what: "a small count spelt out" }),
-        count => Ok(count),
-    }
-}
-
-fn get_change(from: &mut Reader, before: &mut PageKey) -> Result<Change, WireError> {
-    match get_key(from, before)? {
-        (KIND_APPLY, key) => Ok(Change::Apply(key)),
-        (KIND_PUT, key) => Ok(Change::Put(key, Bytes::get(from)?)),
-        (KIND_DELETE, start) => match get_key(from, before)? {
-            (KIND_DELETE, end) => Ok(Change::Delete { from: start, to: end }),
-            _ => Err(WireError::Invalid { what: "a deletion without an end" }),
-        },
-        (kind, _) => Err(WireError::Unknown { what: "kind of change", value: kind.into() }),
-    }
-}
-
-fn get_key(from: &mut Reader, before: &mut PageKey) -> Result<(u8, PageKey), WireError> {
-    let tag = from.byte("change")?;
-    let (kind, common) = (tag >> PREFIX_BITS, usize::from(tag & ((1 << PREFIX_BITS) - 1)));
-    if common > PageKey::SIZE {
-        return Err(WireError::Invalid { what: "more common bytes than a key has" });
-    }
-    let rest = from.take(PageKey::SIZE - common, "page key")?;
-    if common < PageKey::SIZE && rest[0] == before.0[common] {
-        return Err(WireError::Invalid {
-            what: "a key with fewer common bytes than it could have",
-        });
-    }
-    before.0[common..].copy_from_slice(&rest);
-    Ok((kind, *before))
 }
 
 impl Wire for Batch {

@@ -4,6 +4,8 @@
 //! every count is checked against the bytes that are left and against a limit of its own before
 //! room is made. Byte strings are slices of the incoming buffer.
 
+use std::ops::Range;
+
 use bytes::Bytes;
 use smallvec::SmallVec;
 use types::{
@@ -39,13 +41,32 @@ impl Reader {
 
     /// The next `length` bytes, sharing the buffer.
     pub(crate) fn take(&mut self, length: usize, what: &'static str) -> Result<Bytes, WireError> {
-        let end = self.at.checked_add(length).filter(|end| *end <= self.bytes.len());
-        let end = end.ok_or(WireError::Short { what })?;
-        let taken = self.bytes.slice(self.at..end);
-        self.at = end;
-        Ok(taken)
+        let range = self.skip(length, what)?;
+        Ok(self.bytes.slice(range))
     }
 
+    /// The next `length` bytes, borrowed.
+    #[inline]
+    pub(crate) fn borrow(&mut self, length: usize, what: &'static str) -> Result<&[u8], WireError> {
+        let range = self.skip(length, what)?;
+        Ok(&self.bytes[range])
+    }
+
+    /// Passes the next `length` bytes and returns where they are.
+    #[inline]
+    pub(crate) fn skip(
+        &mut self,
+        length: usize,
+        what: &'static str,
+    ) -> Result<Range<usize>, WireError> {
+        if length > self.remaining() {
+            return Err(WireError::Short { what });
+        }
+        self.at += length;
+        Ok(self.at - length..self.at)
+    }
+
+    #[inline]
     pub(crate) fn fixed<const N: usize>(
         &mut self,
         what: &'static str,
@@ -56,13 +77,25 @@ impl Reader {
         Ok(found)
     }
 
+    #[inline]
     pub(crate) fn byte(&mut self, what: &'static str) -> Result<u8, WireError> {
         self.fixed::<1>(what).map(|[byte]| byte)
     }
 
     /// A LEB128 number: at most ten bytes, and only the shortest form, so that equal values have
     /// equal bytes.
+    #[inline]
     pub(crate) fn varint(&mut self, what: &'static str) -> Result<u64, WireError> {
+        match self.bytes.get(self.at) {
+            Some(byte) if *byte < 0x80 => {
+                self.at += 1;
+                Ok(u64::from(*byte))
+            }
+            _ => self.long_varint(what),
+        }
+    }
+
+    fn long_varint(&mut self, what: &'static str) -> Result<u64, WireError> {
         let mut value = 0u64;
         for shift in (0..64).step_by(7) {
             let byte = self.byte(what)?;
@@ -105,6 +138,7 @@ impl Reader {
     }
 
     /// Takes `count` off the frame's allowance of changes.
+    #[inline]
     pub(crate) fn charge_changes(&mut self, count: u64) -> Result<(), WireError> {
         charge(&mut self.changes_left, count, "number of changes", CHANGES_MAX)
     }
@@ -130,12 +164,14 @@ impl Reader {
     }
 }
 
+#[inline]
 fn charge(left: &mut u64, count: u64, what: &'static str, limit: u64) -> Result<(), WireError> {
     let found = limit.saturating_sub(*left).saturating_add(count);
     *left = left.checked_sub(count).ok_or(WireError::Limit { what, found, limit })?;
     Ok(())
 }
 
+#[inline]
 pub(crate) fn put_varint(out: &mut Vec<u8>, mut value: u64) {
     while value >= 0x80 {
         out.push(value as u8 | 0x80);

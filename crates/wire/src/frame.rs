@@ -15,8 +15,8 @@ use bytes::{Buf, Bytes, BytesMut};
 use crate::codec::{Reader, Wire};
 use crate::error::WireError;
 use crate::message::{Hello, Message, PROTOCOL_VERSION, Refusal, Welcome};
-use crate::message_codec::KIND_APPEND;
-use crate::version::{ANNOUNCING_VERSION, OLDEST_VERSION};
+use crate::message_codec::{KIND_APPEND, KIND_APPEND_PACKED};
+use crate::version::{ANNOUNCING_VERSION, OLDEST_VERSION, PACKED_VERSION};
 
 /// Bytes of a frame's header.
 pub const HEADER_SIZE: usize = 28;
@@ -71,7 +71,7 @@ fn header(
 fn finish(mut out: Vec<u8>, version: u16, kind: u8, request: u64) -> Bytes {
     let payload = &out[HEADER_SIZE..];
     let header = header(version, kind, request, payload.len(), |seed| match kind {
-        KIND_APPEND => 0,
+        KIND_APPEND | KIND_APPEND_PACKED => 0,
         _ => crc32c::crc32c_append(seed, payload),
     });
     out[..HEADER_SIZE].copy_from_slice(&header);
@@ -90,6 +90,12 @@ pub fn encode(request: u64, message: &Message) -> Bytes {
 #[must_use]
 pub fn append_header(request: u64, batch: &Bytes) -> Bytes {
     Bytes::copy_from_slice(&header(OLDEST_VERSION, KIND_APPEND, request, batch.len(), |_| 0))
+}
+
+/// As [`append_header`], for `AppendPacked`. Only for peers from [`PACKED_VERSION`] on.
+#[must_use]
+pub fn append_packed_header(request: u64, batch: &Bytes) -> Bytes {
+    Bytes::copy_from_slice(&header(PACKED_VERSION, KIND_APPEND_PACKED, request, batch.len(), |_| 0))
 }
 
 /// A connection's first frame.
@@ -251,7 +257,7 @@ impl Decoder {
         self.buffer.advance(HEADER_SIZE);
         let payload = self.buffer.split_to(head.length).freeze();
         let computed = match head.kind {
-            KIND_APPEND => 0,
+            KIND_APPEND | KIND_APPEND_PACKED => 0,
             _ => crc32c::crc32c_append(head.payload_seed, &payload),
         };
         if head.payload_crc != computed {

@@ -14,6 +14,8 @@ mod error;
 pub mod frame;
 pub mod message;
 mod message_codec;
+mod packed;
+mod parts;
 pub mod version;
 
 pub use batch::{Batch, BatchHeader, Change, Part, PartMeta};
@@ -21,3 +23,5 @@ pub use codec::{CHANGES_MAX, PARTS_MAX, TEXT_BYTES_MAX};
 pub use error::WireError;
 pub use frame::{Decoder, Frame};
 pub use message::*;
+pub use packed::{BatchBuilder, PackedBatch};
+pub use parts::{ChangeView, PackedParts, PartCursor, PartView};

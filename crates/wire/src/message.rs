@@ -176,6 +176,8 @@ pub enum Message {
     /// Persist this batch; answered by `Ack` (or `Refused`). `Ack`s may be coalesced: each tells
     /// the segment's current SCL, which covers every earlier batch.
     Append(Batch),
+    /// As `Append`, with a batch that stays encoded and may be compressed.
+    AppendPacked(crate::PackedBatch),
     /// The segment is complete and durable to `scl` in `epoch`.
     Ack {
         /// The segment.

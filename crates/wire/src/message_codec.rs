@@ -146,12 +146,14 @@ wire_variants!(Message, "message kind",
         53 AskFileUse { volume },
     }
     { 16 Append, 29 Chunk, 31 Pages, 33 Versions, 36 CreateSegment, 39 Segments, 41 Refused,
-      45 Inventory, 46 DescribeVolume, 54 FileUse, }
+      45 Inventory, 46 DescribeVolume, 47 AppendPacked, 54 FileUse, }
     { 38 ListSegments, 40 Done, 44 AskInventory, }
 );
 
 /// Kind of a frame whose payload is exactly one encoded batch, which carries its own checksums.
 pub(crate) const KIND_APPEND: u8 = 16;
+/// The same for a batch of either format.
+pub(crate) const KIND_APPEND_PACKED: u8 = 47;
 
 impl Message {
     /// The number that stands for this kind of message in a frame.

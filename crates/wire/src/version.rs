@@ -14,6 +14,9 @@ pub const NEGOTIATES: u8 = 0x80;
 /// The version that introduced version announcements.
 pub(crate) const ANNOUNCING_VERSION: u16 = 3;
 
+/// The version that introduced `AppendPacked` and compressed batches.
+pub const PACKED_VERSION: u16 = 3;
+
 /// For each version older than the current one: its highest message kind and refusal tag.
 const HIGHEST_NUMBERS: [(u16, u8, u8); 1] = [(2, 43, 13)];
 

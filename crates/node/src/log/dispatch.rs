@@ -2,7 +2,7 @@
 //!
 //! | message | goes to |
 //! |---|---|
-//! | `Append`, `Seal`, `Adopt`, `AskReport`, `AskTail`, `Pull` | the segment |
+//! | `Append`, `AppendPacked`, `Seal`, `Adopt`, `AskReport`, `AskTail`, `Pull` | the segment |
 //! | `Fill`, `Report`, `Refused` on a line we opened | the segment that asked |
 //! | pages, versions, scans, files | a reader loop; the whole line when it begins with one |
 //! | `CreateSegment`, `DropSegment`, `ListSegments`, `AskInventory`, `DescribeVolume` | here |
@@ -100,20 +100,17 @@ impl LogLoop {
         let number = self.asks.number(from, late);
         let input = match message {
             Message::Append(batch) => {
-                self.shared.metrics.batches.inc();
-                let bytes: usize = batch.parts.iter().map(|part| part.body.len()).sum();
-                self.shared.metrics.batch_bytes.inc_by(bytes as u64);
-                if let Some(held) = self.segments.get_mut(&batch.header.segment) {
-                    if held.note_sent(&batch.header) {
-                        self.shared.store.note_commit();
-                    }
-                    self.turns.note(batch.header.segment.volume, Instant::now());
-                }
-                self.hear(from, batch.header.segment, Some(batch.header.epoch));
-                if self.unwritten.is_heavy() || self.outrun {
-                    self.lines.pause(from.line);
-                }
+                let bytes = batch.parts.iter().map(|part| part.body.len()).sum();
+                self.note_batch(from, &batch.header, bytes);
                 (batch.header.segment, Input::Append { from: number, batch })
+            }
+            Message::AppendPacked(batch) => {
+                self.note_batch(from, batch.header(), batch.body_bytes());
+                let id = batch.header().segment;
+                return match self.segments.contains_key(&id) {
+                    true => self.append_packed(number, batch),
+                    false => self.refuse(from, self.why_not_held(id)),
+                };
             }
             Message::Seal { segment, epoch } => {
                 self.hear(from, segment, Some(epoch));
@@ -142,6 +139,22 @@ impl LogLoop {
             self.inputs.push_back(input);
         } else {
             self.refuse(from, self.why_not_held(input.0));
+        }
+    }
+
+    /// Counts a batch with so many bytes of records, and stops reading from its writer if the node is behind.
+    fn note_batch(&mut self, from: Asker, header: &wire::BatchHeader, bytes: usize) {
+        self.shared.metrics.batches.inc();
+        self.shared.metrics.batch_bytes.inc_by(bytes as u64);
+        if let Some(held) = self.segments.get_mut(&header.segment) {
+            if held.note_sent(header) {
+                self.shared.store.note_commit();
+            }
+            self.turns.note(header.segment.volume, Instant::now());
+        }
+        self.hear(from, header.segment, Some(header.epoch));
+        if self.unwritten.is_heavy() || self.outrun {
+            self.lines.pause(from.line);
         }
     }
 

@@ -20,8 +20,9 @@ use anyhow::Context as _;
 use link::{Connection, LinkError};
 use mio::net::TcpListener;
 use protocol::{Input, Output, Segment};
+use segstore::PackedEntry;
 use types::{Epoch, History, Lsn, MembershipEpoch, NodeId, SegmentId, Span, VolumeId};
-use wire::{Message, SegmentSpec};
+use wire::{Message, PackedBatch, SegmentSpec};
 
 use crate::log::fairness::Turns;
 use crate::log::tombstones::GivenAway;
@@ -359,9 +360,7 @@ impl LogLoop {
     /// Feeds the segments and persists, until neither leads to more.
     fn settle(&mut self) -> anyhow::Result<()> {
         loop {
-            while let Some((id, input)) = self.inputs.pop_front() {
-                self.handle(id, input);
-            }
+            self.handle_inputs();
             if !self.unwritten.is_due(Instant::now()) {
                 return Ok(());
             }
@@ -369,19 +368,32 @@ impl LogLoop {
         }
     }
 
-    fn handle(&mut self, id: SegmentId, input: Input) {
+    fn handle_inputs(&mut self) {
+        while let Some((id, input)) = self.inputs.pop_front() {
+            let Some(held) = self.segments.get_mut(&id) else { continue };
+            let mut out = Vec::new();
+            held.segment.handle(input, &mut out);
+            self.touched.insert(id);
+            out.into_iter().for_each(|output| self.carry_out(id, output));
+        }
+    }
+
+    /// Hands a batch to its segment, after the inputs that came before it.
+    pub(crate) fn append_packed(&mut self, from: protocol::Asker, batch: PackedBatch) {
+        self.handle_inputs();
+        let id = batch.header().segment;
         let Some(held) = self.segments.get_mut(&id) else { return };
         let mut out = Vec::new();
-        held.segment.handle(input, &mut out);
-        self.touched.insert(id);
-        for output in out {
-            self.carry_out(id, output);
+        if let Some(seq) = held.segment.append_packed(from, &batch, &mut out) {
+            self.unwritten.push(id, seq, PackedEntry::Batch(batch));
         }
+        self.touched.insert(id);
+        out.into_iter().for_each(|output| self.carry_out(id, output));
     }
 
     fn carry_out(&mut self, id: SegmentId, output: Output) {
         match output {
-            Output::Persist { seq, entry } => self.unwritten.push(id, seq, entry),
+            Output::Persist { seq, entry } => self.unwritten.push(id, seq, (&entry).into()),
             Output::Reply { to, message } => self.reply(to, message),
             // What its writers may not send does not come from peers either, but where that alone can help.
             Output::Ask { peer, message: Message::Pull { .. } }

@@ -7,8 +7,7 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use protocol::LogEntry;
-use segstore::{Store, StoreError};
+use segstore::{PackedEntry, Store, StoreError};
 use types::SegmentId;
 
 /// Bytes that may wait for room; what writers send beyond stays in their sockets.
@@ -27,7 +26,7 @@ struct Full {
 /// See the module's description.
 #[derive(Default)]
 pub(crate) struct Unwritten {
-    entries: Vec<(SegmentId, LogEntry)>,
+    entries: Vec<(SegmentId, PackedEntry)>,
     /// Number of each segment's last entry.
     numbers: BTreeMap<SegmentId, u64>,
     bytes: usize,
@@ -35,7 +34,7 @@ pub(crate) struct Unwritten {
 }
 
 impl Unwritten {
-    pub(crate) fn push(&mut self, segment: SegmentId, number: u64, entry: LogEntry) {
+    pub(crate) fn push(&mut self, segment: SegmentId, number: u64, entry: PackedEntry) {
         self.bytes += bytes(&entry);
         self.entries.push((segment, entry));
         self.numbers.insert(segment, number);
@@ -74,7 +73,7 @@ impl Unwritten {
     /// # Errors
     /// When the store is stopped.
     pub(crate) fn write(&mut self, store: &Store) -> Result<BTreeMap<SegmentId, u64>, StoreError> {
-        match store.append(&self.entries) {
+        match store.append_packed(&self.entries) {
             Ok(()) => {
                 if let Some(full) = self.full.take() {
                     let seconds = full.since.elapsed().as_secs_f64();
@@ -106,9 +105,9 @@ impl Unwritten {
     }
 }
 
-fn bytes(entry: &LogEntry) -> usize {
+fn bytes(entry: &PackedEntry) -> usize {
     match entry {
-        LogEntry::Batch(batch) => batch.parts.iter().map(|part| part.bytes_estimate()).sum(),
-        LogEntry::State(_) => 0,
+        PackedEntry::Batch(batch) => batch.parts().bytes().len(),
+        PackedEntry::State(_) => 0,
     }
 }

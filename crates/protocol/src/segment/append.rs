@@ -4,12 +4,43 @@
 //! kept, unless files are about to be copied; one held already is acknowledged again.
 
 use types::{Epoch, Lsn};
-use wire::{Batch, Refusal};
+use wire::{Batch, BatchHeader, PackedBatch, Refusal};
 
-use super::{Asker, LogEntry, Output, Segment, Waiting};
+use super::{Asker, Input, LogEntry, Output, Pending, Segment, Waiting};
 use crate::rules::Rules;
 
 impl<R: Rules> Segment<R> {
+    /// As [`Input::Append`], without taking the batch apart when all of it is new.
+    ///
+    /// If a number is returned, it stands for an [`Output::Persist`] of the whole batch that comes before
+    /// everything that this call added to `out`.
+    #[must_use]
+    pub fn append_packed(
+        &mut self,
+        from: Asker,
+        batch: &PackedBatch,
+        out: &mut Vec<Output>,
+    ) -> Option<u64> {
+        let header = batch.header();
+        let is_new = !batch.parts().is_empty()
+            && header.epoch == self.accepted.history.last_epoch()
+            && self.admit_header(header).is_ok()
+            && self.chain.highest() <= header.base;
+        if !is_new || !R::REPLY_AFTER_PERSISTED {
+            self.handle(Input::Append { from, batch: batch.unpack() }, out);
+            return None;
+        }
+        self.hear(header.vdl, header.low_water, header.watermark, out);
+        let seq = self.is_of_use(header.base, header.last).then(|| {
+            self.issued += 1;
+            self.pending.push_back((self.issued, Pending::Packed(batch.clone())));
+            self.issued
+        });
+        self.later(Waiting::Ack { to: from, epoch: header.epoch }, out);
+        self.progress(out);
+        seq
+    }
+
     pub(super) fn on_append(&mut self, from: Asker, batch: Batch, out: &mut Vec<Output>) {
         if let Err(refusal) = self.admit(&batch) {
             return self.refuse(from, refusal, out);
@@ -50,6 +81,11 @@ impl<R: Rules> Segment<R> {
 
     fn admit(&self, batch: &Batch) -> Result<(), Refusal> {
         let header = &batch.header;
+        self.admit_header(header)?;
+        check_links(batch).map_err(|what| Refusal::Malformed(format!("batch {header:?}: {what}")))
+    }
+
+    fn admit_header(&self, header: &BatchHeader) -> Result<(), Refusal> {
         if header.segment != self.id() {
             return Err(Refusal::NoSegment(header.segment));
         }
@@ -59,7 +95,7 @@ impl<R: Rules> Segment<R> {
         if R::CHECK_EPOCH {
             self.admit_epoch(header.epoch)?;
         }
-        check_links(batch).map_err(|what| Refusal::Malformed(format!("batch {header:?}: {what}")))
+        Ok(())
     }
 
     /// Only the writer of the epoch that is sealed *and* adopted here may append (rule V3).

@@ -17,7 +17,7 @@ use std::collections::VecDeque;
 use std::marker::PhantomData;
 
 use types::{Epoch, GroupId, History, Lsn, MembershipEpoch, NodeId, SegmentId, Span};
-use wire::{Batch, Message, Refusal, SegmentReport, SegmentSpec};
+use wire::{Batch, Message, PackedBatch, Refusal, SegmentReport, SegmentSpec};
 
 use crate::chain::{Chain, HeldPart};
 use crate::rules::{Rules, Sound};
@@ -214,6 +214,7 @@ pub struct SegmentState {
 /// An accepted entry that is not durable yet.
 enum Pending {
     Parts(Vec<HeldPart>),
+    Packed(PackedBatch),
     State(SegmentState),
 }
 
@@ -462,6 +463,7 @@ impl<R: Rules> Segment<R> {
             self.persisted = number;
             match pending {
                 Pending::Parts(parts) => self.chain.insert(parts),
+                Pending::Packed(batch) => self.chain.insert_batch(&batch),
                 Pending::State(state) => self.apply_state(state),
             }
             while let Some((_, waiting)) =

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use types::{
     Epoch, GroupId, Holder, Lsn, Members, MembershipEpoch, NodeId, SegmentId, Span, VolumeId,
 };
-use wire::{Batch, BatchHeader, Part};
+use wire::{Batch, BatchBuilder, BatchHeader, Part};
 
 use super::{BATCH_BYTES_TARGET, GroupSetup, Held};
 use crate::rules::Rules;
@@ -69,7 +69,7 @@ pub(super) struct Lane {
     members: Vec<Member>,
     gcl: Lsn,
     /// Parts submitted and not in a batch yet, and about how long they are.
-    open: Vec<Part>,
+    open: BatchBuilder,
     open_bytes: usize,
     /// End of the last part before `open`.
     base: Lsn,
@@ -79,6 +79,8 @@ pub(super) struct Lane {
     /// Above it, the oldest that are quorate are let go.
     kept_max: usize,
     first: u64,
+    /// How much of the group was below the low-water mark at the last call of `announce`.
+    settled: Lsn,
     /// The last announcement made, to share its encoding.
     announcement: Option<(Stamp, Lsn, Bytes)>,
 }
@@ -88,13 +90,14 @@ impl Lane {
         Lane {
             members: setup.members.holders().map(|(_, holder)| Member::new(holder)).collect(),
             gcl: setup.tail,
-            open: Vec::new(),
+            open: BatchBuilder::new(setup.tail),
             open_bytes: 0,
             base: setup.tail,
             kept: VecDeque::new(),
             kept_bytes: 0,
             kept_max: 0,
             first: 0,
+            settled: Lsn::ZERO,
             announcement: None,
             setup,
         }
@@ -149,7 +152,7 @@ impl Lane {
 
     /// Adds a part to the open batch. No batch of several parts is longer than the target, which is
     /// far below what nodes refuse, in bytes, parts and changes alike: a long part goes alone.
-    pub(super) fn push(&mut self, part: Part, stamp: &Stamp) {
+    pub(super) fn push(&mut self, part: &Part, stamp: &Stamp) {
         let bytes = part.bytes_estimate();
         if self.open_bytes + bytes > BATCH_BYTES_TARGET {
             self.close(stamp);
@@ -162,18 +165,26 @@ impl Lane {
     }
 
     pub(super) fn close(&mut self, stamp: &Stamp) {
-        let Some(last) = self.open.last().map(|part| part.meta.span.end) else { return };
-        let header = self.header(stamp, last);
-        let bytes = Batch { header, parts: std::mem::take(&mut self.open) }.encode();
+        if self.open.is_empty() {
+            return;
+        }
+        let last = self.open.last();
+        let bytes = self.open.finish(&self.header(stamp, last));
         self.open_bytes = 0;
         self.base = last;
         self.kept_bytes += bytes.len();
         self.kept.push_back(Closed { last, vdl: stamp.vdl.end, bytes });
     }
 
+    pub(super) fn has_settled(&self, stamp: &Stamp) -> bool {
+        self.settled < stamp.low_water.min(self.base)
+    }
+
     pub(super) fn announce(&mut self, stamp: &Stamp) {
+        let has_settled = self.has_settled(stamp);
+        self.settled = stamp.low_water.min(self.base);
         for member in &mut self.members {
-            let behind = member.told < stamp.vdl.end || member.scl < self.base;
+            let behind = has_settled || member.told < stamp.vdl.end || member.scl < self.base;
             // One that is being rebuilt has no other occasion to say that it is full.
             member.announce |= behind || member.full == Some(false);
         }
@@ -241,8 +252,7 @@ impl Lane {
     /// had, before it left and came back, says nothing.
     pub(super) fn on_ack<R: Rules>(&mut self, node: NodeId, held: Held) -> Option<Lsn> {
         // Nobody holds more than was submitted: what a member claims beyond is not ours to count.
-        let submitted = self.open.last().map_or(self.base, |part| part.meta.span.end);
-        let scl = held.scl.min(submitted);
+        let scl = held.scl.min(self.open.last());
         let member = self.member_mut(node)?;
         if R::COPIES_ARE_NAMED && member.holder.since != held.since {
             // It has yet to hear of its new copy: asked by the history until that one answers.
@@ -334,8 +344,7 @@ impl Lane {
         assert!(self.gcl >= gcl, "the ledger hears of the GCL from here");
         let closed = self.kept.back().map_or(self.base, |batch| batch.last);
         assert_eq!(closed, self.base);
-        let submitted = self.open.last().map_or(self.base, |part| part.meta.span.end);
-        assert_eq!(submitted, last_part);
+        assert_eq!(self.open.last(), last_part);
         assert_eq!(self.kept_bytes, self.kept.iter().map(|batch| batch.bytes.len()).sum());
         let first = self.kept.front().map_or(self.base, |batch| batch.last);
         assert!(first > self.gcl || self.kept.is_empty() || self.kept_bytes > 0);

@@ -16,14 +16,15 @@ use std::marker::PhantomData;
 
 use bytes::Bytes;
 use quorum::Ledger;
+use smallvec::SmallVec;
 use types::{Epoch, GroupId, History, Lsn, Members, MembershipEpoch, NodeId, Span, VolumeId};
-use wire::{Change, Message, Part, PartMeta, Refusal, SegmentReport};
+use wire::{Change, Message, PackedBatch, Part, PartMeta, Refusal, SegmentReport};
 
 use crate::rules::{Rules, Sound};
 use lane::{Lane, Stamp};
 
 /// Bytes of quorate batches kept for members that have not been sent them, a group.
-pub const KEPT_BYTES_MAX: usize = 8 << 20;
+pub const KEPT_BYTES_MAX: usize = 64 << 20;
 /// The same for all groups together, each its share.
 pub const KEPT_BYTES_ALL_MAX: usize = 64 << 20;
 /// Bytes at which a batch is closed without waiting for a flush: no more than a node takes in at once where several
@@ -221,12 +222,12 @@ impl<R: Rules> Writer<R> {
         // Zero links the volume's first record to nothing; a record there would be nothing's namesake.
         assert!(span.start > Lsn::ZERO, "no record starts at zero");
         self.ledger.record(span, parts.iter().map(|(group, ..)| *group));
-        let groups: Vec<GroupId> = parts.iter().map(|(group, ..)| *group).collect();
+        let groups: SmallVec<[GroupId; 4]> = parts.iter().map(|(group, ..)| *group).collect();
         for (group, changes, body) in parts {
             let shared = groups.iter().copied().filter(|other| *other != group).collect();
             let part = Part { meta: PartMeta { span, prev, shared }, changes, body };
             let lane = self.lanes.get_mut(&group).expect("the ledger knows the group");
-            lane.push(part, &self.stamp);
+            lane.push(&part, &self.stamp);
         }
     }
 
@@ -246,6 +247,13 @@ impl<R: Rules> Writer<R> {
     /// milliseconds while something is not durable, and now and then when idle.
     pub fn announce(&mut self) {
         self.lanes.values_mut().for_each(|lane| lane.announce(&self.stamp));
+    }
+
+    /// Whether the low-water mark has passed more of some group since the last [`Writer::announce`].
+    /// The members of a quiet group compact it only once they know.
+    #[must_use]
+    pub fn has_unannounced_low_water(&self) -> bool {
+        self.lanes.values().any(|lane| lane.has_settled(&self.stamp))
     }
 
     /// Has the node asked by an announcement how far it is, though nothing may be new: what it answers
@@ -291,7 +299,17 @@ impl<R: Rules> Writer<R> {
 
     /// The next encoded batch for a node ([`wire::frame::append_header`] makes it a frame). None
     /// while its link is down, when all was sent, or when the writer is fenced.
+    ///
+    /// # Panics
+    /// When a submitted record was too long for a batch.
     pub fn poll_send(&mut self, node: NodeId) -> Option<Bytes> {
+        let plain = PackedBatch::to_plain(self.poll_send_packed(node)?);
+        Some(plain.expect("the writer's own batch is well formed"))
+    }
+
+    /// As [`Writer::poll_send`], but the batch may be compressed: see
+    /// [`wire::frame::append_packed_header`].
+    pub fn poll_send_packed(&mut self, node: NodeId) -> Option<Bytes> {
         if self.state != WriterState::Running {
             return None;
         }

@@ -127,15 +127,21 @@ fn an_acknowledgement_of_another_epoch_or_beyond_the_log_counts_for_nothing() {
     assert_eq!(writer.gcl(ONE), end);
 }
 
+fn incompressible(length: usize) -> Bytes {
+    let next = |state: &u64| Some(state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1));
+    std::iter::successors(Some(1), next).map(|state| (state >> 56) as u8).take(length).collect()
+}
+
 #[test]
 fn what_is_not_quorate_is_sent_again_however_long_members_were_away() {
     let mut writer = writer();
     (0..6).for_each(|index| writer.link_down(node(index)));
-    // Far more than is kept of quorate batches.
+    // More than is kept of quorate batches.
+    let body = incompressible(2 << 20);
     for _ in 0..40 {
         let last = writer.submitted();
         let span = Span { start: last.end, end: last.end.plus(10) };
-        let parts = vec![(ONE, Vec::new(), Bytes::from(vec![7; 1 << 20]))];
+        let parts = vec![(ONE, Vec::new(), body.clone())];
         writer.submit(Record { span, prev: last.start, parts }, 7);
         writer.flush();
     }
@@ -145,7 +151,7 @@ fn what_is_not_quorate_is_sent_again_however_long_members_were_away() {
     ack(&mut writer, 0..4, ONE, Lsn(500));
     writer.link_up(node(5));
     let kept = ends(&sent(&mut writer, 5), ONE).len();
-    assert!((1..10).contains(&kept), "{kept} batches of 1 MiB kept");
+    assert!((1..=32).contains(&kept), "{kept} batches of 2 MiB kept");
 }
 
 #[test]
@@ -289,7 +295,8 @@ fn a_batch_closed_by_its_size_carries_the_watermark_of_all_that_it_holds() {
 
 #[test]
 fn what_is_kept_for_a_laggard_is_bounded_in_all_groups_together() {
-    for (groups, kept) in [(2, 8), (16, 4), (64, 1)] {
+    let body = incompressible((1 << 20) - 1_000);
+    for (groups, kept) in [(8, 8), (16, 4), (64, 1)] {
         let setups = (0..groups).map(|group| setup(GroupId(group))).collect();
         let vdl = Span { start: Lsn(92), end: Lsn(100) };
         let mut writer = Writer::new(VolumeId(1), EPOCH, setups, vdl, 7);
@@ -297,7 +304,7 @@ fn what_is_kept_for_a_laggard_is_bounded_in_all_groups_together() {
         for _ in 0..10 {
             let last = writer.submitted();
             let span = Span { start: last.end, end: last.end.plus(1 << 20) };
-            let parts = vec![(ONE, Vec::new(), Bytes::from(vec![0; (1 << 20) - 1_000]))];
+            let parts = vec![(ONE, Vec::new(), body.clone())];
             writer.submit(Record { span, prev: last.start, parts }, 7);
             writer.flush();
             (0..5).for_each(|index| drop(sent(&mut writer, index)));

@@ -405,10 +405,10 @@ impl Log {
 
     /// Takes one file that is no longer needed out of the ring: kept as a spare, or handed out to
     /// be removed. `None` when there is none.
-    pub(crate) fn recycle(&mut self) -> Option<Recycled> {
+    pub(crate) fn recycle(&mut self, spares_max: usize) -> Option<Recycled> {
         let life = self.lives.oldest().filter(|life| *life < self.oldest_durable)?;
         let file = self.lives.remove(life)?;
-        if file.bytes == self.file_bytes && self.spare.len() < 2 {
+        if file.bytes == self.file_bytes && self.spare.len() < spares_max {
             self.spare.push(file);
             return Some(Recycled::Kept);
         }

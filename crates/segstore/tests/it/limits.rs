@@ -385,7 +385,7 @@ fn what_waits_for_a_missing_part_is_bounded_and_makes_no_other_segment_due() {
         model.settle(Lsn::ZERO);
         store.advance(SEGMENT, &model.report());
     };
-    write(&mut model, 100);
+    write(&mut model, 50);
     assert!(!store.is_behind());
     let mut other = Model::new();
     let mut batch = other.batch(vec![(vec![apply(1)], body(1, 60))]);

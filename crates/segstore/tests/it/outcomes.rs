@@ -116,6 +116,7 @@ fn files(disk: &MemDisk) -> Result<World, StoreError> {
     for parts in [4, 3, 3, 3] {
         world.flushed(parts)?;
     }
+    world.settle();
     world.append(2, 60)?;
     Ok(world)
 }
@@ -129,6 +130,8 @@ fn based(disk: &MemDisk, page: usize) -> Result<World, StoreError> {
     world.store.append(&[batch_entry(batch)])?;
     world.settle();
     world.store.flush_segment(SEGMENT)?;
+    // Only what the low-water mark has passed is merged.
+    world.settle();
     world.work_off()?;
     assert!(world.store.stats().files > 2, "{:?}", world.store.stats());
     Ok(world)

@@ -417,8 +417,10 @@ fn a_rotten_manifest_or_identity_on_a_full_disk_waits_for_room() {
 
 #[test]
 fn a_manifest_older_than_files_that_are_being_written_is_no_damage() {
-    let model = filled();
+    let mut model = filled();
     let target = member(&model, 30, small());
+    model.settle(Lsn::MAX);
+    target.store.advance(SEGMENT, &model.report());
     let mut working = true;
     while std::mem::replace(&mut working, target.store.background().expect("works")) {
         scrub_all(&target.store);

@@ -175,7 +175,7 @@ impl VolumeLog {
         let now = Instant::now();
         for (node, bytes) in &mut self.nodes {
             while self.links.queued_bytes(*node) < QUEUED_BYTES_MAX
-                && let Some(batch) = self.writer.poll_send(*node)
+                && let Some(batch) = self.writer.poll_send_packed(*node)
             {
                 self.metrics.sent_bytes.inc_by(batch.len() as u64);
                 *bytes += batch.len() as u64;
@@ -306,6 +306,9 @@ impl VolumeLog {
         }
         self.low_water = self.low_water.max(self.aged.min(self.owner.state().hold()));
         self.writer.set_low_water(self.low_water);
+        if self.writer.has_unannounced_low_water() {
+            self.writer.announce(); // sent with the next batches, or by `judge`
+        }
         self.metrics.vdl.set(vdl.0.cast_signed());
         self.metrics.low_water.set(self.low_water.0.cast_signed());
         self.metrics.lead_bytes.set(self.writer.lead_bytes().cast_signed());

@@ -108,7 +108,7 @@ proptest! {
             }
         }
         let crc = crc32c::crc32c_append(crc32c::crc32c(&bytes[..20]), &bytes[frame::HEADER_SIZE..]);
-        if message.kind() != Message::Append(sample()).kind() {
+        if !matches!(message, Message::Append(_) | Message::AppendPacked(_)) {
             bytes[20..24].copy_from_slice(&crc.to_le_bytes());
             let crc = crc32c::crc32c(&bytes[..24]);
             bytes[24..28].copy_from_slice(&crc.to_le_bytes());

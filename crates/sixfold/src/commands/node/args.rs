@@ -46,6 +46,9 @@ pub(crate) struct NodeArgs {
     /// Log to keep after it has been flushed to page files, for peers that need to catch up [default: 128MB].
     #[arg(long, value_name = "SIZE", env = "SIXFOLD_LOG_RETAIN", value_parser = size::parse)]
     pub log_retain: Option<u64>,
+    /// Memory budget; writers are throttled while the flush backlog would exceed it [default: 400MB].
+    #[arg(long, value_name = "SIZE", env = "SIXFOLD_NODE_MEMORY", value_parser = size::parse)]
+    pub memory: Option<u64>,
     /// For benchmarks: disable flushing, compaction and garbage collection.
     #[arg(long, hide = true, env = "SIXFOLD_HOLD_BACKGROUND")]
     pub hold_background: bool,

@@ -45,6 +45,11 @@ pub(crate) fn run(args: NodeArgs) -> anyhow::Result<()> {
         let file = &mut config.store.log_file_bytes;
         *file = (bytes / 4).clamp(LOG_FILE_BYTES_MIN, *file);
     }
+    if let Some(bytes) = args.memory {
+        let least = node::MEMORY_BYTES_MIN;
+        anyhow::ensure!(bytes >= least, "--memory must be at least {}MB", least >> 20);
+        config.store.set_memory(bytes);
+    }
     config.scrub_interval = args.scrub_interval.unwrap_or(config.scrub_interval);
     config.store.log_file_bytes = args.log_file_size.unwrap_or(config.store.log_file_bytes);
     config.store.flush_bytes = args.flush_size.unwrap_or(config.store.flush_bytes);

@@ -158,6 +158,7 @@ fn log_message() -> impl Strategy<Value = Message> {
     let epoch = || any::<u64>().prop_map(Epoch);
     prop_oneof![
         batch().prop_map(Message::Append),
+        batch().prop_map(|batch| Message::AppendPacked((&batch).into())),
         (segment(), epoch(), lsn(), any::<u64>(), any::<bool>()).prop_map(
             |(segment, epoch, scl, since, full)| {
                 let since = MembershipEpoch(since);
