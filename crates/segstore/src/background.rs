@@ -372,7 +372,8 @@ impl Store {
         let metas = |files: &[Arc<PageFile>]| files.iter().map(|f| f.meta).collect::<Vec<_>>();
         let frees = freed_by_deletes(layers, low_water);
         let (uppers, base) = (metas(layers.uppers), metas(layers.base));
-        let chosen = choose::merge(&uppers, &base, &frees, self.options.base_bytes_min);
+        let blocking = || layers.first_behind(layers.uppers.last()?);
+        let chosen = choose::merge(&uppers, &base, &frees, self.options.base_bytes_min, blocking);
         chosen.or_else(|| self.keys.merge_to_encrypt(files))
     }
 
@@ -403,8 +404,8 @@ impl Store {
     }
 }
 
-/// The files after a merge: its outputs in the place of what they replace, without the uppers that every
-/// base file has passed. Flushes may have come meanwhile, on top.
+/// The files after a merge: its outputs in the place of what they replace, without the oldest uppers
+/// that the base has taken in. Flushes may have come meanwhile, on top.
 fn merged(
     files: &[Arc<PageFile>],
     sources: &Sources,
@@ -428,8 +429,9 @@ fn merged(
         kept
     };
     let (mut uppers, base) = (place(uppers, !is_base), place(base, is_base));
-    let passed = Layers { uppers: &[], base: &base }.covered_everywhere();
-    uppers.retain(|file| file.meta.high > passed);
+    let below = Layers { uppers: &[], base: &base };
+    let is_taken_in = |upper: &mut _| !base.is_empty() && below.first_behind(upper).is_none();
+    while uppers.pop_if(is_taken_in).is_some() {}
     uppers.extend(base);
     uppers
 }

@@ -96,7 +96,8 @@ pub(crate) fn unsettled(uppers: &[FileMeta], base: &[FileMeta], low_water: Lsn) 
 }
 
 /// Which files to merge (`layers`). `frees` are the bytes in each base file that deletions at or below the
-/// low-water mark cover, `least` is the size that base files have at least.
+/// low-water mark cover, `least` is the size that base files have at least. `blocking` finds a base file that
+/// keeps the oldest upper from going, so that ranges without changes are not written again.
 ///
 /// A range of the base is merged when that frees enough of it; the range that is furthest behind, when
 /// uppers take too much beside the base (so that all files stay below twice the live data, with what is being
@@ -106,6 +107,7 @@ pub(crate) fn merge(
     base: &[FileMeta],
     frees: &[u64],
     least: u64,
+    blocking: impl FnOnce() -> Option<usize>,
 ) -> Option<Merge> {
     let bytes = |files: &[FileMeta]| files.iter().map(|file| file.bytes).sum::<u64>();
     let (above, below) = (bytes(uppers), bytes(base));
@@ -129,6 +131,9 @@ pub(crate) fn merge(
     }
     let newest = uppers.first()?;
     if above.saturating_mul(SHARE_ABOVE) > below {
+        if let Some(at) = blocking() {
+            return Some(whole(at));
+        }
         let behind = base.iter().enumerate().min_by_key(|(_, file)| file.high);
         return match behind {
             None => Some(Merge::Base(0..0)),
@@ -253,8 +258,10 @@ mod tests {
             (&[9, 9, 9, 9], &even, &[0; 4], None),
             (&[1, 2, 4, 2, 4, 2, 4, 2, 4, 2, 4, 2, 4], &even, &[0; 4], upper_of(0..5)),
         ] {
-            let chosen_now = merge(&uppers(above), &base(below), frees, 9);
+            let chosen_now = merge(&uppers(above), &base(below), frees, 9, || None);
             assert_eq!(chosen_now, chosen, "{above:?} {below:?} {frees:?}");
         }
+        // Ranges that the oldest upper does not change stay behind.
+        assert_eq!(merge(&uppers(&[54]), &base(&even), &[0; 4], 9, || Some(3)), base_of(3..4));
     }
 }

@@ -13,8 +13,8 @@
 //!
 //! Rule S18: what an upper has of a key at or below the `high` of the key's base is in the base already, or
 //! was hidden by what is there. It is passed over: parts applied twice would make a wrong page, and a deletion
-//! would hide what came after it. So base files are replaced one after the other, and an upper goes when the
-//! last of them has passed it.
+//! would hide what came after it. So base files are replaced one after the other, and an upper goes when all
+//! those that it has changes for have passed it.
 //!
 //! In a list of files the uppers come first, newest first; then the base, keys ascending. The first base file
 //! begins at the least key, so that there is one for every key, or none at all.
@@ -24,7 +24,7 @@ use std::sync::Arc;
 use types::{Engine, Lsn, PageKey};
 
 use crate::error::StoreError;
-use crate::pages::{FileMeta, PageFile};
+use crate::pages::{Cursor, FileMeta, PageFile};
 use crate::version::Found;
 
 /// A segment's files, or those below some of them.
@@ -59,6 +59,17 @@ impl<'a> Layers<'a> {
     /// Up to where every base file has everything: what uppers have at or below it is needed no more.
     pub(crate) fn covered_everywhere(&self) -> Lsn {
         self.base.iter().map(|file| file.meta.high).min().unwrap_or(Lsn::ZERO)
+    }
+
+    /// The base file furthest behind of those that have yet to take in changes of this upper.
+    pub(crate) fn first_behind(&self, upper: &Arc<PageFile>) -> Option<usize> {
+        let mut behind: Vec<usize> = (0..self.base.len()).collect();
+        behind.retain(|at| self.base[*at].meta.high < upper.meta.high);
+        behind.sort_by_key(|at| self.base[*at].meta.high);
+        let from = |at: usize| self.base.get(at).and_then(|file| file.meta.from);
+        // What cannot be read may hold anything.
+        let changed = |at: &usize| changes(upper, from(*at), from(at + 1)).unwrap_or(true);
+        behind.into_iter().find(changed)
     }
 
     /// Adds to `found` what the files know of a page at or below the read point, newest first, until
@@ -96,6 +107,18 @@ impl<'a> Layers<'a> {
         let base = self.base.get(first..last.max(first)).unwrap_or_default();
         self.uppers.iter().chain(base).cloned().collect()
     }
+}
+
+/// Whether a file has a version or a deletion from the first key up to the second, or to the end.
+fn changes(
+    file: &Arc<PageFile>,
+    from: Option<PageKey>,
+    until: Option<PageKey>,
+) -> Result<bool, StoreError> {
+    let from = from.unwrap_or(PageKey::MIN);
+    let is_before_end = |key: PageKey| until.is_none_or(|until| key < until);
+    let deletes = file.loaded()?.deletes.iter().any(|d| from < d.to && is_before_end(d.from));
+    Ok(deletes || Cursor::new(Arc::clone(file), &from)?.peek()?.is_some_and(is_before_end))
 }
 
 /// Whether what is said of files fits together: uppers that follow each other, a base that begins at the

@@ -12,6 +12,7 @@
 mod append;
 mod background;
 mod choose;
+mod chunked;
 mod codec;
 pub mod damage;
 pub mod entry;

@@ -3,10 +3,10 @@
 /// The memory budget of a node by default.
 pub const MEMORY_BYTES_DEFAULT: u64 = 400 << 20;
 /// The smallest memory budget.
-pub const MEMORY_BYTES_MIN: u64 = 192 << 20;
+pub const MEMORY_BYTES_MIN: u64 = 256 << 20;
 /// The part of the budget that is not for the flush backlog: a writer's lead over the durable point,
 /// socket buffers, a merge's buffers and the process itself.
-const MEMORY_BYTES_FIXED: u64 = 144 << 20;
+const MEMORY_BYTES_FIXED: u64 = 176 << 20;
 /// Appends wait when the backlog is this many times `flush_total_bytes`.
 pub(crate) const BACKLOG_TOTALS: u64 = 4;
 

@@ -13,6 +13,7 @@ use rustc_hash::FxHashMap;
 use types::{Epoch, Lsn, PageKey, Span};
 use wire::ChangeView;
 
+use crate::chunked::Chunked;
 use crate::version::{Version, What};
 
 /// End of a chain.
@@ -85,7 +86,7 @@ struct Page {
 pub(crate) struct Table {
     numbers: FxHashMap<PageKey, u32>,
     pages: Vec<Page>,
-    slots: Vec<Slot>,
+    slots: Chunked<Slot>,
     sources: Vec<Source>,
     /// No version ends above this.
     last: Lsn,
@@ -127,16 +128,21 @@ impl Table {
     }
 
     /// Gives a slot its page and the newest source.
-    #[inline]
+    #[inline(always)] // Returning a slot through memory costs more than making it.
     fn place(&mut self, key: &PageKey, slot: Slot) -> Slot {
-        let page = *self.numbers.entry(*key).or_insert_with(|| {
-            self.pages.push(Page { key: *key, newest: NONE, late: NONE });
-            index(self.pages.len() - 1)
-        });
+        let page = self.numbers.get(key).copied().unwrap_or_else(|| self.add_page(key));
         let source = self.sources.last_mut().expect("`begin` comes first");
         source.last = source.last.max(slot.span.end);
         self.last = self.last.max(slot.span.end);
         Slot { page, source: index(self.sources.len() - 1), ..slot }
+    }
+
+    #[cold]
+    fn add_page(&mut self, key: &PageKey) -> u32 {
+        let page = index(self.pages.len());
+        self.pages.push(Page { key: *key, newest: NONE, late: NONE });
+        self.numbers.insert(*key, page);
+        page
     }
 
     /// Puts a slot before all others of its page.
@@ -167,6 +173,7 @@ impl Table {
         self.slots.push(Slot { older: next, ..slot });
     }
 
+    #[inline]
     fn version(&self, slot: &Slot) -> Version {
         let (source, offset) = (&self.sources[slot.source as usize], slot.offset as usize);
         let bytes = source.bytes.slice(offset..offset + slot.length as usize);
@@ -210,7 +217,7 @@ impl Table {
     pub(crate) fn filtered(&self, after: Lsn, wanted: impl Fn(Epoch, Span) -> bool) -> Table {
         let mut out = Table::default();
         for (at, source) in self.sources.iter().enumerate().filter(|(_, of)| of.last > after) {
-            let slots = self.slots[source.first_slot as usize..].iter();
+            let slots = (source.first_slot as usize..).map_while(|at| self.slots.get(at));
             let mut slots = slots
                 .take_while(|slot| slot.source as usize == at)
                 .filter(|slot| slot.span.end > after && wanted(source.epoch, slot.span))

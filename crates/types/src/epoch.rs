@@ -86,6 +86,7 @@ impl History {
 
     /// The newest epoch named; epoch zero when empty.
     #[must_use]
+    #[inline]
     pub fn last_epoch(&self) -> Epoch {
         self.0.last().map_or(Epoch(0), |entry| entry.epoch)
     }

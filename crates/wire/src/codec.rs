@@ -39,6 +39,11 @@ impl Reader {
         self.bytes.len() - self.at
     }
 
+    /// All its bytes, read or not.
+    pub(crate) fn bytes(&self) -> &[u8] {
+        &self.bytes
+    }
+
     /// The next `length` bytes, sharing the buffer.
     pub(crate) fn take(&mut self, length: usize, what: &'static str) -> Result<Bytes, WireError> {
         let range = self.skip(length, what)?;

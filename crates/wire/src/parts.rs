@@ -17,6 +17,9 @@ use crate::batch_codec::{
 use crate::codec::{Reader, get_shared};
 use crate::error::WireError;
 
+/// As many ones as a key is long, then as many zeros: a window of it masks a key's first bytes.
+const KEEP: &[u8] = [[0xff; PageKey::SIZE], [0; PageKey::SIZE]].as_flattened();
+
 /// The encoded parts of one batch. Cheap to clone.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PackedParts {
@@ -49,7 +52,7 @@ pub struct PartView {
     /// Position, links and sharers.
     pub meta: PartMeta,
     /// The pages concerned.
-    pub changes: SmallVec<[ChangeView; 4]>,
+    pub changes: Vec<ChangeView>,
     /// The record's bytes.
     pub body: Range<usize>,
     /// Length of the encoded part.
@@ -92,7 +95,7 @@ impl PackedParts {
     fn cursor_on(&self, from: Reader) -> PartCursor {
         let span = Span { start: Lsn::MAX, end: self.base };
         let meta = PartMeta { span, prev: Lsn::ZERO, shared: SmallVec::new() };
-        let changes = SmallVec::new();
+        let changes = Vec::new();
         let part = PartView { base: self.base, meta, changes, body: 0..0, encoded_bytes: 0 };
         PartCursor { from, left: self.count, key: PageKey::MIN, part }
     }
@@ -249,13 +252,22 @@ fn get_key(from: &mut Reader, key: &mut PageKey) -> Result<u8, WireError> {
     if common > PageKey::SIZE {
         return Err(WireError::Invalid { what: "more common bytes than a key has" });
     }
-    let rest = from.borrow(PageKey::SIZE - common, "page key")?;
-    if common < PageKey::SIZE {
-        if rest[0] == key.0[common] {
-            let what = "a key with fewer common bytes than it could have";
-            return Err(WireError::Invalid { what });
+    if common == PageKey::SIZE {
+        return Ok(kind);
+    }
+    let rest = from.skip(PageKey::SIZE - common, "page key")?;
+    let before = &from.bytes()[..rest.end];
+    if before[rest.start] == key.0[common] {
+        let what = "a key with fewer common bytes than it could have";
+        return Err(WireError::Invalid { what });
+    }
+    match before.last_chunk::<{ PageKey::SIZE }>() {
+        // A copy of fixed length under a mask needs no call, unlike one of variable length.
+        Some(window) => {
+            let keep = &KEEP[PageKey::SIZE - common..][..PageKey::SIZE];
+            key.0 = std::array::from_fn(|at| (key.0[at] & keep[at]) | (window[at] & !keep[at]));
         }
-        key.0[common..].copy_from_slice(rest);
+        None => key.0[common..].copy_from_slice(&before[rest]),
     }
     Ok(kind)
 }

@@ -230,6 +230,13 @@ impl Catalog {
 
     /// A record writes this block: gives it an extent and lets the fork reach it.
     pub fn touch(&mut self, draft: &mut Draft, rel: Rel, fork: Fork, block: u32) -> GroupId {
+        // Nearly every record changes a block that is there already.
+        if let Some(info) = self.forks.get(&(rel, fork))
+            && info.blocks.is_some_and(|blocks| block < blocks)
+            && let Some(Some(group)) = info.extents.get((block / self.extent_blocks) as usize)
+        {
+            return *group;
+        }
         let place = self.room().place(&self.filled);
         let extent_blocks = self.extent_blocks;
         let info = self.forks.entry((rel, fork)).or_default();

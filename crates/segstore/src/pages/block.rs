@@ -74,8 +74,7 @@ pub(crate) fn put_entry(
     key: &PageKey,
     version: &Version,
 ) {
-    let shared =
-        previous.map_or(0, |last| last.0.iter().zip(&key.0).take_while(|(a, b)| a == b).count());
+    let shared = previous.map_or(0, |last| last.common_prefix(key));
     let kind = match version.what {
         What::Apply(_) => 0,
         What::Put(_) => 1,

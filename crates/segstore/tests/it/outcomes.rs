@@ -289,6 +289,7 @@ const CASES: &[Case] = &[
         prepare: |disk| {
             let mut world = based(disk, 2000)?;
             (0..4).try_for_each(|_| world.flushed(1))?;
+            world.settle();
             Ok(world)
         },
         operate: |world| world.work_off(),
