@@ -2,7 +2,7 @@
 SHELL := /bin/bash
 .SHELLFLAGS := -euo pipefail -c
 .DEFAULT_GOAL := help
-.PHONY: help install install-test install-minio install-proxies install-ci build run test test-full test-postgres test-upgrade released upgrade-fixtures test-large test-groups soak bench sim plants fmt lint tidy docs fuzz instructions ci clean
+.PHONY: help install install-test install-minio install-proxies install-bench install-ci build run test test-full test-postgres test-upgrade released upgrade-fixtures test-large test-groups soak bench sim plants fmt lint tidy docs fuzz instructions ci clean
 
 CARGO ?= cargo
 DIR ?= ./sixfold-dev
@@ -79,6 +79,14 @@ install-minio:
 	echo "installing minio"; \
 	micromamba create --yes --quiet --prefix "$(CURDIR)/target/minio" --channel conda-forge minio-server
 
+# For `make bench ARGS=backup`.
+install-bench: install install-minio
+	@! [ -x /usr/bin/pgbackrest ] || exit 0; \
+	if [ "$$(id -u)" != 0 ]; then echo "Missing: pgbackrest. Install it (sudo apt-get install pgbackrest)." >&2; exit 1; fi; \
+	echo "installing pgbackrest"; \
+	export DEBIAN_FRONTEND=noninteractive; \
+	apt-get update -qq && apt-get install -y -qq --no-install-recommends pgbackrest
+
 build:
 	$(CARGO) build --release --locked -p sixfold-sixfold -p sixfold-shim
 
@@ -141,7 +149,7 @@ REPORT ?= target/soak.md
 soak: install build
 	$(CARGO) run --release --locked -p sixfold-tests --bin soak -- --hours $(HOURS) --report $(REPORT)
 
-bench: install build $(if $(filter router,$(ARGS)),install-proxies)
+bench: install build $(if $(filter router,$(ARGS)),install-proxies) $(if $(filter backup,$(ARGS)),install-bench)
 	$(CARGO) run --release --locked -p sixfold-bench -- $(ARGS)
 
 # The proxies that `make bench ARGS=router` compares with. It starts its own; the packaged services stay off.

@@ -14,6 +14,7 @@
 
 mod arguments;
 mod attach;
+mod backup;
 mod cpu;
 mod delay;
 mod disk;
@@ -132,6 +133,8 @@ enum Command {
     Attach(attach::Arguments),
     /// How long after a commit a replica shows it, beside stock streaming replication.
     Lag(lag::Arguments),
+    /// Backup, restore and clones, beside pgBackRest on the same object store.
+    Backup(backup::Arguments),
 }
 
 fn main() -> Result<()> {
@@ -153,6 +156,7 @@ fn main() -> Result<()> {
         Some(Command::Flood(arguments)) => return flood::run(arguments, &mut report),
         Some(Command::Failover(arguments)) => return failover::run(arguments, &mut report),
         Some(Command::Attach(arguments)) => return attach::run(arguments, &mut report),
+        Some(Command::Backup(arguments)) => return backup::run(arguments, &mut report),
         Some(Command::Lag(arguments)) => return lag::run(arguments, &mut report),
         None => {}
     }

@@ -88,6 +88,24 @@ impl Sixfold {
         Ok(cluster)
     }
 
+    /// Stops the cluster cleanly and starts it again; options that are not given keep their values.
+    ///
+    /// # Errors
+    /// When it does not get ready.
+    pub fn restart(&mut self, arguments: &[&str]) -> Result<()> {
+        // SAFETY: kill(2) touches no memory of ours.
+        unsafe { libc::kill(libc::pid_t::try_from(self.up.id())?, libc::SIGTERM) };
+        self.up.wait()?;
+        let mut up = Command::new(&self.binary);
+        up.args(["dev", "up", "--dir"]).arg(self.cluster_dir()).args(arguments);
+        self.up = up.stdout(Stdio::piped()).spawn()?;
+        let mut line = String::new();
+        BufReader::new(self.up.stdout.take().context("piped")?).read_line(&mut line)?;
+        ensure!(line.starts_with("ready: "), "dev up said `{line}`");
+        self.port = self.instance_port("writer")?;
+        Ok(())
+    }
+
     /// The port of a PostgreSQL.
     ///
     /// # Errors
