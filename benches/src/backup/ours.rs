@@ -15,7 +15,7 @@ use crate::system::{System, connect};
 const PREFIX: &str = "sixfold";
 const NODES: [&str; 6] = ["a1", "a2", "b1", "b2", "c1", "c2"];
 /// Longer than the pause in writes after which an archiver takes a new image.
-const SETTLES_WITHIN: Duration = Duration::from_secs(13);
+const SETTLES_WITHIN: Duration = Duration::from_secs(16);
 
 pub struct Ours {
     cluster: Sixfold,

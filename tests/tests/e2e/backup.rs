@@ -221,12 +221,18 @@ fn a_dropped_table_comes_back_and_a_failed_restore_leaves_nothing() -> Result<()
     cluster.sixfold(&["snapshot", "create", "hundred"])?;
     assert_refused(cluster.try_sixfold(&["snapshot", "create", "hundred"])?, "already exists");
     client.batch_execute("insert into orders values (101)")?;
+    cluster.connect_to_database("template1")?.batch_execute("create table seed as select 7 n")?;
+    client.batch_execute("create database copied strategy file_copy")?;
     let time: String = value(&mut client, "select clock_timestamp()::text")?;
+    client.batch_execute("drop database copied")?;
     client.batch_execute("drop table orders")?;
 
     cluster.sixfold(&["restore", "--to-time", &time, "--name=before"])?;
     let mut restored = serve(&cluster, "before")?;
     assert_eq!(value::<i64>(&mut restored, "select count(*) from orders")?, 101);
+    let port = value::<i32>(&mut restored, "select inet_server_port()")?;
+    let copied = format!("host=127.0.0.1 port={port} user=postgres dbname=copied");
+    assert_eq!(value::<i32>(&mut Client::connect(&copied, postgres::NoTls)?, "table seed")?, 7);
     assert_eq!(value::<String>(&mut restored, "show max_logical_replication_workers")?, "0");
     cluster.sixfold(&["dev", "serve", "before", "--stop"])?;
     cluster.sixfold(&["volume", "delete", "before", "--force"])?;

@@ -80,7 +80,7 @@ fn a_volume_is_rewound_twice_and_back_under_its_instances_and_endpoints() -> Res
         "set aside",
     );
     // Only the backup of the first volume has this moment.
-    rewind(&cluster, &["--to-time", &after_b], "ab", "main.before-2")?;
+    rewind(&cluster, &["--to-time", &after_b, "--lazy"], "ab", "main.before-2")?;
     rewind(&cluster, &["--undo"], "ax", "main.undone-3")?;
 
     cluster.down()?;

@@ -119,9 +119,8 @@ pub struct Archiver<'a, C> {
     published: Time,
     steps: u64,
     stepped: Time,
-    /// A clock that does not jump, now and at the last index (rule B12).
+    /// The index's `steady` clock, as of the last step.
     steady: Time,
-    steady_published: Time,
     /// Snapshots that were requested, and when that was first seen.
     requests: BTreeMap<String, Time>,
     /// Counters, which the caller may take.
@@ -155,11 +154,13 @@ impl<'a, C: Cluster> Archiver<'a, C> {
 
         let now = reader.cluster.now();
         let found = newest_intact_index(bucket, &reader)?;
-        let mut index = found.unwrap_or(Index { volume, created: now, ..Index::default() });
+        let mut index =
+            found.unwrap_or(Index { volume, created: now, steady: now, ..Index::default() });
         ensure!(index.generation < generation, "another node has taken over this volume's backup");
         drop_erased_images(bucket, &mut index)?;
         index.generation = generation;
         index.log_generations.insert(index.next_log, generation);
+        let steady = index.steady;
         let open = index.images.last().filter(|image| image.open);
         let position = open.map(|image| Span { start: image.end_record, end: image.end });
         Ok(Archiver {
@@ -183,8 +184,7 @@ impl<'a, C: Cluster> Archiver<'a, C> {
             published: Time(0),
             steps: 0,
             stepped: now,
-            steady: now,
-            steady_published: now,
+            steady,
             requests: BTreeMap::new(),
             progress: Progress::default(),
         })
@@ -429,7 +429,7 @@ impl<'a, C: Cluster> Archiver<'a, C> {
             (self.tailer, self.unfinished) = (None, None);
             self.progress.gaps += 1;
         }
-        let elapsed = self.steady.since(std::mem::replace(&mut self.steady_published, self.steady));
+        let elapsed = self.steady.since(std::mem::replace(&mut self.index.steady, self.steady));
         self.index.expire(now, elapsed, self.settings.retention);
         let described = &self.reader.described;
         self.index.name.clone_from(&described.volume.name);

@@ -30,6 +30,8 @@ pub struct Index {
     pub limit_bytes: Option<u64>,
     /// When its backup began.
     pub created: Time,
+    /// `created` plus the time that archivers have run since: a clock that does not jump (rule B12).
+    pub steady: Time,
     /// The generation that wrote this index.
     pub generation: u64,
     /// Number of the next log object. The numbers go on across generations.

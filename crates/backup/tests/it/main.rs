@@ -1,6 +1,7 @@
 //! The crate's tests, in one binary.
 
 mod format;
+mod golden;
 mod parsers;
 mod scenarios;
 mod seeding;

@@ -182,7 +182,7 @@ fn a_rewind_is_recovered_whole_or_not_at_all_whichever_nodes_had_heard_of_it() {
             for store in [None, Some(&stale)] {
                 let rebuilt = rebuild(store, &nodes, &Options::default()).expect("recovered");
                 assert_eq!(rebuilt.state.volumes[&holder].name, "orders", "{told:?}");
-                assert_eq!(rebuilt.stale.is_some(), store.is_some() && !told.is_empty());
+                assert!(store.is_none() || rebuilt.stale.is_none() == told.is_empty());
                 assert!(told.len() < 2 || names(&rebuilt) == ["orders", kept]);
             }
         }

@@ -46,7 +46,12 @@ impl Scratch {
         let parent = args.cache_dir.clone().unwrap_or_else(std::env::temp_dir);
         let cannot =
             || format!("cannot create a directory in {}; see --cache-dir", parent.display());
-        let instance = parent.canonicalize().with_context(cannot)?.join(format!("sixfold-{name}"));
+        let instance = parent
+            .canonicalize()
+            .with_context(cannot)?
+            .join(format!("sixfold-{:.8}.verifying", volume.name));
+        // Left by a drill of the same backup that was killed.
+        fs::remove_dir_all(&instance).ok();
         let port = TcpListener::bind("127.0.0.1:0")?.local_addr()?.port();
         fs::DirBuilder::new().mode(0o700).create(&instance).with_context(cannot)?;
         let (pg_bin, listen) = (PathBuf::new(), String::new());

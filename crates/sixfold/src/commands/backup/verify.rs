@@ -86,9 +86,11 @@ impl Verifier<'_> {
                 };
                 // A result that could not be recorded must not make it run all the time.
                 let has_run = done.get(&id).is_some_and(|at| at.elapsed() < retry_after);
-                let is_new = catalog::newest_index(&self.bucket, id)
-                    .is_ok_and(|index| index.is_none_or(|index| index.images.is_empty()));
-                if last.is_some_and(is_fresh) || has_run || is_new || signals::requests() > 0 {
+                let is_new = || {
+                    let index = catalog::newest_index(&self.bucket, id);
+                    index.is_ok_and(|index| index.is_none_or(|index| index.images.is_empty()))
+                };
+                if last.is_some_and(is_fresh) || has_run || signals::requests() > 0 || is_new() {
                     continue;
                 }
                 self.verify(&name, id).unwrap_or_else(|error| say(&format!("{error:#}")));

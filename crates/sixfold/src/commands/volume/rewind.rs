@@ -10,14 +10,14 @@ use serde_json::json;
 use super::{client, no_such};
 use crate::cli::ListArgs;
 use crate::commands::restore::Planned;
-use crate::commands::restore::args::TargetArgs;
+use crate::commands::restore::args::{MethodArgs, TargetArgs};
 use crate::output::{print_result, say};
 use crate::system::signals;
 
 /// Longest wait for the control plane, and then for the writer.
 const TIMEOUT: Duration = Duration::from_secs(180);
 /// An instance that is silent for longer is not running.
-const SILENT_MS: u64 = 10_000;
+const SILENT_MS: u64 = 5_000;
 const POLL_EVERY: Duration = Duration::from_millis(100);
 const REPORT_EVERY: Duration = Duration::from_secs(5);
 
@@ -37,8 +37,10 @@ pub(crate) struct RewindArgs {
     #[command(flatten)]
     pub target: TargetArgs,
     /// Undo the last rewind, or go back to this volume that a rewind has set aside.
-    #[arg(long, value_name = "VOLUME", num_args = 0..=1, default_missing_value = "")]
+    #[arg(long, value_name = "VOLUME", num_args = 0..=1, default_missing_value = "", conflicts_with = "MethodArgs")]
     pub undo: Option<String>,
+    #[command(flatten)]
+    pub method: MethodArgs,
     #[command(flatten)]
     pub to: ListArgs,
 }
@@ -119,7 +121,7 @@ fn restore(args: &RewindArgs, control: &Client) -> anyhow::Result<(VolumeInfo, P
     if let Some(left) = super::find(control, &staged)? {
         control.delete_volume(left.id, &DeleteVolume { force: true })?;
     }
-    Ok((planned.run(control, &staged)?, planned))
+    Ok((planned.run_by(&args.method, control, &staged)?.0, planned))
 }
 
 fn switch(control: &Client, old: &VolumeInfo, request: &Rewind) -> anyhow::Result<Rewound> {
