@@ -27,7 +27,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::bail;
-use telemetry::{HttpServer, Metrics, serve_http};
+use telemetry::{HttpServer, Metrics, serve_http_with};
 
 use http::redirect::{self, Front};
 use leader::terms::{Candidate, Terms};
@@ -70,7 +70,7 @@ const YIELDS_AFTER: Duration = Duration::from_secs(10);
 /// Records in etcd, shared by the control processes of one cluster.
 #[derive(Clone, Debug)]
 pub struct EtcdConfig {
-    /// Its members, `http://host:port`, separated by commas.
+    /// Its members, `http://host:port` or `https://host:port`, separated by commas.
     pub members: String,
     /// Below which keys.
     pub prefix: String,
@@ -116,7 +116,8 @@ impl Control {
         };
         let metrics = Metrics::new("control", "control");
         let front = Front::new();
-        let http = serve_http(&config.listen, &metrics, redirect::routes(Arc::clone(&front)))?;
+        let routes = redirect::routes(Arc::clone(&front));
+        let http = serve_http_with(&config.listen, &metrics, routes, http::access::RULES)?;
         let bound = http.address();
         let address = config.advertise.clone().unwrap_or_else(|| bound.to_string());
         if config.etcd.is_some() && config.advertise.is_none() && bound.ip().is_unspecified() {

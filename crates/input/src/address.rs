@@ -63,7 +63,7 @@ pub fn parse(text: &str) -> Result<String, String> {
 pub fn parse_servers(text: &str) -> Result<String, String> {
     let server = |given: &str| match without_http(given) {
         url if url.to_ascii_lowercase().starts_with("https://") => {
-            Err(format!("{}: TLS is not supported; use http://HOST:PORT", quoted(given)))
+            Err(format!("{}: use HOST:PORT; TLS is turned on by --tls DIR", quoted(given)))
         }
         // A host alone is on HTTP's own port.
         host if !host.contains(':') || host.ends_with(']') => parse(&format!("{host}:80")),

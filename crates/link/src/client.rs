@@ -1,11 +1,13 @@
 //! A blocking connection: one request at a time, or several in flight from one thread.
 
-use std::io::{Read as _, Write as _};
+use std::io::Read as _;
 use std::net::TcpStream;
 use std::os::fd::{AsFd, BorrowedFd};
+use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
 
+use tls::{Credentials, Expect, Role, Session};
 use types::NodeId;
 use wire::{Decoder, Frame, Message, Refusal, Welcome, frame, version};
 
@@ -19,6 +21,7 @@ const READ_BYTES: usize = 64 << 10;
 #[derive(Debug)]
 pub struct Client {
     stream: TcpStream,
+    session: Session,
     decoder: Decoder,
     scratch: Vec<u8>,
     peer: String,
@@ -38,6 +41,20 @@ impl Client {
         party: &Party,
         timeout: Duration,
     ) -> Result<Client, LinkError> {
+        Client::connect_with(tls::for_cluster(party.cluster), node, address, party, timeout)
+    }
+
+    /// [`Client::connect`] with other credentials than the process's; in plaintext without any.
+    ///
+    /// # Errors
+    /// The same, and when either side does not accept the other's certificate.
+    pub fn connect_with(
+        credentials: Option<Arc<Credentials>>,
+        node: NodeId,
+        address: &str,
+        party: &Party,
+        timeout: Duration,
+    ) -> Result<Client, LinkError> {
         let peer = address.to_owned();
         let io = |what| {
             let peer = peer.clone();
@@ -51,10 +68,13 @@ impl Client {
             .set_read_timeout(Some(timeout))
             .and_then(|()| stream.set_write_timeout(Some(timeout)))
             .map_err(io("cannot set up the connection to"))?;
-        (&stream).write_all(&party.greeting()).map_err(io("cannot send the handshake to"))?;
+        let session = Session::connect(credentials, Expect::Role(Role::Node));
+        let mut session = session.map_err(io("cannot set up the connection to"))?;
+        let sent = session.write_all(&party.greeting(), &mut &stream);
+        sent.map_err(io("cannot send the handshake to"))?;
         let mut decoder = Decoder::new();
         let mut scratch = vec![0; READ_BYTES];
-        let answer = fill(&stream, &mut decoder, &mut scratch, &peer)?;
+        let answer = fill(&stream, &mut session, &mut decoder, &mut scratch, &peer)?;
         let welcome = match answer {
             Frame::Welcome(welcome) => welcome,
             Frame::Refusal(refusal) => return Err(LinkError::Refused { peer, refusal }),
@@ -62,14 +82,15 @@ impl Client {
                 return Err(LinkError::Unexpected { peer, what: "a message before the handshake" });
             }
         };
+        LinkError::unless_certified(&session, &welcome, address)?;
         LinkError::unless_wanted(node, &welcome, address)?;
         if decoder.announced().is_some() {
-            let sent = (&stream).write_all(&frame::encode_version());
+            let sent = session.write_all(&frame::encode_version(), &mut &stream);
             sent.map_err(io("cannot send the handshake to"))?;
         }
         decoder.established();
         let delay = party.delay_to(welcome.az);
-        Ok(Client { stream, decoder, scratch, peer, welcome, delay, request: 0 })
+        Ok(Client { stream, session, decoder, scratch, peer, welcome, delay, request: 0 })
     }
 
     /// Who answered.
@@ -136,7 +157,7 @@ impl Client {
         if !self.delay.is_zero() {
             thread::sleep(self.delay);
         }
-        let written = (&self.stream).write_all(&bytes);
+        let written = self.session.write_all(&bytes, &mut &self.stream);
         written.map_err(|source| self.io("cannot send to", source))?;
         Ok(self.request)
     }
@@ -146,7 +167,8 @@ impl Client {
     /// # Errors
     /// When none comes in time or the connection is over.
     pub fn receive(&mut self) -> Result<(u64, Message), LinkError> {
-        match fill(&self.stream, &mut self.decoder, &mut self.scratch, &self.peer)? {
+        let Client { stream, session, decoder, scratch, peer, .. } = self;
+        match fill(stream, session, decoder, scratch, peer)? {
             Frame::Message { request, message } => Ok((request, message)),
             _ => Err(LinkError::Unexpected { peer: self.peer.clone(), what: "a handshake" }),
         }
@@ -164,8 +186,19 @@ impl AsFd for Client {
     }
 }
 
+/// The end of a stream. A node without credentials hangs up on a TLS handshake.
+fn closed(session: &Session, peer: String) -> LinkError {
+    if !session.is_handshaking() {
+        return LinkError::Closed { peer };
+    }
+    let why = "it closed the connection; is it running with --tls?";
+    let source = std::io::Error::new(std::io::ErrorKind::UnexpectedEof, why);
+    LinkError::Io { what: "no TLS handshake with", peer, source }
+}
+
 fn fill(
     mut stream: &TcpStream,
+    session: &mut Session,
     decoder: &mut Decoder,
     scratch: &mut [u8],
     peer: &str,
@@ -177,8 +210,14 @@ fn fill(
             return Ok(frame);
         }
         match stream.read(scratch) {
-            Ok(0) => return Err(LinkError::Closed { peer: peer() }),
-            Ok(count) => decoder.feed(&scratch[..count]),
+            Ok(0) => return Err(closed(session, peer())),
+            Ok(count) => {
+                let received = session.receive(&scratch[..count], |bytes| decoder.feed(bytes));
+                if let Err(source) = received.and(session.flush(&mut stream)) {
+                    *decoder = Decoder::new();
+                    return Err(LinkError::Io { what: "cannot talk to", peer: peer(), source });
+                }
+            }
             Err(error) if error.kind() == std::io::ErrorKind::Interrupted => {}
             Err(source) => {
                 return Err(LinkError::Io { what: "no answer from", peer: peer(), source });

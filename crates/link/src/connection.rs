@@ -3,7 +3,8 @@
 //! The owner registers [`Connection::source`] for reading and writing, calls
 //! [`Connection::receive`] when it is readable (again at once on [`Received::More`]), and
 //! [`Connection::flush`] after it queued something, when it is writable, and when the instant of
-//! [`Sent::Held`] has come.
+//! [`Sent::Held`] has come. A TLS handshake answers from within `receive`; if the socket does not take that,
+//! [`Connection::is_blocked`] says so.
 //!
 //! Invariants: frames leave in the order they were queued, each no sooner than the delay to the
 //! peer's zone allows; nothing but the greeting leaves before the handshake is done; no frame
@@ -12,10 +13,12 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::io::{self, IoSlice, Read as _, Write as _};
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::{Buf as _, Bytes};
 use mio::net::TcpStream;
+use tls::{Credentials, Expect, Identity, Role, Session};
 use types::NodeId;
 use wire::version::{self, NEGOTIATES};
 use wire::{Decoder, Frame, Hello, Message, PROTOCOL_VERSION, Refusal, Welcome, frame};
@@ -76,6 +79,7 @@ struct Queued {
 #[derive(Debug)]
 pub struct Connection {
     stream: TcpStream,
+    session: Session,
     side: Side,
     address: String,
     peer: Option<Peer>,
@@ -100,13 +104,27 @@ impl Connection {
         address: SocketAddr,
         party: &Party,
     ) -> Result<Connection, LinkError> {
+        Connection::connect_with(tls::for_cluster(party.cluster), node, address, party)
+    }
+
+    /// [`Connection::connect`] with other credentials than the process's; in plaintext without any.
+    ///
+    /// # Errors
+    /// The same.
+    pub fn connect_with(
+        credentials: Option<Arc<Credentials>>,
+        node: NodeId,
+        address: SocketAddr,
+        party: &Party,
+    ) -> Result<Connection, LinkError> {
         let named = address.to_string();
         let io = |source| LinkError::Io { what: "cannot connect to", peer: named.clone(), source };
         let stream = TcpStream::connect(address).map_err(io)?;
+        let session = Session::connect(credentials, Expect::Role(Role::Node)).map_err(io)?;
         let greeting = party.greeting();
         let delayed = !party.az_latency.is_zero();
         let side = Side::Caller { party: party.clone(), node };
-        Connection::new(stream, side, named, greeting, delayed)
+        Connection::new(stream, session, side, named, greeting, delayed)
     }
 
     /// Takes a connection that a listener accepted.
@@ -118,12 +136,27 @@ impl Connection {
         from: SocketAddr,
         host: &Host,
     ) -> Result<Connection, LinkError> {
+        Connection::accept_with(tls::installed(), stream, from, host)
+    }
+
+    /// [`Connection::accept`] with other credentials than the process's.
+    ///
+    /// # Errors
+    /// The same.
+    pub fn accept_with(
+        credentials: Option<Arc<Credentials>>,
+        stream: TcpStream,
+        from: SocketAddr,
+        host: &Host,
+    ) -> Result<Connection, LinkError> {
+        let (session, side) = (Session::accept(credentials), Side::Host(host.clone()));
         let delayed = !host.az_latency.is_zero();
-        Connection::new(stream, Side::Host(host.clone()), from.to_string(), Bytes::new(), delayed)
+        Connection::new(stream, session, side, from.to_string(), Bytes::new(), delayed)
     }
 
     fn new(
         stream: TcpStream,
+        session: Session,
         side: Side,
         address: String,
         greeting: Bytes,
@@ -136,6 +169,7 @@ impl Connection {
         })?;
         Ok(Connection {
             stream,
+            session,
             side,
             address,
             peer: None,
@@ -158,6 +192,18 @@ impl Connection {
     #[must_use]
     pub fn peer(&self) -> Option<&Peer> {
         self.peer.as_ref()
+    }
+
+    /// Who has connected to us, by its certificate; none in plaintext, and on the connecting side.
+    #[must_use]
+    pub fn caller(&self) -> Option<&Identity> {
+        self.session.identity().filter(|_| matches!(self.side, Side::Host(_)))
+    }
+
+    /// Whether encrypted bytes wait for the socket: flush when it is writable.
+    #[must_use]
+    pub fn is_blocked(&self) -> bool {
+        self.session.has_unsent()
     }
 
     /// The protocol version of this connection, once the handshake is done. On the accepting side it
@@ -251,7 +297,7 @@ impl Connection {
                 Err(error) if not_yet(&error) => return Ok(Received::Drained),
                 Err(source) => return Err(self.io("cannot receive from", source)),
             };
-            self.decoder.feed(&scratch[..count]);
+            self.decrypt(&scratch[..count])?;
             self.take_frames(into)?;
             // A short read has emptied the socket: what comes later raises another event.
             if count < scratch.len() && !closing {
@@ -259,6 +305,22 @@ impl Connection {
             }
         }
         Ok(Received::More)
+    }
+
+    fn decrypt(&mut self, bytes: &[u8]) -> Result<(), LinkError> {
+        let was_handshaking = self.session.is_handshaking();
+        let received = self.session.receive(bytes, |plaintext| self.decoder.feed(plaintext));
+        if was_handshaking {
+            // A socket that has failed shows that at the next read or write.
+            self.session.flush(&mut self.stream).ok();
+        }
+        let Err(source) = received else { return Ok(()) };
+        self.decoder = Decoder::new();
+        if was_handshaking && self.session.is_plain() {
+            let refusal = frame::encode_refusal(&Refusal::Malformed(source.to_string()));
+            self.stream.write_all(&refusal).ok(); // it is closed either way
+        }
+        Err(self.io("cannot receive from", source))
     }
 
     fn take_frames(&mut self, into: &mut Vec<(u64, Message)>) -> Result<(), LinkError> {
@@ -294,6 +356,7 @@ impl Connection {
                 self.peer = Some(Peer::Guest(hello));
             }
             (Side::Caller { party, node }, Frame::Welcome(welcome)) => {
+                LinkError::unless_certified(&self.session, &welcome, &self.address)?;
                 LinkError::unless_wanted(*node, &welcome, &self.address)?;
                 self.delay = party.delay_to(welcome.az);
                 self.peer = Some(Peer::Node(welcome));
@@ -318,7 +381,7 @@ impl Connection {
     fn turn_away(&mut self, refusal: Refusal) -> LinkError {
         let peer = self.address.clone();
         // Fits any socket buffer; if it is not sent, the close says it less politely.
-        match self.stream.write_all(&frame::encode_refusal(&refusal)) {
+        match self.session.write_all(&frame::encode_refusal(&refusal), &mut self.stream) {
             Ok(()) => LinkError::TurnedAway { peer, refusal },
             Err(source) => self.io("cannot reply to", source),
         }
@@ -329,8 +392,21 @@ impl Connection {
     /// # Errors
     /// When the connection is over.
     pub fn flush(&mut self) -> Result<Sent, LinkError> {
+        let left = self.write_queue()?;
+        if left == Sent::Blocked {
+            return Ok(left);
+        }
+        match self.session.flush(&mut self.stream) {
+            Ok(()) => Ok(left),
+            Err(error) if not_yet(&error) => Ok(Sent::Blocked),
+            Err(source) => Err(self.io("cannot send to", source)),
+        }
+    }
+
+    /// Hands what may leave now to the session, which keeps the last encrypted piece for its own flush.
+    fn write_queue(&mut self) -> Result<Sent, LinkError> {
         while !self.greeting.is_empty() {
-            match self.stream.write(&self.greeting) {
+            match self.session.write(&[IoSlice::new(&self.greeting)], &mut self.stream) {
                 Ok(count) => self.greeting.advance(count),
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
                 Err(error) if not_yet(&error) => return Ok(Sent::Blocked),
@@ -372,7 +448,7 @@ impl Connection {
         for (slice, queued) in slices.iter_mut().zip(self.queue.iter().take(count)) {
             *slice = IoSlice::new(&queued.bytes);
         }
-        self.stream.write_vectored(&slices[..count])
+        self.session.write(&slices[..count], &mut self.stream)
     }
 
     fn sent(&mut self, mut count: usize) {
@@ -387,7 +463,11 @@ impl Connection {
         }
     }
 
+    /// The error that ends the connection. A caller that is not accepted goes to the audit log.
     fn io(&self, what: &'static str, source: io::Error) -> LinkError {
+        if source.kind() == io::ErrorKind::PermissionDenied && matches!(self.side, Side::Host(_)) {
+            tls::audit::refused(self.caller(), &self.address, "connect", &source.to_string());
+        }
         LinkError::Io { what, peer: self.describe(), source }
     }
 }

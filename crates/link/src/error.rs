@@ -89,6 +89,21 @@ impl LinkError {
         (found == wanted).then_some(()).ok_or_else(stranger)
     }
 
+    /// Fails if a node's certificate names another node than it says it is.
+    pub(crate) fn unless_certified(
+        session: &tls::Session,
+        welcome: &Welcome,
+        address: &str,
+    ) -> Result<(), LinkError> {
+        let Some(certified) = session.identity() else { return Ok(()) };
+        if certified.name() == Some(welcome.node.as_str()) {
+            return Ok(());
+        }
+        let why = format!("it says it is {}, but its certificate is {certified}", welcome.node);
+        let source = io::Error::new(io::ErrorKind::PermissionDenied, why);
+        Err(LinkError::Io { what: "cannot trust", peer: address.to_owned(), source })
+    }
+
     /// The peer's refusal, if that is what it was.
     #[must_use]
     pub fn refusal(&self) -> Option<&Refusal> {

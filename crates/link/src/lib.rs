@@ -1,9 +1,8 @@
 //! Connections between the processes: handshake, framing, delay between zones.
 //!
 //! One TCP stream, opened by [`wire::Hello`] and [`wire::Welcome`], then messages both ways.
-//! [`Client`] blocks; [`Connection`] is for an event loop. Nothing depends on loopback, and the two
-//! places that touch a stream's bytes ([`Connection`]'s `read_once`/`write_once`, [`Client`]'s
-//! `fill`/`send`) are where TLS would wrap it.
+//! [`Client`] blocks; [`Connection`] is for an event loop. Both pass every byte through a [`tls::Session`],
+//! which encrypts when the process has credentials.
 //!
 //! Reading order: [`party`] (who speaks, and the handshake's checks), [`socket`], [`client`],
 //! [`connection`], [`timer`].

@@ -110,6 +110,13 @@ impl Metadata {
         Ok(())
     }
 
+    /// A volume's name, also after it was deleted.
+    pub(crate) fn name_of(&self, id: VolumeId) -> Option<String> {
+        let known = &self.lock().metadata;
+        let deleted = || known.deleted.iter().find(|one| one.id == id).map(|one| &one.name);
+        known.volumes.iter().find(|one| one.id == id).map(|one| &one.name).or_else(deleted).cloned()
+    }
+
     pub(crate) fn summary(&self, copies: &[SegmentCopy]) -> MetadataSummary {
         self.lock().metadata.summary(copies)
     }

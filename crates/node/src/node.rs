@@ -13,7 +13,7 @@ use env::Disk;
 use link::{Host, Party, letter};
 use mio::net::TcpListener;
 use registry::Client;
-use telemetry::{HttpServer, Metrics};
+use telemetry::{HttpServer, Metrics, Rule};
 use types::Engine;
 use wire::{Speaker, Welcome};
 
@@ -29,6 +29,9 @@ use crate::seed::{download, worker};
 use crate::shared::Shared;
 use crate::start::{self, Addresses, Started};
 use crate::{heartbeat, maintenance};
+
+/// Other routes are for administrators.
+const HTTP_RULES: &[Rule] = &[Rule::new("GET /check", &[tls::Role::Operator])];
 
 /// Why and whether a node has ended.
 #[derive(Default)]
@@ -109,7 +112,10 @@ impl Node {
         let metrics = Metrics::new("node", config.name.as_str());
         let (http, desk) = (config.http_listen.as_ref(), Arc::<check::Desk>::default());
         let http = http
-            .map(|http| telemetry::serve_http(http, &metrics, check::routes(Arc::clone(&desk))))
+            .map(|http| {
+                let routes = check::routes(Arc::clone(&desk));
+                telemetry::serve_http_with(http, &metrics, routes, HTTP_RULES)
+            })
             .transpose()?;
         let addresses = Addresses {
             wire: reached_at(config, address)?,
@@ -137,7 +143,7 @@ impl Node {
         });
 
         let loops: Vec<Lines> = (0..=config.reader_threads.max(1))
-            .map(|_| Lines::new())
+            .map(|_| Lines::new(Some(Arc::clone(&shared))))
             .collect::<Result<_, _>>()
             .context("cannot create an event loop")?;
         let wakers = loops.iter().map(Lines::waker).collect::<Result<_, _>>();

@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use tls::{Credentials, Expect, Role};
 use types::{NodeId, VolumeId};
 
 use crate::check::{CheckProgress, CheckWish};
@@ -43,7 +44,9 @@ pub struct Client {
     addresses: String,
     /// The one that answered last.
     leader: Arc<Mutex<String>>,
-    agent: ureq::Agent,
+    control: ureq::Agent,
+    /// For the routes of a storage node.
+    node: ureq::Agent,
 }
 
 impl Client {
@@ -51,17 +54,31 @@ impl Client {
     /// commas. Connects when first used.
     #[must_use]
     pub fn new(addresses: &str) -> Client {
+        Client::with_credentials(addresses, tls::installed())
+    }
+
+    /// [`Client::new`] with other credentials than the process's; in plaintext without any.
+    #[must_use]
+    pub fn with_credentials(addresses: &str, credentials: Option<Arc<Credentials>>) -> Client {
         let config = ureq::Agent::config_builder()
             .http_status_as_error(false)
             .timeout_connect(Some(CONNECT_TIMEOUT))
             .proxy(None)
             .build();
+        let agent =
+            |role| tls::http::agent(credentials.clone(), Expect::Role(role), config.clone());
         let first = split(addresses).next().unwrap_or_default().to_owned();
         Client {
             addresses: addresses.to_owned(),
             leader: Arc::new(Mutex::new(first)),
-            agent: ureq::Agent::new_with_config(config),
+            control: agent(Role::Control),
+            node: agent(Role::Node),
         }
+    }
+
+    /// The agent that accepts only the kind of server that has this route.
+    fn agent(&self, path: &str) -> &ureq::Agent {
+        if path == "/check" { &self.node } else { &self.control }
     }
 
     /// Where it asks, as it was told.
@@ -262,7 +279,7 @@ impl Client {
 
     pub(crate) fn get<A: DeserializeOwned>(&self, path: &str) -> Result<A, Error> {
         self.ask(|address| {
-            let request = self.agent.get(url(address, path)).config();
+            let request = self.agent(path).get(url(address, path)).config();
             read(address, path, request.timeout_global(Some(PROMPT_TIMEOUT)).build().call())
         })
     }
@@ -298,7 +315,7 @@ impl Client {
         timeout: Duration,
     ) -> Result<A, Error> {
         self.ask(|address| {
-            let request = self.agent.post(url(address, path)).config();
+            let request = self.agent(path).post(url(address, path)).config();
             read(address, path, request.timeout_global(Some(timeout)).build().send_json(body))
         })
     }
@@ -377,12 +394,19 @@ fn read<A: DeserializeOwned>(
         |reason: String| Failure::Other(Error::Foreign { address: address.to_owned(), reason });
     let mut answer = answer.map_err(silent)?;
     let status = answer.status();
+    let is_local = address.starts_with("127.0.0.1:") || address.starts_with("localhost:");
+    let hint = answer.headers().get(tls::DEVELOPMENT_HEADER).filter(|_| is_local);
+    if let Some(hint) = hint.and_then(|hint| hint.to_str().ok()) {
+        tls::adopt(hint);
+    }
     let body = answer.body_mut().with_config().limit(ANSWER_BYTES_MAX).read_to_string();
     let body = body.map_err(silent)?;
     if status.is_success() {
         return serde_json::from_str(&body).map_err(|error| foreign(format!("{path}: {error}")));
     }
     match serde_json::from_str::<Problem>(&body) {
+        // Like a failed handshake: it passes when the certificates do.
+        Ok(problem) if status == 401 => Err(Failure::Silent(problem.message)),
         Ok(problem) if problem.code == ProblemCode::NotLeader => {
             let refusal = serde_json::from_str(&body);
             Err(Failure::NotLeader(refusal.unwrap_or(NotLeader { problem, leader: None })))

@@ -6,10 +6,13 @@ use std::thread::JoinHandle;
 use anyhow::Context as _;
 use axum::Router;
 use axum::http::header::CONTENT_TYPE;
+use axum::middleware::{from_fn, from_fn_with_state};
 use axum::routing::get;
 use tokio::sync::oneshot;
 
-use crate::{Metrics, requests};
+use crate::access::{self, Rule};
+use crate::listener::{Acceptor, Remote};
+use crate::{Metrics, certificates, requests};
 
 /// A running server; it stops when this is dropped.
 #[derive(Debug)]
@@ -38,21 +41,38 @@ impl Drop for HttpServer {
 
 /// Listens at `address` (`host:port`) and serves the routes, `/metrics` and `/healthz`.
 ///
-/// Handlers that block must use `tokio::task::spawn_blocking`: there is one thread.
+/// Handlers that block must use `tokio::task::spawn_blocking`: there is one thread. If the process has TLS
+/// credentials, the routes are for administrators only.
 ///
 /// # Errors
 /// When the address cannot be bound.
 pub fn serve_http(address: &str, metrics: &Metrics, routes: Router) -> anyhow::Result<HttpServer> {
+    serve_http_with(address, metrics, routes, &[])
+}
+
+/// [`serve_http`] with rules that open routes to other roles.
+///
+/// # Errors
+/// When the address cannot be bound.
+pub fn serve_http_with(
+    address: &str,
+    metrics: &Metrics,
+    routes: Router,
+    rules: &'static [Rule],
+) -> anyhow::Result<HttpServer> {
     let listener = TcpListener::bind(address).with_context(|| {
         format!("cannot listen for HTTP on {address}; stop the process that uses it or choose another address")
     })?;
     listener.set_nonblocking(true).context("cannot make the HTTP socket non-blocking")?;
     let local = listener.local_addr().context("the HTTP socket has no address")?;
+    certificates::register(metrics, tls::installed());
     let metrics = metrics.clone();
     let router = routes
         .route("/healthz", get(|| async { "ok\n" }))
         .route("/metrics", get(move || async move { render(&metrics) }))
-        .layer(axum::middleware::from_fn(requests::guard));
+        .layer(from_fn_with_state(rules, access::authorize))
+        .layer(from_fn(requests::guard))
+        .layer(from_fn_with_state(tls::installed(), access::authenticate));
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
@@ -76,7 +96,8 @@ async fn serve(
     router: Router,
     stopped: oneshot::Receiver<()>,
 ) -> std::io::Result<()> {
-    let listener = tokio::net::TcpListener::from_std(listener)?;
+    let listener = Acceptor::new(tokio::net::TcpListener::from_std(listener)?, tls::installed());
+    let router = router.into_make_service_with_connect_info::<Remote>();
     tokio::select! {
         result = async { axum::serve(listener, router).await } => result,
         _ = stopped => Ok(()),

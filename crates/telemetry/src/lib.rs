@@ -2,16 +2,21 @@
 //!
 //! Nothing here is on a data path: HTTP runs on a current-thread runtime in a thread of its own.
 //!
-//! Reading order: [`logging`], [`metrics`], [`http`], [`requests`], [`limits`].
+//! Reading order: [`logging`], [`metrics`], [`http`] (with `listener` and `access`), [`requests`], `certificates`,
+//! [`limits`].
 
+mod access;
+mod certificates;
 mod http;
 mod limits;
+mod listener;
 mod logging;
 mod metrics;
 mod requests;
 
-pub use http::{HttpServer, serve_http};
+pub use access::{Caller, Rule, forbidden};
+pub use http::{HttpServer, serve_http, serve_http_with};
 pub use limits::raise_open_files;
 pub use logging::{init_logging, stop_on_panic};
 pub use metrics::Metrics;
-pub use requests::JsonBody;
+pub use requests::{JsonBody, request_body};

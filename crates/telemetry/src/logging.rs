@@ -19,6 +19,8 @@ pub fn init_logging(role: &str, name: &str) -> anyhow::Result<()> {
     let filter = EnvFilter::try_new(&wanted).with_context(|| {
         format!("SIXFOLD_LOG={wanted} is not a valid filter; try `info` or `node=debug,info`")
     })?;
+    // The audit log is not for the filter to turn off.
+    let filter = filter.add_directive("audit=info".parse().context("a valid directive")?);
     let writer = match std::env::var_os("SIXFOLD_LOG_FILE") {
         None => BoxMakeWriter::new(std::io::stderr),
         Some(path) => {

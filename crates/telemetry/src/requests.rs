@@ -55,6 +55,12 @@ struct Exchange {
     warnings: OnceLock<Vec<String>>,
 }
 
+/// A request's body, for middleware; the route still gets it.
+#[must_use]
+pub fn request_body(request: &Request) -> &[u8] {
+    request.extensions().get::<Arc<Exchange>>().map_or(&[], |exchange| &exchange.body)
+}
+
 /// A warning for each field of the body that the value has no use for.
 fn unknown_fields(body: &[u8], value: &impl Serialize) -> Vec<String> {
     let fields = |json: &[u8]| -> BTreeMap<String, IgnoredAny> {

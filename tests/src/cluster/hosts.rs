@@ -63,8 +63,9 @@ impl Hosts {
     fn configure(&self, host: &'static str) -> Result<()> {
         let etc = self.etc(host);
         let number = host.trim_start_matches("host");
-        let written =
-            Command::new(deploy().join("for-host")).args([number, zone(host)]).arg(&etc).status();
+        let mut for_host = Command::new(deploy().join("for-host"));
+        for_host.env("SIXFOLD", sixfold_binary()).env("SIXFOLD_CERTS", self.dir.path().join("tls"));
+        let written = for_host.args([number, zone(host)]).arg(&etc).status();
         ensure!(written.context("run deploy/for-host")?.success(), "no files for {host}");
         open_to_everyone(&self.dir.path().join(host))?;
         let (own_etc, own_lib) = (etc.display().to_string(), self.lib(host).display().to_string());

@@ -59,3 +59,10 @@ pub(super) fn terminate(child: &mut Child) {
         }
     }
 }
+
+/// Whether the tests run as root, so that instances run as `postgres`.
+#[must_use]
+pub fn is_root() -> bool {
+    // SAFETY: geteuid(2) touches no memory.
+    unsafe { libc::geteuid() == 0 }
+}

@@ -37,6 +37,20 @@ struct State {
     /// How many of the next pieces to and from whom are to be changed.
     spoil: Mutex<BTreeMap<String, u32>>,
     calls: Mutex<Vec<Weak<Call>>>,
+    /// What is looked for in the traffic.
+    marker: OnceLock<&'static [u8]>,
+    seen: Mutex<Seen>,
+}
+
+/// What has crossed the network.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Seen {
+    /// Connections that began with a TLS handshake.
+    pub tls: usize,
+    /// Connections that began otherwise.
+    pub plaintext: usize,
+    /// Whether the bytes given to [`Network::look_for`] have, in either direction.
+    pub marker: bool,
 }
 
 /// One connection through a relay.
@@ -85,6 +99,26 @@ impl Network {
         self.state.cluster.get_or_init(|| dir);
     }
 
+    /// The address of the relay to a process.
+    ///
+    /// # Errors
+    /// When it has none.
+    pub fn address(&self, name: &str) -> Result<&str> {
+        let relay = self.relays.iter().find(|(to, _)| *to == name);
+        relay.map(|(_, address)| address.as_str()).context("no such relay")
+    }
+
+    /// Searches all traffic for these bytes from now on.
+    pub fn look_for(&self, marker: &'static [u8]) {
+        self.state.marker.get_or_init(|| marker);
+    }
+
+    /// What has crossed it so far.
+    #[must_use]
+    pub fn seen(&self) -> Seen {
+        *self.state.seen()
+    }
+
     /// Cuts a node off from everybody.
     pub fn cut(&self, name: &str) {
         self.state.cut().insert((name.to_owned(), None));
@@ -120,6 +154,25 @@ impl Network {
 }
 
 impl State {
+    fn seen(&self) -> MutexGuard<'_, Seen> {
+        self.seen.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Notes a piece of one direction's bytes. `tail` keeps the end of the last, for a marker that spans both.
+    fn inspect(&self, piece: &[u8], is_first: bool, tail: &mut Vec<u8>) {
+        match piece.first().filter(|_| is_first) {
+            Some(byte) if tls::is_tls(*byte) => self.seen().tls += 1,
+            Some(_) => self.seen().plaintext += 1,
+            None => {}
+        }
+        let Some(marker) = self.marker.get() else { return };
+        tail.extend_from_slice(piece);
+        if tail.windows(marker.len()).any(|window| window == *marker) {
+            self.seen().marker = true;
+        }
+        tail.drain(..tail.len().saturating_sub(marker.len()));
+    }
+
     fn calls(&self) -> MutexGuard<'_, Vec<Weak<Call>>> {
         self.calls.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -182,8 +235,10 @@ impl State {
     fn pump(&self, call: &Call, at: usize) {
         let (Some(mut from), to) = (call.ends.get(at), call.ends.get(1 - at)) else { return };
         let mut buffer = vec![0; BUFFER_BYTES];
+        let (mut is_first, mut tail) = (at == 0, Vec::new());
         loop {
             let read = from.read(&mut buffer).unwrap_or(0);
+            self.inspect(&buffer[..read], std::mem::take(&mut is_first), &mut tail);
             if self.is_cut(call) {
                 call.torn.store(true, Ordering::SeqCst);
             }

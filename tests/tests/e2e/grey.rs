@@ -127,7 +127,9 @@ fn a_node_that_takes_nothing_costs_the_writer_a_bounded_queue_and_is_given_the_r
 /// A cluster whose network does what it is told, and clients at work.
 fn with_network() -> Result<(Cluster, Ledger, Arc<Network>)> {
     let network = Network::new()?;
-    let options = Options { network: Some(Arc::clone(&network)), ..Options::default() };
+    // Without TLS, so that it is the frames' own checksums that notice a change.
+    let plain = Options::with(&["--tls", "off"]);
+    let options = Options { network: Some(Arc::clone(&network)), ..plain };
     let cluster = Cluster::up(options)?;
     Ledger::create(&mut cluster.connect()?)?;
     let ledger = Ledger::start(cluster.port(), 0, 4).paced();

@@ -39,6 +39,7 @@ mod replicas;
 mod restart;
 mod rewind;
 mod router;
+mod security;
 mod settings;
 mod slots;
 mod small_cache;

@@ -31,6 +31,7 @@ const WALL_CLOCK: &[(&str, &str)] = &[
         "crates/compute/src/bootstrap/epoch_start.rs",
         "the time that PostgreSQL shows of a checkpoint",
     ),
+    ("crates/tls/src/certificate.rs", "the validity of certificates, and the audit log"),
     ("crates/backup/src/time.rs", "the times that users restore to"),
     ("crates/compute/src/server/directories.rs", "a name that is new"),
     ("crates/compute/src/auxiliary/free_space.rs", "times of files, of hints"),

@@ -2,12 +2,14 @@
 //!
 //! - D39: PostgreSQL takes a superuser without a password through its own socket only. A replica calls the daemon
 //!   here, which passes on what a replica has to say ([`allowlist`]) and nothing else: it can read the log, as it can
-//!   at the storage nodes, and change nothing.
+//!   at the storage nodes, and change nothing. With TLS the caller must be an instance of the same volume, and reaches
+//!   the relay through its own daemon's `tunnel`.
 
 pub mod allowlist;
 mod answers;
+pub(crate) mod tunnel;
 
-use std::io::{self, BufRead as _, BufReader, ErrorKind, Read as _, Write as _};
+use std::io::{self, BufRead as _, BufReader, ErrorKind, Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
 use std::os::unix::net::UnixStream;
 use std::path::PathBuf;
@@ -19,6 +21,7 @@ use anyhow::Context as _;
 use pgwire::messages::fatal;
 use pgwire::replies;
 use pgwire::startup::{Asked, parse};
+use tls::{Channel, audit};
 
 #[doc(hidden)]
 pub use allowlist as speech;
@@ -29,8 +32,6 @@ use crate::server::worker::Worker;
 
 /// Fifteen replicas have three sessions each at most.
 const SESSIONS_MAX: usize = 64;
-/// A replica sends its first packet at once.
-const PACKET_WITHIN: Duration = Duration::from_secs(10);
 /// Longest message of a replica, which are all short.
 const MESSAGE_BYTES_MAX: usize = 4096;
 /// As much of the log as is passed on at once.
@@ -72,6 +73,7 @@ struct Target {
 /// # Errors
 /// When the address cannot be had.
 pub fn start_for(listen: &str, server: &ServerConfig) -> anyhow::Result<SocketAddr> {
+    tunnel::enable(server);
     spawn(listen, Target { socket: server.socket(), worker: Some(server.worker()) })
 }
 
@@ -107,34 +109,56 @@ fn spawn(listen: &str, server: Target) -> anyhow::Result<SocketAddr> {
 }
 
 /// Serves one session to its end. The server is shared by those that run.
-fn serve(caller: &TcpStream, server: &Arc<Target>) {
+fn serve(mut socket: &TcpStream, server: &Arc<Target>) {
+    let from = socket.peer_addr().map_or_else(|_| "?".to_owned(), |from| from.to_string());
     // One is the listener's.
-    let crowded = Arc::strong_count(server) > SESSIONS_MAX + 1;
-    let ended = if crowded {
+    if Arc::strong_count(server) > SESSIONS_MAX + 1 {
         let message = format!("too many replica connections (the limit is {SESSIONS_MAX})");
-        Err(Ended::Refused { sqlstate: "53300", message })
-    } else {
-        relay(caller, server)
+        audit::refused(None, &from, "connect to the relay", &message);
+        socket.write_all(&fatal("53300", &message, "")).ok(); // it may be gone already
+        return;
+    }
+    let accept = |socket| Channel::accept(socket, tls::installed());
+    let caller = match link::configure(socket).and_then(|()| socket.try_clone()).and_then(accept) {
+        Ok(caller) => caller,
+        Err(error) if error.kind() == ErrorKind::PermissionDenied => {
+            audit::refused(None, &from, "connect to the relay", &error.to_string());
+            socket.write_all(&fatal("28000", &error.to_string(), "")).ok();
+            return;
+        }
+        Err(_) => return,
     };
-    let reply = match ended {
+    let reply = match relay(&caller, server) {
         Err(Ended::Refused { sqlstate, message }) => {
-            let from = caller.peer_addr().map_or_else(|_| "?".to_owned(), |from| from.to_string());
+            if sqlstate != "57P03" {
+                audit::refused(caller.identity().as_ref(), &from, "use the relay", &message);
+            }
             tracing::warn!(from, message, "refused a connection to the replication relay");
             fatal(sqlstate, &message, "")
         }
         Err(Ended::Unavailable(message)) => fatal("57P03", &message, ""),
         Ok(()) | Err(Ended::Gone) => return,
     };
-    let mut caller = caller;
-    caller.write_all(&reply).ok(); // it may be gone already
+    (&caller).write_all(&reply).ok(); // it may be gone already
 }
 
-fn relay(caller: &TcpStream, target: &Target) -> Result<(), Ended> {
-    link::configure(caller)?;
-    caller.set_read_timeout(Some(PACKET_WITHIN))?;
+/// Refuses an authenticated caller that is not an instance of this one's volume.
+fn authorize(caller: &Channel) -> Result<(), Ended> {
+    let (Some(who), Some(own)) = (caller.identity(), tls::installed()) else { return Ok(()) };
+    let is_replica = own.identity().volume().is_some_and(|volume| who.is_instance_of(volume));
+    if is_replica || who.role().is_unrestricted() {
+        return Ok(());
+    }
+    let message = format!("permission denied: {who} is not an instance of this volume");
+    Err(Ended::Refused { sqlstate: "28000", message })
+}
+
+fn relay(caller: &Channel, target: &Target) -> Result<(), Ended> {
     let user = if target.worker.is_some() { seam::worker::REPLICATION_USER } else { "postgres" };
-    let (purpose, greeting) = admit_as(&first_packet(caller)?, user)?;
-    caller.set_read_timeout(None)?;
+    let packet = first_packet(caller)?;
+    authorize(caller)?;
+    let (purpose, greeting) = admit_as(&packet, user)?;
+    caller.clear_deadline()?;
     if let (Purpose::Questions, Some(worker)) = (purpose, &target.worker) {
         return answer(caller, worker);
     }
@@ -145,7 +169,10 @@ fn relay(caller: &TcpStream, target: &Target) -> Result<(), Ended> {
     (&server).write_all(&greeting)?;
     std::thread::scope(|scope| {
         let answers = Builder::new().name("relay".to_owned());
-        answers.spawn_scoped(scope, || pass_on(&server, caller))?;
+        answers.spawn_scoped(scope, || {
+            pass_on(&server, caller);
+            caller.socket().shutdown(Shutdown::Read).ok(); // ends `listen`; it may be gone
+        })?;
         let ended =
             listen(purpose, caller, |head, body| Ok((&server).write_all(&[head, body].concat())?));
         server.shutdown(Shutdown::Both).ok(); // ends the other thread; it may have done so
@@ -154,7 +181,7 @@ fn relay(caller: &TcpStream, target: &Target) -> Result<(), Ended> {
 }
 
 /// Serves a replica's daemon in the server's place.
-fn answer(caller: &TcpStream, worker: &Worker) -> Result<(), Ended> {
+fn answer(caller: &Channel, worker: &Worker) -> Result<(), Ended> {
     let mut to = caller;
     to.write_all(&replies::welcome())?;
     listen(Purpose::Questions, caller, |head, body| {
@@ -166,7 +193,7 @@ fn answer(caller: &TcpStream, worker: &Worker) -> Result<(), Ended> {
 }
 
 /// A caller's first packet. Its length is checked before so much is read.
-fn first_packet(mut caller: &TcpStream) -> Result<Vec<u8>, Ended> {
+fn first_packet(mut caller: &Channel) -> Result<Vec<u8>, Ended> {
     let mut length = [0; 4];
     caller.read_exact(&mut length)?;
     parse(&length, &mut Asked::default()).map_err(Refused::from)?;
@@ -181,7 +208,7 @@ fn first_packet(mut caller: &TcpStream) -> Result<Vec<u8>, Ended> {
 /// Passes a caller's messages on, each once it is whole and found to be a replica's.
 fn listen(
     purpose: Purpose,
-    caller: &TcpStream,
+    caller: &Channel,
     mut take: impl FnMut(&[u8], &[u8]) -> Result<(), Ended>,
 ) -> Result<(), Ended> {
     let mut caller = BufReader::with_capacity(MESSAGE_BYTES_MAX, caller);
@@ -201,15 +228,14 @@ fn listen(
     Ok(())
 }
 
-/// Passes on what the server says until either side is gone, and has whoever listens to the caller know.
-fn pass_on(mut server: &UnixStream, mut caller: &TcpStream) {
+/// Copies bytes until either side is gone.
+fn pass_on(mut from: impl Read, mut to: impl Write) {
     let mut buffer = vec![0; BUFFER_BYTES];
     loop {
-        match server.read(&mut buffer) {
+        match from.read(&mut buffer) {
             Err(error) if error.kind() == ErrorKind::Interrupted => {}
-            Ok(count @ 1..) if caller.write_all(&buffer[..count]).is_ok() => {}
+            Ok(count @ 1..) if to.write_all(&buffer[..count]).is_ok() => {}
             _ => break,
         }
     }
-    caller.shutdown(Shutdown::Read).ok(); // it may be gone
 }

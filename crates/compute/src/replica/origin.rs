@@ -9,7 +9,7 @@ use pgwal::control_file::DbState;
 use postgres::SimpleQueryMessage;
 use types::Lsn;
 
-use crate::relay::allowlist;
+use crate::relay::{allowlist, tunnel};
 
 /// The file is read while it may be written.
 const READS: u32 = 10;
@@ -28,9 +28,9 @@ pub struct Origin {
 /// # Errors
 /// When it does not take one.
 pub fn connect(relay: &str) -> anyhow::Result<postgres::Client> {
-    let (host, port) = input::address::split(relay).context("a relay is HOST:PORT")?;
+    let (host, port) = tunnel::host_and_port(relay)?;
     postgres::Config::new()
-        .host(host)
+        .host(&host)
         .port(port)
         .user("postgres")
         .dbname("postgres")

@@ -2,8 +2,7 @@
 
 use std::path::Path;
 
-use anyhow::Context as _;
-
+use crate::relay::tunnel;
 use crate::server::files::write_file;
 
 /// Where the server finds its writer: alone in a file, to be replaced, which base backups leave out.
@@ -16,9 +15,9 @@ pub(super) fn leave_primary(pgdata: &Path) -> anyhow::Result<()> {
 
 /// Tells the server where its writer is; takes effect when it reads its settings.
 pub(super) fn write_primary(pgdata: &Path, name: &str, relay: &str) -> anyhow::Result<()> {
-    let (host, port) = input::address::split(relay).context("a relay is HOST:PORT")?;
+    let (host, port) = tunnel::host_and_port(relay)?;
     let text = format!(
-        "primary_conninfo = 'host={host} port={port} user=postgres application_name={name} \
+        "primary_conninfo = 'host=''{host}'' port={port} user=postgres application_name={name} \
          connect_timeout=2 sslmode=disable gssencmode=disable'\n"
     );
     write_file(&pgdata.join(PRIMARY), text.as_bytes())

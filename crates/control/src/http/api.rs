@@ -8,17 +8,18 @@ use axum::extract::{Path, Query, State};
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
-use axum::{Json, Router};
+use axum::{Extension, Json, Router, middleware};
 use registry::{
     AddGroup, CreateVolume, DeleteVolume, HeartbeatAnswer, InstanceHeartbeat, LimitVolume,
     NodeHeartbeat, OpenVolume, Order, Problem, ProblemCode, Rescue, SetDuty, SwitchOver,
     WithEngine, WriterReady,
 };
 use serde::{Deserialize, Serialize};
-use telemetry::JsonBody;
+use telemetry::{Caller, JsonBody};
 use tokio::time::{Instant, timeout_at};
 use types::VolumeId;
 
+use super::access;
 use crate::policy::decide::problem;
 use crate::service::Service;
 
@@ -59,6 +60,10 @@ pub(crate) fn routes(service: Arc<Service>) -> Router {
         .route("/instances", post(heartbeat))
         .route("/status", get(status))
         .fallback(unknown)
+        .layer(middleware::from_fn_with_state(
+            (Arc::clone(&service), service.cluster()),
+            access::check,
+        ))
         .with_state(service)
 }
 
@@ -82,10 +87,11 @@ async fn topology(State(service): Shared) -> Response {
     perform(service, |service| Ok(service.topology())).await
 }
 
-async fn volumes(State(service): Shared) -> Response {
-    perform(service, |service| {
+async fn volumes(State(service): Shared, caller: Option<Extension<Caller>>) -> Response {
+    perform(service, move |service| {
         // One that has been deleted meanwhile is left out.
         let volumes = service.volumes().into_iter();
+        let volumes = volumes.filter(|volume| access::may_see(caller.as_deref(), &volume.name));
         Ok(volumes.filter_map(|volume| service.with_engine(volume).ok()).collect::<Vec<_>>())
     })
     .await

@@ -1,4 +1,6 @@
 //! The HTTP server: the leader's [`api`], and the [`redirect`] that the other control processes answer with.
+//! [`access`] says who may call what.
 
+pub(crate) mod access;
 pub(crate) mod api;
 pub(crate) mod redirect;

@@ -4,12 +4,13 @@ use std::sync::MutexGuard;
 use std::time::{Duration, Instant};
 
 use registry::{MetadataSummary, NodeRegistration, Problem, ProblemCode};
-use types::{READ_QUORUM, VolumeId, WRITE_QUORUM};
+use types::{COPIES, READ_QUORUM, VolumeId, WRITE_QUORUM};
 
 use super::{HEARD_WITHIN, Inner, Service};
 use crate::node_client;
 use crate::policy::decide::{self, problem};
 use crate::policy::staleness;
+use crate::store::state::NodeRecord;
 
 /// A node of another cluster blocks an empty store for so long after its last heartbeat: it may only have been given
 /// the wrong address.
@@ -128,7 +129,16 @@ impl Service {
         let (current, older): (Vec<_>, Vec<_>) = nodes.partition(|node| node.keeps_metadata);
         let needed = WRITE_QUORUM.saturating_sub(older.len());
         let to = current.iter().map(|node| (node.name, node.address.clone())).collect();
+        // With TLS a node serves an instance only once it knows the volume's name, so the new group's members
+        // are told now; waiting for their next heartbeat would stall commits.
+        let is_new = |node: &&NodeRecord| current.iter().all(|told| told.name != node.name);
+        let others = volume.pending.iter().filter(|_| tls::installed().is_some());
+        let others = others.flat_map(|group| &group.members);
+        let others = others.filter_map(|member| inner.state.nodes.get(&member.node)).filter(is_new);
+        let others: Vec<_> = others.map(|node| (node.name, node.address.clone())).collect();
         drop(inner);
+        let enough = others.len().saturating_sub(COPIES - WRITE_QUORUM);
+        node_client::describe(&self.nodes, cluster, others, &description, enough);
         let stored = node_client::describe(&self.nodes, cluster, to, &description, needed);
         if stored >= needed {
             return Ok(());

@@ -49,6 +49,13 @@ impl Service {
         self.lock().volume_info(id)
     }
 
+    /// A volume's name, also after it was deleted.
+    pub(crate) fn volume_name(&self, id: VolumeId) -> Option<String> {
+        let state = &self.lock().state;
+        let deleted = || state.deleted.get(&id).map(|volume| volume.name.clone());
+        state.volumes.get(&id).map(|volume| volume.name.clone()).or_else(deleted)
+    }
+
     /// A volume with its engine, which never changes.
     pub(crate) fn with_engine(
         &self,

@@ -7,13 +7,17 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use link::{Connection, DueTimer, LinkError, READS_MAX, Received, Sent};
 use mio::event::Source;
 use mio::{Events, Interest, Poll, Token, Waker};
-use wire::{Message, frame};
+use wire::{Message, Refusal, frame};
+
+use crate::net::access::Access;
+use crate::shared::Shared;
 
 /// Number of a connection, unique in the process's life.
 pub(crate) type LineId = u64;
@@ -21,7 +25,9 @@ pub(crate) type LineId = u64;
 /// Connections of one loop; more are closed at once.
 const LINES_MAX: usize = 4096;
 /// A connection that has not shaken hands after so long is closed.
-const GREETING_MAX: Duration = Duration::from_secs(10);
+const GREETING_MAX: Duration = tls::HANDSHAKE_WITHIN;
+/// Handshakes in progress; beyond that the oldest are closed, so that silent callers cannot keep others out.
+const GREETINGS_MAX: usize = 1024;
 /// Answers queued for one peer above which its requests wait.
 const QUEUED_BYTES_PAUSE: usize = 16 << 20;
 const SCRATCH_BYTES: usize = 256 << 10;
@@ -35,9 +41,28 @@ const LINES_FROM: usize = 3;
 /// One connection and its state in the loop.
 struct Line {
     connection: Connection,
+    access: Option<Access>,
     closing: bool,
     blocked: bool,
     held: Option<Instant>,
+}
+
+impl Line {
+    /// Answers the messages that the caller may not send, and drops them. True if there were any.
+    fn refuse_forbidden(&mut self, messages: &mut Vec<(u64, Message)>) -> bool {
+        let Some(who) = self.connection.caller() else { return false };
+        let mut refusals = Vec::new();
+        messages.retain(|(request, message)| {
+            let from = || self.connection.describe();
+            let refusal = match &mut self.access {
+                Some(access) => access.check(who, from, message).err(),
+                None => Some(Refusal::Malformed("permission denied".to_owned())),
+            };
+            refusal.map(|refusal| refusals.push((*request, Message::Refused(refusal)))).is_none()
+        });
+        refusals.iter().for_each(|(request, refusal)| self.connection.send(*request, refusal));
+        !refusals.is_empty()
+    }
 }
 
 /// What a wait brought.
@@ -62,10 +87,12 @@ pub(crate) struct Lines {
     paused: BTreeSet<LineId>,
     timer: DueTimer,
     scratch: Vec<u8>,
+    /// What access is decided by; without it, no authenticated caller has any.
+    shared: Option<Arc<Shared>>,
 }
 
 impl Lines {
-    pub(crate) fn new() -> io::Result<Lines> {
+    pub(crate) fn new(shared: Option<Arc<Shared>>) -> io::Result<Lines> {
         let (poll, mut timer) = (Poll::new()?, DueTimer::new()?);
         poll.registry().register(&mut timer, TOKEN_TIMER, Interest::READABLE)?;
         Ok(Lines {
@@ -79,6 +106,7 @@ impl Lines {
             paused: BTreeSet::new(),
             timer,
             scratch: vec![0; SCRATCH_BYTES],
+            shared,
         })
     }
 
@@ -101,7 +129,9 @@ impl Lines {
         if connection.peer().is_none() {
             self.greeting.insert(id, Instant::now());
         }
-        self.lines.insert(id, Line { connection, closing: false, blocked: false, held: None });
+        let access = self.shared.clone().map(Access::new);
+        let line = Line { connection, access, closing: false, blocked: false, held: None };
+        self.lines.insert(id, line);
         self.busy.insert(id);
         self.dirty.insert(id);
         Ok(())
@@ -134,6 +164,8 @@ impl Lines {
         if let Some((due, _)) = self.held.first() {
             self.timer.arm(*due)?;
         }
+        let greeting = self.greeting.values().next().map(|since| *since + GREETING_MAX);
+        let deadline = deadline.into_iter().chain(greeting).min();
         let idle = self.readable().next().is_none() && self.dirty.is_empty();
         let timeout = match deadline {
             _ if !idle => Some(Duration::ZERO),
@@ -157,7 +189,7 @@ impl Lines {
                     if event.is_readable() || line.closing {
                         self.busy.insert(id);
                     }
-                    if event.is_writable() && line.blocked {
+                    if event.is_writable() && (line.blocked || line.connection.is_blocked()) {
                         line.blocked = false;
                         self.dirty.insert(id);
                     }
@@ -218,6 +250,9 @@ impl Lines {
                 self.dirty.insert(id);
                 self.greeting.remove(&id);
             }
+            if line.refuse_forbidden(&mut messages) {
+                self.dirty.insert(id);
+            }
             if !messages.is_empty() {
                 take(id, messages);
             }
@@ -231,8 +266,9 @@ impl Lines {
     /// Lines that have had long enough to shake hands.
     pub(crate) fn speechless(&self, now: Instant) -> Vec<LineId> {
         // Numbers ascend with time: the oldest is the first.
-        let old = self.greeting.iter().take_while(|(_, since)| now > **since + GREETING_MAX);
-        old.map(|(id, _)| *id).collect()
+        let old = self.greeting.values().take_while(|since| now >= **since + GREETING_MAX).count();
+        let surplus = self.greeting.len().saturating_sub(GREETINGS_MAX);
+        self.greeting.keys().copied().take(old.max(surplus)).collect()
     }
 
     /// Leaves what a line's peer sends in its socket until [`Lines::resume`].
@@ -332,7 +368,7 @@ mod tests {
             .collect();
         let welcome = Welcome { node: node(), incarnation: Incarnation(1), az: 0 };
         let host = Host { cluster: ClusterId(1), welcome, az_latency: Duration::ZERO };
-        let mut lines = Lines::new().expect("an event queue");
+        let mut lines = Lines::new(None).expect("an event queue");
         for id in 0..2 {
             let (stream, from) = listener.accept().expect("a client");
             stream.set_nonblocking(true).expect("a socket");

@@ -6,7 +6,7 @@ use anyhow::{Context as _, bail};
 use clap::Args;
 use input::address;
 
-use super::{DirArg, config_file};
+use super::{DirArg, config_file, security};
 use crate::commands::control::args::LISTEN_DEFAULT;
 use crate::commands::dev::layout::Layout;
 
@@ -21,6 +21,10 @@ pub(crate) struct ClusterArgs {
     /// Take the control plane's address from a node, compute, router or control configuration file.
     #[arg(long, value_name = "FILE")]
     pub config: Option<PathBuf>,
+    /// Directory of your identity [default: the development cluster's administrator, or `admin` or `operator`
+    /// beside the identity in --config].
+    #[arg(long, value_name = "DIR", env = "SIXFOLD_TLS")]
+    pub tls: Option<PathBuf>,
 }
 
 impl ClusterArgs {
@@ -32,8 +36,10 @@ impl ClusterArgs {
         }
     }
 
-    /// The control plane's addresses if a deployment was selected; `None` for a development cluster.
+    /// The control plane's addresses if a deployment was selected; `None` for a development cluster. From
+    /// here on the command uses its identity.
     pub fn deployment(&self) -> anyhow::Result<Option<String>> {
+        security::act_as_given(self.tls.as_deref(), self.config.as_deref())?;
         match (&self.control, &self.config) {
             (Some(address), _) => Ok(Some(address.clone())),
             (None, Some(file)) => control_of(file).map(Some),

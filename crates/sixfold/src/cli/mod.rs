@@ -4,6 +4,7 @@ pub(crate) mod backup;
 mod cluster;
 pub(crate) mod config_file;
 mod options;
+pub(crate) mod security;
 
 use clap::{Parser, Subcommand};
 pub(crate) use cluster::ClusterArgs;
@@ -13,6 +14,7 @@ pub(crate) use options::{
 };
 
 use crate::commands::backup::args::BackupCommand;
+use crate::commands::cert::args::CertArgs;
 use crate::commands::compute::args::ComputeArgs;
 use crate::commands::control::args::ControlArgs;
 use crate::commands::dev::args::DevCommand;
@@ -88,6 +90,8 @@ pub(crate) enum Command {
     /// Change PostgreSQL's settings while it is not running.
     #[command(subcommand)]
     Settings(SettingsCommand),
+    /// Create, renew and revoke the certificates that processes authenticate with.
+    Cert(CertArgs),
     /// Run a development cluster on this machine and inject failures.
     #[command(subcommand)]
     Dev(DevCommand),

@@ -1,6 +1,7 @@
 //! One folder per command. `args.rs` has its options and help text, `mod.rs` runs it.
 
 pub(crate) mod backup;
+pub(crate) mod cert;
 pub(crate) mod compute;
 pub(crate) mod control;
 pub(crate) mod dev;
@@ -40,6 +41,7 @@ pub(crate) fn run(command: Command) -> anyhow::Result<ExitCode> {
         Command::Snapshot(command) => snapshot::run(&command),
         Command::Replica(command) => replica::run(&command),
         Command::Settings(command) => settings::run(&command),
+        Command::Cert(args) => cert::run(&args),
         Command::Dev(command) => dev::run(&command),
     }?;
     Ok(ExitCode::SUCCESS)

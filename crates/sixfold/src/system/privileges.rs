@@ -80,8 +80,8 @@ impl User {
     /// Becomes the user, for good.
     pub fn become_for_good(&self) -> anyhow::Result<()> {
         let name = CString::new(self.name.as_str()).context("invalid user name")?;
-        // SAFETY: plain system calls; `name` outlives the call. No other thread runs yet, and the C
-        // library applies the change to all threads anyway.
+        // SAFETY: plain system calls; `name` outlives the call. The C library applies the
+        // change to all threads.
         unsafe {
             ensure!(libc::initgroups(name.as_ptr(), self.gid) == 0, self.failed("initgroups"));
             ensure!(libc::setgid(self.gid) == 0, self.failed("setgid"));

@@ -12,6 +12,7 @@ use base64::engine::general_purpose::STANDARD;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
+pub use super::access::EtcdAccess;
 use super::gateway::Gateway;
 use super::{Compare, Lease, MetaError, MetaStore, Record, Snapshot, Write};
 
@@ -82,8 +83,16 @@ impl Etcd {
     /// # Errors
     /// When a member is not named so.
     pub fn new(members: &str, prefix: &str) -> anyhow::Result<Etcd> {
+        Etcd::with_access(members, prefix, EtcdAccess::installed())
+    }
+
+    /// [`Etcd::new`] with other TLS files and another user than the process's.
+    ///
+    /// # Errors
+    /// The same, and when the files cannot be read.
+    pub fn with_access(members: &str, prefix: &str, access: EtcdAccess) -> anyhow::Result<Etcd> {
         let prefix = format!("{}/", prefix.trim_end_matches('/'));
-        Ok(Etcd { gateway: Gateway::new(members)?, prefix })
+        Ok(Etcd { gateway: Gateway::new(members, access)?, prefix })
     }
 
     fn key(&self, path: &str) -> String {

@@ -2,15 +2,16 @@
 
 use std::io::{BufRead as _, BufReader, Read as _};
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, mpsc};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, mpsc};
 use std::time::Duration;
 
 use anyhow::{anyhow, ensure};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::MetaError;
+use super::access::EtcdAccess;
 
 /// A member that takes no connection, or gives no answer, for so long is left for another.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
@@ -29,6 +30,12 @@ const AWAY: [i64; 3] = [1, 4, 14];
 /// gRPC's code for an exhausted resource: the space quota, or else the rate of requests.
 const EXHAUSTED: i64 = 8;
 
+/// gRPC's code for a token that is no longer valid.
+const UNAUTHENTICATED: i64 = 16;
+/// etcd's other words for a request that needs a new token.
+const NEEDS_TOKEN: [&str; 2] = ["user name is empty", "revision of auth store is old"];
+const AUTHENTICATE: &str = "/v3/auth/authenticate";
+
 /// etcd has raised its `NOSPACE` alarm and takes no writes until an operator clears it.
 #[derive(Debug, thiserror::Error)]
 #[error(
@@ -45,6 +52,9 @@ pub(crate) struct Gateway {
     /// The one that answered last.
     current: Arc<AtomicUsize>,
     agent: ureq::Agent,
+    access: Arc<EtcdAccess>,
+    /// The user's token, once etcd has asked for one.
+    token: Arc<Mutex<Option<String>>>,
 }
 
 /// An answer, and whether the request may have been carried out before by a member that did not say so.
@@ -57,6 +67,8 @@ pub(crate) struct Answer<A> {
 enum Failure {
     Away(String),
     Refused(anyhow::Error),
+    /// Nothing was done, for want of a valid token.
+    Unauthenticated(String),
 }
 
 #[derive(Deserialize)]
@@ -67,8 +79,8 @@ struct Refusal {
 }
 
 impl Gateway {
-    /// `members`: `http://HOST:PORT`, separated by commas.
-    pub fn new(members: &str) -> anyhow::Result<Gateway> {
+    /// `members`: `http://HOST:PORT` or `https://HOST:PORT`, separated by commas.
+    pub fn new(members: &str, access: EtcdAccess) -> anyhow::Result<Gateway> {
         let members: Vec<String> = members
             .split(',')
             .map(|member| member.trim().trim_end_matches('/').to_owned())
@@ -76,10 +88,16 @@ impl Gateway {
             .collect();
         ensure!(!members.is_empty(), "no etcd endpoint given; use http://HOST:PORT,...");
         for member in &members {
-            let host = member.strip_prefix("http://").unwrap_or_default();
+            ensure!(!member.contains('@'), "an etcd endpoint takes no password; use --etcd-user");
+            let secure = member.strip_prefix("https://");
+            ensure!(
+                secure.is_none() || access.tls.is_some(),
+                "{member} needs --etcd-tls DIR, with etcd's CA in ca.crt"
+            );
+            let host = secure.or(member.strip_prefix("http://")).unwrap_or_default();
             ensure!(
                 host.contains(':') && !host.contains('/'),
-                "`{member}` is not an etcd endpoint; use http://HOST:PORT (TLS is not supported)"
+                "`{member}` is not an etcd endpoint; use http://HOST:PORT or https://HOST:PORT"
             );
         }
         let config = ureq::Agent::config_builder()
@@ -89,8 +107,13 @@ impl Gateway {
             .timeout_recv_body(Some(BODY_TIMEOUT))
             .proxy(None)
             .build();
-        let agent = ureq::Agent::new_with_config(config);
-        Ok(Gateway { members, current: Arc::default(), agent })
+        let agent = match &access.tls {
+            Some(dir) => tls::http::external_agent(dir, config)?,
+            None => ureq::Agent::new_with_config(config),
+        };
+        access.login()?;
+        let (current, token) = (Arc::default(), Arc::default());
+        Ok(Gateway { members, current, agent, access: Arc::new(access), token })
     }
 
     /// Its members, as they were given.
@@ -116,7 +139,7 @@ impl Gateway {
                     let reason = reason.context(format!("etcd at {}", self.members[member]));
                     return Err(MetaError::Refused(reason));
                 }
-                Err(Failure::Away(reason)) => {
+                Err(Failure::Away(reason) | Failure::Unauthenticated(reason)) => {
                     reasons.push(format!("{}: {reason}", self.members[member]));
                 }
             }
@@ -140,7 +163,7 @@ impl Gateway {
                     self.current.store(member, Ordering::Relaxed);
                     return Some(answer);
                 }
-                Err(Failure::Away(reason)) => reason,
+                Err(Failure::Away(reason) | Failure::Unauthenticated(reason)) => reason,
                 Err(Failure::Refused(reason)) => format!("{reason:#}"),
             };
             reasons.push(format!("{}: {reason}", self.members[member]));
@@ -165,15 +188,50 @@ impl Gateway {
         })
     }
 
+    fn token(&self) -> MutexGuard<'_, Option<String>> {
+        self.token.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn post(&self, member: &str, path: &str) -> ureq::RequestBuilder<ureq::typestate::WithBody> {
+        let request = self.agent.post(format!("{member}{path}"));
+        match self.token().clone().filter(|_| path != AUTHENTICATE) {
+            Some(token) => request.header("Authorization", token),
+            None => request,
+        }
+    }
+
+    /// Asks one member, and logs in first if it demands that.
     fn ask<A: DeserializeOwned>(
         &self,
         member: &str,
         path: &str,
         body: &Value,
     ) -> Result<A, Failure> {
+        let why = match self.ask_once(member, path, body) {
+            Err(Failure::Unauthenticated(why)) => why,
+            other => return other,
+        };
+        let Some((name, password)) = self.access.login().map_err(Failure::Refused)? else {
+            return Err(Failure::Refused(anyhow!(
+                "{why}; set --etcd-user and --etcd-password-file"
+            )));
+        };
+        // If authentication was turned off meanwhile, the next request goes without.
+        *self.token() = None;
+        let login = json!({ "name": name, "password": password });
+        let granted: Value = self.ask_once(member, AUTHENTICATE, &login)?;
+        *self.token() = granted["token"].as_str().map(str::to_owned);
+        self.ask_once(member, path, body)
+    }
+
+    fn ask_once<A: DeserializeOwned>(
+        &self,
+        member: &str,
+        path: &str,
+        body: &Value,
+    ) -> Result<A, Failure> {
         let away = |error: ureq::Error| Failure::Away(error.to_string());
-        let mut answer =
-            self.agent.post(format!("{member}{path}")).send_json(body).map_err(away)?;
+        let mut answer = self.post(member, path).send_json(body).map_err(away)?;
         let text = answer.body_mut().with_config().limit(ANSWER_BYTES_MAX).read_to_string();
         let text = text.map_err(away)?;
         if answer.status().is_success() {
@@ -185,13 +243,19 @@ impl Gateway {
             Ok(Refusal { message, code: EXHAUSTED }) if message.contains("space exceeded") => {
                 Err(Failure::Refused(EtcdFull(message).into()))
             }
+            Ok(Refusal { message, code })
+                if code == UNAUTHENTICATED || NEEDS_TOKEN.iter().any(|it| message.contains(it)) =>
+            {
+                Err(Failure::Unauthenticated(message))
+            }
             Ok(refusal) if AWAY.contains(&refusal.code) || refusal.code == EXHAUSTED => {
                 Err(Failure::Away(refusal.message))
             }
             Ok(refusal) => Err(Failure::Refused(anyhow!(refusal.message))),
             Err(_) => Err(Failure::Refused(anyhow!(
-                "{path} returned {}: this is not etcd 3.4 or newer",
-                answer.status()
+                "{path} returned {} ({}); this must be etcd 3.4 or newer",
+                answer.status(),
+                text.trim().chars().take(200).collect::<String>()
             ))),
         }
     }
@@ -212,8 +276,7 @@ impl Gateway {
             self.current.store(next, Ordering::Relaxed);
             MetaError::Away(format!("etcd at {member} ended a watch: {reason}"))
         };
-        let request = self.agent.post(format!("{member}{path}"));
-        let request = request.config().timeout_recv_body(Some(patience)).build();
+        let request = self.post(member, path).config().timeout_recv_body(Some(patience)).build();
         let answer = request.send_json(body).map_err(|error| away(error.to_string()))?;
         let mut lines = BufReader::new(answer.into_body().into_reader());
         loop {
@@ -241,12 +304,16 @@ fn is_timeout(error: &std::io::Error) -> bool {
 mod tests {
     use super::*;
 
+    fn plain(members: &str) -> anyhow::Result<Gateway> {
+        Gateway::new(members, EtcdAccess::default())
+    }
+
     #[test]
     fn only_members_that_can_be_spoken_to_are_taken() {
-        let gateway = Gateway::new("http://h1:2379/, http://h2:2379").expect("two");
+        let gateway = plain("http://h1:2379/, http://h2:2379").expect("two");
         assert_eq!(gateway.members(), "http://h1:2379,http://h2:2379");
         for wrong in ["", ",", "h1:2379", "https://h1:2379", "http://h1", "http://h1:1/v3"] {
-            assert!(Gateway::new(wrong).is_err(), "{wrong}");
+            assert!(plain(wrong).is_err(), "{wrong}");
         }
     }
 
@@ -255,7 +322,7 @@ mod tests {
         let port = std::net::TcpListener::bind("127.0.0.1:0").expect("a free port");
         let member = format!("http://{}", port.local_addr().expect("bound"));
         drop(port);
-        let gateway = Gateway::new(&member).expect("one");
+        let gateway = plain(&member).expect("one");
         let error = gateway.call::<Value>("/v3/kv/range", &Value::Null).err().expect("nobody");
         assert!(matches!(&error, MetaError::Away(reason) if reason.contains(&member)), "{error}");
     }

@@ -8,6 +8,7 @@
 //! Reading order: this trait, [`embedded`] (one file, one process), [`etcd`] (many processes; spoken to
 //! through `gateway`), [`conformance`] (what both must do).
 
+mod access;
 pub mod conformance;
 pub mod embedded;
 pub mod etcd;

@@ -70,6 +70,9 @@ impl Scratch {
         command.args(["--port", &port.to_string(), "--cache-size=1GB", "--ignore-alter-system"]);
         command.args(SERVER_SETTINGS.iter().flat_map(|setting| ["--set", setting]));
         command.args(["--supervisor", &std::process::id().to_string()]).arg("--dir").arg(dir);
+        if let Some(own) = tls::for_cluster(volume.cluster) {
+            command.arg("--tls").arg(own.directory());
+        }
         command.process_group(0).stdin(Stdio::null()).stdout(output.try_clone()?).stderr(output);
         let daemon = scratch.daemon.insert(command.spawn().context("cannot start the instance")?);
 

@@ -7,6 +7,7 @@ use clap::{Args, ValueEnum};
 use input::{address, duration, size};
 use types::{Az, NodeId};
 
+use crate::cli::security::ServiceTls;
 use crate::cli::{FileArg, Supervised, group_size, name_value};
 
 #[derive(Debug, Args)]
@@ -78,6 +79,8 @@ pub(crate) struct ComputeArgs {
     /// Operating system user to run as when started as root.
     #[arg(long, default_value = "postgres")]
     pub user: String,
+    #[command(flatten)]
+    pub security: ServiceTls,
     #[command(flatten)]
     pub file: FileArg,
     #[command(flatten)]

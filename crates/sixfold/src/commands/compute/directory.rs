@@ -2,6 +2,7 @@
 
 use std::fs::{self, DirBuilder};
 use std::io::ErrorKind;
+use std::os::fd::IntoRawFd as _;
 use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, symlink};
 use std::path::{Path, PathBuf};
 
@@ -47,6 +48,17 @@ pub(super) fn enter(dir: &Path, shim: &Path, user: &str) -> anyhow::Result<(Path
     };
     let shim = dir.join(SHIM);
     Ok((dir, shim))
+}
+
+/// A path to `dir` that still works after root has become `user`, even if that user cannot pass through its parents.
+pub(super) fn keep_reachable(dir: PathBuf, user: &str) -> anyhow::Result<PathBuf> {
+    if !is_root() || User::find(user)?.reaches(&dir) {
+        return Ok(dir);
+    }
+    // Loaded once under its own name, which errors then show.
+    tls::Credentials::load(&dir)?.check_own()?;
+    let open = fs::File::open(&dir).with_context(|| format!("cannot open {}", dir.display()))?;
+    Ok(format!("/proc/self/fd/{}", open.into_raw_fd()).into())
 }
 
 /// A short link to the directory. It is the same at every start, so that a restarted daemon finds its server.

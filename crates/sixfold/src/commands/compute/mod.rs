@@ -8,6 +8,7 @@ use std::time::Duration;
 use anyhow::Context as _;
 use registry::InstanceRole;
 
+use super::dev::credentials::{instance_identity, join};
 use super::service::{begin, follow};
 use crate::system::postgres;
 use args::{ComputeArgs, RoleName};
@@ -32,6 +33,14 @@ pub(crate) fn run(args: ComputeArgs) -> anyhow::Result<()> {
     options.locale = args.tuning.locale;
     options.encoding = args.tuning.encoding;
     options.icu_locale = args.tuning.icu_locale;
+    let (identity, mut security) =
+        (instance_identity(&args.volume, args.name.as_str()), args.security);
+    if security.tls.is_none() && args.supervised.supervisor.is_none() {
+        security.tls = join(&args.control, &identity, Some(&args.user))?;
+    }
+    security.tls =
+        security.tls.map(|dir| directory::keep_reachable(dir, &args.user)).transpose()?;
+    security.install(&identity)?;
     let (dir, shim) = directory::enter(&args.dir, &shim, &args.user)?;
     follow(&args.supervised, Duration::ZERO)?;
     let cache_size = args.tuning.cache_size.unwrap_or(CACHE_BYTES_DEFAULT);

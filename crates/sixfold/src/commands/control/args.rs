@@ -8,6 +8,7 @@ use input::{address, duration};
 use types::VolumeId;
 
 use crate::cli::backup::{Destination, destination, retention};
+use crate::cli::security::{EtcdTls, ServiceTls};
 use crate::cli::{FileArg, Supervised, group_size};
 
 /// Where the control plane listens by default.
@@ -30,12 +31,15 @@ pub(crate) struct ControlArgs {
     /// Data directory; holds the store unless --etcd is given.
     #[arg(long, required = true)]
     pub dir: Option<PathBuf>,
-    /// Keep the store in etcd 3.4 or newer: http://HOST:PORT of each member, separated by commas.
+    /// Keep the store in etcd 3.4 or newer: http://HOST:PORT or https://HOST:PORT of each member, separated by
+    /// commas.
     #[arg(long, value_name = "MEMBERS", value_parser = etcd_members)]
     pub etcd: Option<String>,
     /// Key prefix in etcd; each Sixfold cluster needs its own.
     #[arg(long, value_name = "PREFIX", default_value = "/sixfold", requires = "etcd")]
     pub etcd_prefix: String,
+    #[command(flatten)]
+    pub etcd_access: EtcdTls,
     /// Address to listen on.
     #[arg(long, value_name = "ADDRESS", default_value = LISTEN_DEFAULT, value_parser = address::parse)]
     pub listen: String,
@@ -58,6 +62,8 @@ pub(crate) struct ControlArgs {
     #[arg(long, value_name = "DURATION", value_parser = retention)]
     pub backup_retention: Option<Duration>,
     #[command(flatten)]
+    pub security: ServiceTls,
+    #[command(flatten)]
     pub file: FileArg,
     #[command(flatten)]
     pub supervised: Supervised,
@@ -65,15 +71,24 @@ pub(crate) struct ControlArgs {
 
 /// Parses etcd's members, which `etcdctl` takes with or without `http://`.
 pub(crate) fn etcd_members(text: &str) -> Result<String, String> {
-    let members = address::parse_servers(text)?;
-    if let Some(host) = text
-        .split(',')
-        .map(address::without_http)
-        .find(|member| !member.is_empty() && address::split(member).is_none())
-    {
-        return Err(format!("`{host}` has no port; etcd's default is 2379"));
+    if text.contains('@') {
+        return Err("an etcd endpoint takes no user or password; use --etcd-user".to_owned());
     }
-    Ok(members.split(',').map(|member| format!("http://{member}")).collect::<Vec<_>>().join(","))
+    let member = |given: &str| {
+        let (scheme, host) = match given.split_at_checked("https://".len()) {
+            Some((scheme, rest)) if scheme.eq_ignore_ascii_case("https://") => ("https", rest),
+            _ => ("http", given),
+        };
+        let host = address::without_http(host);
+        address::split(host)
+            .ok_or_else(|| format!("`{host}` has no port; etcd's default is 2379"))?;
+        Ok(format!("{scheme}://{}", address::parse(host)?))
+    };
+    let given = text.split([',', ' ']).filter(|given| !address::without_http(given).is_empty());
+    match given.map(member).collect::<Result<Vec<_>, String>>()? {
+        members if members.is_empty() => Err("no address is given; use HOST:PORT".to_owned()),
+        members => Ok(members.join(",")),
+    }
 }
 
 #[derive(Debug, Subcommand)]
@@ -107,7 +122,12 @@ pub(crate) struct RecoverArgs {
     /// Key prefix in etcd [default: /sixfold].
     #[arg(long, value_name = "PREFIX")]
     pub etcd_prefix: Option<String>,
-    /// Take --dir, --etcd and --etcd-prefix from the control plane's configuration file.
+    #[command(flatten)]
+    pub etcd_access: EtcdTls,
+    /// Directory of an administrator's or a control process's identity.
+    #[arg(long, value_name = "DIR", env = "SIXFOLD_TLS")]
+    pub tls: Option<PathBuf>,
+    /// Take --dir, --tls and the etcd options from the control plane's configuration file.
     #[arg(long, value_name = "FILE")]
     pub config: Option<PathBuf>,
     /// Show what would be written, and write nothing.

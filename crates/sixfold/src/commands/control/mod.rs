@@ -19,6 +19,11 @@ pub(crate) fn run(args: ControlArgs) -> anyhow::Result<()> {
     }
     begin("control", "control", &args.file)?;
     tracing::debug!(?args, "effective options");
+    args.security.install("control")?;
+    args.etcd_access.install()?;
+    if args.etcd.as_ref().is_some_and(|members| members.contains("http://")) {
+        tracing::warn!("connections to etcd are not encrypted; use https:// and --etcd-tls");
+    }
     signals::install()?;
     follow(&args.supervised, STORAGE_GRACE)?;
     let replace_after = args.replace_after.unwrap_or(control::REPLACE_AFTER_DEFAULT);

@@ -8,7 +8,7 @@ use control::recover::{Options, RecoveredVolume, Report};
 use input::size;
 
 use super::args::{RecoverArgs, etcd_members};
-use crate::cli::config_file;
+use crate::cli::{config_file, security};
 use crate::commands::dev::layout::Layout;
 use crate::commands::dev::recover::with_nodes;
 use crate::output::{print_result, row, say, table};
@@ -25,7 +25,15 @@ pub(super) fn run(mut args: RecoverArgs) -> anyhow::Result<()> {
         args.dir = args.dir.or_else(|| value("dir").map(PathBuf::from));
         args.etcd = args.etcd.or_else(|| value("etcd"));
         args.etcd_prefix = args.etcd_prefix.or_else(|| value("etcd-prefix"));
+        let (access, path) = (&mut args.etcd_access, |key| value(key).map(PathBuf::from));
+        args.tls = args.tls.or_else(|| path("tls"));
+        access.etcd_tls = access.etcd_tls.take().or_else(|| path("etcd-tls"));
+        access.etcd_user = access.etcd_user.take().or_else(|| value("etcd-user"));
+        access.etcd_password_file =
+            access.etcd_password_file.take().or_else(|| path("etcd-password-file"));
     }
+    security::act_as_given(args.tls.as_deref(), None)?;
+    args.etcd_access.install()?;
     ensure!(args.etcd.is_some() || args.etcd_prefix.is_none(), "--etcd-prefix requires --etcd");
     let prefix = args.etcd_prefix.unwrap_or_else(|| "/sixfold".to_owned());
     let mut options = Options::default();

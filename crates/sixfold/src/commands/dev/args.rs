@@ -30,6 +30,7 @@ pub(crate) enum DevCommand {
   sixfold dev up                                      in ./sixfold-dev, PostgreSQL on port 5432
   sixfold dev up --dir /tmp/demo --port 6000 --az-latency 2ms
   sixfold dev up --replicas 2                         with two read replicas
+  sixfold dev up --secure                             no plaintext HTTP, and encryption at rest
   sixfold dev up --group-size 8MB --cache-size 32MB   small sizes, to watch growth and eviction
   sixfold dev up --backup s3://backups/demo           with AWS_* variables for endpoint and keys
   sixfold dev up --dir new --restore-from s3://backups/demo --to-time 2026-03-01T14:02:30Z
@@ -52,6 +53,28 @@ pub(crate) struct UpArgs {
     pub tuning: Tuning,
     #[command(flatten)]
     pub backup: DevBackup,
+    #[command(flatten)]
+    pub security: DevSecurity,
+}
+
+/// How well a development cluster is protected.
+#[derive(Debug, Args)]
+pub(crate) struct DevSecurity {
+    /// Require TLS for HTTP from this machine too, and encrypt data at rest; it stays on for this directory.
+    #[arg(long)]
+    pub secure: bool,
+    /// Mutual TLS between the processes [default: on for a new cluster].
+    #[arg(long, value_enum, ignore_case = true, env = "SIXFOLD_DEV_TLS")]
+    pub tls: Option<Switch>,
+}
+
+/// On or off.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub(crate) enum Switch {
+    #[value(alias = "true", alias = "yes")]
+    On,
+    #[value(alias = "false", alias = "no")]
+    Off,
 }
 
 /// Where a development cluster's backups go, and the backup that it starts from.

@@ -6,7 +6,7 @@
 //! DIR/nodes/NAME        a storage node's disk           DIR/run/NAME.pid   number and start time
 //! DIR/instances/NAME    an instance's cache             DIR/log/NAME.log
 //! DIR/instances/pg_hba.conf   who may log in to any of them; a pg_ident.conf beside it is used too
-//! DIR/backup            backups, unless --backup says otherwise
+//! DIR/backup            backups, unless --backup says otherwise      DIR/tls   the CA and identities
 //! ```
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -59,7 +59,7 @@ pub(crate) const DEFAULT_PORT: u16 = 5432;
 /// A path longer than this leaves no room for PostgreSQL's socket below it (the system's limit is 107).
 const INSTANCES_PATH_MAX: usize = 64;
 /// What is made before `dev.json` says that a directory is a cluster's.
-const LEFT_BEFORE_BEGUN: [&str; 5] = ["run", "log", "nodes", "instances", "dev.json.new"];
+const LEFT_BEFORE_BEGUN: [&str; 6] = ["run", "log", "tls", "nodes", "instances", "dev.json.new"];
 /// Below the range from which the system takes ports for outgoing connections.
 const PORTS: std::ops::Range<u16> = 12_000..32_000;
 
@@ -118,6 +118,12 @@ pub(crate) struct Saved {
     /// The instances of `dev serve`, by name.
     #[serde(default)]
     pub served: BTreeMap<String, Served>,
+    /// Whether its processes use TLS.
+    #[serde(default)]
+    pub tls: bool,
+    /// Whether `--secure` was ever given.
+    #[serde(default)]
+    pub secure: bool,
 }
 
 /// An instance on another volume.
@@ -219,7 +225,7 @@ impl Layout {
         Ok(())
     }
 
-    /// What is remembered of a cluster that must be there.
+    /// What is remembered of a cluster that must be there. From here on this process acts as its administrator.
     pub fn require(&self) -> anyhow::Result<Saved> {
         let none = || {
             let dir = self.shell_word();
@@ -228,7 +234,8 @@ impl Layout {
         if !self.saved_file().exists() {
             bail!(none());
         }
-        self.load()?.with_context(none)
+        let saved = self.load()?.with_context(none)?;
+        super::credentials::act_as_admin(self, &saved).map(|()| saved)
     }
 
     /// Writes `dev.json`, whole or not at all.
@@ -272,6 +279,8 @@ impl Saved {
                 backup: None,
                 backup_retention: None,
                 served: BTreeMap::new(),
+                tls: false,
+                secure: false,
             },
         };
         if given.group_size.is_some() && given.group_size != saved.group_size {
@@ -511,6 +520,8 @@ pub(crate) mod tests {
             backup: None,
             backup_retention: None,
             served: BTreeMap::new(),
+            tls: false,
+            secure: false,
             cluster: None,
         }
     }

@@ -146,6 +146,10 @@ impl Member {
         if let Some(url) = saved.backup_url(layout).filter(|_| self.role == Role::Control) {
             command.arg(format!("--backup={url}"));
         }
+        command.env_remove("SIXFOLD_TLS").arg("--audit-log").arg(layout.dir.join("audit.log"));
+        if let Some(identity) = super::credentials::of(self, layout, saved)? {
+            command.arg("--tls").arg(identity);
+        }
         // The child has another working directory.
         for variable in ["SIXFOLD_PG_BIN", "SIXFOLD_SHIM", "SIXFOLD_LOG_FILE"] {
             if let Some(Ok(path)) = std::env::var_os(variable).map(std::path::absolute) {

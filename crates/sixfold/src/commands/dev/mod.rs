@@ -8,10 +8,12 @@
 //!
 //! Reading order: [`args`], [`layout`] (files, addresses, saved options), [`member`] (the processes and their
 //! command lines), [`up`] (with [`supervisor`], [`ready`] and [`free_space`]), [`request`] (`dev start`),
-//! [`faults`] (`dev kill`, `dev wipe`), [`recover`] (nodes for `control recover`), [`backup`], [`serve`].
+//! [`faults`] (`dev kill`, `dev wipe`), [`recover`] (nodes for `control recover`), [`backup`], [`serve`],
+//! [`credentials`] (TLS).
 
 pub(crate) mod args;
 mod backup;
+pub(crate) mod credentials;
 mod directories;
 mod faults;
 mod free_space;

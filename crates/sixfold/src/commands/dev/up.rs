@@ -14,7 +14,7 @@ use super::args::UpArgs;
 use super::layout::{Layout, Saved, WRITER};
 use super::member::{self, Role};
 use super::supervisor::Supervisor;
-use super::{backup, free_space, ready};
+use super::{backup, credentials, free_space, ready};
 use crate::commands::restore::Planned;
 use crate::output::say;
 use crate::system::privileges::{User, is_root};
@@ -43,6 +43,7 @@ pub(crate) fn run(args: &UpArgs) -> anyhow::Result<()> {
         check_port(port)?;
     }
     free_space::check(&layout, &saved)?;
+    credentials::configure(&args.security, &layout, &mut saved, is_new)?;
     signals::install()?;
     let mut supervisor = prepare(layout, saved)?;
     let outcome = bring_up(&mut supervisor, args, restore).and_then(|ready| match ready {

@@ -7,6 +7,7 @@ use clap::{Args, Subcommand};
 use input::{address, duration, size};
 use types::{Az, NodeId};
 
+use crate::cli::security::ServiceTls;
 use crate::cli::{ClusterArgs, FileArg, ListArgs, Supervised};
 
 #[derive(Debug, Args)]
@@ -62,6 +63,8 @@ pub(crate) struct NodeArgs {
     /// For tests: size of a log file.
     #[arg(long, hide = true, env = "SIXFOLD_LOG_FILE_SIZE", value_parser = size::parse)]
     pub log_file_size: Option<u64>,
+    #[command(flatten)]
+    pub security: ServiceTls,
     #[command(flatten)]
     pub file: FileArg,
     #[command(flatten)]

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use backup::restore::download::Downloader;
 
+use super::dev::credentials::join;
 use super::service::{STORAGE_GRACE, begin, follow};
 use crate::system::engine::POSTGRES;
 use crate::system::private;
@@ -32,6 +33,11 @@ pub(crate) fn run(args: NodeArgs) -> anyhow::Result<()> {
     };
     begin("node", name.as_str(), &args.file)?;
     tracing::debug!(?args, "effective options");
+    let (identity, mut security) = (format!("node/{name}"), args.security.clone());
+    if security.tls.is_none() && args.supervised.supervisor.is_none() {
+        security.tls = join(control, &identity, None)?;
+    }
+    security.install(&identity)?;
     follow(&args.supervised, STORAGE_GRACE)?;
     private::tighten(dir, private::NODE);
     let mut config = node::NodeConfig::new(name, az, listen, control, dir.clone());

@@ -7,6 +7,7 @@ use clap::Args;
 use input::{address, duration};
 use types::NodeId;
 
+use crate::cli::security::ServiceTls;
 use crate::cli::{FileArg, Supervised};
 
 #[derive(Debug, Args)]
@@ -57,6 +58,8 @@ pub(crate) struct RouterArgs {
     /// Address for /metrics and /healthz.
     #[arg(long, value_name = "ADDRESS", default_value = "127.0.0.1:0", value_parser = address::parse)]
     pub http: String,
+    #[command(flatten)]
+    pub security: ServiceTls,
     #[command(flatten)]
     pub file: FileArg,
     #[command(flatten)]

@@ -12,6 +12,7 @@ use args::RouterArgs;
 pub(crate) fn run(args: RouterArgs) -> anyhow::Result<()> {
     begin("router", "router", &args.file)?;
     tracing::debug!(?args, "effective options");
+    args.security.install("router")?;
     signals::install()?;
     follow(&args.supervised, STORAGE_GRACE)?;
     let readers = Wish::Readers { lag_max: args.lag_limit, or_writer: args.reader_or_writer };

@@ -134,7 +134,10 @@ fn ask(args: &VerifyArgs) -> anyhow::Result<Vec<Asked>> {
             Some(address) => {
                 let client = Client::new(address);
                 let begun = client.begin_check(&wish);
-                begun.map(|progress| (client, progress.id)).map_err(|_| no_answer(address))
+                begun.map(|progress| (client, progress.id)).map_err(|error| match error {
+                    registry::Error::Refused(problem) => problem.message,
+                    _ => no_answer(address),
+                })
             }
             None => Err("no HTTP address; restart the node with --http".to_owned()),
         };

@@ -1,0 +1,109 @@
+//! Who may call the API: which roles may use a route, and that nodes and instances speak only for themselves.
+//!
+//! A route that is not in [`RULES`] is for administrators.
+
+use std::sync::Arc;
+
+use axum::extract::{Request, State};
+use axum::http::{HeaderName, HeaderValue, Method};
+use axum::middleware::Next;
+use axum::response::Response;
+use serde_json::Value;
+use telemetry::{Caller, Rule, forbidden, request_body};
+use tls::Role::{Instance, Node, Operator, Router};
+use tls::{DEVELOPMENT_HEADER, Identity};
+use types::{ClusterId, VolumeId};
+
+use crate::service::Service;
+
+/// An instance is further limited to its own volume, and a heartbeat to its sender's name.
+pub(crate) const RULES: &[Rule] = &[
+    Rule::new("POST /nodes", &[Node]).routine(),
+    Rule::new("POST /backup/heartbeats", &[Node]).routine(),
+    Rule::new("POST /instances", &[Instance]).routine(),
+    Rule::new("GET /topology", &[Operator, Node]),
+    Rule::new("GET /status", &[Operator]),
+    Rule::new("GET /backup", &[Operator, Node]),
+    Rule::new("GET /volumes", &[Operator, Node, Instance, Router]),
+    Rule::new("GET /volumes/{id}", &[Operator, Node, Instance, Router]),
+    Rule::new("GET /volumes/{id}/use", &[Operator, Instance, Router]),
+    Rule::new("GET /volumes/{id}/endpoints", &[Operator, Instance, Router]),
+    Rule::new("POST /volumes", &[Instance]),
+    Rule::new("POST /volumes/{id}/open", &[Instance]),
+    Rule::new("POST /volumes/{id}/ready", &[Instance]).routine(),
+    Rule::new("POST /volumes/{id}/timeline", &[Instance]).routine(),
+    Rule::new("POST /volumes/{id}/groups", &[Instance]).routine(),
+    Rule::new("POST /volumes/{id}/rescue", &[Instance]),
+    Rule::new("POST /volumes/{id}/replicas", &[Instance]),
+];
+
+/// Whether the caller may know of the volume of this name.
+pub(super) fn may_see(caller: Option<&Caller>, volume: &str) -> bool {
+    let identity = caller.and_then(|caller| caller.identity.as_ref());
+    identity.is_none_or(|who| who.role() != Instance || who.is_instance_of(volume))
+}
+
+/// Middleware around the API, behind the check of [`RULES`].
+pub(super) async fn check(
+    State((service, cluster)): State<(Arc<Service>, ClusterId)>,
+    request: Request,
+    next: Next,
+) -> Response {
+    let caller = request.extensions().get::<Caller>().and_then(|caller| caller.identity.clone());
+    let Some(who) = caller else {
+        let mut response = next.run(request).await;
+        let hint = tls::development_hint(cluster);
+        let hint = hint.and_then(|hint| HeaderValue::try_from(hint).ok());
+        response
+            .headers_mut()
+            .extend(hint.map(|hint| (HeaderName::from_static(DEVELOPMENT_HEADER), hint)));
+        return response;
+    };
+    if !matches!(who.role(), Node | Instance) {
+        return next.run(request).await;
+    }
+    let body = serde_json::from_slice(request_body(&request)).unwrap_or_default();
+    let volumes = match named_volumes(&who, request.method(), request.uri().path(), &body) {
+        Ok(volumes) => volumes,
+        Err(why) => return forbidden(why),
+    };
+    // An id that never existed is left to the route, which says so.
+    let names = move || volumes.into_iter().filter_map(|id| service.volume_name(id)).collect();
+    let names: Result<Vec<String>, _> = tokio::task::spawn_blocking(names).await;
+    match names.is_ok_and(|names| names.iter().all(|name| who.is_instance_of(name))) {
+        true => next.run(request).await,
+        false => forbidden(format!("{who} may not use another volume")),
+    }
+}
+
+/// Checks the names in a node's or an instance's request. Returns the volumes that must be the caller's own.
+fn named_volumes(
+    who: &Identity,
+    method: &Method,
+    path: &str,
+    body: &Value,
+) -> Result<Vec<VolumeId>, String> {
+    let field = |name: &str| body.get(name).and_then(Value::as_str);
+    let is_own = |name: &str, own: Option<&str>| match field(name) == own {
+        true => Ok(()),
+        false => Err(format!("{who} may only give `{}` as `{name}`", own.unwrap_or_default())),
+    };
+    let id = |text: Option<&str>| {
+        text.and_then(|text| text.parse().ok()).ok_or_else(|| format!("{who} must name its volume"))
+    };
+    let parts: Vec<&str> = path.split('/').skip(1).collect();
+    match (who.role(), &parts[..]) {
+        (Node, ["nodes"]) => is_own("name", who.name()).map(|()| Vec::new()),
+        (Node, ["backup", "heartbeats"]) => is_own("node", who.name()).map(|()| Vec::new()),
+        (Instance, ["volumes"]) if method == Method::POST => {
+            is_own("name", who.volume()).map(|()| Vec::new())
+        }
+        (Instance, ["instances"]) => is_own("name", who.name()).and(Ok(vec![id(field("volume"))?])),
+        (Instance, ["volumes", volume, "replicas"]) => {
+            is_own("name", who.name()).and(Ok(vec![id(Some(*volume))?, id(field("volume"))?]))
+        }
+        (Instance, ["volumes", volume, ..]) => Ok(vec![id(Some(*volume))?]),
+        _ if method.is_safe() => Ok(Vec::new()),
+        _ => Err(format!("{who} may not {method} {path}")),
+    }
+}

@@ -1,0 +1,121 @@
+//! Who may send which message. Every request of an authenticated caller passes [`Access::check`] before any loop
+//! sees it.
+//!
+//! Administrators and control processes may send everything. An instance is limited to the volume that its
+//! certificate names; the node knows volumes' names from its own metadata, so the check needs no control plane.
+
+use std::sync::Arc;
+
+use tls::Role::{Instance, Node, Operator};
+use tls::{Identity, Role, audit};
+use types::{SegmentId, VolumeId};
+use wire::{Message, Refusal};
+
+use crate::shared::Shared;
+
+/// The roles besides those two that may send a message, and the segment that it concerns. There is no default:
+/// a new kind of message does not compile until it is listed.
+fn allowed(message: &Message) -> (&'static [Role], Option<SegmentId>) {
+    match message {
+        Message::Append(batch) => (&[Instance], Some(batch.header.segment)),
+        Message::AppendPacked(batch) => (&[Instance], Some(batch.header().segment)),
+        Message::Seal { segment, .. }
+        | Message::AskTail { segment, .. }
+        | Message::Adopt { segment, .. } => (&[Instance], Some(*segment)),
+        Message::AskReport { segment }
+        | Message::Pull { segment, .. }
+        | Message::ReadPages { segment, .. }
+        | Message::ReadVersions { segment, .. }
+        | Message::Scan { segment, .. } => (&[Instance, Node], Some(*segment)),
+        Message::AskStanding { segment } => (&[Instance, Node, Operator], Some(*segment)),
+        Message::AskManifest { segment } | Message::AskFile { segment, .. } => {
+            (&[Node], Some(*segment))
+        }
+        Message::ListSegments | Message::AskFileUse { .. } => (&[Operator], None),
+        Message::CreateSegment(_)
+        | Message::DropSegment { .. }
+        | Message::AskInventory
+        | Message::DescribeVolume(_)
+        | Message::PauseFlushes { .. }
+        | Message::SeedClone { .. }
+        | Message::SeedImage { .. } => (&[], None),
+        // Answers are no requests.
+        Message::Ack { .. }
+        | Message::Report { .. }
+        | Message::Tail { .. }
+        | Message::Fill { .. }
+        | Message::Manifest { .. }
+        | Message::Chunk(_)
+        | Message::Pages(_)
+        | Message::Versions(_)
+        | Message::Entries { .. }
+        | Message::Segments(_)
+        | Message::Inventory(_)
+        | Message::FileUse(_)
+        | Message::Done
+        | Message::Refused(_) => (&[], None),
+    }
+}
+
+/// What the audit log records of an administrator's message. The control plane records its own orders' causes.
+fn change(message: &Message) -> Option<String> {
+    match message {
+        Message::Seal { segment, epoch } => Some(format!("seal {segment} at epoch {epoch}")),
+        Message::CreateSegment(spec) => Some(format!("create segment {}", spec.segment)),
+        Message::DropSegment { segment, .. } => Some(format!("drop segment {segment}")),
+        Message::SeedClone { spec, source, .. } => {
+            Some(format!("clone {source} into {}", spec.segment))
+        }
+        Message::SeedImage { spec, .. } => Some(format!("restore into {}", spec.segment)),
+        Message::DescribeVolume(_) => Some("describe a volume".to_owned()),
+        _ => None,
+    }
+}
+
+/// One connection's access.
+pub(crate) struct Access {
+    shared: Arc<Shared>,
+    /// The volume that its instance was last allowed: the commit path looks nothing up.
+    granted: Option<VolumeId>,
+}
+
+impl Access {
+    pub(crate) fn new(shared: Arc<Shared>) -> Access {
+        Access { shared, granted: None }
+    }
+
+    /// Whether `who`, calling from `from`, may send this.
+    pub(crate) fn check(
+        &mut self,
+        who: &Identity,
+        from: impl Fn() -> String,
+        message: &Message,
+    ) -> Result<(), Refusal> {
+        if who.role().is_unrestricted() {
+            if let Some(action) = change(message).filter(|_| who.role() == Role::Admin) {
+                audit::changed(Some(who), &from(), &action, "accepted");
+            }
+            return Ok(());
+        }
+        let deny = |why: String| {
+            audit::refused(Some(who), &from(), &format!("message kind {}", message.kind()), &why);
+            Err(Refusal::Malformed(format!("permission denied: {why}")))
+        };
+        let (roles, segment) = allowed(message);
+        match segment {
+            _ if !roles.contains(&who.role()) => deny(format!("{who} may not send this message")),
+            _ if who.role() != Instance => Ok(()),
+            Some(segment) if self.granted == Some(segment.volume) => Ok(()),
+            Some(segment) => match self.shared.metadata.name_of(segment.volume) {
+                Some(name) if who.is_instance_of(&name) => {
+                    self.granted = Some(segment.volume);
+                    Ok(())
+                }
+                Some(_) => deny(format!("{who} may not use volume {}", segment.volume)),
+                // Its description may be on its way, as a new segment's may: the caller tries again.
+                None => Err(Refusal::NoSegment(segment)),
+            },
+            None => deny(format!("{who} may only send messages about its volume")),
+        }
+    }
+}

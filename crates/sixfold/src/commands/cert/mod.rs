@@ -1,0 +1,139 @@
+//! `sixfold cert`: a CA and identities in a directory.
+
+pub(crate) mod args;
+
+use std::path::Path;
+
+use anyhow::ensure;
+use args::{CertArgs, CertCommand, IssueOptions, ModeName, OwnCa, Step};
+use serde_json::json;
+use tls::{Authority, Identity, Issued, Mode, Request};
+
+use super::dev::credentials;
+use super::dev::layout::Layout;
+use crate::output::{print_result, row, say, table};
+use crate::system::privileges::User;
+
+const COPY: &str = "copy the identities' directories to their hosts";
+
+/// Runs a subcommand, and lists the identities that it concerned.
+pub(crate) fn run(args: &CertArgs) -> anyhow::Result<()> {
+    let layout = Layout::new(&args.dir)?;
+    let is_development = layout.saved_file().exists();
+    let dir = if is_development { credentials::directory(&layout) } else { layout.dir };
+    let authority = match &args.command {
+        CertCommand::Init { own, issue, .. } => {
+            issue.owner.as_deref().map(User::find).transpose()?;
+            Authority::create(&dir, own.files())?
+        }
+        _ => Authority::open(&dir)?,
+    };
+    let shown = match &args.command {
+        CertCommand::Init { identities, issue, .. } => {
+            let mut all = vec![authority.issue(&request(&"admin".parse()?, issue, None))?];
+            let others = identities.iter().filter(|one| one.to_string() != "admin");
+            all.extend(issue_all(&authority, others, issue)?);
+            say(&format!("keep {} private: it can create any identity", dir.join("ca").display()));
+            all
+        }
+        CertCommand::Issue { identities, issue } => {
+            issue_all(&authority, identities.iter(), issue)?
+        }
+        CertCommand::Renew(validity) => authority.renew(validity.valid_for)?,
+        CertCommand::List => authority.identities()?,
+        CertCommand::Revoke { certificates } => {
+            for what in certificates {
+                say(&format!("revoked {what}: serial {}", authority.revoke(what)?.join(", ")));
+            }
+            authority.identities()?
+        }
+        CertCommand::RotateCa { step, own, validity } => {
+            ensure!(
+                matches!(step, Step::Prepare) || own.files().is_none(),
+                "--ca-cert belongs to `prepare`"
+            );
+            match step {
+                Step::Prepare => authority.prepare_rotation(own.files())?,
+                Step::Switch => drop(authority.switch_ca(validity.valid_for)?),
+                Step::Finish => authority.finish_rotation()?,
+            }
+            authority.identities()?
+        }
+        CertCommand::Mode { mode } => {
+            authority.set_mode(match mode {
+                ModeName::Accept => Mode::Accept,
+                ModeName::Connect => Mode::Connect,
+                ModeName::Require => Mode::Require,
+            })?;
+            authority.identities()?
+        }
+    };
+    print(&authority, &shown, args.json)?;
+    let is_copied =
+        matches!(&args.command, CertCommand::Issue { issue, .. } if issue.out.is_some());
+    if !is_development && !is_copied && !matches!(args.command, CertCommand::List) {
+        say(COPY);
+    }
+    Ok(())
+}
+
+impl OwnCa {
+    fn files(&self) -> Option<(&Path, &Path)> {
+        self.ca_cert.as_deref().zip(self.ca_key.as_deref())
+    }
+}
+
+fn request(identity: &Identity, options: &IssueOptions, out: Option<&Path>) -> Request {
+    let mut request = Request::new(identity.clone());
+    request.hosts =
+        options.host.iter().map(|host| input::address::unbracketed(host).to_owned()).collect();
+    request.valid_for = options.validity.valid_for;
+    request.into = out.map(|out| out.join(identity.directory()));
+    request
+}
+
+fn issue_all<'a>(
+    authority: &Authority,
+    identities: impl Iterator<Item = &'a Identity>,
+    options: &IssueOptions,
+) -> anyhow::Result<Vec<Issued>> {
+    let owner = options.owner.as_deref().map(User::find).transpose()?;
+    let issue = |identity| {
+        let issued = authority.issue(&request(identity, options, options.out.as_deref()))?;
+        owner.as_ref().map_or(Ok(()), |owner| owner.own(&issued.dir))?;
+        Ok(issued)
+    };
+    identities.map(issue).collect()
+}
+
+fn print(authority: &Authority, identities: &[Issued], as_json: bool) -> anyhow::Result<()> {
+    let ca = authority.certificate()?;
+    let state = |one: &Issued| match one.certificate.remaining() {
+        _ if one.is_revoked => "revoked",
+        None => "expired",
+        Some(_) => "valid",
+    };
+    if as_json {
+        let entry = |one: &Issued| {
+            json!({
+                "identity": one.identity.to_string(),
+                "state": state(one),
+                "expires": one.certificate.expires(),
+                "serial": one.certificate.serial,
+                "hosts": one.certificate.hosts,
+                "dir": one.dir.to_string_lossy(),
+            })
+        };
+        let identities: Vec<_> = identities.iter().map(entry).collect();
+        let ca = json!({ "serial": ca.serial, "expires": ca.expires() });
+        return print_result(&format!("{:#}", json!({ "ca": ca, "identities": identities })));
+    }
+    let mut rows = vec![row(["identity", "state", "expires", "directory"])];
+    rows.extend(identities.iter().map(|one| {
+        let (identity, expires) = (one.identity.to_string(), one.certificate.expires());
+        row([&identity, state(one), &expires, &one.dir.to_string_lossy()])
+    }));
+    let mut out = format!("the CA expires {}\n", ca.expires());
+    table(&mut out, &rows);
+    print_result(&out)
+}

@@ -1,0 +1,191 @@
+//! Accepts HTTP connections: TLS or plaintext on one port, a bounded number, each with deadlines.
+
+use std::io::{self, IoSlice};
+use std::net::SocketAddr;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use axum::extract::connect_info::Connected;
+use axum::serve::{IncomingStream, Listener};
+use tls::{Credentials, HANDSHAKE_WITHIN, Peer};
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::task::JoinSet;
+use tokio::time::{Instant, Sleep, sleep, timeout};
+use tokio_rustls::TlsAcceptor;
+
+/// Open connections of one server; more are closed at once.
+const CONNECTIONS_MAX: usize = 4096;
+/// Of those, handshakes in progress; more wait in the kernel's queue.
+const HANDSHAKES_MAX: usize = 512;
+/// A connection is closed when nothing could be sent on it for this long: it is idle, its request trickles in, or
+/// its caller does not read.
+const SILENT_MAX: Duration = Duration::from_secs(120);
+
+/// Who is at the other end of a connection.
+#[derive(Clone, Debug)]
+pub(crate) struct Remote {
+    pub address: SocketAddr,
+    /// None in plaintext.
+    pub peer: Option<Arc<Peer>>,
+}
+
+impl Connected<IncomingStream<'_, Acceptor>> for Remote {
+    fn connect_info(stream: IncomingStream<'_, Acceptor>) -> Remote {
+        stream.remote_addr().clone()
+    }
+}
+
+/// A listener that yields connections whose handshake is complete.
+pub(crate) struct Acceptor {
+    socket: TcpListener,
+    credentials: Option<Arc<Credentials>>,
+    slots: Arc<Semaphore>,
+    handshakes: JoinSet<Option<(Stream, Remote)>>,
+}
+
+impl Acceptor {
+    pub(crate) fn new(socket: TcpListener, credentials: Option<Arc<Credentials>>) -> Acceptor {
+        let slots = Arc::new(Semaphore::new(CONNECTIONS_MAX));
+        Acceptor { socket, credentials, slots, handshakes: JoinSet::new() }
+    }
+
+    fn begin(&mut self, socket: TcpStream, address: SocketAddr) {
+        let Ok(slot) = Arc::clone(&self.slots).try_acquire_owned() else {
+            let why = format!("too many connections (limit {CONNECTIONS_MAX})");
+            return tls::audit::refused(None, &address.to_string(), "connect to HTTP", &why);
+        };
+        let handshake = timeout(HANDSHAKE_WITHIN, shake_hands(socket, self.credentials.clone()));
+        self.handshakes.spawn(async move {
+            let (io, peer) = match handshake.await.ok()? {
+                Ok(open) => open,
+                Err(error) if error.kind() == io::ErrorKind::InvalidData => {
+                    let (from, why) = (address.to_string(), error.to_string());
+                    tls::audit::refused(None, &from, "connect to HTTP", &why);
+                    return None;
+                }
+                Err(_) => return None,
+            };
+            let stream = Stream { io, deadline: Box::pin(sleep(SILENT_MAX)), _slot: slot };
+            Some((stream, Remote { address, peer }))
+        });
+    }
+}
+
+async fn shake_hands(
+    socket: TcpStream,
+    credentials: Option<Arc<Credentials>>,
+) -> io::Result<(Box<dyn Io>, Option<Arc<Peer>>)> {
+    let mut first = [0];
+    socket.set_nodelay(true)?;
+    socket.peek(&mut first).await?;
+    let Some(credentials) = credentials.filter(|_| tls::is_tls(first[0])) else {
+        return Ok((Box::new(socket), None));
+    };
+    let snapshot = credentials.snapshot();
+    let stream = TlsAcceptor::from(snapshot.server_config()).accept(socket).await?;
+    let peer = snapshot.peer(stream.get_ref().1, true)?;
+    Ok((Box::new(stream), Some(Arc::new(peer))))
+}
+
+impl Listener for Acceptor {
+    type Io = Stream;
+    type Addr = Remote;
+
+    async fn accept(&mut self) -> (Stream, Remote) {
+        loop {
+            let has_room = self.handshakes.len() < HANDSHAKES_MAX;
+            tokio::select! {
+                (socket, address) = Listener::accept(&mut self.socket), if has_room => {
+                    self.begin(socket, address);
+                }
+                Some(done) = self.handshakes.join_next() => {
+                    if let Ok(Some(open)) = done {
+                        return open;
+                    }
+                }
+            }
+        }
+    }
+
+    fn local_addr(&self) -> io::Result<Remote> {
+        Ok(Remote { address: self.socket.local_addr()?, peer: None })
+    }
+}
+
+trait Io: AsyncRead + AsyncWrite + Send + Unpin {}
+
+impl<T: AsyncRead + AsyncWrite + Send + Unpin> Io for T {}
+
+/// One connection.
+pub(crate) struct Stream {
+    io: Box<dyn Io>,
+    deadline: Pin<Box<Sleep>>,
+    _slot: OwnedSemaphorePermit,
+}
+
+impl Stream {
+    /// Ends a wait with an error once the deadline has passed.
+    fn limit<T>(
+        &mut self,
+        context: &mut Context<'_>,
+        outcome: Poll<io::Result<T>>,
+    ) -> Poll<io::Result<T>> {
+        match outcome {
+            Poll::Pending if self.deadline.as_mut().poll(context).is_ready() => {
+                Poll::Ready(Err(io::ErrorKind::TimedOut.into()))
+            }
+            outcome => outcome,
+        }
+    }
+}
+
+impl AsyncRead for Stream {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        into: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        let read = Pin::new(&mut self.io).poll_read(context, into);
+        self.limit(context, read)
+    }
+}
+
+impl AsyncWrite for Stream {
+    fn poll_write(
+        self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        self.poll_write_vectored(context, &[IoSlice::new(bytes)])
+    }
+
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        slices: &[IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        let written = Pin::new(&mut self.io).poll_write_vectored(context, slices);
+        if written.is_ready() {
+            self.deadline.as_mut().reset(Instant::now() + SILENT_MAX);
+        }
+        self.limit(context, written)
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        true
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        let flushed = Pin::new(&mut self.io).poll_flush(context);
+        self.limit(context, flushed)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        let closed = Pin::new(&mut self.io).poll_shutdown(context);
+        self.limit(context, closed)
+    }
+}

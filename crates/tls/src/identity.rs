@@ -1,0 +1,171 @@
+//! Who a certificate stands for: a role and a name, and for an instance its volume.
+
+use std::fmt;
+use std::str::FromStr;
+
+use crate::error::TlsError;
+
+/// Begins the subject alternative name that holds an identity.
+pub(crate) const URI_PREFIX: &str = "sixfold://";
+const NAME_BYTES_MAX: usize = 63;
+
+/// What an identity is allowed to do follows from its role.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[non_exhaustive]
+pub enum Role {
+    /// An administrator: everything.
+    Admin,
+    /// A control process: everything.
+    Control,
+    /// A storage node: reads from its peers, and reports as itself.
+    Node,
+    /// A database instance: its own volume.
+    Instance,
+    /// A router: looks up endpoints.
+    Router,
+    /// A read-only operator: status and metrics, no data.
+    Operator,
+    /// A member or client of etcd: nothing in Sixfold.
+    Etcd,
+}
+
+impl Role {
+    const ALL: [Role; 7] = [
+        Role::Admin,
+        Role::Control,
+        Role::Node,
+        Role::Instance,
+        Role::Router,
+        Role::Operator,
+        Role::Etcd,
+    ];
+
+    /// As it is written in an identity.
+    #[must_use]
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Role::Admin => "admin",
+            Role::Control => "control",
+            Role::Node => "node",
+            Role::Instance => "instance",
+            Role::Router => "router",
+            Role::Operator => "operator",
+            Role::Etcd => "etcd",
+        }
+    }
+
+    /// Whether every request is allowed.
+    #[must_use]
+    pub fn is_unrestricted(self) -> bool {
+        matches!(self, Role::Admin | Role::Control)
+    }
+}
+
+/// `node/NAME`, `instance/VOLUME/NAME`, or another role with an optional `/NAME`.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Identity {
+    role: Role,
+    volume: Option<String>,
+    name: Option<String>,
+}
+
+impl Identity {
+    /// Its role.
+    #[must_use]
+    pub fn role(&self) -> Role {
+        self.role
+    }
+
+    /// Its name; nodes and instances always have one.
+    #[must_use]
+    pub fn name(&self) -> Option<&str> {
+        self.name.as_deref()
+    }
+
+    /// The name of an instance's volume.
+    #[must_use]
+    pub fn volume(&self) -> Option<&str> {
+        self.volume.as_deref()
+    }
+
+    /// Whether it is an instance of the volume of this name. A suffix such as `.restoring` marks a past or future
+    /// volume of the same name.
+    #[must_use]
+    pub fn is_instance_of(&self, volume: &str) -> bool {
+        self.volume.is_some() && self.volume() == volume.split('.').next()
+    }
+
+    /// The name of its directory, such as `node-a1`.
+    #[must_use]
+    pub fn directory(&self) -> String {
+        self.to_string().replace('/', "-")
+    }
+}
+
+impl fmt::Display for Identity {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.role.as_str())?;
+        self.volume.iter().chain(&self.name).try_for_each(|part| write!(f, "/{part}"))
+    }
+}
+
+impl FromStr for Identity {
+    type Err = TlsError;
+
+    fn from_str(text: &str) -> Result<Identity, TlsError> {
+        let invalid = |advice: &str| {
+            let shown: String = text.chars().take(100).collect();
+            TlsError::Invalid(format!("`{}` is not an identity; {advice}", shown.escape_debug()))
+        };
+        let usage = || {
+            invalid(
+                "use node/NAME, instance/VOLUME/NAME, or control, router, operator, admin or etcd \
+                 with an optional /NAME",
+            )
+        };
+        let parts: Vec<&str> = text.split('/').collect();
+        let role =
+            Role::ALL.into_iter().find(|role| role.as_str() == parts[0]).ok_or_else(usage)?;
+        let (volume, name) = match (role, &parts[1..]) {
+            (Role::Instance, [volume, name]) => (Some(*volume), Some(*name)),
+            (Role::Instance, _) | (Role::Node, []) => return Err(usage()),
+            (_, [name]) => (None, Some(*name)),
+            (_, []) => (None, None),
+            _ => return Err(usage()),
+        };
+        let is_name = |name: &&str| {
+            let allowed =
+                |c: u8| c.is_ascii_lowercase() || c.is_ascii_digit() || b"-_.".contains(&c);
+            (1..=NAME_BYTES_MAX).contains(&name.len()) && name.bytes().all(allowed)
+        };
+        if !volume.iter().chain(&name).all(is_name) {
+            return Err(invalid("a name has 1 to 63 lower-case letters, digits, `-`, `_` or `.`"));
+        }
+        Ok(Identity { role, volume: volume.map(str::to_owned), name: name.map(str::to_owned) })
+    }
+}
+
+/// Which server a client means to reach. Servers are known by identity, not by host name.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Expect {
+    /// Any member of the cluster.
+    Anyone,
+    /// A server of this role.
+    Role(Role),
+    /// An instance of the volume of this name.
+    InstanceOf(String),
+}
+
+impl Expect {
+    pub(crate) fn check(&self, found: &Identity) -> Result<(), String> {
+        let wanted = match self {
+            Expect::Role(role) if found.role != *role => format!("role {}", role.as_str()),
+            Expect::InstanceOf(volume) if !found.is_instance_of(volume) => {
+                format!("an instance of volume {volume}")
+            }
+            _ => return Ok(()),
+        };
+        Err(format!("the server is {found}, expected {wanted}; check the address"))
+    }
+}
