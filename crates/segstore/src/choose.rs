@@ -86,7 +86,7 @@ pub(crate) fn piece(base_bytes: u64, least: u64) -> u64 {
     (base_bytes / PIECES).max(least)
 }
 
-/// How many of the newest uppers are not merged yet (S22). Versions above the low-water mark cannot be folded,
+/// How many of the newest uppers are not merged yet (S26). Versions above the low-water mark cannot be folded,
 /// so merging them would only copy them, unless reads meet too many files. An upper that some base file has
 /// reached is always merged: the new base file will claim to reach as far.
 pub(crate) fn unsettled(uppers: &[FileMeta], base: &[FileMeta], low_water: Lsn) -> usize {
