@@ -159,6 +159,8 @@ fn much_log(disk: &MemDisk) -> Result<World, StoreError> {
     for _ in 0..5 {
         world.append(2, 500)?;
     }
+    // The low-water mark follows with the second call, and allows the merge.
+    world.settle();
     world.settle();
     for _ in 0..5 {
         world.append(2, 500)?;

@@ -63,6 +63,7 @@ fn a_clone_of_a_clone_under_writes_copies_nothing_and_outlives_both() {
     open_epoch(&store, CHILD, &mut child);
     write(&store, CHILD, &mut child, 3);
     store.flush_segment(CHILD).expect("flushes");
+    work_off(&store); // which leaves a spare log file
 
     let used = disk.used_bytes();
     let seeded = clone(&store, (CHILD, SEGMENT), &child).expect("cloned").expect("at once");
