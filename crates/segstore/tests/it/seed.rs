@@ -63,11 +63,11 @@ fn a_clone_of_a_clone_under_writes_copies_nothing_and_outlives_both() {
     open_epoch(&store, CHILD, &mut child);
     write(&store, CHILD, &mut child, 3);
     store.flush_segment(CHILD).expect("flushes");
-    work_off(&store); // which leaves a spare log file
 
     let used = disk.used_bytes();
     let seeded = clone(&store, (CHILD, SEGMENT), &child).expect("cloned").expect("at once");
-    assert!(disk.used_bytes() < used + 1000, "only a manifest is written");
+    let (sharing, written) = (store.sharing(SEGMENT).expect("held"), disk.used_bytes() - used);
+    assert!(sharing.private_bytes == 0 && written < sharing.shared_bytes, "{written} {sharing:?}");
     assert_eq!((seeded.flushed, seeded.state.vdl), (child.tail(), child.vdl));
     let mut grandchild = child.clone();
     write(&store, CHILD, &mut child, 20);
