@@ -154,8 +154,8 @@ mod tests {
         #[test]
         fn blocks_round_trip_and_damaged_ones_stay_within_the_bound(
             content in vec(0u8..4, 0..2000),
-            small: bool,
-            (at, byte): (prop::sample::Index, u8),
+            small in any::<bool>(),
+            (at, byte) in any::<(prop::sample::Index, u8)>(),
         ) {
             let packed = pack(&content, if small { Effort::Small } else { Effort::Fast });
             prop_assert_eq!(unpack(&packed, 2000), Ok(Bytes::from(content)));
