@@ -476,7 +476,7 @@ fn bytes_in(files: &[Arc<PageFile>], deletes: &[RangeDelete]) -> u64 {
 fn freed_by_deletes(layers: Layers<'_>, low_water: Lsn) -> Vec<u64> {
     let settled = |file: &Arc<PageFile>, after: Lsn| {
         let loaded = (file.meta.deletes > 0).then(|| file.loaded().ok()).flatten();
-        let deletes = loaded.iter().flat_map(|loaded| &loaded.deletes);
+        let deletes = loaded.iter().flat_map(|loaded| loaded.deletes.iter());
         let wanted = |d: &&RangeDelete| d.span.end > after && d.span.end <= low_water;
         deletes.filter(wanted).cloned().collect::<Vec<_>>()
     };

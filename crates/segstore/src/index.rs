@@ -13,6 +13,7 @@ use std::sync::Arc;
 use types::{Engine, Epoch, History, Lsn, PageKey, Span};
 use wire::{ChangeView, PackedBatch};
 
+use crate::deletes::Deletes;
 use crate::entry::SegmentState;
 use crate::links::{Link, Links};
 use crate::log::{Location, Position};
@@ -52,7 +53,7 @@ pub(crate) struct Index {
     /// Versions above those in `frozen`, and no others while there are any: a read meets it first.
     table: Table,
     frozen: Option<Frozen>,
-    pub(crate) deletes: Vec<RangeDelete>,
+    pub(crate) deletes: Deletes,
     links: Links,
     /// By `last` and `base`.
     runs: BTreeMap<(Lsn, Lsn), Run>,
@@ -89,7 +90,7 @@ impl Index {
             files: Arc::new(files),
             table: Table::default(),
             frozen: None,
-            deletes: Vec::new(),
+            deletes: Deletes::default(),
             links,
             runs: BTreeMap::new(),
             floor: flushed,
@@ -189,7 +190,7 @@ impl Index {
     /// What memory knows of a page at or below the read point.
     pub(crate) fn collect(&self, engine: &dyn Engine, key: &PageKey, read_point: Lsn) -> Found {
         let mut found = Found::default();
-        let deletes = self.deletes.iter().filter(|delete| delete.span.end > self.flushed);
+        let deletes = self.deletes.around(key).filter(|delete| delete.span.end > self.flushed);
         let deleted = newest_delete(deletes, key, read_point);
         found.walk(engine, key, self.newest_first(key, read_point), deleted);
         found.close(deleted);

@@ -14,7 +14,7 @@ use bytes::{Buf, Bytes, BytesMut};
 
 use crate::codec::{Reader, Wire};
 use crate::error::WireError;
-use crate::message::{Hello, Message, PROTOCOL_VERSION, Refusal, Welcome};
+use crate::message::{Hello, Message, PROTOCOL_VERSION, PageAnswer, Refusal, Welcome};
 use crate::message_codec::{KIND_APPEND, KIND_APPEND_PACKED};
 use crate::version::{ANNOUNCING_VERSION, OLDEST_VERSION, PACKED_VERSION};
 
@@ -82,6 +82,14 @@ fn finish(mut out: Vec<u8>, version: u16, kind: u8, request: u64) -> Bytes {
 #[must_use]
 pub fn encode(request: u64, message: &Message) -> Bytes {
     let mut out = vec![0; HEADER_SIZE];
+    if let Message::Pages(pages) = message {
+        // Growing by doubling would copy a large answer a second time.
+        let bytes = |page: &PageAnswer| match page {
+            PageAnswer::Page { bytes, .. } => bytes.len() + 16,
+            PageAnswer::Absent | PageAnswer::Failed(_) => 1,
+        };
+        out.reserve(pages.iter().map(bytes).sum::<usize>() + 8);
+    }
     message.put_payload(&mut out);
     finish(out, message.version(), message.kind(), request)
 }

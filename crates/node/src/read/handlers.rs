@@ -104,11 +104,11 @@ fn read_pages(
     shared.may_read(segment, complete_to)?;
     let mut pages = Vec::with_capacity(keys.len());
     let mut room = ANSWER_BYTES_MAX;
+    let mut answers = shared.store.read_pages(segment, keys, read_point);
     for key in keys {
-        let page = match room {
-            0 => PageAnswer::Failed(Refusal::Malformed("too many pages in one request".into())),
-            _ => shared.store.read_page(segment, key, read_point),
-        };
+        let page = (room > 0).then(|| answers.next()).flatten().unwrap_or_else(|| {
+            PageAnswer::Failed(Refusal::Malformed("too many pages in one request".into()))
+        });
         match &page {
             PageAnswer::Page { bytes, .. } => room = room.saturating_sub(bytes.len()),
             PageAnswer::Absent => {}
@@ -134,8 +134,7 @@ fn read_versions(
     keys: &[PageKey],
 ) -> Result<Message, Refusal> {
     shared.may_read(segment, complete_to)?;
-    let version = |key| shared.store.read_version(segment, key, read_point);
-    let versions: Result<Vec<_>, _> = keys.iter().map(version).collect();
+    let versions = shared.store.read_versions(segment, keys, read_point);
     versions.map(Message::Versions).map_err(|error| error.refusal(read_point))
 }
 

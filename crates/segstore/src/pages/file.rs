@@ -12,11 +12,13 @@ use types::{Engine, Lsn, PageKey, SegmentId};
 use super::bad::{Bad, after};
 use super::block::{self, Binding, BlockAt, FOOTER, Footer, Section};
 use super::format::{Format, Layout, plain_length};
+use super::ranges::Ranges;
 use super::writer::file_name;
 use crate::codec::Malformed;
+use crate::deletes::Deletes;
 use crate::error::StoreError;
 use crate::keys::{Keys, SealedKey};
-use crate::version::{Found, Place, RangeDelete, Version, newest_delete};
+use crate::version::{Found, Place, Version, newest_delete};
 
 /// What the manifest knows of a file.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -60,17 +62,18 @@ pub(crate) struct PageFile {
     /// The block looked up last, by its offset: the file never changes, and scans and neighbouring
     /// reads ask for it again.
     recent: Mutex<Option<(u64, Entries)>>,
+    pub(super) ranges: Ranges,
     bad: Mutex<Bad>,
 }
 
 /// A block, decoded.
-type Entries = Arc<Vec<(PageKey, Version)>>;
+pub(super) type Entries = Arc<Vec<(PageKey, Version)>>;
 
 /// What lookups need in memory.
 pub(crate) struct Loaded {
     pub(crate) blocks: Vec<BlockAt>,
     pub(super) filter: Bytes,
-    pub(crate) deletes: Vec<RangeDelete>,
+    pub(crate) deletes: Deletes,
 }
 
 impl PageFile {
@@ -80,8 +83,8 @@ impl PageFile {
         format: Format,
         meta: FileMeta,
     ) -> PageFile {
-        let (loaded, recent, bad) = Default::default();
-        PageFile { file, path, format, meta, loaded, recent, bad }
+        let (loaded, recent, ranges, bad) = Default::default();
+        PageFile { file, path, format, meta, loaded, recent, ranges, bad }
     }
 
     /// Opens a file that a manifest names. Its content is checked as it is used.
@@ -192,10 +195,11 @@ impl PageFile {
         let footer = Footer::decode(binding, layout, at, footer).map_err(bad(at))?;
         let index = self.section(footer.index)?;
         let deletes = self.section(footer.deletes)?;
+        let deletes = block::get_deletes(&deletes).map_err(bad(footer.deletes.offset))?;
         Ok(Loaded {
             blocks: block::get_index(&index, layout, at).map_err(bad(footer.index.offset))?,
             filter: self.section(footer.filter)?,
-            deletes: block::get_deletes(&deletes).map_err(bad(footer.deletes.offset))?,
+            deletes: Deletes::new(deletes),
         })
     }
 
@@ -254,8 +258,11 @@ impl PageFile {
         self.bad().add_block(at.offset, at.first..next.unwrap_or(PageKey::MAX), error.to_string())
     }
 
-    /// [`PageFile::block`], unless it is the one looked up last.
+    /// [`PageFile::block`], unless a range read has it or it is the one looked up last.
     fn block_again(&self, at: &BlockAt) -> Result<Entries, StoreError> {
+        if let Some(entries) = self.expected_block(at) {
+            return Ok(entries);
+        }
         let recent = || self.recent.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some((offset, entries)) = &*recent()
             && *offset == at.offset
@@ -279,7 +286,7 @@ impl PageFile {
             return Ok(());
         }
         let loaded = self.loaded()?;
-        let deleted: Option<Place> = newest_delete(&loaded.deletes, key, read_point);
+        let deleted: Option<Place> = newest_delete(loaded.deletes.around(key), key, read_point);
         let deleted = deleted.filter(|(end, _)| *end > after);
         if block::filter_may_hold(&loaded.filter, block::key_hash(key)) {
             // A key's versions may run over several blocks; the newest are in the last.

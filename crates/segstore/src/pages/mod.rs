@@ -1,7 +1,7 @@
 //! Immutable page files: versions sorted by key, then place.
 //!
 //! Reading order: [`block`] (entries), [`compress`], [`mod@format`] (blocks as stored), [`writer`],
-//! [`mod@file`] (lookups), [`bad`] (what is damaged),
+//! [`mod@file`] (lookups), [`ranges`] (many blocks at once), [`bad`] (what is damaged),
 //! [`check`] (scrubbing), [`cursor`] (reading in order), `downgrade` (for older nodes).
 
 pub(crate) mod bad;
@@ -12,6 +12,7 @@ pub(crate) mod cursor;
 mod downgrade;
 pub(crate) mod file;
 pub(crate) mod format;
+pub(crate) mod ranges;
 pub(crate) mod writer;
 
 pub(crate) use check::FileCheck;

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use env::MemDisk;
 use segstore::{Options, Store};
 use types::Lsn;
-use wire::Change;
+use wire::{Change, PageAnswer};
 
 use crate::common::*;
 
@@ -56,4 +56,51 @@ fn a_deletion_that_the_base_has_taken_in_hides_nothing_that_came_after_it() {
     assert!(files[2] < files[1], "the last flush has led to a merge of uppers: {files:?}");
     let (store, _) = open(&disk, options).expect("opens");
     model.check(&store, KEYS, &[Lsn::MAX]);
+}
+
+#[test]
+fn damage_in_a_range_of_pages_fails_only_the_pages_of_its_block() {
+    let options = Options { flush_bytes: 1 << 40, base_bytes_min: 1 << 20, ..small() };
+    for is_unreadable in [false, true] {
+        let disk = MemDisk::new();
+        let store = create(&disk, options.clone());
+        let put = |number: u64| vec![Change::Put(key(number), noise(number, 600))];
+        let pages = (0..KEYS).map(|number| (put(number), body(number, 9))).collect();
+        flush(&store, &mut Model::new(), pages);
+        let is_pages = |path: &std::path::Path| path.extension().is_some_and(|end| end == "pages");
+        let (path, _) = disk.files().into_iter().find(|(path, _)| is_pages(path)).expect("a file");
+        match is_unreadable {
+            true => disk.make_unreadable(&path, 300..301).expect("exists"),
+            false => disk.flip(&path, 300, 1).expect("exists"),
+        }
+        let keys: Vec<_> = (0..KEYS).map(key).collect();
+        let answers: Vec<_> = store.read_pages(SEGMENT, &keys, Lsn::MAX).collect();
+        let failed = answers.iter().filter(|answer| matches!(answer, PageAnswer::Failed(_)));
+        assert_eq!(failed.count(), 1);
+        for (key, answer) in keys.iter().zip(answers) {
+            assert_eq!(answer, store.read_page(SEGMENT, key, Lsn::MAX));
+        }
+        assert!(store.read_versions(SEGMENT, &keys, Lsn::MAX).is_err());
+    }
+}
+
+#[test]
+fn many_overlapping_deletions_hide_the_same_pages_in_memory_and_in_files() {
+    const PAGES: u64 = 400;
+    let options = Options { flush_bytes: 1 << 40, flush_total_bytes: 1 << 40, ..small() };
+    let store = create(&MemDisk::new(), options);
+    let mut model = Model::new();
+    let put = |number: u64| Change::Put(key(number), vec![7; 8].into());
+    flush(&store, &mut model, (0..PAGES).map(|at| (vec![put(at)], body(at, 9))).collect());
+    for step in 0..200 {
+        let from = step * 37 % PAGES;
+        let to = from + if step % 50 == 0 { 30 } else { 1 };
+        let changes = vec![Change::Delete { from: key(from), to: key(to) }];
+        let back = vec![put(step * 91 % PAGES)];
+        let batch = model.batch(vec![(changes, body(step, 9)), (back, body(step, 9))]);
+        store.append(&[batch_entry(batch)]).expect("appends");
+    }
+    model.check(&store, PAGES, &[Lsn::MAX]);
+    flush(&store, &mut model, vec![(vec![put(0)], body(0, 9))]);
+    model.check(&store, PAGES, &[Lsn::MAX]);
 }

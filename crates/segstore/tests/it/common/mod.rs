@@ -266,10 +266,14 @@ impl Model {
     pub fn check(&self, store: &Store, keys: u64, read_points: &[Lsn]) {
         for read_point in read_points {
             let mut expected = Vec::new();
+            let all: Vec<PageKey> = (0..keys).map(key).collect();
+            let mut together = store.read_pages(SEGMENT, &all, *read_point).collect::<Vec<_>>();
+            together.reverse();
             for number in 0..keys {
                 let key = key(number);
                 let page = self.page(&key, *read_point);
                 let answer = store.read_page(SEGMENT, &key, *read_point);
+                assert_eq!(together.pop().as_ref(), Some(&answer), "page {number} among others");
                 match (&page, &answer) {
                     (None, PageAnswer::Absent) => {}
                     (Some((version, bytes)), PageAnswer::Page { version: v, bytes: b }) => {
