@@ -184,8 +184,9 @@ fn control(report: &mut Report, tebibytes: u32, groups: u32, per_node: u32) -> R
     let started = Instant::now();
     let moved = opened.plan(&[lost]);
     let plan_lost_ms = ms(started);
+    let mut change = Scale::prepare_change(dir.path())?;
     let started = Instant::now();
-    opened.change(dir.path())?;
+    change()?;
     let change_ms = ms(started);
     let started = Instant::now();
     let segments = opened.segments(lost);

@@ -4,7 +4,7 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use anyhow::{anyhow, bail};
+use anyhow::{Context as _, anyhow, bail};
 use registry::{Duty, SegmentPlace, VolumeInfo};
 use types::{Incarnation, NodeId, VolumeId};
 
@@ -136,6 +136,22 @@ impl Scale {
     pub fn change(&self, dir: &Path) -> anyhow::Result<()> {
         let volumes = self.state.volumes.values().cloned().map(Change::Volume);
         commit(dir, &volumes.collect::<Vec<_>>())
+    }
+
+    /// Opens a store as a leader does. The function returned then makes a change of one group durable.
+    ///
+    /// # Errors
+    /// The store's.
+    pub fn prepare_change(
+        dir: &Path,
+    ) -> anyhow::Result<impl FnMut() -> anyhow::Result<()> + use<>> {
+        let mut store = store(dir)?;
+        let mut volume = store.load()?.volumes.remove(&VOLUME).context("no volume")?;
+        Ok(move || {
+            volume.groups.last_mut().context("no group")?.membership_epoch += 1;
+            let changes = [Change::Volume(volume.clone())];
+            store.commit(&changes).map_err(|problem| anyhow!(problem.message))
+        })
     }
 }
 

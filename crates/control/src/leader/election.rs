@@ -1,6 +1,7 @@
 //! Who leads: the one whose address is the record `leader`, written under a lease that it renews. Every change
 //! that it makes rests on that record being the one it wrote, so whoever has lost it can change nothing.
 
+use std::sync::mpsc::{self, RecvTimeoutError};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -98,6 +99,21 @@ impl Seat {
             self.give_up();
         }
         Ok(())
+    }
+
+    /// Renews the lease while `work` runs, which may take longer than a lease lasts.
+    pub fn while_renewing<T>(&self, work: impl FnOnce() -> T) -> T {
+        let (done, is_done) = mpsc::channel::<()>();
+        std::thread::scope(|scope| {
+            scope.spawn(move || {
+                while is_done.recv_timeout(RENEW_EVERY) == Err(RecvTimeoutError::Timeout) {
+                    // If the lease expires, the writes fail and say so.
+                    self.renew().ok();
+                }
+            });
+            let _done = done;
+            work()
+        })
     }
 
     /// Makes room for another leader at once.

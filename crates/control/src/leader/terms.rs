@@ -75,7 +75,8 @@ impl Candidate {
         match Seat::take(&self.meta, &self.address)? {
             Campaign::Won(seat) => {
                 let seat = Arc::new(seat);
-                let begun = self.begin(Arc::clone(&seat));
+                // Reading a large store takes seconds.
+                let begun = seat.while_renewing(|| self.begin(Arc::clone(&seat)));
                 if begun.is_err() {
                     seat.resign();
                 }

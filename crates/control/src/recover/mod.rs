@@ -17,7 +17,6 @@ mod tests;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, anyhow, bail};
@@ -94,7 +93,7 @@ pub fn run(options: &Options, progress: &dyn Fn(&str)) -> anyhow::Result<Report>
     let meta = open()?;
     store::owner(&*meta)?;
     let seat = Arc::new(take_leadership(&meta)?);
-    let outcome = while_renewing(&seat, || {
+    let outcome = seat.while_renewing(|| {
         let (state, report) = decide(options, Some(&*meta), progress)?;
         progress(&format!("writing {}", meta.place()));
         Store::replace(Arc::clone(&meta), Arc::clone(&seat), &state)
@@ -150,18 +149,4 @@ fn take_leadership(meta: &Arc<dyn MetaStore>) -> anyhow::Result<Seat> {
             Campaign::Lost(_) => std::thread::sleep(RENEW_EVERY / 4),
         }
     }
-}
-
-fn while_renewing<T>(seat: &Seat, work: impl FnOnce() -> T) -> T {
-    let (done, is_done) = mpsc::channel::<()>();
-    std::thread::scope(|scope| {
-        scope.spawn(move || {
-            while is_done.recv_timeout(RENEW_EVERY) == Err(RecvTimeoutError::Timeout) {
-                // If the lease expires, the writes fail and say so.
-                seat.renew().ok();
-            }
-        });
-        let _done = done;
-        work()
-    })
 }

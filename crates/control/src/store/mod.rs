@@ -2,9 +2,13 @@
 //! of it (rule C1), and rests on the lead (C19) and on the change before it: one that is late changes nothing.
 
 pub(crate) mod directory;
+mod groups;
 pub mod meta;
+#[cfg(test)]
+mod split_tests;
 pub(crate) mod state;
 
+use std::cell::OnceCell;
 use std::fs;
 use std::io::Read as _;
 use std::sync::Arc;
@@ -16,11 +20,14 @@ use types::ClusterId;
 
 use crate::leader::election::{LEADER, Seat};
 use crate::policy::decide::problem;
+use crate::store::groups::{Groups, Update};
 use crate::store::meta::{Compare, MetaError, MetaStore, Write};
 use crate::store::state::{Change, State};
 
 /// Layout of the records; another one is refused by name.
 const FORMAT: &str = "sixfold-control-1";
+/// The layout once a volume has been split into a record per group, which version 0.1 must refuse.
+const SPLIT_FORMAT: &str = "sixfold-control-2";
 const FORMAT_PATH: &str = "meta/format";
 const CLUSTER_PATH: &str = "meta/cluster";
 /// Written with every change.
@@ -29,6 +36,8 @@ const LAST_PATH: &str = "meta/last";
 const RECOVERING_PATH: &str = "meta/recovering";
 /// Records written in one step: etcd takes 128 operations and 1.5 MiB.
 pub(crate) const CHANGES_AT_ONCE: usize = 16;
+/// Most operations of a transaction that has group records.
+const WRITES_AT_ONCE: usize = 120;
 
 /// The records, to be changed by the leader of one term.
 pub(crate) struct Store {
@@ -36,6 +45,8 @@ pub(crate) struct Store {
     seat: Arc<Seat>,
     /// The change that was made last.
     last: u64,
+    /// Read with everything else, or before the first change.
+    groups: OnceCell<Groups>,
 }
 
 /// The cluster whose records these are; none when there are none. Changes nothing.
@@ -44,13 +55,13 @@ pub(crate) fn owner(meta: &dyn MetaStore) -> Result<Option<ClusterId>, MetaError
     let value = |path: &str| found.get(path).map(|record| record.value.as_str());
     let refused = |reason: String| Err(MetaError::Refused(anyhow!("{}: {reason}", meta.place())));
     match value(FORMAT_PATH) {
-        Some(FORMAT) => match value(CLUSTER_PATH).map(str::parse) {
+        Some(FORMAT | SPLIT_FORMAT) => match value(CLUSTER_PATH).map(str::parse) {
             Some(Ok(cluster)) => Ok(Some(cluster)),
             _ => refused("the cluster id is missing".to_owned()),
         },
         Some(other) => refused(format!(
-            "the store's format is {other}, but this version reads {FORMAT}; run the version \
-             that wrote it, or choose another --dir or --etcd-prefix"
+            "the store's format is {other}, but this version reads {FORMAT} and {SPLIT_FORMAT}; \
+             run the version that wrote it, or choose another --dir or --etcd-prefix"
         )),
         None => {
             let all = meta.read("")?.records;
@@ -70,13 +81,18 @@ pub(crate) fn owner(meta: &dyn MetaStore) -> Result<Option<ClusterId>, MetaError
 
 /// Reads every record.
 pub(crate) fn load(meta: &dyn MetaStore) -> anyhow::Result<State> {
+    load_with_groups(meta).map(|(state, _)| state)
+}
+
+fn load_with_groups(meta: &dyn MetaStore) -> anyhow::Result<(State, Groups)> {
     let found = meta.read("")?.records;
     let mut state = State::default();
+    let (volumes, groups) = groups::read(&found).with_context(|| meta.place())?;
+    volumes.into_iter().for_each(|volume| state.apply(Change::Volume(volume)));
     for (path, record) in &found {
         let (path, value) = (path.as_str(), record.value.as_str());
         let read = match path.split_once('/') {
             Some(("nodes", _)) => serde_json::from_str(value).map(Change::Node),
-            Some(("volumes", _)) => serde_json::from_str(value).map(Change::Volume),
             Some(("deleted", _)) => serde_json::from_str(value).map(Change::Deleted),
             _ => continue,
         };
@@ -85,7 +101,7 @@ pub(crate) fn load(meta: &dyn MetaStore) -> anyhow::Result<State> {
     }
     let cluster = found.get(CLUSTER_PATH).context("the control store has no cluster id")?;
     state.cluster = cluster.value.parse()?;
-    Ok(state)
+    Ok((state, groups))
 }
 
 impl Store {
@@ -102,7 +118,7 @@ impl Store {
         }
         let found = meta.read(LAST_PATH)?.records;
         let last = found.get(LAST_PATH).map_or(0, |record| record.revision);
-        Ok(Store { meta, seat, last })
+        Ok(Store { meta, seat, last, groups: OnceCell::new() })
     }
 
     /// Reads everything.
@@ -112,38 +128,41 @@ impl Store {
             "{}: a recovery of this store was interrupted; run `sixfold control recover` again",
             self.meta.place()
         );
-        load(&*self.meta)
+        let (state, groups) = load_with_groups(&*self.meta)?;
+        self.groups.get_or_init(|| groups);
+        Ok(state)
     }
 
     /// Replaces every record. That takes several steps; until the last, [`Store::load`] refuses the store.
     pub fn replace(meta: Arc<dyn MetaStore>, seat: Arc<Seat>, state: &State) -> anyhow::Result<()> {
-        let store = Store { meta, seat, last: 0 };
-        let held = [store.seat.held()];
         let done = |written: Option<u64>| written.context("the leader lease expired");
-        let begin = [
+        let mut begin = vec![
             Write::put(RECOVERING_PATH, String::new()),
-            Write::put(FORMAT_PATH, FORMAT.to_owned()),
+            Write::put(LAST_PATH, String::new()),
             Write::put(CLUSTER_PATH, state.cluster.to_string()),
         ];
-        let old = owner(&*store.meta)?.map(|_| load(&*store.meta)).transpose()?.unwrap_or_default();
-        done(store.meta.write(&held, &begin)?)?;
+        let found = owner(&*meta)?.map(|_| load_with_groups(&*meta)).transpose()?;
+        begin.extend(found.is_none().then(|| Write::put(FORMAT_PATH, FORMAT.to_owned())));
+        let (old, groups) = found.unwrap_or_default();
+        let last = done(meta.write(&[seat.held()], &begin)?)?;
+        let mut store = Store { meta, seat, last, groups: OnceCell::from(groups) };
         let nodes = state.nodes.values().cloned().map(Change::Node);
         let volumes = state.volumes.values().cloned().map(Change::Volume);
         let deleted = state.deleted.values().cloned().map(Change::Deleted);
         for some in deleted.chain(nodes).collect::<Vec<_>>().chunks(CHANGES_AT_ONCE) {
-            done(store.write(&held, some)?)?;
+            done(store.write(some)?)?;
         }
-        // One at a time: a large volume's record may take most of what etcd accepts in one request.
         for volume in volumes {
-            done(store.write(&held, &[volume])?)?;
+            done(store.write(&[volume])?)?;
         }
         let nodes = old.nodes.keys().filter(|name| !state.nodes.contains_key(name));
         let volumes = old.volumes.keys().filter(|id| !state.volumes.contains_key(id));
         let gone = nodes
             .map(|name| format!("nodes/{name}"))
             .chain(volumes.map(|id| format!("volumes/{id}")));
+        // The next leader finds the group records of these volumes to be garbage.
         for path in gone.chain([RECOVERING_PATH.to_owned()]) {
-            done(store.meta.write(&held, &[Write::remove(&path)])?)?;
+            done(store.step(vec![Write::remove(&path)])?)?;
         }
         Ok(())
     }
@@ -159,11 +178,8 @@ impl Store {
         if self.seat.is_over() {
             return Err(over("leadership has been lost"));
         }
-        match self.write(&self.rests_on(), changes) {
-            Ok(Some(revision)) => {
-                self.last = revision;
-                Ok(())
-            }
+        match self.write(changes) {
+            Ok(Some(_)) => Ok(()),
             Ok(None) => {
                 self.seat.give_up();
                 Err(over("another control process is the leader"))
@@ -180,25 +196,84 @@ impl Store {
         }
     }
 
-    fn rests_on(&self) -> [Compare; 2] {
-        [self.seat.held(), Compare::written(LAST_PATH, self.last)]
+    /// One transaction, which rests on the lead and on the one before it.
+    fn step(&mut self, mut writes: Vec<Write>) -> Result<Option<u64>, MetaError> {
+        let compares = [self.seat.held(), Compare::written(LAST_PATH, self.last)];
+        writes.push(Write::put(LAST_PATH, String::new()));
+        let revision = self.meta.write(&compares, &writes)?;
+        self.last = revision.unwrap_or(self.last);
+        Ok(revision)
     }
 
-    fn write(&self, compares: &[Compare], changes: &[Change]) -> Result<Option<u64>, MetaError> {
-        let mut writes = vec![Write::put(LAST_PATH, String::new())];
-        for change in changes {
-            let put = match change {
-                Change::Node(node) => put("nodes", &node.name.to_string(), node),
-                Change::Volume(volume) => put("volumes", &volume.id.to_string(), volume),
-                Change::Deleted(deleted) => {
-                    writes.push(Write::remove(&format!("volumes/{}", deleted.id)));
-                    put("deleted", &deleted.id.to_string(), deleted)
-                }
-            };
-            writes.push(put.map_err(|error| MetaError::Refused(error.into()))?);
-        }
-        self.meta.write(compares, &writes)
+    fn write(&mut self, changes: &[Change]) -> Result<Option<u64>, MetaError> {
+        let mut groups = match self.groups.take() {
+            Some(groups) => groups,
+            None => groups::read(&self.meta.read("")?.records).map_err(MetaError::Refused)?.1,
+        };
+        let written = self.write_with(&mut groups, changes);
+        self.groups = OnceCell::from(groups);
+        written
     }
+
+    fn write_with(
+        &mut self,
+        groups: &mut Groups,
+        changes: &[Change],
+    ) -> Result<Option<u64>, MetaError> {
+        while !groups.garbage.is_empty() {
+            let kept = groups.garbage.len().saturating_sub(WRITES_AT_ONCE);
+            let removals = groups.garbage[kept..].iter().map(|path| Write::remove(path));
+            let Some(_) = self.step(removals.collect())? else { return Ok(None) };
+            groups.garbage.truncate(kept);
+        }
+        let mut update = Update::default();
+        let writes = writes_of(changes, groups, &mut update);
+        let mut writes = writes.map_err(|error| MetaError::Refused(error.into()))?;
+        let puts = std::mem::take(&mut update.puts);
+        if groups.is_empty() && !puts.is_empty() {
+            writes.push(Write::put(FORMAT_PATH, SPLIT_FORMAT.to_owned()));
+        }
+        if writes.len() + puts.len() + update.superseded.len() <= WRITES_AT_ONCE {
+            writes.extend(puts);
+            writes.extend(update.superseded.drain(..).map(|path| Write::remove(&path)));
+        } else {
+            for some in puts.chunks(WRITES_AT_ONCE) {
+                // Garbage, unless the heads follow.
+                groups.garbage.extend(some.iter().map(|put| put.path.clone()));
+                let Some(_) = self.step(some.to_vec())? else { return Ok(None) };
+            }
+        }
+        let revision = self.step(writes)?;
+        if revision.is_some() {
+            groups.garbage.clear();
+            groups.apply(update);
+        }
+        Ok(revision)
+    }
+}
+
+/// The writes of the transaction that makes changes take effect.
+fn writes_of(
+    changes: &[Change],
+    groups: &Groups,
+    update: &mut Update,
+) -> serde_json::Result<Vec<Write>> {
+    let mut writes = Vec::new();
+    for change in changes {
+        let put = match change {
+            Change::Node(node) => put("nodes", &node.name.to_string(), node)?,
+            Change::Volume(volume) => {
+                Write::put(&format!("volumes/{}", volume.id), groups.put(volume, update)?)
+            }
+            Change::Deleted(deleted) => {
+                groups.remove(deleted.id, update);
+                writes.push(Write::remove(&format!("volumes/{}", deleted.id)));
+                put("deleted", &deleted.id.to_string(), deleted)?
+            }
+        };
+        writes.push(put);
+    }
+    Ok(writes)
 }
 
 fn put(table: &str, key: &str, record: &impl Serialize) -> serde_json::Result<Write> {
@@ -291,9 +366,10 @@ mod tests {
         let dir = tempfile::tempdir().expect("a directory");
         let meta = embedded(dir.path());
         let (mut store, _) = lead(&meta);
-        let compares = store.rests_on();
+        let before = store.last;
         store.commit(&[node("a1")]).expect("written");
-        assert_eq!(store.write(&compares, &[node("a2")]).expect("answers"), None);
+        store.last = before;
+        assert_eq!(store.write(&[node("a2")]).expect("answers"), None);
         assert_eq!(store.load().expect("read").nodes.len(), 1);
     }
 

@@ -10,6 +10,7 @@ mod data;
 mod dev;
 mod fixture;
 mod hosts;
+mod large_volume;
 mod outputs;
 mod rolling;
 

@@ -1,7 +1,6 @@
 //! The store of several control planes: records below a prefix of an etcd cluster (version 3.4 or newer).
 //!
-//! Long records are compressed: etcd takes a request of 1.5 MiB, and the record of a volume of a hundred
-//! terabytes is longer.
+//! Long records are compressed: etcd takes a request of 1.5 MiB, and one may have the records of several volumes.
 
 use std::io::Read as _;
 use std::time::Duration;
@@ -22,6 +21,8 @@ const PLAIN_BYTES_MAX: usize = 16 << 10;
 const COMPRESSED: [u8; 4] = [0x28, 0xB5, 0x2F, 0xFD];
 /// Longest record taken.
 const RECORD_BYTES_MAX: u64 = 256 << 20;
+/// Records read with one request.
+const PAGE_RECORDS: usize = 2000;
 
 /// See the module's description.
 pub struct Etcd {
@@ -40,6 +41,8 @@ struct Found {
     header: Header,
     #[serde(default)]
     kvs: Vec<KeyValue>,
+    #[serde(default)]
+    more: bool,
 }
 
 #[derive(Deserialize)]
@@ -156,12 +159,37 @@ impl MetaStore for Etcd {
 
     fn read(&self, prefix: &str) -> Result<Snapshot, MetaError> {
         let end = end_of(format!("{}{prefix}", self.prefix).as_bytes());
-        let range = json!({ "key": self.key(prefix), "range_end": STANDARD.encode(end) });
-        let found: Found = self.gateway.call("/v3/kv/range", &range)?.body;
-        let records = found.kvs.iter().map(|found| self.record(found)).collect::<Result<_, _>>();
-        let records = records.with_context(|| format!("cannot read {}", self.place()));
-        let revision = found.header.revision;
-        Ok(Snapshot { revision, records: records.map_err(MetaError::Refused)? })
+        let (mut from, end) = (self.key(prefix), STANDARD.encode(end));
+        // Revision 0 is the newest. Later pages are read as of the first.
+        let mut snapshot = Snapshot::default();
+        loop {
+            let range = json!({
+                "key": from,
+                "range_end": end,
+                "limit": PAGE_RECORDS.to_string(),
+                "revision": snapshot.revision.to_string(),
+            });
+            let found: Found = match self.gateway.call("/v3/kv/range", &range) {
+                // That revision has been compacted meanwhile.
+                Err(MetaError::Refused(error)) if snapshot.revision > 0 => {
+                    return Err(MetaError::Away(format!("{error:#}")));
+                }
+                answer => answer?.body,
+            };
+            if snapshot.revision == 0 {
+                snapshot.revision = found.header.revision;
+            }
+            for found in &found.kvs {
+                let record = self.record(found);
+                let record = record.with_context(|| format!("cannot read {}", self.place()));
+                let (path, record) = record.map_err(MetaError::Refused)?;
+                from = self.key(&format!("{path}\0"));
+                snapshot.records.insert(path, record);
+            }
+            if !found.more || found.kvs.is_empty() {
+                return Ok(snapshot);
+            }
+        }
     }
 
     fn write(&self, compares: &[Compare], writes: &[Write]) -> Result<Option<u64>, MetaError> {

@@ -248,6 +248,10 @@ impl Gateway {
             {
                 Err(Failure::Unauthenticated(message))
             }
+            // Too large a request has the same code, but never passes.
+            Ok(Refusal { message, code: EXHAUSTED }) if message.contains("larger than max") => {
+                Err(Failure::Refused(anyhow!(message)))
+            }
             Ok(refusal) if AWAY.contains(&refusal.code) || refusal.code == EXHAUSTED => {
                 Err(Failure::Away(refusal.message))
             }
