@@ -1,7 +1,7 @@
 //! Reads, writes and discards of a relation segment file that obey its presence map. The caller
 //! gives the system call itself; these functions say when it may run and whether it counts.
 //!
-//! Not for the driver's own fills and evictions, which claim single blocks ([`crate::map`]).
+//! Not for the driver's own fills and evictions, which never wait for a claim ([`crate::map`]).
 
 use crate::map::{BLOCK_BYTES, Map, State};
 use crate::slot::Claimant;

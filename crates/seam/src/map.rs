@@ -171,6 +171,24 @@ impl Map {
         Ok(map)
     }
 
+    /// [`Map::create_absent`] in a directory that nothing uses until it is complete, with half the system calls.
+    ///
+    /// # Errors
+    /// The errno.
+    pub fn lay_out_absent(instance: &Instance, name: &SegmentName, blocks: u32) -> Result<(), i32> {
+        let path = instance.map(name);
+        let flags = libc::O_WRONLY | libc::O_CREAT | libc::O_EXCL;
+        let fd = match sys::open(terminated(&path)?, flags, 0o600) {
+            Err(libc::EEXIST) => return Map::create_absent(instance, name, blocks).map(drop),
+            opened => opened?,
+        };
+        let ready = write_new(fd, blocks.min(BLOCKS_PER_SEGMENT))
+            .and_then(|()| sys::resize(fd, MAP_BYTES as u64))
+            .and_then(|()| instance.adopt(terminated(&path)?));
+        sys::close(fd);
+        ready
+    }
+
     /// A complete map under a temporary name of this process.
     fn unnamed(
         instance: &Instance,

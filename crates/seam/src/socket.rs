@@ -168,6 +168,21 @@ fn unnamed() -> libc::sockaddr_un {
     address
 }
 
+/// [`receive`] for a message that will take a while.
+///
+/// A process that sleeps in `read` on a Unix socket is also woken when its peer consumes what it has sent, and goes
+/// back to sleep. `ppoll` wakes it only for the message.
+///
+/// # Errors
+/// As [`receive`].
+pub fn await_message(fd: i32, into: &mut [u8]) -> Result<(), i32> {
+    let mut wanted = libc::pollfd { fd, events: libc::POLLIN, revents: 0 };
+    // SAFETY: one valid entry; no timeout and no signal mask. After a failure, `receive` does the waiting.
+    let _ready =
+        unsafe { libc::syscall(libc::SYS_ppoll, &raw mut wanted, 1usize, 0usize, 0usize, 0usize) };
+    receive(fd, into)
+}
+
 fn new_socket(flags: i32) -> Result<i32, i32> {
     let kind = libc::SOCK_STREAM | libc::SOCK_CLOEXEC | flags;
     // SAFETY: no memory is involved.

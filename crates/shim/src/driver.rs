@@ -133,7 +133,7 @@ fn ask(instance: &Instance, request: &Request) -> Result<Reply, i32> {
 fn exchange(fd: i32, request: &Request) -> Result<Reply, i32> {
     socket::send(fd, &request.encode(), true)?;
     let mut bytes = [0; Reply::SIZE];
-    socket::receive(fd, &mut bytes)?;
+    socket::await_message(fd, &mut bytes)?;
     Reply::decode(&bytes).ok_or(libc::EPROTO)
 }
 

@@ -236,9 +236,10 @@ impl VolumeState {
     #[must_use]
     pub fn route(&self, group: GroupId) -> Route {
         let (read_point, complete_to, nodes) = self.readers(group);
-        let addresses = self.addresses();
+        let addresses = self.addresses.lock().unwrap_or_else(PoisonError::into_inner);
         let address = |node| addresses.get(&node).map(|address| (node, address.clone()));
         let readers = nodes.into_iter().filter_map(address).collect();
+        drop(addresses);
         Route { read_point, complete_to, readers, suspects: self.suspects() }
     }
 

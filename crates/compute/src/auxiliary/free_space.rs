@@ -36,6 +36,8 @@ const LONGEST_VACUUM: Duration = Duration::from_secs(10);
 /// Least time between two checkpoints that are asked for, and in terms of what the last one took.
 const REST_MIN: Duration = Duration::from_secs(1);
 const REST_FACTOR: u32 = 50;
+/// The same for each file of the cache, all of which are listed after a checkpoint.
+const REST_PER_FILE: Duration = Duration::from_micros(50);
 /// Files changed so shortly before a look may have changed again in the same tick of their clock.
 const CLOCK_SLACK: Duration = Duration::from_secs(2);
 /// Bytes put into the volume at once.
@@ -157,7 +159,9 @@ impl FreeSpace {
         let maps = Path::new(maps.as_str());
         let entries = fs::read_dir(maps).with_context(|| format!("{}", maps.display()))?;
         let mut bytes = self.left.len() * BLOCK;
+        let mut rest_until = Instant::now();
         for entry in entries {
+            rest_until += REST_PER_FILE;
             let entry = entry.with_context(|| format!("{}", maps.display()))?;
             let name = SegmentName::from_map_name(entry.file_name().as_encoded_bytes());
             let Some(name) = name.filter(|name| name.fork == Fork::Fsm as u32) else { continue };
@@ -167,6 +171,7 @@ impl FreeSpace {
                 bytes = 0;
             }
         }
+        self.rest_until = self.rest_until.max(rest_until);
         self.looked_at = now.checked_sub(CLOCK_SLACK);
         self.carry()
     }

@@ -280,7 +280,7 @@ pub fn laid_out_absent(
     move |path, name, blocks| {
         sparse_file(path, blocks)?;
         // Empty files have a map too: without one they could grow and never be evicted.
-        seam::Map::create_absent(instance, name, blocks)
+        seam::Map::lay_out_absent(instance, name, blocks)
             .map_err(|errno| anyhow::anyhow!(io::Error::from_raw_os_error(errno)))?;
         Ok(())
     }

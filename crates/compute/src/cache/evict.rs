@@ -11,14 +11,15 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use bytes::Bytes;
-use seam::{Claimant, NoRoom, slot};
+use seam::slot;
 use types::Lsn;
 
 use crate::cache::claimants::Claimants;
 use crate::cache::local::{BLOCK, Local};
-use crate::cache::page::{self, HEADER};
+use crate::cache::page;
+use crate::cache::punch::{Outcome, Verdict, claim_and_punch};
 use crate::cache::resident::{self, Candidates, Clock};
+use crate::cache::size::Measured;
 use crate::cache::source::{FetchError, Log, PageSource, fork_of};
 use crate::cache::stats::CacheStats;
 
@@ -26,6 +27,8 @@ use crate::cache::stats::CacheStats;
 const BATCH_BLOCKS: usize = 2048;
 /// Blocks asked about at once.
 const ASK_BLOCKS: usize = 256;
+/// Blocks claimed at once; a write by PostgreSQL may wait for all of them.
+const CLAIM_BLOCKS: usize = 64;
 /// Longest wait for the log to become durable up to where PostgreSQL has inserted.
 const DURABLE_LIMIT: Duration = Duration::from_secs(5);
 /// Pause between looks at what fills have added meanwhile.
@@ -89,27 +92,13 @@ pub struct Evictor {
     /// Let everything go that may go, whatever the size, compared with storage first (test mode).
     everything: bool,
     clock: Clock,
+    measured: Option<Measured>,
 }
 
 impl std::fmt::Debug for Evictor {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Evictor").field("limits", &self.limits).finish_non_exhaustive()
     }
-}
-
-/// A candidate with the LSN it must still have when it goes, and storage's page if it is compared.
-struct Verdict {
-    block: u32,
-    lsn: Lsn,
-    stored: Option<Bytes>,
-}
-
-/// What the log said: durable to, looked through to, oldest running transaction's first record.
-#[derive(Clone, Copy)]
-struct Bounds {
-    durable: Lsn,
-    routed: Lsn,
-    oldest_running: Lsn,
 }
 
 impl Evictor {
@@ -123,7 +112,7 @@ impl Evictor {
         limits: Limits,
     ) -> Evictor {
         let (everything, clock) = (false, Clock::default());
-        Evictor { claimants, source, log, stats, limits, everything, clock }
+        Evictor { claimants, source, log, stats, limits, everything, clock, measured: None }
     }
 
     /// The test mode: [`Evictor::run`] lets everything go that may go, all the time.
@@ -135,26 +124,26 @@ impl Evictor {
     /// Works until told to stop. Troubles are reported and tried again.
     pub fn run(mut self, stop: &AtomicBool) {
         let mut failing_since: Option<Instant> = None;
-        let mut measured: Option<(Instant, u64)> = None;
         while !stop.load(Ordering::SeqCst) {
             // A block that a dead process has claimed could neither go nor be compared.
             slot::sweep(self.claimants.board(), self.claimants.instance());
-            let (begun, grown) = (Instant::now(), self.claimants.board().grown_blocks());
-            let is_recent = measured.is_some_and(|(at, before)| {
-                at.elapsed() < MEASURE_AT_LEAST_EVERY
-                    && self.is_far_below_limits(grown.saturating_sub(before))
-            });
+            let begun = Instant::now();
             let turned = if self.everything {
                 self.evict_everything()
-            } else if is_recent {
+            } else if self.is_far_below_limits() {
                 Ok(Evicted::default())
             } else {
-                measured = Some((begun, grown));
                 self.turn()
             };
+            // A search that found nothing to evict has passed over every file.
+            let is_stuck = matches!(turned, Ok(Evicted { blocks: 0, .. }))
+                && CacheStats::get(&self.stats.resident_bytes) > self.limits.cache_size;
             let pause = match (self.everything, &turned) {
                 (true, Ok(Evicted { blocks: 0, .. })) => (begun.elapsed() * 3).clamp(GLANCE, PAUSE),
                 (true, _) => GLANCE,
+                (false, _) if is_stuck => {
+                    PAUSE + self.measured.map_or(PAUSE, |last| last.pause()) / 8
+                }
                 (false, _) => PAUSE,
             };
             match (turned, failing_since) {
@@ -184,7 +173,7 @@ impl Evictor {
     pub fn turn(&mut self) -> Result<Evicted, EvictError> {
         let mut total = Evicted::default();
         loop {
-            let resident = self.measure()?;
+            let resident = self.size()?;
             // Once at it, an eighth more: readers then have room until the next turn.
             let size = self.limits.cache_size;
             let surplus = if resident > size { resident - (size - size / 8) } else { 0 };
@@ -217,24 +206,30 @@ impl Evictor {
     pub fn evict_everything(&self) -> Result<Evicted, EvictError> {
         let all = resident::everything(self.claimants.instance())?;
         let done = self.evict(&all, true);
-        self.measure()?;
+        Measured::now(&self.claimants, &self.stats, self.limits.cache_limit)?;
         done
     }
 
-    /// Whether the cache, grown by so many blocks since it was measured, is at most half of what it may be.
-    fn is_far_below_limits(&self, grown_blocks: u64) -> bool {
-        let resident = CacheStats::get(&self.stats.resident_bytes) + grown_blocks * BLOCK as u64;
-        resident < self.limits.cache_size.min(self.limits.cache_limit) / 2
+    /// Whether the cache was measured recently and is at most half of what it may be.
+    fn is_far_below_limits(&mut self) -> bool {
+        let half = self.limits.cache_size.min(self.limits.cache_limit) / 2;
+        self.measured.as_mut().is_some_and(|last| {
+            last.at.elapsed() < MEASURE_AT_LEAST_EVERY
+                && last.estimate(&self.claimants, &self.stats) < half
+        })
     }
 
-    /// Measures the cache and tells PostgreSQL's processes whether relation files may grow.
-    fn measure(&self) -> Result<u64, EvictError> {
-        let resident = resident::resident_bytes(self.claimants.instance())?;
-        let full = resident >= self.limits.cache_limit;
-        self.claimants.board().set_no_room(NoRoom::Cache, full);
-        self.stats.resident_bytes.store(resident, Ordering::Relaxed);
-        self.stats.full.store(u64::from(full), Ordering::Relaxed);
-        Ok(resident)
+    /// The cache's size. Growth is refused, and allowed again, only after a measurement.
+    fn size(&mut self) -> Result<u64, EvictError> {
+        let limit = self.limits.cache_limit;
+        let recent = self.measured.as_mut().filter(|last| last.at.elapsed() < last.pause());
+        match recent.map(|last| last.estimate(&self.claimants, &self.stats)) {
+            Some(bytes) if bytes < limit && CacheStats::get(&self.stats.full) == 0 => Ok(bytes),
+            _ => {
+                self.measured = Some(Measured::now(&self.claimants, &self.stats, limit)?);
+                Ok(CacheStats::get(&self.stats.resident_bytes))
+            }
+        }
     }
 
     fn evict(&self, candidates: &[Candidates], compare: bool) -> Result<Evicted, EvictError> {
@@ -248,12 +243,15 @@ impl Evictor {
         let (mut done, mut vacuuming) = (Evicted::default(), None);
         for Candidates { local, blocks } in candidates {
             for blocks in blocks.chunks(ASK_BLOCKS) {
-                let verdicts = self.judge(local, blocks, compare, &mut vacuuming)?;
+                let mut verdicts = self.judge(local, blocks, compare, &mut vacuuming)?;
                 let (routed, oldest_running) = self.log.running();
-                let bounds = Bounds { durable: self.log.durable(), routed, oldest_running };
+                // Rule R4d: older than the first record of every transaction still running.
+                let newest = oldest_running.min(routed).min(self.log.durable());
+                verdicts.retain(|verdict| verdict.lsn <= newest);
+                verdicts.sort_unstable_by_key(|verdict| verdict.block);
                 done.pinned += (blocks.len() - verdicts.len()) as u64;
-                for verdict in &verdicts {
-                    self.let_go(local, verdict, bounds, compare, &mut done)?;
+                for verdicts in verdicts.chunks(CLAIM_BLOCKS) {
+                    self.let_go(local, verdicts, compare, &mut done)?;
                 }
             }
         }
@@ -363,77 +361,28 @@ impl Evictor {
     fn let_go(
         &self,
         local: &Local,
-        verdict: &Verdict,
-        bounds: Bounds,
+        verdicts: &[Verdict],
         compare: bool,
         done: &mut Evicted,
     ) -> Result<(), EvictError> {
-        // Rule R4d: older than the first record of every transaction still running.
-        let Bounds { durable, routed, oldest_running } = bounds;
-        if verdict.lsn > oldest_running || verdict.lsn > routed || verdict.lsn > durable {
-            done.pinned += 1;
-            return Ok(());
-        }
-        let compare = compare.then_some(verdict.stored.as_deref()).flatten();
-        let outcome =
-            self.claimants.with(|claimant| claim_and_punch(local, verdict, compare, claimant));
-        match outcome.unwrap_or_else(|| Err(io::Error::from_raw_os_error(libc::ENFILE)))? {
-            Outcome::Gone => done.blocks += 1,
-            Outcome::Kept => done.pinned += 1,
-            Outcome::Different(how) => {
-                done.different += 1;
-                let segment = &local.name;
-                tracing::error!(?segment, block = verdict.block, lsn = %verdict.lsn, how,
-                    "a cached page differs from storage; not evicting it");
+        let outcomes =
+            self.claimants.with(|claimant| claim_and_punch(local, verdicts, compare, claimant));
+        let outcomes =
+            outcomes.unwrap_or_else(|| Err(io::Error::from_raw_os_error(libc::ENFILE)))?;
+        for (verdict, outcome) in verdicts.iter().zip(outcomes) {
+            match outcome {
+                Outcome::Gone => done.blocks += 1,
+                Outcome::Kept => done.pinned += 1,
+                Outcome::Different(how) => {
+                    done.different += 1;
+                    let segment = &local.name;
+                    tracing::error!(?segment, block = verdict.block, lsn = %verdict.lsn, how,
+                        "a cached page differs from storage; not evicting it");
+                }
             }
         }
         Ok(())
     }
-}
-
-enum Outcome {
-    Gone,
-    Kept,
-    Different(String),
-}
-
-fn claim_and_punch(
-    local: &Local,
-    verdict: &Verdict,
-    compare: Option<&[u8]>,
-    claimant: Claimant<'_>,
-) -> io::Result<Outcome> {
-    claimant.publish(&local.name, verdict.block, 1);
-    if !local.map.claim_evict(verdict.block, claimant) {
-        claimant.retire();
-        return Ok(Outcome::Kept);
-    }
-    let outcome = punch_if_same(local, verdict, compare);
-    local.map.release_unchanged(verdict.block);
-    claimant.retire();
-    outcome
-}
-
-fn punch_if_same(local: &Local, verdict: &Verdict, compare: Option<&[u8]>) -> io::Result<Outcome> {
-    let mut content = [0; BLOCK];
-    let wanted = if compare.is_some() { BLOCK } else { HEADER };
-    let Some(content) = content.get_mut(..wanted) else { return Ok(Outcome::Kept) };
-    local.read(verdict.block, content)?;
-    if page::lsn_of(content) != verdict.lsn {
-        return Ok(Outcome::Kept);
-    }
-    if let Some(stored) = compare {
-        let block = local.name.first_block() + verdict.block;
-        match page::difference(content, stored, block) {
-            Ok(None) => {}
-            Ok(Some(how)) => return Ok(Outcome::Different(how)),
-            Err(corrupt) => return Ok(Outcome::Different(corrupt)),
-        }
-    }
-    local.map.make_absent(verdict.block);
-    // If this fails the block is absent all the same, and only its room is not given back.
-    local.punch(verdict.block)?;
-    Ok(Outcome::Gone)
 }
 
 /// The end of the last record inserted. PostgreSQL reports where the next one goes: at the beginning

@@ -6,20 +6,24 @@
 
 use std::collections::BTreeSet;
 use std::io;
-use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
+use std::ops::Range;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use seam::{Claimant, SegmentName, State};
+use seam::{SegmentName, State};
 
 use crate::cache::claimants::Claimants;
+use crate::cache::install::install;
 use crate::cache::local::{BLOCK, Local};
+use crate::cache::open_files::OpenFiles;
+use crate::cache::read_ahead::{self, CHUNK_BLOCKS, WINDOW_MAX, WINDOW_MIN};
 use crate::cache::source::{FetchError, PageSource, fork_of};
 use crate::cache::stats::CacheStats;
 
 /// Most blocks asked for at once.
-const BATCH_BLOCKS: usize = 64;
+const BATCH_BLOCKS: usize = CHUNK_BLOCKS as usize;
 /// Pause before storage is asked again.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// By how much a reader may crowd the cache before it gives eviction time, and how much at most.
@@ -29,17 +33,26 @@ const GIVE_WAY: Duration = Duration::from_millis(20);
 const LANDED_WITHIN: Duration = Duration::from_secs(2);
 /// How often a wait for storage is reported.
 const COMPLAIN_EVERY: Duration = Duration::from_secs(5);
+/// Free disk space that blocks which may never be read must leave.
+const DISK_RESERVE_BYTES: u64 = 256 << 20;
 
-type Flying = BTreeSet<(SegmentName, u32)>;
+#[derive(Default)]
+struct Flying {
+    blocks: BTreeSet<(SegmentName, u32)>,
+    /// Threads that wait for a landing; without any, a landing makes no system call.
+    waiters: usize,
+}
 
 /// See the module's description.
 pub struct Filler {
     claimants: Arc<Claimants>,
     source: Arc<dyn PageSource>,
     stats: Arc<CacheStats>,
+    files: OpenFiles,
     flying: Mutex<Flying>,
     landed: Condvar,
     stopped: AtomicBool,
+    misses: AtomicU64,
 }
 
 impl std::fmt::Debug for Filler {
@@ -59,10 +72,13 @@ impl Drop for Flight<'_> {
     fn drop(&mut self) {
         let mut flying = self.filler.flying();
         for block in &self.blocks {
-            flying.remove(&(self.name, *block));
+            flying.blocks.remove(&(self.name, *block));
         }
+        let is_awaited = flying.waiters > 0;
         drop(flying);
-        self.filler.landed.notify_all();
+        if is_awaited && !self.blocks.is_empty() {
+            self.filler.landed.notify_all();
+        }
     }
 }
 
@@ -78,9 +94,11 @@ impl Filler {
             claimants,
             source,
             stats,
+            files: OpenFiles::new(),
             flying: Mutex::default(),
             landed: Condvar::new(),
             stopped: AtomicBool::new(false),
+            misses: AtomicU64::new(0),
         })
     }
 
@@ -90,10 +108,27 @@ impl Filler {
         self.stopped.store(true, SeqCst);
         let mut flying = self.flying();
         let until = Instant::now() + LANDED_WITHIN;
-        while !flying.is_empty() && Instant::now() < until {
-            let waited = self.landed.wait_timeout(flying, RETRY_PAUSE);
-            flying = waited.unwrap_or_else(PoisonError::into_inner).0;
+        while !flying.blocks.is_empty() && Instant::now() < until {
+            flying = self.wait(flying);
         }
+    }
+
+    /// Whether [`Filler::stop`] was called.
+    pub(crate) fn is_stopped(&self) -> bool {
+        self.stopped.load(SeqCst)
+    }
+
+    /// Misses of PostgreSQL so far.
+    pub(crate) fn misses(&self) -> u64 {
+        self.misses.load(SeqCst)
+    }
+
+    fn wait<'a>(&self, mut flying: MutexGuard<'a, Flying>) -> MutexGuard<'a, Flying> {
+        flying.waiters += 1;
+        let waited = self.landed.wait_timeout(flying, RETRY_PAUSE);
+        let mut flying = waited.unwrap_or_else(PoisonError::into_inner).0;
+        flying.waiters -= 1;
+        flying
     }
 
     fn flying(&self) -> MutexGuard<'_, Flying> {
@@ -106,24 +141,31 @@ impl Filler {
     /// The errno for the reader.
     pub fn fetch(&self, name: &SegmentName, first: u32, count: u32) -> Result<(), i32> {
         let Some(local) = self.open(name)? else { return Ok(()) };
+        self.fetch_into(&local, first..first.saturating_add(count))
+    }
+
+    /// [`Filler::fetch`] into an open file.
+    pub(super) fn fetch_into(&self, local: &Local, blocks: Range<u32>) -> Result<(), i32> {
+        let name = &local.name;
+        self.misses.fetch_add(1, SeqCst);
         loop {
-            let absent = absent_of(&local, first, count);
+            let absent = absent_of(local, within_file(blocks.clone()));
             if absent.is_empty() {
                 return Ok(());
             }
             if self.stopped.load(SeqCst) {
                 return Err(libc::EIO);
             }
-            let flight = self.take_off(name, &absent);
+            let flight = self.take_off(local, absent.iter().copied());
             if flight.blocks.is_empty() {
                 self.wait_for_landing(name, &absent);
                 continue;
             }
             for batch in flight.blocks.chunks(BATCH_BLOCKS) {
                 self.give_way();
-                let seen = look(&local, batch);
+                let seen = look(local, batch);
                 let pages = self.pages_at_last(name, batch)?;
-                let filled = self.put(&local, &seen, &pages)?;
+                let filled = self.put(local, &seen, &pages)?;
                 CacheStats::add(&self.stats.demanded, filled);
             }
             // Those that were not put in place belong to somebody who writes, evicts or discards
@@ -134,23 +176,70 @@ impl Filler {
     /// Makes blocks present that nobody is fetching yet; comes to nothing if storage is not there.
     pub fn prefetch(&self, name: &SegmentName, first: u32, count: u32) {
         let Ok(Some(local)) = self.open(name) else { return };
-        if self.stopped.load(SeqCst) {
-            return;
-        }
-        let absent = absent_of(&local, first, count);
-        let flight = self.take_off(name, &absent);
-        let (rel, fork) = fork_of(name);
-        for batch in flight.blocks.chunks(BATCH_BLOCKS) {
-            if self.stats.is_crowded(SPARE_BYTES / 2) {
-                return; // it was only a guess
-            }
-            let seen = look(&local, batch);
-            let Ok(pages) = self.source.pages(rel, fork, &in_fork(name, batch)) else { return };
-            match self.put(&local, &seen, &pages) {
-                Ok(filled) => CacheStats::add(&self.stats.prefetched, filled),
-                Err(_errno) => return,
+        for chunk in read_ahead::chunks(within_file(first..first.saturating_add(count))) {
+            // It was only a guess.
+            if self.stats.is_crowded(SPARE_BYTES / 2) || self.try_fetch(&local, chunk).is_none() {
+                return;
             }
         }
+    }
+
+    /// Fetches the chunk that a scan has just missed a block of, unless eviction is far behind.
+    pub(super) fn fetch_chunk(&self, local: &Local, blocks: Range<u32>) {
+        if !self.stats.is_crowded(SPARE_BYTES) {
+            self.fetch_once(local, blocks, &self.stats.demanded);
+        }
+    }
+
+    /// Asks storage once for those of the blocks that are absent and not on their way. They ascend, and are at most
+    /// a chunk's worth. Returns how many were filled; `None` on failure.
+    pub(crate) fn try_fetch(
+        &self,
+        local: &Local,
+        blocks: impl Iterator<Item = u32>,
+    ) -> Option<u64> {
+        self.fetch_once(local, blocks, &self.stats.prefetched)
+    }
+
+    fn fetch_once(
+        &self,
+        local: &Local,
+        blocks: impl Iterator<Item = u32>,
+        counter: &AtomicU64,
+    ) -> Option<u64> {
+        let flight = self.take_off(local, blocks);
+        if self.is_stopped() {
+            return None;
+        }
+        if flight.blocks.is_empty() {
+            return Some(0);
+        }
+        let (seen, (rel, fork)) = (look(local, &flight.blocks), fork_of(&local.name));
+        let pages = self.source.pages(rel, fork, &in_fork(&local.name, &flight.blocks)).ok()?;
+        let filled = self.put(local, &seen, &pages).ok()?;
+        CacheStats::add(counter, filled);
+        Some(filled)
+    }
+
+    /// The most blocks to request ahead of one scan: eviction must not reach them before the scan does.
+    pub(super) fn window_max(&self) -> u32 {
+        match CacheStats::get(&self.stats.reachable_bytes) / 16 / BLOCK as u64 {
+            0 => CHUNK_BLOCKS,
+            blocks => u32::try_from(blocks).unwrap_or(u32::MAX).clamp(WINDOW_MIN, WINDOW_MAX),
+        }
+    }
+
+    /// Whether blocks that may never be read can be added without displacing others. Eviction stops at seven eighths
+    /// of the cache's size, so a cache that evicts never has room.
+    pub(crate) fn has_room(&self, local: &Local) -> bool {
+        let size = CacheStats::get(&self.stats.reachable_bytes);
+        CacheStats::get(&self.stats.resident_bytes) < size / 16 * 13
+            && local.free_bytes().is_ok_and(|free| free > DISK_RESERVE_BYTES)
+    }
+
+    /// Closes files that have been open for a while.
+    pub(super) fn close_old_files(&self) {
+        self.files.close_old();
     }
 
     /// Lets eviction catch up with readers, for a bounded time: the cache's size is an aim, a page
@@ -162,9 +251,10 @@ impl Filler {
         }
     }
 
-    fn open(&self, name: &SegmentName) -> Result<Option<Local>, i32> {
+    /// A segment file; `None` when it is wholly present or gone.
+    pub(crate) fn open(&self, name: &SegmentName) -> Result<Option<Arc<Local>>, i32> {
         loop {
-            let error = match Local::open(self.claimants.instance(), name) {
+            let error = match self.files.open(self.claimants.instance(), name) {
                 Ok(local) => return Ok(local),
                 Err(error) => error,
             };
@@ -179,21 +269,21 @@ impl Filler {
         }
     }
 
-    /// Takes on those blocks that nobody else is fetching.
-    fn take_off(&self, name: &SegmentName, absent: &[u32]) -> Flight<'_> {
+    /// Takes on the absent blocks that no other thread is fetching.
+    fn take_off(&self, local: &Local, blocks: impl Iterator<Item = u32>) -> Flight<'_> {
         let mut flying = self.flying();
-        let mine = absent.iter().filter(|block| flying.insert((*name, **block)));
-        let blocks = mine.copied().collect();
+        // Under the lock, or a flight could land in between and its blocks be fetched again.
+        let mut blocks = absent_of(local, blocks);
+        blocks.retain(|block| flying.blocks.insert((local.name, *block)));
         drop(flying);
-        Flight { filler: self, name: *name, blocks }
+        Flight { filler: self, name: local.name, blocks }
     }
 
     /// Waits until one of these blocks is no longer being fetched.
     fn wait_for_landing(&self, name: &SegmentName, blocks: &[u32]) {
         let flying = self.flying();
-        if blocks.iter().all(|block| flying.contains(&(*name, *block))) {
-            let waited = self.landed.wait_timeout(flying, RETRY_PAUSE);
-            drop(waited.unwrap_or_else(PoisonError::into_inner));
+        if blocks.iter().all(|block| flying.blocks.contains(&(*name, *block))) {
+            drop(self.wait(flying));
         }
     }
 
@@ -235,28 +325,32 @@ impl Filler {
         seen: &[(u32, State)],
         pages: &[Option<Bytes>],
     ) -> Result<u64, i32> {
-        let mut filled = 0;
-        for ((block, state), page) in seen.iter().zip(pages) {
-            let done = self
-                .claimants
-                .with(|claimant| put_one(local, *block, *state, page.as_deref(), claimant));
-            match done.unwrap_or_else(|| Err(io::Error::from_raw_os_error(libc::ENFILE))) {
-                Ok(true) => filled += 1,
-                Ok(false) => CacheStats::add(&self.stats.too_late, 1),
-                Err(error) => {
-                    tracing::error!(segment = ?local.name, block, %error, "cannot fill the cache");
-                    return Err(error.raw_os_error().unwrap_or(libc::EIO));
-                }
+        // The next daemon may have taken over since the pages were requested.
+        if self.is_stopped() {
+            return Err(libc::EIO);
+        }
+        let done = self.claimants.with(|claimant| install(local, seen, pages, claimant));
+        match done.unwrap_or_else(|| Err(io::Error::from_raw_os_error(libc::ENFILE))) {
+            Ok(filled) => {
+                CacheStats::add(&self.stats.too_late, seen.len() as u64 - filled);
+                self.stats.came(filled);
+                Ok(filled)
+            }
+            Err(error) => {
+                let block = seen.first().map(|(block, _)| block);
+                tracing::error!(segment = ?local.name, block, %error, "cannot fill the cache");
+                Err(error.raw_os_error().unwrap_or(libc::EIO))
             }
         }
-        self.stats.came(filled);
-        Ok(filled)
     }
 }
 
-fn absent_of(local: &Local, first: u32, count: u32) -> Vec<u32> {
-    let end = first.saturating_add(count).min(seam::BLOCKS_PER_SEGMENT);
-    (first..end).filter(|block| local.map.state(*block).is_absent()).collect()
+fn within_file(blocks: Range<u32>) -> Range<u32> {
+    blocks.start..blocks.end.min(seam::BLOCKS_PER_SEGMENT)
+}
+
+fn absent_of(local: &Local, blocks: impl Iterator<Item = u32>) -> Vec<u32> {
+    blocks.filter(|block| local.map.state(*block).is_absent()).collect()
 }
 
 fn look(local: &Local, blocks: &[u32]) -> Vec<(u32, State)> {
@@ -265,36 +359,4 @@ fn look(local: &Local, blocks: &[u32]) -> Vec<(u32, State)> {
 
 fn in_fork(name: &SegmentName, blocks: &[u32]) -> Vec<u32> {
     blocks.iter().map(|block| name.first_block() + block).collect()
-}
-
-/// Puts one page in place under a claim; `false` when it is no longer wanted.
-fn put_one(
-    local: &Local,
-    block: u32,
-    seen: State,
-    page: Option<&[u8]>,
-    claimant: Claimant<'_>,
-) -> io::Result<bool> {
-    const ZEROS: [u8; BLOCK] = [0; BLOCK];
-    let page = page.unwrap_or(&ZEROS);
-    if page.len() != BLOCK {
-        let what = format!("a page of {} bytes", page.len());
-        return Err(io::Error::new(io::ErrorKind::InvalidData, what));
-    }
-    // Somebody at work on the block decides; after it the look repeats.
-    local.map.wait_unclaimed(block, claimant);
-    claimant.publish(&local.name, block, 1);
-    let claimed = local.map.claim_fill(block, seen, claimant);
-    let mut result = Ok(claimed);
-    if claimed {
-        match local.write(block, page) {
-            Ok(()) => local.map.release_present(block),
-            Err(error) => {
-                local.map.release_unchanged(block);
-                result = Err(error);
-            }
-        }
-    }
-    claimant.retire();
-    result
 }

@@ -1,7 +1,7 @@
 //! One relation segment file as the driver has it open: its data and its presence map.
 
 use std::fs::{File, OpenOptions};
-use std::io;
+use std::io::{self, IoSlice};
 use std::os::fd::AsFd as _;
 use std::os::unix::fs::{FileExt as _, MetadataExt as _};
 
@@ -72,13 +72,46 @@ impl Local {
         self.file.write_all_at(page, u64::from(block) * BLOCK_BYTES)
     }
 
+    /// Writes adjacent blocks with one call, under claims.
+    pub(super) fn write_run(&self, run: &[(u32, &[u8])]) -> io::Result<()> {
+        let mut offset = run.first().map_or(0, |(block, _)| u64::from(*block) * BLOCK_BYTES);
+        let mut slices: Vec<IoSlice<'_>> = run.iter().map(|(_, page)| IoSlice::new(page)).collect();
+        let mut rest = slices.as_mut_slice();
+        while !rest.is_empty() {
+            match rustix::io::retry_on_intr(|| rustix::io::pwritev(&self.file, rest, offset))? {
+                0 => return Err(io::ErrorKind::WriteZero.into()),
+                count => {
+                    offset += count as u64;
+                    IoSlice::advance_slices(&mut rest, count);
+                }
+            }
+        }
+        Ok(())
+    }
+
     /// Gives a block's room back to the disk, under a claim, after it was made absent.
     ///
     /// # Errors
     /// When the system refuses.
     pub fn punch(&self, block: u32) -> io::Result<()> {
+        self.punch_run(&[block])
+    }
+
+    /// [`Local::punch`] for adjacent blocks.
+    pub(super) fn punch_run(&self, run: &[u32]) -> io::Result<()> {
         let how = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
-        let start = u64::from(block) * BLOCK_BYTES;
-        Ok(rustix::fs::fallocate(self.file.as_fd(), how, start, BLOCK_BYTES)?)
+        let start = run.first().map_or(0, |block| u64::from(*block) * BLOCK_BYTES);
+        Ok(rustix::fs::fallocate(self.file.as_fd(), how, start, run.len() as u64 * BLOCK_BYTES)?)
+    }
+
+    /// The file's device and inode.
+    pub(super) fn identity(&self) -> io::Result<(u64, u64)> {
+        self.file.metadata().map(|metadata| (metadata.dev(), metadata.ino()))
+    }
+
+    /// Free space of the file's disk.
+    pub(super) fn free_bytes(&self) -> io::Result<u64> {
+        let disk = rustix::fs::fstatvfs(&self.file)?;
+        Ok(disk.f_bavail.saturating_mul(disk.f_frsize))
     }
 }

@@ -1,20 +1,25 @@
 //! The local page cache: relation files that are filled when PostgreSQL reads them and emptied when
 //! they take too much room. Rules C1.. are this directory's README's.
 //!
-//! Reading order: [`local`] (one segment file and its map), [`claimants`], [`fill`] (absent to
-//! present), [`server`] (requests from PostgreSQL's processes), [`source`] and [`storage`] (pages
-//! from storage nodes), [`resident`] (what is there, and what goes next), [`evict`] (present to
-//! absent), [`page`] (what eviction looks at in a page), [`writer`] (what a writer's cache knows of its
+//! Reading order: [`local`] (one segment file and its map), `open_files`, [`claimants`], [`fill`] and `install`
+//! (absent to present), [`server`] (requests from PostgreSQL's processes), `read_ahead`, [`source`] and [`storage`]
+//! (pages from storage nodes), [`resident`] (what is there, and what goes next), `size`, [`evict`] and `punch`
+//! (present to absent), [`page`] (what eviction looks at in a page), [`writer`] (what a writer's cache knows of its
 //! volume), [`start`] (all of it together), [`init_forks`] (before a promotion).
 
 pub mod claimants;
 pub mod evict;
 pub mod fill;
 pub mod init_forks;
+mod install;
 pub mod local;
+mod open_files;
 pub mod page;
+mod punch;
+pub(crate) mod read_ahead;
 pub mod resident;
 pub mod server;
+mod size;
 pub mod source;
 pub mod start;
 pub mod stats;

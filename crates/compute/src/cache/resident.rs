@@ -12,6 +12,9 @@ use crate::cache::local::Local;
 const MAIN: u32 = 0;
 const INIT: u32 = 3;
 
+/// So many files are cheap to examine: a few databases' catalogs, and some hundred tables.
+pub(super) const FEW_FILES: usize = 4096;
+
 /// Blocks of one file that may go, by number within the file.
 #[derive(Debug)]
 pub struct Candidates {
@@ -40,10 +43,15 @@ pub fn segments(instance: &Instance) -> io::Result<Vec<SegmentName>> {
 /// # Errors
 /// When a file cannot be looked at.
 pub fn resident_bytes(instance: &Instance) -> io::Result<u64> {
+    bytes_of(instance, &segments(instance)?)
+}
+
+/// Bytes that these files take on the local disk.
+pub(crate) fn bytes_of(instance: &Instance, names: &[SegmentName]) -> io::Result<u64> {
     use std::os::unix::fs::MetadataExt as _;
     let mut bytes = 0;
-    for name in segments(instance)? {
-        match fs::metadata(instance.data(&name).as_str()) {
+    for name in names {
+        match fs::metadata(instance.data(name).as_str()) {
             Ok(metadata) => bytes += metadata.blocks() * 512,
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             Err(error) => return Err(error),
@@ -67,6 +75,8 @@ const FILES_MAX: usize = 256;
 pub struct Clock {
     /// Where it stands: the next block to look at.
     hand: (SegmentName, u32),
+    /// The files as last listed. Many are listed only once a revolution.
+    names: Vec<SegmentName>,
 }
 
 impl Clock {
@@ -75,7 +85,11 @@ impl Clock {
     /// # Errors
     /// When files cannot be looked at.
     pub fn pick(&mut self, instance: &Instance, want: usize) -> io::Result<Vec<Candidates>> {
-        let names = segments(instance)?;
+        let mut names = std::mem::take(&mut self.names);
+        if names.len() <= FEW_FILES {
+            names = segments(instance)?;
+        }
+        let mut has_wrapped = false;
         let start = names.partition_point(|name| *name < self.hand.0);
         let mut picked: Vec<Candidates> = Vec::new();
         let mut count = 0;
@@ -83,6 +97,7 @@ impl Clock {
             if count >= want || picked.len() >= FILES_MAX {
                 break;
             }
+            has_wrapped |= names.first() == Some(name) && *name != self.hand.0;
             let first = if *name == self.hand.0 { self.hand.1 } else { 0 };
             if !may_go(instance, name) {
                 self.hand = (*name, u32::MAX);
@@ -98,6 +113,9 @@ impl Clock {
             if next == u32::MAX && names.last() == Some(name) {
                 self.hand = Default::default();
             }
+        }
+        if !has_wrapped {
+            self.names = names;
         }
         Ok(picked)
     }

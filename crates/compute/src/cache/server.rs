@@ -1,39 +1,39 @@
 //! Requests from PostgreSQL's processes: one connection and one thread per process that has missed
 //! a block, plus a few threads that read ahead.
 
-use std::io::{self, Read as _, Write as _};
+use std::io::{self, Write as _};
 use std::net::Shutdown;
-use std::os::fd::{FromRawFd as _, OwnedFd};
+use std::ops::Range;
+use std::os::fd::{AsRawFd as _, FromRawFd as _, OwnedFd};
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
-use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
+use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel};
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::thread::{Builder, JoinHandle};
 
 use seam::{Instance, Reply, Request, SegmentName, SharedBoard, socket};
 
 use crate::cache::fill::Filler;
+use crate::cache::open_files::KEPT_FOR;
+use crate::cache::read_ahead::{self, Scans};
 
 /// Stack of a connection's thread: it does little.
 const STACK_BYTES: usize = 256 << 10;
-/// Threads that read ahead.
-const AHEAD_THREADS: usize = 4;
-/// Ranges waiting to be read ahead; more are dropped, they were only a guess.
+/// Threads that read ahead, each with one request in flight: as many as a group has members.
+const AHEAD_THREADS: usize = types::COPIES;
+/// Chunks waiting to be read ahead; more are dropped, they were only a guess.
 const AHEAD_QUEUE: usize = 256;
-/// First and largest number of blocks read ahead of a process that reads on and on.
-const WINDOW_MIN: u32 = 8;
-const WINDOW_MAX: u32 = 64;
 
 /// Answers what is not about pages: zero, or the errno that PostgreSQL is to get.
 pub type Office = Box<dyn Fn(Request) -> i32 + Send + Sync>;
 
-type Range = (SegmentName, u32, u32);
+type Chunk = (SegmentName, Range<u32>);
 
 struct Shared {
     board: SharedBoard,
     filler: Arc<Filler>,
     office: Office,
-    ahead: SyncSender<Range>,
+    ahead: SyncSender<Chunk>,
     stopping: AtomicBool,
     /// Connections, to be closed when another server takes over.
     clients: Mutex<Vec<Weak<UnixStream>>>,
@@ -72,7 +72,7 @@ impl Server {
         for _ in 0..AHEAD_THREADS {
             let (filler, ranges) = (Arc::clone(&filler), Arc::clone(&ranges));
             let worker = Builder::new().name("cache-ahead".to_owned());
-            worker.spawn(move || read_ahead(&filler, &ranges))?;
+            worker.spawn(move || fetch_ahead(&filler, &ranges))?;
         }
         let stopping = AtomicBool::new(false);
         let clients = Mutex::default();
@@ -130,26 +130,26 @@ fn accept(listener: &UnixListener, shared: &Arc<Shared>) {
 }
 
 fn serve(shared: &Shared, mut stream: &UnixStream) {
-    let mut sequence = Sequence::default();
+    let mut scans = Scans::default();
     let mut bytes = [0; Request::SIZE];
     // An end of the connection is an end of the process, in whatever way.
-    while stream.read_exact(&mut bytes).is_ok() {
+    while socket::await_message(stream.as_raw_fd(), &mut bytes).is_ok() {
         let Some(request) = Request::decode(&bytes) else {
             tracing::error!("invalid request on the cache socket; closing the connection");
             return;
         };
-        let errno = match request {
+        let (errno, around) = match request {
             Request::Prefetch { name, first, count } => {
-                look_ahead(shared, (name, first, count));
+                look_ahead(shared, &name, first..first.saturating_add(count));
                 continue;
             }
             Request::Fetch { name, first, count, hint } => {
-                if let Some(range) = sequence.note(&name, first, count, hint) {
-                    look_ahead(shared, range);
+                match miss(shared, &mut scans, (name, first..first.saturating_add(count)), hint) {
+                    Ok(around) => (0, around),
+                    Err(errno) => (errno, None),
                 }
-                shared.filler.fetch(&name, first, count).err().unwrap_or(0)
             }
-            other => (shared.office)(other),
+            other => ((shared.office)(other), None),
         };
         if shared.stopping.load(SeqCst) {
             return; // it may have failed only because of that
@@ -158,68 +158,50 @@ fn serve(shared: &Shared, mut stream: &UnixStream) {
         if stream.write_all(&reply.encode()).is_err() {
             return;
         }
+        if let Some((name, blocks)) = around {
+            look_ahead(shared, &name, blocks);
+        }
     }
 }
 
-fn look_ahead(shared: &Shared, range: Range) {
+/// Makes missed blocks present. Returns their chunk if it is worth fetching once the process has its answer.
+fn miss(
+    shared: &Shared,
+    scans: &mut Scans,
+    (name, missed): Chunk,
+    hint: u32,
+) -> Result<Option<Chunk>, i32> {
+    let (filler, first) = (&shared.filler, missed.start);
+    let Some(local) = filler.open(&name)? else { return Ok(None) };
+    if let Some(plan) = scans.note(&name, missed.clone(), hint, filler.window_max()) {
+        look_ahead(shared, &name, plan.later);
+        filler.fetch_chunk(&local, plan.now);
+        return filler.fetch_into(&local, missed).map(|()| None);
+    }
+    filler.fetch_into(&local, missed)?;
+    let (chunk, state) = (read_ahead::chunk_of(first), |block| local.map.state(block));
+    let is_wanted = read_ahead::is_dense(first, |block| state(block).is_referenced())
+        && chunk.clone().any(|block| state(block).is_absent())
+        && filler.has_room(&local);
+    Ok(is_wanted.then_some((name, chunk)))
+}
+
+fn look_ahead(shared: &Shared, name: &SegmentName, blocks: Range<u32>) {
+    let blocks = blocks.start..blocks.end.min(seam::BLOCKS_PER_SEGMENT);
     // A full queue drops the guess.
-    if shared.ahead.try_send(range).is_err() {
+    let mut chunks = read_ahead::chunks(blocks);
+    if chunks.any(|chunk| shared.ahead.try_send((*name, chunk)).is_err()) {
         tracing::trace!("read-ahead dropped");
     }
 }
 
-fn read_ahead(filler: &Filler, ranges: &Mutex<Receiver<Range>>) {
+fn fetch_ahead(filler: &Filler, chunks: &Mutex<Receiver<Chunk>>) {
     loop {
-        let next = ranges.lock().unwrap_or_else(PoisonError::into_inner).recv();
-        let Ok((name, first, count)) = next else { return };
-        filler.prefetch(&name, first, count);
-    }
-}
-
-/// What one process has missed last: does it read on and on?
-#[derive(Debug, Default)]
-struct Sequence {
-    name: SegmentName,
-    /// Just past the blocks missed last.
-    next: u32,
-    /// How far was read ahead of them.
-    window: u32,
-}
-
-impl Sequence {
-    /// Takes note of a miss; the range to read ahead, if any. A miss within or just after what was
-    /// read ahead goes on where the last one was, and doubles the window.
-    fn note(&mut self, name: &SegmentName, first: u32, count: u32, hint: u32) -> Option<Range> {
-        let end = first.saturating_add(count);
-        let reach = self.next.saturating_add(self.window);
-        let goes_on = self.name == *name && self.next > 0 && (self.next..=reach).contains(&first);
-        self.window = if goes_on { (self.window * 2).clamp(WINDOW_MIN, WINDOW_MAX) } else { 0 };
-        self.name = *name;
-        self.next = end;
-        let ahead = self
-            .window
-            .max(hint.min(WINDOW_MAX))
-            .min(seam::BLOCKS_PER_SEGMENT - end.min(seam::BLOCKS_PER_SEGMENT));
-        (ahead > 0).then_some((*name, end, ahead))
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_a_process_that_reads_on_is_read_ahead_for() {
-        let name = SegmentName { relation: 7, ..SegmentName::default() };
-        let other = SegmentName { relation: 8, ..SegmentName::default() };
-        let mut sequence = Sequence::default();
-        assert_eq!(sequence.note(&name, 0, 1, 0), None);
-        assert_eq!(sequence.note(&name, 1, 1, 0), Some((name, 2, 8)));
-        assert_eq!(sequence.note(&name, 10, 1, 0), Some((name, 11, 16)));
-        assert_eq!(sequence.note(&name, 5_000, 1, 0), None);
-        assert_eq!(sequence.note(&other, 5_001, 1, 0), None);
-        assert_eq!(sequence.note(&other, 5_002, 1, 0), Some((other, 5_003, 8)));
-        let last = seam::BLOCKS_PER_SEGMENT - 1;
-        assert_eq!(sequence.note(&other, last, 1, 9), None, "nothing after the last block");
+        let next = chunks.lock().unwrap_or_else(PoisonError::into_inner).recv_timeout(KEPT_FOR);
+        match next {
+            Ok((name, blocks)) => filler.prefetch(&name, blocks.start, blocks.end - blocks.start),
+            Err(RecvTimeoutError::Timeout) => filler.close_old_files(),
+            Err(RecvTimeoutError::Disconnected) => return,
+        }
     }
 }

@@ -85,6 +85,11 @@ impl Cache {
         &self.stats
     }
 
+    /// What makes blocks present.
+    pub(crate) fn filler(&self) -> &Arc<Filler> {
+        &self.filler
+    }
+
     /// Pages from storage, for others who need some.
     #[must_use]
     pub fn source(&self) -> &Arc<StorageReader> {

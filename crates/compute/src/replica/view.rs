@@ -131,8 +131,9 @@ impl VolumeView for Whereabouts {
             tracing::debug!(%group, why, "no complete member to read from");
             Standing::default() // without readers: the read fails, and is tried again
         });
-        let addresses = self.addresses();
-        let address = |node| addresses.get(&node).map(|address| (node, address.clone()));
+        let groups = self.members.read().unwrap_or_else(PoisonError::into_inner);
+        let members = groups.get(&group).map_or(&[][..], Vec::as_slice);
+        let address = |node| members.iter().find(|(member, _)| *member == node).cloned();
         Route {
             // The log's archive asks as of later.
             read_point: standing.through.min(self.replayed()),

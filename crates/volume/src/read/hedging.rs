@@ -25,6 +25,8 @@ const TRY_ANOTHER: u64 = 256;
 /// Of so many requests one may be asked twice; so many may at once.
 const SECOND_ONE_IN: u32 = 10;
 const SECOND_BURST: u32 = 16;
+/// Requests that a node serves side by side; more wait for their turn.
+const PARALLEL: u32 = 2;
 
 /// One node's answers.
 #[derive(Clone, Copy, Debug, Default)]
@@ -32,6 +34,8 @@ struct Pace {
     /// Usual time and its spread, once it has answered or was late.
     usual: Option<(Duration, Duration)>,
     failed_at: Option<Instant>,
+    /// Requests under way that went to it first.
+    in_flight: u32,
 }
 
 impl Pace {
@@ -55,7 +59,8 @@ impl Paces {
     }
 
     /// The members in the order to ask for one more request: those that are suspect or have just failed
-    /// last, the quickest first. One never asked goes first once, so that its speed becomes known.
+    /// last, and first the one that should answer soonest, given its speed and the requests it already has. One never
+    /// asked goes first once, so that its speed becomes known.
     pub(crate) fn order(&mut self, members: &mut [(NodeId, bool)], now: Instant) {
         self.requests += 1;
         self.spare = (self.spare + 1).min(SECOND_BURST * SECOND_ONE_IN);
@@ -66,12 +71,23 @@ impl Paces {
         members.sort_by_key(|(node, suspect)| {
             let pace = self.nodes.get(node);
             let usual = pace.and_then(|pace| pace.usual).map_or(Duration::ZERO, |(usual, _)| usual);
-            (*suspect, shunned(pace), usual)
+            let in_flight = pace.map_or(0, |pace| pace.in_flight);
+            (*suspect, shunned(pace), usual * (1 + in_flight / PARALLEL), in_flight)
         });
         if self.requests.is_multiple_of(TRY_ANOTHER) && members.len() > 1 {
             let turn = (self.requests / TRY_ANOTHER) as usize % (members.len() - 1);
             members[..=turn + 1].rotate_right(1);
         }
+    }
+
+    /// A request goes to this node first.
+    pub(crate) fn began(&mut self, node: NodeId) {
+        self.nodes.entry(node).or_default().in_flight += 1;
+    }
+
+    /// That request is over.
+    pub(crate) fn ended(&mut self, node: NodeId) {
+        self.nodes.entry(node).or_default().in_flight -= 1;
     }
 
     /// How long the first of these is waited for before the next is asked: what is usual for the
@@ -152,6 +168,19 @@ mod tests {
         assert_eq!(order(&mut paces, "", now), "a c b");
         assert_eq!(order(&mut paces, "a", now), "c b a");
         assert_eq!(order(&mut paces, "", now + SHUNNED), "a b c", "for a while");
+    }
+
+    #[test]
+    fn concurrent_requests_spread_over_the_members_by_their_speed() {
+        let (mut paces, now) = (usual(), Instant::now());
+        let mut first = || {
+            let first = order(&mut paces, "", now)[..1].to_owned();
+            paces.began(name(&first));
+            first
+        };
+        assert_eq!([(); 8].map(|()| first()).concat(), "aabbaacc");
+        (0..4).for_each(|_| paces.ended(name("a")));
+        assert_eq!(order(&mut paces, "", now), "a b c");
     }
 
     #[test]

@@ -20,6 +20,11 @@ const DEADLINE: Duration = Duration::from_secs(5);
 const TURN: Duration = Duration::from_millis(4);
 /// Reading what has come.
 const AT_ONCE: Duration = Duration::from_millis(1);
+/// A request for more keys than this is a bulk read. Those have their own statistics: beside single pages each
+/// would look late.
+const FEW_KEYS: usize = 4;
+/// A bulk read is never late before this; repeating one is expensive.
+const BULK_LATE_MIN: Duration = Duration::from_millis(25);
 
 /// Where and as of when to read from one group.
 #[derive(Clone, Debug)]
@@ -38,6 +43,7 @@ pub struct Route {
 pub struct HedgedReader {
     pool: Arc<Pool>,
     paces: Mutex<Paces>,
+    bulk_paces: Mutex<Paces>,
     on_hedge: Box<dyn Fn() + Send + Sync>,
 }
 
@@ -59,6 +65,7 @@ struct Attempt {
 /// One request and the members that are asked for it.
 struct Asking<'a> {
     reader: &'a HedgedReader,
+    paces: &'a Mutex<Paces>,
     message: Message,
     /// Members not asked yet, the next one last.
     waiting: Vec<(NodeId, String)>,
@@ -81,7 +88,7 @@ impl Asking<'_> {
                 self.more_at = self.began + DEADLINE;
                 return;
             }
-            if second && !self.reader.paces().may_repeat(self.began.elapsed()) {
+            if second && !lock(self.paces).may_repeat(self.began.elapsed()) {
                 return;
             }
             let Some((node, address)) = self.waiting.pop() else { return };
@@ -120,7 +127,7 @@ impl Asking<'_> {
     fn failed(&mut self, attempt: &Attempt, why: &str) {
         self.reasons.push(format!("{}: {why}", attempt.node));
         let waited = attempt.since.elapsed();
-        self.reader.paces().failed(attempt.node, waited, Instant::now());
+        lock(self.paces).failed(attempt.node, waited, Instant::now());
     }
 
     /// Listens to those that are asked until one more is to be; the first acceptable answer.
@@ -176,10 +183,10 @@ impl Asking<'_> {
         };
         match judged {
             Ok(answer) => {
-                self.reader.paces().answered(attempt.node, attempt.since.elapsed());
+                lock(self.paces).answered(attempt.node, attempt.since.elapsed());
                 self.reader.put_back(attempt);
                 for late in self.attempts.drain(..) {
-                    self.reader.paces().late(late.node, late.since.elapsed());
+                    lock(self.paces).late(late.node, late.since.elapsed());
                     self.reader.put_back(late);
                 }
                 Some(answer)
@@ -230,6 +237,7 @@ impl HedgedReader {
         HedgedReader {
             pool: Pool::new(party),
             paces: Mutex::new(Paces::new()),
+            bulk_paces: Mutex::new(Paces::new()),
             on_hedge: Box::new(on_hedge),
         }
     }
@@ -268,10 +276,6 @@ impl HedgedReader {
         })
     }
 
-    fn paces(&self) -> MutexGuard<'_, Paces> {
-        self.paces.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn put_back(&self, attempt: Attempt) {
         if let Some(sent) = attempt.sent {
             self.pool.put_back(attempt.node, sent.into_idle());
@@ -291,40 +295,54 @@ impl HedgedReader {
             count => Err(format!("{count} answers for {keys} keys")),
         };
         let began = Instant::now();
-        let (waiting, patience) = self.plan(route, began);
+        let (paces, late_min) = match keys > FEW_KEYS {
+            true => (&self.bulk_paces, BULK_LATE_MIN),
+            false => (&self.paces, Duration::ZERO),
+        };
+        let (waiting, patience) = plan(&mut lock(paces), route, began);
+        let first = waiting.last().map(|(node, _)| *node);
         let mut asking = Asking {
             reader: self,
+            paces,
             message,
             waiting,
             attempts: Vec::new(),
             reasons: Vec::new(),
             began,
-            patience,
+            patience: patience.max(late_min),
             more_at: began,
         };
-        while began.elapsed() < DEADLINE {
+        let mut answer = None;
+        while answer.is_none() && began.elapsed() < DEADLINE {
             asking.ask_more();
             if asking.attempts.is_empty() {
                 break;
             }
-            if let Some(answer) = asking.hear(&accept) {
-                return values(&answer);
-            }
+            answer = asking.hear(&accept);
         }
-        Err(asking.reasons())
+        if let Some(first) = first {
+            lock(paces).ended(first);
+        }
+        answer.map_or_else(|| Err(asking.reasons()), |answer| values(&answer))
     }
+}
 
-    /// Members with their addresses, the first to be asked last, and how long one is waited for.
-    fn plan(&self, route: &Route, now: Instant) -> (Vec<(NodeId, String)>, Duration) {
-        let suspect = |node: NodeId| (node, route.suspects.contains(&node));
-        let mut members: Vec<_> = route.readers.iter().map(|(node, _)| suspect(*node)).collect();
-        let mut paces = self.paces();
-        paces.order(&mut members, now);
-        let address = |(node, _): &(NodeId, bool)| {
-            route.readers.iter().find(|(reader, _)| reader == node).cloned()
-        };
-        (members.iter().rev().filter_map(address).collect(), paces.patience(&members))
+fn lock(paces: &Mutex<Paces>) -> MutexGuard<'_, Paces> {
+    paces.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// Members with their addresses, the first to be asked last, and how long one is waited for.
+fn plan(paces: &mut Paces, route: &Route, now: Instant) -> (Vec<(NodeId, String)>, Duration) {
+    let suspect = |node: NodeId| (node, route.suspects.contains(&node));
+    let mut members: Vec<_> = route.readers.iter().map(|(node, _)| suspect(*node)).collect();
+    paces.order(&mut members, now);
+    if let Some((first, _)) = members.first() {
+        paces.began(*first);
     }
+    let address = |(node, _): &(NodeId, bool)| {
+        route.readers.iter().find(|(reader, _)| reader == node).cloned()
+    };
+    (members.iter().rev().filter_map(address).collect(), paces.patience(&members))
 }
 
 /// The pages of an answer, which has all of them or is none.

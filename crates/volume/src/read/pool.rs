@@ -24,6 +24,8 @@ const OWED_MAX: u32 = 4;
 pub(super) struct Idle {
     client: Client,
     owed: u32,
+    /// The socket's timeout, which takes two system calls to change.
+    timeout: Duration,
 }
 
 #[derive(Debug, Default)]
@@ -99,7 +101,7 @@ impl Pool {
         let peer = peers.entry(node).or_default();
         peer.making -= 1;
         match made {
-            Ok(client) => peer.idle.push(Idle { client, owed: 0 }),
+            Ok(client) => peer.idle.push(Idle { client, owed: 0, timeout: CONNECT_LIMIT }),
             Err(error) => peer.failure = Some(error.to_string()),
         }
         drop(peers);
@@ -141,9 +143,14 @@ impl Idle {
 }
 
 impl Sent {
-    /// Listens for the answer; `None` when it has not come in time.
+    /// Listens for the answer; `None` when it has not come, at the latest after `time`.
     pub(super) fn listen(&mut self, time: Duration) -> Result<Option<Message>, LinkError> {
-        self.idle.client.set_timeout(time)?;
+        let time = Duration::from_millis(time.as_micros().div_ceil(1000) as u64);
+        // A somewhat shorter timeout will do: the caller listens again.
+        if !(time / 4..=time).contains(&self.idle.timeout) {
+            self.idle.client.set_timeout(time)?;
+            self.idle.timeout = time;
+        }
         // Answers to earlier questions, that somebody else had answered first, are skipped.
         for _ in 0..=OWED_MAX {
             match self.idle.client.receive() {

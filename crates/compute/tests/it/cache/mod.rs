@@ -7,5 +7,6 @@ mod common;
 mod evict;
 mod fill;
 mod postgres;
+mod read_ahead;
 mod storage;
 mod world;

@@ -36,6 +36,9 @@ pub fn page(lsn: u64) -> Vec<u8> {
 pub struct Memory {
     pub pages: Mutex<BTreeMap<u32, (Lsn, Bytes)>>,
     pub asked: AtomicU64,
+    pub requests: AtomicU64,
+    /// Held by a test, it keeps pages from arriving.
+    pub gate: Mutex<()>,
     pub down: AtomicBool,
     pub slow: AtomicU64,
 }
@@ -66,6 +69,8 @@ impl Memory {
 impl PageSource for Memory {
     fn pages(&self, _: Rel, _: Fork, blocks: &[u32]) -> Result<Vec<Option<Bytes>>, FetchError> {
         self.asked.fetch_add(blocks.len() as u64, SeqCst);
+        self.requests.fetch_add(1, SeqCst);
+        drop(self.gate.lock());
         self.answer(blocks, |(_, bytes)| bytes.clone())
     }
 
