@@ -35,6 +35,7 @@ mod load;
 mod network;
 mod opening;
 mod pgbench;
+mod prewarm;
 mod redo;
 mod repair;
 mod report;
@@ -48,6 +49,7 @@ mod stock;
 mod storage;
 mod system;
 mod table;
+mod tables;
 
 use anyhow::{Context, Result};
 use clap::{Parser, Subcommand};
@@ -129,6 +131,10 @@ enum Command {
     Flood(flood::Arguments),
     /// How long writes are away when the writer dies, hangs, is cut off, or is exchanged.
     Failover(failover::Arguments),
+    /// From a failover to 90 % of the read rate, with and without prewarming.
+    Prewarm(prewarm::Arguments),
+    /// Time and memory with 2,000 and with 20,000 tables.
+    Tables(tables::Arguments),
     /// How long a new replica takes until it answers, beside a stock standby.
     Attach(attach::Arguments),
     /// How long after a commit a replica shows it, beside stock streaming replication.
@@ -155,6 +161,8 @@ fn main() -> Result<()> {
         Some(Command::Space(arguments)) => return space::run(arguments, &mut report),
         Some(Command::Flood(arguments)) => return flood::run(arguments, &mut report),
         Some(Command::Failover(arguments)) => return failover::run(arguments, &mut report),
+        Some(Command::Prewarm(arguments)) => return prewarm::run(arguments, &mut report),
+        Some(Command::Tables(arguments)) => return tables::run(arguments, &mut report),
         Some(Command::Attach(arguments)) => return attach::run(arguments, &mut report),
         Some(Command::Backup(arguments)) => return backup::run(arguments, &mut report),
         Some(Command::Lag(arguments)) => return lag::run(arguments, &mut report),

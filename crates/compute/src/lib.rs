@@ -2,8 +2,8 @@
 //! The README has the numbered rules (D1 and on) that comments cite.
 //!
 //! Reading order, each part using only those before it: [`catalog`], [`ingest`], [`server`], [`cache`],
-//! [`daemon`], [`bootstrap`], `slots`, [`auxiliary`], [`writer`], [`relay`], [`replica`], [`mod@run`]; and
-//! [`mod@verify`]. The storage client is the `volume` crate.
+//! [`daemon`], [`bootstrap`], `slots`, [`auxiliary`], [`prewarm`], [`writer`], [`relay`], [`replica`],
+//! [`mod@run`]; and [`mod@verify`]. The storage client is the `volume` crate.
 
 pub mod auxiliary;
 pub mod bootstrap;
@@ -12,6 +12,7 @@ pub mod catalog;
 mod compat;
 pub mod daemon;
 pub mod ingest;
+pub mod prewarm;
 pub mod relay;
 pub mod replica;
 pub mod run;

@@ -34,6 +34,7 @@ mod large;
 mod lifecycle;
 mod members;
 mod nodes;
+mod prewarm;
 mod refusals;
 mod replicas;
 mod restart;

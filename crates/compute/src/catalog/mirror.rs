@@ -39,6 +39,8 @@ pub mod file {
     pub const INITIAL_SETTINGS: u32 = 6;
     /// Row counts for autovacuum, as `seam::vacuum` encodes them.
     pub const VACUUM_COUNTS: std::ops::Range<u32> = 0x1000..0x1400;
+    /// The writer's working set, in pieces: see [`crate::prewarm`].
+    pub const WORKING_SET: std::ops::Range<u32> = 0x2000..0x2010;
 }
 
 /// An entry that does not decode: the volume was written by something else, or is damaged.
@@ -237,13 +239,14 @@ impl Catalog {
         {
             return *group;
         }
-        let place = self.room().place(&self.filled);
+        let room = self.room();
         let extent_blocks = self.extent_blocks;
         let info = self.forks.entry((rel, fork)).or_default();
         let index = (block / extent_blocks) as usize;
         let group = match info.extents.get(index).copied().flatten() {
             Some(group) => group,
             None => {
+                let place = room.place(&self.filled);
                 set_extent(info, index, place);
                 let key = Key::Extent(rel, fork, block / extent_blocks);
                 draft.put(key, place.0.to_le_bytes().to_vec());

@@ -35,8 +35,17 @@ pub struct DriverMetrics {
     /// Of those: what they found is in the volume.
     pub free_space_kept: Gauge,
     pub(crate) slots: SlotMetrics,
+    pub(crate) prewarm: PrewarmMetrics,
     /// The cache's counters, in the order of [`CACHE`].
     cache: [Gauge; CACHE.len()],
+}
+
+/// The working set in the volume, and how much of it has been fetched.
+#[derive(Clone, Debug)]
+pub(crate) struct PrewarmMetrics {
+    pub(crate) working_set: Gauge,
+    pub(crate) pending: Gauge,
+    pub(crate) loaded: Counter,
 }
 
 /// The writer's replication slots and the log held for them, in the order of [`SLOTS`].
@@ -104,6 +113,13 @@ impl DriverMetrics {
             free_space_kept: metrics
                 .gauge("free_space_kept", "VACUUM records whose free space is saved in the volume"),
             slots: SlotMetrics(SLOTS.map(|(name, help)| metrics.gauge(name, help))),
+            prewarm: PrewarmMetrics {
+                working_set: metrics
+                    .gauge("working_set_blocks", "Blocks in the working set saved in the volume"),
+                pending: metrics
+                    .gauge("prewarm_pending_blocks", "Blocks that prewarming has yet to consider"),
+                loaded: metrics.counter("prewarmed_blocks", "Blocks fetched by prewarming"),
+            },
             cache: CACHE.map(|(name, help, _)| metrics.gauge(name, help)),
         }
     }

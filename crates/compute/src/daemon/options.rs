@@ -2,6 +2,7 @@
 
 use std::path::PathBuf;
 use std::sync::{Mutex, PoisonError};
+use std::time::Duration;
 
 /// A process runs one daemon. Its options are here because `Host` and `ComputeConfig` are released structs with
 /// public fields, to which none can be added.
@@ -19,6 +20,10 @@ pub struct ComputeOptions {
     pub encoding: Option<String>,
     /// Their ICU locale, which makes ICU their collation provider.
     pub icu_locale: Option<String>,
+    /// A writer neither fetches the volume's working set nor saves its own.
+    pub no_prewarm: bool,
+    /// Least time between two saves of the working set; a minute by default.
+    pub working_set_interval: Option<Duration>,
 }
 
 impl ComputeOptions {

@@ -23,6 +23,7 @@ use crate::daemon::host::Host;
 use crate::ingest::split::Router;
 use crate::ingest::state::Shared;
 use crate::ingest::wal_tail::WalTail;
+use crate::prewarm::Prewarm;
 use crate::server::attachment::Attachment;
 use crate::server::health::Vitals;
 use crate::server::reset;
@@ -184,6 +185,10 @@ impl Threads {
             Arc::clone(&stop),
             host.metrics.clone(),
         )?;
+        let told = Arc::clone(&account);
+        let is_ready = move || told.lock().unwrap_or_else(PoisonError::into_inner).state == "ready";
+        let volume = (Arc::clone(&shared), Arc::clone(&carrier));
+        Prewarm::start(host, (&cache, board), volume, is_ready)?;
         let free_space = FreeSpace::new(
             host.instance,
             host.server.clone(),

@@ -73,6 +73,14 @@ pub(crate) struct ComputeArgs {
     /// ALTER SYSTEM replaces all of them; `sixfold settings reset` removes a single one.
     #[arg(long, env = "SIXFOLD_IGNORE_ALTER_SYSTEM")]
     pub ignore_alter_system: bool,
+    /// Whether a new writer fetches the pages that the previous one had cached, and records its own.
+    #[arg(long, value_name = "on|off", env = "SIXFOLD_PREWARM", default_value = "on", ignore_case = true,
+        action = clap::ArgAction::Set, hide_possible_values = true,
+        value_parser = clap::builder::BoolishValueParser::new())]
+    pub prewarm: bool,
+    /// Least time between two records of the cached pages, at least 1s [default: 60s].
+    #[arg(long, value_name = "DURATION", env = "SIXFOLD_WORKING_SET_INTERVAL", value_parser = interval)]
+    pub working_set_interval: Option<Duration>,
     /// For tests: evict every page as early as possible, after comparing it with storage.
     #[arg(long, hide = true, env = "SIXFOLD_EVICT_EVERYTHING")]
     pub evict_everything: bool,
@@ -124,6 +132,15 @@ pub(crate) struct Tuning {
     /// Set a PostgreSQL parameter; may be repeated.
     #[arg(long, value_name = "NAME=VALUE", value_parser = name_value)]
     pub set: Vec<(String, String)>,
+}
+
+fn interval(text: &str) -> Result<Duration, String> {
+    match duration::seconds(text)? {
+        interval if interval < Duration::from_secs(1) => {
+            Err("it must be at least 1s; `--prewarm off` records nothing".to_owned())
+        }
+        interval => Ok(interval),
+    }
 }
 
 /// Parses hosts separated by commas. PostgreSQL takes an IPv6 address only without brackets.

@@ -33,6 +33,8 @@ pub(crate) fn run(args: ComputeArgs) -> anyhow::Result<()> {
     options.locale = args.tuning.locale;
     options.encoding = args.tuning.encoding;
     options.icu_locale = args.tuning.icu_locale;
+    options.no_prewarm = !args.prewarm;
+    options.working_set_interval = args.working_set_interval;
     let (identity, mut security) =
         (instance_identity(&args.volume, args.name.as_str()), args.security);
     if security.tls.is_none() && args.supervised.supervisor.is_none() {

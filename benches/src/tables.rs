@@ -1,0 +1,130 @@
+//! `tables`: how the time and memory of creating, opening, attaching, failing over and dropping grow with the number
+//! of tables. Each table has a primary key and a row: two relation files.
+
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, Result, ensure};
+use clap::Args;
+use serde_json::{Map, Value, json};
+
+use crate::arguments::Files;
+use crate::cpu;
+use crate::prewarm::ready;
+use crate::report::{Report, number};
+use crate::sixfold::Sixfold;
+use crate::system::connect;
+
+const PATIENCE: Duration = Duration::from_secs(600);
+const PER_TRANSACTION: u32 = 100;
+const IDLE: Duration = Duration::from_secs(10);
+const REPLICA: &str = "replica-1";
+
+/// Of how many tables.
+#[derive(Args, Debug)]
+#[command(after_help = "Examples:\n  \
+    sixfold-bench tables\n  \
+    sixfold-bench tables --counts 200,2000")]
+pub struct Arguments {
+    /// Numbers of tables; the last is compared with the first.
+    #[arg(long, value_delimiter = ',', default_value = "2000,20000",
+        value_parser = clap::value_parser!(u32).range(1..))]
+    counts: Vec<u32>,
+    #[command(flatten)]
+    files: Files,
+}
+
+/// Each row's title and field.
+const ROWS: [(&str, &str); 9] = [
+    ("Create, s", "create_s"),
+    ("The daemon's peak memory, MB", "daemon_mb"),
+    ("A node's peak memory, MB", "node_mb"),
+    ("Open on an empty host, s", "open_s"),
+    ("The new daemon's peak memory, MB", "opened_mb"),
+    ("Attach a replica, s", "attach_s"),
+    ("Failover, s", "failover_s"),
+    ("The idle writer, % of a core", "idle_percent"),
+    ("Drop, s", "drop_s"),
+];
+
+/// Runs the measurement.
+///
+/// # Errors
+/// When a statement fails, or the cluster does not come back.
+pub fn run(arguments: &Arguments, report: &mut Report) -> Result<()> {
+    let mut results = Vec::new();
+    for count in &arguments.counts {
+        let mut result = measure(arguments, *count)?;
+        (result["measure"], result["tables"]) = ("tables".into(), (*count).into());
+        report.add(result.clone())?;
+        results.push(result);
+    }
+    let counts: Vec<String> = arguments.counts.iter().map(u32::to_string).collect();
+    let mut text = format!("| Tables | {} | Last over first |\n", counts.join(" | "));
+    text += &format!("|{}\n", "---|".repeat(counts.len() + 2));
+    for (title, field) in ROWS {
+        let cells: Vec<String> = results.iter().map(|result| number(&result[field], 2)).collect();
+        let ratio = || Some(results.last()?[field].as_f64()? / results.first()?[field].as_f64()?);
+        text += &format!("| {title} | {} | {} |\n", cells.join(" | "), number(&json!(ratio()), 1));
+    }
+    report.write_text(&arguments.files.table("tables"), &text)
+}
+
+fn measure(arguments: &Arguments, count: u32) -> Result<Value> {
+    let cluster = Sixfold::up(arguments.files.sixfold())?;
+    let (port, mut result) = (cluster.endpoint_port(), Map::new());
+    let mut note = |field: &str, value: f64| drop(result.insert(field.to_owned(), value.into()));
+    let create = |n| format!("create table t{n}(id int primary key); insert into t{n} values (1);");
+    note("create_s", for_each_table(port, count, create)?);
+    connect(port)?.batch_execute("checkpoint")?;
+    note("daemon_mb", peak_megabytes(cluster.node_pid("writer")?)?);
+    note("node_mb", peak_megabytes(cluster.node_pid("a1")?)?);
+
+    let (read, write) = (format!("table t{count}"), format!("update t{count} set id = id + 1"));
+    cluster.command(&["dev", "kill", "writer"])?;
+    cluster.command(&["dev", "wipe", "writer"])?;
+    let begun = Instant::now();
+    cluster.command(&["dev", "start", "writer"])?;
+    note("open_s", until_it_works(port, &write, begun)?);
+    note("opened_mb", peak_megabytes(cluster.node_pid("writer")?)?);
+
+    let begun = Instant::now();
+    cluster.command(&["replica", "add", REPLICA])?;
+    note("attach_s", until_it_works(cluster.instance_port(REPLICA)?, &read, begun)?);
+    ready(&cluster, "replica")?;
+    let begun = Instant::now();
+    cluster.command(&["dev", "kill", "writer"])?;
+    note("failover_s", until_it_works(port, &write, begun)?);
+
+    std::thread::sleep(IDLE / 2);
+    let writer = [cluster.node_pid(REPLICA)?];
+    let before = cpu::seconds_of(&writer)?;
+    std::thread::sleep(IDLE);
+    note("idle_percent", (cpu::seconds_of(&writer)? - before) / IDLE.as_secs_f64() * 100.0);
+    note("drop_s", for_each_table(port, count, |n| format!("drop table t{n};"))?);
+    Ok(result.into())
+}
+
+/// Seconds that these statements take for tables 1 to `count`.
+fn for_each_table(port: u16, count: u32, statements: impl Fn(u32) -> String) -> Result<f64> {
+    let (mut client, begun) = (connect(port)?, Instant::now());
+    for first in (1..=count).step_by(PER_TRANSACTION as usize) {
+        let tables = first..=count.min(first + PER_TRANSACTION - 1);
+        client.batch_execute(&tables.map(&statements).collect::<String>())?;
+    }
+    Ok(begun.elapsed().as_secs_f64())
+}
+
+/// Seconds since `begun` when a statement first succeeds.
+fn until_it_works(port: u16, statement: &str, begun: Instant) -> Result<f64> {
+    while let Err(error) = connect(port).and_then(|mut one| Ok(one.batch_execute(statement)?)) {
+        ensure!(begun.elapsed() < PATIENCE, "`{statement}` keeps failing: {error:#}");
+        std::thread::sleep(Duration::from_millis(5));
+    }
+    Ok(begun.elapsed().as_secs_f64())
+}
+
+fn peak_megabytes(pid: u32) -> Result<f64> {
+    let status = std::fs::read_to_string(format!("/proc/{pid}/status"))?;
+    let peak = status.lines().find_map(|line| line.strip_prefix("VmHWM:")?.strip_suffix("kB"));
+    Ok(peak.context("no peak memory in /proc")?.trim().parse::<f64>()? * 1024.0 / 1e6)
+}

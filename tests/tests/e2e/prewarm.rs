@@ -1,0 +1,59 @@
+//! A new writer fetches its predecessor's working set before anything asks for it.
+
+use std::os::unix::fs::MetadataExt as _;
+
+use anyhow::{Result, ensure};
+use tests::hard::value;
+use tests::metrics::metric;
+use tests::resident::resident_bytes;
+use tests::{Cluster, Options};
+
+const ROWS: i64 = 12_000;
+const REPLICA: &str = "replica-1";
+
+#[test]
+fn a_promoted_replica_and_a_wiped_writer_fetch_the_working_set() -> Result<()> {
+    let mut options = Options::with(&["--set", "autovacuum=off"]);
+    options.environment.push(("SIXFOLD_WORKING_SET_INTERVAL".to_owned(), "1s".to_owned()));
+    let cluster = Cluster::up(options)?;
+    let mut client = cluster.connect()?;
+    let known = |instance: &str, name: &str| metric(&cluster, instance, name).unwrap_or(-1.0);
+    client.batch_execute(&format!(
+        "create table hot as select n, repeat('x', 900) as pad from generate_series(1, {ROWS}) n;
+         checkpoint"
+    ))?;
+    let path: String = value(&mut client, "select pg_relation_filepath('hot')")?;
+    let bytes: i64 = value(&mut client, "select pg_relation_size('hot')")?;
+    // A save is due only after a thirty-second of the set has come anew, so the table's end may be missing.
+    let most = bytes as f64 * 0.8;
+    let resident = |instance: &str| {
+        let file = cluster.data_dir().join("instances").join(instance).join("pgdata").join(&path);
+        std::fs::metadata(file).map_or(0.0, |file| file.blocks() as f64 * 512.0)
+    };
+    let cached = resident_bytes(&cluster)? as f64;
+    cluster.wait_until("the working set is saved", |_| {
+        cached - known("writer", "sixfold_working_set_blocks") * 8192.0 < bytes as f64 * 0.1
+    })?;
+    cluster.sixfold(&["replica", "add", REPLICA])?;
+    cluster.wait_until("the replica is ready", |status| {
+        let mut instances = status["instances"].as_array().into_iter().flatten();
+        instances.any(|one| one["name"] == REPLICA && one["state"] == "ready")
+    })?;
+    ensure!(resident(REPLICA) < most / 2.0, "the replica has read the table");
+
+    cluster.kill("writer", "KILL")?;
+    cluster.wipe("writer")?;
+    cluster.wait_until("the promoted replica has the table", |_| resident(REPLICA) > most)?;
+    cluster.wait_until("its prewarming is over", |_| {
+        known(REPLICA, "sixfold_prewarm_pending_blocks") == 0.0
+    })?;
+    ensure!(known(REPLICA, "sixfold_prewarmed_blocks_total") * 8192.0 > most);
+
+    cluster.kill(REPLICA, "KILL")?;
+    cluster.wipe(REPLICA)?;
+    cluster.start(REPLICA)?;
+    cluster.wait_until("the wiped writer has the table", |_| resident(REPLICA) > most)?;
+    let sum: i64 = value(&mut cluster.connect_when_ready()?, "select sum(n) from hot")?;
+    ensure!(sum == ROWS * (ROWS + 1) / 2, "the sum is {sum}");
+    Ok(())
+}
