@@ -15,7 +15,7 @@ use crate::system::{System, connect};
 const PREFIX: &str = "sixfold";
 const NODES: [&str; 6] = ["a1", "a2", "b1", "b2", "c1", "c2"];
 /// Longer than the pause in writes after which an archiver takes a new image.
-const SETTLES_WITHIN: Duration = Duration::from_secs(16);
+const SETTLES_WITHIN: Duration = Duration::from_secs(14);
 
 pub struct Ours {
     cluster: Sixfold,
@@ -100,7 +100,7 @@ impl Subject for Ours {
         }
         let pids: Vec<u32> =
             NODES.iter().map(|node| self.cluster.node_pid(node)).collect::<Result<_>>()?;
-        let (begun, mut peak) = (Instant::now(), 0.0_f64);
+        let (mut caught_up, mut peak) = (Instant::now(), 0.0_f64);
         wait_until("the image is complete", Duration::ZERO, || {
             let status = self.status()?;
             let archiver = NODES.iter().position(|node| status["archiver"]["node"] == *node);
@@ -110,7 +110,10 @@ impl Subject for Ours {
                 peak = peak.max(archiver.map_or(0.0, |at| all[at] - usual));
                 std::thread::sleep(Duration::from_millis(50));
             }
-            Ok(begun.elapsed() > SETTLES_WITHIN
+            if status["archiver"]["lag_bytes"].as_u64().is_none_or(|bytes| bytes > 1 << 20) {
+                caught_up = Instant::now();
+            }
+            Ok(caught_up.elapsed() > SETTLES_WITHIN
                 && status["archiver"]["image_bytes"].is_null()
                 && self.age(&status)? < 10.0)
         })?;
