@@ -18,8 +18,6 @@ pub mod http;
 mod identity;
 mod process;
 mod session;
-#[cfg(test)]
-mod tests;
 mod trust;
 
 pub use authority::{Authority, Issued, Request};

@@ -11,7 +11,9 @@ use rcgen::{
     KeyIdMethod, KeyPair, RevokedCertParams, SanType, date_time_ymd,
 };
 
-use super::*;
+use tls::{
+    Authority, Certificate, Credentials, Expect, Identity, Mode, Request, Revoked, Role, Session,
+};
 
 fn authority() -> (tempfile::TempDir, Authority) {
     let dir = tempfile::tempdir().expect("a directory");
