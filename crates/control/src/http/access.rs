@@ -64,6 +64,7 @@ pub(super) async fn check(
     }
     let body = serde_json::from_slice(request_body(&request)).unwrap_or_default();
     let volumes = match named_volumes(&who, request.method(), request.uri().path(), &body) {
+        Ok(volumes) if volumes.is_empty() => return next.run(request).await,
         Ok(volumes) => volumes,
         Err(why) => return forbidden(why),
     };

@@ -52,6 +52,14 @@ pub(crate) fn create_passage(dir: &Path) -> io::Result<()> {
     missing.iter().try_for_each(|dir| fs::set_permissions(dir, mode.clone()))
 }
 
+/// Creates the missing parents of a service's directory as passages: an instance's directory may lie beside it. A
+/// failure is left to the service, which reports it when it creates the directory itself.
+pub(crate) fn create_parents(dir: &Path) {
+    if let Some(parent) = std::path::absolute(dir).ok().as_deref().and_then(Path::parent) {
+        create_passage(parent).ok();
+    }
+}
+
 /// Takes from an existing directory all that [`create_passage`] would not have given it.
 pub(crate) fn tighten_passage(dir: &Path) {
     let denied = if is_root() { OTHERS & !SEARCH } else { OTHERS };

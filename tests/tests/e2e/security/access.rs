@@ -221,6 +221,14 @@ fn a_row_never_crosses_the_network_in_the_clear(
     Ok(())
 }
 
+/// A connection that sends the first byte of a handshake and no more.
+fn begin_a_handshake(address: &str) -> Result<TcpStream> {
+    let mut socket = TcpStream::connect(address)?;
+    socket.set_read_timeout(Some(PATIENCE))?;
+    socket.write_all(&[0x16])?;
+    Ok(socket)
+}
+
 fn revocation_ends_open_connections(target: &Target<'_>) -> Result<()> {
     let leaver = target.issue("operator/leaver")?;
     let (mut link, http) = (target.link(Some(&leaver))?, agent(Some(&leaver)));
@@ -290,18 +298,21 @@ fn traffic_is_encrypted_and_each_identity_may_do_only_what_the_tables_say() -> R
     let network = Network::new()?;
     let options = Options { network: Some(Arc::clone(&network)), ..Options::with(&["--secure"]) };
     let cluster = Cluster::up(options)?;
-    a_row_never_crosses_the_network_in_the_clear(&cluster, &network)?;
-
-    cluster.sixfold(&["volume", "create", VOLUME])?;
     let dir = cluster.data_dir().join("tls");
     let admin = Credentials::load(&dir.join("admin"))?;
     let control =
         registry::Client::with_credentials(&cluster.control_address()?, Some(admin.clone()));
+    let mut instances = control.status()?.instances.into_iter().map(|instance| instance.heartbeat);
+    let relay = instances.find(|beat| beat.name == "writer").context("the writer")?.relay;
+    let listeners =
+        [address(&cluster, "addresses", "a1")?, cluster.control_address()?, relay.clone()];
+    let stalled = listeners.iter().map(|at| begin_a_handshake(at)).collect::<Result<Vec<_>>>()?;
+    a_row_never_crosses_the_network_in_the_clear(&cluster, &network)?;
+
+    cluster.sixfold(&["volume", "create", VOLUME])?;
     let volume = control.volumes()?.into_iter().find(|volume| volume.name == VOLUME);
     let (authority, volume) = (Authority::open(&dir)?, volume.context("the volume")?);
     let target = Target { cluster: &cluster, authority, admin, volume };
-    let mut instances = control.status()?.instances.into_iter().map(|instance| instance.heartbeat);
-    let relay = instances.find(|beat| beat.name == "writer").context("the writer")?.relay;
 
     let segment = types::SegmentId { volume: target.volume.id, group: types::GroupId(0) };
     let mut stranger = target.link(Some(&target.issue(WRONG_VOLUME)?))?;
@@ -316,5 +327,8 @@ fn traffic_is_encrypted_and_each_identity_may_do_only_what_the_tables_say() -> R
     revocation_ends_open_connections(&target)?;
     commands_act_as_their_identity(&target)?;
     the_audit_log_has_changes_and_refusals_and_no_log_has_a_key(&cluster)?;
+    for mut socket in stalled {
+        socket.read_to_end(&mut Vec::new()).context("a handshake that stalls is never ended")?;
+    }
     Ok(cluster.connect()?.batch_execute("insert into secret values ('still writing')")?)
 }

@@ -36,6 +36,7 @@ pub(crate) fn run(args: ControlArgs) -> anyhow::Result<()> {
     let backup = location.map(|at| registry::BackupConfig::new(at.to_string(), retention));
     let ControlArgs { dir, listen, advertise, etcd_prefix: prefix, .. } = args;
     let dir = dir.expect("the command line requires it");
+    private::create_parents(&dir);
     private::tighten(&dir, private::CONTROL);
     let etcd = args.etcd.map(|members| control::EtcdConfig { members, prefix });
     let config =
