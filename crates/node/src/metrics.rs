@@ -27,6 +27,7 @@ pub(crate) struct NodeMetrics {
     pub(crate) pulls: Counter,
     pub(crate) filled_batches: Counter,
     pub(crate) hydrations: Counter,
+    pub(crate) remote_objects: Gauge,
     pub(crate) refusals: Counter,
     pub(crate) connections: Gauge,
     pub(crate) disk_full: Gauge,
@@ -130,6 +131,10 @@ impl NodeMetrics {
             filled_batches: metrics
                 .counter("node_gossip_batches", "Batches received from peers by gossip"),
             hydrations: metrics.counter("node_hydrations", "Segments copied from a peer"),
+            remote_objects: metrics.gauge(
+                "node_remote_objects",
+                "Backup objects that lazy restores have yet to download",
+            ),
             refusals: metrics.counter("node_refusals", "Requests refused"),
             connections: metrics
                 .gauge("node_connections", "Open connections, excluding read-only ones"),

@@ -1,14 +1,15 @@
 //! Volumes whose segments are seeded: clones, and lazy restores.
 
 use std::path::Path;
+use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
 use postgres::Client;
 use serde_json::Value;
-use tests::cluster::{PATIENCE, connect_to, free_port_pair};
+use tests::cluster::{PATIENCE, connect_to, free_port_pair, signal, sixfold_binary};
 use tests::hard::value;
-use tests::{Cluster, Ledger, Options};
+use tests::{Cluster, Ledger, Moments, Options};
 
 /// Enough rows for several groups of 32 MB, or several chunks.
 const TABLE: &str = "create table big(n int primary key, text text) with (fillfactor = 10);
@@ -50,6 +51,33 @@ fn check_big(client: &mut Client) -> Result<()> {
     client.batch_execute("select bt_index_parent_check('big_pkey', true)")?;
     ensure!(value::<i64>(client, "select sum(n) from big")? == 2_001_000, "rows are missing");
     Ok(())
+}
+
+/// Kills a process while `first` is being cloned. The clone is then whole, or a second attempt makes it so.
+fn interrupt_clone(cluster: &Cluster, victim: &str, moments: &mut Moments) -> Result<()> {
+    let (arguments, pid) = (["volume", "clone", "first", "cut"], cluster.pid(victim).ok());
+    let mut command = Command::new(sixfold_binary());
+    command.args(arguments).arg("--dir").arg(cluster.data_dir());
+    let mut command = command.stdout(Stdio::null()).stderr(Stdio::null()).spawn()?;
+    moments.pause(200);
+    match pid {
+        Some(pid) => {
+            signal(pid, 9);
+            cluster.wait_until("the victim is down", |_| cluster.start(victim).is_ok())?;
+        }
+        None => command.kill()?,
+    }
+    let is_done = command.wait()?.success();
+    wait_for(cluster, &["volume", "list"], |_| true)?;
+    if cluster.sixfold(&["volume", "show", "cut"]).is_err() {
+        ensure!(!is_done, "a finished clone is missing");
+        wait_for(cluster, &arguments, |_| true)?;
+    }
+    let mut cut = serve(cluster, "cut")?;
+    ensure!(value::<i32>(&mut cut, "select n from later")? == 42);
+    check_big(&mut cut)?;
+    cluster.sixfold(&["dev", "serve", "cut", "--stop"])?;
+    cluster.sixfold(&["volume", "delete", "cut", "--force"]).map(drop)
 }
 
 #[test]
@@ -103,6 +131,10 @@ fn a_clone_under_load_with_a_node_down_is_cloned_again_and_outlives_both() -> Re
     assert!(refused.contains("unfinished"), "{refused}");
 
     first.batch_execute("create table later as select 42 n")?;
+    let mut moments = Moments::default();
+    for victim in ["command", "b1", "control"].repeat(tests::rounds(0, 5)) {
+        interrupt_clone(&cluster, victim, &mut moments)?;
+    }
     cluster.sixfold(&["volume", "clone", "first", "second"])?;
     cluster.sixfold(&["dev", "serve", "first", "--stop"])?;
     for name in ["first", "main"] {
@@ -151,7 +183,12 @@ fn a_lazy_restore_serves_and_commits_while_its_bucket_fails_and_a_zone_is_lost()
     assert_eq!(json(&cluster, &restore)?["restored"]["lazy"], true);
 
     // No node can finish its download, yet the volume serves and commits.
-    let mut lazy = serve(&cluster, "lazy")?;
+    let port = free_port_pair()?;
+    cluster.sixfold(&["dev", "serve", "lazy", "--port", &port.to_string()])?;
+    let (mut lazy, mut reader) = (connect_to(port)?, connect_to(port)?);
+    // It waits for the chunk.
+    let reader =
+        std::thread::spawn(move || value::<i64>(&mut reader, "select count(text) from big"));
     assert_eq!(value::<String>(&mut lazy, "show max_logical_replication_workers")?, "0");
     lazy.batch_execute("create table meanwhile as select 1 n")?;
     let names_chunk = |node: &Value| {
@@ -159,6 +196,7 @@ fn a_lazy_restore_serves_and_commits_while_its_bucket_fails_and_a_zone_is_lost()
     };
     let files = wait_for(&cluster, &["volume", "files", "lazy"], |of| nodes(of).all(names_chunk))?;
     assert!(files["files"]["remote_objects"].as_u64() >= Some(6), "{files}");
+    wait_for(&cluster, &["status", "--volume=lazy"], |of| of["volume"]["remote_objects"].is_u64())?;
     let clone = refusal(&cluster, &["volume", "clone", "lazy", "early"])?;
     assert!(clone.contains("still being downloaded"), "{clone}");
     for node in ["a1", "a2"] {
@@ -170,7 +208,9 @@ fn a_lazy_restore_serves_and_commits_while_its_bucket_fails_and_a_zone_is_lost()
         cluster.start(node)?;
     }
 
+    assert!(!reader.is_finished(), "a query was answered without its pages");
     std::fs::write(&chunk, intact)?;
+    assert_eq!(reader.join().expect("no panic")?, 2000);
     check_big(&mut lazy)?;
     cluster.sixfold(&["volume", "files", "lazy", "--wait"])?;
     wait_for(&cluster, &["volume", "files", "lazy"], |files| {

@@ -14,7 +14,7 @@ const LULL: Duration = Duration::from_secs(10);
 const LITTLE_LOG: u64 = 64;
 /// Log that is not worth an image, likewise: 32 MiB.
 const SHORT_LOG: u64 = 8;
-/// The images in the index take at most so many times the bytes of its log.
+/// No extra image is taken while the older ones take more than so many times the log written since the first.
 const IMAGE_BYTES_PER_LOG_BYTE: u64 = 4;
 
 /// When the archived log last moved by more than a little, and where to.
@@ -29,9 +29,9 @@ impl Lull {
         if last.end.0.saturating_sub(at.0) > log_bytes_min / LITTLE_LOG {
             (*since, *at) = (now, last.end);
         }
-        let images = || index.images.iter();
-        let log_bytes: u64 = images().map(|image| image.log_bytes).sum();
-        let page_bytes = images().map(|image| image.page_bytes).sum::<u64>() + last.page_bytes;
+        let older = || index.images.iter().rev().skip(1);
+        let log_bytes = older().last().map_or(0, |first| last.end.0.saturating_sub(first.start.0));
+        let page_bytes: u64 = older().map(|image| image.page_bytes).sum();
         now.since(*since) >= LULL
             && last.log_bytes >= log_bytes_min / SHORT_LOG
             && page_bytes <= log_bytes.saturating_mul(IMAGE_BYTES_PER_LOG_BYTE)
@@ -49,14 +49,15 @@ mod tests {
         (0..60).find(|second| {
             let log_bytes = (megabytes << 20) * second.min(&5);
             let (page_bytes, end) = (page_megabytes << 20, Lsn(log_bytes));
-            let images = vec![Image { page_bytes, log_bytes, end, ..Image::default() }];
+            let older = Image { page_bytes, ..Image::default() };
+            let images = vec![older.clone(), Image { log_bytes, end, ..older }];
             let now = Time(0).plus(Duration::from_secs(*second));
             lull.wants_image(&Index { images, ..Index::default() }, 256 << 20, now)
         })
     }
 
     #[test]
-    fn an_image_follows_a_burst_unless_the_log_is_short_or_the_volume_much_larger() {
+    fn an_image_follows_a_burst_unless_the_log_is_short_or_earlier_images_much_larger() {
         assert_eq!(first_wanted(100, 20), Some(15));
         assert_eq!(first_wanted(10, 5), None);
         assert_eq!(first_wanted(3000, 20), None);

@@ -22,7 +22,7 @@ const PROMPT_TIMEOUT: Duration = Duration::from_secs(10);
 const SEED_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long the remaining nodes are waited for: to answer at all, and to seed. They wait at least as long again as
 /// the quorum took.
-const PROMPT_GRACE: Duration = Duration::from_millis(300);
+const PROMPT_GRACE: Duration = Duration::from_millis(500);
 const SEED_GRACE: Duration = Duration::from_secs(2);
 const POLL_EVERY: Duration = Duration::from_millis(20);
 

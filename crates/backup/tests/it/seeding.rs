@@ -115,7 +115,8 @@ impl Backup<'_> {
         let mut settings = Settings::new(Duration::from_secs(2));
         (settings.object_bytes, settings.image_log_bytes_min) = (1500, 1500);
         self.0.lock().moving = true;
-        for _ in 0..steps {
+        for step in 0..steps {
+            self.0.lock().writing = step % 20 < 5;
             let random = self.0.lock().below(1 << 32) as u32;
             self.1 = match self.1.take() {
                 Some(mut archiver) => archiver.step().is_ok().then_some(archiver),
@@ -166,13 +167,19 @@ fn the_collector_spares_a_pinned_image_until_its_lease_ends() {
 
         let later = shared.lock().now.plus(PIN_LEASE);
         (shared.lock().now, backup.1) = (later, None);
-        backup.run(60);
+        let pins = || shared.lock().objects.keys().filter(|key| key.contains("/pins/")).count();
+        // The collector deletes a few objects after each index.
+        for _ in 0..40 {
+            backup.run(20);
+            if pins() == 0 && restores.iter().all(|restored| restored.check(&shared).is_err()) {
+                break;
+            }
+        }
         for restored in &restores {
             let error = restored.check(&shared).expect_err("collected").to_string();
             assert!(error.contains("is missing"), "{error}");
         }
-        let pins = shared.lock().objects.keys().filter(|key| key.contains("/pins/")).count();
-        assert_eq!(pins, 0);
+        assert_eq!(pins(), 0);
     }
     assert!(seen.len() == 2 && seen.values().all(|count| *count > 0), "too tame: {seen:?}");
 }

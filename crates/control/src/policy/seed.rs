@@ -1,4 +1,4 @@
-//! The records of clones and lazy restores (rule C35). Pure.
+//! The records of clones and lazy restores (rule C36). Pure.
 //!
 //! Their members count as added after the group began, so none ever starts with an empty segment that votes: it is
 //! seeded by the command, or else rebuilt from its peers.
@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use registry::{CLONING_SUFFIX, CreateSeeded, Problem, ProblemCode, RESTORING_SUFFIX, final_name};
-use types::{GROUP_BYTES_MIN, NodeId, VolumeId};
+use types::{GROUP_BYTES_MIN, NodeId, VolumeId, WRITE_QUORUM};
 
 use crate::policy::decide::{check_name, find, new_group, problem};
 use crate::policy::volumes::{check_engine, check_limit, delete};
@@ -122,9 +122,20 @@ fn placed(
 pub(crate) struct UnfinishedClones(BTreeMap<VolumeId, Instant>);
 
 impl UnfinishedClones {
-    /// Those that have been unfinished for too long.
-    pub(crate) fn abandoned(&mut self, state: &State, now: Instant) -> Vec<VolumeId> {
-        let clones = state.volumes.values().filter(|volume| volume.name.ends_with(CLONING_SUFFIX));
+    /// Those that have been unfinished for too long. Only time counts in which enough of their nodes had reported
+    /// to show a stale store (rule C31): the clone may have been finished and used.
+    pub(crate) fn abandoned(
+        &mut self,
+        state: &State,
+        has_reported: impl Fn(NodeId) -> bool,
+        now: Instant,
+    ) -> Vec<VolumeId> {
+        let is_unfinished = |volume: &&VolumeRecord| {
+            let members = volume.groups.iter().take(1).flat_map(|group| &group.members);
+            volume.name.ends_with(CLONING_SUFFIX)
+                && members.filter(|member| has_reported(member.node)).count() >= WRITE_QUORUM
+        };
+        let clones = state.volumes.values().filter(is_unfinished);
         let since = |id| (id, self.0.get(&id).copied().unwrap_or(now));
         self.0 = clones.map(|volume| since(volume.id)).collect();
         let old = self.0.iter().filter(|(_, since)| now.duration_since(**since) >= ABANDONED_AFTER);
@@ -173,9 +184,10 @@ mod tests {
         assert!(delete_unfinished(&state, "main").expect("nothing").is_empty());
 
         let (mut clones, start) = (UnfinishedClones::default(), Instant::now());
-        assert_eq!(clones.abandoned(&state, start), []);
-        assert_eq!(clones.abandoned(&state, start + ABANDONED_AFTER / 2), []);
-        assert_eq!(clones.abandoned(&state, start + ABANDONED_AFTER), [id]);
+        assert_eq!(clones.abandoned(&state, |_| true, start), []);
+        assert_eq!(clones.abandoned(&state, |_| true, start + ABANDONED_AFTER / 2), []);
+        assert_eq!(clones.abandoned(&state, |_| true, start + ABANDONED_AFTER), [id]);
+        assert_eq!(clones.abandoned(&state, |_| false, start + ABANDONED_AFTER), []);
     }
 
     #[test]

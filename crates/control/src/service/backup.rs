@@ -75,6 +75,11 @@ impl Service {
             inner.commit(vec![Change::Volume(volume)])?;
             tracing::info!(volume = name, %id, "volume restored");
         }
-        inner.volume_info(id)
+        drop(inner);
+        // A rebuilt control store must not take it for unfinished. Failing that, heartbeats bring the name.
+        if let Err(problem) = self.describe(id) {
+            tracing::warn!(%id, problem = problem.message, "the nodes have not stored the volume's name yet");
+        }
+        self.lock().volume_info(id)
     }
 }

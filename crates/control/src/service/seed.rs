@@ -46,7 +46,10 @@ impl Service {
     /// Deletes the clones whose command has died: they would keep their source's old page files for ever.
     pub(super) fn delete_abandoned_clones(&self) {
         let inner = &mut *self.lock();
-        for id in inner.clones.abandoned(&inner.state, Instant::now()) {
+        let heard = &inner.heard;
+        let abandoned =
+            inner.clones.abandoned(&inner.state, |node| heard.contains_key(&node), Instant::now());
+        for id in abandoned {
             match volumes::delete(&inner.state, id, None, true).and_then(|all| inner.commit(all)) {
                 Ok(()) => tracing::warn!(volume = %id, "deleted a clone that was never finished"),
                 Err(problem) => {

@@ -175,6 +175,8 @@ pub(crate) fn run(shared: &Shared) {
     while !shared.stopping() {
         let segments = shared.store.downloading();
         shared.images.problems().retain(|id, _| segments.contains(id));
+        let remote: u64 = segments.iter().map(|id| shared.store.remote_objects(*id)).sum();
+        shared.metrics.remote_objects.set(remote.cast_signed());
         let mut is_busy = false;
         for id in segments.iter().filter(|id| known.contains(*id)) {
             is_busy |= !shared.stopping() && download(shared, *id);

@@ -346,6 +346,7 @@ fn volume(
     Volume {
         id: info.map(|info| info.id.to_string()),
         name: name.to_owned(),
+        remote_objects: None,
         epoch: info.map(|info| info.epoch).or(held.map(|report| report.sealed.0).max()),
         timeline: writer
             .map(|writer| writer.timeline)

@@ -24,6 +24,8 @@ pub(crate) struct Volume {
     pub low_water_mark: Option<String>,
     /// A word for the whole: `writable`, `waiting`, `no writer`, `control plane down`.
     pub state: String,
+    /// Objects of a backup that its nodes have yet to download; null unless there are any.
+    pub remote_objects: Option<u64>,
 }
 
 /// Where clients connect, whoever writes and reads; null where the routers are not known.
