@@ -448,7 +448,7 @@ impl<'a, C: Cluster> Archiver<'a, C> {
         }
         self.next_index += 1;
         let unfinished = self.unfinished.as_ref().map(|unfinished| &unfinished.image);
-        self.collector.step(self.bucket, &self.index, unfinished, self.steady)
+        self.collector.step(self.bucket, &self.index, unfinished, (self.steady, now))
     }
 
     /// Adds an image whose log has reached its chunks, and closes the ones that it takes over from.

@@ -26,12 +26,13 @@ impl Collector {
     }
 
     /// Does a little of the work. `index` has just been published; `unfinished` is an image that is not in it yet.
+    /// `now` is the archivers' running time; pins carry the time of other hosts, and go by the `wall` clock.
     pub fn step(
         &mut self,
         bucket: &dyn Bucket,
         index: &Index,
         unfinished: Option<&Image>,
-        now: Time,
+        (now, wall): (Time, Time),
     ) -> anyhow::Result<()> {
         if !now.is_due(self.listed, self.grace) {
             return Ok(());
@@ -46,7 +47,7 @@ impl Collector {
             self.garbage = garbage;
         } else if is_newest(bucket, index.volume, index.generation)? {
             // After the index that dropped them, and before every deletion (rule B14).
-            let pins = Pins::read(bucket, index, now)?;
+            let pins = Pins::read(bucket, index, wall)?;
             self.garbage.retain(|name| !pins.covers(*name));
             let kept = self.garbage.len().saturating_sub(DELETES_AT_ONCE);
             for name in self.garbage.split_off(kept) {
