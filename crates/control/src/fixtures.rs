@@ -24,6 +24,7 @@ pub(crate) fn node(name: &str) -> NodeRecord {
         earlier: Vec::new(),
         duty: Duty::Serving,
         keeps_metadata: false,
+        encryption: registry::NodeEncryption::default(),
     }
 }
 

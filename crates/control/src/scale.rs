@@ -45,6 +45,7 @@ impl Scale {
                     earlier: Vec::new(),
                     duty: Duty::Serving,
                     keeps_metadata: false,
+                    encryption: registry::NodeEncryption::default(),
                 };
                 state.apply(Change::Node(node));
             }

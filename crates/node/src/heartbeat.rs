@@ -86,7 +86,8 @@ pub(crate) fn run(
         };
         shared.metadata.registers_as(NodeRegistration { log_life, ..registration.clone() });
         let summary = Some(shared.metadata.summary(&shared.copies()));
-        match client.node_heartbeat(&NodeHeartbeat { node: now, summary }) {
+        let encryption = Some(shared.encryption.get());
+        match client.node_heartbeat(&NodeHeartbeat { node: now, summary, encryption }) {
             Ok(registered) => {
                 taken = true;
                 if !reachable {

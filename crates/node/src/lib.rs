@@ -9,6 +9,7 @@
 
 mod config;
 mod heartbeat;
+mod keys;
 mod log;
 mod maintenance;
 mod metadata;

@@ -28,7 +28,7 @@ use crate::seed::requests::Seeding;
 use crate::seed::{download, worker};
 use crate::shared::Shared;
 use crate::start::{self, Addresses, Started};
-use crate::{heartbeat, maintenance};
+use crate::{heartbeat, keys, maintenance};
 
 /// Other routes are for administrators.
 const HTTP_RULES: &[Rule] = &[Rule::new("GET /check", &[tls::Role::Operator])];
@@ -182,6 +182,7 @@ impl Node {
         let (with, interval) = (Arc::clone(&shared), config.scrub_interval);
         let mailbox = post.clone();
         node.spawn("scrub", move || scrub::run(&with, &mailbox, &desk, interval))?;
+        node.spawn_keys()?;
         let stopper = node.stopper();
         node.spawn_detached("heartbeat", move || {
             let outcome = heartbeat::run(&shared, &post, &client, &registration, registered);
@@ -232,6 +233,18 @@ impl Node {
         self.remember(&thread);
         self.threads.push(thread);
         Ok(())
+    }
+
+    /// The thread that follows the master keys, if there are any. It may hang in the key command.
+    fn spawn_keys(&mut self) -> anyhow::Result<()> {
+        let (Some(source), stopper) = (encryption::configured(), self.stopper()) else {
+            return Ok(());
+        };
+        self.spawn_detached("keys", move || {
+            if let Err(error) = keys::run(&stopper.shared, source) {
+                stopper.finish(Err(error.into()));
+            }
+        })
     }
 
     /// A thread that may hang in a request to somebody else when the node ends: not waited for.

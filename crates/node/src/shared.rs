@@ -11,6 +11,7 @@ use segstore::{Store, Usage};
 use types::{Lsn, SegmentId};
 use wire::{Refusal, SegmentReport};
 
+use crate::keys::Reported;
 use crate::log::writers::Writers;
 use crate::metadata::{self, Metadata};
 use crate::metrics::NodeMetrics;
@@ -21,6 +22,7 @@ type Accounts = BTreeMap<SegmentId, Arc<Mutex<SegmentReport>>>;
 pub(crate) struct Shared {
     pub(crate) store: Store,
     pub(crate) metadata: Metadata,
+    pub(crate) encryption: Reported,
     pub(crate) host: Host,
     pub(crate) party: Party,
     pub(crate) metrics: NodeMetrics,
@@ -47,6 +49,7 @@ impl Shared {
         let (accounts, dropping) = (RwLock::default(), Mutex::default());
         let (scrubber, background, assign_again, stopping) = Default::default();
         Shared {
+            encryption: Reported::of(&store),
             store,
             metadata,
             host,

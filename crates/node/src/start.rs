@@ -9,6 +9,7 @@ use std::thread;
 use std::time::Duration;
 
 use anyhow::{Context as _, bail};
+use encryption::{KeySource, MasterKeys};
 use env::{Disk, room};
 use protocol::Segment;
 use registry::{Client, NodeHeartbeat, NodeHeartbeatAnswer, NodeRegistration};
@@ -17,6 +18,7 @@ use types::{ClusterId, Engine, Incarnation};
 use wire::SegmentSpec;
 
 use crate::config::NodeConfig;
+use crate::keys;
 use crate::metadata::Metadata;
 
 const ASK_AGAIN: Duration = Duration::from_millis(300);
@@ -57,6 +59,14 @@ pub(crate) fn start(
             config.name
         );
     }
+    // Before anything is written or reported: a wrong key changes nothing.
+    let masters = encryption::configured().map(KeySource::load).transpose()?;
+    let masters = masters.as_ref();
+    if let Some(identity) = &found {
+        segstore::check_master_keys(disk.as_ref(), &config.data_dir, identity, masters)?;
+    }
+    let ids = masters.map(MasterKeys::ids).unwrap_or_default();
+    let encryption = found.is_none().then(|| keys::report_of(&ids));
     let incarnation = found.map_or_else(new_incarnation, |found| Ok(found.incarnation))?;
     let registration = NodeRegistration {
         name: config.name,
@@ -74,12 +84,25 @@ pub(crate) fn start(
         writers: Vec::new(),
     };
     let metadata = Metadata::load(Arc::clone(&disk), &config.data_dir, &registration);
-    let heartbeat = |node| NodeHeartbeat { node, summary: Some(metadata.summary(&[])) };
+    let heartbeat = |node| NodeHeartbeat {
+        node,
+        summary: Some(metadata.summary(&[])),
+        encryption: encryption.clone(),
+    };
     let registered = introduce(client, &heartbeat(registration.clone()), stopping)?;
     let (dir, options) = (&config.data_dir, config.store.clone());
     let (identity, store, restored) = match (found, &registered) {
         (Some(identity), _) => {
-            let open = || Store::open(disk.clone(), engine.clone(), dir, identity, options.clone());
+            let open = || {
+                Store::open_with_keys(
+                    disk.clone(),
+                    engine.clone(),
+                    dir,
+                    identity,
+                    options.clone(),
+                    masters,
+                )
+            };
             let (store, restored) = once_there_is_room(open, stopping)
                 .with_context(|| format!("cannot open the store in {}", dir.display()))?;
             (identity, store, restored)
@@ -88,7 +111,7 @@ pub(crate) fn start(
             let what = format!("node {}", config.name);
             room::require(disk.as_ref(), dir, FILES_AT_FIRST * options.log_file_bytes, &what)?;
             let identity = Identity { cluster: registered.cluster, node: config.name, incarnation };
-            let store = Store::create(disk, engine, dir, identity, options)
+            let store = Store::create_with_keys(disk, engine, dir, identity, options, masters)
                 .with_context(|| format!("cannot create a store in {}", dir.display()))?;
             (identity, store, Vec::new())
         }

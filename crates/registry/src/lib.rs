@@ -5,12 +5,13 @@
 //! readers ignore what they do not know.
 //!
 //! Reading order: [`text`] (how identities become JSON); one module per resource: `nodes`, `groups`, `volumes`,
-//! `engine`, `instances`, `failover`, `metadata`, `endpoints`, `status`, `backup`, `rewind`, `seed`, `check` (served by the nodes themselves); [`error`] (what a caller
+//! `engine`, `instances`, `failover`, `metadata`, `encryption`, `endpoints`, `status`, `backup`, `rewind`, `seed`, `check` (served by the nodes themselves); [`error`] (what a caller
 //! does next), [`client`].
 
 mod backup;
 mod check;
 mod client;
+mod encryption;
 mod endpoints;
 mod engine;
 mod error;
@@ -28,6 +29,7 @@ mod volumes;
 pub use backup::*;
 pub use check::*;
 pub use client::Client;
+pub use encryption::{NodeEncryption, TopologyWithKeys};
 pub use endpoints::{Endpoints, ServerAt};
 pub use engine::{EngineVersion, WithEngine};
 pub use error::{Error, NotLeader, Problem, ProblemCode};

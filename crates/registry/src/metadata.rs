@@ -177,6 +177,9 @@ pub struct NodeHeartbeat {
     /// Absent from nodes of versions that keep no metadata.
     #[serde(default)]
     pub summary: Option<MetadataSummary>,
+    /// Absent until an existing store has been opened, and from nodes of earlier versions.
+    #[serde(default)]
+    pub encryption: Option<crate::NodeEncryption>,
 }
 
 /// Answer to a [`NodeHeartbeat`].

@@ -133,6 +133,11 @@ impl Cluster {
         }
     }
 
+    /// Gives `dev up` more arguments from its next start on.
+    pub fn add_arguments(&mut self, arguments: &[&str]) {
+        self.options.arguments.extend(arguments.iter().map(ToString::to_string));
+    }
+
     /// Arguments of `dev up`; `SIXFOLD_TEST_GROUP_SIZE` gives every cluster many protection groups.
     fn arguments(&self) -> Vec<String> {
         let mut arguments = self.options.arguments.clone();

@@ -13,6 +13,7 @@ mod control_recovery;
 mod copies;
 mod corruption;
 mod crashes;
+mod encryption;
 mod etcd_faults;
 mod failover;
 mod fencing;

@@ -1,8 +1,10 @@
 //! The object store behind four blocking calls. It must read and list what was written before; conditional writes
 //! are not needed.
 //!
-//! Reading order: here, `location` (URLs), `store` (S3 and directories), `http` (the S3 client's transport).
+//! Reading order: here, `location` (URLs), `store` (S3 and directories), `http` (the S3 client's transport),
+//! `encrypted`.
 
+mod encrypted;
 mod http;
 mod location;
 mod store;
@@ -11,6 +13,7 @@ use std::fmt::Display;
 
 use anyhow::Context as _;
 use bytes::Bytes;
+pub use encrypted::{StoredKey, rewrap, stored_keys};
 pub use location::Location;
 pub use store::Store;
 use types::VolumeId;

@@ -5,14 +5,17 @@ use std::time::Duration;
 
 use anyhow::{Context as _, anyhow, ensure};
 use bytes::Bytes;
+use encryption::KeySource;
 use futures_util::TryStreamExt as _;
 use object_store::aws::{AmazonS3, AmazonS3Builder};
 use object_store::local::LocalFileSystem;
 use object_store::path::Path;
 use object_store::{ObjectStore, ObjectStoreExt as _, RetryConfig};
 use tokio::runtime::{Builder, Runtime};
+use types::VolumeId;
 
 use super::Bucket;
+use super::encrypted::DataKeys;
 use super::http::Transport;
 use super::location::Location;
 
@@ -27,13 +30,14 @@ const CREDENTIAL_VARIABLES: [&str; 4] = [
     "AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE",
 ];
 
-/// A real [`Bucket`].
+/// A real [`Bucket`]. If the process has master keys, it encrypts the objects that hold data.
 #[derive(Debug)]
 pub struct Store {
     location: Location,
     objects: Box<dyn ObjectStore>,
     prefix: String,
     runtime: Runtime,
+    keys: DataKeys,
 }
 
 impl Store {
@@ -66,7 +70,22 @@ impl Store {
             }
         };
         let runtime = Builder::new_current_thread().enable_time().build()?;
-        Ok(Store { location: location.clone(), objects, prefix: prefix.to_owned(), runtime })
+        let keys = DataKeys::new(encryption::configured().cloned());
+        Ok(Store { location: location.clone(), objects, prefix: prefix.to_owned(), runtime, keys })
+    }
+
+    /// The same store with these master keys instead of the process's.
+    #[must_use]
+    pub fn with_master_keys(self, source: Option<KeySource>) -> Store {
+        Store { keys: DataKeys::new(source), ..self }
+    }
+
+    /// Checks that a volume's backup is unencrypted, or that the master keys open it.
+    ///
+    /// # Errors
+    /// When they are missing or wrong, or the store fails.
+    pub fn check_keys(&self, volume: VolumeId) -> anyhow::Result<()> {
+        self.keys.check(self, volume)
     }
 
     fn path(&self, key: &str) -> anyhow::Result<Path> {
@@ -123,6 +142,7 @@ fn is_absent(error: &object_store::Error) -> bool {
 
 impl Bucket for Store {
     fn put(&self, key: &str, object: Bytes) -> anyhow::Result<()> {
+        let object = self.keys.seal(self, key, object)?;
         let put = self.runtime.block_on(self.objects.put(&self.path(key)?, object.into()));
         put.map(drop).map_err(|error| self.failure("write", key, &error))
     }
@@ -130,7 +150,7 @@ impl Bucket for Store {
     fn get(&self, key: &str) -> anyhow::Result<Option<Bytes>> {
         let path = self.path(key)?;
         match self.runtime.block_on(async { self.objects.get(&path).await?.bytes().await }) {
-            Ok(object) => Ok(Some(object)),
+            Ok(object) => self.keys.open(self, key, object).map(Some),
             Err(error) if is_absent(&error) => Ok(None),
             Err(error) => Err(self.failure("read", key, &error)),
         }

@@ -1,5 +1,6 @@
 //! The crate's tests, in one binary.
 
+mod encrypted;
 mod format;
 mod golden;
 mod parsers;

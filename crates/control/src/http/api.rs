@@ -70,7 +70,7 @@ pub(crate) fn routes(service: Arc<Service>) -> Router {
 async fn register(State(service): Shared, body: Body<NodeHeartbeat>) -> Response {
     let Ok(JsonBody(beat)) = body else { return with_body(service, body, |_, _| Ok(())).await };
     // Heard while the store is stale, too: the heartbeat is what shows that.
-    let register = move |service: &Service| service.register(&beat.node, beat.summary.as_ref());
+    let register = move |service: &Service| service.node_heartbeat(&beat);
     let answer = spawn(&service, register).await;
     respond(&service, answer)
 }

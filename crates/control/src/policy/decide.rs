@@ -104,6 +104,7 @@ pub(crate) fn register(
         earlier,
         duty: state.nodes.get(&node.name).map_or(Duty::Serving, |known| known.duty),
         keeps_metadata,
+        encryption: known.map(|known| known.encryption.clone()).unwrap_or_default(),
     };
     if known == Some(&record) {
         return Ok(Vec::new());

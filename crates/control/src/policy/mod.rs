@@ -5,6 +5,7 @@
 
 pub(crate) mod backup;
 pub(crate) mod decide;
+pub(crate) mod encryption;
 pub(crate) mod endpoints;
 pub(crate) mod failover;
 pub(crate) mod idle_repair;

@@ -359,6 +359,7 @@ impl Rebuilt {
                 earlier: Vec::new(),
                 duty: Duty::Serving,
                 keeps_metadata: true,
+                encryption: registry::NodeEncryption::default(),
             });
         }
     }

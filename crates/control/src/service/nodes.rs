@@ -3,15 +3,15 @@
 use std::time::Instant;
 
 use registry::{
-    Duty, MetadataSummary, NodeHeartbeatAnswer, NodeInfo, NodeRegistered, NodeRegistration,
-    Problem, ProblemCode, Topology,
+    Duty, MetadataSummary, NodeHeartbeat, NodeHeartbeatAnswer, NodeInfo, NodeRegistered,
+    NodeRegistration, Problem, ProblemCode, Topology, TopologyWithKeys,
 };
 use types::NodeId;
 
 use super::{HEARD_WITHIN, Inner, Service};
 use crate::health::usage::milliseconds;
 use crate::policy::decide::{self, problem};
-use crate::policy::{replace, staleness, volumes};
+use crate::policy::{encryption, replace, staleness, volumes};
 use crate::store::state::{Loads, NodeRecord, VolumeRecord};
 
 impl Inner {
@@ -48,6 +48,22 @@ impl Inner {
 }
 
 impl Service {
+    /// [`Service::register`], with the node's report on encryption.
+    pub(crate) fn node_heartbeat(
+        &self,
+        beat: &NodeHeartbeat,
+    ) -> Result<NodeHeartbeatAnswer, Problem> {
+        encryption::admit(&self.lock().state, &beat.node, beat.encryption.as_ref())?;
+        let answer = self.register(&beat.node, beat.summary.as_ref())?;
+        let mut inner = self.lock();
+        let change = beat
+            .encryption
+            .iter()
+            .filter_map(|it| encryption::record(&inner.state, &beat.node, it));
+        let changes = change.collect();
+        inner.commit(changes).map(|()| answer)
+    }
+
     pub(crate) fn register(
         &self,
         node: &NodeRegistration,
@@ -116,9 +132,14 @@ impl Service {
         Some(2 * there.clone().filter(is_heard).count() >= there.count())
     }
 
-    pub(crate) fn topology(&self) -> Topology {
+    pub(crate) fn topology(&self) -> TopologyWithKeys {
         let inner = self.lock();
-        Topology { cluster: inner.state.cluster, nodes: inner.node_infos() }
+        let encrypted =
+            inner.state.nodes.values().filter(|it| !it.encryption.master_keys.is_empty());
+        TopologyWithKeys {
+            topology: Topology { cluster: inner.state.cluster, nodes: inner.node_infos() },
+            encryption: encrypted.map(|it| (it.name.to_string(), it.encryption.clone())).collect(),
+        }
     }
 
     pub(crate) fn set_duty(&self, name: &str, duty: Duty) -> Result<NodeInfo, Problem> {

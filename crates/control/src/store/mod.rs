@@ -310,6 +310,7 @@ mod tests {
             earlier: Vec::new(),
             duty: registry::Duty::Serving,
             keeps_metadata: false,
+            encryption: registry::NodeEncryption::default(),
         })
     }
 

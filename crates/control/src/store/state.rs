@@ -29,6 +29,9 @@ pub(crate) struct NodeRecord {
     /// Whether its version keeps a copy of control metadata and reports it.
     #[serde(default)]
     pub keeps_metadata: bool,
+    /// Which master keys opened its disk when it last reported.
+    #[serde(default)]
+    pub encryption: registry::NodeEncryption,
 }
 
 impl NodeRecord {

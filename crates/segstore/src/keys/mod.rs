@@ -1,7 +1,7 @@
 //! The keys of an encrypted store: one per volume, in the file `keys`, wrapped by the master keys.
 //!
 //! A volume's key seals its log entries and the keys of its page files. It is durable before anything is
-//! written with it, and is removed once no segment and no page file needs it (S22, S23).
+//! written with it, and is removed once no segment and no page file needs it (S24, S25).
 //!
 //! Reading order: here, `files` (page files' keys, and copies between nodes), `upkeep`.
 

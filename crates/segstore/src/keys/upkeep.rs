@@ -121,14 +121,7 @@ impl Keys {
     pub(crate) fn merge_to_encrypt(&self, files: &[Arc<PageFile>]) -> Option<Merge> {
         let is_plain = |file: &Arc<PageFile>| self.encrypts() && file.meta.key.is_none();
         let Layers { uppers, base } = Layers::of(files);
-        let upper = uppers.iter().find(|file| is_plain(file));
-        if upper.is_some() && base.is_empty() {
-            return Some(Merge::Base(0..0));
-        }
-        // An upper goes when every base file has passed it.
-        let is_behind =
-            |file: &PageFile| upper.is_some_and(|upper| file.meta.high < upper.meta.high);
-        let at = base.iter().position(|file| is_plain(file) || is_behind(file))?;
-        Some(Merge::Base(at..at + 1))
+        let first = |files: &[Arc<PageFile>]| files.iter().position(is_plain).map(|at| at..at + 1);
+        first(base).map(Merge::Base).or_else(|| first(uppers).map(Merge::Uppers))
     }
 }

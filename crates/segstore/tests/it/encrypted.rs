@@ -5,9 +5,9 @@ use std::sync::Arc;
 use bytes::Bytes;
 use encryption::MasterKeys;
 use env::{Disk as _, MemDisk, Survive, recipes};
-use segstore::{RestoredSegment, Store, StoreError};
+use segstore::{ClonePoint, RestoredSegment, Store, StoreError};
 use types::{Lsn, SegmentId, VolumeId};
-use wire::Change;
+use wire::{Change, PageAnswer};
 
 use crate::common::*;
 
@@ -195,4 +195,42 @@ fn a_volume_that_leaves_takes_its_key_along_and_can_come_back() {
     store.add_segment(&spec(SEGMENT), &first_state()).expect("adds");
     let model = write(&store, 5);
     check(&disk.crash(Survive::Nothing), &masters, &model);
+}
+
+#[test]
+fn a_clone_keeps_its_deleted_parents_key_and_can_be_copied() {
+    let (disk, masters) = (MemDisk::new(), MasterKeys::generate());
+    let store = create_with(&disk, Some(&masters));
+    let mut model = write(&store, 60);
+    model.settle(Lsn::MAX);
+    store.advance(SEGMENT, &model.report());
+    let point = ClonePoint { at: model.vdl, epoch: model.epoch(), watermark: model.next };
+    let child = SegmentId { volume: VolumeId(8), ..SEGMENT };
+    let limit = store.limit_flushes(SEGMENT, model.vdl.end).expect("held");
+    store.seed_clone(&spec(child), &limit, point).expect("clones").expect("at once");
+    drop(limit);
+    store.drop_segment(SEGMENT).expect("drops");
+    store.maintain_keys().expect("works");
+
+    let (store, _) = open_with(&disk.crash(Survive::Nothing), Some(&masters)).expect("opens");
+    let peer_disk = MemDisk::new();
+    let peer = create_with(&peer_disk, Some(&masters));
+    peer.drop_segment(SEGMENT).expect("drops");
+    peer.maintain_keys().expect("works");
+    peer.add_segment(&spec(child), &first_state()).expect("adds");
+    let export = store.export(child).expect("exports");
+    let mut install = peer.begin_install(child, &export.manifest).expect("begins");
+    while let Some(want) = install.want() {
+        peer.maintain_keys().expect("works");
+        install
+            .supply(&export.read(want.file, want.offset, want.length).expect("reads"))
+            .expect("fits");
+    }
+    peer.finish_install(install).expect("installs");
+    peer.maintain_keys().expect("works");
+    let (peer, _) = open_with(&peer_disk.crash(Survive::Nothing), Some(&masters)).expect("opens");
+    for store in [store, peer] {
+        let page = store.read_page(child, &key(1), model.vdl.end);
+        assert!(matches!(&page, PageAnswer::Page { bytes, .. } if *bytes == marker(1)), "{page:?}");
+    }
 }

@@ -9,6 +9,7 @@ use input::duration;
 use registry::Client;
 
 use super::ClusterArgs;
+use super::master_key::MasterKeyArgs;
 use crate::commands::dev::layout::Layout;
 
 /// Default of `--backup-retention`.
@@ -45,14 +46,23 @@ pub(crate) struct SourceArgs {
     pub from: Option<Location>,
     #[command(flatten)]
     pub cluster: ClusterArgs,
+    #[command(flatten)]
+    master_key: MasterKeyArgs,
     /// Print JSON.
     #[arg(long)]
     pub json: bool,
 }
 
 impl SourceArgs {
-    /// The location given, or else the cluster's.
+    /// Gives this process the master keys that were named, or else the cluster's.
+    pub fn install_master_keys(&self) -> anyhow::Result<()> {
+        self.master_key.install();
+        self.cluster.install_master_keys()
+    }
+
+    /// The location given, or else the cluster's. From here on the process has the master keys for it.
     pub fn location(&self) -> anyhow::Result<Location> {
+        self.install_master_keys()?;
         self.from.clone().map_or_else(|| self.cluster.backup_location(), Ok)
     }
 }

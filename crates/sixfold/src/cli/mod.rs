@@ -3,6 +3,7 @@
 pub(crate) mod backup;
 mod cluster;
 pub(crate) mod config_file;
+pub(crate) mod master_key;
 mod options;
 pub(crate) mod security;
 
@@ -19,6 +20,7 @@ use crate::commands::compute::args::ComputeArgs;
 use crate::commands::control::args::ControlArgs;
 use crate::commands::dev::args::DevCommand;
 use crate::commands::failover::args::FailoverArgs;
+use crate::commands::key::args::KeyCommand;
 use crate::commands::node::args::NodeArgs;
 use crate::commands::replica::args::ReplicaCommand;
 use crate::commands::restore::args::RestoreArgs;
@@ -81,6 +83,9 @@ pub(crate) enum Command {
     /// Create, list and delete snapshots.
     #[command(subcommand)]
     Snapshot(SnapshotCommand),
+    /// Create and rotate the master key of encryption at rest.
+    #[command(subcommand)]
+    Key(KeyCommand),
     /// Add, remove and list read replicas.
     #[command(subcommand)]
     Replica(ReplicaCommand),

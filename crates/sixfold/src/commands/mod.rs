@@ -6,6 +6,7 @@ pub(crate) mod compute;
 pub(crate) mod control;
 pub(crate) mod dev;
 pub(crate) mod failover;
+pub(crate) mod key;
 pub(crate) mod node;
 pub(crate) mod replica;
 pub(crate) mod restore;
@@ -39,6 +40,7 @@ pub(crate) fn run(command: Command) -> anyhow::Result<ExitCode> {
         Command::Backup(command) => backup::run(&command),
         Command::Restore(args) => restore::run(&args),
         Command::Snapshot(command) => snapshot::run(&command),
+        Command::Key(command) => key::run(&command),
         Command::Replica(command) => replica::run(&command),
         Command::Settings(command) => settings::run(&command),
         Command::Cert(args) => cert::run(&args),

@@ -13,7 +13,7 @@ use super::privileges::is_root;
 use crate::output::say;
 
 /// Entries of a storage node's directory.
-pub(crate) const NODE: &[&str] = &["identity.json", "log", "metadata", "reserve", "seg"];
+pub(crate) const NODE: &[&str] = &["identity.json", "keys", "log", "metadata", "reserve", "seg"];
 /// Entries of a control process's directory.
 pub(crate) const CONTROL: &[&str] = &["cluster", "control.redb"];
 /// Entries of a backup directory.

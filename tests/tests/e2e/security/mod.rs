@@ -15,14 +15,14 @@ use tests::cluster::PATIENCE;
 use tls::{Credentials, Expect};
 
 /// An HTTP client with these credentials, or a plaintext one.
-fn agent(credentials: Option<&Arc<Credentials>>) -> ureq::Agent {
+pub fn agent(credentials: Option<&Arc<Credentials>>) -> ureq::Agent {
     let config = ureq::Agent::config_builder().proxy(None).http_status_as_error(false);
     let config = config.timeout_global(Some(PATIENCE)).build();
     tls::http::agent(credentials.cloned(), Expect::Anyone, config)
 }
 
 /// An address from one of the tables of `dev.json`.
-fn address(cluster: &Cluster, table: &str, name: &str) -> Result<String> {
+pub fn address(cluster: &Cluster, table: &str, name: &str) -> Result<String> {
     let saved: Value =
         serde_json::from_slice(&std::fs::read(cluster.data_dir().join("dev.json"))?)?;
     Ok(saved[table][name].as_str().context("an address in dev.json")?.to_owned())

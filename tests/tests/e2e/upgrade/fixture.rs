@@ -12,7 +12,7 @@ use std::process::{Command, Stdio};
 use anyhow::{Context as _, Result, ensure};
 use control::meta::Write;
 use serde_json::Value;
-use tests::cluster::connect_to;
+use tests::cluster::{connect_to, free_port_pair};
 
 use super::dev::Dev;
 use super::hosts::{ETCD_PREFIX, Hosts};
@@ -132,6 +132,21 @@ fn a_released_deployment_over_etcd_opens_whole() -> Result<()> {
     open_hosts(hosts)
 }
 
+/// The release must not take a node's newer files for damaged ones.
+fn check_release_refuses(release: &Build, node: &Path) -> Result<()> {
+    let listing = || -> Result<Vec<u8>> {
+        Ok(Command::new("find").arg(node).args(["-printf", "%p %s %T@\n"]).output()?.stdout)
+    };
+    let (before, control) = (listing()?, format!("127.0.0.1:{}", free_port_pair()?));
+    let mut command = release.command();
+    command.args(["node", "--name=a1", "--az=a", "--listen=127.0.0.1:0", "--control", &control]);
+    let output = command.arg("--dir").arg(node).output()?;
+    let said = String::from_utf8_lossy(&output.stderr);
+    ensure!(!output.status.success() && said.contains("has format 5"), "{said}");
+    ensure!(!before.is_empty() && listing()? == before, "the release changed the directory");
+    Ok(())
+}
+
 /// Unlike the archive, these have the release's caches and lock files, and etcd's own data.
 #[test]
 #[ignore = "needs the release's binaries: make test-upgrade"]
@@ -139,5 +154,6 @@ fn with_release_what_it_has_just_written_opens_in_place() -> Result<()> {
     let (release, dir) = (Build::released()?, scratch()?);
     crash_dev(&release, &dir.path().join("dev"))?;
     open_dev(&dir.path().join("dev"))?.sixfold("verify-volume")?;
+    check_release_refuses(&release, &dir.path().join("dev/nodes/a1"))?;
     open_hosts(crash_hosts(&release, &dir.path().join("hosts"))?)
 }

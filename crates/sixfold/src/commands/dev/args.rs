@@ -49,6 +49,10 @@ pub(crate) struct UpArgs {
     pub replicas: Option<u8>,
     #[command(flatten)]
     pub nodes: DevNodes,
+    /// Encrypt data at rest with the master key in this file; it stays on for this directory [default: with
+    /// --secure, a new key in DIR/master.key].
+    #[arg(long, value_name = "FILE")]
+    pub master_key_file: Option<std::path::PathBuf>,
     #[command(flatten)]
     pub tuning: Tuning,
     #[command(flatten)]

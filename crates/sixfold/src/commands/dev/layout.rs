@@ -104,6 +104,9 @@ pub(crate) struct Saved {
     #[serde(default)]
     pub through: BTreeMap<String, String>,
     pub settings: BTreeMap<String, String>,
+    /// The master key file, absolute or below the cluster's directory; none without encryption at rest.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub master_key: Option<PathBuf>,
     /// Options with which the database is created, by their names on the command line.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub locale: BTreeMap<String, String>,
@@ -211,6 +214,7 @@ impl Layout {
             Ok(mut entries) => ensure!(
                 entries.all(|entry| entry.is_ok_and(|entry| {
                     LEFT_BEFORE_BEGUN.iter().any(|ours| entry.file_name() == *ours)
+                        || entry.file_name() == super::master_key::OWN_KEY
                 })),
                 "{} is not empty and does not contain a Sixfold cluster; choose another --dir",
                 self.dir.display()
@@ -274,6 +278,7 @@ impl Saved {
                 replicas: BTreeMap::new(),
                 through: BTreeMap::new(),
                 settings: BTreeMap::new(),
+                master_key: None,
                 locale: BTreeMap::new(),
                 cluster: None,
                 backup: None,
@@ -516,6 +521,7 @@ pub(crate) mod tests {
             replicas: BTreeMap::new(),
             through: BTreeMap::new(),
             settings: BTreeMap::new(),
+            master_key: None,
             locale: BTreeMap::new(),
             backup: None,
             backup_retention: None,

@@ -140,6 +140,9 @@ impl Member {
         let program = std::env::current_exe().context("cannot locate the sixfold executable")?;
         let mut command = Command::new(&program);
         command.args(self.arguments(saved));
+        if let Some(file) = saved.master_key_file(layout).filter(|_| self.role == Role::Node) {
+            command.arg("--master-key-file").arg(file);
+        }
         if self.role != Role::Router {
             command.arg("--dir").arg(&dir);
         }

@@ -9,7 +9,7 @@
 //! Reading order: [`args`], [`layout`] (files, addresses, saved options), [`member`] (the processes and their
 //! command lines), [`up`] (with [`supervisor`], [`ready`] and [`free_space`]), [`request`] (`dev start`),
 //! [`faults`] (`dev kill`, `dev wipe`), [`recover`] (nodes for `control recover`), [`backup`], [`serve`],
-//! [`credentials`] (TLS).
+//! [`credentials`] (TLS), [`master_key`].
 
 pub(crate) mod args;
 mod backup;
@@ -19,6 +19,7 @@ mod faults;
 mod free_space;
 pub(crate) mod layout;
 mod locale;
+mod master_key;
 pub(crate) mod member;
 mod ready;
 pub(crate) mod recover;

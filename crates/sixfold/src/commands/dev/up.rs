@@ -14,7 +14,7 @@ use super::args::UpArgs;
 use super::layout::{Layout, Saved, WRITER};
 use super::member::{self, Role};
 use super::supervisor::Supervisor;
-use super::{backup, credentials, free_space, ready};
+use super::{backup, credentials, free_space, master_key, ready};
 use crate::commands::restore::Planned;
 use crate::output::say;
 use crate::system::privileges::{User, is_root};
@@ -30,6 +30,7 @@ pub(crate) fn run(args: &UpArgs) -> anyhow::Result<()> {
     let before = layout.load()?;
     postgres::programs(std::env::var_os("SIXFOLD_PG_BIN").as_deref().map(Path::new))?;
     postgres::shim(std::env::var_os("SIXFOLD_SHIM").as_deref().map(Path::new))?;
+    master_key::check(args.master_key_file.as_deref(), &layout, before.as_ref())?;
     let (restore, is_new) = (backup::check(&args.backup, before.as_ref())?, before.is_none());
     let lock = lock(&layout)?;
     let mut saved =
@@ -44,6 +45,7 @@ pub(crate) fn run(args: &UpArgs) -> anyhow::Result<()> {
     }
     free_space::check(&layout, &saved)?;
     credentials::configure(&args.security, &layout, &mut saved, is_new)?;
+    master_key::configure(args.master_key_file.as_deref(), &layout, &mut saved)?;
     signals::install()?;
     let mut supervisor = prepare(layout, saved)?;
     let outcome = bring_up(&mut supervisor, args, restore).and_then(|ready| match ready {

@@ -7,6 +7,7 @@ use clap::{Args, Subcommand};
 use input::{address, duration, size};
 use types::{Az, NodeId};
 
+use crate::cli::master_key::MasterKeyArgs;
 use crate::cli::security::ServiceTls;
 use crate::cli::{ClusterArgs, FileArg, ListArgs, Supervised};
 
@@ -38,6 +39,8 @@ pub(crate) struct NodeArgs {
     /// Data directory.
     #[arg(long, required = true)]
     pub dir: Option<PathBuf>,
+    #[command(flatten)]
+    pub master_key: MasterKeyArgs,
     /// Address for /metrics, /healthz and `sixfold segment verify`.
     #[arg(long, value_name = "ADDRESS", default_value = "127.0.0.1:0", value_parser = address::parse)]
     pub http: String,

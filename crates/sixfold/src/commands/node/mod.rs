@@ -41,6 +41,7 @@ pub(crate) fn run(args: NodeArgs) -> anyhow::Result<()> {
     follow(&args.supervised, STORAGE_GRACE)?;
     private::create_parents(dir);
     private::tighten(dir, private::NODE);
+    args.master_key.install();
     let mut config = node::NodeConfig::new(name, az, listen, control, dir.clone());
     config.advertise = args.advertise;
     config.http_listen = Some(args.http);

@@ -37,6 +37,7 @@ impl Planned {
     ) -> anyhow::Result<Planned> {
         let bucket = Store::open(from)?;
         let index = wait::index_for(&bucket, control, volume, target)?;
+        bucket.check_keys(index.volume)?;
         let plan = Plan::new(&bucket, index, target, POSTGRES, &mut progress())?;
         Ok(Planned { bucket, plan })
     }

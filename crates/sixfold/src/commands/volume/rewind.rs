@@ -9,6 +9,7 @@ use serde_json::json;
 
 use super::{client, no_such};
 use crate::cli::ListArgs;
+use crate::cli::master_key::MasterKeyArgs;
 use crate::commands::restore::Planned;
 use crate::commands::restore::args::{MethodArgs, TargetArgs};
 use crate::output::{print_result, say};
@@ -43,6 +44,8 @@ pub(crate) struct RewindArgs {
     pub method: MethodArgs,
     #[command(flatten)]
     pub to: ListArgs,
+    #[command(flatten)]
+    pub master_key: MasterKeyArgs,
 }
 
 pub(super) fn run(args: &RewindArgs) -> anyhow::Result<()> {
@@ -114,6 +117,8 @@ fn set_aside<'a>(
 
 /// Restores the target beside the volume, in place of what an interrupted rewind has left.
 fn restore(args: &RewindArgs, control: &Client) -> anyhow::Result<(VolumeInfo, Planned)> {
+    args.master_key.install();
+    args.to.cluster.install_master_keys()?;
     let location = args.to.cluster.backup_location()?;
     let planned = Planned::in_cluster(Some(control), &location, &args.name, &args.target.target())?;
     signals::install()?;

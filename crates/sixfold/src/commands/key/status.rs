@@ -1,0 +1,62 @@
+//! `sixfold key status`: which master keys open what. It needs no key.
+
+use backup::bucket::{Store, stored_keys};
+use registry::Client;
+use serde_json::json;
+
+use super::{buckets, ids};
+use crate::cli::backup::SourceArgs;
+use crate::output::{print_result, row, table};
+
+pub(super) fn run(args: &SourceArgs) -> anyhow::Result<()> {
+    args.install_master_keys()?;
+    let control = Client::new(&args.cluster.control_address()?);
+    let cluster = control.topology_with_keys()?;
+    let stored = |buckets: Vec<Store>| {
+        buckets.iter().map(|bucket| stored_keys(bucket)).collect::<anyhow::Result<Vec<_>>>()
+    };
+    let (backups, backup_error) = match buckets(args, &control).and_then(stored) {
+        Ok(keys) => (keys.concat(), None),
+        Err(error) => (Vec::new(), Some(format!("{error:#}"))),
+    };
+    let loaded =
+        encryption::configured().map(|source| source.load().map(|masters| ids(&masters.ids())));
+    let own = loaded.clone().and_then(Result::ok).unwrap_or_default();
+    let key_error = loaded.and_then(Result::err).map(|error| error.to_string());
+    let nodes = cluster.topology.nodes.iter().map(|node| {
+        let name = node.name.as_str();
+        (name, cluster.encryption.get(name).cloned().unwrap_or_default())
+    });
+    if args.json {
+        let nodes = nodes.map(|(name, it)| {
+            json!({ "name": name, "master_keys": it.master_keys, "has_unencrypted_files": it.has_unencrypted_files })
+        });
+        let backups = backups.iter().map(
+            |key| json!({ "volume": key.volume.to_string(), "master_keys": ids(&key.master_keys) }),
+        );
+        let status = json!({
+            "master_keys": own,
+            "nodes": nodes.collect::<Vec<_>>(),
+            "backups": backups.collect::<Vec<_>>(),
+            "errors": key_error.iter().chain(&backup_error).collect::<Vec<_>>(),
+        });
+        return print_result(&format!("{status:#}"));
+    }
+    let mut rows = vec![row(["data", "master keys", "state"])];
+    rows.extend(nodes.map(|(name, it)| {
+        let state = match (it.master_keys.is_empty(), it.has_unencrypted_files) {
+            (true, _) => "not encrypted",
+            (false, true) => "encrypting older page files",
+            (false, false) => "encrypted",
+        };
+        row([&format!("node {name}"), &it.master_keys.join(" "), state])
+    }));
+    rows.extend(backups.iter().map(|key| {
+        row([&format!("backup of {}", key.volume), &ids(&key.master_keys).join(" "), "encrypted"])
+    }));
+    let own = if own.is_empty() { "none".to_owned() } else { own.join(" ") };
+    let mut out = format!("configured master keys, newest first: {own}\n");
+    table(&mut out, &rows);
+    out.extend(key_error.iter().chain(&backup_error).map(|error| format!("warning: {error}\n")));
+    print_result(&out)
+}

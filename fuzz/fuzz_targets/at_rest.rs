@@ -1,0 +1,43 @@
+//! Any bytes as a master key file, a wrapped key or a compressed block: an error, or a value within bounds.
+//!
+//! The block decoder is included as a file, because it is private to its crate.
+
+#![no_main]
+
+#[path = "../../crates/segstore/src/pages/compress.rs"]
+mod compress;
+
+mod codec {
+    #[derive(Debug, PartialEq)]
+    pub struct Malformed(pub &'static str);
+}
+
+use bytes::Bytes;
+use compress::{Effort, Packer, unpack};
+use encryption::{MasterKeys, wrap};
+use fuzz::within;
+use libfuzzer_sys::fuzz_target;
+use ring::digest::{SHA256, digest};
+
+const BLOCK_BYTES_MAX: usize = 64 << 10;
+
+fuzz_target!(|input: &[u8]| {
+    if let Ok(keys) = MasterKeys::parse(input) {
+        let again = MasterKeys::parse(keys.to_text().as_bytes());
+        assert_eq!(again.map(|keys| keys.ids()), Ok(keys.ids()));
+    }
+
+    let masters = MasterKeys::parse(&[0xab; 32]).expect("a raw key");
+    let wrapped = [input, &digest(&SHA256, input).as_ref()[..8]].concat();
+    within((4 << 10) + 2 * input.len(), || {
+        assert!(wrap::unwrap(Some(&masters), b"fuzz", &wrapped).is_err(), "a forgery opens");
+    });
+
+    let block = Bytes::copy_from_slice(input);
+    within(2 * BLOCK_BYTES_MAX, || drop(unpack(&block, BLOCK_BYTES_MAX as u64)));
+    for effort in [Effort::None, Effort::Fast, Effort::Small] {
+        let mut packed = Vec::new();
+        Packer::default().pack(input, effort, &mut packed);
+        assert_eq!(unpack(&packed.into(), input.len() as u64).as_ref(), Ok(&block));
+    }
+});
