@@ -220,14 +220,14 @@ fn no_row_is_readable_on_disk_and_keys_rotate_under_load() -> Result<()> {
         cluster.try_sixfold(&[
             "restore",
             "--name",
-            "no",
+            "refused",
             "--master-key-file",
             &old_key.to_string_lossy(),
         ])?,
         "wrong master key",
     )?;
     let volumes = cluster.sixfold(&["volume", "list", "--json"])?;
-    ensure!(!volumes.contains("\"no"), "a refused restore left a volume: {volumes}");
+    ensure!(!volumes.contains("refused"), "a refused restore left a volume: {volumes}");
     cluster.sixfold(&["volume", "clone", "main", "copy"])?;
     cluster.sixfold(&["restore", "--name", "lazy", "--lazy"])?;
     for volume in ["copy", "lazy"] {
