@@ -22,6 +22,8 @@ pub const NOTE_BYTES: usize = 9;
 pub const ADDRESS_BYTES: usize = 18;
 /// The router's answer to [`Note::Proceed`] in a handoff: from now on the client's socket is the server's.
 pub const COMMIT: u8 = b'c';
+/// The daemon's answer, inside TLS, to an address that it accepts.
+pub const ACCEPTED: u8 = 1;
 
 const CLAIM: u32 = u32::from_be_bytes(*b"SF\0\x01");
 const HANDOFF: u32 = u32::from_be_bytes(*b"SF\0\x02");

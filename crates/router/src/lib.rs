@@ -2,8 +2,9 @@
 //! A router forwards bytes, or hands the client's socket to a server on its host. It authenticates no clients.
 //!
 //! Reading order: [`routes`] (which server; pure); then `seats` (who is where), `refusal` (what a client is told), `relay` (bytes),
-//! `handoff` (sockets), `reach` (one attempt at a server), `session` (a client from beginning to end), `known` (news of the servers), `measures`.
+//! `claim` (client addresses), `handoff` (sockets), `reach` (one attempt at a server), `session` (a client from beginning to end), `known` (news of the servers), `measures`.
 
+mod claim;
 mod handoff;
 mod known;
 mod measures;
@@ -91,6 +92,10 @@ impl Router {
         options: &RouterOptions,
         metrics: &Metrics,
     ) -> anyhow::Result<Router> {
+        anyhow::ensure!(
+            !options.forward_client_address || tls::installed().is_some(),
+            "--forward-client-address needs the router's identity; add --tls DIR, or remove the option"
+        );
         let accepted = Arc::new(Semaphore::new(options.clients_max() + OVER_LIMIT_MAX));
         let known = Arc::new(Known::default());
         let hall = Arc::new(Hall {

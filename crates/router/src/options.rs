@@ -6,6 +6,8 @@
 pub struct RouterOptions {
     /// Give each client's socket to its server if that is on this host.
     pub handoff: bool,
+    /// Tell servers the address of each client. This needs a router's identity in `tls::installed`.
+    pub forward_client_address: bool,
     /// Most clients at once; by default as many as the limit on open files allows.
     pub clients_max: Option<usize>,
 }

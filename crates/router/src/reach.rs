@@ -1,7 +1,8 @@
-//! One attempt to get a client a server: connect, offer the socket, or send the client's packet and read the answer.
+//! One attempt to get a client a server: connect, state its address, then offer the socket or send the client's packet and read the answer.
 //! An attempt may be abandoned at any point; the client has lost nothing.
 
 use std::io;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -10,6 +11,7 @@ use pgwire::routed::Note;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
+use crate::claim::claim;
 use crate::handoff::{self, Unable};
 use crate::relay::{prepare, read_more, write_all};
 
@@ -25,6 +27,8 @@ pub(crate) struct Request<'a> {
     pub packet: &'a [u8],
     /// The packet is still in the client's socket, so a server could read it there.
     pub is_unread: bool,
+    /// The address that the server is to see instead of the router's.
+    pub address: Option<SocketAddr>,
 }
 
 /// What a server that is up has done.
@@ -44,7 +48,7 @@ pub(crate) async fn reach(
 ) -> io::Result<(TcpStream, Answer)> {
     let mut stream = match connected {
         Some(stream) => stream,
-        None => connect(server).await?,
+        None => connect(server, request.address).await?,
     };
     if request.is_unread && handoff::is_local(&stream) && !unable.contains(server) {
         match handoff::offer(&stream, request.client).await? {
@@ -54,7 +58,7 @@ pub(crate) async fn reach(
             None => {
                 tracing::info!(%server, "instance does not support socket handoff; forwarding");
                 unable.add(server);
-                stream = connect(server).await?;
+                stream = connect(server, request.address).await?;
             }
         }
     }
@@ -72,9 +76,12 @@ pub(crate) async fn reach(
     }
 }
 
-async fn connect(server: &str) -> io::Result<TcpStream> {
+async fn connect(server: &str, client: Option<SocketAddr>) -> io::Result<TcpStream> {
     let connected = timeout(CONNECT_WITHIN, TcpStream::connect(server)).await;
     let stream = connected.map_err(|_| io::Error::other("connection timed out"))??;
     prepare(&stream).ok(); // as for the client's
-    Ok(stream)
+    match client {
+        Some(client) if !claim(&stream, client).await? => Err(io::Error::other(NOT_NOW)),
+        _ => Ok(stream),
+    }
 }

@@ -126,7 +126,8 @@ impl Hall {
             if room.is_none() {
                 *room = Some(self.clients.try_acquire().map_err(|_| Refusal::Full)?);
             }
-            let request = Request { client, packet: &bytes, is_unread };
+            let address = self.options.forward_client_address.then_some(from);
+            let request = Request { client, packet: &bytes, is_unread, address };
             // Boxed, so that an idle session does not keep the memory of its start.
             let (mut link, answer) = Box::pin(self.place(wish, before.take(), request)).await?;
             let Answer::Bytes(answer) = answer else { return Ok(Some(link)) };

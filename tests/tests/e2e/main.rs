@@ -3,6 +3,7 @@
 mod backup;
 mod backups;
 mod behind;
+mod client_address;
 mod clients;
 mod clocks;
 mod clones;

@@ -179,8 +179,9 @@ fn tls_and_passwords_are_between_client_and_server() -> Result<()> {
     direct.batch_execute("create role secure login password 'one two'")?;
     direct.batch_execute("select pg_reload_conf()")?;
 
-    // It says that it is a replica of the cluster's volume.
-    let cluster = Cluster::up(Options::default())?;
+    // It says that it is a replica of the cluster's volume. Without TLS the router states no client
+    // addresses, which a stock server could not accept.
+    let cluster = Cluster::up(Options::with(&["--tls", "off"]))?;
     let control = registry::Client::new(&cluster.control_address()?);
     let volume = control.volumes()?.first().context("a volume")?.id;
     let first = InstanceHeartbeat::first("stock".to_owned(), InstanceRole::Replica, volume);

@@ -7,6 +7,7 @@
 mod encrypted;
 mod http;
 mod location;
+mod owner;
 mod store;
 
 use std::fmt::Display;

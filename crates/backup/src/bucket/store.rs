@@ -144,7 +144,9 @@ impl Bucket for Store {
     fn put(&self, key: &str, object: Bytes) -> anyhow::Result<()> {
         let object = self.keys.seal(self, key, object)?;
         let put = self.runtime.block_on(self.objects.put(&self.path(key)?, object.into()));
-        put.map(drop).map_err(|error| self.failure("write", key, &error))
+        put.map_err(|error| self.failure("write", key, &error))?;
+        let Location::Directory(root) = &self.location else { return Ok(()) };
+        super::owner::adopt(root, key).with_context(|| format!("cannot chown {self}/{key}"))
     }
 
     fn get(&self, key: &str) -> anyhow::Result<Option<Bytes>> {

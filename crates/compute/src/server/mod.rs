@@ -2,6 +2,7 @@
 
 pub mod attachment;
 pub(crate) mod certificate;
+pub(crate) mod claims;
 pub mod directories;
 pub mod files;
 pub mod health;

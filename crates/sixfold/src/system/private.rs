@@ -4,7 +4,7 @@
 
 use std::fs::{self, Metadata, Permissions};
 use std::io::{self, ErrorKind};
-use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
+use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, lchown};
 use std::path::Path;
 
 use rustix::fs::Mode;
@@ -95,6 +95,14 @@ pub(crate) fn tighten_entries(dir: &Path, names: &[&str]) {
         let path = if is_root() { path } else { path.canonicalize().unwrap_or(path) };
         tighten_tree(&path);
     }
+}
+
+/// Gives the named entries of `dir` to its owner, after root has worked in a service's directory.
+pub(crate) fn return_to_owner(dir: &Path, names: &[&str]) -> io::Result<()> {
+    let owner = fs::metadata(dir).ok().filter(|owner| is_root() && owner.uid() != 0);
+    let Some(owner) = owner else { return Ok(()) };
+    let mut present = names.iter().map(|name| dir.join(name)).filter(|path| path.exists());
+    present.try_for_each(|path| lchown(path, Some(owner.uid()), Some(owner.gid())))
 }
 
 /// A directory comes after its contents, so one that is private needs no visit.

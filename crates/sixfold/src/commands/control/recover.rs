@@ -12,6 +12,7 @@ use crate::cli::{config_file, security};
 use crate::commands::dev::layout::Layout;
 use crate::commands::dev::recover::with_nodes;
 use crate::output::{print_result, row, say, table};
+use crate::system::private;
 
 pub(super) fn run(mut args: RecoverArgs) -> anyhow::Result<()> {
     if let Some(file) = &args.config {
@@ -59,6 +60,10 @@ pub(super) fn run(mut args: RecoverArgs) -> anyhow::Result<()> {
             control::recover::run(&options, &say)?
         }
     };
+    if let Some(dir) = options.dir.as_deref().filter(|_| !options.dry_run) {
+        private::return_to_owner(dir, private::CONTROL)
+            .with_context(|| format!("cannot give the files in {} to its owner", dir.display()))?;
+    }
     match args.json {
         true => print_result(&serde_json::to_string_pretty(&report).context("plain values")?),
         false => print_result(&text(&report)),

@@ -239,6 +239,7 @@ impl Member {
         }
         if self.role == Role::Router {
             arguments.push("--reader-or-writer".to_owned());
+            arguments.extend(saved.tls.then(|| "--forward-client-address".to_owned()));
         }
         arguments
     }

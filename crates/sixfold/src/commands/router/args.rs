@@ -52,6 +52,9 @@ pub(crate) struct RouterArgs {
     /// Maximum number of clients; further ones get an error [default: what the limit on open files allows].
     #[arg(long, value_name = "N")]
     pub max_connections: Option<NonZero<usize>>,
+    /// Tell instances each client's address, for pg_hba.conf, logs and inet_client_addr(); needs --tls.
+    #[arg(long)]
+    pub forward_client_address: bool,
     /// Forward every session's bytes, instead of handing the client's socket to an instance on this host.
     #[arg(long, env = "SIXFOLD_NO_HANDOFF")]
     pub no_handoff: bool,

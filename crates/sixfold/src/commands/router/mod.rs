@@ -29,6 +29,7 @@ pub(crate) fn run(args: RouterArgs) -> anyhow::Result<()> {
     };
     let mut options = RouterOptions::default();
     options.handoff = !args.no_handoff;
+    options.forward_client_address = args.forward_client_address;
     options.clients_max = args.max_connections.map(usize::from);
     router::run_with(&config, &options, signals::wait)
 }

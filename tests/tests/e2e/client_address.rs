@@ -1,0 +1,115 @@
+//! Which address PostgreSQL sees: the client's behind a router that states it, and never one that anyone else states.
+
+use std::io::{Read as _, Write as _};
+use std::net::{Ipv4Addr, TcpStream};
+use std::process::{Child, Command, Stdio};
+use std::time::{Duration, Instant};
+
+use anyhow::{Result, ensure};
+use pgwire::routed::{ACCEPTED, NOTE_BYTES, Note, Preamble, encode_address};
+use rustix::net::{AddressFamily, SocketType};
+use tests::cluster::{PATIENCE, connect_to, free_port_pair, sixfold_binary};
+use tests::{Cluster, Options};
+use tls::{Channel, Credentials, Expect};
+
+/// The default rules trust 127.0.0.1 only.
+const TRUSTED: Ipv4Addr = Ipv4Addr::LOCALHOST;
+const STRANGER: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 2);
+
+#[test]
+fn only_an_authenticated_router_changes_the_address() -> Result<()> {
+    let cluster = Cluster::up(Options::default())?;
+    let forwarding = Router::start(&cluster, &["--forward-client-address", "--no-handoff"])?;
+    for port in [cluster.writer_port(), forwarding.port] {
+        let client = connect_from(TRUSTED, port)?;
+        let own = client.local_addr()?;
+        let said = session(client)?;
+        ensure!(said.contains(&format!("<{own}>")), "{own}: {said}");
+        let said = session(connect_from(STRANGER, port)?)?;
+        ensure!(said.contains("no pg_hba.conf entry for host \"127.0.0.2\""), "{said}");
+    }
+    // Rules that name the router keep working, although the server has the client's socket.
+    let silent = Router::start(&cluster, &[])?;
+    let said = session(connect_from(STRANGER, silent.port)?)?;
+    ensure!(said.contains("<127.0.0.1:"), "{said}");
+
+    let said = claim(&cluster, Some("router"), "[2001:db8::7]:9")?;
+    ensure!(said.contains("no pg_hba.conf entry for host \"2001:db8::7\""), "{said}");
+    for identity in [None, Some("admin"), Some("node-a1"), Some("instance-main-writer")] {
+        let said = claim(&cluster, identity, "127.0.0.1:9")?;
+        ensure!(said.is_empty(), "{identity:?} got {said}");
+    }
+    let audit = std::fs::read_to_string(cluster.data_dir().join("audit.log"))?;
+    ensure!(audit.matches("state a client's address").count() == 4, "{audit}");
+    Ok(())
+}
+
+/// States an address on PostgreSQL's port, then tries a session whatever the answer was.
+fn claim(cluster: &Cluster, identity: Option<&str>, address: &str) -> Result<String> {
+    let mut socket = connect_from(STRANGER, cluster.port())?;
+    socket.write_all(&Preamble::Claim.encode())?;
+    let mut note = [0; NOTE_BYTES];
+    socket.read_exact(&mut note)?;
+    ensure!(Note::decode(note) == Some(Note::Proceed), "{note:?}");
+    let load = |name| Credentials::load(&cluster.data_dir().join("tls").join(name));
+    let channel =
+        Channel::connect(socket.try_clone()?, identity.map(load).transpose()?, Expect::Anyone)?;
+    (&channel).write_all(&encode_address(address.parse()?))?;
+    let mut verdict = [0];
+    // A caller without TLS gets no verdict: its connection is closed.
+    let is_accepted = (&channel).read_exact(&mut verdict).is_ok() && verdict == [ACCEPTED];
+    ensure!(is_accepted == (identity == Some("router")), "{identity:?}");
+    socket.set_read_timeout(Some(PATIENCE))?;
+    session(socket)
+}
+
+fn connect_from(source: Ipv4Addr, port: u16) -> Result<TcpStream> {
+    let socket = rustix::net::socket(AddressFamily::INET, SocketType::STREAM, None)?;
+    rustix::net::bind(&socket, &std::net::SocketAddrV4::new(source, 0))?;
+    rustix::net::connect(&socket, &std::net::SocketAddrV4::new(Ipv4Addr::LOCALHOST, port))?;
+    let socket = TcpStream::from(socket);
+    socket.set_read_timeout(Some(PATIENCE))?;
+    Ok(socket)
+}
+
+/// All that the server says to a session that asks for its own address.
+fn session(mut socket: TcpStream) -> Result<String> {
+    let sql = "select format('<%s:%s>', host(inet_client_addr()), inet_client_port())\0";
+    let length = u32::try_from(sql.len() + 4)?.to_be_bytes();
+    let start = pgwire::startup::start(&[("user", "postgres")]);
+    let all = [&start[..], b"Q", &length, sql.as_bytes(), b"X\0\0\0\x04"].concat();
+    let mut said = Vec::new();
+    // A server that refuses closes the connection with our bytes unread.
+    socket.write_all(&all).and_then(|()| socket.read_to_end(&mut said)).ok();
+    Ok(String::from_utf8_lossy(&said).into_owned())
+}
+
+/// A further router of the cluster, stopped when dropped.
+struct Router {
+    process: Child,
+    port: u16,
+}
+
+impl Router {
+    fn start(cluster: &Cluster, options: &[&str]) -> Result<Router> {
+        let port = free_port_pair()?;
+        let mut command = Command::new(sixfold_binary());
+        command.args(["router", "--control", &cluster.control_address()?]).args(options);
+        command.args(["--writer", &format!("127.0.0.1:{port}"), "--tls"]);
+        command.arg(cluster.data_dir().join("tls/router")).stdin(Stdio::null());
+        let (router, began) = (Router { process: command.spawn()?, port }, Instant::now());
+        while let Err(error) = connect_to(port) {
+            ensure!(began.elapsed() < PATIENCE, error);
+            std::thread::sleep(Duration::from_millis(20));
+        }
+        Ok(router)
+    }
+}
+
+impl Drop for Router {
+    fn drop(&mut self) {
+        if let Err(error) = self.process.kill().and_then(|()| self.process.wait()) {
+            eprintln!("stopping a router: {error}");
+        }
+    }
+}
