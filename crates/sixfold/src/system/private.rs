@@ -46,18 +46,19 @@ pub(crate) fn restrict_new_files() {
 /// Creates a directory that PostgreSQL's user must pass through, with its missing parents. As root, others may
 /// search them but not list them.
 pub(crate) fn create_passage(dir: &Path) -> io::Result<()> {
-    let missing: Vec<_> = dir.ancestors().take_while(|dir| !dir.exists()).collect();
-    fs::create_dir_all(dir)?;
-    let mode = Permissions::from_mode(if is_root() { 0o700 | SEARCH } else { 0o700 });
-    missing.iter().try_for_each(|dir| fs::set_permissions(dir, mode.clone()))
+    // Through the umask, so that a process that starts at the same time never finds one closed.
+    let denied = if is_root() { OTHERS & !SEARCH } else { OTHERS };
+    let before = rustix::process::umask(Mode::from_raw_mode(denied));
+    let created = fs::create_dir_all(dir);
+    rustix::process::umask(before);
+    created
 }
 
-/// Creates the missing parents of a service's directory as passages: an instance's directory may lie beside it. A
-/// failure is left to the service, which reports it when it creates the directory itself.
-pub(crate) fn create_parents(dir: &Path) {
-    if let Some(parent) = std::path::absolute(dir).ok().as_deref().and_then(Path::parent) {
-        create_passage(parent).ok();
-    }
+/// Creates the missing parents of a service's directory, which an instance may come to share, and tightens it.
+pub(crate) fn prepare(dir: &Path, names: &[&str]) {
+    // The service reports a directory that cannot be created.
+    dir.parent().map(create_passage).transpose().ok();
+    tighten(dir, names);
 }
 
 /// Takes from an existing directory all that [`create_passage`] would not have given it.
