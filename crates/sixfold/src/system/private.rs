@@ -54,11 +54,12 @@ pub(crate) fn create_passage(dir: &Path) -> io::Result<()> {
     created
 }
 
-/// Creates the missing parents of a service's directory, which an instance may come to share, and tightens it.
-pub(crate) fn prepare(dir: &Path, names: &[&str]) {
-    // The service reports a directory that cannot be created.
-    dir.parent().map(create_passage).transpose().ok();
-    tighten(dir, names);
+/// Creates the missing parents of a service's directory as passages: an instance's directory may lie beside it. A
+/// failure is left to the service, which reports it when it creates the directory itself.
+pub(crate) fn create_parents(dir: &Path) {
+    if let Some(parent) = std::path::absolute(dir).ok().as_deref().and_then(Path::parent) {
+        create_passage(parent).ok();
+    }
 }
 
 /// Takes from an existing directory all that [`create_passage`] would not have given it.

@@ -37,7 +37,7 @@ pub(crate) fn run(args: ControlArgs) -> anyhow::Result<()> {
     let ControlArgs { dir, listen, advertise, etcd_prefix: prefix, .. } = args;
     let dir = dir.expect("the command line requires it");
     private::create_parents(&dir);
-    private::prepare(&dir, private::CONTROL);
+    private::tighten(&dir, private::CONTROL);
     let etcd = args.etcd.map(|members| control::EtcdConfig { members, prefix });
     let config =
         control::ControlConfig { dir, etcd, listen, advertise, replace_after, replace_slow_after };

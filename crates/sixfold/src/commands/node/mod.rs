@@ -40,7 +40,7 @@ pub(crate) fn run(args: NodeArgs) -> anyhow::Result<()> {
     security.install(&identity)?;
     follow(&args.supervised, STORAGE_GRACE)?;
     private::create_parents(dir);
-    private::prepare(dir, private::NODE);
+    private::tighten(dir, private::NODE);
     args.master_key.install();
     let mut config = node::NodeConfig::new(name, az, listen, control, dir.clone());
     config.advertise = args.advertise;
