@@ -11,7 +11,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use types::{Engine, Epoch, History, Lsn, PageKey, Span};
-use wire::{ChangeView, PackedBatch};
+use wire::{BatchHeader, ChangeView, PackedBatch};
 
 use crate::deletes::Deletes;
 use crate::entry::SegmentState;
@@ -31,6 +31,8 @@ pub(crate) struct Run {
     start: Lsn,
     pub(crate) epoch: Epoch,
     pub(crate) location: Location,
+    /// Its length without compression, as peers get it.
+    plain_bytes: usize,
 }
 
 /// Versions that are being flushed: those with ends at or below `upto`; others in `table` are ignored.
@@ -135,8 +137,15 @@ impl Index {
         let (header, parts) = (batch.header(), batch.parts());
         let epoch = header.epoch;
         self.advance_under(epoch, header.vdl, header.low_water, header.watermark);
-        let mut run =
-            Run { base: header.base, last: header.base, start: Lsn::MAX, epoch, location };
+        let plain_bytes = BatchHeader::SIZE + parts.bytes().len();
+        let mut run = Run {
+            base: header.base,
+            last: header.base,
+            start: Lsn::MAX,
+            epoch,
+            location,
+            plain_bytes,
+        };
         let highest = self.links.highest();
         let (mut cursor, mut open) = (parts.cursor(), None);
         while let Some(part) = cursor.next() {
@@ -367,7 +376,7 @@ impl Index {
         while at < upto && (out.is_empty() || bytes < bytes_max) {
             let Some(run) = self.runs_after(at).find(|run| run.base <= at) else { break };
             out.push(*run);
-            bytes += run.location.length as usize;
+            bytes += run.plain_bytes;
             at = run.last;
         }
         out
@@ -404,7 +413,7 @@ impl Index {
 mod tests {
     use bytes::Bytes;
     use types::{EngineError, EpochStart, GroupId, MembershipEpoch, SegmentId, Timeline, VolumeId};
-    use wire::{Batch, BatchHeader, Change, Part, PartMeta};
+    use wire::{Batch, Change, Part, PartMeta};
 
     use super::*;
 

@@ -37,9 +37,9 @@ const AHEAD_MAX: Duration = Duration::from_secs(10);
 const SCAN_EVERY_WHILE_BEHIND: u64 = 8;
 /// Indexes that an archiver keeps, for readers that have just listed them.
 const INDEXES_KEPT: u64 = 3;
-/// Log that is requested from all groups together, and the least from one. Nodes count it as stored; decoded, small
-/// records take many times that.
-const PULL_BYTES: u32 = 512 << 10;
+/// Log that is requested from all groups together, and the least from one. Decoded, small records take several
+/// times that.
+const PULL_BYTES: u32 = 1 << 20;
 const PULL_BYTES_MIN: u32 = 64 << 10;
 
 /// Sizes and periods.

@@ -421,3 +421,21 @@ fn background_work_ends_however_small_the_logs_files_are() {
         }
     }
 }
+
+/// Counted by their bytes in the log, compressed batches would make an answer longer than a frame may be.
+#[test]
+fn the_chain_is_read_in_portions_of_uncompressed_bytes() {
+    let store = create(&MemDisk::new(), small());
+    let mut model = Model::new();
+    for _ in 0..10 {
+        let batch = model.batch(vec![(vec![apply(1)], vec![0; 100_000].into())]);
+        let mut builder = wire::BatchBuilder::new(batch.header.base);
+        batch.parts.iter().for_each(|part| builder.push(part));
+        let packed = wire::PackedBatch::parse(builder.finish(&batch.header)).expect("parses");
+        assert!(packed.encoded().len() < 1_000);
+        store.append_packed(&[(SEGMENT, segstore::PackedEntry::Batch(packed))]).expect("appends");
+    }
+    let chain = store.read_chain(SEGMENT, Lsn::ZERO, Lsn::MAX, 250_000).expect("reads");
+    assert!(matches!(&chain, segstore::Chain::Batches(batches) if batches.len() == 3));
+    model.check_chain(&store, Lsn::ZERO);
+}
