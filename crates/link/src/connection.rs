@@ -91,6 +91,8 @@ pub struct Connection {
     delayed: bool,
     /// Requests that the node is too old for, until it has answered their substitutes.
     too_new: BTreeMap<u64, Refusal>,
+    /// The last `receive` may have left whole frames in the decoder.
+    has_backlog: bool,
 }
 
 impl Connection {
@@ -180,6 +182,7 @@ impl Connection {
             delay: Duration::ZERO,
             delayed,
             too_new: BTreeMap::new(),
+            has_backlog: false,
         })
     }
 
@@ -279,7 +282,8 @@ impl Connection {
     }
 
     /// Reads what has come and yields whole messages. `closing`: the event said that the peer will
-    /// send no more, so read to the end.
+    /// send no more, so read to the end. One call takes about [`READS_MAX`] times the length of `scratch`,
+    /// counting compressed batches by their uncompressed length.
     ///
     /// # Errors
     /// When the connection is over; messages yielded before it are good.
@@ -289,7 +293,14 @@ impl Connection {
         closing: bool,
         into: &mut Vec<(u64, Message)>,
     ) -> Result<Received, LinkError> {
+        let mut budget = scratch.len() * READS_MAX;
+        if self.has_backlog {
+            self.take_frames(into, &mut budget)?;
+        }
         for _ in 0..READS_MAX {
+            if self.has_backlog {
+                break;
+            }
             let count = match self.stream.read(scratch) {
                 Ok(0) => return Err(LinkError::Closed { peer: self.describe() }),
                 Ok(count) => count,
@@ -298,9 +309,9 @@ impl Connection {
                 Err(source) => return Err(self.io("cannot receive from", source)),
             };
             self.decrypt(&scratch[..count])?;
-            self.take_frames(into)?;
+            self.take_frames(into, &mut budget)?;
             // A short read has emptied the socket: what comes later raises another event.
-            if count < scratch.len() && !closing {
+            if count < scratch.len() && !closing && !self.has_backlog {
                 return Ok(Received::Drained);
             }
         }
@@ -323,12 +334,24 @@ impl Connection {
         Err(self.io("cannot receive from", source))
     }
 
-    fn take_frames(&mut self, into: &mut Vec<(u64, Message)>) -> Result<(), LinkError> {
+    /// Takes whole frames until there are none, or packed batches have used up the budget.
+    fn take_frames(
+        &mut self,
+        into: &mut Vec<(u64, Message)>,
+        budget: &mut usize,
+    ) -> Result<(), LinkError> {
         loop {
+            self.has_backlog = *budget == 0;
+            if self.has_backlog {
+                return Ok(());
+            }
             let next = self.decoder.next();
             match next.map_err(|source| LinkError::Wire { peer: self.describe(), source })? {
                 None => return Ok(()),
                 Some(Frame::Message { request, message }) if self.peer.is_some() => {
+                    if let Message::AppendPacked(batch) = &message {
+                        *budget = budget.saturating_sub(batch.parts().bytes().len());
+                    }
                     let refused = self.too_new.remove(&request).map(Message::Refused);
                     into.push((request, refused.unwrap_or(message)));
                 }
