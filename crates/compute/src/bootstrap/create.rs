@@ -71,12 +71,15 @@ impl Scratch {
             );
         }
         let path = scratch.path.join("postgresql.conf");
+        let tls = certificate::initial_setting(pg_bin);
         let note = || -> std::io::Result<()> {
             let mut file = fs::OpenOptions::new().append(true).open(&path)?;
-            file.write_all(certificate::initial_setting(pg_bin).as_bytes())?;
+            file.write_all(tls.as_bytes())?;
             file.write_all(settings::initdb_line(&locale).as_bytes())
         };
         note().with_context(|| format!("cannot write {}", path.display()))?;
+        // So that a server can start on this directory itself.
+        certificate::ensure(&scratch.path, tls, "localhost")?;
         Ok(scratch)
     }
 
