@@ -115,8 +115,8 @@ const PLANTS: [Plant; 16] = [
     Plant {
         name: "what is not durable is flushed",
         file: "crates/segstore/src/index.rs",
-        from: "let limit = self.contiguous.min(self.state.vdl.end);",
-        to: "let limit = self.contiguous;",
+        from: ".fold(self.state.vdl.end, Lsn::min);",
+        to: ".fold(Lsn::MAX, Lsn::min);",
     },
 ];
 

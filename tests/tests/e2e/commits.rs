@@ -1,6 +1,6 @@
 //! Commits whose client goes away, loses patience, or never hears the answer.
 
-use std::process::{Command, Stdio};
+use std::process::{Child, Command, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
@@ -38,14 +38,8 @@ fn a_commit_that_waits_for_the_quorum_is_seen_by_nobody_whatever_becomes_of_its_
     }
 
     let ends = ["cancelled", "late", "terminated", "patient"];
-    let mut psql = Command::new(pg_bin().join("psql"));
-    psql.args(["-h", "127.0.0.1", "-U", "postgres", "-p", &port.to_string()])
-        .args(["-c", "insert into seen values ('killed')"])
-        .stdin(Stdio::null())
-        .stdout(Stdio::null())
-        .stderr(Stdio::null());
     let answers = cluster.without_quorum(|| {
-        let mut child = psql.spawn().context("run psql")?;
+        let mut child = psql(port, "insert into seen values ('killed')")?;
         let mut clients = ends.map(|_| connect_to(port)).into_iter().collect::<Result<Vec<_>>>()?;
         let cancel = clients[0].cancel_token();
         clients[1].batch_execute("set statement_timeout = '5s'")?;
@@ -88,11 +82,26 @@ fn a_commit_that_waits_for_the_quorum_is_seen_by_nobody_whatever_becomes_of_its_
 }
 
 /// Pays 5 under this key, whoever has tried before, as `docs/replicas.md` shows it.
-fn pay(client: &mut Client, key: &str) -> Result<(), postgres::Error> {
+fn payment(key: &str) -> String {
     let page = include_str!("../../../docs/replicas.md");
     let (_, after) = page.split_once("```sql\nwith").expect("the statement's beginning");
     let (statement, _) = after.split_once("```").expect("its end");
-    client.batch_execute(&format!("with{}", statement.replace("8f14e45f", key)))
+    format!("with{}", statement.replace("8f14e45f", key))
+}
+
+fn pay(client: &mut Client, key: &str) -> Result<(), postgres::Error> {
+    client.batch_execute(&payment(key))
+}
+
+/// A client that runs one statement, and can be killed meanwhile.
+fn psql(port: u16, statement: &str) -> Result<Child> {
+    Command::new(pg_bin().join("psql"))
+        .args(["-h", "127.0.0.1", "-U", "postgres", "-p", &port.to_string(), "-c", statement])
+        .stdin(Stdio::null())
+        .stdout(Stdio::null())
+        .stderr(Stdio::null())
+        .spawn()
+        .context("run psql")
 }
 
 /// What was paid, and how often.
@@ -111,19 +120,17 @@ fn a_payment_whose_answer_was_lost_is_tried_again_and_not_made_twice() -> Result
          create table accounts(balance int); insert into accounts values (0)",
     )?;
     // The connection breaks after the commit was written, and before it is durable.
-    let mut client = connect_to(port)?;
     cluster.without_quorum(|| {
-        let paying = std::thread::spawn(move || pay(&mut client, "first"));
+        let mut paying = psql(port, &payment("first"))?;
         wait_for_sessions(&mut direct, 1, "with new%", &FLUSH)?;
-        cluster.kill("router", "KILL")?;
-        ensure!(paying.join().expect("no panic").is_err(), "answered without a quorum");
+        paying.kill()?;
+        ensure!(!paying.wait()?.success(), "answered without a quorum");
         Ok(())
     })?;
     let began = Instant::now();
     while balance(&mut direct)? != (5, 1) {
         ensure!(began.elapsed() < PATIENCE, "the payment was not made: {:?}", balance(&mut direct));
     }
-    cluster.start("router")?;
     pay(&mut cluster.connect_when_ready()?, "first")?;
     ensure!(balance(&mut direct)? == (5, 1), "paid twice");
 

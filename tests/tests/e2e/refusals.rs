@@ -91,7 +91,7 @@ fn a_cluster_does_not_begin_on_a_disk_without_room_and_says_so() -> Result<()> {
 
 #[test]
 fn a_node_does_not_begin_on_a_disk_without_room_and_says_so() -> Result<()> {
-    let Some(disk) = SmallDisk::mount(64)? else { return Ok(()) };
+    let Some(disk) = SmallDisk::mount(16)? else { return Ok(()) };
     let dir = tempfile::tempdir()?;
     let (_control, address) = control_plane(dir.path(), File::create(dir.path().join("log"))?)?;
     let output = run_to_its_end(
@@ -100,7 +100,7 @@ fn a_node_does_not_begin_on_a_disk_without_room_and_says_so() -> Result<()> {
             .args(["--control", &address, "--dir"])
             .arg(disk.path().join("a1")),
     )?;
-    expect_refusal(&output, 1, &["room", "node a1", "64 mb"])
+    expect_refusal(&output, 1, &["room", "node a1", "16 mb"])
 }
 
 #[test]

@@ -84,7 +84,8 @@ fn one_volume_is_written_while_another_is_deleted_under_its_writer_and_leaves_ev
     wait_until("the nodes tell what they keep", || {
         let second = volume(&cluster, "second")?;
         let members = second["groups"][0]["members"].as_array().context("members")?.clone();
-        let keeps = |one: &Value| one["log_bytes"].as_u64() > Some(10 << 20);
+        // The log is compressed.
+        let keeps = |one: &Value| one["log_bytes"].as_u64() > Some(200 << 10);
         Ok(second["live_bytes"].as_u64() > Some(12 << 20) && members.iter().all(keeps))
     })?;
 
