@@ -23,6 +23,10 @@ pub struct Store {
 
 impl Store {
     /// Starts it, and points the `AWS_*` variables of this process and its children at it. No other thread may run.
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "every client of the store inherits this environment"
+    )]
     pub fn start() -> Result<Store> {
         let (dir, port) = (tempfile::Builder::new().prefix("minio-").tempdir()?, free_port()?);
         fs::set_permissions(dir.path(), fs::Permissions::from_mode(0o755))?;

@@ -116,6 +116,9 @@ impl Drop for Hold {
     }
 }
 
+/// A file that a copy is written to, and how it is checked.
+type Target = (Arc<dyn File>, Format);
+
 /// A segment being copied from a peer: ask for what [`Install::want`] says, several at a time if need be,
 /// hand the answers to [`Install::supply`] in the same order until nothing is wanted and all has come, then
 /// [`Store::finish_install`]; or [`Store::abandon_install`], so that what has come takes no room.
@@ -126,7 +129,7 @@ pub struct Install {
     claim: Claim,
     source: Manifest,
     /// The source's files under their numbers here, in the source's order: those still to come.
-    targets: VecDeque<(FileMeta, (Arc<dyn File>, Format))>,
+    targets: VecDeque<(FileMeta, Target)>,
     /// Those that are here, every block of them checked; not durable yet.
     files: Vec<(Arc<PageFile>, Arc<dyn File>)>,
     /// File and offset of what is to be asked for next.

@@ -27,6 +27,7 @@ const SCRATCH_BYTES: usize = 256 << 10;
 
 /// What happened on a turn of the loop.
 #[derive(Debug)]
+#[expect(clippy::large_enum_variant, reason = "nearly every event is a message")]
 pub enum LinkEvent {
     /// A node has welcomed us.
     Up(NodeId),

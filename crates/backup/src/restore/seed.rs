@@ -34,10 +34,13 @@ pub(super) fn party(volume: &VolumeInfo) -> Party {
     Party { cluster: volume.cluster, from: Speaker::Control, az: None, az_latency: Duration::ZERO }
 }
 
+/// Whether these answers suffice.
+type IsEnough<'a, T> = &'a dyn Fn(&Answers<T>) -> bool;
+
 /// Runs a task for each node. Tasks that are not waited for end by their timeouts.
 fn gather<T: Send + 'static>(
     tasks: Vec<(NodeId, impl FnOnce() -> anyhow::Result<T> + Send + 'static)>,
-    (is_enough, grace): (&dyn Fn(&Answers<T>) -> bool, Duration),
+    (is_enough, grace): (IsEnough<'_, T>, Duration),
     (phase, report): (&'static str, Report<'_>),
 ) -> anyhow::Result<Answers<T>> {
     let (sender, receiver) = sync_channel(tasks.len());

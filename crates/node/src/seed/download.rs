@@ -69,7 +69,8 @@ pub(crate) fn is_not_downloaded(refusal: &Refusal) -> bool {
 }
 
 fn needs_fetch(answer: &Message) -> bool {
-    let is_missing = |page| matches!(page, &PageAnswer::Failed(ref why) if is_not_downloaded(why));
+    let is_missing =
+        |page: &PageAnswer| matches!(page, PageAnswer::Failed(why) if is_not_downloaded(why));
     match answer {
         Message::Refused(refusal) => is_not_downloaded(refusal),
         Message::Pages(pages) => pages.iter().any(is_missing),

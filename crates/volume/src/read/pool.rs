@@ -37,6 +37,7 @@ struct Peer {
 }
 
 /// What can be had of a node now.
+#[expect(clippy::large_enum_variant, reason = "nearly always a connection, and never stored")]
 pub(super) enum Had {
     Idle(Idle),
     /// One is being made.
