@@ -225,8 +225,7 @@ fn pour(port: u16, stop: &AtomicBool) -> Result<i64> {
 /// else.
 fn commits_for_turns(cluster: &Cluster, quiet: &Instance) -> Result<Option<Promises>> {
     const COMMITS: u64 = 30;
-    /// Bytes that a node may take in for one commit: four short turns. With turns and batches of a megabyte it is
-    /// 680 to 890 kB, with short ones 43 to 54 kB.
+    /// Uncompressed bytes that a node may take in for one write of its log, which a commit may wait for: four batches.
     const BYTES_MAX: f64 = 262_144.0;
     let (still, going) = (Duration::from_millis(98), Duration::from_millis(2));
     let mut held = Vec::new();
@@ -239,13 +238,14 @@ fn commits_for_turns(cluster: &Cluster, quiet: &Instance) -> Result<Option<Promi
     let ledger = Ledger::start(quiet.port(), 0, 1);
     ledger.wait_for_progress(5, PATIENCE)?;
     let taken = || metric(cluster, "a1", "sixfold_node_batch_bytes_total");
-    let (before, from) = (taken()?, ledger.acknowledged());
+    let written = || metric(cluster, "a1", "sixfold_node_syncs_total");
+    let (before, writes_before, from) = (taken()?, written()?, ledger.acknowledged());
     ledger.wait_for_progress(COMMITS, PATIENCE)?;
     let commits = (ledger.acknowledged() - from) as f64;
-    let bytes = taken()? - before;
-    println!("{:.0} bytes for a commit", bytes / commits);
+    let (bytes, writes) = (taken()? - before, written()? - writes_before);
+    println!("{:.0} bytes for a write", bytes / writes);
     ensure!(bytes > 10e3 * commits, "a flood of {bytes} bytes in {commits} commits is none");
-    ensure!(bytes / commits < BYTES_MAX, "{commits} commits waited for {bytes} bytes");
+    ensure!(bytes / writes < BYTES_MAX, "{writes} writes of the log took in {bytes} bytes");
     drop(held);
     ensure!(ledger.errors() == 0, "{} errors beside a flood", ledger.errors());
     Ok(Some(ledger.stop()))
