@@ -84,8 +84,8 @@ pub(crate) struct Sources {
 }
 
 impl Sources {
-    /// The files that the outputs replace. Uppers that a base merge has read stay until every base file
-    /// has passed them.
+    /// The files that the outputs replace. Uppers that a base merge has read stay until the base
+    /// has taken in all their changes.
     pub(crate) fn replaced(&self) -> &[Arc<PageFile>] {
         let uppers = Layers::of(&self.files).uppers.len();
         match &self.what {
