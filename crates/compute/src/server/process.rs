@@ -196,6 +196,7 @@ impl Server {
         set("listen_addresses", &config.listen);
         let sockets = config.socket_directory();
         make_directory(&sockets)?;
+        remove_stale_socket_lock(config)?;
         // The setting is a list: a comma, a quote or a space at the end needs quoting.
         let quoted = format!("\"{}\"", sockets.to_string_lossy().replace('"', "\"\""));
         set("unix_socket_directories", &quoted);
@@ -215,20 +216,9 @@ impl Server {
     /// # Errors
     /// When there is one that cannot be watched.
     pub fn running(config: &ServerConfig) -> anyhow::Result<Option<Server>> {
-        let Ok(text) = fs::read_to_string(config.pgdata().join("postmaster.pid")) else {
+        let Some(pid) = lock_holder(config, &config.pgdata().join("postmaster.pid")) else {
             return Ok(None);
         };
-        let pid = text.lines().next().and_then(|line| line.trim().parse().ok());
-        let Some(pid) = pid.and_then(Pid::from_raw) else { return Ok(None) };
-        let raw = u32::try_from(pid.as_raw_nonzero().get()).unwrap_or(0);
-        // A pid may have been given to someone else since: the command line must be a server's.
-        let command = Process::new(raw.cast_signed()).and_then(|process| process.cmdline());
-        let directory = config.pgdata();
-        let ours =
-            command.unwrap_or_default().iter().any(|argument| Path::new(argument) == directory);
-        if !ours || seam::sys::process_started(raw).is_none() {
-            return Ok(None);
-        }
         let (processes, role) = (Processes::of(pid)?, InstanceRole::Writer);
         Ok(Some(Server { config: config.clone(), role, processes, child: None, log_from: 0 }))
     }
@@ -413,4 +403,25 @@ fn tail(path: &Path, from: u64) -> String {
     let lines: Vec<_> = text.lines().collect();
     let from = lines.len().saturating_sub(15);
     lines.get(from..).unwrap_or_default().join("\n")
+}
+
+/// The process that one of PostgreSQL's lock files names, if it is a running server of this data directory.
+fn lock_holder(config: &ServerConfig, lock: &Path) -> Option<Pid> {
+    let text = fs::read_to_string(lock).ok()?;
+    let pid: u32 = text.lines().next()?.trim().parse().ok()?;
+    // A pid may have been given to someone else since: the command line must be a server's.
+    let command = Process::new(pid.cast_signed()).and_then(|process| process.cmdline()).ok()?;
+    let directory = config.pgdata();
+    let ours = command.iter().any(|argument| Path::new(argument) == directory);
+    let lives = ours && seam::sys::process_started(pid).is_some();
+    Pid::from_raw(pid.cast_signed()).filter(|_| lives)
+}
+
+/// PostgreSQL refuses to start while the pid in its socket's lock file exists, even as a zombie or as another program.
+fn remove_stale_socket_lock(config: &ServerConfig) -> anyhow::Result<()> {
+    let lock = config.socket().with_added_extension("lock");
+    if lock.exists() && lock_holder(config, &lock).is_none() {
+        fs::remove_file(&lock).with_context(|| format!("cannot remove {}", lock.display()))?;
+    }
+    Ok(())
 }

@@ -4,3 +4,4 @@
 mod common;
 mod relay;
 mod skeleton;
+mod socket_lock;

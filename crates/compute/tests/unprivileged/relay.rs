@@ -16,7 +16,7 @@ use registry::InstanceRole;
 use crate::common::{PG_BIN, leave_root};
 
 /// A stock server that listens on its socket only, and its directory.
-fn server(instance: &Path) -> (Server, ServerConfig) {
+pub fn server(instance: &Path) -> (Server, ServerConfig) {
     let scratch = Scratch::initdb(Path::new(PG_BIN), instance).expect("initdb");
     fs::rename(scratch.path(), instance.join("pgdata")).expect("moved");
     fs::create_dir(scratch.path()).expect("for its removal");
