@@ -12,6 +12,17 @@ use tests::cluster::{PATIENCE, connect_to, free_port_pair, signal, wait_for_exit
 
 use super::{Build, Cluster, list};
 
+/// Ports for the endpoints that a cluster stopped in `dir` has not given to its other processes.
+fn port_beside(dir: &Path) -> Result<u16> {
+    let saved = std::fs::read_to_string(dir.join("dev.json")).unwrap_or_default();
+    loop {
+        let port = free_port_pair()?;
+        if [port, port + 1].iter().all(|port| !saved.contains(&port.to_string())) {
+            return Ok(port);
+        }
+    }
+}
+
 /// Stopped when dropped.
 pub struct Dev {
     build: Build,
@@ -23,7 +34,7 @@ pub struct Dev {
 impl Dev {
     /// Starts or resumes the cluster in `dir`, and waits until it takes writes.
     pub fn up(build: &Build, dir: &Path, arguments: &[&str]) -> Result<Dev> {
-        let (port, log) = (free_port_pair()?, dir.with_extension("log"));
+        let (port, log) = (port_beside(dir)?, dir.with_extension("log"));
         let output = File::create(&log)?;
         let mut command = build.command();
         command.args(["dev", "up", "--port", &port.to_string(), "--dir"]).arg(dir).args(arguments);
