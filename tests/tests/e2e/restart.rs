@@ -75,7 +75,8 @@ fn a_clean_restart_keeps_what_stock_keeps_and_no_other_reuses_the_directory() ->
     ensure!(value::<i64>(&mut client, "select count(pad) from kept")? == 9993);
     let fetched = writer_metric(&cluster, "sixfold_cache_demanded_blocks")?
         + writer_metric(&cluster, "sixfold_cache_prefetched_blocks")?;
-    ensure!(fetched < 650.0, "{fetched} blocks were fetched; the table has 670");
+    println!("{fetched} blocks were fetched");
+    ensure!(fetched < 500.0, "{fetched} blocks were fetched; the table has 670");
     sound(&cluster)?;
 
     a_setting_that_prevents_the_start_is_reset_offline(&mut cluster, &expected)?;
