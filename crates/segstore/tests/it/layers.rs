@@ -104,3 +104,55 @@ fn many_overlapping_deletions_hide_the_same_pages_in_memory_and_in_files() {
     flush(&store, &mut model, vec![(vec![put(0)], body(0, 9))]);
     model.check(&store, PAGES, &[Lsn::MAX]);
 }
+
+fn flushed_by_hand() -> Options {
+    let never = 1 << 40;
+    Options {
+        flush_bytes: never,
+        flush_total_bytes: never,
+        base_bytes_min: 1 << 10,
+        log_retain_bytes: never,
+        ..small()
+    }
+}
+
+#[test]
+fn a_segment_that_grows_at_its_end_does_not_rewrite_the_rest_of_its_base() {
+    let (disk, mut model) = (MemDisk::new(), Model::new());
+    let store = create(&disk, flushed_by_hand());
+    let pages = |numbers: std::ops::Range<u64>| {
+        let put = |number| vec![Change::Put(key(number), noise(number, 600))];
+        numbers.map(|number| (put(number), body(number, 9))).collect()
+    };
+    flush(&store, &mut model, pages(0..160));
+    let before = store.stats();
+    flush(&store, &mut model, pages(160..240));
+    let after = store.stats();
+    let (written, grown) =
+        (after.merged_bytes - before.merged_bytes, after.file_bytes - before.file_bytes);
+    assert!(written > 0 && written < grown + before.file_bytes / 4, "{before:?} {after:?}");
+    assert_eq!(after.images, 240, "the upper has gone, though most of the base has not passed it");
+    let (store, _) = open(&disk, flushed_by_hand()).expect("opens");
+    model.check(&store, 240, &[Lsn::MAX]);
+}
+
+#[test]
+fn an_upper_of_long_chains_is_folded_once_the_low_water_mark_has_passed_it() {
+    let mut model = Model::new();
+    let store = create(&MemDisk::new(), flushed_by_hand());
+    let put = |number| (vec![Change::Put(key(number), noise(number, 2_000))], body(number, 9));
+    flush(&store, &mut model, (0..KEYS).map(put).collect());
+    let mark = model.tail();
+    let batch = model.batch((0..60).map(|i| (vec![apply(KEYS)], body(i, 40))).collect());
+    store.append(&[batch_entry(batch)]).expect("appends");
+    model.settle(mark);
+    store.advance(SEGMENT, &model.report());
+    assert!(store.flush_segment(SEGMENT).expect("flushes"));
+    work_off(&store);
+    assert_eq!(store.stats().deltas, 60, "every version is still wanted");
+    model.settle(Lsn::MAX);
+    store.advance(SEGMENT, &model.report());
+    work_off(&store);
+    assert_eq!(store.stats().deltas, 0);
+    model.check(&store, KEYS + 1, &[Lsn::MAX]);
+}
