@@ -18,7 +18,7 @@ help:
 	@echo "make run             Start a local cluster in $(DIR) (DIR=... ARGS='--port 6000')"
 	@echo "make build           Build the release binary and the preload library"
 	@echo "make test            Run the unit, integration and end-to-end tests (ARGS=FILTER, JOBS=N)"
-	@echo "make test-full       Run them with all seeds and rounds, then test-upgrade and PostgreSQL's own suites"
+	@echo "make test-full       Run all cases, seeds and rounds, then test-upgrade and PostgreSQL's own suites"
 	@echo "make test-postgres   Run only PostgreSQL's regression, isolation and contrib suites (ARGS=SUITE)"
 	@echo "make test-upgrade    Test a rolling upgrade from the last release (SIXFOLD_RELEASE_DIR=... if it is built)"
 	@echo "make test-large      Test gigabyte-sized databases and values"
@@ -52,7 +52,7 @@ install:
 # namespaces, openssl for certificates, libfaketime for clock skew and systemd-analyze for the unit files.
 # Tests that need one of the last two are skipped without it, which `make ci` does not accept.
 FAKETIME := /usr/lib/x86_64-linux-gnu/faketime/libfaketimeMT.so.1
-install-test: install install-minio
+install-test: install install-minio target/venv/installed
 	@missing=""; optional=""; \
 	command -v etcd >/dev/null || missing="etcd-server"; \
 	command -v ip >/dev/null || missing="$$missing iproute2"; \
@@ -78,6 +78,16 @@ install-minio:
 	if ! command -v micromamba >/dev/null; then echo "Missing: minio. Put it on the PATH, or install micromamba." >&2; exit 1; fi; \
 	echo "installing minio"; \
 	micromamba create --yes --quiet --prefix "$(CURDIR)/target/minio" --channel conda-forge minio-server
+
+# The Python clients of the end-to-end tests, and their linter.
+target/venv/installed: tests/python/requirements.txt
+	@if ! python3 -c 'import ensurepip' 2>/dev/null; then \
+	  if [ "$$(id -u)" != 0 ]; then echo "Missing: python3-venv. Install it (sudo apt-get install python3-venv)." >&2; exit 1; fi; \
+	  apt-get update -qq; DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends python3-venv; \
+	fi
+	python3 -m venv target/venv
+	target/venv/bin/pip install --quiet --disable-pip-version-check --no-compile -r $<
+	@touch $@
 
 # For `make bench ARGS=backup`.
 install-bench: install install-minio
@@ -207,7 +217,9 @@ fmt:
 	$(CARGO) fmt --all --check
 	cd fuzz && $(CARGO) fmt --check
 
-lint: install-ci
+lint: install-ci target/venv/installed
+	target/venv/bin/ruff check --no-cache tests/python
+	target/venv/bin/ruff format --no-cache --check tests/python
 	$(CARGO) clippy --locked --workspace --all-targets -- -D warnings
 	$(call FUZZ_CARGO,clippy) --all-targets -- -D warnings
 
