@@ -117,10 +117,23 @@ const BLOAT: &str = "
     create table bloated(n int primary key) with (autovacuum_enabled = off);
     truncate bloated;
     insert into bloated select generate_series(1, 10000);
-    create table tidy as table bloated;
+    create table tidy with (autovacuum_enabled = off) as table bloated;
     delete from tidy where n > 1000;
-    vacuum tidy;
     delete from bloated where n > 1000";
+
+/// VACUUM leaves the rows that another snapshot sees and skips pages that another process has pinned.
+fn vacuum_completely(client: &mut Client, table: &str) -> Result<()> {
+    let is_clean =
+        format!("select relallvisible = relpages from pg_class where relname = '{table}'");
+    let begun = Instant::now();
+    loop {
+        run(client, &format!("vacuum {table}"))?;
+        if value(client, &is_clean)? {
+            return Ok(());
+        }
+        ensure!(begun.elapsed() < PATIENCE, "VACUUM leaves dead rows in {table}");
+    }
+}
 
 fn dead_rows(client: &mut Client, table: &str) -> Result<i64> {
     value(client, &format!("select pg_stat_get_dead_tuples('{table}'::regclass)"))
@@ -131,6 +144,7 @@ fn a_new_writer_knows_what_to_vacuum_and_has_usable_unlogged_sequences() -> Resu
     let cluster = Cluster::up(Options::with(&["--set", "autovacuum_naptime=1"]))?;
     run(&mut cluster.connect()?, "create database unvisited")?;
     run(&mut cluster.connect()?, BLOAT)?;
+    vacuum_completely(&mut cluster.connect()?, "tidy")?;
     let knows = |client: &mut Client, after: &str| -> Result<()> {
         until(client, "pg_stat_get_dead_tuples('bloated'::regclass) > 0")?;
         let (bloated, tidy) = (dead_rows(client, "bloated")?, dead_rows(client, "tidy")?);
