@@ -78,6 +78,12 @@ fn failed(error: rcgen::Error) -> TlsError {
     TlsError::Invalid(format!("cannot create a certificate: {error}"))
 }
 
+/// P-256 rather than the library's default P-384, whose handshakes take several milliseconds: a router makes one for
+/// each client whose address it states.
+fn new_key() -> Result<KeyPair, TlsError> {
+    KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).map_err(failed)
+}
+
 fn valid_until(hosts: Vec<String>, end: u64) -> Result<CertificateParams, TlsError> {
     let at = |seconds| rcgen::date_time_ymd(1970, 1, 1) + Duration::from_secs(seconds);
     let mut params = CertificateParams::new(hosts).map_err(failed)?;
@@ -102,7 +108,7 @@ fn signing_pair(own: Option<(&Path, &Path)>) -> Result<(Vec<u8>, Vec<u8>), TlsEr
         let first = &first[first.find("-----BEGIN CERTIFICATE-----").unwrap_or(0)..];
         return Ok((format!("{first}\n").into(), files::read(key)?));
     }
-    let key = KeyPair::generate().map_err(failed)?;
+    let key = new_key()?;
     let mut params = valid_until(Vec::new(), now() + CA_VALID_SECONDS)?;
     let name = format!("Sixfold CA {}", hex(&key.public_key_raw()[1..7]));
     params.distinguished_name.push(DnType::CommonName, name);
@@ -203,7 +209,7 @@ impl Authority {
         params.extended_key_usages =
             vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
         params.use_authority_key_identifier_extension = true;
-        let key = KeyPair::generate().map_err(failed)?;
+        let key = new_key()?;
         let signer = signer(&self.ca.join(CERTIFICATE), &self.ca.join(KEY))?;
         let signed = params.signed_by(&key, &signer).map_err(failed)?;
         let certificate = Certificate::parse(signed.der()).map_err(TlsError::Invalid)?;

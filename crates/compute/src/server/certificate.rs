@@ -49,7 +49,7 @@ pub(crate) fn ensure(pgdata: &Path, initial: &str, instance: &str) -> anyhow::Re
 
 /// A P-256 key and its certificate, which does not expire.
 fn generate(instance: &str) -> Result<(String, String), rcgen::Error> {
-    let key = rcgen::KeyPair::generate()?;
+    let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
     let mut wanted = rcgen::CertificateParams::new(["localhost".to_owned()])?;
     wanted.distinguished_name.push(rcgen::DnType::CommonName, instance);
     Ok((key.serialize_pem(), wanted.self_signed(&key)?.pem()))
