@@ -189,3 +189,34 @@ impl AsyncWrite for Stream {
         self.limit(context, closed)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::io::{Read as _, Write as _};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_connection_beyond_the_limit_is_closed_until_another_has_ended() -> io::Result<()> {
+        let mut acceptor = Acceptor::new(TcpListener::bind("127.0.0.1:0").await?, None);
+        acceptor.slots = Arc::new(Semaphore::new(1));
+        let address = acceptor.socket.local_addr()?;
+        let call = || {
+            let mut socket = std::net::TcpStream::connect(address)?;
+            socket.write_all(b"G").map(|()| socket)
+        };
+        let _first = call()?;
+        let open = acceptor.accept().await;
+
+        let mut second = std::net::TcpStream::connect(address)?;
+        let (socket, from) = acceptor.socket.accept().await?;
+        acceptor.begin(socket, from);
+        assert!(acceptor.handshakes.is_empty());
+        assert_eq!(second.read(&mut [0])?, 0);
+
+        drop(open);
+        let third = call()?;
+        assert_eq!(acceptor.accept().await.1.address, third.local_addr()?);
+        Ok(())
+    }
+}
