@@ -27,7 +27,7 @@ const JOBS_MAX: usize = 8;
 /// The command line.
 #[derive(Debug, Default, PartialEq, Eq)]
 struct Options {
-    /// All seeds and rounds, on a real disk.
+    /// All tests, seeds and rounds, on a real disk.
     full: bool,
     /// A test that is skipped for a missing program fails the run.
     strict: bool,
@@ -65,7 +65,7 @@ pub(crate) fn run(root: &Path, arguments: &[&str]) -> Result<Vec<String>> {
     // Not more: a writer that gets no CPU for 2.5 seconds is replaced, which fails its test.
     let slots = options.jobs.unwrap_or((cores + 1).min(JOBS_MAX));
     let build = plan::build(root)?;
-    let mut waiting = VecDeque::from(plan::jobs(root, &build, &options.filters)?);
+    let mut waiting = VecDeque::from(plan::jobs(root, &build, &options.filters, options.full)?);
     let scratch = Scratch::new(slots, !options.full)?;
     let began = Instant::now();
     let (mut running, mut finished) = (Vec::new(), Vec::new());

@@ -10,24 +10,20 @@ use serde_json::Value;
 
 /// Jobs that start first, longest first, so that the run does not end with one of them alone.
 const LONGEST: &[&str] = &[
-    "e2e::hard_wal",
-    "e2e::corruption",
-    "e2e::failover",
-    "e2e::grey",
+    "oracle",
+    "e2e::global",
     "e2e::backup",
-    "e2e::rewind",
-    "e2e::copies",
+    "e2e::failover",
     "e2e::members",
-    "e2e::hosts",
-    "e2e::hard_indexes",
+    "e2e::upgrade",
+    "e2e::corruption",
+    "e2e::encryption",
     "e2e::crashes",
-    "e2e::history",
     "e2e::nodes",
-    "e2e::hard_wraparound",
-    "e2e::replicas",
-    "e2e::control_plane",
-    "e2e::volumes",
+    "e2e::clones",
 ];
+/// The list of the tests that only a full run includes.
+const FULL_ONLY: &str = "tests/full-only.txt";
 /// The name of the job that runs the examples in documentation.
 const DOC_TESTS: &str = "doc-tests";
 
@@ -106,13 +102,24 @@ pub(super) fn build(root: &Path) -> Result<Build> {
     Ok(Build { directory, shim, binaries })
 }
 
-/// The jobs that run the tests chosen by `filters`, in the order in which they start.
-pub(super) fn jobs(root: &Path, build: &Build, filters: &[String]) -> Result<Vec<Job>> {
-    let is_chosen = |name: &str| filters.is_empty() || filters.iter().any(|f| name.contains(f));
+/// The jobs that run the tests chosen by `filters`, in the order in which they start. Without filters,
+/// that is every test if `full`, and otherwise every test that is not in [`FULL_ONLY`].
+pub(super) fn jobs(root: &Path, build: &Build, filters: &[String], full: bool) -> Result<Vec<Job>> {
+    let text = std::fs::read_to_string(root.join(FULL_ONLY)).context(FULL_ONLY)?;
+    let full_only: Vec<_> = text.lines().filter(|l| !l.is_empty() && !l.starts_with('#')).collect();
+    let is_chosen = |name: &str| match filters {
+        [] => full || !full_only.iter().any(|pattern| name.contains(pattern)),
+        _ => filters.iter().any(|filter| name.contains(filter)),
+    };
+    let mut unused = full_only.clone();
     let mut jobs = Vec::new();
     for binary in &build.binaries {
         let mut tests = list(binary)?;
-        tests.retain(|test| is_chosen(&format!("{}::{test}", binary.name)));
+        tests.retain(|test| {
+            let name = format!("{}::{test}", binary.name);
+            unused.retain(|pattern| !name.contains(pattern));
+            is_chosen(&name)
+        });
         for (name, tests) in group(&binary.name, binary.is_integration, tests) {
             let mut command = Command::new(&binary.executable);
             command.args(["--test-threads=1", "--show-output", "--exact"]).args(tests);
@@ -120,6 +127,7 @@ pub(super) fn jobs(root: &Path, build: &Build, filters: &[String]) -> Result<Vec
             jobs.push(Job { name, binary: binary.name.clone(), command });
         }
     }
+    ensure!(unused.is_empty(), "{FULL_ONLY} names tests that do not exist: {}", unused.join(", "));
     if is_chosen(DOC_TESTS) {
         let mut command = cargo(root);
         command.args(["test", "--locked", "--workspace", "--doc", "--no-fail-fast"]);
