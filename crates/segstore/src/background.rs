@@ -13,13 +13,13 @@ use types::{Lsn, SegmentId};
 use crate::choose::{self, Merge, Unflushed};
 use crate::error::StoreError;
 use crate::fold::Folder;
+use crate::freed::{self, Estimates};
 use crate::layers::Layers;
 use crate::log;
 use crate::log::ring::Recycled;
 use crate::mend::Mended;
 use crate::merge::{MergeJob, Merged, Sources, StepError, Sweep};
 use crate::options::{BACKLOG_TOTALS, Options};
-use crate::pages::bad::united;
 use crate::pages::block::Binding;
 use crate::pages::{PageFile, PageWriter};
 use crate::segment::{NewFiles, Segment};
@@ -39,6 +39,8 @@ pub(crate) struct Work {
     unfolded: Vec<Weak<PageFile>>,
     /// Where the last merge choice looked, so that segments take turns.
     turn: usize,
+    freed_by_flush: Estimates<u64>,
+    freed_by_merge: Estimates<Vec<u64>>,
 }
 
 impl Work {
@@ -57,7 +59,8 @@ impl Store {
             return Ok(true);
         }
         let segments = self.all_segments();
-        let sizes: Vec<Unflushed> = segments.iter().map(|segment| unflushed(segment)).collect();
+        let size = |segment| unflushed(segment, freed::by_flush(segment, &mut work.freed_by_flush));
+        let sizes: Vec<Unflushed> = segments.iter().map(Arc::as_ref).map(size).collect();
         let chosen = choose::flush(&sizes, &self.options).and_then(|at| segments.get(at));
         let piled_up = chosen.is_some_and(|segment| is_piled_up(segment));
         self.leisure.hurry(piled_up || choose::owed(&sizes) > self.options.flush_total_bytes);
@@ -178,7 +181,7 @@ impl Store {
         if unflushed_bytes <= limit {
             return false;
         }
-        let sizes: Vec<Unflushed> = segments.iter().map(|segment| unflushed(segment)).collect();
+        let sizes: Vec<Unflushed> = segments.iter().map(|segment| unflushed(segment, 0)).collect();
         let waiting: u64 = segments.iter().map(|segment| segment.read().waiting_for_peers()).sum();
         choose::owed(&sizes) + waiting > limit
     }
@@ -346,9 +349,11 @@ impl Store {
                 let index = segment.read();
                 (Arc::clone(&index.files), index.state.low_water, index.is_damaged())
             };
-            let files = &files[unsettled_uppers(&files, low_water)..];
-            let what =
-                self.choose_merge(files, low_water).or_else(|| work.fold_due(files, low_water));
+            let (all, files) = (&files, &files[unsettled_uppers(&files, low_water)..]);
+            let deletes = files.iter().map(|file| file.meta.deletes as usize).sum();
+            let estimate = || freed::by_merge(Layers::of(files), low_water);
+            let what = self.choose_merge(files, || work.freed_by_merge.get(all, deletes, estimate));
+            let what = what.or_else(|| work.fold_due(files, low_water));
             let Some(what) = what.filter(|_| !damaged) else { continue };
             let sources = Sources { files: files.to_vec(), what };
             if !self.has_room_beside(self.merge_reserve(), segment, sources.stored())? {
@@ -364,13 +369,17 @@ impl Store {
         Ok(false)
     }
 
-    fn choose_merge(&self, files: &[Arc<PageFile>], low_water: Lsn) -> Option<Merge> {
+    fn choose_merge(
+        &self,
+        files: &[Arc<PageFile>],
+        frees: impl FnOnce() -> Vec<u64>,
+    ) -> Option<Merge> {
         let layers = Layers::of(files);
         if crate::image::stub(files).is_some() {
             return crate::image::merge_above(layers.uppers);
         }
         let metas = |files: &[Arc<PageFile>]| files.iter().map(|f| f.meta).collect::<Vec<_>>();
-        let frees = freed_by_deletes(layers, low_water);
+        let frees = frees();
         let (uppers, base) = (metas(layers.uppers), metas(layers.base));
         let blocking = || layers.first_behind(layers.uppers.last()?);
         let chosen = choose::merge(&uppers, &base, &frees, self.options.base_bytes_min, blocking);
@@ -449,43 +458,11 @@ pub(crate) fn is_piled_up(segment: &Segment) -> bool {
     Layers::of(&files).uppers.len() > 2 * choose::UPPERS_MAX
 }
 
-/// What a flush of this segment would be worth.
-fn unflushed(segment: &Segment) -> Unflushed {
-    let (bytes, flushable, deletes, files) = {
-        let index = segment.read();
-        let bytes = index.bytes;
-        // Links are not gone through where nothing can come of it.
-        let (upto, flushable) = if bytes > 0 { index.flushable() } else { (index.flushed, 0) };
-        let deletes = index.deletes.iter().filter(|delete| delete.span.end <= upto);
-        (bytes, flushable, deletes.cloned().collect::<Vec<_>>(), Arc::clone(&index.files))
-    };
-    let in_files = files.iter().map(|file| file.meta.bytes).sum();
-    Unflushed { bytes, flushable, frees: bytes_in(&files, &deletes), files: in_files }
-}
-
-/// Bytes of files that lie under these deletions, about; none of what cannot be read.
-fn bytes_in(files: &[Arc<PageFile>], deletes: &[RangeDelete]) -> u64 {
-    if deletes.is_empty() {
-        return 0;
-    }
-    let ranges = united(deletes.iter().map(|delete| delete.from..delete.to).collect());
-    files.iter().map(|file| file.bytes_in(&ranges).unwrap_or(0)).sum()
-}
-
-/// Bytes of each base file that lie under deletions at or below the low-water mark that it has not taken in.
-fn freed_by_deletes(layers: Layers<'_>, low_water: Lsn) -> Vec<u64> {
-    let settled = |file: &Arc<PageFile>, after: Lsn| {
-        let loaded = (file.meta.deletes > 0).then(|| file.loaded().ok()).flatten();
-        let deletes = loaded.iter().flat_map(|loaded| loaded.deletes.iter());
-        let wanted = |d: &&RangeDelete| d.span.end > after && d.span.end <= low_water;
-        deletes.filter(wanted).cloned().collect::<Vec<_>>()
-    };
-    let above: Vec<RangeDelete> =
-        layers.uppers.iter().flat_map(|file| settled(file, Lsn::ZERO)).collect();
-    let freed = |base: &Arc<PageFile>| {
-        let news = above.iter().filter(|delete| delete.span.end > base.meta.high).cloned();
-        let deletes: Vec<_> = news.chain(settled(base, Lsn::ZERO)).collect();
-        bytes_in(std::slice::from_ref(base), &deletes)
-    };
-    layers.base.iter().map(freed).collect()
+/// What a flush of this segment would take, if its deletions free so many bytes.
+fn unflushed(segment: &Segment, frees: u64) -> Unflushed {
+    let index = segment.read();
+    // Links are not gone through where nothing can come of it.
+    let flushable = if index.bytes > 0 { index.flushable().1 } else { 0 };
+    let files = index.files.iter().map(|file| file.meta.bytes).sum();
+    Unflushed { bytes: index.bytes, flushable, frees, files }
 }

@@ -19,6 +19,7 @@ mod deletes;
 pub mod entry;
 pub mod error;
 mod fold;
+mod freed;
 pub mod hydrate;
 pub mod identity;
 pub mod image;
