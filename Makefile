@@ -17,6 +17,7 @@ PG_BIN := $(or $(SIXFOLD_PG_BIN),/usr/lib/postgresql/15/bin)
 help:
 	@echo "make run             Start a local cluster in $(DIR) (DIR=... ARGS='--port 6000')"
 	@echo "make build           Build the release binary and the preload library"
+	@echo "make deb             Build the Debian package, with units, completions and manual pages"
 	@echo "make test            Run the unit, integration and end-to-end tests (ARGS=FILTER, JOBS=N)"
 	@echo "make test-full       Run all cases, seeds and rounds, then test-upgrade and PostgreSQL's own suites"
 	@echo "make test-postgres   Run only PostgreSQL's regression, isolation and contrib suites (ARGS=SUITE)"
@@ -100,6 +101,16 @@ install-bench: install install-minio
 build:
 	$(CARGO) build --release --locked -p sixfold-sixfold -p sixfold-shim
 
+# The Debian package, in target/deb.
+.PHONY: deb
+deb: build
+	deploy/build-deb target/release target/deb
+
+# `cargo install --git` of the last commit.
+.PHONY: test-install
+test-install: install
+	$(CARGO) test --locked --workspace --test e2e -- --ignored install::full::
+
 run: install build
 	./target/release/sixfold dev up --dir "$(DIR)" $(ARGS)
 
@@ -114,6 +125,7 @@ ifeq ($(ARGS),)
 	$(TEST) --full
 	$(CARGO) test --release --locked -p sixfold-model -- --ignored --test-threads=1
 	$(MAKE) --no-print-directory test-upgrade
+	$(MAKE) --no-print-directory test-install
 endif
 	$(MAKE) --no-print-directory test-postgres
 

@@ -34,6 +34,7 @@ mod load;
 #[path = "../../tests/src/faults/network.rs"]
 mod network;
 mod opening;
+mod operation;
 mod pgbench;
 mod prewarm;
 mod redo;
@@ -133,6 +134,8 @@ enum Command {
     Failover(failover::Arguments),
     /// From a failover to 90 % of the read rate, with and without prewarming.
     Prewarm(prewarm::Arguments),
+    /// From creating a cluster or waking a paused one to its first query, and what paused clusters cost.
+    Operation(operation::Arguments),
     /// Time and memory with 2,000 and with 20,000 tables.
     Tables(tables::Arguments),
     /// How long a new replica takes until it answers, beside a stock standby.
@@ -162,6 +165,7 @@ fn main() -> Result<()> {
         Some(Command::Flood(arguments)) => return flood::run(arguments, &mut report),
         Some(Command::Failover(arguments)) => return failover::run(arguments, &mut report),
         Some(Command::Prewarm(arguments)) => return prewarm::run(arguments, &mut report),
+        Some(Command::Operation(arguments)) => return operation::run(arguments, &mut report),
         Some(Command::Tables(arguments)) => return tables::run(arguments, &mut report),
         Some(Command::Attach(arguments)) => return attach::run(arguments, &mut report),
         Some(Command::Backup(arguments)) => return backup::run(arguments, &mut report),

@@ -5,18 +5,23 @@
 //! readers ignore what they do not know.
 //!
 //! Reading order: [`text`] (how identities become JSON); one module per resource: `nodes`, `groups`, `volumes`,
-//! `engine`, `instances`, `failover`, `metadata`, `encryption`, `endpoints`, `status`, `backup`, `rewind`, `seed`, `check` (served by the nodes themselves); [`error`] (what a caller
+//! `engine`, `instances`, `failover`, `metadata`, `encryption`, `endpoints`, `status`, `backup`, `rewind`, `seed`, `check` (served by the nodes themselves),
+//! `clusters`, `hosts`, `documents`; [`error`] (what a caller
 //! does next), [`client`].
 
+mod address_block;
 mod backup;
 mod check;
 mod client;
+mod clusters;
+mod documents;
 mod encryption;
 mod endpoints;
 mod engine;
 mod error;
 mod failover;
 mod groups;
+mod hosts;
 mod instances;
 mod metadata;
 mod nodes;
@@ -26,15 +31,19 @@ mod status;
 pub mod text;
 mod volumes;
 
+pub use address_block::AddressBlock;
 pub use backup::*;
 pub use check::*;
 pub use client::Client;
+pub use clusters::*;
+pub use documents::*;
 pub use encryption::{NodeEncryption, TopologyWithKeys};
 pub use endpoints::{Endpoints, ServerAt};
 pub use engine::{EngineVersion, WithEngine};
 pub use error::{Error, NotLeader, Problem, ProblemCode};
 pub use failover::*;
 pub use groups::*;
+pub use hosts::*;
 pub use instances::*;
 pub use metadata::*;
 pub use nodes::*;

@@ -2,8 +2,10 @@
 //! A router forwards bytes, or hands the client's socket to a server on its host. It authenticates no clients.
 //!
 //! Reading order: [`routes`] (which server; pure); then `seats` (who is where), `refusal` (what a client is told), `relay` (bytes),
-//! `claim` (client addresses), `handoff` (sockets), `reach` (one attempt at a server), `session` (a client from beginning to end), `known` (news of the servers), `measures`.
+//! `claim` (client addresses), `handoff` (sockets), `reach` (one attempt at a server), `session` (a client from beginning to end), `known` (news of the servers), `measures`;
+//! `assigned` (the router of a host agent).
 
+mod assigned;
 mod claim;
 mod handoff;
 mod known;
@@ -30,6 +32,7 @@ use tokio::runtime::{Builder, Handle};
 use tokio::sync::{Semaphore, watch};
 use tokio::time::sleep;
 
+pub use assigned::run_assigned;
 pub use known::Known;
 use measures::Measures;
 pub use options::RouterOptions;
@@ -92,25 +95,12 @@ impl Router {
         options: &RouterOptions,
         metrics: &Metrics,
     ) -> anyhow::Result<Router> {
-        anyhow::ensure!(
-            !options.forward_client_address || tls::installed().is_some(),
-            "--forward-client-address needs the router's identity; add --tls DIR, or remove the option"
-        );
+        check_options(options)?;
         let accepted = Arc::new(Semaphore::new(options.clients_max() + OVER_LIMIT_MAX));
         let known = Arc::new(Known::default());
-        let hall = Arc::new(Hall {
-            known: known.servers(),
-            writer: known.writer(),
-            seats: Arc::default(),
-            waiting: Semaphore::new(config.hold_max.min(Semaphore::MAX_PERMITS)),
-            hold_for: config.hold_for,
-            clients: Semaphore::new(options.clients_max()),
-            options: options.clone(),
-            unable: handoff::Unable::default(),
-            measures: Measures::new(metrics),
-        });
+        let hall = hall(&known, config, options, Measures::new(metrics));
         let (stop, stopped) = watch::channel(());
-        let threads = available_parallelism().map_or(1, NonZero::get).min(THREADS_MAX);
+        let threads = threads();
         let started = (0..threads).map(|_| worker(stopped.clone()));
         let (workers, handles): (Vec<_>, Vec<_>) =
             started.collect::<anyhow::Result<Vec<_>>>()?.into_iter().unzip();
@@ -124,7 +114,8 @@ impl Router {
             addresses.push(listener.local_addr().context("a bound socket has an address")?);
             let (hall, wish) = (Arc::clone(&hall), Arc::new(wish.clone()));
             let (workers, accepted) = (handles.clone(), Arc::clone(&accepted));
-            let door = Door { hall, wish, workers, accepted, session: session.clone() };
+            let door =
+                Door { hall, wish, workers, accepted, session: session.clone(), arrivals: None };
             handle.spawn(door.keep(listener));
         }
         Ok(Router { known: Some(known), addresses, sessions, stop: Some(stop), workers })
@@ -155,6 +146,37 @@ impl Drop for Router {
     }
 }
 
+fn check_options(options: &RouterOptions) -> anyhow::Result<()> {
+    anyhow::ensure!(
+        !options.forward_client_address || tls::installed().is_some(),
+        "--forward-client-address needs the router's identity; add --tls DIR, or remove the option"
+    );
+    Ok(())
+}
+
+fn hall(
+    known: &Known,
+    config: &RouterConfig,
+    options: &RouterOptions,
+    measures: Measures,
+) -> Arc<Hall> {
+    Arc::new(Hall {
+        known: known.servers(),
+        writer: known.writer(),
+        seats: Arc::default(),
+        waiting: Semaphore::new(config.hold_max.min(Semaphore::MAX_PERMITS)),
+        hold_for: config.hold_for,
+        clients: Semaphore::new(options.clients_max()),
+        options: options.clone(),
+        unable: handoff::Unable::default(),
+        measures,
+    })
+}
+
+fn threads() -> usize {
+    available_parallelism().map_or(1, NonZero::get).min(THREADS_MAX)
+}
+
 /// Starts a thread that runs sessions, each from beginning to end: what a client and its server say to each
 /// other never waits for another thread.
 fn worker(mut stopped: watch::Receiver<()>) -> anyhow::Result<(JoinHandle<()>, Handle)> {
@@ -177,6 +199,8 @@ struct Door {
     /// Room for connections of all endpoints, whatever their state.
     accepted: Arc<Semaphore>,
     session: mpsc::Sender<()>,
+    /// Of an assigned endpoint.
+    arrivals: Option<Arc<assigned::Arrivals>>,
 }
 
 impl Door {
@@ -203,6 +227,7 @@ impl Door {
                 self.hall.measures.ended(&refusal::Refusal::Full);
                 continue;
             };
+            self.arrivals.iter().for_each(|arrivals| arrivals.note());
             let (hall, wish, session) =
                 (Arc::clone(&self.hall), Arc::clone(&self.wish), self.session.clone());
             worker.spawn(async move {

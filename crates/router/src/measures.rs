@@ -7,7 +7,7 @@ use telemetry::Metrics;
 use crate::refusal::Refusal;
 
 /// Counts of all endpoints together.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct Measures {
     clients: Gauge,
     connections: Counter,

@@ -1,5 +1,6 @@
 //! End-to-end tests: the real binary and real PostgreSQL. One module a subject; see `docs/testing.md`.
 
+mod agent;
 mod backup;
 mod backups;
 mod behind;
@@ -32,6 +33,7 @@ mod hard_wraparound;
 mod history;
 mod hosts;
 mod input;
+mod install;
 mod large;
 mod lifecycle;
 mod members;

@@ -59,6 +59,7 @@ pub(crate) fn routes(service: Arc<Service>) -> Router {
         .route("/backup/heartbeats", post(backup_heartbeat))
         .route("/instances", post(heartbeat))
         .route("/status", get(status))
+        .merge(super::clusters::routes())
         .fallback(unknown)
         .layer(middleware::from_fn_with_state(
             (Arc::clone(&service), service.cluster()),
@@ -281,7 +282,11 @@ fn volume_id(text: &str) -> Result<VolumeId, Problem> {
     text.parse().map_err(|error: types::NameError| problem(ProblemCode::Invalid, error.to_string()))
 }
 
-async fn with_body<T, A, F>(service: Arc<Service>, body: Body<T>, operation: F) -> Response
+pub(super) async fn with_body<T, A, F>(
+    service: Arc<Service>,
+    body: Body<T>,
+    operation: F,
+) -> Response
 where
     T: Send + 'static,
     A: Serialize + Send + 'static,
@@ -297,7 +302,7 @@ where
 }
 
 /// Runs an operation where it may block, and writes its outcome.
-async fn perform<A, F>(service: Arc<Service>, operation: F) -> Response
+pub(super) async fn perform<A, F>(service: Arc<Service>, operation: F) -> Response
 where
     A: Serialize + Send + 'static,
     F: FnOnce(&Service) -> Result<A, Problem> + Send + 'static,
@@ -307,7 +312,7 @@ where
 }
 
 /// Runs an operation where it may block, unless the store is stale.
-async fn blocking<A, F>(service: &Arc<Service>, operation: F) -> Result<A, Problem>
+pub(super) async fn blocking<A, F>(service: &Arc<Service>, operation: F) -> Result<A, Problem>
 where
     A: Send + 'static,
     F: FnOnce(&Service) -> Result<A, Problem> + Send + 'static,
@@ -327,7 +332,7 @@ where
     })
 }
 
-fn respond<A: Serialize>(service: &Service, outcome: Result<A, Problem>) -> Response {
+pub(super) fn respond<A: Serialize>(service: &Service, outcome: Result<A, Problem>) -> Response {
     match outcome {
         Ok(answer) => Json(answer).into_response(),
         Err(problem) => {

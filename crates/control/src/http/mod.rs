@@ -3,4 +3,5 @@
 
 pub(crate) mod access;
 pub(crate) mod api;
+mod clusters;
 pub(crate) mod redirect;

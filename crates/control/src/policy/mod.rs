@@ -4,7 +4,9 @@
 //! [`replace`] (members), [`failover`], [`replicas`], [`endpoints`], [`idle_repair`], [`rewind`], [`staleness`].
 
 pub(crate) mod backup;
+pub(crate) mod clusters;
 pub(crate) mod decide;
+pub(crate) mod documents;
 pub(crate) mod encryption;
 pub(crate) mod endpoints;
 pub(crate) mod failover;

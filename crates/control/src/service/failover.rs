@@ -107,6 +107,9 @@ impl Service {
         inner.heartbeats.tick(Instant::now());
         let (mut orders, mut changes) = (BTreeMap::new(), Vec::new());
         for volume in inner.state.volumes.values().filter(|volume| inner.is_current(volume.id)) {
+            if inner.clusters.delays_failover(&volume.name) {
+                continue;
+            }
             match failover::decide(&inner.scene(volume)) {
                 Step::Rest => {}
                 Step::Tell { to, order, why } => {

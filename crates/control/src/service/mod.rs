@@ -1,6 +1,7 @@
 //! Wishes carried out: decide, make durable, act, answer. Blocking; called from HTTP's worker threads.
 
 mod backup;
+mod clusters;
 mod failover;
 mod idle_repair;
 mod nodes;
@@ -79,6 +80,7 @@ struct Inner {
     rewinding: Vec<VolumeId>,
     clones: crate::policy::seed::UnfinishedClones,
     accounts: Accounts,
+    clusters: clusters::Clusters,
     findings: Findings,
     heartbeats: Heartbeats,
     /// The closed volume that was cared for last.
@@ -182,6 +184,7 @@ impl Service {
     ) -> anyhow::Result<Service> {
         let state = store.load()?;
         let inner = Inner {
+            clusters: clusters::Clusters::new(store.load_records()?),
             store,
             verification: Verification::new(&state),
             stale: None,

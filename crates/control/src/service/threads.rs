@@ -12,6 +12,8 @@ use super::Service;
 
 /// How often unconfirmed segments are tried again.
 const RETRY_EVERY: Duration = Duration::from_secs(2);
+/// How often database clusters take their next step.
+const CLUSTERS_EVERY: Duration = Duration::from_millis(250);
 /// How often closed volumes are looked at.
 const CARE_EVERY: Duration = Duration::from_secs(2);
 /// How often it is looked whether somebody else must write.
@@ -25,6 +27,7 @@ impl Service {
     pub(crate) fn start_threads(self: &Arc<Service>) -> anyhow::Result<()> {
         self.every("retry", RETRY_EVERY, Service::retry_once)?;
         self.every("clones", RETRY_EVERY, Service::delete_abandoned_clones)?;
+        self.every("clusters", CLUSTERS_EVERY, Service::advance_clusters)?;
         self.every("care", CARE_EVERY, Service::care_once)?;
         self.every("announce", CARE_EVERY, Service::announce_once)?;
         self.every("watch", WATCH_EVERY, Service::watch_once)

@@ -4,6 +4,7 @@
 pub(crate) mod directory;
 mod groups;
 pub mod meta;
+pub(crate) mod records;
 #[cfg(test)]
 mod split_tests;
 pub(crate) mod state;
@@ -170,6 +171,13 @@ impl Store {
     /// Makes changes durable, all or none. Whoever does not lead any more, or cannot know whether it was done,
     /// does not go on: the next term reads everything again.
     pub fn commit(&mut self, changes: &[Change]) -> Result<(), Problem> {
+        self.commit_with(|store| store.write(changes))
+    }
+
+    fn commit_with(
+        &mut self,
+        write: impl FnOnce(&mut Store) -> Result<Option<u64>, MetaError>,
+    ) -> Result<(), Problem> {
         let over = |reason: &str| {
             tracing::warn!(reason, "stepping down as leader");
             let message = format!("{reason}; retry in a few seconds");
@@ -178,7 +186,7 @@ impl Store {
         if self.seat.is_over() {
             return Err(over("leadership has been lost"));
         }
-        match self.write(changes) {
+        match write(self) {
             Ok(Some(_)) => Ok(()),
             Ok(None) => {
                 self.seat.give_up();

@@ -16,7 +16,7 @@ use toml::Value;
 use crate::cli::Cli;
 
 /// Commands that take their options from a file. For the others, `--config` selects a cluster.
-const ROLES: [&str; 4] = ["node", "compute", "control", "router"];
+const ROLES: &[&str] = &["node", "compute", "control", "router", "agent"];
 /// Largest configuration file.
 const FILE_BYTES_MAX: u64 = 1 << 20;
 /// Longest error message about one; it may quote the file.

@@ -14,18 +14,24 @@ pub(crate) use options::{
     DirArg, FileArg, ListArgs, Supervised, VolumeArgs, group_size, name_value,
 };
 
+use crate::commands::agent::args::AgentArgs;
 use crate::commands::backup::args::BackupCommand;
 use crate::commands::cert::args::CertArgs;
+use crate::commands::cluster::args::ClusterCommand;
+use crate::commands::completions::args::{CompletionsArgs, ManArgs};
 use crate::commands::compute::args::ComputeArgs;
 use crate::commands::control::args::ControlArgs;
 use crate::commands::dev::args::DevCommand;
 use crate::commands::failover::args::FailoverArgs;
+use crate::commands::init::args::InitArgs;
+use crate::commands::join::args::JoinArgs;
 use crate::commands::key::args::KeyCommand;
 use crate::commands::node::args::NodeArgs;
 use crate::commands::replica::args::ReplicaCommand;
 use crate::commands::restore::args::RestoreArgs;
 use crate::commands::router::args::RouterArgs;
 use crate::commands::segment::args::SegmentCommand;
+use crate::commands::services::args::ServicesCommand;
 use crate::commands::settings::args::SettingsCommand;
 use crate::commands::snapshot::args::SnapshotCommand;
 use crate::commands::status::args::StatusArgs;
@@ -60,6 +66,11 @@ pub(crate) enum Command {
     Node(NodeArgs),
     /// Run a database instance: PostgreSQL and its storage daemon.
     Compute(ComputeArgs),
+    /// Run a host agent, which starts and stops this host's instances and endpoints.
+    Agent(AgentArgs),
+    /// Create, change, stop and delete database clusters on the hosts' agents.
+    #[command(subcommand)]
+    Cluster(ClusterCommand),
     /// Run the control plane.
     Control(ControlArgs),
     /// Run a router: stable writer and reader endpoints.
@@ -97,6 +108,18 @@ pub(crate) enum Command {
     Settings(SettingsCommand),
     /// Create, renew and revoke the certificates that processes authenticate with.
     Cert(CertArgs),
+    /// Set up the first host of an installation: certificates, etcd and services.
+    Init(InitArgs),
+    /// Set up another host of an installation.
+    Join(JoinArgs),
+    /// Run or stop a host's services without systemd.
+    #[command(subcommand)]
+    Services(ServicesCommand),
+    /// Print a shell's completion script.
+    Completions(CompletionsArgs),
+    /// Write the manual pages.
+    #[command(hide = true)]
+    Man(ManArgs),
     /// Run a development cluster on this machine and inject failures.
     #[command(subcommand)]
     Dev(DevCommand),

@@ -1,11 +1,16 @@
 //! One folder per command. `args.rs` has its options and help text, `mod.rs` runs it.
 
+pub(crate) mod agent;
 pub(crate) mod backup;
 pub(crate) mod cert;
+pub(crate) mod cluster;
+pub(crate) mod completions;
 pub(crate) mod compute;
 pub(crate) mod control;
 pub(crate) mod dev;
 pub(crate) mod failover;
+pub(crate) mod init;
+pub(crate) mod join;
 pub(crate) mod key;
 pub(crate) mod node;
 pub(crate) mod replica;
@@ -13,6 +18,7 @@ pub(crate) mod restore;
 pub(crate) mod router;
 pub(crate) mod segment;
 mod service;
+pub(crate) mod services;
 pub(crate) mod settings;
 pub(crate) mod snapshot;
 pub(crate) mod status;
@@ -32,6 +38,13 @@ pub(crate) fn run(command: Command) -> anyhow::Result<ExitCode> {
         Command::VerifyRedo(args) => return Ok(verify_redo::run(&args)),
         Command::Node(args) => node::run(args),
         Command::Compute(args) => compute::run(args),
+        Command::Agent(args) => agent::run(args),
+        Command::Cluster(command) => cluster::run(command),
+        Command::Init(args) => init::run(&args),
+        Command::Join(args) => join::run(&args),
+        Command::Services(command) => services::run(&command),
+        Command::Completions(args) => completions::run(&args),
+        Command::Man(args) => completions::man(&args),
         Command::Control(args) => control::run(args),
         Command::Router(args) => router::run(args),
         Command::Status(args) => status::run(&args.of),

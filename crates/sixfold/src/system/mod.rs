@@ -1,5 +1,6 @@
 //! The local machine: PostgreSQL's programs, users, processes and signals.
 
+pub(crate) mod embedded;
 pub(crate) mod engine;
 pub(crate) mod postgres;
 pub(crate) mod private;

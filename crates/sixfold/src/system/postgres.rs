@@ -55,8 +55,13 @@ fn absolute(path: &Path) -> anyhow::Result<PathBuf> {
     std::path::absolute(path).context("cannot find the current directory")
 }
 
-/// The preload library: the one given, else the one beside this program.
+/// The preload library: the one given, else the one in this program or beside it.
 pub(crate) fn shim(given: Option<&Path>) -> anyhow::Result<PathBuf> {
+    if given.is_none()
+        && let Some(path) = super::embedded::library("libsixfold_shim.so")?
+    {
+        return Ok(path);
+    }
     let beside = || {
         let program = std::env::current_exe().context("cannot locate the sixfold executable")?;
         Ok::<_, anyhow::Error>(program.with_file_name("libsixfold_shim.so"))

@@ -70,6 +70,7 @@ pub(super) fn of(
     let volume = saved.served.get(member.name).map_or(MAIN_VOLUME, |served| &served.volume);
     let (identity, user) = match member.role {
         Role::Control | Role::Router => (member.name.to_owned(), None),
+        Role::Agent => ("admin/agent".to_owned(), None),
         Role::Node => (format!("node/{}", member.name), None),
         Role::Compute => (instance_identity(volume, member.name), Some("postgres")),
     };
@@ -99,7 +100,11 @@ pub(crate) fn join(
 }
 
 /// Issues a certificate unless there is one that lasts; root gives it to `user`.
-fn ensure_identity(dir: &Path, identity: &str, user: Option<&str>) -> anyhow::Result<PathBuf> {
+pub(crate) fn ensure_identity(
+    dir: &Path,
+    identity: &str,
+    user: Option<&str>,
+) -> anyhow::Result<PathBuf> {
     let mut request = Request::new(identity.parse()?);
     let own = dir.join(request.identity.directory());
     let left = Credentials::load(&own).ok().and_then(|it| it.snapshot().certificate().remaining());

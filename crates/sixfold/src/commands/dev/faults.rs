@@ -83,6 +83,9 @@ pub(crate) fn wipe(layout: &Layout, name: &str) -> anyhow::Result<()> {
             layout.dir.display()
         );
     }
+    if member.role == Role::Agent {
+        bail!("the agent stores no data, so there is nothing to wipe");
+    }
     if member.role == Role::Router {
         bail!("{ROUTER} stores no data, so there is nothing to wipe");
     }

@@ -15,6 +15,7 @@ use crate::system::processes::{INSTANCE_PROGRAMS, Process, working_in};
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Role {
     Control,
+    Agent,
     Node,
     Compute,
     Router,
@@ -25,6 +26,7 @@ impl Role {
     pub fn as_str(self) -> &'static str {
         match self {
             Role::Control => "control",
+            Role::Agent => "agent",
             Role::Node => "node",
             Role::Compute => "compute",
             Role::Router => "router",
@@ -50,6 +52,7 @@ pub(crate) fn all(saved: &Saved) -> impl Iterator<Item = Member> + use<> {
         .chain(saved.replicas().map(|name| Member { name, role: Role::Compute }))
         .chain(served.into_iter().map(|name| Member { name, role: Role::Compute }))
         .chain([Member { name: ROUTER, role: Role::Router }])
+        .chain([Member { name: super::agent::AGENT, role: Role::Agent }])
 }
 
 /// A member's name lives as long as the process.
@@ -79,6 +82,7 @@ impl Member {
     pub fn az(self) -> Option<&'static str> {
         match self.role {
             Role::Control | Role::Router => None,
+            Role::Agent => None,
             Role::Node => self.name.get(..1),
             Role::Compute => {
                 let at = REPLICAS.iter().position(|name| *name == self.name);
@@ -96,6 +100,7 @@ impl Member {
     pub fn dir(self, layout: &Layout, saved: &Saved) -> PathBuf {
         match self.role {
             Role::Control => layout.control(),
+            Role::Agent => layout.dir.join(self.name),
             Role::Node => layout.node(self.name),
             Role::Compute => saved.instance(self.name),
             Role::Router => layout.dir.clone(),
@@ -105,6 +110,7 @@ impl Member {
     /// Where it is reached.
     pub fn address(self, saved: &Saved) -> String {
         match self.role {
+            Role::Agent => String::new(),
             Role::Compute => format!("127.0.0.1:{}", saved.instance_port(self.name)),
             Role::Router => saved.endpoint(),
             Role::Control | Role::Node => saved.address(self.name).to_owned(),
@@ -139,7 +145,7 @@ impl Member {
             .with_context(|| format!("cannot open {}", path.display()))?;
         let program = std::env::current_exe().context("cannot locate the sixfold executable")?;
         let mut command = Command::new(&program);
-        command.args(self.arguments(saved));
+        command.args(self.arguments(saved)).args(super::agent::more_arguments(self, layout, saved));
         if let Some(file) = saved.master_key_file(layout).filter(|_| self.role == Role::Node) {
             command.arg("--master-key-file").arg(file);
         }
@@ -190,6 +196,7 @@ impl Member {
                     flag("backup-retention", &seconds.to_flag());
                 }
             }
+            Role::Agent => return super::agent::arguments(saved),
             Role::Node => {
                 flag("name", self.name);
                 flag("listen", saved.address(self.name));
@@ -263,7 +270,10 @@ mod tests {
     fn the_cluster_is_control_six_nodes_in_three_zones_a_writer_and_a_router() {
         let mut saved = super::super::layout::tests::saved();
         let names: Vec<_> = all(&saved).map(|member| member.name).collect();
-        assert_eq!(names, ["control", "a1", "a2", "b1", "b2", "c1", "c2", "writer", "router"]);
+        assert_eq!(
+            names,
+            ["control", "a1", "a2", "b1", "b2", "c1", "c2", "writer", "router", "agent"]
+        );
         assert_eq!(find(&saved, "b2").expect("there").az(), Some("b"));
         assert!(find(&saved, "b3").is_err());
         saved.spares = true;

@@ -11,6 +11,7 @@
 //! [`faults`] (`dev kill`, `dev wipe`), [`recover`] (nodes for `control recover`), [`backup`], [`serve`],
 //! [`credentials`] (TLS), [`master_key`].
 
+pub(crate) mod agent;
 pub(crate) mod args;
 mod backup;
 pub(crate) mod credentials;

@@ -12,7 +12,7 @@ use super::layout::{Layout, Saved};
 use super::member::{self, Member, Role};
 use super::request::{self, Request};
 use crate::output::say;
-use crate::system::processes::{Process, signal_all};
+use crate::system::processes::{Process, signal_all, wait_gone};
 use crate::system::signals;
 
 /// How long the instance may take to stop in order before it is killed: nothing is lost by that.
@@ -135,7 +135,18 @@ impl Supervisor {
             member::all(&self.saved).partition(|member| member.role == Role::Compute);
         let (control, nodes): (Vec<_>, Vec<_>) =
             others.into_iter().partition(|member| member.role == Role::Control);
+        // The agent would restart its children.
+        let (agent, nodes): (Vec<_>, Vec<_>) =
+            nodes.into_iter().partition(|member| member.role == Role::Agent);
+        self.stop_all(&agent, OTHERS_STOP_WITHIN, asked);
+        let children = super::agent::terminate_children(&self.layout, &self.saved);
         self.stop_all(&instances, INSTANCE_STOPS_WITHIN, asked);
+        let is_waited_for = |child: &Process| child.lives() && signals::requests() == asked;
+        wait_gone(INSTANCE_STOPS_WITHIN, || {
+            children.iter().copied().filter(is_waited_for).collect()
+        });
+        let left = || super::agent::children(&self.layout, &self.saved);
+        report(signal_all(Signal::KILL, left).map(drop));
         super::backup::catch_up(&self.layout, &self.saved, &|| signals::requests() > asked);
         self.stop_all(&nodes, OTHERS_STOP_WITHIN, asked);
         self.stop_all(&control, OTHERS_STOP_WITHIN, asked);

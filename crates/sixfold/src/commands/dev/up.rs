@@ -79,7 +79,10 @@ pub(super) fn lock(layout: &Layout) -> anyhow::Result<File> {
 
 /// Ends what a killed `dev up` may have left behind. The lock is held: nobody else uses it.
 pub(super) fn end_strays(layout: &Layout, saved: &Saved) -> anyhow::Result<()> {
-    let look = || member::all(saved).flat_map(|member| member.processes(layout, saved)).collect();
+    let look = || {
+        let members = member::all(saved).flat_map(|member| member.processes(layout, saved));
+        members.chain(super::agent::children(layout, saved)).collect()
+    };
     let count = signal_all(Signal::KILL, look)?;
     if count > 0 {
         say(&format!("killed {count} processes left over from an earlier run"));
@@ -141,6 +144,7 @@ fn bring_up(
     for name in supervisor.saved.replicas() {
         supervisor.start(member::find(&supervisor.saved, name)?)?;
     }
+    super::agent::start(supervisor)?;
     let mut out = std::io::stdout().lock();
     writeln!(out, "ready: postgres://postgres@{}/postgres", supervisor.saved.endpoint())
         .and_then(|()| out.flush())

@@ -26,9 +26,13 @@ pub(crate) struct RouterArgs {
     /// Volume whose instances receive the connections.
     #[arg(long, default_value = "main")]
     pub volume: String,
+    /// Serve the endpoints that the control plane assigns to this host; `sixfold agent` starts such a router.
+    #[arg(long, value_name = "NAME", value_parser = crate::commands::agent::args::name)]
+    #[arg(conflicts_with_all = ["volume", "writer", "reader", "custom"])]
+    pub host: Option<String>,
     /// Address of the writer endpoint.
     #[arg(long, value_name = "ADDRESS", value_parser = address::parse)]
-    #[arg(required_unless_present_any = ["reader", "custom"])]
+    #[arg(required_unless_present_any = ["reader", "custom", "host"])]
     pub writer: Option<String>,
     /// Address of the reader endpoint; each connection goes to the replica with the fewest sessions.
     #[arg(long, value_name = "ADDRESS", value_parser = address::parse)]

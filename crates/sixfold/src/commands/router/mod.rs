@@ -31,5 +31,8 @@ pub(crate) fn run(args: RouterArgs) -> anyhow::Result<()> {
     options.handoff = !args.no_handoff;
     options.forward_client_address = args.forward_client_address;
     options.clients_max = args.max_connections.map(usize::from);
+    if let Some(host) = &args.host {
+        return router::run_assigned(host, &config, &options, signals::wait);
+    }
     router::run_with(&config, &options, signals::wait)
 }

@@ -1,0 +1,17 @@
+//! The host agent: it keeps the instances that the control plane assigns to its host running or stopped, and reports on
+//! them. It is on no data path, and may be killed at any moment.
+//!
+//! Reading order: [`Machine`] (what the agent needs from its host), [`Files`] (what it remembers), [`Supervisor`] (one
+//! instance), [`start`] (the threads), [`password_verifier`].
+
+mod files;
+mod machine;
+mod password;
+mod supervisor;
+mod threads;
+
+pub use files::{Files, Started};
+pub use machine::{Instance, Machine};
+pub use password::password_verifier;
+pub use supervisor::Supervisor;
+pub use threads::start;

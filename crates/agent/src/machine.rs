@@ -1,0 +1,101 @@
+//! What the agent needs from its host. The binary implements it with processes and SQL, and the tests in memory.
+
+use registry::{
+    DbCluster, DbInstance, EngineVersion, ExternalCluster, HostSpec, MasterUser, Parameters,
+};
+use serde::{Deserialize, Serialize};
+
+/// An instance, with what it takes from its cluster.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Instance {
+    /// Its record.
+    pub record: DbInstance,
+    /// Its cluster's name, and its volume's.
+    pub cluster: String,
+    /// Its engine.
+    pub engine: EngineVersion,
+    /// It starts as a replica.
+    pub secondary: bool,
+    /// Its own parameters over the cluster's.
+    pub parameters: Parameters,
+    /// The master user.
+    pub master: Option<MasterUser>,
+    /// Counts changes of that user.
+    pub master_version: u64,
+    /// That user's database, until it has been created.
+    pub database: Option<String>,
+    /// Whether its clients must be watched.
+    pub auto_pause: bool,
+}
+
+impl Instance {
+    /// One of a cluster's instances.
+    #[must_use]
+    pub fn new(cluster: &DbCluster, record: &DbInstance) -> Instance {
+        Instance {
+            record: record.clone(),
+            cluster: cluster.name.clone(),
+            engine: cluster.engine.clone(),
+            secondary: cluster.secondary,
+            parameters: cluster.parameters_of(record),
+            master: cluster.master.clone(),
+            master_version: cluster.master_version,
+            database: cluster.database.clone().filter(|_| cluster.master_applied == 0),
+            auto_pause: cluster.auto_pause_seconds.is_some(),
+        }
+    }
+}
+
+/// A host. Each instance has a thread of its own, so these may block. All of them may be repeated.
+pub trait Machine: Send + Sync {
+    /// What the host offers now, and the cluster of `sixfold dev up` if it runs one.
+    ///
+    /// # Errors
+    /// When that cannot be read.
+    fn describe(&self) -> anyhow::Result<(HostSpec, Option<ExternalCluster>)>;
+
+    /// Starts the host's router unless it runs.
+    ///
+    /// # Errors
+    /// When it cannot be started.
+    fn keep_router(&self) -> anyhow::Result<()>;
+
+    /// The process id of the instance's daemon, even if an earlier agent started it.
+    fn find(&self, instance: &Instance) -> Option<u32>;
+
+    /// Starts the daemon.
+    ///
+    /// # Errors
+    /// When it cannot be started.
+    fn start(&self, instance: &Instance) -> anyhow::Result<()>;
+
+    /// Shuts the instance down, by force if that takes too long. Returns when all its processes are gone.
+    ///
+    /// # Errors
+    /// When some remain.
+    fn stop(&self, instance: &Instance) -> anyhow::Result<()>;
+
+    /// Deletes the files of a stopped instance.
+    ///
+    /// # Errors
+    /// When the file system refuses.
+    fn remove(&self, instance: &Instance) -> anyhow::Result<()>;
+
+    /// Why the daemon exited, from its log.
+    fn last_error(&self, instance: &Instance) -> String;
+
+    /// Applies the parameters to the running server as far as possible. Returns whether all of `changed` are in effect.
+    ///
+    /// # Errors
+    /// When the server does not answer.
+    fn reload(&self, instance: &Instance, changed: Vec<String>) -> anyhow::Result<bool>;
+
+    /// Creates or updates the master user and its database.
+    ///
+    /// # Errors
+    /// When the server does not answer, or refuses.
+    fn set_up(&self, instance: &Instance) -> anyhow::Result<()>;
+
+    /// Whether a client is connected over TCP.
+    fn has_clients(&self, instance: &Instance) -> bool;
+}

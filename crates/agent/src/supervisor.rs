@@ -1,0 +1,318 @@
+//! One instance, step by step from what it is to what it should be. A step looks at the host anew, so a restarted
+//! agent continues wherever its predecessor was killed (rule H1).
+
+use std::time::{Duration, Instant};
+
+use registry::{InstanceAction, InstanceReport, Parameters};
+
+use crate::{Files, Instance, Machine, Started};
+
+/// How often a running daemon is looked at.
+const WATCH_EVERY: Duration = Duration::from_millis(250);
+/// A client that connected just before the pause has this long to be noticed.
+const PAUSE_GRACE: Duration = Duration::from_millis(500);
+/// The wait after the first failure; it doubles.
+const RETRY_AFTER: Duration = Duration::from_millis(100);
+const RETRY_AFTER_MAX: Duration = Duration::from_secs(10);
+/// So many failures in a row are reported as a problem.
+const FAILURES_REPORTED: u32 = 3;
+/// A daemon that has run for so long did not fail to start.
+const HEALTHY_AFTER: Duration = Duration::from_secs(30);
+
+/// Failures in a row of one kind of attempt.
+#[derive(Debug, Default)]
+struct Failures {
+    count: u32,
+    last: String,
+    retry_at: Option<Instant>,
+}
+
+impl Failures {
+    fn add(&mut self, process: &str, error: String, now: Instant) {
+        if error != self.last {
+            tracing::warn!(instance = process, error, "failed; retrying");
+        }
+        let wait = RETRY_AFTER.saturating_mul(1 << self.count.min(16)).min(RETRY_AFTER_MAX);
+        *self = Failures {
+            count: self.count.saturating_add(1),
+            last: error,
+            retry_at: Some(now + wait),
+        };
+    }
+
+    fn is_due(&self, now: Instant) -> bool {
+        self.retry_at.is_none_or(|at| at <= now)
+    }
+
+    fn problem(&self) -> Option<String> {
+        (self.count >= FAILURES_REPORTED).then(|| self.last.clone())
+    }
+}
+
+/// Supervises the instance with one daemon name.
+pub struct Supervisor<'a> {
+    machine: &'a dyn Machine,
+    files: &'a Files,
+    process: String,
+    started: Option<Started>,
+    /// What the last step was given.
+    wanted: Option<Instance>,
+    /// Since when the daemon has been expected to run.
+    running_since: Option<Instant>,
+    pausing_since: Option<Instant>,
+    /// No process is left, and none has been started since.
+    is_stopped: bool,
+    /// Of the daemon, and of starting and stopping it.
+    failures: Failures,
+    /// Of SQL.
+    refusals: Failures,
+    report: InstanceReport,
+}
+
+impl<'a> Supervisor<'a> {
+    /// Continues with what the files say about this daemon.
+    #[must_use]
+    pub fn new(machine: &'a dyn Machine, files: &'a Files, process: &str) -> Supervisor<'a> {
+        Supervisor {
+            machine,
+            files,
+            process: process.to_owned(),
+            started: files.started(process),
+            wanted: None,
+            running_since: None,
+            pausing_since: None,
+            is_stopped: false,
+            failures: Failures::default(),
+            refusals: Failures::default(),
+            report: InstanceReport::default(),
+        }
+    }
+
+    /// What to tell the control plane.
+    #[must_use]
+    pub fn report(&self) -> &InstanceReport {
+        &self.report
+    }
+
+    /// Takes one step towards the assignment; without one, the instance is removed. Returns when to take the next,
+    /// or `None` if nothing is to do until the assignment changes.
+    pub fn step(
+        &mut self,
+        assignment: Option<(&Instance, InstanceAction)>,
+        now: Instant,
+    ) -> Option<Duration> {
+        let outcome = match assignment {
+            Some((instance, action)) => self.follow(instance, action, now),
+            None => self.remove().map(|()| None),
+        };
+        let next = outcome.unwrap_or_else(|error| {
+            self.failures.add(&self.process, format!("{error:#}"), now);
+            self.failures.retry_at.map(|at| at - now)
+        });
+        if let Some((instance, _)) = assignment {
+            self.observe(instance);
+        }
+        next
+    }
+
+    fn observe(&mut self, instance: &Instance) {
+        let pid = self.machine.find(instance);
+        let running = self.started.as_ref().filter(|_| pid.is_some());
+        let is_killed = instance.record.listener.external
+            && pid.is_none()
+            && self.started.as_ref().is_some_and(|started| {
+                started.stopped.is_none()
+                    && started.instance.record.reboots == instance.record.reboots
+            });
+        let killed =
+            || format!("it is not running; start it with `sixfold dev start {}`", self.process);
+        self.report = InstanceReport {
+            id: instance.record.id,
+            pid,
+            reboots: self.started.as_ref().map_or(0, |started| started.instance.record.reboots),
+            pending_reboot: running.is_some_and(|started| {
+                started.pending_reboot || started.instance.record.tier != instance.record.tier
+            }),
+            has_clients: instance.auto_pause && pid.is_some() && self.machine.has_clients(instance),
+            problem: self.failures.problem().or_else(|| is_killed.then(killed)),
+            master_problem: self.refusals.problem(),
+            master_applied: self.report.master_applied,
+            removed: self.report.removed,
+        };
+    }
+
+    fn follow(
+        &mut self,
+        instance: &Instance,
+        action: InstanceAction,
+        now: Instant,
+    ) -> anyhow::Result<Option<Duration>> {
+        self.take(instance)?;
+        let pid = self.machine.find(instance);
+        self.note(instance, pid, now)?;
+        let pausing_since = self.pausing_since.take().unwrap_or(now);
+        match action {
+            InstanceAction::Remove => {
+                self.remove()?;
+                self.report.removed = true;
+                return Ok(None);
+            }
+            InstanceAction::Pause
+                if pid.is_some()
+                    && (now < pausing_since + PAUSE_GRACE
+                        || self.machine.has_clients(instance)) =>
+            {
+                self.pausing_since = Some(pausing_since);
+            }
+            InstanceAction::Pause | InstanceAction::Stop => {
+                self.stop(instance, pid)?;
+                self.failures = Failures::default();
+                // `sixfold dev start` may start an external one.
+                return Ok(instance.record.listener.external.then_some(WATCH_EVERY));
+            }
+            InstanceAction::Wait => {}
+            InstanceAction::Run | InstanceAction::SetUp => {
+                if self.run(instance, pid, now)? && self.refusals.is_due(now) {
+                    match self.configure(instance, action) {
+                        Ok(()) => self.refusals = Failures::default(),
+                        Err(error) => self.refusals.add(&self.process, format!("{error:#}"), now),
+                    }
+                }
+            }
+        }
+        Ok(Some(WATCH_EVERY))
+    }
+
+    /// Notes a changed assignment, and removes an earlier instance that had this daemon name.
+    fn take(&mut self, instance: &Instance) -> anyhow::Result<()> {
+        let is_other = |other: &Instance| other.record.id != instance.record.id;
+        if self.started.as_ref().is_some_and(|started| is_other(&started.instance)) {
+            self.remove()?;
+        }
+        if self.wanted.as_ref().is_some_and(is_other) {
+            self.report = InstanceReport::default();
+        }
+        if self.wanted.as_ref() != Some(instance) {
+            // The change may be the remedy.
+            (self.failures, self.refusals) = Default::default();
+            self.wanted = Some(instance.clone());
+        }
+        Ok(())
+    }
+
+    /// Notes a daemon that has appeared or gone by itself.
+    fn note(&mut self, instance: &Instance, pid: Option<u32>, now: Instant) -> anyhow::Result<()> {
+        let is_external = instance.record.listener.external;
+        if self.started.is_none() && (is_external || pid.is_some()) {
+            let mut found = instance.clone();
+            if is_external {
+                // `sixfold dev up` has started it, whatever the record says.
+                (found.parameters, found.record.reboots) = (Parameters::new(), 0);
+            }
+            self.save_start(found)?;
+        }
+        if pid.is_none() {
+            if self.running_since.take().is_some() && !is_external {
+                self.failures.add(&self.process, self.machine.last_error(instance), now);
+            }
+            return Ok(());
+        }
+        self.is_stopped = false;
+        if now >= *self.running_since.get_or_insert(now) + HEALTHY_AFTER {
+            self.failures = Failures::default();
+        }
+        self.update(|started| started.stopped = started.stopped.filter(|old| Some(*old) == pid))
+    }
+
+    /// Restarts or starts the daemon if that is due. Returns whether it was running as it should.
+    fn run(&mut self, instance: &Instance, pid: Option<u32>, now: Instant) -> anyhow::Result<bool> {
+        let is_due = self.started.as_ref().is_some_and(|started| {
+            let (before, after) = (&started.instance.record, &instance.record);
+            let has_moved = before.listener != after.listener && !after.listener.external;
+            started.stopped.is_some() || before.reboots != after.reboots || has_moved
+        });
+        // What `sixfold dev kill` has killed stays down.
+        if !is_due && (pid.is_some() || instance.record.listener.external) {
+            return Ok(pid.is_some());
+        }
+        if is_due {
+            self.stop(instance, pid)?;
+        }
+        if self.failures.is_due(now) {
+            tracing::info!(instance = self.process, cluster = instance.cluster, "starting");
+            self.save_start(instance.clone())?;
+            self.is_stopped = false;
+            self.machine.start(instance)?;
+            self.running_since = Some(now);
+            self.update(|started| started.stopped = None)?;
+        }
+        Ok(false)
+    }
+
+    fn configure(&mut self, instance: &Instance, action: InstanceAction) -> anyhow::Result<()> {
+        if action == InstanceAction::SetUp && self.report.master_applied < instance.master_version {
+            self.machine.set_up(instance)?;
+            self.report.master_applied = instance.master_version;
+            tracing::info!(cluster = instance.cluster, "master user set up");
+        }
+        let wanted = &instance.parameters;
+        let Some(started) = self.started.as_ref().filter(|started| started.loaded != *wanted)
+        else {
+            return Ok(());
+        };
+        let initial = &started.instance.parameters;
+        let changed = wanted.iter().filter(|(name, value)| initial.get(*name) != Some(value));
+        let is_applied = self.machine.reload(instance, changed.map(|it| it.0.clone()).collect())?;
+        // The command line still has a parameter that was removed.
+        let is_whole = initial.keys().all(|name| wanted.contains_key(name));
+        self.update(|started| {
+            (started.loaded, started.pending_reboot) = (wanted.clone(), !(is_applied && is_whole));
+        })
+    }
+
+    fn stop(&mut self, instance: &Instance, pid: Option<u32>) -> anyhow::Result<()> {
+        if !self.is_stopped {
+            if pid.is_some() {
+                tracing::info!(instance = self.process, cluster = instance.cluster, "stopping");
+            }
+            self.update(|started| started.stopped = Some(pid.unwrap_or(0)))?;
+            self.running_since = None;
+            self.machine.stop(instance)?;
+            self.is_stopped = true;
+        }
+        Ok(())
+    }
+
+    fn remove(&mut self) -> anyhow::Result<()> {
+        let Some(Started { instance, .. }) = &self.started else { return Ok(()) };
+        if !instance.record.listener.external {
+            self.running_since = None;
+            self.machine.stop(instance)?;
+            self.machine.remove(instance)?;
+            tracing::info!(instance = self.process, cluster = instance.cluster, "removed");
+        }
+        self.files.forget(&self.process)?;
+        self.started = None;
+        Ok(())
+    }
+
+    fn save_start(&mut self, instance: Instance) -> anyhow::Result<()> {
+        let stopped = self.started.as_ref().and_then(|started| started.stopped);
+        let loaded = instance.parameters.clone();
+        self.save(Started { instance, loaded, pending_reboot: false, stopped })
+    }
+
+    fn update(&mut self, change: impl FnOnce(&mut Started)) -> anyhow::Result<()> {
+        let Some(mut started) = self.started.clone() else { return Ok(()) };
+        change(&mut started);
+        self.save(started)
+    }
+
+    fn save(&mut self, started: Started) -> anyhow::Result<()> {
+        if self.started.as_ref() != Some(&started) {
+            self.files.save_started(&started)?;
+            self.started = Some(started);
+        }
+        Ok(())
+    }
+}

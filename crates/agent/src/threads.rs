@@ -1,0 +1,200 @@
+//! The agent's threads: one follows the assignments, one sends heartbeats, and one supervises each instance. None is
+//! ever joined; the agent just exits, and its children go on (rule H1).
+
+use std::collections::BTreeMap;
+use std::sync::mpsc::{self, Receiver, Sender, SyncSender};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+
+use anyhow::Context as _;
+use registry::{
+    Assignment, Client, HostHeartbeat, HostRegistration, InstanceAction, Polled, ProblemCode,
+};
+
+use crate::files::Host;
+use crate::{Files, Instance, Machine, Supervisor};
+
+const HEARTBEAT_EVERY: Duration = Duration::from_secs(1);
+const RETRY_AFTER: Duration = Duration::from_millis(250);
+
+/// What an instance's thread is to do; `None` once the instance is no longer assigned to this host.
+type Task = Option<(Instance, InstanceAction)>;
+
+struct Agent {
+    name: String,
+    control: Client,
+    machine: Arc<dyn Machine>,
+    files: Files,
+    heartbeat: Mutex<HostHeartbeat>,
+    /// Sends the next heartbeat at once.
+    urgent: SyncSender<()>,
+    /// Each instance's thread and its latest task, by daemon name. A thread removes its own entry.
+    supervised: Mutex<BTreeMap<String, (Sender<Task>, Task)>>,
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+fn spawn(name: &str, work: impl FnOnce() + Send + 'static) -> anyhow::Result<()> {
+    let thread = std::thread::Builder::new().name(name.to_owned());
+    thread.spawn(work).map(drop).context("cannot start a thread")
+}
+
+/// Starts the agent of a host. It runs until the process exits.
+///
+/// # Errors
+/// When the host cannot be described, or a thread cannot be started.
+pub fn start(control: Client, machine: Arc<dyn Machine>, files: Files) -> anyhow::Result<()> {
+    let (name, (urgent, is_urgent)) = (machine.describe()?.0.name, mpsc::sync_channel(1));
+    let (heartbeat, supervised) = Default::default();
+    let agent = Arc::new(Agent { name, control, machine, files, heartbeat, urgent, supervised });
+    let reporter = Arc::clone(&agent);
+    spawn("heartbeat", move || reporter.send_heartbeats(&is_urgent))?;
+    spawn("assignments", move || agent.follow())
+}
+
+/// What the thread that follows the assignments knows.
+#[derive(Default)]
+struct Following {
+    host: Host,
+    /// What is on disk.
+    saved: Host,
+    /// The last registration that was accepted, without its copies.
+    registered: Option<HostRegistration>,
+    after: Option<u64>,
+}
+
+impl Agent {
+    fn send_heartbeats(&self, urgent: &Receiver<()>) {
+        loop {
+            urgent.recv_timeout(HEARTBEAT_EVERY).ok();
+            let heartbeat = lock(&self.heartbeat).clone();
+            if let Err(error) = self.control.host_heartbeat(&self.name, &heartbeat) {
+                tracing::debug!(%error, "cannot send a heartbeat");
+                std::thread::sleep(RETRY_AFTER);
+            }
+        }
+    }
+
+    fn follow(self: Arc<Agent>) {
+        let host = self.files.host();
+        let mut following = Following { saved: host.clone(), host, ..Following::default() };
+        let mut last_error = String::new();
+        loop {
+            let error = self.turn(&mut following).err().map(|error| format!("{error:#}"));
+            if let Some(error) = &error {
+                if *error != last_error {
+                    tracing::warn!(error, "cannot follow the control plane; retrying");
+                }
+                std::thread::sleep(RETRY_AFTER);
+            }
+            last_error = error.unwrap_or_default();
+        }
+    }
+
+    fn turn(self: &Arc<Agent>, following: &mut Following) -> anyhow::Result<()> {
+        // Without a control plane, too.
+        let routed = self.keep_router(&following.host);
+        self.register(following)?;
+        let polled = self.control.assignments(&self.name, following.after);
+        if polled.as_ref().is_err_and(|error| error.code() == Some(ProblemCode::NotFound)) {
+            following.registered = None;
+        }
+        if let Polled { number, content: Some(assignments) } = polled? {
+            self.assign(&assignments, following.after.is_none())?;
+            following.after = Some(number);
+            following.host.clusters = assignments.into_iter().map(|it| it.cluster).collect();
+            self.keep_router(&following.host)?;
+        }
+        if following.host != following.saved {
+            self.files.save_host(&following.host)?;
+            following.saved = following.host.clone();
+        }
+        routed
+    }
+
+    fn keep_router(&self, host: &Host) -> anyhow::Result<()> {
+        let endpoints = host.clusters.iter().flat_map(|cluster| &cluster.endpoints);
+        let mut listeners = endpoints.flat_map(|endpoint| &endpoint.listeners);
+        let is_needed = listeners.any(|listener| listener.host == self.name && !listener.external);
+        if is_needed { self.machine.keep_router() } else { Ok(()) }
+    }
+
+    /// Registers the host at the start, when it has changed, and when the control store does not know it (rule H3).
+    fn register(&self, following: &mut Following) -> anyhow::Result<()> {
+        let (host, external) = self.machine.describe()?;
+        let known = &following.host.clusters;
+        let is_shown = external.as_ref().is_none_or(|it| known.iter().any(|of| of.name == it.name));
+        let is_same = |last: &HostRegistration| last.host == host && last.external == external;
+        if is_shown && following.registered.as_ref().is_some_and(is_same) {
+            return Ok(());
+        }
+        let installation = following.host.installation.as_ref().and_then(|id| id.parse().ok());
+        let request = HostRegistration { host, installation, clusters: known.clone(), external };
+        following.host.installation = Some(self.control.register_host(&request)?);
+        following.registered = Some(HostRegistration { clusters: Vec::new(), ..request });
+        Ok(())
+    }
+
+    /// Gives each instance's thread its task. The first time, that includes what an earlier agent has left.
+    fn assign(self: &Arc<Agent>, assignments: &[Assignment], is_first: bool) -> anyhow::Result<()> {
+        let left = if is_first { self.files.all_started() } else { Vec::new() };
+        let mut supervised = lock(&self.supervised);
+        let known = left.into_iter().map(|started| started.instance.record.process);
+        let mut tasks: BTreeMap<String, Task> =
+            known.chain(supervised.keys().cloned()).map(|process| (process, None)).collect();
+        for Assignment { cluster, actions } in assignments {
+            for record in &cluster.instances {
+                let task = |action: &InstanceAction| (Instance::new(cluster, record), *action);
+                let task = actions.get(&record.process).map(task);
+                tasks.extend(task.map(|task| (record.process.clone(), Some(task))));
+            }
+        }
+        for (process, task) in tasks {
+            match supervised.get_mut(&process) {
+                Some((_, latest)) if *latest == task => {}
+                Some((thread, latest)) => {
+                    latest.clone_from(&task);
+                    thread.send(task).ok(); // it lives as long as its entry
+                }
+                None => {
+                    let (sender, tasks) = mpsc::channel();
+                    let (agent, name, first) = (Arc::clone(self), process.clone(), task.clone());
+                    spawn(&process, move || agent.supervise(&name, first, &tasks))?;
+                    supervised.insert(process, (sender, task));
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn supervise(&self, process: &str, mut task: Task, tasks: &Receiver<Task>) {
+        let mut supervisor = Supervisor::new(&*self.machine, &self.files, process);
+        loop {
+            let assignment = task.as_ref().map(|(instance, action)| (instance, *action));
+            let wait = supervisor.step(assignment, Instant::now());
+            let report = task.as_ref().map(|_| supervisor.report());
+            let mut heartbeat = lock(&self.heartbeat);
+            if heartbeat.instances.get(process) != report {
+                heartbeat.instances.remove(process);
+                heartbeat.instances.extend(report.map(|it| (process.to_owned(), it.clone())));
+                self.urgent.try_send(()).ok(); // or one is due already
+            }
+            drop(heartbeat);
+            let next = match wait {
+                Some(wait) => tasks.recv_timeout(wait).ok(),
+                None if task.is_some() => tasks.recv().ok(),
+                None => {
+                    let mut supervised = lock(&self.supervised);
+                    let Ok(next) = tasks.try_recv() else {
+                        supervised.remove(process);
+                        return;
+                    };
+                    Some(next)
+                }
+            };
+            task = next.into_iter().chain(tasks.try_iter()).last().unwrap_or(task);
+        }
+    }
+}

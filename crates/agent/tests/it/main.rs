@@ -1,0 +1,4 @@
+//! The agent against a host in memory.
+
+mod password;
+mod supervisor;

@@ -1,0 +1,12 @@
+//! Password verifiers.
+
+use agent::password_verifier;
+use registry::EngineVersion;
+
+#[test]
+fn each_engine_gets_the_form_that_it_stores() {
+    let mysql = password_verifier(&EngineVersion::new("mysql", "10.11"), "password");
+    assert_eq!(mysql, "*2470C0C06DEE42FD1618BB99005ADCA2EC9D1E19");
+    let [one, other] = [(); 2].map(|()| password_verifier(&EngineVersion::default(), "password"));
+    assert!(one.starts_with("SCRAM-SHA-256$4096:") && one != other, "{one}");
+}

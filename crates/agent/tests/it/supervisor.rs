@@ -1,0 +1,185 @@
+//! One instance's supervisor, with the agent killed before and after each thing that it does to the host.
+
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
+use std::sync::{Mutex, MutexGuard};
+use std::time::{Duration, Instant};
+
+use agent::{Files, Instance, Machine, Supervisor};
+use registry::InstanceAction::{Pause, Remove, Run, Stop};
+use registry::{
+    DbCluster, DbInstance, ExternalCluster, HostSpec, InstanceAction, InstanceReport, Listener,
+};
+
+#[derive(Default)]
+struct State {
+    pid: Option<u32>,
+    starts: u32,
+    has_files: bool,
+    has_clients: bool,
+    exits_at_once: bool,
+    /// The agent is killed at the kill point with this number.
+    kill_at: Option<u32>,
+}
+
+#[derive(Default)]
+struct Fake(Mutex<State>);
+
+impl Fake {
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.0.lock().expect("no panic while it is locked")
+    }
+
+    fn kill_point(&self) {
+        let left = self.state().kill_at.take();
+        self.state().kill_at = left.and_then(|left| left.checked_sub(1));
+        if left == Some(0) {
+            resume_unwind(Box::new("killed"));
+        }
+    }
+
+    fn act(&self, action: impl FnOnce(&mut State)) -> anyhow::Result<()> {
+        self.kill_point();
+        action(&mut self.state());
+        self.kill_point();
+        Ok(())
+    }
+}
+
+impl Machine for Fake {
+    fn describe(&self) -> anyhow::Result<(HostSpec, Option<ExternalCluster>)> {
+        Ok((HostSpec::default(), None))
+    }
+
+    fn keep_router(&self) -> anyhow::Result<()> {
+        Ok(())
+    }
+
+    fn find(&self, _: &Instance) -> Option<u32> {
+        self.state().pid
+    }
+
+    fn start(&self, _: &Instance) -> anyhow::Result<()> {
+        self.act(|state| {
+            assert_eq!(state.pid, None, "a second daemon");
+            state.starts += 1;
+            (state.pid, state.has_files) =
+                ((!state.exits_at_once).then_some(100 + state.starts), true);
+        })
+    }
+
+    fn stop(&self, _: &Instance) -> anyhow::Result<()> {
+        self.act(|state| state.pid = None)
+    }
+
+    fn remove(&self, _: &Instance) -> anyhow::Result<()> {
+        self.act(|state| state.has_files = false)
+    }
+
+    fn last_error(&self, _: &Instance) -> String {
+        "bad parameter".to_owned()
+    }
+
+    fn reload(&self, _: &Instance, changed: Vec<String>) -> anyhow::Result<bool> {
+        Ok(changed.iter().all(|name| name != "static"))
+    }
+
+    fn set_up(&self, _: &Instance) -> anyhow::Result<()> {
+        Ok(())
+    }
+
+    fn has_clients(&self, _: &Instance) -> bool {
+        self.state().has_clients
+    }
+}
+
+fn instance(external: bool, reboots: u64, parameters: &[&str]) -> Instance {
+    let address = "127.0.0.1:1".parse().expect("valid");
+    let record = DbInstance {
+        name: "db".to_owned(),
+        process: "db".to_owned(),
+        id: 7,
+        zone: "a".to_owned(),
+        listener: Listener { host: "a".to_owned(), address, external },
+        slot: 0,
+        tier: 1,
+        parameters: parameters.iter().map(|name| ((*name).to_owned(), "1".to_owned())).collect(),
+        reboots,
+        transition: None,
+        annotations: registry::Parameters::new(),
+    };
+    Instance::new(&DbCluster::default(), &record)
+}
+
+/// A new agent takes a few steps; another one continues if it is killed.
+fn settle(host: &Fake, files: &Files, task: Option<(&Instance, InstanceAction)>) -> InstanceReport {
+    let run = || {
+        let (mut supervisor, begun) = (Supervisor::new(host, files, "db"), Instant::now());
+        for second in 0..5 {
+            supervisor.step(task, begun + Duration::from_secs(second));
+        }
+        supervisor.report().clone()
+    };
+    catch_unwind(AssertUnwindSafe(run)).unwrap_or_else(|_| run())
+}
+
+#[test]
+fn wherever_the_agent_is_killed_each_request_takes_effect_exactly_once() {
+    for (external, kill_at) in
+        [false, true].into_iter().flat_map(|it| (0..20).map(move |n| (it, n)))
+    {
+        let (dir, host) = (tempfile::tempdir().expect("a directory"), Fake::default());
+        let (files, before) = (Files::new(dir.path()), u32::from(external));
+        *host.state() = State {
+            pid: external.then_some(1),
+            starts: before,
+            kill_at: Some(kill_at),
+            ..State::default()
+        };
+        for (reboots, action, starts) in [(0, Run, 1), (1, Run, 2), (1, Stop, 2), (1, Run, 3)] {
+            let report = settle(&host, &files, Some((&instance(external, reboots, &[]), action)));
+            let found = (report.pid.is_some(), report.reboots, host.state().starts, report.problem);
+            assert_eq!(found, (action == Run, reboots, starts, None), "{external} {kill_at}");
+        }
+        settle(&host, &files, None);
+        let state = host.state();
+        assert_eq!((state.pid.is_some(), state.has_files), (external, external));
+        assert_eq!(files.all_started(), []);
+    }
+}
+
+#[test]
+fn a_dead_daemon_is_restarted_unless_dev_up_owns_it_and_one_that_keeps_failing_is_reported() {
+    for external in [false, true] {
+        let (dir, host) = (tempfile::tempdir().expect("a directory"), Fake::default());
+        let (files, instance) = (Files::new(dir.path()), instance(external, 0, &[]));
+        host.state().pid = Some(1);
+        settle(&host, &files, Some((&instance, Run)));
+        assert_eq!(host.state().starts, 0, "adopted");
+        *host.state() = State { exits_at_once: true, ..State::default() };
+        let problem = settle(&host, &files, Some((&instance, Run))).problem.expect("reported");
+        assert!(
+            problem.contains(if external { "dev start" } else { "bad parameter" }),
+            "{problem}"
+        );
+        assert_eq!(host.state().starts == 0, external);
+    }
+}
+
+#[test]
+fn a_client_prevents_a_pause_and_only_a_static_or_removed_parameter_needs_a_reboot() {
+    let (dir, host) = (tempfile::tempdir().expect("a directory"), Fake::default());
+    let files = Files::new(dir.path());
+    let settle = |reboots, parameters: &[&str], action| {
+        settle(&host, &files, Some((&instance(false, reboots, parameters), action)))
+    };
+    settle(0, &[], Run);
+    assert!(!settle(0, &["dynamic"], Run).pending_reboot);
+    assert!(settle(0, &["static"], Run).pending_reboot);
+    assert!(!settle(1, &["static"], Run).pending_reboot);
+    assert!(settle(1, &[], Run).pending_reboot);
+    host.state().has_clients = true;
+    assert!(settle(1, &[], Pause).pid.is_some());
+    host.state().has_clients = false;
+    assert!(settle(1, &[], Pause).pid.is_none());
+    assert!(settle(1, &[], Remove).removed && !host.state().has_files);
+}

@@ -1,0 +1,144 @@
+//! The routes of database clusters, hosts and documents.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::Router;
+use axum::extract::rejection::{JsonRejection, QueryRejection};
+use axum::extract::{Path, Query, State};
+use axum::response::Response;
+use axum::routing::{get, post};
+use registry::{
+    ClusterRequest, CreateCluster, DocumentTransaction, HostHeartbeat, HostRegistration, Polled,
+    Problem, ProblemCode, RouterActivity,
+};
+use serde::{Deserialize, Serialize};
+use telemetry::JsonBody;
+use tokio::time::{Instant, timeout_at};
+
+use super::api::{blocking, perform, respond, with_body};
+use crate::policy::decide::problem;
+use crate::service::Service;
+
+/// A long poll is answered by then. The next one also finds what has changed by the passing of time alone.
+const POLL_MAX: Duration = Duration::from_secs(1);
+
+type Shared = State<Arc<Service>>;
+type Body<T> = Result<JsonBody<T>, JsonRejection>;
+type Options = Result<Query<QueryString>, QueryRejection>;
+
+#[derive(Deserialize)]
+struct QueryString {
+    after: Option<u64>,
+    #[serde(default)]
+    prefix: String,
+}
+
+pub(super) fn routes() -> Router<Arc<Service>> {
+    Router::new()
+        .route("/documents", get(documents).post(write_documents))
+        .route("/clusters", get(clusters).post(create))
+        .route("/clusters/{name}", get(cluster).post(change))
+        .route("/hosts", get(hosts).post(register))
+        .route("/hosts/{name}/heartbeat", post(heartbeat))
+        .route("/hosts/{name}/assignments", get(assignments))
+        .route("/hosts/{name}/routes", get(listeners))
+        .route("/hosts/{name}/activity", post(activity))
+}
+
+fn parsed(options: Options) -> Result<QueryString, Problem> {
+    options.map(|Query(it)| it).map_err(|why| problem(ProblemCode::Invalid, why.body_text()))
+}
+
+async fn documents(State(service): Shared, options: Options) -> Response {
+    let options = parsed(options);
+    perform(service, move |service| Ok(service.documents(&options?.prefix))).await
+}
+
+async fn write_documents(State(service): Shared, body: Body<DocumentTransaction>) -> Response {
+    with_body(service, body, Service::write_documents).await
+}
+
+async fn clusters(State(service): Shared) -> Response {
+    perform(service, |service| Ok(service.db_clusters())).await
+}
+
+async fn create(State(service): Shared, body: Body<CreateCluster>) -> Response {
+    with_body(service, body, Service::create_cluster).await
+}
+
+async fn cluster(State(service): Shared, Path(name): Path<String>) -> Response {
+    perform(service, move |service| service.db_cluster(&name)).await
+}
+
+async fn change(
+    State(service): Shared,
+    Path(name): Path<String>,
+    body: Body<ClusterRequest>,
+) -> Response {
+    with_body(service, body, move |service, request| service.change_cluster(&name, request)).await
+}
+
+async fn hosts(State(service): Shared) -> Response {
+    perform(service, |service| Ok(service.hosts())).await
+}
+
+async fn register(State(service): Shared, body: Body<HostRegistration>) -> Response {
+    with_body(service, body, |service, registration| service.register_host(&registration)).await
+}
+
+async fn heartbeat(
+    State(service): Shared,
+    Path(host): Path<String>,
+    body: Body<HostHeartbeat>,
+) -> Response {
+    with_body(service, body, move |service, beat| service.host_heartbeat(host, beat)).await
+}
+
+async fn activity(
+    State(service): Shared,
+    Path(host): Path<String>,
+    body: Body<RouterActivity>,
+) -> Response {
+    with_body(service, body, move |service, beat| service.router_activity(host, beat)).await
+}
+
+async fn assignments(
+    State(service): Shared,
+    Path(host): Path<String>,
+    options: Options,
+) -> Response {
+    poll(service, host, parsed(options), Service::assignments).await
+}
+
+async fn listeners(State(service): Shared, Path(host): Path<String>, options: Options) -> Response {
+    poll(service, host, parsed(options), Service::routes).await
+}
+
+type Look<T> = fn(&Service, &str, Option<u64>) -> Result<Polled<T>, Problem>;
+
+/// Answers as soon as `look` has something that the caller has not.
+async fn poll<T: Serialize + Send + 'static>(
+    service: Arc<Service>,
+    host: String,
+    options: Result<QueryString, Problem>,
+    look: Look<T>,
+) -> Response {
+    let after = match options {
+        Ok(options) => options.after,
+        Err(problem) => return respond::<()>(&service, Err(problem)),
+    };
+    let (until, mut stirred) = (Instant::now() + POLL_MAX, service.stirred());
+    loop {
+        stirred.mark_unchanged();
+        let host = host.clone();
+        let found = blocking(&service, move |service| look(service, &host, after)).await;
+        let is_unchanged = found.as_ref().is_ok_and(|found| found.content.is_none());
+        if !is_unchanged
+            || Instant::now() >= until
+            || !matches!(timeout_at(until, stirred.changed()).await, Ok(Ok(())))
+        {
+            return respond(&service, found);
+        }
+    }
+}

@@ -1,0 +1,108 @@
+//! What each host's agent and router are told (rule C62).
+//!
+//! The writer starts first and stops last. In any other order the control plane would see a dead writer beside a ready
+//! replica, and fail over.
+
+use registry::{
+    Assignment, ClusterPhase, DbCluster, DbInstance, DbState, EndpointTarget, Endpoints,
+    InstanceAction, Route, ServerAt,
+};
+
+use super::{Fleet, is_master_pending, lacks_master};
+use crate::store::state::VolumeRecord;
+
+/// The instance that starts first: the last writer, or else the best one that can.
+pub(super) fn first<'a>(fleet: &Fleet<'_>, cluster: &'a DbCluster) -> Option<&'a DbInstance> {
+    let able = cluster.instances.iter().filter(|instance| {
+        instance.transition != Some(DbState::Deleting)
+            && fleet.is_responsive(&instance.listener.host)
+    });
+    able.min_by_key(|instance| (!fleet.is_writer(cluster, instance), instance.tier))
+}
+
+pub(super) fn action(fleet: &Fleet<'_>, cluster: &DbCluster, own: &DbInstance) -> InstanceAction {
+    let stop = |action| {
+        let mut others = cluster.instances.iter().filter(|other| other.name != own.name);
+        let is_last = !fleet.is_writer(cluster, own) || others.all(|other| fleet.is_down(other));
+        if is_last { action } else { InstanceAction::Wait }
+    };
+    let goes_first = || {
+        first(fleet, cluster).is_none_or(|first| {
+            first.name == own.name || fleet.report(first).is_some_and(|it| it.problem.is_some())
+        })
+    };
+    match cluster.phase {
+        _ if own.transition == Some(DbState::Deleting) => InstanceAction::Remove,
+        ClusterPhase::Stopped => stop(InstanceAction::Stop),
+        ClusterPhase::Paused => stop(InstanceAction::Pause),
+        // A daemon would create the volume that an operator has deleted.
+        _ if fleet.volume(cluster).is_none() => InstanceAction::Wait,
+        ClusterPhase::Running if fleet.has_writer(cluster) => {
+            let sets_up = is_master_pending(cluster) && fleet.is_writer(cluster, own);
+            if sets_up { InstanceAction::SetUp } else { InstanceAction::Run }
+        }
+        ClusterPhase::Running if cluster.secondary || goes_first() => InstanceAction::Run,
+        _ => InstanceAction::Wait,
+    }
+}
+
+/// Whether the cluster's endpoints listen. Those of a stopped cluster refuse connections.
+pub(super) fn is_served(cluster: &DbCluster) -> bool {
+    !matches!(cluster.phase, ClusterPhase::Stopped | ClusterPhase::Deleting { .. })
+}
+
+/// The clusters with an instance or a listener on the host.
+pub(crate) fn assignments(fleet: &Fleet<'_>, host: &str) -> Vec<Assignment> {
+    let assignment = |cluster: &DbCluster| {
+        let own = || cluster.instances.iter().filter(|instance| instance.listener.host == host);
+        let mut listeners = cluster.endpoints.iter().flat_map(|endpoint| &endpoint.listeners);
+        (own().next().is_some() || listeners.any(|it| it.host == host)).then(|| Assignment {
+            cluster: cluster.clone(),
+            actions: own().map(|it| (it.process.clone(), action(fleet, cluster, it))).collect(),
+        })
+    };
+    fleet.records.clusters.values().filter_map(assignment).collect()
+}
+
+/// The listeners of the host's router. `servers` gives those of a volume.
+pub(crate) fn routes(
+    fleet: &Fleet<'_>,
+    host: &str,
+    servers: impl Fn(&VolumeRecord) -> Endpoints,
+) -> Vec<Route> {
+    let mut routes = Vec::new();
+    for cluster in fleet.records.clusters.values().filter(|cluster| is_served(cluster)) {
+        let mut all = fleet.volume(cluster).map(&servers).unwrap_or_default();
+        let is_open = cluster.phase == ClusterPhase::Running && !lacks_master(cluster);
+        all.writer.iter_mut().chain(&mut all.replicas).for_each(|server| server.ready &= is_open);
+        for endpoint in &cluster.endpoints {
+            let own = endpoint.listeners.iter().filter(|it| it.host == host && !it.external);
+            routes.extend(own.map(|listener| Route {
+                cluster: cluster.name.clone(),
+                id: cluster.id,
+                engine: cluster.engine.name.clone(),
+                address: listener.address,
+                target: endpoint.target.clone(),
+                servers: members(cluster, &endpoint.target, all.clone()),
+                is_paused: cluster.phase == ClusterPhase::Paused,
+            }));
+        }
+    }
+    routes
+}
+
+/// The servers as a [`Route`] lists them.
+fn members(cluster: &DbCluster, target: &EndpointTarget, mut servers: Endpoints) -> Endpoints {
+    let EndpointTarget::Custom { replicas_only, members, excluded } = target else {
+        return servers;
+    };
+    let is_member = |server: &ServerAt| {
+        let instance = cluster.instances.iter().find(|instance| instance.process == server.name);
+        instance.is_some_and(|DbInstance { name, .. }| {
+            (members.is_empty() || members.contains(name)) && !excluded.contains(name)
+        })
+    };
+    servers.replicas.extend(servers.writer.clone().filter(|_| !replicas_only));
+    servers.replicas.retain(is_member);
+    servers
+}

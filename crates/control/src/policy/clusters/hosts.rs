@@ -1,0 +1,109 @@
+//! A host's registration, and the records that come with it: a development cluster's own processes, and an agent's
+//! copies after the store was lost (rule C64).
+
+use registry::{
+    ClusterPhase, DbCluster, DbEndpoint, DbInstance, EndpointTarget, ExternalCluster,
+    HostRegistration, Listener, Parameters, Problem, ProblemCode, READER_ENDPOINT, WRITER_ENDPOINT,
+};
+use types::{Az, ClusterId};
+
+use super::validate::{self, require};
+use super::{Fleet, requests};
+use crate::policy::decide::problem;
+
+/// Refuses a registration that is malformed, or meant for another installation or host.
+pub(crate) fn check(
+    fleet: &Fleet<'_>,
+    installation: ClusterId,
+    registration: &HostRegistration,
+) -> Result<(), Problem> {
+    let host = &registration.host;
+    let name = &host.name;
+    validate::name("host", name)?;
+    let is_zone = |zone: &String| zone.parse::<Az>().is_ok_and(|az| az.as_str() == zone);
+    let has_zones = !host.zones.is_empty() && host.zones.iter().all(is_zone);
+    require(has_zones && !host.addresses.is_empty(), || {
+        format!("host {name} needs a valid zone and at least one address")
+    })?;
+    if let Some(theirs) = registration.installation.filter(|theirs| *theirs != installation) {
+        let message = format!(
+            "host {name} belongs to installation {theirs}, not {installation}; correct --control, \
+             or recover the control store"
+        );
+        return Err(problem(ProblemCode::Mismatch, message));
+    }
+    let known = fleet.records.hosts.get(name);
+    let is_other = known.is_some_and(|known| known.addresses.first() != host.addresses.first());
+    if is_other && fleet.reports.agents.contains_key(name) && fleet.is_responsive(name) {
+        let message =
+            format!("an agent with another address is named {name}; choose another --name");
+        return Err(problem(ProblemCode::InUse, message));
+    }
+    Ok(())
+}
+
+/// Of an agent's copies, those that the store has lost. A store that knows the host has lost nothing.
+pub(crate) fn recovered(fleet: &Fleet<'_>, registration: &HostRegistration) -> Vec<DbCluster> {
+    let is_new = !fleet.records.hosts.contains_key(&registration.host.name);
+    let is_lost = |copy: &&DbCluster| {
+        let known = fleet.records.clusters.get(&copy.name);
+        known.is_none_or(|known| known.id == copy.id && known.version < copy.version)
+            && fleet.volume(copy).is_some()
+    };
+    registration.clusters.iter().filter(|_| is_new).filter(is_lost).cloned().collect()
+}
+
+/// The record of a development cluster's own processes, if it is new or has changed. Its host is registered.
+pub(crate) fn external(
+    fleet: &Fleet<'_>,
+    host: &str,
+    external: &ExternalCluster,
+) -> Result<Option<DbCluster>, Problem> {
+    let known = fleet.records.clusters.get(&external.name);
+    let volume = fleet.volumes.get(external.name.as_str());
+    let Some(volume) = volume.filter(|_| known.is_none_or(|known| known.external)) else {
+        return Ok(None);
+    };
+    let listener = |address| Listener { host: host.to_owned(), address, external: true };
+    let mut cluster = known.cloned().unwrap_or_else(|| DbCluster {
+        name: external.name.clone(),
+        id: (volume.id.0 >> 75) as u64,
+        phase: ClusterPhase::Running,
+        external: true,
+        endpoints: vec![DbEndpoint {
+            name: WRITER_ENDPOINT.to_owned(),
+            target: EndpointTarget::Writer,
+            listeners: Vec::new(),
+            annotations: Parameters::new(),
+        }],
+        ..DbCluster::default()
+    });
+    (cluster.engine, cluster.port) = (volume.engine.clone(), external.writer.port());
+    cluster.endpoints[0].listeners = vec![listener(external.writer)];
+    let is_listed = |process: &String| external.instances.iter().any(|(name, ..)| name == process);
+    cluster.instances.retain(|one| !one.listener.external || is_listed(&one.process));
+    for (process, zone, address) in &external.instances {
+        if let Some(known) = cluster.instances.iter_mut().find(|one| one.process == *process) {
+            known.listener = listener(*address);
+            continue;
+        }
+        let is_taken = fleet.with(&cluster).any(|other| other.instance(process).is_some());
+        cluster.instances.push(DbInstance {
+            name: if is_taken { format!("{}-{process}", external.name) } else { process.clone() },
+            process: process.clone(),
+            id: 0,
+            zone: zone.clone(),
+            listener: listener(*address),
+            slot: 0,
+            tier: 1,
+            parameters: Parameters::new(),
+            reboots: 0,
+            transition: None,
+            annotations: Parameters::new(),
+        });
+    }
+    if cluster.endpoint(READER_ENDPOINT).is_none() {
+        requests::add_endpoint(fleet, &mut cluster, READER_ENDPOINT, EndpointTarget::Reader)?;
+    }
+    Ok((known != Some(&cluster)).then_some(cluster))
+}

@@ -1,0 +1,133 @@
+//! Database clusters: from requests to records, and from records and reports to what each host does. Pure (rules
+//! C60 to C64).
+//!
+//! Reading order: [`Fleet`] (what is known), [`requests`] (with [`validate`]), [`placement`], [`hosts`]
+//! (registration), [`actions`] (what agents and routers are told), [`progress`] (what the control plane changes
+//! itself), [`status`].
+
+pub(crate) mod actions;
+pub(crate) mod hosts;
+mod placement;
+pub(crate) mod progress;
+pub(crate) mod requests;
+pub(crate) mod status;
+#[cfg(test)]
+mod tests;
+mod validate;
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use registry::{
+    DbCluster, DbInstance, HostHeartbeat, HostSpec, InstanceHeartbeat, InstanceReport,
+    InstanceRole, RouterActivity,
+};
+
+use crate::health::usage::Heard;
+use crate::store::records::Records;
+use crate::store::state::VolumeRecord;
+
+/// An agent, router or instance that has sent no heartbeat for so long is unresponsive. They send one every second.
+pub(crate) const SILENT_AFTER: Duration = Duration::from_secs(10);
+
+/// The last heartbeats of the hosts, by their names.
+#[derive(Debug, Default)]
+pub(crate) struct Reports {
+    pub agents: BTreeMap<String, (HostHeartbeat, Instant)>,
+    pub routers: BTreeMap<String, (RouterActivity, Instant)>,
+}
+
+/// The records and reports at one moment.
+pub(crate) struct Fleet<'a> {
+    pub records: &'a Records,
+    pub reports: &'a Reports,
+    /// The instances' own heartbeats.
+    pub instances: &'a BTreeMap<String, Heard>,
+    /// By name.
+    pub volumes: BTreeMap<&'a str, &'a VolumeRecord>,
+    /// The start of this term; nothing has been silent for longer.
+    pub began: Instant,
+    pub now: Instant,
+    /// A host that is silent for so long is lost.
+    pub replace_after: Duration,
+}
+
+impl<'a> Fleet<'a> {
+    fn since(&self, heard: Option<Instant>) -> Duration {
+        self.now.saturating_duration_since(heard.unwrap_or(self.began))
+    }
+
+    fn host_silence(&self, host: &str) -> Duration {
+        self.since(self.reports.agents.get(host).map(|(_, at)| *at))
+    }
+
+    fn is_responsive(&self, host: &str) -> bool {
+        self.host_silence(host) < SILENT_AFTER
+    }
+
+    fn is_lost(&self, host: &str) -> bool {
+        self.host_silence(host) >= self.replace_after.max(SILENT_AFTER)
+    }
+
+    fn responsive_hosts(&self) -> impl Iterator<Item = &'a HostSpec> {
+        self.records.hosts.values().filter(|host| self.is_responsive(&host.name))
+    }
+
+    fn volume(&self, cluster: &DbCluster) -> Option<&'a VolumeRecord> {
+        self.volumes.get(cluster.name.as_str()).copied()
+    }
+
+    /// What a responsive agent says about the instance.
+    fn report(&self, instance: &DbInstance) -> Option<&'a InstanceReport> {
+        let host = &instance.listener.host;
+        let (heartbeat, _) = self.reports.agents.get(host).filter(|_| self.is_responsive(host))?;
+        heartbeat.instances.get(&instance.process).filter(|report| report.id == instance.id)
+    }
+
+    /// What a responsive daemon says about itself.
+    fn heartbeat(&self, process: &str) -> Option<&'a InstanceHeartbeat> {
+        let (beat, at) = self.instances.get(process)?;
+        (self.since(Some(*at)) < SILENT_AFTER && beat.state != "stopped").then_some(beat)
+    }
+
+    /// Whether it accepts connections. A heartbeat may be that of a daemon which has just ended.
+    fn is_ready(&self, instance: &DbInstance) -> bool {
+        self.heartbeat(&instance.process).is_some_and(|beat| {
+            let is_current = |report: &InstanceReport| report.pid == Some(beat.daemon_pid);
+            beat.state == "ready" && self.report(instance).is_none_or(is_current)
+        })
+    }
+
+    /// Whether it does not run, as far as can be told.
+    fn is_down(&self, instance: &DbInstance) -> bool {
+        match self.is_responsive(&instance.listener.host) {
+            true => self.report(instance).is_some_and(|report| report.pid.is_none()),
+            false => self.heartbeat(&instance.process).is_none(),
+        }
+    }
+
+    /// Whether it opened the volume last.
+    fn is_writer(&self, cluster: &DbCluster, instance: &DbInstance) -> bool {
+        self.volume(cluster).is_some_and(|it| it.writer.as_ref() == Some(&instance.process))
+    }
+
+    /// Whether the volume's writer accepts writes; it need not be one of the cluster's instances.
+    fn has_writer(&self, cluster: &DbCluster) -> bool {
+        let Some(volume) = self.volume(cluster) else { return false };
+        let beat = volume.writer.as_ref().and_then(|name| self.heartbeat(name));
+        let own = cluster.instances.iter().find(|one| self.is_writer(cluster, one));
+        beat.is_some_and(|beat| {
+            (beat.role, beat.epoch, &*beat.state) == (InstanceRole::Writer, volume.epoch, "ready")
+        }) && own.is_none_or(|own| self.is_ready(own))
+    }
+}
+
+/// Whether a change of the master user has yet to reach the database.
+fn is_master_pending(cluster: &DbCluster) -> bool {
+    !cluster.secondary && cluster.master_applied < cluster.master_version
+}
+
+/// Whether clients could not log in yet.
+fn lacks_master(cluster: &DbCluster) -> bool {
+    is_master_pending(cluster) && cluster.master_applied == 0 && !cluster.external
+}

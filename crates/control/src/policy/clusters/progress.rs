@@ -1,0 +1,96 @@
+//! The changes that the control plane makes to a cluster by itself: it records what the agents have finished, and
+//! moves what lost hosts ran. Each step follows from the records and reports alone, so any leader continues (rule C60).
+
+use std::time::Duration;
+
+use registry::{ClusterPhase, DbCluster, DbInstance, DbState};
+
+use super::placement::Place;
+use super::{Fleet, SILENT_AFTER, is_master_pending, lacks_master};
+use crate::store::state::VolumeRecord;
+
+/// An instance is forgotten without its agent's word once both have been silent for so long.
+const REMOVED_AFTER: Duration = SILENT_AFTER.saturating_mul(3);
+
+/// The cluster's next record, if it has one.
+pub(crate) fn advance(fleet: &Fleet<'_>, known: &DbCluster) -> Option<DbCluster> {
+    let mut cluster = known.clone();
+    let is_whole = |volume: &&VolumeRecord| !volume.groups.is_empty();
+    if let Some(volume) = fleet.volume(known).filter(is_whole) {
+        cluster.engine.clone_from(&volume.engine);
+        if matches!(cluster.phase, ClusterPhase::CreatingVolume | ClusterPhase::AwaitingVolume) {
+            cluster.phase = ClusterPhase::Running;
+        }
+    }
+    let reports = known.instances.iter().filter_map(|instance| fleet.report(instance));
+    let applied = reports.map(|report| report.master_applied).max().unwrap_or(0);
+    cluster.master_applied = cluster.master_applied.max(applied);
+    cluster.instances.retain(|instance| !is_removed(fleet, instance));
+    let is_open = cluster.phase == ClusterPhase::Running && !lacks_master(&cluster);
+    for at in 0..cluster.instances.len() {
+        let instance = &mut cluster.instances[at];
+        if instance.transition == Some(DbState::Deleting) {
+            continue;
+        }
+        let has_rebooted = fleet.report(instance).is_some_and(|it| it.reboots == instance.reboots);
+        if is_open && has_rebooted && fleet.is_ready(instance) {
+            instance.transition = None;
+        }
+        if let Some(Place { zone, listener, slot }) = new_place(fleet, &cluster, at) {
+            let instance = &mut cluster.instances[at];
+            (instance.zone, instance.listener, instance.slot) = (zone, listener, slot);
+        }
+    }
+    for at in 0..cluster.endpoints.len() {
+        if let Some(listeners) = fleet.better_listeners(&cluster, at) {
+            cluster.endpoints[at].listeners = listeners;
+        }
+    }
+    (cluster != *known).then_some(cluster)
+}
+
+fn is_removed(fleet: &Fleet<'_>, instance: &DbInstance) -> bool {
+    let is_gone = fleet.host_silence(&instance.listener.host) >= REMOVED_AFTER
+        && fleet.heartbeat(&instance.process).is_none();
+    instance.transition == Some(DbState::Deleting)
+        && (is_gone || fleet.report(instance).is_some_and(|report| report.removed))
+}
+
+/// Another place for an instance whose host is lost, or no longer has its address. Its own zone is preferred.
+fn new_place(fleet: &Fleet<'_>, cluster: &DbCluster, at: usize) -> Option<Place> {
+    let instance = &cluster.instances[at];
+    let is_lost =
+        fleet.is_lost(&instance.listener.host) && fleet.heartbeat(&instance.process).is_none();
+    if instance.listener.external || !is_lost && fleet.is_valid(&instance.listener) {
+        return None;
+    }
+    let in_zone = fleet.place_instance(cluster, Some(&instance.zone));
+    in_zone.or_else(|_| fleet.place_instance(cluster, None)).ok()
+}
+
+/// Whether the cluster would pause for lack of clients: it works, and nothing else is under way (rule C63).
+pub(crate) fn may_pause(fleet: &Fleet<'_>, cluster: &DbCluster) -> bool {
+    let is_settled = |instance: &DbInstance| {
+        instance.transition.is_none()
+            && fleet.is_ready(instance)
+            && fleet.report(instance).is_some_and(|report| !report.has_clients)
+    };
+    cluster.phase == ClusterPhase::Running
+        && !is_master_pending(cluster)
+        && !cluster.instances.is_empty()
+        && cluster.instances.iter().all(is_settled)
+}
+
+/// Whether an instance of a paused cluster has a client after all.
+pub(crate) fn has_clients(fleet: &Fleet<'_>, cluster: &DbCluster) -> bool {
+    cluster.instances.iter().any(|it| fleet.report(it).is_some_and(|report| report.has_clients))
+}
+
+/// Whether the writer is restarting on request, and has not failed in that.
+pub(crate) fn is_rebooting_writer(fleet: &Fleet<'_>, cluster: &DbCluster) -> bool {
+    cluster.instances.iter().any(|instance| {
+        instance.transition == Some(DbState::Rebooting)
+            && fleet.is_writer(cluster, instance)
+            && fleet.report(instance).is_some_and(|report| report.problem.is_none())
+    })
+}

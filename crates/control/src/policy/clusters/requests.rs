@@ -1,0 +1,313 @@
+//! From a request to a cluster's next record. A request changes one record, so it applies whole or not at all (rule
+//! C60).
+
+use std::collections::BTreeMap;
+
+use registry::{
+    ClusterChange, ClusterPhase, ClusterRequest, CreateCluster, DbCluster, DbEndpoint, DbInstance,
+    DbState, EndpointTarget, InstanceSpec, Parameters, Problem, ProblemCode, READER_ENDPOINT,
+    WRITER_ENDPOINT,
+};
+
+use super::Fleet;
+use super::placement::Place;
+use super::validate::{self, invalid, require, shown};
+use crate::policy::decide::problem;
+use crate::policy::volumes::check_engine;
+
+/// Requests that a record remembers, to recognise their repetition.
+const REQUESTS_KEPT: usize = 16;
+const TIER_DEFAULT: u8 = 1;
+
+/// The record of a new cluster; none if this request has created it already.
+pub(crate) fn create(
+    fleet: &Fleet<'_>,
+    CreateCluster { request, spec }: CreateCluster,
+) -> Result<Option<DbCluster>, Problem> {
+    let name = &spec.name;
+    validate::name("cluster", name)?;
+    check_engine(&spec.engine)?;
+    require(spec.port != Some(0), || "port 0 cannot be used; choose another".to_owned())?;
+    let in_use = |message: String| Err(problem(ProblemCode::InUse, message));
+    let volume = fleet.volumes.get(name.as_str());
+    match fleet.records.clusters.get(name) {
+        Some(known) if known.id == request => return Ok(None),
+        Some(_) => return in_use(format!("cluster {name} already exists")),
+        None if volume.is_some() && !spec.existing_volume => {
+            return in_use(format!(
+                "volume {name} already exists; choose another name, or use it with --existing-volume"
+            ));
+        }
+        None => {}
+    }
+    let mut cluster = DbCluster {
+        name: name.clone(),
+        id: request,
+        engine: volume.map_or(spec.engine, |volume| volume.engine.clone()),
+        parameters: spec.parameters,
+        master_version: u64::from(spec.master.is_some()),
+        master: spec.master,
+        database: spec.database,
+        auto_pause_seconds: spec.auto_pause_seconds,
+        secondary: spec.secondary,
+        phase: match spec.existing_volume {
+            true => ClusterPhase::AwaitingVolume,
+            false => ClusterPhase::CreatingVolume,
+        },
+        annotations: spec.annotations,
+        ..DbCluster::default()
+    };
+    fleet.check_engine(&cluster)?;
+    cluster.port = spec.port.unwrap_or_else(|| fleet.default_port(&cluster));
+    add_endpoint(fleet, &mut cluster, WRITER_ENDPOINT, EndpointTarget::Writer)?;
+    add_endpoint(fleet, &mut cluster, READER_ENDPOINT, EndpointTarget::Reader)?;
+    for instance in spec.instances {
+        add_instance(fleet, &mut cluster, instance, request)?;
+    }
+    validate::cluster(&cluster).map(|()| Some(cluster))
+}
+
+/// The cluster of this name.
+pub(crate) fn find<'a>(fleet: &Fleet<'a>, name: &str) -> Result<&'a DbCluster, Problem> {
+    fleet.records.clusters.get(name).ok_or_else(|| {
+        let message = format!("there is no cluster `{}`; see `sixfold cluster list`", shown(name));
+        problem(ProblemCode::NotFound, message)
+    })
+}
+
+/// A cluster's next record; none if this request has been applied already.
+pub(crate) fn change(
+    fleet: &Fleet<'_>,
+    name: &str,
+    request: ClusterRequest,
+) -> Result<Option<DbCluster>, Problem> {
+    let mut cluster = find(fleet, name)?.clone();
+    if cluster.requests.contains(&request.request) {
+        return Ok(None);
+    }
+    if request.expected_version.is_some_and(|expected| expected != cluster.version) {
+        let message = format!("cluster {name} has changed; read it again");
+        return Err(problem(ProblemCode::Changed, message));
+    }
+    for change in request.changes {
+        apply(fleet, &mut cluster, change, request.request)?;
+    }
+    cluster.requests.insert(0, request.request);
+    cluster.requests.truncate(REQUESTS_KEPT);
+    validate::cluster(&cluster).map(|()| Some(cluster))
+}
+
+fn not_now(what: &str, name: &str, state: &str) -> Problem {
+    problem(ProblemCode::NotReady, format!("{what} {name} is {state}"))
+}
+
+fn apply(
+    fleet: &Fleet<'_>,
+    cluster: &mut DbCluster,
+    change: ClusterChange,
+    request: u64,
+) -> Result<(), Problem> {
+    if matches!(cluster.phase, ClusterPhase::Deleting { .. }) {
+        let is_repeated = matches!(change, ClusterChange::Delete { .. });
+        return is_repeated
+            .then_some(())
+            .ok_or_else(|| not_now("cluster", &cluster.name, "being deleted"));
+    }
+    match change {
+        ClusterChange::Parameters(parameters) => cluster.parameters = parameters,
+        ClusterChange::Master(master) => {
+            if cluster.secondary {
+                return Err(not_now("cluster", &cluster.name, "a secondary; change its primary"));
+            }
+            cluster.master = Some(master);
+            cluster.master_version += 1;
+            wake(cluster);
+        }
+        ClusterChange::AutoPause(seconds) => {
+            cluster.auto_pause_seconds = seconds;
+            wake(cluster);
+        }
+        ClusterChange::Secondary(secondary) => cluster.secondary = secondary,
+        ClusterChange::Annotate(changes) => annotate(&mut cluster.annotations, changes),
+        ClusterChange::Stop => match cluster.phase {
+            ClusterPhase::CreatingVolume | ClusterPhase::AwaitingVolume => {
+                return Err(not_now("cluster", &cluster.name, "still being created"));
+            }
+            _ => cluster.phase = ClusterPhase::Stopped,
+        },
+        ClusterChange::Start => start(cluster),
+        ClusterChange::Delete { keep_volume } => {
+            require(!cluster.external, || {
+                format!(
+                    "cluster {} belongs to `sixfold dev up` and cannot be deleted",
+                    cluster.name
+                )
+            })?;
+            let protection = cluster.annotations.get(registry::DELETION_PROTECTION);
+            require(protection.is_none_or(|value| value != "true"), || {
+                format!("cluster {} is protected; disable deletion protection first", cluster.name)
+            })?;
+            cluster.phase = ClusterPhase::Deleting { keep_volume };
+            cluster.instances.iter_mut().for_each(|it| it.transition = Some(DbState::Deleting));
+        }
+        ClusterChange::AddInstance(spec) => {
+            require_started(cluster)?;
+            add_instance(fleet, cluster, spec, request)?;
+        }
+        ClusterChange::ModifyInstance { name, tier, parameters, annotations } => {
+            let instance = instance(cluster, &name)?;
+            instance.tier = tier.unwrap_or(instance.tier);
+            if let Some(parameters) = parameters {
+                instance.parameters = parameters;
+            }
+            annotate(&mut instance.annotations, annotations);
+        }
+        ClusterChange::Reboot(name) => {
+            require_started(cluster)?;
+            let instance = instance(cluster, &name)?;
+            if instance.transition == Some(DbState::Deleting) {
+                return Err(not_now("instance", &name, "being deleted"));
+            }
+            instance.reboots += 1;
+            instance.transition = Some(DbState::Rebooting);
+        }
+        ClusterChange::RemoveInstance(name) => remove_instance(cluster, &name)?,
+        ClusterChange::PutEndpoint { name, target, annotations } => {
+            let endpoint = put_endpoint(fleet, cluster, &name, target)?;
+            annotate(&mut endpoint.annotations, annotations);
+        }
+        ClusterChange::RemoveEndpoint(name) => {
+            check_custom(&name)?;
+            cluster.endpoint(&name).ok_or_else(|| missing(cluster, "endpoint", &name))?;
+            cluster.endpoints.retain(|endpoint| endpoint.name != name);
+        }
+        _ => return Err(invalid("this version of the control plane does not support the change")),
+    }
+    Ok(())
+}
+
+fn annotate(annotations: &mut Parameters, changes: BTreeMap<String, Option<String>>) {
+    for (key, value) in changes {
+        match value {
+            Some(value) => drop(annotations.insert(key, value)),
+            None => drop(annotations.remove(&key)),
+        }
+    }
+}
+
+fn wake(cluster: &mut DbCluster) {
+    if cluster.phase == ClusterPhase::Paused {
+        cluster.phase = ClusterPhase::Running;
+    }
+}
+
+fn start(cluster: &mut DbCluster) {
+    if matches!(cluster.phase, ClusterPhase::Stopped | ClusterPhase::Paused) {
+        cluster.phase = ClusterPhase::Running;
+        for instance in &mut cluster.instances {
+            instance.transition.get_or_insert(DbState::Starting);
+        }
+    }
+}
+
+/// Refuses a stopped cluster, and wakes a paused one.
+fn require_started(cluster: &mut DbCluster) -> Result<(), Problem> {
+    wake(cluster);
+    match cluster.phase {
+        ClusterPhase::Stopped => Err(not_now("cluster", &cluster.name, "stopped; start it first")),
+        _ => Ok(()),
+    }
+}
+
+fn missing(cluster: &DbCluster, kind: &str, name: &str) -> Problem {
+    let message = format!("cluster {} has no {kind} `{}`", cluster.name, shown(name));
+    problem(ProblemCode::NotFound, message)
+}
+
+fn instance<'a>(cluster: &'a mut DbCluster, name: &str) -> Result<&'a mut DbInstance, Problem> {
+    let at = cluster.instances.iter().position(|instance| instance.name == name);
+    let at = at.ok_or_else(|| missing(cluster, "instance", name))?;
+    Ok(&mut cluster.instances[at])
+}
+
+fn add_instance(
+    fleet: &Fleet<'_>,
+    cluster: &mut DbCluster,
+    spec: InstanceSpec,
+    request: u64,
+) -> Result<(), Problem> {
+    validate::name("instance", &spec.name)?;
+    if let Some(other) = fleet.with(cluster).find(|other| other.instance(&spec.name).is_some()) {
+        let message = format!("instance {} already exists, in cluster {}", spec.name, other.name);
+        return Err(problem(ProblemCode::InUse, message));
+    }
+    let Place { zone, listener, slot } = fleet.place_instance(cluster, spec.zone.as_deref())?;
+    let id = request.wrapping_add(cluster.instances.len() as u64);
+    cluster.instances.push(DbInstance {
+        process: fleet.process_name(cluster, &spec.name, id),
+        name: spec.name,
+        id,
+        zone,
+        listener,
+        slot,
+        tier: spec.tier.unwrap_or(TIER_DEFAULT),
+        parameters: spec.parameters,
+        reboots: 0,
+        transition: Some(DbState::Creating),
+        annotations: spec.annotations,
+    });
+    // Stops an oversized request early.
+    validate::cluster(cluster)
+}
+
+fn remove_instance(cluster: &mut DbCluster, name: &str) -> Result<(), Problem> {
+    let instance = instance(cluster, name)?;
+    require(!instance.listener.external, || {
+        format!("{name} belongs to `sixfold dev up`; `sixfold replica remove` removes its replicas")
+    })?;
+    instance.transition = Some(DbState::Deleting);
+    Ok(())
+}
+
+fn check_custom(name: &str) -> Result<(), Problem> {
+    require(![WRITER_ENDPOINT, READER_ENDPOINT].contains(&name), || {
+        format!("every cluster has the endpoint {name}, which cannot be changed or removed")
+    })
+}
+
+pub(super) fn add_endpoint(
+    fleet: &Fleet<'_>,
+    cluster: &mut DbCluster,
+    name: &str,
+    target: EndpointTarget,
+) -> Result<(), Problem> {
+    let (listeners, annotations) = Default::default();
+    cluster.endpoints.push(DbEndpoint { name: name.to_owned(), target, listeners, annotations });
+    fleet.place_endpoint(cluster)
+}
+
+fn put_endpoint<'a>(
+    fleet: &Fleet<'_>,
+    cluster: &'a mut DbCluster,
+    name: &str,
+    target: EndpointTarget,
+) -> Result<&'a mut DbEndpoint, Problem> {
+    validate::name("endpoint", name)?;
+    check_custom(name)?;
+    let EndpointTarget::Custom { members, excluded, .. } = &target else {
+        return Err(invalid("a custom endpoint needs a custom target"));
+    };
+    let known = cluster.endpoints.iter().position(|endpoint| endpoint.name == name);
+    // An endpoint keeps the names of removed instances: without any, it would route to all.
+    let is_changed = known.is_none_or(|at| cluster.endpoints[at].target != target);
+    let mut named = members.iter().chain(excluded).filter(|_| is_changed);
+    if let Some(unknown) = named.find(|name| cluster.instance(name).is_none()) {
+        return Err(missing(cluster, "instance", unknown));
+    }
+    match known {
+        Some(at) => cluster.endpoints[at].target = target,
+        None => add_endpoint(fleet, cluster, name, target)?,
+    }
+    let at = known.unwrap_or(cluster.endpoints.len() - 1);
+    Ok(&mut cluster.endpoints[at])
+}

@@ -1,0 +1,107 @@
+//! The states of a cluster and its instances, from the record and the reports.
+
+use registry::{
+    ClusterPhase, ClusterStatus, DbCluster, DbInstance, DbState, InstanceStatus, Listener,
+};
+
+use super::{Fleet, SILENT_AFTER, actions, is_master_pending};
+
+/// What is known of a listener.
+enum Listening {
+    Open,
+    NotYet,
+    Failed(String),
+}
+
+fn listening(fleet: &Fleet<'_>, Listener { host, address, external }: &Listener) -> Listening {
+    let router = fleet.reports.routers.get(host);
+    let router = router.filter(|(_, at)| fleet.since(Some(*at)) < SILENT_AFTER);
+    match router.and_then(|(it, _)| it.listeners.iter().find(|(known, _)| known == address)) {
+        _ if *external => Listening::Open,
+        Some((_, None)) => Listening::Open,
+        Some((_, Some(problem))) => Listening::Failed(format!("host {host}: {problem}")),
+        None if fleet.is_responsive(host) => Listening::NotYet,
+        None => Listening::Failed(format!("host {host} is not responding")),
+    }
+}
+
+fn instance(fleet: &Fleet<'_>, cluster: &DbCluster, instance: &DbInstance) -> InstanceStatus {
+    let (report, host) = (fleet.report(instance), &instance.listener.host);
+    let is_ready = fleet.is_ready(instance);
+    let problem = match report {
+        Some(report) if is_ready => {
+            report.master_problem.clone().filter(|_| is_master_pending(cluster))
+        }
+        Some(report) => report.problem.clone(),
+        None if is_ready || fleet.is_responsive(host) => None,
+        None => Some(format!("host {host} is not responding")),
+    };
+    let state = match (cluster.phase, instance.transition) {
+        (_, Some(DbState::Deleting)) => DbState::Deleting,
+        (ClusterPhase::Stopped, _) if fleet.is_down(instance) => DbState::Stopped,
+        (ClusterPhase::Stopped, _) => DbState::Stopping,
+        (ClusterPhase::Paused, _) if fleet.is_down(instance) => DbState::Paused,
+        (ClusterPhase::Paused, _) => DbState::Available,
+        _ if problem.is_some() => DbState::Failed,
+        (_, Some(transition)) => transition,
+        _ if is_ready => DbState::Available,
+        _ => DbState::Starting,
+    };
+    let has_written = cluster.instances.iter().any(|other| fleet.is_writer(cluster, other));
+    let will_write = || {
+        !cluster.secondary
+            && !has_written
+            && !fleet.has_writer(cluster)
+            && actions::first(fleet, cluster).is_some_and(|first| first.name == instance.name)
+    };
+    let is_writer = !cluster.secondary && fleet.is_writer(cluster, instance) || will_write();
+    let beat = fleet.heartbeat(&instance.process).filter(|_| is_ready && !is_writer);
+    InstanceStatus {
+        name: instance.name.clone(),
+        state,
+        is_writer,
+        pending_reboot: report.is_some_and(|report| report.pending_reboot),
+        lag_ms: beat.and_then(|beat| beat.lag_ms),
+        problem: problem.filter(|_| state == DbState::Failed),
+    }
+}
+
+/// A cluster as clients see it.
+pub(crate) fn status(fleet: &Fleet<'_>, known: &DbCluster) -> ClusterStatus {
+    let instances: Vec<_> = known.instances.iter().map(|it| instance(fleet, known, it)).collect();
+    let mut cluster = known.clone();
+    cluster.master.iter_mut().for_each(|master| master.verifier.clear());
+    let (mut problem, mut is_opening) = (None, false);
+    for endpoint in &mut cluster.endpoints {
+        endpoint.listeners.sort_by_key(|it| matches!(listening(fleet, it), Listening::Failed(_)));
+        match endpoint.listeners.first().map(|listener| listening(fleet, listener)) {
+            Some(Listening::Failed(why)) => {
+                problem = Some(format!("endpoint {}: {why}", endpoint.name));
+            }
+            Some(Listening::NotYet) => is_opening = true,
+            Some(Listening::Open) | None => {}
+        }
+    }
+    if fleet.volume(known).is_none() {
+        problem = Some("its volume has been deleted; restore it, or delete the cluster".to_owned());
+    }
+    let any = |state| instances.iter().any(|instance| instance.state == state);
+    let is_starting = |(record, status): (&DbInstance, &InstanceStatus)| {
+        record.transition == Some(DbState::Starting) && status.state == DbState::Starting
+    };
+    let state = match known.phase {
+        ClusterPhase::CreatingVolume | ClusterPhase::AwaitingVolume => DbState::Creating,
+        ClusterPhase::Deleting { .. } => DbState::Deleting,
+        ClusterPhase::Stopped if any(DbState::Stopping) => DbState::Stopping,
+        ClusterPhase::Stopped => DbState::Stopped,
+        _ if problem.is_some() => DbState::Failed,
+        ClusterPhase::Paused if !any(DbState::Available) => DbState::Paused,
+        _ if known.instances.iter().zip(&instances).any(is_starting) => DbState::Starting,
+        _ if is_opening || is_master_pending(known) && any(DbState::Available) => {
+            DbState::Modifying
+        }
+        _ => DbState::Available,
+    };
+    let problem = problem.filter(|_| state == DbState::Failed);
+    ClusterStatus { cluster, state, problem, instances }
+}

@@ -1,0 +1,219 @@
+//! The cluster policies on three hosts whose agents do as they are told.
+
+use std::collections::BTreeSet;
+
+use registry::{
+    ClusterChange, ClusterRequest, ClusterSpec, CreateCluster, DbState, EngineVersion,
+    HostRegistration, InstanceAction, InstanceSpec, ProblemCode,
+};
+
+use super::*;
+use crate::fixtures;
+
+const REPLACE_AFTER: Duration = Duration::from_secs(300);
+
+struct World {
+    records: Records,
+    reports: Reports,
+    instances: BTreeMap<String, Heard>,
+    volume: VolumeRecord,
+    began: Instant,
+    now: Instant,
+}
+
+impl World {
+    /// Hosts `a`, `b` and `c` in the zones of their names, each with this ending of its addresses.
+    fn new(block: &str) -> World {
+        let now = Instant::now();
+        let host = |(number, name): (usize, &str)| HostSpec {
+            name: name.to_owned(),
+            zones: vec![name.to_owned()],
+            addresses: vec![format!("10.0.{number}.{block}").parse().expect("valid")],
+            engines: vec![EngineVersion::default()],
+            reserved: vec!["writer".to_owned()],
+        };
+        let hosts = ["a", "b", "c"].into_iter().enumerate().map(host);
+        let hosts = hosts.map(|host| (host.name.clone(), host)).collect();
+        let (reports, instances) = Default::default();
+        let volume = VolumeRecord { writer: None, ..fixtures::volume() };
+        let records = Records { hosts, ..Records::default() };
+        World { records, reports, instances, volume, began: now, now }
+    }
+
+    fn fleet(&self) -> Fleet<'_> {
+        let World { records, reports, instances, volume, began, now } = self;
+        let (volumes, replace_after) = ([("main", volume)].into(), REPLACE_AFTER);
+        Fleet { records, reports, instances, volumes, began: *began, now: *now, replace_after }
+    }
+
+    fn main(&self) -> &DbCluster {
+        &self.records.clusters["main"]
+    }
+
+    fn store(&mut self, cluster: Option<DbCluster>) {
+        self.records.clusters.extend(cluster.map(|cluster| (cluster.name.clone(), cluster)));
+    }
+
+    fn create(&mut self, name: &str, port: Option<u16>, all: &[&str]) -> Result<(), ProblemCode> {
+        let instance =
+            |name: &&str| InstanceSpec { name: (*name).to_owned(), ..Default::default() };
+        let (name, instances) = (name.to_owned(), all.iter().map(instance).collect());
+        let spec =
+            ClusterSpec { name, port, instances, existing_volume: true, ..Default::default() };
+        let created = requests::create(&self.fleet(), CreateCluster { request: 100, spec });
+        self.store(created.map_err(|problem| problem.code)?);
+        self.advance();
+        Ok(())
+    }
+
+    fn change(&mut self, request: u64, changes: Vec<ClusterChange>) -> Result<(), ProblemCode> {
+        let request = ClusterRequest { request, expected_version: None, changes };
+        let changed = requests::change(&self.fleet(), "main", request);
+        self.store(changed.map_err(|problem| problem.code)?);
+        Ok(())
+    }
+
+    fn advance(&mut self) {
+        self.store(progress::advance(&self.fleet(), self.main()));
+    }
+
+    fn actions(&self) -> Vec<InstanceAction> {
+        let all = self.main().instances.iter();
+        all.map(|instance| actions::action(&self.fleet(), self.main(), instance)).collect()
+    }
+
+    /// Every agent carries out its instance's action; the first instance that runs is the writer.
+    fn obey(&mut self) {
+        for (instance, action) in self.main().instances.clone().into_iter().zip(self.actions()) {
+            let DbInstance { process, id, reboots, listener, .. } = instance;
+            if action == InstanceAction::Run {
+                let writes = *self.volume.writer.get_or_insert(process.clone()) == process;
+                let role = if writes { InstanceRole::Writer } else { InstanceRole::Replica };
+                let first = InstanceHeartbeat::first(process.clone(), role, fixtures::VOLUME);
+                let (state, epoch) = ("ready".to_owned(), self.volume.epoch);
+                let beat = InstanceHeartbeat { state, epoch, ..first };
+                self.instances.insert(process.clone(), (beat, self.now));
+            } else if action != InstanceAction::Wait {
+                self.instances.remove(&process);
+            }
+            let pid = self.instances.get(&process).map(|(beat, _)| beat.daemon_pid);
+            let removed = action == InstanceAction::Remove;
+            let report = InstanceReport { id, pid, reboots, removed, ..Default::default() };
+            let heartbeat = HostHeartbeat { instances: [(process, report)].into() };
+            self.reports.agents.insert(listener.host, (heartbeat, self.now));
+        }
+        self.advance();
+    }
+
+    fn addresses(&self) -> Vec<std::net::SocketAddr> {
+        let endpoints = self.main().endpoints.iter().flat_map(|endpoint| &endpoint.listeners);
+        let instances = self.main().instances.iter().map(|instance| &instance.listener);
+        endpoints.chain(instances).map(|listener| listener.address).collect()
+    }
+}
+
+#[test]
+fn with_enough_addresses_everything_has_the_clusters_port_and_all_zones_are_used() {
+    let mut world = World::new("0/29");
+    world.create("main", None, &["one", "writer", "a-name-of-more-than-15-bytes"]).expect("valid");
+    let addresses = world.addresses();
+    assert_eq!(BTreeSet::from_iter(&addresses).len(), 3 * 3);
+    assert!(addresses.iter().all(|address| address.port() == 5432));
+    let instances = &world.main().instances;
+    assert_eq!(BTreeSet::from_iter(instances.iter().map(|it| &it.zone)).len(), 3);
+    let names = Vec::from_iter(instances.iter().map(|it| it.process.as_str()));
+    assert_eq!(names, ["one", "writer-0065", "a-name-of--0066"]);
+}
+
+#[test]
+fn with_one_address_per_host_the_ports_differ_and_a_taken_port_is_refused() {
+    let mut world = World::new("1");
+    world.create("main", None, &["one"]).expect("valid");
+    let ports = Vec::from_iter(world.addresses().iter().map(|address| address.port()));
+    assert_eq!(ports, [5432, 5432, 5432, 5433, 5433, 5433, 5434]);
+    assert_eq!(world.create("other", Some(5432), &[]), Err(ProblemCode::Invalid));
+    assert_eq!(world.create("other", None, &["one"]), Err(ProblemCode::InUse));
+    world.create("other", None, &[]).expect("valid");
+    assert_eq!(world.records.clusters["other"].port, 5435);
+}
+
+#[test]
+fn the_writer_starts_first_and_stops_last() {
+    use InstanceAction::{Remove, Run, Stop, Wait};
+    let mut world = World::new("1");
+    world.create("main", None, &["one", "two"]).expect("valid");
+    let steps = |world: &mut World, expected: &[[InstanceAction; 2]]| {
+        for actions in expected {
+            assert_eq!(world.actions(), actions);
+            world.obey();
+        }
+        let status = status::status(&world.fleet(), world.main());
+        Vec::from_iter(status.instances.iter().map(|instance| instance.state))
+    };
+    assert_eq!(steps(&mut world, &[[Run, Wait]]), [DbState::Available, DbState::Creating]);
+    assert_eq!(steps(&mut world, &[[Run, Run]]), [DbState::Available; 2]);
+    assert!(progress::may_pause(&world.fleet(), world.main()));
+    world.change(1, vec![ClusterChange::Stop]).expect("valid");
+    assert_eq!(steps(&mut world, &[[Wait, Stop], [Stop, Stop]]), [DbState::Stopped; 2]);
+    world.volume.writer = Some("two".to_owned());
+    world.change(2, vec![ClusterChange::Start]).expect("valid");
+    assert_eq!(steps(&mut world, &[[Wait, Run], [Run, Run]]), [DbState::Available; 2]);
+    world.change(3, vec![ClusterChange::Delete { keep_volume: false }]).expect("valid");
+    assert_eq!(steps(&mut world, &[[Remove, Remove]]), []);
+}
+
+#[test]
+fn a_request_applies_whole_and_once() {
+    let mut world = World::new("1");
+    world.create("main", None, &["one"]).expect("valid");
+    let (before, reboot) = (world.main().clone(), |name: &str| ClusterChange::Reboot(name.into()));
+    let parameter = |name: &str, value: &str| {
+        ClusterChange::Parameters([(name.to_owned(), value.to_owned())].into())
+    };
+    let protected = [(registry::DELETION_PROTECTION.to_owned(), Some("true".to_owned()))];
+    let delete = ClusterChange::Delete { keep_volume: true };
+    for (changes, code) in [
+        (vec![reboot("one"), reboot("two")], ProblemCode::NotFound),
+        (vec![ClusterChange::Stop, reboot("one")], ProblemCode::NotReady),
+        (vec![ClusterChange::Annotate(protected.into()), delete], ProblemCode::Invalid),
+        (vec![ClusterChange::RemoveEndpoint("writer".to_owned())], ProblemCode::Invalid),
+        (vec![parameter("work_mem", "1\nfsync = off")], ProblemCode::Invalid),
+        (vec![parameter("Include", "/etc/passwd")], ProblemCode::Invalid),
+    ] {
+        assert_eq!(world.change(1, changes), Err(code));
+        assert_eq!(*world.main(), before);
+    }
+    for _ in 0..2 {
+        world.change(1, vec![reboot("one")]).expect("valid");
+        world.create("main", None, &["one"]).expect("a repetition");
+    }
+    assert_eq!(world.main().instances[0].reboots, 1);
+}
+
+#[test]
+fn an_instance_leaves_a_lost_host_but_not_one_that_has_only_lost_its_agent() {
+    let mut world = World::new("1");
+    world.create("main", None, &["one", "two"]).expect("valid");
+    world.obey();
+    world.obey();
+    world.now += REPLACE_AFTER;
+    world.reports.agents.insert("c".to_owned(), (HostHeartbeat::default(), world.now));
+    world.instances.get_mut("two").expect("it runs").1 = world.now;
+    world.advance();
+    let hosts = Vec::from_iter(world.main().instances.iter().map(|it| it.listener.host.as_str()));
+    assert_eq!(hosts, ["c", "b"]);
+}
+
+#[test]
+fn only_a_store_that_does_not_know_a_host_takes_its_copies() {
+    let mut world = World::new("1");
+    world.create("main", None, &["one"]).expect("valid");
+    let clusters = Vec::from_iter(std::mem::take(&mut world.records.clusters).into_values());
+    let (host, installation) = (world.records.hosts["a"].clone(), Some(types::ClusterId(1)));
+    let registration = HostRegistration { host, installation, clusters, external: None };
+    assert_eq!(hosts::recovered(&world.fleet(), &registration), []);
+    world.records.hosts.clear();
+    assert_eq!(hosts::recovered(&world.fleet(), &registration), registration.clusters);
+    let refused = hosts::check(&world.fleet(), types::ClusterId(2), &registration);
+    assert_eq!(refused.map_err(|problem| problem.code), Err(ProblemCode::Mismatch));
+}

@@ -1,0 +1,326 @@
+//! Database clusters, hosts and documents: requests and heartbeats carried out, and the steps that follow them.
+
+use std::collections::BTreeMap;
+use std::hash::{DefaultHasher, Hash as _, Hasher as _};
+use std::time::{Duration, Instant};
+
+use registry::{
+    Assignment, ClusterPhase, ClusterRequest, ClusterStatus, CreateCluster, CreateVolume,
+    DbCluster, DeleteVolume, Document, DocumentTransaction, HostHeartbeat, HostRegistration,
+    HostStatus, NameSuffix, Polled, Problem, ProblemCode, Route, RouterActivity,
+};
+
+use super::{Inner, Service};
+use crate::health::usage::milliseconds;
+use crate::policy::clusters::{Fleet, Reports, actions, hosts, progress, requests, status};
+use crate::policy::decide::problem;
+use crate::policy::{documents, endpoints};
+use crate::store::records::{RecordChange, Records};
+use crate::store::state::VolumeRecord;
+
+/// Longest time that failover waits for a rebooting writer.
+const REBOOT_WITHIN: Duration = Duration::from_secs(90);
+
+/// The records of this module, and what is known beside them in this term.
+#[derive(Debug, Default)]
+pub(super) struct Clusters {
+    records: Records,
+    reports: Reports,
+    /// Since when each cluster with auto-pause has had no client and nothing under way.
+    idle: BTreeMap<String, Instant>,
+    /// Since when the writer of each of these clusters has been rebooting.
+    rebooting: BTreeMap<String, Instant>,
+}
+
+impl Clusters {
+    pub(super) fn new(records: Records) -> Clusters {
+        Clusters { records, ..Clusters::default() }
+    }
+
+    /// Whether the volume's writer is restarting on request, so that no replica is to take over (rule C62).
+    pub(super) fn delays_failover(&self, volume: &str) -> bool {
+        self.rebooting.get(volume).is_some_and(|since| since.elapsed() < REBOOT_WITHIN)
+    }
+}
+
+impl Inner {
+    /// Makes changes durable, then believes them (rule C1).
+    fn commit_records(&mut self, changes: Vec<RecordChange>) -> Result<(), Problem> {
+        if !changes.is_empty() {
+            self.check_store()?;
+            self.store.commit_records(&changes)?;
+            changes.into_iter().for_each(|change| self.clusters.records.apply(change));
+        }
+        Ok(())
+    }
+
+    fn fleet(&self) -> Fleet<'_> {
+        Fleet {
+            records: &self.clusters.records,
+            reports: &self.clusters.reports,
+            instances: &self.instances,
+            volumes: self.state.volumes.values().map(|it| (it.name.as_str(), it)).collect(),
+            began: self.began,
+            now: Instant::now(),
+            replace_after: self.replace_after,
+        }
+    }
+
+    fn cluster_status(&self, name: &str) -> Result<ClusterStatus, Problem> {
+        let fleet = self.fleet();
+        Ok(status::status(&fleet, requests::find(&fleet, name)?))
+    }
+
+    fn check_host(&self, name: &str) -> Result<(), Problem> {
+        match self.clusters.records.hosts.contains_key(name) {
+            true => Ok(()),
+            false => Err(problem(ProblemCode::NotFound, "this host is not registered")),
+        }
+    }
+
+    /// Keeps `rebooting` up to date.
+    fn note_reboots(&mut self) {
+        let fleet = self.fleet();
+        let all = fleet.records.clusters.values();
+        let rebooting = all.filter(|cluster| progress::is_rebooting_writer(&fleet, cluster));
+        let since = |name| self.clusters.rebooting.get(name).copied().unwrap_or(fleet.now);
+        self.clusters.rebooting = rebooting.map(|it| (it.name.clone(), since(&it.name))).collect();
+    }
+}
+
+fn polled<T>(content: T, hasher: &DefaultHasher, after: Option<u64>) -> Polled<T> {
+    let number = hasher.finish();
+    Polled { number, content: (after != Some(number)).then_some(content) }
+}
+
+impl Service {
+    fn commit_cluster(&self, inner: &mut Inner, mut cluster: DbCluster) -> Result<(), Problem> {
+        let known = inner.clusters.records.clusters.get(&cluster.name);
+        if known.is_none_or(|known| known.phase != cluster.phase) {
+            tracing::info!(cluster = cluster.name, phase = ?cluster.phase, "cluster changed");
+        }
+        let before = known.into_iter().flat_map(|known| &known.instances);
+        let removed = before.filter(|one| cluster.instance(&one.name).is_none());
+        let removed = removed.filter(|one| !one.listener.external);
+        let removed: Vec<String> = removed.map(|one| one.process.clone()).collect();
+        cluster.version += 1;
+        inner.clusters.idle.remove(&cluster.name);
+        inner.commit_records(vec![RecordChange::Cluster(Box::new(cluster))])?;
+        inner.instances.retain(|name, _| !removed.contains(name));
+        inner.note_reboots();
+        self.stir.send_replace(());
+        Ok(())
+    }
+
+    pub(crate) fn documents(&self, prefix: &str) -> Vec<Document> {
+        let inner = self.lock();
+        let from = inner.clusters.records.documents.range(prefix.to_owned()..);
+        from.map(|(_, it)| it).take_while(|it| it.key.starts_with(prefix)).cloned().collect()
+    }
+
+    pub(crate) fn write_documents(&self, request: DocumentTransaction) -> Result<u64, Problem> {
+        let (mut inner, version) = (self.lock(), request.version);
+        let changes = documents::write(&inner.clusters.records.documents, request)?;
+        inner.commit_records(changes).map(|()| version)
+    }
+
+    pub(crate) fn db_clusters(&self) -> Vec<ClusterStatus> {
+        let inner = self.lock();
+        let fleet = inner.fleet();
+        fleet.records.clusters.values().map(|cluster| status::status(&fleet, cluster)).collect()
+    }
+
+    pub(crate) fn db_cluster(&self, name: &str) -> Result<ClusterStatus, Problem> {
+        self.lock().cluster_status(name)
+    }
+
+    pub(crate) fn create_cluster(&self, request: CreateCluster) -> Result<ClusterStatus, Problem> {
+        let (mut inner, name) = (self.lock(), request.spec.name.clone());
+        let created = requests::create(&inner.fleet(), request)?;
+        created.map_or(Ok(()), |cluster| self.commit_cluster(&mut inner, cluster))?;
+        inner.cluster_status(&name)
+    }
+
+    pub(crate) fn change_cluster(
+        &self,
+        name: &str,
+        request: ClusterRequest,
+    ) -> Result<ClusterStatus, Problem> {
+        let mut inner = self.lock();
+        let changed = requests::change(&inner.fleet(), name, request)?;
+        changed.map_or(Ok(()), |cluster| self.commit_cluster(&mut inner, cluster))?;
+        inner.cluster_status(name)
+    }
+
+    pub(crate) fn hosts(&self) -> Vec<HostStatus> {
+        let Clusters { records, reports, .. } = &self.lock().clusters;
+        let seen = |name| reports.agents.get(name).map(|(_, at)| milliseconds(at.elapsed()));
+        let hosts = records.hosts.values();
+        hosts.map(|host| HostStatus { host: host.clone(), seen_ms_ago: seen(&host.name) }).collect()
+    }
+
+    pub(crate) fn register_host(&self, registration: &HostRegistration) -> Result<String, Problem> {
+        let (mut inner, host) = (self.lock(), &registration.host);
+        hosts::check(&inner.fleet(), inner.state.cluster, registration)?;
+        // The host last: until it is stored, a repeated registration brings its copies again.
+        let recovered = hosts::recovered(&inner.fleet(), registration);
+        for cluster in recovered {
+            tracing::warn!(
+                cluster = cluster.name,
+                host = host.name,
+                "cluster recovered from a host"
+            );
+            inner.commit_records(vec![RecordChange::Cluster(Box::new(cluster))])?;
+        }
+        if inner.clusters.records.hosts.get(&host.name) != Some(host) {
+            inner.commit_records(vec![RecordChange::Host(host.clone())])?;
+            tracing::info!(host = host.name, zones = ?host.zones, "host registered");
+        }
+        let now = Instant::now();
+        let heard = inner.clusters.reports.agents.entry(host.name.clone());
+        heard.or_insert_with(|| (HostHeartbeat::default(), now)).1 = now;
+        if let Some(external) = &registration.external {
+            let changed = hosts::external(&inner.fleet(), &host.name, external)?;
+            changed.map_or(Ok(()), |cluster| self.commit_cluster(&mut inner, cluster))?;
+        }
+        self.advance(&mut inner)?;
+        Ok(inner.state.cluster.to_string())
+    }
+
+    pub(crate) fn host_heartbeat(&self, host: String, beat: HostHeartbeat) -> Result<(), Problem> {
+        let mut inner = self.lock();
+        inner.check_host(&host)?;
+        let agents = &mut inner.clusters.reports.agents;
+        let is_news = agents.get(&host).is_none_or(|(before, _)| *before != beat);
+        agents.insert(host, (beat, Instant::now()));
+        if is_news {
+            self.advance(&mut inner)?;
+            self.stir.send_replace(());
+        }
+        Ok(())
+    }
+
+    pub(crate) fn router_activity(
+        &self,
+        host: String,
+        beat: RouterActivity,
+    ) -> Result<(), Problem> {
+        let mut inner = self.lock();
+        inner.check_host(&host)?;
+        for name in &beat.active {
+            inner.clusters.idle.remove(name);
+            let known = inner.clusters.records.clusters.get(name);
+            if let Some(paused) = known.filter(|it| it.phase == ClusterPhase::Paused).cloned() {
+                let woken = DbCluster { phase: ClusterPhase::Running, ..paused };
+                self.commit_cluster(&mut inner, woken)?;
+            }
+        }
+        inner.clusters.reports.routers.insert(host, (beat, Instant::now()));
+        Ok(())
+    }
+
+    pub(crate) fn assignments(
+        &self,
+        host: &str,
+        after: Option<u64>,
+    ) -> Result<Polled<Vec<Assignment>>, Problem> {
+        let inner = self.lock();
+        inner.check_host(host)?;
+        let (assignments, mut hasher) =
+            (actions::assignments(&inner.fleet(), host), DefaultHasher::new());
+        for Assignment { cluster, actions } in &assignments {
+            (cluster.id, cluster.version, actions).hash(&mut hasher);
+        }
+        Ok(polled(assignments, &hasher, after))
+    }
+
+    pub(crate) fn routes(
+        &self,
+        host: &str,
+        after: Option<u64>,
+    ) -> Result<Polled<Vec<Route>>, Problem> {
+        let inner = self.lock();
+        inner.check_host(host)?;
+        let servers = |volume: &VolumeRecord| {
+            let declared = inner.declared.get(&volume.id).copied().unwrap_or(0);
+            let heard = inner.instances.values().filter(|(beat, _)| beat.volume == volume.id);
+            let heard = heard.map(|(beat, at)| (beat, at.elapsed()));
+            endpoints::endpoints(volume, declared, heard, inner.began.elapsed())
+        };
+        let (routes, mut hasher) =
+            (actions::routes(&inner.fleet(), host, servers), DefaultHasher::new());
+        routes.hash(&mut hasher);
+        Ok(polled(routes, &hasher, after))
+    }
+
+    /// Records what the agents have finished, and pauses and wakes clusters.
+    fn advance(&self, inner: &mut Inner) -> Result<(), Problem> {
+        let (fleet, mut idle, mut changed) = (inner.fleet(), BTreeMap::new(), Vec::new());
+        for cluster in fleet.records.clusters.values() {
+            let with_phase = |phase| DbCluster { phase, ..cluster.clone() };
+            let limit = cluster.auto_pause_seconds.filter(|_| progress::may_pause(&fleet, cluster));
+            if let Some(next) = progress::advance(&fleet, cluster) {
+                changed.push(next);
+            } else if let Some(seconds) = limit {
+                let since = inner.clusters.idle.get(&cluster.name).copied().unwrap_or(fleet.now);
+                idle.insert(cluster.name.clone(), since);
+                let is_due = since.elapsed().as_secs() >= seconds;
+                changed.extend(is_due.then(|| with_phase(ClusterPhase::Paused)));
+            } else if cluster.phase == ClusterPhase::Paused
+                && progress::has_clients(&fleet, cluster)
+            {
+                changed.push(with_phase(ClusterPhase::Running));
+            }
+        }
+        inner.clusters.idle = idle;
+        inner.note_reboots();
+        changed.into_iter().try_for_each(|cluster| self.commit_cluster(inner, cluster))
+    }
+
+    /// Creates and deletes the clusters' volumes, then takes every other step that is due.
+    pub(super) fn advance_clusters(&self) {
+        let due: Vec<DbCluster> = {
+            let inner = self.lock();
+            if inner.clusters.records.clusters.is_empty() || inner.check_store().is_err() {
+                return;
+            }
+            let is_due = |cluster: &&DbCluster| match cluster.phase {
+                ClusterPhase::CreatingVolume => true,
+                ClusterPhase::Deleting { .. } => cluster.instances.is_empty(),
+                _ => false,
+            };
+            inner.clusters.records.clusters.values().filter(is_due).cloned().collect()
+        };
+        for cluster in due {
+            if let Err(Problem { message, .. }) = self.settle_volume(&cluster) {
+                tracing::warn!(cluster = cluster.name, problem = message, "will retry");
+            }
+        }
+        if let Err(Problem { message, .. }) = self.advance(&mut self.lock()) {
+            tracing::warn!(
+                problem = message,
+                "cannot record the progress of a cluster; will retry"
+            );
+        }
+    }
+
+    /// Only the thread of [`Service::advance_clusters`] calls this, so a creation never overtakes a deletion.
+    fn settle_volume(
+        &self,
+        DbCluster { name, phase, engine, .. }: &DbCluster,
+    ) -> Result<(), Problem> {
+        let ClusterPhase::Deleting { keep_volume } = phase else {
+            let request = CreateVolume { name: name.clone(), group_bytes: None, limit_bytes: None };
+            return self.create_volume(&request, engine).map(drop);
+        };
+        // With those that a rewind has set aside.
+        let volumes = self.volumes().into_iter().filter(|_| !keep_volume);
+        for volume in volumes.filter(|volume| NameSuffix::split(&volume.name).0 == name) {
+            self.delete(volume.id, &DeleteVolume { force: true })?;
+        }
+        self.lock().commit_records(vec![RecordChange::RemoveCluster(name.clone())])?;
+        tracing::info!(cluster = name, "cluster deleted");
+        self.stir.send_replace(());
+        Ok(())
+    }
+}

@@ -1,0 +1,91 @@
+//! The records that storage knows nothing of: database clusters, hosts and documents. Each is one row of JSON.
+//! Version 0.1 ignores their tables, and `sixfold control recover` leaves them as they are.
+
+use std::collections::BTreeMap;
+
+use anyhow::Context as _;
+use registry::{DbCluster, Document, HostSpec, Problem};
+use serde::de::DeserializeOwned;
+
+use super::meta::{MetaError, MetaStore, Write};
+use super::{Store, put};
+
+const CLUSTERS: &str = "clusters";
+const HOSTS: &str = "hosts";
+const DOCUMENTS: &str = "documents";
+
+/// All of them, by name or key.
+#[derive(Debug, Default)]
+pub(crate) struct Records {
+    pub clusters: BTreeMap<String, DbCluster>,
+    pub hosts: BTreeMap<String, HostSpec>,
+    pub documents: BTreeMap<String, Document>,
+}
+
+/// One record that is written or removed.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum RecordChange {
+    Cluster(Box<DbCluster>),
+    RemoveCluster(String),
+    Host(HostSpec),
+    Document(Document),
+    RemoveDocument(String),
+}
+
+impl Records {
+    /// Takes a change that is durable.
+    pub fn apply(&mut self, change: RecordChange) {
+        match change {
+            RecordChange::Cluster(one) => drop(self.clusters.insert(one.name.clone(), *one)),
+            RecordChange::RemoveCluster(name) => drop(self.clusters.remove(&name)),
+            RecordChange::Host(one) => drop(self.hosts.insert(one.name.clone(), one)),
+            RecordChange::Document(one) => drop(self.documents.insert(one.key.clone(), one)),
+            RecordChange::RemoveDocument(key) => drop(self.documents.remove(&key)),
+        }
+    }
+}
+
+impl RecordChange {
+    fn write(&self) -> serde_json::Result<Write> {
+        match self {
+            RecordChange::Cluster(one) => put(CLUSTERS, &one.name, one),
+            RecordChange::RemoveCluster(name) => Ok(Write::remove(&format!("{CLUSTERS}/{name}"))),
+            RecordChange::Host(one) => put(HOSTS, &one.name, one),
+            RecordChange::Document(one) => put(DOCUMENTS, &one.key, one),
+            RecordChange::RemoveDocument(key) => Ok(Write::remove(&format!("{DOCUMENTS}/{key}"))),
+        }
+    }
+}
+
+fn table<T: DeserializeOwned>(
+    meta: &dyn MetaStore,
+    name: &str,
+) -> anyhow::Result<BTreeMap<String, T>> {
+    let prefix = format!("{name}/");
+    let mut rows = BTreeMap::new();
+    for (path, record) in meta.read(&prefix)?.records {
+        let value = serde_json::from_str(&record.value)
+            .with_context(|| format!("cannot read `{path}` of {}", meta.place()))?;
+        rows.insert(path[prefix.len()..].to_owned(), value);
+    }
+    Ok(rows)
+}
+
+impl Store {
+    /// Reads these records.
+    pub fn load_records(&self) -> anyhow::Result<Records> {
+        Ok(Records {
+            clusters: table(&*self.meta, CLUSTERS)?,
+            hosts: table(&*self.meta, HOSTS)?,
+            documents: table(&*self.meta, DOCUMENTS)?,
+        })
+    }
+
+    /// [`Store::commit`] for these records.
+    pub fn commit_records(&mut self, changes: &[RecordChange]) -> Result<(), Problem> {
+        self.commit_with(|store| {
+            let writes: serde_json::Result<_> = changes.iter().map(RecordChange::write).collect();
+            store.step(writes.map_err(|error| MetaError::Refused(error.into()))?)
+        })
+    }
+}

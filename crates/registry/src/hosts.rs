@@ -1,0 +1,220 @@
+//! Hosts with an agent: what they offer, what they are told to run, and what they report.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+
+use serde::{Deserialize, Serialize};
+use types::ClusterId;
+
+use crate::{
+    AddressBlock, Client, DbCluster, EndpointTarget, Endpoints, EngineVersion, Error, text,
+};
+
+/// What a host offers.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct HostSpec {
+    /// Its name.
+    pub name: String,
+    /// Its zone; a development cluster's host stands for three.
+    pub zones: Vec<String>,
+    /// The addresses on which its instances and endpoints may listen.
+    #[serde(with = "text::list")]
+    pub addresses: Vec<AddressBlock>,
+    /// The engines that are installed.
+    pub engines: Vec<EngineVersion>,
+    /// Process names that `sixfold dev up` uses itself.
+    #[serde(default)]
+    pub reserved: Vec<String>,
+}
+
+/// A host as the control plane sees it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct HostStatus {
+    /// What it offers.
+    #[serde(flatten)]
+    pub host: HostSpec,
+    /// Milliseconds since its agent's last heartbeat; none if there was none in this term.
+    pub seen_ms_ago: Option<u64>,
+}
+
+/// The cluster whose processes `sixfold dev up` starts itself.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ExternalCluster {
+    /// Its volume.
+    pub name: String,
+    /// Its writer endpoint.
+    pub writer: SocketAddr,
+    /// Name, zone and address of each instance.
+    pub instances: Vec<(String, String, SocketAddr)>,
+}
+
+/// An agent introduces its host.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct HostRegistration {
+    /// What it offers.
+    #[serde(flatten)]
+    pub host: HostSpec,
+    /// The installation that it has worked for so far.
+    #[serde(default, with = "text::optional")]
+    pub installation: Option<ClusterId>,
+    /// Its copy of the records that concern it, for a control store that was rebuilt.
+    #[serde(default)]
+    pub clusters: Vec<DbCluster>,
+    /// In a development cluster.
+    #[serde(default)]
+    pub external: Option<ExternalCluster>,
+}
+
+/// What an agent is to do with an instance.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum InstanceAction {
+    /// Keep it running.
+    Run,
+    /// The same; it is the ready writer, so also create or update the master user.
+    SetUp,
+    /// Neither start nor stop it: another instance goes first.
+    Wait,
+    /// Stop it, unless a client has just connected.
+    Pause,
+    /// Stop it.
+    Stop,
+    /// Stop it and delete its files.
+    Remove,
+}
+
+/// A cluster with an instance or a listener on the host.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Assignment {
+    /// Its record.
+    pub cluster: DbCluster,
+    /// For its instances on the host, by their `process`.
+    pub actions: BTreeMap<String, InstanceAction>,
+}
+
+/// The answer to a long poll.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Polled<T> {
+    /// The same whenever the content is the same.
+    pub number: u64,
+    /// `None` if the caller has it already.
+    pub content: Option<T>,
+}
+
+/// What an agent knows of an instance.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct InstanceReport {
+    /// As in its record.
+    pub id: u64,
+    /// Its daemon, while that runs.
+    pub pid: Option<u32>,
+    /// The record's `reboots` when that was started.
+    pub reboots: u64,
+    /// Whether it runs with other parameters or another tier than the record's.
+    pub pending_reboot: bool,
+    /// The `master_version` that was applied through it.
+    pub master_applied: u64,
+    /// Whether it has clients; only reported with auto-pause.
+    pub has_clients: bool,
+    /// Its processes and files are gone.
+    pub removed: bool,
+    /// Why it does not run.
+    pub problem: Option<String>,
+    /// Why the master user could not be set up.
+    pub master_problem: Option<String>,
+}
+
+/// An agent's heartbeat.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct HostHeartbeat {
+    /// By their `process`.
+    pub instances: BTreeMap<String, InstanceReport>,
+}
+
+/// One listener of a host's router.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Route {
+    /// Its cluster.
+    pub cluster: String,
+    /// That cluster's `id`.
+    pub id: u64,
+    /// The name of its engine.
+    pub engine: String,
+    /// Where to listen.
+    pub address: SocketAddr,
+    /// Its instances.
+    pub target: EndpointTarget,
+    /// The servers. For a custom endpoint, `replicas` lists exactly its members, even the writer.
+    pub servers: Endpoints,
+    /// A client must wake the cluster.
+    pub is_paused: bool,
+}
+
+/// The heartbeat of a host's router.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RouterActivity {
+    /// Clusters that have had a client since the last heartbeat. Paused ones start.
+    pub active: Vec<String>,
+    /// Each listener's address, and why it is not open if it is not.
+    pub listeners: Vec<(SocketAddr, Option<String>)>,
+}
+
+fn poll_path(host: &str, what: &str, after: Option<u64>) -> String {
+    let after = after.map_or_else(String::new, |number| format!("?after={number}"));
+    format!("/hosts/{host}/{what}{after}")
+}
+
+impl Client {
+    /// All hosts, by name.
+    ///
+    /// # Errors
+    /// When there is no answer.
+    pub fn hosts(&self) -> Result<Vec<HostStatus>, Error> {
+        self.get("/hosts")
+    }
+
+    /// Introduces a host; returns the installation's id as text.
+    ///
+    /// # Errors
+    /// `Mismatch` for another installation's host; `InUse` when another host has the name.
+    pub fn register_host(&self, registration: &HostRegistration) -> Result<String, Error> {
+        self.post("/hosts", registration)
+    }
+
+    /// Reports a host's instances.
+    ///
+    /// # Errors
+    /// `NotFound` until the host is registered.
+    pub fn host_heartbeat(&self, host: &str, heartbeat: &HostHeartbeat) -> Result<(), Error> {
+        self.post(&format!("/hosts/{host}/heartbeat"), heartbeat)
+    }
+
+    /// What a host is to run, as soon as it differs from the answer numbered `after`, or after some seconds.
+    ///
+    /// # Errors
+    /// `NotFound` until the host is registered.
+    pub fn assignments(
+        &self,
+        host: &str,
+        after: Option<u64>,
+    ) -> Result<Polled<Vec<Assignment>>, Error> {
+        self.get(&poll_path(host, "assignments", after))
+    }
+
+    /// The same for the listeners of its router.
+    ///
+    /// # Errors
+    /// `NotFound` until the host is registered.
+    pub fn routes(&self, host: &str, after: Option<u64>) -> Result<Polled<Vec<Route>>, Error> {
+        self.get(&poll_path(host, "routes", after))
+    }
+
+    /// Reports the listeners and clients of a host's router.
+    ///
+    /// # Errors
+    /// `NotFound` until the host is registered.
+    pub fn router_activity(&self, host: &str, activity: &RouterActivity) -> Result<(), Error> {
+        self.post(&format!("/hosts/{host}/activity"), activity)
+    }
+}

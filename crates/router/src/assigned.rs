@@ -1,0 +1,242 @@
+//! A host's router: it listens wherever the control plane says, for any number of clusters, and reports which of
+//! them have clients. That report wakes a paused cluster while its client is held (rule T13).
+//!
+//! One long poll and one heartbeat serve all clusters, so an idle endpoint costs no CPU. Without a control plane the
+//! listeners stay as they are.
+
+use std::collections::BTreeMap;
+use std::mem::discriminant;
+use std::net::SocketAddr;
+use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
+use std::sync::mpsc::{self, Receiver, SyncSender};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use anyhow::Context as _;
+use registry::{Client, EndpointTarget, Endpoints, Route, RouterActivity};
+use telemetry::Metrics;
+use tokio::net::TcpListener;
+use tokio::runtime::Handle;
+use tokio::sync::{Semaphore, watch};
+use tokio::task::JoinHandle;
+
+use crate::measures::Measures;
+use crate::routes::learn;
+use crate::{Door, END_WITHIN, Known, OVER_LIMIT_MAX, RouterConfig, RouterOptions, Wish};
+
+const HEARTBEAT_EVERY: Duration = Duration::from_secs(1);
+const RETRY_AFTER: Duration = Duration::from_millis(200);
+/// The reader endpoint passes over a replica that lags by more.
+const LAG_MAX: Duration = Duration::from_millis(1024);
+
+/// Notes the clients of one listener.
+#[derive(Debug)]
+pub(crate) struct Arrivals {
+    /// Since the last heartbeat.
+    any: AtomicBool,
+    is_paused: AtomicBool,
+    /// Sends the next heartbeat at once.
+    urgent: SyncSender<()>,
+}
+
+impl Arrivals {
+    pub(crate) fn note(&self) {
+        self.any.store(true, SeqCst);
+        if self.is_paused.load(SeqCst) {
+            self.urgent.try_send(()).ok(); // or one is due already
+        }
+    }
+}
+
+struct Listener {
+    route: Route,
+    known: Known,
+    heard: Endpoints,
+    arrivals: Arc<Arrivals>,
+    /// A permit is taken for each open connection.
+    accepted: Arc<Semaphore>,
+    capacity: usize,
+    task: JoinHandle<()>,
+}
+
+impl Listener {
+    fn serves(&self, route: &Route) -> bool {
+        let identity = |it: &Route| (it.id, it.address, discriminant(&it.target));
+        identity(&self.route) == identity(route)
+    }
+
+    fn update(&mut self, route: &Route) {
+        self.heard = match route.servers.epoch < self.heard.epoch {
+            true => route.servers.clone(), // another volume has the name
+            false => learn(&self.heard, route.servers.clone()),
+        };
+        self.known.tell(self.heard.clone());
+        self.arrivals.is_paused.store(route.is_paused, SeqCst);
+    }
+}
+
+struct Listeners {
+    config: RouterConfig,
+    options: RouterOptions,
+    measures: Measures,
+    workers: Vec<Handle>,
+    /// `None` once the router is stopping.
+    session: Option<mpsc::Sender<()>>,
+    urgent: SyncSender<()>,
+    open: Vec<Listener>,
+    failed: BTreeMap<SocketAddr, String>,
+}
+
+impl Listeners {
+    fn apply(&mut self, routes: &[Route]) {
+        let is_obsolete = |one: &mut Listener| !routes.iter().any(|route| one.serves(route));
+        for Listener { route, known, task, .. } in self.open.extract_if(.., is_obsolete) {
+            drop(known); // ends its sessions, and the task that holds its address
+            self.workers[0].block_on(task).ok();
+            tracing::info!(cluster = route.cluster, address = %route.address, "endpoint closed");
+        }
+        let failed = std::mem::take(&mut self.failed);
+        for route in routes {
+            if let Some(listener) = self.open.iter_mut().find(|one| one.serves(route)) {
+                listener.update(route);
+            } else if let Err(error) = self.listen(route) {
+                let error = format!("{error:#}");
+                if failed.get(&route.address) != Some(&error) {
+                    tracing::warn!(
+                        cluster = route.cluster,
+                        error,
+                        "cannot open an endpoint; retrying"
+                    );
+                }
+                self.failed.insert(route.address, error);
+            }
+        }
+        self.urgent.try_send(()).ok();
+    }
+
+    fn listen(&mut self, route: &Route) -> anyhow::Result<()> {
+        let session = self.session.clone().context("the router is stopping")?;
+        let handle = &self.workers[self.open.len() % self.workers.len()];
+        let socket = handle.block_on(TcpListener::bind(route.address));
+        let socket = socket.with_context(|| format!("cannot listen on {}", route.address))?;
+        let wish = Arc::new(match route.target {
+            EndpointTarget::Writer => Wish::Writer,
+            EndpointTarget::Reader => Wish::Readers { lag_max: LAG_MAX, or_writer: true },
+            EndpointTarget::Custom { .. } => {
+                Wish::Readers { lag_max: Duration::MAX, or_writer: false }
+            }
+        });
+        let (known, capacity) = (Known::default(), self.options.clients_max() + OVER_LIMIT_MAX);
+        let accepted = Arc::new(Semaphore::new(capacity));
+        let (any, is_paused) = (false.into(), route.is_paused.into());
+        let arrivals = Arc::new(Arrivals { any, is_paused, urgent: self.urgent.clone() });
+        let door = Door {
+            hall: crate::hall(&known, &self.config, &self.options, self.measures.clone()),
+            wish,
+            workers: self.workers.clone(),
+            accepted: Arc::clone(&accepted),
+            session,
+            arrivals: Some(Arc::clone(&arrivals)),
+        };
+        let (task, heard) = (handle.spawn(door.keep(socket)), Endpoints::default());
+        let mut listener =
+            Listener { route: route.clone(), known, heard, arrivals, accepted, capacity, task };
+        listener.update(route);
+        self.open.push(listener);
+        tracing::info!(cluster = route.cluster, address = %route.address, "endpoint opened");
+        Ok(())
+    }
+
+    fn activity(&self) -> RouterActivity {
+        let is_active = |one: &&Listener| {
+            one.arrivals.any.swap(false, SeqCst) || one.accepted.available_permits() < one.capacity
+        };
+        let open = self.open.iter().map(|one| (one.route.address, None));
+        let failed = self.failed.iter().map(|(address, why)| (*address, Some(why.clone())));
+        RouterActivity {
+            active: self.open.iter().filter(is_active).map(|it| it.route.cluster.clone()).collect(),
+            listeners: open.chain(failed).collect(),
+        }
+    }
+}
+
+fn lock(listeners: &Mutex<Listeners>) -> MutexGuard<'_, Listeners> {
+    listeners.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+fn follow(control: &Client, host: &str, listeners: &Mutex<Listeners>) {
+    let (mut after, mut routes) = (None, Vec::new());
+    loop {
+        match control.routes(host, after) {
+            Ok(polled) => {
+                after = Some(polled.number);
+                let mut listeners = lock(listeners);
+                if polled.content.is_some() || !listeners.failed.is_empty() {
+                    routes = polled.content.unwrap_or(routes);
+                    listeners.apply(&routes);
+                }
+            }
+            Err(error) => {
+                tracing::debug!(%error, "cannot get this host's endpoints");
+                std::thread::sleep(RETRY_AFTER);
+            }
+        }
+    }
+}
+
+fn report(control: &Client, host: &str, listeners: &Mutex<Listeners>, urgent: &Receiver<()>) {
+    loop {
+        urgent.recv_timeout(HEARTBEAT_EVERY).ok();
+        let activity = lock(listeners).activity();
+        if let Err(error) = control.router_activity(host, &activity) {
+            tracing::debug!(%error, "cannot send a heartbeat");
+            std::thread::sleep(RETRY_AFTER);
+        }
+    }
+}
+
+/// Serves the endpoints that the control plane assigns to a host until `wait_for_stop` returns. The configuration's
+/// `volume` and `endpoints` are not used.
+///
+/// # Errors
+/// When metrics cannot be served or a thread cannot be started.
+pub fn run_assigned(
+    host: &str,
+    config: &RouterConfig,
+    options: &RouterOptions,
+    wait_for_stop: impl FnOnce(),
+) -> anyhow::Result<()> {
+    crate::check_options(options)?;
+    telemetry::raise_open_files();
+    let metrics = Metrics::new("router", host);
+    let _http = telemetry::serve_http(&config.http, &metrics, axum::Router::new())?;
+    let (_stop, stopped) = watch::channel(());
+    let workers = (0..crate::threads()).map(|_| Ok(crate::worker(stopped.clone())?.1));
+    let ((session, sessions), (urgent, is_urgent)) = (mpsc::channel(), mpsc::sync_channel(1));
+    let listeners = Arc::new(Mutex::new(Listeners {
+        config: config.clone(),
+        options: options.clone(),
+        measures: Measures::new(&metrics),
+        workers: workers.collect::<anyhow::Result<_>>()?,
+        session: Some(session),
+        urgent,
+        open: Vec::new(),
+        failed: BTreeMap::new(),
+    }));
+    let shared = (Client::new(&config.control), host.to_owned(), Arc::clone(&listeners));
+    let (first, second) = (shared.clone(), shared);
+    let thread = |name: &str| std::thread::Builder::new().name(name.to_owned());
+    thread("follow")
+        .spawn(move || follow(&first.0, &first.1, &first.2))
+        .and_then(|_| {
+            thread("heartbeat").spawn(move || report(&second.0, &second.1, &second.2, &is_urgent))
+        })
+        .context("cannot start a thread")?;
+    wait_for_stop();
+    let mut listeners = lock(&listeners);
+    listeners.session = None;
+    listeners.open.clear();
+    sessions.recv_timeout(END_WITHIN).ok();
+    tracing::info!("router stopped");
+    Ok(())
+}

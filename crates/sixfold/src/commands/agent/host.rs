@@ -1,0 +1,258 @@
+//! This host, as the `agent` crate needs it.
+//!
+//! ```text
+//! DIR/instances/NAME        an instance's cache          DIR/log/NAME.log   its daemon's log
+//! DIR/instances/NAME.conf   parameters set since its start      DIR/endpoints   the router's working directory
+//! ```
+//!
+//! In a development cluster, `instances` and `log` are the cluster's.
+
+use std::fs;
+use std::io::{ErrorKind, Read as _, Seek as _, SeekFrom};
+use std::net::{IpAddr, SocketAddr};
+use std::os::unix::process::CommandExt as _;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use agent::{Instance, Machine};
+use anyhow::{Context as _, ensure};
+use registry::{EngineVersion, ExternalCluster, HostSpec};
+
+use super::args::AgentArgs;
+use super::children::{self, Children};
+use super::clients::Clients;
+use super::engines::{self, Place};
+use crate::commands::dev::agent::Development;
+use crate::commands::dev::credentials::{ensure_identity, instance_identity};
+use crate::system::private;
+use crate::system::privileges::{User, is_root};
+use crate::system::processes::Process;
+
+/// Names the router's directory and log.
+pub(crate) const ROUTER_NAME: &str = "endpoints";
+/// How much of the end of a log is searched for an error.
+const LOG_TAIL_BYTES: u64 = 8 << 10;
+
+pub(super) struct Host {
+    args: AgentArgs,
+    development: Option<Development>,
+    /// Found at the start: after an upgrade, this process's own executable has no name any more.
+    program: PathBuf,
+    instances: PathBuf,
+    logs: PathBuf,
+    router: PathBuf,
+    engines: Vec<EngineVersion>,
+    children: Children,
+    clients: Clients,
+}
+
+fn remove(path: &Path) -> anyhow::Result<()> {
+    match if path.is_dir() { fs::remove_dir_all(path) } else { fs::remove_file(path) } {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
+        removed => removed.with_context(|| format!("cannot remove {}", path.display())),
+    }
+}
+
+impl Host {
+    pub fn new(args: AgentArgs) -> anyhow::Result<Host> {
+        let development = args.dev.then(|| Development::around(&args.dir)).transpose()?;
+        let (instances, logs) = match &development {
+            Some(development) => development.directories()?,
+            None => (args.dir.join("instances"), args.dir.join("log")),
+        };
+        let router = args.dir.join(ROUTER_NAME);
+        let passages = [Some(&instances), args.router_user.as_ref().map(|_| &router)];
+        for dir in passages.into_iter().flatten() {
+            private::create_passage(dir)
+                .with_context(|| format!("cannot create {}", dir.display()))?;
+        }
+        for dir in [&logs, &router] {
+            fs::create_dir_all(dir).with_context(|| format!("cannot create {}", dir.display()))?;
+        }
+        let engines = engines::installed();
+        if engines.is_empty() {
+            tracing::warn!("no database server is installed; this host only serves endpoints");
+        }
+        let program = std::env::current_exe().context("cannot locate the sixfold executable")?;
+        let (children, clients) = Default::default();
+        Ok(Host { args, development, program, instances, logs, router, engines, children, clients })
+    }
+
+    fn log(&self, name: &str) -> PathBuf {
+        self.logs.join(format!("{name}.log"))
+    }
+
+    fn place(&self, instance: &Instance) -> Place {
+        let name = &instance.record.process;
+        let dev_hba = self.development.as_ref().and_then(|it| it.hba(instance));
+        Place {
+            dir: self.instances.join(name),
+            parameters: self.instances.join(format!("{name}.conf")),
+            hba: dev_hba.or_else(|| self.args.hba.clone()),
+            user: self.args.user.clone(),
+        }
+    }
+
+    fn dir(&self, instance: &Instance) -> PathBuf {
+        self.instances.join(&instance.record.process)
+    }
+
+    /// The development cluster, if that has started the instance.
+    fn owner(&self, instance: &Instance) -> Option<&Development> {
+        self.development.as_ref().filter(|_| instance.record.listener.external)
+    }
+
+    fn daemon(&self, instance: &Instance) -> Option<Process> {
+        match self.owner(instance) {
+            Some(development) => development.process(&instance.record.process),
+            None => self.children.find(&self.dir(instance)),
+        }
+    }
+
+    /// One of `--internal-ports`, or any port.
+    fn internal(&self, ip: IpAddr, offset: u16) -> String {
+        let port = self.args.internal_ports.and_then(|first| first.checked_add(offset));
+        SocketAddr::new(ip, port.unwrap_or(0)).to_string()
+    }
+
+    /// A subcommand with the options that all children have.
+    fn command(&self, role: &str, identity: &str, user: Option<&str>) -> anyhow::Result<Command> {
+        let mut command = Command::new(&self.program);
+        command.args([role, "--control", &self.args.control]).env_remove("SIXFOLD_TLS");
+        if let Some(ca) = &self.args.ca {
+            command.arg("--tls").arg(ensure_identity(ca, identity, user)?);
+        }
+        if let Some(pid) = self.args.supervised.supervisor {
+            command.arg(format!("--supervisor={pid}"));
+        }
+        for variable in ["SIXFOLD_PG_BIN", "SIXFOLD_SHIM", "SIXFOLD_LOG_FILE"] {
+            if let Some(Ok(path)) = std::env::var_os(variable).map(std::path::absolute) {
+                command.env(variable, path);
+            }
+        }
+        Ok(command)
+    }
+}
+
+impl Machine for Host {
+    fn describe(&self) -> anyhow::Result<(HostSpec, Option<ExternalCluster>)> {
+        let external = self.development.as_ref().map(Development::cluster).transpose()?;
+        let mut reserved = vec![ROUTER_NAME.to_owned()];
+        reserved.extend(self.development.iter().flat_map(|_| Development::reserved()));
+        let host = HostSpec {
+            name: self.args.name.clone(),
+            zones: self.args.az.iter().map(ToString::to_string).collect(),
+            addresses: self.args.addresses.clone(),
+            engines: self.engines.clone(),
+            reserved,
+        };
+        Ok((host, external))
+    }
+
+    fn keep_router(&self) -> anyhow::Result<()> {
+        if self.children.find(&self.router).is_some() {
+            return Ok(());
+        }
+        let (name, user) =
+            (&self.args.name, self.args.router_user.as_deref().filter(|_| is_root()));
+        let mut command = self.command("router", &format!("router/{name}"), user)?;
+        let ip = self.args.addresses.iter().flat_map(|block| block.iter()).next();
+        command.args(["--host", name, "--http", &self.internal(ip.context("no address")?, 0)]);
+        command.args(self.args.ca.is_some().then_some("--forward-client-address"));
+        if let Some(user) = user.map(User::find).transpose()? {
+            command.uid(user.uid).gid(user.gid);
+        }
+        tracing::info!("starting the router");
+        self.children.spawn(command, &self.router, &self.log(ROUTER_NAME))
+    }
+
+    fn find(&self, instance: &Instance) -> Option<u32> {
+        self.daemon(instance).map(|process| process.pid)
+    }
+
+    fn start(&self, instance: &Instance) -> anyhow::Result<()> {
+        let (record, place) = (&instance.record, self.place(instance));
+        if let Some(development) = self.owner(instance) {
+            return development.start(&record.process);
+        }
+        ensure!(!record.listener.external, "it belongs to a development cluster");
+        let (address, user) = (record.listener.address, &self.args.user);
+        let identity = instance_identity(&instance.cluster, &record.process);
+        let mut command = self.command("compute", &identity, Some(user))?;
+        let internal =
+            |nth| self.internal(address.ip(), record.slot.saturating_mul(2).saturating_add(nth));
+        let options = [
+            ("name", record.process.clone()),
+            ("volume", instance.cluster.clone()),
+            ("role", if instance.secondary { "replica" } else { "writer" }.to_owned()),
+            ("tier", record.tier.to_string()),
+            ("az", record.zone.clone()),
+            ("listen", address.ip().to_string()),
+            ("port", address.port().to_string()),
+            ("http", internal(1)),
+            ("relay", internal(2)),
+            ("user", user.clone()),
+        ];
+        command.args(options.map(|(name, value)| format!("--{name}={value}")));
+        command.arg("--dir").arg(&place.dir);
+        command.args(self.args.cache_size.map(|bytes| format!("--cache-size={bytes}")));
+        if let Some(file) = &self.args.security.audit_log {
+            command.arg("--audit-log").arg(file);
+        }
+        if let Some(development) = &self.development {
+            command.args(development.options(instance)?);
+        }
+        command
+            .args(instance.parameters.iter().map(|(name, value)| format!("--set={name}={value}")));
+        engines::command_line(instance, &place, &mut command);
+        remove(&place.parameters)?;
+        let dir = &place.dir;
+        fs::create_dir_all(dir).with_context(|| format!("cannot create {}", dir.display()))?;
+        self.children.spawn(command, dir, &self.log(&record.process))
+    }
+
+    fn stop(&self, instance: &Instance) -> anyhow::Result<()> {
+        children::stop(self.daemon(instance), &self.dir(instance))
+    }
+
+    fn remove(&self, instance: &Instance) -> anyhow::Result<()> {
+        let (name, place) = (&instance.record.process, self.place(instance));
+        self.children.find(&place.dir); // reaps it
+        let identity = instance_identity(&instance.cluster, name).replace('/', "-");
+        let identity = self.args.ca.as_ref().map(|ca| ca.join(identity));
+        let own = [place.dir.clone(), place.parameters, self.log(name)];
+        own.into_iter().chain(identity).try_for_each(|path| remove(&path))?;
+        self.children.forget(&place.dir);
+        Ok(())
+    }
+
+    fn last_error(&self, instance: &Instance) -> String {
+        let (log, mut tail) = (self.log(&instance.record.process), Vec::new());
+        let mut read = || {
+            let mut file = fs::File::open(&log)?;
+            file.seek(SeekFrom::Start(file.metadata()?.len().saturating_sub(LOG_TAIL_BYTES)))?;
+            file.read_to_end(&mut tail)
+        };
+        read().ok();
+        let tail = String::from_utf8_lossy(&tail);
+        let run = tail.rsplit("process starts").next().unwrap_or_default();
+        let error = run.rsplit_once("\nsixfold: ").map_or("its daemon exited", |(_, error)| error);
+        format!("{} (see {})", input::abbreviate(error.trim(), 1000), log.display())
+    }
+
+    fn reload(&self, instance: &Instance, changed: Vec<String>) -> anyhow::Result<bool> {
+        match self.owner(instance) {
+            // Its command line names no file of parameters.
+            Some(_) => Ok(changed.is_empty()),
+            None => engines::reload(instance, self.place(instance), changed),
+        }
+    }
+
+    fn set_up(&self, instance: &Instance) -> anyhow::Result<()> {
+        engines::set_up(instance, self.place(instance))
+    }
+
+    fn has_clients(&self, instance: &Instance) -> bool {
+        self.clients.any_at(instance.record.listener.address)
+    }
+}

@@ -1,0 +1,198 @@
+//! Options and help of `sixfold cluster`.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use clap::{Args, Subcommand};
+use input::duration;
+
+use crate::cli::{ListArgs, name_value};
+use crate::commands::agent::args::name;
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum ClusterCommand {
+    /// Create a cluster: a volume, its endpoints and its first instances.
+    #[command(after_help = "Examples:
+  sixfold cluster create orders
+  sixfold cluster create orders --instances 3 --user app --database orders --config /etc/sixfold/agent.toml
+  sixfold cluster create preview --auto-pause 5m
+  sixfold volume clone main test && sixfold cluster create test --existing-volume
+
+Without a password, one is generated and printed once. In a development cluster, that happens only with --user or
+--database; otherwise everybody on this machine may log in.")]
+    Create(CreateArgs),
+    /// List the clusters.
+    #[command(after_help = "Example:
+  sixfold cluster list --json")]
+    List(ListArgs),
+    /// Show a cluster's endpoints and instances.
+    #[command(after_help = "Example:
+  sixfold cluster show orders")]
+    Show(ShowArgs),
+    /// Change a cluster's parameters, auto-pause or master password.
+    #[command(after_help = "Examples:
+  sixfold cluster modify orders --set work_mem=64MB --unset max_connections
+  sixfold cluster modify preview --no-auto-pause
+  sixfold cluster modify orders --password-file /root/new-password
+
+`sixfold cluster show` marks the instances that need a reboot for a parameter.")]
+    Modify(ModifyArgs),
+    /// Stop all instances of a cluster; its data stays.
+    #[command(after_help = "Example:
+  sixfold cluster stop orders")]
+    Stop(Target),
+    /// Start a stopped or paused cluster.
+    #[command(after_help = "Example:
+  sixfold cluster start orders")]
+    Start(Target),
+    /// Delete a cluster with its instances, endpoints and volume.
+    #[command(after_help = "Examples:
+  sixfold cluster delete preview --yes
+  sixfold cluster delete orders --keep-volume")]
+    Delete {
+        #[command(flatten)]
+        target: Target,
+        /// Keep the volume and its data.
+        #[arg(long)]
+        keep_volume: bool,
+        /// Confirm that the data is to be deleted.
+        #[arg(long, required_unless_present = "keep_volume")]
+        yes: bool,
+    },
+    /// Add an instance; it becomes a replica if there is a writer.
+    #[command(after_help = "Examples:
+  sixfold cluster add-instance orders
+  sixfold cluster add-instance orders reports --az c --tier 15")]
+    AddInstance {
+        #[command(flatten)]
+        target: Target,
+        /// Instance name [default: the cluster's, with a number].
+        #[arg(value_parser = name)]
+        instance: Option<String>,
+        /// Availability zone [default: the one with the fewest instances of the cluster].
+        #[arg(long)]
+        az: Option<String>,
+        /// Failover priority, 0 to 15; the lowest tier is promoted first [default: 1].
+        #[arg(long, value_parser = clap::value_parser!(u8).range(0..=15))]
+        tier: Option<u8>,
+    },
+    /// Remove an instance; if it is the writer, a replica is promoted.
+    #[command(after_help = "Example:
+  sixfold cluster remove-instance orders reports")]
+    RemoveInstance(PartArgs),
+    /// Restart an instance; a writer stays the writer.
+    #[command(after_help = "Example:
+  sixfold cluster reboot orders orders-1")]
+    Reboot(PartArgs),
+    /// Add a custom endpoint, or change its instances.
+    #[command(after_help = "Examples:
+  sixfold cluster set-endpoint orders analytics --members reports
+  sixfold cluster set-endpoint orders web --exclude reports --replicas-only")]
+    SetEndpoint {
+        #[command(flatten)]
+        endpoint: PartArgs,
+        /// Route only to these instances [default: all].
+        #[arg(long, value_name = "INSTANCE", value_delimiter = ',', value_parser = name)]
+        members: Vec<String>,
+        /// Never route to these instances.
+        #[arg(long, value_name = "INSTANCE", value_delimiter = ',', value_parser = name)]
+        exclude: Vec<String>,
+        /// Never route to the writer.
+        #[arg(long)]
+        replicas_only: bool,
+    },
+    /// Remove a custom endpoint.
+    #[command(after_help = "Example:
+  sixfold cluster remove-endpoint orders analytics")]
+    RemoveEndpoint(PartArgs),
+    /// List the hosts that have an agent.
+    #[command(after_help = "Example:
+  sixfold cluster hosts --config /etc/sixfold/agent.toml")]
+    Hosts(ListArgs),
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct ShowArgs {
+    /// Cluster name.
+    #[arg(value_name = "CLUSTER", value_parser = name)]
+    pub name: String,
+    #[command(flatten)]
+    pub list: ListArgs,
+}
+
+/// The cluster that a command changes.
+#[derive(Debug, Args)]
+pub(crate) struct Target {
+    #[command(flatten)]
+    pub of: ShowArgs,
+    /// Return once the request is stored, without waiting for its effect.
+    #[arg(long)]
+    pub no_wait: bool,
+}
+
+/// An instance or an endpoint of a cluster.
+#[derive(Debug, Args)]
+pub(crate) struct PartArgs {
+    #[command(flatten)]
+    pub target: Target,
+    /// Name of the instance or endpoint.
+    #[arg(value_name = "NAME", value_parser = name)]
+    pub part: String,
+}
+
+/// What can be set at creation and changed later.
+#[derive(Debug, Args)]
+pub(crate) struct Settings {
+    /// Master user, a superuser [default: postgres, or root for MySQL].
+    #[arg(long)]
+    pub user: Option<String>,
+    /// File with the master user's password, or - for standard input.
+    #[arg(long, value_name = "FILE")]
+    pub password_file: Option<PathBuf>,
+    /// Set a parameter of the database server; may be repeated.
+    #[arg(long, value_name = "NAME=VALUE", value_parser = name_value)]
+    pub set: Vec<(String, String)>,
+    /// Stop the instances after this long without a client, until the next one connects.
+    #[arg(long, value_name = "DURATION", value_parser = duration::seconds)]
+    pub auto_pause: Option<Duration>,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct CreateArgs {
+    #[command(flatten)]
+    pub target: Target,
+    /// Number of instances, spread across the zones; the first is the writer.
+    #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u8).range(0..=16))]
+    pub instances: u8,
+    /// Database engine; `sixfold cluster hosts` lists those that are installed.
+    #[arg(long, default_value = "postgresql")]
+    pub engine: String,
+    /// Its major version [default: the oldest that is installed].
+    #[arg(long, value_name = "VERSION")]
+    pub engine_version: Option<String>,
+    /// Port of the endpoints [default: the engine's usual port, or the next free one].
+    #[arg(long, value_parser = clap::value_parser!(u16).range(1..))]
+    pub port: Option<u16>,
+    /// Create this database for the master user.
+    #[arg(long)]
+    pub database: Option<String>,
+    /// Use the existing volume of this name, such as a clone or a restore. Its users and passwords stay.
+    #[arg(long, conflicts_with_all = ["engine", "engine_version"])]
+    pub existing_volume: bool,
+    #[command(flatten)]
+    pub settings: Settings,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct ModifyArgs {
+    #[command(flatten)]
+    pub target: Target,
+    #[command(flatten)]
+    pub settings: Settings,
+    /// Remove a parameter; may be repeated.
+    #[arg(long, value_name = "NAME")]
+    pub unset: Vec<String>,
+    /// Turn auto-pause off.
+    #[arg(long, conflicts_with = "auto_pause")]
+    pub no_auto_pause: bool,
+}

@@ -1,0 +1,134 @@
+//! `sixfold cluster`: creates and changes the clusters that host agents run, and waits for the effect.
+
+pub(crate) mod args;
+mod print;
+mod settings;
+
+use std::time::{Duration, Instant};
+
+use anyhow::{bail, ensure};
+use args::{ClusterCommand, PartArgs, Target};
+use registry::{
+    Client, ClusterChange, ClusterStatus, DbState, EndpointTarget, InstanceSpec, ProblemCode,
+};
+
+use crate::cli::ListArgs;
+use crate::output::{print_result, say};
+
+const POLL_EVERY: Duration = Duration::from_millis(50);
+const REPORT_EVERY: Duration = Duration::from_secs(5);
+const DONE_WITHIN: Duration = Duration::from_secs(600);
+
+fn connect(args: &ListArgs) -> anyhow::Result<Client> {
+    Ok(Client::new(&args.cluster.control_address()?))
+}
+
+/// Runs a subcommand.
+pub(crate) fn run(command: ClusterCommand) -> anyhow::Result<()> {
+    match command {
+        ClusterCommand::List(args) => print::clusters(&connect(&args)?.clusters()?, args.json),
+        ClusterCommand::Hosts(args) => print::hosts(&connect(&args)?.hosts()?, args.json),
+        ClusterCommand::Show(args) => {
+            print::cluster(&connect(&args.list)?.cluster(&args.name)?, None, args.list.json)
+        }
+        ClusterCommand::Create(args) => settings::create(&connect(&args.target.of.list)?, &args),
+        ClusterCommand::Modify(args) => settings::modify(&connect(&args.target.of.list)?, &args),
+        ClusterCommand::Stop(target) => change(&target, ClusterChange::Stop, None),
+        ClusterCommand::Start(target) => change(&target, ClusterChange::Start, None),
+        ClusterCommand::Delete { target, keep_volume, .. } => {
+            change(&target, ClusterChange::Delete { keep_volume }, None)
+        }
+        ClusterCommand::AddInstance { target, instance, az, tier } => {
+            let name = match instance {
+                Some(name) => name,
+                None => free_names(&connect(&target.of.list)?, &target.of.name, 1)?.concat(),
+            };
+            let spec =
+                InstanceSpec { name: name.clone(), zone: az, tier, ..InstanceSpec::default() };
+            change(&target, ClusterChange::AddInstance(spec), Some(&name))
+        }
+        ClusterCommand::RemoveInstance(PartArgs { target, part }) => {
+            change(&target, ClusterChange::RemoveInstance(part.clone()), Some(&part))
+        }
+        ClusterCommand::Reboot(PartArgs { target, part }) => {
+            change(&target, ClusterChange::Reboot(part.clone()), Some(&part))
+        }
+        ClusterCommand::SetEndpoint { endpoint, members, exclude, replicas_only } => {
+            let target = EndpointTarget::Custom { replicas_only, members, excluded: exclude };
+            let (name, annotations) = (endpoint.part, std::collections::BTreeMap::new());
+            change(&endpoint.target, ClusterChange::PutEndpoint { name, target, annotations }, None)
+        }
+        ClusterCommand::RemoveEndpoint(PartArgs { target, part }) => {
+            change(&target, ClusterChange::RemoveEndpoint(part), None)
+        }
+    }
+}
+
+/// Unused instance names: the cluster's, with a number.
+fn free_names(control: &Client, cluster: &str, count: usize) -> anyhow::Result<Vec<String>> {
+    let (all, start) = (control.clusters()?, cluster.get(..59).unwrap_or(cluster));
+    let names = (1..1000).map(|number| format!("{start}-{number}"));
+    let is_free = |name: &String| all.iter().all(|other| other.cluster.instance(name).is_none());
+    Ok(names.filter(is_free).take(count).collect())
+}
+
+fn change(target: &Target, change: ClusterChange, instance: Option<&str>) -> anyhow::Result<()> {
+    let (control, name) = (connect(&target.of.list)?, &target.of.name);
+    let status = control.change_cluster(name, vec![change])?;
+    match wait(&control, target, status, instance)? {
+        Some(status) => print::cluster(&status, None, target.of.list.json),
+        None if target.of.list.json => {
+            print_result(&format!("{:#}", serde_json::json!({ "deleted": name })))
+        }
+        None => print_result(&format!("deleted cluster {name}")),
+    }
+}
+
+/// Waits until nothing is under way in the cluster, or in one instance. `None` if the cluster is gone.
+fn wait(
+    control: &Client,
+    target: &Target,
+    mut status: ClusterStatus,
+    only: Option<&str>,
+) -> anyhow::Result<Option<ClusterStatus>> {
+    let (name, id, begun) = (&target.of.name, status.cluster.id, Instant::now());
+    let mut reported = begun;
+    while !target.no_wait {
+        let Some(pending) = pending(&status, only)? else { break };
+        ensure!(begun.elapsed() < DONE_WITHIN, "{pending}; see `sixfold cluster show {name}`");
+        if reported.elapsed() >= REPORT_EVERY {
+            say(&format!("{pending} ({} s)", begun.elapsed().as_secs()));
+            reported = Instant::now();
+        }
+        std::thread::sleep(POLL_EVERY);
+        match control.cluster(name) {
+            Ok(now) if now.cluster.id == id => status = now,
+            Err(error) if error.is_temporary() => {}
+            Err(error) if error.code() != Some(ProblemCode::NotFound) => return Err(error.into()),
+            _ => return Ok(None),
+        }
+    }
+    Ok(Some(status))
+}
+
+/// What is still under way; an error if it has failed.
+fn pending(status: &ClusterStatus, only: Option<&str>) -> anyhow::Result<Option<String>> {
+    let cluster = ("cluster", &status.cluster.name, status.state, &status.problem);
+    // An instance that had failed before is none of this request's business.
+    let instances = status.instances.iter().zip(&status.cluster.instances);
+    let instances = instances.filter(|(it, record)| {
+        record.transition.is_some() && only.is_none_or(|only| it.name == only)
+    });
+    let instances = instances.map(|(it, _)| ("instance", &it.name, it.state, &it.problem));
+    for (kind, name, state, problem) in instances.chain(only.is_none().then_some(cluster)) {
+        match state {
+            DbState::Available | DbState::Stopped | DbState::Paused => {}
+            DbState::Failed => bail!(
+                "{kind} {name} has failed, and its agent keeps trying: {}",
+                problem.as_deref().unwrap_or_default()
+            ),
+            state => return Ok(Some(format!("{kind} {name} is {}", state.as_str()))),
+        }
+    }
+    Ok(None)
+}

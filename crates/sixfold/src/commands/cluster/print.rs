@@ -1,0 +1,121 @@
+//! Clusters and hosts as tables and as JSON.
+
+use registry::{
+    ClusterStatus, DbEndpoint, DbInstance, HostStatus, InstanceStatus, WRITER_ENDPOINT,
+};
+use serde_json::{Value, json};
+
+use crate::output::{print_result, row, table};
+
+/// An agent that has been silent for longer is shown as down.
+const SILENT_MS: u64 = 10_000;
+
+fn addresses(endpoint: &DbEndpoint) -> Vec<String> {
+    endpoint.listeners.iter().map(|listener| listener.address.to_string()).collect()
+}
+
+fn role(status: &InstanceStatus) -> &'static str {
+    if status.is_writer { "writer" } else { "replica" }
+}
+
+fn joined<T: ToString>(all: &[T]) -> String {
+    all.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
+}
+
+fn json_of(ClusterStatus { cluster, state, problem, instances }: &ClusterStatus) -> Value {
+    let endpoint = |it: &DbEndpoint| json!({ "name": it.name, "target": it.target, "addresses": addresses(it) });
+    let instance = |(record, status): (&DbInstance, &InstanceStatus)| {
+        json!({
+            "name": record.name,
+            "process": record.process,
+            "role": role(status),
+            "state": status.state,
+            "host": record.listener.host,
+            "az": record.zone,
+            "address": record.listener.address,
+            "tier": record.tier,
+            "lag_ms": status.lag_ms,
+            "pending_reboot": status.pending_reboot,
+            "problem": status.problem,
+        })
+    };
+    json!({
+        "name": cluster.name,
+        "state": state,
+        "problem": problem,
+        "engine": cluster.engine.name,
+        "engine_version": cluster.engine.version,
+        "port": cluster.port,
+        "user": cluster.master.as_ref().map(|master| &master.name),
+        "database": cluster.database,
+        "parameters": cluster.parameters,
+        "auto_pause_seconds": cluster.auto_pause_seconds,
+        "endpoints": cluster.endpoints.iter().map(endpoint).collect::<Vec<_>>(),
+        "instances": cluster.instances.iter().zip(instances).map(instance).collect::<Vec<_>>(),
+    })
+}
+
+pub(super) fn cluster(
+    status: &ClusterStatus,
+    password: Option<&str>,
+    as_json: bool,
+) -> anyhow::Result<()> {
+    if as_json {
+        let mut json = json_of(status);
+        json["password"] = password.into();
+        return print_result(&format!("{json:#}"));
+    }
+    let cluster = &status.cluster;
+    let mut facts = vec![status.state.as_str().to_owned(), cluster.engine.to_string()];
+    facts.extend(cluster.master.iter().map(|master| format!("user {}", master.name)));
+    facts.extend(cluster.database.iter().map(|database| format!("database {database}")));
+    facts.extend(cluster.auto_pause_seconds.map(|seconds| format!("pauses after {seconds} s")));
+    let mut out = format!("cluster {}: {}\n", cluster.name, facts.join(", "));
+    out.extend(cluster.parameters.iter().map(|(name, value)| format!("  {name} = {value}\n")));
+    let mut rows = vec![row(["endpoint", "addresses"])];
+    rows.extend(cluster.endpoints.iter().map(|it| row([&it.name, &addresses(it).join(",")])));
+    table(&mut out, &rows);
+    let mut rows = vec![row(["instance", "role", "state", "host", "az", "address", ""])];
+    for (record, it) in cluster.instances.iter().zip(&status.instances) {
+        let (host, address) = (&record.listener.host, record.listener.address.to_string());
+        let note = if it.pending_reboot { "needs a reboot" } else { "" };
+        rows.push(row([&it.name, role(it), it.state.as_str(), host, &record.zone, &address, note]));
+    }
+    table(&mut out, &rows);
+    let instances = status.instances.iter().map(|it| (&it.name, &it.problem));
+    for (name, problem) in instances.chain([(&cluster.name, &status.problem)]) {
+        out.extend(problem.iter().map(|problem| format!("\n{name}: {problem}")));
+    }
+    print_result(&out)
+}
+
+pub(super) fn clusters(all: &[ClusterStatus], as_json: bool) -> anyhow::Result<()> {
+    if as_json {
+        let clusters: Vec<Value> = all.iter().map(json_of).collect();
+        return print_result(&format!("{:#}", json!({ "clusters": clusters })));
+    }
+    let mut rows = vec![row(["cluster", "state", "engine", "instances", "writer endpoint"])];
+    for ClusterStatus { cluster, state, instances, .. } in all {
+        let writer = cluster.endpoint(WRITER_ENDPOINT).map(addresses).unwrap_or_default().join(",");
+        let (engine, count) = (cluster.engine.to_string(), instances.len().to_string());
+        rows.push(row([&cluster.name, state.as_str(), &engine, &count, &writer]));
+    }
+    let mut out = String::new();
+    table(&mut out, &rows);
+    print_result(out.trim_start())
+}
+
+pub(super) fn hosts(all: &[HostStatus], as_json: bool) -> anyhow::Result<()> {
+    if as_json {
+        return print_result(&format!("{:#}", json!({ "hosts": all })));
+    }
+    let mut rows = vec![row(["host", "state", "az", "addresses", "engines"])];
+    for HostStatus { host, seen_ms_ago } in all {
+        let state = if seen_ms_ago.is_some_and(|ms| ms < SILENT_MS) { "running" } else { "down" };
+        let lists = [joined(&host.zones), joined(&host.addresses), joined(&host.engines)];
+        rows.push(row([&host.name, state, &lists[0], &lists[1], &lists[2]]));
+    }
+    let mut out = String::new();
+    table(&mut out, &rows);
+    print_result(out.trim_start())
+}

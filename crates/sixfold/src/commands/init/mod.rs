@@ -1,0 +1,152 @@
+//! `sixfold init`: sets up the first host of an installation. `sixfold join` does the same on the others.
+//!
+//! The first three hosts are named at the start, so every host's configuration is complete when it is written, and
+//! etcd needs no change of members. Reading order: [`plan`] (the join file), [`files`], [`systemd`].
+
+pub(crate) mod args;
+mod files;
+pub(crate) mod plan;
+mod systemd;
+
+use std::net::TcpStream;
+use std::time::{Duration, Instant};
+
+use anyhow::ensure;
+use args::{InitArgs, SetupArgs};
+use plan::{CONTROL_PORT, ETCD_PEER_PORT, Host, Plan};
+use registry::Client;
+
+use super::services::paths::{Paths, service_user};
+use crate::cli::security::act_as_given;
+use crate::output::{print_result, say};
+use crate::system::privileges::is_root;
+
+const CONNECT_WITHIN: Duration = Duration::from_secs(2);
+const READY_WITHIN: Duration = Duration::from_secs(180);
+const POLL_EVERY: Duration = Duration::from_millis(200);
+const REPORT_EVERY: Duration = Duration::from_secs(5);
+
+/// Sets up the first host.
+pub(crate) fn run(args: &InitArgs) -> anyhow::Result<()> {
+    ensure!(args.zones.len() == 3, "--zones needs three zones, one for each of --hosts");
+    let mut hosts = Vec::new();
+    for (number, (address, zone)) in (1..).zip(args.hosts.iter().zip(args.zones.iter().cycle())) {
+        hosts.push(Host { name: format!("host{number}").parse()?, zone: *zone, address: *address });
+    }
+    plan::check_hosts(&hosts)?;
+    let own = plan::own(&hosts, args.setup.address)?;
+    let paths = check(&args.setup, &own, true)?;
+    let plan = match paths.join_file().exists() {
+        true => Plan { hosts, ..Plan::read(&paths.join_file())? },
+        false => {
+            let (ca, etcd_ca) =
+                (files::create_ca(&paths.tls)?, files::create_ca(&paths.etcd_tls())?);
+            Plan { format: plan::FORMAT, hosts, ca, etcd_ca }
+        }
+    };
+    set_up(&args.setup, &paths, &plan, &own)
+}
+
+/// Refuses a host that cannot be set up, before anything is changed.
+pub(crate) fn check(args: &SetupArgs, host: &Host, runs_etcd: bool) -> anyhow::Result<Paths> {
+    let paths = Paths::new(&args.root.root)?;
+    ensure!(
+        is_root() || !paths.is_system,
+        "setting up a host needs root; use sudo, or choose a --root"
+    );
+    ensure!(host.is_local(), "this host does not have the address {}", host.address);
+    ensure!(
+        paths.join_file().exists() || paths.services()?.is_empty(),
+        "{} holds a configuration that was written by hand; keep using that, or move it away",
+        paths.etc.display()
+    );
+    let has_etcd = || std::process::Command::new("etcd").arg("--version").output().is_ok();
+    ensure!(
+        !runs_etcd || has_etcd(),
+        "etcd was not found; install it (`apt-get install etcd-server`)"
+    );
+    Ok(paths)
+}
+
+/// Writes this host's files, starts its services, and says what is next.
+pub(crate) fn set_up(
+    args: &SetupArgs,
+    paths: &Paths,
+    plan: &Plan,
+    host: &Host,
+) -> anyhow::Result<()> {
+    let has_systemd = paths.is_system && !args.no_systemd && systemd::is_running();
+    files::accept(paths, plan)?;
+    if has_systemd {
+        systemd::create_user()?;
+    }
+    files::Writer { paths, plan, host, user: service_user() }.write(&args.more_addresses)?;
+    say(&format!("{} in zone {}: configuration in {}", host.name, host.zone, paths.etc.display()));
+    if args.no_start {
+        return Ok(());
+    }
+    if has_systemd { systemd::start(paths) } else { super::services::start_in_background(paths) }?;
+    // A further host need not wait for one of the first that is down.
+    let hosts =
+        if plan.hosts.contains(host) { &plan.hosts[..] } else { std::slice::from_ref(host) };
+    let is_absent = |other: &Host| {
+        plan.hosts.contains(other)
+            && TcpStream::connect_timeout(&other.at(ETCD_PEER_PORT), CONNECT_WITHIN).is_err()
+    };
+    let logs = match has_systemd {
+        true => "`journalctl -u 'sixfold-*'`".to_owned(),
+        false => paths.logs.display().to_string(),
+    };
+    wait_until(&logs, || {
+        ensure!(!is_absent(host), "etcd is not listening");
+        Ok(())
+    })?;
+    let absent: Vec<_> =
+        hosts.iter().filter(|it| is_absent(it)).map(|it| it.address.to_string()).collect();
+    if !absent.is_empty() {
+        return print_result(&format!(
+            "Next, copy {} to {} and run `sixfold join FILE` there.\nKeep that file secret: it can create any identity.",
+            paths.join_file().display(),
+            absent.join(" and ")
+        ));
+    }
+    let config = paths.etc.join("agent.toml");
+    act_as_given(None, Some(&config))?;
+    let addresses: Vec<_> = plan.hosts.iter().map(|it| it.at(CONTROL_PORT).to_string()).collect();
+    let control = Client::new(&addresses.join(","));
+    wait_until(&logs, || check_registered(&control, hosts))?;
+    print_result(&format!(
+        "ready; create a database with\n  sixfold cluster create main --instances 3 --config {}",
+        config.display()
+    ))
+}
+
+fn check_registered(control: &Client, hosts: &[Host]) -> anyhow::Result<()> {
+    let (nodes, agents) = (control.topology()?.nodes, control.hosts()?);
+    for host in hosts {
+        for name in host.nodes() {
+            let mut heard = nodes.iter().filter(|node| node.seen_ms_ago.is_some());
+            ensure!(heard.any(|it| it.name.as_str() == name), "node {name} has not registered");
+        }
+        let mut heard = agents.iter().filter(|agent| agent.seen_ms_ago.is_some());
+        let is_heard = heard.any(|agent| agent.host.name == host.name.as_str());
+        ensure!(is_heard, "the agent of {} has not registered", host.name);
+    }
+    Ok(())
+}
+
+fn wait_until(logs: &str, check: impl Fn() -> anyhow::Result<()>) -> anyhow::Result<()> {
+    let (begun, mut reported) = (Instant::now(), Instant::now());
+    while let Err(error) = check() {
+        ensure!(
+            begun.elapsed() < READY_WITHIN,
+            "the services are started, but {error:#}; see {logs}"
+        );
+        if reported.elapsed() > REPORT_EVERY {
+            say(&format!("waiting: {error:#}"));
+            reported = Instant::now();
+        }
+        std::thread::sleep(POLL_EVERY);
+    }
+    Ok(())
+}

@@ -1,0 +1,86 @@
+//! Starts a host's services under systemd. Without the package, the program and the units are installed first.
+
+use std::fs::{self, Permissions};
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::Path;
+use std::process::Command;
+
+use anyhow::{Context as _, ensure};
+
+use super::files::write_new;
+use crate::commands::services::paths::{Paths, SERVICE_USER};
+use crate::system::privileges::User;
+
+/// Where the units of `deploy/systemd` expect the program. One in a home directory would be hidden from them.
+const PROGRAMS: &str = "/usr/local/bin";
+/// Where the package puts it.
+const PACKAGED: &str = "/usr/lib/sixfold";
+
+macro_rules! units {
+    ($($name:literal),*) => {
+        [$(($name, include_str!(concat!("../../../../../deploy/systemd/", $name)))),*]
+    };
+}
+
+const UNITS: [(&str, &str); 4] = units!(
+    "sixfold-etcd.service",
+    "sixfold-control.service",
+    "sixfold-node@.service",
+    "sixfold-agent.service"
+);
+
+pub(super) fn is_running() -> bool {
+    Path::new("/run/systemd/system").is_dir()
+}
+
+fn run(command: &mut Command) -> anyhow::Result<()> {
+    let output = command.output().with_context(|| format!("cannot run {command:?}"))?;
+    let said = String::from_utf8_lossy(&output.stderr);
+    ensure!(output.status.success(), "{command:?} failed: {}", said.trim());
+    Ok(())
+}
+
+/// Creates the user that the units name.
+pub(super) fn create_user() -> anyhow::Result<()> {
+    if User::find(SERVICE_USER).is_ok() {
+        return Ok(());
+    }
+    let options = ["--system", "--no-create-home", "--shell", "/usr/sbin/nologin", SERVICE_USER];
+    run(Command::new("useradd").args(options))
+}
+
+/// Copies this program, and the preload libraries beside it.
+fn install_program(program: &Path, from: &Path) -> std::io::Result<()> {
+    for entry in fs::read_dir(from)? {
+        let (path, name) = entry.map(|entry| (entry.path(), entry.file_name()))?;
+        let text = name.to_string_lossy();
+        if path == program || text.starts_with("libsixfold_") && text.ends_with(".so") {
+            let to = Path::new(PROGRAMS).join(if path == program { "sixfold" } else { &text });
+            // By renaming: the old file may be running.
+            let draft = to.with_extension("new");
+            fs::copy(&path, &draft)?;
+            fs::set_permissions(&draft, Permissions::from_mode(0o755))?;
+            fs::rename(&draft, &to)?;
+        }
+    }
+    Ok(())
+}
+
+/// Enables and starts a unit for each configuration file.
+pub(super) fn start(paths: &Paths) -> anyhow::Result<()> {
+    let program = std::env::current_exe().context("cannot locate the sixfold executable")?;
+    let dir = program.parent().context("the sixfold executable has no directory")?;
+    if dir != Path::new(PACKAGED) {
+        if dir != Path::new(PROGRAMS) {
+            install_program(&program, dir)
+                .with_context(|| format!("cannot install into {PROGRAMS}"))?;
+        }
+        for (name, text) in UNITS {
+            write_new(&Path::new("/etc/systemd/system").join(name), text)?;
+        }
+    }
+    run(Command::new("systemctl").arg("daemon-reload"))?;
+    let units = paths.services()?.into_iter();
+    let units = units.map(|service| format!("sixfold-{}", service.replacen("node-", "node@", 1)));
+    run(Command::new("systemctl").args(["enable", "--now"]).args(units))
+}
