@@ -8,6 +8,7 @@ use crate::checkpoint::CheckPoint;
 use crate::layout::{self, BLOCK_SIZE, WAL_PAGE_SIZE, block as flag, op, page, record as header};
 use crate::page::PageHeader;
 use crate::record::{BlockRef, Compression, Record};
+use crate::version::{Dialect, NO_TAG, Version, tag_of};
 
 /// A record that cannot be written.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -169,13 +170,22 @@ fn put_block_header(
 /// The record of a shutdown checkpoint.
 #[must_use]
 pub fn shutdown_checkpoint(checkpoint: &CheckPoint, prev: Lsn) -> Bytes {
+    shutdown_checkpoint_for(Dialect::default(), checkpoint, prev)
+}
+
+/// As [`shutdown_checkpoint`], in this dialect and tagged with it.
+#[must_use]
+pub fn shutdown_checkpoint_for(dialect: Dialect, checkpoint: &CheckPoint, prev: Lsn) -> Bytes {
     let draft = Draft {
         rmid: op::rm::XLOG,
         info: op::xlog::CHECKPOINT_SHUTDOWN,
-        main: Bytes::copy_from_slice(&checkpoint.encode()),
+        main: Bytes::copy_from_slice(&checkpoint.encode_for(dialect.version)),
         ..Draft::default()
     };
-    draft.encode(prev).expect("a checkpoint is short and references no block")
+    let record = draft.encode(prev).expect("a checkpoint is short and references no block");
+    let mut record = BytesMut::from(record);
+    dialect.stamp(&mut record);
+    record.freeze()
 }
 
 /// A segment of WAL, whole, as its file holds it.
@@ -194,6 +204,7 @@ pub struct Segment {
 /// Bit [`page::BKP_REMOVABLE`] of a page header tells whether a base backup was running when
 /// PostgreSQL first used the page; no record says so. Set it with [`SegmentBuilder::removable`].
 pub struct SegmentBuilder {
+    version: Version,
     timeline: Timeline,
     system_id: u64,
     segment_size: u32,
@@ -215,14 +226,36 @@ impl SegmentBuilder {
         segment_size: u32,
         start: Lsn,
     ) -> SegmentBuilder {
+        SegmentBuilder::for_version(Version::V15, timeline, system_id, segment_size, start)
+    }
+
+    /// As [`SegmentBuilder::new`], for the WAL of this version.
+    ///
+    /// # Panics
+    /// As [`SegmentBuilder::new`].
+    #[must_use]
+    pub fn for_version(
+        version: Version,
+        timeline: Timeline,
+        system_id: u64,
+        segment_size: u32,
+        start: Lsn,
+    ) -> SegmentBuilder {
         assert!(layout::is_segment_size(segment_size), "segment size {segment_size}");
         let within = start.0 % WAL_PAGE_SIZE as u64;
         let size = layout::page_header_size(layout::page_of(start), segment_size) as u64;
         assert!(start.0.is_multiple_of(8) && (within == 0 || within >= size), "start {start}");
         let segments = Vec::new();
         let removable = true;
-        let mut builder =
-            SegmentBuilder { timeline, system_id, segment_size, removable, at: start, segments };
+        let mut builder = SegmentBuilder {
+            version,
+            timeline,
+            system_id,
+            segment_size,
+            removable,
+            at: start,
+            segments,
+        };
         let segment = layout::segment_start(start, segment_size);
         if start != segment {
             builder.page_header(segment, 0);
@@ -256,14 +289,21 @@ impl SegmentBuilder {
     }
 
     /// Appends a record (as [`Draft::encode`] or the decoder gives it); where it lies. A switch
-    /// record takes the rest of its segment.
+    /// record takes the rest of its segment. The tag of its [`Dialect`] is not written.
     ///
     /// # Panics
     /// When `record` is shorter than a record's header: a programmer's error.
     pub fn push(&mut self, record: &[u8]) -> Span {
         assert!(record.len() >= header::SIZE, "{} bytes are no record", record.len());
         let start = self.next_start();
-        let mut end = self.lay(record, Lsn::MAX).aligned();
+        let end = if tag_of(record) == NO_TAG {
+            self.lay(record, Lsn::MAX)
+        } else {
+            let mut untagged = record.to_vec();
+            Dialect::default().stamp(&mut untagged);
+            self.lay(&untagged, Lsn::MAX)
+        };
+        let mut end = end.aligned();
         if record[header::RMID] == op::rm::XLOG && record[header::INFO] & 0xf0 == op::xlog::SWITCH {
             end = Lsn(end.0.next_multiple_of(u64::from(self.segment_size)));
         }
@@ -337,7 +377,7 @@ impl SegmentBuilder {
         info |= if long { page::LONG_HEADER } else { 0 };
         info |= if self.removable { page::BKP_REMOVABLE } else { 0 };
         let header = PageHeader {
-            magic: layout::PAGE_MAGIC,
+            magic: self.version.page_magic(),
             info,
             timeline: self.timeline,
             address: at,
@@ -375,11 +415,26 @@ pub fn opening_segments(
     prev: Lsn,
     checkpoint: &CheckPoint,
 ) -> (Vec<Segment>, Span, CheckPoint) {
-    let mut builder = SegmentBuilder::new(timeline, system_id, segment_size, at);
+    opening_segments_for(Version::V15, timeline, system_id, segment_size, at, prev, checkpoint)
+}
+
+/// As [`opening_segments`], for a server of this version.
+#[must_use]
+pub fn opening_segments_for(
+    version: Version,
+    timeline: Timeline,
+    system_id: u64,
+    segment_size: u32,
+    at: Lsn,
+    prev: Lsn,
+    checkpoint: &CheckPoint,
+) -> (Vec<Segment>, Span, CheckPoint) {
+    let mut builder = SegmentBuilder::for_version(version, timeline, system_id, segment_size, at);
     let redo = builder.next_start();
     let filled =
         CheckPoint { redo, timeline, prev_timeline: timeline, oldest_active_xid: 0, ..*checkpoint };
-    let span = builder.push(&shutdown_checkpoint(&filled, prev));
+    let dialect = Dialect { version, checksums: false };
+    let span = builder.push(&shutdown_checkpoint_for(dialect, &filled, prev));
     (builder.finish(), span, filled)
 }
 

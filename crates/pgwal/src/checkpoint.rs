@@ -1,7 +1,9 @@
-//! PostgreSQL's `CheckPoint` struct (`catalog/pg_control.h`, version 1300): the body of checkpoint
+//! PostgreSQL's `CheckPoint` struct (`catalog/pg_control.h`): the body of checkpoint
 //! records and a part of `pg_control`.
 
 use types::{Lsn, Timeline};
+
+use crate::version::Version;
 
 /// A checkpoint's counters.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -65,6 +67,16 @@ impl CheckPoint {
         put(72, &self.oldest_commit_ts_xid.to_le_bytes());
         put(76, &self.newest_commit_ts_xid.to_le_bytes());
         put(80, &self.oldest_active_xid.to_le_bytes());
+        bytes
+    }
+
+    /// The struct's bytes in this version. Where it has a `wal_level`, that is `replica`: PostgreSQL only checks
+    /// that it is not `minimal`.
+    pub(crate) fn encode_for(&self, version: Version) -> [u8; CheckPoint::SIZE] {
+        let mut bytes = self.encode();
+        if let Some(at) = version.formats().checkpoint_wal_level_at {
+            bytes[at] = 1;
+        }
         bytes
     }
 

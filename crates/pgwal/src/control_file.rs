@@ -1,9 +1,10 @@
-//! `global/pg_control` (`ControlFileData`, version 1300): 296 bytes with a checksum at the end, in
+//! `global/pg_control` (`ControlFileData`): 296 bytes with a checksum at the end, in
 //! a file of 8192.
 
 use types::{Lsn, Timeline};
 
 use crate::checkpoint::CheckPoint;
+use crate::version::{Dialect, Version};
 
 /// Size of the file.
 pub const FILE_SIZE: usize = 8192;
@@ -11,7 +12,7 @@ pub const FILE_SIZE: usize = 8192;
 pub const CONTROL_VERSION: u32 = 1300;
 /// Size of the struct with its checksum.
 const SIZE: usize = 296;
-const CRC_AT: usize = 288;
+const VERSION_AT: usize = 8;
 
 /// State of the server that wrote the file.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -50,14 +51,16 @@ impl DbState {
     }
 }
 
-/// A file that is not a `pg_control` of PostgreSQL 15.
+/// A file that is not a `pg_control` of a supported version.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ControlFileError {
     /// Too short.
     #[error("pg_control has {0} bytes; it needs at least 296")]
     Short(usize),
     /// Another version.
-    #[error("pg_control has version {0}; PostgreSQL 15 writes 1300")]
+    #[error(
+        "pg_control has version {0}; PostgreSQL 15 writes 1300, 17 writes 1700 and 18 writes 1800"
+    )]
     Version(u32),
     /// Damaged.
     #[error("pg_control is damaged: checksum {computed:#010x} computed, {stored:#010x} stored")]
@@ -81,15 +84,18 @@ macro_rules! control_file {
         }
 
         impl ControlFile {
-            fn read(bytes: &[u8; SIZE]) -> Result<ControlFile, ControlFileError> {
-                Ok(ControlFile { $($name: control_file!(@read $kind, bytes, $at),)* })
+            fn read(bytes: &[u8; SIZE], version: Version) -> Result<ControlFile, ControlFileError> {
+                Ok(ControlFile { $($name: control_file!(@read $kind, bytes, control_file!(@at $kind, version, $at)),)* })
             }
 
             fn write(&self, bytes: &mut [u8; SIZE]) {
-                $(control_file!(@write $kind, bytes, $at, self.$name);)*
+                let version = self.version();
+                $(control_file!(@write $kind, bytes, control_file!(@at $kind, version, $at), self.$name, version);)*
             }
         }
     };
+    (@at nonce, $version:expr, $at:expr) => { $version.formats().control_nonce_at };
+    (@at $kind:ident, $version:expr, $at:expr) => { $at };
     (@type u64) => { u64 };
     (@type i64) => { i64 };
     (@type u32) => { u32 };
@@ -115,19 +121,19 @@ macro_rules! control_file {
         CheckPoint::decode(&$b[$at..]).expect("the struct lies within the file's")
     };
     (@read nonce, $b:expr, $at:expr) => { array($b, $at) };
-    (@write bool, $b:expr, $at:expr, $v:expr) => { $b[$at] = u8::from($v) };
-    (@write lsn, $b:expr, $at:expr, $v:expr) => { put($b, $at, &$v.0.to_le_bytes()) };
-    (@write timeline, $b:expr, $at:expr, $v:expr) => { put($b, $at, &$v.0.to_le_bytes()) };
-    (@write state, $b:expr, $at:expr, $v:expr) => { put($b, $at, &($v as u32).to_le_bytes()) };
-    (@write checkpoint, $b:expr, $at:expr, $v:expr) => { put($b, $at, &$v.encode()) };
-    (@write nonce, $b:expr, $at:expr, $v:expr) => { put($b, $at, &$v) };
-    (@write $kind:ident, $b:expr, $at:expr, $v:expr) => { put($b, $at, &$v.to_le_bytes()) };
+    (@write bool, $b:expr, $at:expr, $v:expr, $version:expr) => { $b[$at] = u8::from($v) };
+    (@write lsn, $b:expr, $at:expr, $v:expr, $version:expr) => { put($b, $at, &$v.0.to_le_bytes()) };
+    (@write timeline, $b:expr, $at:expr, $v:expr, $version:expr) => { put($b, $at, &$v.0.to_le_bytes()) };
+    (@write state, $b:expr, $at:expr, $v:expr, $version:expr) => { put($b, $at, &($v as u32).to_le_bytes()) };
+    (@write checkpoint, $b:expr, $at:expr, $v:expr, $version:expr) => { put($b, $at, &$v.encode_for($version)) };
+    (@write nonce, $b:expr, $at:expr, $v:expr, $version:expr) => { put($b, $at, &$v) };
+    (@write $kind:ident, $b:expr, $at:expr, $v:expr, $version:expr) => { put($b, $at, &$v.to_le_bytes()) };
 }
 
 control_file! {
     /// Identifies the cluster; on the first page of each WAL segment too.
     system_id: u64 @ 0,
-    /// [`CONTROL_VERSION`].
+    /// [`CONTROL_VERSION`] in PostgreSQL 15; see [`ControlFile::version`].
     control_version: u32 @ 8,
     /// Version of the system catalogs (202209061 in PostgreSQL 15).
     catalog_version: u32 @ 12,
@@ -191,8 +197,12 @@ control_file! {
     float8_by_value: bool @ 248,
     /// 1 when data pages have checksums, else 0.
     data_checksum_version: u32 @ 252,
-    /// For authentication of users that do not exist.
+    /// For authentication of users that do not exist. Later versions store it elsewhere.
     mock_authentication_nonce: nonce @ 256,
+}
+
+fn version_of(control_version: u32) -> Option<Version> {
+    Version::find(|formats| formats.control_version == control_version)
 }
 
 fn array<const N: usize>(bytes: &[u8; SIZE], at: usize) -> [u8; N] {
@@ -204,31 +214,66 @@ fn put(bytes: &mut [u8; SIZE], at: usize, field: &[u8]) {
 }
 
 impl ControlFile {
-    /// The content of a file with these bytes.
+    /// The content of a PostgreSQL 15 file with these bytes.
     ///
     /// # Errors
     /// [`ControlFileError`]: too short, another version, damaged.
     pub fn decode(file: &[u8]) -> Result<ControlFile, ControlFileError> {
-        let bytes = file.first_chunk::<SIZE>().ok_or(ControlFileError::Short(file.len()))?;
-        let version = u32::from_le_bytes(array(bytes, 8));
-        if version != CONTROL_VERSION {
-            return Err(ControlFileError::Version(version));
+        let control = ControlFile::decode_any(file)?;
+        match control.control_version {
+            CONTROL_VERSION => Ok(control),
+            other => Err(ControlFileError::Version(other)),
         }
-        let stored = u32::from_le_bytes(array(bytes, CRC_AT));
-        let computed = crc32c::crc32c(&bytes[..CRC_AT]);
+    }
+
+    /// As [`ControlFile::decode`], for any supported version.
+    ///
+    /// # Errors
+    /// As [`ControlFile::decode`].
+    pub fn decode_any(file: &[u8]) -> Result<ControlFile, ControlFileError> {
+        let bytes = file.first_chunk::<SIZE>().ok_or(ControlFileError::Short(file.len()))?;
+        let number = u32::from_le_bytes(array(bytes, VERSION_AT));
+        let version = version_of(number).ok_or(ControlFileError::Version(number))?;
+        let crc_at = version.formats().control_crc_at;
+        let stored = u32::from_le_bytes(array(bytes, crc_at));
+        let computed = crc32c::crc32c(&bytes[..crc_at]);
         if stored != computed {
             return Err(ControlFileError::Checksum { computed, stored });
         }
-        ControlFile::read(bytes)
+        ControlFile::read(bytes, version)
+    }
+
+    /// The version whose format the file has. PostgreSQL 13 to 16 share one format, so a caller that accepts
+    /// foreign files must also compare `catalog_version` with [`Version::catalog_version`].
+    #[must_use]
+    pub fn version(&self) -> Version {
+        version_of(self.control_version).unwrap_or_default()
+    }
+
+    /// The dialect of the cluster's WAL.
+    #[must_use]
+    pub fn dialect(&self) -> Dialect {
+        Dialect { version: self.version(), checksums: self.data_checksum_version != 0 }
     }
 
     /// The file: 8192 bytes.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
+        self.encode_like(&[])
+    }
+
+    /// As [`ControlFile::encode`], but takes the field that this struct lacks (`default_char_signedness` of
+    /// PostgreSQL 18) from `original`, an earlier file of the same cluster, instead of using initdb's value.
+    #[must_use]
+    pub fn encode_like(&self, original: &[u8]) -> Vec<u8> {
+        let formats = self.version().formats();
         let mut bytes = [0; SIZE];
         self.write(&mut bytes);
-        let crc = crc32c::crc32c(&bytes[..CRC_AT]);
-        put(&mut bytes, CRC_AT, &crc.to_le_bytes());
+        if let Some(at) = formats.control_char_signedness_at {
+            bytes[at] = original.get(at).copied().unwrap_or(1);
+        }
+        let crc = crc32c::crc32c(&bytes[..formats.control_crc_at]);
+        put(&mut bytes, formats.control_crc_at, &crc.to_le_bytes());
         let mut file = bytes.to_vec();
         file.resize(FILE_SIZE, 0);
         file
@@ -250,16 +295,21 @@ mod tests {
 
     #[test]
     fn a_file_survives_encoding() {
-        let mut file = [0u8; 8192];
-        for (at, byte) in file[..CRC_AT].iter_mut().enumerate() {
-            *byte = at as u8;
+        for version in Version::ALL {
+            let (formats, mut file) = (version.formats(), [0u8; 8192]);
+            let crc_at = formats.control_crc_at;
+            for (at, byte) in file[..crc_at].iter_mut().enumerate() {
+                *byte = at as u8;
+            }
+            file[8..12].copy_from_slice(&formats.control_version.to_le_bytes());
+            file[16..20].copy_from_slice(&6u32.to_le_bytes());
+            let crc = crc32c::crc32c(&file[..crc_at]);
+            file[crc_at..crc_at + 4].copy_from_slice(&crc.to_le_bytes());
+            let control = ControlFile::decode_any(&file).expect("valid");
+            assert_eq!((control.state, control.version()), (DbState::InProduction, *version));
+            assert_eq!(ControlFile::decode(&file).is_ok(), *version == Version::V15);
+            assert_eq!(control.encode_like(&file)[252..288], file[252..288]);
+            assert_eq!(ControlFile::decode_any(&control.encode()), Ok(control));
         }
-        file[8..12].copy_from_slice(&CONTROL_VERSION.to_le_bytes());
-        file[16..20].copy_from_slice(&6u32.to_le_bytes());
-        let crc = crc32c::crc32c(&file[..CRC_AT]);
-        file[CRC_AT..SIZE - 4].copy_from_slice(&crc.to_le_bytes());
-        let control = ControlFile::decode(&file).expect("valid");
-        assert_eq!(control.state, DbState::InProduction);
-        assert_eq!(ControlFile::decode(&control.encode()), Ok(control));
     }
 }

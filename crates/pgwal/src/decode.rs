@@ -19,6 +19,7 @@ use crate::error::{PageProblem, RecordProblem, WalError};
 use crate::layout::{self, WAL_PAGE_SIZE, op, record as header};
 use crate::page::{Expected, PageHeader};
 use crate::record::Record;
+use crate::version::{Dialect, NO_TAG, Version};
 
 /// Smallest piece of memory asked for at a time.
 const BUFFER_MIN: usize = 64 << 10;
@@ -61,6 +62,11 @@ pub enum Waiting {
 #[derive(Debug)]
 pub struct Decoder {
     expected: Expected,
+    version: Version,
+    /// What returned records are tagged with.
+    tag: [u8; 2],
+    /// Why the record at the front of the buffer was refused after it was tagged.
+    refused: Option<WalError>,
     /// End of the last record (or the start position): where the next record's bytes or the page
     /// header before it begin.
     position: Lsn,
@@ -116,6 +122,9 @@ impl Decoder {
         let timeline_seen = Timeline(0);
         Decoder {
             expected: Expected { system_id, segment_size, timeline, timeline_seen },
+            version: Version::V15,
+            tag: NO_TAG,
+            refused: None,
             position: start,
             prev,
             fed: start,
@@ -131,6 +140,12 @@ impl Decoder {
             lent: None,
             waiting: Waiting::Empty,
         }
+    }
+
+    /// Reads the WAL of this dialect, and tags the records with it.
+    #[must_use]
+    pub fn dialect(self, dialect: Dialect) -> Decoder {
+        Decoder { version: dialect.version, tag: dialect.tag(), ..self }
     }
 
     /// End of the last record returned; the start position before the first.
@@ -189,6 +204,7 @@ impl Decoder {
     pub fn rewind(&mut self) -> Lsn {
         self.settle();
         self.payload.clear();
+        self.refused = None;
         self.marks.clear();
         self.partial.1 = 0;
         self.checked = 0;
@@ -254,7 +270,7 @@ impl Decoder {
                 let rest = std::mem::take(&mut self.payload);
                 self.payload = BytesMut::from(&whole[..]);
                 self.payload.extend_from_slice(&rest);
-                Err(error)
+                Err(self.refused.insert(error).clone())
             }
         }
     }
@@ -266,7 +282,8 @@ impl Decoder {
     /// As [`Decoder::next`].
     pub fn next_borrowed(&mut self) -> Result<Option<Record<&[u8]>>, WalError> {
         let Some(found) = self.find()? else { return Ok(None) };
-        let record = Record::parse(found.span, &self.payload[..found.length])?;
+        let record = Record::parse(found.span, &self.payload[..found.length])
+            .map_err(|error| self.refused.insert(error).clone())?;
         self.lent = Some(found);
         Ok(Some(record))
     }
@@ -278,7 +295,13 @@ impl Decoder {
             let Some(start) = self.enter()? else { return Ok(None) };
             let Some(length) = self.claimed_length(start)? else { return Ok(None) };
             match self.cross_pages(start, length)? {
-                Crossing::Whole => return self.judge(start, length).map(Some),
+                Crossing::Whole => {
+                    let found = self.judge(start, length)?;
+                    if self.tag != NO_TAG {
+                        self.payload[header::TAG..header::CRC].copy_from_slice(&self.tag);
+                    }
+                    return Ok(Some(found));
+                }
                 Crossing::Incomplete => {
                     let held = self.payload.len().min(length as usize) as u32;
                     self.waiting = Waiting::Record { start, length, held };
@@ -361,7 +384,7 @@ impl Decoder {
 
     fn check_page(&self, page: Lsn, header: &PageHeader) -> Result<(), WalError> {
         let wrong = |problem| WalError::Page { at: page, record: self.position, problem };
-        header.check(page, &self.expected).map_err(wrong)
+        header.check_for(self.version, page, &self.expected).map_err(wrong)
     }
 
     /// Reads as much of the record's header as is there; the length once it is believable.
@@ -448,7 +471,8 @@ impl Decoder {
         let stored = bytes[header::CRC..].first_chunk().map_or(0, |crc| u32::from_le_bytes(*crc));
         let computed = Record::checksum(bytes);
         if computed != stored {
-            return Err(wrong(RecordProblem::Checksum { computed, stored }));
+            let damaged = wrong(RecordProblem::Checksum { computed, stored });
+            return Err(self.refused.clone().unwrap_or(damaged));
         }
         let is_switch =
             bytes[header::RMID] == op::rm::XLOG && bytes[header::INFO] & 0xf0 == op::xlog::SWITCH;

@@ -1,5 +1,5 @@
 //! What a record changes besides the blocks it references, for every built-in resource manager of
-//! PostgreSQL 15. A record that is not known is an error: nothing is ever skipped.
+//! PostgreSQL. A record that is not known is an error: nothing is ever skipped.
 //!
 //! The rules are those of recovery (`rm_redo`), not of normal running: what recovery would change
 //! on replaying the record is what the volume must change. Not listed, on purpose: free space maps
@@ -16,6 +16,7 @@ use crate::keys::{Fork, Rel, Slru};
 use crate::layout::op::{self, rm};
 use crate::record::{Record, Source};
 use crate::slru::{self, SlruTruncate};
+use crate::version::{Dialect, NO_TAG, tag_of};
 use crate::{fsm, vm};
 
 mod catalog;
@@ -27,7 +28,7 @@ mod xlog;
 /// Everything a record changes besides its explicit block references.
 #[derive(Clone, Debug, Default)]
 pub struct Effects {
-    /// Visibility-map bits that redo must clear.
+    /// Visibility-map bits that redo must clear on pages that the record does not reference; see [`vm_clears`].
     pub vm_clear: SmallVec<[VmClear; 2]>,
     /// SLRU pages that redo must apply the record to, each once. Commit timestamps set by commit
     /// records are not here: see [`Xact::commit_ts_pages`].
@@ -112,7 +113,7 @@ pub enum CatalogChange {
         tablespace: u32,
         /// The database; zero for the shared map.
         database: u32,
-        /// The file's 512 bytes.
+        /// The file: [`crate::Version::relation_map_size`] bytes.
         file: Bytes,
     },
     /// A transaction is prepared.
@@ -266,8 +267,8 @@ impl Effects {
             rm::MULTIXACT => slrus::multixact(record, op, self),
             rm::RELMAP => catalog::relmap(record, self),
             rm::STANDBY => xlog::standby(record, op, self),
-            rm::HEAP2 => heap::heap2(record, op, self),
-            rm::HEAP => heap::heap(record, op, self),
+            rm::HEAP2 => heap::heap2::<false>(record, op, self),
+            rm::HEAP => heap::heap::<false>(record, op, self),
             rm::COMMIT_TS => slrus::commit_ts(record, op, self),
             rm::REPLORIGIN => catalog::replorigin(record, op, self),
             // Indexes, sequences and generic records change the blocks they reference, and messages
@@ -378,13 +379,39 @@ pub fn effects(record: &Record<impl Source>) -> Result<Effects, WalError> {
     Ok(effects)
 }
 
-/// The record's type with the manager's flag bits taken off, if PostgreSQL 15 has it.
+/// All visibility-map bits that `record` clears. Recent minor versions reference the map page in the record;
+/// older ones leave it implicit.
 ///
 /// # Errors
-/// [`WalError::Unknown`] or [`WalError::CustomManager`].
+/// As [`effects`].
+pub fn vm_clears(record: &Record<impl Source>) -> Result<SmallVec<[VmClear; 2]>, WalError> {
+    let (op, mut effects) = (kind(record)?, Effects::default());
+    let read = match record.rmid {
+        rm::HEAP2 => heap::heap2::<true>(record, op, &mut effects),
+        rm::HEAP => heap::heap::<true>(record, op, &mut effects),
+        _ => Some(()),
+    };
+    read.map(|()| effects.vm_clear).ok_or_else(|| malformed(record, "its data ends too early"))
+}
+
+/// The record's type with the manager's flag bits taken off, if its version of PostgreSQL has it.
+///
+/// # Errors
+/// [`WalError::Unknown`], [`WalError::CustomManager`], or [`WalError::Malformed`] for an unknown [`Dialect`].
 pub fn kind(record: &Record<impl Source>) -> Result<u8, WalError> {
+    match op::identify(record.rmid, record.info) {
+        Some(op) if tag_of(&record.bytes) == NO_TAG => Ok(op),
+        _ => kind_by_dialect(record),
+    }
+}
+
+#[inline(never)]
+fn kind_by_dialect(record: &Record<impl Source>) -> Result<u8, WalError> {
     let (start, rmid, info) = (record.span.start, record.rmid, record.info);
-    match op::identify(rmid, info) {
+    let Some(dialect) = Dialect::of(&record.bytes) else {
+        return Err(malformed(record, "it is from an unknown PostgreSQL version; upgrade Sixfold"));
+    };
+    match dialect.version.identify(rmid, info) {
         Some(op) => Ok(op),
         None if rmid >= op::CUSTOM_FIRST => Err(WalError::CustomManager { start, rmid }),
         None => Err(WalError::Unknown { start, rmid, manager: op::name(rmid), info }),

@@ -46,10 +46,10 @@ pub enum WalError {
         /// What is wrong.
         what: &'static str,
     },
-    /// A record type that no built-in resource manager of PostgreSQL 15 has.
+    /// A record type that no built-in resource manager of its PostgreSQL version has.
     #[error(
         "WAL record at {start} has info {info:#04x}, which resource manager {rmid} ({manager}) of \
-         PostgreSQL 15 does not know"
+         this PostgreSQL version does not know"
     )]
     Unknown {
         /// Where the record begins.
@@ -78,7 +78,7 @@ pub enum WalError {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum PageProblem {
     /// Not this version's magic number (zero: the page is not written yet).
-    #[error("magic {0:#06x} is not that of PostgreSQL 15")]
+    #[error("magic {0:#06x} is not that of the expected PostgreSQL version")]
     Magic(u16),
     /// Unknown flag bits, or a long header where none belongs, or none at a segment's start.
     #[error("flags {0:#06x} are not possible here")]

@@ -1,4 +1,4 @@
-//! Layout of PostgreSQL 15's WAL: every number that another major version may change.
+//! Layout of PostgreSQL 15's WAL. [`crate::version`] lists what later versions changed.
 //!
 //! WAL is a sequence of 8 KiB pages in segment files. Each page begins with a header, long on a
 //! segment's first page. Records start at multiples of eight and run through page headers.
@@ -65,6 +65,8 @@ pub mod record {
     pub const INFO: usize = 16;
     /// u8, resource manager.
     pub const RMID: usize = 17;
+    /// Two bytes of padding: zero in the WAL, and the tag of a [`crate::Dialect`] in a decoded record.
+    pub const TAG: usize = 18;
     /// u32, CRC-32C of what follows the header, then of the header up to here.
     pub const CRC: usize = 20;
     /// Size.

@@ -4,10 +4,13 @@
 //! [`page`] and [`decode`] (the stream decoder), [`keys`] (names of pages and catalog entries in a
 //! volume), [`vm`], [`fsm`] and [`slru`] (where recovery keeps what), [`mod@effects`] (implicit changes
 //! of a record), [`image`] and [`pglz`] (full-page images), [`build`] (records and segments from
-//! parts), [`checkpoint`] and [`control_file`], [`slot`], [`error`].
+//! parts), [`checkpoint`] and [`control_file`], [`slot`], [`checksum`], [`error`].
+//!
+//! Items that take no version describe PostgreSQL 15. [`version`] lists what later versions changed.
 
 pub mod build;
 pub mod checkpoint;
+pub mod checksum;
 pub mod control_file;
 mod cursor;
 pub mod decode;
@@ -22,6 +25,7 @@ pub mod pglz;
 pub mod record;
 pub mod slot;
 pub mod slru;
+pub mod version;
 pub mod vm;
 
 pub use build::{Draft, Segment, SegmentBuilder};
@@ -31,3 +35,4 @@ pub use decode::{Decoder, Waiting};
 pub use effects::{Effects, effects};
 pub use error::WalError;
 pub use record::Record;
+pub use version::{Dialect, Version};

@@ -4,6 +4,7 @@ use types::{Lsn, Timeline};
 
 use crate::error::PageProblem;
 use crate::layout::{self, page};
+use crate::version::Version;
 
 /// A WAL page's header.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -82,7 +83,16 @@ impl PageHeader {
     /// # Errors
     /// What is wrong with it.
     pub fn check(&self, at: Lsn, expected: &Expected) -> Result<(), PageProblem> {
-        if self.magic != layout::PAGE_MAGIC {
+        self.check_for(Version::V15, at, expected)
+    }
+
+    pub(crate) fn check_for(
+        &self,
+        version: Version,
+        at: Lsn,
+        expected: &Expected,
+    ) -> Result<(), PageProblem> {
+        if self.magic != version.page_magic() {
             return Err(PageProblem::Magic(self.magic));
         }
         let is_long = self.info & page::LONG_HEADER != 0;

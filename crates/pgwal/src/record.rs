@@ -1,4 +1,4 @@
-//! A decoded WAL record (PostgreSQL 15: `access/xlogrecord.h`), and taking one apart.
+//! A decoded WAL record (`access/xlogrecord.h`), and taking one apart.
 
 use std::ops::{Deref, Range};
 
@@ -10,6 +10,7 @@ use crate::cursor::Cursor;
 use crate::error::{RecordProblem, WalError};
 use crate::keys::{Fork, Rel};
 use crate::layout::{BLOCK_SIZE, block as flag, op, record as layout};
+use crate::version::{self, Dialect, NO_TAG, Version};
 
 /// Where a record's bytes are: shared ([`Bytes`]: views keep the buffer) or borrowed (`&[u8]`: nothing
 /// is counted, for whoever only reads the record while it has the bytes).
@@ -63,7 +64,7 @@ pub struct Record<B = Bytes> {
     pub blocks: Vec<BlockRef<B>>,
     /// The record's main data.
     pub main: B,
-    /// The whole record.
+    /// The whole record, tagged with its [`Dialect`].
     pub bytes: B,
 }
 
@@ -79,6 +80,7 @@ impl Record {
     }
 
     /// The checksum that PostgreSQL stores in a record's header; zero for less than a header.
+    /// It covers the padding bytes, so remove a [`Dialect`]'s tag first.
     #[must_use]
     pub fn checksum(bytes: &[u8]) -> u32 {
         let Some(body) = bytes.get(layout::SIZE..) else { return 0 };
@@ -106,6 +108,23 @@ impl<B: Source> Record<B> {
     #[must_use]
     pub fn op(&self) -> u8 {
         self.info & 0xf0
+    }
+
+    /// The dialect that the record is tagged with. [`crate::effects::kind`] refuses unknown tags.
+    #[must_use]
+    #[inline]
+    pub fn dialect(&self) -> Dialect {
+        match version::tag_of(&self.bytes) {
+            NO_TAG => Dialect::default(),
+            _ => Dialect::of(&self.bytes).unwrap_or_default(),
+        }
+    }
+
+    /// The version of PostgreSQL that wrote the record.
+    #[must_use]
+    #[inline]
+    pub fn version(&self) -> Version {
+        self.dialect().version
     }
 
     /// The block reference with this id.

@@ -1,4 +1,4 @@
-//! `pg_replslot/<name>/state`: a replication slot as PostgreSQL 15 saves it (version 2), and the names of the
+//! `pg_replslot/<name>/state`: a replication slot as PostgreSQL saves it, and the names of the
 //! files in `pg_logical` that logical decoding needs besides the log.
 //!
 //! ```text
@@ -6,14 +6,18 @@
 //!  16 name 64 | database 4 | persistency 4 | xmin 4 | catalog_xmin 4
 //!  96 restart_lsn 8 | invalidated_at 8 | confirmed_flush 8 | two_phase_at 8 | two_phase 1 | plugin 64 | padding
 //! ```
+//!
+//! Since PostgreSQL 17, `invalidated_at` holds the cause of the invalidation instead, and two flags follow `plugin`.
 
 use bytes::Buf as _;
 use types::Lsn;
 
 use crate::effects::LogicalMapping;
+use crate::version::Version;
 
 const MAGIC: u32 = 0x0105_1ca1;
-const VERSION: u32 = 2;
+/// `RS_INVAL_WAL_REMOVED`.
+const WAL_REMOVED: u32 = 1;
 
 const CHECKSUM_AT: usize = 4;
 const VERSION_AT: usize = 8;
@@ -26,7 +30,7 @@ const CONFIRMED_AT: usize = 112;
 
 /// A file that is not a slot's state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("not a replication slot of PostgreSQL 15: wrong {0}")]
+#[error("not a replication slot of a supported PostgreSQL version: wrong {0}")]
 pub struct SlotFileError(&'static str);
 
 /// The content of a state file, checked.
@@ -42,8 +46,20 @@ impl SlotFile {
     /// # Errors
     /// When PostgreSQL 15 would not load it.
     pub fn decode(bytes: &[u8]) -> Result<SlotFile, SlotFileError> {
+        let file = SlotFile::decode_any(bytes)?;
+        match file.version() {
+            Some(Version::V15) => Ok(file),
+            _ => Err(SlotFileError("magic number or version")),
+        }
+    }
+
+    /// As [`SlotFile::decode`], for any supported version.
+    ///
+    /// # Errors
+    /// When none of them would load it.
+    pub fn decode_any(bytes: &[u8]) -> Result<SlotFile, SlotFileError> {
         let file = SlotFile(bytes.try_into().map_err(|_| SlotFileError("length"))?);
-        if file.word(0) != MAGIC || file.word(VERSION_AT) != VERSION {
+        if file.word(0) != MAGIC || file.version().is_none() {
             return Err(SlotFileError("magic number or version"));
         }
         if file.word(CHECKSUM_AT) != file.checksum() {
@@ -83,7 +99,8 @@ impl SlotFile {
     /// Where its consumer needs the log from; `None` before it has reserved any, and once it is invalidated.
     #[must_use]
     pub fn restart(&self) -> Option<Lsn> {
-        Some(self.position(RESTART_AT)).filter(|restart| *restart != Lsn::ZERO)
+        Some(self.position(RESTART_AT))
+            .filter(|restart| *restart != Lsn::ZERO && !self.is_invalidated())
     }
 
     /// Up to where a logical slot's consumer has confirmed what it received.
@@ -95,17 +112,33 @@ impl SlotFile {
     /// Whether `pg_replication_slots` shows it as `lost`.
     #[must_use]
     pub fn is_invalidated(&self) -> bool {
-        self.restart().is_none() && self.position(INVALIDATED_AT) != Lsn::ZERO
+        if self.stores_cause() {
+            return self.word(INVALIDATED_AT) != 0;
+        }
+        self.position(RESTART_AT) == Lsn::ZERO && self.position(INVALIDATED_AT) != Lsn::ZERO
     }
 
     /// Marks it as `lost`, as PostgreSQL does when it removes log that a slot needs.
     pub fn invalidate(&mut self) {
         if self.restart().is_some() {
-            self.0.copy_within(RESTART_AT..INVALIDATED_AT, INVALIDATED_AT);
+            if self.stores_cause() {
+                self.0[INVALIDATED_AT..][..4].copy_from_slice(&WAL_REMOVED.to_le_bytes());
+            } else {
+                self.0.copy_within(RESTART_AT..INVALIDATED_AT, INVALIDATED_AT);
+            }
             self.0[RESTART_AT..INVALIDATED_AT].fill(0);
             let checksum = self.checksum();
             self.0[CHECKSUM_AT..VERSION_AT].copy_from_slice(&checksum.to_le_bytes());
         }
+    }
+
+    /// The oldest version that has the file's format.
+    fn version(&self) -> Option<Version> {
+        Version::find(|formats| formats.slot_version == self.word(VERSION_AT))
+    }
+
+    fn stores_cause(&self) -> bool {
+        self.version().is_some_and(|version| version.formats().slot_stores_cause)
     }
 
     fn checksum(&self) -> u32 {

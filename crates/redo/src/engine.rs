@@ -13,7 +13,7 @@ use crate::slru;
 use crate::state::State;
 use crate::step::{BlockRef, Record, Step};
 
-/// PostgreSQL 15's redo as an engine of a volume.
+/// PostgreSQL's redo as an engine of a volume. Each record names its version: see [`pgwal::Dialect`].
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Postgres;
 

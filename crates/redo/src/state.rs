@@ -148,7 +148,7 @@ impl State {
             }
             rm::COMMIT_TS if record.op() == commit_ts::TRUNCATE => {
                 let mut main = Reader::new("main data", record.main);
-                main.skip(4)?;
+                main.skip(record.version().slru_page_number_size())?;
                 let (oldest, current) = (main.u32()?, &mut self.checkpoint.oldest_commit_ts_xid);
                 if *current != 0 && xid_precedes(*current, oldest) {
                     *current = oldest;
@@ -222,7 +222,7 @@ impl State {
     /// The status of older transactions is gone: no database can need it any more.
     fn truncate_clog(&mut self, record: &Record<'_>) -> Res<()> {
         let mut main = Reader::new("main data", record.main);
-        main.skip(4)?;
+        main.skip(record.version().slru_page_number_size())?;
         let (oldest, database) = (main.u32()?, main.u32()?);
         self.advance_oldest_xid(oldest, database);
         Ok(())

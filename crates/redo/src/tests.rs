@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use pgwal::keys::{Fork, Rel, Slru};
 use pgwal::record::{BlockRef, Record};
+use pgwal::{Dialect, Version};
 use proptest::prelude::*;
 use types::{Engine, Lsn, PageKey, Span};
 
@@ -29,6 +30,8 @@ prop_compose! {
         rmid in 0u8..23,
         info: u8,
         xid: u32,
+        version in prop::sample::select(Version::ALL),
+        checksums: bool,
         main in bytes(120),
         blocks in prop::collection::vec((0u8..6, any::<bool>(), bytes(200), 0u32..3), 1..6),
     ) -> Record {
@@ -47,7 +50,9 @@ prop_compose! {
         blocks.sort_by_key(|block| block.id);
         blocks.dedup_by_key(|block| block.id);
         let span = Span { start: Lsn(0x1000), end: Lsn(0x1100) };
-        let (prev, origin, top_xid, bytes) = (Lsn::ZERO, None, None, Bytes::new());
+        let mut header = vec![0; pgwal::layout::record::SIZE];
+        Dialect { version, checksums }.stamp(&mut header);
+        let (prev, origin, top_xid, bytes) = (Lsn::ZERO, None, None, Bytes::from(header));
         let main = Bytes::from(main);
         Record { span, prev, xid, rmid, info, origin, top_xid, blocks, main, bytes }
     }

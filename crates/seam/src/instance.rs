@@ -99,6 +99,7 @@ impl PathText {
 pub struct Instance {
     directory: PathText,
     pgdata: PathText,
+    major: u32,
 }
 
 impl Instance {
@@ -121,7 +122,25 @@ impl Instance {
         default.push(b"/pgdata");
         let pgdata = pgdata.map_or(default, trim);
         let roomy = |text: &PathText| text.as_c_str().is_some() && text.length + 100 < CAPACITY;
-        (roomy(&directory) && roomy(&pgdata)).then_some(Instance { directory, pgdata })
+        (roomy(&directory) && roomy(&pgdata)).then_some(Instance { directory, pgdata, major: 15 })
+    }
+
+    /// The same instance with a server of this major version, instead of 15.
+    #[must_use]
+    pub fn with_version(self, major: u32) -> Instance {
+        Instance { major, ..self }
+    }
+
+    /// The server's major version.
+    #[must_use]
+    pub fn version(&self) -> u32 {
+        self.major
+    }
+
+    /// The directory that the server uses inside each tablespace.
+    #[must_use]
+    pub fn tablespace_directory(&self) -> &'static str {
+        crate::name::tablespace_directory(self.major)
     }
 
     /// PostgreSQL's data directory.
@@ -182,7 +201,7 @@ impl Instance {
     #[must_use]
     pub fn data(&self, name: &crate::SegmentName) -> PathText {
         let mut path = self.pgdata;
-        path.push(b"/").push(name.data_path().as_bytes());
+        path.push(b"/").push(name.data_path_for(self.major).as_bytes());
         path
     }
 

@@ -12,6 +12,9 @@ pub const DEFAULT_TABLESPACE: u32 = 1663;
 pub const GLOBAL_TABLESPACE: u32 = 1664;
 /// Directory of a tablespace's files below `pg_tblspc/<oid>/` (PostgreSQL 15's catalog version).
 pub const TABLESPACE_DIRECTORY: &str = "PG_15_202209061";
+/// The same in later major versions.
+const LATER_TABLESPACE_DIRECTORIES: [(u32, &str); 2] =
+    [(17, "PG_17_202406281"), (18, "PG_18_202506291")];
 /// Where the daemon stages the volume's replication slots for a standby's promotion, in the data directory.
 pub const STAGED_SLOTS: &std::ffi::CStr = c"pg_logical/staged";
 
@@ -64,6 +67,13 @@ pub enum FileKind {
     },
     /// Anything else.
     Other,
+}
+
+/// [`TABLESPACE_DIRECTORY`] in this major version.
+#[must_use]
+pub fn tablespace_directory(major: u32) -> &'static str {
+    let later = LATER_TABLESPACE_DIRECTORIES.iter().find(|(version, _)| *version == major);
+    later.map_or(TABLESPACE_DIRECTORY, |(_, directory)| directory)
 }
 
 /// Says what a path relative to the data directory means.
@@ -170,9 +180,15 @@ fn relation(tablespace: u32, database: u32, file: &[u8]) -> Option<FileKind> {
 }
 
 impl SegmentName {
-    /// The file's path relative to the data directory.
+    /// The file's path relative to the data directory of PostgreSQL 15.
     #[must_use]
     pub fn data_path(&self) -> PathText {
+        self.data_path_for(15)
+    }
+
+    /// The file's path relative to the data directory of this major version.
+    #[must_use]
+    pub fn data_path_for(&self, major: u32) -> PathText {
         let mut path = PathText::new();
         match self.tablespace {
             GLOBAL_TABLESPACE => path.push(b"global/"),
@@ -183,7 +199,7 @@ impl SegmentName {
                 .push(b"pg_tblspc/")
                 .push_number(u64::from(tablespace))
                 .push(b"/")
-                .push(TABLESPACE_DIRECTORY.as_bytes())
+                .push(tablespace_directory(major).as_bytes())
                 .push(b"/")
                 .push_number(u64::from(self.database))
                 .push(b"/"),

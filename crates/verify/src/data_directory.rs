@@ -19,8 +19,6 @@ const PAGE: u64 = 8192;
 const FILE_BLOCKS: u32 = 131_072;
 /// Pages in a file of an SLRU.
 const FILE_PAGES: u32 = 32;
-/// Directory of this version within a tablespace.
-const VERSION_DIRECTORY: &str = "PG_15_202209061";
 
 /// A data directory that nothing changes meanwhile.
 #[derive(Clone, Debug)]
@@ -35,11 +33,11 @@ impl DataDirectory {
     /// The data directory here.
     ///
     /// # Errors
-    /// When it is none of PostgreSQL 15.
+    /// When it is none of a supported PostgreSQL version.
     pub fn open(path: &Path) -> Result<DataDirectory, VerifyError> {
         let file = path.join("global/pg_control");
         let bytes = fs::read(&file).map_err(|source| VerifyError::io(&file, source))?;
-        let control = ControlFile::decode(&bytes)
+        let control = ControlFile::decode_any(&bytes)
             .map_err(|source| VerifyError::ControlFile { path: file, source })?;
         let backup_start = backup_start(&path.join("backup_label"))?;
         Ok(DataDirectory { path: path.to_owned(), control, backup_start })
@@ -92,7 +90,10 @@ impl DataDirectory {
         let directory = match rel.tablespace {
             1664 => self.path.join("global"),
             1663 => self.path.join(format!("base/{}", rel.database)),
-            oid => self.path.join(format!("pg_tblspc/{oid}/{VERSION_DIRECTORY}/{}", rel.database)),
+            oid => {
+                let version = self.control.version().tablespace_directory();
+                self.path.join(format!("pg_tblspc/{oid}/{version}/{}", rel.database))
+            }
         };
         let suffix = if number == 0 { String::new() } else { format!(".{number}") };
         directory.join(format!("{}{}{suffix}", rel.relation, fork.suffix()))

@@ -2,7 +2,9 @@
 
 use std::fmt::Write as _;
 
-use crate::tally::{Kind, Tallies, Tally, kind_name};
+use pgwal::Version;
+
+use crate::tally::{Kind, Tallies, Tally, kind_name_for};
 
 const HEADINGS: [&str; 9] = [
     "record type",
@@ -34,10 +36,16 @@ fn cells(name: String, records: u64, tally: Tally) -> [String; 9] {
 /// The table, with a line of sums.
 #[must_use]
 pub fn text(tallies: &Tallies) -> String {
+    text_for(Version::V15, tallies)
+}
+
+/// As [`text`], with this version's names of record types.
+#[must_use]
+pub fn text_for(version: Version, tallies: &Tallies) -> String {
     let mut rows = vec![HEADINGS.map(str::to_owned)];
     rows.extend(tallies.records.iter().map(|(kind, records)| {
         let kind: Kind = *kind;
-        cells(kind_name(kind), *records, tallies.of(kind))
+        cells(kind_name_for(version, kind), *records, tallies.of(kind))
     }));
     let (records, total) = tallies.total();
     rows.push(cells("all".to_owned(), records, total));

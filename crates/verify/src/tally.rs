@@ -60,8 +60,14 @@ pub type Kind = (u8, u8);
 
 /// Name of a kind, for example `Heap/INSERT`.
 #[must_use]
-pub fn kind_name((rmid, kind): Kind) -> String {
-    format!("{}/{}", op::name(rmid), op::kind_name(rmid, kind))
+pub fn kind_name(kind: Kind) -> String {
+    kind_name_for(pgwal::Version::V15, kind)
+}
+
+/// As [`kind_name`], in this version.
+#[must_use]
+pub fn kind_name_for(version: pgwal::Version, (rmid, kind): Kind) -> String {
+    format!("{}/{}", op::name(rmid), version.kind_name(rmid, kind))
 }
 
 /// All counts.

@@ -16,7 +16,7 @@ use std::path::{Path, PathBuf};
 use pgwal::layout::{self, WAL_PAGE_SIZE, page, segment_name, segment_start};
 use pgwal::page::PageHeader;
 use pgwal::record::Record;
-use pgwal::{Decoder, Waiting, WalError};
+use pgwal::{ControlFile, Decoder, Dialect, Version, Waiting, WalError};
 use types::{Lsn, Timeline};
 
 use crate::error::VerifyError;
@@ -30,6 +30,7 @@ pub struct WalDirectory {
     path: PathBuf,
     segment_size: u32,
     system_id: u64,
+    dialect: Dialect,
     /// Number of a segment, and the timeline of the file that holds it.
     segments: BTreeMap<u64, Timeline>,
 }
@@ -51,7 +52,11 @@ impl WalDirectory {
         let Some(first) = names.iter().find(|name| size_free(name)) else {
             return Err(VerifyError::NoSegments { path });
         };
-        let (system_id, segment_size, _) = long_header(&path.join(first))?;
+        let (version, (system_id, segment_size, _)) = long_header(&path.join(first))?;
+        let control = std::fs::read(path.join("../global/pg_control")).unwrap_or_default();
+        let checksums =
+            ControlFile::decode_any(&control).is_ok_and(|file| file.dialect().checksums);
+        let dialect = Dialect { version, checksums };
         let mut files: BTreeMap<u64, Vec<Timeline>> = BTreeMap::new();
         for name in &names {
             if let Some((timeline, number)) = layout::parse_segment_name(name, segment_size) {
@@ -59,7 +64,19 @@ impl WalDirectory {
             }
         }
         let segments = timelines::choose(&path, &files, segment_size)?;
-        Ok(WalDirectory { path, segment_size, system_id, segments })
+        Ok(WalDirectory { path, segment_size, system_id, dialect, segments })
+    }
+
+    /// The version of PostgreSQL that wrote the log.
+    #[must_use]
+    pub fn version(&self) -> Version {
+        self.dialect.version
+    }
+
+    /// Says whether the cluster has data checksums. The log does not tell; only a `pg_wal` inside its data directory does.
+    #[must_use]
+    pub fn with_checksums(self, checksums: bool) -> WalDirectory {
+        WalDirectory { dialect: Dialect { checksums, ..self.dialect }, ..self }
     }
 
     /// The cluster that wrote the log.
@@ -98,7 +115,8 @@ impl WalDirectory {
     #[must_use]
     pub fn records(&self, from: Option<Lsn>) -> Wal<'_> {
         let start = from.unwrap_or_else(|| self.first());
-        let decoder = Decoder::new(start, None, self.segment_size, Some(self.system_id), None);
+        let decoder = Decoder::new(start, None, self.segment_size, Some(self.system_id), None)
+            .dialect(self.dialect);
         Wal { directory: self, decoder, file: None, piece: vec![0; PIECE], end: None }
     }
 
@@ -125,7 +143,10 @@ impl WalDirectory {
             let offset = address.bytes_since(segment_start(address, self.segment_size));
             let read = read_at(open, path, &mut header[..size], offset)?;
             let header = PageHeader::decode(&header[..size]);
-            if read == size && header.magic == layout::PAGE_MAGIC && header.address == address {
+            if read == size
+                && header.magic == self.version().page_magic()
+                && header.address == address
+            {
                 return Ok(Some(address));
             }
             address = address.plus(WAL_PAGE_SIZE as u64);
@@ -279,19 +300,21 @@ fn read_at(file: &File, path: &Path, buffer: &mut [u8], at: u64) -> Result<usize
     Ok(read)
 }
 
-/// System identifier, segment size and page size of a segment.
-fn long_header(path: &Path) -> Result<(u64, u32, u32), VerifyError> {
+/// A segment's version, and its system identifier, segment size and page size.
+fn long_header(path: &Path) -> Result<(Version, (u64, u32, u32)), VerifyError> {
     let wrong = |what: String| VerifyError::NotASegment { path: path.to_owned(), what };
     let mut bytes = [0; page::LONG_SIZE];
     let read = read_at(&open(path)?, path, &mut bytes, 0)?;
     let header = PageHeader::decode(&bytes);
-    if read < bytes.len() || header.magic != layout::PAGE_MAGIC {
-        let (magic, expected) = (header.magic, layout::PAGE_MAGIC);
-        return Err(wrong(format!("its first page has magic {magic:#06x}, not {expected:#06x}")));
-    }
+    let magic = header.magic;
+    let Some(version) = Version::from_page_magic(magic).filter(|_| read == bytes.len()) else {
+        return Err(wrong(format!(
+            "its first page has magic {magic:#06x}, not that of a supported version"
+        )));
+    };
     match header.long {
         Some(long) if header.info & page::LONG_HEADER != 0 && layout::is_segment_size(long.1) => {
-            Ok(long)
+            Ok((version, long))
         }
         _ => Err(wrong("its first page's header is not that of a segment".to_owned())),
     }

@@ -11,9 +11,6 @@ use crate::layout::op::{
 };
 use crate::record::{Record, Source};
 
-/// Size of `pg_filenode.map` (`RelMapFile`).
-pub const RELMAP_SIZE: usize = 512;
-
 pub(super) fn rel(main: &mut Cursor<'_, impl Source>) -> Option<Rel> {
     Some(Rel { tablespace: main.u32()?, database: main.u32()?, relation: main.u32()? })
 }
@@ -85,10 +82,10 @@ pub(super) fn tblspc(record: &Record<impl Source>, op: u8, effects: &mut Effects
 pub(super) fn relmap(record: &Record<impl Source>, effects: &mut Effects) -> Option<()> {
     let mut main = Cursor::new(&record.main);
     let (database, tablespace, size) = (main.u32()?, main.u32()?, main.u32()?);
-    if size as usize != RELMAP_SIZE {
+    if size as usize != record.version().relation_map_size() {
         return None;
     }
-    let file = main.take(RELMAP_SIZE)?.into_shared();
+    let file = main.take(size as usize)?.into_shared();
     effects.catalog.push(CatalogChange::RelMap { tablespace, database, file });
     Some(())
 }

@@ -7,9 +7,16 @@ use crate::layout::op::{clog as clog_op, commit_ts as ts_op, multixact as multi_
 use crate::record::{Record, Source};
 use crate::slru::{self, SlruTruncate};
 
+fn page_number<B: Source>(record: &Record<B>, main: &mut Cursor<'_, B>) -> Option<u32> {
+    match record.version().slru_page_number_size() {
+        4 => main.u32(),
+        _ => u32::try_from(main.u64()?).ok(),
+    }
+}
+
 pub(super) fn clog(record: &Record<impl Source>, op: u8, effects: &mut Effects) -> Option<()> {
     let mut main = Cursor::new(&record.main);
-    let page = main.u32()?;
+    let page = page_number(record, &mut main)?;
     if op == clog_op::ZEROPAGE {
         effects.slru.push((Slru::Xact, page));
     } else {
@@ -23,7 +30,7 @@ pub(super) fn clog(record: &Record<impl Source>, op: u8, effects: &mut Effects) 
 
 pub(super) fn commit_ts(record: &Record<impl Source>, op: u8, effects: &mut Effects) -> Option<()> {
     let mut main = Cursor::new(&record.main);
-    let page = main.u32()?;
+    let page = page_number(record, &mut main)?;
     if op == ts_op::ZEROPAGE {
         effects.slru.push((Slru::CommitTs, page));
     } else {
@@ -38,8 +45,12 @@ pub(super) fn commit_ts(record: &Record<impl Source>, op: u8, effects: &mut Effe
 pub(super) fn multixact(record: &Record<impl Source>, op: u8, effects: &mut Effects) -> Option<()> {
     let mut main = Cursor::new(&record.main);
     match op {
-        multi_op::ZERO_OFF_PAGE => effects.slru.push((Slru::MultiOffsets, main.u32()?)),
-        multi_op::ZERO_MEM_PAGE => effects.slru.push((Slru::MultiMembers, main.u32()?)),
+        multi_op::ZERO_OFF_PAGE => {
+            effects.slru.push((Slru::MultiOffsets, page_number(record, &mut main)?))
+        }
+        multi_op::ZERO_MEM_PAGE => {
+            effects.slru.push((Slru::MultiMembers, page_number(record, &mut main)?))
+        }
         multi_op::CREATE_ID => create(&mut main, effects)?,
         // Database of the oldest, offsets from and to, members from and to.
         _ => {

@@ -55,7 +55,7 @@ fn end(record: &Record<impl Source>, kind: XactKind, effects: &mut Effects) -> O
     }
     if has(flag::HAS_DROPPED_STATS) {
         let count = main.u32()? as usize;
-        main.skip(count.checked_mul(12)?)?;
+        main.skip(count.checked_mul(record.version().formats().dropped_statistics_size)?)?;
     }
     if kind.is_commit() && has(flag::HAS_INVALS) {
         let count = main.u32()? as usize;

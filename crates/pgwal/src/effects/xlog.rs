@@ -39,8 +39,8 @@ pub(super) fn read(record: &Record<impl Source>, op: u8, effects: &mut Effects) 
             Cursor::new(&record.main).skip(8 + 4 + 4)?;
             effects.state = true;
         }
-        // NOOP, SWITCH, BACKUP_END, RESTORE_POINT and OVERWRITE_CONTRECORD change nothing; images
-        // are explicit.
+        // NOOP, SWITCH, BACKUP_END, RESTORE_POINT, OVERWRITE_CONTRECORD and CHECKPOINT_REDO change
+        // nothing; images are explicit.
         _ => {}
     }
     Some(())

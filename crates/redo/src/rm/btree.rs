@@ -262,5 +262,9 @@ pub(crate) fn mask(page: &mut Page<'_>) -> Res<()> {
         super::mask_line_flags(page)?;
     }
     clear_flags(page, HAS_GARBAGE | SPLIT_END)?;
+    clear_cycle(page)
+}
+
+pub(super) fn clear_cycle(page: &mut Page<'_>) -> Res<()> {
     page.put_u16(page.special_of(OPAQUE)? + AT_CYCLE, 0)
 }

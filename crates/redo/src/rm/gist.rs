@@ -111,7 +111,11 @@ fn delete(step: &Step<'_>, page: &mut Page<'_>) -> Res<()> {
     let mut main = step.main();
     main.skip(4)?;
     let count = usize::from(main.u16()?);
-    page.remove_items(&main.u16s(count)?)?;
+    delete_items(page, &main.u16s(count)?)
+}
+
+pub(super) fn delete_items(page: &mut Page<'_>, numbers: &[u16]) -> Res<()> {
+    page.remove_items(numbers)?;
     change_flags(page, HAS_GARBAGE, TUPLES_DELETED)
 }
 
@@ -151,9 +155,10 @@ fn split(step: &Step<'_>, page: &mut Page<'_>) -> Res<()> {
     page.put_u16(special + AT_FLAGS, leaf | follow)
 }
 
-/// What `gist_mask` masks besides the page's hints and unused space.
+/// What `gist_mask` masks besides the page's hints and unused space, and `F_TUPLES_DELETED`, which nothing reads
+/// and some releases do not set.
 pub(crate) fn mask(page: &mut Page<'_>) -> Res<()> {
     set_nsn(page, 0)?;
-    change_flags(page, HAS_GARBAGE, FOLLOW_RIGHT)?;
+    change_flags(page, HAS_GARBAGE | TUPLES_DELETED, FOLLOW_RIGHT)?;
     if is_leaf(page)? { super::mask_line_flags(page) } else { Ok(()) }
 }

@@ -166,7 +166,11 @@ fn vacuum(step: &Step<'_>, page: &mut Page<'_>) -> Res<()> {
     let mut main = step.main();
     main.skip(4)?;
     let count = main.u32()? as usize;
-    page.remove_items(&main.u16s(count)?)?;
+    delete_dead_items(page, &main.u16s(count)?)
+}
+
+pub(super) fn delete_dead_items(page: &mut Page<'_>, numbers: &[u16]) -> Res<()> {
+    page.remove_items(numbers)?;
     clear_flag(page, HAS_DEAD_TUPLES)
 }
 

@@ -46,10 +46,10 @@ pub(crate) fn redo2(step: &Step<'_>, page: &mut Page<'_>) -> Res<()> {
         (heap2::PRUNE, 0) => prune(step, page),
         (heap2::VACUUM, 0) => vacuum(step, page),
         (heap2::FREEZE_PAGE, 0) => freeze(step, page),
-        // The page's LSN stays: hint bits are not logged in this volume.
+        // The page's LSN moves only with checksums: `wal_log_hints` is always off.
         (heap2::VISIBLE, 1) => {
             page.set_flag(ALL_VISIBLE, true);
-            Ok(())
+            if step.record.dialect().checksums { step.stamp(page) } else { Ok(()) }
         }
         (heap2::MULTI_INSERT, 0) => {
             let flags = multi_insert(step, page)?;
@@ -258,27 +258,47 @@ fn vacuum(step: &Step<'_>, page: &mut Page<'_>) -> Res<()> {
     step.stamp(page)
 }
 
-fn freeze(step: &Step<'_>, page: &mut Page<'_>) -> Res<()> {
+/// What freezing does to a tuple's header.
+pub(super) struct Freeze {
+    xmax: u32,
+    mask2: u16,
+    mask: u16,
+    flags: u8,
+}
+
+impl Freeze {
     const FREEZE_XVAC: u8 = 0x02;
     const INVALID_XVAC: u8 = 0x04;
+
+    /// Reads the two infomasks, the flags and a byte of padding.
+    pub(super) fn read(xmax: u32, data: &mut Reader<'_>) -> Res<Freeze> {
+        let freeze = Freeze { xmax, mask2: data.u16()?, mask: data.u16()?, flags: data.u8()? };
+        data.skip(1)?;
+        Ok(freeze)
+    }
+
+    pub(super) fn apply(&self, page: &mut Page<'_>, number: u16) -> Res<()> {
+        let mut target = tuple(page, number)?;
+        target.set_xmax(self.xmax)?;
+        if self.flags & Freeze::FREEZE_XVAC != 0 {
+            target.set_field3(2)?;
+        }
+        if self.flags & Freeze::INVALID_XVAC != 0 {
+            target.set_field3(0)?;
+        }
+        target.set_infomask(self.mask)?;
+        target.set_infomask2(self.mask2)
+    }
+}
+
+fn freeze(step: &Step<'_>, page: &mut Page<'_>) -> Res<()> {
     let mut main = step.main();
     main.skip(4)?;
     let count = main.u16()?;
     let mut data = step.data();
     for _ in 0..count {
-        let (xmax, number, mask2, mask) = (data.u32()?, data.u16()?, data.u16()?, data.u16()?);
-        let flags = data.u8()?;
-        data.skip(1)?;
-        let mut target = tuple(page, number)?;
-        target.set_xmax(xmax)?;
-        if flags & FREEZE_XVAC != 0 {
-            target.set_field3(2)?;
-        }
-        if flags & INVALID_XVAC != 0 {
-            target.set_field3(0)?;
-        }
-        target.set_infomask(mask)?;
-        target.set_infomask2(mask2)?;
+        let (xmax, number) = (data.u32()?, data.u16()?);
+        Freeze::read(xmax, &mut data)?.apply(page, number)?;
     }
     step.stamp(page)
 }

@@ -19,6 +19,7 @@ mod masks;
 mod sequence;
 mod spgist;
 mod spgist_tuples;
+mod version;
 pub(crate) mod visibility;
 
 use pgwal::keys::Fork;
@@ -38,12 +39,18 @@ pub(crate) fn redo(step: &Step<'_>, page: &mut Page<'_>) -> Res<()> {
     if is_vm && sets_vm {
         return visibility::set(step, page);
     }
+    if is_vm && matches!(step.record.rmid, rm::HEAP | rm::HEAP2) {
+        return visibility::clear(step, page);
+    }
     if page.is_new() && !step.block.will_init && !step.is_hint() {
         return fault!("the page is empty and the record does not initialise it");
     }
     if page.lsn() >= step.lsn && !step.block.will_init {
         // As recovery does: the page came from a file that was written after the record.
         return Ok(());
+    }
+    if let Some(done) = version::redo(step, page) {
+        return done;
     }
     match step.record.rmid {
         rm::HEAP => heap::redo(step, page),
@@ -56,6 +63,10 @@ pub(crate) fn redo(step: &Step<'_>, page: &mut Page<'_>) -> Res<()> {
         rm::SPGIST => spgist::redo(step, page),
         rm::BRIN => brin::redo(step, page),
         rm::GENERIC => generic::redo(step, page),
+        // With checksums the writer stamps the page although recovery does not (X5).
+        rm::XLOG if step.is_hint() && step.record.dialect().checksums && !page.is_new() => {
+            step.stamp(page)
+        }
         rm::XLOG if step.is_hint() => Ok(()),
         rm::XLOG if step.op() == xlog::FPI => fault!("the record has no image of the page"),
         _ => fault!("the resource manager changes no blocks"),

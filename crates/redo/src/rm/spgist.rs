@@ -33,7 +33,7 @@ pub(crate) fn redo(step: &Step<'_>, page: &mut Page<'_>) -> Res<()> {
             main.skip(10)?;
             page.remove_items(&main.u16s(gone)?)?;
         }
-        (VACUUM_REDIRECT, 0) => vacuum_redirect(step, page)?,
+        (VACUUM_REDIRECT, 0) => vacuum_redirect(step, page, 8)?,
         (op, _) if ALL.contains(&op) => return step.no_such_block(),
         _ => return step.unknown_op(),
     }
@@ -264,11 +264,12 @@ fn vacuum_leaf(step: &Step<'_>, page: &mut Page<'_>) -> Res<()> {
     Ok(())
 }
 
-fn vacuum_redirect(step: &Step<'_>, page: &mut Page<'_>) -> Res<()> {
+/// The item numbers start at `numbers_at` in the main data.
+pub(super) fn vacuum_redirect(step: &Step<'_>, page: &mut Page<'_>, numbers_at: usize) -> Res<()> {
     let mut main = step.main();
     let forgotten = usize::from(main.u16()?);
     let first = main.u16()?;
-    main.skip(4)?;
+    main.skip(numbers_at - 4)?;
     for number in main.u16s(forgotten)? {
         forget_redirect(page, number)?;
     }

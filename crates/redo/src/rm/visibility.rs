@@ -1,11 +1,12 @@
 //! Visibility map pages: bits set by Heap2's own record, and cleared as a side effect of others.
 //!
-//! A clear leaves the map page's LSN as it is; setting bits that are already set does too.
+//! The map page's LSN moves only if the record references the page and changes a bit.
 
 use pgwal::keys::Rel;
-use pgwal::vm;
+use pgwal::version::v17::VISIBLE_CATALOG_REL;
+use pgwal::{Version, vm};
 
-use crate::fault::{Res, ensure};
+use crate::fault::{Fault, Res, ensure};
 use crate::page::Page;
 use crate::slru::effects_of;
 use crate::step::{Record, Step};
@@ -15,7 +16,8 @@ pub(crate) fn set(step: &Step<'_>, page: &mut Page<'_>) -> Res<()> {
     let heap_block = step.block_number(1)?;
     let mut main = step.main();
     main.skip(4)?;
-    let flags = main.u8()?;
+    let other = if step.record.version() >= Version::V17 { VISIBLE_CATALOG_REL } else { 0 };
+    let flags = main.u8()? & !other;
     let place = vm::place(heap_block);
     ensure!(
         flags != 0 && flags & !vm::ALL_BITS == 0 && place.block == step.block.block,
@@ -32,6 +34,26 @@ pub(crate) fn set(step: &Step<'_>, page: &mut Page<'_>) -> Res<()> {
     if old >> place.shift & vm::ALL_BITS != flags {
         page.put(place.byte, &[old | flags << place.shift])?;
         step.stamp(page)?;
+    }
+    Ok(())
+}
+
+/// A heap record on a map page that it references, as recent minor versions write it.
+pub(crate) fn clear(step: &Step<'_>, page: &mut Page<'_>) -> Res<()> {
+    let mut clears =
+        pgwal::effects::vm_clears(step.record).map_err(|error| Fault(error.to_string()))?;
+    clears.retain(|clear| clear.rel == step.block.rel && clear.vm_block() == step.block.block);
+    ensure!(!clears.is_empty(), "the record clears no bit of the visibility map page");
+    if page.is_new() {
+        page.init(0);
+    }
+    if page.lsn() >= step.lsn {
+        return Ok(());
+    }
+    for clear in clears {
+        if vm::clear(page.bytes_mut(), clear.heap_block, clear.bits) {
+            step.stamp(page)?;
+        }
     }
     Ok(())
 }

@@ -1,12 +1,13 @@
 //! Which types of record must have been seen, and of which pages must have been compared.
 
+use pgwal::Version;
 use pgwal::layout::op::*;
-use verify::tally::{Kind, Place, Tallies, kind_name};
+use verify::tally::{Kind, Place, Tallies, kind_name_for};
 
 /// Types that the workload cannot make a server write, and why.
 const NEVER: &[(Kind, &str)] = &[(
     (rm::XLOG, xlog::NOOP),
-    "PostgreSQL 15 has the type and its recovery passes over it, but no code that writes it",
+    "PostgreSQL has the type and its recovery passes over it, but no code that writes it",
 )];
 
 /// Block references that these types may have and the workload cannot make, and why.
@@ -88,10 +89,10 @@ fn changes_no_page((rmid, kind): Kind) -> bool {
 }
 
 /// What is missing, in words; empty when everything was covered.
-pub fn gaps(tallies: &Tallies) -> Vec<String> {
+pub fn gaps(version: Version, tallies: &Tallies) -> Vec<String> {
     let mut gaps = Vec::new();
-    for kind in kinds() {
-        let name = kind_name(kind);
+    for kind in version.kinds() {
+        let name = kind_name_for(version, kind);
         let excused = NEVER.iter().any(|(never, _)| *never == kind);
         let (seen, pages) = (tallies.records.contains_key(&kind), tallies.of(kind));
         match (seen, excused) {
@@ -108,22 +109,25 @@ pub fn gaps(tallies: &Tallies) -> Vec<String> {
     }
     for ((kind, place), tally) in &tallies.pages {
         if tally.compared + tally.confirmed == 0 {
-            gaps.push(format!("{} {place:?} was never compared: {tally:?}", kind_name(*kind)));
+            gaps.push(format!(
+                "{} {place:?} was never compared: {tally:?}",
+                kind_name_for(version, *kind)
+            ));
         }
     }
-    gaps.extend(references(tallies));
+    gaps.extend(references(version, tallies));
     gaps
 }
 
 /// Block references that were never seen, or against the list of those that cannot be.
-fn references(tallies: &Tallies) -> Vec<String> {
+fn references(version: Version, tallies: &Tallies) -> Vec<String> {
     let mut gaps = Vec::new();
     for (kind, ids) in REFERENCES {
         for id in *ids {
             let excused = NEVER_REFERENCED.iter().any(|(k, i, _)| k == kind && i == id);
             let seen = tallies.pages.contains_key(&(*kind, Place::Block(*id)));
             if seen == excused {
-                let name = kind_name(*kind);
+                let name = kind_name_for(version, *kind);
                 gaps.push(format!("{name} block reference {id}: seen {seen}, excused {excused}"));
             }
         }

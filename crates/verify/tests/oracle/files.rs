@@ -123,7 +123,7 @@ impl Files {
                 // CREATE DATABASE logs copied map pages without what lies in their "hole":
                 // then fewer bits are set after recovery than on the server, never more.
                 let fewer = || ours.iter().zip(theirs).skip(24).all(|(a, b)| a & !b == 0);
-                let equal = ours[8..] == theirs[8..] || last.is_none() && fewer();
+                let equal = ours[10..] == theirs[10..] || last.is_none() && fewer();
                 if equal { Ok(true) } else { Err(vec!["the map differs".to_owned()]) }
             }
             Key::Block(_, Fork::Main | Fork::Init, block) => {

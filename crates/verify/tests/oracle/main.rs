@@ -9,14 +9,15 @@ mod server;
 mod workload;
 
 use std::collections::{BTreeMap, HashMap};
+use std::path::Path;
 
-use pgwal::Record;
 use pgwal::keys::Key;
 use pgwal::layout::op::{heap, rm};
+use pgwal::{Record, Version};
 use verify::replay::Before;
 use verify::{DataDirectory, NoImages, Replay, WalDirectory, table};
 
-use server::{Server, is_installed};
+use server::{Server, programs};
 
 const SETTINGS: &str = "
     wal_consistency_checking = 'all'
@@ -85,22 +86,50 @@ impl Notes {
 
 #[test]
 fn every_type_of_record_makes_the_pages_that_postgres_says_it_makes() {
-    if !is_installed() {
+    if programs(Version::V15).is_none() {
         eprintln!("skipped: PostgreSQL 15 is not installed");
         return;
     }
-    let mut server = Server::create("oracle", SETTINGS);
-    server.skip_to_xid(FIRST_XID);
-    let base = server.copy_to("base");
-    server.start();
-    workload::run(&mut server);
-    server.stop();
+    run(Version::V15);
+}
+
+mod full {
+    use super::{Version, run};
+
+    #[test]
+    fn on_postgresql_17() {
+        run(Version::V17);
+    }
+
+    /// With data checksums, which are its default.
+    #[test]
+    fn on_postgresql_18() {
+        run(Version::V18);
+    }
+}
+
+/// Runs the workload and checks its log. `SIXFOLD_ORACLE_DIR` names a run that `SIXFOLD_KEEP_ORACLE` has kept, to be
+/// checked again instead.
+fn run(version: Version) {
+    if let Some(kept) = std::env::var_os("SIXFOLD_ORACLE_DIR") {
+        return check(version, Path::new(&kept));
+    }
+    let mut server = Server::create(version, "oracle", SETTINGS);
     if std::env::var_os("SIXFOLD_KEEP_ORACLE").is_some() {
         server.keep();
     }
+    server.skip_to_xid(FIRST_XID);
+    server.copy_to("base");
+    server.start();
+    workload::run(&mut server);
+    server.stop();
+    check(server.version, server.root());
+}
 
-    let images = DataDirectory::open(&base).expect("a data directory");
-    let directory = WalDirectory::open(&server.data()).expect("WAL");
+fn check(version: Version, root: &Path) {
+    let images = DataDirectory::open(&root.join("base")).expect("a data directory");
+    let directory = WalDirectory::open(&root.join("data")).expect("WAL");
+    assert_eq!(directory.version(), version);
     let start = verify::start_of(&directory, &images).expect("of the same cluster");
     let mut wal = directory.records(Some(start));
     let (mut replay, mut notes) = (Replay::new(images), Notes::default());
@@ -108,10 +137,10 @@ fn every_type_of_record_makes_the_pages_that_postgres_says_it_makes() {
         notes.record(&record, &mut replay);
         verify::step(&wal, &mut replay, &record).expect("known records");
     }
-    let data = DataDirectory::open(&server.data()).expect("a data directory");
+    let data = DataDirectory::open(&root.join("data")).expect("a data directory");
     let files = files::compare(&mut replay, &data, &notes.last);
 
-    println!("{}", table::text(replay.tallies()));
+    println!("{}", table::text_for(version, replay.tallies()));
     println!("the log ends at {}: {}", wal.position(), wal.end());
     println!(
         "files: {} blocks, {} map pages, {} SLRU pages, of these {} that no record changed; the counters \
@@ -130,7 +159,7 @@ fn every_type_of_record_makes_the_pages_that_postgres_says_it_makes() {
     for finding in findings.iter().take(20) {
         println!("{finding:#?}");
     }
-    let gaps = coverage::gaps(replay.tallies());
+    let gaps = coverage::gaps(version, replay.tallies());
     println!("not covered: {gaps:#?}");
     assert_eq!((found, files.problems.len()), (0, 0), "pages differ");
     assert!(gaps.is_empty(), "{} gaps in what was covered", gaps.len());

@@ -5,23 +5,28 @@ use std::io::{BufRead, BufReader, Write};
 use std::path::{Path, PathBuf};
 use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
 
-const BIN: &str = "/usr/lib/postgresql/15/bin";
+use pgwal::Version;
 
-/// Whether the server's programs are installed.
-pub fn is_installed() -> bool {
-    Path::new(BIN).join("postgres").exists()
+/// This version's programs: `SIXFOLD_PG18_BIN` or the like, else those that `make` installs, else Debian's.
+pub fn programs(version: Version) -> Option<PathBuf> {
+    let given = std::env::var_os(format!("SIXFOLD_PG{version}_BIN")).map(PathBuf::from);
+    let own =
+        Path::new(env!("CARGO_TARGET_TMPDIR")).with_file_name(format!("pg{version}")).join("bin");
+    let debian = PathBuf::from(format!("/usr/lib/postgresql/{version}/bin"));
+    given.or_else(|| [own, debian].into_iter().find(|bin| bin.join("postgres").exists()))
 }
 
 /// A cluster in a directory of its own, removed with it.
 pub struct Server {
+    pub version: Version,
+    bin: PathBuf,
     root: PathBuf,
     running: bool,
     kept: bool,
 }
 
 /// A command that runs as the operating system's user `postgres` where we are root.
-fn command(program: &str) -> Command {
-    let path = Path::new(BIN).join(program);
+fn command(path: PathBuf) -> Command {
     let is_root = fs::metadata("/proc/self").is_ok_and(|m| {
         use std::os::unix::fs::MetadataExt;
         m.uid() == 0
@@ -46,21 +51,28 @@ fn run(mut command: Command) {
 
 impl Server {
     /// A new cluster, shut down, with these settings.
-    pub fn create(name: &str, settings: &str) -> Server {
-        let root = std::env::temp_dir().join(format!("redo-{name}-{}", std::process::id()));
+    pub fn create(version: Version, name: &str, settings: &str) -> Server {
+        let root =
+            std::env::temp_dir().join(format!("redo-{name}-{version}-{}", std::process::id()));
         fs::create_dir_all(&root).expect("a temporary directory");
         // Only matters to root, who then must let `postgres` in.
         let mut chown = Command::new("chown");
         chown.arg("postgres").arg(&root);
         chown.output().expect("chown starts");
-        let server = Server { root, running: false, kept: false };
-        let mut initdb = command("initdb");
+        let bin = programs(version).expect("the version is installed");
+        let server = Server { version, bin, root, running: false, kept: false };
+        let mut initdb = command(server.bin.join("initdb"));
         initdb.args(["--no-sync", "-U", "postgres", "-A", "trust", "-E", "UTF8", "--locale=C"]);
         initdb.arg("-D").arg(server.data());
         run(initdb);
         let conf = server.data().join("postgresql.auto.conf");
         fs::write(conf, settings).expect("the configuration is written");
         server
+    }
+
+    /// The directory that holds the data directory and its copies.
+    pub fn root(&self) -> &Path {
+        &self.root
     }
 
     /// The data directory.
@@ -71,7 +83,7 @@ impl Server {
     /// A directory that the server may write to.
     pub fn scratch(&self, name: &str) -> PathBuf {
         let path = self.root.join(name);
-        let mut install = command("/bin/mkdir");
+        let mut install = command(self.bin.join("/bin/mkdir"));
         install.arg(&path);
         run(install);
         path
@@ -88,7 +100,7 @@ impl Server {
 
     /// Runs one of the server's programs with these arguments, which get the socket's directory.
     pub fn program(&self, name: &str, arguments: &[&str]) {
-        let mut program = command(name);
+        let mut program = command(self.bin.join(name));
         program.arg("-h").arg(&self.root).args(["-U", "postgres"]).args(arguments);
         run(program);
     }
@@ -96,7 +108,7 @@ impl Server {
     /// Lets the transaction counter of the stopped, fresh cluster go on from `xid`; the status of
     /// the transactions left out is zeros.
     pub fn skip_to_xid(&self, xid: u32) {
-        let mut reset = command("pg_resetwal");
+        let mut reset = command(self.bin.join("pg_resetwal"));
         reset.args(["-x", &xid.to_string()]).arg(self.data());
         run(reset);
         let status = self.data().join("pg_xact/0000");
@@ -105,7 +117,7 @@ impl Server {
     }
 
     fn control(&mut self, action: &str, mode: &str) {
-        let mut pg_ctl = command("pg_ctl");
+        let mut pg_ctl = command(self.bin.join("pg_ctl"));
         pg_ctl.arg("-D").arg(self.data()).arg(action).args(["-w", "-s", "-t", "300"]);
         match action {
             "start" => {
@@ -123,7 +135,7 @@ impl Server {
         assert!(status.success(), "pg_ctl {action} failed: {log}");
     }
 
-    /// Leaves its files behind, for `sixfold verify-redo`.
+    /// Leaves its files behind, for `SIXFOLD_ORACLE_DIR` or `sixfold verify-redo`.
     pub fn keep(&mut self) {
         println!("kept in {}: base, data", self.root.display());
         self.kept = true;
@@ -151,7 +163,7 @@ impl Server {
     pub fn promote(&mut self) {
         self.stop();
         let signal = self.data().join("standby.signal");
-        let mut touch = command("/usr/bin/touch");
+        let mut touch = command(self.bin.join("/usr/bin/touch"));
         touch.arg(signal);
         run(touch);
         self.start();
@@ -171,7 +183,7 @@ impl Server {
 
     /// A new session in a database.
     pub fn session(&self, database: &str) -> Session {
-        let mut psql = command("psql");
+        let mut psql = command(self.bin.join("psql"));
         psql.args(["-X", "-q", "-A", "-t", "-U", "postgres", "-v", "ON_ERROR_STOP=0", "-d"]);
         psql.arg(database).arg("-h").arg(&self.root);
         psql.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::inherit());
@@ -185,7 +197,7 @@ impl Server {
 impl Drop for Server {
     fn drop(&mut self) {
         if self.running {
-            let mut pg_ctl = command("pg_ctl");
+            let mut pg_ctl = command(self.bin.join("pg_ctl"));
             pg_ctl.arg("-D").arg(self.data()).args(["-m", "immediate", "stop"]);
             pg_ctl.stdout(Stdio::null()).stderr(Stdio::null());
             pg_ctl.status().ok();
