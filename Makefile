@@ -13,9 +13,18 @@ TARGETS ?= $(patsubst fuzz/fuzz_targets/%.rs,%,$(wildcard fuzz/fuzz_targets/*.rs
 # PostgreSQL's server and contrib modules.
 PACKAGES := postgresql-15 postgresql-client-15
 PG_BIN := $(or $(SIXFOLD_PG_BIN),/usr/lib/postgresql/15/bin)
+# The programs of another major version: those that SIXFOLD_PG18_BIN or the like names, else conda-forge's under target/.
+pg_bin_of = $(or $(SIXFOLD_PG$(1)_BIN),$(CURDIR)/target/pg$(1)/bin)
+# PG=17 or PG=18 runs any target on that version. The distribution's or PGDG's package is used if it is installed.
+ifneq ($(filter-out 15,$(PG)),)
+PACKAGED := $(if $(SIXFOLD_PG$(PG)_BIN),,$(wildcard /usr/lib/postgresql/$(PG)/bin/postgres /usr/pgsql-$(PG)/bin/postgres))
+PG_BIN := $(if $(PACKAGED),$(patsubst %/postgres,%,$(firstword $(PACKAGED))),$(call pg_bin_of,$(PG)))
+export SIXFOLD_PG_BIN := $(PG_BIN)
+install: $(if $(PACKAGED),,install-pg$(PG))
+endif
 
 help:
-	@echo "make run             Start a local cluster in $(DIR) (DIR=... ARGS='--port 6000')"
+	@echo "make run             Start a local cluster in $(DIR) (DIR=... PG=18 ARGS='--port 6000')"
 	@echo "make build           Build the release binary and the preload library"
 	@echo "make deb             Build the Debian package, with units, completions and manual pages"
 	@echo "make test            Run the unit, integration and end-to-end tests (ARGS=FILTER, JOBS=N)"
@@ -53,7 +62,7 @@ install:
 # namespaces, openssl for certificates, libfaketime for clock skew and systemd-analyze for the unit files.
 # Tests that need one of the last two are skipped without it, which `make ci` does not accept.
 FAKETIME := /usr/lib/x86_64-linux-gnu/faketime/libfaketimeMT.so.1
-install-test: install install-minio target/venv/installed
+install-test: install install-minio install-pg18 target/venv/installed
 	@missing=""; optional=""; \
 	command -v etcd >/dev/null || missing="etcd-server"; \
 	command -v ip >/dev/null || missing="$$missing iproute2"; \
@@ -79,6 +88,15 @@ install-minio:
 	if ! command -v micromamba >/dev/null; then echo "Missing: minio. Put it on the PATH, or install micromamba." >&2; exit 1; fi; \
 	echo "installing minio"; \
 	micromamba create --yes --quiet --prefix "$(CURDIR)/target/minio" --channel conda-forge minio-server
+
+# PostgreSQL with pgvector. The server runs as another user, who must be able to read it.
+install-pg%:
+	@case $* in 17|18) ;; *) echo "PostgreSQL $* is not supported; use PG=15, 17 or 18." >&2; exit 1;; esac; \
+	! [ -x "$(call pg_bin_of,$*)/postgres" ] || exit 0; \
+	if ! command -v micromamba >/dev/null; then echo "Missing: PostgreSQL $*. Set SIXFOLD_PG$*_BIN to the directory of its programs, or install micromamba." >&2; exit 1; fi; \
+	echo "installing PostgreSQL $*"; \
+	micromamba create --yes --quiet --prefix "$(CURDIR)/target/pg$*" --channel conda-forge postgresql=$* pgvector; \
+	chmod -R a+rX target/pg$*; chmod a+x target
 
 # The Python clients of the end-to-end tests, and their linter.
 target/venv/installed: tests/python/requirements.txt
@@ -112,7 +130,7 @@ test-install: install
 	$(CARGO) test --locked --workspace --test e2e -- --ignored install::full::
 
 run: install build
-	./target/release/sixfold dev up --dir "$(DIR)" $(ARGS)
+	./target/release/sixfold dev up --dir "$(DIR)" $(if $(PG),--pg-version $(PG)) $(ARGS)
 
 # docs/testing.md describes these targets.
 TEST = $(CARGO) xtask test $(if $(JOBS),--jobs $(JOBS)) $(TEST_FLAGS)
@@ -120,14 +138,17 @@ test: install-test
 	$(TEST) $(ARGS)
 
 # With ARGS, only those of PostgreSQL's suites.
-test-full: install-test
+ALSO_ON_18 := e2e::failover:: e2e::slots:: e2e::backup:: e2e::client_address::
+test-full: install-test install-pg17
 ifeq ($(ARGS),)
 	$(TEST) --full
 	$(CARGO) test --release --locked -p sixfold-model -- --ignored --test-threads=1
+	$(MAKE) --no-print-directory test PG=18 ARGS='$(ALSO_ON_18)'
 	$(MAKE) --no-print-directory test-upgrade
 	$(MAKE) --no-print-directory test-install
 endif
 	$(MAKE) --no-print-directory test-postgres
+	$(MAKE) --no-print-directory test-postgres PG=18
 
 # The suites' sources, and the server's headers for one library, are fetched with the package manager.
 test-postgres: install build

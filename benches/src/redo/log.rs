@@ -22,7 +22,12 @@ pub fn each_record(
     segments: &[PathBuf],
     mut work: impl FnMut(&Record<'_>) -> Result<()>,
 ) -> Result<()> {
-    let mut decoder = Decoder::new(start, None, SEGMENT as u32, None, Some(Timeline(1)));
+    let mut magic = [0; 2];
+    fs::File::open(segments.first().context("there is no log")?)?.read_exact(&mut magic)?;
+    let version = pgwal::Version::from_page_magic(u16::from_le_bytes(magic)).unwrap_or_default();
+    let dialect = pgwal::Dialect { version, checksums: false };
+    let mut decoder =
+        Decoder::new(start, None, SEGMENT as u32, None, Some(Timeline(1))).dialect(dialect);
     let (mut at, mut piece) = (start, vec![0; READ]);
     for file in segments {
         let number = at.0 / SEGMENT;
@@ -61,5 +66,5 @@ pub fn each_record(
 /// When its `pg_control` cannot be read.
 pub fn start_of(data: &Path) -> Result<Lsn> {
     let control = fs::read(data.join("global/pg_control"))?;
-    Ok(ControlFile::decode(&control).context("pg_control")?.checkpoint)
+    Ok(ControlFile::decode_any(&control).context("pg_control")?.checkpoint)
 }

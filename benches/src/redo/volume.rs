@@ -49,7 +49,7 @@ impl Volume {
     /// When its files cannot be read.
     pub fn load(data: &Path) -> Result<Volume> {
         let control = fs::read(data.join("global/pg_control"))?;
-        let control = ControlFile::decode(&control).context("pg_control")?;
+        let control = ControlFile::decode_any(&control).context("pg_control")?;
         let mut pages = relation_pages(data)?;
         pages.extend(slru_pages(data)?);
         pages.push((Key::State, State::of_control_file(&control).encode()));

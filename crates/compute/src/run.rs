@@ -12,7 +12,7 @@ use registry::{Client, InstanceRole, ProblemCode, VolumeInfo};
 use seam::{Board, Instance, Mode, SharedBoard};
 use telemetry::{HttpServer, Metrics};
 use types::{Epoch, Timeline};
-use volume::{LogError, find_volume_for, patiently};
+use volume::{LogError, patiently};
 
 use crate::bootstrap::checkpoint::StartPoint;
 use crate::bootstrap::create::create_database_with;
@@ -31,6 +31,7 @@ use crate::daemon::options::ComputeOptions;
 use crate::daemon::rewind;
 use crate::daemon::role::{self, Duty, End};
 use crate::daemon::signals;
+use crate::daemon::version;
 use crate::ingest::split::Router;
 use crate::ingest::wal_tail::WalTail;
 use crate::ingest::xids::Xids;
@@ -79,7 +80,7 @@ pub fn run_with(config: &ComputeConfig, options: &ComputeOptions) -> anyhow::Res
     let metrics = Metrics::new("compute", config.name.as_str());
     let http = telemetry::serve_http(&config.http, &metrics, axum::Router::new())?;
     options.install();
-    let daemon = Daemon::new(config, &metrics, &http)?;
+    let mut daemon = Daemon::new(config, &metrics, &http)?;
     let lag = "Time from a commit on the writer until it is visible on this replica; -1 if unknown";
     daemon.live(begun, &metrics.gauge("replay_lag_milliseconds", lag))
 }
@@ -131,11 +132,11 @@ impl<'a> Daemon<'a> {
     }
 
     /// One duty after another, until it is asked to stop or something is wrong.
-    fn live(&self, mut begun: Instant, lag: &Gauge) -> anyhow::Result<()> {
+    fn live(&mut self, mut begun: Instant, lag: &Gauge) -> anyhow::Result<()> {
         rewind::check_in_use(&self.host.config.volume)?;
         self.check_not_deleted(&signals::asked_to_stop)?;
         loop {
-            let volume = self.find_volume()?;
+            let volume = version::find_volume(&mut self.host)?;
             match self.live_on(&volume, begun, lag) {
                 Err(error) if rewind::is_cause(&error, &self.host.control, volume.id) => {
                     tracing::warn!("the volume was rewound; discarding the cache");
@@ -176,26 +177,6 @@ impl<'a> Daemon<'a> {
             Some(duty) => Ok(duty),
             None => role::next(&self.host, volume.id, "idle", 0),
         }
-    }
-
-    /// The volume; only a writer makes one.
-    fn find_volume(&self) -> anyhow::Result<VolumeInfo> {
-        let (config, stop) = (self.host.config, &signals::asked_to_stop);
-        let (engine, control) =
-            (registry::EngineVersion::new("postgresql", "15"), &self.host.control);
-        if config.role == InstanceRole::Writer {
-            return find_volume_for(&engine, control, &config.volume, config.group_bytes, stop);
-        }
-        let name = &config.volume;
-        let volumes = patiently("look for the volume", stop, || self.host.control.volumes())?;
-        let volume = volumes.into_iter().find(|volume| volume.name == *name).with_context(|| {
-            format!(
-                "there is no volume `{name}` to replicate; `sixfold volume list` shows those there are"
-            )
-        })?;
-        let found = patiently("read the volume", stop, || control.volume_with_engine(volume.id))?;
-        engine.check_volume(name, &found.engine).map_err(anyhow::Error::msg)?;
-        Ok(found.volume)
     }
 
     /// Writes the volume until something ends that.
@@ -266,7 +247,7 @@ impl<'a> Daemon<'a> {
             .map_err(|error| anyhow!("{error}"))?;
         let xids = Xids::new(volume.opened.watermark.max(state.checkpoint.next_xid));
         let router = Router::new(catalog, xids, state.parameters.track_commit_timestamp);
-        let tail = self.tail_after(&volume, &attachment);
+        let tail = self.tail_after(&volume, &attachment).dialect(control.dialect());
         let writing = Writing::begin(host, volume, router, None, false);
         let threads = Threads::start(host, writing, tail, board, &attachment)?;
         attachment.save(&host.config.dir)?;
@@ -335,9 +316,9 @@ impl<'a> Daemon<'a> {
                     opened.opened.vdl.end
                 ),
                 None => {
-                    let (Host { config, metrics, .. }, options) =
+                    let (Host { config, metrics, server, .. }, options) =
                         (&self.host, &ComputeOptions::current());
-                    create_database_with(opened, &config.pg_bin, &config.dir, metrics, options)?;
+                    create_database_with(opened, &server.pg_bin, &config.dir, metrics, options)?;
                     opening.done_with("creation");
                 }
             }
@@ -456,7 +437,7 @@ impl<'a> Daemon<'a> {
         let commit_timestamps = state.parameters.track_commit_timestamp;
         let router = Router::new(catalog, Xids::reattached(next_xid), commit_timestamps);
         let attachment = Attachment { epoch: Epoch(opened.info.epoch), ..before };
-        let tail = self.tail_after(&opened, &attachment);
+        let tail = self.tail_after(&opened, &attachment).dialect(router.catalog.dialect());
         attachment.save(&self.host.config.dir)?;
         opening.done_with("catalog");
         opening.hand_over();

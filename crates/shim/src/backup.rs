@@ -59,6 +59,13 @@ unsafe fn status(path: *const c_char, into: *mut libc::stat) -> c_int {
     c_int::try_from(result).unwrap_or(-1)
 }
 
+/// What programs that were built for a C library before 2.33 call instead.
+unsafe fn old_status(_version: c_int, path: *const c_char, into: *mut libc::stat) -> c_int {
+    // SAFETY: the C caller's promises. 64-bit systems have one version of the struct.
+    unsafe { status(path, into) }
+}
+
 export! {
+    fn __lxstat, __lxstat64 (version: c_int, path: *const c_char, into: *mut libc::stat) -> c_int = old_status;
     fn lstat, lstat64 (path: *const c_char, into: *mut libc::stat) -> c_int = status;
 }

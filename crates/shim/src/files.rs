@@ -53,6 +53,12 @@ unsafe fn truncate_path(path: *const c_char, bytes: off_t) -> c_int {
 
 fn allocate(fd: c_int, offset: off_t, bytes: off_t) -> c_int {
     // What a file grows by is present (H8): nothing to note. This call answers with the errno.
+    if table::is_ours(fd)
+        && matches!(table::meaning(fd), Meaning::Relation(_, Some(_)))
+        && process::quietly(|| process::board().is_ok_and(relation::has_no_room))
+    {
+        return libc::ENOSPC;
+    }
     process::quietly(|| if raw::fallocate(fd, 0, offset, bytes) == 0 { 0 } else { sys::errno() })
 }
 

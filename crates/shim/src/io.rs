@@ -215,6 +215,11 @@ unsafe fn preadv2_any(
     {
         let list = unsafe { buffers(vector, count) };
         if !list.is_empty() && offset >= 0 {
+            // One request for all absent blocks, not one per buffer. The reads below report a failure.
+            let bytes = list.iter().fold(0, |sum, buffer| buffer.iov_len.saturating_add(sum));
+            if let Some(whole) = relation::extent(offset, bytes).filter(|_| list.len() > 1) {
+                crate::process::quietly(|| relation::read(&map, &name, whole.piece(), || 0));
+            }
             return unsafe {
                 each_buffer(list, offset, |into, bytes, at| {
                     pread_relation(fd, into, bytes, at, &name, &map)

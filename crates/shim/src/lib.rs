@@ -10,6 +10,7 @@
 //! then the exported names: [`open`], [`io`], [`files`], [`tablespace`],
 //! [`restore`], [`slots`], [`answer`], [`backup`]. [`worker`] runs the daemon's commands inside the server;
 //! [`vacuum_counts`] calls into it too, by [`symbols`]. [`routed`] serves routers.
+//! [`version`] lists what differs between PostgreSQL's major versions.
 
 #![expect(unsafe_code, reason = "exports of the C library's names, with its signatures")]
 
@@ -31,5 +32,6 @@ mod symbols;
 mod table;
 mod tablespace;
 mod vacuum_counts;
+mod version;
 mod wal;
 mod worker;

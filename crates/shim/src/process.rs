@@ -99,18 +99,20 @@ extern "C" fn load() {
         );
         crate::driver::exit_process(2);
     };
-    if INSTANCE.set(instance).is_err() {
+    if INSTANCE.set(instance.with_version(crate::version::major())).is_err() {
         return;
     }
-    // SAFETY: `forked` is a function of this library, which is never unloaded.
-    if unsafe { libc::pthread_atfork(None, None, Some(forked)) } != 0 {
+    // SAFETY: both are functions of this library, which is never unloaded.
+    if unsafe { libc::pthread_atfork(None, Some(crate::routed::port::forked_child), Some(forked)) }
+        != 0
+    {
         crate::driver::complain(b"sixfold: out of memory while loading\n");
         crate::driver::exit_process(2);
     }
     crate::replay::load();
     if crate::replay::is_server() {
         crate::worker::keep_library_open();
-        crate::routed::load();
+        crate::routed::port::load();
     }
     moved();
 }

@@ -20,7 +20,7 @@ fn failed(errno: i32) -> isize {
 }
 
 /// Whether files may not grow. Replay may not be stopped by that: it would end the server.
-fn has_no_room(board: &Board) -> bool {
+pub fn has_no_room(board: &Board) -> bool {
     board.no_room() && !replay::in_recovery()
 }
 

@@ -1,16 +1,15 @@
 //! Replication slots: their state is made durable in the volume, their log is fetched from it, and a standby loads
 //! them when it is promoted (rules L20 to L22).
 //!
-//! This file calls functions that PostgreSQL 15 exports, from places where the server may call them itself.
+//! This file calls functions that PostgreSQL exports, from places where the server may call them itself.
 
 use std::ffi::{CStr, c_char, c_int, c_void};
 
 use seam::{Request, sys};
 
-use crate::{driver, raw, replay, symbols};
+use crate::symbols::{self, serves_a_client};
+use crate::{driver, raw, replay};
 
-/// `MyAuxProcType` of a process that serves a client.
-const NOT_AUXILIARY: c_int = -1;
 /// `WALSNDSTATE_STOPPING`: the shutdown checkpoint no longer waits for this WAL sender.
 const SENDER_STOPPING: c_int = 4;
 /// `RM_XLOG_ID` and `XLOG_NOOP`.
@@ -38,12 +37,6 @@ macro_rules! call {
             symbol($name)?,
         )($($value),*)
     };
-}
-
-/// Whether this is a backend or a WAL sender, not the checkpointer, the startup process or another program.
-fn serves_a_client() -> bool {
-    // SAFETY: an enum of the program, there as long as the process.
-    symbol(c"MyAuxProcType").is_ok_and(|kind| unsafe { *kind.cast::<c_int>() } == NOT_AUXILIARY)
 }
 
 /// L20: `pg_replslot` is being synced, so a slot was created, saved or dropped.

@@ -9,7 +9,6 @@
 use std::ffi::{CStr, c_char, c_int};
 
 use libc::mode_t;
-use seam::name::TABLESPACE_DIRECTORY;
 use seam::sys;
 
 use crate::open::export;
@@ -22,7 +21,7 @@ const LINKS: &[u8] = b"pg_tblspc/";
 /// Whether the server wants to make a tablespace's directory in the place that it was told.
 pub unsafe fn is_foreign_directory(at: c_int, path: *const c_char) -> bool {
     let text = unsafe { CStr::from_ptr(path) }.to_bytes();
-    text.ends_with(TABLESPACE_DIRECTORY.as_bytes())
+    process::instance().is_some_and(|at| text.ends_with(at.tablespace_directory().as_bytes()))
         && replay::is_server()
         && matches!(unsafe { place::of(at, path) }, Place::Outside)
 }
@@ -53,7 +52,7 @@ unsafe fn link_own(oid: u32, link: *const c_char) -> Result<(), i32> {
     };
     make(&path)?;
     let target = path;
-    path.push(b"/").push(TABLESPACE_DIRECTORY.as_bytes());
+    path.push(b"/").push(instance.tablespace_directory().as_bytes());
     make(&path)?;
     let target = target.as_c_str().ok_or(libc::ENAMETOOLONG)?;
     match unsafe { raw::symlinkat(target.as_ptr(), HERE, link) } {

@@ -10,8 +10,8 @@ use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use seam::sys;
 use seam::vacuum::{self, Counts, ENTRY_BYTES, Entry};
 
-use crate::process;
 use crate::symbols::{self, Backend};
+use crate::{process, version};
 
 /// A client's connection enters at most so many tables; more are left to an autovacuum worker.
 const CLIENT_ENTRIES_MAX: u64 = 256;
@@ -27,15 +27,13 @@ const MAGIC: u32 = 0xdead_beef;
 #[repr(C)]
 struct EntryRef {
     hash_entry: *mut c_void,
-    shared: *mut TableStatistics,
+    /// A `PgStatShared_Relation`, which starts with [`MAGIC`].
+    shared: *mut u32,
 }
 
-/// The beginning of `PgStatShared_Relation`.
+/// The fields of `PgStatShared_Relation` from `dead_tuples` on.
 #[repr(C)]
 struct TableStatistics {
-    magic: u32,
-    lock: [u32; 4],
-    scans_to_live_rows: [i64; 8],
     dead: i64,
     changed: i64,
     inserted: i64,
@@ -101,14 +99,15 @@ fn enter_file() -> Option<()> {
 /// PostgreSQL's functions.
 struct Server {
     table_of_file: extern "C" fn(u32, u32) -> u32,
-    lock: extern "C" fn(c_int, u32, u32, bool) -> *mut EntryRef,
+    lock: extern "C" fn(c_int, u32, u64, bool) -> *mut EntryRef,
     unlock: extern "C" fn(*mut EntryRef),
 }
 
 impl Server {
     fn find() -> Option<Server> {
         const LOCK: &CStr = c"pgstat_get_entry_ref_locked";
-        // SAFETY: the fields have the signatures of these functions in PostgreSQL 15.
+        // SAFETY: the fields have the signatures of these functions. Before PostgreSQL 18 the object's ID has 32 bits,
+        // in the same register.
         unsafe {
             Some(Server {
                 table_of_file: symbols::function(c"RelidByRelfilenode")?,
@@ -128,11 +127,13 @@ impl Server {
         if table == 0 {
             return;
         }
-        let locked = (self.lock)(RELATION, entry.database, table, false);
+        let locked = (self.lock)(RELATION, entry.database, table.into(), false);
         // SAFETY: a call that waits gives a valid reference, whose statistics are ours until it is unlocked.
         unsafe {
             let shared = (*locked).shared;
-            if (*shared).magic == MAGIC {
+            if *shared == MAGIC {
+                let shared =
+                    shared.byte_add(version::abi().dead_tuples_at).cast::<TableStatistics>();
                 let Counts { dead, changed, inserted } = entry.counts;
                 let signed = |count: u64| i64::try_from(count).unwrap_or(i64::MAX);
                 (*shared).dead = (*shared).dead.max(signed(dead));

@@ -2,7 +2,8 @@
 //! the distribution's package manager and kept in a cache directory.
 //!
 //! Nothing of the system is changed. When its own lists name no sources, an index of them is kept
-//! beside the cache and used for this alone.
+//! beside the cache and used for this alone. A server that is not Debian's package brings its own headers, and gets
+//! the newest source of its major version that Debian has. Tests that fail on the stock server too are tolerated.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -12,9 +13,11 @@ use anyhow::{Context, Result, bail, ensure};
 
 use crate::tools::pg_bin;
 
-/// The packages: the server, and its headers (which would bring a whole compiler if installed).
-const SERVER: &str = "postgresql-15";
-const HEADERS: &str = "postgresql-server-dev-15";
+/// Debian's archives with the sources of versions that the installed distribution may lack.
+const OTHER_ARCHIVES: &str = "\
+deb-src http://deb.debian.org/debian trixie main
+deb-src http://deb.debian.org/debian sid main
+";
 /// Libraries of the server that the regression suite also wants beside its own.
 const BORROWED: [&str; 2] = ["autoinc.so", "refint.so"];
 
@@ -23,6 +26,10 @@ const BORROWED: [&str; 2] = ["autoinc.so", "refint.so"];
 pub struct Source {
     /// Version of the packages.
     pub version: String,
+    /// The server's major version.
+    pub major: u32,
+    /// The directory of the server's own libraries.
+    pub installed_libraries: PathBuf,
     /// The source tree: `src/test` and `contrib`.
     pub tree: PathBuf,
     /// Libraries that tests load, `regress.so` among them.
@@ -34,14 +41,23 @@ pub struct Source {
 /// # Errors
 /// Saying what is missing on this machine.
 pub fn prepare(cache: &Path, work: &Path) -> Result<Source> {
-    let version = installed_version()?;
+    let release = output(Command::new(pg_bin().join("postgres")).arg("--version"))?;
+    let release = release.split_whitespace().nth(2).context("`postgres --version` names none")?;
+    let major: u32 = release.split('.').next().unwrap_or(release).parse()?;
+    let (server, installed_libraries) = (format!("postgresql-{major}"), pg_bin().join("../lib"));
+    let packaged = pg_bin().starts_with("/usr/lib/postgresql").then(|| installed_version(&server));
+    let packaged = packaged.transpose()?;
+    let version = packaged.clone().unwrap_or_else(|| release.to_owned());
     let fetched = cache.join(&version);
     if !fetched.exists() {
         // Only what was fetched whole gets the final name.
         let draft = cache.join("draft");
         remove(&draft)?;
         fs::create_dir_all(&draft).with_context(|| format!("create {}", draft.display()))?;
-        fetch(&draft, &version)?;
+        match packaged {
+            Some(_) => fetch(&draft, major, &version)?,
+            None => fetch_source(&draft, OTHER_ARCHIVES, &server)?,
+        }
         fs::rename(&draft, &fetched)?;
     }
     let (tree, libraries) = (work.join("source"), work.join("lib"));
@@ -55,59 +71,76 @@ pub fn prepare(cache: &Path, work: &Path) -> Result<Source> {
         .args(["*/src/test", "*/contrib"]))
     .context("unpack the source")?;
     let headers = work.join("headers");
-    let package = find(&fetched, |name| name.ends_with(".deb"))?;
-    run(Command::new("dpkg-deb").arg("-x").arg(&package).arg(&headers))?;
+    let included = if packaged.is_some() {
+        let package = find(&fetched, |name| name.ends_with(".deb"))?;
+        run(Command::new("dpkg-deb").arg("-x").arg(&package).arg(&headers))?;
+        headers.join(format!("usr/include/postgresql/{major}/server"))
+    } else {
+        // conda-forge builds with a C library so old that it still has this header.
+        fs::create_dir_all(&headers)?;
+        fs::write(headers.join("xlocale.h"), "")?;
+        pg_bin().join("../include/server")
+    };
     run(Command::new("cc")
-        .args(["-shared", "-fPIC", "-O2", "-I"])
-        .arg(headers.join("usr/include/postgresql/15/server"))
+        .args(["-shared", "-fPIC", "-O2", "-D_GNU_SOURCE", "-I"])
+        .arg(&included)
+        .args(["-I".as_ref(), headers.as_os_str(), "-I".as_ref(), included.join("..").as_os_str()])
         .arg("-o")
         .arg(libraries.join("regress.so"))
         .arg(tree.join("src/test/regress/regress.c")))?;
     for name in BORROWED {
-        let from = pg_bin().join("../lib").join(name);
+        let from = installed_libraries.join(name);
         fs::copy(&from, libraries.join(name))
-            .with_context(|| format!("copy {} (postgresql-15's)", from.display()))?;
+            .with_context(|| format!("copy {} (PostgreSQL's)", from.display()))?;
     }
-    Ok(Source { version, tree, libraries })
+    Ok(Source { version, major, installed_libraries, tree, libraries })
 }
 
 /// Version of the installed server's package.
-fn installed_version() -> Result<String> {
-    output(Command::new("dpkg-query").args(["-W", "-f", "${Version}", SERVER])).context(
+fn installed_version(server: &str) -> Result<String> {
+    output(Command::new("dpkg-query").args(["-W", "-f", "${Version}", server])).context(
         "the suites are fetched as Debian packages of the server's own version; install \
-         postgresql-15 from Debian's archive",
+         it from Debian's archive",
     )
 }
 
-/// Fetches both packages, the source from an index of our own if the system's lists name none.
-fn fetch(into: &Path, version: &str) -> Result<()> {
-    let get = |options: &[String], arguments: &[&str], package: &str| {
-        let package = format!("{package}={version}");
-        let mut apt = Command::new("apt-get");
-        run(apt.current_dir(into).args(options).arg("-qq").args(arguments).arg(&package))
-            .with_context(|| format!("fetch {package} (`apt-get update` as root may be needed)"))
-    };
-    get(&[], &["download"], HEADERS)?;
-    let source = ["source", "--download-only"];
-    if get(&[], &source, SERVER).is_err() {
-        let index = into.join("index");
-        let options = own_index(&index)?;
-        run(Command::new("apt-get").args(&options).args(["-qq", "update"]))
-            .context("fetch the index of Debian's sources")?;
-        get(&options, &source, SERVER)?;
-        remove(&index)?;
+/// Fetches the headers (which would bring a whole compiler if installed) and the source, the latter from an index of our
+/// own if the system's lists name none.
+fn fetch(into: &Path, major: u32, version: &str) -> Result<()> {
+    apt_get(into, &[], &["download"], &format!("postgresql-server-dev-{major}={version}"))?;
+    let server = format!("postgresql-{major}");
+    let exact = format!("{server}={version}");
+    if apt_get(into, &[], &SOURCE, &exact).is_ok() {
+        return Ok(());
     }
-    Ok(())
-}
-
-/// Options with which `apt-get` uses sources where the server's binary packages come from.
-fn own_index(index: &Path) -> Result<Vec<String>> {
-    let policy = output(Command::new("apt-cache").args(["policy", SERVER]))?;
-    let list = source_list(&policy);
+    let list = source_list(&output(Command::new("apt-cache").args(["policy", &server]))?);
     ensure!(
         !list.is_empty(),
-        "no archive is known that {SERVER} comes from; run `apt-get update` as root"
+        "no archive is known that {server} comes from; run `apt-get update` as root"
     );
+    fetch_source(into, &list, &exact)
+}
+
+const SOURCE: [&str; 2] = ["source", "--download-only"];
+
+/// Fetches a source package from the archives in `list`.
+fn fetch_source(into: &Path, list: &str, package: &str) -> Result<()> {
+    let index = into.join("index");
+    let options = own_index(&index, list)?;
+    run(Command::new("apt-get").args(&options).args(["-qq", "update"]))
+        .context("fetch the index of Debian's sources")?;
+    apt_get(into, &options, &SOURCE, package)?;
+    remove(&index)
+}
+
+fn apt_get(into: &Path, options: &[String], arguments: &[&str], package: &str) -> Result<()> {
+    let mut apt = Command::new("apt-get");
+    run(apt.current_dir(into).args(options).arg("-qq").args(arguments).arg(package))
+        .with_context(|| format!("fetch {package} (`apt-get update` as root may be needed)"))
+}
+
+/// Options with which `apt-get` uses the archives in `list`.
+fn own_index(index: &Path, list: &str) -> Result<Vec<String>> {
     for dir in ["state/lists/partial", "cache/archives/partial"] {
         fs::create_dir_all(index.join(dir))?;
     }

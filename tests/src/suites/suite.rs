@@ -139,7 +139,7 @@ impl Suite {
         let inputs = source.tree.join(&self.inputs);
         let printed = outputs.join("printed");
         let out = File::create(&printed)?;
-        let child = unprivileged(&pg_bin().join("../lib").join(self.program))?
+        let child = unprivileged(&source.installed_libraries.join(self.program))?
             .current_dir(&inputs)
             .env_remove("PGOPTIONS")
             .args(["--host=127.0.0.1", "--user=postgres"])
@@ -148,12 +148,13 @@ impl Suite {
             .arg(format!("--dlpath={}", source.libraries.display()))
             .arg(format!("--inputdir={}", inputs.display()))
             .arg(format!("--outputdir={}", outputs.display()))
+            .args((source.major > 15).then(|| format!("--expecteddir={}", inputs.display())))
             .args(&self.arguments)
             .stdout(out.try_clone()?)
             .stderr(out)
             .process_group(0)
             .spawn()
-            .with_context(|| format!("run {} (postgresql-15's)", self.program))?;
+            .with_context(|| format!("run {} (PostgreSQL's)", self.program))?;
         Ok(Run { child, printed })
     }
 }
@@ -198,6 +199,11 @@ impl Drop for Run {
 fn tests_in(printed: &str) -> BTreeMap<String, bool> {
     let mut tests = BTreeMap::new();
     for line in printed.lines() {
+        // Since PostgreSQL 16 it prints TAP: `not ok 12 + name 75 ms`.
+        let (passed, tap) = line.strip_prefix("not ").map_or((true, line), |rest| (false, rest));
+        if let ["ok", _, "+" | "-", name, ..] = tap.split_whitespace().collect::<Vec<_>>()[..] {
+            tests.insert(name.to_owned(), passed);
+        }
         let Some((left, right)) = line.split_once(" ... ") else { continue };
         let name = left.trim_start().trim_start_matches("test ").trim();
         if !name.is_empty() && !name.contains(char::is_whitespace) {
@@ -222,6 +228,9 @@ mod tests {
         let tests: Vec<(String, bool)> = tests_in(printed).into_iter().collect();
         let expected = [("char", false), ("name", false), ("test_setup", true), ("text", false)];
         assert_eq!(tests, expected.map(|(name, passed)| (name.to_owned(), passed)));
+        let tap =
+            tests_in("ok 1   - setup  151 ms\n# parallel group\nnot ok 2  + text  75 ms\n1..2\n");
+        assert_eq!(tap, [("setup".to_owned(), true), ("text".to_owned(), false)].into());
     }
 
     #[test]

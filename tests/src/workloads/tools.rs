@@ -14,6 +14,22 @@ pub fn pg_bin() -> PathBuf {
         .map_or_else(|| PathBuf::from("/usr/lib/postgresql/15/bin"), PathBuf::from)
 }
 
+/// Directory of a major version's programs: `SIXFOLD_PG18_BIN` and the like, else the one that `make install-pg18`
+/// fills, else Debian's.
+///
+/// # Errors
+/// When that version is not installed.
+pub fn pg_bin_of(major: u32) -> Result<PathBuf> {
+    let given = std::env::var_os(format!("SIXFOLD_PG{major}_BIN")).map(PathBuf::from);
+    let own = crate::cluster::target_dir().with_file_name(format!("pg{major}")).join("bin");
+    let debian = PathBuf::from(format!("/usr/lib/postgresql/{major}/bin"));
+    given
+        .or_else(|| [own, debian].into_iter().find(|bin| bin.join("postgres").exists()))
+        .with_context(|| {
+            format!("PostgreSQL {major} is not installed; run `make install-pg{major}`")
+        })
+}
+
 /// User and group to run PostgreSQL's programs as; `None` when this process need not change.
 ///
 /// # Errors

@@ -51,5 +51,6 @@ mod small_cache;
 mod supervision;
 mod upgrade;
 mod verify_volume;
+mod versions;
 mod volume_client;
 mod volumes;

@@ -109,7 +109,7 @@ fn ensure_alive(pid: u32) -> anyhow::Result<()> {
 /// The files of permanent relations in a directory, of unlogged ones only the init fork.
 fn files(instance: &Instance, tablespace: u32, database: u32) -> anyhow::Result<Vec<SegmentName>> {
     let any = SegmentName { tablespace, database, relation: 1, ..SegmentName::default() };
-    let path = any.data_path();
+    let path = any.data_path_for(instance.version());
     let directory = Path::new(path.as_str()).parent().context("a file lies in a directory")?;
     let pgdata = instance.pgdata();
     let full = Path::new(pgdata.as_str()).join(directory);
@@ -132,7 +132,7 @@ fn keep_files(instance: &Instance, carrier: &Carrier, files: &[SegmentName]) -> 
     let mut riders = Vec::new();
     let mut bytes = 0;
     for name in files {
-        let path = name.data_path();
+        let path = name.data_path_for(instance.version());
         let local = Local::open(instance, name)
             .with_context(|| format!("cannot open {}", path.as_str()))?
             .with_context(|| format!("{} has gone", path.as_str()))?;

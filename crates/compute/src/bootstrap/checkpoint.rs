@@ -9,7 +9,7 @@
 
 use anyhow::{Context as _, bail};
 use bytes::Bytes;
-use pgwal::build::opening_segments;
+use pgwal::build::{opening_segments_for, shutdown_checkpoint_for};
 use pgwal::control_file::DbState;
 use pgwal::layout::{SEGMENT_SIZE_DEFAULT, segment_name};
 use pgwal::slru::{FIRST_NORMAL_XID, xid_precedes};
@@ -77,7 +77,8 @@ pub fn start_point(
         time: now,
         ..*counters
     };
-    let (segments, span, checkpoint) = opening_segments(
+    let (segments, span, checkpoint) = opening_segments_for(
+        template.version(),
         branches.current,
         template.system_id,
         segment_size,
@@ -88,7 +89,7 @@ pub fn start_point(
     if span.end != checkpoint_end(vdl.end, segment_size) {
         bail!("the checkpoint at {span} is not at the timeline switch");
     }
-    let bytes = pgwal::build::shutdown_checkpoint(&checkpoint, vdl.start);
+    let bytes = shutdown_checkpoint_for(template.dialect(), &checkpoint, vdl.start);
     let record = Record::parse(span, bytes).context("the synthesized checkpoint")?;
     let control = ControlFile {
         state: DbState::ShutDown,
@@ -149,8 +150,8 @@ fn newest_stamped(counters: &CheckPoint, next_xid: u64) -> u32 {
 pub fn last_checkpoint(directory: &std::path::Path) -> anyhow::Result<(ControlFile, Span, Bytes)> {
     let path = directory.join("global/pg_control");
     let file = std::fs::read(&path).with_context(|| format!("cannot read {}", path.display()))?;
-    let control = ControlFile::decode(&file)
-        .with_context(|| format!("{} is not PostgreSQL 15's", path.display()))?;
+    let control = ControlFile::decode_any(&file)
+        .with_context(|| format!("{} is not that of a supported PostgreSQL", path.display()))?;
     if control.state != DbState::ShutDown {
         bail!("{} was not shut down cleanly ({:?})", directory.display(), control.state);
     }
@@ -161,7 +162,8 @@ pub fn last_checkpoint(directory: &std::path::Path) -> anyhow::Result<(ControlFi
     let wal = std::fs::read(&path).with_context(|| format!("cannot read {}", path.display()))?;
     let offset = usize::try_from(control.checkpoint.0 % u64::from(size)).unwrap_or(usize::MAX);
     let mut decoder =
-        pgwal::Decoder::new(control.checkpoint, None, size, Some(control.system_id), None);
+        pgwal::Decoder::new(control.checkpoint, None, size, Some(control.system_id), None)
+            .dialect(control.dialect());
     let bytes = wal.get(offset..).context("the checkpoint lies outside its segment")?;
     decoder.feed(control.checkpoint, bytes)?;
     let record = decoder.next()?.context("the checkpoint record is incomplete")?;
@@ -175,6 +177,7 @@ pub const SEGMENT_SIZE: u32 = SEGMENT_SIZE_DEFAULT;
 mod tests {
     use super::*;
     use crate::bootstrap::timelines::Switch;
+    use pgwal::build::opening_segments;
     use pgwal::layout::record_start;
     use types::{Epoch, EpochStart};
 

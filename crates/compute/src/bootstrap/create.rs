@@ -58,6 +58,7 @@ impl Scratch {
             .arg(&scratch.path)
             .args(["-U", "postgres", "-A", "trust"])
             .args(&locale)
+            .args(options.checksum_argument(pg_bin)?)
             .args(["--no-sync", "--no-instructions"])
             .env_remove("LD_PRELOAD")
             .output()

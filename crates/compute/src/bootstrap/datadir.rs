@@ -14,8 +14,8 @@ use std::path::{Path, PathBuf};
 use anyhow::Context as _;
 use bytes::Bytes;
 use pgwal::keys::{Fork, Rel, Slru};
-use pgwal::slru;
-use seam::name::{DEFAULT_TABLESPACE, GLOBAL_TABLESPACE, TABLESPACE_DIRECTORY};
+use pgwal::{ControlFile, Version, slru};
+use seam::name::{DEFAULT_TABLESPACE, GLOBAL_TABLESPACE};
 use seam::{BLOCKS_PER_SEGMENT, Instance, SegmentName};
 
 use crate::bootstrap::restart;
@@ -165,18 +165,20 @@ impl Skeleton {
         contents: &Contents,
         relation: &mut dyn FnMut(&Path, &SegmentName, u32) -> anyhow::Result<()>,
     ) -> anyhow::Result<()> {
+        let major = catalog.dialect().version;
+        let control = ControlFile::decode_any(&contents.control).ok();
         for oid in catalog.tablespaces().keys() {
-            self.tablespace(*oid)?;
+            self.tablespace(major, *oid)?;
         }
         for ((tablespace, database), version) in catalog.databases() {
-            let directory = self.database(*tablespace, *database);
+            let directory = self.database(major, *tablespace, *database);
             make_directory(&directory)?;
             if *tablespace != GLOBAL_TABLESPACE {
                 write_file(&directory.join("PG_VERSION"), version)?;
             }
         }
         for ((tablespace, database), map) in catalog.maps() {
-            let directory = self.database(*tablespace, *database);
+            let directory = self.database(major, *tablespace, *database);
             make_directory(&directory)?;
             write_file(&directory.join("pg_filenode.map"), map)?;
         }
@@ -184,12 +186,13 @@ impl Skeleton {
         for (rel, fork, blocks) in catalog.forks() {
             if place != Some((rel.tablespace, rel.database)) {
                 place = Some((rel.tablespace, rel.database));
-                self.place(rel)?;
+                self.place(major, rel)?;
             }
-            self.fork(rel, fork, blocks, relation)?;
+            self.fork(major, rel, fork, blocks, relation)?;
         }
+        let next_xid = control.as_ref().map_or(0, |control| control.checkpoint_copy.next_xid);
         for (xid, state) in catalog.prepared() {
-            write_file(&self.pgdata.join("pg_twophase").join(format!("{xid:08X}")), state)?;
+            self.write(&format!("pg_twophase/{}", major.two_phase_name(*xid, next_xid)), state)?;
         }
         let version =
             catalog.file(file::PG_VERSION).cloned().unwrap_or(Bytes::from_static(b"15\n"));
@@ -197,7 +200,11 @@ impl Skeleton {
         if let Some(progress) = catalog.file(file::ORIGINS) {
             self.write(origins::PATH, progress)?;
         }
-        self.write("global/pg_control", &contents.control)?;
+        // `ControlFile` lacks a field of PostgreSQL 18, which the volume's first file has.
+        let completed =
+            control.filter(|_| major >= Version::V18).zip(catalog.file(file::CONTROL_TEMPLATE));
+        let completed = completed.map(|(control, template)| control.encode_like(template));
+        self.write("global/pg_control", completed.as_ref().unwrap_or(&contents.control))?;
         for (name, content) in &contents.wal {
             self.write(&format!("pg_wal/{name}"), content)?;
         }
@@ -216,11 +223,11 @@ impl Skeleton {
     }
 
     /// Directory of one database in one tablespace.
-    fn database(&self, tablespace: u32, database: u32) -> PathBuf {
+    fn database(&self, major: Version, tablespace: u32, database: u32) -> PathBuf {
         match tablespace {
             GLOBAL_TABLESPACE => self.pgdata.join("global"),
             DEFAULT_TABLESPACE => self.pgdata.join("base").join(database.to_string()),
-            oid => self.location(oid).join(TABLESPACE_DIRECTORY).join(database.to_string()),
+            oid => self.location(oid).join(major.tablespace_directory()).join(database.to_string()),
         }
     }
 
@@ -228,9 +235,9 @@ impl Skeleton {
         self.instance.join("tablespaces").join(tablespace.to_string())
     }
 
-    fn tablespace(&self, oid: u32) -> anyhow::Result<()> {
+    fn tablespace(&self, major: Version, oid: u32) -> anyhow::Result<()> {
         let location = self.location(oid);
-        make_directory(&location.join(TABLESPACE_DIRECTORY))?;
+        make_directory(&location.join(major.tablespace_directory()))?;
         let link = self.pgdata.join("pg_tblspc").join(oid.to_string());
         if fs::symlink_metadata(&link).is_ok() {
             return Ok(());
@@ -239,15 +246,16 @@ impl Skeleton {
     }
 
     /// Makes the directory that a relation's files lie in.
-    fn place(&self, rel: Rel) -> anyhow::Result<()> {
+    fn place(&self, major: Version, rel: Rel) -> anyhow::Result<()> {
         if !matches!(rel.tablespace, GLOBAL_TABLESPACE | DEFAULT_TABLESPACE) {
-            self.tablespace(rel.tablespace)?;
+            self.tablespace(major, rel.tablespace)?;
         }
-        make_directory(&self.database(rel.tablespace, rel.database))
+        make_directory(&self.database(major, rel.tablespace, rel.database))
     }
 
     fn fork(
         &self,
+        major: Version,
         rel: Rel,
         fork: Fork,
         blocks: u32,
@@ -265,7 +273,7 @@ impl Skeleton {
                 segment,
             };
             let here = (blocks - segment * BLOCKS_PER_SEGMENT).min(BLOCKS_PER_SEGMENT);
-            let path = self.pgdata.join(name.data_path().as_str());
+            let path = self.pgdata.join(name.data_path_for(major.major()).as_str());
             relation(&path, &name, here)
                 .with_context(|| format!("cannot lay out {}", path.display()))?;
         }

@@ -53,7 +53,7 @@ impl Found {
         let Some((state, template)) = state.zip(catalog.file(file::CONTROL_TEMPLATE)) else {
             return Ok(None);
         };
-        let template = ControlFile::decode(template).context("the imported pg_control")?;
+        let template = ControlFile::decode_any(template).context("the imported pg_control")?;
         let whole = volume.opened.vdl.start >= template.checkpoint;
         Ok(whole.then_some((state, template)))
     }
@@ -100,5 +100,6 @@ impl Beginning {
         let StartPoint { timeline, segment_size, system_id, checkpoint, .. } = &self.point;
         let span = checkpoint.span;
         WalTail::new(pgdata, *timeline, *segment_size, *system_id, span.start, span.end)
+            .dialect(checkpoint.dialect())
     }
 }

@@ -178,7 +178,7 @@ impl Import<'_> {
             } else if let FileKind::Relation(segment) = classify(path.as_bytes()) {
                 let rel = Rel { tablespace, database, relation: segment.relation };
                 let fork = u8::try_from(segment.fork).ok().and_then(Fork::from_number);
-                let fork = fork.context("a fork that PostgreSQL 15 does not have")?;
+                let fork = fork.context("a fork that PostgreSQL does not have")?;
                 self.blocks(rel, fork, segment.first_block(), &path)?;
             }
         }

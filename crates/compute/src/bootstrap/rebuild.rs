@@ -1,9 +1,9 @@
 //! Rebuilds WAL segments from the volume's records, as their writers had them. Pure.
 
 use anyhow::{Context as _, ensure};
-use pgwal::Record;
 use pgwal::build::{Segment, SegmentBuilder};
 use pgwal::layout::{page_of, record_start};
+use pgwal::{Dialect, Record};
 use types::Lsn;
 use volume::LogRecord;
 
@@ -29,8 +29,11 @@ pub(crate) fn segments(
             && begins(after) == record_start(before.span.end, segment_size);
         ensure!(follows, "between {} and {} a record is missing", before.span, after.span);
     }
-    let first = begins(records.first().context("a segment of no records")?);
-    let mut builder = SegmentBuilder::new(lineage.at(first), system_id, segment_size, first);
+    let first = records.first().context("a segment of no records")?;
+    let dialect = Dialect::of(&first.bytes).context("a record of an unknown PostgreSQL version")?;
+    let (version, first) = (dialect.version, begins(first));
+    let mut builder =
+        SegmentBuilder::for_version(version, lineage.at(first), system_id, segment_size, first);
     for record in records {
         ensure!(!record.bytes.is_empty(), "no group has the bytes of record {}", record.span);
         builder.set_timeline(lineage.at(record.span.start));

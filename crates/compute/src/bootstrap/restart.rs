@@ -153,7 +153,7 @@ fn stopped(dir: &Path, timeline: Timeline) -> anyhow::Result<ControlFile> {
         ensure!(!pgdata.join(name).try_exists()?, "it has a file {name}");
     }
     let control = fs::read(pgdata.join("global/pg_control")).context("cannot read pg_control")?;
-    let control = ControlFile::decode(&control)?;
+    let control = ControlFile::decode_any(&control)?;
     ensure!(control.state == DbState::ShutDown, "its server was not shut down");
     ensure!(control.checkpoint_copy.timeline == timeline, "it is on another timeline");
     Ok(control)

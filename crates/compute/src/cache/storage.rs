@@ -36,6 +36,11 @@ pub trait VolumeView: Send + Sync {
         Ok(false)
     }
 
+    /// Whether the server verifies data checksums.
+    fn has_checksums(&self) -> bool {
+        false
+    }
+
     /// How to read from a group now.
     fn route(&self, group: GroupId) -> Route;
 }
@@ -150,7 +155,17 @@ impl PageSource for StorageReader {
         fork: Fork,
         blocks: &[u32],
     ) -> Result<Vec<Option<Bytes>>, FetchError> {
-        self.by_group((rel, fork, blocks), HedgedReader::pages)
+        let mut pages = self.by_group((rel, fork, blocks), HedgedReader::pages)?;
+        if self.view.has_checksums() {
+            // D122: no record contains a page's checksum.
+            for (page, block) in pages.iter_mut().zip(blocks) {
+                let Some(page) = page else { continue };
+                let mut content = bytes::BytesMut::from(std::mem::take(page));
+                pgwal::checksum::set(&mut content, *block);
+                *page = content.freeze();
+            }
+        }
+        Ok(pages)
     }
 
     fn versions(

@@ -22,6 +22,10 @@ impl VolumeView for Shared {
         Ok(self.router().catalog.group_of(rel, fork, block))
     }
 
+    fn has_checksums(&self) -> bool {
+        self.router().catalog.dialect().checksums
+    }
+
     fn route(&self, group: GroupId) -> Route {
         VolumeState::route(self, group)
     }

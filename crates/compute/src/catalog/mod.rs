@@ -1,10 +1,11 @@
 //! The catalog: which relations, databases and small files exist, and in which group each extent lies.
 //!
-//! Reading order: [`changes`], [`mirror`], `allocator`, `copying`, [`origins`], [`read`].
+//! Reading order: [`changes`], [`mirror`], `allocator`, `copying`, `dialect`, [`origins`], [`read`].
 
 mod allocator;
 pub mod changes;
 mod copying;
+mod dialect;
 pub mod mirror;
 pub mod origins;
 pub mod read;

@@ -25,7 +25,8 @@ impl Host<'_> {
     /// When a setting of the operator's is refused.
     pub fn configuration(&self, catalog: &Catalog) -> anyhow::Result<String> {
         let initial = catalog.file(file::INITIAL_SETTINGS).cloned().unwrap_or_default();
-        let initial = String::from_utf8_lossy(&initial);
+        let defaults = settings::defaults_of(catalog.dialect().version);
+        let initial = defaults.to_owned() + &String::from_utf8_lossy(&initial);
         let configuration = settings::configuration_over(&initial, &self.config.settings)?;
         let more = settings::for_subscriptions(catalog, &configuration);
         Ok(configuration + &more)

@@ -8,3 +8,4 @@ pub mod options;
 pub(crate) mod rewind;
 pub mod role;
 pub mod signals;
+pub(crate) mod version;

@@ -1,8 +1,12 @@
 //! Options of the daemon beyond [`ComputeConfig`](crate::ComputeConfig), all of which have defaults.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
+
+use pgwal::Version;
+
+use crate::server::programs;
 
 /// A process runs one daemon. Its options are here because `Host` and `ComputeConfig` are released structs with
 /// public fields, to which none can be added.
@@ -24,6 +28,10 @@ pub struct ComputeOptions {
     pub no_prewarm: bool,
     /// Least time between two saves of the working set; a minute by default.
     pub working_set_interval: Option<Duration>,
+    /// PostgreSQL's major version for a new volume; by default that of the configured programs.
+    pub pg_version: Option<Version>,
+    /// Whether a new volume has data checksums; by default as `initdb` decides.
+    pub data_checksums: Option<bool>,
 }
 
 impl ComputeOptions {
@@ -41,6 +49,17 @@ impl ComputeOptions {
     #[must_use]
     pub fn chooses_locale(&self) -> bool {
         self.locale.is_some() || self.encoding.is_some() || self.icu_locale.is_some()
+    }
+
+    /// The argument for data checksums that the `initdb` in this directory needs, if any.
+    pub(crate) fn checksum_argument(&self, pg_bin: &Path) -> anyhow::Result<Option<&'static str>> {
+        Ok(match self.data_checksums {
+            Some(true) => Some("--data-checksums"),
+            Some(false) if programs::release(pg_bin)?.version >= Version::V18 => {
+                Some("--no-data-checksums")
+            }
+            _ => None,
+        })
     }
 
     /// `initdb`'s arguments for locale and encoding.

@@ -23,7 +23,7 @@ use crate::catalog::changes::{CATALOG, Draft};
 use crate::catalog::origins;
 use crate::catalog::{Catalog, file};
 use crate::ingest::payload::{Riders, is_carrier};
-use crate::ingest::vacuum_counts::VacuumCounts;
+use crate::ingest::vacuum_counts::{VacuumCounts, is_freed_by_vacuum};
 use crate::ingest::xids::Xids;
 
 /// What the log has shown that matters to free space maps.
@@ -94,6 +94,9 @@ impl Router {
         effects.read(record)?;
         let mut draft = Draft::new();
         for block in &record.blocks {
+            if block.fork == Fork::Fsm && block.image.is_none() {
+                continue; // a hint, logged because of checksums; the map's content is stored separately (D22)
+            }
             let group = self.catalog.touch(&mut draft, block.rel, block.fork, block.block);
             draft.apply(group, Key::Block(block.rel, block.fork, block.block).encode());
         }
@@ -131,7 +134,7 @@ impl Router {
         let vacuum = match record.rmid {
             op::rm::HEAP2 => {
                 let kind = record.info & op::heap_flags::OP_MASK;
-                kind == op::heap2::VISIBLE || kind == op::heap2::VACUUM
+                kind == op::heap2::VISIBLE || is_freed_by_vacuum(record, kind)
             }
             op::rm::HEAP => record.info & op::heap_flags::OP_MASK == op::heap::INPLACE,
             _ => false,

@@ -8,10 +8,11 @@
 
 use std::collections::BTreeMap;
 
-use pgwal::Record;
 use pgwal::effects::{CatalogChange, Effects};
 use pgwal::keys::{Fork, Rel};
 use pgwal::layout::op::{self, heap, heap2, rm};
+use pgwal::version::v17::{PRUNE_VACUUM_CLEANUP, PRUNE_VACUUM_SCAN, Prune};
+use pgwal::{Record, Version};
 use seam::vacuum::{Counts, ENTRY_BYTES, Entry};
 
 use crate::catalog::changes::Draft;
@@ -120,7 +121,13 @@ impl Rows {
             (rm::HEAP, heap::DELETE | heap::UPDATE) => Some(Rows::Died),
             (rm::HEAP, heap::HOT_UPDATE) => Some(Rows::UpdatedHeapOnly),
             (rm::HEAP2, heap2::MULTI_INSERT) => count(2).map(Rows::Inserted),
-            (rm::HEAP2, heap2::VACUUM) => count(0).map(Rows::Freed),
+            (rm::HEAP2, kind) if is_freed_by_vacuum(record, kind) => match record.version() {
+                Version::V15 => count(0).map(Rows::Freed),
+                _ => {
+                    let prune = Prune::parse(&record.main, &record.blocks.first()?.data)?;
+                    u16::try_from(prune.unused.len() / 2).ok().map(Rows::Freed)
+                }
+            },
             (rm::HEAP2, heap2::VISIBLE) => Some(Rows::Visited),
             _ => None,
         }
@@ -144,6 +151,17 @@ impl Rows {
         }
     }
 }
+
+/// Whether a Heap2 record of this type is one with which VACUUM frees line pointers. Since PostgreSQL 17 it does that in
+/// its first pass if the table has no indexes.
+pub(crate) fn is_freed_by_vacuum(record: &Record, kind: u8) -> bool {
+    match kind {
+        PRUNE_VACUUM_CLEANUP if record.version() >= Version::V17 => true,
+        kind => kind == heap2::VACUUM,
+    }
+}
+
+const _: () = assert!(heap2::VACUUM == PRUNE_VACUUM_SCAN);
 
 fn has_drifted(Table { now, stored }: &Table) -> bool {
     let far = |a: u64, b: u64| a.abs_diff(b) >= DRIFT_ROWS + a.min(b) / DRIFT_DIVISOR;

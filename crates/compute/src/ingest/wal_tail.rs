@@ -15,7 +15,7 @@ use std::path::{Path, PathBuf};
 use pgwal::decode::Decoder;
 use pgwal::error::RecordProblem;
 use pgwal::layout::{WAL_PAGE_SIZE, page, page_of, record, segment_name};
-use pgwal::{Record, WalError};
+use pgwal::{Dialect, Record, WalError};
 use types::{Lsn, Timeline};
 
 /// Most bytes read before records are handed on.
@@ -75,6 +75,12 @@ impl WalTail {
             file: None,
             buffer: Vec::new(),
         }
+    }
+
+    /// Reads the WAL of this dialect, instead of PostgreSQL 15's without checksums.
+    #[must_use]
+    pub fn dialect(self, dialect: Dialect) -> WalTail {
+        WalTail { decoder: self.decoder.dialect(dialect), ..self }
     }
 
     /// The timeline that is read.

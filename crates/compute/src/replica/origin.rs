@@ -136,5 +136,5 @@ fn read_control(writer: &mut postgres::Client) -> anyhow::Result<ControlFile> {
     let byte = |at: usize| u8::from_str_radix(text.get(at..at + 2)?, 16).ok();
     let file: Option<Vec<u8>> = (0..text.len()).step_by(2).map(byte).collect();
     let file = file.context("the writer sent an invalid control file")?;
-    ControlFile::decode(&file).context("the writer's control file")
+    ControlFile::decode_any(&file).context("the writer's control file")
 }

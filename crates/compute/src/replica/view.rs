@@ -207,6 +207,10 @@ impl VolumeView for ReplicaView {
         Ok(self.look(rel, fork, block)?.is_some_and(|now| Some(now) != before))
     }
 
+    fn has_checksums(&self) -> bool {
+        self.attached.dialect().checksums
+    }
+
     fn route(&self, group: GroupId) -> Route {
         self.whereabouts.route(group)
     }

@@ -8,6 +8,7 @@
 use std::fmt::Write as _;
 use std::sync::OnceLock;
 
+use pgwal::Version;
 use registry::InstanceRole;
 
 use crate::catalog::origins;
@@ -135,6 +136,18 @@ pub fn check(name: &str, value: &str) -> Result<(), Refused> {
         "zero_damaged_pages" | "ignore_invalid_pages" if on => {
             Some("it turns damage into silent loss; storage repairs pages instead")
         }
+        "io_method" if !["sync", "worker"].contains(&plain.as_str()) => {
+            Some("its reads would bypass the volume; use sync or worker")
+        }
+        "debug_io_direct" if !plain.is_empty() => {
+            Some("the data directory is a cache that the daemon also writes; remove the setting")
+        }
+        "file_copy_method" if plain != "copy" => {
+            Some("a cloned file would lack the pages that are not cached; use copy")
+        }
+        "summarize_wal" if on => {
+            Some("the summaries would be lost with the writer's host; use Sixfold's backups")
+        }
         name if name.starts_with("recovery_target") => {
             Some("Sixfold manages recovery; remove the setting")
         }
@@ -225,8 +238,19 @@ pub fn raised(files: &[&str], least: &[(String, u64)]) -> String {
 #[must_use]
 pub fn for_subscriptions(catalog: &Catalog, configuration: &str) -> String {
     let count = catalog.file(file::ORIGINS).map_or(0, |file| origins::count(file));
-    let needed = (count > 0).then(|| ("max_replication_slots".to_owned(), count + SPARE_SLOTS));
+    let limit = match catalog.dialect().version {
+        Version::V15 | Version::V17 => "max_replication_slots",
+        _ => "max_active_replication_origins",
+    };
+    let needed = (count > 0).then(|| (limit.to_owned(), count + SPARE_SLOTS));
     raised(&[configuration], needed.as_slice())
+}
+
+/// Defaults for settings that only this version has.
+pub(crate) fn defaults_of(version: Version) -> &'static str {
+    // A few I/O workers would each wait for storage on behalf of all backends. With `sync`, backends announce their
+    // reads, and the daemon fetches those concurrently.
+    if version >= Version::V18 { "io_method = sync\n" } else { "" }
 }
 
 /// Name and value of a line that the daemon or `ALTER SYSTEM` has written; the value without its outer quotes.
@@ -319,6 +343,9 @@ mod tests {
         assert!(refused("wal_sync_method", "open_datasync"));
         assert!(refused("wal_level", "minimal"));
         assert!(refused("port", "1"));
+        assert!(refused("io_method", "io_uring") && !refused("io_method", "'worker'"));
+        assert!(refused("file_copy_method", "clone") && refused("summarize_wal", "on"));
+        assert!(refused("debug_io_direct", "data") && !refused("debug_io_direct", "''"));
         assert!(refused("recovery_target_lsn", "0/1"));
         assert!(refused("synchronous_standby_names", "'*'"));
         assert!(!refused("synchronous_standby_names", "''"));

@@ -106,7 +106,7 @@ impl Worker {
             while requested.elapsed() < REPEAT_REQUEST_AFTER {
                 std::thread::sleep(POLL_INTERVAL);
                 // A file that is being rewritten fails its checksum.
-                let control = ControlFile::decode(&self.control_file()?).ok();
+                let control = ControlFile::decode_any(&self.control_file()?).ok();
                 if let Some(done) = control.filter(|file| file.checkpoint_copy.redo >= inserted) {
                     return Ok(done);
                 }

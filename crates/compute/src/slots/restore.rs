@@ -147,7 +147,7 @@ pub(super) fn install(pgdata: &Path) -> anyhow::Result<()> {
     for name in names(&staged.join(SLOTS))? {
         let directory = Path::new(SLOTS).join(&name);
         let state = |root: &Path| read(&root.join(&directory).join("state"));
-        let file = SlotFile::decode(&state(&staged)?.unwrap_or_default())?;
+        let file = SlotFile::decode_any(&state(&staged)?.unwrap_or_default())?;
         match state(pgdata)? {
             None => write_slot(pgdata, &file)?,
             Some(_) if !file.is_logical() => fs::remove_dir_all(staged.join(&directory))?,

@@ -43,7 +43,7 @@ impl StoredSlot {
     pub(super) fn of(hold: &Hold) -> anyhow::Result<StoredSlot> {
         let mut rest = hold.state.clone();
         ensure!(rest.len() >= SlotFile::SIZE, "its state is cut short");
-        let file = SlotFile::decode(&rest.split_to(SlotFile::SIZE))?;
+        let file = SlotFile::decode_any(&rest.split_to(SlotFile::SIZE))?;
         let snapshot = rest.try_get_u64_le().ok().map(|position| (Lsn(position), rest));
         Ok(StoredSlot { file, snapshot })
     }

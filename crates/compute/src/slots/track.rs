@@ -76,7 +76,7 @@ impl Tracker {
         let path = self.pgdata.join("pg_replslot").join(name).join("state");
         let content = if is_slot_name(name) { read(&path)? } else { None };
         let Some(content) = content else { return Ok(None) };
-        let file = SlotFile::decode(&content).with_context(|| path.display().to_string())?;
+        let file = SlotFile::decode_any(&content).with_context(|| path.display().to_string())?;
         if !file.is_logical() {
             return Ok(file.is_persistent().then_some(StoredSlot { file, snapshot: None }));
         }

@@ -8,8 +8,8 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::Context as _;
-use pgwal::ControlFile;
 use pgwal::keys::{Fork, Key, Rel, Slru};
+use pgwal::{ControlFile, Version};
 use redo::State;
 use seam::name::{DEFAULT_TABLESPACE, FileKind, GLOBAL_TABLESPACE, classify};
 use seam::{BLOCK_BYTES, BLOCKS_PER_SEGMENT, Instance, Map, SegmentName};
@@ -59,6 +59,7 @@ pub enum Held {
 #[derive(Debug)]
 pub struct Files {
     instance: Instance,
+    version: Version,
     pgdata: PathBuf,
 }
 
@@ -76,7 +77,11 @@ impl Files {
         );
         let instance = Instance::new(directory.as_os_str().as_encoded_bytes(), None)
             .with_context(|| format!("the path {shown} is too long"))?;
-        Ok(Files { instance, pgdata: pgdata.to_owned() })
+        // `PG_VERSION` in the data directory is a decoy (D45).
+        let major = fs::read_to_string(instance.version_file().as_str()).ok();
+        let version: Version = major.and_then(|text| text.trim().parse().ok()).unwrap_or_default();
+        let instance = instance.with_version(version.major());
+        Ok(Files { instance, version, pgdata: pgdata.to_owned() })
     }
 
     /// Everything there is.
@@ -94,7 +99,7 @@ impl Files {
         for name in self.names("pg_tblspc")? {
             let Ok(tablespace) = name.parse() else { continue };
             found.entries.insert(Key::Tablespace(tablespace), Vec::new());
-            let place = format!("pg_tblspc/{name}/{}", seam::name::TABLESPACE_DIRECTORY);
+            let place = format!("pg_tblspc/{name}/{}", self.instance.tablespace_directory());
             for name in self.names(&place)? {
                 let Ok(database) = name.parse() else { continue };
                 found.on_demand.insert(Key::Database { tablespace, database });
@@ -102,7 +107,7 @@ impl Files {
             }
         }
         for name in self.names("pg_twophase")? {
-            if let Ok(xid) = u32::from_str_radix(&name, 16) {
+            if let Some(xid) = self.version.parse_two_phase_name(&name) {
                 self.take(&mut found, Key::TwoPhase(xid), &format!("pg_twophase/{name}"))?;
             }
         }
@@ -122,7 +127,7 @@ impl Files {
         let cannot = || format!("cannot read {}", path.display());
         let mut looks = 0;
         loop {
-            match ControlFile::decode(&fs::read(&path).with_context(cannot)?) {
+            match ControlFile::decode_any(&fs::read(&path).with_context(cannot)?) {
                 Ok(file) => return Ok(State::of_control_file(&file)),
                 // It is being written.
                 Err(_) if looks < LOOKS => std::thread::sleep(LOOK_AGAIN),
@@ -274,7 +279,7 @@ impl OpenFork<'_> {
     fn open_segment(&self, segment: u32) -> anyhow::Result<(u32, Option<File>, Option<Map>)> {
         let Rel { tablespace, database, relation } = self.rel;
         let name = SegmentName { tablespace, database, relation, fork: self.fork as u32, segment };
-        let path = self.files.pgdata.join(name.data_path().as_str());
+        let path = self.files.pgdata.join(name.data_path_for(self.files.version.major()).as_str());
         let cannot = || format!("cannot open {} or its presence map", path.display());
         let map = Map::open(&self.files.instance, &name)
             .map_err(io::Error::from_raw_os_error)

@@ -46,6 +46,14 @@ pub fn is_blank(page: &Page) -> bool {
     lsn_of(page).0 == 0 && page[HEADER..].iter().all(|byte| *byte == 0)
 }
 
+/// With checksums, a hint's record moves the page's LSN in storage. It does not on a replica that is promoted later,
+/// nor when two backends log a hint at once.
+pub(crate) fn allow_for_hints(local: &mut Page, stored: &Page) {
+    if lsn_of(local).0 > GIST_BUILD_LSN && lsn_of(local) < lsn_of(stored) {
+        local[..LSN_BYTES].copy_from_slice(&stored[..LSN_BYTES]);
+    }
+}
+
 /// Compares one block of a fork of a relation in this database.
 #[must_use]
 pub fn block(

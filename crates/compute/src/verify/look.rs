@@ -268,11 +268,15 @@ impl Look<'_> {
         let numbers: Vec<u32> = held.iter().map(|(block, _)| *block).collect();
         let stored = self.stored(catalog, rel, fork, &numbers)?;
         self.pages(fork).compared += held.len() as u64;
-        for ((block, local), stored) in held.into_iter().zip(stored) {
+        let has_checksums = catalog.dialect().checksums;
+        for ((block, mut local), stored) in held.into_iter().zip(stored) {
             let (verdict, version) = match &stored {
                 Stored::Absent => (judge::block(rel.database, fork, block, &local, None), None),
                 Stored::Page(version, bytes) => match <&Page>::try_from(&bytes[..]) {
                     Ok(page) => {
+                        if has_checksums {
+                            judge::allow_for_hints(&mut local, page);
+                        }
                         let verdict = judge::block(rel.database, fork, block, &local, Some(page));
                         (verdict, Some(*version))
                     }

@@ -4,19 +4,21 @@
 //! reads anything. At that moment both the socket and the address can still be exchanged, and waiting delays only
 //! this connection. Nothing in shared memory has been touched, so the process may simply exit.
 //!
-//! Reading order: here, [`claim`] (the client's address), [`handoff`] (the client's socket).
+//! Reading order: here, [`port`] (the server's view of the connection), [`claim`] (the client's address),
+//! [`handoff`] (the client's socket).
 
 mod claim;
 pub mod handoff;
+pub mod port;
 
 use std::ffi::c_int;
-use std::sync::atomic::{AtomicBool, AtomicPtr, Ordering::SeqCst};
+use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 
 use pgwire::routed::{Note, PREAMBLE_BYTES, Preamble};
 use seam::{descriptor, socket};
 
 use crate::worker::Port;
-use crate::{driver, process, symbols};
+use crate::{driver, process};
 
 /// A router sends at once. After this long PostgreSQL takes over, with its `authentication_timeout`.
 const FIRST_BYTES_SECONDS: u32 = 5;
@@ -25,22 +27,13 @@ const STEP_SECONDS: u32 = 10;
 /// A router gives up on a silent writer after this long.
 const PAUSED_SECONDS: u32 = 60;
 const LOOKS_PER_SECOND: u32 = 50;
-/// `CAC_STARTUP` to `CAC_NOTCONSISTENT`: PostgreSQL would answer 57P03.
-const NOT_NOW: std::ops::RangeInclusive<c_int> = 1..=4;
 
-/// The server's variable `MyProcPort`.
-static PORT: AtomicPtr<*mut Port> = AtomicPtr::new(std::ptr::null_mut());
 static GREETED: AtomicBool = AtomicBool::new(false);
-
-/// Finds the server's connection variable; other programs have none.
-pub fn load() {
-    PORT.store(symbols::address(c"MyProcPort").unwrap_or_default().cast(), SeqCst);
-}
 
 /// Serves a router's preambles, if `fd` is this backend's TCP connection and this is the first call for it.
 pub fn greet(fd: c_int) {
-    // SAFETY: a variable of the program, which is null or points to the connection. A backend has one thread.
-    let Some(port) = (unsafe { PORT.load(SeqCst).as_ref().and_then(|port| port.as_mut()) }) else {
+    // SAFETY: null, or the connection. A backend has one thread.
+    let Some(port) = (unsafe { port::current().as_mut() }) else {
         return;
     };
     if port.socket != fd
@@ -80,7 +73,7 @@ fn next_preamble(fd: c_int) -> Option<Preamble> {
 fn admit(port: &Port) {
     let fd = port.socket;
     let Ok(board) = process::board() else { refuse(fd) };
-    if NOT_NOW.contains(&port.admission) {
+    if port::is_refused(port::current()) {
         refuse(fd);
     }
     for _ in 0..PAUSED_SECONDS * LOOKS_PER_SECOND {

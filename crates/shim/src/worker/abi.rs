@@ -1,4 +1,5 @@
-//! The part of PostgreSQL 15's C interface that the worker uses, found by name in the running program.
+//! The part of PostgreSQL's C interface that the worker uses, found by name in the running program.
+//! [`crate::version`] has what differs between versions.
 //!
 //! A function that raises an error leaves by `longjmp` and its process exits, so callers hold nothing that
 //! needs dropping.
@@ -6,35 +7,67 @@
 use std::ffi::{CStr, c_char, c_int, c_long, c_void};
 use std::sync::OnceLock;
 
+use crate::version;
+
 /// `Pg_magic_struct`: the server loads a library only if this equals its own.
 #[repr(C)]
 pub struct Magic {
     /// Its size, the version, `FUNC_MAX_ARGS`, `INDEX_MAX_KEYS`, `NAMEDATALEN`, `FLOAT8PASSBYVAL`.
     numbers: [c_int; 6],
     vendor: [u8; 32],
+    /// Since PostgreSQL 18: pointers to the module's name and version, which may be null.
+    description: [usize; 2],
 }
 
-pub static MAGIC: Magic = Magic {
-    numbers: [size_of::<Magic>() as c_int, 1500, 100, 32, NAME_BYTES as c_int, 1],
-    vendor: padded(b"PostgreSQL"),
-};
+/// The magic block that this server accepts.
+pub fn magic() -> &'static Magic {
+    static MAGIC: OnceLock<Magic> = OnceLock::new();
+    let (size, major) = (version::abi().magic_size, version::major().cast_signed());
+    MAGIC.get_or_init(|| Magic {
+        numbers: [size, major * 100, 100, 32, NAME_BYTES as c_int, 1],
+        vendor: padded(b"PostgreSQL"),
+        description: [0; 2],
+    })
+}
 
 /// `NAMEDATALEN`.
 pub const NAME_BYTES: usize = 64;
 
-/// `BackgroundWorker`.
+/// `BackgroundWorker`, by default as in PostgreSQL 15. Pass it to the server with [`BackgroundWorker::pass`].
 #[repr(C)]
-pub struct BackgroundWorker {
+pub struct BackgroundWorker<const LIBRARY: usize = 96> {
     pub name: [u8; 96],
     pub kind: [u8; 96],
     pub flags: c_int,
     pub start_time: c_int,
     pub restart_seconds: c_int,
-    pub library: [u8; 96],
+    pub library: [u8; LIBRARY],
     pub function: [u8; 96],
     pub argument: usize,
     pub extra: [u8; 128],
     pub notify_pid: c_int,
+}
+
+impl BackgroundWorker {
+    /// Calls `register` with the struct in this server's layout.
+    pub fn pass<T>(&self, register: impl FnOnce(*const BackgroundWorker) -> T) -> T {
+        if !version::abi().long_library_name {
+            return register(self);
+        }
+        let long = BackgroundWorker::<1024> {
+            name: self.name,
+            kind: self.kind,
+            flags: self.flags,
+            start_time: self.start_time,
+            restart_seconds: self.restart_seconds,
+            library: padded(&self.library),
+            function: self.function,
+            argument: self.argument,
+            extra: self.extra,
+            notify_pid: self.notify_pid,
+        };
+        register((&raw const long).cast())
+    }
 }
 
 /// `LockData`.
@@ -61,20 +94,24 @@ pub struct Lock {
     is_fast_path: bool,
 }
 
-/// The start of `Port`.
+/// The start of `Port`, as far as it is the same in every version.
 #[repr(C)]
 pub struct Port {
     pub socket: c_int,
     mode: [c_int; 2],
     pub local: Address,
     pub remote: Address,
-    remote_names: [*const c_char; 2],
-    remote_lookup: [c_int; 2],
-    remote_port: *const c_char,
-    /// `CAC_state`: whether the postmaster takes connections.
-    pub admission: c_int,
-    database: *const c_char,
-    pub user: *mut c_char,
+}
+
+impl Port {
+    /// The connection's `user_name`.
+    ///
+    /// # Safety
+    /// `port` is the server's own, whole struct.
+    pub unsafe fn user(port: *const Port) -> *mut c_char {
+        // SAFETY: the offset is that of the field in this version.
+        unsafe { port.byte_add(version::abi().port_user_at).cast::<*mut c_char>().read() }
+    }
 }
 
 /// `SockAddr`.
@@ -110,9 +147,9 @@ pub struct Role {
 }
 
 const _: () = {
-    assert!(size_of::<BackgroundWorker>() == 544);
+    assert!(size_of::<BackgroundWorker>() == 544 && size_of::<BackgroundWorker<1024>>() == 1472);
     assert!(size_of::<Lock>() == 56 && std::mem::offset_of!(Lock, pid) == 40);
-    assert!(std::mem::offset_of!(Port, user) == 336);
+    assert!(std::mem::offset_of!(Port, remote) == 152 && size_of::<Magic>() == 72);
     assert!(std::mem::offset_of!(Role, can_login) == 72);
 };
 
@@ -138,7 +175,7 @@ macro_rules! symbols {
 
         fn find() -> Result<Server, &'static str> {
             Ok(Server {
-                // SAFETY: the type given for each name is that of its declaration in PostgreSQL 15.
+                // SAFETY: the type given for each name is that of its declaration.
                 $($name: unsafe { symbol(concat!(stringify!($name), "\0")) }?,)*
             })
         }
@@ -151,7 +188,7 @@ symbols! {
     RegisterBackgroundWorker: unsafe extern "C" fn(*const BackgroundWorker);
     SetConfigOption: unsafe extern "C" fn(*const c_char, *const c_char, c_int, c_int);
     BackgroundWorkerUnblockSignals: unsafe extern "C" fn();
-    pqsignal: unsafe extern "C" fn(c_int, *const c_void) -> *const c_void;
+    pqsignal: unsafe extern "C" fn(c_int, *const c_void);
     SignalHandlerForShutdownRequest: *const c_void;
     ShutdownRequestPending: *const c_int;
     MyLatch: *const *mut c_void;
@@ -164,7 +201,8 @@ symbols! {
     GetFlushRecPtr: unsafe extern "C" fn(*mut u32) -> u64;
     GetXLogReplayRecPtr: unsafe extern "C" fn(*mut u32) -> u64;
     CountDBBackends: unsafe extern "C" fn(u32) -> c_int;
-    LogLogicalMessage: unsafe extern "C" fn(*const c_char, *const c_char, usize, bool) -> u64;
+    // PostgreSQL 15 ignores the last argument, `flush`.
+    LogLogicalMessage: unsafe extern "C" fn(*const c_char, *const c_char, usize, bool, bool) -> u64;
     XLogFlush: unsafe extern "C" fn(u64);
     RequestCheckpoint: unsafe extern "C" fn(c_int);
     SetRecoveryPause: unsafe extern "C" fn(bool);

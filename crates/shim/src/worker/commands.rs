@@ -38,7 +38,7 @@ pub fn execute(server: &Server, command: Command) -> Result<Values, i32> {
             Command::Emit(count) => {
                 let (prefix, mut end) = (MESSAGE_PREFIX.as_ptr(), 0);
                 for _ in 0..count {
-                    end = (server.LogLogicalMessage)(prefix, c"".as_ptr(), 0, false);
+                    end = (server.LogLogicalMessage)(prefix, c"".as_ptr(), 0, false, false);
                 }
                 (server.XLogFlush)(end);
                 Ok(Values::default())

@@ -1,6 +1,6 @@
 //! Code that the daemon runs inside the server, so that supervision needs no SQL session (rules L15, L16).
 //!
-//! Reading order: [`abi`] (PostgreSQL 15's functions and structures), [`process`] (the background worker),
+//! Reading order: [`abi`] (PostgreSQL's functions and structures), [`process`] (the background worker),
 //! [`commands`], [`locks`], and [`login`] (replicas' WAL senders).
 
 mod abi;

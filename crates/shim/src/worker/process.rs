@@ -10,7 +10,7 @@ use seam::{PathText, socket, sys};
 
 use super::abi::{self, BackgroundWorker, Magic, Server, padded};
 use super::{commands, login};
-use crate::{driver, process};
+use crate::{driver, process, symbols};
 
 const SHMEM_ACCESS: c_int = 1;
 const START_WITH_POSTMASTER: c_int = 0;
@@ -51,11 +51,17 @@ pub fn keep_library_open() {
 pub fn register() -> Result<(), i32> {
     static REGISTERED: AtomicBool = AtomicBool::new(false);
     let server = abi::server().map_err(|name| {
-        driver::complain(b"sixfold: this server is not a supported PostgreSQL 15; it lacks ");
+        driver::complain(b"sixfold: this server is not a supported PostgreSQL; it lacks ");
         driver::complain(name.as_bytes());
         driver::complain(b"\n");
         libc::ENOSYS
     })?;
+    if symbols::uses_io_uring() {
+        driver::complain(
+            b"sixfold: io_method = io_uring bypasses the volume; use sync or worker\n",
+        );
+        return Err(libc::ENOTSUP);
+    }
     // SAFETY: a variable of the program.
     if !unsafe { *server.IsPostmasterEnvironment } || REGISTERED.swap(true, SeqCst) {
         return Ok(());
@@ -85,7 +91,7 @@ pub fn register() -> Result<(), i32> {
             (server.SetConfigOption)(name.as_ptr(), c"1".as_ptr(), context, source);
         }
         *server.process_shared_preload_libraries_in_progress = true;
-        (server.RegisterBackgroundWorker)(&worker);
+        worker.pass(|worker| (server.RegisterBackgroundWorker)(worker));
         *server.process_shared_preload_libraries_in_progress = false;
         *server.ClientAuthentication_hook = Some(login::after_authentication);
     }
@@ -95,7 +101,7 @@ pub fn register() -> Result<(), i32> {
 /// Lets the server load this library as a module.
 #[unsafe(export_name = "Pg_magic_func")]
 extern "C" fn magic() -> &'static Magic {
-    &abi::MAGIC
+    abi::magic()
 }
 
 #[unsafe(no_mangle)]

@@ -8,7 +8,7 @@ use pgwal::keys::Key;
 use pgwal::layout::{op, record};
 use types::{PageKey, Span};
 
-/// PostgreSQL 15.
+/// PostgreSQL, in every supported version.
 pub(crate) const POSTGRES: Engine = Engine { commit_time, restored_page };
 
 /// PostgreSQL counts microseconds from the year 2000.

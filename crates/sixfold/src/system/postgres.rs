@@ -1,51 +1,40 @@
 //! Where the stock server's programs and our preload library are.
 
 use std::path::{Path, PathBuf};
-use std::process::Command;
 
 use anyhow::{Context as _, bail};
+use compute::server::programs::{self, Release};
+use pgwal::Version;
 
 use crate::output::say;
 
-/// From this minor release on, PostgreSQL ignores a free space map entry past the relation's end.
+/// From this minor release on, PostgreSQL 15 ignores a free space map entry past the relation's end.
 const MINOR_MIN: u32 = 7;
-/// Where Debian's packages for version 15 put the programs.
-const DEBIAN: &str = "/usr/lib/postgresql/15/bin";
 
-/// The directory of PostgreSQL 15's programs: the one given, else Debian's.
+/// The directory of PostgreSQL's programs: the one given, else that of the oldest supported version that is installed.
 pub(crate) fn programs(given: Option<&Path>) -> anyhow::Result<PathBuf> {
-    let dir = given.unwrap_or(Path::new(DEBIAN));
-    let advice = "install it (Debian, Ubuntu: `apt-get install postgresql-15`) or set \
-                  SIXFOLD_PG_BIN to the directory of its programs";
-    if !["postgres", "initdb"].iter().all(|program| dir.join(program).is_file()) {
-        bail!("PostgreSQL 15 (postgresql-15) was not found in {}; {advice}", dir.display());
-    }
-    let answer = Command::new(dir.join("postgres"))
-        .arg("--version")
-        .output()
-        .with_context(|| format!("cannot run {}/postgres; {advice}", dir.display()))?;
-    let version = String::from_utf8_lossy(&answer.stdout).trim().to_owned();
-    if !version.starts_with("postgres (PostgreSQL) 15.") {
-        bail!(
-            "{} contains `{version}`, but PostgreSQL 15 (postgresql-15) is required; {advice}",
-            dir.display()
-        );
-    }
-    if let Some(warning) = too_old(&version) {
+    programs_for(None, given)
+}
+
+/// As [`programs`], but those of the `wanted` version if there is one.
+pub(crate) fn programs_for(
+    wanted: Option<Version>,
+    given: Option<&Path>,
+) -> anyhow::Result<PathBuf> {
+    let (dir, release) = programs::choose(wanted, given)?;
+    if let Some(warning) = too_old(release) {
         // `dev up` has no log.
         match tracing::enabled!(tracing::Level::WARN) {
             true => tracing::warn!("{warning}"),
             false => say(&format!("warning: {warning}")),
         }
     }
-    absolute(dir)
+    Ok(dir)
 }
 
-/// A warning if the output of `postgres --version` names a release before [`MINOR_MIN`].
-fn too_old(version: &str) -> Option<String> {
-    let mut digits = version.split_once(" 15.")?.1.split(|c: char| !c.is_ascii_digit());
-    let minor: u32 = digits.next()?.parse().ok()?;
-    (minor < MINOR_MIN).then(|| {
+/// A warning for a release before 15.[`MINOR_MIN`].
+fn too_old(Release { version, minor }: Release) -> Option<String> {
+    (version == Version::V15 && minor < MINOR_MIN).then(|| {
         format!("PostgreSQL 15.{minor} is older than 15.{MINOR_MIN} and trusts stale free space maps, so inserts can fail after a failover; upgrade to the latest 15.x")
     })
 }
@@ -83,11 +72,10 @@ mod tests {
 
     #[test]
     fn a_release_before_15_7_gets_a_warning() {
-        let warning = too_old("postgres (PostgreSQL) 15.6 (Debian 15.6-0+deb12u1)").expect("old");
+        let warning = too_old(Release { version: Version::V15, minor: 6 }).expect("old");
         assert!(warning.contains("15.6") && warning.contains("15.7"), "{warning}");
-        for minor in ["7", "10 (Ubuntu 15.1-1)", "18-custom"] {
-            assert_eq!(too_old(&format!("postgres (PostgreSQL) 15.{minor}")), None);
-        }
+        assert_eq!(too_old(Release { version: Version::V15, minor: 7 }), None);
+        assert_eq!(too_old(Release { version: Version::V18, minor: 0 }), None);
     }
 
     #[test]

@@ -55,7 +55,7 @@ pub(crate) struct ComputeArgs {
     /// exists].
     #[arg(long, value_name = "FILE")]
     pub ident: Option<PathBuf>,
-    /// Directory of PostgreSQL's programs [default: /usr/lib/postgresql/15/bin].
+    /// Directory of PostgreSQL's programs [default: the installed programs of the volume's version].
     #[arg(long, value_name = "DIR", env = "SIXFOLD_PG_BIN")]
     pub pg_bin: Option<PathBuf>,
     /// Preload library [default: libsixfold_shim.so next to this program].
@@ -110,6 +110,14 @@ pub(crate) struct Tuning {
     /// Size of a protection group; fixed when the volume is created [default: 10GB].
     #[arg(long, value_name = "SIZE", value_parser = group_size)]
     pub group_size: Option<u64>,
+    /// PostgreSQL's major version: 15, 17 or 18; fixed when the volume is created [default: that of SIXFOLD_PG_BIN,
+    /// else the oldest installed].
+    #[arg(long, value_name = "VERSION")]
+    pub pg_version: Option<pgwal::Version>,
+    /// Whether PostgreSQL keeps data checksums; fixed when the volume is created [default: on since version 18].
+    #[arg(long, value_name = "on|off", ignore_case = true, hide_possible_values = true,
+        value_parser = clap::builder::BoolishValueParser::new())]
+    pub data_checksums: Option<bool>,
     /// Locale, as for initdb; fixed when the volume is created [default: C.UTF-8].
     #[arg(long, value_name = "NAME")]
     pub locale: Option<String>,

@@ -23,13 +23,15 @@ pub(crate) fn run(args: ComputeArgs) -> anyhow::Result<()> {
     for (name, value) in &args.tuning.set {
         compute::settings::check(name, value)?;
     }
-    let pg_bin = postgres::programs(args.pg_bin.as_deref())?;
+    let pg_bin = postgres::programs_for(args.tuning.pg_version, args.pg_bin.as_deref())?;
     let shim = postgres::shim(args.shim.as_deref())?;
     let hba = args.hba.map(std::path::absolute).transpose();
     let hba = hba.context("cannot find the current directory")?;
     let ident = args.ident.map(std::path::absolute).transpose();
     let mut options = compute::ComputeOptions::default();
     options.ident = ident.context("cannot find the current directory")?;
+    options.pg_version = args.tuning.pg_version;
+    options.data_checksums = args.tuning.data_checksums;
     options.locale = args.tuning.locale;
     options.encoding = args.tuning.encoding;
     options.icu_locale = args.tuning.icu_locale;

@@ -1,4 +1,4 @@
-//! Locale and encoding of a development cluster: free to change until its database exists.
+//! PostgreSQL version, checksums, locale and encoding of a development cluster: free to change until its database exists.
 
 use std::collections::BTreeMap;
 
@@ -9,9 +9,32 @@ use super::layout::MAIN_VOLUME;
 use super::supervisor::Supervisor;
 use crate::commands::compute::args::Tuning;
 
+const VERSION: &str = "pg-version";
+
+/// The volume's own version counts, not the saved one: the volume may have been upgraded.
+fn check_version(control: &Client, wanted: &str) -> anyhow::Result<()> {
+    let volumes = control.volumes().context("cannot list the volumes")?;
+    let Some(main) = volumes.iter().find(|volume| volume.name == MAIN_VOLUME) else {
+        return Ok(());
+    };
+    let engine = control.volume_with_engine(main.id).context("cannot read the volume")?.engine;
+    anyhow::ensure!(
+        engine.version == wanted,
+        "this cluster runs {engine}, not {wanted}; omit --{VERSION}, or choose another --dir"
+    );
+    Ok(())
+}
+
 /// Saves the options that were given for the writer. The control plane must be up.
 pub(super) fn choose(supervisor: &mut Supervisor, given: &Tuning) -> anyhow::Result<()> {
+    let version = given.pg_version.map(|version| version.to_string());
+    let checksums = given.data_checksums.map(|on| if on { "on" } else { "off" }.to_owned());
+    if let Some(version) = &version {
+        check_version(&Client::new(supervisor.saved.control()), version)?;
+    }
     let options = [
+        (VERSION, &version),
+        ("data-checksums", &checksums),
         ("locale", &given.locale),
         ("encoding", &given.encoding),
         ("icu-locale", &given.icu_locale),
@@ -27,7 +50,11 @@ pub(super) fn choose(supervisor: &mut Supervisor, given: &Tuning) -> anyhow::Res
         saved.locale = given;
         return supervisor.layout.save(saved);
     }
-    match given.iter().find(|(name, value)| saved.locale.get(*name) != Some(value)) {
+    let mut others = given.iter().filter(|(name, _)| *name != VERSION);
+    match others.find(|(name, value)| saved.locale.get(*name) != Some(value)) {
+        Some((name, _)) if name == "data-checksums" => bail!(
+            "data checksums are fixed when the database is created; omit --{name}, or choose another --dir"
+        ),
         Some((name, _)) => bail!(
             "locale and encoding are fixed when the database is created; omit --{name}, choose them \
              with CREATE DATABASE, or choose another --dir"

@@ -160,8 +160,14 @@ impl Member {
             command.arg("--tls").arg(identity);
         }
         // The child has another working directory.
-        for variable in ["SIXFOLD_PG_BIN", "SIXFOLD_SHIM", "SIXFOLD_LOG_FILE"] {
-            if let Some(Ok(path)) = std::env::var_os(variable).map(std::path::absolute) {
+        let by_version =
+            pgwal::Version::ALL.iter().copied().map(compute::server::programs::variable);
+        for variable in ["SIXFOLD_PG_BIN", "SIXFOLD_SHIM", "SIXFOLD_LOG_FILE"]
+            .map(String::from)
+            .into_iter()
+            .chain(by_version)
+        {
+            if let Some(Ok(path)) = std::env::var_os(&variable).map(std::path::absolute) {
                 command.env(variable, path);
             }
         }

@@ -28,7 +28,8 @@ pub(crate) fn run(args: &UpArgs) -> anyhow::Result<()> {
     }
     let layout = Layout::new(&args.dir.dir)?;
     let before = layout.load()?;
-    postgres::programs(std::env::var_os("SIXFOLD_PG_BIN").as_deref().map(Path::new))?;
+    let pg_bin = std::env::var_os("SIXFOLD_PG_BIN");
+    postgres::programs_for(args.tuning.pg_version, pg_bin.as_deref().map(Path::new))?;
     postgres::shim(std::env::var_os("SIXFOLD_SHIM").as_deref().map(Path::new))?;
     master_key::check(args.master_key_file.as_deref(), &layout, before.as_ref())?;
     let (restore, is_new) = (backup::check(&args.backup, before.as_ref())?, before.is_none());

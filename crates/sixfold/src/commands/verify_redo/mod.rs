@@ -9,7 +9,7 @@ use std::process::ExitCode;
 use anyhow::{Context as _, ensure};
 use pgwal::layout::op;
 use serde::Serialize;
-use verify::tally::{Tallies, kind_name};
+use verify::tally::{Tallies, kind_name_for};
 use verify::{DataDirectory, Finding, Images, NoImages, Replay, Tally, WalDirectory};
 
 use crate::output::{print_result, say};
@@ -91,12 +91,12 @@ impl From<Tally> for Counts {
     }
 }
 
-impl From<&Finding> for FindingLine {
-    fn from(finding: &Finding) -> FindingLine {
+impl FindingLine {
+    fn new(version: pgwal::Version, finding: &Finding) -> FindingLine {
         FindingLine {
             start: finding.span.start.to_string(),
             end: finding.span.end.to_string(),
-            record: kind_name(finding.kind),
+            record: kind_name_for(version, finding.kind),
             page: finding.page.clone(),
             differences: finding.lines.clone(),
         }
@@ -129,7 +129,7 @@ fn compare(args: &VerifyRedoArgs) -> anyhow::Result<Report> {
         Some(path) => {
             let images = DataDirectory::open(path)?;
             let start = verify::start_of(&wal, &images)?;
-            replay(&wal, Some(start), images)
+            replay(&wal.with_checksums(images.control().dialect().checksums), Some(start), images)
         }
         None => replay(&wal, None, NoImages),
     };
@@ -163,17 +163,20 @@ fn replay<I: Images>(directory: &WalDirectory, start: Option<types::Lsn>, images
         records,
         pages: total.into(),
         checkpoints_compared: replay.checkpoints_compared(),
-        types: lines(tallies),
-        findings: findings.iter().map(FindingLine::from).collect(),
+        types: lines(directory.version(), tallies),
+        findings: findings
+            .iter()
+            .map(|finding| FindingLine::new(directory.version(), finding))
+            .collect(),
         findings_total,
-        table: verify::table::text(tallies),
+        table: verify::table::text_for(directory.version(), tallies),
     }
 }
 
-fn lines(tallies: &Tallies) -> Vec<TypeLine> {
+fn lines(version: pgwal::Version, tallies: &Tallies) -> Vec<TypeLine> {
     let line = |(kind, seen): (&(u8, u8), &u64)| TypeLine {
         manager: op::name(kind.0),
-        kind: op::kind_name(kind.0, kind.1),
+        kind: version.kind_name(kind.0, kind.1),
         seen: *seen,
         counts: tallies.of(*kind).into(),
     };

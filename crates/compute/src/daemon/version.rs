@@ -1,0 +1,63 @@
+//! Finds the instance's volume, and the programs of its PostgreSQL version.
+//!
+//! - D120: the volume decides the version. The instance's options apply only to a volume that it creates.
+
+use anyhow::Context as _;
+use pgwal::Version;
+use registry::{CreateVolume, EngineVersion, InstanceRole, VolumeInfo, WithEngine};
+use volume::patiently;
+
+use crate::daemon::host::Host;
+use crate::daemon::options::ComputeOptions;
+use crate::daemon::signals::asked_to_stop;
+use crate::server::programs;
+
+const ENGINE: &str = "postgresql";
+
+/// Finds the volume, and sets the host up for its version. Only a writer creates a volume.
+pub(crate) fn find_volume(host: &mut Host<'_>) -> anyhow::Result<VolumeInfo> {
+    let (given, name) = (&host.config.pg_bin, &host.config.volume);
+    let (configured, wanted) =
+        (programs::release(given)?.version, ComputeOptions::current().pg_version);
+    let new = EngineVersion::new(ENGINE, &wanted.unwrap_or(configured).to_string());
+    let WithEngine { volume, engine } = look_up(host, &new)?;
+    let supported = engine.version.parse::<Version>().ok().filter(|_| engine.name == ENGINE);
+    let version = supported.with_context(|| {
+        format!(
+            "volume {name} belongs to {engine}, but this instance runs PostgreSQL 15, 17 or 18; start a \
+             {engine} instance for it, or choose another --volume"
+        )
+    })?;
+    if wanted.is_some_and(|wanted| wanted != version) {
+        tracing::warn!(
+            "volume {name} belongs to {engine}; --pg-version applies only to a new volume"
+        );
+    }
+    host.server.pg_bin = match version == configured {
+        true => given.clone(),
+        false => programs::find(version, None)
+            .with_context(|| format!("volume {name} belongs to {engine}"))?,
+    };
+    programs::check_imports(&host.server.pg_bin, version)?;
+    host.instance = host.instance.with_version(version.major());
+    Ok(volume)
+}
+
+fn look_up(host: &Host<'_>, new: &EngineVersion) -> anyhow::Result<WithEngine<VolumeInfo>> {
+    let (control, name, stop) = (&host.control, &host.config.volume, &asked_to_stop);
+    if host.config.role == InstanceRole::Writer {
+        let group_bytes = host.config.group_bytes;
+        let volume = CreateVolume { name: name.clone(), group_bytes, limit_bytes: None };
+        let request = WithEngine { volume, engine: new.clone() };
+        return patiently("find or create the volume", stop, || {
+            control.create_volume_with_engine(&request)
+        });
+    }
+    let volumes = patiently("look for the volume", stop, || control.volumes())?;
+    let volume = volumes.into_iter().find(|volume| volume.name == *name).with_context(|| {
+        format!(
+            "there is no volume `{name}` to replicate; `sixfold volume list` shows those there are"
+        )
+    })?;
+    patiently("read the volume", stop, || control.volume_with_engine(volume.id))
+}

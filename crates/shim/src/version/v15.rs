@@ -1,0 +1,22 @@
+//! PostgreSQL 15, the baseline.
+
+use super::{Abi, Admission, BackendTypes};
+
+pub(super) const ABI: Abi = Abi {
+    major: 15,
+    marker: c"MyAuxProcType",
+    renamed: &[],
+    magic_size: 56,
+    long_library_name: false,
+    port_user_at: 336,
+    admission: Admission::InPort(320),
+    sets_port_late: false,
+    backend_types: BackendTypes {
+        vacuum_launcher: 1,
+        vacuum: 2,
+        client: 3,
+        wal_sender: 9,
+        first_auxiliary: None,
+    },
+    dead_tuples_at: 88,
+};

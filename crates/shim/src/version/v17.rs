@@ -1,0 +1,22 @@
+//! What changed from PostgreSQL 15 to 17.
+
+use super::{Abi, Admission, BackendTypes, v15};
+
+pub(super) const ABI: Abi = Abi {
+    major: 17,
+    marker: c"MyClientSocket",
+    renamed: &[(c"RelidByRelfilenode", c"RelidByRelfilenumber")],
+    long_library_name: true,
+    port_user_at: 328,
+    admission: Admission::ByInheritedSlot,
+    sets_port_late: true,
+    backend_types: BackendTypes {
+        vacuum_launcher: 2,
+        vacuum: 3,
+        client: 1,
+        wal_sender: 5,
+        first_auxiliary: Some(8),
+    },
+    dead_tuples_at: 104,
+    ..v15::ABI
+};

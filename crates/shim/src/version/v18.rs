@@ -1,0 +1,20 @@
+//! What changed from PostgreSQL 17 to 18.
+
+use super::{Abi, Admission, BackendTypes, v17};
+
+pub(super) const ABI: Abi = Abi {
+    major: 18,
+    marker: c"io_method",
+    renamed: &[(c"RelidByRelfilenode", c"RelidByRelfilenumber"), (c"pqsignal", c"pqsignal_be")],
+    magic_size: 72,
+    port_user_at: 392,
+    admission: Admission::BySlot,
+    backend_types: BackendTypes {
+        vacuum_launcher: 3,
+        vacuum: 4,
+        client: 1,
+        wal_sender: 6,
+        first_auxiliary: Some(9),
+    },
+    ..v17::ABI
+};
