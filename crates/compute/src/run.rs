@@ -72,6 +72,7 @@ pub fn run_with(config: &ComputeConfig, options: &ComputeOptions) -> anyhow::Res
     );
     signals::install();
     telemetry::raise_open_files();
+    let config = &crate::forwarding::with_defaults(config, options)?;
     settings::configuration(&config.settings)?;
     for directory in [&config.dir, &config.dir.join("shm")] {
         make_directory(directory)?;
@@ -81,6 +82,9 @@ pub fn run_with(config: &ComputeConfig, options: &ComputeOptions) -> anyhow::Res
     let http = telemetry::serve_http(&config.http, &metrics, axum::Router::new())?;
     options.install();
     let mut daemon = Daemon::new(config, &metrics, &http)?;
+    if options.write_forwarding {
+        crate::forwarding::start(&daemon.host, &metrics)?;
+    }
     let lag = "Time from a commit on the writer until it is visible on this replica; -1 if unknown";
     daemon.live(begun, &metrics.gauge("replay_lag_milliseconds", lag))
 }
@@ -137,6 +141,7 @@ impl<'a> Daemon<'a> {
         self.check_not_deleted(&signals::asked_to_stop)?;
         loop {
             let volume = version::find_volume(&mut self.host)?;
+            crate::forwarding::follow(volume.id);
             match self.live_on(&volume, begun, lag) {
                 Err(error) if rewind::is_cause(&error, &self.host.control, volume.id) => {
                     tracing::warn!("the volume was rewound; discarding the cache");

@@ -116,20 +116,7 @@ pub fn first(bytes: &[u8]) -> First {
 /// An error that ends the connection, as PostgreSQL's own look.
 #[must_use]
 pub fn fatal(sqlstate: &str, message: &str, hint: &str) -> Vec<u8> {
-    let mut body = Vec::with_capacity(64 + message.len() + hint.len());
-    for (kind, text) in
-        [(b'S', "FATAL"), (b'V', "FATAL"), (b'C', sqlstate), (b'M', message), (b'H', hint)]
-    {
-        if !text.is_empty() {
-            body.push(kind);
-            // A zero would end the field.
-            body.extend(text.bytes().filter(|byte| *byte != 0));
-            body.push(0);
-        }
-    }
-    body.push(0);
-    let length = u32::try_from(body.len() + 4).unwrap_or(u32::MAX);
-    [&[ERROR][..], &length.to_be_bytes(), &body].concat()
+    crate::frames::report("FATAL", sqlstate, message, hint)
 }
 
 #[cfg(test)]

@@ -25,6 +25,9 @@ pub const COMMIT: u8 = b'c';
 /// The daemon's answer, inside TLS, to an address that it accepts.
 pub const ACCEPTED: u8 = 1;
 
+/// Below an instance's shared directory: where a replica's backends lend their clients to write forwarding.
+pub const FORWARDING_SOCKET: &[u8] = b"/forward.sock";
+
 const CLAIM: u32 = u32::from_be_bytes(*b"SF\0\x01");
 const HANDOFF: u32 = u32::from_be_bytes(*b"SF\0\x02");
 const SOCKET_PREFIX: &[u8; 15] = b"sixfold-router-";

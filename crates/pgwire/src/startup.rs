@@ -170,6 +170,25 @@ pub fn start(options: &[(&str, &str)]) -> Vec<u8> {
     [&length.to_be_bytes()[..], &(MAJOR_VERSION << 16).to_be_bytes(), body.as_bytes()].concat()
 }
 
+/// A request for TLS.
+pub const TLS_REQUEST: [u8; HEAD_BYTES] = ((8_u64 << 32) | TLS as u64).to_be_bytes();
+
+/// The key of a whole cancel request at the beginning of `bytes`, and the request's length. The key is the body of
+/// the server's `BackendKeyData`, which is longer in protocol 3.2.
+#[must_use]
+pub fn cancel_request(bytes: &[u8]) -> Option<(&[u8], usize)> {
+    let size = number(bytes, 0).filter(|_| number(bytes, 4) == Some(CANCEL))? as usize;
+    let key = bytes.get(HEAD_BYTES..size).filter(|_| size >= CANCEL_BYTES)?;
+    Some((key, size))
+}
+
+/// A cancel request with such a key.
+#[must_use]
+pub fn cancel(key: &[u8]) -> Vec<u8> {
+    let length = u32::try_from(HEAD_BYTES + key.len()).unwrap_or(u32::MAX);
+    [&length.to_be_bytes()[..], &CANCEL.to_be_bytes(), key].concat()
+}
+
 fn split(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
     let end = bytes.iter().position(|byte| *byte == 0)?;
     Some((bytes.get(..end)?, bytes.get(end + 1..)?))

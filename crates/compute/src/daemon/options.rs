@@ -32,6 +32,8 @@ pub struct ComputeOptions {
     pub pg_version: Option<Version>,
     /// Whether a new volume has data checksums; by default as `initdb` decides.
     pub data_checksums: Option<bool>,
+    /// As a replica, the instance forwards its clients' writes to the writer.
+    pub write_forwarding: bool,
 }
 
 impl ComputeOptions {

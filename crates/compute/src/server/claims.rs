@@ -1,4 +1,4 @@
-//! Authenticates routers that state a client's address (`shim` L24).
+//! Authenticates routers, and replicas that forward writes, when they state a client's address (`shim` L24).
 //!
 //! A backend lends its connection here. After a mutual TLS handshake on it, a router's address for the client goes
 //! back to the backend. Anyone else gets nothing, and the backend then closes the connection. There is one thread
@@ -14,7 +14,7 @@ use std::time::Duration;
 use anyhow::Context as _;
 use pgwire::routed::{ACCEPTED, ADDRESS_BYTES, Note};
 use seam::Instance;
-use tls::{Channel, Role};
+use tls::{Channel, Identity, Role};
 
 const ACTION: &str = "state a client's address";
 /// Pause when no connection can be accepted.
@@ -56,6 +56,7 @@ fn serve(mut backend: &UnixStream) -> io::Result<()> {
         tls::audit::refused(None, &from, ACTION, "this instance runs without --tls");
         return caller.write_all(&Note::Declined.encode());
     };
+    let volume = credentials.identity().volume().map(str::to_owned);
     caller.write_all(&Note::Proceed.encode())?;
     let channel = Channel::accept(caller, Some(credentials)).inspect_err(|error| {
         // A router that has found another server just closes the connection.
@@ -66,8 +67,13 @@ fn serve(mut backend: &UnixStream) -> io::Result<()> {
     let mut address = [0; ADDRESS_BYTES];
     (&channel).read_exact(&mut address)?;
     let identity = channel.identity();
-    if identity.as_ref().is_none_or(|identity| identity.role() != Role::Router) {
-        tls::audit::refused(identity.as_ref(), &from, ACTION, "only a router may");
+    let is_allowed = |who: &Identity| {
+        let is_peer = volume.as_ref().is_some_and(|volume| who.is_instance_of(volume));
+        who.role() == Role::Router || is_peer
+    };
+    if !identity.as_ref().is_some_and(is_allowed) {
+        let why = "only a router or an instance of this volume may";
+        tls::audit::refused(identity.as_ref(), &from, ACTION, why);
         return (&channel).write_all(&[!ACCEPTED]);
     }
     channel.clear_deadline()?;

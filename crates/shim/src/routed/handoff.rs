@@ -68,6 +68,12 @@ pub fn send(bytes: &[u8], send: impl FnOnce() -> isize) -> isize {
     result
 }
 
+/// The daemon has the client's socket now, so the router must never write into it.
+pub(super) fn seal() {
+    CLIENT.store(NONE, SeqCst);
+    note(Note::Encrypted);
+}
+
 /// Tells the router that this process exits in good order.
 pub fn done() {
     note(Note::Done);

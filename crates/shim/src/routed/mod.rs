@@ -5,9 +5,10 @@
 //! this connection. Nothing in shared memory has been touched, so the process may simply exit.
 //!
 //! Reading order: here, [`port`] (the server's view of the connection), [`claim`] (the client's address),
-//! [`handoff`] (the client's socket).
+//! [`handoff`] (the client's socket), [`forwarding`].
 
 mod claim;
+pub mod forwarding;
 pub mod handoff;
 pub mod port;
 
@@ -55,6 +56,7 @@ pub fn greet(fd: c_int) {
         Some(Preamble::Claim) => leave(fd),
         None => {}
     }
+    forwarding::divert(port);
 }
 
 /// Reads a preamble if one is next; anything else stays for PostgreSQL. A router sends it in one segment.

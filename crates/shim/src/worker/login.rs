@@ -25,6 +25,7 @@ pub unsafe extern "C" fn after_authentication(port: *mut Port, status: c_int) {
     // SAFETY: the caller's promise. The user's name has room for any role's: it is as long as a name can be.
     unsafe {
         let user = Port::user(port);
+        crate::routed::forwarding::send_verifier(user, status == AUTHENTICATED);
         let is_physical = *server.am_walsender && !*server.am_db_walsender;
         let is_local = c_int::from((*port).local.address.ss_family) == libc::AF_UNIX;
         let is_ours = CStr::from_ptr(user).to_bytes() == REPLICATION_USER.as_bytes();

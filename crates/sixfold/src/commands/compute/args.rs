@@ -137,6 +137,10 @@ pub(crate) struct Tuning {
     /// with "no space left" [default: the disk's free space].
     #[arg(long, value_name = "SIZE", value_parser = size::parse)]
     pub cache_limit: Option<u64>,
+    /// Let replicas accept writes and forward them to the writer [default: off].
+    #[arg(long, value_name = "on|off", num_args = 0..=1, default_missing_value = "on", ignore_case = true,
+        hide_possible_values = true, value_parser = clap::builder::BoolishValueParser::new())]
+    pub write_forwarding: Option<bool>,
     /// Set a PostgreSQL parameter; may be repeated.
     #[arg(long, value_name = "NAME=VALUE", value_parser = name_value)]
     pub set: Vec<(String, String)>,

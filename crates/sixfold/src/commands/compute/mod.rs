@@ -35,6 +35,7 @@ pub(crate) fn run(args: ComputeArgs) -> anyhow::Result<()> {
     options.locale = args.tuning.locale;
     options.encoding = args.tuning.encoding;
     options.icu_locale = args.tuning.icu_locale;
+    options.write_forwarding = args.tuning.write_forwarding.unwrap_or(false);
     options.no_prewarm = !args.prewarm;
     options.working_set_interval = args.working_set_interval;
     let (identity, mut security) =

@@ -30,6 +30,7 @@ pub(crate) enum DevCommand {
   sixfold dev up                                      in ./sixfold-dev, PostgreSQL on port 5432
   sixfold dev up --dir /tmp/demo --port 6000 --az-latency 2ms
   sixfold dev up --replicas 2                         with two read replicas
+  sixfold dev up --replicas 1 --write-forwarding      the reader endpoint accepts writes too
   sixfold dev up --secure                             no plaintext HTTP, and encryption at rest
   sixfold dev up --group-size 8MB --cache-size 32MB   small sizes, to watch growth and eviction
   sixfold dev up --backup s3://backups/demo           with AWS_* variables for endpoint and keys

@@ -87,6 +87,8 @@ pub(crate) struct Saved {
     pub cache_size: Option<u64>,
     #[serde(default)]
     pub cache_limit: Option<u64>,
+    #[serde(default)]
+    pub write_forwarding: bool,
     pub az_latency: Milliseconds,
     /// Whether there is a third node in each zone.
     #[serde(default)]
@@ -271,6 +273,7 @@ impl Saved {
                 group_size: given.group_size,
                 cache_size: None,
                 cache_limit: None,
+                write_forwarding: false,
                 az_latency: Milliseconds::default(),
                 spares: false,
                 replace_after: None,
@@ -310,6 +313,7 @@ impl Saved {
         saved.through.extend(nodes.through.iter().cloned());
         saved.cache_size = given.cache_size.or(saved.cache_size);
         saved.cache_limit = given.cache_limit.or(saved.cache_limit);
+        saved.write_forwarding = given.write_forwarding.unwrap_or(saved.write_forwarding);
         saved.az_latency = given.az_latency.map_or(saved.az_latency, SavedDuration);
         saved.settings.extend(given.set.iter().cloned());
         Ok(saved)
@@ -514,6 +518,7 @@ pub(crate) mod tests {
             group_size: Some(8 << 20),
             cache_size: None,
             cache_limit: None,
+            write_forwarding: false,
             az_latency: Milliseconds::default(),
             spares: false,
             replace_after: None,

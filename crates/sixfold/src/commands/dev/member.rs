@@ -227,6 +227,9 @@ impl Member {
                 if let Some(bytes) = saved.cache_limit {
                     flag("cache-limit", &bytes.to_string());
                 }
+                if saved.write_forwarding {
+                    flag("write-forwarding", "on");
+                }
                 for (name, value) in &saved.locale {
                     flag(name, value);
                 }

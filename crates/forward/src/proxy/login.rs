@@ -1,0 +1,190 @@
+//! A client's login at the replica (F1). The replica decides; the proxy passes the messages on and watches.
+
+use std::io;
+use std::time::Duration;
+
+use pgwire::frames::{body, kind, string};
+use pgwire::messages::fatal;
+use pgwire::startup::{Asked, Packet, cancel_request, options, parse};
+use rustls::ServerConnection;
+use zeroize::Zeroizing;
+
+use super::scram::{Keys, Transcript};
+use super::stream::{Patience, Stream, poll};
+use super::{Proxy, Verifier, tls};
+
+/// The largest `authentication_timeout`. The replica's own ends a login earlier.
+const LOGIN_WITHIN: Duration = Duration::from_secs(600);
+
+/// Codes of `Authentication` messages.
+pub(super) const AUTHENTICATED: u32 = 0;
+pub(super) const SASL_START: u32 = 10;
+pub(super) const SASL_CONTINUE: u32 = 11;
+pub(super) const SASL_FINAL: u32 = 12;
+
+/// What a connection has turned out to be.
+pub(super) enum Opened {
+    Session(Box<Login>),
+    /// A replication connection, which stays on the replica. Its startup packet has been sent there.
+    Replication,
+    /// A cancel request, or a login that failed.
+    Finished,
+}
+
+/// A client that the replica has accepted. It has been sent everything except `ReadyForQuery`.
+#[derive(Default)]
+pub(super) struct Login {
+    pub startup: Vec<u8>,
+    pub is_encrypted: bool,
+    /// None unless it authenticated with SCRAM.
+    pub keys: Option<Keys>,
+    pub cancel_key: Vec<u8>,
+    /// The replica's `ParameterStatus` messages.
+    pub parameters: Vec<Vec<u8>>,
+}
+
+/// The code and the data of an `Authentication` message.
+pub(super) fn authentication(message: &[u8]) -> Option<(u32, &[u8])> {
+    let (code, data) = body(message).split_first_chunk().filter(|_| kind(message) == b'R')?;
+    Some((u32::from_be_bytes(*code), data))
+}
+
+pub(super) fn open(
+    proxy: &Proxy,
+    client: &mut Stream,
+    replica: &mut Stream,
+    verifier: Verifier,
+) -> io::Result<Opened> {
+    let (patience, mut asked) = (Patience::of(LOGIN_WITHIN), Asked::default());
+    loop {
+        if let Some((key, length)) = cancel_request(client.input.unread()) {
+            let (key, packet) = (key.to_vec(), &client.input.unread()[..length]);
+            replica.send(packet);
+            proxy.sessions.cancel(&key);
+            // The client waits for the end of this connection, so that the request cannot hit a later statement.
+            replica.until(patience, |replica| Ok(replica.is_ended.then_some(())))?;
+            return Ok(Opened::Finished);
+        }
+        let (packet, bytes) = match parse(client.input.unread(), &mut asked) {
+            Ok(Some((packet, length))) => (packet, client.input.take(length).to_vec()),
+            Ok(None) if client.is_ended || replica.is_ended => return Ok(Opened::Finished),
+            Ok(None) => {
+                poll(&mut [(&mut *client, true), (&mut *replica, true)], Some(patience.slice()?))?;
+                continue;
+            }
+            Err(malformed) => {
+                client.send(&fatal(malformed.sqlstate(), &malformed.to_string(), ""));
+                return Ok(Opened::Finished);
+            }
+        };
+        match packet {
+            Packet::Tls => encrypt(proxy, client, replica, patience)?,
+            Packet::Gss => client.send(b"N"),
+            _ => {
+                replica.send(&bytes);
+                if is_replication(&bytes) {
+                    return Ok(Opened::Replication);
+                }
+                let login = Login {
+                    startup: bytes,
+                    is_encrypted: client.tls.is_some(),
+                    ..Login::default()
+                };
+                return authenticate(client, replica, login, verifier, patience);
+            }
+        }
+    }
+}
+
+/// Encrypts both connections or neither, so that `hostssl` rules and channel binding see the truth.
+fn encrypt(
+    proxy: &Proxy,
+    client: &mut Stream,
+    replica: &mut Stream,
+    patience: Patience<'_>,
+) -> io::Result<()> {
+    let Some(presented) = tls::request(replica, patience)? else {
+        client.send(b"N");
+        return Ok(());
+    };
+    let config = proxy.certificate.config(&presented, || proxy.cluster.certificate_files());
+    let config = config.inspect_err(|error| {
+        tracing::error!(%error, "write forwarding cannot accept TLS connections");
+        let text = "write forwarding cannot use the server's certificate; see the instance's log";
+        client.send(&fatal("F0000", text, ""));
+    })?;
+    client.send(b"S");
+    client.start_tls(ServerConnection::new(config).map_err(io::Error::other)?)
+}
+
+fn is_replication(startup: &[u8]) -> bool {
+    let is_off = |value: &[u8]| {
+        let value = value.to_ascii_lowercase();
+        let abbreviates = |word: &[u8]| !value.is_empty() && word.starts_with(&value);
+        abbreviates(b"false") || abbreviates(b"no") || matches!(&value[..], b"0" | b"of" | b"off")
+    };
+    options(startup).filter(|(name, _)| *name == b"replication").any(|(_, value)| !is_off(value))
+}
+
+fn authenticate(
+    client: &mut Stream,
+    replica: &mut Stream,
+    mut login: Login,
+    verifier: Verifier,
+    patience: Patience<'_>,
+) -> io::Result<Opened> {
+    let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
+    let (mut transcript, mut step) = (Transcript::default(), None);
+    let mut replies = Vec::new();
+    loop {
+        while let Some(message) = replica.login_message()? {
+            if let Some((code, data)) = authentication(&message) {
+                step = Some(code);
+                if code == SASL_CONTINUE {
+                    transcript.server_first = text(data);
+                }
+            }
+            match kind(&message) {
+                b'K' => login.cancel_key = body(&message).to_vec(),
+                b'S' => login.parameters.push(message.clone()),
+                b'Z' => {
+                    client.send(&replies);
+                    if !transcript.client_final.is_empty() {
+                        let user =
+                            options(&login.startup).filter(|(name, _)| *name == b"user").last();
+                        let stored =
+                            user.and_then(|(_, user)| verifier(&text(user))).map(Zeroizing::new);
+                        login.keys = stored.and_then(|stored| Keys::recover(&transcript, &stored));
+                    }
+                    return Ok(Opened::Session(Box::new(login)));
+                }
+                _ => {}
+            }
+            replies.extend(message);
+        }
+        client.send(&std::mem::take(&mut replies));
+        // Anything but an answer to the replica stays for the session.
+        while step.is_some_and(|step| step != AUTHENTICATED)
+            && client.input.unread().first() == Some(&b'p')
+            && let Some(message) = client.login_message()?
+        {
+            let body = body(&message);
+            match step {
+                // The mechanism's name and a length come first.
+                Some(SASL_START) => {
+                    transcript.client_first =
+                        text(body.get(string(body, 0).len() + 5..).unwrap_or_default());
+                }
+                Some(SASL_CONTINUE) => transcript.client_final = text(body),
+                _ => {}
+            }
+            replica.send(&message);
+        }
+        if client.is_ended || replica.is_ended {
+            return Ok(Opened::Finished);
+        }
+        let reads_client = client.input.unread().len() <= 2 * super::stream::LOGIN_BYTES_MAX
+            && !replica.is_congested();
+        poll(&mut [(&mut *client, reads_client), (&mut *replica, true)], Some(patience.slice()?))?;
+    }
+}

@@ -1,0 +1,362 @@
+//! One client's session over two servers, as a state machine without I/O.
+//!
+//! The caller passes in messages and events, calls [`Session::advance`], sends what is in [`Session::output`], and
+//! does what the returned [`Step`] says.
+//!
+//! A *request* is the client's messages up to a `Query`, `Sync` or `FunctionCall`. All of a request goes to one
+//! server, and the server changes only while no transaction is open and no reply is outstanding (F3).
+//!
+//! Reading order: here (state and events), `route` (which server), `send`, `receive`, `internal` (the proxy's own
+//! queries), `statements`, `settings`.
+
+mod internal;
+mod receive;
+mod route;
+mod send;
+mod settings;
+mod statements;
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+
+use pgwire::frames::{body, kind, message, report, string};
+
+use crate::sql::{Class, ROUTE, classify};
+use internal::{Internal, Purpose};
+use receive::{Expected, Retry};
+use settings::Settings;
+use statements::Statements;
+
+/// Longest message, except for a server's rows.
+pub const MESSAGE_BYTES_MAX: usize = 256 << 20;
+/// A request that is longer than this goes to the writer without waiting for its end.
+const REQUEST_BYTES_MAX: usize = 1 << 20;
+/// Memory that a message takes beside its bytes, roughly.
+const MESSAGE_OVERHEAD_BYTES: usize = 64;
+/// A setting that exists on every server and takes no arbitrary text. See [`Message::new`].
+const STAND_IN: &str = "backslash_quote";
+
+/// One of a session's two servers.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Side {
+    /// The PostgreSQL that the client connected to.
+    #[default]
+    Replica,
+    /// The volume's writer, or the primary region's.
+    Writer,
+}
+
+impl Side {
+    fn other(self) -> Side {
+        match self {
+            Side::Replica => Side::Writer,
+            Side::Writer => Side::Replica,
+        }
+    }
+}
+
+/// What a session needs next.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Step {
+    /// More messages.
+    Receive,
+    /// A connection to the writer: [`Session::on_connected`], or [`Session::fail`].
+    Connect,
+    /// Whether the replica has replayed this far: [`Session::on_replay`].
+    Replay {
+        /// A WAL position.
+        position: u64,
+        /// Whether to wait for it, or to look only once.
+        waits: bool,
+    },
+    /// The session is over.
+    Close,
+}
+
+/// What is counted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Event {
+    /// A request was sent to the replica.
+    Local,
+    /// A request was sent to the writer.
+    Forwarded,
+    /// The replica refused a request, which then went to the writer.
+    Retried,
+    /// The replica was too far behind for a read.
+    Behind,
+    /// A request failed, or a session ended, because the writer could not be used.
+    Failed,
+}
+
+/// What the caller takes after each call.
+#[derive(Debug, Default)]
+pub struct Output {
+    /// Bytes for the client.
+    pub client: Vec<u8>,
+    /// Bytes for the replica.
+    pub replica: Vec<u8>,
+    /// Bytes for the writer.
+    pub writer: Vec<u8>,
+    /// What happened.
+    pub events: Vec<Event>,
+}
+
+/// A client's message.
+#[derive(Clone, Debug)]
+struct Message {
+    bytes: Arc<[u8]>,
+    /// Of a `Query` or `Parse`.
+    class: Option<Arc<Class>>,
+}
+
+impl Message {
+    /// PostgreSQL would accept any value for a forwarding setting. A statement with an invalid one is replaced by
+    /// one that fails on the server, so that transactions and pipelines see an ordinary error.
+    fn new(bytes: &[u8], standard_strings: bool) -> Message {
+        let (kind, body) = (kind(bytes), body(bytes));
+        let start = match kind {
+            b'Q' => 0,
+            b'P' => body.len().min(string(body, 0).len() + 1),
+            _ => return Message { bytes: bytes.into(), class: None },
+        };
+        let class = classify(string(&body[start..], 0), standard_strings);
+        let bytes = match &class.invalid {
+            None => bytes.into(),
+            Some((span, parameter)) => {
+                let failing = format!("SET {STAND_IN} TO '{}'", parameter.name);
+                let (before, after) = (&body[..start + span.start], &body[start + span.end..]);
+                message(kind, &[before, failing.as_bytes(), after]).into()
+            }
+        };
+        Message { bytes, class: Some(Arc::new(class)) }
+    }
+
+    fn kind(&self) -> u8 {
+        kind(&self.bytes)
+    }
+
+    fn size(&self) -> usize {
+        self.bytes.len() + MESSAGE_OVERHEAD_BYTES
+    }
+
+    /// The prepared statement that it creates, uses or closes.
+    fn statement(&self) -> Option<&[u8]> {
+        match (self.kind(), body(&self.bytes)) {
+            (b'P', body) => Some(string(body, 0)),
+            (b'B', body) => Some(string(body, 1)),
+            (b'D' | b'C', [b'S', name @ ..]) => Some(string(name, 0)),
+            _ => None,
+        }
+    }
+}
+
+/// What has been done for the request that is waiting to be sent.
+#[derive(Clone, Copy, Debug, Default)]
+struct Attempt {
+    has_position: bool,
+    /// The replica refused it, or cannot serve it now.
+    needs_writer: bool,
+    connections: u8,
+}
+
+/// How new the replica must be for this session.
+#[derive(Clone, Copy, Debug, Default)]
+#[expect(clippy::struct_excessive_bools, reason = "independent facts")]
+struct Freshness {
+    /// The writer has answered a request since its position was last read.
+    has_used_writer: bool,
+    /// The position has been asked for since then.
+    has_asked: bool,
+    /// The position that the replica is not yet known to have replayed.
+    position: Option<u64>,
+    /// The last wait for it timed out.
+    is_behind: bool,
+    may_commit_asynchronously: bool,
+}
+
+/// See the module's description.
+#[derive(Debug, Default)]
+#[expect(clippy::struct_excessive_bools, reason = "independent parts of the protocol's state")]
+pub struct Session {
+    /// What to send and count.
+    pub output: Output,
+    input: VecDeque<Message>,
+    input_bytes: usize,
+
+    /// The server that got the last request.
+    active: Side,
+    /// Its outstanding replies.
+    expected: VecDeque<Expected>,
+    in_transaction: bool,
+    /// It has a request's beginning, but not its end.
+    is_open: bool,
+    /// It ignores messages until `Sync`, after an error.
+    is_skipping: bool,
+    /// It reads `CopyData`.
+    is_copying: bool,
+    /// No request may be sent before the outstanding replies have come.
+    has_barrier: bool,
+    /// The client has a part of a long row; other messages wait here.
+    deferred: Option<Vec<u8>>,
+    retry: Option<Retry>,
+    internal: Option<Internal>,
+    attempt: Attempt,
+    /// The rest of a request that failed here is dropped.
+    is_discarding: bool,
+
+    statements: Statements,
+    /// Portals whose statements have effects.
+    portals: BTreeMap<Vec<u8>, Arc<Class>>,
+    settings: Settings,
+    freshness: Freshness,
+    pin: Option<Side>,
+    has_backslash_strings: bool,
+    has_writer: bool,
+    is_promoted: bool,
+    is_closed: bool,
+}
+
+impl Session {
+    /// A session whose replica has just said `ReadyForQuery` for the first time. The client is told so after the
+    /// session's settings have been read.
+    #[must_use]
+    pub fn new() -> Session {
+        let mut session = Session::default();
+        session.ask(Side::Replica, Purpose::Start);
+        session
+    }
+
+    /// Takes a whole message from the client.
+    pub fn on_client(&mut self, bytes: &[u8]) {
+        let message = Message::new(bytes, !self.has_backslash_strings);
+        self.input_bytes += message.size();
+        self.input.push_back(message);
+    }
+
+    /// Whether more should be read from the client.
+    #[must_use]
+    pub fn wants_input(&self) -> bool {
+        self.input_bytes < REQUEST_BYTES_MAX
+    }
+
+    /// The forwarding settings as the session began, for the writer's startup packet.
+    #[must_use]
+    pub fn startup_settings(&self) -> [(&'static str, &'static str); 2] {
+        self.settings.initial_parameters()
+    }
+
+    /// The writer has accepted a connection.
+    pub fn on_connected(&mut self) {
+        self.has_writer = true;
+        self.attempt.connections += 1;
+        self.statements.disconnect(Side::Writer);
+        self.settings.disconnect(Side::Writer);
+    }
+
+    /// Whether the connection to the writer is still in use.
+    #[must_use]
+    pub fn has_writer(&self) -> bool {
+        self.has_writer
+    }
+
+    /// The replica has become the writer.
+    pub fn on_promoted(&mut self) {
+        self.is_promoted = true;
+    }
+
+    /// The answer to [`Step::Replay`].
+    pub fn on_replay(&mut self, is_reached: bool) {
+        self.freshness.is_behind = !is_reached;
+        if is_reached {
+            self.freshness.position = None;
+            return;
+        }
+        self.output.events.push(Event::Behind);
+        let text = "the replica is too far behind for this session's consistency level";
+        self.prefer_writer("55000", text, "Try again, or set sixfold.consistency to eventual.");
+    }
+
+    /// The client has sent a cancel request. The servers get it too; this ends a wait in the proxy.
+    pub fn on_cancel(&mut self) {
+        if self.is_idle() && !self.input.is_empty() && !self.is_discarding {
+            self.refuse("57014", "canceling statement due to user request", "");
+        }
+    }
+
+    /// Answers the request that is waiting for the writer with an error.
+    pub fn fail(&mut self, sqlstate: &str, text: &str, hint: &str) {
+        self.output.events.push(Event::Failed);
+        self.refuse(sqlstate, &format!("cannot forward to the writer: {text}"), hint);
+    }
+
+    /// Whether the session would be damaged by losing its connection to the writer.
+    #[must_use]
+    pub fn depends_on_writer(&self) -> bool {
+        self.has_writer
+            && (self.pin == Some(Side::Writer)
+                || self.settings.parameter(&ROUTE) == "writer"
+                || self.settings.changed_on == Some(Side::Writer)
+                || self.active == Side::Writer && !self.is_idle())
+    }
+
+    /// A server's connection has ended, or is to be dropped.
+    pub fn on_lost(&mut self, side: Side) {
+        self.lose(side, None);
+    }
+
+    /// Ends the session with an error, or with 08007 if the writer may be committing (F7).
+    pub fn end(&mut self, sqlstate: &str, text: &str) {
+        let error = if self.is_forwarding() {
+            let text = format!("{text}; the outcome of the transaction is unknown");
+            report("FATAL", "08007", &text, "Reconnect and check whether it committed.")
+        } else {
+            report("FATAL", sqlstate, text, "")
+        };
+        self.close(&error);
+    }
+
+    fn lose(&mut self, side: Side, last_error: Option<&[u8]>) {
+        if side == Side::Writer && !self.depends_on_writer() {
+            self.has_writer = false;
+            self.output.writer.clear();
+            self.internal.take_if(|internal| internal.side == Side::Writer);
+            return;
+        }
+        if side == Side::Writer && !self.is_closed {
+            self.output.events.push(Event::Failed);
+        }
+        match (side, last_error) {
+            (Side::Writer, Some(error)) => self.close(error),
+            (Side::Replica, Some(error)) if !self.is_forwarding() => self.close(error),
+            (Side::Writer, None) => self.end("08006", "lost the connection to the writer"),
+            (Side::Replica, _) => self.end("08006", "the replica has closed the connection"),
+        }
+    }
+
+    fn close(&mut self, error: &[u8]) {
+        if !std::mem::replace(&mut self.is_closed, true) && self.deferred.is_none() {
+            self.release();
+            self.output.client.extend_from_slice(error);
+        }
+    }
+
+    fn is_forwarding(&self) -> bool {
+        self.active == Side::Writer && !self.expected.is_empty()
+    }
+
+    /// No transaction is open, and no request is under way.
+    fn is_idle(&self) -> bool {
+        !self.in_transaction && !self.is_open && self.expected.is_empty()
+    }
+
+    fn pop_input(&mut self) -> Option<Message> {
+        self.input.pop_front().inspect(|message| self.input_bytes -= message.size())
+    }
+
+    fn write_to(&mut self, side: Side, bytes: &[u8]) {
+        match side {
+            Side::Replica => self.output.replica.extend_from_slice(bytes),
+            Side::Writer => self.output.writer.extend_from_slice(bytes),
+        }
+    }
+}

@@ -1,0 +1,214 @@
+//! Chooses the server for each request, and prepares that server for it (F3 to F6).
+
+use std::collections::BTreeMap;
+
+use pgwire::frames::{message, report};
+
+use super::internal::Purpose;
+use super::receive::Retry;
+use super::{Attempt, Session, Side, Step};
+use crate::sql::{CONSISTENCY, ROUTE, Target};
+
+/// A pipeline's next request waits while more replies than this are outstanding.
+const EXPECTED_MAX: usize = 4096;
+/// A request fails after losing this many new connections to the writer.
+const CONNECTIONS_MAX: u8 = 2;
+
+/// The request at the front of the input.
+struct Request {
+    target: Target,
+    /// Its number of messages, if it is complete and may be run again.
+    repeatable: Option<usize>,
+}
+
+impl Session {
+    /// Sends whatever can be sent.
+    pub fn advance(&mut self) -> Step {
+        loop {
+            if let Some(step) = self.advance_once() {
+                return step;
+            }
+        }
+    }
+
+    /// Returns none after making progress.
+    fn advance_once(&mut self) -> Option<Step> {
+        let next = self.input.front().map(super::Message::kind);
+        if self.is_closed || next == Some(b'X') {
+            return Some(Step::Close);
+        }
+        if self.is_discarding && next.is_some() {
+            if self.pop_input().is_some_and(|dropped| dropped.kind() == b'S') {
+                self.finish_refusal();
+            }
+            return None;
+        }
+        if self.internal.is_some() {
+            return Some(Step::Receive);
+        }
+        if let Some(side) = self.settings.changed_on.filter(|_| self.is_idle()) {
+            self.ask(side, Purpose::ReadSettings);
+            return None;
+        }
+        match next {
+            None => return Some(Step::Receive),
+            Some(_) if self.is_copying => self.send_next(),
+            // Copy data waits for the server to ask for it. After a failed copy the server would ignore it.
+            Some(b'd' | b'c' | b'f') if self.expected.is_empty() => drop(self.pop_input()),
+            Some(b'd' | b'c' | b'f') => return Some(Step::Receive),
+            Some(_) if self.is_open => self.send_next(),
+            Some(b'H') => drop(self.pop_input()),
+            Some(_) if self.is_idle() => return self.route(),
+            Some(_) if self.expected.is_empty() || self.may_pipeline() => self.begin(self.active),
+            Some(_) => return Some(Step::Receive),
+        }
+        None
+    }
+
+    /// The writer can run anything, so requests follow each other there without waiting.
+    fn may_pipeline(&self) -> bool {
+        self.active == Side::Writer && !self.has_barrier && self.expected.len() < EXPECTED_MAX
+    }
+
+    fn route(&mut self) -> Option<Step> {
+        let Some(request) = self.next_request() else {
+            let has_left = self.input.iter().any(|message| message.kind() == b'X');
+            return Some(if has_left { Step::Close } else { Step::Receive });
+        };
+        let side = self.fixed_side().unwrap_or_else(|| self.side_for(request.target));
+        if side == Side::Replica && request.target > Target::Anywhere && !self.is_promoted {
+            let level = self.settings.parameter(&CONSISTENCY);
+            let needs_position = match level {
+                "session" => self.freshness.has_used_writer,
+                "global" => !self.attempt.has_position,
+                _ => false,
+            };
+            let is_behind = self.freshness.is_behind;
+            if let Some(position) = self.freshness.position
+                && level != "eventual"
+                && (is_behind || !needs_position)
+            {
+                let waits = !is_behind || self.fixed_side().is_some();
+                return Some(Step::Replay { position, waits });
+            }
+            if needs_position {
+                if !self.has_writer {
+                    return self.connect();
+                }
+                self.ask(Side::Writer, Purpose::Position);
+                return None;
+            }
+        }
+        if side == Side::Writer && !self.has_writer {
+            return self.connect();
+        }
+        if self.settings.is_stale(side) {
+            self.ask(side, Purpose::ApplySettings);
+            return None;
+        }
+        if side == Side::Replica && self.fixed_side().is_none() {
+            let messages = |count| self.input.iter().take(count).cloned().collect();
+            self.retry = request.repeatable.map(messages).map(Retry::new);
+        }
+        self.begin(side);
+        None
+    }
+
+    fn connect(&mut self) -> Option<Step> {
+        if self.attempt.connections < CONNECTIONS_MAX {
+            return Some(Step::Connect);
+        }
+        self.fail("08006", "it keeps closing the connection", "");
+        None
+    }
+
+    /// The server that gets every request, if there is one.
+    pub(super) fn fixed_side(&self) -> Option<Side> {
+        self.pin.or_else(|| match self.settings.parameter(&ROUTE) {
+            _ if self.is_promoted => Some(Side::Replica),
+            "writer" => Some(Side::Writer),
+            "replica" => Some(Side::Replica),
+            _ => None,
+        })
+    }
+
+    fn side_for(&self, target: Target) -> Side {
+        let is_serializable = self.settings.is("default_transaction_isolation", "serializable");
+        let needs_writer = match target {
+            Target::Anywhere => false,
+            Target::Read => is_serializable,
+            Target::Begin => {
+                is_serializable || !self.settings.is("default_transaction_read_only", "on")
+            }
+            Target::Discard => self.has_writer,
+            Target::Writer => true,
+        };
+        if needs_writer || self.attempt.needs_writer { Side::Writer } else { Side::Replica }
+    }
+
+    /// None while more of the request is worth waiting for.
+    fn next_request(&self) -> Option<Request> {
+        let (mut target, mut runs_once, mut wants_reply) = (Target::Anywhere, false, false);
+        let mut parsed = BTreeMap::new();
+        for (index, message) in self.input.iter().enumerate() {
+            let class = match (message.kind(), message.statement()) {
+                (b'P', Some(name)) => {
+                    parsed.insert(name, message.class.as_ref());
+                    message.class.as_ref()
+                }
+                (b'B' | b'D', Some(name)) => {
+                    parsed.get(name).copied().unwrap_or_else(|| self.statements.class(name))
+                }
+                _ => message.class.as_ref(),
+            };
+            if let Some(class) = class {
+                target = target.max(class.target);
+                runs_once |= class.runs_once;
+            }
+            match message.kind() {
+                b'H' => wants_reply = true,
+                b'F' => return Some(Request { target: Target::Writer, repeatable: None }),
+                kind @ (b'S' | b'Q') => {
+                    // After an error in an extended message, a `Query` is skipped and nothing ends the request.
+                    let is_repeatable = !runs_once && (kind == b'S' || index == 0);
+                    return Some(Request {
+                        target,
+                        repeatable: is_repeatable.then_some(index + 1),
+                    });
+                }
+                b'X' => return None,
+                _ => {}
+            }
+        }
+        // What follows is unknown, so only the writer is sure to be able to run it.
+        (wants_reply || !self.wants_input())
+            .then_some(Request { target: Target::Writer, repeatable: None })
+    }
+
+    /// Sends the waiting request to the writer instead, or fails it if the session stays on the replica.
+    pub(super) fn prefer_writer(&mut self, sqlstate: &str, text: &str, hint: &str) {
+        match self.fixed_side() {
+            Some(Side::Replica) => self.refuse(sqlstate, text, hint),
+            _ => self.attempt.needs_writer = true,
+        }
+    }
+
+    /// Answers the waiting request with an error, in a server's place. No transaction is open.
+    pub(super) fn refuse(&mut self, sqlstate: &str, text: &str, hint: &str) {
+        self.deliver(&report("ERROR", sqlstate, text, hint));
+        self.attempt = Attempt::default();
+        if let Some(internal) = &mut self.internal {
+            internal.is_for_request = false;
+        }
+        self.is_discarding = true;
+        if self.input.front().is_some_and(|first| matches!(first.kind(), b'Q' | b'F')) {
+            self.pop_input();
+            self.finish_refusal();
+        }
+    }
+
+    fn finish_refusal(&mut self) {
+        self.is_discarding = false;
+        self.deliver(&message(b'Z', &[b"I"]));
+    }
+}
