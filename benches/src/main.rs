@@ -25,6 +25,7 @@ mod grey;
 // The end-to-end suites' own: nothing may depend on their crate.
 #[path = "../../tests/src/faults/hold.rs"]
 mod hold;
+mod import;
 mod lag;
 #[expect(dead_code, reason = "the suites use more of it")]
 #[path = "../../tests/src/workloads/ledger.rs"]
@@ -144,6 +145,8 @@ enum Command {
     Lag(lag::Arguments),
     /// Backup, restore and clones, beside pgBackRest on the same object store.
     Backup(backup::Arguments),
+    /// Import of a running server beside pg_basebackup: time, memory and the cutover's pause.
+    Import(import::Arguments),
 }
 
 fn main() -> Result<()> {
@@ -169,6 +172,7 @@ fn main() -> Result<()> {
         Some(Command::Tables(arguments)) => return tables::run(arguments, &mut report),
         Some(Command::Attach(arguments)) => return attach::run(arguments, &mut report),
         Some(Command::Backup(arguments)) => return backup::run(arguments, &mut report),
+        Some(Command::Import(arguments)) => return import::run(arguments, &mut report),
         Some(Command::Lag(arguments)) => return lag::run(arguments, &mut report),
         None => {}
     }

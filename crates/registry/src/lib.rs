@@ -28,6 +28,7 @@ mod nodes;
 mod rewind;
 mod seed;
 mod status;
+mod suspend;
 pub mod text;
 mod volumes;
 
@@ -50,4 +51,5 @@ pub use nodes::*;
 pub use rewind::*;
 pub use seed::*;
 pub use status::*;
+pub use suspend::Suspend;
 pub use volumes::*;

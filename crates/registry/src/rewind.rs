@@ -21,6 +21,12 @@ pub enum NameSuffix {
     Undone(u32),
     /// The scratch volume of a restore drill.
     Verifying,
+    /// An import that is to take the name.
+    Importing,
+    /// The clone that an export or an upgrade reads.
+    Exporting,
+    /// An upgraded copy that is about to take the name.
+    Upgrading,
 }
 
 impl NameSuffix {
@@ -31,6 +37,9 @@ impl NameSuffix {
             Some(("before", number)) => number.parse().ok().map(NameSuffix::Before),
             Some(("undone", number)) => number.parse().ok().map(NameSuffix::Undone),
             _ if suffix == "rewinding" => Some(NameSuffix::Rewinding),
+            _ if suffix == "importing" => Some(NameSuffix::Importing),
+            _ if suffix == "exporting" => Some(NameSuffix::Exporting),
+            _ if suffix == "upgrading" => Some(NameSuffix::Upgrading),
             _ => (suffix == "verifying").then_some(NameSuffix::Verifying),
         };
         let split = name.split_once('.').and_then(|(base, suffix)| Some((base, parse(suffix)?)));
@@ -42,7 +51,7 @@ impl NameSuffix {
     pub fn number(self) -> Option<u32> {
         match self {
             NameSuffix::Before(number) | NameSuffix::Undone(number) => Some(number),
-            NameSuffix::Rewinding | NameSuffix::Verifying => None,
+            _ => None,
         }
     }
 }
@@ -55,6 +64,9 @@ impl fmt::Display for NameSuffix {
             NameSuffix::Before(number) => write!(f, ".before-{number}"),
             NameSuffix::Undone(number) => write!(f, ".undone-{number}"),
             NameSuffix::Verifying => f.write_str(".verifying"),
+            NameSuffix::Importing => f.write_str(".importing"),
+            NameSuffix::Exporting => f.write_str(".exporting"),
+            NameSuffix::Upgrading => f.write_str(".upgrading"),
         }
     }
 }
@@ -104,8 +116,10 @@ mod tests {
 
     #[test]
     fn a_suffix_parses_back_and_other_names_have_none() {
-        use NameSuffix::{Before, Rewinding, Undone, Verifying};
-        for suffix in [Rewinding, Before(1), Undone(u32::MAX), Verifying] {
+        use NameSuffix::{Before, Exporting, Importing, Rewinding, Undone, Upgrading, Verifying};
+        for suffix in
+            [Rewinding, Before(1), Undone(u32::MAX), Verifying, Importing, Exporting, Upgrading]
+        {
             assert_eq!(NameSuffix::split(&format!("a-1{suffix}")), ("a-1", Some(suffix)));
         }
         for name in ["", ".", "before-1", "a.before-", "a.before-x", "a.rewinding.restoring"] {

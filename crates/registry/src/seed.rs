@@ -50,6 +50,9 @@ pub struct FileUse {
     pub remote_objects: u64,
     /// Why the last download failed.
     pub problem: Option<String>,
+    /// Free bytes on the node's disk.
+    #[serde(default)]
+    pub free_bytes: Option<u64>,
 }
 
 impl Client {

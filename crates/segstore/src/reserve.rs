@@ -51,6 +51,12 @@ pub(crate) fn release_for_opening(
 }
 
 impl Store {
+    /// Free bytes on the store's disk, if the disk tells.
+    #[must_use]
+    pub fn free_bytes(&self) -> Option<u64> {
+        self.disk.free_bytes(self.dir()).ok()
+    }
+
     /// Whether the store gives up what it can to get free space.
     pub(crate) fn is_low_on_space(&self) -> bool {
         self.reserve.low.load(Ordering::Relaxed)

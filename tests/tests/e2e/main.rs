@@ -37,6 +37,7 @@ mod install;
 mod large;
 mod lifecycle;
 mod members;
+mod migrate;
 mod nodes;
 mod prewarm;
 mod refusals;

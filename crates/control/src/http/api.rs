@@ -55,6 +55,7 @@ pub(crate) fn routes(service: Arc<Service>) -> Router {
         .route("/volumes/{id}/replicas", post(attach))
         .route("/volumes/{id}/restored", post(restored))
         .route("/volumes/{id}/rewind", post(rewind))
+        .route("/volumes/{id}/suspend", post(suspend))
         .route("/backup", get(backup))
         .route("/backup/heartbeats", post(backup_heartbeat))
         .route("/instances", post(heartbeat))
@@ -257,6 +258,14 @@ async fn rewind(
 ) -> Response {
     with_body(service, body, move |service, request| service.rewind(volume_id(&id)?, &request))
         .await
+}
+
+async fn suspend(
+    State(service): Shared,
+    Path(id): Path<String>,
+    body: Body<registry::Suspend>,
+) -> Response {
+    with_body(service, body, move |service, step| service.suspend(volume_id(&id)?, &step)).await
 }
 
 async fn backup(State(service): Shared) -> Response {

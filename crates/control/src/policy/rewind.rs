@@ -26,7 +26,7 @@ pub(crate) fn is_due(state: &State, from: VolumeId, to: VolumeId) -> Result<bool
     let (old, new) = (find(state, from)?, find(state, to)?);
     let ((name, old_suffix), (other, new_suffix)) =
         (NameSuffix::split(&old.name), NameSuffix::split(&new.name));
-    let fits = from != to && name == other && old.engine == new.engine;
+    let fits = from != to && name == other && old.engine.name == new.engine.name;
     if !fits || !old.initialized || !new.initialized {
         let message = format!("volume {} cannot be rewound to volume {}", old.name, new.name);
         return Err(problem(ProblemCode::Invalid, message));

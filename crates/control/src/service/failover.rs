@@ -107,7 +107,9 @@ impl Service {
         inner.heartbeats.tick(Instant::now());
         let (mut orders, mut changes) = (BTreeMap::new(), Vec::new());
         for volume in inner.state.volumes.values().filter(|volume| inner.is_current(volume.id)) {
-            if inner.clusters.delays_failover(&volume.name) {
+            if inner.clusters.delays_failover(&volume.name)
+                || inner.suspensions.is_suspended(volume.id)
+            {
                 continue;
             }
             match failover::decide(&inner.scene(volume)) {

@@ -11,6 +11,7 @@ mod seal;
 mod seed;
 mod segments;
 mod staleness;
+mod suspend;
 mod threads;
 mod volumes;
 
@@ -78,6 +79,7 @@ struct Inner {
     archivers: Archivers,
     /// The volumes of rewinds that are under way.
     rewinding: Vec<VolumeId>,
+    suspensions: suspend::Suspensions,
     clones: crate::policy::seed::UnfinishedClones,
     accounts: Accounts,
     clusters: clusters::Clusters,
@@ -198,6 +200,7 @@ impl Service {
             declared: BTreeMap::new(),
             archivers: Archivers::new(Instant::now()),
             rewinding: Vec::new(),
+            suspensions: suspend::Suspensions::default(),
             clones: crate::policy::seed::UnfinishedClones::default(),
             accounts: Accounts::new(),
             heartbeats: Heartbeats::new(Instant::now()),

@@ -19,6 +19,13 @@ impl Inner {
     /// Refuses an instance that may not open this volume, or not now.
     pub(super) fn check_may_open(&self, id: VolumeId, request: &OpenVolume) -> Result<(), Problem> {
         self.check_not_rewinding(id)?;
+        if self.suspensions.is_suspended(id) {
+            let name = &decide::find(&self.state, id)?.name;
+            return Err(problem(
+                ProblemCode::TooFewNodes,
+                format!("volume {name} is being upgraded; retry"),
+            ));
+        }
         match request.instance == RESTORE_WRITER {
             true => Ok(()),
             false => rewind::check_in_use(decide::find(&self.state, id)?, ProblemCode::Fenced),

@@ -127,6 +127,7 @@ fn file_use(shared: &Shared, volume: VolumeId) -> Message {
         let (sharing, mut used) = (shared.store.sharing(id).ok()?, FileUse::default());
         (used.group, used.full) = (id.group.0, shared.report(id)?.full);
         (used.shared_bytes, used.private_bytes) = (sharing.shared_bytes, sharing.private_bytes);
+        used.free_bytes = shared.store.free_bytes();
         used.remote_objects = shared.store.remote_objects(id);
         used.problem = shared.images.problem(id).filter(|_| used.remote_objects > 0);
         Some(used)

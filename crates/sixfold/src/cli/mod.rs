@@ -4,6 +4,7 @@ pub(crate) mod backup;
 mod cluster;
 pub(crate) mod config_file;
 pub(crate) mod master_key;
+pub(crate) mod migration;
 mod options;
 pub(crate) mod security;
 
@@ -22,7 +23,9 @@ use crate::commands::completions::args::{CompletionsArgs, ManArgs};
 use crate::commands::compute::args::ComputeArgs;
 use crate::commands::control::args::ControlArgs;
 use crate::commands::dev::args::DevCommand;
+use crate::commands::export::args::ExportArgs;
 use crate::commands::failover::args::FailoverArgs;
+use crate::commands::import::args::ImportArgs;
 use crate::commands::init::args::InitArgs;
 use crate::commands::join::args::JoinArgs;
 use crate::commands::key::args::KeyCommand;
@@ -91,6 +94,10 @@ pub(crate) enum Command {
     Backup(BackupCommand),
     /// Restore a backup into a new volume, as of any moment.
     Restore(RestoreArgs),
+    /// Copy a stock PostgreSQL server into a new volume, while it runs or from its directory.
+    Import(ImportArgs),
+    /// Write a volume to a data directory that a stock PostgreSQL server starts on.
+    Export(ExportArgs),
     /// Create, list and delete snapshots.
     #[command(subcommand)]
     Snapshot(SnapshotCommand),

@@ -8,7 +8,9 @@ pub(crate) mod completions;
 pub(crate) mod compute;
 pub(crate) mod control;
 pub(crate) mod dev;
+pub(crate) mod export;
 pub(crate) mod failover;
+pub(crate) mod import;
 pub(crate) mod init;
 pub(crate) mod join;
 pub(crate) mod key;
@@ -52,6 +54,8 @@ pub(crate) fn run(command: Command) -> anyhow::Result<ExitCode> {
         Command::Volume(command) => volume::run(command),
         Command::Backup(command) => backup::run(&command),
         Command::Restore(args) => restore::run(&args),
+        Command::Import(args) => import::run(&args),
+        Command::Export(args) => export::run(&args),
         Command::Snapshot(command) => snapshot::run(&command),
         Command::Key(command) => key::run(&command),
         Command::Replica(command) => replica::run(&command),

@@ -79,6 +79,7 @@ pub const ROUTES: &[(&[&str], &str, &[&str])] = &[
     (CONTROL, "POST /volumes/{id}/switch", NOBODY),
     (CONTROL, "POST /volumes/{id}/restored", NOBODY),
     (CONTROL, "POST /volumes/{id}/rewind", NOBODY),
+    (CONTROL, "POST /volumes/{id}/suspend", NOBODY),
     (CONTROL, "POST /volumes/seeded", NOBODY),
 ];
 

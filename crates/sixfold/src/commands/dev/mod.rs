@@ -26,7 +26,7 @@ mod ready;
 pub(crate) mod recover;
 pub(crate) mod request;
 mod saved_duration;
-mod serve;
+pub(crate) mod serve;
 mod supervisor;
 mod up;
 

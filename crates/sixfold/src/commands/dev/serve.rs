@@ -32,10 +32,22 @@ pub(super) fn run(args: &ServeArgs) -> anyhow::Result<()> {
             false => format!("stopped serving {volume}"),
         });
     };
-    if let Some((_, Served { port, .. })) = known {
+    let name = start(&layout, volume, port)?;
+    let url = format!("postgres://postgres@127.0.0.1:{port}/postgres");
+    print_result(&match args.json {
+        true => format!("{:#}", json!({ "volume": volume, "instance": name, "url": url })),
+        false => format!("ready: {url}"),
+    })
+}
+
+/// Starts an instance on a volume and waits until it accepts connections; returns its name.
+pub(crate) fn start(layout: &Layout, volume: &str, port: u16) -> anyhow::Result<String> {
+    let saved = layout.require()?;
+    if let Some(Served { port, .. }) = saved.served.values().find(|served| served.volume == volume)
+    {
         bail!("volume {volume} is already served on port {port}; stop that with --stop");
     }
-    let found = Client::new(saved.control()).volumes()?.into_iter().find(|of| of.name == *volume);
+    let found = Client::new(saved.control()).volumes()?.into_iter().find(|of| of.name == volume);
     let found = found
         .with_context(|| format!("volume {volume} does not exist; see `sixfold volume list`"))?;
     let instead = "restore it under another name, or undo the rewind";
@@ -47,16 +59,12 @@ pub(super) fn run(args: &ServeArgs) -> anyhow::Result<()> {
         .with_context(|| format!("cannot listen on port {port}; choose another --port"))?;
     // Always the same name for a volume, so that the instance knows itself as the last writer.
     let name = format!("serve-{:08x}", found.id.0 >> 96);
-    ask(&layout, &Request::Serve(name.clone(), Served { volume: volume.clone(), port }))?;
-    if let Err(error) = wait_until_ready(&layout, &name, port) {
-        ask(&layout, &Request::Remove(name))?;
+    ask(layout, &Request::Serve(name.clone(), Served { volume: volume.to_owned(), port }))?;
+    if let Err(error) = wait_until_ready(layout, &name, port) {
+        ask(layout, &Request::Remove(name))?;
         return Err(error);
     }
-    let url = format!("postgres://postgres@127.0.0.1:{port}/postgres");
-    print_result(&match args.json {
-        true => format!("{:#}", json!({ "volume": volume, "instance": name, "url": url })),
-        false => format!("ready: {url}"),
-    })
+    Ok(name)
 }
 
 fn wait_until_ready(layout: &Layout, name: &str, port: u16) -> anyhow::Result<()> {

@@ -63,6 +63,8 @@ free space.")]
     Limit(LimitArgs),
     /// Take a volume back to an earlier point of its backup, or undo that.
     Rewind(super::rewind::RewindArgs),
+    /// Upgrade a volume to a later major version of PostgreSQL.
+    Upgrade(super::upgrade::UpgradeArgs),
 }
 
 #[derive(Debug, Args)]

@@ -7,7 +7,8 @@ pub(crate) mod args;
 mod clone;
 pub(crate) mod files;
 mod report;
-mod rewind;
+pub(crate) mod rewind;
+mod upgrade;
 
 use std::time::{Duration, Instant};
 
@@ -41,6 +42,7 @@ pub(crate) fn run(command: VolumeCommand) -> anyhow::Result<()> {
         VolumeCommand::Delete(args) => delete(&args),
         VolumeCommand::Limit(args) => limit(&args),
         VolumeCommand::Rewind(args) => rewind::run(&args),
+        VolumeCommand::Upgrade(args) => upgrade::run(&args),
     }
 }
 

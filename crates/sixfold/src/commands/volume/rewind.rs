@@ -148,7 +148,7 @@ fn switch(control: &Client, old: &VolumeInfo, request: &Rewind) -> anyhow::Resul
 }
 
 /// Waits until the volume takes writes, unless it has no running instance.
-fn wait_for_writer(control: &Client, volume: &VolumeInfo) -> anyhow::Result<()> {
+pub(crate) fn wait_for_writer(control: &Client, volume: &VolumeInfo) -> anyhow::Result<()> {
     let begun = Instant::now();
     let mut told = begun;
     loop {

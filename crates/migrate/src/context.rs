@@ -1,0 +1,169 @@
+//! What every operation needs: the cluster, this host's options, and a way to show progress and to be interrupted.
+
+use std::cell::Cell;
+use std::path::PathBuf;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, ensure};
+use compute::bootstrap::open::Volume;
+use compute::catalog::read::PageReader;
+use link::Party;
+use pgwal::Version;
+use protocol::Timelines;
+use registry::{Client, DeleteVolume, RESTORE_WRITER, VolumeInfo};
+use types::VolumeId;
+use wire::Speaker;
+
+use crate::checks::Check;
+
+/// Longest wait for the control plane or for storage.
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(120);
+const REPORT_EVERY: Duration = Duration::from_secs(2);
+const RETRY_EVERY: Duration = Duration::from_millis(200);
+
+/// See the module's description.
+#[derive(Debug)]
+pub struct Context {
+    /// The control plane.
+    pub control: Client,
+    /// PostgreSQL's programs, used if they have the version that is needed.
+    pub pg_bin: Option<PathBuf>,
+    /// The user and group that run PostgreSQL's programs, if not this process's.
+    pub user: Option<(u32, u32)>,
+    /// Where temporary data directories go.
+    pub work_dir: PathBuf,
+    /// Checks whose failure is only a warning.
+    pub ignored: Vec<Check>,
+    /// Storage nodes that share one disk.
+    pub nodes_per_disk: u64,
+    say: fn(&str),
+    is_interrupted: fn() -> bool,
+    told: Cell<Instant>,
+    is_cleaning_up: Cell<bool>,
+}
+
+impl Context {
+    /// A context with default options. `say` shows a line of progress.
+    #[must_use]
+    pub fn new(control: Client, say: fn(&str), is_interrupted: fn() -> bool) -> Context {
+        Context {
+            control,
+            pg_bin: None,
+            user: None,
+            work_dir: std::env::temp_dir(),
+            ignored: Vec::new(),
+            nodes_per_disk: 1,
+            say,
+            is_interrupted,
+            told: Cell::new(Instant::now()),
+            is_cleaning_up: Cell::new(false),
+        }
+    }
+
+    pub(crate) fn say(&self, line: &str) {
+        (self.say)(line);
+        self.told.set(Instant::now());
+    }
+
+    pub(crate) fn check_interrupt(&self) -> anyhow::Result<()> {
+        ensure!(self.is_cleaning_up.get() || !(self.is_interrupted)(), "interrupted");
+        Ok(())
+    }
+
+    /// Runs a short cleanup, also after an interrupt.
+    pub(crate) fn uninterrupted<T>(&self, work: impl FnOnce() -> T) -> T {
+        self.is_cleaning_up.set(true);
+        let outcome = work();
+        self.is_cleaning_up.set(false);
+        outcome
+    }
+
+    /// Shows the line unless one was shown a moment ago; fails after an interrupt.
+    pub(crate) fn progress(&self, line: impl FnOnce() -> String) -> anyhow::Result<()> {
+        if self.told.get().elapsed() >= REPORT_EVERY {
+            self.say(&line());
+        }
+        self.check_interrupt()
+    }
+
+    /// Repeats a control-plane request while its failure is temporary.
+    pub(crate) fn ask<T>(
+        &self,
+        what: &str,
+        request: impl Fn(&Client) -> Result<T, registry::Error>,
+    ) -> anyhow::Result<T> {
+        let begun = Instant::now();
+        loop {
+            match request(&self.control) {
+                Err(error) if error.is_temporary() && begun.elapsed() < TIMEOUT => {
+                    self.progress(|| format!("cannot {what} yet: {error}"))?;
+                    std::thread::sleep(RETRY_EVERY);
+                }
+                answer => return answer.with_context(|| format!("cannot {what}")),
+            }
+        }
+    }
+
+    pub(crate) fn find(&self, name: &str) -> anyhow::Result<Option<VolumeInfo>> {
+        Ok(self.control.volumes()?.into_iter().find(|volume| volume.name == name))
+    }
+
+    /// The volume of this name, which must hold a PostgreSQL cluster, and its version.
+    pub(crate) fn database(&self, name: &str) -> anyhow::Result<(VolumeInfo, Version)> {
+        let missing = || format!("volume {name} does not exist; see `sixfold volume list`");
+        let found = self.control.volume_with_engine(self.find(name)?.with_context(missing)?.id)?;
+        ensure!(found.volume.initialized, "volume {name} holds no database yet");
+        let version =
+            found.engine.version.parse().ok().filter(|_| found.engine.name == "postgresql");
+        let other =
+            || format!("volume {name} holds {}, which this command does not handle", found.engine);
+        let version = version.with_context(other)?;
+        Ok((found.volume, version))
+    }
+
+    /// Deletes a volume that a command has made for itself, unless it has got its final name meanwhile (rule M2).
+    pub(crate) fn discard(&self, id: VolumeId) -> anyhow::Result<()> {
+        let Some(volume) = self.control.volumes()?.into_iter().find(|volume| volume.id == id)
+        else {
+            return Ok(());
+        };
+        if registry::is_temporary(&volume.name) || registry::final_name(&volume.name).is_some() {
+            let deleted = self.control.delete_volume(id, &DeleteVolume { force: true });
+            deleted.with_context(|| format!("cannot delete volume {}", volume.name))?;
+        }
+        Ok(())
+    }
+
+    /// The same where a failure must not hide another outcome.
+    pub(crate) fn discard_or_warn(&self, id: VolumeId) {
+        if let Err(error) = self.discard(id) {
+            self.say(&format!("warning: {error:#}"));
+        }
+    }
+
+    /// Opens a volume that no instance may use, in a new epoch.
+    pub(crate) fn open(
+        &self,
+        volume: &VolumeInfo,
+        timelines: Timelines,
+    ) -> anyhow::Result<(Volume, PageReader)> {
+        let (begun, party) = (Instant::now(), party(volume));
+        let stop = || {
+            let waiting = || "waiting for four copies of every group".to_owned();
+            begun.elapsed() > TIMEOUT || self.progress(waiting).is_err()
+        };
+        let opened =
+            volume::open_volume(&self.control, volume, None, timelines, &party, &mut |_| (), &stop);
+        let opened =
+            Volume::from(opened.with_context(|| format!("cannot open volume {}", volume.name))?);
+        let reader = PageReader::new(party, opened.addresses());
+        Ok((opened, reader))
+    }
+}
+
+/// How the command introduces itself to a volume's nodes.
+pub(crate) fn party(volume: &VolumeInfo) -> Party {
+    let name = RESTORE_WRITER.parse().expect("a valid name");
+    let from = Speaker::Instance { name, volume: volume.id };
+    Party { cluster: volume.cluster, from, az: None, az_latency: Duration::ZERO }
+}

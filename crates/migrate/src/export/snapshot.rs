@@ -1,0 +1,373 @@
+//! A volume at one moment, written out as a data directory that was shut down cleanly.
+//!
+//! The moment is a clone, so the volume's writer is neither stopped nor made to keep old page versions (rule M6).
+
+use std::fs::{self, File};
+use std::os::unix::fs::FileExt as _;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, ensure};
+use backup::{Engine, Time};
+use compute::bootstrap::checkpoint::start_point;
+use compute::bootstrap::datadir::{Contents, Skeleton, sparse_file};
+use compute::bootstrap::epoch_start::Found;
+use compute::bootstrap::open::Volume;
+use compute::catalog::changes::Draft;
+use compute::catalog::{BLOCK_BYTES, Catalog, file, origins};
+use input::size;
+use pgwal::keys::{Fork, Key, Kind, Rel, catalog_range, database_range, relation_range};
+use pgwal::layout::BLOCK_SIZE;
+use pgwal::{ControlFile, Version};
+use protocol::Timelines;
+use registry::{NameSuffix, VolumeInfo};
+use seam::BLOCKS_PER_SEGMENT;
+use seam::name::{DEFAULT_TABLESPACE, GLOBAL_TABLESPACE};
+use types::{Epoch, EpochStart, GroupId, History, Lsn, PageKey, SegmentId, Timeline, VolumeId};
+use volume::{NodeReader, ReadAt};
+
+use crate::context::{Context, TIMEOUT, party};
+use crate::settings::Settings;
+use crate::system_catalogs::{self, FIRST_USER_OID};
+use crate::workspace::catalog_files;
+
+/// The clone is only read, so none of its pages is changed.
+const AS_IT_IS: Engine = Engine { commit_time: |_| None, restored_page: |_, page| page };
+/// The socket is open only to the server's user, so it needs no password.
+const AUTHENTICATION: &str = "\
+local all         all              trust
+local replication all              trust
+host  all         all 127.0.0.1/32 scram-sha-256
+host  all         all ::1/128      scram-sha-256
+";
+const SIGNAL_FILE: &str = "recovery.signal";
+/// Room for the WAL segments, the SLRUs and small files.
+const OTHER_BYTES: u64 = 64 << 20;
+const WRITE_BYTES: usize = 1 << 20;
+const RETRY_EVERY: Duration = Duration::from_millis(500);
+
+/// Deletes the clone when it is dropped.
+struct Temporary<'a>(&'a Context, VolumeId);
+
+impl Drop for Temporary<'_> {
+    fn drop(&mut self) {
+        self.0.discard_or_warn(self.1);
+    }
+}
+
+/// See the module's description.
+pub(crate) struct Snapshot<'a> {
+    context: &'a Context,
+    volume: Volume,
+    catalog: Catalog,
+    state: redo::State,
+    pub control: ControlFile,
+    pub pgdata: PathBuf,
+    /// End of the volume's last record in it.
+    pub end: Lsn,
+    reader: NodeReader,
+    copied: u64,
+    _clone: Temporary<'a>,
+}
+
+impl<'a> Snapshot<'a> {
+    /// Lays out `directory/pgdata` and `directory/tablespaces`, without pages and without settings.
+    pub fn take(
+        context: &'a Context,
+        source: &VolumeInfo,
+        directory: &Path,
+    ) -> anyhow::Result<Snapshot<'a>> {
+        let name = format!("{}{}", NameSuffix::split(&source.name).0, NameSuffix::Exporting);
+        if let Some(left) = context.find(&name)? {
+            context.discard(left.id)?;
+        }
+        let report = &mut |phase: &'static str, done, total| {
+            context.progress(|| format!("{phase}: {done} of {total}"))
+        };
+        let cloned = backup::restore::clone::clone(
+            &context.control,
+            source,
+            &name,
+            (AS_IT_IS, &[Key::File(file::AUTO_CONF).encode()][..]),
+            report,
+        )?;
+        let clone = Temporary(context, cloned.volume.id);
+        let (volume, mut pages) = context.open(&cloned.volume, Timelines::KeepOr(Timeline(1)))?;
+        let skeleton = Skeleton::begin(directory)?;
+        let (mut catalog, state) = volume.catalog(&mut pages, &mut |slru, page, content| {
+            skeleton.slru_page(slru, page, content)
+        })?;
+        let whole = Found::whole(&volume, &catalog, state)?;
+        let (state, control) =
+            whole.with_context(|| format!("volume {} holds no complete database", source.name))?;
+        catalog.void_copies(&mut Draft::new());
+
+        // The directory begins a history of its own, on timeline 1.
+        let last = volume.opened.vdl;
+        let epoch = |number: u32, begins| EpochStart {
+            epoch: Epoch(number.into()),
+            begins,
+            timeline: Timeline(number),
+        };
+        let history = History::new(vec![epoch(1, Lsn::ZERO), epoch(2, last.end)])
+            .context("an ordered history")?;
+        let (stamps, now) = (state.parameters.track_commit_timestamp, Time::now().0 / 1_000_000);
+        let point = start_point(
+            &control,
+            &state.checkpoint,
+            stamps,
+            last,
+            &history,
+            volume.opened.watermark,
+            now,
+        )?;
+        let contents = Contents {
+            control: point.control,
+            wal: point.wal,
+            histories: point.histories,
+            configuration: String::new(),
+            auto_configuration: String::new(),
+            authentication: AUTHENTICATION.to_owned(),
+            signal: SIGNAL_FILE,
+        };
+        skeleton.reach(point.next_xid, stamps)?;
+        skeleton
+            .finish(&catalog, &contents, &mut |path, _, blocks| Ok(sparse_file(path, blocks)?))?;
+        let pgdata = skeleton.pgdata().to_owned();
+        fs::remove_file(pgdata.join(SIGNAL_FILE))?;
+        let reader = NodeReader::new(party(&volume.info), volume.addresses());
+        Ok(Snapshot {
+            context,
+            volume,
+            catalog,
+            state,
+            control,
+            pgdata,
+            end: cloned.end,
+            reader,
+            copied: 0,
+            _clone: clone,
+        })
+    }
+
+    /// The size of its relations.
+    pub fn bytes(&self) -> u64 {
+        self.catalog.forks().map(|(.., blocks)| u64::from(blocks) * BLOCK_BYTES).sum()
+    }
+
+    /// What the directory takes when it is complete.
+    pub fn bytes_needed(&self) -> u64 {
+        self.bytes() + OTHER_BYTES
+    }
+
+    /// The settings that the volume stores.
+    pub fn stored_settings(&self) -> Settings {
+        Settings::of_volume(&self.catalog)
+    }
+
+    /// Those, and what a server needs to start on the directory.
+    pub fn settings(&self) -> Settings {
+        let mut settings = self.stored_settings();
+        settings.set_parameters(&self.state.parameters);
+        if self.origins() > 0 {
+            let name = if self.control.version() >= Version::V18 {
+                "max_active_replication_origins"
+            } else {
+                "max_replication_slots"
+            };
+            let given = settings.get(name).and_then(|value| value.parse().ok());
+            settings.set(name, &given.unwrap_or(0).max(self.origins() + 10).to_string());
+        }
+        settings
+    }
+
+    /// The number of replication origins; each subscription has one.
+    pub fn origins(&self) -> u64 {
+        self.catalog.file(file::ORIGINS).map_or(0, |file| origins::count(file))
+    }
+
+    /// Writes every page.
+    pub fn copy_all(&mut self) -> anyhow::Result<()> {
+        let blocks = catalog_range().1;
+        let mut end = PageKey::MIN;
+        end.0[0] = blocks.0[0] + 1;
+        self.copy((blocks, end))?;
+        // A server resets unlogged relations only after a crash.
+        for (rel, ..) in self.catalog.forks().filter(|(_, fork, _)| *fork == Fork::Init) {
+            let main = self.path(rel, Fork::Main, 0);
+            fs::copy(self.path(rel, Fork::Init, 0), &main)
+                .with_context(|| format!("cannot write {}", main.display()))?;
+        }
+        Ok(())
+    }
+
+    /// Writes the pages of the system catalogs.
+    pub fn copy_catalogs(&mut self) -> anyhow::Result<()> {
+        for ((tablespace, database), map) in self.catalog.maps().clone() {
+            let (all, rel) = (database_range(Kind::Block, tablespace, database), |relation| Rel {
+                tablespace,
+                database,
+                relation,
+            });
+            if tablespace == GLOBAL_TABLESPACE {
+                self.copy(all)?;
+                continue;
+            }
+            self.copy((all.0, relation_range(Kind::Block, rel(FIRST_USER_OID)).0))?;
+            // A rewritten `pg_class` first, as it names the other rewritten catalogs.
+            if let Some(file) =
+                system_catalogs::pg_class(&map).filter(|file| *file >= FIRST_USER_OID)
+            {
+                self.copy(relation_range(Kind::Block, rel(file)))?;
+            }
+            for file in
+                catalog_files(&self.directory(tablespace, database))?.range(FIRST_USER_OID..)
+            {
+                self.copy(relation_range(Kind::Block, rel(*file)))?;
+            }
+        }
+        Ok(())
+    }
+
+    fn directory(&self, tablespace: u32, database: u32) -> PathBuf {
+        self.pgdata.join(match tablespace {
+            GLOBAL_TABLESPACE => "global".to_owned(),
+            DEFAULT_TABLESPACE => format!("base/{database}"),
+            oid => format!(
+                "pg_tblspc/{oid}/{}/{database}",
+                self.control.version().tablespace_directory()
+            ),
+        })
+    }
+
+    fn path(&self, rel: Rel, fork: Fork, segment: u32) -> PathBuf {
+        let segment = if segment == 0 { String::new() } else { format!(".{segment}") };
+        self.directory(rel.tablespace, rel.database).join(format!(
+            "{}{}{segment}",
+            rel.relation,
+            fork.suffix()
+        ))
+    }
+
+    /// Writes the pages in a range of keys, from every group.
+    fn copy(&mut self, (from, to): (PageKey, PageKey)) -> anyhow::Result<()> {
+        // The reader is lent to a scan that writes through `self`.
+        let spare = NodeReader::new(party(&self.volume.info), self.volume.addresses());
+        let mut reader = std::mem::replace(&mut self.reader, spare);
+        for (group, view) in
+            self.volume.positions().groups.into_iter().filter(|(_, view)| view.tail > Lsn::ZERO)
+        {
+            let complete = view.members.iter().filter(|(_, scl)| *scl >= view.tail);
+            let mut at = ReadAt {
+                segment: SegmentId { volume: self.volume.info.id, group },
+                read_point: self.volume.opened.vdl.end,
+                complete_to: view.tail,
+                readers: complete.map(|(node, _)| *node).collect(),
+            };
+            let first = (group.0 as usize).checked_rem(at.readers.len()).unwrap_or(0);
+            at.readers.rotate_left(first);
+            self.scan(&mut reader, &at, (from, to))?;
+        }
+        self.reader = reader;
+        Ok(())
+    }
+
+    /// Scans one group, and continues after the last page when no member has answered.
+    fn scan(
+        &mut self,
+        reader: &mut NodeReader,
+        at: &ReadAt,
+        (mut from, to): (PageKey, PageKey),
+    ) -> anyhow::Result<()> {
+        let (mut run, mut moved, total) = (Run::default(), Instant::now(), self.bytes());
+        loop {
+            let mut is_ours = false;
+            let scanned = reader.scan(at, (from, to), &mut |key, _, page| {
+                (from, moved) = (key, Instant::now());
+                self.write(&mut run, at.segment.group, key, &page, total)
+                    .inspect_err(|_| is_ours = true)
+            });
+            match scanned {
+                Ok(()) => return run.write(),
+                Err(error) if is_ours => return Err(error),
+                Err(error) => {
+                    let is_gone = self
+                        .context
+                        .control
+                        .volume(self.volume.info.id)
+                        .is_err_and(|error| error.is_fenced());
+                    ensure!(
+                        !is_gone,
+                        "volume {} was deleted; only one export or upgrade of a volume can run at a time",
+                        self.volume.info.name
+                    );
+                    ensure!(
+                        moved.elapsed() < TIMEOUT,
+                        "cannot read group {}: {error:#}",
+                        at.segment.group
+                    );
+                    self.context.progress(|| format!("retrying: {error:#}"))?;
+                    std::thread::sleep(RETRY_EVERY);
+                }
+            }
+        }
+    }
+
+    fn write(
+        &mut self,
+        run: &mut Run,
+        group: GroupId,
+        key: PageKey,
+        page: &[u8],
+        total: u64,
+    ) -> anyhow::Result<()> {
+        let Some(Key::Block(rel, fork, block)) = Key::decode(&key) else { return Ok(()) };
+        let exists = self.catalog.blocks(rel, fork).is_some_and(|blocks| block < blocks);
+        if !exists || self.catalog.group_of(rel, fork, block) != Some(group) {
+            return Ok(());
+        }
+        ensure!(page.len() == BLOCK_SIZE, "block {block} of {rel} has {} bytes", page.len());
+        if run.next != Some((rel, fork, block))
+            || block.is_multiple_of(BLOCKS_PER_SEGMENT)
+            || run.pages.len() >= WRITE_BYTES
+        {
+            run.write()?;
+            run.path = self.path(rel, fork, block / BLOCKS_PER_SEGMENT);
+            run.offset = u64::from(block % BLOCKS_PER_SEGMENT) * BLOCK_BYTES;
+            self.context.progress(|| {
+                format!("exporting: {} of {}", size::format(self.copied), size::format(total))
+            })?;
+        }
+        let start = run.pages.len();
+        run.pages.extend_from_slice(page);
+        if self.control.dialect().checksums {
+            pgwal::checksum::set(&mut run.pages[start..], block);
+        }
+        run.next = Some((rel, fork, block + 1));
+        self.copied += BLOCK_BYTES;
+        Ok(())
+    }
+}
+
+/// Adjacent pages of one file.
+#[derive(Default)]
+struct Run {
+    path: PathBuf,
+    offset: u64,
+    pages: Vec<u8>,
+    next: Option<(Rel, Fork, u32)>,
+}
+
+impl Run {
+    fn write(&mut self) -> anyhow::Result<()> {
+        if !self.pages.is_empty() {
+            let written = File::options()
+                .write(true)
+                .open(&self.path)
+                .and_then(|file| file.write_all_at(&self.pages, self.offset));
+            written.with_context(|| format!("cannot write {}", self.path.display()))?;
+            self.pages.clear();
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,20 @@
+//! Moves PostgreSQL clusters into and out of volumes, physically. The README has the numbered rules (M1 and on).
+//!
+//! Reading order: `context`; the parsers [`tar`], [`conf`] and [`system_catalogs`]; `workspace`, `programs` and `libpq`
+//! (what PostgreSQL's installation does for us); `settings`, `checks`; then [`import`], [`mod@export`] and [`mod@upgrade`].
+
+mod checks;
+pub mod conf;
+mod context;
+pub mod export;
+pub mod import;
+mod libpq;
+mod programs;
+mod settings;
+pub mod system_catalogs;
+pub mod tar;
+pub mod upgrade;
+mod workspace;
+
+pub use checks::Check;
+pub use context::Context;

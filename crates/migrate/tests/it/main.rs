@@ -1,0 +1,3 @@
+//! The parsers of what an import reads. The commands are tested end to end, in `tests/tests/e2e/migrate`.
+
+mod parsers;

@@ -1,0 +1,32 @@
+//! `sixfold export`: a data directory for a stock server. JSON field names are a contract.
+
+pub(crate) mod args;
+
+use input::size;
+use migrate::export::{Exported, export};
+use serde_json::json;
+
+use crate::output::print_result;
+use args::ExportArgs;
+
+/// Exports a volume.
+pub(crate) fn run(args: &ExportArgs) -> anyhow::Result<()> {
+    let (context, name) = (args.migration.context(&args.of.cluster, None)?, &args.of.volume);
+    let Exported { directory, version, lsn, bytes, .. } = export(&context, name, &args.to)?;
+    if !args.of.json {
+        return print_result(&format!(
+            "exported volume {name} ({}) at LSN {lsn} to {}\n\
+             Start PostgreSQL {version} on it. It has no replication slots, and its unlogged tables are empty.",
+            size::format(bytes),
+            directory.display()
+        ));
+    }
+    let exported = json!({ "exported": {
+        "name": name,
+        "directory": directory.to_string_lossy(),
+        "engine_version": version.to_string(),
+        "lsn": lsn.to_string(),
+        "bytes": bytes,
+    }});
+    print_result(&format!("{exported:#}"))
+}

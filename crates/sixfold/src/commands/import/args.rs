@@ -1,0 +1,64 @@
+//! Options and help of `sixfold import`.
+
+use clap::Args;
+
+use crate::cli::migration::{MigrationArgs, ProgramArgs};
+use crate::cli::{ListArgs, group_size};
+
+/// It has no `Debug` of its own, as a URL may hold a password.
+#[derive(Clone)]
+pub(crate) struct Source(pub String);
+
+impl std::fmt::Debug for Source {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("Source")
+    }
+}
+
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:
+  sixfold import --from postgres://admin@db1 --replace             copy, then follow the WAL
+  sixfold import --from postgres://admin@db1 --replace --cutover   once its clients have stopped: serve it as `main`
+  sixfold import --from /var/lib/postgresql/15/main --volume shop --port 6000
+  sixfold import --from postgres://admin@db1 --volume shop --check --control 10.0.0.1:7300
+
+Copies a whole PostgreSQL cluster physically into a new volume of the same major version. Run it on a host that has the
+PostgreSQL and the extensions that will serve the volume. An interrupted import resumes when it is run again.
+
+The role needs REPLICATION. Put its password into PGPASSWORD or ~/.pgpass, where `ps` does not show it.")]
+pub(crate) struct ImportArgs {
+    /// A running server, as a postgres:// URL or a libpq connection string, or a stopped server's data directory.
+    #[arg(long, value_name = "SOURCE", env = "SIXFOLD_IMPORT_FROM", hide_env_values = true,
+        value_parser = |text: &str| Ok::<_, String>(Source(text.to_owned())))]
+    pub from: Source,
+    /// Name of the new volume.
+    #[arg(long, alias = "name", default_value = "main")]
+    pub volume: String,
+    /// If that volume exists, move its instances and endpoints to the import, and keep it as NAME.before-N.
+    #[arg(long)]
+    pub replace: bool,
+    /// Finish the import, provided that the source has stopped writing. It takes over from a running `sixfold import`.
+    #[arg(long, group = "step")]
+    pub cutover: bool,
+    /// The source was shut down while the import followed it, and has not run since.
+    #[arg(long, requires = "cutover")]
+    pub source_stopped: bool,
+    /// Run the checks and change nothing.
+    #[arg(long, group = "step")]
+    pub check: bool,
+    /// Delete an unfinished import, and drop its replication slot on the source.
+    #[arg(long, group = "step")]
+    pub cancel: bool,
+    /// In a development cluster: serve the finished volume on this port, as `sixfold dev serve` does.
+    #[arg(long, conflicts_with_all = ["replace", "control", "config"], value_parser = clap::value_parser!(u16).range(1..))]
+    pub port: Option<u16>,
+    /// Size of a protection group [default: that of the replaced volume, or 10GB].
+    #[arg(long, value_name = "SIZE", value_parser = group_size)]
+    pub group_size: Option<u64>,
+    #[command(flatten)]
+    pub migration: MigrationArgs,
+    #[command(flatten)]
+    pub programs: ProgramArgs,
+    #[command(flatten)]
+    pub to: ListArgs,
+}

@@ -1,0 +1,71 @@
+//! `sixfold volume upgrade`: a later major version of PostgreSQL. JSON field names are a contract.
+
+use anyhow::Context as _;
+use clap::Args;
+use migrate::upgrade::{Upgraded, check, upgrade};
+use pgwal::Version;
+use serde_json::json;
+
+use super::print;
+use super::rewind::wait_for_writer;
+use crate::cli::ListArgs;
+use crate::cli::migration::{MigrationArgs, ProgramArgs};
+
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:
+  sixfold volume upgrade main --to 18 --check     while the database runs; changes nothing
+  sixfold volume upgrade main --to 18
+  sixfold volume upgrade orders --to 18 --work-dir /mnt/scratch --control 10.0.0.1:7300
+  sixfold volume rewind main --undo               back to the old version, as it was at the upgrade
+
+The volume takes no writes while it is copied to --work-dir, upgraded with pg_upgrade and copied back. Then its
+instances restart on the new version, at the same endpoints, so every database host needs that version installed. The
+old volume is kept as NAME.before-N until you delete it.")]
+pub(crate) struct UpgradeArgs {
+    /// Volume name.
+    pub name: String,
+    /// The new major version.
+    #[arg(long = "to", value_name = "VERSION")]
+    pub major: Version,
+    /// Run the checks, including pg_upgrade's, and change nothing.
+    #[arg(long)]
+    pub check: bool,
+    #[command(flatten)]
+    pub migration: MigrationArgs,
+    #[command(flatten)]
+    pub programs: ProgramArgs,
+    #[command(flatten)]
+    pub list: ListArgs,
+}
+
+pub(super) fn run(args: &UpgradeArgs) -> anyhow::Result<()> {
+    let (name, to) = (&args.name, args.major);
+    let context = args.migration.context(&args.list.cluster, Some(&args.programs))?;
+    if args.check {
+        check(&context, name, to)?;
+        let value = json!({ "checked": { "name": name, "engine_version": to.to_string() } });
+        return print(&args.list, &value, || {
+            format!("volume {name} can be upgraded to PostgreSQL {to}")
+        });
+    }
+    let Upgraded { volume, previous, from, suspended, .. } = upgrade(&context, name, to)?;
+    let waited = wait_for_writer(&context.control, &volume);
+    let pause = suspended.elapsed();
+    let value = json!({ "upgraded": {
+        "name": name,
+        "id": volume.id.to_string(),
+        "engine_version": to.to_string(),
+        "pause_ms": pause.as_millis() as u64,
+        "previous": { "name": previous.name, "id": previous.id.to_string(), "engine_version": from.to_string() },
+    }});
+    print(&args.list, &value, || {
+        format!(
+            "upgraded volume {name} from PostgreSQL {from} to {to}; writes paused for {:.1} s\n\
+             Run `vacuumdb --all --analyze-in-stages` next. It has no replication slots.\n\
+             The old volume is kept as {}; `sixfold volume rewind {name} --undo` returns to it.",
+            pause.as_secs_f64(),
+            previous.name
+        )
+    })?;
+    waited.with_context(|| format!("volume {name} was upgraded, but its writer is not ready yet; does its host have PostgreSQL {to}?"))
+}
