@@ -37,6 +37,8 @@ use meta::etcd::Etcd;
 use metrics::Gauges;
 pub use node_client::{LinkNodes, Nodes};
 pub use policy::idle_repair::{Caretaker, Desk};
+#[doc(hidden)]
+pub use policy::roles;
 use service::Patience;
 use store::directory::Home;
 pub use store::meta;

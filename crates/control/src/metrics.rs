@@ -23,6 +23,7 @@ pub(crate) struct Gauges {
     pub deletions: Counter,
     pub refusals: Counter,
     pub of_volumes: VolumeGauges,
+    pub of_globals: crate::service::GlobalGauges,
 }
 
 impl Gauges {
@@ -58,6 +59,7 @@ impl Gauges {
             deletions: metrics.counter("control_deletions", "Volumes deleted"),
             refusals: metrics.counter("control_refusals", "Requests refused"),
             of_volumes: VolumeGauges::new(metrics),
+            of_globals: crate::service::GlobalGauges::new(metrics),
         }
     }
 }

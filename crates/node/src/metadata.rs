@@ -117,6 +117,11 @@ impl Metadata {
         known.volumes.iter().find(|one| one.id == id).map(|one| &one.name).or_else(deleted).cloned()
     }
 
+    /// A volume's description, as far as it has arrived.
+    pub(crate) fn description(&self, id: VolumeId) -> Option<VolumeDescription> {
+        self.lock().metadata.volumes.iter().find(|one| one.id == id).cloned()
+    }
+
     pub(crate) fn summary(&self, copies: &[SegmentCopy]) -> MetadataSummary {
         self.lock().metadata.summary(copies)
     }

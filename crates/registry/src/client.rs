@@ -28,7 +28,7 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(15);
 /// Longest wait for what waits for nobody: what is only read.
 const PROMPT_TIMEOUT: Duration = Duration::from_secs(5);
 /// The same for heartbeats. One on its way to a leader whose host is lost is not to outlast the choice of the next.
-const BEAT_TIMEOUT: Duration = Duration::from_millis(1_500);
+pub(crate) const BEAT_TIMEOUT: Duration = Duration::from_millis(1_500);
 /// Largest answer: a volume of 128 TiB takes some ten megabytes.
 const ANSWER_BYTES_MAX: u64 = 256 << 20;
 /// Longest wait for a connection. Short, because a lost leader is asked again and again until another is chosen.
@@ -278,9 +278,17 @@ impl Client {
     }
 
     pub(crate) fn get<A: DeserializeOwned>(&self, path: &str) -> Result<A, Error> {
+        self.get_within(path, PROMPT_TIMEOUT)
+    }
+
+    pub(crate) fn get_within<A: DeserializeOwned>(
+        &self,
+        path: &str,
+        timeout: Duration,
+    ) -> Result<A, Error> {
         self.ask(|address| {
             let request = self.agent(path).get(url(address, path)).config();
-            read(address, path, request.timeout_global(Some(PROMPT_TIMEOUT)).build().call())
+            read(address, path, request.timeout_global(Some(timeout)).build().call())
         })
     }
 
@@ -308,7 +316,7 @@ impl Client {
         self.send(path, body, ANSWER_TIMEOUT)
     }
 
-    fn send<A: DeserializeOwned>(
+    pub(crate) fn send<A: DeserializeOwned>(
         &self,
         path: &str,
         body: &impl Serialize,

@@ -1,11 +1,11 @@
 //! What a router knows of its volume's servers, told to all sessions; and the thread that learns it from the
 //! control plane. Without one the last that was heard stays true: sessions find out who answers.
 
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::Duration;
 
 use anyhow::Context as _;
-use registry::{Client, Endpoints, Error, ProblemCode};
+use registry::{Client, Endpoints, Error, ProblemCode, ServerAt};
 use tokio::sync::watch;
 use types::VolumeId;
 
@@ -19,17 +19,41 @@ pub struct Known {
     servers: watch::Sender<Arc<Endpoints>>,
     /// Apart, because every session on the writer waits for it to change.
     writer: watch::Sender<Arc<str>>,
+    /// This region's servers, and the writer of a global database, which takes the place of this region's.
+    told: Mutex<(Endpoints, Option<ServerAt>)>,
 }
 
 impl Default for Known {
     fn default() -> Known {
-        Known { servers: watch::Sender::default(), writer: watch::Sender::new("".into()) }
+        Known {
+            servers: watch::Sender::default(),
+            writer: watch::Sender::new("".into()),
+            told: Mutex::default(),
+        }
     }
 }
 
 impl Known {
     /// Tells all sessions.
     pub fn tell(&self, servers: Endpoints) {
+        self.publish(|told| told.0 = servers);
+    }
+
+    pub(crate) fn tell_global_writer(&self, writer: Option<ServerAt>) {
+        self.publish(|told| told.1 = writer);
+    }
+
+    fn publish(&self, change: impl FnOnce(&mut (Endpoints, Option<ServerAt>))) {
+        let mut told = self.told.lock().unwrap_or_else(PoisonError::into_inner);
+        change(&mut told);
+        let mut servers = told.0.clone();
+        if let Some(global) = &told.1 {
+            // Another region's instance may have the name of one here, which a custom endpoint would then lead to.
+            let is_here = servers.writer.as_ref().is_some_and(|own| own.address == global.address);
+            let name =
+                if is_here { global.name.clone() } else { format!("primary/{}", global.name) };
+            servers.writer = Some(ServerAt { name, ..global.clone() });
+        }
         if let Some(writer) = servers.writer.as_ref().filter(|writer| writer.ready) {
             let address = &*writer.address;
             self.writer.send_if_modified(|known| {

@@ -7,6 +7,7 @@
 
 mod assigned;
 mod claim;
+pub mod global;
 mod handoff;
 mod known;
 mod measures;
@@ -263,6 +264,9 @@ pub fn run_with(
     let _http = telemetry::serve_http(&config.http, &metrics, axum::Router::new())?;
     let router = Router::start_with(config, options, &metrics)?;
     let control = Client::new(&config.control);
+    if options.global {
+        global::follow(control.clone(), config.volume.clone(), Arc::downgrade(router.known()))?;
+    }
     known::follow(control, config.volume.clone(), Arc::downgrade(router.known()))?;
     tracing::info!(addresses = ?router.addresses(), "router is listening");
     wait_for_stop();

@@ -8,6 +8,8 @@ pub struct RouterOptions {
     pub handoff: bool,
     /// Tell servers the address of each client. This needs a router's identity in `tls::installed`.
     pub forward_client_address: bool,
+    /// The writer is that of the primary region, while the volume belongs to a global database.
+    pub global: bool,
     /// Most clients at once; by default as many as the limit on open files allows.
     pub clients_max: Option<usize>,
 }

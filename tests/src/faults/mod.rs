@@ -9,3 +9,4 @@ pub mod network;
 pub mod node_disk;
 pub mod small_disk;
 pub mod waiting;
+pub mod wan;

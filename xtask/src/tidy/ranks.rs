@@ -27,6 +27,7 @@ const ENGINE_FREE: &[&str] = &[
     "sixfold-control",
     "sixfold-volume",
     "sixfold-backup",
+    "sixfold-replication",
 ];
 /// ... so they may depend on no other crate of ours, nor on this one.
 const POSTGRES_CLIENT: &str = "postgres";

@@ -22,10 +22,13 @@ use crate::format::chunk::{Contents, Extent};
 const STEP: u64 = 8;
 
 /// Each chunk's first key and read point, by its group and the first key past it.
-struct Chunks(BTreeMap<(GroupId, PageKey), (PageKey, Lsn)>);
+#[derive(Debug)]
+pub struct Chunks(BTreeMap<(GroupId, PageKey), (PageKey, Lsn)>);
 
 impl Chunks {
-    fn of(contents: &Contents) -> Chunks {
+    /// The chunks of an image.
+    #[must_use]
+    pub fn of(contents: &Contents) -> Chunks {
         let entry = |of: &Extent| ((of.group, of.to), (of.from, of.read_point));
         Chunks(contents.0.iter().map(entry).collect())
     }
@@ -37,7 +40,8 @@ impl Chunks {
     }
 
     /// The part of these changes, made by a record that ends at `end`, that the chunks lack.
-    fn missing(&self, group: GroupId, end: Lsn, changes: Vec<Change>) -> Vec<Change> {
+    #[must_use]
+    pub fn missing(&self, group: GroupId, end: Lsn, changes: Vec<Change>) -> Vec<Change> {
         if self.at(group, PageKey::MIN).next().is_none() {
             return changes;
         }

@@ -7,5 +7,5 @@ mod reader;
 mod tailer;
 
 pub use cluster::{Cluster, LiveCluster};
-pub(crate) use reader::{Pulled, Reader, Survey};
-pub(crate) use tailer::{HOLD_KEYS, Tailer, weight};
+pub use reader::{Pulled, Reader, Survey};
+pub use tailer::{HOLD_KEYS, Tailer, weight};

@@ -14,8 +14,10 @@ use crate::format::chunk::Chunk;
 /// What three full members of a group that follow one history say. One of them holds whatever was durable before
 /// they were asked.
 #[derive(Debug)]
-pub(crate) struct Survey {
+pub struct Survey {
+    /// The group.
     pub group: GroupId,
+    /// The history that they follow.
     pub history: History,
     /// Their highest SCL.
     pub complete: Lsn,
@@ -24,7 +26,8 @@ pub(crate) struct Survey {
 }
 
 /// The answer to a request for log.
-pub(crate) enum Pulled {
+#[derive(Debug)]
+pub enum Pulled {
     /// The group's batches, which are final up to this position.
     Batches(Vec<Batch>, Lsn),
     /// The members no longer retain it.
@@ -32,8 +35,11 @@ pub(crate) enum Pulled {
 }
 
 /// See the module's description.
-pub(crate) struct Reader<C> {
+#[derive(Debug)]
+pub struct Reader<C> {
+    /// Carries the requests.
     pub cluster: C,
+    /// The volume, as last read.
     pub described: WithEngine<VolumeInfo>,
     /// The highest durable point heard of.
     pub durable: Span,
@@ -47,6 +53,7 @@ pub(crate) struct Reader<C> {
 }
 
 impl<C: Cluster> Reader<C> {
+    /// Reads the volume's description.
     pub fn new(mut cluster: C) -> anyhow::Result<Reader<C>> {
         Ok(Reader {
             described: cluster.describe()?,

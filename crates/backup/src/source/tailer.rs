@@ -17,11 +17,11 @@ const fn key(first: u8) -> PageKey {
 
 /// The pages in which a volume keeps log for its consumers, such as replication slots. They are not backed up: a
 /// restored volume has no consumers.
-pub(crate) const HOLD_KEYS: Range<PageKey> = key(0xf0)..key(0xf4);
+pub const HOLD_KEYS: Range<PageKey> = key(0xf0)..key(0xf4);
 
 /// See the module's description.
 #[derive(Debug)]
-pub(crate) struct Tailer {
+pub struct Tailer {
     /// The last record released.
     pub position: Span,
     /// Covers every part taken.
@@ -100,7 +100,7 @@ fn is_hold(change: &Change) -> bool {
 }
 
 /// About the memory that a record takes.
-pub(crate) fn weight(record: &Record) -> usize {
+pub fn weight(record: &Record) -> usize {
     let change = |change: &Change| match change {
         Change::Put(_, content) => size_of::<Change>() + content.len(),
         _ => size_of::<Change>(),

@@ -104,7 +104,7 @@ pub struct World {
     /// Records of the log that are durable.
     pub durable: usize,
     watermark: u64,
-    history: History,
+    pub history: History,
     /// Each group's live parts, and its members.
     groups: Vec<(GroupLog, [Replica; 6])>,
     pub objects: BTreeMap<String, Bytes>,
@@ -267,7 +267,8 @@ impl World {
         self.log.truncate(kept);
         let begins = self.log.last().map_or(Lsn::ZERO, |last| last.record.span.end);
         let epoch = self.history.last_epoch().next();
-        self.history = self.history.with(EpochStart { epoch, begins, timeline: Timeline(1) });
+        let timeline = Timeline(1 + 2 * epoch.0 as u32 / 3);
+        self.history = self.history.with(EpochStart { epoch, begins, timeline });
         for group in 0..self.groups.len() {
             self.groups[group].0.retain(|(part, _)| part.meta.span.end <= begins);
             let first = self.below(6) as usize;

@@ -20,6 +20,12 @@ use crate::service::Service;
 pub(crate) const RULES: &[Rule] = &[
     Rule::new("POST /nodes", &[Node]).routine(),
     Rule::new("POST /backup/heartbeats", &[Node]).routine(),
+    Rule::new("POST /replication/heartbeats", &[Node]).routine(),
+    Rule::new("POST /replication/requests", &[Node]).routine(),
+    Rule::new("POST /regions/sync", &[]).routine(),
+    Rule::new("GET /global", &[Operator, Router]),
+    Rule::new("GET /global/{name}", &[Operator, Router]),
+    Rule::new("GET /volumes/{id}/global", &[Operator, Instance, Router]),
     Rule::new("POST /instances", &[Instance]).routine(),
     Rule::new("GET /topology", &[Operator, Node]),
     Rule::new("POST /documents", &[]).routine(),
@@ -76,11 +82,16 @@ pub(super) async fn check(
         Err(why) => return forbidden(why),
     };
     // An id that never existed is left to the route, which says so.
-    let names = move || volumes.into_iter().filter_map(|id| service.volume_name(id)).collect();
-    let names: Result<Vec<String>, _> = tokio::task::spawn_blocking(names).await;
-    match names.is_ok_and(|names| names.iter().all(|name| who.is_instance_of(name))) {
-        true => next.run(request).await,
-        false => forbidden(format!("{who} may not use another volume")),
+    let named = move |id| Some((service.volume_name(id)?, service.former_name(id)));
+    let names = move || volumes.into_iter().filter_map(named).collect();
+    let names: Result<Vec<(String, Option<String>)>, _> = tokio::task::spawn_blocking(names).await;
+    let other = names.map(|names| names.into_iter().find(|(name, _)| !who.is_instance_of(name)));
+    match other {
+        Ok(None) => next.run(request).await,
+        Ok(Some((_, Some(former)))) if who.is_instance_of(&former) => {
+            super::global::replaced(request.method())
+        }
+        _ => forbidden(format!("{who} may not use another volume")),
     }
 }
 
@@ -102,7 +113,9 @@ fn named_volumes(
     let parts: Vec<&str> = path.split('/').skip(1).collect();
     match (who.role(), &parts[..]) {
         (Node, ["nodes"]) => is_own("name", who.name()).map(|()| Vec::new()),
-        (Node, ["backup", "heartbeats"]) => is_own("node", who.name()).map(|()| Vec::new()),
+        (Node, ["backup", "heartbeats"] | ["replication", _]) => {
+            is_own("node", who.name()).map(|()| Vec::new())
+        }
         (Instance, ["volumes"]) if method == Method::POST => {
             is_own("name", who.volume()).map(|()| Vec::new())
         }

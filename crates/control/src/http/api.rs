@@ -30,8 +30,8 @@ const NEWS_WITHIN: Duration = Duration::from_secs(3);
 /// Silence is no event: it is looked for.
 const LOOK_EVERY: Duration = Duration::from_millis(250);
 
-type Shared = State<Arc<Service>>;
-type Body<T> = Result<JsonBody<T>, JsonRejection>;
+pub(super) type Shared = State<Arc<Service>>;
+pub(super) type Body<T> = Result<JsonBody<T>, JsonRejection>;
 
 /// Every path of the API.
 pub(crate) fn routes(service: Arc<Service>) -> Router {
@@ -61,6 +61,7 @@ pub(crate) fn routes(service: Arc<Service>) -> Router {
         .route("/instances", post(heartbeat))
         .route("/status", get(status))
         .merge(super::clusters::routes())
+        .merge(super::global::routes())
         .fallback(unknown)
         .layer(middleware::from_fn_with_state(
             (Arc::clone(&service), service.cluster()),
@@ -201,10 +202,7 @@ async fn switch(
 
 /// An answer without an order waits for one, or for another writer, as long as the instance wants it to.
 async fn heartbeat(State(service): Shared, body: Body<InstanceHeartbeat>) -> Response {
-    let beat = match body {
-        Ok(JsonBody(beat)) if beat.wait_ms > 0 => beat,
-        body => return with_body(service, body, |service, beat| service.heartbeat(beat)).await,
-    };
+    let Ok(JsonBody(beat)) = body else { return with_body(service, body, |_, _| Ok(())).await };
     let mut stirred = service.stirred();
     let until = Instant::now() + Duration::from_millis(beat.wait_ms.min(ANSWER_WAITS_MAX_MS));
     let (volume, name) = (beat.volume, beat.name.clone());
@@ -212,12 +210,17 @@ async fn heartbeat(State(service): Shared, body: Body<InstanceHeartbeat>) -> Res
     let first = gist(&answer);
     while first.as_ref().is_some_and(|(order, ..)| order.is_none())
         && gist(&answer) == first
+        && Instant::now() < until
         && let Ok(Ok(())) = timeout_at(until, stirred.changed()).await
     {
         let name = name.clone();
         answer = blocking(&service, move |service| service.answer(volume, &name)).await;
     }
-    respond(&service, answer)
+    let with_role = move |service: &Service| {
+        let region = service.region_role(volume);
+        answer.map(|answer| registry::AnswerWithRole { answer, region })
+    };
+    respond(&service, spawn(&service, with_role).await)
 }
 
 /// What is worth answering for at once.
@@ -287,7 +290,7 @@ async fn unknown() -> Response {
     refuse(problem(ProblemCode::NotFound, "no such API path"))
 }
 
-fn volume_id(text: &str) -> Result<VolumeId, Problem> {
+pub(super) fn volume_id(text: &str) -> Result<VolumeId, Problem> {
     text.parse().map_err(|error: types::NameError| problem(ProblemCode::Invalid, error.to_string()))
 }
 
@@ -351,7 +354,7 @@ pub(super) fn respond<A: Serialize>(service: &Service, outcome: Result<A, Proble
     }
 }
 
-fn refuse(problem: Problem) -> Response {
+pub(super) fn refuse(problem: Problem) -> Response {
     let status = match problem.code {
         ProblemCode::Invalid => StatusCode::BAD_REQUEST,
         ProblemCode::NotFound => StatusCode::NOT_FOUND,

@@ -4,4 +4,5 @@
 pub(crate) mod access;
 pub(crate) mod api;
 mod clusters;
+mod global;
 pub(crate) mod redirect;

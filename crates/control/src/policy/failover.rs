@@ -291,6 +291,20 @@ pub(crate) fn decide(scene: &Scene<'_>) -> Step {
     }
 }
 
+/// Whether the volume's writer writes no more.
+pub(crate) fn has_stopped(scene: &Scene<'_>) -> bool {
+    !scene.is_new() && matches!(scene.judge(), Writer::Over(_))
+}
+
+/// Which instance takes over a volume whose region has just become the primary.
+pub(crate) fn first_writer(scene: &Scene<'_>) -> Step {
+    scene.successor().filter(|_| !scene.is_new()).map_or(Step::Rest, |next| Step::Tell {
+        to: next.beat.name.clone(),
+        order: Order::TakeOver { epoch: scene.volume.epoch },
+        why: "this region has become the primary".to_owned(),
+    })
+}
+
 /// Takes an operator's wish for another writer.
 pub(crate) fn switch(
     scene: &Scene<'_>,

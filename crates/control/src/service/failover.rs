@@ -112,7 +112,8 @@ impl Service {
             {
                 continue;
             }
-            match failover::decide(&inner.scene(volume)) {
+            let ordinary = || failover::decide(&inner.scene(volume));
+            match inner.region_step(volume).unwrap_or_else(ordinary) {
                 Step::Rest => {}
                 Step::Tell { to, order, why } => {
                     if inner.heartbeats.order(&to) != Some(order) {
@@ -152,6 +153,7 @@ impl Service {
     ) -> Result<SwitchBegun, Problem> {
         loop {
             let mut inner = self.lock_current(id)?;
+            inner.check_region_writes(id)?;
             inner.heartbeats.tick(Instant::now());
             let (decided, may_change) = {
                 let scene = inner.scene(decide::find(&inner.state, id)?);

@@ -3,6 +3,7 @@
 mod backup;
 mod clusters;
 mod failover;
+mod global;
 mod idle_repair;
 mod nodes;
 mod replicas;
@@ -24,7 +25,9 @@ use registry::{ControlStatus, InstanceInfo, Problem, ProblemCode};
 use tokio::sync::watch;
 use types::{ClusterId, NodeId, VolumeId};
 
+pub(crate) use self::global::GlobalGauges;
 use crate::health::heartbeats::Heartbeats;
+use crate::health::regions::Regions;
 use crate::health::slow_nodes::Findings;
 use crate::health::usage::{Accounts, Heard, milliseconds};
 use crate::metrics::Gauges;
@@ -84,6 +87,7 @@ struct Inner {
     accounts: Accounts,
     clusters: clusters::Clusters,
     findings: Findings,
+    regions: Regions,
     heartbeats: Heartbeats,
     /// The closed volume that was cared for last.
     tended: VolumeId,
@@ -198,6 +202,7 @@ impl Service {
             findings: Findings::new(patience.replace_slow_after, Instant::now()),
             instances: BTreeMap::new(),
             declared: BTreeMap::new(),
+            regions: Regions::new(random_id()? as u64, Instant::now()),
             archivers: Archivers::new(Instant::now()),
             rewinding: Vec::new(),
             suspensions: suspend::Suspensions::default(),

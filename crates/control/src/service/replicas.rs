@@ -10,7 +10,8 @@ use crate::policy::{decide, replicas};
 
 impl Inner {
     fn heard_instances(&self) -> Vec<(&InstanceHeartbeat, Duration)> {
-        self.instances.values().map(|(beat, at)| (beat, at.elapsed())).collect()
+        let followers = self.regions.globals.values().filter_map(|live| live.as_writer.as_ref());
+        self.instances.values().chain(followers).map(|(beat, at)| (beat, at.elapsed())).collect()
     }
 
     /// What a volume's replicas hold back, and its writer.

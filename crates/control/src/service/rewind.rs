@@ -63,6 +63,7 @@ impl Service {
         let to = request.to;
         drop(self.lock_current(to)?);
         let mut inner = self.lock_current(from)?;
+        crate::policy::global::check_independent(&inner.state, from, "rewound")?;
         let is_due = rewind::is_due(&inner.state, from, to)?;
         [from, to].into_iter().try_for_each(|id| inner.check_not_rewinding(id))?;
         let old = inner.volume_info(from)?;

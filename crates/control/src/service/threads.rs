@@ -28,6 +28,7 @@ impl Service {
         self.every("retry", RETRY_EVERY, Service::retry_once)?;
         self.every("clones", RETRY_EVERY, Service::delete_abandoned_clones)?;
         self.every("clusters", CLUSTERS_EVERY, Service::advance_clusters)?;
+        self.every("global", WATCH_EVERY, Service::global_once)?;
         self.every("care", CARE_EVERY, Service::care_once)?;
         self.every("announce", CARE_EVERY, Service::announce_once)?;
         self.every("watch", WATCH_EVERY, Service::watch_once)

@@ -92,7 +92,9 @@ impl Service {
     }
 
     pub(crate) fn open(&self, id: VolumeId, wish: &OpenVolume) -> Result<VolumeInfo, Problem> {
-        self.raise_epoch(id, wish, |inner| inner.check_may_open(id, wish))
+        self.raise_epoch(id, wish, |inner| {
+            inner.check_may_open(id, wish).and_then(|()| inner.check_region_writes(id))
+        })
     }
 
     pub(super) fn raise_epoch(
@@ -176,6 +178,7 @@ impl Service {
             std::thread::sleep(wait);
         }
         let mut inner = self.lock();
+        crate::policy::global::check_independent(&inner.state, id, "deleted")?;
         let open = inner.accounts.open_by(id, inner.instances.values());
         let changes = volumes::delete(&inner.state, id, open, wish.force)?;
         if !changes.is_empty() {

@@ -93,6 +93,7 @@ fn load_with_groups(meta: &dyn MetaStore) -> anyhow::Result<(State, Groups)> {
     for (path, record) in &found {
         let (path, value) = (path.as_str(), record.value.as_str());
         let read = match path.split_once('/') {
+            Some(("global", _)) => serde_json::from_str(value).map(Change::Global),
             Some(("nodes", _)) => serde_json::from_str(value).map(Change::Node),
             Some(("deleted", _)) => serde_json::from_str(value).map(Change::Deleted),
             _ => continue,
@@ -238,7 +239,9 @@ impl Store {
         let writes = writes_of(changes, groups, &mut update);
         let mut writes = writes.map_err(|error| MetaError::Refused(error.into()))?;
         let puts = std::mem::take(&mut update.puts);
-        if groups.is_empty() && !puts.is_empty() {
+        // Version 0.1 would let an instance write to a secondary region's volume.
+        let is_global = changes.iter().any(|change| matches!(change, Change::Global(_)));
+        if is_global || (groups.is_empty() && !puts.is_empty()) {
             writes.push(Write::put(FORMAT_PATH, SPLIT_FORMAT.to_owned()));
         }
         if writes.len() + puts.len() + update.superseded.len() <= WRITES_AT_ONCE {
@@ -269,6 +272,7 @@ fn writes_of(
     let mut writes = Vec::new();
     for change in changes {
         let put = match change {
+            Change::Global(record) => put("global", &record.config.id, record)?,
             Change::Node(node) => put("nodes", &node.name.to_string(), node)?,
             Change::Volume(volume) => {
                 Write::put(&format!("volumes/{}", volume.id), groups.put(volume, update)?)

@@ -6,6 +6,8 @@ use registry::{Duty, EngineVersion, Tombstone, text};
 use serde::{Deserialize, Serialize};
 use types::{Az, ClusterId, Incarnation, NodeId, VolumeId};
 
+use crate::policy::roles::Membership;
+
 /// A node that has registered.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct NodeRecord {
@@ -205,6 +207,8 @@ pub(crate) type Loads = BTreeMap<NodeId, usize>;
 #[derive(Clone, Debug, Default)]
 pub(crate) struct State {
     pub cluster: ClusterId,
+    /// By the id of the global database.
+    pub globals: BTreeMap<String, Membership>,
     pub nodes: BTreeMap<NodeId, NodeRecord>,
     pub volumes: BTreeMap<VolumeId, VolumeRecord>,
     pub deleted: BTreeMap<VolumeId, DeletedRecord>,
@@ -213,6 +217,7 @@ pub(crate) struct State {
 /// One record that becomes durable.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Change {
+    Global(Box<Membership>),
     Node(NodeRecord),
     Volume(VolumeRecord),
     /// The volume's record goes, and this one comes.
@@ -227,7 +232,7 @@ impl State {
 
     /// Whether a change concerns others: a node's log that goes on does not.
     pub fn is_news(&self, change: &Change) -> bool {
-        let Change::Node(node) = change else { return true };
+        let Change::Node(node) = change else { return !matches!(change, Change::Global(_)) };
         let known = self.nodes.get(&node.name).cloned();
         known.map(|known| NodeRecord { log_life: node.log_life, ..known }).as_ref() != Some(node)
     }
@@ -235,6 +240,7 @@ impl State {
     /// Takes a change that is durable.
     pub fn apply(&mut self, change: Change) {
         match change {
+            Change::Global(record) => drop(self.globals.insert(record.config.id.clone(), *record)),
             Change::Node(node) => drop(self.nodes.insert(node.name, node)),
             Change::Volume(volume) => drop(self.volumes.insert(volume.id, volume)),
             Change::Deleted(deleted) => {

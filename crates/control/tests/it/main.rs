@@ -2,3 +2,4 @@
 
 mod api;
 mod bad_requests;
+mod global_roles;

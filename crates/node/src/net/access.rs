@@ -84,6 +84,28 @@ impl Access {
         Access { shared, granted: None }
     }
 
+    /// A node may write to a volume that receives its log from another region. `None` for any other volume.
+    fn check_follower(
+        &mut self,
+        segment: SegmentId,
+        message: &Message,
+    ) -> Option<Result<(), Refusal>> {
+        if self.granted == Some(segment.volume) {
+            return Some(Ok(()));
+        }
+        let known = self.shared.metadata.description(segment.volume);
+        if known.as_ref().is_some_and(|known| known.writer.as_deref() == Some(registry::FOLLOWER)) {
+            self.granted = Some(segment.volume);
+            return Some(Ok(()));
+        }
+        // The description that names the follower may be on its way: the caller tries again.
+        let is_late = known.is_none_or(|known| {
+            known.initialized
+                && matches!(message, Message::Seal { epoch, .. } if epoch.0 > known.epoch)
+        });
+        is_late.then_some(Err(Refusal::NoSegment(segment)))
+    }
+
     /// Whether `who`, calling from `from`, may send this.
     pub(crate) fn check(
         &mut self,
@@ -102,6 +124,11 @@ impl Access {
             Err(Refusal::Malformed(format!("permission denied: {why}")))
         };
         let (roles, segment) = allowed(message);
+        if let Some(segment) = segment.filter(|_| who.role() == Node && roles == [Instance])
+            && let Some(verdict) = self.check_follower(segment, message)
+        {
+            return verdict;
+        }
         match segment {
             _ if !roles.contains(&who.role()) => deny(format!("{who} may not send this message")),
             _ if who.role() != Instance => Ok(()),

@@ -51,7 +51,8 @@ pub struct Crippled {
 pub enum Timelines {
     /// The one after the newest found, or this one if it is higher or the volume has no epoch.
     NextAfterOr(Timeline),
-    /// The newest found: a driver that was restarted under a living engine.
+    /// The newest found, or this one if it is higher: for a daemon that was restarted under a running engine, and
+    /// for a follower that mirrors another volume's timelines.
     KeepOr(Timeline),
 }
 
@@ -499,7 +500,7 @@ impl<R: Rules> Recovery<R> {
             (Timelines::NextAfterOr(least), Some(Timeline(last))) => {
                 least.max(Timeline(last.saturating_add(1)))
             }
-            (Timelines::KeepOr(_), Some(last)) => last,
+            (Timelines::KeepOr(least), Some(last)) => last.max(least),
             (Timelines::NextAfterOr(first) | Timelines::KeepOr(first), None) => first,
         };
         let entry = EpochStart { epoch: self.epoch, begins: walked.vdl.end, timeline };

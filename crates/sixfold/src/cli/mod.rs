@@ -25,6 +25,7 @@ use crate::commands::control::args::ControlArgs;
 use crate::commands::dev::args::DevCommand;
 use crate::commands::export::args::ExportArgs;
 use crate::commands::failover::args::FailoverArgs;
+use crate::commands::global::args::GlobalCommand;
 use crate::commands::import::args::ImportArgs;
 use crate::commands::init::args::InitArgs;
 use crate::commands::join::args::JoinArgs;
@@ -82,6 +83,9 @@ pub(crate) enum Command {
     Status(StatusArgs),
     /// Promote a replica (planned switchover).
     Failover(FailoverArgs),
+    /// Replicate a database into other regions, and move its primary between them.
+    #[command(subcommand)]
+    Global(GlobalCommand),
     /// Compare the pages in storage with the writer's local files.
     VerifyVolume(VerifyVolumeArgs),
     /// Replay WAL and compare the result with PostgreSQL's own page images.

@@ -10,6 +10,7 @@ pub(crate) mod control;
 pub(crate) mod dev;
 pub(crate) mod export;
 pub(crate) mod failover;
+pub(crate) mod global;
 pub(crate) mod import;
 pub(crate) mod init;
 pub(crate) mod join;
@@ -51,6 +52,7 @@ pub(crate) fn run(command: Command) -> anyhow::Result<ExitCode> {
         Command::Router(args) => router::run(args),
         Command::Status(args) => status::run(&args.of),
         Command::Failover(args) => failover::run(&args),
+        Command::Global(command) => global::run(&command),
         Command::Volume(command) => volume::run(command),
         Command::Backup(command) => backup::run(&command),
         Command::Restore(args) => restore::run(&args),

@@ -168,6 +168,12 @@ impl VolumeLog {
         self.writer.vdl()
     }
 
+    /// The low-water mark.
+    #[must_use]
+    pub fn low_water(&self) -> Lsn {
+        self.low_water
+    }
+
     /// Hands what is pending to the sockets, and makes the durable point known in this process.
     pub fn send(&mut self) {
         self.writer.flush();

@@ -31,6 +31,7 @@ pub(crate) enum DevCommand {
   sixfold dev up --dir /tmp/demo --port 6000 --az-latency 2ms
   sixfold dev up --replicas 2                         with two read replicas
   sixfold dev up --replicas 1 --write-forwarding      the reader endpoint accepts writes too
+  sixfold dev up --regions east,west                  a global database; west is on ports 5532 and 5533
   sixfold dev up --secure                             no plaintext HTTP, and encryption at rest
   sixfold dev up --group-size 8MB --cache-size 32MB   small sizes, to watch growth and eviction
   sixfold dev up --backup s3://backups/demo           with AWS_* variables for endpoint and keys
@@ -50,6 +51,8 @@ pub(crate) struct UpArgs {
     pub replicas: Option<u8>,
     #[command(flatten)]
     pub nodes: DevNodes,
+    #[command(flatten)]
+    pub regions: super::regions::RegionArgs,
     /// Encrypt data at rest with the master key in this file; it stays on for this directory [default: with
     /// --secure, a new key in DIR/master.key].
     #[arg(long, value_name = "FILE")]
@@ -147,6 +150,7 @@ pub(crate) struct DevNodes {
 #[command(after_help = "Examples:
   sixfold dev kill c1                  simulate a crash
   sixfold dev kill primary             kill the current writer
+  sixfold dev kill east                kill a whole region; east/c1 is one of its nodes
   sixfold dev kill b2 --signal STOP    simulate a hang; --signal CONT resumes it")]
 pub(crate) struct KillArgs {
     #[command(flatten)]
@@ -162,6 +166,7 @@ pub(crate) struct KillArgs {
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
   sixfold dev start c1
+  sixfold dev start east               every process of that region that is down
   sixfold dev kill writer && sixfold dev wipe writer && sixfold dev start writer")]
 pub(crate) struct NameArgs {
     #[command(flatten)]

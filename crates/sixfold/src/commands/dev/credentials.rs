@@ -19,7 +19,9 @@ const RENEW_WITHIN: Duration = Duration::from_secs(90 * 24 * 60 * 60);
 
 /// The directory of a cluster's CA and identities.
 pub(crate) fn directory(layout: &Layout) -> PathBuf {
-    layout.dir.join("tls")
+    let dir = layout.dir.join("tls");
+    // A later region has a link to the first one's.
+    dir.canonicalize().unwrap_or(dir)
 }
 
 /// Applies the options. A new cluster has TLS; one from an earlier release stays as it is.

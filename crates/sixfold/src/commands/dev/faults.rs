@@ -9,8 +9,8 @@ use rustix::process::Signal;
 
 use super::args::SignalName;
 use super::layout::{CONTROL, Layout, MAIN_VOLUME, ROUTER, Saved};
-use super::member::{Member, Role, find};
-use crate::system::processes::{signal_all, wait_gone};
+use super::member::{Member, Role, all, find};
+use crate::system::processes::{Process, signal_all, wait_gone};
 
 /// Stands for whoever writes.
 const PRIMARY: &str = "primary";
@@ -49,6 +49,42 @@ pub(crate) fn kill(layout: &Layout, name: &str, signal: SignalName) -> anyhow::R
             limit.as_secs(),
             layout.log(name).display()
         );
+    }
+    Ok(())
+}
+
+/// `sixfold dev kill REGION`.
+pub(crate) fn kill_region(layout: &Layout, signal: SignalName) -> anyhow::Result<()> {
+    let saved = layout.require()?;
+    let region = &saved.regions.name;
+    let of = |members: &[Member]| -> Vec<Process> {
+        members.iter().flat_map(|member| member.processes(layout, &saved)).collect()
+    };
+    let members: Vec<Member> = all(&saved).collect();
+    let look = || [of(&members), super::agent::children(layout, &saved)].concat();
+    let count = look().len();
+    if count == 0 {
+        bail!("region {region} is not running; start it with `sixfold dev start {region}`");
+    }
+    match signal {
+        SignalName::Kill => signal_all(Signal::KILL, look)?,
+        SignalName::Stop => signal_all(Signal::STOP, look)?,
+        SignalName::Cont => signal_all(Signal::CONT, look)?,
+        SignalName::Term => {
+            // The instances first, while the nodes can still take their last log.
+            let (first, _): (Vec<Member>, _) =
+                members.iter().partition(|of| of.role == Role::Compute);
+            first.iter().try_for_each(|member| terminate(*member, layout, &saved).map(drop))?;
+            wait_gone(STOPPED_WITHIN, || of(&first));
+            signal_all(Signal::TERM, look)?
+        }
+    };
+    println!(
+        "sent {} to region {region} ({count} processes)",
+        format!("{signal:?}").to_uppercase()
+    );
+    if matches!(signal, SignalName::Kill | SignalName::Term) && !wait_gone(STOPPED_WITHIN, look) {
+        bail!("region {region} did not exit; see the logs in {}", layout.logs().display());
     }
     Ok(())
 }

@@ -112,6 +112,8 @@ pub(crate) struct Saved {
     /// Options with which the database is created, by their names on the command line.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub locale: BTreeMap<String, String>,
+    #[serde(default, skip_serializing_if = "super::regions::Regions::is_empty")]
+    pub regions: super::regions::Regions,
     /// The cluster, once the control plane has been asked.
     #[serde(default)]
     pub cluster: Option<String>,
@@ -283,6 +285,7 @@ impl Saved {
                 settings: BTreeMap::new(),
                 master_key: None,
                 locale: BTreeMap::new(),
+                regions: super::regions::Regions::default(),
                 cluster: None,
                 backup: None,
                 backup_retention: None,
@@ -324,6 +327,7 @@ impl Saved {
         let mut held = Vec::new();
         let mut taken = BTreeSet::from([self.port, self.port.saturating_add(1)]);
         let mut next = PORTS.start + random()? % (PORTS.end - PORTS.start);
+        taken.extend(self.regions.ports(self.port));
         let names = self.nodes().chain([CONTROL, WRITER]);
         let listening: Vec<_> = names.map(|name| (name, true)).collect();
         let metrics: Vec<_> = self

@@ -48,7 +48,7 @@ pub(crate) fn all(saved: &Saved) -> impl Iterator<Item = Member> + use<> {
     [Member { name: CONTROL, role: Role::Control }]
         .into_iter()
         .chain(nodes)
-        .chain([Member { name: WRITER, role: Role::Compute }])
+        .chain((!saved.regions.is_later()).then_some(Member { name: WRITER, role: Role::Compute }))
         .chain(saved.replicas().map(|name| Member { name, role: Role::Compute }))
         .chain(served.into_iter().map(|name| Member { name, role: Role::Compute }))
         .chain([Member { name: ROUTER, role: Role::Router }])
@@ -71,7 +71,9 @@ pub(crate) fn find(saved: &Saved, name: &str) -> anyhow::Result<Member> {
     match all(saved).find(|member| member.name == name) {
         Some(member) => Ok(member),
         None => {
-            let names: Vec<_> = all(saved).map(|member| member.name).collect();
+            let regions = saved.regions.all.iter().map(String::as_str);
+            let names: Vec<&str> =
+                all(saved).map(|member| -> &str { member.name }).chain(regions).collect();
             bail!("there is no `{name}` in this cluster; choose one of {}", names.join(" "))
         }
     }
@@ -209,6 +211,10 @@ impl Member {
                 if let Some(address) = saved.through.get(self.name) {
                     flag("advertise", address);
                 }
+                if let Some(address) = super::regions::through(saved, "stream", &saved.regions.name)
+                {
+                    flag("replication-advertise", address);
+                }
             }
             Role::Compute => {
                 flag("name", self.name);
@@ -255,6 +261,7 @@ impl Member {
         }
         if self.role == Role::Router {
             arguments.push("--reader-or-writer".to_owned());
+            arguments.extend((!saved.regions.is_empty()).then(|| "--global".to_owned()));
             arguments.extend(saved.tls.then(|| "--forward-client-address".to_owned()));
         }
         arguments

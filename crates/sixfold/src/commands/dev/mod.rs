@@ -24,12 +24,14 @@ mod master_key;
 pub(crate) mod member;
 mod ready;
 pub(crate) mod recover;
+pub(crate) mod regions;
 pub(crate) mod request;
 mod saved_duration;
 pub(crate) mod serve;
 mod supervisor;
 mod up;
 
+use crate::cli::DirArg;
 use args::DevCommand;
 use layout::Layout;
 
@@ -38,10 +40,25 @@ pub(crate) fn run(command: &DevCommand) -> anyhow::Result<()> {
     match command {
         DevCommand::Up(args) => up::run(args),
         DevCommand::Serve(args) => serve::run(args),
-        DevCommand::Start(args) => request::start(&Layout::new(&args.dir.dir)?, &args.name),
-        DevCommand::Kill(args) => {
-            faults::kill(&Layout::new(&args.dir.dir)?, &args.name, args.signal)
-        }
-        DevCommand::Wipe(args) => faults::wipe(&Layout::new(&args.dir.dir)?, &args.name),
+        DevCommand::Start(args) => match target(&args.dir, &args.name)? {
+            (layout, Some(name)) => request::start(&layout, name),
+            (layout, None) => request::start_region(&layout),
+        },
+        DevCommand::Kill(args) => match target(&args.dir, &args.name)? {
+            (layout, Some(name)) => faults::kill(&layout, name, args.signal),
+            (layout, None) => faults::kill_region(&layout, args.signal),
+        },
+        DevCommand::Wipe(args) => match target(&args.dir, &args.name)? {
+            (layout, Some(name)) => faults::wipe(&layout, name),
+            (_, None) => {
+                anyhow::bail!("{0} is a whole region; name one process, such as {0}/a1", args.name)
+            }
+        },
     }
+}
+
+/// The cluster and the process that a name stands for; no process if it is a whole region's.
+fn target<'a>(dir: &DirArg, name: &'a str) -> anyhow::Result<(Layout, Option<&'a str>)> {
+    let layout = Layout::new(&dir.dir)?;
+    Ok(regions::resolve(&layout, name).unwrap_or((layout, Some(name))))
 }

@@ -24,7 +24,7 @@ const CHECK_STORE_EVERY: Duration = Duration::from_millis(500);
 
 /// Supervises until `done`. Ends with an error when one of `needed` ends or more than `spare` of the
 /// nodes do, or with `false` when the operator asks to stop.
-fn wait_for(
+pub(super) fn wait_for(
     supervisor: &mut Supervisor,
     what: &str,
     needed: &[&str],
@@ -124,7 +124,7 @@ pub(crate) fn write(supervisor: &mut Supervisor) -> anyhow::Result<bool> {
 }
 
 /// Whether a server answers at this port. It may refuse the login: roles and databases are the user's.
-fn reaches_postgres(port: u16) -> bool {
+pub(super) fn reaches_postgres(port: u16) -> bool {
     let mut config = postgres::Config::new();
     config.host("127.0.0.1").port(port).user("postgres").dbname("postgres");
     config.connect_timeout(Duration::from_secs(2)).application_name("sixfold dev up");

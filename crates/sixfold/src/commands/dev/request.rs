@@ -12,7 +12,7 @@ use anyhow::{Context as _, bail};
 use serde::{Deserialize, Serialize};
 
 use super::layout::{Layout, Served};
-use super::member::find;
+use super::member::{all, find};
 
 const SOCKET: &str = "dev.sock";
 /// Longer than an instance may take to stop.
@@ -85,6 +85,19 @@ pub(crate) fn start(layout: &Layout, name: &str) -> anyhow::Result<()> {
     find(&layout.require()?, name)?;
     let (name, pid) = ask(layout, &Request::Start(name.to_owned()))?;
     println!("started {name} (process {})", pid.unwrap_or(0));
+    Ok(())
+}
+
+/// `sixfold dev start REGION`.
+pub(crate) fn start_region(layout: &Layout) -> anyhow::Result<()> {
+    let saved = layout.require()?;
+    let down: Vec<_> = all(&saved).filter(|member| member.process(layout).is_none()).collect();
+    let region = &saved.regions.name;
+    anyhow::ensure!(!down.is_empty(), "region {region} is already running");
+    for member in &down {
+        ask(layout, &Request::Start(member.name.to_owned()))?;
+    }
+    println!("started region {region} ({} processes)", down.len());
     Ok(())
 }
 

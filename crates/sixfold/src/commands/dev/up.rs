@@ -14,7 +14,7 @@ use super::args::UpArgs;
 use super::layout::{Layout, Saved, WRITER};
 use super::member::{self, Role};
 use super::supervisor::Supervisor;
-use super::{backup, credentials, free_space, master_key, ready};
+use super::{backup, credentials, free_space, master_key, ready, regions};
 use crate::commands::restore::Planned;
 use crate::output::say;
 use crate::system::privileges::{User, is_root};
@@ -37,11 +37,14 @@ pub(crate) fn run(args: &UpArgs) -> anyhow::Result<()> {
     let mut saved =
         Saved::merge(&layout, before, args.port, args.replicas, &args.nodes, &args.tuning)?;
     backup::configure(&args.backup, &mut saved, is_new);
+    regions::configure(&args.regions, &mut saved)?;
+    regions::end_strays(&layout, &saved)?;
     end_strays(&layout, &saved)?;
     for name in std::mem::take(&mut saved.served).keys() {
         std::fs::remove_dir_all(saved.instance(name)).ok(); // only a cache
     }
-    for port in [saved.port, saved.port.saturating_add(1)] {
+    let others = saved.regions.ports(saved.port).filter(|_| !saved.regions.is_later());
+    for port in [saved.port, saved.port.saturating_add(1)].into_iter().chain(others) {
         check_port(port)?;
     }
     free_space::check(&layout, &saved)?;
@@ -53,7 +56,7 @@ pub(crate) fn run(args: &UpArgs) -> anyhow::Result<()> {
         true => supervise(&mut supervisor),
         false => Ok(()),
     });
-    supervisor.stop();
+    regions::stop_with(&mut supervisor, Supervisor::stop);
     drop(lock);
     outcome
 }
@@ -136,6 +139,9 @@ fn bring_up(
     if let Some(planned) = restore {
         backup::restore(&planned, &supervisor.saved)?;
     }
+    if !supervisor.saved.regions.is_empty() {
+        return Ok(regions::bring_up(supervisor, args)? && finish(supervisor)?);
+    }
     say("storage nodes are up; starting the writer");
     supervisor.start(member::find(&supervisor.saved, WRITER)?)?;
     start(supervisor, Role::Router)?;
@@ -145,6 +151,11 @@ fn bring_up(
     for name in supervisor.saved.replicas() {
         supervisor.start(member::find(&supervisor.saved, name)?)?;
     }
+    finish(supervisor)
+}
+
+/// Starts what needs the database, and says that the cluster is ready.
+fn finish(supervisor: &mut Supervisor) -> anyhow::Result<bool> {
     super::agent::start(supervisor)?;
     let mut out = std::io::stdout().lock();
     writeln!(out, "ready: postgres://postgres@{}/postgres", supervisor.saved.endpoint())

@@ -53,6 +53,17 @@ pub(crate) struct NodeArgs {
     /// Memory budget; writers are throttled while the flush backlog would exceed it [default: 400MB].
     #[arg(long, value_name = "SIZE", env = "SIXFOLD_NODE_MEMORY", value_parser = size::parse)]
     pub memory: Option<u64>,
+    /// Address on which it serves other regions, once a global database needs that [default: any free port of
+    /// the host in --listen].
+    #[arg(long, value_name = "ADDRESS", value_parser = address::parse)]
+    pub replication_listen: Option<String>,
+    /// Address that other regions connect to [default: that port, on the host that other nodes connect to].
+    #[arg(long, value_name = "ADDRESS", value_parser = address::parse)]
+    pub replication_advertise: Option<String>,
+    /// Disk space for log that a secondary region has not confirmed; beyond it, that region is seeded again
+    /// [default: 10GB].
+    #[arg(long, value_name = "SIZE", env = "SIXFOLD_REPLICATION_HOLD", value_parser = size::parse)]
+    pub replication_hold: Option<u64>,
     /// For benchmarks: disable flushing, compaction and garbage collection.
     #[arg(long, hide = true, env = "SIXFOLD_HOLD_BACKGROUND")]
     pub hold_background: bool,

@@ -4,9 +4,13 @@ pub(crate) mod args;
 mod manage;
 mod wait;
 
+use std::path::Path;
 use std::time::Duration;
 
 use backup::restore::download::Downloader;
+use input::address;
+use replication::agent::{Config, HOLD_BYTES_DEFAULT};
+use types::NodeId;
 
 use super::dev::credentials::join;
 use super::service::{STORAGE_GRACE, begin, follow};
@@ -42,6 +46,7 @@ pub(crate) fn run(args: NodeArgs) -> anyhow::Result<()> {
     private::create_parents(dir);
     private::tighten(dir, private::NODE);
     args.master_key.install();
+    let replication = replication_config(&args, name, listen, dir);
     let mut config = node::NodeConfig::new(name, az, listen, control, dir.clone());
     config.advertise = args.advertise;
     config.http_listen = Some(args.http);
@@ -64,6 +69,24 @@ pub(crate) fn run(args: NodeArgs) -> anyhow::Result<()> {
     node::run_with(&config, |node| {
         node.set_image_source(std::sync::Arc::new(Downloader::new(POSTGRES)));
         let (control, party) = (registry::Client::new(control), node.party().clone());
+        replication::agent::start(replication, control.clone(), party.clone(), node.metrics())?;
         backup::archive::agent::start(name, control, party, POSTGRES, node.metrics())
     })
+}
+
+fn replication_config(args: &NodeArgs, node: NodeId, listen: &str, dir: &Path) -> Config {
+    let any_port = |of: &str| address::join(address::split(of).map_or(of, |(host, _)| host), 0);
+    let is_specific = |of: &&String| {
+        address::split(of).is_some_and(|(host, _)| !["0.0.0.0", "::"].contains(&host))
+    };
+    let own = args.replication_listen.as_ref().filter(is_specific).cloned();
+    let advertise = args.replication_advertise.clone().or(own);
+    Config {
+        node,
+        listen: args.replication_listen.clone().unwrap_or_else(|| any_port(listen)),
+        advertise: advertise
+            .unwrap_or_else(|| any_port(args.advertise.as_deref().unwrap_or(listen))),
+        dir: dir.join("held"),
+        hold_bytes: args.replication_hold.unwrap_or(HOLD_BYTES_DEFAULT),
+    }
 }

@@ -34,6 +34,9 @@ pub(crate) struct RouterArgs {
     #[arg(long, value_name = "ADDRESS", value_parser = address::parse)]
     #[arg(required_unless_present_any = ["reader", "custom", "host"])]
     pub writer: Option<String>,
+    /// In a global database, lead the writer endpoint to the primary region, wherever that is.
+    #[arg(long)]
+    pub global: bool,
     /// Address of the reader endpoint; each connection goes to the replica with the fewest sessions.
     #[arg(long, value_name = "ADDRESS", value_parser = address::parse)]
     pub reader: Option<String>,

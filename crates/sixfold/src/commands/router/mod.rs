@@ -28,6 +28,7 @@ pub(crate) fn run(args: RouterArgs) -> anyhow::Result<()> {
         hold_max: args.hold_limit,
     };
     let mut options = RouterOptions::default();
+    options.global = args.global;
     options.handoff = !args.no_handoff;
     options.forward_client_address = args.forward_client_address;
     options.clients_max = args.max_connections.map(usize::from);

@@ -46,6 +46,13 @@ fn lazy_restore(cluster: &ClusterArgs, report: &Report) -> Option<Files> {
     Files::of(&volume).ok().filter(|files| files.remote_objects > 0)
 }
 
+/// The volume's part in a global database, if it has one.
+fn region(cluster: &ClusterArgs, report: &Report) -> Option<String> {
+    let id = report.volume.id.as_ref()?.parse().ok()?;
+    let control = registry::Client::new(&cluster.control_address().ok()?);
+    super::global::report::summary(&control.global_of(id, None).ok()??)
+}
+
 /// Prints the status.
 pub(crate) fn run(args: &VolumeArgs) -> anyhow::Result<()> {
     let mut report = look(&args.cluster, &args.volume)?;
@@ -55,7 +62,8 @@ pub(crate) fn run(args: &VolumeArgs) -> anyhow::Result<()> {
         serde_json::to_string_pretty(&report).context("a report is plain values")?
     } else {
         let dependency = files.and_then(|files| files.dependency());
-        print::text(&report) + &dependency.map_or_else(String::new, |line| format!("\n{line}"))
+        let notes = dependency.into_iter().chain(region(&args.cluster, &report));
+        notes.fold(print::text(&report), |text, line| format!("{text}\n{line}"))
     };
     print_result(&text)
 }

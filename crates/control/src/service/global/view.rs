@@ -1,0 +1,228 @@
+//! This region's report, its view of all regions, and both as metrics.
+
+use std::hash::{DefaultHasher, Hash as _, Hasher as _};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::{Duration, Instant};
+
+use prometheus_client::metrics::family::Family;
+use prometheus_client::metrics::gauge::Gauge;
+use registry::{
+    GlobalView, InstanceRole, Region, RegionRole, RegionState, RegionStatus, RegionWriter,
+};
+use telemetry::Metrics;
+use types::VolumeId;
+
+use crate::health::regions::age_ms;
+use crate::policy::roles::{Membership, Phase};
+use crate::policy::{endpoints, global};
+use crate::service::{Inner, Service};
+
+/// Between two updates of the metrics.
+const SHOW_EVERY: Duration = Duration::from_millis(250);
+
+/// Why a primary that has restarted does not write yet.
+pub(super) fn waiting(record: &Membership) -> String {
+    format!(
+        "region {0} has restarted and has not heard from the other regions, one of which may have \
+         taken over. If none has, run `sixfold global failover --to {0} --allow-data-loss`",
+        record.own.name
+    )
+}
+
+impl Inner {
+    pub(super) fn own_status(&self, record: &Membership) -> RegionStatus {
+        let mut status = RegionStatus::default();
+        status.name.clone_from(&record.own.name);
+        status.state = record.state(global::is_seeded(&self.state, record));
+        (status.seen_ms_ago, status.volume) = (Some(0), Some(record.volume));
+        (status.term, status.term_id) = (record.config.term(), record.config.term_id().to_owned());
+        status.switching_to = record.phase.switching_to().map(str::to_owned);
+        status.safe_before_us = record.safe_before_us;
+        let exists = |kept: &&registry::KeptVolume| self.state.volumes.contains_key(&kept.id);
+        status.kept = record.kept.iter().filter(exists).cloned().collect();
+        self.describe_instances(record, &mut status);
+        let Some(live) = self.regions.globals.get(&record.config.id) else { return status };
+        status.problem.clone_from(&live.problem);
+        status.node = live.node.map(|node| node.to_string());
+        if let Some((beat, _)) = live.node.and_then(|node| self.regions.nodes.get(&node)) {
+            status.stream_address.clone_from(&beat.advertise);
+            status.stream_listen.clone_from(&beat.listen);
+            status.problem = status.problem.take().or(beat.problem.clone());
+        }
+        if let Some((report, _)) = live.follower.as_ref().filter(|(report, _)| report.epoch > 0) {
+            status.position = Some(report.position);
+        }
+        if let Some(report) = live.recent_follower() {
+            (status.connected, status.lag_ms) = (report.connected, report.lag_ms);
+            (status.lag_bytes, status.seeded_bytes) = (report.lag_bytes, report.seeded_bytes);
+            status.problem = report.problem.clone().or(status.problem.take());
+        }
+        status.rpo_ms = live.safe_before.map(age_ms);
+        status.safe_before_us = live.safe_before_us.or(record.safe_before_us);
+        if self.is_waiting(record) {
+            (status.state, status.problem) = (RegionState::Waiting, Some(waiting(record)));
+        } else if record.phase == Phase::Following && record.config.primary() == record.own.name {
+            let why = "it lost its copy during the switchover; fail over to the previous primary";
+            status.problem = Some(why.to_owned());
+        }
+        status
+    }
+
+    fn describe_instances(&self, record: &Membership, status: &mut RegionStatus) {
+        let Some(volume) = self.state.volumes.get(&record.volume) else { return };
+        let declared = self.declared.get(&volume.id).copied().unwrap_or(0);
+        let heard = self.instances.values().map(|(beat, at)| (beat, at.elapsed()));
+        let found = endpoints::endpoints(volume, declared, heard, self.began.elapsed());
+        status.replicas = found.replicas.iter().filter(|replica| replica.ready).count() as u32;
+        let Some(writer) = found.writer.filter(|_| record.phase.sends()) else { return };
+        let Some((beat, _)) = self.instances.get(&writer.name) else { return };
+        status.position = beat.vdl.filter(|_| beat.role == InstanceRole::Writer);
+        status.writer = Some(RegionWriter {
+            name: writer.name,
+            endpoint: writer.address,
+            relay: beat.relay.clone(),
+            epoch: volume.epoch,
+            ready: writer.ready && record.phase == Phase::Primary,
+        });
+    }
+
+    pub(super) fn view(&self, record: &Membership) -> GlobalView {
+        let live = self.regions.globals.get(&record.config.id);
+        let status = |region: &Region| {
+            if region.name == record.own.name {
+                return self.own_status(record);
+            }
+            let Some(contact) = live.and_then(|live| live.peers.get(&region.name)) else {
+                let mut unknown = RegionStatus::default();
+                unknown.name.clone_from(&region.name);
+                return unknown;
+            };
+            let mut status = contact.status(&region.name);
+            let heard = contact.heard.as_ref();
+            status.conflict = heard.is_some_and(|(of, _)| of.config.conflicts_with(&record.config));
+            if status.conflict {
+                status.problem = Some(record.conflict_with(&region.name));
+            }
+            status
+        };
+        let mut view = GlobalView {
+            number: 0,
+            region: record.own.name.clone(),
+            config: record.config.clone(),
+            regions: record.config.regions.iter().map(status).collect(),
+            protected: record.protected,
+        };
+        let mut hasher = DefaultHasher::new();
+        let own =
+            view.status(&view.region).map(|own| (own.state, &own.stream_address, own.connected));
+        (view.config.term_id(), view.config.revision, own, view.primary_writer()).hash(&mut hasher);
+        view.number = hasher.finish().max(1);
+        view
+    }
+}
+
+impl Service {
+    pub(crate) fn globals(&self) -> Vec<GlobalView> {
+        let inner = self.lock();
+        global::active(&inner.state).map(|record| inner.view(record)).collect()
+    }
+
+    pub(crate) fn global_named(&self, name: &str) -> Option<GlobalView> {
+        let inner = self.lock();
+        global::named(&inner.state, name).map(|record| inner.view(record))
+    }
+
+    pub(crate) fn global_of(&self, volume: VolumeId) -> Option<GlobalView> {
+        let inner = self.lock();
+        global::of_volume(&inner.state, volume).map(|record| inner.view(record))
+    }
+
+    pub(crate) fn region_role(&self, volume: VolumeId) -> Option<RegionRole> {
+        self.global_of(volume).map(|view| view.role())
+    }
+
+    /// The name that a volume had until its region set it aside.
+    pub(crate) fn former_name(&self, volume: VolumeId) -> Option<String> {
+        let inner = self.lock();
+        let kept = |record: &&Membership| record.kept.iter().any(|kept| kept.id == volume);
+        inner.state.globals.values().find(kept).map(|record| record.own.volume.clone())
+    }
+}
+
+type Labels = [(&'static str, String); 2];
+/// A metric's name, help and value.
+type Measure = (&'static str, &'static str, fn(&GlobalView, &RegionStatus) -> i64);
+
+fn or_unknown(value: Option<u64>) -> i64 {
+    value.map_or(-1, u64::cast_signed)
+}
+
+const MEASURES: [Measure; 7] = [
+    ("global_primary", "1 for the primary region of a global database", |view, of| {
+        (view.config.primary() == of.name).into()
+    }),
+    ("global_term", "The term that a region is in", |_, of| of.term.cast_signed()),
+    ("global_reachable", "1 if the region's control plane answers this one", |_, of| {
+        of.is_reachable().into()
+    }),
+    ("global_conflict", "1 if the region follows a conflicting failover", |_, of| {
+        of.conflict.into()
+    }),
+    (
+        "global_rpo_milliseconds",
+        "Every commit older than this is durable in the secondary region; -1 if unknown",
+        |_, of| or_unknown(of.rpo_ms),
+    ),
+    (
+        "global_lag_milliseconds",
+        "Time until durable log is durable in the secondary region too; -1 if unknown",
+        |_, of| or_unknown(of.lag_ms),
+    ),
+    ("global_lag_bytes", "Log that the secondary region lacks; -1 if unknown", |_, of| {
+        or_unknown(of.lag_bytes)
+    }),
+];
+
+/// Gauges by global database and region. Clones share.
+#[derive(Clone)]
+pub(crate) struct GlobalGauges {
+    families: Vec<Family<Labels, Gauge>>,
+    /// The labels that are shown, and since when.
+    shown: Arc<Mutex<(Vec<Labels>, Instant)>>,
+}
+
+impl GlobalGauges {
+    pub(crate) fn new(metrics: &Metrics) -> GlobalGauges {
+        let family = |(name, help, _): &Measure| {
+            let family = Family::<Labels, Gauge>::default();
+            metrics.register(|registry| registry.register(*name, *help, family.clone()));
+            family
+        };
+        let shown = Arc::new(Mutex::new((Vec::new(), Instant::now())));
+        GlobalGauges { families: MEASURES.iter().map(family).collect(), shown }
+    }
+
+    pub(super) fn show(&self, inner: &Inner) {
+        let (before, at) = &mut *self.shown.lock().unwrap_or_else(PoisonError::into_inner);
+        if at.elapsed() < SHOW_EVERY {
+            return;
+        }
+        let mut now = Vec::new();
+        for view in global::active(&inner.state).map(|record| inner.view(record)) {
+            for status in &view.regions {
+                let labels =
+                    [("global", view.config.name.clone()), ("region", status.name.clone())];
+                for (family, (.., value)) in self.families.iter().zip(MEASURES) {
+                    family.get_or_create(&labels).set(value(&view, status));
+                }
+                now.push(labels);
+            }
+        }
+        for gone in before.iter().filter(|labels| !now.contains(labels)) {
+            for family in &self.families {
+                family.remove(gone);
+            }
+        }
+        (*before, *at) = (now, Instant::now());
+    }
+}
