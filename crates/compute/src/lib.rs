@@ -2,7 +2,7 @@
 //! The README has the numbered rules (D1 and on) that comments cite.
 //!
 //! Reading order, each part using only those before it: [`catalog`], [`ingest`], [`server`], [`cache`],
-//! [`daemon`], [`bootstrap`], `slots`, [`auxiliary`], [`prewarm`], [`writer`], [`relay`], [`replica`], `forwarding`,
+//! [`daemon`], [`auxiliary`], `functions`, [`bootstrap`], `slots`, [`prewarm`], [`writer`], [`relay`], [`replica`], `forwarding`,
 //! [`mod@run`]; and [`mod@verify`]. The storage client is the `volume` crate.
 
 pub mod auxiliary;
@@ -12,6 +12,7 @@ pub mod catalog;
 mod compat;
 pub mod daemon;
 mod forwarding;
+mod functions;
 pub mod ingest;
 pub mod prewarm;
 pub mod relay;

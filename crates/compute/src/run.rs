@@ -2,6 +2,7 @@
 //! re-attach to it.
 
 use std::path::Path;
+use std::sync::Arc;
 use std::time::Instant;
 
 use anyhow::{Context as _, anyhow, bail};
@@ -28,10 +29,12 @@ use crate::daemon::config::ComputeConfig;
 use crate::daemon::host::Host;
 use crate::daemon::metrics::DriverMetrics;
 use crate::daemon::options::ComputeOptions;
+use crate::daemon::region;
 use crate::daemon::rewind;
 use crate::daemon::role::{self, Duty, End};
 use crate::daemon::signals;
 use crate::daemon::version;
+use crate::functions::status::Status;
 use crate::ingest::split::Router;
 use crate::ingest::wal_tail::WalTail;
 use crate::ingest::xids::Xids;
@@ -102,6 +105,7 @@ fn lock(dir: &Path) -> anyhow::Result<std::fs::File> {
 
 struct Daemon<'a> {
     host: Host<'a>,
+    status: Arc<Status>,
 }
 
 impl<'a> Daemon<'a> {
@@ -132,7 +136,7 @@ impl<'a> Daemon<'a> {
         };
         host.authentication()?; // an unreadable file is told before anything is opened
         host.user_maps()?;
-        Ok(Daemon { host })
+        Ok(Daemon { status: Status::start(&host)?, host })
     }
 
     /// One duty after another, until it is asked to stop or something is wrong.
@@ -153,6 +157,7 @@ impl<'a> Daemon<'a> {
     }
 
     fn live_on(&self, volume: &VolumeInfo, mut begun: Instant, lag: &Gauge) -> anyhow::Result<()> {
+        self.status.set_volume(volume.id);
         let mut duty = self.begin(volume)?;
         loop {
             let ended = match &duty {
@@ -188,8 +193,11 @@ impl<'a> Daemon<'a> {
     fn write(&self, volume: &VolumeInfo, begun: Instant) -> anyhow::Result<End> {
         let first = self.host.introduction(InstanceRole::Writer, volume.id);
         patiently("register this instance", &signals::asked_to_stop, || {
-            self.host.control.heartbeat(&first) // refused where its name is another's, who writes on
+            region::heartbeat(&self.host.control, &first) // refused where its name is another's, who writes on
         })?;
+        if region::is_secondary() {
+            return Ok(End::Free { state: "idle", epoch: 0 });
+        }
         let mut opening = Opening::begin(&self.host, volume, begun)?;
         if let Some(mut server) = Server::running(&self.host.server)? {
             match self.reattach(volume, &server, &mut opening) {

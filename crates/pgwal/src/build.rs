@@ -354,6 +354,15 @@ impl SegmentBuilder {
         }
     }
 
+    /// What has been laid out from `from` on, up to the end of its segment at most; `None` when that segment is not here.
+    #[must_use]
+    pub fn written_from(&self, from: Lsn) -> Option<&[u8]> {
+        let start = layout::segment_start(from, self.segment_size);
+        let segment = self.segments.iter().find(|segment| segment.start == start)?;
+        let end = self.at.0.checked_sub(start.0)?.min(self.segment_size.into());
+        segment.bytes.get(from.bytes_since(start) as usize..end as usize)
+    }
+
     /// The segments, in order; the last is filled up with zeros.
     #[must_use]
     pub fn finish(self) -> Vec<Segment> {

@@ -72,7 +72,8 @@ impl CheckPoint {
 
     /// The struct's bytes in this version. Where it has a `wal_level`, that is `replica`: PostgreSQL only checks
     /// that it is not `minimal`.
-    pub(crate) fn encode_for(&self, version: Version) -> [u8; CheckPoint::SIZE] {
+    #[must_use]
+    pub fn encode_for(&self, version: Version) -> [u8; CheckPoint::SIZE] {
         let mut bytes = self.encode();
         if let Some(at) = version.formats().checkpoint_wal_level_at {
             bytes[at] = 1;

@@ -186,6 +186,14 @@ impl Client {
         self.get(&format!("/volumes/{volume}/endpoints{after}"))
     }
 
+    /// The volume's instances, as last heard.
+    ///
+    /// # Errors
+    /// `NotFound`, `Deleted`.
+    pub fn instances(&self, volume: VolumeId) -> Result<Vec<crate::InstanceInfo>, Error> {
+        self.get(&format!("/volumes/{volume}/instances"))
+    }
+
     /// What a volume takes, a deleted one too.
     ///
     /// # Errors

@@ -109,6 +109,8 @@ pub struct Board {
 struct ReplayLine {
     replayed: AtomicU64,
     under_way: AtomicU64,
+    /// A writer's deadline for commits, zero for none. It is here because a writer never changes this cache line.
+    commits_until: AtomicU64,
 }
 
 /// Written by PostgreSQL's processes.
@@ -299,6 +301,20 @@ impl Board {
     pub fn let_answer(&self, time: Duration) {
         let milliseconds = u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
         self.answers_until.store(sys::uptime().saturating_add(milliseconds), SeqCst);
+    }
+
+    /// Lets transactions commit for so long from now; with `None`, without a limit.
+    pub fn let_commit(&self, time: Option<Duration>) {
+        let milliseconds = time.map(|time| u64::try_from(time.as_millis()).unwrap_or(u64::MAX));
+        let until = milliseconds.map_or(0, |left| sys::uptime().saturating_add(left).max(1));
+        self.replay.commits_until.store(until, SeqCst);
+    }
+
+    /// Whether transactions may commit now.
+    #[must_use]
+    pub fn may_commit(&self) -> bool {
+        let until = self.replay.commits_until.load(SeqCst);
+        until == 0 || sys::uptime() < until
     }
 
     /// Tells writes that would grow a relation to fail with ENOSPC, or not to for this reason.

@@ -237,6 +237,18 @@ impl Instance {
         self.below(b"/shm/claims.sock")
     }
 
+    /// The socket at which the daemon answers the SQL functions.
+    #[must_use]
+    pub fn sql_socket(&self) -> PathText {
+        self.below(b"/shm/sql.sock")
+    }
+
+    /// The socket at which a background worker gets SQL to run.
+    #[must_use]
+    pub fn script_socket(&self) -> PathText {
+        self.below(b"/shm/script.sock")
+    }
+
     /// The FIFO that wakes the driver. Both sides open it for reading and writing, so that neither
     /// meets the other's end when it dies; what is written means nothing.
     #[must_use]

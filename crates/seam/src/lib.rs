@@ -8,7 +8,8 @@
 //! things are), [`board`] (the commit path), [`slot`] (who holds claims), [`map`] (presence maps and
 //! their words), `life` (whether the driver lives), [`access`] (reads, writes and discards that obey
 //! them), [`request`] (messages on the driver's socket), [`socket`] (its addresses), [`worker`] (commands from
-//! the daemon to the server), [`vacuum`] (row counts for autovacuum), [`descriptor`] (passing sockets).
+//! the daemon to the server), [`vacuum`] (row counts for autovacuum), [`descriptor`] (passing sockets),
+//! [`sql`] (questions of the SQL functions).
 
 #![expect(unsafe_code, reason = "shared memory and raw system calls are this crate's subject")]
 
@@ -22,6 +23,7 @@ pub mod name;
 pub mod request;
 pub mod slot;
 pub mod socket;
+pub mod sql;
 pub mod sys;
 pub mod vacuum;
 pub mod worker;

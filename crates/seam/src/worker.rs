@@ -37,6 +37,9 @@ pub enum Command {
         /// Whether sessions are ended.
         terminate: bool,
     },
+    /// Starts another worker in the database with this id, which gets its SQL at [`Instance::script_socket`].
+    /// EAGAIN when `max_worker_processes` are in use.
+    RunScript(u32),
 }
 
 /// Settings that must be at least as large on a standby as on its primary.
@@ -109,6 +112,7 @@ impl Command {
             Command::Activity => (4, 0),
             Command::Limits => (5, 0),
             Command::UnblockReplay { terminate } => (6, terminate.into()),
+            Command::RunScript(database) => (7, database),
         };
         (u64::from(kind) | u64::from(argument) << 32).to_le_bytes()
     }
@@ -123,6 +127,7 @@ impl Command {
             4 => Command::Activity,
             5 => Command::Limits,
             6 => Command::UnblockReplay { terminate: argument != 0 },
+            7 => Command::RunScript(argument),
             _ => return None,
         })
     }
@@ -167,7 +172,8 @@ mod tests {
     fn commands_survive_encoding_and_other_bytes_are_none() {
         let unblock = |terminate| Command::UnblockReplay { terminate };
         let plain = [Command::Status, Command::Checkpoint, Command::Activity, Command::Limits];
-        let with_argument = [Command::Emit(u32::MAX), unblock(true), unblock(false)];
+        let with_argument =
+            [Command::Emit(u32::MAX), unblock(true), unblock(false), Command::RunScript(5)];
         for command in plain.into_iter().chain(with_argument) {
             assert_eq!(Command::decode(command.encode()), Some(command));
         }

@@ -9,7 +9,7 @@
 //! (talking to it), [`replay`] (what a standby adds), [`wal`] (rule R1), [`relation`] (rules R2, R2a), and
 //! then the exported names: [`open`], [`io`], [`files`], [`tablespace`],
 //! [`restore`], [`slots`], [`answer`], [`backup`]. [`worker`] runs the daemon's commands inside the server;
-//! [`vacuum_counts`] calls into it too, by [`symbols`]. [`routed`] serves routers.
+//! [`vacuum_counts`] calls into it too, by [`symbols`]. [`routed`] serves routers, and [`sql`] the SQL functions.
 //! [`version`] lists what differs between PostgreSQL's major versions.
 
 #![expect(unsafe_code, reason = "exports of the C library's names, with its signatures")]
@@ -28,6 +28,7 @@ mod replay;
 mod restore;
 mod routed;
 mod slots;
+mod sql;
 mod symbols;
 mod table;
 mod tablespace;

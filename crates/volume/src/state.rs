@@ -68,6 +68,7 @@ pub struct VolumeState {
     /// When the epoch was confirmed last.
     lease: Mutex<Lease>,
     unanswered: AtomicBool,
+    is_tailed: AtomicBool,
     lease_watcher: OnceLock<LeaseWatcher>,
 }
 
@@ -91,6 +92,7 @@ impl VolumeState {
             hold: AtomicU64::new(u64::MAX),
             lease: Mutex::default(),
             unanswered: AtomicBool::new(false),
+            is_tailed: AtomicBool::new(false),
             lease_watcher: OnceLock::new(),
             positions: Mutex::new(positions),
             addresses: Mutex::new(BTreeMap::new()),
@@ -130,6 +132,15 @@ impl VolumeState {
     /// Notes what the replicas hold back.
     pub fn set_hold(&self, hold: Option<Lsn>) {
         self.hold.store(hold.unwrap_or(Lsn::MAX).0, Ordering::Relaxed);
+    }
+
+    /// Has the log tell the nodes its durable point within 10 ms of going quiet, for readers that follow it there.
+    pub fn announce_promptly(&self, promptly: bool) {
+        self.is_tailed.store(promptly, Ordering::Relaxed);
+    }
+
+    pub(crate) fn is_tailed(&self) -> bool {
+        self.is_tailed.load(Ordering::Relaxed)
     }
 
     /// Calls `watcher` with the time left on the lease, now and after every change (rule D35).

@@ -32,6 +32,7 @@ const WALL_CLOCK: &[(&str, &str)] = &[
         "the time that PostgreSQL shows of a checkpoint",
     ),
     ("crates/tls/src/certificate.rs", "the validity of certificates, and the audit log"),
+    ("crates/compute/src/replica/feed/sender.rs", "the times in pg_stat_wal_receiver"),
     ("crates/backup/src/time.rs", "the times that users restore to"),
     ("crates/compute/src/server/directories.rs", "a name that is new"),
     ("crates/compute/src/auxiliary/free_space.rs", "times of files, of hints"),

@@ -133,7 +133,7 @@ pub fn start_point(
 /// Newest transaction that may have a commit timestamp. Commit records do not go to the counters, so
 /// those know only of the last checkpoint's, and the server gives no timestamp of a later one. An
 /// upper bound does: what did not commit has none on its page.
-fn newest_stamped(counters: &CheckPoint, next_xid: u64) -> u32 {
+pub(crate) fn newest_stamped(counters: &CheckPoint, next_xid: u64) -> u32 {
     let known = counters.newest_commit_ts_xid;
     let last = match (next_xid as u32).wrapping_sub(1) {
         special if special < FIRST_NORMAL_XID => u32::MAX,

@@ -20,6 +20,7 @@ use crate::catalog::Catalog;
 use crate::daemon::metrics::DriverMetrics;
 use crate::daemon::options::ComputeOptions;
 use crate::daemon::signals::check_stop;
+use crate::functions;
 use crate::ingest::split::Router;
 use crate::ingest::state::Shared;
 use crate::ingest::xids::Xids;
@@ -129,6 +130,7 @@ pub fn create_database_with(
 ) -> anyhow::Result<()> {
     tracing::info!("the volume is empty: creating a database");
     let scratch = Scratch::initdb_with(pg_bin, instance, options)?;
+    functions::install::in_new_directory(pg_bin, scratch.path());
     let (control, span, body) = last_checkpoint(scratch.path())?;
     let state = Bytes::from(redo::State::of_control_file(&control).encode());
     let groups: Vec<GroupId> = volume.opened.tails.iter().map(|setup| setup.group).collect();

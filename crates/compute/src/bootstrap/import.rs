@@ -159,6 +159,9 @@ impl Import<'_> {
         for (number, content) in files {
             self.catalog.put_file(&mut self.draft, number, content);
         }
+        if let Ok(version) = self.read(crate::functions::install::MARKER) {
+            self.catalog.put_file(&mut self.draft, file::FUNCTIONS, version);
+        }
         self.draft.put(Key::State, state);
         self.record()
     }

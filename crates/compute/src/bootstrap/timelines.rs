@@ -156,8 +156,9 @@ impl Lineage {
             return None;
         }
         let entries = self.history.entries();
+        // A secondary region has no epoch for a timeline that left nothing. It stands where the next one does.
         let at =
-            entries.iter().position(|entry| entry.timeline == timeline).filter(|at| *at > 0)?;
+            entries.iter().position(|entry| entry.timeline >= timeline).filter(|at| *at > 0)?;
         let begins = entries.get(at)?.begins;
         // As it was when its epoch began, whether or not that has left anything.
         let then = branches(&History::new(entries.get(..=at)?.to_vec())?, self.segment_size);
@@ -219,6 +220,9 @@ mod tests {
         assert_eq!(after.range(Timeline(2)), None);
         let text = format!("1\t{}\tvolume opened\n", end(0x10_0028));
         assert_eq!(after.history_file(Timeline(2)), Some(text.clone()));
-        assert_eq!(after.history_file(Timeline(3)), Some(text));
+        assert_eq!(after.history_file(Timeline(3)), Some(text.clone()));
+        let mirrored = history(&[(1, 0, 1), (2, 0x10_0028, 3)]);
+        let mirrored = Lineage::of(&mirrored, SEGMENT_SIZE, end(0x10_0028));
+        assert_eq!(mirrored.history_file(Timeline(2)), Some(text));
     }
 }

@@ -41,6 +41,12 @@ pub mod file {
     pub const VACUUM_COUNTS: std::ops::Range<u32> = 0x1000..0x1400;
     /// The writer's working set, in pieces: see [`crate::prewarm`].
     pub const WORKING_SET: std::ops::Range<u32> = 0x2000..0x2010;
+    /// The version of the SQL functions that every database has, one byte.
+    pub const FUNCTIONS: u32 = 0x3fff;
+    /// No transaction older than this one is running, u32 little-endian.
+    pub const OLDEST_RUNNING: u32 = 0x4000;
+    /// The exclusive locks of running transactions, as PostgreSQL logs them.
+    pub const LOCKS: std::ops::Range<u32> = 0x0100_0000..0x0200_0000;
 }
 
 /// An entry that does not decode: the volume was written by something else, or is damaged.

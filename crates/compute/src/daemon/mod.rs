@@ -5,6 +5,7 @@ pub mod config_files;
 pub mod host;
 pub mod metrics;
 pub mod options;
+pub(crate) mod region;
 pub(crate) mod rewind;
 pub mod role;
 pub mod signals;

@@ -13,6 +13,7 @@ use types::VolumeId;
 use volume::patiently;
 
 use crate::daemon::host::Host;
+use crate::daemon::region;
 use crate::daemon::signals::asked_to_stop;
 
 /// The answer to a heartbeat waits so long for an order.
@@ -92,8 +93,9 @@ pub fn next(
     };
     let mut told: Option<Instant> = None;
     loop {
-        let answer =
-            patiently("send a heartbeat", &asked_to_stop, || host.control.heartbeat(&beat))?;
+        let answer = patiently("send a heartbeat", &asked_to_stop, || {
+            region::heartbeat(&host.control, &beat)
+        })?;
         if let Some(Order::TakeOver { epoch }) = answer.order {
             let now = read(host, volume)?;
             if now.epoch == epoch {
@@ -101,7 +103,7 @@ pub fn next(
             }
         }
         let other = answer.writer.filter(|writer| writer.endpoint != beat.endpoint);
-        if other.is_some_and(|writer| writer.state == "ready") {
+        if other.is_some_and(|writer| writer.state == "ready") || region::is_secondary() {
             return Ok(Duty::Follow);
         }
         if asked_to_stop() {

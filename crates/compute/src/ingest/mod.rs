@@ -1,8 +1,9 @@
 //! From PostgreSQL's WAL to the volume's records.
 //!
-//! Reading order: [`wal_tail`], [`split`], [`xids`], [`vacuum_counts`], [`payload`], [`state`].
+//! Reading order: [`wal_tail`], [`split`], [`xids`], `running`, [`vacuum_counts`], [`payload`], [`state`].
 
 pub mod payload;
+pub(crate) mod running;
 pub mod split;
 pub mod state;
 pub mod vacuum_counts;

@@ -16,6 +16,7 @@ use wire::Change;
 
 use crate::catalog::Catalog;
 use crate::catalog::changes::Draft;
+use crate::ingest::running::Running;
 use crate::ingest::vacuum_counts::VacuumCounts;
 
 /// Prefix of the carriers' messages.
@@ -55,6 +56,8 @@ pub struct Riders {
     early: Option<(u32, Bytes)>,
     /// Row counts for autovacuum, which are stored with the records that change them.
     pub(crate) vacuum_counts: VacuumCounts,
+    /// Running transactions, which are stored in the same way.
+    pub(crate) running: Running,
 }
 
 impl Riders {

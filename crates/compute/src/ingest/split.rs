@@ -23,6 +23,7 @@ use crate::catalog::changes::{CATALOG, Draft};
 use crate::catalog::origins;
 use crate::catalog::{Catalog, file};
 use crate::ingest::payload::{Riders, is_carrier};
+use crate::ingest::running::Running;
 use crate::ingest::vacuum_counts::{VacuumCounts, is_freed_by_vacuum};
 use crate::ingest::xids::Xids;
 
@@ -82,6 +83,7 @@ impl Router {
     pub fn new(catalog: Catalog, xids: Xids, commit_timestamps: bool) -> Router {
         let (mut riders, signs) = (Riders::default(), Signs::default());
         riders.vacuum_counts = VacuumCounts::of(&catalog);
+        riders.running = Running::of(&catalog);
         Router { catalog, xids, commit_timestamps, riders, signs }
     }
 
@@ -108,6 +110,7 @@ impl Router {
             self.catalog.void_copies(&mut draft); // every process of before has ended
         }
         self.riders.vacuum_counts.note(record, &effects, &mut self.catalog, &mut draft);
+        self.riders.running.note(record, &effects, &mut self.catalog, &mut draft);
         self.riders.put_early_file(&mut self.catalog, &mut draft);
         if is_carrier(record) {
             self.riders.board(&mut self.catalog, &mut draft);

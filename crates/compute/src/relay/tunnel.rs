@@ -9,7 +9,7 @@ use std::io::{self, Write as _};
 use std::net::{Shutdown, TcpStream};
 use std::os::fd::AsRawFd as _;
 use std::os::unix::net::{UnixListener, UnixStream};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::Builder;
 use std::time::Duration;
@@ -69,17 +69,21 @@ pub(crate) fn host_and_port(relay: &str) -> anyhow::Result<(String, u16)> {
     // The socket's directory may have been made anew.
     let known = known.and_then(|at| tunnels.open.remove(at)).filter(|tunnel| tunnel.path.exists());
     let tunnel = known.map_or_else(|| tunnels.listen(relay), Ok)?;
-    let (port, descriptor) = (tunnel.port, tunnel.directory.as_raw_fd());
-    let host = match tunnels.directory.to_str() {
-        // libpq would take a path with a comma for a list of hosts.
-        Some(path) if !path.contains([',', '\'', '\\', '\n']) => path.to_owned(),
-        _ => format!("/proc/{}/fd/{descriptor}", std::process::id()),
-    };
+    let (host, port) = (libpq_host(&tunnels.directory, &tunnel.directory), tunnel.port);
     tunnels.open.push_back(tunnel);
     if tunnels.open.len() > TUNNELS_MAX {
         tunnels.open.pop_front();
     }
     Ok((host, port))
+}
+
+/// libpq's `host` for a directory of sockets, good while `opened` stays open.
+pub(crate) fn libpq_host(directory: &Path, opened: &File) -> String {
+    match directory.to_str() {
+        // libpq would take a path with a comma for a list of hosts.
+        Some(path) if !path.contains([',', '\'', '\\', '\n']) => path.to_owned(),
+        _ => format!("/proc/{}/fd/{}", std::process::id(), opened.as_raw_fd()),
+    }
 }
 
 impl Tunnels {

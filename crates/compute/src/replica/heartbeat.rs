@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 use registry::{Client, HeartbeatAnswer, InstanceHeartbeat, Order, ProblemCode, WriterSeen};
 use types::{Lsn, VolumeId};
 
+use crate::daemon::region;
 use crate::replica::log::ReplicaLog;
 use crate::replica::view::Whereabouts;
 
@@ -164,7 +165,7 @@ impl Pulse {
             beat.replay_lsn = replayed;
             beat.clone()
         };
-        let answer = match self.control.heartbeat(&beat) {
+        let answer = match region::heartbeat(&self.control, &beat) {
             Ok(answer) => answer,
             Err(error) if error.code() == Some(ProblemCode::InUse) => {
                 *lock(&self.refused) = Some(error.to_string());

@@ -13,6 +13,7 @@ use prometheus_client::metrics::gauge::Gauge;
 use types::Lsn;
 
 use crate::relay::allowlist;
+use crate::replica::feed::Feed;
 use crate::replica::heartbeat::Pulse;
 use crate::replica::log::ReplicaLog;
 use crate::replica::origin;
@@ -36,6 +37,7 @@ pub struct LagMeter {
 struct Measuring {
     pulse: Arc<Pulse>,
     log: Arc<ReplicaLog>,
+    feed: Option<Arc<Feed>>,
     gauge: Gauge,
     stop: Arc<AtomicBool>,
 }
@@ -50,8 +52,18 @@ impl LagMeter {
         log: Arc<ReplicaLog>,
         gauge: Gauge,
     ) -> std::io::Result<LagMeter> {
+        LagMeter::start_with(pulse, log, None, gauge)
+    }
+
+    /// The same. While `feed` runs, the lag is that behind the volume.
+    pub(super) fn start_with(
+        pulse: Arc<Pulse>,
+        log: Arc<ReplicaLog>,
+        feed: Option<Arc<Feed>>,
+        gauge: Gauge,
+    ) -> std::io::Result<LagMeter> {
         let stop = Arc::new(AtomicBool::new(false));
-        let measuring = Measuring { pulse, log, gauge, stop: Arc::clone(&stop) };
+        let measuring = Measuring { pulse, log, feed, gauge, stop: Arc::clone(&stop) };
         std::thread::Builder::new().name("lag".to_owned()).spawn(move || measuring.run())?;
         Ok(LagMeter { stop })
     }
@@ -67,6 +79,14 @@ impl Measuring {
     fn run(&self) {
         let mut session: Option<(String, postgres::Client)> = None;
         while !self.stop.load(Ordering::SeqCst) {
+            if let Some(feed) = self.feed.as_ref().filter(|feed| feed.is_running()) {
+                session = None;
+                self.show(
+                    feed.durable().and_then(|durable| self.wait_for(durable, Instant::now())),
+                );
+                std::thread::sleep(MEASURE_EVERY);
+                continue;
+            }
             let relay = self.pulse.writer().map(|writer| writer.relay);
             if session.as_ref().map(|(of, _)| of) != relay.as_ref() {
                 session = relay.and_then(|at| Some((at.clone(), connect(at)?)));
@@ -100,6 +120,11 @@ impl Measuring {
             began = Instant::now();
             (writer, durable) = self::durable(writer)?;
         }
+        Some((writer, self.wait_for(durable, began)?))
+    }
+
+    /// The time from `began` until replay has reached `durable`.
+    fn wait_for(&self, durable: Lsn, began: Instant) -> Option<Duration> {
         while self.log.replayed() < durable {
             if self.stop.load(Ordering::SeqCst) {
                 return None;
@@ -109,7 +134,7 @@ impl Measuring {
             }
             std::thread::sleep(GLANCE);
         }
-        Some((writer, began.elapsed()))
+        Some(began.elapsed())
     }
 }
 

@@ -4,11 +4,14 @@
 //! never newer; the log comes from the writer, and from the volume when the writer has none (rules D29
 //! to D33 of the crate's README).
 //!
-//! Reading order: [`mod@run`] (its life), [`origin`] (what the writer says of itself), [`view`] (pages as of
+//! Reading order: [`mod@run`] (its life), `found` (where it starts), [`origin`] (what the writer says of itself), [`view`] (pages as of
 //! the replay), [`log`] (when a block may go), [`archive`] (files of the log from the volume), [`requests`]
-//! (what the server asks), [`heartbeat`], [`settings`], [`lag`] (how far behind it is), [`promote`] (it becomes the writer).
+//! (what the server asks), [`heartbeat`], [`settings`], [`lag`] (how far behind it is), [`promote`] (it becomes the writer),
+//! `feed` (following the volume without a writer).
 
 pub mod archive;
+mod feed;
+mod found;
 pub mod heartbeat;
 pub mod lag;
 pub mod log;

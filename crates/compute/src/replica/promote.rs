@@ -29,6 +29,7 @@ use crate::daemon::role::{self, End};
 use crate::daemon::signals::{asked_to_stop, check_stop};
 use crate::ingest::wal_tail::WalTail;
 use crate::replica::archive::Archive;
+use crate::replica::feed::Feed;
 use crate::replica::heartbeat::{Beating, Pulse};
 use crate::replica::log::ReplicaLog;
 use crate::replica::settings::StandbySettings;
@@ -59,6 +60,8 @@ pub(super) struct Standby {
     pub log: Arc<ReplicaLog>,
     /// Its files of the log.
     pub archive: Arc<Archive>,
+    /// Its stream from the volume, if that runs.
+    pub feed: Arc<Feed>,
     /// Its settings.
     pub settings: StandbySettings,
 }
@@ -165,8 +168,10 @@ fn replay(
     opening: &mut Opening,
 ) -> anyhow::Result<(Start, Writing)> {
     // It may hang with the connection open: nothing is awaited from it any more.
-    leave_primary(&host.server.pgdata())?;
-    standby.server.reload()?;
+    if !standby.feed.is_running() {
+        leave_primary(&host.server.pgdata())?;
+        standby.server.reload()?;
+    }
     let mut reader = PageReader::new(host.party(&volume.info), volume.addresses());
     let (catalog, state) = volume.catalog(&mut reader, &mut |_, _, _| Ok(()))?;
     let whole = Found::whole(&volume, &catalog, state)?;
@@ -192,6 +197,8 @@ fn replay(
     };
     slots::stage(host, &beginning)?;
     let Beginning { volume, router, record, .. } = beginning;
+    let history = volume.opened.history.clone();
+    standby.feed.withhold(start.attachment.timeline);
     let mut writing = Writing::begin(host, volume, router, Some(record), true);
     let begun = Instant::now();
     while writing.durable() < start.end {
@@ -202,7 +209,11 @@ fn replay(
     opening.done_with("first record");
     let own = (start.attachment.timeline, start.end);
     ensure!(standby.archive.own.set(own).is_ok(), "it has been the writer before");
+    standby.feed.continue_to(&history, start.end);
     follow(standby, &mut writing, start.end)?;
+    if standby.feed.is_running() {
+        standby.feed.leave(&standby.server)?;
+    }
     opening.done_with("replay");
     Ok((start, writing))
 }

@@ -5,10 +5,11 @@ use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{Duration, Instant};
 
 use anyhow::{anyhow, bail};
+use pgwal::ControlFile;
 use prometheus_client::metrics::gauge::Gauge;
-use registry::{InstanceRole, VolumeInfo};
+use registry::{InstanceRole, ProblemCode, VolumeInfo, WriterSeen};
 use seam::{Board, Mode};
-use types::{GroupId, VolumeId};
+use types::{Epoch, GroupId, VolumeId};
 use volume::patiently;
 
 use crate::bootstrap::datadir::{Contents, Skeleton, laid_out_absent};
@@ -19,13 +20,16 @@ use crate::catalog::Catalog;
 use crate::catalog::read::PageReader;
 use crate::catalog::read::read_catalog;
 use crate::daemon::host::Host;
+use crate::daemon::region;
 use crate::daemon::role::{self, End};
 use crate::daemon::signals::{asked_to_stop, check_stop};
 use crate::replica::archive::Archive;
+use crate::replica::feed::{self, Feed};
+use crate::replica::found::{Found, Upstream};
 use crate::replica::heartbeat::{Beating, Following, Pulse};
 use crate::replica::lag::LagMeter;
 use crate::replica::log::ReplicaLog;
-use crate::replica::origin::{self, Origin};
+use crate::replica::origin;
 use crate::replica::promote::{self, Standby};
 use crate::replica::requests::ReplicaOffice;
 use crate::replica::settings::StandbySettings;
@@ -68,9 +72,16 @@ pub fn run(host: &Host<'_>, volume: VolumeId, lag: &Gauge) -> anyhow::Result<End
         end_server_before(host)?;
         directories::make_room(&host.config.dir, ROOM_TO_ATTACH)?;
         let first = host.introduction(InstanceRole::Replica, volume);
-        let pulse = patiently("attach to the volume", &asked_to_stop, || {
+        let attached = patiently("attach to the volume", &asked_to_stop, || {
             Pulse::attach(&host.control, first.clone())
-        })?;
+        });
+        let pulse = match attached {
+            Err(error) if is_seeding(host, volume, &error) => {
+                std::thread::sleep(PAUSE);
+                return Ok(End::Free { state: "idle", epoch: 0 });
+            }
+            attached => attached?,
+        };
         let (pulse, begun) = (Arc::new(pulse), Instant::now());
         let beating = Beating::start(Arc::clone(&pulse))?;
         match attach(host, volume, &pulse, beating, lag, begun) {
@@ -82,6 +93,11 @@ pub fn run(host: &Host<'_>, volume: VolumeId, lag: &Gauge) -> anyhow::Result<End
                 let error = format!("{error:#}");
                 tracing::warn!(error, "cannot attach the replica; retrying");
                 std::thread::sleep(PAUSE);
+                if region::is_secondary() {
+                    // Between attempts it can be made the writer.
+                    end_server_before(host)?;
+                    return Ok(End::Free { state: "idle", epoch: 0 });
+                }
             }
         }
     }
@@ -104,45 +120,51 @@ fn attach(
     lag: &Gauge,
     begun: Instant,
 ) -> anyhow::Result<Outcome> {
-    let Some(relay) = wait_for_writer(pulse)? else {
+    let Some(upstream) = wait_for_upstream(host, pulse)? else {
         return Ok(Outcome::Over(End::Free { state: "idle", epoch: 0 }));
     };
-    let at = relay.clone();
-    let gone = || asked_to_stop() || pulse.writer().is_none();
-    let origin = ask(move || Origin::ask(&at), &gone)?;
-    let checkpoint = origin.control.checkpoint_copy;
-    // Read now that a writer serves: it has every group in which anything lies.
-    let volume = patiently("read the volume", &asked_to_stop, || host.control.volume(volume))?;
-    let laid = Skeleton::begin(&host.config.dir)?;
+    let Found { volume, laid, catalog, control, wal, least, from } = match &upstream {
+        Upstream::Writer(relay) => Found::at_writer(host, volume, pulse, relay)?,
+        Upstream::Volume => Found::in_volume(host, volume, pulse)?,
+    };
     directories::move_aside(&host.config.dir, &["shm/maps"])?;
     directories::make_afresh(&host.config.dir, "shm/maps")?;
-    let segment_size = origin.control.wal_segment_size;
+    let segment_size = control.wal_segment_size;
     let board = Board::create(&host.instance, Mode::Follow, segment_size.into())
         .map_err(|error| anyhow!("{error}"))?;
-    board.note_replayed(checkpoint.redo.0);
+    board.note_replayed(from.0);
     let party = host.party(&volume);
-    let floor = Arc::new(AtomicU64::new(checkpoint.redo.0));
+    let floor = Arc::new(AtomicU64::new(from.0));
     let whereabouts = Whereabouts::new(&volume, board, Arc::clone(&floor), party.clone());
     let whereabouts = Arc::new(whereabouts);
     let log = Arc::new(ReplicaLog::new(board, host.server.clone(), floor));
     pulse.follow(Following { log: Arc::clone(&log), whereabouts: Arc::clone(&whereabouts) });
     beating.hurry();
-    let catalog = catalog(host, &volume, &whereabouts, &laid)?;
+    let catalog = catalog.map_or_else(|| self::catalog(host, &volume, &whereabouts, &laid), Ok)?;
     let storage = (Arc::clone(&whereabouts), party.clone());
-    let settings = StandbySettings::follow(host, &catalog, &origin.least, storage)?;
-    lay_out(host, &laid, &catalog, &origin, &settings, &relay)?;
+    let settings = StandbySettings::follow(host, &catalog, &least, storage.clone())?;
+    let feed = Arc::new(Feed::new(host, storage, Arc::clone(&log), &control));
+    let relay = match upstream {
+        Upstream::Writer(relay) => {
+            write_primary(&host.server.pgdata(), host.config.name.as_str(), &relay)?;
+            relay
+        }
+        Upstream::Volume => feed.start(host).map(|()| String::new())?,
+    };
+    lay_out(host, &laid, &catalog, (&control, wal), &settings)?;
     let archive = Arc::new(Archive {
         whereabouts: Arc::clone(&whereabouts),
         party: party.clone(),
         board,
         pgdata: host.server.pgdata(),
-        system_id: origin.control.system_id,
+        system_id: control.system_id,
         segment_size,
         given: Mutex::default(),
         missed: Mutex::default(),
         own: OnceLock::new(),
     });
     let office = ReplicaOffice { board, archive: Arc::clone(&archive) };
+    let fed = Arc::clone(&feed);
     let view = ReplicaView::new(whereabouts, party.clone(), catalog);
     let cache = Cache::start(
         CacheConfig {
@@ -157,41 +179,57 @@ fn attach(
         },
         Arc::new(view) as Arc<dyn VolumeView>,
         Arc::clone(&log) as Arc<dyn Log>,
-        Box::new(move |request| office.answer(request)),
+        Box::new(move |request| fed.answer(&request).unwrap_or_else(|| office.answer(request))),
     )?;
     pulse.set(|beat| beat.state = "starting".to_owned());
     let mut server = Server::start(&host.server, InstanceRole::Replica)?;
     pulse.set(|beat| beat.pid = Some(server.pid()));
-    let watch =
-        Watch { host, pulse, cache: &cache, archive: &archive, log: &log, settings: &settings };
+    let watch = Watch {
+        host,
+        pulse,
+        cache: &cache,
+        archive: &archive,
+        feed: &feed,
+        log: &log,
+        settings: &settings,
+    };
     let end = watch.serve(&mut server, &relay, || {
         tracing::info!("attached in {} ms", begun.elapsed().as_millis());
         beating.hurry();
-        Ok(LagMeter::start(Arc::clone(pulse), Arc::clone(&log), lag.clone())?)
+        Ok(LagMeter::start_with(
+            Arc::clone(pulse),
+            Arc::clone(&log),
+            Some(Arc::clone(&feed)),
+            lag.clone(),
+        )?)
     });
     match end {
         Ok(Outcome::Opened(volume, opening)) => {
-            let standby = Standby { server, cache, board, log, archive, settings };
+            let standby = Standby { server, cache, board, log, archive, feed, settings };
             let end = promote::go_on(host, standby, (pulse, beating), *volume, opening)?;
             return Ok(Outcome::Over(end));
         }
         Ok(Outcome::Asked) => {}
         _ => server.finish(board),
     }
+    feed.stop();
     end
 }
 
-/// Waits for a writer that serves; where replicas reach it. None when a writer is wanted here, not a replica.
-fn wait_for_writer(pulse: &Pulse) -> anyhow::Result<Option<String>> {
+/// Waits for something to follow. None when a writer is wanted here, not a replica.
+fn wait_for_upstream(host: &Host<'_>, pulse: &Pulse) -> anyhow::Result<Option<Upstream>> {
     let mut told = Instant::now();
     loop {
-        if let Some(writer) = pulse.writer().filter(|writer| writer.state == "ready") {
-            pulse.set(|beat| beat.state = "opening".to_owned());
-            return Ok(Some(writer.relay));
-        }
-        pulse.set(|beat| beat.state = "idle".to_owned());
-        if pulse.called().is_some() || pulse.is_set_aside() {
-            return Ok(None);
+        let is_free = pulse.called().is_some() || pulse.is_set_aside();
+        let writer = pulse.writer().filter(|writer| writer.state == "ready");
+        let upstream = match feed::is_wanted(host) {
+            true => Some(Upstream::Volume).filter(|_| !is_free),
+            false => writer.map(|writer| Upstream::Writer(writer.relay)),
+        };
+        let state = if upstream.is_some() { "opening" } else { "idle" };
+        pulse.set(|beat| beat.state = state.to_owned());
+        if upstream.is_some() || is_free {
+            return Ok(upstream);
         }
         if asked_to_stop() {
             bail!("asked to stop while waiting for a writer");
@@ -202,6 +240,12 @@ fn wait_for_writer(pulse: &Pulse) -> anyhow::Result<Option<String>> {
         }
         std::thread::sleep(LOOK_EVERY);
     }
+}
+
+/// Whether the control plane refuses replicas only because a secondary region is still being seeded.
+fn is_seeding(host: &Host<'_>, volume: VolumeId, error: &anyhow::Error) -> bool {
+    let code = error.downcast_ref::<registry::Error>().and_then(registry::Error::code);
+    code == Some(ProblemCode::NotReady) && !matches!(host.control.global_of(volume, None), Ok(None))
 }
 
 /// The catalog as of the checkpoint; SLRU pages go to the directory at once.
@@ -223,21 +267,19 @@ fn lay_out(
     host: &Host<'_>,
     laid: &Skeleton,
     catalog: &Catalog,
-    origin: &Origin,
+    (control, wal): (&ControlFile, Vec<(String, Vec<u8>)>),
     settings: &StandbySettings,
-    relay: &str,
 ) -> anyhow::Result<()> {
     let (configuration, auto) = settings.files(PRIMARY);
     let contents = Contents {
-        control: origin.standby().encode(),
-        wal: Vec::new(),
+        control: control.encode(),
+        wal,
         histories: Vec::new(),
         configuration,
         auto_configuration: auto,
         authentication: host.authentication()?,
         signal: "standby.signal",
     };
-    write_primary(&host.server.pgdata(), host.config.name.as_str(), relay)?;
     laid.finish(catalog, &contents, &mut laid_out_absent(&host.instance))?;
     host.prepare_start(catalog)
 }
@@ -248,6 +290,7 @@ struct Watch<'a> {
     pulse: &'a Pulse,
     cache: &'a Cache,
     archive: &'a Archive,
+    feed: &'a Feed,
     log: &'a ReplicaLog,
     settings: &'a StandbySettings,
 }
@@ -272,7 +315,7 @@ impl Watch<'_> {
         let started = server.wait_ready(Duration::MAX, &mut |server| {
             check_stop()?;
             fallen = self.look(server, &mut writer)?;
-            if self.pulse.writer().is_some() {
+            if self.pulse.writer().is_some() || self.feed.is_running() {
                 followed = Instant::now();
             } else if followed.elapsed() > STARTS_ALONE {
                 // It may wait for what only a writer logs. Once it is given up, it can be made the writer.
@@ -342,7 +385,25 @@ impl Watch<'_> {
         self.host.metrics.show(self.cache.stats());
         self.host.reload_if_asked(server);
         self.settings.refresh(self.host, server)?;
-        if let Some(now) = self.pulse.writer().filter(|now| now.state == "ready") {
+        let ready = self.pulse.writer().filter(|now| now.state == "ready");
+        let is_wanted = feed::is_wanted(self.host);
+        if is_wanted && !self.feed.is_running() {
+            tracing::info!("following the volume instead of a writer");
+            self.feed.start(self.host)?;
+            server.reload()?;
+            writer.relay.clear();
+        }
+        if self.feed.is_running() {
+            if let Some(setting) = self.settings.exceeded(self.feed.take_least()) {
+                return Ok(Some(format!("the writer was started with a higher {setting}")));
+            }
+            let is_reached = |now: &WriterSeen| self.feed.has_reached(Epoch(now.epoch));
+            if is_wanted || !ready.as_ref().is_some_and(is_reached) {
+                return Ok(self.pulse.fallen().or_else(|| self.feed.stuck()));
+            }
+            self.feed.stop();
+        }
+        if let Some(now) = ready {
             if now.relay != writer.relay {
                 tracing::info!(relay = now.relay, "following a new writer");
                 let name = self.host.config.name.as_str();

@@ -98,6 +98,16 @@ impl StandbySettings {
         server.reload()
     }
 
+    /// One of these limits that the server was started below: its replay pauses when it gets there.
+    pub(super) fn exceeded(&self, needed: Vec<(String, u64)>) -> Option<String> {
+        let is_above = |(name, needed): &(String, u64)| {
+            let started = self.for_standby(&self.started_with);
+            let own = settings::value_of(&[&started], name).and_then(|own| own.parse().ok());
+            own.is_none_or(|own: u64| own < *needed)
+        };
+        needed.into_iter().find(is_above).map(|(name, _)| name)
+    }
+
     /// A limit that was set lower than the server runs with, now that `altered` are the volume's settings (D47).
     #[must_use]
     pub fn lowered(&self, host: &Host<'_>, altered: &str) -> Option<String> {

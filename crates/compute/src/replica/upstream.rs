@@ -15,7 +15,15 @@ pub(super) fn leave_primary(pgdata: &Path) -> anyhow::Result<()> {
 
 /// Tells the server where its writer is; takes effect when it reads its settings.
 pub(super) fn write_primary(pgdata: &Path, name: &str, relay: &str) -> anyhow::Result<()> {
-    let (host, port) = tunnel::host_and_port(relay)?;
+    write_upstream(pgdata, name, tunnel::host_and_port(relay)?)
+}
+
+/// The same for any WAL sender, by libpq's `host` and `port`.
+pub(super) fn write_upstream(
+    pgdata: &Path,
+    name: &str,
+    (host, port): (String, u16),
+) -> anyhow::Result<()> {
     let text = format!(
         "primary_conninfo = 'host=''{host}'' port={port} user=postgres application_name={name} \
          connect_timeout=2 sslmode=disable gssencmode=disable'\n"

@@ -64,6 +64,12 @@ impl Whereabouts {
         self.members.read().unwrap_or_else(PoisonError::into_inner).keys().copied().collect()
     }
 
+    /// A group's members and their addresses.
+    pub(super) fn members(&self, group: GroupId) -> Vec<(NodeId, String)> {
+        let members = self.members.read().unwrap_or_else(PoisonError::into_inner);
+        members.get(&group).cloned().unwrap_or_default()
+    }
+
     /// Where the nodes are.
     #[must_use]
     pub fn addresses(&self) -> BTreeMap<NodeId, String> {
@@ -84,10 +90,7 @@ impl Whereabouts {
     /// # Errors
     /// When too few of its members answer.
     pub fn standing_as_of(&self, group: GroupId, durable: Lsn) -> Result<Standing, String> {
-        let members = {
-            let members = self.members.read().unwrap_or_else(PoisonError::into_inner);
-            members.get(&group).cloned().unwrap_or_default()
-        };
+        let members = self.members(group);
         let wanted = Lsn(self.floor.load(SeqCst)).max(durable);
         let now = || self.replayed().max(durable);
         self.standings.of(self.segment(group), &members, wanted, now)

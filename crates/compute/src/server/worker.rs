@@ -94,6 +94,14 @@ impl Worker {
         self.call(Command::UnblockReplay { terminate }).map(|[signalled, ..]| signalled)
     }
 
+    /// See [`Command::RunScript`].
+    pub(crate) fn run_script(&self, database: u32) -> anyhow::Result<()> {
+        let started = self.call(Command::RunScript(database));
+        started
+            .map(drop)
+            .context("no background worker could be started; raise max_worker_processes")
+    }
+
     /// Waits for a checkpoint that covers everything logged so far; returns the control file after it.
     ///
     /// # Errors

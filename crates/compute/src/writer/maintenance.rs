@@ -18,6 +18,7 @@ use types::{Lsn, REPLICA_BEHIND_BYTES_MAX, Timeline};
 
 use crate::auxiliary::free_space::FreeSpace;
 use crate::daemon::config::ComputeConfig;
+use crate::daemon::region;
 use crate::ingest::state::Shared;
 use crate::server::health::Vitals;
 use crate::server::process::ServerConfig;
@@ -195,7 +196,9 @@ impl Tender {
             wait_ms: 0,
         };
         let asked = Instant::now();
-        let answer = self.control.heartbeat(&beat);
+        let answer = region::heartbeat(&self.control, &beat);
+        region::limit_commits(self.board);
+        self.shared.announce_promptly(region::is_global());
         self.hold_back(answer.as_ref().ok());
         match answer {
             Ok(answer) if answer.epoch > self.shared.epoch().0 => {

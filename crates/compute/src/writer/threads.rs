@@ -20,6 +20,8 @@ use crate::bootstrap::open::Volume;
 use crate::cache::{Cache, CacheConfig, Limits, VolumeView, WriterLog};
 use crate::catalog::file;
 use crate::daemon::host::Host;
+use crate::daemon::region;
+use crate::functions::install::Installer;
 use crate::ingest::split::Router;
 use crate::ingest::state::Shared;
 use crate::ingest::wal_tail::WalTail;
@@ -135,6 +137,7 @@ impl Threads {
         let bell = Bell::open(Path::new(host.instance.wake().as_str()))?;
         let Writing { log, shared, party, history, geometry_epoch, has_run } = writing;
         shared.bound_answers(board);
+        region::limit_commits(board);
         let waker = log.links().waker();
         let stop = Arc::new(AtomicBool::new(false));
         let (orders, inbox) = channel();
@@ -188,6 +191,7 @@ impl Threads {
         let told = Arc::clone(&account);
         let is_ready = move || told.lock().unwrap_or_else(PoisonError::into_inner).state == "ready";
         let volume = (Arc::clone(&shared), Arc::clone(&carrier));
+        Installer::start(host, volume.clone(), Arc::clone(&stop), is_ready.clone())?;
         Prewarm::start(host, (&cache, board), volume, is_ready)?;
         let free_space = FreeSpace::new(
             host.instance,

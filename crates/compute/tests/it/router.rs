@@ -107,7 +107,9 @@ fn a_shutdown_checkpoint_changes_the_counters_and_ends_all_transactions() {
     let bytes = build::shutdown_checkpoint(&checkpoint, Lsn(0x100));
     let span = Span { start: Lsn(0x200), end: Lsn(0x278) };
     let found = routed(&mut router, &Record::parse(span, bytes).expect("parses"));
-    assert_eq!(found.parts[0].1, [Change::Apply(Key::State.encode())]);
+    let oldest = Key::File(compute::catalog::file::OLDEST_RUNNING).encode();
+    let oldest = Change::Put(oldest, Bytes::copy_from_slice(&900u32.to_le_bytes()));
+    assert_eq!(found.parts[0].1, [Change::Apply(Key::State.encode()), oldest]);
     assert_eq!(router.xids.oldest_running(), Lsn::MAX);
     assert!(router.xids.next() >= 900);
 }

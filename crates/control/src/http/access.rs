@@ -39,6 +39,7 @@ pub(crate) const RULES: &[Rule] = &[
     Rule::new("GET /backup", &[Operator, Node]),
     Rule::new("GET /volumes", &[Operator, Node, Instance, Router]),
     Rule::new("GET /volumes/{id}", &[Operator, Node, Instance, Router]),
+    Rule::new("GET /volumes/{id}/instances", &[Operator, Instance]),
     Rule::new("GET /volumes/{id}/use", &[Operator, Instance, Router]),
     Rule::new("GET /volumes/{id}/endpoints", &[Operator, Instance, Router]),
     Rule::new("POST /volumes", &[Instance]),

@@ -47,6 +47,7 @@ pub(crate) fn routes(service: Arc<Service>) -> Router {
         .route("/volumes/{id}/timeline", post(timeline))
         .route("/volumes/{id}/groups", post(add_group))
         .route("/volumes/{id}/endpoints", get(endpoints))
+        .route("/volumes/{id}/instances", get(instances))
         .route("/volumes/{id}/use", get(volume_use))
         .route("/volumes/{id}/limit", post(limit))
         .route("/volumes/{id}/delete", post(delete))
@@ -170,6 +171,10 @@ async fn endpoints(
         // Either way it is looked again.
         tokio::time::timeout(LOOK_EVERY, stirred.changed()).await.ok();
     }
+}
+
+async fn instances(State(service): Shared, Path(id): Path<String>) -> Response {
+    perform(service, move |service| service.instances(volume_id(&id)?)).await
 }
 
 async fn volume_use(State(service): Shared, Path(id): Path<String>) -> Response {

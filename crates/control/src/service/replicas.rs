@@ -1,6 +1,6 @@
 //! Replicas: their attachment, and what heartbeats tell of them and to them.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use registry::{HeartbeatAnswer, InstanceHeartbeat, InstanceRole, Problem, WriterSeen};
 use types::{Lsn, VolumeId};
@@ -27,6 +27,17 @@ impl Inner {
 }
 
 impl Service {
+    pub(crate) fn instances(&self, id: VolumeId) -> Result<Vec<registry::InstanceInfo>, Problem> {
+        let inner = self.lock();
+        decide::find(&inner.state, id)?;
+        let heard = inner.instances.values().filter(|(beat, _)| beat.volume == id);
+        let info = |(beat, at): &(InstanceHeartbeat, Instant)| registry::InstanceInfo {
+            heartbeat: beat.clone(),
+            seen_ms_ago: crate::health::usage::milliseconds(at.elapsed()),
+        };
+        Ok(heard.map(info).collect())
+    }
+
     pub(crate) fn attach(
         &self,
         id: VolumeId,

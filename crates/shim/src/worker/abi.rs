@@ -186,6 +186,7 @@ symbols! {
     IsPostmasterEnvironment: *const bool;
     process_shared_preload_libraries_in_progress: *mut bool;
     RegisterBackgroundWorker: unsafe extern "C" fn(*const BackgroundWorker);
+    RegisterDynamicBackgroundWorker: unsafe extern "C" fn(*const BackgroundWorker, *mut c_void) -> bool;
     SetConfigOption: unsafe extern "C" fn(*const c_char, *const c_char, c_int, c_int);
     BackgroundWorkerUnblockSignals: unsafe extern "C" fn();
     pqsignal: unsafe extern "C" fn(c_int, *const c_void);
@@ -242,7 +243,7 @@ pub fn server() -> Result<&'static Server, &'static str> {
 
 /// # Safety
 /// `T` is a pointer or function type that matches the symbol.
-unsafe fn symbol<T: Copy>(terminated: &'static str) -> Result<T, &'static str> {
+pub unsafe fn symbol<T: Copy>(terminated: &'static str) -> Result<T, &'static str> {
     let name = CStr::from_bytes_with_nul(terminated.as_bytes()).map_err(|_| terminated)?;
     // SAFETY: the caller's promise about `T`.
     unsafe { crate::symbols::function(name) }.ok_or(terminated.trim_end_matches('\0'))

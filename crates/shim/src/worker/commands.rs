@@ -22,7 +22,9 @@ pub fn execute(server: &Server, command: Command) -> Result<Values, i32> {
     unsafe {
         let in_recovery = (server.RecoveryInProgress)();
         match command {
-            Command::Emit(_) | Command::Checkpoint if in_recovery => Err(libc::EROFS),
+            Command::Emit(_) | Command::Checkpoint | Command::RunScript(_) if in_recovery => {
+                Err(libc::EROFS)
+            }
             Command::Status => {
                 // Takes the lock that every query needs: a server in which it is stuck is hung.
                 (server.CountDBBackends)(0);
@@ -46,6 +48,9 @@ pub fn execute(server: &Server, command: Command) -> Result<Values, i32> {
             Command::Checkpoint => {
                 (server.RequestCheckpoint)(CHECKPOINT_NOW);
                 Ok(Values::default())
+            }
+            Command::RunScript(database) => {
+                super::process::start_script(server, database).map(|()| Values::default())
             }
             Command::Activity => Ok(locks::activity(server).into()),
             Command::Limits => Ok([

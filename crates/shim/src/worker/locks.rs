@@ -37,6 +37,15 @@ pub fn signal_readers_if_replay_waits(server: &Server, signal: c_int) -> u64 {
     })
 }
 
+/// Whether replay waits for a snapshot, lock or pin of some backend.
+pub fn replay_waits_for_a_reader() -> bool {
+    super::abi::server().is_ok_and(|server| {
+        with_locks(server, |locks| {
+            holders(locks, VIRTUAL_TRANSACTION).any(|pid| is_blocked_replay(server, pid))
+        })
+    })
+}
+
 /// Whether the process is the startup process, waiting for a reader's snapshot, lock or pin.
 fn is_blocked_replay(server: &Server, pid: c_int) -> bool {
     // SAFETY: `PGPROC`s stay in shared memory for good. Our own wait event lies in ours, which tells where it lies

@@ -13,7 +13,10 @@ use super::{commands, login};
 use crate::{driver, process, symbols};
 
 const SHMEM_ACCESS: c_int = 1;
+const DATABASE_CONNECTION: c_int = 2;
 const START_WITH_POSTMASTER: c_int = 0;
+const START_AFTER_RECOVERY: c_int = 2;
+const NEVER_RESTART: c_int = -1;
 /// `PGC_POSTMASTER` and `PGC_S_OVERRIDE`.
 const AT_START: (c_int, c_int) = (1, 10);
 /// `WL_LATCH_SET | WL_SOCKET_READABLE | WL_EXIT_ON_PM_DEATH`.
@@ -50,12 +53,7 @@ pub fn keep_library_open() {
 /// An errno when the server cannot run the worker; the reason is in its log.
 pub fn register() -> Result<(), i32> {
     static REGISTERED: AtomicBool = AtomicBool::new(false);
-    let server = abi::server().map_err(|name| {
-        driver::complain(b"sixfold: this server is not a supported PostgreSQL; it lacks ");
-        driver::complain(name.as_bytes());
-        driver::complain(b"\n");
-        libc::ENOSYS
-    })?;
+    let server = abi::server().map_err(lacks)?;
     if symbols::uses_io_uring() {
         driver::complain(
             b"sixfold: io_method = io_uring bypasses the volume; use sync or worker\n",
@@ -66,24 +64,8 @@ pub fn register() -> Result<(), i32> {
     if !unsafe { *server.IsPostmasterEnvironment } || REGISTERED.swap(true, SeqCst) {
         return Ok(());
     }
-    let fd = u64::try_from(LIBRARY.load(SeqCst)).map_err(|_| {
-        driver::complain(b"sixfold: cannot open the preload library's own file\n");
-        libc::ENOENT
-    })?;
-    let mut library = PathText::new();
-    library.push(b"/proc/self/fd/").push_number(fd);
-    let worker = BackgroundWorker {
-        name: padded(b"sixfold"),
-        kind: padded(b"sixfold"),
-        flags: SHMEM_ACCESS,
-        start_time: START_WITH_POSTMASTER,
-        restart_seconds: 0,
-        library: padded(library.as_bytes()),
-        function: padded(b"sixfold_worker_main"),
-        argument: 0,
-        extra: [0; 128],
-        notify_pid: 0,
-    };
+    let worker = describe(b"sixfold", b"sixfold_worker_main")?;
+    crate::sql::register().map_err(lacks)?;
     // SAFETY: this is the postmaster before it loads libraries, which is when they may do all of this.
     unsafe {
         if *server.max_worker_processes == 0 {
@@ -96,6 +78,50 @@ pub fn register() -> Result<(), i32> {
         *server.ClientAuthentication_hook = Some(login::after_authentication);
     }
     Ok(())
+}
+
+fn lacks(symbol: &str) -> i32 {
+    driver::complain(b"sixfold: this server is not a supported PostgreSQL; it lacks ");
+    driver::complain(symbol.as_bytes());
+    driver::complain(b"\n");
+    libc::ENOSYS
+}
+
+/// A worker that runs a function of this library from the postmaster's start on.
+fn describe(name: &[u8], function: &[u8]) -> Result<BackgroundWorker, i32> {
+    let fd = u64::try_from(LIBRARY.load(SeqCst)).map_err(|_| {
+        driver::complain(b"sixfold: cannot open the preload library's own file\n");
+        libc::ENOENT
+    })?;
+    let mut library = PathText::new();
+    library.push(b"/proc/self/fd/").push_number(fd);
+    Ok(BackgroundWorker {
+        name: padded(name),
+        kind: padded(name),
+        flags: SHMEM_ACCESS,
+        start_time: START_WITH_POSTMASTER,
+        restart_seconds: 0,
+        library: padded(library.as_bytes()),
+        function: padded(function),
+        argument: 0,
+        extra: [0; 128],
+        notify_pid: 0,
+    })
+}
+
+/// Has the postmaster start a worker that runs the daemon's SQL in one database (rule L52).
+pub(super) fn start_script(server: &Server, database: u32) -> Result<(), i32> {
+    let worker = BackgroundWorker {
+        flags: SHMEM_ACCESS | DATABASE_CONNECTION,
+        start_time: START_AFTER_RECOVERY,
+        restart_seconds: NEVER_RESTART,
+        argument: database as usize,
+        ..describe(b"sixfold functions", b"sixfold_script_main")?
+    };
+    // SAFETY: the server copies the struct, and no handle is asked for.
+    let register =
+        |worker| unsafe { (server.RegisterDynamicBackgroundWorker)(worker, std::ptr::null_mut()) };
+    if worker.pass(register) { Ok(()) } else { Err(libc::EAGAIN) }
 }
 
 /// Lets the server load this library as a module.

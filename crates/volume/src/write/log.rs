@@ -22,6 +22,8 @@ use crate::write::slow_nodes::Suspicion;
 
 /// Quiet time after which the nodes are told the durable point.
 const ANNOUNCE_AFTER: Duration = Duration::from_millis(100);
+/// The same for a log that is read from the nodes as it is written.
+const ANNOUNCE_TAILED_AFTER: Duration = Duration::from_millis(5);
 /// Longest sleep.
 const IDLE: Duration = JUDGE_EVERY;
 /// Between two attempts to make a member follow this epoch.
@@ -287,8 +289,10 @@ impl VolumeLog {
             return if self.writer.lead_bytes() > 0 { ANNOUNCE_AFTER } else { IDLE };
         }
         let quiet = now.duration_since(self.last_sent);
-        if quiet < ANNOUNCE_AFTER {
-            return ANNOUNCE_AFTER - quiet;
+        let after =
+            if self.owner.state().is_tailed() { ANNOUNCE_TAILED_AFTER } else { ANNOUNCE_AFTER };
+        if quiet < after {
+            return after - quiet;
         }
         self.writer.announce();
         self.send();

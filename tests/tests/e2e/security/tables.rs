@@ -76,6 +76,7 @@ pub const ROUTES: &[(&[&str], &str, &[&str])] = &[
     (CONTROL, "POST /volumes", INSTANCES),
     (CONTROL, "GET /volumes/{id}", &[OPERATOR, ROUTER, NODE, OTHER_NODE, INSTANCE, SIBLING]),
     (CONTROL, "GET /volumes/{id}/endpoints", &[OPERATOR, ROUTER, INSTANCE, SIBLING]),
+    (CONTROL, "GET /volumes/{id}/instances", &[OPERATOR, INSTANCE, SIBLING]),
     (CONTROL, "GET /volumes/{id}/use", &[OPERATOR, ROUTER, INSTANCE, SIBLING]),
     (CONTROL, "POST /volumes/{id}/open", INSTANCES),
     (CONTROL, "POST /volumes/{id}/ready", INSTANCES),

@@ -44,7 +44,11 @@ fn crash_hosts(release: &Build, dir: &Path) -> Result<Hosts> {
 
 fn open_dev(dir: &Path) -> Result<Dev> {
     let dev = Dev::up(&Build::current(), dir, &[])?;
-    data::check(&dev, &mut dev.connect()?)?;
+    let mut client = dev.connect()?;
+    data::check(&dev, &mut client)?;
+    // The writer installs the SQL functions in the background, in `template0` before this database.
+    let name = "select aurora_db_instance_identifier()";
+    crate::functions::wait_for_rows(&mut client, name, &["writer"])?;
     Ok(dev)
 }
 

@@ -1,0 +1,206 @@
+//! Answers the server's questions about the cluster (`seam::sql`).
+//!
+//! The control plane is asked only when a function is called, and at most ten times a second. While it does not
+//! answer, its last answer is given with its true age.
+
+use std::io::{self, Read as _};
+use std::os::fd::AsRawFd as _;
+use std::os::unix::net::UnixStream;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::thread::Builder;
+use std::time::{Duration, Instant};
+
+use anyhow::Context as _;
+use registry::{Client, GlobalView, InstanceInfo, InstanceRole};
+use seam::sql::{Question, send_text};
+use serde_json::{Value, json};
+use types::{Lsn, VolumeId};
+
+use crate::daemon::host::Host;
+use crate::daemon::region;
+use crate::server::process::ask;
+
+const FRESH_FOR: Duration = Duration::from_millis(100);
+/// Longest wait for the control plane when there is an earlier answer, and the pause after a failure.
+const WAIT: Duration = Duration::from_secs(1);
+/// Longest wait for a first answer.
+const FIRST_WAIT: Duration = Duration::from_secs(5);
+/// A replica that has not been heard for so long is not listed.
+const SILENT_AFTER_MS: u64 = 10_000;
+const ACCEPT_AGAIN_AFTER: Duration = Duration::from_millis(200);
+
+/// See the module's description.
+#[derive(Debug)]
+pub(crate) struct Status {
+    name: String,
+    control: Client,
+    volume: Mutex<Option<VolumeId>>,
+    instances: Cached<Vec<InstanceInfo>>,
+    regions: Cached<Option<GlobalView>>,
+}
+
+/// The last answer with its time, and until when no other is requested.
+#[derive(Debug, Default)]
+struct Cached<T>(Mutex<(Option<(T, Instant)>, Option<Instant>)>);
+
+impl<T: Clone + Send + 'static> Cached<T> {
+    /// An answer, and its age in milliseconds.
+    fn get(
+        &self,
+        request: impl FnOnce() -> Result<T, registry::Error> + Send + 'static,
+    ) -> Option<(T, u64)> {
+        let (last, until) = &mut *self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let asked = Instant::now();
+        if until.is_none_or(|until| until <= asked) {
+            let limit = if last.is_some() { WAIT } else { FIRST_WAIT };
+            let answer = ask(move || Ok(request()?), &|| asked.elapsed() > limit);
+            *until = Some(Instant::now() + if answer.is_ok() { FRESH_FOR } else { WAIT });
+            *last = answer.ok().map(|answer| (answer, asked)).or(last.take());
+        }
+        let (answer, at) = last.clone()?;
+        Some((answer, u64::try_from(at.elapsed().as_millis()).unwrap_or(u64::MAX)))
+    }
+}
+
+impl Status {
+    /// Listens as long as this process lives.
+    pub(crate) fn start(host: &Host<'_>) -> anyhow::Result<Arc<Status>> {
+        let listener = super::listen(&host.instance, &host.instance.sql_socket())?;
+        let status = Arc::new(Status {
+            name: host.config.name.to_string(),
+            control: host.control.clone(),
+            volume: Mutex::default(),
+            instances: Cached::default(),
+            regions: Cached::default(),
+        });
+        let (shared, thread) = (Arc::clone(&status), || Builder::new().name("sql".to_owned()));
+        // One thread for each waiting backend, so `max_connections` bounds them.
+        let accept = move || {
+            for backend in listener.incoming() {
+                let status = Arc::clone(&shared);
+                let serve = |backend| thread().spawn(move || status.serve(&backend).ok());
+                if let Err(error) = backend.and_then(serve) {
+                    tracing::warn!(%error, "cannot answer an SQL function");
+                    std::thread::sleep(ACCEPT_AGAIN_AFTER);
+                }
+            }
+        };
+        thread().spawn(accept).context("cannot start a thread")?;
+        Ok(status)
+    }
+
+    /// The volume that the instance serves from now on.
+    pub(crate) fn set_volume(&self, volume: VolumeId) {
+        *self.volume.lock().unwrap_or_else(PoisonError::into_inner) = Some(volume);
+    }
+
+    fn serve(&self, mut backend: &UnixStream) -> io::Result<()> {
+        let mut question = [0];
+        backend.read_exact(&mut question)?;
+        let answer = Question::decode(question[0]).and_then(|question| self.answer(question));
+        let sent = send_text(backend.as_raw_fd(), answer.unwrap_or_default().as_bytes());
+        sent.map_err(io::Error::from_raw_os_error)
+    }
+
+    fn answer(&self, question: Question) -> Option<String> {
+        let volume = *self.volume.lock().unwrap_or_else(PoisonError::into_inner);
+        let control = self.control.clone();
+        let rows = match question {
+            Question::Name => return Some(self.name.clone()),
+            Question::Instances => {
+                let volume = volume?;
+                let (heard, age) = self.instances.get(move || control.instances(volume))?;
+                instances(&heard, age)
+            }
+            Question::Regions if !region::is_global() => Vec::new(),
+            Question::Regions => {
+                let volume = volume?;
+                let (view, age) = self.regions.get(move || control.global_of(volume, None))?;
+                view.map_or_else(Vec::new, |view| regions(&view, age))
+            }
+        };
+        Some(Value::Array(rows).to_string())
+    }
+}
+
+fn number(lsn: Option<Lsn>) -> Option<u64> {
+    lsn.map(|lsn| lsn.0)
+}
+
+/// The rows of `aurora_replica_status()`: the writer of the newest epoch, and the replicas that serve.
+fn instances(heard: &[InstanceInfo], age: u64) -> Vec<Value> {
+    let writers = heard.iter().filter(|of| of.heartbeat.role == InstanceRole::Writer);
+    let writer = writers.max_by_key(|of| (of.heartbeat.epoch, u64::MAX - of.seen_ms_ago));
+    let is_up = |of: &&InstanceInfo| {
+        ["starting", "ready", "stopping"].contains(&of.heartbeat.state.as_str())
+    };
+    let writer = writer.filter(is_up).filter(|_| !region::is_secondary());
+    let replicas = heard.iter().filter(|of| {
+        let beat = &of.heartbeat;
+        beat.role == InstanceRole::Replica
+            && beat.state == "ready"
+            && of.seen_ms_ago < SILENT_AFTER_MS
+    });
+    let row = |of: &InstanceInfo| {
+        let (beat, ago) = (&of.heartbeat, of.seen_ms_ago.saturating_add(age));
+        let session = match beat.role {
+            InstanceRole::Writer => "MASTER_SESSION_ID".to_owned(),
+            InstanceRole::Replica => format!("{}-{}", beat.name, beat.pid.unwrap_or(0)),
+        };
+        json!({
+            "server_id": beat.name,
+            "session_id": session,
+            "durable_lsn": number(writer.and_then(|writer| writer.heartbeat.vdl)),
+            "current_read_lsn": number(beat.replay_lsn),
+            "is_current": ago < SILENT_AFTER_MS,
+            "last_update_timestamp": ago,
+            "replica_lag_in_msec": beat.lag_ms,
+            "oldest_read_view_lsn": number(beat.reads_from),
+        })
+    };
+    writer.into_iter().chain(replicas).map(row).collect()
+}
+
+/// The rows of `aurora_global_db_status()`. As in Aurora, the primary's lags are -1.
+fn regions(view: &GlobalView, age: u64) -> Vec<Value> {
+    let row = |of: &registry::RegionStatus| {
+        let is_primary = of.name == view.config.primary();
+        let lag = |lag: Option<u64>| if is_primary { json!(-1) } else { json!(lag) };
+        json!({
+            "aws_region": of.name,
+            "highest_lsn_written": number(of.position),
+            "durability_lag_in_msec": lag(of.lag_ms),
+            "rpo_lag_in_msec": lag(of.rpo_ms.map(|rpo| rpo.saturating_add(age))),
+            "last_lag_calculation_time": of.seen_ms_ago.map(|ago| ago.saturating_add(age)),
+        })
+    };
+    view.regions.iter().map(row).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use registry::InstanceHeartbeat;
+
+    use super::*;
+
+    #[test]
+    fn only_the_newest_writer_and_replicas_that_serve_are_listed() {
+        let heard = |name: &str, role, epoch, state: &str, seen_ms_ago| {
+            let first = InstanceHeartbeat::first(name.to_owned(), role, VolumeId(1));
+            let heartbeat = InstanceHeartbeat { epoch, state: state.to_owned(), ..first };
+            InstanceInfo { heartbeat, seen_ms_ago }
+        };
+        let all = [
+            heard("replaced", InstanceRole::Writer, 3, "ready", 900),
+            heard("promoted", InstanceRole::Writer, 4, "ready", 10),
+            heard("serves", InstanceRole::Replica, 4, "ready", 10),
+            heard("attaches", InstanceRole::Replica, 4, "starting", 10),
+            heard("silent", InstanceRole::Replica, 4, "ready", SILENT_AFTER_MS),
+        ];
+        let rows = instances(&all, 5);
+        let column = |name: &str| rows.iter().map(|row| row[name].clone()).collect::<Vec<_>>();
+        assert_eq!(column("server_id"), ["promoted", "serves"]);
+        assert_eq!(column("session_id"), ["MASTER_SESSION_ID", "serves-0"]);
+        assert_eq!(column("last_update_timestamp"), [15, 15]);
+    }
+}

@@ -1,0 +1,150 @@
+//! The server's functions that this module uses, and helpers around them.
+
+use std::ffi::{CStr, c_char, c_int, c_long, c_void};
+use std::sync::OnceLock;
+
+use seam::{socket, sql};
+
+pub type CheckHook = unsafe extern "C" fn(*mut *mut c_char, *mut *mut c_void, c_int) -> bool;
+pub type ShowHook = unsafe extern "C" fn() -> *const c_char;
+type Opaque = *mut c_void;
+pub type UtilityHook =
+    unsafe extern "C" fn(Opaque, *const c_char, bool, c_int, Opaque, Opaque, Opaque, Opaque);
+
+/// `PGC_INTERNAL` and `PGC_USERSET`.
+pub const READ_ONLY: c_int = 0;
+pub const ANY_USER: c_int = 6;
+/// `LOG` and `ERROR`.
+pub const LOG: c_int = 15;
+const ERROR: c_int = 21;
+const LATCH_SET: c_int = 1;
+const SOCKET_READABLE: c_int = 2;
+/// `WL_TIMEOUT | WL_EXIT_ON_PM_DEATH`.
+const OR_TIMEOUT: c_int = 8 | 32;
+/// `PG_WAIT_EXTENSION`.
+const WAIT_CLASS: u32 = 0x0700_0000;
+/// The daemon answers within about a second, even without a control plane.
+const ANSWER_MILLISECONDS: c_long = 10_000;
+
+macro_rules! symbols {
+    ($($name:ident: $type:ty;)*) => {
+        /// Functions, and pointers to variables, under their C names.
+        #[expect(non_snake_case, reason = "PostgreSQL's names")]
+        pub struct Server {
+            $(pub $name: $type,)*
+        }
+
+        fn find() -> Result<Server, &'static str> {
+            Ok(Server {
+                // SAFETY: the type given for each name is that of its declaration.
+                $($name: unsafe { crate::worker::symbol(concat!(stringify!($name), "\0")) }?,)*
+            })
+        }
+    };
+}
+
+symbols! {
+    DefineCustomStringVariable: unsafe extern "C" fn(
+        *const c_char, *const c_char, *const c_char, *mut *mut c_char, *const c_char, c_int, c_int,
+        Option<CheckHook>, *const c_void, Option<ShowHook>,
+    );
+    SetConfigOption: unsafe extern "C" fn(*const c_char, *const c_char, c_int, c_int);
+    GetConfigOption: unsafe extern "C" fn(*const c_char, bool, bool) -> *const c_char;
+    palloc0: unsafe extern "C" fn(usize) -> *mut u8;
+    errstart: unsafe extern "C" fn(c_int, *const c_char) -> bool;
+    errcode: unsafe extern "C" fn(c_int) -> c_int;
+    errmsg_internal: unsafe extern "C" fn(*const c_char, ...) -> c_int;
+    errfinish: unsafe extern "C" fn(*const c_char, c_int, *const c_char);
+
+    MyLatch: *const Opaque;
+    WaitLatchOrSocket: unsafe extern "C" fn(Opaque, c_int, c_int, c_long, u32) -> c_int;
+    ResetLatch: unsafe extern "C" fn(Opaque);
+    InterruptPending: *const c_int;
+    ProcessInterrupts: unsafe extern "C" fn();
+    proc_exit_inprogress: *const bool;
+
+    RecoveryInProgress: unsafe extern "C" fn() -> bool;
+    GetXLogReplayRecPtr: unsafe extern "C" fn(*mut u32) -> u64;
+    pg_lsn_in_internal: unsafe extern "C" fn(*const c_char, *mut bool) -> u64;
+
+    RegisterXactCallback: unsafe extern "C" fn(unsafe extern "C" fn(c_int, Opaque), Opaque);
+    GetTopTransactionIdIfAny: unsafe extern "C" fn() -> u32;
+    ProcessUtility_hook: *mut Option<UtilityHook>;
+    standard_ProcessUtility: UtilityHook;
+    CreateCommandTag: unsafe extern "C" fn(Opaque) -> c_int;
+    GetCommandTagName: unsafe extern "C" fn(c_int) -> *const c_char;
+
+    BackgroundWorkerUnblockSignals: unsafe extern "C" fn();
+    BackgroundWorkerInitializeConnectionByOid: unsafe extern "C" fn(u32, u32, u32);
+    SetCurrentStatementStartTimestamp: unsafe extern "C" fn();
+    StartTransactionCommand: unsafe extern "C" fn();
+    CommitTransactionCommand: unsafe extern "C" fn();
+    GetTransactionSnapshot: unsafe extern "C" fn() -> Opaque;
+    PushActiveSnapshot: unsafe extern "C" fn(Opaque);
+    PopActiveSnapshot: unsafe extern "C" fn();
+    SPI_connect: unsafe extern "C" fn() -> c_int;
+    SPI_execute: unsafe extern "C" fn(*const c_char, bool, c_long) -> c_int;
+    SPI_finish: unsafe extern "C" fn() -> c_int;
+}
+
+// SAFETY: the pointers are to the program's own statics, and a server process has one thread.
+unsafe impl Send for Server {}
+// SAFETY: as above.
+unsafe impl Sync for Server {}
+
+/// The server's symbols, or the name of one that this program lacks.
+pub fn server() -> Result<&'static Server, &'static str> {
+    static FOUND: OnceLock<Result<Server, &'static str>> = OnceLock::new();
+    FOUND.get_or_init(find).as_ref().map_err(|name| *name)
+}
+
+impl Server {
+    /// Logs a message, or raises it if `level` is an error.
+    pub fn report(&self, level: c_int, sqlstate: [u8; 5], message: &CStr) {
+        // `MAKE_SQLSTATE`: six bits for each character.
+        let code = sqlstate.iter().rev().fold(0, |code, byte| code << 6 | c_int::from(byte - b'0'));
+        // SAFETY: the sequence of `ereport`, with a format that takes the one string.
+        unsafe {
+            if (self.errstart)(level, std::ptr::null()) {
+                (self.errcode)(code);
+                (self.errmsg_internal)(c"%s".as_ptr(), message.as_ptr());
+                (self.errfinish)(c"sixfold".as_ptr(), 0, c"sixfold".as_ptr());
+            }
+        }
+    }
+
+    /// Raises an error; does not return.
+    pub fn raise(&self, sqlstate: [u8; 5], message: &CStr) {
+        self.report(ERROR, sqlstate, message);
+    }
+
+    /// Sleeps, and then serves a cancellation, a timeout or a request to end.
+    pub fn pause(&self, milliseconds: c_long) {
+        // SAFETY: the latch and the flag are this process's own; callers may be left by an error.
+        unsafe {
+            let latch = *self.MyLatch;
+            (self.WaitLatchOrSocket)(latch, LATCH_SET | OR_TIMEOUT, -1, milliseconds, WAIT_CLASS);
+            (self.ResetLatch)(latch);
+            if self.InterruptPending.read_volatile() != 0 {
+                (self.ProcessInterrupts)();
+            }
+        }
+    }
+
+    /// Receives one of the daemon's texts into the current memory context.
+    pub fn receive_text(&self, fd: c_int) -> Option<&'static CStr> {
+        let (no_latch, events) = (std::ptr::null_mut(), SOCKET_READABLE | OR_TIMEOUT);
+        // SAFETY: no latch is waited for. The allocation is zeroed and one byte longer than what is received into it.
+        unsafe {
+            let ready =
+                (self.WaitLatchOrSocket)(no_latch, events, fd, ANSWER_MILLISECONDS, WAIT_CLASS);
+            if ready & SOCKET_READABLE == 0 {
+                return None;
+            }
+            let length = sql::receive_length(fd).ok()?;
+            let text = (self.palloc0)(length + 1);
+            socket::receive(fd, std::slice::from_raw_parts_mut(text, length)).ok()?;
+            Some(CStr::from_ptr(text.cast()))
+        }
+    }
+}

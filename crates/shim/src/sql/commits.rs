@@ -1,0 +1,77 @@
+//! The RPO limit: a transaction that has written waits before it commits while the board says so (rule L51).
+//!
+//! It waits before its commit record, so it is invisible meanwhile and a cancellation rolls it back. Queries,
+//! checkpoints and health checks go on, and the server can be stopped.
+
+use std::ffi::{CStr, c_char, c_int, c_long, c_void};
+use std::ptr::null_mut;
+
+use super::abi::{self, LOG, Server};
+use crate::process;
+
+/// `XACT_EVENT_PRE_COMMIT`. A prepared transaction is held at `COMMIT PREPARED`.
+const BEFORE_COMMIT: c_int = 5;
+const POLL_MILLISECONDS: c_long = 20;
+
+pub(super) fn hook(server: &Server) {
+    // SAFETY: the postmaster has loaded no other library yet, so there is no hook to chain to.
+    unsafe {
+        (server.RegisterXactCallback)(on_transaction_event, null_mut());
+        *server.ProcessUtility_hook = Some(on_utility_statement);
+    }
+}
+
+fn is_held() -> bool {
+    process::board().is_ok_and(|board| !board.may_commit())
+}
+
+fn wait(server: &Server) {
+    let message = c"commit waits: no secondary region is within the global database's RPO limit";
+    server.report(LOG, *b"00000", message);
+    while is_held() {
+        server.pause(POLL_MILLISECONDS);
+    }
+}
+
+unsafe extern "C" fn on_transaction_event(event: c_int, _: *mut c_void) {
+    if event != BEFORE_COMMIT || !is_held() {
+        return;
+    }
+    let Ok(server) = abi::server() else { return };
+    // SAFETY: called inside a transaction. A process that exits drops its temporary tables, and cannot be interrupted.
+    if unsafe { (server.GetTopTransactionIdIfAny)() != 0 && !*server.proc_exit_inprogress } {
+        wait(server);
+    }
+}
+
+#[expect(clippy::too_many_arguments, reason = "the hook's signature")]
+unsafe extern "C" fn on_utility_statement(
+    statement: *mut c_void,
+    text: *const c_char,
+    is_read_only: bool,
+    context: c_int,
+    parameters: *mut c_void,
+    environment: *mut c_void,
+    receiver: *mut c_void,
+    completion: *mut c_void,
+) {
+    let Ok(server) = abi::server() else { return };
+    // SAFETY: the server's own arguments are passed on. A tag's name is a static string.
+    unsafe {
+        let tag =
+            || CStr::from_ptr((server.GetCommandTagName)((server.CreateCommandTag)(statement)));
+        if is_held() && tag() == c"COMMIT PREPARED" {
+            wait(server);
+        }
+        (server.standard_ProcessUtility)(
+            statement,
+            text,
+            is_read_only,
+            context,
+            parameters,
+            environment,
+            receiver,
+            completion,
+        );
+    }
+}

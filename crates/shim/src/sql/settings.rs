@@ -1,0 +1,145 @@
+//! Settings through which plain SQL reaches the daemon (rule L50).
+//!
+//! The SQL functions read them with `current_setting`, so no row of `pg_proc` names this library.
+
+use std::ffi::{CStr, c_char, c_int, c_void};
+use std::ptr::{null, null_mut};
+use std::sync::atomic::AtomicPtr;
+
+use seam::sql::Question;
+use seam::{socket, sys};
+
+use super::abi::{self, ANY_USER, CheckHook, READ_ONLY, Server, ShowHook};
+use crate::process;
+
+/// `GUC_NO_SHOW_ALL`: `pg_settings` leaves it out, and so does not ask the daemon.
+const HIDDEN: c_int = 0x4;
+/// `PGC_S_SESSION`: by `SET`.
+const BY_SESSION: c_int = 13;
+
+struct Setting {
+    name: &'static CStr,
+    description: &'static CStr,
+    value: &'static CStr,
+    context: c_int,
+    flags: c_int,
+    check: Option<CheckHook>,
+    show: Option<ShowHook>,
+}
+
+const fn computed(name: &'static CStr, description: &'static CStr, show: ShowHook) -> Setting {
+    let (context, flags) = (READ_ONLY, HIDDEN);
+    Setting { name, description, value: c"", context, flags, check: None, show: Some(show) }
+}
+
+const SETTINGS: [Setting; 6] = [
+    Setting {
+        name: c"rds.extensions",
+        description: c"Lets AWS's drivers recognise the Aurora functions.",
+        value: c"aurora_stat_utils",
+        context: READ_ONLY,
+        flags: 0,
+        check: None,
+        show: None,
+    },
+    Setting {
+        name: c"sixfold.wait_for_lsn",
+        description: c"Setting this on a replica waits until it has replayed that far.",
+        value: c"",
+        context: ANY_USER,
+        flags: HIDDEN,
+        check: Some(wait_for_lsn),
+        show: None,
+    },
+    computed(c"sixfold.instance_name", c"This instance's name.", show_name),
+    computed(c"sixfold.instances", c"The volume's instances.", show_instances),
+    computed(c"sixfold.regions", c"The global database's regions.", show_regions),
+    computed(c"sixfold.replay_blocked", c"Whether replay waits for a query.", show_blocked),
+];
+
+/// Where the server keeps their values.
+static VALUES: [AtomicPtr<c_char>; SETTINGS.len()] =
+    [const { AtomicPtr::new(null_mut()) }; SETTINGS.len()];
+
+pub(super) fn define(server: &Server) {
+    for (setting, value) in SETTINGS.iter().zip(&VALUES) {
+        // SAFETY: the strings, the hooks and the variable last as long as the process.
+        unsafe {
+            (server.DefineCustomStringVariable)(
+                setting.name.as_ptr(),
+                setting.description.as_ptr(),
+                null(),
+                value.as_ptr(),
+                setting.value.as_ptr(),
+                setting.context,
+                setting.flags,
+                setting.check,
+                null(),
+                setting.show,
+            );
+        }
+    }
+}
+
+extern "C" fn show_name() -> *const c_char {
+    ask(Question::Name)
+}
+
+extern "C" fn show_instances() -> *const c_char {
+    ask(Question::Instances)
+}
+
+extern "C" fn show_regions() -> *const c_char {
+    ask(Question::Regions)
+}
+
+extern "C" fn show_blocked() -> *const c_char {
+    if crate::worker::replay_waits_for_a_reader() { c"on" } else { c"off" }.as_ptr()
+}
+
+/// The daemon's answer, in the current memory context.
+fn ask(question: Question) -> *const c_char {
+    let Ok(server) = abi::server() else { return c"".as_ptr() };
+    let fd = process::instance().and_then(|at| socket::connect_to(&at.sql_socket()).ok());
+    let answer = fd.and_then(|fd| {
+        let sent = socket::send(fd, &[question as u8], true);
+        let answer = sent.ok().and_then(|()| server.receive_text(fd));
+        sys::close(fd);
+        answer
+    });
+    match answer {
+        Some(text) if !text.is_empty() => return text.as_ptr(),
+        Some(_) => server.raise(*b"55000", c"the Sixfold control plane does not answer; try again"),
+        None => {
+            server.raise(*b"55000", c"this instance's Sixfold daemon does not answer; try again")
+        }
+    }
+    c"".as_ptr()
+}
+
+/// `SET` takes no snapshot, so replay never has to wait for a session that waits here.
+unsafe extern "C" fn wait_for_lsn(
+    value: *mut *mut c_char,
+    _: *mut *mut c_void,
+    source: c_int,
+) -> bool {
+    let Ok(server) = abi::server() else { return false };
+    // SAFETY: the server passes the proposed value, null or terminated. A session is attached to shared memory.
+    unsafe {
+        if (*value).is_null() || **value == 0 {
+            return true;
+        }
+        let mut is_invalid = false;
+        let wanted = (server.pg_lsn_in_internal)(*value, &raw mut is_invalid);
+        let mut polls = 0;
+        while !is_invalid
+            && source == BY_SESSION
+            && (server.RecoveryInProgress)()
+            && (server.GetXLogReplayRecPtr)(null_mut()) < wanted
+        {
+            polls = (polls + 1).min(1_000);
+            server.pause(1 + polls / 100);
+        }
+        !is_invalid
+    }
+}
