@@ -11,7 +11,7 @@ use axum::routing::get;
 use tokio::sync::oneshot;
 
 use crate::access::{self, Rule};
-use crate::listener::{Acceptor, Remote};
+use crate::listener::{Acceptor, Remote, Security};
 use crate::{Metrics, certificates, requests};
 
 /// A running server; it stops when this is dropped.
@@ -60,11 +60,6 @@ pub fn serve_http_with(
     routes: Router,
     rules: &'static [Rule],
 ) -> anyhow::Result<HttpServer> {
-    let listener = TcpListener::bind(address).with_context(|| {
-        format!("cannot listen for HTTP on {address}; stop the process that uses it or choose another address")
-    })?;
-    listener.set_nonblocking(true).context("cannot make the HTTP socket non-blocking")?;
-    let local = listener.local_addr().context("the HTTP socket has no address")?;
     certificates::register(metrics, tls::installed());
     let metrics = metrics.clone();
     let router = routes
@@ -73,6 +68,19 @@ pub fn serve_http_with(
         .layer(from_fn_with_state(rules, access::authorize))
         .layer(from_fn(requests::guard))
         .layer(from_fn_with_state(tls::installed(), access::authenticate));
+    start(address, router, Security::Members(tls::installed()))
+}
+
+pub(crate) fn start(
+    address: &str,
+    router: Router,
+    security: Security,
+) -> anyhow::Result<HttpServer> {
+    let listener = TcpListener::bind(address).with_context(|| {
+        format!("cannot listen for HTTP on {address}; stop the process that uses it or choose another address")
+    })?;
+    listener.set_nonblocking(true).context("cannot make the HTTP socket non-blocking")?;
+    let local = listener.local_addr().context("the HTTP socket has no address")?;
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
@@ -81,7 +89,7 @@ pub fn serve_http_with(
     let thread = std::thread::Builder::new()
         .name("http".to_owned())
         .spawn(move || {
-            if let Err(error) = runtime.block_on(serve(listener, router, stopped)) {
+            if let Err(error) = runtime.block_on(serve(listener, security, router, stopped)) {
                 tracing::error!(%error, "HTTP server failed");
             }
             runtime.shutdown_background();
@@ -93,10 +101,11 @@ pub fn serve_http_with(
 /// Serves until told to stop; connections still open are dropped then.
 async fn serve(
     listener: TcpListener,
+    security: Security,
     router: Router,
     stopped: oneshot::Receiver<()>,
 ) -> std::io::Result<()> {
-    let listener = Acceptor::new(tokio::net::TcpListener::from_std(listener)?, tls::installed());
+    let listener = Acceptor::new(tokio::net::TcpListener::from_std(listener)?, security);
     let router = router.into_make_service_with_connect_info::<Remote>();
     tokio::select! {
         result = async { axum::serve(listener, router).await } => result,

@@ -2,8 +2,8 @@
 //!
 //! Nothing here is on a data path: HTTP runs on a current-thread runtime in a thread of its own.
 //!
-//! Reading order: [`logging`], [`metrics`], [`http`] (with `listener` and `access`), [`requests`], `certificates`,
-//! [`limits`].
+//! Reading order: [`logging`], [`metrics`], [`http`] (with `listener` and `access`), [`requests`], `public`,
+//! `certificates`, [`limits`].
 
 mod access;
 mod certificates;
@@ -12,6 +12,7 @@ mod limits;
 mod listener;
 mod logging;
 mod metrics;
+mod public;
 mod requests;
 
 pub use access::{Caller, Rule, forbidden};
@@ -19,4 +20,5 @@ pub use http::{HttpServer, serve_http, serve_http_with};
 pub use limits::raise_open_files;
 pub use logging::{init_logging, stop_on_panic};
 pub use metrics::Metrics;
-pub use requests::{JsonBody, request_body};
+pub use public::{ClientAddress, serve_public};
+pub use requests::{JsonBody, read_body, request_body};

@@ -2,6 +2,7 @@
 
 use std::io::{self, IoSlice};
 use std::net::SocketAddr;
+use std::path::Path;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -39,18 +40,27 @@ impl Connected<IncomingStream<'_, Acceptor>> for Remote {
     }
 }
 
+/// How a server secures its connections.
+#[derive(Clone)]
+pub(crate) enum Security {
+    /// Mutual TLS for callers that ask for it, if the process has credentials.
+    Members(Option<Arc<Credentials>>),
+    /// Only HTTPS, with the certificate in this directory; callers present none.
+    Https(Arc<Path>),
+}
+
 /// A listener that yields connections whose handshake is complete.
 pub(crate) struct Acceptor {
     socket: TcpListener,
-    credentials: Option<Arc<Credentials>>,
+    security: Security,
     slots: Arc<Semaphore>,
     handshakes: JoinSet<Option<(Stream, Remote)>>,
 }
 
 impl Acceptor {
-    pub(crate) fn new(socket: TcpListener, credentials: Option<Arc<Credentials>>) -> Acceptor {
+    pub(crate) fn new(socket: TcpListener, security: Security) -> Acceptor {
         let slots = Arc::new(Semaphore::new(CONNECTIONS_MAX));
-        Acceptor { socket, credentials, slots, handshakes: JoinSet::new() }
+        Acceptor { socket, security, slots, handshakes: JoinSet::new() }
     }
 
     fn begin(&mut self, socket: TcpStream, address: SocketAddr) {
@@ -58,7 +68,7 @@ impl Acceptor {
             let why = format!("too many connections (limit {CONNECTIONS_MAX})");
             return tls::audit::refused(None, &address.to_string(), "connect to HTTP", &why);
         };
-        let handshake = timeout(HANDSHAKE_WITHIN, shake_hands(socket, self.credentials.clone()));
+        let handshake = timeout(HANDSHAKE_WITHIN, shake_hands(socket, self.security.clone()));
         self.handshakes.spawn(async move {
             let (io, peer) = match handshake.await.ok()? {
                 Ok(open) => open,
@@ -77,11 +87,20 @@ impl Acceptor {
 
 async fn shake_hands(
     socket: TcpStream,
-    credentials: Option<Arc<Credentials>>,
+    security: Security,
 ) -> io::Result<(Box<dyn Io>, Option<Arc<Peer>>)> {
     let mut first = [0];
     socket.set_nodelay(true)?;
     socket.peek(&mut first).await?;
+    let credentials = match security {
+        Security::Members(credentials) => credentials,
+        Security::Https(dir) => {
+            let config = crate::public::https_config(&dir).map_err(|error| {
+                io::Error::new(io::ErrorKind::InvalidData, format!("{error:#}"))
+            })?;
+            return Ok((Box::new(TlsAcceptor::from(config).accept(socket).await?), None));
+        }
+    };
     let Some(credentials) = credentials.filter(|_| tls::is_tls(first[0])) else {
         return Ok((Box::new(socket), None));
     };

@@ -10,8 +10,8 @@ use axum::Json;
 use axum::body::{Body, Bytes, HttpBody as _};
 use axum::extract::rejection::JsonRejection;
 use axum::extract::{FromRequest, Request};
-use axum::http::StatusCode;
 use axum::http::header::{CONTENT_LENGTH, EXPECT};
+use axum::http::{HeaderMap, StatusCode};
 use axum::middleware::Next;
 use axum::response::{IntoResponse as _, Response};
 use input::abbreviate;
@@ -78,8 +78,7 @@ fn unknown_fields(body: &[u8], value: &impl Serialize) -> Vec<String> {
 /// Middleware around every route.
 pub(crate) async fn guard(request: Request, next: Next) -> Response {
     let (mut head, body) = request.into_parts();
-    let waits_for_consent = head.headers.contains_key(EXPECT);
-    let body = match read(body, waits_for_consent).await {
+    let body = match read_body(&head.headers, body, BODY_BYTES_MAX).await {
         Ok(body) => Bytes::from(body),
         Err((status, message)) => {
             return (status, Json(json!({ "code": "invalid", "message": message })))
@@ -95,12 +94,21 @@ pub(crate) async fn guard(request: Request, next: Next) -> Response {
     }
 }
 
-async fn read(mut body: Body, waits_for_consent: bool) -> Result<Vec<u8>, (StatusCode, String)> {
+/// Reads the body of a request with these headers.
+///
+/// # Errors
+/// A status and a message, when it is longer than `bytes_max` or ends early.
+pub async fn read_body(
+    headers: &HeaderMap,
+    mut body: Body,
+    bytes_max: usize,
+) -> Result<Vec<u8>, (StatusCode, String)> {
+    let waits_for_consent = headers.contains_key(EXPECT);
     let too_large = || {
-        let limit = input::size::format(BODY_BYTES_MAX as u64);
+        let limit = input::size::format(bytes_max as u64);
         (StatusCode::PAYLOAD_TOO_LARGE, format!("the request body is over the limit of {limit}"))
     };
-    let worth_reading = if waits_for_consent { BODY_BYTES_MAX } else { DISCARDED_BYTES_MAX };
+    let worth_reading = if waits_for_consent { bytes_max } else { DISCARDED_BYTES_MAX };
     if body.size_hint().lower() > worth_reading as u64 {
         return Err(too_large());
     }
@@ -113,11 +121,11 @@ async fn read(mut body: Body, waits_for_consent: bool) -> Result<Vec<u8>, (Statu
         })?;
         let data = frame.into_data().unwrap_or_default();
         size += data.len();
-        if size <= BODY_BYTES_MAX {
+        if size <= bytes_max {
             kept.extend_from_slice(&data);
         }
     }
-    if size > BODY_BYTES_MAX { Err(too_large()) } else { Ok(kept) }
+    if size > bytes_max { Err(too_large()) } else { Ok(kept) }
 }
 
 /// Adds the warnings to a reply, and shortens an error's message.
