@@ -4,6 +4,7 @@ use std::sync::atomic::AtomicU64;
 
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::gauge::Gauge;
+use prometheus_client::metrics::histogram::Histogram;
 use telemetry::Metrics;
 use volume::LogMetrics;
 
@@ -34,6 +35,10 @@ pub struct DriverMetrics {
     pub free_space_seen: Gauge,
     /// Of those: what they found is in the volume.
     pub free_space_kept: Gauge,
+    /// Commit records routed.
+    pub(crate) commits: Counter,
+    /// From reading WAL that PostgreSQL has written until it is durable.
+    pub(crate) commit_wait: Histogram,
     pub(crate) slots: SlotMetrics,
     pub(crate) prewarm: PrewarmMetrics,
     /// The cache's counters, in the order of [`CACHE`].
@@ -112,6 +117,9 @@ impl DriverMetrics {
             free_space_seen: metrics.gauge("free_space_seen", "VACUUM records seen in the WAL"),
             free_space_kept: metrics
                 .gauge("free_space_kept", "VACUUM records whose free space is saved in the volume"),
+            commits: metrics.counter("commits", "Commits of transactions that wrote"),
+            commit_wait: metrics
+                .seconds("commit_wait_seconds", "Time from reading new WAL until it is durable"),
             slots: SlotMetrics(SLOTS.map(|(name, help)| metrics.gauge(name, help))),
             prewarm: PrewarmMetrics {
                 working_set: metrics

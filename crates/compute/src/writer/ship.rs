@@ -12,9 +12,10 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::Receiver;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, anyhow};
+use pgwal::layout::op;
 use registry::GroupInfo;
 use seam::SharedBoard;
 use types::{Lsn, NodeId, Timeline, WRITER_LEAD_BYTES_MAX};
@@ -50,6 +51,16 @@ struct Waiting {
     position: Lsn,
     /// End of their bytes.
     end: Lsn,
+    /// When they were noticed, if there is a commit among them.
+    commit: Option<Instant>,
+}
+
+fn is_commit(record: &pgwal::Record) -> bool {
+    record.rmid == op::rm::XACT
+        && matches!(
+            record.info & op::xact_flags::OP_MASK,
+            op::xact::COMMIT | op::xact::COMMIT_PREPARED
+        )
 }
 
 /// The driver's thread.
@@ -156,6 +167,7 @@ impl Shipper {
         }
         let mut failed = None;
         let mut held_back = false;
+        let (noticed, mut commits) = (Instant::now(), 0);
         {
             let mut router = self.shared.router_mut();
             let writer = self.log.writer();
@@ -170,11 +182,13 @@ impl Shipper {
                         Err(error) => failed = Some(error),
                     }
                     records += 1;
+                    commits += u64::from(is_commit(&record));
                     held_back = writer.lead_bytes() >= WRITER_LEAD_BYTES_MAX;
                     !held_back && failed.is_none()
                 })
                 .context("cannot read PostgreSQL's log")?;
             self.metrics.records.inc_by(records);
+            self.metrics.commits.inc_by(commits);
             self.metrics.free_space_seen.set(router.signs.vacuum.cast_signed());
             self.shared.set_running(self.tail.position(), router.xids.oldest_running());
         }
@@ -187,9 +201,12 @@ impl Shipper {
         }
         self.handled = writes;
         let position = self.tail.position();
-        let new = Waiting { writes, position, end: Lsn(end) };
+        let new =
+            Waiting { writes, position, end: Lsn(end), commit: (commits > 0).then_some(noticed) };
         match self.waiting.back_mut() {
-            Some(last) if last.position == position => *last = new,
+            Some(last) if last.position == position => {
+                *last = Waiting { commit: last.commit, ..new }
+            }
             _ => self.waiting.push_back(new),
         }
         Ok(true)
@@ -201,6 +218,9 @@ impl Shipper {
         let mut reached = None;
         while self.waiting.front().is_some_and(|waiting| waiting.position <= durable) {
             reached = self.waiting.pop_front();
+            if let Some(noticed) = reached.as_ref().and_then(|waiting| waiting.commit) {
+                self.metrics.commit_wait.observe(noticed.elapsed().as_secs_f64());
+            }
         }
         if let Some(Waiting { writes, end, .. }) = reached {
             self.shared.set_published(end); // before PostgreSQL can know
