@@ -27,6 +27,7 @@ help:
 	@echo "make run             Start a local cluster in $(DIR) (DIR=... PG=18 ARGS='--port 6000')"
 	@echo "make build           Build the release binary and the preload library"
 	@echo "make deb             Build the Debian package, with units, completions and manual pages"
+	@echo "make console         Rebuild the web console's committed bundle from console/src"
 	@echo "make test            Run the unit, integration and end-to-end tests (ARGS=FILTER, JOBS=N)"
 	@echo "make test-full       Run all cases, seeds and rounds, then test-upgrade and PostgreSQL's own suites"
 	@echo "make test-postgres   Run only PostgreSQL's regression, isolation and contrib suites (ARGS=SUITE)"
@@ -107,6 +108,32 @@ target/venv/installed: tests/python/requirements.txt
 	python3 -m venv target/venv
 	target/venv/bin/pip install --quiet --disable-pip-version-check --no-compile -r $<
 	@touch $@
+
+# The console's build tools, and the browser of its tests.
+.PHONY: console lint-console install-browser install-aws
+console/node_modules/.package-lock.json: console/package-lock.json
+	@if ! command -v npm >/dev/null; then \
+	  if [ "$$(id -u)" != 0 ]; then echo "Missing: npm. Install it (sudo apt-get install npm)." >&2; exit 1; fi; \
+	  apt-get update -qq; DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends npm; \
+	fi
+	cd console && npm ci --no-audit --no-fund --ignore-scripts
+console: console/node_modules/.package-lock.json
+	cd console && npm run --silent build
+lint-console: console/node_modules/.package-lock.json
+	cd console && npm run --silent lint
+lint: lint-console
+install-test: install-browser
+install-browser: console/node_modules/.package-lock.json
+	@! [ -x "$(or $(SIXFOLD_CHROMIUM),/usr/bin/chromium)" ] || exit 0; \
+	if [ "$$(id -u)" != 0 ]; then echo "Missing: chromium. Install it (sudo apt-get install chromium), or set SIXFOLD_CHROMIUM." >&2; exit 1; fi; \
+	apt-get update -qq; DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends chromium fonts-dejavu-core
+
+# The aws CLI, OpenTofu and its AWS provider.
+test-full: install-aws
+install-aws:
+	@! [ -x target/aws-tools/bin/tofu ] || exit 0; \
+	if ! command -v micromamba >/dev/null; then echo "Missing: micromamba, which installs the aws CLI and OpenTofu." >&2; exit 1; fi; \
+	micromamba create --yes --quiet --prefix "$(CURDIR)/target/aws-tools" --channel conda-forge awscli opentofu terraform-provider-aws
 
 # For `make bench ARGS=backup`.
 install-bench: install install-minio

@@ -75,6 +75,7 @@ impl Sixfold {
             .args(arguments)
             .args(network.into_iter().flat_map(Network::arguments))
             .env("SIXFOLD_BACKUP", "off")
+            .env("SIXFOLD_DEV_API", "off")
             .envs(environment.iter().copied())
             .stdout(Stdio::piped())
             .spawn()

@@ -100,6 +100,7 @@ impl Cluster {
             .args(self.arguments())
             .envs(self.default_environment()?)
             .env("SIXFOLD_BACKUP", "off")
+            .env("SIXFOLD_DEV_API", "off")
             .envs(self.options.environment.iter().cloned())
             .stdin(Stdio::null())
             .stdout(Stdio::piped())

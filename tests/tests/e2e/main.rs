@@ -41,6 +41,7 @@ mod members;
 mod migrate;
 mod nodes;
 mod prewarm;
+mod rds_api;
 mod refusals;
 mod replicas;
 mod restart;

@@ -34,6 +34,7 @@ const WALL_CLOCK: &[(&str, &str)] = &[
     ("crates/tls/src/certificate.rs", "the validity of certificates, and the audit log"),
     ("crates/compute/src/replica/feed/sender.rs", "the times in pg_stat_wal_receiver"),
     ("crates/backup/src/time.rs", "the times that users restore to"),
+    ("crates/rds/src/time.rs", "the age of a signature, and the times of events"),
     ("crates/compute/src/server/directories.rs", "a name that is new"),
     ("crates/compute/src/auxiliary/free_space.rs", "times of files, of hints"),
 ];

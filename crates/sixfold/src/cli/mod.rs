@@ -15,7 +15,9 @@ pub(crate) use options::{
     DirArg, FileArg, ListArgs, Supervised, VolumeArgs, group_size, name_value,
 };
 
+use crate::commands::access_key::args::AccessKeyCommand;
 use crate::commands::agent::args::AgentArgs;
+use crate::commands::api::args::ApiArgs;
 use crate::commands::backup::args::BackupCommand;
 use crate::commands::cert::args::CertArgs;
 use crate::commands::cluster::args::ClusterCommand;
@@ -79,6 +81,8 @@ pub(crate) enum Command {
     Control(ControlArgs),
     /// Run a router: stable writer and reader endpoints.
     Router(RouterArgs),
+    /// Run the RDS API and the web console.
+    Api(ApiArgs),
     /// Show a volume's state, processes, protection groups and instances.
     Status(StatusArgs),
     /// Promote a replica (planned switchover).
@@ -117,6 +121,9 @@ pub(crate) enum Command {
     /// Change PostgreSQL's settings while it is not running.
     #[command(subcommand)]
     Settings(SettingsCommand),
+    /// Create, list and delete the keys of the RDS API and the console.
+    #[command(subcommand)]
+    AccessKey(AccessKeyCommand),
     /// Create, renew and revoke the certificates that processes authenticate with.
     Cert(CertArgs),
     /// Set up the first host of an installation: certificates, etcd and services.

@@ -1,6 +1,8 @@
 //! One folder per command. `args.rs` has its options and help text, `mod.rs` runs it.
 
+pub(crate) mod access_key;
 pub(crate) mod agent;
+pub(crate) mod api;
 pub(crate) mod backup;
 pub(crate) mod cert;
 pub(crate) mod cluster;
@@ -50,6 +52,7 @@ pub(crate) fn run(command: Command) -> anyhow::Result<ExitCode> {
         Command::Man(args) => completions::man(&args),
         Command::Control(args) => control::run(args),
         Command::Router(args) => router::run(args),
+        Command::Api(args) => api::run(args),
         Command::Status(args) => status::run(&args.of),
         Command::Failover(args) => failover::run(&args),
         Command::Global(command) => global::run(&command),
@@ -62,6 +65,7 @@ pub(crate) fn run(command: Command) -> anyhow::Result<ExitCode> {
         Command::Key(command) => key::run(&command),
         Command::Replica(command) => replica::run(&command),
         Command::Settings(command) => settings::run(&command),
+        Command::AccessKey(command) => access_key::run(&command),
         Command::Cert(args) => cert::run(&args),
         Command::Dev(command) => dev::run(&command),
     }?;

@@ -15,6 +15,8 @@ use crate::commands::restore::args::TargetArgs;
 pub(crate) enum DevCommand {
     /// Start six storage nodes, the control plane, a writer and a router, or resume an existing cluster.
     Up(Box<UpArgs>),
+    /// Print the shell commands that direct the aws CLI and AWS's SDKs to the cluster.
+    Env(super::api::EnvArgs),
     /// Start an instance on another volume, such as a restored one, and wait until it is ready.
     Serve(ServeArgs),
     /// Kill or signal a process; for an instance, both its daemon and PostgreSQL.
@@ -49,6 +51,9 @@ pub(crate) struct UpArgs {
     /// Number of read replicas, at most 15 [default: 0].
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(0..=15))]
     pub replicas: Option<u8>,
+    /// Serve the RDS API and the console [default: on].
+    #[arg(long, value_enum, ignore_case = true, env = "SIXFOLD_DEV_API")]
+    pub api: Option<Switch>,
     #[command(flatten)]
     pub nodes: DevNodes,
     #[command(flatten)]

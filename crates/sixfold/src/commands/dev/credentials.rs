@@ -73,6 +73,7 @@ pub(super) fn of(
     let (identity, user) = match member.role {
         Role::Control | Role::Router => (member.name.to_owned(), None),
         Role::Agent => ("admin/agent".to_owned(), None),
+        Role::Api => (super::api::IDENTITY.to_owned(), None),
         Role::Node => (format!("node/{}", member.name), None),
         Role::Compute => (instance_identity(volume, member.name), Some("postgres")),
     };

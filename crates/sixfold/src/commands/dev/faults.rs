@@ -8,7 +8,7 @@ use registry::Client;
 use rustix::process::Signal;
 
 use super::args::SignalName;
-use super::layout::{CONTROL, Layout, MAIN_VOLUME, ROUTER, Saved};
+use super::layout::{CONTROL, Layout, MAIN_VOLUME, Saved};
 use super::member::{Member, Role, all, find};
 use crate::system::processes::{Process, signal_all, wait_gone};
 
@@ -122,8 +122,8 @@ pub(crate) fn wipe(layout: &Layout, name: &str) -> anyhow::Result<()> {
     if member.role == Role::Agent {
         bail!("the agent stores no data, so there is nothing to wipe");
     }
-    if member.role == Role::Router {
-        bail!("{ROUTER} stores no data, so there is nothing to wipe");
+    if matches!(member.role, Role::Router | Role::Api) {
+        bail!("{name} stores no data, so there is nothing to wipe");
     }
     if !member.processes(layout, &saved).is_empty() {
         bail!("{name} is running; stop it first with `sixfold dev kill {name}`");

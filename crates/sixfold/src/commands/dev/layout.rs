@@ -131,6 +131,8 @@ pub(crate) struct Saved {
     /// Whether `--secure` was ever given.
     #[serde(default)]
     pub secure: bool,
+    /// Whether it has an API server; none until a version that has one has run.
+    pub api: Option<bool>,
 }
 
 /// An instance on another volume.
@@ -292,6 +294,7 @@ impl Saved {
                 served: BTreeMap::new(),
                 tls: false,
                 secure: false,
+                api: None,
             },
         };
         if given.group_size.is_some() && given.group_size != saved.group_size {
@@ -328,11 +331,12 @@ impl Saved {
         let mut taken = BTreeSet::from([self.port, self.port.saturating_add(1)]);
         let mut next = PORTS.start + random()? % (PORTS.end - PORTS.start);
         taken.extend(self.regions.ports(self.port));
-        let names = self.nodes().chain([CONTROL, WRITER]);
+        let names = self.nodes().chain([CONTROL, WRITER]).chain(self.api_member());
         let listening: Vec<_> = names.map(|name| (name, true)).collect();
         let metrics: Vec<_> = self
             .nodes()
             .chain([WRITER, ROUTER])
+            .chain(self.api_member())
             .chain(self.replicas())
             .map(|name| (name, false))
             .collect();
@@ -537,6 +541,7 @@ pub(crate) mod tests {
             served: BTreeMap::new(),
             tls: false,
             secure: false,
+            api: None,
             cluster: None,
         }
     }

@@ -16,6 +16,7 @@ use crate::system::processes::{INSTANCE_PROGRAMS, Process, working_in};
 pub(crate) enum Role {
     Control,
     Agent,
+    Api,
     Node,
     Compute,
     Router,
@@ -27,6 +28,7 @@ impl Role {
         match self {
             Role::Control => "control",
             Role::Agent => "agent",
+            Role::Api => "api",
             Role::Node => "node",
             Role::Compute => "compute",
             Role::Router => "router",
@@ -53,6 +55,7 @@ pub(crate) fn all(saved: &Saved) -> impl Iterator<Item = Member> + use<> {
         .chain(served.into_iter().map(|name| Member { name, role: Role::Compute }))
         .chain([Member { name: ROUTER, role: Role::Router }])
         .chain([Member { name: super::agent::AGENT, role: Role::Agent }])
+        .chain(saved.api_member().map(|name| Member { name, role: Role::Api }))
 }
 
 /// A member's name lives as long as the process.
@@ -84,7 +87,7 @@ impl Member {
     pub fn az(self) -> Option<&'static str> {
         match self.role {
             Role::Control | Role::Router => None,
-            Role::Agent => None,
+            Role::Agent | Role::Api => None,
             Role::Node => self.name.get(..1),
             Role::Compute => {
                 let at = REPLICAS.iter().position(|name| *name == self.name);
@@ -105,7 +108,7 @@ impl Member {
             Role::Agent => layout.dir.join(self.name),
             Role::Node => layout.node(self.name),
             Role::Compute => saved.instance(self.name),
-            Role::Router => layout.dir.clone(),
+            Role::Router | Role::Api => layout.dir.clone(),
         }
     }
 
@@ -115,7 +118,7 @@ impl Member {
             Role::Agent => String::new(),
             Role::Compute => format!("127.0.0.1:{}", saved.instance_port(self.name)),
             Role::Router => saved.endpoint(),
-            Role::Control | Role::Node => saved.address(self.name).to_owned(),
+            Role::Control | Role::Node | Role::Api => saved.address(self.name).to_owned(),
         }
     }
 
@@ -151,7 +154,9 @@ impl Member {
         if let Some(file) = saved.master_key_file(layout).filter(|_| self.role == Role::Node) {
             command.arg("--master-key-file").arg(file);
         }
-        if self.role != Role::Router {
+        if self.role == Role::Api {
+            command.args(super::api::arguments(layout, saved));
+        } else if self.role != Role::Router {
             command.arg("--dir").arg(&dir);
         }
         if let Some(url) = saved.backup_url(layout).filter(|_| self.role == Role::Control) {
@@ -205,6 +210,7 @@ impl Member {
                 }
             }
             Role::Agent => return super::agent::arguments(saved),
+            Role::Api => flag("listen", saved.address(self.name)),
             Role::Node => {
                 flag("name", self.name);
                 flag("listen", saved.address(self.name));

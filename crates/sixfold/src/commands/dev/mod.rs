@@ -12,6 +12,7 @@
 //! [`credentials`] (TLS), [`master_key`].
 
 pub(crate) mod agent;
+mod api;
 pub(crate) mod args;
 mod backup;
 pub(crate) mod credentials;
@@ -39,6 +40,7 @@ use layout::Layout;
 pub(crate) fn run(command: &DevCommand) -> anyhow::Result<()> {
     match command {
         DevCommand::Up(args) => up::run(args),
+        DevCommand::Env(args) => api::print_environment(args),
         DevCommand::Serve(args) => serve::run(args),
         DevCommand::Start(args) => match target(&args.dir, &args.name)? {
             (layout, Some(name)) => request::start(&layout, name),

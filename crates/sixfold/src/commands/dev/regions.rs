@@ -259,6 +259,7 @@ fn spawn(
     command
         .args(["dev", "up", "--first-region", &std::process::id().to_string(), "--dir"])
         .arg(&theirs.dir);
+    command.env_remove("SIXFOLD_DEV_API");
     command.env_remove("SIXFOLD_BACKUP").env_remove("SIXFOLD_DEV_TLS").process_group(0);
     let child = command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(log).spawn();
     let child = child.with_context(|| format!("cannot start region {name}"))?;

@@ -40,6 +40,7 @@ pub(crate) fn run(args: &UpArgs) -> anyhow::Result<()> {
     regions::configure(&args.regions, &mut saved)?;
     regions::end_strays(&layout, &saved)?;
     end_strays(&layout, &saved)?;
+    super::api::configure(args.api, &mut saved);
     for name in std::mem::take(&mut saved.served).keys() {
         std::fs::remove_dir_all(saved.instance(name)).ok(); // only a cache
     }
@@ -157,6 +158,7 @@ fn bring_up(
 /// Starts what needs the database, and says that the cluster is ready.
 fn finish(supervisor: &mut Supervisor) -> anyhow::Result<bool> {
     super::agent::start(supervisor)?;
+    super::api::start(supervisor);
     let mut out = std::io::stdout().lock();
     writeln!(out, "ready: postgres://postgres@{}/postgres", supervisor.saved.endpoint())
         .and_then(|()| out.flush())

@@ -1,0 +1,135 @@
+// The server's JSON, and the session. Fields in upper camel case are those of the RDS API.
+
+export interface Cluster {
+  DBClusterIdentifier: string;
+  DBClusterArn: string;
+  Status: string;
+  StatusInfos: { Message: string }[];
+  Engine: string;
+  EngineVersion: string;
+  Endpoint: string | null;
+  ReaderEndpoint: string | null;
+  Port: number | null;
+  DBClusterMembers: { DBInstanceIdentifier: string; IsClusterWriter: boolean }[];
+  TagList: { Key: string; Value: string }[];
+}
+
+export interface Instance {
+  DBInstanceIdentifier: string;
+  DBClusterIdentifier: string;
+  DBInstanceStatus: string;
+  AvailabilityZone: string | null;
+  Endpoint: { Address: string; Port: number } | null;
+  PromotionTier: number;
+}
+
+export interface Snapshot {
+  DBClusterSnapshotIdentifier: string;
+  DBClusterIdentifier: string;
+  SnapshotCreateTime: string;
+  Status: string;
+}
+
+export interface GlobalCluster {
+  GlobalClusterIdentifier: string;
+  GlobalClusterMembers: { DBClusterArn: string; IsWriter: boolean; SynchronizationStatus: string }[];
+}
+
+export interface ClusterEvent {
+  Date: string;
+  SourceIdentifier: string;
+  Message: string;
+  EventCategories: string[];
+}
+
+export interface StorageNode {
+  name: string;
+  zone: string;
+  state: string;
+}
+
+/** What one node holds of a volume. */
+export interface Copy {
+  node: string;
+  segments: number;
+  healthy: number;
+  behind_bytes: number;
+}
+
+export interface Storage {
+  epoch: number;
+  durable_lsn: string | null;
+  live_bytes: number | null;
+  groups: number;
+  /** Healthy copies of the group that has the fewest. */
+  copies_min: number;
+  copies: Copy[];
+  repairs: { node: string; segments: number; replaces: string | null }[];
+}
+
+export interface Sample {
+  /** Seconds since 1970. */
+  time: number;
+  commits: number | null;
+  median_ms: number | null;
+  p99_ms: number | null;
+  lag_ms: Record<string, number>;
+}
+
+export interface Overview {
+  now: string;
+  region: string;
+  key: { name: string; read_only: boolean };
+  selected: string | null;
+  clusters: Cluster[];
+  instances: Instance[];
+  snapshots: Snapshot[];
+  global_clusters: GlobalCluster[];
+  events: ClusterEvent[];
+  /** Null when backup is off. */
+  restorable: [string, string][] | null;
+  nodes: StorageNode[];
+  storage: Storage | null;
+  samples: Sample[];
+}
+
+export class SignedOut extends Error {}
+
+const TOKEN = "sixfold-token";
+const TIMEOUT_MS = 30_000;
+
+export function hasSession(): boolean {
+  return sessionStorage.getItem(TOKEN) !== null;
+}
+
+export function setSession(token: string | null): void {
+  if (token === null) sessionStorage.removeItem(TOKEN);
+  else sessionStorage.setItem(TOKEN, token);
+}
+
+async function request<T>(path: string, body?: object): Promise<T> {
+  const response = await fetch(`/console/${path}`, {
+    method: body ? "POST" : "GET",
+    headers: { Authorization: `Bearer ${sessionStorage.getItem(TOKEN) ?? ""}`, "Content-Type": "application/json" },
+    body: body && JSON.stringify(body),
+    signal: AbortSignal.timeout(TIMEOUT_MS),
+  }).catch(() => {
+    throw new Error("the API server does not respond");
+  });
+  if (response.ok) return (await response.json()) as T;
+  const { message } = (await response.json().catch(() => ({ message: `HTTP ${response.status}` }))) as Error;
+  throw response.status === 401 ? new SignedOut(message) : new Error(message);
+}
+
+export async function signIn(id: string, secret: string): Promise<void> {
+  setSession((await request<{ token: string }>("session", { id, secret })).token);
+}
+
+export function overview(cluster: string): Promise<Overview> {
+  return request(`overview?cluster=${encodeURIComponent(cluster)}`);
+}
+
+/** Runs an action of the RDS API. Empty parameters count as absent. */
+export async function call(action: string, parameters: Record<string, string>): Promise<void> {
+  await request("actions", { ...parameters, Action: action });
+}

@@ -1,0 +1,75 @@
+// Builds elements. Strings always become text nodes.
+
+export type Child = Node | string | null | false;
+export type Tone = "good" | "busy" | "bad" | "idle";
+
+export function h<Tag extends keyof HTMLElementTagNameMap>(
+  tag: Tag,
+  attributes: Record<string, string> = {},
+  ...children: Child[]
+): HTMLElementTagNameMap[Tag] {
+  const element = document.createElement(tag);
+  for (const [name, value] of Object.entries(attributes)) element.setAttribute(name, value);
+  element.append(...children.filter((child) => child !== null && child !== false));
+  return element;
+}
+
+export function button(label: string, onClick: () => void, kind = ""): HTMLButtonElement {
+  const element = h("button", { type: "button", class: kind }, label);
+  element.addEventListener("click", onClick);
+  return element;
+}
+
+/** Gives `parent` these children. Nodes that did not change stay, and with them the focus and any selected text. */
+export function update(parent: Element, ...children: Child[]): void {
+  patch(parent, h("div", {}, ...children));
+}
+
+function patch(old: Element, wanted: Element): void {
+  const nodes = [...wanted.childNodes];
+  nodes.forEach((node, index) => {
+    const present = old.childNodes[index];
+    if (!present) {
+      old.append(node);
+    } else if (present instanceof Element && node instanceof Element && present.tagName === node.tagName) {
+      for (const name of present.getAttributeNames()) if (!node.hasAttribute(name)) present.removeAttribute(name);
+      for (const { name, value } of node.attributes) if (present.getAttribute(name) !== value) present.setAttribute(name, value);
+      patch(present, node);
+    } else if (!present.isEqualNode(node)) {
+      present.replaceWith(node);
+    }
+  });
+  while (old.childNodes.length > nodes.length) old.lastChild?.remove();
+}
+
+export function toneOf(status: string): Tone {
+  if (["available", "healthy", "connected"].includes(status)) return "good";
+  if (["down", "failed", "lost", "full", "incompatible-restore"].includes(status)) return "bad";
+  return ["stopped", "paused", "no copy"].includes(status) ? "idle" : "busy";
+}
+
+export function badge(status: string, tone = toneOf(status)): HTMLElement {
+  return h("span", { class: `badge ${tone}` }, status);
+}
+
+export function card(title: string, ...content: Child[]): HTMLElement {
+  return h("section", { class: "card", "aria-label": title }, h("h2", {}, title), ...content);
+}
+
+export function note(text: string): HTMLElement {
+  return h("p", { class: "note" }, text);
+}
+
+export function table(headings: string[], rows: Child[][]): HTMLElement {
+  const head = h("tr", {}, ...headings.map((heading) => h("th", { scope: "col" }, heading)));
+  const body = rows.map((cells) => h("tr", {}, ...cells.map((cell) => h("td", {}, cell))));
+  return h("table", {}, h("thead", {}, head), h("tbody", {}, ...body));
+}
+
+export function field(label: string, control: HTMLElement): HTMLElement {
+  return h("label", { class: "field" }, h("span", {}, label), control);
+}
+
+export function brand(): HTMLElement {
+  return h("div", { class: "brand" }, h("img", { src: "/console/icon.svg", alt: "" }), "Sixfold");
+}

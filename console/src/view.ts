@@ -1,0 +1,32 @@
+// The selected cluster's share of an overview.
+
+import type { Cluster, Instance, Overview, Snapshot } from "./api";
+
+export interface Member extends Instance {
+  isWriter: boolean;
+  lagMs: number | undefined;
+}
+
+export interface View extends Overview {
+  cluster: Cluster;
+  members: Member[];
+  ownSnapshots: Snapshot[];
+}
+
+export function select(overview: Overview): View | undefined {
+  const { selected, clusters, instances, snapshots, samples } = overview;
+  const cluster = clusters.find((one) => one.DBClusterIdentifier === selected);
+  if (!cluster) return undefined;
+  const writer = cluster.DBClusterMembers.find((one) => one.IsClusterWriter)?.DBInstanceIdentifier;
+  const lags = new Map(Object.entries(samples.at(-1)?.lag_ms ?? {}));
+  const members = instances
+    .filter((one) => one.DBClusterIdentifier === selected)
+    .map((one) => ({ ...one, isWriter: one.DBInstanceIdentifier === writer, lagMs: lags.get(one.DBInstanceIdentifier) }));
+  const ownSnapshots = snapshots.filter((one) => one.DBClusterIdentifier === selected && one.Status === "available");
+  return { ...overview, cluster, members, ownSnapshots };
+}
+
+export function zoneNames(view: View): string[] {
+  const zones = [...view.nodes.map((node) => node.zone), ...view.members.map((one) => one.AvailabilityZone)];
+  return [...new Set(zones.filter((zone) => zone !== null))].sort();
+}

@@ -1,0 +1,201 @@
+// Drives the console of a running development cluster with Chromium: browser.js SIXFOLD DIR quick|full
+// With SIXFOLD_SCREENSHOTS=DIR it saves a picture of each stage. tests/tests/e2e/rds_api.rs starts the cluster.
+
+import assert from "node:assert/strict";
+import { execFileSync, spawn } from "node:child_process";
+import process from "node:process";
+import { chromium } from "playwright-core";
+
+const [binary, directory, suite] = process.argv.slice(2);
+const programs = process.env.SIXFOLD_PG_BIN ?? "/usr/lib/postgresql/15/bin";
+const MARKUP = '<img src=x onerror="document.title=1">';
+
+/** @type {(...args: string[]) => string} */
+const sixfold = (...args) => execFileSync(binary, [...args, "--dir", directory], { encoding: "utf8" });
+const settings = JSON.parse(sixfold("dev", "env", "--json"));
+const url = settings.AWS_ENDPOINT_URL;
+assert.match(url, /^http:\/\/127\.0\.0\.1:/);
+
+const browser = await chromium.launch({
+  executablePath: process.env.SIXFOLD_CHROMIUM ?? "/usr/bin/chromium",
+  args: ["--disable-background-networking", "--no-proxy-server", "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1"],
+});
+const page = await browser.newPage({ viewport: { width: 1360, height: 1000 } });
+page.setDefaultTimeout(180_000);
+const problems = [];
+page.on("pageerror", (error) => problems.push(error.message));
+page.on("console", (message) => message.text().includes("Content Security Policy") && problems.push(message.text()));
+page.on("request", (request) => request.url().startsWith(url) || problems.push(`request for ${request.url()}`));
+
+/** @type {(name: string) => import("playwright-core").Locator} */
+const card = (name) => page.getByRole("region", { name, exact: true });
+/** @type {(name: string) => import("playwright-core").Locator} */
+const button = (name) => page.getByRole("button", { name, exact: true });
+/** @type {(name: string, state: RegExp) => Promise<void>} */
+const instance = (name, state) => card("Instances").getByRole("row", { name }).filter({ hasText: state }).waitFor();
+
+/** @param {string} name */
+async function picture(name) {
+  if (process.env.SIXFOLD_SCREENSHOTS) await page.screenshot({ path: `${process.env.SIXFOLD_SCREENSHOTS}/${name}.png`, fullPage: true });
+}
+
+/** The arguments with which PostgreSQL's clients reach the cluster that is shown. */
+async function connection() {
+  const [host, port] = (await page.getByText("Writer endpoint").locator("+ dd").innerText()).split(":");
+  return ["-h", host, "-p", port, "-U", "postgres"];
+}
+
+/** @param {string} query */
+async function sql(query) {
+  return execFileSync(`${programs}/psql`, ["-XAtqw", ...(await connection()), "-c", query], { encoding: "utf8" }).trim();
+}
+
+/** @type {(id: string, secret: string) => Promise<void>} */
+async function signIn(id, secret) {
+  await page.getByLabel("Access key ID").fill(id);
+  await page.keyboard.press("Tab");
+  await page.keyboard.press("Control+A");
+  await page.keyboard.type(secret);
+  await page.keyboard.press("Enter");
+}
+
+/** Tabs to a button and presses it.
+ * @param {string} name */
+async function press(name) {
+  await button(name).and(page.locator(":enabled")).last().waitFor();
+  for (let tabs = 0; !(await page.locator("button:focus").allInnerTexts()).includes(name); tabs++) {
+    assert.ok(tabs < 40, `${name} cannot be reached by keyboard`);
+    await page.keyboard.press("Tab");
+  }
+  await page.keyboard.press("Enter");
+}
+
+/** @param {string} name */
+async function open(name) {
+  await page.getByRole("link", { name: `available ${name}`, exact: true }).click();
+  await page.getByRole("heading", { name, exact: true }).waitFor();
+}
+
+async function signInAndLoseAZone() {
+  assert.equal((await page.request.get(`${url}/console/overview`)).status(), 401);
+  await page.goto(url);
+  await signIn(settings.AWS_ACCESS_KEY_ID, "wrong");
+  await page.getByRole("alert").getByText("is wrong").waitFor();
+  await picture("sign-in");
+  await signIn(settings.AWS_ACCESS_KEY_ID, settings.AWS_SECRET_ACCESS_KEY);
+  await card("Zones").getByText("6 of 6 copies").waitFor();
+
+  const token = await page.evaluate("sessionStorage.getItem('sixfold-token')");
+  const data = {
+    Action: "AddTagsToResource",
+    ResourceName: `arn:aws:rds:${settings.AWS_REGION}:000000000000:cluster:main`,
+    "Tags.Tag.1.Key": "note",
+    "Tags.Tag.1.Value": MARKUP,
+  };
+  /** @type {(bearer: string, data: object) => Promise<number>} */
+  const act = async (bearer, data) => (await page.request.post(`${url}/console/actions`, { data, headers: { Authorization: `Bearer ${bearer}` } })).status();
+  assert.equal(await act(token.replace(".", ".1"), data), 401, "a token with another expiry");
+  assert.equal(await act(token, data), 200);
+  await page.getByText(MARKUP).waitFor();
+  assert.equal(await page.locator("main img").count(), 0);
+  assert.equal(await act(token, { Action: "RemoveTagsFromResource", ResourceName: data.ResourceName, "TagKeys.member.1": "note" }), 200);
+
+  for (const node of ["c1", "c2"]) sixfold("dev", "kill", node);
+  await page.getByRole("group", { name: "Zone c" }).getByText("storage down").waitFor();
+  await card("Zones").getByText("4 of 6 copies").waitFor();
+  await sql("create table t as select 1 n");
+  for (const node of ["c1", "c2"]) sixfold("dev", "start", node);
+  await card("Zones").getByText("6 of 6 copies").waitFor();
+}
+
+async function addAReplicaAndFailOver() {
+  assert.ok(await button("Fail over").isDisabled());
+  await press("Add replica");
+  await page.keyboard.press("Escape");
+  await press("Add replica");
+  await page.getByLabel("Name").fill("<b>");
+  await page.keyboard.press("Enter");
+  await page.getByRole("dialog").getByText("`<b>` is not a valid identifier").waitFor();
+  await page.getByLabel("Name").fill("main-2");
+  await page.keyboard.press("Enter");
+  await instance("main-2", /Replica.*available/);
+  assert.equal(await card("Instances").getByRole("row").count(), 3, "the cancelled dialog added nothing");
+
+  await press("Fail over");
+  await picture("fail-over");
+  await press("Fail over");
+  await instance("main-2", /Writer.*available/);
+  await card("Events").getByText("Completed failover to DB instance main-2").waitFor();
+  await instance("writer", /Replica.*available/);
+}
+
+async function watchALoadWithAZoneDown() {
+  const args = ["-n", "-R", "150", "-c", "3", "-T", "600", "-f", "-", ...(await connection())];
+  const load = spawn(`${programs}/pgbench`, args, { stdio: ["pipe", "ignore", "inherit"] });
+  try {
+    load.stdin.end("select pg_current_xact_id(), pg_logical_emit_message(true, 'load', '');\n");
+    await card("Commits").getByText(/^\d\d+(\.\d)? \/s$/).waitFor();
+    await card("Commit latency").getByText(/^[\d.,]+ ms$/).waitFor();
+    await card("Replica lag").getByText(/^[\d.,]+ ms$/).waitFor();
+    if (process.env.SIXFOLD_SCREENSHOTS) await page.waitForTimeout(45_000);
+    for (const node of ["c1", "c2"]) sixfold("dev", "kill", node);
+    await card("Events").getByText("Storage node in zone c is down").first().waitFor();
+    await card("Zones").getByText("4 of 6 copies").waitFor();
+    if (process.env.SIXFOLD_SCREENSHOTS) await page.waitForTimeout(10_000);
+    await picture("zone-down");
+    await page.emulateMedia({ colorScheme: "dark" });
+    await picture("zone-down-dark");
+  } finally {
+    load.kill();
+  }
+  sixfold("dev", "wipe", "c1");
+  for (const node of ["c1", "c2"]) sixfold("dev", "start", node);
+  await card("Zones").getByText("6 of 6 copies").waitFor();
+}
+
+async function restoreAndClone() {
+  const moment = await sql("select to_char(now() at time zone 'utc', 'YYYY-MM-DD HH24:MI:SS.US')");
+  await sql("insert into t values (2)");
+  await press("Restore");
+  await page.getByLabel("Restore to").selectOption("time");
+  await page.getByLabel("Time (UTC)").fill(moment);
+  await picture("restore");
+  await press("Restore");
+  await page.getByText("Restoring main to").waitFor();
+  await press("Clone");
+  await press("Clone");
+  for (const [name, rows] of [["main-restore-1", "1"], ["main-clone-1", "2"]]) {
+    await open(name);
+    await instance(`${name}-1`, /Writer.*available/);
+    assert.equal(await sql("select count(*) from t"), rows);
+  }
+  await page.setViewportSize({ width: 420, height: 800 });
+  await picture("narrow");
+}
+
+async function loseAReadOnlyKey() {
+  const { id, secret } = JSON.parse(sixfold("access-key", "create", "viewer", "--read-only", "--json")).access_key;
+  await press("Sign out");
+  await signIn(id, secret);
+  await card("Zones").waitFor();
+  assert.ok(await button("Clone").isDisabled());
+  sixfold("access-key", "delete", id);
+  await page.getByText("The session has ended").waitFor();
+}
+
+try {
+  await signInAndLoseAZone();
+  if (suite === "full") {
+    await addAReplicaAndFailOver();
+    await watchALoadWithAZoneDown();
+    await restoreAndClone();
+    await loseAReadOnlyKey();
+  }
+  assert.deepEqual(problems, []);
+} catch (error) {
+  await picture("failure");
+  process.stderr.write(`The page showed:\n${await page.locator("body").innerText()}\n${problems.join("\n")}\n`);
+  throw error;
+} finally {
+  await browser.close();
+}

@@ -1,0 +1,12 @@
+//! The web console. The page is built from `console/` at the repository's root and embedded here; it changes things
+//! only through the actions of the RDS API.
+//!
+//! Reading order: `routes`, [`session`], `monitor` (what is measured while someone watches), `storage`, `commits`.
+
+mod commits;
+mod monitor;
+mod routes;
+pub mod session;
+mod storage;
+
+pub use routes::routes;

@@ -1,0 +1,162 @@
+//! The state of a volume's copies, from the storage nodes' own answers.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use link::{Client as Link, Party};
+use registry::{ControlStatus, Duty, InstanceHeartbeat, NodeInfo, VolumeInfo};
+use serde::Serialize;
+use types::{ClusterId, NodeId, VolumeId};
+use wire::{Message, SegmentReport, Speaker};
+
+/// A node that does not answer by then counts as down.
+const TIMEOUT: Duration = Duration::from_millis(1500);
+
+/// The segments of each node that answered, by volume and group.
+pub(crate) type Answers = BTreeMap<NodeId, BTreeMap<(VolumeId, u32), SegmentReport>>;
+
+/// Connections to the storage nodes.
+#[derive(Default)]
+pub(crate) struct Nodes(BTreeMap<NodeId, Option<Link>>);
+
+impl Nodes {
+    /// Asks all nodes at once what they hold.
+    pub fn ask(&mut self, status: &ControlStatus) -> Answers {
+        for node in &status.nodes {
+            self.0.entry(node.name).or_default();
+        }
+        std::thread::scope(|scope| {
+            let asked = self.0.iter_mut().filter_map(|(name, link)| {
+                let node = status.nodes.iter().find(|node| node.name == *name)?;
+                Some((*name, scope.spawn(move || segments(status.cluster, node, link))))
+            });
+            let asked: Vec<_> = asked.collect();
+            asked
+                .into_iter()
+                .filter_map(|(name, thread)| Some((name, thread.join().ok()??)))
+                .collect()
+        })
+    }
+}
+
+/// The connection is kept only if it worked.
+fn segments(
+    cluster: ClusterId,
+    node: &NodeInfo,
+    kept: &mut Option<Link>,
+) -> Option<BTreeMap<(VolumeId, u32), SegmentReport>> {
+    let party = Party { cluster, from: Speaker::Control, az: None, az_latency: Duration::ZERO };
+    let mut link =
+        kept.take().or_else(|| Link::connect(node.name, &node.address, &party, TIMEOUT).ok())?;
+    let Message::Segments(all) = link.call(&Message::ListSegments).ok()? else { return None };
+    *kept = Some(link);
+    Some(all.into_iter().map(|(id, report)| ((id.volume, id.group.0), report)).collect())
+}
+
+#[derive(Clone, Serialize)]
+pub(crate) struct Node {
+    name: String,
+    zone: String,
+    state: &'static str,
+}
+
+impl Node {
+    pub fn all(status: &ControlStatus, answers: &Answers) -> Vec<Node> {
+        let describe = |node: &NodeInfo| Node {
+            name: node.name.to_string(),
+            zone: node.az.to_string(),
+            state: match node.duty {
+                _ if !answers.contains_key(&node.name) => "down",
+                Duty::Lost => "lost",
+                Duty::Draining => "draining",
+                Duty::Serving => node.ailment().unwrap_or("healthy"),
+            },
+        };
+        status.nodes.iter().map(describe).collect()
+    }
+}
+
+/// What one node holds of a volume.
+#[derive(Clone, Default, Serialize)]
+struct Holding {
+    node: String,
+    segments: usize,
+    healthy: usize,
+    /// Behind the most complete member, in its worst group.
+    behind_bytes: u64,
+}
+
+#[derive(Clone, Serialize)]
+struct Repair {
+    node: String,
+    segments: usize,
+    replaces: Option<String>,
+}
+
+#[derive(Clone, Serialize)]
+pub(crate) struct Storage {
+    epoch: u64,
+    durable_lsn: Option<String>,
+    live_bytes: Option<u64>,
+    groups: usize,
+    /// Healthy copies of the group that has the fewest.
+    copies_min: usize,
+    copies: Vec<Holding>,
+    repairs: Vec<Repair>,
+}
+
+impl Storage {
+    pub fn new(
+        volume: &VolumeInfo,
+        writer: Option<&InstanceHeartbeat>,
+        answers: &Answers,
+    ) -> Storage {
+        let mut copies: BTreeMap<NodeId, Holding> = BTreeMap::new();
+        let mut repairs: BTreeMap<(NodeId, Option<NodeId>), usize> = BTreeMap::new();
+        let (mut healthy_counts, mut durable) = (Vec::new(), writer.and_then(|writer| writer.vdl));
+        for group in &volume.groups {
+            let report = |node: NodeId| answers.get(&node)?.get(&(volume.id, group.id));
+            let full = |node: NodeId| report(node).filter(|report| report.full);
+            let healthy: Vec<_> =
+                group.members.iter().filter_map(|member| full(member.node)).collect();
+            let newest = healthy.iter().map(|report| report.scl.0).max().unwrap_or(0);
+            durable = durable.max(healthy.iter().map(|report| report.vdl.end).max());
+            healthy_counts.push(healthy.len());
+            for node in group.holders().map(|member| member.node) {
+                let copy = copies.entry(node).or_default();
+                copy.segments += 1;
+                let joining = group.joining.iter().find(|joining| joining.member.node == node);
+                match full(node).filter(|_| joining.is_none()) {
+                    Some(report) => {
+                        copy.healthy += 1;
+                        copy.behind_bytes =
+                            copy.behind_bytes.max(newest.saturating_sub(report.scl.0));
+                    }
+                    None if answers.contains_key(&node) => {
+                        let replaced = joining.and_then(|joining| group.members.get(joining.place));
+                        *repairs.entry((node, replaced.map(|member| member.node))).or_default() +=
+                            1;
+                    }
+                    None => {}
+                }
+            }
+        }
+        let repair = |((node, replaces), segments): ((NodeId, Option<NodeId>), usize)| Repair {
+            node: node.to_string(),
+            segments,
+            replaces: replaces.map(|node| node.to_string()),
+        };
+        Storage {
+            epoch: volume.epoch,
+            durable_lsn: durable.map(|lsn| lsn.to_string()),
+            live_bytes: writer.and_then(|writer| writer.live_bytes),
+            groups: volume.groups.len(),
+            copies_min: healthy_counts.into_iter().min().unwrap_or(0),
+            copies: copies
+                .into_iter()
+                .map(|(node, copy)| Holding { node: node.to_string(), ..copy })
+                .collect(),
+            repairs: repairs.into_iter().map(repair).collect(),
+        }
+    }
+}

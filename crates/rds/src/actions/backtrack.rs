@@ -1,0 +1,90 @@
+//! Actions on backtracks, which rewind a cluster's volume in place.
+
+use std::time::Duration;
+
+use registry::DbCluster;
+use serde_json::{Value, json};
+
+use super::listing::{self, Listing};
+use super::restore::Periods;
+use super::{Action, action};
+use crate::model::backtracks::{self, Backtrack};
+use crate::model::notes::{self, Operation};
+use crate::model::state::{State, invalid_state};
+use crate::model::store;
+use crate::protocol::error::require;
+use crate::{Error, Params, Result, Time, keys};
+
+const ID: &str = "BacktrackIdentifier";
+
+pub(super) const ACTIONS: &[Action] = &[
+    action(
+        "BacktrackDBCluster",
+        begin,
+        &["DBClusterIdentifier BacktrackTo Force UseEarliestTimeOnPointInTimeUnavailable"],
+    ),
+    action("DescribeDBClusterBacktracks", list, &["DBClusterIdentifier", ID, listing::PARAMETERS]),
+];
+
+const LISTING: Listing = Listing {
+    name: "DBClusterBacktracks",
+    order: &["BacktrackRequestCreationTime", ID],
+    filters: &[("db-cluster-backtrack-id", ID), ("db-cluster-backtrack-status", "Status")],
+};
+
+fn describe(cluster: &DbCluster, backtrack: &Backtrack) -> Value {
+    json!({
+        "DBClusterIdentifier": cluster.name,
+        ID: backtrack.id,
+        "BacktrackTo": backtrack.to.to_string(),
+        "BacktrackedFrom": backtrack.requested.to_string(),
+        "BacktrackRequestCreationTime": backtrack.requested.to_string(),
+        "Status": backtrack.succeeded.map_or("applying", |ok| if ok { "completed" } else { "failed" }),
+    })
+}
+
+fn begin(state: &State<'_>, params: &Params) -> Result<Value> {
+    let status = state.named_cluster(params)?;
+    let cluster = &status.cluster;
+    state.require_status(status, &["available"])?;
+    require(state.global_of(cluster).is_none(), || {
+        invalid_state(cluster, "is a part of a global cluster, which cannot be backtracked")
+    })?;
+    params.required("BacktrackTo")?;
+    let (mut to, requested) = (params.time("BacktrackTo")?.unwrap_or_default(), Time::now());
+    require(to <= requested, || Error::value(format!("BacktrackTo {to} is in the future")))?;
+    let periods = Periods::read(state, cluster, "a backtrack")?;
+    if params.is_set("UseEarliestTimeOnPointInTimeUnavailable")? {
+        to = periods.nearest(to).unwrap_or(to);
+    }
+    let window = notes::get(&cluster.annotations, notes::BACKTRACK_WINDOW).unwrap_or(0);
+    require(window == 0 || to >= requested.minus(Duration::from_secs(window)), || {
+        Error::value(format!("BacktrackTo {to} is outside the BacktrackWindow of {window} seconds"))
+    })?;
+    let source = periods.volume_at(to);
+    let source =
+        source.ok_or_else(|| Error::value(format!("BacktrackTo {}", periods.refusal(to))))?;
+    let replaced = state.database_volume(cluster)?.id;
+    let backtrack =
+        Backtrack { id: keys::random(32), requested, to, source, replaced, succeeded: None };
+    let described = describe(cluster, &backtrack);
+    state.begin(cluster, &Operation::Backtrack(backtrack))?;
+    Ok(described)
+}
+
+fn list(state: &State<'_>, params: &Params) -> Result<Value> {
+    let cluster = &state.named_cluster(params)?.cluster;
+    let finished = store::get::<Vec<Backtrack>>(state.control, &backtracks::key(cluster))?;
+    let mut all = finished.map(|finished| finished.value).unwrap_or_default();
+    if let Some(Operation::Backtrack(running)) = Operation::of(cluster) {
+        all.retain(|backtrack| backtrack.id != running.id);
+        all.push(running);
+    }
+    if let Some(id) = params.text(ID) {
+        all.retain(|backtrack| backtrack.id == id);
+        require(!all.is_empty(), || {
+            Error::new("DBClusterBacktrackNotFoundFault", format!("backtrack {id} not found"))
+        })?;
+    }
+    LISTING.page(params, all.iter().map(|backtrack| describe(cluster, backtrack)))
+}

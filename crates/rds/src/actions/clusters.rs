@@ -1,0 +1,302 @@
+//! Actions on clusters.
+
+use registry::{
+    ClusterChange, ClusterStatus, DbCluster, DbState, EngineVersion, MasterUser, SwitchOver,
+};
+use serde_json::{Value, json};
+
+use super::listing::{self, Listing};
+use super::options::{self, DAY_SECONDS, Options};
+use super::{Action, action, global, instances, snapshots, tags};
+use crate::model::events::Source;
+use crate::model::names::{CLUSTER, new_name};
+use crate::model::notes::{self, Operation};
+use crate::model::state::{self, State, invalid_state};
+use crate::model::{self, engines, groups};
+use crate::protocol::error::require;
+use crate::{Error, Params, Result};
+
+pub(super) const ACTIONS: &[Action] = &[
+    action(
+        "CreateDBCluster",
+        create,
+        &[
+            options::PARAMETERS,
+            "Engine EngineVersion MasterUsername MasterUserPassword DatabaseName AvailabilityZones",
+            "StorageEncrypted Tags GlobalClusterIdentifier",
+        ],
+    ),
+    action("DescribeDBClusters", list, &["DBClusterIdentifier IncludeShared", listing::PARAMETERS]),
+    action(
+        "ModifyDBCluster",
+        modify,
+        &[
+            options::PARAMETERS,
+            "ApplyImmediately MasterUserPassword EngineVersion AllowMajorVersionUpgrade",
+        ],
+    ),
+    action("StopDBCluster", stop, &["DBClusterIdentifier"]),
+    action("StartDBCluster", start, &["DBClusterIdentifier"]),
+    action("FailoverDBCluster", fail_over, &["DBClusterIdentifier TargetDBInstanceIdentifier"]),
+    action(
+        "DeleteDBCluster",
+        delete,
+        &["DBClusterIdentifier SkipFinalSnapshot FinalDBSnapshotIdentifier DeleteAutomatedBackups"],
+    ),
+];
+
+const LISTING: Listing = Listing {
+    name: "DBClusters",
+    order: &["DBClusterIdentifier"],
+    filters: &[
+        ("db-cluster-id", "DBClusterIdentifier"),
+        ("db-cluster-resource-id", "DbClusterResourceId"),
+        ("engine", "Engine"),
+    ],
+};
+
+pub(super) fn resource_id(id: u64) -> String {
+    format!("cluster-{id:016X}")
+}
+
+pub(super) fn retention_days(state: &State<'_>, cluster: &DbCluster) -> u64 {
+    let most = state.retention.map_or(0, |retention| retention.as_secs() / DAY_SECONDS);
+    notes::get(&cluster.annotations, notes::RETENTION_DAYS).unwrap_or(most).min(most)
+}
+
+pub(super) fn describe(state: &State<'_>, status: &ClusterStatus) -> Value {
+    let cluster = &status.cluster;
+    let annotations = &cluster.annotations;
+    let host = |endpoint: &str| cluster.address(endpoint).map(|address| address.ip().to_string());
+    let custom = cluster.endpoints.iter().filter(|endpoint| state::is_custom(endpoint));
+    let members = cluster.instances.iter().zip(&status.instances).map(|(instance, observed)| {
+        json!({
+            "DBInstanceIdentifier": instance.name,
+            "IsClusterWriter": observed.is_writer,
+            "DBClusterParameterGroupStatus": instances::apply_status(observed),
+            "PromotionTier": instance.tier,
+        })
+    });
+    let problems = annotations.get(notes::FAILURE).into_iter().chain(&status.problem);
+    let problems = problems
+        .map(|message| json!({ "StatusType": "cluster", "Normal": false, "Message": message }));
+    let scaling = notes::get::<f64>(annotations, notes::CAPACITY_MAX).map(|most| {
+        json!({
+            "MinCapacity": notes::get::<f64>(annotations, notes::CAPACITY_MIN),
+            "MaxCapacity": most,
+            "SecondsUntilAutoPause": cluster.auto_pause_seconds,
+        })
+    });
+    let mut described = json!({
+        "DBClusterIdentifier": cluster.name,
+        "DBClusterArn": state.arn(CLUSTER, &cluster.name),
+        "DbClusterResourceId": resource_id(cluster.id),
+        "Status": state.status(status),
+        "StatusInfos": problems.collect::<Vec<_>>(),
+        "ClusterCreateTime": annotations.get(notes::CREATED),
+        "Engine": engines::name(&cluster.engine),
+        "EngineVersion": cluster.engine.version,
+        "EngineMode": "provisioned",
+        "Endpoint": host(registry::WRITER_ENDPOINT),
+        "ReaderEndpoint": host(registry::READER_ENDPOINT),
+        "CustomEndpoints": custom.filter_map(|endpoint| host(&endpoint.name)).collect::<Vec<_>>(),
+        "Port": cluster.port,
+        "MasterUsername": state::master_user(cluster),
+        "DatabaseName": state::database(cluster),
+        "AvailabilityZones": state.zones,
+        "MultiAZ": cluster.instances.windows(2).any(|pair| pair[0].zone != pair[1].zone),
+        "DBClusterMembers": members.collect::<Vec<_>>(),
+        "DBClusterParameterGroup": groups::name_in(annotations, &cluster.engine),
+        "StorageEncrypted": state.is_encrypted,
+        "BackupRetentionPeriod": retention_days(state, cluster),
+        "BacktrackWindow": notes::get::<u64>(annotations, notes::BACKTRACK_WINDOW),
+        "PreferredBackupWindow": annotations.get(notes::BACKUP_WINDOW),
+        "PreferredMaintenanceWindow": annotations.get(notes::MAINTENANCE_WINDOW),
+        "AutoMinorVersionUpgrade": notes::get::<bool>(annotations, notes::MINOR_UPGRADES),
+        "DeletionProtection": notes::is_set(annotations, notes::DELETION_PROTECTION),
+        "CopyTagsToSnapshot": notes::is_set(annotations, notes::COPY_TAGS),
+        "ServerlessV2ScalingConfiguration": scaling,
+        "GlobalClusterIdentifier": state.global_of(cluster).map(|view| &view.config.name),
+        "TagList": tags::describe(&notes::tags(annotations)),
+    });
+    add_restorable_times(state, cluster, &mut described);
+    described
+}
+
+fn add_restorable_times(state: &State<'_>, cluster: &DbCluster, described: &mut Value) {
+    let periods = state.restorable(cluster);
+    described["EarliestRestorableTime"] = json!(periods.first().map(|(from, _)| from.to_string()));
+    described["LatestRestorableTime"] = json!(periods.last().map(|(_, to)| to.to_string()));
+}
+
+pub(super) fn answer(state: &State<'_>, status: &ClusterStatus) -> Value {
+    json!({ "DBCluster": describe(state, status) })
+}
+
+fn list(state: &State<'_>, params: &Params) -> Result<Value> {
+    let chosen = match params.text("DBClusterIdentifier") {
+        Some(name) => std::slice::from_ref(state.cluster(name)?),
+        None => &state.clusters,
+    };
+    let volumes: Vec<_> = chosen.iter().flat_map(|status| state.lineage(&status.cluster)).collect();
+    state.api.timelines.refresh(&volumes);
+    LISTING.page(params, chosen.iter().map(|status| describe(state, status)))
+}
+
+fn master(
+    state: &State<'_>,
+    engine: &EngineVersion,
+    name: String,
+    password: &str,
+) -> Result<MasterUser> {
+    require((8..=128).contains(&password.chars().count()), || {
+        Error::value("MasterUserPassword must have 8 to 128 characters")
+    })?;
+    Ok(MasterUser { name, verifier: state.api.backend.password_verifier(engine, password) })
+}
+
+pub(super) fn sql_name(params: &Params, parameter: &str) -> Result<Option<String>> {
+    params.parsed(parameter, "a letter and then up to 62 letters, digits or underscores", |name| {
+        let is_valid = name.len() <= 63
+            && name.starts_with(|c: char| c.is_ascii_alphabetic())
+            && name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_');
+        is_valid.then(|| name.to_owned())
+    })
+}
+
+fn create(state: &State<'_>, params: &Params) -> Result<Value> {
+    let mut spec = options::new_cluster(state, params, engines::choose(state.control, params)?)?;
+    if let Some(name) = params.text("GlobalClusterIdentifier") {
+        global::prepare_member(state, name, &mut spec)?;
+    }
+    if spec.secondary {
+        for parameter in ["MasterUsername", "MasterUserPassword", "DatabaseName"] {
+            require(params.text(parameter).is_none(), || {
+                Error::combination(format!(
+                    "a secondary has its {parameter} from the primary; leave it out"
+                ))
+            })?;
+        }
+    } else {
+        params.required("MasterUsername")?;
+        let name = sql_name(params, "MasterUsername")?.unwrap_or_default();
+        spec.master =
+            Some(master(state, &spec.engine, name, params.required("MasterUserPassword")?)?);
+        spec.database = sql_name(params, "DatabaseName")?.or(spec.database);
+    }
+    Ok(answer(state, &options::create(state, &spec)?))
+}
+
+fn modify(state: &State<'_>, params: &Params) -> Result<Value> {
+    let status = state.named_cluster(params)?;
+    let cluster = &status.cluster;
+    require(state.status(status) != "deleting", || invalid_state(cluster, "is being deleted"))?;
+    engines::check_same(params, &cluster.engine)?;
+    require(params.number("Port", 0..=u16::MAX)?.is_none_or(|port| port == cluster.port), || {
+        Error::combination("Port cannot be changed; restore or clone the cluster with another one")
+    })?;
+    let mut changes = Options::read(state, params, &cluster.engine)?.changes();
+    if let Some(password) = params.text("MasterUserPassword") {
+        require(state.global_of(cluster).is_none_or(registry::GlobalView::is_primary), || {
+            Error::combination("MasterUserPassword can be changed only in the primary region")
+        })?;
+        let master = master(state, &cluster.engine, state::master_user(cluster), password)?;
+        changes.push(ClusterChange::Master(master));
+    }
+    let changed = state.change(cluster, changes)?;
+    Source::cluster(&cluster.name).record(
+        state.control,
+        "configuration change",
+        "DB cluster modified",
+    );
+    Ok(answer(state, &changed))
+}
+
+fn stop(state: &State<'_>, params: &Params) -> Result<Value> {
+    let status = state.named_cluster(params)?;
+    state.require_status(status, &["available"])?;
+    Ok(answer(state, &state.change(&status.cluster, vec![ClusterChange::Stop])?))
+}
+
+fn start(state: &State<'_>, params: &Params) -> Result<Value> {
+    let status = state.named_cluster(params)?;
+    state.require_status(status, &["stopped"])?;
+    Ok(answer(state, &state.change(&status.cluster, vec![ClusterChange::Start])?))
+}
+
+fn fail_over(state: &State<'_>, params: &Params) -> Result<Value> {
+    let status = state.named_cluster(params)?;
+    let cluster = &status.cluster;
+    state.require_status(status, &["available", "backing-up"])?;
+    let target = params.text("TargetDBInstanceIdentifier").map(|name| {
+        let (owner, at) = state.instance(name)?;
+        let observed = &owner.instances[at];
+        let is_fit = owner.cluster.id == cluster.id
+            && !observed.is_writer
+            && observed.state == DbState::Available;
+        let unfit = || format!("is not a running replica of DB cluster {}", cluster.name);
+        require(is_fit, || instances::invalid_state(name, &unfit()))?;
+        Ok::<_, Error>(owner.cluster.instances[at].process.clone())
+    });
+    let request = SwitchOver { target: target.transpose()? };
+    let begun = state.control.switch_over(state.database_volume(cluster)?.id, &request);
+    let begun = begun.map_err(|error| match error.is_temporary() {
+        true => Error::unavailable(error),
+        false => invalid_state(cluster, &format!("cannot fail over: {error}")),
+    })?;
+    let target = cluster.instances.iter().find(|instance| instance.process == begun.to);
+    let message =
+        format!("Started failover to DB instance {}", target.map_or(&begun.to, |of| &of.name));
+    Source::cluster(&cluster.name).record(state.control, "failover", &message);
+    let mut answer = answer(state, status);
+    answer["DBCluster"]["Status"] = "failing-over".into();
+    Ok(answer)
+}
+
+fn delete(state: &State<'_>, params: &Params) -> Result<Value> {
+    let status = state.named_cluster(params)?;
+    let cluster = &status.cluster;
+    // The Terraform provider matches on "disable deletion pro" and on "is a part of a global cluster".
+    require(!notes::is_set(&cluster.annotations, notes::DELETION_PROTECTION), || {
+        Error::combination(format!(
+            "DB cluster {} is protected; disable deletion protection first",
+            cluster.name
+        ))
+    })?;
+    require(!cluster.external, || {
+        invalid_state(cluster, "belongs to `sixfold dev up` and cannot be deleted")
+    })?;
+    require(state.global_of(cluster).is_none(), || {
+        invalid_state(cluster, "is a part of a global cluster; remove it from that first")
+    })?;
+    require(status.instances.iter().all(|instance| instance.state == DbState::Deleting), || {
+        invalid_state(cluster, "still has DB instances; delete them first")
+    })?;
+    let snapshot = final_snapshot(state, params, cluster)?;
+    match Operation::of(cluster) {
+        _ if state::is_being_removed(cluster) => return Ok(answer(state, status)),
+        // A deletion that waits for its snapshot can be told to go on without.
+        Some(Operation::Delete { .. }) if snapshot.is_none() => {}
+        Some(_) => state.require_status(status, &["available"])?,
+        None => {}
+    }
+    Ok(answer(state, &state.begin(cluster, &Operation::Delete { snapshot })?))
+}
+
+fn final_snapshot(
+    state: &State<'_>,
+    params: &Params,
+    cluster: &DbCluster,
+) -> Result<Option<(String, String)>> {
+    const NAME: &str = "FinalDBSnapshotIdentifier";
+    require(params.is_set("SkipFinalSnapshot")? != params.text(NAME).is_some(), || {
+        Error::combination(format!("give either {NAME} or SkipFinalSnapshot"))
+    })?;
+    if params.text(NAME).is_none() {
+        return Ok(None);
+    }
+    let name = new_name(params, NAME)?;
+    snapshots::check_new(state, cluster, &name)?;
+    let backup_name = model::snapshots::new_backup_name(&name);
+    Ok(Some((name, backup_name)))
+}

@@ -1,0 +1,375 @@
+//! Actions on global clusters. The regions' control planes hold the members and carry out a switchover or a failover.
+//! A document in this region adds tags and deletion protection, and stands for a global cluster without members.
+
+use registry::{
+    Client, ClusterSpec, CreateGlobal, EngineVersion, GlobalChange, GlobalView, Region, RegionState,
+};
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+use super::listing::{self, Listing};
+use super::{Action, action, options, tags};
+use crate::model::engines;
+use crate::model::events::Source;
+use crate::model::names::{CLUSTER, GLOBAL, new_name, split_arn};
+use crate::model::notes::{self, Operation, Tags};
+use crate::model::state::{self, State};
+use crate::model::store::{self, Stored};
+use crate::protocol::error::require;
+use crate::{Error, Params, Result};
+
+const NAME: &str = "GlobalClusterIdentifier";
+const TARGET: &str = "TargetDbClusterIdentifier";
+const FOLDER: &str = "rds/globals/";
+const GLOBALS_MAX: usize = 200;
+
+pub(super) const ACTIONS: &[Action] = &[
+    action(
+        "CreateGlobalCluster",
+        create,
+        &[
+            NAME,
+            "SourceDBClusterIdentifier Engine EngineVersion DatabaseName DeletionProtection StorageEncrypted Tags",
+        ],
+    ),
+    action("DescribeGlobalClusters", list, &[NAME, listing::PARAMETERS]),
+    action("ModifyGlobalCluster", modify, &[NAME, "DeletionProtection"]),
+    action(
+        "SwitchoverGlobalCluster",
+        |state, params| promote(state, params, false),
+        &[NAME, TARGET],
+    ),
+    action("FailoverGlobalCluster", fail_over, &[NAME, TARGET, "AllowDataLoss Switchover"]),
+    action("RemoveFromGlobalCluster", remove, &[NAME, "DbClusterIdentifier"]),
+    action("DeleteGlobalCluster", delete, &[NAME]),
+];
+
+const LISTING: Listing = Listing { name: "GlobalClusters", order: &[NAME], filters: &[] };
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(super) struct Record {
+    name: String,
+    engine: EngineVersion,
+    database: Option<String>,
+    deletion_protection: bool,
+    pub tags: Tags,
+}
+
+pub(super) struct Global {
+    pub record: Stored<Record>,
+    /// `None` while no region is known to be a member.
+    view: Option<GlobalView>,
+}
+
+fn new_record(name: &str, engine: &EngineVersion) -> Stored<Record> {
+    let record = Record { name: name.to_owned(), engine: engine.clone(), ..Record::default() };
+    Stored::new(format!("{FOLDER}{name}"), record)
+}
+
+/// The global clusters that this region has a record of or belongs to.
+fn all(state: &State<'_>) -> Result<Vec<Global>> {
+    let records = store::list::<Record>(state.control, FOLDER)?.into_iter();
+    let mut all: Vec<Global> = records.map(|record| Global { record, view: None }).collect();
+    for view in state.globals.iter().filter(|view| view.config.region(&view.region).is_some()) {
+        let config = &view.config;
+        match all.iter_mut().find(|global| global.record.value.name == config.name) {
+            Some(global) => global.view = Some(view.clone()),
+            None => all.push(Global {
+                record: new_record(&config.name, &config.engine),
+                view: Some(view.clone()),
+            }),
+        }
+    }
+    Ok(all)
+}
+
+/// A global cluster that this region knows, or else one that another region belongs to.
+pub(super) fn find(state: &State<'_>, given: &str) -> Result<Global> {
+    let name = GLOBAL.name_in("", given);
+    if let Some(global) = all(state)?.into_iter().find(|global| global.record.value.name == name) {
+        return Ok(global);
+    }
+    let views = state
+        .api
+        .config
+        .peers
+        .values()
+        .flat_map(|peer| Client::new(peer).globals().unwrap_or_default());
+    let mut views =
+        views.filter(|view| view.config.name == name && view.config.region(&view.region).is_some());
+    let view = views.next().ok_or_else(|| GLOBAL.not_found(given))?;
+    Ok(Global { record: new_record(&name, &view.config.engine), view: Some(view) })
+}
+
+fn invalid_state(global: &Global, problem: &str) -> Error {
+    let message = format!("global cluster {} {problem}", global.record.value.name);
+    Error::new("InvalidGlobalClusterStateFault", message)
+}
+
+/// A member's ARN. `sixfold global create` may have given this region another name than the server's.
+fn member_arn(state: &State<'_>, view: &GlobalView, member: &Region) -> String {
+    let is_own = member.name == view.region
+        && state.globals.iter().any(|own| own.config.id == view.config.id);
+    CLUSTER.arn(if is_own { state.region } else { &member.name }, &member.volume)
+}
+
+fn status(view: &GlobalView) -> &'static str {
+    let any =
+        |wanted: RegionState| view.regions.iter().any(|of| of.is_reachable() && of.state == wanted);
+    match (any(RegionState::Promoting), any(RegionState::SwitchingOver)) {
+        (true, _) => "failing-over",
+        (_, true) => "switching-over",
+        _ => "available",
+    }
+}
+
+fn members(state: &State<'_>, view: &GlobalView) -> Vec<Value> {
+    let regions = &view.config.regions;
+    let member = |region: &Region| {
+        let is_writer = region.name == view.config.primary();
+        let readers = regions.iter().filter(|other| is_writer && other.name != region.name);
+        let is_connected = view.status(&region.name).is_some_and(|of| {
+            of.is_reachable() && (is_writer || (of.connected && of.state == RegionState::Secondary))
+        });
+        json!({
+            "DBClusterArn": member_arn(state, view, region),
+            "IsWriter": is_writer,
+            "Readers": readers.map(|other| member_arn(state, view, other)).collect::<Vec<_>>(),
+            "SynchronizationStatus": if is_connected { "connected" } else { "pending-resync" },
+        })
+    };
+    regions.iter().map(member).collect()
+}
+
+fn describe(state: &State<'_>, Global { record, view }: &Global) -> Value {
+    let record = &record.value;
+    json!({
+        NAME: record.name,
+        "GlobalClusterArn": GLOBAL.arn("", &record.name),
+        "Status": view.as_ref().map_or("available", status),
+        "Engine": engines::name(&record.engine),
+        "EngineVersion": record.engine.version,
+        "DatabaseName": record.database,
+        "StorageEncrypted": state.is_encrypted,
+        "DeletionProtection": record.deletion_protection,
+        "GlobalClusterMembers": view.iter().flat_map(|view| members(state, view)).collect::<Vec<_>>(),
+        "TagList": tags::describe(&record.tags),
+    })
+}
+
+pub(super) fn describe_all(state: &State<'_>) -> Result<Vec<Value>> {
+    Ok(all(state)?.iter().map(|global| describe(state, global)).collect())
+}
+
+fn answer(state: &State<'_>, global: &Global) -> Value {
+    json!({ "GlobalCluster": describe(state, global) })
+}
+
+fn list(state: &State<'_>, params: &Params) -> Result<Value> {
+    match params.text(NAME) {
+        Some(name) => LISTING.page(params, [describe(state, &find(state, name)?)]),
+        None => LISTING.page(params, describe_all(state)?),
+    }
+}
+
+fn create(state: &State<'_>, params: &Params) -> Result<Value> {
+    let name = new_name(params, NAME)?;
+    require(find(state, &name).is_err(), || GLOBAL.exists(&name))?;
+    require(all(state)?.len() < GLOBALS_MAX, || {
+        Error::new(
+            "GlobalClusterQuotaExceededFault",
+            format!("there may be at most {GLOBALS_MAX} global clusters"),
+        )
+    })?;
+    options::check_encryption(state, params)?;
+    let source =
+        params.text("SourceDBClusterIdentifier").map(|name| state.cluster(name)).transpose()?;
+    let engine = match source {
+        Some(status) => status.cluster.engine.clone(),
+        None => engines::choose(state.control, params)?,
+    };
+    engines::check_same(params, &engine)?;
+    let mut record = new_record(&name, &engine);
+    record.value.deletion_protection = params.is_set("DeletionProtection")?;
+    record.value.tags = tags::given(params)?;
+    record.value.database = super::clusters::sql_name(params, "DatabaseName")?;
+    let mut view = None;
+    if let Some(status) = source {
+        state.require_status(status, &["available", "backing-up"])?;
+        require(record.value.database.is_none(), || {
+            Error::combination("give either DatabaseName or SourceDBClusterIdentifier")
+        })?;
+        record.value.database = state::database(&status.cluster);
+        view =
+            Some(state.control.create_global(&state.api.new_global(&name, &status.cluster.name))?);
+    }
+    record.save(state.control)?;
+    Ok(answer(state, &Global { record, view }))
+}
+
+impl crate::Api {
+    /// The request that makes a cluster of this region the primary of a new global database.
+    pub(crate) fn new_global(&self, name: &str, cluster: &str) -> CreateGlobal {
+        let (region, control) =
+            (self.config.region.clone(), self.config.advertised_control.clone());
+        CreateGlobal {
+            name: name.into(),
+            volume: cluster.into(),
+            region,
+            control,
+            ..CreateGlobal::default()
+        }
+    }
+}
+
+/// Makes a new cluster the primary of an empty global cluster, or else a secondary.
+pub(super) fn prepare_member(state: &State<'_>, name: &str, spec: &mut ClusterSpec) -> Result<()> {
+    let global = find(state, name)?;
+    let record = &global.record.value;
+    require(spec.engine == record.engine, || {
+        let (engine, version) = (engines::name(&record.engine), &record.engine.version);
+        Error::combination(format!(
+            "the global cluster needs Engine {engine} and EngineVersion {version}"
+        ))
+    })?;
+    let is_joining = |status: &registry::ClusterStatus| matches!(Operation::of(&status.cluster), Some(Operation::Join { global, .. }) if global == record.name);
+    let is_member = state
+        .globals
+        .iter()
+        .any(|view| view.config.name == record.name && view.config.region(&view.region).is_some());
+    require(!is_member && !state.clusters.iter().any(is_joining), || {
+        invalid_state(&global, &format!("already has a DB cluster in region {}", state.region))
+    })?;
+    let primary = global.view.as_ref().and_then(|view| view.config.region(view.config.primary()));
+    let operation = Operation::Join {
+        global: record.name.clone(),
+        primary: primary.map(|of| of.control.clone()),
+    };
+    spec.annotations.insert(notes::OPERATION.into(), operation.to_note());
+    (spec.secondary, spec.existing_volume) = (primary.is_some(), primary.is_some());
+    spec.database.clone_from(&record.database);
+    Ok(())
+}
+
+fn modify(state: &State<'_>, params: &Params) -> Result<Value> {
+    let mut global = find(state, params.required(NAME)?)?;
+    if let Some(protected) = params.flag("DeletionProtection")? {
+        global.record.value.deletion_protection = protected;
+        global.record.save(state.control)?;
+    }
+    Ok(answer(state, &global))
+}
+
+/// The member with this ARN, or with this identifier if only one has it.
+fn member<'a>(
+    state: &State<'_>,
+    global: &'a Global,
+    given: &str,
+) -> Result<(&'a GlobalView, &'a Region)> {
+    let view = global.view.as_ref().ok_or_else(|| invalid_state(global, "has no members"))?;
+    let is_it = |region: &&Region| match split_arn(given) {
+        Some(_) => member_arn(state, view, region) == given,
+        None => region.volume.eq_ignore_ascii_case(given),
+    };
+    match view.config.regions.iter().filter(is_it).collect::<Vec<_>>()[..] {
+        [region] => Ok((view, region)),
+        [] => Err(CLUSTER.not_found(given)),
+        _ => Err(Error::value(format!("several members are called {given}; give an ARN"))),
+    }
+}
+
+/// Sends a change to the control plane of one member.
+fn send(
+    state: &State<'_>,
+    global: &Global,
+    view: &GlobalView,
+    region: &str,
+    change: &GlobalChange,
+) -> Result<()> {
+    let is_own =
+        region == view.region && state.globals.iter().any(|own| own.config.id == view.config.id);
+    let control = match view.config.region(region).filter(|_| !is_own) {
+        Some(member) => Client::new(&member.control),
+        None => state.control.clone(),
+    };
+    control.change_global(&view.config.name, change).map(drop).map_err(|error| {
+        match error.is_temporary() {
+            true => Error::unavailable(error),
+            false => invalid_state(global, &format!("cannot be changed: {error}")),
+        }
+    })
+}
+
+fn fail_over(state: &State<'_>, params: &Params) -> Result<Value> {
+    let may_lose = params.is_set("AllowDataLoss")?;
+    require(!may_lose || !params.is_set("Switchover")?, || {
+        Error::combination("give either AllowDataLoss or Switchover")
+    })?;
+    promote(state, params, may_lose)
+}
+
+fn promote(state: &State<'_>, params: &Params, may_lose: bool) -> Result<Value> {
+    let global = find(state, params.required(NAME)?)?;
+    let (view, target) = member(state, &global, params.required(TARGET)?)?;
+    let (primary, name) = (view.config.primary(), target.name.clone());
+    require(name != primary, || {
+        invalid_state(&global, &format!("already has its primary in {primary}"))
+    })?;
+    let (asked, change, status) = match may_lose {
+        true => (target.name.as_str(), GlobalChange::Failover { target: name }, "failing-over"),
+        false => (primary, GlobalChange::Switchover { target: name }, "switching-over"),
+    };
+    send(state, &global, view, asked, &change)?;
+    if let Some(own) = state.clusters.iter().find(|status| state::is_member(view, &status.cluster))
+    {
+        let message =
+            format!("Global cluster {} is {status} to region {}", view.config.name, target.name);
+        Source::cluster(&own.cluster.name).record(
+            state.control,
+            "global failover",
+            &message.replace("ing-over", "ing over"),
+        );
+    }
+    let mut answer = answer(state, &global);
+    answer["GlobalCluster"]["Status"] = status.into();
+    Ok(answer)
+}
+
+fn remove(state: &State<'_>, params: &Params) -> Result<Value> {
+    let mut global = find(state, params.required(NAME)?)?;
+    let (view, leaving) = member(state, &global, params.required("DbClusterIdentifier")?)?;
+    let (mut view, region) = (view.clone(), leaving.name.clone());
+    let primary = view.config.primary();
+    require(region != primary || view.config.regions.len() == 1, || {
+        invalid_state(&global, "still has secondaries; remove them before the primary")
+    })?;
+    // The global cluster outlives its last member.
+    if region == primary && global.record.version == 0 {
+        global.record.save(state.control)?;
+    }
+    let change = GlobalChange::RemoveRegion { region: region.clone() };
+    match send(state, &global, &view, primary, &change) {
+        Err(error) if error.status() >= 500 && region != primary => {
+            send(state, &global, &view, &region, &change)
+        }
+        outcome => outcome,
+    }?;
+    view.config.regions.retain(|member| member.name != region);
+    global.view = Some(view);
+    Ok(answer(state, &global))
+}
+
+fn delete(state: &State<'_>, params: &Params) -> Result<Value> {
+    let global = find(state, params.required(NAME)?)?;
+    // The Terraform provider retries on these words.
+    require(global.view.is_none(), || {
+        invalid_state(&global, "is not empty; remove its members first")
+    })?;
+    require(!global.record.value.deletion_protection, || {
+        Error::combination("the global cluster is protected; disable deletion protection first")
+    })?;
+    global.record.delete(state.control)?;
+    let mut answer = answer(state, &global);
+    answer["GlobalCluster"]["Status"] = "deleting".into();
+    Ok(answer)
+}

@@ -1,0 +1,116 @@
+//! The actions. Each lists the parameters that it honours; any other is refused by name before it runs (rule A4).
+
+mod backtrack;
+mod clusters;
+mod endpoints;
+mod events;
+mod global;
+mod instances;
+mod listing;
+mod options;
+pub(crate) mod overview;
+mod parameters;
+mod restore;
+mod snapshots;
+mod tags;
+mod versions;
+
+use input::abbreviate;
+use serde_json::Value;
+
+use crate::model::state::State;
+use crate::protocol::error::require;
+use crate::{Error, Params, Result};
+
+const VERSION: &str = "2014-10-31";
+
+const ALL: &[&[Action]] = &[
+    backtrack::ACTIONS,
+    clusters::ACTIONS,
+    endpoints::ACTIONS,
+    events::ACTIONS,
+    global::ACTIONS,
+    instances::ACTIONS,
+    parameters::ACTIONS,
+    restore::ACTIONS,
+    snapshots::ACTIONS,
+    tags::ACTIONS,
+    versions::ACTIONS,
+];
+
+/// Values that describe what Sixfold does anyway. `false` and the empty value are such for every parameter.
+const NEUTRAL: &[(&str, &str)] = &[
+    ("ClusterScalabilityType", "standard"),
+    ("DatabaseInsightsMode", "standard"),
+    ("EngineLifecycleSupport", "open-source-rds-extended-support-disabled"),
+    ("EngineMode", "provisioned"),
+    ("MasterUserAuthenticationType", "password"),
+    ("MonitoringInterval", "0"),
+    ("NetworkType", "IPV4"),
+    ("StorageType", "aurora"),
+];
+
+type Run = fn(&State<'_>, &Params) -> Result<Value>;
+
+pub(crate) struct Action {
+    pub name: &'static str,
+    pub run: Run,
+    /// Lists of names, separated by spaces.
+    parameters: &'static [&'static str],
+}
+
+const fn action(name: &'static str, run: Run, parameters: &'static [&'static str]) -> Action {
+    Action { name, run, parameters }
+}
+
+impl Action {
+    pub fn only_reads(&self) -> bool {
+        self.name.starts_with("Describe") || self.name.starts_with("List")
+    }
+
+    /// Refuses the parameters that it would not honour.
+    pub fn check(&self, params: &Params) -> Result<()> {
+        let is_known = |name: &str| {
+            let mut own = self.parameters.iter().flat_map(|names| names.split_whitespace());
+            name == "Action" || name == "Version" || own.any(|own| own == name)
+        };
+        let is_neutral = |name: &str, value: &str| {
+            ["", "false"].contains(&value) || NEUTRAL.contains(&(name, value))
+        };
+        let refused = params.fields().filter(|(name, field)| {
+            !is_known(name) && !field.value().is_some_and(|value| is_neutral(name, value))
+        });
+        let refused: Vec<_> = refused.map(|(name, _)| abbreviate(name, 80)).collect();
+        require(refused.is_empty(), || {
+            let (names, action) = (refused.join(", "), self.name);
+            Error::combination(format!(
+                "Sixfold does not support {names} in {action}; leave that out"
+            ))
+        })
+    }
+}
+
+pub(crate) fn find(params: &Params) -> Result<&'static Action> {
+    let name =
+        params.text("Action").ok_or_else(|| Error::new("MissingAction", "Action is required"))?;
+    require(params.text("Version").is_none_or(|version| version == VERSION), || {
+        Error::value(format!("Version must be {VERSION}"))
+    })?;
+    ALL.iter().copied().flatten().find(|action| action.name == name).ok_or_else(|| {
+        Error::new(
+            "InvalidAction",
+            format!("Sixfold does not support the action {}", abbreviate(name, 80)),
+        )
+    })
+}
+
+/// The action and the resources that it names, for the audit log. Other parameters might be secret.
+pub(crate) fn summary(params: &Params) -> String {
+    let is_name = |name: &str| {
+        ["Identifier", "GroupName", "ResourceName"].iter().any(|end| name.ends_with(end))
+    };
+    let names =
+        params.fields().filter(|(name, _)| is_name(name)).filter_map(|(_, field)| field.value());
+    let words = params.text("Action").into_iter().chain(names.take(2));
+    words.map(|word| abbreviate(word, 80)).collect::<Vec<_>>().join(" ")
+}

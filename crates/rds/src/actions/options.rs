@@ -1,0 +1,194 @@
+//! The options that creating, restoring and modifying a cluster have in common.
+
+use registry::{ClusterChange, ClusterSpec, ClusterStatus, EngineVersion, Parameters};
+
+use super::tags;
+use crate::model::groups::{self, Group};
+use crate::model::names::{CLUSTER, CLUSTER_GROUP, Kind, new_name};
+use crate::model::notes::{self, Edits};
+use crate::model::state::State;
+use crate::model::{engines, store};
+use crate::protocol::error::require;
+use crate::{Error, Params, Result};
+
+pub(super) const PARAMETERS: &str = "DBClusterIdentifier Port DBClusterParameterGroupName \
+    DeletionProtection CopyTagsToSnapshot BackupRetentionPeriod BacktrackWindow PreferredBackupWindow \
+    PreferredMaintenanceWindow AutoMinorVersionUpgrade ServerlessV2ScalingConfiguration";
+
+pub(super) const DAY_SECONDS: u64 = 24 * 3600;
+const PAUSE_SECONDS_DEFAULT: u64 = 300;
+
+/// What a request says of them.
+#[derive(Default)]
+pub(super) struct Options {
+    edits: Edits,
+    parameters: Option<Parameters>,
+    auto_pause: Option<Option<u64>>,
+}
+
+impl Options {
+    pub fn read(state: &State<'_>, params: &Params, engine: &EngineVersion) -> Result<Options> {
+        let mut options = Options { edits: shared_edits(params)?, ..Options::default() };
+        if let Some(protected) = params.flag("DeletionProtection")? {
+            options.edits.insert(notes::DELETION_PROTECTION.into(), Some(protected.to_string()));
+        }
+        options.read_retention(state, params)?;
+        if let Some(scaling) = params.field("ServerlessV2ScalingConfiguration") {
+            options.read_scaling(scaling)?;
+        }
+        let group = group(state, params, ("DBClusterParameterGroupName", CLUSTER_GROUP), engine);
+        // Here AWS uses another code than in the actions on groups.
+        let group = group.map_err(|error| match error.status() {
+            404 => Error::new("DBClusterParameterGroupNotFound", error),
+            _ => error,
+        })?;
+        if let Some(group) = group {
+            options.edits.extend(group.edits());
+            options.parameters = Some(group.values());
+        }
+        Ok(options)
+    }
+
+    /// Retention belongs to the installation, so a cluster may ask for any period up to that.
+    fn read_retention(&mut self, state: &State<'_>, params: &Params) -> Result<()> {
+        for (parameter, note, unit) in [
+            ("BackupRetentionPeriod", notes::RETENTION_DAYS, DAY_SECONDS),
+            ("BacktrackWindow", notes::BACKTRACK_WINDOW, 1),
+        ] {
+            let Some(period) = params.number(parameter, 0..=u64::from(u32::MAX))? else { continue };
+            if period > 0 {
+                let most = state.require_backup(parameter)?.as_secs() / unit;
+                require(period <= most, || {
+                    Error::value(format!(
+                        "{parameter} can be at most {most}; raise the control plane's --backup-retention for more"
+                    ))
+                })?;
+            }
+            self.edits.insert(note.into(), Some(period.to_string()));
+        }
+        Ok(())
+    }
+
+    /// A minimum of zero turns auto-pause on.
+    fn read_scaling(&mut self, scaling: &Params) -> Result<()> {
+        let capacity = |name| {
+            scaling.required(name)?;
+            Ok::<_, Error>(scaling.number(name, 0.0..=256.0)?.unwrap_or_default())
+        };
+        let (least, most): (f64, f64) = (capacity("MinCapacity")?, capacity("MaxCapacity")?);
+        require(least <= most, || Error::combination("MinCapacity must not exceed MaxCapacity"))?;
+        let seconds = scaling.number("SecondsUntilAutoPause", 3..=DAY_SECONDS)?;
+        require(seconds.is_none() || least == 0.0, || {
+            Error::combination("SecondsUntilAutoPause needs a MinCapacity of 0")
+        })?;
+        self.auto_pause = Some((least == 0.0).then(|| seconds.unwrap_or(PAUSE_SECONDS_DEFAULT)));
+        self.edits.insert(notes::CAPACITY_MIN.into(), Some(least.to_string()));
+        self.edits.insert(notes::CAPACITY_MAX.into(), Some(most.to_string()));
+        Ok(())
+    }
+
+    pub fn changes(self) -> Vec<ClusterChange> {
+        let parameters = self.parameters.map(ClusterChange::Parameters);
+        let auto_pause = self.auto_pause.map(ClusterChange::AutoPause);
+        [ClusterChange::Annotate(self.edits)]
+            .into_iter()
+            .chain(parameters)
+            .chain(auto_pause)
+            .collect()
+    }
+}
+
+/// The options that instances have too. Sixfold backs up continuously and has no scheduled maintenance, so the
+/// windows are only kept.
+pub(super) fn shared_edits(params: &Params) -> Result<Edits> {
+    let mut edits = Edits::new();
+    for (parameter, note) in [
+        ("CopyTagsToSnapshot", notes::COPY_TAGS),
+        ("AutoMinorVersionUpgrade", notes::MINOR_UPGRADES),
+    ] {
+        edits.extend(params.flag(parameter)?.map(|flag| (note.into(), Some(flag.to_string()))));
+    }
+    for (parameter, note, example) in [
+        ("PreferredBackupWindow", notes::BACKUP_WINDOW, "03:00-04:00"),
+        ("PreferredMaintenanceWindow", notes::MAINTENANCE_WINDOW, "sun:03:00-sun:04:00"),
+    ] {
+        let window = params.parsed(parameter, &format!("a period such as {example}"), |text| {
+            let alike = |(a, b): (char, char)| {
+                a == b
+                    || (a.is_ascii_digit() && b.is_ascii_digit())
+                    || (a.is_ascii_alphabetic() && b.is_ascii_alphabetic())
+            };
+            let is_valid =
+                text.len() == example.len() && text.chars().zip(example.chars()).all(alike);
+            is_valid.then(|| text.to_ascii_lowercase())
+        })?;
+        edits.extend(window.map(|window| (note.into(), Some(window))));
+    }
+    Ok(edits)
+}
+
+/// The parameter group that a request names, which must be for this engine.
+pub(super) fn group(
+    state: &State<'_>,
+    params: &Params,
+    (parameter, kind): (&str, Kind),
+    engine: &EngineVersion,
+) -> Result<Option<Group>> {
+    let Some(name) = params.text(parameter) else { return Ok(None) };
+    let group = groups::find(state.control, kind, name)?.value;
+    require(group.engine == *engine, || {
+        let (own, needed) = (engines::family(&group.engine), engines::family(engine));
+        Error::combination(format!("{parameter} {name} is of family {own}, but {needed} is needed"))
+    })?;
+    Ok(Some(group))
+}
+
+pub(super) fn check_encryption(state: &State<'_>, params: &Params) -> Result<()> {
+    require(state.is_encrypted || !params.is_set("StorageEncrypted")?, || {
+        Error::combination(
+            "StorageEncrypted needs a master key on every storage node; see `sixfold key --help`",
+        )
+    })
+}
+
+/// The request for a new cluster, but for its master user and its volume.
+pub(super) fn new_cluster(
+    state: &State<'_>,
+    params: &Params,
+    engine: EngineVersion,
+) -> Result<ClusterSpec> {
+    let name = new_name(params, "DBClusterIdentifier")?;
+    require(state.cluster(&name).is_err(), || CLUSTER.exists(&name))?;
+    require(state.volume(&name).is_none(), || Error {
+        message: format!("a volume named {name} already exists; see `sixfold volume list`"),
+        ..CLUSTER.exists(&name)
+    })?;
+    check_encryption(state, params)?;
+    require(
+        params.texts("AvailabilityZones")?.iter().all(|zone| state.zones.contains(*zone)),
+        || {
+            let zones: Vec<&str> = state.zones.iter().map(String::as_str).collect();
+            Error::value(format!("AvailabilityZones can name only {}", zones.join(", ")))
+        },
+    )?;
+    let options = Options::read(state, params, &engine)?;
+    Ok(ClusterSpec {
+        name,
+        engine,
+        port: params.number("Port", 1150..=u16::MAX)?,
+        parameters: options.parameters.unwrap_or_default(),
+        auto_pause_seconds: options.auto_pause.flatten(),
+        annotations: notes::initial(options.edits, tags::given(params)?),
+        ..ClusterSpec::default()
+    })
+}
+
+pub(super) fn create(state: &State<'_>, spec: &ClusterSpec) -> Result<ClusterStatus> {
+    state.control.create_cluster(spec).map_err(|error| match error.code() {
+        // Another request has taken the name; the next attempt sees that.
+        Some(registry::ProblemCode::InUse) if state.control.cluster(&spec.name).is_ok() => {
+            Error::new(store::CONFLICT, error)
+        }
+        _ => error.into(),
+    })
+}

@@ -1,0 +1,38 @@
+//! What the console shows of the API's resources, from one reading of the state.
+
+use serde_json::{Value, json};
+
+use super::{clusters, events, global, instances, snapshots};
+use crate::model::events::{NODES, of};
+use crate::model::state::State;
+use crate::{Result, Time};
+
+const EVENTS_MAX: usize = 50;
+
+pub(crate) fn describe(state: &State<'_>, wanted: &str) -> Result<Value> {
+    let selected = state.cluster(wanted).or(state.cluster("main")).ok().or(state.clusters.first());
+    let selected = selected.map(|status| &status.cluster);
+    let (mut recent, mut periods) = (of(state.control, NODES)?, Vec::new());
+    if let Some(cluster) = selected {
+        recent.extend(of(state.control, &cluster.name)?);
+        state.api.timelines.refresh(&state.lineage(cluster));
+        periods.extend(
+            state.restorable(cluster).iter().map(|(from, to)| [from.to_string(), to.to_string()]),
+        );
+    }
+    recent.sort_by_key(|event| event.time);
+    recent.drain(..recent.len().saturating_sub(EVENTS_MAX));
+    let own =
+        state.snapshots.iter().filter(|of| Some(of.value.cluster_id) == selected.map(|it| it.id));
+    Ok(json!({
+        "now": Time::now().to_string(),
+        "region": state.region,
+        "selected": selected.map(|cluster| &cluster.name),
+        "clusters": state.clusters.iter().map(|of| clusters::describe(state, of)).collect::<Vec<_>>(),
+        "instances": instances::describe_all(state),
+        "snapshots": own.map(|of| snapshots::describe(state, &of.value)).collect::<Vec<_>>(),
+        "global_clusters": global::describe_all(state)?,
+        "events": recent.iter().map(|event| events::describe(state, event)).collect::<Vec<_>>(),
+        "restorable": state.retention.map(|_| periods),
+    }))
+}

@@ -1,0 +1,240 @@
+//! Actions on parameter groups. Those of clusters and of instances differ only in their names.
+
+use registry::Parameters;
+use serde_json::{Value, json};
+
+use super::listing::{self, Listing};
+use super::{Action, action, tags};
+use crate::model::groups::{self, Group, Setting};
+use crate::model::names::{self, Kind, new_name};
+use crate::model::state::State;
+use crate::model::store::Stored;
+use crate::model::{engines, notes};
+use crate::protocol::error::require;
+use crate::{Error, Params, Result, keys};
+
+const GROUPS_MAX: usize = 200;
+const SETTINGS_MAX: usize = 200;
+const CREATE: &str = "DBParameterGroupFamily Description Tags";
+const RESET: &str = "ResetAllParameters Parameters";
+
+/// The names that one kind of group has in the protocol.
+struct Level {
+    kind: Kind,
+    group: &'static str,
+    groups: &'static str,
+    name: &'static str,
+    order: &'static [&'static str],
+}
+
+const CLUSTER_NAME: &str = "DBClusterParameterGroupName";
+const INSTANCE_NAME: &str = "DBParameterGroupName";
+const CLUSTER: Level = Level {
+    kind: names::CLUSTER_GROUP,
+    group: "DBClusterParameterGroup",
+    groups: "DBClusterParameterGroups",
+    name: CLUSTER_NAME,
+    order: &[CLUSTER_NAME],
+};
+const INSTANCE: Level = Level {
+    kind: names::INSTANCE_GROUP,
+    group: "DBParameterGroup",
+    groups: "DBParameterGroups",
+    name: INSTANCE_NAME,
+    order: &[INSTANCE_NAME],
+};
+
+pub(super) const ACTIONS: &[Action] = &[
+    action("CreateDBClusterParameterGroup", |s, p| CLUSTER.create(s, p), &[CLUSTER_NAME, CREATE]),
+    action(
+        "DescribeDBClusterParameterGroups",
+        |s, p| CLUSTER.list(s, p),
+        &[CLUSTER_NAME, listing::PARAMETERS],
+    ),
+    action(
+        "DescribeDBClusterParameters",
+        |s, p| CLUSTER.settings(s, p),
+        &[CLUSTER_NAME, "Source", listing::PARAMETERS],
+    ),
+    action(
+        "ModifyDBClusterParameterGroup",
+        |s, p| CLUSTER.modify(s, p),
+        &[CLUSTER_NAME, "Parameters"],
+    ),
+    action("ResetDBClusterParameterGroup", |s, p| CLUSTER.reset(s, p), &[CLUSTER_NAME, RESET]),
+    action("DeleteDBClusterParameterGroup", |s, p| CLUSTER.delete(s, p), &[CLUSTER_NAME]),
+    action("CreateDBParameterGroup", |s, p| INSTANCE.create(s, p), &[INSTANCE_NAME, CREATE]),
+    action(
+        "DescribeDBParameterGroups",
+        |s, p| INSTANCE.list(s, p),
+        &[INSTANCE_NAME, listing::PARAMETERS],
+    ),
+    action(
+        "DescribeDBParameters",
+        |s, p| INSTANCE.settings(s, p),
+        &[INSTANCE_NAME, "Source", listing::PARAMETERS],
+    ),
+    action("ModifyDBParameterGroup", |s, p| INSTANCE.modify(s, p), &[INSTANCE_NAME, "Parameters"]),
+    action("ResetDBParameterGroup", |s, p| INSTANCE.reset(s, p), &[INSTANCE_NAME, RESET]),
+    action("DeleteDBParameterGroup", |s, p| INSTANCE.delete(s, p), &[INSTANCE_NAME]),
+];
+
+const SETTINGS: Listing = Listing {
+    name: "Parameters",
+    order: &["ParameterName"],
+    filters: &[("parameter-name", "ParameterName")],
+};
+
+impl Level {
+    fn describe(&self, state: &State<'_>, group: &Group) -> Value {
+        json!({
+            self.name: group.name,
+            format!("{}Arn", self.group): state.arn(self.kind, &group.name),
+            "DBParameterGroupFamily": engines::family(&group.engine),
+            "Description": group.description,
+        })
+    }
+
+    fn named(&self, state: &State<'_>, params: &Params) -> Result<Stored<Group>> {
+        groups::find(state.control, self.kind, params.required(self.name)?)
+    }
+
+    /// The same, unless it is a default group.
+    fn changeable(&self, state: &State<'_>, params: &Params) -> Result<Stored<Group>> {
+        let group = self.named(state, params)?;
+        require(!group.value.is_default(), || {
+            invalid_state(&group.value, "is a default group; create your own")
+        })?;
+        Ok(group)
+    }
+
+    fn create(&self, state: &State<'_>, params: &Params) -> Result<Value> {
+        let (name, all) = (new_name(params, self.name)?, groups::all(state.control, self.kind)?);
+        require(all.iter().all(|group| group.value.name != name), || self.kind.exists(&name))?;
+        require(all.iter().filter(|group| !group.value.is_default()).count() < GROUPS_MAX, || {
+            Error::new(
+                "DBParameterGroupQuotaExceeded",
+                format!("there may be at most {GROUPS_MAX} such groups"),
+            )
+        })?;
+        let (family, installed) =
+            (params.required("DBParameterGroupFamily")?, engines::installed(state.control)?);
+        let engine =
+            installed.iter().find(|engine| engines::family(engine).eq_ignore_ascii_case(family));
+        let engine = engine.ok_or_else(|| {
+            let families: Vec<String> = installed.iter().map(engines::family).collect();
+            Error::value(format!("DBParameterGroupFamily must be one of {}", families.join(", ")))
+        })?;
+        let group = Group {
+            name,
+            engine: engine.clone(),
+            description: params.required("Description")?.to_owned(),
+            revision: keys::random(16),
+            tags: tags::given(params)?,
+            ..Group::default()
+        };
+        let answer = json!({ self.group: self.describe(state, &group) });
+        Stored::new(groups::key(self.kind, &group.name), group).save(state.control)?;
+        Ok(answer)
+    }
+
+    fn list(&self, state: &State<'_>, params: &Params) -> Result<Value> {
+        let chosen = match params.text(self.name) {
+            Some(_) => vec![self.named(state, params)?],
+            None => groups::all(state.control, self.kind)?,
+        };
+        let listing = Listing { name: self.groups, order: self.order, filters: &[] };
+        listing.page(params, chosen.iter().map(|group| self.describe(state, &group.value)))
+    }
+
+    fn settings(&self, state: &State<'_>, params: &Params) -> Result<Value> {
+        let all = self.named(state, params)?.value.parameters.into_iter().map(|(name, setting)| {
+            json!({
+                "ParameterName": name,
+                "ParameterValue": setting.value,
+                "ApplyMethod": setting.apply_method,
+                "Source": "user",
+                "IsModifiable": true,
+            })
+        });
+        SETTINGS.page(params, all.filter(|item| listing::matches(params, item, &["Source"])))
+    }
+
+    fn modify(&self, state: &State<'_>, params: &Params) -> Result<Value> {
+        let (mut group, given) = (self.changeable(state, params)?, params.list("Parameters")?);
+        require(!given.is_empty(), || Error::new("MissingParameter", "Parameters is required"))?;
+        for parameter in given {
+            let name = setting_name(parameter)?;
+            let value = parameter.field("ParameterValue").and_then(Params::value);
+            let value = value.filter(|value| !value.contains(['\n', '\r']));
+            let value = value.ok_or_else(|| {
+                Error::value(format!("{name} needs a ParameterValue of one line"))
+            })?;
+            let method =
+                parameter.parsed("ApplyMethod", "immediate or pending-reboot", |text| {
+                    ["immediate", "pending-reboot"]
+                        .into_iter()
+                        .find(|own| own.eq_ignore_ascii_case(text))
+                })?;
+            let setting =
+                Setting { value: value.into(), apply_method: method.unwrap_or("immediate").into() };
+            group.value.parameters.insert(name, setting);
+        }
+        require(group.value.parameters.len() <= SETTINGS_MAX, || {
+            Error::value(format!("a group may have at most {SETTINGS_MAX} parameters"))
+        })?;
+        let checked =
+            state.api.backend.check_parameters(&group.value.engine, &group.value.values());
+        checked.map_err(|error| Error::value(format!("{error:#}")))?;
+        self.publish(state, group)
+    }
+
+    fn reset(&self, state: &State<'_>, params: &Params) -> Result<Value> {
+        let (mut group, given) = (self.changeable(state, params)?, params.list("Parameters")?);
+        require(params.is_set("ResetAllParameters")? == given.is_empty(), || {
+            Error::combination("give either ResetAllParameters or Parameters")
+        })?;
+        let names = given.into_iter().map(setting_name).collect::<Result<Vec<_>>>()?;
+        group.value.parameters.retain(|name, _| !names.is_empty() && !names.contains(name));
+        self.publish(state, group)
+    }
+
+    fn publish(&self, state: &State<'_>, mut group: Stored<Group>) -> Result<Value> {
+        group.value.revision = keys::random(16);
+        group.save(state.control)?;
+        groups::apply(
+            state.control,
+            state.control.clusters()?.iter().map(|status| &status.cluster),
+        )?;
+        Ok(json!({ self.name: group.value.name }))
+    }
+
+    fn delete(&self, state: &State<'_>, params: &Params) -> Result<Value> {
+        let group = self.changeable(state, params)?;
+        let uses =
+            |annotations: &Parameters| annotations.get(notes::GROUP) == Some(&group.value.name);
+        for cluster in state.clusters.iter().map(|status| &status.cluster) {
+            let is_used = match self.kind == names::CLUSTER_GROUP {
+                true => uses(&cluster.annotations),
+                false => cluster.instances.iter().any(|instance| uses(&instance.annotations)),
+            };
+            require(!is_used, || {
+                invalid_state(&group.value, &format!("is in use in DB cluster {}", cluster.name))
+            })?;
+        }
+        group.delete(state.control).map(|()| Value::Null)
+    }
+}
+
+fn invalid_state(group: &Group, problem: &str) -> Error {
+    Error::new("InvalidDBParameterGroupState", format!("parameter group {} {problem}", group.name))
+}
+
+fn setting_name(parameter: &Params) -> Result<String> {
+    let name = parameter.required("ParameterName")?;
+    let allowed = |c: char| c.is_ascii_alphanumeric() || "_.".contains(c);
+    require(name.len() <= 128 && name.chars().all(allowed), || {
+        Error::value("a ParameterName has at most 128 letters, digits, underscores and dots")
+    })?;
+    Ok(name.to_ascii_lowercase())
+}

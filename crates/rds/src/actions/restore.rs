@@ -1,0 +1,150 @@
+//! Actions that create a cluster from a snapshot, a moment or a live cluster. They check the request and record it;
+//! the reconciler creates the volume.
+
+use std::time::Duration;
+
+use registry::{ClusterSpec, DbCluster};
+use serde_json::Value;
+use types::VolumeId;
+
+use super::{Action, action, clusters, options, snapshots};
+use crate::model::engines;
+use crate::model::notes::{self, Operation};
+use crate::model::snapshots::Status;
+use crate::model::state::{self, State};
+use crate::protocol::error::require;
+use crate::{Error, Params, Point, Result, Time};
+
+/// A client's clock may be ahead by this much.
+const SKEW_MAX: Duration = Duration::from_secs(2);
+
+pub(super) const ACTIONS: &[Action] = &[
+    action(
+        "RestoreDBClusterFromSnapshot",
+        from_snapshot,
+        &[options::PARAMETERS, "SnapshotIdentifier Engine EngineVersion AvailabilityZones Tags"],
+    ),
+    action(
+        "RestoreDBClusterToPointInTime",
+        to_point_in_time,
+        &[
+            options::PARAMETERS,
+            "SourceDBClusterIdentifier RestoreType RestoreToTime UseLatestRestorableTime Tags",
+        ],
+    ),
+];
+
+fn create(
+    state: &State<'_>,
+    mut spec: ClusterSpec,
+    operation: &Operation,
+    (master_user, database): (String, Option<String>),
+) -> Result<Value> {
+    spec.existing_volume = true;
+    spec.annotations.insert(notes::OPERATION.into(), operation.to_note());
+    spec.annotations.insert(notes::MASTER_USER.into(), master_user);
+    spec.annotations.extend(database.map(|database| (notes::DATABASE.to_owned(), database)));
+    Ok(clusters::answer(state, &options::create(state, &spec)?))
+}
+
+fn from_snapshot(state: &State<'_>, params: &Params) -> Result<Value> {
+    let snapshot = &state.snapshot(params.required("SnapshotIdentifier")?)?.value;
+    state.require_backup("a restore")?;
+    require(snapshot.status == Status::Available, || {
+        snapshots::invalid_state(snapshot, "is not available")
+    })?;
+    engines::check_same(params, &snapshot.engine)?;
+    let spec = options::new_cluster(state, params, snapshot.engine.clone())?;
+    let point = Point::Snapshot(snapshot.backup_name.clone());
+    let operation = Operation::Restore { source: snapshot.volume, point };
+    create(state, spec, &operation, (snapshot.master_user.clone(), snapshot.database.clone()))
+}
+
+fn to_point_in_time(state: &State<'_>, params: &Params) -> Result<Value> {
+    let status = state.cluster(params.required("SourceDBClusterIdentifier")?)?;
+    let cluster = &status.cluster;
+    state.require_alive(status)?;
+    let volume = state.database_volume(cluster)?.id;
+    let spec = options::new_cluster(state, params, cluster.engine.clone())?;
+    let is_clone =
+        params.parsed("RestoreType", "full-copy or copy-on-write", |kind| match kind {
+            "full-copy" => Some(false),
+            _ => (kind == "copy-on-write").then_some(true),
+        })?;
+    let (time, is_latest) =
+        (params.time("RestoreToTime")?, params.is_set("UseLatestRestorableTime")?);
+    let operation = match (is_clone == Some(true), time, is_latest) {
+        (true, None, _) => Operation::Clone { source: volume },
+        (true, Some(_), _) => {
+            return Err(Error::combination("a copy-on-write restore cannot have a RestoreToTime"));
+        }
+        (false, None, true) => {
+            state.require_backup("a full-copy restore")?;
+            Operation::Restore { source: volume, point: Point::Latest }
+        }
+        (false, Some(time), false) => {
+            let periods = Periods::read(state, cluster, "RestoreToTime")?;
+            let source = periods.volume_at(time).ok_or_else(|| {
+                Error::new(
+                    "InvalidRestoreFault",
+                    format!("RestoreToTime {}", periods.refusal(time)),
+                )
+            })?;
+            Operation::Restore { source, point: Point::Time(time) }
+        }
+        (false, ..) => {
+            return Err(Error::combination("give either RestoreToTime or UseLatestRestorableTime"));
+        }
+    };
+    create(state, spec, &operation, (state::master_user(cluster), state::database(cluster)))
+}
+
+/// What a cluster's backup can restore now.
+pub(super) struct Periods {
+    /// Oldest first, each with its volume. The last reaches the present, since a restore waits for the backup.
+    all: Vec<(Time, Time, VolumeId)>,
+}
+
+impl Periods {
+    pub fn read(state: &State<'_>, cluster: &DbCluster, purpose: &str) -> Result<Periods> {
+        state.require_backup(purpose)?;
+        let (current, created) =
+            (state.database_volume(cluster)?.id, notes::created(&cluster.annotations));
+        let mut all = Vec::new();
+        for volume in state.lineage(cluster) {
+            let periods = state.api.backend.restorable(volume);
+            let periods = periods.map_err(|error| {
+                Error::unavailable(format!("cannot read the backup: {error:#}"))
+            })?;
+            let own = periods.into_iter().filter(|(_, to)| Some(*to) >= created);
+            all.extend(own.map(|(from, to)| (from, to, volume)));
+        }
+        if let Some((_, to, _)) = all.last_mut().filter(|last| last.2 == current) {
+            *to = Time::now().plus(SKEW_MAX).max(*to);
+        }
+        all.sort();
+        Ok(Periods { all })
+    }
+
+    pub fn volume_at(&self, time: Time) -> Option<VolumeId> {
+        self.all.iter().rfind(|(from, to, _)| (*from..=*to).contains(&time)).map(|period| period.2)
+    }
+
+    /// The restorable moment that is closest before `time`, or else the first.
+    pub fn nearest(&self, time: Time) -> Option<Time> {
+        let before =
+            self.all.iter().filter(|(from, ..)| *from <= time).map(|(_, to, _)| time.min(*to));
+        before.max().or(self.all.first().map(|first| first.0))
+    }
+
+    pub fn refusal(&self, time: Time) -> String {
+        let periods: Vec<_> =
+            self.all.iter().map(|(from, to, _)| format!("{from} to {to}")).collect();
+        match periods.is_empty() {
+            true => {
+                format!("{time} cannot be restored: the first backup image is not complete yet")
+            }
+            false => format!("{time} cannot be restored; choose from {}", periods.join(", ")),
+        }
+    }
+}

@@ -1,0 +1,144 @@
+//! Actions on tags. A tag is any text.
+
+use registry::ClusterChange;
+use serde_json::{Value, json};
+
+use super::{Action, action, global};
+use crate::model::groups;
+use crate::model::names::{
+    CLUSTER, CLUSTER_GROUP, ENDPOINT, GLOBAL, INSTANCE, INSTANCE_GROUP, SNAPSHOT, split_arn,
+};
+use crate::model::notes::{self, Edits, Tags};
+use crate::model::state::State;
+use crate::protocol::error::require;
+use crate::{Error, Params, Result};
+
+const TAGS_MAX: usize = 50;
+const KEY_CHARS_MAX: usize = 128;
+const VALUE_CHARS_MAX: usize = 256;
+
+pub(super) const ACTIONS: &[Action] = &[
+    action("AddTagsToResource", add, &["ResourceName Tags"]),
+    action("RemoveTagsFromResource", remove, &["ResourceName TagKeys"]),
+    action("ListTagsForResource", list, &["ResourceName"]),
+];
+
+pub(super) fn describe(tags: &Tags) -> Vec<Value> {
+    tags.iter().map(|(key, value)| json!({ "Key": key, "Value": value })).collect()
+}
+
+/// The tags in a request.
+pub(super) fn given(params: &Params) -> Result<Tags> {
+    let mut tags = Tags::new();
+    for tag in params.list("Tags")? {
+        let (key, value) = (tag.required("Key")?, tag.text("Value").unwrap_or_default());
+        require(
+            key.chars().count() <= KEY_CHARS_MAX && value.chars().count() <= VALUE_CHARS_MAX,
+            || {
+                Error::value(format!(
+                    "a tag's Key has at most {KEY_CHARS_MAX} characters and its Value {VALUE_CHARS_MAX}"
+                ))
+            },
+        )?;
+        tags.insert(key.to_owned(), value.to_owned());
+    }
+    check_count(tags)
+}
+
+fn check_count(tags: Tags) -> Result<Tags> {
+    require(tags.len() <= TAGS_MAX, || {
+        Error::value(format!("a resource may have at most {TAGS_MAX} tags"))
+    })?;
+    Ok(tags)
+}
+
+/// Writes a resource's new tags.
+type Save<'a> = Box<dyn FnOnce(Tags) -> Result<()> + 'a>;
+
+/// The tags of the resource in `ResourceName`, and how to change them.
+fn resource<'a>(state: &'a State<'_>, params: &Params) -> Result<(Tags, Save<'a>)> {
+    let arn = params.required("ResourceName")?;
+    let wrong = || {
+        Error::value(format!("ResourceName must be an ARN such as {}", state.arn(CLUSTER, "main")))
+    };
+    let (_, kind, name) =
+        split_arn(arn).filter(|arn| [state.region, ""].contains(&arn.0)).ok_or_else(wrong)?;
+    let control = state.control;
+    if kind == SNAPSHOT.arn {
+        let mut snapshot = state.snapshot(name)?.clone();
+        let old = snapshot.value.tags.clone();
+        let save = move |tags| {
+            snapshot.value.tags = tags;
+            snapshot.save(control)
+        };
+        return Ok((old, Box::new(save)));
+    }
+    if kind == GLOBAL.arn {
+        let mut record = global::find(state, name)?.record;
+        let old = record.value.tags.clone();
+        let save = move |tags| {
+            record.value.tags = tags;
+            record.save(control)
+        };
+        return Ok((old, Box::new(save)));
+    }
+    if let Some(kind) = [CLUSTER_GROUP, INSTANCE_GROUP].into_iter().find(|own| own.arn == kind) {
+        let mut group = groups::find(control, kind, name)?;
+        let old = group.value.tags.clone();
+        let save = move |tags| {
+            require(!group.value.is_default(), || {
+                Error::value("a default parameter group cannot be tagged")
+            })?;
+            group.value.tags = tags;
+            group.save(control)
+        };
+        return Ok((old, Box::new(save)));
+    }
+    let (cluster, annotations, change): (_, _, Box<dyn FnOnce(Edits) -> ClusterChange>) = if kind
+        == CLUSTER.arn
+    {
+        let cluster = &state.cluster(name)?.cluster;
+        (cluster, &cluster.annotations, Box::new(ClusterChange::Annotate))
+    } else if kind == INSTANCE.arn {
+        let (status, at) = state.instance(name)?;
+        let instance = &status.cluster.instances[at];
+        let name = instance.name.clone();
+        let change = move |annotations| ClusterChange::ModifyInstance {
+            name,
+            tier: None,
+            parameters: None,
+            annotations,
+        };
+        (&status.cluster, &instance.annotations, Box::new(change))
+    } else if kind == ENDPOINT.arn {
+        let (status, at) = state.endpoint(name)?;
+        let endpoint = &status.cluster.endpoints[at];
+        let (name, target) = (endpoint.name.clone(), endpoint.target.clone());
+        let change = move |annotations| ClusterChange::PutEndpoint { name, target, annotations };
+        (&status.cluster, &endpoint.annotations, Box::new(change))
+    } else {
+        return Err(wrong());
+    };
+    let save = move |tags: Tags| {
+        state
+            .change(cluster, vec![change(notes::tag_edits(&notes::tags(annotations), &tags))])
+            .map(drop)
+    };
+    Ok((notes::tags(annotations), Box::new(save)))
+}
+
+fn add(state: &State<'_>, params: &Params) -> Result<Value> {
+    let (mut tags, save) = resource(state, params)?;
+    tags.extend(given(params)?);
+    save(check_count(tags)?).map(|()| Value::Null)
+}
+
+fn remove(state: &State<'_>, params: &Params) -> Result<Value> {
+    let ((mut tags, save), keys) = (resource(state, params)?, params.texts("TagKeys")?);
+    tags.retain(|key, _| !keys.contains(&key.as_str()));
+    save(tags).map(|()| Value::Null)
+}
+
+fn list(state: &State<'_>, params: &Params) -> Result<Value> {
+    Ok(json!({ "TagList": describe(&resource(state, params)?.0) }))
+}

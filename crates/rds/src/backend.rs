@@ -1,0 +1,61 @@
+//! What the API needs of the database engines and the backup. The binary implements it.
+
+use registry::{EngineVersion, Parameters, VolumeInfo};
+use serde::{Deserialize, Serialize};
+use types::VolumeId;
+
+use crate::Time;
+
+/// A point of a volume's backup.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Point {
+    /// Every commit made before the restore begins.
+    Latest,
+    /// Every commit acknowledged before this moment.
+    Time(Time),
+    /// The snapshot that has this name in the backup.
+    Snapshot(String),
+}
+
+/// Every method may block, and may be called again after a crash.
+pub trait Backend: Send + Sync {
+    /// A password as the engine stores it.
+    fn password_verifier(&self, engine: &EngineVersion, password: &str) -> String;
+
+    /// Checks engine settings.
+    ///
+    /// # Errors
+    /// With the first one that an instance could not start with.
+    fn check_parameters(&self, engine: &EngineVersion, all: &Parameters) -> anyhow::Result<()>;
+
+    /// The first and last moment of each period that can be restored, oldest first.
+    ///
+    /// # Errors
+    /// When the backup cannot be read.
+    fn restorable(&self, volume: VolumeId) -> anyhow::Result<Vec<(Time, Time)>>;
+
+    /// Asks the volume's archiver to take a snapshot, or to drop it.
+    ///
+    /// # Errors
+    /// When the backup cannot be written.
+    fn request_snapshot(&self, volume: VolumeId, name: &str, wanted: bool) -> anyhow::Result<()>;
+
+    /// The moment of a snapshot, once it has been taken.
+    ///
+    /// # Errors
+    /// When the backup cannot be read.
+    fn snapshot_time(&self, volume: VolumeId, name: &str) -> anyhow::Result<Option<Time>>;
+
+    /// Creates volume `name` from the backup of `source`, in place of what an interrupted attempt has left.
+    ///
+    /// # Errors
+    /// When the point cannot be restored.
+    fn restore(&self, source: VolumeId, point: &Point, name: &str) -> anyhow::Result<VolumeInfo>;
+
+    /// The same from a live volume, sharing its page files.
+    ///
+    /// # Errors
+    /// When too few of its nodes can take part.
+    fn clone_volume(&self, source: &VolumeInfo, name: &str) -> anyhow::Result<()>;
+}

@@ -1,0 +1,15 @@
+//! The API's resources, and where they are stored.
+//!
+//! Clusters, instances and endpoints are the control plane's own records; what only this API knows of them is in
+//! their annotations (`notes`). Snapshots, parameter groups, backtracks and events are documents (`store`).
+
+pub(crate) mod backtracks;
+pub(crate) mod engines;
+pub(crate) mod events;
+pub(crate) mod groups;
+pub(crate) mod names;
+pub(crate) mod notes;
+pub(crate) mod snapshots;
+pub(crate) mod state;
+pub(crate) mod store;
+pub(crate) mod timelines;

@@ -1,0 +1,106 @@
+//! Identifiers and ARNs.
+
+use input::abbreviate;
+
+use crate::protocol::error::require;
+use crate::{Error, Params, Result};
+
+/// There are no accounts, but an ARN needs one.
+const ACCOUNT: &str = "000000000000";
+
+/// A kind of resource.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Kind {
+    /// As in an ARN.
+    pub arn: &'static str,
+    /// As in messages.
+    pub noun: &'static str,
+    not_found: &'static str,
+    exists: &'static str,
+}
+
+const fn kind(
+    arn: &'static str,
+    noun: &'static str,
+    not_found: &'static str,
+    exists: &'static str,
+) -> Kind {
+    Kind { arn, noun, not_found, exists }
+}
+
+pub(crate) const CLUSTER: Kind =
+    kind("cluster", "DB cluster", "DBClusterNotFoundFault", "DBClusterAlreadyExistsFault");
+pub(crate) const INSTANCE: Kind =
+    kind("db", "DB instance", "DBInstanceNotFound", "DBInstanceAlreadyExists");
+pub(crate) const ENDPOINT: Kind = kind(
+    "cluster-endpoint",
+    "custom endpoint",
+    "DBClusterEndpointNotFoundFault",
+    "DBClusterEndpointAlreadyExistsFault",
+);
+pub(crate) const SNAPSHOT: Kind = kind(
+    "cluster-snapshot",
+    "DB cluster snapshot",
+    "DBClusterSnapshotNotFoundFault",
+    "DBClusterSnapshotAlreadyExistsFault",
+);
+pub(crate) const CLUSTER_GROUP: Kind = kind(
+    "cluster-pg",
+    "DB cluster parameter group",
+    "DBParameterGroupNotFound",
+    "DBParameterGroupAlreadyExists",
+);
+pub(crate) const INSTANCE_GROUP: Kind =
+    kind("pg", "DB parameter group", "DBParameterGroupNotFound", "DBParameterGroupAlreadyExists");
+pub(crate) const GLOBAL: Kind = kind(
+    "global-cluster",
+    "global cluster",
+    "GlobalClusterNotFoundFault",
+    "GlobalClusterAlreadyExistsFault",
+);
+
+impl Kind {
+    pub fn arn(self, region: &str, name: &str) -> String {
+        let region = if self == GLOBAL { "" } else { region };
+        format!("arn:aws:rds:{region}:{ACCOUNT}:{}:{name}", self.arn)
+    }
+
+    /// The name in an identifier or in an ARN of this kind and region. Other text names nothing.
+    pub fn name_in(self, region: &str, given: &str) -> String {
+        given.strip_prefix(&self.arn(region, "")).unwrap_or(given).to_ascii_lowercase()
+    }
+
+    pub fn not_found(self, name: &str) -> Error {
+        Error::new(self.not_found, format!("{} {} not found", self.noun, abbreviate(name, 300)))
+    }
+
+    pub fn exists(self, name: &str) -> Error {
+        Error::new(self.exists, format!("{} {name} already exists", self.noun))
+    }
+}
+
+/// The region, kind and name in an ARN.
+pub(crate) fn split_arn(arn: &str) -> Option<(&str, &str, &str)> {
+    match arn.splitn(7, ':').collect::<Vec<_>>()[..] {
+        ["arn", "aws", "rds", region, ACCOUNT, kind, name] => Some((region, kind, name)),
+        _ => None,
+    }
+}
+
+/// The identifier of a new resource, in lower case.
+pub(crate) fn new_name(params: &Params, parameter: &str) -> Result<String> {
+    let name = params.required(parameter)?;
+    let length_max = if parameter.ends_with("GroupName") { 255 } else { 63 };
+    let is_word = |word: &str| !word.is_empty() && word.chars().all(|c| c.is_ascii_alphanumeric());
+    let is_valid = name.len() <= length_max
+        && name.starts_with(|c: char| c.is_ascii_alphabetic())
+        && name.split('-').all(is_word);
+    require(is_valid, || {
+        Error::value(format!(
+            "{parameter} `{}` is not a valid identifier: it begins with a letter, has at most {length_max} \
+             letters, digits and single hyphens, and does not end with a hyphen",
+            abbreviate(name, 100)
+        ))
+    })?;
+    Ok(name.to_ascii_lowercase())
+}

@@ -1,0 +1,74 @@
+//! Snapshots. A record names a snapshot in a volume's backup, and outlives its cluster.
+
+use registry::{Client, DbCluster, EngineVersion, text};
+use serde::{Deserialize, Serialize};
+use types::VolumeId;
+
+use super::notes::{self, Tags};
+use super::state;
+use super::store::{self, Stored};
+use crate::{Result, Time, keys};
+
+const FOLDER: &str = "rds/snapshots/";
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Status {
+    Creating,
+    Available,
+    Deleting,
+    Failed,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Snapshot {
+    pub name: String,
+    pub status: Status,
+    #[serde(with = "text")]
+    pub volume: VolumeId,
+    pub backup_name: String,
+    pub time: Time,
+    pub cluster: String,
+    pub cluster_id: u64,
+    pub cluster_created: Option<Time>,
+    pub engine: EngineVersion,
+    pub port: u16,
+    pub master_user: String,
+    pub database: Option<String>,
+    pub tags: Tags,
+}
+
+/// A name in the backup that no earlier snapshot of the volume can have had.
+pub(crate) fn new_backup_name(name: &str) -> String {
+    format!("{name:.54}.{}", keys::random(8))
+}
+
+/// The record of a snapshot that is yet to be taken.
+pub(crate) fn new(
+    cluster: &DbCluster,
+    volume: VolumeId,
+    name: &str,
+    backup_name: String,
+) -> Stored<Snapshot> {
+    let copies_tags = notes::is_set(&cluster.annotations, notes::COPY_TAGS);
+    let snapshot = Snapshot {
+        name: name.to_owned(),
+        status: Status::Creating,
+        volume,
+        backup_name,
+        time: Time::now(),
+        cluster: cluster.name.clone(),
+        cluster_id: cluster.id,
+        cluster_created: notes::created(&cluster.annotations),
+        engine: cluster.engine.clone(),
+        port: cluster.port,
+        master_user: state::master_user(cluster),
+        database: state::database(cluster),
+        tags: if copies_tags { notes::tags(&cluster.annotations) } else { Tags::new() },
+    };
+    Stored::new(format!("{FOLDER}{name}"), snapshot)
+}
+
+pub(crate) fn all(control: &Client) -> Result<Vec<Stored<Snapshot>>> {
+    store::list(control, FOLDER)
+}

@@ -1,0 +1,235 @@
+//! The installation as one request sees it.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use registry::{
+    Client, ClusterChange, ClusterPhase, ClusterStatus, DbCluster, DbState, GlobalView, NameSuffix,
+    VolumeInfo,
+};
+use types::VolumeId;
+
+use super::names::{CLUSTER, ENDPOINT, INSTANCE, Kind, SNAPSHOT};
+use super::notes::{self, Operation};
+use super::snapshots::{self, Snapshot, Status};
+use super::store::Stored;
+use crate::protocol::error::require;
+use crate::{Api, Error, Params, Result, Time};
+
+pub(crate) struct State<'a> {
+    pub api: &'a Api,
+    pub control: &'a Client,
+    pub region: &'a str,
+    pub clusters: Vec<ClusterStatus>,
+    pub volumes: Vec<VolumeInfo>,
+    pub snapshots: Vec<Stored<Snapshot>>,
+    pub globals: Vec<GlobalView>,
+    pub zones: BTreeSet<String>,
+    /// Whether every storage node encrypts.
+    pub is_encrypted: bool,
+    /// `None` when backup is off.
+    pub retention: Option<Duration>,
+}
+
+impl State<'_> {
+    pub fn load(api: &Api) -> Result<State<'_>> {
+        let control = &api.control;
+        let topology = control.topology_with_keys()?;
+        let nodes = &topology.topology.nodes;
+        let encrypts = |name: &str| {
+            let keys = topology.encryption.get(name);
+            keys.is_some_and(|of| !of.master_keys.is_empty())
+        };
+        let mut in_use = nodes.iter().filter(|node| node.duty != registry::Duty::Lost);
+        Ok(State {
+            api,
+            control,
+            region: &api.config.region,
+            clusters: control.clusters()?,
+            volumes: control.volumes()?,
+            snapshots: snapshots::all(control)?,
+            globals: control.globals()?,
+            zones: nodes.iter().map(|node| node.az.to_string()).collect(),
+            is_encrypted: !nodes.is_empty() && in_use.all(|node| encrypts(node.name.as_str())),
+            retention: control.backup()?.config.map(|of| Duration::from_secs(of.retention_seconds)),
+        })
+    }
+
+    pub fn arn(&self, kind: Kind, name: &str) -> String {
+        kind.arn(self.region, name)
+    }
+
+    /// The cluster with this identifier or ARN.
+    pub fn cluster(&self, given: &str) -> Result<&ClusterStatus> {
+        let name = CLUSTER.name_in(self.region, given);
+        let found = self.clusters.iter().find(|status| status.cluster.name == name);
+        found.ok_or_else(|| CLUSTER.not_found(given))
+    }
+
+    /// The cluster in `DBClusterIdentifier`.
+    pub fn named_cluster(&self, params: &Params) -> Result<&ClusterStatus> {
+        self.cluster(params.required("DBClusterIdentifier")?)
+    }
+
+    /// An instance's cluster, and its position there.
+    pub fn instance(&self, given: &str) -> Result<(&ClusterStatus, usize)> {
+        let name = INSTANCE.name_in(self.region, given);
+        let mut found = self.clusters.iter().filter_map(|status| {
+            Some((status, status.cluster.instances.iter().position(|of| of.name == name)?))
+        });
+        found.next().ok_or_else(|| INSTANCE.not_found(given))
+    }
+
+    /// The same of a custom endpoint.
+    pub fn endpoint(&self, given: &str) -> Result<(&ClusterStatus, usize)> {
+        let name = ENDPOINT.name_in(self.region, given);
+        let is_it = |of: &registry::DbEndpoint| of.name == name && is_custom(of);
+        let mut found = self
+            .clusters
+            .iter()
+            .filter_map(|status| Some((status, status.cluster.endpoints.iter().position(is_it)?)));
+        found.next().ok_or_else(|| ENDPOINT.not_found(given))
+    }
+
+    pub fn snapshot(&self, given: &str) -> Result<&Stored<Snapshot>> {
+        let name = SNAPSHOT.name_in(self.region, given);
+        self.snapshots
+            .iter()
+            .find(|of| of.value.name == name)
+            .ok_or_else(|| SNAPSHOT.not_found(given))
+    }
+
+    pub fn volume(&self, name: &str) -> Option<&VolumeInfo> {
+        self.volumes.iter().find(|volume| volume.name == name)
+    }
+
+    /// A cluster's volume, which must hold a database.
+    pub fn database_volume(&self, cluster: &DbCluster) -> Result<&VolumeInfo> {
+        self.volume(&cluster.name).filter(|volume| volume.initialized).ok_or_else(|| {
+            invalid_state(cluster, "holds no database yet; its first instance creates one")
+        })
+    }
+
+    /// The global database that a cluster belongs to.
+    pub fn global_of(&self, cluster: &DbCluster) -> Option<&GlobalView> {
+        self.globals.iter().find(|view| is_member(view, cluster))
+    }
+
+    /// A cluster's volume, after those that rewinds have set aside.
+    pub fn lineage(&self, cluster: &DbCluster) -> Vec<VolumeId> {
+        let position = |volume: &VolumeInfo| match NameSuffix::split(&volume.name) {
+            (base, None) if base == cluster.name => Some((u32::MAX, volume.id)),
+            (base, Some(NameSuffix::Before(number))) if base == cluster.name => {
+                Some((number, volume.id))
+            }
+            _ => None,
+        };
+        let volumes =
+            self.volumes.iter().filter(|volume| volume.initialized && self.retention.is_some());
+        volumes.filter_map(position).collect::<BTreeSet<_>>().into_iter().map(|of| of.1).collect()
+    }
+
+    /// A cluster's restorable periods as last read, oldest first.
+    pub fn restorable(&self, cluster: &DbCluster) -> Vec<(Time, Time)> {
+        let created = notes::created(&cluster.annotations);
+        let all =
+            self.lineage(cluster).into_iter().flat_map(|volume| self.api.timelines.of(volume));
+        let mut periods: Vec<_> = all.filter(|(_, to)| Some(*to) >= created).collect();
+        periods.sort();
+        periods
+    }
+
+    pub fn require_backup(&self, purpose: &str) -> Result<Duration> {
+        self.retention.ok_or_else(|| {
+            Error::combination(format!(
+                "{purpose} needs backup, which is off; start `sixfold control` or `sixfold dev up` with --backup URL"
+            ))
+        })
+    }
+
+    /// A cluster's `Status`.
+    pub fn status(&self, status: &ClusterStatus) -> &'static str {
+        let cluster = &status.cluster;
+        let is_taken = |of: &Stored<Snapshot>| {
+            of.value.cluster_id == cluster.id && of.value.status == Status::Creating
+        };
+        let is_switching = self.volume(&cluster.name).is_some_and(|of| of.next_writer.is_some());
+        match (Operation::of(cluster), status.state) {
+            (Some(Operation::Delete { .. }), _) | (_, DbState::Deleting) => "deleting",
+            _ if cluster.annotations.contains_key(notes::FAILURE) => "failed",
+            (Some(Operation::Backtrack(_)), _) => "backtracking",
+            (Some(_), _) => "creating",
+            (None, DbState::Available | DbState::Paused) if is_switching => "failing-over",
+            (None, DbState::Available | DbState::Paused) if self.snapshots.iter().any(is_taken) => {
+                "backing-up"
+            }
+            (None, state) => state_name(state),
+        }
+    }
+
+    /// Fails unless the cluster has one of these statuses.
+    pub fn require_status(&self, status: &ClusterStatus, allowed: &[&str]) -> Result<()> {
+        let now = self.status(status);
+        // The Terraform provider retries on these words.
+        let wanted = allowed.first().unwrap_or(&"available");
+        require(allowed.contains(&now), || {
+            invalid_state(
+                &status.cluster,
+                &format!("is not currently in the {wanted} state: it is {now}"),
+            )
+        })
+    }
+
+    /// Fails if the cluster is being deleted or could not be created.
+    pub fn require_alive(&self, status: &ClusterStatus) -> Result<()> {
+        let is_over = self.status(status) == "deleting"
+            || status.cluster.annotations.contains_key(notes::FAILURE);
+        require(!is_over, || invalid_state(&status.cluster, &format!("is {}", self.status(status))))
+    }
+
+    /// Changes a cluster, unless it has changed since this state was read (rule A2).
+    pub fn change(
+        &self,
+        cluster: &DbCluster,
+        changes: Vec<ClusterChange>,
+    ) -> Result<ClusterStatus> {
+        Ok(self.control.change_cluster_at(&cluster.name, Some(cluster.version), changes)?)
+    }
+
+    /// Leaves an operation for the reconciler.
+    pub fn begin(&self, cluster: &DbCluster, operation: &Operation) -> Result<ClusterStatus> {
+        let edits = notes::edit(notes::OPERATION, Some(operation.to_note()));
+        self.change(cluster, vec![ClusterChange::Annotate(edits)])
+    }
+}
+
+pub(crate) fn invalid_state(cluster: &DbCluster, problem: &str) -> Error {
+    Error::new("InvalidDBClusterStateFault", format!("DB cluster {} {problem}", cluster.name))
+}
+
+/// A paused instance starts when a client connects, so it counts as available.
+pub(crate) fn state_name(state: DbState) -> &'static str {
+    if state == DbState::Paused { "available" } else { state.as_str() }
+}
+
+pub(crate) fn is_custom(endpoint: &registry::DbEndpoint) -> bool {
+    matches!(endpoint.target, registry::EndpointTarget::Custom { .. })
+}
+
+pub(crate) fn is_member(view: &GlobalView, cluster: &DbCluster) -> bool {
+    view.config.region(&view.region).is_some_and(|own| own.volume == cluster.name)
+}
+
+pub(crate) fn is_being_removed(cluster: &DbCluster) -> bool {
+    matches!(cluster.phase, ClusterPhase::Deleting { .. })
+}
+
+pub(crate) fn master_user(cluster: &DbCluster) -> String {
+    let own = cluster.master.as_ref().map(|master| &master.name);
+    let default = if cluster.engine.name == "mysql" { "root" } else { "postgres" };
+    own.or(cluster.annotations.get(notes::MASTER_USER)).map_or(default, String::as_str).to_owned()
+}
+
+pub(crate) fn database(cluster: &DbCluster) -> Option<String> {
+    cluster.database.as_ref().or(cluster.annotations.get(notes::DATABASE)).cloned()
+}

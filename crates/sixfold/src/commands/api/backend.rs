@@ -1,0 +1,121 @@
+//! Engines, backup and restore for the RDS API, by the same code as the commands.
+
+use std::path::Path;
+use std::process::{Command, Stdio};
+use std::sync::{Arc, Mutex, PoisonError};
+
+use anyhow::{Context as _, bail, ensure};
+use backup::bucket::Store;
+use backup::{Location, Target, catalog};
+use rds::{Backend, Point, Time};
+use registry::{Client, EngineVersion, Parameters, VolumeInfo};
+use types::VolumeId;
+
+use crate::commands::restore::Planned;
+use crate::output::progress::progress;
+use crate::system::engine::{POSTGRES, settings_page};
+
+pub(super) struct Local {
+    control: Client,
+    /// The bucket that was used last, and its URL.
+    bucket: Mutex<Option<(String, Arc<Store>)>>,
+}
+
+impl Local {
+    pub fn new(control: Client) -> Local {
+        Local { control, bucket: Mutex::default() }
+    }
+
+    fn location(&self) -> anyhow::Result<Location> {
+        let config = self.control.backup()?.config.context("backup is off")?;
+        config.url.parse().map_err(anyhow::Error::msg)
+    }
+
+    fn bucket(&self) -> anyhow::Result<Arc<Store>> {
+        let location = self.location()?;
+        let mut last = self.bucket.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some((_, bucket)) = last.as_ref().filter(|(url, _)| *url == location.to_string()) {
+            return Ok(Arc::clone(bucket));
+        }
+        let bucket = Arc::new(Store::open(&location)?);
+        *last = Some((location.to_string(), Arc::clone(&bucket)));
+        Ok(bucket)
+    }
+}
+
+impl Backend for Local {
+    fn password_verifier(&self, engine: &EngineVersion, password: &str) -> String {
+        agent::password_verifier(engine, password)
+    }
+
+    fn check_parameters(&self, engine: &EngineVersion, all: &Parameters) -> anyhow::Result<()> {
+        ensure!(
+            engine.name == "postgresql",
+            "parameters of {engine} cannot be set through this API"
+        );
+        all.iter().try_for_each(|(name, value)| compute::settings::check(name, value))?;
+        let version: pgwal::Version =
+            engine.version.parse().ok().with_context(|| format!("{engine} is not supported"))?;
+        let given = std::env::var_os("SIXFOLD_PG_BIN");
+        let programs = compute::server::programs::find(version, given.as_deref().map(Path::new));
+        ask_postgres(
+            &programs.context("the API server needs the engine's programs to check parameters")?,
+            all,
+        )
+    }
+
+    fn restorable(&self, volume: VolumeId) -> anyhow::Result<Vec<(Time, Time)>> {
+        let index = catalog::newest_index(&*self.bucket()?, volume)?;
+        let times =
+            index.iter().flat_map(backup::Index::intervals).filter_map(|interval| interval.times);
+        Ok(times.map(|(from, to)| (Time(from.0), Time(to.0))).collect())
+    }
+
+    fn request_snapshot(&self, volume: VolumeId, name: &str, wanted: bool) -> anyhow::Result<()> {
+        catalog::request_snapshot(&*self.bucket()?, volume, name, wanted)
+    }
+
+    fn snapshot_time(&self, volume: VolumeId, name: &str) -> anyhow::Result<Option<Time>> {
+        Ok(catalog::settled_snapshot(&*self.bucket()?, volume, name)?
+            .map(|image| Time(image.through.0)))
+    }
+
+    fn restore(&self, source: VolumeId, point: &Point, name: &str) -> anyhow::Result<VolumeInfo> {
+        let target = match point {
+            Point::Latest => Target::Latest,
+            Point::Time(time) => Target::Time(backup::Time(time.0)),
+            Point::Snapshot(snapshot) => Target::Snapshot(snapshot.clone()),
+        };
+        let planned = Planned::in_cluster(
+            Some(&self.control),
+            &self.location()?,
+            &source.to_string(),
+            &target,
+        )?;
+        planned.run(&self.control, name)
+    }
+
+    fn clone_volume(&self, source: &VolumeInfo, name: &str) -> anyhow::Result<()> {
+        let engine = (POSTGRES, &[settings_page()][..]);
+        backup::restore::clone::clone(&self.control, source, name, engine, &mut progress())
+            .map(drop)
+    }
+}
+
+/// Has PostgreSQL parse the settings. With `-C` it prints one and exits, before it loads a library or opens a file
+/// other than its configuration.
+fn ask_postgres(programs: &Path, all: &Parameters) -> anyhow::Result<()> {
+    let mut command = Command::new(programs.join("postgres"));
+    command.args(["-C", "port", "-D", "/proc/self", "--config-file=/dev/null"]).env_clear();
+    for (name, value) in all {
+        command.arg("-c").arg(format!("{name}={value}"));
+    }
+    let output = command.stdin(Stdio::null()).output().context("cannot run postgres")?;
+    if !output.status.success() {
+        let said = String::from_utf8_lossy(&output.stderr);
+        let lines: Vec<&str> =
+            said.lines().map(|line| line.split_once(":  ").map_or(line, |of| of.1)).collect();
+        bail!("{}", lines.join(". "));
+    }
+    Ok(())
+}

@@ -1,0 +1,96 @@
+//! The RDS API and the console, through AWS's own clients and Chromium. The cases are in `tests/python/rds` and
+//! `console/test`; this file starts their clusters.
+
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use anyhow::{Context as _, Result, ensure};
+use tests::cluster::sixfold_binary;
+use tests::{Cluster, Options};
+
+fn repository(path: &str) -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("..").join(path)
+}
+
+/// A cluster with an API server, and with backup in its own directory.
+fn cluster(arguments: &[&str]) -> Result<(Cluster, tempfile::TempDir)> {
+    let backup = tempfile::Builder::new().prefix("sixfold-backup-").tempdir()?;
+    let url = format!("file://{}", backup.path().display());
+    let arguments = [&["--api", "on", "--backup", &url], arguments].concat();
+    Ok((Cluster::up(Options::with(&arguments))?, backup))
+}
+
+/// Runs a script of cases. No setting of the user's reaches AWS's clients.
+fn run(program: &Path, script: &str, cluster: &Cluster, arguments: &[&str]) -> Result<()> {
+    let passed = ["PATH", "TMPDIR", "SIXFOLD_PG_BIN", "SIXFOLD_CHROMIUM", "SIXFOLD_SCREENSHOTS"];
+    let output = Command::new(program)
+        .args([repository(script), sixfold_binary(), cluster.data_dir()])
+        .args(arguments)
+        .env_clear()
+        .envs(passed.into_iter().filter_map(|name| Some((name, std::env::var_os(name)?))))
+        .env("HOME", cluster.data_dir().join("run"))
+        .envs([("AWS_EC2_METADATA_DISABLED", "true"), ("PYTHONDONTWRITEBYTECODE", "1")])
+        .output()
+        .with_context(|| format!("run {}; `make install-test` installs it", program.display()))?;
+    let [out, errors] = [&output.stdout, &output.stderr].map(|text| String::from_utf8_lossy(text));
+    ensure!(
+        output.status.success(),
+        "{}\n{script} {arguments:?} failed:\n{out}\n{errors}",
+        cluster.logs()
+    );
+    Ok(())
+}
+
+fn python(cluster: &Cluster, arguments: &[&str]) -> Result<()> {
+    run(&repository("target/venv/bin/python"), "tests/python/rds/main.py", cluster, arguments)
+}
+
+fn chromium(cluster: &Cluster, suite: &str) -> Result<()> {
+    run(Path::new("node"), "console/test/browser.js", cluster, &[suite])
+}
+
+#[test]
+fn the_console_shows_a_lost_zone_and_boto3_manages_a_cluster() -> Result<()> {
+    let (cluster, _backup) = cluster(&[])?;
+    chromium(&cluster, "quick")?;
+    python(&cluster, &["quick"])
+}
+
+mod full {
+    use super::*;
+
+    /// Where `make install-aws` puts the aws CLI and OpenTofu.
+    fn tools() -> String {
+        repository("target/aws-tools").display().to_string()
+    }
+
+    #[test]
+    fn boto3_runs_every_action() -> Result<()> {
+        python(&cluster(&[])?.0, &["all"])
+    }
+
+    #[test]
+    fn the_aws_cli_runs_every_action() -> Result<()> {
+        python(&cluster(&[])?.0, &["all", &tools()])
+    }
+
+    #[test]
+    fn the_aws_cli_manages_a_global_cluster() -> Result<()> {
+        python(&cluster(&["--regions", "us-east-1,us-west-2"])?.0, &["global", &tools()])
+    }
+
+    #[test]
+    fn opentofu_applies_plans_no_change_and_destroys() -> Result<()> {
+        python(&cluster(&[])?.0, &["opentofu", &tools()])
+    }
+
+    #[test]
+    fn actions_over_https_finish_after_the_api_and_the_control_plane_are_killed() -> Result<()> {
+        python(&cluster(&["--secure"])?.0, &["https"])
+    }
+
+    #[test]
+    fn the_console_adds_a_replica_fails_over_restores_and_clones() -> Result<()> {
+        chromium(&cluster(&[])?.0, "full")
+    }
+}
