@@ -93,7 +93,10 @@ pub fn run_with(config: &ComputeConfig, options: &ComputeOptions) -> anyhow::Res
 }
 
 /// One daemon an instance.
-fn lock(dir: &Path) -> anyhow::Result<std::fs::File> {
+///
+/// # Errors
+/// When another daemon has the directory.
+pub fn lock(dir: &Path) -> anyhow::Result<std::fs::File> {
     let path = dir.join("daemon.lock");
     let file = std::fs::File::create(&path)
         .with_context(|| format!("cannot create {}", path.display()))?;
@@ -462,7 +465,8 @@ impl<'a> Daemon<'a> {
 }
 
 /// Whether it says only that a newer epoch exists, or that somebody else was first to open it.
-fn is_succeeded(error: &anyhow::Error) -> bool {
+#[must_use]
+pub fn is_succeeded(error: &anyhow::Error) -> bool {
     let asked = error.downcast_ref::<registry::Error>();
     let late = asked.is_some_and(|e| e.is_fenced() || e.code() == Some(ProblemCode::Changed));
     let fenced = matches!(error.downcast_ref(), Some(LogError::Fenced { .. }));

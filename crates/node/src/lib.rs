@@ -8,6 +8,7 @@
 //! [`metadata`].
 
 mod config;
+mod engines;
 mod heartbeat;
 mod keys;
 mod log;

@@ -1,4 +1,4 @@
-//! The `sixfold node` process: the PostgreSQL engine, the real disk, signals.
+//! The `sixfold node` process: the engines, the real disk, signals.
 
 use std::fs::File;
 use std::path::Path;
@@ -12,6 +12,7 @@ use signal_hook::consts::{SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
 
 use crate::config::NodeConfig;
+use crate::engines::ByKey;
 use crate::node::{Node, Stopper};
 
 /// Runs a node until SIGTERM or SIGINT.
@@ -42,8 +43,7 @@ pub fn run_with(
         .spawn(move || signals.forever().for_each(|signal| ordered.give(signal)))
         .context("cannot start the signals thread")?;
     let stopping = || order.given.load(Ordering::Acquire);
-    let started =
-        Node::start_unless(config, Arc::new(RealDisk), Arc::new(redo::Postgres), &stopping);
+    let started = Node::start_unless(config, Arc::new(RealDisk), Arc::new(ByKey), &stopping);
     match started {
         Ok(node) => {
             order.hand_to(node.stopper());

@@ -3,7 +3,7 @@
 //!
 //! Reading order: [`routes`] (which server; pure); then `seats` (who is where), `refusal` (what a client is told), `relay` (bytes),
 //! `claim` (client addresses), `handoff` (sockets), `reach` (one attempt at a server), `session` (a client from beginning to end), `known` (news of the servers), `measures`;
-//! `assigned` (the router of a host agent).
+//! `mysql` (a session in MySQL's protocol), `assigned` (the router of a host agent).
 
 mod assigned;
 mod claim;
@@ -11,6 +11,7 @@ pub mod global;
 mod handoff;
 mod known;
 mod measures;
+mod mysql;
 mod options;
 mod reach;
 mod refusal;
@@ -36,7 +37,7 @@ use tokio::time::sleep;
 pub use assigned::run_assigned;
 pub use known::Known;
 use measures::Measures;
-pub use options::RouterOptions;
+pub use options::{Protocol, RouterOptions};
 pub use routes::Wish;
 use session::{Hall, serve};
 
@@ -148,6 +149,10 @@ impl Drop for Router {
 }
 
 fn check_options(options: &RouterOptions) -> anyhow::Result<()> {
+    anyhow::ensure!(
+        !options.forward_client_address || options.protocol == Protocol::Postgres,
+        "--forward-client-address is not available for MySQL; remove the option"
+    );
     anyhow::ensure!(
         !options.forward_client_address || tls::installed().is_some(),
         "--forward-client-address needs the router's identity; add --tls DIR, or remove the option"

@@ -1,9 +1,22 @@
 //! Options beyond [`RouterConfig`](crate::RouterConfig), all of which have defaults.
 
+/// What clients and servers speak.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Protocol {
+    /// PostgreSQL's protocol.
+    #[default]
+    Postgres,
+    /// MySQL's protocol. Sessions are always forwarded.
+    Mysql,
+}
+
 /// Further options; begin with `RouterOptions::default()`.
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
 pub struct RouterOptions {
+    /// The protocol of all endpoints.
+    pub protocol: Protocol,
     /// Give each client's socket to its server if that is on this host.
     pub handoff: bool,
     /// Tell servers the address of each client. This needs a router's identity in `tls::installed`.

@@ -13,6 +13,7 @@ use tokio::time::timeout;
 
 use crate::claim::claim;
 use crate::handoff::{self, Unable};
+use crate::options::Protocol;
 use crate::relay::{prepare, read_more, write_all};
 
 /// A host that does not take a connection by then is tried again.
@@ -29,6 +30,7 @@ pub(crate) struct Request<'a> {
     pub is_unread: bool,
     /// The address that the server is to see instead of the router's.
     pub address: Option<SocketAddr>,
+    pub protocol: Protocol,
 }
 
 /// What a server that is up has done.
@@ -50,6 +52,9 @@ pub(crate) async fn reach(
         Some(stream) => stream,
         None => connect(server, request.address).await?,
     };
+    if request.protocol == Protocol::Mysql {
+        return crate::mysql::greeting(stream).await;
+    }
     if request.is_unread && handoff::is_local(&stream) && !unable.contains(server) {
         match handoff::offer(&stream, request.client).await? {
             Some(Note::Proceed) => return Ok((stream, Answer::Socket)),

@@ -22,7 +22,7 @@ use tokio::time::{sleep, sleep_until, timeout};
 
 use crate::handoff::{Handed, Unable};
 use crate::measures::Measures;
-use crate::options::RouterOptions;
+use crate::options::{Protocol, RouterOptions};
 use crate::reach::{Answer, Request, reach};
 use crate::refusal::{LAST_WORD, Refusal};
 use crate::relay::{End, peek, prepare, read_exact, read_more, relay, write_all};
@@ -38,7 +38,7 @@ const WRITER_ANSWERS_WITHIN: Duration = Duration::from_secs(60);
 /// Longest wait for a server to take note of a cancel request.
 const CANCEL_WITHIN: Duration = Duration::from_secs(5);
 /// Longest wait for a client to read its last error.
-const FAREWELL_WITHIN: Duration = Duration::from_secs(1);
+pub(crate) const FAREWELL_WITHIN: Duration = Duration::from_secs(1);
 
 /// What all sessions share.
 #[derive(Debug)]
@@ -62,9 +62,9 @@ pub(crate) struct Hall {
 }
 
 /// A server that has answered.
-struct Link {
-    stream: TcpStream,
-    seat: Seat,
+pub(crate) struct Link {
+    pub stream: TcpStream,
+    pub seat: Seat,
 }
 
 /// Serves a client to its end.
@@ -77,6 +77,9 @@ pub(crate) async fn serve(
     let _counted = hall.measures.connected();
     // Without these a client only waits a little longer, or its death is noticed later.
     prepare(&client).ok();
+    if hall.options.protocol == Protocol::Mysql {
+        return crate::mysql::serve(&hall, &wish, client).await;
+    }
     let mut room = None;
     let ended = match hall.attend(&wish, &mut client, from, &mut room).await {
         Ok(None) => None,
@@ -92,7 +95,7 @@ pub(crate) async fn serve(
 }
 
 /// Sends an error, and waits until the client has read it: closing with something unread would destroy it.
-async fn farewell(client: &TcpStream, error: &[u8]) -> std::io::Result<()> {
+pub(crate) async fn farewell(client: &TcpStream, error: &[u8]) -> std::io::Result<()> {
     write_all(client, error).await?;
     sleep(LAST_WORD).await;
     rustix::net::shutdown(client, rustix::net::Shutdown::Write)?;
@@ -127,7 +130,8 @@ impl Hall {
                 *room = Some(self.clients.try_acquire().map_err(|_| Refusal::Full)?);
             }
             let address = self.options.forward_client_address.then_some(from);
-            let request = Request { client, packet: &bytes, is_unread, address };
+            let protocol = Protocol::Postgres;
+            let request = Request { client, packet: &bytes, is_unread, address, protocol };
             // Boxed, so that an idle session does not keep the memory of its start.
             let (mut link, answer) = Box::pin(self.place(wish, before.take(), request)).await?;
             let Answer::Bytes(answer) = answer else { return Ok(Some(link)) };
@@ -180,7 +184,7 @@ impl Hall {
     }
 
     /// Returns when a session must end: its server is no longer the writer, or the router stops.
-    fn displaced(&self, seat: &Seat) -> impl Future<Output = Refusal> + use<> {
+    pub fn displaced(&self, seat: &Seat) -> impl Future<Output = Refusal> + use<> {
         let (server, writes) = (Arc::clone(&seat.server), seat.writes);
         let mut writer = self.writer.clone();
         async move {
@@ -219,7 +223,7 @@ impl Hall {
 
     /// Finds a server that answers a request: the one `before`, if that still does. While there is none the
     /// client waits, as long and with as many others as may.
-    async fn place(
+    pub async fn place(
         &self,
         wish: &Wish,
         mut before: Option<Link>,

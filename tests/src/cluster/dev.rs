@@ -118,8 +118,11 @@ impl Cluster {
         });
         match wait.recv_timeout(patience()) {
             Ok(line) => {
-                let expected =
-                    format!("ready: postgres://postgres@127.0.0.1:{}/postgres", self.writer_port);
+                let port = self.writer_port;
+                let expected = match self.options.arguments.iter().any(|word| word == "mysql") {
+                    true => format!("ready: mysql://root@127.0.0.1:{port}/"),
+                    false => format!("ready: postgres://postgres@127.0.0.1:{port}/postgres"),
+                };
                 ensure!(line == expected, "ready line is `{line}`, expected `{expected}`");
                 self.up = Some(child);
                 let endpoint = self.writer()?["endpoint"].as_str().context("endpoint")?.to_owned();

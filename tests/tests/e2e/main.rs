@@ -39,6 +39,7 @@ mod large;
 mod lifecycle;
 mod members;
 mod migrate;
+mod mysql;
 mod nodes;
 mod prewarm;
 mod rds_api;

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Crates that must have no cycles.
-const ACYCLIC: &[&str] = &["compute", "volume"];
+const ACYCLIC: &[&str] = &["compute", "mysql", "volume"];
 
 /// A module's path within its crate.
 type Module = Vec<String>;

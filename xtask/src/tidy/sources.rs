@@ -2,7 +2,7 @@
 
 /// Crates without I/O, clocks, threads or randomness of their own, and without maps whose order
 /// differs from run to run.
-const PURE: &[&str] = &["types", "quorum", "wire", "pgwire", "pgwal", "redo", "protocol"];
+const PURE: &[&str] = &["innodb", "types", "quorum", "wire", "pgwire", "pgwal", "redo", "protocol"];
 /// What they must not use, and what to do instead.
 const IMPURE: &[(&str, &str)] = &[
     ("std::fs", "take the bytes as an argument"),
@@ -33,6 +33,7 @@ const WALL_CLOCK: &[(&str, &str)] = &[
     ),
     ("crates/tls/src/certificate.rs", "the validity of certificates, and the audit log"),
     ("crates/compute/src/replica/feed/sender.rs", "the times in pg_stat_wal_receiver"),
+    ("crates/mysql/src/ship.rs", "the times that users restore to"),
     ("crates/backup/src/time.rs", "the times that users restore to"),
     ("crates/rds/src/time.rs", "the age of a signature, and the times of events"),
     ("crates/compute/src/server/directories.rs", "a name that is new"),

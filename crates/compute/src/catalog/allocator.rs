@@ -10,11 +10,11 @@ use crate::catalog::changes::CATALOG;
 
 /// What groups and extents take, in pages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Room {
+pub struct Room {
     /// Pages of a group. The limit is soft: extents grow where they are.
-    pub(crate) group: u64,
+    pub group: u64,
     /// Pages of an extent.
-    pub(crate) extent: u64,
+    pub extent: u64,
 }
 
 impl Room {
@@ -26,13 +26,15 @@ impl Room {
 
     /// Where the next extent goes: to the newest group with room. When none has, the newest takes it
     /// until another is there.
-    pub(crate) fn place(self, filled: &BTreeMap<GroupId, u64>) -> GroupId {
+    #[must_use]
+    pub fn place(self, filled: &BTreeMap<GroupId, u64>) -> GroupId {
         let with_room = filled.iter().rev().find(|(_, pages)| self.left(**pages) > 0);
         with_room.or(filled.last_key_value()).map_or(CATALOG, |(group, _)| *group)
     }
 
     /// Whether the groups together have so little room that the next one should be made.
-    pub(crate) fn wants_group(self, filled: &BTreeMap<GroupId, u64>) -> bool {
+    #[must_use]
+    pub fn wants_group(self, filled: &BTreeMap<GroupId, u64>) -> bool {
         let left: u64 = filled.values().map(|pages| self.left(*pages)).sum();
         !filled.is_empty() && left < (self.group / 4).max(1)
     }

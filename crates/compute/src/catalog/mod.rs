@@ -2,7 +2,7 @@
 //!
 //! Reading order: [`changes`], [`mirror`], `allocator`, `copying`, `dialect`, [`origins`], [`read`].
 
-mod allocator;
+pub mod allocator;
 pub mod changes;
 mod copying;
 mod dialect;

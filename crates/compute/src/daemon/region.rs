@@ -46,7 +46,10 @@ fn known() -> MutexGuard<'static, Known> {
 }
 
 /// Sends a heartbeat and notes the role in its answer.
-pub(crate) fn heartbeat(
+///
+/// # Errors
+/// When the control plane refuses or does not answer.
+pub fn heartbeat(
     control: &Client,
     beat: &InstanceHeartbeat,
 ) -> Result<HeartbeatAnswer, registry::Error> {
@@ -62,8 +65,15 @@ pub(crate) fn is_global() -> bool {
 }
 
 /// Whether another region is the primary.
-pub(crate) fn is_secondary() -> bool {
+#[must_use]
+pub fn is_secondary() -> bool {
     known().role.as_ref().is_some_and(|role| role.secondary)
+}
+
+/// Whether the RPO limit lets transactions commit now.
+#[must_use]
+pub fn may_commit() -> bool {
+    known().commits_for(Instant::now()) != Some(Duration::ZERO)
 }
 
 /// Gives a writer's server its deadline for commits (D105).

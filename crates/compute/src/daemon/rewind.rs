@@ -10,7 +10,7 @@ use types::VolumeId;
 ///
 /// # Errors
 /// Then.
-pub(crate) fn check_in_use(name: &str) -> Result<(), registry::Error> {
+pub fn check_in_use(name: &str) -> Result<(), registry::Error> {
     if !is_set_aside(name) {
         return Ok(());
     }
@@ -21,7 +21,7 @@ pub(crate) fn check_in_use(name: &str) -> Result<(), registry::Error> {
 }
 
 /// Whether the instance's work on `volume` ended with `error` because of a rewind.
-pub(crate) fn is_cause(error: &anyhow::Error, control: &Client, volume: VolumeId) -> bool {
+pub fn is_cause(error: &anyhow::Error, control: &Client, volume: VolumeId) -> bool {
     match error.downcast_ref().and_then(registry::Error::code) {
         Some(ProblemCode::Fenced) => true,
         Some(ProblemCode::Deleted) => {

@@ -8,10 +8,11 @@
 use std::time::{Duration, Instant};
 
 use anyhow::bail;
-use registry::{InstanceHeartbeat, InstanceRole, Order, VolumeInfo};
+use registry::{Client, InstanceHeartbeat, InstanceRole, Order, VolumeInfo};
 use types::VolumeId;
 use volume::patiently;
 
+use crate::daemon::config::ComputeConfig;
 use crate::daemon::host::Host;
 use crate::daemon::region;
 use crate::daemon::signals::asked_to_stop;
@@ -24,6 +25,30 @@ const EXPLAIN: Duration = Duration::from_secs(5);
 
 /// The state in [`End::Free`] of an instance that has the volume and is to open it again, with a new server.
 pub const REOPENING: &str = "opening";
+
+/// An instance of any engine, as the choice of its role needs it.
+pub trait Candidate {
+    /// Its configuration.
+    fn config(&self) -> &ComputeConfig;
+    /// The control plane.
+    fn control(&self) -> &Client;
+    /// How it introduces itself to the control plane.
+    fn introduction(&self, role: InstanceRole, volume: VolumeId) -> InstanceHeartbeat;
+}
+
+impl Candidate for Host<'_> {
+    fn config(&self) -> &ComputeConfig {
+        self.config
+    }
+
+    fn control(&self) -> &Client {
+        &self.control
+    }
+
+    fn introduction(&self, role: InstanceRole, volume: VolumeId) -> InstanceHeartbeat {
+        Host::introduction(self, role, volume)
+    }
+}
 
 /// What an instance does.
 #[derive(Debug)]
@@ -50,15 +75,15 @@ pub enum End {
 
 /// Whether it was this instance that opened the volume last.
 #[must_use]
-pub fn is_own(host: &Host<'_>, volume: &VolumeInfo) -> bool {
-    volume.writer.as_deref() == Some(host.config.name.as_str())
+pub fn is_own(host: &impl Candidate, volume: &VolumeInfo) -> bool {
+    volume.writer.as_deref() == Some(host.config().name.as_str())
 }
 
 /// What the instance begins with; none when somebody else writes, or did.
 #[must_use]
-pub fn first(host: &Host<'_>, volume: &VolumeInfo) -> Option<Duty> {
+pub fn first(host: &impl Candidate, volume: &VolumeInfo) -> Option<Duty> {
     let writer = volume.writer.as_ref().filter(|name| *name != registry::RESTORE_WRITER);
-    match (writer, host.config.role) {
+    match (writer, host.config().role) {
         _ if is_own(host, volume) => Some(Duty::Write(volume.clone())),
         (None, InstanceRole::Writer) => Some(Duty::Write(volume.clone())),
         (_, InstanceRole::Replica) => Some(Duty::Follow),
@@ -70,8 +95,8 @@ pub fn first(host: &Host<'_>, volume: &VolumeInfo) -> Option<Duty> {
 ///
 /// # Errors
 /// When it is gone, or the daemon is asked to stop.
-pub fn read(host: &Host<'_>, volume: VolumeId) -> anyhow::Result<VolumeInfo> {
-    patiently("read the volume", &asked_to_stop, || host.control.volume(volume))
+pub fn read(host: &impl Candidate, volume: VolumeId) -> anyhow::Result<VolumeInfo> {
+    patiently("read the volume", &asked_to_stop, || host.control().volume(volume))
 }
 
 /// Waits to be told.
@@ -79,7 +104,7 @@ pub fn read(host: &Host<'_>, volume: VolumeId) -> anyhow::Result<VolumeInfo> {
 /// # Errors
 /// When the volume is gone, or the daemon is asked to stop.
 pub fn next(
-    host: &Host<'_>,
+    host: &impl Candidate,
     volume: VolumeId,
     state: &'static str,
     epoch: u64,
@@ -94,7 +119,7 @@ pub fn next(
     let mut told: Option<Instant> = None;
     loop {
         let answer = patiently("send a heartbeat", &asked_to_stop, || {
-            region::heartbeat(&host.control, &beat)
+            region::heartbeat(host.control(), &beat)
         })?;
         if let Some(Order::TakeOver { epoch }) = answer.order {
             let now = read(host, volume)?;

@@ -3,6 +3,7 @@
 pub(crate) mod backup;
 mod cluster;
 pub(crate) mod config_file;
+pub(crate) mod engine;
 pub(crate) mod master_key;
 pub(crate) mod migration;
 mod options;

@@ -1,4 +1,4 @@
-//! What backup and restore need to know about PostgreSQL.
+//! What backup and restore need to know about the engines.
 
 use backup::{Engine, Time};
 use bytes::Bytes;
@@ -8,7 +8,8 @@ use pgwal::keys::Key;
 use pgwal::layout::{op, record};
 use types::{PageKey, Span};
 
-/// PostgreSQL, in every supported version.
+/// PostgreSQL, in every supported version. It serves MySQL volumes too: their records are told apart by their first bytes, and none of their
+/// pages changes in a restore.
 pub(crate) const POSTGRES: Engine = Engine { commit_time, restored_page };
 
 /// PostgreSQL counts microseconds from the year 2000.
@@ -17,6 +18,9 @@ const EPOCH: Time = Time(946_684_800_000_000);
 const NO_SUBSCRIPTIONS: &[u8] = b"max_logical_replication_workers = '0'\n";
 
 fn commit_time(bytes: &[u8]) -> Option<Time> {
+    if let Some(time) = innodb::body::time(bytes) {
+        return Some(Time(time.try_into().ok()?));
+    }
     if *bytes.get(record::RMID)? != op::rm::XACT {
         return None;
     }

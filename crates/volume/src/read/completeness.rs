@@ -38,6 +38,8 @@ pub struct Standing {
     pub history: History,
     /// The highest durable point that they were told.
     pub durable: Lsn,
+    /// The highest watermark that they were told, which covers every record up to `durable`.
+    pub watermark: u64,
     found: Option<Instant>,
 }
 
@@ -183,6 +185,7 @@ fn judge(reports: &[(NodeId, SegmentReport)]) -> Option<Standing> {
         readers: readers.map(|(node, _)| *node).collect(),
         history: following.first().map(|(_, report)| report.history.clone())?,
         durable: following.iter().map(|(_, report)| report.vdl.end).max()?,
+        watermark: following.iter().map(|(_, report)| report.watermark).max()?,
         ..Standing::default()
     })
 }

@@ -14,6 +14,7 @@ use types::VolumeId;
 use super::amcheck::{self, Counts};
 use super::args::VerifyArgs;
 use super::scratch::Scratch;
+use crate::cli::engine::EngineName;
 use crate::commands::restore::wait::live_volume;
 use crate::output::progress::progress;
 use crate::output::{print_result, say};
@@ -126,7 +127,8 @@ impl Verifier<'_> {
         plan.index.limit_bytes = None;
         let mut counts: Option<Counts> = None;
         let mut inspect = |volume: &VolumeInfo| -> anyhow::Result<()> {
-            if !args.storage_only {
+            // amcheck is PostgreSQL's.
+            if !args.storage_only && EngineName::of(&plan.index.engine).is_postgresql() {
                 let scratch = Scratch::start(&self.address, volume, args)?;
                 counts = Some(amcheck::check(&scratch, &mut progress())?);
             }

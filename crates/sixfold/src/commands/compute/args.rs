@@ -7,6 +7,7 @@ use clap::{Args, ValueEnum};
 use input::{address, duration, size};
 use types::{Az, NodeId};
 
+use crate::cli::engine::EngineName;
 use crate::cli::security::ServiceTls;
 use crate::cli::{FileArg, Supervised, group_size, name_value};
 
@@ -26,6 +27,9 @@ pub(crate) struct ComputeArgs {
     /// Control plane, as HOST:PORT or http://HOST:PORT; separate several with commas.
     #[arg(long, value_name = "ADDRESS", value_parser = address::parse_servers)]
     pub control: String,
+    /// Database engine.
+    #[arg(long, value_enum, ignore_case = true, default_value_t)]
+    pub engine: EngineName,
     /// Role at startup.
     #[arg(long, value_enum, ignore_case = true, default_value_t = RoleName::Writer)]
     pub role: RoleName,

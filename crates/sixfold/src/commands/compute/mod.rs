@@ -10,7 +10,7 @@ use registry::InstanceRole;
 
 use super::dev::credentials::{instance_identity, join};
 use super::service::{begin, follow};
-use crate::system::postgres;
+use crate::system::{mariadb, postgres};
 use args::{ComputeArgs, RoleName};
 
 /// Default of `--cache-size`.
@@ -20,11 +20,20 @@ const CACHE_BYTES_DEFAULT: u64 = 8 << 30;
 pub(crate) fn run(args: ComputeArgs) -> anyhow::Result<()> {
     begin("compute", args.name.as_str(), &args.file)?;
     tracing::debug!(?args, "effective options");
-    for (name, value) in &args.tuning.set {
-        compute::settings::check(name, value)?;
-    }
-    let pg_bin = postgres::programs_for(args.tuning.pg_version, args.pg_bin.as_deref())?;
-    let shim = postgres::shim(args.shim.as_deref())?;
+    let mysql =
+        (!args.engine.is_postgresql()).then(|| mariadb::prepare(&args.tuning)).transpose()?;
+    let (pg_bin, shim) = match &mysql {
+        Some((_, shim)) => (Default::default(), shim.clone()),
+        None => {
+            for (name, value) in &args.tuning.set {
+                compute::settings::check(name, value)?;
+            }
+            (
+                postgres::programs_for(args.tuning.pg_version, args.pg_bin.as_deref())?,
+                postgres::shim(args.shim.as_deref())?,
+            )
+        }
+    };
     let hba = args.hba.map(std::path::absolute).transpose();
     let hba = hba.context("cannot find the current directory")?;
     let ident = args.ident.map(std::path::absolute).transpose();
@@ -76,5 +85,8 @@ pub(crate) fn run(args: ComputeArgs) -> anyhow::Result<()> {
         ignore_alter_system: args.ignore_alter_system,
         evict_everything: args.evict_everything,
     };
-    compute::run_with(&config, &options)
+    match mysql {
+        Some((options, _)) => mysql::run(&config, &options),
+        None => compute::run_with(&config, &options),
+    }
 }

@@ -7,6 +7,7 @@ use clap::{Args, Subcommand, ValueEnum};
 use input::duration;
 
 use crate::cli::backup::{Destination, destination, retention};
+use crate::cli::engine::EngineName;
 use crate::cli::{DirArg, name_value};
 use crate::commands::compute::args::Tuning;
 use crate::commands::restore::args::TargetArgs;
@@ -31,6 +32,7 @@ pub(crate) enum DevCommand {
 #[command(after_help = "Examples:
   sixfold dev up                                      in ./sixfold-dev, PostgreSQL on port 5432
   sixfold dev up --dir /tmp/demo --port 6000 --az-latency 2ms
+  sixfold dev up --engine mysql                       MariaDB on port 3306
   sixfold dev up --replicas 2                         with two read replicas
   sixfold dev up --replicas 1 --write-forwarding      the reader endpoint accepts writes too
   sixfold dev up --regions east,west                  a global database; west is on ports 5532 and 5533
@@ -45,7 +47,10 @@ you leave out keep their values from the last run in the same directory.")]
 pub(crate) struct UpArgs {
     #[command(flatten)]
     pub dir: DirArg,
-    /// Port of the writer endpoint; the reader endpoint uses the next port [default: 5432].
+    /// Database engine; fixed when the cluster is created [default: postgresql].
+    #[arg(long, value_enum, ignore_case = true)]
+    pub engine: Option<EngineName>,
+    /// Port of the writer endpoint; the reader endpoint uses the next port [default: 5432, or 3306 for MySQL].
     #[arg(long, value_parser = clap::value_parser!(u16).range(1..i64::from(u16::MAX)))]
     pub port: Option<u16>,
     /// Number of read replicas, at most 15 [default: 0].

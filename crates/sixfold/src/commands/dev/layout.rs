@@ -21,6 +21,7 @@ use serde::{Deserialize, Serialize};
 
 use super::args::DevNodes;
 use super::saved_duration::{Milliseconds, SavedDuration, Seconds};
+use crate::cli::engine::EngineName;
 use crate::commands::compute::args::Tuning;
 use crate::system::privileges::{User, is_root};
 
@@ -75,6 +76,8 @@ pub(crate) struct Saved {
     pub format: u32,
     /// Version of the program that wrote it last.
     pub version: String,
+    #[serde(default, skip_serializing_if = "EngineName::is_postgresql")]
+    pub engine: EngineName,
     /// The writer endpoint's port; the reader endpoint's is the next.
     pub port: u16,
     /// Address of every process but the router, by name; an instance's is its PostgreSQL's.
@@ -140,6 +143,8 @@ pub(crate) struct Saved {
 pub(crate) struct Served {
     pub volume: String,
     pub port: u16,
+    #[serde(default, skip_serializing_if = "EngineName::is_postgresql")]
+    pub engine: EngineName,
 }
 
 impl Layout {
@@ -270,6 +275,7 @@ impl Saved {
             None => Saved {
                 format: FORMAT,
                 version: String::new(),
+                engine: EngineName::default(),
                 port: DEFAULT_PORT,
                 addresses: BTreeMap::new(),
                 http: BTreeMap::new(),

@@ -169,10 +169,16 @@ impl Member {
         // The child has another working directory.
         let by_version =
             pgwal::Version::ALL.iter().copied().map(compute::server::programs::variable);
-        for variable in ["SIXFOLD_PG_BIN", "SIXFOLD_SHIM", "SIXFOLD_LOG_FILE"]
-            .map(String::from)
-            .into_iter()
-            .chain(by_version)
+        for variable in [
+            "SIXFOLD_PG_BIN",
+            "SIXFOLD_SHIM",
+            "SIXFOLD_LOG_FILE",
+            "SIXFOLD_MARIADBD",
+            "SIXFOLD_MYSQL_SHIM",
+        ]
+        .map(String::from)
+        .into_iter()
+        .chain(by_version)
         {
             if let Some(Ok(path)) = std::env::var_os(&variable).map(std::path::absolute) {
                 command.env(variable, path);
@@ -196,6 +202,10 @@ impl Member {
         let mut flag = |name: &str, value: &str| {
             arguments.push(format!("--{name}={value}"));
         };
+        let engine = saved.served.get(self.name).map_or(saved.engine, |served| served.engine);
+        if matches!(self.role, Role::Compute | Role::Router) && !engine.is_postgresql() {
+            flag("engine", "mysql");
+        }
         match self.role {
             Role::Control => {
                 flag("listen", saved.control());
@@ -236,16 +246,16 @@ impl Member {
                 if let Some(bytes) = saved.cache_size {
                     flag("cache-size", &bytes.to_string());
                 }
-                if let Some(bytes) = saved.cache_limit {
+                if let Some(bytes) = saved.cache_limit.filter(|_| engine == saved.engine) {
                     flag("cache-limit", &bytes.to_string());
                 }
-                if saved.write_forwarding {
+                if saved.write_forwarding && engine.is_postgresql() {
                     flag("write-forwarding", "on");
                 }
-                for (name, value) in &saved.locale {
+                for (name, value) in saved.locale.iter().filter(|_| engine == saved.engine) {
                     flag(name, value);
                 }
-                for (name, value) in &saved.settings {
+                for (name, value) in saved.settings.iter().filter(|_| engine == saved.engine) {
                     flag("set", &format!("{name}={value}"));
                 }
             }
@@ -268,7 +278,8 @@ impl Member {
         if self.role == Role::Router {
             arguments.push("--reader-or-writer".to_owned());
             arguments.extend((!saved.regions.is_empty()).then(|| "--global".to_owned()));
-            arguments.extend(saved.tls.then(|| "--forward-client-address".to_owned()));
+            let forwards = saved.tls && engine.is_postgresql();
+            arguments.extend(forwards.then(|| "--forward-client-address".to_owned()));
         }
         arguments
     }

@@ -17,6 +17,7 @@ pub(crate) mod args;
 mod backup;
 pub(crate) mod credentials;
 mod directories;
+mod engine;
 mod faults;
 mod free_space;
 pub(crate) mod layout;

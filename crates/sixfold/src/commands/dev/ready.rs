@@ -115,9 +115,12 @@ pub(crate) fn nodes(supervisor: &mut Supervisor) -> anyhow::Result<bool> {
 /// Waits until a write is committed, and the router leads to where it was.
 pub(crate) fn write(supervisor: &mut Supervisor) -> anyhow::Result<bool> {
     let worker = Worker::new(&supervisor.saved.instance(WRITER));
-    let endpoint = supervisor.saved.port;
+    let (endpoint, engine) = (supervisor.saved.port, supervisor.saved.engine);
     // The router would hold us, and a failure meanwhile be seen late: it is asked when the server is there.
     wait_for(supervisor, "the first write", &[WRITER, ROUTER, CONTROL], WRITING_SPARES, || {
+        if !engine.is_postgresql() {
+            return Ok(super::engine::reaches_mysql(endpoint));
+        }
         // Leaves a message in the WAL and nothing in the database, and waits for four copies.
         Ok(worker.emit(1).is_ok() && reaches_postgres(endpoint))
     })

@@ -381,7 +381,10 @@ fn wait_until_ready(supervisor: &mut Supervisor) -> anyhow::Result<bool> {
             status.iter().any(|of| of.heartbeat.name == name && of.heartbeat.state == "ready")
         };
         let mut instances = member::all(&theirs).filter(|of| of.is_replica() || of.name == WRITER);
-        Ok(instances.all(|instance| serves(instance.name)) && ready::reaches_postgres(theirs.port))
+        let is_postgresql = theirs.engine.is_postgresql();
+        let reaches =
+            if is_postgresql { ready::reaches_postgres } else { super::engine::reaches_mysql };
+        Ok(instances.all(|instance| serves(instance.name)) && reaches(theirs.port))
     };
     let is_done = ready::wait_for(
         supervisor,

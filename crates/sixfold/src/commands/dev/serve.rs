@@ -11,6 +11,7 @@ use super::args::ServeArgs;
 use super::layout::{Layout, MAIN_VOLUME, Served};
 use super::member::{self, log_tail};
 use super::request::{Request, ask};
+use crate::cli::engine::EngineName;
 use crate::output::{print_result, say};
 
 /// Longest wait for the instance.
@@ -33,7 +34,8 @@ pub(super) fn run(args: &ServeArgs) -> anyhow::Result<()> {
         });
     };
     let name = start(&layout, volume, port)?;
-    let url = format!("postgres://postgres@127.0.0.1:{port}/postgres");
+    let engine = layout.require()?.served.get(&name).map(|served| served.engine);
+    let url = engine.unwrap_or(saved.engine).url(&format!("127.0.0.1:{port}"));
     print_result(&match args.json {
         true => format!("{:#}", json!({ "volume": volume, "instance": name, "url": url })),
         false => format!("ready: {url}"),
@@ -59,7 +61,8 @@ pub(crate) fn start(layout: &Layout, volume: &str, port: u16) -> anyhow::Result<
         .with_context(|| format!("cannot listen on port {port}; choose another --port"))?;
     // Always the same name for a volume, so that the instance knows itself as the last writer.
     let name = format!("serve-{:08x}", found.id.0 >> 96);
-    ask(layout, &Request::Serve(name.clone(), Served { volume: volume.to_owned(), port }))?;
+    let engine = EngineName::of(&Client::new(saved.control()).volume_with_engine(found.id)?.engine);
+    ask(layout, &Request::Serve(name.clone(), Served { volume: volume.to_owned(), port, engine }))?;
     if let Err(error) = wait_until_ready(layout, &name, port) {
         ask(layout, &Request::Remove(name))?;
         return Err(error);

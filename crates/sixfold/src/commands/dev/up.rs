@@ -14,28 +14,34 @@ use super::args::UpArgs;
 use super::layout::{Layout, Saved, WRITER};
 use super::member::{self, Role};
 use super::supervisor::Supervisor;
-use super::{backup, credentials, free_space, master_key, ready, regions};
+use super::{backup, credentials, engine, free_space, master_key, ready, regions};
 use crate::commands::restore::Planned;
 use crate::output::say;
 use crate::system::privileges::{User, is_root};
 use crate::system::processes::{signal_all, wait_gone};
-use crate::system::{postgres, signals};
+use crate::system::{mariadb, postgres, signals};
 
 /// Runs a cluster until it is asked to stop.
 pub(crate) fn run(args: &UpArgs) -> anyhow::Result<()> {
-    for (name, value) in &args.tuning.set {
-        compute::settings::check(name, value)?;
-    }
     let layout = Layout::new(&args.dir.dir)?;
     let before = layout.load()?;
-    let pg_bin = std::env::var_os("SIXFOLD_PG_BIN");
-    postgres::programs_for(args.tuning.pg_version, pg_bin.as_deref().map(Path::new))?;
-    postgres::shim(std::env::var_os("SIXFOLD_SHIM").as_deref().map(Path::new))?;
+    let engine = engine::choose(args, before.as_ref())?;
+    if engine.is_postgresql() {
+        for (name, value) in &args.tuning.set {
+            compute::settings::check(name, value)?;
+        }
+        let pg_bin = std::env::var_os("SIXFOLD_PG_BIN");
+        postgres::programs_for(args.tuning.pg_version, pg_bin.as_deref().map(Path::new))?;
+        postgres::shim(std::env::var_os("SIXFOLD_SHIM").as_deref().map(Path::new))?;
+    } else {
+        mariadb::prepare(&args.tuning)?;
+    }
     master_key::check(args.master_key_file.as_deref(), &layout, before.as_ref())?;
     let (restore, is_new) = (backup::check(&args.backup, before.as_ref())?, before.is_none());
     let lock = lock(&layout)?;
-    let mut saved =
-        Saved::merge(&layout, before, args.port, args.replicas, &args.nodes, &args.tuning)?;
+    let port = engine::port(args, engine, is_new);
+    let mut saved = Saved::merge(&layout, before, port, args.replicas, &args.nodes, &args.tuning)?;
+    saved.engine = engine;
     backup::configure(&args.backup, &mut saved, is_new);
     regions::configure(&args.regions, &mut saved)?;
     regions::end_strays(&layout, &saved)?;
@@ -160,7 +166,7 @@ fn finish(supervisor: &mut Supervisor) -> anyhow::Result<bool> {
     super::agent::start(supervisor)?;
     super::api::start(supervisor);
     let mut out = std::io::stdout().lock();
-    writeln!(out, "ready: postgres://postgres@{}/postgres", supervisor.saved.endpoint())
+    writeln!(out, "ready: {}", supervisor.saved.engine.url(&supervisor.saved.endpoint()))
         .and_then(|()| out.flush())
         .context("cannot write to standard output")?;
     Ok(true)

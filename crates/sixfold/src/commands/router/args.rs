@@ -7,6 +7,7 @@ use clap::Args;
 use input::{address, duration};
 use types::NodeId;
 
+use crate::cli::engine::EngineName;
 use crate::cli::security::ServiceTls;
 use crate::cli::{FileArg, Supervised};
 
@@ -30,6 +31,9 @@ pub(crate) struct RouterArgs {
     #[arg(long, value_name = "NAME", value_parser = crate::commands::agent::args::name)]
     #[arg(conflicts_with_all = ["volume", "writer", "reader", "custom"])]
     pub host: Option<String>,
+    /// Database engine of the volume, whose protocol the endpoints speak.
+    #[arg(long, value_enum, ignore_case = true, default_value_t)]
+    pub engine: EngineName,
     /// Address of the writer endpoint.
     #[arg(long, value_name = "ADDRESS", value_parser = address::parse)]
     #[arg(required_unless_present_any = ["reader", "custom", "host"])]

@@ -29,6 +29,9 @@ pub(crate) fn run(args: RouterArgs) -> anyhow::Result<()> {
     };
     let mut options = RouterOptions::default();
     options.global = args.global;
+    if !args.engine.is_postgresql() {
+        options.protocol = router::Protocol::Mysql;
+    }
     options.handoff = !args.no_handoff;
     options.forward_client_address = args.forward_client_address;
     options.clients_max = args.max_connections.map(usize::from);

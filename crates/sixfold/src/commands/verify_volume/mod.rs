@@ -2,6 +2,7 @@
 //! 1 different, 2 inconclusive.
 
 pub(crate) mod args;
+mod mariadb;
 
 use std::fmt::Write as _;
 use std::process::ExitCode;
@@ -32,6 +33,9 @@ pub(crate) fn run(args: &VolumeArgs) -> ExitCode {
 
 fn compare(args: &VolumeArgs) -> anyhow::Result<Outcome> {
     let control = args.cluster.control_address()?;
+    if let Some(volume) = mariadb::find(&Client::new(&control), &args.volume) {
+        return mariadb::compare(&Client::new(&control), &volume, args.json);
+    }
     let mut tell = |line: &str| say(&format!("verify-volume: {line}"));
     let report = verify::run(&Client::new(&control), &args.volume, &mut tell)?;
     let text = if args.json {

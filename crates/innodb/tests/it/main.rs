@@ -1,0 +1,4 @@
+//! The crate's tests: against a real server, and on generated input.
+
+mod generated;
+mod server;

@@ -1,0 +1,96 @@
+//! The shared memory: how much of the stream is durable, the lease, and the cache's counters.
+
+#![expect(unsafe_code, reason = "shared memory")]
+
+use std::ops::Deref;
+use std::sync::atomic::Ordering::SeqCst;
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64};
+use std::time::Duration;
+
+use seam::sys::{self, Mapping};
+
+/// All zeros is a valid start: nothing durable, and no lease.
+#[derive(Debug)]
+#[repr(C)]
+pub struct Board {
+    /// Events of the stream whose effects have a write quorum.
+    durable: AtomicU64,
+    /// Changes with `durable`, for the futex.
+    turn: AtomicU32,
+    /// Clients may be answered until this [`sys::uptime`].
+    lease_end: AtomicU64,
+    /// The volume is at its size limit.
+    pub is_full: AtomicBool,
+    /// The global database's RPO limit is exceeded, so the daemon publishes nothing as durable.
+    pub is_paused: AtomicBool,
+    /// Pages in the local files.
+    pub resident_pages: AtomicU64,
+    /// Of those, the pages that a replica has changed and cannot evict.
+    pub private_pages: AtomicU64,
+    /// Pages evicted so far.
+    pub evicted_pages: AtomicU64,
+}
+
+impl Board {
+    /// Publishes that the first `events` are durable.
+    pub fn set_durable(&self, events: u64) {
+        self.durable.store(events, SeqCst);
+        self.turn.fetch_add(1, SeqCst);
+        sys::futex_wake_all(&self.turn);
+    }
+
+    /// Events that are durable.
+    #[must_use]
+    pub fn durable(&self) -> u64 {
+        self.durable.load(SeqCst)
+    }
+
+    /// Returns once the first `events` are durable, and never otherwise.
+    pub fn wait_durable(&self, events: u64) {
+        loop {
+            let turn = self.turn.load(SeqCst);
+            if self.durable() >= events {
+                return;
+            }
+            sys::futex_wait(&self.turn, turn, 1000);
+        }
+    }
+
+    /// Lets the server answer clients for so long.
+    pub fn set_lease(&self, left: Duration) {
+        let left = u64::try_from(left.as_millis()).unwrap_or(u64::MAX);
+        self.lease_end.store(sys::uptime().saturating_add(left), SeqCst);
+    }
+
+    /// Returns once clients may be answered.
+    pub fn wait_for_lease(&self) {
+        while sys::uptime() >= self.lease_end.load(SeqCst) {
+            sys::sleep(5);
+        }
+    }
+}
+
+/// A mapped [`Board`].
+#[derive(Debug)]
+pub struct SharedBoard(Mapping);
+
+impl SharedBoard {
+    /// Maps a file, which gets the size of a board.
+    ///
+    /// # Errors
+    /// The system's.
+    pub fn map(fd: i32) -> std::io::Result<SharedBoard> {
+        let bytes = size_of::<Board>();
+        let mapping = sys::resize(fd, bytes as u64).and_then(|()| Mapping::shared(fd, bytes));
+        mapping.map(SharedBoard).map_err(std::io::Error::from_raw_os_error)
+    }
+}
+
+impl Deref for SharedBoard {
+    type Target = Board;
+
+    fn deref(&self) -> &Board {
+        // SAFETY: the mapping is aligned, large enough and lives as long as `self`; a board has only atomics.
+        unsafe { self.0.start().cast().as_ref() }
+    }
+}

@@ -1,0 +1,175 @@
+//! The exported calls that take descriptors.
+
+use std::ffi::{c_int, c_void};
+use std::slice;
+use std::sync::atomic::Ordering::Relaxed;
+
+use libc::{off_t, size_t, ssize_t, syscall};
+use mysql_seam::Event;
+use seam::sys::{self, check};
+
+use crate::descriptors::{self, Kind};
+use crate::raw::{self, Outcome, fatal, lock, to_c};
+use crate::shim::Shim;
+
+/// A larger write becomes several events, which bounds the daemon's buffer.
+const EVENT_BYTES_MAX: usize = 1 << 20;
+
+#[unsafe(no_mangle)]
+unsafe extern "C" fn pread64(fd: c_int, into: *mut u8, length: size_t, at: off_t) -> ssize_t {
+    // SAFETY: the caller's promise about `into`.
+    to_c(unsafe {
+        match descriptors::get(fd) {
+            Some((shim, Kind::Space(space))) if length > 0 && at >= 0 => {
+                let into = slice::from_raw_parts_mut(into, length);
+                shim.cache.read(fd, &space, into, at.cast_unsigned())
+            }
+            _ => check(syscall(libc::SYS_pread64, fd, into, length, at)),
+        }
+    })
+}
+
+#[unsafe(no_mangle)]
+unsafe extern "C" fn pwrite64(fd: c_int, from: *mut u8, length: size_t, at: off_t) -> ssize_t {
+    let offset = at.cast_unsigned();
+    // SAFETY: the caller's promise about `from`; only InnoDB's log writer writes to the log.
+    to_c(unsafe {
+        let write = || check(syscall(libc::SYS_pwrite64, fd, from, length, at));
+        match descriptors::get(fd).filter(|_| length > 0 && at >= 0) {
+            Some((shim, Kind::Log)) => {
+                if !shim.setup.is_replica {
+                    lock(&shim.log).write(&shim.stream, from, length, offset);
+                }
+                Ok(length as i64)
+            }
+            Some((shim, Kind::Space(space))) => {
+                shim.cache.write(fd, &space, slice::from_raw_parts(from, length), offset)
+            }
+            Some((shim, Kind::Carried)) => {
+                carry(shim, fd, slice::from_raw_parts(from, length), Some(offset))
+            }
+            _ => write(),
+        }
+    })
+}
+
+#[unsafe(no_mangle)]
+unsafe extern "C" fn write(fd: c_int, from: *const u8, length: size_t) -> ssize_t {
+    // SAFETY: the caller's promise about `from`.
+    to_c(unsafe {
+        let write = || check(syscall(libc::SYS_write, fd, from, length));
+        match descriptors::get(fd).filter(|_| length > 0) {
+            Some((shim, Kind::Carried)) => {
+                carry(shim, fd, slice::from_raw_parts(from, length), None)
+            }
+            // TLS libraries use `write` instead of `send`.
+            Some((shim, Kind::Client)) => {
+                crate::clients::hold_reply(shim);
+                write()
+            }
+            Some((_, Kind::Log | Kind::Space(_))) => Err(libc::EPERM),
+            _ => write(),
+        }
+    })
+}
+
+/// Writes to a carried file, at `offset` or else at its position.
+fn carry(shim: &Shim, fd: c_int, bytes: &[u8], offset: Option<u64>) -> Outcome {
+    let mut sender = shim.stream.sender();
+    let (length, start) = match offset {
+        Some(at) => (raw::pwrite(fd, bytes, at)? as usize, at),
+        None => {
+            let length = sys::write(fd, bytes)?;
+            let end = raw::position(fd).unwrap_or_else(|_| fatal("a file has no position"));
+            (length, end.cast_unsigned() - length as u64)
+        }
+    };
+    let offsets = (start..).step_by(EVENT_BYTES_MAX);
+    for (bytes, at) in bytes[..length].chunks(EVENT_BYTES_MAX).zip(offsets) {
+        sender.send(Event::Write { handle: fd as u64, at, bytes });
+    }
+    Ok(length as i64)
+}
+
+#[unsafe(no_mangle)]
+extern "C" fn fsync(fd: c_int) -> c_int {
+    sync(fd, libc::SYS_fsync)
+}
+
+#[unsafe(no_mangle)]
+extern "C" fn fdatasync(fd: c_int) -> c_int {
+    sync(fd, libc::SYS_fdatasync)
+}
+
+/// In the data directory a sync waits for the write quorum instead of the disk (rule M1).
+fn sync(fd: c_int, call: libc::c_long) -> c_int {
+    match descriptors::get(fd) {
+        Some((shim, Kind::Log | Kind::Carried | Kind::Local)) => shim.stream.sync(),
+        Some((_, Kind::Space(_))) => {}
+        // SAFETY: no memory is involved.
+        Some((_, Kind::Client)) | None => return to_c(check(unsafe { syscall(call, fd) })),
+    }
+    0
+}
+
+#[unsafe(no_mangle)]
+extern "C" fn ftruncate64(fd: c_int, length: off_t) -> c_int {
+    to_c(resize(fd, length.cast_unsigned()))
+}
+
+fn resize(fd: c_int, length: u64) -> Outcome {
+    let resize = || sys::resize(fd, length).map(|()| 0);
+    match descriptors::get(fd) {
+        Some((shim, Kind::Carried)) => {
+            let mut sender = shim.stream.sender();
+            resize().inspect(|_| sender.send(Event::Resize(fd as u64, length)))
+        }
+        // The system tablespace holds undo, which deleting rows needs.
+        Some((shim, Kind::Space(space)))
+            if space.id != Some(0) && shim.board.is_full.load(Relaxed) =>
+        {
+            Err(libc::ENOSPC)
+        }
+        Some((_, Kind::Log)) => Err(libc::EPERM),
+        _ => resize(),
+    }
+}
+
+/// Files of the volume grow without taking local space, and only the cache punches holes into them.
+#[unsafe(no_mangle)]
+extern "C" fn fallocate64(fd: c_int, mode: c_int, at: off_t, length: off_t) -> c_int {
+    let (at, length) = (at.cast_unsigned(), length.cast_unsigned());
+    let end = at.saturating_add(length);
+    to_c(match descriptors::get(fd) {
+        Some((_, Kind::Space(_) | Kind::Carried | Kind::Log)) if mode == 0 => {
+            sys::file_bytes(fd).and_then(|now| if now < end { resize(fd, end) } else { Ok(0) })
+        }
+        Some((_, Kind::Space(_))) => Ok(0),
+        Some((_, Kind::Carried | Kind::Log)) => Err(libc::EOPNOTSUPP),
+        _ => raw::fallocate(fd, mode, at, length),
+    })
+}
+
+/// Access through memory would bypass this library. The server falls back to ordinary calls.
+#[unsafe(no_mangle)]
+unsafe extern "C" fn mmap64(
+    address: *mut c_void,
+    length: size_t,
+    access: c_int,
+    flags: c_int,
+    fd: c_int,
+    at: off_t,
+) -> *mut c_void {
+    let is_refused = match descriptors::get(fd) {
+        Some((_, Kind::Log | Kind::Space(_))) => true,
+        Some((_, Kind::Carried)) => access & libc::PROT_WRITE != 0,
+        _ => false,
+    };
+    if is_refused {
+        sys::set_errno(libc::ENODEV);
+        return libc::MAP_FAILED;
+    }
+    // SAFETY: the caller's promises are passed on.
+    let start = unsafe { syscall(libc::SYS_mmap, address, length, access, flags, fd, at) };
+    std::ptr::with_exposed_provenance_mut(start as usize)
+}

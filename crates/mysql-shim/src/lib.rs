@@ -1,0 +1,20 @@
+//! The LD_PRELOAD library for MariaDB. The numbered rules (M1 and on) are in the README of the `mysql` crate.
+//!
+//! In a process that the daemon did not start, and outside the data directory, every call passes through.
+//!
+//! Reading order: `raw` (system calls), `shim` (the process's state), `stream` (events and durability), `log`
+//! (InnoDB's redo), `cache` (tablespace files), `paths` and `descriptors` (what a call refers to), and then the exported
+//! names: `names`, `io` and `clients`.
+
+#![expect(unsafe_code, reason = "exports of the C library's names, with its signatures")]
+
+mod cache;
+mod clients;
+mod descriptors;
+mod io;
+mod log;
+mod names;
+mod paths;
+mod raw;
+mod shim;
+mod stream;

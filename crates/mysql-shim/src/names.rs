@@ -1,0 +1,228 @@
+//! The exported calls that take paths.
+
+use std::ffi::{CStr, c_char, c_int};
+use std::sync::Arc;
+
+use libc::{AT_FDCWD, mode_t, syscall};
+use mysql_seam::Event;
+use seam::sys::check;
+
+use crate::cache::Space;
+use crate::descriptors::{self, Kind};
+use crate::paths::{self, Place, classify};
+use crate::raw::{Outcome, fatal, lock, to_c};
+use crate::shim::{self, Shim};
+
+/// The shim and the meaning of a path, in the server's process.
+///
+/// # Safety
+/// `path` is null or a terminated string.
+unsafe fn place(at: c_int, path: *const c_char) -> Option<(&'static Shim, Place)> {
+    let shim = shim::get().filter(|_| !path.is_null())?;
+    // SAFETY: the caller's promise.
+    Some((shim, classify(&shim.setup, at, unsafe { CStr::from_ptr(path) })))
+}
+
+#[unsafe(no_mangle)]
+unsafe extern "C" fn open64(path: *const c_char, flags: c_int, mode: mode_t) -> c_int {
+    // SAFETY: the caller's promises are passed on.
+    unsafe { openat64(AT_FDCWD, path, flags, mode) }
+}
+
+#[unsafe(no_mangle)]
+unsafe extern "C" fn openat64(at: c_int, path: *const c_char, flags: c_int, mode: mode_t) -> c_int {
+    let open = |kind: Option<Kind>| -> Outcome {
+        // The cache reads into unaligned buffers.
+        let flags = if kind.is_some() { flags & !libc::O_DIRECT } else { flags };
+        // SAFETY: the caller's promise about `path`.
+        let fd = check(unsafe { syscall(libc::SYS_openat, at, path, flags, mode) })?;
+        descriptors::set(fd as c_int, kind);
+        Ok(fd)
+    };
+    // SAFETY: the caller's promise about `path`.
+    let found = (flags & libc::O_PATH == 0).then(|| unsafe { place(at, path) }).flatten();
+    let Some((shim, place)) = found else { return to_c(open(None)) };
+    let creates = flags & libc::O_CREAT != 0;
+    let writes = creates || flags & libc::O_ACCMODE != libc::O_RDONLY;
+    to_c(match place {
+        Place::Refused if writes => Err(libc::EPERM),
+        Place::Outside | Place::Refused => open(None),
+        Place::Log => open(Some(Kind::Log)),
+        Place::Space(name) if creates => {
+            // SAFETY: `place` has checked that it is not null.
+            create_space(shim, unsafe { CStr::from_ptr(path) }, name, &open)
+        }
+        Place::Space(name) => match lock(&shim.cache.spaces).get(&name) {
+            Some(space) => open(Some(Kind::Space(Arc::clone(space)))),
+            // A file that was copied in, for IMPORT TABLESPACE, has no redo.
+            None => Err(libc::ENOENT),
+        },
+        Place::Carried(name) if writes && !shim.setup.is_replica => {
+            let mut sender = shim.stream.sender();
+            open(Some(Kind::Carried)).inspect(|fd| {
+                let length = seam::sys::file_bytes(*fd as c_int);
+                let is_empty = length.unwrap_or_else(|_| fatal("cannot stat an open file")) == 0;
+                sender.send(Event::Open { handle: fd.cast_unsigned(), path: &name, is_empty });
+            })
+        }
+        Place::Carried(_) | Place::Local => open(Some(Kind::Local)),
+    })
+}
+
+/// On a writer, only a tablespace that the log has announced may be created.
+fn create_space(
+    shim: &Shim,
+    as_logged: &CStr,
+    name: Vec<u8>,
+    open: &dyn Fn(Option<Kind>) -> Outcome,
+) -> Outcome {
+    let id = lock(&shim.log).take_announced(as_logged.to_bytes());
+    if id.is_none() && !shim.setup.is_replica {
+        return Err(libc::EPERM);
+    }
+    let mut spaces = lock(&shim.cache.spaces);
+    let space = Space::new(id, paths::absolute(&shim.setup, &name));
+    let opened = match spaces.contains_key(&name) {
+        true => Err(libc::EEXIST),
+        false => open(Some(Kind::Space(Arc::clone(&space)))),
+    };
+    match (opened, id) {
+        (Ok(_), _) => drop(spaces.insert(name, space)),
+        (Err(_), Some(id)) => shim.stream.sender().send(Event::SpaceGone(id)),
+        (Err(_), None) => {}
+    }
+    opened
+}
+
+#[unsafe(no_mangle)]
+extern "C" fn close(fd: c_int) -> c_int {
+    descriptors::set(fd, None);
+    // SAFETY: no memory is involved.
+    to_c(check(unsafe { syscall(libc::SYS_close, fd) }))
+}
+
+#[unsafe(no_mangle)]
+unsafe extern "C" fn unlink(path: *const c_char) -> c_int {
+    // SAFETY: the caller's promises are passed on.
+    unsafe { unlinkat(AT_FDCWD, path, 0) }
+}
+
+#[unsafe(no_mangle)]
+unsafe extern "C" fn rmdir(path: *const c_char) -> c_int {
+    // SAFETY: the caller's promises are passed on.
+    unsafe { unlinkat(AT_FDCWD, path, libc::AT_REMOVEDIR) }
+}
+
+#[unsafe(no_mangle)]
+unsafe extern "C" fn unlinkat(at: c_int, path: *const c_char, flags: c_int) -> c_int {
+    // SAFETY: the caller's promise about `path`.
+    let remove = || check(unsafe { syscall(libc::SYS_unlinkat, at, path, flags) });
+    // SAFETY: as above.
+    to_c(match unsafe { place(at, path) } {
+        Some((shim, Place::Carried(mut name))) => {
+            name.extend((flags & libc::AT_REMOVEDIR != 0).then_some(b'/'));
+            let mut sender = shim.stream.sender();
+            remove().inspect(|_| sender.send(Event::Remove(&name)))
+        }
+        Some((shim, Place::Space(name))) => remove_space(shim, &name, &remove),
+        Some((_, Place::Log)) => Err(libc::EPERM),
+        _ => remove(),
+    })
+}
+
+fn remove_space(shim: &Shim, name: &[u8], remove: &dyn Fn() -> Outcome) -> Outcome {
+    let mut spaces = lock(&shim.cache.spaces);
+    let Some(space) = spaces.get(name).cloned() else { return remove() };
+    let mut path = lock(&space.path);
+    remove()?;
+    *path = None;
+    spaces.remove(name);
+    if let Some(id) = space.id {
+        shim.stream.sender().send(Event::SpaceGone(id));
+    }
+    Ok(0)
+}
+
+#[unsafe(no_mangle)]
+unsafe extern "C" fn rename(from: *const c_char, to: *const c_char) -> c_int {
+    // SAFETY: the caller's promise about both paths.
+    let rename = || check(unsafe { syscall(libc::SYS_renameat2, AT_FDCWD, from, AT_FDCWD, to, 0) });
+    // SAFETY: as above.
+    let Some(((shim, from), (_, to))) = (unsafe { place(AT_FDCWD, from).zip(place(AT_FDCWD, to)) })
+    else {
+        return to_c(rename());
+    };
+    to_c(match (from, to) {
+        (Place::Outside, Place::Outside) => rename(),
+        (Place::Carried(from), Place::Carried(to)) if !is_directory(shim, &from) => {
+            let mut sender = shim.stream.sender();
+            rename().inspect(|_| sender.send(Event::Rename(&from, &to)))
+        }
+        (Place::Space(from), Place::Space(to)) => move_space(shim, &from, Some(to), &rename),
+        // The target's directory does not exist, or is elsewhere.
+        (Place::Space(from), _) => move_space(shim, &from, None, &rename),
+        (Place::Carried(_), Place::Outside) => Err(libc::ENOENT),
+        _ => Err(libc::EPERM),
+    })
+}
+
+fn is_directory(shim: &Shim, name: &[u8]) -> bool {
+    use std::os::unix::ffi::OsStrExt as _;
+    let path = paths::absolute(&shim.setup, name);
+    std::path::Path::new(std::ffi::OsStr::from_bytes(path.to_bytes())).is_dir()
+}
+
+/// The log has announced the move already, so the daemon is told the outcome either way.
+fn move_space(
+    shim: &Shim,
+    from: &[u8],
+    to: Option<Vec<u8>>,
+    rename: &dyn Fn() -> Outcome,
+) -> Outcome {
+    let mut spaces = lock(&shim.cache.spaces);
+    let space = spaces.get(from).cloned().ok_or(libc::ENOENT)?;
+    let mut path = lock(&space.path);
+    let moved = match to {
+        Some(to) if spaces.contains_key(&to) => Err(libc::EEXIST),
+        Some(to) => rename().map(|_| to),
+        None => Err(libc::ENOENT),
+    };
+    if let Ok(to) = &moved {
+        *path = Some(paths::absolute(&shim.setup, to));
+        spaces.remove(from);
+        spaces.insert(to.clone(), Arc::clone(&space));
+    }
+    if let Some(id) = space.id {
+        shim.stream.sender().send(Event::SpaceAt(id, moved.as_deref().unwrap_or(from)));
+    }
+    moved.map(|_| 0)
+}
+
+#[unsafe(no_mangle)]
+unsafe extern "C" fn mkdir(path: *const c_char, mode: mode_t) -> c_int {
+    // SAFETY: the caller's promise about `path`.
+    let make = || check(unsafe { syscall(libc::SYS_mkdirat, AT_FDCWD, path, mode) });
+    // SAFETY: as above.
+    to_c(match unsafe { place(AT_FDCWD, path) } {
+        Some((shim, Place::Carried(mut name))) => {
+            name.push(b'/');
+            let mut sender = shim.stream.sender();
+            make().inspect(|_| sender.send(Event::MakeDirectory(&name)))
+        }
+        Some((_, Place::Refused | Place::Space(_))) => Err(libc::EPERM),
+        _ => make(),
+    })
+}
+
+#[unsafe(no_mangle)]
+unsafe extern "C" fn symlink(target: *const c_char, link: *const c_char) -> c_int {
+    // SAFETY: the caller's promise about both paths.
+    to_c(unsafe {
+        match place(AT_FDCWD, link) {
+            None | Some((_, Place::Outside)) => {
+                check(syscall(libc::SYS_symlinkat, target, AT_FDCWD, link))
+            }
+            Some(_) => Err(libc::EPERM),
+        }
+    })
+}

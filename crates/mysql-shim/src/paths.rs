@@ -1,0 +1,56 @@
+//! What a path means to the volume.
+
+use std::ffi::{CStr, CString, OsStr, c_int};
+use std::os::unix::ffi::{OsStrExt as _, OsStringExt as _};
+use std::path::{Path, PathBuf};
+
+use mysql_seam::Setup;
+
+/// A place in the file system. Paths are relative to the data directory.
+pub enum Place {
+    /// Not in the data directory.
+    Outside,
+    /// `ib_logfile0`.
+    Log,
+    /// A tablespace, which travels as redo.
+    Space(Vec<u8>),
+    /// Temporary data, or the data directory itself.
+    Local,
+    /// Any other file or directory. It travels as events.
+    Carried(Vec<u8>),
+    /// Must not be created: a second log file, or a tablespace outside the data directory.
+    Refused,
+}
+
+/// Classifies `path`, which is relative to the directory `at`.
+pub fn classify(setup: &Setup, at: c_int, path: &CStr) -> Place {
+    let is_space = path.to_bytes().ends_with(b".ibd");
+    let directory = Path::new(OsStr::from_bytes(&setup.directory));
+    let resolved = resolve(at, Path::new(OsStr::from_bytes(path.to_bytes())));
+    let inside = resolved.as_deref().and_then(|path| path.strip_prefix(directory).ok());
+    match inside.map(|path| path.as_os_str().as_bytes()) {
+        None if is_space && resolved.is_some() => Place::Refused,
+        None => Place::Outside,
+        Some(b"ib_logfile0") => Place::Log,
+        Some(b"ib_logfile101") => Place::Refused,
+        Some(b"" | b"ibtmp1") => Place::Local,
+        Some(path) if is_space || path == b"ibdata1" => Place::Space(path.to_vec()),
+        Some(path) => Place::Carried(path.to_vec()),
+    }
+}
+
+/// The canonical path of something that need not exist; `None` if its directory does not.
+fn resolve(at: c_int, path: &Path) -> Option<PathBuf> {
+    let base = if at == libc::AT_FDCWD { ".".into() } else { format!("/proc/self/fd/{at}") };
+    let path = Path::new(&base).join(path);
+    match (path.parent(), path.file_name()) {
+        (Some(parent), Some(name)) => Some(parent.canonicalize().ok()?.join(name)),
+        _ => path.canonicalize().ok(),
+    }
+}
+
+/// The absolute form of a path in the data directory.
+pub fn absolute(setup: &Setup, path: &[u8]) -> CString {
+    let joined = Path::new(OsStr::from_bytes(&setup.directory)).join(OsStr::from_bytes(path));
+    CString::new(joined.into_os_string().into_vec()).unwrap_or_default()
+}

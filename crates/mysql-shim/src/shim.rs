@@ -1,0 +1,61 @@
+//! The state of the process, set up before the server's `main` runs.
+
+use std::ffi::c_int;
+use std::sync::{Mutex, OnceLock};
+
+use mysql_seam::{INHERITED, Setup, SharedBoard};
+
+use crate::cache::Cache;
+use crate::log::Log;
+use crate::raw::fatal;
+use crate::stream::Stream;
+
+pub struct Shim {
+    pub setup: Setup,
+    pub board: &'static SharedBoard,
+    pub stream: Stream,
+    pub log: Mutex<Log>,
+    pub cache: Cache,
+}
+
+static SHIM: OnceLock<Shim> = OnceLock::new();
+
+#[used]
+#[unsafe(link_section = ".init_array")]
+static ON_LOAD: extern "C" fn() = on_load;
+
+/// `None` in a process that the daemon did not start.
+pub fn get() -> Option<&'static Shim> {
+    SHIM.get()
+}
+
+extern "C" fn on_load() {
+    let Ok(inherited) = std::env::var(INHERITED) else { return };
+    let numbers: Vec<c_int> = inherited.split(',').filter_map(|text| text.parse().ok()).collect();
+    let [daemon, board, stream, pages @ ..] = &numbers[..] else { return };
+    if std::os::unix::process::parent_id() != daemon.cast_unsigned() {
+        return;
+    }
+    for fd in &numbers[1..] {
+        // SAFETY: no memory is involved.
+        unsafe { libc::fcntl(*fd, libc::F_SETFD, libc::FD_CLOEXEC) };
+    }
+    let setup = receive_setup(*stream).unwrap_or_else(|| fatal("the daemon sent no setup"));
+    let board = SharedBoard::map(*board).unwrap_or_else(|_| fatal("cannot map shared memory"));
+    let board: &'static SharedBoard = Box::leak(Box::new(board));
+    SHIM.get_or_init(|| Shim {
+        stream: Stream::new((!setup.is_replica).then_some(*stream), board),
+        log: Mutex::new(Log::new(&setup)),
+        cache: Cache::new(&setup, board, pages.to_vec()),
+        board,
+        setup,
+    });
+}
+
+fn receive_setup(stream: c_int) -> Option<Setup> {
+    let mut length = [0; 4];
+    seam::socket::receive(stream, &mut length).ok()?;
+    let mut content = vec![0; u32::from_le_bytes(length) as usize];
+    seam::socket::receive(stream, &mut content).ok()?;
+    Setup::decode(&content)
+}

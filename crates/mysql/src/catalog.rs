@@ -1,0 +1,169 @@
+//! What a volume holds: its tablespaces with the groups of their extents, and its other files. Pure.
+
+use std::collections::BTreeMap;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use anyhow::{Context as _, bail, ensure};
+use compute::catalog::allocator::Room;
+use innodb::keys::Key;
+use innodb::log::PageId;
+use innodb::page::PAGE_BYTES;
+use registry::VolumeInfo;
+use serde::{Deserialize, Serialize};
+use types::{GroupId, PageKey};
+
+/// Version of the layout that `innodb::keys` and `innodb::body` describe.
+pub const FORMAT: u32 = 1;
+/// The group of the catalog and of all files that are not tablespaces.
+pub const FIRST_GROUP: GroupId = GroupId(0);
+
+pub fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// The content of [`Key::Manifest`], as JSON.
+#[derive(Clone, Serialize, Deserialize)]
+pub struct Manifest {
+    pub format: u32,
+    pub extent_pages: u32,
+    /// The password with which replicas read the writer's binary log.
+    pub replica_password: String,
+}
+
+#[derive(Clone, Copy)]
+pub struct Extent {
+    pub group: GroupId,
+    /// Up to its highest page in use.
+    pages: u32,
+}
+
+#[derive(Default)]
+pub struct Space {
+    pub path: Vec<u8>,
+    pub extents: BTreeMap<u32, Extent>,
+}
+
+pub struct Catalog {
+    /// `None` until the volume holds a whole database.
+    pub manifest: Option<Manifest>,
+    pub spaces: BTreeMap<u32, Space>,
+    /// File numbers by path.
+    pub files: BTreeMap<Vec<u8>, u64>,
+    pub next_file: u64,
+    room: Room,
+    /// Pages in each group.
+    filled: BTreeMap<GroupId, u64>,
+}
+
+impl Catalog {
+    /// The catalog of an empty volume.
+    pub fn new(volume: &VolumeInfo) -> Catalog {
+        let group = volume.group_bytes / PAGE_BYTES as u64;
+        Catalog {
+            manifest: None,
+            spaces: BTreeMap::new(),
+            files: BTreeMap::new(),
+            next_file: 0,
+            room: Room { group, extent: (group / 8).clamp(8, 1024) },
+            filled: volume.groups.iter().map(|group| (GroupId(group.id), 0)).collect(),
+        }
+    }
+
+    /// Takes an entry from storage. They come in key order.
+    pub fn load(&mut self, key: &PageKey, content: &[u8]) -> anyhow::Result<()> {
+        match Key::decode(key) {
+            Some(Key::Manifest) => {
+                let manifest: Manifest = serde_json::from_slice(content)?;
+                let Manifest { format, extent_pages, .. } = manifest;
+                ensure!(
+                    format == FORMAT && extent_pages > 0,
+                    "the volume has MySQL format {format}, and this version reads {FORMAT}; upgrade Sixfold"
+                );
+                self.room.extent = extent_pages.into();
+                self.manifest = Some(manifest);
+            }
+            Some(Key::Space(id)) => self.spaces.entry(id).or_default().path = checked(content)?,
+            Some(Key::Extent(id, number)) => {
+                let group = GroupId(u32::from_le_bytes(content.try_into()?));
+                let space = self.spaces.get_mut(&id).context("an extent has no tablespace")?;
+                space.extents.insert(number, Extent { group, pages: 0 });
+            }
+            Some(Key::File(file)) => {
+                self.files.insert(checked(content)?, file);
+                self.next_file = file + 1;
+            }
+            _ => bail!("unknown catalog key {key}"),
+        }
+        Ok(())
+    }
+
+    pub fn extent_pages(&self) -> u32 {
+        self.room.extent as u32
+    }
+
+    /// `None` for a page that no record has named.
+    pub fn group_of(&self, id: PageId) -> Option<GroupId> {
+        let extent = self.spaces.get(&id.space)?.extents.get(&(id.page / self.extent_pages()))?;
+        Some(extent.group)
+    }
+
+    /// The group for a change to a page, and the key of its extent if that is new. `None` if the tablespace is gone.
+    pub fn place(&mut self, id: PageId) -> Option<(GroupId, Option<Key>)> {
+        let (number, pages) = (id.page / self.extent_pages(), id.page % self.extent_pages() + 1);
+        let mut new = None;
+        let extent = self.spaces.get_mut(&id.space)?.extents.entry(number).or_insert_with(|| {
+            new = Some(Key::Extent(id.space, number));
+            Extent { group: self.room.place(&self.filled), pages: 0 }
+        });
+        if pages > extent.pages {
+            *self.filled.entry(extent.group).or_default() += u64::from(pages - extent.pages);
+            extent.pages = pages;
+        }
+        Some((extent.group, new))
+    }
+
+    /// Counts a loaded tablespace's extents as used, up to its size.
+    pub fn note_size(&mut self, space: u32, pages: u32) {
+        let step = self.extent_pages();
+        let extents = self.spaces.get(&space).into_iter().flat_map(|space| space.extents.keys());
+        let starts: Vec<u32> = extents.map(|number| number * step).collect();
+        for start in starts.into_iter().filter(|start| *start < pages) {
+            self.place(PageId { space, page: start.saturating_add(step).min(pages) - 1 });
+        }
+    }
+
+    pub fn remove_space(&mut self, id: u32) -> Option<Space> {
+        let space = self.spaces.remove(&id)?;
+        for extent in space.extents.values() {
+            *self.filled.entry(extent.group).or_default() -= u64::from(extent.pages);
+        }
+        Some(space)
+    }
+
+    pub fn groups(&self) -> Vec<GroupId> {
+        self.filled.keys().copied().collect()
+    }
+
+    pub fn add_group(&mut self, group: GroupId) {
+        self.filled.entry(group).or_default();
+    }
+
+    pub fn wants_group(&self) -> bool {
+        self.room.wants_group(&self.filled)
+    }
+
+    pub fn live_bytes(&self) -> u64 {
+        self.filled.values().sum::<u64>() * PAGE_BYTES as u64
+    }
+}
+
+/// Whether a path stays inside the data directory.
+pub fn is_inside(path: &[u8]) -> bool {
+    let mut parts = path.strip_suffix(b"/").unwrap_or(path).split(|byte| *byte == b'/');
+    parts.all(|part| !matches!(part, b"" | b"." | b"..") && !part.contains(&0))
+}
+
+fn checked(path: &[u8]) -> anyhow::Result<Vec<u8>> {
+    ensure!(is_inside(path), "the catalog has the invalid path `{}`", path.escape_ascii());
+    Ok(path.to_vec())
+}

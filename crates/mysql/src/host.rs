@@ -1,0 +1,93 @@
+//! What every part of the daemon shares, whichever role the instance has.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+
+use compute::ComputeConfig;
+use compute::cache::CacheStats;
+use compute::daemon::metrics::DriverMetrics;
+use compute::daemon::role;
+use innodb::page::PAGE_BYTES;
+use link::Party;
+use mysql_seam::Board;
+use prometheus_client::metrics::gauge::Gauge;
+use registry::{Client, InstanceHeartbeat, InstanceRole, VolumeInfo};
+use types::VolumeId;
+use wire::Speaker;
+
+use crate::create::FirstAccount;
+use crate::layout::DATA;
+use crate::programs::Programs;
+use crate::settings::Settings;
+
+/// What the daemon needs beyond a [`ComputeConfig`], whose fields for PostgreSQL it ignores.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct Options {
+    /// MariaDB's programs.
+    pub programs: Programs,
+    /// For a new volume.
+    pub account: FirstAccount,
+}
+
+impl Options {
+    /// The defaults for these programs.
+    #[must_use]
+    pub fn new(programs: Programs) -> Options {
+        Options { programs, account: FirstAccount::default() }
+    }
+}
+
+pub struct Host<'a> {
+    pub config: &'a ComputeConfig,
+    pub options: &'a Options,
+    pub settings: Settings,
+    pub control: Client,
+    /// Where metrics are served.
+    pub http: String,
+    pub metrics: DriverMetrics,
+    pub lag: Gauge,
+    pub stats: Arc<CacheStats>,
+}
+
+impl Host<'_> {
+    /// How this instance introduces itself to a volume's nodes.
+    pub fn party(&self, volume: &VolumeInfo) -> Party {
+        Party {
+            cluster: volume.cluster,
+            from: Speaker::Instance { name: self.config.name, volume: volume.id },
+            az: self.config.az,
+            az_latency: self.config.az_latency,
+        }
+    }
+
+    /// Updates the cache's metrics.
+    pub fn show(&self, board: &Board) {
+        let resident = board.resident_pages.load(Relaxed) * PAGE_BYTES as u64;
+        self.stats.resident_bytes.store(resident, Relaxed);
+        self.stats.evicted.store(board.evicted_pages.load(Relaxed), Relaxed);
+        self.metrics.show(&self.stats);
+    }
+}
+
+impl role::Candidate for Host<'_> {
+    fn config(&self) -> &ComputeConfig {
+        self.config
+    }
+
+    fn control(&self) -> &Client {
+        &self.control
+    }
+
+    fn introduction(&self, role: InstanceRole, volume: VolumeId) -> InstanceHeartbeat {
+        InstanceHeartbeat {
+            az: self.config.az,
+            endpoint: self.config.endpoint(),
+            http: Some(self.http.clone()),
+            daemon_pid: std::process::id(),
+            data_dir: self.config.dir.join(DATA).to_string_lossy().into_owned(),
+            tier: self.config.tier,
+            ..InstanceHeartbeat::first(self.config.name.to_string(), role, volume)
+        }
+    }
+}

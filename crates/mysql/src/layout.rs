@@ -1,0 +1,155 @@
+//! Builds a data directory from a volume: sparse tablespaces, whole copies of the other files, and a log with nothing
+//! to apply. The server finds it as it would after a crash, and recovers transactions and DDL itself.
+
+use std::collections::{BTreeMap, HashMap};
+use std::ffi::OsStr;
+use std::fs::{self, File};
+use std::os::unix::ffi::OsStrExt as _;
+use std::os::unix::fs::FileExt as _;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context as _, bail};
+use compute::server::directories;
+use innodb::keys::{self, CHUNK_BYTES, Key};
+use innodb::log::{FreshLog, PageId};
+use innodb::page::{self, PAGE_BYTES};
+
+use crate::catalog::lock;
+use crate::storage::Storage;
+
+/// The data directory, below the instance's.
+pub const DATA: &str = "data";
+/// Temporary files, below the instance's directory.
+pub const TEMPORARY: &str = "tmp";
+/// The server reads this many pages of every tablespace when it starts, and most of the system tablespace's first.
+const FIRST_PAGES: u32 = 4;
+const FIRST_SYSTEM_PAGES: u32 = 768;
+/// Tablespaces whose first pages are in memory at once.
+const SPACES_AT_ONCE: usize = 128;
+
+pub struct Layout {
+    pub log: FreshLog,
+    pub spaces: Vec<(u32, Vec<u8>)>,
+    /// Tablespaces that were announced for a path that was taken. The server never created them.
+    pub stillborn: Vec<u32>,
+}
+
+pub fn path_in(data: &Path, path: &[u8]) -> PathBuf {
+    data.join(OsStr::from_bytes(path))
+}
+
+/// Replaces the data directory of the instance in `dir`. No page in storage has an LSN above `innodb_lsn`.
+pub fn build(
+    dir: &Path,
+    storage: &Storage,
+    (innodb_lsn, log_bytes): (u64, u64),
+    stop: &dyn Fn() -> bool,
+) -> anyhow::Result<Layout> {
+    directories::move_aside(dir, &[DATA, TEMPORARY])?;
+    let data = dir.join(DATA);
+    for directory in [&data, &dir.join(TEMPORARY)] {
+        fs::create_dir(directory)
+            .with_context(|| format!("cannot create {}", directory.display()))?;
+    }
+    let (mut by_path, mut stillborn) = (BTreeMap::new(), Vec::new());
+    for (id, space) in &lock(&storage.catalog).spaces {
+        if *by_path.entry(space.path.clone()).or_insert(*id) != *id {
+            stillborn.push(*id);
+        }
+    }
+    let spaces: Vec<_> = by_path.into_iter().map(|(path, id)| (id, path)).collect();
+    std::thread::scope(|scope| {
+        let files = scope.spawn(|| copy_files(&data, storage));
+        for some in spaces.chunks(SPACES_AT_ONCE) {
+            create_spaces(&data, storage, some, stop)?;
+        }
+        files.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+    })?;
+    let logged = spaces.iter().filter(|(id, _)| *id != 0);
+    let logged: Vec<_> = logged.map(|(id, path)| (*id, [&b"./"[..], &path[..]].concat())).collect();
+    let log =
+        FreshLog::new(innodb_lsn, log_bytes, logged.iter().map(|(id, path)| (*id, &path[..])));
+    let file = create(&data, b"ib_logfile0")?;
+    file.write_all_at(&log.bytes, 0).and_then(|()| file.set_len(log_bytes))?;
+    Ok(Layout { log, spaces, stillborn })
+}
+
+fn create(data: &Path, path: &[u8]) -> anyhow::Result<File> {
+    let path = path_in(data, path);
+    let created =
+        fs::create_dir_all(path.parent().unwrap_or(data)).and_then(|()| File::create(&path));
+    created.with_context(|| format!("cannot create {}", path.display()))
+}
+
+fn copy_files(data: &Path, storage: &Storage) -> anyhow::Result<()> {
+    let files = lock(&storage.catalog).files.clone();
+    let mut paths = HashMap::new();
+    for (path, number) in &files {
+        match path.ends_with(b"/") {
+            true => fs::create_dir_all(path_in(data, path))?,
+            false => drop(create(data, path)?),
+        }
+        paths.insert(*number, path_in(data, path));
+    }
+    let mut open: Option<(u64, File)> = None;
+    storage.scan(keys::chunks(), &mut |key, content| {
+        let Some(Key::Chunk(number, chunk)) = Key::decode(&key) else { bail!("unknown key {key}") };
+        let path = paths.get(&number).with_context(|| format!("file {number} has no name"))?;
+        let file = match open.take() {
+            Some((before, file)) if before == number => file,
+            _ => File::options().write(true).open(path)?,
+        };
+        file.write_all_at(&content, u64::from(chunk) * CHUNK_BYTES as u64)
+            .with_context(|| format!("cannot write {}", path.display()))?;
+        open = Some((number, file));
+        Ok(())
+    })
+}
+
+fn create_spaces(
+    data: &Path,
+    storage: &Storage,
+    spaces: &[(u32, Vec<u8>)],
+    stop: &dyn Fn() -> bool,
+) -> anyhow::Result<()> {
+    let first_pages = |space: u32| 0..if space == 0 { FIRST_SYSTEM_PAGES } else { FIRST_PAGES };
+    let ids = |&(space, _): &(u32, _)| first_pages(space).map(move |page| PageId { space, page });
+    let mut pages =
+        storage.pages(&spaces.iter().flat_map(ids).collect::<Vec<_>>(), stop)?.into_iter();
+    for (space, path) in spaces {
+        let pages: Vec<_> = pages.by_ref().take(first_pages(*space).len()).collect();
+        let name = || path.escape_ascii().to_string();
+        let first = pages[0].as_ref().with_context(|| format!("{} has no first page", name()))?;
+        let size = page::space_pages(first).with_context(name)?.max(FIRST_PAGES);
+        lock(&storage.catalog).note_size(*space, size);
+        let file = create(data, path)?;
+        file.set_len(u64::from(size) * PAGE_BYTES as u64).with_context(name)?;
+        for (page, at) in pages.iter().zip((0..).step_by(PAGE_BYTES)) {
+            file.write_all_at(page.as_deref().unwrap_or_default(), at).with_context(name)?;
+        }
+    }
+    Ok(())
+}
+
+/// The paths of everything in a data directory that belongs to the volume, parents first. A directory's ends with a slash.
+pub fn list(data: &Path) -> std::io::Result<Vec<Vec<u8>>> {
+    let (mut found, mut unread) = (Vec::new(), vec![Vec::<u8>::new()]);
+    while let Some(directory) = unread.pop() {
+        for entry in fs::read_dir(path_in(data, &directory))? {
+            let entry = entry?;
+            let mut path = [&directory[..], entry.file_name().as_bytes()].concat();
+            if entry.file_type()?.is_dir() {
+                path.push(b'/');
+                unread.push(path.clone());
+            }
+            if !matches!(&path[..], b"ib_logfile0" | b"ibtmp1") {
+                found.push(path);
+            }
+        }
+    }
+    Ok(found)
+}
+
+pub fn is_space(path: &[u8]) -> bool {
+    path == b"ibdata1" || path.ends_with(b".ibd")
+}

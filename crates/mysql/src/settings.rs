@@ -1,0 +1,248 @@
+//! The server's settings: defaults, the user's, and those that durability rests on (rule M4).
+
+use anyhow::{Context as _, bail, ensure};
+
+const DURABLE: &str = "a commit is durable only if it waits for the storage nodes";
+const BINLOG: &str = "recovery and replicas need every transaction in the row binary log";
+const FILE_CALLS: &str = "Sixfold must see the server's file calls";
+const FORMAT: &str = "the storage nodes apply redo to plain 16 KiB pages only";
+const ENCRYPTION: &str = "the storage nodes must read the redo; use --master-key-file on them";
+const CACHE: &str = "the data directory is a cache that Sixfold builds";
+const ENGINE: &str = "only InnoDB tables survive a crash";
+
+/// Whether the server lets `SET` change a variable.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Change {
+    AtStart,
+    /// The preload library makes it read-only.
+    AtRunTime,
+}
+use Change::{AtRunTime, AtStart};
+
+/// Name, value, when it could change, and why it must not.
+const FIXED: &[(&str, &str, Change, &str)] = &[
+    ("innodb_flush_log_at_trx_commit", "1", AtRunTime, DURABLE),
+    ("sync_binlog", "1", AtRunTime, DURABLE),
+    ("sync_frm", "1", AtRunTime, DURABLE),
+    ("aria_group_commit", "none", AtRunTime, DURABLE),
+    ("debug_no_sync", "0", AtStart, DURABLE),
+    ("binlog_format", "ROW", AtRunTime, BINLOG),
+    ("log_bin", "binlog", AtStart, BINLOG),
+    ("enforce_storage_engine", "InnoDB", AtRunTime, ENGINE),
+    ("innodb_flush_method", "fsync", AtStart, FILE_CALLS),
+    ("innodb_use_native_aio", "0", AtStart, FILE_CALLS),
+    ("innodb_use_atomic_writes", "0", AtStart, FILE_CALLS),
+    ("innodb_log_file_buffering", "1", AtRunTime, FILE_CALLS),
+    ("innodb_log_file_mmap", "0", AtStart, FILE_CALLS),
+    ("innodb_log_write_ahead_size", "512", AtStart, FILE_CALLS),
+    ("innodb_log_buffer_size", "16777216", AtStart, FILE_CALLS),
+    ("innodb_page_size", "16384", AtStart, FORMAT),
+    ("innodb_checksum_algorithm", "full_crc32", AtRunTime, FORMAT),
+    ("innodb_read_only_compressed", "1", AtRunTime, FORMAT),
+    ("innodb_change_buffering", "none", AtRunTime, FORMAT),
+    ("innodb_undo_log_truncate", "0", AtRunTime, FORMAT),
+    ("innodb_undo_tablespaces", "0", AtStart, FORMAT),
+    ("innodb_encrypt_tables", "0", AtRunTime, ENCRYPTION),
+    ("innodb_encrypt_log", "0", AtStart, ENCRYPTION),
+    ("innodb_doublewrite", "0", AtStart, CACHE),
+    ("innodb_force_recovery", "0", AtStart, CACHE),
+    ("innodb_read_only", "0", AtStart, CACHE),
+    ("innodb_buffer_pool_dump_at_shutdown", "0", AtRunTime, CACHE),
+    ("innodb_buffer_pool_dump_now", "0", AtRunTime, CACHE),
+    ("innodb_buffer_pool_load_at_startup", "0", AtStart, CACHE),
+    ("symbolic_links", "0", AtStart, CACHE),
+];
+
+/// Options that the daemon sets itself or that must stay unset, and why.
+const RESERVED: &[(&[&str], &str)] = &[
+    (&["binlog_do_db", "binlog_ignore_db", "log_slave_updates", "sql_log_bin"], BINLOG),
+    (&["log_bin_index", "log_basename", "tc_heuristic_recover", "wsrep_on"], BINLOG),
+    (&["datadir", "aria_log_dir_path", "innodb_data_file_path", "innodb_data_home_dir"], CACHE),
+    (&["innodb_log_group_home_dir", "innodb_undo_directory", "innodb_temp_data_file_path"], CACHE),
+    (&["chroot", "bootstrap", "defaults_file", "defaults_extra_file"], CACHE),
+    (&["port", "bind_address", "networking", "user"], "use --port, --listen or --user"),
+    (&["socket", "pid_file", "server_id", "init_file"], "Sixfold sets it for each instance"),
+    (&["grant_tables", "slave_start", "slave_skip_errors"], "Sixfold supervises the server"),
+];
+
+/// What a user may change.
+const DEFAULTS: &[(&str, &str)] = &[
+    ("character_set_server", "utf8mb4"),
+    // Recovery reads the newest binary log, and a new server copies all of them.
+    ("max_binlog_size", "8M"),
+    ("aria_log_file_size", "8M"),
+    ("log_bin_trust_function_creators", "1"),
+    // A router's clients share its address, and one client's errors must not block the others.
+    ("host_cache_size", "0"),
+    ("innodb_read_io_threads", "8"),
+    // The volume needs no page to be written.
+    ("innodb_fast_shutdown", "2"),
+    ("slave_net_timeout", "5"),
+    ("general_log_file", "../run/general.log"),
+    ("slow_query_log_file", "../run/slow.log"),
+];
+
+const LOG_SIZE: &str = "innodb_log_file_size";
+/// The file takes no space, and a large one means few page writes.
+const LOG_BYTES_DEFAULT: u64 = 1 << 30;
+const LOG_BYTES_MIN: u64 = 8 << 20;
+/// The server accepts these before any option's name.
+const PREFIXES: [&str; 6] = ["loose_", "skip_", "disable_", "enable_", "maximum_", "autoset_"];
+
+fn normalized(name: &str) -> String {
+    name.trim().trim_start_matches('-').to_ascii_lowercase().replace('-', "_")
+}
+
+fn means_the_same(given: &str, fixed: &str) -> bool {
+    let spellings: &[&str] = match fixed {
+        "1" => &["1", "on", "true"],
+        "0" => &["0", "off", "false"],
+        other => &[other],
+    };
+    spellings.iter().any(|spelling| given.trim().eq_ignore_ascii_case(spelling))
+}
+
+/// Checks a user's setting. Whether the server knows the name is found out when it starts.
+///
+/// # Errors
+/// When it would break durability or supervision; the message names it and says why.
+pub fn check(name: &str, value: &str) -> anyhow::Result<()> {
+    let full = normalized(name);
+    let is_plain = |c: char| c.is_ascii_alphanumeric() || "_.".contains(c);
+    ensure!(!full.is_empty() && full.chars().all(is_plain), "`{name}` is not a setting's name");
+    ensure!(!value.contains('\0'), "the value of {name} contains a NUL character");
+    if full == LOG_SIZE {
+        return log_bytes(value).map(drop);
+    }
+    let mut bare = full.as_str();
+    while let Some(rest) = PREFIXES.iter().find_map(|prefix| bare.strip_prefix(prefix)) {
+        bare = rest;
+    }
+    // The server also accepts any unambiguous start of a name.
+    let meant = FIXED.iter().filter(|(fixed, ..)| fixed.starts_with(bare));
+    if let Some((fixed, kept, _, why)) = meant.min_by_key(|(fixed, ..)| fixed.len()) {
+        let is_kept = full == *fixed && means_the_same(value, kept);
+        ensure!(is_kept, "cannot set {name}: {fixed} is always {kept}, because {why}");
+    }
+    let is_meant = |names: &[&str]| names.iter().any(|reserved| reserved.starts_with(bare));
+    match RESERVED.iter().find(|(names, _)| is_meant(names)) {
+        Some((_, why)) if !FIXED.iter().any(|(fixed, ..)| *fixed == full) => {
+            bail!("cannot set {name}: {why}")
+        }
+        _ => Ok(()),
+    }
+}
+
+fn log_bytes(value: &str) -> anyhow::Result<u64> {
+    let bytes = input::size::parse(value).map_err(|why| anyhow::anyhow!("{why}"));
+    let bytes = bytes.with_context(|| format!("invalid {LOG_SIZE}"))?;
+    ensure!((LOG_BYTES_MIN..=512 << 30).contains(&bytes), "{LOG_SIZE} must be from 8M to 512G");
+    Ok(bytes.next_multiple_of(1 << 20))
+}
+
+/// The user's settings, checked.
+#[derive(Clone, Debug)]
+pub(crate) struct Settings {
+    given: Vec<(String, String)>,
+    /// The size of InnoDB's log file.
+    pub log_bytes: u64,
+}
+
+impl Settings {
+    pub fn new(given: &[(String, String)]) -> anyhow::Result<Settings> {
+        given.iter().try_for_each(|(name, value)| check(name, value))?;
+        let given = given.iter().map(|(name, value)| (normalized(name), value.clone())).collect();
+        let mut settings = Settings { given, log_bytes: LOG_BYTES_DEFAULT };
+        settings.log_bytes = settings.get(LOG_SIZE).map_or(Ok(LOG_BYTES_DEFAULT), log_bytes)?;
+        Ok(settings)
+    }
+
+    fn get(&self, name: &str) -> Option<&str> {
+        self.given.iter().rev().find(|(given, _)| given == name).map(|(_, value)| value.as_str())
+    }
+
+    /// Whether the user decides how long binary logs are kept.
+    pub fn expires_binlogs(&self) -> bool {
+        self.get("binlog_expire_logs_seconds").or(self.get("expire_logs_days")).is_some()
+    }
+
+    /// The options of a server. Later ones win.
+    pub fn arguments(&self, is_replica: bool) -> Vec<String> {
+        let given = self.given.iter().map(|(name, value)| (name.as_str(), value.as_str()));
+        let log_bytes = self.log_bytes.to_string();
+        let of_role: &[(&str, &str)] = match is_replica {
+            true => {
+                &[("read_only", "1"), ("event_scheduler", "DISABLED"), ("skip_slave_start", "1")]
+            }
+            // A writer may replicate from a server outside the cluster.
+            false => &[("log_slave_updates", "1")],
+        };
+        let all =
+            DEFAULTS.iter().copied().chain(given).chain(fixed()).chain(of_role.iter().copied());
+        all.chain([(LOG_SIZE, log_bytes.as_str()), ("relay_log", "relay")]).map(option).collect()
+    }
+
+    /// The options of the server that creates the system tables.
+    pub fn creation_arguments(&self) -> Vec<String> {
+        let lasting = ["lower_case_table_names", "character_set_server", "collation_server"];
+        let given = lasting.into_iter().filter_map(|name| Some((name, self.get(name)?)));
+        let innodb = fixed().filter(|(name, _)| name.starts_with("innodb_"));
+        let own = [("character_set_server", "utf8mb4"), (LOG_SIZE, "8M")];
+        own.into_iter().chain(given).chain(innodb).map(option).collect()
+    }
+}
+
+fn fixed<'a>() -> impl Iterator<Item = (&'a str, &'a str)> {
+    FIXED.iter().map(|(name, value, ..)| (*name, *value))
+}
+
+fn option((name, value): (&str, &str)) -> String {
+    format!("--{}={value}", name.replace('_', "-"))
+}
+
+/// The variables that `SET` must refuse.
+pub(crate) fn locked(is_replica: bool) -> Vec<&'static str> {
+    let dynamic = FIXED.iter().filter(|(_, _, change, _)| *change == AtRunTime);
+    let of_role = if is_replica { "read_only" } else { "sql_log_bin" };
+    dynamic.map(|(name, ..)| *name).chain([LOG_SIZE, of_role]).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_setting_that_breaks_durability_is_refused_in_every_spelling() {
+        for (name, value) in [
+            ("sync_binlog", "0"),
+            ("SYNC-BINLOG", "100"),
+            ("sync_binl", "0"),
+            ("loose-innodb-flush-log-at-trx-commit", "2"),
+            ("skip-log-bin", "1"),
+            ("skip_sync_frm", "1"),
+            ("binlog-ignore-db", "shop"),
+            ("skip-grant-tables", "1"),
+            ("innodb_log_file_size", "1M"),
+            ("a b", "1"),
+        ] {
+            let error = check(name, value).expect_err(name).to_string();
+            assert!(error.contains(name), "{error}");
+        }
+    }
+
+    #[test]
+    fn other_settings_and_the_fixed_values_are_accepted() {
+        for (name, value) in [
+            ("sync_binlog", "1"),
+            ("innodb_doublewrite", "OFF"),
+            ("innodb_read_only", "0"),
+            ("binlog_format", "row"),
+            ("log_bin_compress", "1"),
+            ("innodb-buffer-pool-size", "1G"),
+            ("skip_name_resolve", "1"),
+            ("general_log", "1"),
+        ] {
+            check(name, value).expect(name);
+        }
+    }
+}

@@ -1,0 +1,164 @@
+//! The commit path: events in, batches out, the durable count to the server. One thread.
+//!
+//! A count of events is published only when the last record made from them is durable (rule M1). After an error
+//! nothing more is published, so no sync in the server returns.
+
+use std::collections::VecDeque;
+use std::io::{ErrorKind, Read as _};
+use std::os::fd::AsRawFd as _;
+use std::os::unix::net::UnixStream;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::mpsc::Receiver;
+use std::time::{Duration, SystemTime};
+
+use anyhow::{Context as _, bail};
+use compute::writer::ship::Order;
+use mysql_seam::{Board, Event};
+use prometheus_client::metrics::counter::Counter;
+use types::{GroupId, Lsn, WRITER_LEAD_BYTES_MAX};
+use volume::VolumeLog;
+
+use crate::catalog::{Catalog, lock};
+use crate::storage::Storage;
+use crate::translate::Translator;
+
+const READ_BYTES: usize = 256 << 10;
+/// The pause while too much is not yet durable.
+const BACK_PRESSURE: Duration = Duration::from_millis(5);
+
+pub struct Shipper {
+    pub log: VolumeLog,
+    pub translator: Translator,
+    pub storage: Arc<Storage>,
+    pub records: Counter,
+}
+
+/// The part of the stream that has been read.
+struct Incoming {
+    stream: UnixStream,
+    scratch: Vec<u8>,
+    /// The start of an incomplete frame.
+    pending: Vec<u8>,
+    events: u64,
+    /// Counts of events, each with the position that makes them durable.
+    waiting: VecDeque<(u64, Lsn)>,
+}
+
+impl Shipper {
+    /// Appends the records that `make` produces. They are sent with the next turn.
+    pub fn append(
+        &mut self,
+        make: impl FnOnce(&mut Translator, &mut Catalog) -> anyhow::Result<()>,
+    ) -> anyhow::Result<()> {
+        let since = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
+        self.translator.now = since.as_micros() as u64;
+        make(&mut self.translator, &mut lock(&self.storage.catalog))?;
+        self.records.inc_by(self.translator.records.len() as u64);
+        for record in self.translator.records.drain(..) {
+            volume::write::limits::check_length(&record)?;
+            self.log.writer().submit(record, self.translator.innodb_lsn);
+        }
+        Ok(())
+    }
+
+    /// Waits until everything appended is durable.
+    pub fn commit(&mut self, stop: &dyn Fn() -> bool) -> anyhow::Result<()> {
+        self.log.send();
+        while self.log.vdl() != self.log.writer().submitted() {
+            if stop() {
+                bail!("asked to stop while waiting for a write quorum");
+            }
+            let pause = self.log.idle();
+            self.log.turn(pause)?;
+            self.log.send();
+        }
+        Ok(())
+    }
+
+    /// Ships a server's events until `stop` is set.
+    pub fn run(
+        mut self,
+        stream: UnixStream,
+        board: &Board,
+        orders: &Receiver<Order>,
+        stop: &AtomicBool,
+    ) -> anyhow::Result<()> {
+        stream.set_nonblocking(true)?;
+        self.log.links().watch(stream.as_raw_fd())?;
+        let (scratch, pending, waiting) = (vec![0; READ_BYTES], Vec::new(), VecDeque::new());
+        let mut incoming = Incoming { stream, scratch, pending, events: 0, waiting };
+        let mut is_readable = true;
+        while !stop.load(Ordering::Relaxed) {
+            orders.try_iter().for_each(|order| self.obey(order));
+            let has_room = self.log.writer().lead_bytes() < WRITER_LEAD_BYTES_MAX;
+            if is_readable && has_room {
+                is_readable = self.read(&mut incoming)?;
+            }
+            self.log.send();
+            self.publish(&mut incoming, board);
+            let idle = self.log.idle();
+            let busy = if has_room { Duration::ZERO } else { BACK_PRESSURE };
+            is_readable |= self.log.turn(if is_readable { busy } else { idle })?;
+            self.publish(&mut incoming, board);
+        }
+        self.log.announce_before_closing();
+        Ok(())
+    }
+
+    /// Appends what one read brings; returns whether there may be more.
+    fn read(&mut self, incoming: &mut Incoming) -> anyhow::Result<bool> {
+        let Incoming { stream, scratch, pending, events, waiting } = incoming;
+        let length = match stream.read(scratch) {
+            Ok(length) => length,
+            Err(error) if error.kind() == ErrorKind::Interrupted => return Ok(true),
+            // The supervisor notices a server that has exited.
+            Err(error)
+                if matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::ConnectionReset) =>
+            {
+                0
+            }
+            Err(error) => return Err(error).context("cannot read the server's events"),
+        };
+        pending.extend_from_slice(&scratch[..length]);
+        let mut rest = &pending[..];
+        self.append(|translator, catalog| {
+            while let Some(frame) = Event::take_frame(&mut rest) {
+                translator.event(catalog, Event::decode(frame).context("unknown event")?)?;
+                *events += 1;
+            }
+            Ok(())
+        })
+        .context("the server wrote something that the volume cannot store")?;
+        let taken = pending.len() - rest.len();
+        if taken > 0 {
+            pending.drain(..taken);
+            waiting.push_back((*events, self.log.writer().submitted().end));
+        }
+        Ok(length == scratch.len())
+    }
+
+    fn publish(&self, incoming: &mut Incoming, board: &Board) {
+        if board.is_paused.load(Ordering::Relaxed) {
+            return;
+        }
+        let durable = self.log.vdl().end;
+        let reached = incoming.waiting.partition_point(|(_, end)| *end <= durable);
+        if let Some((events, _)) = incoming.waiting.drain(..reached).next_back() {
+            board.set_durable(events);
+        }
+    }
+
+    fn obey(&mut self, order: Order) {
+        match order {
+            Order::Address(node, address) => self.log.set_address(node, &address),
+            Order::Members(group) => self.log.set_members(&group),
+            Order::AddGroup(group) => {
+                self.log.add_group(&group);
+                if self.log.writer().groups().any(|known| known.group.0 == group.id) {
+                    lock(&self.storage.catalog).add_group(GroupId(group.id));
+                }
+            }
+        }
+    }
+}

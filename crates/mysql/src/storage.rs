@@ -1,0 +1,179 @@
+//! Reads from the volume: a writer's at the durable point, a replica's at its pin.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, anyhow};
+use bytes::Bytes;
+use compute::cache::CacheStats;
+use innodb::keys::{self, Key};
+use innodb::log::PageId;
+use link::Party;
+use registry::VolumeInfo;
+use types::{GroupId, Lsn, NodeId, PageKey, SegmentId, VolumeId};
+use volume::{HedgedReader, NodeReader, ReadAt, Route, Standing, Standings, VolumeState};
+
+use crate::catalog::{Catalog, FIRST_GROUP, lock};
+
+/// Pages in one request.
+const BATCH_PAGES: usize = 64;
+const RETRY_AFTER: Duration = Duration::from_millis(50);
+const EXPLAIN_EVERY: Duration = Duration::from_secs(2);
+
+/// Finds complete members for a reader that gets no acknowledgements.
+pub struct Members {
+    standings: Standings,
+    pub volume: Mutex<VolumeInfo>,
+}
+
+impl Members {
+    pub fn new(party: Party, volume: VolumeInfo) -> Members {
+        Members { standings: Standings::new(party), volume: Mutex::new(volume) }
+    }
+
+    /// How a group stands as of a durable position, and its members' addresses.
+    fn standing(&self, id: GroupId, at: Lsn) -> anyhow::Result<(Standing, Vec<(NodeId, String)>)> {
+        let volume = lock(&self.volume);
+        let group = volume.groups.iter().find(|group| group.id == id.0);
+        let members = &group.with_context(|| format!("group {id} is not known yet"))?.members;
+        let members: Vec<_> = members.iter().map(|of| (of.node, of.address.clone())).collect();
+        let segment = SegmentId { volume: volume.id, group: id };
+        drop(volume);
+        let standing =
+            self.standings.of(segment, &members, at, || at).map_err(|why| anyhow!(why))?;
+        Ok((standing, members))
+    }
+
+    /// A recent durable point, and an InnoDB LSN that no page exceeds there.
+    pub fn durable(&self) -> anyhow::Result<(Lsn, u64)> {
+        let (standing, _) = self.standing(FIRST_GROUP, Lsn::ZERO)?;
+        Ok((standing.durable, standing.watermark))
+    }
+}
+
+/// As of when pages are read.
+pub enum View {
+    Durable(Arc<VolumeState>),
+    Pinned(Lsn, Arc<Members>),
+}
+
+pub struct Storage {
+    volume: VolumeId,
+    view: View,
+    party: Party,
+    reader: HedgedReader,
+    pub catalog: Mutex<Catalog>,
+    pub stats: Arc<CacheStats>,
+}
+
+impl Storage {
+    /// Reads the catalog.
+    pub fn open(
+        volume: &VolumeInfo,
+        view: View,
+        party: Party,
+        stats: Arc<CacheStats>,
+    ) -> anyhow::Result<Storage> {
+        let counted = Arc::clone(&stats);
+        let reader = HedgedReader::new(party.clone(), move || {
+            counted.hedged.fetch_add(1, Relaxed);
+        });
+        let catalog = Mutex::new(Catalog::new(volume));
+        let storage = Storage { volume: volume.id, view, party, reader, catalog, stats };
+        let mut catalog = lock(&storage.catalog);
+        storage.scan(keys::catalog(), &mut |key, content| catalog.load(&key, &content))?;
+        drop(catalog);
+        Ok(storage)
+    }
+
+    fn route(&self, group: GroupId) -> anyhow::Result<Route> {
+        match &self.view {
+            View::Durable(state) => Ok(state.route(group)),
+            View::Pinned(pin, members) => {
+                let (standing, mut readers) = members.standing(group, *pin)?;
+                readers.retain(|(node, _)| standing.readers.contains(node));
+                let complete_to = standing.complete_to;
+                Ok(Route { read_point: *pin, complete_to, readers, suspects: Vec::new() })
+            }
+        }
+    }
+
+    /// Reads a range of group 0 in key order, all as of one position.
+    pub fn scan(
+        &self,
+        keys: Range<PageKey>,
+        take: &mut dyn FnMut(PageKey, Bytes) -> anyhow::Result<()>,
+    ) -> anyhow::Result<()> {
+        let Route { read_point, complete_to, readers, .. } = self.route(FIRST_GROUP)?;
+        if read_point == Lsn::ZERO {
+            return Ok(());
+        }
+        let segment = SegmentId { volume: self.volume, group: FIRST_GROUP };
+        let nodes = readers.iter().map(|(node, _)| *node).collect();
+        let at = ReadAt { segment, read_point, complete_to, readers: nodes };
+        let mut reader = NodeReader::new(self.party.clone(), readers.into_iter().collect());
+        reader.scan(&at, (keys.start, keys.end), &mut |key, _, content| take(key, content))
+    }
+
+    /// Pages as the server would have written them: empty if free, `None` if no record has named them. Waits for
+    /// storage until `stop` says otherwise.
+    pub fn pages(
+        &self,
+        ids: &[PageId],
+        stop: &dyn Fn() -> bool,
+    ) -> anyhow::Result<Vec<Option<Vec<u8>>>> {
+        let mut by_group: BTreeMap<GroupId, Vec<usize>> = BTreeMap::new();
+        let catalog = lock(&self.catalog);
+        for (index, group) in ids.iter().map(|id| catalog.group_of(*id)).enumerate() {
+            group.into_iter().for_each(|group| by_group.entry(group).or_default().push(index));
+        }
+        drop(catalog);
+        let mut pages = vec![None; ids.len()];
+        for (group, indexes) in &by_group {
+            for batch in indexes.chunks(BATCH_PAGES) {
+                let keys: Vec<_> = batch.iter().map(|at| Key::Page(ids[*at]).encode()).collect();
+                for (index, page) in batch.iter().zip(self.read(*group, &keys, stop)?) {
+                    pages[*index] = page.map(|page| sealed(ids[*index], &page)).transpose()?;
+                }
+            }
+        }
+        Ok(pages)
+    }
+
+    fn read(
+        &self,
+        group: GroupId,
+        keys: &[PageKey],
+        stop: &dyn Fn() -> bool,
+    ) -> anyhow::Result<Vec<Option<Bytes>>> {
+        let (segment, mut explained) = (SegmentId { volume: self.volume, group }, Instant::now());
+        let read =
+            |route: Route| self.reader.pages(segment, &route, keys).map_err(|why| anyhow!(why));
+        loop {
+            let error = match self.route(group).and_then(read) {
+                Ok(pages) => return Ok(pages),
+                Err(error) => error.context(format!("cannot read pages from group {group}")),
+            };
+            if stop() {
+                return Err(error);
+            }
+            if explained.elapsed() > EXPLAIN_EVERY {
+                tracing::warn!(error = format!("{error:#}"), "a page read is waiting for storage");
+                explained = Instant::now();
+            }
+            self.stats.retries.fetch_add(1, Relaxed);
+            std::thread::sleep(RETRY_AFTER);
+        }
+    }
+}
+
+fn sealed(id: PageId, stored: &[u8]) -> anyhow::Result<Vec<u8>> {
+    let mut page = stored.to_vec();
+    if !page.is_empty() {
+        innodb::page::seal(id, &mut page).with_context(|| format!("storage has a wrong {id:?}"))?;
+    }
+    Ok(page)
+}

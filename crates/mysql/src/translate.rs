@@ -1,0 +1,280 @@
+//! Turns the server's events into records of the volume, and keeps the catalog in step. Pure.
+//!
+//! A mini-transaction is one record. A tablespace's path changes in the record that announces the change, so the
+//! catalog at any durable point has the files that InnoDB's own recovery would have produced (rule M6).
+
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::ops::Range;
+
+use anyhow::{Context as _, ensure};
+use bytes::Bytes;
+use innodb::body::Body;
+use innodb::keys::{self, CHUNK_BYTES, Key};
+use innodb::log::{FileChange, Mtrs, PageId, Record, Records};
+use innodb::page;
+use mysql_seam::Event;
+use types::{GroupId, Lsn, PageKey, Span};
+use wire::Change;
+
+use crate::catalog::{Catalog, FIRST_GROUP, Manifest, is_inside};
+
+const CHUNK: u64 = CHUNK_BYTES as u64;
+
+pub struct Translator {
+    /// The volume's last record.
+    last: Span,
+    /// InnoDB's LSN after the last mini-transaction. The volume stores it as its watermark.
+    pub innodb_lsn: u64,
+    /// File numbers by handle.
+    handles: HashMap<u64, u64>,
+    /// The changes of the record being built.
+    draft: BTreeMap<GroupId, Vec<Change>>,
+    /// Finished records, for the caller to take.
+    pub records: Vec<protocol::Record>,
+    /// The time for new records, in microseconds since 1970.
+    pub now: u64,
+}
+
+impl Translator {
+    pub fn new(last: Span, innodb_lsn: u64) -> Translator {
+        let (handles, draft, records) = (HashMap::new(), BTreeMap::new(), Vec::new());
+        Translator { last, innodb_lsn, handles, draft, records, now: 0 }
+    }
+
+    pub fn event(&mut self, catalog: &mut Catalog, event: Event<'_>) -> anyhow::Result<()> {
+        match event {
+            Event::Redo(start_lsn, bytes) => {
+                let mut taken = 0;
+                for mtr in Mtrs::new(bytes) {
+                    taken = mtr.end;
+                    let end_lsn = start_lsn + taken as u64;
+                    self.redo(catalog, mtr.records, end_lsn)
+                        .with_context(|| format!("in the mini-transaction before LSN {end_lsn}"))?;
+                }
+                ensure!(taken == bytes.len(), "the redo after LSN {start_lsn} is damaged");
+            }
+            Event::Open { handle, path, is_empty } => {
+                let file = match catalog.files.get(path) {
+                    Some(file) if is_empty => self.resize(*file, 0)?,
+                    Some(file) => *file,
+                    None if is_empty => self.create(catalog, path),
+                    None => return Err(foreign(path)),
+                };
+                self.handles.insert(handle, file);
+            }
+            // A handle without a file is that of a file that was removed.
+            Event::Write { handle, at, bytes } => {
+                if let Some(file) = self.handles.get(&handle) {
+                    self.write(*file, at, bytes)?;
+                }
+            }
+            Event::Resize(handle, length) => {
+                if let Some(file) = self.handles.get(&handle) {
+                    self.resize(*file, length)?;
+                }
+            }
+            Event::Rename(from, to) => {
+                let file = catalog.files.remove(from).ok_or_else(|| foreign(from))?;
+                self.remove(catalog, to);
+                catalog.files.insert(to.to_vec(), file);
+                self.put(Key::File(file), to);
+            }
+            Event::MakeDirectory(path) => {
+                self.remove(catalog, path);
+                self.create(catalog, path);
+            }
+            Event::Remove(path) => self.remove(catalog, path),
+            Event::SpaceAt(space, path) => self.move_space(catalog, space, path),
+            Event::SpaceGone(space) => self.drop_space(catalog, space),
+        }
+        self.finish(Body::Catalog, true);
+        Ok(())
+    }
+
+    fn redo(&mut self, catalog: &mut Catalog, records: &[u8], end_lsn: u64) -> anyhow::Result<()> {
+        let (mut pages, mut changes_files) = (Vec::new(), false);
+        for record in Records::new(records) {
+            match record? {
+                Record::Page(id, _) if pages.last() != Some(&id) => pages.push(id),
+                Record::Page(..) | Record::Checkpoint => {}
+                Record::File(space, change) => {
+                    changes_files = true;
+                    self.change_space(catalog, space, change, records)?;
+                }
+            }
+        }
+        pages.sort_unstable();
+        pages.dedup();
+        for id in pages {
+            self.change_page(catalog, id, Change::Apply(Key::Page(id).encode()));
+        }
+        self.innodb_lsn = end_lsn;
+        self.finish(Body::Redo { end_lsn, records }, changes_files);
+        Ok(())
+    }
+
+    /// A path outside the data directory is ignored: the preload library makes that operation fail.
+    fn change_space(
+        &mut self,
+        catalog: &mut Catalog,
+        space: u32,
+        change: FileChange<'_>,
+        records: &[u8],
+    ) -> anyhow::Result<()> {
+        fn relative(path: &[u8]) -> Option<&[u8]> {
+            path.strip_prefix(b"./").filter(|path| is_inside(path))
+        }
+        match change {
+            FileChange::Create(path) => {
+                let mut first = Vec::new();
+                page::apply(PageId { space, page: 0 }, &mut first, records, 0)?;
+                page::space_pages(&first)
+                    .with_context(|| format!("cannot create {}", path.escape_ascii()))?;
+                relative(path).into_iter().for_each(|path| self.add_space(catalog, space, path));
+            }
+            FileChange::Rename(path) => {
+                relative(path).into_iter().for_each(|path| self.move_space(catalog, space, path));
+            }
+            FileChange::Delete => self.drop_space(catalog, space),
+        }
+        Ok(())
+    }
+
+    fn add_space(&mut self, catalog: &mut Catalog, space: u32, path: &[u8]) {
+        catalog.spaces.entry(space).or_default();
+        self.move_space(catalog, space, path);
+    }
+
+    fn move_space(&mut self, catalog: &mut Catalog, id: u32, path: &[u8]) {
+        if let Some(space) = catalog.spaces.get_mut(&id).filter(|space| space.path != path) {
+            space.path = path.to_vec();
+            self.put(Key::Space(id), path);
+        }
+    }
+
+    fn drop_space(&mut self, catalog: &mut Catalog, id: u32) {
+        let Some(space) = catalog.remove_space(id) else { return };
+        self.delete(FIRST_GROUP, Key::Space(id).onwards());
+        self.delete(FIRST_GROUP, Key::Extent(id, 0).onwards());
+        for group in space.extents.values().map(|extent| extent.group).collect::<BTreeSet<_>>() {
+            self.delete(group, Key::Page(PageId { space: id, page: 0 }).onwards());
+        }
+    }
+
+    /// InnoDB may still log changes to a tablespace that it has dropped. Those are left out.
+    fn change_page(&mut self, catalog: &mut Catalog, id: PageId, change: Change) {
+        let Some((group, new_extent)) = catalog.place(id) else { return };
+        if let Some(extent) = new_extent {
+            self.put(extent, &group.0.to_le_bytes());
+        }
+        self.draft.entry(group).or_default().push(change);
+    }
+
+    fn create(&mut self, catalog: &mut Catalog, path: &[u8]) -> u64 {
+        let file = catalog.next_file;
+        catalog.next_file += 1;
+        catalog.files.insert(path.to_vec(), file);
+        self.put(Key::File(file), path);
+        file
+    }
+
+    fn remove(&mut self, catalog: &mut Catalog, path: &[u8]) {
+        let Some(file) = catalog.files.remove(path) else { return };
+        self.handles.retain(|_, open| *open != file);
+        self.delete(FIRST_GROUP, Key::File(file).onwards());
+        self.delete(FIRST_GROUP, Key::Chunk(file, 0).onwards());
+    }
+
+    /// One record for each chunk.
+    fn write(&mut self, file: u64, mut at: u64, mut bytes: &[u8]) -> anyhow::Result<()> {
+        while !bytes.is_empty() {
+            let (piece, rest) = bytes.split_at(bytes.len().min((CHUNK - at % CHUNK) as usize));
+            self.apply(Key::Chunk(file, chunk_number(at / CHUNK)?));
+            self.finish(Body::Write { at: at % CHUNK, bytes: piece }, true);
+            (at, bytes) = (at + piece.len() as u64, rest);
+        }
+        Ok(())
+    }
+
+    /// Returns the file.
+    fn resize(&mut self, file: u64, length: u64) -> anyhow::Result<u64> {
+        let chunks = chunk_number(length.div_ceil(CHUNK))?;
+        self.delete(FIRST_GROUP, Key::Chunk(file, chunks).onwards());
+        if let Some(last) = chunks.checked_sub(1) {
+            self.apply(Key::Chunk(file, last));
+            self.finish(Body::Resize(length - u64::from(last) * CHUNK), true);
+        }
+        Ok(file)
+    }
+
+    /// Deletes what an interrupted creation has left.
+    pub fn clear(&mut self, catalog: &Catalog) {
+        catalog.groups().into_iter().for_each(|group| self.delete(group, keys::everything()));
+        self.finish(Body::Catalog, false);
+    }
+
+    /// Stores a page of a new database.
+    pub fn import_page(&mut self, catalog: &mut Catalog, path: &[u8], content: &[u8]) {
+        let id = page::identity(content);
+        self.add_space(catalog, id.space, path);
+        let put = Change::Put(Key::Page(id).encode(), Bytes::copy_from_slice(content));
+        self.change_page(catalog, id, put);
+        self.innodb_lsn = self.innodb_lsn.max(page::lsn(content));
+        self.finish(Body::Catalog, false);
+    }
+
+    /// Marks the database as whole.
+    pub fn complete(&mut self, catalog: &mut Catalog, manifest: Manifest) -> anyhow::Result<()> {
+        self.put(Key::Manifest, &serde_json::to_vec(&manifest)?);
+        catalog.manifest = Some(manifest);
+        self.finish(Body::Catalog, true);
+        Ok(())
+    }
+
+    fn put(&mut self, key: Key, content: &[u8]) {
+        let put = Change::Put(key.encode(), Bytes::copy_from_slice(content));
+        self.draft.entry(FIRST_GROUP).or_default().push(put);
+    }
+
+    fn apply(&mut self, key: Key) {
+        self.draft.entry(FIRST_GROUP).or_default().push(Change::Apply(key.encode()));
+    }
+
+    fn delete(&mut self, group: GroupId, keys: Range<PageKey>) {
+        self.draft
+            .entry(group)
+            .or_default()
+            .push(Change::Delete { from: keys.start, to: keys.end });
+    }
+
+    /// Makes a record of the draft, unless that is empty. A restore to a time stops before the first later record
+    /// that `is_timed`, so the first step of any DDL statement must be.
+    fn finish(&mut self, body: Body<'_>, is_timed: bool) {
+        if self.draft.is_empty() {
+            return;
+        }
+        let body = Bytes::from(body.encode(is_timed.then_some(self.now)));
+        let stored = |change: &Change| match change {
+            Change::Put(_, content) => content.len(),
+            _ => 0,
+        };
+        let length = body.len() + self.draft.values().flatten().map(stored).sum::<usize>();
+        let start = self.last.end.aligned().max(Lsn(8));
+        let span = Span { start, end: start.plus(length as u64).aligned() };
+        let parts = std::mem::take(&mut self.draft).into_iter();
+        let parts = parts.map(|(group, changes)| (group, changes, body.clone())).collect();
+        let prev = std::mem::replace(&mut self.last, span).start;
+        self.records.push(protocol::Record { span, prev, parts });
+    }
+}
+
+fn chunk_number(number: u64) -> anyhow::Result<u32> {
+    number.try_into().context("a file in the data directory is larger than 64 TiB")
+}
+
+fn foreign(path: &[u8]) -> anyhow::Error {
+    anyhow::anyhow!(
+        "the server changed {}, which is not in the volume; do not copy files into the data directory",
+        path.escape_ascii()
+    )
+}

@@ -1,0 +1,233 @@
+//! `sixfold verify-volume` for MariaDB: the writer's daemon compares its cached pages and its files with storage, and
+//! answers on a socket in its directory.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::{self, File};
+use std::io::ErrorKind;
+use std::os::unix::fs::FileExt as _;
+use std::os::unix::net::{UnixListener, UnixStream};
+use std::path::Path;
+use std::time::{Duration, SystemTime};
+
+use anyhow::{Context as _, anyhow};
+use innodb::keys::{self, CHUNK_BYTES, Key};
+use innodb::log::PageId;
+use innodb::page::{self, PAGE_BYTES};
+use rustix::fs::SeekFrom;
+use serde::{Deserialize, Serialize};
+
+use crate::catalog::lock;
+use crate::layout::{self, DATA, path_in};
+use crate::server::{connect, in_run};
+use crate::storage::Storage;
+
+const SOCKET: &str = "verify.sock";
+const BATCH_PAGES: usize = 64;
+/// Whatever differs is compared again so often, after this pause.
+const ROUNDS: u32 = 5;
+const PAUSE: Duration = Duration::from_millis(300);
+
+/// What a comparison found.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Report {
+    /// Tablespaces in the volume.
+    pub tablespaces: u64,
+    /// Cached pages that equal those in storage, byte for byte.
+    pub pages_compared: u64,
+    /// Cached pages that were changed or freed since the server wrote them, or that it compressed.
+    pub pages_not_compared: u64,
+    /// Other files and directories that are equal.
+    pub files_compared: u64,
+    /// What is different.
+    pub differences: Vec<String>,
+    /// Files that kept changing.
+    pub unsettled: Vec<String>,
+}
+
+/// Asks the writer whose data directory is `data_dir`. It must be on this host.
+///
+/// # Errors
+/// When the writer cannot be reached or cannot finish.
+pub fn request(data_dir: &Path) -> anyhow::Result<Report> {
+    let dir = data_dir.parent().unwrap_or(data_dir);
+    let socket = in_run(dir, SOCKET, UnixStream::connect).with_context(|| {
+        format!(
+            "cannot reach the writer in {}; run this on its host, as its user or root",
+            dir.display()
+        )
+    })?;
+    let answer: Result<Report, String> =
+        serde_json::from_reader(socket).context("the writer has stopped")?;
+    answer.map_err(|why| anyhow!(why))
+}
+
+pub(crate) fn listen(dir: &Path) -> std::io::Result<UnixListener> {
+    in_run(dir, SOCKET, fs::remove_file).ok(); // binding fails if this did
+    let listener = in_run(dir, SOCKET, UnixListener::bind)?;
+    listener.set_nonblocking(true).map(|()| listener)
+}
+
+/// Answers a waiting request, if there is one.
+pub(crate) fn answer(
+    listener: &UnixListener,
+    dir: &Path,
+    storage: &Storage,
+    stop: &dyn Fn() -> bool,
+) {
+    let Ok((socket, _)) = listener.accept() else { return };
+    let report = compare(dir, storage, stop).map_err(|error| format!("{error:#}"));
+    socket.set_write_timeout(Some(Duration::from_secs(5))).ok();
+    serde_json::to_writer(socket, &report).ok(); // the requester may have gone
+}
+
+fn compare(dir: &Path, storage: &Storage, stop: &dyn Fn() -> bool) -> anyhow::Result<Report> {
+    connect(dir)?.query("SET GLOBAL innodb_log_checkpoint_now = 1")?;
+    let (data, mut report) = (dir.join(DATA), Report::default());
+    let spaces: Vec<_> =
+        lock(&storage.catalog).spaces.iter().map(|(id, of)| (*id, of.path.clone())).collect();
+    for (space, path) in spaces {
+        report.tablespaces += 1;
+        // A missing file is reported with the names.
+        let Ok(file) = File::open(path_in(&data, &path)) else { continue };
+        let mut suspects = cached_pages(&file);
+        for round in 0..ROUNDS {
+            std::thread::sleep(if round > 0 && !suspects.is_empty() {
+                PAUSE
+            } else {
+                Duration::ZERO
+            });
+            let mut unequal = Vec::new();
+            for batch in suspects.chunks(BATCH_PAGES) {
+                unequal.extend(compare_pages(&file, space, batch, storage, stop, &mut report)?);
+            }
+            suspects = unequal;
+        }
+        if lock(&storage.catalog).spaces.get(&space).is_some_and(|now| now.path == path) {
+            let name = path.escape_ascii();
+            report.differences.extend(suspects.iter().map(|page| format!("{name} page {page}")));
+        }
+    }
+    compare_files(&data, storage, &mut report)?;
+    Ok(report)
+}
+
+fn cached_pages(file: &File) -> Vec<u32> {
+    let next = |from: u64| rustix::fs::seek(file, SeekFrom::Data(from * PAGE_BYTES as u64)).ok();
+    let number = |at: u64| at / PAGE_BYTES as u64;
+    let pages = std::iter::successors(next(0).map(number), |page| next(page + 1).map(number));
+    pages.map(|page| page as u32).collect()
+}
+
+/// Returns the pages that are not equal. Storage is read second, so it can only be newer.
+fn compare_pages(
+    file: &File,
+    space: u32,
+    numbers: &[u32],
+    storage: &Storage,
+    stop: &dyn Fn() -> bool,
+    report: &mut Report,
+) -> anyhow::Result<Vec<u32>> {
+    let mut local = vec![0; numbers.len() * PAGE_BYTES];
+    for (page, number) in local.chunks_mut(PAGE_BYTES).zip(numbers) {
+        file.read_exact_at(page, u64::from(*number) * PAGE_BYTES as u64)?;
+    }
+    let ids: Vec<_> = numbers.iter().map(|page| PageId { space, page: *page }).collect();
+    let pairs = local.chunks(PAGE_BYTES).zip(storage.pages(&ids, stop)?);
+    let mut unequal = Vec::new();
+    for ((local, stored), number) in pairs.zip(numbers) {
+        let is_older = |stored: &[u8]| stored.is_empty() || page::lsn(stored) > page::lsn(local);
+        match stored {
+            _ if page::is_blank(local) => {}
+            Some(stored) if stored == local => report.pages_compared += 1,
+            Some(stored)
+                if page::is_compressed(local) || page::is_sealed(local) && is_older(&stored) =>
+            {
+                report.pages_not_compared += 1;
+            }
+            _ => unequal.push(*number),
+        }
+    }
+    Ok(unequal)
+}
+
+/// A file's length and time of change; `None` if it does not exist.
+type Stamp = Option<(u64, Option<SystemTime>)>;
+
+fn compare_files(data: &Path, storage: &Storage, report: &mut Report) -> anyhow::Result<()> {
+    let stamp = |path: &[u8]| -> Stamp {
+        fs::metadata(path_in(data, path)).ok().map(|found| (found.len(), found.modified().ok()))
+    };
+    let names = || {
+        let catalog = lock(&storage.catalog);
+        let spaces: BTreeSet<_> = catalog.spaces.values().map(|space| space.path.clone()).collect();
+        (catalog.files.clone(), spaces)
+    };
+    let (files, spaces) = names();
+    let all = layout::list(data)?.into_iter().chain(files.into_keys()).chain(spaces);
+    let mut suspects: BTreeMap<Vec<u8>, Stamp> =
+        all.map(|path| (path.clone(), stamp(&path))).collect();
+    for _ in 0..ROUNDS {
+        if suspects.is_empty() {
+            break;
+        }
+        let before: Vec<Stamp> = suspects.keys().map(|path| stamp(path)).collect();
+        std::thread::sleep(PAUSE);
+        let ((files, spaces), stored) = (names(), checksums(storage)?);
+        let mut before = before.into_iter();
+        suspects.retain(|path, _| {
+            let is_equal = match (before.next().flatten(), files.get(path)) {
+                (found, _) if layout::is_space(path) => found.is_some() == spaces.contains(path),
+                (found, file) if path.ends_with(b"/") => found.is_some() == file.is_some(),
+                (Some((length, _)), Some(file)) => begins_with(
+                    &path_in(data, path),
+                    length,
+                    stored.get(file).map_or(&[][..], Vec::as_slice),
+                )
+                .unwrap_or(false),
+                (found, file) => found.is_none() && file.is_none(),
+            };
+            report.files_compared += u64::from(is_equal && !layout::is_space(path));
+            !is_equal
+        });
+    }
+    for (path, first) in suspects {
+        let list =
+            if stamp(&path) == first { &mut report.differences } else { &mut report.unsettled };
+        list.push(path.escape_ascii().to_string());
+    }
+    Ok(())
+}
+
+/// A chunk's offset, length and checksum.
+type Chunk = (u64, usize, u32);
+
+fn checksums(storage: &Storage) -> anyhow::Result<BTreeMap<u64, Vec<Chunk>>> {
+    let mut files: BTreeMap<u64, Vec<Chunk>> = BTreeMap::new();
+    storage.scan(keys::chunks(), &mut |key, content| {
+        if let Some(Key::Chunk(file, number)) = Key::decode(&key) {
+            let at = u64::from(number) * CHUNK_BYTES as u64;
+            files.entry(file).or_default().push((at, content.len(), crc32c::crc32c(&content)));
+        }
+        Ok(())
+    })?;
+    Ok(files)
+}
+
+/// Whether the file begins with these chunks, and they cover `length`. A log may have grown since.
+fn begins_with(path: &Path, length: u64, chunks: &[Chunk]) -> std::io::Result<bool> {
+    let (file, mut end) = (File::open(path)?, 0);
+    let read = |at: u64, length: u64| {
+        let mut bytes = vec![0; usize::try_from(length).map_err(|_| ErrorKind::FileTooLarge)?];
+        file.read_exact_at(&mut bytes, at).map(|()| bytes)
+    };
+    for (at, bytes, checksum) in chunks {
+        if !page::is_blank(&read(end, at - end)?)
+            || crc32c::crc32c(&read(*at, *bytes as u64)?) != *checksum
+        {
+            return Ok(false);
+        }
+        end = at + *bytes as u64;
+    }
+    Ok(end >= length)
+}

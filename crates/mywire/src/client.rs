@@ -1,0 +1,196 @@
+//! A blocking client without TLS. It logs in with `mysql_native_password` or, on a Unix socket, as its system user.
+
+use std::io::{BufReader, Read, Write};
+
+use ring::digest::{SHA1_FOR_LEGACY_USE_ONLY, digest};
+
+use crate::packet::{self, PAYLOAD_BYTES_MAX, ServerError};
+
+/// Long passwords, protocol 4.1, transactions, secure login, several statements and results, login plugins.
+const CAPABILITIES: u32 = 0x1 | 0x200 | 0x2000 | 0x8000 | 0x1_0000 | 0x2_0000 | 0x8_0000;
+const UTF8MB4: u8 = 45;
+const QUERY: u8 = 3;
+const OK: u8 = 0;
+/// Ends a list, or asks for another login method.
+const END: u8 = 0xfe;
+const MORE_RESULTS: u8 = 8;
+
+/// Why a request failed.
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    /// The server refused it.
+    #[error(transparent)]
+    Server(#[from] ServerError),
+    /// The connection failed.
+    #[error(transparent)]
+    Io(#[from] std::io::Error),
+    /// The server's answer makes no sense.
+    #[error("unexpected packet from the server")]
+    Protocol,
+}
+
+impl Error {
+    /// The server's error number, if it sent one.
+    #[must_use]
+    pub fn code(&self) -> Option<u16> {
+        if let Error::Server(error) = self { Some(error.code) } else { None }
+    }
+}
+
+/// A result set.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Rows {
+    /// The names of the columns.
+    pub columns: Vec<String>,
+    /// The values as text; `None` is NULL.
+    pub rows: Vec<Vec<Option<String>>>,
+}
+
+impl Rows {
+    /// This column of the first row.
+    #[must_use]
+    pub fn get(&self, column: &str) -> Option<&str> {
+        let index = self.columns.iter().position(|name| name == column)?;
+        self.rows.first()?.get(index)?.as_deref()
+    }
+
+    /// The first value of the first row.
+    #[must_use]
+    pub fn value(&self) -> Option<&str> {
+        self.rows.first()?.first()?.as_deref()
+    }
+}
+
+/// A session. After an error other than [`Error::Server`] it must be dropped.
+#[derive(Debug)]
+pub struct Client<S> {
+    stream: BufReader<S>,
+    sequence: u8,
+}
+
+impl<S: Read + Write> Client<S> {
+    /// Logs in on a new connection.
+    ///
+    /// # Errors
+    /// When the server refuses, or the connection fails.
+    pub fn login(stream: S, user: &str, password: &str) -> Result<Client<S>, Error> {
+        let mut client = Client { stream: BufReader::new(stream), sequence: 0 };
+        let challenge = packet::challenge(&client.receive()?).ok_or(Error::Protocol)?;
+        let proof = prove(password, &challenge);
+        let sizes = [CAPABILITIES, 1 << 30].map(u32::to_le_bytes).concat();
+        let (charset, name, length) = ([UTF8MB4], user.as_bytes(), [0, proof.len() as u8]);
+        let method = b"mysql_native_password\0";
+        client.send(&[&sizes[..], &charset, &[0; 23], name, &length, &proof, method].concat())?;
+        loop {
+            match client.receive()?.split_first() {
+                Some((&OK, _)) => return Ok(client),
+                Some((&END, request)) => {
+                    let challenge = request.strip_prefix(method).and_then(|rest| rest.get(..20));
+                    client.send(&prove(password, challenge.ok_or(Error::Protocol)?))?;
+                }
+                _ => return Err(Error::Protocol),
+            }
+        }
+    }
+
+    /// Runs statements that are separated by semicolons, and returns the last result set.
+    ///
+    /// # Errors
+    /// The first statement's that fails, or the connection's.
+    pub fn query(&mut self, sql: &str) -> Result<Rows, Error> {
+        self.sequence = 0;
+        self.send(&[&[QUERY], sql.as_bytes()].concat())?;
+        let mut last = Rows::default();
+        loop {
+            let first = self.receive()?;
+            let status = match first.strip_prefix(&[OK]) {
+                Some(mut rest) => {
+                    packet::take_number(&mut rest).and_then(|_| packet::take_number(&mut rest));
+                    rest.first().copied()
+                }
+                None => {
+                    let (columns, _) = self.list()?;
+                    let (rows, status) = self.list()?;
+                    // A column's description begins like a row: catalog, database, two table names, then its name.
+                    let columns = columns.iter().map(|column| name_of(column));
+                    let rows = rows.iter().map(|row| packet::row(row));
+                    last.columns = columns.collect::<Option<_>>().ok_or(Error::Protocol)?;
+                    last.rows = rows.collect::<Option<_>>().ok_or(Error::Protocol)?;
+                    status
+                }
+            };
+            if status.ok_or(Error::Protocol)? & MORE_RESULTS == 0 {
+                return Ok(last);
+            }
+        }
+    }
+
+    /// The payloads up to an end marker, and the low byte of the status in that.
+    fn list(&mut self) -> Result<(Vec<Vec<u8>>, Option<u8>), Error> {
+        let mut payloads = Vec::new();
+        loop {
+            let payload = self.receive()?;
+            if payload.len() < 9 && payload.first() == Some(&END) {
+                return Ok((payloads, payload.get(3).copied()));
+            }
+            payloads.push(payload);
+        }
+    }
+
+    fn send(&mut self, payload: &[u8]) -> Result<(), Error> {
+        Ok(self.stream.get_mut().write_all(&packet::encode(self.sequence, payload))?)
+    }
+
+    fn receive(&mut self) -> Result<Vec<u8>, Error> {
+        let mut payload = Vec::new();
+        loop {
+            let mut header = [0; packet::HEADER_BYTES];
+            self.stream.read_exact(&mut header)?;
+            self.sequence = header[3].wrapping_add(1);
+            let (start, length) = (payload.len(), packet::length(header));
+            payload.resize(start + length, 0);
+            self.stream.read_exact(&mut payload[start..])?;
+            if length < PAYLOAD_BYTES_MAX {
+                return ServerError::parse(&payload).map_or(Ok(payload), |error| Err(error.into()));
+            }
+        }
+    }
+}
+
+fn name_of(mut column: &[u8]) -> Option<String> {
+    let mut text = || {
+        let length = usize::try_from(packet::take_number(&mut column)?).ok()?;
+        let (text, rest) = column.split_at_checked(length)?;
+        column = rest;
+        Some(text)
+    };
+    std::iter::from_fn(&mut text).nth(4).map(|name| String::from_utf8_lossy(name).into_owned())
+}
+
+fn sha1(bytes: &[u8]) -> Vec<u8> {
+    digest(&SHA1_FOR_LEGACY_USE_ONLY, bytes).as_ref().to_vec()
+}
+
+/// The answer to a `mysql_native_password` challenge.
+fn prove(password: &str, challenge: &[u8]) -> Vec<u8> {
+    if password.is_empty() {
+        return Vec::new();
+    }
+    let once = sha1(password.as_bytes());
+    let mask = sha1(&[challenge, &sha1(&once)].concat());
+    once.iter().zip(mask).map(|(byte, mask)| byte ^ mask).collect()
+}
+
+/// What `PASSWORD()` returns for this password.
+#[must_use]
+pub fn password_hash(password: &str) -> String {
+    let digits = sha1(&sha1(password.as_bytes())).into_iter().map(|byte| format!("{byte:02X}"));
+    std::iter::once("*".to_owned()).chain(digits).collect()
+}
+
+/// A string literal, for a session whose `sql_mode` does not have `NO_BACKSLASH_ESCAPES`.
+#[must_use]
+pub fn quote(text: &str) -> String {
+    let escaped = text.replace('\\', r"\\").replace('\'', "''");
+    format!("'{}'", escaped.replace('\n', r"\n").replace('\r', r"\r").replace('\0', r"\0"))
+}

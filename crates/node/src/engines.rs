@@ -1,0 +1,33 @@
+//! The engines that a node runs. A page's key says which one it belongs to, so one node holds volumes of all.
+
+use innodb::InnoDb;
+use types::{Engine, EngineError, PageKey, Span};
+
+/// InnoDB for its own keys, PostgreSQL for all others.
+pub(crate) struct ByKey;
+
+impl ByKey {
+    fn of(key: &PageKey) -> &'static dyn Engine {
+        if innodb::keys::KINDS.contains(&key.0[0]) { &InnoDb } else { &redo::Postgres }
+    }
+}
+
+impl Engine for ByKey {
+    fn apply(
+        &self,
+        key: &PageKey,
+        page: &mut Vec<u8>,
+        span: Span,
+        body: &[u8],
+    ) -> Result<(), EngineError> {
+        ByKey::of(key).apply(key, page, span, body)
+    }
+
+    fn replaces(&self, key: &PageKey, body: &[u8]) -> bool {
+        ByKey::of(key).replaces(key, body)
+    }
+
+    fn describe(&self, key: &PageKey) -> String {
+        ByKey::of(key).describe(key)
+    }
+}

@@ -1,0 +1,246 @@
+//! The MySQL edition's longer tests.
+
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, ensure};
+use tests::cluster::{free_port_pair, sixfold_binary};
+use tests::{Cluster, rounds};
+
+use super::harness::{
+    EVICT, Ledger, check, connect, crash, eventually, has, login, ready, refusal, up, value, verify,
+};
+
+const WORKLOAD: &str = include_str!("../../../../crates/innodb/tests/it/workload.sql");
+
+fn repository() -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("..")
+}
+
+fn output(command: &mut Command) -> Result<Vec<u8>> {
+    let output = command.output().with_context(|| format!("run {command:?}"))?;
+    let [out, error] = [&output.stdout, &output.stderr].map(|bytes| String::from_utf8_lossy(bytes));
+    ensure!(output.status.success(), "{command:?}: {out}\n{error}");
+    Ok(output.stdout)
+}
+
+/// Runs one of `tests/python`'s programs; false if their environment is not installed.
+fn python(script: &str, arguments: &[&str]) -> Result<bool> {
+    let python = repository().join("target/venv/bin/python");
+    if !has(&python.to_string_lossy()) {
+        return Ok(false);
+    }
+    output(
+        Command::new(python).arg(repository().join("tests/python").join(script)).args(arguments),
+    )?;
+    Ok(true)
+}
+
+fn checksums(port: u16, database: &str) -> Result<Vec<Option<String>>> {
+    let tables = "dynamic, redundant, places, words, parts, renamed";
+    let rows = connect(port)?.query(&format!("USE {database}; CHECKSUM TABLE {tables}"))?.rows;
+    let sums: Vec<_> = rows.into_iter().map(|mut row| row.remove(1)).collect();
+    ensure!(sums.iter().all(Option::is_some), "a table is missing: {sums:?}");
+    Ok(sums)
+}
+
+fn serve(cluster: &Cluster, volume: &str) -> Result<u16> {
+    let port = free_port_pair()?;
+    let said = cluster.sixfold(&["dev", "serve", volume, "--port", &port.to_string()])?;
+    ensure!(said.contains("mysql://"), "{said}");
+    Ok(port)
+}
+
+#[test]
+fn kills_with_a_wiped_cache_lose_no_commit_and_no_ddl() -> Result<()> {
+    let Some(cluster) = up(&["--group-size", "8MB"], EVICT)? else { return Ok(()) };
+    let mut ledger = Ledger::start(cluster.writer_port(), 4)?;
+    for round in 0..rounds(3, 20) {
+        ledger.progress(10 + round * 37 % 50)?;
+        crash(&cluster, "writer")?;
+    }
+    ledger.progress(10)?;
+    ledger.finish()?;
+    verify(&cluster)
+}
+
+#[test]
+fn pymysql_the_client_and_a_dump_work_through_the_router() -> Result<()> {
+    let Some(cluster) = up(&[], EVICT)?.filter(|_| has("/usr/bin/mariadb-dump")) else {
+        return Ok(());
+    };
+    let (port, mut root) = (cluster.writer_port(), connect(cluster.writer_port())?);
+    root.query(WORKLOAD)?;
+    root.query(
+        "CREATE TABLE packed (id INT PRIMARY KEY, v TEXT) PAGE_COMPRESSED=1;
+         INSERT INTO packed SELECT seq, REPEAT('x', 3000) FROM seq_1_to_4000; CREATE DATABASE copy",
+    )?;
+    let client = |program: &str| {
+        let mut command = Command::new(program);
+        command.args(["--no-defaults", "-h127.0.0.1", "-uroot", &format!("-P{port}")]);
+        command
+    };
+    let dump = cluster.data_dir().join("shop.sql");
+    std::fs::write(&dump, output(client("mariadb-dump").args(["--single-transaction", "shop"]))?)?;
+    output(client("mariadb").arg("copy").stdin(std::fs::File::open(&dump)?))?;
+    let before = checksums(port, "shop")?;
+    python("mysql_client.py", &[&port.to_string()])?;
+    crash(&cluster, "writer")?;
+    ensure!(checksums(port, "copy")? == before && checksums(port, "shop")? == before);
+    ensure!(value(&mut connect(port)?, "SELECT SUM(LENGTH(v)) FROM shop.packed")? == "12000000");
+    verify(&cluster)
+}
+
+#[test]
+fn a_zone_may_fail_and_one_more_node_only_pauses_commits() -> Result<()> {
+    let Some(cluster) = up(&[], &[])? else { return Ok(()) };
+    let mut ledger = Ledger::start(cluster.writer_port(), 2)?;
+    let mut reader = connect(cluster.writer_port())?;
+    reader.query("CREATE TABLE bank.held (id INT PRIMARY KEY); SELECT * FROM bank.held")?;
+    let mut writer = connect(cluster.writer_port())?;
+    ["a1", "a2"].into_iter().try_for_each(|node| cluster.kill(node, "KILL"))?;
+    ledger.progress(20)?;
+
+    cluster.kill("b1", "KILL")?;
+    let insert =
+        std::thread::spawn(move || writer.query("INSERT INTO bank.held VALUES (1)").map(drop));
+    std::thread::sleep(Duration::from_secs(3));
+    ensure!(!insert.is_finished(), "a commit was answered with three copies");
+    ensure!(
+        value(&mut reader, "SELECT COUNT(*) FROM bank.held")? == "0",
+        "a commit was visible early"
+    );
+    cluster.start("b1")?;
+    insert.join().expect("no panic")?;
+    ledger.progress(20)?;
+
+    crash(&cluster, "writer")?;
+    ledger.progress(20)?;
+    ledger.finish()
+}
+
+#[test]
+fn a_replaced_writer_answers_no_client_and_replicas_follow_its_successor() -> Result<()> {
+    let Some(cluster) = up(&["--replicas", "2"], &[])? else { return Ok(()) };
+    let mut ledger = Ledger::start(cluster.writer_port(), 2)?;
+    let replicas =
+        [ready(&cluster, "replica-1", "replica")?, ready(&cluster, "replica-2", "replica")?];
+    let mut stale = connect(ready(&cluster, "writer", "writer")?)?;
+    ledger.progress(20)?;
+    replicas.iter().try_for_each(|port| ledger.wait_until_visible(*port))?;
+
+    cluster.kill("writer", "STOP")?;
+    cluster.wait_until("a replica is promoted", |status| {
+        let mut instances = status["instances"].as_array().into_iter().flatten();
+        instances.any(|one| {
+            one["name"] != "writer" && one["role"] == "writer" && one["state"] == "ready"
+        })
+    })?;
+    ledger.progress(20)?;
+    let question = std::thread::spawn(move || stale.query("SELECT COUNT(*) FROM bank.transfers"));
+    cluster.kill("writer", "CONT")?;
+    ensure!(question.join().expect("no panic").is_err(), "the old writer answered");
+    let rejoined = ready(&cluster, "writer", "replica")?;
+    replicas.iter().chain([&rejoined]).try_for_each(|port| ledger.wait_until_visible(*port))?;
+
+    cluster.sixfold(&["failover", "--target", "writer"])?;
+    ready(&cluster, "writer", "writer")?;
+    ledger.progress(20)?;
+    replicas.iter().try_for_each(|port| ledger.wait_until_visible(*port))?;
+    ledger.finish()
+}
+
+#[test]
+fn the_cache_stays_small_and_a_replica_rebases_when_its_own_is_full() -> Result<()> {
+    let Some(cluster) = up(&["--replicas", "1", "--cache-size", "4MB"], &[])? else {
+        return Ok(());
+    };
+    let replica = ready(&cluster, "replica-1", "replica")?;
+    let server_id = || value(&mut login(replica, "root", "")?, "SELECT @@server_id");
+    let (first, mut root) = (server_id()?, connect(cluster.writer_port())?);
+    root.query(
+        "CREATE DATABASE d; USE d; CREATE TABLE t (id INT AUTO_INCREMENT PRIMARY KEY, v TEXT)",
+    )?;
+    for _ in 0..12 {
+        root.query("INSERT INTO t (v) SELECT REPEAT(MD5(seq), 150) FROM seq_1_to_1000")?;
+    }
+    let sum = "SELECT SUM(CRC32(v)) FROM d.t";
+    let expected = value(&mut root, sum)?;
+    eventually(|| {
+        ensure!(server_id()? != first, "the replica has not rebased");
+        ensure!(value(&mut login(replica, "root", "")?, sum)? == expected, "the replica is behind");
+        Ok(())
+    })?;
+    let data = PathBuf::from(cluster.writer()?["data_dir"].as_str().context("a data directory")?);
+    let file = std::fs::metadata(data.join("d/t.ibd"))?;
+    let used = std::os::unix::fs::MetadataExt::blocks(&file) * 512;
+    ensure!(file.len() > 50 << 20 && used < 6 << 20, "{used} of {} bytes are local", file.len());
+    eventually(|| {
+        let files = root.query("SHOW BINARY LOGS")?.rows.len();
+        (files <= 3).then_some(()).context("binary logs are not purged")
+    })?;
+
+    cluster.sixfold(&["volume", "limit", "main", "64MB"])?;
+    let fill = "INSERT INTO t (v) SELECT REPEAT('y', 5000) FROM seq_1_to_500";
+    ensure!(eventually(|| refusal(&mut root, fill))?.contains("is full"));
+    verify(&cluster)
+}
+
+#[test]
+fn a_clone_and_a_restore_to_before_a_drop_are_whole() -> Result<()> {
+    let backups = tempfile::tempdir()?;
+    let url = format!("file://{}", backups.path().display());
+    let Some(cluster) = up(&["--backup", &url, "--group-size", "8MB"], &[])? else { return Ok(()) };
+    let mut ledger = Ledger::start(cluster.writer_port(), 2)?;
+    ledger.progress(50)?;
+    let cloned = ledger.acknowledged();
+    cluster.sixfold(&["volume", "clone", "main", "copy"])?;
+    check(&mut connect(serve(&cluster, "copy")?)?, &cloned, 0)?;
+
+    ledger.finish()?;
+    let mut root = connect(cluster.writer_port())?;
+    let time = value(&mut root, "SELECT DATE_FORMAT(UTC_TIMESTAMP(6), '%Y-%m-%dT%H:%i:%s.%fZ')")?;
+    root.query("TRUNCATE bank.accounts; DROP DATABASE bank")?;
+    for (name, method) in [("eager", "--eager"), ("lazy", "--lazy")] {
+        cluster.sixfold(&["restore", "--to-time", &time, "--name", name, method])?;
+        check(&mut connect(serve(&cluster, name)?)?, &ledger.acknowledged(), 0)?;
+    }
+    cluster.sixfold(&["backup", "verify"])?;
+    cluster.sixfold(&["volume", "rewind", "main", "--to-time", &time])?;
+    eventually(|| check(&mut login(cluster.writer_port(), "root", "")?, &ledger.acknowledged(), 0))
+}
+
+#[test]
+fn the_same_nodes_hold_volumes_of_both_engines() -> Result<()> {
+    if !has("/usr/sbin/mariadbd") {
+        return Ok(());
+    }
+    let cluster = Cluster::up(tests::Options::default())?;
+    let (dir, port) = (tempfile::tempdir()?, free_port_pair()?);
+    tests::cluster::open_to_everyone(dir.path())?;
+    let control = cluster.control_address()?;
+    let instance = |volume: &str| {
+        let mut command = Command::new(sixfold_binary());
+        command.args(["compute", "--engine", "mysql", "--name", "maria", "--volume", volume]);
+        command.args(["--control", &control, "--port", &port.to_string(), "--dir"]);
+        command.arg(dir.path().join("a b")).stdin(Stdio::null());
+        command.env("SIXFOLD_MYSQL_PASSWORD", "p'w").env("SIXFOLD_MYSQL_DATABASE", "first db");
+        command
+    };
+    let refused = String::from_utf8(instance("main").output()?.stderr)?;
+    ensure!(refused.contains("belongs to PostgreSQL"), "{refused}");
+    let unsafe_setting = instance("maria").args(["--set", "sync_binlog=0"]).output()?;
+    ensure!(String::from_utf8(unsafe_setting.stderr)?.contains("cannot set sync_binlog"));
+
+    let mut daemon = instance("maria").spawn()?;
+    let outcome = eventually(|| login(port, "root", "p'w")).and_then(|mut root| {
+        root.query("USE `first db`; CREATE TABLE t SELECT seq FROM seq_1_to_100")?;
+        ensure!(login(port, "root", "").is_err(), "root needs no password");
+        cluster.connect()?.batch_execute("create table t as select generate_series(1, 100)")?;
+        cluster.sixfold(&["verify-volume", "--volume", "maria"])?;
+        cluster.verify_volume().map(drop)
+    });
+    daemon.kill().and_then(|()| daemon.wait())?;
+    outcome
+}

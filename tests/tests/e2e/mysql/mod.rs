@@ -1,0 +1,56 @@
+//! The MySQL edition: stock MariaDB on a volume.
+
+mod full;
+mod harness;
+
+use anyhow::{Result, ensure};
+use harness::{Ledger, connect, crash, ready, refusal, up, value, verify};
+
+/// Every page that the server writes is compared with storage and every read is fetched, in a log that wraps.
+#[test]
+fn mariadb_keeps_everything_through_a_lost_cache_and_a_failover() -> Result<()> {
+    let Some(cluster) = up(&["--group-size", "8MB"], harness::EVICT)? else { return Ok(()) };
+    let mut root = connect(cluster.writer_port())?;
+    root.query(
+        "CREATE DATABASE app; USE app; CREATE USER app IDENTIFIED BY 'se''cret'; GRANT ALL ON app.* TO app;
+         CREATE TABLE t (id INT PRIMARY KEY, v TEXT); CREATE TABLE audit (id INT);
+         CREATE TRIGGER noted AFTER INSERT ON t FOR EACH ROW INSERT INTO audit VALUES (NEW.id);
+         CREATE FUNCTION twice(n INT) RETURNS INT RETURN 2 * n;
+         CREATE VIEW total AS SELECT twice(COUNT(*)) FROM audit;
+         INSERT INTO t SELECT seq, REPEAT(MD5(seq), 200) FROM seq_1_to_1500",
+    )?;
+    for (sql, named) in [
+        ("SET GLOBAL innodb_flush_log_at_trx_commit = 2", "innodb_flush_log_at_trx_commit"),
+        ("SET GLOBAL innodb_log_file_size = 16777216", "innodb_log_file_size"),
+        ("SET sql_log_bin = 0", "sql_log_bin"),
+        ("SET enforce_storage_engine = NULL", "enforce_storage_engine"),
+        ("CREATE TABLE z (id INT) ROW_FORMAT=COMPRESSED", "ROW_FORMAT=COMPRESSED"),
+        ("CREATE TABLE z (id INT) ENGINE=MyISAM", "ENGINE"),
+    ] {
+        let said = refusal(&mut root, sql)?;
+        ensure!(said.contains(named), "{sql}: {said}");
+    }
+    verify(&cluster)?;
+
+    let mut ledger = Ledger::start(cluster.writer_port(), 2)?;
+    ledger.progress(20)?;
+    crash(&cluster, "writer")?;
+    ledger.progress(20)?;
+
+    cluster.sixfold(&["replica", "add"])?;
+    ready(&cluster, "replica-1", "replica")?;
+    ledger.progress(20)?;
+    let mut reader = connect(cluster.reader_port())?;
+    ensure!(refusal(&mut reader, "DELETE FROM app.t")?.contains("--read-only"));
+    ledger.wait_until_visible(cluster.reader_port())?;
+
+    cluster.kill("writer", "KILL")?;
+    ready(&cluster, "replica-1", "writer")?;
+    ledger.progress(20)?;
+    ledger.finish()?;
+    let mut app = harness::login(cluster.writer_port(), "app", "se'cret")?;
+    app.query("INSERT INTO app.t VALUES (0, '')")?;
+    ensure!(value(&mut app, "SELECT * FROM app.total")? == "3002");
+    ensure!(value(&mut app, "SELECT SUM(v = REPEAT(MD5(id), 200)) FROM app.t")? == "1500");
+    verify(&cluster)
+}
