@@ -7,6 +7,8 @@ use tests::following::{catch_up, port_of};
 use tests::hard::{column, run, value};
 use tests::{Cluster, Options};
 
+mod full;
+
 /// Settings that every cluster here needs.
 const SETTINGS: [&str; 4] = ["--set", "max_prepared_transactions=5", "--set", "autovacuum=off"];
 /// Rows of `t` by the transaction that wrote them.
@@ -61,7 +63,12 @@ fn check_tags(writer: &mut Client, replica: &mut Client, expected: &[&str]) -> R
 #[test]
 fn a_replica_starts_amid_transactions_follows_timelines_and_is_promoted_from_the_volume_alone()
 -> Result<()> {
-    let cluster = Cluster::up(following_the_volume(&["--replicas", "1", "--group-size", "8MB"]))?;
+    start_follow_and_promote(&[])
+}
+
+fn start_follow_and_promote(arguments: &[&str]) -> Result<()> {
+    let arguments = [arguments, &["--replicas", "1", "--group-size", "8MB"]].concat();
+    let cluster = Cluster::up(following_the_volume(&arguments))?;
     let (mut writer, mut open) = (cluster.connect()?, cluster.connect()?);
     begin_transactions(&mut writer, &mut open)?;
     let mut first = session(&cluster, "replica-1")?;
