@@ -104,7 +104,7 @@ fn a_cluster_outlives_its_agent_and_the_control_plane_pauses_wakes_and_is_delete
     let mut session = connect(writer, APP)?;
     session.batch_execute("create table t as select 7 as n")?;
     let refused = connect(writer, [APP[0], "wrong", APP[2]]).err().context("let in")?;
-    ensure!(format!("{refused:?}").contains("28P01"), "{refused:?}");
+    ensure!(format!("{refused:?}").contains("password authentication failed"), "{refused:?}");
 
     // The next agent adopts the instance and the router, so the session goes on.
     dev.kill("agent", "KILL")?;

@@ -114,7 +114,7 @@ fn instance(external: bool, reboots: u64, parameters: &[&str]) -> Instance {
 fn settle(host: &Fake, files: &Files, task: Option<(&Instance, InstanceAction)>) -> InstanceReport {
     let run = || {
         let (mut supervisor, begun) = (Supervisor::new(host, files, "db"), Instant::now());
-        for second in 0..5 {
+        for second in 0..10 {
             supervisor.step(task, begun + Duration::from_secs(second));
         }
         supervisor.report().clone()

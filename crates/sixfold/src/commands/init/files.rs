@@ -83,7 +83,7 @@ pub(super) struct Writer<'a> {
     pub paths: &'a Paths,
     pub plan: &'a Plan,
     pub host: &'a Host,
-    /// Runs the storage nodes, etcd, the control plane and the router; otherwise the caller does.
+    /// Runs the storage nodes, etcd, the control plane, the API and the router; otherwise the caller does.
     pub user: Option<User>,
 }
 
@@ -103,6 +103,8 @@ impl Writer<'_> {
                 ("tls", json!(self.issue(tls, &format!("control/{}", host.name))?)),
             ];
             self.toml("control", &keys)?;
+            let identity = self.issue(tls, &format!("admin/api-{}", host.name))?;
+            self.toml("api", &[("control", control.clone()), ("tls", json!(identity))])?;
         }
         for (offset, name) in (1..).zip(host.nodes()) {
             let keys = [

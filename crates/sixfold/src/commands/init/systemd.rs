@@ -22,10 +22,11 @@ macro_rules! units {
     };
 }
 
-const UNITS: [(&str, &str); 4] = units!(
+const UNITS: [(&str, &str); 5] = units!(
     "sixfold-etcd.service",
     "sixfold-control.service",
     "sixfold-node@.service",
+    "sixfold-api.service",
     "sixfold-agent.service"
 );
 

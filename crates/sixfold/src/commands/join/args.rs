@@ -12,8 +12,8 @@ use crate::commands::init::args::SetupArgs;
   ssh root@10.0.0.1 cat /etc/sixfold/join.json | sixfold join -
   sixfold join join.json --name host4 --az a --address 10.0.0.4
 
-The first three hosts run etcd and the control plane. Every host runs two storage nodes and an agent. Running the
-command again completes an interrupted setup and keeps existing files.")]
+The first three hosts run etcd, the control plane and the API. Every host runs two storage nodes and an agent. Running
+the command again completes an interrupted setup and keeps existing files.")]
 pub(crate) struct JoinArgs {
     /// The first host's /etc/sixfold/join.json, or - for standard input.
     pub file: PathBuf,

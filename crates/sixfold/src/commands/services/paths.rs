@@ -57,7 +57,7 @@ impl Paths {
         self.tls.join("etcd")
     }
 
-    /// The services that have a configuration file, in the order of their start: `etcd`, `control`, `node-NAME`, `agent`.
+    /// The services that have a configuration file, in the order of their start: `etcd`, `control`, `node-NAME`, `api`, `agent`.
     pub fn services(&self) -> anyhow::Result<Vec<String>> {
         let entries = match std::fs::read_dir(&self.etc) {
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Vec::new()),
@@ -66,7 +66,8 @@ impl Paths {
         let rank = |file: &str| match file {
             "etcd.env" => Some(0),
             "control.toml" => Some(1),
-            "agent.toml" => Some(3),
+            "api.toml" => Some(3),
+            "agent.toml" => Some(4),
             _ => (file.starts_with("node-") && file.ends_with(".toml")).then_some(2),
         };
         let files = entries.flatten().filter_map(|entry| entry.file_name().into_string().ok());

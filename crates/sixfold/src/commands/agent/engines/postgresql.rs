@@ -2,7 +2,6 @@
 
 use std::ffi::OsString;
 use std::fs;
-use std::path::Path;
 use std::process::Command;
 
 use agent::Instance;
@@ -19,9 +18,8 @@ const SESSION: &str = "-c search_path=pg_catalog -c default_transaction_read_onl
     -c synchronous_commit=on -c statement_timeout=25s -c log_statement=none";
 
 pub(super) fn installed() -> Vec<EngineVersion> {
-    let given = std::env::var_os("SIXFOLD_PG_BIN");
-    let found = crate::system::postgres::programs(given.as_deref().map(Path::new));
-    found.ok().map(|_| EngineVersion::default()).into_iter().collect()
+    let versions = compute::server::programs::installed().into_iter();
+    versions.map(|version| EngineVersion::new("postgresql", &version.to_string())).collect()
 }
 
 /// The daemon takes the major version from the volume.
