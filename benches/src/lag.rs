@@ -71,7 +71,7 @@ pub fn run(arguments: &Arguments, report: &mut Report) -> Result<()> {
         for (system, replica) in systems.into_iter().zip(ports) {
             let rate = arguments.rate.to_string();
             let load = (arguments.clients, common.seconds);
-            let (result, mut lags) = watched(system.port(), replica, || {
+            let (result, mut lags) = watched(system.port(), Some(replica), || {
                 load::run_with(system, "simple-update", load, &["--rate", &rate])
             })?;
             lags.sort_by(f64::total_cmp);
@@ -90,17 +90,18 @@ fn name(system: &dyn System) -> &str {
 }
 
 /// Milliseconds from the answer to each counted commit until the replica showed it, while `load` runs.
-fn watched<T>(
+pub fn watched<T>(
     writer: u16,
-    replica: u16,
+    replica: Option<u16>,
     load: impl FnOnce() -> Result<T>,
 ) -> Result<(T, Vec<f64>)> {
-    let (mut writer, replica) = (connect(writer)?, connect(replica)?);
+    let (mut writer, replica) = (connect(writer)?, replica.map(connect).transpose()?);
     let first: i64 = writer.query_one("select n from counter", &[])?.get(0);
     let over = AtomicBool::new(false);
     std::thread::scope(|scope| {
         let counting = scope.spawn(|| count(&mut writer, first, &over));
-        let looking = scope.spawn(|| look(replica, first, &over));
+        let looking =
+            scope.spawn(|| replica.map_or(Ok(Vec::new()), |replica| look(replica, first, &over)));
         let result = load();
         over.store(true, Ordering::SeqCst);
         let committed = counting.join().expect("no panic")?;

@@ -21,6 +21,7 @@ mod disk;
 mod failover;
 mod filled;
 mod flood;
+mod global;
 mod grey;
 // The end-to-end suites' own: nothing may depend on their crate.
 #[path = "../../tests/src/faults/hold.rs"]
@@ -52,6 +53,9 @@ mod storage;
 mod system;
 mod table;
 mod tables;
+#[expect(dead_code, reason = "the suites use more of it")]
+#[path = "../../tests/src/faults/wan.rs"]
+mod wan;
 
 use anyhow::{Context, Result};
 use clap::{Parser, Subcommand};
@@ -143,6 +147,8 @@ enum Command {
     Attach(attach::Arguments),
     /// How long after a commit a replica shows it, beside stock streaming replication.
     Lag(lag::Arguments),
+    /// A second region: lag, bytes, CPU, a partition, switchover and failover, beside a stock standby.
+    Global(global::Arguments),
     /// Backup, restore and clones, beside pgBackRest on the same object store.
     Backup(backup::Arguments),
     /// Import of a running server beside pg_basebackup: time, memory and the cutover's pause.
@@ -173,6 +179,7 @@ fn main() -> Result<()> {
         Some(Command::Attach(arguments)) => return attach::run(arguments, &mut report),
         Some(Command::Backup(arguments)) => return backup::run(arguments, &mut report),
         Some(Command::Import(arguments)) => return import::run(arguments, &mut report),
+        Some(Command::Global(arguments)) => return global::run(arguments, &mut report),
         Some(Command::Lag(arguments)) => return lag::run(arguments, &mut report),
         None => {}
     }

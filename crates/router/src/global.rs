@@ -1,4 +1,4 @@
-//! The global writer endpoint: which region's writer it leads to (rule T13), and the threads that find out.
+//! The global writer endpoint: which region's writer it leads to (rule T14), and the threads that find out.
 //!
 //! Every region's control plane is asked, so the endpoint follows a failover even when its own region is down.
 

@@ -38,6 +38,8 @@ pub struct Options {
     pub programs: Option<Arc<tempfile::TempDir>>,
     /// What its processes reach each other through, to be cut.
     pub network: Option<Arc<Network>>,
+    /// Its regions, and what they reach each other through.
+    pub wan: Option<Arc<crate::faults::wan::Wan>>,
 }
 
 impl Options {
@@ -148,6 +150,10 @@ impl Cluster {
         if let Some(network) = &self.options.network {
             network.set_cluster(self.data_dir());
             arguments.extend(network.arguments());
+        }
+        if let Some(wan) = &self.options.wan {
+            wan.set_cluster(self.data_dir());
+            arguments.extend_from_slice(wan.arguments());
         }
         let given = arguments.iter().any(|argument| argument == "--group-size");
         if let (false, Ok(size)) = (given, std::env::var("SIXFOLD_TEST_GROUP_SIZE")) {
@@ -424,6 +430,12 @@ impl Cluster {
         let mut text = String::new();
         let Ok(entries) = std::fs::read_dir(self.data_dir().join("log")) else { return text };
         let mut paths: Vec<PathBuf> = entries.flatten().map(|entry| entry.path()).collect();
+        for region in
+            std::fs::read_dir(self.data_dir().join("regions")).into_iter().flatten().flatten()
+        {
+            let logs = std::fs::read_dir(region.path().join("log")).into_iter().flatten().flatten();
+            paths.extend(logs.map(|entry| entry.path()));
+        }
         paths.sort();
         for path in paths {
             let log = std::fs::read_to_string(&path).unwrap_or_default();

@@ -10,6 +10,7 @@ pub mod instance;
 pub mod minio;
 mod ports;
 mod processes;
+pub mod regions;
 pub mod shared;
 mod speed;
 pub mod stock;

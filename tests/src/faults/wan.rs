@@ -6,7 +6,7 @@ use std::io::{Read as _, Write as _};
 use std::net::{Shutdown, TcpListener, TcpStream};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
@@ -21,7 +21,7 @@ pub struct Wan {
 
 #[derive(Debug, Default)]
 struct State {
-    first: OnceLock<PathBuf>,
+    first: Mutex<PathBuf>,
     is_cut: AtomicBool,
     bytes: AtomicU64,
     plaintext: AtomicU64,
@@ -58,7 +58,7 @@ impl Wan {
         let mut arguments = vec![format!("--regions={}", regions.join(","))];
         type Find = fn(&Path) -> Result<String>;
         for (index, &region) in regions.iter().enumerate() {
-            for (what, find) in [("control", control_of as Find), ("stream", stream_of)] {
+            for (what, find) in [("control", control_of as Find), ("stream", stream_of as Find)] {
                 let listener = TcpListener::bind("127.0.0.1:0").context("a port for a proxy")?;
                 arguments.push(format!("--through={what}@{region}={}", listener.local_addr()?));
                 let state = Arc::clone(&state);
@@ -66,7 +66,8 @@ impl Wan {
                     for caller in listener.incoming().flatten() {
                         let state = Arc::clone(&state);
                         std::thread::spawn(move || {
-                            let dir = region_dir(state.first.wait(), index, region);
+                            let dir =
+                                region_dir(&state.first.lock().expect("no panic"), index, region);
                             // The caller sees its connection close, as it would without a proxy.
                             state.forward(&caller, || find(&dir)).ok();
                         });
@@ -83,9 +84,9 @@ impl Wan {
         &self.arguments
     }
 
-    /// Where the first region is. Nothing is forwarded before this is known.
+    /// Where the first region is.
     pub fn set_cluster(&self, dir: PathBuf) {
-        self.state.first.get_or_init(|| dir);
+        *self.state.first.lock().expect("no panic") = dir;
     }
 
     /// Cuts every region off from the others, or joins them again.

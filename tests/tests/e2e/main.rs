@@ -21,6 +21,7 @@ mod failover;
 mod fencing;
 mod free_space;
 mod functions;
+mod global;
 mod grey;
 mod groups;
 mod hard_catalog;
