@@ -245,7 +245,8 @@ impl Service {
             let declared = inner.declared.get(&volume.id).copied().unwrap_or(0);
             let heard = inner.instances.values().filter(|(beat, _)| beat.volume == volume.id);
             let heard = heard.map(|(beat, at)| (beat, at.elapsed()));
-            endpoints::endpoints(volume, declared, heard, inner.began.elapsed())
+            let found = endpoints::endpoints(volume, declared, heard, inner.began.elapsed());
+            inner.with_primary_writer(volume.id, found)
         };
         let (routes, mut hasher) =
             (actions::routes(&inner.fleet(), host, servers), DefaultHasher::new());

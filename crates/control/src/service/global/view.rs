@@ -7,7 +7,8 @@ use std::time::{Duration, Instant};
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use registry::{
-    GlobalView, InstanceRole, Region, RegionRole, RegionState, RegionStatus, RegionWriter,
+    Endpoints, GlobalView, InstanceRole, Region, RegionRole, RegionState, RegionStatus,
+    RegionWriter, ServerAt,
 };
 use telemetry::Metrics;
 use types::VolumeId;
@@ -84,6 +85,21 @@ impl Inner {
             epoch: volume.epoch,
             ready: writer.ready && record.phase == Phase::Primary,
         });
+    }
+
+    /// In a secondary region, a cluster's writer endpoint leads to the primary region's writer.
+    pub(in crate::service) fn with_primary_writer(
+        &self,
+        volume: VolumeId,
+        mut servers: Endpoints,
+    ) -> Endpoints {
+        let record = global::of_volume(&self.state, volume);
+        if let Some(view) = record.map(|record| self.view(record)).filter(|of| !of.is_primary()) {
+            let writer = view.primary_writer().cloned().unwrap_or_default();
+            let (name, address) = (format!("primary/{}", writer.name), writer.endpoint);
+            servers.writer = Some(ServerAt { name, address, ready: writer.ready, lag_ms: None });
+        }
+        servers
     }
 
     pub(super) fn view(&self, record: &Membership) -> GlobalView {
