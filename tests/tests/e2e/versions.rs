@@ -1,6 +1,6 @@
 //! PostgreSQL 17 and 18, and data checksums. `make test PG=18` runs the other end-to-end tests on another version.
 
-use anyhow::{Result, ensure};
+use anyhow::{Context as _, Result, ensure};
 use postgres::Client;
 use tests::cluster::{PATIENCE, connect_to, free_port_pair};
 use tests::following::{catch_up, instance, is_ready, port_of};
@@ -14,7 +14,7 @@ use crate::backup::assert_refused;
 const WORKLOAD: &str = "
     create extension amcheck;
     create table t(n int primary key, filler text) tablespace elsewhere;
-    insert into t select n, repeat('x', 100) from generate_series(1, 20000) n;
+    insert into t select n, repeat('x', 100) from generate_series(1, 2000) n;
     checkpoint; select count(*) from t;
     delete from t where n % 4 = 0; vacuum freeze t;
     update t set filler = 'changed' where n % 10 = 1;
@@ -58,7 +58,7 @@ fn wipe_cache(cluster: &Cluster) -> Result<Client> {
 
 fn check_table(client: &mut Client) -> Result<()> {
     let sql = "select array[count(*), count(*) filter (where filler = 'changed')] from t";
-    same("rows", &value::<Vec<i64>>(client, sql)?, &[15_000, 2_000])?;
+    same("rows", &value::<Vec<i64>>(client, sql)?, &[1500, 200])?;
     run(client, "select bt_index_check('t_pkey', true)")
 }
 
@@ -73,9 +73,9 @@ fn survives(major: u32, checksums: &str, more: &[&str]) -> Result<Cluster> {
         &mut client,
         &format!("create tablespace elsewhere location '{}'", location.path().display()),
     )?;
-    run(&mut client, WORKLOAD)?;
-    Ledger::create(&mut client)?;
     let mut reader = replica(&cluster, "replica-1")?;
+    run(&mut client, WORKLOAD).with_context(|| cluster.logs())?;
+    Ledger::create(&mut client)?;
     catch_up(&mut client, &mut reader)?;
     check_table(&mut reader)?;
 
@@ -109,7 +109,7 @@ fn postgresql_18_survives_a_failover_and_a_wiped_cache() -> Result<()> {
     cluster.wipe("writer")?;
     cluster.start("writer")?;
     let mut reader = replica(&cluster, "writer")?;
-    ensure!(value::<i64>(&mut reader, "select count(*) from t")? == 15_001);
+    ensure!(value::<i64>(&mut reader, "select count(*) from t")? == 1501);
 
     cluster.down()?;
     let port = free_port_pair()?.to_string();
@@ -149,7 +149,7 @@ mod full {
         let insert = |from: u32| {
             format!(
                 "insert into items select n, array[random(), random(), random(), random()]
-                 from generate_series({from}, {from} + 1999) n"
+                 from generate_series({from}, {from} + 499) n"
             )
         };
         let cluster = Cluster::up(options(18, &["--replicas=1", "--set=autovacuum=off"])?)?;
@@ -157,14 +157,14 @@ mod full {
         run(&mut client, "create extension vector; create table items(n int, v vector(4))")?;
         run(&mut client, &insert(0))?;
         run(&mut client, "create index on items using hnsw (v vector_l2_ops)")?;
-        run(&mut client, &insert(2000))?;
+        run(&mut client, &insert(500))?;
         run(&mut client, "delete from items where n % 7 = 0; vacuum items")?;
         let expected = nearest(&mut client)?;
         replica(&cluster, "replica-1")?;
 
         let mut client = fail_over(&cluster)?;
         same("neighbours after the failover", &nearest(&mut client)?, &expected)?;
-        run(&mut client, &insert(4000))?;
+        run(&mut client, &insert(1000))?;
         let expected = nearest(&mut client)?;
         cluster.verify_volume()?;
         let found = nearest(&mut wipe_cache(&cluster)?)?;

@@ -68,7 +68,6 @@ const HARMLESS: &[(&str, &[&str])] = &[
             "epoll_ctl",
             "epoll_wait",
             "signalfd",
-            "getsockname",
             "getsockopt",
             "setsockopt",
         ],
@@ -341,7 +340,7 @@ fn every_file_call_of_the_server_is_handled_or_harmless() {
     for name in harmless.keys() {
         assert!(imports.contains(*name), "`{name}` is not imported: take it off the list");
     }
-    let of_the_worker = ["Pg_magic_func", "sixfold_worker_main"];
+    let of_the_worker = ["Pg_magic_func", "sixfold_worker_main", "sixfold_script_main"];
     for export in exports.iter().filter(|name| !name.starts_with('_')) {
         assert!(
             calls.contains(export.as_str()) || of_the_worker.contains(&export.as_str()),
