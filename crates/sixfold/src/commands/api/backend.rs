@@ -4,7 +4,7 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::sync::{Arc, Mutex, PoisonError};
 
-use anyhow::{Context as _, bail, ensure};
+use anyhow::{Context as _, bail};
 use backup::bucket::Store;
 use backup::{Location, Target, catalog};
 use rds::{Backend, Point, Time};
@@ -49,10 +49,9 @@ impl Backend for Local {
     }
 
     fn check_parameters(&self, engine: &EngineVersion, all: &Parameters) -> anyhow::Result<()> {
-        ensure!(
-            engine.name == "postgresql",
-            "parameters of {engine} cannot be set through this API"
-        );
+        if engine.name == "mysql" {
+            return all.iter().try_for_each(|(name, value)| mysql::settings::check(name, value));
+        }
         all.iter().try_for_each(|(name, value)| compute::settings::check(name, value))?;
         let version: pgwal::Version =
             engine.version.parse().ok().with_context(|| format!("{engine} is not supported"))?;
