@@ -24,13 +24,14 @@ install: $(if $(PACKAGED),,install-pg$(PG))
 endif
 
 help:
-	@echo "make run             Start a local cluster in $(DIR) (DIR=... PG=18 ARGS='--port 6000')"
+	@echo "make run             Start a local cluster in $(DIR) (DIR=... PG=18 ENGINE=mysql ARGS='--port 6000')"
 	@echo "make build           Build the release binary and the preload library"
 	@echo "make deb             Build the Debian package, with units, completions and manual pages"
 	@echo "make console         Rebuild the web console's committed bundle from console/src"
 	@echo "make test            Run the unit, integration and end-to-end tests (ARGS=FILTER, JOBS=N)"
 	@echo "make test-full       Run all cases, seeds and rounds, then test-upgrade and PostgreSQL's own suites"
 	@echo "make test-postgres   Run only PostgreSQL's regression, isolation and contrib suites (ARGS=SUITE)"
+	@echo "make test-mariadb    Run only MariaDB's InnoDB tests (ARGS=WORD)"
 	@echo "make test-upgrade    Test a rolling upgrade from the last release (SIXFOLD_RELEASE_DIR=... if it is built)"
 	@echo "make test-large      Test gigabyte-sized databases and values"
 	@echo "make test-groups     Run the end-to-end and large tests with many protection groups"
@@ -144,7 +145,7 @@ install-bench: install install-minio
 	apt-get update -qq && apt-get install -y -qq --no-install-recommends pgbackrest
 
 build:
-	$(CARGO) build --release --locked -p sixfold-sixfold -p sixfold-shim
+	$(CARGO) build --release --locked -p sixfold-sixfold -p sixfold-shim -p sixfold-mysql-shim
 
 # The Debian package, in target/deb.
 .PHONY: deb
@@ -156,8 +157,31 @@ deb: build
 test-install: install
 	$(CARGO) test --locked --workspace --test e2e -- --ignored install::full::
 
-run: install build
-	./target/release/sixfold dev up --dir "$(DIR)" $(if $(PG),--pg-version $(PG)) $(ARGS)
+# MariaDB's server without its service, and its clients; sysbench only for `make bench ARGS=mysql`.
+.PHONY: install-mysql test-mariadb
+install-test: install-mysql
+install-mysql:
+	@missing=""; \
+	[ -n "$${SIXFOLD_MARIADBD:-}" ] || [ -x /usr/sbin/mariadbd ] || missing="mariadb-server-core"; \
+	command -v mariadb-dump >/dev/null || missing="$$missing mariadb-client"; \
+	$(if $(filter bench,$(MAKECMDGOALS)),command -v sysbench >/dev/null || missing="$$missing sysbench";) \
+	[ -n "$$missing" ] || exit 0; \
+	if [ "$$(id -u)" != 0 ]; then echo "Missing: $$missing. Install them (sudo apt-get install $$missing)." >&2; exit 1; fi; \
+	echo "installing $$missing"; \
+	apt-get update -qq; \
+	DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends $$missing
+
+# MariaDB's own InnoDB tests. Their packages are only unpacked, because installing them would start a server.
+target/mariadb-test/unpacked:
+	mkdir -p $(@D)
+	cd $(@D) && apt-get download mariadb-test mariadb-test-data && for deb in *.deb; do dpkg-deb -x "$$deb" .; done
+	@touch $@
+test-mariadb: install install-mysql build target/venv/installed target/mariadb-test/unpacked
+	target/venv/bin/python tests/python/mariadb_suite.py --sixfold target/release/sixfold \
+	  --packages target/mariadb-test --report target/mariadb-suite.txt $(ARGS)
+
+run: install $(if $(filter mysql mariadb,$(ENGINE)),install-mysql) build
+	./target/release/sixfold dev up --dir "$(DIR)" $(if $(ENGINE),--engine $(ENGINE)) $(if $(PG),--pg-version $(PG)) $(ARGS)
 
 # docs/testing.md describes these targets.
 TEST = $(CARGO) xtask test $(if $(JOBS),--jobs $(JOBS)) $(TEST_FLAGS)
@@ -173,6 +197,7 @@ ifeq ($(ARGS),)
 	$(MAKE) --no-print-directory test PG=18 ARGS='$(ALSO_ON_18)'
 	$(MAKE) --no-print-directory test-upgrade
 	$(MAKE) --no-print-directory test-install
+	$(MAKE) --no-print-directory test-mariadb
 endif
 	$(MAKE) --no-print-directory test-postgres
 	$(MAKE) --no-print-directory test-postgres PG=18
@@ -219,7 +244,7 @@ REPORT ?= target/soak.md
 soak: install build
 	$(CARGO) run --release --locked -p sixfold-tests --bin soak -- --hours $(HOURS) --report $(REPORT)
 
-bench: install build $(if $(filter router,$(ARGS)),install-proxies) $(if $(filter backup,$(ARGS)),install-bench)
+bench: install build $(if $(filter mysql,$(ARGS)),install-mysql) $(if $(filter router,$(ARGS)),install-proxies) $(if $(filter backup,$(ARGS)),install-bench)
 	$(CARGO) run --release --locked -p sixfold-bench -- $(ARGS)
 
 # The proxies that `make bench ARGS=router` compares with. It starts its own; the packaged services stay off.

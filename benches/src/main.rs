@@ -32,6 +32,7 @@ mod lag;
 #[path = "../../tests/src/workloads/ledger.rs"]
 mod ledger;
 mod load;
+mod mysql;
 #[expect(dead_code, reason = "the suites use more of it")]
 #[path = "../../tests/src/faults/network.rs"]
 mod network;
@@ -151,6 +152,8 @@ enum Command {
     Global(global::Arguments),
     /// Backup, restore and clones, beside pgBackRest on the same object store.
     Backup(backup::Arguments),
+    /// The MySQL edition beside MariaDB with two semi-synchronous replicas.
+    Mysql(mysql::Arguments),
     /// Import of a running server beside pg_basebackup: time, memory and the cutover's pause.
     Import(import::Arguments),
 }
@@ -181,6 +184,7 @@ fn main() -> Result<()> {
         Some(Command::Import(arguments)) => return import::run(arguments, &mut report),
         Some(Command::Global(arguments)) => return global::run(arguments, &mut report),
         Some(Command::Lag(arguments)) => return lag::run(arguments, &mut report),
+        Some(Command::Mysql(arguments)) => return mysql::run(arguments),
         None => {}
     }
     let wants = |part: &str| arguments.only.as_deref().is_none_or(|only| only == part);

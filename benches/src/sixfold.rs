@@ -270,7 +270,7 @@ fn port_of(instance: &Value) -> Result<u16> {
 }
 
 /// A port that is free together with the one above it: the writer's endpoint and the readers'.
-fn free_port_pair() -> Result<u16> {
+pub(crate) fn free_port_pair() -> Result<u16> {
     loop {
         let first = TcpListener::bind("127.0.0.1:0")?;
         let port = first.local_addr()?.port();
@@ -280,7 +280,7 @@ fn free_port_pair() -> Result<u16> {
     }
 }
 
-fn open_to_everyone(dir: &Path) -> Result<()> {
+pub(crate) fn open_to_everyone(dir: &Path) -> Result<()> {
     use std::os::unix::fs::PermissionsExt;
     Ok(std::fs::set_permissions(dir, std::fs::Permissions::from_mode(0o755))?)
 }

@@ -8,7 +8,8 @@ use std::process::Command;
 use std::{env, fs};
 
 /// Each library's package and file.
-const LIBRARIES: &[(&str, &str)] = &[("sixfold-shim", "libsixfold_shim.so")];
+const LIBRARIES: &[(&str, &str)] =
+    &[("sixfold-shim", "libsixfold_shim.so"), ("sixfold-mysql-shim", "libsixfold_mysql_shim.so")];
 
 fn variable(name: &str) -> String {
     env::var(name).unwrap_or_else(|_| panic!("cargo sets {name}"))

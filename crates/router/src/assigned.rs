@@ -130,8 +130,12 @@ impl Listeners {
         let accepted = Arc::new(Semaphore::new(capacity));
         let (any, is_paused) = (false.into(), route.is_paused.into());
         let arrivals = Arc::new(Arrivals { any, is_paused, urgent: self.urgent.clone() });
+        let mut options = self.options.clone();
+        if route.engine == "mysql" {
+            options.protocol = crate::Protocol::Mysql;
+        }
         let door = Door {
-            hall: crate::hall(&known, &self.config, &self.options, self.measures.clone()),
+            hall: crate::hall(&known, &self.config, &options, self.measures.clone()),
             wish,
             workers: self.workers.clone(),
             accepted: Arc::clone(&accepted),

@@ -8,6 +8,11 @@ use crate::commands::compute::args::Tuning;
 
 const SHIM: &str = "libsixfold_mysql_shim.so";
 
+/// The installation that `SIXFOLD_MARIADBD` names, else Debian's.
+pub(crate) fn find() -> anyhow::Result<mysql::programs::Programs> {
+    mysql::programs::find(std::env::var_os("SIXFOLD_MARIADBD").as_deref().map(Path::new))
+}
+
 /// Checks the options, the installation and the environment. Returns the daemon's options and the preload library.
 pub(crate) fn prepare(tuning: &Tuning) -> anyhow::Result<(mysql::Options, PathBuf)> {
     for (name, value) in &tuning.set {
@@ -28,8 +33,7 @@ pub(crate) fn prepare(tuning: &Tuning) -> anyhow::Result<(mysql::Options, PathBu
         ensure!(!is_given, "{option} is not available for MySQL; remove the option");
     }
     ensure!(tuning.cache_limit.is_none(), "--cache-limit is for PostgreSQL; use --cache-size");
-    let server = std::env::var_os("SIXFOLD_MARIADBD");
-    let mut options = mysql::Options::new(mysql::programs::find(server.as_deref().map(Path::new))?);
+    let mut options = mysql::Options::new(find()?);
     let variable = |name| std::env::var(name).ok().filter(|value| !value.is_empty());
     let password = variable("SIXFOLD_MYSQL_PASSWORD").map(|text| mywire::password_hash(&text));
     options.account.password_hash = variable("SIXFOLD_MYSQL_PASSWORD_HASH").or(password);
@@ -40,7 +44,13 @@ pub(crate) fn prepare(tuning: &Tuning) -> anyhow::Result<(mysql::Options, PathBu
 }
 
 fn shim() -> anyhow::Result<PathBuf> {
-    let path = match std::env::var_os("SIXFOLD_MYSQL_SHIM") {
+    let given = std::env::var_os("SIXFOLD_MYSQL_SHIM");
+    if given.is_none()
+        && let Some(embedded) = super::embedded::library(SHIM)?
+    {
+        return Ok(embedded);
+    }
+    let path = match given {
         Some(path) => std::path::absolute(path).context("cannot find the current directory")?,
         None => std::env::current_exe()
             .context("cannot locate the sixfold executable")?

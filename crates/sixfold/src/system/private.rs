@@ -23,15 +23,19 @@ pub(crate) const INSTANCE: &[&str] = &[
     "attachment.json",
     "clean_stop.json",
     "daemon.lock",
+    "data",
     "initdb",
     "kept",
     "libsixfold_shim.so",
+    "new",
     "old",
     "pgdata",
     "postgres.log",
     "run",
     "shm",
     "tablespaces",
+    "tmp",
+    "volume",
 ];
 
 const OTHERS: u32 = 0o077;

@@ -5,6 +5,7 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
+use tests::cluster::regions::Regions;
 use tests::cluster::{free_port_pair, sixfold_binary};
 use tests::{Cluster, rounds};
 
@@ -243,4 +244,55 @@ fn the_same_nodes_hold_volumes_of_both_engines() -> Result<()> {
     });
     daemon.kill().and_then(|()| daemon.wait())?;
     outcome
+}
+
+#[test]
+fn a_secondary_region_reads_and_takes_over() -> Result<()> {
+    if !has("/usr/sbin/mariadbd") {
+        return Ok(());
+    }
+    let regions = Regions::up(&["east", "west"], tests::Options::with(&["--engine", "mysql"]))?;
+    let mut ledger = Ledger::start(regions.port(0), 2)?;
+    ledger.progress(20)?;
+    ledger.wait_until_visible(regions.port(1) + 1)?;
+
+    regions.global(&["switchover", "--to", "west"])?;
+    ledger.progress(20)?;
+    ledger.wait_until_visible(regions.port(0) + 1)?;
+    ledger.finish()?;
+
+    // With nothing in flight, an unplanned failover loses nothing either.
+    regions.wait_until_current(0, regions.view(1)?.config.term())?;
+    regions.global(&["failover", "--to", "east", "--allow-data-loss"])?;
+    eventually(|| {
+        let mut root = login(regions.port(0), "root", "")?;
+        root.query("CREATE OR REPLACE TABLE bank.after (id INT)")?;
+        check(&mut root, &ledger.acknowledged(), 0)
+    })
+}
+
+#[test]
+fn the_agent_runs_a_mysql_cluster_with_its_master_user() -> Result<()> {
+    let Some(dev) = up(&[], &[])? else { return Ok(()) };
+    let file = dev.data_dir().join("password");
+    std::fs::write(&file, "it's; secret")?;
+    let file = file.to_string_lossy();
+    let create = ["cluster", "create", "shop", "--engine", "mysql", "--instances", "2"];
+    let options = ["--user", "o'wner", "--database", "a`b", "--password-file", &file];
+    dev.sixfold(&[&create[..], &options].concat())?;
+    let shown: serde_json::Value =
+        serde_json::from_str(&dev.sixfold(&["cluster", "show", "shop", "--json"])?)?;
+    let session = |endpoint: &str, user: &str, password: &str| {
+        let mut endpoints = shown["endpoints"].as_array().into_iter().flatten();
+        let found = endpoints.find(|one| one["name"] == endpoint).context("no such endpoint")?;
+        let stream = std::net::TcpStream::connect(found["addresses"][0].as_str().context("none")?)?;
+        anyhow::Ok(mywire::Client::login(stream, user, password)?)
+    };
+    let owner = |endpoint: &str| session(endpoint, "o'wner", "it's; secret");
+    eventually(|| owner("writer"))?.query("CREATE TABLE `a``b`.t SELECT 1 AS id")?;
+    ensure!(session("writer", "root", "").is_err(), "root exists without a password");
+    eventually(|| {
+        let seen = value(&mut owner("reader")?, "SELECT id + @@read_only FROM `a``b`.t")?;
+        (seen == "2").then_some(()).context("the reader endpoint leads to no replica")
+    })
 }

@@ -57,8 +57,12 @@ fn master(
 }
 
 fn parameters(settings: &Settings, engine: &EngineVersion) -> anyhow::Result<Parameters> {
-    for (name, value) in settings.set.iter().filter(|_| engine.name == "postgresql") {
-        compute::settings::check(name, value)?;
+    for (name, value) in &settings.set {
+        match engine.name.as_str() {
+            "postgresql" => compute::settings::check(name, value)?,
+            "mysql" => mysql::settings::check(name, value)?,
+            _ => {}
+        }
     }
     Ok(settings
         .set

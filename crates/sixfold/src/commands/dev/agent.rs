@@ -167,7 +167,8 @@ impl Development {
     pub fn options(&self, instance: &Instance) -> anyhow::Result<Vec<String>> {
         let saved = self.saved()?;
         let mut options = vec![format!("--az-latency={}", saved.az_latency.to_flag())];
-        options.extend(saved.cache_limit.map(|bytes| format!("--cache-limit={bytes}")));
+        let cache_limit = saved.cache_limit.filter(|_| instance.engine != mysql::engine());
+        options.extend(cache_limit.map(|bytes| format!("--cache-limit={bytes}")));
         let forwards = saved.write_forwarding && instance.cluster == MAIN_VOLUME;
         options.extend(forwards.then(|| "--write-forwarding=on".to_owned()));
         let settings = saved.settings.iter().filter(|_| instance.cluster == MAIN_VOLUME);

@@ -1,5 +1,6 @@
 //! What differs between engines: whether one is installed, its part of an instance's command line, and its SQL.
 
+mod mariadb;
 mod postgresql;
 
 use std::path::PathBuf;
@@ -10,6 +11,8 @@ use std::time::Duration;
 use agent::Instance;
 use anyhow::Context as _;
 use registry::EngineVersion;
+
+use crate::cli::engine::EngineName;
 
 /// A server whose daemon has died answers nothing until the agent restarts that, so SQL is not waited for longer.
 const ANSWERS_WITHIN: Duration = Duration::from_secs(30);
@@ -28,12 +31,15 @@ pub(super) struct Place {
 
 /// The engines that this host can run.
 pub(super) fn installed() -> Vec<EngineVersion> {
-    postgresql::installed()
+    postgresql::installed().into_iter().chain(mariadb::installed()).collect()
 }
 
 /// Adds the engine's own options to `sixfold compute`.
-pub(super) fn command_line(_instance: &Instance, place: &Place, command: &mut Command) {
-    postgresql::command_line(place, command);
+pub(super) fn command_line(instance: &Instance, place: &Place, command: &mut Command) {
+    match EngineName::of(&instance.engine) {
+        EngineName::Postgresql => postgresql::command_line(place, command),
+        EngineName::Mysql => mariadb::command_line(instance, command),
+    }
 }
 
 /// See [`agent::Machine::reload`].
@@ -42,6 +48,10 @@ pub(super) fn reload(
     place: Place,
     changed: Vec<String>,
 ) -> anyhow::Result<bool> {
+    // MariaDB would forget `SET GLOBAL` when its daemon restarts it, so its parameters wait for a reboot.
+    if EngineName::of(&instance.engine) == EngineName::Mysql {
+        return Ok(changed.is_empty());
+    }
     let instance = instance.clone();
     in_time(move || postgresql::reload(&instance, &place, &changed))
 }
@@ -51,7 +61,9 @@ pub(super) fn set_up(instance: &Instance, place: Place) -> anyhow::Result<()> {
     let (database, Some(master)) = (instance.database.clone(), instance.master.clone()) else {
         return Ok(());
     };
-    in_time(move || postgresql::set_up(&place, &master, database.as_deref()))
+    let is_mysql = EngineName::of(&instance.engine) == EngineName::Mysql;
+    let set_up = if is_mysql { mariadb::set_up } else { postgresql::set_up };
+    in_time(move || set_up(&place, &master, database.as_deref()))
         .context("cannot set up the master user")
 }
 

@@ -1,0 +1,224 @@
+"""Runs MariaDB's packaged InnoDB tests against Sixfold, with forced eviction.
+
+A test passes if its output equals the packaged result. One that does not is run on a stock server
+with the same settings: if it fails there too it is left out, and otherwise the run fails.
+"""
+
+import argparse
+import contextlib
+import os
+import re
+import signal
+import subprocess
+import sys
+import tempfile
+import time
+from collections import Counter
+from collections.abc import Iterator
+from pathlib import Path
+
+import pymysql
+
+SUITE = "usr/share/mysql/mysql-test"
+PASSED, FAILED, TIMED_OUT = "passed", "FAILED", "timed out"
+TEST_SECONDS = 180
+
+# Why a test cannot run against an external server, and how its text shows that.
+LEFT_OUT = {
+    "needs a debug build": r"have_debug|debug_sync|debug_dbug",
+    "restarts the server or reads its files": (
+        r"restart_mysqld|(shutdown|kill|start)_mysqld|datadir|\bperl\b|\bexec\b|search_pattern"
+        r"|(dis|im)(card|port) tablespace|data directory"
+    ),
+    "uses ROW_FORMAT=COMPRESSED, which is refused": r"row_format\W+compressed|key_block_size",
+    "uses another storage engine": r"engine\W+(myisam|aria|memory|heap|csv|merge)",
+    "sets a variable that is read-only here": (
+        r"sql_log_bin|binlog_format|innodb_(flush_log_at_trx|checksum_alg|change_buffering"
+        r"|undo_log_trunc|log_file_(size|buff)|buffer_pool_dump|read_only_compressed)"
+    ),
+    "is marked as big": r"big_test",
+}
+# What the packaged results assume.
+ASSUMED = [
+    "character_set_server=latin1",
+    "innodb_buffer_pool_size=8M",
+    "innodb_log_file_size=10M",
+    "key_buffer_size=1M",
+    "sort_buffer_size=256K",
+    "max_heap_table_size=1M",
+    "use_stat_tables=preferably",
+    "histogram_type=json_hb",
+]
+# Those of Sixfold's fixed settings that a test can observe.
+FIXED = [
+    "log_bin=binlog",
+    "binlog_format=ROW",
+    "log_bin_trust_function_creators=1",
+    "enforce_storage_engine=InnoDB",
+    "innodb_read_only_compressed=1",
+    "innodb_doublewrite=0",
+    "innodb_use_native_aio=0",
+    "innodb_flush_method=fsync",
+    "symbolic_links=0",
+]
+# The tests call this to keep messages in the server's log from failing them.
+PREPARE = ["CREATE DATABASE mtr", "CREATE PROCEDURE mtr.add_suppression(pattern TEXT) DO 0"]
+KEPT = {"information_schema", "performance_schema", "mysql", "sys", "mtr"}
+VARIABLES = """SELECT variable_name, global_value FROM information_schema.system_variables
+    WHERE read_only = 'NO' AND variable_scope <> 'SESSION ONLY' AND variable_name NOT LIKE 'gtid%'
+    AND global_value IS NOT NULL"""
+
+
+class Server:
+    """A running server, which is put back to its first state before each test."""
+
+    def __init__(self, port: int, packages: Path, scratch: Path) -> None:
+        self.port, self.packages, self.scratch = port, packages, scratch
+        deadline = time.monotonic() + 120
+        while True:
+            with contextlib.suppress(pymysql.OperationalError):
+                self.session = pymysql.connect(host="127.0.0.1", port=port, user="root")
+                break
+            if time.monotonic() > deadline:
+                sys.exit(f"no server on port {port}")
+            time.sleep(0.2)
+        self.session.autocommit(value=True)
+        for statement in PREPARE:
+            self.query(statement)
+        self.variables = dict(self.query(VARIABLES))
+
+    def query(self, sql: str, *values: object) -> tuple:
+        with self.session.cursor() as cursor:
+            cursor.execute(sql, values or None)
+            return tuple(cursor.fetchall())
+
+    def reset(self) -> None:
+        """Fails if the server has died, since the session is the first one."""
+        others = "SELECT id FROM information_schema.processlist WHERE user = 'root' AND id <> %s"
+        for (session,) in self.query(others, self.session.thread_id()):
+            with contextlib.suppress(pymysql.OperationalError):
+                self.query("KILL %s", session)
+        for name, value in self.query(VARIABLES):
+            if (first := self.variables.get(name, value)) != value:
+                self.query(f"SET GLOBAL {name} = %s", int(first) if first.isdigit() else first)
+        for *_, xid in self.query("XA RECOVER FORMAT = 'SQL'"):
+            with contextlib.suppress(pymysql.OperationalError):
+                self.query(f"XA ROLLBACK {xid}")
+        self.query("SET foreign_key_checks = 0")
+        for (name,) in self.query("SHOW DATABASES"):
+            if name not in KEPT:
+                self.query(f"DROP DATABASE `{name.replace('`', '``')}`")
+        self.query("CREATE DATABASE test")
+
+    def run(self, name: str) -> tuple[str, str]:
+        """The outcome, and what the test program said."""
+        self.reset()
+        suite = self.packages / SUITE
+        command = [
+            self.packages / "usr/bin/mariadb-test",
+            *["--no-defaults", "--silent", "--host=127.0.0.1", "--user=root", "--database=test"],
+            *[f"--port={self.port}", f"--logdir={self.scratch}", f"--basedir={suite}/"],
+            f"--test-file=suite/innodb/t/{name}.test",
+            f"--result-file=suite/innodb/r/{name}.result",
+        ]
+        environment = {
+            **os.environ,
+            "MYSQLTEST_VARDIR": str(self.scratch),
+            "MYSQL_TMP_DIR": str(self.scratch),
+            "MYSQL_TEST_DIR": str(suite),
+            "MASTER_MYPORT": str(self.port),
+        }
+        try:
+            done = subprocess.run(
+                command,
+                cwd=suite,
+                env=environment,
+                capture_output=True,
+                timeout=TEST_SECONDS,
+                check=False,
+            )
+        except subprocess.TimeoutExpired:
+            return TIMED_OUT, ""
+        said = (done.stdout + done.stderr).decode(errors="replace")
+        return {0: PASSED, 62: "skips itself"}.get(done.returncode, FAILED), said
+
+
+@contextlib.contextmanager
+def running(command: list, environment: dict[str, str]) -> Iterator[subprocess.Popen]:
+    process = subprocess.Popen(command, env={**os.environ, **environment}, stdout=subprocess.PIPE)
+    try:
+        yield process
+    finally:
+        process.send_signal(signal.SIGTERM)
+        process.wait()
+
+
+def reason_to_leave_out(test: Path) -> str | None:
+    text = test.read_text(errors="replace")
+    for reason, pattern in LEFT_OUT.items():
+        if re.search(pattern, text, re.IGNORECASE):
+            return reason
+    options = [test.with_suffix(".opt"), test.with_name(f"{test.stem}-master.opt")]
+    return "needs its own server options" if any(path.exists() for path in options) else None
+
+
+def compare(tests: list[Path], ours: Server, stock: Server) -> dict[str, str]:
+    outcomes = {}
+    for test in tests:
+        outcome = reason_to_leave_out(test)
+        if outcome is None:
+            outcome, said = ours.run(test.stem)
+            if outcome != PASSED and stock.run(test.stem)[0] == PASSED:
+                outcome = FAILED
+                print(said[-3000:])
+            elif outcome in {FAILED, TIMED_OUT}:
+                outcome = "fails on a stock server with the same settings"
+            print(f"{test.stem}: {outcome}", flush=True)
+        outcomes[test.stem] = outcome
+    ours.reset()
+    return outcomes
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--sixfold", type=Path, required=True, help="the sixfold binary")
+    parser.add_argument("--packages", type=Path, required=True, help="unpacked mariadb-test*.deb")
+    parser.add_argument("--report", type=Path, required=True, help="gets every test's outcome")
+    parser.add_argument("--port", type=int, default=11306, help="the first of three free ports")
+    parser.add_argument("words", nargs="*", help="run only tests whose names contain one")
+    given = parser.parse_args()
+    packages = given.packages.resolve()
+    tests = sorted((packages / SUITE / "suite/innodb/t").glob("*.test"))
+    tests = [test for test in tests if any(word in test.stem for word in given.words or [""])]
+
+    with tempfile.TemporaryDirectory(prefix="sixfold-mariadb-") as name:
+        scratch = Path(name)
+        scratch.chmod(0o755)
+        data = [f"--datadir={scratch}/stock", *(f"--{setting}" for setting in ASSUMED)]
+        install = ["mariadb-install-db", "--no-defaults", "--skip-test-db", *data]
+        install.append("--auth-root-authentication-method=normal")
+        subprocess.run(install, capture_output=True, check=True)
+        stock = ["/usr/sbin/mariadbd", "--no-defaults", "--user=root", "--log-error=log", *data]
+        stock += ["--socket=s", "--bind-address=127.0.0.1", f"--port={given.port + 2}"]
+        stock += [f"--{setting}" for setting in FIXED]
+        up = [given.sixfold, "dev", "up", "--engine=mysql", "--backup=off", f"--port={given.port}"]
+        up += [f"--dir={scratch}/cluster", *(f"--set={setting}" for setting in ASSUMED)]
+        with running(stock, {}), running(up, {"SIXFOLD_EVICT_EVERYTHING": "true"}) as cluster:
+            if not cluster.stdout or not cluster.stdout.readline().startswith(b"ready: "):
+                sys.exit("the cluster did not start")
+            servers = (Server(given.port + offset, packages, scratch) for offset in (0, 2))
+            try:
+                outcomes = compare(tests, *servers)
+            except pymysql.Error:
+                print((scratch / "cluster/log/writer.log").read_text(errors="replace")[-4000:])
+                raise
+
+    given.report.write_text("".join(f"{test}: {outcome}\n" for test, outcome in outcomes.items()))
+    counts = Counter(outcomes.values())
+    for outcome, count in counts.most_common():
+        print(f"{count:4} {outcome}")
+    sys.exit(1 if counts[FAILED] or not counts[PASSED] else 0)
+
+
+if __name__ == "__main__":
+    main()
