@@ -189,7 +189,7 @@ test: install-test
 	$(TEST) $(ARGS)
 
 # With ARGS, only those of PostgreSQL's suites.
-ALSO_ON_18 := e2e::failover:: e2e::slots:: e2e::backup:: e2e::client_address::
+ALSO_ON_18 := e2e::failover:: e2e::slots:: e2e::backup:: e2e::client_address:: e2e::global::
 test-full: install-test install-pg17
 ifeq ($(ARGS),)
 	$(TEST) --full

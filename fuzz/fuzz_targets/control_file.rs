@@ -8,8 +8,8 @@ use pgwal::ControlFile;
 
 fuzz_target!(|bytes: &[u8]| {
     within(32 << 10, || {
-        if let Ok(control) = ControlFile::decode(bytes) {
-            assert!(ControlFile::decode(&control.encode()).is_ok());
+        if let Ok(control) = ControlFile::decode_any(bytes) {
+            assert!(ControlFile::decode_any(&control.encode()).is_ok());
         }
     });
 });

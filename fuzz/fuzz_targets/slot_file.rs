@@ -13,10 +13,10 @@ fuzz_target!(|bytes: &[u8]| {
             let checksum = crc32c::crc32c(checked);
             bytes[4..8].copy_from_slice(&checksum.to_le_bytes());
         }
-        if let Ok(mut slot) = SlotFile::decode(&bytes) {
+        if let Ok(mut slot) = SlotFile::decode_any(&bytes) {
             assert!(!slot.name().is_empty() && !slot.name().contains(['/', '.']));
             slot.invalidate();
-            assert!(SlotFile::decode(slot.bytes()).is_ok_and(|slot| slot.restart().is_none()));
+            assert!(SlotFile::decode_any(slot.bytes()).is_ok_and(|slot| slot.restart().is_none()));
         }
     });
 });
