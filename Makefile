@@ -136,6 +136,29 @@ install-aws:
 	if ! command -v micromamba >/dev/null; then echo "Missing: micromamba, which installs the aws CLI and OpenTofu." >&2; exit 1; fi; \
 	micromamba create --yes --quiet --prefix "$(CURDIR)/target/aws-tools" --channel conda-forge awscli opentofu terraform-provider-aws
 
+# JDBC, for the tests of write forwarding.
+test-full: install-jdbc
+install-jdbc:
+	@! { command -v javac >/dev/null && [ -e /usr/share/java/postgresql.jar ]; } || exit 0; \
+	packages="default-jdk-headless libpostgresql-jdbc-java"; \
+	if [ "$$(id -u)" != 0 ]; then echo "Missing: $$packages. Install them (sudo apt-get install $$packages)." >&2; exit 1; fi; \
+	apt-get update -qq; DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends $$packages
+
+# promtool from the PATH, or unpacked from Debian's package, which would start a service if it were installed.
+PROMTOOL := $(or $(shell command -v promtool),$(CURDIR)/target/promtool/bin/promtool)
+$(CURDIR)/target/promtool/bin/promtool:
+	@[ "$$(id -u)" != 0 ] || apt-get update -qq
+	mkdir -p target/promtool
+	cd target/promtool && apt-get download -qq prometheus && \
+	  dpkg-deb --fsys-tarfile prometheus_*.deb | tar -x --strip-components=2 ./usr/bin/promtool && rm prometheus_*.deb
+
+.PHONY: install-jdbc lint-monitoring
+lint: lint-monitoring
+lint-monitoring: $(PROMTOOL) target/venv/installed
+	$(PROMTOOL) check config --syntax-only deploy/monitoring/prometheus.yml
+	$(PROMTOOL) test rules deploy/monitoring/alerts-test.yml
+	target/venv/bin/python tests/python/monitoring.py $(PROMTOOL)
+
 # For `make bench ARGS=backup`.
 install-bench: install install-minio
 	@! [ -x /usr/bin/pgbackrest ] || exit 0; \
