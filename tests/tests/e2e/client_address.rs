@@ -35,7 +35,16 @@ fn only_an_authenticated_router_changes_the_address() -> Result<()> {
 
     let said = claim(&cluster, Some("router"), "[2001:db8::7]:9")?;
     ensure!(said.contains("no pg_hba.conf entry for host \"2001:db8::7\""), "{said}");
-    for identity in [None, Some("admin"), Some("node-a1"), Some("instance-main-writer")] {
+    // A replica states the address of a client whose writes it forwards.
+    let said = claim(&cluster, Some("instance-main-writer"), "[2001:db8::8]:9")?;
+    ensure!(said.contains("no pg_hba.conf entry for host \"2001:db8::8\""), "{said}");
+    let directory = cluster.data_dir().join("tls");
+    let issued = Command::new(sixfold_binary())
+        .args(["cert", "issue", "instance/other/db", "--dir"])
+        .arg(directory)
+        .output()?;
+    ensure!(issued.status.success(), "{issued:?}");
+    for identity in [None, Some("admin"), Some("node-a1"), Some("instance-other-db")] {
         let said = claim(&cluster, identity, "127.0.0.1:9")?;
         ensure!(said.is_empty(), "{identity:?} got {said}");
     }
@@ -58,7 +67,10 @@ fn claim(cluster: &Cluster, identity: Option<&str>, address: &str) -> Result<Str
     let mut verdict = [0];
     // A caller without TLS gets no verdict: its connection is closed.
     let is_accepted = (&channel).read_exact(&mut verdict).is_ok() && verdict == [ACCEPTED];
-    ensure!(is_accepted == (identity == Some("router")), "{identity:?}");
+    ensure!(
+        is_accepted == matches!(identity, Some("router" | "instance-main-writer")),
+        "{identity:?}"
+    );
     socket.set_read_timeout(Some(PATIENCE))?;
     session(socket)
 }

@@ -19,6 +19,7 @@ mod encryption;
 mod etcd_faults;
 mod failover;
 mod fencing;
+mod forwarding;
 mod free_space;
 mod functions;
 mod global;

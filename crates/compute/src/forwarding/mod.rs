@@ -1,6 +1,6 @@
 //! Write forwarding in the daemon: gives the `forward` crate its clients and its view of the cluster.
 //!
-//! - D110: a replica's backend lends its client here before reading from it (`shim` L40). So there is no further
+//! - D110: a replica's backend lends its client here before reading from it (`shim` L60). So there is no further
 //!   port, routers need no change, and PostgreSQL's limit on connections bounds the threads.
 //!
 //! Reading order: here, `target` (where the writer is), `instance` (the rest that the proxy asks for).

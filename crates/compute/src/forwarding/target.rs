@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use forward::Writer;
-use registry::Client;
+use registry::{Client, GlobalView, RegionState};
 use types::VolumeId;
 
 /// After a failed request, and while the daemon has no volume.
@@ -29,6 +29,18 @@ pub(crate) fn follow(volume: VolumeId) {
 struct Remote {
     term: u64,
     writer: Option<Writer>,
+}
+
+impl Remote {
+    fn of(view: &GlobalView) -> Remote {
+        // In any other state this region's log may differ from the primary's, so positions cannot be compared.
+        let follows = view.state() == RegionState::Secondary;
+        let added_latency = Duration::from_millis(view.config.simulated_latency_ms);
+        let writer = view.primary_writer().filter(|writer| follows && writer.ready);
+        let writer =
+            writer.map(|writer| Writer { address: writer.endpoint.clone(), added_latency });
+        Remote { term: view.config.term().saturating_add(1), writer }
+    }
 }
 
 #[derive(Default)]
@@ -64,6 +76,12 @@ pub(super) fn watch(control: &Client) -> io::Result<Arc<Target>> {
         }
         Ok(endpoints.number)
     })?;
+    let (client, known) = (control.clone(), Arc::clone(&target));
+    repeat(move |volume, after| {
+        let view = client.global_of(volume, after)?;
+        *lock(&known.remote) = view.as_ref().filter(|view| !view.is_primary()).map(Remote::of);
+        Ok(view.map_or(0, |view| view.number))
+    })?;
     Ok(target)
 }
 
@@ -79,7 +97,8 @@ fn repeat(
             last = polled.and_then(|it| {
                 it.inspect_err(|error| tracing::debug!(%error, "cannot look up the writer")).ok()
             });
-            if last.is_none() {
+            // Zero stands for no record, which the control plane may answer at once.
+            if last.unwrap_or(0) == 0 {
                 std::thread::sleep(RETRY_AFTER);
             }
         }

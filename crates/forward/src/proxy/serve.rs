@@ -76,15 +76,14 @@ pub(super) fn run(
 
 impl Serving<'_> {
     fn run(&mut self) -> io::Result<()> {
-        let mut has_terminated = false;
         while !self.client.is_broken {
             // Before new input, which a cancel request that came earlier must not hit.
             if self.registration.take_cancel() {
                 self.session.on_cancel();
             }
             self.receive();
-            if self.client.is_ended && !std::mem::replace(&mut has_terminated, true) {
-                self.session.on_client(&message(b'X', &[]));
+            if self.client.is_ended {
+                self.session.on_hangup();
             }
             let step = self.session.advance();
             self.send();

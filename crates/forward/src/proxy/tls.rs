@@ -21,6 +21,7 @@ use rustls::{
 
 use super::stream::{Patience, Stream};
 
+#[expect(deprecated, reason = "ring has no post-quantum key exchange, but builds without CMake")]
 static PROVIDER: LazyLock<Arc<CryptoProvider>> =
     LazyLock::new(|| Arc::new(crypto::ring::default_provider()));
 

@@ -213,6 +213,7 @@ pub struct Session {
     has_backslash_strings: bool,
     has_writer: bool,
     is_promoted: bool,
+    has_hung_up: bool,
     is_closed: bool,
 }
 
@@ -231,6 +232,13 @@ impl Session {
         let message = Message::new(bytes, !self.has_backslash_strings);
         self.input_bytes += message.size();
         self.input.push_back(message);
+    }
+
+    /// The client's connection has ended. What it has sent is still passed on, but no reply is waited for.
+    pub fn on_hangup(&mut self) {
+        if !std::mem::replace(&mut self.has_hung_up, true) {
+            self.on_client(&message(b'X', &[]));
+        }
     }
 
     /// Whether more should be read from the client.

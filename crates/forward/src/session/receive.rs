@@ -152,7 +152,9 @@ impl Session {
                 self.statements.forget(&name, Some(side));
             }
             // A `Query` drops the unnamed statement.
-            Expected::Answered(Effects { class: Some(_), .. }) => self.statements.forget(b"", None),
+            Expected::Answered(Effects { class: Some(_), .. }) => {
+                self.statements.forget(b"", Some(self.active))
+            }
             Expected::Repeated(name, _) => self.statements.add_to(side, name),
             Expected::Placeholder(name) => self.statements.add_outdated(side, name),
             _ => {}
@@ -215,7 +217,7 @@ impl Session {
             // A `Parse` drops the unnamed statement even if it fails.
             Some(Expected::Parsed(name, _)) if name.is_empty() => {
                 self.note_undo(b"");
-                self.statements.forget(b"", None);
+                self.statements.forget(b"", Some(self.active));
             }
             Some(_) => {}
         }

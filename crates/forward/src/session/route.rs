@@ -34,8 +34,16 @@ impl Session {
     /// Returns none after making progress.
     fn advance_once(&mut self) -> Option<Step> {
         let next = self.input.front().map(super::Message::kind);
-        if self.is_closed || next == Some(b'X') {
+        if self.is_closed {
             return Some(Step::Close);
+        }
+        if next == Some(b'X') {
+            let is_reply_due = !self.expected.is_empty() && !self.is_open && !self.is_copying;
+            return Some(if is_reply_due && !self.has_hung_up {
+                Step::Receive
+            } else {
+                Step::Close
+            });
         }
         if self.is_discarding && next.is_some() {
             if self.pop_input().is_some_and(|dropped| dropped.kind() == b'S') {

@@ -15,7 +15,7 @@ pub(super) type Name = Vec<u8>;
 #[derive(Debug, Default)]
 struct OnServer {
     current: BTreeSet<Name>,
-    /// Named statements that the client has since closed or replaced through the other server.
+    /// Statements that the client has since closed or replaced through the other server.
     outdated: BTreeSet<Name>,
 }
 
@@ -91,7 +91,7 @@ impl Statements {
             self.named_bytes -= parse.size();
         }
         for server in &mut self.servers {
-            if server.current.remove(name) && !name.is_empty() {
+            if server.current.remove(name) {
                 server.outdated.insert(name.to_vec());
             }
         }

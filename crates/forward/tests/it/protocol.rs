@@ -204,7 +204,7 @@ fn bad_messages(fixture: &Fixture) -> Result<()> {
 fn replication(fixture: &Fixture) -> Result<()> {
     let port = |port| {
         let to = format!("host=127.0.0.1 port={port} user=postgres replication=true");
-        run(program("psql").args(["-XAtc", "show port", &to]))
+        run(program("psql").args(["-XAtc", "SHOW port", &to]))
     };
     ensure!(port(fixture.port)? == fixture.standby_port().to_string());
     Ok(())

@@ -1,4 +1,4 @@
-//! Lends a replica's client to the daemon, if that forwards writes (rule L40).
+//! Lends a replica's client to the daemon, if that forwards writes (rule L60).
 //!
 //! ```text
 //! backend → daemon    the client's socket, then its address
