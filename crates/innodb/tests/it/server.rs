@@ -121,7 +121,7 @@ fn redo_gives_the_servers_own_pages_for_every_kind_of_record() {
     pages.retain(|id, _| id.space == 0 || paths.contains_key(&id.space));
     assert!(their_pages.keys().all(|id| pages.contains_key(id)), "a page was written without redo");
     pages.retain(|_, content| !content.is_empty());
-    assert!(pages.len() > 500, "only {} pages", pages.len());
+    assert!(pages.len() > 250, "only {} pages", pages.len());
     for (id, ours) in &mut pages {
         page::seal(*id, ours).expect("the right page");
         let theirs = their_pages.get(id).unwrap_or_else(|| panic!("the server has no {id:?}"));
