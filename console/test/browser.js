@@ -130,7 +130,7 @@ async function addAReplicaAndFailOver() {
 }
 
 async function watchALoadWithAZoneDown() {
-  const args = ["-n", "-R", "150", "-c", "3", "-T", "600", "-f", "-", ...(await connection())];
+  const args = ["-n", "-R", "150", "-c", "3", "-T", "600", "-f", "-", ...(await connection()), "postgres"];
   const load = spawn(`${programs}/pgbench`, args, { stdio: ["pipe", "ignore", "inherit"] });
   try {
     load.stdin.end("select pg_current_xact_id(), pg_logical_emit_message(true, 'load', '');\n");

@@ -117,12 +117,16 @@ def parameter_groups(region: Region) -> None:
 
     name = region.writer("orders")
     writer = {"DBInstanceIdentifier": name}
-    until(
-        "a reboot is pending",
-        lambda: region.instance(name)["DBParameterGroups"][0]["ParameterApplyStatus"] != "in-sync",
-    )
-    region.call("RebootDBInstance", **writer)
-    region.wait("db_instance_available", **writer)
+
+    def reboot_when_pending() -> None:
+        until(
+            "a reboot is pending",
+            lambda: region.instance(name)["DBParameterGroups"][0]["ParameterApplyStatus"] == "pending-reboot",
+        )
+        region.call("RebootDBInstance", **writer)
+        region.wait("db_instance_available", **writer)
+
+    reboot_when_pending()
     shows("max_files_per_process", "900")
 
     region.call("CreateDBParameterGroup", **own, **about)
@@ -133,6 +137,7 @@ def parameter_groups(region: Region) -> None:
     region.call("ResetDBParameterGroup", **own, ResetAllParameters=True)
     shows("work_mem", "9MB")
     region.call("ResetDBClusterParameterGroup", **group, Parameters=settings(work_mem="9MB"))
+    reboot_when_pending()
     shows("work_mem", "4MB")
 
     default = f"default.{engine['DBParameterGroupFamily']}"
