@@ -12,7 +12,7 @@ use pgwire::frames::message;
 use postgres::error::SqlState;
 use postgres::{Client, NoTls};
 use rustix::net::{AddressFamily, SocketType};
-use tests::cluster::{PATIENCE, connect_to};
+use tests::cluster::{PATIENCE, connect_to, signal};
 use tests::hard::value;
 use tests::metrics::metric;
 use tests::{Cluster, Options};
@@ -67,7 +67,10 @@ fn up(replicas: &str) -> Result<Cluster> {
 fn add_rules(cluster: &Cluster, rules: &str) -> Result<()> {
     let file = cluster.data_dir().join("instances/pg_hba.conf");
     std::fs::write(&file, format!("{rules}{}", std::fs::read_to_string(&file)?))?;
-    ["writer", "replica-1"].iter().try_for_each(|name| cluster.kill(name, "HUP"))
+    for name in ["writer", "replica-1"] {
+        signal(cluster.pid(name)?, libc::SIGHUP);
+    }
+    Ok(())
 }
 
 /// All that the server says to a client at 127.0.0.2.
@@ -102,6 +105,7 @@ fn a_replica_forwards_writes_with_the_clients_rights_and_survives_its_promotion(
     let author = eventually("alice writes", || psql(alice, &format!("{INSERT} returning author")))?;
     ensure!(author == "alice", "{author}");
     let sql = format!("{INSERT} returning host(inet_client_addr()) || ' ' || pg_is_in_recovery()");
+    // Both instances have the new rules by now: the writer has asked for alice's password.
     let said = from_elsewhere(port, &sql)?;
     ensure!(
         said.contains("127.0.0.2 false"),
