@@ -28,7 +28,7 @@ pub(super) enum Expected {
     Answered(Effects),
     /// To the proxy's copy of an earlier `Parse`.
     Repeated(Name, Message),
-    /// To the proxy's `Parse` before a `DEALLOCATE`.
+    /// To the proxy's `Parse` of an empty statement.
     Placeholder(Name),
     /// To the proxy's `Close` of an outdated statement.
     Cleanup,

@@ -75,7 +75,30 @@ impl Session {
 
     /// The writer can run anything, so requests follow each other there without waiting.
     fn may_pipeline(&self) -> bool {
-        self.active == Side::Writer && !self.has_barrier && self.expected.len() < EXPECTED_MAX
+        self.active == Side::Writer
+            && !self.has_barrier
+            && self.expected.len() < EXPECTED_MAX
+            && !self.depends_on_outstanding()
+    }
+
+    /// Whether the next request uses a statement that outstanding messages create or close, since they may fail.
+    fn depends_on_outstanding(&self) -> bool {
+        let mut has_unnamed = false;
+        for message in &self.input {
+            let name = message.statement();
+            has_unnamed |= message.kind() == b'P' && name.is_some_and(<[u8]>::is_empty);
+            let name = name.filter(|name| !(has_unnamed && name.is_empty()));
+            let class = message.class.as_ref().or_else(|| self.statements.class(name?));
+            if name.is_some_and(|name| self.statements.is_pending(name))
+                || class.is_some_and(|class| class.is_barrier)
+            {
+                return true;
+            }
+            if matches!(message.kind(), b'S' | b'Q' | b'F') {
+                break;
+            }
+        }
+        false
     }
 
     fn route(&mut self) -> Option<Step> {
@@ -157,7 +180,7 @@ impl Session {
     /// None while more of the request is worth waiting for.
     fn next_request(&self) -> Option<Request> {
         let (mut target, mut runs_once, mut wants_reply) = (Target::Anywhere, false, false);
-        let mut parsed = BTreeMap::new();
+        let (mut begins, mut parsed) = (false, BTreeMap::new());
         for (index, message) in self.input.iter().enumerate() {
             let class = match (message.kind(), message.statement()) {
                 (b'P', Some(name)) => {
@@ -172,6 +195,7 @@ impl Session {
             if let Some(class) = class {
                 target = target.max(class.target);
                 runs_once |= class.runs_once;
+                begins |= class.begins;
             }
             match message.kind() {
                 b'H' => wants_reply = true,
@@ -179,6 +203,10 @@ impl Session {
                 kind @ (b'S' | b'Q') => {
                     // After an error in an extended message, a `Query` is skipped and nothing ends the request.
                     let is_repeatable = !runs_once && (kind == b'S' || index == 0);
+                    // Its query may turn out to write, and there would be no second try.
+                    if !is_repeatable && !begins && target == Target::Read {
+                        target = Target::Writer;
+                    }
                     return Some(Request {
                         target,
                         repeatable: is_repeatable.then_some(index + 1),

@@ -34,7 +34,7 @@ impl Session {
             (b'P', Some(name)) => {
                 // The server must find a duplicate name.
                 if !name.is_empty() {
-                    self.prepare(&name);
+                    self.occupy(&name);
                 }
                 if self.statements.bytes() > STATEMENT_BYTES_MAX {
                     let limit = STATEMENT_BYTES_MAX >> 20;
@@ -121,14 +121,19 @@ impl Session {
             self.statements.expect_none();
         }
         for effect in &class.effects {
-            // `DEALLOCATE` must find something of that name. Unlike the real text, an empty one cannot fail.
-            if let Effect::Deallocate(name) = effect
-                && self.statements.missing(self.active, name).is_some()
-            {
-                self.statements.expect(name.clone(), None);
-                let empty: &[&[u8]] = &[name, &[0; 4]];
-                self.send(&message(b'P', empty), Expected::Placeholder(name.clone()));
+            if let Effect::Deallocate(name) = effect {
+                self.occupy(name);
             }
+        }
+    }
+
+    /// Gives the active server an empty statement of this name, if it lacks the client's. That is enough where only
+    /// the name matters, and unlike the real text it cannot fail.
+    fn occupy(&mut self, name: &[u8]) {
+        if self.statements.missing(self.active, name).is_some() {
+            self.has_barrier = true;
+            self.statements.expect(name.to_vec(), None);
+            self.send(&message(b'P', &[name, &[0; 4]]), Expected::Placeholder(name.to_vec()));
         }
     }
 

@@ -50,6 +50,10 @@ impl Statements {
         self.get(name).filter(|_| !is_there)
     }
 
+    pub fn is_pending(&self, name: &[u8]) -> bool {
+        self.pending.contains_key(name)
+    }
+
     pub fn expect(&mut self, name: Name, parse: Option<Message>) {
         self.pending.insert(name, parse);
     }

@@ -88,6 +88,8 @@ pub struct Class {
     pub runs_once: bool,
     /// It may start a copy or drop prepared statements, so later requests wait for its result.
     pub is_barrier: bool,
+    /// It begins a transaction.
+    pub begins: bool,
     /// It is `DEALLOCATE ALL` or `DISCARD ALL`.
     pub drops_statements: bool,
     /// It mentions `synchronous_commit`.
@@ -182,7 +184,7 @@ impl<'a> Statement<'a> {
                 Target::Anywhere
             }
             b"begin" | b"start" => {
-                class.runs_once = true;
+                (class.runs_once, class.begins) = (true, true);
                 begin(rest)
             }
             b"commit" | b"end" | b"rollback" | b"abort" => {

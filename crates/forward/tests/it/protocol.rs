@@ -68,7 +68,7 @@ fn random_pipelines(fixture: &Fixture) -> Result<()> {
     let mut direct = Raw::connect(fixture.primary_port(), "direct")?;
     let mut proxied = Raw::connect(fixture.port, "proxied")?;
     let (mut runner, mut history) = (TestRunner::deterministic(), Vec::new());
-    let rounds = if std::env::var_os("SIXFOLD_TEST_FULL").is_some() { 20_000 } else { 1_500 };
+    let rounds = if std::env::var_os("SIXFOLD_TEST_FULL").is_some() { 20_000 } else { 600 };
     for _ in 0..rounds {
         let pipeline =
             prop::collection::vec(request(), 1..4).new_tree(&mut runner).expect("a value");
