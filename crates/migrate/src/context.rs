@@ -18,6 +18,8 @@ use crate::checks::Check;
 
 /// Longest wait for the control plane or for storage.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(120);
+/// The same for a read, which may be the first request to a wrong address.
+const READ_TIMEOUT: Duration = Duration::from_secs(15);
 const REPORT_EVERY: Duration = Duration::from_secs(2);
 const RETRY_EVERY: Duration = Duration::from_millis(200);
 
@@ -104,14 +106,64 @@ impl Context {
         }
     }
 
+    /// Makes a request that can be repeated, through a change of the control plane's leader.
+    pub(crate) fn read<T>(
+        &self,
+        request: impl Fn(&Client) -> Result<T, registry::Error>,
+    ) -> anyhow::Result<T> {
+        let begun = Instant::now();
+        loop {
+            match request(&self.control) {
+                Err(error) if error.is_temporary() && begun.elapsed() < READ_TIMEOUT => {
+                    self.progress(|| "waiting for the control plane".to_owned())?;
+                    std::thread::sleep(RETRY_EVERY);
+                }
+                answer => return Ok(answer?),
+            }
+        }
+    }
+
+    pub(crate) fn volumes(&self) -> anyhow::Result<Vec<VolumeInfo>> {
+        self.read(Client::volumes)
+    }
+
+    /// Refuses to move a volume's name to one of this version if the switch, or the instances after it, would fail.
+    pub(crate) fn check_replaceable(
+        &self,
+        volume: &VolumeInfo,
+        version: Version,
+    ) -> anyhow::Result<()> {
+        let name = &volume.name;
+        ensure!(
+            self.read(|control| control.global_of(volume.id, None))?.is_none(),
+            "volume {name} belongs to a global database; detach it first with `sixfold global remove-region`"
+        );
+        let engine = registry::EngineVersion::new("postgresql", &version.to_string());
+        let (clusters, hosts) = (self.read(Client::clusters)?, self.read(Client::hosts)?);
+        let own = clusters.iter().filter(|status| status.cluster.name == *name);
+        let listeners =
+            own.flat_map(|status| &status.cluster.instances).map(|instance| &instance.listener);
+        for listener in listeners.filter(|listener| !listener.external) {
+            ensure!(
+                hosts
+                    .iter()
+                    .all(|of| of.host.name != listener.host || of.host.engines.contains(&engine)),
+                "host {} runs an instance of {name} and does not have {engine}; install it and restart the agent there",
+                listener.host
+            );
+        }
+        Ok(())
+    }
+
     pub(crate) fn find(&self, name: &str) -> anyhow::Result<Option<VolumeInfo>> {
-        Ok(self.control.volumes()?.into_iter().find(|volume| volume.name == name))
+        Ok(self.volumes()?.into_iter().find(|volume| volume.name == name))
     }
 
     /// The volume of this name, which must hold a PostgreSQL cluster, and its version.
     pub(crate) fn database(&self, name: &str) -> anyhow::Result<(VolumeInfo, Version)> {
         let missing = || format!("volume {name} does not exist; see `sixfold volume list`");
-        let found = self.control.volume_with_engine(self.find(name)?.with_context(missing)?.id)?;
+        let id = self.find(name)?.with_context(missing)?.id;
+        let found = self.read(|control| control.volume_with_engine(id))?;
         ensure!(found.volume.initialized, "volume {name} holds no database yet");
         let version =
             found.engine.version.parse().ok().filter(|_| found.engine.name == "postgresql");
@@ -123,12 +175,12 @@ impl Context {
 
     /// Deletes a volume that a command has made for itself, unless it has got its final name meanwhile (rule M2).
     pub(crate) fn discard(&self, id: VolumeId) -> anyhow::Result<()> {
-        let Some(volume) = self.control.volumes()?.into_iter().find(|volume| volume.id == id)
-        else {
+        let Some(volume) = self.volumes()?.into_iter().find(|volume| volume.id == id) else {
             return Ok(());
         };
         if registry::is_temporary(&volume.name) || registry::final_name(&volume.name).is_some() {
-            let deleted = self.control.delete_volume(id, &DeleteVolume { force: true });
+            let deleted =
+                self.read(|control| control.delete_volume(id, &DeleteVolume { force: true }));
             deleted.with_context(|| format!("cannot delete volume {}", volume.name))?;
         }
         Ok(())

@@ -108,6 +108,7 @@ impl<'a> Upgrade<'a> {
         );
         let (old, new) =
             (Programs::find(context, workspace, from)?, Programs::find(context, workspace, to)?);
+        context.check_replaceable(&volume, to)?;
         Ok(Upgrade { context, volume, old, new })
     }
 

@@ -188,7 +188,7 @@ pub(crate) fn storage_space(
     volume: &VolumeInfo,
     bytes: u64,
 ) -> anyhow::Result<()> {
-    let nodes = context.control.topology()?.nodes.len().max(types::COPIES) as u64;
+    let nodes = context.read(registry::Client::topology)?.nodes.len().max(types::COPIES) as u64;
     let needed = bytes.saturating_mul(types::COPIES as u64) / nodes * context.nodes_per_disk;
     let answers = backup::restore::seed::file_use(volume)?.into_iter();
     let free = answers.filter_map(|(node, answer)| Some((answer.ok()?.first()?.free_bytes?, node)));

@@ -79,7 +79,7 @@ impl Destination {
             },
         };
         if let Some(old) = existing.as_ref().filter(|_| replace) {
-            let engine = context.control.volume_with_engine(old.id)?.engine;
+            let engine = context.read(|control| control.volume_with_engine(old.id))?.engine;
             ensure!(
                 engine.name == "postgresql",
                 "volume {name} holds {engine} and cannot be replaced; choose another --volume"
@@ -102,6 +102,10 @@ impl Destination {
         Ok(())
     }
 
+    fn check_version(&self, context: &Context, version: Version) -> anyhow::Result<()> {
+        self.existing.as_ref().map_or(Ok(()), |old| context.check_replaceable(old, version))
+    }
+
     /// The new volume inherits the limit of the one that it replaces.
     fn check_limit(&self, bytes: u64) -> anyhow::Result<()> {
         let limit = self.existing.as_ref().and_then(|old| old.limit_bytes).unwrap_or(u64::MAX);
@@ -118,7 +122,7 @@ impl Destination {
     /// Checks the free space without creating a volume. The nodes are asked through any that exists.
     fn check_space(&self, context: &Context, bytes: u64) -> anyhow::Result<()> {
         self.check_limit(bytes)?;
-        let volumes = context.control.volumes()?;
+        let volumes = context.volumes()?;
         volumes
             .iter()
             .find(|volume| volume.initialized)
@@ -187,6 +191,7 @@ fn inspect_directory(
     destination.check()?;
     let directory = Directory::open(path)?;
     destination.check_limit(directory.bytes())?;
+    destination.check_version(context, directory.control.version())?;
     let workspace = Workspace::new(context, "import", &destination.name)?;
     let programs = Programs::find(context, &workspace, directory.control.version())?;
     let (mut facts, mut settings) =

@@ -73,7 +73,8 @@ impl<'a> Online<'a> {
     ) -> anyhow::Result<Online<'a>> {
         let options = Options::parse(context, source)?;
         let key = crc32c::crc32c(
-            format!("{} {}", context.control.topology()?.cluster, destination.name).as_bytes(),
+            format!("{} {}", context.read(registry::Client::topology)?.cluster, destination.name)
+                .as_bytes(),
         );
         Ok(Online { context, destination, options, slot: format!("sixfold_import_{key:08x}") })
     }
@@ -99,6 +100,7 @@ impl<'a> Online<'a> {
     }
 
     fn inspect(&self, server: &mut Server<'_>) -> anyhow::Result<Checked> {
+        self.destination.check_version(self.context, server.version)?;
         let workspace = Workspace::new(self.context, "import", &self.destination.name)?;
         let programs = Programs::find(self.context, &workspace, server.version)?;
         let (mut facts, settings) = (server.facts()?, server.settings()?);

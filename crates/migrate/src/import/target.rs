@@ -41,7 +41,7 @@ impl Staging {
         let unfinished = format!("{}{RESTORING_SUFFIX}", self.name);
         let is_left =
             |name: &str| name == unfinished || name == self.name && registry::is_temporary(name);
-        Ok(context.control.volumes()?.into_iter().find(|volume| is_left(&volume.name)))
+        Ok(context.volumes()?.into_iter().find(|volume| is_left(&volume.name)))
     }
 
     /// Creates the volume, in place of an earlier attempt's, if the nodes have room for `bytes`.
