@@ -113,7 +113,9 @@ fn a_replica_forwards_writes_with_the_clients_rights_and_survives_its_promotion(
     );
 
     // While replay is paused, only an eventual read may come from the replica.
+    // The router would send later clients to the writer, because of the lag.
     let mut eventual = on_replica(port, "eventual")?;
+    let (mut session, mut global) = (on_replica(port, "session")?, on_replica(port, "global")?);
     eventually("the replica catches up", || {
         ensure!(value::<String>(&mut eventual, SEEN)? == "3 true");
         Ok(())
@@ -125,11 +127,10 @@ fn a_replica_forwards_writes_with_the_clients_rights_and_survives_its_promotion(
         );
         Ok(())
     })?;
-    let mut session = on_replica(port, "session")?;
     session.batch_execute(INSERT)?;
     ensure!(value::<String>(&mut eventual, SEEN)? == "3 true");
     ensure!(value::<String>(&mut session, SEEN)? == "4 false");
-    ensure!(value::<String>(&mut on_replica(port, "global")?, SEEN)? == "4 false");
+    ensure!(value::<String>(&mut global, SEEN)? == "4 false");
     eventual.batch_execute("select pg_wal_replay_resume()")?;
     eventually("reads return to the replica", || {
         ensure!(value::<String>(&mut session, SEEN)? == "4 true");
