@@ -5,17 +5,19 @@
 //! replication has failed, it *rebases*: it ends its server and starts another on a new pin.
 
 mod follow;
+mod pin;
 
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
-use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
-use compute::daemon::role::{self, Candidate as _, End};
+use compute::daemon::role::{Candidate as _, End};
 use compute::daemon::signals::{asked_to_stop, check_stop};
 use compute::server::directories;
 use follow::Follower;
 use innodb::page::PAGE_BYTES;
+use pin::Pinned;
 use registry::{InstanceHeartbeat, InstanceRole, Order, ProblemCode};
 use types::{Lsn, REPLICA_BEHIND_BYTES_MAX, VolumeId};
 use volume::patiently;
@@ -25,12 +27,14 @@ use crate::heartbeat::Heartbeats;
 use crate::host::Host;
 use crate::layout;
 use crate::server::Server;
-use crate::storage::{Members, Storage, View};
+use crate::storage::Members;
 
 const LOOK_EVERY: Duration = Duration::from_millis(20);
 const SURVEY_EVERY: Duration = Duration::from_millis(500);
 /// The pause before another try, so that a fault that repeats itself does not take the host.
 const RETRY_AFTER: Duration = Duration::from_millis(500);
+/// Looks for a moment between DDL statements. A long statement is not waited for: recovery only undoes it.
+const PIN_TRIES: u32 = 20;
 /// The answer to a heartbeat waits so long for an order.
 const WAIT_MS: u64 = 500;
 
@@ -103,15 +107,15 @@ fn attach(host: &Host<'_>, volume: VolumeId) -> anyhow::Result<Heartbeats> {
 
 fn serve(host: &Host<'_>, volume: VolumeId, heartbeats: &Heartbeats) -> anyhow::Result<Ending> {
     let (begun, dir) = (Instant::now(), &host.config.dir);
-    let info = role::read(host, volume)?;
-    let members = Arc::new(Members::new(host.party(&info), info.clone()));
-    let (pin, innodb_lsn) = members.durable()?;
-    heartbeats.set(|beat| (beat.reads_from, beat.replay_lsn) = (Some(pin), Some(pin)));
-    // Read again: the pin may lie in a group that was added meanwhile.
-    let info = role::read(host, volume)?;
-    *lock(&members.volume) = info.clone();
-    let view = View::Pinned(pin, Arc::clone(&members));
-    let storage = Arc::new(Storage::open(&info, view, host.party(&info), Arc::clone(&host.stats))?);
+    let mut pinned = Pinned::now(host, volume, heartbeats)?;
+    for _ in 1..PIN_TRIES {
+        if !pinned.has_ddl_under_way()? {
+            break;
+        }
+        std::thread::sleep(LOOK_EVERY);
+        pinned = Pinned::now(host, volume, heartbeats)?;
+    }
+    let Pinned { pin, innodb_lsn, members, storage } = pinned;
     let manifest =
         lock(&storage.catalog).manifest.clone().context("the volume holds no database yet")?;
     let is_lost = || {

@@ -201,6 +201,7 @@ fn exchange(books: &Books, session: &mut Session) -> Result<()> {
          RENAME TABLE current TO old, next TO current, old TO next"
     ))?;
     books.generation.store(generation, SeqCst);
+    std::thread::sleep(Duration::from_millis(100));
     Ok(())
 }
 

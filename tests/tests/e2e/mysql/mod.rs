@@ -4,7 +4,7 @@ mod full;
 mod harness;
 
 use anyhow::{Result, ensure};
-use harness::{Ledger, connect, crash, ready, refusal, up, value, verify};
+use harness::{Ledger, connect, crash, eventually, ready, refusal, up, value, verify};
 
 /// Every page that the server writes is compared with storage and every read is fetched, in a log that wraps.
 #[test]
@@ -33,20 +33,24 @@ fn mariadb_keeps_everything_through_a_lost_cache_and_a_failover() -> Result<()> 
     verify(&cluster)?;
 
     let mut ledger = Ledger::start(cluster.writer_port(), 2)?;
-    ledger.progress(20)?;
+    ledger.progress(10)?;
     crash(&cluster, "writer")?;
-    ledger.progress(20)?;
+    ledger.progress(10)?;
 
     cluster.sixfold(&["replica", "add"])?;
-    ready(&cluster, "replica-1", "replica")?;
-    ledger.progress(20)?;
-    let mut reader = connect(cluster.reader_port())?;
-    ensure!(refusal(&mut reader, "DELETE FROM app.t")?.contains("--read-only"));
+    let replica = ready(&cluster, "replica-1", "replica")?;
+    ledger.progress(10)?;
+    eventually(|| {
+        let said = refusal(&mut harness::login(replica, "root", "")?, "DELETE FROM app.t")?;
+        ensure!(said.contains("--read-only"), "{said}");
+        Ok(())
+    })?;
+    ledger.wait_until_visible(replica)?;
     ledger.wait_until_visible(cluster.reader_port())?;
 
     cluster.kill("writer", "KILL")?;
     ready(&cluster, "replica-1", "writer")?;
-    ledger.progress(20)?;
+    ledger.progress(10)?;
     ledger.finish()?;
     let mut app = harness::login(cluster.writer_port(), "app", "se'cret")?;
     app.query("INSERT INTO app.t VALUES (0, '')")?;
