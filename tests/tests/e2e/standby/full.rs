@@ -1,10 +1,9 @@
 //! The cases that only `make test-full` runs: two real regions, and newer versions.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::Context as _;
 use postgres::error::SqlState;
-use tests::cluster::PATIENCE;
 use tests::waiting::wait_for_sessions;
 
 use super::*;

@@ -1,8 +1,10 @@
 //! Replicas that follow their volume instead of a writer, as those of a secondary region do.
 
+use std::time::Instant;
+
 use anyhow::{Result, ensure};
 use postgres::Client;
-use tests::cluster::connect_to;
+use tests::cluster::{PATIENCE, connect_to};
 use tests::following::{catch_up, port_of};
 use tests::hard::{column, run, value};
 use tests::{Cluster, Options};
@@ -99,7 +101,12 @@ fn start_follow_and_promote(arguments: &[&str]) -> Result<()> {
     ensure!(value::<i64>(&mut second, sum)? == value::<i64>(&mut writer, sum)?);
 
     // Both replicas keep their sessions: one is promoted, and the other follows onto its timeline.
-    cluster.sixfold(&["failover", "--target", "replica-2"])?;
+    let started = Instant::now();
+    while value::<bool>(&mut second, "select pg_is_in_recovery()")? {
+        // Refused while the replica's heartbeat is late.
+        let refusal = cluster.sixfold(&["failover", "--target", "replica-2"]).err();
+        ensure!(started.elapsed() < PATIENCE, "replica-2 is not promoted: {refusal:?}");
+    }
     let mut writer = cluster.connect_when_ready()?;
     run(&mut writer, "commit prepared 'p'; insert into t values ('next', 1)")?;
     let all = ["done:3", "long:200", "next:1", "prepared:1"];
