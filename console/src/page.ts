@@ -10,6 +10,8 @@ import { drawTimeline } from "./timeline";
 import { type View, select } from "./view";
 import { quorum, repairs, zones } from "./zones";
 
+const NOTICE_MS = 30_000;
+
 export class Page {
   private view: View | undefined;
   private readonly plots = new Plots();
@@ -33,7 +35,7 @@ export class Page {
     action,
     element: button(action.label, () => {
       this.notice.textContent = "";
-      if (this.view) action.open(this.view, (message) => (this.notice.textContent = message));
+      if (this.view) action.open(this.view, (message) => this.notify(message));
     }),
   }));
   private readonly empty = note("Loading…");
@@ -65,6 +67,13 @@ export class Page {
       h("nav", { "aria-label": "Clusters" }, brand(), parts.region, h("h2", {}, "Clusters"), parts.clusters, h("footer", {}, parts.key, signOut)),
       main,
     );
+  }
+
+  private notify(message: string): void {
+    update(this.notice, message);
+    setTimeout(() => {
+      if (this.notice.textContent === message) update(this.notice);
+    }, NOTICE_MS);
   }
 
   showProblem(message: string): void {

@@ -17,6 +17,13 @@ interface Line {
   value: (sample: Sample) => number | null;
 }
 
+/** The samples without a neighbour, which no line would show. */
+function isolated(chart: uPlot, series: number): number[] | null {
+  const values = Array.from(chart.data[series] ?? [], (value) => typeof value === "number");
+  const alone = values.flatMap((has, index) => (has && !values[index - 1] && !values[index + 1] ? [index] : []));
+  return alone.length > 0 ? alone : null;
+}
+
 class Plot {
   readonly element: HTMLElement;
   private readonly headline = h("p", { class: "headline" });
@@ -57,11 +64,11 @@ class Plot {
     const series = lines.map(({ label }, index): uPlot.Series => {
       const stroke = COLOURS[index % COLOURS.length];
       const value = (_: uPlot, raw: number | null) => (raw === null ? "" : `${number(raw)} ${this.unit}`);
-      return { label, stroke, fill: index === 0 ? `${stroke}22` : undefined, width: 1.5, points: { show: false }, value };
+      return { label, stroke, fill: index === 0 ? `${stroke}22` : undefined, width: 1.5, points: { show: false, filter: isolated, size: 4, fill: stroke }, value };
     });
     return {
       ...this.size(),
-      padding: [8, 16, 0, 0],
+      padding: [8, 28, 0, 0],
       cursor: { y: false, drag: { x: false, y: false } },
       scales: {
         x: { range: (_, min, max) => [Math.min(min, max - SECONDS_MIN), max] },

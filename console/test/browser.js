@@ -134,7 +134,7 @@ async function watchALoadWithAZoneDown() {
   const load = spawn(`${programs}/pgbench`, args, { stdio: ["pipe", "ignore", "inherit"] });
   try {
     load.stdin.end("select pg_current_xact_id(), pg_logical_emit_message(true, 'load', '');\n");
-    await card("Commits").getByText(/^\d\d+(\.\d)? \/s$/).waitFor();
+    await card("Commits").getByText(/^[1-9][\d.,]* \/s$/).waitFor();
     await card("Commit latency").getByText(/^[\d.,]+ ms$/).waitFor();
     await card("Replica lag").getByText(/^[\d.,]+ ms$/).waitFor();
     if (process.env.SIXFOLD_SCREENSHOTS) await page.waitForTimeout(45_000);
