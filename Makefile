@@ -13,8 +13,10 @@ TARGETS ?= $(patsubst fuzz/fuzz_targets/%.rs,%,$(wildcard fuzz/fuzz_targets/*.rs
 # PostgreSQL's server and contrib modules.
 PACKAGES := postgresql-15 postgresql-client-15
 PG_BIN := $(or $(SIXFOLD_PG_BIN),/usr/lib/postgresql/15/bin)
-# The programs of another major version: those that SIXFOLD_PG18_BIN or the like names, else conda-forge's under target/.
-pg_bin_of = $(or $(SIXFOLD_PG$(1)_BIN),$(CURDIR)/target/pg$(1)/bin)
+# The programs of another major version: those that SIXFOLD_PG18_BIN or the like names, else conda-forge's.
+# Root runs the server as another user, who may not be able to enter this checkout.
+PG_HOME := $(if $(filter 0,$(shell id -u)),/opt/sixfold,$(CURDIR)/target)
+pg_bin_of = $(or $(SIXFOLD_PG$(1)_BIN),$(PG_HOME)/pg$(1)/bin)
 # PG=17 or PG=18 runs any target on that version. The distribution's or PGDG's package is used if it is installed.
 ifneq ($(filter-out 15,$(PG)),)
 PACKAGED := $(if $(SIXFOLD_PG$(PG)_BIN),,$(wildcard /usr/lib/postgresql/$(PG)/bin/postgres /usr/pgsql-$(PG)/bin/postgres))
@@ -97,8 +99,8 @@ install-pg%:
 	! [ -x "$(call pg_bin_of,$*)/postgres" ] || exit 0; \
 	if ! command -v micromamba >/dev/null; then echo "Missing: PostgreSQL $*. Set SIXFOLD_PG$*_BIN to the directory of its programs, or install micromamba." >&2; exit 1; fi; \
 	echo "installing PostgreSQL $*"; \
-	micromamba create --yes --quiet --prefix "$(CURDIR)/target/pg$*" --channel conda-forge postgresql=$* pgvector; \
-	chmod -R a+rX target/pg$*; chmod a+x target
+	micromamba create --yes --quiet --prefix "$(PG_HOME)/pg$*" --channel conda-forge postgresql=$* pgvector; \
+	chmod -R a+rX "$(PG_HOME)/pg$*"; chmod a+x "$(PG_HOME)"
 
 # The Python clients of the end-to-end tests, and their linter.
 target/venv/installed: tests/python/requirements.txt

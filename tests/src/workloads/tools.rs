@@ -21,10 +21,11 @@ pub fn pg_bin() -> PathBuf {
 /// When that version is not installed.
 pub fn pg_bin_of(major: u32) -> Result<PathBuf> {
     let given = std::env::var_os(format!("SIXFOLD_PG{major}_BIN")).map(PathBuf::from);
-    let own = crate::cluster::target_dir().with_file_name(format!("pg{major}")).join("bin");
+    let own = crate::cluster::target_dir().join(format!("pg{major}/bin"));
+    let roots = PathBuf::from(format!("/opt/sixfold/pg{major}/bin"));
     let debian = PathBuf::from(format!("/usr/lib/postgresql/{major}/bin"));
     given
-        .or_else(|| [own, debian].into_iter().find(|bin| bin.join("postgres").exists()))
+        .or_else(|| [roots, own, debian].into_iter().find(|bin| bin.join("postgres").exists()))
         .with_context(|| {
             format!("PostgreSQL {major} is not installed; run `make install-pg{major}`")
         })

@@ -129,11 +129,12 @@ fn search(version: Version) -> anyhow::Result<(PathBuf, Release)> {
     })
 }
 
-/// Where packages put the programs: Debian's and PGDG's, the build directory's, a conda environment's, and any other.
+/// Where packages put the programs: Debian's and PGDG's, the Makefile's, a conda environment's, and any other.
 fn places(version: Version) -> Vec<PathBuf> {
     let mut places = vec![
         PathBuf::from(format!("/usr/lib/postgresql/{version}/bin")),
         PathBuf::from(format!("/usr/pgsql-{version}/bin")),
+        PathBuf::from(format!("/opt/sixfold/pg{version}/bin")),
     ];
     let program = env::current_exe().unwrap_or_default();
     places.extend(program.ancestors().nth(2).map(|target| target.join(format!("pg{version}/bin"))));

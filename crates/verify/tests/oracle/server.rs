@@ -13,7 +13,8 @@ pub fn programs(version: Version) -> Option<PathBuf> {
     let own =
         Path::new(env!("CARGO_TARGET_TMPDIR")).with_file_name(format!("pg{version}")).join("bin");
     let debian = PathBuf::from(format!("/usr/lib/postgresql/{version}/bin"));
-    given.or_else(|| [own, debian].into_iter().find(|bin| bin.join("postgres").exists()))
+    let roots = PathBuf::from(format!("/opt/sixfold/pg{version}/bin"));
+    given.or_else(|| [roots, own, debian].into_iter().find(|bin| bin.join("postgres").exists()))
 }
 
 /// A cluster in a directory of its own, removed with it.
