@@ -43,17 +43,19 @@ struct Surroundings {
 
 impl Cluster for Surroundings {
     fn writer(&self) -> Option<Writer> {
-        let port = self.world.lock().unwrap().writer?;
+        let port = self.world.lock().expect("no panic").writer?;
         Some(Writer { address: format!("127.0.0.1:{port}"), added_latency: Duration::ZERO })
     }
 
     fn term(&self) -> u64 {
-        self.world.lock().unwrap().term
+        self.world.lock().expect("no panic").term
     }
 
     fn replay(&self) -> Option<Replay> {
-        let position =
-            value(&mut self.standby.lock().unwrap(), "select pg_last_wal_replay_lsn() - '0/0'");
+        let position = value(
+            &mut self.standby.lock().expect("no panic"),
+            "select pg_last_wal_replay_lsn() - '0/0'",
+        );
         position.ok()?.parse().ok().map(Replay::At)
     }
 
@@ -66,7 +68,7 @@ impl Cluster for Surroundings {
     }
 
     fn count(&self, event: Event) {
-        self.world.lock().unwrap().events.push(event);
+        self.world.lock().expect("no panic").events.push(event);
     }
 }
 
@@ -177,11 +179,11 @@ impl Fixture {
     }
 
     pub fn on_standby(&self, sql: &str) -> Result<String> {
-        value(&mut self.surroundings.standby.lock().unwrap(), sql)
+        value(&mut self.surroundings.standby.lock().expect("no panic"), sql)
     }
 
     pub fn world(&self) -> MutexGuard<'_, World> {
-        self.surroundings.world.lock().unwrap()
+        self.surroundings.world.lock().expect("no panic")
     }
 
     pub fn primary_port(&self) -> u16 {
@@ -212,11 +214,21 @@ fn listen(surroundings: &Surroundings, standby: u16, timeouts: Timeouts) -> Resu
             std::thread::spawn(move || -> io::Result<()> {
                 let replica = TcpStream::connect(("127.0.0.1", standby))?;
                 replica.set_nodelay(true).and(client.set_nodelay(true))?;
-                let address =
-                    surroundings.world.lock().unwrap().client.unwrap_or(client.peer_addr()?);
+                let address = surroundings
+                    .world
+                    .lock()
+                    .expect("no panic")
+                    .client
+                    .unwrap_or(client.peer_addr()?);
                 let verifier = Box::new(move |role: &str| -> Option<String> {
                     let sql = "select rolpassword from pg_authid where rolname = $1";
-                    surroundings.standby.lock().unwrap().query_one(sql, &[&role]).ok()?.get(0)
+                    surroundings
+                        .standby
+                        .lock()
+                        .expect("no panic")
+                        .query_one(sql, &[&role])
+                        .ok()?
+                        .get(0)
                 });
                 proxy.serve(Connection { client, address, replica: replica.into(), verifier });
                 Ok(())
