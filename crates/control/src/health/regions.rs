@@ -12,8 +12,8 @@ use types::NodeId;
 
 use crate::health::usage::milliseconds;
 
-/// A node that is silent for this long loses its tasks.
-const SILENT_AFTER: Duration = Duration::from_secs(5);
+/// A node that is silent for this long loses its tasks, and with them a hold or a seeding that is under way.
+const SILENT_AFTER: Duration = Duration::from_secs(10);
 /// A new leader waits this long for the nodes that have tasks already.
 const REPORTED_WITHIN: Duration = Duration::from_secs(1);
 

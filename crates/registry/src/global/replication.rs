@@ -186,7 +186,7 @@ impl Client {
         &self,
         beat: &ReplicationHeartbeat,
     ) -> Result<ReplicationAssignment, Error> {
-        self.send("/replication/heartbeats", beat, std::time::Duration::from_secs(2))
+        self.send("/replication/heartbeats", beat, std::time::Duration::from_secs(5))
     }
 
     /// Carries out a follower's request; returns the volume as it is then.

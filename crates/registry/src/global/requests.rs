@@ -12,7 +12,7 @@ use crate::{
 };
 
 /// Longest wait for another region's answer.
-const REGION_TIMEOUT: Duration = Duration::from_secs(2);
+const REGION_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Makes a volume the primary of a new global database. Repeating it changes nothing.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -170,7 +170,7 @@ impl Client {
     /// # Errors
     /// With the reason why not.
     pub fn check_region(&self, request: &CheckRegion) -> Result<(), Error> {
-        self.send("/regions/check", request, 3 * REGION_TIMEOUT)
+        self.send("/regions/check", request, 2 * REGION_TIMEOUT)
     }
 }
 

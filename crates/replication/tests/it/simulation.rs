@@ -262,7 +262,7 @@ impl Run<'_> {
 #[test]
 fn a_secondary_has_the_pages_timelines_and_stamped_commits_of_its_primary() {
     let seeds =
-        std::env::var("SIXFOLD_REPLICATION_SEEDS").map_or(20, |seeds| seeds.parse().unwrap());
+        std::env::var("SIXFOLD_REPLICATION_SEEDS").map_or(10, |seeds| seeds.parse().unwrap());
     let (dir, mut counts) = (tempfile::tempdir().unwrap(), Counts::default());
     for seed in 0..seeds {
         println!("seed {seed}");

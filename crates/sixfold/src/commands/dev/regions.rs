@@ -31,6 +31,8 @@ use crate::system::{private, signals};
 
 /// Between the ports of two regions.
 const PORT_STEP: u16 = 100;
+/// Between two questions to the control planes while the regions start.
+const POLL_EVERY: Duration = Duration::from_millis(200);
 /// Longer than a region takes to stop in order.
 const STOPS_WITHIN: Duration = Duration::from_secs(90);
 
@@ -291,6 +293,7 @@ pub(super) fn bring_up(supervisor: &mut Supervisor, args: &UpArgs) -> anyhow::Re
     // A later region waits for as long as its seeding takes.
     while saved.regions.is_later() && !is_there()? && signals::requests() == 0 {
         supervisor.turn()?;
+        std::thread::sleep(POLL_EVERY);
     }
     if !ready::wait_for(supervisor, "the database", needed, NODES.len(), is_there)?
         || signals::requests() > 0
@@ -395,6 +398,7 @@ fn wait_until_ready(supervisor: &mut Supervisor) -> anyhow::Result<bool> {
             check_children(&layout, &saved)?;
             while let Some(name) = waiting.last() {
                 if !is_ready(name)? {
+                    std::thread::sleep(POLL_EVERY);
                     return Ok(false);
                 }
                 waiting.pop();
