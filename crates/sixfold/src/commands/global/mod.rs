@@ -16,6 +16,8 @@ use args::{AddArgs, CreateArgs, FailoverArgs, GlobalArgs, GlobalCommand};
 
 /// Longest wait for a new primary to take writes.
 const PRIMARY_WITHIN: Duration = Duration::from_secs(180);
+/// How long a failover is retried while its region cannot begin it yet.
+const ACCEPTED_WITHIN: Duration = Duration::from_secs(30);
 const POLL_EVERY: Duration = Duration::from_millis(200);
 const REPORT_EVERY: Duration = Duration::from_secs(2);
 
@@ -133,8 +135,17 @@ fn fail_over(args: &FailoverArgs) -> anyhow::Result<()> {
     if !args.allow_data_loss {
         bail!("nothing was changed; add --allow-data-loss to fail over to {to}");
     }
-    let begun =
-        control.change_global(&view.config.id, &GlobalChange::Failover { target: to.clone() })?;
+    // Its storage nodes may still be starting.
+    let (change, asked) = (GlobalChange::Failover { target: to.clone() }, Instant::now());
+    let begun = loop {
+        match control.change_global(&view.config.id, &change) {
+            Err(error) if error.is_temporary() && asked.elapsed() < ACCEPTED_WITHIN => {
+                say(&format!("waiting for region {to}: {error}"));
+                std::thread::sleep(Duration::from_secs(1));
+            }
+            answer => break answer?,
+        }
+    };
     finish(&args.of, &database, (&begun, to), ("failover", started))
 }
 
