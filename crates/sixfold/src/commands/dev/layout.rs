@@ -1,5 +1,4 @@
 //! Where everything of a development cluster lies, and what is remembered between its runs.
-//!
 //! ```text
 //! DIR/dev.json          addresses and options           DIR/run/dev.lock   held by `dev up`
 //! DIR/control           the control plane's store       DIR/run/dev.sock   `dev start` asks here
