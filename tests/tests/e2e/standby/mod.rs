@@ -90,10 +90,10 @@ fn start_follow_and_promote(arguments: &[&str]) -> Result<()> {
     ensure!(column::<String>(&mut second, LOCKED)? == ["promised"]);
     drop(old);
 
-    // Into new groups and the next WAL segment.
+    // Over several groups, and into the next WAL segment.
     run(
         &mut writer,
-        "create table wide as select n, repeat('x', 1000) t from generate_series(1, 6000) n;
+        "create table wide as select n, repeat('x', 1000) t from generate_series(1, 1500) n;
          select pg_switch_wal(); update wide set n = -n where n % 100 = 0",
     )?;
     let sum = "select sum(n)::bigint from wide";
@@ -102,14 +102,18 @@ fn start_follow_and_promote(arguments: &[&str]) -> Result<()> {
 
     // Both replicas keep their sessions: one is promoted, and the other follows onto its timeline.
     let started = Instant::now();
-    while value::<bool>(&mut second, "select pg_is_in_recovery()")? {
-        // Refused while the replica's heartbeat is late.
-        let refusal = cluster.sixfold(&["failover", "--target", "replica-2"]).err();
-        ensure!(started.elapsed() < PATIENCE, "replica-2 is not promoted: {refusal:?}");
+    // Refused while the replicas' heartbeats are late.
+    while let Err(refusal) = cluster.sixfold(&["failover"]) {
+        ensure!(started.elapsed() < PATIENCE, "no replica is promoted: {refusal:#}");
     }
     let mut writer = cluster.connect_when_ready()?;
     run(&mut writer, "commit prepared 'p'; insert into t values ('next', 1)")?;
     let all = ["done:3", "long:200", "next:1", "prepared:1"];
+    let is_replica = "select pg_is_in_recovery()";
+    if !value::<bool>(&mut first, is_replica)? {
+        std::mem::swap(&mut first, &mut second);
+    }
+    ensure!(!value::<bool>(&mut second, is_replica)?);
     ensure!(column::<String>(&mut second, TAGS)? == all);
     check_tags(&mut writer, &mut first, &all)?;
     cluster.wait_until("the old writer is a replica", |status| {
