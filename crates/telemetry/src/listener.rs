@@ -217,7 +217,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_connection_beyond_the_limit_is_closed_until_another_has_ended() -> io::Result<()> {
-        let mut acceptor = Acceptor::new(TcpListener::bind("127.0.0.1:0").await?, None);
+        let mut acceptor =
+            Acceptor::new(TcpListener::bind("127.0.0.1:0").await?, Security::Members(None));
         acceptor.slots = Arc::new(Semaphore::new(1));
         let address = acceptor.socket.local_addr()?;
         let call = || {

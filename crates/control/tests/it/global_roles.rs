@@ -113,7 +113,8 @@ impl Site {
         }
         self.record = next.clone();
         if next.generation.is_multiple_of(8) {
-            self.record = serde_json::from_str(&serde_json::to_string(next).unwrap()).unwrap();
+            self.record = serde_json::from_str(&serde_json::to_string(next).expect("JSON"))
+                .expect("a record");
             assert_eq!(self.record, *next);
         }
     }
@@ -355,7 +356,8 @@ fn run(seed: u64, with_failovers: bool, counts: &mut Counts) {
 }
 
 fn runs(with_failovers: bool) -> Counts {
-    let seeds = std::env::var("SIXFOLD_GLOBAL_SEEDS").map_or(150, |seeds| seeds.parse().unwrap());
+    let seeds =
+        std::env::var("SIXFOLD_GLOBAL_SEEDS").map_or(150, |seeds| seeds.parse().expect("a number"));
     let mut counts = Counts::default();
     for seed in 0..seeds {
         println!("seed {seed}");

@@ -63,7 +63,7 @@ fn pages<'a>(records: impl Iterator<Item = &'a Record>) -> BTreeMap<GroupId, Pag
 
 impl Volume {
     fn empty() -> Volume {
-        let intake = Intake::new(Span::ZERO, Timeline(1), false).unwrap();
+        let intake = Intake::new(Span::ZERO, Timeline(1), false).expect("an intake");
         Volume {
             records: Vec::new(),
             durable: 0,
@@ -109,7 +109,8 @@ impl Run<'_> {
     }
 
     fn receive(&mut self, message: &[u8]) {
-        match self.volume.intake.take(Message::decode(message.to_vec().into()).unwrap()) {
+        match self.volume.intake.take(Message::decode(message.to_vec().into()).expect("a message"))
+        {
             Ok(actions) => actions.into_iter().for_each(|action| self.volume.act(action)),
             Err(Fault::Reseed(why)) if why.contains("no longer has") => self.reseed(),
             Err(fault) => panic!("{fault:?}"),
@@ -155,7 +156,7 @@ impl Run<'_> {
         match feed.turn(everywhere) {
             Ok(Found::Log(timeline, log)) => {
                 let message = Message::Log(timeline, feed.groups(), log).encode();
-                backlog.push((feed.position().end, message.into())).unwrap();
+                backlog.push((feed.position().end, message.into())).expect("room");
                 assert!(backlog.bytes().0 <= 64 * LIMITS.memory_bytes);
                 self.counts.spilled += u64::from(backlog.bytes().1 > 0);
             }
@@ -177,7 +178,7 @@ impl Run<'_> {
             }
             return;
         }
-        let entries = backlog.after(sent).unwrap();
+        let entries = backlog.after(sent).expect("held");
         if entries.is_empty() && *is_forgotten {
             return self.receive(&Message::Forgotten.encode());
         }

@@ -19,12 +19,14 @@ use crate::backup::assert_refused;
 
 const NORTH: usize = 2;
 
+type Pages = BTreeMap<(GroupId, PageKey), Bytes>;
+
 /// About a megabyte of log that does not compress.
 const NOISE: &str =
     "insert into noise select sha512(random()::text::bytea) from generate_series(1, 8000)";
 
 /// Every page of a region's volume and the position as of which they were read, if that did not move meanwhile.
-fn pages(regions: &Regions, region: usize) -> Result<(Lsn, BTreeMap<(GroupId, PageKey), Bytes>)> {
+fn pages(regions: &Regions, region: usize) -> Result<(Lsn, Pages)> {
     let control = regions.control(region)?;
     let volume = control.volume(regions.own(region)?.volume.context("a volume")?)?;
     let (cluster, from) = (volume.cluster, wire::Speaker::Control);

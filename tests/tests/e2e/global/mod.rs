@@ -155,8 +155,9 @@ fn refuses_bad_input(regions: &Regions) -> Result<()> {
         assert_refused(regions.try_sixfold(region, arguments)?, cause);
     }
     let open = OpenVolume { instance: "replica-1".to_owned(), expected_epoch: None };
-    let refusal =
-        west.open_volume(regions.own(WEST)?.volume.context("a volume")?, &open).unwrap_err();
+    let refusal = west
+        .open_volume(regions.own(WEST)?.volume.context("a volume")?, &open)
+        .expect_err("a secondary");
     assert!(refusal.to_string().contains("the primary region is east"), "{refusal}");
     assert_eq!(regions.view(EAST)?.config, before);
     Ok(())
@@ -167,8 +168,9 @@ fn drill_and_outage() -> Result<()> {
     let regions = up(&TWO, Options::with(&["--region-latency=20"]))?;
     note(&regions, WEST, "a")?;
     regions.wait_for_replica(WEST, NOTES, "a")?;
-    let refused =
-        connect_to(regions.port(WEST) + 1)?.batch_execute("delete from notes").unwrap_err();
+    let refused = connect_to(regions.port(WEST) + 1)?
+        .batch_execute("delete from notes")
+        .expect_err("read-only");
     assert_eq!(refused.code(), Some(&SqlState::READ_ONLY_SQL_TRANSACTION));
     refuses_bad_input(&regions)?;
 

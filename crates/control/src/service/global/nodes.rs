@@ -165,7 +165,7 @@ impl Service {
                     self.add_group(id, &AddGroup { epoch: *epoch, expected_geometry })?;
                 }
             }
-            FollowerAction::Rescue(rescue) => drop(self.rescue(id, rescue)?),
+            FollowerAction::Rescue(rescue) => self.rescue(id, rescue).map(|_| ())?,
             FollowerAction::Seeded { epoch } => {
                 let mut inner = self.lock_current(id)?;
                 let record = inner.check_follower(request)?;

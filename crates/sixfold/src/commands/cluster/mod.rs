@@ -93,8 +93,9 @@ fn wait(
 ) -> anyhow::Result<Option<ClusterStatus>> {
     let (name, id, begun) = (&target.of.name, status.cluster.id, Instant::now());
     let mut reported = begun;
-    while !target.no_wait {
-        let Some(pending) = pending(&status, only)? else { break };
+    while !target.no_wait
+        && let Some(pending) = pending(&status, only)?
+    {
         ensure!(begun.elapsed() < DONE_WITHIN, "{pending}; see `sixfold cluster show {name}`");
         if reported.elapsed() >= REPORT_EVERY {
             say(&format!("{pending} ({} s)", begun.elapsed().as_secs()));
