@@ -84,7 +84,7 @@ impl Server {
     /// A directory that the server may write to.
     pub fn scratch(&self, name: &str) -> PathBuf {
         let path = self.root.join(name);
-        let mut install = command(self.bin.join("/bin/mkdir"));
+        let mut install = command("/bin/mkdir".into());
         install.arg(&path);
         run(install);
         path
@@ -164,7 +164,7 @@ impl Server {
     pub fn promote(&mut self) {
         self.stop();
         let signal = self.data().join("standby.signal");
-        let mut touch = command(self.bin.join("/usr/bin/touch"));
+        let mut touch = command("/usr/bin/touch".into());
         touch.arg(signal);
         run(touch);
         self.start();
