@@ -33,6 +33,7 @@ def create_and_fail_over(region: Region) -> None:
     until("the replica writes", lambda: region.sql("orders", "select pg_is_in_recovery()", address) == "f")
     until("the API shows it", lambda: region.writer("orders") == "orders-2")
     region.wait("db_cluster_available", **ORDERS)
+    until("the endpoint follows", lambda: region.sql("orders", "select pg_is_in_recovery()") == "f")
     region.expect("orders", "insert into t values (2)", "")
 
 

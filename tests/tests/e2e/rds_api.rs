@@ -8,6 +8,8 @@ use anyhow::{Context as _, Result, ensure};
 use tests::cluster::sixfold_binary;
 use tests::{Cluster, Options};
 
+use crate::security::tables::API_ROUTES;
+
 fn repository(path: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("..").join(path)
 }
@@ -49,10 +51,35 @@ fn chromium(cluster: &Cluster, suite: &str) -> Result<()> {
     run(Path::new("node"), "console/test/browser.js", cluster, &[suite])
 }
 
+/// Calls every route without a signature or a session.
+fn check_anonymous_requests(cluster: &Cluster) -> Result<()> {
+    let output = Command::new(sixfold_binary())
+        .args(["dev", "env", "--json", "--dir"])
+        .arg(cluster.data_dir())
+        .output()?;
+    ensure!(output.status.success(), "{output:?}");
+    let settings: serde_json::Value = serde_json::from_slice(&output.stdout)?;
+    let server = settings["AWS_ENDPOINT_URL"].as_str().context("the API's address")?;
+    let agent = crate::security::agent(None);
+    for (route, expected) in API_ROUTES {
+        let (method, path) = route.split_once(' ').context("a method and a path")?;
+        let url = format!("{server}{path}");
+        let response = match method {
+            "GET" => agent.get(&url).call()?,
+            "POST" => agent.post(&url).send_empty()?,
+            _ => anyhow::bail!("{route} has an unknown method"),
+        };
+        let status = response.status().as_u16();
+        ensure!(status == *expected, "{route} answers {status}, expected {expected}");
+    }
+    Ok(())
+}
+
 #[test]
 fn the_console_shows_a_lost_zone_and_boto3_manages_a_cluster() -> Result<()> {
     let (cluster, _backup) = cluster(&[])?;
     chromium(&cluster, "quick")?;
+    check_anonymous_requests(&cluster)?;
     python(&cluster, &["quick"])
 }
 

@@ -8,8 +8,8 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use postgres::Client;
 use postgres::error::SqlState;
+use tests::cluster::connect_to;
 use tests::cluster::regions::Regions;
-use tests::cluster::{connect_to, target_dir};
 use tests::hard::value;
 use tests::{Cluster, Options};
 
@@ -48,7 +48,7 @@ fn pgbench_psycopg_and_jdbc_write_through_a_replica() -> Result<()> {
     eventually("alice writes", || client("psql", port, alice, &["-Xwc", INSERT]))?;
     cluster.connect()?.batch_execute("grant all on schema public to alice")?;
     let sources = Path::new(env!("CARGO_MANIFEST_DIR"));
-    let mut python = Command::new(target_dir().join("../venv/bin/python"));
+    let mut python = Command::new(sources.join("../target/venv/bin/python"));
     python.arg(sources.join("python/forwarding.py"));
     let mut java = Command::new("java");
     java.args(["-cp", JDBC_DRIVER]).arg(sources.join("java/Forwarding.java"));

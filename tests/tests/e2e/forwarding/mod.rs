@@ -94,23 +94,24 @@ fn a_replica_forwards_writes_with_the_clients_rights_and_survives_its_promotion(
     let cluster = up("1")?;
     let port = cluster.reader_port();
     let psql = |options: &str, sql: &str| client("psql", port, options, &["-XAtqw", "-c", sql]);
-    ensure!(psql("", "show sixfold.consistency")? == "session");
+    let default = eventually("a session has the setting", || psql("", "show sixfold.consistency"))?;
+    ensure!(default == "session", "{default}");
     ensure!(psql("", &format!("{INSERT} returning author"))? == "postgres");
 
     add_rules(
         &cluster,
         "hostssl all alice all scram-sha-256\nhost all postgres 127.0.0.2/32 trust\n",
     )?;
+    // This succeeds only once both instances have the new rules, so both then ask for alice's password.
+    let sql = format!("{INSERT} returning host(inet_client_addr()) || ' ' || pg_is_in_recovery()");
+    eventually("the writer sees the client's address", || {
+        let said = from_elsewhere(port, &sql)?;
+        ensure!(said.contains("127.0.0.2 false"), "{said}");
+        Ok(())
+    })?;
     let alice = "user=alice password=secret channel_binding=require";
     let author = eventually("alice writes", || psql(alice, &format!("{INSERT} returning author")))?;
     ensure!(author == "alice", "{author}");
-    let sql = format!("{INSERT} returning host(inet_client_addr()) || ' ' || pg_is_in_recovery()");
-    // Both instances have the new rules by now: the writer has asked for alice's password.
-    let said = from_elsewhere(port, &sql)?;
-    ensure!(
-        said.contains("127.0.0.2 false"),
-        "the writer does not see the client's address: {said}"
-    );
 
     // While replay is paused, only an eventual read may come from the replica.
     // The router would send later clients to the writer, because of the lag.

@@ -71,7 +71,7 @@ fn the_aws_python_wrapper_recognises_the_cluster_and_follows_a_failover() -> Res
             std::thread::sleep(Duration::from_millis(200));
         }
     }
-    let output = Command::new(target_dir().join("../venv/bin/python"))
+    let output = Command::new(target_dir().join("venv/bin/python"))
         .arg(Path::new(env!("CARGO_MANIFEST_DIR")).join("python/aws_wrapper.py"))
         .arg(port.to_string())
         .arg(sixfold_binary())

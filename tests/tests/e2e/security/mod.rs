@@ -3,7 +3,7 @@
 mod access;
 mod etcd;
 mod rolling;
-mod tables;
+pub mod tables;
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};

@@ -93,6 +93,19 @@ pub const ROUTES: &[(&[&str], &str, &[&str])] = &[
     (CONTROL, "POST /volumes/seeded", NOBODY),
 ];
 
+/// The routes of the API server. Its clients are outside the cluster and have a signature or a session instead of an
+/// identity. Each has the status that a request with neither gets; a query follows where the action is named in it.
+/// `rds_api` sends these requests.
+pub const API_ROUTES: &[(&str, u16)] = &[
+    ("GET /", 200),
+    ("GET /?Action=DescribeDBClusters", 403),
+    ("POST /?Action=DescribeDBClusters", 403),
+    ("GET /healthz", 200),
+    ("POST /console/session", 401),
+    ("GET /console/overview", 401),
+    ("POST /console/actions", 401),
+];
+
 /// One message of each kind, and who. They are about a group that the volume does not have, so they change nothing.
 pub fn messages(volume: VolumeId) -> Result<Vec<(Message, &'static [&'static str])>> {
     let segment = SegmentId { volume, group: GroupId(9999) };
@@ -226,8 +239,18 @@ fn methods(arguments: &str) -> Vec<String> {
 
 #[test]
 fn the_tables_have_every_route_and_every_kind_of_message() -> Result<()> {
-    let mut served = BTreeSet::new();
-    find_routes(&crates(), &mut served)?;
+    let (mut served, mut public) = (BTreeSet::new(), BTreeSet::new());
+    for entry in std::fs::read_dir(crates())? {
+        let path = entry?.path();
+        if path.is_dir() {
+            find_routes(&path, if path.ends_with("console") { &mut public } else { &mut served })?;
+        }
+    }
+    let paths = API_ROUTES.iter().filter_map(|(route, _)| route.split('?').next());
+    let listed: BTreeSet<String> = paths.map(str::to_owned).collect();
+    let differing: Vec<_> = public.symmetric_difference(&listed).collect();
+    assert!(differing.is_empty(), "API_ROUTES and the source differ in {differing:?}");
+
     let listed: BTreeSet<String> = ROUTES.iter().map(|(_, route, _)| (*route).to_owned()).collect();
     let differing: Vec<_> = served.symmetric_difference(&listed).collect();
     assert!(differing.is_empty(), "ROUTES and the source differ in {differing:?}");
