@@ -39,9 +39,12 @@ pub(crate) struct Status {
     regions: Cached<Option<GlobalView>>,
 }
 
-/// The last answer with its time, and until when no other is requested.
+/// An answer of the control plane, and when it was requested.
+type Answer<T> = (T, Instant);
+
+/// The last answer, and until when no other is requested.
 #[derive(Debug, Default)]
-struct Cached<T>(Mutex<(Option<(T, Instant)>, Option<Instant>)>);
+struct Cached<T>(Mutex<(Option<Answer<T>>, Option<Instant>)>);
 
 impl<T: Clone + Send + 'static> Cached<T> {
     /// An answer, and its age in milliseconds.

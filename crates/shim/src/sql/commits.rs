@@ -44,7 +44,6 @@ unsafe extern "C" fn on_transaction_event(event: c_int, _: *mut c_void) {
     }
 }
 
-#[expect(clippy::too_many_arguments, reason = "the hook's signature")]
 unsafe extern "C" fn on_utility_statement(
     statement: *mut c_void,
     text: *const c_char,

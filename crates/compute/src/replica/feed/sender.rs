@@ -221,7 +221,7 @@ impl Session<'_> {
             let directory = self.source.pgdata.join("pg_wal");
             let file = names.iter().find_map(|name| File::open(directory.join(name)).ok());
             let mut bytes = vec![0; end.bytes_since(from) as usize];
-            if !file.is_some_and(|mut file| file.read_exact(&mut bytes).is_ok()) {
+            if file.is_none_or(|mut file| file.read_exact(&mut bytes).is_err()) {
                 let why = format!("cannot read the replayed WAL in {}", names[0]);
                 self.source.known().stuck = Some(why.clone());
                 bail!(why);
