@@ -106,6 +106,15 @@ impl Access {
         is_late.then_some(Err(Refusal::NoSegment(segment)))
     }
 
+    /// Whether this opens a former secondary in an epoch that the node has not heard of. A volume with unreplicated
+    /// commits gets a new name then, which may be on its way.
+    fn may_be_renamed(&self, volume: VolumeId, message: &Message) -> bool {
+        self.shared.metadata.description(volume).is_some_and(|known| {
+            known.writer.as_deref() == Some(registry::FOLLOWER)
+                && matches!(message, Message::Seal { epoch, .. } if epoch.0 > known.epoch)
+        })
+    }
+
     /// Whether `who`, calling from `from`, may send this.
     pub(crate) fn check(
         &mut self,
@@ -138,9 +147,11 @@ impl Access {
                     self.granted = Some(segment.volume);
                     Ok(())
                 }
-                Some(_) => deny(format!("{who} may not use volume {}", segment.volume)),
+                Some(_) if !self.may_be_renamed(segment.volume, message) => {
+                    deny(format!("{who} may not use volume {}", segment.volume))
+                }
                 // Its description may be on its way, as a new segment's may: the caller tries again.
-                None => Err(Refusal::NoSegment(segment)),
+                _ => Err(Refusal::NoSegment(segment)),
             },
             None => deny(format!("{who} may only send messages about its volume")),
         }
