@@ -14,7 +14,7 @@ use postgres::{Client, NoTls};
 use serde_json::Value;
 
 use super::directories::open_to_everyone;
-use super::ports::{free_port_pair, port_of};
+use super::ports::{free_port_pairs, port_of};
 use super::processes::{signal, sixfold_binary, terminate, wait_for_exit};
 use super::speed;
 use crate::Network;
@@ -82,7 +82,7 @@ impl Cluster {
     fn up_once(options: Options) -> Result<Cluster> {
         let dir = tempfile::Builder::new().prefix("sixfold-e2e-").tempdir()?;
         open_to_everyone(dir.path())?;
-        let writer_port = free_port_pair()?;
+        let writer_port = free_port_pairs(options.wan.as_ref().map_or(1, |wan| wan.regions()))?;
         let mut cluster = Cluster { dir, writer_port, port: 0, options, up: None };
         cluster.resume()?;
         Ok(cluster)

@@ -13,11 +13,16 @@ const PORTS: std::ops::Range<u16> = 12_000..32_000;
 /// # Errors
 /// When there is none.
 pub fn free_port_pair() -> Result<u16> {
+    free_port_pairs(1)
+}
+
+/// The first of so many free pairs, 100 apart: the endpoints of a global database's regions.
+pub(super) fn free_port_pairs(count: u16) -> Result<u16> {
     let is_free = |port| TcpListener::bind(("127.0.0.1", port)).is_ok();
     for _ in 0..1000 {
         let random = RandomState::new().hash_one(());
         let port = PORTS.start + u16::try_from(random % PORTS.len() as u64)?;
-        if is_free(port) && is_free(port + 1) {
+        if (0..count).map(|at| port + 100 * at).all(|port| is_free(port) && is_free(port + 1)) {
             return Ok(port);
         }
     }

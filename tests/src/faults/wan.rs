@@ -16,6 +16,7 @@ use serde_json::Value;
 #[derive(Debug)]
 pub struct Wan {
     arguments: Vec<String>,
+    regions: u16,
     state: Arc<State>,
 }
 
@@ -75,13 +76,19 @@ impl Wan {
                 });
             }
         }
-        Ok(Wan { arguments, state })
+        Ok(Wan { arguments, regions: regions.len().try_into()?, state })
     }
 
     /// What `dev up` must be told.
     #[must_use]
     pub fn arguments(&self) -> &[String] {
         &self.arguments
+    }
+
+    /// How many regions it joins.
+    #[must_use]
+    pub fn regions(&self) -> u16 {
+        self.regions
     }
 
     /// Where the first region is.

@@ -291,8 +291,3 @@ fn three_regions_rejoin_behind_and_beyond_a_fork_and_an_operator_decides_a_confl
     assert_eq!(value::<String>(&mut regions.writer(WEST)?, NOTES)?, "a b north west");
     Ok(())
 }
-
-#[test]
-fn a_global_database_switches_over_fails_over_and_keeps_unreplicated_commits() -> Result<()> {
-    super::drill_and_outage()
-}

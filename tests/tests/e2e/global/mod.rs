@@ -164,7 +164,8 @@ fn refuses_bad_input(regions: &Regions) -> Result<()> {
 }
 
 /// Bad input, switchovers, then a partition, a failover and a rejoin, on one cluster.
-fn drill_and_outage() -> Result<()> {
+#[test]
+fn a_global_database_switches_over_fails_over_and_keeps_unreplicated_commits() -> Result<()> {
     let regions = up(&TWO, Options::with(&["--region-latency=20"]))?;
     note(&regions, WEST, "a")?;
     regions.wait_for_replica(WEST, NOTES, "a")?;
