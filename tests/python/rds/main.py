@@ -19,9 +19,9 @@ QUICK = [
     protocol.keys_limit_access,
     protocol.exactly_the_documented_actions_exist,
     scenarios.create_and_fail_over,
-    scenarios.snapshot_and_restore,
 ]
 REST = [
+    scenarios.snapshot_and_restore,
     scenarios.restore_clone_and_backtrack,
     scenarios.parameter_groups,
     scenarios.endpoints_tags_and_lists,
