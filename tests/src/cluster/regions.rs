@@ -158,6 +158,18 @@ impl Regions {
         })
     }
 
+    /// A connection to a replica of this region. Its reader endpoint leads to the primary's writer while they all lag.
+    ///
+    /// # Errors
+    /// As [`Regions::wait_for`].
+    pub fn replica(&self, region: usize) -> Result<Client> {
+        self.wait_for("the reader endpoint leads to a replica", || {
+            let mut client = connect_to(self.port(region) + 1)?;
+            let is_replica: bool = client.query_one("select pg_is_in_recovery()", &[])?.get(0);
+            Ok(is_replica.then_some(client))
+        })
+    }
+
     /// Waits until a replica of this region answers a query with this text.
     ///
     /// # Errors

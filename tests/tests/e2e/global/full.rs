@@ -7,8 +7,8 @@ use anyhow::{Context as _, Result, ensure};
 use backup::source::{LiveCluster, Reader};
 use bytes::Bytes;
 use registry::{GlobalChange, RegionState};
+use tests::cluster::PATIENCE;
 use tests::cluster::regions::Regions;
-use tests::cluster::{PATIENCE, connect_to};
 use tests::hard::value;
 use tests::metrics::metric;
 use tests::{Ledger, Moments, Options, rounds};
@@ -103,7 +103,7 @@ fn pages_are_the_same_after_growth_lost_nodes_and_local_failovers() -> Result<()
     cluster.start("writer")?;
     note(&regions, EAST, "last")?;
     regions.wait_for_replica(WEST, NOTES, "last")?;
-    promises.verify(&mut connect_to(regions.port(WEST) + 1)?)?;
+    promises.verify(&mut regions.replica(WEST)?)?;
 
     cluster.kill("writer", "TERM")?;
     assert_same_pages(&regions)?;

@@ -169,9 +169,7 @@ fn a_global_database_switches_over_fails_over_and_keeps_unreplicated_commits() -
     let regions = up(&TWO, Options::with(&["--region-latency=20"]))?;
     note(&regions, WEST, "a")?;
     regions.wait_for_replica(WEST, NOTES, "a")?;
-    let refused = connect_to(regions.port(WEST) + 1)?
-        .batch_execute("delete from notes")
-        .expect_err("read-only");
+    let refused = regions.replica(WEST)?.batch_execute("delete from notes").expect_err("read-only");
     assert_eq!(refused.code(), Some(&SqlState::READ_ONLY_SQL_TRANSACTION));
     refuses_bad_input(&regions)?;
 
