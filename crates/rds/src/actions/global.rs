@@ -247,7 +247,24 @@ pub(super) fn prepare_member(state: &State<'_>, name: &str, spec: &mut ClusterSp
     };
     spec.annotations.insert(notes::OPERATION.into(), operation.to_note());
     (spec.secondary, spec.existing_volume) = (primary.is_some(), primary.is_some());
-    spec.database.clone_from(&record.database);
+    match primary {
+        Some(primary) => note_login(primary, spec)?,
+        None => spec.database.clone_from(&record.database),
+    }
+    Ok(())
+}
+
+/// A secondary reports the primary's master user and database, which replication brings.
+fn note_login(primary: &Region, spec: &mut ClusterSpec) -> Result<()> {
+    let cluster = match Client::new(&primary.control).cluster(&primary.volume) {
+        Ok(status) => status.cluster,
+        Err(error) if error.is_temporary() => return Err(Error::unavailable(error)),
+        // The primary is a volume that no DB cluster manages.
+        Err(_) => return Ok(()),
+    };
+    spec.annotations.insert(notes::MASTER_USER.into(), state::master_user(&cluster));
+    let database = state::database(&cluster);
+    spec.annotations.extend(database.map(|name| (notes::DATABASE.to_owned(), name)));
     Ok(())
 }
 
