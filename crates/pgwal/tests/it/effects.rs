@@ -111,7 +111,7 @@ fn what_is_not_known_is_an_error_that_names_it() {
     let unknown = effects(&record(rm::GIST, 0x40, 1, &[])).expect_err("not used any more");
     assert_eq!(
         unknown.to_string(),
-        "WAL record at 0/0 has info 0x40, which resource manager 14 (Gist) of PostgreSQL 15 does \
+        "WAL record at 0/0 has info 0x40, which resource manager 14 (Gist) of this PostgreSQL version does \
          not know"
     );
     let custom = effects(&record(128, 0, 1, &[])).expect_err("an extension's");
