@@ -44,7 +44,11 @@ pub(super) const ACTIONS: &[Action] = &[
     action("DeleteGlobalCluster", delete, &[NAME]),
 ];
 
-const LISTING: Listing = Listing { name: "GlobalClusters", order: &[NAME], filters: &[] };
+const LISTING: Listing = Listing {
+    name: "GlobalClusters",
+    order: &[NAME],
+    filters: &[("db-cluster-id", "GlobalClusterMembers")],
+};
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Record {

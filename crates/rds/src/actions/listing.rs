@@ -66,8 +66,12 @@ impl Listing {
     }
 }
 
+/// Whether the field has this value, or lists a member cluster of this name.
 fn has(item: &Value, field: &str, value: &str) -> bool {
-    item[field].as_str().is_some_and(|own| own.eq_ignore_ascii_case(value))
+    let members = item[field].as_array().into_iter().flatten();
+    let clusters =
+        members.filter_map(|member| Some(split_arn(member["DBClusterArn"].as_str()?)?.2));
+    item[field].as_str().into_iter().chain(clusters).any(|own| own.eq_ignore_ascii_case(value))
 }
 
 /// Whether the item has the same value as the request in each of these fields that the request gives.

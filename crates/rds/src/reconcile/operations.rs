@@ -154,10 +154,12 @@ fn join(
 ) -> anyhow::Result<bool> {
     let own = volume(&api.control, &cluster.name)?;
     let Some(primary) = primary else {
-        if own.is_some() {
+        // The database is created by the cluster's first instance, which may come much later.
+        let has_database = own.is_some_and(|volume| volume.initialized);
+        if has_database {
             api.control.create_global(&api.new_global(global, &cluster.name))?;
         }
-        return Ok(own.is_some());
+        return Ok(has_database);
     };
     let Some(own) = own else {
         let (region, control) = (api.config.region.clone(), api.config.advertised_control.clone());
