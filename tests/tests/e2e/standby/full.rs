@@ -69,7 +69,9 @@ fn a_secondarys_replica_starts_without_the_primary_and_changes_roles_with_its_re
 
     cluster.kill("east/writer", "TERM")?;
     cluster.start("east/writer")?;
-    let mut promoted = session_with(west, "show max_connections", &["150"])?;
+    // Until the replica has restarted, the reader endpoint may lead to the primary's writer.
+    let restarted = "select current_setting('max_connections') || ':' || pg_is_in_recovery()";
+    let mut promoted = session_with(west, restarted, &["150:true"])?;
 
     cluster.sixfold(&["global", "switchover", "--to", "west"])?;
     wait_for_rows(&mut promoted, IS_REPLICA, &["false"])?;
