@@ -268,7 +268,7 @@ def global_clusters(east: Region, west: Region) -> None:
     until("the secondary has the row", lambda: west.sql("orders", ROWS, "ReaderEndpoint") == "1")
 
     until("both are connected", settled)
-    for cluster, count in [(arns[east], 1), ("main", 0)]:
+    for cluster, count in [(arns[east], 1), ("absent", 0)]:
         found = east.rds.describe_global_clusters(Filters=[{"Name": "db-cluster-id", "Values": [cluster]}])
         assert len(found["GlobalClusters"]) == count, found
     east.call("SwitchoverGlobalCluster", **name, TargetDbClusterIdentifier=arns[west])
