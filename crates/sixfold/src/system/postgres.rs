@@ -16,7 +16,7 @@ pub(crate) fn programs(given: Option<&Path>) -> anyhow::Result<PathBuf> {
     programs_for(None, given)
 }
 
-/// As [`programs`], but those of the `wanted` version if there is one.
+/// As [`programs()`], but those of the `wanted` version if there is one.
 pub(crate) fn programs_for(
     wanted: Option<Version>,
     given: Option<&Path>,
