@@ -33,7 +33,7 @@ Without a password, one is generated and printed once. In a development cluster,
     #[command(after_help = "Examples:
   sixfold cluster modify orders --set work_mem=64MB --unset max_connections
   sixfold cluster modify preview --no-auto-pause
-  sixfold cluster modify orders --password-file /root/new-password
+  sixfold cluster modify orders --password-file new-password.txt
 
 `sixfold cluster show` marks the instances that need a reboot for a parameter.")]
     Modify(ModifyArgs),
