@@ -214,17 +214,19 @@ test: install-test
 	$(TEST) $(ARGS)
 
 # With ARGS, only those of PostgreSQL's suites.
-ALSO_ON_18 := e2e::failover:: e2e::slots:: e2e::backup:: e2e::client_address:: e2e::global::
+ON_EVERY_VERSION := e2e::failover:: e2e::slots:: e2e::backup:: e2e::client_address:: e2e::global::
 test-full: install-test install-pg17
 ifeq ($(ARGS),)
 	$(TEST) --full
 	$(CARGO) test --release --locked -p sixfold-model -- --ignored --test-threads=1
-	$(MAKE) --no-print-directory test PG=18 ARGS='$(ALSO_ON_18)'
+	$(MAKE) --no-print-directory test PG=17 ARGS='$(ON_EVERY_VERSION)'
+	$(MAKE) --no-print-directory test PG=18 ARGS='$(ON_EVERY_VERSION)'
 	$(MAKE) --no-print-directory test-upgrade
 	$(MAKE) --no-print-directory test-install
 	$(MAKE) --no-print-directory test-mariadb
 endif
 	$(MAKE) --no-print-directory test-postgres
+	$(MAKE) --no-print-directory test-postgres PG=17
 	$(MAKE) --no-print-directory test-postgres PG=18
 
 # The suites' sources, and the server's headers for one library, are fetched with the package manager.

@@ -20,7 +20,7 @@ while (($#)); do
 done
 real=$(readlink "$here/initdb.real")
 [ -n "$data" ] || exec "$real" "${all[@]}"
-key=$({ printf '%s\n' "${others[@]}" "$EUID"; env | sed -nE '/^(LANG|LC_|TZ|PG)/p' | sort; } | md5sum)
+key=$({ printf '%s\n' "$real" "${others[@]}" "$EUID"; env | sed -nE '/^(LANG|LC_|TZ|PG)/p' | sort; } | md5sum)
 cached=$here/../initdb-${key%% *}
 [ ! -d "$cached" ] || exec cp -aT "$cached" "$data"
 "$real" "${all[@]}"
@@ -59,7 +59,7 @@ pub(super) fn node_environment() -> Option<(&'static str, &'static str)> {
 /// system identifier.
 pub(super) fn programs_with_cached_initdb() -> Result<Option<PathBuf>> {
     let Some(cache) = cache() else { return Ok(None) };
-    let programs = cache.join("bin");
+    let programs = cache.join(format!("bin{}", pg_bin().display()).replace('/', "-"));
     if !programs.exists() {
         let new = tempfile::tempdir_in(&cache)?;
         fill(new.path())?;

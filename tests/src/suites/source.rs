@@ -13,11 +13,9 @@ use anyhow::{Context, Result, bail, ensure};
 
 use crate::tools::pg_bin;
 
-/// Debian's archives with the sources of versions that the installed distribution may lack.
-const OTHER_ARCHIVES: &str = "\
-deb-src http://deb.debian.org/debian trixie main
-deb-src http://deb.debian.org/debian sid main
-";
+/// Debian's archives and suites with the sources of versions that the installed distribution may lack.
+const OTHER_SUITES: [(&str, &str); 3] =
+    [("debian-security", "trixie-security"), ("debian", "trixie"), ("debian", "sid")];
 /// Libraries of the server that the regression suite also wants beside its own.
 const BORROWED: [&str; 2] = ["autoinc.so", "refint.so"];
 
@@ -56,7 +54,7 @@ pub fn prepare(cache: &Path, work: &Path) -> Result<Source> {
         fs::create_dir_all(&draft).with_context(|| format!("create {}", draft.display()))?;
         match packaged {
             Some(_) => fetch(&draft, major, &version)?,
-            None => fetch_source(&draft, OTHER_ARCHIVES, &server)?,
+            None => fetch_from_other_suites(&draft, &server)?,
         }
         fs::rename(&draft, &fetched)?;
     }
@@ -81,19 +79,36 @@ pub fn prepare(cache: &Path, work: &Path) -> Result<Source> {
         fs::write(headers.join("xlocale.h"), "")?;
         pg_bin().join("../include/server")
     };
-    run(Command::new("cc")
-        .args(["-shared", "-fPIC", "-O2", "-D_GNU_SOURCE", "-I"])
-        .arg(&included)
-        .args(["-I".as_ref(), headers.as_os_str(), "-I".as_ref(), included.join("..").as_os_str()])
-        .arg("-o")
-        .arg(libraries.join("regress.so"))
-        .arg(tree.join("src/test/regress/regress.c")))?;
+    let includes = [included.clone(), headers, included.join("..")];
+    build_library(
+        &tree.join("src/test/regress/regress.c"),
+        &includes,
+        &libraries.join("regress.so"),
+    )?;
     for name in BORROWED {
         let from = installed_libraries.join(name);
         fs::copy(&from, libraries.join(name))
             .with_context(|| format!("copy {} (PostgreSQL's)", from.display()))?;
     }
     Ok(Source { version, major, installed_libraries, tree, libraries })
+}
+
+/// Compiles the suite's C library. The source of a later minor release may call functions that the server lacks, which would
+/// keep the whole library from loading. They become SQL errors, so that only their own tests fail, on both servers.
+fn build_library(source: &Path, includes: &[PathBuf], library: &Path) -> Result<()> {
+    let compiler = || {
+        let mut command = Command::new("cc");
+        command.env("LC_ALL", "C").arg("-D_GNU_SOURCE").arg(source);
+        command.args(includes.iter().map(|directory| format!("-I{}", directory.display())));
+        command
+    };
+    let checked = compiler().arg("-fsyntax-only").output().context("run cc")?;
+    let diagnostics = String::from_utf8_lossy(&checked.stderr);
+    let missing = diagnostics.split("implicit declaration of function '").skip(1);
+    let errors = missing.filter_map(|rest| rest.split('\'').next()).map(|name| {
+        format!("-D{name}(...)=({{ elog(ERROR, \"this release lacks {name}\"); 0; }})")
+    });
+    run(compiler().args(errors).args(["-shared", "-fPIC", "-O2", "-o"]).arg(library))
 }
 
 /// Version of the installed server's package.
@@ -118,19 +133,31 @@ fn fetch(into: &Path, major: u32, version: &str) -> Result<()> {
         !list.is_empty(),
         "no archive is known that {server} comes from; run `apt-get update` as root"
     );
-    fetch_source(into, &list, &exact)
+    fetch_source(into, &list, &[exact])
+}
+
+fn fetch_from_other_suites(into: &Path, server: &str) -> Result<()> {
+    let list = OTHER_SUITES
+        .map(|(archive, suite)| format!("deb-src http://deb.debian.org/{archive} {suite} main\n"));
+    fetch_source(into, &list.concat(), &OTHER_SUITES.map(|(_, suite)| format!("{server}/{suite}")))
 }
 
 const SOURCE: [&str; 2] = ["source", "--download-only"];
 
-/// Fetches a source package from the archives in `list`.
-fn fetch_source(into: &Path, list: &str, package: &str) -> Result<()> {
+/// Fetches the first of these source packages that the archives in `list` have.
+fn fetch_source(into: &Path, list: &str, packages: &[String]) -> Result<()> {
     let index = into.join("index");
     let options = own_index(&index, list)?;
     run(Command::new("apt-get").args(&options).args(["-qq", "update"]))
         .context("fetch the index of Debian's sources")?;
-    apt_get(into, &options, &SOURCE, package)?;
-    remove(&index)
+    let mut failures = Vec::new();
+    for package in packages {
+        match apt_get(into, &options, &SOURCE, package) {
+            Ok(()) => return remove(&index),
+            Err(error) => failures.push(format!("{error:#}")),
+        }
+    }
+    bail!("{}", failures.join("\n"))
 }
 
 fn apt_get(into: &Path, options: &[String], arguments: &[&str], package: &str) -> Result<()> {

@@ -210,7 +210,8 @@ fn a_slot_beyond_its_limit_is_lost_loudly_and_releases_its_log() -> Result<()> {
     let mut client = lose_host(&cluster)?;
     same("slots", &slots(&mut client)?, &["gap lost", "stalled lost"].map(String::from))?;
     let read = run(&mut client, "select pg_logical_slot_peek_changes('gap', null, null)");
-    ensure!(format!("{read:?}").contains("can no longer get changes"), "{read:?}");
+    // "get changes from" until version 17, then "access".
+    ensure!(format!("{read:?}").contains("can no longer "), "{read:?}");
     let log = std::fs::read_to_string(cluster.data_dir().join("log/writer.log"))?;
     ensure!(log.matches("replication slot is lost").count() >= 2, "{log}");
     Ok(())
