@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 
 use registry::{Client, HeartbeatAnswer, InstanceHeartbeat, RegionRole};
 use seam::SharedBoard;
+use tls::Identity;
 
 /// A daemon serves one volume at a time, through several roles.
 static KNOWN: Mutex<Known> = Mutex::new(Known { role: None, confirmed: None });
@@ -64,6 +65,13 @@ pub(crate) fn is_global() -> bool {
     known().role.is_some()
 }
 
+/// Whether `other` is an instance of the same database as `own`, in any region.
+pub(crate) fn is_peer(own: &Identity, other: &Identity) -> bool {
+    let known = known();
+    let volumes = known.role.iter().flat_map(|role| &role.volumes).map(String::as_str);
+    volumes.chain(own.volume()).any(|volume| other.is_instance_of(volume))
+}
+
 /// Whether another region is the primary.
 #[must_use]
 pub fn is_secondary() -> bool {
@@ -94,7 +102,8 @@ mod tests {
         let (mut known, begun) = (Known::default(), Instant::now());
         let at = |seconds| begun + Duration::from_secs(seconds);
         let mut left = |term, rpo_limit_ms, rpo_ms, sent, now| {
-            known.hear(Some(RegionRole { secondary: false, term, rpo_limit_ms, rpo_ms }), at(sent));
+            let role = RegionRole { term, rpo_limit_ms, rpo_ms, ..RegionRole::default() };
+            known.hear(Some(role), at(sent));
             known.commits_for(at(now)).map(|left| left.as_secs())
         };
         assert_eq!(left(1, None, None, 0, 0), None);

@@ -15,6 +15,7 @@ use tls::{Channel, Expect};
 
 use super::target::Target;
 use crate::daemon::host::Host;
+use crate::daemon::region;
 use crate::server::settings::value_of;
 use crate::server::worker::Worker;
 
@@ -116,9 +117,11 @@ impl Cluster for Instance {
             }
             None => return Err(denied("the writer runs an older release")),
         }
-        let volume = credentials.identity().volume().map(str::to_owned);
-        let expect = volume.map_or(Expect::Anyone, Expect::InstanceOf);
-        let channel = Channel::connect(writer.try_clone()?, Some(credentials), expect)?;
+        let own = credentials.identity().clone();
+        let channel = Channel::connect(writer.try_clone()?, Some(credentials), Expect::Anyone)?;
+        if !channel.identity().is_some_and(|found| region::is_peer(&own, &found)) {
+            return Err(denied("the server is not an instance of this database"));
+        }
         (&channel).write_all(&encode_address(client))?;
         let mut verdict = [0];
         (&channel).read_exact(&mut verdict)?;

@@ -16,6 +16,8 @@ use pgwire::routed::{ACCEPTED, ADDRESS_BYTES, Note};
 use seam::Instance;
 use tls::{Channel, Identity, Role};
 
+use crate::daemon::region;
+
 const ACTION: &str = "state a client's address";
 /// Pause when no connection can be accepted.
 const ACCEPT_AGAIN_AFTER: Duration = Duration::from_millis(200);
@@ -56,7 +58,7 @@ fn serve(mut backend: &UnixStream) -> io::Result<()> {
         tls::audit::refused(None, &from, ACTION, "this instance runs without --tls");
         return caller.write_all(&Note::Declined.encode());
     };
-    let volume = credentials.identity().volume().map(str::to_owned);
+    let own = credentials.identity().clone();
     caller.write_all(&Note::Proceed.encode())?;
     let channel = Channel::accept(caller, Some(credentials)).inspect_err(|error| {
         // A router that has found another server just closes the connection.
@@ -67,10 +69,7 @@ fn serve(mut backend: &UnixStream) -> io::Result<()> {
     let mut address = [0; ADDRESS_BYTES];
     (&channel).read_exact(&mut address)?;
     let identity = channel.identity();
-    let is_allowed = |who: &Identity| {
-        let is_peer = volume.as_ref().is_some_and(|volume| who.is_instance_of(volume));
-        who.role() == Role::Router || is_peer
-    };
+    let is_allowed = |who: &Identity| who.role() == Role::Router || region::is_peer(&own, who);
     if !identity.as_ref().is_some_and(is_allowed) {
         let why = "only a router or an instance of this volume may";
         tls::audit::refused(identity.as_ref(), &from, ACTION, why);

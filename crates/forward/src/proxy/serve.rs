@@ -85,6 +85,8 @@ impl Serving<'_> {
             if self.client.is_ended {
                 self.session.on_hangup();
             }
+            // A promoted replica serves reads without the wait for replay, which would notice this too.
+            self.check_term();
             let step = self.session.advance();
             self.send();
             match step {

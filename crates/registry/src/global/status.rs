@@ -221,12 +221,13 @@ impl GlobalView {
             term: self.config.term(),
             rpo_limit_ms: self.rpo_limit().map(milliseconds),
             rpo_ms: self.rpo().map(milliseconds),
+            volumes: self.config.regions.iter().map(|region| region.volume.clone()).collect(),
         }
     }
 }
 
 /// What an instance of a global database must know of its region.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RegionRole {
     /// Whether another region is the primary.
     pub secondary: bool,
@@ -236,6 +237,9 @@ pub struct RegionRole {
     pub rpo_limit_ms: Option<u64>,
     /// [`GlobalView::rpo`]: subtract it from the moment at which the heartbeat was sent.
     pub rpo_ms: Option<u64>,
+    /// The names of all regions' volumes. Their instances forward writes to each other.
+    #[serde(default)]
+    pub volumes: Vec<String>,
 }
 
 /// A [`HeartbeatAnswer`] with the region's role.
