@@ -64,6 +64,8 @@ pub(crate) struct Contact {
     pub sent: Option<(u64, Instant)>,
     /// Its last report.
     pub heard: Option<(RegionSync, Instant)>,
+    /// When it first reported its present state.
+    pub changed: Instant,
     /// Its RPO as a moment on this clock, never later than the true one.
     pub safe_before: Option<Instant>,
     /// Why the last request failed.
@@ -139,6 +141,7 @@ impl Contact {
             exchange: None,
             sent: None,
             heard: None,
+            changed: Instant::now(),
             safe_before: None,
             failure: None,
         }
@@ -152,6 +155,9 @@ impl Contact {
         };
         if !before.is_some_and(is_same) || sync.status.state == RegionState::Seeding {
             self.safe_before = None;
+        }
+        if before.is_none_or(|known| known.state != sync.status.state) {
+            self.changed = Instant::now();
         }
         let age = sync.status.rpo_ms.map(Duration::from_millis);
         let safe_before = asked.zip(age).and_then(|(asked, age)| asked.checked_sub(age));

@@ -29,6 +29,8 @@ const BEHIND_BYTES_MAX: u64 = 256 << 20;
 /// Confirmations take most of a second to reach the writer, so a lower limit would hold commits all the time.
 const RPO_LIMIT_MS_MIN: u64 = 2_000;
 const LATENCY_MS_MAX: u64 = 1_000;
+/// More terms and revisions than there can be, so that counting on never overflows.
+const COUNT_MAX: u64 = 1 << 48;
 
 /// See the module's description.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -116,6 +118,8 @@ pub struct Facts {
     pub writer_stopped: bool,
     /// Whether a switchover has waited too long for its target.
     pub timed_out: bool,
+    /// Another region that has just begun a failover. One that is stuck in it must not hold up the others.
+    pub promoting: Option<String>,
     /// The other regions, by name.
     pub peers: BTreeMap<String, Peer>,
 }
@@ -155,6 +159,24 @@ impl Phase {
             _ => None,
         }
     }
+}
+
+/// Checks a configuration that another region has sent.
+///
+/// # Errors
+/// When no control plane could have made it.
+pub fn check_config(config: &GlobalConfig) -> Result<(), Problem> {
+    let GlobalConfig { id, regions, terms, .. } = config;
+    let is_id = (1..=32).contains(&id.len()) && id.bytes().all(|byte| byte.is_ascii_hexdigit());
+    let is_named = |region: &Region| registry::check_region_name(&region.name).is_ok();
+    let is_valid = is_id
+        && regions.len() <= REGIONS_MAX
+        && regions.iter().all(is_named)
+        && !terms.is_empty()
+        && config.term().max(config.revision) <= COUNT_MAX
+        && config.simulated_latency_ms <= LATENCY_MS_MAX;
+    let invalid = || problem(ProblemCode::Invalid, "invalid global database configuration");
+    is_valid.then_some(()).ok_or_else(invalid)
 }
 
 impl Membership {
@@ -308,15 +330,8 @@ impl Membership {
         problem(ProblemCode::InUse, message)
     }
 
-    fn check_member(&self, name: &str) -> Result<(), Problem> {
-        if self.config.region(name).is_some() {
-            return Ok(());
-        }
-        let names: Vec<&str> = self.config.regions.iter().map(|of| of.name.as_str()).collect();
-        let (global, name, names) = (&self.config.name, name.escape_debug(), names.join(", "));
-        let message =
-            format!("global database {global} has no region `{name}`; its regions are {names}");
-        Err(problem(ProblemCode::NotFound, message))
+    fn check_no_failover(&self, facts: &Facts) -> Result<(), Problem> {
+        facts.promoting.as_ref().map_or(Ok(()), |to| Err(self.busy(&format!("a failover to {to}"))))
     }
 
     /// Refuses a change of the configuration anywhere but in an undisturbed primary.
@@ -368,7 +383,7 @@ impl Membership {
     /// # Errors
     /// For a primary that has secondaries.
     pub fn remove_region(&self, name: &str) -> Result<Membership, Problem> {
-        self.check_member(name)?;
+        self.config.member(name)?;
         if name == self.own.name && self.phase == Phase::Following {
             return Ok(self.enter(Phase::Detached));
         }
@@ -408,11 +423,12 @@ impl Membership {
     /// # Errors
     /// `NotReady` when the target cannot take over yet.
     pub fn switch_over(&self, to: &str, facts: &Facts) -> Result<Membership, Problem> {
-        self.check_member(to)?;
+        self.config.member(to)?;
         if self.phase.switching_to() == Some(to) {
             return Ok(self.clone());
         }
         self.check_primary()?;
+        self.check_no_failover(facts)?;
         if to == self.own.name {
             let message = format!("region {to} is already the primary");
             return Err(problem(ProblemCode::Invalid, message));
@@ -477,6 +493,7 @@ impl Membership {
             }
             Phase::Draining { .. } | Phase::Sealing { .. } => self.check_primary()?,
         }
+        self.check_no_failover(facts)?;
         let (mut number, mut overrules) = (self.config.term(), Vec::new());
         for (_, Peer { config, .. }) in self.conflicts(facts) {
             number = number.max(config.term());

@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 use types::{ClusterId, Lsn};
 
-use crate::{EngineVersion, text};
+use crate::{EngineVersion, Problem, ProblemCode, text};
 
 /// The primary region and five secondaries.
 pub const REGIONS_MAX: usize = 6;
@@ -89,6 +89,20 @@ impl GlobalConfig {
     #[must_use]
     pub fn region(&self, name: &str) -> Option<&Region> {
         self.regions.iter().find(|region| region.name == name)
+    }
+
+    /// The same, for a name that a user gave.
+    ///
+    /// # Errors
+    /// `NotFound`, with the names of the members.
+    pub fn member(&self, name: &str) -> Result<&Region, Problem> {
+        self.region(name).ok_or_else(|| {
+            let names: Vec<&str> = self.regions.iter().map(|of| of.name.as_str()).collect();
+            let (global, name, names) = (&self.name, name.escape_debug(), names.join(", "));
+            let message =
+                format!("global database {global} has no region `{name}`; its regions are {names}");
+            Problem { code: ProblemCode::NotFound, message }
+        })
     }
 
     /// Whether this is a later version of `other`.

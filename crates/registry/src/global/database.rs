@@ -114,13 +114,7 @@ impl GlobalDatabase {
             return Ok(found.swap_remove(at));
         }
         let config = &newest(&found).expect("a region has answered").config;
-        let Some(region) = config.region(name) else {
-            let names: Vec<&str> = config.regions.iter().map(|of| of.name.as_str()).collect();
-            let (name, global, names) = (name.escape_debug(), &config.name, names.join(", "));
-            let message =
-                format!("global database {global} has no region `{name}`; its regions are {names}");
-            return Err(refused(ProblemCode::NotFound, message));
-        };
+        let region = config.member(name).map_err(Error::Refused)?;
         match GlobalDatabase::ask(&[Client::new(&region.control)], &config.id, |_| true) {
             Ok(mut found) => Ok(found.swap_remove(0)),
             Err(error) => Err(refused(
@@ -172,7 +166,8 @@ impl GlobalDatabase {
         let (started, id) = (Instant::now(), &begun.config.id);
         let (control, before) = self.region(target)?;
         let is_switchover = begun.region != target;
-        let old = is_switchover.then(|| self.region(&begun.region)).transpose()?;
+        // The operation goes on if the old primary's control plane has just gone down.
+        let old = is_switchover.then(|| self.region(&begun.region).ok()).flatten();
         let has_instances = before.status(target).is_some_and(|status| status.replicas > 0);
         while started.elapsed() < timeout {
             if let Ok(Some(view)) = control.global(id, None) {

@@ -10,7 +10,7 @@ mod view;
 
 use std::time::{Duration, Instant};
 
-use registry::{FOLLOWER, InstanceRole, Order, Problem, ProblemCode};
+use registry::{FOLLOWER, InstanceRole, Order, Problem, ProblemCode, RegionState};
 use types::{Lsn, VolumeId};
 
 pub(crate) use view::GlobalGauges;
@@ -28,6 +28,8 @@ const RETIRES_WITHIN: Duration = Duration::from_secs(20);
 /// A switchover is cancelled when its target is silent for this long, or has not caught up after the second.
 const TARGET_SILENT_MAX: Duration = Duration::from_secs(10);
 const CATCHES_UP_WITHIN: Duration = Duration::from_secs(60);
+/// Another region's failover excludes other operations for at most this long.
+const PROMOTES_WITHIN: Duration = Duration::from_secs(15);
 /// After a restart, a primary that has heard some of its secondaries waits this long for the others.
 const ALL_ANSWER_WITHIN: Duration = Duration::from_secs(10);
 /// Between two stores of a secondary's RPO.
@@ -47,15 +49,17 @@ fn new_name() -> Result<String, Problem> {
 impl Inner {
     fn facts(&self, record: &Membership) -> Facts {
         let seeded = global::is_seeded(&self.state, record);
-        let Some(live) = self.regions.globals.get(&record.config.id) else {
-            return Facts { seeded, ..Facts::default() };
-        };
         let mut facts = Facts { seeded, ..Facts::default() };
+        let Some(live) = self.regions.globals.get(&record.config.id) else { return facts };
         let opened = live.follower.as_ref().filter(|(report, _)| report.epoch > 0);
         facts.end = opened.map(|(report, _)| report.position);
         for (name, contact) in &live.peers {
             let Some((sync, _)) = &contact.heard else { continue };
             let status = contact.status(name);
+            let is_promoting = status.state == RegionState::Promoting && status.is_reachable();
+            if is_promoting && contact.changed.elapsed() < PROMOTES_WITHIN {
+                facts.promoting = Some(name.clone());
+            }
             let peer = Peer {
                 config: sync.config.clone(),
                 state: status.state,

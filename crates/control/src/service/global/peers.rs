@@ -10,7 +10,7 @@ use super::new_id;
 use crate::health::regions::Contact;
 use crate::policy::decide::problem;
 use crate::policy::global;
-use crate::policy::roles::{Membership, Phase};
+use crate::policy::roles::{Membership, Phase, check_config};
 use crate::service::{Inner, Service};
 use crate::store::state::{Change, VolumeRecord};
 
@@ -71,6 +71,7 @@ impl Inner {
                 continue;
             };
             let answer = answer.map_err(|error| error.to_string()).and_then(|sync| {
+                check_config(&sync.config).map_err(|why| why.message)?;
                 let is_expected = sync.status.name == *name && sync.config.id == id;
                 let why = || format!("its address leads to region {}", sync.status.name);
                 if is_expected { Ok(sync) } else { Err(why()) }
@@ -158,10 +159,7 @@ impl Service {
     pub(crate) fn sync_region(&self, theirs: RegionSync) -> Result<RegionSync, Problem> {
         let (mut inner, config) = (self.lock(), &theirs.config);
         let (id, cluster) = (config.id.clone(), inner.state.cluster);
-        let is_id = (1..=32).contains(&id.len()) && id.bytes().all(|byte| byte.is_ascii_hexdigit());
-        if !is_id || config.terms.is_empty() || config.regions.len() > registry::REGIONS_MAX {
-            return Err(problem(ProblemCode::Invalid, "invalid global database configuration"));
-        }
+        check_config(config)?;
         let is_new = inner.state.globals.get(&id).is_none_or(|known| {
             known.phase == Phase::Detached
                 && !known.is_listed_in(config)

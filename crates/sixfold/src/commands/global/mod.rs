@@ -162,12 +162,15 @@ fn finish(
             told = Instant::now();
             let step = match view.state() {
                 RegionState::Secondary => {
-                    format!("stopping the writer in {}", view.config.primary())
+                    format!("waiting for the end of the log from {}", view.config.primary())
                 }
                 RegionState::Primary => format!("promoting an instance in {to}"),
+                RegionState::Waiting => "waiting for the other regions".to_owned(),
                 _ => format!("fencing the volume in {to}"),
             };
-            say(&format!("{step} ({} s)", started.elapsed().as_secs()));
+            let problem = view.status(to).and_then(|own| own.problem.as_ref());
+            let problem = problem.map_or_else(String::new, |why| format!(": {why}"));
+            say(&format!("{step} ({} s){problem}", started.elapsed().as_secs()));
         }
     })?;
     let (from, ms) = (begun.config.primary(), started.elapsed().as_millis() as u64);
