@@ -136,7 +136,8 @@ impl Agent {
                 moment.saturating_duration_since(arrived),
                 arrived.saturating_duration_since(moment),
             );
-            let micros = clock.micros + later.as_micros() as i64 - earlier.as_micros() as i64;
+            let micros = |span: Duration| i64::try_from(span.as_micros()).ok();
+            let micros = clock.micros.checked_add(micros(later)? - micros(earlier)?)?;
             Some(ControlClock { micros, ..clock })
         };
         let report = |follower: &Arc<Follower>| {

@@ -118,6 +118,20 @@ impl Cursor {
     }
 }
 
+impl Status {
+    /// For a follower whose clock read `arrived` when this came: at most how many microseconds earlier the stamp was
+    /// taken, and the round trip that is part of that (rule X4).
+    ///
+    /// The source took its stamp `held - age` after it got the reading `echo`, which was sent earlier still. So the
+    /// stamp was no earlier than `echo + held - age` on the follower's clock, whatever the source's shows.
+    #[must_use]
+    pub fn stamp_age(&self, arrived: i64) -> Option<(u64, u64)> {
+        let micros = |count: i64| count.max(0).unsigned_abs();
+        let round_trip = micros(arrived.saturating_sub(self.echo).saturating_sub(self.held));
+        self.stamp.map(|(_, age)| (round_trip + micros(age), round_trip))
+    }
+}
+
 fn put_text(out: &mut Vec<u8>, text: &str) {
     let text = &text[..text.floor_char_boundary(usize::from(u16::MAX))];
     out.put_u16_le(text.len() as u16);

@@ -159,8 +159,14 @@ impl Intake {
         if span.end > seed.start.start {
             return broken(format!("the pages do not fit below LSN {}", seed.start.start));
         }
-        contents.0.push(chunk.extent());
-        let next = cursor.after(chunk.to);
+        let (extent, next, is_empty) =
+            (chunk.extent(), cursor.after(chunk.to), chunk.pages.is_empty());
+        let bytes: u64 = chunk.pages.iter().map(|(_, page)| page.len() as u64).sum();
+        let pages = chunk.pages.into_iter().map(|(key, page)| Change::Put(key, page)).collect();
+        let record =
+            Record { span, prev: self.last.start, parts: vec![(chunk.group, pages, Bytes::new())] };
+        check(&record)?;
+        contents.0.push(extent);
         if let Some(next) = next {
             *cursor = next;
         } else {
@@ -169,13 +175,9 @@ impl Intake {
             self.stage = Stage::CatchingUp(Chunks::of(contents), consistent);
         }
         let mut actions = Vec::new();
-        if !chunk.pages.is_empty() {
-            self.copied += chunk.pages.iter().map(|(_, page)| page.len() as u64).sum::<u64>();
-            let pages = chunk.pages.into_iter().map(|(key, page)| Change::Put(key, page)).collect();
-            actions.push(Action::Append(
-                self.append(span, vec![(chunk.group, pages, Bytes::new())]),
-                0,
-            ));
+        if !is_empty {
+            self.copied += bytes;
+            actions.push(Action::Append(self.append(span, record.parts), 0));
         }
         if next.is_none() {
             let start = self.append(seed.start, vec![(GroupId(0), Vec::new(), Bytes::new())]);
@@ -202,10 +204,7 @@ impl Intake {
         }
         let used = records.iter().flat_map(|record| &record.parts).map(|(group, ..)| group.0);
         let count = used.fold(count, |count, group| count.max(group.saturating_add(1)));
-        let too_long = records.iter().find_map(|of| volume::write::limits::check_length(of).err());
-        if let Some(error) = too_long {
-            return broken(error.to_string());
-        }
+        records.iter().try_for_each(check)?;
         let mut actions = vec![groups(count)?];
         if !records.is_empty() {
             actions.extend(self.enter(timeline)?);
@@ -225,6 +224,18 @@ impl Intake {
         }
         Ok(actions)
     }
+}
+
+/// Refuses a record that no writer makes, and that the storage nodes must not get.
+fn check(record: &Record) -> Result<(), Fault> {
+    let mut changes = record.parts.iter().flat_map(|(_, changes, _)| changes);
+    if changes.any(|change| matches!(change, Change::Delete { from, to } if from > to)) {
+        return broken(format!(
+            "record {} deletes a range that ends before it begins",
+            record.span
+        ));
+    }
+    volume::write::limits::check_length(record).or_else(|error| broken(error.to_string()))
 }
 
 fn groups(count: u32) -> Result<Action, Fault> {

@@ -301,8 +301,6 @@ impl Session<'_> {
         Ok(())
     }
 
-    /// The source took its stamp `held - age` after it got this follower's clock reading `echo`, which was sent
-    /// earlier still. So the stamp was no earlier than `echo + held - age` here, whatever the two clocks show.
     fn note_status(&mut self, status: &Status, arrived: Instant) {
         if self.source_durable.replace(status.durable).is_none() {
             tracing::info!(volume = %self.follower.task.volume, "receiving the log from the primary region");
@@ -313,15 +311,14 @@ impl Session<'_> {
         let problem =
             problem.map(|why| format!("the primary region cannot read its volume: {why}"));
         self.follower.note(|report| report.problem = problem);
-        let Some((time, age)) = status.stamp else { return };
-        let micros = |count: i64| Duration::from_micros(count.max(0).unsigned_abs());
-        let round_trip =
-            clock(self.origin, arrived).saturating_sub(status.echo).saturating_sub(status.held);
+        let aged = status.stamp.zip(status.stamp_age(clock(self.origin, arrived)));
+        let Some(((time, _), (age, round_trip))) = aged else { return };
         let is_new = self.stamps.back().is_none_or(|last| last.time != time);
-        let at = arrived.checked_sub(micros(round_trip).saturating_add(micros(age)));
-        if let Some(at) = at.filter(|_| is_new) {
-            let (position, error) =
-                (self.writer.log.writer().submitted().end, micros(round_trip) / 2);
+        if let Some(at) = arrived.checked_sub(Duration::from_micros(age)).filter(|_| is_new) {
+            let position = self.writer.log.writer().submitted().end;
+            // At most one for each record, also while nothing becomes durable.
+            self.stamps.pop_back_if(|last| last.position == position);
+            let error = Duration::from_micros(round_trip / 2);
             self.stamps.push_back(Pending { position, time, at, error });
         }
     }

@@ -62,6 +62,11 @@ impl Hold {
         lock(&self.state).backlog.as_ref().is_some_and(|backlog| backlog.covers(position))
     }
 
+    /// Whether the log has a gap after what is held.
+    pub fn is_forgotten(&self) -> bool {
+        lock(&self.state).progress.is_forgotten
+    }
+
     pub fn confirm(&self, position: Lsn) {
         lock(&self.state).backlog.iter_mut().for_each(|backlog| backlog.confirm(position));
     }

@@ -252,6 +252,10 @@ impl Connection {
         let Some(mut reader) = at.map(|_| Reader::new(cluster)).transpose()? else { return Ok(()) };
         while let Some(cursor) = at {
             ensure!(self.hold.covers(start.end), "the log is no longer held");
+            // The remaining pages would be copied in vain.
+            if self.hold.is_forgotten() {
+                return self.give_up(start.end);
+            }
             let mut progress = Progress { durable: reader.durable.end, ..Progress::default() };
             match feed::chunk(&mut reader, start, cursor) {
                 Ok(chunk) => {
@@ -273,8 +277,7 @@ impl Connection {
             self.hold.is_attended.store(true, Ordering::Relaxed);
             let (entries, progress) = self.hold.wait(sent, LOOK_EVERY)?;
             if entries.is_empty() && progress.is_forgotten {
-                self.sender.send(&Message::Forgotten)?;
-                bail!("the storage nodes no longer have the log after {sent}");
+                return self.give_up(sent);
             }
             for (end, message) in entries {
                 self.sender.queue(&message)?;
@@ -282,6 +285,11 @@ impl Connection {
             }
             self.report(Some(sent), progress)?;
         }
+    }
+
+    fn give_up(&mut self, sent: Lsn) -> anyhow::Result<()> {
+        self.sender.send(&Message::Forgotten)?;
+        bail!("the storage nodes no longer have the log after {sent}")
     }
 
     /// Adds a status if there is a newer stamp or one is due, and sends what is queued.
