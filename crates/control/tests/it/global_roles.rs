@@ -4,7 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use control::roles::{Facts, Membership, Next, Peer, Phase};
+use control::roles::{Facts, Membership, Next, Peer, Phase, check_config};
 use registry::{EngineVersion, GlobalConfig, ProblemCode, Region, RegionState, Term};
 use types::{ClusterId, Lsn, VolumeId};
 
@@ -31,8 +31,12 @@ struct Site {
     holder: Holder,
     /// The term in which its node serves the log, as that node last heard.
     serves: Option<String>,
+    /// Whether it wrote its log's last commit itself.
+    has_written: bool,
     kept: Vec<Commit>,
     is_cut_off: bool,
+    /// Whether its control plane is down. Its writer, source and follower go on.
+    is_down: bool,
 }
 
 #[derive(Clone)]
@@ -48,7 +52,11 @@ struct Counts {
     failovers: u64,
     decided: u64,
     replaced: u64,
-    followed: u64,
+    /// Rejoins without copying, from before the fork and from exactly there.
+    behind: u64,
+    at_fork: u64,
+    /// Replaced volumes of regions that were secondaries and ahead of the new primary.
+    ahead: u64,
 }
 
 struct World<'a> {
@@ -93,8 +101,10 @@ impl Site {
             seeded: at == 0,
             holder: Holder::Nobody,
             serves: None,
+            has_written: false,
             kept: Vec::new(),
             is_cut_off: false,
+            is_down: false,
         }
     }
 
@@ -121,6 +131,12 @@ impl Site {
 }
 
 impl World<'_> {
+    fn new(seed: u64, counts: &mut Counts) -> World<'_> {
+        let sites = (0..NAMES.len()).map(Site::new).collect();
+        let (network, has_failed_over) = (Vec::new(), false);
+        World { random: seed, sites, network, commits: 0, terms: 0, has_failed_over, counts }
+    }
+
     /// A number below `bound`, by SplitMix64.
     fn below(&mut self, bound: usize) -> usize {
         self.random = self.random.wrapping_add(0x9e37_79b9_7f4a_7c15);
@@ -133,9 +149,10 @@ impl World<'_> {
     fn work(&mut self, writes: bool) {
         let (at, other) = (self.below(NAMES.len()), self.below(NAMES.len()));
         match self.below(12) {
-            0 => self.open(at),
             1 if writes => self.commit(at),
             2 | 3 => self.replicate(other, at),
+            _ if self.sites[at].is_down => {}
+            0 => self.open(at),
             4 => self.report(at),
             5 => self.sync(at, other),
             6..=8 => self.deliver(),
@@ -161,7 +178,7 @@ impl World<'_> {
     fn commit(&mut self, at: usize) {
         let site = &mut self.sites[at];
         if site.holder == Holder::Writer {
-            self.commits += 1;
+            (self.commits, site.has_written) = (self.commits + 1, true);
             site.log.push((self.commits, site.log.last().map_or(0, |last| last.0)));
         }
     }
@@ -186,6 +203,7 @@ impl World<'_> {
                     "the log has forked"
                 );
                 site.log.push(commit);
+                site.has_written = false;
             }
         }
     }
@@ -217,6 +235,7 @@ impl World<'_> {
         }
         let at = self.below(self.network.len());
         match self.network.swap_remove(at) {
+            Message::Report { to, .. } | Message::Sync { to, .. } if self.sites[to].is_down => {}
             Message::Report { to, generation, end } => {
                 let site = &mut self.sites[to];
                 if generation == site.record.generation {
@@ -247,7 +266,10 @@ impl World<'_> {
                         self.counts.failovers += 1;
                         self.counts.decided += u64::from(!overrules.is_empty());
                     }
-                    (Phase::Rejoining { .. }, Phase::Following) => self.counts.followed += 1,
+                    (Phase::Rejoining { fork }, Phase::Following) => {
+                        self.counts.behind += u64::from(site.end() < *fork);
+                        self.counts.at_fork += u64::from(site.end() == *fork);
+                    }
                     _ => {}
                 }
                 site.store(&next);
@@ -256,6 +278,7 @@ impl World<'_> {
                 assert!(self.has_failed_over, "a switchover has left commits behind");
                 assert!(fork < end && end == site.end(), "the end was not final");
                 self.counts.replaced += 1;
+                self.counts.ahead += u64::from(!site.has_written);
                 site.kept.append(&mut site.log);
                 (site.seeded, site.holder, site.serves) = (false, Holder::Nobody, None);
                 site.store(&site.record.with_empty(VolumeId(self.terms.into())));
@@ -292,6 +315,18 @@ impl World<'_> {
             18 | 19 if with_failovers => self.fail_over(at),
             _ => {}
         }
+    }
+
+    /// Works under load, and checks every step, until a condition holds.
+    fn work_until(&mut self, mut is_done: impl FnMut(&World<'_>) -> bool) {
+        for _ in 0..100_000 {
+            if is_done(self) {
+                return;
+            }
+            self.work(true);
+            self.check();
+        }
+        panic!("nothing happens");
     }
 
     /// Without a failover there is at most one writer, and it has every commit.
@@ -338,10 +373,7 @@ impl World<'_> {
 }
 
 fn run(seed: u64, with_failovers: bool, counts: &mut Counts) {
-    let sites = (0..NAMES.len()).map(Site::new).collect();
-    let (network, has_failed_over) = (Vec::new(), false);
-    let mut world =
-        World { random: seed, sites, network, commits: 0, terms: 0, has_failed_over, counts };
+    let mut world = World::new(seed, counts);
     for _ in 0..3_000 {
         if world.below(25) == 0 {
             world.disturb(with_failovers);
@@ -373,10 +405,54 @@ fn switchovers_lose_nothing_and_never_leave_two_writers() {
     assert_eq!(replaced, 0);
 }
 
+/// The durable steps are east's `Draining`, `Sealing` and `Following`, then west's `Rejoining` and `Primary`. Returns
+/// the primary in the end.
+fn crash_in_switchover(seed: u64, step: u64, victim: usize, times_out: bool) -> usize {
+    let mut counts = Counts::default();
+    let mut world = World::new(seed, &mut counts);
+    let begin =
+        |world: &World<'_>| world.sites[0].record.switch_over("west", &world.sites[0].facts());
+    world.work_until(|world| world.commits > 5 && begin(world).is_ok());
+    let draining = begin(&world).expect("west is ready");
+    world.sites[0].store(&draining);
+    let steps =
+        |world: &World<'_>| world.sites[0].record.generation + world.sites[1].record.generation;
+    let last = steps(&world) + step;
+    world.work_until(|world| steps(world) == last);
+
+    (world.sites[victim].facts, world.sites[victim].is_down) = (Facts::default(), true);
+    world.sites[0].facts.timed_out = times_out;
+    let mut down_for = 0..world.below(600);
+    world.work_until(|_| down_for.next().is_none());
+    world.sites[victim].is_down = false;
+
+    let writer = |world: &World<'_>| {
+        let writes = |of: &Site| of.record.phase == Phase::Primary && of.holder == Holder::Writer;
+        world.sites.iter().position(writes)
+    };
+    world.work_until(|world| writer(world).is_some());
+    world.settle();
+    world.check();
+    writer(&world).expect("a region writes")
+}
+
+#[test]
+fn a_switchover_survives_a_crash_of_either_control_plane_after_every_step() {
+    for (seed, step) in (0..20).flat_map(|seed| (0..5).map(move |step| (seed, step))) {
+        for (victim, times_out) in [(0, false), (1, false), (0, true), (1, true)] {
+            let case = format!("seed {seed}, step {step}, {}, timeout {times_out}", NAMES[victim]);
+            println!("{case}");
+            // It can be cancelled only before east has stored the new term.
+            let expected = usize::from(!times_out || step >= 2);
+            assert_eq!(crash_in_switchover(seed, step, victim, times_out), expected, "{case}");
+        }
+    }
+}
+
 #[test]
 fn after_failovers_the_regions_converge_and_every_commit_is_kept_somewhere() {
-    let Counts { failovers, decided, replaced, followed, .. } = runs(true);
-    let seen = [failovers, decided, replaced, followed];
+    let Counts { failovers, decided, replaced, behind, at_fork, ahead, .. } = runs(true);
+    let seen = [failovers, decided, replaced, behind, at_fork, ahead];
     assert!(seen.iter().all(|count| *count > 20), "{seen:?}");
 }
 
@@ -404,7 +480,13 @@ fn a_change_that_cannot_be_made_is_refused_with_its_reason() {
     let full = (3..6).fold(primary.clone(), |record, at| {
         record.add_region(other(&format!("r{at}"), at)).unwrap()
     });
+    let promoting = Facts { promoting: Some("north".to_owned()), ..current.clone() };
+    let mut diverged = current.clone();
+    diverged.peers.values_mut().for_each(|peer| peer.config.terms[0].id = "other".into());
     let refusals = [
+        (primary.switch_over("west", &promoting), ProblemCode::InUse, "failover to north"),
+        (secondary.fail_over(&promoting), ProblemCode::InUse, "failover to north"),
+        (primary.switch_over("west", &diverged), ProblemCode::Mismatch, "have diverged"),
         (primary.switch_over("south", &current), ProblemCode::NotFound, "east, west, north"),
         (primary.switch_over("east", &current), ProblemCode::Invalid, "already the primary"),
         (primary.switch_over("north", &current), ProblemCode::NotReady, "unreachable"),
@@ -433,5 +515,24 @@ fn a_change_that_cannot_be_made_is_refused_with_its_reason() {
     for (outcome, code, reason) in refusals {
         let problem = outcome.unwrap_err();
         assert!(problem.code == code && problem.message.contains(reason), "{problem:?}: {reason}");
+    }
+}
+
+#[test]
+fn an_impossible_configuration_from_another_region_is_refused() {
+    let changes: [fn(&mut GlobalConfig); 7] = [
+        |config| config.id = "../1".into(),
+        |config| config.terms.clear(),
+        |config| config.terms[0].number = u64::MAX,
+        |config| config.revision = u64::MAX,
+        |config| config.regions[1].name = "\n".into(),
+        |config| config.regions = vec![member(0); 7],
+        |config| config.simulated_latency_ms = 60_000,
+    ];
+    assert_eq!(check_config(&config()), Ok(()));
+    for change in changes {
+        let mut changed = config();
+        change(&mut changed);
+        assert!(check_config(&changed).is_err(), "{changed:?}");
     }
 }

@@ -165,7 +165,7 @@ impl Intake {
         let pages = chunk.pages.into_iter().map(|(key, page)| Change::Put(key, page)).collect();
         let record =
             Record { span, prev: self.last.start, parts: vec![(chunk.group, pages, Bytes::new())] };
-        check(&record)?;
+        check_length(&record)?;
         contents.0.push(extent);
         if let Some(next) = next {
             *cursor = next;
@@ -204,7 +204,7 @@ impl Intake {
         }
         let used = records.iter().flat_map(|record| &record.parts).map(|(group, ..)| group.0);
         let count = used.fold(count, |count, group| count.max(group.saturating_add(1)));
-        records.iter().try_for_each(check)?;
+        records.iter().try_for_each(check_length)?;
         let mut actions = vec![groups(count)?];
         if !records.is_empty() {
             actions.extend(self.enter(timeline)?);
@@ -226,15 +226,7 @@ impl Intake {
     }
 }
 
-/// Refuses a record that no writer makes, and that the storage nodes must not get.
-fn check(record: &Record) -> Result<(), Fault> {
-    let mut changes = record.parts.iter().flat_map(|(_, changes, _)| changes);
-    if changes.any(|change| matches!(change, Change::Delete { from, to } if from > to)) {
-        return broken(format!(
-            "record {} deletes a range that ends before it begins",
-            record.span
-        ));
-    }
+fn check_length(record: &Record) -> Result<(), Fault> {
     volume::write::limits::check_length(record).or_else(|error| broken(error.to_string()))
 }
 

@@ -90,6 +90,9 @@ fn a_follower_takes_nothing_that_does_not_continue_its_volume() {
     assert!(is_broken(intake.take(log(3, SEED.start))) && is_broken(intake.take(chunk(Lsn(808)))));
     intake.take(Message::Seed(SEED)).unwrap();
     assert!(is_broken(intake.take(chunk(Lsn(800)))), "pages from before the start");
+    let Message::Chunk(mut long) = chunk(Lsn(816)) else { unreachable!() };
+    long.pages[0].1 = vec![0; types::BATCH_BYTES_MAX].into();
+    assert!(is_broken(intake.take(Message::Chunk(long))), "more than a batch");
     intake.take(chunk(Lsn(816))).unwrap();
     assert!(!intake.is_whole_at(Lsn(808)) && intake.is_whole_at(Lsn(816)));
     assert!(
@@ -99,4 +102,30 @@ fn a_follower_takes_nothing_that_does_not_continue_its_volume() {
     let actions = intake.take(log(5, SEED.start)).unwrap();
     assert_eq!(actions[..2], [Action::Groups(3), Action::Timeline(Timeline(5))]);
     assert!(matches!(Intake::new(span(8), Timeline(1), false), Err(Fault::Reseed(_))));
+}
+
+#[test]
+fn a_stamps_age_is_never_understated_whatever_the_clocks_and_delays() {
+    let mut random = World::new(2);
+    let status = |echo, held, stamp| Status {
+        durable: Lsn(1),
+        groups: 1,
+        echo,
+        held,
+        stamp,
+        problem: String::new(),
+    };
+    for _ in 0..1000 {
+        let [there, held, age, back, offset, wall] =
+            [20, 20, 24, 20, 40, 50].map(|bits| random.below(1 << bits).cast_signed());
+        // In true time the follower reads its clock at zero.
+        let arrived = there + held + back;
+        let found = status(offset, held, Some((Time(wall), age))).stamp_age(offset + arrived);
+        let (bound, round_trip) = found.unwrap();
+        assert_eq!(round_trip.cast_signed(), there + back);
+        assert_eq!(bound.cast_signed() - (age + back), there, "too old by the way there");
+    }
+    for (low, high) in [(i64::MIN, i64::MAX), (i64::MAX, i64::MIN)] {
+        assert!(status(low, low, Some((Time(low), high))).stamp_age(high).is_some());
+    }
 }

@@ -13,7 +13,7 @@ use replication::message::{Cursor, Message};
 use replication::source::backlog::{Backlog, Limits};
 use replication::source::feed::{self, Feed, Found};
 use replication::source::stamps::{Stamp, Stamps};
-use types::{GroupId, Lsn, Span, Timeline};
+use types::{EpochStart, GroupId, Lsn, Span, Timeline};
 
 use crate::world::{Pages, Shared, World, apply};
 
@@ -35,6 +35,7 @@ struct Counts {
     compared: u64,
     stamps: u64,
     timelines: u64,
+    empty_epochs: u64,
     reseeded: u64,
     resumed_copies: u64,
     spilled: u64,
@@ -229,6 +230,12 @@ impl Run<'_> {
         }
         self.counts.compared += 1;
         self.counts.timelines += u64::from(volume.records[0].1 != volume.timeline);
+        let copied = volume.records.iter().find(|(record, _)| record.span.start >= Lsn(1 << 20));
+        let followed = copied.map_or(end, |(record, _)| record.span.end)..end;
+        let is_empty = |pair: &[EpochStart]| {
+            pair[0].begins == pair[1].begins && followed.contains(&pair[0].begins)
+        };
+        self.counts.empty_epochs += u64::from(world.history.entries().windows(2).any(is_empty));
         if let Some(stamp) = self.stamps.covered_by(end) {
             let older =
                 world.log.iter().filter(|of| of.acknowledged.is_some_and(|at| at < stamp.time));
@@ -286,7 +293,8 @@ fn a_secondary_has_the_pages_timelines_and_stamped_commits_of_its_primary() {
         assert!(caught_up, "the secondary does not catch up");
         run.compare();
     }
-    let Counts { compared, stamps, timelines, reseeded, resumed_copies, spilled } = counts;
-    let seen = [compared, stamps, timelines, reseeded, resumed_copies, spilled];
+    let Counts { compared, stamps, timelines, empty_epochs, reseeded, resumed_copies, spilled } =
+        counts;
+    let seen = [compared, stamps, timelines, empty_epochs, reseeded, resumed_copies, spilled];
     assert!(seen.iter().all(|count| *count > 0), "{counts:?}");
 }

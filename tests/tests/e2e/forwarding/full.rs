@@ -16,6 +16,7 @@ use tests::{Cluster, Options};
 use super::{INSERT, add_rules, client, eventually, on_replica, up};
 
 const JDBC_DRIVER: &str = "/usr/share/java/postgresql.jar";
+const COUNT: &str = "select count(*) from notes";
 const LEVELS: [&str; 2] = ["session", "global"];
 
 #[test]
@@ -144,23 +145,43 @@ fn session_and_global_reads_are_never_stale_through_failovers() -> Result<()> {
 }
 
 #[test]
-fn a_secondary_region_forwards_to_the_primary_also_after_a_switchover() -> Result<()> {
+fn a_secondary_region_keeps_each_level_through_switchovers_and_a_failover() -> Result<()> {
     let options = Options::with(&["--region-latency=20", "--write-forwarding"]);
     let regions = Regions::up(&["east", "west"], options)?;
     let west = regions.port(1) + 1;
-    Counters::check(west, &[])?;
+    let switch = |to: usize| {
+        regions.wait_until_current(to, regions.view(1 - to)?.config.term())?;
+        regions.global(&["switchover", "--to", regions.names[to]]).map(drop)
+    };
+    Counters::check(west, &[&|| switch(1).and_then(|()| switch(0))])?;
 
     let mut old = on_replica(west, "session")?;
     old.batch_execute("create table notes (id serial)")?;
-    regions.wait_until_current(1, regions.view(0)?.config.term())?;
-    regions.global(&["switchover", "--to", "west"])?;
+    switch(1)?;
     eventually("the session of the old term ends", || {
         ensure!(old.batch_execute("select 1").is_err());
         Ok(())
     })?;
-    let mut east = on_replica(regions.port(0) + 1, "session")?;
-    east.batch_execute(INSERT)?;
-    ensure!(value::<i64>(&mut east, "select count(*) from notes")? == 1);
-    ensure!(value::<i64>(&mut connect_to(regions.port(1))?, "select count(*) from notes")? == 1);
+    let in_east = |level| on_replica(regions.port(0) + 1, level);
+    let (mut eventual, mut session, mut global) =
+        (in_east("eventual")?, in_east("session")?, in_east("global")?);
+    session.batch_execute(INSERT)?;
+    ensure!(value::<i64>(&mut connect_to(regions.port(1))?, COUNT)? == 1);
+    eventually("the replica has the row", || {
+        ensure!(value::<i64>(&mut eventual, COUNT)? == 1);
+        Ok(())
+    })?;
+
+    // The log stops, but forwarding does not go through the proxies. The failover then loses this commit.
+    regions.wan.set_cut(true);
+    session.batch_execute(INSERT)?;
+    let counts = [&mut eventual, &mut session, &mut global].map(|it| value::<i64>(it, COUNT).ok());
+    ensure!(counts == [Some(1), Some(2), Some(2)], "{counts:?}");
+    regions.cluster.kill("west", "KILL")?;
+    regions.global(&["failover", "--to=east", "--allow-data-loss"])?;
+    let counts = [&mut eventual, &mut session, &mut global].map(|it| value::<i64>(it, COUNT).ok());
+    ensure!(counts == [Some(1), None, None], "a session has gone back in time: {counts:?}");
+    eventual.batch_execute(INSERT)?;
+    ensure!(value::<i64>(&mut eventual, COUNT)? == 2);
     Ok(())
 }

@@ -21,7 +21,7 @@ const INSERT: &str = "insert into notes default values";
 const SEEN: &str = "select count(*) || ' ' || pg_is_in_recovery() from notes";
 
 /// Repeats an attempt until it succeeds.
-fn eventually<T>(what: &str, mut attempt: impl FnMut() -> Result<T>) -> Result<T> {
+pub(crate) fn eventually<T>(what: &str, mut attempt: impl FnMut() -> Result<T>) -> Result<T> {
     let began = Instant::now();
     loop {
         match attempt() {
@@ -74,7 +74,7 @@ fn add_rules(cluster: &Cluster, rules: &str) -> Result<()> {
 }
 
 /// All that the server says to a client at 127.0.0.2.
-fn from_elsewhere(port: u16, sql: &str) -> Result<String> {
+pub(crate) fn from_elsewhere(port: u16, sql: &str) -> Result<String> {
     let socket = rustix::net::socket(AddressFamily::INET, SocketType::STREAM, None)?;
     rustix::net::bind(&socket, &SocketAddrV4::new(Ipv4Addr::new(127, 0, 0, 2), 0))?;
     rustix::net::connect(&socket, &SocketAddrV4::new(Ipv4Addr::LOCALHOST, port))?;

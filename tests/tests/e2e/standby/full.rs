@@ -71,7 +71,13 @@ fn a_secondarys_replica_starts_without_the_primary_and_changes_roles_with_its_re
     cluster.start("east/writer")?;
     // Until the replica has restarted, the reader endpoint may lead to the primary's writer.
     let restarted = "select current_setting('max_connections') || ':' || pg_is_in_recovery()";
+    session_with(west, restarted, &["150:true"])?;
+    // One that starts later finds the higher value in the volume.
+    ["east/writer", "west/replica-1"].iter().try_for_each(|name| cluster.kill(name, "KILL"))?;
+    cluster.start("west/replica-1")?;
     let mut promoted = session_with(west, restarted, &["150:true"])?;
+    cluster.start("east/writer")?;
+    session_with(cluster.writer_port(), IS_REPLICA, &["false"])?;
 
     cluster.sixfold(&["global", "switchover", "--to", "west"])?;
     wait_for_rows(&mut promoted, IS_REPLICA, &["false"])?;

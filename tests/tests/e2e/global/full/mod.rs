@@ -1,5 +1,7 @@
 //! Global databases under faults.
 
+mod separate;
+
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -10,7 +12,7 @@ use registry::{GlobalChange, RegionState};
 use tests::cluster::PATIENCE;
 use tests::cluster::regions::Regions;
 use tests::hard::value;
-use tests::metrics::metric;
+use tests::metrics::metric_in;
 use tests::{Ledger, Moments, Options, rounds};
 use types::{GroupId, Lsn, PageKey};
 
@@ -63,6 +65,12 @@ fn assert_same_pages(regions: &Regions) -> Result<()> {
 
 fn replicating_node(regions: &Regions, region: usize) -> Result<String> {
     regions.wait_for("a node replicates", || Ok(regions.own(region)?.node))
+}
+
+/// Bytes of log that a region's sending node holds in `memory` or on `disk`.
+fn held(regions: &Regions, region: usize, place: &str) -> Result<f64> {
+    let name = format!("sixfold_replication_held_{place}_bytes");
+    metric_in(&regions.dir(region), &replicating_node(regions, region)?, &name, "")
 }
 
 #[test]
@@ -146,6 +154,54 @@ fn a_switchover_survives_the_crash_of_either_control_plane_at_any_step() -> Resu
 }
 
 #[test]
+fn a_stalled_switchover_excludes_other_operations_and_is_cancelled_without_its_target() -> Result<()>
+{
+    let regions = up(&TWO, Options::default())?;
+    let cluster = &regions.cluster;
+    let signal_nodes = |signal: &str| {
+        let nodes = ["a1", "a2", "b1", "b2", "c1", "c2"];
+        nodes.iter().try_for_each(|node| cluster.kill(&format!("west/{node}"), signal))
+    };
+    let before = regions.wait_until_current(WEST, 1).and_then(|_| regions.view(EAST))?.config;
+    signal_nodes("STOP")?;
+    note(&regions, EAST, "a")?;
+    let change = GlobalChange::Switchover { target: "west".to_owned() };
+    regions.control(EAST)?.change_global("main", &change)?;
+    let is_switching = |at| {
+        regions.wait_for("both regions know of the switchover", || {
+            let east = regions.view(at)?.status("east").cloned();
+            Ok(east.filter(|east| east.switching_to.is_some() && east.writer.is_none()))
+        })
+    };
+    is_switching(WEST)?;
+    let others: [&[&str]; 4] = [
+        &["global", "switchover", "--to=east"],
+        &["global", "failover", "--to=west", "--allow-data-loss"],
+        &["global", "remove-region", "west"],
+        &["global", "rpo-limit", "5s"],
+    ];
+    for arguments in others {
+        assert_refused(cluster.try_sixfold(arguments)?, "in the middle of a switchover");
+    }
+
+    cluster.kill("east/control", "KILL")?;
+    cluster.start("east/control")?;
+    is_switching(EAST)?;
+    regions.wait_for("east hears west", || {
+        Ok(regions.view(EAST)?.status("west").filter(|west| west.is_reachable()).map(drop))
+    })?;
+    cluster.kill("west/control", "KILL")?;
+    let own =
+        regions.wait_until(EAST, "it is cancelled", |own| own.state == RegionState::Primary)?;
+    assert!(own.problem.is_some_and(|why| why.contains("was cancelled")));
+    note(&regions, EAST, "b")?;
+    assert_eq!(regions.view(EAST)?.config, before);
+    signal_nodes("CONT")?;
+    cluster.start("west/control")?;
+    regions.wait_for_replica(WEST, NOTES, "a b")
+}
+
+#[test]
 fn region_kills_lose_nothing_older_than_the_reported_rpo() -> Result<()> {
     let mut regions = up(&TWO, Options::with(&["--region-latency=80"]))?;
     let (mut moments, count) = (Moments::default(), rounds(1, 10));
@@ -179,6 +235,13 @@ fn a_partition_raises_the_rpo_and_its_limit_holds_commits_without_a_local_failov
         let (east, west) = (regions.view(EAST)?.rpo(), regions.own(WEST)?.rpo_ms);
         Ok((east > Some(Duration::from_secs(6)) && west > Some(6_000)).then_some(()))
     })?;
+    let gauge = |at, name: &str| {
+        metric_in(&regions.dir(at), "control", &format!("sixfold_global_{name}"), "region=\"west\"")
+    };
+    regions.wait_for("the metrics show it", || {
+        let rpo = gauge(EAST, "rpo_milliseconds")?.min(gauge(WEST, "rpo_milliseconds")?);
+        Ok((rpo > 6_000.0 && gauge(EAST, "reachable")? == 0.0).then_some(()))
+    })?;
     assert_refused(
         regions.try_sixfold(EAST, &["global", "switchover", "--to=west"])?,
         "unreachable",
@@ -190,6 +253,9 @@ fn a_partition_raises_the_rpo_and_its_limit_holds_commits_without_a_local_failov
     regions.wan.set_cut(false);
     commit.join().expect("no panic")?;
     assert_eq!(regions.own(EAST)?.writer, writer);
+    regions.wait_for("the lag is known again", || {
+        Ok((gauge(WEST, "lag_milliseconds")? >= 0.0).then_some(()))
+    })?;
     regions.wait_for_replica(WEST, NOTES, "held")
 }
 
@@ -202,36 +268,56 @@ fn held_log_outlasts_the_nodes_own_and_beyond_its_limit_the_region_is_seeded_aga
     ];
     let environment = environment.map(|(name, value)| (name.to_owned(), value.to_owned())).to_vec();
     let regions = up(&TWO, Options { environment, ..Options::default() })?;
-    let (mut writer, node) = (regions.writer(EAST)?, replicating_node(&regions, EAST)?);
-    writer.batch_execute("create table noise(bytes bytea)")?;
-    let held = |place: &str| {
-        metric(&regions.cluster, &node, &format!("sixfold_replication_held_{place}_bytes"))
-    };
-    let (rows, first) =
-        ("select count(*)::text from noise", regions.wait_until_current(WEST, 1)?.volume);
-    // Writes until the files that hold the log meet a condition.
-    let mut write_until = |what: &str, condition: &dyn Fn(f64) -> bool| {
+    regions.writer(EAST)?.batch_execute("create table noise(bytes bytea)")?;
+    // Writes in the primary region until the files that hold the log meet a condition.
+    let write_until = |at: usize, what: &str, condition: &dyn Fn(f64) -> bool| {
+        let mut writer = regions.writer(at)?;
         regions.wait_for(what, || {
             writer.batch_execute(NOISE)?;
-            assert!(held("memory")? <= f64::from(5 << 20));
+            assert!(held(&regions, at, "memory")? <= f64::from(5 << 20));
             std::thread::sleep(Duration::from_millis(200));
-            Ok(condition(held("disk")?).then_some(()))
+            Ok(condition(held(&regions, at, "disk")?).then_some(()))
         })
     };
+    let exceed_hold = |at| {
+        write_until(at, "log is held on disk", &|bytes| bytes > 0.0)?;
+        write_until(at, "the hold is given up", &|bytes| bytes == 0.0)
+    };
+    // Returns the secondary's report once its replica has all rows.
+    let caught_up = |at: usize| {
+        let rows = "select count(*)::text from noise";
+        regions.wait_for_replica(
+            at,
+            rows,
+            &value::<String>(&mut regions.writer(1 - at)?, rows)?,
+        )?;
+        regions.own(at)
+    };
+    let first = regions.wait_until_current(WEST, 1)?.volume;
     regions.wan.set_cut(true);
-    write_until("log is held on disk", &|bytes| bytes > f64::from(6 << 20))?;
+    write_until(EAST, "log is held on disk", &|bytes| bytes > f64::from(6 << 20))?;
     regions.wan.set_cut(false);
-    regions.wait_for_replica(WEST, rows, &value::<String>(&mut regions.writer(EAST)?, rows)?)?;
-    assert_eq!(regions.own(WEST)?.volume, first);
-    regions.wait_for("the files are deleted", || Ok((held("disk")? == 0.0).then_some(())))?;
+    assert_eq!(caught_up(WEST)?.volume, first);
+    regions.wait_for("the files are deleted", || {
+        Ok((held(&regions, EAST, "disk")? == 0.0).then_some(()))
+    })?;
 
     regions.wan.set_cut(true);
-    write_until("log is held on disk", &|bytes| bytes > 0.0)?;
-    write_until("the hold is given up", &|bytes| bytes == 0.0)?;
+    exceed_hold(EAST)?;
     regions.wan.set_cut(false);
-    regions.wait_for_replica(WEST, rows, &value::<String>(&mut regions.writer(EAST)?, rows)?)?;
-    assert_ne!(regions.own(WEST)?.volume, first);
+    assert_ne!(caught_up(WEST)?.volume, first);
     assert_eq!(regions.control(WEST)?.volumes()?.len(), 1, "the out-of-date volume is deleted");
+
+    // An old primary returns exactly at the fork, when its hold has expired.
+    let old = regions.own(EAST)?.volume;
+    regions.cluster.kill("writer", "TERM")?;
+    regions.wait_until_current(WEST, 1)?;
+    regions.cluster.kill("east", "KILL")?;
+    regions.global(&["failover", "--to=west", "--allow-data-loss"])?;
+    exceed_hold(WEST)?;
+    regions.cluster.start("east")?;
+    let east = caught_up(EAST)?;
+    assert!(east.volume != old && east.kept.is_empty(), "{east:?}");
     Ok(())
 }
 
