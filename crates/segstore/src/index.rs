@@ -18,6 +18,7 @@ use crate::entry::SegmentState;
 use crate::links::{Link, Links};
 use crate::log::{Location, Position};
 use crate::pages::PageFile;
+use crate::recent::Recent;
 use crate::table::Table;
 use crate::version::{Found, RangeDelete, Version, What, newest_delete};
 
@@ -59,6 +60,7 @@ pub(crate) struct Index {
     links: Links,
     /// By `last` and `base`.
     runs: BTreeMap<(Lsn, Lsn), Run>,
+    pub(crate) recent: Recent,
     /// The log holds every live part above this.
     floor: Lsn,
     /// Bytes of parts above `flushed`.
@@ -95,6 +97,7 @@ impl Index {
             deletes: Deletes::default(),
             links,
             runs: BTreeMap::new(),
+            recent: Recent::default(),
             floor: flushed,
             bytes: 0,
             log_bytes: 0,
@@ -169,6 +172,7 @@ impl Index {
         self.bytes += open.map_or(0, |link| self.links.insert(link));
         if run.last > run.base {
             self.insert_run(run);
+            self.recent.push(location, batch);
         }
     }
 
@@ -325,6 +329,7 @@ impl Index {
     /// The log no longer holds this life.
     pub(crate) fn forget_life(&mut self, life: u64) {
         self.runs.retain(|_, run| run.location.life > life);
+        self.recent = Recent::default();
         self.count_log_bytes();
         self.find_floor();
     }

@@ -37,6 +37,7 @@ pub mod options;
 mod pages;
 mod read;
 mod read_many;
+mod recent;
 mod recover;
 mod reserve;
 mod retire;

@@ -141,14 +141,11 @@ impl Store {
         };
         let payload = self.read_entry(run.location)?.payload;
         let packed = PackedBatch::parse(payload).map_err(|error| damaged(error.to_string()))?;
-        let mut batch = packed.unpack();
-        let header = &batch.header;
+        let header = packed.header();
         if header.segment != id || header.base != run.base || header.epoch != run.epoch {
             return Err(damaged("found a different batch at that offset".to_owned()));
         }
-        batch.parts.retain(|part| part.meta.span.end <= run.last);
-        batch.header.last = run.last;
-        Ok(batch)
+        Ok(live_parts(&packed, run))
     }
 
     pub(crate) fn chain(
@@ -162,16 +159,18 @@ impl Store {
         let mut tries = 0;
         'again: loop {
             tries += 1;
-            let runs = {
+            let runs: Vec<(Run, Option<PackedBatch>)> = {
                 let index = segment.read();
                 if after < index.floor() {
                     return Ok(Chain::Forgotten(index.floor()));
                 }
-                index.chain(after, upto, bytes_max)
+                let runs = index.chain(after, upto, bytes_max).into_iter();
+                runs.map(|run| (run, index.recent.get(run.location))).collect()
             };
             let mut batches = Vec::with_capacity(runs.len());
-            for run in &runs {
-                match self.read_run(id, run) {
+            for (run, recent) in &runs {
+                let recent = recent.as_ref().map(|packed| Ok(live_parts(packed, run)));
+                match recent.unwrap_or_else(|| self.read_run(id, run)) {
                     Ok(batch) => batches.push(batch),
                     // The file may have been recycled under the read: then the run has moved.
                     Err(_) if tries < TRIES && !segment.read().has_run(run) => continue 'again,
@@ -184,6 +183,13 @@ impl Store {
             return Ok(Chain::Batches(batches));
         }
     }
+}
+
+fn live_parts(packed: &PackedBatch, run: &Run) -> Batch {
+    let mut batch = packed.unpack();
+    batch.parts.retain(|part| part.meta.span.end <= run.last);
+    batch.header.last = run.last;
+    batch
 }
 
 /// Keys that may exist in a range, ascending, from memory and all files as they were at one moment: a

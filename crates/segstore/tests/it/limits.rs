@@ -439,3 +439,21 @@ fn the_chain_is_read_in_portions_of_uncompressed_bytes() {
     assert!(matches!(&chain, segstore::Chain::Batches(batches) if batches.len() == 3));
     model.check_chain(&store, Lsn::ZERO);
 }
+
+#[test]
+fn a_reader_that_follows_the_chain_reads_the_newest_batches_from_memory() {
+    let (disk, mut model) = (MemDisk::new(), Model::new());
+    let store = create(&disk, small());
+    let append = |model: &mut Model, bytes| {
+        let before = model.tail();
+        let batch = model.batch(vec![(vec![apply(1)], body(before.0, bytes))]);
+        store.append(&[batch_entry(batch)]).expect("appends");
+        before
+    };
+    append(&mut model, 90);
+    model.check_chain(&store, Lsn::ZERO);
+    let ends: Vec<Lsn> = (0..200).map(|_| append(&mut model, 20)).collect();
+    disk.set_failing(Some(Operation::Read));
+    model.check_chain(&store, ends[190]);
+    assert!(store.read_chain(SEGMENT, ends[0], Lsn::MAX, 1).is_err(), "only the newest are kept");
+}
