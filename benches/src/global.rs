@@ -12,14 +12,17 @@ use serde_json::{Value, json};
 
 use crate::arguments::Files;
 use crate::lag::watched;
-use crate::load;
 use crate::report::{Column, Report};
 use crate::sixfold::Sixfold;
 use crate::stock::Stock;
 use crate::system::{System, connect};
 use crate::wan::Wan;
+use crate::{cpu, load};
 
 const PATIENCE: Duration = Duration::from_secs(300);
+/// Brings the table and its index into an instance's cache.
+const READ_ALL: &str = "select sum(abalance) from pgbench_accounts;
+    set enable_seqscan = off; select count(*) from pgbench_accounts where aid > 0";
 
 /// The load and the distance.
 #[derive(Args, Debug)]
@@ -39,6 +42,9 @@ pub struct Arguments {
     /// Seconds of each measurement under load; each begins with a checkpoint.
     #[arg(long, default_value_t = 15)]
     seconds: u32,
+    /// Seconds of the same load before each measurement. A new secondary writes its first page files meanwhile.
+    #[arg(long, default_value_t = 12)]
+    warm_up_seconds: u32,
     /// Seconds for which the regions are cut off from each other, under load.
     #[arg(long, default_value_t = 20)]
     partition_seconds: u32,
@@ -46,10 +52,11 @@ pub struct Arguments {
     files: Files,
 }
 
-const LOAD: [Column; 7] = [
+const LOAD: [Column; 8] = [
     ("system", "system", 0),
     ("transactions/s", "tps", 0),
     ("commit to visible p50, ms", "p50_ms", 1),
+    ("p90", "p90_ms", 1),
     ("p99", "p99_ms", 1),
     ("p99 above the one-way delay", "above_ms", 1),
     ("bytes between regions per transaction", "bytes_per_tx", 0),
@@ -148,8 +155,12 @@ fn measure(
     arguments: &Arguments,
     bytes: &dyn Fn() -> Result<u64>,
 ) -> Result<Value> {
-    connect(system.port())?
-        .batch_execute("select count(*) from pgbench_accounts where aid > 0; checkpoint")?;
+    for port in [system.port()].into_iter().chain(secondary) {
+        connect(port)?.batch_execute(READ_ALL)?;
+    }
+    pgbench(system, arguments, arguments.warm_up_seconds.max(1))?;
+    connect(system.port())?.batch_execute("checkpoint")?;
+    cpu::wait_until_idle(&[std::process::id()])?;
     let before = bytes()?;
     let (result, mut lags) =
         watched(system.port(), secondary, || pgbench(system, arguments, arguments.seconds))?;
@@ -161,6 +172,7 @@ fn measure(
         .transpose()?;
     Ok(json!({
         "measure": "load", "tps": result["tps"], "p50_ms": load::quantile(&lags, 0.5), "p99_ms": p99,
+        "p90_ms": load::quantile(&lags, 0.9),
         "above_ms": p99.map(|p99| p99 - arguments.round_trip as f64 / 2.0), "bytes_per_tx": sent,
         "cpu_us_per_tx": result["compute_cpu_us_per_tx"],
     }))

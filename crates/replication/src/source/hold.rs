@@ -15,7 +15,7 @@ use crate::message::Message;
 use crate::{lock, spawn};
 
 /// Between two polls of the volume: while it is written, while it is idle, and while no follower is connected.
-const POLL_BUSY: Duration = Duration::from_millis(10);
+const POLL_BUSY: Duration = Duration::from_millis(3);
 const POLL_IDLE: Duration = Duration::from_millis(25);
 const POLL_UNATTENDED: Duration = Duration::from_millis(200);
 const IDLE_AFTER: Duration = Duration::from_secs(1);
@@ -109,7 +109,9 @@ fn fill(hold: &Weak<Hold>, feed: &mut Feed<LiveCluster>, stamps: &Mutex<Stamps>,
         match found {
             Ok(Found::Log(timeline, log)) => {
                 let message = Message::Log(timeline, feed.groups(), log).encode();
-                if let Err(error) = backlog.push((feed.position().end, message.into())) {
+                // Without spare capacity, which the backlog would not count.
+                let message = message.into_boxed_slice().into();
+                if let Err(error) = backlog.push((feed.position().end, message)) {
                     let error = format!("{error:#}");
                     tracing::warn!(
                         region,

@@ -29,7 +29,7 @@ use crate::bootstrap::rebuild::begins;
 use crate::bootstrap::timelines::Lineage;
 
 /// Pause between two looks at the durable point while it moves, and once it has stood still for [`QUIET_AFTER`].
-const POLL_BUSY: Duration = Duration::from_millis(4);
+const POLL_BUSY: Duration = Duration::from_millis(2);
 const POLL_QUIET: Duration = Duration::from_millis(20);
 const QUIET_AFTER: Duration = Duration::from_secs(1);
 const KEEPALIVE_EVERY: Duration = Duration::from_millis(500);
