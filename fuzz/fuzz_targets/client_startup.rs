@@ -7,7 +7,7 @@ use fuzz::within;
 use libfuzzer_sys::fuzz_target;
 use pgwire::messages::{First, Messages, fatal, first};
 use pgwire::routed::{Note, PREAMBLE_BYTES, Preamble};
-use pgwire::startup::{Asked, PACKET_BYTES_MAX, Packet, options, parse};
+use pgwire::startup::{Asked, PACKET_BYTES_MAX, Packet, client_hello, options, parse};
 
 fn check_packet(input: &[u8]) {
     match parse(input, &mut Asked::default()) {
@@ -25,6 +25,13 @@ fn check_packet(input: &[u8]) {
             let said = fatal(error.sqlstate(), &error.to_string(), "");
             assert_eq!(first(&said), First::Answer);
         }
+    }
+}
+
+fn check_client_hello(input: &[u8]) {
+    if let Ok(Some(length)) = client_hello(input) {
+        assert_eq!(client_hello(&input[..length - 1]), Ok(None), "decided early");
+        assert!(parse(input, &mut Asked::default()).is_err(), "it is a packet too");
     }
 }
 
@@ -53,6 +60,7 @@ fn check_routed(input: &[u8]) {
 fuzz_target!(|input: &[u8]| {
     within(1024 + 4 * input.len(), || {
         check_packet(input);
+        check_client_hello(input);
         check_messages(input);
         check_routed(input);
     });

@@ -1,10 +1,9 @@
 //! What a server says to a client, as far as whoever passes it on must know it: where one message ends and the next
 //! begins, the key for cancelling, and whether a server refuses because it is not up. And errors of our own.
 
+use crate::frames::{HEAD_BYTES, field};
 use crate::startup::CancelKey;
 
-/// Type and length.
-const HEAD_BYTES: usize = 5;
 /// A refusal is short; what is longer is none.
 const REFUSAL_BYTES_MAX: usize = 8192;
 const KEY_BYTES: usize = 8;
@@ -103,12 +102,9 @@ pub fn first(bytes: &[u8]) -> First {
     if !(HEAD_BYTES..=REFUSAL_BYTES_MAX).contains(&end) {
         return First::Answer;
     }
-    let Some(body) = bytes.get(HEAD_BYTES..end) else { return First::Incomplete };
-    let field = |kind: u8| body.split(|byte| *byte == 0).find_map(|f| f.strip_prefix(&[kind]));
-    match field(b'C') {
-        Some(NOT_NOW) => {
-            First::NotNow(String::from_utf8_lossy(field(b'M').unwrap_or_default()).into_owned())
-        }
+    let Some(error) = bytes.get(..end) else { return First::Incomplete };
+    match field(error, b'C') {
+        NOT_NOW => First::NotNow(String::from_utf8_lossy(field(error, b'M')).into_owned()),
         _ => First::Answer,
     }
 }

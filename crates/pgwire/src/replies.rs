@@ -34,7 +34,7 @@ fn ready() -> Vec<u8> {
 }
 
 fn message(kind: u8, body: &[u8]) -> Vec<u8> {
-    [&[kind][..], &length(body.len() + 4), body].concat()
+    crate::frames::message(kind, &[body])
 }
 
 fn length(bytes: usize) -> [u8; 4] {

@@ -12,7 +12,7 @@
 use core::net::{IpAddr, Ipv6Addr, SocketAddr};
 
 use crate::messages::Messages;
-use crate::startup::CancelKey;
+use crate::startup::{CancelKey, TLS_ALERT, TLS_HANDSHAKE};
 
 /// Length of a preamble.
 pub const PREAMBLE_BYTES: usize = 40;
@@ -173,7 +173,7 @@ pub struct Reporter {
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum Phase {
-    /// Single bytes answer requests for encryption.
+    /// Single bytes answer requests for encryption, and a TLS record answers direct TLS.
     #[default]
     Negotiating,
     Plain,
@@ -185,7 +185,7 @@ impl Reporter {
     pub fn send(&mut self, bytes: &[u8], mut tell: impl FnMut(Note), send: impl FnOnce() -> usize) {
         match (self.phase, bytes) {
             (Phase::Encrypted, _) | (Phase::Negotiating, [] | [b'N']) => {}
-            (Phase::Negotiating, [_]) => {
+            (Phase::Negotiating, [_] | [TLS_ALERT | TLS_HANDSHAKE, ..]) => {
                 self.phase = Phase::Encrypted;
                 tell(Note::Encrypted);
             }
@@ -292,6 +292,7 @@ mod tests {
         let ready: &[u8] = b"Z\0\0\0\x05I";
         assert_eq!(notes(&[b"N", GREETING, ready, ready], 100), [Note::Key(KEY)]);
         assert_eq!(notes(&[b"N", b"S", GREETING], 100), [Note::Encrypted]);
+        assert_eq!(notes(&[b"\x16\x03\x03\0\x01\x02", GREETING], 100), [Note::Encrypted]);
         let error = fatal("57P01", "going", "");
         assert_eq!(notes(&[&error, ready], 100), [Note::Boundary(false), Note::Boundary(true)]);
     }

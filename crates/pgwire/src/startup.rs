@@ -8,23 +8,33 @@
 //!              3 << 16    name 0 value 0 ... 0    the start-up packet proper
 //! ```
 //!
+//! Since PostgreSQL 17 a client may begin with a TLS handshake instead: see [`client_hello`].
+//!
 //! Strict, as the server is: what it would refuse never gets there. Nothing here waits or allocates.
 
 /// Longest start-up packet, as in PostgreSQL.
 pub const PACKET_BYTES_MAX: usize = 10_000;
 const HEAD_BYTES: usize = 8;
-const CANCEL_BYTES: usize = 16;
+/// Lengths of a cancel request. Its secret has four bytes in protocol 3.0, and up to 256 in 3.2.
+const CANCEL_BYTES: std::ops::RangeInclusive<usize> = 16..=268;
 const CANCEL: u32 = 80_877_102;
 const TLS: u32 = 80_877_103;
 const GSS: u32 = 80_877_104;
 const MAJOR_VERSION: u32 = 3;
+/// Types of a TLS record, with which no packet or message of PostgreSQL's begins.
+pub(crate) const TLS_ALERT: u8 = 0x15;
+pub(crate) const TLS_HANDSHAKE: u8 = 0x16;
+const TLS_RECORD_BYTES_MAX: usize = 1 << 14;
+const CLIENT_HELLO: u8 = 1;
+/// The name of PostgreSQL's protocol in a TLS handshake (ALPN), which direct TLS requires.
+pub const ALPN: &[u8] = b"postgresql";
 
 /// What a server gives a session so that another connection may cancel its statement.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct CancelKey {
     /// The session's process.
     pub process: u32,
-    /// The secret.
+    /// The secret; of a longer one, the first four bytes. That is enough to find the server, which checks the rest.
     pub secret: u32,
 }
 
@@ -108,7 +118,7 @@ pub fn parse(bytes: &[u8], asked: &mut Asked) -> Result<Option<(Packet, usize)>,
     let alone = size == HEAD_BYTES && bytes.len() == size;
     let kind = match code {
         CANCEL => match (number(packet, 8), number(packet, 12)) {
-            (Some(process), Some(secret)) if size == CANCEL_BYTES => {
+            (Some(process), Some(secret)) if CANCEL_BYTES.contains(&size) => {
                 Packet::Cancel(CancelKey { process, secret })
             }
             _ => return Err(Malformed::Length(length)),
@@ -136,6 +146,29 @@ pub fn parse(bytes: &[u8], asked: &mut Asked) -> Result<Option<(Packet, usize)>,
         _ => return Err(Malformed::Version { major: code >> 16, minor: code & 0xffff }),
     };
     Ok(Some((kind, size)))
+}
+
+/// Whether a connection that begins with these bytes is TLS from the start (`sslnegotiation=direct`).
+#[must_use]
+pub fn is_direct_tls(bytes: &[u8]) -> bool {
+    bytes.first() == Some(&TLS_HANDSHAKE)
+}
+
+/// The length of the TLS record at the beginning of `bytes`; none while it is incomplete.
+///
+/// # Errors
+/// Unless it holds a whole `ClientHello`, without which a server would not answer.
+pub fn client_hello(bytes: &[u8]) -> Result<Option<usize>, Malformed> {
+    let Some(&[kind, major, _, high, low, message, length @ ..]) = bytes.first_chunk::<9>() else {
+        return Ok(None);
+    };
+    let record = usize::from(u16::from_be_bytes([high, low]));
+    let hello = length.iter().fold(0, |length, byte| length << 8 | usize::from(*byte));
+    let is_hello = (kind, major, message) == (TLS_HANDSHAKE, 3, CLIENT_HELLO);
+    if !is_hello || record > TLS_RECORD_BYTES_MAX || record < 4 + hello {
+        return Err(Malformed::Layout("expected a TLS ClientHello in one record"));
+    }
+    Ok(Some(5 + record).filter(|size| *size <= bytes.len()))
 }
 
 /// Pairs of name and value, each ended by a zero, and one more zero at the very end.
@@ -178,7 +211,7 @@ pub const TLS_REQUEST: [u8; HEAD_BYTES] = ((8_u64 << 32) | TLS as u64).to_be_byt
 #[must_use]
 pub fn cancel_request(bytes: &[u8]) -> Option<(&[u8], usize)> {
     let size = number(bytes, 0).filter(|_| number(bytes, 4) == Some(CANCEL))? as usize;
-    let key = bytes.get(HEAD_BYTES..size).filter(|_| size >= CANCEL_BYTES)?;
+    let key = bytes.get(HEAD_BYTES..size).filter(|_| CANCEL_BYTES.contains(&size))?;
     Some((key, size))
 }
 
@@ -237,7 +270,32 @@ mod tests {
             assert_eq!(read(&length.to_be_bytes()), Err(Malformed::Length(length)));
         }
         assert_eq!(read(&packet(CANCEL, &[0; 4])), Err(Malformed::Length(12)));
-        assert_eq!(read(&packet(CANCEL, &[0; 12])), Err(Malformed::Length(20)));
+        assert_eq!(read(&packet(CANCEL, &[0; 261])), Err(Malformed::Length(269)));
+    }
+
+    #[test]
+    fn a_long_cancel_key_is_known_by_its_beginning() {
+        let body = [&[0, 0, 0, 7, 0, 0, 0, 9][..], &[1; 28]].concat();
+        let (key, request) = (CancelKey { process: 7, secret: 9 }, cancel(&body));
+        assert_eq!(read(&request), Ok(Some((Packet::Cancel(key), 44))));
+        assert_eq!(cancel_request(&request), Some((&body[..], 44)));
+        let mut messages = crate::messages::Messages::default();
+        messages.follow(&crate::frames::message(b'K', &[&body]));
+        assert_eq!(messages.key(), Some(key));
+    }
+
+    #[test]
+    fn a_client_hello_is_read_once_it_is_whole_and_must_be_one_record() {
+        let hello = [0x16, 3, 1, 0, 6, 1, 0, 0, 2, 3, 3];
+        assert!(is_direct_tls(&hello) && !is_direct_tls(&TLS_REQUEST) && !is_direct_tls(&[]));
+        assert!((0..hello.len()).all(|cut| client_hello(&hello[..cut]) == Ok(None)));
+        assert_eq!(client_hello(&hello), Ok(Some(hello.len())));
+        // Another protocol, too long a record, another message, and a message that goes on in the next record.
+        for (at, byte) in [(1, 2), (3, 0x41), (5, 2), (8, 3)] {
+            let mut changed = hello;
+            changed[at] = byte;
+            assert!(client_hello(&changed).is_err(), "{changed:?}");
+        }
     }
 
     #[test]

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use pgwire::messages::{First, first};
 use pgwire::routed::Note;
+use pgwire::startup::is_direct_tls;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
@@ -70,7 +71,12 @@ pub(crate) async fn reach(
     write_all(&stream, request.packet).await?;
     let mut answer = Vec::new();
     loop {
-        if read_more(&stream, &mut answer).await? == 0 {
+        let read = read_more(&stream, &mut answer).await;
+        if !matches!(read, Ok(1..)) && is_direct_tls(request.packet) {
+            // That is how a server refuses it: PostgreSQL 15, or one with `ssl = off`. It is up all the same.
+            return Ok((stream, Answer::Bytes(answer)));
+        }
+        if read? == 0 {
             return Err(io::Error::other("connection closed by the server"));
         }
         match first(&answer) {

@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 
 use pgwire::messages::Messages;
 use pgwire::routed::COMMIT;
-use pgwire::startup::{Asked, CancelKey, Packet, parse};
+use pgwire::startup::{Asked, CancelKey, Malformed, Packet, client_hello, is_direct_tls, parse};
 use registry::Endpoints;
 use tokio::io::Interest;
 use tokio::net::TcpStream;
@@ -310,8 +310,8 @@ async fn next_packet(
 ) -> Result<(Packet, Vec<u8>, bool), Refusal> {
     if leave_unread {
         let (bytes, mut after) = (peek(client).await.map_err(|_| Refusal::Gone)?, *asked);
-        if let Ok(Some((packet @ (Packet::Start | Packet::Tls | Packet::Gss), _))) =
-            parse(&bytes, &mut after)
+        if let Ok(Some(packet @ (Packet::Start | Packet::Tls | Packet::Gss))) =
+            classify(&bytes, &mut after)
         {
             *asked = after;
             return Ok((packet, bytes, true));
@@ -319,7 +319,7 @@ async fn next_packet(
     }
     let mut bytes = Vec::new();
     loop {
-        if let Some((packet, _)) = parse(&bytes, asked)? {
+        if let Some(packet) = classify(&bytes, asked)? {
             return Ok((packet, bytes, false));
         }
         match read_more(client, &mut bytes).await {
@@ -327,6 +327,14 @@ async fn next_packet(
             Ok(0) | Err(_) => return Err(Refusal::Gone),
         }
     }
+}
+
+/// The packet that `bytes` begin with, once it is whole. Direct TLS counts as a request for TLS.
+fn classify(bytes: &[u8], asked: &mut Asked) -> Result<Option<Packet>, Malformed> {
+    if *asked == Asked::default() && is_direct_tls(bytes) {
+        return Ok(client_hello(bytes)?.map(|_| Packet::Tls));
+    }
+    Ok(parse(bytes, asked)?.map(|(packet, _)| packet))
 }
 
 /// Returns when a server is no longer one to lead to.

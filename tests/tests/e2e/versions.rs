@@ -105,6 +105,10 @@ fn postgresql_18_survives_a_failover_and_a_wiped_cache() -> Result<()> {
     let mut cluster = survives(18, "on", &[])?;
     ensure!(cluster.sixfold(&["volume", "list", "--json"])?.contains("\"18\""));
 
+    let cloned = "set file_copy_method = clone; create database cloned strategy file_copy";
+    let cloned = format!("{:?}", run(&mut cluster.connect()?, cloned));
+    ensure!(cloned.contains("could not clone file"), "{cloned}");
+
     // A replica that is told nothing takes the version from the volume.
     cluster.wipe("writer")?;
     cluster.start("writer")?;
@@ -121,7 +125,68 @@ fn postgresql_18_survives_a_failover_and_a_wiped_cache() -> Result<()> {
 }
 
 mod full {
+    use std::process::{Command, Stdio};
+    use std::time::{Duration, Instant};
+
+    use tests::cluster::{signal, wait_for_exit};
+
     use super::*;
+
+    /// Runs a statement that never ends in psql 18, waits until `server` executes it, and presses Ctrl-C.
+    fn cancel_in_psql(port: u16, options: &str, sql: &str, server: &mut Client) -> Result<()> {
+        let to = format!(
+            "host=127.0.0.1 port={port} user=postgres min_protocol_version=3.2 max_protocol_version=3.2 {options}"
+        );
+        let mut command = Command::new(pg_bin_of(18)?.join("psql"));
+        command.args(["-Xc", sql, &to]).env("LC_ALL", "C").stdin(Stdio::null());
+        let mut psql = command.stderr(Stdio::piped()).spawn()?;
+        let (begun, sleeps) = (
+            Instant::now(),
+            "select exists (select from pg_stat_activity where wait_event = 'PgSleep')",
+        );
+        while !value::<bool>(server, sleeps)? && psql.try_wait()?.is_none() {
+            ensure!(begun.elapsed() < PATIENCE, "`{sql}` does not start with {to}");
+            std::thread::sleep(Duration::from_millis(20));
+        }
+        if psql.try_wait()?.is_none() {
+            signal(psql.id(), libc::SIGINT);
+        }
+        wait_for_exit(&mut psql, PATIENCE).with_context(|| format!("`{sql}` with {to}"))?;
+        let said = String::from_utf8(psql.wait_with_output()?.stderr)?;
+        ensure!(said.contains("canceling statement due to user request"), "{to}: {said}");
+        Ok(())
+    }
+
+    #[test]
+    fn libpq_18_cancels_with_long_keys_and_uses_direct_tls_at_every_endpoint() -> Result<()> {
+        const READ: &str = "select pg_sleep(600)";
+        const WRITE: &str = "insert into notes select pg_sleep(600)::text";
+        for no_handoff in ["false", "true"] {
+            let mut options = options(18, &["--replicas=1", "--write-forwarding"])?;
+            options.environment.push(("SIXFOLD_NO_HANDOFF".to_owned(), no_handoff.to_owned()));
+            let cluster = Cluster::up(options)?;
+            let (mut writer, mut reader) = (cluster.connect()?, replica(&cluster, "replica-1")?);
+            run(&mut writer, "create table notes(note text)")?;
+            catch_up(&mut writer, &mut reader)?;
+            // The reader endpoint leads to the writer until the router knows the replica.
+            let begun = Instant::now();
+            while !value::<bool>(
+                &mut connect_to(cluster.reader_port())?,
+                "select pg_is_in_recovery()",
+            )? {
+                ensure!(begun.elapsed() < PATIENCE, "the replica gets no clients");
+                std::thread::sleep(Duration::from_millis(100));
+            }
+            for tls in
+                ["sslmode=disable", "sslmode=require", "sslmode=require sslnegotiation=direct"]
+            {
+                cancel_in_psql(cluster.writer_port(), tls, READ, &mut writer)?;
+                cancel_in_psql(cluster.reader_port(), tls, WRITE, &mut writer)?;
+                cancel_in_psql(port_of(&cluster, "replica-1")?, tls, READ, &mut reader)?;
+            }
+        }
+        Ok(())
+    }
 
     #[test]
     fn postgresql_17_survives_with_checksums() -> Result<()> {

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use pgwire::frames::{body, kind, string};
 use pgwire::messages::fatal;
-use pgwire::startup::{Asked, Packet, cancel_request, options, parse};
+use pgwire::startup::{ALPN, Asked, Packet, cancel_request, is_direct_tls, options, parse};
 use rustls::ServerConnection;
 use zeroize::Zeroizing;
 
@@ -56,6 +56,12 @@ pub(super) fn open(
     verifier: Verifier,
 ) -> io::Result<Opened> {
     let (patience, mut asked) = (Patience::of(LOGIN_WITHIN), Asked::default());
+    while client.input.unread().is_empty() && !client.is_ended && !replica.is_ended {
+        poll(&mut [(&mut *client, true), (&mut *replica, true)], Some(patience.slice()?))?;
+    }
+    if is_direct_tls(client.input.unread()) {
+        encrypt_directly(proxy, client, replica, patience)?;
+    }
     loop {
         if let Some((key, length)) = cancel_request(client.input.unread()) {
             let (key, packet) = (key.to_vec(), &client.input.unread()[..length]);
@@ -78,8 +84,8 @@ pub(super) fn open(
             }
         };
         match packet {
-            Packet::Tls => encrypt(proxy, client, replica, patience)?,
-            Packet::Gss => client.send(b"N"),
+            Packet::Tls if client.tls.is_none() => encrypt(proxy, client, replica, patience)?,
+            Packet::Tls | Packet::Gss => client.send(b"N"),
             _ => {
                 replica.send(&bytes);
                 if is_replication(&bytes) {
@@ -96,25 +102,65 @@ pub(super) fn open(
     }
 }
 
-/// Encrypts both connections or neither, so that `hostssl` rules and channel binding see the truth.
-fn encrypt(
+/// Encrypts the replica's connection, and returns the TLS state for the client's; none if the replica has TLS off.
+/// Both are encrypted or neither, so that `hostssl` rules and channel binding see the truth.
+fn encrypt_replica(
     proxy: &Proxy,
     client: &mut Stream,
     replica: &mut Stream,
     patience: Patience<'_>,
-) -> io::Result<()> {
-    let Some(presented) = tls::request(replica, patience)? else {
-        client.send(b"N");
-        return Ok(());
-    };
+) -> io::Result<Option<ServerConnection>> {
+    let Some(presented) = tls::request(replica, patience)? else { return Ok(None) };
     let config = proxy.certificate.config(&presented, || proxy.cluster.certificate_files());
     let config = config.inspect_err(|error| {
         tracing::error!(%error, "write forwarding cannot accept TLS connections");
         let text = "write forwarding cannot use the server's certificate; see the instance's log";
         client.send(&fatal("F0000", text, ""));
     })?;
+    ServerConnection::new(config).map(Some).map_err(io::Error::other)
+}
+
+/// Answers a request for TLS.
+fn encrypt(
+    proxy: &Proxy,
+    client: &mut Stream,
+    replica: &mut Stream,
+    patience: Patience<'_>,
+) -> io::Result<()> {
+    let Some(connection) = encrypt_replica(proxy, client, replica, patience)? else {
+        client.send(b"N");
+        return Ok(());
+    };
     client.send(b"S");
-    client.start_tls(ServerConnection::new(config).map_err(io::Error::other)?)
+    client.start_tls(connection)
+}
+
+/// Shakes hands with a client that has not asked first. Like PostgreSQL, this requires the protocol's name.
+fn encrypt_directly(
+    proxy: &Proxy,
+    client: &mut Stream,
+    replica: &mut Stream,
+    patience: Patience<'_>,
+) -> io::Result<()> {
+    let connection = encrypt_replica(proxy, client, replica, patience)?;
+    client
+        .continue_tls(connection.ok_or_else(|| io::Error::other("direct TLS with ssl = off"))?)?;
+    let is_named = |client: &Stream| {
+        let done = client.tls.as_ref().filter(|tls| !tls.is_handshaking());
+        done.map(|tls| tls.alpn_protocol() == Some(ALPN))
+    };
+    loop {
+        match is_named(client) {
+            Some(true) => return Ok(()),
+            Some(false) => return Err(io::Error::other("direct TLS without ALPN")),
+            None if client.is_ended || replica.is_ended => {
+                return Err(io::ErrorKind::UnexpectedEof.into());
+            }
+            None => {
+                poll(&mut [(&mut *client, true), (&mut *replica, true)], Some(patience.slice()?))?;
+            }
+        }
+    }
 }
 
 fn is_replication(startup: &[u8]) -> bool {

@@ -73,6 +73,15 @@ impl Stream {
         Ok(())
     }
 
+    /// Encrypts a connection whose client has begun the handshake already: what is unread is its start.
+    pub fn continue_tls(&mut self, connection: rustls::ServerConnection) -> io::Result<()> {
+        let begun = self.input.take(usize::MAX).to_vec();
+        self.start_tls(connection)?;
+        let decrypted = self.decrypt(&begun);
+        self.send(&[]); // the handshake's next messages, or an alert
+        decrypted
+    }
+
     /// Sends what the socket takes now, and keeps the rest.
     pub fn send(&mut self, bytes: &[u8]) {
         match &mut self.tls {

@@ -141,6 +141,28 @@ fn cancel_requests_reach_the_server_of_their_session() {
     assert_eq!(sealed.read(9), b"\x16anything");
     cancel(5, 6);
     assert_eq!((heard(&one), heard(&two).len()), (vec![(5, 6)], 1));
+    let mut long = Client::connect(read);
+    long.send(&packet(80_877_102, &[&[0, 0, 0, 2, 0, 0, 0, 77][..], &[9; 28]].concat()));
+    long.end();
+    assert_eq!(heard(&two), [(2, 77); 2], "a key of protocol 3.2");
+}
+
+#[test]
+fn direct_tls_waits_for_a_server_and_ends_at_once_if_that_refuses_it() {
+    const HELLO: &[u8] = &[0x16, 3, 1, 0, 6, 1, 0, 0, 2, 3, 3];
+    let writer = Server::start(1);
+    writer.tls.store(true, Ordering::SeqCst);
+    let router = router(PATIENCE * 2, 10);
+    let mut client = Client::connect(router.addresses()[0]);
+    HELLO.chunks(4).for_each(|piece| client.send(piece));
+    router.known().tell(servers(1, Some(writer.at()), &[]));
+    assert_eq!(client.read(HELLO.len()), HELLO);
+    client.echoes();
+
+    writer.tls.store(false, Ordering::SeqCst);
+    let mut refused = Client::connect(router.addresses()[0]);
+    refused.send(HELLO);
+    refused.end();
 }
 
 #[test]

@@ -23,7 +23,7 @@ pub struct Server {
     pub address: SocketAddr,
     /// It says that it is starting up.
     pub starting: AtomicBool,
-    /// It says yes to TLS, and echoes what follows.
+    /// It says yes to TLS, also to direct TLS, and echoes what follows.
     pub tls: AtomicBool,
     /// Cancel requests: process and secret.
     pub cancelled: Mutex<Vec<(u32, u32)>>,
@@ -81,6 +81,11 @@ impl Server {
         loop {
             let mut head = [0; 8];
             stream.read_exact(&mut head).ok()?;
+            if pgwire::startup::is_direct_tls(&head) {
+                self.tls.load(Ordering::SeqCst).then_some(())?;
+                stream.write_all(&head).ok()?;
+                break;
+            }
             let number = |at| u32::from_be_bytes(*head[at..].first_chunk().expect("four bytes"));
             let mut body = vec![0; number(0) as usize - 8];
             stream.read_exact(&mut body).ok()?;
