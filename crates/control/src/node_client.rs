@@ -13,12 +13,16 @@ use types::{
 use wire::{Message, Peer, SegmentSpec, Speaker};
 
 use crate::policy::decide::segment_place;
+use crate::policy::releases;
 use crate::store::state::{GroupRecord, State};
 
 /// Longest wait for the nodes of a new group.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long the last two may be late once four have answered.
 const GRACE: Duration = Duration::from_millis(200);
+
+/// The first wire version whose nodes tell engines and their versions apart.
+const ENGINES_SINCE: u16 = 3;
 
 /// The nodes, as the control plane speaks to them.
 pub trait Nodes: Send + Sync {
@@ -34,6 +38,20 @@ pub trait Nodes: Send + Sync {
         timeout: Duration,
         spec: SegmentSpec,
     ) -> Result<Incarnation, String>;
+
+    /// [`Nodes::create`] for a volume that Sixfold 0.1.0 would misread.
+    ///
+    /// # Errors
+    /// The same, and when the node that answers runs that release.
+    fn create_on_new_release(
+        &self,
+        cluster: ClusterId,
+        to: (NodeId, &str),
+        timeout: Duration,
+        spec: SegmentSpec,
+    ) -> Result<Incarnation, String> {
+        self.create(cluster, to, timeout, spec)
+    }
 
     /// Orders a node to forget its copy of a segment, if that is older than the member
     /// set which took its place away; returns once it has, durably.
@@ -72,6 +90,8 @@ pub(crate) struct Order {
     /// The life of its disk as registered when the order was made.
     pub incarnation: Incarnation,
     pub place: SegmentPlace,
+    /// A 0.1.0 node that started while the control plane was down answers without having registered (rule C71).
+    pub needs_new_release: bool,
 }
 
 /// One node holds one segment, in this life of its disk.
@@ -94,11 +114,13 @@ pub(crate) fn orders_for(
 ) -> Vec<Order> {
     let order = |(volume, group, name): (VolumeId, u32, NodeId)| {
         let node = state.nodes.get(&name)?;
-        let group = state.volumes.get(&volume)?.all_groups().find(|found| found.id == group)?;
+        let record = state.volumes.get(&volume)?;
+        let group = record.all_groups().find(|found| found.id == group)?;
         let member = group.holder(name)?;
         let place = segment_place(state, volume, group, member)?;
         let (address, incarnation) = (node.address.clone(), node.incarnation);
-        Some(Order { node: name, address, incarnation, place })
+        let needs_new_release = releases::needs_new_release(&record.engine);
+        Some(Order { node: name, address, incarnation, place, needs_new_release })
     };
     segments.filter_map(order).collect()
 }
@@ -120,7 +142,11 @@ pub(crate) fn create(
         joining: place.joining.iter().map(|joining| peer(&joining.member)).collect(),
         fresh: place.fresh,
     };
-    let life = nodes.create(cluster, (order.node, &order.address), ANSWER_TIMEOUT, spec)?;
+    let to = (order.node, order.address.as_str());
+    let life = match order.needs_new_release {
+        true => nodes.create_on_new_release(cluster, to, ANSWER_TIMEOUT, spec)?,
+        false => nodes.create(cluster, to, ANSWER_TIMEOUT, spec)?,
+    };
     if life != order.incarnation {
         return Err(format!("node {} restarted with a different disk", order.node));
     }
@@ -218,6 +244,20 @@ impl Nodes for LinkNodes {
         order(cluster, to, timeout, &Message::CreateSegment(spec))
     }
 
+    fn create_on_new_release(
+        &self,
+        cluster: ClusterId,
+        to: (NodeId, &str),
+        timeout: Duration,
+        spec: SegmentSpec,
+    ) -> Result<Incarnation, String> {
+        let link = connect(cluster, to, timeout)?;
+        if link.version() < ENGINES_SINCE {
+            return Err(format!("node {} runs Sixfold 0.1.0; upgrade it", to.0));
+        }
+        call(link, &Message::CreateSegment(spec))
+    }
+
     fn forget(
         &self,
         cluster: ClusterId,
@@ -245,14 +285,25 @@ impl Nodes for LinkNodes {
 /// Gives one order; the life of the disk of the node that carried it out.
 fn order(
     cluster: ClusterId,
-    (node, address): (NodeId, &str),
+    to: (NodeId, &str),
     timeout: Duration,
     message: &Message,
 ) -> Result<Incarnation, String> {
+    call(connect(cluster, to, timeout)?, message)
+}
+
+fn connect(
+    cluster: ClusterId,
+    (node, address): (NodeId, &str),
+    timeout: Duration,
+) -> Result<Client, String> {
     let party = Party { cluster, from: Speaker::Control, az: None, az_latency: Duration::ZERO };
-    let mut link = Client::connect(node, address, &party, timeout).map_err(|e| e.to_string())?;
+    Client::connect(node, address, &party, timeout).map_err(|e| e.to_string())
+}
+
+fn call(mut link: Client, message: &Message) -> Result<Incarnation, String> {
     match link.call(message).map_err(|e| e.to_string())? {
         Message::Done => Ok(link.welcome().incarnation),
-        _ => Err(format!("unexpected reply from {address}")),
+        _ => Err(format!("unexpected reply from node {}", link.welcome().node)),
     }
 }

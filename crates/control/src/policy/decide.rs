@@ -10,6 +10,7 @@ use registry::{
 use types::{GROUP_BYTES_DEFAULT, GROUP_BYTES_MIN, NodeId, VolumeId, WRITE_QUORUM};
 
 use crate::policy::placement::{Candidate, place};
+use crate::policy::releases;
 use crate::policy::volumes::{check_engine, check_limit};
 use crate::store::state::{Change, GroupRecord, MemberRecord, NodeRecord, State, VolumeRecord};
 
@@ -35,6 +36,9 @@ pub(crate) fn register(
                 node.name, state.cluster
             ),
         ));
+    }
+    if !keeps_metadata {
+        releases::admit_old_node(state, node.name)?;
     }
     let known = state.nodes.get(&node.name);
     let known = known.filter(|known| known.incarnation != NodeRecord::UNKNOWN_DISK);
@@ -248,6 +252,7 @@ pub(crate) fn create(
     }
     check_limit(wish.limit_bytes)?;
     check_engine(engine)?;
+    releases::check_nodes(state, engine)?;
     if state.volumes.contains_key(&new_id) || state.deleted.contains_key(&new_id) {
         return Err(problem(ProblemCode::Internal, format!("volume id {new_id} is in use; retry")));
     }

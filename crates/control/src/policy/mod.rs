@@ -13,6 +13,7 @@ pub(crate) mod failover;
 pub(crate) mod global;
 pub(crate) mod idle_repair;
 mod placement;
+pub(crate) mod releases;
 pub(crate) mod replace;
 pub(crate) mod replicas;
 pub(crate) mod rewind;

@@ -10,6 +10,7 @@ use registry::{CLONING_SUFFIX, CreateSeeded, Problem, ProblemCode, RESTORING_SUF
 use types::{GROUP_BYTES_MIN, NodeId, VolumeId, WRITE_QUORUM};
 
 use crate::policy::decide::{check_name, find, new_group, problem};
+use crate::policy::releases;
 use crate::policy::volumes::{check_engine, check_limit, delete};
 use crate::store::state::{Change, GroupRecord, MemberRecord, State, VolumeRecord};
 
@@ -47,6 +48,7 @@ pub(crate) fn create(
     check_name(if is_temporary { registry::NameSuffix::split(name).0 } else { name })?;
     check_limit(*limit_bytes)?;
     check_engine(engine)?;
+    releases::check_nodes(state, engine)?;
     if !(1..=GROUPS_MAX).contains(groups) || *group_bytes < GROUP_BYTES_MIN {
         let message = format!("a volume needs 1 to {GROUPS_MAX} groups of at least 1 MiB");
         return Err(problem(ProblemCode::Invalid, message));

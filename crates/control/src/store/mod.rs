@@ -21,13 +21,14 @@ use types::ClusterId;
 
 use crate::leader::election::{LEADER, Seat};
 use crate::policy::decide::problem;
+use crate::policy::releases::needs_new_release;
 use crate::store::groups::{Groups, Update};
 use crate::store::meta::{Compare, MetaError, MetaStore, Write};
 use crate::store::state::{Change, State};
 
 /// Layout of the records; another one is refused by name.
 const FORMAT: &str = "sixfold-control-1";
-/// The layout once a volume has been split into a record per group, which version 0.1 must refuse.
+/// The layout once there is a record that version 0.1 would misread, such as a volume with a record per group.
 const SPLIT_FORMAT: &str = "sixfold-control-2";
 const FORMAT_PATH: &str = "meta/format";
 const CLUSTER_PATH: &str = "meta/cluster";
@@ -239,9 +240,14 @@ impl Store {
         let writes = writes_of(changes, groups, &mut update);
         let mut writes = writes.map_err(|error| MetaError::Refused(error.into()))?;
         let puts = std::mem::take(&mut update.puts);
-        // Version 0.1 would let an instance write to a secondary region's volume.
-        let is_global = changes.iter().any(|change| matches!(change, Change::Global(_)));
-        if is_global || (groups.is_empty() && !puts.is_empty()) {
+        let is_new_kind = |change: &Change| match change {
+            // Version 0.1 would let an instance write to a secondary region's volume.
+            Change::Global(_) => true,
+            // It would drop the engine from the record, and place the volume on any node.
+            Change::Volume(volume) => needs_new_release(&volume.engine),
+            Change::Node(_) | Change::Deleted(_) => false,
+        };
+        if changes.iter().any(is_new_kind) || (groups.is_empty() && !puts.is_empty()) {
             writes.push(Write::put(FORMAT_PATH, SPLIT_FORMAT.to_owned()));
         }
         if writes.len() + puts.len() + update.superseded.len() <= WRITES_AT_ONCE {

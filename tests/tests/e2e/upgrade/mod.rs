@@ -8,6 +8,7 @@ mod backup;
 mod command_line;
 mod data;
 mod dev;
+mod engines;
 mod fixture;
 mod hosts;
 mod large_volume;
