@@ -11,6 +11,8 @@ use std::path::Path;
 use anyhow::{Context as _, bail, ensure};
 use pgwal::Version;
 
+use crate::server::elf;
+
 /// Prefixes of functions that open files or move their data, and that the shim does not replace.
 const BYPASSING: &[&str] = &[
     "aio_",
@@ -28,12 +30,6 @@ const BY_SETTING: &str = "io_uring_";
 /// Every server needs these. One that does not import them brings its own.
 const REQUIRED: &[&str] = &["open", "pread", "pwrite", "fdatasync"];
 
-/// 64-bit little-endian ELF.
-const ELF_MAGIC: &[u8] = b"\x7fELF\x02\x01";
-const SECTION_BYTES: usize = 64;
-const SYMBOL_BYTES: usize = 24;
-/// `SHT_DYNSYM`.
-const DYNAMIC_SYMBOLS: u64 = 11;
 /// No table of a real server is larger.
 const TABLE_BYTES_MAX: u64 = 64 << 20;
 
@@ -45,7 +41,7 @@ pub(super) fn check(program: &Path, version: Version) -> anyhow::Result<()> {
             vec![0; usize::try_from(length).ok().filter(|_| length <= TABLE_BYTES_MAX)?];
         file.read_exact_at(&mut bytes, at).ok().map(|()| bytes)
     };
-    let Some(imports) = imports(read) else {
+    let Some(imports) = elf::imports(read) else {
         tracing::warn!("cannot check which functions {shown} imports: it has no ELF symbol table");
         return Ok(());
     };
@@ -70,36 +66,6 @@ fn judge(imports: &BTreeSet<String>, version: Version) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The undefined dynamic symbols of an ELF file, of which `read` gives the bytes at an offset.
-fn imports(read: impl Fn(u64, u64) -> Option<Vec<u8>>) -> Option<BTreeSet<String>> {
-    let header = read(0, 64).filter(|header| header.starts_with(ELF_MAGIC))?;
-    let count = number(&header, 0x3c, 2).filter(|count| *count > 0)?;
-    let table = read(number(&header, 0x28, 8)?, count * SECTION_BYTES as u64)?;
-    let sections = || table.chunks(SECTION_BYTES);
-    let content = |section: &[u8]| read(number(section, 0x18, 8)?, number(section, 0x20, 8)?);
-    let Some(section) = sections().find(|section| number(section, 4, 4) == Some(DYNAMIC_SYMBOLS))
-    else {
-        return Some(BTreeSet::new());
-    };
-    let names = content(sections().nth(usize::try_from(number(section, 0x28, 4)?).ok()?)?)?;
-    let name = |symbol: &[u8]| {
-        let rest = names.get(usize::try_from(number(symbol, 0, 4)?).ok()?..)?;
-        Some(String::from_utf8_lossy(rest.split(|byte| *byte == 0).next()?).into_owned())
-    };
-    let symbols = content(section)?;
-    symbols
-        .chunks(SYMBOL_BYTES)
-        .filter(|symbol| number(symbol, 6, 2) == Some(0))
-        .map(name)
-        .collect()
-}
-
-/// The little-endian number of `width` bytes at `at`.
-fn number(bytes: &[u8], at: usize, width: usize) -> Option<u64> {
-    let field = bytes.get(at..at + width)?;
-    Some(field.iter().rev().fold(0, |number, byte| number << 8 | u64::from(*byte)))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -114,24 +80,5 @@ mod tests {
         assert!(refusal("io_uring_submit", Version::V17).is_some());
         assert!(refusal("aio_read64", Version::V18).is_some_and(|why| why.contains("aio_read64")));
         assert!(judge(&BTreeSet::new(), Version::V15).is_err(), "linked statically");
-    }
-
-    #[test]
-    fn imports_are_read_from_a_real_program_and_damage_never_panics() {
-        let program = std::fs::read("/bin/sh").expect("a shell");
-        let of = |bytes: &[u8]| {
-            imports(|at, length| {
-                let rest = bytes.get(usize::try_from(at).ok()?..)?;
-                rest.get(..usize::try_from(length).ok()?).map(<[u8]>::to_vec)
-            })
-        };
-        assert!(of(&program).is_some_and(|names| names.contains("read")));
-        // The file header is at the start, and the section headers are at the end.
-        let mut damaged = program.clone();
-        for at in (0..64).chain(program.len() - 2048..program.len()) {
-            damaged[at] ^= 0xff;
-            of(&damaged);
-            damaged[at] = program[at];
-        }
     }
 }

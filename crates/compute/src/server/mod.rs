@@ -4,6 +4,7 @@ pub mod attachment;
 pub(crate) mod certificate;
 pub(crate) mod claims;
 pub mod directories;
+mod elf;
 pub mod files;
 pub mod health;
 mod imports;
