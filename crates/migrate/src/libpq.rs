@@ -22,6 +22,8 @@ const COMMAND_OK: c_int = 1;
 const TUPLES_OK: c_int = 2;
 const COPY_OUT: c_int = 3;
 const COPY_BOTH: c_int = 8;
+/// `PQPING_NO_RESPONSE`.
+const NO_RESPONSE: c_int = 2;
 const POLL_EVERY: Duration = Duration::from_millis(100);
 /// Options that the user may override. A source that vanishes is noticed within half a minute.
 const DEFAULTS: [(&str, &str); 4] = [
@@ -70,6 +72,7 @@ api! {
     parse = c"PQconninfoParse": fn(*const c_char, *mut *mut c_char) -> *mut RawOption;
     free_options = c"PQconninfoFree": fn(*mut RawOption) -> ();
     connect = c"PQconnectdbParams": fn(*const *const c_char, *const *const c_char, c_int) -> Handle;
+    ping = c"PQpingParams": fn(*const *const c_char, *const *const c_char, c_int) -> c_int;
     status = c"PQstatus": fn(Handle) -> c_int;
     error = c"PQerrorMessage": fn(Handle) -> *const c_char;
     finish = c"PQfinish": fn(Handle) -> ();
@@ -160,6 +163,31 @@ impl Options {
         Ok(options)
     }
 
+    /// Whether no server answers at all. One that refuses the login is not down.
+    pub fn is_down(&self, context: &Context) -> anyhow::Result<bool> {
+        let api = api(context)?;
+        // SAFETY: see `with_arrays`.
+        self.with_arrays(
+            &[],
+            |names, values| unsafe { (api.ping)(names, values, 0) } == NO_RESPONSE,
+        )
+    }
+
+    /// Calls `call` with the names and the values, `overrides` last. Both arrays end with null, and are valid during the call.
+    fn with_arrays<T>(
+        &self,
+        overrides: &[(&str, &str)],
+        call: impl FnOnce(*const *const c_char, *const *const c_char) -> T,
+    ) -> anyhow::Result<T> {
+        let given = self.0.iter().map(|(name, value)| (name.as_str(), value.as_str()));
+        let pairs = given.chain(overrides.iter().copied());
+        let pairs = pairs.map(|(name, value)| Ok((CString::new(name)?, CString::new(value)?)));
+        let pairs: Vec<(CString, CString)> = pairs.collect::<anyhow::Result<_>>()?;
+        let pointers = pairs.iter().map(|(name, value)| (name.as_ptr(), value.as_ptr()));
+        let (names, values): (Vec<_>, Vec<_>) = pointers.chain([(null(), null())]).unzip();
+        Ok(call(names.as_ptr(), values.as_ptr()))
+    }
+
     fn get(&self, name: &str) -> Option<&str> {
         self.0.iter().rfind(|(known, _)| known == name).map(|(_, value)| value.as_str())
     }
@@ -215,14 +243,9 @@ impl<'a> Connection<'a> {
         overrides: &[(&str, &str)],
     ) -> anyhow::Result<Connection<'a>> {
         let api = api(context)?;
-        let given = options.0.iter().map(|(name, value)| (name.as_str(), value.as_str()));
-        let pairs = given.chain(overrides.iter().copied());
-        let pairs = pairs.map(|(name, value)| Ok((CString::new(name)?, CString::new(value)?)));
-        let pairs: Vec<(CString, CString)> = pairs.collect::<anyhow::Result<_>>()?;
-        let pointers = pairs.iter().map(|(name, value)| (name.as_ptr(), value.as_ptr()));
-        let (names, values): (Vec<_>, Vec<_>) = pointers.chain([(null(), null())]).unzip();
-        // SAFETY: both arrays end with null, and `pairs` outlives the call.
-        let handle = unsafe { (api.connect)(names.as_ptr(), values.as_ptr(), 0) };
+        // SAFETY: see `Options::with_arrays`.
+        let connect = |names, values| unsafe { (api.connect)(names, values, 0) };
+        let handle = options.with_arrays(overrides, connect)?;
         let connection = Connection { context, api, handle };
         // SAFETY: these functions also accept a null handle.
         connection.check(unsafe { (api.status)(handle) } == 0)?;

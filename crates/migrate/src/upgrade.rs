@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, anyhow, ensure};
 use compute::server::files::write_file;
 use pgwal::Version;
-use registry::{NameSuffix, Suspend, VolumeInfo};
+use registry::{NameSuffix, ProblemCode, Suspend, VolumeInfo};
 use types::VolumeId;
 
 use crate::checks::{self, facts::Facts};
@@ -34,6 +34,9 @@ const NEEDED_TO_START: [&str; 4] = [
     "track_commit_timestamp",
 ];
 const NEEDED_BY_SCHEMA: [&str; 2] = ["shared_preload_libraries", "max_locks_per_transaction"];
+/// The copies must not act: a subscription would confirm changes that the volume never gets, and an extension's worker
+/// would run its jobs a second time.
+const NO_WORKERS: &str = "max_logical_replication_workers = 0\nmax_worker_processes = 0\n";
 /// Lines of each of `pg_upgrade`'s reports that an error shows.
 const LINES_SHOWN: usize = 15;
 
@@ -75,8 +78,15 @@ pub fn upgrade(context: &Context, name: &str, to: Version) -> anyhow::Result<Upg
         .run(&lease.volume, &superuser)
         .with_context(|| format!("volume {name} was not upgraded, and takes writes again"))?;
     context.say("switching to the new volume");
-    let previous =
-        lease.switch(new.id).context("`sixfold volume list` shows whether the name has moved")?;
+    let previous = lease.switch(new.id).map_err(|error| {
+        // After any other failure the switch may yet happen.
+        let code = error.downcast_ref().and_then(registry::Error::code);
+        if code != Some(ProblemCode::Changed) {
+            return error.context("`sixfold volume list` shows whether the name has moved");
+        }
+        context.discard_or_warn(new.id);
+        error.context(format!("volume {name} was not upgraded"))
+    })?;
     let volume = context.ask("read the new volume", |control| control.volume(new.id))?;
     Ok(Upgraded { volume, previous, from: upgrade.old.version, suspended })
 }
@@ -196,7 +206,7 @@ impl<'a> Upgrade<'a> {
         superuser: &str,
         options: &[&str],
     ) -> anyhow::Result<()> {
-        let (new, of_schema) = (self.path("new"), settings.file_of(&NEEDED_BY_SCHEMA));
+        let (new, of_schema) = (self.path("new"), settings.file_of(&NEEDED_BY_SCHEMA) + NO_WORKERS);
         write_file(&new.join("postgresql.auto.conf"), of_schema.as_bytes())?;
         self.configure(
             old,

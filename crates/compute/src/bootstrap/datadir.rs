@@ -51,9 +51,6 @@ const DIRECTORIES: &[&str] = &[
     "pg_xact",
 ];
 
-/// Pages of an SLRU segment file.
-const SLRU_SEGMENT_PAGES: u32 = 32;
-
 /// Transactions whose parents a page of `pg_subtrans` holds.
 const SUBTRANS_PER_PAGE: u32 = 2048;
 
@@ -95,9 +92,7 @@ impl Skeleton {
         directories::move_aside(instance, &["pgdata", "tablespaces"])?;
         directories::make_afresh(instance, "tablespaces")?;
         directories::make_afresh(instance, "pgdata")?;
-        for name in DIRECTORIES {
-            make_directory(&pgdata.join(name))?;
-        }
+        make_directories(&pgdata)?;
         operator_files::put_back(instance)?;
         Ok(Skeleton { instance: instance.to_owned(), pgdata })
     }
@@ -121,9 +116,9 @@ impl Skeleton {
     /// When the file system refuses.
     pub fn slru_page(&self, slru: Slru, page: u32, content: &[u8]) -> anyhow::Result<()> {
         use std::os::unix::fs::FileExt as _;
-        let name = format!("{:04X}", page / SLRU_SEGMENT_PAGES);
+        let name = format!("{:04X}", page / slru::PAGES_PER_SEGMENT);
         let path = self.pgdata.join(slru.directory()).join(name);
-        let offset = u64::from(page % SLRU_SEGMENT_PAGES) * BLOCK_BYTES;
+        let offset = u64::from(page % slru::PAGES_PER_SEGMENT) * BLOCK_BYTES;
         open_for_writing(&path)
             .and_then(|file| file.write_all_at(content, offset))
             .with_context(|| format!("cannot write {}", path.display()))
@@ -140,9 +135,9 @@ impl Skeleton {
         let stamps = commit_timestamps.then(|| ("pg_commit_ts", slru::commit_ts_page(xid)));
         let states = [("pg_xact", slru::xact_page(xid)), ("pg_subtrans", xid / SUBTRANS_PER_PAGE)];
         for (directory, page) in states.into_iter().chain(stamps) {
-            let name = format!("{:04X}", page / SLRU_SEGMENT_PAGES);
+            let name = format!("{:04X}", page / slru::PAGES_PER_SEGMENT);
             let path = self.pgdata.join(directory).join(name);
-            let end = u64::from(page % SLRU_SEGMENT_PAGES + 1) * BLOCK_BYTES;
+            let end = u64::from(page % slru::PAGES_PER_SEGMENT + 1) * BLOCK_BYTES;
             let reach = |file: fs::File| match file.metadata()?.len() < end {
                 true => file.set_len(end),
                 false => Ok(()),
@@ -279,6 +274,14 @@ impl Skeleton {
         }
         Ok(())
     }
+}
+
+/// Makes the directories that every data directory has.
+///
+/// # Errors
+/// When the file system refuses.
+pub fn make_directories(pgdata: &Path) -> anyhow::Result<()> {
+    DIRECTORIES.iter().try_for_each(|name| make_directory(&pgdata.join(name)))
 }
 
 /// Makes relation files of which no block is here: what [`Skeleton::finish`] is given.

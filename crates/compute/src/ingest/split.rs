@@ -14,7 +14,7 @@
 use pgwal::effects::{CatalogChange, CheckpointKind, Effects, Truncated};
 use pgwal::keys::{Fork, Key, Slru};
 use pgwal::layout::op;
-use pgwal::slru::SlruTruncate;
+use pgwal::slru::{PAGES_PER_SEGMENT, SlruTruncate};
 use pgwal::{WalError, vm};
 use types::{GroupId, PageKey, Span};
 use wire::Change;
@@ -38,8 +38,6 @@ pub struct Signs {
 
 /// Where `xl_parameter_change` has `track_commit_timestamp`: after six counts and a flag.
 const TRACK_COMMIT_TIMESTAMP_AT: usize = 25;
-/// Pages of an SLRU segment file.
-const SLRU_SEGMENT_PAGES: u32 = 32;
 
 /// A record that cannot be routed (D4).
 #[derive(Debug, thiserror::Error)]
@@ -278,11 +276,11 @@ fn slru_ranges(truncate: SlruTruncate) -> Vec<(PageKey, PageKey)> {
         SlruTruncate::Before { slru, page } => {
             // Everything in the half of the circle before the segment of the first page needed.
             let pages = slru_pages(slru);
-            let to = page - page % SLRU_SEGMENT_PAGES;
+            let to = page - page % PAGES_PER_SEGMENT;
             (slru, (to + pages - pages / 2) % pages, to)
         }
         SlruTruncate::Members { from_page, to_page } => {
-            let segment = |page: u32| page - page % SLRU_SEGMENT_PAGES;
+            let segment = |page: u32| page - page % PAGES_PER_SEGMENT;
             (Slru::MultiMembers, segment(from_page), segment(to_page))
         }
     };

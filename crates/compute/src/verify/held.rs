@@ -19,8 +19,6 @@ use crate::cache::local::BLOCK;
 use crate::catalog::file;
 use crate::verify::judge::Page;
 
-/// Pages of an SLRU segment file.
-const SLRU_SEGMENT_PAGES: u32 = 32;
 /// How often a block that somebody is writing is looked at again, and the pause between.
 const LOOKS: u32 = 200;
 const LOOK_AGAIN: Duration = Duration::from_millis(5);
@@ -214,7 +212,7 @@ impl Files {
             // A page that ends early stays as short as it is, and differs.
             for (index, page) in (0..).zip(content.chunks(BLOCK)) {
                 if page.iter().any(|byte| *byte != 0) {
-                    let key = Key::Slru(slru, segment * SLRU_SEGMENT_PAGES + index);
+                    let key = Key::Slru(slru, segment * pgwal::slru::PAGES_PER_SEGMENT + index);
                     found.entries.insert(key, page.to_vec());
                 }
             }

@@ -22,13 +22,15 @@ const OF_CLUSTER: &str = "
     UNION SELECT 'tablespace', spcname::text, '', '' FROM pg_tablespace WHERE oid >= 16384
     UNION SELECT 'subscription', subname::text, '', '' FROM pg_subscription WHERE subenabled";
 
+/// `pg_depend` leaves out built-in collations, of which `unicode` uses ICU.
 const OF_DATABASE: &str = "
     SELECT 'extension', extname::text, extversion, current_database()::text FROM pg_extension
     UNION SELECT 'library', probin, '', current_database()::text FROM pg_proc
         WHERE prolang = 13 AND oid >= 16384 AND probin IS NOT NULL
     UNION SELECT 'collation', collprovider::text, coalesce(j->>'colliculocale', j->>'colllocale', collcollate),
         coalesce(collversion, '') FROM pg_collation c, to_jsonb(c) j WHERE collprovider IN ('c', 'i')
-        AND c.oid IN (SELECT refobjid FROM pg_depend WHERE refclassid = 'pg_collation'::regclass)
+        AND c.oid IN (SELECT refobjid FROM pg_depend WHERE refclassid = 'pg_collation'::regclass
+            UNION SELECT attcollation FROM pg_attribute)
     UNION SELECT 'unlogged', current_database() || '.' || oid::regclass, '', '' FROM pg_class
         WHERE relpersistence = 'u' AND relkind = 'r'";
 

@@ -22,7 +22,7 @@ use pgwal::{ControlFile, Version};
 use protocol::Timelines;
 use registry::{NameSuffix, VolumeInfo};
 use seam::BLOCKS_PER_SEGMENT;
-use seam::name::{DEFAULT_TABLESPACE, GLOBAL_TABLESPACE};
+use seam::name::{GLOBAL_TABLESPACE, SegmentName};
 use types::{Epoch, EpochStart, GroupId, History, Lsn, PageKey, SegmentId, Timeline, VolumeId};
 use volume::{NodeReader, ReadAt};
 
@@ -220,33 +220,18 @@ impl<'a> Snapshot<'a> {
             {
                 self.copy(relation_range(Kind::Block, rel(file)))?;
             }
-            for file in
-                catalog_files(&self.directory(tablespace, database))?.range(FIRST_USER_OID..)
-            {
+            let directory = self.path(rel(0), Fork::Main, 0).with_file_name("");
+            for file in catalog_files(&directory)?.range(FIRST_USER_OID..) {
                 self.copy(relation_range(Kind::Block, rel(*file)))?;
             }
         }
         Ok(())
     }
 
-    fn directory(&self, tablespace: u32, database: u32) -> PathBuf {
-        self.pgdata.join(match tablespace {
-            GLOBAL_TABLESPACE => "global".to_owned(),
-            DEFAULT_TABLESPACE => format!("base/{database}"),
-            oid => format!(
-                "pg_tblspc/{oid}/{}/{database}",
-                self.control.version().tablespace_directory()
-            ),
-        })
-    }
-
     fn path(&self, rel: Rel, fork: Fork, segment: u32) -> PathBuf {
-        let segment = if segment == 0 { String::new() } else { format!(".{segment}") };
-        self.directory(rel.tablespace, rel.database).join(format!(
-            "{}{}{segment}",
-            rel.relation,
-            fork.suffix()
-        ))
+        let Rel { tablespace, database, relation } = rel;
+        let name = SegmentName { tablespace, database, relation, fork: fork as u32, segment };
+        self.pgdata.join(name.data_path_for(self.control.version().major()).as_str())
     }
 
     /// Writes the pages in a range of keys, from every group.

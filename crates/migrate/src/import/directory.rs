@@ -5,6 +5,7 @@ use std::io::{ErrorKind, Read as _};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, bail, ensure};
+use compute::bootstrap::datadir::make_directories;
 use compute::catalog::origins;
 use compute::server::files::{make_directory, write_file};
 use pgwal::ControlFile;
@@ -28,24 +29,6 @@ const LOG_BLOCK: u64 = 64 << 10;
 const INTO_BLOCK: u64 = 512;
 /// The one system catalog that holds user data.
 const PG_LARGEOBJECT: u32 = 2613;
-/// Directories that a server needs beside those with the files that are imported.
-const OTHER_DIRECTORIES: [&str; 15] = [
-    "pg_dynshmem",
-    "pg_logical/mappings",
-    "pg_logical/snapshots",
-    "pg_notify",
-    "pg_replslot",
-    "pg_serial",
-    "pg_snapshots",
-    "pg_stat",
-    "pg_stat_tmp",
-    "pg_subtrans",
-    "pg_tblspc",
-    "pg_twophase",
-    "pg_commit_ts",
-    "pg_wal/archive_status",
-    "pg_wal/summaries",
-];
 
 /// See the module's description.
 pub(crate) struct Directory {
@@ -136,7 +119,7 @@ impl Directory {
                 format!("cannot copy {name} from {} to {}", self.path.display(), copy.display())
             })
         };
-        OTHER_DIRECTORIES.iter().try_for_each(|name| make_directory(&copy.join(name)))?;
+        make_directories(&copy)?;
         for (directory, files) in self
             .contents
             .iter()
@@ -228,6 +211,7 @@ impl Directory {
             "a server ran on {} during the import; run the import again",
             self.path.display()
         );
+        loader.check_positions(start)?;
         settings.store(&mut loader.catalog, &mut loader.draft);
         // This record stands for the shutdown checkpoint.
         loader.write(Span { start, end: Lsn(start.0.next_multiple_of(LOG_BLOCK) + INTO_BLOCK) })

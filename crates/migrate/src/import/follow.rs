@@ -8,6 +8,7 @@ use compute::catalog::changes::Draft;
 use compute::ingest::split::Router;
 use input::size;
 use pgwal::Decoder;
+use pgwal::layout::op::{dbase, rm};
 use types::Lsn;
 
 use super::server::Server;
@@ -24,6 +25,11 @@ const REPORT_EVERY: Duration = Duration::from_secs(10);
 const CAUGHT_UP_BYTES: u64 = 4 << 20;
 /// Header of a message with WAL: its position, the server's flush position and its clock.
 const DATA_HEADER: usize = 24;
+
+/// A record whose effect is not in the WAL, so that only a new base backup has it.
+#[derive(Debug, thiserror::Error)]
+#[error("the source copied a database without logging it (STRATEGY file_copy or SET TABLESPACE)")]
+pub(super) struct UnloggedCopy;
 
 /// A volume with a complete base backup.
 pub(super) struct Follower<'a> {
@@ -112,6 +118,8 @@ impl Follower<'_> {
     }
 
     fn write(&mut self, record: &pgwal::Record) -> anyhow::Result<()> {
+        // Also if the original is not in the volume: the base backup may have come too late for it, and too early for the copy.
+        ensure!((record.rmid, record.op()) != (rm::DBASE, dbase::CREATE_FILE_COPY), UnloggedCopy);
         let mut split = self.router.route(record)?;
         for (group, changes) in std::mem::take(&mut self.pending).into_parts() {
             match split.parts.binary_search_by_key(&group, |(group, ..)| *group) {

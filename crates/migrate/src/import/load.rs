@@ -9,6 +9,7 @@ use compute::catalog::{Catalog, file, origins};
 use input::size;
 use pgwal::keys::{Fork, Key, Rel, Slru};
 use pgwal::layout::BLOCK_SIZE;
+use pgwal::slru::PAGES_PER_SEGMENT;
 use pgwal::{ControlFile, Version};
 use seam::name::{DEFAULT_TABLESPACE, FileKind, GLOBAL_TABLESPACE, classify};
 use types::{Lsn, Span};
@@ -23,7 +24,6 @@ pub(super) const CHUNK_BYTES: usize = 1 << 20;
 const STEP: u64 = 8;
 /// What a file's catalog entries count for in a record.
 const ENTRY_BYTES: usize = 256;
-const SLRU_SEGMENT_PAGES: u32 = 32;
 /// Largest file that is stored as one page; a prepared transaction's can be megabytes.
 const SMALL_FILE_MAX: u64 = 32 << 20;
 /// The cache never evicts a page whose LSN is below this, as it takes it for part of an index being built.
@@ -55,6 +55,8 @@ pub(super) struct Loader<'t, 'a> {
     current: Current,
     buffer: BytesMut,
     control: Option<Bytes>,
+    /// The highest LSN of a page, and that page's file.
+    newest: (Lsn, String),
     /// Bytes read so far, and about how many there are.
     done: u64,
     total: u64,
@@ -81,6 +83,7 @@ impl<'t, 'a> Loader<'t, 'a> {
             current: Current::Ignored,
             buffer: BytesMut::new(),
             control: None,
+            newest: Default::default(),
             done: 0,
             total,
         }
@@ -134,7 +137,7 @@ impl<'t, 'a> Loader<'t, 'a> {
         let number = u64::from_str_radix(name, 16).ok();
         let slru = Slru::ALL.into_iter().find(|slru| slru.directory() == directory);
         let first_page =
-            number.and_then(|segment| u32::try_from(segment).ok()?.checked_mul(SLRU_SEGMENT_PAGES));
+            number.and_then(|segment| u32::try_from(segment).ok()?.checked_mul(PAGES_PER_SEGMENT));
         match (classify(directory.as_bytes()), name) {
             (FileKind::Database { tablespace, database }, "PG_VERSION") => {
                 self.catalog.create_database(&mut self.draft, tablespace, database);
@@ -228,7 +231,7 @@ impl<'t, 'a> Loader<'t, 'a> {
     }
 
     /// Checks a relation's page; false if it is not worth storing. What is not stored reads as zeros.
-    fn prepare(&self, page: &mut [u8], fork: Fork, block: u32) -> anyhow::Result<bool> {
+    fn prepare(&mut self, page: &mut [u8], fork: Fork, block: u32) -> anyhow::Result<bool> {
         static ZEROS: [u8; BLOCK_SIZE] = [0; BLOCK_SIZE];
         if *page == ZEROS {
             return Ok(false);
@@ -242,14 +245,31 @@ impl<'t, 'a> Loader<'t, 'a> {
             );
             return Ok(false);
         }
-        // Written under `wal_level = minimal`. The LSN's upper half comes first.
-        if fork == Fork::Main
-            && matches!(page[..8], [0, 0, 0, 0, 0..LSN_MIN, 0, 0, 0])
-            && page[14..16] != [0, 0]
-        {
-            page[4] = LSN_MIN;
+        // An uninitialized page has no LSN, and that of a free space map is never compared.
+        if page[14..16] == [0, 0] || fork == Fork::Fsm {
+            return Ok(true);
+        }
+        // The LSN's upper half comes first.
+        let lsn = page.first_chunk().map_or(0, |bytes| u64::from_le_bytes(*bytes).rotate_left(32));
+        if lsn > self.newest.0.0 {
+            self.newest.0 = Lsn(lsn);
+            self.newest.1.clone_from(&self.path);
+        }
+        if fork == Fork::Main && lsn < u64::from(LSN_MIN) {
+            page[4] = LSN_MIN; // written under `wal_level = minimal`
         }
         Ok(true)
+    }
+
+    /// Refuses pages from beyond the end of the source's WAL. Redo would take later changes for ones that they have already.
+    pub fn check_positions(&self, wal_end: Lsn) -> anyhow::Result<()> {
+        let (lsn, path) = &self.newest;
+        ensure!(
+            *lsn <= wal_end,
+            "a page in {path} has LSN {lsn}, beyond the end of the source's WAL at {wal_end}; the page is corrupt, or the WAL \
+             was reset and must be moved past it with `pg_resetwal -l`"
+        );
+        Ok(())
     }
 
     fn write_if_full(&mut self) -> anyhow::Result<()> {

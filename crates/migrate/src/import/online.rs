@@ -6,14 +6,14 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, bail, ensure};
 use compute::catalog::Catalog;
 use compute::catalog::changes::Draft;
-use compute::ingest::split::{RouteError, Router};
+use compute::ingest::split::Router;
 use compute::ingest::xids::Xids;
 use input::size;
 use serde::{Deserialize, Serialize};
 use types::Lsn;
 use volume::LogError;
 
-use super::follow::Follower;
+use super::follow::{Follower, UnloggedCopy};
 use super::load::Loader;
 use super::server::{Identity, Server};
 use super::target::Target;
@@ -105,6 +105,12 @@ impl<'a> Online<'a> {
         let programs = Programs::find(self.context, &workspace, server.version)?;
         let (mut facts, settings) = (server.facts()?, server.settings()?);
         let settings = super::check_host(&programs, &mut facts, settings, &server.slots()?)?;
+        if server.accepts_any_synchronous_standby()? {
+            self.context.say(
+                "warning: the `*` in the source's synchronous_standby_names lets the import count as a synchronous standby, \
+                 which slows commits and weakens their guarantee; name the standbys instead",
+            );
+        }
         Ok(Checked { settings, superuser: facts.superuser })
     }
 
@@ -116,6 +122,7 @@ impl<'a> Online<'a> {
         self.destination.check()?;
         let mut server = self.connect()?;
         self.inspect(&mut server)?;
+        server.check_free_slot()?;
         let bytes = server.bytes()?;
         self.destination.check_space(self.context, bytes).map(|()| bytes)
     }
@@ -163,6 +170,7 @@ impl<'a> Online<'a> {
     fn copy(&self, server: &mut Server<'_>, settings: &Settings) -> anyhow::Result<Follower<'a>> {
         let (context, bytes) = (self.context, server.bytes()?);
         self.destination.check_limit(bytes)?;
+        server.check_free_slot()?;
         let mut connection = server.backup_connection()?;
         // The slot exists only while the volume does, or after the import has ended.
         server.drop_slot()?;
@@ -180,6 +188,7 @@ impl<'a> Online<'a> {
             let mut loader = Loader::new(&mut target, catalog.clone(), server.version, bytes);
             let (start, end) = base_backup::copy(&mut connection, &mut loader)
                 .context("cannot copy the source")?;
+            loader.check_positions(end)?;
             // The control file is from the backup's end, so its counters are right from there on.
             let state = redo::State::of_control_file(&loader.add_control_file(start)?);
             let progress =
@@ -234,11 +243,8 @@ impl<'a> Online<'a> {
     ) -> anyhow::Result<()> {
         loop {
             match follower.stream(server, until) {
-                Err(error)
-                    if matches!(error.downcast_ref(), Some(RouteError::NotCopied { .. })) =>
-                {
-                    let reason = "the source copied a database without logging it (STRATEGY file_copy or SET TABLESPACE)";
-                    self.copy_again(follower, server, reason)?;
+                Err(error) if error.is::<UnloggedCopy>() => {
+                    self.copy_again(follower, server, &UnloggedCopy.to_string())?;
                     until = until.map(|_| server.flushed()).transpose()?;
                 }
                 outcome => return outcome,
@@ -359,7 +365,10 @@ impl<'a> Online<'a> {
     /// When the source answers, or the volume does not end with a shutdown checkpoint.
     pub fn cut_over_after_shutdown(&self) -> anyhow::Result<Imported> {
         self.destination.check()?;
-        ensure!(self.connect().is_err(), "the source is running; leave out --source-stopped");
+        ensure!(
+            self.options.is_down(self.context)?,
+            "the source is running, starting or still shutting down; wait until it is down, or leave out --source-stopped"
+        );
         let none = || {
             format!("there is no import into volume {} with a complete copy", self.destination.name)
         };

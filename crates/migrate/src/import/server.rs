@@ -16,7 +16,7 @@ use crate::settings::Settings;
 const QUIET: Duration = Duration::from_secs(1);
 const QUIET_TRIES: u32 = 3;
 const POLL_EVERY: Duration = Duration::from_millis(50);
-/// Longest wait for the slot's last user to disconnect.
+/// Longest wait for the slot's last user to disconnect, after it was told to.
 const SLOT_FREE_WITHIN: Duration = Duration::from_secs(10);
 
 /// Takes a transaction ID, and flushes the WAL by committing a message. That includes asynchronous commits.
@@ -230,6 +230,20 @@ impl<'a> Server<'a> {
         Ok(self.query(&query)?.concat().first().map(|retains| retains == "t"))
     }
 
+    /// Refuses a source that has no room for the slot.
+    pub fn check_free_slot(&mut self) -> anyhow::Result<()> {
+        let query = format!(
+            "SELECT count(*) < pg_catalog.current_setting('max_replication_slots')::int \
+             FROM pg_catalog.pg_replication_slots WHERE slot_name <> '{}'",
+            self.slot
+        );
+        ensure!(
+            self.value(&query)? == "t",
+            "the source has no free replication slot; drop one, or raise max_replication_slots and restart it"
+        );
+        Ok(())
+    }
+
     pub fn create_slot(&mut self) -> anyhow::Result<()> {
         let created = self
             .replication()?
@@ -237,11 +251,15 @@ impl<'a> Server<'a> {
         created.map(drop).context("cannot create a replication slot on the source")
     }
 
-    /// Drops the slot if it exists, once its last user has gone.
+    /// Drops the slot if it exists. Its user is disconnected: that command is fenced, or its host is gone.
     pub fn drop_slot(&mut self) -> anyhow::Result<()> {
         let (begun, slot) = (Instant::now(), self.slot);
         let query = format!(
             "SELECT active FROM pg_catalog.pg_replication_slots WHERE slot_name = '{slot}'"
+        );
+        let disconnect = format!(
+            "SELECT pg_catalog.pg_terminate_backend(pid) FROM pg_catalog.pg_replication_slots \
+             JOIN pg_catalog.pg_stat_activity ON pid = active_pid WHERE slot_name = '{slot}' AND usename = current_user"
         );
         while let Some(active) = self.query(&query)?.concat().pop() {
             let is_late = begun.elapsed() > SLOT_FREE_WITHIN;
@@ -255,6 +273,7 @@ impl<'a> Server<'a> {
                     Ok(_) => break,
                 }
             }
+            self.query(&disconnect).ok(); // a fenced command also leaves by itself
             self.context.progress(|| format!("waiting until replication slot {slot} is free"))?;
             std::thread::sleep(POLL_EVERY);
         }
@@ -288,6 +307,12 @@ impl<'a> Server<'a> {
             since.xid.saturating_sub(first + u64::from(QUIET_TRIES)),
             since.open
         )
+    }
+
+    /// Whether its commits could wait for the import, as they do for any standby.
+    pub fn accepts_any_synchronous_standby(&mut self) -> anyhow::Result<bool> {
+        let names = self.value("SELECT pg_catalog.current_setting('synchronous_standby_names')")?;
+        Ok(names.contains('*'))
     }
 
     /// The number of other clients that could still write.

@@ -15,7 +15,6 @@ use verify::replay::Before;
 use verify::{DataDirectory, Images, Replay};
 
 const BLOCKS_PER_SEGMENT: u32 = 131_072;
-const PAGES_PER_SLRU_SEGMENT: u32 = 32;
 
 /// How many pages of each kind were compared, and what was wrong.
 #[derive(Default)]
@@ -89,7 +88,8 @@ fn server_s(data: &Path) -> BTreeSet<Key> {
     }
     for area in Slru::ALL {
         for name in names(&data.join(area.directory())) {
-            let first = u32::from_str_radix(&name, 16).expect("digits") * PAGES_PER_SLRU_SEGMENT;
+            let first =
+                u32::from_str_radix(&name, 16).expect("digits") * pgwal::slru::PAGES_PER_SEGMENT;
             let pages = pages(&data.join(area.directory()).join(name));
             keys.extend((0..pages).map(|n| Key::Slru(area, first + n)));
         }

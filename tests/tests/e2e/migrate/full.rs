@@ -49,7 +49,16 @@ fn what_cannot_be_imported_is_refused_with_source_and_volumes_untouched() -> Res
     refused(&data, new, "a server is running")?;
     refused(&source.dir.path().to_string_lossy(), new, "not a PostgreSQL data directory")?;
 
+    let wrong_password = url.replace("%2F", "x");
+    refused(&wrong_password, &["--volume=shop", "--cutover", "--source-stopped"], "is running")?;
+
     let mut client = connect_to(source.port())?;
+    run(
+        &mut client,
+        "select pg_create_physical_replication_slot('s' || n) from generate_series(1, 10) n",
+    )?;
+    refused(&url, new, "no free replication slot")?;
+    run(&mut client, "select pg_drop_replication_slot(slot_name) from pg_replication_slots")?;
     run(&mut client, "begin; insert into marks values ('open')")?;
     refused(&url, &["--volume=shop", "--cutover"], "still being written to")?;
     run(
@@ -81,10 +90,14 @@ fn what_cannot_be_imported_is_refused_with_source_and_volumes_untouched() -> Res
     ])?;
     assert_eq!(source.slots()?, 0);
 
+    let table: String = value(&mut client, "select pg_relation_filepath('dropped')")?;
     drop((client, source.server.take()));
     let before = listing(source.dir.path())?;
     causes.iter().try_for_each(|cause| refused(&data, new, cause))?;
     assert!(before == listing(source.dir.path())?, "the source was written to");
+    // As after `pg_resetwal` has moved the WAL back.
+    fs::File::options().write(true).open(source.data().join(table))?.write_all_at(&[9], 0)?;
+    refused(&data, &["--volume=shop", "--ignore=extensions,collations"], "beyond the end")?;
     fs::rename(source.dir.path().join("elsewhere"), source.dir.path().join("unmounted"))?;
     refused(&data, new, "is missing or unreadable")?;
     fs::write(source.data().join("PG_VERSION"), "13\n")?;
@@ -114,7 +127,12 @@ fn an_import_survives_kills_restarts_and_unlogged_copies_of_its_source() -> Resu
 
     Running::start(&cluster, &import)?.kill_after("retains the source's WAL")?;
     Running::start(&cluster, &import)?.kill_after("copied")?;
+    let mut cancelled = Running::start(&cluster, &import)?;
+    cancelled.wait_for("caught up")?;
+    // It stands for a command whose host is gone, and whose connection still holds the slot.
+    signal(cancelled.pid(), libc::SIGSTOP);
     cluster.sixfold(&with(&["--cancel"]))?;
+    drop(cancelled);
     assert_eq!((names(&cluster)?, source.slots()?), (vec!["main".to_owned()], 0));
 
     let mut follower = Running::start(&cluster, &import)?;
@@ -256,6 +274,7 @@ fn an_upgrade_that_is_killed_at_any_step_loses_nothing_and_can_be_undone() -> Re
     ledger.wait_for_progress(20, PATIENCE)?;
     signal(stalled.pid(), libc::SIGCONT);
     stalled.wait_for("suspension has lapsed")?;
+    assert_eq!(names(&cluster)?, ["main"]);
     drop(stalled);
     let before = ledger.stop();
 
@@ -268,4 +287,26 @@ fn an_upgrade_that_is_killed_at_any_step_loses_nothing_and_can_be_undone() -> Re
     cluster.sixfold(&["volume", "rewind", "main", "--undo"])?;
     assert_eq!(major()?, 15);
     before.verify(&mut cluster.connect_when_ready()?).map(drop)
+}
+
+#[test]
+fn the_copies_of_an_upgrade_do_not_consume_the_volumes_subscriptions() -> Result<()> {
+    let publisher = Source::start(&[("wal_level", "logical"), ("log_connections", "on")])?;
+    // So that only a copy could connect.
+    let cluster = Cluster::up(Options::with(&["--set=max_logical_replication_workers=0"]))?;
+    run(&mut connect_to(publisher.port())?, "create publication news for table marks")?;
+    let subscribe = format!(
+        "create table marks(mark text);
+         create subscription news connection 'host=127.0.0.1 port={} user=postgres' publication news",
+        publisher.port()
+    );
+    run(&mut cluster.connect()?, &subscribe)?;
+    let connections = || {
+        let log = fs::read_to_string(publisher.dir.path().join("log"))?;
+        anyhow::Ok(log.matches("replication connection authorized").count())
+    };
+    assert_eq!(connections()?, 1);
+    cluster.sixfold(&["volume", "upgrade", "main", "--to=18", "--check"])?;
+    assert_eq!(connections()?, 1);
+    Ok(())
 }

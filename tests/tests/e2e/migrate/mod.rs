@@ -40,10 +40,13 @@ fn a_stock_server_under_a_ledger_is_imported_upgraded_and_exported_with_nothing_
 
     let ledger = Ledger::start(cluster.writer_port(), 10, 2).paced();
     ledger.wait_for_progress(20, PATIENCE)?;
-    let upgraded: Value = serde_json::from_str(
-        &cluster.sixfold(&["volume", "upgrade", "main", "--to=18", "--json"])?,
-    )?;
-    assert_eq!(upgraded["upgraded"]["previous"]["name"], "main.before-2");
+    // With `make test PG=18` there is no later version.
+    if !value::<String>(&mut client, "show server_version")?.starts_with("18") {
+        let upgraded: Value = serde_json::from_str(
+            &cluster.sixfold(&["volume", "upgrade", "main", "--to=18", "--json"])?,
+        )?;
+        assert_eq!(upgraded["upgraded"]["previous"]["name"], "main.before-2");
+    }
     ledger.wait_for_progress(20, PATIENCE)?;
     let on_sixfold = ledger.stop();
     assert!(

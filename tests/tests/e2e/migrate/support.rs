@@ -27,6 +27,8 @@ const BEFORE: &str = "
     insert into scratch values (1);
     create table dropped as select generate_series(1, 1000) id;
     create table marks(mark text);
+    create table locked as select id, 0 n from generate_series(1, 2) id;
+    begin; select from locked for key share; savepoint s; update locked set n = 1 where id = 1; commit;
     alter system set work_mem = '7MB';
     select pg_reload_conf();
     vacuum full pg_extension";
@@ -38,6 +40,7 @@ pub const LATER: &str = "
     vacuum placed;
     create index on placed(text);
     vacuum full pg_class;
+    begin; select from locked for key share; savepoint s; update locked set n = 2 where id = 2; commit;
     begin;
     insert into marks values ('prepared');
     prepare transaction 'open'";
@@ -49,6 +52,8 @@ pub fn check_contents(client: &mut Client) -> Result<()> {
         current_setting('work_mem'), (select spcname from pg_tablespace t join pg_class on reltablespace = t.oid \
         where relname = 'placed'))";
     assert_eq!(value::<String>(client, summary)?, "2000 0 prepared 7MB elsewhere");
+    // Only their multixacts tell that the old versions of these rows were updated.
+    assert_eq!(value::<Vec<i32>>(client, "select array_agg(n order by id) from locked")?, [1, 2]);
     let indexes = "select bt_index_check(indexrelid, true) from pg_index \
         where indrelid::regclass::text in ('placed', 'scratch', 'ledger_a', 'ledger_b', 'pg_class')";
     Ok(client.batch_execute(indexes)?)
