@@ -4,11 +4,10 @@ export interface Cluster {
   DBClusterIdentifier: string;
   DBClusterArn: string;
   Status: string;
-  StatusInfos: { Message: string }[];
+  StatusInfos: { Message: string; Normal: boolean }[];
   Engine: string;
   EngineVersion: string;
   Endpoint: string | null;
-  ReaderEndpoint: string | null;
   Port: number | null;
   DBClusterMembers: { DBInstanceIdentifier: string; IsClusterWriter: boolean }[];
   TagList: { Key: string; Value: string }[];
@@ -81,6 +80,8 @@ export interface Overview {
   region: string;
   key: { name: string; read_only: boolean };
   selected: string | null;
+  /** The selected cluster's reader endpoint, with its port, which need not be the cluster's. */
+  reader: string | null;
   clusters: Cluster[];
   instances: Instance[];
   snapshots: Snapshot[];

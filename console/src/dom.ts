@@ -62,8 +62,10 @@ export function note(text: string): HTMLElement {
 
 export function table(headings: string[], rows: Child[][]): HTMLElement {
   const head = h("tr", {}, ...headings.map((heading) => h("th", { scope: "col" }, heading)));
-  const body = rows.map((cells) => h("tr", {}, ...cells.map((cell) => h("td", {}, cell))));
-  return h("table", {}, h("thead", {}, head), h("tbody", {}, ...body));
+  // A narrow screen shows each cell under its label instead.
+  const cell = (content: Child, column: number) => h("td", { "data-label": headings[column] ?? "" }, content);
+  const body = rows.map((cells) => h("tr", {}, ...cells.map(cell)));
+  return h("table", { class: "list" }, h("thead", {}, head), h("tbody", {}, ...body));
 }
 
 export function field(label: string, control: HTMLElement): HTMLElement {

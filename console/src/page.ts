@@ -1,8 +1,8 @@
 // The page's layout. It is built once; every overview updates its parts in place.
 
 import { type Overview, setSession } from "./api";
-import { ACTIONS } from "./actions";
-import { badge, brand, button, card, h, note, toneOf, update } from "./dom";
+import { ACTIONS, type Action } from "./actions";
+import { type Tone, badge, brand, button, card, h, note, toneOf, update } from "./dom";
 import { address, bytes } from "./format";
 import { Plots } from "./plots";
 import { events, instances, regions } from "./tables";
@@ -26,17 +26,14 @@ export class Page {
     quorum: h("div", { class: "quorum", role: "status" }),
     zones: h("div", { class: "zones" }),
     repairs: h("div", { class: "repairs" }),
-    instances: h("div", { class: "scroll" }),
+    instances: h("div"),
     regions: h("div"),
     timeline: h("div"),
     events: h("div", { class: "events", tabindex: "0", role: "group", "aria-label": "Recent events" }),
   };
   private readonly buttons = ACTIONS.map((action) => ({
     action,
-    element: button(action.label, () => {
-      this.notice.textContent = "";
-      if (this.view) action.open(this.view, (message) => this.notify(message));
-    }),
+    element: button(action.label, () => this.press(action)),
   }));
   private readonly empty = note("Loading…");
   private readonly content: HTMLElement;
@@ -69,7 +66,17 @@ export class Page {
     );
   }
 
-  private notify(message: string): void {
+  /** A button that cannot be used stays focusable, and says why when it is pressed. */
+  private press(action: Action): void {
+    if (!this.view) return;
+    const obstacle = obstacleOf(action, this.view);
+    if (obstacle !== null) return this.notify(`${obstacle}.`, "busy");
+    update(this.notice);
+    action.open(this.view, (message) => this.notify(message, "good"));
+  }
+
+  private notify(message: string, tone: Tone): void {
+    this.notice.className = `banner ${tone}`;
     update(this.notice, message);
     setTimeout(() => {
       if (this.notice.textContent === message) update(this.notice);
@@ -103,7 +110,7 @@ export class Page {
       h("h1", {}, cluster.DBClusterIdentifier),
       badge(cluster.Status),
       ...cluster.TagList.map((tag) => h("span", { class: "tag" }, `${tag.Key}: ${tag.Value}`)),
-      ...cluster.StatusInfos.map((info) => h("p", { class: "problem" }, info.Message)),
+      ...cluster.StatusInfos.filter((info) => !info.Normal).map((info) => h("p", { class: "problem" }, info.Message)),
     );
     update(parts.facts, ...facts(view));
     update(parts.quorum, ...quorum(view));
@@ -115,8 +122,8 @@ export class Page {
     drawTimeline(parts.timeline, view);
     this.plots.show(view);
     for (const { action, element } of this.buttons) {
-      const obstacle = view.key.read_only ? "This key is read-only" : action.obstacle(view);
-      element.disabled = obstacle !== null;
+      const obstacle = obstacleOf(action, view);
+      element.ariaDisabled = String(obstacle !== null);
       element.title = obstacle ?? "";
     }
   }
@@ -124,6 +131,10 @@ export class Page {
   close(): void {
     this.plots.close();
   }
+}
+
+function obstacleOf(action: Action, view: View): string | null {
+  return view.key.read_only ? "This key is read-only" : action.obstacle(view);
 }
 
 function clusterLinks({ clusters, selected }: Overview): HTMLElement[] {
@@ -138,11 +149,11 @@ function clusterLinks({ clusters, selected }: Overview): HTMLElement[] {
   });
 }
 
-function facts({ cluster, storage }: View): HTMLElement[] {
+function facts({ cluster, reader, storage }: View): HTMLElement[] {
   const all: [string, string][] = [
     ["Engine", `${cluster.Engine} ${cluster.EngineVersion}`],
     ["Writer endpoint", address(cluster.Endpoint, cluster.Port)],
-    ["Reader endpoint", address(cluster.ReaderEndpoint, cluster.Port)],
+    ["Reader endpoint", reader ?? "–"],
     ["Size", typeof storage?.live_bytes === "number" ? bytes(storage.live_bytes) : "–"],
     ["Durable LSN", storage?.durable_lsn ?? "–"],
     ["Epoch", storage ? String(storage.epoch) : "–"],

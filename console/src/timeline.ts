@@ -26,7 +26,7 @@ export function drawTimeline(parent: HTMLElement, { restorable, ownSnapshots, no
       "div",
       { class: "ends note" },
       h("span", {}, `From ${moment(first.from)}`),
-      h("span", {}, `${gaps}, ${count(snapshots.length, "snapshot")}`),
+      h("span", { class: "summary" }, `${gaps}, ${count(snapshots.length, "snapshot")}`),
       h("span", {}, `to ${moment(last.to)} UTC`),
     ),
   );

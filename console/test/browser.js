@@ -8,6 +8,7 @@ import { chromium } from "playwright-core";
 
 const [binary, directory, suite] = process.argv.slice(2);
 const programs = process.env.SIXFOLD_PG_BIN ?? "/usr/lib/postgresql/15/bin";
+const [DESKTOP, PHONE] = [{ width: 1360, height: 1000 }, { width: 420, height: 800 }];
 const MARKUP = '<img src=x onerror="document.title=1">';
 
 /** @type {(...args: string[]) => string} */
@@ -20,7 +21,7 @@ const browser = await chromium.launch({
   executablePath: process.env.SIXFOLD_CHROMIUM ?? "/usr/bin/chromium",
   args: ["--disable-background-networking", "--no-proxy-server", "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1"],
 });
-const page = await browser.newPage({ viewport: { width: 1360, height: 1000 } });
+const page = await browser.newPage({ viewport: DESKTOP });
 page.setDefaultTimeout(180_000);
 const problems = [];
 page.on("pageerror", (error) => problems.push(error.message));
@@ -37,6 +38,16 @@ const instance = (name, state) => card("Instances").getByRole("row", { name }).f
 /** @param {string} name */
 async function picture(name) {
   if (process.env.SIXFOLD_SCREENSHOTS) await page.screenshot({ path: `${process.env.SIXFOLD_SCREENSHOTS}/${name}.png`, fullPage: true });
+}
+
+/** Checks that this stage also fits a phone, and takes both pictures.
+ * @param {string} name */
+async function stage(name) {
+  await picture(name);
+  await page.setViewportSize(PHONE);
+  await page.waitForFunction(() => globalThis.document.documentElement.scrollWidth <= globalThis.innerWidth);
+  await picture(`${name}-narrow`);
+  await page.setViewportSize(DESKTOP);
 }
 
 /** The arguments with which PostgreSQL's clients reach the cluster that is shown. */
@@ -59,10 +70,10 @@ async function signIn(id, secret) {
   await page.keyboard.press("Enter");
 }
 
-/** Tabs to a button and presses it.
- * @param {string} name */
-async function press(name) {
-  await button(name).and(page.locator(":enabled")).last().waitFor();
+/** Tabs to a button and presses it, once it can be used or cannot.
+ * @type {(name: string, disabled?: boolean) => Promise<void>} */
+async function press(name, disabled = false) {
+  await page.getByRole("button", { name, exact: true, disabled }).last().waitFor();
   for (let tabs = 0; !(await page.locator("button:focus").allInnerTexts()).includes(name); tabs++) {
     assert.ok(tabs < 40, `${name} cannot be reached by keyboard`);
     await page.keyboard.press("Tab");
@@ -81,7 +92,7 @@ async function signInAndLoseAZone() {
   await page.goto(url);
   await signIn(settings.AWS_ACCESS_KEY_ID, "wrong");
   await page.getByRole("alert").getByText("is wrong").waitFor();
-  await picture("sign-in");
+  await stage("sign-in");
   await signIn(settings.AWS_ACCESS_KEY_ID, settings.AWS_SECRET_ACCESS_KEY);
   await card("Zones").getByText("6 of 6 copies").waitFor();
 
@@ -109,9 +120,11 @@ async function signInAndLoseAZone() {
 }
 
 async function addAReplicaAndFailOver() {
-  assert.ok(await button("Fail over").isDisabled());
+  await press("Fail over", true);
+  await page.getByText("No replica is available.").waitFor();
   await press("Add replica");
   await page.keyboard.press("Escape");
+  await button("Add replica").and(page.locator("main :focus")).waitFor();
   await press("Add replica");
   await page.getByLabel("Name").fill("<b>");
   await page.keyboard.press("Enter");
@@ -122,7 +135,7 @@ async function addAReplicaAndFailOver() {
   assert.equal(await card("Instances").getByRole("row").count(), 3, "the cancelled dialog added nothing");
 
   await press("Fail over");
-  await picture("fail-over");
+  await stage("fail-over");
   await press("Fail over");
   await instance("main-2", /Writer.*available/);
   await card("Events").getByText("Completed failover to DB instance main-2").waitFor();
@@ -137,14 +150,15 @@ async function watchALoadWithAZoneDown() {
     await card("Commits").getByText(/^[1-9][\d.,]* \/s$/).waitFor();
     await card("Commit latency").getByText(/^[\d.,]+ ms$/).waitFor();
     await card("Replica lag").getByText(/^[\d.,]+ ms$/).waitFor();
-    if (process.env.SIXFOLD_SCREENSHOTS) await page.waitForTimeout(45_000);
+    if (process.env.SIXFOLD_SCREENSHOTS) await page.waitForTimeout(30_000);
     for (const node of ["c1", "c2"]) sixfold("dev", "kill", node);
     await card("Events").getByText("Storage node in zone c is down").first().waitFor();
     await card("Zones").getByText("4 of 6 copies").waitFor();
     if (process.env.SIXFOLD_SCREENSHOTS) await page.waitForTimeout(10_000);
-    await picture("zone-down");
+    await stage("zone-down");
     await page.emulateMedia({ colorScheme: "dark" });
     await picture("zone-down-dark");
+    await page.emulateMedia({ colorScheme: "light" });
   } finally {
     load.kill();
   }
@@ -159,7 +173,7 @@ async function restoreAndClone() {
   await press("Restore");
   await page.getByLabel("Restore to").selectOption("time");
   await page.getByLabel("Time (UTC)").fill(moment);
-  await picture("restore");
+  await stage("restore");
   await press("Restore");
   await page.getByText("Restoring main to").waitFor();
   await press("Clone");
@@ -169,8 +183,7 @@ async function restoreAndClone() {
     await instance(`${name}-1`, /Writer.*available/);
     assert.equal(await sql("select count(*) from t"), rows);
   }
-  await page.setViewportSize({ width: 420, height: 800 });
-  await picture("narrow");
+  await stage("clone");
 }
 
 async function loseAReadOnlyKey() {
