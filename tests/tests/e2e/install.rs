@@ -33,12 +33,16 @@ mod full {
         Ok(String::from_utf8(output.stdout)?)
     }
 
-    /// Builds the package from the binaries under test, and unpacks it; returns the program.
-    fn unpack(dir: &Path) -> Result<PathBuf> {
+    /// Builds the package from the binaries under test; returns its path.
+    fn build(dir: &Path) -> Result<String> {
         let mut build = Command::new(deploy().join("build-deb"));
         build.arg(sixfold_binary().with_file_name("")).arg(dir).env("DEB_COMPRESSION", "0");
-        let package = run(&mut build)?;
-        run(Command::new("dpkg-deb").args(["--extract", package.trim()]).arg(dir.join("root")))?;
+        Ok(run(&mut build)?.trim().to_owned())
+    }
+
+    /// Builds the package and unpacks it; returns the program.
+    fn unpack(dir: &Path) -> Result<PathBuf> {
+        run(Command::new("dpkg-deb").args(["--extract", &build(dir)?]).arg(dir.join("root")))?;
         Ok(dir.join("root/usr/bin/sixfold"))
     }
 
@@ -74,6 +78,7 @@ mod full {
             ("usr/share/bash-completion/completions/sixfold", "--auto-pause"),
             ("usr/share/zsh/vendor-completions/_sixfold", "--auto-pause"),
             ("usr/share/man/man1/sixfold-cluster-create.1.gz", "Number of instances"),
+            ("usr/share/sixfold/monitoring/alerts.yml", "SixfoldProcessDown"),
         ] {
             ensure!(
                 run(Command::new("zcat").arg("-f").arg(root.join(file)))?.contains(text),
@@ -83,7 +88,20 @@ mod full {
         runs_pgbench(&program, dir.path())
     }
 
-    /// It builds the last commit, not the working tree.
+    #[test]
+    fn dpkg_installs_upgrades_and_purges_the_package() -> Result<()> {
+        if run(Command::new("unshare").args(["--mount", "true"])).is_err() {
+            eprintln!("skipped (no privilege): no mount namespace can be made here");
+            return Ok(());
+        }
+        let dir = scratch()?;
+        let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("shell/install-package");
+        let mut install = Command::new("unshare");
+        install.arg("--mount").arg(script).arg(build(dir.path())?).arg(dir.path());
+        run(install.arg(free_port_pair()?.to_string())).map(drop)
+    }
+
+    /// It builds the last commit, not the working tree. With `CARGO_TARGET_DIR`, it reuses the dependencies there.
     #[test]
     #[ignore = "builds everything again; `make test-install` runs it"]
     fn an_install_from_git_runs_pgbench() -> Result<()> {
@@ -92,6 +110,9 @@ mod full {
         let mut install = Command::new(env!("CARGO"));
         install.args(["install", "--locked", "--debug", "--rev", head.trim(), "--git"]);
         install.arg(format!("file://{}", repository.display())).arg("sixfold-sixfold");
+        if let Some(target) = std::env::var_os("CARGO_TARGET_DIR") {
+            install.env("CARGO_TARGET_DIR", repository.join(target));
+        }
         run(install.arg("--root").arg(dir.path()).current_dir(dir.path()))?;
         runs_pgbench(&dir.path().join("bin/sixfold"), dir.path())
     }
