@@ -2,7 +2,7 @@
 //! them. It is on no data path, and may be killed at any moment.
 //!
 //! Reading order: [`Machine`] (what the agent needs from its host), [`Files`] (what it remembers), [`Supervisor`] (one
-//! instance), [`start`] (the threads), [`password_verifier`].
+//! instance), [`start`] (the threads), [`master_user`].
 
 mod files;
 mod machine;
@@ -12,6 +12,6 @@ mod threads;
 
 pub use files::{Files, Started};
 pub use machine::{Instance, Machine};
-pub use password::password_verifier;
+pub use password::{master_user, password_verifier};
 pub use supervisor::Supervisor;
 pub use threads::start;

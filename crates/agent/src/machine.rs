@@ -20,12 +20,18 @@ pub struct Instance {
     pub parameters: Parameters,
     /// The master user.
     pub master: Option<MasterUser>,
+    /// Whether the database has a master user, its own or one that came with its data.
+    #[serde(default)]
+    pub has_master: bool,
     /// Counts changes of that user.
     pub master_version: u64,
     /// That user's database, until it has been created.
     pub database: Option<String>,
     /// Whether its clients must be watched.
     pub auto_pause: bool,
+    /// Whether it forwards writes while it is a replica.
+    #[serde(default)]
+    pub forwards_writes: bool,
 }
 
 impl Instance {
@@ -39,9 +45,12 @@ impl Instance {
             secondary: cluster.secondary,
             parameters: cluster.parameters_of(record),
             master: cluster.master.clone(),
+            has_master: cluster.master.is_some()
+                || cluster.annotations.contains_key(registry::INHERITED_MASTER),
             master_version: cluster.master_version,
             database: cluster.database.clone().filter(|_| cluster.master_applied == 0),
             auto_pause: cluster.auto_pause_seconds.is_some(),
+            forwards_writes: cluster.forwards_writes(),
         }
     }
 }

@@ -1,9 +1,28 @@
-//! Passwords in the form that an engine stores, so that neither the control store nor an agent sees them.
+//! Master users, with their passwords in the form that an engine stores, so that neither the control store nor an agent
+//! sees them.
 
-use registry::EngineVersion;
+use anyhow::ensure;
+use registry::{EngineVersion, MasterUser};
 use ring::digest::{SHA1_FOR_LEGACY_USE_ONLY, digest};
 
-/// The verifier for a [`registry::MasterUser`]: SCRAM-SHA-256 with a new salt for PostgreSQL, and the hash of
+/// A master user.
+///
+/// # Errors
+/// For a name that the engine reserves, with which no instance could be set up.
+pub fn master_user(
+    engine: &EngineVersion,
+    name: &str,
+    password: &str,
+) -> anyhow::Result<MasterUser> {
+    let is_reserved = match engine.name.as_str() {
+        "mysql" => name.eq_ignore_ascii_case("public"),
+        _ => name.starts_with("pg_") || ["public", "none"].contains(&name),
+    };
+    ensure!(!is_reserved, "{engine} reserves the user name {name}; choose another");
+    Ok(MasterUser { name: name.to_owned(), verifier: password_verifier(engine, password) })
+}
+
+/// The verifier for a [`MasterUser`]: SCRAM-SHA-256 with a new salt for PostgreSQL, and the hash of
 /// `mysql_native_password` for MySQL.
 #[must_use]
 pub fn password_verifier(engine: &EngineVersion, password: &str) -> String {

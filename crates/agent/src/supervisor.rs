@@ -133,6 +133,7 @@ impl<'a> Supervisor<'a> {
             pending_reboot: running.is_some_and(|started| {
                 started.pending_reboot || started.instance.record.tier != instance.record.tier
             }),
+            forwards_writes: running.is_some_and(|started| started.instance.forwards_writes),
             has_clients: instance.auto_pause && pid.is_some() && self.machine.has_clients(instance),
             problem: self.failures.problem().or_else(|| is_killed.then(killed)),
             master_problem: self.refusals.problem(),
@@ -208,6 +209,7 @@ impl<'a> Supervisor<'a> {
             if is_external {
                 // `sixfold dev up` has started it, whatever the record says.
                 (found.parameters, found.record.reboots) = (Parameters::new(), 0);
+                found.forwards_writes = false;
             }
             self.save_start(found)?;
         }

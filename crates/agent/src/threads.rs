@@ -8,7 +8,8 @@ use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
 use registry::{
-    Assignment, Client, HostHeartbeat, HostRegistration, InstanceAction, Polled, ProblemCode,
+    Assignment, Client, ClusterPhase, HostHeartbeat, HostRegistration, InstanceAction, Polled,
+    ProblemCode,
 };
 
 use crate::files::Host;
@@ -62,7 +63,22 @@ struct Following {
     saved: Host,
     /// The last registration that was accepted, without its copies.
     registered: Option<HostRegistration>,
+    /// Whether the control plane has been given the copies since its last answer.
+    has_offered: bool,
     after: Option<u64>,
+}
+
+impl Following {
+    /// Whether the assignments lack one of the copies, or have an earlier record of it. Their store may then have been
+    /// restored from a backup.
+    fn knows_more_than(&self, assignments: &[Assignment]) -> bool {
+        self.host.clusters.iter().any(|copy| {
+            match assignments.iter().find(|assigned| assigned.cluster.id == copy.id) {
+                Some(assigned) => copy.supersedes(&assigned.cluster),
+                None => !matches!(copy.phase, ClusterPhase::Deleting { .. }),
+            }
+        })
+    }
 }
 
 impl Agent {
@@ -101,7 +117,12 @@ impl Agent {
         if polled.as_ref().is_err_and(|error| error.code() == Some(ProblemCode::NotFound)) {
             following.registered = None;
         }
-        if let Polled { number, content: Some(assignments) } = polled? {
+        let (polled, has_offered) = (polled?, std::mem::take(&mut following.has_offered));
+        if let Polled { number, content: Some(assignments) } = polled {
+            if !has_offered && following.knows_more_than(&assignments) {
+                following.registered = None;
+                return routed;
+            }
             self.assign(&assignments, following.after.is_none())?;
             following.after = Some(number);
             following.host.clusters = assignments.into_iter().map(|it| it.cluster).collect();
@@ -121,7 +142,7 @@ impl Agent {
         if is_needed { self.machine.keep_router() } else { Ok(()) }
     }
 
-    /// Registers the host at the start, when it has changed, and when the control store does not know it (rule H3).
+    /// Registers the host at the start, when it has changed, and when the control store may lack something (rule H3).
     fn register(&self, following: &mut Following) -> anyhow::Result<()> {
         let (host, external) = self.machine.describe()?;
         let known = &following.host.clusters;
@@ -134,6 +155,7 @@ impl Agent {
         let request = HostRegistration { host, installation, clusters: known.clone(), external };
         following.host.installation = Some(self.control.register_host(&request)?);
         following.registered = Some(HostRegistration { clusters: Vec::new(), ..request });
+        following.has_offered = true;
         Ok(())
     }
 

@@ -1,6 +1,6 @@
 //! What the API needs of the database engines and the backup. The binary implements it.
 
-use registry::{EngineVersion, Parameters, VolumeInfo};
+use registry::{EngineVersion, MasterUser, Parameters, VolumeInfo};
 use serde::{Deserialize, Serialize};
 use types::VolumeId;
 
@@ -20,8 +20,16 @@ pub enum Point {
 
 /// Every method may block, and may be called again after a crash.
 pub trait Backend: Send + Sync {
-    /// A password as the engine stores it.
-    fn password_verifier(&self, engine: &EngineVersion, password: &str) -> String;
+    /// A master user, with its password as the engine stores it.
+    ///
+    /// # Errors
+    /// For a name that the engine reserves.
+    fn master_user(
+        &self,
+        engine: &EngineVersion,
+        name: &str,
+        password: &str,
+    ) -> anyhow::Result<MasterUser>;
 
     /// Checks engine settings.
     ///

@@ -4,12 +4,13 @@
 //! durable; [`ClusterStatus`] shows how far the agents have followed.
 
 use std::collections::BTreeMap;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 
 use serde::{Deserialize, Serialize};
+use types::VolumeId;
 
 use crate::documents::token;
-use crate::{Client, EngineVersion, Error, Problem, ProblemCode};
+use crate::{Client, EngineVersion, Error, Problem, ProblemCode, text};
 
 /// Names and values.
 pub type Parameters = BTreeMap<String, String>;
@@ -21,6 +22,17 @@ pub const READER_ENDPOINT: &str = "reader";
 
 /// A cluster cannot be deleted while this annotation is `true`.
 pub const DELETION_PROTECTION: &str = "deletion-protection";
+/// In a copy or a secondary, this annotation names the master user that came with the data.
+pub const INHERITED_MASTER: &str = "master-user";
+
+/// Whether a cluster's replicas forward writes. Replicas are restarted one at a time to follow a change.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct WriteForwarding {
+    /// To the cluster's own writer.
+    pub local: bool,
+    /// To the primary region, while the cluster is a secondary.
+    pub global: bool,
+}
 
 /// The administrative database user.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -52,7 +64,10 @@ pub struct ClusterSpec {
     pub database: Option<String>,
     /// Stop the instances after so many seconds without a client, until the next one connects.
     pub auto_pause_seconds: Option<u64>,
-    /// The volume is written by replication, so every instance is a replica.
+    /// Whether its replicas forward writes.
+    pub write_forwarding: WriteForwarding,
+    /// The volume is written by replication, so every instance is a replica. Once the volume exists, the control
+    /// plane keeps this up to date.
     pub secondary: bool,
     /// Text that the caller keeps with the cluster.
     pub annotations: Parameters,
@@ -106,8 +121,8 @@ pub enum ClusterChange {
     Master(MasterUser),
     /// See [`ClusterSpec::auto_pause_seconds`].
     AutoPause(Option<u64>),
-    /// See [`ClusterSpec::secondary`].
-    Secondary(bool),
+    /// See [`WriteForwarding`].
+    WriteForwarding(WriteForwarding),
     /// Changes the cluster's annotations.
     Annotate(BTreeMap<String, Option<String>>),
     /// Stops all instances.
@@ -147,6 +162,8 @@ pub enum ClusterChange {
     },
     /// Removes a custom endpoint.
     RemoveEndpoint(String),
+    /// Changes nothing, but refuses the request unless this endpoint listens on the cluster's port.
+    RequirePort(String),
 }
 
 /// Changes of one cluster, applied together.
@@ -181,6 +198,11 @@ pub struct DbCluster {
     pub id: u64,
     /// Rises with every change, including those that the control plane makes itself.
     pub version: u64,
+    /// Counts the requests that were applied.
+    pub changes: u64,
+    /// Its volume, once that has been created.
+    #[serde(with = "text::optional")]
+    pub volume: Option<VolumeId>,
     /// Its engine.
     pub engine: EngineVersion,
     /// The port of its writer endpoint, and of every other listener for which a host has a free address.
@@ -197,6 +219,8 @@ pub struct DbCluster {
     pub master_applied: u64,
     /// See [`ClusterSpec::auto_pause_seconds`].
     pub auto_pause_seconds: Option<u64>,
+    /// Whether its replicas forward writes.
+    pub write_forwarding: WriteForwarding,
     /// See [`ClusterSpec::secondary`].
     pub secondary: bool,
     /// Where it is in its life.
@@ -296,7 +320,7 @@ pub enum DbState {
     Creating,
     /// An instance accepts connections. A cluster has its volume and endpoints, with or without instances.
     Available,
-    /// A cluster's new master password is being set.
+    /// A cluster's endpoints, master password or write forwarding are being changed.
     Modifying,
     /// An instance is restarting on request.
     Rebooting,
@@ -357,6 +381,8 @@ pub struct InstanceStatus {
     pub is_writer: bool,
     /// Whether a changed parameter or tier waits for a reboot.
     pub pending_reboot: bool,
+    /// Whether it is a replica that has yet to restart for a change of write forwarding.
+    pub pending_forwarding: bool,
     /// A replica's lag.
     pub lag_ms: Option<u64>,
     /// Why it has failed.
@@ -382,6 +408,26 @@ impl DbCluster {
         Some(self.endpoint(endpoint)?.listeners.first()?.address)
     }
 
+    /// The same among those on the cluster's port, for clients that know no other.
+    #[must_use]
+    pub fn host(&self, endpoint: &str) -> Option<IpAddr> {
+        let mut addresses = self.endpoint(endpoint)?.listeners.iter().map(|it| it.address);
+        addresses.find(|address| address.port() == self.port).map(|address| address.ip())
+    }
+
+    /// Whether its replicas are to forward writes now.
+    #[must_use]
+    pub fn forwards_writes(&self) -> bool {
+        if self.secondary { self.write_forwarding.global } else { self.write_forwarding.local }
+    }
+
+    /// Whether `other` is an earlier record of this cluster. Requests count first, since a control plane on an old
+    /// store goes on raising the version by itself.
+    #[must_use]
+    pub fn supersedes(&self, other: &DbCluster) -> bool {
+        self.id == other.id && (self.changes, self.version) > (other.changes, other.version)
+    }
+
     /// An instance's parameters over the cluster's.
     #[must_use]
     pub fn parameters_of(&self, instance: &DbInstance) -> Parameters {
@@ -394,6 +440,12 @@ impl EngineVersion {
     #[must_use]
     pub fn default_port(&self) -> u16 {
         if self.name == "mysql" { 3306 } else { 5432 }
+    }
+
+    /// Whether its replicas can forward writes.
+    #[must_use]
+    pub fn can_forward_writes(&self) -> bool {
+        self.name != "mysql"
     }
 }
 

@@ -57,7 +57,7 @@ pub struct HostRegistration {
     /// The installation that it has worked for so far.
     #[serde(default, with = "text::optional")]
     pub installation: Option<ClusterId>,
-    /// Its copy of the records that concern it, for a control store that was rebuilt.
+    /// Its copies of records, for a control store that was rebuilt or restored from a backup.
     #[serde(default)]
     pub clusters: Vec<DbCluster>,
     /// In a development cluster.
@@ -113,6 +113,8 @@ pub struct InstanceReport {
     pub reboots: u64,
     /// Whether it runs with other parameters or another tier than the record's.
     pub pending_reboot: bool,
+    /// Whether it was started with write forwarding.
+    pub forwards_writes: bool,
     /// The `master_version` that was applied through it.
     pub master_applied: u64,
     /// Whether it has clients; only reported with auto-pause.

@@ -40,6 +40,9 @@ pub struct VolumeDescription {
     pub initialized: bool,
     /// The instance that opened it last.
     pub writer: Option<String>,
+    /// Its membership of a global database, in the control plane's own format.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub region: Option<serde_json::Value>,
 }
 
 /// A deleted volume.

@@ -7,6 +7,7 @@ import subprocess
 import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+from pathlib import Path
 from typing import Any
 from urllib.parse import urlsplit
 
@@ -47,11 +48,15 @@ class Region:
     def __init__(self, binary: str, directory: str, cli: str | None = None) -> None:
         self.binary, self.directory, self.cli = binary, directory, cli
         self.called: set[str] = set()
+        self.store = Path(directory, "control/control.redb")
+        self.sign_in()
+
+    def sign_in(self) -> None:
         words = shlex.split(self.sixfold("dev", "env"), comments=True)
         self.environment = {
             **dict(word.split("=", 1) for word in words if "=" in word),
             "PATH": os.environ["PATH"],
-            "HOME": directory,
+            "HOME": self.directory,
             "AWS_EC2_METADATA_DISABLED": "true",
         }
         self.url, self.name = self.environment["AWS_ENDPOINT_URL"], self.environment["AWS_REGION"]
@@ -62,6 +67,21 @@ class Region:
 
     def sixfold(self, *arguments: str) -> str:
         return subprocess.check_output([self.binary, *arguments, "--dir", self.directory], text=True)
+
+    def lose_store(self) -> Json:
+        """Deletes the control store and rebuilds it. Returns the recovery's report."""
+        self.sixfold("dev", "kill", "control")
+        self.store.unlink()
+        report = json.loads(self.sixfold("control", "recover", "--json"))
+        self.sixfold("dev", "start", "control")
+        until("the control plane is back", lambda: not self.complaint("access-key", "list"))
+        self.sign_in()
+        return report
+
+    def complaint(self, *arguments: str) -> str:
+        """Why a command fails; empty if it does not."""
+        done = subprocess.run([self.binary, *arguments, "--dir", self.directory], capture_output=True, text=True)
+        return done.stderr if done.returncode else ""
 
     def client(self, key_id: str, secret: str, region: str | None = None) -> Any:  # noqa: ANN401 - made at run time
         client = boto3.client(
@@ -104,6 +124,20 @@ class Region:
 
     def instance(self, name: str) -> Json:
         return self.rds.describe_db_instances(DBInstanceIdentifier=name)["DBInstances"][0]
+
+    def wait_for_sql(self, cluster: str, query: str, wanted: str, endpoint: str = "Endpoint") -> None:
+        """Repeats a query until its output or its error contains `wanted`."""
+        found = ""
+
+        def has_it() -> bool:
+            nonlocal found
+            found = self.sql(cluster, query, endpoint)
+            return wanted in found
+
+        try:
+            until(f"{query} on {cluster} gives {wanted!r}", has_it)
+        except AssertionError as error:
+            raise AssertionError(f"{error}; it gives {found!r}") from None
 
     def writer(self, cluster: str) -> str | None:
         members = self.cluster(cluster)["DBClusterMembers"]

@@ -10,7 +10,10 @@ import tempfile
 from collections.abc import Callable
 from pathlib import Path
 
+import options
 import protocol
+import recovery
+import regions
 import scenarios
 from harness import PASSWORD, Region
 
@@ -68,9 +71,13 @@ def main(binary: str, directory: str, suite: str, tools: str | None = None) -> N
         case "https":
             assert region.url.startswith("https:") and region.cluster("main")["StorageEncrypted"]
             run(region, [protocol.keys_limit_access, scenarios.interrupted_actions_finish])
+        case "options":
+            run(region, [options.write_forwarding, options.auto_pause, options.engine_versions])
+        case "recovery":
+            run(region, [recovery.clusters_keep_their_settings])
         case "global":
             [other] = Path(directory, "regions").iterdir()
-            scenarios.global_clusters(region, Region(binary, str(other), cli))
+            regions.global_clusters(region, Region(binary, str(other), cli))
             assert global_actions <= region.called, global_actions - region.called
         case "opentofu":
             opentofu(region, Path(tools))

@@ -66,6 +66,8 @@ def bad_requests_are_refused(region: Region) -> None:
         ({"BackupRetentionPeriod": 35}, "InvalidParameterValue", "BackupRetentionPeriod"),
         ({"DBClusterParameterGroupName": "none"}, "DBClusterParameterGroupNotFound", "none"),
         ({"MasterUsername": "a'; --"}, "InvalidParameterValue", "MasterUsername"),
+        ({"MasterUsername": "pg_boss"}, "InvalidParameterValue", "reserves"),
+        ({"EngineVersion": "15.4"}, "InvalidParameterCombination", "major version"),
     ]:
         valid = {"DBClusterIdentifier": "x", "Engine": "aurora-postgresql", "MasterUsername": "boss"}
         with refused(code, word):

@@ -12,6 +12,10 @@ ORDERS = {"DBClusterIdentifier": "orders"}
 ROWS = "select string_agg(n::text, ',' order by n) from t"
 
 
+def settings(**values: str) -> list[dict[str, str]]:
+    return [{"ParameterName": n, "ParameterValue": v, "ApplyMethod": "immediate"} for n, v in values.items()]
+
+
 def create_and_fail_over(region: Region) -> None:
     main = region.call("DescribeDBClusters", DBClusterIdentifier="main")["DBClusters"][0]
     region.expect("main", "select 1", "1", endpoint=main["Endpoint"])
@@ -51,6 +55,7 @@ def snapshot_and_restore(region: Region) -> None:
     region.call("RestoreDBClusterFromSnapshot", DBClusterIdentifier="copy", SnapshotIdentifier=arn, Engine=ENGINE)
     region.add_instance("copy", "copy-1")
     region.expect("copy", ROWS, "1,2")
+    assert "authentication failed" in region.sql("copy", "select 1", password="wrong")
     with refused("InvalidDBClusterStateFault", "instances"):
         region.rds.delete_db_cluster(DBClusterIdentifier="copy", SkipFinalSnapshot=True)
     with refused("InvalidParameterCombination", "disable deletion protection"):
@@ -91,9 +96,6 @@ def restore_clone_and_backtrack(region: Region) -> None:
 
 
 def parameter_groups(region: Region) -> None:
-    def settings(**values: str) -> list[dict[str, str]]:
-        return [{"ParameterName": n, "ParameterValue": v, "ApplyMethod": "immediate"} for n, v in values.items()]
-
     def shows(name: str, value: str) -> None:
         until(f"{name} is {value}", lambda: region.sql("orders", f"show {name}") == value)
 
@@ -211,7 +213,7 @@ def password_stop_and_final_snapshot(region: Region) -> None:
 def interrupted_actions_finish(region: Region) -> None:
     def crash() -> None:
         for verb in ["kill", "start"]:
-            for name in ["api", "control"]:
+            for name in ["api", "control", "agent"]:
                 region.sixfold("dev", verb, name)
         until("the API is back", region.is_up)
 
@@ -243,51 +245,3 @@ def interrupted_actions_finish(region: Region) -> None:
     assert "Restore failed" in region.cluster("lost")["StatusInfos"][0]["Message"]
     region.delete_cluster("lost")
     assert volumes() == ["main"], volumes()
-
-
-def global_clusters(east: Region, west: Region) -> None:
-    name, arns = {"GlobalClusterIdentifier": "world"}, {}
-
-    def promoted(region: Region, row: int) -> None:
-        query = f"insert into t values ({row}) on conflict do nothing"
-        until(f"{region.name} writes", lambda: region.sql("orders", query) == "")
-
-    def settled() -> bool:
-        [described] = west.rds.describe_global_clusters(**name)["GlobalClusters"]
-        states = [member["SynchronizationStatus"] for member in described["GlobalClusterMembers"]]
-        return described["Status"] == "available" and states == ["connected"] * 2
-
-    east.call("CreateGlobalCluster", **name, Engine=ENGINE, DeletionProtection=True)
-    east.create_cluster("orders", **name)
-    east.add_instance("orders", "east-1")
-    east.expect("orders", "create table t (n int primary key); insert into t values (1)", "")
-    west.call("CreateDBCluster", **ORDERS, **name, Engine=ENGINE)
-    west.add_instance("orders", "west-1")
-    for region in [east, west]:
-        arns[region] = region.cluster("orders")["DBClusterArn"]
-    until("the secondary has the row", lambda: west.sql("orders", ROWS, "ReaderEndpoint") == "1")
-
-    until("both are connected", settled)
-    for cluster, count in [(arns[east], 1), ("absent", 0)]:
-        found = east.rds.describe_global_clusters(Filters=[{"Name": "db-cluster-id", "Values": [cluster]}])
-        assert len(found["GlobalClusters"]) == count, found
-    east.call("SwitchoverGlobalCluster", **name, TargetDbClusterIdentifier=arns[west])
-    promoted(west, 2)
-    until("the old primary follows", lambda: east.sql("orders", ROWS, "ReaderEndpoint") == "1,2")
-    until("both are connected", settled)
-    east.call("FailoverGlobalCluster", **name, TargetDbClusterIdentifier=arns[east], AllowDataLoss=True)
-    promoted(east, 3)
-    until("the other follows", lambda: west.sql("orders", ROWS, "ReaderEndpoint") == "1,2,3")
-
-    with refused("InvalidGlobalClusterStateFault", "not empty"):
-        east.rds.delete_global_cluster(**name)
-    east.call("RemoveFromGlobalCluster", **name, DbClusterIdentifier=arns[west])
-    promoted(west, 4)
-    east.call("RemoveFromGlobalCluster", **name, DbClusterIdentifier=arns[east])
-    east.expect("orders", ROWS, "1,2,3")
-    until(
-        "it is empty",
-        lambda: not east.call("DescribeGlobalClusters", **name)["GlobalClusters"][0]["GlobalClusterMembers"],
-    )
-    east.call("ModifyGlobalCluster", **name, DeletionProtection=False)
-    east.call("DeleteGlobalCluster", **name)

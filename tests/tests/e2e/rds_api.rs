@@ -102,6 +102,21 @@ mod full {
     }
 
     #[test]
+    fn clusters_forward_writes_pause_and_run_newer_versions() -> Result<()> {
+        python(&cluster(&[])?.0, &["options"])
+    }
+
+    #[test]
+    fn clusters_keep_their_settings_when_the_control_store_is_rolled_back_or_lost() -> Result<()> {
+        python(&cluster(&[])?.0, &["recovery"])
+    }
+
+    #[test]
+    fn boto3_manages_a_global_cluster() -> Result<()> {
+        python(&cluster(&["--regions", "us-east-1,us-west-2"])?.0, &["global"])
+    }
+
+    #[test]
     fn the_aws_cli_manages_a_global_cluster() -> Result<()> {
         python(&cluster(&["--regions", "us-east-1,us-west-2"])?.0, &["global", &tools()])
     }
@@ -112,7 +127,8 @@ mod full {
     }
 
     #[test]
-    fn actions_over_https_finish_after_the_api_and_the_control_plane_are_killed() -> Result<()> {
+    fn actions_over_https_finish_after_the_api_the_control_plane_and_the_agent_are_killed()
+    -> Result<()> {
         python(&cluster(&["--secure"])?.0, &["https"])
     }
 

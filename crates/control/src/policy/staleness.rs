@@ -17,6 +17,8 @@ use registry::{
 use types::{NodeId, READ_QUORUM, VolumeId};
 
 use crate::policy::decide::problem;
+use crate::policy::global;
+use crate::policy::roles::Membership;
 use crate::store::state::{DeletedRecord, GroupRecord, MemberRecord, State, VolumeRecord};
 
 /// The error of every request while the store is known to be stale. Clients treat it as temporary.
@@ -73,7 +75,9 @@ fn newer_than(volume: &VolumeRecord, seen: &VolumeSummary) -> Option<String> {
 }
 
 /// A volume as its nodes keep it.
-pub(crate) fn describe(volume: &VolumeRecord) -> VolumeDescription {
+pub(crate) fn describe(state: &State, volume: &VolumeRecord) -> VolumeDescription {
+    let detached = || state.globals.values().find(|record| record.volume == volume.id);
+    let region = global::of_volume(state, volume.id).or_else(detached);
     VolumeDescription {
         id: volume.id,
         name: volume.name.clone(),
@@ -86,7 +90,13 @@ pub(crate) fn describe(volume: &VolumeRecord) -> VolumeDescription {
         timeline: volume.timeline,
         initialized: volume.initialized,
         writer: volume.writer.clone(),
+        region: region.and_then(|record| serde_json::to_value(kept_on_nodes(record)).ok()),
     }
+}
+
+/// A region's record without its RPO, which changes all the time.
+pub(crate) fn kept_on_nodes(record: &Membership) -> Membership {
+    Membership { safe_before_us: None, ..record.clone() }
 }
 
 /// What a node is to keep that is assigned these segments and has some of the volumes `held`.
@@ -99,9 +109,10 @@ pub(crate) fn metadata(
     let assigned: BTreeSet<VolumeId> = segments.iter().map(|place| place.volume).collect();
     let concerns =
         |deleted: &&DeletedRecord| deleted.nodes.contains(&node) || held.contains(&deleted.id);
+    let volumes = assigned.iter().filter_map(|id| state.volumes.get(id));
     NodeMetadata {
         duty: state.nodes.get(&node).map(|node| node.duty),
-        volumes: assigned.iter().filter_map(|id| state.volumes.get(id)).map(describe).collect(),
+        volumes: volumes.map(|volume| describe(state, volume)).collect(),
         segments: Vec::new(),
         deleted: state.deleted.values().filter(concerns).map(DeletedRecord::tombstone).collect(),
     }

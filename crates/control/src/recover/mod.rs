@@ -3,10 +3,11 @@
 //! The command holds the leadership from before it asks the nodes until it has written the store, so no control
 //! process changes anything in between. It changes nothing on the nodes.
 //!
-//! Reading order: [`survey`] (asking the nodes), [`rebuild`] and [`groups`] (the decision, pure), [`report`].
+//! Reading order: [`survey`] (asking the nodes), [`rebuild`], [`groups`] and [`regions`] (the decision, pure), [`report`].
 
 mod groups;
 mod rebuild;
+mod regions;
 mod report;
 #[cfg(test)]
 mod simulation;
@@ -29,7 +30,7 @@ use crate::store::meta::MetaStore;
 use crate::store::meta::embedded::{self, Embedded};
 use crate::store::meta::etcd::Etcd;
 use crate::store::{self, Store};
-pub use report::{RecoveredGroup, RecoveredNode, RecoveredVolume, Report};
+pub use report::{RecoveredGroup, RecoveredNode, RecoveredRegion, RecoveredVolume, Report};
 
 /// How long to wait for the lease of a control process that has been killed.
 const LEADER_GONE_WITHIN: Duration = Duration::from_secs(8);

@@ -9,8 +9,8 @@ use types::{
     Az, ClusterId, GROUP_BYTES_DEFAULT, Incarnation, NodeId, READ_QUORUM, VolumeId, WRITE_QUORUM,
 };
 
-use super::Options;
 use super::groups::GroupFacts;
+use super::{Options, regions};
 use crate::policy::{decide, rewind, staleness};
 use crate::store::state::{Change, DeletedRecord, GroupRecord, NodeRecord, State, VolumeRecord};
 
@@ -30,6 +30,8 @@ pub(super) struct Rebuilt {
     pub answered: BTreeSet<NodeId>,
     /// What showed the old store to be stale.
     pub stale: Option<String>,
+    /// Whether there was an old store with this cluster's records.
+    pub had_store: bool,
     pub warnings: Vec<String>,
 }
 
@@ -50,9 +52,11 @@ pub(super) fn rebuild(
 ) -> Result<Rebuilt, Vec<String>> {
     let cluster = cluster_of(old, inventories).map_err(|reason| vec![reason])?;
     let empty = State { cluster, ..State::default() };
-    let old = old.filter(|old| old.cluster == cluster).unwrap_or(&empty);
+    let old = old.filter(|old| old.cluster == cluster);
+    let (had_store, old) = (old.is_some(), old.unwrap_or(&empty));
     let state = State { volumes: BTreeMap::new(), ..old.clone() };
-    let mut new = Rebuilt { state, answered: BTreeSet::new(), stale: None, warnings: Vec::new() };
+    let mut new =
+        Rebuilt { state, answered: BTreeSet::new(), stale: None, had_store, warnings: Vec::new() };
     let mut usable = Vec::new();
     for one in inventories {
         if inventories.iter().filter(|other| is_same_node(one, other)).count() > 1 {
@@ -96,6 +100,12 @@ pub(super) fn rebuild(
     if !reasons.is_empty() {
         return Err(reasons.into_iter().chain(new.warnings).collect());
     }
+    regions::keep_departed(&mut new.state);
+    for facts in volumes.values() {
+        let restore = |description| regions::restore(&mut new.state, description, facts.epoch());
+        let warning = facts.description.as_ref().and_then(restore);
+        new.warnings.extend(warning);
+    }
     new.add_absent_nodes(&usable);
     Ok(new)
 }
@@ -133,7 +143,7 @@ fn gather<'a>(old: &State, inventories: &[&'a Inventory]) -> BTreeMap<VolumeId, 
     let mut volumes: BTreeMap<VolumeId, VolumeFacts<'a>> = BTreeMap::new();
     for volume in old.volumes.values() {
         let facts = volumes.entry(volume.id).or_default();
-        facts.describe(&staleness::describe(volume));
+        facts.describe(&staleness::describe(old, volume));
         volume.all_groups().for_each(|group| facts.group(group.id).add_record(group));
     }
     for one in inventories {
@@ -160,8 +170,11 @@ impl<'a> VolumeFacts<'a> {
 
     fn describe(&mut self, new: &VolumeDescription) {
         let age = |one: &VolumeDescription| (one.epoch, one.groups, one.revision);
+        let is_older = |known: &VolumeDescription| {
+            age(known) < age(new) || age(known) == age(new) && regions::is_later(new, known)
+        };
         self.announced = self.announced.max(new.groups);
-        if self.description.as_ref().is_none_or(|known| age(known) < age(new)) {
+        if self.description.as_ref().is_none_or(is_older) {
             self.description = Some(new.clone());
         }
     }

@@ -5,7 +5,26 @@ use serde::Serialize;
 
 use super::rebuild::Rebuilt;
 use super::survey::Survey;
+use crate::policy::global;
+use crate::policy::roles::Membership;
 use crate::store::state::{GroupRecord, NodeRecord, VolumeRecord};
+
+const CLUSTERS: &str = "the host agents bring back the clusters, with their parameters, tags and \
+    protection. Compare `sixfold cluster list` with the volumes, and serve one that has no cluster \
+    with `sixfold cluster create NAME --existing-volume`";
+const AFTER_LOSS: [&str; 3] = [
+    "the RDS API's access keys are lost; make new ones with `sixfold access-key create`",
+    "its snapshot identifiers are lost, but not their data; see `sixfold snapshot list --volume \
+     NAME` and `sixfold restore --snapshot`",
+    "its unused parameter groups, its events, and the tags and deletion protection of global \
+     clusters are lost; set again what you need",
+];
+const AFTER_ROLLBACK: [&str; 2] = [
+    "the RDS API's access keys are those of the old store. If that is a backup, deleted keys work \
+     again; check `sixfold access-key list`",
+    "so are its snapshot identifiers, unused parameter groups and global clusters' settings; \
+     `sixfold snapshot list --volume NAME` shows all snapshots",
+];
 
 /// The rebuilt store.
 #[derive(Clone, Debug, Serialize)]
@@ -21,10 +40,28 @@ pub struct Report {
     pub nodes: Vec<RecoveredNode>,
     /// The volumes, by name.
     pub volumes: Vec<RecoveredVolume>,
+    /// The global databases that this cluster is a region of.
+    pub regions: Vec<RecoveredRegion>,
     /// Names of the deleted volumes.
     pub deleted: Vec<String>,
     /// What the operator should look at.
     pub warnings: Vec<String>,
+    /// What the storage nodes do not know, and how to get it back.
+    pub next_steps: Vec<String>,
+}
+
+/// A membership of a global database.
+#[derive(Clone, Debug, Serialize)]
+#[non_exhaustive]
+pub struct RecoveredRegion {
+    /// The global database.
+    pub global: String,
+    /// This region's name.
+    pub region: String,
+    /// Its volume.
+    pub volume: String,
+    /// The primary region, as last known.
+    pub primary: String,
 }
 
 /// A storage node.
@@ -91,15 +128,27 @@ impl Report {
         volumes.sort_by(|a, b| a.name.cmp(&b.name));
         let silent =
             survey.failures.iter().map(|(address, why)| format!("no answer from {address}: {why}"));
+        let steps = if rebuilt.had_store { &AFTER_ROLLBACK[..] } else { &AFTER_LOSS[..] };
         Report {
             cluster: state.cluster.to_string(),
             dry_run,
             stale: rebuilt.stale.clone(),
             nodes: state.nodes.values().map(node).collect(),
             volumes,
+            regions: global::active(state).map(region).collect(),
+            next_steps: [CLUSTERS].iter().chain(steps).map(|step| (*step).to_owned()).collect(),
             deleted: state.deleted.values().map(|deleted| deleted.name.clone()).collect(),
             warnings: silent.chain(rebuilt.warnings.iter().cloned()).collect(),
         }
+    }
+}
+
+fn region(Membership { config, own, .. }: &Membership) -> RecoveredRegion {
+    RecoveredRegion {
+        global: config.name.clone(),
+        region: own.name.clone(),
+        volume: own.volume.clone(),
+        primary: config.primary().to_owned(),
     }
 }
 

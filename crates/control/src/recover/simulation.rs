@@ -227,7 +227,8 @@ impl Cluster {
         let told: Vec<NodeId> = first.filter(|node| self.is_up(*node)).take(WRITE_QUORUM).collect();
         for name in &told {
             step()?;
-            self.node(*name).metadata.describe(&staleness::describe(&volume));
+            let description = staleness::describe(&self.state, &volume);
+            self.node(*name).metadata.describe(&description);
         }
         step().filter(|()| told.len() == WRITE_QUORUM)?;
         self.apply(decide::join_group(&self.state, id, None).ok()?);

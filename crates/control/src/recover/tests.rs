@@ -2,14 +2,15 @@
 
 use std::sync::Arc;
 
-use registry::{Inventory, NodeMetadata};
-use types::{ClusterId, VolumeId};
+use registry::{FOLLOWER, GlobalConfig, Inventory, NodeMetadata, Region, Term};
+use types::{ClusterId, Lsn, VolumeId};
 
 use super::rebuild::{Rebuilt, rebuild};
 use super::simulation::Cluster;
 use super::{Options, take_leadership};
 use crate::fixtures::registration;
-use crate::policy::{decide, rewind, staleness};
+use crate::policy::roles::{Membership, Phase};
+use crate::policy::{decide, global, rewind, staleness};
 use crate::store::Store;
 use crate::store::meta::embedded::Embedded;
 use crate::store::meta::{MetaStore, Write};
@@ -177,7 +178,8 @@ fn a_rewind_is_recovered_whole_or_not_at_all_whichever_nodes_had_heard_of_it() {
         {
             let mut nodes = unaware.clone();
             for id in &told {
-                nodes[0].metadata.describe(&staleness::describe(&cluster.state.volumes[id]));
+                let volume = &cluster.state.volumes[id];
+                nodes[0].metadata.describe(&staleness::describe(&cluster.state, volume));
             }
             for store in [None, Some(&stale)] {
                 let rebuilt = rebuild(store, &nodes, &Options::default()).expect("recovered");
@@ -191,4 +193,63 @@ fn a_rewind_is_recovered_whole_or_not_at_all_whichever_nodes_had_heard_of_it() {
     cluster.settle();
     let rebuilt = rebuild(None, &cluster.inventories(&[]), &Options::default());
     assert_eq!(names(&rebuilt.expect("recovered")), ["orders.undone-2"], "it stays set aside");
+}
+
+/// The volume as region `east`, the only one of its global database.
+fn first_region(volume: VolumeId) -> Membership {
+    let text = str::to_owned;
+    let (name, control, cluster) = (text("east"), text("east:1"), ClusterId(1));
+    let own = Region { name, control, cluster, volume: text("orders"), membership: text("m") };
+    let term = Term { number: 1, id: text("t"), primary: text("east"), begins: Lsn::ZERO };
+    let config = GlobalConfig {
+        id: text("1"),
+        name: text("world"),
+        engine: registry::EngineVersion::default(),
+        group_bytes: 8 << 20,
+        limit_bytes: None,
+        revision: 0,
+        regions: vec![own.clone()],
+        terms: vec![term],
+        overruled: Vec::new(),
+        rpo_limit_ms: None,
+        simulated_latency_ms: 0,
+    };
+    Membership::new(config, own, volume, Phase::Primary)
+}
+
+#[test]
+fn a_secondary_stays_read_only_whatever_the_old_store_and_absent_nodes_remember() {
+    let (mut cluster, [id]) = cluster(["orders"]);
+    let enter = |cluster: &mut Cluster, record: &Membership| {
+        cluster.apply(global::store(&cluster.state, record.clone()).expect("valid"));
+    };
+    let (independent, primary) = (cluster.state.clone(), first_region(id));
+    enter(&mut cluster, &primary);
+    cluster.settle();
+    let (as_primary, unaware) = (cluster.state.clone(), cluster.inventories(&["a", "b"]));
+    let following = primary.enter(Phase::Following);
+    enter(&mut cluster, &following);
+    cluster.settle();
+    let nodes = [unaware, cluster.inventories(&["c"])].concat();
+    for old in [None, Some(&independent), Some(&as_primary)] {
+        let state = rebuild(old, &nodes, &Options::default()).expect("recovered").state;
+        assert_eq!(state.globals, cluster.state.globals);
+        assert!(global::check_writable(&state, id).is_err());
+    }
+
+    // It is promoted and written to, and the store is lost before the next heartbeat.
+    let promoted = following.enter(Phase::Primary);
+    enter(&mut cluster, &promoted);
+    cluster.raise_epoch(id);
+    cluster.write(id);
+    let recover = |cluster: &Cluster| {
+        let nodes = cluster.inventories(&[]);
+        rebuild(Some(&as_primary), &nodes, &Options::default()).expect("recovered")
+    };
+    let Rebuilt { state, warnings, .. } = recover(&cluster);
+    assert!(state.globals.is_empty() && global::check_writable(&state, id).is_err());
+    assert_eq!(state.volumes[&id].writer.as_deref(), Some(FOLLOWER));
+    assert!(warnings.concat().contains("stays read-only"), "{warnings:?}");
+    cluster.settle();
+    assert_eq!(recover(&cluster).state.globals["1"], promoted);
 }

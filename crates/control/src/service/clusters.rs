@@ -37,6 +37,12 @@ impl Clusters {
         Clusters { records, ..Clusters::default() }
     }
 
+    /// Refuses to delete a volume that a cluster needs.
+    pub(super) fn check_deletion(&self, volume: &VolumeRecord, force: bool) -> Result<(), Problem> {
+        let cluster = self.records.clusters.get(&volume.name);
+        cluster.map_or(Ok(()), |cluster| requests::check_volume_deletion(cluster, force))
+    }
+
     /// Whether the volume's writer is restarting on request, so that no replica is to take over (rule C62).
     pub(super) fn delays_failover(&self, volume: &str) -> bool {
         self.rebooting.get(volume).is_some_and(|since| since.elapsed() < REBOOT_WITHIN)
@@ -56,6 +62,7 @@ impl Inner {
 
     fn fleet(&self) -> Fleet<'_> {
         Fleet {
+            state: &self.state,
             records: &self.clusters.records,
             reports: &self.clusters.reports,
             instances: &self.instances,
@@ -161,7 +168,7 @@ impl Service {
 
     pub(crate) fn register_host(&self, registration: &HostRegistration) -> Result<String, Problem> {
         let (mut inner, host) = (self.lock(), &registration.host);
-        hosts::check(&inner.fleet(), inner.state.cluster, registration)?;
+        hosts::check(&inner.fleet(), registration)?;
         // The host last: until it is stored, a repeated registration brings its copies again.
         let recovered = hosts::recovered(&inner.fleet(), registration);
         for cluster in recovered {
@@ -171,6 +178,7 @@ impl Service {
                 "cluster recovered from a host"
             );
             inner.commit_records(vec![RecordChange::Cluster(Box::new(cluster))])?;
+            self.stir.send_replace(());
         }
         if inner.clusters.records.hosts.get(&host.name) != Some(host) {
             inner.commit_records(vec![RecordChange::Host(host.clone())])?;
@@ -229,7 +237,7 @@ impl Service {
         let (assignments, mut hasher) =
             (actions::assignments(&inner.fleet(), host), DefaultHasher::new());
         for Assignment { cluster, actions } in &assignments {
-            (cluster.id, cluster.version, actions).hash(&mut hasher);
+            (cluster.id, cluster.changes, cluster.version, actions).hash(&mut hasher);
         }
         Ok(polled(assignments, &hasher, after))
     }
@@ -267,8 +275,7 @@ impl Service {
                 idle.insert(cluster.name.clone(), since);
                 let is_due = since.elapsed().as_secs() >= seconds;
                 changed.extend(is_due.then(|| with_phase(ClusterPhase::Paused)));
-            } else if cluster.phase == ClusterPhase::Paused
-                && progress::has_clients(&fleet, cluster)
+            } else if cluster.phase == ClusterPhase::Paused && progress::must_wake(&fleet, cluster)
             {
                 changed.push(with_phase(ClusterPhase::Running));
             }

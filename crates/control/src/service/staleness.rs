@@ -123,7 +123,8 @@ impl Service {
     pub(super) fn describe(&self, id: VolumeId) -> Result<(), Problem> {
         let inner = self.lock();
         let volume = decide::find(&inner.state, id)?;
-        let (cluster, description) = (inner.state.cluster, staleness::describe(volume));
+        let (cluster, description) =
+            (inner.state.cluster, staleness::describe(&inner.state, volume));
         let members = volume.all_groups().take(1).flat_map(|group| &group.members);
         let nodes = members.filter_map(|member| inner.state.nodes.get(&member.node));
         let (current, older): (Vec<_>, Vec<_>) = nodes.partition(|node| node.keeps_metadata);

@@ -179,6 +179,9 @@ impl Service {
         }
         let mut inner = self.lock();
         crate::policy::global::check_independent(&inner.state, id, "deleted")?;
+        if let Some(volume) = inner.state.volumes.get(&id) {
+            inner.clusters.check_deletion(volume, wish.force)?;
+        }
         let open = inner.accounts.open_by(id, inner.instances.values());
         let changes = volumes::delete(&inner.state, id, open, wish.force)?;
         if !changes.is_empty() {

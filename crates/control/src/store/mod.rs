@@ -136,7 +136,8 @@ impl Store {
         Ok(state)
     }
 
-    /// Replaces every record. That takes several steps; until the last, [`Store::load`] refuses the store.
+    /// Replaces every record of storage, and removes the others that are out of date with it. That takes several
+    /// steps; until the last, [`Store::load`] refuses the store.
     pub fn replace(meta: Arc<dyn MetaStore>, seat: Arc<Seat>, state: &State) -> anyhow::Result<()> {
         let done = |written: Option<u64>| written.context("the leader lease expired");
         let mut begin = vec![
@@ -155,14 +156,18 @@ impl Store {
         for some in deleted.chain(nodes).collect::<Vec<_>>().chunks(CHANGES_AT_ONCE) {
             done(store.write(some)?)?;
         }
-        for volume in volumes {
-            done(store.write(&[volume])?)?;
+        let globals = state.globals.values().map(|record| Change::Global(Box::new(record.clone())));
+        for change in volumes.chain(globals) {
+            done(store.write(&[change])?)?;
         }
         let nodes = old.nodes.keys().filter(|name| !state.nodes.contains_key(name));
         let volumes = old.volumes.keys().filter(|id| !state.volumes.contains_key(id));
+        let globals = old.globals.keys().filter(|id| !state.globals.contains_key(*id));
         let gone = nodes
             .map(|name| format!("nodes/{name}"))
-            .chain(volumes.map(|id| format!("volumes/{id}")));
+            .chain(volumes.map(|id| format!("volumes/{id}")))
+            .chain(globals.map(|id| format!("global/{id}")))
+            .chain(records::outdated(&*store.meta, state)?);
         // The next leader finds the group records of these volumes to be garbage.
         for path in gone.chain([RECOVERING_PATH.to_owned()]) {
             done(store.step(vec![Write::remove(&path)])?)?;

@@ -1,5 +1,5 @@
 //! The records that storage knows nothing of: database clusters, hosts and documents. Each is one row of JSON.
-//! Version 0.1 ignores their tables, and `sixfold control recover` leaves them as they are.
+//! Version 0.1 ignores their tables.
 
 use std::collections::BTreeMap;
 
@@ -8,6 +8,7 @@ use registry::{DbCluster, Document, HostSpec, Problem};
 use serde::de::DeserializeOwned;
 
 use super::meta::{MetaError, MetaStore, Write};
+use super::state::State;
 use super::{Store, put};
 
 const CLUSTERS: &str = "clusters";
@@ -69,6 +70,15 @@ fn table<T: DeserializeOwned>(
         rows.insert(path[prefix.len()..].to_owned(), value);
     }
     Ok(rows)
+}
+
+/// The paths that a recovery removes: all hosts, so that their agents' copies are taken (rule C64), and the clusters
+/// whose volumes are gone, since another cluster may have had the name since.
+pub(super) fn outdated(meta: &dyn MetaStore, state: &State) -> anyhow::Result<Vec<String>> {
+    let mut clusters: BTreeMap<String, DbCluster> = table(meta, CLUSTERS)?;
+    clusters.retain(|_, cluster| cluster.volume.is_none_or(|id| !state.volumes.contains_key(&id)));
+    let clusters = clusters.into_keys().map(|name| format!("{CLUSTERS}/{name}"));
+    Ok(clusters.chain(meta.read(&format!("{HOSTS}/"))?.records.into_keys()).collect())
 }
 
 impl Store {

@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 use types::{Az, ClusterId, Incarnation, NodeId, VolumeId};
 
 use crate::policy::roles::Membership;
+use crate::policy::staleness::kept_on_nodes;
 
 /// A node that has registered.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -230,11 +231,20 @@ impl State {
         self.volumes.is_empty() && self.deleted.is_empty()
     }
 
-    /// Whether a change concerns others: a node's log that goes on does not.
+    /// Whether a change concerns others: a node's log that goes on does not, nor does a region's RPO.
     pub fn is_news(&self, change: &Change) -> bool {
-        let Change::Node(node) = change else { return !matches!(change, Change::Global(_)) };
-        let known = self.nodes.get(&node.name).cloned();
-        known.map(|known| NodeRecord { log_life: node.log_life, ..known }).as_ref() != Some(node)
+        match change {
+            Change::Node(node) => {
+                let known = self.nodes.get(&node.name).cloned();
+                let known = known.map(|known| NodeRecord { log_life: node.log_life, ..known });
+                known.as_ref() != Some(node)
+            }
+            Change::Global(record) => {
+                self.globals.get(&record.config.id).map(kept_on_nodes)
+                    != Some(kept_on_nodes(record))
+            }
+            Change::Volume(_) | Change::Deleted(_) => true,
+        }
     }
 
     /// Takes a change that is durable.

@@ -1,7 +1,10 @@
 //! Actions on clusters.
 
+use std::time::{Duration, Instant};
+
 use registry::{
-    ClusterChange, ClusterStatus, DbCluster, DbState, EngineVersion, MasterUser, SwitchOver,
+    ClusterChange, ClusterPhase, ClusterStatus, DbCluster, DbState, EngineVersion, MasterUser,
+    SwitchOver, WriteForwarding,
 };
 use serde_json::{Value, json};
 
@@ -9,12 +12,17 @@ use super::listing::{self, Listing};
 use super::options::{self, DAY_SECONDS, Options};
 use super::{Action, action, global, instances, snapshots, tags};
 use crate::model::events::Source;
+use crate::model::login::Login;
 use crate::model::names::{CLUSTER, new_name};
 use crate::model::notes::{self, Operation};
 use crate::model::state::{self, State, invalid_state};
-use crate::model::{self, engines, groups};
+use crate::model::{self, engines, groups, store};
 use crate::protocol::error::require;
 use crate::{Error, Params, Result};
+
+/// Below the SDKs' read timeout of a minute.
+const RESUMES_WITHIN: Duration = Duration::from_secs(45);
+const POLL_EVERY: Duration = Duration::from_millis(100);
 
 pub(super) const ACTIONS: &[Action] = &[
     action(
@@ -67,7 +75,7 @@ pub(super) fn retention_days(state: &State<'_>, cluster: &DbCluster) -> u64 {
 pub(super) fn describe(state: &State<'_>, status: &ClusterStatus) -> Value {
     let cluster = &status.cluster;
     let annotations = &cluster.annotations;
-    let host = |endpoint: &str| cluster.address(endpoint).map(|address| address.ip().to_string());
+    let (login, host) = (Login::of(cluster), |endpoint: &str| cluster.host(endpoint));
     let custom = cluster.endpoints.iter().filter(|endpoint| state::is_custom(endpoint));
     let members = cluster.instances.iter().zip(&status.instances).map(|(instance, observed)| {
         json!({
@@ -80,6 +88,14 @@ pub(super) fn describe(state: &State<'_>, status: &ClusterStatus) -> Value {
     let problems = annotations.get(notes::FAILURE).into_iter().chain(&status.problem);
     let problems = problems
         .map(|message| json!({ "StatusType": "cluster", "Normal": false, "Message": message }));
+    let elsewhere = cluster.endpoints.iter().filter(|endpoint| host(&endpoint.name).is_none());
+    let elsewhere = elsewhere.filter_map(|endpoint| {
+        let (name, address) = (&endpoint.name, cluster.address(&endpoint.name)?);
+        let message = format!(
+            "Endpoint {name} is at {address}, since no host had an address left on the cluster's port"
+        );
+        Some(json!({ "StatusType": "endpoint", "Normal": true, "Message": message }))
+    });
     let scaling = notes::get::<f64>(annotations, notes::CAPACITY_MAX).map(|most| {
         json!({
             "MinCapacity": notes::get::<f64>(annotations, notes::CAPACITY_MIN),
@@ -87,12 +103,13 @@ pub(super) fn describe(state: &State<'_>, status: &ClusterStatus) -> Value {
             "SecondsUntilAutoPause": cluster.auto_pause_seconds,
         })
     });
+    let global = state.global_of(cluster).map(|view| view.config.name.clone());
     let mut described = json!({
         "DBClusterIdentifier": cluster.name,
         "DBClusterArn": state.arn(CLUSTER, &cluster.name),
         "DbClusterResourceId": resource_id(cluster.id),
         "Status": state.status(status),
-        "StatusInfos": problems.collect::<Vec<_>>(),
+        "StatusInfos": problems.chain(elsewhere).collect::<Vec<_>>(),
         "ClusterCreateTime": annotations.get(notes::CREATED),
         "Engine": engines::name(&cluster.engine),
         "EngineVersion": cluster.engine.version,
@@ -101,8 +118,8 @@ pub(super) fn describe(state: &State<'_>, status: &ClusterStatus) -> Value {
         "ReaderEndpoint": host(registry::READER_ENDPOINT),
         "CustomEndpoints": custom.filter_map(|endpoint| host(&endpoint.name)).collect::<Vec<_>>(),
         "Port": cluster.port,
-        "MasterUsername": state::master_user(cluster),
-        "DatabaseName": state::database(cluster),
+        "MasterUsername": login.user(&cluster.engine),
+        "DatabaseName": login.database,
         "AvailabilityZones": state.zones,
         "MultiAZ": cluster.instances.windows(2).any(|pair| pair[0].zone != pair[1].zone),
         "DBClusterMembers": members.collect::<Vec<_>>(),
@@ -116,11 +133,30 @@ pub(super) fn describe(state: &State<'_>, status: &ClusterStatus) -> Value {
         "DeletionProtection": notes::is_set(annotations, notes::DELETION_PROTECTION),
         "CopyTagsToSnapshot": notes::is_set(annotations, notes::COPY_TAGS),
         "ServerlessV2ScalingConfiguration": scaling,
-        "GlobalClusterIdentifier": state.global_of(cluster).map(|view| &view.config.name),
+        "GlobalClusterIdentifier": global.or_else(|| Operation::joins(cluster)),
         "TagList": tags::describe(&notes::tags(annotations)),
     });
     add_restorable_times(state, cluster, &mut described);
+    add_write_forwarding(status, &mut described);
     described
+}
+
+fn add_write_forwarding(
+    ClusterStatus { cluster, instances, .. }: &ClusterStatus,
+    described: &mut Value,
+) {
+    let is_pending = instances.iter().any(|instance| instance.pending_forwarding);
+    let status = |is_on: bool, applies: bool| match (is_on, applies && is_pending) {
+        (true, true) => "enabling",
+        (true, false) => "enabled",
+        (false, true) => "disabling",
+        (false, false) => "disabled",
+    };
+    let (WriteForwarding { local, global }, secondary) =
+        (cluster.write_forwarding, cluster.secondary);
+    described["LocalWriteForwardingStatus"] = status(local, !secondary).into();
+    described["GlobalWriteForwardingStatus"] = status(global && secondary, secondary).into();
+    described["GlobalWriteForwardingRequested"] = global.into();
 }
 
 fn add_restorable_times(state: &State<'_>, cluster: &DbCluster, described: &mut Value) {
@@ -146,13 +182,14 @@ fn list(state: &State<'_>, params: &Params) -> Result<Value> {
 fn master(
     state: &State<'_>,
     engine: &EngineVersion,
-    name: String,
+    name: &str,
     password: &str,
 ) -> Result<MasterUser> {
     require((8..=128).contains(&password.chars().count()), || {
         Error::value("MasterUserPassword must have 8 to 128 characters")
     })?;
-    Ok(MasterUser { name, verifier: state.api.backend.password_verifier(engine, password) })
+    let master = state.api.backend.master_user(engine, name, password);
+    master.map_err(|error| Error::value(format!("MasterUsername: {error:#}")))
 }
 
 pub(super) fn sql_name(params: &Params, parameter: &str) -> Result<Option<String>> {
@@ -181,7 +218,7 @@ fn create(state: &State<'_>, params: &Params) -> Result<Value> {
         params.required("MasterUsername")?;
         let name = sql_name(params, "MasterUsername")?.unwrap_or_default();
         spec.master =
-            Some(master(state, &spec.engine, name, params.required("MasterUserPassword")?)?);
+            Some(master(state, &spec.engine, &name, params.required("MasterUserPassword")?)?);
         spec.database = sql_name(params, "DatabaseName")?.or(spec.database);
     }
     Ok(answer(state, &options::create(state, &spec)?))
@@ -195,12 +232,13 @@ fn modify(state: &State<'_>, params: &Params) -> Result<Value> {
     require(params.number("Port", 0..=u16::MAX)?.is_none_or(|port| port == cluster.port), || {
         Error::combination("Port cannot be changed; restore or clone the cluster with another one")
     })?;
-    let mut changes = Options::read(state, params, &cluster.engine)?.changes();
+    let mut changes = Options::read(state, params, &cluster.engine)?.changes(cluster);
     if let Some(password) = params.text("MasterUserPassword") {
         require(state.global_of(cluster).is_none_or(registry::GlobalView::is_primary), || {
             Error::combination("MasterUserPassword can be changed only in the primary region")
         })?;
-        let master = master(state, &cluster.engine, state::master_user(cluster), password)?;
+        let login = Login::of(cluster);
+        let master = master(state, &cluster.engine, login.user(&cluster.engine), password)?;
         changes.push(ClusterChange::Master(master));
     }
     let changed = state.change(cluster, changes)?;
@@ -224,10 +262,23 @@ fn start(state: &State<'_>, params: &Params) -> Result<Value> {
     Ok(answer(state, &state.change(&status.cluster, vec![ClusterChange::Start])?))
 }
 
+/// Starts a paused cluster and waits for its instances. Returns the error with which the action starts again.
+fn resume(state: &State<'_>, cluster: &DbCluster) -> Result<Error> {
+    let (mut now, begun) = (state.change(cluster, vec![ClusterChange::Start])?, Instant::now());
+    while now.state == DbState::Starting && begun.elapsed() < RESUMES_WITHIN {
+        std::thread::sleep(POLL_EVERY);
+        now = state.control.cluster(&cluster.name)?;
+    }
+    Ok(Error::new(store::CONFLICT, "the cluster was paused"))
+}
+
 fn fail_over(state: &State<'_>, params: &Params) -> Result<Value> {
     let status = state.named_cluster(params)?;
     let cluster = &status.cluster;
     state.require_status(status, &["available", "backing-up"])?;
+    if cluster.phase == ClusterPhase::Paused {
+        return Err(resume(state, cluster)?);
+    }
     let target = params.text("TargetDBInstanceIdentifier").map(|name| {
         let (owner, at) = state.instance(name)?;
         let observed = &owner.instances[at];

@@ -47,8 +47,7 @@ fn describe(state: &State<'_>, status: &ClusterStatus, endpoint: &DbEndpoint) ->
         }),
     };
     described["DBClusterIdentifier"] = json!(cluster.name);
-    described["Endpoint"] =
-        json!(cluster.address(&endpoint.name).map(|address| address.ip().to_string()));
+    described["Endpoint"] = json!(cluster.host(&endpoint.name));
     described["Status"] = json!(match state.status(status) {
         own @ ("creating" | "deleting") => own,
         "stopping" | "stopped" | "failed" => "inactive",
@@ -115,7 +114,9 @@ fn put(
 ) -> Result<Value> {
     state.require_alive(status)?;
     let change = ClusterChange::PutEndpoint { name: name.to_owned(), target, annotations };
-    let changed = state.change(&status.cluster, vec![change])?;
+    let is_new = status.cluster.endpoint(name).is_none();
+    let on_port = is_new.then(|| ClusterChange::RequirePort(name.to_owned()));
+    let changed = state.change(&status.cluster, [change].into_iter().chain(on_port).collect())?;
     let endpoint = changed.cluster.endpoint(name).ok_or_else(|| ENDPOINT.not_found(name))?;
     Ok(describe(state, &changed, endpoint))
 }

@@ -2,7 +2,8 @@
 //! A document in this region adds tags and deletion protection, and stands for a global cluster without members.
 
 use registry::{
-    Client, ClusterSpec, CreateGlobal, EngineVersion, GlobalChange, GlobalView, Region, RegionState,
+    Client, ClusterChange, ClusterSpec, ClusterStatus, CreateGlobal, DbCluster, EngineVersion,
+    GlobalChange, GlobalView, Region, RegionState,
 };
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -11,6 +12,7 @@ use super::listing::{self, Listing};
 use super::{Action, action, options, tags};
 use crate::model::engines;
 use crate::model::events::Source;
+use crate::model::login::Login;
 use crate::model::names::{CLUSTER, GLOBAL, new_name, split_arn};
 use crate::model::notes::{self, Operation, Tags};
 use crate::model::state::{self, State};
@@ -147,6 +149,16 @@ fn members(state: &State<'_>, view: &GlobalView) -> Vec<Value> {
 
 fn describe(state: &State<'_>, Global { record, view }: &Global) -> Value {
     let record = &record.value;
+    let clusters = state.clusters.iter().map(|status| &status.cluster);
+    let mut waiting = clusters.filter(|it| Operation::joins(it).as_ref() == Some(&record.name));
+    let first = |cluster: &DbCluster| {
+        let arn = state.arn(CLUSTER, &cluster.name);
+        json!({ "DBClusterArn": arn, "IsWriter": true, "Readers": [] })
+    };
+    let members = match view {
+        Some(view) => members(state, view),
+        None => Vec::from_iter(waiting.next().map(first)),
+    };
     json!({
         NAME: record.name,
         "GlobalClusterArn": GLOBAL.arn("", &record.name),
@@ -156,7 +168,7 @@ fn describe(state: &State<'_>, Global { record, view }: &Global) -> Value {
         "DatabaseName": record.database,
         "StorageEncrypted": state.is_encrypted,
         "DeletionProtection": record.deletion_protection,
-        "GlobalClusterMembers": view.iter().flat_map(|view| members(state, view)).collect::<Vec<_>>(),
+        "GlobalClusterMembers": members,
         "TagList": tags::describe(&record.tags),
     })
 }
@@ -178,7 +190,16 @@ fn list(state: &State<'_>, params: &Params) -> Result<Value> {
 
 fn create(state: &State<'_>, params: &Params) -> Result<Value> {
     let name = new_name(params, NAME)?;
-    require(find(state, &name).is_err(), || GLOBAL.exists(&name))?;
+    let source =
+        params.text("SourceDBClusterIdentifier").map(|name| state.cluster(name)).transpose()?;
+    // A request that was interrupted before it wrote the record is finished by its repetition.
+    let is_unfinished = |global: Global| {
+        let joined = source.and_then(|status| state.global_of(&status.cluster));
+        let is_alone =
+            |view: &GlobalView| view.config.name == name && view.config.regions.len() == 1;
+        global.record.version == 0 && joined.is_some_and(is_alone)
+    };
+    require(find(state, &name).ok().is_none_or(is_unfinished), || GLOBAL.exists(&name))?;
     require(all(state)?.len() < GLOBALS_MAX, || {
         Error::new(
             "GlobalClusterQuotaExceededFault",
@@ -186,8 +207,6 @@ fn create(state: &State<'_>, params: &Params) -> Result<Value> {
         )
     })?;
     options::check_encryption(state, params)?;
-    let source =
-        params.text("SourceDBClusterIdentifier").map(|name| state.cluster(name)).transpose()?;
     let engine = match source {
         Some(status) => status.cluster.engine.clone(),
         None => engines::choose(state.control, params)?,
@@ -203,7 +222,7 @@ fn create(state: &State<'_>, params: &Params) -> Result<Value> {
         require(record.value.database.is_none(), || {
             Error::combination("give either DatabaseName or SourceDBClusterIdentifier")
         })?;
-        record.value.database = state::database(&status.cluster);
+        record.value.database = Login::of(&status.cluster).database;
         view =
             Some(state.control.create_global(&state.api.new_global(&name, &status.cluster.name))?);
     }
@@ -226,6 +245,13 @@ impl crate::Api {
     }
 }
 
+fn is_being_joined(state: &State<'_>, name: &str) -> bool {
+    state
+        .clusters
+        .iter()
+        .any(|status| Operation::joins(&status.cluster).is_some_and(|it| it == name))
+}
+
 /// Makes a new cluster the primary of an empty global cluster, or else a secondary.
 pub(super) fn prepare_member(state: &State<'_>, name: &str, spec: &mut ClusterSpec) -> Result<()> {
     let global = find(state, name)?;
@@ -236,12 +262,11 @@ pub(super) fn prepare_member(state: &State<'_>, name: &str, spec: &mut ClusterSp
             "the global cluster needs Engine {engine} and EngineVersion {version}"
         ))
     })?;
-    let is_joining = |status: &registry::ClusterStatus| matches!(Operation::of(&status.cluster), Some(Operation::Join { global, .. }) if global == record.name);
     let is_member = state
         .globals
         .iter()
         .any(|view| view.config.name == record.name && view.config.region(&view.region).is_some());
-    require(!is_member && !state.clusters.iter().any(is_joining), || {
+    require(!is_member && !is_being_joined(state, &record.name), || {
         invalid_state(&global, &format!("already has a DB cluster in region {}", state.region))
     })?;
     let primary = global.view.as_ref().and_then(|view| view.config.region(view.config.primary()));
@@ -266,9 +291,7 @@ fn note_login(primary: &Region, spec: &mut ClusterSpec) -> Result<()> {
         // The primary is a volume that no DB cluster manages.
         Err(_) => return Ok(()),
     };
-    spec.annotations.insert(notes::MASTER_USER.into(), state::master_user(&cluster));
-    let database = state::database(&cluster);
-    spec.annotations.extend(database.map(|name| (notes::DATABASE.to_owned(), name)));
+    Login::of(&cluster).pass_to(spec);
     Ok(())
 }
 
@@ -358,7 +381,17 @@ fn promote(state: &State<'_>, params: &Params, may_lose: bool) -> Result<Value> 
 
 fn remove(state: &State<'_>, params: &Params) -> Result<Value> {
     let mut global = find(state, params.required(NAME)?)?;
-    let (view, leaving) = member(state, &global, params.required("DbClusterIdentifier")?)?;
+    let given = params.required("DbClusterIdentifier")?;
+    // A primary without a database is no member yet.
+    if let Ok(ClusterStatus { cluster, .. }) = state.cluster(given)
+        && global.view.is_none()
+        && Operation::joins(cluster).as_ref() == Some(&global.record.value.name)
+    {
+        state
+            .change(cluster, vec![ClusterChange::Annotate(notes::edit(notes::OPERATION, None))])?;
+        return Ok(answer(state, &global));
+    }
+    let (view, leaving) = member(state, &global, given)?;
     let (mut view, region) = (view.clone(), leaving.name.clone());
     let primary = view.config.primary();
     require(region != primary || view.config.regions.len() == 1, || {
@@ -383,7 +416,7 @@ fn remove(state: &State<'_>, params: &Params) -> Result<Value> {
 fn delete(state: &State<'_>, params: &Params) -> Result<Value> {
     let global = find(state, params.required(NAME)?)?;
     // The Terraform provider retries on these words.
-    require(global.view.is_none(), || {
+    require(global.view.is_none() && !is_being_joined(state, &global.record.value.name), || {
         invalid_state(&global, "is not empty; remove its members first")
     })?;
     require(!global.record.value.deletion_protection, || {

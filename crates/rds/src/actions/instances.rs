@@ -7,6 +7,7 @@ use super::listing::{self, Listing};
 use super::{Action, action, clusters, options, tags};
 use crate::model::events::Source;
 use crate::model::groups::{self, Group};
+use crate::model::login::Login;
 use crate::model::names::{INSTANCE, INSTANCE_GROUP, new_name};
 use crate::model::notes::{self, Edits};
 use crate::model::state::{self, State};
@@ -51,7 +52,7 @@ pub(super) fn apply_status(observed: &InstanceStatus) -> &'static str {
 }
 
 fn describe(state: &State<'_>, status: &ClusterStatus, at: usize) -> Value {
-    let cluster = &status.cluster;
+    let (cluster, login) = (&status.cluster, Login::of(&status.cluster));
     let (instance, observed) = (&cluster.instances[at], &status.instances[at]);
     let (annotations, address) = (&instance.annotations, instance.listener.address);
     let failure =
@@ -73,8 +74,8 @@ fn describe(state: &State<'_>, status: &ClusterStatus, at: usize) -> Value {
         "Endpoint": { "Address": address.ip().to_string(), "Port": address.port() },
         "AvailabilityZone": instance.zone,
         "PromotionTier": instance.tier,
-        "MasterUsername": state::master_user(cluster),
-        "DBName": state::database(cluster),
+        "MasterUsername": login.user(&cluster.engine),
+        "DBName": login.database,
         "DBParameterGroups": [{
             "DBParameterGroupName": groups::name_in(annotations, &cluster.engine),
             "ParameterApplyStatus": apply_status(observed),

@@ -1,6 +1,9 @@
 //! The options that creating, restoring and modifying a cluster have in common.
 
-use registry::{ClusterChange, ClusterSpec, ClusterStatus, EngineVersion, Parameters};
+use registry::{
+    ClusterChange, ClusterSpec, ClusterStatus, DbCluster, EngineVersion, Parameters,
+    WriteForwarding,
+};
 
 use super::tags;
 use crate::model::groups::{self, Group};
@@ -13,7 +16,8 @@ use crate::{Error, Params, Result};
 
 pub(super) const PARAMETERS: &str = "DBClusterIdentifier Port DBClusterParameterGroupName \
     DeletionProtection CopyTagsToSnapshot BackupRetentionPeriod BacktrackWindow PreferredBackupWindow \
-    PreferredMaintenanceWindow AutoMinorVersionUpgrade ServerlessV2ScalingConfiguration";
+    PreferredMaintenanceWindow AutoMinorVersionUpgrade ServerlessV2ScalingConfiguration \
+    EnableLocalWriteForwarding EnableGlobalWriteForwarding";
 
 pub(super) const DAY_SECONDS: u64 = 24 * 3600;
 const PAUSE_SECONDS_DEFAULT: u64 = 300;
@@ -24,6 +28,8 @@ pub(super) struct Options {
     edits: Edits,
     parameters: Option<Parameters>,
     auto_pause: Option<Option<u64>>,
+    forward_locally: Option<bool>,
+    forward_globally: Option<bool>,
 }
 
 impl Options {
@@ -33,6 +39,17 @@ impl Options {
             options.edits.insert(notes::DELETION_PROTECTION.into(), Some(protected.to_string()));
         }
         options.read_retention(state, params)?;
+        let forwards = |parameter: &str| {
+            require(engine.can_forward_writes() || !params.is_set(parameter)?, || {
+                Error::combination(format!(
+                    "{parameter} is not available for {}",
+                    engines::name(engine)
+                ))
+            })?;
+            params.flag(parameter)
+        };
+        options.forward_locally = forwards("EnableLocalWriteForwarding")?;
+        options.forward_globally = forwards("EnableGlobalWriteForwarding")?;
         if let Some(scaling) = params.field("ServerlessV2ScalingConfiguration") {
             options.read_scaling(scaling)?;
         }
@@ -87,10 +104,18 @@ impl Options {
         Ok(())
     }
 
-    pub fn changes(self) -> Vec<ClusterChange> {
+    fn write_forwarding(&self, old: WriteForwarding) -> WriteForwarding {
+        WriteForwarding {
+            local: self.forward_locally.unwrap_or(old.local),
+            global: self.forward_globally.unwrap_or(old.global),
+        }
+    }
+
+    pub fn changes(self, cluster: &DbCluster) -> Vec<ClusterChange> {
+        let forwarding = self.write_forwarding(cluster.write_forwarding);
         let parameters = self.parameters.map(ClusterChange::Parameters);
         let auto_pause = self.auto_pause.map(ClusterChange::AutoPause);
-        [ClusterChange::Annotate(self.edits)]
+        [ClusterChange::Annotate(self.edits), ClusterChange::WriteForwarding(forwarding)]
             .into_iter()
             .chain(parameters)
             .chain(auto_pause)
@@ -176,6 +201,7 @@ pub(super) fn new_cluster(
         name,
         engine,
         port: params.number("Port", 1150..=u16::MAX)?,
+        write_forwarding: options.write_forwarding(WriteForwarding::default()),
         parameters: options.parameters.unwrap_or_default(),
         auto_pause_seconds: options.auto_pause.flatten(),
         annotations: notes::initial(options.edits, tags::given(params)?),

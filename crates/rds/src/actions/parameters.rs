@@ -11,7 +11,7 @@ use crate::model::state::State;
 use crate::model::store::Stored;
 use crate::model::{engines, notes};
 use crate::protocol::error::require;
-use crate::{Error, Params, Result, keys};
+use crate::{Error, Params, Result};
 
 const GROUPS_MAX: usize = 200;
 const SETTINGS_MAX: usize = 200;
@@ -109,6 +109,8 @@ impl Level {
     }
 
     fn create(&self, state: &State<'_>, params: &Params) -> Result<Value> {
+        // A group that a recovery has lost must not be replaced by an empty one.
+        groups::reconcile(state.control, state.clusters.iter().map(|status| &status.cluster))?;
         let (name, all) = (new_name(params, self.name)?, groups::all(state.control, self.kind)?);
         require(all.iter().all(|group| group.value.name != name), || self.kind.exists(&name))?;
         require(all.iter().filter(|group| !group.value.is_default()).count() < GROUPS_MAX, || {
@@ -129,7 +131,6 @@ impl Level {
             name,
             engine: engine.clone(),
             description: params.required("Description")?.to_owned(),
-            revision: keys::random(16),
             tags: tags::given(params)?,
             ..Group::default()
         };
@@ -200,9 +201,9 @@ impl Level {
     }
 
     fn publish(&self, state: &State<'_>, mut group: Stored<Group>) -> Result<Value> {
-        group.value.revision = keys::random(16);
+        group.value.revision += 1;
         group.save(state.control)?;
-        groups::apply(
+        groups::reconcile(
             state.control,
             state.control.clusters()?.iter().map(|status| &status.cluster),
         )?;

@@ -9,9 +9,10 @@ use types::VolumeId;
 
 use super::{Action, action, clusters, options, snapshots};
 use crate::model::engines;
+use crate::model::login::Login;
 use crate::model::notes::{self, Operation};
 use crate::model::snapshots::Status;
-use crate::model::state::{self, State};
+use crate::model::state::State;
 use crate::protocol::error::require;
 use crate::{Error, Params, Point, Result, Time};
 
@@ -38,12 +39,11 @@ fn create(
     state: &State<'_>,
     mut spec: ClusterSpec,
     operation: &Operation,
-    (master_user, database): (String, Option<String>),
+    login: Login,
 ) -> Result<Value> {
     spec.existing_volume = true;
     spec.annotations.insert(notes::OPERATION.into(), operation.to_note());
-    spec.annotations.insert(notes::MASTER_USER.into(), master_user);
-    spec.annotations.extend(database.map(|database| (notes::DATABASE.to_owned(), database)));
+    login.pass_to(&mut spec);
     Ok(clusters::answer(state, &options::create(state, &spec)?))
 }
 
@@ -57,7 +57,7 @@ fn from_snapshot(state: &State<'_>, params: &Params) -> Result<Value> {
     let spec = options::new_cluster(state, params, snapshot.engine.clone())?;
     let point = Point::Snapshot(snapshot.backup_name.clone());
     let operation = Operation::Restore { source: snapshot.volume, point };
-    create(state, spec, &operation, (snapshot.master_user.clone(), snapshot.database.clone()))
+    create(state, spec, &operation, snapshot.login.clone())
 }
 
 fn to_point_in_time(state: &State<'_>, params: &Params) -> Result<Value> {
@@ -96,7 +96,7 @@ fn to_point_in_time(state: &State<'_>, params: &Params) -> Result<Value> {
             return Err(Error::combination("give either RestoreToTime or UseLatestRestorableTime"));
         }
     };
-    create(state, spec, &operation, (state::master_user(cluster), state::database(cluster)))
+    create(state, spec, &operation, Login::of(cluster))
 }
 
 /// What a cluster's backup can restore now.

@@ -62,7 +62,7 @@ pub(super) fn describe(state: &State<'_>, snapshot: &Snapshot) -> Value {
         "EngineVersion": snapshot.engine.version,
         "EngineMode": "provisioned",
         "Port": snapshot.port,
-        "MasterUsername": snapshot.master_user,
+        "MasterUsername": snapshot.login.user(&snapshot.engine),
         "AvailabilityZones": state.zones,
         "StorageEncrypted": state.is_encrypted,
         "TagList": tags::describe(&snapshot.tags),

@@ -7,6 +7,7 @@ use registry::{Client, ClusterChange, DbCluster, EngineVersion, Parameters};
 use serde::{Deserialize, Serialize};
 
 use super::engines;
+use super::events::Source;
 use super::names::{CLUSTER_GROUP, INSTANCE_GROUP, Kind};
 use super::notes::{self, Edits, Tags};
 use super::store::{self, Stored};
@@ -19,8 +20,8 @@ pub(crate) struct Group {
     pub name: String,
     pub engine: EngineVersion,
     pub description: String,
-    /// Random; changes with the parameters.
-    pub revision: String,
+    /// Counts changes of the parameters.
+    pub revision: u64,
     pub parameters: BTreeMap<String, Setting>,
     pub tags: Tags,
 }
@@ -49,9 +50,9 @@ impl Group {
 
     /// The annotations of a record that has these parameters.
     pub fn edits(&self) -> Edits {
-        let note =
-            |name: &str, value: &String| (name.into(), (!self.is_default()).then(|| value.clone()));
-        [note(notes::GROUP, &self.name), note(notes::GROUP_REVISION, &self.revision)].into()
+        let note = |name: &str, value: String| (name.into(), (!self.is_default()).then_some(value));
+        let revision = note(notes::GROUP_REVISION, self.revision.to_string());
+        [note(notes::GROUP, self.name.clone()), revision].into()
     }
 }
 
@@ -78,48 +79,99 @@ pub(crate) fn find(control: &Client, kind: Kind, name: &str) -> Result<Stored<Gr
         .ok_or_else(|| kind.not_found(name))
 }
 
-pub(crate) fn uses_any(cluster: &DbCluster) -> bool {
-    let all = cluster.instances.iter().map(|of| &of.annotations).chain([&cluster.annotations]);
-    all.into_iter().any(|annotations| annotations.contains_key(notes::GROUP))
+/// A record's copy of its group.
+struct Held<'a> {
+    key: String,
+    name: &'a str,
+    revision: u64,
+    parameters: &'a Parameters,
+    /// `None` for the cluster's own.
+    instance: Option<&'a str>,
 }
 
-/// Copies changed groups into these clusters' records. One that cannot change now does not keep the others waiting.
-pub(crate) fn apply<'a>(
+fn held(cluster: &DbCluster) -> impl Iterator<Item = Held<'_>> {
+    let instances = cluster.instances.iter();
+    let instances = instances.map(|it| (Some(it.name.as_str()), &it.annotations, &it.parameters));
+    let all = instances.chain([(None, &cluster.annotations, &cluster.parameters)]);
+    all.filter_map(|(instance, annotations, parameters)| {
+        let name = annotations.get(notes::GROUP)?;
+        let kind = if instance.is_some() { INSTANCE_GROUP } else { CLUSTER_GROUP };
+        let revision = notes::get(annotations, notes::GROUP_REVISION).unwrap_or(0);
+        Some(Held { key: key(kind, name), name, revision, parameters, instance })
+    })
+}
+
+/// Makes these clusters' records and their groups agree (rule A5). One that cannot change now does not keep the others
+/// waiting.
+pub(crate) fn reconcile<'a>(
     control: &Client,
     clusters: impl IntoIterator<Item = &'a DbCluster>,
 ) -> Result<()> {
-    let clusters: Vec<_> = clusters.into_iter().filter(|cluster| uses_any(cluster)).collect();
+    let clusters: Vec<_> = clusters.into_iter().filter(|it| held(it).next().is_some()).collect();
     if clusters.is_empty() {
         return Ok(());
     }
     let groups: Vec<Stored<Group>> = store::list(control, FOLDER)?;
-    let newer = |kind: Kind, annotations: &Parameters| {
-        let wanted = key(kind, annotations.get(notes::GROUP)?);
-        let group = &groups.iter().find(|group| group.key == wanted)?.value;
-        (annotations.get(notes::GROUP_REVISION) != Some(&group.revision)).then_some(group)
-    };
     for cluster in clusters {
-        let mut changes = Vec::new();
-        if let Some(group) = newer(CLUSTER_GROUP, &cluster.annotations) {
-            changes.push(ClusterChange::Parameters(group.values()));
-            changes.push(ClusterChange::Annotate(group.edits()));
-        }
-        changes.extend(cluster.instances.iter().filter_map(|instance| {
-            let group = newer(INSTANCE_GROUP, &instance.annotations)?;
-            let (name, parameters) = (instance.name.clone(), Some(group.values()));
-            Some(ClusterChange::ModifyInstance {
-                name,
-                tier: None,
-                parameters,
-                annotations: group.edits(),
-            })
-        }));
-        if !changes.is_empty()
-            && let Err(error) =
-                control.change_cluster_at(&cluster.name, Some(cluster.version), changes)
-        {
+        if let Err(error) = reconcile_one(control, cluster, &groups) {
             tracing::warn!(%error, cluster = cluster.name, "cannot apply a parameter group yet");
         }
     }
+    Ok(())
+}
+
+fn reconcile_one(control: &Client, cluster: &DbCluster, groups: &[Stored<Group>]) -> Result<()> {
+    let mut changes = Vec::new();
+    for copy in held(cluster) {
+        let stored = groups.iter().find(|group| group.key == copy.key);
+        let Some(Stored { value: group, .. }) =
+            stored.filter(|it| it.value.revision >= copy.revision)
+        else {
+            return bring_back(control, cluster, &copy, stored);
+        };
+        match copy.instance {
+            _ if group.revision == copy.revision => {}
+            None => changes.extend([
+                ClusterChange::Parameters(group.values()),
+                ClusterChange::Annotate(group.edits()),
+            ]),
+            Some(name) => changes.push(ClusterChange::ModifyInstance {
+                name: name.to_owned(),
+                tier: None,
+                parameters: Some(group.values()),
+                annotations: group.edits(),
+            }),
+        }
+    }
+    if !changes.is_empty() {
+        control.change_cluster_at(&cluster.name, Some(cluster.version), changes)?;
+    }
+    Ok(())
+}
+
+/// Writes a group that a lost or restored control store lacks, or has an earlier revision of.
+fn bring_back(
+    control: &Client,
+    cluster: &DbCluster,
+    copy: &Held<'_>,
+    stored: Option<&Stored<Group>>,
+) -> Result<()> {
+    // The record was read before the groups, so it may have left one that was deleted since.
+    if control.cluster(&cluster.name)?.cluster.version != cluster.version {
+        return Ok(());
+    }
+    let mut group = stored.cloned().unwrap_or_else(|| {
+        let description = format!("Recovered from DB cluster {}", cluster.name);
+        let (name, engine) = (copy.name.to_owned(), cluster.engine.clone());
+        Stored::new(copy.key.clone(), Group { name, engine, description, ..Group::default() })
+    });
+    let setting = |(name, value): (&String, &String)| {
+        (name.clone(), Setting { value: value.clone(), apply_method: "immediate".to_owned() })
+    };
+    group.value.parameters = copy.parameters.iter().map(setting).collect();
+    group.value.revision = copy.revision;
+    group.save(control)?;
+    let message = format!("Parameter group {} was recovered from the cluster", copy.name);
+    Source::cluster(&cluster.name).record(control, "recovery", &message);
     Ok(())
 }

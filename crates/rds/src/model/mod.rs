@@ -7,6 +7,7 @@ pub(crate) mod backtracks;
 pub(crate) mod engines;
 pub(crate) mod events;
 pub(crate) mod groups;
+pub(crate) mod login;
 pub(crate) mod names;
 pub(crate) mod notes;
 pub(crate) mod snapshots;

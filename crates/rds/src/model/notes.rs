@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::str::FromStr;
 
-pub(crate) use registry::DELETION_PROTECTION;
+pub(crate) use registry::{DELETION_PROTECTION, INHERITED_MASTER};
 use registry::{DbCluster, Parameters, text};
 use serde::{Deserialize, Serialize};
 use types::VolumeId;
@@ -20,8 +20,7 @@ pub(crate) const MAINTENANCE_WINDOW: &str = "maintenance-window";
 pub(crate) const CAPACITY_MIN: &str = "capacity-min";
 pub(crate) const CAPACITY_MAX: &str = "capacity-max";
 pub(crate) const CLASS: &str = "class";
-/// The master user and database of a copy, which it has from its source.
-pub(crate) const MASTER_USER: &str = "master-user";
+/// The database of a copy, which it has from its source.
 pub(crate) const DATABASE: &str = "database";
 pub(crate) const GROUP: &str = "parameter-group";
 /// The revision of the group that the record's parameters come from.
@@ -65,6 +64,14 @@ pub(crate) enum Operation {
 impl Operation {
     pub fn of(cluster: &DbCluster) -> Option<Operation> {
         serde_json::from_str(cluster.annotations.get(OPERATION)?).ok()
+    }
+
+    /// The global cluster that the cluster has yet to join.
+    pub fn joins(cluster: &DbCluster) -> Option<String> {
+        match Operation::of(cluster)? {
+            Operation::Join { global, .. } => Some(global),
+            _ => None,
+        }
     }
 
     pub fn to_note(&self) -> String {

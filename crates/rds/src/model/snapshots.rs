@@ -4,8 +4,8 @@ use registry::{Client, DbCluster, EngineVersion, text};
 use serde::{Deserialize, Serialize};
 use types::VolumeId;
 
+use super::login::Login;
 use super::notes::{self, Tags};
-use super::state;
 use super::store::{self, Stored};
 use crate::{Result, Time, keys};
 
@@ -33,8 +33,8 @@ pub(crate) struct Snapshot {
     pub cluster_created: Option<Time>,
     pub engine: EngineVersion,
     pub port: u16,
-    pub master_user: String,
-    pub database: Option<String>,
+    #[serde(flatten)]
+    pub login: Login,
     pub tags: Tags,
 }
 
@@ -62,8 +62,7 @@ pub(crate) fn new(
         cluster_created: notes::created(&cluster.annotations),
         engine: cluster.engine.clone(),
         port: cluster.port,
-        master_user: state::master_user(cluster),
-        database: state::database(cluster),
+        login: Login::of(cluster),
         tags: if copies_tags { notes::tags(&cluster.annotations) } else { Tags::new() },
     };
     Stored::new(format!("{FOLDER}{name}"), snapshot)

@@ -154,7 +154,13 @@ impl State<'_> {
             of.value.cluster_id == cluster.id && of.value.status == Status::Creating
         };
         let is_switching = self.volume(&cluster.name).is_some_and(|of| of.next_writer.is_some());
-        match (Operation::of(cluster), status.state) {
+        // A global cluster's primary joins once an instance has created the database. Terraform adds none until the
+        // cluster is available.
+        let awaits_instance = |operation: &Operation| {
+            matches!(operation, Operation::Join { primary: None, .. })
+                && cluster.instances.is_empty()
+        };
+        match (Operation::of(cluster).filter(|it| !awaits_instance(it)), status.state) {
             (Some(Operation::Delete { .. }), _) | (_, DbState::Deleting) => "deleting",
             _ if cluster.annotations.contains_key(notes::FAILURE) => "failed",
             (Some(Operation::Backtrack(_)), _) => "backtracking",
@@ -222,14 +228,4 @@ pub(crate) fn is_member(view: &GlobalView, cluster: &DbCluster) -> bool {
 
 pub(crate) fn is_being_removed(cluster: &DbCluster) -> bool {
     matches!(cluster.phase, ClusterPhase::Deleting { .. })
-}
-
-pub(crate) fn master_user(cluster: &DbCluster) -> String {
-    let own = cluster.master.as_ref().map(|master| &master.name);
-    let default = if cluster.engine.name == "mysql" { "root" } else { "postgres" };
-    own.or(cluster.annotations.get(notes::MASTER_USER)).map_or(default, String::as_str).to_owned()
-}
-
-pub(crate) fn database(cluster: &DbCluster) -> Option<String> {
-    cluster.database.as_ref().or(cluster.annotations.get(notes::DATABASE)).cloned()
 }

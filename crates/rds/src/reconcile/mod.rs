@@ -13,7 +13,7 @@ use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use registry::{ClusterChange, ClusterStatus};
+use registry::ClusterStatus;
 
 use self::claims::Claims;
 use self::observer::Observer;
@@ -67,7 +67,9 @@ impl Jobs {
     fn collect(&mut self) {
         for (key, job) in &mut self.0 {
             let Some(thread) = job.running.take_if(|thread| thread.is_finished()) else { continue };
-            if let Ok(Err(error)) = thread.join() {
+            let outcome =
+                thread.join().unwrap_or_else(|_| Err(anyhow::anyhow!("the step panicked")));
+            if let Err(error) = outcome {
                 tracing::warn!(key, "will retry: {error:#}");
                 let is_passing = operations::is_passing(&error);
                 job.failures += u32::from(!is_passing);
@@ -127,26 +129,8 @@ impl Reconciler {
         self.observer.observe(control, &clusters, &control.topology()?.nodes);
         self.start_operations(api, &clusters)?;
         self.start_snapshots(api)?;
-        let kept = || {
-            clusters.iter().map(|status| &status.cluster).filter(|of| !state::is_being_removed(of))
-        };
-        groups::apply(control, kept())?;
-        // A global switchover, failover or removal changes which cluster may have a writer.
-        let globals = control.globals()?;
-        for cluster in
-            kept().filter(|of| !of.external && !of.annotations.contains_key(model::notes::FAILURE))
-        {
-            let secondary =
-                globals.iter().any(|view| state::is_member(view, cluster) && !view.is_primary());
-            let has_volume = cluster.phase != registry::ClusterPhase::AwaitingVolume;
-            if secondary != cluster.secondary && has_volume && Operation::of(cluster).is_none() {
-                control.change_cluster_at(
-                    &cluster.name,
-                    Some(cluster.version),
-                    vec![ClusterChange::Secondary(secondary)],
-                )?;
-            }
-        }
+        let all = clusters.iter().map(|status| &status.cluster);
+        groups::reconcile(control, all.filter(|it| !state::is_being_removed(it)))?;
         if self.expired.is_none_or(|at| at.elapsed() > EXPIRE_EVERY) {
             events::expire(control)?;
             self.expired = Some(Instant::now());

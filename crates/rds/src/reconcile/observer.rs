@@ -115,7 +115,7 @@ fn change(
         _ if old == Some(now) => return None,
         (None | Some(DbState::Creating), DbState::Available) => ("creation", "created"),
         (Some(DbState::Modifying), DbState::Available) => {
-            ("configuration change", "has its new master password")
+            ("configuration change", "has applied its changes")
         }
         (_, DbState::Available) => ("availability", "started"),
         (Some(DbState::Available), DbState::Starting) => {

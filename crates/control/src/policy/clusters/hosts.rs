@@ -1,23 +1,21 @@
 //! A host's registration, and the records that come with it: a development cluster's own processes, and an agent's
-//! copies after the store was lost (rule C64).
+//! copies after the store was lost or rolled back (rule C64).
 
 use registry::{
     ClusterPhase, DbCluster, DbEndpoint, DbInstance, EndpointTarget, ExternalCluster,
-    HostRegistration, Listener, Parameters, Problem, ProblemCode, READER_ENDPOINT, WRITER_ENDPOINT,
+    HostRegistration, Listener, NameSuffix, Parameters, Problem, ProblemCode, READER_ENDPOINT,
+    WRITER_ENDPOINT,
 };
-use types::{Az, ClusterId};
+use types::Az;
 
 use super::validate::{self, require};
 use super::{Fleet, requests};
 use crate::policy::decide::problem;
+use crate::policy::staleness;
 
-/// Refuses a registration that is malformed, or meant for another installation or host.
-pub(crate) fn check(
-    fleet: &Fleet<'_>,
-    installation: ClusterId,
-    registration: &HostRegistration,
-) -> Result<(), Problem> {
-    let host = &registration.host;
+/// Refuses a registration that is malformed, is meant for another installation or host, or knows more than the store.
+pub(crate) fn check(fleet: &Fleet<'_>, registration: &HostRegistration) -> Result<(), Problem> {
+    let (host, installation) = (&registration.host, fleet.state.cluster);
     let name = &host.name;
     validate::name("host", name)?;
     let is_zone = |zone: &String| zone.parse::<Az>().is_ok_and(|az| az.as_str() == zone);
@@ -39,18 +37,35 @@ pub(crate) fn check(
             format!("an agent with another address is named {name}; choose another --name");
         return Err(problem(ProblemCode::InUse, message));
     }
-    Ok(())
+    // The agent would take the silence for a deletion, and forget the cluster. A recovery forgets the hosts.
+    let is_unheard_of = |copy: &&DbCluster| {
+        let state = fleet.state;
+        copy.volume
+            .is_some_and(|id| !state.volumes.contains_key(&id) && !state.deleted.contains_key(&id))
+    };
+    match registration.clusters.iter().find(is_unheard_of).filter(|_| known.is_some()) {
+        Some(copy) => Err(staleness::refusal(&format!(
+            "host {name} has cluster {}, whose volume the store does not list",
+            validate::shown(&copy.name)
+        ))),
+        None => Ok(()),
+    }
 }
 
-/// Of an agent's copies, those that the store has lost. A store that knows the host has lost nothing.
+/// The records that an agent's copies replace or bring back. A cluster that the store lacks was deleted, unless the
+/// store does not know the host either, and the cluster's own volume still exists.
 pub(crate) fn recovered(fleet: &Fleet<'_>, registration: &HostRegistration) -> Vec<DbCluster> {
     let is_new = !fleet.records.hosts.contains_key(&registration.host.name);
-    let is_lost = |copy: &&DbCluster| {
-        let known = fleet.records.clusters.get(&copy.name);
-        known.is_none_or(|known| known.id == copy.id && known.version < copy.version)
-            && fleet.volume(copy).is_some()
+    let recover = |copy: &DbCluster| match fleet.records.clusters.get(&copy.name) {
+        Some(known) => copy
+            .supersedes(known)
+            .then(|| DbCluster { version: copy.version.max(known.version + 1), ..copy.clone() }),
+        None => {
+            let volume = fleet.state.volumes.get(&copy.volume?)?;
+            (is_new && NameSuffix::split(&volume.name).0 == copy.name).then(|| copy.clone())
+        }
     };
-    registration.clusters.iter().filter(|_| is_new).filter(is_lost).cloned().collect()
+    registration.clusters.iter().filter_map(recover).collect()
 }
 
 /// The record of a development cluster's own processes, if it is new or has changed. Its host is registered.

@@ -24,8 +24,10 @@ use registry::{
 };
 
 use crate::health::usage::Heard;
+use crate::policy::global;
+use crate::policy::roles::Membership;
 use crate::store::records::Records;
-use crate::store::state::VolumeRecord;
+use crate::store::state::{State, VolumeRecord};
 
 /// An agent, router or instance that has sent no heartbeat for so long is unresponsive. They send one every second.
 pub(crate) const SILENT_AFTER: Duration = Duration::from_secs(10);
@@ -39,6 +41,7 @@ pub(crate) struct Reports {
 
 /// The records and reports at one moment.
 pub(crate) struct Fleet<'a> {
+    pub state: &'a State,
     pub records: &'a Records,
     pub reports: &'a Reports,
     /// The instances' own heartbeats.
@@ -75,6 +78,19 @@ impl<'a> Fleet<'a> {
 
     fn volume(&self, cluster: &DbCluster) -> Option<&'a VolumeRecord> {
         self.volumes.get(cluster.name.as_str()).copied()
+    }
+
+    /// The global database that the cluster belongs to.
+    fn global(&self, cluster: &DbCluster) -> Option<&'a Membership> {
+        global::of_volume(self.state, self.volume(cluster)?.id)
+    }
+
+    /// Whether it is a running replica that was started with another setting of write forwarding.
+    fn is_forwarding_pending(&self, cluster: &DbCluster, instance: &DbInstance) -> bool {
+        let differs = |report: &InstanceReport| {
+            report.pid.is_some() && report.forwards_writes != cluster.forwards_writes()
+        };
+        !self.is_writer(cluster, instance) && self.report(instance).is_some_and(differs)
     }
 
     /// What a responsive agent says about the instance.

@@ -18,6 +18,9 @@ pub(crate) fn advance(fleet: &Fleet<'_>, known: &DbCluster) -> Option<DbCluster>
     let is_whole = |volume: &&VolumeRecord| !volume.groups.is_empty();
     if let Some(volume) = fleet.volume(known).filter(is_whole) {
         cluster.engine.clone_from(&volume.engine);
+        cluster.volume = Some(volume.id);
+        cluster.secondary =
+            fleet.global(known).is_some_and(|it| it.config.primary() != it.own.name);
         if matches!(cluster.phase, ClusterPhase::CreatingVolume | ClusterPhase::AwaitingVolume) {
             cluster.phase = ClusterPhase::Running;
         }
@@ -41,12 +44,32 @@ pub(crate) fn advance(fleet: &Fleet<'_>, known: &DbCluster) -> Option<DbCluster>
             (instance.zone, instance.listener, instance.slot) = (zone, listener, slot);
         }
     }
+    if let Some(at) = next_to_restart(fleet, &cluster).filter(|_| is_open) {
+        cluster.instances[at].reboots += 1;
+        cluster.instances[at].transition = Some(DbState::Rebooting);
+    }
     for at in 0..cluster.endpoints.len() {
         if let Some(listeners) = fleet.better_listeners(&cluster, at) {
             cluster.endpoints[at].listeners = listeners;
         }
     }
     (cluster != *known).then_some(cluster)
+}
+
+/// The replica that restarts now for a change of write forwarding: one at a time, and none during a failover (rule C66).
+fn next_to_restart(fleet: &Fleet<'_>, cluster: &DbCluster) -> Option<usize> {
+    let is_switching = fleet.volume(cluster).is_some_and(|volume| {
+        volume.switch.as_ref().is_some_and(|switch| switch.epoch == volume.epoch)
+    });
+    let is_calm = !is_switching
+        && (cluster.secondary || fleet.has_writer(cluster))
+        && cluster.instances.iter().all(|it| it.transition != Some(DbState::Rebooting));
+    cluster.instances.iter().position(|instance| {
+        is_calm
+            && instance.transition.is_none()
+            && fleet.is_ready(instance)
+            && fleet.is_forwarding_pending(cluster, instance)
+    })
 }
 
 fn is_removed(fleet: &Fleet<'_>, instance: &DbInstance) -> bool {
@@ -68,7 +91,8 @@ fn new_place(fleet: &Fleet<'_>, cluster: &DbCluster, at: usize) -> Option<Place>
     in_zone.or_else(|_| fleet.place_instance(cluster, None)).ok()
 }
 
-/// Whether the cluster would pause for lack of clients: it works, and nothing else is under way (rule C63).
+/// Whether the cluster would pause for lack of clients: it works, and nothing else is under way (rule C63). A member
+/// of a global database has clients in other regions, which could not wake it.
 pub(crate) fn may_pause(fleet: &Fleet<'_>, cluster: &DbCluster) -> bool {
     let is_settled = |instance: &DbInstance| {
         instance.transition.is_none()
@@ -76,14 +100,16 @@ pub(crate) fn may_pause(fleet: &Fleet<'_>, cluster: &DbCluster) -> bool {
             && fleet.report(instance).is_some_and(|report| !report.has_clients)
     };
     cluster.phase == ClusterPhase::Running
+        && fleet.global(cluster).is_none()
         && !is_master_pending(cluster)
         && !cluster.instances.is_empty()
         && cluster.instances.iter().all(is_settled)
 }
 
-/// Whether an instance of a paused cluster has a client after all.
-pub(crate) fn has_clients(fleet: &Fleet<'_>, cluster: &DbCluster) -> bool {
-    cluster.instances.iter().any(|it| fleet.report(it).is_some_and(|report| report.has_clients))
+/// Whether a paused cluster has a client after all, or has joined a global database.
+pub(crate) fn must_wake(fleet: &Fleet<'_>, cluster: &DbCluster) -> bool {
+    let has_clients = |it: &DbInstance| fleet.report(it).is_some_and(|report| report.has_clients);
+    cluster.instances.iter().any(has_clients) || fleet.global(cluster).is_some()
 }
 
 /// Whether the writer is restarting on request, and has not failed in that.

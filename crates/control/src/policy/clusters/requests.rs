@@ -13,6 +13,7 @@ use super::Fleet;
 use super::placement::Place;
 use super::validate::{self, invalid, require, shown};
 use crate::policy::decide::problem;
+use crate::policy::global::check_independent;
 use crate::policy::volumes::check_engine;
 
 /// Requests that a record remembers, to recognise their repetition.
@@ -49,6 +50,7 @@ pub(crate) fn create(
         master: spec.master,
         database: spec.database,
         auto_pause_seconds: spec.auto_pause_seconds,
+        write_forwarding: spec.write_forwarding,
         secondary: spec.secondary,
         phase: match spec.existing_volume {
             true => ClusterPhase::AwaitingVolume,
@@ -92,6 +94,7 @@ pub(crate) fn change(
     for change in request.changes {
         apply(fleet, &mut cluster, change, request.request)?;
     }
+    cluster.changes += 1;
     cluster.requests.insert(0, request.request);
     cluster.requests.truncate(REQUESTS_KEPT);
     validate::cluster(&cluster).map(|()| Some(cluster))
@@ -127,7 +130,7 @@ fn apply(
             cluster.auto_pause_seconds = seconds;
             wake(cluster);
         }
-        ClusterChange::Secondary(secondary) => cluster.secondary = secondary,
+        ClusterChange::WriteForwarding(forwarding) => cluster.write_forwarding = forwarding,
         ClusterChange::Annotate(changes) => annotate(&mut cluster.annotations, changes),
         ClusterChange::Stop => match cluster.phase {
             ClusterPhase::CreatingVolume | ClusterPhase::AwaitingVolume => {
@@ -143,10 +146,10 @@ fn apply(
                     cluster.name
                 )
             })?;
-            let protection = cluster.annotations.get(registry::DELETION_PROTECTION);
-            require(protection.is_none_or(|value| value != "true"), || {
-                format!("cluster {} is protected; disable deletion protection first", cluster.name)
-            })?;
+            check_unprotected(cluster)?;
+            if let Some(volume) = fleet.volume(cluster).filter(|_| !keep_volume) {
+                check_independent(fleet.state, volume.id, "deleted")?;
+            }
             cluster.phase = ClusterPhase::Deleting { keep_volume };
             cluster.instances.iter_mut().for_each(|it| it.transition = Some(DbState::Deleting));
         }
@@ -181,9 +184,34 @@ fn apply(
             cluster.endpoint(&name).ok_or_else(|| missing(cluster, "endpoint", &name))?;
             cluster.endpoints.retain(|endpoint| endpoint.name != name);
         }
+        ClusterChange::RequirePort(name) => require(cluster.host(&name).is_some(), || {
+            let port = cluster.port;
+            format!("no host has an address left on port {port}; give the agents more addresses")
+        })?,
         _ => return Err(invalid("this version of the control plane does not support the change")),
     }
     Ok(())
+}
+
+fn check_unprotected(cluster: &DbCluster) -> Result<(), Problem> {
+    let protection = cluster.annotations.get(registry::DELETION_PROTECTION);
+    require(protection.is_none_or(|value| value != "true"), || {
+        format!("cluster {} is protected; disable deletion protection first", cluster.name)
+    })
+}
+
+/// Refuses to delete the volume of a protected cluster, and without `force` that of any cluster that an agent runs: a
+/// stopped or paused one has no instance that would show the volume to be in use.
+pub(crate) fn check_volume_deletion(cluster: &DbCluster, force: bool) -> Result<(), Problem> {
+    check_unprotected(cluster)?;
+    if force || cluster.external {
+        return Ok(());
+    }
+    let message = format!(
+        "volume {0} belongs to a cluster; use `sixfold cluster delete {0}`, or --force",
+        cluster.name
+    );
+    Err(problem(ProblemCode::InUse, message))
 }
 
 fn annotate(annotations: &mut Parameters, changes: BTreeMap<String, Option<String>>) {

@@ -61,6 +61,7 @@ fn instance(fleet: &Fleet<'_>, cluster: &DbCluster, instance: &DbInstance) -> In
         state,
         is_writer,
         pending_reboot: report.is_some_and(|report| report.pending_reboot),
+        pending_forwarding: fleet.is_forwarding_pending(cluster, instance),
         lag_ms: beat.and_then(|beat| beat.lag_ms),
         problem: problem.filter(|_| state == DbState::Failed),
     }
@@ -89,6 +90,7 @@ pub(crate) fn status(fleet: &Fleet<'_>, known: &DbCluster) -> ClusterStatus {
     let is_starting = |(record, status): (&DbInstance, &InstanceStatus)| {
         record.transition == Some(DbState::Starting) && status.state == DbState::Starting
     };
+    let is_forwarding_pending = instances.iter().any(|instance| instance.pending_forwarding);
     let state = match known.phase {
         ClusterPhase::CreatingVolume | ClusterPhase::AwaitingVolume => DbState::Creating,
         ClusterPhase::Deleting { .. } => DbState::Deleting,
@@ -97,9 +99,8 @@ pub(crate) fn status(fleet: &Fleet<'_>, known: &DbCluster) -> ClusterStatus {
         _ if problem.is_some() => DbState::Failed,
         ClusterPhase::Paused if !any(DbState::Available) => DbState::Paused,
         _ if known.instances.iter().zip(&instances).any(is_starting) => DbState::Starting,
-        _ if is_opening || is_master_pending(known) && any(DbState::Available) => {
-            DbState::Modifying
-        }
+        _ if is_opening || is_forwarding_pending => DbState::Modifying,
+        _ if is_master_pending(known) && any(DbState::Available) => DbState::Modifying,
         _ => DbState::Available,
     };
     let problem = problem.filter(|_| state == DbState::Failed);

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use registry::{
     ClusterChange, ClusterRequest, ClusterSpec, CreateCluster, DbState, EngineVersion,
-    HostRegistration, InstanceAction, InstanceSpec, ProblemCode,
+    HostRegistration, InstanceAction, InstanceSpec, ProblemCode, WriteForwarding,
 };
 
 use super::*;
@@ -13,6 +13,7 @@ use crate::fixtures;
 const REPLACE_AFTER: Duration = Duration::from_secs(300);
 
 struct World {
+    state: State,
     records: Records,
     reports: Reports,
     instances: BTreeMap<String, Heard>,
@@ -37,13 +38,24 @@ impl World {
         let (reports, instances) = Default::default();
         let volume = VolumeRecord { writer: None, ..fixtures::volume() };
         let records = Records { hosts, ..Records::default() };
-        World { records, reports, instances, volume, began: now, now }
+        let volumes = [(volume.id, volume.clone())].into();
+        let state = State { cluster: types::ClusterId(1), volumes, ..State::default() };
+        World { state, records, reports, instances, volume, began: now, now }
     }
 
     fn fleet(&self) -> Fleet<'_> {
-        let World { records, reports, instances, volume, began, now } = self;
+        let World { state, records, reports, instances, volume, began, now } = self;
         let (volumes, replace_after) = ([("main", volume)].into(), REPLACE_AFTER);
-        Fleet { records, reports, instances, volumes, began: *began, now: *now, replace_after }
+        Fleet {
+            state,
+            records,
+            reports,
+            instances,
+            volumes,
+            began: *began,
+            now: *now,
+            replace_after,
+        }
     }
 
     fn main(&self) -> &DbCluster {
@@ -98,7 +110,14 @@ impl World {
             }
             let pid = self.instances.get(&process).map(|(beat, _)| beat.daemon_pid);
             let removed = action == InstanceAction::Remove;
-            let report = InstanceReport { id, pid, reboots, removed, ..Default::default() };
+            let last = self.reports.agents.get(&listener.host);
+            let last = last.and_then(|(beat, _)| beat.instances.get(&process));
+            let forwards_writes = match last.filter(|last| last.reboots == reboots) {
+                Some(last) => last.forwards_writes,
+                None => self.main().forwards_writes(),
+            };
+            let report =
+                InstanceReport { id, pid, reboots, removed, forwards_writes, ..Default::default() };
             let heartbeat = HostHeartbeat { instances: [(process, report)].into() };
             self.reports.agents.insert(listener.host, (heartbeat, self.now));
         }
@@ -205,15 +224,62 @@ fn an_instance_leaves_a_lost_host_but_not_one_that_has_only_lost_its_agent() {
 }
 
 #[test]
-fn only_a_store_that_does_not_know_a_host_takes_its_copies() {
+fn replicas_restart_one_at_a_time_for_write_forwarding_and_the_writer_does_not() {
+    let mut world = World::new("1");
+    world.create("main", None, &["one", "two", "three"]).expect("valid");
+    world.obey();
+    world.obey();
+    let forwarding = WriteForwarding { local: true, global: false };
+    world.change(1, vec![ClusterChange::WriteForwarding(forwarding)]).expect("valid");
+    for (reboots, state) in [
+        ([0, 1, 0], DbState::Modifying),
+        ([0, 1, 1], DbState::Modifying),
+        ([0, 1, 1], DbState::Available),
+    ] {
+        world.obey();
+        assert_eq!(Vec::from_iter(world.main().instances.iter().map(|it| it.reboots)), reboots);
+        assert_eq!(status::status(&world.fleet(), world.main()).state, state);
+    }
+}
+
+/// What the agent of host `a` would send now.
+fn registration(world: &World) -> HostRegistration {
+    let (host, clusters) = (world.records.hosts["a"].clone(), vec![world.main().clone()]);
+    HostRegistration { host, installation: Some(world.state.cluster), clusters, external: None }
+}
+
+#[test]
+fn a_missing_cluster_comes_back_only_from_an_unknown_host_and_with_its_own_volume() {
     let mut world = World::new("1");
     world.create("main", None, &["one"]).expect("valid");
-    let clusters = Vec::from_iter(std::mem::take(&mut world.records.clusters).into_values());
-    let (host, installation) = (world.records.hosts["a"].clone(), Some(types::ClusterId(1)));
-    let registration = HostRegistration { host, installation, clusters, external: None };
+    let registration = registration(&world);
+    world.records.clusters.clear();
     assert_eq!(hosts::recovered(&world.fleet(), &registration), []);
-    world.records.hosts.clear();
+    let hosts = std::mem::take(&mut world.records.hosts);
     assert_eq!(hosts::recovered(&world.fleet(), &registration), registration.clusters);
-    let refused = hosts::check(&world.fleet(), types::ClusterId(2), &registration);
-    assert_eq!(refused.map_err(|problem| problem.code), Err(ProblemCode::Mismatch));
+
+    // Another volume has the name.
+    let other = VolumeRecord { id: types::VolumeId(8), ..fixtures::volume() };
+    world.state.volumes = [(other.id, other)].into();
+    assert_eq!(hosts::recovered(&world.fleet(), &registration), []);
+    let check = |world: &World| hosts::check(&world.fleet(), &registration).map_err(|it| it.code);
+    assert_eq!(check(&world), Ok(()));
+    world.records.hosts = hosts;
+    assert_eq!(check(&world), Err(ProblemCode::Internal), "the store is out of date");
+    world.state.cluster = types::ClusterId(2);
+    assert_eq!(check(&world), Err(ProblemCode::Mismatch));
+}
+
+#[test]
+fn a_copy_with_a_later_request_replaces_a_record_however_far_that_has_advanced() {
+    let mut world = World::new("1");
+    world.create("main", None, &["one"]).expect("valid");
+    let (backup, earlier) = (world.main().clone(), registration(&world));
+    let parameters = registry::Parameters::from([("work_mem".to_owned(), "9MB".to_owned())]);
+    world.change(1, vec![ClusterChange::Parameters(parameters.clone())]).expect("valid");
+    assert_eq!(hosts::recovered(&world.fleet(), &earlier), []);
+    let later = registration(&world);
+    world.store(Some(DbCluster { version: 50, ..backup }));
+    let recovered = hosts::recovered(&world.fleet(), &later);
+    assert_eq!((&recovered[0].parameters, recovered[0].version), (&parameters, 51));
 }

@@ -1,6 +1,6 @@
 //! The limits on what a cluster's record may hold. Which settings an engine accepts is for its agent to check.
 
-use registry::{DbCluster, Parameters, Problem, ProblemCode, is_resource_name};
+use registry::{DbCluster, Parameters, Problem, ProblemCode, WriteForwarding, is_resource_name};
 
 use crate::policy::decide::problem;
 
@@ -73,6 +73,10 @@ pub(super) fn cluster(cluster: &DbCluster) -> Result<(), Problem> {
         text("the database's name", database, 1..=63)?;
         require(cluster.master.is_some(), || "a database needs a master user to own it".into())?;
     }
+    let WriteForwarding { local, global } = cluster.write_forwarding;
+    require(cluster.engine.can_forward_writes() || !(local || global), || {
+        format!("write forwarding is not available for {}", cluster.engine)
+    })?;
     if let Some(seconds) = cluster.auto_pause_seconds {
         require(seconds >= AUTO_PAUSE_SECONDS_MIN, || {
             format!("auto-pause needs at least {AUTO_PAUSE_SECONDS_MIN} seconds")

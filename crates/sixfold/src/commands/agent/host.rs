@@ -196,6 +196,7 @@ impl Machine for Host {
         command.args(options.map(|(name, value)| format!("--{name}={value}")));
         command.arg("--dir").arg(&place.dir);
         command.args(self.args.cache_size.map(|bytes| format!("--cache-size={bytes}")));
+        command.args(instance.forwards_writes.then_some("--write-forwarding=on"));
         if let Some(file) = &self.args.security.audit_log {
             command.arg("--audit-log").arg(file);
         }

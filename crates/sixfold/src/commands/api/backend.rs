@@ -8,7 +8,7 @@ use anyhow::{Context as _, bail};
 use backup::bucket::Store;
 use backup::{Location, Target, catalog};
 use rds::{Backend, Point, Time};
-use registry::{Client, EngineVersion, Parameters, VolumeInfo};
+use registry::{Client, EngineVersion, MasterUser, Parameters, VolumeInfo};
 use types::VolumeId;
 
 use crate::commands::restore::Planned;
@@ -44,8 +44,13 @@ impl Local {
 }
 
 impl Backend for Local {
-    fn password_verifier(&self, engine: &EngineVersion, password: &str) -> String {
-        agent::password_verifier(engine, password)
+    fn master_user(
+        &self,
+        engine: &EngineVersion,
+        name: &str,
+        password: &str,
+    ) -> anyhow::Result<MasterUser> {
+        agent::master_user(engine, name, password)
     }
 
     fn check_parameters(&self, engine: &EngineVersion, all: &Parameters) -> anyhow::Result<()> {

@@ -29,7 +29,7 @@ Without a password, one is generated and printed once. In a development cluster,
     #[command(after_help = "Example:
   sixfold cluster show orders")]
     Show(ShowArgs),
-    /// Change a cluster's parameters, auto-pause or master password.
+    /// Change a cluster's parameters, auto-pause, write forwarding or master password.
     #[command(after_help = "Examples:
   sixfold cluster modify orders --set work_mem=64MB --unset max_connections
   sixfold cluster modify preview --no-auto-pause
@@ -155,6 +155,10 @@ pub(crate) struct Settings {
     /// Stop the instances after this long without a client, until the next one connects.
     #[arg(long, value_name = "DURATION", value_parser = duration::seconds)]
     pub auto_pause: Option<Duration>,
+    /// Let replicas accept writes and forward them to the writer; a change restarts them one at a time.
+    #[arg(long, value_name = "on|off", ignore_case = true, hide_possible_values = true,
+        value_parser = clap::builder::BoolishValueParser::new())]
+    pub write_forwarding: Option<bool>,
 }
 
 #[derive(Debug, Args)]

@@ -50,6 +50,7 @@ fn json_of(ClusterStatus { cluster, state, problem, instances }: &ClusterStatus)
         "database": cluster.database,
         "parameters": cluster.parameters,
         "auto_pause_seconds": cluster.auto_pause_seconds,
+        "write_forwarding": cluster.forwards_writes(),
         "endpoints": cluster.endpoints.iter().map(endpoint).collect::<Vec<_>>(),
         "instances": cluster.instances.iter().zip(instances).map(instance).collect::<Vec<_>>(),
     })
@@ -70,6 +71,7 @@ pub(super) fn cluster(
     facts.extend(cluster.master.iter().map(|master| format!("user {}", master.name)));
     facts.extend(cluster.database.iter().map(|database| format!("database {database}")));
     facts.extend(cluster.auto_pause_seconds.map(|seconds| format!("pauses after {seconds} s")));
+    facts.extend(cluster.forwards_writes().then(|| "replicas forward writes".to_owned()));
     let mut out = format!("cluster {}: {}\n", cluster.name, facts.join(", "));
     out.extend(cluster.parameters.iter().map(|(name, value)| format!("  {name} = {value}\n")));
     let mut rows = vec![row(["endpoint", "addresses"])];

@@ -7,7 +7,7 @@ use std::path::Path;
 use anyhow::{Context as _, ensure};
 use registry::{
     Client, ClusterChange, ClusterSpec, ClusterStatus, EngineVersion, InstanceSpec, MasterUser,
-    Parameters,
+    Parameters, WriteForwarding,
 };
 
 use super::args::{CreateArgs, ModifyArgs, Settings, Target};
@@ -51,9 +51,12 @@ fn master(
     let name = settings.user.as_deref().or(known.map(|it| it.name.as_str())).unwrap_or(usual);
     let password =
         settings.password_file.as_deref().map_or_else(generate_password, read_password)?;
-    let verifier = agent::password_verifier(engine, &password);
-    let generated = settings.password_file.is_none().then_some(password);
-    Ok((MasterUser { name: name.to_owned(), verifier }, generated))
+    let master = agent::master_user(engine, name, &password)?;
+    Ok((master, settings.password_file.is_none().then_some(password)))
+}
+
+fn write_forwarding(settings: &Settings) -> Option<WriteForwarding> {
+    settings.write_forwarding.map(|is_on| WriteForwarding { local: is_on, global: is_on })
 }
 
 fn parameters(settings: &Settings, engine: &EngineVersion) -> anyhow::Result<Parameters> {
@@ -106,6 +109,7 @@ pub(super) fn create(control: &Client, args: &CreateArgs) -> anyhow::Result<()> 
         master,
         database: args.database.clone(),
         auto_pause_seconds: settings.auto_pause.map(|time| time.as_secs()),
+        write_forwarding: write_forwarding(settings).unwrap_or_default(),
         instances: names.map(|name| InstanceSpec { name, ..InstanceSpec::default() }).collect(),
         ..ClusterSpec::default()
     })?;
@@ -126,6 +130,7 @@ pub(super) fn modify(control: &Client, args: &ModifyArgs) -> anyhow::Result<()> 
     if settings.auto_pause.is_some() || args.no_auto_pause {
         changes.push(ClusterChange::AutoPause(settings.auto_pause.map(|time| time.as_secs())));
     }
+    changes.extend(write_forwarding(settings).map(ClusterChange::WriteForwarding));
     if settings.user.is_some() || settings.password_file.is_some() {
         let (master, password) = master(settings, &cluster.engine, cluster.master.as_ref())?;
         changes.push(ClusterChange::Master(master));

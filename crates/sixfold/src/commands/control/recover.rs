@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use anyhow::{Context as _, ensure};
 use control::EtcdConfig;
-use control::recover::{Options, RecoveredVolume, Report};
+use control::recover::{Options, RecoveredRegion, RecoveredVolume, Report};
 use input::size;
 
 use super::args::{RecoverArgs, etcd_members};
@@ -108,11 +108,16 @@ fn text(report: &Report) -> String {
     rows.extend(report.volumes.iter().map(volume_row));
     table(&mut out, &rows);
     let mut lines = vec![out];
+    lines.extend(report.regions.iter().map(|it| {
+        let RecoveredRegion { global, region, volume, primary, .. } = it;
+        format!("volume {volume} is region {region} of global database {global}; the primary is {primary}")
+    }));
     if !report.deleted.is_empty() {
         lines.push(format!("deleted volumes: {}", report.deleted.join(" ")));
     }
     lines.extend(report.stale.iter().map(|why| format!("the old store was out of date: {why}")));
     lines.extend(report.warnings.iter().map(|warning| format!("warning: {warning}")));
+    lines.extend(report.next_steps.iter().map(|step| format!("afterwards: {step}")));
     lines.push(match report.dry_run {
         true => "dry run: nothing was written".to_owned(),
         false => "the control store is rebuilt; start the control plane".to_owned(),

@@ -26,6 +26,8 @@ use crate::system::signals;
 pub(crate) const AGENT: &str = "agent";
 /// The database works without the agent, so `dev up` waits for it no longer.
 const READY_WITHIN: Duration = Duration::from_secs(60);
+/// A daemon refuses the option twice, so it is given either for `dev up` or for the cluster's record.
+const FORWARD_WRITES: &str = "--write-forwarding=on";
 
 /// The agent's command line, without what every member gets.
 pub(super) fn arguments(saved: &Saved) -> Vec<String> {
@@ -50,9 +52,10 @@ pub(super) fn more_arguments(
     let Some(started) = Files::new(&layout.dir.join(AGENT)).started(member.name) else {
         return Vec::new();
     };
-    let Instance { record, parameters, .. } = started.instance;
+    let Instance { record, parameters, forwards_writes, .. } = started.instance;
+    let forwards = (forwards_writes && !saved.write_forwarding).then(|| FORWARD_WRITES.to_owned());
     let set = parameters.iter().map(|(name, value)| format!("--set={name}={value}"));
-    set.chain([format!("--tier={}", record.tier)]).map(Into::into).collect()
+    set.chain([format!("--tier={}", record.tier)]).chain(forwards).map(Into::into).collect()
 }
 
 /// Starts the agent and waits until it shows `main`. Its members run, so that is not stopped any more.
@@ -159,7 +162,7 @@ impl Development {
 
     /// The rules of `main`, which admit everybody on this machine; they also apply where there is no password to ask for.
     pub fn hba(&self, instance: &Instance) -> Option<PathBuf> {
-        let is_open = instance.cluster == MAIN_VOLUME || instance.master.is_none();
+        let is_open = instance.cluster == MAIN_VOLUME || !instance.has_master;
         is_open.then(|| self.saved().ok().map(|saved| saved.hba())).flatten()
     }
 
@@ -170,7 +173,7 @@ impl Development {
         let cache_limit = saved.cache_limit.filter(|_| instance.engine != mysql::engine());
         options.extend(cache_limit.map(|bytes| format!("--cache-limit={bytes}")));
         let forwards = saved.write_forwarding && instance.cluster == MAIN_VOLUME;
-        options.extend(forwards.then(|| "--write-forwarding=on".to_owned()));
+        options.extend((forwards && !instance.forwards_writes).then(|| FORWARD_WRITES.to_owned()));
         let settings = saved.settings.iter().filter(|_| instance.cluster == MAIN_VOLUME);
         options.extend(settings.map(|(name, value)| format!("--set={name}={value}")));
         Ok(options)
