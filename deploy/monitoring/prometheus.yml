@@ -11,7 +11,8 @@ scrape_configs:
       cert_file: /etc/prometheus/operator-prometheus/tls.crt
       key_file: /etc/prometheus/operator-prometheus/tls.key
     static_configs:
-      # The control plane, two storage nodes, an instance and a router on each host.
-      - targets: [10.0.0.1:7300, 10.0.0.1:7411, 10.0.0.1:7412, 10.0.0.1:7420, 10.0.0.1:7430]
-      - targets: [10.0.0.2:7300, 10.0.0.2:7411, 10.0.0.2:7412, 10.0.0.2:7420, 10.0.0.2:7430]
-      - targets: [10.0.0.3:7300, 10.0.0.3:7411, 10.0.0.3:7412, 10.0.0.3:7420, 10.0.0.3:7430]
+      # The control plane, two storage nodes, the router and the first instance on each host. Further instances are at
+      # 7503, 7505 and so on. With the files in deploy/etc, the instance is at 7420 and the router at 7430.
+      - targets: [10.0.0.1:7300, 10.0.0.1:7411, 10.0.0.1:7412, 10.0.0.1:7500, 10.0.0.1:7501]
+      - targets: [10.0.0.2:7300, 10.0.0.2:7411, 10.0.0.2:7412, 10.0.0.2:7500, 10.0.0.2:7501]
+      - targets: [10.0.0.3:7300, 10.0.0.3:7411, 10.0.0.3:7412, 10.0.0.3:7500, 10.0.0.3:7501]

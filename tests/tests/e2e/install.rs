@@ -161,6 +161,14 @@ mod full {
         );
         let client = |program: PathBuf| network.command("clients", program);
         pgbench(client, &url)?;
+        // As Prometheus does, which checks the address in each certificate.
+        let identity = dir.join("host1/etc/sixfold-tls/admin-host1");
+        for port in [7300, 7411, 7412, 7500, 7501] {
+            let mut connect = client("openssl".into());
+            connect.args(["s_client", "-verify_return_error", "-verify_ip", "10.0.0.2"]);
+            connect.args(["-CAfile", "ca.crt", "-cert", "tls.crt", "-key", "tls.key", "-connect"]);
+            run(connect.arg(format!("10.0.0.2:{port}")).current_dir(&identity))?;
+        }
 
         ensure!(set_up("host1", init)?.starts_with("ready"), "a repetition changes nothing");
         let other = set_up("host1", "init --hosts 10.0.0.1,10.0.0.5,10.0.0.6").err();

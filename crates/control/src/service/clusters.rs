@@ -249,6 +249,13 @@ impl Service {
     ) -> Result<Polled<Vec<Route>>, Problem> {
         let inner = self.lock();
         inner.check_host(host)?;
+        // A stale store lacks the later clusters, and the router would close their endpoints before a node has told.
+        if inner.is_deaf() && inner.heard.is_empty() {
+            return Err(problem(
+                ProblemCode::TooFewNodes,
+                "no storage node has reported yet; retry",
+            ));
+        }
         let servers = |volume: &VolumeRecord| {
             let declared = inner.declared.get(&volume.id).copied().unwrap_or(0);
             let heard = inner.instances.values().filter(|(beat, _)| beat.volume == volume.id);

@@ -23,7 +23,7 @@ use super::children::{self, Children};
 use super::clients::Clients;
 use super::engines::{self, Place};
 use crate::commands::dev::agent::Development;
-use crate::commands::dev::credentials::{ensure_identity, instance_identity};
+use crate::commands::dev::credentials::{ensure_identity_at, instance_identity};
 use crate::system::private;
 use crate::system::privileges::{User, is_root};
 use crate::system::processes::Process;
@@ -116,11 +116,17 @@ impl Host {
     }
 
     /// A subcommand with the options that all children have.
-    fn command(&self, role: &str, identity: &str, user: Option<&str>) -> anyhow::Result<Command> {
+    fn command(
+        &self,
+        role: &str,
+        identity: &str,
+        user: Option<&str>,
+        ip: IpAddr,
+    ) -> anyhow::Result<Command> {
         let mut command = Command::new(&self.program);
         command.args([role, "--control", &self.args.control]).env_remove("SIXFOLD_TLS");
         if let Some(ca) = &self.args.ca {
-            command.arg("--tls").arg(ensure_identity(ca, identity, user)?);
+            command.arg("--tls").arg(ensure_identity_at(ca, identity, user, Some(ip))?);
         }
         if let Some(pid) = self.args.supervised.supervisor {
             command.arg(format!("--supervisor={pid}"));
@@ -155,9 +161,10 @@ impl Machine for Host {
         }
         let (name, user) =
             (&self.args.name, self.args.router_user.as_deref().filter(|_| is_root()));
-        let mut command = self.command("router", &format!("router/{name}"), user)?;
         let ip = self.args.addresses.iter().flat_map(|block| block.iter()).next();
-        command.args(["--host", name, "--http", &self.internal(ip.context("no address")?, 0)]);
+        let ip = ip.context("the agent has no address")?;
+        let mut command = self.command("router", &format!("router/{name}"), user, ip)?;
+        command.args(["--host", name, "--http", &self.internal(ip, 0)]);
         command.args(self.args.ca.is_some().then_some("--forward-client-address"));
         if let Some(user) = user.map(User::find).transpose()? {
             command.uid(user.uid).gid(user.gid);
@@ -178,7 +185,7 @@ impl Machine for Host {
         ensure!(!record.listener.external, "it belongs to a development cluster");
         let (address, user) = (record.listener.address, &self.args.user);
         let identity = instance_identity(&instance.cluster, &record.process);
-        let mut command = self.command("compute", &identity, Some(user))?;
+        let mut command = self.command("compute", &identity, Some(user), address.ip())?;
         let internal =
             |nth| self.internal(address.ip(), record.slot.saturating_mul(2).saturating_add(nth));
         let options = [

@@ -1,5 +1,6 @@
 //! TLS in a development cluster: a CA in `DIR/tls`, and an identity for each process, issued as it starts.
 
+use std::net::IpAddr;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -108,11 +109,28 @@ pub(crate) fn ensure_identity(
     identity: &str,
     user: Option<&str>,
 ) -> anyhow::Result<PathBuf> {
+    ensure_identity_at(dir, identity, user, None)
+}
+
+/// The same for a process that listens on this address, which clients such as Prometheus look for in the certificate.
+pub(crate) fn ensure_identity_at(
+    dir: &Path,
+    identity: &str,
+    user: Option<&str>,
+    address: Option<IpAddr>,
+) -> anyhow::Result<PathBuf> {
     let mut request = Request::new(identity.parse()?);
     let own = dir.join(request.identity.directory());
-    let left = Credentials::load(&own).ok().and_then(|it| it.snapshot().certificate().remaining());
-    if left < Some(RENEW_WITHIN) {
-        request.hosts = vec!["localhost".to_owned(), "127.0.0.1".to_owned()];
+    let address = address.map(|address| address.to_string());
+    let will_do = Credentials::load(&own).is_ok_and(|credentials| {
+        let snapshot = credentials.snapshot();
+        let certificate = snapshot.certificate();
+        certificate.remaining() >= Some(RENEW_WITHIN)
+            && address.iter().all(|address| certificate.hosts.contains(address))
+    });
+    if !will_do {
+        request.hosts =
+            ["localhost", "127.0.0.1"].map(str::to_owned).into_iter().chain(address).collect();
         Authority::open(dir)?.issue(&request)?;
     }
     if let Some(user) = user.filter(|_| is_root()) {
