@@ -1,4 +1,4 @@
-//! Any bytes from a MySQL server: a value or nothing, in bounded memory.
+//! Any bytes from a MySQL server or client: a value or nothing, in bounded memory.
 
 #![no_main]
 
@@ -15,6 +15,7 @@ fuzz_target!(|bytes: &[u8]| {
         let payload = packet::first(bytes).unwrap_or(bytes);
         assert!(packet::challenge(payload).is_none_or(|challenge| challenge.len() == 20));
         assert!(packet::row(payload).is_none_or(|row| row.len() <= payload.len()));
+        assert!(packet::plain_login(payload).is_none_or(|user| !user.contains(&0)));
         assert!(packet::ServerError::parse(payload).is_none() || payload[0] == 0xff);
     });
 });

@@ -1,4 +1,4 @@
-//! The daemon's life, duty by duty; and how a writer begins: open the volume, lay out and start PostgreSQL, or
+//! PostgreSQL's daemon, and how its writer begins: open the volume, lay out and start PostgreSQL, or
 //! re-attach to it.
 
 use std::path::Path;
@@ -8,12 +8,11 @@ use std::time::Instant;
 use anyhow::{Context as _, anyhow, bail};
 use bytes::Bytes;
 use prometheus_client::metrics::gauge::Gauge;
-use protocol::{RecoveryError, Timelines};
-use registry::{Client, InstanceRole, ProblemCode, VolumeInfo};
+use protocol::Timelines;
+use registry::{Client, InstanceRole, VolumeInfo};
 use seam::{Board, Instance, Mode, SharedBoard};
 use telemetry::{HttpServer, Metrics};
-use types::{Epoch, Timeline};
-use volume::{LogError, patiently};
+use types::{Epoch, Timeline, VolumeId};
 
 use crate::bootstrap::checkpoint::StartPoint;
 use crate::bootstrap::create::create_database_with;
@@ -27,11 +26,10 @@ use crate::catalog::Catalog;
 use crate::catalog::read::PageReader;
 use crate::daemon::config::ComputeConfig;
 use crate::daemon::host::Host;
-use crate::daemon::metrics::DriverMetrics;
+use crate::daemon::lifecycle::{self, Edition};
+use crate::daemon::metrics::{DriverMetrics, replay_lag};
 use crate::daemon::options::ComputeOptions;
-use crate::daemon::region;
-use crate::daemon::rewind;
-use crate::daemon::role::{self, Duty, End};
+use crate::daemon::role::{Candidate, End};
 use crate::daemon::signals;
 use crate::daemon::version;
 use crate::functions::status::Status;
@@ -45,7 +43,6 @@ use crate::server::directories;
 use crate::server::files::make_directory;
 use crate::server::process::{Server, ServerConfig};
 use crate::server::settings;
-use crate::writer::maintenance::Fenced;
 use crate::writer::serve::Serving;
 use crate::writer::threads::{Threads, Writing};
 
@@ -88,8 +85,7 @@ pub fn run_with(config: &ComputeConfig, options: &ComputeOptions) -> anyhow::Res
     if options.write_forwarding {
         crate::forwarding::start(&daemon.host, &metrics)?;
     }
-    let lag = "Time from a commit on the writer until it is visible on this replica; -1 if unknown";
-    daemon.live(begun, &metrics.gauge("replay_lag_milliseconds", lag))
+    lifecycle::run(&mut daemon, begun)
 }
 
 /// One daemon an instance.
@@ -109,6 +105,37 @@ pub fn lock(dir: &Path) -> anyhow::Result<std::fs::File> {
 struct Daemon<'a> {
     host: Host<'a>,
     status: Arc<Status>,
+    lag: Gauge,
+}
+
+impl Edition for Daemon<'_> {
+    fn host(&self) -> &impl Candidate {
+        &self.host
+    }
+
+    fn last_volume(&self) -> Option<VolumeId> {
+        Attachment::load(&self.host.config.dir).ok().map(|before| before.volume)
+    }
+
+    fn end_orphan(&self) -> anyhow::Result<()> {
+        let Some(mut server) = Server::running(&self.host.server)? else { return Ok(()) };
+        server.end(Board::open(&self.host.instance).ok())
+    }
+
+    fn find_volume(&mut self) -> anyhow::Result<VolumeInfo> {
+        let volume = version::find_volume(&mut self.host)?;
+        crate::forwarding::follow(volume.id);
+        self.status.set_volume(volume.id);
+        Ok(volume)
+    }
+
+    fn write(&self, volume: &VolumeInfo, begun: Instant) -> anyhow::Result<End> {
+        self.open_and_serve(volume, begun)
+    }
+
+    fn follow(&self, volume: VolumeId) -> anyhow::Result<End> {
+        replica::run::run(&self.host, volume, &self.lag)
+    }
 }
 
 impl<'a> Daemon<'a> {
@@ -139,68 +166,11 @@ impl<'a> Daemon<'a> {
         };
         host.authentication()?; // an unreadable file is told before anything is opened
         host.user_maps()?;
-        Ok(Daemon { status: Status::start(&host)?, host })
-    }
-
-    /// One duty after another, until it is asked to stop or something is wrong.
-    fn live(&mut self, mut begun: Instant, lag: &Gauge) -> anyhow::Result<()> {
-        rewind::check_in_use(&self.host.config.volume)?;
-        self.check_not_deleted(&signals::asked_to_stop)?;
-        loop {
-            let volume = version::find_volume(&mut self.host)?;
-            crate::forwarding::follow(volume.id);
-            match self.live_on(&volume, begun, lag) {
-                Err(error) if rewind::is_cause(&error, &self.host.control, volume.id) => {
-                    tracing::warn!("the volume was rewound; discarding the cache");
-                }
-                ended => return ended,
-            }
-            begun = Instant::now();
-        }
-    }
-
-    fn live_on(&self, volume: &VolumeInfo, mut begun: Instant, lag: &Gauge) -> anyhow::Result<()> {
-        self.status.set_volume(volume.id);
-        let mut duty = self.begin(volume)?;
-        loop {
-            let ended = match &duty {
-                Duty::Write(volume) => self.write(volume, begun),
-                Duty::Follow => replica::run::run(&self.host, volume.id, lag),
-            };
-            duty = match ended {
-                Ok(End::Asked) => return Ok(()),
-                Ok(End::Free { state: role::REOPENING, .. }) => {
-                    self.begin(&role::read(&self.host, volume.id)?)?
-                }
-                Ok(End::Free { state, epoch }) => role::next(&self.host, volume.id, state, epoch)?,
-                Err(error) if is_succeeded(&error) => {
-                    let error = format!("{error:#}");
-                    tracing::warn!(error, "this writer has been replaced");
-                    self.begin(&role::read(&self.host, volume.id)?)?
-                }
-                Err(error) => return Err(error),
-            };
-            begun = Instant::now();
-        }
-    }
-
-    fn begin(&self, volume: &VolumeInfo) -> anyhow::Result<Duty> {
-        rewind::check_in_use(&volume.name)?;
-        match role::first(&self.host, volume) {
-            Some(duty) => Ok(duty),
-            None => role::next(&self.host, volume.id, "idle", 0),
-        }
+        Ok(Daemon { status: Status::start(&host)?, lag: replay_lag(metrics), host })
     }
 
     /// Writes the volume until something ends that.
-    fn write(&self, volume: &VolumeInfo, begun: Instant) -> anyhow::Result<End> {
-        let first = self.host.introduction(InstanceRole::Writer, volume.id);
-        patiently("register this instance", &signals::asked_to_stop, || {
-            region::heartbeat(&self.host.control, &first) // refused where its name is another's, who writes on
-        })?;
-        if region::is_secondary() {
-            return Ok(End::Free { state: "idle", epoch: 0 });
-        }
+    fn open_and_serve(&self, volume: &VolumeInfo, begun: Instant) -> anyhow::Result<End> {
         let mut opening = Opening::begin(&self.host, volume, begun)?;
         if let Some(mut server) = Server::running(&self.host.server)? {
             match self.reattach(volume, &server, &mut opening) {
@@ -279,33 +249,6 @@ impl<'a> Daemon<'a> {
         let Attachment { timeline, segment_size, system_id, .. } = *attachment;
         let (pgdata, last) = (self.host.server.pgdata(), volume.opened.vdl);
         WalTail::new(&pgdata, timeline, segment_size, system_id, last.start, last.end)
-    }
-
-    /// An instance whose volume was deleted does not make another of the same name by being started
-    /// again: that somebody must want (D24).
-    fn check_not_deleted(&self, stop: &dyn Fn() -> bool) -> anyhow::Result<()> {
-        let dir = &self.host.config.dir;
-        let Ok(before) = Attachment::load(dir) else { return Ok(()) };
-        let is = |error: &registry::Error, code| error.code() == Some(code);
-        let looked = patiently("look for the volume", stop, || {
-            match self.host.control.volume(before.volume) {
-                Err(error) if is(&error, ProblemCode::Deleted) => Ok(Some(error)),
-                Err(error) if is(&error, ProblemCode::NotFound) => Ok(None),
-                other => other.map(|_| None),
-            }
-        });
-        let Some(deleted) = looked? else { return Ok(()) };
-        if let Some(mut server) = Server::running(&self.host.server)? {
-            server.end(Board::open(&self.host.instance).ok())?;
-        }
-        let deleted = deleted.into();
-        if rewind::is_cause(&deleted, &self.host.control, before.volume) {
-            return Ok(());
-        }
-        bail!(
-            "{deleted}; {} is its cache: remove the directory to start with a new volume",
-            dir.display()
-        )
     }
 
     /// Opens the volume with a new epoch and timeline, and fills it first if it is empty.
@@ -462,14 +405,4 @@ impl<'a> Daemon<'a> {
         let threads = Threads::start(&self.host, writing, tail, board, &attachment)?;
         Ok((threads, attachment))
     }
-}
-
-/// Whether it says only that a newer epoch exists, or that somebody else was first to open it.
-#[must_use]
-pub fn is_succeeded(error: &anyhow::Error) -> bool {
-    let asked = error.downcast_ref::<registry::Error>();
-    let late = asked.is_some_and(|e| e.is_fenced() || e.code() == Some(ProblemCode::Changed));
-    let fenced = matches!(error.downcast_ref(), Some(LogError::Fenced { .. }));
-    let sealed = matches!(error.downcast_ref(), Some(RecoveryError::Fenced(_)));
-    late || fenced || sealed || matches!(error.downcast_ref(), Some(Fenced::Succeeded(_)))
 }

@@ -1,10 +1,12 @@
 //! What MariaDB's preload library and its daemon share. The server inherits all of it as descriptors: shared memory
-//! (the [`Board`]), one stream of [`Event`]s, and some sockets for [`PageRequest`]s.
+//! (the [`Board`]), one stream of [`Event`]s, and some sockets for [`PageRequest`]s. [`refusal`] words the errors for
+//! what Sixfold does not support.
 //!
 //! Both ends belong to one build and live and die together, so nothing here is versioned.
 
 mod board;
 mod messages;
+pub mod refusal;
 
 pub use board::{Board, SharedBoard};
 pub use messages::{Event, PageRequest, Setup};

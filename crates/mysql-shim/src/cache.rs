@@ -3,45 +3,23 @@
 //! The server writes a page only after its redo is durable, so a writer may evict any page at any time. A replica's
 //! writes exist nowhere else and stay. A page's lock is held across each read, fetch, write and eviction.
 
-use std::collections::{HashMap, VecDeque};
-use std::ffi::{CString, c_int};
-use std::sync::atomic::AtomicU32;
+use std::collections::HashMap;
+use std::ffi::{CStr, c_int};
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 
+use eviction::Clock;
 use innodb::page::{self, PAGE_BYTES};
+use interpose::raw;
 use mysql_seam::{PageRequest, Setup, SharedBoard};
 
-use crate::raw::{self, Outcome, fatal, lock};
+use crate::space::{Pages, Space, Swept, Used};
+use crate::support::{Outcome, fatal, lock, outcome, read_at, write_at};
 
 const PAGE: u64 = PAGE_BYTES as u64;
 const LOCKS: usize = 1024;
-
-/// A tablespace's file.
-pub struct Space {
-    /// `None` for one that a replica has created, which storage does not know.
-    pub id: Option<u32>,
-    /// Where the file is; `None` once it is deleted. Locked while it moves.
-    pub path: Mutex<Option<CString>>,
-    /// Unique in this process.
-    serial: u32,
-}
-
-impl Space {
-    pub fn new(id: Option<u32>, path: CString) -> Arc<Space> {
-        static SERIAL: AtomicU32 = AtomicU32::new(0);
-        Arc::new(Space { id, path: Mutex::new(Some(path)), serial: SERIAL.fetch_add(1, Relaxed) })
-    }
-}
-
-/// The pages in the local files.
-#[derive(Default)]
-struct Resident {
-    /// Whether each is private to this replica, by serial and page.
-    pages: HashMap<(u32, u32), bool>,
-    /// Candidates for eviction, oldest first.
-    queue: VecDeque<(Arc<Space>, u32)>,
-}
+/// Eviction goes up to so many pages below the cache's size, so that it runs in batches.
+const SLACK_PAGES_MAX: u64 = 64;
 
 pub struct Cache {
     /// By path relative to the data directory.
@@ -49,9 +27,10 @@ pub struct Cache {
     board: &'static SharedBoard,
     is_replica: bool,
     compares_writes: bool,
-    pages_max: usize,
+    pages_max: u64,
     locks: Vec<Mutex<()>>,
-    resident: Mutex<Resident>,
+    used: Used,
+    clock: Mutex<Clock<u32>>,
     /// Sockets to the daemon that no thread is using.
     sockets: Mutex<Vec<c_int>>,
     socket_returned: Condvar,
@@ -67,9 +46,10 @@ impl Cache {
             board,
             is_replica: setup.is_replica,
             compares_writes: setup.compares_writes && !setup.is_replica,
-            pages_max: if setup.compares_writes { 0 } else { setup.cache_pages as usize },
+            pages_max: if setup.compares_writes { 0 } else { setup.cache_pages },
             locks: (0..LOCKS).map(|_| Mutex::default()).collect(),
-            resident: Mutex::default(),
+            used: Used::default(),
+            clock: Mutex::default(),
             sockets: Mutex::new(sockets),
             socket_returned: Condvar::new(),
         }
@@ -85,7 +65,7 @@ impl Cache {
         }
         let number = (at / PAGE) as u32;
         let guard = self.lock_page(space, number);
-        let length = raw::pread(fd, into, at)?;
+        let length = read_at(fd, into, at)?;
         if length < PAGE.cast_signed() {
             return Ok(length);
         }
@@ -106,7 +86,7 @@ impl Cache {
         let mut length = 0usize;
         for (page, number) in pages.chunks_mut(PAGE_BYTES).zip(first..) {
             let _guard = self.lock_page(space, number);
-            length += raw::pread(fd, page, u64::from(number) * PAGE)? as usize;
+            length += read_at(fd, page, u64::from(number) * PAGE)? as usize;
         }
         pages.truncate(length.next_multiple_of(PAGE_BYTES));
         if pages.chunks(PAGE_BYTES).any(page::is_blank) {
@@ -129,7 +109,7 @@ impl Cache {
         for (bytes, number) in from.chunks(PAGE_BYTES).zip((at / PAGE) as u32..) {
             let _guard = self.lock_page(space, number);
             if self.is_replica {
-                let written = raw::pwrite(fd, bytes, u64::from(number) * PAGE)?;
+                let written = write_at(fd, bytes, u64::from(number) * PAGE)?;
                 if written < bytes.len() as i64 {
                     return Err(libc::ENOSPC);
                 }
@@ -148,7 +128,7 @@ impl Cache {
     /// Caches a page that storage has. If the disk is full or the page is compressed, it leaves a hole instead.
     fn keep(&self, fd: c_int, space: &Arc<Space>, number: u32, bytes: &[u8]) {
         let is_whole = bytes.len() == PAGE_BYTES;
-        if is_whole && raw::pwrite(fd, bytes, u64::from(number) * PAGE) == Ok(PAGE.cast_signed()) {
+        if is_whole && write_at(fd, bytes, u64::from(number) * PAGE) == Ok(PAGE.cast_signed()) {
             self.note(space, number, false);
         } else {
             punch(fd, number);
@@ -190,52 +170,77 @@ impl Cache {
         !page::is_blank(into)
     }
 
-    /// Counts a page that is in its file. The page is locked.
+    /// Counts a page that is in its file, and marks it as used. The page is locked.
     fn note(&self, space: &Arc<Space>, number: u32, is_private: bool) {
-        let Resident { pages, queue } = &mut *lock(&self.resident);
-        let was_private = pages.entry((space.serial, number)).or_insert_with(|| {
-            queue.push_back((Arc::clone(space), number));
-            false
-        });
-        if is_private && !std::mem::replace(was_private, true) {
-            self.board.private_pages.fetch_add(1, Relaxed);
+        let mut pages = lock(&space.pages);
+        if pages.is_deleted || pages.private.contains(&number) {
+            return;
         }
-        self.board.resident_pages.store(pages.len() as u64, Relaxed);
+        if pages.evictable.is_empty() {
+            lock(&self.used.0).insert(space.serial, Arc::clone(space));
+        }
+        let before = if is_private {
+            pages.private.insert(number);
+            self.board.private_pages.fetch_add(1, Relaxed);
+            pages.evictable.remove(&number)
+        } else {
+            pages.evictable.insert(number, true)
+        };
+        self.board.resident_pages.fetch_add(before.is_none().into(), Relaxed);
     }
 
-    /// Evicts the oldest pages while there are too many. No page is locked.
+    /// Stops counting the pages of a file that was deleted.
+    pub fn forget(&self, space: &Space) {
+        let deleted = Pages { is_deleted: true, ..Pages::default() };
+        let Pages { evictable, private, .. } = std::mem::replace(&mut *lock(&space.pages), deleted);
+        lock(&self.used.0).remove(&space.serial);
+        self.board.resident_pages.fetch_sub((evictable.len() + private.len()) as u64, Relaxed);
+        self.board.private_pages.fetch_sub(private.len() as u64, Relaxed);
+    }
+
+    /// Evicts pages if there are too many. No page is locked.
     fn evict(&self) {
-        loop {
-            let mut resident = lock(&self.resident);
-            let is_over = resident.pages.len() > self.pages_max;
-            let Some((space, number)) = is_over.then(|| resident.queue.pop_front()).flatten()
-            else {
-                return;
-            };
-            drop(resident);
-            let _guard = self.lock_page(&space, number);
-            let mut resident = lock(&self.resident);
-            if resident.pages.get(&(space.serial, number)) != Some(&false) {
-                continue;
-            }
-            resident.pages.remove(&(space.serial, number));
-            self.board.resident_pages.store(resident.pages.len() as u64, Relaxed);
-            drop(resident);
-            self.board.evicted_pages.fetch_add(1, Relaxed);
-            // Without a free descriptor the page stays, and is counted again when it is next read.
-            if let Some(path) = &*lock(&space.path)
-                && let Ok(fd) = seam::sys::open(path, libc::O_WRONLY | libc::O_CLOEXEC, 0)
-            {
-                punch(fd, number);
-                seam::sys::close(fd);
+        let excess = || {
+            let private = self.board.private_pages.load(Relaxed);
+            self.board.resident_pages.load(Relaxed).saturating_sub(self.pages_max.max(private))
+        };
+        if excess() == 0 {
+            return;
+        }
+        let mut clock = lock(&self.clock);
+        // The first round may only clear marks.
+        for _ in (0..2).take_while(|_| excess() > 0) {
+            let want = excess() + SLACK_PAGES_MAX.min(self.pages_max / 16);
+            for (Swept(space), pages) in clock.pick(&self.used, want as usize).unwrap_or_default() {
+                self.discard(&space, &pages);
             }
         }
+    }
+
+    /// Evicts those of the pages that were not used or written since they were picked.
+    fn discard(&self, space: &Space, numbers: &[u32]) {
+        let open = |path: &CStr| seam::sys::open(path, libc::O_WRONLY, 0).ok();
+        // Without a free descriptor the pages stay for now.
+        let Some(fd) = lock(&space.path).as_deref().and_then(open) else { return };
+        for number in numbers {
+            let _guard = self.lock_page(space, *number);
+            let mut pages = lock(&space.pages);
+            if pages.evictable.get(number) == Some(&false) {
+                pages.evictable.remove(number);
+                drop(pages);
+                punch(fd, *number);
+                self.board.resident_pages.fetch_sub(1, Relaxed);
+                self.board.evicted_pages.fetch_add(1, Relaxed);
+            }
+        }
+        seam::sys::close(fd);
     }
 }
 
 fn punch(fd: c_int, number: u32) {
     let mode = libc::FALLOC_FL_PUNCH_HOLE | libc::FALLOC_FL_KEEP_SIZE;
-    if let Err(errno) = raw::fallocate(fd, mode, u64::from(number) * PAGE, PAGE) {
+    let page = PAGE.cast_signed();
+    if let Err(errno) = outcome(raw::fallocate(fd, mode, i64::from(number) * page, page)) {
         fatal(&format!("cannot punch a hole into a tablespace file (errno {errno})"));
     }
 }

@@ -3,8 +3,8 @@
 use std::ffi::c_int;
 use std::sync::{Arc, PoisonError, RwLock};
 
-use crate::cache::Space;
 use crate::shim::{self, Shim};
+use crate::space::Space;
 
 #[derive(Clone)]
 pub enum Kind {

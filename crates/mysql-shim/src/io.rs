@@ -4,19 +4,19 @@ use std::ffi::{c_int, c_void};
 use std::slice;
 use std::sync::atomic::Ordering::Relaxed;
 
+use interpose::{export, raw};
 use libc::{off_t, size_t, ssize_t, syscall};
 use mysql_seam::Event;
-use seam::sys::{self, check};
+use seam::sys;
 
 use crate::descriptors::{self, Kind};
-use crate::raw::{self, Outcome, fatal, lock, to_c};
 use crate::shim::Shim;
+use crate::support::{Outcome, fatal, lock, outcome, to_c, write_at};
 
 /// A larger write becomes several events, which bounds the daemon's buffer.
 const EVENT_BYTES_MAX: usize = 1 << 20;
 
-#[unsafe(no_mangle)]
-unsafe extern "C" fn pread64(fd: c_int, into: *mut u8, length: size_t, at: off_t) -> ssize_t {
+unsafe fn pread_any(fd: c_int, into: *mut u8, length: size_t, at: off_t) -> ssize_t {
     // SAFETY: the caller's promise about `into`.
     to_c(unsafe {
         match descriptors::get(fd) {
@@ -24,17 +24,15 @@ unsafe extern "C" fn pread64(fd: c_int, into: *mut u8, length: size_t, at: off_t
                 let into = slice::from_raw_parts_mut(into, length);
                 shim.cache.read(fd, &space, into, at.cast_unsigned())
             }
-            _ => check(syscall(libc::SYS_pread64, fd, into, length, at)),
+            _ => outcome(raw::pread(fd, into, length, at)),
         }
     })
 }
 
-#[unsafe(no_mangle)]
-unsafe extern "C" fn pwrite64(fd: c_int, from: *mut u8, length: size_t, at: off_t) -> ssize_t {
+unsafe fn pwrite_any(fd: c_int, from: *mut u8, length: size_t, at: off_t) -> ssize_t {
     let offset = at.cast_unsigned();
     // SAFETY: the caller's promise about `from`; only InnoDB's log writer writes to the log.
     to_c(unsafe {
-        let write = || check(syscall(libc::SYS_pwrite64, fd, from, length, at));
         match descriptors::get(fd).filter(|_| length > 0 && at >= 0) {
             Some((shim, Kind::Log)) => {
                 if !shim.setup.is_replica {
@@ -48,16 +46,15 @@ unsafe extern "C" fn pwrite64(fd: c_int, from: *mut u8, length: size_t, at: off_
             Some((shim, Kind::Carried)) => {
                 carry(shim, fd, slice::from_raw_parts(from, length), Some(offset))
             }
-            _ => write(),
+            _ => outcome(raw::pwrite(fd, from, length, at)),
         }
     })
 }
 
-#[unsafe(no_mangle)]
-unsafe extern "C" fn write(fd: c_int, from: *const u8, length: size_t) -> ssize_t {
+unsafe fn write_any(fd: c_int, from: *const u8, length: size_t) -> ssize_t {
     // SAFETY: the caller's promise about `from`.
     to_c(unsafe {
-        let write = || check(syscall(libc::SYS_write, fd, from, length));
+        let write = || outcome(raw::write(fd, from, length));
         match descriptors::get(fd).filter(|_| length > 0) {
             Some((shim, Kind::Carried)) => {
                 carry(shim, fd, slice::from_raw_parts(from, length), None)
@@ -77,10 +74,11 @@ unsafe extern "C" fn write(fd: c_int, from: *const u8, length: size_t) -> ssize_
 fn carry(shim: &Shim, fd: c_int, bytes: &[u8], offset: Option<u64>) -> Outcome {
     let mut sender = shim.stream.sender();
     let (length, start) = match offset {
-        Some(at) => (raw::pwrite(fd, bytes, at)? as usize, at),
+        Some(at) => (write_at(fd, bytes, at)? as usize, at),
         None => {
             let length = sys::write(fd, bytes)?;
-            let end = raw::position(fd).unwrap_or_else(|_| fatal("a file has no position"));
+            let end = outcome(raw::lseek(fd, 0, libc::SEEK_CUR))
+                .unwrap_or_else(|_| fatal("a file has no position"));
             (length, end.cast_unsigned() - length as u64)
         }
     };
@@ -91,29 +89,25 @@ fn carry(shim: &Shim, fd: c_int, bytes: &[u8], offset: Option<u64>) -> Outcome {
     Ok(length as i64)
 }
 
-#[unsafe(no_mangle)]
-extern "C" fn fsync(fd: c_int) -> c_int {
-    sync(fd, libc::SYS_fsync)
+fn sync_all(fd: c_int) -> c_int {
+    sync(fd, raw::fsync)
 }
 
-#[unsafe(no_mangle)]
-extern "C" fn fdatasync(fd: c_int) -> c_int {
-    sync(fd, libc::SYS_fdatasync)
+fn sync_data(fd: c_int) -> c_int {
+    sync(fd, raw::fdatasync)
 }
 
 /// In the data directory a sync waits for the write quorum instead of the disk (rule M1).
-fn sync(fd: c_int, call: libc::c_long) -> c_int {
+fn sync(fd: c_int, local: fn(c_int) -> c_int) -> c_int {
     match descriptors::get(fd) {
         Some((shim, Kind::Log | Kind::Carried | Kind::Local)) => shim.stream.sync(),
         Some((_, Kind::Space(_))) => {}
-        // SAFETY: no memory is involved.
-        Some((_, Kind::Client)) | None => return to_c(check(unsafe { syscall(call, fd) })),
+        Some((_, Kind::Client)) | None => return local(fd),
     }
     0
 }
 
-#[unsafe(no_mangle)]
-extern "C" fn ftruncate64(fd: c_int, length: off_t) -> c_int {
+fn truncate(fd: c_int, length: off_t) -> c_int {
     to_c(resize(fd, length.cast_unsigned()))
 }
 
@@ -136,23 +130,20 @@ fn resize(fd: c_int, length: u64) -> Outcome {
 }
 
 /// Files of the volume grow without taking local space, and only the cache punches holes into them.
-#[unsafe(no_mangle)]
-extern "C" fn fallocate64(fd: c_int, mode: c_int, at: off_t, length: off_t) -> c_int {
-    let (at, length) = (at.cast_unsigned(), length.cast_unsigned());
-    let end = at.saturating_add(length);
+fn allocate(fd: c_int, mode: c_int, at: off_t, length: off_t) -> c_int {
+    let end = at.cast_unsigned().saturating_add(length.cast_unsigned());
     to_c(match descriptors::get(fd) {
         Some((_, Kind::Space(_) | Kind::Carried | Kind::Log)) if mode == 0 => {
             sys::file_bytes(fd).and_then(|now| if now < end { resize(fd, end) } else { Ok(0) })
         }
         Some((_, Kind::Space(_))) => Ok(0),
         Some((_, Kind::Carried | Kind::Log)) => Err(libc::EOPNOTSUPP),
-        _ => raw::fallocate(fd, mode, at, length),
+        _ => outcome(raw::fallocate(fd, mode, at, length)),
     })
 }
 
 /// Access through memory would bypass this library. The server falls back to ordinary calls.
-#[unsafe(no_mangle)]
-unsafe extern "C" fn mmap64(
+unsafe fn map(
     address: *mut c_void,
     length: size_t,
     access: c_int,
@@ -172,4 +163,15 @@ unsafe extern "C" fn mmap64(
     // SAFETY: the caller's promises are passed on.
     let start = unsafe { syscall(libc::SYS_mmap, address, length, access, flags, fd, at) };
     std::ptr::with_exposed_provenance_mut(start as usize)
+}
+
+export! {
+    fn pread64 (fd: c_int, into: *mut u8, length: size_t, at: off_t) -> ssize_t = pread_any;
+    fn pwrite64 (fd: c_int, from: *mut u8, length: size_t, at: off_t) -> ssize_t = pwrite_any;
+    fn write (fd: c_int, from: *const u8, length: size_t) -> ssize_t = write_any;
+    fn fsync (fd: c_int) -> c_int = sync_all;
+    fn fdatasync (fd: c_int) -> c_int = sync_data;
+    fn ftruncate64 (fd: c_int, length: off_t) -> c_int = truncate;
+    fn fallocate64 (fd: c_int, mode: c_int, at: off_t, length: off_t) -> c_int = allocate;
+    fn mmap64 (address: *mut c_void, length: size_t, access: c_int, flags: c_int, fd: c_int, at: off_t) -> *mut c_void = map;
 }

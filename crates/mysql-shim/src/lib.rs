@@ -2,9 +2,9 @@
 //!
 //! In a process that the daemon did not start, and outside the data directory, every call passes through.
 //!
-//! Reading order: `raw` (system calls), `shim` (the process's state), `stream` (events and durability), `log`
-//! (InnoDB's redo), `cache` (tablespace files), `paths` and `descriptors` (what a call refers to), and then the exported
-//! names: `names`, `io` and `clients`.
+//! Reading order: `support`, `shim` (the process's state), `stream` (events and durability), `log` (InnoDB's redo),
+//! `space` and `cache` (tablespace files), `paths` and `descriptors` (what a call refers to), `refusals`, and then the
+//! exported names: `names`, `io` and `clients`.
 
 #![expect(unsafe_code, reason = "exports of the C library's names, with its signatures")]
 
@@ -15,6 +15,8 @@ mod io;
 mod log;
 mod names;
 mod paths;
-mod raw;
+mod refusals;
 mod shim;
+mod space;
 mod stream;
+mod support;

@@ -5,8 +5,8 @@ use std::collections::HashMap;
 use innodb::log::{FileChange, Mtrs, Record, Records, Ring, Tail};
 use mysql_seam::{Event, Setup};
 
-use crate::raw::fatal;
 use crate::stream::Stream;
+use crate::support::fatal;
 
 pub struct Log {
     tail: Tail,

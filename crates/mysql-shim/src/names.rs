@@ -3,15 +3,15 @@
 use std::ffi::{CStr, c_char, c_int};
 use std::sync::Arc;
 
-use libc::{AT_FDCWD, mode_t, syscall};
+use interpose::{export, raw};
+use libc::{AT_FDCWD, mode_t};
 use mysql_seam::Event;
-use seam::sys::check;
 
-use crate::cache::Space;
 use crate::descriptors::{self, Kind};
 use crate::paths::{self, Place, classify};
-use crate::raw::{Outcome, fatal, lock, to_c};
 use crate::shim::{self, Shim};
+use crate::space::Space;
+use crate::support::{Outcome, fatal, lock, outcome, to_c};
 
 /// The shim and the meaning of a path, in the server's process.
 ///
@@ -23,19 +23,17 @@ unsafe fn place(at: c_int, path: *const c_char) -> Option<(&'static Shim, Place)
     Some((shim, classify(&shim.setup, at, unsafe { CStr::from_ptr(path) })))
 }
 
-#[unsafe(no_mangle)]
-unsafe extern "C" fn open64(path: *const c_char, flags: c_int, mode: mode_t) -> c_int {
+unsafe fn open_here(path: *const c_char, flags: c_int, mode: mode_t) -> c_int {
     // SAFETY: the caller's promises are passed on.
-    unsafe { openat64(AT_FDCWD, path, flags, mode) }
+    unsafe { open_at(AT_FDCWD, path, flags, mode) }
 }
 
-#[unsafe(no_mangle)]
-unsafe extern "C" fn openat64(at: c_int, path: *const c_char, flags: c_int, mode: mode_t) -> c_int {
+unsafe fn open_at(at: c_int, path: *const c_char, flags: c_int, mode: mode_t) -> c_int {
     let open = |kind: Option<Kind>| -> Outcome {
         // The cache reads into unaligned buffers.
         let flags = if kind.is_some() { flags & !libc::O_DIRECT } else { flags };
         // SAFETY: the caller's promise about `path`.
-        let fd = check(unsafe { syscall(libc::SYS_openat, at, path, flags, mode) })?;
+        let fd = outcome(unsafe { raw::openat(at, path, flags, mode) })?;
         descriptors::set(fd as c_int, kind);
         Ok(fd)
     };
@@ -94,29 +92,24 @@ fn create_space(
     opened
 }
 
-#[unsafe(no_mangle)]
-extern "C" fn close(fd: c_int) -> c_int {
+fn close_any(fd: c_int) -> c_int {
     descriptors::set(fd, None);
-    // SAFETY: no memory is involved.
-    to_c(check(unsafe { syscall(libc::SYS_close, fd) }))
+    raw::close(fd)
 }
 
-#[unsafe(no_mangle)]
-unsafe extern "C" fn unlink(path: *const c_char) -> c_int {
+unsafe fn remove_file(path: *const c_char) -> c_int {
     // SAFETY: the caller's promises are passed on.
-    unsafe { unlinkat(AT_FDCWD, path, 0) }
+    unsafe { remove_at(AT_FDCWD, path, 0) }
 }
 
-#[unsafe(no_mangle)]
-unsafe extern "C" fn rmdir(path: *const c_char) -> c_int {
+unsafe fn remove_directory(path: *const c_char) -> c_int {
     // SAFETY: the caller's promises are passed on.
-    unsafe { unlinkat(AT_FDCWD, path, libc::AT_REMOVEDIR) }
+    unsafe { remove_at(AT_FDCWD, path, libc::AT_REMOVEDIR) }
 }
 
-#[unsafe(no_mangle)]
-unsafe extern "C" fn unlinkat(at: c_int, path: *const c_char, flags: c_int) -> c_int {
+unsafe fn remove_at(at: c_int, path: *const c_char, flags: c_int) -> c_int {
     // SAFETY: the caller's promise about `path`.
-    let remove = || check(unsafe { syscall(libc::SYS_unlinkat, at, path, flags) });
+    let remove = || outcome(unsafe { raw::unlinkat(at, path, flags) });
     // SAFETY: as above.
     to_c(match unsafe { place(at, path) } {
         Some((shim, Place::Carried(mut name))) => {
@@ -137,16 +130,16 @@ fn remove_space(shim: &Shim, name: &[u8], remove: &dyn Fn() -> Outcome) -> Outco
     remove()?;
     *path = None;
     spaces.remove(name);
+    shim.cache.forget(&space);
     if let Some(id) = space.id {
         shim.stream.sender().send(Event::SpaceGone(id));
     }
     Ok(0)
 }
 
-#[unsafe(no_mangle)]
-unsafe extern "C" fn rename(from: *const c_char, to: *const c_char) -> c_int {
+unsafe fn rename_any(from: *const c_char, to: *const c_char) -> c_int {
     // SAFETY: the caller's promise about both paths.
-    let rename = || check(unsafe { syscall(libc::SYS_renameat2, AT_FDCWD, from, AT_FDCWD, to, 0) });
+    let rename = || outcome(unsafe { raw::renameat2(AT_FDCWD, from, AT_FDCWD, to, 0) });
     // SAFETY: as above.
     let Some(((shim, from), (_, to))) = (unsafe { place(AT_FDCWD, from).zip(place(AT_FDCWD, to)) })
     else {
@@ -183,14 +176,16 @@ fn move_space(
     let space = spaces.get(from).cloned().ok_or(libc::ENOENT)?;
     let mut path = lock(&space.path);
     let moved = match to {
-        Some(to) if spaces.contains_key(&to) => Err(libc::EEXIST),
         Some(to) => rename().map(|_| to),
         None => Err(libc::ENOENT),
     };
     if let Ok(to) = &moved {
         *path = Some(paths::absolute(&shim.setup, to));
         spaces.remove(from);
-        spaces.insert(to.clone(), Arc::clone(&space));
+        if let Some(replaced) = spaces.insert(to.clone(), Arc::clone(&space)) {
+            *lock(&replaced.path) = None;
+            shim.cache.forget(&replaced);
+        }
     }
     if let Some(id) = space.id {
         shim.stream.sender().send(Event::SpaceAt(id, moved.as_deref().unwrap_or(from)));
@@ -198,10 +193,9 @@ fn move_space(
     moved.map(|_| 0)
 }
 
-#[unsafe(no_mangle)]
-unsafe extern "C" fn mkdir(path: *const c_char, mode: mode_t) -> c_int {
+unsafe fn make_directory(path: *const c_char, mode: mode_t) -> c_int {
     // SAFETY: the caller's promise about `path`.
-    let make = || check(unsafe { syscall(libc::SYS_mkdirat, AT_FDCWD, path, mode) });
+    let make = || outcome(unsafe { raw::mkdirat(AT_FDCWD, path, mode) });
     // SAFETY: as above.
     to_c(match unsafe { place(AT_FDCWD, path) } {
         Some((shim, Place::Carried(mut name))) => {
@@ -214,15 +208,24 @@ unsafe extern "C" fn mkdir(path: *const c_char, mode: mode_t) -> c_int {
     })
 }
 
-#[unsafe(no_mangle)]
-unsafe extern "C" fn symlink(target: *const c_char, link: *const c_char) -> c_int {
+unsafe fn make_link(target: *const c_char, link: *const c_char) -> c_int {
     // SAFETY: the caller's promise about both paths.
     to_c(unsafe {
         match place(AT_FDCWD, link) {
-            None | Some((_, Place::Outside)) => {
-                check(syscall(libc::SYS_symlinkat, target, AT_FDCWD, link))
-            }
+            None | Some((_, Place::Outside)) => outcome(raw::symlinkat(target, AT_FDCWD, link)),
             Some(_) => Err(libc::EPERM),
         }
     })
+}
+
+export! {
+    fn open64 (path: *const c_char, flags: c_int, mode: mode_t) -> c_int = open_here;
+    fn openat64 (at: c_int, path: *const c_char, flags: c_int, mode: mode_t) -> c_int = open_at;
+    fn close (fd: c_int) -> c_int = close_any;
+    fn unlink (path: *const c_char) -> c_int = remove_file;
+    fn rmdir (path: *const c_char) -> c_int = remove_directory;
+    fn unlinkat (at: c_int, path: *const c_char, flags: c_int) -> c_int = remove_at;
+    fn rename (from: *const c_char, to: *const c_char) -> c_int = rename_any;
+    fn mkdir (path: *const c_char, mode: mode_t) -> c_int = make_directory;
+    fn symlink (target: *const c_char, link: *const c_char) -> c_int = make_link;
 }

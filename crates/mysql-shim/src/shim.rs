@@ -7,8 +7,8 @@ use mysql_seam::{INHERITED, Setup, SharedBoard};
 
 use crate::cache::Cache;
 use crate::log::Log;
-use crate::raw::fatal;
 use crate::stream::Stream;
+use crate::support::fatal;
 
 pub struct Shim {
     pub setup: Setup,

@@ -9,7 +9,7 @@ use std::sync::{Mutex, MutexGuard};
 
 use mysql_seam::{Event, SharedBoard};
 
-use crate::raw::{fatal, lock};
+use crate::support::{fatal, lock};
 
 /// A larger buffer is freed after its event.
 const BUFFER_BYTES_KEPT: usize = 1 << 20;

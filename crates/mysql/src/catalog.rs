@@ -148,6 +148,10 @@ impl Catalog {
         self.filled.entry(group).or_default();
     }
 
+    pub fn has_group(&self, group: GroupId) -> bool {
+        self.filled.contains_key(&group)
+    }
+
     pub fn wants_group(&self) -> bool {
         self.room.wants_group(&self.filled)
     }

@@ -1,5 +1,6 @@
 //! What every part of the daemon shares, whichever role the instance has.
 
+use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -8,17 +9,22 @@ use compute::cache::CacheStats;
 use compute::daemon::metrics::DriverMetrics;
 use compute::daemon::role;
 use innodb::page::PAGE_BYTES;
-use link::Party;
 use mysql_seam::Board;
 use prometheus_client::metrics::gauge::Gauge;
-use registry::{Client, InstanceHeartbeat, InstanceRole, VolumeInfo};
+use registry::{Client, InstanceHeartbeat, InstanceRole};
 use types::VolumeId;
-use wire::Speaker;
 
 use crate::create::FirstAccount;
 use crate::layout::DATA;
 use crate::programs::Programs;
 use crate::settings::Settings;
+
+/// The file in an instance's directory that holds the id of its volume.
+pub const SERVED: &str = "volume";
+
+pub fn served_volume(dir: &Path) -> Option<VolumeId> {
+    std::fs::read_to_string(dir.join(SERVED)).ok()?.parse().ok()
+}
 
 /// What the daemon needs beyond a [`ComputeConfig`], whose fields for PostgreSQL it ignores.
 #[derive(Clone, Debug)]
@@ -45,22 +51,14 @@ pub struct Host<'a> {
     pub control: Client,
     /// Where metrics are served.
     pub http: String,
+    /// Where replicas reach the server.
+    pub relay: String,
     pub metrics: DriverMetrics,
     pub lag: Gauge,
     pub stats: Arc<CacheStats>,
 }
 
 impl Host<'_> {
-    /// How this instance introduces itself to a volume's nodes.
-    pub fn party(&self, volume: &VolumeInfo) -> Party {
-        Party {
-            cluster: volume.cluster,
-            from: Speaker::Instance { name: self.config.name, volume: volume.id },
-            az: self.config.az,
-            az_latency: self.config.az_latency,
-        }
-    }
-
     /// Updates the cache's metrics.
     pub fn show(&self, board: &Board) {
         let resident = board.resident_pages.load(Relaxed) * PAGE_BYTES as u64;
@@ -81,13 +79,10 @@ impl role::Candidate for Host<'_> {
 
     fn introduction(&self, role: InstanceRole, volume: VolumeId) -> InstanceHeartbeat {
         InstanceHeartbeat {
-            az: self.config.az,
-            endpoint: self.config.endpoint(),
+            relay: self.relay.clone(),
             http: Some(self.http.clone()),
-            daemon_pid: std::process::id(),
             data_dir: self.config.dir.join(DATA).to_string_lossy().into_owned(),
-            tier: self.config.tier,
-            ..InstanceHeartbeat::first(self.config.name.to_string(), role, volume)
+            ..self.config.introduction(role, volume)
         }
     }
 }

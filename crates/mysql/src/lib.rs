@@ -2,15 +2,16 @@
 //! supervises the server. The README has the numbered rules (M1 and on) that comments cite.
 //!
 //! Reading order, each part using only those before it: [`settings`], [`programs`], `catalog`, `translate` (events to
-//! records), `storage` (reads), `ship` (the commit path), `layout` and `create` (data directories), `server`, `host`,
-//! `heartbeat`, [`verify`], `writer`, `replica` and `run`. Roles, signals and metrics are the `compute` crate's.
+//! records), `storage` (reads), `commits` and `ship` (the commit path), `layout` and `create` (data directories), `host`,
+//! `server`, `relay`, [`verify`], `writer`, `replica` and `run`. The `compute` crate has what does not depend on the engine.
 
 mod catalog;
+mod commits;
 mod create;
-mod heartbeat;
 mod host;
 mod layout;
 pub mod programs;
+mod relay;
 mod replica;
 mod run;
 mod server;

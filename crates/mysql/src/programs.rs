@@ -1,5 +1,6 @@
 //! Where MariaDB's programs are, and whether their version is supported.
 
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -20,6 +21,22 @@ pub struct Programs {
     pub(crate) install: PathBuf,
     /// The directory above both.
     pub(crate) base: PathBuf,
+    /// Of the server's file when its version was checked.
+    checked: Option<(u64, i64)>,
+}
+
+impl Programs {
+    /// Checks the version again if the server was replaced, as by a package upgrade, while the daemon ran.
+    pub(crate) fn check_again(&self) -> anyhow::Result<()> {
+        match stamp(&self.server) == self.checked {
+            true => Ok(()),
+            false => find(Some(&self.server)).map(drop),
+        }
+    }
+}
+
+fn stamp(file: &Path) -> Option<(u64, i64)> {
+    file.metadata().ok().map(|found| (found.ino(), found.ctime()))
 }
 
 /// The installation that `given` belongs to, else Debian's.
@@ -28,6 +45,7 @@ pub struct Programs {
 /// When a program is missing or the version is not supported; the message says what to install.
 pub fn find(given: Option<&Path>) -> anyhow::Result<Programs> {
     let server = std::path::absolute(given.unwrap_or(Path::new(DEBIAN)))?;
+    let checked = stamp(&server);
     let answer = Command::new(&server).args(["--no-defaults", "--version"]).output();
     let answer = answer.with_context(|| format!("cannot run {}; {ADVICE}", server.display()))?;
     check_version(String::from_utf8_lossy(&answer.stdout).trim())?;
@@ -35,7 +53,7 @@ pub fn find(given: Option<&Path>) -> anyhow::Result<Programs> {
     let places = ["bin", "scripts"].map(|folder| base.join(folder).join("mariadb-install-db"));
     let install = places.into_iter().find(|place| place.is_file());
     let missing = || format!("there is no mariadb-install-db in {}/bin; {ADVICE}", base.display());
-    Ok(Programs { server, install: install.with_context(missing)?, base })
+    Ok(Programs { server, install: install.with_context(missing)?, base, checked })
 }
 
 fn check_version(answer: &str) -> anyhow::Result<()> {
@@ -55,7 +73,29 @@ fn check_version(answer: &str) -> anyhow::Result<()> {
 
 #[cfg(test)]
 mod tests {
+    use std::os::unix::fs::PermissionsExt as _;
+
     use super::*;
+
+    #[test]
+    fn a_server_that_is_replaced_is_checked_again() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let server = dir.path().join("bin/mariadbd");
+        std::fs::create_dir(dir.path().join("bin")).expect("created");
+        std::fs::write(dir.path().join("bin/mariadb-install-db"), "").expect("written");
+        let install = |version: &str| {
+            let new = dir.path().join("new");
+            std::fs::write(&new, format!("#!/bin/sh\necho mariadbd Ver {version}"))
+                .expect("written");
+            std::fs::set_permissions(&new, std::fs::Permissions::from_mode(0o755)).expect("set");
+            std::fs::rename(new, &server).expect("renamed");
+        };
+        install("10.11.19-MariaDB");
+        let programs = find(Some(&server)).expect("supported");
+        programs.check_again().expect("unchanged");
+        install("11.8.3-MariaDB");
+        assert!(programs.check_again().expect_err("too new").to_string().contains("11.8.3"));
+    }
 
     #[test]
     fn only_recent_releases_of_10_11_are_supported() {

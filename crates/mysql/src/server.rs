@@ -30,9 +30,9 @@ use crate::storage::Storage;
 
 /// Sockets, the daemon's login and logs, below the instance's directory.
 pub const RUN: &str = "run";
-const SOCKET: &str = "mysqld.sock";
+pub const SOCKET: &str = "mysqld.sock";
 const LOGIN: &str = "client.cnf";
-/// The account with which replicas read the binary log.
+/// The account with which replicas read the binary log, through the relay and the server's Unix socket.
 pub const REPLICA_USER: &str = "sixfold_replica";
 /// Page misses that are served at once.
 const PAGE_SOCKETS: usize = 16;
@@ -221,6 +221,10 @@ fn probe(dir: &Path, is_replica: bool) -> anyhow::Result<bool> {
                 "this build of MariaDB lets users change {name}, so Sixfold does not support it"
             ),
         }
+        // A scheduled event can run before the variables are locked.
+        let Ok(rows) = session.query(&format!("SELECT @@{scope}.{name}")) else { return Ok(false) };
+        let value = rows.value().unwrap_or_default();
+        ensure!(settings::is_kept(name, value), "{name} was set to {value} while MariaDB started");
     }
     Ok(true)
 }
@@ -238,8 +242,8 @@ fn write_accounts(dir: &Path, storage: &Storage) -> anyhow::Result<()> {
         "SET sql_log_bin = 0, sql_mode = '', tx_read_only = 0;\n\
          CREATE OR REPLACE USER sixfold@localhost IDENTIFIED BY PASSWORD '{own}' PASSWORD EXPIRE NEVER;\n\
          GRANT ALL ON *.* TO sixfold@localhost WITH GRANT OPTION;\n\
-         CREATE OR REPLACE USER {REPLICA_USER}@'%' IDENTIFIED BY PASSWORD '{replica}' PASSWORD EXPIRE NEVER;\n\
-         GRANT REPLICATION SLAVE ON *.* TO {REPLICA_USER}@'%';\n"
+         CREATE OR REPLACE USER {REPLICA_USER}@localhost IDENTIFIED BY PASSWORD '{replica}' PASSWORD EXPIRE NEVER;\n\
+         GRANT REPLICATION SLAVE ON *.* TO {REPLICA_USER}@localhost;\n"
     );
     fs::write(run.join("accounts.sql"), statements)?;
     let socket = run.join(SOCKET);

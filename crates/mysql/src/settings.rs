@@ -28,6 +28,12 @@ const FIXED: &[(&str, &str, Change, &str)] = &[
     ("debug_no_sync", "0", AtStart, DURABLE),
     ("binlog_format", "ROW", AtRunTime, BINLOG),
     ("log_bin", "binlog", AtStart, BINLOG),
+    (
+        "slave_compressed_protocol",
+        "0",
+        AtRunTime,
+        "the writer's daemon checks a replica's requests",
+    ),
     ("enforce_storage_engine", "InnoDB", AtRunTime, ENGINE),
     ("innodb_flush_method", "fsync", AtStart, FILE_CALLS),
     ("innodb_use_native_aio", "0", AtStart, FILE_CALLS),
@@ -60,6 +66,7 @@ const RESERVED: &[(&[&str], &str)] = &[
     (&["datadir", "aria_log_dir_path", "innodb_data_file_path", "innodb_data_home_dir"], CACHE),
     (&["innodb_log_group_home_dir", "innodb_undo_directory", "innodb_temp_data_file_path"], CACHE),
     (&["chroot", "bootstrap", "defaults_file", "defaults_extra_file"], CACHE),
+    (&["file_key_management_filename", "hashicorp_key_management_vault_url"], ENCRYPTION),
     (&["port", "bind_address", "networking", "user"], "use --port, --listen or --user"),
     (&["socket", "pid_file", "server_id", "init_file"], "Sixfold sets it for each instance"),
     (&["grant_tables", "slave_start", "slave_skip_errors"], "Sixfold supervises the server"),
@@ -87,7 +94,8 @@ const LOG_SIZE: &str = "innodb_log_file_size";
 const LOG_BYTES_DEFAULT: u64 = 1 << 30;
 const LOG_BYTES_MIN: u64 = 8 << 20;
 /// The server accepts these before any option's name.
-const PREFIXES: [&str; 6] = ["loose_", "skip_", "disable_", "enable_", "maximum_", "autoset_"];
+const PREFIXES: [&str; 7] =
+    ["plugin_", "loose_", "skip_", "disable_", "enable_", "maximum_", "autoset_"];
 
 fn normalized(name: &str) -> String {
     name.trim().trim_start_matches('-').to_ascii_lowercase().replace('-', "_")
@@ -200,6 +208,11 @@ fn option((name, value): (&str, &str)) -> String {
     format!("--{}={value}", name.replace('_', "-"))
 }
 
+/// Whether the server's value of a variable is the fixed one, if there is one.
+pub(crate) fn is_kept(name: &str, value: &str) -> bool {
+    fixed().all(|(fixed, kept)| fixed != name || means_the_same(value, kept))
+}
+
 /// The variables that `SET` must refuse.
 pub(crate) fn locked(is_replica: bool) -> Vec<&'static str> {
     let dynamic = FIXED.iter().filter(|(_, _, change, _)| *change == AtRunTime);
@@ -222,6 +235,8 @@ mod tests {
             ("skip_sync_frm", "1"),
             ("binlog-ignore-db", "shop"),
             ("skip-grant-tables", "1"),
+            ("plugin-innodb-data-home-dir", "/tmp"),
+            ("file_key_management_filename", "keys"),
             ("innodb_log_file_size", "1M"),
             ("a b", "1"),
         ] {
@@ -241,6 +256,7 @@ mod tests {
             ("innodb-buffer-pool-size", "1G"),
             ("skip_name_resolve", "1"),
             ("general_log", "1"),
+            ("plugin_dir", "/usr/lib"),
         ] {
             check(name, value).expect(name);
         }

@@ -10,16 +10,17 @@ use std::os::unix::net::UnixStream;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::Receiver;
-use std::time::{Duration, SystemTime};
+use std::time::{Duration, Instant, SystemTime};
 
 use anyhow::{Context as _, bail};
-use compute::writer::ship::Order;
+use compute::daemon::metrics::DriverMetrics;
+use compute::daemon::upkeep::Order;
 use mysql_seam::{Board, Event};
-use prometheus_client::metrics::counter::Counter;
-use types::{GroupId, Lsn, WRITER_LEAD_BYTES_MAX};
+use types::{Lsn, WRITER_LEAD_BYTES_MAX};
 use volume::VolumeLog;
 
 use crate::catalog::{Catalog, lock};
+use crate::commits::Commits;
 use crate::storage::Storage;
 use crate::translate::Translator;
 
@@ -31,7 +32,7 @@ pub struct Shipper {
     pub log: VolumeLog,
     pub translator: Translator,
     pub storage: Arc<Storage>,
-    pub records: Counter,
+    pub metrics: DriverMetrics,
 }
 
 /// The part of the stream that has been read.
@@ -41,8 +42,18 @@ struct Incoming {
     /// The start of an incomplete frame.
     pending: Vec<u8>,
     events: u64,
-    /// Counts of events, each with the position that makes them durable.
-    waiting: VecDeque<(u64, Lsn)>,
+    commits: Commits,
+    waiting: VecDeque<Waiting>,
+}
+
+/// Events whose records are on their way.
+struct Waiting {
+    /// The count of all events up to these.
+    events: u64,
+    /// The position that makes them durable.
+    end: Lsn,
+    /// When they were read, if there is a commit among them.
+    commit: Option<Instant>,
 }
 
 impl Shipper {
@@ -54,7 +65,7 @@ impl Shipper {
         let since = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
         self.translator.now = since.as_micros() as u64;
         make(&mut self.translator, &mut lock(&self.storage.catalog))?;
-        self.records.inc_by(self.translator.records.len() as u64);
+        self.metrics.records.inc_by(self.translator.records.len() as u64);
         for record in self.translator.records.drain(..) {
             volume::write::limits::check_length(&record)?;
             self.log.writer().submit(record, self.translator.innodb_lsn);
@@ -87,10 +98,11 @@ impl Shipper {
         stream.set_nonblocking(true)?;
         self.log.links().watch(stream.as_raw_fd())?;
         let (scratch, pending, waiting) = (vec![0; READ_BYTES], Vec::new(), VecDeque::new());
-        let mut incoming = Incoming { stream, scratch, pending, events: 0, waiting };
+        let mut incoming =
+            Incoming { stream, scratch, pending, events: 0, commits: Commits::default(), waiting };
         let mut is_readable = true;
         while !stop.load(Ordering::Relaxed) {
-            orders.try_iter().for_each(|order| self.obey(order));
+            orders.try_iter().for_each(|order| order.apply(&mut self.log));
             let has_room = self.log.writer().lead_bytes() < WRITER_LEAD_BYTES_MAX;
             if is_readable && has_room {
                 is_readable = self.read(&mut incoming)?;
@@ -108,7 +120,7 @@ impl Shipper {
 
     /// Appends what one read brings; returns whether there may be more.
     fn read(&mut self, incoming: &mut Incoming) -> anyhow::Result<bool> {
-        let Incoming { stream, scratch, pending, events, waiting } = incoming;
+        let Incoming { stream, scratch, pending, events, commits, waiting } = incoming;
         let length = match stream.read(scratch) {
             Ok(length) => length,
             Err(error) if error.kind() == ErrorKind::Interrupted => return Ok(true),
@@ -121,10 +133,12 @@ impl Shipper {
             Err(error) => return Err(error).context("cannot read the server's events"),
         };
         pending.extend_from_slice(&scratch[..length]);
-        let mut rest = &pending[..];
+        let (mut rest, noticed, mut committed) = (&pending[..], Instant::now(), 0);
         self.append(|translator, catalog| {
             while let Some(frame) = Event::take_frame(&mut rest) {
-                translator.event(catalog, Event::decode(frame).context("unknown event")?)?;
+                let event = Event::decode(frame).context("unknown event")?;
+                translator.event(catalog, event)?;
+                committed += commits.count(event);
                 *events += 1;
             }
             Ok(())
@@ -133,7 +147,10 @@ impl Shipper {
         let taken = pending.len() - rest.len();
         if taken > 0 {
             pending.drain(..taken);
-            waiting.push_back((*events, self.log.writer().submitted().end));
+            self.metrics.commits.inc_by(committed);
+            let (end, commit) =
+                (self.log.writer().submitted().end, (committed > 0).then_some(noticed));
+            waiting.push_back(Waiting { events: *events, end, commit });
         }
         Ok(length == scratch.len())
     }
@@ -143,22 +160,15 @@ impl Shipper {
             return;
         }
         let durable = self.log.vdl().end;
-        let reached = incoming.waiting.partition_point(|(_, end)| *end <= durable);
-        if let Some((events, _)) = incoming.waiting.drain(..reached).next_back() {
-            board.set_durable(events);
-        }
-    }
-
-    fn obey(&mut self, order: Order) {
-        match order {
-            Order::Address(node, address) => self.log.set_address(node, &address),
-            Order::Members(group) => self.log.set_members(&group),
-            Order::AddGroup(group) => {
-                self.log.add_group(&group);
-                if self.log.writer().groups().any(|known| known.group.0 == group.id) {
-                    lock(&self.storage.catalog).add_group(GroupId(group.id));
-                }
+        let mut reached = None;
+        while let Some(waiting) = incoming.waiting.pop_front_if(|waiting| waiting.end <= durable) {
+            if let Some(noticed) = waiting.commit {
+                self.metrics.commit_wait.observe(noticed.elapsed().as_secs_f64());
             }
+            reached = Some(waiting.events);
+        }
+        if let Some(events) = reached {
+            board.set_durable(events);
         }
     }
 }

@@ -133,7 +133,14 @@ impl Translator {
                 relative(path).into_iter().for_each(|path| self.add_space(catalog, space, path));
             }
             FileChange::Rename(path) => {
-                relative(path).into_iter().for_each(|path| self.move_space(catalog, space, path));
+                let Some(path) = relative(path) else { return Ok(()) };
+                // A rollback renames over an orphan; in all other cases InnoDB has checked that the path is free.
+                let others =
+                    catalog.spaces.iter().filter(|(id, of)| **id != space && of.path == path);
+                for other in others.map(|(id, _)| *id).collect::<Vec<_>>() {
+                    self.drop_space(catalog, other);
+                }
+                self.move_space(catalog, space, path);
             }
             FileChange::Delete => self.drop_space(catalog, space),
         }

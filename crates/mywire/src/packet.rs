@@ -103,6 +103,18 @@ pub fn challenge(greeting: &[u8]) -> Option<Vec<u8>> {
     Some([fixed.get(4..12)?, fixed.get(31..43)?].concat())
 }
 
+/// The user in a client's first packet, unless the client goes on with TLS, compression or a protocol before 4.1.
+#[must_use]
+pub fn plain_login(payload: &[u8]) -> Option<&[u8]> {
+    const COMPRESS: u32 = 0x20;
+    const PROTOCOL_41: u32 = 0x200;
+    const TLS: u32 = 0x800;
+    let capabilities = u32::from_le_bytes(*payload.first_chunk()?);
+    let name = payload.get(32..)?;
+    let name = &name[..name.iter().position(|byte| *byte == 0)?];
+    (capabilities & (COMPRESS | PROTOCOL_41 | TLS) == PROTOCOL_41).then_some(name)
+}
+
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;
@@ -125,12 +137,22 @@ mod tests {
         assert_eq!(packets[HEADER_BYTES + PAYLOAD_BYTES_MAX..], [0, 0, 0, 8]);
     }
 
+    #[test]
+    fn a_login_names_its_user_unless_the_rest_could_not_be_read() {
+        let login = |flags: u32| [&flags.to_le_bytes()[..], &[0; 28], b"ann\0\0"].concat();
+        assert_eq!(plain_login(&login(0x8201)), Some(&b"ann"[..]));
+        for flags in [0x1, 0x220, 0xa00] {
+            assert_eq!(plain_login(&login(flags)), None);
+        }
+    }
+
     proptest! {
         #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(28), ..ProptestConfig::default() })]
 
         #[test]
         fn no_bytes_cause_a_panic(bytes in proptest::collection::vec(any::<u8>(), 0..64)) {
             let _parsed = (first(&bytes), row(&bytes), challenge(&bytes), ServerError::parse(&bytes));
+            let _user = plain_login(&bytes);
         }
     }
 }

@@ -3,10 +3,10 @@
 
 use std::ffi::{c_int, c_void};
 
+use interpose::export;
 use libc::{size_t, ssize_t};
 use seam::{Board, sys};
 
-use crate::open::export;
 use crate::routed::handoff;
 use crate::{process, raw};
 

@@ -5,9 +5,9 @@
 
 use std::ffi::{CStr, c_char, c_int};
 
+use interpose::export;
 use seam::{PathText, sys};
 
-use crate::open::export;
 use crate::symbols::{self, Backend};
 use crate::{process, replay};
 

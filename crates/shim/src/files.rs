@@ -7,10 +7,10 @@
 
 use std::ffi::{CStr, c_char, c_int};
 
+use interpose::export;
 use libc::{mode_t, off_t};
 use seam::{BLOCK_BYTES, FileKind, Map, Request, SegmentName, sys};
 
-use crate::open::export;
 use crate::place::{self, Place};
 use crate::table::{self, Meaning};
 use crate::{driver, process, raw, relation, tablespace, wal};

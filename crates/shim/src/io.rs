@@ -8,11 +8,11 @@
 
 use std::ffi::{c_int, c_void};
 
+use interpose::export;
 use libc::{iovec, off_t, size_t, ssize_t};
 use seam::access::Extent;
 use seam::{Map, SegmentName, sys};
 
-use crate::open::export;
 use crate::table::{self, Meaning};
 use crate::{raw, relation, replay, wal};
 

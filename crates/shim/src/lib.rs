@@ -22,7 +22,6 @@ mod io;
 mod open;
 mod place;
 mod process;
-mod raw;
 mod relation;
 mod replay;
 mod restore;
@@ -36,3 +35,5 @@ mod vacuum_counts;
 mod version;
 mod wal;
 mod worker;
+
+use interpose::raw;

@@ -10,6 +10,7 @@
 
 use std::ffi::{CStr, c_char, c_int};
 
+use interpose::export;
 use libc::mode_t;
 use seam::{FileKind, Map, Request, SegmentName, sys};
 
@@ -172,24 +173,6 @@ fn duplicate(fd: c_int, copy: c_int) -> c_int {
         Err(errno) => give_up(copy, errno),
     }
 }
-
-macro_rules! export {
-    ($($(#[$doc:meta])* fn $($name:ident),+ ($($argument:ident: $type:ty),*) -> $result:ty = $body:expr;)*) => {
-        $($crate::open::export!(@each $body, ($($argument: $type),*), $result, $($name),+);)*
-    };
-    (@each $body:expr, $arguments:tt, $result:ty, $($name:ident),+) => {
-        $($crate::open::export!(@one $body, $arguments, $result, $name);)+
-    };
-    (@one $body:expr, ($($argument:ident: $type:ty),*), $result:ty, $name:ident) => {
-        #[unsafe(no_mangle)]
-        unsafe extern "C" fn $name($($argument: $type),*) -> $result {
-            // SAFETY: the C caller's promises, passed on unchanged.
-            #[allow(unused_unsafe, reason = "some bodies need it")]
-            unsafe { $body($($argument),*) }
-        }
-    };
-}
-pub(crate) use export;
 
 const HERE: c_int = libc::AT_FDCWD;
 const CREATE: c_int = libc::O_CREAT | libc::O_WRONLY | libc::O_TRUNC;

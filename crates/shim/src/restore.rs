@@ -3,9 +3,9 @@
 
 use std::ffi::{CStr, c_char, c_int, c_void};
 
+use interpose::export;
 use seam::Request;
 
-use crate::open::export;
 use crate::{driver, process};
 
 /// First word of such a command; a file's name follows.

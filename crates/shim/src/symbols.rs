@@ -15,18 +15,15 @@ pub enum Backend {
 
 /// The address of a function or variable, given its name in PostgreSQL 15.
 pub fn address(name: &CStr) -> Option<*mut c_void> {
-    let renamed = version::abi().renamed.iter().find(|(old, _)| *old == name);
-    let name = renamed.map_or(name, |(_, new)| new);
-    // SAFETY: a terminated name; the program's own symbols are looked through.
-    let address = unsafe { libc::dlsym(libc::RTLD_DEFAULT, name.as_ptr()) };
-    (!address.is_null()).then_some(address)
+    // SAFETY: any symbol has an address.
+    unsafe { function(name) }
 }
 
 /// The symbol of this name. `F` must be a function pointer with its signature, or a pointer to its type.
 pub unsafe fn function<F: Copy>(name: &CStr) -> Option<F> {
-    const { assert!(size_of::<F>() == size_of::<*mut c_void>()) };
+    let renamed = version::abi().renamed.iter().find(|(old, _)| *old == name);
     // SAFETY: the caller's promise about `F`.
-    address(name).map(|address| unsafe { std::mem::transmute_copy(&address) })
+    unsafe { interpose::symbol(renamed.map_or(name, |(_, new)| new)) }
 }
 
 /// This process's kind (`MyBackendType`), if it is one of these.

@@ -8,10 +8,10 @@
 
 use std::ffi::{CStr, c_char, c_int};
 
+use interpose::export;
 use libc::mode_t;
 use seam::sys;
 
-use crate::open::export;
 use crate::place::{self, Place};
 use crate::{process, raw, replay};
 

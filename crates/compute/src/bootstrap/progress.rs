@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 use registry::{Client, InstanceHeartbeat, InstanceRole, VolumeInfo};
 
 use crate::daemon::host::Host;
+use crate::daemon::role::Candidate;
 
 const BEAT_EVERY: Duration = Duration::from_secs(1);
 
@@ -35,8 +36,20 @@ impl Opening {
     /// # Errors
     /// When a thread cannot be had.
     pub fn begin(host: &Host<'_>, volume: &VolumeInfo, begun: Instant) -> anyhow::Result<Opening> {
+        Opening::begin_for(host, volume, begun)
+    }
+
+    /// [`Opening::begin`] for an instance of any engine.
+    ///
+    /// # Errors
+    /// When a thread cannot be had.
+    pub fn begin_for(
+        host: &impl Candidate,
+        volume: &VolumeInfo,
+        begun: Instant,
+    ) -> anyhow::Result<Opening> {
         let beat = Arc::new(Beat::default());
-        let (told, control) = (Arc::clone(&beat), host.control.clone());
+        let (told, control) = (Arc::clone(&beat), host.control().clone());
         let first = host.introduction(InstanceRole::Writer, volume.id);
         let thread = std::thread::Builder::new()
             .name("opening".to_owned())

@@ -1,9 +1,10 @@
-//! What is in the cache, and what goes next: a clock over the blocks of all segment files that rule
-//! R4a lets go. A block that was used since the hand last passed is spared once.
+//! What is in the cache, and what goes next: the clock of the `eviction` crate, over the blocks of all segment files
+//! that rule R4a lets go.
 
 use std::fs;
 use std::io;
 
+use eviction::{Blocks, Files};
 use seam::{Instance, SegmentName};
 
 use crate::cache::local::Local;
@@ -11,9 +12,6 @@ use crate::cache::local::Local;
 /// Fork numbers as in file names.
 const MAIN: u32 = 0;
 const INIT: u32 = 3;
-
-/// So many files are cheap to examine: a few databases' catalogs, and some hundred tables.
-pub(super) const FEW_FILES: usize = 4096;
 
 /// Blocks of one file that may go, by number within the file.
 #[derive(Debug)]
@@ -67,17 +65,38 @@ fn may_go(instance: &Instance, name: &SegmentName) -> bool {
     name.fork == MAIN && fs::symlink_metadata(instance.data(&init).as_str()).is_err()
 }
 
-/// Files looked at are open until their blocks have gone: as many at once.
-const FILES_MAX: usize = 256;
+/// An instance's segment files.
+struct Segments<'a>(&'a Instance);
+
+impl Files for Segments<'_> {
+    type Name = SegmentName;
+    type File = Local;
+
+    fn list(&self) -> io::Result<Vec<SegmentName>> {
+        segments(self.0)
+    }
+
+    fn open(&self, name: &SegmentName) -> io::Result<Option<Local>> {
+        if may_go(self.0, name) { Local::open(self.0, name) } else { Ok(None) }
+    }
+}
+
+impl Blocks for Local {
+    fn cached(&self, first: u32) -> io::Result<impl Iterator<Item = (u32, bool)>> {
+        Ok((first..self.blocks()?).filter_map(move |block| {
+            let state = self.map.state(block);
+            (!state.is_absent() && !state.is_claimed()).then(|| (block, state.is_referenced()))
+        }))
+    }
+
+    fn clear_used(&self, block: u32) {
+        self.map.clear_referenced(block);
+    }
+}
 
 /// The clock's hand.
 #[derive(Debug, Default)]
-pub struct Clock {
-    /// Where it stands: the next block to look at.
-    hand: (SegmentName, u32),
-    /// The files as last listed. Many are listed only once a revolution.
-    names: Vec<SegmentName>,
-}
+pub struct Clock(eviction::Clock<SegmentName>);
 
 impl Clock {
     /// Picks up to `want` blocks to let go, sparing used ones once; goes round at most twice.
@@ -85,39 +104,8 @@ impl Clock {
     /// # Errors
     /// When files cannot be looked at.
     pub fn pick(&mut self, instance: &Instance, want: usize) -> io::Result<Vec<Candidates>> {
-        let mut names = std::mem::take(&mut self.names);
-        if names.len() <= FEW_FILES {
-            names = segments(instance)?;
-        }
-        let mut has_wrapped = false;
-        let start = names.partition_point(|name| *name < self.hand.0);
-        let mut picked: Vec<Candidates> = Vec::new();
-        let mut count = 0;
-        for name in names.iter().cycle().skip(start).take(names.len() * 2) {
-            if count >= want || picked.len() >= FILES_MAX {
-                break;
-            }
-            has_wrapped |= names.first() == Some(name) && *name != self.hand.0;
-            let first = if *name == self.hand.0 { self.hand.1 } else { 0 };
-            if !may_go(instance, name) {
-                self.hand = (*name, u32::MAX);
-                continue;
-            }
-            let Some(local) = Local::open(instance, name)? else { continue };
-            let (blocks, next) = pick_from(&local, first, want - count, true)?;
-            self.hand = (*name, next);
-            count += blocks.len();
-            if !blocks.is_empty() {
-                picked.push(Candidates { local, blocks });
-            }
-            if next == u32::MAX && names.last() == Some(name) {
-                self.hand = Default::default();
-            }
-        }
-        if !has_wrapped {
-            self.names = names;
-        }
-        Ok(picked)
+        let picked = self.0.pick(&Segments(instance), want)?;
+        Ok(picked.into_iter().map(|(local, blocks)| Candidates { local, blocks }).collect())
     }
 }
 
@@ -129,31 +117,11 @@ pub fn everything(instance: &Instance) -> io::Result<Vec<Candidates>> {
     let mut found = Vec::new();
     for name in segments(instance)?.iter().filter(|name| may_go(instance, name)) {
         if let Some(local) = Local::open(instance, name)? {
-            let (blocks, _) = pick_from(&local, 0, usize::MAX, false)?;
+            let blocks: Vec<u32> = local.cached(0)?.map(|(block, _)| block).collect();
             if !blocks.is_empty() {
                 found.push(Candidates { local, blocks });
             }
         }
     }
     Ok(found)
-}
-
-/// Present, unclaimed blocks from `first` on, and where to go on (`u32::MAX`: the file is done).
-fn pick_from(local: &Local, first: u32, want: usize, spare: bool) -> io::Result<(Vec<u32>, u32)> {
-    let mut blocks = Vec::new();
-    for block in first..local.blocks()? {
-        if blocks.len() >= want {
-            return Ok((blocks, block));
-        }
-        let state = local.map.state(block);
-        if state.is_absent() || state.is_claimed() {
-            continue;
-        }
-        if spare && state.is_referenced() {
-            local.map.clear_referenced(block);
-            continue;
-        }
-        blocks.push(block);
-    }
-    Ok((blocks, u32::MAX))
 }

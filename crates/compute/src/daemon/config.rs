@@ -4,8 +4,10 @@ use std::net::{IpAddr, SocketAddr, ToSocketAddrs as _, UdpSocket};
 use std::path::PathBuf;
 use std::time::Duration;
 
-use registry::InstanceRole;
-use types::{Az, NodeId};
+use link::Party;
+use registry::{InstanceHeartbeat, InstanceRole, VolumeInfo};
+use types::{Az, NodeId, VolumeId};
+use wire::Speaker;
 
 /// Everything the daemon needs to know. Nothing is read from the environment.
 #[derive(Debug, Clone)]
@@ -55,6 +57,29 @@ pub struct ComputeConfig {
 }
 
 impl ComputeConfig {
+    /// What the configuration contributes to the instance's heartbeats.
+    #[must_use]
+    pub fn introduction(&self, role: InstanceRole, volume: VolumeId) -> InstanceHeartbeat {
+        InstanceHeartbeat {
+            az: self.az,
+            endpoint: self.endpoint(),
+            daemon_pid: std::process::id(),
+            tier: self.tier,
+            ..InstanceHeartbeat::first(self.name.to_string(), role, volume)
+        }
+    }
+
+    /// How the instance introduces itself to a volume's nodes.
+    #[must_use]
+    pub fn party(&self, volume: &VolumeInfo) -> Party {
+        Party {
+            cluster: volume.cluster,
+            from: Speaker::Instance { name: self.name, volume: volume.id },
+            az: self.az,
+            az_latency: self.az_latency,
+        }
+    }
+
     /// Where others reach the server: at the first address that it listens on. If that is any, at the one from
     /// which this host reaches the control plane.
     #[must_use]

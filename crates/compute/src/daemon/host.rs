@@ -7,7 +7,6 @@ use link::Party;
 use registry::{Client, InstanceHeartbeat, InstanceRole, VolumeInfo};
 use seam::Instance;
 use types::VolumeId;
-use wire::Speaker;
 
 use crate::daemon::config::ComputeConfig;
 use crate::daemon::metrics::DriverMetrics;
@@ -58,25 +57,16 @@ impl Host<'_> {
     #[must_use]
     pub fn introduction(&self, role: InstanceRole, volume: VolumeId) -> InstanceHeartbeat {
         InstanceHeartbeat {
-            az: self.config.az,
-            endpoint: self.config.endpoint(),
             relay: self.relay.clone(),
             http: Some(self.http.clone()),
-            daemon_pid: std::process::id(),
             data_dir: self.server.pgdata().to_string_lossy().into_owned(),
-            tier: self.config.tier,
-            ..InstanceHeartbeat::first(self.config.name.to_string(), role, volume)
+            ..self.config.introduction(role, volume)
         }
     }
 
     /// How this instance introduces itself to a volume's nodes.
     #[must_use]
     pub fn party(&self, volume: &VolumeInfo) -> Party {
-        Party {
-            cluster: volume.cluster,
-            from: Speaker::Instance { name: self.config.name, volume: volume.id },
-            az: self.config.az,
-            az_latency: self.config.az_latency,
-        }
+        self.config.party(volume)
     }
 }

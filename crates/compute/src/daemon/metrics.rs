@@ -36,9 +36,9 @@ pub struct DriverMetrics {
     /// Of those: what they found is in the volume.
     pub free_space_kept: Gauge,
     /// Commit records routed.
-    pub(crate) commits: Counter,
+    pub commits: Counter,
     /// From reading WAL that PostgreSQL has written until it is durable.
-    pub(crate) commit_wait: Histogram,
+    pub commit_wait: Histogram,
     pub(crate) slots: SlotMetrics,
     pub(crate) prewarm: PrewarmMetrics,
     /// The cache's counters, in the order of [`CACHE`].
@@ -138,6 +138,14 @@ impl DriverMetrics {
             gauge.set(CacheStats::get(field(stats)).cast_signed());
         }
     }
+}
+
+/// Registers a replica's lag.
+#[must_use]
+pub fn replay_lag(metrics: &Metrics) -> Gauge {
+    let help =
+        "Time from a commit on the writer until it is visible on this replica; -1 if unknown";
+    metrics.gauge("replay_lag_milliseconds", help)
 }
 
 impl From<&DriverMetrics> for LogMetrics {

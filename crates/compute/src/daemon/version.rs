@@ -4,12 +4,11 @@
 
 use anyhow::Context as _;
 use pgwal::Version;
-use registry::{CreateVolume, EngineVersion, InstanceRole, VolumeInfo, WithEngine};
-use volume::patiently;
+use registry::{EngineVersion, VolumeInfo, WithEngine};
 
 use crate::daemon::host::Host;
+use crate::daemon::lifecycle::look_up;
 use crate::daemon::options::ComputeOptions;
-use crate::daemon::signals::asked_to_stop;
 use crate::server::programs;
 
 const ENGINE: &str = "postgresql";
@@ -20,7 +19,7 @@ pub(crate) fn find_volume(host: &mut Host<'_>) -> anyhow::Result<VolumeInfo> {
     let (configured, wanted) =
         (programs::release(given)?.version, ComputeOptions::current().pg_version);
     let new = EngineVersion::new(ENGINE, &wanted.unwrap_or(configured).to_string());
-    let WithEngine { volume, engine } = look_up(host, &new)?;
+    let WithEngine { volume, engine } = look_up(&*host, &new)?;
     let supported = engine.version.parse::<Version>().ok().filter(|_| engine.name == ENGINE);
     let version = supported.with_context(|| {
         format!(
@@ -41,23 +40,4 @@ pub(crate) fn find_volume(host: &mut Host<'_>) -> anyhow::Result<VolumeInfo> {
     programs::check_imports(&host.server.pg_bin, version)?;
     host.instance = host.instance.with_version(version.major());
     Ok(volume)
-}
-
-fn look_up(host: &Host<'_>, new: &EngineVersion) -> anyhow::Result<WithEngine<VolumeInfo>> {
-    let (control, name, stop) = (&host.control, &host.config.volume, &asked_to_stop);
-    if host.config.role == InstanceRole::Writer {
-        let group_bytes = host.config.group_bytes;
-        let volume = CreateVolume { name: name.clone(), group_bytes, limit_bytes: None };
-        let request = WithEngine { volume, engine: new.clone() };
-        return patiently("find or create the volume", stop, || {
-            control.create_volume_with_engine(&request)
-        });
-    }
-    let volumes = patiently("look for the volume", stop, || control.volumes())?;
-    let volume = volumes.into_iter().find(|volume| volume.name == *name).with_context(|| {
-        format!(
-            "there is no volume `{name}` to replicate; `sixfold volume list` shows those there are"
-        )
-    })?;
-    patiently("read the volume", stop, || control.volume_with_engine(volume.id))
 }

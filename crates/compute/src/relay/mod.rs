@@ -7,17 +7,15 @@
 
 pub mod allowlist;
 mod answers;
+pub mod transport;
 pub(crate) mod tunnel;
 
-use std::io::{self, BufRead as _, BufReader, ErrorKind, Read, Write};
-use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
+use std::io::{self, BufRead as _, BufReader, Read as _, Write as _};
+use std::net::{Shutdown, SocketAddr};
 use std::os::unix::net::UnixStream;
 use std::path::PathBuf;
-use std::sync::Arc;
 use std::thread::Builder;
-use std::time::Duration;
 
-use anyhow::Context as _;
 use pgwire::messages::fatal;
 use pgwire::replies;
 use pgwire::startup::{Asked, parse};
@@ -26,18 +24,13 @@ use tls::{Channel, audit};
 #[doc(hidden)]
 pub use allowlist as speech;
 use allowlist::{Purpose, Refused, admit_as};
+use transport::{Rejection, Service, pass_on};
 
 use crate::server::process::ServerConfig;
 use crate::server::worker::Worker;
 
-/// Fifteen replicas have three sessions each at most.
-const SESSIONS_MAX: usize = 64;
 /// Longest message of a replica, which are all short.
 const MESSAGE_BYTES_MAX: usize = 4096;
-/// As much of the log as is passed on at once.
-const BUFFER_BYTES: usize = 128 << 10;
-/// Pause when no connection can be taken, for want of files perhaps.
-const ACCEPT_AGAIN_AFTER: Duration = Duration::from_millis(200);
 
 /// Why a session ends, unless its replica is gone.
 enum Ended {
@@ -74,7 +67,7 @@ struct Target {
 /// When the address cannot be had.
 pub fn start_for(listen: &str, server: &ServerConfig) -> anyhow::Result<SocketAddr> {
     tunnel::enable(server);
-    spawn(listen, Target { socket: server.socket(), worker: Some(server.worker()) })
+    transport::listen(listen, Target { socket: server.socket(), worker: Some(server.worker()) })
 }
 
 /// The same for a server with this socket that runs without the preload library.
@@ -82,81 +75,39 @@ pub fn start_for(listen: &str, server: &ServerConfig) -> anyhow::Result<SocketAd
 /// # Errors
 /// When the address cannot be had.
 pub fn start(listen: &str, server: PathBuf) -> anyhow::Result<SocketAddr> {
-    spawn(listen, Target { socket: server, worker: None })
+    transport::listen(listen, Target { socket: server, worker: None })
 }
 
-fn spawn(listen: &str, server: Target) -> anyhow::Result<SocketAddr> {
-    let listener = TcpListener::bind(listen).with_context(|| {
-        format!("cannot listen for replicas at {listen}; free it or choose another (--relay)")
-    })?;
-    let address = listener.local_addr().context("a bound socket has an address")?;
-    let sessions = Arc::new(server);
-    let take = move || {
-        for caller in listener.incoming() {
-            let taken = caller.and_then(|caller| {
-                let server = Arc::clone(&sessions);
-                let serve = move || serve(&caller, &server);
-                Builder::new().name("relay".to_owned()).spawn(serve)
-            });
-            if let Err(error) = taken {
-                tracing::warn!(%error, "cannot accept a replica's connection");
-                std::thread::sleep(ACCEPT_AGAIN_AFTER);
+impl Service for Target {
+    fn serve(&self, mut caller: &Channel, from: &str) {
+        let reply = match relay(caller, self) {
+            Err(Ended::Refused { sqlstate, message }) => {
+                if sqlstate != "57P03" {
+                    audit::refused(caller.identity().as_ref(), from, "use the relay", &message);
+                }
+                tracing::warn!(from, message, "refused a connection to the replication relay");
+                fatal(sqlstate, &message, "")
             }
-        }
-    };
-    Builder::new().name("relay".to_owned()).spawn(take).context("cannot start a thread")?;
-    Ok(address)
-}
-
-/// Serves one session to its end. The server is shared by those that run.
-fn serve(mut socket: &TcpStream, server: &Arc<Target>) {
-    let from = socket.peer_addr().map_or_else(|_| "?".to_owned(), |from| from.to_string());
-    // One is the listener's.
-    if Arc::strong_count(server) > SESSIONS_MAX + 1 {
-        let message = format!("too many replica connections (the limit is {SESSIONS_MAX})");
-        audit::refused(None, &from, "connect to the relay", &message);
-        socket.write_all(&fatal("53300", &message, "")).ok(); // it may be gone already
-        return;
+            Err(Ended::Unavailable(message)) => fatal("57P03", &message, ""),
+            Ok(()) | Err(Ended::Gone) => return,
+        };
+        caller.write_all(&reply).ok(); // it may be gone already
     }
-    let accept = |socket| Channel::accept(socket, tls::installed());
-    let caller = match link::configure(socket).and_then(|()| socket.try_clone()).and_then(accept) {
-        Ok(caller) => caller,
-        Err(error) if error.kind() == ErrorKind::PermissionDenied => {
-            audit::refused(None, &from, "connect to the relay", &error.to_string());
-            socket.write_all(&fatal("28000", &error.to_string(), "")).ok();
-            return;
-        }
-        Err(_) => return,
-    };
-    let reply = match relay(&caller, server) {
-        Err(Ended::Refused { sqlstate, message }) => {
-            if sqlstate != "57P03" {
-                audit::refused(caller.identity().as_ref(), &from, "use the relay", &message);
-            }
-            tracing::warn!(from, message, "refused a connection to the replication relay");
-            fatal(sqlstate, &message, "")
-        }
-        Err(Ended::Unavailable(message)) => fatal("57P03", &message, ""),
-        Ok(()) | Err(Ended::Gone) => return,
-    };
-    (&caller).write_all(&reply).ok(); // it may be gone already
-}
 
-/// Refuses an authenticated caller that is not an instance of this one's volume.
-fn authorize(caller: &Channel) -> Result<(), Ended> {
-    let (Some(who), Some(own)) = (caller.identity(), tls::installed()) else { return Ok(()) };
-    let is_replica = own.identity().volume().is_some_and(|volume| who.is_instance_of(volume));
-    if is_replica || who.role().is_unrestricted() {
-        return Ok(());
+    fn error(&self, why: Rejection, message: &str) -> Vec<u8> {
+        let sqlstate = match why {
+            Rejection::Full => "53300",
+            Rejection::Unauthenticated => "28000",
+        };
+        fatal(sqlstate, message, "")
     }
-    let message = format!("permission denied: {who} is not an instance of this volume");
-    Err(Ended::Refused { sqlstate: "28000", message })
 }
 
 fn relay(caller: &Channel, target: &Target) -> Result<(), Ended> {
     let user = if target.worker.is_some() { seam::worker::REPLICATION_USER } else { "postgres" };
     let packet = first_packet(caller)?;
-    authorize(caller)?;
+    transport::authorize(caller, &Vec::new)
+        .map_err(|message| Ended::Refused { sqlstate: "28000", message })?;
     let (purpose, greeting) = admit_as(&packet, user)?;
     caller.clear_deadline()?;
     if let (Purpose::Questions, Some(worker)) = (purpose, &target.worker) {
@@ -226,16 +177,4 @@ fn listen(
         take(&head, &body)?;
     }
     Ok(())
-}
-
-/// Copies bytes until either side is gone.
-fn pass_on(mut from: impl Read, mut to: impl Write) {
-    let mut buffer = vec![0; BUFFER_BYTES];
-    loop {
-        match from.read(&mut buffer) {
-            Err(error) if error.kind() == ErrorKind::Interrupted => {}
-            Ok(count @ 1..) if to.write_all(&buffer[..count]).is_ok() => {}
-            _ => break,
-        }
-    }
 }

@@ -6,23 +6,20 @@
 use std::collections::VecDeque;
 use std::fs::File;
 use std::io::{self, Write as _};
-use std::net::{Shutdown, TcpStream};
+use std::net::Shutdown;
 use std::os::fd::AsRawFd as _;
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::Builder;
-use std::time::Duration;
 
 use anyhow::Context as _;
 use pgwire::messages::fatal;
 use rustix::net::sockopt::socket_peercred;
-use tls::{Channel, Expect};
 
-use super::{ACCEPT_AGAIN_AFTER, pass_on};
+use super::transport::{ACCEPT_AGAIN_AFTER, connect, pass_on};
 use crate::server::process::ServerConfig;
 
-const CONNECT_WITHIN: Duration = Duration::from_secs(2);
 /// Relays that keep their socket: the present writer's, and those of the last few.
 const TUNNELS_MAX: usize = 4;
 
@@ -124,7 +121,7 @@ fn serve(mut local: &UnixStream, relay: &str) {
     if !socket_peercred(local).is_ok_and(|peer| peer.uid == rustix::process::geteuid()) {
         return;
     }
-    match connect(relay) {
+    match connect(relay, None) {
         Ok(remote) => std::thread::scope(|scope| {
             let down = Builder::new().name("tunnel".to_owned()).spawn_scoped(scope, || {
                 pass_on(&remote, local);
@@ -140,15 +137,4 @@ fn serve(mut local: &UnixStream, relay: &str) {
             local.write_all(&fatal("08001", &message, "")).ok(); // it may be gone
         }
     }
-}
-
-fn connect(relay: &str) -> io::Result<Channel> {
-    let address = link::resolve(relay).map_err(io::Error::other)?;
-    let socket = TcpStream::connect_timeout(&address, CONNECT_WITHIN)?;
-    link::configure(&socket)?;
-    let credentials = tls::installed();
-    let volume = credentials.as_ref().and_then(|own| own.identity().volume().map(str::to_owned));
-    let channel =
-        Channel::connect(socket, credentials, volume.map_or(Expect::Anyone, Expect::InstanceOf))?;
-    channel.clear_deadline().map(|()| channel)
 }

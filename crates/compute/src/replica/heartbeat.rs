@@ -1,4 +1,4 @@
-//! A replica's heartbeats: what it tells the control plane, and what it hears of its writer.
+//! A replica's heartbeats, for any engine: what it tells the control plane, and what it hears of its writer.
 //!
 //! What it tells of its position holds back the volume's low-water mark. When it hears that the mark has
 //! passed it, it has lost its hold (it was silent, or too far behind): it is thrown away (rule D33).
@@ -8,7 +8,9 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread::{JoinHandle, Thread};
 use std::time::{Duration, Instant};
 
-use registry::{Client, HeartbeatAnswer, InstanceHeartbeat, Order, ProblemCode, WriterSeen};
+use registry::{
+    Client, HeartbeatAnswer, InstanceHeartbeat, Order, ProblemCode, VolumeInfo, WriterSeen,
+};
 use types::{Lsn, VolumeId};
 
 use crate::daemon::region;
@@ -29,7 +31,7 @@ pub struct Pulse {
     beat: Mutex<InstanceHeartbeat>,
     heard: Mutex<HeartbeatAnswer>,
     /// Once there is a server.
-    following: Mutex<Option<Following>>,
+    following: Mutex<Option<Arc<dyn Position>>>,
     steps: Mutex<Steps>,
     /// Why the control plane hears it no more.
     refused: Mutex<Option<String>>,
@@ -66,6 +68,40 @@ pub struct Following {
     pub log: Arc<ReplicaLog>,
     /// To learn of new members.
     pub whereabouts: Arc<Whereabouts>,
+}
+
+/// Where in the volume a replica's server is.
+pub trait Position: Send + Sync {
+    /// How far a promotion would not have to catch up.
+    fn replayed(&self) -> Lsn;
+    /// The position as of which it reads pages now.
+    fn read_point(&self) -> Lsn;
+    /// The same, if that never moves.
+    fn pin(&self) -> Option<Lsn> {
+        None
+    }
+    /// Takes the volume's current members.
+    fn learn(&self, volume: &VolumeInfo);
+}
+
+impl std::fmt::Debug for dyn Position {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "Position at {}", self.read_point())
+    }
+}
+
+impl Position for Following {
+    fn replayed(&self) -> Lsn {
+        self.log.replayed()
+    }
+
+    fn read_point(&self) -> Lsn {
+        self.whereabouts.replayed()
+    }
+
+    fn learn(&self, volume: &VolumeInfo) {
+        self.whereabouts.learn(volume);
+    }
 }
 
 /// The thread that beats, until this is dropped.
@@ -109,7 +145,12 @@ impl Pulse {
 
     /// From now on the server's position is told.
     pub fn follow(&self, following: Following) {
-        *lock(&self.following) = Some(following);
+        self.report(Arc::new(following));
+    }
+
+    /// [`Pulse::follow`] for any engine.
+    pub fn report(&self, position: Arc<dyn Position>) {
+        *lock(&self.following) = Some(position);
     }
 
     /// The volume's writer, when one was heard lately.
@@ -145,7 +186,7 @@ impl Pulse {
             return Some(why);
         }
         let low_water = self.writer()?.low_water_mark?;
-        let replayed = lock(&self.following).as_ref()?.whereabouts.replayed();
+        let replayed = lock(&self.following).as_ref()?.read_point();
         (replayed < low_water).then(|| {
             format!(
                 "replay is at {replayed}, but the volume keeps no page versions below {low_water}"
@@ -155,13 +196,14 @@ impl Pulse {
 
     fn tell(&self) {
         let following = lock(&self.following).clone();
-        let replayed: Option<Lsn> = following.as_ref().map(|following| following.log.replayed());
+        let replayed: Option<Lsn> = following.as_ref().map(|following| following.replayed());
         let beat = {
             let mut beat = lock(&self.beat);
             // Before there is a server: where the mark was when the control plane first told.
             let mark = || self.writer().and_then(|writer| writer.low_water_mark);
             let before = lock(&self.steps).take(replayed, Instant::now());
-            beat.reads_from = before.or(beat.reads_from).or_else(mark);
+            let pin = following.as_ref().and_then(|following| following.pin());
+            beat.reads_from = pin.or(before).or(beat.reads_from).or_else(mark);
             beat.replay_lsn = replayed;
             beat.clone()
         };
@@ -182,7 +224,7 @@ impl Pulse {
         let news = std::mem::replace(&mut *lock(&self.heard), answer.clone()).news != answer.news;
         if news && let Some(following) = following {
             match self.control.volume(beat.volume) {
-                Ok(volume) => following.whereabouts.learn(&volume),
+                Ok(volume) => following.learn(&volume),
                 Err(error) => {
                     tracing::debug!(%error, "cannot refresh the volume's members");
                     lock(&self.heard).news = answer.news.wrapping_sub(1); // once more

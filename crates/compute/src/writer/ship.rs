@@ -16,13 +16,13 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, anyhow};
 use pgwal::layout::op;
-use registry::GroupInfo;
 use seam::SharedBoard;
-use types::{Lsn, NodeId, Timeline, WRITER_LEAD_BYTES_MAX};
+use types::{Lsn, Timeline, WRITER_LEAD_BYTES_MAX};
 use volume::write::limits::check_length;
 use volume::{LogError, VolumeLog};
 
 use crate::daemon::metrics::DriverMetrics;
+pub use crate::daemon::upkeep::Order;
 use crate::ingest::state::Shared;
 use crate::ingest::wal_tail::WalTail;
 use crate::writer::wakeup::Bell;
@@ -30,17 +30,6 @@ use crate::writer::wakeup::Bell;
 /// Once everything is durable, the last two of six acknowledgements are not worth waking up for one
 /// by one: for so long only PostgreSQL can wake the loop.
 const STRAGGLERS: Duration = Duration::from_millis(2);
-
-/// What other threads ask of the driver's.
-#[derive(Debug)]
-pub enum Order {
-    /// The volume has one more group.
-    AddGroup(GroupInfo),
-    /// A group's member set has changed.
-    Members(GroupInfo),
-    /// A node is somewhere else now.
-    Address(NodeId, String),
-}
 
 /// Writes to the local log whose records are on their way.
 #[derive(Debug)]
@@ -230,11 +219,7 @@ impl Shipper {
 
     fn take_orders(&mut self) {
         while let Ok(order) = self.orders.try_recv() {
-            match order {
-                Order::Address(node, address) => self.log.set_address(node, &address),
-                Order::AddGroup(info) => self.log.add_group(&info),
-                Order::Members(info) => self.log.set_members(&info),
-            }
+            order.apply(&mut self.log);
         }
     }
 }

@@ -5,11 +5,11 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, bail, ensure};
 use compute::daemon::region;
+use compute::replica::heartbeat::Pulse;
 use mywire::{Rows, quote};
-use types::VolumeId;
 
-use crate::heartbeat::Heartbeats;
 use crate::host::Host;
+use crate::relay::{Source, Tunnel};
 use crate::server::{REPLICA_USER, Reconnecting};
 
 const LOOK_EVERY: Duration = Duration::from_millis(20);
@@ -23,12 +23,12 @@ const UNKNOWN_POSITION: &str = "1236";
 
 pub struct Follower<'a> {
     host: &'a Host<'a>,
-    heartbeats: &'a Heartbeats,
-    volume: VolumeId,
+    pulse: &'a Pulse,
+    tunnel: &'a Tunnel,
     password: &'a str,
     session: Reconnecting<'a>,
-    /// The address and epoch of the writer that the server was pointed at.
-    source: Option<(String, u64)>,
+    /// The writer that the server was pointed at.
+    source: Option<Source>,
     /// How much had been received at recent polls.
     received: VecDeque<(u64, Instant)>,
     /// Everything received until then has been applied.
@@ -38,13 +38,13 @@ pub struct Follower<'a> {
 impl<'a> Follower<'a> {
     pub fn new(
         host: &'a Host<'a>,
-        heartbeats: &'a Heartbeats,
-        volume: VolumeId,
+        pulse: &'a Pulse,
+        tunnel: &'a Tunnel,
         password: &'a str,
     ) -> Follower<'a> {
         let session = Reconnecting::new(&host.config.dir);
         let (source, received, current_at) = (None, VecDeque::new(), Instant::now());
-        Follower { host, heartbeats, volume, password, session, source, received, current_at }
+        Follower { host, pulse, tunnel, password, session, source, received, current_at }
     }
 
     /// Runs until `is_over`. An error means that the replica must rebase.
@@ -62,17 +62,17 @@ impl<'a> Follower<'a> {
                 Ok(lag) => {
                     failures = 0;
                     let ms = lag.map(|lag| lag.as_millis() as u64);
-                    self.heartbeats.set(|beat| beat.lag_ms = ms);
+                    self.pulse.set(|beat| beat.lag_ms = ms);
                     self.host.lag.set(ms.map_or(-1, u64::cast_signed));
                     if !is_ready && (ms.is_none_or(|ms| ms == 0) || begun.elapsed() > READY_WITHIN)
                     {
                         is_ready = true;
-                        self.heartbeats.set_state("ready");
+                        self.pulse.set(|beat| "ready".clone_into(&mut beat.state));
                         tracing::info!(port = self.host.config.port, "ready for reads");
                     }
                 }
                 Err(error) if error.is::<mywire::Error>() && failures < FAILURES_MAX => {
-                    failures += 1
+                    failures += 1;
                 }
                 Err(error) => return Err(error),
             }
@@ -85,14 +85,15 @@ impl<'a> Follower<'a> {
     }
 
     /// The writer to follow. In a secondary region it is the primary's: the volumes have the same binary log.
-    fn writer(&self) -> Option<(String, u64)> {
+    fn writer(&self) -> Option<Source> {
         if region::is_secondary() {
-            let view = self.host.control.global_of(self.volume, None).ok()??;
+            let view = self.host.control.global_of(self.pulse.volume(), None).ok()??;
             let writer = view.primary_writer().filter(|writer| writer.ready)?;
-            return Some((writer.endpoint.clone(), writer.epoch));
+            let volume = Some(view.config.region(view.config.primary())?.volume.clone());
+            return Some(Source { relay: writer.relay.clone(), volume, epoch: writer.epoch });
         }
-        let writer = self.heartbeats.answer().writer.filter(|writer| writer.state == "ready")?;
-        Some((writer.endpoint, writer.epoch))
+        let writer = self.pulse.writer().filter(|writer| writer.state == "ready")?;
+        Some(Source { relay: writer.relay, volume: None, epoch: writer.epoch })
     }
 
     /// Returns the lag, which is unknown without a writer.
@@ -123,14 +124,13 @@ impl<'a> Follower<'a> {
         Ok(Some(now.saturating_duration_since(self.current_at)))
     }
 
-    fn connect(&mut self, writer: (String, u64)) -> anyhow::Result<()> {
-        let (host, port) = writer.0.rsplit_once(':').context("the writer's address has no port")?;
-        let (host, port) = (quote(input::address::unbracketed(host)), port.parse::<u16>()?);
-        tracing::info!(writer = writer.0, "following the writer's binary log");
+    fn connect(&mut self, writer: Source) -> anyhow::Result<()> {
+        tracing::info!(relay = writer.relay, "following the writer's binary log");
+        let port = self.tunnel.lead_to(&writer);
         self.session.query(&format!(
-            "STOP SLAVE; CHANGE MASTER TO master_host = {host}, master_port = {port}, \
+            "STOP SLAVE; CHANGE MASTER TO master_host = '127.0.0.1', master_port = {port}, \
              master_user = '{REPLICA_USER}', master_password = {}, master_use_gtid = slave_pos, \
-             master_connect_retry = 1; START SLAVE",
+             master_ssl = 0, master_connect_retry = 1; START SLAVE",
             quote(self.password)
         ))?;
         self.received.clear();

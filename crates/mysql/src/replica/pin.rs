@@ -1,13 +1,15 @@
 //! The durable point at which a replica starts.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use compute::daemon::role;
+use compute::replica::heartbeat::{Position, Pulse};
 use innodb::keys::Key;
-use types::{Lsn, VolumeId};
+use registry::VolumeInfo;
+use types::Lsn;
 
 use crate::catalog::lock;
-use crate::heartbeat::Heartbeats;
 use crate::host::Host;
 use crate::storage::{Members, Storage, View};
 
@@ -16,32 +18,56 @@ const DDL_LOG: &[u8] = b"ddl_recovery.log";
 const DDL_BLOCK_BYTES: usize = 4096;
 const UNFINISHED: u8 = 1;
 
+/// What heartbeats report.
+pub struct Pin {
+    pub at: Lsn,
+    pub members: Arc<Members>,
+    /// The volume's durable point when it was last surveyed.
+    pub durable: AtomicU64,
+}
+
+impl Position for Pin {
+    /// A promotion starts from the volume, so it does not depend on how far the server has followed.
+    fn replayed(&self) -> Lsn {
+        Lsn(self.durable.load(Relaxed))
+    }
+
+    fn read_point(&self) -> Lsn {
+        self.at
+    }
+
+    fn pin(&self) -> Option<Lsn> {
+        Some(self.at)
+    }
+
+    fn learn(&self, volume: &VolumeInfo) {
+        *lock(&self.members.volume) = volume.clone();
+    }
+}
+
 /// The volume as of a pin.
 pub struct Pinned {
-    pub pin: Lsn,
+    pub pin: Arc<Pin>,
     /// No page has a higher LSN of InnoDB's.
     pub innodb_lsn: u64,
-    pub members: Arc<Members>,
     pub storage: Arc<Storage>,
 }
 
 impl Pinned {
     /// Pins the newest durable point that the storage nodes know.
-    pub fn now(
-        host: &Host<'_>,
-        volume: VolumeId,
-        heartbeats: &Heartbeats,
-    ) -> anyhow::Result<Pinned> {
-        let info = role::read(host, volume)?;
-        let members = Arc::new(Members::new(host.party(&info), info));
-        let (pin, innodb_lsn) = members.durable()?;
-        heartbeats.set(|beat| (beat.reads_from, beat.replay_lsn) = (Some(pin), Some(pin)));
+    pub fn now(host: &Host<'_>, pulse: &Pulse) -> anyhow::Result<Pinned> {
+        let info = role::read(host, pulse.volume())?;
+        let party = host.config.party(&info);
+        let members = Arc::new(Members::new(party.clone(), info));
+        let (at, innodb_lsn) = members.durable()?;
+        let view = View::Pinned(at, Arc::clone(&members));
+        let pin = Arc::new(Pin { at, members, durable: at.0.into() });
+        pulse.report(Arc::<Pin>::clone(&pin));
         // Read again: the pin may lie in a group that was added meanwhile.
-        let info = role::read(host, volume)?;
-        *lock(&members.volume) = info.clone();
-        let view = View::Pinned(pin, Arc::clone(&members));
-        let storage = Storage::open(&info, view, host.party(&info), Arc::clone(&host.stats))?;
-        Ok(Pinned { pin, innodb_lsn, members, storage: Arc::new(storage) })
+        let info = role::read(host, pulse.volume())?;
+        pin.learn(&info);
+        let storage = Storage::open(&info, view, party, Arc::clone(&host.stats))?;
+        Ok(Pinned { pin, innodb_lsn, storage: Arc::new(storage) })
     }
 
     /// Recovery may finish such a statement and log it as the replica's own. The writer would not know that position,

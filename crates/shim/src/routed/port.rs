@@ -5,9 +5,9 @@ use std::mem::offset_of;
 use std::ptr::null_mut;
 use std::sync::atomic::{AtomicPtr, Ordering::SeqCst};
 
+use interpose::export;
 use libc::{sockaddr, socklen_t};
 
-use crate::open::export;
 use crate::symbols;
 use crate::version::{self, Admission};
 use crate::worker::Port;

@@ -1,13 +1,18 @@
-//! System calls that bypass this library's own exports, and small helpers.
+//! Results in Rust's form and in C's, system calls on slices, and the way out.
 
 use std::ffi::c_int;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use libc::syscall;
+use interpose::raw;
 use seam::sys::{check, set_errno};
 
 /// A result, or an errno.
 pub type Outcome<T = i64> = Result<T, c_int>;
+
+/// The outcome of a call in `raw` that has just returned.
+pub fn outcome(result: impl TryInto<i64>) -> Outcome {
+    check(result.try_into().unwrap_or(i64::MAX))
+}
 
 /// An outcome as a C function returns it.
 pub fn to_c<T: TryFrom<i64> + From<i8>>(outcome: Outcome) -> T {
@@ -29,22 +34,12 @@ pub fn fatal(why: &str) -> ! {
     unsafe { libc::_exit(70) }
 }
 
-pub fn pread(fd: c_int, into: &mut [u8], at: u64) -> Outcome {
+pub fn read_at(fd: c_int, into: &mut [u8], at: u64) -> Outcome {
     // SAFETY: the slice is valid for writing.
-    check(unsafe { syscall(libc::SYS_pread64, fd, into.as_mut_ptr(), into.len(), at) })
+    outcome(unsafe { raw::pread(fd, into.as_mut_ptr(), into.len(), at.cast_signed()) })
 }
 
-pub fn pwrite(fd: c_int, from: &[u8], at: u64) -> Outcome {
+pub fn write_at(fd: c_int, from: &[u8], at: u64) -> Outcome {
     // SAFETY: the slice is valid for reading.
-    check(unsafe { syscall(libc::SYS_pwrite64, fd, from.as_ptr(), from.len(), at) })
-}
-
-pub fn position(fd: c_int) -> Outcome {
-    // SAFETY: no memory is involved.
-    check(unsafe { syscall(libc::SYS_lseek, fd, 0i64, libc::SEEK_CUR) })
-}
-
-pub fn fallocate(fd: c_int, mode: c_int, at: u64, bytes: u64) -> Outcome {
-    // SAFETY: no memory is involved.
-    check(unsafe { syscall(libc::SYS_fallocate, fd, mode, at, bytes) })
+    outcome(unsafe { raw::pwrite(fd, from.as_ptr(), from.len(), at.cast_signed()) })
 }

@@ -1,0 +1,251 @@
+//! A writer's dealings with the control plane, for any engine: heartbeats, which renew its lease and may fence it; changes
+//! of members; growth of the volume; and its size limit. Each has a thread, so that a control plane that is busy making
+//! segments does not silence the heartbeat.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Mutex, PoisonError};
+use std::time::{Duration, Instant};
+
+use registry::{AddGroup, Client, GroupInfo, HeartbeatAnswer, InstanceHeartbeat};
+use types::{GroupId, NodeId, REPLICA_BEHIND_BYTES_MAX};
+use volume::{VolumeLog, VolumeState};
+
+use crate::daemon::region;
+
+const BEAT_EVERY: Duration = Duration::from_millis(250);
+const LOOK_EVERY: Duration = Duration::from_millis(50);
+const GROW_AGAIN_AFTER: Duration = Duration::from_millis(250);
+
+/// Why a server must stop although nothing of the driver's has failed.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum Fenced {
+    /// Its epoch is over.
+    #[error("fenced: {0}")]
+    Succeeded(String),
+    /// It broke a promise.
+    #[error("fenced: {0}")]
+    Broken(String),
+}
+
+/// What other threads ask of the driver's.
+#[derive(Debug)]
+pub enum Order {
+    /// The volume has one more group.
+    AddGroup(GroupInfo),
+    /// A group's member set has changed.
+    Members(GroupInfo),
+    /// A node is somewhere else now.
+    Address(NodeId, String),
+}
+
+impl Order {
+    /// Carries it out, on the thread that ships the log.
+    pub fn apply(self, log: &mut VolumeLog) {
+        match self {
+            Order::Address(node, address) => log.set_address(node, &address),
+            Order::AddGroup(info) => log.add_group(&info),
+            Order::Members(info) => log.set_members(&info),
+        }
+    }
+}
+
+/// What a [`Writer`] keeps for these threads.
+#[derive(Clone, Copy)]
+pub struct Parts<'a> {
+    /// The control plane.
+    pub control: &'a Client,
+    /// The volume's positions and the lease.
+    pub state: &'a VolumeState,
+    /// The newest geometry that was passed on; at first, the one with which the volume was opened.
+    pub geometry_epoch: &'a AtomicU64,
+    /// The number of the control plane's news that was read last.
+    pub news: &'a AtomicU64,
+    /// The groups' membership epochs that were passed on.
+    pub memberships: &'a Mutex<BTreeMap<u32, u64>>,
+    /// Set here while another instance is to write.
+    pub retire: &'a AtomicBool,
+    /// Ends the threads.
+    pub stop: &'a AtomicBool,
+}
+
+/// An engine's writer in one epoch.
+pub trait Writer: Sync {
+    /// See [`Parts`].
+    fn parts(&self) -> Parts<'_>;
+    /// A heartbeat, without what [`Parts::state`] knows.
+    fn describe(&self) -> InstanceHeartbeat;
+    /// Called after each heartbeat, answered or not.
+    fn after_heartbeat(&self) {}
+    /// Passes an order to the thread that ships the log.
+    fn order(&self, order: Order);
+    /// Stops the server.
+    fn fence(&self, reason: Fenced);
+    /// Bytes of pages in the volume.
+    fn live_bytes(&self) -> u64;
+    /// The size beyond which the volume may not grow.
+    fn limit(&self) -> u64;
+    /// Notes that size.
+    fn set_limit(&self, bytes: Option<u64>);
+    /// Makes the server refuse, or allow again, whatever would make the volume larger.
+    fn set_full(&self, is_full: bool);
+    /// Whether the groups are filling up.
+    fn wants_group(&self) -> bool;
+    /// Whether pages can be placed in this group yet.
+    fn has_group(&self, group: GroupId) -> bool;
+}
+
+/// Runs until [`Parts::stop`] is set. The caller may then send a last [`heartbeat`].
+pub fn run(writer: &impl Writer) {
+    let stop = writer.parts().stop;
+    std::thread::scope(|scope| {
+        scope.spawn(|| every(stop, LOOK_EVERY, || grow(writer)));
+        scope.spawn(|| enforce_limit(writer));
+        every(stop, BEAT_EVERY, || heartbeat(writer));
+    });
+}
+
+/// Repeats `work` until `stop` is set, which is noticed soon.
+pub fn every(stop: &AtomicBool, pause: Duration, mut work: impl FnMut()) {
+    let mut due = Instant::now();
+    while !stop.load(Ordering::Relaxed) {
+        if Instant::now() >= due {
+            work();
+            due = Instant::now() + pause;
+        }
+        std::thread::sleep(LOOK_EVERY);
+    }
+}
+
+/// Sends one heartbeat and acts on its answer.
+pub fn heartbeat(writer: &impl Writer) {
+    let Parts { control, state, news, retire, .. } = writer.parts();
+    let (described, positions, epoch) = (writer.describe(), state.positions(), state.epoch().0);
+    let beat = InstanceHeartbeat {
+        epoch,
+        vcl: Some(positions.vcl),
+        vdl: Some(positions.vdl.end),
+        low_water_mark: Some(positions.low_water),
+        shipped_bytes_per_copy: Some(state.shipped()),
+        live_bytes: Some(writer.live_bytes()),
+        filled: state.filled(),
+        seen: state.seen(),
+        unanswered: state.is_unanswered(),
+        ..described
+    };
+    let asked = Instant::now();
+    let answer = region::heartbeat(control, &beat);
+    writer.after_heartbeat();
+    state.announce_promptly(region::is_global());
+    hold_back(state, answer.as_ref().ok());
+    match answer {
+        Ok(answer) if answer.epoch > epoch => {
+            let reason = format!("the control plane says that epoch {} is open", answer.epoch);
+            writer.fence(Fenced::Succeeded(reason));
+        }
+        Ok(answer) => {
+            state.confirm(asked);
+            retire.store(answer.order == Some(registry::Order::Retire { epoch }), Ordering::SeqCst);
+            if answer.news != news.load(Ordering::SeqCst) && refresh(writer, answer.geometry_epoch)
+            {
+                news.store(answer.news, Ordering::SeqCst);
+            }
+        }
+        Err(error) if error.is_fenced() => writer.fence(Fenced::Succeeded(error.to_string())),
+        Err(error) => tracing::debug!(%error, "no heartbeat"),
+    }
+}
+
+/// Keeps the page versions that replicas still read. Without an answer, it keeps no more than the control plane would.
+fn hold_back(state: &VolumeState, answer: Option<&HeartbeatAnswer>) {
+    let behind = state.vdl().end.0.saturating_sub(state.hold().0);
+    match answer {
+        Some(answer) => state.set_hold(answer.hold),
+        None if behind > REPLICA_BEHIND_BYTES_MAX => state.set_hold(None),
+        None => {}
+    }
+}
+
+/// Learns new groups, new members, and where nodes are now.
+fn refresh(writer: &impl Writer, newest_geometry: u64) -> bool {
+    let Parts { control, state, geometry_epoch, memberships, .. } = writer.parts();
+    let info = match control.volume(state.volume()) {
+        Ok(info) => info,
+        Err(error) => {
+            tracing::debug!(%error, "cannot refresh the volume's members");
+            return false;
+        }
+    };
+    writer.set_limit(info.limit_bytes);
+    for member in info.groups.iter().flat_map(GroupInfo::holders) {
+        if state.set_address(member.node, &member.address) {
+            writer.order(Order::Address(member.node, member.address.clone()));
+        }
+    }
+    if newest_geometry > geometry_epoch.load(Ordering::SeqCst) {
+        geometry_epoch.fetch_max(info.geometry_epoch, Ordering::SeqCst);
+        for group in &info.groups {
+            writer.order(Order::AddGroup(group.clone()));
+        }
+    }
+    // Only changes are passed on. The log ignores a member set that it began with.
+    let mut known = memberships.lock().unwrap_or_else(PoisonError::into_inner);
+    for group in info.groups {
+        let before = known.insert(group.id, group.membership_epoch);
+        if before.unwrap_or(registry::first_members()) != group.membership_epoch {
+            writer.order(Order::Members(group));
+        }
+    }
+    true
+}
+
+/// At the limit, the server's own out-of-space error ends whatever would make a table larger (D25).
+fn enforce_limit(writer: &impl Writer) {
+    let mut was_full = false;
+    every(writer.parts().stop, LOOK_EVERY, || {
+        let (live, limit) = (writer.live_bytes(), writer.limit());
+        let is_full = live >= limit;
+        writer.set_full(is_full);
+        if is_full && !was_full {
+            tracing::warn!(
+                live,
+                limit,
+                "the volume has reached its size limit; relations cannot grow"
+            );
+        }
+        was_full = is_full;
+    });
+}
+
+/// Asks for the next group in good time.
+fn grow(writer: &impl Writer) {
+    if !writer.wants_group() {
+        return;
+    }
+    let Parts { control, state, geometry_epoch, .. } = writer.parts();
+    let expected_geometry = geometry_epoch.load(Ordering::SeqCst);
+    let request = AddGroup { epoch: state.epoch().0, expected_geometry };
+    match control.add_group(state.volume(), &request) {
+        Ok(added) => {
+            geometry_epoch.fetch_max(added.geometry_epoch, Ordering::SeqCst);
+            let group = GroupId(added.group.id);
+            for member in &added.group.members {
+                state.set_address(member.node, &member.address);
+            }
+            writer.order(Order::AddGroup(added.group));
+            // Until the shipping thread has added it, the newest group still looks full.
+            for _ in 0..40 {
+                if writer.has_group(group) {
+                    break;
+                }
+                std::thread::sleep(LOOK_EVERY);
+            }
+        }
+        Err(error) if error.is_fenced() => writer.fence(Fenced::Succeeded(error.to_string())),
+        Err(error) => {
+            tracing::warn!(%error, "cannot add a group yet");
+            refresh(writer, u64::MAX);
+            std::thread::sleep(GROW_AGAIN_AFTER);
+        }
+    }
+}

@@ -1,0 +1,192 @@
+//! The binary log's way from a writer to its replicas, under the cluster's mutual TLS (rule M8).
+//!
+//! ```text
+//! replica's server ── loopback ──► Tunnel ══ TLS ══► Relay ── Unix socket ──► writer's server
+//! ```
+
+use std::io::{self, Read as _, Write as _};
+use std::net::{Shutdown, TcpListener, TcpStream};
+use std::os::unix::net::UnixStream;
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex};
+use std::thread::Builder;
+
+use compute::relay::transport::{self, ACCEPT_AGAIN_AFTER, Rejection, Service, pass_on};
+use mywire::packet::{self, ServerError};
+use registry::Client;
+use tls::{Channel, audit};
+
+use crate::catalog::lock;
+use crate::host::served_volume;
+use crate::server::{REPLICA_USER, SOCKET, in_run};
+
+/// A tunnel begins with this, because the relay tells plaintext from TLS by the caller's first bytes.
+const PREAMBLE: [u8; 16] = *b"sixfold binlog 1";
+/// A replica's packets are short.
+const PAYLOAD_BYTES_MAX: usize = 64 << 10;
+/// Quit, query, ping, dump the binary log, register, and a semi-synchronous acknowledgement. Not: change the user.
+const COMMANDS: [u8; 6] = [0x01, 0x03, 0x0e, 0x12, 0x15, 0xef];
+const TOO_MANY_CONNECTIONS: u16 = 1040;
+const ACCESS_DENIED: u16 = 1045;
+const UNAVAILABLE: u16 = 1053;
+
+fn error(code: u16, message: &str) -> Vec<u8> {
+    ServerError { code, message: message.to_owned() }.instead_of_greeting()
+}
+
+/// The writer's end. The server takes its callers for local ones, so they may log in only as [`REPLICA_USER`].
+pub struct Relay {
+    /// The instance's directory.
+    pub dir: PathBuf,
+    pub control: Client,
+}
+
+/// Why a session ends.
+enum Ended {
+    Refused(String),
+    Gone,
+}
+
+impl From<io::Error> for Ended {
+    fn from(_: io::Error) -> Ended {
+        Ended::Gone
+    }
+}
+
+impl Service for Relay {
+    fn serve(&self, mut caller: &Channel, from: &str) {
+        if let Err(Ended::Refused(message)) = self.relay(caller) {
+            audit::refused(caller.identity().as_ref(), from, "use the relay", &message);
+            tracing::warn!(from, message, "refused a connection to the replication relay");
+            caller.write_all(&error(ACCESS_DENIED, &message)).ok(); // it may be gone already
+        }
+    }
+
+    fn error(&self, why: Rejection, message: &str) -> Vec<u8> {
+        match why {
+            Rejection::Full => error(TOO_MANY_CONNECTIONS, message),
+            Rejection::Unauthenticated => error(ACCESS_DENIED, message),
+        }
+    }
+}
+
+impl Relay {
+    fn relay(&self, mut caller: &Channel) -> Result<(), Ended> {
+        let mut preamble = [0; PREAMBLE.len()];
+        caller.read_exact(&mut preamble)?;
+        if preamble != PREAMBLE {
+            return Err(Ended::Refused("this port is only for the volume's replicas".to_owned()));
+        }
+        transport::authorize(caller, &|| self.regional_volumes()).map_err(Ended::Refused)?;
+        let Ok(server) = in_run(&self.dir, SOCKET, UnixStream::connect) else {
+            let message = "MariaDB is not running on this instance";
+            return Ok(caller.write_all(&error(UNAVAILABLE, message))?);
+        };
+        std::thread::scope(|scope| {
+            Builder::new().name("relay".to_owned()).spawn_scoped(scope, || {
+                pass_on(&server, caller);
+                caller.socket().shutdown(Shutdown::Read).ok(); // ends `pass_requests`
+            })?;
+            let ended = pass_requests(caller, &server);
+            server.shutdown(Shutdown::Both).ok(); // ends the other thread
+            ended
+        })
+    }
+
+    /// What the regions of a global database call this volume.
+    fn regional_volumes(&self) -> Vec<String> {
+        let view = served_volume(&self.dir).and_then(|id| self.control.global_of(id, None).ok()?);
+        let regions = view.map(|view| view.config.regions).unwrap_or_default();
+        regions.into_iter().map(|region| region.volume).collect()
+    }
+}
+
+/// Passes on each packet once it is whole and found to be a replica's.
+fn pass_requests(caller: &Channel, mut server: &UnixStream) -> Result<(), Ended> {
+    let login = read_packet(caller)?;
+    if packet::first(&login).and_then(packet::plain_login) != Some(REPLICA_USER.as_bytes()) {
+        return Err(Ended::Refused(format!("only {REPLICA_USER} may log in through the relay")));
+    }
+    server.write_all(&login)?;
+    caller.clear_deadline()?;
+    loop {
+        let request = read_packet(caller)?;
+        if !request.get(packet::HEADER_BYTES).is_some_and(|command| COMMANDS.contains(command)) {
+            return Err(Ended::Refused("a replica does not need this command".to_owned()));
+        }
+        server.write_all(&request)?;
+    }
+}
+
+fn read_packet(mut caller: &Channel) -> Result<Vec<u8>, Ended> {
+    let mut header = [0; packet::HEADER_BYTES];
+    caller.read_exact(&mut header)?;
+    let length = packet::length(header);
+    if length > PAYLOAD_BYTES_MAX {
+        return Err(Ended::Refused(format!("a packet is longer than {PAYLOAD_BYTES_MAX} bytes")));
+    }
+    let mut bytes = header.to_vec();
+    bytes.resize(header.len() + length, 0);
+    caller.read_exact(&mut bytes[header.len()..])?;
+    Ok(bytes)
+}
+
+/// A writer that a replica follows.
+#[derive(Clone, Default, PartialEq, Eq)]
+pub struct Source {
+    pub relay: String,
+    /// The name of its volume, if that is in another region.
+    pub volume: Option<String>,
+    pub epoch: u64,
+}
+
+/// The replica's end, for the life of the process. MariaDB replicates only over TCP. Other local users can reach the
+/// port too, but they do not have the account's password.
+pub struct Tunnel {
+    port: u16,
+    source: Arc<Mutex<Source>>,
+}
+
+impl Tunnel {
+    pub fn start() -> io::Result<Tunnel> {
+        let listener = TcpListener::bind("127.0.0.1:0")?;
+        let tunnel = Tunnel { port: listener.local_addr()?.port(), source: Arc::default() };
+        let source = Arc::clone(&tunnel.source);
+        let thread = || Builder::new().name("tunnel".to_owned());
+        thread().spawn(move || {
+            for local in listener.incoming() {
+                let source = lock(&source).clone();
+                if local.and_then(|local| thread().spawn(move || carry(&local, &source))).is_err() {
+                    std::thread::sleep(ACCEPT_AGAIN_AFTER);
+                }
+            }
+        })?;
+        Ok(tunnel)
+    }
+
+    /// Leads new connections to this writer; returns the port for them.
+    pub fn lead_to(&self, source: &Source) -> u16 {
+        *lock(&self.source) = source.clone();
+        self.port
+    }
+}
+
+fn carry(mut local: &TcpStream, source: &Source) -> io::Result<()> {
+    local.set_nodelay(true)?;
+    let remote = match transport::connect(&source.relay, source.volume.as_deref()) {
+        Ok(remote) => remote,
+        Err(why) => {
+            let message = format!("cannot connect to the relay at {}: {why}", source.relay);
+            return local.write_all(&error(UNAVAILABLE, &message));
+        }
+    };
+    (&remote).write_all(&PREAMBLE)?;
+    std::thread::scope(|scope| {
+        Builder::new().name("tunnel".to_owned()).spawn_scoped(scope, || {
+            pass_on(&remote, local);
+            local.shutdown(Shutdown::Both).ok(); // ends the other direction
+        })?;
+        pass_on(local, &remote);
+        remote.socket().shutdown(Shutdown::Both)
+    })
+}
