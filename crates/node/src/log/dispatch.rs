@@ -128,6 +128,9 @@ impl LogLoop {
                 (segment, Input::AskTail { from: number, epoch, history, after })
             }
             Message::Pull { segment, history, after, bytes_max } => {
+                if self.segments.get(&segment).is_some_and(|held| held.lacks(&history, after)) {
+                    self.pace.wake(segment, Instant::now());
+                }
                 (segment, Input::Pull { from: number, history, after, bytes_max })
             }
             other => {
@@ -147,10 +150,14 @@ impl LogLoop {
         self.shared.metrics.batches.inc();
         self.shared.metrics.batch_bytes.inc_by(bytes as u64);
         if let Some(held) = self.segments.get_mut(&header.segment) {
+            let now = Instant::now();
+            if !held.is_fed(now) {
+                self.pace.wake(header.segment, now);
+            }
             if held.note_sent(header) {
                 self.shared.store.note_commit();
             }
-            self.turns.note(header.segment.volume, Instant::now());
+            self.turns.note(header.segment.volume, now);
         }
         self.hear(from, header.segment, Some(header.epoch));
         if self.unwritten.is_heavy() || self.outrun {
@@ -183,11 +190,11 @@ impl LogLoop {
                 (asked, Input::PeerRefused { peer, refusal: None })
             }
             Message::Fill { segment, report, batches } => {
-                if !batches.is_empty() {
-                    self.shared.metrics.filled_batches.inc_by(batches.len() as u64);
-                    if self.segments.get(&segment).is_some_and(|held| !held.is_fed(now)) {
-                        self.pace.hurry(segment, now);
-                    }
+                self.shared.metrics.filled_batches.inc_by(batches.len() as u64);
+                match self.segments.get(&segment).filter(|held| !held.is_fed(now)) {
+                    Some(_) if !batches.is_empty() => self.pace.hurry(segment, now),
+                    Some(held) if held.is_level_with(&report) => self.pace.note_quiet(segment, now),
+                    _ => self.pace.wake(segment, now),
                 }
                 (segment, Input::Filled { from_peer: peer, report, batches })
             }

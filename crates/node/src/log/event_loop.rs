@@ -75,6 +75,18 @@ impl Held {
         self.fed.is_some_and(|fed| now < fed + FED)
     }
 
+    /// Whether a peer with this history and SCL has something that this segment has not.
+    pub(crate) fn lacks(&self, history: &History, scl: Lsn) -> bool {
+        let own = self.segment.report();
+        (history.last_epoch(), scl) > (own.history.last_epoch(), own.scl)
+    }
+
+    /// Whether this segment is full and has all of a peer's log.
+    pub(crate) fn is_level_with(&self, peer: &wire::SegmentReport) -> bool {
+        let own = self.segment.report();
+        own.full && own.history == peer.history && own.scl >= peer.scl
+    }
+
     /// Whether something is known to be missing, or was a moment ago: gossip is urgent.
     fn is_behind(&mut self, report: &wire::SegmentReport) -> bool {
         let moved = std::mem::replace(&mut self.scl, report.scl) != report.scl;
