@@ -1,5 +1,5 @@
 //! The MySQL edition beside MariaDB with two durable semi-synchronous replicas: sysbench, replica lag, reopening,
-//! failover and the daemon's memory. Both systems have two replicas throughout.
+//! failover and the daemon's memory. Every system has two replicas throughout, and the systems take turns.
 
 use std::fs;
 use std::io::{BufRead as _, BufReader};
@@ -19,12 +19,13 @@ type Session = mywire::Client<TcpStream>;
 
 const PATIENCE: Duration = Duration::from_secs(120);
 const SETTINGS: [&str; 2] = ["innodb_buffer_pool_size=512M", "max_connections=300"];
-const DURABLE: [&str; 9] = [
+/// Each figure is the median of so many measurements.
+const ROUNDS: usize = 3;
+const SEMI_SYNCHRONOUS: [&str; 8] = [
     "log_bin=binlog",
     "log_slave_updates=1",
     "binlog_format=ROW",
     "sync_binlog=1",
-    "sync_relay_log=1",
     "innodb_log_file_size=512M",
     "rpl_semi_sync_slave_enabled=1",
     "rpl_semi_sync_master_wait_point=AFTER_SYNC",
@@ -40,6 +41,9 @@ pub struct Arguments {
     /// Rows in each of sysbench's four tables.
     #[arg(long, default_value_t = 25_000)]
     rows: u32,
+    /// Write transactions before reopening is first measured; it is measured again after ten times as many.
+    #[arg(long, default_value_t = 2000)]
+    transactions: u32,
     /// Numbers of sysbench threads.
     #[arg(long, value_delimiter = ',', default_value = "8,32")]
     threads: Vec<u32>,
@@ -85,10 +89,12 @@ fn output(command: &mut Command) -> Result<String> {
 #[derive(Clone, Copy)]
 struct Ports(u16, u16);
 
-fn stock(dir: &Path) -> Result<(Ports, Vec<Running>)> {
+/// With a `sync_relay_log` of 1, a replica syncs every event before it acknowledges; 10000 is MariaDB's default.
+fn stock(dir: &Path, sync_relay_log: u32) -> Result<(Ports, Vec<Running>)> {
     let (mut ports, mut servers) = (Vec::new(), Vec::new());
     for id in 1..=3 {
-        let (data, port) = (format!("--datadir={}/stock-{id}", dir.display()), free_port_pair()?);
+        let (data, port) =
+            (format!("--datadir={}/stock-{sync_relay_log}-{id}", dir.display()), free_port_pair()?);
         let installer =
             ["--no-defaults", "--skip-test-db", "--auth-root-authentication-method=normal"];
         output(Command::new("mariadb-install-db").args(installer).arg(&data))?;
@@ -101,7 +107,8 @@ fn stock(dir: &Path) -> Result<(Ports, Vec<Running>)> {
             &data,
         ]);
         server.args([format!("--port={port}"), format!("--server-id={id}")]);
-        server.args(SETTINGS.iter().chain(&DURABLE).map(|setting| format!("--{setting}")));
+        server.args(SETTINGS.iter().chain(&SEMI_SYNCHRONOUS).map(|setting| format!("--{setting}")));
+        server.arg(format!("--sync-relay-log={sync_relay_log}"));
         servers.push(Running(server.stderr(Stdio::null()).spawn()?));
         let mut session = until(|| login(port))?;
         if let Some(writer) = ports.first() {
@@ -241,6 +248,29 @@ fn lag_p99(arguments: &Arguments, ports: Ports) -> Result<f64> {
     Ok(samples.get(samples.len() * 99 / 100).context("no samples")?.as_secs_f64() * 1000.0)
 }
 
+fn median(mut values: Vec<f64>) -> f64 {
+    values.sort_by(f64::total_cmp);
+    values[values.len() / 2]
+}
+
+/// The medians of failover and of opening, each directly after a write load. The load goes on until `total`
+/// transactions, and leaves the tables as large as they were.
+fn reopen(arguments: &Arguments, ours: &Ours, (done, total): (u32, u32)) -> Result<(f64, f64)> {
+    eprintln!("failover after {total} transactions ...");
+    // The same load precedes each kill, so that only the amount of older log differs.
+    let last = arguments.transactions / ROUNDS as u32;
+    let mut times = Vec::new();
+    for round in 0..ROUNDS {
+        let events = if round == 0 { total - done - last * (ROUNDS as u32 - 1) } else { last };
+        let mut load = sysbench(arguments, ours.ports, "oltp_write_only");
+        output(load.args(["--threads=8", "--time=0", &format!("--events={events}"), "run"]))?;
+        catch_up(ours.ports)?;
+        times.push(ours.failover()?);
+    }
+    let (failovers, openings) = times.into_iter().unzip();
+    Ok((median(failovers), median(openings)))
+}
+
 /// Measures, prints the table and writes it.
 ///
 /// # Errors
@@ -248,33 +278,41 @@ fn lag_p99(arguments: &Arguments, ports: Ports) -> Result<f64> {
 pub fn run(arguments: &Arguments) -> Result<()> {
     let dir = tempfile::Builder::new().prefix("sixfold-bench-").tempdir()?;
     open_to_everyone(dir.path())?;
-    let ((theirs, _servers), ours) = (stock(dir.path())?, Ours::up(dir.path(), &arguments.files)?);
-    let both = [ours.ports, theirs];
-    for ports in both {
+    let (durable, _durable_servers) = stock(dir.path(), 1)?;
+    let (unsynced, _unsynced_servers) = stock(dir.path(), 10_000)?;
+    let ours = Ours::up(dir.path(), &arguments.files)?;
+    let systems = [ours.ports, durable, unsynced];
+    for ports in systems {
         login(ports.0)?.query("CREATE DATABASE sbtest; CREATE TABLE sbtest.mark (id INT PRIMARY KEY, n BIGINT) SELECT 1 AS id, 0 AS n")?;
-    }
-    let (_, opening_empty) = ours.failover()?;
-    for ports in both {
         output(sysbench(arguments, ports, "oltp_write_only").arg("prepare"))?;
         catch_up(ports)?;
     }
-    let mut lines =
-        vec!["| | Sixfold | MariaDB, semi-synchronous |".to_owned(), "|---|---|---|".to_owned()];
+    let (few, many) = (arguments.transactions, 11 * arguments.transactions);
+    let after_few = reopen(arguments, &ours, (0, few))?;
+    let after_many = reopen(arguments, &ours, (few, many))?;
+
+    let mut lines = vec![
+        "| | Sixfold | MariaDB, replicas sync their relay logs | MariaDB, they do not |".to_owned(),
+        "|---|---|---|---|".to_owned(),
+    ];
     let mut compare = |name: String, measure: &dyn Fn(Ports) -> Result<f64>| -> Result<()> {
         eprintln!("{name} ...");
-        let [first, second] =
-            both.map(|ports| measure(ports).and_then(|value| catch_up(ports).map(|()| value)));
-        lines.push(format!("| {name} | {:.0} | {:.0} |", first?, second?));
+        let mut values = systems.map(|_| Vec::new());
+        for _ in 0..ROUNDS {
+            for (ports, values) in systems.into_iter().zip(&mut values) {
+                values.push(measure(ports)?);
+                catch_up(ports)?;
+            }
+        }
+        let [ours, durable, unsynced] = values.map(median);
+        lines.push(format!("| {name} | {ours:.0} | {durable:.0} | {unsynced:.0} |"));
         Ok(())
     };
     for workload in ["oltp_write_only", "oltp_read_write"] {
         for threads in &arguments.threads {
             compare(format!("{workload}, {threads} threads, transactions/s"), &|ports| {
-                let text = output(
-                    sysbench(arguments, ports, workload)
-                        .arg(format!("--threads={threads}"))
-                        .arg("run"),
-                )?;
+                let mut load = sysbench(arguments, ports, workload);
+                let text = output(load.arg(format!("--threads={threads}")).arg("run"))?;
                 Ok(number_after(&text, "transactions:")? / f64::from(arguments.seconds))
             })?;
         }
@@ -282,15 +320,17 @@ pub fn run(arguments: &Arguments) -> Result<()> {
     compare("Replica lag at 200 transactions/s, p99, ms".to_owned(), &|ports| {
         lag_p99(arguments, ports)
     })?;
-    lines.push(format!(
-        "| Peak memory of the writer's daemon, MB | {} | |",
-        ours.daemon_megabytes()?
-    ));
-    let (failover, opening) = ours.failover()?;
-    lines.push(format!("| From killing the writer to the next commit, s | {failover:.2} | |"));
-    lines.push(format!(
-        "| Opening the volume before and after the load, s | {opening_empty:.2}, {opening:.2} | |"
-    ));
+    let megabytes = ours.daemon_megabytes()?;
+    lines.push(format!("| Peak memory of the writer's daemon, MB | {megabytes} | | |"));
+    for (total, (failover, opening)) in [(few, after_few), (many, after_many)] {
+        let after = format!("after {total} transactions, s");
+        lines.push(format!(
+            "| From killing the writer to the next commit, {after} | {failover:.2} | | |"
+        ));
+        lines.push(format!(
+            "| Of that, opening the volume and starting MariaDB, s | {opening:.2} | | |"
+        ));
+    }
     let (table, path) = (lines.join("\n") + "\n", arguments.files.table("mysql"));
     print!("{table}");
     fs::create_dir_all(path.parent().unwrap_or(Path::new(".")))?;

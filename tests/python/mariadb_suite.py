@@ -114,6 +114,10 @@ class Server:
         """The outcome, and what the test program said."""
         self.reset()
         suite = self.packages / SUITE
+        for variable, value in options(suite / f"suite/innodb/t/{name}.test"):
+            # Many only enable a plugin that is on anyway.
+            with contextlib.suppress(pymysql.Error):
+                self.query(f"SET GLOBAL {variable} = %s", int(value) if value.isdigit() else value)
         command = [
             self.packages / "usr/bin/mariadb-test",
             *["--no-defaults", "--silent", "--host=127.0.0.1", "--user=root", "--database=test"],
@@ -153,13 +157,17 @@ def running(command: list, environment: dict[str, str]) -> Iterator[subprocess.P
         process.wait()
 
 
+def options(test: Path) -> list[tuple[str, str]]:
+    """The server options that a test asks for, as variables and values."""
+    files = [test.with_suffix(".opt"), test.with_name(f"{test.stem}-master.opt")]
+    text = " ".join(file.read_text() for file in files if file.exists())
+    found = re.findall(r"--(?:loose-)?(skip-)?([\w-]+)(?:=(\S+))?", text)
+    return [(name.replace("-", "_"), value or ("0" if skip else "1")) for skip, name, value in found]
+
+
 def reason_to_leave_out(test: Path) -> str | None:
     text = test.read_text(errors="replace")
-    for reason, pattern in LEFT_OUT.items():
-        if re.search(pattern, text, re.IGNORECASE):
-            return reason
-    options = [test.with_suffix(".opt"), test.with_name(f"{test.stem}-master.opt")]
-    return "needs its own server options" if any(path.exists() for path in options) else None
+    return next((reason for reason, pattern in LEFT_OUT.items() if re.search(pattern, text, re.IGNORECASE)), None)
 
 
 def compare(tests: list[Path], ours: Server, stock: Server) -> dict[str, str]:
@@ -173,6 +181,8 @@ def compare(tests: list[Path], ours: Server, stock: Server) -> dict[str, str]:
                 print(said[-3000:])
             elif outcome in {FAILED, TIMED_OUT}:
                 outcome = "fails on a stock server with the same settings"
+                if options(test):
+                    outcome = "needs its own server options"
             print(f"{test.stem}: {outcome}", flush=True)
         outcomes[test.stem] = outcome
     ours.reset()

@@ -149,7 +149,7 @@ class Region:
 
     def add_instance(self, cluster: str, name: str, **options: object) -> None:
         names = {"DBClusterIdentifier": cluster, "DBInstanceIdentifier": name}
-        self.call("CreateDBInstance", **names, DBInstanceClass="db.r6g.large", Engine=ENGINE, **options)
+        self.call("CreateDBInstance", **names, DBInstanceClass="db.r6g.large", **{"Engine": ENGINE, **options})
         self.wait("db_instance_available", DBInstanceIdentifier=name)
         self.wait("db_cluster_available", DBClusterIdentifier=cluster)
 

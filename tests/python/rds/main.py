@@ -10,6 +10,7 @@ import tempfile
 from collections.abc import Callable
 from pathlib import Path
 
+import aurora_mysql
 import options
 import protocol
 import recovery
@@ -73,6 +74,8 @@ def main(binary: str, directory: str, suite: str, tools: str | None = None) -> N
             run(region, [protocol.keys_limit_access, scenarios.interrupted_actions_finish])
         case "options":
             run(region, [options.write_forwarding, options.auto_pause, options.engine_versions])
+        case "mysql":
+            run(region, aurora_mysql.CASES)
         case "recovery":
             run(region, [recovery.clusters_keep_their_settings])
         case "global":

@@ -112,6 +112,11 @@ mod full {
     }
 
     #[test]
+    fn boto3_manages_a_mysql_cluster_and_the_console_shows_it() -> Result<()> {
+        python(&cluster(&[])?.0, &["mysql"])
+    }
+
+    #[test]
     fn boto3_manages_a_global_cluster() -> Result<()> {
         python(&cluster(&["--regions", "us-east-1,us-west-2"])?.0, &["global"])
     }

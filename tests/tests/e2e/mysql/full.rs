@@ -122,6 +122,22 @@ fn a_zone_may_fail_and_one_more_node_only_pauses_commits() -> Result<()> {
 }
 
 #[test]
+fn a_zone_and_one_more_node_lost_for_good_are_replaced_and_commits_resume() -> Result<()> {
+    let Some(cluster) = up(&["--spares", "--replace-after", "12"], &[])? else { return Ok(()) };
+    let mut ledger = Ledger::start(cluster.writer_port(), 2)?;
+    ledger.progress(20)?;
+    for name in ["a1", "a2", "b1"] {
+        cluster.kill(name, "KILL")?;
+        cluster.wipe(name)?;
+    }
+    ledger.progress(20)?;
+    crash(&cluster, "writer")?;
+    ledger.progress(20)?;
+    ledger.finish()?;
+    verify(&cluster)
+}
+
+#[test]
 fn a_replaced_writer_answers_no_client_and_replicas_follow_its_successor() -> Result<()> {
     let Some(cluster) = up(&["--replicas", "2"], &[])? else { return Ok(()) };
     let mut ledger = Ledger::start(cluster.writer_port(), 2)?;
@@ -207,7 +223,8 @@ fn a_clone_and_a_restore_to_before_a_drop_are_whole() -> Result<()> {
         cluster.sixfold(&["restore", "--to-time", &time, "--name", name, method])?;
         check(&mut connect(serve(&cluster, name)?)?, &ledger.acknowledged(), 0)?;
     }
-    cluster.sixfold(&["backup", "verify"])?;
+    let drill = cluster.sixfold(&["backup", "verify"])?;
+    ensure!(drill.contains("CHECK TABLE passed"), "{drill}");
     cluster.sixfold(&["volume", "rewind", "main", "--to-time", &time])?;
     eventually(|| check(&mut login(cluster.writer_port(), "root", "")?, &ledger.acknowledged(), 0))
 }

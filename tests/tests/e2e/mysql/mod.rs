@@ -3,8 +3,38 @@
 mod full;
 mod harness;
 
-use anyhow::{Result, ensure};
+use std::io::{Read as _, Write as _};
+use std::net::TcpStream;
+
+use anyhow::{Context as _, Result, ensure};
 use harness::{Ledger, connect, crash, eventually, ready, refusal, up, value, verify};
+use tests::Cluster;
+use tests::cluster::PATIENCE;
+
+/// The binary log travels only through the relay, which takes no plaintext and no other account.
+fn check_relay(cluster: &Cluster, replica: u16) -> Result<()> {
+    let dumps =
+        "SELECT MAX(host) FROM information_schema.processlist WHERE command = 'Binlog Dump'";
+    eventually(|| {
+        let from = value(&mut connect(cluster.writer_port())?, dumps)?;
+        ensure!(from == "localhost", "a replica reads from {from}, not the Unix socket");
+        let status = connect(replica)?.query("SHOW SLAVE STATUS")?;
+        let tunnel = status.get("Master_Port").context("no tunnel")?.parse()?;
+        let said = harness::login(tunnel, "root", "").err().context("root got in")?.to_string();
+        ensure!(said.contains("only sixfold_replica"), "{said}");
+        Ok(())
+    })?;
+    let log = std::fs::read_to_string(cluster.data_dir().join("log/replica-1.log"))?;
+    let (_, relay) = log.rsplit_once("relay=").context("the replica names no relay")?;
+    let relay = relay.split_whitespace().next().unwrap_or_default().trim_matches('"');
+    let (mut plain, mut reply) = (TcpStream::connect(relay)?, Vec::new());
+    plain.set_read_timeout(Some(PATIENCE))?;
+    plain.write_all(b"sixfold binlog 1")?;
+    plain.read_to_end(&mut reply).ok(); // it may be reset
+    let reply = String::from_utf8_lossy(&reply);
+    ensure!(reply.contains("TLS") && !reply.contains("mysql_native_password"), "{reply}");
+    Ok(())
+}
 
 /// Every page that the server writes is compared with storage and every read is fetched, in a log that wraps.
 #[test]
@@ -25,11 +55,25 @@ fn mariadb_keeps_everything_through_a_lost_cache_and_a_failover() -> Result<()> 
         ("SET sql_log_bin = 0", "sql_log_bin"),
         ("SET enforce_storage_engine = NULL", "enforce_storage_engine"),
         ("CREATE TABLE z (id INT) ROW_FORMAT=COMPRESSED", "ROW_FORMAT=COMPRESSED"),
-        ("CREATE TABLE z (id INT) ENGINE=MyISAM", "ENGINE"),
+        ("CREATE TABLE z (id INT) ENGINE=MyISAM", "ENGINE=MyISAM is not supported"),
+        ("ALTER TABLE audit ENGINE aria", "ENGINE=Aria is not supported"),
+        ("CREATE TABLE z (id INT) ENCRYPTED=YES", "ENCRYPTED=YES is not supported"),
+        ("ALTER TABLE audit ENCRYPTED=YES", "ENCRYPTED=YES is not supported"),
+        ("CREATE TABLE z (id INT) DATA DIRECTORY='/srv'", "DATA DIRECTORY is not supported"),
+        (
+            "CREATE TABLE z (id INT) PARTITION BY HASH (id) (PARTITION p DATA DIRECTORY='/srv')",
+            "DATA DIRECTORY is not supported",
+        ),
+        ("ALTER TABLE audit IMPORT TABLESPACE", "IMPORT TABLESPACE is not supported"),
+        (
+            "CREATE TABLE z (id INT); ALTER TABLE z DISCARD TABLESPACE; ALTER TABLE z IMPORT TABLESPACE",
+            "IMPORT TABLESPACE is not supported",
+        ),
     ] {
         let said = refusal(&mut root, sql)?;
         ensure!(said.contains(named), "{sql}: {said}");
     }
+    root.query("DROP TABLE z")?;
     verify(&cluster)?;
 
     let mut ledger = Ledger::start(cluster.writer_port(), 2)?;
@@ -47,6 +91,7 @@ fn mariadb_keeps_everything_through_a_lost_cache_and_a_failover() -> Result<()> 
     })?;
     ledger.wait_until_visible(replica)?;
     ledger.wait_until_visible(cluster.reader_port())?;
+    check_relay(&cluster, replica)?;
 
     cluster.kill("writer", "KILL")?;
     ready(&cluster, "replica-1", "writer")?;

@@ -12,7 +12,7 @@ use crate::cli::backup::SourceArgs;
 pub(crate) enum BackupCommand {
     /// Show what is restorable, how far the backup is behind, and its size.
     Status(StatusArgs),
-    /// Check every object of a backup, restore it into a scratch volume, and check that with PostgreSQL.
+    /// Check every object of a backup, restore it into a scratch volume, and check that with a database server.
     Verify(VerifyArgs),
 }
 
@@ -34,8 +34,9 @@ pub(crate) struct StatusArgs {
   sixfold backup verify --from s3://backups/prod --volume orders --control 10.0.0.1:7300
   sixfold backup verify --all --every 1d --control 10.0.0.1:7300    as a service
 
-Starts PostgreSQL on this host and runs amcheck on every table and B-tree. The scratch volume takes as much space
-as the original until the drill ends. `sixfold backup status` and the nodes' metrics show the last result.")]
+Starts PostgreSQL on this host and runs amcheck on every table and B-tree; for a MySQL volume, MariaDB and CHECK TABLE.
+The scratch volume takes as much space as the original until the drill ends. `sixfold backup status` and the nodes'
+metrics show the last result.")]
 pub(crate) struct VerifyArgs {
     /// Name or id of the volume that was backed up.
     #[arg(long, default_value = "main")]
@@ -46,10 +47,10 @@ pub(crate) struct VerifyArgs {
     /// Keep running, and repeat each drill when its last result is this old, such as 1d.
     #[arg(long, value_name = "DURATION", value_parser = period)]
     pub every: Option<Duration>,
-    /// Check the objects and the restored pages, but do not start PostgreSQL.
+    /// Check the objects and the restored pages, but do not start a database server.
     #[arg(long)]
     pub storage_only: bool,
-    /// The database's superuser.
+    /// PostgreSQL's superuser.
     #[arg(long, value_name = "ROLE", default_value = "postgres")]
     pub superuser: String,
     /// Where the instance keeps its cache of about 1 GB [default: the system's temporary directory].

@@ -1,9 +1,11 @@
 //! `sixfold backup`: the state of backups, and restore drills.
 //!
-//! Reading order: [`args`], [`status`], [`verify`] (a drill and its schedule), [`scratch`] (its instance), [`amcheck`].
+//! Reading order: [`args`], [`status`], [`verify`] (a drill and its schedule), [`scratch`] (its instance), [`amcheck`]
+//! and [`check_table`] (what it runs there).
 
 mod amcheck;
 pub(crate) mod args;
+mod check_table;
 mod scratch;
 mod status;
 mod verify;

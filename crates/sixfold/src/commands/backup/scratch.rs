@@ -4,7 +4,7 @@ use std::fs::{self, File};
 use std::net::TcpListener;
 use std::os::unix::fs::DirBuilderExt as _;
 use std::os::unix::process::CommandExt as _;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
@@ -14,6 +14,7 @@ use registry::{Client, VolumeInfo};
 use rustix::process::{Pid, Signal, kill_process};
 
 use super::args::VerifyArgs;
+use crate::cli::engine::EngineName;
 use crate::commands::dev::member::log_tail;
 use crate::output::say;
 use crate::system::privileges::{User, is_root};
@@ -41,7 +42,12 @@ pub(super) struct Scratch {
 
 impl Scratch {
     /// Starts the instance, without the volume's `ALTER SYSTEM` settings, and waits until it is ready.
-    pub fn start(control: &str, volume: &VolumeInfo, args: &VerifyArgs) -> anyhow::Result<Scratch> {
+    pub fn start(
+        control: &str,
+        volume: &VolumeInfo,
+        engine: EngineName,
+        args: &VerifyArgs,
+    ) -> anyhow::Result<Scratch> {
         let name = format!("verify-{:08x}", volume.id.0 >> 96);
         let parent = args.cache_dir.clone().unwrap_or_else(std::env::temp_dir);
         let cannot =
@@ -63,12 +69,18 @@ impl Scratch {
             User::find("postgres")?.own(dir)?;
         }
 
-        say("starting PostgreSQL on the restored volume");
+        let server = if engine.is_postgresql() { "PostgreSQL" } else { "MariaDB" };
+        say(&format!("starting {server} on the restored volume"));
         let program = std::env::current_exe().context("cannot locate the sixfold executable")?;
         let mut command = Command::new(program);
         command.args(["compute", "--name", &name, "--control", control, "--volume", &volume.name]);
-        command.args(["--port", &port.to_string(), "--cache-size=1GB", "--ignore-alter-system"]);
-        command.args(SERVER_SETTINGS.iter().flat_map(|setting| ["--set", setting]));
+        command.args(["--port", &port.to_string(), "--cache-size=1GB"]);
+        match engine {
+            EngineName::Postgresql => command
+                .arg("--ignore-alter-system")
+                .args(SERVER_SETTINGS.iter().flat_map(|setting| ["--set", setting])),
+            EngineName::Mysql => command.arg("--engine=mysql"),
+        };
         command.args(["--supervisor", &std::process::id().to_string()]).arg("--dir").arg(dir);
         if let Some(own) = tls::for_cluster(volume.cluster) {
             command.arg("--tls").arg(own.directory());
@@ -84,17 +96,22 @@ impl Scratch {
             }
             ensure!(signals::requests() == 0, "interrupted");
             if daemon.try_wait()?.is_some() || begun.elapsed() > READY_WITHIN {
-                bail!("PostgreSQL did not start on the restored volume:\n{}", log_tail(&log, 15));
+                bail!("{server} did not start on the restored volume:\n{}", log_tail(&log, 15));
             }
             std::thread::sleep(POLL_EVERY);
         }
+    }
+
+    /// The instance's directory.
+    pub fn dir(&self) -> &Path {
+        &self.server.instance
     }
 
     fn log(&self) -> PathBuf {
         self.server.instance.join("daemon.log")
     }
 
-    /// A superuser's session, through the socket.
+    /// A superuser's session in PostgreSQL, through the socket.
     pub fn connect(&self, database: &str) -> anyhow::Result<postgres::Client> {
         let mut config = postgres::Config::new();
         config.host_path(self.server.socket_directory()).port(self.server.port);

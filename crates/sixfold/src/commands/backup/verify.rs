@@ -13,13 +13,14 @@ use types::VolumeId;
 
 use super::amcheck::{self, Counts};
 use super::args::VerifyArgs;
+use super::check_table;
 use super::scratch::Scratch;
 use crate::cli::engine::EngineName;
 use crate::commands::restore::wait::live_volume;
 use crate::output::progress::progress;
 use crate::output::{print_result, say};
 use crate::system::engine::POSTGRES;
-use crate::system::{postgres, signals};
+use crate::system::{mariadb, postgres, signals};
 
 /// Between two looks at which drills are due.
 const LOOK_EVERY: Duration = Duration::from_secs(10);
@@ -38,7 +39,11 @@ pub(super) fn run(args: &VerifyArgs) -> anyhow::Result<()> {
         let variable = |name| std::env::var_os(name).map(std::path::PathBuf::from);
         postgres::programs(variable("SIXFOLD_PG_BIN").as_deref())
             .and_then(|_| postgres::shim(variable("SIXFOLD_SHIM").as_deref()))
-            .context("the drill starts PostgreSQL on this host, unless --storage-only is given")?;
+            .map(drop)
+            .or_else(|missing| mariadb::find().map(drop).map_err(|_| missing))
+            .context(
+                "the drill starts a database server on this host, unless --storage-only is given",
+            )?;
     }
     let (address, location) = (args.source.cluster.control_address()?, args.source.location()?);
     let (control, bucket) = (Client::new(&address), Store::open(&location)?);
@@ -125,12 +130,14 @@ impl Verifier<'_> {
         let mut plan = Plan::new(bucket, index, &Target::Latest, POSTGRES, &mut progress())?;
         // The checks write a little, also to a volume that was full.
         plan.index.limit_bytes = None;
-        let mut counts: Option<Counts> = None;
+        let (engine, mut counts) = (EngineName::of(&plan.index.engine), None::<Counts>);
         let mut inspect = |volume: &VolumeInfo| -> anyhow::Result<()> {
-            // amcheck is PostgreSQL's.
-            if !args.storage_only && EngineName::of(&plan.index.engine).is_postgresql() {
-                let scratch = Scratch::start(&self.address, volume, args)?;
-                counts = Some(amcheck::check(&scratch, &mut progress())?);
+            if !args.storage_only {
+                let scratch = Scratch::start(&self.address, volume, engine, args)?;
+                counts = Some(match engine {
+                    EngineName::Postgresql => amcheck::check(&scratch, &mut progress())?,
+                    EngineName::Mysql => check_table::check(&scratch, &mut progress())?,
+                });
             }
             Ok(())
         };
@@ -138,13 +145,16 @@ impl Verifier<'_> {
         let (objects, pages, lsn) = (checked.objects, checked.pages, plan.end.to_string());
         if args.source.json {
             let verified = json!({
-                "name": name, "lsn": lsn, "objects": objects, "pages": pages, "amcheck": counts,
+                "name": name, "lsn": lsn, "objects": objects, "pages": pages,
+                "amcheck": counts.filter(|_| engine.is_postgresql()),
+                "check_table": counts.filter(|_| !engine.is_postgresql()),
             });
             return Ok(format!("{:#}", json!({ "verified": verified })));
         }
+        let checker = if engine.is_postgresql() { "amcheck" } else { "CHECK TABLE" };
         let amcheck = counts.map(|Counts { databases, tables, indexes }| {
             format!(
-                "; amcheck passed {tables} tables and {indexes} indexes in {databases} databases"
+                "; {checker} passed {tables} tables and {indexes} indexes in {databases} databases"
             )
         });
         Ok(format!(

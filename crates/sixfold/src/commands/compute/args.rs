@@ -48,7 +48,7 @@ pub(crate) struct ComputeArgs {
     /// PostgreSQL's listen_addresses.
     #[arg(long, default_value = "127.0.0.1", value_parser = listen_addresses)]
     pub listen: String,
-    /// Address from which replicas on other hosts stream WAL; clients cannot connect here.
+    /// Address from which replicas on other hosts stream the log; clients cannot connect here.
     #[arg(long, value_name = "ADDRESS", default_value = "127.0.0.1:0", value_parser = address::parse)]
     pub relay: String,
     /// Client authentication rules in pg_hba.conf format, reloaded on SIGHUP [default: trust on the Unix
