@@ -12,7 +12,8 @@ use crate::cpu;
 use crate::prewarm::ready;
 use crate::report::{Report, number};
 use crate::sixfold::Sixfold;
-use crate::system::connect;
+use crate::stock::Stock;
+use crate::system::{System as _, connect};
 
 const PATIENCE: Duration = Duration::from_secs(600);
 const PER_TRANSACTION: u32 = 100;
@@ -34,8 +35,9 @@ pub struct Arguments {
 }
 
 /// Each row's title and field.
-const ROWS: [(&str, &str); 9] = [
+const ROWS: [(&str, &str); 11] = [
     ("Create, s", "create_s"),
+    ("Create on one stock server, s", "stock_create_s"),
     ("The daemon's peak memory, MB", "daemon_mb"),
     ("A node's peak memory, MB", "node_mb"),
     ("Open on an empty host, s", "open_s"),
@@ -44,6 +46,7 @@ const ROWS: [(&str, &str); 9] = [
     ("Failover, s", "failover_s"),
     ("The idle writer, % of a core", "idle_percent"),
     ("Drop, s", "drop_s"),
+    ("Drop on one stock server, s", "stock_drop_s"),
 ];
 
 /// Runs the measurement.
@@ -74,6 +77,11 @@ fn measure(arguments: &Arguments, count: u32) -> Result<Value> {
     let (port, mut result) = (cluster.endpoint_port(), Map::new());
     let mut note = |field: &str, value: f64| drop(result.insert(field.to_owned(), value.into()));
     let create = |n| format!("create table t{n}(id int primary key); insert into t{n} values (1);");
+    let remove = |n| format!("drop table t{n};");
+    let stock = Stock::up("alone")?;
+    note("stock_create_s", for_each_table(stock.port(), count, create)?);
+    note("stock_drop_s", for_each_table(stock.port(), count, remove)?);
+    drop(stock);
     note("create_s", for_each_table(port, count, create)?);
     connect(port)?.batch_execute("checkpoint")?;
     note("daemon_mb", peak_megabytes(cluster.node_pid("writer")?)?);
@@ -95,12 +103,12 @@ fn measure(arguments: &Arguments, count: u32) -> Result<Value> {
     cluster.command(&["dev", "kill", "writer"])?;
     note("failover_s", until_it_works(port, &write, begun)?);
 
-    std::thread::sleep(IDLE / 2);
     let writer = [cluster.node_pid(REPLICA)?];
+    cpu::wait_until_idle(&writer)?;
     let before = cpu::seconds_of(&writer)?;
     std::thread::sleep(IDLE);
     note("idle_percent", (cpu::seconds_of(&writer)? - before) / IDLE.as_secs_f64() * 100.0);
-    note("drop_s", for_each_table(port, count, |n| format!("drop table t{n};"))?);
+    note("drop_s", for_each_table(port, count, remove)?);
     Ok(result.into())
 }
 
