@@ -73,6 +73,11 @@ impl<I: Images> Replay<I> {
         }
     }
 
+    /// Whether the log holds this page of a visibility map as a hole, so that the server may have more bits set.
+    pub fn is_hollow(&self, key: Key) -> bool {
+        self.hollow.contains(&key)
+    }
+
     /// The counts so far.
     pub fn tallies(&self) -> &Tallies {
         &self.tallies

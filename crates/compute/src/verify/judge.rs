@@ -150,7 +150,9 @@ fn visibility(database: u32, block: u32, local: &Page, stored: &Page) -> Verdict
     }
     let pairs = || local[HEADER..].iter().zip(&stored[HEADER..]);
     let Some(first) = pairs().position(|(ours, theirs)| ours != theirs) else {
-        return verdict(lsns(local, stored));
+        // In a copied database, a replica's replay does not stamp a page whose bit it finds clear.
+        let is_replayed = database >= FIRST_NORMAL_OID && lsn_of(local) < lsn_of(stored);
+        return if is_replayed { Verdict::Same } else { verdict(lsns(local, stored)) };
     };
     // CREATE DATABASE logs copied pages without what lies between a header's `lower` and `upper`,
     // which in a map is everything. A bit that is not set is always safe.
@@ -327,6 +329,8 @@ mod tests {
         stored[HEADER + 2] = 0b11;
         stored[4] = 8;
         told(block(5, Fork::Vm, 0, &local, Some(&stored)));
+        told(block(16_390, Fork::Vm, 0, &local, Some(&stored)));
+        assert_eq!(block(16_390, Fork::Vm, 0, &stored, Some(&local)), Verdict::Same);
         // PostgreSQL reads no map whose header is none.
         (stored[4], stored[16]) = (9, 1);
         assert!(told(block(5, Fork::Vm, 0, &local, Some(&stored))).contains("header"));

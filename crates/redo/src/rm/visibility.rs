@@ -1,6 +1,6 @@
 //! Visibility map pages: bits set by Heap2's own record, and cleared as a side effect of others.
 //!
-//! The map page's LSN moves only if the record references the page and changes a bit.
+//! The map page's LSN moves only if the record references the page.
 
 use pgwal::keys::Rel;
 use pgwal::version::v17::VISIBLE_CATALOG_REL;
@@ -51,11 +51,10 @@ pub(crate) fn clear(step: &Step<'_>, page: &mut Page<'_>) -> Res<()> {
         return Ok(());
     }
     for clear in clears {
-        if vm::clear(page.bytes_mut(), clear.heap_block, clear.bits) {
-            step.stamp(page)?;
-        }
+        vm::clear(page.bytes_mut(), clear.heap_block, clear.bits);
     }
-    Ok(())
+    // The writer has stamped the page. Its bit may have been clear here already: CREATE DATABASE logs maps without their bits.
+    step.stamp(page)
 }
 
 /// Does on map page `map_block` what the record does to it without naming it: bits cleared by a

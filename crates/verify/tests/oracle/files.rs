@@ -39,10 +39,11 @@ pub fn compare<I: Images>(
     let made: BTreeSet<Key> = replay.pages().map(|(key, _)| key).collect();
     for key in made.iter().copied().chain(server_s(data.path()).difference(&made).copied()) {
         let theirs = data.read(key).expect("readable");
+        let is_hollow = replay.is_hollow(key);
         let outcome = match (replay.page(key).expect("readable"), theirs) {
             (Before::Known(ours), Some(theirs)) => {
                 files.untouched += u64::from(!made.contains(&key));
-                files.page(key, &ours, &theirs, last.get(&key).copied())
+                files.page(key, &ours, &theirs, last.get(&key).copied(), is_hollow)
             }
             // Files were grown before anything was logged of their new pages.
             (_, Some(theirs)) if theirs[24..].iter().all(|byte| *byte == 0) => Ok(false),
@@ -111,6 +112,7 @@ impl Files {
         ours: &[u8],
         theirs: &[u8],
         last: Option<u8>,
+        is_hollow: bool,
     ) -> Result<bool, Vec<String>> {
         let pages = || (<&Page>::try_from(ours), <&Page>::try_from(theirs));
         match key {
@@ -123,7 +125,10 @@ impl Files {
                 // CREATE DATABASE logs copied map pages without what lies in their "hole":
                 // then fewer bits are set after recovery than on the server, never more.
                 let fewer = || ours.iter().zip(theirs).skip(24).all(|(a, b)| a & !b == 0);
-                let equal = ours[10..] == theirs[10..] || last.is_none() && fewer();
+                let equal = ours[10..] == theirs[10..] || (is_hollow || last.is_none()) && fewer();
+                if last.is_some() && ours[..8] != theirs[..8] {
+                    return Err(vec!["the map's LSN differs".to_owned()]);
+                }
                 if equal { Ok(true) } else { Err(vec!["the map differs".to_owned()]) }
             }
             Key::Block(_, Fork::Main | Fork::Init, block) => {

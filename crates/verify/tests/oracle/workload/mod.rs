@@ -10,7 +10,7 @@ use crate::server::Server;
 /// Runs all of it.
 pub fn run(server: &mut Server) {
     type Part = fn(&mut Server);
-    let parts: [(&str, Part); 16] = [
+    let parts: [(&str, Part); 17] = [
         ("heap", |s| heap::heap_tables(s)),
         ("locks", |s| heap::locks(s)),
         ("btree", |s| indexes::btrees(s)),
@@ -25,6 +25,7 @@ pub fn run(server: &mut Server) {
         ("images", |s| rest::images(s)),
         ("hints", lifecycle::hints),
         ("truncation", lifecycle::truncation),
+        ("copied maps", |s| rest::copied_maps(s)),
         ("crash and promotion", lifecycle::crash_and_promotion),
         ("minimal", lifecycle::minimal),
     ];

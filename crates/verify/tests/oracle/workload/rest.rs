@@ -71,6 +71,15 @@ pub fn databases(server: &Server) {
     server.session("file_copy").run("update t set s = 'again' where i % 2 = 0; vacuum t;");
 }
 
+/// Clears visibility bits that the server has set and the log has not. No VACUUM follows, so these records are the last
+/// on their maps.
+pub fn copied_maps(server: &Server) {
+    server.session("postgres").run("create database maps strategy wal_log;");
+    server
+        .session("maps")
+        .run("create view v as select 1; update pg_extension set extversion = '1';");
+}
+
 /// Rewrites of a catalog that a logical slot may still decode.
 pub fn logical(server: &Server) {
     let mut s = server.session("postgres");
