@@ -197,11 +197,11 @@ install-mysql:
 	DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends $$missing
 
 # MariaDB's own InnoDB tests. Their packages are only unpacked, because installing them would start a server.
-target/mariadb-test/unpacked:
+target/mariadb-test/extracted:
 	mkdir -p $(@D)
-	cd $(@D) && apt-get download mariadb-test mariadb-test-data && for deb in *.deb; do dpkg-deb -x "$$deb" .; done
+	cd $(@D) && apt-get download mariadb-test mariadb-test-data libpcre2-posix3 && for deb in *.deb; do dpkg-deb -x "$$deb" .; done
 	@touch $@
-test-mariadb: install install-mysql build target/venv/installed target/mariadb-test/unpacked
+test-mariadb: install install-mysql build target/venv/installed target/mariadb-test/extracted
 	target/venv/bin/python tests/python/mariadb_suite.py --sixfold target/release/sixfold \
 	  --packages target/mariadb-test --report target/mariadb-suite.txt $(ARGS)
 

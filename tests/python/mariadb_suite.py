@@ -1,7 +1,8 @@
 """Runs MariaDB's packaged InnoDB tests against Sixfold, with forced eviction.
 
-A test passes if its output equals the packaged result. One that does not is run on a stock server
-with the same settings: if it fails there too it is left out, and otherwise the run fails.
+A test passes if its output equals the packaged result. Otherwise it is also run on a stock server
+with the same settings. It still passes if both run to its end with the same output, and is left out
+if it stops early on both. Anything else fails the run.
 """
 
 import argparse
@@ -12,6 +13,7 @@ import signal
 import subprocess
 import sys
 import tempfile
+import textwrap
 import time
 from collections import Counter
 from collections.abc import Iterator
@@ -20,7 +22,8 @@ from pathlib import Path
 import pymysql
 
 SUITE = "usr/share/mysql/mysql-test"
-PASSED, FAILED, TIMED_OUT = "passed", "FAILED", "timed out"
+PASSED, FAILED, SKIPPED, DIFFERS, STOPS = "passed", "FAILED", "skips itself", "differs", "stops"
+LIKE_STOCK = "passed, with a stock server's output instead of the packaged one"
 TEST_SECONDS = 180
 
 # Why a test cannot run against an external server, and how its text shows that.
@@ -48,6 +51,7 @@ ASSUMED = [
     "max_heap_table_size=1M",
     "use_stat_tables=preferably",
     "histogram_type=json_hb",
+    "local_infile=1",
 ]
 # Those of Sixfold's fixed settings that a test can observe.
 FIXED = [
@@ -66,7 +70,7 @@ PREPARE = ["CREATE DATABASE mtr", "CREATE PROCEDURE mtr.add_suppression(pattern 
 KEPT = {"information_schema", "performance_schema", "mysql", "sys", "mtr"}
 VARIABLES = """SELECT variable_name, global_value FROM information_schema.system_variables
     WHERE read_only = 'NO' AND variable_scope <> 'SESSION ONLY' AND variable_name NOT LIKE 'gtid%'
-    AND global_value IS NOT NULL"""
+    AND variable_name NOT LIKE 'innodb_monitor%' AND global_value IS NOT NULL"""
 
 
 class Server:
@@ -114,13 +118,15 @@ class Server:
         """The outcome, and what the test program said."""
         self.reset()
         suite = self.packages / SUITE
-        for variable, value in options(suite / f"suite/innodb/t/{name}.test"):
+        combinations, wanted = options(suite / f"suite/innodb/t/{name}.test")
+        for variable, value in wanted:
             # Many only enable a plugin that is on anyway.
             with contextlib.suppress(pymysql.Error):
                 self.query(f"SET GLOBAL {variable} = %s", int(value) if value.isdigit() else value)
         command = [
             self.packages / "usr/bin/mariadb-test",
-            *["--no-defaults", "--silent", "--host=127.0.0.1", "--user=root", "--database=test"],
+            *["--no-defaults", "--silent", "--user=root", "--database=test"],
+            *["--protocol=tcp", "--host=127.0.0.1"],
             *[f"--port={self.port}", f"--logdir={self.scratch}", f"--basedir={suite}/"],
             f"--test-file=suite/innodb/t/{name}.test",
             f"--result-file=suite/innodb/r/{name}.result",
@@ -130,6 +136,7 @@ class Server:
             "MYSQLTEST_VARDIR": str(self.scratch),
             "MYSQL_TMP_DIR": str(self.scratch),
             "MYSQL_TEST_DIR": str(suite),
+            "MTR_COMBINATIONS": ",".join([*combinations, "innodb"]),
             "MASTER_MYPORT": str(self.port),
         }
         try:
@@ -142,9 +149,12 @@ class Server:
                 check=False,
             )
         except subprocess.TimeoutExpired:
-            return TIMED_OUT, ""
+            return STOPS, "timed out"
         said = (done.stdout + done.stderr).decode(errors="replace")
-        return {0: PASSED, 62: "skips itself"}.get(done.returncode, FAILED), said
+        # The header of a difference has the time.
+        said = re.sub(r"(?m)^\+\+\+ .*", "", said)
+        failure = DIFFERS if re.search(r"Result (length|content) mismatch", said) else STOPS
+        return {0: PASSED, 62: SKIPPED}.get(done.returncode, failure), said
 
 
 @contextlib.contextmanager
@@ -157,12 +167,21 @@ def running(command: list, environment: dict[str, str]) -> Iterator[subprocess.P
         process.wait()
 
 
-def options(test: Path) -> list[tuple[str, str]]:
-    """The server options that a test asks for, as variables and values."""
-    files = [test.with_suffix(".opt"), test.with_name(f"{test.stem}-master.opt")]
-    text = " ".join(file.read_text() for file in files if file.exists())
-    found = re.findall(r"--(?:loose-)?(skip-)?([\w-]+)(?:=(\S+))?", text)
-    return [(name.replace("-", "_"), value or ("0" if skip else "1")) for skip, name, value in found]
+def options(test: Path) -> tuple[list[str], list[tuple[str, str]]]:
+    """The variants of a test to which its packaged result belongs, and its server options as variables and values."""
+    included = re.findall(r"source\s+(\S+)\.inc", test.read_text(errors="replace"))
+    stems = [test.with_suffix("")] + [base / name for name in included for base in (test.parent, test.parents[3])]
+    files = [Path(f"{stem}{ending}") for stem in stems for ending in (".opt", "-master.opt")]
+    names, text = [], " ".join(file.read_text() for file in files if file.exists())
+    patched = {part for file in test.parents[1].glob(f"r/{test.stem},*.rdiff") for part in file.stem.split(",")}
+    for file in filter(Path.exists, (Path(f"{stem}.combinations") for stem in stems)):
+        variants = re.findall(r"(?m)^\[(.*)\]([^[]*)", file.read_text())
+        name, more = min(variants, key=lambda variant: variant[0] in patched)
+        names.append(name)
+        text += " " + more
+    found = re.findall(r"(?:^|\s)(?:--)?(?:loose-)?(skip-)?(\w[\w-]*)(=\S*)?", re.sub(r"#.*", "", text))
+    values = [(name, value[1:] if value else "0" if skip else "1") for skip, name, value in found]
+    return names, [(name.replace("-", "_"), value.strip("'\"")) for name, value in values]
 
 
 def reason_to_leave_out(test: Path) -> str | None:
@@ -170,19 +189,27 @@ def reason_to_leave_out(test: Path) -> str | None:
     return next((reason for reason, pattern in LEFT_OUT.items() if re.search(pattern, text, re.IGNORECASE)), None)
 
 
+def judge(name: str, ours: Server, stock: Server) -> str:
+    outcome, said = ours.run(name)
+    if outcome == PASSED:
+        return PASSED
+    theirs, they_said = stock.run(name)
+    if outcome == theirs == SKIPPED:
+        return SKIPPED
+    if outcome == theirs == DIFFERS and said == they_said:
+        return LIKE_STOCK
+    print(f"--- Sixfold:\n{said[-2000:]}\n--- stock:\n{they_said[-2000:]}")
+    if outcome == theirs == STOPS:
+        return "stops on a stock server with the same settings too"
+    return FAILED
+
+
 def compare(tests: list[Path], ours: Server, stock: Server) -> dict[str, str]:
     outcomes = {}
     for test in tests:
         outcome = reason_to_leave_out(test)
         if outcome is None:
-            outcome, said = ours.run(test.stem)
-            if outcome != PASSED and stock.run(test.stem)[0] == PASSED:
-                outcome = FAILED
-                print(said[-3000:])
-            elif outcome in {FAILED, TIMED_OUT}:
-                outcome = "fails on a stock server with the same settings"
-                if options(test):
-                    outcome = "needs its own server options"
+            outcome = judge(test.stem, ours, stock)
             print(f"{test.stem}: {outcome}", flush=True)
         outcomes[test.stem] = outcome
     ours.reset()
@@ -198,6 +225,8 @@ def main() -> None:
     parser.add_argument("words", nargs="*", help="run only tests whose names contain one")
     given = parser.parse_args()
     packages = given.packages.resolve()
+    os.environ["LD_LIBRARY_PATH"] = ":".join(str(path) for path in packages.glob("usr/lib/*-linux-gnu"))
+    subprocess.run([packages / "usr/bin/mariadb-test", "--version"], check=True)
     tests = sorted((packages / SUITE / "suite/innodb/t").glob("*.test"))
     tests = [test for test in tests if any(word in test.stem for word in given.words or [""])]
 
@@ -223,10 +252,17 @@ def main() -> None:
                 print((scratch / "cluster/log/writer.log").read_text(errors="replace")[-4000:])
                 raise
 
-    given.report.write_text("".join(f"{test}: {outcome}\n" for test, outcome in outcomes.items()))
     counts = Counter(outcomes.values())
-    for outcome, count in counts.most_common():
-        print(f"{count:4} {outcome}")
+    with given.report.open("w") as report:
+        for outcome, count in counts.most_common():
+            print(f"{count:4} {outcome}")
+            names = " ".join(test for test in outcomes if outcomes[test] == outcome)
+            print(
+                f"{outcome} ({count})",
+                textwrap.fill(names, 120, initial_indent="  ", subsequent_indent="  ", break_on_hyphens=False),
+                sep="\n",
+                file=report,
+            )
     sys.exit(1 if counts[FAILED] or not counts[PASSED] else 0)
 
 

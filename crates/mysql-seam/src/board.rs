@@ -23,6 +23,8 @@ pub struct Board {
     pub is_full: AtomicBool,
     /// The global database's RPO limit is exceeded, so the daemon publishes nothing as durable.
     pub is_paused: AtomicBool,
+    /// Binary logs with a lower number are still being copied from storage, and must not be opened.
+    pub binlogs_missing_below: AtomicU64,
     /// Pages in the local files.
     pub resident_pages: AtomicU64,
     /// Of those, the pages that a replica has changed and cannot evict.
@@ -62,12 +64,26 @@ impl Board {
         self.lease_end.store(sys::uptime().saturating_add(left), SeqCst);
     }
 
+    /// Returns once the file at this path is complete.
+    pub fn wait_for_file(&self, path: &[u8]) {
+        let Some(number) = binlog_number(path) else { return };
+        while number < self.binlogs_missing_below.load(SeqCst) {
+            sys::sleep(2);
+        }
+    }
+
     /// Returns once clients may be answered.
     pub fn wait_for_lease(&self) {
         while sys::uptime() >= self.lease_end.load(SeqCst) {
             sys::sleep(5);
         }
     }
+}
+
+/// The number of a binary log, given its path in the data directory.
+#[must_use]
+pub fn binlog_number(path: &[u8]) -> Option<u64> {
+    str::from_utf8(path.strip_prefix(b"binlog.")?).ok()?.parse().ok()
 }
 
 /// A mapped [`Board`].

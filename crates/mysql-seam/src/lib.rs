@@ -8,7 +8,7 @@ mod board;
 mod messages;
 pub mod refusal;
 
-pub use board::{Board, SharedBoard};
+pub use board::{Board, SharedBoard, binlog_number};
 pub use messages::{Event, PageRequest, Setup};
 
 /// The environment variable that tells the library what it has inherited: the daemon's process id, then the

@@ -40,6 +40,9 @@ unsafe fn open_at(at: c_int, path: *const c_char, flags: c_int, mode: mode_t) ->
     // SAFETY: the caller's promise about `path`.
     let found = (flags & libc::O_PATH == 0).then(|| unsafe { place(at, path) }).flatten();
     let Some((shim, place)) = found else { return to_c(open(None)) };
+    if let Place::Carried(name) = &place {
+        shim.board.wait_for_file(name);
+    }
     let creates = flags & libc::O_CREAT != 0;
     let writes = creates || flags & libc::O_ACCMODE != libc::O_RDONLY;
     to_c(match place {

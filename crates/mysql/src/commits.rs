@@ -1,6 +1,6 @@
 //! Counts commits for the metrics, by the GTID events in the server's writes to its binary log. Pure.
 
-use mysql_seam::Event;
+use mysql_seam::{Event, binlog_number};
 
 /// A log's first event follows its magic number.
 const FIRST_EVENT_AT: u64 = 4;
@@ -22,7 +22,7 @@ impl Commits {
     /// The commits that this event adds to the log.
     pub fn count(&mut self, event: Event<'_>) -> u64 {
         match event {
-            Event::Open { handle, path, is_empty: true } if is_log(path) => {
+            Event::Open { handle, path, is_empty: true } if binlog_number(path).is_some() => {
                 *self = Commits { handle: Some(handle), next: FIRST_EVENT_AT, head: Vec::new() };
             }
             Event::Open { handle, .. } if self.handle == Some(handle) => self.handle = None,
@@ -50,10 +50,6 @@ impl Commits {
         }
         commits
     }
-}
-
-fn is_log(path: &[u8]) -> bool {
-    path.strip_prefix(b"binlog.").is_some_and(|number| number.iter().all(u8::is_ascii_digit))
 }
 
 #[cfg(test)]

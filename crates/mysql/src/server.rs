@@ -112,6 +112,7 @@ impl Server {
         write_accounts(dir, storage).context("cannot write the server's run folder")?;
         let memory = memfd_create("sixfold-board", MemfdFlags::CLOEXEC)?;
         let board = Arc::new(SharedBoard::map(memory.as_raw_fd())?);
+        layout.old_binlogs.hold(&board);
         let pairs = (0..=PAGE_SOCKETS).map(|_| UnixStream::pair());
         let (mut ours, theirs): (Vec<_>, Vec<_>) =
             pairs.collect::<Result<Vec<_>, _>>()?.into_iter().unzip();
@@ -144,6 +145,10 @@ impl Server {
                 }
             })?;
         }
+        let (storage, board) = (Arc::clone(storage), Arc::clone(&server.board));
+        let fill =
+            move || layout.old_binlogs.fill(&storage, &board, &|| watched.strong_count() == 0);
+        std::thread::Builder::new().name("binlogs".to_owned()).spawn(fill)?;
         Ok((server, stream))
     }
 

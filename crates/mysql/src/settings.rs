@@ -75,8 +75,8 @@ const RESERVED: &[(&[&str], &str)] = &[
 /// What a user may change.
 const DEFAULTS: &[(&str, &str)] = &[
     ("character_set_server", "utf8mb4"),
-    // Recovery reads the newest binary log, and a new server copies all of them.
-    ("max_binlog_size", "8M"),
+    // A starting server waits for a copy of the newest binary log, and recovery reads it.
+    ("max_binlog_size", "2M"),
     ("aria_log_file_size", "8M"),
     ("log_bin_trust_function_creators", "1"),
     // A router's clients share its address, and one client's errors must not block the others.

@@ -2,8 +2,9 @@
 
 use std::collections::BTreeMap;
 use std::ops::Range;
-use std::sync::atomic::Ordering::Relaxed;
-use std::sync::{Arc, Mutex};
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::thread::ScopedJoinHandle;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, anyhow};
@@ -20,8 +21,13 @@ use crate::catalog::{Catalog, FIRST_GROUP, lock};
 
 /// Pages in one request.
 const BATCH_PAGES: usize = 64;
+/// Requests at once. Nodes build pages from their redo, and several share that work.
+const READERS: usize = 4;
 const RETRY_AFTER: Duration = Duration::from_millis(50);
 const EXPLAIN_EVERY: Duration = Duration::from_secs(2);
+
+/// Whether to give up waiting for storage.
+pub type Stop<'a> = &'a (dyn Fn() -> bool + Sync);
 
 /// Finds complete members for a reader that gets no acknowledgements.
 pub struct Members {
@@ -120,34 +126,44 @@ impl Storage {
 
     /// Pages as the server would have written them: empty if free, `None` if no record has named them. Waits for
     /// storage until `stop` says otherwise.
-    pub fn pages(
-        &self,
-        ids: &[PageId],
-        stop: &dyn Fn() -> bool,
-    ) -> anyhow::Result<Vec<Option<Vec<u8>>>> {
+    pub fn pages(&self, ids: &[PageId], stop: Stop<'_>) -> anyhow::Result<Vec<Option<Vec<u8>>>> {
         let mut by_group: BTreeMap<GroupId, Vec<usize>> = BTreeMap::new();
         let catalog = lock(&self.catalog);
         for (index, group) in ids.iter().map(|id| catalog.group_of(*id)).enumerate() {
             group.into_iter().for_each(|group| by_group.entry(group).or_default().push(index));
         }
         drop(catalog);
-        let mut pages = vec![None; ids.len()];
-        for (group, indexes) in &by_group {
-            for batch in indexes.chunks(BATCH_PAGES) {
+        let batches = by_group.iter().flat_map(|(group, indexes)| {
+            indexes.chunks(BATCH_PAGES).map(move |batch| (*group, batch))
+        });
+        let batches: Vec<(GroupId, &[usize])> = batches.collect();
+        let (next, pages) = (AtomicUsize::new(0), Mutex::new(vec![None; ids.len()]));
+        let work = || -> anyhow::Result<()> {
+            while let Some((group, batch)) = batches.get(next.fetch_add(1, Relaxed)) {
                 let keys: Vec<_> = batch.iter().map(|at| Key::Page(ids[*at]).encode()).collect();
                 for (index, page) in batch.iter().zip(self.read(*group, &keys, stop)?) {
-                    pages[*index] = page.map(|page| sealed(ids[*index], &page)).transpose()?;
+                    let page = page.map(|page| sealed(ids[*index], &page)).transpose()?;
+                    lock(&pages)[*index] = page;
                 }
             }
-        }
-        Ok(pages)
+            Ok(())
+        };
+        std::thread::scope(|scope| {
+            let others: Vec<_> =
+                (1..batches.len().min(READERS)).map(|_| scope.spawn(work)).collect();
+            let join = |other: ScopedJoinHandle<'_, anyhow::Result<()>>| {
+                other.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+            };
+            work().and(others.into_iter().try_for_each(join))
+        })?;
+        Ok(pages.into_inner().unwrap_or_else(PoisonError::into_inner))
     }
 
     fn read(
         &self,
         group: GroupId,
         keys: &[PageKey],
-        stop: &dyn Fn() -> bool,
+        stop: Stop<'_>,
     ) -> anyhow::Result<Vec<Option<Bytes>>> {
         let (segment, mut explained) = (SegmentId { volume: self.volume, group }, Instant::now());
         let read =

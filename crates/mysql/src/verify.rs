@@ -19,7 +19,7 @@ use serde::{Deserialize, Serialize};
 use crate::catalog::lock;
 use crate::layout::{self, DATA, path_in};
 use crate::server::{connect, in_run};
-use crate::storage::Storage;
+use crate::storage::{Stop, Storage};
 
 const SOCKET: &str = "verify.sock";
 const BATCH_PAGES: usize = 64;
@@ -69,20 +69,16 @@ pub(crate) fn listen(dir: &Path) -> std::io::Result<UnixListener> {
 }
 
 /// Answers a waiting request, if there is one.
-pub(crate) fn answer(
-    listener: &UnixListener,
-    dir: &Path,
-    storage: &Storage,
-    stop: &dyn Fn() -> bool,
-) {
+pub(crate) fn answer(listener: &UnixListener, dir: &Path, storage: &Storage, stop: Stop<'_>) {
     let Ok((socket, _)) = listener.accept() else { return };
     let report = compare(dir, storage, stop).map_err(|error| format!("{error:#}"));
     socket.set_write_timeout(Some(Duration::from_secs(5))).ok();
     serde_json::to_writer(socket, &report).ok(); // the requester may have gone
 }
 
-fn compare(dir: &Path, storage: &Storage, stop: &dyn Fn() -> bool) -> anyhow::Result<Report> {
-    connect(dir)?.query("SET GLOBAL innodb_log_checkpoint_now = 1")?;
+fn compare(dir: &Path, storage: &Storage, stop: Stop<'_>) -> anyhow::Result<Report> {
+    // Reading the oldest binary log waits until all are copied (rule M9).
+    connect(dir)?.query("SHOW BINLOG EVENTS LIMIT 1; SET GLOBAL innodb_log_checkpoint_now = 1")?;
     let (data, mut report) = (dir.join(DATA), Report::default());
     let spaces: Vec<_> =
         lock(&storage.catalog).spaces.iter().map(|(id, of)| (*id, of.path.clone())).collect();
@@ -125,7 +121,7 @@ fn compare_pages(
     space: u32,
     numbers: &[u32],
     storage: &Storage,
-    stop: &dyn Fn() -> bool,
+    stop: Stop<'_>,
     report: &mut Report,
 ) -> anyhow::Result<Vec<u32>> {
     let mut local = vec![0; numbers.len() * PAGE_BYTES];

@@ -19,7 +19,7 @@ const CHECK_EVERY: Duration = Duration::from_secs(1);
 const PURGE_EVERY: Duration = Duration::from_secs(2);
 /// Binary log kept for replicas that reconnect, and the most files for that.
 const BINLOG_BYTES_KEPT: u64 = 8 << 20;
-const BINLOG_FILES_MAX: usize = 8;
+const BINLOG_FILES_MAX: usize = 16;
 
 /// Any answer counts, an error too: a server that hangs gives none.
 pub fn check_health(dir: &Path, vitals: &Mutex<Vitals>, stop: &AtomicBool) {

@@ -195,7 +195,7 @@ fn the_cache_stays_small_and_a_replica_rebases_when_its_own_is_full() -> Result<
     ensure!(file.len() > 50 << 20 && used < 6 << 20, "{used} of {} bytes are local", file.len());
     eventually(|| {
         let files = root.query("SHOW BINARY LOGS")?.rows.len();
-        (files <= 3).then_some(()).context("binary logs are not purged")
+        (files <= 6).then_some(()).context("binary logs are not purged")
     })?;
 
     cluster.sixfold(&["volume", "limit", "main", "64MB"])?;

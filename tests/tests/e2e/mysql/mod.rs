@@ -80,6 +80,9 @@ fn mariadb_keeps_everything_through_a_lost_cache_and_a_failover() -> Result<()> 
     ledger.progress(10)?;
     crash(&cluster, "writer")?;
     ledger.progress(10)?;
+    // An older binary log, which is copied after the start.
+    let oldest = connect(cluster.writer_port())?.query("SHOW BINLOG EVENTS LIMIT 1")?;
+    ensure!(oldest.get("Event_type") == Some("Format_desc"), "{oldest:?}");
 
     cluster.sixfold(&["replica", "add"])?;
     let replica = ready(&cluster, "replica-1", "replica")?;

@@ -1,21 +1,23 @@
 //! Builds a data directory from a volume: sparse tablespaces, whole copies of the other files, and a log with nothing
 //! to apply. The server finds it as it would after a crash, and recovers transactions and DDL itself.
 
-use std::collections::{BTreeMap, HashMap};
-use std::ffi::OsStr;
-use std::fs::{self, File};
+mod files;
+mod undo;
+
+use std::collections::BTreeMap;
+use std::fs;
 use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::FileExt as _;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
-use anyhow::{Context as _, bail};
+use anyhow::Context as _;
 use compute::server::directories;
-use innodb::keys::{self, CHUNK_BYTES, Key};
+pub use files::{OldBinlogs, path_in};
 use innodb::log::{FreshLog, PageId};
 use innodb::page::{self, PAGE_BYTES};
 
 use crate::catalog::lock;
-use crate::storage::Storage;
+use crate::storage::{Stop, Storage};
 
 /// The data directory, below the instance's.
 pub const DATA: &str = "data";
@@ -32,10 +34,7 @@ pub struct Layout {
     pub spaces: Vec<(u32, Vec<u8>)>,
     /// Tablespaces that were announced for a path that was taken. The server never created them.
     pub stillborn: Vec<u32>,
-}
-
-pub fn path_in(data: &Path, path: &[u8]) -> PathBuf {
-    data.join(OsStr::from_bytes(path))
+    pub old_binlogs: OldBinlogs,
 }
 
 /// Replaces the data directory of the instance in `dir`. No page in storage has an LSN above `innodb_lsn`.
@@ -43,7 +42,7 @@ pub fn build(
     dir: &Path,
     storage: &Storage,
     (innodb_lsn, log_bytes): (u64, u64),
-    stop: &dyn Fn() -> bool,
+    stop: Stop<'_>,
 ) -> anyhow::Result<Layout> {
     directories::move_aside(dir, &[DATA, TEMPORARY])?;
     let data = dir.join(DATA);
@@ -58,59 +57,27 @@ pub fn build(
         }
     }
     let spaces: Vec<_> = by_path.into_iter().map(|(path, id)| (id, path)).collect();
-    std::thread::scope(|scope| {
-        let files = scope.spawn(|| copy_files(&data, storage));
+    let old_binlogs = std::thread::scope(|scope| {
+        let copied = scope.spawn(|| files::copy(&data, storage));
         for some in spaces.chunks(SPACES_AT_ONCE) {
             create_spaces(&data, storage, some, stop)?;
         }
-        files.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+        copied.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
     })?;
     let logged = spaces.iter().filter(|(id, _)| *id != 0);
     let logged: Vec<_> = logged.map(|(id, path)| (*id, [&b"./"[..], &path[..]].concat())).collect();
     let log =
         FreshLog::new(innodb_lsn, log_bytes, logged.iter().map(|(id, path)| (*id, &path[..])));
-    let file = create(&data, b"ib_logfile0")?;
+    let file = files::create(&data, b"ib_logfile0")?;
     file.write_all_at(&log.bytes, 0).and_then(|()| file.set_len(log_bytes))?;
-    Ok(Layout { log, spaces, stillborn })
-}
-
-fn create(data: &Path, path: &[u8]) -> anyhow::Result<File> {
-    let path = path_in(data, path);
-    let created =
-        fs::create_dir_all(path.parent().unwrap_or(data)).and_then(|()| File::create(&path));
-    created.with_context(|| format!("cannot create {}", path.display()))
-}
-
-fn copy_files(data: &Path, storage: &Storage) -> anyhow::Result<()> {
-    let files = lock(&storage.catalog).files.clone();
-    let mut paths = HashMap::new();
-    for (path, number) in &files {
-        match path.ends_with(b"/") {
-            true => fs::create_dir_all(path_in(data, path))?,
-            false => drop(create(data, path)?),
-        }
-        paths.insert(*number, path_in(data, path));
-    }
-    let mut open: Option<(u64, File)> = None;
-    storage.scan(keys::chunks(), &mut |key, content| {
-        let Some(Key::Chunk(number, chunk)) = Key::decode(&key) else { bail!("unknown key {key}") };
-        let path = paths.get(&number).with_context(|| format!("file {number} has no name"))?;
-        let file = match open.take() {
-            Some((before, file)) if before == number => file,
-            _ => File::options().write(true).open(path)?,
-        };
-        file.write_all_at(&content, u64::from(chunk) * CHUNK_BYTES as u64)
-            .with_context(|| format!("cannot write {}", path.display()))?;
-        open = Some((number, file));
-        Ok(())
-    })
+    Ok(Layout { log, spaces, stillborn, old_binlogs })
 }
 
 fn create_spaces(
     data: &Path,
     storage: &Storage,
     spaces: &[(u32, Vec<u8>)],
-    stop: &dyn Fn() -> bool,
+    stop: Stop<'_>,
 ) -> anyhow::Result<()> {
     let first_pages = |space: u32| 0..if space == 0 { FIRST_SYSTEM_PAGES } else { FIRST_PAGES };
     let ids = |&(space, _): &(u32, _)| first_pages(space).map(move |page| PageId { space, page });
@@ -122,10 +89,17 @@ fn create_spaces(
         let first = pages[0].as_ref().with_context(|| format!("{} has no first page", name()))?;
         let size = page::space_pages(first).with_context(name)?.max(FIRST_PAGES);
         lock(&storage.catalog).note_size(*space, size);
-        let file = create(data, path)?;
+        let file = files::create(data, path)?;
         file.set_len(u64::from(size) * PAGE_BYTES as u64).with_context(name)?;
         for (page, at) in pages.iter().zip((0..).step_by(PAGE_BYTES)) {
             file.write_all_at(page.as_deref().unwrap_or_default(), at).with_context(name)?;
+        }
+        if *space == 0 {
+            let later = undo::read_at_start(&pages);
+            for (id, page) in later.iter().zip(storage.pages(&later, stop)?) {
+                let at = u64::from(id.page) * PAGE_BYTES as u64;
+                file.write_all_at(page.as_deref().unwrap_or_default(), at).with_context(name)?;
+            }
         }
     }
     Ok(())
