@@ -230,8 +230,13 @@ endif
 	$(MAKE) --no-print-directory test-postgres PG=18
 
 # The suites' sources, and the server's headers for one library, are fetched with the package manager.
+# bison and flex build the server if those sources are of another minor release.
 test-postgres: install build
-	@command -v bzip2 >/dev/null || { echo "bzip2 is missing: apt-get install bzip2" >&2; exit 1; }
+	@missing=""; \
+	for name in bzip2 $(if $(filter-out 15,$(PG)),bison flex); do command -v $$name >/dev/null || missing="$$missing $$name"; done; \
+	[ -n "$$missing" ] || exit 0; \
+	if [ "$$(id -u)" != 0 ]; then echo "Missing:$$missing. Install them (sudo apt-get install$$missing)." >&2; exit 1; fi; \
+	apt-get update -qq; DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends $$missing
 	$(CARGO) run --release --locked -p sixfold-tests --bin full -- $(ARGS)
 
 # The last release, built from git history unless SIXFOLD_RELEASE_DIR names its binaries.

@@ -3,7 +3,8 @@
 //!
 //! Nothing of the system is changed. When its own lists name no sources, an index of them is kept
 //! beside the cache and used for this alone. A server that is not Debian's package brings its own headers, and gets
-//! the newest source of its major version that Debian has. Tests that fail on the stock server too are tolerated.
+//! the newest source of its major version that Debian has. If that is another minor release, the server is built from
+//! it: a later release's tests crash an earlier server.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -26,6 +27,8 @@ pub struct Source {
     pub version: String,
     /// The server's major version.
     pub major: u32,
+    /// The directory of the programs that the suites belong to.
+    pub programs: PathBuf,
     /// The directory of the server's own libraries.
     pub installed_libraries: PathBuf,
     /// The source tree: `src/test` and `contrib`.
@@ -42,10 +45,10 @@ pub fn prepare(cache: &Path, work: &Path) -> Result<Source> {
     let release = output(Command::new(pg_bin().join("postgres")).arg("--version"))?;
     let release = release.split_whitespace().nth(2).context("`postgres --version` names none")?;
     let major: u32 = release.split('.').next().unwrap_or(release).parse()?;
-    let (server, installed_libraries) = (format!("postgresql-{major}"), pg_bin().join("../lib"));
+    let server = format!("postgresql-{major}");
     let packaged = pg_bin().starts_with("/usr/lib/postgresql").then(|| installed_version(&server));
     let packaged = packaged.transpose()?;
-    let version = packaged.clone().unwrap_or_else(|| release.to_owned());
+    let mut version = packaged.clone().unwrap_or_else(|| release.to_owned());
     let fetched = cache.join(&version);
     if !fetched.exists() {
         // Only what was fetched whole gets the final name.
@@ -58,6 +61,17 @@ pub fn prepare(cache: &Path, work: &Path) -> Result<Source> {
         }
         fs::rename(&draft, &fetched)?;
     }
+    let archive = find(&fetched, |name| name.contains(".orig.tar."))?;
+    let mut programs = pg_bin();
+    let of_archive = release_of(&archive).context("the source's file name has no version")?;
+    if packaged.is_none() && of_archive != release {
+        eprintln!(
+            "the suites are those of {of_archive}, not {release}; using a server built from their source"
+        );
+        programs = build_server(&archive, &fetched, work)?;
+        of_archive.clone_into(&mut version);
+    }
+    let installed_libraries = programs.join("../lib");
     let (tree, libraries) = (work.join("source"), work.join("lib"));
     fs::create_dir_all(&tree)?;
     fs::create_dir_all(&libraries)?;
@@ -65,7 +79,7 @@ pub fn prepare(cache: &Path, work: &Path) -> Result<Source> {
         .args(["--no-same-owner", "--strip-components=1", "--wildcards", "-C"])
         .arg(&tree)
         .arg("-xf")
-        .arg(find(&fetched, |name| name.contains(".orig.tar."))?)
+        .arg(&archive)
         .args(["*/src/test", "*/contrib"]))
     .context("unpack the source")?;
     let headers = work.join("headers");
@@ -77,38 +91,58 @@ pub fn prepare(cache: &Path, work: &Path) -> Result<Source> {
         // conda-forge builds with a C library so old that it still has this header.
         fs::create_dir_all(&headers)?;
         fs::write(headers.join("xlocale.h"), "")?;
-        pg_bin().join("../include/server")
+        programs.join("../include/server")
     };
-    let includes = [included.clone(), headers, included.join("..")];
-    build_library(
-        &tree.join("src/test/regress/regress.c"),
-        &includes,
-        &libraries.join("regress.so"),
-    )?;
+    run(Command::new("cc")
+        .args(["-shared", "-fPIC", "-O2", "-D_GNU_SOURCE", "-I"])
+        .arg(&included)
+        .args(["-I".as_ref(), headers.as_os_str(), "-I".as_ref(), included.join("..").as_os_str()])
+        .arg("-o")
+        .arg(libraries.join("regress.so"))
+        .arg(tree.join("src/test/regress/regress.c")))?;
     for name in BORROWED {
         let from = installed_libraries.join(name);
         fs::copy(&from, libraries.join(name))
             .with_context(|| format!("copy {} (PostgreSQL's)", from.display()))?;
     }
-    Ok(Source { version, major, installed_libraries, tree, libraries })
+    Ok(Source { version, major, programs, installed_libraries, tree, libraries })
 }
 
-/// Compiles the suite's C library. The source of a later minor release may call functions that the server lacks, which would
-/// keep the whole library from loading. They become SQL errors, so that only their own tests fail, on both servers.
-fn build_library(source: &Path, includes: &[PathBuf], library: &Path) -> Result<()> {
-    let compiler = || {
-        let mut command = Command::new("cc");
-        command.env("LC_ALL", "C").arg("-D_GNU_SOURCE").arg(source);
-        command.args(includes.iter().map(|directory| format!("-I{}", directory.display())));
-        command
-    };
-    let checked = compiler().arg("-fsyntax-only").output().context("run cc")?;
-    let diagnostics = String::from_utf8_lossy(&checked.stderr);
-    let missing = diagnostics.split("implicit declaration of function '").skip(1);
-    let errors = missing.filter_map(|rest| rest.split('\'').next()).map(|name| {
-        format!("-D{name}(...)=({{ elog(ERROR, \"this release lacks {name}\"); 0; }})")
-    });
-    run(compiler().args(errors).args(["-shared", "-fPIC", "-O2", "-o"]).arg(library))
+/// The release in a name like `postgresql-17_17.12.orig.tar.bz2`.
+fn release_of(archive: &Path) -> Option<&str> {
+    Some(archive.file_name()?.to_str()?.split_once('_')?.1.split_once(".orig.")?.0)
+}
+
+/// Builds the source in `cache` unless that was done before, and copies the result into `work`, where PostgreSQL's user
+/// can read it. Returns the directory of the programs.
+fn build_server(archive: &Path, cache: &Path, work: &Path) -> Result<PathBuf> {
+    let (tree, built) = (cache.join("build"), cache.join("postgres"));
+    if !built.exists() {
+        eprintln!("building it, which takes a few minutes");
+        remove(&tree)?;
+        fs::create_dir_all(&tree)?;
+        let step = |program: &Path| {
+            let mut command = Command::new(program);
+            // The second path is for the programs below `lib/pgxs`.
+            command.current_dir(&tree).env("LD_RUN_PATH", "$ORIGIN/../lib:$ORIGIN/../../../..");
+            // PostgreSQL's makefiles generate their headers only at the top level.
+            command.env_remove("MAKELEVEL").env_remove("MAKEFLAGS");
+            command
+        };
+        run(step("tar".as_ref()).args(["--strip-components=1", "-xf"]).arg(archive))?;
+        run(step(&tree.join("configure"))
+            .args(["--prefix=/postgres", "--disable-rpath", "CFLAGS=-O1"])
+            .args(["--without-icu", "--without-readline", "--without-zlib"]))
+        .context("configure PostgreSQL; it needs bison, flex and perl")?;
+        let jobs = format!("-j{}", std::thread::available_parallelism()?);
+        run(step("make".as_ref()).args(["-s", &jobs, "world-bin"]))?;
+        let destination = format!("DESTDIR={}", tree.join("installed").display());
+        run(step("make".as_ref()).args(["-s", "install-world-bin", &destination]))?;
+        fs::rename(tree.join("installed/postgres"), &built)?;
+        remove(&tree)?;
+    }
+    run(Command::new("cp").arg("-R").arg(&built).arg(work))?;
+    Ok(work.join("postgres/bin"))
 }
 
 /// Version of the installed server's package.
@@ -248,6 +282,11 @@ fn output(command: &mut Command) -> Result<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_archive_names_its_release() {
+        assert_eq!(release_of("/a_b/postgresql-17_17.12.orig.tar.bz2".as_ref()), Some("17.12"));
+    }
 
     #[test]
     fn sources_are_sought_where_the_server_came_from() {
