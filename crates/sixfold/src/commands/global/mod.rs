@@ -5,8 +5,10 @@ pub(crate) mod report;
 
 use std::time::{Duration, Instant};
 
-use anyhow::{Context as _, bail};
-use registry::{Client, CreateGlobal, GlobalChange, GlobalDatabase, GlobalView, RegionState};
+use anyhow::{Context as _, anyhow, bail, ensure};
+use registry::{
+    Client, CreateGlobal, GlobalChange, GlobalDatabase, GlobalView, ProblemCode, RegionState,
+};
 use serde_json::json;
 
 use super::dev::layout::Layout;
@@ -18,6 +20,8 @@ use args::{AddArgs, CreateArgs, FailoverArgs, GlobalArgs, GlobalCommand};
 const PRIMARY_WITHIN: Duration = Duration::from_secs(180);
 /// How long a failover is retried while its region cannot begin it yet.
 const ACCEPTED_WITHIN: Duration = Duration::from_secs(30);
+/// An instance that has been silent for this long is not waited for.
+const INSTANCE_SILENT_MS: u64 = 5_000;
 const POLL_EVERY: Duration = Duration::from_millis(200);
 const REPORT_EVERY: Duration = Duration::from_secs(2);
 
@@ -31,8 +35,11 @@ pub(crate) fn run(command: &GlobalCommand) -> anyhow::Result<()> {
             let view =
                 find(&args.of)?.change(&GlobalChange::RemoveRegion { region: region.clone() })?;
             let name = &view.config.name;
-            let text =
-                format!("removed region {region} from {name}; its volume is now independent");
+            let text = if view.config.primary() == region {
+                format!("ended global database {name}; its volume in {region} stays as it is")
+            } else {
+                format!("removed region {region} from {name}; its volume is now independent")
+            };
             print(args.of.json, &json!({ "name": name, "removed": region }), &text)
         }
         GlobalCommand::Status(args) => {
@@ -41,7 +48,7 @@ pub(crate) fn run(command: &GlobalCommand) -> anyhow::Result<()> {
         }
         GlobalCommand::Switchover(args) => {
             let (database, started) = (find(&args.of)?, Instant::now());
-            let begun = database.change(&GlobalChange::Switchover { target: args.to.clone() })?;
+            let begun = switch_over(&database, &args.to)?;
             finish(&args.of, &database, (&begun, &args.to), ("switchover", started))
         }
         GlobalCommand::Failover(args) => fail_over(args),
@@ -122,6 +129,17 @@ fn add_region(args: &AddArgs) -> anyhow::Result<()> {
     print(args.of.json, &report::json(&view), &text)
 }
 
+fn switch_over(database: &GlobalDatabase, to: &str) -> anyhow::Result<GlobalView> {
+    let (control, view) = database.primary().map_err(|error| match error.code() {
+        Some(ProblemCode::NotReady) => anyhow!(
+            "{error}. A switchover needs the primary; if that is lost, run `sixfold global failover --to {to}`"
+        ),
+        _ => error.into(),
+    })?;
+    let change = GlobalChange::Switchover { target: to.to_owned() };
+    Ok(control.change_global(&view.config.id, &change)?)
+}
+
 fn fail_over(args: &FailoverArgs) -> anyhow::Result<()> {
     let (database, started, to) = (find(&args.of)?, Instant::now(), &args.to);
     let (control, view) = database.region(to)?;
@@ -149,6 +167,17 @@ fn fail_over(args: &FailoverArgs) -> anyhow::Result<()> {
     finish(&args.of, &database, (&begun, to), ("failover", started))
 }
 
+/// Whether an instance runs on a region's volume, ready or not.
+fn has_instances(database: &GlobalDatabase, region: &str) -> bool {
+    let Ok((control, view)) = database.region(region) else { return false };
+    let volume = view.status(region).and_then(|own| own.volume);
+    let instances = control.status().map(|status| status.instances).unwrap_or_default();
+    instances.iter().any(|of| {
+        let lives = of.heartbeat.state != "stopped" && of.seen_ms_ago < INSTANCE_SILENT_MS;
+        lives && Some(of.heartbeat.volume) == volume
+    })
+}
+
 /// Waits for the new primary, and says what has happened.
 fn finish(
     args: &GlobalArgs,
@@ -157,7 +186,7 @@ fn finish(
     (operation, started): (&str, Instant),
 ) -> anyhow::Result<()> {
     let mut told = Instant::now();
-    let view = database.wait_for_primary(begun, to, PRIMARY_WITHIN, &mut |view| {
+    let progress = &mut |view: &GlobalView| {
         if told.elapsed() >= REPORT_EVERY {
             told = Instant::now();
             let step = match view.state() {
@@ -172,7 +201,18 @@ fn finish(
             let problem = problem.map_or_else(String::new, |why| format!(": {why}"));
             say(&format!("{step} ({} s){problem}", started.elapsed().as_secs()));
         }
-    })?;
+    };
+    let mut view = database.wait_for_primary(begun, to, PRIMARY_WITHIN, progress)?;
+    // An instance that is still starting will take the writes.
+    while view.primary_writer().is_none() && has_instances(database, to) {
+        ensure!(
+            started.elapsed() < PRIMARY_WITHIN,
+            "region {to} is the primary, but none of its instances takes writes; see `sixfold status` there"
+        );
+        progress(&view);
+        std::thread::sleep(POLL_EVERY);
+        view = database.wait_for_primary(begun, to, PRIMARY_WITHIN, progress)?;
+    }
     let (from, ms) = (begun.config.primary(), started.elapsed().as_millis() as u64);
     let (name, term) = (&view.config.name, view.config.term());
     let writer = view.primary_writer().map(|writer| &writer.name);

@@ -34,6 +34,22 @@ fn recovery_point(view: &GlobalView, region: &RegionStatus) -> (Option<u64>, Opt
     (region.rpo_ms.filter(|_| follows), region.safe_before_us.filter(|_| follows).map(Time))
 }
 
+/// What keeps a region from making progress. It may not know yet what the others do.
+fn problem(view: &GlobalView, region: &RegionStatus) -> Option<String> {
+    let (primary, term) = (view.config.primary(), view.config.term());
+    match region.state {
+        _ if !region.is_reachable() => region.problem.clone(),
+        _ if region.conflict => Some(format!(
+            "it follows another failover than {primary}; choose the region to keep with \
+             `sixfold global failover --to REGION --allow-data-loss`"
+        )),
+        RegionState::Waiting if region.name != primary => {
+            Some(format!("it has restarted, and rejoins when it hears of term {term}"))
+        }
+        _ => region.problem.clone(),
+    }
+}
+
 pub(super) fn json(view: &GlobalView) -> Value {
     let kept = |kept: &KeptVolume| {
         let after = kept.unreplicated_after?.to_string();
@@ -61,7 +77,7 @@ pub(super) fn json(view: &GlobalView) -> Value {
             "replicas": region.replicas,
             "node": region.node,
             "unreplicated": region.kept.iter().filter_map(kept).collect::<Vec<_>>(),
-            "problem": region.problem,
+            "problem": problem(view, region),
         })
     };
     json!({
@@ -103,7 +119,7 @@ pub(super) fn text(view: &GlobalView) -> String {
                 Some(format!("volume {name} has its unreplicated log, from {after} to {end}"))
             },
         );
-        for note in copied.into_iter().chain(region.problem.clone()).chain(kept) {
+        for note in copied.into_iter().chain(problem(view, region)).chain(kept) {
             notes += &format!("{}: {note}\n", region.name);
         }
     }
@@ -145,9 +161,9 @@ pub(super) fn loss(view: &GlobalView) -> Vec<String> {
         let name = &other.name;
         if other.conflict {
             lines.push(format!("{name} has diverged; its commits since then will be set aside"));
-        } else if other.name == primary && other.state == RegionState::Primary {
+        } else if other.name == primary && other.state == RegionState::Primary && own.connected {
             lines.push(format!(
-                "{name} still answers: `sixfold global switchover --to {to}` would lose nothing"
+                "{name} was up a moment ago; if it still is, `sixfold global switchover --to {to}` loses nothing"
             ));
         } else if other.state == RegionState::Secondary
             && other.position > own.position
