@@ -35,12 +35,13 @@ def global_clusters(east: Region, west: Region) -> None:
     assert {"global": "world", "region": west.name, "volume": "orders", "primary": east.name} in west.lose_store()[
         "regions"
     ]
+    replica = west.instance("west-1")["Endpoint"]["Address"]
     east.expect("orders", "create table later as select 7 n", "")
-    west.wait_for_sql("orders", "table later", "7", "ReaderEndpoint")
-    west.wait_for_sql("orders", "delete from later", "read-only transaction", "ReaderEndpoint")
+    west.wait_for_sql("orders", "table later", "7", replica)
+    west.wait_for_sql("orders", "delete from later", "read-only transaction", replica)
     west.call("ModifyDBCluster", **ORDERS, EnableGlobalWriteForwarding=True)
     until("it forwards", lambda: west.cluster("orders")["GlobalWriteForwardingStatus"] == "enabled")
-    west.wait_for_sql("orders", "update later set n = 8 returning 'updated'", "updated", "ReaderEndpoint")
+    west.wait_for_sql("orders", "update later set n = 8 returning 'updated'", "updated", replica)
     east.expect("orders", "table later", "8")
 
     until("both are connected", settled)

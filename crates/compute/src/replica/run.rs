@@ -89,6 +89,12 @@ pub fn run(host: &Host<'_>, volume: VolumeId, lag: &Gauge) -> anyhow::Result<End
             Ok(Outcome::Fallen(reason)) => tracing::warn!(reason, "restarting the replica"),
             Ok(Outcome::Asked | Outcome::Opened(..)) => break,
             Err(_) if asked_to_stop() => break,
+            // It was promoted, and no other writer has followed, as after a recovery of the control store (D34).
+            Err(error) if role::is_own(host, &role::read(host, volume)?) => {
+                tracing::warn!(error = format!("{error:#}"), "opening the volume again");
+                end_server_before(host)?;
+                return Ok(End::Free { state: role::REOPENING, epoch: 0 });
+            }
             Err(error) => {
                 let error = format!("{error:#}");
                 tracing::warn!(error, "cannot attach the replica; retrying");

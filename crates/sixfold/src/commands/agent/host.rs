@@ -212,8 +212,8 @@ impl Machine for Host {
         }
         command
             .args(instance.parameters.iter().map(|(name, value)| format!("--set={name}={value}")));
-        engines::command_line(instance, &place, &mut command);
         remove(&place.parameters)?;
+        engines::command_line(instance, &place, &mut command)?;
         let dir = &place.dir;
         fs::create_dir_all(dir).with_context(|| format!("cannot create {}", dir.display()))?;
         self.children.spawn(command, dir, &self.log(&record.process))

@@ -35,11 +35,16 @@ pub(super) fn installed() -> Vec<EngineVersion> {
 }
 
 /// Adds the engine's own options to `sixfold compute`.
-pub(super) fn command_line(instance: &Instance, place: &Place, command: &mut Command) {
+pub(super) fn command_line(
+    instance: &Instance,
+    place: &Place,
+    command: &mut Command,
+) -> anyhow::Result<()> {
     match EngineName::of(&instance.engine) {
-        EngineName::Postgresql => postgresql::command_line(place, command),
+        EngineName::Postgresql => postgresql::command_line(place, command)?,
         EngineName::Mysql => mariadb::command_line(instance, command),
     }
+    Ok(())
 }
 
 /// See [`agent::Machine::reload`].

@@ -23,7 +23,7 @@ pub(super) fn installed() -> Vec<EngineVersion> {
 }
 
 /// The daemon takes the major version from the volume.
-pub(super) fn command_line(place: &Place, command: &mut Command) {
+pub(super) fn command_line(place: &Place, command: &mut Command) -> anyhow::Result<()> {
     if let Some(hba) = &place.hba {
         command.arg("--hba").arg(hba);
     }
@@ -31,6 +31,14 @@ pub(super) fn command_line(place: &Place, command: &mut Command) {
     let mut include = OsString::from("--set=include_if_exists=");
     include.push(&place.parameters);
     command.arg(include);
+    // Every process would log its absence at every reload.
+    let file = &place.parameters;
+    fs::write(file, "").with_context(|| format!("cannot create {}", file.display()))?;
+    hand_over_parameters(place)
+}
+
+fn hand_over_parameters(place: &Place) -> anyhow::Result<()> {
+    if is_root() { User::find(&place.user)?.own_one(&place.parameters) } else { Ok(()) }
 }
 
 fn connect(place: &Place) -> anyhow::Result<Client> {
@@ -78,7 +86,7 @@ fn write_parameters(place: &Place, parameters: &Parameters) -> anyhow::Result<()
     };
     let text: String = parameters.iter().map(line).collect();
     recipes::replace(&RealDisk, &place.parameters, text.as_bytes())?;
-    if is_root() { User::find(&place.user)?.own_one(&place.parameters) } else { Ok(()) }
+    hand_over_parameters(place)
 }
 
 /// Only parameters that the running server accepts go into the file, so that none of them keeps it from restarting by
