@@ -112,6 +112,38 @@ fn a_setting_that_prevents_the_start_is_reset_offline(
     Ok(())
 }
 
+/// A server's System V segment, as its ID and creator, and its files in `/dev/shm`.
+struct SharedMemory([String; 2], Vec<PathBuf>);
+
+impl SharedMemory {
+    fn of(cluster: &Cluster, instance: &Path) -> Result<SharedMemory> {
+        let lock = fs::read_to_string(instance.join("pgdata/postmaster.pid"))?;
+        let lines: Vec<&str> = lock.lines().collect();
+        let id = lines[6].split_whitespace().nth(1).context("a segment's ID")?;
+        let mut client = cluster.connect()?;
+        // Reading the statistics maps their files.
+        run(&mut client, "table pg_stat_all_tables")?;
+        let backend: i32 = value(&mut client, "select pg_backend_pid()")?;
+        let maps = fs::read_to_string(format!("/proc/{backend}/maps"))?;
+        let files = maps.split_whitespace().filter(|word| word.starts_with("/dev/shm/PostgreSQL."));
+        let memory =
+            SharedMemory([id, lines[0]].map(str::to_owned), files.map(PathBuf::from).collect());
+        ensure!(memory.has_segment() && !memory.1.is_empty(), "no shared memory in\n{maps}");
+        Ok(memory)
+    }
+
+    fn has_segment(&self) -> bool {
+        fs::read_to_string("/proc/sysvipc/shm").unwrap_or_default().lines().any(|line| {
+            let fields: Vec<&str> = line.split_whitespace().collect();
+            self.0 == [fields[1], fields[4]]
+        })
+    }
+
+    fn is_freed(&self) -> bool {
+        !self.has_segment() && !self.1.iter().any(|file| file.exists())
+    }
+}
+
 fn a_directory_that_may_be_stale_is_not_reused(cluster: &Cluster) -> Result<()> {
     let dir = instance_dir(cluster)?;
     let check = |why: &str, pad: &str| -> Result<()> {
@@ -125,8 +157,10 @@ fn a_directory_that_may_be_stale_is_not_reused(cluster: &Cluster) -> Result<()> 
         run(&mut client, "insert into fleeting default values")
     };
 
+    let memory = SharedMemory::of(cluster, &dir)?;
     cluster.kill("writer", "KILL")?;
     check("killed after a clean restart", "k")?;
+    cluster.wait_until("the killed server's shared memory is freed", |_| memory.is_freed())?;
 
     // The table's pages are absent unless they are read; without its map they would be zeros.
     cluster.kill("writer", "KILL")?;

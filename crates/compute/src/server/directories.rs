@@ -17,7 +17,7 @@ use env::{RealDisk, room};
 use rustix::fs::{IFlags, ioctl_getflags, ioctl_setflags};
 
 use crate::server::files::make_directory;
-use crate::server::operator_files;
+use crate::server::{operator_files, shared_memory};
 
 /// Where old directories wait, and new ones are begun.
 const ASIDE: &str = "old";
@@ -94,6 +94,8 @@ pub fn make_room(instance: &Path, needed: u64) -> anyhow::Result<()> {
     let is_enough = room::free(&RealDisk, instance)? >= needed;
     if !is_enough {
         operator_files::take_out(instance)?;
+        free_old_memory(instance);
+        shared_memory::free(&instance.join("pgdata"));
     }
     for name in [ASIDE, "pgdata", "tablespaces", "shm/maps"].iter().filter(|_| !is_enough) {
         let path = instance.join(name);
@@ -112,7 +114,24 @@ pub fn make_room(instance: &Path, needed: u64) -> anyhow::Result<()> {
 /// # Errors
 /// When the file system refuses.
 pub fn sweep(instance: &Path) -> io::Result<()> {
+    free_old_memory(instance);
     fs::remove_dir_all(instance.join(ASIDE))
+}
+
+/// Deletes the directory of an instance that is not running, and frees what its killed servers have left in memory.
+///
+/// # Errors
+/// When the file system refuses.
+pub fn remove_instance(instance: &Path) -> io::Result<()> {
+    free_old_memory(instance);
+    shared_memory::free(&instance.join("pgdata"));
+    fs::remove_dir_all(instance)
+}
+
+fn free_old_memory(instance: &Path) {
+    for old in fs::read_dir(instance.join(ASIDE)).into_iter().flatten().flatten() {
+        shared_memory::free(&old.path());
+    }
 }
 
 #[cfg(test)]

@@ -14,4 +14,5 @@ pub mod process;
 pub mod programs;
 pub mod reset;
 pub mod settings;
+mod shared_memory;
 pub mod worker;

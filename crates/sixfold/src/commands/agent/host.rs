@@ -16,6 +16,7 @@ use std::process::Command;
 
 use agent::{Instance, Machine};
 use anyhow::{Context as _, ensure};
+use compute::server::directories::remove_instance;
 use registry::{EngineVersion, ExternalCluster, HostSpec};
 
 use super::args::AgentArgs;
@@ -47,7 +48,7 @@ pub(super) struct Host {
 }
 
 fn remove(path: &Path) -> anyhow::Result<()> {
-    match if path.is_dir() { fs::remove_dir_all(path) } else { fs::remove_file(path) } {
+    match if path.is_dir() { remove_instance(path) } else { fs::remove_file(path) } {
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
         removed => removed.with_context(|| format!("cannot remove {}", path.display())),
     }

@@ -9,6 +9,7 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, bail, ensure};
+use compute::server::directories::remove_instance;
 use compute::server::process::ServerConfig;
 use registry::{Client, VolumeInfo};
 use rustix::process::{Pid, Signal, kill_process};
@@ -57,7 +58,7 @@ impl Scratch {
             .with_context(cannot)?
             .join(format!("sixfold-{:.8}.verifying", volume.name));
         // Left by a drill of the same backup that was killed.
-        fs::remove_dir_all(&instance).ok();
+        remove_instance(&instance).ok();
         let port = TcpListener::bind("127.0.0.1:0")?.local_addr()?.port();
         fs::DirBuilder::new().mode(0o700).create(&instance).with_context(cannot)?;
         let (pg_bin, listen) = (PathBuf::new(), String::new());
@@ -131,7 +132,7 @@ impl Drop for Scratch {
             // The daemon kills a server that does not stop in time.
             daemon.wait().ok();
         }
-        if let Err(error) = fs::remove_dir_all(&self.server.instance) {
+        if let Err(error) = remove_instance(&self.server.instance) {
             say(&format!("warning: cannot remove {}: {error}", self.server.instance.display()));
         }
     }

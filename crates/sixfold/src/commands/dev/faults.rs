@@ -1,9 +1,9 @@
 //! `dev kill` and `dev wipe`: fault injection.
 
-use std::fs;
 use std::time::Duration;
 
 use anyhow::{Context as _, bail};
+use compute::server::directories::remove_instance;
 use registry::Client;
 use rustix::process::Signal;
 
@@ -129,7 +129,7 @@ pub(crate) fn wipe(layout: &Layout, name: &str) -> anyhow::Result<()> {
         bail!("{name} is running; stop it first with `sixfold dev kill {name}`");
     }
     let dir = member.dir(layout, &saved);
-    match fs::remove_dir_all(&dir) {
+    match remove_instance(&dir) {
         Ok(()) => {}
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => {}
         Err(error) => {

@@ -5,6 +5,7 @@ use std::os::unix::net::UnixListener;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, bail, ensure};
+use compute::server::directories::remove_instance;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::process::{Signal, WaitOptions, WaitStatus, getpid, set_child_subreaper, wait};
 
@@ -105,8 +106,7 @@ impl Supervisor {
         self.stop_all(&[member], INSTANCE_STOPS_WITHIN, signals::requests());
         let dir = member.dir(&self.layout, &self.saved);
         if dir.exists() {
-            std::fs::remove_dir_all(&dir)
-                .with_context(|| format!("cannot remove {}", dir.display()))?;
+            remove_instance(&dir).with_context(|| format!("cannot remove {}", dir.display()))?;
         }
         self.saved.replicas.remove(name);
         self.saved.served.remove(name);

@@ -7,6 +7,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context as _, bail};
+use compute::server::directories::remove_instance;
 use rustix::fs::{FlockOperation, flock};
 use rustix::process::Signal;
 
@@ -48,7 +49,7 @@ pub(crate) fn run(args: &UpArgs) -> anyhow::Result<()> {
     end_strays(&layout, &saved)?;
     super::api::configure(args.api, &mut saved);
     for name in std::mem::take(&mut saved.served).keys() {
-        std::fs::remove_dir_all(saved.instance(name)).ok(); // only a cache
+        remove_instance(&saved.instance(name)).ok(); // only a cache
     }
     let others = saved.regions.ports(saved.port).filter(|_| !saved.regions.is_later());
     for port in [saved.port, saved.port.saturating_add(1)].into_iter().chain(others) {
