@@ -1,8 +1,8 @@
 """Runs MariaDB's packaged InnoDB tests against Sixfold, with forced eviction.
 
 A test passes if its output equals the packaged result. Otherwise it is also run on a stock server
-with the same settings. It still passes if both run to its end with the same output, and is left out
-if it stops early on both. Anything else fails the run.
+with the same settings. It still passes if both run to its end with the same output. Anything else
+fails the run, unless the test is left out for one of the reasons below.
 """
 
 import argparse
@@ -40,6 +40,15 @@ LEFT_OUT = {
         r"|undo_log_trunc|log_file_(size|buff)|buffer_pool_dump|read_only_compressed)"
     ),
     "is marked as big": r"big_test",
+    "needs a second server": r"master-slave\.inc",
+}
+# The same for single tests.
+EXCLUDED = {
+    "compression_providers_unloaded": "needs its own server options",
+    "innodb_ctype_ldml": "needs its own server options",
+    "innodb_skip_innodb_is_tables": "needs its own server options",
+    "innodb_bug38231": "expects to have the only session",
+    "temp_table_savepoint": "restarts the server or reads its files",
 }
 # What the packaged results assume.
 ASSUMED = [
@@ -128,6 +137,7 @@ class Server:
             *["--no-defaults", "--silent", "--user=root", "--database=test"],
             *["--protocol=tcp", "--host=127.0.0.1"],
             *[f"--port={self.port}", f"--logdir={self.scratch}", f"--basedir={suite}/"],
+            f"--suite-dir={suite}/suite/innodb/",
             f"--test-file=suite/innodb/t/{name}.test",
             f"--result-file=suite/innodb/r/{name}.result",
         ]
@@ -199,15 +209,13 @@ def judge(name: str, ours: Server, stock: Server) -> str:
     if outcome == theirs == DIFFERS and said == they_said:
         return LIKE_STOCK
     print(f"--- Sixfold:\n{said[-2000:]}\n--- stock:\n{they_said[-2000:]}")
-    if outcome == theirs == STOPS:
-        return "stops on a stock server with the same settings too"
     return FAILED
 
 
 def compare(tests: list[Path], ours: Server, stock: Server) -> dict[str, str]:
     outcomes = {}
     for test in tests:
-        outcome = reason_to_leave_out(test)
+        outcome = EXCLUDED.get(test.stem) or reason_to_leave_out(test)
         if outcome is None:
             outcome = judge(test.stem, ours, stock)
             print(f"{test.stem}: {outcome}", flush=True)

@@ -96,26 +96,28 @@ fn pymysql_the_client_and_a_dump_work_through_the_router() -> Result<()> {
 #[test]
 fn a_zone_may_fail_and_one_more_node_only_pauses_commits() -> Result<()> {
     let Some(cluster) = up(&[], &[])? else { return Ok(()) };
-    let mut ledger = Ledger::start(cluster.writer_port(), 2)?;
-    let mut reader = connect(cluster.writer_port())?;
-    reader.query("CREATE TABLE bank.held (id INT PRIMARY KEY); SELECT * FROM bank.held")?;
-    let mut writer = connect(cluster.writer_port())?;
-    ["a1", "a2"].into_iter().try_for_each(|node| cluster.kill(node, "KILL"))?;
-    ledger.progress(20)?;
-
-    cluster.kill("b1", "KILL")?;
+    let (mut reader, mut writer) =
+        (connect(cluster.writer_port())?, connect(cluster.writer_port())?);
+    // No DDL runs yet: while it waits for the quorum it can hold InnoDB's dictionary, which readers need.
+    reader
+        .query("CREATE DATABASE d; CREATE TABLE d.held (id INT PRIMARY KEY) STATS_PERSISTENT=0")?;
+    ["a1", "a2", "b1"].into_iter().try_for_each(|node| cluster.kill(node, "KILL"))?;
     let insert =
-        std::thread::spawn(move || writer.query("INSERT INTO bank.held VALUES (1)").map(drop));
+        std::thread::spawn(move || writer.query("INSERT INTO d.held VALUES (1)").map(drop));
     std::thread::sleep(Duration::from_secs(3));
     ensure!(!insert.is_finished(), "a commit was answered with three copies");
     ensure!(
-        value(&mut reader, "SELECT COUNT(*) FROM bank.held")? == "0",
+        value(&mut reader, "SELECT COUNT(*) FROM d.held")? == "0",
         "a commit was visible early"
     );
     cluster.start("b1")?;
     insert.join().expect("no panic")?;
-    ledger.progress(20)?;
 
+    let mut ledger = Ledger::start(cluster.writer_port(), 2)?;
+    ledger.progress(20)?;
+    cluster.kill("b1", "KILL")?;
+    cluster.start("b1")?;
+    ledger.progress(20)?;
     crash(&cluster, "writer")?;
     ledger.progress(20)?;
     ledger.finish()
