@@ -60,7 +60,11 @@ pub(crate) struct Receiver {
 pub(crate) fn connect(address: &str, traffic: &Traffic) -> anyhow::Result<(Sender, Receiver)> {
     let socket = TcpStream::connect_timeout(&link::resolve(address)?, CONNECT_WITHIN)?;
     configure(&socket)?;
-    let channel = Channel::connect(socket, tls::installed(), Expect::Role(Role::Node))?;
+    let channel = Channel::connect(socket, tls::installed(), Expect::Role(Role::Node));
+    let channel = channel.map_err(|error| match error.kind() {
+        io::ErrorKind::WouldBlock => anyhow::anyhow!("the TLS handshake timed out"),
+        _ => error.into(),
+    })?;
     split(channel, FROM_SOURCE_MAX, traffic)
 }
 

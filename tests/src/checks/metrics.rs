@@ -31,7 +31,9 @@ pub fn metric(cluster: &Cluster, process: &str, name: &str) -> Result<f64> {
 pub fn metric_in(dir: &Path, process: &str, name: &str, label: &str) -> Result<f64> {
     let saved = std::fs::read_to_string(dir.join("dev.json"))?;
     let saved: serde_json::Value = serde_json::from_str(&saved)?;
-    let address = saved["http"][process].as_str().context("the process' address")?;
+    // The control plane has no separate port for them.
+    let ports = if process == "control" { "addresses" } else { "http" };
+    let address = saved[ports][process].as_str().context("the process' address")?;
     let mut stream = TcpStream::connect(address)?;
     stream.write_all(b"GET /metrics HTTP/1.0\r\nHost: sixfold\r\n\r\n")?;
     let mut text = String::new();
