@@ -45,7 +45,10 @@ async function picture(name) {
 async function stage(name) {
   await picture(name);
   await page.setViewportSize(PHONE);
-  await page.waitForFunction(() => globalThis.document.documentElement.scrollWidth <= globalThis.innerWidth);
+  for (let looks = 0; await page.evaluate("document.documentElement.scrollWidth > innerWidth"); looks++) {
+    assert.ok(looks < 600, `${name} is wider than a phone`);
+    await page.waitForTimeout(100);
+  }
   await picture(`${name}-narrow`);
   await page.setViewportSize(DESKTOP);
 }
