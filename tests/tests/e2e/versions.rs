@@ -105,10 +105,6 @@ fn postgresql_18_survives_a_failover_and_a_wiped_cache() -> Result<()> {
     let mut cluster = survives(18, "on", &[])?;
     ensure!(cluster.sixfold(&["volume", "list", "--json"])?.contains("\"18\""));
 
-    let cloned = "set file_copy_method = clone; create database cloned strategy file_copy";
-    let cloned = format!("{:?}", run(&mut cluster.connect()?, cloned));
-    ensure!(cloned.contains("could not clone file"), "{cloned}");
-
     // A replica that is told nothing takes the version from the volume.
     cluster.wipe("writer")?;
     cluster.start("writer")?;

@@ -21,6 +21,8 @@ const LSN_BYTES: usize = 8;
 const ALL_VISIBLE: u8 = 4;
 /// `GistBuildLSN`, which gist.h gives to pages of an index that is being built.
 const GIST_BUILD_LSN: u64 = 1;
+/// The last two bytes of every page of a bloom index.
+const BLOOM_PAGE_ID: u16 = 0xff83;
 /// Heap blocks that a byte of a visibility map speaks for, and its bytes in a page.
 const BLOCKS_PER_BYTE: usize = 4;
 /// Of a page's header, what comes behind LSN and checksum.
@@ -44,6 +46,11 @@ pub enum Verdict {
 #[must_use]
 pub fn is_blank(page: &Page) -> bool {
     lsn_of(page).0 == 0 && page[HEADER..].iter().all(|byte| *byte == 0)
+}
+
+/// The metapage of an unlogged bloom index, which PostgreSQL 17 and 18 write to the init fork without logging it.
+pub(crate) fn is_unlogged_bloom_page(fork: Fork, page: &Page) -> bool {
+    fork == Fork::Init && lsn_of(page).0 == 0 && word(page, BLOCK - 2) == Some(BLOOM_PAGE_ID)
 }
 
 /// With checksums, a hint's record moves the page's LSN in storage. It does not on a replica that is promoted later,
@@ -287,6 +294,18 @@ mod tests {
         local[4] = 0;
         assert_eq!(block(5, Fork::Init, 0, &local, Some(&stored)), Verdict::Same);
         told(block(5, Fork::Main, 0, &local, Some(&stored)));
+    }
+
+    #[test]
+    fn only_a_bloom_page_of_an_init_fork_may_never_have_been_logged() {
+        let mut page = heap();
+        page[4] = 0;
+        assert!(!is_unlogged_bloom_page(Fork::Init, &page));
+        page[8190..].copy_from_slice(&BLOOM_PAGE_ID.to_le_bytes());
+        assert!(is_unlogged_bloom_page(Fork::Init, &page));
+        assert!(!is_unlogged_bloom_page(Fork::Main, &page));
+        page[4] = 9;
+        assert!(!is_unlogged_bloom_page(Fork::Init, &page));
     }
 
     #[test]

@@ -229,6 +229,7 @@ impl Look<'_> {
         for block in blocks {
             match open.read(block)? {
                 Held::Page(page) if judge::is_blank(&page) => self.pages(fork).grown += 1,
+                Held::Page(page) if judge::is_unlogged_bloom_page(fork, &page) => {}
                 Held::Beyond => {}
                 Held::Page(_) | Held::Absent | Held::Busy => {
                     return Ok(Some(format!(
