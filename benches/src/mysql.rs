@@ -217,6 +217,12 @@ fn sysbench(arguments: &Arguments, ports: Ports, workload: &str) -> Command {
     command
         .arg(format!("--mysql-port={}", ports.0))
         .arg(format!("--table-size={}", arguments.rows));
+    command
+}
+
+/// Runs for the length of one measurement.
+fn timed(arguments: &Arguments, ports: Ports, workload: &str) -> Command {
+    let mut command = sysbench(arguments, ports, workload);
     command.arg(format!("--time={}", arguments.seconds));
     command
 }
@@ -231,13 +237,19 @@ fn lag(writer: &mut Session, replica: &mut Session) -> Result<Duration> {
     Ok(begun.elapsed())
 }
 
+/// Connects anew for each look, because a replica may rebase.
 fn catch_up(ports: Ports) -> Result<()> {
-    lag(&mut login(ports.0)?, &mut login(ports.1)?).map(drop)
+    let read = "SELECT n FROM sbtest.mark";
+    let written = login(ports.0)?.query(&format!("UPDATE sbtest.mark SET n = n + 1; {read}"))?;
+    until(|| {
+        std::thread::sleep(Duration::from_millis(50));
+        (login(ports.1)?.query(read)? == written).then_some(()).context("behind")
+    })
 }
 
 /// The 99th percentile of the lag at 200 transactions a second, in milliseconds.
 fn lag_p99(arguments: &Arguments, ports: Ports) -> Result<f64> {
-    let mut load = sysbench(arguments, ports, "oltp_write_only");
+    let mut load = timed(arguments, ports, "oltp_write_only");
     let mut load = load.args(["--threads=4", "--rate=200", "run"]).stdout(Stdio::null()).spawn()?;
     let (mut writer, mut replica, mut samples) = (login(ports.0)?, login(ports.1)?, Vec::new());
     while load.try_wait()?.is_none() {
@@ -311,7 +323,7 @@ pub fn run(arguments: &Arguments) -> Result<()> {
     for workload in ["oltp_write_only", "oltp_read_write"] {
         for threads in &arguments.threads {
             compare(format!("{workload}, {threads} threads, transactions/s"), &|ports| {
-                let mut load = sysbench(arguments, ports, workload);
+                let mut load = timed(arguments, ports, workload);
                 let text = output(load.arg(format!("--threads={threads}")).arg("run"))?;
                 Ok(number_after(&text, "transactions:")? / f64::from(arguments.seconds))
             })?;
