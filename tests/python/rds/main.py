@@ -11,6 +11,7 @@ from collections.abc import Callable
 from pathlib import Path
 
 import aurora_mysql
+import metrics
 import options
 import protocol
 import recovery
@@ -78,6 +79,8 @@ def main(binary: str, directory: str, suite: str, tools: str | None = None) -> N
             run(region, aurora_mysql.CASES)
         case "recovery":
             run(region, [recovery.clusters_keep_their_settings])
+        case "metrics":
+            run(region, [metrics.every_monitored_metric_is_served])
         case "global":
             [other] = Path(directory, "regions").iterdir()
             regions.global_clusters(region, Region(binary, str(other), cli))

@@ -117,6 +117,12 @@ mod full {
     }
 
     #[test]
+    fn a_cluster_serves_every_metric_of_the_alerts_and_the_dashboard() -> Result<()> {
+        let options = ["--regions", "us-east-1,us-west-2", "--write-forwarding"];
+        python(&cluster(&options)?.0, &["metrics"])
+    }
+
+    #[test]
     fn boto3_manages_a_global_cluster() -> Result<()> {
         python(&cluster(&["--regions", "us-east-1,us-west-2"])?.0, &["global"])
     }
