@@ -231,14 +231,11 @@ fn replicas_restart_one_at_a_time_for_write_forwarding_and_the_writer_does_not()
     world.obey();
     let forwarding = WriteForwarding { local: true, global: false };
     world.change(1, vec![ClusterChange::WriteForwarding(forwarding)]).expect("valid");
-    for (reboots, state) in [
-        ([0, 1, 0], DbState::Modifying),
-        ([0, 1, 1], DbState::Modifying),
-        ([0, 1, 1], DbState::Available),
-    ] {
+    for (reboots, pending) in [([0, 1, 0], 2), ([0, 1, 1], 1), ([0, 1, 1], 0)] {
         world.obey();
         assert_eq!(Vec::from_iter(world.main().instances.iter().map(|it| it.reboots)), reboots);
-        assert_eq!(status::status(&world.fleet(), world.main()).state, state);
+        let instances = status::status(&world.fleet(), world.main()).instances;
+        assert_eq!(instances.iter().filter(|it| it.pending_forwarding).count(), pending);
     }
 }
 
