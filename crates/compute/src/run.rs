@@ -154,7 +154,7 @@ impl<'a> Daemon<'a> {
             port: config.port,
         };
         let relay = relay::start_for(&config.relay, &server)?;
-        crate::server::claims::start(&instance)?;
+        crate::daemon::claims::start(&instance)?;
         let host = Host {
             config,
             server,

@@ -2,6 +2,7 @@
 //!
 //! The MySQL edition's daemon uses these too, through [`lifecycle::Edition`] and [`upkeep::Writer`].
 
+pub(crate) mod claims;
 pub mod config;
 pub mod config_files;
 pub mod host;

@@ -2,7 +2,6 @@
 
 pub mod attachment;
 pub(crate) mod certificate;
-pub(crate) mod claims;
 pub mod directories;
 mod elf;
 pub mod files;
