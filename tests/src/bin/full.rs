@@ -49,6 +49,7 @@ fn run(wanted: &[String]) -> Result<bool> {
     let cache = tests::cluster::target_dir().join("postgresql-source");
     eprintln!("fetching PostgreSQL's suites (kept in {})", cache.display());
     let source = prepare(&cache, work.path())?;
+    #[expect(clippy::disallowed_methods, reason = "the whole harness reads this variable")]
     // SAFETY: there is no other thread yet.
     unsafe { std::env::set_var("SIXFOLD_PG_BIN", &source.programs) };
     let all = all(&source)?;
