@@ -51,7 +51,9 @@ fn run(wanted: &[String]) -> Result<bool> {
     let source = prepare(&cache, work.path())?;
     #[expect(clippy::disallowed_methods, reason = "the whole harness reads this variable")]
     // SAFETY: there is no other thread yet.
-    unsafe { std::env::set_var("SIXFOLD_PG_BIN", &source.programs) };
+    unsafe {
+        std::env::set_var("SIXFOLD_PG_BIN", &source.programs)
+    };
     let all = all(&source)?;
     let chosen = choose(&all, wanted)?;
     eprintln!("PostgreSQL {}, {} suites", source.version, chosen.len());
