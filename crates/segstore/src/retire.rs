@@ -14,7 +14,7 @@ use crate::store::{Store, lock};
 
 /// Batches copied forward at once: appends wait meanwhile.
 const PORTION_RUNS: usize = 16;
-/// So many times the usual is held while peers copy files.
+/// So many times the usual is held while peers copy files or lag.
 const COPY_RETAINS: u64 = 8;
 
 impl Store {
@@ -52,7 +52,13 @@ impl Store {
             let free = self.disk.free_bytes(&self.log_dir());
             free.is_ok_and(|free| free >= longer.saturating_add(self.options.reserve_bytes))
         };
-        if is_copied() && has_room() { longer } else { self.options.log_retain_bytes }
+        let is_needed = self.has_lagging_peers.load(Ordering::Relaxed) || is_copied();
+        if is_needed && has_room() { longer } else { self.options.log_retain_bytes }
+    }
+
+    /// Says whether peers are far behind and still catching up. Meanwhile more of the log is retained (S12).
+    pub fn keep_log_for_peers(&self, are_lagging: bool) {
+        self.has_lagging_peers.store(are_lagging, Ordering::Relaxed);
     }
 
     pub(crate) fn longer_retained(&self) -> u64 {

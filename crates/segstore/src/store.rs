@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, RwLock};
 
 use bytes::Bytes;
@@ -55,6 +55,7 @@ pub struct Store {
     pub(crate) reserve: Reserve,
     /// Until this life begins, peers may be copying files from here.
     pub(crate) copied_until: AtomicU64,
+    pub(crate) has_lagging_peers: AtomicBool,
     pub(crate) known_damage: Mutex<Known>,
 }
 
@@ -213,6 +214,7 @@ impl Store {
             images: crate::image::Cache::default(),
             reserve: Reserve::default(),
             copied_until: AtomicU64::new(0),
+            has_lagging_peers: AtomicBool::new(false),
             known_damage: Mutex::default(),
         };
         recipes::remove_all(&*store.disk, &store.log_dir(), &replayed.unreadable)?;

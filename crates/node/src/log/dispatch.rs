@@ -191,7 +191,10 @@ impl LogLoop {
             }
             Message::Fill { segment, report, batches } => {
                 self.shared.metrics.filled_batches.inc_by(batches.len() as u64);
-                match self.segments.get(&segment).filter(|held| !held.is_fed(now)) {
+                let held = self.segments.get(&segment);
+                let scls = held.and_then(|held| held.scls(&report));
+                let lags = scls.is_some_and(|scls| self.lagging.note((segment, peer), scls, now));
+                match held.filter(|held| !held.is_fed(now) && !lags) {
                     Some(_) if !batches.is_empty() => self.pace.hurry(segment, now),
                     Some(held) if held.is_level_with(&report) => self.pace.note_quiet(segment, now),
                     _ => self.pace.wake(segment, now),

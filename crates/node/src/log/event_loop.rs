@@ -33,6 +33,7 @@ use crate::net::connections::{LineId, Lines};
 use crate::net::peers::Peers;
 use crate::net::requests::Asks;
 use crate::repair::gossip::Pace;
+use crate::repair::lagging::Lagging;
 use crate::repair::segment_copy::{Hydrator, Order};
 use crate::seed::requests::Seeding;
 use crate::shared::Shared;
@@ -81,6 +82,12 @@ impl Held {
         (history.last_epoch(), scl) > (own.history.last_epoch(), own.scl)
     }
 
+    /// Its SCL and a peer's, if the peer holds a full copy under the same history.
+    pub(crate) fn scls(&self, peer: &wire::SegmentReport) -> Option<(Lsn, Lsn)> {
+        let own = self.segment.report();
+        (peer.full && own.history == peer.history).then_some((own.scl, peer.scl))
+    }
+
     /// Whether this segment is full and has all of a peer's log.
     pub(crate) fn is_level_with(&self, peer: &wire::SegmentReport) -> bool {
         let own = self.segment.report();
@@ -104,6 +111,7 @@ pub(crate) struct LogLoop {
     pub(crate) segments: BTreeMap<SegmentId, Held>,
     pub(crate) peers: Peers,
     pub(crate) pace: Pace,
+    pub(crate) lagging: Lagging,
     pub(crate) asks: Asks,
     /// Inputs still to be handled in this turn.
     pub(crate) inputs: VecDeque<(SegmentId, Input)>,
@@ -154,6 +162,7 @@ impl LogLoop {
             segments: BTreeMap::new(),
             peers: Peers::default(),
             pace: Pace::default(),
+            lagging: Lagging::default(),
             asks: Asks::default(),
             inputs: VecDeque::new(),
             log_lines: BTreeSet::new(),
@@ -324,6 +333,7 @@ impl LogLoop {
 
     fn tick(&mut self, now: Instant) {
         self.seeding.expire(now);
+        self.shared.store.keep_log_for_peers(self.lagging.any(now));
         for segment in self.pace.due(now) {
             // What gossip would bring now could only wait, too.
             if !self.unwritten.is_waiting() {

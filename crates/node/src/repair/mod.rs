@@ -1,10 +1,11 @@
 //! Finding missing or corrupt data and fetching it from peers.
 //!
-//! Reading order: [`gossip`] (when to fill gaps in the log), [`segment_copy`] (whole segments),
-//! [`scrub`] and [`check`] (periodic and on-demand verification), [`pages`] (corrupt blocks).
+//! Reading order: [`gossip`] (when to fill gaps in the log), [`lagging`] (peers that are behind),
+//! [`segment_copy`] (whole segments), [`scrub`] and [`check`] (periodic and on-demand verification), [`pages`] (corrupt blocks).
 
 pub(crate) mod check;
 pub(crate) mod gossip;
+pub(crate) mod lagging;
 mod pages;
 pub(crate) mod scrub;
 pub(crate) mod segment_copy;

@@ -47,6 +47,34 @@ fn copy(
     target.finish_install(install)
 }
 
+/// Writes so many times the log that is usually retained.
+fn write_log(store: &Store, model: &mut Model, times: u64) {
+    let until = store.stats().log_bytes_written + times * small().log_retain_bytes;
+    while store.stats().log_bytes_written < until {
+        let batch = model.batch(vec![(vec![apply(1)], body(model.next, 2000))]);
+        store.append(&[batch_entry(batch)]).expect("appends");
+        model.settle(Lsn::MAX);
+        store.advance(SEGMENT, &model.report());
+        work_off(store);
+    }
+}
+
+#[test]
+fn the_log_is_kept_for_a_lagging_peer_and_freed_once_it_has_caught_up() {
+    let (store, mut model) = source();
+    let begun = model.tail();
+    let is_kept = || {
+        let found = store.read_chain(SEGMENT, begun, Lsn::MAX, 1).expect("reads");
+        matches!(found, Chain::Batches(_))
+    };
+    store.keep_log_for_peers(true);
+    write_log(&store, &mut model, 4);
+    assert!(is_kept());
+    store.keep_log_for_peers(false);
+    work_off(&store);
+    assert!(!is_kept());
+}
+
 #[test]
 fn what_comes_while_a_long_copy_goes_on_is_kept_for_it_for_a_while() {
     let (store, mut model) = source();
@@ -54,14 +82,7 @@ fn what_comes_while_a_long_copy_goes_on_is_kept_for_it_for_a_while() {
     drop(store.export(SEGMENT).expect("exports"));
     // In times of what is held usually; eight times that is held now.
     for (times, kept) in [(4, true), (16, false)] {
-        let until = store.stats().log_bytes_written + times * small().log_retain_bytes;
-        while store.stats().log_bytes_written < until {
-            let batch = model.batch(vec![(vec![apply(1)], body(model.next, 2000))]);
-            store.append(&[batch_entry(batch)]).expect("appends");
-            model.settle(Lsn::MAX);
-            store.advance(SEGMENT, &model.report());
-            work_off(&store);
-        }
+        write_log(&store, &mut model, times);
         let found = store.read_chain(SEGMENT, begun, Lsn::MAX, 1).expect("reads");
         assert_eq!(matches!(found, Chain::Batches(_)), kept, "after {times}: {found:?}");
     }

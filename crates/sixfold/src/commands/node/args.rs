@@ -47,7 +47,7 @@ pub(crate) struct NodeArgs {
     /// Simulated round-trip time between zones; a bare number is milliseconds.
     #[arg(long, value_name = "DURATION", default_value = "0", value_parser = duration::milliseconds)]
     pub az_latency: Duration,
-    /// Log to keep after it has been flushed to page files, for peers that need to catch up [default: 128MB].
+    /// Log to keep after it has been flushed to page files, for peers that need to catch up; eight times as much while one is doing so [default: 128MB].
     #[arg(long, value_name = "SIZE", env = "SIXFOLD_LOG_RETAIN", value_parser = size::parse)]
     pub log_retain: Option<u64>,
     /// Memory budget; writers are throttled while the flush backlog would exceed it [default: 400MB].
