@@ -6,7 +6,7 @@
 //!
 //! Reading order: [`text`] (how identities become JSON); one module per resource: `nodes`, `groups`, `volumes`,
 //! `engine`, `instances`, `failover`, `metadata`, `encryption`, `endpoints`, `status`, `backup`, `rewind`, `seed`, `check` (served by the nodes themselves),
-//! `clusters`, `hosts`, `documents`; [`error`] (what a caller
+//! `clusters`, `hosts`, `host_marks`, `documents`; [`error`] (what a caller
 //! does next), [`client`].
 
 mod address_block;
@@ -22,6 +22,7 @@ mod error;
 mod failover;
 mod global;
 mod groups;
+mod host_marks;
 mod hosts;
 mod instances;
 mod metadata;
@@ -46,6 +47,7 @@ pub use error::{Error, NotLeader, Problem, ProblemCode};
 pub use failover::*;
 pub use global::*;
 pub use groups::*;
+pub use host_marks::HostMark;
 pub use hosts::*;
 pub use instances::*;
 pub use metadata::*;

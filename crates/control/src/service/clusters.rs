@@ -271,6 +271,8 @@ impl Service {
 
     /// Records what the agents have finished, and pauses and wakes clusters.
     fn advance(&self, inner: &mut Inner) -> Result<(), Problem> {
+        let removed = hosts::removed(&inner.fleet());
+        inner.commit_records(removed.into_iter().map(RecordChange::RemoveHost).collect())?;
         let (fleet, mut idle, mut changed) = (inner.fleet(), BTreeMap::new(), Vec::new());
         for cluster in fleet.records.clusters.values() {
             let with_phase = |phase| DbCluster { phase, ..cluster.clone() };
@@ -296,7 +298,8 @@ impl Service {
     pub(super) fn advance_clusters(&self) {
         let due: Vec<DbCluster> = {
             let inner = self.lock();
-            if inner.clusters.records.clusters.is_empty() || inner.check_store().is_err() {
+            let Records { clusters, hosts, .. } = &inner.clusters.records;
+            if clusters.is_empty() && hosts.is_empty() || inner.check_store().is_err() {
                 return;
             }
             let is_due = |cluster: &&DbCluster| match cluster.phase {
@@ -304,7 +307,7 @@ impl Service {
                 ClusterPhase::Deleting { .. } => cluster.instances.is_empty(),
                 _ => false,
             };
-            inner.clusters.records.clusters.values().filter(is_due).cloned().collect()
+            clusters.values().filter(is_due).cloned().collect()
         };
         for cluster in due {
             if let Err(Problem { message, .. }) = self.settle_volume(&cluster) {

@@ -29,6 +29,7 @@ pub(crate) enum RecordChange {
     Cluster(Box<DbCluster>),
     RemoveCluster(String),
     Host(HostSpec),
+    RemoveHost(String),
     Document(Document),
     RemoveDocument(String),
 }
@@ -40,6 +41,7 @@ impl Records {
             RecordChange::Cluster(one) => drop(self.clusters.insert(one.name.clone(), *one)),
             RecordChange::RemoveCluster(name) => drop(self.clusters.remove(&name)),
             RecordChange::Host(one) => drop(self.hosts.insert(one.name.clone(), one)),
+            RecordChange::RemoveHost(name) => drop(self.hosts.remove(&name)),
             RecordChange::Document(one) => drop(self.documents.insert(one.key.clone(), one)),
             RecordChange::RemoveDocument(key) => drop(self.documents.remove(&key)),
         }
@@ -52,6 +54,7 @@ impl RecordChange {
             RecordChange::Cluster(one) => put(CLUSTERS, &one.name, one),
             RecordChange::RemoveCluster(name) => Ok(Write::remove(&format!("{CLUSTERS}/{name}"))),
             RecordChange::Host(one) => put(HOSTS, &one.name, one),
+            RecordChange::RemoveHost(name) => Ok(Write::remove(&format!("{HOSTS}/{name}"))),
             RecordChange::Document(one) => put(DOCUMENTS, &one.key, one),
             RecordChange::RemoveDocument(key) => Ok(Write::remove(&format!("{DOCUMENTS}/{key}"))),
         }

@@ -1,4 +1,5 @@
-//! How an operator's command finds its cluster: `--control`, `--config`, or a development cluster's `--dir`.
+//! How an operator's command finds its cluster: `--control`, `--config`, a development cluster's `--dir`, or else the
+//! installation that this host belongs to.
 
 use std::path::{Path, PathBuf};
 
@@ -6,9 +7,18 @@ use anyhow::{Context as _, bail};
 use clap::Args;
 use input::address;
 
+use super::options::DEV_DIR_DEFAULT;
 use super::{DirArg, config_file, security};
 use crate::commands::control::args::LISTEN_DEFAULT;
 use crate::commands::dev::layout::Layout;
+
+/// The files that lead to an installed host's control plane: the one from `init` or `join`, then hand-written ones.
+const INSTALLED: [&str; 4] = [
+    "/etc/sixfold/agent.toml",
+    "/etc/sixfold/compute.toml",
+    "/etc/sixfold/router.toml",
+    "/etc/sixfold/control.toml",
+];
 
 /// Selects a cluster.
 #[derive(Debug, Args)]
@@ -18,7 +28,8 @@ pub(crate) struct ClusterArgs {
     /// Control plane of a deployment, as HOST:PORT or http://HOST:PORT; separate several with commas.
     #[arg(long, value_name = "ADDRESS", value_parser = address::parse_servers)]
     pub control: Option<String>,
-    /// Take the control plane's address from a node, compute, router or control configuration file.
+    /// Take the control plane's address from a node, compute, router or control configuration file [default: this
+    /// host's in /etc/sixfold, unless there is a development cluster].
     #[arg(long, value_name = "FILE")]
     pub config: Option<PathBuf>,
     /// Directory of your identity [default: the development cluster's administrator, or `admin` or `operator`
@@ -36,11 +47,21 @@ impl ClusterArgs {
         }
     }
 
+    /// `--config`, or this host's own configuration if nothing else was selected.
+    pub fn config_file(&self) -> Option<PathBuf> {
+        let dir = &self.dir.dir;
+        let is_selected =
+            self.control.is_some() || dir != Path::new(DEV_DIR_DEFAULT) || dir.exists();
+        let installed = || INSTALLED.iter().map(PathBuf::from).find(|file| file.exists());
+        self.config.clone().or_else(|| if is_selected { None } else { installed() })
+    }
+
     /// The control plane's addresses if a deployment was selected; `None` for a development cluster. From
     /// here on the command uses its identity.
     pub fn deployment(&self) -> anyhow::Result<Option<String>> {
-        security::act_as_given(self.tls.as_deref(), self.config.as_deref())?;
-        match (&self.control, &self.config) {
+        let config = self.config_file();
+        security::act_as_given(self.tls.as_deref(), config.as_deref())?;
+        match (&self.control, &config) {
             (Some(address), _) => Ok(Some(address.clone())),
             (None, Some(file)) => control_of(file).map(Some),
             (None, None) => Ok(None),

@@ -29,6 +29,7 @@ use crate::commands::dev::args::DevCommand;
 use crate::commands::export::args::ExportArgs;
 use crate::commands::failover::args::FailoverArgs;
 use crate::commands::global::args::GlobalCommand;
+use crate::commands::host::args::HostCommand;
 use crate::commands::import::args::ImportArgs;
 use crate::commands::init::args::InitArgs;
 use crate::commands::join::args::JoinArgs;
@@ -42,6 +43,7 @@ use crate::commands::services::args::ServicesCommand;
 use crate::commands::settings::args::SettingsCommand;
 use crate::commands::snapshot::args::SnapshotCommand;
 use crate::commands::status::args::StatusArgs;
+use crate::commands::upgrade::args::UpgradeArgs;
 use crate::commands::verify_redo::args::VerifyRedoArgs;
 use crate::commands::verify_volume::args::VerifyVolumeArgs;
 use crate::commands::volume::args::VolumeCommand;
@@ -131,6 +133,11 @@ pub(crate) enum Command {
     Init(InitArgs),
     /// Set up another host of an installation.
     Join(JoinArgs),
+    /// List, drain and remove the hosts of an installation.
+    #[command(subcommand)]
+    Host(HostCommand),
+    /// Restart whatever runs an old version of Sixfold or of a database server, while clients keep writing.
+    Upgrade(UpgradeArgs),
     /// Run or stop a host's services without systemd.
     #[command(subcommand)]
     Services(ServicesCommand),

@@ -8,6 +8,8 @@ use clap::Args;
 
 use super::ClusterArgs;
 
+pub(super) const DEV_DIR_DEFAULT: &str = "./sixfold-dev";
+
 /// A service's configuration file.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct FileArg {
@@ -28,7 +30,7 @@ pub(crate) struct Supervised {
 #[derive(Clone, Debug, Args)]
 pub(crate) struct DirArg {
     /// Directory of the development cluster.
-    #[arg(long, env = "SIXFOLD_DIR", default_value = "./sixfold-dev")]
+    #[arg(long, env = "SIXFOLD_DIR", default_value = DEV_DIR_DEFAULT)]
     pub dir: PathBuf,
 }
 

@@ -92,7 +92,7 @@ pub(crate) fn act_as_given(dir: Option<&Path>, config: Option<&Path>) -> anyhow:
     let (.., dir) = beside.filter_map(of_person).min().with_context(|| {
         format!(
             "this cluster uses TLS, and there is no admin or operator identity beside {} that this \
-             user can read; name yours with --tls DIR",
+             user can read; run this as root, or name yours with --tls DIR",
             own.display()
         )
     })?;

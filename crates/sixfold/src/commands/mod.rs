@@ -13,6 +13,7 @@ pub(crate) mod dev;
 pub(crate) mod export;
 pub(crate) mod failover;
 pub(crate) mod global;
+pub(crate) mod host;
 pub(crate) mod import;
 pub(crate) mod init;
 pub(crate) mod join;
@@ -27,6 +28,7 @@ pub(crate) mod services;
 pub(crate) mod settings;
 pub(crate) mod snapshot;
 pub(crate) mod status;
+pub(crate) mod upgrade;
 pub(crate) mod verify_redo;
 pub(crate) mod verify_volume;
 pub(crate) mod volume;
@@ -47,6 +49,8 @@ pub(crate) fn run(command: Command) -> anyhow::Result<ExitCode> {
         Command::Cluster(command) => cluster::run(command),
         Command::Init(args) => init::run(&args),
         Command::Join(args) => join::run(&args),
+        Command::Host(command) => host::run(&command),
+        Command::Upgrade(args) => upgrade::run(&args),
         Command::Services(command) => services::run(&command),
         Command::Completions(args) => completions::run(&args),
         Command::Man(args) => completions::man(&args),

@@ -1,4 +1,4 @@
-//! Progress lines for work that goes through phases of counted steps.
+//! Progress lines for work that goes through phases of counted steps, and for waits.
 
 use std::time::{Duration, Instant};
 
@@ -8,6 +8,8 @@ use super::say;
 use crate::system::signals;
 
 const REPORT_EVERY: Duration = Duration::from_secs(2);
+const WAIT_REPORT_EVERY: Duration = Duration::from_secs(5);
+const POLL_EVERY: Duration = Duration::from_millis(200);
 
 /// Prints each new phase, and the count now and then. It fails once the process was asked to stop.
 pub(crate) fn progress() -> impl FnMut(&'static str, u64, u64) -> anyhow::Result<()> {
@@ -19,5 +21,30 @@ pub(crate) fn progress() -> impl FnMut(&'static str, u64, u64) -> anyhow::Result
             last = (phase, Instant::now());
         }
         Ok(())
+    }
+}
+
+/// Polls until `pending` returns `None`, and prints now and then what it returns instead. A control plane that is
+/// electing a leader is waited for too; any other error ends the wait.
+pub(crate) fn wait_for(
+    limit: Duration,
+    mut pending: impl FnMut() -> anyhow::Result<Option<String>>,
+) -> anyhow::Result<()> {
+    let (begun, mut reported) = (Instant::now(), Instant::now());
+    loop {
+        let reason = match pending() {
+            Ok(None) => return Ok(()),
+            Ok(Some(reason)) => reason,
+            Err(error) if error.downcast_ref().is_some_and(registry::Error::is_temporary) => {
+                format!("{error:#}")
+            }
+            Err(error) => return Err(error),
+        };
+        ensure!(begun.elapsed() < limit, "timed out after {} s: {reason}", limit.as_secs());
+        if reported.elapsed() >= WAIT_REPORT_EVERY {
+            say(&format!("waiting: {reason}"));
+            reported = Instant::now();
+        }
+        std::thread::sleep(POLL_EVERY);
     }
 }

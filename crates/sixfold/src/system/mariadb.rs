@@ -1,6 +1,7 @@
 //! Where MariaDB and its preload library are, and what a new MySQL database begins with.
 
 use std::path::{Path, PathBuf};
+use std::process::Command;
 
 use anyhow::{Context as _, bail, ensure};
 
@@ -11,6 +12,13 @@ const SHIM: &str = "libsixfold_mysql_shim.so";
 /// The installation that `SIXFOLD_MARIADBD` names, else Debian's.
 pub(crate) fn find() -> anyhow::Result<mysql::programs::Programs> {
     mysql::programs::find(std::env::var_os("SIXFOLD_MARIADBD").as_deref().map(Path::new))
+}
+
+/// The installed release, such as `10.11.18`, if it is supported.
+pub(crate) fn release() -> Option<String> {
+    let printed = Command::new(find().ok()?.server).args(["--no-defaults", "--version"]).output();
+    let printed = String::from_utf8(printed.ok()?.stdout).ok()?;
+    Some(printed.split_once(" Ver ")?.1.split('-').next()?.to_owned())
 }
 
 /// Checks the options, the installation and the environment. Returns the daemon's options and the preload library.

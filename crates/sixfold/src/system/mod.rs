@@ -2,6 +2,7 @@
 
 pub(crate) mod embedded;
 pub(crate) mod engine;
+pub(crate) mod logs;
 pub(crate) mod mariadb;
 pub(crate) mod postgres;
 pub(crate) mod private;

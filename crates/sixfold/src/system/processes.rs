@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, bail};
 use procfs::process::{Stat, all_processes};
+use procfs::{Current as _, Uptime, ticks_per_second};
 use rustix::io::Errno;
 use rustix::process::{Pid, Signal, kill_process};
 
@@ -52,6 +53,18 @@ impl Process {
     /// Whether it stands still (SIGSTOP).
     pub fn is_stopped(self) -> bool {
         stat(self.pid).is_some_and(|stat| matches!(stat.state, 'T' | 't'))
+    }
+
+    /// Whether its program has been replaced or removed since it started.
+    pub fn is_outdated(self) -> bool {
+        let program = entry(self.pid).and_then(|entry| entry.exe().ok());
+        program.is_some_and(|path| path.to_string_lossy().ends_with(" (deleted)"))
+    }
+
+    /// How long it has been running.
+    pub fn age(self) -> Duration {
+        let uptime = Uptime::current().map(|uptime| uptime.uptime_duration()).unwrap_or_default();
+        uptime.saturating_sub(Duration::from_millis(self.started * 1000 / ticks_per_second()))
     }
 
     /// Its working directory.

@@ -15,7 +15,7 @@ use crate::store::state::VolumeRecord;
 pub(super) fn first<'a>(fleet: &Fleet<'_>, cluster: &'a DbCluster) -> Option<&'a DbInstance> {
     let able = cluster.instances.iter().filter(|instance| {
         instance.transition != Some(DbState::Deleting)
-            && fleet.is_responsive(&instance.listener.host)
+            && fleet.can_run_instances(&instance.listener.host)
     });
     able.min_by_key(|instance| (!fleet.is_writer(cluster, instance), instance.tier))
 }
@@ -35,6 +35,7 @@ pub(super) fn action(fleet: &Fleet<'_>, cluster: &DbCluster, own: &DbInstance) -
         _ if own.transition == Some(DbState::Deleting) => InstanceAction::Remove,
         ClusterPhase::Stopped => stop(InstanceAction::Stop),
         ClusterPhase::Paused => stop(InstanceAction::Pause),
+        _ if fleet.is_out_of_service(&own.listener.host) => stop(InstanceAction::Stop),
         // A daemon would create the volume that an operator has deleted.
         _ if fleet.volume(cluster).is_none() => InstanceAction::Wait,
         ClusterPhase::Running if fleet.has_writer(cluster) => {

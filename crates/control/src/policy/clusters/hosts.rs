@@ -2,7 +2,7 @@
 //! copies after the store was lost or rolled back (rule C64).
 
 use registry::{
-    ClusterPhase, DbCluster, DbEndpoint, DbInstance, EndpointTarget, ExternalCluster,
+    ClusterPhase, DbCluster, DbEndpoint, DbInstance, EndpointTarget, ExternalCluster, HostMark,
     HostRegistration, Listener, NameSuffix, Parameters, Problem, ProblemCode, READER_ENDPOINT,
     WRITER_ENDPOINT,
 };
@@ -30,6 +30,9 @@ pub(crate) fn check(fleet: &Fleet<'_>, registration: &HostRegistration) -> Resul
         );
         return Err(problem(ProblemCode::Mismatch, message));
     }
+    require(!fleet.has_mark(name, HostMark::Removed), || {
+        format!("host {name} was removed from the installation; run `sixfold join` to add it again")
+    })?;
     let known = fleet.records.hosts.get(name);
     let is_other = known.is_some_and(|known| known.addresses.first() != host.addresses.first());
     if is_other && fleet.reports.agents.contains_key(name) && fleet.is_responsive(name) {
@@ -50,6 +53,12 @@ pub(crate) fn check(fleet: &Fleet<'_>, registration: &HostRegistration) -> Resul
         ))),
         None => Ok(()),
     }
+}
+
+/// The registered hosts that have been marked as removed.
+pub(crate) fn removed(fleet: &Fleet<'_>) -> Vec<String> {
+    let names = fleet.records.hosts.keys();
+    names.filter(|name| fleet.has_mark(name, HostMark::Removed)).cloned().collect()
 }
 
 /// The records that an agent's copies replace or bring back. A cluster that the store lacks was deleted, unless the

@@ -19,7 +19,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use registry::{
-    DbCluster, DbInstance, HostHeartbeat, HostSpec, InstanceHeartbeat, InstanceReport,
+    DbCluster, DbInstance, HostHeartbeat, HostMark, HostSpec, InstanceHeartbeat, InstanceReport,
     InstanceRole, RouterActivity,
 };
 
@@ -70,6 +70,25 @@ impl<'a> Fleet<'a> {
 
     fn is_lost(&self, host: &str) -> bool {
         self.host_silence(host) >= self.replace_after.max(SILENT_AFTER)
+    }
+
+    fn has_mark(&self, host: &str, mark: HostMark) -> bool {
+        self.records.documents.contains_key(&mark.key(host))
+    }
+
+    /// Whether the host is drained, stopped or removed, and so is to run no instance (rule C67).
+    fn is_out_of_service(&self, host: &str) -> bool {
+        HostMark::ALL.iter().any(|mark| self.has_mark(host, *mark))
+    }
+
+    fn can_run_instances(&self, host: &str) -> bool {
+        self.is_responsive(host) && !self.is_out_of_service(host)
+    }
+
+    /// Whether it is known not to run. A host that shuts down stops its agent first, so the daemon's last word counts too.
+    fn has_stopped(&self, instance: &DbInstance) -> bool {
+        let last = self.instances.get(&instance.process);
+        self.is_down(instance) || last.is_some_and(|(beat, _)| beat.state == "stopped")
     }
 
     fn responsive_hosts(&self) -> impl Iterator<Item = &'a HostSpec> {

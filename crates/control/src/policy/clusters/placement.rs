@@ -4,7 +4,8 @@ use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
 use registry::{
-    DbCluster, DbInstance, EndpointTarget, HostSpec, Listener, Problem, ProblemCode, RESTORE_WRITER,
+    DbCluster, DbInstance, EndpointTarget, HostMark, HostSpec, Listener, Problem, ProblemCode,
+    RESTORE_WRITER,
 };
 
 use super::Fleet;
@@ -74,11 +75,13 @@ impl Fleet<'_> {
         (usual..=u16::MAX).find(is_free).unwrap_or(usual)
     }
 
-    /// Whether its host still has the listener's address. A host that is not registered may come back.
+    /// Whether its host still has the listener's address. A host that is not registered may come back, unless it was
+    /// removed.
     pub(super) fn is_valid(&self, listener: &Listener) -> bool {
         let has =
             |host: &HostSpec| host.addresses.iter().any(|it| it.contains(listener.address.ip()));
-        listener.external || self.records.hosts.get(&listener.host).is_none_or(has)
+        let is_removed = self.has_mark(&listener.host, HostMark::Removed);
+        listener.external || !is_removed && self.records.hosts.get(&listener.host).is_none_or(has)
     }
 
     /// The listeners that an endpoint should have, if they are not those that it has: one in every zone with a
@@ -159,12 +162,16 @@ impl Fleet<'_> {
                 all.iter().copied().filter(in_zone).count(),
             ]
         };
-        let hosts = self.responsive_hosts().filter(|host| host.engines.contains(&cluster.engine));
+        let hosts = self.records.hosts.values().filter(|host| self.can_run_instances(&host.name));
+        let hosts = hosts.filter(|host| host.engines.contains(&cluster.engine));
         let places = hosts.flat_map(|host| host.zones.iter().map(move |zone| (host, zone)));
         let (host, zone) =
             places.filter(|(_, it)| wanted(it)).min_by_key(load).ok_or_else(|| {
                 let place = zone.map_or_else(String::new, |zone| format!(" in zone {zone}"));
-                let message = format!("no host{place} that has {} is responding", cluster.engine);
+                let message = format!(
+                    "no host{place} that has {} is responding and in service",
+                    cluster.engine
+                );
                 problem(ProblemCode::TooFewNodes, message)
             })?;
         let address = any_address(host, cluster.port, &self.used(cluster))

@@ -79,12 +79,29 @@ fn is_removed(fleet: &Fleet<'_>, instance: &DbInstance) -> bool {
         && (is_gone || fleet.report(instance).is_some_and(|report| report.removed))
 }
 
-/// Another place for an instance whose host is lost, or no longer has its address. Its own zone is preferred.
+/// Whether an instance has stopped on a host that is out of service, and leaves its cluster with none that could run.
+fn is_needed_elsewhere(fleet: &Fleet<'_>, cluster: &DbCluster, instance: &DbInstance) -> bool {
+    let could_run = |other: &DbInstance| {
+        other.transition != Some(DbState::Deleting)
+            && fleet.can_run_instances(&other.listener.host)
+            && fleet.report(other).is_none_or(|report| report.problem.is_none())
+    };
+    cluster.phase == ClusterPhase::Running
+        && fleet.is_out_of_service(&instance.listener.host)
+        && fleet.has_stopped(instance)
+        && !cluster.instances.iter().any(could_run)
+}
+
+/// Another place for an instance whose host is lost, out of service, or no longer has its address. Its own zone is
+/// preferred.
 fn new_place(fleet: &Fleet<'_>, cluster: &DbCluster, at: usize) -> Option<Place> {
     let instance = &cluster.instances[at];
     let is_lost =
         fleet.is_lost(&instance.listener.host) && fleet.heartbeat(&instance.process).is_none();
-    if instance.listener.external || !is_lost && fleet.is_valid(&instance.listener) {
+    let must_move = is_lost
+        || !fleet.is_valid(&instance.listener)
+        || is_needed_elsewhere(fleet, cluster, instance);
+    if instance.listener.external || !must_move {
         return None;
     }
     let in_zone = fleet.place_instance(cluster, Some(&instance.zone));

@@ -42,6 +42,7 @@ fn instance(fleet: &Fleet<'_>, cluster: &DbCluster, instance: &DbInstance) -> In
         (ClusterPhase::Stopped, _) => DbState::Stopping,
         (ClusterPhase::Paused, _) if fleet.is_down(instance) => DbState::Paused,
         (ClusterPhase::Paused, _) => DbState::Available,
+        _ if fleet.is_out_of_service(host) && fleet.has_stopped(instance) => DbState::Stopped,
         _ if problem.is_some() => DbState::Failed,
         (_, Some(transition)) => transition,
         _ if is_ready => DbState::Available,
@@ -74,7 +75,10 @@ pub(crate) fn status(fleet: &Fleet<'_>, known: &DbCluster) -> ClusterStatus {
     cluster.master.iter_mut().for_each(|master| master.verifier.clear());
     let (mut problem, mut is_opening) = (None, false);
     for endpoint in &mut cluster.endpoints {
-        endpoint.listeners.sort_by_key(|it| matches!(listening(fleet, it), Listening::Failed(_)));
+        endpoint.listeners.sort_by_key(|listener| {
+            let has_failed = matches!(listening(fleet, listener), Listening::Failed(_));
+            (has_failed, fleet.is_out_of_service(&listener.host))
+        });
         match endpoint.listeners.first().map(|listener| listening(fleet, listener)) {
             Some(Listening::Failed(why)) => {
                 problem = Some(format!("endpoint {}: {why}", endpoint.name));

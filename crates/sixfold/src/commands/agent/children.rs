@@ -87,15 +87,20 @@ fn wait_until(limit: Duration, done: impl Fn() -> bool) -> bool {
     true
 }
 
+/// Shuts a daemon or a router down, and kills it if that takes too long.
+pub(crate) fn stop_process(process: Process) -> anyhow::Result<()> {
+    process.signal(Signal::TERM)?;
+    process.signal(Signal::CONT)?;
+    if !wait_until(STOPS_WITHIN, || !process.lives()) {
+        tracing::warn!(pid = process.pid, "clean shutdown did not finish; killing the process");
+        process.signal(Signal::KILL)?;
+    }
+    Ok(())
+}
+
 /// Shuts a daemon down, then kills whatever is left in its directory: a server cannot stop cleanly without it.
 pub(crate) fn stop(daemon: Option<Process>, dir: &Path) -> anyhow::Result<()> {
-    if let Some(daemon) = daemon {
-        daemon.signal(Signal::TERM)?;
-        daemon.signal(Signal::CONT)?;
-        if !wait_until(STOPS_WITHIN, || !daemon.lives()) {
-            tracing::warn!(pid = daemon.pid, "clean shutdown did not finish; killing the instance");
-        }
-    }
+    daemon.map(stop_process).transpose()?;
     let look = || working_in(dir, INSTANCE_PROGRAMS);
     let is_gone =
         signal_all(Signal::KILL, look)? == 0 || wait_until(KILLED_WITHIN, || look().is_empty());

@@ -8,7 +8,7 @@
 //! In a development cluster, `instances` and `log` are the cluster's.
 
 use std::fs;
-use std::io::{ErrorKind, Read as _, Seek as _, SeekFrom};
+use std::io::ErrorKind;
 use std::net::{IpAddr, SocketAddr};
 use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
@@ -25,14 +25,14 @@ use super::clients::Clients;
 use super::engines::{self, Place};
 use crate::commands::dev::agent::Development;
 use crate::commands::dev::credentials::{ensure_identity_at, instance_identity};
+use crate::commands::host::instances::stopped_file;
+use crate::system::logs::log_tail;
 use crate::system::private;
 use crate::system::privileges::{User, is_root};
 use crate::system::processes::Process;
 
 /// Names the router's directory and log.
 pub(crate) const ROUTER_NAME: &str = "endpoints";
-/// How much of the end of a log is searched for an error.
-const LOG_TAIL_BYTES: u64 = 8 << 10;
 
 pub(super) struct Host {
     args: AgentArgs,
@@ -157,7 +157,7 @@ impl Machine for Host {
     }
 
     fn keep_router(&self) -> anyhow::Result<()> {
-        if self.children.find(&self.router).is_some() {
+        if self.children.find(&self.router).is_some() || stopped_file(&self.args.dir).exists() {
             return Ok(());
         }
         let (name, user) =
@@ -184,6 +184,10 @@ impl Machine for Host {
             return development.start(&record.process);
         }
         ensure!(!record.listener.external, "it belongs to a development cluster");
+        ensure!(
+            !stopped_file(&self.args.dir).exists(),
+            "its host's instances are stopped; run `systemctl start sixfold-instances` there"
+        );
         let (address, user) = (record.listener.address, &self.args.user);
         let identity = instance_identity(&instance.cluster, &record.process);
         let mut command = self.command("compute", &identity, Some(user), address.ip())?;
@@ -236,14 +240,8 @@ impl Machine for Host {
     }
 
     fn last_error(&self, instance: &Instance) -> String {
-        let (log, mut tail) = (self.log(&instance.record.process), Vec::new());
-        let mut read = || {
-            let mut file = fs::File::open(&log)?;
-            file.seek(SeekFrom::Start(file.metadata()?.len().saturating_sub(LOG_TAIL_BYTES)))?;
-            file.read_to_end(&mut tail)
-        };
-        read().ok();
-        let tail = String::from_utf8_lossy(&tail);
+        let log = self.log(&instance.record.process);
+        let tail = log_tail(&log);
         let run = tail.rsplit("process starts").next().unwrap_or_default();
         let error = run.rsplit_once("\nsixfold: ").map_or("its daemon exited", |(_, error)| error);
         format!("{} (see {})", input::abbreviate(error.trim(), 1000), log.display())

@@ -21,7 +21,7 @@ const OVER_WITHIN: Duration = Duration::from_secs(120);
 
 /// What happened; field names are a contract with scripts.
 #[derive(Debug, Serialize)]
-struct Done {
+pub(crate) struct Done {
     from: String,
     to: String,
     epoch: u64,
@@ -35,9 +35,7 @@ pub(crate) fn run(args: &FailoverArgs) -> anyhow::Result<()> {
     let found = client.volumes()?.into_iter().find(|volume| volume.name == *name);
     let volume = found
         .with_context(|| format!("volume {name} does not exist; see `sixfold volume list`"))?;
-    let started = Instant::now();
-    let begun = client.switch_over(volume.id, &SwitchOver { target: args.target.clone() })?;
-    let done = wait(&client, &volume, &begun, started)?;
+    let done = switch_over(&client, &volume, args.target.clone())?;
     if args.of.json {
         return print_result(&json!({ "failover": done }).to_string());
     }
@@ -45,6 +43,17 @@ pub(crate) fn run(args: &FailoverArgs) -> anyhow::Result<()> {
     print_result(&format!(
         "promoted {to} to writer of volume {name}, replacing {from} (epoch {epoch}, {ms} ms)"
     ))
+}
+
+/// Promotes `target`, or the best replica, and returns once it accepts writes.
+pub(crate) fn switch_over(
+    client: &Client,
+    volume: &VolumeInfo,
+    target: Option<String>,
+) -> anyhow::Result<Done> {
+    let started = Instant::now();
+    let begun = client.switch_over(volume.id, &SwitchOver { target })?;
+    wait(client, volume, &begun, started)
 }
 
 /// Waits until another instance is the writer.

@@ -6,7 +6,7 @@
 pub(crate) mod args;
 mod files;
 pub(crate) mod plan;
-mod systemd;
+pub(crate) mod systemd;
 
 use std::net::TcpStream;
 use std::time::{Duration, Instant};

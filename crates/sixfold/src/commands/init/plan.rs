@@ -13,7 +13,7 @@ use types::{Az, NodeId};
 pub(super) const FORMAT: u32 = 1;
 const BYTES_MAX: u64 = 1 << 20;
 pub(super) const CONTROL_PORT: u16 = 7300;
-pub(super) const ETCD_PORT: u16 = 2379;
+pub(crate) const ETCD_PORT: u16 = 2379;
 pub(super) const ETCD_PEER_PORT: u16 = 2380;
 
 /// A host.

@@ -9,6 +9,7 @@ use anyhow::{Context as _, ensure};
 
 use super::files::write_new;
 use crate::commands::services::paths::{Paths, SERVICE_USER};
+use crate::output::say;
 use crate::system::privileges::User;
 
 /// Where the units of `deploy/systemd` expect the program. One in a home directory would be hidden from them.
@@ -22,7 +23,9 @@ macro_rules! units {
     };
 }
 
-const UNITS: [(&str, &str); 5] = units!(
+const UNITS: &[(&str, &str)] = &units!(
+    "sixfold-host.service",
+    "sixfold-instances.service",
     "sixfold-etcd.service",
     "sixfold-control.service",
     "sixfold-node@.service",
@@ -34,11 +37,12 @@ pub(super) fn is_running() -> bool {
     Path::new("/run/systemd/system").is_dir()
 }
 
-fn run(command: &mut Command) -> anyhow::Result<()> {
+/// Runs a program and returns its output.
+pub(crate) fn run(command: &mut Command) -> anyhow::Result<String> {
     let output = command.output().with_context(|| format!("cannot run {command:?}"))?;
     let said = String::from_utf8_lossy(&output.stderr);
     ensure!(output.status.success(), "{command:?} failed: {}", said.trim());
-    Ok(())
+    Ok(String::from_utf8_lossy(&output.stdout).into_owned())
 }
 
 /// Creates the user that the units name.
@@ -47,7 +51,7 @@ pub(super) fn create_user() -> anyhow::Result<()> {
         return Ok(());
     }
     let options = ["--system", "--no-create-home", "--shell", "/usr/sbin/nologin", SERVICE_USER];
-    run(Command::new("useradd").args(options))
+    run(Command::new("useradd").args(options)).map(drop)
 }
 
 /// Copies this program, and the preload libraries beside it.
@@ -77,11 +81,30 @@ pub(super) fn start(paths: &Paths) -> anyhow::Result<()> {
                 .with_context(|| format!("cannot install into {PROGRAMS}"))?;
         }
         for (name, text) in UNITS {
-            write_new(&Path::new("/etc/systemd/system").join(name), text)?;
+            install_unit(name, text)?;
         }
     }
     run(Command::new("systemctl").arg("daemon-reload"))?;
-    let units = paths.services()?.into_iter();
-    let units = units.map(|service| format!("sixfold-{}", service.replacen("node-", "node@", 1)));
-    run(Command::new("systemctl").args(["enable", "--now"]).args(units))
+    run(Command::new("systemctl").args(["enable", "--now"]).args(units(paths)?)).map(drop)
+}
+
+/// Writes a unit. One that differs, because it was edited or is an older version's, is kept beside it.
+fn install_unit(name: &str, text: &str) -> anyhow::Result<()> {
+    let path = Path::new("/etc/systemd/system").join(name);
+    if fs::read(&path).is_ok_and(|old| old != text.as_bytes()) {
+        let kept = path.with_extension("service.old");
+        fs::rename(&path, &kept).with_context(|| format!("cannot rename {}", path.display()))?;
+        say(&format!("replacing {name}; the previous one is in {}", kept.display()));
+    }
+    write_new(&path, text)
+}
+
+/// The unit of one of [`Paths::services`].
+pub(crate) fn unit(service: &str) -> String {
+    format!("sixfold-{}.service", service.replacen("node-", "node@", 1))
+}
+
+/// All the units that this host runs.
+pub(crate) fn units(paths: &Paths) -> anyhow::Result<Vec<String>> {
+    Ok(paths.services()?.iter().map(String::as_str).chain(["instances"]).map(unit).collect())
 }

@@ -77,9 +77,12 @@ fn client(args: &ListArgs) -> anyhow::Result<Client> {
     Ok(Client::new(&args.cluster.control_address()?))
 }
 
-/// Gives the node its duty, and tells how its segments move until none is left.
 fn move_away(args: &ListArgs, name: NodeId, duty: Duty) -> anyhow::Result<()> {
-    let client = client(args)?;
+    print(args, &[Node::from(&evacuate(&client(args)?, name, duty)?)])
+}
+
+/// Gives the node its duty, and tells how its segments move until none is left.
+pub(crate) fn evacuate(client: &Client, name: NodeId, duty: Duty) -> anyhow::Result<NodeInfo> {
     let mut node = client.set_duty(name, duty)?;
     let mut told: Option<Instant> = None;
     while node.segments > 0 {
@@ -96,7 +99,7 @@ fn move_away(args: &ListArgs, name: NodeId, duty: Duty) -> anyhow::Result<()> {
             "another command cancelled or changed the move of {name}; see `sixfold node list`"
         );
     }
-    print(args, &[Node::from(&node)])
+    Ok(node)
 }
 
 fn print(args: &ListArgs, nodes: &[Node]) -> anyhow::Result<()> {

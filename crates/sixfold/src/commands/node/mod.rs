@@ -1,8 +1,8 @@
 //! `sixfold node`: runs a storage node. Its subcommands are in [`manage`] and [`wait`].
 
 pub(crate) mod args;
-mod manage;
-mod wait;
+pub(crate) mod manage;
+pub(crate) mod wait;
 
 use std::path::Path;
 use std::time::Duration;

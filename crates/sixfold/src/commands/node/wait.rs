@@ -4,7 +4,7 @@
 //! one of its group had when the wait began.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use anyhow::ensure;
 use registry::{Client, VolumeInfo};
@@ -20,8 +20,13 @@ type Reached = BTreeMap<SegmentId, Lsn>;
 
 /// Waits.
 pub(super) fn run(args: &WaitArgs) -> anyhow::Result<()> {
-    let client = Client::new(&args.cluster.control_address()?);
-    let (limit, begun) = (args.timeout, Instant::now());
+    until_caught_up(&Client::new(&args.cluster.control_address()?), args.timeout)?;
+    print_result("all copies have caught up")
+}
+
+/// Returns once every copy has what the most complete one of its group has now.
+pub(crate) fn until_caught_up(client: &Client, limit: Duration) -> anyhow::Result<()> {
+    let begun = Instant::now();
     let (mut reached, mut told) = (None, None::<Instant>);
     loop {
         let status = client.status()?;
@@ -29,7 +34,7 @@ pub(super) fn run(args: &WaitArgs) -> anyhow::Result<()> {
         let reached = reached.get_or_insert_with(|| furthest(&answers));
         let behind = behind(&status.volumes, &answers, reached);
         if behind.is_empty() {
-            return print_result("all copies have caught up");
+            return Ok(());
         }
         let names = behind.into_iter().collect::<Vec<_>>().join(", ");
         ensure!(

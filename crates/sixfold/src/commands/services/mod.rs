@@ -14,14 +14,15 @@ use args::ServicesCommand;
 use paths::{Paths, service_user};
 use rustix::process::{Signal, WaitOptions, wait};
 
-use super::agent::children::{is_service, stop};
+use super::host::instances;
 use crate::output::say;
-use crate::system::processes::{INSTANCE_PROGRAMS, Process, wait_gone, working_in};
+use crate::system::processes::{Process, wait_gone};
 use crate::system::signals;
 
 /// Names the supervisor's own log and pid file.
-const SUPERVISOR: &str = "services";
+pub(crate) const SUPERVISOR: &str = "services";
 const AGENT: &str = "agent";
+const HOST: &str = "host";
 const POLL_EVERY: Duration = Duration::from_millis(100);
 const RESTART_AFTER: Duration = Duration::from_secs(1);
 const SERVICE_STOPS_WITHIN: Duration = Duration::from_secs(20);
@@ -46,7 +47,39 @@ fn pid_file(paths: &Paths, name: &str) -> PathBuf {
     paths.logs.join(format!("{name}.pid"))
 }
 
-fn find(paths: &Paths, name: &str) -> Option<Process> {
+/// Holds the number of times that a service was started again.
+fn restarts_file(paths: &Paths, name: &str) -> PathBuf {
+    paths.logs.join(format!("{name}.restarts"))
+}
+
+/// How often the supervisor has started a service again since the last requested restart.
+pub(crate) fn restarts(paths: &Paths, name: &str) -> u32 {
+    let starts = fs::read_to_string(restarts_file(paths, name)).ok();
+    starts.and_then(|text| text.parse().ok()).unwrap_or(0)
+}
+
+/// Ends a service, which the supervisor then starts again without counting that.
+pub(crate) fn restart(paths: &Paths, name: &str) -> anyhow::Result<()> {
+    fs::remove_file(restarts_file(paths, name)).ok();
+    stop(paths, name)
+}
+
+fn stop(paths: &Paths, name: &str) -> anyhow::Result<()> {
+    if let Some(process) = find(paths, name)
+        && !terminate(process, SERVICE_STOPS_WITHIN)?
+    {
+        process.signal(Signal::KILL)?;
+    }
+    Ok(())
+}
+
+/// A service's log.
+pub(crate) fn log_file(paths: &Paths, name: &str) -> PathBuf {
+    paths.logs.join(format!("{name}.log"))
+}
+
+/// A service's process, or the supervisor's.
+pub(crate) fn find(paths: &Paths, name: &str) -> Option<Process> {
     Process::from_file(&pid_file(paths, name))
 }
 
@@ -68,7 +101,7 @@ fn create_logs(paths: &Paths) -> anyhow::Result<()> {
 }
 
 fn spawn(paths: &Paths, name: &str, command: &mut Command) -> anyhow::Result<()> {
-    let path = paths.logs.join(format!("{name}.log"));
+    let path = log_file(paths, name);
     let log = OpenOptions::new().create(true).append(true).open(&path);
     let log = log.with_context(|| format!("cannot open {}", path.display()))?;
     command.stdout(log.try_clone().context("cannot redirect output to the log")?).stderr(log);
@@ -95,24 +128,30 @@ pub(crate) fn start_in_background(paths: &Paths) -> anyhow::Result<()> {
 fn start(paths: &Paths, service: &str, program: &Path) -> anyhow::Result<()> {
     let mut command = Command::new(if service == "etcd" { Path::new("etcd") } else { program });
     if service == "etcd" {
-        let file = paths.etc.join("etcd.env");
+        let file = paths.config(service);
         let text =
             fs::read_to_string(&file).with_context(|| format!("cannot read {}", file.display()))?;
         command.envs(
             text.lines().filter(|it| it.starts_with("ETCD_")).filter_map(|it| it.split_once('=')),
         );
+    } else if service == HOST {
+        command.args(["host", "run", "--root"]).arg(&paths.root).env_remove("SIXFOLD_TLS");
     } else {
         command.args(service.split('-').next()).env_remove("SIXFOLD_TLS");
-        command.arg("--config").arg(paths.etc.join(format!("{service}.toml")));
+        command.arg("--config").arg(paths.config(service));
     }
-    if let Some(user) = service_user().filter(|_| service != AGENT) {
+    if let Some(user) = service_user().filter(|_| ![AGENT, HOST].contains(&service)) {
         command.uid(user.uid).gid(user.gid);
     }
+    let file = restarts_file(paths, service);
+    let count = if file.exists() { restarts(paths, service).saturating_add(1) } else { 0 };
+    // A full disk must not keep a service from starting.
+    fs::write(file, count.to_string()).ok();
     spawn(paths, service, &mut command)
 }
 
 fn supervise(paths: &Paths) -> anyhow::Result<()> {
-    let (services, etc) = (paths.services()?, paths.etc.display());
+    let (mut services, etc) = (paths.services()?, paths.etc.display());
     ensure!(
         !services.is_empty(),
         "{etc} configures no service; run `sixfold init` or `sixfold join`"
@@ -123,12 +162,17 @@ fn supervise(paths: &Paths) -> anyhow::Result<()> {
     signals::install()?;
     let own = Process::find(std::process::id()).context("cannot find this process in /proc")?;
     own.write_file(&pid_file(paths, SUPERVISOR))?;
+    for service in &services {
+        fs::remove_file(restarts_file(paths, service)).ok();
+    }
+    instances::allow(paths)?;
     let (program, mut due) = (program()?, Instant::now());
     while signals::requests() == 0 {
         // As a container's first process, this also reaps orphans.
         while let Ok(Some(_)) = wait(WaitOptions::NOHANG) {}
         if Instant::now() >= due {
             due = Instant::now() + RESTART_AFTER;
+            services = paths.services().unwrap_or(services);
             for service in services.iter().filter(|service| find(paths, service).is_none()) {
                 say(&format!("starting {service}"));
                 start(paths, service, &program).unwrap_or_else(|error| say(&format!("{error:#}")));
@@ -138,24 +182,10 @@ fn supervise(paths: &Paths) -> anyhow::Result<()> {
     }
     for service in services.iter().rev() {
         say(&format!("stopping {service}"));
-        if let Some(process) = find(paths, service)
-            && !terminate(process, SERVICE_STOPS_WITHIN)?
-        {
-            process.signal(Signal::KILL)?;
-        }
+        stop(paths, service)?;
         if service == AGENT {
-            stop_instances(paths)?;
+            instances::stop(paths)?;
         }
     }
     Ok(())
-}
-
-/// Stops the agent's children, while the storage nodes can still take their last log.
-fn stop_instances(paths: &Paths) -> anyhow::Result<()> {
-    let dir = paths.data.join(AGENT);
-    let daemons = working_in(&dir, INSTANCE_PROGRAMS).into_iter().filter(|it| is_service(*it));
-    let daemons: Vec<Process> = daemons.collect();
-    daemons.iter().try_for_each(|daemon| daemon.signal(Signal::TERM).map(drop))?;
-    wait_gone(HOST_STOPS_WITHIN / 4, || daemons.iter().copied().filter(|it| it.lives()).collect());
-    stop(None, &dir)
 }

@@ -7,7 +7,7 @@ use anyhow::{Context as _, ensure};
 
 use crate::system::privileges::{User, is_root};
 
-/// Runs every service but the agent.
+/// Runs every service but the agent and the host service.
 pub(crate) const SERVICE_USER: &str = "sixfold";
 
 /// That user, if it exists and this process can switch to it.
@@ -16,7 +16,7 @@ pub(crate) fn service_user() -> Option<User> {
 }
 
 /// A host's directories.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct Paths {
     pub root: PathBuf,
     /// Whether the root is `/`.
@@ -52,12 +52,23 @@ impl Paths {
         self.etc.join("join.json")
     }
 
+    /// A service's configuration file.
+    pub fn config(&self, service: &str) -> PathBuf {
+        self.etc.join(if service == "etcd" { "etcd.env".into() } else { format!("{service}.toml") })
+    }
+
+    /// The agent's directory, below which its instances and its router work.
+    pub fn agent(&self) -> PathBuf {
+        self.data.join("agent")
+    }
+
     /// etcd admits every certificate of its CA, so it has its own.
     pub fn etcd_tls(&self) -> PathBuf {
         self.tls.join("etcd")
     }
 
-    /// The services that have a configuration file, in the order of their start: `etcd`, `control`, `node-NAME`, `api`, `agent`.
+    /// The services that have a configuration file, in the order of their start: `host`, `etcd`, `control`, `node-NAME`,
+    /// `api`, `agent`. The host service uses the agent's file.
     pub fn services(&self) -> anyhow::Result<Vec<String>> {
         let entries = match std::fs::read_dir(&self.etc) {
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Vec::new()),
@@ -74,6 +85,8 @@ impl Paths {
         let service = |file: String| Some((rank(&file)?, file.rsplit_once('.')?.0.to_owned()));
         let mut services: Vec<_> = files.filter_map(service).collect();
         services.sort();
-        Ok(services.into_iter().map(|(_, name)| name).collect())
+        let is_set_up = self.join_file().exists() && self.config("agent").exists();
+        let host = is_set_up.then(|| "host".to_owned());
+        Ok(host.into_iter().chain(services.into_iter().map(|(_, name)| name)).collect())
     }
 }

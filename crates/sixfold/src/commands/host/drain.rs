@@ -1,0 +1,131 @@
+//! `sixfold host drain` and `undrain`. The control plane stops and moves the instances (`control` C67); these commands
+//! set the mark, hand the writers over and wait.
+
+use std::time::Duration;
+
+use anyhow::{Context as _, bail, ensure};
+use registry::{Client, ClusterPhase, DbState, HostMark};
+
+use super::args::HostArgs;
+use super::handover::{self, instances};
+use super::list;
+use super::lock::Lock;
+use super::remote::RemoteHost;
+use super::rolling::CAUGHT_UP_WITHIN;
+use crate::commands::node::wait::until_caught_up;
+use crate::output::progress::wait_for;
+use crate::output::say;
+
+const DONE_WITHIN: Duration = Duration::from_secs(300);
+/// An agent sends a heartbeat every second.
+const SILENT_AFTER_MS: u64 = 5_000;
+
+/// Whether the host's agent sends heartbeats.
+pub(super) fn is_up(control: &Client, host: &str) -> anyhow::Result<bool> {
+    let found = control.hosts()?.into_iter().find(|status| status.host.name == host);
+    Ok(found.and_then(|status| status.seen_ms_ago).is_some_and(|ms| ms < SILENT_AFTER_MS))
+}
+
+/// Refuses while a host of another zone is out of service: two zones down leave no write quorum.
+fn check_other_zones(control: &Client, host: &RemoteHost) -> anyhow::Result<()> {
+    let marks = control.host_marks()?;
+    for other in RemoteHost::all(control)?.iter().filter(|other| other.zone != host.zone) {
+        let state = match marks.iter().find(|(name, _)| *name == other.name) {
+            Some((_, mark)) => mark.as_str(),
+            None if is_up(control, &other.name)? => continue,
+            None => "down",
+        };
+        bail!(
+            "{} in zone {} is {state}, so writes would stop without {}; bring it back first, or \
+             pass --force",
+            other.name,
+            other.zone,
+            host.name
+        );
+    }
+    Ok(())
+}
+
+pub(super) fn drain(control: &Client, args: &HostArgs, force: bool) -> anyhow::Result<()> {
+    let (host, _lock) = (RemoteHost::find(control, &args.name)?, Lock::take(control)?);
+    if !force {
+        check_other_zones(control, &host)?;
+    }
+    stop_instances(control, &host.name)?;
+    if !force {
+        if is_up(control, &host.name)? {
+            until_caught_up(control, CAUGHT_UP_WITHIN)?;
+        }
+        say(&format!("{} is drained, and can be switched off", host.name));
+    }
+    list::print(control, Some(&host.name), args.list.json)
+}
+
+/// Marks the host as drained, and waits until its instances have stopped and their clusters are served elsewhere.
+pub(super) fn stop_instances(control: &Client, host: &str) -> anyhow::Result<()> {
+    let (marks, mut affected) = (control.host_marks()?, control.clusters()?);
+    let is_spare = |other: &RemoteHost| {
+        other.name != host && marks.iter().all(|(marked, _)| *marked != other.name)
+    };
+    ensure!(
+        RemoteHost::all(control)?.iter().any(is_spare),
+        "{host} is the last host in service; undrain another one first"
+    );
+    affected.retain(|status| instances(status).any(|(record, _)| record.listener.host == host));
+    control.mark_host(host, HostMark::Drained, true)?;
+    let pending = || {
+        let clusters = control.clusters()?;
+        for status in clusters.iter().filter(|status| status.cluster.phase == ClusterPhase::Running)
+        {
+            let name = &status.cluster.name;
+            let mut own = instances(status).filter(|(record, _)| record.listener.host == host);
+            let is_running = |state| ![DbState::Stopped, DbState::Failed].contains(&state);
+            if let Some((record, _)) = own.find(|(_, observed)| is_running(observed.state)) {
+                return Ok(Some(format!("instance {} has not stopped yet", record.name)));
+            }
+            let is_served = status.instances.iter().any(|instance| {
+                instance.state == DbState::Available
+                    && (instance.is_writer || status.cluster.secondary)
+            });
+            if !is_served && affected.iter().any(|before| before.cluster.name == *name) {
+                return Ok(Some(format!("cluster {name} does not run on another host yet")));
+            }
+        }
+        Ok(None)
+    };
+    let drained = handover::move_writers(control, host, DONE_WITHIN)
+        .and_then(|()| wait_for(DONE_WITHIN, pending));
+    drained.with_context(|| {
+        format!(
+            "{host} is not drained yet; repeat this command, or run `sixfold host undrain {host}`"
+        )
+    })
+}
+
+pub(super) fn undrain(control: &Client, args: &HostArgs) -> anyhow::Result<()> {
+    let name = RemoteHost::find(control, &args.name)?.name;
+    control.mark_host(&name, HostMark::Drained, false)?;
+    wait_for(DONE_WITHIN, || {
+        if !is_up(control, &name)? || control.host_marks()?.iter().any(|(host, _)| *host == name) {
+            return Ok(Some(format!(
+                "{name} is no longer drained, but its services are not running"
+            )));
+        }
+        let clusters = control.clusters()?;
+        let running =
+            clusters.iter().filter(|status| status.cluster.phase == ClusterPhase::Running);
+        for (record, observed) in running.flat_map(instances) {
+            match (observed.state, &observed.problem) {
+                _ if record.listener.host != name => {}
+                (DbState::Available, _) => {}
+                (DbState::Failed, Some(problem)) => bail!("instance {}: {problem}", record.name),
+                (state, _) => {
+                    return Ok(Some(format!("instance {} is {}", record.name, state.as_str())));
+                }
+            }
+        }
+        Ok(None)
+    })?;
+    until_caught_up(control, CAUGHT_UP_WITHIN)?;
+    list::print(control, Some(&name), args.list.json)
+}

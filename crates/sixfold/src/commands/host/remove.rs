@@ -1,0 +1,79 @@
+//! `sixfold host remove`. Every step can be repeated, and the host's record goes last.
+
+use std::time::Duration;
+
+use anyhow::{Context as _, ensure};
+use registry::{Client, Duty, HostMark, NodeInfo};
+use serde_json::json;
+
+use super::args::HostArgs;
+use super::drain::{is_up, stop_instances};
+use super::handover::instances;
+use super::lock::Lock;
+use super::remote::RemoteHost;
+use crate::commands::node::manage::evacuate;
+use crate::output::progress::wait_for;
+use crate::output::{print_result, say};
+
+const DONE_WITHIN: Duration = Duration::from_secs(300);
+
+pub(super) fn run(control: &Client, args: &HostArgs) -> anyhow::Result<()> {
+    let (name, _lock) = (&args.name, Lock::take(control)?);
+    if !control.host_marks()?.contains(&(name.clone(), HostMark::Removed)) {
+        retire(control, &RemoteHost::find(control, name)?)?;
+        control.mark_host(name, HostMark::Removed, true)?;
+    }
+    wait_for(DONE_WITHIN, || {
+        if control.hosts()?.iter().any(|status| status.host.name == *name) {
+            return Ok(Some(format!("{name} is still registered; finish `sixfold upgrade`")));
+        }
+        let clusters = control.clusters()?;
+        let mut all = clusters.iter().flat_map(instances);
+        let left = all.find(|(record, _)| record.listener.host == *name);
+        Ok(left.map(|(record, _)| format!("instance {} has not moved yet", record.name)))
+    })?;
+    if args.list.json {
+        return print_result(&format!("{:#}", json!({ "removed": name })));
+    }
+    print_result(&format!(
+        "removed {name}. Its disks still hold data and the CAs' keys: erase them, or run `sixfold \
+         cert rotate-ca`"
+    ))
+}
+
+fn is_at(host: &RemoteHost, address: &str) -> bool {
+    input::address::split(address).is_some_and(|(ip, _)| ip.parse() == Ok(host.address))
+}
+
+/// Moves the host's writers and storage away, and stops its services if it is up.
+fn retire(control: &Client, host: &RemoteHost) -> anyhow::Result<()> {
+    let name = &host.name;
+    ensure!(
+        !control.address().split(',').any(|address| is_at(host, address)),
+        "{name} runs etcd and the control plane, so it can only be replaced: give a new machine the \
+         address {} and run `sixfold join` there",
+        host.address
+    );
+    let is_running = is_up(control, name)?;
+    if is_running {
+        host.report()?;
+    }
+    let mut nodes: Vec<NodeInfo> = control.topology()?.nodes;
+    nodes.retain(|node| is_at(host, &node.address));
+    // All of them first, so that none takes another's segments.
+    let duty = if is_running { Duty::Draining } else { Duty::Lost };
+    for node in &nodes {
+        control.set_duty(node.name, duty).with_context(|| format!("cannot empty {}", node.name))?;
+    }
+    stop_instances(control, name)?;
+    for node in &nodes {
+        evacuate(control, node.name, duty)?;
+    }
+    if is_running {
+        say(&format!("{name}: stopping and disabling its services"));
+        host.post::<()>("/host/retire", &())?;
+        let still_runs = || host.report().ok().map(|_| format!("{name} is still running"));
+        wait_for(DONE_WITHIN, || Ok(still_runs()))?;
+    }
+    Ok(())
+}

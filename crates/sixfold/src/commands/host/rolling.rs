@@ -1,0 +1,111 @@
+//! Restarts services through the installation without losing a quorum: one host at a time, and only while the same
+//! service runs on all the others.
+
+use std::time::Duration;
+
+use anyhow::{Context as _, bail};
+use registry::Client;
+
+use super::lock::Lock;
+use super::remote::{self, RemoteHost};
+use super::report::{ROUTER, Restart, ServiceReport, ServiceState};
+use crate::commands::node::wait::until_caught_up;
+use crate::output::progress::wait_for;
+use crate::output::say;
+
+/// The order of an upgrade: what answers requests comes before what sends them.
+const KINDS: [&str; 8] = ["host", "etcd", "control", "node", "api", "dns", "agent", ROUTER];
+const BACK_WITHIN: Duration = Duration::from_secs(120);
+/// How long copies may take to catch up.
+pub(crate) const CAUGHT_UP_WITHIN: Duration = Duration::from_secs(600);
+
+/// Restarts the services that `wanted` chooses, and returns when each of them is back. Returns how many there were.
+pub(crate) fn restart_services(
+    control: &Client,
+    hosts: &[RemoteHost],
+    wanted: impl Fn(&RemoteHost, &ServiceReport) -> bool,
+) -> anyhow::Result<usize> {
+    let lock = Lock::take(control)?;
+    let mut chosen = Vec::new();
+    for (host, report) in hosts.iter().zip(remote::reports(hosts)) {
+        let mut services = report?.services;
+        services.retain(|service| wanted(host, service));
+        chosen.push((host, services));
+    }
+    let mut count = 0;
+    for kind in KINDS {
+        let before = count;
+        for (host, services) in &chosen {
+            let names = services.iter().filter(|service| service.kind() == kind);
+            let names: Vec<&str> = names.map(|service| service.name.as_str()).collect();
+            if names.is_empty() {
+                continue;
+            }
+            wait_until_dispensable(control, hosts, host, kind)?;
+            lock.confirm()?;
+            say(&format!("{}: restarting {}", host.name, names.join(" and ")));
+            restart(host, &names)?;
+            count += names.len();
+        }
+        if kind == "node" && count > before {
+            until_caught_up(control, CAUGHT_UP_WITHIN)?;
+        }
+    }
+    // The last restart may have been the control plane's.
+    lock.confirm()?;
+    Ok(count)
+}
+
+/// Waits until the other hosts can do without this host's services of one kind.
+fn wait_until_dispensable(
+    control: &Client,
+    hosts: &[RemoteHost],
+    host: &RemoteHost,
+    kind: &str,
+) -> anyhow::Result<()> {
+    if kind == "node" {
+        return until_caught_up(control, CAUGHT_UP_WITHIN);
+    }
+    if !["etcd", "control"].contains(&kind) {
+        return Ok(());
+    }
+    let waited = wait_for(BACK_WITHIN, || {
+        for other in hosts.iter().filter(|other| other.name != host.name) {
+            if let Some(problem) = other.report()?.service(kind).and_then(ServiceReport::problem) {
+                return Ok(Some(format!("on {}, {problem}", other.name)));
+            }
+        }
+        Ok(None)
+    });
+    waited.with_context(|| format!("{kind} on {} cannot be restarted safely", host.name))
+}
+
+fn restart(host: &RemoteHost, names: &[&str]) -> anyhow::Result<()> {
+    let before = host.report()?;
+    for name in names {
+        host.post::<()>("/host/restart", &Restart { name: (*name).to_owned() })?;
+    }
+    wait_for(BACK_WITHIN, || {
+        // The host service itself may be restarting.
+        let report = match host.report() {
+            Ok(report) => report,
+            Err(error) => return Ok(Some(format!("{error:#}"))),
+        };
+        for name in names {
+            let old_pid = before.service(name).and_then(|service| service.pid);
+            let Some(now) =
+                report.service(name).filter(|now| now.pid.is_none() || now.pid != old_pid)
+            else {
+                return Ok(Some(format!("{name} on {} has not restarted yet", host.name)));
+            };
+            match now.problem() {
+                Some(problem) if now.state == ServiceState::Failing && now.restarts > 2 => {
+                    bail!("on {}, {problem}", host.name)
+                }
+                Some(problem) => return Ok(Some(format!("on {}, {problem}", host.name))),
+                None => {}
+            }
+        }
+        Ok(None)
+    })
+}
