@@ -1,21 +1,24 @@
 //! `sixfold init`: sets up the first host of an installation. `sixfold join` does the same on the others.
 //!
 //! The first three hosts are named at the start, so every host's configuration is complete when it is written, and
-//! etcd needs no change of members. Reading order: [`plan`] (the join file), [`files`], [`systemd`].
+//! etcd needs no change of members. Reading order: [`plan`] (the join file), [`files`], [`rejoin`], [`systemd`].
 
 pub(crate) mod args;
 mod files;
 pub(crate) mod plan;
+mod rejoin;
 pub(crate) mod systemd;
 
 use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
-use anyhow::ensure;
+use anyhow::{bail, ensure};
 use args::{InitArgs, SetupArgs};
 use plan::{CONTROL_PORT, ETCD_PEER_PORT, Host, Plan};
-use registry::Client;
+use registry::{Client, Duty, HostMark};
 
+use super::host::remote::RemoteHost;
+use super::host::report::ServiceState;
 use super::services::paths::{Paths, service_user};
 use crate::cli::security::act_as_given;
 use crate::output::{print_result, say};
@@ -23,6 +26,8 @@ use crate::system::privileges::is_root;
 
 const CONNECT_WITHIN: Duration = Duration::from_secs(2);
 const READY_WITHIN: Duration = Duration::from_secs(180);
+/// A service that has exited so often is not waited for.
+const RESTARTS_MAX: u32 = 5;
 const POLL_EVERY: Duration = Duration::from_millis(200);
 const REPORT_EVERY: Duration = Duration::from_secs(5);
 
@@ -85,6 +90,7 @@ pub(crate) fn set_up(
     if args.no_start {
         return Ok(());
     }
+    rejoin::replace_lost_member(paths, plan, host)?;
     if has_systemd { systemd::start(paths) } else { super::services::start_in_background(paths) }?;
     // A further host need not wait for one of the first that is down.
     let hosts =
@@ -97,7 +103,10 @@ pub(crate) fn set_up(
         true => "`journalctl -u 'sixfold-*'`".to_owned(),
         false => paths.logs.display().to_string(),
     };
+    let config = paths.config("agent");
+    act_as_given(None, Some(&config))?;
     wait_until(&logs, || {
+        check_services(std::slice::from_ref(host))?;
         ensure!(!is_absent(host), "etcd is not listening");
         Ok(())
     })?;
@@ -110,15 +119,65 @@ pub(crate) fn set_up(
             absent.join(" and ")
         ));
     }
-    let config = paths.etc.join("agent.toml");
-    act_as_given(None, Some(&config))?;
     let addresses: Vec<_> = plan.hosts.iter().map(|it| it.at(CONTROL_PORT).to_string()).collect();
     let control = Client::new(&addresses.join(","));
-    wait_until(&logs, || check_registered(&control, hosts))?;
+    wait_until(&logs, || readmit(&control, host))?;
+    wait_until(&logs, || check_services(hosts).and_then(|()| check_registered(&control, hosts)))?;
+    if !control.clusters()?.is_empty() {
+        return print_result("ready; `sixfold node wait` returns when every copy has caught up");
+    }
+    let option =
+        if paths.is_system { String::new() } else { format!(" --config {}", config.display()) };
     print_result(&format!(
-        "ready; create a database with\n  sixfold cluster create main --instances 3 --config {}",
-        config.display()
+        "ready; create a database with\n  sixfold cluster create main --instances 3{option}"
     ))
+}
+
+/// Takes back a `sixfold host remove` of this name.
+fn readmit(control: &Client, host: &Host) -> anyhow::Result<()> {
+    let name = host.name.as_str();
+    if !control.host_marks()?.contains(&(name.to_owned(), HostMark::Removed)) {
+        return Ok(());
+    }
+    for node in control.topology()?.nodes {
+        if host.nodes().contains(&node.name.to_string()) {
+            control.set_duty(node.name, Duty::Serving)?;
+        }
+    }
+    control.mark_host(name, HostMark::Drained, false)?;
+    Ok(control.mark_host(name, HostMark::Removed, false)?)
+}
+
+/// A service that keeps exiting, which no wait will cure.
+#[derive(Debug)]
+struct CrashLoop(String);
+
+impl std::fmt::Display for CrashLoop {
+    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        formatter.write_str(&self.0)
+    }
+}
+
+impl std::error::Error for CrashLoop {}
+
+/// Checks that each service of these hosts runs and answers; etcd only when it can have a quorum.
+fn check_services(hosts: &[Host]) -> anyhow::Result<()> {
+    let (mut waiting, is_alone) = (None, hosts.len() == 1);
+    for host in hosts {
+        let remote = RemoteHost::new(host.name.as_str(), host.zone.as_str(), host.address);
+        for service in remote.report()?.services {
+            let Some(problem) = service.problem() else { continue };
+            let problem = format!("on {}, {problem}", host.name);
+            match service.state {
+                ServiceState::Failing if service.restarts >= RESTARTS_MAX => {
+                    bail!(CrashLoop(problem))
+                }
+                ServiceState::Starting if is_alone && service.name == "etcd" => {}
+                _ => waiting = waiting.or(Some(problem)),
+            }
+        }
+    }
+    waiting.map_or(Ok(()), |problem| bail!(problem))
 }
 
 fn check_registered(control: &Client, hosts: &[Host]) -> anyhow::Result<()> {
@@ -139,7 +198,7 @@ fn wait_until(logs: &str, check: impl Fn() -> anyhow::Result<()>) -> anyhow::Res
     let (begun, mut reported) = (Instant::now(), Instant::now());
     while let Err(error) = check() {
         ensure!(
-            begun.elapsed() < READY_WITHIN,
+            begun.elapsed() < READY_WITHIN && !error.is::<CrashLoop>(),
             "the services are started, but {error:#}; see {logs}"
         );
         if reported.elapsed() > REPORT_EVERY {

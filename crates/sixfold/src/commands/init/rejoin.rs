@@ -1,0 +1,110 @@
+//! Lets a new machine, or one that has lost its disk, take the place of one of the first three hosts.
+//!
+//! etcd refuses a member that it has known with data and that comes back without. That member is removed and added
+//! again. Each step follows from the list of members, so an interrupted `join` can be repeated.
+
+use std::fs;
+use std::time::Duration;
+
+use anyhow::Context as _;
+use env::{RealDisk, recipes};
+
+use super::files::write_new;
+use super::plan::{ETCD_PEER_PORT, ETCD_PORT, Host, Plan};
+use crate::commands::host::etcd::{Etcd, Member};
+use crate::commands::services::paths::Paths;
+use crate::output::progress::wait_for;
+use crate::output::say;
+
+/// etcd accepts no change of members for some seconds after one has connected.
+const CHANGED_WITHIN: Duration = Duration::from_secs(60);
+const JOIN_EXISTING: &str = "ETCD_INITIAL_CLUSTER_STATE=existing\n";
+
+/// What the other members must be told before this host's member can start without data.
+#[derive(Debug, PartialEq, Eq)]
+enum Step<'a> {
+    /// It has never run, and starts as one of the first members.
+    Nothing,
+    Remove(&'a Member),
+    Add,
+    /// It has been added, and must ask the others for the cluster.
+    Join,
+}
+
+fn next_step<'a>(members: &'a [Member], peer_url: &str) -> Step<'a> {
+    match members.iter().find(|member| member.peer_urls.iter().any(|url| url == peer_url)) {
+        None => Step::Add,
+        Some(member) if member.name.is_empty() => Step::Join,
+        Some(member) if member.client_urls.is_empty() => Step::Nothing,
+        Some(member) => Step::Remove(member),
+    }
+}
+
+fn has_data(paths: &Paths) -> bool {
+    fs::read_dir(paths.data.join("etcd/member/wal")).is_ok_and(|mut files| files.next().is_some())
+}
+
+/// Makes room for this host's member of etcd if the installation has had one at its address.
+pub(super) fn replace_lost_member(paths: &Paths, plan: &Plan, host: &Host) -> anyhow::Result<()> {
+    if !plan.hosts.contains(host) || has_data(paths) {
+        return Ok(());
+    }
+    let others = plan.hosts.iter().filter(|other| *other != host);
+    let others = others.map(|other| Etcd::new(paths, host.name.as_str(), other.at(ETCD_PORT)));
+    // Without a healthy one, the installation is being set up.
+    let Some(etcd) = others.collect::<anyhow::Result<Vec<_>>>()?.into_iter().find(Etcd::is_healthy)
+    else {
+        return Ok(());
+    };
+    let peer_url = format!("https://{}", host.at(ETCD_PEER_PORT));
+    let replaced =
+        wait_for(CHANGED_WITHIN, || {
+            let members = etcd.members()?;
+            let changed = match next_step(&members, &peer_url) {
+                Step::Nothing => return Ok(None),
+                Step::Join => return join_existing(paths).map(|()| None),
+                Step::Add => etcd.add_member(&peer_url),
+                Step::Remove(member) => {
+                    say(&format!("{} has run before; this machine replaces it", host.name));
+                    etcd.remove_member(member)
+                }
+            };
+            Ok(Some(changed.map_or_else(
+                |error| format!("{error:#}"),
+                |()| "etcd is changing its members".into(),
+            )))
+        });
+    replaced.with_context(|| format!("cannot replace the etcd member {}", host.name))
+}
+
+fn join_existing(paths: &Paths) -> anyhow::Result<()> {
+    let file = paths.config("etcd");
+    let text =
+        fs::read_to_string(&file).with_context(|| format!("cannot read {}", file.display()))?;
+    if text.contains(JOIN_EXISTING) {
+        return Ok(());
+    }
+    let text = format!("{}\n{JOIN_EXISTING}", text.trim_end());
+    recipes::replace(&RealDisk, &file, text.as_bytes())?;
+    write_new(&file, &text) // for its mode
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_member_that_has_run_is_removed_and_added_again() {
+        let member = |name: &str, has_run: bool| Member {
+            name: name.to_owned(),
+            peer_urls: vec!["peer".to_owned()],
+            client_urls: Vec::from_iter(has_run.then(|| "client".to_owned())),
+            ..Member::default()
+        };
+        assert_eq!(next_step(&[member("host3", false)], "peer"), Step::Nothing);
+        let lost = [member("host3", true)];
+        assert_eq!(next_step(&lost, "peer"), Step::Remove(&lost[0]));
+        assert_eq!(next_step(&lost, "another"), Step::Add);
+        assert_eq!(next_step(&[member("", false)], "peer"), Step::Join);
+    }
+}
