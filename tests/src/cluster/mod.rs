@@ -6,6 +6,7 @@ mod dev;
 mod directories;
 pub mod etcd;
 pub mod hosts;
+pub mod installation;
 pub mod instance;
 pub mod minio;
 mod ports;
@@ -14,6 +15,7 @@ pub mod regions;
 pub mod shared;
 mod speed;
 pub mod stock;
+pub mod systemd;
 
 pub use dev::*;
 pub use directories::*;

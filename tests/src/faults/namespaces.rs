@@ -81,12 +81,18 @@ impl Namespaces {
         command
     }
 
+    /// The file of a host's network namespace.
+    #[must_use]
+    pub fn path(&self, host: &str) -> String {
+        format!("/run/netns/{}", self.full(host))
+    }
+
     /// Does something in a thread on this host. Threads and programs started there are on it, too.
     ///
     /// # Errors
     /// When the thread cannot go there.
     pub fn on<T: Send>(&self, host: &str, work: impl FnOnce() -> T + Send) -> Result<T> {
-        let path = format!("/run/netns/{}", self.full(host));
+        let path = self.path(host);
         let namespace = File::open(&path).with_context(|| format!("open {path}"))?;
         let work = move || {
             // SAFETY: setns(2) touches no memory of ours, and the descriptor is open.
@@ -108,6 +114,14 @@ impl Namespaces {
         self.ip(SWITCH, &format!("link set dev {host} down"))
     }
 
+    /// Plugs a host's cable in again.
+    ///
+    /// # Errors
+    /// As [`Namespaces::cut`].
+    pub fn plug_in(&self, host: &str) -> Result<()> {
+        self.ip(SWITCH, &format!("link set dev {host} up"))
+    }
+
     /// What one host sends to another is lost without a word; not what it is sent.
     ///
     /// # Errors
@@ -123,7 +137,7 @@ impl Namespaces {
     /// As [`Namespaces::cut`].
     pub fn mend(&self) -> Result<()> {
         for (host, _) in &self.hosts {
-            self.ip(SWITCH, &format!("link set dev {host} up"))?;
+            self.plug_in(host)?;
             self.ip(host, "neigh flush dev eth0 nud permanent")?;
         }
         Ok(())

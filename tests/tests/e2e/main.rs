@@ -56,6 +56,7 @@ mod slots;
 mod small_cache;
 mod standby;
 mod supervision;
+mod systemd;
 mod upgrade;
 mod verify_volume;
 mod versions;

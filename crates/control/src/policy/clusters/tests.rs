@@ -280,3 +280,65 @@ fn a_copy_with_a_later_request_replaces_a_record_however_far_that_has_advanced()
     let recovered = hosts::recovered(&world.fleet(), &later);
     assert_eq!((&recovered[0].parameters, recovered[0].version), (&parameters, 51));
 }
+
+impl World {
+    fn mark(&mut self, host: &str, mark: HostMark, is_set: bool) {
+        let key = mark.key(host);
+        self.records.documents.remove(&key);
+        let document = registry::Document { key: key.clone(), version: 1, value: true.into() };
+        self.records.documents.extend(is_set.then_some((key, document)));
+    }
+
+    fn hosts(&self) -> Vec<&str> {
+        self.main().instances.iter().map(|instance| instance.listener.host.as_str()).collect()
+    }
+}
+
+#[test]
+fn a_drained_hosts_writer_stops_only_after_a_switchover_and_stays_in_its_zone() {
+    use InstanceAction::{Run, Stop, Wait};
+    let mut world = World::new("1");
+    world.create("main", None, &["one", "two"]).expect("valid");
+    (0..2).for_each(|_| world.obey());
+    world.mark("a", HostMark::Drained, true);
+    assert_eq!(world.actions(), [Wait, Run]);
+    world.volume.writer = Some("two".to_owned());
+    assert_eq!(world.actions(), [Stop, Run]);
+    world.obey();
+    let status = status::status(&world.fleet(), world.main());
+    assert_eq!(status.instances[0].state, DbState::Stopped);
+    assert_eq!(status.cluster.endpoints[0].listeners[2].host, "a");
+    assert_eq!(world.hosts(), ["a", "b"]);
+    world.create("other", None, &["x", "y", "z"]).expect("valid");
+    assert!(world.records.clusters["other"].instances.iter().all(|new| new.listener.host != "a"));
+    world.mark("a", HostMark::Drained, false);
+    assert_eq!(world.actions(), [Run, Run]);
+}
+
+#[test]
+fn a_clusters_only_instance_leaves_a_stopping_host_once_it_has_shut_down() {
+    let mut world = World::new("1");
+    world.create("main", None, &["one"]).expect("valid");
+    world.obey();
+    world.mark("a", HostMark::Stopped, true);
+    world.advance();
+    assert_eq!((world.hosts(), world.actions()), (vec!["a"], vec![InstanceAction::Stop]));
+    world.obey();
+    assert_eq!((world.hosts(), world.actions()), (vec!["b"], vec![InstanceAction::Run]));
+}
+
+#[test]
+fn a_removed_host_loses_its_instances_and_listeners_and_cannot_register() {
+    let mut world = World::new("1");
+    world.create("main", None, &["one", "two", "three"]).expect("valid");
+    world.mark("c", HostMark::Removed, true);
+    assert_eq!(hosts::removed(&world.fleet()), ["c"]);
+    let host = world.records.hosts.remove("c").expect("registered");
+    world.advance();
+    assert!(world.addresses().iter().all(|address| address.ip().to_string() != "10.0.2.1"));
+    assert_eq!(world.main().instances.len(), 3);
+    let registration =
+        HostRegistration { host, installation: None, clusters: Vec::new(), external: None };
+    let refusal = hosts::check(&world.fleet(), &registration).expect_err("removed");
+    assert!(refusal.message.contains("was removed"), "{}", refusal.message);
+}

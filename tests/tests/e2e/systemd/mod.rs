@@ -1,0 +1,60 @@
+//! The package on three Debian hosts under real systemd, set up by the commands of `docs/deployment.md`.
+
+mod full;
+
+use anyhow::{Result, ensure};
+use tests::cluster::installation::Installation;
+use tests::cluster::systemd::{Debian, SystemdHosts};
+
+/// Hosts with nothing installed; none if this machine cannot run them.
+fn hosts(release: Debian) -> Result<Option<Installation>> {
+    SystemdHosts::new(release)?.map(Installation::new).transpose()
+}
+
+/// Follows the guide up to a database that has run pgbench.
+fn set_up(installation: &mut Installation, init_options: &str) -> Result<()> {
+    let mut run = || {
+        let printed = installation.set_up(init_options)?;
+        ensure!(printed.lines().any(|line| line.starts_with("ready")), "{printed}");
+        installation.pgbench()
+    };
+    run().map_err(|error| error.context(installation.hosts.logs()))
+}
+
+/// Checks that the host's last stop moved the writer by a switchover, and did not leave that to failover.
+fn check_handover(installation: &Installation, host: u8) -> Result<()> {
+    let log = installation.hosts.on(host, "journalctl -u sixfold-instances -o cat")?;
+    let last = log.rsplit("Stopping sixfold-instances").next().unwrap_or_default();
+    let is_clean =
+        !["cannot", "without a handover", "killing"].iter().any(|bad| last.contains(bad));
+    ensure!(last.contains("main: promoting") && is_clean, "{log}");
+    Ok(())
+}
+
+#[test]
+fn the_guide_gives_a_database_that_outlives_a_reboot_and_a_reinstallation() -> Result<()> {
+    let Some(mut installation) = hosts(Debian::Bookworm)? else { return Ok(()) };
+    set_up(&mut installation, "")?;
+    installation.under_ledger(None, |installation, _| {
+        let restarts = "systemctl show --value -p NRestarts 'sixfold-*' | sort -u | tr -d '\\n'";
+        for host in 1..=3 {
+            ensure!(installation.hosts.on(host, restarts)? == "0", "a service has exited");
+        }
+
+        let first = installation.writer(2)?;
+        installation.hosts.shut_down(first)?;
+        installation.hosts.boot(&[first])?;
+        check_handover(installation, first)?;
+        installation.wait_until_whole()?;
+
+        let second = installation.writer(first)?;
+        ensure!(second != first, "the writer has stayed on the host that was rebooted");
+        installation.hosts.on(second, "apt-get remove sixfold")?;
+        check_handover(installation, second)?;
+        let left = "find /etc/systemd -xtype l -name 'sixfold*'; pgrep -af '[s]ixfold/|[s]ixfold-' || true";
+        let left = installation.hosts.on(second, left)?;
+        ensure!(left.lines().all(|line| line.contains("pgrep")), "the package has left:\n{left}");
+        installation.hosts.on(second, "apt-get install ./sixfold_*.deb")?;
+        installation.wait_until_whole()
+    })
+}
