@@ -14,7 +14,7 @@ pub(crate) enum ClusterCommand {
     /// Create a cluster: a volume, its endpoints and its first instances.
     #[command(after_help = "Examples:
   sixfold cluster create orders
-  sixfold cluster create orders --instances 3 --user app --database orders --config /etc/sixfold/agent.toml
+  sixfold cluster create orders --instances 3 --user app --database orders
   sixfold cluster create preview --auto-pause 5m
   sixfold volume clone main test && sixfold cluster create test --existing-volume
 
@@ -107,7 +107,7 @@ Without a password, one is generated and printed once. In a development cluster,
     RemoveEndpoint(PartArgs),
     /// List the hosts that have an agent.
     #[command(after_help = "Example:
-  sixfold cluster hosts --config /etc/sixfold/agent.toml")]
+  sixfold cluster hosts")]
     Hosts(ListArgs),
 }
 
