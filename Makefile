@@ -2,7 +2,7 @@
 SHELL := /bin/bash
 .SHELLFLAGS := -euo pipefail -c
 .DEFAULT_GOAL := help
-.PHONY: help install install-test install-minio install-proxies install-bench install-ci build run test test-full test-postgres test-upgrade released upgrade-fixtures test-large test-groups soak bench sim plants fmt lint tidy docs fuzz instructions ci clean
+.PHONY: help install install-test install-minio install-proxies install-bench install-ci build run test test-full test-postgres test-upgrade released last-release released-api upgrade-fixtures test-large test-groups soak bench sim plants fmt lint tidy docs fuzz instructions ci clean
 
 CARGO ?= cargo
 DIR ?= ./sixfold-dev
@@ -34,7 +34,7 @@ help:
 	@echo "make test-full       Run all cases, seeds and rounds, then test-upgrade and PostgreSQL's own suites"
 	@echo "make test-postgres   Run only PostgreSQL's regression, isolation and contrib suites (ARGS=SUITE)"
 	@echo "make test-mariadb    Run only MariaDB's InnoDB tests (ARGS=WORD)"
-	@echo "make test-upgrade    Test a rolling upgrade from the last release (SIXFOLD_RELEASE_DIR=... if it is built)"
+	@echo "make test-upgrade    Test upgrades from the releases, built from git history (RELEASES=0.2.0 for one)"
 	@echo "make test-large      Test gigabyte-sized databases and values"
 	@echo "make test-groups     Run the end-to-end and large tests with many protection groups"
 	@echo "make soak HOURS=N    Run workloads for N hours, injecting a fault every 30 seconds"
@@ -239,26 +239,49 @@ test-postgres: install build
 	apt-get update -qq; DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends $$missing
 	$(CARGO) run --release --locked -p sixfold-tests --bin full -- $(ARGS)
 
-# The last release, built from git history unless SIXFOLD_RELEASE_DIR names its binaries.
-RELEASE := 07f8ca0
-RELEASE_SOURCE := $(CURDIR)/target/released-$(RELEASE)
-RELEASE_DIR := $(abspath $(or $(SIXFOLD_RELEASE_DIR),$(RELEASE_SOURCE)/target/release))
-WITH_RELEASE := SIXFOLD_RELEASE_DIR="$(RELEASE_DIR)" $(CARGO) test --locked --workspace --test e2e -- --ignored --test-threads=1 --nocapture
-released: install-test
-ifndef SIXFOLD_RELEASE_DIR
-	@git cat-file -e '$(RELEASE)^{commit}' 2>/dev/null || \
-	  { echo "commit $(RELEASE) is not in this clone: run 'git fetch --unshallow', or set SIXFOLD_RELEASE_DIR" >&2; exit 1; }
-	mkdir -p "$(RELEASE_SOURCE)"
-	git archive $(RELEASE) | tar -x -C "$(RELEASE_SOURCE)"
-	cd "$(RELEASE_SOURCE)" && $(CARGO) build --release --locked --target-dir target -p sixfold-sixfold -p sixfold-shim
-endif
+# The releases. Each is unpacked from git history into target/released-COMMIT, and built there unless
+# SIXFOLD_RELEASE_DIR (the last release) or SIXFOLD_RELEASE_0_1_DIR names its binaries.
+LAST_RELEASE := 0.2.0
+RELEASES ?= 0.1.0 $(LAST_RELEASE)
+COMMIT_0.1.0 := 07f8ca0
+COMMIT_0.2.0 := b73bb48
+BINARIES_0.1.0 := $(SIXFOLD_RELEASE_0_1_DIR)
+BINARIES_0.2.0 := $(SIXFOLD_RELEASE_DIR)
+source_of = $(CURDIR)/target/released-$(COMMIT_$(1))
+binaries_of = $(abspath $(or $(BINARIES_$(1)),$(call source_of,$(1))/target/release))
+# As in the names of tests: 0_2.
+short_name_of = $(subst .,_,$(basename $(1)))
+RELEASE_SOURCE := $(call source_of,$(LAST_RELEASE))
+RELEASE_DIR := $(call binaries_of,$(LAST_RELEASE))
+WITH_RELEASE := SIXFOLD_RELEASE_SOURCE="$(RELEASE_SOURCE)" SIXFOLD_RELEASE_DIR="$(RELEASE_DIR)" \
+  SIXFOLD_RELEASE_0_1_DIR="$(call binaries_of,0.1.0)" \
+  $(CARGO) test --locked --workspace --test e2e -- --ignored --test-threads=1 --nocapture
 
-test-upgrade: released
+released: $(addprefix release-,$(RELEASES))
+last-release: release-$(LAST_RELEASE)
+release-%: install
+	@[ -n "$(COMMIT_$*)" ] || { echo "There is no release $*; use 0.1.0 or $(LAST_RELEASE)." >&2; exit 1; }; \
+	if git cat-file -e '$(COMMIT_$*)^{commit}' 2>/dev/null; then \
+	  mkdir -p "$(call source_of,$*)"; git archive $(COMMIT_$*) | tar -x -C "$(call source_of,$*)"; \
+	elif [ -z "$(BINARIES_$*)" ]; then \
+	  echo "Commit $(COMMIT_$*) is not in this clone. Run 'git fetch --unshallow', or see docs/upgrading.md." >&2; exit 1; \
+	fi
+	$(if $(BINARIES_$*),,cd "$(call source_of,$*)" && $(CARGO) build --release --locked --target-dir target \
+	  -p sixfold-sixfold -p sixfold-shim $(if $(filter 0.1.0,$*),,-p sixfold-mysql-shim))
+
+test-upgrade: install-test released
 	$(CARGO) build --locked --workspace
-	$(WITH_RELEASE) ::with_release_
+	$(WITH_RELEASE) ::with_release_ $(if $(filter 0.1.0,$(RELEASES)),,--skip ::with_release_0_1_)
 
-upgrade-fixtures: released
-	SIXFOLD_REGENERATE=1 $(WITH_RELEASE) upgrade::regenerate_fixtures
+upgrade-fixtures: install-test released
+	SIXFOLD_REGENERATE=1 $(WITH_RELEASE) $(foreach release,$(RELEASES),upgrade::regenerate_$(call short_name_of,$(release)))
+
+# Pins the last release's Rust items. rustdoc's JSON is unstable; pin_api.py reads that of Rust 1.95.
+released-api: last-release
+	cd "$(RELEASE_SOURCE)" && RUSTC_BOOTSTRAP=1 RUSTDOCFLAGS='-Z unstable-options --output-format json --cap-lints allow' \
+	  $(CARGO) doc --locked --no-deps --lib --target-dir target/api --workspace \
+	  $(addprefix --exclude sixfold-,sixfold sim model tests bench released-api shim mysql-shim) --exclude xtask
+	python3 tests/python/pin_api.py "$(RELEASE_SOURCE)/target/api/doc" tests/released/api/src/v$(call short_name_of,$(LAST_RELEASE))
 
 # Databases and fields of a gigabyte.
 test-large: install build
@@ -337,6 +360,7 @@ fmt:
 lint: install-ci target/venv/installed
 	target/venv/bin/ruff check --no-cache tests/python
 	target/venv/bin/ruff format --no-cache --check tests/python
+	target/venv/bin/mypy --strict --cache-dir target/mypy tests/python/pin_api.py
 	$(CARGO) clippy --locked --workspace --all-targets -- -D warnings
 	$(call FUZZ_CARGO,clippy) --all-targets -- -D warnings
 

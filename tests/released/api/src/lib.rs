@@ -1,7 +1,8 @@
-//! Names every public Rust path of the last release, so that this crate stops compiling when one is
-//! moved or removed. Fix such an error with a re-export, never by editing these lists.
+//! Uses every released public Rust item, so that this crate stops compiling when one changes. Fix such an error
+//! in the crate that changed, with a re-export or a new item beside the old one; never edit these lists.
 //!
-//! Items, enum variants, struct fields and non-generic methods are named; signatures are not checked.
+//! The modules named after crates have the paths of 0.1.0. `v0_2` is generated, and also checks the signatures, fields,
+//! variants and trait implementations of 0.2.0.
 
 #![allow(unused_imports, deprecated, reason = "naming the paths is the test")]
 
@@ -41,3 +42,13 @@ mod telemetry;
 mod types;
 mod verify;
 mod wire;
+
+#[rustfmt::skip]
+#[allow(unused, let_underscore_lock, clippy::all, clippy::undocumented_unsafe_blocks, reason = "generated, and never run")]
+mod v0_2;
+
+/// A value of any type, for code that is only type-checked.
+#[allow(dead_code, reason = "its callers are never run")]
+fn any<T>() -> T {
+    unreachable!("pins are never run")
+}
