@@ -275,7 +275,7 @@ impl SystemdHosts {
     /// The ends of the running hosts' logs, for a failed test.
     #[must_use]
     pub fn logs(&self) -> String {
-        let script = "{ systemctl --failed --no-legend; journalctl -u 'sixfold-*' -n 40 --no-hostname; \
+        let script = "set +e; { systemctl --failed --no-legend; journalctl -u 'sixfold-*' -n 40 --no-hostname; \
                       tail -n 12 /var/lib/sixfold/agent/log/* || true; } 2>&1 | cut -c -260";
         let of_host = |host: &u8| {
             let console = fs::read_to_string(self.dir.join(format!("host{host}.console")));

@@ -22,12 +22,16 @@ static HELD: Mutex<Weak<Lock>> = Mutex::new(Weak::new());
 
 /// Released when the last reference is dropped.
 #[derive(Debug)]
-pub(crate) struct Lock {
+pub(crate) struct Lock(Arc<Document>);
+
+/// What the lock shares with the thread that renews it.
+#[derive(Debug)]
+struct Document {
     control: Client,
     /// The command and its host, for the error of another one.
     holder: Value,
-    /// The document's version.
-    version: Mutex<u64>,
+    /// The stored version; none once the lock is released.
+    version: Mutex<Option<u64>>,
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -76,23 +80,45 @@ impl Lock {
         });
         let version = write(control, free_version(control)?, Some(holder.clone()))
             .context("cannot take the maintenance lock")?;
-        let own = Arc::new(Lock { control: control.clone(), holder, version: version.into() });
+        let version = Mutex::new(Some(version));
+        let document = Arc::new(Document { control: control.clone(), holder, version });
+        let own = Arc::new(Lock(Arc::clone(&document)));
         *held = Arc::downgrade(&own);
-        let weak = Weak::clone(&held);
         let renew = move || {
-            while weak.upgrade().map(|own| own.renew().ok()).is_some() {
+            while lock(&document.version).is_some() {
+                // A failure shows in the next confirmation.
+                document.renew().ok();
                 std::thread::sleep(RENEW_EVERY);
             }
         };
-        std::thread::Builder::new()
-            .name("lock".into())
-            .spawn(renew)
-            .context("cannot start a thread")?;
+        let thread = std::thread::Builder::new().name("lock".into());
+        thread.spawn(renew).context("cannot start a thread")?;
         Ok(own)
     }
 
+    /// Confirms that no other command has taken the lock. Call it before each step that takes something down.
+    pub fn confirm(&self) -> anyhow::Result<()> {
+        progress::wait_for(CONTROL_ANSWERS_WITHIN, || match self.0.renew() {
+            Ok(()) => Ok(None),
+            Err(error) if error.is_temporary() => Ok(Some(error.to_string())),
+            Err(error) => Err(error).context("another maintenance command has taken over"),
+        })
+    }
+}
+
+impl Drop for Lock {
+    fn drop(&mut self) {
+        if let Some(version) = lock(&self.0.version).take() {
+            // If this fails, the next command finds the lock abandoned.
+            write(&self.0.control, version, None).ok();
+        }
+    }
+}
+
+impl Document {
     fn renew(&self) -> Result<(), registry::Error> {
-        let mut version = lock(&self.version);
+        let mut guard = lock(&self.version);
+        let Some(version) = guard.as_mut() else { return Ok(()) };
         let mut renewed = write(&self.control, *version, Some(self.holder.clone()));
         // An earlier renewal may have been stored without an answer.
         if renewed.as_ref().is_err_and(|error| error.code() == Some(ProblemCode::Changed))
@@ -103,21 +129,5 @@ impl Lock {
         }
         *version = renewed?;
         Ok(())
-    }
-
-    /// Confirms that no other command has taken the lock. Call it before each step that takes something down.
-    pub fn confirm(&self) -> anyhow::Result<()> {
-        progress::wait_for(CONTROL_ANSWERS_WITHIN, || match self.renew() {
-            Ok(()) => Ok(None),
-            Err(error) if error.is_temporary() => Ok(Some(error.to_string())),
-            Err(error) => Err(error).context("another maintenance command has taken over"),
-        })
-    }
-}
-
-impl Drop for Lock {
-    fn drop(&mut self) {
-        // If this fails, the next command finds the lock abandoned.
-        write(&self.control, *lock(&self.version), None).ok();
     }
 }

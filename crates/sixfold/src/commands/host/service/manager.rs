@@ -15,8 +15,8 @@ use crate::commands::services::{self, SUPERVISOR};
 use crate::system::logs::log_tail;
 use crate::system::processes::{INSTANCE_PROGRAMS, Process, working_in};
 
-/// Lets the host service answer the request to restart itself.
-const OWN_RESTART_AFTER: Duration = Duration::from_millis(200);
+/// Lets the host service answer a request that ends it.
+const OWN_END_AFTER: Duration = Duration::from_millis(200);
 
 /// A service manager.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -109,26 +109,34 @@ impl Manager {
             Manager::Supervisor => services::restart(&paths, &name),
             Manager::Systemd => systemctl(&["restart"], &[unit(&name)]).map(drop),
         };
-        if !is_self {
-            return restart();
-        }
-        let later = move || {
-            std::thread::sleep(OWN_RESTART_AFTER);
-            restart().ok(); // it ends this process; if not, the caller sees the old one
-        };
-        std::thread::Builder::new().spawn(later).map(drop).context("cannot start a thread")
+        if is_self { after_answering(restart) } else { restart() }
     }
 
-    /// Begins to stop all of this host's services, and keeps them from starting at boot.
+    /// Stops all of this host's services, and keeps them from starting at boot.
     pub(super) fn retire(self, paths: &Paths) -> anyhow::Result<()> {
         if self == Manager::Supervisor {
             let supervisor = services::find(paths, SUPERVISOR);
             return supervisor.map_or(Ok(()), |process| process.signal(Signal::TERM).map(drop));
         }
-        let units = systemd::units(paths)?;
+        let mut units = systemd::units(paths)?;
         systemctl(&["disable"], &units)?;
-        systemctl(&["stop", "--no-block"], &units).map(drop)
+        // The host service last: its end is the sign that all have stopped, and it ends `systemctl` too.
+        let own = [unit("host")];
+        units.retain(|other| !own.contains(other));
+        systemctl(&["stop"], &units)?;
+        after_answering(move || systemctl(&["stop", "--no-block"], &own).map(drop))
     }
+}
+
+/// Runs a step that ends this process. If it fails, the caller finds the process still running.
+fn after_answering(
+    step: impl FnOnce() -> anyhow::Result<()> + Send + 'static,
+) -> anyhow::Result<()> {
+    let later = move || {
+        std::thread::sleep(OWN_END_AFTER);
+        step().ok();
+    };
+    std::thread::Builder::new().spawn(later).map(drop).context("cannot start a thread")
 }
 
 #[cfg(test)]
