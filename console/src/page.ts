@@ -97,7 +97,7 @@ export class Page {
     update(parts.region, `Region ${overview.region}`);
     update(parts.key, `Key ${overview.key.name}${overview.key.read_only ? " (read-only)" : ""}`);
     update(parts.clusters, ...clusterLinks(overview));
-    update(this.empty, "There is no cluster yet. Create one with aws rds create-db-cluster.");
+    update(this.empty, "There is no cluster yet. Create one with sixfold cluster create.");
     this.content.classList.remove("stale");
     this.content.hidden = !view;
     this.empty.hidden = Boolean(view);

@@ -1,8 +1,9 @@
 //! House rules as checks. Every complaint names the file, what is wrong and what to do.
 //!
 //! Reading order: [`ranks`] (who may depend on whom), [`cycles`] (the same within a crate), [`sources`] (headers, sizes, purity),
-//! [`size_ratchet`] (files that are too long, and may only shrink).
+//! [`size_ratchet`] (files that are too long, and may only shrink), [`aws_examples`] (no example addresses Amazon).
 
+mod aws_examples;
 mod cycles;
 mod ranks;
 mod size_ratchet;
@@ -23,7 +24,7 @@ pub(crate) fn run(root: &Path) -> Result<Vec<String>> {
     complaints.extend(manifests(&packages, root)?);
     let mut files = Vec::new();
     for dir in ["crates", "xtask", "tests", "benches", "fuzz"] {
-        rust_files(&root.join(dir), &mut files)?;
+        find_files(&root.join(dir), &["rs"], &mut files)?;
     }
     files.sort();
     let (mut sizes, mut texts) = (Vec::new(), Vec::new());
@@ -39,6 +40,25 @@ pub(crate) fn run(root: &Path) -> Result<Vec<String>> {
     }
     complaints.extend(size_ratchet::check(&sizes));
     complaints.extend(cycles::check(&texts));
+    complaints.extend(examples(root)?);
+    Ok(complaints)
+}
+
+/// Checks everything that users read or copy: the manual, the programs' messages and the example files.
+fn examples(root: &Path) -> Result<Vec<String>> {
+    let mut files: Vec<_> = fs::read_dir(root)?.flatten().map(|entry| entry.path()).collect();
+    files.retain(|path| path.extension().is_some_and(|extension| extension == "md"));
+    let extensions = ["", "html", "json", "md", "py", "rs", "sh", "tf", "toml", "ts", "yml"];
+    for dir in ["benches", "console/src", "crates", "deploy", "docs", "tests"] {
+        find_files(&root.join(dir), &extensions, &mut files)?;
+    }
+    files.sort();
+    let mut complaints = Vec::new();
+    for file in files {
+        let bytes = fs::read(&file).with_context(|| format!("cannot read {}", file.display()))?;
+        let name = file.strip_prefix(root).unwrap_or(&file).display().to_string();
+        complaints.extend(aws_examples::check(&name, &String::from_utf8_lossy(&bytes)));
+    }
     Ok(complaints)
 }
 
@@ -66,15 +86,17 @@ fn manifests(packages: &[ranks::Package], root: &Path) -> Result<Vec<String>> {
     Ok(complaints)
 }
 
-fn rust_files(dir: &Path, found: &mut Vec<PathBuf>) -> Result<()> {
+/// Adds the files below `dir` that have one of these extensions; the empty one stands for none.
+fn find_files(dir: &Path, extensions: &[&str], found: &mut Vec<PathBuf>) -> Result<()> {
     if !dir.is_dir() {
         return Ok(());
     }
     for entry in fs::read_dir(dir).with_context(|| format!("cannot read {}", dir.display()))? {
         let path = entry?.path();
-        if path.is_dir() && path.file_name().is_none_or(|name| name != "target") {
-            rust_files(&path, found)?;
-        } else if path.extension().is_some_and(|extension| extension == "rs") {
+        let extension = path.extension().unwrap_or_default();
+        if path.is_dir() && !path.ends_with("target") {
+            find_files(&path, extensions, found)?;
+        } else if path.is_file() && extensions.iter().any(|wanted| extension == *wanted) {
             found.push(path);
         }
     }

@@ -17,7 +17,10 @@ pub(crate) enum AccessKeyCommand {
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
   sixfold access-key create terraform
-  sixfold access-key create dashboards --read-only --json --control 10.0.0.1:7300")]
+  sixfold access-key create dashboards --read-only --json --control 10.0.0.1:7300
+
+Give every client the address of `sixfold api` with the key, or it sends its requests to Amazon:
+  aws rds describe-db-clusters --endpoint-url http://127.0.0.1:7380")]
 pub(crate) struct CreateKeyArgs {
     /// Who or what uses the key; it appears in the audit log.
     pub name: String,

@@ -30,9 +30,10 @@ const LISTENS_WITHIN: Duration = Duration::from_secs(60);
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
   eval \"$(sixfold dev env)\"
-  aws rds describe-db-clusters --db-cluster-identifier main
+  aws rds describe-db-clusters --endpoint-url \"${AWS_ENDPOINT_URL:?}\"
 
-The variables direct every AWS client in that shell to this cluster, also those for S3.")]
+Always name the endpoint: some AWS clients ignore AWS_ENDPOINT_URL and would send the request to Amazon. Those that
+read it use it for every service, S3 included.")]
 pub(crate) struct EnvArgs {
     #[command(flatten)]
     pub dir: DirArg,
