@@ -74,7 +74,7 @@ pub fn run(arguments: &Arguments, report: &mut Report) -> Result<()> {
 /// Adds a replica, asks it something, and removes it: the time to the answer.
 fn attach(cluster: &Sixfold) -> Result<Duration> {
     let begun = Instant::now();
-    let said = cluster.command(&["replica", "add", NAME])?;
+    let said = cluster.command(&["replica", "add", NAME, "--no-wait"])?;
     let port = said.split_whitespace().last().context("a port")?.parse()?;
     let took = answers(port, begun)?;
     cluster.command(&["replica", "remove", NAME])?;

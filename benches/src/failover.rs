@@ -150,7 +150,7 @@ fn one(
     pgbench.wait().context("pgbench ends with its connections")?;
     let checked = promises.verify(&mut connect(port)?)?;
     if event == Event::Kill {
-        cluster.command(&["dev", "start", &writer])?;
+        cluster.command(&["dev", "start", &writer, "--no-wait"])?;
     }
     Ok((took, checked))
 }

@@ -198,7 +198,7 @@ impl Ours {
         self.run(&["dev", "kill", &old])?;
         until(|| Ok(login(self.ports.0)?.query("UPDATE sbtest.mark SET n = n + 1")?))?;
         let seconds = begun.elapsed().as_secs_f64();
-        self.run(&["dev", "start", &old])?;
+        self.run(&["dev", "start", &old, "--no-wait"])?;
         self.wait_for_replicas()?;
         let log = fs::read_to_string(self.dir.join(format!("log/{}.log", self.writer()?)))?;
         let (_, line) = log.rsplit_once("ready for writes").context("the writer's log")?;

@@ -69,7 +69,7 @@ pub fn run(arguments: &Arguments, report: &mut Report) -> Result<()> {
         load::initialise(&cluster, arguments.scale)?;
         for round in 1..=arguments.rounds {
             cluster.command(&["dev", "wipe", &down])?;
-            cluster.command(&["dev", "start", &down])?;
+            cluster.command(&["dev", "start", &down, "--no-wait"])?;
             ready(&cluster, "replica")?;
             down = ready(&cluster, "writer")?;
             let mut run = fail_over(&cluster, &down, arguments)?;

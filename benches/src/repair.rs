@@ -243,7 +243,7 @@ fn repair(cluster: &Sixfold) -> Result<(u64, f64)> {
     std::fs::create_dir_all(&lost)?;
     let count = std::fs::read_dir(&lost)?.count();
     std::fs::rename(cluster.cluster_dir().join("nodes").join(NODE), lost.join(count.to_string()))?;
-    cluster.command(&["dev", "start", NODE])?;
+    cluster.command(&["dev", "start", NODE, "--no-wait"])?;
     let begun = Instant::now();
     let whole = |segments: Vec<(SegmentId, SegmentReport)>| {
         segments.len() >= groups && segments.iter().all(|(_, report)| report.full)

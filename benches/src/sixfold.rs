@@ -188,7 +188,7 @@ impl Sixfold {
 
     fn start_writer(&self) -> Result<Duration> {
         let started = Instant::now();
-        self.command(&["dev", "start", "writer"])?;
+        self.command(&["dev", "start", "writer", "--no-wait"])?;
         loop {
             if let Ok(mut client) = connect(self.port)
                 && client.simple_query("select 1").is_ok()

@@ -91,12 +91,12 @@ fn measure(arguments: &Arguments, count: u32) -> Result<Value> {
     cluster.command(&["dev", "kill", "writer"])?;
     cluster.command(&["dev", "wipe", "writer"])?;
     let begun = Instant::now();
-    cluster.command(&["dev", "start", "writer"])?;
+    cluster.command(&["dev", "start", "writer", "--no-wait"])?;
     note("open_s", until_it_works(port, &write, begun)?);
     note("opened_mb", peak_megabytes(cluster.node_pid("writer")?)?);
 
     let begun = Instant::now();
-    cluster.command(&["replica", "add", REPLICA])?;
+    cluster.command(&["replica", "add", REPLICA, "--no-wait"])?;
     note("attach_s", until_it_works(cluster.instance_port(REPLICA)?, &read, begun)?);
     ready(&cluster, "replica")?;
     let begun = Instant::now();

@@ -283,12 +283,12 @@ impl Cluster {
         self.sixfold(&["dev", "kill", name, "--signal", signal]).map(drop)
     }
 
-    /// `sixfold dev start NAME`.
+    /// `sixfold dev start NAME --no-wait`.
     ///
     /// # Errors
     /// As [`Cluster::sixfold`].
     pub fn start(&self, name: &str) -> Result<()> {
-        self.sixfold(&["dev", "start", name]).map(drop)
+        self.sixfold(&["dev", "start", name, "--no-wait"]).map(drop)
     }
 
     /// `sixfold dev wipe NAME`.

@@ -123,7 +123,7 @@ fn recovery_killed_at_random_moments_ends_right() -> Result<()> {
     let promises = ledger.stop();
     for _ in 0..rounds(6, 12) {
         // `start` may report that what it started died; that is the point here.
-        cluster.try_sixfold(&["dev", "start", "writer"])?;
+        cluster.try_sixfold(&["dev", "start", "writer", "--no-wait"])?;
         moments.pause(600);
         cluster.try_sixfold(&["dev", "kill", "writer"])?;
     }

@@ -57,6 +57,7 @@ mod small_cache;
 mod standby;
 mod supervision;
 mod systemd;
+mod tour;
 mod upgrade;
 mod verify_volume;
 mod versions;

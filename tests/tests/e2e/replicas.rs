@@ -65,7 +65,7 @@ fn replicas_read_one_consistent_point_while_all_is_written_and_evicted() -> Resu
             Ok(())
         });
         writer.batch_execute("create table mine as select generate_series(1, 1000) n")?;
-        cluster.sixfold(&["replica", "add"])?;
+        cluster.sixfold(&["replica", "add", "--no-wait"])?;
         // What was committed before it was asked for is there from its first answer on.
         let mut second = replica(&cluster, "replica-2")?;
         ensure!(count(&mut second, "select count(*) from mine")? == 1000);

@@ -16,14 +16,14 @@ use crate::commands::restore::args::TargetArgs;
 pub(crate) enum DevCommand {
     /// Start six storage nodes, the control plane, a writer and a router, or resume an existing cluster.
     Up(Box<UpArgs>),
-    /// Print the shell commands that direct the aws CLI and AWS's SDKs to the cluster.
+    /// Print the shell commands that set the RDS API's address, region and access key for AWS's clients.
     Env(super::api::EnvArgs),
     /// Start an instance on another volume, such as a restored one, and wait until it is ready.
     Serve(ServeArgs),
     /// Kill or signal a process; for an instance, both its daemon and PostgreSQL.
     Kill(KillArgs),
-    /// Restart a process that is down.
-    Start(NameArgs),
+    /// Restart a process that is down, and wait until it is ready.
+    Start(StartArgs),
     /// Delete a stopped node's data or a stopped instance's cache.
     Wipe(NameArgs),
 }
@@ -177,6 +177,21 @@ pub(crate) struct KillArgs {
 #[command(after_help = "Examples:
   sixfold dev start c1
   sixfold dev start east               every process of that region that is down
+  sixfold dev start writer --no-wait
+
+It does not wait while the process needs others that are down, or for a region's instances.")]
+pub(crate) struct StartArgs {
+    #[command(flatten)]
+    pub dir: DirArg,
+    /// A node (a1 a2 b1 b2 c1 c2), an instance (`writer`, `replica-1`...), `router` or `control`.
+    pub name: String,
+    /// Return as soon as the process exists.
+    #[arg(long)]
+    pub no_wait: bool,
+}
+
+#[derive(Debug, Args)]
+#[command(after_help = "Example:
   sixfold dev kill writer && sixfold dev wipe writer && sixfold dev start writer")]
 pub(crate) struct NameArgs {
     #[command(flatten)]

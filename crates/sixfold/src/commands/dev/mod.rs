@@ -7,7 +7,7 @@
 //! - V4: killing an instance kills its daemon and every process that works in its directory.
 //!
 //! Reading order: [`args`], [`layout`] (files, addresses, saved options), [`member`] (the processes and their
-//! command lines), [`up`] (with [`supervisor`], [`ready`] and [`free_space`]), [`request`] (`dev start`),
+//! command lines), [`up`] (with [`supervisor`], [`ready`] and [`free_space`]), [`request`] and [`startup`] (`dev start`),
 //! [`faults`] (`dev kill`, `dev wipe`), [`recover`] (nodes for `control recover`), [`backup`], [`serve`],
 //! [`credentials`] (TLS), [`master_key`].
 
@@ -30,6 +30,7 @@ pub(crate) mod regions;
 pub(crate) mod request;
 mod saved_duration;
 pub(crate) mod serve;
+pub(crate) mod startup;
 mod supervisor;
 mod up;
 
@@ -44,8 +45,8 @@ pub(crate) fn run(command: &DevCommand) -> anyhow::Result<()> {
         DevCommand::Env(args) => api::print_environment(args),
         DevCommand::Serve(args) => serve::run(args),
         DevCommand::Start(args) => match target(&args.dir, &args.name)? {
-            (layout, Some(name)) => request::start(&layout, name),
-            (layout, None) => request::start_region(&layout),
+            (layout, Some(name)) => request::start(&layout, name, !args.no_wait),
+            (layout, None) => request::start_region(&layout, !args.no_wait),
         },
         DevCommand::Kill(args) => match target(&args.dir, &args.name)? {
             (layout, Some(name)) => faults::kill(&layout, name, args.signal),

@@ -12,7 +12,8 @@ use anyhow::{Context as _, bail};
 use serde::{Deserialize, Serialize};
 
 use super::layout::{Layout, Served};
-use super::member::{all, find};
+use super::member::{Role, all, find};
+use super::startup::wait_until_ready;
 
 const SOCKET: &str = "dev.sock";
 /// Longer than an instance may take to stop.
@@ -81,21 +82,27 @@ pub(crate) fn serve(
 }
 
 /// `sixfold dev start NAME`.
-pub(crate) fn start(layout: &Layout, name: &str) -> anyhow::Result<()> {
+pub(crate) fn start(layout: &Layout, name: &str, waits: bool) -> anyhow::Result<()> {
     find(&layout.require()?, name)?;
     let (name, pid) = ask(layout, &Request::Start(name.to_owned()))?;
+    if waits {
+        wait_until_ready(layout, &name)?;
+    }
     println!("started {name} (process {})", pid.unwrap_or(0));
     Ok(())
 }
 
-/// `sixfold dev start REGION`.
-pub(crate) fn start_region(layout: &Layout) -> anyhow::Result<()> {
+/// `sixfold dev start REGION`. Its instances are not waited for: they may need other regions, or a new copy of the volume.
+pub(crate) fn start_region(layout: &Layout, waits: bool) -> anyhow::Result<()> {
     let saved = layout.require()?;
     let down: Vec<_> = all(&saved).filter(|member| member.process(layout).is_none()).collect();
     let region = &saved.regions.name;
     anyhow::ensure!(!down.is_empty(), "region {region} is already running");
     for member in &down {
         ask(layout, &Request::Start(member.name.to_owned()))?;
+    }
+    for member in down.iter().filter(|member| waits && member.role != Role::Compute) {
+        wait_until_ready(layout, member.name)?;
     }
     println!("started region {region} ({} processes)", down.len());
     Ok(())

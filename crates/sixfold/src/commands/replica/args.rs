@@ -6,7 +6,7 @@ use crate::cli::{DirArg, VolumeArgs};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum ReplicaCommand {
-    /// Add a replica to a running development cluster.
+    /// Add a replica to a running development cluster, and wait until it is ready.
     #[command(after_help = "Examples:
   sixfold replica add
   sixfold replica add replica-7
@@ -34,6 +34,9 @@ pub(crate) struct AddArgs {
     pub dir: DirArg,
     /// Replica name, replica-1 to replica-15 [default: the first unused one].
     pub name: Option<String>,
+    /// Return as soon as its process exists.
+    #[arg(long)]
+    pub no_wait: bool,
 }
 
 #[derive(Debug, Args)]

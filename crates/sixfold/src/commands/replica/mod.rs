@@ -8,6 +8,7 @@ use serde_json::json;
 
 use crate::commands::dev::layout::Layout;
 use crate::commands::dev::request::{Request, ask};
+use crate::commands::dev::startup::wait_until_ready;
 use crate::commands::status::{Instance, look, print};
 use crate::output::print_result;
 use args::ReplicaCommand;
@@ -19,6 +20,9 @@ pub(crate) fn run(command: &ReplicaCommand) -> anyhow::Result<()> {
             let layout = Layout::new(&args.dir.dir)?;
             layout.require()?;
             let (name, pid) = ask(&layout, &Request::Add(args.name.clone()))?;
+            if !args.no_wait {
+                wait_until_ready(&layout, &name)?;
+            }
             let port = layout.require()?.instance_port(&name);
             print_result(&format!("added {name} (process {}) on port {port}", pid.unwrap_or(0)))
         }

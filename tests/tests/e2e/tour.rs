@@ -1,0 +1,106 @@
+//! The README's tour works when it is pasted as one block, and the commands in it return only after their effect.
+
+use std::io::Write as _;
+use std::path::Path;
+use std::process::Stdio;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, Result, ensure};
+use tests::cluster::{PATIENCE, open_to_everyone, sixfold_binary};
+use tests::following::is_ready;
+use tests::tools::pg_bin;
+use tests::{Cluster, Namespaces, Options};
+
+const HOST: &str = "laptop";
+
+fn tour() -> Result<String> {
+    let readme = Path::new(env!("CARGO_MANIFEST_DIR")).join("../README.md");
+    let readme = std::fs::read_to_string(readme)?;
+    let section = readme.split_once("\n## Tour\n").context("the README has no tour")?.1;
+    let block = section.split_once("```sh\n").and_then(|(_, rest)| rest.split_once("```"));
+    Ok(block.context("the tour has no commands")?.0.to_owned())
+}
+
+/// Starts `dev up` without options. It ends with its namespace.
+fn start_cluster(network: &Namespaces, checkout: &Path) -> Result<()> {
+    let log = checkout.join("up.log");
+    let output = std::fs::File::create(&log)?;
+    let mut up = network.command(HOST, sixfold_binary());
+    up.args(["dev", "up"]).current_dir(checkout).env("SIXFOLD_LOG_FILE_SIZE", "4MB");
+    let mut up = up.stdout(output.try_clone()?).stderr(output).spawn()?;
+    let begun = Instant::now();
+    loop {
+        let said = std::fs::read_to_string(&log)?;
+        if said.contains("ready: postgres://postgres@127.0.0.1:5432/postgres") {
+            return Ok(());
+        }
+        ensure!(up.try_wait()?.is_none() && begun.elapsed() < PATIENCE, "dev up said: {said}");
+        std::thread::sleep(Duration::from_millis(50));
+    }
+}
+
+/// The tour's ports are fixed, so it runs in a network namespace. Like a terminal, the shell's standard input has the
+/// later lines, where a command that reads it would swallow them.
+#[test]
+fn the_readmes_tour_runs_as_one_block() -> Result<()> {
+    let checkout = tempfile::Builder::new().prefix("sixfold-e2e-").tempdir()?;
+    let Some(network) = Namespaces::new(&[(HOST, "10.0.0.1")]) else { return Ok(()) };
+    let (checkout, tour) = (checkout.path(), tour()?);
+    open_to_everyone(checkout)?;
+    std::fs::create_dir(checkout.join("target"))?;
+    let programs = sixfold_binary().with_file_name("");
+    std::os::unix::fs::symlink(programs, checkout.join("target/release"))?;
+    start_cluster(&network, checkout)?;
+
+    let mut bash = network.command(HOST, "bash");
+    let path = format!("{}:{}", pg_bin().display(), std::env::var("PATH")?);
+    bash.args(["-e", "-v"]).current_dir(checkout).env_clear().env("PATH", path);
+    bash.env("HOME", checkout).env("AWS_EC2_METADATA_DISABLED", "true");
+    let mut bash =
+        bash.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn()?;
+    bash.stdin.take().context("piped")?.write_all(tour.as_bytes())?;
+    let output = bash.wait_with_output()?;
+    let [printed, read] = [output.stdout, output.stderr].map(String::from_utf8);
+    let (printed, read) = (printed?, read?);
+    ensure!(output.status.success(), "{printed}\nthe tour stopped here:\n{read}");
+    for line in tour.lines() {
+        ensure!(read.contains(line), "the shell never read `{line}`:\n{read}");
+    }
+    let counts = printed.lines().filter(|line| line.trim() == "1000").count();
+    ensure!(counts == 2, "the reader endpoint and the copy should have 1000 rows:\n{printed}");
+    Ok(())
+}
+
+#[test]
+fn dev_start_returns_when_the_process_is_ready_has_failed_or_needs_another() -> Result<()> {
+    let cluster = Cluster::up(Options::default())?;
+    let start = |name| -> Result<(bool, String)> {
+        let output = cluster.try_sixfold(&["dev", "start", name])?;
+        Ok((output.status.success(), String::from_utf8(output.stderr)?))
+    };
+    for name in ["writer", "b2", "c1", "c2"] {
+        cluster.kill(name, "KILL")?;
+    }
+    let (succeeded, said) = start("writer")?;
+    ensure!(succeeded && said.contains("until four storage nodes run"), "{said}");
+    cluster.kill("writer", "KILL")?;
+
+    // It refuses another node's directory.
+    let nodes = cluster.data_dir().join("nodes");
+    cluster.wipe("c1")?;
+    std::fs::rename(nodes.join("c2"), nodes.join("c1"))?;
+    let (succeeded, said) = start("c1")?;
+    ensure!(!succeeded && said.contains("data directory of node c2"), "{said}");
+
+    for name in ["control", "router", "agent"] {
+        cluster.kill(name, "KILL")?;
+    }
+    for name in ["control", "b2", "router", "agent", "writer"] {
+        cluster.sixfold(&["dev", "start", name])?;
+    }
+    ensure!(is_ready(&cluster.status()?, "writer"));
+    cluster.connect()?.batch_execute("create table written()")?;
+    cluster.sixfold(&["replica", "add"])?;
+    ensure!(is_ready(&cluster.status()?, "replica-1"));
+    Ok(())
+}
