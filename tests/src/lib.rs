@@ -2,12 +2,14 @@
 //! an operator's commands, and clients that remember which commits were acknowledged.
 //!
 //! A test starts a [`cluster`], runs [`workloads`], injects [`faults`] and ends with [`checks`].
-//! [`history`] checks isolation levels; [`suites`] runs PostgreSQL's own tests.
+//! [`history`] checks isolation levels; [`suites`] runs PostgreSQL's own tests. [`installed`] skips a test
+//! that lacks a program.
 
 pub mod checks;
 pub mod cluster;
 pub mod faults;
 pub mod history;
+pub mod installed;
 pub mod suites;
 pub mod workloads;
 

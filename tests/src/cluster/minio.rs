@@ -24,7 +24,7 @@ pub struct Minio {
 }
 
 /// Where `make install-test` puts it, or else on the `PATH`.
-fn program() -> PathBuf {
+pub(crate) fn program() -> PathBuf {
     let installed =
         PathBuf::from(concat!(env!("CARGO_MANIFEST_DIR"), "/../target/minio/bin/minio"));
     if installed.exists() { installed } else { "minio".into() }

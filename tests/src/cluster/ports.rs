@@ -17,7 +17,10 @@ pub fn free_port_pair() -> Result<u16> {
 }
 
 /// The first of so many free pairs, 100 apart: the endpoints of a global database's regions.
-pub(super) fn free_port_pairs(count: u16) -> Result<u16> {
+///
+/// # Errors
+/// When there are none.
+pub fn free_port_pairs(count: u16) -> Result<u16> {
     let is_free = |port| TcpListener::bind(("127.0.0.1", port)).is_ok();
     for _ in 0..1000 {
         let random = RandomState::new().hash_one(());

@@ -1,7 +1,7 @@
 //! The MySQL edition: stock MariaDB on a volume.
 
 mod full;
-mod harness;
+pub(crate) mod harness;
 
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;

@@ -1,24 +1,71 @@
-//! The release's commands, flags, environment variables and configuration keys are still accepted.
+//! The releases' commands, flags, environment variables and configuration keys are still accepted.
 //!
-//! Each line of `tests/released/command-line.txt` is tried with `--help` at its end, so that it is parsed
+//! Each line of their `command-line.txt` is tried with `--help` at its end, so that it is parsed
 //! and nothing is run. A hidden alias therefore counts.
 
+use std::collections::BTreeMap;
 use std::path::Path;
 
 use anyhow::{Result, ensure};
 
-use super::{Build, released_file, scratch};
+use super::{Build, outputs, scratch};
 
-/// Commands that take their options from a file.
-const ROLES: [&str; 4] = ["node", "compute", "control", "router"];
-/// Flags that the release accepts and its help does not show.
-const HIDDEN: [&str; 6] = [
-    "run node --hold-background",
-    "run node --flush-size=64MB",
-    "run node --log-file-size=64MB",
-    "run node --supervisor=5",
-    "run compute --evict-everything",
-    "run dev up --through=a1=127.0.0.1:1",
+/// What a release's help does not show.
+pub struct Unlisted {
+    /// Commands that take their options from a file.
+    roles: &'static [&'static str],
+    /// Hidden flags and aliases, and the values of positional arguments.
+    lines: &'static [&'static str],
+}
+
+pub const FIRST: Unlisted = Unlisted {
+    roles: &["node", "compute", "control", "router"],
+    lines: &[
+        "run node --hold-background",
+        "run node --flush-size=64MB",
+        "run node --log-file-size=64MB",
+        "run node --supervisor=5",
+        "run compute --evict-everything",
+        "run dev up --through=a1=127.0.0.1:1",
+    ],
+};
+pub const SECOND: Unlisted = Unlisted {
+    roles: &["node", "compute", "control", "router", "agent", "api"],
+    lines: &[
+        "run agent --dev",
+        "run cert mode accept",
+        "run cert mode connect",
+        "run cert mode require",
+        "run cert rotate-ca finish",
+        "run cert rotate-ca prepare",
+        "run cert rotate-ca switch",
+        "run control recover --node=127.0.0.1:1",
+        "run dev up --engine=aurora-mysql",
+        "run dev up --engine=aurora-postgresql",
+        "run dev up --engine=mariadb",
+        "run dev up --engine=postgres",
+        "run dev up --first-region=5",
+        "run global status --volume=a1",
+        "run import --name=a1",
+        "run man",
+    ],
+};
+/// Values to try for an option that does not accept the [`example`] of its placeholder.
+const OTHER_VALUES: [&str; 14] = [
+    "5m",
+    "7d",
+    "on",
+    "18",
+    "a1",
+    "east,west",
+    "127.0.0.1",
+    "10.0.0.1,10.0.0.2,10.0.0.3",
+    "west=127.0.0.1:1",
+    "file:///backups",
+    "2026-03-01T14:02:30Z",
+    "0/16B3748",
+    "0123456789abcdef0123456789abcdef",
+    "0123456789abcdef0123456789abcdef=a1",
 ];
 
 /// The help text, if these arguments are accepted.
@@ -63,19 +110,28 @@ fn between<'a>(text: &'a str, start: &str, end: char) -> Option<&'a str> {
 }
 
 /// Lines for one option, from its entry in the help: `NAME <PLACEHOLDER> description`.
-fn option_lines(command: &str, entry: &str) -> Vec<String> {
+fn option_lines(
+    command: &str,
+    entry: &str,
+    is_role: bool,
+    accepts: impl Fn(&str) -> bool,
+) -> Vec<String> {
     let mut words = entry.split_whitespace();
     let name = words.next().unwrap_or_default();
     let placeholder = words.next().and_then(|word| between(word, "<", '>'));
     let values: Vec<Option<&str>> = match between(entry, "[possible values: ", ']') {
         Some(values) => values.split(", ").map(Some).collect(),
-        None => vec![placeholder.map(example)],
+        None if placeholder == Some("on|off") => vec![Some("on"), Some("off")],
+        None => vec![placeholder.map(example).map(|first| {
+            let mut values = [first].into_iter().chain(OTHER_VALUES);
+            values.find(|value| accepts(&format!("{command} --{name}={value}"))).unwrap_or(first)
+        })],
     };
     let mut lines = Vec::new();
     for value in values {
         let suffix = value.map(|value| format!("={value}")).unwrap_or_default();
         lines.push(format!("run {command} --{name}{suffix}"));
-        if ROLES.contains(&command) && name != "config" {
+        if is_role && name != "config" {
             let toml = match value {
                 Some(number) if number.parse::<u32>().is_ok() => number.to_owned(),
                 Some(text) => format!("{text:?}"),
@@ -89,7 +145,7 @@ fn option_lines(command: &str, entry: &str) -> Vec<String> {
 }
 
 /// Every line that the help of this build implies.
-pub fn describe(build: &Build) -> Result<String> {
+pub fn describe(build: &Build, unlisted: &Unlisted) -> Result<String> {
     let dir = scratch()?;
     let mut lines = vec!["run --version".to_owned()];
     let mut commands = vec![String::new()];
@@ -100,32 +156,61 @@ pub fn describe(build: &Build) -> Result<String> {
             let name = line.split_whitespace().next().filter(|name| *name != "help");
             commands.extend(name.map(|name| format!("{command} {name}").trim().to_owned()));
         }
-        let options = section("Options:").unwrap_or_default();
-        lines.extend(options.split("\n      --").skip(1).flat_map(|o| option_lines(&command, o)));
+        // Where help is long, an entry has several lines, and empty lines follow it.
+        let options = text.split_once("Options:").map_or("", |(_, options)| options);
+        let options = options.split("-h, --help").next().unwrap_or_default();
+        let accepts = |words: &str| matches!(help(build, dir.path(), words, "-h"), Ok(Some(_)));
+        let is_role = unlisted.roles.contains(&command.as_str());
+        for entry in options.split("\n      --").skip(1) {
+            lines.extend(option_lines(&command, entry, is_role, accepts));
+        }
         lines.push(format!("run {command}").trim().to_owned());
     }
-    lines.extend(HIDDEN.map(str::to_owned));
+    lines.extend(unlisted.lines.iter().map(|line| (*line).to_owned()));
     lines.sort();
-    for line in &lines {
-        ensure!(holds(build, dir.path(), line)?, "the release does not accept `{line}`");
-    }
+    let refused = refused(build, dir.path(), &lines)?;
+    ensure!(refused.is_empty(), "the release does not accept:\n{}", refused.join("\n"));
     Ok(lines.join("\n") + "\n")
+}
+
+/// The lines that do not hold. To save time, the different flags of a command are first tried together.
+fn refused<'a>(build: &Build, dir: &Path, lines: &'a [String]) -> Result<Vec<&'a str>> {
+    let mut together = BTreeMap::<&str, BTreeMap<&str, &str>>::new();
+    let mut alone = Vec::new();
+    for line in lines {
+        match line.split_once(" --").filter(|_| line.starts_with("run ")) {
+            Some((command, flag)) => {
+                let name = flag.split('=').next().unwrap_or(flag);
+                alone.extend(together.entry(command).or_default().insert(name, line));
+            }
+            None => alone.push(line),
+        }
+    }
+    for (command, lines) in together {
+        let flags: String = lines.values().map(|line| &line[command.len()..]).collect();
+        if !holds(build, dir, &format!("{command}{flags}"))? {
+            alone.extend(lines.values());
+        }
+    }
+    let mut refused = Vec::new();
+    for line in alone {
+        if !holds(build, dir, line)? {
+            refused.push(line);
+        }
+    }
+    Ok(refused)
 }
 
 #[test]
 fn released_commands_flags_and_config_keys_are_accepted() -> Result<()> {
     let (build, dir) = (Build::current(), scratch()?);
-    for wrong in ["run nothing", "run node --nothing", "run node --az=", "config node nothing = 1"]
-    {
-        ensure!(!holds(&build, dir.path(), wrong)?, "`{wrong}` passes, so this test shows nothing");
-    }
-    let released = std::fs::read_to_string(released_file("command-line.txt"))?;
-    let mut broken = Vec::new();
-    for line in released.lines() {
-        if !holds(&build, dir.path(), line)? {
-            broken.push(line);
-        }
-    }
+    let wrong = ["run nothing", "run node --nothing", "run node --az=", "config node nothing = 1"];
+    let lines = Vec::from_iter(wrong.into_iter().chain(["run node --name=a1"]).map(str::to_owned));
+    let found = refused(&build, dir.path(), &lines)?;
+    ensure!(found.len() == wrong.len(), "only {found:?} fail, so this test shows nothing");
+    let released = &outputs::read("command-line.txt")? | &outputs::read("0.2.0/command-line.txt")?;
+    let released = Vec::from_iter(released);
+    let broken = refused(&build, dir.path(), &released)?;
     ensure!(broken.is_empty(), "no longer accepted (keep an alias):\n{}", broken.join("\n"));
     Ok(())
 }

@@ -49,8 +49,15 @@ pub fn write(cluster: &impl Cluster, client: &mut Client) -> Result<()> {
     Ok(())
 }
 
-/// Checks the database that [`write`] has left, or a copy of it.
+/// Checks the database that [`write`] has left with 0.1.0, or a copy of it.
 pub fn check_database(client: &mut Client) -> Result<()> {
+    let search: String = value(client, "show default_text_search_config")?;
+    ensure!(search == "pg_catalog.simple", "an existing volume now searches with {search}");
+    check_rows(client)
+}
+
+/// The part of that which holds for every release.
+pub fn check_rows(client: &mut Client) -> Result<()> {
     let differing = format!(
         "with expected as ({EXPECTED})
          select count(*) from ((table accounts except all table expected)
@@ -59,8 +66,6 @@ pub fn check_database(client: &mut Client) -> Result<()> {
     ensure!(value::<i64>(client, &differing)? == 0, "rows differ");
     ensure!(value::<bool>(client, "select body = repeat('sixfold', 100000) from documents")?);
     ensure!(value::<String>(client, "show work_mem")? == "7MB");
-    let search: String = value(client, "show default_text_search_config")?;
-    ensure!(search == "pg_catalog.simple", "an existing volume now searches with {search}");
     client.batch_execute("commit prepared 'across the upgrade'")?;
     ensure!(value::<i32>(client, "select n from prepared")? == 42);
     let by_index = format!(
@@ -77,8 +82,18 @@ pub fn check_database(client: &mut Client) -> Result<()> {
 /// Checks a cluster that was written by [`write`], crashed, and has just been started.
 pub fn check(cluster: &impl Cluster, client: &mut Client) -> Result<()> {
     check_database(client)?;
+    check_cluster(cluster)
+}
+
+/// The same without its database.
+pub fn check_cluster(cluster: &impl Cluster) -> Result<()> {
     ensure!(cluster.json("volume show spare")?["volume"]["limit_bytes"] == 64 << 20);
     ensure!(cluster.sixfold("volume show deleted").is_err(), "a deleted volume is back");
+    check_nodes(cluster)
+}
+
+/// Checks that no node found damage or had to be repaired.
+pub fn check_nodes(cluster: &impl Cluster) -> Result<()> {
     cluster.sixfold("node wait")?;
     cluster.sixfold("segment verify")?;
     // Each node's own files were good: peers must not have hidden a fault by repairing it.

@@ -8,16 +8,28 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result, ensure};
 use postgres::Client;
 use serde_json::Value;
-use tests::cluster::{PATIENCE, connect_to, free_port_pair, signal, wait_for_exit};
+use tests::cluster::{PATIENCE, connect_to, free_port_pairs, signal, wait_for_exit};
 
-use super::{Build, Cluster, list};
+use super::{Build, Cluster};
+
+/// How far a second region's endpoints are from the first's.
+pub const REGION_PORTS: u16 = 100;
+
+/// Changes a text in the `dev.json` of a stopped cluster.
+pub fn edit_saved(dir: &Path, key: &str, value: &str) -> Result<()> {
+    let mut saved: Value = serde_json::from_slice(&std::fs::read(dir.join("dev.json"))?)?;
+    saved[key] = value.into();
+    Ok(std::fs::write(dir.join("dev.json"), format!("{saved:#}\n"))?)
+}
 
 /// Ports for the endpoints that a cluster stopped in `dir` has not given to its other processes.
 fn port_beside(dir: &Path) -> Result<u16> {
-    let saved = std::fs::read_to_string(dir.join("dev.json")).unwrap_or_default();
+    let read = |file| std::fs::read_to_string(dir.join(file)).unwrap_or_default();
+    let saved = read("dev.json") + &read("regions/west/dev.json");
     loop {
-        let port = free_port_pair()?;
-        if [port, port + 1].iter().all(|port| !saved.contains(&port.to_string())) {
+        let port = free_port_pairs(2)?;
+        let ports = [0, 1, REGION_PORTS, REGION_PORTS + 1].map(|offset| port + offset);
+        if ports.iter().all(|port| !saved.contains(&port.to_string())) {
             return Ok(port);
         }
     }
@@ -52,6 +64,11 @@ impl Dev {
         }
     }
 
+    /// The port of the writer endpoint.
+    pub fn port(&self) -> u16 {
+        self.port
+    }
+
     pub fn connect(&self) -> Result<Client> {
         connect_to(self.port)
     }
@@ -64,14 +81,18 @@ impl Dev {
 
     /// Sends SIGKILL to every process; none gets to shut down.
     pub fn crash(mut self) -> Result<()> {
-        let status = self.json("status")?;
-        let processes = list(&status["processes"]).iter().chain(list(&status["instances"]));
-        let pids = processes.flat_map(|one| [&one["daemon_pid"], &one["pid"]]);
-        signal(self.up.id(), libc::SIGSTOP);
-        for pid in pids.filter_map(Value::as_u64) {
-            signal(u32::try_from(pid)?, libc::SIGKILL);
+        // `dev up` adopts orphans, so all are its descendants. Each is suspended first, so that it sees no other end.
+        let (mut found, mut next) = (vec![self.up.id()], 0);
+        while let Some(&pid) = found.get(next) {
+            signal(pid, libc::SIGSTOP);
+            for thread in std::fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten() {
+                let children = std::fs::read_to_string(thread?.path().join("children"));
+                let children = children.unwrap_or_default();
+                found.extend(children.split_whitespace().flat_map(str::parse::<u32>));
+            }
+            next += 1;
         }
-        self.up.kill()?;
+        found.into_iter().rev().for_each(|pid| signal(pid, libc::SIGKILL));
         Ok(self.up.wait().map(drop)?)
     }
 }

@@ -1,4 +1,4 @@
-//! The release's processes never get a volume of another version or engine, which they would take for PostgreSQL 15.
+//! Processes of 0.1.0 never get a volume of another version or engine, which they would take for PostgreSQL 15.
 
 use anyhow::{Context as _, Result, ensure};
 use registry::{Client, CreateVolume, EngineVersion, VolumeInfo, WithEngine};
@@ -33,9 +33,9 @@ fn wait_for_log(hosts: &Hosts, name: &str, text: &str) -> Result<()> {
 }
 
 #[test]
-#[ignore = "needs the release's binaries: make test-upgrade"]
-fn with_release_no_process_of_it_gets_a_volume_of_another_version() -> Result<()> {
-    let (release, current, dir) = (Build::released()?, Build::current(), scratch()?);
+#[ignore = "needs the binaries of 0.1.0: make test-upgrade"]
+fn with_release_0_1_no_process_of_it_gets_a_volume_of_another_version() -> Result<()> {
+    let (release, current, dir) = (Build::released_0_1()?, Build::current(), scratch()?);
     let mut hosts = Hosts::new(&current, dir.path())?;
     hosts.start(&current, "control-a")?;
     for node in NODES {

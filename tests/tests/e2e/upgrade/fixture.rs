@@ -1,27 +1,23 @@
-//! Data that the release left behind when it was killed opens whole: from `tests/released/data.tar.zst`,
+//! Data that 0.1.0 left behind when it was killed opens whole: from `tests/released/data.tar.zst`,
 //! and freshly written.
 //!
 //! The archive has a local cluster (`dev`) and a deployment over etcd (`hosts`), without the instances'
 //! caches. etcd's records are kept as text, so that the archive does not depend on etcd's own format.
 
 use std::collections::BTreeMap;
-use std::fs::File;
 use std::path::Path;
-use std::process::{Command, Stdio};
+use std::process::Command;
 
 use anyhow::{Context as _, Result, ensure};
 use control::meta::Write;
-use serde_json::Value;
 use tests::cluster::{connect_to, free_port_pair};
 
-use super::dev::Dev;
+use super::dev::{Dev, edit_saved};
 use super::hosts::{ETCD_PREFIX, Hosts};
-use super::{Build, Cluster as _, data, outputs, released_file, scratch};
+use super::{Build, Cluster as _, archive, data, outputs, scratch};
 
 const ARCHIVE: &str = "data.tar.zst";
 const RECORDS: &str = "etcd.json";
-/// Six copies of nearly the same bytes must lie within the compressor's window.
-const WINDOW_LOG: u32 = 29;
 
 fn crash_dev(release: &Build, dir: &Path) -> Result<()> {
     let arguments = ["--group-size", "8MB", "--set", data::SETTING];
@@ -60,9 +56,7 @@ fn open_hosts(mut hosts: Hosts) -> Result<()> {
 
 /// Points `dev.json` at another directory for caches.
 pub fn set_instances(dev: &Path, instances: &Path) -> Result<()> {
-    let mut saved: Value = serde_json::from_slice(&std::fs::read(dev.join("dev.json"))?)?;
-    saved["instances"] = instances.to_str().context("a path in UTF-8")?.into();
-    Ok(std::fs::write(dev.join("dev.json"), format!("{saved:#}\n"))?)
+    edit_saved(dev, "instances", instances.to_str().context("a path in UTF-8")?)
 }
 
 /// Writes the archive.
@@ -78,42 +72,11 @@ pub fn write(release: &Build) -> Result<()> {
     std::fs::write(dir.path().join("hosts").join(RECORDS), serde_json::to_vec_pretty(&kept)?)?;
 
     let left_out = ["dev/instances", "dev/log", "dev/run", "hosts/db-c", "hosts/log"];
-    let mut tar = Command::new("tar")
-        .args([
-            "--create",
-            "--sort=name",
-            "--owner=0",
-            "--group=0",
-            "--numeric-owner",
-            "--mtime=@0",
-        ])
-        .args(left_out.map(|path| format!("--exclude={path}")))
-        .args(["dev", "hosts"])
-        .current_dir(dir.path())
-        .stdout(Stdio::piped())
-        .spawn()?;
-    let mut encoder = zstd::Encoder::new(File::create(released_file(ARCHIVE))?, 12)?;
-    encoder.window_log(WINDOW_LOG)?;
-    encoder.long_distance_matching(true)?;
-    std::io::copy(tar.stdout.as_mut().context("piped")?, &mut encoder)?;
-    encoder.finish()?;
-    ensure!(tar.wait()?.success(), "tar failed");
-    Ok(())
+    archive::pack(ARCHIVE, dir.path(), &["dev", "hosts"], &left_out)
 }
 
 pub fn unpack(member: &str) -> Result<tempfile::TempDir> {
-    let dir = scratch()?;
-    let mut tar = Command::new("tar")
-        .args(["--extract", "--no-same-owner", "--touch", member])
-        .current_dir(dir.path())
-        .stdin(Stdio::piped())
-        .spawn()?;
-    let archive = File::open(released_file(ARCHIVE)).context(ARCHIVE)?;
-    let mut decoder = zstd::Decoder::new(archive)?;
-    decoder.window_log_max(WINDOW_LOG)?;
-    std::io::copy(&mut decoder, &mut tar.stdin.take().context("piped")?)?;
-    ensure!(tar.wait()?.success(), "tar failed");
-    Ok(dir)
+    archive::unpack(ARCHIVE, member)
 }
 
 #[test]
@@ -126,6 +89,9 @@ fn a_released_dev_directory_opens_whole_and_keeps_its_json_routes_and_metrics() 
 
 #[test]
 fn a_released_deployment_over_etcd_opens_whole() -> Result<()> {
+    if !tests::installed::program("etcd") {
+        return Ok(());
+    }
     let scratch = unpack("hosts")?;
     let dir = scratch.path().join("hosts");
     let hosts = Hosts::new(&Build::current(), &dir)?;
@@ -153,9 +119,9 @@ fn check_release_refuses(release: &Build, node: &Path) -> Result<()> {
 
 /// Unlike the archive, these have the release's caches and lock files, and etcd's own data.
 #[test]
-#[ignore = "needs the release's binaries: make test-upgrade"]
-fn with_release_what_it_has_just_written_opens_in_place() -> Result<()> {
-    let (release, dir) = (Build::released()?, scratch()?);
+#[ignore = "needs the binaries of 0.1.0: make test-upgrade"]
+fn with_release_0_1_what_it_has_just_written_opens_in_place() -> Result<()> {
+    let (release, dir) = (Build::released_0_1()?, scratch()?);
     crash_dev(&release, &dir.path().join("dev"))?;
     open_dev(&dir.path().join("dev"))?.sixfold("verify-volume")?;
     check_release_refuses(&release, &dir.path().join("dev/nodes/a1"))?;

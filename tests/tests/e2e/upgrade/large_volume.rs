@@ -1,4 +1,4 @@
-//! A volume of many groups in a real etcd: the release's single record is split by the first change.
+//! A volume of many groups in a real etcd: the single record of 0.1.0 is split by the first change.
 
 use std::fmt::Write as _;
 use std::time::{Duration, Instant};
@@ -106,6 +106,9 @@ fn format(store: &dyn MetaStore) -> Result<String> {
 
 #[test]
 fn a_released_record_of_many_groups_is_split_and_read_back_whole() -> Result<()> {
+    if !tests::installed::program("etcd") {
+        return Ok(());
+    }
     // More than etcd is asked for at once.
     let groups = rounds(2_100, GROUPS_OF_128_TIB);
     let (current, dir) = (Build::current(), scratch()?);
@@ -132,6 +135,9 @@ fn a_released_record_of_many_groups_is_split_and_read_back_whole() -> Result<()>
 
 #[test]
 fn etcd_refuses_the_single_record_of_a_volume_with_enough_groups() -> Result<()> {
+    if !tests::installed::program("etcd") {
+        return Ok(());
+    }
     let etcd = tests::Etcd::start()?;
     let store = etcd.store("/limit")?;
     let fits = |groups| {
@@ -149,10 +155,11 @@ fn etcd_refuses_the_single_record_of_a_volume_with_enough_groups() -> Result<()>
 }
 
 #[test]
-#[ignore = "needs the release's binaries: make test-upgrade"]
-fn with_release_a_control_process_shares_a_small_store_and_never_leads_a_split_one() -> Result<()> {
+#[ignore = "needs the binaries of 0.1.0: make test-upgrade"]
+fn with_release_0_1_a_control_process_shares_a_small_store_and_never_leads_a_split_one()
+-> Result<()> {
     for (groups, splits) in [(256, false), (257, true)] {
-        let (release, current, dir) = (Build::released()?, Build::current(), scratch()?);
+        let (release, current, dir) = (Build::released_0_1()?, Build::current(), scratch()?);
         let mut hosts = Hosts::new(&current, dir.path())?;
         let store = hosts.etcd.store(ETCD_PREFIX)?;
         fill(&*store, groups)?;

@@ -1,9 +1,10 @@
-//! Compatibility with the last release: its data opens, its interfaces work, and a cluster can be
-//! upgraded from it while it runs. See `docs/upgrading.md`.
+//! Compatibility with the releases: their data opens, their interfaces work, and a cluster can be
+//! upgraded from the last one while it runs. See `docs/upgrading.md`.
 //!
-//! Tests that need the release's binaries are ignored: `make test-upgrade` runs them. The others use
-//! what those binaries once wrote to `tests/released`.
+//! Tests that need a release's binaries are ignored: `make test-upgrade` runs them. The others use
+//! what those binaries once wrote to `tests/released`. The fixtures of 0.1.0 are in [`fixture`], those of 0.2.0 in [`v0_2`].
 
+mod archive;
 mod backup;
 mod command_line;
 mod data;
@@ -14,6 +15,7 @@ mod hosts;
 mod large_volume;
 mod outputs;
 mod rolling;
+mod v0_2;
 
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
@@ -36,11 +38,19 @@ impl Build {
         Build(sixfold_binary())
     }
 
+    /// The last release.
     fn released() -> Result<Build> {
-        let dir = std::env::var_os("SIXFOLD_RELEASE_DIR")
-            .context("set SIXFOLD_RELEASE_DIR to the directory of the release's binaries")?;
-        let binary = Path::new(&dir).join("sixfold");
-        let missing = || format!("SIXFOLD_RELEASE_DIR: there is no {}", binary.display());
+        Build::named_by("SIXFOLD_RELEASE_DIR")
+    }
+
+    fn released_0_1() -> Result<Build> {
+        Build::named_by("SIXFOLD_RELEASE_0_1_DIR")
+    }
+
+    fn named_by(variable: &str) -> Result<Build> {
+        let unset = || format!("set {variable} to the directory of the release's binaries");
+        let binary = Path::new(&std::env::var_os(variable).with_context(unset)?).join("sixfold");
+        let missing = || format!("{variable}: there is no {}", binary.display());
         binary.canonicalize().with_context(missing).map(Build)
     }
 
@@ -144,13 +154,22 @@ fn released_file(name: &str) -> PathBuf {
     Path::new(&package).join("released").join(name)
 }
 
-/// Not a test: rewrites `tests/released` from the release's binaries (`make upgrade-fixtures`).
+/// Not a test: rewrites the files of 0.1.0 from its binaries.
 #[test]
 #[ignore = "rewrites committed files"]
-fn regenerate_fixtures() -> Result<()> {
+fn regenerate_0_1() -> Result<()> {
     ensure!(std::env::var_os("SIXFOLD_REGENERATE").is_some(), "run `make upgrade-fixtures`");
-    let release = Build::released()?;
-    std::fs::write(released_file("command-line.txt"), command_line::describe(&release)?)?;
+    let release = Build::released_0_1()?;
+    let lines = command_line::describe(&release, &command_line::FIRST)?;
+    std::fs::write(released_file("command-line.txt"), lines)?;
     std::fs::write(released_file("outputs.txt"), outputs::describe(&release)?)?;
     fixture::write(&release)
+}
+
+/// The same for 0.2.0.
+#[test]
+#[ignore = "rewrites committed files"]
+fn regenerate_0_2() -> Result<()> {
+    let part = std::env::var("SIXFOLD_REGENERATE").context("run `make upgrade-fixtures`")?;
+    v0_2::regenerate(&Build::released()?, &part)
 }

@@ -1,7 +1,7 @@
-//! The release's JSON fields and states, HTTP routes and metrics are still there.
+//! The releases' JSON fields and states, HTTP routes and metrics are still there.
 //!
-//! One tour of a local cluster turns what it sees into lines. The release's lines are in
-//! `tests/released/outputs.txt`; the current build may add to them.
+//! One tour of a local cluster turns what it sees into lines. The lines of 0.1.0 are in
+//! `tests/released/outputs.txt`, those of 0.2.0 beside its archives; the current build may add to them.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -36,49 +36,104 @@ const POSTS: [&str; 9] = [
 ];
 /// Some fields are filled by a later heartbeat: how long they are waited for.
 const SETTLE: Duration = Duration::from_secs(60);
+/// How long a release is watched, when there are no lines to wait for yet.
+const WATCH: Duration = Duration::from_secs(5);
 
-struct Tour<'a> {
-    dev: &'a Dev,
-    control: String,
-    seen: BTreeSet<String>,
+pub type Lines = BTreeSet<String>;
+
+/// Adds a line for each field of a value.
+pub fn note(seen: &mut Lines, source: &str, path: &str, value: &Value) {
+    let kind = match value {
+        Value::Null => None,
+        Value::Bool(_) => Some("boolean".to_owned()),
+        Value::Number(_) => Some("number".to_owned()),
+        Value::String(_) if path.rsplit('.').next().is_some_and(|key| WORDS.contains(&key)) => {
+            Some(value.to_string())
+        }
+        Value::String(_) => Some("string".to_owned()),
+        Value::Array(items) => {
+            items.iter().for_each(|item| note(seen, source, &format!("{path}[]"), item));
+            Some("array".to_owned())
+        }
+        Value::Object(fields) => {
+            for (key, field) in fields {
+                note(seen, source, &format!("{path}.{key}"), field);
+            }
+            return;
+        }
+    };
+    seen.insert(format!("{source} | {path} {}", kind.as_deref().unwrap_or("null")));
 }
 
-impl Tour<'_> {
-    fn note(&mut self, source: &str, path: &str, value: &Value) {
-        let kind = match value {
-            Value::Null => None,
-            Value::Bool(_) => Some("boolean".to_owned()),
-            Value::Number(_) => Some("number".to_owned()),
-            Value::String(_) if path.rsplit('.').next().is_some_and(|key| WORDS.contains(&key)) => {
-                Some(value.to_string())
-            }
-            Value::String(_) => Some("string".to_owned()),
-            Value::Array(items) => {
-                items.iter().for_each(|item| self.note(source, &format!("{path}[]"), item));
-                Some("array".to_owned())
-            }
-            Value::Object(fields) => {
-                for (key, field) in fields {
-                    self.note(source, &format!("{path}.{key}"), field);
-                }
-                return;
-            }
-        };
-        self.seen.insert(format!("{source} | {path} {}", kind.as_deref().unwrap_or("null")));
+pub struct Tour<'a> {
+    pub dev: &'a Dev,
+    control: String,
+    pub seen: Lines,
+}
+
+impl<'a> Tour<'a> {
+    pub fn new(dev: &'a Dev) -> Result<Tour<'a>> {
+        Ok(Tour { dev, control: dev.address("addresses", "control")?, seen: Lines::new() })
     }
 
-    fn run(&mut self, arguments: &str) -> Result<()> {
-        let output = self.dev.json(arguments)?;
-        self.note(arguments, "", &output);
+    /// Repeats `look` until the expected lines of its sources have been seen, or for [`SETTLE`].
+    pub fn settle(
+        &mut self,
+        expected: &Lines,
+        look: impl Fn(&mut Self) -> Result<()>,
+    ) -> Result<()> {
+        let source = |line: &str| line.split(" | ").next().unwrap_or_default().to_owned();
+        let (before, started) = (std::mem::take(&mut self.seen), Instant::now());
+        while started.elapsed() < if expected.is_empty() { WATCH } else { SETTLE } {
+            look(self)?;
+            let sources: Lines = self.seen.iter().map(|line| source(line)).collect();
+            let mut due = expected.iter().filter(|line| sources.contains(&source(line)));
+            if !expected.is_empty() && due.all(|line| is_seen(&self.seen, line)) {
+                break;
+            }
+            std::thread::sleep(Duration::from_millis(200));
+        }
+        self.seen.extend(before);
         Ok(())
     }
 
-    fn request(&mut self, address: &str, route: &str, id: &str, body: &str) -> Result<Value> {
+    pub fn run(&mut self, arguments: &str) -> Result<()> {
+        self.run_as(arguments, arguments)
+    }
+
+    /// The same for a command whose arguments differ from run to run.
+    pub fn run_as(&mut self, source: &str, arguments: &str) -> Result<()> {
+        let output = self.dev.json(arguments)?;
+        note(&mut self.seen, source, "", &output);
+        Ok(())
+    }
+
+    /// Asks the control plane.
+    pub fn get(&mut self, path: &str, id: &str) -> Result<()> {
+        self.request(&self.control.clone(), &format!("GET {path}"), id, "").map(drop)
+    }
+
+    fn address(&self, process: &str) -> String {
+        self.dev.http_address(process).unwrap_or_else(|_| self.control.clone())
+    }
+
+    pub fn metrics(&mut self, process: &str) -> Result<()> {
+        self.metrics_as(process, process)
+    }
+
+    pub fn metrics_as(&mut self, source: &str, process: &str) -> Result<()> {
+        let (_, metrics) = http(&self.address(process), "GET", "/metrics", "")?;
+        let types = metrics.lines().filter_map(|line| line.strip_prefix("# TYPE "));
+        self.seen.extend(types.map(|metric| format!("metrics of {source} | {metric}")));
+        Ok(())
+    }
+
+    pub fn request(&mut self, address: &str, route: &str, id: &str, body: &str) -> Result<Value> {
         let (method, path) = route.split_once(' ').context("a method and a path")?;
         let (status, text) = http(address, method, &path.replace("{id}", id), body)?;
         let (source, reply) = (format!("{route} {status}"), serde_json::from_str(&text).ok());
         self.seen.insert(source.clone());
-        reply.iter().for_each(|reply| self.note(&source, "", reply));
+        reply.iter().for_each(|reply| note(&mut self.seen, &source, "", reply));
         Ok(reply.unwrap_or_default())
     }
 
@@ -87,18 +142,13 @@ impl Tour<'_> {
         for command in ["status", "node list", "volume list", "volume show main", "replica list"] {
             self.run(command)?;
         }
-        let (status, control) = (self.dev.json("status")?, self.control.clone());
+        let status = self.dev.json("status")?;
         let id = status["volume"]["id"].as_str().context("the volume's id")?;
-        for path in GETS {
-            self.request(&control, &format!("GET {path}"), id, "")?;
-        }
+        GETS.into_iter().try_for_each(|path| self.get(path, id))?;
         for process in ["control", "a1", "writer", "replica-1", "router"] {
-            let address = self.dev.http_address(process).unwrap_or_else(|_| control.clone());
-            let (health, _) = http(&address, "GET", "/healthz", "")?;
+            let (health, _) = http(&self.address(process), "GET", "/healthz", "")?;
             self.seen.insert(format!("GET /healthz {health} | {process}"));
-            let (_, metrics) = http(&address, "GET", "/metrics", "")?;
-            let types = metrics.lines().filter_map(|line| line.strip_prefix("# TYPE "));
-            self.seen.extend(types.map(|metric| format!("metrics of {process} | {metric}")));
+            self.metrics(process)?;
         }
         Ok(())
     }
@@ -116,7 +166,7 @@ impl Tour<'_> {
         }
         // It exits with 1 if autovacuum kept it from comparing a page.
         let verified = self.dev.wait_for("verify-volume", "the volume is verified", |_| true)?;
-        self.note("verify-volume", "", &verified);
+        note(&mut self.seen, "verify-volume", "", &verified);
         let (control, node) = (self.control.clone(), self.dev.http_address("a1")?);
         let volume = r#"{"name": "by-http", "group_bytes": 8388608, "limit_bytes": 67108864}"#;
         let created = self.request(&control, "POST /volumes", "", volume)?;
@@ -153,28 +203,20 @@ impl Tour<'_> {
     }
 }
 
-/// Takes the tour; the first part is repeated until `enough` has been seen, or for [`SETTLE`].
-fn tour(
-    dev: &Dev,
-    enough: impl Fn(&BTreeSet<String>, Duration) -> bool,
-) -> Result<BTreeSet<String>> {
+/// Takes the tour of what 0.1.0 had.
+pub fn tour(dev: &Dev, expected: &Lines) -> Result<Lines> {
     dev.sixfold("replica add")?;
     dev.wait_for_instance("replica-1", "replica")?;
     dev.sixfold("node wait")?;
-    let mut tour =
-        Tour { dev, control: dev.address("addresses", "control")?, seen: BTreeSet::new() };
-    let started = Instant::now();
-    while !enough(&tour.seen, started.elapsed()) && started.elapsed() < SETTLE {
-        tour.look()?;
-        std::thread::sleep(Duration::from_millis(200));
-    }
+    let mut tour = Tour::new(dev)?;
+    tour.settle(expected, Tour::look)?;
     tour.administer()?;
     tour.disturb()?;
     Ok(tour.seen)
 }
 
 /// Whether a released line was seen. A field that was null may have a value now.
-fn is_seen(seen: &BTreeSet<String>, line: &str) -> bool {
+pub fn is_seen(seen: &Lines, line: &str) -> bool {
     let field = line.strip_suffix(" null");
     let is_field = |field| {
         seen.iter()
@@ -187,20 +229,23 @@ fn is_seen(seen: &BTreeSet<String>, line: &str) -> bool {
 pub fn describe(build: &Build) -> Result<String> {
     let dir = scratch()?;
     let dev = Dev::up(build, &dir.path().join("dev"), &["--group-size", "8MB"])?;
-    let seen = tour(&dev, |_, elapsed| elapsed > Duration::from_secs(5))?;
+    let seen = tour(&dev, &Lines::new())?;
     Ok(seen.into_iter().map(|line| line + "\n").collect())
 }
 
-/// Checks that a cluster of the current build shows all of the release's lines.
+/// The lines of a file in `tests/released`.
+pub fn read(name: &str) -> Result<Lines> {
+    Ok(std::fs::read_to_string(released_file(name))?.lines().map(str::to_owned).collect())
+}
+
+/// Checks that a cluster of the current build shows all lines of 0.1.0.
 pub fn check(dev: &Dev) -> Result<()> {
-    let released = std::fs::read_to_string(released_file("outputs.txt"))?;
-    let source = |line: &str| line.split(" | ").next().unwrap_or_default().to_owned();
-    let seen = tour(dev, |seen, _| {
-        let sources: BTreeSet<String> = seen.iter().map(|line| source(line)).collect();
-        let mut due = released.lines().filter(|line| sources.contains(&source(line)));
-        !seen.is_empty() && due.all(|line| is_seen(seen, line))
-    })?;
-    let missing: Vec<&str> = released.lines().filter(|line| !is_seen(&seen, line)).collect();
+    let released = read("outputs.txt")?;
+    compare(&released, &tour(dev, &released)?)
+}
+
+pub fn compare(released: &Lines, seen: &Lines) -> Result<()> {
+    let missing: Vec<_> = released.iter().filter(|line| !is_seen(seen, line)).cloned().collect();
     ensure!(missing.is_empty(), "the release had these:\n{}", missing.join("\n"));
     Ok(())
 }

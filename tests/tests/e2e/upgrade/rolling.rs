@@ -1,4 +1,4 @@
-//! A running deployment goes from the release to the current build zone by zone, under a ledger.
+//! A running deployment goes from the last release to the current build zone by zone, under a ledger.
 
 use anyhow::{Result, ensure};
 use tests::Ledger;
@@ -94,7 +94,7 @@ fn with_release_a_deployment_is_upgraded_zone_by_zone_and_loses_nothing() -> Res
     rebuild(&mut hosts, &Build::current(), "a")?;
     // A failover in the middle of an upgrade may go either way.
     switch_to(&hosts, "db-c", "db-a", &ledger)?;
-    // The release must pass over what only the current build keeps in the volume.
+    // The release must take over a slot that the current build has written.
     let slot = "select pg_create_physical_replication_slot('upgrade', true)";
     connect_to(hosts.port("db-a"))?.batch_execute(slot)?;
     switch_to(&hosts, "db-a", "db-c", &ledger)?;

@@ -1,0 +1,59 @@
+//! Whether something that `make install-test` installs is there. If not, each function says that the test is skipped.
+
+use std::path::Path;
+
+use crate::cluster::{minio, target_dir};
+use crate::tools::pg_bin_of;
+
+fn report(is_there: bool, what: &str) -> bool {
+    if !is_there {
+        eprintln!("skipped: {what} is not installed");
+    }
+    is_there
+}
+
+fn can_run(program: &Path) -> bool {
+    let path = std::env::var_os("PATH").unwrap_or_default();
+    // Joining an absolute path replaces the directory.
+    std::env::split_paths(&path).any(|dir| dir.join(program).is_file())
+}
+
+/// A program with this path, or with this name on the `PATH`.
+#[must_use]
+pub fn program(name: &str) -> bool {
+    report(can_run(Path::new(name)), name)
+}
+
+/// A major version of PostgreSQL.
+#[must_use]
+pub fn postgresql(major: u32) -> bool {
+    report(pg_bin_of(major).is_ok(), &format!("PostgreSQL {major}"))
+}
+
+/// MariaDB's server.
+#[must_use]
+pub fn mariadb() -> bool {
+    program(&std::env::var("SIXFOLD_MARIADBD").unwrap_or_else(|_| "/usr/sbin/mariadbd".to_owned()))
+}
+
+/// The S3 server.
+#[must_use]
+pub fn minio() -> bool {
+    report(can_run(&minio::program()), "minio")
+}
+
+/// The Python clients.
+#[must_use]
+pub fn python_clients() -> bool {
+    report(target_dir().join("venv/installed").exists(), "target/venv with boto3")
+}
+
+/// Chromium, and what drives it.
+#[must_use]
+pub fn browser() -> bool {
+    let chromium = std::env::var("SIXFOLD_CHROMIUM");
+    let driver = concat!(env!("CARGO_MANIFEST_DIR"), "/../console/node_modules/playwright-core");
+    program(chromium.as_deref().unwrap_or("/usr/bin/chromium"))
+        && program("node")
+        && report(Path::new(driver).exists(), "console/node_modules")
+}

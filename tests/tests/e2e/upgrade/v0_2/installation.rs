@@ -1,0 +1,202 @@
+//! Three hosts that were set up with `init` and `join`, with a running cluster and a stopped one.
+//!
+//! The archive has their configuration, certificates, etcd members and storage nodes, without logs and caches.
+
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+
+use anyhow::{Context as _, Result, ensure};
+use serde_json::Value;
+use tests::cluster::open_to_everyone;
+use tests::tools::pg_bin;
+use tests::{Clocks, Namespaces};
+
+use super::super::outputs::{Lines, note};
+use super::super::{Build, list};
+use super::Fixture;
+use crate::mysql::harness::eventually;
+
+pub(super) const FIXTURE: Fixture = Fixture {
+    name: "installation",
+    write,
+    left_out: &[
+        "var/log",
+        "agent/instances",
+        "agent/log",
+        "sixfold-tls/instance-*",
+        "sixfold-tls/router-*",
+    ],
+    relocate,
+    open,
+};
+
+const HOSTS: [(&str, &str); 3] =
+    [("host1", "10.0.0.1"), ("host2", "10.0.0.2"), ("host3", "10.0.0.3")];
+/// Has the directory in which the hosts were set up.
+const ORIGIN_FILE: &str = "origin";
+const PASSWORD: &str = "fixture-password";
+/// The certificates are valid from a year before the fixture was written for as long as their CA, which is ten years.
+const BACKDATED_SECONDS: i64 = 365 * 24 * 60 * 60;
+const VALID_FOR: &str = "--valid-for=3640d";
+
+pub(super) fn network() -> Option<Namespaces> {
+    Namespaces::new(&HOSTS)
+}
+
+/// Every process is killed when this is dropped.
+struct Installation<'a> {
+    build: &'a Build,
+    dir: &'a Path,
+    network: Namespaces,
+}
+
+fn run(command: &mut Command) -> Result<String> {
+    let output = command.output()?;
+    ensure!(output.status.success(), "{command:?}: {}", String::from_utf8_lossy(&output.stderr));
+    Ok(String::from_utf8(output.stdout)?)
+}
+
+impl<'a> Installation<'a> {
+    fn new(build: &'a Build, dir: &'a Path) -> Result<Installation<'a>> {
+        Ok(Installation { build, dir, network: network().context("network namespaces")? })
+    }
+
+    fn command(&self, host: &str, words: &str) -> Command {
+        let mut command = self.network.command(host, &self.build.0);
+        command.env_remove("SIXFOLD_SHIM").env("SIXFOLD_LOG_FILE_SIZE", "4MB");
+        command.args(words.split(' ')).current_dir(self.dir);
+        command
+    }
+
+    fn manage(&self, words: &str) -> Result<Value> {
+        let words = format!("{words} --json --config host1/etc/sixfold/agent.toml");
+        Ok(serde_json::from_str(&run(&mut self.command("host1", &words))?)?)
+    }
+
+    fn start(&self) -> Result<()> {
+        for (host, _) in HOSTS {
+            let mut services = self.command(host, &format!("services run --root {host}"));
+            services.stdout(Stdio::null()).stderr(Stdio::null()).spawn()?;
+        }
+        eventually(|| {
+            let (nodes, hosts) = (self.manage("node list")?, self.manage("cluster hosts")?);
+            let up = list(&nodes["nodes"]).iter().filter(|node| node["state"] == "up");
+            ensure!(up.count() == 6 && list(&hosts["hosts"]).len() == 3, "{nodes} {hosts}");
+            Ok(())
+        })
+    }
+
+    /// Runs SQL through a cluster's writer endpoint on the last host.
+    fn sql(&self, port: u16, sql: &str) -> Result<String> {
+        let url = format!("postgresql://postgres:{PASSWORD}@10.0.0.3:{port}/postgres");
+        let mut psql = self.network.command("host1", pg_bin().join("psql"));
+        Ok(run(psql.args(["-XqAtc", sql, &url]))?.trim().to_owned())
+    }
+
+    fn logs(&self) -> String {
+        let script = "tail -n 6 host?/var/log/sixfold/*.log host?/var/lib/sixfold/agent/log/*";
+        let output = Command::new("sh").args(["-c", script]).current_dir(self.dir).output();
+        output
+            .map(|output| String::from_utf8_lossy(&output.stdout).into_owned())
+            .unwrap_or_default()
+    }
+
+    fn set_up(&self) -> Result<()> {
+        let clocks = Clocks::new()?.context("libfaketime")?;
+        clocks.set("setup", -BACKDATED_SECONDS)?;
+        for (host, _) in HOSTS {
+            let set_up = match host {
+                "host1" => "init --hosts 10.0.0.1,10.0.0.2,10.0.0.3",
+                _ => "join host1/etc/sixfold/join.json",
+            };
+            for words in [
+                format!("{set_up} --no-start --root {host}"),
+                format!("cert renew {VALID_FOR} --dir {host}/etc/sixfold-tls"),
+                format!("cert renew {VALID_FOR} --dir {host}/etc/sixfold-tls/etcd"),
+            ] {
+                run(self.command(host, &words).envs(clocks.environment("setup")?))?;
+            }
+        }
+        Ok(())
+    }
+
+    fn fill(&self) -> Result<()> {
+        self.set_up()?;
+        self.start()?;
+        std::fs::write(self.dir.join("password"), PASSWORD)?;
+        let options = "--password-file password --set shared_buffers=16MB";
+        self.manage(&format!(
+            "cluster create main --engine-version 15 --instances 2 --set work_mem=7MB {options}"
+        ))?;
+        self.sql(5432, "create table t as select generate_series(1, 1000) n")?;
+        self.manage("volume clone main archive")?;
+        self.manage(&format!("cluster create archive --existing-volume --port 6000 {options}"))?;
+        self.manage("cluster stop archive")?;
+        self.manage("access-key create terraform")?;
+        self.sql(5432, "insert into t select generate_series(1001, 2000)").map(drop)
+    }
+
+    fn check(&self) -> Result<Lines> {
+        self.start()?;
+        let summary = "select count(*), sum(n), current_setting('work_mem') from t";
+        let found = eventually(|| self.sql(5432, summary))?;
+        ensure!(found == "2000|2001000|7MB", "cluster main has {found}");
+        eventually(|| self.sql(5432, "delete from t where n = 1"))?;
+        eventually(|| {
+            let main = self.manage("cluster show main")?;
+            let available =
+                list(&main["instances"]).iter().filter(|one| one["state"] == "available");
+            ensure!(available.count() == 2, "{main:#}");
+            Ok(())
+        })?;
+        ensure!(self.manage("cluster show archive")?["state"] == "stopped");
+        self.manage("cluster start archive")?;
+        let found = eventually(|| self.sql(6000, summary))?;
+        ensure!(found == "1000|500500|4MB", "cluster archive has {found}");
+        ensure!(self.manage("access-key list")?["access_keys"][0]["name"] == "terraform");
+        let mut seen = Lines::new();
+        for command in ["cluster show main", "cluster hosts"] {
+            note(&mut seen, command, "", &self.manage(command)?);
+        }
+        Ok(seen)
+    }
+}
+
+fn has_service_user() -> bool {
+    run(Command::new("id").arg("sixfold")).is_ok()
+}
+
+fn write(release: &Build, dir: &Path) -> Result<()> {
+    ensure!(!has_service_user(), "0.2.0 cannot start its nodes on a machine with a user `sixfold`");
+    std::fs::create_dir(dir)?;
+    open_to_everyone(dir)?;
+    std::fs::write(dir.join(ORIGIN_FILE), dir.to_string_lossy().as_bytes())?;
+    let installation = Installation::new(release, dir)?;
+    installation.fill().with_context(|| installation.logs())
+}
+
+fn entries(dir: PathBuf) -> Result<Vec<PathBuf>> {
+    std::fs::read_dir(dir)?.map(|entry| Ok(entry?.path())).collect()
+}
+
+fn relocate(dir: &Path) -> Result<()> {
+    let origin = std::fs::read_to_string(dir.join(ORIGIN_FILE))?;
+    for (host, _) in HOSTS {
+        for file in entries(dir.join(host).join("etc/sixfold"))? {
+            let text = std::fs::read_to_string(&file)?;
+            std::fs::write(file, text.replace(&origin, &dir.to_string_lossy()))?;
+        }
+    }
+    // Where that user exists, the services run as it, and `init` would have given it their files.
+    if has_service_user() {
+        let script = "chown -R sixfold: host?/var/lib/sixfold/[!a]* \
+                      host?/etc/sixfold-tls/{admin-api,control,node,etcd/etcd}-*";
+        run(Command::new("bash").args(["-c", script]).current_dir(dir))?;
+    }
+    Ok(())
+}
+
+fn open(build: &Build, dir: &Path, _: &Lines) -> Result<Lines> {
+    let installation = Installation::new(build, dir)?;
+    installation.check().with_context(|| installation.logs())
+}
