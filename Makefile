@@ -62,64 +62,75 @@ install:
 	apt-get update -qq; \
 	DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends $$missing
 
+# Ends a recipe whose tool cannot be had. That is an error, except for the tools of `make test`: the tests that need one
+# are skipped and named at the end, which `make ci` does not accept.
+UNAVAILABLE = exit 1
+install-test: UNAVAILABLE = { echo "  Going on; the tests that need it will be skipped." >&2; exit 0; }
+install: UNAVAILABLE = exit 1
+# Installs Debian packages as root, and names them for other users.
+apt_install = \
+  if [ "$$(id -u)" != 0 ]; then echo Missing: $(1). To install: sudo apt-get install $(1) >&2; $(UNAVAILABLE); fi; \
+  echo installing $(1); \
+  apt-get update -qq -o Acquire::Retries=0 -o Acquire::http::Timeout=30 || true; \
+  DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends $(1) || $(UNAVAILABLE)
+
 # For tests only: etcd (tests start their own members; the packaged service stays off), `ip` for network
 # namespaces, openssl for certificates, libfaketime for clock skew and systemd-analyze for the unit files.
-# Tests that need one of the last two are skipped without it, which `make ci` does not accept.
 FAKETIME := /usr/lib/x86_64-linux-gnu/faketime/libfaketimeMT.so.1
-install-test: install install-minio install-pg18 target/venv/installed
-	@missing=""; optional=""; \
+.PHONY: install-test-packages install-host-packages
+install-test: install install-test-packages install-host-packages install-minio install-pg18 target/venv/installed
+install-test-packages:
+	@missing=""; \
 	command -v etcd >/dev/null || missing="etcd-server"; \
 	command -v ip >/dev/null || missing="$$missing iproute2"; \
 	command -v openssl >/dev/null || missing="$$missing openssl"; \
-	[ -e $(FAKETIME) ] || optional="libfaketime"; \
-	command -v systemd-analyze >/dev/null || optional="$$optional systemd"; \
-	[ -n "$$missing$$optional" ] || exit 0; \
-	if [ "$$(id -u)" != 0 ]; then \
-	  echo "Missing: $$missing $$optional. Install them (sudo apt-get install $$missing $$optional)." >&2; \
-	  [ -z "$$missing" ]; exit; \
+	[ -e $(FAKETIME) ] || missing="$$missing libfaketime"; \
+	command -v systemd-analyze >/dev/null || missing="$$missing systemd"; \
+	[ -n "$$missing" ] || exit 0; \
+	if [ "$$(id -u)" = 0 ] && ! command -v etcd >/dev/null; then \
+	  install -d /etc/systemd/system; ln -sf /dev/null /etc/systemd/system/etcd.service; \
 	fi; \
-	echo "installing $$missing $$optional"; \
-	command -v etcd >/dev/null || { install -d /etc/systemd/system; ln -sf /dev/null /etc/systemd/system/etcd.service; }; \
-	export DEBIAN_FRONTEND=noninteractive; \
-	apt-get update -qq -o Acquire::Retries=0 -o Acquire::http::Timeout=30 || [ -z "$$missing" ]; \
-	[ -z "$$missing" ] || apt-get install -y -qq --no-install-recommends $$missing; \
-	[ -z "$$optional" ] || apt-get install -y -qq --no-install-recommends $$optional || \
-	  echo "cannot install $$optional; the tests that need it will be skipped" >&2
+	$(call apt_install,$$missing)
+
+# For the tests that boot hosts under systemd.
+install-host-packages:
+	@missing=""; \
+	PATH=$$PATH:/usr/sbin command -v debootstrap >/dev/null || missing="debootstrap"; \
+	command -v systemd-nspawn >/dev/null || missing="$$missing systemd-container"; \
+	command -v etcdctl >/dev/null || missing="$$missing etcd-client"; \
+	[ -n "$$missing" ] || exit 0; \
+	$(call apt_install,$$missing)
 
 # The S3 server of the backup tests: one on the PATH, or conda-forge's under target/.
 install-minio:
 	@! command -v minio >/dev/null && ! [ -x target/minio/bin/minio ] || exit 0; \
-	if ! command -v micromamba >/dev/null; then echo "Missing: minio. Put it on the PATH, or install micromamba." >&2; exit 1; fi; \
+	if ! command -v micromamba >/dev/null; then echo "Missing: minio. Put it on the PATH, or install micromamba." >&2; $(UNAVAILABLE); fi; \
 	echo "installing minio"; \
-	micromamba create --yes --quiet --prefix "$(CURDIR)/target/minio" --channel conda-forge minio-server
+	micromamba create --yes --quiet --prefix "$(CURDIR)/target/minio" --channel conda-forge minio-server || $(UNAVAILABLE)
 
 # PostgreSQL with pgvector. The server runs as another user, who must be able to read it.
 install-pg%:
 	@case $* in 17|18) ;; *) echo "PostgreSQL $* is not supported; use PG=15, 17 or 18." >&2; exit 1;; esac; \
 	! [ -x "$(call pg_bin_of,$*)/postgres" ] || exit 0; \
-	if ! command -v micromamba >/dev/null; then echo "Missing: PostgreSQL $*. Set SIXFOLD_PG$*_BIN to the directory of its programs, or install micromamba." >&2; exit 1; fi; \
+	if ! command -v micromamba >/dev/null; then echo "Missing: PostgreSQL $*. Set SIXFOLD_PG$*_BIN to the directory of its programs, or install micromamba." >&2; $(UNAVAILABLE); fi; \
 	echo "installing PostgreSQL $*"; \
-	micromamba create --yes --quiet --prefix "$(PG_HOME)/pg$*" --channel conda-forge postgresql=$* pgvector; \
+	micromamba create --yes --quiet --prefix "$(PG_HOME)/pg$*" --channel conda-forge postgresql=$* pgvector || $(UNAVAILABLE); \
 	chmod -R a+rX "$(PG_HOME)/pg$*"; chmod a+x "$(PG_HOME)"
 
 # The Python clients of the end-to-end tests, and their linter.
 target/venv/installed: tests/python/requirements.txt
-	@if ! python3 -c 'import ensurepip' 2>/dev/null; then \
-	  if [ "$$(id -u)" != 0 ]; then echo "Missing: python3-venv. Install it (sudo apt-get install python3-venv)." >&2; exit 1; fi; \
-	  apt-get update -qq; DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends python3-venv; \
-	fi
-	python3 -m venv target/venv
-	target/venv/bin/pip install --quiet --disable-pip-version-check --no-compile -r $<
-	@touch $@
+	@if ! python3 -c 'import ensurepip' 2>/dev/null; then $(call apt_install,python3-venv); fi; \
+	echo "installing the Python packages of $<"; \
+	python3 -m venv target/venv || $(UNAVAILABLE); \
+	target/venv/bin/pip install --quiet --disable-pip-version-check --no-compile -r $< || $(UNAVAILABLE); \
+	touch $@
 
 # The console's build tools, and the browser of its tests.
 .PHONY: console lint-console install-browser install-aws
 console/node_modules/.package-lock.json: console/package-lock.json
-	@if ! command -v npm >/dev/null; then \
-	  if [ "$$(id -u)" != 0 ]; then echo "Missing: npm. Install it (sudo apt-get install npm)." >&2; exit 1; fi; \
-	  apt-get update -qq; DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends npm; \
-	fi
-	cd console && npm ci --no-audit --no-fund --ignore-scripts
+	@if ! command -v npm >/dev/null; then $(call apt_install,npm); fi; \
+	echo "installing the console's packages"; \
+	cd console && npm ci --no-audit --no-fund --ignore-scripts || $(UNAVAILABLE)
 console: console/node_modules/.package-lock.json
 	cd console && npm run --silent build
 lint-console: console/node_modules/.package-lock.json
@@ -128,8 +139,7 @@ lint: lint-console
 install-test: install-browser
 install-browser: console/node_modules/.package-lock.json
 	@! [ -x "$(or $(SIXFOLD_CHROMIUM),/usr/bin/chromium)" ] || exit 0; \
-	if [ "$$(id -u)" != 0 ]; then echo "Missing: chromium. Install it (sudo apt-get install chromium), or set SIXFOLD_CHROMIUM." >&2; exit 1; fi; \
-	apt-get update -qq; DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends chromium fonts-dejavu-core
+	$(call apt_install,chromium fonts-dejavu-core)
 
 # The aws CLI, OpenTofu and its AWS provider.
 test-full: install-aws
@@ -191,10 +201,7 @@ install-mysql:
 	command -v mariadb-dump >/dev/null || missing="$$missing mariadb-client"; \
 	$(if $(filter bench,$(MAKECMDGOALS)),command -v sysbench >/dev/null || missing="$$missing sysbench";) \
 	[ -n "$$missing" ] || exit 0; \
-	if [ "$$(id -u)" != 0 ]; then echo "Missing: $$missing. Install them (sudo apt-get install $$missing)." >&2; exit 1; fi; \
-	echo "installing $$missing"; \
-	apt-get update -qq; \
-	DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends $$missing
+	$(call apt_install,$$missing)
 
 # MariaDB's own InnoDB tests. Their packages are only unpacked, because installing them would start a server.
 target/mariadb-test/extracted:
@@ -274,7 +281,7 @@ test-upgrade: install-test released
 	$(WITH_RELEASE) ::with_release_ $(if $(filter 0.1.0,$(RELEASES)),,--skip ::with_release_0_1_)
 
 upgrade-fixtures: install-test released
-	SIXFOLD_REGENERATE=1 $(WITH_RELEASE) $(foreach release,$(RELEASES),upgrade::regenerate_$(call short_name_of,$(release)))
+	SIXFOLD_REGENERATE=$(or $(ARGS),all) $(WITH_RELEASE) $(foreach release,$(RELEASES),upgrade::regenerate_$(call short_name_of,$(release)))
 
 # Pins the last release's Rust items. rustdoc's JSON is unstable; pin_api.py reads that of Rust 1.95.
 released-api: last-release

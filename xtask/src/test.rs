@@ -29,7 +29,7 @@ const JOBS_MAX: usize = 8;
 struct Options {
     /// All tests, seeds and rounds, on a real disk.
     full: bool,
-    /// A test that is skipped for a missing program fails the run.
+    /// A skipped test fails the run.
     strict: bool,
     jobs: Option<usize>,
     /// Only tests whose `binary::module::name` contains one of these.

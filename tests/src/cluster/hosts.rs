@@ -39,6 +39,9 @@ impl Hosts {
     /// # Errors
     /// When something cannot be started.
     pub fn start() -> Result<Option<Hosts>> {
+        if !crate::installed::program("etcd") {
+            return Ok(None);
+        }
         let Some(network) = Namespaces::new(&ADDRESSES) else { return Ok(None) };
         let dir = tempfile::Builder::new().prefix("sixfold-e2e-").tempdir()?;
         open_to_everyone(dir.path())?;

@@ -29,6 +29,9 @@ impl Namespaces {
     /// Hosts of these names and addresses. None, and the reason printed, where this process may not make any.
     #[must_use]
     pub fn new(hosts: &[(&'static str, &'static str)]) -> Option<Namespaces> {
+        if !crate::installed::program("ip") {
+            return None;
+        }
         remove_left();
         adopt_orphans();
         let prefix = format!("{PREFIX}{}-", std::process::id());

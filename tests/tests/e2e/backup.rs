@@ -136,6 +136,9 @@ fn check_moment(client: &mut Client, (time, least, most): &Moment) -> Result<()>
 
 #[test]
 fn a_lost_cluster_is_restored_from_s3_to_moments_across_failover_and_growth() -> Result<()> {
+    if !tests::installed::minio() {
+        return Ok(());
+    }
     let minio = Minio::start()?;
     let environment = minio.environment();
     let with = |arguments: &[&str]| Options {

@@ -9,6 +9,9 @@ const HOUR: i64 = 3_600;
 
 #[test]
 fn clocks_that_differ_by_hours_and_jump_change_nothing() -> Result<()> {
+    if !tests::installed::program("etcd") {
+        return Ok(());
+    }
     let Some(clocks) = Clocks::new()? else { return Ok(()) };
     let everybody = || CONTROLS.into_iter().chain(NODES).chain(["writer", "replica"]);
     for (at, name) in everybody().enumerate() {

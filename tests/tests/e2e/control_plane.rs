@@ -12,6 +12,9 @@ use tests::{Deployment, Etcd, Instance, Ledger};
 
 #[test]
 fn etcd_is_a_store_with_a_member_down() -> Result<()> {
+    if !tests::installed::program("etcd") {
+        return Ok(());
+    }
     let mut etcd = Etcd::start()?;
     // The one that is asked first.
     etcd.kill(0)?;
@@ -92,6 +95,9 @@ fn lead_elsewhere_during(
 
 #[test]
 fn what_a_leader_began_another_finishes_and_commits_need_none() -> Result<()> {
+    if !tests::installed::program("etcd") {
+        return Ok(());
+    }
     let mut cluster = Deployment::start()?;
     let records = cluster.etcd.store("/sixfold")?;
 
@@ -180,6 +186,9 @@ fn lose_the_leader(
 
 #[test]
 fn attachments_and_failovers_in_which_the_leader_dies_are_finished_by_another() -> Result<()> {
+    if !tests::installed::program("etcd") {
+        return Ok(());
+    }
     let mut cluster = Deployment::start()?;
     let (records, control) = (cluster.etcd.store("/sixfold")?, cluster.control());
     let start = |name: &'static str| {
@@ -236,6 +245,9 @@ fn attachments_and_failovers_in_which_the_leader_dies_are_finished_by_another() 
 
 #[test]
 fn records_of_another_cluster_are_refused_by_name_and_left_alone() -> Result<()> {
+    if !tests::installed::program("etcd") {
+        return Ok(());
+    }
     let (etcd, dir) = (Etcd::start()?, tempfile::tempdir()?);
     let control = |home: &str, prefix: &str| -> Result<(Child, String)> {
         let address = format!("127.0.0.1:{}", free_port_pair()?);

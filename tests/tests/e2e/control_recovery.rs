@@ -165,6 +165,9 @@ fn the_ledger_is_complete_after_the_store_is_rolled_back_and_after_it_is_deleted
 
 #[test]
 fn an_etcd_snapshot_is_noticed_and_one_node_address_rebuilds_the_store() -> Result<()> {
+    if !tests::installed::program("etcd") {
+        return Ok(());
+    }
     let mut cluster = Deployment::start()?;
     let records = cluster.etcd.store("/sixfold")?;
     let run = |cluster: &Deployment, arguments: &[&str]| -> Result<Vec<u8>> {

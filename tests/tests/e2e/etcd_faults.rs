@@ -59,6 +59,9 @@ impl Drop for Control {
 
 #[test]
 fn a_frozen_etcd_follower_does_not_depose_the_leader() -> Result<()> {
+    if !tests::installed::program("etcd") {
+        return Ok(());
+    }
     let etcd = Etcd::start()?;
     // Without a write, and with one that hangs at the frozen member.
     for (prefix, writes) in [("/idle", false), ("/writing", true)] {
@@ -89,6 +92,9 @@ fn a_frozen_etcd_follower_does_not_depose_the_leader() -> Result<()> {
 
 #[test]
 fn a_control_process_that_starts_on_a_full_etcd_says_what_to_do_and_waits() -> Result<()> {
+    if !tests::installed::program("etcd") {
+        return Ok(());
+    }
     let etcd = Etcd::start()?;
     etcd.set_full(true)?;
     let mut control = Control::start(&etcd.endpoints(), "/sixfold")?;

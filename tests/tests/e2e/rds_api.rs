@@ -78,9 +78,14 @@ fn check_anonymous_requests(cluster: &Cluster) -> Result<()> {
 #[test]
 fn the_console_shows_a_lost_zone_and_boto3_manages_a_cluster() -> Result<()> {
     let (cluster, _backup) = cluster(&[])?;
-    chromium(&cluster, "quick")?;
+    if tests::installed::browser() {
+        chromium(&cluster, "quick")?;
+    }
     check_anonymous_requests(&cluster)?;
-    python(&cluster, &["quick"])
+    if tests::installed::python_clients() {
+        python(&cluster, &["quick"])?;
+    }
+    Ok(())
 }
 
 mod full {

@@ -157,6 +157,9 @@ fn clients_find_the_writer_wherever_it_is() -> Result<()> {
 
 #[test]
 fn tls_and_passwords_are_between_client_and_server() -> Result<()> {
+    if !tests::installed::program("openssl") {
+        return Ok(());
+    }
     let dir = tempfile::tempdir()?;
     tests::cluster::open_to_everyone(dir.path())?;
     let home = dir.path().join("stock");

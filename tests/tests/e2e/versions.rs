@@ -102,6 +102,9 @@ fn survives(major: u32, checksums: &str, more: &[&str]) -> Result<Cluster> {
 
 #[test]
 fn postgresql_18_survives_a_failover_and_a_wiped_cache() -> Result<()> {
+    if !tests::installed::postgresql(18) {
+        return Ok(());
+    }
     let mut cluster = survives(18, "on", &[])?;
     ensure!(cluster.sixfold(&["volume", "list", "--json"])?.contains("\"18\""));
 

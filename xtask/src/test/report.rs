@@ -1,6 +1,7 @@
 //! What a test run prints: libtest's own lines for each job, then times, skipped tests and totals.
 
 use std::cmp::Reverse;
+use std::collections::BTreeSet;
 use std::fmt::Write as _;
 use std::path::Path;
 use std::time::Duration;
@@ -49,13 +50,14 @@ pub(super) fn summary(outcomes: &[Outcome], time: Duration, times_file: &Path) -
         }
     }
     std::fs::write(times_file, table).with_context(|| times_file.display().to_string())?;
-    let mut skipped = 0;
-    for outcome in outcomes {
-        for line in skips(outcome, MISSING_PROGRAM).chain(skips(outcome, MISSING_PRIVILEGE)) {
-            println!("WARNING: {}: {line}", outcome.name);
-            skipped += 1;
-        }
+    let skips: Vec<_> = outcomes.iter().flat_map(skips).collect();
+    if !skips.is_empty() {
+        println!(
+            "\nSkipped, wholly or in part (as root and with micromamba, `make test` runs them all):"
+        );
     }
+    skips.iter().for_each(|(test, reason)| println!("  {test}: {reason}"));
+    let skipped = skips.iter().map(|(test, _)| test).collect::<BTreeSet<_>>().len();
     let count = |verdict| tests.iter().filter(|test| test.verdict == verdict).count();
     let [passed, failed, ignored] = [Verdict::Passed, Verdict::Failed, Verdict::Ignored].map(count);
     println!(
@@ -65,7 +67,7 @@ pub(super) fn summary(outcomes: &[Outcome], time: Duration, times_file: &Path) -
     Ok(())
 }
 
-/// What makes the run fail. With `strict`, so does a test skipped for a missing program.
+/// What makes the run fail. With `strict`, so does every skipped test.
 pub(super) fn complaints(outcome: &Outcome, strict: bool) -> Vec<String> {
     let failed = outcome.tests.iter().filter(|test| test.verdict == Verdict::Failed);
     let mut complaints: Vec<_> = failed.map(|test| format!("failed: {}", test.name)).collect();
@@ -75,15 +77,31 @@ pub(super) fn complaints(outcome: &Outcome, strict: bool) -> Vec<String> {
         complaints.push(format!("failed: {} ({failure})", outcome.name));
     }
     if strict {
-        let skipped = skips(outcome, MISSING_PROGRAM);
-        complaints.extend(skipped.map(|line| format!("{}: {line}", outcome.name)));
+        let skips = skips(outcome).into_iter();
+        complaints.extend(skips.map(|(test, reason)| format!("skipped: {test}: {reason}")));
     }
     complaints
 }
 
-fn skips<'a>(outcome: &'a Outcome, prefix: &'a str) -> impl Iterator<Item = &'a str> {
-    let lines = outcome.stdout.lines().chain(outcome.stderr.lines());
-    lines.filter(move |line| line.starts_with(prefix))
+/// The skipped tests and their reasons. libtest puts a heading above what each test has printed.
+fn skips(outcome: &Outcome) -> BTreeSet<(String, String)> {
+    let binary = outcome.name.split("::").next().unwrap_or_default();
+    let mut found = BTreeSet::new();
+    for output in [&outcome.stdout, &outcome.stderr] {
+        let mut test = outcome.name.clone();
+        for line in output.lines() {
+            let heading =
+                line.strip_prefix("---- ").and_then(|rest| rest.strip_suffix(" stdout ----"));
+            if let Some(name) = heading {
+                test = format!("{binary}::{name}");
+            } else if let Some(reason) = line.strip_prefix(MISSING_PROGRAM) {
+                found.insert((test.clone(), reason.to_owned()));
+            } else if let Some(reason) = line.strip_prefix(MISSING_PRIVILEGE) {
+                found.insert((test.clone(), format!("needs root; {reason}")));
+            }
+        }
+    }
+    found
 }
 
 #[cfg(test)]
@@ -91,11 +109,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_missing_program_fails_a_strict_run_only() {
-        let printed = |text: &str| Outcome { stdout: text.to_owned(), ..Outcome::default() };
-        assert_eq!(complaints(&printed("skipped: no etcd\n"), true).len(), 1);
-        assert!(complaints(&printed("skipped: no etcd\n"), false).is_empty());
-        assert!(complaints(&printed("skipped (no privilege): mount\n"), true).is_empty());
+    fn every_skip_fails_a_strict_run_only_and_is_named() {
+        let stdout = "---- a::one stdout ----\nskipped: no etcd\n\n\
+                      ---- a::two stdout ----\nskipped (no privilege): mount\n";
+        let outcome = Outcome { name: "it::a".into(), stdout: stdout.into(), ..Outcome::default() };
+        assert!(complaints(&outcome, false).is_empty());
+        assert_eq!(
+            complaints(&outcome, true),
+            ["skipped: it::a::one: no etcd", "skipped: it::a::two: needs root; mount"]
+        );
     }
 
     #[test]

@@ -47,6 +47,9 @@ fn start_etcd(dir: &Path, identity: &Path, port: u16) -> Result<Running> {
 
 #[test]
 fn the_control_plane_verifies_etcd_and_logs_in_with_a_certificate_and_a_password() -> Result<()> {
+    if !tests::installed::program("etcd") {
+        return Ok(());
+    }
     let scratch = tempfile::tempdir()?;
     let (dir, port) = (scratch.path(), free_port_pair()?);
     let authority = Authority::create(&dir.join("tls"), None)?;
