@@ -8,9 +8,10 @@ use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
 use registry::{
-    Client, NodeHeartbeat, NodeHeartbeatAnswer, NodeMetadata, NodeRegistered, NodeRegistration,
-    ProblemCode,
+    Client, NodeFailure, NodeHeartbeat, NodeHeartbeatAnswer, NodeMetadata, NodeRegistered,
+    NodeRegistration, ProblemCode,
 };
+use types::NodeId;
 
 use crate::net::channels::{LOG_LOOP, Mail, Post};
 use crate::shared::Shared;
@@ -108,6 +109,14 @@ pub(crate) fn run(
         }
     }
     Ok(())
+}
+
+/// Tells the control plane why this node cannot serve, so that operators see it there (rule N24).
+pub(crate) fn report_failure(client: &Client, node: NodeId, error: String) {
+    let failure = NodeFailure::new(std::process::id(), error);
+    if let Err(error) = client.report_node_failure(node, &failure) {
+        tracing::debug!(%error, "cannot report the failure to the control plane");
+    }
 }
 
 /// Sleeps, but wakes up for the end and when a writer has hung up (the thread is unparked).

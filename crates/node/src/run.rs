@@ -8,11 +8,13 @@ use std::thread;
 
 use anyhow::Context as _;
 use env::RealDisk;
+use registry::Client;
 use signal_hook::consts::{SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
 
 use crate::config::NodeConfig;
 use crate::engines::ByKey;
+use crate::heartbeat::report_failure;
 use crate::node::{Node, Stopper};
 
 /// Runs a node until SIGTERM or SIGINT.
@@ -34,6 +36,15 @@ pub fn run_with(
     telemetry::init_logging("node", config.name.as_str())?;
     telemetry::stop_on_panic();
     telemetry::raise_open_files();
+    serve(config, beside).inspect_err(|error| {
+        report_failure(&Client::new(&config.control), config.name, format!("{error:#}"));
+    })
+}
+
+fn serve(
+    config: &NodeConfig,
+    beside: impl FnOnce(&Node) -> anyhow::Result<()>,
+) -> anyhow::Result<()> {
     let _lock = lock(&config.data_dir)?;
     let mut signals = Signals::new([SIGTERM, SIGINT]).context("cannot handle signals")?;
     let order = Arc::new(StopOrder::default());

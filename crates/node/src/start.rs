@@ -18,6 +18,7 @@ use types::{ClusterId, Engine, Incarnation};
 use wire::SegmentSpec;
 
 use crate::config::NodeConfig;
+use crate::heartbeat::report_failure;
 use crate::keys;
 use crate::metadata::Metadata;
 
@@ -103,7 +104,8 @@ pub(crate) fn start(
                     masters,
                 )
             };
-            let (store, restored) = once_there_is_room(open, stopping)
+            let report = |error| report_failure(client, config.name, error);
+            let (store, restored) = once_there_is_room(open, report, stopping)
                 .with_context(|| format!("cannot open the store in {}", dir.display()))?;
             (identity, store, restored)
         }
@@ -167,6 +169,7 @@ fn introduce(
 /// Opens a store, as soon as the disk has room for what an opening writes.
 fn once_there_is_room<T>(
     open: impl Fn() -> Result<T, StoreError>,
+    report: impl Fn(String),
     stopping: &dyn Fn() -> bool,
 ) -> Result<T, StoreError> {
     let mut told = false;
@@ -176,6 +179,7 @@ fn once_there_is_room<T>(
                 if !told {
                     tracing::error!(%error, "disk full: waiting for free space to open the store");
                 }
+                report(format!("disk full: waiting for free space to open the store ({error})"));
                 told = true;
                 thread::sleep(ASK_AGAIN);
             }

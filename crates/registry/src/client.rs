@@ -6,8 +6,8 @@
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use serde::Serialize;
 use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
 use tls::{Credentials, Expect, Role};
 use types::{NodeId, VolumeId};
 
@@ -36,6 +36,8 @@ const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// While control processes answer that none leads, one is being chosen: for so long it is waited for.
 const CHOSEN_WITHIN: Duration = Duration::from_secs(10);
+/// The same while all of them say that they have long been without their store: no election is under way then.
+const STORE_BACK_WITHIN: Duration = Duration::from_secs(1);
 const ASK_AGAIN: Duration = Duration::from_millis(200);
 
 /// A control plane: one process or several.
@@ -47,6 +49,8 @@ pub struct Client {
     control: ureq::Agent,
     /// For the routes of a storage node.
     node: ureq::Agent,
+    /// Longest wait for an election.
+    patience: Duration,
 }
 
 impl Client {
@@ -73,7 +77,13 @@ impl Client {
             leader: Arc::new(Mutex::new(first)),
             control: agent(Role::Control),
             node: agent(Role::Node),
+            patience: CHOSEN_WITHIN,
         }
+    }
+
+    /// The same client, but it does not wait for an election.
+    pub(crate) fn impatient(&self) -> Client {
+        Client { patience: Duration::ZERO, ..self.clone() }
     }
 
     /// The agent that accepts only the kind of server that has this route.
@@ -352,14 +362,16 @@ impl Client {
         let began = Instant::now();
         let mut pause = Duration::ZERO;
         loop {
-            let (mut refused, mut silent) = (None, None);
+            let (mut refused, mut silent, mut may_elect) = (None, None, false);
             for address in self.in_turn() {
                 match ask(&address) {
                     Ok(answer) => {
                         self.follow(address);
                         return Ok(answer);
                     }
-                    Err(Failure::NotLeader(NotLeader { problem, leader })) => {
+                    Err(Failure::NotLeader(Refusal { refusal, store_is_down })) => {
+                        let NotLeader { problem, leader } = refusal;
+                        may_elect |= !store_is_down;
                         leader.into_iter().for_each(|leader| self.follow(leader));
                         refused = Some(problem);
                     }
@@ -367,8 +379,11 @@ impl Client {
                     Err(Failure::Other(error)) => return Err(error),
                 }
             }
+            let patience =
+                self.patience.min(if may_elect { CHOSEN_WITHIN } else { STORE_BACK_WITHIN });
             match (refused, silent) {
-                (Some(problem), _) if began.elapsed() > CHOSEN_WITHIN => {
+                // The first round may only have found out who leads.
+                (Some(problem), _) if began.elapsed() > patience && !pause.is_zero() => {
                     return Err(Error::Refused(problem));
                 }
                 (None, reason) => {
@@ -384,9 +399,19 @@ impl Client {
     }
 }
 
+/// The answer of a control process that does not lead.
+#[derive(Deserialize)]
+struct Refusal {
+    #[serde(flatten)]
+    refusal: NotLeader,
+    /// It has not reached the control store for longer than an election takes.
+    #[serde(default)]
+    store_is_down: bool,
+}
+
 /// Why one address did not do it.
 enum Failure {
-    NotLeader(NotLeader),
+    NotLeader(Refusal),
     /// There is no answer, for this reason.
     Silent(String),
     Other(Error),
@@ -424,8 +449,9 @@ fn read<A: DeserializeOwned>(
         // Like a failed handshake: it passes when the certificates do.
         Ok(problem) if status == 401 => Err(Failure::Silent(problem.message)),
         Ok(problem) if problem.code == ProblemCode::NotLeader => {
-            let refusal = serde_json::from_str(&body);
-            Err(Failure::NotLeader(refusal.unwrap_or(NotLeader { problem, leader: None })))
+            let plain =
+                Refusal { refusal: NotLeader { problem, leader: None }, store_is_down: false };
+            Err(Failure::NotLeader(serde_json::from_str(&body).unwrap_or(plain)))
         }
         Ok(problem) => Err(Failure::Other(Error::Refused(problem))),
         Err(_) => Err(foreign(format!("{path} returned {status}"))),
@@ -505,6 +531,15 @@ mod tests {
         let error = Client::new(&not_leader(None).0).volumes().expect_err("nobody leads");
         assert_eq!(error.code(), Some(ProblemCode::NotLeader));
         assert!(error.is_temporary());
+    }
+
+    #[test]
+    fn no_election_is_waited_for_while_the_control_store_is_down() {
+        let body = r#"{"code":"not_leader","message":"no leader","store_is_down":true}"#;
+        let (address, asked) = answer("503 Unavailable", body.to_owned());
+        let error = Client::new(&address).volumes().expect_err("nobody leads");
+        assert_eq!(error.code(), Some(ProblemCode::NotLeader));
+        assert!(asked.load(Ordering::SeqCst) <= 8, "it asked for more than a second");
     }
 
     #[test]

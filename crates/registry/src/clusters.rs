@@ -9,6 +9,7 @@ use std::net::{IpAddr, SocketAddr};
 use serde::{Deserialize, Serialize};
 use types::VolumeId;
 
+use crate::cluster_states::SentStatus;
 use crate::documents::token;
 use crate::{Client, EngineVersion, Error, Problem, ProblemCode, text};
 
@@ -336,6 +337,11 @@ pub enum DbState {
     Deleting,
     /// It does not work; `problem` says why. The agent keeps trying.
     Failed,
+    /// Writes have stopped, until the cause in `problem` is gone.
+    Stalled,
+    /// A cluster's volume has reached its size limit, so writes that need more space fail.
+    #[serde(rename = "storage-full")]
+    StorageFull,
 }
 
 impl DbState {
@@ -353,18 +359,21 @@ impl DbState {
             DbState::Paused => "paused",
             DbState::Deleting => "deleting",
             DbState::Failed => "failed",
+            DbState::Stalled => "stalled",
+            DbState::StorageFull => "storage-full",
         }
     }
 }
 
 /// A cluster's record and what is observed of it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(from = "SentStatus", into = "SentStatus")]
 pub struct ClusterStatus {
     /// The record.
     pub cluster: DbCluster,
     /// Its state.
     pub state: DbState,
-    /// Why it has failed.
+    /// Why it has failed or takes no writes.
     pub problem: Option<String>,
     /// One entry for each of the record's instances, in the same order.
     pub instances: Vec<InstanceStatus>,
@@ -385,7 +394,7 @@ pub struct InstanceStatus {
     pub pending_forwarding: bool,
     /// A replica's lag.
     pub lag_ms: Option<u64>,
-    /// Why it has failed.
+    /// Why it has failed or takes no writes.
     pub problem: Option<String>,
 }
 

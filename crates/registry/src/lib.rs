@@ -6,13 +6,14 @@
 //!
 //! Reading order: [`text`] (how identities become JSON); one module per resource: `nodes`, `groups`, `volumes`,
 //! `engine`, `instances`, `failover`, `metadata`, `encryption`, `endpoints`, `status`, `backup`, `rewind`, `seed`, `check` (served by the nodes themselves),
-//! `clusters`, `hosts`, `host_marks`, `documents`; [`error`] (what a caller
+//! `clusters`, `hosts`, `host_marks`, `documents`, `health`; [`error`] (what a caller
 //! does next), [`client`].
 
 mod address_block;
 mod backup;
 mod check;
 mod client;
+mod cluster_states;
 mod clusters;
 mod documents;
 mod encryption;
@@ -22,6 +23,7 @@ mod error;
 mod failover;
 mod global;
 mod groups;
+mod health;
 mod host_marks;
 mod hosts;
 mod instances;
@@ -47,6 +49,7 @@ pub use error::{Error, NotLeader, Problem, ProblemCode};
 pub use failover::*;
 pub use global::*;
 pub use groups::*;
+pub use health::*;
 pub use host_marks::HostMark;
 pub use hosts::*;
 pub use instances::*;

@@ -137,7 +137,7 @@ pub struct NodeInfo {
     pub incarnation: Incarnation,
     /// Its process as last registered.
     pub pid: u32,
-    /// Milliseconds since it was last heard; none when not since this control plane started.
+    /// Milliseconds since its last heartbeat with an open store; none when not since this control plane started.
     pub seen_ms_ago: Option<u64>,
     /// What it is for.
     #[serde(default)]

@@ -56,6 +56,13 @@ impl Accounts {
         held.find(|one| one.volume == volume && one.group == group).map(|one| one.full)
     }
 
+    /// The copies that do not vote or serve, by volume and group.
+    pub(crate) fn rebuilding(&self) -> impl Iterator<Item = (VolumeId, u32, NodeId)> {
+        self.held.iter().flat_map(|(node, held)| {
+            held.iter().filter(|copy| !copy.full).map(|copy| (copy.volume, copy.group, *node))
+        })
+    }
+
     pub(crate) fn note_opened(&mut self, volume: VolumeId, instance: &str) {
         self.opened.insert(volume, (instance.to_owned(), Instant::now()));
     }

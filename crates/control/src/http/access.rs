@@ -19,6 +19,8 @@ use crate::service::Service;
 /// An instance is further limited to its own volume, and a heartbeat to its sender's name.
 pub(crate) const RULES: &[Rule] = &[
     Rule::new("POST /nodes", &[Node]).routine(),
+    Rule::new("POST /nodes/{name}/failure", &[Node]).routine(),
+    Rule::new("GET /health", &[Operator]),
     Rule::new("POST /backup/heartbeats", &[Node]).routine(),
     Rule::new("POST /replication/heartbeats", &[Node]).routine(),
     Rule::new("POST /replication/requests", &[Node]).routine(),
@@ -114,6 +116,7 @@ fn named_volumes(
     let parts: Vec<&str> = path.split('/').skip(1).collect();
     match (who.role(), &parts[..]) {
         (Node, ["nodes"]) => is_own("name", who.name()).map(|()| Vec::new()),
+        (Node, ["nodes", name, "failure"]) if who.name() == Some(*name) => Ok(Vec::new()),
         (Node, ["backup", "heartbeats"] | ["replication", _]) => {
             is_own("node", who.name()).map(|()| Vec::new())
         }

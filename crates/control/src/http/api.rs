@@ -38,6 +38,8 @@ pub(crate) fn routes(service: Arc<Service>) -> Router {
     Router::new()
         .route("/nodes", post(register))
         .route("/nodes/{name}/duty", post(duty))
+        .route("/nodes/{name}/failure", post(node_failure))
+        .route("/health", get(health))
         .route("/topology", get(topology))
         .route("/volumes", get(volumes).post(create_volume))
         .route("/volumes/seeded", post(create_seeded))
@@ -81,6 +83,18 @@ async fn register(State(service): Shared, body: Body<NodeHeartbeat>) -> Response
 
 async fn duty(State(service): Shared, Path(name): Path<String>, body: Body<SetDuty>) -> Response {
     with_body(service, body, move |service, wish| service.set_duty(&name, wish.duty)).await
+}
+
+async fn node_failure(
+    State(service): Shared,
+    Path(name): Path<String>,
+    body: Body<registry::NodeFailure>,
+) -> Response {
+    with_body(service, body, move |service, failure| service.node_failed(&name, &failure)).await
+}
+
+async fn health(State(service): Shared) -> Response {
+    perform(service, |service| Ok(service.health_report())).await
 }
 
 async fn rescue(State(service): Shared, Path(id): Path<String>, body: Body<Rescue>) -> Response {

@@ -1,16 +1,21 @@
 //! What a control process answers: the API while it leads, else where the leader is.
 
 use std::sync::{Arc, Mutex, PoisonError};
+use std::time::{Duration, Instant};
 
 use axum::extract::{Request, State};
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use axum::{Json, Router};
 use registry::{NotLeader, ProblemCode};
+use serde::Serialize;
 use tower::ServiceExt as _;
 
 use crate::leader::election::Seat;
 use crate::policy::decide::problem;
+
+/// A store that has not answered for so long is down: its own elections are shorter.
+const STORE_DOWN_AFTER: Duration = Duration::from_secs(5);
 
 /// What it answers now.
 pub(crate) enum Answers {
@@ -20,6 +25,17 @@ pub(crate) enum Answers {
     Elsewhere(String),
     /// Nobody, as far as is known here, and why.
     Nobody(String),
+    /// The same, because the control store has been unusable since then.
+    NoStore(String, Instant),
+}
+
+/// The answer of a process that does not lead.
+#[derive(Serialize)]
+struct Refusal {
+    #[serde(flatten)]
+    refusal: NotLeader,
+    /// Clients need not wait for an election.
+    store_is_down: bool,
 }
 
 /// The one place where this is changed.
@@ -36,28 +52,45 @@ impl Front {
         *self.0.lock().unwrap_or_else(PoisonError::into_inner) = answers;
     }
 
-    /// Whether this has not been the reason why nobody leads.
-    pub fn is_news(&self, reason: &str) -> bool {
-        let now = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        !matches!(&*now, Answers::Nobody(known) if known == reason)
+    /// The control store has been unusable since `since`, or longer. Returns whether the reason is a new one.
+    pub fn lacks_store(&self, reason: &str, since: Instant) -> bool {
+        let mut answers = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let (is_news, since) = match &*answers {
+            Answers::NoStore(known, earlier) => (known != reason, *earlier),
+            _ => (true, since),
+        };
+        *answers = Answers::NoStore(reason.to_owned(), since);
+        is_news
     }
 
-    fn now(&self) -> Result<Router, NotLeader> {
+    fn now(&self) -> Result<Router, Refusal> {
+        let not_leader = |message, leader| NotLeader {
+            problem: problem(ProblemCode::NotLeader, message),
+            leader,
+        };
         let refuse = |message: String, leader: Option<String>| {
-            Err(NotLeader { problem: problem(ProblemCode::NotLeader, message), leader })
+            Err(Refusal { refusal: not_leader(message, leader), store_is_down: false })
         };
         match &*self.0.lock().unwrap_or_else(PoisonError::into_inner) {
             Answers::Api(api, seat) if seat.is_sure() => Ok(api.clone()),
             Answers::Api(..) => {
                 let message = "this control process cannot confirm that it is the leader: the control \
-                     store is not responding; commits are not affected";
+                     store is not responding";
                 refuse(message.to_owned(), None)
             }
             Answers::Elsewhere(leader) => refuse(
                 format!("this control process is not the leader; the leader is at {leader}"),
                 Some(leader.clone()),
             ),
-            Answers::Nobody(reason) => refuse(
+            Answers::NoStore(reason, since) if since.elapsed() >= STORE_DOWN_AFTER => {
+                let message = format!(
+                    "no control-plane leader: the control store is unavailable, as when most of its \
+                     hosts are down. Nothing can fail over or change, and if three storage nodes are down \
+                     too, writes have stopped; run `sixfold doctor` ({reason})"
+                );
+                Err(Refusal { refusal: not_leader(message, None), store_is_down: true })
+            }
+            Answers::Nobody(reason) | Answers::NoStore(reason, _) => refuse(
                 format!("no control-plane leader yet ({reason}); retry in a few seconds"),
                 None,
             ),

@@ -112,12 +112,11 @@ impl Candidate {
     }
 
     /// Tells why there is no leader as far as is known here; that is waited out.
-    fn excuse(&self, error: &MetaError) -> Standing {
+    fn excuse(&self, error: &MetaError, since: Instant) -> Standing {
         let reason = error.to_string();
-        if self.front.is_news(&reason) {
+        if self.front.lacks_store(&reason, since) {
             tracing::warn!(reason, "cannot take part in the leader election; retrying");
         }
-        self.front.set(Answers::Nobody(reason));
         Standing::Waits
     }
 
@@ -178,7 +177,8 @@ impl Candidate {
             if stopped.try_recv() != Err(mpsc::TryRecvError::Empty) {
                 return;
             }
-            standing = self.campaign().unwrap_or_else(|error| self.excuse(&error));
+            let begun = Instant::now();
+            standing = self.campaign().unwrap_or_else(|error| self.excuse(&error, begun));
         }
     }
 }
@@ -197,7 +197,7 @@ impl Terms {
     /// What does not pass by itself: records that are not this control plane's.
     pub fn start(candidate: Candidate) -> anyhow::Result<Terms> {
         let first = match candidate.campaign() {
-            Err(error) if error.is_temporary() => candidate.excuse(&error),
+            Err(error) if error.is_temporary() => candidate.excuse(&error, Instant::now()),
             Err(error) => return Err(error.into()),
             Ok(standing) => standing,
         };

@@ -20,4 +20,5 @@ pub(crate) mod rewind;
 pub mod roles;
 pub(crate) mod seed;
 pub(crate) mod staleness;
+pub(crate) mod stalls;
 pub(crate) mod volumes;

@@ -51,7 +51,7 @@ impl Clusters {
 
 impl Inner {
     /// Makes changes durable, then believes them (rule C1).
-    fn commit_records(&mut self, changes: Vec<RecordChange>) -> Result<(), Problem> {
+    pub(super) fn commit_records(&mut self, changes: Vec<RecordChange>) -> Result<(), Problem> {
         if !changes.is_empty() {
             self.check_store()?;
             self.store.commit_records(&changes)?;
@@ -60,7 +60,7 @@ impl Inner {
         Ok(())
     }
 
-    fn fleet(&self) -> Fleet<'_> {
+    pub(super) fn fleet(&self) -> Fleet<'_> {
         Fleet {
             state: &self.state,
             records: &self.clusters.records,
@@ -75,7 +75,7 @@ impl Inner {
 
     fn cluster_status(&self, name: &str) -> Result<ClusterStatus, Problem> {
         let fleet = self.fleet();
-        Ok(status::status(&fleet, requests::find(&fleet, name)?))
+        Ok(self.with_stall(&fleet, status::status(&fleet, requests::find(&fleet, name)?)))
     }
 
     fn check_host(&self, name: &str) -> Result<(), Problem> {
@@ -134,7 +134,8 @@ impl Service {
     pub(crate) fn db_clusters(&self) -> Vec<ClusterStatus> {
         let inner = self.lock();
         let fleet = inner.fleet();
-        fleet.records.clusters.values().map(|cluster| status::status(&fleet, cluster)).collect()
+        let all = fleet.records.clusters.values().map(|cluster| status::status(&fleet, cluster));
+        all.map(|status| inner.with_stall(&fleet, status)).collect()
     }
 
     pub(crate) fn db_cluster(&self, name: &str) -> Result<ClusterStatus, Problem> {
@@ -309,11 +310,14 @@ impl Service {
             };
             clusters.values().filter(is_due).cloned().collect()
         };
+        let mut problems = BTreeMap::new();
         for cluster in due {
             if let Err(Problem { message, .. }) = self.settle_volume(&cluster) {
                 tracing::warn!(cluster = cluster.name, problem = message, "will retry");
+                problems.insert(cluster.name, message);
             }
         }
+        self.lock().observed.creation_problems = problems;
         if let Err(Problem { message, .. }) = self.advance(&mut self.lock()) {
             tracing::warn!(
                 problem = message,

@@ -4,6 +4,7 @@ mod backup;
 mod clusters;
 mod failover;
 mod global;
+mod health;
 mod idle_repair;
 mod nodes;
 mod replicas;
@@ -21,12 +22,13 @@ use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use registry::{ControlStatus, InstanceInfo, Problem, ProblemCode};
+use registry::{ControlStatus, InstanceInfo, NodeState, Problem, ProblemCode};
 use tokio::sync::watch;
 use types::{ClusterId, NodeId, VolumeId};
 
 pub(crate) use self::global::GlobalGauges;
 use crate::health::heartbeats::Heartbeats;
+use crate::health::node_starts::NodeStarts;
 use crate::health::regions::Regions;
 use crate::health::slow_nodes::Findings;
 use crate::health::usage::{Accounts, Heard, milliseconds};
@@ -71,8 +73,10 @@ struct Inner {
     state: State,
     /// Moves with every change; begins where no other life of this process was.
     news: u64,
-    /// When each node was last heard, in this life of the process.
+    /// When each node was last heard with an open store, in this life of the process.
     heard: BTreeMap<NodeId, Instant>,
+    starts: NodeStarts,
+    observed: health::Observed,
     /// When this life began: nobody is silent for longer.
     began: Instant,
     replace_after: Duration,
@@ -117,7 +121,10 @@ impl Inner {
     }
 
     fn alive(&self) -> impl Fn(NodeId) -> bool + '_ {
-        |node| self.heard.get(&node).is_some_and(|heard| heard.elapsed() < SILENT_AFTER)
+        |node| {
+            self.heard.get(&node).is_some_and(|heard| heard.elapsed() < SILENT_AFTER)
+                && self.starts.state(node, Instant::now()) != NodeState::Failing
+        }
     }
 
     /// Whom something new is best given to: those that are heard, and quick.
@@ -131,7 +138,7 @@ impl Inner {
         move |node| {
             let heard = self.heard.get(&node).copied();
             let silent = heard.unwrap_or(self.began).elapsed();
-            if heard.is_some() && silent < SILENT_AFTER {
+            if self.alive()(node) {
                 match (self.findings.is_full(node), self.findings.is_doubtful(node, now)) {
                     (true, _) => Health::Full,
                     (false, true) => Health::Doubtful,
@@ -197,6 +204,8 @@ impl Service {
             state,
             news: random_id()? as u64,
             heard: BTreeMap::new(),
+            starts: NodeStarts::default(),
+            observed: health::Observed::default(),
             began: Instant::now(),
             replace_after: patience.replace_after,
             findings: Findings::new(patience.replace_slow_after, Instant::now()),

@@ -4,7 +4,7 @@ use std::time::Instant;
 
 use registry::{
     Duty, MetadataSummary, NodeHeartbeat, NodeHeartbeatAnswer, NodeInfo, NodeRegistered,
-    NodeRegistration, Problem, ProblemCode, Topology, TopologyWithKeys,
+    NodeRegistration, NodeState, Problem, ProblemCode, Topology, TopologyWithKeys,
 };
 use types::NodeId;
 
@@ -75,7 +75,8 @@ impl Service {
         }
         inner.check_store()?;
         let heard = inner.heard.get(&node.name);
-        let lives = heard.is_some_and(|heard| heard.elapsed() < HEARD_WITHIN);
+        let lives = heard.is_some_and(|heard| heard.elapsed() < HEARD_WITHIN)
+            || inner.starts.state(node.name, Instant::now()) == NodeState::Starting;
         let changes = decide::register(&inner.state, node, summary.is_some(), lives)?;
         // A node tells of each new file of its log, too.
         let is_other = |known: &NodeRecord| known.pid != node.pid || known.address != node.address;
@@ -84,7 +85,12 @@ impl Service {
             tracing::info!(node = %node.name, az = %node.az, address = node.address, incarnation = %node.incarnation, "node registered");
         }
         inner.commit(changes)?;
-        inner.heard.insert(node.name, Instant::now());
+        // A node registers before it opens its store (rule C80). Those without a summary are taken at their word.
+        let is_open = node.holds.is_some() || summary.is_none();
+        inner.starts.heard(node.name, node.pid, is_open, Instant::now());
+        if is_open {
+            inner.heard.insert(node.name, Instant::now());
+        }
         inner.findings.note_room(node);
         inner.heartbeats.told(node.name, &node.writers, node.listens);
         if has_started {

@@ -16,6 +16,8 @@ const RETRY_EVERY: Duration = Duration::from_secs(2);
 const CLUSTERS_EVERY: Duration = Duration::from_millis(250);
 /// How often closed volumes are looked at.
 const CARE_EVERY: Duration = Duration::from_secs(2);
+/// How often the volumes' health is judged.
+const HEALTH_EVERY: Duration = Duration::from_millis(500);
 /// How often it is looked whether somebody else must write.
 const WATCH_EVERY: Duration = Duration::from_millis(50);
 
@@ -31,6 +33,7 @@ impl Service {
         self.every("global", WATCH_EVERY, Service::global_once)?;
         self.every("care", CARE_EVERY, Service::care_once)?;
         self.every("announce", CARE_EVERY, Service::announce_once)?;
+        self.every("health", HEALTH_EVERY, Service::observe_once)?;
         self.every("watch", WATCH_EVERY, Service::watch_once)
     }
 

@@ -42,6 +42,8 @@ pub const ROUTES: &[(&[&str], &str, &[&str])] = &[
     (STORAGE, "POST /check", NOBODY),
     (CONTROL, "POST /nodes", &[NODE]),
     (CONTROL, "POST /nodes/{name}/duty", NOBODY),
+    (CONTROL, "POST /nodes/{name}/failure", &[NODE]),
+    (CONTROL, "GET /health", &[OPERATOR]),
     (CONTROL, "GET /topology", &[OPERATOR, NODE, OTHER_NODE]),
     (CONTROL, "GET /documents", NOBODY),
     (CONTROL, "POST /documents", NOBODY),

@@ -14,6 +14,7 @@ pub(crate) mod status;
 #[cfg(test)]
 mod tests;
 mod validate;
+pub(crate) mod waiting;
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};

@@ -102,7 +102,7 @@ impl Inner {
         servers
     }
 
-    pub(super) fn view(&self, record: &Membership) -> GlobalView {
+    pub(in crate::service) fn view(&self, record: &Membership) -> GlobalView {
         let live = self.regions.globals.get(&record.config.id);
         let status = |region: &Region| {
             if region.name == record.own.name {

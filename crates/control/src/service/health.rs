@@ -1,0 +1,207 @@
+//! The health of nodes and volumes: gathers what is known, has it judged, and remembers the clusters' stalls.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use registry::{
+    ClusterStatus, Document, Health, InstanceRole, NODE_SILENT_MS, NodeFailure, NodeHealth,
+    NodeState, Problem, ProblemCode, VolumeHealth,
+};
+use types::{COPIES, NodeId, VolumeId};
+
+use super::{Inner, Service};
+use crate::health::usage;
+use crate::policy::clusters::{Fleet, waiting};
+use crate::policy::decide::problem;
+use crate::policy::global;
+use crate::policy::stalls::{self, Facts, Storage, Watch, WriterNeed};
+use crate::store::records::RecordChange;
+use crate::store::state::VolumeRecord;
+
+const SILENT_AFTER: Duration = Duration::from_millis(NODE_SILENT_MS);
+/// Instances, agents and routers find a new leader within this time.
+const FOUND_WITHIN: Duration = Duration::from_secs(2);
+/// A stalled cluster has a document here, so that the next leader begins with what this one knew.
+const STALLS: &str = "control/stalls/";
+
+/// What was found at the last look.
+#[derive(Debug, Default)]
+pub(super) struct Observed {
+    /// Each volume's stall, and the members of its weakest group that take no writes.
+    volumes: BTreeMap<VolumeId, (Watch, Vec<(NodeId, &'static str)>)>,
+    /// Why a cluster's volume could not be created, by cluster.
+    pub creation_problems: BTreeMap<String, String>,
+}
+
+fn stall_key(volume: VolumeId) -> String {
+    format!("{STALLS}{volume}")
+}
+
+impl Inner {
+    fn node_health(&self, node: NodeId, now: Instant) -> NodeHealth {
+        let mut health = self.starts.health(node, now);
+        if health.state == NodeState::Up && self.findings.is_full(node) {
+            health.state = NodeState::Full;
+        } else if health.state == NodeState::Up && self.findings.suspect(node, now).is_some() {
+            health.state = NodeState::Suspect;
+        }
+        health
+    }
+
+    fn is_new_leader(&self) -> bool {
+        let has_all = self.state.nodes.keys().all(|node| self.heard.contains_key(node));
+        self.began.elapsed() < if has_all { FOUND_WITHIN } else { SILENT_AFTER }
+    }
+
+    fn watch(&self, fleet: &Fleet<'_>, volume: VolumeId) -> Watch {
+        if let Some((watch, _)) = self.observed.volumes.get(&volume) {
+            return watch.clone();
+        }
+        let stored = fleet.records.documents.get(&stall_key(volume));
+        Watch::resume(stored.and_then(|stored| serde_json::from_value(stored.value.clone()).ok()))
+    }
+
+    /// Adds the stall of the cluster's volume, if it has one.
+    pub(super) fn with_stall(&self, fleet: &Fleet<'_>, mut status: ClusterStatus) -> ClusterStatus {
+        let volume = fleet.volumes.get(status.cluster.name.as_str());
+        if let Some(stall) = volume.and_then(|volume| self.watch(fleet, volume.id).stall) {
+            stalls::show(&stall, &mut status);
+        }
+        status
+    }
+
+    fn stall_facts<'a>(&'a self, fleet: &Fleet<'_>, volume: &'a VolumeRecord) -> Facts<'a> {
+        let heard = volume.writer.as_ref().and_then(|writer| self.instances.get(writer));
+        let beat = heard.filter(|(_, at)| at.elapsed() < SILENT_AFTER).map(|(beat, _)| beat);
+        let current = (volume.id, volume.epoch, InstanceRole::Writer, "ready");
+        let is_rebooting = self.clusters.delays_failover(&volume.name);
+        let cluster = fleet.records.clusters.get(&volume.name);
+        let view = global::of_volume(&self.state, volume.id).map(|record| self.view(record));
+        Facts {
+            volume,
+            writer: beat
+                .filter(|beat| (beat.volume, beat.epoch, beat.role, &*beat.state) == current),
+            need: cluster.map_or(WriterNeed::Met, |cluster| {
+                waiting::writer_need(fleet, cluster, is_rebooting)
+            }),
+            live_bytes: volume
+                .limit_bytes
+                .and_then(|_| usage::live_bytes(volume, self.instances.values())),
+            is_suspended: self.suspensions.is_suspended(volume.id),
+            exceeds_rpo_limit: view.is_some_and(|view| {
+                view.rpo_limit().is_some_and(|limit| view.rpo().is_none_or(|rpo| rpo > limit))
+            }),
+        }
+    }
+
+    /// Judges every volume.
+    fn observe_volumes(&mut self) {
+        let (fleet, is_new_leader) = (self.fleet(), self.is_new_leader());
+        let state = |node: &NodeId| (*node, self.node_health(*node, fleet.now).state);
+        let storage = Storage {
+            nodes: self.state.nodes.keys().map(state).collect(),
+            rebuilding: self.accounts.rebuilding().collect(),
+        };
+        let mut volumes = BTreeMap::new();
+        for volume in self.state.volumes.values().filter(|volume| !volume.groups.is_empty()) {
+            let (facts, mut watch) =
+                (self.stall_facts(&fleet, volume), self.watch(&fleet, volume.id));
+            let (missing, before) = (stalls::missing_copies(&storage, &facts), watch.stall.clone());
+            watch.observe(stalls::judge(&facts, &missing), is_new_leader, fleet.now);
+            match &watch.stall {
+                same if *same == before => {}
+                Some(stall) => tracing::warn!(volume = volume.name, "{}", stall.message),
+                None => tracing::info!(volume = volume.name, "writes are possible again"),
+            }
+            volumes.insert(volume.id, (watch, missing));
+        }
+        self.observed.volumes = volumes;
+    }
+
+    /// The changes that make the documents match the clusters' stalls.
+    fn stall_changes(&self) -> Vec<RecordChange> {
+        let fleet = self.fleet();
+        let volumes = fleet.records.clusters.keys().filter_map(|name| fleet.volumes.get(&**name));
+        let stalled = volumes.filter_map(|volume| {
+            let stall = self.observed.volumes.get(&volume.id)?.0.stall.as_ref()?;
+            Some((stall_key(volume.id), serde_json::to_value(stall).ok()?))
+        });
+        let stalled: BTreeMap<_, _> = stalled.collect();
+        let documents = &fleet.records.documents;
+        let stored = documents.range(STALLS.to_owned()..).map(|(key, _)| key);
+        let stored = stored.take_while(|key| key.starts_with(STALLS));
+        let ended = stored.filter(|key| !stalled.contains_key(*key)).cloned();
+        let mut changes: Vec<_> = ended.map(RecordChange::RemoveDocument).collect();
+        for (key, value) in stalled {
+            let known = documents.get(&key);
+            if known.is_none_or(|known| known.value != value) {
+                let version = known.map_or(1, |known| known.version.wrapping_add(1).max(1));
+                changes.push(RecordChange::Document(Document { key, version, value }));
+            }
+        }
+        changes
+    }
+}
+
+impl Service {
+    pub(super) fn observe_once(&self) {
+        let mut inner = self.lock();
+        if inner.check_store().is_err() {
+            return;
+        }
+        inner.observe_volumes();
+        let mut changes = inner.stall_changes();
+        // The rest follows at the next looks.
+        changes.truncate(registry::DOCUMENT_WRITES_MAX);
+        if let Err(Problem { message, .. }) = inner.commit_records(changes) {
+            tracing::warn!(
+                problem = message,
+                "cannot record which clusters are stalled; will retry"
+            );
+        }
+    }
+
+    pub(crate) fn node_failed(&self, name: &str, failure: &NodeFailure) -> Result<(), Problem> {
+        let invalid = |error: types::NameError| problem(ProblemCode::Invalid, error.to_string());
+        let (node, now): (NodeId, _) = (name.parse().map_err(invalid)?, Instant::now());
+        let starts = &mut self.lock().starts;
+        let before = starts.health(node, now).last_error;
+        starts.failed(node, failure, now);
+        let error = starts.health(node, now).last_error;
+        if error != before {
+            tracing::warn!(%node, error, "node has failed");
+        }
+        Ok(())
+    }
+
+    pub(crate) fn health_report(&self) -> Health {
+        let inner = self.lock();
+        let (fleet, observed) = (inner.fleet(), &inner.observed);
+        let mut health = Health::default();
+        health.version = Some(env!("CARGO_PKG_VERSION").to_owned());
+        health.is_new_leader = inner.is_new_leader();
+        let registered = &inner.state.nodes;
+        let others = inner.starts.failing(fleet.now).filter(|node| !registered.contains_key(node));
+        let nodes = registered.keys().copied().chain(others);
+        health.nodes = nodes.map(|node| inner.node_health(node, fleet.now)).collect();
+        for (name, volume) in &fleet.volumes {
+            if let Some((watch, missing)) = observed.volumes.get(&volume.id) {
+                let copies = COPIES.saturating_sub(missing.len());
+                health.volumes.push(VolumeHealth::new(
+                    (*name).to_owned(),
+                    copies,
+                    watch.stall.clone(),
+                ));
+            }
+        }
+        for cluster in fleet.records.clusters.values() {
+            let volume = fleet.volumes.get(cluster.name.as_str());
+            let obstacle = match volume.and_then(|volume| observed.volumes.get(&volume.id)) {
+                Some((_, missing)) => stalls::lost_quorum(missing),
+                None => observed.creation_problems.get(&cluster.name).cloned(),
+            };
+            health.waiting.extend(waiting::reasons(&fleet, cluster, obstacle.as_deref()));
+        }
+        health
+    }
+}
