@@ -18,7 +18,7 @@ export interface Action {
 const INSTANCE_CLASS = "db.sixfold";
 
 function unavailable({ cluster }: View): string | null {
-  return cluster.Status === "available" ? null : `The cluster is ${cluster.Status}`;
+  return ["available", "storage-full"].includes(cluster.Status) ? null : `The cluster is ${cluster.Status}`;
 }
 
 function candidates({ members }: View): Member[] {

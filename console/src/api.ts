@@ -45,6 +45,8 @@ export interface StorageNode {
   name: string;
   zone: string;
   state: string;
+  /** The last error of a node that is failing or down. */
+  problem: string | null;
 }
 
 /** What one node holds of a volume. */

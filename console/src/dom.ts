@@ -44,8 +44,8 @@ function patch(old: Element, wanted: Element): void {
 
 export function toneOf(status: string): Tone {
   if (["available", "healthy", "connected"].includes(status)) return "good";
-  if (["down", "failed", "lost", "full", "incompatible-restore"].includes(status)) return "bad";
-  return ["stopped", "paused", "no copy"].includes(status) ? "idle" : "busy";
+  if (["down", "failed", "failing", "stalled", "storage-full", "lost", "full", "incompatible-restore"].includes(status)) return "bad";
+  return ["stopped", "paused", "no copy", "unknown"].includes(status) ? "idle" : "busy";
 }
 
 export function badge(status: string, tone = toneOf(status)): HTMLElement {

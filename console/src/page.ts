@@ -83,8 +83,18 @@ export class Page {
     }, NOTICE_MS);
   }
 
+  /** What was last seen stays, but no longer claims a status. */
   showProblem(message: string): void {
     update(this.problem, `Not up to date: ${message}. Retrying.`);
+    if (this.view) {
+      const unknown = <T>(one: T) => ({ ...one, Status: "unknown", DBInstanceStatus: "unknown" });
+      const view = { ...this.view, clusters: this.view.clusters.map(unknown), members: this.view.members.map(unknown) };
+      update(this.parts.clusters, ...clusterLinks(view));
+      update(this.parts.title, h("h1", {}, view.cluster.DBClusterIdentifier), badge("unknown"));
+      update(this.parts.quorum, note("The state of the copies is unknown."));
+      update(this.parts.zones);
+      update(this.parts.instances, instances(view));
+    }
     this.content.classList.add("stale");
   }
 

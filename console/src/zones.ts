@@ -23,7 +23,7 @@ export function zones(view: View): Child[] {
   return zoneNames(view).map((zone) => {
     const nodes = view.nodes.filter((node) => node.zone === zone);
     const members = view.members.filter((one) => one.AvailabilityZone === zone);
-    const isDown = nodes.length > 0 && nodes.every((node) => node.state === "down");
+    const isDown = nodes.length > 0 && nodes.every((node) => ["down", "failing"].includes(node.state));
     const copyOn = (node: StorageNode) => view.storage?.copies.find((copy) => copy.node === node.name);
     return h(
       "div",
@@ -62,6 +62,7 @@ function storageNode(node: StorageNode, copy: Copy | undefined): HTMLElement {
     h("strong", {}, node.name),
     h("span", { class: "state" }, state),
     h("span", { class: "note" }, copy && state === "catching up" ? `${bytes(copy.behind_bytes)} behind` : held),
+    node.problem !== null && h("span", { class: "note error" }, node.problem),
   );
 }
 

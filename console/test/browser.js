@@ -122,6 +122,21 @@ async function signInAndLoseAZone() {
   await card("Zones").getByText("6 of 6 copies").waitFor();
 }
 
+async function loseTheQuorumAndTheControlPlane() {
+  const [title, lost] = [page.locator(".title"), ["b2", "c1", "c2"]];
+  for (const node of lost) sixfold("dev", "kill", node);
+  await title.getByText("stalled").waitFor();
+  await title.getByText("writes have stopped").waitFor();
+  await stage("stalled");
+  sixfold("dev", "kill", "control");
+  await page.getByRole("alert").getByText("control plane").waitFor();
+  await title.getByText("unknown").waitFor();
+  await stage("no-control-plane");
+  for (const name of ["control", ...lost]) sixfold("dev", "start", name);
+  await title.getByText("available").waitFor();
+  await card("Events").getByText("Writes have resumed").waitFor();
+}
+
 async function addAReplicaAndFailOver() {
   await press("Fail over", true);
   await page.getByText("No replica is available.").waitFor();
@@ -205,6 +220,7 @@ try {
     await addAReplicaAndFailOver();
     await watchALoadWithAZoneDown();
     await restoreAndClone();
+    await loseTheQuorumAndTheControlPlane();
     await loseAReadOnlyKey();
   }
   assert.deepEqual(problems, []);

@@ -104,7 +104,7 @@ impl Monitor {
         readings: &mut BTreeMap<String, Reading>,
     ) -> Result<(), registry::Error> {
         let (status, clusters) = (self.control.status()?, self.control.clusters()?);
-        let answers = nodes.ask(&status);
+        let (health, answers) = (self.control.health()?, nodes.ask(&status));
         for name in names {
             let volume = status.volumes.iter().find(|volume| volume.name == *name);
             let beats = volume.map(|volume| heartbeats(&status, volume)).unwrap_or_default();
@@ -117,9 +117,9 @@ impl Monitor {
             let time = Time::now().0 as f64 / 1e6;
             let sample =
                 Sample { time, rates: rates.unwrap_or_default(), lag_ms: lags(cluster, &beats) };
-            let storage = volume.map(|volume| Storage::new(volume, writer, &answers));
+            let storage = volume.map(|volume| Storage::new(volume, writer, &health, &answers));
             if let Some((_, seen)) = self.lock().watched.get_mut(name) {
-                (seen.nodes, seen.storage) = (Node::all(&status, &answers), storage);
+                (seen.nodes, seen.storage) = (Node::all(&status, &health, &answers), storage);
                 seen.samples.push_back(sample);
                 seen.samples.drain(..seen.samples.len().saturating_sub(SAMPLES_MAX));
             }

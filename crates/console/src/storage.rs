@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use link::{Client as Link, Party};
-use registry::{ControlStatus, Duty, InstanceHeartbeat, NodeInfo, VolumeInfo};
+use registry::{ControlStatus, Duty, Health, InstanceHeartbeat, NodeInfo, NodeState, VolumeInfo};
 use serde::Serialize;
 use types::{ClusterId, NodeId, VolumeId};
 use wire::{Message, SegmentReport, Speaker};
@@ -58,19 +58,24 @@ pub(crate) struct Node {
     name: String,
     zone: String,
     state: &'static str,
+    /// Why it is failing or down, if it has said so.
+    problem: Option<String>,
 }
 
 impl Node {
-    pub fn all(status: &ControlStatus, answers: &Answers) -> Vec<Node> {
-        let describe = |node: &NodeInfo| Node {
-            name: node.name.to_string(),
-            zone: node.az.to_string(),
-            state: match node.duty {
+    pub fn all(status: &ControlStatus, health: &Health, answers: &Answers) -> Vec<Node> {
+        let describe = |node: &NodeInfo| {
+            let observed = health.node(node.name.as_str());
+            let state = match (node.duty, observed.map(|observed| observed.state)) {
+                (_, Some(NodeState::Failing)) => "failing",
                 _ if !answers.contains_key(&node.name) => "down",
-                Duty::Lost => "lost",
-                Duty::Draining => "draining",
-                Duty::Serving => node.ailment().unwrap_or("healthy"),
-            },
+                (Duty::Lost, _) => "lost",
+                (Duty::Draining, _) => "draining",
+                (Duty::Serving, _) => node.ailment().unwrap_or("healthy"),
+            };
+            let is_broken = ["failing", "down"].contains(&state);
+            let problem = observed.filter(|_| is_broken).and_then(|node| node.last_error.clone());
+            Node { name: node.name.to_string(), zone: node.az.to_string(), state, problem }
         };
         status.nodes.iter().map(describe).collect()
     }
@@ -109,6 +114,7 @@ impl Storage {
     pub fn new(
         volume: &VolumeInfo,
         writer: Option<&InstanceHeartbeat>,
+        health: &Health,
         answers: &Answers,
     ) -> Storage {
         let mut copies: BTreeMap<NodeId, Holding> = BTreeMap::new();
@@ -121,7 +127,14 @@ impl Storage {
                 group.members.iter().filter_map(|member| full(member.node)).collect();
             let newest = healthy.iter().map(|report| report.scl.0).max().unwrap_or(0);
             durable = durable.max(healthy.iter().map(|report| report.vdl.end).max());
-            healthy_counts.push(healthy.len());
+            // These answer, but acknowledge no writes.
+            let is_unable = |node: NodeId| {
+                let state = health.node(node.as_str()).map(|node| node.state);
+                matches!(state, Some(NodeState::Full | NodeState::Failing))
+            };
+            let members = group.members.iter().map(|member| member.node);
+            healthy_counts
+                .push(members.filter(|node| full(*node).is_some() && !is_unable(*node)).count());
             for node in group.holders().map(|member| member.node) {
                 let copy = copies.entry(node).or_default();
                 copy.segments += 1;

@@ -284,7 +284,7 @@ fn fail_over(state: &State<'_>, params: &Params) -> Result<Value> {
         let observed = &owner.instances[at];
         let is_fit = owner.cluster.id == cluster.id
             && !observed.is_writer
-            && observed.state == DbState::Available;
+            && matches!(observed.state, DbState::Available | DbState::Stalled);
         let unfit = || format!("is not a running replica of DB cluster {}", cluster.name);
         require(is_fit, || instances::invalid_state(name, &unfit()))?;
         Ok::<_, Error>(owner.cluster.instances[at].process.clone())

@@ -57,15 +57,21 @@ fn describe(state: &State<'_>, status: &ClusterStatus, at: usize) -> Value {
     let (annotations, address) = (&instance.annotations, instance.listener.address);
     let failure =
         cluster.annotations.get(notes::FAILURE).filter(|_| observed.state != DbState::Deleting);
-    let problems = failure.into_iter().chain(&observed.problem);
+    let stall = status.problem.as_ref().filter(|_| state::is_stall(status.state));
+    let problems = failure.into_iter().chain(observed.problem.as_ref().or(stall));
     let problems = problems
         .map(|message| json!({ "StatusType": "instance", "Normal": false, "Message": message }));
+    let is_full = status.state == DbState::StorageFull && observed.is_writer;
+    let own_state = match observed.state {
+        DbState::Available if is_full => DbState::StorageFull,
+        state => state,
+    };
     json!({
         "DBInstanceIdentifier": instance.name,
         "DBInstanceArn": state.arn(INSTANCE, &instance.name),
         "DbiResourceId": format!("db-{:016X}", instance.id),
         "DBClusterIdentifier": cluster.name,
-        "DBInstanceStatus": if failure.is_some() { "failed" } else { state::state_name(observed.state) },
+        "DBInstanceStatus": if failure.is_some() { "failed" } else { state::state_name(own_state) },
         "StatusInfos": problems.collect::<Vec<_>>(),
         "InstanceCreateTime": annotations.get(notes::CREATED),
         "DBInstanceClass": annotations.get(notes::CLASS).map_or(CLASS_DEFAULT, String::as_str),

@@ -45,13 +45,24 @@ impl<'a> Source<'a> {
 
     /// Records an event. The change that it describes has happened, so a failure is only logged.
     pub fn record(self, control: &Client, category: &str, message: &str) {
+        self.record_if(control, category, message, |_| true);
+    }
+
+    /// The same, if it is news after the events that are stored. Of several servers, one finds that it is.
+    pub fn record_if(
+        self,
+        control: &Client,
+        category: &str,
+        message: &str,
+        is_news: impl Fn(&[Event]) -> bool,
+    ) {
         tracing::info!(source = self.name, category, "{message}");
         let event = Event {
             time: Time::now(),
             kind: self.kind.to_owned(),
             source: self.name.to_owned(),
             category: category.to_owned(),
-            message: abbreviate(message, MESSAGE_BYTES_MAX).into_owned(),
+            message: shorten(message),
         };
         let key = format!("{FOLDER}{}", self.cluster);
         let recorded = store::update(control, &key, |events: &mut Vec<Event>| {
@@ -59,7 +70,7 @@ impl<'a> Source<'a> {
             let is_same = |last: &Event| {
                 last.message == event.message && event.time < last.time.plus(SAME_WITHIN)
             };
-            if !last.is_some_and(is_same) {
+            if !last.is_some_and(is_same) && is_news(events) {
                 events.push(event.clone());
             }
             events.drain(..events.len().saturating_sub(EVENTS_MAX));
@@ -77,6 +88,14 @@ pub(crate) struct Event {
     pub source: String,
     pub category: String,
     pub message: String,
+}
+
+/// A message as it is stored. Shortening it again changes nothing.
+pub(crate) fn shorten(message: &str) -> String {
+    // Leaves room for the note on what was omitted.
+    let limit =
+        if message.len() > MESSAGE_BYTES_MAX { MESSAGE_BYTES_MAX - 40 } else { MESSAGE_BYTES_MAX };
+    abbreviate(message, limit).into_owned()
 }
 
 pub(crate) fn all(control: &Client) -> Result<Vec<Event>> {

@@ -149,7 +149,10 @@ impl State<'_> {
 
     /// A cluster's `Status`.
     pub fn status(&self, status: &ClusterStatus) -> &'static str {
-        let cluster = &status.cluster;
+        self.status_in(&status.cluster, status.state)
+    }
+
+    fn status_in(&self, cluster: &DbCluster, state: DbState) -> &'static str {
         let is_taken = |of: &Stored<Snapshot>| {
             of.value.cluster_id == cluster.id && of.value.status == Status::Creating
         };
@@ -160,7 +163,7 @@ impl State<'_> {
             matches!(operation, Operation::Join { primary: None, .. })
                 && cluster.instances.is_empty()
         };
-        match (Operation::of(cluster).filter(|it| !awaits_instance(it)), status.state) {
+        match (Operation::of(cluster).filter(|it| !awaits_instance(it)), state) {
             (Some(Operation::Delete { .. }), _) | (_, DbState::Deleting) => "deleting",
             _ if cluster.annotations.contains_key(notes::FAILURE) => "failed",
             (Some(Operation::Backtrack(_)), _) => "backtracking",
@@ -173,9 +176,10 @@ impl State<'_> {
         }
     }
 
-    /// Fails unless the cluster has one of these statuses.
+    /// Fails unless the cluster has one of these statuses. A stall forbids nothing, since a request may be its remedy.
     pub fn require_status(&self, status: &ClusterStatus, allowed: &[&str]) -> Result<()> {
-        let now = self.status(status);
+        let state = if is_stall(status.state) { DbState::Available } else { status.state };
+        let now = self.status_in(&status.cluster, state);
         // The Terraform provider retries on these words.
         let wanted = allowed.first().unwrap_or(&"available");
         require(allowed.contains(&now), || {
@@ -216,6 +220,11 @@ pub(crate) fn invalid_state(cluster: &DbCluster, problem: &str) -> Error {
 /// A paused instance starts when a client connects, so it counts as available.
 pub(crate) fn state_name(state: DbState) -> &'static str {
     if state == DbState::Paused { "available" } else { state.as_str() }
+}
+
+/// Whether some or all writes have stopped in this state.
+pub(crate) fn is_stall(state: DbState) -> bool {
+    matches!(state, DbState::Stalled | DbState::StorageFull)
 }
 
 pub(crate) fn is_custom(endpoint: &registry::DbEndpoint) -> bool {

@@ -7,6 +7,7 @@ mod claims;
 mod observer;
 mod operations;
 mod snapshots;
+mod stalls;
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Condvar, Mutex, PoisonError};
@@ -125,8 +126,11 @@ impl Reconciler {
         self.operations.collect();
         self.snapshots.collect();
         let control = &api.control;
+        let begun = Instant::now();
+        // First, so that it covers the clusters' states if the leader is new.
+        let health = control.health().inspect_err(|_| self.observer.miss(begun))?;
         let clusters = control.clusters()?;
-        self.observer.observe(control, &clusters, &control.topology()?.nodes);
+        self.observer.observe(control, &clusters, &control.topology()?.nodes, &health);
         self.start_operations(api, &clusters)?;
         self.start_snapshots(api)?;
         let all = clusters.iter().map(|status| &status.cluster);

@@ -1,13 +1,18 @@
 //! Turns changes between two turns into events, whatever caused them.
 
 use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
 
-use registry::{Client, ClusterStatus, DbState, InstanceStatus, NodeInfo};
+use registry::{
+    Client, ClusterStatus, DbState, Health, InstanceStatus, NodeHealth, NodeInfo, NodeState,
+};
 
+use super::stalls;
 use crate::model::events::Source;
+use crate::model::state::is_stall;
 
-/// A node that is silent for longer is down.
-const SILENT_MS: u64 = 5_000;
+/// A control plane that is away for longer has had an outage, not an election.
+const OUTAGE_AFTER: Duration = Duration::from_secs(20);
 
 #[derive(Default)]
 pub(super) struct Observer {
@@ -15,13 +20,49 @@ pub(super) struct Observer {
     clusters: Option<Vec<ClusterStatus>>,
     /// The last writer of each cluster, by its id.
     writers: BTreeMap<u64, String>,
-    /// Whether each node is down, and whether it is receiving segments.
-    nodes: BTreeMap<String, (bool, bool)>,
+    /// Whether each node is up, full or silent, and whether it is receiving segments.
+    nodes: BTreeMap<String, (NodeState, bool)>,
+    stalls: stalls::Recorder,
+    /// Since when the control plane has not answered.
+    missed_since: Option<Instant>,
 }
 
 impl Observer {
-    pub fn observe(&mut self, control: &Client, clusters: &[ClusterStatus], nodes: &[NodeInfo]) {
-        nodes.iter().for_each(|node| self.observe_node(control, node));
+    /// The control plane has not answered a request that began then.
+    pub fn miss(&mut self, begun: Instant) {
+        self.missed_since.get_or_insert(begun);
+    }
+
+    pub fn observe(
+        &mut self,
+        control: &Client,
+        clusters: &[ClusterStatus],
+        nodes: &[NodeInfo],
+        health: &Health,
+    ) {
+        let had_outage =
+            self.missed_since.take().is_some_and(|since| since.elapsed() >= OUTAGE_AFTER);
+        for status in clusters.iter().filter(|_| had_outage && self.clusters.is_some()) {
+            let message = "The control plane is back after an outage, during which this cluster could \
+                not fail over and its state was not recorded";
+            Source::cluster(&status.cluster.name).record(control, "recovery", message);
+        }
+        // It has not heard from everybody yet, which would look like a failure.
+        if health.is_new_leader && self.clusters.is_some() {
+            return;
+        }
+        // An older leader does not say that it is new.
+        let is_known = |node: &&NodeInfo| {
+            node.seen_ms_ago.is_some() || health.version.is_some() && !health.is_new_leader
+        };
+        for node in nodes.iter().filter(is_known) {
+            if let Some(health) = health.node(node.name.as_str()) {
+                self.observe_node(control, node, health);
+            }
+        }
+        if health.version.is_some() {
+            self.stalls.observe(control, clusters);
+        }
         clusters.iter().for_each(|status| self.observe_writer(control, status));
         let Some(before) = self.clusters.replace(clusters.to_vec()) else { return };
         for now in clusters {
@@ -52,22 +93,26 @@ impl Observer {
         }
     }
 
-    fn observe_node(&mut self, control: &Client, node: &NodeInfo) {
-        // A new control leader has not heard from any node yet.
-        let Some(silence) = node.seen_ms_ago else { return };
-        let now @ (is_down, is_filling) = (silence > SILENT_MS, node.filling > 0);
-        let Some((was_down, was_filling)) = self.nodes.insert(node.name.to_string(), now) else {
-            return;
+    fn observe_node(&mut self, control: &Client, node: &NodeInfo, health: &NodeHealth) {
+        // A restart that succeeds is no event, and a slow node still works.
+        let state = match health.state {
+            NodeState::Starting | NodeState::Unknown => return,
+            NodeState::Failing | NodeState::Silent => NodeState::Silent,
+            NodeState::Full => NodeState::Full,
+            _ => NodeState::Up,
         };
+        let is_filling = node.filling > 0;
+        let before = self.nodes.insert(node.name.to_string(), (state, is_filling));
+        let Some((old_state, was_filling)) = before else { return };
         let (source, zone) = (Source::node(node.name.as_str()), node.az);
-        match (was_down, is_down) {
-            (false, true) => {
-                source.record(control, "failure", &format!("Storage node in zone {zone} is down"))
-            }
-            (true, false) => {
-                source.record(control, "recovery", &format!("Storage node in zone {zone} is back"))
-            }
-            _ => {}
+        if state != old_state {
+            let (category, what) = match (state, &health.last_error) {
+                (NodeState::Up, _) => ("recovery", "is back".to_owned()),
+                (NodeState::Full, _) => ("failure", "has a full disk".to_owned()),
+                (_, Some(error)) => ("failure", format!("is down: {error}")),
+                (_, None) => ("failure", "is down".to_owned()),
+            };
+            source.record(control, category, &format!("Storage node in zone {zone} {what}"));
         }
         match (was_filling, is_filling) {
             (false, true) => source.record(
@@ -113,6 +158,8 @@ fn change(
 ) -> Option<(&'static str, String)> {
     let (category, message) = match (old, now) {
         _ if old == Some(now) => return None,
+        // The end of a stall has an event of its own.
+        (Some(old), DbState::Available) if is_stall(old) => return None,
         (None | Some(DbState::Creating), DbState::Available) => ("creation", "created"),
         (Some(DbState::Modifying), DbState::Available) => {
             ("configuration change", "has applied its changes")

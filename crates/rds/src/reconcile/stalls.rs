@@ -1,0 +1,58 @@
+//! The events of a cluster whose writes stop and resume.
+//!
+//! They are compared with the stored events, so each is recorded once, however many servers watch and whenever they start.
+
+use std::collections::BTreeMap;
+
+use registry::{Client, ClusterStatus, DbState};
+
+use crate::model::events::{self, Event, Source};
+
+/// These events' messages begin so, and no others do.
+const PREFIX: &str = "Writes ";
+const RESUMED: &str = "Writes have resumed";
+
+#[derive(Default)]
+pub(super) struct Recorder {
+    /// The message that is known to be each cluster's last, by its id.
+    recorded: BTreeMap<u64, String>,
+}
+
+impl Recorder {
+    pub fn observe(&mut self, control: &Client, clusters: &[ClusterStatus]) {
+        self.recorded.retain(|id, _| clusters.iter().any(|status| status.cluster.id == *id));
+        for status in clusters {
+            let (name, id) = (&status.cluster.name, status.cluster.id);
+            let Some((category, message)) = event(status) else { continue };
+            if self.recorded.get(&id) == Some(&message) {
+                continue;
+            }
+            let is_news = |stored: &[Event]| is_news(stored, &message);
+            match events::of(control, name).map(|stored| is_news(&stored)) {
+                // The next turn sees whether that has worked.
+                Ok(true) => Source::cluster(name).record_if(control, category, &message, is_news),
+                Ok(false) => drop(self.recorded.insert(id, message)),
+                Err(error) => tracing::warn!(%error, "cannot read the events; will retry"),
+            }
+        }
+    }
+}
+
+/// The category and message that describe the cluster's writes now, if its state tells.
+fn event(status: &ClusterStatus) -> Option<(&'static str, String)> {
+    let stopped = || {
+        let problem = status.problem.as_deref().unwrap_or("have stopped");
+        events::shorten(&format!("{PREFIX}{}", problem.trim_start_matches("writes ")))
+    };
+    match status.state {
+        DbState::Stalled => Some(("failure", stopped())),
+        DbState::StorageFull => Some(("low storage", stopped())),
+        DbState::Available | DbState::Paused => Some(("recovery", RESUMED.to_owned())),
+        _ => None,
+    }
+}
+
+fn is_news(stored: &[Event], message: &str) -> bool {
+    let last = stored.iter().rfind(|event| event.message.starts_with(PREFIX));
+    last.map_or(RESUMED, |event| &event.message) != message
+}
