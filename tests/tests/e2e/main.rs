@@ -33,6 +33,7 @@ mod hard_transactions;
 mod hard_values;
 mod hard_wal;
 mod hard_wraparound;
+mod health;
 mod history;
 mod hosts;
 mod input;

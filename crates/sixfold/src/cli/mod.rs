@@ -26,6 +26,7 @@ use crate::commands::completions::args::{CompletionsArgs, ManArgs};
 use crate::commands::compute::args::ComputeArgs;
 use crate::commands::control::args::ControlArgs;
 use crate::commands::dev::args::DevCommand;
+use crate::commands::doctor::args::DoctorArgs;
 use crate::commands::export::args::ExportArgs;
 use crate::commands::failover::args::FailoverArgs;
 use crate::commands::global::args::GlobalCommand;
@@ -88,6 +89,8 @@ pub(crate) enum Command {
     Api(ApiArgs),
     /// Show a volume's state, processes, protection groups and instances.
     Status(StatusArgs),
+    /// Check an installation's health, and say how to correct what is wrong.
+    Doctor(DoctorArgs),
     /// Promote a replica (planned switchover).
     Failover(FailoverArgs),
     /// Replicate a database into other regions, and move its primary between them.

@@ -10,6 +10,7 @@ pub(crate) mod completions;
 pub(crate) mod compute;
 pub(crate) mod control;
 pub(crate) mod dev;
+pub(crate) mod doctor;
 pub(crate) mod export;
 pub(crate) mod failover;
 pub(crate) mod global;
@@ -43,6 +44,7 @@ pub(crate) fn run(command: Command) -> anyhow::Result<ExitCode> {
         Command::VerifyVolume(args) => return Ok(verify_volume::run(&args.of)),
         Command::Segment(command) => return Ok(segment::run(&command)),
         Command::VerifyRedo(args) => return Ok(verify_redo::run(&args)),
+        Command::Doctor(args) => return Ok(doctor::run(&args)),
         Command::Node(args) => node::run(args),
         Command::Compute(args) => compute::run(args),
         Command::Agent(args) => agent::run(args),

@@ -3,6 +3,7 @@
 pub(crate) mod args;
 mod print;
 mod settings;
+mod waiting;
 
 use std::time::{Duration, Instant};
 
@@ -29,7 +30,8 @@ pub(crate) fn run(command: ClusterCommand) -> anyhow::Result<()> {
         ClusterCommand::List(args) => print::clusters(&connect(&args)?.clusters()?, args.json),
         ClusterCommand::Hosts(args) => print::hosts(&connect(&args)?.hosts()?, args.json),
         ClusterCommand::Show(args) => {
-            print::cluster(&connect(&args.list)?.cluster(&args.name)?, None, args.list.json)
+            let control = connect(&args.list)?;
+            print::cluster(&control, &control.cluster(&args.name)?, None, args.list.json)
         }
         ClusterCommand::Create(args) => settings::create(&connect(&args.target.of.list)?, &args),
         ClusterCommand::Modify(args) => settings::modify(&connect(&args.target.of.list)?, &args),
@@ -76,7 +78,7 @@ fn change(target: &Target, change: ClusterChange, instance: Option<&str>) -> any
     let (control, name) = (connect(&target.of.list)?, &target.of.name);
     let status = control.change_cluster(name, vec![change])?;
     match wait(&control, target, status, instance)? {
-        Some(status) => print::cluster(&status, None, target.of.list.json),
+        Some(status) => print::cluster(&control, &status, None, target.of.list.json),
         None if target.of.list.json => {
             print_result(&format!("{:#}", serde_json::json!({ "deleted": name })))
         }
@@ -92,19 +94,24 @@ fn wait(
     only: Option<&str>,
 ) -> anyhow::Result<Option<ClusterStatus>> {
     let (name, id, begun) = (&target.of.name, status.cluster.id, Instant::now());
-    let mut reported = begun;
+    let (mut reported, mut unreachable) = (begun, None);
     while !target.no_wait
         && let Some(pending) = pending(&status, only)?
     {
-        ensure!(begun.elapsed() < DONE_WITHIN, "{pending}; see `sixfold cluster show {name}`");
-        if reported.elapsed() >= REPORT_EVERY {
-            say(&format!("{pending} ({} s)", begun.elapsed().as_secs()));
+        let is_late = begun.elapsed() >= DONE_WITHIN;
+        if is_late || reported.elapsed() >= REPORT_EVERY {
+            let reasons = match unreachable.take() {
+                Some(error) => format!("\n  {error}"),
+                None => waiting::lines(&status, &waiting::of(control, &status), "\n  "),
+            };
+            ensure!(!is_late, "{pending}; see `sixfold cluster show {name}`{reasons}");
+            say(&format!("{pending} ({} s){reasons}", begun.elapsed().as_secs()));
             reported = Instant::now();
         }
         std::thread::sleep(POLL_EVERY);
         match control.cluster(name) {
-            Ok(now) if now.cluster.id == id => status = now,
-            Err(error) if error.is_temporary() => {}
+            Ok(now) if now.cluster.id == id => (status, unreachable) = (now, None),
+            Err(error) if error.is_temporary() => unreachable = Some(error),
             Err(error) if error.code() != Some(ProblemCode::NotFound) => return Err(error.into()),
             _ => return Ok(None),
         }
@@ -123,7 +130,7 @@ fn pending(status: &ClusterStatus, only: Option<&str>) -> anyhow::Result<Option<
     let instances = instances.map(|(it, _)| ("instance", &it.name, it.state, &it.problem));
     for (kind, name, state, problem) in instances.chain(only.is_none().then_some(cluster)) {
         match state {
-            DbState::Available | DbState::Stopped | DbState::Paused => {}
+            DbState::Available | DbState::StorageFull | DbState::Stopped | DbState::Paused => {}
             DbState::Failed => bail!(
                 "{kind} {name} has failed, and its agent keeps trying: {}",
                 problem.as_deref().unwrap_or_default()

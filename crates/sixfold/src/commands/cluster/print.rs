@@ -1,10 +1,11 @@
 //! Clusters and hosts as tables and as JSON.
 
 use registry::{
-    ClusterStatus, DbEndpoint, DbInstance, HostStatus, InstanceStatus, WRITER_ENDPOINT,
+    Client, ClusterStatus, DbEndpoint, DbInstance, HostStatus, InstanceStatus, WRITER_ENDPOINT,
 };
 use serde_json::{Value, json};
 
+use super::waiting;
 use crate::output::{print_result, row, table};
 
 /// An agent that has been silent for longer is shown as down.
@@ -57,12 +58,15 @@ fn json_of(ClusterStatus { cluster, state, problem, instances }: &ClusterStatus)
 }
 
 pub(super) fn cluster(
+    control: &Client,
     status: &ClusterStatus,
     password: Option<&str>,
     as_json: bool,
 ) -> anyhow::Result<()> {
+    let reasons = waiting::of(control, status);
     if as_json {
         let mut json = json_of(status);
+        waiting::add_to(&mut json, &reasons);
         json["password"] = password.into();
         return print_result(&format!("{json:#}"));
     }
@@ -84,10 +88,7 @@ pub(super) fn cluster(
         rows.push(row([&it.name, role(it), it.state.as_str(), host, &record.zone, &address, note]));
     }
     table(&mut out, &rows);
-    let instances = status.instances.iter().map(|it| (&it.name, &it.problem));
-    for (name, problem) in instances.chain([(&cluster.name, &status.problem)]) {
-        out.extend(problem.iter().map(|problem| format!("\n{name}: {problem}")));
-    }
+    out.push_str(&waiting::lines(status, &reasons, "\n"));
     print_result(&out)
 }
 
@@ -104,6 +105,9 @@ pub(super) fn clusters(all: &[ClusterStatus], as_json: bool) -> anyhow::Result<(
     }
     let mut out = String::new();
     table(&mut out, &rows);
+    for ClusterStatus { cluster, problem, .. } in all {
+        out.extend(problem.iter().map(|problem| format!("\n{}: {problem}", cluster.name)));
+    }
     print_result(out.trim_start())
 }
 

@@ -151,5 +151,5 @@ fn finish(
         say(&format!("generated password: {password}"));
     }
     let status = wait(control, target, status, None)?.context("the cluster has been deleted")?;
-    print::cluster(&status, generated.as_deref(), target.of.list.json)
+    print::cluster(control, &status, generated.as_deref(), target.of.list.json)
 }

@@ -5,6 +5,7 @@
 //! [`drain`], [`remove`] and [`instances`] (shutdown).
 
 pub(crate) mod args;
+pub(crate) mod checkup;
 mod drain;
 pub(crate) mod etcd;
 pub(crate) mod handover;

@@ -181,12 +181,9 @@ fn check_services(hosts: &[Host]) -> anyhow::Result<()> {
 }
 
 fn check_registered(control: &Client, hosts: &[Host]) -> anyhow::Result<()> {
-    let (nodes, agents) = (control.topology()?.nodes, control.hosts()?);
+    let (nodes, agents) = (super::node::health::Survey::take(control)?, control.hosts()?);
     for host in hosts {
-        for name in host.nodes() {
-            let mut heard = nodes.iter().filter(|node| node.seen_ms_ago.is_some());
-            ensure!(heard.any(|it| it.name.as_str() == name), "node {name} has not registered");
-        }
+        host.nodes().iter().try_for_each(|name| nodes.check_up(name))?;
         let mut heard = agents.iter().filter(|agent| agent.seen_ms_ago.is_some());
         let is_heard = heard.any(|agent| agent.host.name == host.name.as_str());
         ensure!(is_heard, "the agent of {} has not registered", host.name);

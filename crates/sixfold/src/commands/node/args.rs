@@ -93,7 +93,8 @@ pub(crate) enum NodeCommand {
   sixfold node list --json | jq '.nodes[] | select(.state != \"up\")'
   sixfold node list --control 10.0.0.1:7300  a deployment
 
-state    up, full (no free disk space), suspect (much slower than its peers) or silent (no heartbeat)
+state    up (its store is open), starting, failing (it has ended with an error or keeps restarting),
+         full (no free disk space), suspect (much slower than its peers) or silent (no heartbeat)
 duty     serving, draining or lost (being replaced)
 filling  segments that the node is still copying from its peers")]
     List(ListArgs),
@@ -102,7 +103,7 @@ filling  segments that the node is still copying from its peers")]
   sixfold node wait && systemctl restart 'sixfold-node@*'   rolling restart, one zone at a time
   sixfold node wait --timeout 1m                            exit status 1 if a copy still lags by then
 
-A copy has caught up when its node responds and it has everything that any copy had when the wait began.
+A copy has caught up when its node is up, answers the writer, and has everything that any copy had when the wait began.
 Once all have, writes continue while one zone is down.")]
     Wait(WaitArgs),
     /// Move all segments off a running node to other nodes of its zone.

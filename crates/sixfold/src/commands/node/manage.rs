@@ -3,7 +3,7 @@
 use std::time::Instant;
 
 use anyhow::Context as _;
-use registry::{Client, Duty, NodeInfo};
+use registry::{Client, Duty, NodeHealth, NodeInfo};
 use serde::Serialize;
 use serde_json::json;
 use types::NodeId;
@@ -13,17 +13,13 @@ use super::{POLL_EVERY, REPORT_EVERY, wait};
 use crate::cli::ListArgs;
 use crate::output::{print_result, row, say, table};
 
-/// A node not heard for longer is silent.
-const SILENT_MS: u64 = 5_000;
-
 /// A storage node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 struct Node {
     name: String,
     az: String,
     address: String,
-    /// `up`, `full` (it is heard, and acknowledges nothing until its disk has room), `suspect` (it is heard,
-    /// but a writer finds it far slower than the others) or `silent`.
+    /// A [`registry::NodeState`].
     state: &'static str,
     /// `serving`, `draining` or `lost`.
     duty: Duty,
@@ -36,22 +32,28 @@ struct Node {
     suspect_ms: Option<u64>,
     /// Whether it said last that its disk is full.
     disk_full: bool,
+    /// How many of its processes in a row have ended soon after their start.
+    failed_starts: u32,
+    /// The error that it reported last, until it has run well for a while.
+    last_error: Option<String>,
 }
 
-impl From<&NodeInfo> for Node {
-    fn from(info: &NodeInfo) -> Node {
-        let heard = info.seen_ms_ago.is_some_and(|ms| ms < SILENT_MS);
+impl Node {
+    fn new(info: &NodeInfo, health: Option<&NodeHealth>) -> Node {
+        let health = health.cloned().unwrap_or_else(|| info.into());
         Node {
             name: info.name.to_string(),
             az: info.az.to_string(),
             address: info.address.clone(),
-            state: if heard { info.ailment().unwrap_or("up") } else { "silent" },
+            state: health.state.as_str(),
             duty: info.duty,
             segments: info.segments,
             filling: info.filling,
             seen_ms_ago: info.seen_ms_ago,
             suspect_ms: info.suspect_ms,
             disk_full: info.disk_full,
+            failed_starts: health.failed_starts,
+            last_error: health.last_error,
         }
     }
 }
@@ -60,13 +62,13 @@ impl From<&NodeInfo> for Node {
 pub(crate) fn run(command: NodeCommand) -> anyhow::Result<()> {
     match command {
         NodeCommand::List(args) => {
-            let nodes = client(&args)?.topology()?.nodes;
-            print(&args, &nodes.iter().map(Node::from).collect::<Vec<_>>())
+            let client = client(&args)?;
+            print(&client, &args, &client.topology()?.nodes, true)
         }
         NodeCommand::Wait(args) => wait::run(&args),
         NodeCommand::Drain(args) if args.cancel => {
-            let node = client(&args.to)?.set_duty(args.name, Duty::Serving)?;
-            print(&args.to, &[Node::from(&node)])
+            let client = client(&args.to)?;
+            print(&client, &args.to, &[client.set_duty(args.name, Duty::Serving)?], false)
         }
         NodeCommand::Drain(args) => move_away(&args.to, args.name, Duty::Draining),
         NodeCommand::Replace(args) => move_away(&args.to, args.name, Duty::Lost),
@@ -78,7 +80,8 @@ fn client(args: &ListArgs) -> anyhow::Result<Client> {
 }
 
 fn move_away(args: &ListArgs, name: NodeId, duty: Duty) -> anyhow::Result<()> {
-    print(args, &[Node::from(&evacuate(&client(args)?, name, duty)?)])
+    let client = client(args)?;
+    print(&client, args, &[evacuate(&client, name, duty)?], false)
 }
 
 /// Gives the node its duty, and tells how its segments move until none is left.
@@ -102,9 +105,16 @@ pub(crate) fn evacuate(client: &Client, name: NodeId, duty: Duty) -> anyhow::Res
     Ok(node)
 }
 
-fn print(args: &ListArgs, nodes: &[Node]) -> anyhow::Result<()> {
+/// With `is_all`, it also names the nodes that have failed before they could register.
+fn print(client: &Client, args: &ListArgs, infos: &[NodeInfo], is_all: bool) -> anyhow::Result<()> {
+    let health = client.health()?;
+    let nodes = infos.iter().map(|info| Node::new(info, health.node(info.name.as_str())));
+    let nodes: Vec<Node> = nodes.collect();
+    let is_listed = |node: &NodeHealth| infos.iter().any(|info| info.name == node.name);
+    let shown = health.nodes.iter().filter(|node| is_all || is_listed(node));
     if args.json {
-        let nodes = json!({ "nodes": nodes });
+        let unregistered: Vec<_> = shown.filter(|node| !is_listed(node)).collect();
+        let nodes = json!({ "nodes": nodes, "unregistered": unregistered });
         return print_result(&serde_json::to_string_pretty(&nodes).context("plain values")?);
     }
     let mut rows = vec![row(["node", "az", "address", "state", "duty", "segments", "filling"])];
@@ -126,5 +136,7 @@ fn print(args: &ListArgs, nodes: &[Node]) -> anyhow::Result<()> {
     }));
     let mut out = String::new();
     table(&mut out, &rows);
+    let failed = shown.filter(|node| node.last_error.is_some() || node.failed_starts > 1);
+    out.extend(failed.filter_map(NodeHealth::problem).map(|problem| format!("\n{problem}")));
     print_result(&out)
 }

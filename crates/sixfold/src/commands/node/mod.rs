@@ -1,6 +1,7 @@
 //! `sixfold node`: runs a storage node. Its subcommands are in [`manage`] and [`wait`].
 
 pub(crate) mod args;
+pub(crate) mod health;
 pub(crate) mod manage;
 pub(crate) mod wait;
 

@@ -7,45 +7,143 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use anyhow::ensure;
-use registry::{Client, VolumeInfo};
-use types::{GroupId, Lsn, SegmentId};
+use registry::{
+    Client, ControlStatus, Duty, InstanceInfo, InstanceRole, NODE_SILENT_MS, NodeInfo, NodeState,
+    VolumeInfo,
+};
+use types::{GroupId, Lsn, NodeId, READ_QUORUM, SegmentId};
 
 use super::args::WaitArgs;
+use super::health::Survey;
 use super::{POLL_EVERY, REPORT_EVERY};
-use crate::commands::status::{Answers, ask_nodes};
+use crate::commands::status::Answers;
 use crate::output::{print_result, say};
+
+/// Nodes that are well need so long to show it, so no wait gives up sooner.
+const CONFIRMED_WITHIN: Duration = Duration::from_secs(3);
+/// Every protection group has so many members in each zone.
+const NODES_PER_ZONE: usize = 2;
 
 /// How far the most complete copy of each group was.
 type Reached = BTreeMap<SegmentId, Lsn>;
 
 /// Waits.
 pub(super) fn run(args: &WaitArgs) -> anyhow::Result<()> {
-    until_caught_up(&Client::new(&args.cluster.control_address()?), args.timeout)?;
+    let control = Client::new(&args.cluster.control_address()?);
+    // A wrong address is not waited for.
+    control.topology()?;
+    until_caught_up(&control, args.timeout)?;
     print_result("all copies have caught up")
 }
 
-/// Returns once every copy has what the most complete one of its group has now.
-pub(crate) fn until_caught_up(client: &Client, limit: Duration) -> anyhow::Result<()> {
-    let begun = Instant::now();
-    let (mut reached, mut told) = (None, None::<Instant>);
+/// Waits, with progress lines, until every node that is needed is up and every copy has caught up.
+///
+/// Only what is observed after the call counts, so it may follow a node's restart at once. A control plane that is
+/// away is waited for too.
+pub(crate) fn until_caught_up(control: &Client, limit: Duration) -> anyhow::Result<()> {
+    let (begun, limit) = (Instant::now(), limit.max(CONFIRMED_WITHIN));
+    let (mut reached, mut told) = (Reached::new(), None::<Instant>);
     loop {
-        let status = client.status()?;
-        let answers = ask_nodes(&status);
-        let reached = reached.get_or_insert_with(|| furthest(&answers));
-        let behind = behind(&status.volumes, &answers, reached);
-        if behind.is_empty() {
+        let waited = begun.elapsed();
+        let obstacles = match Survey::take(control) {
+            Ok(survey) => obstacles(&survey, &mut reached, waited),
+            Err(error) if error.is_temporary() => {
+                BTreeMap::from([("the control plane".to_owned(), Some(error.to_string()))])
+            }
+            Err(error) => return Err(error.into()),
+        };
+        if obstacles.is_empty() {
             return Ok(());
         }
-        let names = behind.into_iter().collect::<Vec<_>>().join(", ");
+        let names = obstacles.keys().cloned().collect::<Vec<_>>().join(", ");
+        let reasons: String =
+            obstacles.values().flatten().map(|why| format!("\n  {why}")).collect();
         ensure!(
             begun.elapsed() < limit,
-            "timed out after {limit:?} waiting for {names} to catch up; see `sixfold status`"
+            "timed out after {limit:?} waiting for {names} to catch up; see `sixfold status`{reasons}"
         );
-        if told.is_none_or(|told| told.elapsed() >= REPORT_EVERY) {
-            say(&format!("waiting for {names}"));
+        if told.map_or(!reasons.is_empty() || waited >= REPORT_EVERY, |told| {
+            told.elapsed() >= REPORT_EVERY
+        }) {
+            say(&format!("waiting for {names}{reasons}"));
             told = Some(Instant::now());
         }
         std::thread::sleep(POLL_EVERY);
+    }
+}
+
+/// The nodes that are still waited for, each with the reason unless it only needs a moment.
+fn obstacles(
+    survey: &Survey,
+    reached: &mut Reached,
+    waited: Duration,
+) -> BTreeMap<String, Option<String>> {
+    let Survey { status, health, answers } = survey;
+    note_targets(reached, answers);
+    let late =
+        behind(&status.volumes, answers, reached).into_iter().chain(unconfirmed(status, waited));
+    let mut obstacles: BTreeMap<_, _> = late.map(|node| (node, None)).collect();
+    let is_up = |node: &&NodeInfo| survey.check_up(node.name.as_str()).is_ok();
+    // A node that holds nothing may have been switched off for good.
+    let is_spare = |node: &NodeInfo| {
+        let peers =
+            status.nodes.iter().filter(|peer| peer.az == node.az && peer.duty == Duty::Serving);
+        node.segments + node.filling == 0
+            && (node.duty != Duty::Serving || peers.filter(is_up).count() >= NODES_PER_ZONE)
+    };
+    for node in &health.nodes {
+        let info = status.nodes.iter().find(|info| info.name == node.name);
+        let is_needed =
+            node.state == NodeState::Starting || info.is_none_or(|info| !is_spare(info));
+        if let Some(error) = survey.check_up(node.name.as_str()).err().filter(|_| is_needed) {
+            obstacles.insert(node.name.to_string(), Some(error.to_string()));
+        }
+    }
+    if health.nodes.is_empty() {
+        obstacles.insert("the storage nodes".to_owned(), Some("none has registered".to_owned()));
+    }
+    obstacles
+}
+
+/// Holders that the control plane, or the writer of one of their volumes, has not heard since the wait began. What
+/// they heard earlier may have come from a process that has ended.
+fn unconfirmed(status: &ControlStatus, waited: Duration) -> BTreeSet<String> {
+    let is_since =
+        |ms_ago: Option<u64>| ms_ago.is_some_and(|ms| Duration::from_millis(ms) < waited);
+    let holders = status.nodes.iter().filter(|node| node.segments > 0);
+    let mut nodes: BTreeSet<NodeId> =
+        holders.filter(|node| !is_since(node.seen_ms_ago)).map(|node| node.name).collect();
+    for InstanceInfo { heartbeat: beat, seen_ms_ago } in &status.instances {
+        let is_writing = beat.role == InstanceRole::Writer
+            && beat.state == "ready"
+            && *seen_ms_ago < NODE_SILENT_MS;
+        let volume = status
+            .volumes
+            .iter()
+            .find(|volume| (volume.id, volume.epoch) == (beat.volume, beat.epoch));
+        let Some(volume) = volume.filter(|_| is_writing) else { continue };
+        let is_member = |node: NodeId| {
+            volume.groups.iter().flat_map(|group| &group.members).any(|member| member.node == node)
+        };
+        let unheard = beat
+            .seen
+            .iter()
+            .filter(|seen| !is_since(seen.heard_ms_ago.map(|ms| ms.saturating_add(*seen_ms_ago))));
+        nodes.extend(unheard.map(|seen| seen.node).filter(|node| is_member(*node)));
+    }
+    nodes.iter().map(NodeId::to_string).collect()
+}
+
+/// Fixes each group's target, once a read quorum has answered: fewer copies may all lack a commit.
+fn note_targets(reached: &mut Reached, answers: &Answers) {
+    let mut counts = BTreeMap::<SegmentId, usize>::new();
+    for (segment, report) in answers.values().flatten() {
+        *counts.entry(*segment).or_default() += usize::from(report.full);
+    }
+    for (segment, furthest) in furthest(answers) {
+        if counts.get(&segment).is_some_and(|count| *count >= READ_QUORUM) {
+            reached.entry(segment).or_insert(furthest);
+        }
     }
 }
 
@@ -140,5 +238,47 @@ mod tests {
         assert_eq!(names(&answers(&later), &["a3"]), "a3");
         let cut_back = later.map(|(node, _)| (node, 7));
         assert_eq!(names(&answers(&cut_back), &[]), "", "a newer epoch began below");
+    }
+
+    #[test]
+    fn no_target_is_set_while_too_few_copies_answer() {
+        let mut reached = Reached::new();
+        note_targets(&mut reached, &answers(&[("a1", 5), ("a2", 5)]));
+        let all = answers(&[("a1", 5), ("a2", 5), ("b1", 9), ("b2", 9), ("c1", 9), ("c2", 9)]);
+        note_targets(&mut reached, &all);
+        assert_eq!(Vec::from_iter(behind(&[volume(&[])], &all, &reached)), ["a1", "a2"]);
+    }
+
+    /// The six nodes, each heard 800 ms ago and with so many segments.
+    fn survey(segments: usize, answers: Answers) -> Survey {
+        let node = |name: &str| {
+            json!({
+                "name": name, "az": &name[..1], "address": "", "incarnation": ID, "pid": 1,
+                "seen_ms_ago": 800, "segments": segments
+            })
+        };
+        let nodes = ["a1", "a2", "b1", "b2", "c1", "c2"].map(node);
+        let status =
+            json!({"cluster": ID, "pid": 1, "nodes": nodes, "volumes": [], "instances": []});
+        let status: ControlStatus = serde_json::from_value(status).expect("a status");
+        let mut health = registry::Health::default();
+        health.nodes = status.nodes.iter().map(Into::into).collect();
+        Survey { status, health, answers }
+    }
+
+    #[test]
+    fn a_heartbeat_proves_nothing_without_an_answer_or_from_before_the_wait() {
+        let names = |survey: &Survey, waited_ms| {
+            let obstacles =
+                obstacles(survey, &mut Reached::new(), Duration::from_millis(waited_ms));
+            obstacles.into_keys().collect::<Vec<_>>().join(" ")
+        };
+        let five = [("a1", 9), ("a2", 9), ("b1", 9), ("b2", 9), ("c1", 9)];
+        assert_eq!(names(&survey(0, answers(&five)), 900), "c2", "even without a volume");
+        let mut all = survey(1, answers(&[five.as_slice(), &[("c2", 9)]].concat()));
+        assert_eq!(names(&all, 700), "a1 a2 b1 b2 c1 c2");
+        assert_eq!(names(&all, 900), "");
+        all.health.nodes[0].state = NodeState::Full;
+        assert_eq!(names(&all, 900), "a1");
     }
 }

@@ -5,7 +5,9 @@ use std::path::Path;
 use std::time::Duration;
 
 use link::{Client as Link, Party};
-use registry::{Client, ControlStatus, InstanceInfo, NodeInfo, VolumeInfo};
+use registry::{
+    Client, ControlStatus, Health, InstanceInfo, NodeInfo, NodeState, StallCause, VolumeInfo,
+};
 use types::{ClusterId, Lsn, NodeId, SegmentId, VolumeId};
 use wire::{Message, SegmentReport, Speaker};
 
@@ -34,6 +36,7 @@ pub(crate) fn deployment(address: &str, volume: &str) -> anyhow::Result<Report> 
         pid: Some(status.pid),
         address: control.leader(),
         state: "running".to_owned(),
+        last_error: None,
     }];
     processes.extend(status.nodes.iter().map(|node| ProcessLine {
         role: "node".to_owned(),
@@ -45,6 +48,7 @@ pub(crate) fn deployment(address: &str, volume: &str) -> anyhow::Result<Report> 
             state if state == "running" => node.ailment().unwrap_or("running").to_owned(),
             state => state,
         },
+        last_error: None,
     }));
     processes.extend(status.instances.iter().map(|instance| ProcessLine {
         role: "compute".to_owned(),
@@ -53,11 +57,40 @@ pub(crate) fn deployment(address: &str, volume: &str) -> anyhow::Result<Report> 
         pid: Some(instance.heartbeat.daemon_pid),
         address: instance.heartbeat.endpoint.clone(),
         state: heard(Some(instance.seen_ms_ago)),
+        last_error: None,
     }));
     let asked = status.volumes.iter().find(|known| known.name == volume).map(|known| known.id);
     let of_it = status.instances.iter().filter(|told| Some(told.heartbeat.volume) == asked);
     let instances = of_it.map(instance_line).collect();
-    Ok(assemble(Some(&status), &answers, volume, processes, instances))
+    let report = assemble(Some(&status), &answers, volume, processes, instances);
+    Ok(with_health(report, &control.health()?, &answers))
+}
+
+/// Adds what the control plane has observed of the nodes' starts and the volume's writes.
+fn with_health(mut report: Report, health: &Health, answers: &Answers) -> Report {
+    for line in report.processes.iter_mut().filter(|line| line.role == "node") {
+        let Some(node) = health.node(&line.name) else { continue };
+        let is_opening = node.state == NodeState::Starting && !answers.contains_key(&line.name);
+        // A development cluster's process that has ended is not restarted.
+        let exists = line.pid.is_some() && line.state != "stopped";
+        if exists && (is_opening || node.state == NodeState::Failing) {
+            node.state.as_str().clone_into(&mut line.state);
+        }
+        line.last_error = node.last_error.clone().filter(|_| line.state != "running");
+    }
+    if let Some(stall) = health.stall(&report.volume.name) {
+        report.volume.problem = Some(stall.message.clone());
+        if report.volume.state == "writable" {
+            report.volume.state = match stall.cause {
+                StallCause::NoQuorum | StallCause::Partitioned => "waiting for a write quorum",
+                StallCause::NoWriter | StallCause::Suspended => "no writer",
+                StallCause::SizeLimit => "at its size limit",
+                _ => "stalled",
+            }
+            .to_owned();
+        }
+    }
+    report
 }
 
 fn heard(seen_ms_ago: Option<u64>) -> String {
@@ -98,6 +131,7 @@ pub(crate) fn development(layout: &Layout, saved: &Saved, volume: &str) -> Repor
                 Some(_) => ailment(member.name).unwrap_or("running"),
             }
             .to_owned(),
+            last_error: None,
         }
     });
     let id = status.as_ref().and_then(|status| {
@@ -115,7 +149,8 @@ pub(crate) fn development(layout: &Layout, saved: &Saved, volume: &str) -> Repor
         (instances, endpoints)
     };
     let report = assemble(status.as_ref(), &answers, volume, processes.collect(), instances);
-    Report { endpoints, ..report }
+    let health = status.and_then(|_| Client::new(saved.control()).health().ok());
+    with_health(Report { endpoints, ..report }, &health.unwrap_or_default(), &answers)
 }
 
 /// Endpoints of a volume that has no router: its writer's address, and a replica's if there is one.
@@ -346,6 +381,7 @@ fn volume(
     Volume {
         id: info.map(|info| info.id.to_string()),
         name: name.to_owned(),
+        problem: None,
         remote_objects: None,
         epoch: info.map(|info| info.epoch).or(held.map(|report| report.sealed.0).max()),
         timeline: writer

@@ -20,6 +20,7 @@ pub(crate) fn text(report: &Report) -> String {
         lsn(&volume.low_water_mark),
     );
     out.push_str(&line);
+    out.extend(volume.problem.iter().map(|problem| format!("{problem}\n")));
     if let (Some(writer), Some(reader)) = (&report.endpoints.writer, &report.endpoints.reader) {
         out.push_str(&format!("writer endpoint {writer}, reader endpoint {reader}\n"));
     }
@@ -29,6 +30,10 @@ pub(crate) fn text(report: &Report) -> String {
         row([&p.name, &p.role, az, &optional(p.pid), &p.address, &p.state])
     }));
     table(&mut out, &rows);
+    for process in &report.processes {
+        let errors = process.last_error.iter();
+        out.extend(errors.map(|error| format!("last error of {}: {error}\n", process.name)));
+    }
     let mut rows = vec![row(["group", "member", "SCL", "state"])];
     for group in &report.groups {
         rows.extend(group.members.iter().map(|m| {

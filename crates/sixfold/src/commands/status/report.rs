@@ -24,6 +24,8 @@ pub(crate) struct Volume {
     pub low_water_mark: Option<String>,
     /// A word for the whole: `writable`, `waiting`, `no writer`, `control plane down`.
     pub state: String,
+    /// Why it takes no writes, once that has outlasted a failover.
+    pub problem: Option<String>,
     /// Objects of a backup that its nodes have yet to download; null unless there are any.
     pub remote_objects: Option<u64>,
 }
@@ -36,7 +38,8 @@ pub(crate) struct Endpoints {
 }
 
 /// One process: `running`, `full` (a node whose disk has no room), `suspect` (a node that a writer finds far
-/// slower than the others), `stopped` (it stands still) or `down`.
+/// slower than the others), `starting` (a node that is opening its store), `failing` (one that has just ended with
+/// an error or keeps restarting), `stopped` (it stands still) or `down`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub(crate) struct ProcessLine {
     pub role: String,
@@ -45,6 +48,8 @@ pub(crate) struct ProcessLine {
     pub pid: Option<u32>,
     pub address: String,
     pub state: String,
+    /// The error that a node reported last.
+    pub last_error: Option<String>,
 }
 
 /// One group.

@@ -24,6 +24,7 @@ use serde::Serialize;
 use serde_json::Value;
 use telemetry::Metrics;
 
+use super::checkup::Checkup;
 use super::instances::stopped_file;
 use super::local::LocalHost;
 use super::report::{HOST_PORT, Restart};
@@ -86,6 +87,10 @@ fn routes() -> Router<Arc<Context>> {
     Router::new()
         .route("/host", get(|State(context)| respond(context, inspect::report)))
         .route("/host/servers", get(|State(context)| respond(context, |_| Ok(inspect::servers()))))
+        .route(
+            "/host/checkup",
+            get(|State(context)| respond(context, |context| Checkup::of_host(&context.paths))),
+        )
         .route("/host/restart", post(restart))
         .route("/host/retire", post(retire))
 }

@@ -1,0 +1,72 @@
+//! The judgement: from facts to findings. Pure.
+
+mod databases;
+mod hosts;
+mod storage;
+#[cfg(test)]
+mod tests;
+
+use super::facts::{Control, Facts, Setup};
+use super::finding::{Finding, Findings};
+
+type Check = fn(&Facts, &mut Findings);
+
+/// In the order in which they are printed: causes before their effects.
+const CHECKS: [(&str, Check); 10] = [
+    ("control", hosts::control),
+    ("services", hosts::services),
+    ("nodes", storage::nodes),
+    ("quorum", storage::quorum),
+    ("clusters", databases::clusters),
+    ("disks", storage::disks),
+    ("clocks", hosts::clocks),
+    ("certificates", hosts::certificates),
+    ("backup", databases::backup),
+    ("versions", hosts::versions),
+];
+
+/// At least one finding of every check.
+pub(super) fn all(facts: &Facts) -> Vec<Finding> {
+    let run = |(name, check): (&'static str, Check)| {
+        let mut findings = Findings::new(name);
+        check(facts, &mut findings);
+        findings.all
+    };
+    CHECKS.into_iter().flat_map(run).collect()
+}
+
+/// The control plane's answers; without them the check is skipped.
+fn need_control<'a>(facts: &'a Facts, findings: &mut Findings) -> Option<&'a Control> {
+    if facts.control.is_err() {
+        findings.skip("not checked, since the control plane does not answer");
+    }
+    facts.control.as_ref().ok()
+}
+
+/// Says on which hosts `what` could not be checked.
+fn skip_unreached_hosts(facts: &Facts, findings: &mut Findings, what: &str) {
+    let silent = facts.hosts.iter().filter(|host| host.answers.is_err());
+    let silent: Vec<&str> = silent.map(|host| host.name.as_str()).collect();
+    let why = match facts.setup {
+        Setup::Development => return,
+        Setup::Manual => {
+            "only installations from `sixfold init` have a host service to ask".to_owned()
+        }
+        Setup::Installed if facts.hosts.is_empty() => {
+            "asking the hosts needs an administrator's identity; run this as root on one of them"
+                .to_owned()
+        }
+        Setup::Installed if silent.is_empty() => return,
+        Setup::Installed => format!("no host service answers on {}", silent.join(", ")),
+    };
+    findings.skip(format!("{what} not checked: {why}"));
+}
+
+/// How to start a process that is down.
+fn start_remedy(facts: &Facts, name: &str) -> String {
+    match facts.setup {
+        Setup::Development => format!("run `sixfold dev start {name}`"),
+        Setup::Installed => "bring its host back, or start it there; `journalctl -u 'sixfold-*'` says why it stopped".to_owned(),
+        Setup::Manual => "read its log, and start it again".to_owned(),
+    }
+}

@@ -1,0 +1,163 @@
+//! Asks the control plane, the nodes and the hosts. Whoever does not answer is a fact too, not an error.
+
+use std::collections::BTreeMap;
+use std::net::TcpStream;
+use std::time::{Duration, Instant};
+
+use registry::{Client, HostMark};
+
+use super::facts::{Control, Facts, Host, HostAnswers, Setup};
+use crate::cli::ClusterArgs;
+use crate::commands::dev::credentials;
+use crate::commands::dev::layout::{Layout, Saved};
+use crate::commands::dev::member::{self, Role};
+use crate::commands::host::checkup::{Checkup, now_ms};
+use crate::commands::host::remote::RemoteHost;
+use crate::commands::init::plan::Plan;
+use crate::commands::node::health::Survey;
+
+const CONNECT_WITHIN: Duration = Duration::from_secs(2);
+/// Longest wait for a new leader to hear from everybody.
+const SETTLES_WITHIN: Duration = Duration::from_secs(6);
+const POLL_EVERY: Duration = Duration::from_millis(200);
+/// `sixfold init` gives a host's storage nodes these.
+const NODE_PORTS: [u16; 2] = [7401, 7402];
+
+/// Fails only if no cluster is selected, or this user's identity cannot be loaded.
+pub(super) fn facts(args: &ClusterArgs) -> anyhow::Result<Facts> {
+    let is_development = args.deployment()?.is_none();
+    let addresses = args.control_address()?;
+    let client = Client::new(&addresses);
+    let own_name = |address: &str| (address.to_owned(), address.to_owned());
+    let mut facts = Facts {
+        setup: Setup::Manual,
+        version: env!("CARGO_PKG_VERSION").to_owned(),
+        now: now_ms() / 1000,
+        control: ask_control(&client).map_err(|error| error.to_string()),
+        control_ports: probe(addresses.split(',').map(own_name).collect()),
+        node_ports: BTreeMap::new(),
+        hosts: Vec::new(),
+        local: Checkup::default(),
+        stopped_processes: Vec::new(),
+    };
+    let join_file = args.config_file().map(|file| file.with_file_name("join.json"));
+    let join_file = join_file.filter(|file| file.exists());
+    if is_development {
+        let layout = Layout::new(&args.dir.dir)?;
+        add_development(&mut facts, &layout, &layout.require()?);
+    } else if join_file.is_some() || facts.control.as_ref().is_ok_and(has_installed_names) {
+        add_installation(&mut facts, &client, join_file.and_then(|file| Plan::read(&file).ok()));
+    } else if let Some(credentials) = tls::installed() {
+        facts.local.add_identity(&credentials);
+    }
+    Ok(facts)
+}
+
+fn ask_control(client: &Client) -> Result<Control, registry::Error> {
+    let begun = Instant::now();
+    while client.health()?.is_new_leader && begun.elapsed() < SETTLES_WITHIN {
+        std::thread::sleep(POLL_EVERY);
+    }
+    Ok(Control {
+        survey: Survey::take(client)?,
+        clusters: client.clusters()?,
+        agents: client.hosts()?,
+        marks: if is_administrator() { client.host_marks()? } else { Vec::new() },
+        backup: client.backup()?,
+        leader: client.leader(),
+    })
+}
+
+fn is_administrator() -> bool {
+    tls::installed().is_none_or(|credentials| credentials.identity().role().is_unrestricted())
+}
+
+/// Whether the nodes are named after the hosts, as `sixfold init` and `sixfold join` do it.
+fn has_installed_names(control: &Control) -> bool {
+    let has_node = |host: &str| control.survey.health.node(&format!("{host}-1")).is_some();
+    control.agents.iter().any(|agent| has_node(&agent.host.name))
+}
+
+fn add_development(facts: &mut Facts, layout: &Layout, saved: &Saved) {
+    facts.setup = Setup::Development;
+    facts.local.add_disks([layout.dir.clone(), saved.instances.clone()]);
+    if saved.tls {
+        // An instance gets a new certificate when it starts, and old ones stay behind.
+        facts.local.add_authority(&credentials::directory(layout), |_| false);
+    }
+    let others = member::all(saved)
+        .filter(|member| matches!(member.role, Role::Router | Role::Agent | Role::Api));
+    let stopped =
+        others.filter(|member| member.process(layout).is_none_or(|process| process.is_stopped()));
+    facts.stopped_processes = stopped.map(|member| member.name.to_owned()).collect();
+    if facts.control.is_err() {
+        let nodes = saved.nodes().map(|name| (name.to_owned(), saved.address(name).to_owned()));
+        facts.node_ports = probe(nodes.collect());
+    }
+}
+
+/// Without the control plane, the join file names the first three hosts.
+fn add_installation(facts: &mut Facts, client: &Client, plan: Option<Plan>) {
+    facts.setup = Setup::Installed;
+    let first = plan.map(|plan| plan.hosts).unwrap_or_default();
+    let mut hosts =
+        facts.control.is_ok().then(|| RemoteHost::all(client).ok()).flatten().unwrap_or_default();
+    if hosts.is_empty() {
+        let remote = |host: &crate::commands::init::plan::Host| {
+            RemoteHost::new(host.name.as_str(), host.zone.as_str(), host.address)
+        };
+        hosts = first.iter().map(remote).collect();
+    }
+    match &facts.control {
+        Ok(control) => {
+            hosts.retain(|host| !control.marks.contains(&(host.name.clone(), HostMark::Removed)));
+        }
+        Err(_) => {
+            let nodes = first.iter().flat_map(|host| {
+                host.nodes().into_iter().zip(NODE_PORTS.map(|port| host.at(port).to_string()))
+            });
+            facts.node_ports = probe(nodes.collect());
+        }
+    }
+    if is_administrator() {
+        facts.hosts = at_once(&hosts, |host| Host {
+            name: host.name.clone(),
+            answers: ask_host(host).map_err(|error| format!("{error:#}")),
+        });
+    }
+    if let Some(credentials) = tls::installed().filter(|_| facts.answers().next().is_none()) {
+        facts.local.add_identity(&credentials);
+    }
+}
+
+fn ask_host(host: &RemoteHost) -> anyhow::Result<HostAnswers> {
+    let asked = now_ms();
+    let checkup: Checkup = host.get("/host/checkup")?;
+    let ahead_of = |own_ms: u64| checkup.now_ms.cast_signed().saturating_sub(own_ms.cast_signed());
+    let ahead_ms = (ahead_of(now_ms()), ahead_of(asked));
+    Ok(HostAnswers {
+        report: host.report()?,
+        servers: host.get("/host/servers")?,
+        checkup,
+        ahead_ms,
+    })
+}
+
+/// Whether each name's address accepts connections.
+fn probe(addresses: Vec<(String, String)>) -> BTreeMap<String, bool> {
+    let accepts = |address: &str| {
+        let address = link::resolve(address);
+        address.is_ok_and(|address| TcpStream::connect_timeout(&address, CONNECT_WITHIN).is_ok())
+    };
+    at_once(&addresses, |(name, address)| (name.clone(), accepts(address))).into_iter().collect()
+}
+
+fn at_once<T: Sync, A: Send>(all: &[T], ask: impl Fn(&T) -> A + Sync) -> Vec<A> {
+    std::thread::scope(|scope| {
+        let threads: Vec<_> = all.iter().map(|one| scope.spawn(|| ask(one))).collect();
+        let answers = threads.into_iter().map(std::thread::ScopedJoinHandle::join);
+        answers
+            .map(|answer| answer.unwrap_or_else(|panic| std::panic::resume_unwind(panic)))
+            .collect()
+    })
+}
