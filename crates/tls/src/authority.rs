@@ -2,32 +2,29 @@
 //!
 //! ```text
 //! DIR/ca/tls.crt, tls.key      the CA that signs       DIR/ca/next/    its successor, during a rotation
-//! DIR/ca/issued                every certificate so far
+//! DIR/ca/issued                every certificate so far: serial, identity, end, seconds requested
 //! DIR/ca/ca.crt, revoked, crl.pem, mode      copied to every identity
 //! DIR/node-a1/ ...             one directory per identity
 //! ```
 //!
-//! Every operation can be repeated after an interruption.
+//! Every operation can be repeated after an interruption. Changes take turns, through a lock on `DIR/ca`.
 
+use std::fs::File;
+use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use rcgen::{
-    BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa,
-    Issuer, KeyPair, KeyUsagePurpose, SanType,
-};
-
-use crate::certificate::{self, Certificate, hex, now};
+use crate::certificate::{self, Certificate, DAY, now};
 use crate::error::TlsError;
 use crate::files::{self, CERTIFICATE, CRL, KEY, MODE, Mode, REVOKED, Revoked, TRUSTED};
-use crate::identity::{Identity, Role, URI_PREFIX};
-use crate::trust;
+use crate::identity::Identity;
+use crate::signer::Signer;
 
-const DAY: u64 = 24 * 60 * 60;
-const CA_VALID_SECONDS: u64 = 3650 * DAY;
 /// Validity begins this much earlier, for hosts whose clocks are behind.
-const BACKDATED_SECONDS: u64 = DAY;
-const ISSUED: &str = "issued";
+pub(crate) const BACKDATED_SECONDS: u64 = DAY;
+pub(crate) const ISSUED: &str = "issued";
+/// Beyond this size, the records of expired certificates are dropped.
+const ISSUED_BYTES_KEPT: usize = 1 << 20;
 const NEXT: &str = "next";
 
 /// A certificate to be issued.
@@ -67,64 +64,28 @@ pub struct Issued {
     pub is_revoked: bool,
 }
 
+/// The content of a certificate.
+pub(crate) struct Grant<'a> {
+    pub identity: &'a Identity,
+    pub hosts: Vec<String>,
+    pub validity: RangeInclusive<u64>,
+    /// What was asked for, and what a renewal will ask for.
+    pub valid_for: Duration,
+}
+
 /// See the module's description.
 #[derive(Clone, Debug)]
 pub struct Authority {
-    dir: PathBuf,
-    ca: PathBuf,
+    pub(crate) dir: PathBuf,
+    pub(crate) ca: PathBuf,
 }
 
-fn failed(error: rcgen::Error) -> TlsError {
-    TlsError::Invalid(format!("cannot create a certificate: {error}"))
+fn own_or_new(own: Option<(&Path, &Path)>) -> Result<Signer, TlsError> {
+    own.map_or_else(Signer::generate, |(certificate, key)| Signer::import(certificate, key))
 }
 
-/// P-256 rather than the library's default P-384, whose handshakes take several milliseconds: a router makes one for
-/// each client whose address it states.
-fn new_key() -> Result<KeyPair, TlsError> {
-    KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).map_err(failed)
-}
-
-fn valid_until(hosts: Vec<String>, end: u64) -> Result<CertificateParams, TlsError> {
-    let at = |seconds| rcgen::date_time_ymd(1970, 1, 1) + Duration::from_secs(seconds);
-    let mut params = CertificateParams::new(hosts).map_err(failed)?;
-    params.not_before = at(now().min(end).saturating_sub(BACKDATED_SECONDS));
-    params.not_after = at(end);
-    params.distinguished_name = DistinguishedName::new();
-    params.distinguished_name.push(DnType::OrganizationName, "Sixfold");
-    Ok(params)
-}
-
-/// A CA's certificate and key in PEM: new ones, or those in the given files.
-fn signing_pair(own: Option<(&Path, &Path)>) -> Result<(Vec<u8>, Vec<u8>), TlsError> {
-    if let Some((certificate, key)) = own {
-        let found = files::first_certificate(certificate)?;
-        if !found.is_ca || found.remaining().is_none() {
-            return Err(TlsError::content(certificate, "not a CA's certificate, or expired"));
-        }
-        signer(certificate, key)?;
-        // Only this CA is trusted, not the others above it.
-        let pem = String::from_utf8_lossy(&files::read(certificate)?).into_owned();
-        let first = pem.split_inclusive("-----END CERTIFICATE-----").next().unwrap_or_default();
-        let first = &first[first.find("-----BEGIN CERTIFICATE-----").unwrap_or(0)..];
-        return Ok((format!("{first}\n").into(), files::read(key)?));
-    }
-    let key = new_key()?;
-    let mut params = valid_until(Vec::new(), now() + CA_VALID_SECONDS)?;
-    let name = format!("Sixfold CA {}", hex(&key.public_key_raw()[1..7]));
-    params.distinguished_name.push(DnType::CommonName, name);
-    params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
-    params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
-    let certificate = params.self_signed(&key).map_err(failed)?;
-    Ok((certificate.pem().into(), key.serialize_pem().into()))
-}
-
-fn signer(certificate: &Path, key: &Path) -> Result<Issuer<'static, KeyPair>, TlsError> {
-    let chain = files::certificates(certificate, &files::read(certificate)?)?;
-    let der = files::matching_key(&trust::provider(), &chain, (key, &files::read(key)?))?;
-    let pair = KeyPair::try_from(&der).map_err(|_| {
-        TlsError::content(key, "convert the key to PKCS #8 with `openssl pkcs8 -topk8 -nocrypt`")
-    })?;
-    Issuer::from_ca_cert_der(&chain[0], pair).map_err(|why| TlsError::content(certificate, why))
+fn write_signer(dir: &Path, signer: &Signer) -> Result<(), TlsError> {
+    files::write_pair(dir, signer.certificate_pem().as_bytes(), signer.key_pem().as_bytes())
 }
 
 impl Authority {
@@ -143,11 +104,10 @@ impl Authority {
             let why = "there is a CA already; add identities with `sixfold cert issue`";
             return Err(TlsError::content(dir, why));
         }
-        let (certificate, key) = signing_pair(own)?;
-        let ca = dir.join("ca");
+        let (signer, ca) = (own_or_new(own)?, dir.join("ca"));
         files::create_directory(&ca)?;
-        files::write_pair(&ca, &certificate, &key)?;
-        files::write(&ca, TRUSTED, &certificate)?;
+        write_signer(&ca, &signer)?;
+        files::write(&ca, TRUSTED, signer.certificate_pem().as_bytes())?;
         Authority::open(dir)
     }
 
@@ -169,6 +129,24 @@ impl Authority {
     /// When it cannot be read.
     pub fn certificate(&self) -> Result<Certificate, TlsError> {
         files::first_certificate(&self.ca.join(CERTIFICATE))
+    }
+
+    /// The CA that signs, with its key.
+    ///
+    /// # Errors
+    /// When it cannot be read.
+    pub fn signer(&self) -> Result<Signer, TlsError> {
+        let _lock = self.lock()?;
+        self.read_signer()
+    }
+
+    /// The CA that [`Authority::prepare_rotation`] has left, if it does not sign yet.
+    ///
+    /// # Errors
+    /// When it cannot be read.
+    pub fn successor(&self) -> Result<Option<Signer>, TlsError> {
+        let [certificate, key] = [CERTIFICATE, KEY].map(|name| self.ca.join(NEXT).join(name));
+        certificate.exists().then(|| Signer::read(&certificate, &key)).transpose()
     }
 
     /// Issues a certificate with a new key. A previous one stays valid until it expires or is revoked.
@@ -195,36 +173,44 @@ impl Authority {
             Some(before) if request.hosts.is_empty() => before.hosts,
             _ => request.hosts.clone(),
         };
-        let ca = self.certificate()?;
-        let mut params = valid_until(hosts, end.min(ca.not_after))?;
-        // etcd's JSON gateway refuses a client with a common name once users are enabled.
-        let field = match identity.role() {
-            Role::Etcd => DnType::OrganizationalUnitName,
-            _ => DnType::CommonName,
-        };
-        params.distinguished_name.push(field, identity.to_string());
-        let uri = format!("{URI_PREFIX}{identity}").try_into().map_err(failed)?;
-        params.subject_alt_names.push(SanType::URI(uri));
-        params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
-        params.extended_key_usages =
-            vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
-        params.use_authority_key_identifier_extension = true;
-        let key = new_key()?;
-        let signer = signer(&self.ca.join(CERTIFICATE), &self.ca.join(KEY))?;
-        let signed = params.signed_by(&key, &signer).map_err(failed)?;
-        let certificate = Certificate::parse(signed.der()).map_err(TlsError::Invalid)?;
-        if certificate.issuer != ca.subject {
-            let why = "this CA's name repeats an attribute, which Sixfold cannot sign with; use an \
-                       intermediate CA with a simpler name";
-            return Err(TlsError::content(&self.ca.join(CERTIFICATE), why));
-        }
-        // Recorded before it exists, so that it can always be revoked.
-        let record = format!("{} {identity} {}\n", certificate.serial, certificate.expires());
-        self.append(ISSUED, &record)?;
+        let _lock = self.lock()?;
+        let signer = self.read_signer()?;
+        let valid_for = Duration::from_secs(end.saturating_sub(now()));
+        let end = end.min(signer.certificate().not_after);
+        let validity = now().min(end).saturating_sub(BACKDATED_SECONDS)..=end;
         files::create_directory(&dir)?;
-        self.copy_trust(&dir)?;
-        files::write_pair(&dir, signed.pem().as_bytes(), key.serialize_pem().as_bytes())?;
+        let certificate =
+            self.grant(&signer, Grant { identity, hosts, validity, valid_for }, &dir)?;
         Ok(Issued { identity: identity.clone(), dir, certificate, is_revoked: false })
+    }
+
+    /// Signs a certificate and puts it into a directory that exists. The caller holds the lock.
+    pub(crate) fn grant(
+        &self,
+        signer: &Signer,
+        Grant { identity, hosts, validity, valid_for }: Grant<'_>,
+        dir: &Path,
+    ) -> Result<Certificate, TlsError> {
+        let signed = signer.sign(identity, hosts, &validity)?;
+        let certificate =
+            Certificate::parse(signed.certificate.der()).map_err(TlsError::Invalid)?;
+        let (serial, end) = (&certificate.serial, certificate.expires());
+        // Recorded before it exists, so that it can always be revoked.
+        self.record(&format!("{serial} {identity} {end} {}\n", valid_for.as_secs()))?;
+        self.copy_trust(dir)?;
+        let (pem, key) = (signed.certificate.pem(), signed.key.serialize_pem());
+        files::write_pair(dir, pem.as_bytes(), key.as_bytes()).map(|()| certificate)
+    }
+
+    fn record(&self, line: &str) -> Result<(), TlsError> {
+        let issued = self.text(ISSUED)?;
+        if issued.len() > ISSUED_BYTES_KEPT {
+            let now = certificate::timestamp(now());
+            let lasts = |record: &&str| record.split(' ').nth(2) >= Some(now.as_str());
+            let kept: String = issued.split_inclusive('\n').filter(lasts).collect();
+            files::write(&self.ca, ISSUED, kept.as_bytes())?;
+        }
+        self.append(ISSUED, line)
     }
 
     /// The identities beside the CA.
@@ -264,6 +250,7 @@ impl Authority {
     /// # Errors
     /// When `what` is neither, or nothing was issued for it.
     pub fn revoke(&self, what: &str) -> Result<Vec<String>, TlsError> {
+        let _lock = self.lock()?;
         let issued = self.text(ISSUED)?;
         let serials: Vec<String> = match certificate::serial(what) {
             Some(serial) => vec![serial],
@@ -290,6 +277,7 @@ impl Authority {
     /// # Errors
     /// When a file cannot be written.
     pub fn set_mode(&self, mode: Mode) -> Result<(), TlsError> {
+        let _lock = self.lock()?;
         files::write(&self.ca, MODE, format!("{}\n", mode.as_str()).as_bytes())?;
         self.distribute()
     }
@@ -299,11 +287,11 @@ impl Authority {
     /// # Errors
     /// As [`Authority::create`].
     pub fn prepare_rotation(&self, own: Option<(&Path, &Path)>) -> Result<(), TlsError> {
-        let next = self.ca.join(NEXT);
+        let (_lock, next) = (self.lock()?, self.ca.join(NEXT));
         if own.is_some() || !next.join(CERTIFICATE).exists() {
-            let (certificate, key) = signing_pair(own)?;
+            let successor = own_or_new(own)?;
             files::create_directory(&next)?;
-            files::write_pair(&next, &certificate, &key)?;
+            write_signer(&next, &successor)?;
         }
         let successor = self.text(&format!("{NEXT}/{CERTIFICATE}"))?;
         if !self.text(TRUSTED)?.contains(&successor) {
@@ -323,13 +311,22 @@ impl Authority {
             let why = "there is no new CA yet; run `sixfold cert rotate-ca prepare` first";
             return Err(TlsError::Invalid(why.to_owned()));
         }
+        let lock = self.lock()?;
         files::write_pair(&self.ca, successor.as_bytes(), &files::read(&next.join(KEY))?)?;
+        drop(lock);
         let renewed = self.renew(valid_for)?;
+        self.discard_successor().map(|()| renewed)
+    }
+
+    pub(crate) fn discard_successor(&self) -> Result<(), TlsError> {
+        let next = self.ca.join(NEXT);
+        if !next.join(CERTIFICATE).exists() {
+            return Ok(());
+        }
         // The certificate first: without it, what is left of the directory is ignored.
         std::fs::remove_file(next.join(CERTIFICATE))
             .and_then(|()| std::fs::remove_dir_all(&next))
-            .map_err(TlsError::file("remove", &next))?;
-        Ok(renewed)
+            .map_err(TlsError::file("remove", &next))
     }
 
     /// Last step: only the CA that signs is trusted.
@@ -337,6 +334,7 @@ impl Authority {
     /// # Errors
     /// When an identity beside the CA would be locked out.
     pub fn finish_rotation(&self) -> Result<(), TlsError> {
+        let _lock = self.lock()?;
         let subject = self.certificate()?.subject;
         let is_old = |one: &Issued| !one.is_revoked && one.certificate.issuer != subject;
         if self.ca.join(NEXT).join(CERTIFICATE).exists() || self.identities()?.iter().any(is_old) {
@@ -351,7 +349,7 @@ impl Authority {
         self.identities()?.iter().try_for_each(|one| self.copy_trust(&one.dir))
     }
 
-    fn copy_trust(&self, into: &Path) -> Result<(), TlsError> {
+    pub(crate) fn copy_trust(&self, into: &Path) -> Result<(), TlsError> {
         for name in [TRUSTED, REVOKED, CRL, MODE] {
             if let Some(content) = files::read_optional(&self.ca.join(name))? {
                 files::write(into, name, &content)?;
@@ -360,7 +358,7 @@ impl Authority {
         Ok(())
     }
 
-    fn revoked(&self) -> Result<Revoked, TlsError> {
+    pub(crate) fn revoked(&self) -> Result<Revoked, TlsError> {
         let wrong = |name, why| TlsError::content(&self.ca.join(name), why);
         let revoked = Revoked::parse(self.text(REVOKED)?.as_bytes());
         let mut revoked = revoked.map_err(|why| wrong(REVOKED, why))?;
@@ -371,15 +369,27 @@ impl Authority {
     }
 
     /// One of the CA's files; empty if it does not exist.
-    fn text(&self, name: &str) -> Result<String, TlsError> {
+    pub(crate) fn text(&self, name: &str) -> Result<String, TlsError> {
         let bytes = files::read_optional(&self.ca.join(name))?.unwrap_or_default();
         Ok(String::from_utf8_lossy(&bytes).into_owned())
     }
 
-    /// Adds lines to one of the CA's files. The lock keeps concurrent commands from losing each other's.
+    pub(crate) fn read_signer(&self) -> Result<Signer, TlsError> {
+        Signer::read(&self.ca.join(CERTIFICATE), &self.ca.join(KEY))
+    }
+
+    pub(crate) fn write_signer(&self, signer: &Signer) -> Result<(), TlsError> {
+        write_signer(&self.ca, signer)
+    }
+
+    /// Keeps other threads and processes from changing the directory, until the file is dropped.
+    pub(crate) fn lock(&self) -> Result<File, TlsError> {
+        let lock = File::open(&self.ca).and_then(|dir| dir.lock().map(|()| dir));
+        lock.map_err(TlsError::file("lock", &self.ca))
+    }
+
+    /// Adds lines to one of the CA's files. The caller holds the lock.
     fn append(&self, name: &str, lines: &str) -> Result<(), TlsError> {
-        let lock = std::fs::File::open(&self.ca).and_then(|dir| dir.lock().map(|()| dir));
-        let _lock = lock.map_err(TlsError::file("lock", &self.ca))?;
         let old = self.text(name)?;
         let separator = if old.is_empty() || old.ends_with('\n') { "" } else { "\n" };
         files::write(&self.ca, name, format!("{old}{separator}{lines}").as_bytes())

@@ -2,11 +2,16 @@
 
 use std::fmt::Write as _;
 use std::net::IpAddr;
+use std::path::Path;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use x509_parser::extensions::GeneralName;
 
+use crate::error::TlsError;
+use crate::files;
 use crate::identity::{Identity, URI_PREFIX};
+
+pub(crate) const DAY: u64 = 24 * 60 * 60;
 
 /// Seconds since 1970.
 pub(crate) fn now() -> u64 {
@@ -35,6 +40,10 @@ pub struct Certificate {
     pub identity: Option<Identity>,
     /// Its serial number, in hexadecimal.
     pub serial: String,
+    /// Its subject, for people.
+    pub name: String,
+    /// The start of its validity, in seconds since 1970.
+    pub not_before: u64,
     /// The end of its validity, in seconds since 1970.
     pub not_after: u64,
     /// Its host names and addresses, for clients that check them.
@@ -43,6 +52,7 @@ pub struct Certificate {
     pub is_ca: bool,
     pub(crate) issuer: Vec<u8>,
     pub(crate) subject: Vec<u8>,
+    public_key: Vec<u8>,
 }
 
 impl Certificate {
@@ -73,12 +83,36 @@ impl Certificate {
                 _ => None,
             },
             serial: serial(&hex(parsed.raw_serial())).unwrap_or_default(),
+            name: parsed.subject().to_string(),
+            not_before: u64::try_from(parsed.validity().not_before.timestamp()).unwrap_or(0),
             not_after: u64::try_from(parsed.validity().not_after.timestamp()).unwrap_or(0),
             hosts,
             is_ca: parsed.is_ca(),
             issuer: parsed.issuer().as_raw().to_vec(),
             subject: parsed.subject().as_raw().to_vec(),
+            public_key: parsed.public_key().raw.to_vec(),
         })
+    }
+
+    /// The certificates of a PEM file, at least one.
+    ///
+    /// # Errors
+    /// When it cannot be read, or holds none or a damaged one.
+    pub fn read_all(path: &Path) -> Result<Vec<Certificate>, TlsError> {
+        let all = files::certificates(path, &files::read(path)?)?;
+        let all: Result<_, _> = all.iter().map(|der| Certificate::parse(der)).collect();
+        all.map_err(|why| TlsError::content(path, why))
+    }
+
+    /// Whether both stand for one CA, perhaps with different dates.
+    #[must_use]
+    pub fn is_same_ca(&self, other: &Certificate) -> bool {
+        self.subject == other.subject && self.public_key == other.public_key
+    }
+
+    /// Whether this is the same CA, and ends no earlier.
+    pub(crate) fn outlasts(&self, other: &Certificate) -> bool {
+        self.is_same_ca(other) && self.not_after >= other.not_after
     }
 
     /// How long it is still valid; `None` when it has expired.

@@ -4,9 +4,11 @@
 //! meanwhile, or starts after a crash, finds a certificate and its key.
 
 use std::collections::BTreeSet;
-use std::fs::{self, File, OpenOptions};
-use std::io::{ErrorKind, Read as _, Write as _};
-use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as _, fchown};
+use std::fs::{self, File, OpenOptions, Permissions};
+use std::io::{self, ErrorKind, Read as _, Write as _};
+use std::os::unix::fs::{
+    DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _, fchown,
+};
 use std::path::Path;
 use std::str::FromStr;
 use std::sync::Arc;
@@ -134,9 +136,18 @@ impl Revoked {
 }
 
 pub(crate) fn read(path: &Path) -> Result<Vec<u8>, TlsError> {
+    read_from(File::open(path), path)
+}
+
+/// Reads from another user's directory, in which a link could lead to a secret and a pipe could block.
+pub(crate) fn read_regular(path: &Path) -> Result<Vec<u8>, TlsError> {
+    let flags = libc::O_NOFOLLOW | libc::O_NONBLOCK;
+    read_from(OpenOptions::new().read(true).custom_flags(flags).open(path), path)
+}
+
+fn read_from(file: io::Result<File>, path: &Path) -> Result<Vec<u8>, TlsError> {
     let mut bytes = Vec::new();
-    File::open(path)
-        .and_then(|file| file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes))
+    file.and_then(|file| file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes))
         .map_err(TlsError::file("read", path))?;
     match bytes.len() as u64 > FILE_BYTES_MAX {
         true => Err(TlsError::content(path, "the file is over 16MB")),
@@ -188,10 +199,10 @@ pub(crate) fn create_directory(path: &Path) -> Result<(), TlsError> {
     builder.recursive(true).mode(0o700).create(path).map_err(TlsError::file("create", path))
 }
 
-/// Replaces a file, whole or not at all. It is private, and belongs to the owner of its directory.
+/// Replaces a file, whole or not at all. A new one is private, and belongs to the owner of its directory.
 pub(crate) fn write(dir: &Path, name: &str, content: &[u8]) -> Result<(), TlsError> {
     let path = dir.join(name);
-    if read_optional(&path).is_ok_and(|old| old.as_deref() == Some(content)) {
+    if read_regular(&path).is_ok_and(|old| old == content) {
         return Ok(());
     }
     let draft = dir.join(format!(".{name}.new"));
@@ -199,10 +210,7 @@ pub(crate) fn write(dir: &Path, name: &str, content: &[u8]) -> Result<(), TlsErr
         // Never through a link that the directory's owner has put there.
         fs::remove_file(&draft).ok();
         let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&draft)?;
-        let owner = fs::metadata(dir)?;
-        if owner.uid() != file.metadata()?.uid() {
-            fchown(&file, Some(owner.uid()), Some(owner.gid()))?;
-        }
+        inherit_access(&file, dir, &path)?;
         file.write_all(content)?;
         file.sync_all()?;
         fs::rename(&draft, &path)?;
@@ -211,9 +219,27 @@ pub(crate) fn write(dir: &Path, name: &str, content: &[u8]) -> Result<(), TlsErr
     replace().map_err(TlsError::file("write", &path))
 }
 
+/// Gives a new file the owner, group and mode of the one that it replaces. Root's go to the directory's owner.
+fn inherit_access(file: &File, dir: &Path, replaced: &Path) -> io::Result<()> {
+    let (owner, own) = (fs::metadata(dir)?, file.metadata()?);
+    let old = fs::symlink_metadata(replaced).ok().filter(fs::Metadata::is_file);
+    let uid = old.as_ref().map(|old| old.uid()).filter(|uid| *uid != 0).unwrap_or(owner.uid());
+    if uid != own.uid() && own.uid() == 0 {
+        fchown(file, Some(uid), Some(owner.gid()))?;
+    }
+    // If the group cannot be kept, the file stays private.
+    match old.filter(|old| fchown(file, None, Some(old.gid())).is_ok()).map(|old| old.mode()) {
+        Some(mode) if mode & 0o777 != 0o600 => {
+            file.set_permissions(Permissions::from_mode(mode & 0o777))
+        }
+        _ => Ok(()),
+    }
+}
+
 /// Replaces a certificate and its key. In between, the key file holds both keys.
 pub(crate) fn write_pair(dir: &Path, certificate: &[u8], key: &[u8]) -> Result<(), TlsError> {
-    let old = read_optional(&dir.join(KEY))?.unwrap_or_default();
+    // A key that cannot be read is of no use to the old certificate.
+    let old = read_regular(&dir.join(KEY)).unwrap_or_default();
     write(dir, KEY, &[key, &old].concat())?;
     write(dir, CERTIFICATE, certificate)?;
     write(dir, KEY, key)

@@ -4,8 +4,8 @@
 //! connection between processes finds it there. A process that has none speaks plaintext.
 //!
 //! Reading order: `identity`, `certificate`, `files` (an identity's directory), `trust`, `credentials`,
-//! `process`, then the transports `session`, `channel` and [`http`]; `authority` issues certificates, and
-//! [`audit`] records what was changed or refused.
+//! `process`, then the transports `session`, `channel` and [`http`]; `signer` and `authority` issue certificates,
+//! `renewal` keeps them valid, `probe` asks a server about its CAs, and [`audit`] records what was changed or refused.
 
 pub mod audit;
 mod authority;
@@ -16,8 +16,11 @@ mod error;
 mod files;
 pub mod http;
 mod identity;
+mod probe;
 mod process;
+mod renewal;
 mod session;
+mod signer;
 mod trust;
 
 pub use authority::{Authority, Issued, Request};
@@ -27,8 +30,11 @@ pub use credentials::{Credentials, Peer, Snapshot};
 pub use error::TlsError;
 pub use files::{Mode, Revoked};
 pub use identity::{Expect, Identity, Role};
+pub use probe::{Probe, probe};
 pub use process::{
     DEVELOPMENT_HEADER, adopt, development_directory, development_hint, for_cluster, install,
     installed,
 };
+pub use renewal::{Renewable, Renewals};
 pub use session::{HANDSHAKE_WITHIN, Session, is_tls};
+pub use signer::Signer;

@@ -1,6 +1,7 @@
 //! Which certificates are accepted: signed by a trusted CA, in date, not revoked, and naming one identity.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::verify_server_cert_signed_by_trust_anchor;
@@ -42,6 +43,9 @@ pub(crate) fn explain(error: &Error) -> String {
         Error::InvalidCertificate(Bad::Revoked) => "the peer's certificate is revoked".to_owned(),
         Error::InvalidCertificate(Bad::Expired | Bad::ExpiredContext { .. }) => {
             "the peer's certificate has expired".to_owned()
+        }
+        Error::InvalidCertificate(Bad::NotValidYet | Bad::NotValidYetContext { .. }) => {
+            "the peer's certificate is not valid yet; check both hosts' clocks".to_owned()
         }
         Error::InvalidCertificate(Bad::UnknownIssuer) => {
             "the peer's certificate is not signed by a CA in ca.crt".to_owned()
@@ -89,6 +93,12 @@ impl Trust {
         }
     }
 
+    /// Verifies a server's chain as of a time in seconds since 1970.
+    pub(crate) fn verify_at(&self, chain: &[CertificateDer<'_>], time: u64) -> Result<(), Error> {
+        let (leaf, rest) = chain.split_first().ok_or(Error::NoCertificatesPresented)?;
+        self.verify_server(leaf, rest, UnixTime::since_unix_epoch(Duration::from_secs(time)))
+    }
+
     fn verify_server(
         &self,
         leaf: &CertificateDer<'_>,
@@ -120,7 +130,7 @@ impl Trust {
     }
 }
 
-/// The parts that both verifiers have in common.
+/// The parts that all verifiers have in common.
 macro_rules! verify_signatures {
     () => {
         fn verify_tls12_signature(
@@ -146,6 +156,7 @@ macro_rules! verify_signatures {
         }
     };
 }
+pub(crate) use verify_signatures;
 
 impl ClientCertVerifier for Trust {
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
