@@ -117,6 +117,7 @@ impl Control {
             }
         };
         let metrics = Metrics::new("control", "control");
+        meta::etcd::EtcdAccess::report_expiry(&metrics);
         let front = Front::new();
         let routes = redirect::routes(Arc::clone(&front));
         let http = serve_http_with(&config.listen, &metrics, routes, http::access::RULES)?;

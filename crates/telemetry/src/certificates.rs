@@ -1,8 +1,9 @@
 //! Metrics of the process's TLS credentials.
 
+use std::path::PathBuf;
 use std::sync::Arc;
 
-use tls::{Credentials, Mode};
+use tls::{Certificate, Credentials, Mode};
 
 use crate::Metrics;
 
@@ -37,5 +38,15 @@ pub(crate) fn register(metrics: &Metrics, credentials: Option<Arc<Credentials>>)
             gauge.set(i64::try_from(value).unwrap_or(i64::MAX));
         }
         refusals.inc_by(tls::audit::refusals().saturating_sub(refusals.get()));
+    });
+}
+
+/// Adds a gauge with the time at which the first of the certificates in a PEM file expires; 0 while it is unreadable.
+pub fn report_expiry(metrics: &Metrics, name: &str, help: &str, file: PathBuf) {
+    let gauge = metrics.gauge(name, help);
+    metrics.look_before_render(move || {
+        let all = Certificate::read_all(&file).unwrap_or_default();
+        let first = all.iter().map(|certificate| certificate.not_after).min().unwrap_or(0);
+        gauge.set(i64::try_from(first).unwrap_or(i64::MAX));
     });
 }

@@ -16,6 +16,7 @@ mod public;
 mod requests;
 
 pub use access::{Caller, Rule, forbidden};
+pub use certificates::report_expiry;
 pub use http::{HttpServer, serve_http, serve_http_with};
 pub use limits::raise_open_files;
 pub use logging::{init_logging, stop_on_panic};

@@ -27,6 +27,20 @@ impl EtcdAccess {
         INSTALLED.get().cloned().unwrap_or_default()
     }
 
+    /// Adds gauges with the expiry of the installed certificates.
+    pub(crate) fn report_expiry(metrics: &telemetry::Metrics) {
+        let Some(dir) = EtcdAccess::installed().tls else { return };
+        for (file, subject, help) in [
+            ("tls.crt", "certificate", "When this process's client certificate for etcd expires"),
+            ("ca.crt", "ca", "When the first of etcd's trusted CAs expires"),
+        ] {
+            if dir.join(file).exists() {
+                let name = format!("tls_etcd_{subject}_expiry_timestamp_seconds");
+                telemetry::report_expiry(metrics, &name, help, dir.join(file));
+            }
+        }
+    }
+
     /// The user's name and password.
     pub(super) fn login(&self) -> anyhow::Result<Option<(&str, String)>> {
         let Some((name, file)) = &self.user else { return Ok(None) };

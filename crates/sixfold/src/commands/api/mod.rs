@@ -38,6 +38,11 @@ pub(crate) fn run(args: ApiArgs) -> anyhow::Result<()> {
         console::routes(Arc::clone(&api)),
         args.https.as_deref(),
     )?;
+    if let Some(dir) = &args.https {
+        let name = "tls_https_certificate_expiry_timestamp_seconds";
+        let help = "When the certificate of --https expires";
+        telemetry::report_expiry(&metrics, name, help, dir.join("tls.crt"));
+    }
     let _metrics = telemetry::serve_http(&args.http, &metrics, Default::default())?;
     api.start().context("cannot start the reconciler")?;
     if args.https.is_none() && !server.address().ip().is_loopback() {
