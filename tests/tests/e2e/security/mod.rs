@@ -2,6 +2,7 @@
 
 mod access;
 mod etcd;
+mod installed;
 mod rolling;
 pub mod tables;
 

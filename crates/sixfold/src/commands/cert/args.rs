@@ -7,6 +7,8 @@ use clap::{Args, Subcommand, ValueEnum};
 use input::duration;
 use tls::Identity;
 
+pub(super) const DIR_DEFAULT: &str = "./sixfold-tls";
+
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
   sixfold cert init control node/a1 instance/main/db1 router     a CA, `admin` and these, in ./sixfold-tls
@@ -15,12 +17,15 @@ use tls::Identity;
 
 Identities: node/NAME, instance/VOLUME/NAME, and control, router, operator (read-only), admin or etcd, each with an
 optional /NAME. These commands change only files in --dir. Copy each identity's directory to its host after a change;
-running processes pick it up within a second. To turn TLS on in a running cluster, see `sixfold cert mode --help`.")]
+running processes pick it up within a second. To turn TLS on in a running cluster, see `sixfold cert mode --help`.
+
+After `sixfold init` or `sixfold join`, each host has the CA and renews its certificates by itself.")]
 pub(crate) struct CertArgs {
     #[command(subcommand)]
     pub command: CertCommand,
-    /// Directory of the CA and its identities, or of a development cluster.
-    #[arg(long, global = true, default_value = "./sixfold-tls")]
+    /// Directory of the CA and its identities, or of a development cluster. If the default does not exist, a host
+    /// of an installation uses /etc/sixfold-tls.
+    #[arg(long, global = true, default_value = DIR_DEFAULT)]
     pub dir: PathBuf,
     /// Print JSON.
     #[arg(long, global = true)]
@@ -73,22 +78,22 @@ pub(crate) enum CertCommand {
     #[command(after_help = "Example:
   sixfold cert list --json")]
     List,
-    /// Replace the CA in three steps, without a restart.
-    #[command(after_help = "Examples:
+    /// Replace the CAs of an installation, or the CA in --dir in three steps.
+    #[command(
+        after_help = "Examples, on any host that `sixfold init` or `sixfold join` has set up:
+  sixfold cert rotate-ca             replace Sixfold's CA and etcd's on all hosts, while clients keep writing
+  sixfold cert rotate-ca --ca-cert intermediate.crt --ca-key intermediate.key
+
+All hosts must be up. If the command is interrupted, run it again, on any host.
+
+In a deployment that was made by hand, copy the identities to all hosts after each of these steps:
   sixfold cert rotate-ca prepare     trust a new CA beside the old one
   sixfold cert rotate-ca switch      sign with the new CA, and renew every identity
   sixfold cert rotate-ca finish      stop trusting the old CA
 
-After each step, copy the identities to all hosts before you take the next.")]
-    RotateCa {
-        /// The step to take.
-        #[arg(value_enum)]
-        step: Step,
-        #[command(flatten)]
-        own: OwnCa,
-        #[command(flatten)]
-        validity: Validity,
-    },
+If it is etcd's CA, also restart etcd's members, one at a time, after `prepare` and after `finish`."
+    )]
+    RotateCa(RotateArgs),
     /// Set whether processes accept and speak plaintext, to turn TLS on without downtime.
     #[command(after_help = "Examples:
   sixfold cert mode accept      accept both, connect in plaintext; then restart each process with --tls
@@ -101,6 +106,26 @@ After each step, copy the identities to all hosts before you take the next.")]
         #[arg(value_enum)]
         mode: ModeName,
     },
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct RotateArgs {
+    /// The step to take in --dir [default: all of them, on every host of the installation].
+    #[arg(value_enum)]
+    pub step: Option<Step>,
+    #[command(flatten)]
+    pub own: OwnCa,
+    /// Sign etcd's certificates with this CA certificate instead of a new one; it must sign nothing else.
+    #[arg(long, value_name = "FILE", requires = "etcd_ca_key", conflicts_with = "step")]
+    pub etcd_ca_cert: Option<PathBuf>,
+    /// Its private key, in PKCS #8 PEM.
+    #[arg(long, value_name = "FILE", requires = "etcd_ca_cert", conflicts_with = "step")]
+    pub etcd_ca_key: Option<PathBuf>,
+    /// Confirm that the other regions of a global database trust the new CA.
+    #[arg(long, conflicts_with = "step")]
+    pub trusted_elsewhere: bool,
+    #[command(flatten)]
+    pub validity: Validity,
 }
 
 /// The operator's own CA.

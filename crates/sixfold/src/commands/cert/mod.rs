@@ -1,11 +1,13 @@
-//! `sixfold cert`: a CA and identities in a directory.
+//! `sixfold cert`: a CA and identities in a directory. [`installed`] and [`rotate`] are for the hosts of an installation.
 
 pub(crate) mod args;
+mod installed;
+mod rotate;
 
 use std::path::Path;
 
-use anyhow::ensure;
-use args::{CertArgs, CertCommand, IssueOptions, ModeName, OwnCa, Step};
+use anyhow::{Context as _, ensure};
+use args::{CertArgs, CertCommand, IssueOptions, ModeName, OwnCa, RotateArgs, Step};
 use serde_json::json;
 use tls::{Authority, Identity, Issued, Mode, Request};
 
@@ -15,10 +17,12 @@ use crate::output::{print_result, row, say, table};
 use crate::system::privileges::User;
 
 const COPY: &str = "copy the identities' directories to their hosts";
+const ONLY_HERE: &str =
+    "this has changed only this host; each of the others has its own copy of the CA";
 
 /// Runs a subcommand, and lists the identities that it concerned.
 pub(crate) fn run(args: &CertArgs) -> anyhow::Result<()> {
-    let layout = Layout::new(&args.dir)?;
+    let layout = Layout::new(&installed::directory(args)?)?;
     let is_development = layout.saved_file().exists();
     let dir = if is_development { credentials::directory(&layout) } else { layout.dir };
     let authority = match &args.command {
@@ -47,16 +51,8 @@ pub(crate) fn run(args: &CertArgs) -> anyhow::Result<()> {
             }
             authority.identities()?
         }
-        CertCommand::RotateCa { step, own, validity } => {
-            ensure!(
-                matches!(step, Step::Prepare) || own.files().is_none(),
-                "--ca-cert belongs to `prepare`"
-            );
-            match step {
-                Step::Prepare => authority.prepare_rotation(own.files())?,
-                Step::Switch => drop(authority.switch_ca(validity.valid_for)?),
-                Step::Finish => authority.finish_rotation()?,
-            }
+        CertCommand::RotateCa(options) => {
+            rotate_ca(&authority, &dir, options)?;
             authority.identities()?
         }
         CertCommand::Mode { mode } => {
@@ -71,10 +67,44 @@ pub(crate) fn run(args: &CertArgs) -> anyhow::Result<()> {
     print(&authority, &shown, args.json)?;
     let is_copied =
         matches!(&args.command, CertCommand::Issue { issue, .. } if issue.out.is_some());
-    if !is_development && !is_copied && !matches!(args.command, CertCommand::List) {
-        say(COPY);
+    let is_complete = matches!(
+        &args.command,
+        CertCommand::List | CertCommand::RotateCa(RotateArgs { step: None, .. })
+    );
+    if !is_development && !is_copied && !is_complete {
+        say(if installed::host_of(&dir).is_some() { ONLY_HERE } else { COPY });
     }
     Ok(())
+}
+
+fn rotate_ca(authority: &Authority, dir: &Path, args: &RotateArgs) -> anyhow::Result<()> {
+    let (host, own) = (installed::host_of(dir), args.own.files());
+    let Some(step) = args.step else {
+        let paths = host.with_context(|| {
+            format!(
+                "{} does not belong to a host that `sixfold init` or `sixfold join` has set up; name \
+                 a step: prepare, switch or finish",
+                dir.display()
+            )
+        })?;
+        return rotate::run(&paths, args);
+    };
+    ensure!(matches!(step, Step::Prepare) || own.is_none(), "--ca-cert belongs to `prepare`");
+    if let Some(paths) = &host {
+        installed::check_step(paths, dir, step, own.is_some())?;
+    }
+    match step {
+        Step::Prepare => authority.prepare_rotation(own)?,
+        Step::Switch => drop(authority.switch_ca(args.validity.valid_for)?),
+        Step::Finish => authority.finish_rotation()?,
+    }
+    Ok(())
+}
+
+impl RotateArgs {
+    fn etcd_files(&self) -> Option<(&Path, &Path)> {
+        self.etcd_ca_cert.as_deref().zip(self.etcd_ca_key.as_deref())
+    }
 }
 
 impl OwnCa {

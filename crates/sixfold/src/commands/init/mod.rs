@@ -4,6 +4,7 @@
 //! etcd needs no change of members. Reading order: [`plan`] (the join file), [`files`], [`rejoin`], [`systemd`].
 
 pub(crate) mod args;
+pub(crate) mod cas;
 mod files;
 pub(crate) mod plan;
 mod rejoin;

@@ -14,7 +14,7 @@ pub(super) const FORMAT: u32 = 1;
 const BYTES_MAX: u64 = 1 << 20;
 pub(super) const CONTROL_PORT: u16 = 7300;
 pub(crate) const ETCD_PORT: u16 = 2379;
-pub(super) const ETCD_PEER_PORT: u16 = 2380;
+pub(crate) const ETCD_PEER_PORT: u16 = 2380;
 
 /// A host.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -28,8 +28,8 @@ pub(crate) struct Host {
 }
 
 /// A CA's certificate and key, in PEM.
-#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Ca {
+#[derive(Clone, Serialize, Deserialize)]
+pub(crate) struct Ca {
     pub certificate: String,
     pub key: String,
 }

@@ -7,7 +7,7 @@ use args::JoinArgs;
 use types::NodeId;
 
 use super::init::plan::{self, Host, Plan};
-use super::init::{check, set_up};
+use super::init::{cas, check, set_up};
 
 /// Sets up this host.
 pub(crate) fn run(args: &JoinArgs) -> anyhow::Result<()> {
@@ -17,6 +17,7 @@ pub(crate) fn run(args: &JoinArgs) -> anyhow::Result<()> {
         _ => plan::own(&plan.hosts, args.setup.address)?,
     };
     let paths = check(&args.setup, &host, plan.hosts.contains(&host))?;
+    cas::check_current(&plan)?;
     set_up(&args.setup, &paths, &plan, &host)
 }
 

@@ -3,6 +3,7 @@
 //!
 //! [`manager`] speaks to systemd or `sixfold services run`, and [`inspect`] builds the report.
 
+pub(crate) mod certificates;
 mod inspect;
 pub(crate) mod manager;
 
@@ -50,7 +51,6 @@ pub(crate) struct Context {
 
 impl Context {
     /// Changes the join file atomically. Fields that `change` leaves alone stay, even if this version does not know them.
-    #[allow(dead_code)]
     pub fn update_join_file(&self, change: impl FnOnce(&mut Value)) -> anyhow::Result<()> {
         let _alone = self.join_file.lock().unwrap_or_else(PoisonError::into_inner);
         let file = self.paths.join_file();
@@ -93,6 +93,7 @@ fn routes() -> Router<Arc<Context>> {
         )
         .route("/host/restart", post(restart))
         .route("/host/retire", post(retire))
+        .merge(certificates::routes())
 }
 
 /// Runs the service until it is asked to stop.
@@ -105,11 +106,13 @@ pub(super) fn run(paths: Paths) -> anyhow::Result<()> {
         "the host service needs TLS; set `tls` in {}",
         paths.config("agent").display()
     );
+    certificates::renewal::renew(&paths).warn();
     ServiceTls { tls: identity, audit_log: None }.install("admin")?;
     let program = std::env::current_exe().context("cannot locate the sixfold executable")?;
     let (manager, metrics) = (Manager::find(&paths), Metrics::new("host", &name));
     let context =
         Arc::new(Context { paths, name, address, manager, program, join_file: Mutex::default() });
+    certificates::renewal::start(&context, &metrics)?;
     let listen = SocketAddr::new(address, HOST_PORT).to_string();
     let _server = telemetry::serve_http(&listen, &metrics, routes().with_state(context.clone()))?;
     let control = Client::new(&control);
