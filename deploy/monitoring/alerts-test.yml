@@ -367,6 +367,71 @@ tests:
         exp_alerts:
           - exp_labels: {job: sixfold-bad, instance: h, name: "n", severity: warning}
             exp_annotations: {summary: "The certificate of n, or its CA, expires within 30 days."}
+  - name: SixfoldEtcdCertificateExpiring
+    interval: 1m
+    input_series:
+      - series: 'sixfold_tls_etcd_certificate_expiry_timestamp_seconds{job="sixfold-bad",instance="h",name="n"}'
+        values: 2000000x40
+      - series: 'sixfold_tls_etcd_certificate_expiry_timestamp_seconds{job="sixfold-good",instance="h",name="n"}'
+        values: 9000000x40
+    alert_rule_test:
+      - eval_time: 30m
+        alertname: SixfoldEtcdCertificateExpiring
+        exp_alerts:
+          - exp_labels: {job: sixfold-bad, instance: h, name: "n", severity: warning}
+            exp_annotations: {summary: "The certificate for etcd at h, or its CA, expires within 30 days."}
+  - name: SixfoldHttpsCertificateExpiring
+    interval: 1m
+    input_series:
+      - series: 'sixfold_tls_https_certificate_expiry_timestamp_seconds{job="sixfold-bad",instance="h",name="n"}'
+        values: 1000000x40
+      - series: 'sixfold_tls_https_certificate_expiry_timestamp_seconds{job="sixfold-good",instance="h",name="n"}'
+        values: 2000000x40
+    alert_rule_test:
+      - eval_time: 30m
+        alertname: SixfoldHttpsCertificateExpiring
+        exp_alerts:
+          - exp_labels: {job: sixfold-bad, instance: h, name: "n", severity: warning}
+            exp_annotations: {summary: "The HTTPS certificate of the API at h expires within 14 days."}
+  - name: SixfoldCaExpiring
+    interval: 1m
+    input_series:
+      - series: 'sixfold_host_ca_expiry_timestamp_seconds{job="sixfold-bad",instance="h",name="n"}'
+        values: 9000000x40
+      - series: 'sixfold_host_ca_expiry_timestamp_seconds{job="sixfold-good",instance="h",name="n"}'
+        values: 20000000x40
+    alert_rule_test:
+      - eval_time: 30m
+        alertname: SixfoldCaExpiring
+        exp_alerts:
+          - exp_labels: {job: sixfold-bad, instance: h, name: "n", severity: warning}
+            exp_annotations: {summary: "A CA of n expires within 180 days."}
+  - name: SixfoldCertificateRenewalFailing
+    interval: 1m
+    input_series:
+      - series: 'sixfold_host_certificate_renewal_failing{job="sixfold-bad",instance="h",name="n"}'
+        values: 1x40
+      - series: 'sixfold_host_certificate_renewal_failing{job="sixfold-good",instance="h",name="n"}'
+        values: 0x40
+    alert_rule_test:
+      - eval_time: 30m
+        alertname: SixfoldCertificateRenewalFailing
+        exp_alerts:
+          - exp_labels: {job: sixfold-bad, instance: h, name: "n", severity: warning}
+            exp_annotations: {summary: "n cannot renew its certificates."}
+  - name: SixfoldCaRotationUnfinished
+    interval: 1m
+    input_series:
+      - series: 'sixfold_host_ca_rotation_under_way{job="sixfold-bad",instance="h",name="n"}'
+        values: 1x40
+      - series: 'sixfold_host_ca_rotation_under_way{job="sixfold-good",instance="h",name="n"}'
+        values: 0x40
+    alert_rule_test:
+      - eval_time: 30m
+        alertname: SixfoldCaRotationUnfinished
+        exp_alerts:
+          - exp_labels: {job: sixfold-bad, instance: h, name: "n", severity: warning}
+            exp_annotations: {summary: "n has not finished replacing its CAs."}
   - name: SixfoldTlsReloadFailing
     interval: 1m
     input_series:

@@ -166,6 +166,35 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The certificate of {{ $labels.name }}, or its CA, expires within 30 days."
+      - alert: SixfoldEtcdCertificateExpiring
+        expr: >-
+          sixfold_tls_etcd_certificate_expiry_timestamp_seconds - time() < 30 * 86400
+          or sixfold_tls_etcd_ca_expiry_timestamp_seconds - time() < 30 * 86400
+        labels: {severity: warning}
+        annotations:
+          summary: "The certificate for etcd at {{ $labels.instance }}, or its CA, expires within 30 days."
+      - alert: SixfoldHttpsCertificateExpiring
+        expr: sixfold_tls_https_certificate_expiry_timestamp_seconds - time() < 14 * 86400
+        labels: {severity: warning}
+        annotations:
+          summary: "The HTTPS certificate of the API at {{ $labels.instance }} expires within 14 days."
+      - alert: SixfoldCaExpiring
+        expr: sixfold_host_ca_expiry_timestamp_seconds - time() < 180 * 86400
+        labels: {severity: warning}
+        annotations:
+          summary: "A CA of {{ $labels.name }} expires within 180 days."
+      - alert: SixfoldCertificateRenewalFailing
+        expr: sixfold_host_certificate_renewal_failing == 1
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.name }} cannot renew its certificates."
+      - alert: SixfoldCaRotationUnfinished
+        expr: sixfold_host_ca_rotation_under_way == 1
+        for: 25m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.name }} has not finished replacing its CAs."
       - alert: SixfoldTlsReloadFailing
         expr: sixfold_tls_reload_failing == 1
         for: 10m

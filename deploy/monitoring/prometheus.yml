@@ -11,8 +11,9 @@ scrape_configs:
       cert_file: /etc/prometheus/operator-prometheus/tls.crt
       key_file: /etc/prometheus/operator-prometheus/tls.key
     static_configs:
-      # The control plane, two storage nodes, the router and the first instance on each host. Further instances are at
-      # 7503, 7505 and so on. With the files in deploy/etc, the instance is at 7420 and the router at 7430.
-      - targets: [10.0.0.1:7300, 10.0.0.1:7411, 10.0.0.1:7412, 10.0.0.1:7500, 10.0.0.1:7501]
-      - targets: [10.0.0.2:7300, 10.0.0.2:7411, 10.0.0.2:7412, 10.0.0.2:7500, 10.0.0.2:7501]
-      - targets: [10.0.0.3:7300, 10.0.0.3:7411, 10.0.0.3:7412, 10.0.0.3:7500, 10.0.0.3:7501]
+      # The control plane, the host service, two storage nodes, the router and the first instance on each host. Further
+      # instances are at 7503, 7505 and so on. With the files in deploy/etc, there is no host service, the instance is
+      # at 7420 and the router at 7430.
+      - targets: [10.0.0.1:7300, 10.0.0.1:7310, 10.0.0.1:7411, 10.0.0.1:7412, 10.0.0.1:7500, 10.0.0.1:7501]
+      - targets: [10.0.0.2:7300, 10.0.0.2:7310, 10.0.0.2:7411, 10.0.0.2:7412, 10.0.0.2:7500, 10.0.0.2:7501]
+      - targets: [10.0.0.3:7300, 10.0.0.3:7310, 10.0.0.3:7411, 10.0.0.3:7412, 10.0.0.3:7500, 10.0.0.3:7501]

@@ -8,6 +8,8 @@ from pathlib import Path
 from harness import Region, until
 
 MONITORING = Path(__file__).parents[3] / "deploy/monitoring"
+# A local cluster has no host service, etcd or HTTPS.
+ELSEWHERE = ("sixfold_host_", "sixfold_tls_etcd_", "sixfold_tls_https_")
 
 
 def served(directory: Path) -> set[str]:
@@ -27,7 +29,7 @@ def served(directory: Path) -> set[str]:
 
 def every_monitored_metric_is_served(region: Region) -> None:
     text = "".join((MONITORING / name).read_text() for name in ["alerts.yml", "dashboard.json"])
-    missing = set(re.findall(r"sixfold_\w+", text))
+    missing = {name for name in re.findall(r"sixfold_\w+", text) if not name.startswith(ELSEWHERE)}
     region.sixfold("volume", "limit", "main", "10GB")
 
     def are_served() -> bool:
