@@ -26,14 +26,14 @@ pub(super) struct Transport {
 }
 
 impl Transport {
-    /// Trusts the certificates in the file `ca_bundle`, or else the usual public authorities.
+    /// Trusts the certificates in `ca_bundle`, which is PEM, or else the usual public authorities.
     pub fn new(ca_bundle: Option<&str>) -> anyhow::Result<Transport> {
         let mut tls = TlsConfig::builder();
-        if let Some(path) = ca_bundle {
-            let what = || format!("cannot read the certificates in AWS_CA_BUNDLE ({path})");
+        if let Some(pem) = ca_bundle {
+            let what = "cannot read the certificates in AWS_CA_BUNDLE";
             let mut roots = Vec::new();
-            for item in parse_pem(&std::fs::read(path).with_context(what)?) {
-                if let PemItem::Certificate(root) = item.with_context(what)? {
+            for item in parse_pem(pem.as_bytes()) {
+                if let PemItem::Certificate(root) = item.context(what)? {
                     roots.push(root);
                 }
             }

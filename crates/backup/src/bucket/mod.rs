@@ -1,14 +1,16 @@
 //! The object store behind four blocking calls. It must read and list what was written before; conditional writes
 //! are not needed.
 //!
-//! Reading order: here, `location` (URLs), `store` (S3 and directories), `http` (the S3 client's transport),
-//! `encrypted`.
+//! Reading order: here, `location` (URLs), `store` (S3 and directories), `settings` (S3's endpoint and
+//! credentials), `variables` (a file of them), `http` (the S3 client's transport), `encrypted`.
 
 mod encrypted;
 mod http;
 mod location;
 mod owner;
+mod settings;
 mod store;
+mod variables;
 
 use std::fmt::Display;
 
@@ -16,6 +18,7 @@ use anyhow::Context as _;
 use bytes::Bytes;
 pub use encrypted::{StoredKey, rewrap, stored_keys};
 pub use location::Location;
+pub use settings::{S3Settings, use_host_file};
 pub use store::Store;
 use types::VolumeId;
 

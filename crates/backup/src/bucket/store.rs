@@ -1,13 +1,14 @@
 //! S3 and local directories, through `object_store`.
 
 use std::fmt;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use anyhow::{Context as _, anyhow, ensure};
 use bytes::Bytes;
 use encryption::KeySource;
 use futures_util::TryStreamExt as _;
-use object_store::aws::{AmazonS3, AmazonS3Builder};
+use object_store::aws::AmazonS3;
 use object_store::local::LocalFileSystem;
 use object_store::path::Path;
 use object_store::{ObjectStore, ObjectStoreExt as _, RetryConfig};
@@ -16,25 +17,21 @@ use types::VolumeId;
 
 use super::Bucket;
 use super::encrypted::DataKeys;
-use super::http::Transport;
 use super::location::Location;
+use super::settings::S3Settings;
 
 /// About six seconds of retries; after that the caller starts over.
 const RETRIES: usize = 6;
 const RETRY_FOR: Duration = Duration::from_secs(60);
-/// One of these says where credentials come from.
-const CREDENTIAL_VARIABLES: [&str; 4] = [
-    "AWS_ACCESS_KEY_ID",
-    "AWS_WEB_IDENTITY_TOKEN_FILE",
-    "AWS_CONTAINER_CREDENTIALS_RELATIVE_URI",
-    "AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE",
-];
 
 /// A real [`Bucket`]. If the process has master keys, it encrypts the objects that hold data.
 #[derive(Debug)]
 pub struct Store {
     location: Location,
-    objects: Box<dyn ObjectStore>,
+    /// With the settings that it was made from.
+    client: Mutex<(S3Settings, Arc<dyn ObjectStore>)>,
+    /// Whether the client is replaced when the process's settings change.
+    follows_process: bool,
     prefix: String,
     runtime: Runtime,
     keys: DataKeys,
@@ -54,24 +51,48 @@ impl Store {
         Store::open(location)
     }
 
-    /// A store that exists. S3's endpoint, region and credentials come from AWS's environment variables.
+    /// A store that exists. S3's endpoint, region and credentials come from AWS's environment variables, or from
+    /// the [host's file](super::use_host_file).
     ///
     /// # Errors
-    /// When the directory is missing, or the environment has no credentials.
+    /// When the directory is missing, or there are no credentials.
     pub fn open(location: &Location) -> anyhow::Result<Store> {
-        let (objects, prefix): (Box<dyn ObjectStore>, &str) = match location {
-            Location::S3 { bucket, prefix } => {
-                let s3 = s3(bucket).with_context(|| format!("cannot use {location}"))?;
-                (Box::new(s3), prefix)
-            }
-            Location::Directory(path) => {
-                ensure!(path.is_dir(), "there is no backup at {location}: no such directory");
-                (Box::new(LocalFileSystem::new_with_prefix(path)?.with_fsync(true)), "")
-            }
+        if let Location::Directory(_) = location {
+            return Store::open_with(location, &S3Settings::default());
+        }
+        let store = Store::open_with(location, &S3Settings::for_location(location)?)?;
+        Ok(Store { follows_process: true, ..store })
+    }
+
+    /// The same with these settings instead of the process's. A directory needs none.
+    ///
+    /// # Errors
+    /// As [`Store::open`].
+    pub fn open_with(location: &Location, settings: &S3Settings) -> anyhow::Result<Store> {
+        let prefix = match location {
+            Location::S3 { prefix, .. } => prefix.clone(),
+            Location::Directory(_) => String::new(),
         };
-        let runtime = Builder::new_current_thread().enable_time().build()?;
-        let keys = DataKeys::new(encryption::configured().cloned());
-        Ok(Store { location: location.clone(), objects, prefix: prefix.to_owned(), runtime, keys })
+        Ok(Store {
+            location: location.clone(),
+            client: Mutex::new((settings.clone(), connect(location, settings)?)),
+            follows_process: false,
+            prefix,
+            runtime: Builder::new_current_thread().enable_time().build()?,
+            keys: DataKeys::new(encryption::configured().cloned()),
+        })
+    }
+
+    /// The client for the next request.
+    fn objects(&self) -> anyhow::Result<Arc<dyn ObjectStore>> {
+        let mut client = self.client.lock().unwrap_or_else(PoisonError::into_inner);
+        if self.follows_process {
+            let settings = S3Settings::for_location(&self.location)?;
+            if settings != client.0 {
+                *client = (settings.clone(), connect(&self.location, &settings)?);
+            }
+        }
+        Ok(Arc::clone(&client.1))
     }
 
     /// The same store with these master keys instead of the process's.
@@ -108,23 +129,27 @@ impl Store {
     }
 }
 
-fn s3(bucket: &str) -> anyhow::Result<AmazonS3> {
-    let variable = |name: &str| std::env::var(name).ok().filter(|value| !value.is_empty());
-    // Without credentials the library would ask the instance metadata service, which hangs outside EC2.
-    let instance_role = variable("AWS_EC2_METADATA_DISABLED").is_some_and(|value| value == "false");
-    ensure!(
-        instance_role || CREDENTIAL_VARIABLES.into_iter().any(|name| variable(name).is_some()),
-        "no credentials; set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or \
-         AWS_EC2_METADATA_DISABLED=false to use the EC2 instance's role"
-    );
+fn connect(location: &Location, settings: &S3Settings) -> anyhow::Result<Arc<dyn ObjectStore>> {
+    match location {
+        Location::S3 { bucket, .. } => {
+            Ok(Arc::new(s3(bucket, settings).with_context(|| format!("cannot use {location}"))?))
+        }
+        Location::Directory(path) => {
+            ensure!(path.is_dir(), "there is no backup at {location}: no such directory");
+            Ok(Arc::new(LocalFileSystem::new_with_prefix(path)?.with_fsync(true)))
+        }
+    }
+}
+
+fn s3(bucket: &str, settings: &S3Settings) -> anyhow::Result<AmazonS3> {
     let retry =
         RetryConfig { max_retries: RETRIES, retry_timeout: RETRY_FOR, ..RetryConfig::default() };
-    let builder = AmazonS3Builder::from_env()
+    let builder = settings
+        .builder()?
         .with_bucket_name(bucket)
         .with_allow_http(true)
         .with_disable_bulk_delete(true)
-        .with_retry(retry)
-        .with_http_connector(Transport::new(variable("AWS_CA_BUNDLE").as_deref())?);
+        .with_retry(retry);
     Ok(builder.build()?)
 }
 
@@ -143,15 +168,15 @@ fn is_absent(error: &object_store::Error) -> bool {
 impl Bucket for Store {
     fn put(&self, key: &str, object: Bytes) -> anyhow::Result<()> {
         let object = self.keys.seal(self, key, object)?;
-        let put = self.runtime.block_on(self.objects.put(&self.path(key)?, object.into()));
+        let put = self.runtime.block_on(self.objects()?.put(&self.path(key)?, object.into()));
         put.map_err(|error| self.failure("write", key, &error))?;
         let Location::Directory(root) = &self.location else { return Ok(()) };
         super::owner::adopt(root, key).with_context(|| format!("cannot chown {self}/{key}"))
     }
 
     fn get(&self, key: &str) -> anyhow::Result<Option<Bytes>> {
-        let path = self.path(key)?;
-        match self.runtime.block_on(async { self.objects.get(&path).await?.bytes().await }) {
+        let (client, path) = (self.objects()?, self.path(key)?);
+        match self.runtime.block_on(async { client.get(&path).await?.bytes().await }) {
             Ok(object) => self.keys.open(self, key, object).map(Some),
             Err(error) if is_absent(&error) => Ok(None),
             Err(error) => Err(self.failure("read", key, &error)),
@@ -160,7 +185,7 @@ impl Bucket for Store {
 
     fn list(&self, folder: &str) -> anyhow::Result<Vec<String>> {
         let path = self.path(folder)?;
-        let listed = self.runtime.block_on(self.objects.list_with_delimiter(Some(&path)));
+        let listed = self.runtime.block_on(self.objects()?.list_with_delimiter(Some(&path)));
         let listed = listed.map_err(|error| self.failure("list", folder, &error))?;
         let objects = listed.objects.iter().map(|object| &object.location);
         let paths = objects.chain(&listed.common_prefixes);
@@ -168,9 +193,9 @@ impl Bucket for Store {
     }
 
     fn visit(&self, folder: &str, each: &mut dyn FnMut(&str)) -> anyhow::Result<()> {
-        let path = self.path(folder)?;
+        let (client, path) = (self.objects()?, self.path(folder)?);
         let listed = self.runtime.block_on(async {
-            let mut objects = self.objects.list(Some(&path));
+            let mut objects = client.list(Some(&path));
             while let Some(object) = objects.try_next().await? {
                 each(object.location.filename().unwrap_or_default());
             }
@@ -180,7 +205,7 @@ impl Bucket for Store {
     }
 
     fn delete(&self, key: &str) -> anyhow::Result<()> {
-        match self.runtime.block_on(self.objects.delete(&self.path(key)?)) {
+        match self.runtime.block_on(self.objects()?.delete(&self.path(key)?)) {
             Err(error) if !is_absent(&error) => Err(self.failure("delete", key, &error)),
             _ => Ok(()),
         }

@@ -72,7 +72,7 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 impl Downloader {
-    /// Uses the credentials in the process's environment.
+    /// Uses the process's credentials.
     #[must_use]
     pub fn new(engine: Engine) -> Downloader {
         Downloader { engine, buckets: Mutex::default(), renewed: Mutex::default() }

@@ -6,6 +6,7 @@ mod golden;
 mod parsers;
 mod scenarios;
 mod seeding;
+mod settings;
 mod simulation;
 mod world;
 

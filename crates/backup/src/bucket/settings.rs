@@ -1,0 +1,238 @@
+//! How to reach S3: endpoint, region and credentials, under the names of AWS's environment variables.
+//!
+//! A process takes them from its environment, or from the file in which a host keeps its installation's. That file is
+//! read for every request, so new credentials need no restart.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::io::ErrorKind;
+use std::path::PathBuf;
+use std::sync::OnceLock;
+
+use anyhow::{Context as _, bail, ensure};
+use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey};
+use serde::{Deserialize, Serialize};
+
+use super::http::Transport;
+use super::location::Location;
+
+const KEY_ID: &str = "AWS_ACCESS_KEY_ID";
+const SECRET: &str = "AWS_SECRET_ACCESS_KEY";
+const SESSION_TOKEN: &str = "AWS_SESSION_TOKEN";
+const WEB_TOKEN: &str = "AWS_WEB_IDENTITY_TOKEN_FILE";
+const ROLE: &str = "AWS_ROLE_ARN";
+const TASK_URI: &str = "AWS_CONTAINER_CREDENTIALS_RELATIVE_URI";
+const POD_URI: &str = "AWS_CONTAINER_CREDENTIALS_FULL_URI";
+const POD_TOKEN: &str = "AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE";
+/// Kept only with the value `false`, which asks for the instance's role.
+const NO_METADATA: &str = "AWS_EC2_METADATA_DISABLED";
+const CREDENTIALS: [&str; 9] =
+    [KEY_ID, SECRET, SESSION_TOKEN, WEB_TOKEN, ROLE, TASK_URI, POD_URI, POD_TOKEN, NO_METADATA];
+const ENDPOINT: &str = "AWS_ENDPOINT_URL";
+const REGION: &str = "AWS_REGION";
+const CA_BUNDLE: &str = "AWS_CA_BUNDLE";
+/// The name that is kept, and all names of that setting, strongest first.
+const ALIASES: [(&str, &[&str]); 3] = [
+    (ENDPOINT, &["AWS_ENDPOINT_URL_S3", ENDPOINT, "AWS_ENDPOINT"]),
+    (REGION, &[REGION, "AWS_DEFAULT_REGION"]),
+    (SESSION_TOKEN, &[SESSION_TOKEN, "AWS_TOKEN"]),
+];
+
+static HOST_FILE: OnceLock<PathBuf> = OnceLock::new();
+
+/// Has this process look for settings in a file from [`S3Settings::to_host_file`], which need not exist yet. Only the
+/// first call counts.
+pub fn use_host_file(path: PathBuf) {
+    HOST_FILE.get_or_init(|| path);
+}
+
+/// See the module's description. `Debug` shows no values.
+#[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct S3Settings {
+    variables: BTreeMap<String, String>,
+    /// In PEM; they take the place of `AWS_CA_BUNDLE`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    certificates: Option<String>,
+}
+
+#[derive(Serialize, Deserialize)]
+struct HostFile {
+    location: String,
+    #[serde(flatten)]
+    settings: S3Settings,
+}
+
+impl fmt::Debug for S3Settings {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_set().entries(self.variables.keys()).finish()
+    }
+}
+
+fn library_key(name: &str) -> Option<AmazonS3ConfigKey> {
+    name.starts_with("AWS_").then(|| name.to_ascii_lowercase().parse().ok())?
+}
+
+fn is_known(name: &str) -> bool {
+    [NO_METADATA, CA_BUNDLE].contains(&name) || library_key(name).is_some()
+}
+
+impl S3Settings {
+    fn new(mut variables: BTreeMap<String, String>) -> S3Settings {
+        variables.retain(|name, value| {
+            is_known(name) && !value.is_empty() && (name != NO_METADATA || value == "false")
+        });
+        for (kept, names) in ALIASES {
+            let values: Vec<_> = names.iter().filter_map(|name| variables.remove(*name)).collect();
+            variables.extend(values.into_iter().next().map(|value| (kept.to_owned(), value)));
+        }
+        S3Settings { variables, certificates: None }
+    }
+
+    /// Those in this process's `AWS_*` variables.
+    #[must_use]
+    pub fn from_environment() -> S3Settings {
+        let all = std::env::vars_os()
+            .filter_map(|(name, value)| name.into_string().ok().zip(value.into_string().ok()));
+        S3Settings::new(all.collect())
+    }
+
+    /// Reads `NAME=VALUE` lines, as in a shell script, an environment file, or one profile of `~/.aws/credentials`.
+    ///
+    /// # Errors
+    /// Names the line, never its content.
+    pub fn parse(text: &str) -> Result<S3Settings, String> {
+        super::variables::parse(text, is_known).map(S3Settings::new)
+    }
+
+    /// Takes what is missing from `other`. Credentials are taken as a whole, and only if there are none.
+    #[must_use]
+    pub fn or(mut self, other: &S3Settings) -> S3Settings {
+        let has_credentials = self.names_credentials();
+        let has_certificates = self.certificates.is_some() || self.get(CA_BUNDLE).is_some();
+        for (name, value) in &other.variables {
+            if !(has_credentials && CREDENTIALS.contains(&name.as_str())) {
+                self.variables.entry(name.clone()).or_insert_with(|| value.clone());
+            }
+        }
+        if !has_certificates {
+            self.certificates.clone_from(&other.certificates);
+        }
+        self
+    }
+
+    /// Reads the file in `AWS_CA_BUNDLE`, so that other hosts do not need it.
+    ///
+    /// # Errors
+    /// When it cannot be read.
+    pub fn with_certificates_read(mut self) -> anyhow::Result<S3Settings> {
+        if let Some(path) = self.variables.remove(CA_BUNDLE) {
+            let bytes = std::fs::read(&path)
+                .with_context(|| format!("cannot read the certificates in {CA_BUNDLE} ({path})"))?;
+            self.certificates = Some(String::from_utf8_lossy(&bytes).into_owned());
+        }
+        Ok(self)
+    }
+
+    /// The server, unless it is Amazon's.
+    #[must_use]
+    pub fn endpoint(&self) -> Option<&str> {
+        self.get(ENDPOINT)
+    }
+
+    /// Whether the credentials are a session's, which expire.
+    #[must_use]
+    pub fn is_temporary(&self) -> bool {
+        self.get(SESSION_TOKEN).is_some()
+    }
+
+    /// The content of the file for [`use_host_file`], on a host that backs up to `location`.
+    #[must_use]
+    pub fn to_host_file(&self, location: &Location) -> String {
+        let file = HostFile { location: location.to_string(), settings: self.clone() };
+        format!("{:#}\n", serde_json::json!(file))
+    }
+
+    /// This process's settings for a location. The host's are for its own backup, whatever the environment holds: an
+    /// operator's shell may have the RDS API's address and key. Elsewhere they serve if the environment has no credentials.
+    pub(super) fn for_location(location: &Location) -> anyhow::Result<S3Settings> {
+        let environment = S3Settings::from_environment();
+        let Some(path) = HOST_FILE.get() else { return Ok(environment) };
+        let has_credentials = environment.names_credentials();
+        let bytes = match std::fs::read(path) {
+            Err(error) if error.kind() == ErrorKind::NotFound => return Ok(environment),
+            Err(error) if error.kind() == ErrorKind::PermissionDenied && has_credentials => {
+                return Ok(environment);
+            }
+            read => read.with_context(|| format!("cannot read {}", path.display()))?,
+        };
+        // Without the parser's message, which may quote a secret.
+        let file: HostFile = serde_json::from_slice(&bytes).ok().with_context(|| {
+            format!("{} is corrupt; `sixfold backup enable` writes it again", path.display())
+        })?;
+        let is_elsewhere = file.location != location.to_string();
+        Ok(if is_elsewhere && has_credentials { environment } else { file.settings })
+    }
+
+    fn get(&self, name: &str) -> Option<&str> {
+        self.variables.get(name).map(String::as_str)
+    }
+
+    fn names_credentials(&self) -> bool {
+        CREDENTIALS.iter().any(|name| self.get(name).is_some())
+    }
+
+    /// Checks them, without a request.
+    ///
+    /// # Errors
+    /// When a value is malformed, or the credentials are incomplete.
+    pub fn check(&self) -> anyhow::Result<()> {
+        let has = |name| self.get(name).is_some();
+        ensure!(has(KEY_ID) == has(SECRET), "set both {KEY_ID} and {SECRET}");
+        // With anything less than one of these, the library would ask the instance metadata service.
+        let sources: [&[&str]; 5] =
+            [&[KEY_ID], &[WEB_TOKEN, ROLE], &[TASK_URI], &[POD_URI, POD_TOKEN], &[NO_METADATA]];
+        if !sources.iter().any(|names| names.iter().all(|name| has(name))) {
+            ensure!(has(WEB_TOKEN) == has(ROLE), "set both {WEB_TOKEN} and {ROLE}");
+            ensure!(has(POD_URI) == has(POD_TOKEN), "set both {POD_URI} and {POD_TOKEN}");
+            bail!(
+                "no credentials; set {KEY_ID} and {SECRET}, or {NO_METADATA}=false to use the EC2 \
+                 instance's role"
+            );
+        }
+        // These go into headers and URLs.
+        for name in [KEY_ID, SESSION_TOKEN] {
+            let is_plain =
+                self.get(name).unwrap_or_default().bytes().all(|c| !c.is_ascii_control());
+            ensure!(is_plain, "{name} contains a control character");
+        }
+        let in_region = |c: char| c.is_ascii_alphanumeric() || "-_.".contains(c);
+        let is_region = self.get(REGION).unwrap_or_default().chars().all(in_region);
+        ensure!(is_region, "{REGION} is not a region's name, such as us-east-1");
+        let is_url = |text: &str| {
+            let Ok(url) = text.parse::<ureq::http::Uri>() else { return false };
+            let is_server = |server: &ureq::http::uri::Authority| {
+                !server.host().is_empty()
+                    && (server.port_u16().is_some() || server.as_str() == server.host())
+            };
+            matches!(url.scheme_str(), Some("http" | "https"))
+                && url.authority().is_some_and(is_server)
+        };
+        ensure!(
+            self.endpoint().is_none_or(is_url),
+            "{ENDPOINT} is not a URL, such as https://s3.example.com or http://10.0.0.9:9000"
+        );
+        Ok(())
+    }
+
+    pub(super) fn builder(&self) -> anyhow::Result<AmazonS3Builder> {
+        self.check()?;
+        let certificates = self.clone().with_certificates_read()?.certificates;
+        let mut builder = AmazonS3Builder::new();
+        for (name, value) in &self.variables {
+            if let Some(key) = library_key(name) {
+                builder = builder.with_config(key, value);
+            }
+        }
+        Ok(builder.with_http_connector(Transport::new(certificates.as_deref())?))
+    }
+}
