@@ -142,7 +142,8 @@ impl State<'_> {
     pub fn require_backup(&self, purpose: &str) -> Result<Duration> {
         self.retention.ok_or_else(|| {
             Error::combination(format!(
-                "{purpose} needs backup, which is off; start `sixfold control` or `sixfold dev up` with --backup URL"
+                "{purpose} needs backup, which is off; run `sixfold backup enable LOCATION` on a host that `sixfold init` or `join` \
+                 has set up, or start `sixfold control` or `sixfold dev up` with --backup URL"
             ))
         })
     }

@@ -164,7 +164,8 @@ impl Reconciler {
         for snapshot in model::snapshots::all(&api.control)? {
             if matches!(snapshot.value.status, Status::Creating | Status::Deleting) {
                 let (api, key) = (Arc::clone(api), snapshot.key.clone());
-                self.snapshots.start(&key, move |_| snapshots::step(&api, snapshot));
+                self.snapshots
+                    .start(&key, move |failures| snapshots::step(&api, snapshot, failures));
                 keys.push(key);
             }
         }

@@ -1,42 +1,94 @@
 //! One step of taking or deleting a snapshot.
 
-use crate::Api;
+use std::time::Duration;
+
+use anyhow::{Context as _, bail, ensure};
+use registry::BackupState;
+
+use super::operations::is_passing;
 use crate::model::events::Source;
 use crate::model::snapshots::{Snapshot, Status};
 use crate::model::store::Stored;
+use crate::{Api, Time};
 
-pub(super) fn step(api: &Api, mut stored: Stored<Snapshot>) -> anyhow::Result<()> {
-    let Snapshot { volume, backup_name, cluster, name, status, .. } = stored.value.clone();
-    let (control, source) = (&api.control, Source::snapshot(&cluster, &name));
-    let has_backup = control.backup()?.config.is_some();
-    if status == Status::Deleting {
-        if has_backup {
-            api.backend.request_snapshot(volume, &backup_name, false)?;
+/// A snapshot is given up when so many steps have failed, which takes at least 20 seconds.
+const FAILURES_MAX: u32 = 5;
+/// After this long, a step fails while the volume has no working archiver.
+const ARCHIVER_WITHIN: Duration = Duration::from_secs(60);
+/// After this long, it fails unless the archiver is taking an image, which the snapshot may need.
+const TAKEN_WITHIN: Duration = Duration::from_secs(3600);
+
+pub(super) fn step(api: &Api, mut stored: Stored<Snapshot>, failures: u32) -> anyhow::Result<()> {
+    let snapshot = stored.value.clone();
+    let (control, source) = (&api.control, Source::snapshot(&snapshot.cluster, &snapshot.name));
+    let backup = control.backup()?;
+    let withdraw = || api.backend.request_snapshot(snapshot.volume, &snapshot.backup_name, false);
+    if snapshot.status == Status::Deleting {
+        // Never given up: the backup would keep the snapshot's objects for ever.
+        if let Some(Err(error)) = backup.config.is_some().then(withdraw) {
+            if failures + 1 == FAILURES_MAX {
+                let message = format!("Snapshot cannot be deleted yet: {error:#}");
+                source.record(control, "failure", &message);
+            }
+            return Err(error);
         }
         stored.delete(control)?;
         source.record(control, "deletion", "Snapshot deleted");
         return Ok(());
     }
-    // Asked first: a volume that is deleted after this may still have had its snapshot taken.
-    let is_live = control.volumes()?.iter().any(|of| of.id == volume && of.name == cluster);
-    let taken = if has_backup { api.backend.snapshot_time(volume, &backup_name)? } else { None };
-    let (category, message) = match taken {
-        Some(time) => {
+    let why = match take(api, &snapshot, &backup) {
+        Ok(Progress::Requested) => return Ok(()),
+        Ok(Progress::Taken(time)) => {
             (stored.value.status, stored.value.time) = (Status::Available, time);
-            ("backup", "Snapshot created")
+            stored.save(control)?;
+            source.record(control, "backup", "Snapshot created");
+            return Ok(());
         }
-        None if is_live && has_backup => {
-            return api.backend.request_snapshot(volume, &backup_name, true);
+        Ok(Progress::Impossible) => {
+            "the volume was deleted or rewound, or backup was turned off".to_owned()
         }
-        None => {
-            stored.value.status = Status::Failed;
-            (
-                "failure",
-                "Snapshot failed: the volume was deleted or rewound, or backup was turned off",
-            )
-        }
+        Err(error) if is_passing(&error) || failures + 1 < FAILURES_MAX => return Err(error),
+        Err(error) => format!("{error:#}"),
     };
+    stored.value.status = Status::Failed;
     stored.save(control)?;
-    source.record(control, category, message);
-    Ok(())
+    source.record(control, "failure", &format!("Snapshot failed: {why}"));
+    // Deleting the failed snapshot does this again.
+    if backup.config.is_some() { withdraw() } else { Ok(()) }
+}
+
+enum Progress {
+    Requested,
+    Taken(Time),
+    Impossible,
+}
+
+fn take(api: &Api, snapshot: &Snapshot, backup: &BackupState) -> anyhow::Result<Progress> {
+    let Snapshot { volume, backup_name, cluster, .. } = snapshot;
+    if backup.config.is_none() {
+        return Ok(Progress::Impossible);
+    }
+    // Asked first: a volume that is deleted after this may still have had its snapshot taken.
+    let is_live = api.control.volumes()?.iter().any(|of| of.id == *volume && of.name == *cluster);
+    let unusable = "the API server cannot use the backup";
+    if let Some(time) = api.backend.snapshot_time(*volume, backup_name).context(unusable)? {
+        return Ok(Progress::Taken(time));
+    }
+    if !is_live {
+        return Ok(Progress::Impossible);
+    }
+    api.backend.request_snapshot(*volume, backup_name, true).context(unusable)?;
+    let is_older = |limit| Time::now() > snapshot.time.plus(limit);
+    if is_older(ARCHIVER_WITHIN) {
+        let archiver = backup.archivers.iter().find(|archiver| archiver.volume == *volume);
+        let archiver = archiver.context("no storage node backs up the volume")?;
+        if let Some(problem) = &archiver.problem {
+            bail!("node {} cannot back up the volume: {problem}", archiver.node);
+        }
+        ensure!(
+            archiver.image_bytes.is_some() || !is_older(TAKEN_WITHIN),
+            "the backup has not caught up in an hour; see `sixfold backup status`"
+        );
+    }
+    Ok(Progress::Requested)
 }
