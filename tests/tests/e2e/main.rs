@@ -51,6 +51,7 @@ mod replicas;
 mod restart;
 mod rewind;
 mod router;
+mod secrets;
 mod security;
 mod settings;
 mod slots;

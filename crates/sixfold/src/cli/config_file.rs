@@ -80,7 +80,7 @@ pub(crate) fn read(file: &Path) -> Result<BTreeMap<String, Value>, String> {
     Ok(keys)
 }
 
-fn read_text(file: &Path) -> Result<String, String> {
+pub(super) fn read_text(file: &Path) -> Result<String, String> {
     let (name, mut bytes) = (file.display(), Vec::new());
     File::open(file)
         .and_then(|file| file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes))

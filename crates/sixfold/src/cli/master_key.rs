@@ -1,5 +1,6 @@
 //! Options that say where the master keys are.
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
@@ -27,21 +28,26 @@ fn command(text: &str) -> Result<KeySource, String> {
 }
 
 impl MasterKeyArgs {
+    /// The source that was given.
+    pub fn source(&self) -> Option<KeySource> {
+        let file = self.master_key_file.clone().map(KeySource::File);
+        file.or_else(|| self.master_key_command.clone())
+    }
+
     /// Makes the source that was given, if any, this process's.
     pub fn install(&self) {
-        let file = self.master_key_file.clone().map(KeySource::File);
-        if let Some(source) = file.or_else(|| self.master_key_command.clone()) {
+        if let Some(source) = self.source() {
             encryption::configure(source);
         }
     }
 }
 
 impl ClusterArgs {
-    /// Unless this process has master keys, gives it those of the node in `--config`, or of the
-    /// development cluster. They are read only when something is encrypted.
+    /// Unless this process has master keys, gives it those of the node in `--config`, of this host's
+    /// nodes, or of the development cluster. They are read only when something is encrypted.
     pub fn install_master_keys(&self) -> anyhow::Result<()> {
-        let source = match (&self.config, &self.control) {
-            (Some(file), _) => source_in(file)?,
+        let source = match (&self.config_file(), &self.control) {
+            (Some(file), _) => source_in(file)?.or_else(|| source_beside(file)),
             (None, Some(_)) => None,
             (None, None) => {
                 let layout = Layout::new(&self.dir.dir)?;
@@ -59,7 +65,20 @@ impl ClusterArgs {
     }
 }
 
-fn source_in(file: &Path) -> anyhow::Result<Option<KeySource>> {
+/// The source of the first storage node that is configured beside this file.
+fn source_beside(file: &Path) -> Option<KeySource> {
+    let file = std::path::absolute(file).ok()?;
+    let is_node = |path: &PathBuf| {
+        let name = path.file_name().unwrap_or_default().to_string_lossy();
+        name.starts_with("node-") && name.ends_with(".toml")
+    };
+    let entries = std::fs::read_dir(file.parent()?).ok()?.flatten();
+    let nodes: BTreeSet<_> = entries.map(|entry| entry.path()).filter(is_node).collect();
+    nodes.iter().find_map(|node| source_in(node).ok().flatten())
+}
+
+/// The source that a service's configuration file names.
+pub(crate) fn source_in(file: &Path) -> anyhow::Result<Option<KeySource>> {
     let keys = config_file::read(file).map_err(anyhow::Error::msg)?;
     let value = |key: &str| keys.get(key).and_then(config_file::plain);
     let file = value("master-key-file").map(|path| KeySource::File(path.into()));

@@ -27,7 +27,7 @@ impl Local {
     }
 
     fn location(&self) -> anyhow::Result<Location> {
-        let config = self.control.backup()?.config.context("backup is off")?;
+        let config = self.control.backup()?.config.context(crate::cli::backup::OFF)?;
         config.url.parse().map_err(anyhow::Error::msg)
     }
 

@@ -3,17 +3,42 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use backup::Location;
 use clap::{Args, Subcommand};
 use input::duration;
 
-use crate::cli::backup::SourceArgs;
+use crate::cli::ListArgs;
+use crate::cli::backup::{BackupArgs, SourceArgs};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum BackupCommand {
+    /// Turn backup on in an installation, or change its credentials or retention.
+    Enable(EnableArgs),
     /// Show what is restorable, how far the backup is behind, and its size.
     Status(StatusArgs),
     /// Check every object of a backup, restore it into a scratch volume, and check that with a database server.
     Verify(VerifyArgs),
+}
+
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:
+  sixfold backup enable s3://backups/prod --s3-settings s3.env       also to replace the credentials
+  sixfold backup enable s3://backups/prod --backup-retention 30d
+  sixfold backup enable file:///mnt/shared/sixfold
+
+Run it on any host that `sixfold init` or `join` has set up. It checks the location from every host, gives them the
+settings, restarts what needs it while clients keep writing, and returns when every volume has a restorable moment. If
+it is interrupted, run it again.")]
+pub(crate) struct EnableArgs {
+    /// s3://BUCKET/PREFIX, or file:///PATH on a file system that all hosts share.
+    pub location: Location,
+    #[command(flatten)]
+    pub settings: BackupArgs,
+    /// Start again at another location than the present one, whose contents stay where they are.
+    #[arg(long = "move")]
+    pub may_move: bool,
+    #[command(flatten)]
+    pub to: ListArgs,
 }
 
 #[derive(Debug, Args)]

@@ -1,11 +1,12 @@
-//! `sixfold backup`: the state of backups, and restore drills.
+//! `sixfold backup`: turning backup on, the state of backups, and restore drills.
 //!
-//! Reading order: [`args`], [`status`], [`verify`] (a drill and its schedule), [`scratch`] (its instance), [`amcheck`]
-//! and [`check_table`] (what it runs there).
+//! Reading order: [`args`], [`enable`], [`status`], [`verify`] (a drill and its schedule), [`scratch`] (its instance),
+//! [`amcheck`] and [`check_table`] (what it runs there).
 
 mod amcheck;
 pub(crate) mod args;
 mod check_table;
+mod enable;
 mod scratch;
 mod status;
 mod verify;
@@ -15,6 +16,7 @@ use args::BackupCommand;
 /// Runs a subcommand.
 pub(crate) fn run(command: &BackupCommand) -> anyhow::Result<()> {
     match command {
+        BackupCommand::Enable(args) => enable::run(args),
         BackupCommand::Status(args) => status::run(args),
         BackupCommand::Verify(args) => verify::run(args),
     }

@@ -24,6 +24,13 @@ fn connect(args: &ListArgs) -> anyhow::Result<Client> {
     Ok(Client::new(&args.cluster.control_address()?))
 }
 
+fn warn_if_backup_is_off(args: &ListArgs) -> anyhow::Result<()> {
+    if !args.json {
+        args.cluster.warn_if_backup_is_off(&connect(args)?);
+    }
+    Ok(())
+}
+
 /// Runs a subcommand.
 pub(crate) fn run(command: ClusterCommand) -> anyhow::Result<()> {
     match command {
@@ -31,9 +38,13 @@ pub(crate) fn run(command: ClusterCommand) -> anyhow::Result<()> {
         ClusterCommand::Hosts(args) => print::hosts(&connect(&args)?.hosts()?, args.json),
         ClusterCommand::Show(args) => {
             let control = connect(&args.list)?;
-            print::cluster(&control, &control.cluster(&args.name)?, None, args.list.json)
+            print::cluster(&control, &control.cluster(&args.name)?, None, args.list.json)?;
+            warn_if_backup_is_off(&args.list)
         }
-        ClusterCommand::Create(args) => settings::create(&connect(&args.target.of.list)?, &args),
+        ClusterCommand::Create(args) => {
+            settings::create(&connect(&args.target.of.list)?, &args)?;
+            warn_if_backup_is_off(&args.target.of.list)
+        }
         ClusterCommand::Modify(args) => settings::modify(&connect(&args.target.of.list)?, &args),
         ClusterCommand::Stop(target) => change(&target, ClusterChange::Stop, None),
         ClusterCommand::Start(target) => change(&target, ClusterChange::Start, None),

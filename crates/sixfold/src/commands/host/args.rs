@@ -48,6 +48,9 @@ replaced instead: give a new machine the same address and run `sixfold join` the
 
 `sixfold init` and `sixfold join` start it. It runs as root and accepts only administrators, on port 7310.")]
     Run(RootArg),
+    /// Check a backup location or a master key as the services' user. Other commands run this.
+    #[command(hide = true, after_help = "Example:\n  sixfold backup enable s3://backups/prod")]
+    Task,
     /// Let the agent start this host's instances. sixfold-instances.service runs this.
     #[command(hide = true, after_help = "Example:\n  systemctl start sixfold-instances")]
     StartInstances(RootArg),

@@ -17,6 +17,7 @@ pub(crate) mod remote;
 mod remove;
 pub(crate) mod report;
 pub(crate) mod rolling;
+pub(crate) mod secrets;
 pub(crate) mod service;
 
 use args::HostCommand;
@@ -37,6 +38,7 @@ pub(crate) fn run(command: &HostCommand) -> anyhow::Result<()> {
         HostCommand::Undrain(host) => drain::undrain(&connect(&host.list)?, host),
         HostCommand::Remove { host, .. } => remove::run(&connect(&host.list)?, host),
         HostCommand::Run(args) => service::run(Paths::new(&args.root)?),
+        HostCommand::Task => secrets::task::serve(),
         HostCommand::StartInstances(args) => instances::allow(&Paths::new(&args.root)?),
         HostCommand::StopInstances(args) => instances::stop(&Paths::new(&args.root)?),
     }

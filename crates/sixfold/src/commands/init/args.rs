@@ -12,6 +12,7 @@ use crate::commands::services::args::RootArg;
 #[command(after_help = "Examples:
   sixfold init --hosts 10.0.0.1,10.0.0.2,10.0.0.3
   sixfold init --hosts 10.0.0.1,10.0.1.1,10.0.2.1 --zones us-east-1a,us-east-1b,us-east-1c
+  sixfold init --hosts 10.0.0.1,10.0.0.2,10.0.0.3 --encrypt --backup s3://backups/prod --s3-settings s3.env
 
 Creates the certificate authorities and this host's configuration, starts its services, and writes the file that
 `sixfold join` needs on the other hosts. Running it again completes an interrupted setup and keeps existing files.")]
@@ -22,6 +23,8 @@ pub(crate) struct InitArgs {
     /// Their availability zones, in the same order.
     #[arg(long, value_name = "AZ", value_delimiter = ',', default_value = "a,b,c")]
     pub zones: Vec<Az>,
+    #[command(flatten)]
+    pub secrets: super::secrets::SecretArgs,
     #[command(flatten)]
     pub setup: SetupArgs,
 }

@@ -8,6 +8,7 @@ pub(crate) mod cas;
 mod files;
 pub(crate) mod plan;
 mod rejoin;
+pub(crate) mod secrets;
 pub(crate) mod systemd;
 
 use std::net::TcpStream;
@@ -42,12 +43,13 @@ pub(crate) fn run(args: &InitArgs) -> anyhow::Result<()> {
     plan::check_hosts(&hosts)?;
     let own = plan::own(&hosts, args.setup.address)?;
     let paths = check(&args.setup, &own, true)?;
+    let secrets = args.secrets.resolve(&secrets::files(&args.setup, &paths))?;
     let plan = match paths.join_file().exists() {
         true => Plan { hosts, ..Plan::read(&paths.join_file())? },
         false => {
             let (ca, etcd_ca) =
                 (files::create_ca(&paths.tls)?, files::create_ca(&paths.etcd_tls())?);
-            Plan { format: plan::FORMAT, hosts, ca, etcd_ca }
+            Plan { format: plan::FORMAT, hosts, ca, etcd_ca, secrets }
         }
     };
     set_up(&args.setup, &paths, &plan, &own)
@@ -87,8 +89,10 @@ pub(crate) fn set_up(
         systemd::create_user()?;
     }
     files::Writer { paths, plan, host, user: service_user() }.write(&args.more_addresses)?;
+    secrets::files(args, paths).complete(&plan.secrets)?;
     say(&format!("{} in zone {}: configuration in {}", host.name, host.zone, paths.etc.display()));
     if args.no_start {
+        secrets::remind(&plan.secrets, None);
         return Ok(());
     }
     rejoin::replace_lost_member(paths, plan, host)?;
@@ -114,6 +118,7 @@ pub(crate) fn set_up(
     let absent: Vec<_> =
         hosts.iter().filter(|it| is_absent(it)).map(|it| it.address.to_string()).collect();
     if !absent.is_empty() {
+        secrets::remind(&plan.secrets, None);
         return print_result(&format!(
             "Next, copy {} to {} and run `sixfold join FILE` there.\nKeep that file secret: it can create any identity.",
             paths.join_file().display(),
@@ -124,6 +129,7 @@ pub(crate) fn set_up(
     let control = Client::new(&addresses.join(","));
     wait_until(&logs, || readmit(&control, host))?;
     wait_until(&logs, || check_services(hosts).and_then(|()| check_registered(&control, hosts)))?;
+    secrets::remind(&plan.secrets, Some(&control));
     if !control.clusters()?.is_empty() {
         return print_result("ready; `sixfold node wait` returns when every copy has caught up");
     }

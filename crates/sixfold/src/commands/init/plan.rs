@@ -42,6 +42,8 @@ pub(crate) struct Plan {
     pub hosts: Vec<Host>,
     pub(super) ca: Ca,
     pub(super) etcd_ca: Ca,
+    #[serde(flatten)]
+    pub secrets: crate::commands::host::secrets::Secrets,
 }
 
 impl Host {

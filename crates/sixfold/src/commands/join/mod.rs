@@ -7,17 +7,18 @@ use args::JoinArgs;
 use types::NodeId;
 
 use super::init::plan::{self, Host, Plan};
-use super::init::{cas, check, set_up};
+use super::init::{cas, check, secrets, set_up};
 
 /// Sets up this host.
 pub(crate) fn run(args: &JoinArgs) -> anyhow::Result<()> {
-    let plan = Plan::read(&args.file)?;
+    let mut plan = Plan::read(&args.file)?;
     let host = match (args.name, args.az, args.setup.address) {
         (Some(name), Some(zone), Some(address)) => further(&plan, Host { name, zone, address })?,
         _ => plan::own(&plan.hosts, args.setup.address)?,
     };
     let paths = check(&args.setup, &host, plan.hosts.contains(&host))?;
     cas::check_current(&plan)?;
+    secrets::adopt(&secrets::files(&args.setup, &paths), &mut plan)?;
     set_up(&args.setup, &paths, &plan, &host)
 }
 

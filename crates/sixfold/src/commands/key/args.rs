@@ -6,10 +6,23 @@ use std::time::Duration;
 use clap::{Args, Subcommand};
 use input::duration;
 
+use crate::cli::ListArgs;
 use crate::cli::backup::SourceArgs;
+use crate::cli::master_key::MasterKeyArgs;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum KeyCommand {
+    /// Turn encryption at rest on in an installation; it cannot be turned off again.
+    #[command(after_help = "Examples:
+  sixfold key enable                                  with a new key
+  sixfold key enable --master-key-file master.key
+  sixfold key enable --master-key-command 'vault kv get -field=keys secret/sixfold'
+
+Run it on any host that `sixfold init` or `join` has set up. It checks the key on every host, gives it to them, restarts
+the storage nodes one host at a time, and returns when all of them encrypt. If it is interrupted, run it again.
+
+Keep a copy of the key off the hosts: without it, neither the nodes nor the backups can be read.")]
+    Enable(EnableArgs),
     /// Create a file with a new master key.
     #[command(after_help = "Examples:
   sixfold key init /etc/sixfold/master.key
@@ -26,20 +39,22 @@ Keep a copy in a safe place: without it, neither the nodes nor the backups can b
     /// Show which master keys open each storage node and each backup.
     #[command(after_help = "Examples:
   sixfold key status
-  sixfold key status --config /etc/sixfold/node-a1.toml --json")]
+  sixfold key status --json")]
     Status(SourceArgs),
-    /// Begin a rotation: add a new key to the master key file, and rewrap the backups' keys.
+    /// Replace the master key; no data is rewritten and nothing restarts.
     #[command(after_help = "Examples:
-  sixfold key rotate --config /etc/sixfold/node-a1.toml    then copy the file to every storage host
-  sixfold key retire --config /etc/sixfold/node-a1.toml    then copy it again
+  sixfold key rotate                            in an installation: on every host, and in the backup
+  sixfold key rotate --new-key-file new.key     with a key from `sixfold key init` that you have stored safely
+  sixfold key rotate --keep-old                 then copy /etc/sixfold/master.key, and run `sixfold key retire`
 
-Nodes pick up the file without a restart, and no data is rewritten. With --master-key-command, make the command
-print the new key on its first line instead of running `rotate`.")]
-    Rotate(SourceArgs),
+Without `sixfold init`, it only adds a key to the key file and to the backups: copy the file to every storage host, run
+`sixfold key retire`, and copy it again. With a key command, make that print the new key on its first line, and run
+`sixfold key retire` instead.")]
+    Rotate(RotateArgs),
     /// Finish a rotation: once the newest key opens every node and backup, remove the older keys.
     #[command(after_help = "Examples:
   sixfold key retire
-  sixfold key retire --config /etc/sixfold/node-a1.toml --timeout 5m
+  sixfold key retire --timeout 5m
 
 It changes nothing while a node, for example one that is down, still needs an older key.")]
     Retire(RetireArgs),
@@ -49,6 +64,26 @@ It changes nothing while a node, for example one that is down, still needs an ol
 
 `rotate` and `retire` do this for the cluster's own location and for --from. For any other, run it after each.")]
     Rewrap(SourceArgs),
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct EnableArgs {
+    #[command(flatten)]
+    pub master_key: MasterKeyArgs,
+    #[command(flatten)]
+    pub to: ListArgs,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct RotateArgs {
+    /// Take the new key from this file [default: a random one].
+    #[arg(long, value_name = "FILE")]
+    pub new_key_file: Option<PathBuf>,
+    /// In an installation, leave the older keys in use until `sixfold key retire`.
+    #[arg(long)]
+    pub keep_old: bool,
+    #[command(flatten)]
+    pub source: SourceArgs,
 }
 
 #[derive(Debug, Args)]

@@ -1,8 +1,10 @@
 //! `sixfold key`: master keys of encryption at rest, and their rotation.
 //!
 //! A rotation may be interrupted anywhere: a key leaves the file only after a newer one opens everything.
+//! [`installation`] does it on every host; without `sixfold init`, the operator copies the file.
 
 pub(crate) mod args;
+mod installation;
 mod status;
 
 use std::fs::File;
@@ -10,11 +12,11 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, bail, ensure};
-use args::{KeyCommand, RetireArgs};
+use args::{KeyCommand, RetireArgs, RotateArgs};
 use backup::Location;
 use backup::bucket::{Store, rewrap};
 use encryption::source::{create_file, replace_file};
-use encryption::{KeyId, KeySource, MasterKeys};
+use encryption::{KeyId, KeySource, MasterKeys, Zeroizing};
 use registry::{Client, Duty, NodeInfo};
 use serde_json::json;
 
@@ -27,6 +29,7 @@ const REPORT_EVERY: Duration = Duration::from_secs(5);
 /// Runs a subcommand.
 pub(crate) fn run(command: &KeyCommand) -> anyhow::Result<()> {
     match command {
+        KeyCommand::Enable(args) => installation::enable(args),
         KeyCommand::Init { file, json } => init(file, *json),
         KeyCommand::Status(args) => status::run(args),
         KeyCommand::Rotate(args) => rotate(args),
@@ -66,7 +69,8 @@ fn source(args: &SourceArgs) -> anyhow::Result<&'static KeySource> {
     args.install_master_keys()?;
     encryption::configured().context(
         "no master key is configured; give --master-key-file, --master-key-command or a storage \
-         node's --config. A development cluster is encrypted by `sixfold dev up --secure`",
+         node's --config. An installation is encrypted by `sixfold key enable`, and a development \
+         cluster by `sixfold dev up --secure`",
     )
 }
 
@@ -94,8 +98,19 @@ fn rewrap_all(buckets: &[Store], masters: &MasterKeys) -> anyhow::Result<()> {
     buckets.iter().try_for_each(|bucket| rewrap(bucket, masters).map(drop))
 }
 
-fn rotate(args: &SourceArgs) -> anyhow::Result<()> {
-    let source = source(args)?;
+/// `old` behind the key that was given, or a new one.
+fn with_new_key(old: &MasterKeys, args: &RotateArgs) -> anyhow::Result<MasterKeys> {
+    let Some(path) = &args.new_key_file else { return Ok(old.with_new_key()?) };
+    let new = KeySource::File(path.clone()).load()?.only_newest();
+    let both = Zeroizing::new([new.to_text().as_bytes(), old.to_text().as_bytes()].concat());
+    Ok(MasterKeys::parse(&both)?)
+}
+
+fn rotate(options: &RotateArgs) -> anyhow::Result<()> {
+    let (args, source) = (&options.source, source(&options.source)?);
+    if installation::keeps(&args.cluster, source)? {
+        return installation::rotate(options);
+    }
     let KeySource::File(path) = source else {
         bail!(
             "make the master key command print a new key on its first line, then run `sixfold key retire`"
@@ -108,7 +123,7 @@ fn rotate(args: &SourceArgs) -> anyhow::Result<()> {
         nodes.values().flat_map(|node| &node.master_keys).any(|id| own.contains(id)),
         "wrong master key: the {source} opens no node of this cluster; see `sixfold key status`"
     );
-    let (buckets, masters) = (buckets(args, &control)?, old.with_new_key()?);
+    let (buckets, masters) = (buckets(args, &control)?, with_new_key(&old, options)?);
     // Finds a bucket that cannot be used before the file is changed.
     rewrap_all(&buckets, &old)?;
     replace_file(path, &masters).with_context(|| format!("cannot write {}", path.display()))?;
@@ -121,11 +136,14 @@ fn rotate(args: &SourceArgs) -> anyhow::Result<()> {
 
 fn retire(args: &RetireArgs) -> anyhow::Result<()> {
     let source = source(&args.source)?;
+    if installation::keeps(&args.source.cluster, source)? {
+        return installation::retire(args);
+    }
     let (_lock, masters) = (lock(source)?, source.load()?);
     let (newest, id) = (masters.only_newest(), masters.ids()[0]);
     let control = Client::new(&args.source.cluster.control_address()?);
     let buckets = buckets(&args.source, &control)?;
-    wait_for_nodes(&control, id, args)?;
+    wait_for_nodes(&control, id, args.timeout, args.force)?;
     rewrap_all(&buckets, &masters)?;
     let next = match source {
         KeySource::File(path) => {
@@ -139,8 +157,18 @@ fn retire(args: &RetireArgs) -> anyhow::Result<()> {
     print(&newest, args.source.json, &format!("only master key {id} is needed now; {next}"))
 }
 
+/// Whether the node holds or may get data.
+fn is_in_use(node: &NodeInfo) -> bool {
+    node.duty == Duty::Serving || node.segments + node.filling > 0
+}
+
 /// Waits until the key opens every encrypted node that holds or may get data.
-fn wait_for_nodes(control: &Client, id: KeyId, args: &RetireArgs) -> anyhow::Result<()> {
+fn wait_for_nodes(
+    control: &Client,
+    id: KeyId,
+    timeout: Duration,
+    force: bool,
+) -> anyhow::Result<()> {
     let (begun, mut reported) = (Instant::now(), Instant::now());
     loop {
         let cluster = control.topology_with_keys()?;
@@ -149,22 +177,20 @@ fn wait_for_nodes(control: &Client, id: KeyId, args: &RetireArgs) -> anyhow::Res
             |node: &NodeInfo| keys(node).is_some_and(|it| it.master_keys.contains(&id.to_string()));
         // A node that is down may have no report: a recovered control store has lost it.
         let is_down = |node: &NodeInfo| node.seen_ms_ago.is_none();
-        let is_used =
-            |node: &NodeInfo| node.duty == Duty::Serving || node.segments + node.filling > 0;
         let nodes = &cluster.topology.nodes;
         let behind = nodes
             .iter()
-            .filter(|it| is_used(it) && !has(it) && (keys(it).is_some() || is_down(it)));
+            .filter(|it| is_in_use(it) && !has(it) && (keys(it).is_some() || is_down(it)));
         let behind: Vec<&str> = behind.map(|node| node.name.as_str()).collect();
         let (names, opens_any) = (behind.join(", "), nodes.iter().any(has));
-        if behind.is_empty() || begun.elapsed() >= args.timeout {
+        if behind.is_empty() || begun.elapsed() >= timeout {
             ensure!(
                 opens_any,
                 "master key {id} opens no node of this cluster, so nothing was changed; copy the key \
                  file to the storage hosts, and see `sixfold key status`"
             );
             ensure!(
-                behind.is_empty() || args.force,
+                behind.is_empty() || force,
                 "master key {id} does not open {names} yet, so nothing was changed; give these nodes \
                  the key and start them, replace them, or use --force and wipe them"
             );

@@ -31,7 +31,7 @@ pub(crate) fn live_volume(
 }
 
 /// The index to restore `target` from. It may still lack the target, which the plan then explains.
-pub(super) fn index_for(
+pub(crate) fn index_for(
     bucket: &dyn Bucket,
     control: Option<&Client>,
     volume: &str,

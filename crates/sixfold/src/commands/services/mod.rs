@@ -115,11 +115,17 @@ fn spawn(paths: &Paths, name: &str, command: &mut Command) -> anyhow::Result<()>
 pub(crate) fn start_in_background(paths: &Paths) -> anyhow::Result<()> {
     create_logs(paths)?;
     if find(paths, SUPERVISOR).is_none() {
-        spawn(
-            paths,
-            SUPERVISOR,
-            Command::new(program()?).args(["services", "run", "--root"]).arg(&paths.root),
-        )?;
+        let mut command = Command::new(program()?);
+        command.args(["services", "run", "--root"]).arg(&paths.root);
+        // Those that need S3's credentials read them from this file. The database servers must not inherit them.
+        if paths.etc.join(crate::cli::backup::S3_FILE).exists() {
+            command.env_clear();
+            command.envs(
+                std::env::vars_os()
+                    .filter(|(name, _)| !name.as_encoded_bytes().starts_with(b"AWS_")),
+            );
+        }
+        spawn(paths, SUPERVISOR, &mut command)?;
     }
     say("services run without systemd; after a reboot, start them with `sixfold services run`");
     Ok(())

@@ -64,6 +64,13 @@ fn wait<T>(mut done: impl FnMut() -> anyhow::Result<Option<T>>) -> anyhow::Resul
     }
 }
 
+/// Why the volume's archiver makes no progress, if it says.
+fn archiver_problem(args: &NameArgs, volume: VolumeId) -> Option<String> {
+    let state = Client::new(&args.of.cluster.control_address().ok()?).backup().ok()?;
+    let archiver = state.archivers.into_iter().find(|archiver| archiver.volume == volume)?;
+    Some(format!("node {}: {}", archiver.node, archiver.problem?))
+}
+
 fn describe(name: &str, snapshot: &Image) -> Value {
     json!({ "name": name, "time": snapshot.through.to_string(), "lsn": snapshot.end.to_string() })
 }
@@ -79,9 +86,12 @@ fn create(args: &NameArgs) -> anyhow::Result<()> {
     ensure!(is_new, "snapshot {name} already exists; choose another name, or delete it first");
     signals::install()?;
     request_snapshot(&bucket, volume, name, true)?;
-    let snapshot = wait(|| settled_snapshot(&bucket, volume, name)).or_else(|error| {
-        request_snapshot(&bucket, volume, name, false)?;
-        Err(error.context(format!("snapshot {name} was not created")))
+    let snapshot = wait(|| settled_snapshot(&bucket, volume, name)).map_err(|error| {
+        let withdrawn = request_snapshot(&bucket, volume, name, false);
+        let outcome =
+            if withdrawn.is_ok() { "was not created" } else { "may still be created later" };
+        let problem = archiver_problem(args, volume).map(|problem| format!(" ({problem})"));
+        error.context(format!("snapshot {name} {outcome}{}", problem.unwrap_or_default()))
     })?;
     print_result(&match args.of.json {
         true => format!("{:#}", json!({ "snapshot": describe(name, &snapshot) })),

@@ -6,6 +6,7 @@
 pub(crate) mod certificates;
 mod inspect;
 pub(crate) mod manager;
+pub(crate) mod secrets;
 
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
@@ -94,6 +95,7 @@ fn routes() -> Router<Arc<Context>> {
         .route("/host/restart", post(restart))
         .route("/host/retire", post(retire))
         .merge(certificates::routes())
+        .merge(secrets::routes())
 }
 
 /// Runs the service until it is asked to stop.
