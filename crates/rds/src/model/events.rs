@@ -14,7 +14,7 @@ const FOLDER: &str = "rds/events/";
 pub(crate) const NODES: &str = "_nodes";
 pub(crate) const RETENTION: Duration = Duration::from_secs(14 * 24 * 3600);
 const EVENTS_MAX: usize = 100;
-const MESSAGE_BYTES_MAX: usize = 300;
+pub(crate) const MESSAGE_BYTES_MAX: usize = 300;
 /// Several servers observe the same change within this time.
 const SAME_WITHIN: Duration = Duration::from_secs(5);
 

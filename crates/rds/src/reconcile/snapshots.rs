@@ -6,7 +6,7 @@ use anyhow::{Context as _, bail, ensure};
 use registry::BackupState;
 
 use super::operations::is_passing;
-use crate::model::events::Source;
+use crate::model::events::{MESSAGE_BYTES_MAX, Source};
 use crate::model::snapshots::{Snapshot, Status};
 use crate::model::store::Stored;
 use crate::{Api, Time};
@@ -27,8 +27,7 @@ pub(super) fn step(api: &Api, mut stored: Stored<Snapshot>, failures: u32) -> an
         // Never given up: the backup would keep the snapshot's objects for ever.
         if let Some(Err(error)) = backup.config.is_some().then(withdraw) {
             if failures + 1 == FAILURES_MAX {
-                let message = format!("Snapshot cannot be deleted yet: {error:#}");
-                source.record(control, "failure", &message);
+                report(api, source, &format!("Snapshot cannot be deleted yet: {error:#}"));
             }
             return Err(error);
         }
@@ -52,9 +51,15 @@ pub(super) fn step(api: &Api, mut stored: Stored<Snapshot>, failures: u32) -> an
     };
     stored.value.status = Status::Failed;
     stored.save(control)?;
-    source.record(control, "failure", &format!("Snapshot failed: {why}"));
+    report(api, source, &format!("Snapshot failed: {why}"));
     // Deleting the failed snapshot does this again.
     if backup.config.is_some() { withdraw() } else { Ok(()) }
+}
+
+/// Records a failure. An event is short, and the cause comes before the store's own lengthy answer.
+fn report(api: &Api, source: Source<'_>, message: &str) {
+    let start = &message[..message.floor_char_boundary(MESSAGE_BYTES_MAX)];
+    source.record(&api.control, "failure", start);
 }
 
 enum Progress {
