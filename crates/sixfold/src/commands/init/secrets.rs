@@ -105,6 +105,10 @@ pub(crate) fn adopt(files: &Files<'_>, plan: &mut Plan) -> anyhow::Result<()> {
 
 /// Checks that the backup and the key work on this host, before any of its files are written.
 fn check(files: &Files<'_>, secrets: &Secrets, is_first: bool) -> anyhow::Result<()> {
+    if files.has_systemd {
+        // The checks run as that user.
+        systemd::create_user()?;
+    }
     if let Some(key) = &secrets.master_key {
         Task::CheckKey(key.clone()).run(files)?;
         ensure!(
