@@ -96,6 +96,11 @@ impl Installation {
         Ok(serde_json::Deserializer::from_str(&said).into_iter().next().context("no output")??)
     }
 
+    fn append(&self, host: &str, file: &str, line: &str) -> Result<()> {
+        let path = self.path(host).join("etc/sixfold").join(file);
+        Ok(fs::write(&path, format!("{}{line}\n", fs::read_to_string(&path)?))?)
+    }
+
     /// Sets up the three hosts; returns what the last `join` says.
     fn set_up(&self, options: &str) -> Result<String> {
         let mut said = String::new();
@@ -106,11 +111,10 @@ impl Installation {
                 format!("join host1/etc/sixfold/join.json --address 127.0.0.{number}")
             };
             self.on_root(host, &format!("{words} --no-start"))?;
-            let api = self.path(host).join("etc/sixfold/api.toml");
-            fs::write(
-                &api,
-                format!("{}listen = '127.0.0.1:738{number}'\n", fs::read_to_string(&api)?),
-            )?;
+            self.append(host, "api.toml", &format!("listen = '127.0.0.1:738{number}'"))?;
+            // Every connection on loopback comes from 127.0.0.1.
+            let any_source = "ETCD_EXPERIMENTAL_PEER_SKIP_CLIENT_SAN_VERIFICATION=true";
+            self.append(host, "etcd.env", any_source)?;
             said = self.on_root(host, &words)?;
         }
         Ok(said)
@@ -221,7 +225,8 @@ mod full {
     use std::sync::atomic::{AtomicBool, Ordering};
     use std::time::{Duration, Instant};
 
-    use tests::cluster::PATIENCE;
+    use tests::cluster::systemd::{Debian, SystemdHosts};
+    use tests::cluster::{PATIENCE, installation};
 
     use super::*;
 
@@ -363,5 +368,44 @@ mod full {
             ensure!(!status.contains("not encrypted"), "{status}");
             Ok(())
         })
+    }
+
+    /// Boots the hosts again with one directory as /mnt. Its mounts are this thread's, and end with it.
+    fn share_a_directory(hosts: &mut SystemdHosts) -> Result<()> {
+        let shared = hosts.dir().join("shared");
+        fs::create_dir(&shared)?;
+        open_to_everyone(&shared)?;
+        // SAFETY: unshare(2) touches no memory of ours.
+        let is_alone = unsafe { libc::unshare(libc::CLONE_NEWNS) } == 0;
+        ensure!(is_alone, "unshare: {}", std::io::Error::last_os_error());
+        run(Command::new("mount").args(["--make-rprivate", "/"]))?;
+        for host in 1..=3 {
+            hosts.shut_down(host)?;
+            run(Command::new("mount")
+                .arg("--bind")
+                .arg(&shared)
+                .arg(hosts.disk(host).join("mnt")))?;
+        }
+        hosts.boot(&[1, 2, 3])
+    }
+
+    fn under_systemd(installation: &mut installation::Installation) -> Result<()> {
+        share_a_directory(&mut installation.hosts)?;
+        installation.set_up("--encrypt")?;
+        let sixfold = |host, words| installation.hosts.on(host, &format!("sixfold {words}"));
+        let local = sixfold(2, "backup enable file:///srv/backup").expect_err("not shared");
+        says(&local.to_string(), "same shared file system")?;
+        says(&sixfold(2, "backup enable 'file:///mnt/100% safe'")?, "main is restorable")?;
+        sixfold(3, "snapshot create first")?;
+        sixfold(1, "key rotate")?;
+        sixfold(3, "restore --snapshot first --name copy --lazy").map(drop)
+    }
+
+    #[test]
+    fn the_sandboxed_units_back_up_to_a_shared_directory() -> Result<()> {
+        let Some(hosts) = SystemdHosts::new(Debian::Bookworm)? else { return Ok(()) };
+        let mut installation = installation::Installation::new(hosts)?;
+        let test = || under_systemd(&mut installation).with_context(|| installation.hosts.logs());
+        std::thread::scope(|scope| scope.spawn(test).join().expect("it does not panic"))
     }
 }
