@@ -58,6 +58,14 @@ impl Client {
         Ok(marks)
     }
 
+    /// The registered hosts that have a mark. Unlike [`Client::host_marks`], an operator may ask this.
+    ///
+    /// # Errors
+    /// When there is no answer, or the control plane is of release 0.2.0.
+    pub fn hosts_out_of_service(&self) -> Result<Vec<String>, Error> {
+        self.get("/out-of-service")
+    }
+
     /// Sets or clears a mark.
     ///
     /// # Errors

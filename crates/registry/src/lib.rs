@@ -6,7 +6,7 @@
 //!
 //! Reading order: [`text`] (how identities become JSON); one module per resource: `nodes`, `groups`, `volumes`,
 //! `engine`, `instances`, `failover`, `metadata`, `encryption`, `endpoints`, `status`, `backup`, `rewind`, `seed`, `check` (served by the nodes themselves),
-//! `clusters`, `hosts`, `host_marks`, `documents`, `health`; [`error`] (what a caller
+//! `clusters`, `hosts`, `host_marks`, `documents`, `domain`, `dns_names`, `health`; [`error`] (what a caller
 //! does next), [`client`].
 
 mod address_block;
@@ -15,7 +15,9 @@ mod check;
 mod client;
 mod cluster_states;
 mod clusters;
+mod dns_names;
 mod documents;
+mod domain;
 mod encryption;
 mod endpoints;
 mod engine;
@@ -41,7 +43,9 @@ pub use backup::*;
 pub use check::*;
 pub use client::Client;
 pub use clusters::*;
+pub use dns_names::DOMAIN_DOCUMENT;
 pub use documents::*;
+pub use domain::Domain;
 pub use encryption::{NodeEncryption, TopologyWithKeys};
 pub use endpoints::{Endpoints, ServerAt};
 pub use engine::{EngineVersion, WithEngine};

@@ -13,8 +13,10 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use anyhow::Context as _;
+use axum::Json;
+use axum::routing::get;
 use registry::{Client, EndpointTarget, Endpoints, Route, RouterActivity};
-use telemetry::Metrics;
+use telemetry::{Metrics, Rule};
 use tokio::net::TcpListener;
 use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, watch};
@@ -28,6 +30,8 @@ const HEARTBEAT_EVERY: Duration = Duration::from_secs(1);
 const RETRY_AFTER: Duration = Duration::from_millis(200);
 /// The reader endpoint passes over a replica that lags by more.
 const LAG_MAX: Duration = Duration::from_millis(1024);
+/// Name servers ask which endpoints are open.
+const RULES: &[Rule] = &[Rule::new("GET /listeners", &[tls::Role::Operator]).routine()];
 
 /// Notes the clients of one listener.
 #[derive(Debug)]
@@ -85,6 +89,8 @@ struct Listeners {
     urgent: SyncSender<()>,
     open: Vec<Listener>,
     failed: BTreeMap<SocketAddr, String>,
+    /// Those of `open`, for `GET /listeners`.
+    addresses: watch::Sender<Vec<SocketAddr>>,
 }
 
 impl Listeners {
@@ -111,6 +117,7 @@ impl Listeners {
                 self.failed.insert(route.address, error);
             }
         }
+        self.addresses.send_replace(self.open.iter().map(|one| one.route.address).collect());
         self.urgent.try_send(()).ok();
     }
 
@@ -213,7 +220,10 @@ pub fn run_assigned(
     crate::check_options(options)?;
     telemetry::raise_open_files();
     let metrics = Metrics::new("router", host);
-    let _http = telemetry::serve_http(&config.http, &metrics, axum::Router::new())?;
+    let (addresses, listed) = watch::channel(Vec::new());
+    let list = get(move || std::future::ready(Json(listed.borrow().clone())));
+    let routes = axum::Router::new().route("/listeners", list);
+    let _http = telemetry::serve_http_with(&config.http, &metrics, routes, RULES)?;
     let (_stop, stopped) = watch::channel(());
     let workers = (0..crate::threads()).map(|_| Ok(crate::worker(stopped.clone())?.1));
     let ((session, sessions), (urgent, is_urgent)) = (mpsc::channel(), mpsc::sync_channel(1));
@@ -226,6 +236,7 @@ pub fn run_assigned(
         urgent,
         open: Vec::new(),
         failed: BTreeMap::new(),
+        addresses,
     }));
     let shared = (Client::new(&config.control), host.to_owned(), Arc::clone(&listeners));
     let (first, second) = (shared.clone(), shared);
@@ -239,6 +250,7 @@ pub fn run_assigned(
     wait_for_stop();
     let mut listeners = lock(&listeners);
     listeners.session = None;
+    listeners.addresses.send_replace(Vec::new());
     listeners.open.clear();
     sessions.recv_timeout(END_WITHIN).ok();
     tracing::info!("router stopped");

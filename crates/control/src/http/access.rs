@@ -34,6 +34,7 @@ pub(crate) const RULES: &[Rule] = &[
     Rule::new("GET /clusters", &[Operator]),
     Rule::new("GET /clusters/{name}", &[Operator]),
     Rule::new("GET /hosts", &[Operator]),
+    Rule::new("GET /out-of-service", &[Operator]),
     Rule::new("POST /hosts/{name}/heartbeat", &[]).routine(),
     Rule::new("GET /hosts/{name}/routes", &[Router]),
     Rule::new("POST /hosts/{name}/activity", &[Router]).routine(),

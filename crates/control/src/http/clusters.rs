@@ -40,6 +40,7 @@ pub(super) fn routes() -> Router<Arc<Service>> {
         .route("/clusters", get(clusters).post(create))
         .route("/clusters/{name}", get(cluster).post(change))
         .route("/hosts", get(hosts).post(register))
+        .route("/out-of-service", get(out_of_service))
         .route("/hosts/{name}/heartbeat", post(heartbeat))
         .route("/hosts/{name}/assignments", get(assignments))
         .route("/hosts/{name}/routes", get(listeners))
@@ -81,6 +82,10 @@ async fn change(
 
 async fn hosts(State(service): Shared) -> Response {
     perform(service, |service| Ok(service.hosts())).await
+}
+
+async fn out_of_service(State(service): Shared) -> Response {
+    perform(service, |service| Ok(service.hosts_out_of_service())).await
 }
 
 async fn register(State(service): Shared, body: Body<HostRegistration>) -> Response {

@@ -167,6 +167,12 @@ impl Service {
         hosts.map(|host| HostStatus { host: host.clone(), seen_ms_ago: seen(&host.name) }).collect()
     }
 
+    pub(crate) fn hosts_out_of_service(&self) -> Vec<String> {
+        let inner = self.lock();
+        let fleet = inner.fleet();
+        fleet.records.hosts.keys().filter(|host| fleet.is_out_of_service(host)).cloned().collect()
+    }
+
     pub(crate) fn register_host(&self, registration: &HostRegistration) -> Result<String, Problem> {
         let (mut inner, host) = (self.lock(), &registration.host);
         hosts::check(&inner.fleet(), registration)?;

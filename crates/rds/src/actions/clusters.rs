@@ -75,7 +75,7 @@ pub(super) fn retention_days(state: &State<'_>, cluster: &DbCluster) -> u64 {
 pub(super) fn describe(state: &State<'_>, status: &ClusterStatus) -> Value {
     let cluster = &status.cluster;
     let annotations = &cluster.annotations;
-    let (login, host) = (Login::of(cluster), |endpoint: &str| cluster.host(endpoint));
+    let (login, host) = (Login::of(cluster), |endpoint: &str| cluster.client_host(endpoint));
     let custom = cluster.endpoints.iter().filter(|endpoint| state::is_custom(endpoint));
     let members = cluster.instances.iter().zip(&status.instances).map(|(instance, observed)| {
         json!({
@@ -90,7 +90,7 @@ pub(super) fn describe(state: &State<'_>, status: &ClusterStatus) -> Value {
         .map(|message| json!({ "StatusType": "cluster", "Normal": false, "Message": message }));
     let elsewhere = cluster.endpoints.iter().filter(|endpoint| host(&endpoint.name).is_none());
     let elsewhere = elsewhere.filter_map(|endpoint| {
-        let (name, address) = (&endpoint.name, cluster.address(&endpoint.name)?);
+        let (name, address) = (&endpoint.name, cluster.client_address(&endpoint.name)?);
         let message = format!(
             "Endpoint {name} is at {address}, since no host had an address left on the cluster's port"
         );

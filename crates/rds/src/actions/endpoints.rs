@@ -47,7 +47,7 @@ fn describe(state: &State<'_>, status: &ClusterStatus, endpoint: &DbEndpoint) ->
         }),
     };
     described["DBClusterIdentifier"] = json!(cluster.name);
-    described["Endpoint"] = json!(cluster.host(&endpoint.name));
+    described["Endpoint"] = json!(cluster.client_host(&endpoint.name));
     described["Status"] = json!(match state.status(status) {
         own @ ("creating" | "deleting") => own,
         "stopping" | "stopped" | "failed" => "inactive",

@@ -55,6 +55,7 @@ fn describe(state: &State<'_>, status: &ClusterStatus, at: usize) -> Value {
     let (cluster, login) = (&status.cluster, Login::of(&status.cluster));
     let (instance, observed) = (&cluster.instances[at], &status.instances[at]);
     let (annotations, address) = (&instance.annotations, instance.listener.address);
+    let host = cluster.instance_dns_name(instance).unwrap_or_else(|| address.ip().to_string());
     let failure =
         cluster.annotations.get(notes::FAILURE).filter(|_| observed.state != DbState::Deleting);
     let stall = status.problem.as_ref().filter(|_| state::is_stall(status.state));
@@ -77,7 +78,7 @@ fn describe(state: &State<'_>, status: &ClusterStatus, at: usize) -> Value {
         "DBInstanceClass": annotations.get(notes::CLASS).map_or(CLASS_DEFAULT, String::as_str),
         "Engine": engines::name(&cluster.engine),
         "EngineVersion": cluster.engine.version,
-        "Endpoint": { "Address": address.ip().to_string(), "Port": address.port() },
+        "Endpoint": { "Address": host, "Port": address.port() },
         "AvailabilityZone": instance.zone,
         "PromotionTier": instance.tier,
         "MasterUsername": login.user(&cluster.engine),

@@ -28,7 +28,7 @@ pub(crate) fn describe(state: &State<'_>, wanted: &str) -> Result<Value> {
         "now": Time::now().to_string(),
         "region": state.region,
         "selected": selected.map(|cluster| &cluster.name),
-        "reader": selected.and_then(|cluster| cluster.address(registry::READER_ENDPOINT)),
+        "reader": selected.and_then(|cluster| cluster.client_address(registry::READER_ENDPOINT)),
         "clusters": state.clusters.iter().map(|of| clusters::describe(state, of)).collect::<Vec<_>>(),
         "instances": instances::describe_all(state),
         "snapshots": own.map(|of| snapshots::describe(state, &of.value)).collect::<Vec<_>>(),

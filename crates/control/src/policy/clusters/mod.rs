@@ -78,7 +78,7 @@ impl<'a> Fleet<'a> {
     }
 
     /// Whether the host is drained, stopped or removed, and so is to run no instance (rule C67).
-    fn is_out_of_service(&self, host: &str) -> bool {
+    pub fn is_out_of_service(&self, host: &str) -> bool {
         HostMark::ALL.iter().any(|mark| self.has_mark(host, *mark))
     }
 
@@ -94,6 +94,11 @@ impl<'a> Fleet<'a> {
 
     fn responsive_hosts(&self) -> impl Iterator<Item = &'a HostSpec> {
         self.records.hosts.values().filter(|host| self.is_responsive(&host.name))
+    }
+
+    /// The installation's DNS domain.
+    fn domain(&self) -> Option<registry::Domain> {
+        self.records.documents.get(registry::DOMAIN_DOCUMENT)?.value.as_str()?.parse().ok()
     }
 
     fn volume(&self, cluster: &DbCluster) -> Option<&'a VolumeRecord> {

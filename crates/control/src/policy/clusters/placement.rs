@@ -104,6 +104,7 @@ impl Fleet<'_> {
             let all = self.with(cluster).flat_map(self::listeners);
             all.filter(|listener| listener.host == host.name).count()
         });
+        let named_port = hosts.first().and_then(|_| self.named_port(cluster, at));
         for host in hosts {
             if is_covered(&listeners, host) {
                 continue;
@@ -112,13 +113,30 @@ impl Fleet<'_> {
             used.extend(listeners.iter().map(|listener| listener.address));
             let address = match endpoint.target {
                 EndpointTarget::Writer => free_address(host, cluster.port, &used),
-                _ => any_address(host, cluster.port, &used),
+                _ => named_port
+                    .and_then(|port| free_address(host, port, &used))
+                    .or_else(|| any_address(host, cluster.port, &used)),
             };
             let listener = |address| Listener { host: host.name.clone(), address, external: false };
             listeners.extend(address.map(listener));
         }
         listeners.sort_by_key(|listener| listener.address.port() != cluster.port);
         (!listeners.is_empty() && listeners != endpoint.listeners).then_some(listeners)
+    }
+
+    /// With a domain, the port that an endpoint should have on every host, since its DNS name goes with only one.
+    fn named_port(&self, cluster: &DbCluster, at: usize) -> Option<u16> {
+        self.domain()?;
+        let used = self.used(cluster);
+        let is_free = |port: &u16| {
+            let mut free = self.responsive_hosts().map(|host| free_address(host, *port, &used));
+            if *port == cluster.port {
+                free.any(|address| address.is_some())
+            } else {
+                free.all(|address| address.is_some())
+            }
+        };
+        cluster.dns_port(&cluster.endpoints[at]).or_else(|| (cluster.port..=u16::MAX).find(is_free))
     }
 
     /// Gives the cluster's last endpoint its first listeners.

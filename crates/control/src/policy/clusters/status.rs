@@ -72,6 +72,7 @@ fn instance(fleet: &Fleet<'_>, cluster: &DbCluster, instance: &DbInstance) -> In
 pub(crate) fn status(fleet: &Fleet<'_>, known: &DbCluster) -> ClusterStatus {
     let instances: Vec<_> = known.instances.iter().map(|it| instance(fleet, known, it)).collect();
     let mut cluster = known.clone();
+    cluster.set_domain(fleet.domain().as_ref());
     cluster.master.iter_mut().for_each(|master| master.verifier.clear());
     let (mut problem, mut is_opening) = (None, false);
     for endpoint in &mut cluster.endpoints {

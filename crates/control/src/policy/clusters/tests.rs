@@ -157,6 +157,33 @@ fn with_one_address_per_host_the_ports_differ_and_a_taken_port_is_refused() {
 }
 
 #[test]
+fn with_a_domain_an_endpoint_has_one_port_on_all_hosts_and_its_name_goes_with_that() {
+    let custom = |has_domain: bool| {
+        let (mut world, key) = (World::new("1"), registry::DOMAIN_DOCUMENT.to_owned());
+        let document = registry::Document { key: key.clone(), version: 1, value: "db.test".into() };
+        world.records.documents.extend(has_domain.then_some((key, document)));
+        world.create("main", None, &["one"]).expect("created");
+        world.obey();
+        let (members, excluded, annotations) = Default::default();
+        let target = registry::EndpointTarget::Custom { replicas_only: false, members, excluded };
+        let change = ClusterChange::PutEndpoint { name: "any".to_owned(), target, annotations };
+        world.change(7, vec![change]).expect("added");
+        let shown = status::status(&world.fleet(), world.main()).cluster;
+        let ports = shown.endpoints[2].listeners.iter().map(|listener| listener.address.port());
+        (ports.collect::<BTreeSet<_>>(), shown)
+    };
+    let (ports, shown) = custom(false);
+    assert_eq!(ports, [5434, 5435].into());
+    assert_eq!(shown.client_host("writer").as_deref(), Some("10.0.0.1"));
+    let (ports, shown) = custom(true);
+    assert_eq!(ports, [5435].into());
+    assert_eq!(shown.client_host("writer").as_deref(), Some("main.cluster.db.test"));
+    assert_eq!(shown.client_host("reader"), None, "on the cluster's port it would be the writer");
+    let address = shown.client_address("any");
+    assert_eq!(address.as_deref(), Some("any.main.cluster-custom.db.test:5435"));
+}
+
+#[test]
 fn the_writer_starts_first_and_stops_last() {
     use InstanceAction::{Remove, Run, Stop, Wait};
     let mut world = World::new("1");

@@ -1,7 +1,7 @@
 //! Clusters and hosts as tables and as JSON.
 
 use registry::{
-    Client, ClusterStatus, DbEndpoint, DbInstance, HostStatus, InstanceStatus, WRITER_ENDPOINT,
+    Client, ClusterStatus, DbCluster, DbEndpoint, DbInstance, HostStatus, InstanceStatus, WRITER_ENDPOINT,
 };
 use serde_json::{Value, json};
 
@@ -15,6 +15,18 @@ fn addresses(endpoint: &DbEndpoint) -> Vec<String> {
     endpoint.listeners.iter().map(|listener| listener.address.to_string()).collect()
 }
 
+/// By its DNS name if it has one.
+fn shown(cluster: &DbCluster, endpoint: &DbEndpoint) -> String {
+    cluster.dns_address(endpoint).unwrap_or_else(|| addresses(endpoint).join(","))
+}
+
+fn shown_instance(cluster: &DbCluster, instance: &DbInstance) -> String {
+    let address = instance.listener.address;
+    let named =
+        cluster.instance_dns_name(instance).map(|name| format!("{name}:{}", address.port()));
+    named.unwrap_or_else(|| address.to_string())
+}
+
 fn role(status: &InstanceStatus) -> &'static str {
     if status.is_writer { "writer" } else { "replica" }
 }
@@ -24,7 +36,11 @@ fn joined<T: ToString>(all: &[T]) -> String {
 }
 
 fn json_of(ClusterStatus { cluster, state, problem, instances }: &ClusterStatus) -> Value {
-    let endpoint = |it: &DbEndpoint| json!({ "name": it.name, "target": it.target, "addresses": addresses(it) });
+    let endpoint = |it: &DbEndpoint| {
+        let name = cluster.dns_name(it);
+        let port = name.as_ref().and(cluster.dns_port(it));
+        json!({ "name": it.name, "target": it.target, "addresses": addresses(it), "dns_name": name, "dns_port": port })
+    };
     let instance = |(record, status): (&DbInstance, &InstanceStatus)| {
         json!({
             "name": record.name,
@@ -34,6 +50,7 @@ fn json_of(ClusterStatus { cluster, state, problem, instances }: &ClusterStatus)
             "host": record.listener.host,
             "az": record.zone,
             "address": record.listener.address,
+            "dns_name": cluster.instance_dns_name(record),
             "tier": record.tier,
             "lag_ms": status.lag_ms,
             "pending_reboot": status.pending_reboot,
@@ -79,11 +96,11 @@ pub(super) fn cluster(
     let mut out = format!("cluster {}: {}\n", cluster.name, facts.join(", "));
     out.extend(cluster.parameters.iter().map(|(name, value)| format!("  {name} = {value}\n")));
     let mut rows = vec![row(["endpoint", "addresses"])];
-    rows.extend(cluster.endpoints.iter().map(|it| row([&it.name, &addresses(it).join(",")])));
+    rows.extend(cluster.endpoints.iter().map(|it| row([&it.name, &shown(cluster, it)])));
     table(&mut out, &rows);
     let mut rows = vec![row(["instance", "role", "state", "host", "az", "address", ""])];
     for (record, it) in cluster.instances.iter().zip(&status.instances) {
-        let (host, address) = (&record.listener.host, record.listener.address.to_string());
+        let (host, address) = (&record.listener.host, shown_instance(cluster, record));
         let note = if it.pending_reboot { "needs a reboot" } else { "" };
         rows.push(row([&it.name, role(it), it.state.as_str(), host, &record.zone, &address, note]));
     }
@@ -99,7 +116,8 @@ pub(super) fn clusters(all: &[ClusterStatus], as_json: bool) -> anyhow::Result<(
     }
     let mut rows = vec![row(["cluster", "state", "engine", "instances", "writer endpoint"])];
     for ClusterStatus { cluster, state, instances, .. } in all {
-        let writer = cluster.endpoint(WRITER_ENDPOINT).map(addresses).unwrap_or_default().join(",");
+        let writer =
+            cluster.endpoint(WRITER_ENDPOINT).map(|it| shown(cluster, it)).unwrap_or_default();
         let (engine, count) = (cluster.engine.to_string(), instances.len().to_string());
         rows.push(row([&cluster.name, state.as_str(), &engine, &count, &writer]));
     }

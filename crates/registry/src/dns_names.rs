@@ -1,0 +1,74 @@
+//! What clients are told to connect to: DNS names if the installation has a [`Domain`], and otherwise IP addresses.
+//!
+//! The domain is a document. The control plane adds it to each cluster's status as an annotation, so that a reader
+//! needs neither a second request nor access to documents.
+
+use std::cmp::Reverse;
+
+use crate::{DbCluster, DbEndpoint, DbInstance, Domain, EndpointTarget};
+
+/// Key of the document whose value is the installation's domain.
+pub const DOMAIN_DOCUMENT: &str = "dns/domain";
+const DOMAIN_ANNOTATION: &str = "dns-domain";
+
+impl DbCluster {
+    /// The installation's domain, if this record is part of a [`crate::ClusterStatus`].
+    #[must_use]
+    pub fn domain(&self) -> Option<Domain> {
+        self.annotations.get(DOMAIN_ANNOTATION)?.parse().ok()
+    }
+
+    /// Sets what [`DbCluster::domain`] returns.
+    pub fn set_domain(&mut self, domain: Option<&Domain>) {
+        self.annotations.remove(DOMAIN_ANNOTATION);
+        self.annotations
+            .extend(domain.map(|name| (DOMAIN_ANNOTATION.to_owned(), name.to_string())));
+    }
+
+    /// An endpoint's DNS name.
+    #[must_use]
+    pub fn dns_name(&self, endpoint: &DbEndpoint) -> Option<String> {
+        let domain = self.domain()?;
+        Some(match endpoint.target {
+            EndpointTarget::Writer => domain.writer(&self.name),
+            EndpointTarget::Reader => domain.reader(&self.name),
+            EndpointTarget::Custom { .. } => domain.custom(&self.name, &endpoint.name),
+        })
+    }
+
+    /// The port that goes with that name: the cluster's if a listener has it, and otherwise the most common one. DNS
+    /// has no ports, so the name leaves out the listeners on any other.
+    #[must_use]
+    pub fn dns_port(&self, endpoint: &DbEndpoint) -> Option<u16> {
+        let ports = || endpoint.listeners.iter().map(|listener| listener.address.port());
+        let count = |port: u16| ports().filter(|other| *other == port).count();
+        ports().max_by_key(|port| (*port == self.port, count(*port), Reverse(*port)))
+    }
+
+    /// An endpoint's DNS name and its port, as `NAME:PORT`.
+    #[must_use]
+    pub fn dns_address(&self, endpoint: &DbEndpoint) -> Option<String> {
+        Some(format!("{}:{}", self.dns_name(endpoint)?, self.dns_port(endpoint)?))
+    }
+
+    /// An instance's DNS name.
+    #[must_use]
+    pub fn instance_dns_name(&self, instance: &DbInstance) -> Option<String> {
+        Some(self.domain()?.instance(&instance.process))
+    }
+
+    /// [`DbCluster::host`], by name if there is a domain. `None` for an endpoint on another port, since its name on
+    /// the cluster's port would lead to another endpoint.
+    #[must_use]
+    pub fn client_host(&self, endpoint: &str) -> Option<String> {
+        let address = self.host(endpoint)?;
+        Some(self.dns_name(self.endpoint(endpoint)?).unwrap_or_else(|| address.to_string()))
+    }
+
+    /// [`DbCluster::address`], by name if there is a domain.
+    #[must_use]
+    pub fn client_address(&self, endpoint: &str) -> Option<String> {
+        let named = self.dns_address(self.endpoint(endpoint)?);
+        named.or_else(|| Some(self.address(endpoint)?.to_string()))
+    }
+}
