@@ -15,6 +15,7 @@ mod control_recovery;
 mod copies;
 mod corruption;
 mod crashes;
+mod dns;
 mod encryption;
 mod etcd_faults;
 mod failover;

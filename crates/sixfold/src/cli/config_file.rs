@@ -16,7 +16,7 @@ use toml::Value;
 use crate::cli::Cli;
 
 /// Commands that take their options from a file. For the others, `--config` selects a cluster.
-const ROLES: &[&str] = &["node", "compute", "control", "router", "agent", "api"];
+const ROLES: &[&str] = &["node", "compute", "control", "router", "dns", "agent", "api"];
 /// Largest configuration file.
 const FILE_BYTES_MAX: u64 = 1 << 20;
 /// Longest error message about one; it may quote the file.

@@ -27,6 +27,7 @@ use crate::commands::compute::args::ComputeArgs;
 use crate::commands::control::args::ControlArgs;
 use crate::commands::dev::args::DevCommand;
 use crate::commands::doctor::args::DoctorArgs;
+use crate::commands::dns::args::DnsArgs;
 use crate::commands::export::args::ExportArgs;
 use crate::commands::failover::args::FailoverArgs;
 use crate::commands::global::args::GlobalCommand;
@@ -87,6 +88,8 @@ pub(crate) enum Command {
     Router(RouterArgs),
     /// Run the RDS API and the web console.
     Api(ApiArgs),
+    /// Run a name server for the endpoints, give an installation its domain, or print the CA for clients.
+    Dns(DnsArgs),
     /// Show a volume's state, processes, protection groups and instances.
     Status(StatusArgs),
     /// Check an installation's health, and say how to correct what is wrong.

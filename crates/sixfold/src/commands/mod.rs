@@ -11,6 +11,7 @@ pub(crate) mod compute;
 pub(crate) mod control;
 pub(crate) mod dev;
 pub(crate) mod doctor;
+pub(crate) mod dns;
 pub(crate) mod export;
 pub(crate) mod failover;
 pub(crate) mod global;
@@ -59,6 +60,7 @@ pub(crate) fn run(command: Command) -> anyhow::Result<ExitCode> {
         Command::Control(args) => control::run(args),
         Command::Router(args) => router::run(args),
         Command::Api(args) => api::run(args),
+        Command::Dns(args) => dns::run(args),
         Command::Status(args) => status::run(&args.of),
         Command::Failover(args) => failover::run(&args),
         Command::Global(command) => global::run(&command),

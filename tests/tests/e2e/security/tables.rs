@@ -38,6 +38,10 @@ const ALL: &[&str] = &["control", "a1", "writer", "router"];
 pub const ROUTES: &[(&[&str], &str, &[&str])] = &[
     (ALL, "GET /healthz", &RESTRICTED),
     (ALL, "GET /metrics", &[OPERATOR]),
+    // Only installed hosts have these; the `dns` tests use them.
+    (&[], "GET /host/domain", NOBODY),
+    (&[], "POST /host/domain", NOBODY),
+    (&[], "GET /listeners", &[OPERATOR]),
     (STORAGE, "GET /check", &[OPERATOR]),
     (STORAGE, "POST /check", NOBODY),
     (CONTROL, "POST /nodes", &[NODE]),
@@ -53,6 +57,7 @@ pub const ROUTES: &[(&[&str], &str, &[&str])] = &[
     (CONTROL, "POST /clusters/{name}", NOBODY),
     (CONTROL, "GET /hosts", &[OPERATOR]),
     (CONTROL, "POST /hosts", NOBODY),
+    (CONTROL, "GET /out-of-service", &[OPERATOR]),
     (CONTROL, "POST /hosts/{name}/heartbeat", NOBODY),
     (CONTROL, "GET /hosts/{name}/assignments", NOBODY),
     (CONTROL, "GET /hosts/{name}/routes", &[ROUTER]),

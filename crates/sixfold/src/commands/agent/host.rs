@@ -13,6 +13,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use agent::{Instance, Machine};
 use anyhow::{Context as _, ensure};
@@ -20,11 +21,13 @@ use compute::server::directories::remove_instance;
 use registry::{EngineVersion, ExternalCluster, HostSpec};
 
 use super::args::AgentArgs;
+use super::certificates;
 use super::children::{self, Children};
 use super::clients::Clients;
 use super::engines::{self, Place};
 use crate::commands::dev::agent::Development;
 use crate::commands::dev::credentials::{ensure_identity_at, instance_identity};
+use crate::commands::dns::authority::ServerCa;
 use crate::commands::host::instances::stopped_file;
 use crate::system::logs::log_tail;
 use crate::system::private;
@@ -45,6 +48,8 @@ pub(super) struct Host {
     engines: Vec<EngineVersion>,
     children: Children,
     clients: Clients,
+    /// Held while an instance's certificate is written.
+    issuing: Mutex<()>,
 }
 
 fn remove(path: &Path) -> anyhow::Result<()> {
@@ -75,8 +80,39 @@ impl Host {
             tracing::warn!("no database server is installed; this host only serves endpoints");
         }
         let program = std::env::current_exe().context("cannot locate the sixfold executable")?;
-        let (children, clients) = Default::default();
-        Ok(Host { args, development, program, instances, logs, router, engines, children, clients })
+        let (children, clients, issuing) = Default::default();
+        Ok(Host {
+            args,
+            development,
+            program,
+            instances,
+            logs,
+            router,
+            engines,
+            children,
+            clients,
+            issuing,
+        })
+    }
+
+    /// The CA that clients trust, if the host has a domain.
+    pub fn server_ca(&self) -> anyhow::Result<Option<ServerCa>> {
+        self.args.ca.as_deref().map_or(Ok(None), ServerCa::load)
+    }
+
+    fn issuing(&self) -> MutexGuard<'_, ()> {
+        self.issuing.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Keeps a running instance's certificate for clients valid.
+    pub fn renew_certificate(&self, ca: &ServerCa, instance: &Instance) -> anyhow::Result<()> {
+        if instance.record.listener.external || self.daemon(instance).is_none() {
+            return Ok(());
+        }
+        let (place, issuing) = (self.place(instance), self.issuing());
+        certificates::renew(ca, instance, &place)?;
+        drop(issuing);
+        certificates::reload(instance, place)
     }
 
     fn log(&self, name: &str) -> PathBuf {
@@ -215,12 +251,17 @@ impl Machine for Host {
         if let Some(development) = &self.development {
             command.args(development.options(instance)?);
         }
+        let dir = &place.dir;
+        fs::create_dir_all(dir).with_context(|| format!("cannot create {}", dir.display()))?;
+        if let Some(ca) = self.server_ca()? {
+            let _issuing = self.issuing();
+            certificates::prepare(&ca, instance, &place)?;
+            engines::use_certificate(instance, &place, &mut command);
+        }
         command
             .args(instance.parameters.iter().map(|(name, value)| format!("--set={name}={value}")));
         remove(&place.parameters)?;
         engines::command_line(instance, &place, &mut command)?;
-        let dir = &place.dir;
-        fs::create_dir_all(dir).with_context(|| format!("cannot create {}", dir.display()))?;
         self.children.spawn(command, dir, &self.log(&record.process))
     }
 

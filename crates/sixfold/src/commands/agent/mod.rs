@@ -1,11 +1,13 @@
 //! `sixfold agent`: runs the instances and endpoints that the control plane assigns to this host.
 //!
 //! The `agent` crate decides. [`host`] carries it out, with [`children`] (processes), [`engines`] (command lines and
-//! SQL) and [`clients`] (connections).
+//! SQL) and [`clients`] (connections). [`domain`] and [`certificates`] keep the certificates that clients verify.
 
 pub(crate) mod args;
+mod certificates;
 pub(crate) mod children;
 mod clients;
+pub(crate) mod domain;
 mod engines;
 mod host;
 
@@ -43,7 +45,11 @@ pub(crate) fn run(mut args: AgentArgs) -> anyhow::Result<()> {
     signals::install()?;
     follow(&args.supervised, Duration::ZERO)?;
     let (control, files) = (Client::new(&args.control), agent::Files::new(&args.dir));
-    agent::start(control, Arc::new(host::Host::new(args)?), files)?;
+    let (ca, host) = (args.ca.clone().filter(|_| !args.dev), Arc::new(host::Host::new(args)?));
+    if let Some(ca) = ca {
+        domain::start(Arc::clone(&host), files.clone(), control.clone(), ca)?;
+    }
+    agent::start(control, host, files)?;
     tracing::info!("agent is running");
     signals::wait();
     tracing::info!("agent stopped; its instances and endpoints keep running");

@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 
 use clap::Args;
-use registry::AddressBlock;
+use registry::{AddressBlock, Domain};
 use types::Az;
 
 use crate::commands::services::args::RootArg;
@@ -11,6 +11,7 @@ use crate::commands::services::args::RootArg;
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
   sixfold init --hosts 10.0.0.1,10.0.0.2,10.0.0.3
+  sixfold init --hosts 10.0.0.1,10.0.0.2,10.0.0.3 --domain db.example.com
   sixfold init --hosts 10.0.0.1,10.0.1.1,10.0.2.1 --zones us-east-1a,us-east-1b,us-east-1c
   sixfold init --hosts 10.0.0.1,10.0.0.2,10.0.0.3 --encrypt --backup s3://backups/prod --s3-settings s3.env
 
@@ -23,6 +24,9 @@ pub(crate) struct InitArgs {
     /// Their availability zones, in the same order.
     #[arg(long, value_name = "AZ", value_delimiter = ',', default_value = "a,b,c")]
     pub zones: Vec<Az>,
+    /// Give endpoints and instances DNS names below this domain, which these hosts then serve, and certificates for them.
+    #[arg(long)]
+    pub domain: Option<Domain>,
     #[command(flatten)]
     pub secrets: super::secrets::SecretArgs,
     #[command(flatten)]

@@ -10,7 +10,9 @@ use registry::AddressBlock;
 use serde_json::{Value, json};
 use tls::{Authority, Credentials, Request};
 
-use super::plan::{CONTROL_PORT, Ca, ETCD_PEER_PORT, ETCD_PORT, Host, Plan};
+use super::plan::{
+    CONTROL_PORT, Ca, DNS_HTTP_PORT, DNS_PORT, ETCD_PEER_PORT, ETCD_PORT, Host, Plan,
+};
 use crate::commands::services::paths::Paths;
 use crate::system::private;
 use crate::system::privileges::User;
@@ -65,7 +67,8 @@ fn install_ca(dir: &Path, ca: &Ca) -> anyhow::Result<()> {
 pub(super) fn accept(paths: &Paths, plan: &Plan) -> anyhow::Result<()> {
     let file = paths.join_file();
     if file.exists() {
-        let known = Plan::read(&file)?;
+        let mut known = Plan::read(&file)?;
+        known.server_ca = known.server_ca.or_else(|| plan.server_ca.clone());
         ensure!(
             known == *plan,
             "this host belongs to another installation, which {} describes",
@@ -118,6 +121,7 @@ impl Writer<'_> {
             ];
             self.toml(&format!("node-{name}"), &keys)?;
         }
+        self.domain()?;
         let more = more_addresses.iter().map(ToString::to_string);
         let addresses: Vec<_> = [host.address.to_string()].into_iter().chain(more).collect();
         let mut keys = vec![
@@ -132,6 +136,28 @@ impl Writer<'_> {
         ];
         keys.extend(self.user.iter().map(|user| ("router-user", json!(user.name))));
         self.toml("agent", &keys)
+    }
+
+    /// The name server's files and the CA for clients, if the installation has a domain.
+    pub fn domain(&self) -> anyhow::Result<()> {
+        let (host, tls) = (self.host, &self.paths.tls);
+        let Some(ca) = &self.plan.server_ca else { return Ok(()) };
+        if self.plan.hosts.contains(host) {
+            let servers: Vec<_> = self.plan.hosts.iter().map(|first| first.address).collect();
+            let mut keys = vec![
+                ("domain", json!(ca.domain)),
+                ("listen", json!(host.at(DNS_PORT))),
+                ("servers", json!(servers)),
+                ("router-port", json!(INTERNAL_PORTS)),
+                ("http", json!(host.at(DNS_HTTP_PORT))),
+                ("dir", json!(self.data("dns")?)),
+                ("control", json!(self.first_hosts("", CONTROL_PORT))),
+                ("tls", json!(self.issue(tls, &format!("operator/dns-{}", host.name))?)),
+            ];
+            keys.extend(self.user.iter().map(|user| ("user", json!(user.name))));
+            self.toml("dns", &keys)?;
+        }
+        ca.save(tls)
     }
 
     fn first_hosts(&self, scheme: &str, port: u16) -> Vec<String> {

@@ -5,6 +5,7 @@
 
 pub(crate) mod args;
 pub(crate) mod cas;
+pub(crate) mod domain;
 mod files;
 pub(crate) mod plan;
 mod rejoin;
@@ -44,12 +45,13 @@ pub(crate) fn run(args: &InitArgs) -> anyhow::Result<()> {
     let own = plan::own(&hosts, args.setup.address)?;
     let paths = check(&args.setup, &own, true)?;
     let secrets = args.secrets.resolve(&secrets::files(&args.setup, &paths))?;
+    let server_ca = domain::choose(&paths, args.domain.as_ref())?;
     let plan = match paths.join_file().exists() {
         true => Plan { hosts, ..Plan::read(&paths.join_file())? },
         false => {
             let (ca, etcd_ca) =
                 (files::create_ca(&paths.tls)?, files::create_ca(&paths.etcd_tls())?);
-            Plan { format: plan::FORMAT, hosts, ca, etcd_ca, secrets }
+            Plan { format: plan::FORMAT, hosts, ca, etcd_ca, secrets, server_ca }
         }
     };
     set_up(&args.setup, &paths, &plan, &own)
@@ -84,6 +86,10 @@ pub(crate) fn set_up(
     host: &Host,
 ) -> anyhow::Result<()> {
     let has_systemd = paths.is_system && !args.no_systemd && systemd::is_running();
+    let plan = &domain::keep(paths, plan)?;
+    if plan.server_ca.is_some() && plan.hosts.contains(host) {
+        domain::check_port(paths, host)?;
+    }
     files::accept(paths, plan)?;
     if has_systemd {
         systemd::create_user()?;
@@ -130,6 +136,10 @@ pub(crate) fn set_up(
     wait_until(&logs, || readmit(&control, host))?;
     wait_until(&logs, || check_services(hosts).and_then(|()| check_registered(&control, hosts)))?;
     secrets::remind(&plan.secrets, Some(&control));
+    if let Some(ca) = plan.server_ca.as_ref().filter(|_| plan.hosts.contains(host)) {
+        wait_until(&logs, || domain::check_served(&control, paths, &ca.domain, hosts))?;
+        say(&domain::advice(&ca.domain, hosts));
+    }
     if !control.clusters()?.is_empty() {
         return print_result("ready; `sixfold node wait` returns when every copy has caught up");
     }

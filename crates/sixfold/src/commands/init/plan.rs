@@ -10,11 +10,15 @@ use anyhow::{Context as _, bail, ensure};
 use serde::{Deserialize, Serialize};
 use types::{Az, NodeId};
 
+use crate::commands::dns::authority::ServerCa;
+
 pub(super) const FORMAT: u32 = 1;
 const BYTES_MAX: u64 = 1 << 20;
 pub(super) const CONTROL_PORT: u16 = 7300;
 pub(crate) const ETCD_PORT: u16 = 2379;
 pub(crate) const ETCD_PEER_PORT: u16 = 2380;
+pub(super) const DNS_PORT: u16 = 53;
+pub(super) const DNS_HTTP_PORT: u16 = 7353;
 
 /// A host.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -44,6 +48,9 @@ pub(crate) struct Plan {
     pub(super) etcd_ca: Ca,
     #[serde(flatten)]
     pub secrets: crate::commands::host::secrets::Secrets,
+    /// The domain, with the CA that clients trust.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub server_ca: Option<ServerCa>,
 }
 
 impl Host {

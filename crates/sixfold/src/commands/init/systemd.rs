@@ -30,6 +30,7 @@ const UNITS: &[(&str, &str)] = &units!(
     "sixfold-control.service",
     "sixfold-node@.service",
     "sixfold-api.service",
+    "sixfold-dns.service",
     "sixfold-agent.service"
 );
 
@@ -86,6 +87,18 @@ pub(super) fn start(paths: &Paths) -> anyhow::Result<()> {
     }
     run(Command::new("systemctl").arg("daemon-reload"))?;
     run(Command::new("systemctl").args(["enable", "--now"]).args(units(paths)?)).map(drop)
+}
+
+/// Enables and starts a service that a host gets after its setup.
+pub(crate) fn start_added(service: &str) -> anyhow::Result<()> {
+    let program = std::env::current_exe().context("cannot locate the sixfold executable")?;
+    let name = unit(service);
+    let own = UNITS.iter().find(|(known, _)| *known == name);
+    if let Some((_, text)) = own.filter(|_| !program.starts_with(PACKAGED)) {
+        install_unit(&name, text)?;
+    }
+    run(Command::new("systemctl").arg("daemon-reload"))?;
+    run(Command::new("systemctl").args(["enable", "--now", &name])).map(drop)
 }
 
 /// Writes a unit. One that differs, because it was edited or is an older version's, is kept beside it.

@@ -23,6 +23,8 @@ use crate::system::signals;
 pub(crate) const SUPERVISOR: &str = "services";
 const AGENT: &str = "agent";
 const HOST: &str = "host";
+/// It switches to the service user itself, after binding port 53.
+const DNS: &str = "dns";
 const POLL_EVERY: Duration = Duration::from_millis(100);
 const RESTART_AFTER: Duration = Duration::from_secs(1);
 const SERVICE_STOPS_WITHIN: Duration = Duration::from_secs(20);
@@ -146,7 +148,7 @@ fn start(paths: &Paths, service: &str, program: &Path) -> anyhow::Result<()> {
         command.args(service.split('-').next()).env_remove("SIXFOLD_TLS");
         command.arg("--config").arg(paths.config(service));
     }
-    if let Some(user) = service_user().filter(|_| ![AGENT, HOST].contains(&service)) {
+    if let Some(user) = service_user().filter(|_| ![AGENT, HOST, DNS].contains(&service)) {
         command.uid(user.uid).gid(user.gid);
     }
     let file = restarts_file(paths, service);

@@ -68,7 +68,7 @@ impl Paths {
     }
 
     /// The services that have a configuration file, in the order of their start: `host`, `etcd`, `control`, `node-NAME`,
-    /// `api`, `agent`. The host service uses the agent's file.
+    /// `api`, `dns`, `agent`. The host service uses the agent's file.
     pub fn services(&self) -> anyhow::Result<Vec<String>> {
         let entries = match std::fs::read_dir(&self.etc) {
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Vec::new()),
@@ -77,7 +77,7 @@ impl Paths {
         let rank = |file: &str| match file {
             "etcd.env" => Some(0),
             "control.toml" => Some(1),
-            "api.toml" => Some(3),
+            "api.toml" | "dns.toml" => Some(3),
             "agent.toml" => Some(4),
             _ => (file.starts_with("node-") && file.ends_with(".toml")).then_some(2),
         };

@@ -1,5 +1,6 @@
 //! MySQL instances. The agent logs in with the daemon's account on the Unix socket.
 
+use std::ffi::OsString;
 use std::process::Command;
 
 use agent::Instance;
@@ -7,6 +8,7 @@ use mywire::quote;
 use registry::{EngineVersion, MasterUser};
 
 use super::Place;
+use crate::commands::agent::certificates;
 
 pub(super) fn installed() -> Option<EngineVersion> {
     crate::system::mariadb::find().ok().map(|_| mysql::engine())
@@ -21,6 +23,27 @@ pub(super) fn command_line(instance: &Instance, command: &mut Command) {
     if let Some(MasterUser { name, verifier }) = &instance.master {
         command.env("SIXFOLD_MYSQL_USER", name).env("SIXFOLD_MYSQL_PASSWORD_HASH", verifier);
     }
+}
+
+/// Unless the user's parameters name a certificate or a key.
+pub(super) fn use_certificate(instance: &Instance, place: &Place, command: &mut Command) {
+    let files = [("ssl_cert", certificates::CERTIFICATE), ("ssl_key", certificates::KEY)];
+    let is_given =
+        |option: &str| instance.parameters.keys().any(|name| name.eq_ignore_ascii_case(option));
+    if files.iter().any(|(option, _)| is_given(option)) {
+        return;
+    }
+    for (option, file) in files {
+        let mut setting = OsString::from(format!("--set={option}="));
+        setting.push(certificates::directory(instance, &place.dir).join(file));
+        command.arg(setting);
+    }
+}
+
+/// `LOCAL` keeps the statement out of the binary log.
+pub(super) fn reload_certificate(place: &Place) -> anyhow::Result<()> {
+    mysql::connect(&place.dir)?.query("FLUSH LOCAL SSL")?;
+    Ok(())
 }
 
 pub(super) fn set_up(

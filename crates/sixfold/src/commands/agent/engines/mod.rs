@@ -47,6 +47,22 @@ pub(super) fn command_line(
     Ok(())
 }
 
+/// Has the server use the certificate for clients. PostgreSQL finds it by its default name.
+pub(super) fn use_certificate(instance: &Instance, place: &Place, command: &mut Command) {
+    if EngineName::of(&instance.engine) == EngineName::Mysql {
+        mariadb::use_certificate(instance, place, command);
+    }
+}
+
+/// Has the running server read its certificate again.
+pub(super) fn reload_certificate(instance: &Instance, place: Place) -> anyhow::Result<()> {
+    let reload = match EngineName::of(&instance.engine) {
+        EngineName::Postgresql => postgresql::reload_certificate,
+        EngineName::Mysql => mariadb::reload_certificate,
+    };
+    in_time(move || reload(&place))
+}
+
 /// See [`agent::Machine::reload`].
 pub(super) fn reload(
     instance: &Instance,

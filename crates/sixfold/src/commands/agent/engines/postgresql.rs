@@ -78,6 +78,10 @@ pub(super) fn set_up(
     database.map_or(Ok(()), |database| execute(&mut client, create, database, &master.name))
 }
 
+pub(super) fn reload_certificate(place: &Place) -> anyhow::Result<()> {
+    Ok(connect(place)?.batch_execute("select pg_reload_conf()")?)
+}
+
 fn write_parameters(place: &Place, parameters: &Parameters) -> anyhow::Result<()> {
     let line = |(name, value): (&String, &String)| {
         let value = value.trim();

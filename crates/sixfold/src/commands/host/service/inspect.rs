@@ -84,6 +84,7 @@ fn answers(context: &Context, name: &str) -> bool {
             return etcd.is_ok_and(|etcd| etcd.is_healthy());
         }
         "control" => "listen",
+        "dns" => "http",
         _ if name.starts_with("node-") => "http",
         _ => return true,
     };

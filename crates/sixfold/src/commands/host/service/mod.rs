@@ -4,6 +4,7 @@
 //! [`manager`] speaks to systemd or `sixfold services run`, and [`inspect`] builds the report.
 
 pub(crate) mod certificates;
+mod domain;
 mod inspect;
 pub(crate) mod manager;
 pub(crate) mod secrets;
@@ -96,6 +97,7 @@ fn routes() -> Router<Arc<Context>> {
         .route("/host/retire", post(retire))
         .merge(certificates::routes())
         .merge(secrets::routes())
+        .merge(domain::routes())
 }
 
 /// Runs the service until it is asked to stop.

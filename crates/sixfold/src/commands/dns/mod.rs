@@ -1,0 +1,55 @@
+//! `sixfold dns`: runs a name server, gives an installation its domain, and prints the CA of that domain's names.
+
+pub(crate) mod args;
+pub(crate) mod authority;
+mod enable;
+
+use anyhow::Context as _;
+use args::{DnsArgs, DnsCommand};
+use authority::ServerCa;
+use registry::Client;
+use telemetry::Metrics;
+
+use super::service::begin;
+use super::services::paths::Paths;
+use crate::output::print_result;
+use crate::system::privileges::{User, is_root};
+use crate::system::signals;
+
+/// Runs the subcommand, or else a server until it is asked to stop.
+pub(crate) fn run(args: DnsArgs) -> anyhow::Result<()> {
+    match &args.command {
+        Some(DnsCommand::Enable { domain, root }) => enable::run(&Paths::new(&root.root)?, domain),
+        Some(DnsCommand::Ca(root)) => {
+            let certificate = ServerCa::certificate_in(&Paths::new(&root.root)?.tls)?;
+            print_result(&certificate.context(
+                "this host has no domain; run the command on a host of the installation, after \
+                 `sixfold dns enable DOMAIN`",
+            )?)
+        }
+        None => serve(args),
+    }
+}
+
+fn serve(args: DnsArgs) -> anyhow::Result<()> {
+    let (Some(domain), Some(listen), Some(control), Some(dir)) =
+        (args.domain, args.listen, args.control, args.dir)
+    else {
+        unreachable!("the command line requires them");
+    };
+    begin("dns", "dns", &args.file)?;
+    let server = dns::Server::bind(listen)?;
+    if let Some(user) = args.user.filter(|_| is_root()) {
+        User::find(&user)?.become_for_good()?;
+    }
+    args.security.install("operator")?;
+    std::fs::create_dir_all(&dir).with_context(|| format!("cannot create {}", dir.display()))?;
+    signals::install()?;
+    let metrics = Metrics::new("dns", "dns");
+    let _http = telemetry::serve_http(&args.http, &metrics, Default::default())?;
+    let config = dns::Config::new(domain.clone(), args.servers, args.router_port, dir);
+    server.start(config, Client::new(&control), &metrics)?;
+    tracing::info!(%domain, address = %listen, "serving DNS");
+    signals::wait();
+    Ok(())
+}
