@@ -1,7 +1,8 @@
 //! Clusters and hosts as tables and as JSON.
 
 use registry::{
-    Client, ClusterStatus, DbCluster, DbEndpoint, DbInstance, HostStatus, InstanceStatus, WRITER_ENDPOINT,
+    Client, ClusterStatus, DbCluster, DbEndpoint, DbInstance, HostStatus, InstanceStatus,
+    WRITER_ENDPOINT,
 };
 use serde_json::{Value, json};
 
