@@ -39,6 +39,7 @@ help:
 	@echo "make test-groups     Run the end-to-end and large tests with many protection groups"
 	@echo "make soak HOURS=N    Run workloads for N hours, injecting a fault every 30 seconds"
 	@echo "make bench           Compare with a stock primary and two standbys (ARGS=--help lists the rest)"
+	@echo "make bench-reboot    Reboot the writer's host of three under systemd, and time the pause of writes"
 	@echo "make sim SEEDS=N     Run the simulator with N seeds"
 	@echo "make plants          Inject bugs into the segment store and check that the simulator finds them"
 	@echo "make fuzz SECONDS=N  Fuzz each parser and redo for N seconds (TARGETS='redo_page ...')"
@@ -97,9 +98,23 @@ install-host-packages:
 	@missing=""; \
 	PATH=$$PATH:/usr/sbin command -v debootstrap >/dev/null || missing="debootstrap"; \
 	command -v systemd-nspawn >/dev/null || missing="$$missing systemd-container"; \
-	command -v etcdctl >/dev/null || missing="$$missing etcd-client"; \
 	[ -n "$$missing" ] || exit 0; \
 	$(call apt_install,$$missing)
+
+# The disks of those hosts: Debian 12, and 13 for `make test-full`.
+install-test: target/hosts/bookworm.built
+test-full: target/hosts/trixie.built
+target/hosts/%.built: tests/shell/build-host-image deploy/depends | install-host-packages
+	@if [ "$$(id -u)" != 0 ]; then echo "Missing: a disk for the test hosts, which only root can build." >&2; $(UNAVAILABLE); fi; \
+	echo "building a Debian $* host"; \
+	mkdir -p $(@D); \
+	$< $* "$(CURDIR)/target/hosts/$*" > $(@D)/$*.log 2>&1 || { tail $(@D)/$*.log >&2; $(UNAVAILABLE); }; \
+	touch $@
+
+# The pause of writes when the writer's host reboots.
+.PHONY: bench-reboot
+bench-reboot: install build target/hosts/bookworm.built
+	$(CARGO) run --release --locked -p sixfold-tests --bin reboots -- $(ARGS)
 
 # The S3 server of the backup tests: one on the PATH, or conda-forge's under target/.
 install-minio:
