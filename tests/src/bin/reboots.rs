@@ -1,4 +1,4 @@
-//! Measures a reboot of the writer's host on three systemd hosts: `reboots PACKAGE [ROUNDS]`. `make bench-reboot` runs it.
+//! Measures a reboot of the writer's host on three systemd hosts: `reboots [ROUNDS]`. `make bench-reboot` runs it.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
@@ -39,12 +39,9 @@ fn reboot_writer(installation: &mut Installation, ledger: &Ledger) -> Result<[Du
 }
 
 fn main() -> Result<()> {
-    let mut arguments = std::env::args().skip(1);
-    let package = arguments.next().context("usage: reboots PACKAGE [ROUNDS]")?;
-    let rounds: usize = arguments.next().map_or(Ok(7), |text| text.parse())?;
+    let rounds: usize = std::env::args().nth(1).map_or(Ok(7), |text| text.parse())?;
     let hosts = SystemdHosts::new(Debian::Bookworm)?.context("no hosts")?;
     let mut installation = Installation::new(hosts)?;
-    installation.use_package(package.into());
     installation.set_up("")?;
     let mut measured = Vec::new();
     installation.under_ledger(None, |installation, ledger| {

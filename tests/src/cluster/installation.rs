@@ -74,6 +74,16 @@ impl Installation {
         std::mem::replace(&mut self.package, package)
     }
 
+    /// Puts the package into root's home directory on a host.
+    ///
+    /// # Errors
+    /// When the host is off.
+    pub fn copy_package(&self, host: u8) -> Result<()> {
+        self.hosts.on(host, "rm -f sixfold_*.deb")?;
+        let name = self.package.file_name().context("a file")?;
+        Ok(fs::copy(&self.package, self.hosts.disk(host).join("root").join(name)).map(drop)?)
+    }
+
     /// Runs the commands under a heading of the guide, with the package in root's home directory. Returns their output.
     ///
     /// # Errors
@@ -81,9 +91,7 @@ impl Installation {
     pub fn follow(&mut self, heading: &str) -> Result<String> {
         let mut printed = String::new();
         for (host, script) in commands(&self.guide, heading)? {
-            self.hosts.on(host, "rm -f sixfold_*.deb")?;
-            let name = self.package.file_name().context("a file")?;
-            fs::copy(&self.package, self.hosts.disk(host).join("root").join(name))?;
+            self.copy_package(host)?;
             printed += &self.hosts.on(host, &format!("exec 2>&1\n{script}"))?;
         }
         if let Some(password) =

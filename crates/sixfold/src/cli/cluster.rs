@@ -7,8 +7,7 @@ use anyhow::{Context as _, bail};
 use clap::Args;
 use input::address;
 
-use super::options::DEV_DIR_DEFAULT;
-use super::{DirArg, config_file, security};
+use super::{DirArg, DirIsGiven, config_file, security};
 use crate::commands::control::args::LISTEN_DEFAULT;
 use crate::commands::dev::layout::Layout;
 
@@ -23,6 +22,8 @@ const INSTALLED: [&str; 4] = [
 /// Selects a cluster.
 #[derive(Debug, Args)]
 pub(crate) struct ClusterArgs {
+    #[command(flatten)]
+    dir_is_given: DirIsGiven,
     #[command(flatten)]
     pub dir: DirArg,
     /// Control plane of a deployment, as HOST:PORT or http://HOST:PORT; separate several with commas.
@@ -49,9 +50,7 @@ impl ClusterArgs {
 
     /// `--config`, or this host's own configuration if nothing else was selected.
     pub fn config_file(&self) -> Option<PathBuf> {
-        let dir = &self.dir.dir;
-        let is_selected =
-            self.control.is_some() || dir != Path::new(DEV_DIR_DEFAULT) || dir.exists();
+        let is_selected = self.control.is_some() || self.dir_is_given.0 || self.dir.dir.exists();
         let installed = || INSTALLED.iter().map(PathBuf::from).find(|file| file.exists());
         self.config.clone().or_else(|| if is_selected { None } else { installed() })
     }

@@ -13,7 +13,7 @@ use clap::{Parser, Subcommand};
 pub(crate) use cluster::ClusterArgs;
 pub(crate) use config_file::parse;
 pub(crate) use options::{
-    DirArg, FileArg, ListArgs, Supervised, VolumeArgs, group_size, name_value,
+    DirArg, DirIsGiven, FileArg, ListArgs, Supervised, VolumeArgs, group_size, name_value,
 };
 
 use crate::commands::access_key::args::AccessKeyCommand;

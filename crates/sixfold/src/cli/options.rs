@@ -4,11 +4,10 @@
 
 use std::path::PathBuf;
 
-use clap::Args;
+use clap::parser::ValueSource;
+use clap::{ArgMatches, Args, Command, FromArgMatches};
 
 use super::ClusterArgs;
-
-pub(super) const DEV_DIR_DEFAULT: &str = "./sixfold-dev";
 
 /// A service's configuration file.
 #[derive(Clone, Debug, Args)]
@@ -30,8 +29,33 @@ pub(crate) struct Supervised {
 #[derive(Clone, Debug, Args)]
 pub(crate) struct DirArg {
     /// Directory of the development cluster.
-    #[arg(long, env = "SIXFOLD_DIR", default_value = DEV_DIR_DEFAULT)]
+    #[arg(long, env = "SIXFOLD_DIR", default_value = "./sixfold-dev")]
     pub dir: PathBuf,
+}
+
+/// Whether `--dir` or its variable was given, even with the default value. It must come before the field that takes
+/// the value.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct DirIsGiven(pub bool);
+
+impl FromArgMatches for DirIsGiven {
+    fn from_arg_matches(matches: &ArgMatches) -> Result<DirIsGiven, clap::Error> {
+        Ok(DirIsGiven(matches.value_source("dir") != Some(ValueSource::DefaultValue)))
+    }
+
+    fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
+        DirIsGiven::from_arg_matches(matches).map(|given| *self = given)
+    }
+}
+
+impl Args for DirIsGiven {
+    fn augment_args(command: Command) -> Command {
+        command
+    }
+
+    fn augment_args_for_update(command: Command) -> Command {
+        command
+    }
 }
 
 /// Selects a cluster and the output format.

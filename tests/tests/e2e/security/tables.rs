@@ -38,7 +38,12 @@ const ALL: &[&str] = &["control", "a1", "writer", "router"];
 pub const ROUTES: &[(&[&str], &str, &[&str])] = &[
     (ALL, "GET /healthz", &RESTRICTED),
     (ALL, "GET /metrics", &[OPERATOR]),
-    // Only installed hosts have these; the `dns` tests use them.
+    // Only installed hosts have these; the `systemd` and `dns` tests use them.
+    (&[], "GET /host", NOBODY),
+    (&[], "GET /host/servers", NOBODY),
+    (&[], "GET /host/checkup", NOBODY),
+    (&[], "POST /host/restart", NOBODY),
+    (&[], "POST /host/retire", NOBODY),
     (&[], "GET /host/domain", NOBODY),
     (&[], "POST /host/domain", NOBODY),
     (&[], "GET /listeners", &[OPERATOR]),

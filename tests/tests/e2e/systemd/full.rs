@@ -81,8 +81,18 @@ fn hosts_are_drained_added_removed_and_replaced() -> Result<()> {
         let other = if drained == "host3" { "host2" } else { "host3" };
         let refusal =
             installation.json(2, &format!("host drain {other}")).err().context("drained")?;
-        ensure!(format!("{refusal:#}").contains("writes would stop"), "{refusal:#}");
+        ensure!(format!("{refusal:#}").contains("is drained, so writes"), "{refusal:#}");
         installation.json(2, &format!("host undrain {drained}"))?;
+
+        installation.hosts.on(1, "systemctl stop sixfold-etcd")?;
+        eventually(|| {
+            let refusal = installation.json(2, "host drain host2").err().context("drained")?;
+            ensure!(format!("{refusal:#}").contains("etcd is stopped"), "{refusal:#}");
+            Ok(())
+        })?;
+        installation.hosts.on(1, "systemctl start sixfold-etcd")?;
+        let refusal = installation.json(1, "host remove host3 --yes --control 10.0.0.1:7300,10.0.0.2:7300 --tls /etc/sixfold-tls/admin-host1");
+        ensure!(refusal.is_err_and(|error| format!("{error:#}").contains("only be replaced")));
 
         installation.hosts.format_disk(4)?;
         installation.hosts.boot(&[4])?;
@@ -100,6 +110,12 @@ fn hosts_are_drained_added_removed_and_replaced() -> Result<()> {
         installation.hosts.cut(&[3])?;
         installation.hosts.format_disk(3)?;
         installation.hosts.boot(&[3])?;
+        let unreachable = "ssh root@10.0.0.1 cat /etc/sixfold/join.json > join.json
+            apt-get install ./sixfold_*.deb; ip route add unreachable 10.0.0.0/30; sixfold join join.json";
+        installation.copy_package(3)?;
+        let refusal = installation.hosts.on(3, unreachable).err().context("it has joined alone")?;
+        ensure!(format!("{refusal:#}").contains("has run before, but"), "{refusal:#}");
+        installation.hosts.on(3, "ip route delete unreachable 10.0.0.0/30")?;
         installation.follow("Replace one of the first three hosts")?;
         wait_for_hosts(installation, 3)?;
         // Now the new host's etcd and storage nodes are needed.
@@ -113,7 +129,7 @@ fn hosts_are_drained_added_removed_and_replaced() -> Result<()> {
 fn a_client_that_knows_only_the_dns_name_outlives_each_host() -> Result<()> {
     let Some(mut installation) = hosts(Debian::Bookworm)? else { return Ok(()) };
     set_up(&mut installation, "--domain db.test")?;
-    installation.under_ledger(Some("main.db.test"), |installation, ledger| {
+    installation.under_ledger(Some("main.cluster.db.test"), |installation, ledger| {
         for host in 1..=3 {
             installation.hosts.cut(&[host])?;
             ledger.wait_for_progress(100, PATIENCE)?;

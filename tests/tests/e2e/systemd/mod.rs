@@ -41,6 +41,14 @@ fn the_guide_gives_a_database_that_outlives_a_reboot_and_a_reinstallation() -> R
             ensure!(installation.hosts.on(host, restarts)? == "0", "a service has exited");
         }
 
+        for identity in ["control-host1", "admin-api-host1"] {
+            let command = format!("sixfold upgrade --tls /etc/sixfold-tls/{identity}");
+            let refusal = installation.hosts.on(1, &command).err().map(|error| format!("{error:#}"));
+            ensure!(refusal.is_some_and(|text| text.contains("only for administrators")), "{identity}");
+        }
+        let elsewhere = installation.json(1, "cluster list --dir ./sixfold-dev");
+        ensure!(elsewhere.is_err(), "a development cluster's directory led to the installation");
+
         let first = installation.writer(2)?;
         installation.hosts.shut_down(first)?;
         installation.hosts.boot(&[first])?;

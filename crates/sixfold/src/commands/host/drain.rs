@@ -11,7 +11,7 @@ use super::handover::{self, instances};
 use super::list;
 use super::lock::Lock;
 use super::remote::RemoteHost;
-use super::rolling::CAUGHT_UP_WITHIN;
+use super::rolling::{CAUGHT_UP_WITHIN, QUORUMS};
 use crate::commands::node::wait::until_caught_up;
 use crate::output::progress::wait_for;
 use crate::output::say;
@@ -26,17 +26,28 @@ pub(super) fn is_up(control: &Client, host: &str) -> anyhow::Result<bool> {
     Ok(found.and_then(|status| status.seen_ms_ago).is_some_and(|ms| ms < SILENT_AFTER_MS))
 }
 
-/// Refuses while a host of another zone is out of service: two zones down leave no write quorum.
+/// What keeps the host's etcd or control process from standing in for another's.
+fn control_problem(host: &RemoteHost) -> Option<String> {
+    match host.report() {
+        Ok(report) => QUORUMS.iter().find_map(|name| report.service(name)?.problem()),
+        Err(error) => Some(format!("{error:#}")),
+    }
+}
+
+/// Refuses while a host of another zone is out of service: two zones down leave no write quorum, and no control plane.
 fn check_other_zones(control: &Client, host: &RemoteHost) -> anyhow::Result<()> {
     let marks = control.host_marks()?;
     for other in RemoteHost::all(control)?.iter().filter(|other| other.zone != host.zone) {
         let state = match marks.iter().find(|(name, _)| *name == other.name) {
-            Some((_, mark)) => mark.as_str(),
-            None if is_up(control, &other.name)? => continue,
-            None => "down",
+            Some((_, mark)) => mark.as_str().to_owned(),
+            None if !is_up(control, &other.name)? => "down".to_owned(),
+            None => match control_problem(other) {
+                Some(problem) => format!("degraded ({problem})"),
+                None => continue,
+            },
         };
         bail!(
-            "{} in zone {} is {state}, so writes would stop without {}; bring it back first, or \
+            "{} in zone {} is {state}, so writes or failover would stop without {}; bring it back first, or \
              pass --force",
             other.name,
             other.zone,

@@ -15,6 +15,8 @@ use crate::commands::node::manage::evacuate;
 use crate::output::progress::wait_for;
 use crate::output::{print_result, say};
 
+/// As `sixfold init` names them.
+const FIRST_HOSTS: [&str; 3] = ["host1", "host2", "host3"];
 const DONE_WITHIN: Duration = Duration::from_secs(300);
 
 pub(super) fn run(control: &Client, args: &HostArgs) -> anyhow::Result<()> {
@@ -36,8 +38,8 @@ pub(super) fn run(control: &Client, args: &HostArgs) -> anyhow::Result<()> {
         return print_result(&format!("{:#}", json!({ "removed": name })));
     }
     print_result(&format!(
-        "removed {name}. Its disks still hold data and the CAs' keys: erase them, or run `sixfold \
-         cert rotate-ca`"
+        "removed {name}. Its disks still hold data and the installation's secrets: erase them. If you \
+         cannot, see \"A disk in other hands\" in deployment.md"
     ))
 }
 
@@ -48,15 +50,18 @@ fn is_at(host: &RemoteHost, address: &str) -> bool {
 /// Moves the host's writers and storage away, and stops its services if it is up.
 fn retire(control: &Client, host: &RemoteHost) -> anyhow::Result<()> {
     let name = &host.name;
+    let report = host.report();
+    let runs_etcd = FIRST_HOSTS.contains(&name.as_str())
+        || control.address().split(',').any(|address| is_at(host, address));
     ensure!(
-        !control.address().split(',').any(|address| is_at(host, address)),
+        !runs_etcd,
         "{name} runs etcd and the control plane, so it can only be replaced: give a new machine the \
          address {} and run `sixfold join` there",
         host.address
     );
-    let is_running = is_up(control, name)?;
-    if is_running {
-        host.report()?;
+    let is_running = report.is_ok();
+    if is_up(control, name)? {
+        report?;
     }
     let mut nodes: Vec<NodeInfo> = control.topology()?.nodes;
     nodes.retain(|node| is_at(host, &node.address));

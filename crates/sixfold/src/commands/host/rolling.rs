@@ -15,6 +15,8 @@ use crate::output::say;
 
 /// The order of an upgrade: what answers requests comes before what sends them.
 const KINDS: [&str; 8] = ["host", "etcd", "control", "node", "api", "dns", "agent", ROUTER];
+/// The services without which on two hosts nothing can fail over.
+pub(super) const QUORUMS: [&str; 2] = ["etcd", "control"];
 const BACK_WITHIN: Duration = Duration::from_secs(120);
 /// How long copies may take to catch up.
 pub(crate) const CAUGHT_UP_WITHIN: Duration = Duration::from_secs(600);
@@ -66,18 +68,27 @@ fn wait_until_dispensable(
     if kind == "node" {
         return until_caught_up(control, CAUGHT_UP_WITHIN);
     }
-    if !["etcd", "control"].contains(&kind) {
-        return Ok(());
-    }
-    let waited = wait_for(BACK_WITHIN, || {
+    wait_for_others(hosts, host, kind)
+        .with_context(|| format!("{kind} on {} cannot be restarted safely", host.name))
+}
+
+/// Waits until the service of this name runs on every other host that has one.
+fn wait_for_others(hosts: &[RemoteHost], host: &RemoteHost, name: &str) -> anyhow::Result<()> {
+    wait_for(BACK_WITHIN, || {
         for other in hosts.iter().filter(|other| other.name != host.name) {
-            if let Some(problem) = other.report()?.service(kind).and_then(ServiceReport::problem) {
+            let report = other.report()?;
+            // An operator may have stopped one that holds no quorum.
+            let is_needed = |service: &&ServiceReport| {
+                QUORUMS.contains(&name) || service.state != ServiceState::Stopped
+            };
+            if let Some(problem) =
+                report.service(name).filter(is_needed).and_then(ServiceReport::problem)
+            {
                 return Ok(Some(format!("on {}, {problem}", other.name)));
             }
         }
         Ok(None)
-    });
-    waited.with_context(|| format!("{kind} on {} cannot be restarted safely", host.name))
+    })
 }
 
 fn restart(host: &RemoteHost, names: &[&str]) -> anyhow::Result<()> {

@@ -69,6 +69,7 @@ pub(super) fn accept(paths: &Paths, plan: &Plan) -> anyhow::Result<()> {
     if file.exists() {
         let mut known = Plan::read(&file)?;
         known.server_ca = known.server_ca.or_else(|| plan.server_ca.clone());
+        known.has_run = plan.has_run;
         ensure!(
             known == *plan,
             "this host belongs to another installation, which {} describes",

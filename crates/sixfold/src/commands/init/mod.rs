@@ -51,7 +51,7 @@ pub(crate) fn run(args: &InitArgs) -> anyhow::Result<()> {
         false => {
             let (ca, etcd_ca) =
                 (files::create_ca(&paths.tls)?, files::create_ca(&paths.etcd_tls())?);
-            Plan { format: plan::FORMAT, hosts, ca, etcd_ca, secrets, server_ca }
+            Plan { format: plan::FORMAT, hosts, ca, etcd_ca, secrets, server_ca, has_run: false }
         }
     };
     set_up(&args.setup, &paths, &plan, &own)
@@ -86,6 +86,8 @@ pub(crate) fn set_up(
     host: &Host,
 ) -> anyhow::Result<()> {
     let has_systemd = paths.is_system && !args.no_systemd && systemd::is_running();
+    // A repetition may install a new version, beside hosts of an older one that have no host service.
+    let is_repeated = paths.config("agent").exists();
     let plan = &domain::keep(paths, plan)?;
     if plan.server_ca.is_some() && plan.hosts.contains(host) {
         domain::check_port(paths, host)?;
@@ -134,7 +136,8 @@ pub(crate) fn set_up(
     let addresses: Vec<_> = plan.hosts.iter().map(|it| it.at(CONTROL_PORT).to_string()).collect();
     let control = Client::new(&addresses.join(","));
     wait_until(&logs, || readmit(&control, host))?;
-    wait_until(&logs, || check_services(hosts).and_then(|()| check_registered(&control, hosts)))?;
+    let checked = if is_repeated { std::slice::from_ref(host) } else { hosts };
+    wait_until(&logs, || check_services(checked).and_then(|()| check_registered(&control, hosts)))?;
     secrets::remind(&plan.secrets, Some(&control));
     if let Some(ca) = plan.server_ca.as_ref().filter(|_| plan.hosts.contains(host)) {
         wait_until(&logs, || domain::check_served(&control, paths, &ca.domain, hosts))?;

@@ -51,6 +51,9 @@ pub(crate) struct Plan {
     /// The domain, with the CA that clients trust.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub server_ca: Option<ServerCa>,
+    /// Whether etcd has had a quorum.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_run: bool,
 }
 
 impl Host {

@@ -4,11 +4,13 @@
 //! again. Each step follows from the list of members, so an interrupted `join` can be repeated.
 
 use std::fs;
+use std::net::TcpStream;
 use std::time::Duration;
 
-use anyhow::Context as _;
+use anyhow::{Context as _, ensure};
 use env::{RealDisk, recipes};
 
+use super::CONNECT_WITHIN;
 use super::files::write_new;
 use super::plan::{ETCD_PEER_PORT, ETCD_PORT, Host, Plan};
 use crate::commands::host::etcd::{Etcd, Member};
@@ -51,9 +53,14 @@ pub(super) fn replace_lost_member(paths: &Paths, plan: &Plan, host: &Host) -> an
     }
     let others = plan.hosts.iter().filter(|other| *other != host);
     let others = others.map(|other| Etcd::new(paths, host.name.as_str(), other.at(ETCD_PORT)));
-    // Without a healthy one, the installation is being set up.
-    let Some(etcd) = others.collect::<anyhow::Result<Vec<_>>>()?.into_iter().find(Etcd::is_healthy)
-    else {
+    let healthy = others.collect::<anyhow::Result<Vec<_>>>()?.into_iter().find(Etcd::is_healthy);
+    let Some(etcd) = healthy else {
+        ensure!(
+            !plan.has_run,
+            "this installation has run before, but etcd on the other two hosts has no quorum or cannot \
+             be reached on port {ETCD_PORT}; correct that and repeat this command. If their data is lost \
+             too, see control-recovery.md"
+        );
         return Ok(());
     };
     let peer_url = format!("https://{}", host.at(ETCD_PEER_PORT));
@@ -65,6 +72,12 @@ pub(super) fn replace_lost_member(paths: &Paths, plan: &Plan, host: &Host) -> an
                 Step::Join => return join_existing(paths).map(|()| None),
                 Step::Add => etcd.add_member(&peer_url),
                 Step::Remove(member) => {
+                    let address = host.at(ETCD_PEER_PORT);
+                    let is_running = TcpStream::connect_timeout(&address, CONNECT_WITHIN).is_ok();
+                    ensure!(
+                        !is_running,
+                        "a member with other files is running at {address}; stop it first"
+                    );
                     say(&format!("{} has run before; this machine replaces it", host.name));
                     etcd.remove_member(member)
                 }

@@ -15,7 +15,7 @@ use serde_json::json;
 use super::host::handover::{best_replica, instances, promote};
 use super::host::lock::Lock;
 use super::host::remote::{self, RemoteHost};
-use super::host::report::{HostReport, ROUTER, ServerReleases, ServiceReport};
+use super::host::report::{HostReport, ROUTER, ServerReleases, ServiceReport, ServiceState};
 use super::host::rolling::restart_services;
 use crate::output::progress::wait_for;
 use crate::output::{print_result, say};
@@ -37,6 +37,9 @@ pub(crate) fn run(args: &UpgradeArgs) -> anyhow::Result<()> {
     if !args.dry_run && !outdated.is_empty() {
         upgrade(&control, &hosts).context("the upgrade is incomplete; repeat it to continue")?;
     }
+    if !args.dry_run {
+        check_nothing_fails(&reports(&hosts)?)?;
+    }
     if args.list.json {
         let key = if args.dry_run { "outdated" } else { "restarted" };
         return print_result(&format!("{:#}", json!({ "version": version, key: outdated })));
@@ -53,6 +56,18 @@ pub(crate) fn run(args: &UpgradeArgs) -> anyhow::Result<()> {
 fn reports(hosts: &[RemoteHost]) -> anyhow::Result<Vec<HostReport>> {
     let reports: anyhow::Result<_> = remote::reports(hosts).into_iter().collect();
     reports.context("an upgrade needs every host, with the new package installed")
+}
+
+/// A service that cannot start with the new version is not outdated, so a repeated upgrade would pass over it.
+fn check_nothing_fails(reports: &[HostReport]) -> anyhow::Result<()> {
+    for report in reports {
+        let mut failing =
+            report.services.iter().filter(|service| service.state == ServiceState::Failing);
+        if let Some(problem) = failing.find_map(ServiceReport::problem) {
+            bail!("on {}, {problem}; correct that and repeat the upgrade", report.name);
+        }
+    }
+    Ok(())
 }
 
 /// The outdated services and instances of each host that has some.
@@ -170,6 +185,16 @@ fn settled(control: &Client, cluster: &str) -> anyhow::Result<Option<ClusterStat
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_service_in_a_crash_loop_fails_the_upgrade() {
+        let check = |state| {
+            let service = ServiceReport { name: "api".into(), state, ..ServiceReport::default() };
+            check_nothing_fails(&[HostReport { services: vec![service], ..HostReport::default() }])
+        };
+        assert!(check(ServiceState::Running).is_ok() && check(ServiceState::Stopped).is_ok());
+        assert!(check(ServiceState::Failing).is_err());
+    }
 
     #[test]
     fn hosts_with_different_versions_are_named() {

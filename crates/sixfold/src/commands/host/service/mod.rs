@@ -15,8 +15,9 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
-use axum::extract::State;
+use axum::extract::{Request, State};
 use axum::http::StatusCode;
+use axum::middleware::{Next, from_fn};
 use axum::response::{IntoResponse as _, Response};
 use axum::routing::{get, post};
 use axum::{Json, Router};
@@ -25,14 +26,17 @@ use manager::Manager;
 use registry::{Client, HostMark, Problem, ProblemCode};
 use serde::Serialize;
 use serde_json::Value;
-use telemetry::Metrics;
+use telemetry::{Caller, Metrics, forbidden};
+use tls::{Identity, Role};
 
 use super::checkup::Checkup;
+use super::etcd::Etcd;
 use super::instances::stopped_file;
 use super::local::LocalHost;
 use super::report::{HOST_PORT, Restart};
 use crate::cli::FileArg;
 use crate::cli::security::ServiceTls;
+use crate::commands::init::plan::{ETCD_PORT, Plan};
 use crate::commands::service::begin;
 use crate::commands::services::paths::Paths;
 use crate::system::signals;
@@ -98,6 +102,19 @@ fn routes() -> Router<Arc<Context>> {
         .merge(certificates::routes())
         .merge(secrets::routes())
         .merge(domain::routes())
+        .route_layer(from_fn(only_hosts_administrators))
+}
+
+/// Other servers also admit control processes, and plaintext while `sixfold cert mode` allows it. The API server is an
+/// administrator too, but its key belongs to the services' user, who must not act as root through this service.
+async fn only_hosts_administrators(request: Request, next: Next) -> Response {
+    let caller = request.extensions().get::<Caller>().and_then(|caller| caller.identity.as_ref());
+    let is_api =
+        |identity: &Identity| identity.name().is_some_and(|name| name.starts_with("api-host"));
+    if caller.is_some_and(|identity| identity.role() == Role::Admin && !is_api(identity)) {
+        return next.run(request).await;
+    }
+    forbidden("the host service is only for administrators, over TLS".to_owned())
 }
 
 /// Runs the service until it is asked to stop.
@@ -120,6 +137,9 @@ pub(super) fn run(paths: Paths) -> anyhow::Result<()> {
     let listen = SocketAddr::new(address, HOST_PORT).to_string();
     let _server = telemetry::serve_http(&listen, &metrics, routes().with_state(context.clone()))?;
     let control = Client::new(&control);
+    let noted = Arc::clone(&context);
+    let thread = std::thread::Builder::new().name("etcd".into());
+    thread.spawn(move || note_etcd_has_run(&noted)).context("cannot start a thread")?;
     let clear = move || clear_stopped_mark(&context, &control);
     std::thread::Builder::new()
         .name("mark".into())
@@ -128,6 +148,21 @@ pub(super) fn run(paths: Paths) -> anyhow::Result<()> {
     tracing::info!(listen, "host service is running");
     signals::wait();
     Ok(())
+}
+
+/// Records in the join file that etcd has had a quorum, so that a host that joins with it later cannot take the
+/// installation for a new one.
+fn note_etcd_has_run(context: &Context) {
+    let is_noted = || Plan::read(&context.paths.join_file()).is_ok_and(|plan| plan.has_run);
+    let address = SocketAddr::new(context.address, ETCD_PORT);
+    while context.paths.config("etcd").exists() && !is_noted() {
+        if Etcd::new(&context.paths, &context.name, address).is_ok_and(|etcd| etcd.is_healthy())
+            && let Err(error) = context.update_join_file(|plan| plan["has_run"] = true.into())
+        {
+            tracing::warn!(error = format!("{error:#}"), "cannot update the join file; retrying");
+        }
+        std::thread::sleep(MARK_CHECK_EVERY);
+    }
 }
 
 /// Tells the control plane whenever this host has been started again after a stop.

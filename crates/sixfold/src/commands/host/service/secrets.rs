@@ -7,15 +7,11 @@ use std::process::Command;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use anyhow::Context as _;
-use axum::extract::{Request, State};
-use axum::middleware::{Next, from_fn};
-use axum::response::Response;
+use axum::extract::State;
 use axum::routing::{get, post};
 use axum::{Json, Router};
 use env::{RealDisk, recipes};
 use serde_json::{Value, json};
-use telemetry::{Caller, forbidden};
-use tls::Role;
 
 use super::manager::Manager;
 use super::{Context, respond};
@@ -49,16 +45,6 @@ pub(super) fn routes() -> Router<Arc<Context>> {
         .route(RESTARTED, post(|State(context)| respond(context, forget_restarts)))
         .route(TASK, post(task))
         .route(REWRAP, post(|State(context)| respond(context, rewrap)))
-        .route_layer(from_fn(only_administrators))
-}
-
-/// Other routes also admit control processes, and plaintext while `sixfold cert mode` allows it.
-async fn only_administrators(request: Request, next: Next) -> Response {
-    let caller = request.extensions().get::<Caller>().and_then(|caller| caller.identity.as_ref());
-    if caller.is_some_and(|identity| identity.role() == Role::Admin) {
-        return next.run(request).await;
-    }
-    forbidden("backup settings and master keys are only for administrators, over TLS".to_owned())
 }
 
 fn alone() -> MutexGuard<'static, ()> {
