@@ -164,6 +164,14 @@ pub trait Disk: Send + Sync {
     /// `Missing`, or the system's failure.
     fn sync_dir(&self, directory: &Path) -> Result<(), DiskError>;
 
+    /// Makes a directory's own name durable in the one above.
+    ///
+    /// # Errors
+    /// As [`Disk::sync_dir`].
+    fn sync_name(&self, directory: &Path) -> Result<(), DiskError> {
+        self.sync_dir(directory.parent().unwrap_or(Path::new("")))
+    }
+
     /// Creates a directory and those above it; no error when it exists.
     ///
     /// # Errors

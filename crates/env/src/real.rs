@@ -122,15 +122,20 @@ impl Disk for RealDisk {
 
     fn sync_dir(&self, directory: &Path) -> Result<(), DiskError> {
         let place = if directory.as_os_str().is_empty() { Path::new(".") } else { directory };
-        let synced = match fs::File::open(place) {
-            // The parent of a service's directory may only be searchable, and so cannot be opened. Linux waits for
-            // all file systems instead.
-            Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
-                fs::metadata(place.join(".")).map(|_| rustix::fs::sync())
-            }
-            opened => opened.and_then(|handle| handle.sync_all()),
-        };
-        synced.map_err(|e| failed(Operation::SyncDir, directory, 0, &e))
+        fs::File::open(place)
+            .and_then(|handle| handle.sync_all())
+            .map_err(|e| failed(Operation::SyncDir, directory, 0, &e))
+    }
+
+    fn sync_name(&self, directory: &Path) -> Result<(), DiskError> {
+        let parent = directory.parent().unwrap_or(Path::new(""));
+        // The parent of a service's directory may only be searchable, and then cannot be opened.
+        if !fs::File::open(parent).is_err_and(|e| e.kind() == io::ErrorKind::PermissionDenied) {
+            return self.sync_dir(parent);
+        }
+        fs::File::open(directory)
+            .and_then(|handle| Ok(rustix::fs::syncfs(handle)?))
+            .map_err(|e| failed(Operation::SyncDir, directory, 0, &e))
     }
 
     fn create_dir(&self, directory: &Path) -> Result<(), DiskError> {

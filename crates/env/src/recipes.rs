@@ -107,7 +107,7 @@ pub fn remove_all(disk: &dyn Disk, directory: &Path, names: &[String]) -> Result
 /// Any step's.
 pub fn create_dir(disk: &dyn Disk, directory: &Path) -> Result<(), DiskError> {
     disk.create_dir(directory)?;
-    disk.sync_dir(parent(directory))
+    disk.sync_name(directory)
 }
 
 /// The whole content of a file; `None` when there is none of that name.
