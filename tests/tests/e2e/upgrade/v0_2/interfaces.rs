@@ -34,7 +34,7 @@ const CHANGING_COMMANDS: [&str; 14] = [
     "cluster remove-endpoint copy reports",
     "cluster remove-instance copy second",
     "cluster stop copy",
-    "cluster delete copy",
+    "cluster delete copy --yes",
     "cert issue operator",
     "cert revoke operator",
     "access-key create reader --read-only",
