@@ -64,10 +64,12 @@ install:
 	DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends $$missing
 
 # Ends a recipe whose tool cannot be had. That is an error, except for the tools of `make test`: the tests that need one
-# are skipped and named at the end, which `make ci` does not accept.
+# are skipped and named at the end. `make ci` and `make test-full` accept neither.
 UNAVAILABLE = exit 1
+ifeq ($(filter ci test-full,$(MAKECMDGOALS)),)
 install-test: UNAVAILABLE = { echo "  Going on; the tests that need it will be skipped." >&2; exit 0; }
 install: UNAVAILABLE = exit 1
+endif
 # Installs Debian packages as root, and names them for other users.
 apt_install = \
   if [ "$$(id -u)" != 0 ]; then echo Missing: $(1). To install: sudo apt-get install $(1) >&2; $(UNAVAILABLE); fi; \
@@ -239,7 +241,7 @@ test: install-test
 ON_EVERY_VERSION := e2e::failover:: e2e::slots:: e2e::backup:: e2e::client_address:: e2e::global:: e2e::migrate::a_stock_server
 test-full: install-test install-pg17
 ifeq ($(ARGS),)
-	$(TEST) --full
+	$(TEST) --full --strict
 	$(CARGO) test --release --locked -p sixfold-model -- --ignored --test-threads=1
 	$(MAKE) --no-print-directory test PG=17 ARGS='$(ON_EVERY_VERSION)'
 	$(MAKE) --no-print-directory test PG=18 ARGS='$(ON_EVERY_VERSION)'

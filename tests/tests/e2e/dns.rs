@@ -46,6 +46,9 @@ impl Installation {
     fn test(options: &str, test: impl FnOnce(&Installation) -> Result<()>) -> Result<()> {
         let dir = tempfile::Builder::new().prefix("sixfold-e2e-").tempdir()?;
         open_to_everyone(dir.path())?;
+        if !tests::installed::program("etcd") {
+            return Ok(());
+        }
         let Some(network) = Namespaces::new(&HOSTS) else { return Ok(()) };
         let hosts = Installation { network, dir };
         // The service user may have no access to the build directory.

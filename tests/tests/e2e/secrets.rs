@@ -44,6 +44,9 @@ fn with_installation(test: fn(&Installation, &Minio) -> Result<()>) -> Result<()
     let dir = tempfile::Builder::new().prefix("sixfold-e2e-").tempdir()?;
     open_to_everyone(dir.path())?;
     let installation = Installation { dir };
+    if !tests::installed::program("etcd") || !tests::installed::minio() {
+        return Ok(());
+    }
     let Some(network) = Namespaces::new(&[("hosts", "10.0.0.1")]) else { return Ok(()) };
     network.on("hosts", || {
         let minio = Minio::start()?;

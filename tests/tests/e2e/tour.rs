@@ -11,6 +11,8 @@ use tests::following::is_ready;
 use tests::tools::pg_bin;
 use tests::{Cluster, Namespaces, Options};
 
+use crate::mysql::harness::eventually;
+
 const HOST: &str = "laptop";
 
 fn tour() -> Result<String> {
@@ -62,7 +64,17 @@ fn the_readmes_tour_runs_as_one_block() -> Result<()> {
     let output = bash.wait_with_output()?;
     let [printed, read] = [output.stdout, output.stderr].map(String::from_utf8);
     let (printed, read) = (printed?, read?);
-    ensure!(output.status.success(), "{printed}\nthe tour stopped here:\n{read}");
+    // The last command, `verify-volume`, cannot judge a page that autovacuum keeps changing.
+    let is_inconclusive = output.status.code() == Some(2) && printed.contains("\ninconclusive ");
+    ensure!(output.status.success() || is_inconclusive, "{printed}\nthe tour stopped:\n{read}");
+    if is_inconclusive {
+        eventually(|| {
+            let mut verify = network.command(HOST, sixfold_binary());
+            let output = verify.arg("verify-volume").current_dir(checkout).output()?;
+            ensure!(output.status.success(), "{output:?}");
+            Ok(())
+        })?;
+    }
     for line in tour.lines() {
         ensure!(read.contains(line), "the shell never read `{line}`:\n{read}");
     }
@@ -91,6 +103,15 @@ fn dev_start_returns_when_the_process_is_ready_has_failed_or_needs_another() -> 
     std::fs::rename(nodes.join("c2"), nodes.join("c1"))?;
     let (succeeded, said) = start("c1")?;
     ensure!(!succeeded && said.contains("data directory of node c2"), "{said}");
+
+    // This one registers, and then cannot open its store.
+    cluster.wipe("c1")?;
+    cluster.sixfold(&["dev", "start", "c1"])?;
+    cluster.kill("c1", "KILL")?;
+    std::fs::remove_dir_all(nodes.join("c1/log"))?;
+    std::fs::write(nodes.join("c1/log"), "")?;
+    let (succeeded, said) = start("c1")?;
+    ensure!(!succeeded, "{said}");
 
     for name in ["control", "router", "agent"] {
         cluster.kill(name, "KILL")?;

@@ -6,6 +6,8 @@ const SERVICES: &[&str] = &["cloudwatch", "ec2", "iam", "kms", "rds", "s3", "s3a
 /// How other clients are created, where that ends, and what must come before the end.
 const CLIENTS: &[(&str, &str, &str)] = &[
     ("boto3.client(", ")", "endpoint_url"),
+    ("session.client(", ")", "endpoint_url"),
+    ("Session().client(", ")", "endpoint_url"),
     ("boto3.resource(", ")", "endpoint_url"),
     ("new RDSClient(", ")", "endpoint"),
     ("provider \"aws\"", "\n}", "endpoints"),

@@ -36,6 +36,9 @@ struct Installation {
 impl Installation {
     /// Runs a test on three hosts that are set up but not started.
     fn test(test: impl FnOnce(&Installation) -> Result<()>) -> Result<()> {
+        if !tests::installed::program("etcd") {
+            return Ok(());
+        }
         let Some(network) = Namespaces::new(&HOSTS) else { return Ok(()) };
         let dir = tempfile::Builder::new().prefix("sixfold-e2e-").tempdir()?;
         open_to_everyone(dir.path())?;

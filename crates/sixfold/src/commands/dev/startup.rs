@@ -4,7 +4,7 @@ use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, anyhow};
-use registry::Client;
+use registry::{Client, NodeState};
 use types::WRITE_QUORUM;
 
 use super::layout::{Layout, Saved};
@@ -55,10 +55,7 @@ fn is_ready(control: &Client, saved: &Saved, member: Member, pid: u32, begun: In
     match member.role {
         Role::Control => control.topology().err().is_none_or(|error| error.code().is_some()),
         Role::Router | Role::Api => listens(),
-        Role::Node => control.topology().is_ok_and(|topology| {
-            topology.nodes.iter().any(|node| node.pid == pid && node.seen_ms_ago.is_some())
-                && listens()
-        }),
+        Role::Node => has_opened_store(control, pid).unwrap_or(false),
         Role::Compute => control.status().is_ok_and(|status| {
             let mut beats = status.instances.iter().map(|instance| &instance.heartbeat);
             beats.any(|beat| beat.daemon_pid == pid && beat.state == "ready") && listens()
@@ -71,4 +68,13 @@ fn is_ready(control: &Client, saved: &Saved, member: Member, pid: u32, begun: In
             })
         }
     }
+}
+
+/// A node listens and registers before it opens its store.
+fn has_opened_store(control: &Client, pid: u32) -> anyhow::Result<bool> {
+    let Some(node) = control.topology()?.nodes.into_iter().find(|node| node.pid == pid) else {
+        return Ok(false);
+    };
+    let is_open = |state| matches!(state, NodeState::Up | NodeState::Suspect | NodeState::Full);
+    Ok(control.health()?.nodes.iter().any(|known| known.name == node.name && is_open(known.state)))
 }

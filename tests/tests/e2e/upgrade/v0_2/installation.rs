@@ -162,7 +162,7 @@ impl<'a> Installation<'a> {
     }
 }
 
-fn has_service_user() -> bool {
+pub(super) fn has_service_user() -> bool {
     run(Command::new("id").arg("sixfold")).is_ok()
 }
 

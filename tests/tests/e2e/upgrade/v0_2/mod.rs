@@ -141,6 +141,10 @@ fn an_installation_with_clusters_opens_whole() -> Result<()> {
 #[ignore = "needs the release's binaries: make test-upgrade"]
 fn with_release_what_it_has_just_written_opens_in_place() -> Result<()> {
     for fixture in &FIXTURES {
+        if fixture.name == installation::FIXTURE.name && installation::has_service_user() {
+            eprintln!("skipped: the nodes of 0.2.0's `init` do not start as the user `sixfold`");
+            continue;
+        }
         let scratch = scratch()?;
         let dir = scratch.path().join(MEMBER);
         (fixture.write)(&Build::released()?, &dir).context(fixture.name)?;
