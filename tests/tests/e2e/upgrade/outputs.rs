@@ -87,7 +87,8 @@ impl<'a> Tour<'a> {
         while started.elapsed() < if expected.is_empty() { WATCH } else { SETTLE } {
             look(self)?;
             let sources: Lines = self.seen.iter().map(|line| source(line)).collect();
-            let mut due = expected.iter().filter(|line| sources.contains(&source(line)));
+            let details = expected.iter().filter(|line| line.contains(" | "));
+            let mut due = details.filter(|line| sources.contains(&source(line)));
             if !expected.is_empty() && due.all(|line| is_seen(&self.seen, line)) {
                 break;
             }
