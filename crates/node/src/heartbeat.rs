@@ -16,7 +16,7 @@ use types::NodeId;
 use crate::net::channels::{LOG_LOOP, Mail, Post};
 use crate::shared::Shared;
 
-const INTERVAL: Duration = Duration::from_secs(1);
+pub(crate) const INTERVAL: Duration = Duration::from_secs(1);
 
 /// Registers until the node stops; `first` is the answer that the start got already, if any. An error
 /// when the node must end: its disk is older than it was.

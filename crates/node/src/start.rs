@@ -3,8 +3,10 @@
 //! A directory without a store gets its cluster from the control plane, which must therefore be
 //! there the first time. Afterwards the directory knows, and the node serves without it.
 
+use std::cell::Cell;
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::mpsc::{self, RecvTimeoutError, Sender};
 use std::thread;
 use std::time::Duration;
 
@@ -18,7 +20,7 @@ use types::{ClusterId, Engine, Incarnation};
 use wire::SegmentSpec;
 
 use crate::config::NodeConfig;
-use crate::heartbeat::report_failure;
+use crate::heartbeat::{INTERVAL, report_failure};
 use crate::keys;
 use crate::metadata::Metadata;
 
@@ -104,7 +106,11 @@ pub(crate) fn start(
                     masters,
                 )
             };
-            let report = |error| report_failure(client, config.name, error);
+            let opening = Cell::new(repeat(client, heartbeat(registration.clone())));
+            let report = |error| {
+                opening.set(None);
+                report_failure(client, config.name, error);
+            };
             let (store, restored) = once_there_is_room(open, report, stopping)
                 .with_context(|| format!("cannot open the store in {}", dir.display()))?;
             (identity, store, restored)
@@ -164,6 +170,19 @@ fn introduce(
         }
     }
     Ok(None)
+}
+
+/// Repeats a heartbeat until the result is dropped, so that a node with much log to read is not taken for dead.
+fn repeat(client: &Client, heartbeat: NodeHeartbeat) -> Option<Sender<()>> {
+    let (client, (stop, stopped)) = (client.clone(), mpsc::channel());
+    let thread = thread::Builder::new().name("opening".to_owned()).spawn(move || {
+        while stopped.recv_timeout(INTERVAL) == Err(RecvTimeoutError::Timeout) {
+            if let Err(error) = client.node_heartbeat(&heartbeat) {
+                tracing::debug!(%error, "no heartbeat while the store is being opened");
+            }
+        }
+    });
+    thread.is_ok().then_some(stop)
 }
 
 /// Opens a store, as soon as the disk has room for what an opening writes.

@@ -24,11 +24,14 @@ const FOUND_WITHIN: Duration = Duration::from_secs(2);
 /// A stalled cluster has a document here, so that the next leader begins with what this one knew.
 const STALLS: &str = "control/stalls/";
 
+/// Nodes that take no writes, each with the reason.
+type MissingCopies = Vec<(NodeId, &'static str)>;
+
 /// What was found at the last look.
 #[derive(Debug, Default)]
 pub(super) struct Observed {
     /// Each volume's stall, and the members of its weakest group that take no writes.
-    volumes: BTreeMap<VolumeId, (Watch, Vec<(NodeId, &'static str)>)>,
+    volumes: BTreeMap<VolumeId, (Watch, MissingCopies)>,
     /// Why a cluster's volume could not be created, by cluster.
     pub creation_problems: BTreeMap<String, String>,
 }
@@ -133,8 +136,9 @@ impl Inner {
         let ended = stored.filter(|key| !stalled.contains_key(*key)).cloned();
         let mut changes: Vec<_> = ended.map(RecordChange::RemoveDocument).collect();
         for (key, value) in stalled {
+            // The message may change every second, while a process restarts.
             let known = documents.get(&key);
-            if known.is_none_or(|known| known.value != value) {
+            if known.is_none_or(|known| known.value["cause"] != value["cause"]) {
                 let version = known.map_or(1, |known| known.version.wrapping_add(1).max(1));
                 changes.push(RecordChange::Document(Document { key, version, value }));
             }

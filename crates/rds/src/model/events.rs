@@ -62,7 +62,7 @@ impl<'a> Source<'a> {
             kind: self.kind.to_owned(),
             source: self.name.to_owned(),
             category: category.to_owned(),
-            message: shorten(message),
+            message: abbreviate(message, MESSAGE_BYTES_MAX).into_owned(),
         };
         let key = format!("{FOLDER}{}", self.cluster);
         let recorded = store::update(control, &key, |events: &mut Vec<Event>| {
@@ -88,14 +88,6 @@ pub(crate) struct Event {
     pub source: String,
     pub category: String,
     pub message: String,
-}
-
-/// A message as it is stored. Shortening it again changes nothing.
-pub(crate) fn shorten(message: &str) -> String {
-    // Leaves room for the note on what was omitted.
-    let limit =
-        if message.len() > MESSAGE_BYTES_MAX { MESSAGE_BYTES_MAX - 40 } else { MESSAGE_BYTES_MAX };
-    abbreviate(message, limit).into_owned()
 }
 
 pub(crate) fn all(control: &Client) -> Result<Vec<Event>> {

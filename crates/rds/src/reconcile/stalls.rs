@@ -10,12 +10,12 @@ use crate::model::events::{self, Event, Source};
 
 /// These events' messages begin so, and no others do.
 const PREFIX: &str = "Writes ";
-const RESUMED: &str = "Writes have resumed";
+const RECOVERY: &str = "recovery";
 
 #[derive(Default)]
 pub(super) struct Recorder {
-    /// The message that is known to be each cluster's last, by its id.
-    recorded: BTreeMap<u64, String>,
+    /// The category of each cluster's last such event, by its id.
+    recorded: BTreeMap<u64, &'static str>,
 }
 
 impl Recorder {
@@ -24,14 +24,14 @@ impl Recorder {
         for status in clusters {
             let (name, id) = (&status.cluster.name, status.cluster.id);
             let Some((category, message)) = event(status) else { continue };
-            if self.recorded.get(&id) == Some(&message) {
+            if self.recorded.get(&id) == Some(&category) {
                 continue;
             }
-            let is_news = |stored: &[Event]| is_news(stored, &message);
+            let is_news = |stored: &[Event]| is_news(stored, category);
             match events::of(control, name).map(|stored| is_news(&stored)) {
                 // The next turn sees whether that has worked.
                 Ok(true) => Source::cluster(name).record_if(control, category, &message, is_news),
-                Ok(false) => drop(self.recorded.insert(id, message)),
+                Ok(false) => self.recorded.extend([(id, category)]),
                 Err(error) => tracing::warn!(%error, "cannot read the events; will retry"),
             }
         }
@@ -42,17 +42,18 @@ impl Recorder {
 fn event(status: &ClusterStatus) -> Option<(&'static str, String)> {
     let stopped = || {
         let problem = status.problem.as_deref().unwrap_or("have stopped");
-        events::shorten(&format!("{PREFIX}{}", problem.trim_start_matches("writes ")))
+        format!("{PREFIX}{}", problem.trim_start_matches("writes "))
     };
     match status.state {
         DbState::Stalled => Some(("failure", stopped())),
         DbState::StorageFull => Some(("low storage", stopped())),
-        DbState::Available | DbState::Paused => Some(("recovery", RESUMED.to_owned())),
+        DbState::Available | DbState::Paused => Some((RECOVERY, format!("{PREFIX}have resumed"))),
         _ => None,
     }
 }
 
-fn is_news(stored: &[Event], message: &str) -> bool {
+/// Only the category counts, since the details of a stall change while it lasts.
+fn is_news(stored: &[Event], category: &str) -> bool {
     let last = stored.iter().rfind(|event| event.message.starts_with(PREFIX));
-    last.map_or(RESUMED, |event| &event.message) != message
+    last.map_or(RECOVERY, |event| &event.category) != category
 }

@@ -21,7 +21,11 @@ pub(crate) fn writer_need(
     let is_starting = |instance: &&DbInstance| {
         matches!(instance.transition, Some(DbState::Creating | DbState::Starting))
     };
-    if is_rebooting || instances.iter().all(is_starting) {
+    let may_succeed = |instance: &&DbInstance| {
+        fleet.can_run_instances(&instance.listener.host)
+            && fleet.report(instance).is_none_or(|report| report.problem.is_none())
+    };
+    if is_rebooting || instances.iter().all(is_starting) && instances.iter().any(may_succeed) {
         return WriterNeed::Starting;
     }
     let last = instances.iter().find(|instance| fleet.is_writer(cluster, instance));
@@ -50,6 +54,7 @@ pub(crate) fn reasons(
         _ => return Vec::new(),
     };
     let is_starting = |instance: &&DbInstance| match instance.transition {
+        _ if fleet.is_out_of_service(&instance.listener.host) => false,
         Some(transition) => transition != DbState::Deleting,
         None => !fleet.is_ready(instance),
     };
@@ -76,6 +81,7 @@ fn step(fleet: &Fleet<'_>, cluster: &DbCluster, instance: &DbInstance) -> String
         let first = actions::first(fleet, cluster).filter(|first| first.name != instance.name);
         let waits = actions::action(fleet, cluster, instance) == InstanceAction::Wait;
         return match (first.filter(|_| waits), report.and_then(|report| report.pid)) {
+            _ if fleet.is_out_of_service(host) => format!("host {host} is drained or shut down"),
             _ if !fleet.is_responsive(host) => format!("host {host} is not responding"),
             (_, Some(pid)) => format!(
                 "its daemon (pid {pid} on host {host}) does not report to the control plane"

@@ -11,7 +11,7 @@ use crate::cli::ListArgs;
   sixfold doctor --json | jq '.findings[] | select(.level == \"failure\")'
 
 It checks the control plane, storage nodes, write quorums, clusters, services, disks, clocks, certificates, backup and
-versions, and changes nothing. What it could not check is listed as skipped.
+versions. What it could not check is listed as skipped.
 
 Exit status: 0 healthy, 1 warnings, 2 failures.")]
 pub(crate) struct DoctorArgs {

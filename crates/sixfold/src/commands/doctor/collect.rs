@@ -13,6 +13,7 @@ use crate::commands::dev::layout::{Layout, Saved};
 use crate::commands::dev::member::{self, Role};
 use crate::commands::host::checkup::{Checkup, now_ms};
 use crate::commands::host::remote::RemoteHost;
+use crate::commands::host::service::certificates;
 use crate::commands::init::plan::Plan;
 use crate::commands::node::health::Survey;
 
@@ -139,6 +140,7 @@ fn ask_host(host: &RemoteHost) -> anyhow::Result<HostAnswers> {
         report: host.report()?,
         servers: host.get("/host/servers")?,
         checkup,
+        renewal: host.get(certificates::STATUS_PATH)?,
         ahead_ms,
     })
 }

@@ -6,6 +6,7 @@ use registry::{BackupState, ClusterStatus, HostMark, HostStatus};
 
 use crate::commands::host::checkup::Checkup;
 use crate::commands::host::report::{HostReport, ServerReleases};
+use crate::commands::host::service::certificates;
 use crate::commands::node::health::Survey;
 
 /// How the cluster was set up.
@@ -61,6 +62,7 @@ pub(super) struct HostAnswers {
     pub report: HostReport,
     pub servers: ServerReleases,
     pub checkup: Checkup,
+    pub renewal: certificates::Status,
     /// The least and the most that its clock is ahead of this machine's, in milliseconds.
     pub ahead_ms: (i64, i64),
 }

@@ -4,11 +4,12 @@
 use std::collections::BTreeSet;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
 use serde::{Deserialize, Serialize};
 use tls::{Authority, Certificate, Credentials, Role};
 
+use super::service::certificates::is_meant_to_end;
 use crate::cli::config_file;
 use crate::commands::services::paths::Paths;
 
@@ -41,7 +42,8 @@ pub(crate) struct Expiry {
     /// An identity, or a CA's directory.
     pub name: String,
     pub is_ca: bool,
-    /// In seconds since 1970.
+    /// In seconds since 1970, like the next.
+    pub not_before: u64,
     pub not_after: u64,
 }
 
@@ -90,7 +92,7 @@ impl Checkup {
         }
     }
 
-    /// Adds a CA and the identities beside it; of the instances' only those that are in use.
+    /// Adds a CA and the identities beside it; of the instances' only those that are in use, and none that is meant to end.
     pub fn add_authority(&mut self, dir: &Path, is_in_use: impl Fn(&str) -> bool) {
         let read = Authority::open(dir).and_then(|ca| Ok((ca.certificate()?, ca.identities()?)));
         let (ca, identities) = match read {
@@ -102,7 +104,11 @@ impl Checkup {
         self.add_certificate(format!("the CA in {}", dir.display()), &ca);
         for issued in identities.iter().filter(|issued| !issued.is_revoked) {
             let identity = &issued.identity;
-            if identity.role() != Role::Instance || identity.name().is_some_and(&is_in_use) {
+            let Certificate { not_before, not_after, .. } = issued.certificate;
+            let valid_for = Duration::from_secs(not_after.saturating_sub(not_before));
+            let is_used =
+                identity.role() != Role::Instance || identity.name().is_some_and(&is_in_use);
+            if is_used && !is_meant_to_end(identity.role(), &issued.certificate, valid_for) {
                 self.add_certificate(identity.to_string(), &issued.certificate);
             }
         }
@@ -118,7 +124,7 @@ impl Checkup {
     }
 
     fn add_certificate(&mut self, name: String, certificate: &Certificate) {
-        let Certificate { is_ca, not_after, .. } = *certificate;
-        self.certificates.push(Expiry { name, is_ca, not_after });
+        let Certificate { is_ca, not_before, not_after, .. } = *certificate;
+        self.certificates.push(Expiry { name, is_ca, not_before, not_after });
     }
 }

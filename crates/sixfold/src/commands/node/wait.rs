@@ -11,7 +11,7 @@ use registry::{
     Client, ControlStatus, Duty, InstanceInfo, InstanceRole, NODE_SILENT_MS, NodeInfo, NodeState,
     VolumeInfo,
 };
-use types::{GroupId, Lsn, NodeId, READ_QUORUM, SegmentId};
+use types::{COPIES, GroupId, Lsn, NodeId, READ_QUORUM, SegmentId};
 
 use super::args::WaitArgs;
 use super::health::Survey;
@@ -93,8 +93,11 @@ fn obstacles(
     };
     for node in &health.nodes {
         let info = status.nodes.iter().find(|info| info.name == node.name);
-        let is_needed =
-            node.state == NodeState::Starting || info.is_none_or(|info| !is_spare(info));
+        let is_needed = match info {
+            Some(info) => node.state == NodeState::Starting || !is_spare(info),
+            // It has never registered, and may be a stray process.
+            None => status.nodes.len() < COPIES,
+        };
         if let Some(error) = survey.check_up(node.name.as_str()).err().filter(|_| is_needed) {
             obstacles.insert(node.name.to_string(), Some(error.to_string()));
         }

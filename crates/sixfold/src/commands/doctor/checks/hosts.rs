@@ -20,7 +20,10 @@ const SKEW_FAILURE_MS: u64 = 300_000;
 const DAY: u64 = 24 * 60 * 60;
 /// A certificate of the usual year should have been renewed three months earlier.
 const EXPIRY_WARNING: u64 = 30 * DAY;
+/// A certificate is valid from so long before it was issued.
+const BACKDATED: u64 = DAY;
 const EXPIRY_FAILURE: u64 = DAY;
+const RENEWAL_FAILS: &str = "renewal is automatic, so correct what `journalctl -u sixfold-host` reports on that host; `sixfold cert renew` renews at once";
 const UPGRADE: &str = "install the same packages on every host, then run `sixfold upgrade`";
 
 pub(super) fn control(facts: &Facts, findings: &mut Findings) {
@@ -142,6 +145,16 @@ pub(super) fn clocks(facts: &Facts, findings: &mut Findings) {
 
 pub(super) fn certificates(facts: &Facts, findings: &mut Findings) {
     skip_unreached_hosts(facts, findings, "the hosts' certificates");
+    for (host, answers) in facts.answers() {
+        for problem in &answers.renewal.problems {
+            let message = format!("{host} cannot renew a certificate: {problem}");
+            findings.problem(Level::Warning, message, RENEWAL_FAILS);
+        }
+        if answers.renewal.rotation.as_ref().is_some_and(|rotation| rotation.step.is_under_way()) {
+            let message = format!("{host} has not finished a rotation of the CAs");
+            findings.problem(Level::Warning, message, "run `sixfold cert rotate-ca` again");
+        }
+    }
     for (host, checkup) in facts.checkups() {
         for error in &checkup.certificate_errors {
             let remedy = "restore the file, or issue the identity again with `sixfold cert issue`";
@@ -149,7 +162,7 @@ pub(super) fn certificates(facts: &Facts, findings: &mut Findings) {
         }
         for is_ca in [true, false] {
             let of_kind = checkup.certificates.iter().filter(|expiry| expiry.is_ca == is_ca);
-            check_expiry(facts.now, findings, host, of_kind);
+            check_expiry(facts, findings, host, of_kind);
         }
     }
     let all = facts.checkups().flat_map(|(_, checkup)| &checkup.certificates);
@@ -162,12 +175,18 @@ pub(super) fn certificates(facts: &Facts, findings: &mut Findings) {
 
 /// One finding for a host's certificates, since they are issued together.
 fn check_expiry<'a>(
-    now: u64,
+    facts: &Facts,
     findings: &mut Findings,
     host: &str,
     all: impl Iterator<Item = &'a Expiry>,
 ) {
-    let ending: Vec<_> = all.filter(|expiry| expiry.not_after < now + EXPIRY_WARNING).collect();
+    let now = facts.now;
+    // One that is short-lived is renewed with a third of its life left.
+    let is_ending = |expiry: &&Expiry| {
+        let life = expiry.not_after.saturating_sub(expiry.not_before + BACKDATED);
+        expiry.not_after < now + EXPIRY_WARNING.min(life / 4)
+    };
+    let ending: Vec<_> = all.filter(is_ending).collect();
     let Some(first) = ending.iter().min_by_key(|expiry| expiry.not_after) else { return };
     let (level, when) = match first.not_after.checked_sub(now) {
         None => (Level::Failure, "has expired".to_owned()),
@@ -180,6 +199,8 @@ fn check_expiry<'a>(
     };
     let remedy = if first.is_ca {
         "replace the CA with `sixfold cert rotate-ca`"
+    } else if facts.setup == Setup::Installed {
+        RENEWAL_FAILS
     } else {
         "run `sixfold cert renew`"
     };

@@ -65,8 +65,12 @@ fn healthy() -> Facts {
         answers.servers = [("postgresql 15".to_owned(), "15.9".to_owned())].into();
         answers.checkup.disks =
             vec![Disk { path: "/data".to_owned(), free_bytes: 50 << 30, total_bytes: 100 << 30 }];
-        answers.checkup.certificates =
-            vec![Expiry { name: "node/a1".to_owned(), is_ca: false, not_after: NOW + 200 * DAY }];
+        answers.checkup.certificates = vec![Expiry {
+            name: "node/a1".to_owned(),
+            is_ca: false,
+            not_before: NOW - 165 * DAY,
+            not_after: NOW + 200 * DAY,
+        }];
         Host { name: name.to_owned(), answers: Ok(answers) }
     };
     Facts {
@@ -171,6 +175,17 @@ fn disks_clocks_and_certificates_warn_before_they_fail() {
             &[("certificates", level, part)],
         );
     }
+}
+
+#[test]
+fn a_short_lived_certificate_is_fine_but_a_failing_renewal_is_not() {
+    let shorten = |facts: &mut Facts| {
+        let expiry = &mut host2(facts).checkup.certificates[0];
+        (expiry.not_before, expiry.not_after) = (NOW - 3 * DAY, NOW + 5 * DAY);
+    };
+    expect(shorten, &[]);
+    let fail = |facts: &mut Facts| host2(facts).renewal.problems.push("read-only".to_owned());
+    expect(fail, &[("certificates", Warning, "read-only")]);
 }
 
 #[test]

@@ -16,7 +16,7 @@ use observe::{Listener, Pending, etcd_listeners, listeners};
 use rotation::{Record, Step, StepRequest, authorities, own_cas};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
-use tls::{Renewable, Role};
+use tls::{Certificate, Renewable, Role};
 
 use super::{Context, respond};
 use crate::commands::host::report::HOST_PORT;
@@ -51,10 +51,14 @@ pub(crate) struct Progress {
 
 /// Whether a certificate is meant to end: a person's that was issued for less than a year. The identities that `init`
 /// and `join` create for services name the host's address.
+pub(crate) fn is_meant_to_end(role: Role, certificate: &Certificate, valid_for: Duration) -> bool {
+    matches!(role, Role::Admin | Role::Operator)
+        && certificate.hosts.is_empty()
+        && valid_for < LASTING
+}
+
 fn is_temporary(one: &Renewable) -> bool {
-    matches!(one.identity.role(), Role::Admin | Role::Operator)
-        && one.certificate.hosts.is_empty()
-        && one.valid_for < LASTING
+    is_meant_to_end(one.identity.role(), &one.certificate, one.valid_for)
 }
 
 /// Held while the CAs or their copies in the join file change.
