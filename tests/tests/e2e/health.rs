@@ -132,7 +132,8 @@ fn stopped_writes_and_a_node_without_a_store_are_reported_everywhere() -> Result
     cluster.kill("control", "KILL")?;
     doctor_says(&cluster, 2, "quorum", "3 of 6 storage nodes are down")?;
     cluster.start("control")?;
-    ensure!(run(&cluster, "cluster show main")?.1["state"] == "stalled");
+    let first = until("it answers", || Ok(run(&cluster, "cluster show main")?.1), |_| true)?;
+    ensure!(first["state"] == "stalled", "{first:#}");
 
     lost.iter().try_for_each(|node| cluster.start(node))?;
     cluster.sixfold(&["node", "wait"])?;
