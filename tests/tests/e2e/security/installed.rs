@@ -218,11 +218,20 @@ fn hosts_that_boot_with_expired_certificates_come_up_and_replace_both_cas_under_
         let errors = site.under_ledger((&config, 1), |_| site.run("host2", ROTATE).map(drop))?;
         ensure!(errors == 0, "clients saw {errors} errors");
         site.check_rotated(&old)?;
-        ensure!(site.certificate("host1", "operator-guest")?.remaining().is_none());
         ensure!(fs::read_to_string(site.path("host1", JOIN_FILE))?.contains("of_a_later_release"));
         let join = "join old.json --name host4 --az a --address 10.0.0.4 --root .";
         site.refuses("host4", join, "join file is out of date")?;
         ensure!(!site.path("host4", "etc").exists(), "a refused join has left files");
+        // A rotation with release 0.2.0 left the hosts' own join files out of date.
+        site.run("host4", "join ../host1/etc/sixfold/join.json --name host4 --az a --address 10.0.0.4 --root . --no-start")?;
+        fs::copy(site.path("host4", "old.json"), site.path("host4", JOIN_FILE))?;
+        site.run("host4", &format!("{join} --no-start"))?;
+
+        site.run("host1", "cert renew --dir etc/sixfold-tls")?;
+        ensure!(site.certificate("host1", "operator-guest")?.remaining().is_none());
+        let doctor = site.command("host1", "doctor --config etc/sixfold/agent.toml").output()?;
+        let said = String::from_utf8(doctor.stdout)?;
+        ensure!(said.contains("certificates") && !said.contains("operator/guest"), "{said}");
 
         let etcd_client = site.certificate("host1", "etcd/etcd-control-host1")?.not_after;
         ensure!(site.metric(7300, "tls_etcd_certificate_expiry_timestamp_seconds")? == etcd_client);
@@ -326,7 +335,8 @@ mod full {
             site.run("host1", &format!("{ROTATE} --trusted-elsewhere"))?;
             let trusted = Authority::open(&site.path("host2", CAS[0]))?.trusted()?;
             ensure!(trusted.len() == 2 && trusted[0] == *region.certificate(), "{trusted:?}");
-            Ok(())
+            // The next rotation's CA is new to the other regions, whatever the operator says.
+            site.refuses("host1", &format!("{ROTATE} --trusted-elsewhere"), "BEGIN CERTIFICATE")
         })
     }
 

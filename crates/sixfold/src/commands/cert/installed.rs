@@ -1,13 +1,16 @@
 //! `sixfold cert` on a host that `sixfold init` or `sixfold join` has set up.
 
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use anyhow::{bail, ensure};
-use tls::Authority;
+use tls::{Authority, Issued, Request};
 
 use super::args::{CertArgs, CertCommand, DIR_DEFAULT, Step};
 use crate::commands::host::service::certificates::rotation::Record;
+use crate::commands::host::service::certificates::temporary_identities;
 use crate::commands::services::paths::Paths;
+use crate::output::say;
 
 /// `--dir`, or this host's own directory if the default one does not exist.
 pub(super) fn directory(args: &CertArgs) -> anyhow::Result<PathBuf> {
@@ -30,6 +33,29 @@ fn is_same(first: &Path, second: &Path) -> bool {
     first
         .canonicalize()
         .is_ok_and(|first| second.canonicalize().is_ok_and(|second| first == second))
+}
+
+/// Renews every identity that is neither revoked nor meant to end. The host would keep one of those valid for ever.
+pub(super) fn renew(authority: &Authority, valid_for: Duration) -> anyhow::Result<Vec<Issued>> {
+    let (temporary, mut all) = (temporary_identities(authority)?, authority.identities()?);
+    all.retain(|old| !old.is_revoked && !temporary.contains(&old.identity));
+    let renew = |old: Issued| {
+        let mut request = Request::new(old.identity);
+        (request.valid_for, request.into) = (valid_for, Some(old.dir));
+        Ok(authority.issue(&request)?)
+    };
+    all.into_iter().map(renew).collect()
+}
+
+/// Says what a change on one host leaves to the operator.
+pub(super) fn explain(authority: &Authority) -> anyhow::Result<()> {
+    for identity in temporary_identities(authority)? {
+        say(&format!(
+            "{identity} is temporary, and is not renewed; `sixfold cert issue {identity}` makes it last"
+        ));
+    }
+    say("this has changed only this host; each of the others has its own copy of the CA");
+    Ok(())
 }
 
 /// Refuses a manual step of a rotation that would break the installation.

@@ -17,8 +17,6 @@ use crate::output::{print_result, row, say, table};
 use crate::system::privileges::User;
 
 const COPY: &str = "copy the identities' directories to their hosts";
-const ONLY_HERE: &str =
-    "this has changed only this host; each of the others has its own copy of the CA";
 
 /// Runs a subcommand, and lists the identities that it concerned.
 pub(crate) fn run(args: &CertArgs) -> anyhow::Result<()> {
@@ -32,6 +30,7 @@ pub(crate) fn run(args: &CertArgs) -> anyhow::Result<()> {
         }
         _ => Authority::open(&dir)?,
     };
+    let is_installed = installed::host_of(&dir).is_some();
     let shown = match &args.command {
         CertCommand::Init { identities, issue, .. } => {
             let mut all = vec![authority.issue(&request(&"admin".parse()?, issue, None))?];
@@ -42,6 +41,9 @@ pub(crate) fn run(args: &CertArgs) -> anyhow::Result<()> {
         }
         CertCommand::Issue { identities, issue } => {
             issue_all(&authority, identities.iter(), issue)?
+        }
+        CertCommand::Renew(validity) if is_installed => {
+            installed::renew(&authority, validity.valid_for)?
         }
         CertCommand::Renew(validity) => authority.renew(validity.valid_for)?,
         CertCommand::List => authority.identities()?,
@@ -72,7 +74,10 @@ pub(crate) fn run(args: &CertArgs) -> anyhow::Result<()> {
         CertCommand::List | CertCommand::RotateCa(RotateArgs { step: None, .. })
     );
     if !is_development && !is_copied && !is_complete {
-        say(if installed::host_of(&dir).is_some() { ONLY_HERE } else { COPY });
+        if is_installed {
+            return installed::explain(&authority);
+        }
+        say(COPY);
     }
     Ok(())
 }

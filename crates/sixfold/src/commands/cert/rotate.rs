@@ -40,6 +40,7 @@ pub(super) fn run(paths: &Paths, args: &RotateArgs) -> anyhow::Result<()> {
     let lock = Lock::take(&control)?;
     let hosts = RemoteHost::all(&control)?;
     let statuses = hosts.iter().map(check_host).collect::<anyhow::Result<Vec<_>>>()?;
+    let has_given_ca = own[0].is_some();
     let progress: Vec<_> = hosts.iter().zip(&statuses).collect();
     let rotation = choose(Record::read(paths)?, &progress, own, args.validity.valid_for)?;
     let of_this =
@@ -49,7 +50,9 @@ pub(super) fn run(paths: &Paths, args: &RotateArgs) -> anyhow::Result<()> {
 
     run.take(Step::Store, "handing the new CAs to")?;
     run.take(Step::Trust, "trusting the new CAs on")?;
-    if reached < Step::Switch && !args.trusted_elsewhere {
+    // Nobody else can trust a CA that this run has generated.
+    let is_known_elsewhere = args.trusted_elsewhere && (reached >= Step::Trust || has_given_ca);
+    if reached < Step::Switch && !is_known_elsewhere {
         check_other_regions(&statuses, &run.rotation)?;
     }
     run.take(Step::Switch, "issuing new certificates on")?;
@@ -63,6 +66,14 @@ pub(super) fn run(paths: &Paths, args: &RotateArgs) -> anyhow::Result<()> {
     say(
         "both CAs are replaced; earlier join files, and identities that were copied off the hosts, no longer work",
     );
+    if statuses.iter().any(|status| !status.foreign_cas.is_empty()) {
+        let new = run.rotation.cas[0].signer()?;
+        say(&format!(
+            "the other regions still trust the old CA: on their hosts, delete every CA of this \
+             installation but {} from /etc/sixfold-tls/ca/ca.crt, and run `sixfold cert renew`",
+            new.certificate().name
+        ));
+    }
     Ok(())
 }
 
@@ -79,7 +90,7 @@ fn check_host(host: &RemoteHost) -> anyhow::Result<Status> {
     let status: Status = host.get(STATUS_PATH).with_context(|| {
         format!(
             "every host must take part; start {name}, or if it is gone for good, run `sixfold host \
-             remove {name}`"
+             remove {name}` (one of the first three hosts must be replaced with `sixfold join` instead)"
         )
     })?;
     if let Some(problem) = status.problems.first() {

@@ -1,9 +1,10 @@
 //! The CAs in a join file, and whether they are still the installation's.
 
 use anyhow::{Context as _, ensure};
-use tls::{Signer, probe};
+use tls::{Authority, Signer, probe};
 
 use super::plan::{CONTROL_PORT, Ca, ETCD_PEER_PORT, Plan};
+use crate::commands::services::paths::Paths;
 
 impl Ca {
     pub fn signer(&self) -> anyhow::Result<Signer> {
@@ -27,9 +28,17 @@ impl PartialEq for Ca {
 impl Eq for Ca {}
 
 /// Refuses a join file whose CAs none of the first hosts uses. If none of them runs yet, there is nothing to compare.
-pub(crate) fn check_current(plan: &Plan) -> anyhow::Result<()> {
-    for (ca, port) in [(&plan.ca, CONTROL_PORT), (&plan.etcd_ca, ETCD_PEER_PORT)] {
-        let ca = ca.signer().context("the CA in the join file cannot be used")?;
+pub(crate) fn check_current(paths: &Paths, plan: &Plan) -> anyhow::Result<()> {
+    // Release 0.2.0 did not update a host's own join file when the CAs on its disk were replaced.
+    let is_own = Plan::read(&paths.join_file()).is_ok_and(|known| known.ca == plan.ca);
+    for (ca, dir, port) in
+        [(&plan.ca, &paths.tls, CONTROL_PORT), (&plan.etcd_ca, &paths.etcd_tls(), ETCD_PEER_PORT)]
+    {
+        let ca = if is_own {
+            Authority::open(dir)?.signer()?
+        } else {
+            ca.signer().context("the CA in the join file cannot be used")?
+        };
         let mut stranger = None;
         let is_used = plan.hosts.iter().any(|host| {
             let Ok(found) = probe(host.at(port), &ca) else { return false };

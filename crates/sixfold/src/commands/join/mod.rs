@@ -17,7 +17,7 @@ pub(crate) fn run(args: &JoinArgs) -> anyhow::Result<()> {
         _ => plan::own(&plan.hosts, args.setup.address)?,
     };
     let paths = check(&args.setup, &host, plan.hosts.contains(&host))?;
-    cas::check_current(&plan)?;
+    cas::check_current(&paths, &plan)?;
     secrets::adopt(&secrets::files(&args.setup, &paths), &mut plan)?;
     set_up(&args.setup, &paths, &plan, &host)
 }

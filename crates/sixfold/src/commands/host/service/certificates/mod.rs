@@ -5,6 +5,7 @@ pub(crate) mod observe;
 pub(super) mod renewal;
 pub(crate) mod rotation;
 
+use std::cell::RefCell;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -16,7 +17,7 @@ use observe::{Listener, Pending, etcd_listeners, listeners};
 use rotation::{Record, Step, StepRequest, authorities, own_cas};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
-use tls::{Certificate, Renewable, Role};
+use tls::{Authority, Certificate, Identity, Renewable, Role};
 
 use super::{Context, respond};
 use crate::commands::host::report::HOST_PORT;
@@ -49,16 +50,33 @@ pub(crate) struct Progress {
     pub has_own_ca: bool,
 }
 
-/// Whether a certificate is meant to end: a person's that was issued for less than a year. The identities that `init`
-/// and `join` create for services name the host's address.
+/// The identities that `init` and `join` create for services name the host's address.
+fn is_of_person(role: Role, certificate: &Certificate) -> bool {
+    matches!(role, Role::Admin | Role::Operator) && certificate.hosts.is_empty()
+}
+
+/// Whether a certificate is meant to end: a person's that was issued for less than a year.
 pub(crate) fn is_meant_to_end(role: Role, certificate: &Certificate, valid_for: Duration) -> bool {
-    matches!(role, Role::Admin | Role::Operator)
-        && certificate.hosts.is_empty()
-        && valid_for < LASTING
+    is_of_person(role, certificate) && valid_for < LASTING
+}
+
+fn is_personal(one: &Renewable) -> bool {
+    is_of_person(one.identity.role(), &one.certificate)
 }
 
 fn is_temporary(one: &Renewable) -> bool {
     is_meant_to_end(one.identity.role(), &one.certificate, one.valid_for)
+}
+
+/// The identities beside a host's CA that are meant to end.
+pub(crate) fn temporary_identities(authority: &Authority) -> anyhow::Result<Vec<Identity>> {
+    let found = RefCell::new(Vec::new());
+    // Every identity is shown to the closure, and none is renewed.
+    authority.renew_due(|one| {
+        found.borrow_mut().extend(is_temporary(one).then(|| one.identity.clone()));
+        true
+    })?;
+    Ok(found.into_inner())
 }
 
 /// Held while the CAs or their copies in the join file change.

@@ -11,7 +11,7 @@ use env::{RealDisk, recipes};
 use serde::{Deserialize, Serialize};
 use tls::{Authority, Signer};
 
-use super::is_temporary;
+use super::is_personal;
 use super::observe::Wanted;
 use crate::commands::init::plan::Ca;
 use crate::commands::services::paths::Paths;
@@ -139,7 +139,8 @@ impl Record {
         for (authority, Wanted { step, new, old }) in authorities.iter().zip(self.wanted()?) {
             authority.trust(&new)?;
             if step >= Step::Switch {
-                authority.sign_with(&new, valid_for, is_temporary)?;
+                // People keep their dates: a short `valid_for` must not make them temporary.
+                authority.sign_with(&new, valid_for, is_personal)?;
             }
             if step >= Step::Finish {
                 old.iter().try_for_each(|old| authority.distrust(old.certificate()))?;
