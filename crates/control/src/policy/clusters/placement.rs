@@ -129,12 +129,7 @@ impl Fleet<'_> {
         self.domain()?;
         let used = self.used(cluster);
         let is_free = |port: &u16| {
-            let mut free = self.responsive_hosts().map(|host| free_address(host, *port, &used));
-            if *port == cluster.port {
-                free.any(|address| address.is_some())
-            } else {
-                free.all(|address| address.is_some())
-            }
+            self.responsive_hosts().all(|host| free_address(host, *port, &used).is_some())
         };
         cluster.dns_port(&cluster.endpoints[at]).or_else(|| (cluster.port..=u16::MAX).find(is_free))
     }
