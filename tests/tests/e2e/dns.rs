@@ -208,6 +208,14 @@ mod full {
             hosts.manage("host undrain host3")?;
             hosts.resolves(WRITER, &["host1", "host2", "host3"])?;
 
+            let join = "join old.json --name host4 --az a --address 10.0.0.9";
+            let stale = hosts.on_host("client", join);
+            ensure!(stale.is_err_and(|error| error.to_string().contains("lacks the domain")));
+            let keyless = hosts.on_host("client", "dns enable db.test");
+            ensure!(keyless.is_err_and(|error| error.to_string().contains("which has it")));
+            hosts.on_host("host1", "dns enable db.test")?;
+            ensure!(hosts.on_host("client", join)?.starts_with("ready"));
+
             for host in ["host1", "host2", "host3"] {
                 kill(hosts, host, "control", libc::SIGSTOP)?;
                 kill(hosts, host, "dns", libc::SIGKILL)?;

@@ -7,7 +7,7 @@ use std::thread::sleep;
 use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
-use registry::{Client, DOMAIN_DOCUMENT, DocumentWrite};
+use registry::{Client, DOMAIN_DOCUMENT, DocumentWrite, ProblemCode};
 
 use super::host::Host;
 use crate::commands::dns::authority::ServerCa;
@@ -80,7 +80,7 @@ pub(crate) fn publish(control: &Client, tls: &Path) -> anyhow::Result<()> {
     match (own, published) {
         (None, None) => {}
         (None, Some(domain)) => {
-            bail!("this host lacks the domain; run `sixfold dns enable {domain}`")
+            bail!("this host lacks the domain; run `sixfold dns enable {domain}` on another host")
         }
         (Some(own), Some(domain)) => {
             ensure!(
@@ -90,7 +90,11 @@ pub(crate) fn publish(control: &Client, tls: &Path) -> anyhow::Result<()> {
         }
         (Some(own), None) => {
             let (key, value) = (DOMAIN_DOCUMENT.to_owned(), Some(own.into()));
-            control.write_documents(vec![DocumentWrite { key, expected: Some(0), value }])?;
+            match control.write_documents(vec![DocumentWrite { key, expected: Some(0), value }]) {
+                // Another host was first.
+                Err(error) if error.code() == Some(ProblemCode::Changed) => publish(control, tls)?,
+                written => written.map(drop)?,
+            }
         }
     }
     Ok(())

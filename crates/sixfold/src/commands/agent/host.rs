@@ -104,6 +104,11 @@ impl Host {
         self.issuing.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    fn prepare_certificate(&self, instance: &Instance, place: &Place) -> anyhow::Result<()> {
+        let _issuing = self.issuing();
+        self.server_ca()?.map_or(Ok(()), |ca| certificates::prepare(&ca, instance, place))
+    }
+
     /// Keeps a running instance's certificate for clients valid.
     pub fn renew_certificate(&self, ca: &ServerCa, instance: &Instance) -> anyhow::Result<()> {
         if instance.record.listener.external || self.daemon(instance).is_none() {
@@ -253,11 +258,12 @@ impl Machine for Host {
         }
         let dir = &place.dir;
         fs::create_dir_all(dir).with_context(|| format!("cannot create {}", dir.display()))?;
-        if let Some(ca) = self.server_ca()? {
-            let _issuing = self.issuing();
-            certificates::prepare(&ca, instance, &place)?;
-            engines::use_certificate(instance, &place, &mut command);
+        // Clients that verify nothing can still be served, and the renewal tries again.
+        if let Err(error) = self.prepare_certificate(instance, &place) {
+            let (instance, error) = (&record.process, format!("{error:#}"));
+            tracing::warn!(instance, error, "cannot issue the certificate for clients");
         }
+        engines::use_certificate(instance, &place, &mut command);
         command
             .args(instance.parameters.iter().map(|(name, value)| format!("--set={name}={value}")));
         remove(&place.parameters)?;

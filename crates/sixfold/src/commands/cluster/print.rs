@@ -106,6 +106,7 @@ pub(super) fn cluster(
         rows.push(row([&it.name, role(it), it.state.as_str(), host, &record.zone, &address, note]));
     }
     table(&mut out, &rows);
+    out.extend(crate::commands::dns::port_warnings(cluster).map(|warning| format!("\n{warning}")));
     out.push_str(&waiting::lines(status, &reasons, "\n"));
     print_result(&out)
 }

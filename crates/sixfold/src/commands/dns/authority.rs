@@ -59,6 +59,13 @@ pub(crate) enum Verdict {
     Foreign,
 }
 
+/// A [`ServerCa`] without its key.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct PublicCa {
+    pub domain: Domain,
+    certificate: String,
+}
+
 pub(crate) fn new_key() -> anyhow::Result<KeyPair> {
     KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).context("cannot generate a key")
 }
@@ -101,6 +108,10 @@ impl ServerCa {
         });
         let certificate = parameters.self_signed(&key)?.pem();
         Ok(ServerCa { domain, certificate, key: key.serialize_pem() })
+    }
+
+    pub fn public(&self) -> PublicCa {
+        PublicCa { domain: self.domain.clone(), certificate: self.certificate.clone() }
     }
 
     /// The one in a host's TLS directory.

@@ -1,13 +1,15 @@
 //! `sixfold dns enable`: gives every host the domain and its CA, through the host service.
 //!
-//! A repetition takes the CA from a host that has it, so an installation never gets two.
+//! An installation never gets two CAs, and no host gives out the key, so a repetition must run on a host that has it.
+//! This host is therefore the first to get it.
 
 use std::time::Duration;
 
-use anyhow::Context as _;
+use anyhow::{Context as _, ensure};
 use registry::{Client, Domain};
 
-use super::authority::ServerCa;
+use super::authority::{PublicCa, ServerCa};
+use super::port_warnings;
 use crate::cli::security::act_as_given;
 use crate::commands::host::local::LocalHost;
 use crate::commands::host::lock::Lock;
@@ -24,14 +26,19 @@ pub(super) fn run(paths: &Paths, domain: &Domain) -> anyhow::Result<()> {
     let (local, plan) = (LocalHost::read(paths)?, Plan::read(&paths.join_file())?);
     act_as_given(local.identity.as_deref(), None)?;
     let control = Client::new(&local.control);
-    let (hosts, _lock) = (RemoteHost::all(&control)?, Lock::take(&control)?);
-    let mut known = None;
+    let (mut hosts, _lock) = (RemoteHost::all(&control)?, Lock::take(&control)?);
+    hosts.sort_by_key(|host| host.name != local.name);
+    let ca = plan.server_ca.clone().map_or_else(|| ServerCa::create(domain.clone()), Ok)?;
+    check_same(Some(&ca.domain), domain)?;
     for host in &hosts {
-        let own: Option<ServerCa> = host.get("/host/domain").context("nothing was changed")?;
-        check_same(own.as_ref(), domain)?;
-        known = known.or(own);
+        let known: Option<PublicCa> = host.get("/host/domain").context("nothing was changed")?;
+        check_same(known.as_ref().map(|known| &known.domain), domain)?;
+        ensure!(
+            known.is_none_or(|known| known == ca.public()),
+            "this host lacks the domain's CA; run this command on {}, which has it",
+            host.name
+        );
     }
-    let ca = known.map_or_else(|| ServerCa::create(domain.clone()), Ok)?;
     for host in &hosts {
         say(&format!("setting up {}", host.name));
         host.post::<()>("/host/domain", &ca).context("repeat this command to finish")?;
@@ -43,6 +50,7 @@ pub(super) fn run(paths: &Paths, domain: &Domain) -> anyhow::Result<()> {
         Ok(check_served(&control, paths, domain, &servers).err().map(|error| format!("{error:#}")))
     })?;
     for status in control.clusters()? {
+        port_warnings(&status.cluster).for_each(|warning| say(&warning));
         if status.cluster.engine.name == mysql::engine().name {
             let name = &status.cluster.name;
             say(&format!(

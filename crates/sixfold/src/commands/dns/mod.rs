@@ -7,7 +7,7 @@ mod enable;
 use anyhow::Context as _;
 use args::{DnsArgs, DnsCommand};
 use authority::ServerCa;
-use registry::Client;
+use registry::{Client, DbCluster, EndpointTarget};
 use telemetry::Metrics;
 
 use super::service::begin;
@@ -29,6 +29,23 @@ pub(crate) fn run(args: DnsArgs) -> anyhow::Result<()> {
         }
         None => serve(args),
     }
+}
+
+/// A line for each endpoint whose name leaves out listeners, and so may not survive the loss of a host.
+pub(crate) fn port_warnings(cluster: &DbCluster) -> impl Iterator<Item = String> {
+    cluster.endpoints.iter().filter_map(|endpoint| {
+        let (name, port) = (cluster.dns_name(endpoint)?, cluster.dns_port(endpoint)?);
+        let others = endpoint.listeners.iter().filter(|listener| listener.address.port() != port);
+        let others: Vec<_> = others.map(|listener| listener.address.to_string()).collect();
+        let remedy = match endpoint.target {
+            EndpointTarget::Custom { .. } => "remove the endpoint and add it again",
+            _ => "list those addresses in the connection string too",
+        };
+        (!others.is_empty()).then(|| {
+            let others = others.join(" and ");
+            format!("warning: {name} goes with port {port}, and leaves out {others}; {remedy}")
+        })
+    })
 }
 
 fn serve(args: DnsArgs) -> anyhow::Result<()> {

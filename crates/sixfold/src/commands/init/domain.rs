@@ -1,6 +1,7 @@
 //! A host's part of the installation's domain: the CA for clients, and on the first three hosts a name server.
 
 use std::net::IpAddr;
+use std::time::Duration;
 
 use anyhow::ensure;
 use registry::{Client, Domain};
@@ -10,10 +11,13 @@ use super::plan::{DNS_PORT, Host, Plan};
 use crate::commands::agent::domain::publish;
 use crate::commands::dns::authority::ServerCa;
 use crate::commands::services::paths::{Paths, service_user};
+use crate::output::progress::wait_for;
+
+const CONTROL_ANSWERS_WITHIN: Duration = Duration::from_secs(60);
 
 /// Refuses another domain than the one that the installation has.
-pub(crate) fn check_same(known: Option<&ServerCa>, wanted: &Domain) -> anyhow::Result<()> {
-    known.map_or(Ok(()), |ServerCa { domain, .. }| {
+pub(crate) fn check_same(known: Option<&Domain>, wanted: &Domain) -> anyhow::Result<()> {
+    known.map_or(Ok(()), |domain| {
         ensure!(
             domain == wanted,
             "the installation has the domain {domain}, which cannot be changed"
@@ -33,7 +37,7 @@ pub(super) fn choose(paths: &Paths, wanted: Option<&Domain>) -> anyhow::Result<O
             known.is_some(),
             "the installation was set up without a domain; add it with `sixfold dns enable {wanted}`"
         );
-        check_same(known.as_ref(), wanted)?;
+        check_same(known.as_ref().map(|ca| &ca.domain), wanted)?;
     }
     Ok(known)
 }
@@ -70,6 +74,11 @@ pub(crate) fn check_served(
 ) -> anyhow::Result<()> {
     servers.iter().try_for_each(|host| dns::check_server(host.at(DNS_PORT), domain))?;
     publish(control, &paths.tls)
+}
+
+/// Refuses a host that joined with a file from before `sixfold dns enable`: clients could not verify its instances.
+pub(super) fn check_published(control: &Client, paths: &Paths) -> anyhow::Result<()> {
+    wait_for(CONTROL_ANSWERS_WITHIN, || publish(control, &paths.tls).map(|()| None))
 }
 
 /// What an operator has to do for clients to use the names.

@@ -143,6 +143,7 @@ pub(crate) fn set_up(
         wait_until(&logs, || domain::check_served(&control, paths, &ca.domain, hosts))?;
         say(&domain::advice(&ca.domain, hosts));
     }
+    domain::check_published(&control, paths)?;
     if !control.clusters()?.is_empty() {
         return print_result("ready; `sixfold node wait` returns when every copy has caught up");
     }

@@ -25,17 +25,18 @@ pub(super) fn command_line(instance: &Instance, command: &mut Command) {
     }
 }
 
-/// Unless the user's parameters name a certificate or a key.
+/// If the instance has one, and unless the user's parameters name a certificate or a key.
 pub(super) fn use_certificate(instance: &Instance, place: &Place, command: &mut Command) {
     let files = [("ssl_cert", certificates::CERTIFICATE), ("ssl_key", certificates::KEY)];
     let is_given =
         |option: &str| instance.parameters.keys().any(|name| name.eq_ignore_ascii_case(option));
-    if files.iter().any(|(option, _)| is_given(option)) {
+    let dir = certificates::directory(instance, &place.dir);
+    if files.iter().any(|(option, file)| is_given(option) || !dir.join(file).exists()) {
         return;
     }
     for (option, file) in files {
         let mut setting = OsString::from(format!("--set={option}="));
-        setting.push(certificates::directory(instance, &place.dir).join(file));
+        setting.push(dir.join(file));
         command.arg(setting);
     }
 }

@@ -10,7 +10,7 @@ use serde_json::json;
 
 use super::manager::Manager;
 use super::{Context, respond};
-use crate::commands::dns::authority::ServerCa;
+use crate::commands::dns::authority::{PublicCa, ServerCa};
 use crate::commands::init::plan::Plan;
 use crate::commands::init::{domain, systemd};
 
@@ -21,17 +21,17 @@ pub(super) fn routes() -> Router<Arc<Context>> {
 }
 
 /// This host's domain. It fails if the host could not serve one, so that the command stops before any change.
-fn show(context: &Context) -> anyhow::Result<Option<ServerCa>> {
+fn show(context: &Context) -> anyhow::Result<Option<PublicCa>> {
     let plan = Plan::read(&context.paths.join_file())?;
     if let Some(host) = plan.hosts.iter().find(|host| host.address == context.address) {
         domain::check_port(&context.paths, host)?;
     }
-    Ok(plan.server_ca)
+    Ok(plan.server_ca.as_ref().map(ServerCa::public))
 }
 
 fn add(context: &Context, ca: &ServerCa) -> anyhow::Result<()> {
     ensure!(
-        show(context)?.is_none_or(|known| known == *ca),
+        show(context)?.is_none_or(|known| known == ca.public()),
         "this host has another domain, or another CA for it"
     );
     context.update_join_file(|plan| plan["server_ca"] = json!(ca))?;
