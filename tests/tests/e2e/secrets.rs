@@ -277,6 +277,7 @@ mod full {
         with_installation(|hosts, minio| {
             let (enable, remedy) = (format!("backup enable {LOCATION}"), "`sixfold backup enable");
             says(&hosts.set_up("")?, remedy)?;
+            fs::copy(hosts.path("host1/etc/sixfold/join.json"), hosts.path("early.json"))?;
             says(&hosts.create_main()?, remedy)?;
             says(&hosts.sixfold("host2", "cluster show main")?, remedy)?;
             says(&hosts.refusal("backup status")?, remedy)?;
@@ -307,6 +308,12 @@ mod full {
                 )
             })?;
             hosts.only_key()?;
+            let late = "join early.json --name host4 --az a --address 127.0.0.4 --no-start";
+            says(&hosts.on_root("host4", late)?, "have changed since")?;
+            for file in ["s3.json", "master.key"] {
+                let read = |host| fs::read(hosts.path(host).join("etc/sixfold").join(file));
+                ensure!(read("host4")? == read("host1")?, "{file}");
+            }
             says(&hosts.refusal("backup enable s3://backups/other")?, "--move")?;
             run(hosts.program(&sixfold_binary()).args(["key", "init", "new.key"]))?;
             says(&hosts.refusal("key enable --master-key-file new.key")?, "not among the given")?;
@@ -358,6 +365,7 @@ mod full {
             let join =
                 hosts.on_root("host2", "join host1/etc/sixfold/join.json --address 127.0.0.2");
             says(&join.expect_err("not shared").to_string(), "same shared file system")?;
+            ensure!(!hosts.path("shared").exists(), "a local directory was left");
             fs::rename(hosts.path("unmounted"), hosts.path("shared"))?;
             hosts.set_up(&options)?;
             hosts.create_main()?;

@@ -58,14 +58,27 @@ impl BackupArgs {
         let (known, environment) =
             (known.filter(is_same).map(|known| &known.s3), S3Settings::from_environment());
         let settings = match (&self.s3_settings, known) {
-            // A shell's variables may be those of the RDS API, so they do not replace what is known.
-            (Some(file), known) => read_settings(file)?.or(known.unwrap_or(&environment)),
+            (Some(file), Some(known)) => read_settings(file)?.or(known),
+            (Some(file), None) => {
+                let given = read_settings(file)?;
+                ensure!(
+                    given.endpoint().is_some() || environment.endpoint().is_none(),
+                    "AWS_ENDPOINT_URL is set, but not in {}; add it there, or unset it to use Amazon S3",
+                    file.display()
+                );
+                given
+            }
+            // The shell may hold the operator's own key, or the RDS API's.
+            (None, Some(known)) if self.backup_retention.is_some() => known.clone(),
             (None, Some(known)) => environment.or(known),
             (None, None) => environment,
         };
         settings.check().context(
             "S3's settings come from --s3-settings FILE, or from AWS_* variables, which sudo drops",
         )?;
+        if self.s3_settings.is_none() && known.is_some_and(|known| *known != settings) {
+            say("taking new S3 settings from this shell's AWS_* variables");
+        }
         if settings.is_temporary() {
             say(
                 "warning: credentials with AWS_SESSION_TOKEN expire; replace them in time with `sixfold backup enable`",

@@ -38,8 +38,11 @@ pub(super) fn run(args: &EnableArgs) -> anyhow::Result<()> {
     let retention = args.settings.backup_retention.or(seconds.map(Duration::from_secs));
     let s3 = args.settings.s3(location, known)?;
     let mut backup = Backup::new(location.clone(), retention.unwrap_or(RETENTION_DEFAULT), s3);
-    // New settings for the same location must lead to the same store.
-    let same = known.filter(|known| known.location == *location && !args.may_move);
+    // New settings for the same location must lead to the same store, even with --move: the running archivers
+    // would carry their indexes over to another server.
+    let starts_again =
+        |known: &Backup| args.may_move && known.s3.endpoint() == backup.s3.endpoint();
+    let same = known.filter(|known| known.location == *location && !starts_again(known));
     if let Some(same) = same {
         backup.marker.clone_from(&same.marker);
     }

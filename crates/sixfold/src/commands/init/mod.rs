@@ -97,10 +97,10 @@ pub(crate) fn set_up(
         systemd::create_user()?;
     }
     files::Writer { paths, plan, host, user: service_user() }.write(&args.more_addresses)?;
-    secrets::files(args, paths).complete(&plan.secrets)?;
+    let secrets = secrets::install(&secrets::files(args, paths), plan, host)?;
     say(&format!("{} in zone {}: configuration in {}", host.name, host.zone, paths.etc.display()));
     if args.no_start {
-        secrets::remind(&plan.secrets, None);
+        secrets::remind(&secrets, None);
         return Ok(());
     }
     rejoin::replace_lost_member(paths, plan, host)?;
@@ -126,7 +126,7 @@ pub(crate) fn set_up(
     let absent: Vec<_> =
         hosts.iter().filter(|it| is_absent(it)).map(|it| it.address.to_string()).collect();
     if !absent.is_empty() {
-        secrets::remind(&plan.secrets, None);
+        secrets::remind(&secrets, None);
         return print_result(&format!(
             "Next, copy {} to {} and run `sixfold join FILE` there.\nKeep that file secret: it can create any identity.",
             paths.join_file().display(),
@@ -138,7 +138,7 @@ pub(crate) fn set_up(
     wait_until(&logs, || readmit(&control, host))?;
     let checked = if is_repeated { std::slice::from_ref(host) } else { hosts };
     wait_until(&logs, || check_services(checked).and_then(|()| check_registered(&control, hosts)))?;
-    secrets::remind(&plan.secrets, Some(&control));
+    secrets::remind(&secrets, Some(&control));
     if let Some(ca) = plan.server_ca.as_ref().filter(|_| plan.hosts.contains(host)) {
         wait_until(&logs, || domain::check_served(&control, paths, &ca.domain, hosts))?;
         say(&domain::advice(&ca.domain, hosts));

@@ -4,16 +4,21 @@ use anyhow::{Context as _, ensure};
 use backup::Location;
 use clap::Args;
 use encryption::MasterKeys;
+use env::{RealDisk, recipes};
 use registry::Client;
+use serde_json::json;
 
 use super::args::SetupArgs;
-use super::plan::Plan;
+use super::plan::{Host, Plan};
 use super::systemd;
 use crate::cli::backup::{BackupArgs, OFF, RETENTION_DEFAULT};
 use crate::cli::master_key::MasterKeyArgs;
+use crate::cli::security::act_as_given;
+use crate::commands::host::remote::RemoteHost;
 use crate::commands::host::secrets::files::Files;
 use crate::commands::host::secrets::task::{Owner, Task};
 use crate::commands::host::secrets::{Backup, MasterKey, Secrets};
+use crate::commands::host::service::secrets::SECRETS;
 use crate::commands::services::paths::Paths;
 use crate::output::say;
 
@@ -117,11 +122,44 @@ fn check(files: &Files<'_>, secrets: &Secrets, is_first: bool) -> anyhow::Result
             files.paths.etc.display()
         );
     }
-    let Some(backup) = &secrets.backup else { return Ok(()) };
+    secrets.backup.iter().try_for_each(|backup| check_backup(files, backup, is_first))
+}
+
+fn check_backup(files: &Files<'_>, backup: &Backup, is_first: bool) -> anyhow::Result<()> {
     say(&format!("checking {}", backup.describe()));
     let owner = if is_first { Owner::Nobody } else { Owner::Anybody };
     let checked = Task::CheckBackup { backup: backup.clone(), owner, is_first }.run(files);
     checked.map(drop).context("the backup location cannot be used, so this host was not set up")
+}
+
+/// Writes this host's settings, once it has its identity, and returns them. A join file may be older than the last change,
+/// so a host that stores nothing yet takes those of a running host instead.
+pub(super) fn install(files: &Files<'_>, plan: &Plan, host: &Host) -> anyhow::Result<Secrets> {
+    let paths = files.paths;
+    let has_store = |node: &String| paths.data.join(node).join("identity.json").exists();
+    let mut secrets = plan.secrets.clone();
+    if !host.nodes().iter().any(has_store) {
+        act_as_given(None, Some(&paths.config("agent")))?;
+        let ask = |other: &Host| {
+            let remote = RemoteHost::new(other.name.as_str(), other.zone.as_str(), other.address);
+            remote.get::<Secrets>(SECRETS).ok()
+        };
+        if let Some(current) = plan.hosts.iter().filter(|other| *other != host).find_map(ask) {
+            secrets.backup = current.backup.or(secrets.backup);
+            secrets.master_key = current.master_key.or(secrets.master_key);
+        }
+    }
+    if secrets == plan.secrets {
+        return files.complete(&secrets).map(|()| secrets);
+    }
+    say(
+        "the backup settings or the master key have changed since this join file; using the present ones",
+    );
+    secrets.backup.iter().try_for_each(|backup| check_backup(files, backup, false))?;
+    files.change(&secrets)?.write()?;
+    let text = format!("{:#}\n", json!(Plan { secrets: secrets.clone(), ..plan.clone() }));
+    recipes::replace(&RealDisk, &paths.join_file(), text.as_bytes())?;
+    Ok(secrets)
 }
 
 /// Says what the operator still has to do. Without `control`, the control plane is not running yet.
@@ -132,10 +170,13 @@ pub(super) fn remind(secrets: &Secrets, control: Option<&Client>) {
     let running = control.and_then(|control| control.backup().ok()?.config);
     match (&secrets.backup, running) {
         (None, None) => say(&format!("warning: {OFF}")),
-        (None, Some(running)) => say(&format!(
-            "warning: the join file has no backup settings; run `sixfold backup enable {}` to give them to every host",
+        (Some(_), None) => {}
+        (Some(own), Some(running))
+            if own.location.to_string() == running.url
+                && own.retention_seconds == running.retention_seconds => {}
+        (_, Some(running)) => say(&format!(
+            "warning: this host has other backup settings than the installation; run `sixfold backup enable {}`",
             running.url
         )),
-        (Some(_), _) => {}
     }
 }

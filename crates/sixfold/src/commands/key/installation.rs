@@ -38,6 +38,10 @@ pub(super) fn enable(args: &EnableArgs) -> anyhow::Result<()> {
     let own = check(&hosts, &key, known.as_ref()).context("nothing was changed")?;
     // Before the long part: from here on, data depends on the key.
     say(key.reminder());
+    let leaves_file = matches!((&known, &key), (Some(MasterKey::Keys(_)), MasterKey::Command(_)));
+    if leaves_file {
+        say("The key file stays on every host; delete it there once this command has succeeded.");
+    }
     hosts.apply(&only(key))?;
     let rewriting = wait_until_encrypting(&hosts.control, &own[0])?;
     if args.to.json {
@@ -162,6 +166,9 @@ impl<'a> Rotation<'a> {
 
     fn retire(mut self) -> anyhow::Result<()> {
         let newest = self.keys.only_newest();
+        say(
+            "Keep your copy of the older keys for as long as you keep a backup at an earlier location.",
+        );
         self.hand_out(newest.clone())?;
         self.rewrap()?;
         wait_until_dropped(&self.hosts.control, &ids(&newest.ids()))?;
@@ -199,7 +206,7 @@ pub(super) fn rotate(args: &RotateArgs) -> anyhow::Result<()> {
         .context("the rotation is not finished; `sixfold key retire` finishes it")?;
     if args.new_key_file.is_none() {
         say(
-            "Replace your copy of /etc/sixfold/master.key now: if the hosts are lost, only the new key reads the backup.",
+            "Copy /etc/sixfold/master.key off the hosts again now: if they are lost, only the new key reads the backup.",
         );
     }
     if args.keep_old {

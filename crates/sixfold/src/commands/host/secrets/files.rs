@@ -140,7 +140,7 @@ impl Files<'_> {
 
     /// Makes a backup directory that is missing, or empty and root's, the services' user's. Where root may not, as on
     /// many NFS mounts, the check as that user tells whether it matters.
-    pub fn prepare_directory(&self, backup: &Backup) -> anyhow::Result<()> {
+    pub fn prepare_directory(&self, backup: &Backup, is_first: bool) -> anyhow::Result<()> {
         let Location::Directory(dir) = &backup.location else { return Ok(()) };
         if self.has_systemd {
             let real = dir.canonicalize().unwrap_or_else(|_| dir.clone());
@@ -155,6 +155,10 @@ impl Files<'_> {
                 !dir.to_string_lossy().contains(is_special),
                 "a backup directory's path cannot contain quotes, backslashes or control characters"
             );
+        }
+        // Made where the share is not mounted, it would take backups whenever the mount fails.
+        if !is_first {
+            return Ok(());
         }
         private::create_parents(dir);
         fs::create_dir(dir).ok();
@@ -304,7 +308,7 @@ mod tests {
             assert!(text.ends_with("[Service]\nReadWritePaths=\"-/mnt/100%% safe\"\n"), "{text}");
         }
         let hidden = tempfile::tempdir_in("/tmp").expect("a directory");
-        let error = files.prepare_directory(&backup(hidden.path())).expect_err("hidden");
+        let error = files.prepare_directory(&backup(hidden.path()), true).expect_err("hidden");
         assert!(error.to_string().contains("cannot see"), "{error}");
     }
 }

@@ -21,6 +21,7 @@ use crate::output::print_result;
 const MARKER: &str = "installation";
 /// The folder of the objects that checks write and delete.
 const CHECKS: &str = "checks";
+const MOUNT_EVERYWHERE: &str = "mount the same shared file system there on every host";
 /// What systemd gives a service.
 const SYSTEMD_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
@@ -49,8 +50,8 @@ pub(crate) enum Owner {
 impl Task {
     /// Has a child process do it.
     pub fn run(&self, files: &Files<'_>) -> anyhow::Result<Vec<String>> {
-        if let Task::CheckBackup { backup, .. } = self {
-            files.prepare_directory(backup)?;
+        if let Task::CheckBackup { backup, is_first, .. } = self {
+            files.prepare_directory(backup, *is_first)?;
         }
         // This name also works after an upgrade has replaced the program.
         let mut command = Command::new("/proc/self/exe");
@@ -105,6 +106,10 @@ pub(crate) fn serve() -> anyhow::Result<()> {
 }
 
 fn check_backup(backup: &Backup, owner: Owner, is_first: bool) -> anyhow::Result<()> {
+    if let Location::Directory(dir) = &backup.location {
+        let remedy = if is_first { "create it for the services' user" } else { MOUNT_EVERYWHERE };
+        ensure!(dir.is_dir(), "cannot open the directory {}; {remedy}", dir.display());
+    }
     let bucket = Store::open_with(&backup.location, &backup.s3)?;
     let has_backups = match owner {
         Owner::Nobody => catalog::check_owner(&bucket, None)?,
@@ -113,8 +118,10 @@ fn check_backup(backup: &Backup, owner: Owner, is_first: bool) -> anyhow::Result
     };
     if !is_first && !has_backups {
         let remedy = match backup.location {
-            Location::Directory(_) => "mount the same shared file system there on every host",
-            _ => "the endpoint must lead to the same store from every host",
+            Location::Directory(_) => MOUNT_EVERYWHERE,
+            _ => {
+                "the endpoint must lead to the same store from every host; another store needs another prefix"
+            }
         };
         ensure!(
             bucket.get(MARKER)?.is_some_and(|found| found == backup.marker.as_bytes()),
