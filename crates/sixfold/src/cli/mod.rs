@@ -283,6 +283,16 @@ mod tests {
     }
 
     #[test]
+    fn a_directory_that_is_given_counts_even_if_it_is_the_default() {
+        let is_given = |line| match parse(line).expect("valid").command {
+            Command::Cert(args) => args.dir_is_given.0,
+            _ => panic!("another command"),
+        };
+        assert!(is_given("sixfold cert list --dir ./sixfold-tls"));
+        assert!(!is_given("sixfold cert list"));
+    }
+
+    #[test]
     fn version_and_help_succeed() {
         assert_eq!(parse("sixfold --version").expect_err("prints").exit_code(), 0);
         assert_eq!(parse("sixfold dev up --help").expect_err("prints").exit_code(), 0);

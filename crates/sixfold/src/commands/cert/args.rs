@@ -7,7 +7,7 @@ use clap::{Args, Subcommand, ValueEnum};
 use input::duration;
 use tls::Identity;
 
-pub(super) const DIR_DEFAULT: &str = "./sixfold-tls";
+use crate::cli::DirIsGiven;
 
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
@@ -23,9 +23,11 @@ After `sixfold init` or `sixfold join`, each host has the CA and renews its cert
 pub(crate) struct CertArgs {
     #[command(subcommand)]
     pub command: CertCommand,
+    #[command(flatten)]
+    pub dir_is_given: DirIsGiven,
     /// Directory of the CA and its identities, or of a development cluster. If the default does not exist, a host
     /// of an installation uses /etc/sixfold-tls.
-    #[arg(long, global = true, default_value = DIR_DEFAULT)]
+    #[arg(long, global = true, default_value = "./sixfold-tls")]
     pub dir: PathBuf,
     /// Print JSON.
     #[arg(long, global = true)]

@@ -6,7 +6,7 @@ use std::time::Duration;
 use anyhow::{bail, ensure};
 use tls::{Authority, Issued, Request};
 
-use super::args::{CertArgs, CertCommand, DIR_DEFAULT, Step};
+use super::args::{CertArgs, CertCommand, Step};
 use crate::commands::host::service::certificates::rotation::Record;
 use crate::commands::host::service::certificates::temporary_identities;
 use crate::commands::services::paths::Paths;
@@ -16,7 +16,7 @@ use crate::output::say;
 pub(super) fn directory(args: &CertArgs) -> anyhow::Result<PathBuf> {
     let (host, is_new) =
         (Paths::new(Path::new("/"))?, matches!(args.command, CertCommand::Init { .. }));
-    let is_chosen = is_new || args.dir != Path::new(DIR_DEFAULT) || args.dir.exists();
+    let is_chosen = is_new || args.dir_is_given.0 || args.dir.exists();
     Ok(if !is_chosen && host.join_file().exists() { host.tls } else { args.dir.clone() })
 }
 
