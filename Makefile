@@ -34,6 +34,7 @@ help:
 	@echo "make test-full       Run all cases, seeds and rounds, then test-upgrade and PostgreSQL's own suites"
 	@echo "make test-postgres   Run only PostgreSQL's regression, isolation and contrib suites (ARGS=SUITE)"
 	@echo "make test-mariadb    Run only MariaDB's InnoDB tests (ARGS=WORD)"
+	@echo "make test-drivers    Run psycopg's and asyncpg's suites through write forwarding"
 	@echo "make test-upgrade    Test upgrades from the releases, built from git history (RELEASES=0.2.0 for one)"
 	@echo "make test-large      Test gigabyte-sized databases and values"
 	@echo "make test-groups     Run the end-to-end and large tests with many protection groups"
@@ -173,6 +174,32 @@ install-jdbc:
 	if [ "$$(id -u)" != 0 ]; then echo "Missing: $$packages. Install them (sudo apt-get install $$packages)." >&2; exit 1; fi; \
 	apt-get update -qq; DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends $$packages
 
+# psycopg's and asyncpg's own suites, through write forwarding. psycopg's source distribution has no tests, so they
+# come from its repository. Only the tests are kept; the drivers themselves are installed from wheels.
+.PHONY: install-drivers test-drivers lint-drivers
+PSYCOPG_REPOSITORY ?= https://github.com/psycopg/psycopg
+DRIVERS := target/drivers
+driver_version = $(shell sed -n 's/^$(1).*==//p' tests/python/forwarding_suites.txt)
+install-drivers: $(DRIVERS)/installed
+$(DRIVERS)/installed: tests/python/forwarding_suites.txt | target/venv/installed
+	rm -rf $(DRIVERS)
+	python3 -m venv $(DRIVERS)/venv
+	$(DRIVERS)/venv/bin/pip install --quiet --disable-pip-version-check -r $<
+	$(DRIVERS)/venv/bin/pip download --quiet --disable-pip-version-check --no-deps --no-binary asyncpg \
+	  --dest $(DRIVERS) asyncpg==$(call driver_version,asyncpg)
+	mkdir $(DRIVERS)/asyncpg
+	tar -xzf $(DRIVERS)/asyncpg-*.tar.gz -C $(DRIVERS)/asyncpg --strip-components=1 --wildcards '*/tests'
+	git -c advice.detachedHead=false clone --quiet --depth 1 --branch $(call driver_version,psycopg) \
+	  $(PSYCOPG_REPOSITORY) $(DRIVERS)/psycopg
+	rm -rf $(DRIVERS)/psycopg/psycopg*
+	@touch $@
+test-drivers: install install-drivers
+	$(CARGO) build --locked --workspace
+	$(CARGO) test --locked --workspace --test e2e -- --ignored --nocapture forwarding::full::the_suites_
+lint: lint-drivers
+lint-drivers: target/venv/installed
+	target/venv/bin/mypy --strict --cache-dir target/mypy tests/python/forwarding_suites.py
+
 # promtool from the PATH, or unpacked from Debian's package, which would start a service if it were installed.
 PROMTOOL := $(or $(shell command -v promtool),$(CURDIR)/target/promtool/bin/promtool)
 $(CURDIR)/target/promtool/bin/promtool:
@@ -238,7 +265,7 @@ test: install-test
 	$(TEST) $(ARGS)
 
 # With ARGS, only those of PostgreSQL's suites.
-ON_EVERY_VERSION := e2e::failover:: e2e::slots:: e2e::backup:: e2e::client_address:: e2e::global:: e2e::migrate::a_stock_server
+ON_EVERY_VERSION := e2e::failover:: e2e::slots:: e2e::backup:: e2e::client_address:: e2e::global:: e2e::forwarding::state:: e2e::forwarding::differential:: e2e::migrate::a_stock_server
 test-full: install-test install-pg17
 ifeq ($(ARGS),)
 	$(TEST) --full --strict
@@ -248,6 +275,7 @@ ifeq ($(ARGS),)
 	$(MAKE) --no-print-directory test-upgrade
 	$(MAKE) --no-print-directory test-install
 	$(MAKE) --no-print-directory test-mariadb
+	$(MAKE) --no-print-directory test-drivers
 endif
 	$(MAKE) --no-print-directory test-postgres
 	$(MAKE) --no-print-directory test-postgres PG=17

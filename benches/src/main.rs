@@ -21,6 +21,7 @@ mod disk;
 mod failover;
 mod filled;
 mod flood;
+mod forwarding;
 mod global;
 mod grey;
 // The end-to-end suites' own: nothing may depend on their crate.
@@ -148,6 +149,8 @@ enum Command {
     Attach(attach::Arguments),
     /// How long after a commit a replica shows it, beside stock streaming replication.
     Lag(lag::Arguments),
+    /// Plain reads on a replica that forwards writes, beside another build.
+    Forwarding(forwarding::Arguments),
     /// A second region: lag, bytes, CPU, a partition, switchover and failover, beside a stock standby.
     Global(global::Arguments),
     /// Backup, restore and clones, beside pgBackRest on the same object store.
@@ -183,6 +186,7 @@ fn main() -> Result<()> {
         Some(Command::Backup(arguments)) => return backup::run(arguments, &mut report),
         Some(Command::Import(arguments)) => return import::run(arguments, &mut report),
         Some(Command::Global(arguments)) => return global::run(arguments, &mut report),
+        Some(Command::Forwarding(arguments)) => return forwarding::run(arguments, &mut report),
         Some(Command::Lag(arguments)) => return lag::run(arguments, &mut report),
         Some(Command::Mysql(arguments)) => return mysql::run(arguments),
         None => {}

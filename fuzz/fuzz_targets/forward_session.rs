@@ -8,6 +8,7 @@ use forward::sql::{Lexer, classify};
 use fuzz::within;
 use libfuzzer_sys::fuzz_target;
 use pgwire::frames::{Frames, Piece, message};
+use pgwire::report::REPORT;
 
 fn check_text(text: &[u8]) {
     for standard_strings in [true, false] {
@@ -24,7 +25,9 @@ fn check_text(text: &[u8]) {
 
 /// Each line is an event: its source, a message type and a body.
 fn check_session(input: &[u8]) {
-    let mut session = Session::new();
+    // A report of an idle session with its settings.
+    let login = [message(REPORT, &[b"i\x01", &[0; 20]])];
+    let mut session = Session::from_login(&login);
     for line in input.split(|byte| *byte == b'\n') {
         let [source, kind, body @ ..] = line else { continue };
         let bytes = message(*kind, &[body]);
@@ -33,7 +36,7 @@ fn check_session(input: &[u8]) {
             b'w' => session.on_server(Side::Writer, Piece::Whole(&bytes)),
             b'l' => session.on_lost(Side::Writer),
             b'x' => session.on_cancel(),
-            b'p' => session.on_pause(),
+            b'p' => session.on_writer_unused(),
             _ => session.on_client(&bytes),
         }
         loop {
@@ -41,7 +44,8 @@ fn check_session(input: &[u8]) {
                 Step::Receive => break,
                 Step::Close => return,
                 Step::Connect if kind % 4 == 0 => session.fail("08001", "no writer", ""),
-                Step::Connect => session.on_connected(),
+                Step::Connect if kind % 4 == 1 => session.on_connected(),
+                Step::Connect => session.on_writer_login(&login),
                 Step::Replay { .. } => session.on_replay(kind % 2 == 0),
             }
         }

@@ -19,6 +19,13 @@ pub struct BackendTypes {
     pub first_auxiliary: Option<c_int>,
 }
 
+/// `GUC_NO_RESET_ALL`, `GUC_CUSTOM_PLACEHOLDER` and `GUC_SUPERUSER_ONLY`.
+pub struct SettingFlags {
+    pub no_reset_all: c_int,
+    pub placeholder: c_int,
+    pub superuser_only: c_int,
+}
+
 /// How a new backend learns whether the postmaster takes connections.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Admission {
@@ -49,6 +56,11 @@ pub struct Abi {
     pub backend_types: BackendTypes,
     /// Offset of `dead_tuples` in `PgStatShared_Relation`.
     pub dead_tuples_at: usize,
+    /// Offset of `utilityStmt` in `PlannedStmt`.
+    pub utility_at: usize,
+    /// The system cache `PROCOID`.
+    pub function_cache: c_int,
+    pub setting_flags: SettingFlags,
 }
 
 /// This program's interface. A program that is not a server counts as PostgreSQL 15.

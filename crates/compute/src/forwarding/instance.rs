@@ -10,9 +10,11 @@ use forward::session::Event;
 use forward::{Cluster, Replay, Writer};
 use pgwire::routed::{ACCEPTED, NOTE_BYTES, Note, Preamble, encode_address};
 use prometheus_client::metrics::counter::Counter;
+use rustix::process::{Pid, Signal, kill_process};
 use telemetry::Metrics;
 use tls::{Channel, Expect};
 
+use super::position::WriterPosition;
 use super::target::Target;
 use crate::daemon::host::Host;
 use crate::daemon::region;
@@ -29,6 +31,7 @@ pub(super) struct Instance {
     worker: Worker,
     pgdata: PathBuf,
     replay: Mutex<Option<(Instant, Replay)>>,
+    writer_position: WriterPosition,
     local: Counter,
     forwarded: Counter,
     retried: Counter,
@@ -43,6 +46,7 @@ impl Instance {
             worker: host.server.worker(),
             pgdata: host.server.pgdata(),
             replay: Mutex::default(),
+            writer_position: WriterPosition::default(),
             local: metrics.counter(
                 "forward_local_requests",
                 "Requests that write forwarding sent to this replica",
@@ -81,6 +85,17 @@ impl Cluster for Instance {
             *last = replay.map(|replay| (Instant::now(), replay));
         }
         last.map(|(_, replay)| replay)
+    }
+
+    fn writer_position(&self) -> Option<u64> {
+        self.writer_position.get(self.target.relay()?)
+    }
+
+    fn cancel_backend(&self, process: u32) {
+        let process = i32::try_from(process).ok().and_then(Pid::from_raw);
+        if let Some(Err(error)) = process.map(|process| kill_process(process, Signal::INT)) {
+            tracing::debug!(%error, "cannot cancel a backend");
+        }
     }
 
     fn certificate_files(&self) -> (PathBuf, PathBuf) {

@@ -3,9 +3,10 @@
 //! - D110: a replica's backend lends its client here before reading from it (`shim` L60). So there is no further
 //!   port, routers need no change, and PostgreSQL's limit on connections bounds the threads.
 //!
-//! Reading order: here, `target` (where the writer is), `instance` (the rest that the proxy asks for).
+//! Reading order: here, `target` (where the writer is), `position` (how far it is), `instance` (the rest that the proxy asks for).
 
 mod instance;
+mod position;
 mod target;
 
 use std::io::{self, Read as _};
@@ -25,7 +26,7 @@ use telemetry::Metrics;
 use crate::daemon::config::ComputeConfig;
 use crate::daemon::host::Host;
 use crate::daemon::options::ComputeOptions;
-pub(crate) use target::follow;
+pub(crate) use target::{follow, follow_relay};
 
 /// Pause when no connection can be accepted.
 const ACCEPT_AGAIN_AFTER: Duration = Duration::from_millis(200);

@@ -15,6 +15,8 @@ const RETRY_AFTER: Duration = Duration::from_millis(200);
 
 /// A process runs one daemon, whose volume changes only by a rewind or a reseeding.
 static VOLUME: Mutex<Option<VolumeId>> = Mutex::new(None);
+/// The relay of the writer that this replica follows.
+static RELAY: Mutex<Option<String>> = Mutex::new(None);
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
@@ -25,10 +27,24 @@ pub(crate) fn follow(volume: VolumeId) {
     *lock(&VOLUME) = Some(volume);
 }
 
+/// Names the relay of the writer that this replica follows.
+pub(crate) fn follow_relay(address: Option<String>) {
+    *lock(&RELAY) = address;
+}
+
+/// A writer's relay.
+#[derive(Clone, PartialEq, Eq)]
+pub(super) struct Relay {
+    pub address: String,
+    /// The name of its volume, if it is in another region.
+    pub volume: Option<String>,
+}
+
 /// The primary region, as a secondary knows it.
 struct Remote {
     term: u64,
     writer: Option<Writer>,
+    relay: Option<Relay>,
 }
 
 impl Remote {
@@ -37,9 +53,11 @@ impl Remote {
         let follows = view.state() == RegionState::Secondary;
         let added_latency = Duration::from_millis(view.config.simulated_latency_ms);
         let writer = view.primary_writer().filter(|writer| follows && writer.ready);
+        let volume = view.config.region(view.config.primary()).map(|region| region.volume.clone());
+        let relay = writer.map(|writer| Relay { address: writer.relay.clone(), volume });
         let writer =
             writer.map(|writer| Writer { address: writer.endpoint.clone(), added_latency });
-        Remote { term: view.config.term().saturating_add(1), writer }
+        Remote { term: view.config.term().saturating_add(1), writer, relay }
     }
 }
 
@@ -54,6 +72,11 @@ impl Target {
         lock(&self.remote)
             .as_ref()
             .map_or_else(|| lock(&self.local).clone(), |it| it.writer.clone())
+    }
+
+    pub fn relay(&self) -> Option<Relay> {
+        let local = || lock(&RELAY).clone().map(|address| Relay { address, volume: None });
+        lock(&self.remote).as_ref().map_or_else(local, |remote| remote.relay.clone())
     }
 
     /// Zero while this region writes, because a failover within a region loses nothing.

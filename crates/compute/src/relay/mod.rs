@@ -3,7 +3,7 @@
 //! - D39: PostgreSQL takes a superuser without a password through its own socket only. A replica calls the daemon
 //!   here, which passes on what a replica has to say ([`allowlist`]) and nothing else: it can read the log, as it can
 //!   at the storage nodes, and change nothing. With TLS the caller must be an instance of the same volume, and reaches
-//!   the relay through its own daemon's `tunnel`.
+//!   the relay through its own daemon's `tunnel`. An instance in another region may only ask for the durable position.
 
 pub mod allowlist;
 mod answers;
@@ -106,12 +106,19 @@ impl Service for Target {
 fn relay(caller: &Channel, target: &Target) -> Result<(), Ended> {
     let user = if target.worker.is_some() { seam::worker::REPLICATION_USER } else { "postgres" };
     let packet = first_packet(caller)?;
-    transport::authorize(caller, &Vec::new)
-        .map_err(|message| Ended::Refused { sqlstate: "28000", message })?;
+    if let Err(message) = transport::authorize(caller, &Vec::new) {
+        // A replica in another region may ask for the position, and for nothing else.
+        let is_asking = matches!(admit_as(&packet, user), Ok((Purpose::Questions, _)));
+        let Some(worker) = target.worker.as_ref().filter(|_| is_asking && is_peer(caller)) else {
+            return Err(Ended::Refused { sqlstate: "28000", message });
+        };
+        caller.clear_deadline()?;
+        return answer(caller, worker, |query| query == allowlist::DURABLE);
+    }
     let (purpose, greeting) = admit_as(&packet, user)?;
     caller.clear_deadline()?;
     if let (Purpose::Questions, Some(worker)) = (purpose, &target.worker) {
-        return answer(caller, worker);
+        return answer(caller, worker, |_| true);
     }
     let server = UnixStream::connect(&target.socket).map_err(|error| Ended::Refused {
         sqlstate: "57P03",
@@ -132,12 +139,21 @@ fn relay(caller: &Channel, target: &Target) -> Result<(), Ended> {
 }
 
 /// Serves a replica's daemon in the server's place.
-fn answer(caller: &Channel, worker: &Worker) -> Result<(), Ended> {
+fn is_peer(caller: &Channel) -> bool {
+    let identities = tls::installed().zip(caller.identity());
+    identities.is_some_and(|(own, who)| crate::daemon::region::is_peer(own.identity(), &who))
+}
+
+fn answer(caller: &Channel, worker: &Worker, may_ask: fn(&str) -> bool) -> Result<(), Ended> {
     let mut to = caller;
     to.write_all(&replies::welcome())?;
     listen(Purpose::Questions, caller, |head, body| {
         let ([b'Q', ..], [query @ .., 0]) = (head, body) else { return Err(Ended::Gone) };
-        let rows = answers::rows(worker, &String::from_utf8_lossy(query));
+        let query = String::from_utf8_lossy(query);
+        if !may_ask(&query) {
+            return Err(Refused::Statement.into());
+        }
+        let rows = answers::rows(worker, &query);
         let unavailable = |error| Ended::Unavailable(format!("{error:#}"));
         Ok(to.write_all(&replies::result(&rows.map_err(unavailable)?))?)
     })

@@ -88,6 +88,7 @@ impl Measuring {
                 continue;
             }
             let relay = self.pulse.writer().map(|writer| writer.relay);
+            crate::forwarding::follow_relay(relay.clone());
             if session.as_ref().map(|(of, _)| of) != relay.as_ref() {
                 session = relay.and_then(|at| Some((at.clone(), connect(at)?)));
             }

@@ -1,25 +1,23 @@
-//! Cancel requests (F9). A client knows only the replica's key; this finds its session, and the writer's key.
+//! Cancel requests (F9). This finds a client's session by the key that it was given, and so each server's key.
 
 use std::collections::HashMap;
 use std::io::{self, Read as _, Write as _};
 use std::net::{SocketAddr, TcpStream};
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 
+use super::lock;
 use super::writer::CONNECT_WITHIN;
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 #[derive(Default)]
-struct Shared {
+pub(super) struct Shared {
+    pub replica_key: Vec<u8>,
     is_canceled: AtomicBool,
     /// The writer's address and key.
     writer: Mutex<Option<(SocketAddr, Vec<u8>)>>,
 }
 
-/// The sessions, by the replica's cancel key.
+/// The sessions, by their clients' keys.
 #[derive(Default)]
 pub(super) struct Sessions(Mutex<HashMap<Vec<u8>, Arc<Shared>>>);
 
@@ -31,17 +29,22 @@ pub(super) struct Registration<'a> {
 }
 
 impl Sessions {
-    pub fn register(&self, key: Vec<u8>) -> Registration<'_> {
-        let shared = Arc::<Shared>::default();
+    pub fn register(&self, key: Vec<u8>, replica_key: Vec<u8>) -> Registration<'_> {
+        let shared = Arc::new(Shared { replica_key, ..Shared::default() });
         lock(&self.0).insert(key.clone(), Arc::clone(&shared));
         Registration { sessions: self, key, shared }
     }
 
+    pub fn find(&self, key: &[u8]) -> Option<Arc<Shared>> {
+        lock(&self.0).get(key).cloned()
+    }
+}
+
+impl Shared {
     /// Returns when the writer has taken note. An idle backend ignores the request.
-    pub fn cancel(&self, key: &[u8]) {
-        let Some(shared) = lock(&self.0).get(key).cloned() else { return };
-        shared.is_canceled.store(true, SeqCst);
-        let Some((address, key)) = lock(&shared.writer).clone() else { return };
+    pub fn cancel(&self) {
+        self.is_canceled.store(true, SeqCst);
+        let Some((address, key)) = lock(&self.writer).clone() else { return };
         if let Err(error) = send(address, &key) {
             tracing::debug!(%error, "cannot forward a cancel request");
         }

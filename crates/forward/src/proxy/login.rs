@@ -3,14 +3,16 @@
 use std::io;
 use std::time::Duration;
 
-use pgwire::frames::{body, kind, string};
+use pgwire::frames::{body, kind, message, string};
 use pgwire::messages::fatal;
-use pgwire::startup::{ALPN, Asked, Packet, cancel_request, is_direct_tls, options, parse};
+use pgwire::report::{REPORT, REQUEST};
+use pgwire::startup::{ALPN, Asked, Packet, cancel, cancel_request, is_direct_tls, options, parse};
 use rustls::ServerConnection;
 use zeroize::Zeroizing;
 
+use super::catch_up::Account;
 use super::scram::{Keys, Transcript};
-use super::stream::{Patience, Stream, poll};
+use super::stream::{LOGIN_BYTES_MAX, Patience, Stream, poll};
 use super::{Proxy, Verifier, tls};
 
 /// The largest `authentication_timeout`. The replica's own ends a login earlier.
@@ -31,7 +33,7 @@ pub(super) enum Opened {
     Finished,
 }
 
-/// A client that the replica has accepted. It has been sent everything except `ReadyForQuery`.
+/// A client that the replica has accepted. It has been sent everything except `BackendKeyData` and `ReadyForQuery`.
 #[derive(Default)]
 pub(super) struct Login {
     pub startup: Vec<u8>,
@@ -39,8 +41,8 @@ pub(super) struct Login {
     /// None unless it authenticated with SCRAM.
     pub keys: Option<Keys>,
     pub cancel_key: Vec<u8>,
-    /// The replica's `ParameterStatus` messages.
-    pub parameters: Vec<Vec<u8>>,
+    /// The replica's `ParameterStatus` messages and reports.
+    pub messages: Vec<Vec<u8>>,
 }
 
 /// The code and the data of an `Authentication` message.
@@ -63,10 +65,13 @@ pub(super) fn open(
         encrypt_directly(proxy, client, replica, patience)?;
     }
     loop {
-        if let Some((key, length)) = cancel_request(client.input.unread()) {
-            let (key, packet) = (key.to_vec(), &client.input.unread()[..length]);
-            replica.send(packet);
-            proxy.sessions.cancel(&key);
+        if let Some((key, _)) = cancel_request(client.input.unread()) {
+            let session = proxy.sessions.find(key);
+            // The replica logs a wrong key.
+            replica.send(&cancel(session.as_ref().map_or(key, |session| &session.replica_key)));
+            if let Some(session) = session {
+                session.cancel();
+            }
             // The client waits for the end of this connection, so that the request cannot hit a later statement.
             replica.until(patience, |replica| Ok(replica.is_ended.then_some(())))?;
             return Ok(Opened::Finished);
@@ -86,17 +91,19 @@ pub(super) fn open(
         match packet {
             Packet::Tls if client.tls.is_none() => encrypt(proxy, client, replica, patience)?,
             Packet::Tls | Packet::Gss => client.send(b"N"),
-            _ => {
+            _ if is_replication(&bytes) => {
                 replica.send(&bytes);
-                if is_replication(&bytes) {
-                    return Ok(Opened::Replication);
-                }
-                let login = Login {
-                    startup: bytes,
-                    is_encrypted: client.tls.is_some(),
-                    ..Login::default()
-                };
-                return authenticate(client, replica, login, verifier, patience);
+                return Ok(Opened::Replication);
+            }
+            _ => {
+                let account = Account::of(&bytes);
+                proxy.catch_up.wait(&*proxy.cluster, proxy.timeouts, &account);
+                replica.send(&with_request(&bytes));
+                let is_encrypted = client.tls.is_some();
+                let login = Login { startup: bytes, is_encrypted, ..Login::default() };
+                let opened = authenticate(client, replica, login, verifier, patience);
+                proxy.catch_up.note(account, matches!(opened, Ok(Opened::Session(_))));
+                return opened;
             }
         }
     }
@@ -163,6 +170,14 @@ fn encrypt_directly(
     }
 }
 
+/// The startup packet, with the request for reports as its last option.
+fn with_request(startup: &[u8]) -> Vec<u8> {
+    let (name, value) = REQUEST;
+    let given = startup.get(4..startup.len() - 1).unwrap_or_default();
+    // A startup packet is a message without a type.
+    message(0, &[given, name.as_bytes(), b"\0", value.as_bytes(), b"\0\0"]).split_off(1)
+}
+
 fn is_replication(startup: &[u8]) -> bool {
     let is_off = |value: &[u8]| {
         let value = value.to_ascii_lowercase();
@@ -191,8 +206,15 @@ fn authenticate(
                 }
             }
             match kind(&message) {
-                b'K' => login.cancel_key = body(&message).to_vec(),
-                b'S' => login.parameters.push(message.clone()),
+                b'K' => {
+                    login.cancel_key = body(&message).to_vec();
+                    continue;
+                }
+                REPORT => {
+                    login.messages.push(message);
+                    continue;
+                }
+                b'S' => login.messages.push(message.clone()),
                 b'Z' => {
                     client.send(&replies);
                     if !transcript.client_final.is_empty() {
@@ -212,7 +234,7 @@ fn authenticate(
         // Anything but an answer to the replica stays for the session.
         while step.is_some_and(|step| step != AUTHENTICATED)
             && client.input.unread().first() == Some(&b'p')
-            && let Some(message) = client.login_message()?
+            && let Some(message) = client.message(LOGIN_BYTES_MAX)?
         {
             let body = body(&message);
             match step {
@@ -229,8 +251,8 @@ fn authenticate(
         if client.is_ended || replica.is_ended {
             return Ok(Opened::Finished);
         }
-        let reads_client = client.input.unread().len() <= 2 * super::stream::LOGIN_BYTES_MAX
-            && !replica.is_congested();
+        let reads_client =
+            client.input.unread().len() <= 2 * LOGIN_BYTES_MAX && !replica.is_congested();
         poll(&mut [(&mut *client, reads_client), (&mut *replica, true)], Some(patience.slice()?))?;
     }
 }

@@ -1,10 +1,12 @@
 //! The I/O around a [`Session`](crate::session::Session): one thread for each client, with up to three sockets.
 //!
-//! Reading order: here (the interface), `stream`, `tls`, `scram`, `login` (the client at the replica), `writer` (the
-//! proxy at the writer), `cancel`, `serve`.
+//! Reading order: here (the interface), `stream`, `tls`, `scram`, `catch_up` and `login` (the client at the replica),
+//! `writer` (the proxy at the writer), `process_id`, `cancel`, `serve`.
 
 mod cancel;
+mod catch_up;
 mod login;
+mod process_id;
 mod scram;
 mod serve;
 mod stream;
@@ -15,11 +17,16 @@ use std::io;
 use std::net::{SocketAddr, TcpStream};
 use std::os::fd::OwnedFd;
 use std::path::PathBuf;
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use crate::session::Event;
 use login::Opened;
 use stream::Stream;
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
 
 /// Where writes go.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -49,6 +56,14 @@ pub trait Cluster: Send + Sync {
 
     /// The replica's position; none if it does not answer.
     fn replay(&self) -> Option<Replay>;
+
+    /// The end of the writer's durable WAL at some moment during this call; none if that cannot be had soon.
+    fn writer_position(&self) -> Option<u64> {
+        None
+    }
+
+    /// Cancels the statement of the replica's backend with this process ID.
+    fn cancel_backend(&self, _process: u32) {}
 
     /// The PEM files with the replica's certificate chain and its key.
     fn certificate_files(&self) -> (PathBuf, PathBuf);
@@ -99,14 +114,23 @@ pub struct Proxy {
     timeouts: Timeouts,
     certificate: tls::ServerCertificate,
     sessions: cancel::Sessions,
+    catch_up: catch_up::CatchUp,
+    early_logins: process_id::EarlyLogins,
 }
 
 impl Proxy {
     /// A proxy without sessions.
     #[must_use]
     pub fn new(cluster: impl Cluster + 'static, timeouts: Timeouts) -> Proxy {
-        let (certificate, sessions) = Default::default();
-        Proxy { cluster: Box::new(cluster), timeouts, certificate, sessions }
+        let (certificate, sessions, catch_up, early_logins) = Default::default();
+        Proxy {
+            cluster: Box::new(cluster),
+            timeouts,
+            certificate,
+            sessions,
+            catch_up,
+            early_logins,
+        }
     }
 
     /// Serves a connection to its end, on the calling thread.

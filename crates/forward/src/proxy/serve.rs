@@ -7,6 +7,7 @@ use pgwire::frames::{BadLength, message};
 
 use super::cancel::Registration;
 use super::login::Login;
+use super::process_id;
 use super::stream::{Patience, Stream, poll};
 use super::writer::{self, Failure, Link, Origin};
 use super::{Proxy, Replay};
@@ -14,15 +15,15 @@ use crate::session::{MESSAGE_BYTES_MAX, Session, Side, Step};
 
 /// How often a session that has used the writer checks whether that has changed.
 const CHECK_EVERY: Duration = Duration::from_millis(250);
-/// Silence after which the session uses the time to read the writer's position.
-const PAUSE: Duration = Duration::from_millis(20);
+/// The same for one that is only connected to it.
+const CHECK_UNUSED_EVERY: Duration = Duration::from_secs(30);
 /// Between two attempts to connect.
 const RETRY_AFTER: Duration = Duration::from_millis(100);
 /// Between two looks at the replica's position.
 const REPLAY_POLL: Duration = Duration::from_millis(1);
 /// A writer that takes longer to answer one of the proxy's queries is taken for dead.
 const ANSWER_WITHIN: Duration = Duration::from_secs(10);
-/// An unused connection to the writer is closed after this long, unless the session depends on it.
+/// An unused connection to the writer may be closed after this long, unless the session depends on it.
 const RELEASE_AFTER: Duration = Duration::from_secs(300);
 
 struct Serving<'a> {
@@ -50,9 +51,11 @@ pub(super) fn run(
     mut login: Login,
     origin: Origin,
 ) -> io::Result<()> {
-    let mut session = Session::new();
-    std::mem::take(&mut login.parameters).iter().for_each(|status| session.on_parameter(status));
-    let registration = proxy.sessions.register(login.cancel_key.clone());
+    let mut session = Session::from_login(&std::mem::take(&mut login.messages));
+    let link = proxy.early_logins.connect(&*proxy.cluster, &mut session, (&login, origin));
+    let key = process_id::cancel_key(&session, &login.cancel_key, link.as_ref());
+    client.send(&message(b'K', &[&key]));
+    let registration = proxy.sessions.register(key, login.cancel_key.clone());
     let now = Instant::now();
     let mut serving = Serving {
         proxy,
@@ -68,6 +71,9 @@ pub(super) fn run(
         checked_at: now,
         has_answered: true,
     };
+    if let Some(link) = link {
+        serving.keep(link);
+    }
     let ended = serving.run();
     serving.disconnect();
     serving.replica.send(&message(b'X', &[]));
@@ -88,6 +94,9 @@ impl Serving<'_> {
             // A promoted replica serves reads without the wait for replay, which would notice this too.
             self.check_term();
             let step = self.session.advance();
+            if self.term.is_none() && self.session.has_relied_on_writer() {
+                self.term = self.link.as_ref().map(|link| link.term);
+            }
             self.send();
             match step {
                 Step::Receive => self.wait()?,
@@ -107,6 +116,12 @@ impl Serving<'_> {
             feed(&mut self.session, Side::Writer, &mut link.stream);
         }
         feed(&mut self.session, Side::Replica, self.replica);
+        if self.session.take_replica_cancel()
+            && !self.replica.is_ended
+            && let Some(process) = self.login.cancel_key.first_chunk()
+        {
+            self.proxy.cluster.cancel_backend(u32::from_be_bytes(*process));
+        }
         loop {
             match self.client.input.message(MESSAGE_BYTES_MAX) {
                 Ok(Some(message)) => self.session.on_client(message),
@@ -145,9 +160,10 @@ impl Serving<'_> {
     }
 
     fn wait(&mut self) -> io::Result<()> {
-        let timeout = match self.session.wants_pause() {
-            true => Some(PAUSE.saturating_sub(self.used_at.elapsed())),
-            false => self.term.map(|_| CHECK_EVERY),
+        let timeout = if self.term.is_some() || self.session.is_asking_writer() {
+            Some(CHECK_EVERY)
+        } else {
+            self.link.as_ref().map(|_| CHECK_UNUSED_EVERY)
         };
         let writer = self.link.as_mut().map(|link| &mut link.stream);
         let is_congested =
@@ -159,9 +175,6 @@ impl Serving<'_> {
         ];
         streams.extend(writer.map(|writer| (writer, reads_servers)));
         poll(&mut streams, timeout)?;
-        if self.used_at.elapsed() >= PAUSE && self.client.input.unread().is_empty() {
-            self.session.on_pause();
-        }
         if self.checked_at.elapsed() >= CHECK_EVERY {
             self.checked_at = Instant::now();
             self.check_writer();
@@ -172,18 +185,15 @@ impl Serving<'_> {
     /// Gives up a writer that has been replaced, hangs, or is no longer needed.
     fn check_writer(&mut self) {
         let (true, Some(link)) = (self.check_term(), &self.link) else { return };
-        let is_replaced =
-            self.proxy.cluster.writer().is_some_and(|now| now.address != link.writer.address);
-        let limit = if self.session.is_asking_writer() {
-            ANSWER_WITHIN
-        } else if self.session.depends_on_writer() {
-            Duration::MAX
-        } else {
-            RELEASE_AFTER
-        };
+        let cluster = &self.proxy.cluster;
+        let is_replaced = link.term != cluster.term()
+            || cluster.writer().is_some_and(|now| now.address != link.writer.address);
         let is_silent = link.stream.input.unread().is_empty() && !self.client.is_congested();
-        if is_replaced || is_silent && self.used_at.elapsed() > limit {
+        let is_silent_for = |limit| is_silent && self.used_at.elapsed() > limit;
+        if is_replaced || self.session.is_asking_writer() && is_silent_for(ANSWER_WITHIN) {
             self.session.on_lost(Side::Writer);
+        } else if is_silent_for(RELEASE_AFTER) && !self.session.depends_on_writer() {
+            self.session.on_writer_unused();
         }
     }
 
@@ -214,15 +224,18 @@ impl Serving<'_> {
                 let is_replaced = || cluster.writer().is_some_and(|now| now.address != address);
                 let gives_up = || self.registration.is_canceled() || is_replaced();
                 let (client, settings) =
-                    ((&self.login, self.origin), self.session.startup_settings());
+                    ((&self.login, self.origin), self.session.startup_options());
                 match writer::connect(
                     cluster,
-                    writer,
+                    (writer, term),
                     client,
                     &settings,
                     Patience { until, gives_up: &gives_up },
                 ) {
-                    Ok(link) => return self.on_connected(link, term),
+                    Ok(mut link) => {
+                        self.session.on_writer_login(&std::mem::take(&mut link.reports));
+                        return self.keep(link);
+                    }
                     Err(Failure::Unavailable(why)) => trouble = format!("{address}: {why}"),
                     Err(Failure::Refused { sqlstate, text, hint }) => {
                         return self.session.fail(&sqlstate, &text, hint);
@@ -236,12 +249,9 @@ impl Serving<'_> {
         }
     }
 
-    fn on_connected(&mut self, link: Link, term: u64) {
+    fn keep(&mut self, link: Link) {
         self.registration.set_writer(Some((link.resolved, link.cancel_key.clone())));
         (self.link, self.used_at, self.has_answered) = (Some(link), Instant::now(), true);
-        self.term.get_or_insert(term);
-        self.session.on_connected();
-        self.check_term();
     }
 
     fn disconnect(&mut self) {

@@ -14,7 +14,9 @@ pub(super) const LAST_BYTES_WITHIN: Duration = Duration::from_secs(10);
 /// A stream with more unsent bytes than this stops the reading of those that feed it.
 const BACKLOG_BYTES_MAX: usize = 256 << 10;
 const READ_BYTES: usize = 32 << 10;
-/// Longest message during a login.
+/// Longest message of a server's during a login: a report of a setting.
+const SERVER_LOGIN_BYTES_MAX: usize = 2 << 20;
+/// Longest message of a client's during a login.
 pub(super) const LOGIN_BYTES_MAX: usize = 64 << 10;
 /// How often a wait checks whether it is still wanted.
 const CHECK_EVERY: Duration = Duration::from_millis(100);
@@ -162,9 +164,13 @@ impl Stream {
         }
     }
 
-    /// The next message of a login, if it has arrived.
+    /// A server's next message of a login, if it has arrived.
     pub fn login_message(&mut self) -> io::Result<Option<Vec<u8>>> {
-        Ok(self.input.message(LOGIN_BYTES_MAX).map_err(invalid)?.map(<[u8]>::to_vec))
+        self.message(SERVER_LOGIN_BYTES_MAX)
+    }
+
+    pub fn message(&mut self, bytes_max: usize) -> io::Result<Option<Vec<u8>>> {
+        Ok(self.input.message(bytes_max).map_err(invalid)?.map(<[u8]>::to_vec))
     }
 
     /// Sends what is left, for a limited time, and ends the connection even if others have the socket too.

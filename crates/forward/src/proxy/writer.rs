@@ -6,6 +6,7 @@ use std::net::{SocketAddr, TcpStream, ToSocketAddrs as _};
 use std::time::Duration;
 
 use pgwire::frames::{body, field, kind, message};
+use pgwire::report::REPORT;
 use pgwire::startup::options;
 use rustix::net::sockopt;
 
@@ -33,6 +34,10 @@ pub(super) struct Link {
     pub writer: Writer,
     pub resolved: SocketAddr,
     pub cancel_key: Vec<u8>,
+    /// The term in which it began.
+    pub term: u64,
+    /// What the preload library has reported at login.
+    pub reports: Vec<Vec<u8>>,
 }
 
 pub(super) enum Failure {
@@ -60,9 +65,9 @@ fn refused(text: &str, hint: &'static str) -> Failure {
 
 pub(super) fn connect(
     cluster: &dyn Cluster,
-    writer: Writer,
+    (writer, term): (Writer, u64),
     (login, origin): (&Login, Origin),
-    settings: &[(&str, &str)],
+    settings: &[(Vec<u8>, Vec<u8>)],
     patience: Patience<'_>,
 ) -> Result<Link, Failure> {
     let mut attempts =
@@ -82,8 +87,8 @@ pub(super) fn connect(
         binding = Some(tls::end_point(&tls::request(&mut stream, patience)?.ok_or_else(off)?));
     }
     stream.send(&startup(&login.startup, settings));
-    let cancel_key = authenticate(&mut stream, login, binding.as_deref(), patience)?;
-    Ok(Link { stream, writer, resolved, cancel_key })
+    let (cancel_key, reports) = authenticate(&mut stream, login, binding.as_deref(), patience)?;
+    Ok(Link { stream, writer, resolved, cancel_key, term, reports })
 }
 
 fn configure(socket: &TcpStream) -> io::Result<()> {
@@ -95,9 +100,9 @@ fn configure(socket: &TcpStream) -> io::Result<()> {
 }
 
 /// The client's startup packet without protocol extensions, and with these settings last.
-fn startup(packet: &[u8], settings: &[(&str, &str)]) -> Vec<u8> {
+fn startup(packet: &[u8], settings: &[(Vec<u8>, Vec<u8>)]) -> Vec<u8> {
     let given = options(packet).filter(|(name, _)| !name.starts_with(b"_pq_."));
-    let added = settings.iter().map(|(name, value)| (name.as_bytes(), value.as_bytes()));
+    let added = settings.iter().map(|(name, value)| (&name[..], &value[..]));
     let mut parts: Vec<&[u8]> = vec![PROTOCOL_3_0];
     given.chain(added).for_each(|(name, value)| parts.extend([name, b"\0", value, b"\0"]));
     parts.push(b"\0");
@@ -105,13 +110,13 @@ fn startup(packet: &[u8], settings: &[(&str, &str)]) -> Vec<u8> {
     message(0, &parts).split_off(1)
 }
 
-/// Answers the writer until it is ready; returns the session's cancel key.
+/// Answers the writer until it is ready; returns the session's cancel key and its reports.
 fn authenticate(
     stream: &mut Stream,
     login: &Login,
     binding: Option<&[u8]>,
     patience: Patience<'_>,
-) -> Result<Vec<u8>, Failure> {
+) -> Result<(Vec<u8>, Vec<Vec<u8>>), Failure> {
     let unverified = || {
         refused(
             "the server has not proved that it knows this role's password",
@@ -120,7 +125,7 @@ fn authenticate(
     };
     let must_bind = login.keys.as_ref().is_some_and(|keys| keys.is_bound);
     let (mut exchange, mut is_verified) = (None, false);
-    let (mut is_accepted, mut cancel_key) = (false, Vec::new());
+    let (mut is_accepted, mut cancel_key, mut reports) = (false, Vec::new(), Vec::new());
     loop {
         let reply = stream.until(patience, Stream::login_message)?;
         match (authentication(&reply), &login.keys, &mut exchange) {
@@ -164,7 +169,9 @@ fn authenticate(
             }
             (None, ..) => match kind(&reply) {
                 b'K' => cancel_key = body(&reply).to_vec(),
-                b'Z' => return if is_accepted { Ok(cancel_key) } else { Err(unverified()) },
+                REPORT => reports.push(reply),
+                b'Z' if is_accepted => return Ok((cancel_key, reports)),
+                b'Z' => return Err(unverified()),
                 b'E' => return Err(failure(&reply)),
                 _ => {}
             },
@@ -180,6 +187,10 @@ fn failure(error: &[u8]) -> Failure {
         "57P01" | "57P02" | "57P03" | "" => Failure::Unavailable(text),
         "28P01" => {
             Failure::Refused { sqlstate, text, hint: "If the password has changed, reconnect." }
+        }
+        "42501" => {
+            let hint = "If the role's rights or default settings have changed, reconnect.";
+            Failure::Refused { sqlstate, text, hint }
         }
         _ => Failure::Refused { sqlstate, text, hint: "" },
     }

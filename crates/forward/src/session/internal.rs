@@ -1,25 +1,54 @@
 //! The proxy's own queries. They run in the client's sessions, with its rights, only between transactions, and the
 //! client sees nothing of them.
 
-use pgwire::frames::{columns, field, kind, message, report};
+use std::collections::VecDeque;
 
+use pgwire::frames::{body, columns, field, kind, message};
+use pgwire::report::Origin;
+
+use super::reports::Reports;
+use super::settings::{Defaults, from_hex};
+use super::statement::{self, Description};
+use super::statements::Name;
 use super::{Session, Side};
-use crate::sql::CONSISTENCY;
 
 /// A standby refuses every query if the session's default isolation level is serializable.
 const PREFIX: &str = "/* sixfold */ SET TRANSACTION ISOLATION LEVEL READ COMMITTED; ";
-const POSITION: &str = "SELECT pg_catalog.pg_current_wal_flush_lsn(), \
-    pg_catalog.pg_current_wal_insert_lsn(), pg_catalog.current_setting('synchronous_commit')";
+const POSITION: &str = "SELECT pg_catalog.pg_current_wal_flush_lsn()";
+/// The database and the user, and the defaults that they have given the session. `pg_settings` lacks custom ones.
+const DEFAULTS: &str = "WITH ids AS (SELECT d.oid AS db, r.oid AS usr \
+    FROM pg_catalog.pg_database d, pg_catalog.pg_roles r \
+    WHERE datname = pg_catalog.current_database() AND rolname = SESSION_USER), \
+    defaults AS (SELECT name, setting FROM pg_catalog.pg_settings \
+    WHERE source IN ('global', 'database', 'user', 'database user') \
+    UNION SELECT name, pg_catalog.current_setting(name, true) \
+    FROM ids, pg_catalog.pg_db_role_setting, pg_catalog.unnest(setconfig) entry, \
+    pg_catalog.split_part(entry, '=', 1) name \
+    WHERE setdatabase IN (0, db) AND setrole IN (0, usr) AND name LIKE '%.%' \
+    AND name NOT IN (SELECT name FROM pg_catalog.pg_settings)) \
+    SELECT db, usr, \
+    pg_catalog.encode(pg_catalog.convert_to(name, pg_catalog.getdatabaseencoding()), 'hex'), \
+    pg_catalog.encode(pg_catalog.convert_to(setting, pg_catalog.getdatabaseencoding()), 'hex') \
+    FROM ids LEFT JOIN defaults ON true";
+/// A request must not wait for a lock that only another statement needs.
+const WITHOUT_WAITING: &[u8] = b"SELECT pg_catalog.set_config('lock_timeout', '10ms', true)";
 const CANCELED: &str = "57014";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Purpose {
-    /// Reads the settings that routing depends on, after login.
-    Start,
-    ReadSettings,
+    /// Reads what a writer without reports would have reported at login.
+    Defaults,
     ApplySettings,
+    /// Gives the writer the statements that were prepared on the replica.
+    Prepare,
     /// Reads the writer's WAL position.
     Position,
+    /// Gets a new report from the writer.
+    Probe,
+    /// Ends a transaction in which the replica has refused a request.
+    Rollback,
+    /// Begins that transaction again.
+    Reopen,
 }
 
 /// A query that is under way.
@@ -29,23 +58,65 @@ pub(super) struct Internal {
     /// It was sent after the waiting request arrived, and for it.
     pub is_for_request: bool,
     purpose: Purpose,
-    row: Vec<u8>,
+    /// The statements that are being prepared. Each has a `ReadyForQuery` of its own.
+    statements: VecDeque<Name>,
+    description: Description,
+    rows: Vec<Vec<u8>>,
     error: Option<Vec<u8>>,
 }
 
 impl Session {
     pub(super) fn ask(&mut self, side: Side, purpose: Purpose) {
-        let query = match purpose {
-            Purpose::Start => self.settings.read_query(true),
-            Purpose::ReadSettings => self.settings.read_query(false),
-            Purpose::ApplySettings => self.settings.apply_query(side),
-            Purpose::Position => POSITION.to_owned(),
+        let query = |text: &str| message(b'Q', &[PREFIX.as_bytes(), text.as_bytes(), b"\0"]);
+        let mut statements = VecDeque::new();
+        let bytes = match purpose {
+            Purpose::Defaults => query(DEFAULTS),
+            Purpose::ApplySettings => query(&self.settings.apply_query()),
+            Purpose::Prepare => self.prepare_unsent(&mut statements),
+            Purpose::Position if self.writer.idle.is_none() => query(POSITION),
+            Purpose::Position | Purpose::Probe => message(b'S', &[]),
+            Purpose::Rollback => message(b'Q', &[b"ROLLBACK\0"]),
+            Purpose::Reopen => {
+                message(b'Q', &[self.reopening.as_deref().unwrap_or_default(), b"\0"])
+            }
         };
-        self.write_to(side, &message(b'Q', &[PREFIX.as_bytes(), query.as_bytes(), b"\0"]));
-        self.statements.lose_unnamed(side);
-        let is_for_request = !self.input.is_empty() && !self.is_discarding;
-        self.internal =
-            Some(Internal { side, is_for_request, purpose, row: Vec::new(), error: None });
+        if bytes.is_empty() {
+            return;
+        }
+        if kind(&bytes) != b'S' {
+            self.statements.lose_unnamed(side);
+        }
+        self.write_to(side, &bytes);
+        self.internal = Some(Internal {
+            side,
+            is_for_request: self.is_waiting(),
+            purpose,
+            statements,
+            description: Description::default(),
+            rows: Vec::new(),
+            error: None,
+        });
+    }
+
+    /// The messages that prepare on the writer what it lacks; adds the statements' names to `names`.
+    fn prepare_unsent(&mut self, names: &mut VecDeque<Name>) -> Vec<u8> {
+        let mut bytes = Vec::new();
+        for name in self.statements.take_unsent() {
+            let repeat = self.statements.get(&name).and_then(|known| known.repeat(self.syntax));
+            let Some([parse, describe]) = repeat else { continue };
+            let messages = [
+                statement::close(&name),
+                message(b'P', &[b"\0", WITHOUT_WAITING, &[0; 3]]),
+                message(b'B', &[&[0; 8]]),
+                message(b'E', &[&[0; 5]]),
+                parse,
+                describe,
+                message(b'S', &[]),
+            ];
+            bytes.extend(messages.concat());
+            names.push_back(name);
+        }
+        bytes
     }
 
     /// Whether the writer owes the answer to one of the proxy's queries.
@@ -54,77 +125,69 @@ impl Session {
         self.internal.as_ref().is_some_and(|internal| internal.side == Side::Writer)
     }
 
-    /// Whether [`Session::on_pause`] has something to do.
-    #[must_use]
-    pub fn wants_pause(&self) -> bool {
-        self.freshness.has_used_writer
-            && !self.freshness.has_asked
-            && self.has_writer
-            && self.is_idle()
-            && self.input.is_empty()
-            && self.internal.is_none()
-            && self.fixed_side() != Some(Side::Writer)
-            && self.settings.parameter(&CONSISTENCY) == "session"
-    }
-
-    /// The client has been silent for a moment. Reading the writer's position now saves its next read a round
-    /// trip, and lets that read succeed even if the writer has failed by then.
-    pub fn on_pause(&mut self) {
-        if self.wants_pause() {
-            self.freshness.has_asked = true;
-            self.ask(Side::Writer, Purpose::Position);
-        }
-    }
-
     pub(super) fn on_internal(&mut self, bytes: &[u8]) {
-        match (kind(bytes), &mut self.internal) {
-            (b'D', Some(internal)) => internal.row = bytes.to_vec(),
-            (b'E', Some(internal)) => internal.error = Some(bytes.to_vec()),
-            (b'Z', internal) => {
-                if let Some(internal) = internal.take() {
-                    self.finish(&internal);
+        let Some(internal) = &mut self.internal else { return };
+        match kind(bytes) {
+            b'D' => internal.rows.push(bytes.to_vec()),
+            b'E' => internal.error = Some(bytes.to_vec()),
+            b'Z' => {
+                let Some(internal) = self.internal.take() else { return };
+                let reports = std::mem::take(&mut self.reports[internal.side as usize]);
+                if internal.purpose == Purpose::Prepare {
+                    return self.on_prepared(internal);
+                }
+                if self.on_answer(&internal, reports, body(bytes)).is_none() {
+                    self.on_failure(&internal);
                 }
             }
-            _ => {}
+            _ => drop(internal.description.add(bytes)),
         }
     }
 
-    fn finish(&mut self, internal: &Internal) {
-        let row = columns(&internal.row).filter(|_| internal.error.is_none());
-        let succeeded = row.and_then(|row| self.on_row(internal, &row));
-        if succeeded.is_none() {
-            self.on_failure(internal);
+    /// A statement that has failed here is tried again when the client uses it, and then the client gets the error.
+    fn on_prepared(&mut self, mut internal: Internal) {
+        let Some(name) = internal.statements.pop_front() else { return };
+        let description = std::mem::take(&mut internal.description);
+        let fits = self.statements.get(&name).is_some_and(|known| known.fits(&description));
+        if internal.error.take().is_none() && fits {
+            self.statements.add_to(Side::Writer, name);
+        } else {
+            self.statements.add_outdated(Side::Writer, name);
         }
-        let is_read = matches!(internal.purpose, Purpose::Start | Purpose::ReadSettings);
-        if let Some((parameter, value)) = self.settings.invalid().filter(|_| is_read) {
-            let text = format!("invalid value for parameter \"{}\": \"{value}\"", parameter.name);
-            if internal.purpose == Purpose::Start {
-                return self.close(&report("FATAL", "22023", &text, &parameter.hint()));
-            }
-            let text = format!("{text}; using \"{}\"", self.settings.parameter(parameter));
-            self.deliver(&report("WARNING", "22023", &text, &parameter.hint()));
-        }
-        if internal.purpose == Purpose::Start {
-            self.deliver(&message(b'Z', &[b"I"]));
-        }
+        internal.rows.clear();
+        self.internal = Some(internal).filter(|internal| !internal.statements.is_empty());
     }
 
-    fn on_row(&mut self, internal: &Internal, row: &[Option<&[u8]>]) -> Option<()> {
+    /// Returns none if the query has failed.
+    fn on_answer(&mut self, internal: &Internal, reports: Reports, status: &[u8]) -> Option<()> {
+        let (side, idle) = (internal.side, reports.idle);
+        if internal.purpose == Purpose::ApplySettings && internal.error.is_none() {
+            return self.settings.on_applied(side, reports.into_state()).then_some(());
+        }
+        if let Some(state) = reports.into_state() {
+            self.settings.disown(side, state);
+        }
+        if internal.error.is_some() {
+            return None;
+        }
+        let rows: Vec<_> = internal.rows.iter().filter_map(|row| columns(row)).collect();
         match internal.purpose {
-            Purpose::Start | Purpose::ReadSettings => {
-                self.settings.on_read(internal.side, internal.purpose == Purpose::Start, row);
-                self.settings.changed_on = None;
+            Purpose::Defaults => {
+                let (database_and_user, defaults) = parse_defaults(&rows)?;
+                self.check_login(database_and_user, &defaults);
             }
-            Purpose::ApplySettings => self.settings.on_applied(internal.side),
             Purpose::Position => {
-                let [Some(flushed), Some(inserted), Some(mode)] = *row else { return None };
-                // An asynchronous commit may lie beyond the flush position.
-                let is_asynchronous = mode == b"off" || self.freshness.may_commit_asynchronously;
-                let position = parse_position(if is_asynchronous { inserted } else { flushed })?;
+                let reported = idle.map(|idle| idle.position);
+                let position = reported.or_else(|| parse_position((*rows.first()?.first()?)?))?;
                 self.freshness.position = self.freshness.position.max(Some(position));
-                self.freshness.has_used_writer = false;
                 self.attempt.has_position = internal.is_for_request;
             }
+            Purpose::Probe => self.writer.idle = idle.or(self.writer.idle),
+            Purpose::Reopen => {
+                (status == b"T").then_some(())?;
+                (self.active, self.in_transaction, self.reopening) = (side, true, None);
+            }
+            Purpose::ApplySettings | Purpose::Prepare | Purpose::Rollback => {}
         }
         Some(())
     }
@@ -133,24 +196,37 @@ impl Session {
         let part = |code| {
             internal.error.as_deref().map(|error| String::from_utf8_lossy(field(error, code)))
         };
-        let sqlstate = part(b'C').unwrap_or("XX000".into());
-        let text = part(b'M').unwrap_or("unexpected reply".into());
+        let (sqlstate, text) = match (part(b'C').zip(part(b'M')), internal.purpose) {
+            (Some(error), _) => error,
+            (None, Purpose::ApplySettings) => ("0P000".into(), "its role has been replaced".into()),
+            (None, _) => ("XX000".into(), "unexpected reply".into()),
+        };
+        if internal.purpose == Purpose::Defaults {
+            self.drop_writer();
+        }
         match internal.purpose {
-            // The client's cancel request has hit this query. It will be sent again.
-            Purpose::ReadSettings if text.contains("user request") => {}
-            // Only this server is known to have the right values.
-            Purpose::Start | Purpose::ReadSettings => {
-                self.settings.changed_on = None;
-                self.pin_to(internal.side);
+            Purpose::Rollback | Purpose::Reopen => {
+                self.end(&sqlstate, &format!("cannot move a transaction to the writer: {text}"));
             }
             _ if !internal.is_for_request => {}
             _ if sqlstate == CANCELED => self.refuse(CANCELED, &text, ""),
-            Purpose::ApplySettings if internal.side == Side::Writer => {
-                self.fail(&sqlstate, &format!("it refuses this session's settings: {text}"), "");
+            Purpose::Defaults | Purpose::ApplySettings if internal.side == Side::Writer => {
+                let text = format!("it refuses this session's settings: {text}");
+                self.fail(&sqlstate, &text, "Run DISCARD ALL, or reconnect.");
             }
-            Purpose::ApplySettings | Purpose::Position => self.prefer_writer(&sqlstate, &text, ""),
+            _ => self.prefer_writer(&sqlstate, &text, ""),
         }
     }
+}
+
+fn parse_defaults(rows: &[Vec<Option<&[u8]>>]) -> Option<((u32, u32), Defaults)> {
+    let number = |digits| std::str::from_utf8(digits).ok()?.parse().ok();
+    let [Some(database), Some(user), ..] = rows.first()?[..] else { return None };
+    let defaults = rows.iter().filter_map(|row| {
+        let [_, _, Some(name), Some(value)] = row[..] else { return None };
+        Some((from_hex(name).to_ascii_lowercase(), (Origin::Role, from_hex(value))))
+    });
+    Some(((number(database)?, number(user)?), defaults.collect()))
 }
 
 /// Parses a `pg_lsn`.

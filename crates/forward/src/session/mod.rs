@@ -6,25 +6,34 @@
 //! A *request* is the client's messages up to a `Query`, `Sync` or `FunctionCall`. All of a request goes to one
 //! server, and the server changes only while no transaction is open and no reply is outstanding (F3).
 //!
-//! Reading order: here (state and events), `route` (which server), `send`, `receive`, `internal` (the proxy's own
-//! queries), `statements`, `settings`.
+//! What a request has done is learnt from the servers' reports, never from its text, which only suggests a server.
+//!
+//! Reading order: here (state and events), `route` (which server), `send`, `receive`, `reports`, `retry`, `internal`
+//! (the proxy's own queries), `statement`, `statements`, `settings`.
 
 mod internal;
 mod receive;
+mod reports;
+mod retry;
 mod route;
 mod send;
 mod settings;
+mod statement;
 mod statements;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::sync::Arc;
 
 use pgwire::frames::{body, kind, message, report, string};
+use pgwire::report::{Idle, REQUEST};
 
-use crate::sql::{Class, ROUTE, classify};
+use crate::sql::{Class, NAME_BYTES_MAX, Parameter, classify};
 use internal::{Internal, Purpose};
-use receive::{Expected, Retry};
+use receive::Expected;
+use reports::Reports;
+use retry::Retry;
 use settings::Settings;
+use statement::Syntax;
 use statements::Statements;
 
 /// Longest message, except for a server's rows.
@@ -60,7 +69,7 @@ impl Side {
 pub enum Step {
     /// More messages.
     Receive,
-    /// A connection to the writer: [`Session::on_connected`], or [`Session::fail`].
+    /// A connection to the writer: [`Session::on_writer_login`], or [`Session::fail`].
     Connect,
     /// Whether the replica has replayed this far: [`Session::on_replay`].
     Replay {
@@ -141,12 +150,13 @@ impl Message {
 
     /// The prepared statement that it creates, uses or closes.
     fn statement(&self) -> Option<&[u8]> {
-        match (self.kind(), body(&self.bytes)) {
-            (b'P', body) => Some(string(body, 0)),
-            (b'B', body) => Some(string(body, 1)),
-            (b'D' | b'C', [b'S', name @ ..]) => Some(string(name, 0)),
-            _ => None,
-        }
+        let name = match (self.kind(), body(&self.bytes)) {
+            (b'P', body) => string(body, 0),
+            (b'B', body) => string(body, 1),
+            (b'D' | b'C', [b'S', name @ ..]) => string(name, 0),
+            _ => return None,
+        };
+        Some(&name[..name.len().min(NAME_BYTES_MAX)])
     }
 }
 
@@ -161,17 +171,23 @@ struct Attempt {
 
 /// How new the replica must be for this session.
 #[derive(Clone, Copy, Debug, Default)]
-#[expect(clippy::struct_excessive_bools, reason = "independent facts")]
 struct Freshness {
-    /// The writer has answered a request since its position was last read.
-    has_used_writer: bool,
-    /// The position has been asked for since then.
-    has_asked: bool,
     /// The position that the replica is not yet known to have replayed.
     position: Option<u64>,
     /// The last wait for it timed out.
     is_behind: bool,
-    may_commit_asynchronously: bool,
+}
+
+/// What is known about the present connection to the writer.
+#[derive(Clone, Copy, Debug, Default)]
+struct WriterSession {
+    /// Its last report; none if it sends no reports.
+    idle: Option<Idle>,
+    /// It has run a request of the client's since it began or was discarded.
+    is_used: bool,
+    /// It has run one whose effects cannot be known or copied, because a server sends no reports (F11).
+    is_final: bool,
+    is_terminated: bool,
 }
 
 /// See the module's description.
@@ -199,37 +215,44 @@ pub struct Session {
     /// The client has a part of a long row; other messages wait here.
     deferred: Option<Vec<u8>>,
     retry: Option<Retry>,
+    /// The replica has refused a request that cannot be run again.
+    is_stranded: bool,
+    /// The `BEGIN` of the replica's transaction, while nothing else has run in it.
+    opening: Option<Vec<u8>>,
+    /// The same, while that transaction is being moved to the writer.
+    reopening: Option<Vec<u8>>,
     internal: Option<Internal>,
     attempt: Attempt,
     /// The rest of a request that failed here is dropped.
     is_discarding: bool,
 
     statements: Statements,
-    /// Portals whose statements have effects.
-    portals: BTreeMap<Vec<u8>, Arc<Class>>,
+    /// A statement was closed on the active server because its result would have had other types.
+    has_rejected_statement: bool,
     settings: Settings,
+    syntax: Syntax,
+    reports: [Reports; 2],
     freshness: Freshness,
-    pin: Option<Side>,
-    has_backslash_strings: bool,
+    has_replica_state: bool,
+    must_cancel_replica: bool,
     has_writer: bool,
+    writer: WriterSession,
+    has_relied_on_writer: bool,
     is_promoted: bool,
     has_hung_up: bool,
     is_closed: bool,
 }
 
 impl Session {
-    /// A session whose replica has just said `ReadyForQuery` for the first time. The client is told so after the
-    /// session's settings have been read.
+    /// [`Session::from_login`] for a replica that sends no reports.
     #[must_use]
     pub fn new() -> Session {
-        let mut session = Session::default();
-        session.ask(Side::Replica, Purpose::Start);
-        session
+        Session::from_login(&[])
     }
 
     /// Takes a whole message from the client.
     pub fn on_client(&mut self, bytes: &[u8]) {
-        let message = Message::new(bytes, !self.has_backslash_strings);
+        let message = Message::new(bytes, !self.syntax.has_backslash_strings);
         self.input_bytes += message.size();
         self.input.push_back(message);
     }
@@ -250,16 +273,52 @@ impl Session {
     /// The forwarding settings as the session began, for the writer's startup packet.
     #[must_use]
     pub fn startup_settings(&self) -> [(&'static str, &'static str); 2] {
-        self.settings.initial_parameters()
+        Parameter::ALL.map(|parameter| (parameter.name, self.settings.at_login(parameter)))
     }
 
-    /// The writer has accepted a connection.
-    pub fn on_connected(&mut self) {
-        self.has_writer = true;
-        self.attempt.connections += 1;
-        self.statements.disconnect(Side::Writer);
-        self.settings.disconnect(Side::Writer);
+    /// Everything that the writer's startup packet needs after the client's options.
+    #[must_use]
+    pub fn startup_options(&self) -> Vec<(Vec<u8>, Vec<u8>)> {
+        let own = self.startup_settings().into_iter().filter(|_| self.settings.is_known());
+        let own = own.chain([REQUEST]).map(|(name, value)| (name.as_bytes(), value.as_bytes()));
+        let all = self.settings.overrides().chain(own);
+        all.map(|(name, value)| (name.to_vec(), value.to_vec())).collect()
     }
+
+    /// [`Session::on_writer_login`] for a writer that sends no reports.
+    pub fn on_connected(&mut self) {
+        self.on_writer_login(&[]);
+    }
+
+    /// Whether the session has written, or read what the writer had; a mere connection does not count.
+    #[must_use]
+    pub fn has_relied_on_writer(&self) -> bool {
+        self.has_relied_on_writer
+    }
+
+    /// Whether the writer has last reported that more than half of its connections are in use.
+    #[must_use]
+    pub fn is_writer_crowded(&self) -> bool {
+        self.writer.idle.is_some_and(|idle| idle.is_crowded)
+    }
+
+    /// The connection to the writer has long been unused. It is given back if others may need it.
+    pub fn on_writer_unused(&mut self) {
+        if self.writer.idle.is_none_or(|idle| idle.is_crowded) {
+            self.on_lost(Side::Writer);
+        } else if self.has_writer && self.is_idle() && self.internal.is_none() {
+            self.ask(Side::Writer, Purpose::Probe);
+        }
+    }
+
+    /// Always false: the writer reports its position after every transaction.
+    #[must_use]
+    pub fn wants_pause(&self) -> bool {
+        false
+    }
+
+    /// Does nothing; see [`Session::wants_pause`].
+    pub fn on_pause(&mut self) {}
 
     /// Whether the connection to the writer is still in use.
     #[must_use]
@@ -286,9 +345,14 @@ impl Session {
 
     /// The client has sent a cancel request. The servers get it too; this ends a wait in the proxy.
     pub fn on_cancel(&mut self) {
-        if self.is_idle() && !self.input.is_empty() && !self.is_discarding {
+        if self.is_idle() && self.is_waiting() {
             self.refuse("57014", "canceling statement due to user request", "");
         }
+    }
+
+    /// Whether the statement on the replica is to be cancelled, because of `pg_cancel_backend` on the writer.
+    pub fn take_replica_cancel(&mut self) -> bool {
+        std::mem::take(&mut self.must_cancel_replica)
     }
 
     /// Answers the request that is waiting for the writer with an error.
@@ -301,9 +365,10 @@ impl Session {
     #[must_use]
     pub fn depends_on_writer(&self) -> bool {
         self.has_writer
-            && (self.pin == Some(Side::Writer)
-                || self.settings.parameter(&ROUTE) == "writer"
-                || self.settings.changed_on == Some(Side::Writer)
+            && (self.is_pinned_to_writer()
+                || self.settings.routing.route == "writer"
+                || self.writer.is_terminated
+                || self.writer.idle.is_some_and(|idle| idle.has_shown_pid)
                 || self.active == Side::Writer && !self.is_idle())
     }
 
@@ -325,10 +390,7 @@ impl Session {
 
     fn lose(&mut self, side: Side, last_error: Option<&[u8]>) {
         if side == Side::Writer && !self.depends_on_writer() {
-            self.has_writer = false;
-            self.output.writer.clear();
-            self.internal.take_if(|internal| internal.side == Side::Writer);
-            return;
+            return self.drop_writer();
         }
         if side == Side::Writer && !self.is_closed {
             self.output.events.push(Event::Failed);
@@ -339,6 +401,21 @@ impl Session {
             (Side::Writer, None) => self.end("08006", "lost the connection to the writer"),
             (Side::Replica, _) => self.end("08006", "the replica has closed the connection"),
         }
+    }
+
+    fn drop_writer(&mut self) {
+        (self.has_writer, self.writer) = (false, WriterSession::default());
+        self.output.writer.clear();
+        self.internal.take_if(|internal| internal.side == Side::Writer);
+    }
+
+    fn is_pinned_to_writer(&self) -> bool {
+        self.writer.is_final || self.writer.idle.is_some_and(|idle| idle.has_state)
+    }
+
+    /// Whether a request has arrived that has been neither sent nor refused.
+    fn is_waiting(&self) -> bool {
+        !self.input.is_empty() && !self.is_discarding
     }
 
     fn close(&mut self, error: &[u8]) {

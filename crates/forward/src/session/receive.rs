@@ -1,18 +1,15 @@
 //! Matches the servers' messages with what was sent, and passes on those that the client is waiting for.
 
-use std::sync::Arc;
+use pgwire::frames::{Piece, body, field, kind, message, report, string};
+use pgwire::report::{REPORT, Report};
 
-use pgwire::frames::{Piece, body, field, kind, report, string};
-
+use super::statement::{self, Description};
 use super::statements::Name;
-use super::{Event, Message, STAND_IN, Session, Side};
-use crate::sql::{Class, Effect, Parameter};
+use super::{Message, STAND_IN, Session, Side};
+use crate::sql::Parameter;
 
-/// A local request's replies are held back up to this size, so that it can still be run on the writer.
-const HELD_BYTES_MAX: usize = 64 << 10;
-/// What a standby says to work that only a writer can do: a write, an unlogged table or serializable isolation, and
-/// a lock or function that recovery excludes. If the error has another cause, the writer gives it too.
-const REFUSALS: [&[u8]; 3] = [b"25006", b"0A000", b"55000"];
+const STRANDED_HINT: &str = "Write forwarding cannot move a statement to the writer after the first of a read-only \
+    transaction, after 64 kB of its result, or while the session has state on the replica. Set sixfold.route to writer.";
 
 /// An outstanding reply.
 #[derive(Debug)]
@@ -22,44 +19,38 @@ pub(super) enum Expected {
     Described,
     /// With a name for a statement, without for a portal.
     Closed(Option<Name>),
-    Executed(Effects),
+    Executed,
     Synced,
     /// To a `Query` or `FunctionCall`.
-    Answered(Effects),
+    Answered {
+        is_query: bool,
+    },
+    /// To the proxy's `Describe` of a new statement.
+    Noted(Name, Description),
     /// To the proxy's copy of an earlier `Parse`.
     Repeated(Name, Message),
+    /// To the proxy's `Describe` of that copy. Nothing more is sent before it has come.
+    Checked(Name, Description),
     /// To the proxy's `Parse` of an empty statement.
     Placeholder(Name),
     /// To the proxy's `Close` of an outdated statement.
     Cleanup,
 }
 
-/// A text's effects, which take place one by one as its statements complete.
-#[derive(Debug)]
-pub(super) struct Effects {
-    class: Option<Arc<Class>>,
-    next: usize,
-}
-
-impl Effects {
-    pub fn of(class: Option<Arc<Class>>) -> Effects {
-        Effects { class, next: 0 }
-    }
-}
-
-/// A request that is being tried on the replica (F4).
-#[derive(Debug)]
-pub(super) struct Retry {
-    request: Vec<Message>,
-    replies: Vec<u8>,
-    /// The statements that it has replaced or closed.
-    undo: Vec<(Name, Option<Message>)>,
-    is_refused: bool,
-}
-
-impl Retry {
-    pub fn new(request: Vec<Message>) -> Retry {
-        Retry { request, replies: Vec::new(), undo: Vec::new(), is_refused: false }
+impl Expected {
+    fn ends_with(&self, kind: u8) -> bool {
+        match self {
+            Expected::Parsed(..) | Expected::Repeated(..) | Expected::Placeholder(_) => {
+                kind == b'1'
+            }
+            Expected::Bound => kind == b'2',
+            Expected::Closed(_) | Expected::Cleanup => kind == b'3',
+            Expected::Described | Expected::Noted(..) | Expected::Checked(..) => {
+                matches!(kind, b'T' | b'n')
+            }
+            Expected::Executed => matches!(kind, b'C' | b'I' | b's'),
+            Expected::Synced | Expected::Answered { .. } => kind == b'Z',
+        }
     }
 }
 
@@ -76,6 +67,11 @@ impl Session {
             Piece::Part { bytes, is_last } => return self.deliver_part(bytes, is_last),
         };
         match kind(bytes) {
+            REPORT => {
+                if let Some(report) = Report::decode(body(bytes)) {
+                    self.on_report(side, report, is_internal);
+                }
+            }
             b'E' if matches!(field(bytes, b'V'), b"FATAL" | b"PANIC") => {
                 self.lose(side, Some(bytes))
             }
@@ -99,126 +95,120 @@ impl Session {
 
     /// Notes a `ParameterStatus` message.
     pub fn on_parameter(&mut self, bytes: &[u8]) {
-        let is_off = string(body(bytes), 1) == b"off";
+        let value = string(body(bytes), 1);
         match string(body(bytes), 0) {
-            b"standard_conforming_strings" => self.has_backslash_strings = is_off,
-            b"in_hot_standby" => self.is_promoted = is_off,
+            b"standard_conforming_strings" => self.syntax.has_backslash_strings = value == b"off",
+            b"client_encoding" => {
+                self.syntax.encoding = std::array::from_fn(|at| *value.get(at).unwrap_or(&0));
+            }
+            b"in_hot_standby" => self.is_promoted = value == b"off",
             _ => {}
         }
     }
 
     fn on_reply(&mut self, bytes: &[u8]) {
         let kind = kind(bytes);
-        if kind == b'C' {
-            self.on_complete(string(body(bytes), 0));
-        }
-        let is_last = |expected: &mut Expected| match expected {
-            Expected::Parsed(..) | Expected::Repeated(..) | Expected::Placeholder(_) => {
-                kind == b'1'
+        let mut is_own = match self.expected.front_mut() {
+            Some(Expected::Noted(_, description) | Expected::Checked(_, description)) => {
+                description.add(bytes)
             }
-            Expected::Bound => kind == b'2',
-            Expected::Closed(_) | Expected::Cleanup => kind == b'3',
-            Expected::Described => matches!(kind, b'T' | b'n'),
-            Expected::Executed(_) => matches!(kind, b'C' | b'I' | b's'),
-            Expected::Synced | Expected::Answered(_) => kind == b'Z',
+            _ => false,
         };
-        let done = self.expected.pop_front_if(is_last);
-        let is_visible = done.is_none_or(|done| self.confirm(done));
+        if let Some(done) = self.expected.pop_front_if(|expected| expected.ends_with(kind)) {
+            is_own |= matches!(
+                done,
+                Expected::Repeated(..) | Expected::Placeholder(_) | Expected::Cleanup
+            );
+            self.confirm(done);
+        }
         match kind {
             b'E' => self.on_error(bytes),
-            _ if is_visible => self.deliver(bytes),
-            _ => {}
+            b'Z' => self.on_ready(bytes),
+            _ if is_own => {}
+            _ => self.deliver(bytes),
         }
-        match kind {
-            b'G' => self.on_copy_in(),
-            b'Z' => self.on_ready(body(bytes) != b"I"),
-            _ => {}
+        if kind == b'G' {
+            self.on_copy_in();
         }
     }
 
-    /// Records a message's success; returns whether the message was the client's.
-    fn confirm(&mut self, done: Expected) -> bool {
+    /// Records a message's success.
+    fn confirm(&mut self, done: Expected) {
         let side = self.active;
-        let is_own =
-            matches!(done, Expected::Repeated(..) | Expected::Placeholder(_) | Expected::Cleanup);
         match done {
+            // Such a session never needs the statement elsewhere, and would not learn when it is dropped.
+            Expected::Parsed(name, _) if self.writer.is_final => self.forget_statement(&name),
             Expected::Parsed(name, parse) => {
                 self.note_undo(&name);
-                self.statements.define(name.clone(), parse);
+                self.statements.define(name.clone(), parse, self.syntax);
                 self.statements.add_to(side, name);
             }
-            Expected::Closed(Some(name)) => {
-                self.note_undo(&name);
-                self.statements.forget(&name, Some(side));
-            }
+            Expected::Noted(name, description) => self.statements.describe(&name, description),
+            Expected::Closed(Some(name)) => self.forget_statement(&name),
             // A `Query` drops the unnamed statement.
-            Expected::Answered(Effects { class: Some(_), .. }) => {
-                self.statements.forget(b"", Some(self.active))
+            Expected::Answered { is_query: true } => self.statements.forget(b"", Some(side)),
+            Expected::Repeated(name, _) | Expected::Placeholder(name) => {
+                self.statements.add_outdated(side, name);
             }
-            Expected::Repeated(name, _) => self.statements.add_to(side, name),
-            Expected::Placeholder(name) => self.statements.add_outdated(side, name),
+            Expected::Checked(name, description) => {
+                if self.statements.get(&name).is_some_and(|known| known.fits(&description)) {
+                    self.statements.add_to(side, name);
+                } else {
+                    self.reject_statement(name);
+                }
+            }
             _ => {}
         }
-        !is_own
     }
 
-    fn note_undo(&mut self, name: &[u8]) {
-        if let Some(retry) = &mut self.retry {
-            retry.undo.push((name.to_vec(), self.statements.get(name).cloned()));
-        }
+    /// The active server has dropped the client's statement.
+    pub(super) fn forget_statement(&mut self, name: &[u8]) {
+        self.note_undo(name);
+        self.statements.forget(name, Some(self.active));
     }
 
-    /// A statement has succeeded with this command tag.
-    fn on_complete(&mut self, tag: &[u8]) {
-        let side = self.active;
-        if matches!(tag, b"DISCARD ALL" | b"DEALLOCATE ALL") {
-            self.statements.forget_all(side);
+    /// Makes the client's next message, which uses this statement, fail on the server and so abort its transaction.
+    pub(super) fn reject_statement(&mut self, name: Name) {
+        self.send(&statement::close(&name), Expected::Cleanup);
+        self.statements.expect(name, None);
+        self.has_rejected_statement = true;
+    }
+
+    /// What the client gets in place of a server's error, if not that error itself.
+    fn translate(&mut self, error: &[u8]) -> Option<Vec<u8>> {
+        let sqlstate = field(error, b'C');
+        if sqlstate == b"26000" && std::mem::take(&mut self.has_rejected_statement) {
+            if self.retry.is_some() {
+                self.on_refusal();
+            }
+            // Drivers prepare the statement again if they see this routine.
+            let error = report("ERROR", "0A000", "cached plan must not change result type", "");
+            return Some(with_field(&error, b'R', "RevalidateCachedQuery"));
         }
-        if tag == b"DISCARD ALL" {
-            // Later requests of a pipeline have been held back, so none of them has pinned the session.
-            self.pin = None;
-            self.settings.change(side, &[]);
+        if std::mem::take(&mut self.is_stranded) {
+            return match sqlstate {
+                b"0A000" | b"55000" | b"40001" | b"40P01" => None,
+                b"25006" => Some(with_field(error, b'H', STRANDED_HINT)),
+                // A handler has caught the refusal, and this error is a consequence.
+                _ => {
+                    let text = "a function has tried what only the writer can do";
+                    Some(report("ERROR", "25006", text, STRANDED_HINT))
+                }
+            };
         }
-        let Some(Expected::Executed(effects) | Expected::Answered(effects)) =
-            self.expected.front_mut()
-        else {
-            return;
-        };
-        let Some(class) = effects.class.clone() else { return };
-        let has_effect = matches!(tag, b"SET" | b"RESET" | b"DEALLOCATE");
-        let effect = class.effects.get(effects.next).filter(|_| has_effect);
-        effects.next += usize::from(has_effect);
-        let mut is_tracked =
-            class.configures.is_empty() || self.settings.change(side, &class.configures);
-        match effect {
-            Some(Effect::Set(names)) => is_tracked &= self.settings.change(side, names),
-            Some(Effect::Deallocate(name)) => self.statements.forget(name, Some(side)),
-            Some(Effect::Transient) | None => {}
-        }
-        if !is_tracked {
-            self.pin_to(side);
-        }
+        let parameter = invalid_parameter(error)?;
+        let text = format!("invalid value for parameter \"{}\"", parameter.name);
+        Some(report("ERROR", "22023", &text, &parameter.hint()))
     }
 
     fn on_error(&mut self, error: &[u8]) {
         self.is_copying = false;
-        if let Some(retry) = &mut self.retry {
-            retry.is_refused |= REFUSALS.contains(&field(error, b'C'));
-        }
-        match invalid_parameter(error) {
-            Some(parameter) => {
-                let text = format!("invalid value for parameter \"{}\"", parameter.name);
-                self.deliver(&report("ERROR", "22023", &text, &parameter.hint()));
-            }
-            None => self.deliver(error),
-        }
+        let translated = self.translate(error);
+        self.deliver(translated.as_deref().unwrap_or(error));
         match self.expected.front() {
-            None | Some(Expected::Synced | Expected::Answered(_)) => return,
+            None | Some(Expected::Synced | Expected::Answered { .. }) => return,
             // A `Parse` drops the unnamed statement even if it fails.
-            Some(Expected::Parsed(name, _)) if name.is_empty() => {
-                self.note_undo(b"");
-                self.statements.forget(b"", Some(self.active));
-            }
+            Some(Expected::Parsed(name, _)) if name.is_empty() => self.forget_statement(b""),
             Some(_) => {}
         }
         // The server skips everything up to the next `Sync`.
@@ -235,9 +225,7 @@ impl Session {
                 Expected::Closed(Some(name)) | Expected::Placeholder(name) => {
                     self.statements.expect(name.clone(), None);
                 }
-                Expected::Answered(Effects { class: Some(_), .. }) => {
-                    self.statements.expect(Name::new(), None)
-                }
+                Expected::Answered { is_query: true } => self.statements.expect(Name::new(), None),
                 _ => {}
             }
         }
@@ -246,69 +234,28 @@ impl Session {
     /// The server ignores the `Sync` that followed the `Execute` of a copy, and needs another after the data.
     fn on_copy_in(&mut self) {
         self.is_copying = true;
-        if matches!(self.expected.front(), Some(Expected::Executed(_))) {
+        if matches!(self.expected.front(), Some(Expected::Executed)) {
             self.expected.retain(|expected| !matches!(expected, Expected::Synced));
             self.is_open = true;
         }
     }
 
-    fn on_ready(&mut self, in_transaction: bool) {
-        self.in_transaction = in_transaction;
-        if !self.expected.is_empty() {
-            return;
+    fn on_ready(&mut self, ready: &[u8]) {
+        self.in_transaction = body(ready) != b"I";
+        if self.expected.is_empty() {
+            (self.has_barrier, self.has_rejected_statement) = (false, false);
+            self.statements.clear_pending();
         }
-        self.has_barrier = false;
-        self.statements.clear_pending();
-        if self.is_idle() {
-            self.portals.clear();
-        }
-        let Some(retry) = self.retry.take_if(|retry| retry.is_refused && !in_transaction) else {
-            return self.release();
-        };
-        for (name, before) in retry.undo.into_iter().rev() {
-            match before {
-                Some(parse) => self.statements.define(name, parse),
-                None => self.statements.forget(&name, None),
-            }
-        }
-        for message in retry.request.into_iter().rev() {
-            self.input_bytes += message.size();
-            self.input.push_front(message);
-        }
-        self.attempt.needs_writer = true;
-        self.output.events.push(Event::Retried);
+        let reports = std::mem::take(&mut self.reports[self.active as usize]);
+        self.finish_request(ready, reports);
     }
+}
 
-    /// Sends a whole message to the client.
-    pub(super) fn deliver(&mut self, bytes: &[u8]) {
-        match (&mut self.deferred, &mut self.retry) {
-            (Some(deferred), _) => deferred.extend_from_slice(bytes),
-            // A notification is no reply, and must not be dropped with the replies.
-            (None, Some(retry)) if kind(bytes) != b'A' => {
-                retry.replies.extend_from_slice(bytes);
-                if retry.replies.len() > HELD_BYTES_MAX && !retry.is_refused {
-                    self.release();
-                }
-            }
-            (None, _) => self.output.client.extend_from_slice(bytes),
-        }
-    }
-
-    fn deliver_part(&mut self, bytes: &[u8], is_last: bool) {
-        self.release();
-        self.output.client.extend_from_slice(bytes);
-        let deferred = self.deferred.take().unwrap_or_default();
-        match is_last {
-            true => self.output.client.extend(deferred),
-            false => self.deferred = Some(deferred),
-        }
-    }
-
-    /// Gives the client the replies that were held back. The request can no longer be run again.
-    pub(super) fn release(&mut self) {
-        if let Some(retry) = self.retry.take() {
-            self.output.client.extend(retry.replies);
-        }
+/// The error with another field, unless it has one of this type.
+fn with_field(error: &[u8], code: u8, value: &str) -> Vec<u8> {
+    match body(error).strip_suffix(b"\0").filter(|_| field(error, code).is_empty()) {
+        Some(fields) => message(b'E', &[fields, &[code], value.as_bytes(), b"\0\0"]),
+        None => error.to_vec(),
     }
 }
 

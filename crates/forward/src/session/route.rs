@@ -5,14 +5,15 @@ use std::collections::BTreeMap;
 use pgwire::frames::{message, report};
 
 use super::internal::Purpose;
-use super::receive::Retry;
+use super::receive::Expected;
+use super::settings::Routing;
 use super::{Attempt, Session, Side, Step};
-use crate::sql::{CONSISTENCY, ROUTE, Target};
+use crate::sql::Target;
 
 /// A pipeline's next request waits while more replies than this are outstanding.
 const EXPECTED_MAX: usize = 4096;
 /// A request fails after losing this many new connections to the writer.
-const CONNECTIONS_MAX: u8 = 2;
+const CONNECTIONS_MAX: u8 = 3;
 
 /// The request at the front of the input.
 struct Request {
@@ -51,12 +52,8 @@ impl Session {
             }
             return None;
         }
-        if self.internal.is_some() {
+        if self.internal.is_some() || matches!(self.expected.back(), Some(Expected::Checked(..))) {
             return Some(Step::Receive);
-        }
-        if let Some(side) = self.settings.changed_on.filter(|_| self.is_idle()) {
-            self.ask(side, Purpose::ReadSettings);
-            return None;
         }
         match next {
             None => return Some(Step::Receive),
@@ -67,6 +64,7 @@ impl Session {
             Some(_) if self.is_open => self.send_next(),
             Some(b'H') => drop(self.pop_input()),
             Some(_) if self.is_idle() => return self.route(),
+            Some(_) if self.opening.is_some() => return self.continue_transaction(),
             Some(_) if self.expected.is_empty() || self.may_pipeline() => self.begin(self.active),
             Some(_) => return Some(Step::Receive),
         }
@@ -101,23 +99,32 @@ impl Session {
         false
     }
 
+    /// What to do until the next request is complete.
+    fn await_request(&self) -> Step {
+        let has_left = self.input.iter().any(|message| message.kind() == b'X');
+        if has_left { Step::Close } else { Step::Receive }
+    }
+
+    /// A transaction that has only begun can still move to the writer.
+    fn continue_transaction(&mut self) -> Option<Step> {
+        let Some(request) = self.next_request() else { return Some(self.await_request()) };
+        let opening = self.opening.take();
+        if let Some(count) = request.repeatable {
+            self.hold(count, opening);
+        }
+        self.begin(Side::Replica);
+        None
+    }
+
     fn route(&mut self) -> Option<Step> {
-        let Some(request) = self.next_request() else {
-            let has_left = self.input.iter().any(|message| message.kind() == b'X');
-            return Some(if has_left { Step::Close } else { Step::Receive });
-        };
+        let Some(request) = self.next_request() else { return Some(self.await_request()) };
         let side = self.fixed_side().unwrap_or_else(|| self.side_for(request.target));
-        if side == Side::Replica && request.target > Target::Anywhere && !self.is_promoted {
-            let level = self.settings.parameter(&CONSISTENCY);
-            let needs_position = match level {
-                "session" => self.freshness.has_used_writer,
-                "global" => !self.attempt.has_position,
-                _ => false,
-            };
+        let level = self.settings.routing.consistency;
+        let is_read = side == Side::Replica && request.target > Target::Anywhere;
+        if is_read && !self.is_promoted && level != "eventual" {
+            let needs_position = level == "global" && !self.attempt.has_position;
             let is_behind = self.freshness.is_behind;
-            if let Some(position) = self.freshness.position
-                && level != "eventual"
-                && (is_behind || !needs_position)
+            if let Some(position) = self.freshness.position.filter(|_| is_behind || !needs_position)
             {
                 let waits = !is_behind || self.fixed_side().is_some();
                 return Some(Step::Replay { position, waits });
@@ -126,6 +133,7 @@ impl Session {
                 if !self.has_writer {
                     return self.connect();
                 }
+                self.has_relied_on_writer = true;
                 self.ask(Side::Writer, Purpose::Position);
                 return None;
             }
@@ -135,13 +143,17 @@ impl Session {
         }
         if self.settings.is_stale(side) {
             self.ask(side, Purpose::ApplySettings);
-            return None;
+        } else if side == Side::Writer && self.statements.has_unsent() {
+            self.ask(side, Purpose::Prepare);
+        } else if self.reopening.is_some() {
+            self.ask(side, Purpose::Reopen);
+        } else {
+            let may_move = side == Side::Replica && self.fixed_side().is_none();
+            if let Some(count) = request.repeatable.filter(|_| may_move) {
+                self.hold(count, None);
+            }
+            self.begin(side);
         }
-        if side == Side::Replica && self.fixed_side().is_none() {
-            let messages = |count| self.input.iter().take(count).cloned().collect();
-            self.retry = request.repeatable.map(messages).map(Retry::new);
-        }
-        self.begin(side);
         None
     }
 
@@ -155,23 +167,23 @@ impl Session {
 
     /// The server that gets every request, if there is one.
     pub(super) fn fixed_side(&self) -> Option<Side> {
-        self.pin.or_else(|| match self.settings.parameter(&ROUTE) {
-            _ if self.is_promoted => Some(Side::Replica),
+        match self.settings.routing.route {
+            _ if self.is_pinned_to_writer() => Some(Side::Writer),
+            _ if self.has_replica_state || self.is_promoted => Some(Side::Replica),
+            _ if !self.settings.is_known() => Some(Side::Writer),
             "writer" => Some(Side::Writer),
             "replica" => Some(Side::Replica),
             _ => None,
-        })
+        }
     }
 
     fn side_for(&self, target: Target) -> Side {
-        let is_serializable = self.settings.is("default_transaction_isolation", "serializable");
+        let Routing { is_serializable, is_read_only, .. } = self.settings.routing;
         let needs_writer = match target {
             Target::Anywhere => false,
             Target::Read => is_serializable,
-            Target::Begin => {
-                is_serializable || !self.settings.is("default_transaction_read_only", "on")
-            }
-            Target::Discard => self.has_writer,
+            Target::Begin => is_serializable || !is_read_only,
+            Target::Discard => self.writer.is_used,
             Target::Writer => true,
         };
         if needs_writer || self.attempt.needs_writer { Side::Writer } else { Side::Replica }
@@ -179,8 +191,7 @@ impl Session {
 
     /// None while more of the request is worth waiting for.
     fn next_request(&self) -> Option<Request> {
-        let (mut target, mut runs_once, mut wants_reply) = (Target::Anywhere, false, false);
-        let (mut begins, mut parsed) = (false, BTreeMap::new());
+        let (mut target, mut wants_reply, mut parsed) = (Target::Anywhere, false, BTreeMap::new());
         for (index, message) in self.input.iter().enumerate() {
             let class = match (message.kind(), message.statement()) {
                 (b'P', Some(name)) => {
@@ -194,24 +205,15 @@ impl Session {
             };
             if let Some(class) = class {
                 target = target.max(class.target);
-                runs_once |= class.runs_once;
-                begins |= class.begins;
             }
             match message.kind() {
                 b'H' => wants_reply = true,
                 b'F' => return Some(Request { target: Target::Writer, repeatable: None }),
-                kind @ (b'S' | b'Q') => {
-                    // After an error in an extended message, a `Query` is skipped and nothing ends the request.
-                    let is_repeatable = !runs_once && (kind == b'S' || index == 0);
-                    // Its query may turn out to write, and there would be no second try.
-                    if !is_repeatable && !begins && target == Target::Read {
-                        target = Target::Writer;
-                    }
-                    return Some(Request {
-                        target,
-                        repeatable: is_repeatable.then_some(index + 1),
-                    });
+                // After an error in an extended message, a `Query` is skipped and nothing ends the request.
+                b'Q' if index > 0 => {
+                    return Some(Request { target: Target::Writer, repeatable: None });
                 }
+                b'S' | b'Q' => return Some(Request { target, repeatable: Some(index + 1) }),
                 b'X' => return None,
                 _ => {}
             }
@@ -229,8 +231,12 @@ impl Session {
         }
     }
 
-    /// Answers the waiting request with an error, in a server's place. No transaction is open.
+    /// Answers the waiting request with an error, in a server's place. No server has a transaction open.
     pub(super) fn refuse(&mut self, sqlstate: &str, text: &str, hint: &str) {
+        // The client believes that it is in a transaction.
+        if self.reopening.is_some() {
+            return self.close(&report("FATAL", sqlstate, text, hint));
+        }
         self.deliver(&report("ERROR", sqlstate, text, hint));
         self.attempt = Attempt::default();
         if let Some(internal) = &mut self.internal {
@@ -245,6 +251,10 @@ impl Session {
 
     fn finish_refusal(&mut self) {
         self.is_discarding = false;
+        self.deliver_ready();
+    }
+
+    pub(super) fn deliver_ready(&mut self) {
         self.deliver(&message(b'Z', &[b"I"]));
     }
 }

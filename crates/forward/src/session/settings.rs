@@ -1,64 +1,104 @@
-//! The session's settings. After a statement has changed some on one server, their values are read there and set
-//! on the other before its next request (F6). So transactions, savepoints and errors need no tracking here.
+//! The session's settings. A server reports all that the session has set, and the other is given exactly those
+//! before its next request (F6). So statements, functions, savepoints and errors need no tracking here.
 //!
-//! Values travel in hexadecimal, which no client encoding or string syntax affects. Names contain no quotes.
+//! Names and values travel in hexadecimal, which no client encoding or string syntax affects.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
+use pgwire::report::Origin;
+
 use super::Side;
 use crate::sql::{CONSISTENCY, Parameter, ROUTE};
 
-/// A session that changes more settings than this is pinned.
-const SETTINGS_MAX: usize = 512;
-/// Who the session is. Setting the first resets the second, so they are copied together and in this order.
-const IDENTITY: [&str; 2] = ["session_authorization", "role"];
-/// What routing depends on.
-const WATCHED: [&str; 4] = [
-    CONSISTENCY.name,
-    ROUTE.name,
-    "default_transaction_isolation",
-    "default_transaction_read_only",
-];
+/// The values that a session began with, and that `RESET` returns to.
+pub(super) type Defaults = BTreeMap<Vec<u8>, (Origin, Vec<u8>)>;
+
+#[derive(Clone, Debug, Default)]
+pub(super) struct Role {
+    pub oid: u32,
+    pub name: Vec<u8>,
+}
+
+/// A name may since have passed to another role.
+impl PartialEq for Role {
+    fn eq(&self, other: &Role) -> bool {
+        self.oid == other.oid
+    }
+}
+
+/// What a session has made of its settings.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(super) struct State {
+    pub user: Role,
+    pub role: Role,
+    /// None for a custom setting that exists without a value.
+    pub values: BTreeMap<Vec<u8>, Option<Vec<u8>>>,
+}
+
+/// The settings that choose a request's server.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Routing {
+    pub route: &'static str,
+    pub consistency: &'static str,
+    pub is_serializable: bool,
+    pub is_read_only: bool,
+}
+
+impl Default for Routing {
+    fn default() -> Routing {
+        let (route, consistency) = (ROUTE.default, CONSISTENCY.default);
+        Routing { route, consistency, is_serializable: false, is_read_only: false }
+    }
+}
 
 #[derive(Debug, Default)]
-struct Setting {
-    /// None for a custom setting that does not exist.
-    value: Option<Vec<u8>>,
-    /// The value at login, for the settings that were read then.
-    initial: Option<Vec<u8>>,
-    /// The client has changed it. Other settings keep each server's own default.
-    is_changed: bool,
-    /// Which servers may have another value.
+pub(super) struct Settings {
+    pub routing: Routing,
+    /// The object IDs of the database and the user at login; none if the replica sends no reports.
+    login: Option<(u32, u32)>,
+    defaults: Defaults,
+    /// Defaults that the writer must be given at login, because the role's or the database's have changed.
+    overrides: BTreeMap<Vec<u8>, Vec<u8>>,
+    /// What the client has been led to expect.
+    wanted: State,
+    /// What each server has last reported.
+    reported: [State; 2],
     is_stale: [bool; 2],
 }
 
-#[derive(Debug)]
-pub(super) struct Settings {
-    /// The server whose values have changed and not been read yet.
-    pub changed_on: Option<Side>,
-    all: BTreeMap<String, Setting>,
-}
-
-impl Default for Settings {
-    fn default() -> Settings {
-        let names = WATCHED.into_iter().chain(IDENTITY);
-        let all = names.map(|name| (name.to_owned(), Setting::default())).collect();
-        Settings { changed_on: None, all }
-    }
-}
-
 impl Settings {
+    pub fn on_login(&mut self, database: u32, defaults: Defaults, state: State) {
+        (self.login, self.defaults) = (Some((database, state.user.oid)), defaults);
+        self.reported[Side::Replica as usize] = state.clone();
+        self.want(state);
+    }
+
+    pub fn is_known(&self) -> bool {
+        self.login.is_some()
+    }
+
+    pub fn is_login_of(&self, database_and_user: (u32, u32)) -> bool {
+        self.login == Some(database_and_user)
+    }
+
+    fn want(&mut self, state: State) {
+        self.wanted = state;
+        self.routing = Routing {
+            route: self.parameter(&ROUTE),
+            consistency: self.parameter(&CONSISTENCY),
+            is_serializable: self.value("default_transaction_isolation") == b"serializable",
+            is_read_only: self.value("default_transaction_read_only") == b"on",
+        };
+    }
+
     fn value(&self, name: &str) -> &[u8] {
-        self.all.get(name).and_then(|setting| setting.value.as_deref()).unwrap_or_default()
+        let set = self.wanted.values.get(name.as_bytes()).and_then(Option::as_deref);
+        set.unwrap_or_else(|| self.default_of(name.as_bytes()))
     }
 
-    fn initial(&self, name: &str) -> &[u8] {
-        self.all.get(name).and_then(|setting| setting.initial.as_deref()).unwrap_or_default()
-    }
-
-    pub fn is(&self, name: &str, value: &str) -> bool {
-        self.value(name) == value.as_bytes()
+    fn default_of(&self, name: &[u8]) -> &[u8] {
+        self.defaults.get(name).map_or(&[], |(_, value)| value)
     }
 
     /// The value of a forwarding setting. An invalid one counts as the value at login.
@@ -66,114 +106,118 @@ impl Settings {
         parameter.parse(self.value(parameter.name)).unwrap_or_else(|| self.at_login(parameter))
     }
 
-    fn at_login(&self, parameter: &Parameter) -> &'static str {
-        parameter.parse(self.initial(parameter.name)).unwrap_or(parameter.default)
+    pub fn at_login(&self, parameter: &Parameter) -> &'static str {
+        parameter.parse(self.default_of(parameter.name.as_bytes())).unwrap_or(parameter.default)
     }
 
-    pub fn initial_parameters(&self) -> [(&'static str, &'static str); 2] {
-        Parameter::ALL.map(|parameter| (parameter.name, self.at_login(parameter)))
-    }
-
-    /// A forwarding setting that has an invalid value, and that value.
+    /// A forwarding setting that has an invalid value, and a message that says so.
     pub fn invalid(&self) -> Option<(&'static Parameter, String)> {
         Parameter::ALL.into_iter().find_map(|parameter| {
-            let value = self.value(parameter.name);
+            let (name, value) = (parameter.name, self.value(parameter.name));
             let is_invalid = !value.is_empty() && parameter.parse(value).is_none();
-            is_invalid.then(|| (parameter, String::from_utf8_lossy(value).into_owned()))
+            let value = String::from_utf8_lossy(value);
+            is_invalid.then(|| {
+                (parameter, format!("invalid value for parameter \"{name}\": \"{value}\""))
+            })
         })
     }
 
-    /// Notes that these settings, and any that were changed before, may have new values on this server. Returns
-    /// false if there are too many to keep track of.
-    pub fn change(&mut self, side: Side, names: &[String]) -> bool {
-        let is_identity = names.iter().any(|name| IDENTITY.contains(&name.as_str()));
-        let identity = IDENTITY.into_iter().filter(|_| is_identity);
-        for name in names.iter().map(String::as_str).chain(identity) {
-            if self.all.len() >= SETTINGS_MAX && !self.all.contains_key(name) {
-                return false;
+    pub fn overrides(&self) -> impl Iterator<Item = (&[u8], &[u8])> {
+        self.overrides.iter().map(|(name, value)| (&name[..], &value[..]))
+    }
+
+    /// Compares the role's and the database's defaults on the writer with those that the session began with.
+    /// Returns whether there are new differences.
+    pub fn override_defaults(&mut self, on_writer: &Defaults) -> bool {
+        let before = self.overrides.len();
+        for (name, (origin, _)) in self.defaults.iter().chain(on_writer) {
+            let (ours, theirs) = (self.defaults.get(name), on_writer.get(name));
+            let is_given = [ours, theirs].iter().flatten().any(|(from, _)| *from == Origin::Client);
+            let is_same = ours.map(|(_, value)| value) == theirs.map(|(_, value)| value);
+            if *origin == Origin::Role && !is_given && !is_same {
+                let value = ours.map(|(_, value)| value.clone()).unwrap_or_default();
+                self.overrides.insert(name.clone(), value);
             }
-            let setting = self.all.entry(name.to_owned()).or_default();
-            setting.is_stale[side.other() as usize] |= !setting.is_changed;
-            setting.is_changed = true;
         }
-        if self.all.values().any(|setting| setting.is_changed) {
-            self.changed_on = Some(side);
+        self.overrides.len() > before
+    }
+
+    /// The writer has a new session, with this state if it has said so.
+    pub fn on_connected(&mut self, state: Option<State>) {
+        self.is_stale[Side::Writer as usize] = state.as_ref() != Some(&self.wanted);
+        self.reported[Side::Writer as usize] = state.unwrap_or_default();
+    }
+
+    /// Takes a server's state after a request of the client's; returns whether that has changed it.
+    pub fn adopt(&mut self, side: Side, state: State) -> bool {
+        if self.reported[side as usize] == state {
+            return false;
         }
+        let other = side.other() as usize;
+        self.is_stale[other] |= self.reported[other] != state;
+        self.reported[side as usize] = state.clone();
+        self.want(state);
         true
     }
 
-    /// The query that reads the changed settings, or at login the watched ones.
-    pub fn read_query(&self, is_login: bool) -> String {
-        let names = self.all.iter().filter(|(_, setting)| is_login || setting.is_changed);
-        let columns = names.map(|(name, _)| {
-            format!(
-                "pg_catalog.encode(pg_catalog.convert_to(pg_catalog.current_setting('{name}', true), \
-                 pg_catalog.getdatabaseencoding()), 'hex')"
-            )
-        });
-        format!("SELECT {}", columns.collect::<Vec<_>>().join(", "))
+    /// Takes a server's state after work whose effects the client must not see.
+    pub fn disown(&mut self, side: Side, state: State) {
+        self.is_stale[side as usize] |= self.reported[side as usize] != state;
+        self.reported[side as usize] = state;
     }
 
-    /// Takes that query's row.
-    pub fn on_read(&mut self, side: Side, is_login: bool, row: &[Option<&[u8]>]) {
-        let settings = self.all.values_mut().filter(|setting| is_login || setting.is_changed);
-        for (setting, column) in settings.zip(row) {
-            let value = column.map(from_hex);
-            if is_login {
-                setting.initial.clone_from(&value);
-            } else {
-                setting.is_stale[side as usize] = false;
-                setting.is_stale[side.other() as usize] |= setting.value != value;
-            }
-            setting.value = value;
-        }
+    pub fn set_stale(&mut self, side: Side) {
+        self.is_stale[side as usize] = true;
     }
 
     pub fn is_stale(&self, side: Side) -> bool {
-        self.all.values().any(|setting| setting.is_stale[side as usize] && setting.value.is_some())
+        self.is_stale[side as usize]
     }
 
-    /// The statements that bring a server up to date. They set other settings with the rights of the login role,
-    /// which the client could return to at any time.
-    pub fn apply_query(&self, side: Side) -> String {
-        let mut query = String::new();
-        let mut set = |name: &str, value: &[u8]| {
-            query += "SELECT pg_catalog.set_config('";
-            query += name;
-            query += "', pg_catalog.convert_from(pg_catalog.decode('";
-            for byte in value {
-                write!(query, "{byte:02x}").expect("writing to a String does not fail");
-            }
-            query += "', 'hex'), pg_catalog.getdatabaseencoding()), false) IS NULL;";
+    /// The statements that give a server the session's state. They need no right that the client lacks: it could
+    /// return to its login role at any time.
+    pub fn apply_query(&self) -> String {
+        let State { user, role, values } = &self.wanted;
+        let is_other_user = self.login.is_some_and(|(_, at_login)| at_login != user.oid);
+        let user = is_other_user.then_some((&b"session_authorization"[..], Some(&user.name[..])));
+        let role = (&b"role"[..], Some(if role.oid == 0 { &b"none"[..] } else { &role.name }));
+        let values = values.iter().map(|(name, value)| (&name[..], value.as_deref()));
+        let rows = values.chain(user).chain([role]).map(|(name, value)| {
+            format!("({}, {})", to_literal(name), value.map_or("NULL".to_owned(), to_literal))
+        });
+        let text = |column| {
+            format!(
+                "pg_catalog.convert_from(pg_catalog.decode({column}, 'hex'), pg_catalog.getdatabaseencoding())"
+            )
         };
-        let has_identity = self.all.get(IDENTITY[0]).is_some_and(|setting| setting.is_changed);
-        let identity = IDENTITY.into_iter().filter(|_| has_identity);
-        identity.clone().for_each(|name| set(name, self.initial(name)));
-        for (name, setting) in &self.all {
-            if let Some(value) = &setting.value
-                && setting.is_stale[side as usize]
-                && !IDENTITY.contains(&name.as_str())
-            {
-                set(name, value);
-            }
-        }
-        identity.for_each(|name| set(name, self.value(name)));
-        query
+        format!(
+            "SET SESSION AUTHORIZATION DEFAULT; SET ROLE NONE; RESET ALL; \
+             SELECT pg_catalog.count(pg_catalog.set_config({}, {}, false)) FROM (VALUES {}) AS settings",
+            text("column1"),
+            text("column2"),
+            rows.collect::<Vec<_>>().join(", ")
+        )
     }
 
-    pub fn on_applied(&mut self, side: Side) {
-        self.all.values_mut().for_each(|setting| setting.is_stale[side as usize] = false);
-    }
-
-    /// This server's next connection will have its defaults.
-    pub fn disconnect(&mut self, side: Side) {
-        self.all
-            .values_mut()
-            .for_each(|setting| setting.is_stale[side as usize] = setting.is_changed);
+    /// That query has succeeded. Returns false if the names have led to other roles than the session's.
+    pub fn on_applied(&mut self, side: Side, state: Option<State>) -> bool {
+        let is_right =
+            |state: &State| state.user == self.wanted.user && state.role == self.wanted.role;
+        self.is_stale[side as usize] = !state.as_ref().is_none_or(is_right);
+        self.reported[side as usize] = state.unwrap_or_default();
+        !self.is_stale(side)
     }
 }
 
-fn from_hex(text: &[u8]) -> Vec<u8> {
+fn to_literal(bytes: &[u8]) -> String {
+    let mut literal = "'".to_owned();
+    for byte in bytes {
+        write!(literal, "{byte:02x}").expect("writing to a String does not fail");
+    }
+    literal + "'"
+}
+
+pub(super) fn from_hex(text: &[u8]) -> Vec<u8> {
     let digit = |byte: u8| char::from(byte).to_digit(16).unwrap_or(0) as u8;
     text.as_chunks::<2>().0.iter().map(|[high, low]| digit(*high) << 4 | digit(*low)).collect()
 }

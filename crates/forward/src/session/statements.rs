@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use super::statement::{Description, Statement, Syntax};
 use super::{Message, Side};
 use crate::sql::Class;
 
@@ -21,12 +22,15 @@ struct OnServer {
 
 #[derive(Debug, Default)]
 pub(super) struct Statements {
-    /// The `Parse` of every statement that a server has confirmed to the client.
-    confirmed: BTreeMap<Name, Message>,
+    /// Every statement that a server has confirmed to the client.
+    confirmed: BTreeMap<Name, Statement>,
     /// What the active server will have if the outstanding messages succeed; none for a closed statement.
     pending: BTreeMap<Name, Option<Message>>,
     servers: [OnServer; 2],
+    /// Named statements that have not been offered to the writer.
+    unsent: BTreeSet<Name>,
     named_bytes: usize,
+    created: u64,
 }
 
 impl Statements {
@@ -34,17 +38,23 @@ impl Statements {
         self.named_bytes
     }
 
-    pub fn get(&self, name: &[u8]) -> Option<&Message> {
+    pub fn get(&self, name: &[u8]) -> Option<&Statement> {
         self.confirmed.get(name)
+    }
+
+    /// All names but the empty one.
+    pub fn names(&self) -> Vec<Name> {
+        self.confirmed.keys().filter(|name| !name.is_empty()).cloned().collect()
     }
 
     /// The class of the statement that the next message would find under this name.
     pub fn class(&self, name: &[u8]) -> Option<&Arc<Class>> {
-        self.pending.get(name).map_or_else(|| self.get(name), Option::as_ref)?.class.as_ref()
+        let confirmed = || self.get(name).map(|statement| &statement.parse);
+        self.pending.get(name).map_or_else(confirmed, Option::as_ref)?.class.as_ref()
     }
 
     /// The statement, if the client has it and the active server does not.
-    pub fn missing(&self, side: Side, name: &[u8]) -> Option<&Message> {
+    pub fn missing(&self, side: Side, name: &[u8]) -> Option<&Statement> {
         let is_there =
             self.pending.contains_key(name) || self.servers[side as usize].current.contains(name);
         self.get(name).filter(|_| !is_there)
@@ -71,14 +81,33 @@ impl Statements {
     }
 
     /// Makes this the client's statement of that name. No server has it yet.
-    pub fn define(&mut self, name: Name, parse: Message) {
+    pub fn define(&mut self, name: Name, parse: Message, syntax: Syntax) {
+        self.created += 1;
+        let (description, number) = (Description::default(), self.created);
+        self.restore(name, Statement { parse, description, syntax, number });
+    }
+
+    /// The same for one that the client has had before.
+    pub fn restore(&mut self, name: Name, statement: Statement) {
         self.forget(&name, None);
-        self.named_bytes += if name.is_empty() { 0 } else { parse.size() };
-        self.confirmed.insert(name, parse);
+        if !name.is_empty() {
+            self.named_bytes += statement.parse.size();
+            self.unsent.insert(name.clone());
+        }
+        self.confirmed.insert(name, statement);
+    }
+
+    pub fn describe(&mut self, name: &[u8], description: Description) {
+        if let Some(statement) = self.confirmed.get_mut(name) {
+            statement.description = description;
+        }
     }
 
     /// The server has the client's statement of this name.
     pub fn add_to(&mut self, side: Side, name: Name) {
+        if side == Side::Writer {
+            self.unsent.remove(&name);
+        }
         let server = &mut self.servers[side as usize];
         server.outdated.remove(&name);
         server.current.insert(name);
@@ -91,8 +120,9 @@ impl Statements {
 
     /// The client no longer has this statement, and the server `dropped_on` has dropped it.
     pub fn forget(&mut self, name: &[u8], dropped_on: Option<Side>) {
-        if let Some(parse) = self.confirmed.remove(name).filter(|_| !name.is_empty()) {
-            self.named_bytes -= parse.size();
+        if let Some(statement) = self.confirmed.remove(name).filter(|_| !name.is_empty()) {
+            self.named_bytes -= statement.parse.size();
+            self.unsent.remove(name);
         }
         for server in &mut self.servers {
             if server.current.remove(name) {
@@ -104,11 +134,15 @@ impl Statements {
         }
     }
 
-    /// This server has dropped all named statements.
-    pub fn forget_all(&mut self, side: Side) {
-        let names: Vec<_> =
-            self.confirmed.keys().filter(|name| !name.is_empty()).cloned().collect();
-        names.iter().for_each(|name| self.forget(name, Some(side)));
+    pub fn has_unsent(&self) -> bool {
+        !self.unsent.is_empty()
+    }
+
+    /// The statements to offer to the writer, oldest first.
+    pub fn take_unsent(&mut self) -> Vec<Name> {
+        let mut names = Vec::from_iter(std::mem::take(&mut self.unsent));
+        names.sort_by_key(|name| self.get(name).map(|statement| statement.number));
+        names
     }
 
     /// A query of the proxy's own has destroyed this server's unnamed statement.
@@ -121,7 +155,9 @@ impl Statements {
         std::mem::take(&mut self.servers[side as usize].outdated)
     }
 
-    pub fn disconnect(&mut self, side: Side) {
-        self.servers[side as usize] = OnServer::default();
+    /// The writer has a new session.
+    pub fn reconnect(&mut self) {
+        self.servers[Side::Writer as usize] = OnServer::default();
+        self.unsent = self.names().into_iter().collect();
     }
 }

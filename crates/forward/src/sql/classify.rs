@@ -1,6 +1,7 @@
-//! Decides from key words where SQL text can run, and what it leaves behind in its session.
+//! Guesses from key words where SQL text can run.
 //!
-//! Mistakes cost time, not correctness (F4): the writer can run anything, and the replica refuses what writes.
+//! Mistakes cost time, not correctness (F4): the writer can run anything, the replica refuses what needs the writer,
+//! and both report what a statement has left behind.
 
 use std::ops::Range;
 
@@ -14,12 +15,12 @@ const ARGUMENT_TOKENS: usize = 64;
 /// More effects than this in one text are not tracked; the text pins its session instead.
 const EFFECTS_MAX: usize = 1024;
 /// PostgreSQL cuts identifiers off here.
-const NAME_BYTES_MAX: usize = 63;
+pub(crate) const NAME_BYTES_MAX: usize = 63;
 
 /// Words that make a query write or lock rows.
 const WRITING_WORDS: &[&str] =
     &["insert", "update", "delete", "merge", "into", "create", "execute"];
-/// Functions that write, or whose result must be the writer's.
+/// Common functions and views that a replica would refuse.
 const WRITER_FUNCTIONS: &[&str] = &[
     "nextval",
     "setval",
@@ -38,6 +39,9 @@ const WRITER_FUNCTIONS: &[&str] = &[
     "lo_import",
     "lo_put",
     "lo_unlink",
+    "pg_backend_pid",
+    "pg_stat_activity",
+    "pg_locks",
 ];
 /// Names whose use leaves state in one server's session.
 const PINNING_NAMES: &[&str] = &[

@@ -1,4 +1,4 @@
-//! A stock primary, its standby, and the proxy in front of the standby.
+//! A stock primary and its standby, with the preload library as a module, and the proxy in front of the standby.
 
 use std::fs;
 use std::io::{self, ErrorKind};
@@ -16,6 +16,7 @@ use forward::{Cluster, Connection, Proxy, Replay, Timeouts, Writer};
 use postgres::{Client, NoTls, SimpleQueryMessage};
 
 pub const PATIENCE: Duration = Duration::from_secs(120);
+const LIBRARY: &str = "libsixfold_shim.so";
 const RULES: &str =
     "host all postgres 127.0.0.1/32 trust\nhost replication postgres 127.0.0.1/32 trust\n";
 const PASSWORDS: &str = "host all all 127.0.0.1/32 scram-sha-256\n";
@@ -85,6 +86,7 @@ impl Drop for Server {
 
 impl Server {
     fn start(data: PathBuf, rules: &str) -> Result<Server> {
+        let library = data.with_file_name(LIBRARY);
         let port = TcpListener::bind("127.0.0.1:0")?.local_addr()?.port();
         let key = rcgen::KeyPair::generate()?;
         let certificate =
@@ -92,7 +94,8 @@ impl Server {
         let settings = format!(
             "port = {port}\nlisten_addresses = '127.0.0.1'\nunix_socket_directories = ''\nssl = on\nfsync = off\n\
              shared_buffers = 16MB\nautovacuum = off\nmax_prepared_transactions = 2\n\
-             sixfold.consistency = 'session'\nsixfold.route = 'auto'\n"
+             sixfold.consistency = 'session'\nsixfold.route = 'auto'\nshared_preload_libraries = '{}'\n",
+            library.display()
         );
         for (name, text) in [
             ("server.key", key.serialize_pem()),
@@ -130,6 +133,7 @@ impl Fixture {
     pub fn start() -> Result<Fixture> {
         let directory = tempfile::tempdir()?;
         hand_over(directory.path(), 0o700)?;
+        fs::copy(library()?, directory.path().join(LIBRARY))?;
         let [first, second] = ["primary", "standby"].map(|name| directory.path().join(name));
         run(as_postgres("initdb")
             .args(["-N", "-U", "postgres", "--locale=C", "-E", "UTF8"])
@@ -201,6 +205,20 @@ impl Fixture {
     pub fn client(&self) -> Result<Client> {
         connect(self.port, "")
     }
+}
+
+/// The preload library, which `make test` has built.
+fn library() -> Result<PathBuf> {
+    if let Some(built) = std::env::var_os("SIXFOLD_SHIM") {
+        return Ok(built.into());
+    }
+    let own = std::env::current_exe()?;
+    let profile = own.ancestors().nth(2).context("not in target/PROFILE/deps")?;
+    let release = profile.ends_with("release").then_some("--release");
+    run(Command::new(env!("CARGO"))
+        .args(["build", "--quiet", "-p", "sixfold-shim"])
+        .args(release))?;
+    Ok(profile.join(LIBRARY))
 }
 
 fn listen(surroundings: &Surroundings, standby: u16, timeouts: Timeouts) -> Result<u16> {

@@ -3,6 +3,7 @@
 mod fixture;
 mod protocol;
 mod raw;
+mod reports;
 mod routing;
 mod security;
 mod sql;
@@ -18,6 +19,7 @@ type Case = (&'static str, fn(&Fixture) -> Result<()>);
 fn a_standby_behind_the_proxy_behaves_like_its_primary() -> Result<()> {
     let fixture = Fixture::start().context("cannot start the servers")?;
     let cases = routing::CASES.iter().chain(protocol::CASES).chain(security::CASES);
+    let cases = cases.chain(reports::CASES);
     let mut failures = Vec::new();
     for (name, case) in cases {
         eprintln!("case: {name}");

@@ -129,18 +129,24 @@ fn session_state_pins(fixture: &Fixture) -> Result<()> {
         "select pg_advisory_lock(1)",
         "prepare p as select 1",
         "declare c cursor with hold for select 1",
-        "select set_config('my.' || 'computed', '1', false)",
+        "select setseed(0)",
+        "select length(set_config('my.long', repeat('x', 2 << 20), false))",
         "do $$ begin create temporary table scratch (n int); end $$",
     ] {
         client.batch_execute(state)?;
         script(&mut client, &[(WHERE, "f"), ("discard all", ""), (WHERE, "t")])?;
     }
-    let in_read_only =
-        [("begin read only", ""), ("prepare p as select 5; commit", ""), ("execute p", "5")];
-    script(&mut client, &in_read_only)?;
+    // Only a session that asks for the replica can make state there.
     script(
         &mut client,
-        &[("select bump()", "!25006"), ("discard all", ""), ("select bump()", "1")],
+        &[
+            ("set sixfold.route = replica", ""),
+            ("prepare p as select 5; reset sixfold.route", ""),
+            ("execute p", "5"),
+            ("select bump()", "!25006"),
+            ("discard all", ""),
+            ("select bump()", "1"),
+        ],
     )?;
     client.batch_execute("listen news")?;
     fixture.primary()?.batch_execute("notify news, 'hello'")?;

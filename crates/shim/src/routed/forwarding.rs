@@ -10,7 +10,7 @@
 
 use std::ffi::{CStr, c_char, c_int};
 use std::net::{Ipv4Addr, SocketAddr};
-use std::sync::atomic::{AtomicI32, Ordering::SeqCst};
+use std::sync::atomic::{AtomicBool, AtomicI32, Ordering::SeqCst};
 
 use pgwire::routed::{FORWARDING_SOCKET, encode_address};
 use seam::{Mode, descriptor, socket, sys};
@@ -23,6 +23,12 @@ const NONE: c_int = -1;
 
 /// The connection to the daemon, until authentication.
 static DAEMON: AtomicI32 = AtomicI32::new(NONE);
+static IS_DIVERTED: AtomicBool = AtomicBool::new(false);
+
+/// Whether this backend talks to the daemon, not to a client.
+pub fn is_diverted() -> bool {
+    IS_DIVERTED.load(SeqCst)
+}
 
 /// Does nothing on a writer, or if the daemon does not listen.
 pub(super) fn divert(port: &Port) {
@@ -39,6 +45,7 @@ pub(super) fn divert(port: &Port) {
     let Some(proxy) = proxy.filter(|proxy| raw::dup3(*proxy, fd, 0) >= 0) else { leave(fd) };
     sys::close(proxy);
     DAEMON.store(daemon, SeqCst);
+    IS_DIVERTED.store(true, SeqCst);
 }
 
 fn client_address(remote: &Address) -> SocketAddr {

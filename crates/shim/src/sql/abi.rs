@@ -1,15 +1,56 @@
 //! The server's functions that this module uses, and helpers around them.
 
 use std::ffi::{CStr, c_char, c_int, c_long, c_void};
+use std::mem::offset_of;
 use std::sync::OnceLock;
 
 use seam::{socket, sql};
+
+use crate::worker::Tuple;
 
 pub type CheckHook = unsafe extern "C" fn(*mut *mut c_char, *mut *mut c_void, c_int) -> bool;
 pub type ShowHook = unsafe extern "C" fn() -> *const c_char;
 type Opaque = *mut c_void;
 pub type UtilityHook =
     unsafe extern "C" fn(Opaque, *const c_char, bool, c_int, Opaque, Opaque, Opaque, Opaque);
+pub type AccessHook = unsafe extern "C" fn(c_int, u32, u32, c_int, Opaque);
+pub type RelationHook = unsafe extern "C" fn(Opaque, u32, bool, Opaque);
+
+/// `PQcommMethods`.
+#[derive(Clone, Copy)]
+#[repr(C)]
+pub struct Transport {
+    reset: usize,
+    pub flush: unsafe extern "C" fn() -> c_int,
+    others: [usize; 2],
+    pub put_message: unsafe extern "C" fn(u8, *const u8, usize) -> c_int,
+    put_without_blocking: usize,
+}
+
+/// `ErrorContextCallback`.
+#[repr(C)]
+pub struct ErrorContext {
+    pub previous: usize,
+    pub callback: unsafe extern "C" fn(Opaque),
+    pub argument: usize,
+}
+
+/// The start of `config_generic`.
+#[repr(C)]
+pub struct Variable {
+    pub name: *const c_char,
+    pub context: c_int,
+    group: c_int,
+    descriptions: [usize; 2],
+    pub flags: c_int,
+    type_and_status: [c_int; 2],
+    pub source: c_int,
+    setters: [c_int; 5],
+    /// Null unless it was set in this transaction.
+    pub stack: Opaque,
+}
+
+const _: () = assert!(offset_of!(Variable, source) == 44 && offset_of!(Variable, stack) == 72);
 
 /// `PGC_INTERNAL` and `PGC_USERSET`.
 pub const READ_ONLY: c_int = 0;
@@ -85,6 +126,31 @@ symbols! {
     SPI_connect: unsafe extern "C" fn() -> c_int;
     SPI_execute: unsafe extern "C" fn(*const c_char, bool, c_long) -> c_int;
     SPI_finish: unsafe extern "C" fn() -> c_int;
+
+    PqCommMethods: *mut *const Transport;
+    error_context_stack: *mut *const ErrorContext;
+    geterrcode: unsafe extern "C" fn() -> c_int;
+    object_access_hook: *mut Option<AccessHook>;
+    get_relation_info_hook: *mut Option<RelationHook>;
+    get_rel_relkind: unsafe extern "C" fn(u32) -> u8;
+    get_language_oid: unsafe extern "C" fn(*const c_char, bool) -> u32;
+    SearchSysCache1: unsafe extern "C" fn(c_int, usize) -> *mut Tuple;
+    ReleaseSysCache: unsafe extern "C" fn(*mut Tuple);
+    // PostgreSQL 15 ignores the argument.
+    get_guc_variables: unsafe extern "C" fn(*mut c_int) -> *const *const Variable;
+    pfree: unsafe extern "C" fn(Opaque);
+    pg_server_to_client: unsafe extern "C" fn(*const c_char, c_int) -> *const c_char;
+    MyDatabaseId: *const u32;
+    GetSessionUserId: unsafe extern "C" fn() -> u32;
+    GetCurrentRoleId: unsafe extern "C" fn() -> u32;
+    MyXactFlags: *const c_int;
+    DefaultXactReadOnly: *const bool;
+    ThereAreNoReadyPortals: unsafe extern "C" fn() -> bool;
+    XactLastCommitEnd: *const u64;
+    GetFlushRecPtr: unsafe extern "C" fn(*mut u32) -> u64;
+    CountDBBackends: unsafe extern "C" fn(u32) -> c_int;
+    MaxConnections: *const c_int;
+    HandleCatchupInterrupt: unsafe extern "C" fn();
 }
 
 // SAFETY: the pointers are to the program's own statics, and a server process has one thread.
@@ -98,15 +164,18 @@ pub fn server() -> Result<&'static Server, &'static str> {
     FOUND.get_or_init(find).as_ref().map_err(|name| *name)
 }
 
+/// `MAKE_SQLSTATE`: six bits for each character.
+pub fn error_code(sqlstate: [u8; 5]) -> c_int {
+    sqlstate.iter().rev().fold(0, |code, byte| code << 6 | c_int::from(byte - b'0'))
+}
+
 impl Server {
     /// Logs a message, or raises it if `level` is an error.
     pub fn report(&self, level: c_int, sqlstate: [u8; 5], message: &CStr) {
-        // `MAKE_SQLSTATE`: six bits for each character.
-        let code = sqlstate.iter().rev().fold(0, |code, byte| code << 6 | c_int::from(byte - b'0'));
         // SAFETY: the sequence of `ereport`, with a format that takes the one string.
         unsafe {
             if (self.errstart)(level, std::ptr::null()) {
-                (self.errcode)(code);
+                (self.errcode)(error_code(sqlstate));
                 (self.errmsg_internal)(c"%s".as_ptr(), message.as_ptr());
                 (self.errfinish)(c"sixfold".as_ptr(), 0, c"sixfold".as_ptr());
             }

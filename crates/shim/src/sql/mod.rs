@@ -1,13 +1,14 @@
-//! What SQL sessions see of Sixfold: the settings behind the SQL functions, and the RPO limit (rules L50 to L52).
+//! What SQL sessions see of Sixfold: the settings behind the SQL functions, the RPO limit (rules L50 to L52), and
+//! the reports to write forwarding (L61 to L63).
 //!
-//! This code calls functions that have the same signature in every supported version, and looks into none of the
-//! server's structures. A function that raises an error leaves by `longjmp`, so callers hold nothing that needs dropping.
+//! A function that raises an error leaves by `longjmp`, so callers hold nothing that needs dropping.
 //!
-//! Reading order: [`abi`], [`settings`], [`commits`], [`script`].
+//! Reading order: [`abi`], [`settings`], [`commits`], [`script`], [`session`].
 
 mod abi;
 mod commits;
 mod script;
+mod session;
 mod settings;
 
 /// Defines the settings and installs the hooks; called once, in the postmaster.
@@ -18,5 +19,6 @@ pub fn register() -> Result<(), &'static str> {
     let server = abi::server()?;
     settings::define(server);
     commits::hook(server);
+    session::define(server);
     Ok(())
 }

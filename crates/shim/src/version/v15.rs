@@ -1,6 +1,6 @@
 //! PostgreSQL 15, the baseline.
 
-use super::{Abi, Admission, BackendTypes};
+use super::{Abi, Admission, BackendTypes, SettingFlags};
 
 pub(super) const ABI: Abi = Abi {
     major: 15,
@@ -19,4 +19,7 @@ pub(super) const ABI: Abi = Abi {
         first_auxiliary: None,
     },
     dead_tuples_at: 88,
+    utility_at: 112,
+    function_cache: 45,
+    setting_flags: SettingFlags { no_reset_all: 0x8, placeholder: 0x80, superuser_only: 0x100 },
 };

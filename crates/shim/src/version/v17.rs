@@ -1,6 +1,6 @@
 //! What changed from PostgreSQL 15 to 17.
 
-use super::{Abi, Admission, BackendTypes, v15};
+use super::{Abi, Admission, BackendTypes, SettingFlags, v15};
 
 pub(super) const ABI: Abi = Abi {
     major: 17,
@@ -18,5 +18,7 @@ pub(super) const ABI: Abi = Abi {
         first_auxiliary: Some(8),
     },
     dead_tuples_at: 104,
+    utility_at: 120,
+    setting_flags: SettingFlags { no_reset_all: 0x10, placeholder: 0x200, superuser_only: 0x400 },
     ..v15::ABI
 };

@@ -16,5 +16,7 @@ pub(super) const ABI: Abi = Abi {
         wal_sender: 6,
         first_auxiliary: Some(9),
     },
+    utility_at: 144,
+    function_cache: 47,
     ..v17::ABI
 };

@@ -64,6 +64,22 @@ fn pgbench_psycopg_and_jdbc_write_through_a_replica() -> Result<()> {
     Ok(())
 }
 
+#[test]
+#[ignore = "needs the drivers' sources: make test-drivers"]
+fn the_suites_of_psycopg_and_asyncpg_give_the_writers_results() -> Result<()> {
+    let cluster = Cluster::up(super::pair::options())?;
+    let ports = [cluster.port(), super::pair::replica_port(&cluster)?];
+    let sources = Path::new(env!("CARGO_MANIFEST_DIR"));
+    let drivers = sources.join("../target/drivers");
+    let status = Command::new(drivers.join("venv/bin/python"))
+        .arg(sources.join("python/forwarding_suites.py"))
+        .arg(drivers)
+        .args(ports.map(|port| port.to_string()))
+        .status()?;
+    ensure!(status.success(), "the results differ; see above");
+    Ok(())
+}
+
 /// Clients that count up in one row each, and check every read against what was acknowledged before it began.
 #[derive(Default)]
 struct Counters {

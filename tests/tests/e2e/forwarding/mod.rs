@@ -1,6 +1,10 @@
 //! Write forwarding through a real replica, router and preload library. The `forward` crate tests the protocol.
 
+mod differential;
 mod full;
+mod pair;
+mod raw;
+mod state;
 
 use std::io::{Read as _, Write as _};
 use std::net::{Ipv4Addr, SocketAddrV4, TcpStream};
