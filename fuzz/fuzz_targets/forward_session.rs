@@ -37,6 +37,7 @@ fn check_session(input: &[u8]) {
             b'l' => session.on_lost(Side::Writer),
             b'x' => session.on_cancel(),
             b'p' => session.on_writer_unused(),
+            b's' => session.show_activity(),
             _ => session.on_client(&bytes),
         }
         loop {

@@ -75,6 +75,7 @@ def run(suite: Suite, drivers: Path, writer: int, port: int, options: list[str])
     environment = {name: value for name, value in os.environ.items() if not name.startswith("PG")} | {
         "PGHOST": "127.0.0.1",
         "PGPORT": str(port),
+        "PGSSLMODE": "disable",
         "PGUSER": "postgres",
         "PGDATABASE": database,
         "PSYCOPG_TEST_DSN": f"host=127.0.0.1 port={port} user=postgres dbname={database}",

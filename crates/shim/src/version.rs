@@ -60,6 +60,8 @@ pub struct Abi {
     pub utility_at: usize,
     /// The system cache `PROCOID`.
     pub function_cache: c_int,
+    /// `STATE_RUNNING`.
+    pub running_state: c_int,
     pub setting_flags: SettingFlags,
 }
 

@@ -17,6 +17,8 @@ use crate::session::{MESSAGE_BYTES_MAX, Session, Side, Step};
 const CHECK_EVERY: Duration = Duration::from_millis(250);
 /// The same for one that is only connected to it.
 const CHECK_UNUSED_EVERY: Duration = Duration::from_secs(30);
+/// A statement on the replica is shown on the writer after this long.
+const SHOW_AFTER: Duration = Duration::from_millis(100);
 /// Between two attempts to connect.
 const RETRY_AFTER: Duration = Duration::from_millis(100);
 /// Between two looks at the replica's position.
@@ -40,6 +42,7 @@ struct Serving<'a> {
     /// When bytes last went to the writer or came from it.
     used_at: Instant,
     checked_at: Instant,
+    asked_replica_at: Instant,
     /// The writer has sent something since the proxy did, so the next bytes begin a round trip.
     has_answered: bool,
 }
@@ -69,6 +72,7 @@ pub(super) fn run(
         term: None,
         used_at: now,
         checked_at: now,
+        asked_replica_at: now,
         has_answered: true,
     };
     if let Some(link) = link {
@@ -142,6 +146,9 @@ impl Serving<'_> {
             self.disconnect();
         }
         let output = std::mem::take(&mut self.session.output);
+        if !output.replica.is_empty() {
+            self.asked_replica_at = Instant::now();
+        }
         output.events.into_iter().for_each(|event| self.proxy.cluster.count(event));
         for (stream, bytes) in
             [(&mut *self.client, output.client), (&mut *self.replica, output.replica)]
@@ -160,7 +167,10 @@ impl Serving<'_> {
     }
 
     fn wait(&mut self) -> io::Result<()> {
-        let timeout = if self.term.is_some() || self.session.is_asking_writer() {
+        let may_show = self.session.has_activity_to_show();
+        let timeout = if may_show {
+            Some(SHOW_AFTER)
+        } else if self.term.is_some() || self.session.is_asking_writer() {
             Some(CHECK_EVERY)
         } else {
             self.link.as_ref().map(|_| CHECK_UNUSED_EVERY)
@@ -175,6 +185,9 @@ impl Serving<'_> {
         ];
         streams.extend(writer.map(|writer| (writer, reads_servers)));
         poll(&mut streams, timeout)?;
+        if may_show && self.asked_replica_at.elapsed() >= SHOW_AFTER {
+            self.session.show_activity();
+        }
         if self.checked_at.elapsed() >= CHECK_EVERY {
             self.checked_at = Instant::now();
             self.check_writer();

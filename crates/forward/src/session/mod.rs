@@ -9,8 +9,9 @@
 //! What a request has done is learnt from the servers' reports, never from its text, which only suggests a server.
 //!
 //! Reading order: here (state and events), `route` (which server), `send`, `receive`, `reports`, `retry`, `internal`
-//! (the proxy's own queries), `statement`, `statements`, `settings`.
+//! (the proxy's own queries), `statement`, `statements`, `settings`, `activity`.
 
+mod activity;
 mod internal;
 mod receive;
 mod reports;
@@ -28,6 +29,7 @@ use pgwire::frames::{body, kind, message, report, string};
 use pgwire::report::{Idle, REQUEST};
 
 use crate::sql::{Class, NAME_BYTES_MAX, Parameter, classify};
+use activity::Activity;
 use internal::{Internal, Purpose};
 use receive::Expected;
 use reports::Reports;
@@ -188,6 +190,8 @@ struct WriterSession {
     /// It has run one whose effects cannot be known or copied, because a server sends no reports (F11).
     is_final: bool,
     is_terminated: bool,
+    /// Requests of the proxy's whose replies are dropped.
+    unawaited: usize,
 }
 
 /// See the module's description.
@@ -229,6 +233,7 @@ pub struct Session {
     statements: Statements,
     /// A statement was closed on the active server because its result would have had other types.
     has_rejected_statement: bool,
+    activity: Activity,
     settings: Settings,
     syntax: Syntax,
     reports: [Reports; 2],

@@ -66,16 +66,14 @@ impl Session {
             Piece::Part { .. } if is_internal || side != self.active => return,
             Piece::Part { bytes, is_last } => return self.deliver_part(bytes, is_last),
         };
+        let report = (kind(bytes) == REPORT).then(|| Report::decode(body(bytes))).flatten();
         match kind(bytes) {
-            REPORT => {
-                if let Some(report) = Report::decode(body(bytes)) {
-                    self.on_report(side, report, is_internal);
-                }
-            }
             b'E' if matches!(field(bytes, b'V'), b"FATAL" | b"PANIC") => {
                 self.lose(side, Some(bytes))
             }
             b'A' => self.deliver(bytes),
+            _ if side == Side::Writer && self.skip_reply(bytes, report) => {}
+            REPORT => report.into_iter().for_each(|one| self.on_report(side, one, is_internal)),
             b'S' => {
                 let is_role = string(body(bytes), 0) == b"in_hot_standby";
                 if side == Side::Replica || !is_role {
@@ -246,6 +244,7 @@ impl Session {
             (self.has_barrier, self.has_rejected_statement) = (false, false);
             self.statements.clear_pending();
         }
+        self.end_activity();
         let reports = std::mem::take(&mut self.reports[self.active as usize]);
         self.finish_request(ready, reports);
     }

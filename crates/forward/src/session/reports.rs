@@ -93,14 +93,20 @@ impl Session {
 
     /// Gives up the new connection to the writer, unless it began as the replica's session did.
     pub(super) fn check_login(&mut self, database_and_user: (u32, u32), defaults: &Defaults) {
-        if !self.settings.is_login_of(database_and_user) {
-            self.drop_writer();
-            if self.is_waiting() {
-                let text = "this session's database or role has been replaced since it began";
-                self.fail("08004", text, "Reconnect.");
+        let obstacle = if self.settings.is_login_of(database_and_user) {
+            match self.settings.override_defaults(defaults) {
+                Ok(false) => return,
+                Ok(true) => None,
+                Err(name) => {
+                    Some(format!("{name} has been given a default since this session began"))
+                }
             }
-        } else if self.settings.override_defaults(defaults) {
-            self.drop_writer();
+        } else {
+            Some("this session's database or role has been replaced since it began".to_owned())
+        };
+        self.drop_writer();
+        if let Some(text) = obstacle.filter(|_| self.is_waiting()) {
+            self.fail("08004", &text, "Reconnect.");
         }
     }
 

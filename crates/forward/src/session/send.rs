@@ -7,7 +7,7 @@ use super::receive::Expected;
 use super::statement::{self, Description};
 use super::statements::STATEMENT_BYTES_MAX;
 use super::{Attempt, Event, Message, Session, Side};
-use crate::sql::{Class, Effect};
+use crate::sql::Effect;
 
 impl Session {
     /// Starts a request on this server.
@@ -38,8 +38,8 @@ impl Session {
         let expected = match (kind, name) {
             (b'P', Some(name)) => return self.parse(name, next),
             (b'B', Some(name)) => {
-                if let Some(class) = self.statements.class(&name).cloned() {
-                    self.run(&class);
+                if let Some(parse) = self.statements.parse(&name).cloned() {
+                    self.run(&parse);
                 }
                 Expected::Bound
             }
@@ -52,8 +52,8 @@ impl Session {
             }
             (b'E', _) => Expected::Executed,
             (b'Q' | b'F', _) => {
-                if let Some(class) = &next.class {
-                    self.run(class);
+                if kind == b'Q' {
+                    self.run(&next);
                     self.statements.expect(Vec::new(), None);
                 }
                 self.is_open = false;
@@ -109,8 +109,10 @@ impl Session {
         true
     }
 
-    /// Notes that text of this class is about to run.
-    fn run(&mut self, class: &Class) {
+    /// Notes that the text of this `Query` or `Parse` is about to run.
+    fn run(&mut self, text: &Message) {
+        let Some(class) = &text.class else { return };
+        self.activity.running = (self.active == Side::Replica).then(|| text.clone());
         self.has_barrier |= class.is_barrier;
         if class.drops_statements {
             self.statements.expect_none();

@@ -128,18 +128,28 @@ impl Settings {
 
     /// Compares the role's and the database's defaults on the writer with those that the session began with.
     /// Returns whether there are new differences.
-    pub fn override_defaults(&mut self, on_writer: &Defaults) -> bool {
+    ///
+    /// # Errors
+    /// With the name of a custom setting that the session lacks. No login can keep that from existing.
+    pub fn override_defaults(&mut self, on_writer: &Defaults) -> Result<bool, String> {
         let before = self.overrides.len();
         for (name, (origin, _)) in self.defaults.iter().chain(on_writer) {
             let (ours, theirs) = (self.defaults.get(name), on_writer.get(name));
             let is_given = [ours, theirs].iter().flatten().any(|(from, _)| *from == Origin::Client);
             let is_same = ours.map(|(_, value)| value) == theirs.map(|(_, value)| value);
-            if *origin == Origin::Role && !is_given && !is_same {
-                let value = ours.map(|(_, value)| value.clone()).unwrap_or_default();
-                self.overrides.insert(name.clone(), value);
+            if *origin != Origin::Role || is_given || is_same {
+                continue;
             }
+            let value = match ours {
+                Some((_, value)) => value.clone(),
+                None if self.wanted.values.contains_key(name) => Vec::new(),
+                None if name.contains(&b'.') => return Err(String::from_utf8_lossy(name).into()),
+                // Only superusers may see it, so the replica has not reported it.
+                None => continue,
+            };
+            self.overrides.insert(name.clone(), value);
         }
-        self.overrides.len() > before
+        Ok(self.overrides.len() > before)
     }
 
     /// The writer has a new session, with this state if it has said so.
@@ -209,7 +219,7 @@ impl Settings {
     }
 }
 
-fn to_literal(bytes: &[u8]) -> String {
+pub(super) fn to_literal(bytes: &[u8]) -> String {
     let mut literal = "'".to_owned();
     for byte in bytes {
         write!(literal, "{byte:02x}").expect("writing to a String does not fail");

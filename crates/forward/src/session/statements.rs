@@ -47,10 +47,14 @@ impl Statements {
         self.confirmed.keys().filter(|name| !name.is_empty()).cloned().collect()
     }
 
-    /// The class of the statement that the next message would find under this name.
-    pub fn class(&self, name: &[u8]) -> Option<&Arc<Class>> {
+    /// The `Parse` of the statement that the next message would find under this name.
+    pub fn parse(&self, name: &[u8]) -> Option<&Message> {
         let confirmed = || self.get(name).map(|statement| &statement.parse);
-        self.pending.get(name).map_or_else(confirmed, Option::as_ref)?.class.as_ref()
+        self.pending.get(name).map_or_else(confirmed, Option::as_ref)
+    }
+
+    pub fn class(&self, name: &[u8]) -> Option<&Arc<Class>> {
+        self.parse(name)?.class.as_ref()
     }
 
     /// The statement, if the client has it and the active server does not.

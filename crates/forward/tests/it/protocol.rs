@@ -128,6 +128,8 @@ fn copies_and_long_messages(fixture: &Fixture) -> Result<()> {
 }
 
 fn cancel_requests(fixture: &Fixture) -> Result<()> {
+    // Without a writer at login, the first write waits for one.
+    let writer = fixture.world().writer.take();
     let mut client = fixture.client()?;
     let mut cancel = |sql: &str| {
         let token = client.cancel_token();
@@ -144,7 +146,6 @@ fn cancel_requests(fixture: &Fixture) -> Result<()> {
         })
     };
     cancel("select pg_sleep(1000)")?;
-    let writer = fixture.world().writer.take();
     cancel("insert into t values (1)")?;
     fixture.world().writer = writer;
     cancel("insert into t select 1 from pg_sleep(1000)")?;

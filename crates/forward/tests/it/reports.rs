@@ -4,12 +4,14 @@ use std::io::{Read as _, Write as _};
 use std::net::{Shutdown, TcpListener, TcpStream};
 
 use anyhow::{Result, ensure};
+use forward::session::{Session, Step};
 use pgwire::report::{REQUEST, Report};
 use proptest::prelude::*;
 use proptest::test_runner::{Config, RngSeed};
 
 use crate::Case;
 use crate::fixture::{Fixture, connect, script, value, wait_until};
+use crate::raw::query;
 
 pub const CASES: &[Case] = &[
     ("a client cannot switch reports off", a_client_cannot_switch_reports_off),
@@ -134,6 +136,18 @@ fn a_crowded_writer(fixture: &Fixture) -> Result<()> {
     wait_until("the connection is given back", || Ok(value(&mut primary, count)? == "0"))?;
     ensure!(value(&mut session, "select bump()")? == "1");
     Ok(())
+}
+
+/// As after an upgrade of the daemon, while its PostgreSQL still has the old library.
+#[test]
+fn a_replica_without_reports_gets_no_request() {
+    let (mut session, read) = (Session::from_login(&[]), query("select 1"));
+    session.on_client(&read);
+    assert_eq!(session.advance(), Step::Connect);
+    session.on_writer_login(&[]);
+    assert_eq!(session.advance(), Step::Receive);
+    assert_eq!((&session.output.writer, session.output.replica.len()), (&read, 0));
+    assert!(session.depends_on_writer());
 }
 
 proptest! {

@@ -40,7 +40,9 @@ fn passwords_and_channel_binding(fixture: &Fixture) -> Result<()> {
         let got = psql(fixture, &format!("user=alice {options}"), &sql);
         ensure!(got.contains(wanted), "{options}: {got}");
     }
-    let mut old = connect(fixture.port, "user=alice password=secret")?;
+    // Such a session logs in at the writer only with its first write.
+    let late = "user=alice password=secret options='-c sixfold.consistency=eventual'";
+    let mut old = connect(fixture.port, late)?;
     fixture.primary()?.batch_execute("alter role alice password 'changed'")?;
     script(&mut old, &[(INSERT, "!28P01"), ("select current_user", "alice")])?;
     fixture.catch_up()?;

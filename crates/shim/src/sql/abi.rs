@@ -146,6 +146,8 @@ symbols! {
     MyXactFlags: *const c_int;
     DefaultXactReadOnly: *const bool;
     ThereAreNoReadyPortals: unsafe extern "C" fn() -> bool;
+    AtEOXact_HashTables: unsafe extern "C" fn(bool);
+    pgstat_report_activity: unsafe extern "C" fn(c_int, *const c_char);
     XactLastCommitEnd: *const u64;
     GetFlushRecPtr: unsafe extern "C" fn(*mut u32) -> u64;
     CountDBBackends: unsafe extern "C" fn(u32) -> c_int;

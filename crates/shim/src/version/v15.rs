@@ -21,5 +21,6 @@ pub(super) const ABI: Abi = Abi {
     dead_tuples_at: 88,
     utility_at: 112,
     function_cache: 45,
+    running_state: 2,
     setting_flags: SettingFlags { no_reset_all: 0x8, placeholder: 0x80, superuser_only: 0x100 },
 };

@@ -18,5 +18,6 @@ pub(super) const ABI: Abi = Abi {
     },
     utility_at: 144,
     function_cache: 47,
+    running_state: 3,
     ..v17::ABI
 };

@@ -18,6 +18,7 @@ const READS: &[&str] = &[
     "select tenant, body from docs order by 1, 2",
     "select * from prices order by 1",
     "select current_user, current_setting('app.tenant', true), current_setting('timezone')",
+    "show app.region",
     "select n from generate_series(1, 3) n",
     "select 1 / (count(*) - count(*)) from log",
 ];
@@ -67,7 +68,7 @@ const CHANGES: &[&str] = &[
     "alter table prices alter price type int",
     "alter table prices add if not exists extra int",
     "alter table prices drop if exists extra",
-    "alter role app set app.tenant = 'late'",
+    "alter role app set app.region = 'late'",
     "alter role app set timezone = 'Europe/Oslo'",
     "alter role app reset all",
 ];
@@ -187,7 +188,8 @@ fn run(pair: &mut Pair, owners: &mut [Raw; 2], seed: u64) -> Result<()> {
         owners.iter_mut().try_for_each(|owner| owner.script(&[(sql, "")]))?;
         pair.catch_up()
     };
-    change(pair, concat!("alter role app reset all;", include_str!("schema.sql")))?;
+    change(pair, "alter role app reset all; alter role app set app.region = 'first'")?;
+    change(pair, include_str!("schema.sql"))?;
     let connect = |port, database| {
         Raw::connect(
             port,

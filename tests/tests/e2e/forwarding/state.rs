@@ -146,6 +146,9 @@ fn a_session_keeps_the_defaults_and_the_role_that_it_began_with() -> Result<()> 
     let insert = "reset all; insert into docs default values returning tenant";
     session.script(&[ON_REPLICA, (insert, "old")])?;
     brief.script(&[("create role intruder", "!08004")])?;
+    pair.admin.batch_execute("alter role app set app.unheard_of = 1")?;
+    pair.disconnect()?;
+    session.script(&[ON_REPLICA, (insert, "!08004")])?;
     Ok(pair.admin.batch_execute("drop role brief")?)
 }
 
@@ -187,10 +190,10 @@ fn process_ids_are_the_writers() -> Result<()> {
     let (own, other) = (session.pid.to_string(), victim.pid);
     std::thread::scope(|scope| {
         let sleeper = scope.spawn(|| victim.script(&[("select pg_sleep(1000)", "!57014")]));
-        eventually("the query on the replica is cancelled", || {
-            session.script(&[(&format!("select pg_cancel_backend({other})"), "t")])?;
-            ensure!(sleeper.is_finished());
-            Ok(())
+        let cancel = "select pid, pg_cancel_backend(pid) from pg_stat_activity \
+            where state = 'active' and query = 'select pg_sleep(1000)'";
+        eventually("the writer shows the replica's query", || {
+            session.script(&[(cancel, &format!("{other},t"))])
         })?;
         sleeper.join().expect("no panic")
     })?;

@@ -58,6 +58,8 @@ const LOCAL: &[&str] = &[
     "pg_cursor",
     "pg_listening_channels",
     "pg_advisory_unlock*",
+    // A standby refuses them itself, and only if they are reached.
+    "pg_current_wal_*",
     // They ask which server this is, or make sense only on a standby.
     "pg_is_in_recovery",
     "inet_client_*",

@@ -3,8 +3,9 @@
 //!
 //! Reading order: here (the hooks' installation, and the messages), [`state`] (what is reported between
 //! transactions), [`settings`], [`guard`] (the replica's refusals), [`functions`] and [`statements`] (what each
-//! needs), [`signals`].
+//! needs), [`signals`], [`activity`].
 
+mod activity;
 mod functions;
 mod guard;
 mod settings;
@@ -19,11 +20,11 @@ use std::sync::atomic::{AtomicBool, AtomicPtr, Ordering::Relaxed};
 
 use pgwire::report::{REPORT, Report};
 
-use super::abi::{self, AccessHook, RelationHook, Server, Transport, UtilityHook};
+use super::abi::{
+    self, ANY_USER, AccessHook, CheckHook, RelationHook, Server, Transport, UtilityHook,
+};
 use crate::symbols::{self, Backend};
 
-/// `pgwire::report::REQUEST`.
-const REQUEST: &CStr = c"sixfold.report_session";
 /// `PGC_BACKEND`: it cannot change after login.
 const AT_LOGIN: c_int = 4;
 /// `GUC_NO_SHOW_ALL`.
@@ -65,23 +66,29 @@ fn hooked() -> &'static Hooked {
     HOOKED.get().expect("it is set before any hook is installed")
 }
 
-/// Defines the setting that asks for reports.
+/// Defines the settings through which write forwarding talks to this module.
 pub(super) fn define(server: &Server) {
-    static VALUE: AtomicPtr<c_char> = AtomicPtr::new(null_mut());
-    // SAFETY: the strings, the hook and the variable last as long as the process.
-    unsafe {
-        (server.DefineCustomStringVariable)(
-            REQUEST.as_ptr(),
-            c"Used by write forwarding.".as_ptr(),
-            null(),
-            VALUE.as_ptr(),
-            c"".as_ptr(),
-            AT_LOGIN,
-            HIDDEN,
-            Some(on_request),
-            null(),
-            None,
-        );
+    static VALUES: [AtomicPtr<c_char>; 2] = [const { AtomicPtr::new(null_mut()) }; 2];
+    let settings: [(&CStr, c_int, CheckHook); 2] = [
+        (c"sixfold.report_session", AT_LOGIN, on_request),
+        (c"sixfold.activity", ANY_USER, activity::on_set),
+    ];
+    for ((name, context, check), value) in settings.into_iter().zip(&VALUES) {
+        // SAFETY: the strings, the hook and the variable last as long as the process.
+        unsafe {
+            (server.DefineCustomStringVariable)(
+                name.as_ptr(),
+                c"Used by write forwarding.".as_ptr(),
+                null(),
+                value.as_ptr(),
+                c"".as_ptr(),
+                context,
+                HIDDEN,
+                Some(check),
+                null(),
+                None,
+            );
+        }
     }
 }
 
@@ -136,6 +143,7 @@ unsafe extern "C" fn on_message(kind: u8, body: *const u8, length: usize) -> c_i
             let is_idle = length == 1 && unsafe { *body } == b'I';
             if is_idle {
                 state::report(server);
+                activity::show(server);
             }
             guard::arm(server, is_idle);
         }

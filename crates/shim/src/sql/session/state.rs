@@ -100,6 +100,8 @@ pub(super) fn report(server: &Server) {
         idle.role = (server.GetCurrentRoleId)();
         // Only cursors `WITH HOLD` are left by now.
         idle.has_state = HAS_STATE.get() || !(server.ThereAreNoReadyPortals)();
+        // If it finds one it leaves its scan open, of which the next commit would warn.
+        (server.AtEOXact_HashTables)(false);
     }
     if idle.has_settings {
         settings::report(server, is_login);
