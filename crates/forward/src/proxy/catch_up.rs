@@ -9,8 +9,8 @@ use pgwire::startup::options;
 use super::{Cluster, Replay, Timeouts, lock};
 
 const POLL: Duration = Duration::from_millis(1);
-/// After a wait has timed out, accounts that are known to work do not wait for this long.
-const BEHIND_FOR: Duration = Duration::from_secs(10);
+/// A wait that ends this soon shows that the replica is keeping up.
+const BRIEF: Duration = Duration::from_millis(100);
 const WAL_PAGE_BYTES: u64 = 8192;
 const ACCOUNTS_MAX: usize = 1024;
 
@@ -31,27 +31,30 @@ impl Account {
 pub(super) struct CatchUp {
     /// Those whose last login has succeeded.
     known: Mutex<HashSet<Account>>,
-    timed_out_at: Mutex<Option<Instant>>,
+    /// When the first wait began that was not brief, if none has been brief since.
+    behind_since: Mutex<Option<Instant>>,
 }
 
 impl CatchUp {
     pub fn wait(&self, cluster: &dyn Cluster, timeouts: Timeouts, account: &Account) {
-        let is_known = lock(&self.known).contains(account);
-        if is_known && lock(&self.timed_out_at).is_some_and(|at| at.elapsed() < BEHIND_FOR) {
-            return;
-        }
         let Some(position) = cluster.writer_position() else { return };
-        // A position at the end of a page may be inside a record, which replay then does not reach for some time.
-        let is_patient = !is_known && !position.is_multiple_of(WAL_PAGE_BYTES);
-        let until =
-            Instant::now() + if is_patient { timeouts.connect / 2 } else { timeouts.replay };
-        while matches!(cluster.replay(), Some(Replay::At(replayed)) if replayed < position) {
-            if Instant::now() >= until {
-                *lock(&self.timed_out_at) = Some(Instant::now());
-                return;
-            }
+        let (began, patience) = (Instant::now(), timeouts.connect / 2);
+        let is_always_behind = lock(&self.behind_since).is_some_and(|at| at.elapsed() > patience);
+        let limit = if is_always_behind && lock(&self.known).contains(account) {
+            BRIEF
+        } else if position.is_multiple_of(WAL_PAGE_BYTES) {
+            // It may be inside a record, which replay then does not reach for some time.
+            timeouts.replay
+        } else {
+            patience
+        };
+        while began.elapsed() < limit
+            && matches!(cluster.replay(), Some(Replay::At(replayed)) if replayed < position)
+        {
             std::thread::sleep(POLL);
         }
+        let mut behind_since = lock(&self.behind_since);
+        *behind_since = behind_since.or(Some(began)).filter(|_| began.elapsed() >= BRIEF);
     }
 
     pub fn note(&self, account: Account, has_logged_in: bool) {
