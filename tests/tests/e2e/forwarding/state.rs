@@ -170,6 +170,8 @@ fn what_exists_only_on_the_writer_is_answered_and_done_there() -> Result<()> {
         ("commit prepared 'doubt'", ""),
         ("select nextval('numbers')", "1"),
         ("select last_value from numbers", "1"),
+        ("select pg_current_snapshot() is not null, pg_is_in_recovery()", "t,f"),
+        ("select txid_current_snapshot() is not null, pg_is_in_recovery()", "t,f"),
         ("alter system set work_mem = '7MB'", ""),
         ("select pg_reload_conf()", "t"),
         ON_REPLICA,

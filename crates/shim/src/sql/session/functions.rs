@@ -160,6 +160,8 @@ impl Function {
             b"pg_backend_pid" => Need::Process,
             // It is marked as if it read only catalogs.
             b"pg_get_replication_slots" => Need::Writer,
+            // A standby's snapshot would list no running transactions.
+            b"pg_current_snapshot" | b"txid_current_snapshot" => Need::Writer,
             _ if presumed == Need::Nothing || self.is_in(LOCAL) => Need::Nothing,
             _ if self.is_in(WITHOUT_STATE) => Need::Writer,
             _ => presumed,
