@@ -210,6 +210,12 @@ impl Session {
             }
             _ if !internal.is_for_request => {}
             _ if sqlstate == CANCELED => self.refuse(CANCELED, &text, ""),
+            // The replica's report of it then ends the writer's session, if that has been used.
+            Purpose::ApplySettings
+                if internal.side == Side::Writer && self.may_discard_on_replica() =>
+            {
+                self.attempt.must_discard_on_replica = true;
+            }
             Purpose::Defaults | Purpose::ApplySettings if internal.side == Side::Writer => {
                 let text = format!("it refuses this session's settings: {text}");
                 self.fail(&sqlstate, &text, "Run DISCARD ALL, or reconnect.");

@@ -169,6 +169,8 @@ struct Attempt {
     /// The replica refused it, or cannot serve it now.
     needs_writer: bool,
     connections: u8,
+    /// It is `DISCARD ALL`, and the writer has refused the settings that it would discard.
+    must_discard_on_replica: bool,
 }
 
 /// How new the replica must be for this session.

@@ -118,7 +118,11 @@ impl Session {
 
     fn route(&mut self) -> Option<Step> {
         let Some(request) = self.next_request() else { return Some(self.await_request()) };
-        let side = self.fixed_side().unwrap_or_else(|| self.side_for(request.target));
+        let side = if self.attempt.must_discard_on_replica && !self.attempt.needs_writer {
+            Side::Replica
+        } else {
+            self.fixed_side().unwrap_or_else(|| self.side_for(request.target))
+        };
         let level = self.settings.routing.consistency;
         let is_read = side == Side::Replica && request.target > Target::Anywhere;
         if is_read && !self.is_promoted && level != "eventual" {
@@ -221,6 +225,16 @@ impl Session {
         // What follows is unknown, so only the writer is sure to be able to run it.
         (wants_reply || !self.wants_input())
             .then_some(Request { target: Target::Writer, repeatable: None })
+    }
+
+    /// Whether the waiting request begins with `DISCARD ALL`, and the replica may run it.
+    pub(super) fn may_discard_on_replica(&self) -> bool {
+        let first = self.input.iter().find_map(|message| {
+            message.class.as_ref().or_else(|| self.statements.class(message.statement()?))
+        });
+        !self.attempt.needs_writer
+            && first.is_some_and(|class| class.target == Target::Discard && class.drops_statements)
+            && self.next_request().is_some_and(|request| request.target == Target::Discard)
     }
 
     /// Sends the waiting request to the writer instead, or fails it if the session stays on the replica.

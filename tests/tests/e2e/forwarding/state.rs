@@ -53,6 +53,28 @@ fn a_reset_reaches_both_servers() -> Result<()> {
 }
 
 #[test]
+fn discard_all_clears_settings_that_the_writer_refuses() -> Result<()> {
+    let mut pair = Pair::take()?;
+    pair.admin.batch_execute(
+        "create function privileged() returns text security definer language sql
+         as $$ select set_config('log_statement', 'ddl', false) $$",
+    )?;
+    pair.catch_up()?;
+    let mut session = pair.session("app")?;
+    for route in ["auto", "writer"] {
+        session.script(&[
+            WRITE,
+            ("select privileged(), pg_is_in_recovery()", "ddl,t"),
+            (&format!("set sixfold.route = {route}"), ""),
+            (WRITE.0, "!42501"),
+            ("discard all", ""),
+            WRITE,
+        ])?;
+    }
+    Ok(())
+}
+
+#[test]
 fn state_that_a_function_makes_is_on_the_writer_and_pins_the_session() -> Result<()> {
     let mut pair = Pair::take()?;
     let mut session = pair.session("app")?;
