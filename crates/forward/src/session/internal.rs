@@ -33,6 +33,7 @@ const DEFAULTS: &str = "WITH ids AS (SELECT d.oid AS db, r.oid AS usr \
 /// A request must not wait for a lock that only another statement needs.
 const WITHOUT_WAITING: &[u8] = b"SELECT pg_catalog.set_config('lock_timeout', '10ms', true)";
 const CANCELED: &str = "57014";
+const DENIED: &str = "42501";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Purpose {
@@ -71,7 +72,9 @@ impl Session {
         let mut statements = VecDeque::new();
         let bytes = match purpose {
             Purpose::Defaults => query(DEFAULTS),
-            Purpose::ApplySettings => query(&self.settings.apply_query()),
+            Purpose::ApplySettings => {
+                query(&self.settings.apply_query(self.attempt.denied_on == Some(side)))
+            }
             Purpose::Prepare => self.prepare_unsent(&mut statements),
             Purpose::Position if self.writer.idle.is_none() => query(POSITION),
             Purpose::Position | Purpose::Probe => message(b'S', &[]),
@@ -209,6 +212,12 @@ impl Session {
                 self.end(&sqlstate, &format!("cannot move a transaction to the writer: {text}"));
             }
             _ if !internal.is_for_request => {}
+            // The session's present role may have the right. The server is still stale, so it is asked again.
+            Purpose::ApplySettings
+                if sqlstate == DENIED && self.attempt.denied_on != Some(internal.side) =>
+            {
+                self.attempt.denied_on = Some(internal.side);
+            }
             _ if sqlstate == CANCELED => self.refuse(CANCELED, &text, ""),
             // The replica's report of it then ends the writer's session, if that has been used.
             Purpose::ApplySettings

@@ -165,6 +165,8 @@ impl Message {
 /// What has been done for the request that is waiting to be sent.
 #[derive(Clone, Copy, Debug, Default)]
 struct Attempt {
+    /// The server that has denied the session's settings to the login role.
+    denied_on: Option<Side>,
     has_position: bool,
     /// The replica refused it, or cannot serve it now.
     needs_writer: bool,

@@ -185,14 +185,20 @@ impl Settings {
     }
 
     /// The statements that give a server the session's state. They need no right that the client lacks: it could
-    /// return to its login role at any time.
-    pub fn apply_query(&self) -> String {
+    /// return to its login role at any time. The values are set as that role, or with `is_role_first` as the present one.
+    pub fn apply_query(&self, is_role_first: bool) -> String {
         let State { user, role, values } = &self.wanted;
         let is_other_user = self.login.is_some_and(|(_, at_login)| at_login != user.oid);
         let user = is_other_user.then_some((&b"session_authorization"[..], Some(&user.name[..])));
         let role = (&b"role"[..], Some(if role.oid == 0 { &b"none"[..] } else { &role.name }));
         let values = values.iter().map(|(name, value)| (&name[..], value.as_deref()));
-        let rows = values.chain(user).chain([role]).map(|(name, value)| {
+        let identity = user.into_iter().chain([role]);
+        let ordered: Vec<_> = if is_role_first {
+            identity.chain(values).collect()
+        } else {
+            values.chain(identity).collect()
+        };
+        let rows = ordered.into_iter().map(|(name, value)| {
             format!("({}, {})", to_literal(name), value.map_or("NULL".to_owned(), to_literal))
         });
         let text = |column| {

@@ -37,6 +37,22 @@ fn settings_and_roles_follow_the_session_however_they_are_set() -> Result<()> {
 }
 
 #[test]
+fn a_setting_that_needs_the_current_role_follows_the_session() -> Result<()> {
+    let mut pair = Pair::take()?;
+    pair.admin.batch_execute("create role loader superuser; grant loader to app")?;
+    pair.catch_up()?;
+    let insert = "insert into log values (current_setting('session_replication_role')) returning *";
+    let outcome = pair.session("app")?.script(&[
+        ("set role loader", ""),
+        ("set session_replication_role = replica", ""),
+        (insert, "replica,loader"),
+        ON_REPLICA,
+    ]);
+    pair.admin.batch_execute("drop role loader")?;
+    outcome
+}
+
+#[test]
 fn a_reset_reaches_both_servers() -> Result<()> {
     let pair = Pair::take()?;
     pair.session("app")?.script(&[
