@@ -253,6 +253,15 @@ fn process_ids_are_the_writers() -> Result<()> {
 }
 
 #[test]
+fn a_cancellation_that_found_no_statement_spares_later_ones() -> Result<()> {
+    let pair = Pair::take()?;
+    let (mut session, mut victim) = (pair.session("app")?, pair.session("app")?);
+    victim.script(&[("begin", ""), ON_WRITER])?;
+    session.script(&[(&format!("select pg_cancel_backend({})", victim.pid), "t")])?;
+    victim.script(&[("rollback", ""), ("select pg_sleep(1), pg_is_in_recovery()", ",t")])
+}
+
+#[test]
 fn a_new_role_logs_in_to_a_new_database_at_once() -> Result<()> {
     let mut pair = Pair::take()?;
     // A query that holds a lock delays replay.

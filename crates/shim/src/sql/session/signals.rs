@@ -43,6 +43,11 @@ pub(super) fn report_cancel() {
     }
 }
 
+/// Called when a transaction ends without a commit. A cancellation that found it idle must not hit a later statement.
+pub(super) fn forget_cancel() {
+    IS_CANCELED.set(false);
+}
+
 /// Called before each error is sent.
 pub(super) fn report_termination() {
     // The cancellation has found a statement here.

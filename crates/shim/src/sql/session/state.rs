@@ -8,8 +8,10 @@ use pgwire::report::{Idle, Report};
 use super::{Flag, guard, hooked, send, settings, signals};
 use crate::sql::abi::Server;
 
-/// `XACT_EVENT_COMMIT` and `XACT_EVENT_PRE_COMMIT`.
+/// `XACT_EVENT_COMMIT`, `XACT_EVENT_ABORT`, `XACT_EVENT_PREPARE` and `XACT_EVENT_PRE_COMMIT`.
 const COMMITTED: c_int = 0;
+const ABORTED: c_int = 2;
+const PREPARED: c_int = 4;
 const BEFORE_COMMIT: c_int = 5;
 /// `XACT_FLAGS_ACCESSEDTEMPNAMESPACE`.
 const USED_TEMPORARY_OBJECTS: c_int = 1;
@@ -67,6 +69,8 @@ pub(super) unsafe extern "C" fn on_transaction_event(event: c_int, _: *mut c_voi
     }
     if event == COMMITTED {
         signals::report_cancel();
+    } else if matches!(event, ABORTED | PREPARED) {
+        signals::forget_cancel();
     }
     // SAFETY: a function and a variable of the server, used at the end of a transaction.
     unsafe {
