@@ -133,6 +133,8 @@ symbols! {
     object_access_hook: *mut Option<AccessHook>;
     get_relation_info_hook: *mut Option<RelationHook>;
     get_rel_relkind: unsafe extern "C" fn(u32) -> u8;
+    get_rel_persistence: unsafe extern "C" fn(u32) -> u8;
+    RangeVarGetRelidExtended: unsafe extern "C" fn(*const c_void, c_int, u32, *const c_void, *const c_void) -> u32;
     get_language_oid: unsafe extern "C" fn(*const c_char, bool) -> u32;
     SearchSysCache1: unsafe extern "C" fn(c_int, usize) -> *mut Tuple;
     ReleaseSysCache: unsafe extern "C" fn(*mut Tuple);

@@ -191,6 +191,14 @@ fn a_session_keeps_the_defaults_and_the_role_that_it_began_with() -> Result<()> 
 }
 
 #[test]
+fn an_unlogged_table_is_copied_from_the_writer() -> Result<()> {
+    let pair = Pair::take()?;
+    let replies = pair.session("app")?.exchange(&query("copy volatile to stdout"), 1)?;
+    ensure!(replies == "H d c C(COPY 1) Z(I)", "{replies}");
+    Ok(())
+}
+
+#[test]
 fn a_session_reads_its_asynchronous_commits() -> Result<()> {
     let pair = Pair::take()?;
     let mut session = pair.session("app")?;

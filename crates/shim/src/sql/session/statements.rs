@@ -1,6 +1,7 @@
 //! What a utility statement needs, at any depth (rule L62). One that is not named here needs the writer.
 
 use std::ffi::{CStr, c_char, c_int, c_void};
+use std::ptr::null;
 
 use pgwire::report::Report;
 
@@ -11,13 +12,20 @@ use crate::version;
 
 /// `PROCESS_UTILITY_TOPLEVEL`.
 const TOP_LEVEL: c_int = 0;
-/// Offsets of `name` in `VariableSetStmt` and `DeallocateStmt`, `options` in `DeclareCursorStmt`, and `filename` in
-/// `CopyStmt`.
+/// Offsets of `name` in `VariableSetStmt` and `DeallocateStmt`, `options` in `DeclareCursorStmt`, and `relation` and
+/// `filename` in `CopyStmt`.
 const NAME_AT: usize = 8;
 const CURSOR_OPTIONS_AT: usize = 16;
+const RELATION_AT: usize = 8;
 const FILE_NAME_AT: usize = 40;
 /// `CURSOR_OPT_HOLD`.
 const WITH_HOLD: c_int = 0x20;
+/// `AccessShareLock`, which `COPY TO` takes too.
+const ACCESS_SHARE: c_int = 1;
+/// `RVR_MISSING_OK`.
+const MISSING_OK: u32 = 1;
+/// `RELPERSISTENCE_PERMANENT`.
+const PERMANENT: u8 = b'p';
 
 /// # Safety
 /// The struct has a string, or null, at this offset.
@@ -29,9 +37,26 @@ unsafe fn text_at<'a>(node: *const c_void, offset: usize) -> Option<&'a CStr> {
     }
 }
 
+/// Whether this is a standby, which lacks the rows of the table to copy. No planner is there to notice that.
+///
 /// # Safety
-/// `node` is a statement with this command tag.
-unsafe fn need(tag: &[u8], node: *const c_void, is_top_level: bool) -> Need {
+/// `node` is a `CopyStmt`, inside a transaction.
+unsafe fn lacks_rows(server: &Server, node: *const c_void) -> bool {
+    // SAFETY: the caller's promise. The lock keeps the table from being dropped between the two look-ups.
+    unsafe {
+        let name = node.byte_add(RELATION_AT).cast::<*const c_void>().read();
+        if name.is_null() || !(server.RecoveryInProgress)() {
+            return false;
+        }
+        let table =
+            (server.RangeVarGetRelidExtended)(name, ACCESS_SHARE, MISSING_OK, null(), null());
+        table != 0 && (server.get_rel_persistence)(table) != PERMANENT
+    }
+}
+
+/// # Safety
+/// `node` is a statement with this command tag, inside a transaction.
+unsafe fn need(server: &Server, tag: &[u8], node: *const c_void, is_top_level: bool) -> Need {
     // SAFETY: the caller's promise; each tag belongs to one kind of struct.
     unsafe {
         match tag {
@@ -49,7 +74,9 @@ unsafe fn need(tag: &[u8], node: *const c_void, is_top_level: bool) -> Need {
             {
                 Need::Nothing
             }
-            b"COPY" if text_at(node, FILE_NAME_AT).is_none() => Need::Nothing,
+            b"COPY" if text_at(node, FILE_NAME_AT).is_none() && !lacks_rows(server, node) => {
+                Need::Nothing
+            }
             // The proxy sees these coming, and gives a replica the name first.
             b"DEALLOCATE" | b"DEALLOCATE ALL" if is_top_level => Need::Nothing,
             b"EXECUTE" if state::has_state() => Need::Nothing,
@@ -74,7 +101,7 @@ pub(super) unsafe extern "C" fn on_utility(
     unsafe {
         let node = statement.byte_add(version::abi().utility_at).cast::<*mut c_void>().read();
         let tag = CStr::from_ptr((server.GetCommandTagName)((server.CreateCommandTag)(node)));
-        state::admit(server, need(tag.to_bytes(), node, context == TOP_LEVEL), tag);
+        state::admit(server, need(server, tag.to_bytes(), node, context == TOP_LEVEL), tag);
         next(statement, text, is_read_only, context, parameters, environment, receiver, completion);
         match tag.to_bytes() {
             b"DEALLOCATE" => report_deallocated(server, text_at(node, NAME_AT).unwrap_or_default()),
