@@ -18,7 +18,7 @@ const HELD_BYTES_MAX: usize = 64 << 10;
 #[derive(Debug, Default)]
 pub(super) struct Retry {
     request: Vec<Message>,
-    /// The `BEGIN` of its transaction, if that was the request before it.
+    /// The `BEGIN` of its transaction, if nothing else has run in that.
     opening: Option<Vec<u8>>,
     replies: Vec<u8>,
     /// How many statements it has completed.
@@ -29,8 +29,13 @@ pub(super) struct Retry {
 }
 
 impl Retry {
-    /// Its text, if it has done nothing but begin a transaction.
+    /// The transaction's `BEGIN`, if nothing else has run in it.
     fn into_opening(self) -> Option<Vec<u8>> {
+        let runs_nothing =
+            |message: &Message| matches!(message.kind(), b'P' | b'D' | b'C' | b'H' | b'S');
+        if self.request.iter().all(runs_nothing) {
+            return self.opening;
+        }
         let mut texts = self.request.iter().filter(|message| message.class.is_some());
         let only = texts.next().filter(|_| texts.next().is_none())?;
         let mut used = self.request.iter().filter_map(Message::statement);
@@ -90,8 +95,13 @@ impl Session {
             self.input_bytes += message.size();
             self.input.push_front(message);
         }
-        (self.attempt.needs_writer, self.reopening) = (true, retry.opening);
         self.output.events.push(Event::Retried);
+        self.move_to_writer(retry.opening);
+    }
+
+    /// Leaves the waiting request to the writer, together with the transaction that this `BEGIN` has opened.
+    pub(super) fn move_to_writer(&mut self, opening: Option<Vec<u8>>) {
+        (self.attempt.needs_writer, self.reopening) = (true, opening);
         if std::mem::take(&mut self.in_transaction) {
             self.ask(Side::Replica, Purpose::Rollback);
         }

@@ -111,8 +111,11 @@ impl Session {
         let opening = self.opening.take();
         if let Some(count) = request.repeatable {
             self.hold(count, opening);
+            self.begin(Side::Replica);
+        } else {
+            // It could not be moved later.
+            self.move_to_writer(opening);
         }
-        self.begin(Side::Replica);
         None
     }
 

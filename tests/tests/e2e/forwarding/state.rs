@@ -146,6 +146,27 @@ fn a_read_only_transaction_moves_to_the_writer_only_with_its_first_statement() -
 }
 
 #[test]
+fn a_first_statement_that_is_prepared_separately_moves_its_transaction() -> Result<()> {
+    let pair = Pair::take()?;
+    let mut session = pair.session("app")?;
+    let size = "select pg_relation_size('log'), current_setting('transaction_read_only')";
+    let run = |name: &str| [execute(name, None, 0), sync()].concat();
+    for name in ["size", ""] {
+        session.script(&[("begin read only", "")])?;
+        session.rows(&[parse(name, size), sync()].concat())?;
+        ensure!(session.rows(&run(name))? == "0,on");
+        session.script(&[("commit", "")])?;
+    }
+
+    // asyncpg sends `Flush`, and the rest only after the reply.
+    session.script(&[("begin read only", "")])?;
+    session.exchange(&[parse("", size), pgwire::frames::message(b'H', &[])].concat(), 0)?;
+    std::thread::sleep(std::time::Duration::from_millis(300));
+    ensure!(session.rows(&run(""))? == "0,on");
+    session.script(&[("commit", ""), ON_REPLICA])
+}
+
+#[test]
 fn a_prepared_statement_keeps_its_types() -> Result<()> {
     let mut pair = Pair::take()?;
     let mut session = pair.session("app")?;
