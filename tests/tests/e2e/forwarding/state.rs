@@ -253,6 +253,18 @@ fn what_exists_only_on_the_writer_is_answered_and_done_there() -> Result<()> {
 }
 
 #[test]
+fn a_foreign_table_is_read_on_the_writer() -> Result<()> {
+    let mut pair = Pair::take()?;
+    pair.admin.batch_execute(
+        "create extension file_fdw schema public; create server files foreign data wrapper file_fdw;
+         create foreign table outside (line text) server files options (filename '/dev/null')",
+    )?;
+    pair.catch_up()?;
+    let count = "select count(*), pg_is_in_recovery() from outside";
+    pair.session("postgres")?.script(&[(count, "0,f"), ON_REPLICA])
+}
+
+#[test]
 fn process_ids_are_the_writers() -> Result<()> {
     let pair = Pair::take()?;
     let (mut session, mut victim) = (pair.session("app")?, pair.session("app")?);

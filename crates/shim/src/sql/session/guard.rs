@@ -18,8 +18,9 @@ const READ_ONLY: [u8; 5] = *b"25006";
 const OTHER_REFUSALS: [[u8; 5]; 4] = [*b"0A000", *b"55000", *b"40001", *b"40P01"];
 /// `WHEN OTHERS` does not catch it.
 const CANCELED: [u8; 5] = *b"57014";
-/// `RELKIND_SEQUENCE`.
+/// `RELKIND_SEQUENCE` and `RELKIND_FOREIGN_TABLE`.
 const SEQUENCE: u8 = b'S';
+const FOREIGN_TABLE: u8 = b'f';
 
 static WATCHER: ErrorContext = ErrorContext { previous: 0, callback: on_error, argument: 0 };
 /// The setting `transaction_read_only`.
@@ -115,7 +116,8 @@ pub(super) fn report() {
     }
 }
 
-/// A replica's copy of a sequence is ahead by the values that the writer has logged in advance.
+/// A replica's copy of a sequence is ahead by the values that the writer has logged in advance. A foreign table may
+/// read its host's files, and its handler passes no function hook.
 pub(super) unsafe extern "C" fn on_relation(
     planner: *mut c_void,
     relation: u32,
@@ -125,8 +127,10 @@ pub(super) unsafe extern "C" fn on_relation(
     let hooked = hooked();
     // SAFETY: the planner calls this inside a transaction; its arguments are passed on.
     unsafe {
-        if (hooked.server.get_rel_relkind)(relation) == SEQUENCE {
-            refuse(hooked.server, c"a query of a sequence");
+        match (hooked.server.get_rel_relkind)(relation) {
+            SEQUENCE => refuse(hooked.server, c"a query of a sequence"),
+            FOREIGN_TABLE => refuse(hooked.server, c"a query of a foreign table"),
+            _ => {}
         }
         if let Some(next) = hooked.relation {
             next(planner, relation, is_parent, info);
