@@ -31,15 +31,18 @@ impl Account {
 pub(super) struct CatchUp {
     /// Those whose last login has succeeded.
     known: Mutex<HashSet<Account>>,
-    /// When the first wait began that was not brief, if none has been brief since.
-    behind_since: Mutex<Option<Instant>>,
+    /// The start and the end of the latest series of waits, if none of them was brief. A long pause ends a series.
+    behind: Mutex<Option<(Instant, Instant)>>,
 }
 
 impl CatchUp {
     pub fn wait(&self, cluster: &dyn Cluster, timeouts: Timeouts, account: &Account) {
         let Some(position) = cluster.writer_position() else { return };
         let (began, patience) = (Instant::now(), timeouts.connect / 2);
-        let is_always_behind = lock(&self.behind_since).is_some_and(|at| at.elapsed() > patience);
+        let is_recent = |(_, end): &(Instant, Instant)| began.duration_since(*end) < patience;
+        let series = lock(&self.behind).filter(is_recent);
+        let is_always_behind =
+            series.is_some_and(|(start, end)| end.duration_since(start) >= patience);
         let limit = if is_always_behind && lock(&self.known).contains(account) {
             BRIEF
         } else if position.is_multiple_of(WAL_PAGE_BYTES) {
@@ -53,8 +56,9 @@ impl CatchUp {
         {
             std::thread::sleep(POLL);
         }
-        let mut behind_since = lock(&self.behind_since);
-        *behind_since = behind_since.or(Some(began)).filter(|_| began.elapsed() >= BRIEF);
+        let mut behind = lock(&self.behind);
+        let start = behind.filter(is_recent).map_or(began, |(start, _)| start);
+        *behind = (began.elapsed() >= BRIEF).then(|| (start, Instant::now()));
     }
 
     pub fn note(&self, account: Account, has_logged_in: bool) {
