@@ -29,8 +29,11 @@ impl Recorder {
             }
             let is_news = |stored: &[Event]| is_news(stored, category);
             match events::of(control, name).map(|stored| is_news(&stored)) {
-                // The next turn sees whether that has worked.
-                Ok(true) => Source::cluster(name).record_if(control, category, &message, is_news),
+                Ok(true) => {
+                    // The next turn sees whether this has worked, even if the state has changed back by then.
+                    self.recorded.remove(&id);
+                    Source::cluster(name).record_if(control, category, &message, is_news);
+                }
                 Ok(false) => self.recorded.extend([(id, category)]),
                 Err(error) => tracing::warn!(%error, "cannot read the events; will retry"),
             }
