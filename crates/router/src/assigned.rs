@@ -221,8 +221,8 @@ pub fn run_assigned(
     telemetry::raise_open_files();
     let metrics = Metrics::new("router", host);
     let (addresses, listed) = watch::channel(Vec::new());
-    let list = get(move || std::future::ready(Json(listed.borrow().clone())));
-    let routes = axum::Router::new().route("/listeners", list);
+    let list = move || std::future::ready(Json(listed.borrow().clone()));
+    let routes = axum::Router::new().route("/listeners", get(list));
     let _http = telemetry::serve_http_with(&config.http, &metrics, routes, RULES)?;
     let (_stop, stopped) = watch::channel(());
     let workers = (0..crate::threads()).map(|_| Ok(crate::worker(stopped.clone())?.1));

@@ -138,12 +138,12 @@ fn relay(caller: &Channel, target: &Target) -> Result<(), Ended> {
     })
 }
 
-/// Serves a replica's daemon in the server's place.
 fn is_peer(caller: &Channel) -> bool {
     let identities = tls::installed().zip(caller.identity());
     identities.is_some_and(|(own, who)| crate::daemon::region::is_peer(own.identity(), &who))
 }
 
+/// Serves a replica's daemon in the server's place.
 fn answer(caller: &Channel, worker: &Worker, may_ask: fn(&str) -> bool) -> Result<(), Ended> {
     let mut to = caller;
     to.write_all(&replies::welcome())?;

@@ -341,7 +341,8 @@ fn every_file_call_of_the_server_is_handled_or_harmless() {
         assert!(imports.contains(*name), "`{name}` is not imported: take it off the list");
     }
     let of_the_worker = ["Pg_magic_func", "sixfold_worker_main", "sixfold_script_main"];
-    for export in exports.iter().filter(|name| !name.starts_with('_')) {
+    // `kill` announces cancellations to sessions that forward writes (rule L63).
+    for export in exports.iter().filter(|name| !name.starts_with('_') && *name != "kill") {
         assert!(
             calls.contains(export.as_str()) || of_the_worker.contains(&export.as_str()),
             "the library exports `{export}`, which is no file call"
