@@ -32,6 +32,10 @@ const WALL_CLOCK: &[(&str, &str)] = &[
         "the time that PostgreSQL shows of a checkpoint",
     ),
     ("crates/tls/src/certificate.rs", "the validity of certificates, and the audit log"),
+    (
+        "crates/sixfold/src/commands/host/service/certificates/renewal.rs",
+        "certificates are checked again at once when it jumps",
+    ),
     ("crates/sixfold/src/commands/dns/authority.rs", "the validity of certificates"),
     ("crates/compute/src/replica/feed/sender.rs", "the times in pg_stat_wal_receiver"),
     ("crates/mysql/src/ship.rs", "the times that users restore to"),
