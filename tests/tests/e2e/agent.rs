@@ -108,6 +108,10 @@ fn a_cluster_outlives_its_agent_and_the_control_plane_pauses_wakes_and_is_delete
 
     // The next agent adopts the instance and the router, so the session goes on.
     dev.kill("agent", "KILL")?;
+    for (wrong, named) in [("work_mme=9MB", "unrecognized"), ("work_mem=plenty", "invalid value")] {
+        let refusal = run(&dev, "modify shop --set", &[wrong]).err().context("it was accepted")?;
+        ensure!(refusal.to_string().contains(named), "{refusal}");
+    }
     run(&dev, "modify shop --set work_mem=9MB --no-wait", &[])?;
     dev.start("agent")?;
     expect(reader, APP, "show work_mem", "9MB".to_owned())?;
@@ -184,11 +188,11 @@ mod full {
         let writer = endpoint(&create_shop(&dev)?, "writer")?;
         run(&dev, "add-instance shop", &[])?;
         connect(writer, APP)?.batch_execute("create table t as select 7 as n")?;
-        run(&dev, "modify shop --set work_mem=plenty", &[])?;
+        run(&dev, "modify shop --set shared_preload_libraries=nowhere", &[])?;
         let failed = run(&dev, "reboot shop shop-1", &[]).err().context("it started")?;
         let said = failed.to_string();
-        ensure!(said.split("\n--- ").next().is_some_and(|it| it.contains("work_mem")), "{said}");
-        run(&dev, "modify shop --unset work_mem --no-wait", &[])?;
+        ensure!(said.split("\n--- ").next().is_some_and(|it| it.contains("nowhere")), "{said}");
+        run(&dev, "modify shop --unset shared_preload_libraries --no-wait", &[])?;
         until(&dev, "shop", "it recovers", all_available)?;
 
         run(&dev, "modify shop --password-file", &[&password_file(&dev, "new")?])?;

@@ -1,10 +1,12 @@
-//! Where the stock server's programs and our preload library are.
+//! Where the stock server's programs and our preload library are, and what those programs accept.
 
 use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
 
 use anyhow::{Context as _, bail};
 use compute::server::programs::{self, Release};
 use pgwal::Version;
+use registry::{EngineVersion, Parameters};
 
 use crate::output::say;
 
@@ -30,6 +32,34 @@ pub(crate) fn programs_for(
         }
     }
     Ok(dir)
+}
+
+/// The programs of a cluster's version on this machine.
+pub(crate) fn programs_of(engine: &EngineVersion) -> anyhow::Result<PathBuf> {
+    let version =
+        engine.version.parse().ok().with_context(|| format!("{engine} is not supported"))?;
+    programs::find(version, std::env::var_os("SIXFOLD_PG_BIN").as_deref().map(Path::new))
+}
+
+/// Has PostgreSQL parse the settings. With `-C` it prints one and exits, before it loads a library or opens a file
+/// other than its configuration.
+pub(crate) fn check_settings(programs: &Path, all: &Parameters) -> anyhow::Result<()> {
+    let mut command = Command::new(programs.join("postgres"));
+    command.args(["-C", "port", "-D", "/proc/self", "--config-file=/dev/null"]).env_clear();
+    for (name, value) in all {
+        // Quotes as in a configuration file are accepted.
+        let value =
+            value.strip_prefix('\'').and_then(|rest| rest.strip_suffix('\'')).unwrap_or(value);
+        command.arg("-c").arg(format!("{name}={value}"));
+    }
+    let output = command.stdin(Stdio::null()).output().context("cannot run postgres")?;
+    if !output.status.success() {
+        let said = String::from_utf8_lossy(&output.stderr);
+        let lines: Vec<&str> =
+            said.lines().map(|line| line.split_once(":  ").map_or(line, |of| of.1)).collect();
+        bail!("{}", lines.join(". "));
+    }
+    Ok(())
 }
 
 /// A warning for a release before 15.[`MINOR_MIN`].

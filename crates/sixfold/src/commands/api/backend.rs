@@ -1,10 +1,8 @@
 //! Engines, backup and restore for the RDS API, by the same code as the commands.
 
-use std::path::Path;
-use std::process::{Command, Stdio};
 use std::sync::{Arc, Mutex, PoisonError};
 
-use anyhow::{Context as _, bail};
+use anyhow::Context as _;
 use backup::bucket::Store;
 use backup::{Location, Target, catalog};
 use rds::{Backend, Point, Time};
@@ -14,6 +12,7 @@ use types::VolumeId;
 use crate::commands::restore::Planned;
 use crate::output::progress::progress;
 use crate::system::engine::{POSTGRES, settings_page};
+use crate::system::postgres;
 
 pub(super) struct Local {
     control: Client,
@@ -58,14 +57,10 @@ impl Backend for Local {
             return all.iter().try_for_each(|(name, value)| mysql::settings::check(name, value));
         }
         all.iter().try_for_each(|(name, value)| compute::settings::check(name, value))?;
-        let version: pgwal::Version =
-            engine.version.parse().ok().with_context(|| format!("{engine} is not supported"))?;
-        let given = std::env::var_os("SIXFOLD_PG_BIN");
-        let programs = compute::server::programs::find(version, given.as_deref().map(Path::new));
-        ask_postgres(
-            &programs.context("the API server needs the engine's programs to check parameters")?,
-            all,
-        )
+        let programs = postgres::programs_of(engine);
+        let programs =
+            programs.context("the API server needs the engine's programs to check parameters")?;
+        postgres::check_settings(&programs, all)
     }
 
     fn restorable(&self, volume: VolumeId) -> anyhow::Result<Vec<(Time, Time)>> {
@@ -104,22 +99,4 @@ impl Backend for Local {
         backup::restore::clone::clone(&self.control, source, name, engine, &mut progress())
             .map(drop)
     }
-}
-
-/// Has PostgreSQL parse the settings. With `-C` it prints one and exits, before it loads a library or opens a file
-/// other than its configuration.
-fn ask_postgres(programs: &Path, all: &Parameters) -> anyhow::Result<()> {
-    let mut command = Command::new(programs.join("postgres"));
-    command.args(["-C", "port", "-D", "/proc/self", "--config-file=/dev/null"]).env_clear();
-    for (name, value) in all {
-        command.arg("-c").arg(format!("{name}={value}"));
-    }
-    let output = command.stdin(Stdio::null()).output().context("cannot run postgres")?;
-    if !output.status.success() {
-        let said = String::from_utf8_lossy(&output.stderr);
-        let lines: Vec<&str> =
-            said.lines().map(|line| line.split_once(":  ").map_or(line, |of| of.1)).collect();
-        bail!("{}", lines.join(". "));
-    }
-    Ok(())
 }

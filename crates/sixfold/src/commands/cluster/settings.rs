@@ -13,6 +13,7 @@ use registry::{
 use super::args::{CreateArgs, ModifyArgs, Settings, Target};
 use super::{free_names, print, wait};
 use crate::output::say;
+use crate::system::postgres;
 
 const PASSWORD_BYTES_MAX: u64 = 1024;
 
@@ -67,11 +68,17 @@ fn parameters(settings: &Settings, engine: &EngineVersion) -> anyhow::Result<Par
             _ => {}
         }
     }
-    Ok(settings
-        .set
-        .iter()
-        .map(|(name, value)| (name.to_ascii_lowercase(), value.clone()))
-        .collect())
+    let all = settings.set.iter().map(|(name, value)| (name.to_ascii_lowercase(), value.clone()));
+    let all: Parameters = all.collect();
+    if engine.name == "postgresql" && !all.is_empty() {
+        match postgres::programs_of(engine) {
+            Ok(programs) => postgres::check_settings(&programs, &all)?,
+            Err(_) => say(&format!(
+                "warning: {engine} is not installed here, so the parameters are only checked at a reboot"
+            )),
+        }
+    }
+    Ok(all)
 }
 
 fn engine(control: &Client, args: &CreateArgs) -> anyhow::Result<EngineVersion> {
