@@ -38,7 +38,7 @@ pub(super) struct Finding {
 impl Finding {
     /// Nothing could be checked.
     pub fn unusable(error: &anyhow::Error) -> Finding {
-        let remedy = "run this as root on a host of the installation, or select one with --config, \
+        let remedy = "run this as root on a host that `sixfold init` or `join` has set up, or select one with --config, \
             --control or --dir; if a certificate has expired, run `sixfold cert renew`";
         let (message, remedy) = (format!("{error:#}"), Some(remedy.to_owned()));
         Finding { check: "setup", level: Level::Failure, message, remedy }

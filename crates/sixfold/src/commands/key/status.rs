@@ -52,7 +52,8 @@ pub(super) fn run(args: &SourceArgs) -> anyhow::Result<()> {
         row([&format!("node {name}"), &it.master_keys.join(" "), state])
     }));
     rows.extend(backups.iter().map(|key| {
-        row([&format!("backup of {}", key.volume), &ids(&key.master_keys).join(" "), "encrypted"])
+        let state = "encrypted since it has a key; older objects are not";
+        row([&format!("backup of {}", key.volume), &ids(&key.master_keys).join(" "), state])
     }));
     let own = if own.is_empty() { "none".to_owned() } else { own.join(" ") };
     let mut out = format!("configured master keys, newest first: {own}\n");

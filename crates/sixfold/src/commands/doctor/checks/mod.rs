@@ -66,7 +66,7 @@ fn skip_unreached_hosts(facts: &Facts, findings: &mut Findings, what: &str) {
 fn start_remedy(facts: &Facts, name: &str) -> String {
     match facts.setup {
         Setup::Development => format!("run `sixfold dev start {name}`"),
-        Setup::Installed => "bring its host back, or start it there; `journalctl -u 'sixfold-*'` says why it stopped".to_owned(),
+        Setup::Installed => "bring its host back, or run `systemctl start --all 'sixfold-*'` there; `journalctl -u 'sixfold-*'` says why it stopped".to_owned(),
         Setup::Manual => "read its log, and start it again".to_owned(),
     }
 }
