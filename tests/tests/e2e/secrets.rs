@@ -405,7 +405,7 @@ mod full {
         installation.set_up("--encrypt")?;
         let sixfold = |host, words| installation.hosts.on(host, &format!("sixfold {words}"));
         let local = sixfold(2, "backup enable file:///srv/backup").expect_err("not shared");
-        says(&local.to_string(), "same shared file system")?;
+        says(&format!("{local:#}"), "same shared file system")?;
         says(&sixfold(2, "backup enable 'file:///mnt/100% safe'")?, "main is restorable")?;
         sixfold(3, "snapshot create first")?;
         sixfold(1, "key rotate")?;

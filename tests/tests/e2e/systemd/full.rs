@@ -84,6 +84,17 @@ fn hosts_are_drained_added_removed_and_replaced() -> Result<()> {
         ensure!(format!("{refusal:#}").contains("is drained, so writes"), "{refusal:#}");
         installation.json(2, &format!("host undrain {drained}"))?;
 
+        installation.hosts.on(3, "systemctl stop sixfold-node@host3-1")?;
+        eventually(|| {
+            let nodes = installation.json(1, "node list")?;
+            ensure!(nodes["nodes"][4]["state"] == "silent", "{nodes:#}");
+            Ok(())
+        })?;
+        let refusal = installation.json(1, "host drain host2").err().context("drained")?;
+        ensure!(format!("{refusal:#}").contains("host2 is still needed"), "{refusal:#}");
+        ensure!(installation.json(1, "host list")?["hosts"][1]["state"] == "up");
+        installation.hosts.on(3, "systemctl start sixfold-node@host3-1")?;
+
         installation.hosts.on(1, "systemctl stop sixfold-etcd")?;
         eventually(|| {
             let refusal = installation.json(2, "host drain host2").err().context("drained")?;

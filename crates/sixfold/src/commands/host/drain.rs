@@ -11,7 +11,7 @@ use super::handover::{self, instances};
 use super::list;
 use super::lock::Lock;
 use super::remote::RemoteHost;
-use super::rolling::{CAUGHT_UP_WITHIN, QUORUMS};
+use super::rolling::{CAUGHT_UP_WITHIN, QUORUMS, check_nodes};
 use crate::commands::node::wait::until_caught_up;
 use crate::output::progress::wait_for;
 use crate::output::say;
@@ -24,6 +24,11 @@ const SILENT_AFTER_MS: u64 = 5_000;
 pub(super) fn is_up(control: &Client, host: &str) -> anyhow::Result<bool> {
     let found = control.hosts()?.into_iter().find(|status| status.host.name == host);
     Ok(found.and_then(|status| status.seen_ms_ago).is_some_and(|ms| ms < SILENT_AFTER_MS))
+}
+
+/// Whether an instance in this state may have processes.
+pub(super) fn is_running(state: DbState) -> bool {
+    ![DbState::Stopped, DbState::Paused, DbState::Failed].contains(&state)
 }
 
 /// What keeps the host's etcd or control process from standing in for another's.
@@ -59,14 +64,19 @@ fn check_other_zones(control: &Client, host: &RemoteHost) -> anyhow::Result<()> 
 
 pub(super) fn drain(control: &Client, args: &HostArgs, force: bool) -> anyhow::Result<()> {
     let (host, _lock) = (RemoteHost::find(control, &args.name)?, Lock::take(control)?);
+    // Before the mark, so that a host that is shown as drained can be switched off.
     if !force {
         check_other_zones(control, &host)?;
+        check_nodes(control, |node| !host.has(&node.address)).with_context(|| {
+            format!("{} is still needed; correct this first, or pass --force", host.name)
+        })?;
+        // Its own nodes may be the reason for the maintenance.
+        if check_nodes(control, |node| host.has(&node.address)).is_ok() {
+            until_caught_up(control, CAUGHT_UP_WITHIN)?;
+        }
     }
     stop_instances(control, &host.name)?;
     if !force {
-        if is_up(control, &host.name)? {
-            until_caught_up(control, CAUGHT_UP_WITHIN)?;
-        }
         say(&format!("{} is drained, and can be switched off", host.name));
     }
     list::print(control, Some(&host.name), args.list.json)
@@ -90,7 +100,6 @@ pub(super) fn stop_instances(control: &Client, host: &str) -> anyhow::Result<()>
         {
             let name = &status.cluster.name;
             let mut own = instances(status).filter(|(record, _)| record.listener.host == host);
-            let is_running = |state| ![DbState::Stopped, DbState::Failed].contains(&state);
             if let Some((record, _)) = own.find(|(_, observed)| is_running(observed.state)) {
                 return Ok(Some(format!("instance {} has not stopped yet", record.name)));
             }

@@ -4,6 +4,7 @@ use registry::{Client, HostMark};
 use serde::Serialize;
 use serde_json::json;
 
+use super::drain::is_running;
 use super::handover::instances;
 use super::remote::{self, RemoteHost};
 use super::report::ServiceReport;
@@ -14,7 +15,7 @@ struct Host {
     name: String,
     az: String,
     address: String,
-    /// `up`, `degraded` (see `problems`), `unreachable`, `drained` or `stopped`.
+    /// `up`, `degraded` (see `problems`), `unreachable`, `draining`, `drained` or `stopped`.
     state: &'static str,
     /// The installed version.
     version: Option<String>,
@@ -50,7 +51,14 @@ fn collect(control: &Client, only: Option<&str>) -> anyhow::Result<Vec<Host>> {
             name: host.name.clone(),
             az: host.zone.clone(),
             address: host.address.to_string(),
-            state: mark.map_or(observed, HostMark::as_str),
+            state: match mark {
+                Some(HostMark::Drained)
+                    if own.iter().any(|(_, status)| is_running(status.state)) =>
+                {
+                    "draining"
+                }
+                mark => mark.map_or(observed, HostMark::as_str),
+            },
             pending_upgrade: report.as_ref().is_some_and(|report| {
                 !report.outdated_instances.is_empty()
                     || report.services.iter().any(|service| service.is_outdated)

@@ -54,6 +54,11 @@ impl RemoteHost {
         found.with_context(|| format!("there is no host {name}; see `sixfold host list`"))
     }
 
+    /// Whether this `HOST:PORT` is on it.
+    pub fn has(&self, address: &str) -> bool {
+        input::address::split(address).is_some_and(|(ip, _)| ip.parse() == Ok(self.address))
+    }
+
     pub fn report(&self) -> anyhow::Result<HostReport> {
         self.get("/host")
     }
@@ -99,6 +104,11 @@ impl RemoteHost {
             }
         }
     }
+}
+
+/// Whether this is one of the hosts that run etcd, as `sixfold init` names them.
+pub(crate) fn is_first_host(name: &str) -> bool {
+    ["host1", "host2", "host3"].contains(&name)
 }
 
 /// Every host's report, in the same order. They are asked at the same time, since some may be down.

@@ -10,13 +10,13 @@ use super::args::HostArgs;
 use super::drain::{is_up, stop_instances};
 use super::handover::instances;
 use super::lock::Lock;
-use super::remote::RemoteHost;
+use super::remote::{RemoteHost, is_first_host};
 use crate::commands::node::manage::evacuate;
 use crate::output::progress::wait_for;
 use crate::output::{print_result, say};
 
-/// As `sixfold init` names them.
-const FIRST_HOSTS: [&str; 3] = ["host1", "host2", "host3"];
+/// A node that has only just given a segment away, or met a new leader, cannot take one at once.
+const ACCEPTED_WITHIN: Duration = Duration::from_secs(30);
 const DONE_WITHIN: Duration = Duration::from_secs(300);
 
 pub(super) fn run(control: &Client, args: &HostArgs) -> anyhow::Result<()> {
@@ -43,16 +43,12 @@ pub(super) fn run(control: &Client, args: &HostArgs) -> anyhow::Result<()> {
     ))
 }
 
-fn is_at(host: &RemoteHost, address: &str) -> bool {
-    input::address::split(address).is_some_and(|(ip, _)| ip.parse() == Ok(host.address))
-}
-
 /// Moves the host's writers and storage away, and stops its services if it is up.
 fn retire(control: &Client, host: &RemoteHost) -> anyhow::Result<()> {
     let name = &host.name;
     let report = host.report();
-    let runs_etcd = FIRST_HOSTS.contains(&name.as_str())
-        || control.address().split(',').any(|address| is_at(host, address));
+    let runs_etcd =
+        is_first_host(name) || control.address().split(',').any(|address| host.has(address));
     ensure!(
         !runs_etcd,
         "{name} runs etcd and the control plane, so it can only be replaced: give a new machine the \
@@ -64,11 +60,12 @@ fn retire(control: &Client, host: &RemoteHost) -> anyhow::Result<()> {
         report?;
     }
     let mut nodes: Vec<NodeInfo> = control.topology()?.nodes;
-    nodes.retain(|node| is_at(host, &node.address));
+    nodes.retain(|node| host.has(&node.address));
     // All of them first, so that none takes another's segments.
     let duty = if is_running { Duty::Draining } else { Duty::Lost };
     for node in &nodes {
-        control.set_duty(node.name, duty).with_context(|| format!("cannot empty {}", node.name))?;
+        wait_for(ACCEPTED_WITHIN, || Ok(control.set_duty(node.name, duty).map(|_| None)?))
+            .with_context(|| format!("cannot empty {}", node.name))?;
     }
     stop_instances(control, name)?;
     for node in &nodes {

@@ -4,11 +4,12 @@
 use std::time::Duration;
 
 use anyhow::{Context as _, bail};
-use registry::Client;
+use registry::{Client, NodeInfo};
 
 use super::lock::Lock;
 use super::remote::{self, RemoteHost};
 use super::report::{ROUTER, Restart, ServiceReport, ServiceState};
+use crate::commands::node::health::Survey;
 use crate::commands::node::wait::until_caught_up;
 use crate::output::progress::wait_for;
 use crate::output::say;
@@ -56,6 +57,17 @@ pub(crate) fn restart_services(
     // The last restart may have been the control plane's.
     lock.confirm()?;
     Ok(count)
+}
+
+/// Fails unless each chosen storage node that holds segments is up.
+pub(crate) fn check_nodes(
+    control: &Client,
+    is_chosen: impl Fn(&NodeInfo) -> bool,
+) -> anyhow::Result<()> {
+    let mut nodes = control.topology()?.nodes;
+    nodes.retain(|node| node.segments > 0 && is_chosen(node));
+    let survey = Survey::take(control)?;
+    nodes.iter().try_for_each(|node| survey.check_up(node.name.as_str()))
 }
 
 /// Waits until the other hosts can do without this host's services of one kind.

@@ -16,7 +16,7 @@ use super::host::handover::{best_replica, instances, promote};
 use super::host::lock::Lock;
 use super::host::remote::{self, RemoteHost};
 use super::host::report::{HostReport, ROUTER, ServerReleases, ServiceReport, ServiceState};
-use super::host::rolling::restart_services;
+use super::host::rolling::{check_nodes, restart_services};
 use crate::output::progress::wait_for;
 use crate::output::{print_result, say};
 
@@ -33,7 +33,11 @@ pub(crate) fn run(args: &UpgradeArgs) -> anyhow::Result<()> {
     let before = reports(&hosts)?;
     let version = common_version(&before)?;
     check_servers(&hosts)?;
+    check_nothing_fails(&before)?;
     let outdated = outdated(&before);
+    if !outdated.is_empty() {
+        check_nodes(&control, |_| true).context("an upgrade needs every storage node")?;
+    }
     if !args.dry_run && !outdated.is_empty() {
         upgrade(&control, &hosts).context("the upgrade is incomplete; repeat it to continue")?;
     }

@@ -10,6 +10,7 @@ use super::{skip_unreached_hosts, start_remedy};
 use crate::commands::doctor::facts::{Facts, Setup};
 use crate::commands::doctor::finding::{Findings, Level};
 use crate::commands::host::checkup::Expiry;
+use crate::commands::host::remote::is_first_host;
 use crate::commands::host::report::{ServiceReport, ServiceState};
 
 const AGENT_SILENT_MS: u64 = 10_000;
@@ -83,10 +84,13 @@ pub(super) fn services(facts: &Facts, findings: &mut Findings) {
                 }
             }
             Err(error) => {
+                let if_gone = if is_first_host(&host.name) {
+                    "run `sixfold join` on a new machine with its address".to_owned()
+                } else {
+                    format!("run `sixfold host remove {}`", host.name)
+                };
                 let remedy = format!(
-                    "bring it back, or install this version's package there and run `sixfold upgrade`; \
-                     if it is gone for good, run `sixfold host remove {}`",
-                    host.name
+                    "bring it back, and if it runs an older version, upgrade it; if it is gone for good, {if_gone}"
                 );
                 findings.problem(Level::Warning, error, remedy);
             }

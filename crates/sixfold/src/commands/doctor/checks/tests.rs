@@ -241,8 +241,8 @@ fn with_two_hosts_down_it_still_says_that_writes_have_stopped() {
         (|name| ("nodes", Warning, name), |check| (check, Skipped, "host2, host3"));
     let expected = [
         ("control", Failure, "no control-plane leader"),
-        ("services", Warning, "host remove host2"),
-        ("services", Warning, "host remove host3"),
+        ("services", Warning, "`sixfold join` on a new machine"),
+        ("services", Warning, "`sixfold join` on a new machine"),
         down("b1"),
         down("b2"),
         down("c1"),
