@@ -192,7 +192,7 @@ mod full {
         let failed = run(&dev, "reboot shop shop-1", &[]).err().context("it started")?;
         let said = failed.to_string();
         ensure!(said.split("\n--- ").next().is_some_and(|it| it.contains("nowhere")), "{said}");
-        run(&dev, "modify shop --unset shared_preload_libraries --no-wait", &[])?;
+        run(&dev, "modify shop --unset shared_preload_libraries", &[])?;
         until(&dev, "shop", "it recovers", all_available)?;
 
         run(&dev, "modify shop --password-file", &[&password_file(&dev, "new")?])?;

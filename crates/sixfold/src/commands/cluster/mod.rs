@@ -18,6 +18,8 @@ use crate::output::{print_result, say};
 
 const POLL_EVERY: Duration = Duration::from_millis(50);
 const REPORT_EVERY: Duration = Duration::from_secs(5);
+/// Longer than an agent's longest wait between two starts.
+const RETRIED_WITHIN: Duration = Duration::from_secs(20);
 const DONE_WITHIN: Duration = Duration::from_secs(600);
 
 fn connect(args: &ListArgs) -> anyhow::Result<Client> {
@@ -106,8 +108,14 @@ fn wait(
 ) -> anyhow::Result<Option<ClusterStatus>> {
     let (name, id, begun) = (&target.of.name, status.cluster.id, Instant::now());
     let (mut reported, mut unreachable) = (begun, None);
+    // The request may be the remedy for a failure, which shows only when the agent has tried again.
+    let had_failed = pending(&status, only).is_err();
+    let outstanding = |status: &ClusterStatus| match pending(status, only) {
+        Err(error) if had_failed && begun.elapsed() < RETRIED_WITHIN => Ok(Some(error.to_string())),
+        outcome => outcome,
+    };
     while !target.no_wait
-        && let Some(pending) = pending(&status, only)?
+        && let Some(pending) = outstanding(&status)?
     {
         let is_late = begun.elapsed() >= DONE_WITHIN;
         if is_late || reported.elapsed() >= REPORT_EVERY {
