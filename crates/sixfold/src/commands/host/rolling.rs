@@ -19,6 +19,8 @@ const KINDS: [&str; 8] = ["host", "etcd", "control", "node", "api", "dns", "agen
 /// The services without which on two hosts nothing can fail over.
 pub(super) const QUORUMS: [&str; 2] = ["etcd", "control"];
 const BACK_WITHIN: Duration = Duration::from_secs(120);
+/// A node may be restarting, as after an interrupted command.
+const NODES_UP_WITHIN: Duration = Duration::from_secs(15);
 /// How long copies may take to catch up.
 pub(crate) const CAUGHT_UP_WITHIN: Duration = Duration::from_secs(600);
 
@@ -64,10 +66,13 @@ pub(crate) fn check_nodes(
     control: &Client,
     is_chosen: impl Fn(&NodeInfo) -> bool,
 ) -> anyhow::Result<()> {
-    let mut nodes = control.topology()?.nodes;
-    nodes.retain(|node| node.segments > 0 && is_chosen(node));
-    let survey = Survey::take(control)?;
-    nodes.iter().try_for_each(|node| survey.check_up(node.name.as_str()))
+    wait_for(NODES_UP_WITHIN, || {
+        let mut nodes = control.topology()?.nodes;
+        nodes.retain(|node| node.segments > 0 && is_chosen(node));
+        let survey = Survey::take(control)?;
+        let checked = nodes.iter().try_for_each(|node| survey.check_up(node.name.as_str()));
+        Ok(checked.err().map(|error| error.to_string()))
+    })
 }
 
 /// Waits until the other hosts can do without this host's services of one kind.
