@@ -68,6 +68,10 @@ fn with_release_a_deployment_is_upgraded_zone_by_zone_and_loses_nothing() -> Res
     let (release, dir) = (Build::released()?, scratch()?);
     let mut hosts = Hosts::new(&release, dir.path())?;
     hosts.start_database(&release)?;
+    // The release compresses its log, and would have nothing to trim otherwise.
+    let noise =
+        "create table noise as select sha512(int4send(n)) from generate_series(1, 300000) n";
+    connect_to(hosts.port("db-c"))?.batch_execute(noise)?;
     // The first log is gone, so a node that is rebuilt has to copy page files. From the next WAL
     // segment on it is kept as usual: a replica that is promoted reads its segment from the nodes.
     hosts.wait_for("status", "the nodes have trimmed their logs", |_| {
