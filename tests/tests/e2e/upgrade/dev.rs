@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result, ensure};
 use postgres::Client;
 use serde_json::Value;
+use tests::cluster::systemd::eventually;
 use tests::cluster::{PATIENCE, connect_to, free_port_pairs, signal, wait_for_exit};
 
 use super::{Build, Cluster};
@@ -71,6 +72,11 @@ impl Dev {
 
     pub fn connect(&self) -> Result<Client> {
         connect_to(self.port)
+    }
+
+    /// Takes a snapshot, once the archiver has created the backup.
+    pub fn snapshot(&self, name: &str) -> Result<()> {
+        eventually(|| self.sixfold(&format!("snapshot create {name}"))).map(drop)
     }
 
     /// The address of a process in one of the tables of `dev.json`.

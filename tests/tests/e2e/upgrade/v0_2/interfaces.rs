@@ -192,8 +192,7 @@ pub fn long_commands(build: &Build) -> Result<Lines> {
     let (scratch, exported) = (scratch()?, directory_for_postgres()?);
     let dev = Dev::up(build, &scratch.path().join("dev"), &["--pg-version=15", "--api=off"])?;
     let (mut tour, exported) = (Tour::new(&dev)?, exported.path().join("data"));
-    // The archiver creates the backup some seconds after the start.
-    tests::cluster::systemd::eventually(|| dev.sixfold("snapshot create monday"))?;
+    dev.snapshot("monday")?;
     tour.run("backup verify")?;
     tour.run_as("export", &format!("export --to {}", exported.display()))?;
     tour.run_as("import", &format!("import --volume imported --from {}", exported.display()))?;

@@ -67,7 +67,7 @@ fn write(release: &Build, dir: &Path) -> Result<()> {
     )?;
     flush_one_node(release, &dev, dir)?;
     session.query("UPDATE orders SET note = 'shipped' WHERE id % 10 = 0")?;
-    dev.sixfold("snapshot create monday")?;
+    dev.snapshot("monday")?;
     session.query("BEGIN; DELETE FROM orders WHERE id < 50")?;
     dev.sixfold("node wait")?;
     dev.crash()

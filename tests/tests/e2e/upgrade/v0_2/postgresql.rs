@@ -34,7 +34,7 @@ fn write(release: &Build, dir: &Path) -> Result<()> {
     data::write(&dev, &mut interrupted)?;
     client.batch_execute("create table steps(id serial, name text)")?;
     mark(&mut client, "before the snapshot")?;
-    dev.sixfold("snapshot create monday")?;
+    dev.snapshot("monday")?;
     mark(&mut client, "before the clone")?;
     dev.sixfold("volume clone main cloned")?;
     let port = free_port_pair()?;
