@@ -10,7 +10,7 @@ const { outputFiles } = await build({
     { in: "src/main.ts", out: "console" },
     { in: "src/style.css", out: "console" },
   ],
-  outdir: "../crates/console/assets",
+  outdir: "../crates/cluster/console/assets",
   banner: { js: `/* Built from console/src by \`make console\`. Includes uPlot:\n\n${licence}\n*/` },
   bundle: true,
   minify: true,

@@ -4,7 +4,7 @@
 
 #![no_main]
 
-#[path = "../../crates/registry/src/address_block.rs"]
+#[path = "../../crates/cluster/registry/src/address_block.rs"]
 mod address_block;
 
 use address_block::AddressBlock;

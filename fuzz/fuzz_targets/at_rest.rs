@@ -4,7 +4,7 @@
 
 #![no_main]
 
-#[path = "../../crates/segstore/src/pages/compress.rs"]
+#[path = "../../crates/storage/segstore/src/pages/compress.rs"]
 mod compress;
 
 mod codec {

@@ -4,7 +4,7 @@
 
 #![no_main]
 
-#[path = "../../crates/backup/src/format"]
+#[path = "../../crates/storage/backup/src/format"]
 mod format {
     pub mod chunk;
     #[expect(dead_code, reason = "two errors belong to the envelope, which is not included")]

@@ -6,9 +6,9 @@
 #![no_main]
 #![expect(dead_code, reason = "only a part of each included file is used")]
 
-#[path = "../../crates/registry/src/domain.rs"]
+#[path = "../../crates/cluster/registry/src/domain.rs"]
 mod names;
-#[path = "../../crates/dns/src/zone.rs"]
+#[path = "../../crates/cluster/dns/src/zone.rs"]
 mod zone;
 
 use std::net::IpAddr;

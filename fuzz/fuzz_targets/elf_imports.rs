@@ -4,7 +4,7 @@
 
 #![no_main]
 
-#[path = "../../crates/compute/src/server/elf.rs"]
+#[path = "../../crates/postgres/compute/src/server/elf.rs"]
 mod elf;
 
 use fuzz::within;

@@ -5,10 +5,10 @@
 
 #![no_main]
 
-#[path = "../../crates/tls/src/error.rs"]
+#[path = "../../crates/common/tls/src/error.rs"]
 #[expect(dead_code, reason = "only the parser is used")]
 mod error;
-#[path = "../../crates/tls/src/identity.rs"]
+#[path = "../../crates/common/tls/src/identity.rs"]
 #[expect(dead_code, reason = "only the parser is used")]
 mod identity;
 

@@ -5,11 +5,11 @@
 #![no_main]
 #![expect(dead_code, reason = "the import uses more of them")]
 
-#[path = "../../crates/migrate/src/conf.rs"]
+#[path = "../../crates/postgres/migrate/src/conf.rs"]
 mod conf;
-#[path = "../../crates/migrate/src/system_catalogs.rs"]
+#[path = "../../crates/postgres/migrate/src/system_catalogs.rs"]
 mod system_catalogs;
-#[path = "../../crates/migrate/src/tar.rs"]
+#[path = "../../crates/postgres/migrate/src/tar.rs"]
 mod tar;
 
 use libfuzzer_sys::fuzz_target;

@@ -4,7 +4,7 @@
 
 // Included as a file, because its crate would bring a cryptography library into this target.
 #[expect(dead_code, reason = "encoding is not fuzzed")]
-#[path = "../../crates/mywire/src/packet.rs"]
+#[path = "../../crates/mysql/mywire/src/packet.rs"]
 mod packet;
 
 use fuzz::within;

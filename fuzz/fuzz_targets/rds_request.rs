@@ -6,9 +6,9 @@
 #![no_main]
 #![expect(dead_code, reason = "the actions, which use the rest, are not included")]
 
-#[path = "../../crates/rds/src/protocol/mod.rs"]
+#[path = "../../crates/cluster/rds/src/protocol/mod.rs"]
 mod protocol;
-#[path = "../../crates/rds/src/time.rs"]
+#[path = "../../crates/cluster/rds/src/time.rs"]
 mod time;
 
 use libfuzzer_sys::fuzz_target;

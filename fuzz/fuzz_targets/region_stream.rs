@@ -6,7 +6,7 @@
 
 extern crate self as backup;
 
-#[path = "../../crates/backup/src/format"]
+#[path = "../../crates/storage/backup/src/format"]
 mod format {
     #[expect(dead_code, reason = "tables of contents are not sent between regions")]
     pub mod chunk;
@@ -18,7 +18,7 @@ mod format {
 }
 
 #[expect(dead_code, reason = "only the format is tested")]
-#[path = "../../crates/replication/src/message.rs"]
+#[path = "../../crates/storage/replication/src/message.rs"]
 mod message;
 
 mod time {

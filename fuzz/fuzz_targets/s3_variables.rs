@@ -4,7 +4,7 @@
 
 #![no_main]
 
-#[path = "../../crates/backup/src/bucket/variables.rs"]
+#[path = "../../crates/storage/backup/src/bucket/variables.rs"]
 mod variables;
 
 use libfuzzer_sys::fuzz_target;

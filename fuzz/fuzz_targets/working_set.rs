@@ -5,7 +5,7 @@
 #![no_main]
 
 #[expect(dead_code, reason = "building a set is not fuzzed")]
-#[path = "../../crates/compute/src/prewarm/working_set.rs"]
+#[path = "../../crates/postgres/compute/src/prewarm/working_set.rs"]
 mod working_set;
 
 use fuzz::within;

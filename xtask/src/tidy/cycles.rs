@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Crates that must have no cycles.
-const ACYCLIC: &[&str] = &["compute", "mysql", "volume"];
+const ACYCLIC: &[&str] = &["mysql/mysql", "postgres/compute", "storage/volume"];
 
 /// A module's path within its crate.
 type Module = Vec<String>;
@@ -125,8 +125,9 @@ mod tests {
     use super::*;
 
     fn complaints(files: &[(&str, &str)]) -> Vec<String> {
-        let named =
-            |(name, text): &(&str, &str)| (format!("crates/volume/src/{name}"), (*text).to_owned());
+        let named = |(name, text): &(&str, &str)| {
+            (format!("crates/storage/volume/src/{name}"), (*text).to_owned())
+        };
         check(&files.iter().map(named).collect::<Vec<_>>())
     }
 

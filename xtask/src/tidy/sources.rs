@@ -2,7 +2,16 @@
 
 /// Crates without I/O, clocks, threads or randomness of their own, and without maps whose order
 /// differs from run to run.
-const PURE: &[&str] = &["innodb", "types", "quorum", "wire", "pgwire", "pgwal", "redo", "protocol"];
+const PURE: &[&str] = &[
+    "common/types",
+    "mysql/innodb",
+    "postgres/pgwal",
+    "postgres/pgwire",
+    "postgres/redo",
+    "storage/protocol",
+    "storage/quorum",
+    "storage/wire",
+];
 /// What they must not use, and what to do instead.
 const IMPURE: &[(&str, &str)] = &[
     ("std::fs", "take the bytes as an argument"),
@@ -18,7 +27,7 @@ const IMPURE: &[(&str, &str)] = &[
     ("tokio", "return what is to be done"),
 ];
 /// Crates that see disk and clock through `env` only, so that they run on simulated ones.
-const THROUGH_ENV: &[&str] = &["segstore"];
+const THROUGH_ENV: &[&str] = &["storage/segstore"];
 const NOT_THROUGH_ENV: &[(&str, &str)] = &[
     ("std::fs", "use env::Disk"),
     ("std::net", "let the node speak"),
@@ -28,21 +37,21 @@ const NOT_THROUGH_ENV: &[(&str, &str)] = &[
 /// What may look at the wall clock, and why. It jumps, and differs from host to host: nothing that must hold rests on it.
 const WALL_CLOCK: &[(&str, &str)] = &[
     (
-        "crates/compute/src/bootstrap/epoch_start.rs",
+        "crates/postgres/compute/src/bootstrap/epoch_start.rs",
         "the time that PostgreSQL shows of a checkpoint",
     ),
-    ("crates/tls/src/certificate.rs", "the validity of certificates, and the audit log"),
+    ("crates/common/tls/src/certificate.rs", "the validity of certificates, and the audit log"),
     (
         "crates/sixfold/src/commands/host/service/certificates/renewal.rs",
         "certificates are checked again at once when it jumps",
     ),
     ("crates/sixfold/src/commands/dns/authority.rs", "the validity of certificates"),
-    ("crates/compute/src/replica/feed/sender.rs", "the times in pg_stat_wal_receiver"),
-    ("crates/mysql/src/ship.rs", "the times that users restore to"),
-    ("crates/backup/src/time.rs", "the times that users restore to"),
-    ("crates/rds/src/time.rs", "the age of a signature, and the times of events"),
-    ("crates/compute/src/server/directories.rs", "a name that is new"),
-    ("crates/compute/src/auxiliary/free_space.rs", "times of files, of hints"),
+    ("crates/postgres/compute/src/replica/feed/sender.rs", "the times in pg_stat_wal_receiver"),
+    ("crates/mysql/mysql/src/ship.rs", "the times that users restore to"),
+    ("crates/storage/backup/src/time.rs", "the times that users restore to"),
+    ("crates/cluster/rds/src/time.rs", "the age of a signature, and the times of events"),
+    ("crates/postgres/compute/src/server/directories.rs", "a name that is new"),
+    ("crates/postgres/compute/src/auxiliary/free_space.rs", "times of files, of hints"),
 ];
 const NO_WALL_CLOCK: &[(&str, &str)] = &[(
     "SystemTime::now",
@@ -112,24 +121,25 @@ mod tests {
     #[test]
     fn a_pure_crate_with_a_clock_is_reported_but_its_tests_and_comments_are_not() {
         let text = "//! Job.\n// std::fs\nlet now = Instant::now();\n#[cfg(test)]\nuse std::fs;\n";
-        let complaints = check("crates/protocol/src/x.rs", text);
+        let complaints = check("crates/storage/protocol/src/x.rs", text);
         assert_eq!(complaints.len(), 1, "{complaints:?}");
-        assert!(complaints[0].starts_with("crates/protocol/src/x.rs:3: uses Instant::now"));
-        assert!(check("crates/node/src/x.rs", text).is_empty());
+        assert!(complaints[0].starts_with("crates/storage/protocol/src/x.rs:3: uses Instant::now"));
+        assert!(check("crates/storage/node/src/x.rs", text).is_empty());
     }
 
     #[test]
     fn the_wall_clock_is_for_listed_files_only() {
         let text = "//! Job.\nlet now = SystemTime::now();\n";
         let complaints = |name| check(name, text).len();
-        assert_eq!(complaints("crates/control/src/pulse.rs"), 1);
-        assert_eq!(complaints("crates/protocol/src/x.rs"), 1);
+        assert_eq!(complaints("crates/cluster/control/src/pulse.rs"), 1);
+        assert_eq!(complaints("crates/storage/protocol/src/x.rs"), 1);
         assert_eq!(complaints(WALL_CLOCK[0].0), 0);
     }
 
     #[test]
     fn a_silenced_lint_needs_a_reason() {
-        let with = |attribute| check("crates/node/src/x.rs", &format!("//! Job.\n{attribute}\n"));
+        let with =
+            |attribute| check("crates/storage/node/src/x.rs", &format!("//! Job.\n{attribute}\n"));
         assert_eq!(with("#[allow(dead_code)]").len(), 1);
         assert!(with("#[allow(dead_code, reason = \"x\")]").is_empty());
         assert!(with("#![allow(\n    dead_code,\n    reason = \"x\"\n)]").is_empty());
@@ -137,6 +147,6 @@ mod tests {
 
     #[test]
     fn a_file_without_a_header_is_reported() {
-        assert_eq!(check("crates/node/src/x.rs", "fn main() {}\n").len(), 1);
+        assert_eq!(check("crates/storage/node/src/x.rs", "fn main() {}\n").len(), 1);
     }
 }

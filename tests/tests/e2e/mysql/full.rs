@@ -13,7 +13,7 @@ use super::harness::{
     EVICT, Ledger, check, connect, crash, eventually, has, login, ready, refusal, up, value, verify,
 };
 
-const WORKLOAD: &str = include_str!("../../../../crates/innodb/tests/it/workload.sql");
+const WORKLOAD: &str = include_str!("../../../../crates/mysql/innodb/tests/it/workload.sql");
 
 fn repository() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("..")

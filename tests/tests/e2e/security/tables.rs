@@ -212,11 +212,11 @@ fn crates() -> PathBuf {
     Path::new(&package).join("../crates")
 }
 
-/// Adds every `.route("PATH", METHOD(..).METHOD(..))` below a directory, outside tests.
+/// Adds every `.route("PATH", METHOD(..).METHOD(..))` below a directory, outside tests and the console.
 fn find_routes(dir: &Path, found: &mut BTreeSet<String>) -> Result<()> {
     for entry in std::fs::read_dir(dir)? {
         let path = entry?.path();
-        if path.is_dir() && !path.ends_with("tests") {
+        if path.is_dir() && !path.ends_with("tests") && !path.ends_with("console") {
             find_routes(&path, found)?;
         } else if path.extension().is_some_and(|extension| extension == "rs") {
             let text = std::fs::read_to_string(&path)?;
@@ -252,12 +252,8 @@ fn methods(arguments: &str) -> Vec<String> {
 #[test]
 fn the_tables_have_every_route_and_every_kind_of_message() -> Result<()> {
     let (mut served, mut public) = (BTreeSet::new(), BTreeSet::new());
-    for entry in std::fs::read_dir(crates())? {
-        let path = entry?.path();
-        if path.is_dir() {
-            find_routes(&path, if path.ends_with("console") { &mut public } else { &mut served })?;
-        }
-    }
+    find_routes(&crates(), &mut served)?;
+    find_routes(&crates().join("cluster/console"), &mut public)?;
     let paths = API_ROUTES.iter().filter_map(|(route, _)| route.split('?').next());
     let listed: BTreeSet<String> = paths.map(str::to_owned).collect();
     let differing: Vec<_> = public.symmetric_difference(&listed).collect();
@@ -267,7 +263,7 @@ fn the_tables_have_every_route_and_every_kind_of_message() -> Result<()> {
     let differing: Vec<_> = served.symmetric_difference(&listed).collect();
     assert!(differing.is_empty(), "ROUTES and the source differ in {differing:?}");
 
-    let source = std::fs::read_to_string(crates().join("wire/src/message.rs"))?;
+    let source = std::fs::read_to_string(crates().join("storage/wire/src/message.rs"))?;
     let body = source.split("pub enum Message {").nth(1).and_then(|rest| rest.split("\n}").next());
     let variants =
         body.context("enum Message")?.lines().filter_map(|line| line.strip_prefix("    "));
