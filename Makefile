@@ -259,7 +259,7 @@ test-mariadb: install install-mysql build target/venv/installed target/mariadb-t
 run: install $(if $(filter mysql mariadb,$(ENGINE)),install-mysql) build
 	./target/release/sixfold dev up --dir "$(DIR)" $(if $(ENGINE),--engine $(ENGINE)) $(if $(PG),--pg-version $(PG)) $(ARGS)
 
-# docs/testing.md describes these targets.
+# docs/internals/testing.md describes these targets.
 TEST = $(CARGO) xtask test $(if $(JOBS),--jobs $(JOBS)) $(TEST_FLAGS)
 test: install-test
 	$(TEST) $(ARGS)
@@ -316,7 +316,7 @@ release-%: install
 	if git cat-file -e '$(COMMIT_$*)^{commit}' 2>/dev/null; then \
 	  mkdir -p "$(call source_of,$*)"; git archive $(COMMIT_$*) | tar -x -C "$(call source_of,$*)"; \
 	elif [ -z "$(BINARIES_$*)" ]; then \
-	  echo "Commit $(COMMIT_$*) is not in this clone. Run 'git fetch --unshallow', or see docs/upgrading.md." >&2; exit 1; \
+	  echo "Commit $(COMMIT_$*) is not in this clone. Run 'git fetch --unshallow', or see docs/operate/upgrading.md." >&2; exit 1; \
 	fi
 	$(if $(BINARIES_$*),,cd "$(call source_of,$*)" && $(CARGO) build --release --locked --target-dir target \
 	  -p sixfold-sixfold -p sixfold-shim $(if $(filter 0.1.0,$*),,-p sixfold-mysql-shim))

@@ -1,4 +1,4 @@
-# Prometheus for the three hosts of docs/deployment.md. Use one job for each cluster.
+# Prometheus for the three hosts of docs/deploy/three-hosts.md. Use one job for each cluster.
 global:
   scrape_interval: 15s
 rule_files: [alerts.yml]

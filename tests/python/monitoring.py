@@ -15,9 +15,9 @@ def read(name: str) -> str:
 
 
 def documented_metrics() -> set[str]:
-    """The names in the tables of docs/metrics.md, with the series of each histogram."""
+    """The names in the tables of docs/reference/metrics.md, with the series of each histogram."""
     names = set()
-    for cell, kind in re.findall(r"^\| (.+?) \| (counter|gauge|histogram)\b", read("docs/metrics.md"), re.M):
+    for cell, kind in re.findall(r"^\| (.+?) \| (counter|gauge|histogram)\b", read("docs/reference/metrics.md"), re.M):
         suffixes = ["_bucket", "_sum", "_count"] if kind == "histogram" else [""]
         names |= {name + suffix for name in re.findall(r"sixfold_\w+", cell) for suffix in suffixes}
     return names
@@ -26,12 +26,12 @@ def documented_metrics() -> set[str]:
 def main(promtool: str) -> list[str]:
     rules, dashboard = read("deploy/monitoring/alerts.yml"), read("deploy/monitoring/dashboard.json")
     unknown = set(re.findall(r"sixfold_\w+", rules + dashboard)) - documented_metrics()
-    complaints = [f"{name} is not in docs/metrics.md" for name in sorted(unknown)]
+    complaints = [f"{name} is not in docs/reference/metrics.md" for name in sorted(unknown)]
 
     alerts = set(re.findall(r"alert: (\w+)", rules))
     for name, pattern in [
         ("deploy/monitoring/alerts-test.yml", r"alertname: (\w+)"),
-        ("docs/monitoring.md", r"\| `(Sixfold\w+)`"),
+        ("docs/operate/monitoring.md", r"\| `(Sixfold\w+)`"),
     ]:
         different = alerts ^ set(re.findall(pattern, read(name)))
         complaints += [f"{alert} is in only one of alerts.yml and {name}" for alert in sorted(different)]

@@ -33,7 +33,7 @@ def post(region: Region, body: str, age: timedelta = timedelta(), sent: str | No
 
 
 def documented_actions(region: Region) -> set[str]:
-    page = (Path(__file__).parents[3] / "docs/rds-api.md").read_text()
+    page = (Path(__file__).parents[3] / "docs/reference/rds-api.md").read_text()
     table = page.split("## Actions")[1].split("\n#")[0]
     return set(re.findall(r"`(\w+)`", table)) & set(region.rds.meta.service_model.operation_names)
 

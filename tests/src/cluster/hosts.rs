@@ -1,4 +1,4 @@
-//! A cluster as `docs/manual-deployment.md` sets it up: three hosts with addresses of their own, each role started from the
+//! A cluster as `docs/deploy/without-agents.md` sets it up: three hosts with addresses of their own, each role started from the
 //! example configuration in `deploy`, and clients on a fourth. Everything ends when this is dropped.
 
 use std::collections::BTreeMap;

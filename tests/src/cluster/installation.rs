@@ -1,4 +1,4 @@
-//! An installation on [systemd hosts](super::systemd), set up from the package by the commands in `docs/deployment.md`.
+//! An installation on [systemd hosts](super::systemd), set up from the package by the commands in `docs/deploy/three-hosts.md`.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -65,7 +65,7 @@ impl Installation {
     /// When the package cannot be built.
     pub fn new(hosts: SystemdHosts) -> Result<Installation> {
         let package = build_package(&deploy(), &sixfold_binary().with_file_name(""), hosts.dir())?;
-        let guide = fs::read_to_string(deploy().join("../docs/deployment.md"))?;
+        let guide = fs::read_to_string(deploy().join("../docs/deploy/three-hosts.md"))?;
         Ok(Installation { hosts, guide, package, password: String::new() })
     }
 

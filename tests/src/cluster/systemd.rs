@@ -121,7 +121,10 @@ impl SystemdHosts {
         let cgroup = root.join(&name);
         remove_cgroup(&cgroup);
         if !image.exists() || output(Command::new("systemd-nspawn").arg("--version")).is_err() {
-            eprintln!("skipped: no systemd-nspawn, or no {}; see docs/testing.md", image.display());
+            eprintln!(
+                "skipped: no systemd-nspawn, or no {}; see docs/internals/testing.md",
+                image.display()
+            );
             return Ok(None);
         }
         abandoned(&root).iter().for_each(|cgroup| remove_cgroup(cgroup));

@@ -1,5 +1,5 @@
 //! Clients that make histories: some write and read on the writer, some read on replicas, and those that write
-//! read their own writes there as well, as `docs/replicas.md` tells them to.
+//! read their own writes there as well, as `docs/use/replicas.md` tells them to.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI32, AtomicU64, Ordering::SeqCst};
@@ -57,7 +57,7 @@ struct Task {
 }
 
 impl Study {
-    /// Starts the clients. The database must have the routines of `docs/replicas.md`.
+    /// Starts the clients. The database must have the routines of `docs/use/replicas.md`.
     ///
     /// # Errors
     /// When the table cannot be made.
@@ -302,12 +302,12 @@ fn is_refusal(error: &postgres::Error) -> bool {
     said == Some(Severity::Error)
 }
 
-/// Creates the routines of `docs/replicas.md`, as they are there.
+/// Creates the routines of `docs/use/replicas.md`, as they are there.
 ///
 /// # Errors
 /// When PostgreSQL refuses.
 pub fn create_routines(writer: &mut Client) -> Result<()> {
-    let page = include_str!("../../../docs/replicas.md");
+    let page = include_str!("../../../docs/use/replicas.md");
     let (_, after) = page.split_once("```sql\ncreate").context("the routines' beginning")?;
     let (routines, _) = after.split_once("```").context("their end")?;
     writer.batch_execute(&format!("create{routines}")).context("create the routines")

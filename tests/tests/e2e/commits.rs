@@ -81,9 +81,9 @@ fn a_commit_that_waits_for_the_quorum_is_seen_by_nobody_whatever_becomes_of_its_
     Ok(())
 }
 
-/// Pays 5 under this key, whoever has tried before, as `docs/replicas.md` shows it.
+/// Pays 5 under this key, whoever has tried before, as `docs/use/replicas.md` shows it.
 fn payment(key: &str) -> String {
-    let page = include_str!("../../../docs/replicas.md");
+    let page = include_str!("../../../docs/use/replicas.md");
     let (_, after) = page.split_once("```sql\nwith").expect("the statement's beginning");
     let (statement, _) = after.split_once("```").expect("its end");
     format!("with{}", statement.replace("8f14e45f", key))

@@ -1,5 +1,5 @@
 //! What clients see, on the writer and on replicas, through failovers, and with stock PostgreSQL as the control.
-//! `docs/replicas.md` says what is promised.
+//! `docs/use/replicas.md` says what is promised.
 
 use std::time::Instant;
 

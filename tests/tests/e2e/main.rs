@@ -1,4 +1,4 @@
-//! End-to-end tests: the real binary and real PostgreSQL. One module a subject; see `docs/testing.md`.
+//! End-to-end tests: the real binary and real PostgreSQL. One module a subject; see `docs/internals/testing.md`.
 
 mod agent;
 mod backup;

@@ -1,4 +1,4 @@
-//! Mutual TLS and authorisation between the processes. See `docs/security.md`.
+//! Mutual TLS and authorisation between the processes. See `docs/deploy/security.md`.
 
 mod access;
 mod etcd;

@@ -1,4 +1,4 @@
-//! The package on three Debian hosts under real systemd, set up by the commands of `docs/deployment.md`.
+//! The package on three Debian hosts under real systemd, set up by the commands of `docs/deploy/three-hosts.md`.
 
 mod full;
 

@@ -1,5 +1,5 @@
 //! Compatibility with the releases: their data opens, their interfaces work, and a cluster can be
-//! upgraded from the last one while it runs. See `docs/upgrading.md`.
+//! upgraded from the last one while it runs. See `docs/operate/upgrading.md`.
 //!
 //! Tests that need a release's binaries are ignored: `make test-upgrade` runs them. The others use
 //! what those binaries once wrote to `tests/released`. The fixtures of 0.1.0 are in [`fixture`], those of 0.2.0 in [`v0_2`].

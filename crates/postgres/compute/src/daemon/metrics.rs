@@ -1,4 +1,4 @@
-//! The driver's metrics; names as in `docs/metrics.md`.
+//! The driver's metrics; names as in `docs/reference/metrics.md`.
 
 use std::sync::atomic::AtomicU64;
 
