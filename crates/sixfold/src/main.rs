@@ -6,8 +6,8 @@
 
 mod cli;
 mod commands;
+mod engines;
 mod output;
-mod system;
 
 use std::io;
 use std::process::ExitCode;

@@ -8,8 +8,8 @@ use registry::Client;
 
 use super::ClusterArgs;
 use crate::output::say;
-use crate::system::privileges::{User, is_root};
-use crate::system::signals;
+use system::privileges::{User, is_root};
+use system::signals;
 
 /// Who owns data directories, and which checks may fail.
 #[derive(Debug, Args)]

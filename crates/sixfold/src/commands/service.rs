@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use crate::cli::{FileArg, Supervised};
-use crate::system::signals;
+use system::signals;
 
 /// Storage and control outlive a killed supervisor by this much, so that the instance can stop.
 pub(super) const STORAGE_GRACE: Duration = Duration::from_secs(20);

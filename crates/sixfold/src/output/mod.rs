@@ -6,12 +6,8 @@ mod table;
 use std::io::Write as _;
 
 use anyhow::Context as _;
+pub(crate) use system::say;
 pub(crate) use table::{row, table};
-
-/// Writes a line to standard error. A closed pipe or a full disk there must not stop the command.
-pub(crate) fn say(line: &str) {
-    writeln!(std::io::stderr(), "{line}").unwrap_or_default();
-}
 
 /// Writes a result to standard output.
 pub(crate) fn print_result(text: &str) -> anyhow::Result<()> {

@@ -3,26 +3,12 @@
 use std::time::{Duration, Instant};
 
 use anyhow::ensure;
+pub(crate) use system::progress;
 
 use super::say;
-use crate::system::signals;
 
-const REPORT_EVERY: Duration = Duration::from_secs(2);
 const WAIT_REPORT_EVERY: Duration = Duration::from_secs(5);
 const POLL_EVERY: Duration = Duration::from_millis(200);
-
-/// Prints each new phase, and the count now and then. It fails once the process was asked to stop.
-pub(crate) fn progress() -> impl FnMut(&'static str, u64, u64) -> anyhow::Result<()> {
-    let mut last = ("", Instant::now());
-    move |phase, done, total| {
-        ensure!(signals::requests() == 0, "interrupted");
-        if last.0 != phase || last.1.elapsed() >= REPORT_EVERY {
-            say(&format!("{phase}: {done} of {total}"));
-            last = (phase, Instant::now());
-        }
-        Ok(())
-    }
-}
 
 /// Polls until `pending` returns `None`, and prints now and then what it returns instead. A control plane that is
 /// electing a leader is waited for too; any other error ends the wait.

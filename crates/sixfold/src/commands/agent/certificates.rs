@@ -18,7 +18,7 @@ use rustix::fs::{AtFlags, Mode, OFlags};
 use super::engines::{self, Place};
 use crate::cli::engine::EngineName;
 use crate::commands::dns::authority::{ServerCa, Verdict, new_key, now};
-use crate::system::privileges::{User, is_root};
+use system::privileges::{User, is_root};
 
 pub(super) const CERTIFICATE: &str = "server.crt";
 pub(super) const KEY: &str = "server.key";

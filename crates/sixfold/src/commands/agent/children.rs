@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, ensure};
 use rustix::process::Signal;
 
-use crate::system::processes::{INSTANCE_PROGRAMS, Process, signal_all, working_in};
+use system::processes::{INSTANCE_PROGRAMS, Process, signal_all, working_in};
 
 /// How long a clean shutdown may take; a kill loses no committed data.
 const STOPS_WITHIN: Duration = Duration::from_secs(70);

@@ -29,10 +29,10 @@ use crate::commands::dev::agent::Development;
 use crate::commands::dev::credentials::{ensure_identity_at, instance_identity};
 use crate::commands::dns::authority::ServerCa;
 use crate::commands::host::instances::stopped_file;
-use crate::system::logs::log_tail;
-use crate::system::private;
-use crate::system::privileges::{User, is_root};
-use crate::system::processes::Process;
+use system::logs::log_tail;
+use system::private;
+use system::privileges::{User, is_root};
+use system::processes::Process;
 
 /// Names the router's directory and log.
 pub(crate) const ROUTER_NAME: &str = "endpoints";

@@ -21,7 +21,7 @@ pub(crate) use host::ROUTER_NAME;
 use registry::Client;
 
 use super::service::{begin, follow};
-use crate::system::{private, signals};
+use system::{private, signals};
 
 /// Runs an agent until it is asked to stop. Its children go on.
 pub(crate) fn run(mut args: AgentArgs) -> anyhow::Result<()> {

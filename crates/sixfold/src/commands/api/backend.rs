@@ -10,9 +10,9 @@ use registry::{Client, EngineVersion, MasterUser, Parameters, VolumeInfo};
 use types::VolumeId;
 
 use crate::commands::restore::Planned;
+use crate::engines::engine::{POSTGRES, settings_page};
+use crate::engines::postgres;
 use crate::output::progress::progress;
-use crate::system::engine::{POSTGRES, settings_page};
-use crate::system::postgres;
 
 pub(super) struct Local {
     control: Client,

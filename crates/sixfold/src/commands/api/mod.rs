@@ -12,8 +12,8 @@ use registry::Client;
 use telemetry::Metrics;
 
 use super::service::{begin, follow};
-use crate::system::signals;
 use args::ApiArgs;
+use system::signals;
 
 /// Runs a server until it is asked to stop. Work that is under way then is taken up by the next one.
 pub(crate) fn run(args: ApiArgs) -> anyhow::Result<()> {

@@ -18,8 +18,8 @@ use super::args::VerifyArgs;
 use crate::cli::engine::EngineName;
 use crate::commands::dev::member::log_tail;
 use crate::output::say;
-use crate::system::privileges::{User, is_root};
-use crate::system::signals;
+use system::privileges::{User, is_root};
+use system::signals;
 
 const READY_WITHIN: Duration = Duration::from_secs(300);
 const POLL_EVERY: Duration = Duration::from_millis(50);

@@ -17,10 +17,11 @@ use super::check_table;
 use super::scratch::Scratch;
 use crate::cli::engine::EngineName;
 use crate::commands::restore::wait::live_volume;
+use crate::engines::engine::POSTGRES;
+use crate::engines::{mariadb, postgres};
 use crate::output::progress::progress;
 use crate::output::{print_result, say};
-use crate::system::engine::POSTGRES;
-use crate::system::{mariadb, postgres, signals};
+use system::signals;
 
 /// Between two looks at which drills are due.
 const LOOK_EVERY: Duration = Duration::from_secs(10);

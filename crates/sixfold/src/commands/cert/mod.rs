@@ -14,7 +14,7 @@ use tls::{Authority, Identity, Issued, Mode, Request};
 use super::dev::credentials;
 use super::dev::layout::Layout;
 use crate::output::{print_result, row, say, table};
-use crate::system::privileges::User;
+use system::privileges::User;
 
 const COPY: &str = "copy the identities' directories to their hosts";
 

@@ -12,8 +12,8 @@ use registry::{
 
 use super::args::{CreateArgs, ModifyArgs, Settings, Target};
 use super::{free_names, print, wait};
+use crate::engines::postgres;
 use crate::output::say;
-use crate::system::postgres;
 
 const PASSWORD_BYTES_MAX: u64 = 1024;
 

@@ -8,8 +8,8 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, bail, ensure};
 
-use crate::system::private;
-use crate::system::privileges::{User, is_root};
+use system::private;
+use system::privileges::{User, is_root};
 
 /// The instance's copy of the preload library.
 const SHIM: &str = "libsixfold_shim.so";

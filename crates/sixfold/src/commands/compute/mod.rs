@@ -10,7 +10,7 @@ use registry::InstanceRole;
 
 use super::dev::credentials::{instance_identity, join};
 use super::service::{begin, follow};
-use crate::system::{mariadb, postgres};
+use crate::engines::{mariadb, postgres};
 use args::{ComputeArgs, RoleName};
 
 /// Default of `--cache-size`.

@@ -8,9 +8,9 @@ use std::sync::Arc;
 
 use super::service::{STORAGE_GRACE, begin, follow};
 use crate::cli::backup::RETENTION_DEFAULT;
-use crate::system::{private, signals};
 use args::{ControlArgs, ControlCommand};
 use repair_writer::RepairWriter;
+use system::{private, signals};
 
 /// Runs the control plane until it is asked to stop.
 pub(crate) fn run(args: ControlArgs) -> anyhow::Result<()> {

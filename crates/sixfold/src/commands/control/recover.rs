@@ -12,7 +12,7 @@ use crate::cli::{config_file, security};
 use crate::commands::dev::layout::Layout;
 use crate::commands::dev::recover::with_nodes;
 use crate::output::{print_result, row, say, table};
-use crate::system::private;
+use system::private;
 
 pub(super) fn run(mut args: RecoverArgs) -> anyhow::Result<()> {
     if let Some(file) = &args.config {

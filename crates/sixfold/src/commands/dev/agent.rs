@@ -19,8 +19,8 @@ use super::supervisor::Supervisor;
 use crate::commands::agent::ROUTER_NAME;
 use crate::commands::agent::children::is_service;
 use crate::output::say;
-use crate::system::processes::{INSTANCE_PROGRAMS, Process, working_in};
-use crate::system::signals;
+use system::processes::{INSTANCE_PROGRAMS, Process, working_in};
+use system::signals;
 
 /// The member's name, and its directory's.
 pub(crate) const AGENT: &str = "agent";

@@ -18,7 +18,7 @@ use super::supervisor::Supervisor;
 use crate::cli::DirArg;
 use crate::commands::api::args::REGION_DEFAULT;
 use crate::output::{print_result, say};
-use crate::system::signals;
+use system::signals;
 
 /// The member's name.
 const API: &str = "api";

@@ -13,7 +13,7 @@ use super::layout::{Layout, MAIN_VOLUME, Saved};
 use super::member::{Member, Role};
 use crate::cli::security::act_as;
 use crate::output::say;
-use crate::system::privileges::{User, is_root};
+use system::privileges::{User, is_root};
 
 /// A certificate with less time left is renewed when its process starts.
 const RENEW_WITHIN: Duration = Duration::from_secs(90 * 24 * 60 * 60);

@@ -6,8 +6,8 @@ use anyhow::Context as _;
 use env::{RealDisk, recipes};
 
 use super::layout::{CONTROL, Layout, OWN_BACKUP, Saved};
-use crate::system::private;
-use crate::system::privileges::{User, is_root};
+use system::private;
+use system::privileges::{User, is_root};
 
 /// Everybody on this machine; the endpoints listen nowhere else.
 const HBA: &str = "host all all 127.0.0.1/32 trust\nhost replication all 127.0.0.1/32 trust\n";

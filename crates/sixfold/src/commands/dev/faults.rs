@@ -10,7 +10,7 @@ use rustix::process::Signal;
 use super::args::SignalName;
 use super::layout::{CONTROL, Layout, MAIN_VOLUME, Saved};
 use super::member::{Member, Role, all, find};
-use crate::system::processes::{Process, signal_all, wait_gone};
+use system::processes::{Process, signal_all, wait_gone};
 
 /// Stands for whoever writes.
 const PRIMARY: &str = "primary";

@@ -22,7 +22,7 @@ use super::args::DevNodes;
 use super::saved_duration::{Milliseconds, SavedDuration, Seconds};
 use crate::cli::engine::EngineName;
 use crate::commands::compute::args::Tuning;
-use crate::system::privileges::{User, is_root};
+use system::privileges::{User, is_root};
 
 /// Layout of the directory; another one is refused by name.
 const FORMAT: u32 = 1;

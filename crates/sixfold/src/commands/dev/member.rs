@@ -9,7 +9,7 @@ use std::sync::{Mutex, PoisonError};
 use anyhow::{Context as _, bail};
 
 use super::layout::{CONTROL, Layout, REPLICAS, ROUTER, Saved, WRITER};
-use crate::system::processes::{INSTANCE_PROGRAMS, Process, working_in};
+use system::processes::{INSTANCE_PROGRAMS, Process, working_in};
 
 /// What a member does.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -11,7 +11,7 @@ use super::layout::{CONTROL, NODES, ROUTER, WRITER};
 use super::member::log_tail;
 use super::supervisor::Supervisor;
 use crate::output::say;
-use crate::system::signals;
+use system::signals;
 
 /// Longest wait for each step; a loaded machine takes its time.
 const LIMIT: Duration = Duration::from_secs(300);

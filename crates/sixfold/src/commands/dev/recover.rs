@@ -12,7 +12,7 @@ use super::member::{self, Member, Role};
 use super::supervisor::Supervisor;
 use super::up;
 use crate::output::say;
-use crate::system::signals;
+use system::signals;
 
 /// Longest wait for nodes to open their stores. Those that have not by then count as down.
 const NODES_UP_WITHIN: Duration = Duration::from_secs(120);

@@ -26,8 +26,8 @@ use super::supervisor::Supervisor;
 use super::{credentials, ready};
 use crate::commands::global::args::region;
 use crate::output::say;
-use crate::system::processes::{Process, wait_gone};
-use crate::system::{private, signals};
+use system::processes::{Process, wait_gone};
+use system::{private, signals};
 
 /// Between the ports of two regions.
 const PORT_STEP: u16 = 100;

@@ -13,8 +13,8 @@ use super::layout::{Layout, Saved};
 use super::member::{self, Member, Role};
 use super::request::{self, Request};
 use crate::output::say;
-use crate::system::processes::{Process, signal_all, wait_gone};
-use crate::system::signals;
+use system::processes::{Process, signal_all, wait_gone};
+use system::signals;
 
 /// How long the instance may take to stop in order before it is killed: nothing is lost by that.
 const INSTANCE_STOPS_WITHIN: Duration = Duration::from_secs(40);

@@ -17,10 +17,11 @@ use super::member::{self, Role};
 use super::supervisor::Supervisor;
 use super::{backup, credentials, engine, free_space, master_key, ready, regions};
 use crate::commands::restore::Planned;
+use crate::engines::{mariadb, postgres};
 use crate::output::say;
-use crate::system::privileges::{User, is_root};
-use crate::system::processes::{signal_all, wait_gone};
-use crate::system::{mariadb, postgres, signals};
+use system::privileges::{User, is_root};
+use system::processes::{signal_all, wait_gone};
+use system::signals;
 
 /// Runs a cluster until it is asked to stop.
 pub(crate) fn run(args: &UpArgs) -> anyhow::Result<()> {

@@ -21,7 +21,7 @@ use registry::Domain;
 use serde::{Deserialize, Serialize};
 use x509_parser::pem::parse_x509_pem;
 
-use crate::system::private;
+use system::private;
 
 const DIRECTORY: &str = "server";
 const CERTIFICATE: &str = "ca.crt";

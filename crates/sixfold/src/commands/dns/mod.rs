@@ -13,8 +13,8 @@ use telemetry::Metrics;
 use super::service::begin;
 use super::services::paths::Paths;
 use crate::output::print_result;
-use crate::system::privileges::{User, is_root};
-use crate::system::signals;
+use system::privileges::{User, is_root};
+use system::signals;
 
 /// Runs the subcommand, or else a server until it is asked to stop.
 pub(crate) fn run(args: DnsArgs) -> anyhow::Result<()> {

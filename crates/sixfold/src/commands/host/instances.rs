@@ -20,7 +20,7 @@ use crate::cli::security::act_as;
 use crate::commands::agent::children::{self, is_service};
 use crate::commands::services::paths::Paths;
 use crate::output::say;
-use crate::system::processes::{INSTANCE_PROGRAMS, Process, wait_gone, working_in};
+use system::processes::{INSTANCE_PROGRAMS, Process, wait_gone, working_in};
 
 /// Longer than the election of a control-plane leader.
 const MARKED_WITHIN: Duration = Duration::from_secs(8);

@@ -14,8 +14,8 @@ use super::plan::{
     CONTROL_PORT, Ca, DNS_HTTP_PORT, DNS_PORT, ETCD_PEER_PORT, ETCD_PORT, Host, Plan,
 };
 use crate::commands::services::paths::Paths;
-use crate::system::private;
-use crate::system::privileges::User;
+use system::private;
+use system::privileges::User;
 
 /// First of the agent's ports for metrics and WAL streaming.
 const INTERNAL_PORTS: u16 = 7500;

@@ -25,7 +25,7 @@ use super::host::report::ServiceState;
 use super::services::paths::{Paths, service_user};
 use crate::cli::security::act_as_given;
 use crate::output::{print_result, say};
-use crate::system::privileges::is_root;
+use system::privileges::is_root;
 
 const CONNECT_WITHIN: Duration = Duration::from_secs(2);
 const READY_WITHIN: Duration = Duration::from_secs(180);

@@ -10,7 +10,7 @@ use anyhow::{Context as _, ensure};
 use super::files::write_new;
 use crate::commands::services::paths::{Paths, SERVICE_USER};
 use crate::output::say;
-use crate::system::privileges::User;
+use system::privileges::User;
 
 /// Where the units of `deploy/systemd` expect the program. One in a home directory would be hidden from them.
 const PROGRAMS: &str = "/usr/local/bin";

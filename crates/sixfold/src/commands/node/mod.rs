@@ -15,9 +15,9 @@ use types::NodeId;
 
 use super::dev::credentials::join;
 use super::service::{STORAGE_GRACE, begin, follow};
-use crate::system::engine::POSTGRES;
-use crate::system::private;
+use crate::engines::engine::POSTGRES;
 use args::NodeArgs;
+use system::private;
 
 /// Smallest file of a node's log.
 const LOG_FILE_BYTES_MIN: u64 = 1 << 20;

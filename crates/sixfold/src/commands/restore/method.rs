@@ -6,9 +6,9 @@ use registry::{Client, VolumeInfo};
 
 use super::Planned;
 use super::args::MethodArgs;
+use crate::engines::engine::POSTGRES;
 use crate::output::progress::progress;
 use crate::output::say;
-use crate::system::engine::POSTGRES;
 
 /// Up to this size an eager restore takes about a second, and it checks every object first.
 const EAGER_BYTES_MAX: u64 = 64 << 20;

@@ -10,11 +10,11 @@ use backup::{Location, Plan, Target};
 use registry::{Client, VolumeInfo};
 use serde_json::json;
 
+use crate::engines::engine::POSTGRES;
 use crate::output::print_result;
 use crate::output::progress::progress;
-use crate::system::engine::POSTGRES;
-use crate::system::signals;
 use args::RestoreArgs;
+use system::signals;
 
 /// A restore whose target has been found in the backup.
 pub(crate) struct Planned {

@@ -8,7 +8,7 @@ use input::{duration, size};
 use registry::{ArchiverStatus, Client, VolumeInfo};
 
 use crate::output::say;
-use crate::system::signals;
+use system::signals;
 
 /// A backup of another cluster that is further behind is taken to have ended.
 const RUNNING_WITHIN: Duration = Duration::from_secs(10);

@@ -5,8 +5,8 @@ pub(crate) mod args;
 use router::{RouterConfig, RouterOptions, Wish};
 
 use super::service::{STORAGE_GRACE, begin, follow};
-use crate::system::signals;
 use args::RouterArgs;
+use system::signals;
 
 /// Runs a router until it is asked to stop.
 pub(crate) fn run(args: RouterArgs) -> anyhow::Result<()> {

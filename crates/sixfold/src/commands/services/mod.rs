@@ -16,8 +16,8 @@ use rustix::process::{Signal, WaitOptions, wait};
 
 use super::host::instances;
 use crate::output::say;
-use crate::system::processes::{Process, wait_gone};
-use crate::system::signals;
+use system::processes::{Process, wait_gone};
+use system::signals;
 
 /// Names the supervisor's own log and pid file.
 pub(crate) const SUPERVISOR: &str = "services";
@@ -97,7 +97,7 @@ fn program() -> anyhow::Result<PathBuf> {
 
 fn create_logs(paths: &Paths) -> anyhow::Result<()> {
     let parent = paths.logs.parent().unwrap_or(&paths.root);
-    crate::system::private::create_passage(parent)
+    system::private::create_passage(parent)
         .and_then(|()| fs::create_dir_all(&paths.logs))
         .with_context(|| format!("cannot create {}", paths.logs.display()))
 }

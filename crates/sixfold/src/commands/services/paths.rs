@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, ensure};
 
-use crate::system::privileges::{User, is_root};
+use system::privileges::{User, is_root};
 
 /// Runs every service but the agent and the host service.
 pub(crate) const SERVICE_USER: &str = "sixfold";

@@ -14,8 +14,8 @@ use serde_json::{Value, json};
 use types::VolumeId;
 
 use crate::output::{print_result, row, say, table};
-use crate::system::signals;
 use args::{ListSnapshotsArgs, NameArgs, SnapshotCommand};
+use system::signals;
 
 /// Longest wait for the archiver.
 const TIMEOUT: Duration = Duration::from_secs(120);

@@ -14,7 +14,7 @@ use wire::{Message, SegmentReport, Speaker};
 use super::report::{Endpoints, Group, GroupMember, Instance, ProcessLine, Report, Volume};
 use crate::commands::dev::layout::{Layout, MAIN_VOLUME, Saved, WRITER};
 use crate::commands::dev::member::{self, Role};
-use crate::system::processes::Process;
+use system::processes::Process;
 
 /// A node that does not answer by then counts as down.
 const NODE_TIMEOUT: Duration = Duration::from_millis(1500);

@@ -8,9 +8,9 @@ use serde_json::json;
 use super::args::CloneArgs;
 use super::files::Files;
 use super::{client, find, no_such, print};
+use crate::engines::engine::{POSTGRES, settings_page};
 use crate::output::progress::progress;
-use crate::system::engine::{POSTGRES, settings_page};
-use crate::system::signals;
+use system::signals;
 
 pub(super) fn run(args: &CloneArgs) -> anyhow::Result<()> {
     let control = client(&args.to)?;

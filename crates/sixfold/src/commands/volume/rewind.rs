@@ -13,7 +13,7 @@ use crate::cli::master_key::MasterKeyArgs;
 use crate::commands::restore::Planned;
 use crate::commands::restore::args::{MethodArgs, TargetArgs};
 use crate::output::{print_result, say};
-use crate::system::signals;
+use system::signals;
 
 /// Longest wait for the control plane, and then for the writer.
 const TIMEOUT: Duration = Duration::from_secs(180);

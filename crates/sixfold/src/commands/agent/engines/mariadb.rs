@@ -11,7 +11,7 @@ use super::Place;
 use crate::commands::agent::certificates;
 
 pub(super) fn installed() -> Option<EngineVersion> {
-    crate::system::mariadb::find().ok().map(|_| mysql::engine())
+    crate::engines::mariadb::find().ok().map(|_| mysql::engine())
 }
 
 /// A new database gets its master user at once, so that it never has an account without a password.

@@ -11,7 +11,7 @@ use postgres::{Client, NoTls};
 use registry::{EngineVersion, MasterUser, Parameters};
 
 use super::Place;
-use crate::system::privileges::{User, is_root};
+use system::privileges::{User, is_root};
 
 /// Overrides whatever users have set for the role or the database.
 const SESSION: &str = "-c search_path=pg_catalog -c default_transaction_read_only=off \

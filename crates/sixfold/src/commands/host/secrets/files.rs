@@ -26,7 +26,7 @@ use crate::cli::backup::S3_FILE;
 use crate::cli::config_file;
 use crate::cli::master_key::source_in;
 use crate::commands::services::paths::{Paths, service_user};
-use crate::system::private;
+use system::private;
 
 pub(crate) const KEY_FILE: &str = "master.key";
 /// A command may contain a token, and everybody may read the configuration files.

@@ -16,8 +16,8 @@ use crate::commands::host::report::{
 };
 use crate::commands::init::plan::ETCD_PORT;
 use crate::commands::init::systemd;
-use crate::system::mariadb;
-use crate::system::processes::{INSTANCE_PROGRAMS, Process, working_in};
+use crate::engines::mariadb;
+use system::processes::{INSTANCE_PROGRAMS, Process, working_in};
 
 const VERSION: &str = env!("CARGO_PKG_VERSION");
 /// A process that cannot start has exited by this age.

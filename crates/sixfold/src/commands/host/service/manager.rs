@@ -12,8 +12,8 @@ use crate::commands::host::report::ROUTER;
 use crate::commands::init::systemd::{self, unit};
 use crate::commands::services::paths::Paths;
 use crate::commands::services::{self, SUPERVISOR};
-use crate::system::logs::log_tail;
-use crate::system::processes::{INSTANCE_PROGRAMS, Process, working_in};
+use system::logs::log_tail;
+use system::processes::{INSTANCE_PROGRAMS, Process, working_in};
 
 /// Lets the host service answer a request that ends it.
 const OWN_END_AFTER: Duration = Duration::from_millis(200);

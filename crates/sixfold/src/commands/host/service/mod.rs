@@ -39,7 +39,7 @@ use crate::cli::security::ServiceTls;
 use crate::commands::init::plan::{ETCD_PORT, Plan};
 use crate::commands::service::begin;
 use crate::commands::services::paths::Paths;
-use crate::system::signals;
+use system::signals;
 
 const MARK_CHECK_EVERY: Duration = Duration::from_millis(500);
 

@@ -7,7 +7,7 @@ use std::path::Path;
 const TAIL_BYTES: u64 = 8 << 10;
 
 /// The last few kilobytes of a log; empty if it cannot be read.
-pub(crate) fn log_tail(path: &Path) -> String {
+pub fn log_tail(path: &Path) -> String {
     let mut tail = Vec::new();
     let mut read = || {
         let mut file = File::open(path)?;

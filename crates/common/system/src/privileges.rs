@@ -14,14 +14,14 @@ use anyhow::{Context as _, bail, ensure};
 
 /// A user of this machine.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct User {
+pub struct User {
     pub name: String,
     pub uid: u32,
     pub gid: u32,
 }
 
 /// Whether this process may become somebody else.
-pub(crate) fn is_root() -> bool {
+pub fn is_root() -> bool {
     rustix::process::geteuid().is_root()
 }
 

@@ -12,7 +12,7 @@ use signal_hook::iterator::Signals;
 static REQUESTS: AtomicU32 = AtomicU32::new(0);
 
 /// From now on SIGTERM and SIGINT are only counted.
-pub(crate) fn install() -> anyhow::Result<()> {
+pub fn install() -> anyhow::Result<()> {
     let mut signals = Signals::new([SIGTERM, SIGINT]).context("cannot handle signals")?;
     let count = move || {
         for _ in signals.forever() {
@@ -24,12 +24,12 @@ pub(crate) fn install() -> anyhow::Result<()> {
 }
 
 /// How often the process was asked to stop.
-pub(crate) fn requests() -> u32 {
+pub fn requests() -> u32 {
     REQUESTS.load(Ordering::Relaxed)
 }
 
 /// Waits until the process is asked to stop.
-pub(crate) fn wait() {
+pub fn wait() {
     while requests() == 0 {
         std::thread::sleep(Duration::from_millis(50));
     }
@@ -37,7 +37,7 @@ pub(crate) fn wait() {
 
 /// Asks this process to stop `grace` after process `supervisor` has ended, and ends it by force
 /// `patience` later. Survives a change of user, unlike the kernel's parent-death signal.
-pub(crate) fn follow(supervisor: u32, grace: Duration, patience: Duration) -> anyhow::Result<()> {
+pub fn follow(supervisor: u32, grace: Duration, patience: Duration) -> anyhow::Result<()> {
     let pid = i32::try_from(supervisor).ok().and_then(Pid::from_raw).context("--supervisor")?;
     let watched = match pidfd_open(pid, PidfdFlags::empty()) {
         Ok(watched) => watched,

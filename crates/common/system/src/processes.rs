@@ -12,7 +12,7 @@ use rustix::process::{Pid, Signal, kill_process};
 
 /// One process: its number and when it started, so that a number given out again is not mistaken.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Process {
+pub struct Process {
     pub pid: u32,
     pub started: u64,
 }
@@ -99,11 +99,11 @@ fn stat(pid: u32) -> Option<Stat> {
 }
 
 /// Programs that work in an instance's directory on our behalf.
-pub(crate) const INSTANCE_PROGRAMS: &[&str] = &["sixfold", "postgres", "initdb", "mariadbd"];
+pub const INSTANCE_PROGRAMS: &[&str] = &["sixfold", "postgres", "initdb", "mariadbd"];
 
 /// Every living process but this one that runs one of `programs` with its working directory at or
 /// below `dir`. An operator's shell or editor there is not one of them.
-pub(crate) fn working_in(dir: &Path, programs: &[&str]) -> Vec<Process> {
+pub fn working_in(dir: &Path, programs: &[&str]) -> Vec<Process> {
     let Ok(dir) = dir.canonicalize() else { return Vec::new() };
     let Ok(entries) = all_processes() else { return Vec::new() };
     let wanted = entries.flatten().filter(|entry| {
@@ -121,7 +121,7 @@ fn runs(exe: &Path, programs: &[&str]) -> bool {
 }
 
 /// Waits until none of what `look` finds is left; false when `limit` is over first.
-pub(crate) fn wait_gone(limit: Duration, look: impl Fn() -> Vec<Process>) -> bool {
+pub fn wait_gone(limit: Duration, look: impl Fn() -> Vec<Process>) -> bool {
     let begun = Instant::now();
     while !look().is_empty() {
         if begun.elapsed() > limit {
@@ -134,7 +134,7 @@ pub(crate) fn wait_gone(limit: Duration, look: impl Fn() -> Vec<Process>) -> boo
 
 /// Signals whatever `look` finds until it finds nobody who was not signalled yet: processes that
 /// are forked meanwhile are caught, too.
-pub(crate) fn signal_all(signal: Signal, look: impl Fn() -> Vec<Process>) -> anyhow::Result<usize> {
+pub fn signal_all(signal: Signal, look: impl Fn() -> Vec<Process>) -> anyhow::Result<usize> {
     let mut told: Vec<Process> = Vec::new();
     loop {
         let new: Vec<Process> = look().into_iter().filter(|p| !told.contains(p)).collect();

@@ -9,17 +9,17 @@ use std::path::Path;
 
 use rustix::fs::Mode;
 
-use super::privileges::is_root;
-use crate::output::say;
+use crate::privileges::is_root;
+use crate::say;
 
 /// Entries of a storage node's directory.
-pub(crate) const NODE: &[&str] = &["identity.json", "keys", "log", "metadata", "reserve", "seg"];
+pub const NODE: &[&str] = &["identity.json", "keys", "log", "metadata", "reserve", "seg"];
 /// Entries of a control process's directory.
-pub(crate) const CONTROL: &[&str] = &["cluster", "control.redb"];
+pub const CONTROL: &[&str] = &["cluster", "control.redb"];
 /// Entries of a backup directory.
-pub(crate) const BACKUP: &[&str] = &["owner", "volumes"];
+pub const BACKUP: &[&str] = &["owner", "volumes"];
 /// Entries of an instance's directory.
-pub(crate) const INSTANCE: &[&str] = &[
+pub const INSTANCE: &[&str] = &[
     "attachment.json",
     "clean_stop.json",
     "daemon.lock",
@@ -43,13 +43,13 @@ const SEARCH: u32 = 0o011;
 const STICKY: u32 = 0o1000;
 
 /// Makes everything that this process and its children create private to its owner.
-pub(crate) fn restrict_new_files() {
+pub fn restrict_new_files() {
     rustix::process::umask(Mode::from_raw_mode(OTHERS));
 }
 
 /// Creates a directory that PostgreSQL's user must pass through, with its missing parents. As root, others may
 /// search them but not list them.
-pub(crate) fn create_passage(dir: &Path) -> io::Result<()> {
+pub fn create_passage(dir: &Path) -> io::Result<()> {
     // Through the umask, so that a process that starts at the same time never finds one closed.
     let denied = if is_root() { OTHERS & !SEARCH } else { OTHERS };
     let before = rustix::process::umask(Mode::from_raw_mode(denied));
@@ -60,21 +60,21 @@ pub(crate) fn create_passage(dir: &Path) -> io::Result<()> {
 
 /// Creates the missing parents of a service's directory as passages: an instance's directory may lie beside it. A
 /// failure is left to the service, which reports it when it creates the directory itself.
-pub(crate) fn create_parents(dir: &Path) {
+pub fn create_parents(dir: &Path) {
     if let Some(parent) = std::path::absolute(dir).ok().as_deref().and_then(Path::parent) {
         create_passage(parent).ok();
     }
 }
 
 /// Takes from an existing directory all that [`create_passage`] would not have given it.
-pub(crate) fn tighten_passage(dir: &Path) {
+pub fn tighten_passage(dir: &Path) {
     let denied = if is_root() { OTHERS & !SEARCH } else { OTHERS };
     warn(dir, fs::metadata(dir).and_then(|found| deny(dir, &found, denied)));
 }
 
 /// Makes the named entries of `dir` private, with their contents, and `dir` too unless it is shared with other
 /// files or users. A failure is reported and does not keep a service from starting.
-pub(crate) fn tighten(dir: &Path, names: &[&str]) {
+pub fn tighten(dir: &Path, names: &[&str]) {
     tighten_entries(dir, names);
     let close = || {
         let own = fs::metadata(dir)?;
@@ -94,7 +94,7 @@ pub(crate) fn tighten(dir: &Path, names: &[&str]) {
 }
 
 /// Makes the named entries of `dir` private, with their contents.
-pub(crate) fn tighten_entries(dir: &Path, names: &[&str]) {
+pub fn tighten_entries(dir: &Path, names: &[&str]) {
     for name in names {
         let path = dir.join(name);
         // An operator may have moved one to another disk. Root follows no links: another user may have made them.
@@ -104,7 +104,7 @@ pub(crate) fn tighten_entries(dir: &Path, names: &[&str]) {
 }
 
 /// Gives the named entries of `dir` to its owner, after root has worked in a service's directory.
-pub(crate) fn return_to_owner(dir: &Path, names: &[&str]) -> io::Result<()> {
+pub fn return_to_owner(dir: &Path, names: &[&str]) -> io::Result<()> {
     let owner = fs::metadata(dir).ok().filter(|owner| is_root() && owner.uid() != 0);
     let Some(owner) = owner else { return Ok(()) };
     let mut present = names.iter().map(|name| dir.join(name)).filter(|path| path.exists());

@@ -1,0 +1,1 @@
+//! Administrative operations, for the command line and the RDS API alike.

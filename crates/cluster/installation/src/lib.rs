@@ -1,0 +1,1 @@
+//! Sixfold installed on hosts: set-up, the host service and maintenance.

@@ -1,0 +1,10 @@
+//! The local machine: users, file modes, processes, signals and messages on standard error.
+
+pub mod logs;
+mod messages;
+pub mod private;
+pub mod privileges;
+pub mod processes;
+pub mod signals;
+
+pub use messages::{progress, say};

@@ -1,0 +1,1 @@
+//! The interface to a database engine, for everything above the page.

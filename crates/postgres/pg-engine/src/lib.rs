@@ -1,0 +1,1 @@
+//! PostgreSQL behind the engine interface.
