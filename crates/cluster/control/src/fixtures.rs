@@ -1,12 +1,8 @@
 //! A small cluster for unit tests: nodes of three zones, and records of a volume with one group.
 
-use std::time::Duration;
-
 use registry::{Duty, NodeRegistration};
-use types::{ClusterId, Incarnation, MembershipEpoch, NodeId, SegmentId, VolumeId};
-use wire::SegmentSpec;
+use types::{ClusterId, Incarnation, VolumeId};
 
-use crate::node_client::Nodes;
 use crate::store::state::{GroupRecord, MemberRecord, NodeRecord, VolumeRecord};
 
 pub(crate) const VOLUME: VolumeId = VolumeId(7);
@@ -53,32 +49,6 @@ pub(crate) fn volume() -> VolumeRecord {
         switch: None,
         announced: 0,
         revision: 0,
-    }
-}
-
-/// Nodes that do what they are told, at once.
-pub(crate) struct Willing;
-
-impl Nodes for Willing {
-    fn create(
-        &self,
-        _: ClusterId,
-        _: (NodeId, &str),
-        _: Duration,
-        _: SegmentSpec,
-    ) -> Result<Incarnation, String> {
-        Ok(Incarnation(1))
-    }
-
-    fn forget(
-        &self,
-        _: ClusterId,
-        _: (NodeId, &str),
-        _: Duration,
-        _: SegmentId,
-        _: MembershipEpoch,
-    ) -> Result<(), String> {
-        Ok(())
     }
 }
 

@@ -4,10 +4,11 @@
 //! stays safe without it because the nodes enforce epochs themselves; what stops without it is
 //! change (opening, adding a group, new nodes).
 //!
-//! Reading order: [`store`] (the records, and where they are kept), [`policy`] (decisions, pure), [`health`] (what
-//! nodes and instances report), [`service`] (decide, commit, act), [`node_client`] (commands to storage nodes),
+//! Reading order: [`store`] (the records, and where they are kept), [`health`] (what nodes and instances
+//! report), [`policy`] (decisions, pure), [`service`] (decide, commit, act), [`node_client`] (commands to storage nodes),
 //! [`http`] (the API), [`leader`] (which process serves it), [`metrics`], [`recover`] (rebuilding the store).
 
+mod error;
 #[cfg(test)]
 mod fixtures;
 mod health;
@@ -30,7 +31,7 @@ use anyhow::bail;
 use telemetry::{HttpServer, Metrics, serve_http_with};
 
 use http::redirect::{self, Front};
-use leader::terms::{Candidate, Terms};
+use leader::{Candidate, Terms};
 use meta::MetaStore;
 use meta::embedded::Embedded;
 use meta::etcd::Etcd;

@@ -12,8 +12,7 @@ use types::{
 };
 use wire::{Message, Peer, SegmentSpec, Speaker};
 
-use crate::policy::decide::segment_place;
-use crate::policy::releases;
+use crate::policy::views::segment_place;
 use crate::store::state::{GroupRecord, State};
 
 /// Longest wait for the nodes of a new group.
@@ -119,7 +118,7 @@ pub(crate) fn orders_for(
         let member = group.holder(name)?;
         let place = segment_place(state, volume, group, member)?;
         let (address, incarnation) = (node.address.clone(), node.incarnation);
-        let needs_new_release = releases::needs_new_release(&record.engine);
+        let needs_new_release = record.needs_new_release();
         Some(Order { node: name, address, incarnation, place, needs_new_release })
     };
     segments.filter_map(order).collect()
@@ -307,3 +306,6 @@ fn call(mut link: Client, message: &Message) -> Result<Incarnation, String> {
         _ => Err(format!("unexpected reply from node {}", link.welcome().node)),
     }
 }
+
+#[cfg(test)]
+pub(crate) mod fake;

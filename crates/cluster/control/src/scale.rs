@@ -8,10 +8,11 @@ use anyhow::{Context as _, anyhow, bail};
 use registry::{Duty, SegmentPlace, VolumeInfo};
 use types::{Incarnation, NodeId, VolumeId};
 
-use crate::leader::election::{Campaign, Seat};
-use crate::policy::decide;
-use crate::policy::replace::{self, Found, Health, Nodes};
+use crate::health::slow_nodes::Found;
+use crate::policy::replace::{self, Health, Nodes};
+use crate::policy::views;
 use crate::store::Store;
+use crate::store::election::{Campaign, Leadership};
 use crate::store::meta::MetaStore;
 use crate::store::meta::embedded::Embedded;
 use crate::store::state::{Change, GroupRecord, MemberRecord, NodeRecord, State, VolumeRecord};
@@ -103,13 +104,13 @@ impl Scale {
     /// What a node is told when there are news.
     #[must_use]
     pub fn segments(&self, node: NodeId) -> Vec<SegmentPlace> {
-        decide::segments(&self.state, node)
+        views::segments(&self.state, node)
     }
 
     /// What a writer reads when there are news.
     #[must_use]
     pub fn volume(&self) -> Option<VolumeInfo> {
-        self.state.volumes.get(&VOLUME).map(|volume| decide::volume_info(&self.state, volume))
+        self.state.volumes.get(&VOLUME).map(|volume| views::volume_info(&self.state, volume))
     }
 
     /// Writes everything to a new store.
@@ -158,8 +159,8 @@ impl Scale {
 
 fn store(dir: &Path) -> anyhow::Result<Store> {
     let meta: Arc<dyn MetaStore> = Arc::new(Embedded::open(dir)?);
-    match Seat::take(&meta, "")? {
-        Campaign::Won(seat) => Store::open(meta, Arc::new(seat)),
+    match Leadership::take(&meta, "")? {
+        Campaign::Won(leadership) => Store::open(meta, Arc::new(leadership)),
         Campaign::Lost(_) => bail!("a store that was just opened has a leader"),
     }
 }

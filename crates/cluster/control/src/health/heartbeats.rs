@@ -11,7 +11,6 @@ use std::time::{Duration, Instant};
 use registry::{Order, WriterHeard};
 use types::{NodeId, READ_QUORUM, VolumeId, WRITE_QUORUM};
 
-use crate::policy::failover::{DataPath, Ordered};
 use crate::store::state::{GroupRecord, VolumeRecord};
 
 /// The most that passes between two looks at the clock.
@@ -20,6 +19,28 @@ const STEP_MAX: Duration = Duration::from_millis(200);
 const BEFORE: Duration = Duration::from_secs(3600);
 /// A node speaks every second. Whom one hears that was silent for longer nobody knows.
 const TOLD_WITHIN: Duration = Duration::from_millis(2_500);
+
+/// How the nodes hear the writer of the current epoch.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct DataPath {
+    /// For how long three places of the first group have not, so that the others cannot confirm its epoch.
+    pub silent: Duration,
+    /// For how long three places of some group have listened for it in vain, or been down.
+    pub awaited: Duration,
+    /// Those that it is connected to, and those that it has hung up on.
+    pub connected: usize,
+    pub hung_up: usize,
+    /// The fewest places of any group that it is connected to.
+    pub reached: usize,
+}
+
+/// Who was last told to take over, from which epoch, and how long ago.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Ordered<'a> {
+    pub to: &'a str,
+    pub epoch: u64,
+    pub ago: Duration,
+}
 
 /// See the module's description.
 #[derive(Debug)]

@@ -7,13 +7,24 @@ use std::time::{Duration, Instant};
 use registry::{InstanceHeartbeat, NodeRegistration};
 use types::{NodeId, VolumeId};
 
-use crate::policy::replace::Found;
-
 /// What a writer said longer ago counts for nothing; its heartbeats come every second.
 const STALE_AFTER: Duration = Duration::from_secs(5);
 /// A node that acknowledged something so lately lives, whether or not it is heard here: writers ask
 /// quiet ones every three seconds.
 const VOUCHED_FOR: Duration = Duration::from_secs(10);
+
+/// How the volume's current writer finds a node, by the answers to what it sends there.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Found {
+    /// As quick as the others, or not a holder of anything.
+    Well,
+    /// Far slower than the others.
+    Suspect,
+    /// That for so long that its segments are rebuilt elsewhere.
+    Slow,
+    /// Not heard yet: this process has only just begun.
+    Unknown,
+}
 
 /// What a writer said of a node.
 #[derive(Clone, Copy, Debug)]

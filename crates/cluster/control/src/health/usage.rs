@@ -10,7 +10,6 @@ use registry::{Holder, InstanceHeartbeat, SegmentUse, VolumeUse};
 use telemetry::Metrics;
 use types::{NodeId, VolumeId};
 
-use crate::policy::volumes::OpenBy;
 use crate::store::state::{State, VolumeRecord};
 
 /// A writer not heard for this long has not got its volume open; its heartbeats come every second.
@@ -18,6 +17,13 @@ const SILENT_AFTER: Duration = Duration::from_secs(5);
 
 /// When an instance was heard, and what it said.
 pub(crate) type Heard = (InstanceHeartbeat, Instant);
+
+/// A writer that has, or may have, a volume open.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct OpenBy {
+    pub instance: String,
+    pub seen_ms_ago: u64,
+}
 
 /// The accounts of all volumes.
 pub(crate) struct Accounts {

@@ -1,26 +1,27 @@
-//! The HTTP face: paths to operations, problems to status codes. No decisions.
+//! The HTTP face: paths to operations. No decisions.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::extract::rejection::{JsonRejection, QueryRejection};
+use axum::extract::rejection::QueryRejection;
 use axum::extract::{Path, Query, State};
-use axum::http::StatusCode;
-use axum::response::{IntoResponse, Response};
+use axum::response::Response;
 use axum::routing::{get, post};
-use axum::{Extension, Json, Router, middleware};
+use axum::{Extension, Router, middleware};
 use registry::{
     AddGroup, CreateVolume, DeleteVolume, HeartbeatAnswer, InstanceHeartbeat, LimitVolume,
     NodeHeartbeat, OpenVolume, Order, Problem, ProblemCode, Rescue, SetDuty, SwitchOver,
     WithEngine, WriterReady,
 };
-use serde::{Deserialize, Serialize};
+use serde::Deserialize;
 use telemetry::{Caller, JsonBody};
 use tokio::time::{Instant, timeout_at};
-use types::VolumeId;
 
 use super::access;
-use crate::policy::decide::problem;
+use super::handler::{
+    Body, Shared, blocking, perform, refuse, respond, spawn, volume_id, with_body,
+};
+use crate::error::problem;
 use crate::service::Service;
 
 /// Longest time that the answer to a heartbeat waits.
@@ -29,9 +30,6 @@ const ANSWER_WAITS_MAX_MS: u64 = 5_000;
 const NEWS_WITHIN: Duration = Duration::from_secs(3);
 /// Silence is no event: it is looked for.
 const LOOK_EVERY: Duration = Duration::from_millis(250);
-
-pub(super) type Shared = State<Arc<Service>>;
-pub(super) type Body<T> = Result<JsonBody<T>, JsonRejection>;
 
 /// Every path of the API.
 pub(crate) fn routes(service: Arc<Service>) -> Router {
@@ -307,85 +305,4 @@ async fn status(State(service): Shared) -> Response {
 
 async fn unknown() -> Response {
     refuse(problem(ProblemCode::NotFound, "no such API path"))
-}
-
-pub(super) fn volume_id(text: &str) -> Result<VolumeId, Problem> {
-    text.parse().map_err(|error: types::NameError| problem(ProblemCode::Invalid, error.to_string()))
-}
-
-pub(super) async fn with_body<T, A, F>(
-    service: Arc<Service>,
-    body: Body<T>,
-    operation: F,
-) -> Response
-where
-    T: Send + 'static,
-    A: Serialize + Send + 'static,
-    F: FnOnce(&Service, T) -> Result<A, Problem> + Send + 'static,
-{
-    match body {
-        Ok(JsonBody(body)) => perform(service, move |service| operation(service, body)).await,
-        Err(rejection) => {
-            service.refused();
-            refuse(problem(ProblemCode::Invalid, rejection.body_text()))
-        }
-    }
-}
-
-/// Runs an operation where it may block, and writes its outcome.
-pub(super) async fn perform<A, F>(service: Arc<Service>, operation: F) -> Response
-where
-    A: Serialize + Send + 'static,
-    F: FnOnce(&Service) -> Result<A, Problem> + Send + 'static,
-{
-    let outcome = blocking(&service, operation).await;
-    respond(&service, outcome)
-}
-
-/// Runs an operation where it may block, unless the store is stale.
-pub(super) async fn blocking<A, F>(service: &Arc<Service>, operation: F) -> Result<A, Problem>
-where
-    A: Send + 'static,
-    F: FnOnce(&Service) -> Result<A, Problem> + Send + 'static,
-{
-    spawn(service, |service| service.check_store().and_then(|()| operation(service))).await
-}
-
-async fn spawn<A, F>(service: &Arc<Service>, operation: F) -> Result<A, Problem>
-where
-    A: Send + 'static,
-    F: FnOnce(&Service) -> Result<A, Problem> + Send + 'static,
-{
-    let worker = Arc::clone(service);
-    let done = tokio::task::spawn_blocking(move || operation(&worker)).await;
-    done.unwrap_or_else(|error| {
-        Err(problem(ProblemCode::Internal, format!("the request failed: {error}")))
-    })
-}
-
-pub(super) fn respond<A: Serialize>(service: &Service, outcome: Result<A, Problem>) -> Response {
-    match outcome {
-        Ok(answer) => Json(answer).into_response(),
-        Err(problem) => {
-            service.refused();
-            refuse(problem)
-        }
-    }
-}
-
-pub(super) fn refuse(problem: Problem) -> Response {
-    let status = match problem.code {
-        ProblemCode::Invalid => StatusCode::BAD_REQUEST,
-        ProblemCode::NotFound => StatusCode::NOT_FOUND,
-        ProblemCode::Deleted => StatusCode::GONE,
-        ProblemCode::Mismatch
-        | ProblemCode::OlderDisk
-        | ProblemCode::Changed
-        | ProblemCode::Fenced
-        | ProblemCode::InUse
-        | ProblemCode::NotReady => StatusCode::CONFLICT,
-        ProblemCode::TooFewNodes | ProblemCode::NotLeader => StatusCode::SERVICE_UNAVAILABLE,
-        ProblemCode::Internal => StatusCode::INTERNAL_SERVER_ERROR,
-    };
-    (status, Json(problem)).into_response()
 }

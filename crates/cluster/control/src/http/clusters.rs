@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Router;
-use axum::extract::rejection::{JsonRejection, QueryRejection};
+use axum::extract::rejection::QueryRejection;
 use axum::extract::{Path, Query, State};
 use axum::response::Response;
 use axum::routing::{get, post};
@@ -13,18 +13,15 @@ use registry::{
     Problem, ProblemCode, RouterActivity,
 };
 use serde::{Deserialize, Serialize};
-use telemetry::JsonBody;
 use tokio::time::{Instant, timeout_at};
 
-use super::api::{blocking, perform, respond, with_body};
-use crate::policy::decide::problem;
+use super::handler::{Body, Shared, blocking, perform, respond, with_body};
+use crate::error::problem;
 use crate::service::Service;
 
 /// A long poll is answered by then. The next one also finds what has changed by the passing of time alone.
 const POLL_MAX: Duration = Duration::from_secs(1);
 
-type Shared = State<Arc<Service>>;
-type Body<T> = Result<JsonBody<T>, JsonRejection>;
 type Options = Result<Query<QueryString>, QueryRejection>;
 
 #[derive(Deserialize)]

@@ -16,8 +16,8 @@ use registry::{
 use serde::Deserialize;
 use tokio::time::{Instant, timeout_at};
 
-use super::api::{Body, Shared, blocking, perform, refuse, respond, volume_id, with_body};
-use crate::policy::decide::problem;
+use super::handler::{Body, Shared, blocking, perform, refuse, respond, volume_id, with_body};
+use crate::error::problem;
 use crate::service::Service;
 
 /// A request for a changed view is answered by then, changed or not.

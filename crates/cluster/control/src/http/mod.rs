@@ -5,4 +5,5 @@ pub(crate) mod access;
 pub(crate) mod api;
 mod clusters;
 mod global;
+mod handler;
 pub(crate) mod redirect;

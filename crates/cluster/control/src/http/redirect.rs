@@ -11,8 +11,8 @@ use registry::{NotLeader, ProblemCode};
 use serde::Serialize;
 use tower::ServiceExt as _;
 
-use crate::leader::election::Seat;
-use crate::policy::decide::problem;
+use crate::error::problem;
+use crate::store::election::Leadership;
 
 /// A store that has not answered for so long is down: its own elections are shorter.
 const STORE_DOWN_AFTER: Duration = Duration::from_secs(5);
@@ -20,7 +20,7 @@ const STORE_DOWN_AFTER: Duration = Duration::from_secs(5);
 /// What it answers now.
 pub(crate) enum Answers {
     /// It leads.
-    Api(Router, Arc<Seat>),
+    Api(Router, Arc<Leadership>),
     /// Another one does, there.
     Elsewhere(String),
     /// Nobody, as far as is known here, and why.
@@ -72,7 +72,7 @@ impl Front {
             Err(Refusal { refusal: not_leader(message, leader), store_is_down: false })
         };
         match &*self.0.lock().unwrap_or_else(PoisonError::into_inner) {
-            Answers::Api(api, seat) if seat.is_sure() => Ok(api.clone()),
+            Answers::Api(api, leadership) if leadership.is_sure() => Ok(api.clone()),
             Answers::Api(..) => {
                 let message = "this control process cannot confirm that it is the leader: the control \
                      store is not responding";

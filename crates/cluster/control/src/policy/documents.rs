@@ -7,7 +7,7 @@ use registry::{
     ProblemCode, is_document_key,
 };
 
-use crate::policy::decide::problem;
+use crate::error::problem;
 use crate::store::records::RecordChange;
 
 fn check(transaction: &DocumentTransaction) -> Result<(), String> {

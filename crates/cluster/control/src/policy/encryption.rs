@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use registry::{NodeEncryption, NodeRegistration, Problem, ProblemCode};
 
-use super::decide::problem;
+use crate::error::problem;
 use crate::store::state::{Change, State};
 
 /// More than a node can be configured with.

@@ -19,8 +19,8 @@ use registry::{
 };
 use types::Lsn;
 
-use crate::health::heartbeats::Heartbeats;
-use crate::policy::decide::problem;
+use crate::error::problem;
+use crate::health::heartbeats::{DataPath, Heartbeats, Ordered};
 use crate::store::state::{Change, SwitchRecord, VolumeRecord};
 
 /// A writer that this process has not heard for so long is lost if the nodes have not either. Above the lease after
@@ -47,28 +47,6 @@ const BEHIND_BYTES_MAX: u64 = 256 << 20;
 pub(crate) struct Seen<'a> {
     pub beat: &'a InstanceHeartbeat,
     pub silent: Duration,
-}
-
-/// How the nodes hear the writer of the current epoch.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct DataPath {
-    /// For how long three places of the first group have not, so that the others cannot confirm its epoch.
-    pub silent: Duration,
-    /// For how long three places of some group have listened for it in vain, or been down.
-    pub awaited: Duration,
-    /// Those that it is connected to, and those that it has hung up on.
-    pub connected: usize,
-    pub hung_up: usize,
-    /// The fewest places of any group that it is connected to.
-    pub reached: usize,
-}
-
-/// Who was last told to take over, from which epoch, and how long ago.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Ordered<'a> {
-    pub to: &'a str,
-    pub epoch: u64,
-    pub ago: Duration,
 }
 
 /// One volume at one moment.

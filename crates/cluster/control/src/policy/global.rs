@@ -6,9 +6,9 @@ use registry::{
 };
 use types::{Lsn, NodeId, VolumeId};
 
-use crate::policy::decide::{self, find, problem};
-use crate::policy::roles::{Membership, Phase};
+use crate::error::problem;
 use crate::policy::volumes;
+use crate::store::membership::{Membership, Phase};
 use crate::store::state::{Change, State, VolumeRecord};
 
 /// Longest part of a volume's name that the name of its unreplicated commits begins with.
@@ -47,7 +47,7 @@ pub(crate) fn check_independent(state: &State, id: VolumeId, what: &str) -> Resu
 
 /// Refuses an instance that wants to write a volume which belongs to its follower, or soon will.
 pub(crate) fn check_writable(state: &State, id: VolumeId) -> Result<(), Problem> {
-    let volume = find(state, id)?;
+    let volume = state.volume(id)?;
     let detached = || state.globals.values().find(|record| record.volume == id);
     let Some(record) = of_volume(state, id).or_else(detached) else {
         if volume.writer.as_deref() != Some(FOLLOWER) {
@@ -111,10 +111,10 @@ pub(crate) fn empty_volume(
     (name, id): (&str, VolumeId),
     alive: impl Fn(NodeId) -> bool,
 ) -> Result<VolumeRecord, Problem> {
-    decide::check_name(name)?;
+    volumes::check_name(name)?;
     let (group_bytes, limit_bytes) = (Some(config.group_bytes), config.limit_bytes);
     let request = CreateVolume { name: name.to_owned(), group_bytes, limit_bytes };
-    match decide::create(state, &request, &config.engine, id, alive)? {
+    match volumes::create(state, &request, &config.engine, id, alive)? {
         (_, Some(Change::Volume(volume))) => {
             Ok(VolumeRecord { writer: Some(FOLLOWER.to_owned()), ..volume })
         }
@@ -153,7 +153,7 @@ pub(crate) fn replace(
     id: VolumeId,
     alive: impl Fn(NodeId) -> bool,
 ) -> Result<Vec<Change>, Problem> {
-    let old = find(state, record.volume)?;
+    let old = state.volume(record.volume)?;
     let mut next = record.with_empty(id);
     next.kept
         .retain(|kept| !state.deleted.contains_key(&kept.id) || kept.unreplicated_after.is_some());
@@ -194,7 +194,7 @@ pub(crate) fn release(state: &State, kept: &KeptVolume) -> Option<Change> {
 
 /// Marks a region's volume as complete, and deletes the out-of-date ones that it replaces.
 pub(crate) fn seeded(state: &State, record: &Membership) -> Result<Vec<Change>, Problem> {
-    let volume = find(state, record.volume)?;
+    let volume = state.volume(record.volume)?;
     let revision = volume.revision + 1;
     let mut changes =
         vec![Change::Volume(VolumeRecord { initialized: true, revision, ..volume.clone() })];

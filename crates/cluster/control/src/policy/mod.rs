@@ -1,18 +1,20 @@
 //! The control plane's decisions. Pure: the records and a request in, the changes and the answer out (rule C2).
+//! The caller stores the changes before it answers or acts on them.
 //!
-//! Reading order: [`decide`] (nodes, volumes, epochs, groups), [`placement`], [`volumes`] (limits and deletion),
+//! Reading order: [`registration`] (nodes), [`volumes`], [`groups`], [`placement`], [`views`] (answers),
 //! [`replace`] (members), [`failover`], [`replicas`], [`endpoints`], [`idle_repair`], [`rewind`], [`staleness`].
 
 pub(crate) mod backup;
 pub(crate) mod clusters;
-pub(crate) mod decide;
 pub(crate) mod documents;
 pub(crate) mod encryption;
 pub(crate) mod endpoints;
 pub(crate) mod failover;
 pub(crate) mod global;
+pub(crate) mod groups;
 pub(crate) mod idle_repair;
 mod placement;
+pub(crate) mod registration;
 pub(crate) mod releases;
 pub(crate) mod replace;
 pub(crate) mod replicas;
@@ -21,4 +23,5 @@ pub mod roles;
 pub(crate) mod seed;
 pub(crate) mod staleness;
 pub(crate) mod stalls;
+pub(crate) mod views;
 pub(crate) mod volumes;

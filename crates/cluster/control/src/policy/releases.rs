@@ -6,17 +6,12 @@
 use registry::{Duty, EngineVersion, Problem, ProblemCode};
 use types::NodeId;
 
-use crate::policy::decide::problem;
+use crate::error::problem;
 use crate::store::state::{NodeRecord, State};
-
-/// Whether Sixfold 0.1.0 would misread a volume of this engine.
-pub(crate) fn needs_new_release(engine: &EngineVersion) -> bool {
-    *engine != EngineVersion::default()
-}
 
 /// Refuses a new volume that a node of the cluster could not serve.
 pub(crate) fn check_nodes(state: &State, engine: &EngineVersion) -> Result<(), Problem> {
-    if !needs_new_release(engine) {
+    if *engine == EngineVersion::default() {
         return Ok(());
     }
     let loads = state.loads();
@@ -36,8 +31,7 @@ pub(crate) fn check_nodes(state: &State, engine: &EngineVersion) -> Result<(), P
 
 /// Refuses a 0.1.0 node once the cluster has a volume that it could not serve.
 pub(crate) fn admit_old_node(state: &State, node: NodeId) -> Result<(), Problem> {
-    let Some(volume) = state.volumes.values().find(|volume| needs_new_release(&volume.engine))
-    else {
+    let Some(volume) = state.volumes.values().find(|volume| volume.needs_new_release()) else {
         return Ok(());
     };
     let message = format!(

@@ -15,7 +15,8 @@ use std::collections::BTreeSet;
 use registry::{CrippledGroup, Duty, Filled, Problem, ProblemCode, Rescue};
 use types::{NodeId, READ_QUORUM, VolumeId, WRITE_QUORUM};
 
-use crate::policy::decide::{check_epoch, find, problem};
+use crate::error::problem;
+use crate::health::slow_nodes::Found;
 use crate::store::state::{
     Change, FormerRecord, GroupRecord, JoiningRecord, Loads, MemberRecord, NodeRecord, State,
     VolumeRecord,
@@ -34,19 +35,6 @@ pub(crate) enum Health {
     Silent,
     /// It has been silent for so long that its segments are rebuilt elsewhere.
     Lost,
-}
-
-/// How the volume's current writer finds a node, by the answers to what it sends there.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Found {
-    /// As quick as the others, or not a holder of anything.
-    Well,
-    /// Far slower than the others.
-    Suspect,
-    /// That for so long that its segments are rebuilt elsewhere.
-    Slow,
-    /// Not heard yet: this process has only just begun.
-    Unknown,
 }
 
 /// What is known of nodes at one moment.
@@ -282,7 +270,7 @@ pub(crate) fn finish<'a>(
     epoch: u64,
     filled: &'a [Filled],
 ) -> Result<(Option<Change>, Vec<&'a Filled>), Problem> {
-    let known = find(state, id)?;
+    let known = state.volume(id)?;
     if filled.is_empty() || epoch != known.epoch {
         return Ok((None, Vec::new()));
     }
@@ -312,8 +300,8 @@ pub(crate) fn rescue(
     wish: &Rescue,
     health: &dyn Fn(NodeId) -> Health,
 ) -> Result<(Option<Change>, usize), Problem> {
-    let known = find(state, id)?;
-    check_epoch(known, wish.epoch)?;
+    let known = state.volume(id)?;
+    known.check_epoch(wish.epoch)?;
     let mut volume = known.clone();
     let mut places = 0;
     for crippled in &wish.groups {

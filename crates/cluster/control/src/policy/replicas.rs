@@ -8,7 +8,7 @@ use std::time::Duration;
 use registry::{InstanceHeartbeat, InstanceRole, Problem, ProblemCode, WriterSeen};
 use types::{Lsn, REPLICA_BEHIND_BYTES_MAX, VolumeId};
 
-use crate::policy::decide::problem;
+use crate::error::problem;
 use crate::store::state::VolumeRecord;
 
 /// Replicas of one volume.

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use registry::{NameSuffix, Problem, ProblemCode, is_set_aside};
 use types::VolumeId;
 
-use crate::policy::decide::{find, problem};
+use crate::error::problem;
 use crate::store::state::{Change, State, VolumeRecord};
 
 /// Refuses a volume that instances may not use. Their answer to `code` is to look the name up again.
@@ -23,7 +23,7 @@ pub(crate) fn check_in_use(volume: &VolumeRecord, code: ProblemCode) -> Result<(
 
 /// Whether the name has yet to move from `from` to `to`.
 pub(crate) fn is_due(state: &State, from: VolumeId, to: VolumeId) -> Result<bool, Problem> {
-    let (old, new) = (find(state, from)?, find(state, to)?);
+    let (old, new) = (state.volume(from)?, state.volume(to)?);
     let ((name, old_suffix), (other, new_suffix)) =
         (NameSuffix::split(&old.name), NameSuffix::split(&new.name));
     let fits = from != to && name == other && old.engine.name == new.engine.name;
@@ -50,7 +50,7 @@ pub(crate) fn move_name(
     if !is_due(state, from, to)? {
         return Ok(Vec::new());
     }
-    let (old, new) = (find(state, from)?, find(state, to)?);
+    let (old, new) = (state.volume(from)?, state.volume(to)?);
     if old.epoch != sealed {
         let message = format!("volume {} was opened during its rewind; retry", old.name);
         return Err(problem(ProblemCode::TooFewNodes, message));

@@ -9,9 +9,10 @@ use std::time::{Duration, Instant};
 use registry::{CLONING_SUFFIX, CreateSeeded, Problem, ProblemCode, RESTORING_SUFFIX, final_name};
 use types::{GROUP_BYTES_MIN, NodeId, VolumeId, WRITE_QUORUM};
 
-use crate::policy::decide::{check_name, find, new_group, problem};
+use crate::error::problem;
+use crate::policy::groups::new_group;
 use crate::policy::releases;
-use crate::policy::volumes::{check_engine, check_limit, delete};
+use crate::policy::volumes::{check_engine, check_limit, check_name, delete};
 use crate::store::state::{Change, GroupRecord, MemberRecord, State, VolumeRecord};
 
 /// The first membership epoch of a seeded group.
@@ -21,17 +22,9 @@ const GROUPS_MAX: u32 = 16_384;
 /// A clone takes seconds; one that is unfinished for this long has lost its command.
 const ABANDONED_AFTER: Duration = Duration::from_secs(300);
 
-/// The unfinished restores and clones that are to get this name.
-pub(crate) fn unfinished<'a>(
-    state: &'a State,
-    name: &'a str,
-) -> impl Iterator<Item = &'a VolumeRecord> {
-    state.volumes.values().filter(move |volume| final_name(&volume.name) == Some(name))
-}
-
 /// Deletes what earlier attempts with this name have left.
 pub(crate) fn delete_unfinished(state: &State, name: &str) -> Result<Vec<Change>, Problem> {
-    let deletions = unfinished(state, name).map(|volume| delete(state, volume.id, None, true));
+    let deletions = state.unfinished(name).map(|volume| delete(state, volume.id, None, true));
     Ok(deletions.collect::<Result<Vec<_>, _>>()?.concat())
 }
 
@@ -79,7 +72,7 @@ pub(crate) fn create(
         revision: 0,
     };
     volume.groups = match source {
-        Some(source) => beside(state, find(state, *source)?, *groups)?,
+        Some(source) => beside(state, state.volume(*source)?, *groups)?,
         None => placed(state, &volume, *groups, alive)?,
     };
     Ok(Change::Volume(volume))
@@ -152,7 +145,7 @@ mod tests {
 
     use super::*;
     use crate::fixtures::{VOLUME, node, volume};
-    use crate::policy::decide;
+    use crate::policy::{views, volumes};
 
     fn state_and_request() -> (State, CreateSeeded) {
         let mut state = State::default();
@@ -175,11 +168,11 @@ mod tests {
     fn an_unfinished_clone_has_no_fresh_member_cannot_be_opened_and_is_deleted_in_the_end() {
         let ((mut state, request), id) = (state_and_request(), VolumeId(8));
         state.apply(create(&state, &request, id, |_| true).expect("created"));
-        let places = decide::segments(&state, "a1".parse().expect("a name"));
+        let places = views::segments(&state, "a1".parse().expect("a name"));
         assert!(places.iter().any(|place| place.volume == id && !place.fresh));
         let open = |instance: &str| {
             let request = OpenVolume { instance: instance.to_owned(), expected_epoch: None };
-            decide::open(&state, id, &request).is_ok()
+            volumes::open(&state, id, &request).is_ok()
         };
         assert!(open(RESTORE_WRITER) && !open("writer"));
         assert!(create(&state, &request, VolumeId(9), |_| true).is_err(), "the name is reserved");

@@ -16,9 +16,8 @@ use registry::{
 };
 use types::{NodeId, READ_QUORUM, VolumeId};
 
-use crate::policy::decide::problem;
+use crate::error::problem;
 use crate::policy::global;
-use crate::policy::roles::Membership;
 use crate::store::state::{DeletedRecord, GroupRecord, MemberRecord, State, VolumeRecord};
 
 /// The error of every request while the store is known to be stale. Clients treat it as temporary.
@@ -90,13 +89,8 @@ pub(crate) fn describe(state: &State, volume: &VolumeRecord) -> VolumeDescriptio
         timeline: volume.timeline,
         initialized: volume.initialized,
         writer: volume.writer.clone(),
-        region: region.and_then(|record| serde_json::to_value(kept_on_nodes(record)).ok()),
+        region: region.and_then(|record| serde_json::to_value(record.kept_on_nodes()).ok()),
     }
-}
-
-/// A region's record without its RPO, which changes all the time.
-pub(crate) fn kept_on_nodes(record: &Membership) -> Membership {
-    Membership { safe_before_us: None, ..record.clone() }
 }
 
 /// What a node is to keep that is assigned these segments and has some of the volumes `held`.

@@ -1,4 +1,4 @@
-//! Decisions about a volume's end and its bounds, pure: a limit, a deletion, who must hear of it.
+//! Creating, opening, limiting and deleting a volume. Pure.
 //!
 //! A deletion is one change: the volume's record goes and a tombstone comes, for ever. From then on
 //! its epoch is over (its writer hears so and stops), its id is not given again, and every node that
@@ -7,20 +7,130 @@
 
 use std::collections::BTreeSet;
 
-use registry::{EngineVersion, Problem, ProblemCode, SegmentUse};
-use types::VolumeId;
+use registry::{
+    CreateVolume, EngineVersion, OpenVolume, Problem, ProblemCode, RESTORE_WRITER,
+    RESTORING_SUFFIX, SegmentUse, WriterReady,
+};
+use types::{GROUP_BYTES_DEFAULT, GROUP_BYTES_MIN, NodeId, VolumeId, WRITE_QUORUM};
 
-use crate::policy::decide::{find, problem};
+use crate::error::problem;
+use crate::health::usage::OpenBy;
+use crate::policy::groups::new_group;
+use crate::policy::releases;
 use crate::store::state::{Change, DeletedRecord, State, VolumeRecord};
 
 /// Smallest limit: an empty database takes half of it.
 const LIMIT_BYTES_MIN: u64 = 64 << 20;
 
-/// A writer that has, or may have, a volume open.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct OpenBy {
-    pub instance: String,
-    pub seen_ms_ago: u64,
+/// A volume of this name: the existing one (no change), or a new one with group 0 pending.
+pub(crate) fn create(
+    state: &State,
+    request: &CreateVolume,
+    engine: &EngineVersion,
+    new_id: VolumeId,
+    alive: impl Fn(NodeId) -> bool,
+) -> Result<(VolumeId, Option<Change>), Problem> {
+    if let Some(existing) = state.volumes.values().find(|volume| volume.name == request.name) {
+        return Ok((existing.id, None));
+    }
+    check_name(match request.name.strip_suffix(RESTORING_SUFFIX) {
+        Some(name) if registry::is_temporary(name) => registry::NameSuffix::split(name).0,
+        name => name.unwrap_or(&request.name),
+    })?;
+    if let Some(unfinished) = state.unfinished(&request.name).next() {
+        let message = format!(
+            "the restore or clone of volume {} has not finished; wait for it, run it again, or \
+             delete volume {}",
+            request.name, unfinished.name
+        );
+        return Err(problem(ProblemCode::InUse, message));
+    }
+    let group_bytes = request.group_bytes.unwrap_or(GROUP_BYTES_DEFAULT);
+    if group_bytes < GROUP_BYTES_MIN {
+        let message =
+            format!("a group size of {group_bytes} bytes is too small; the minimum is 1 MiB");
+        return Err(problem(ProblemCode::Invalid, message));
+    }
+    check_limit(request.limit_bytes)?;
+    check_engine(engine)?;
+    releases::check_nodes(state, engine)?;
+    if state.volumes.contains_key(&new_id) || state.deleted.contains_key(&new_id) {
+        return Err(problem(ProblemCode::Internal, format!("volume id {new_id} is in use; retry")));
+    }
+    let volume = VolumeRecord {
+        id: new_id,
+        name: request.name.clone(),
+        engine: engine.clone(),
+        epoch: 0,
+        timeline: 0,
+        geometry_epoch: 0,
+        group_bytes,
+        limit_bytes: request.limit_bytes,
+        initialized: false,
+        writer: None,
+        groups: Vec::new(),
+        pending: Some(new_group(state, 0, alive)?),
+        switch: None,
+        announced: 0,
+        revision: 0,
+    };
+    Ok((new_id, Some(Change::Volume(volume))))
+}
+
+/// Checks a volume's name.
+pub(crate) fn check_name(name: &str) -> Result<(), Problem> {
+    let allowed = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-';
+    if name.is_empty() || name.len() > 63 || !name.chars().all(allowed) {
+        let rule = "1 to 63 lower-case letters, digits or hyphens";
+        let message = format!("`{}` is not a valid volume name; use {rule}", name);
+        return Err(problem(ProblemCode::Invalid, message));
+    }
+    Ok(())
+}
+
+/// Raises the epoch for a new writer.
+pub(crate) fn open(state: &State, id: VolumeId, request: &OpenVolume) -> Result<Change, Problem> {
+    let mut volume = state.volume(id)?.clone();
+    if request.instance.is_empty() {
+        return Err(problem(ProblemCode::Invalid, "opening a volume requires an instance name"));
+    }
+    if registry::final_name(&volume.name).is_some() && request.instance != RESTORE_WRITER {
+        let message =
+            format!("volume {} is an unfinished restore or clone and cannot be used", volume.name);
+        return Err(problem(ProblemCode::NotReady, message));
+    }
+    if volume.groups.is_empty() {
+        let message = format!(
+            "volume {} is not yet stored on {WRITE_QUORUM} nodes; start its nodes, then create \
+             it again",
+            volume.name
+        );
+        return Err(problem(ProblemCode::TooFewNodes, message));
+    }
+    if let Some(expected) = request.expected_epoch.filter(|expected| *expected != volume.epoch) {
+        let message =
+            format!("volume {} is at epoch {}, not {expected}", volume.name, volume.epoch);
+        return Err(problem(ProblemCode::Changed, message));
+    }
+    volume.epoch += 1;
+    volume.switch = None;
+    volume.writer = Some(request.instance.clone());
+    Ok(Change::Volume(volume))
+}
+
+/// Takes a writer's report, when it is the current one.
+pub(crate) fn ready(
+    state: &State,
+    id: VolumeId,
+    report: &WriterReady,
+    initialized: bool,
+) -> Result<Change, Problem> {
+    let mut volume = state.volume(id)?.clone();
+    volume.check_epoch(report.epoch)?;
+    volume.timeline = report.timeline;
+    volume.initialized |= initialized;
+    volume.revision += 1;
+    Ok(Change::Volume(volume))
 }
 
 /// Checks a limit.
@@ -56,7 +166,7 @@ pub(crate) fn limit(
     limit_bytes: Option<u64>,
 ) -> Result<Vec<Change>, Problem> {
     check_limit(limit_bytes)?;
-    let known = find(state, id)?;
+    let known = state.volume(id)?;
     if known.limit_bytes == limit_bytes {
         return Ok(Vec::new());
     }
@@ -74,7 +184,7 @@ pub(crate) fn delete(
     if state.deleted.contains_key(&id) {
         return Ok(Vec::new());
     }
-    let volume = find(state, id)?;
+    let volume = state.volume(id)?;
     if let Some(OpenBy { instance, seen_ms_ago }) = open.filter(|_| !force) {
         let message = format!(
             "instance {instance} has volume {} open (last heartbeat {seen_ms_ago} ms ago); stop \

@@ -5,8 +5,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use registry::{CopyMember, Inventory, Member, SegmentCopy, SegmentPlace};
 use types::{COPIES, Incarnation, NodeId, READ_QUORUM};
 
-use super::rebuild::{EPOCH_GAP, UNKNOWN_DISK};
-use crate::store::state::{FormerRecord, GroupRecord, JoiningRecord, MemberRecord};
+use crate::store::state::{FormerRecord, GroupRecord, JoiningRecord, MemberRecord, NodeRecord};
+
+/// Recovered epochs start this far above the newest found. A node that is away, or a running instance, may know of
+/// epochs that no answering node has seen, and none of those may be issued again.
+pub(super) const EPOCH_GAP: u64 = 100_000;
+/// The disk of a node that has not been seen.
+pub(super) const UNKNOWN_DISK: Incarnation = NodeRecord::UNKNOWN_DISK;
 
 /// A node, and the membership epoch that gave it its slot.
 type Holder = (NodeId, u64);

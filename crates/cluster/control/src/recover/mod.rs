@@ -6,56 +6,29 @@
 //! Reading order: [`survey`] (asking the nodes), [`rebuild`], [`groups`] and [`regions`] (the decision, pure), [`report`].
 
 mod groups;
+mod options;
 mod rebuild;
 mod regions;
 mod report;
-#[cfg(test)]
-mod simulation;
 mod survey;
-#[cfg(test)]
-mod tests;
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, anyhow, bail};
-use types::VolumeId;
 
-use crate::EtcdConfig;
-use crate::leader::election::{Campaign, RENEW_EVERY, Seat};
 use crate::store::directory::Home;
+use crate::store::election::{Campaign, Leadership, RENEW_EVERY};
 use crate::store::meta::MetaStore;
 use crate::store::meta::embedded::{self, Embedded};
 use crate::store::meta::etcd::Etcd;
 use crate::store::{self, Store};
+pub use options::Options;
 pub use report::{RecoveredGroup, RecoveredNode, RecoveredRegion, RecoveredVolume, Report};
 
 /// How long to wait for the lease of a control process that has been killed.
 const LEADER_GONE_WITHIN: Duration = Duration::from_secs(8);
-
-/// What to recover, and where to.
-#[derive(Clone, Debug, Default)]
-#[non_exhaustive]
-pub struct Options {
-    /// The control plane's directory. Required for the embedded store.
-    pub dir: Option<PathBuf>,
-    /// The store, if it is in etcd.
-    pub etcd: Option<EtcdConfig>,
-    /// Addresses of storage nodes. The nodes that they or the old store name are asked too.
-    pub nodes: Vec<String>,
-    /// Decide and report, but write nothing.
-    pub dry_run: bool,
-    /// Accept three answering members per group instead of four.
-    pub read_quorum: bool,
-    /// Names for volumes, in place of those that the nodes know or lack.
-    pub names: BTreeMap<VolumeId, String>,
-    /// The group size of volumes for which no node knows it.
-    pub group_bytes: Option<u64>,
-    /// Volumes to record as deleted. Their nodes remove them.
-    pub delete: BTreeSet<VolumeId>,
-}
 
 /// Rebuilds the store. `progress` is called with a line for each step.
 ///
@@ -93,16 +66,16 @@ pub fn run(options: &Options, progress: &dyn Fn(&str)) -> anyhow::Result<Report>
     };
     let meta = open()?;
     store::owner(&*meta)?;
-    let seat = Arc::new(take_leadership(&meta)?);
-    let outcome = seat.while_renewing(|| {
+    let leadership = Arc::new(take_leadership(&meta)?);
+    let outcome = leadership.while_renewing(|| {
         let (state, report) = decide(options, Some(&*meta), progress)?;
         progress(&format!("writing {}", meta.place()));
-        Store::replace(Arc::clone(&meta), Arc::clone(&seat), &state)
+        Store::replace(Arc::clone(&meta), Arc::clone(&leadership), &state)
             .context("the store was not written completely; run `sixfold control recover` again")?;
         home.map_or(Ok(()), |home| home.belong_to(state.cluster))?;
         Ok(report)
     });
-    seat.resign();
+    leadership.resign();
     outcome
 }
 
@@ -132,12 +105,12 @@ fn decide(
     Ok((rebuilt.state, report))
 }
 
-fn take_leadership(meta: &Arc<dyn MetaStore>) -> anyhow::Result<Seat> {
+fn take_leadership(meta: &Arc<dyn MetaStore>) -> anyhow::Result<Leadership> {
     let began = Instant::now();
     loop {
         // Without an address, control processes that start meanwhile send no client here.
-        match Seat::take(meta, "")? {
-            Campaign::Won(seat) => return Ok(seat),
+        match Leadership::take(meta, "")? {
+            Campaign::Won(leadership) => return Ok(leadership),
             Campaign::Lost(leader) if began.elapsed() > LEADER_GONE_WITHIN => {
                 match leader.address.as_str() {
                     "" => bail!("another `sixfold control recover` is running on {}", meta.place()),
@@ -151,3 +124,8 @@ fn take_leadership(meta: &Arc<dyn MetaStore>) -> anyhow::Result<Seat> {
         }
     }
 }
+
+#[cfg(test)]
+mod simulation;
+#[cfg(test)]
+mod tests;

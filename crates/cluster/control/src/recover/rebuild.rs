@@ -5,20 +5,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use registry::{Duty, EngineVersion, Inventory, Tombstone, VolumeDescription};
-use types::{
-    Az, ClusterId, GROUP_BYTES_DEFAULT, Incarnation, NodeId, READ_QUORUM, VolumeId, WRITE_QUORUM,
-};
+use types::{Az, ClusterId, GROUP_BYTES_DEFAULT, NodeId, READ_QUORUM, VolumeId, WRITE_QUORUM};
 
-use super::groups::GroupFacts;
-use super::{Options, regions};
-use crate::policy::{decide, rewind, staleness};
+use super::groups::{EPOCH_GAP, GroupFacts, UNKNOWN_DISK};
+use super::options::Options;
+use super::regions;
+use crate::policy::{registration, rewind, staleness, volumes};
 use crate::store::state::{Change, DeletedRecord, GroupRecord, NodeRecord, State, VolumeRecord};
 
-/// Recovered epochs start this far above the newest found. A node that is away, or a running instance, may know of
-/// epochs that no answering node has seen, and none of those may be issued again.
-pub(super) const EPOCH_GAP: u64 = 100_000;
-/// The disk of a node that has not been seen.
-pub(super) const UNKNOWN_DISK: Incarnation = NodeRecord::UNKNOWN_DISK;
 /// Groups of one volume that a refusal lists.
 const GROUPS_LISTED_MAX: usize = 5;
 
@@ -223,7 +217,7 @@ impl Rebuilt {
     /// Registers an answering node, unless the control plane would refuse it.
     fn add_node(&mut self, one: &Inventory) -> bool {
         let name = one.node.name;
-        match decide::register(&self.state, &one.node, true, false) {
+        match registration::register(&self.state, &one.node, true, false) {
             Ok(changes) => changes.into_iter().for_each(|change| self.state.apply(change)),
             Err(problem) => {
                 self.warnings.push(format!("node {name} is left out: {}", problem.message));
@@ -326,7 +320,7 @@ impl Rebuilt {
         for volume in volumes {
             let (id, found) = (volume.id, volume.name.clone());
             if let Some(name) = options.names.get(&id) {
-                decide::check_name(name).map_err(|problem| problem.message)?;
+                volumes::check_name(name).map_err(|problem| problem.message)?;
                 if taken.contains(name) {
                     return Err(format!("--name gives two volumes the name {name}"));
                 }

@@ -6,7 +6,7 @@
 
 use registry::{FOLLOWER, VolumeDescription};
 
-use crate::policy::roles::{Membership, Phase};
+use crate::store::membership::{Membership, Phase};
 use crate::store::state::{Change, State};
 
 /// The membership in a description.

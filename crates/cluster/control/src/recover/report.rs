@@ -6,7 +6,7 @@ use serde::Serialize;
 use super::rebuild::Rebuilt;
 use super::survey::Survey;
 use crate::policy::global;
-use crate::policy::roles::Membership;
+use crate::store::membership::Membership;
 use crate::store::state::{GroupRecord, NodeRecord, VolumeRecord};
 
 const CLUSTERS: &str = "the host agents bring back the clusters, with their parameters, tags and \

@@ -16,9 +16,10 @@ use types::{ClusterId, Incarnation, NodeId, READ_QUORUM, VolumeId, WRITE_QUORUM}
 use super::Options;
 use super::rebuild::rebuild;
 use crate::fixtures::registration;
-use crate::policy::replace::{self, Found, Health};
+use crate::health::slow_nodes::Found;
+use crate::policy::replace::{self, Health};
 use crate::policy::staleness::{self, Verification};
-use crate::policy::{decide, volumes};
+use crate::policy::{groups, registration, views, volumes};
 use crate::store::state::{Change, GroupRecord, MemberRecord, State, VolumeRecord};
 
 const CLUSTER: ClusterId = ClusterId(1);
@@ -165,7 +166,7 @@ impl Cluster {
         hold(self.node(name), place);
         let confirmed = [(name, self.nodes[&name].node.incarnation)];
         self.apply(
-            decide::confirm(&self.state, place.volume, place.group, &confirmed).expect("it exists"),
+            groups::confirm(&self.state, place.volume, place.group, &confirmed).expect("it exists"),
         );
     }
 
@@ -174,8 +175,8 @@ impl Cluster {
         let evidence = staleness::evidence(&self.state, name, &node.metadata.summary(&node.copies));
         assert_eq!(evidence, None, "the current store looks stale");
         let held: BTreeSet<VolumeId> = node.copies.iter().map(|copy| copy.volume).collect();
-        self.apply(decide::register(&self.state, &node.node, true, false).expect("accepted"));
-        let segments = decide::segments(&self.state, name);
+        self.apply(registration::register(&self.state, &node.node, true, false).expect("accepted"));
+        let segments = views::segments(&self.state, name);
         let metadata = staleness::metadata(&self.state, name, &segments, &held);
         let update = NodeMetadata { segments, ..metadata };
         self.node(name).metadata.merge(&update, &held);
@@ -195,7 +196,7 @@ impl Cluster {
         let group_bytes = Some((1 + self.below(9) as u64) << 20);
         let wish = CreateVolume { name: name.to_owned(), group_bytes, limit_bytes: None };
         let engine = EngineVersion::new("postgresql", &(15 + self.below(3)).to_string());
-        let made = decide::create(&self.state, &wish, &engine, id, |node| self.is_up(node));
+        let made = volumes::create(&self.state, &wish, &engine, id, |node| self.is_up(node));
         let (id, change) = made.ok()?;
         self.apply(change);
         Some(id)
@@ -209,16 +210,16 @@ impl Cluster {
         };
         let volume = &self.state.volumes[&id];
         let wish = AddGroup { epoch: volume.epoch, expected_geometry: volume.geometry_epoch };
-        self.apply(decide::assign_group(&self.state, id, &wish, |node| self.is_up(node)).ok()?);
+        self.apply(groups::assign_group(&self.state, id, &wish, |node| self.is_up(node)).ok()?);
         let pending = self.state.volumes[&id].pending.clone()?;
         for member in &pending.members {
-            let place = decide::segment_place(&self.state, id, &pending, member)?;
+            let place = views::segment_place(&self.state, id, &pending, member)?;
             if self.is_up(member.node) {
                 step()?;
                 self.create_segment(member.node, &place);
             }
         }
-        self.apply(decide::announce_group(&self.state, id).ok()?);
+        self.apply(groups::announce_group(&self.state, id).ok()?);
         if self.below(4) == 0 {
             self.backups.push(self.state.clone());
         }
@@ -231,13 +232,13 @@ impl Cluster {
             self.node(*name).metadata.describe(&description);
         }
         step().filter(|()| told.len() == WRITE_QUORUM)?;
-        self.apply(decide::join_group(&self.state, id, None).ok()?);
+        self.apply(groups::join_group(&self.state, id, None).ok()?);
         Some(())
     }
 
     pub(super) fn raise_epoch(&mut self, id: VolumeId) {
         let wish = OpenVolume { instance: format!("w{}", self.below(3)), expected_epoch: None };
-        self.apply(decide::open(&self.state, id, &wish).ok());
+        self.apply(volumes::open(&self.state, id, &wish).ok());
     }
 
     /// The writer of the current epoch reaches the copies that are up, and commits if they are enough.
@@ -456,7 +457,7 @@ impl Cluster {
         }
         for name in self.nodes.keys() {
             assert!(
-                decide::segments(&new, *name).iter().all(|place| !place.fresh),
+                views::segments(&new, *name).iter().all(|place| !place.fresh),
                 "an empty copy would vote"
             );
         }

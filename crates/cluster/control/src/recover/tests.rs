@@ -9,9 +9,9 @@ use super::rebuild::{Rebuilt, rebuild};
 use super::simulation::Cluster;
 use super::{Options, take_leadership};
 use crate::fixtures::registration;
-use crate::policy::roles::{Membership, Phase};
-use crate::policy::{decide, global, rewind, staleness};
+use crate::policy::{global, registration, rewind, staleness};
 use crate::store::Store;
+use crate::store::membership::{Membership, Phase};
 use crate::store::meta::embedded::Embedded;
 use crate::store::meta::{MetaStore, Write};
 use crate::store::state::State;
@@ -68,7 +68,8 @@ fn volumes_that_no_node_can_name_get_a_name_and_absent_nodes_their_zone_when_the
     let rebuilt = rebuild(None, &released(&cluster), &Options::default()).expect("recovered");
     assert_eq!(names(&rebuilt), ["main"]);
     assert!(rebuilt.state.volumes[&first].initialized && rebuilt.warnings[0].contains("--name"));
-    decide::register(&rebuilt.state, &registration("c1", None), true, false).expect("accepted");
+    registration::register(&rebuilt.state, &registration("c1", None), true, false)
+        .expect("accepted");
 
     let second = add_volume(&mut cluster, "billing");
     let options = Options { names: [(first, "sales".to_owned())].into(), ..Options::default() };
@@ -143,10 +144,11 @@ fn a_backup_from_the_middle_of_a_creation_needs_the_members_word_too() {
 fn a_half_written_store_is_refused_until_the_recovery_is_repeated() {
     let (cluster, _) = cluster(["orders"]);
     let meta: Arc<dyn MetaStore> = Arc::new(Embedded::in_memory());
-    let seat = Arc::new(take_leadership(&meta).expect("no leader"));
-    let load = || Store::open(Arc::clone(&meta), Arc::clone(&seat)).and_then(|store| store.load());
+    let leadership = Arc::new(take_leadership(&meta).expect("no leader"));
+    let load =
+        || Store::open(Arc::clone(&meta), Arc::clone(&leadership)).and_then(|store| store.load());
     let replace =
-        |state| Store::replace(Arc::clone(&meta), Arc::clone(&seat), state).expect("written");
+        |state| Store::replace(Arc::clone(&meta), Arc::clone(&leadership), state).expect("written");
     let other = Cluster::new(2, 3);
     replace(&other.state);
     meta.write(&[], &[Write::put("meta/recovering", String::new())]).expect("written");

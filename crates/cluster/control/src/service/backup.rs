@@ -8,8 +8,9 @@ use registry::{
 use types::{VolumeId, WRITE_QUORUM};
 
 use super::Service;
-use crate::policy::decide::{self, problem};
+use crate::error::problem;
 use crate::policy::idle_repair::is_closed;
+use crate::policy::views;
 use crate::store::state::{Change, GroupRecord, VolumeRecord};
 
 /// A writer that is restarted within this time opens its volume itself.
@@ -41,7 +42,7 @@ impl Service {
                     && volume.groups.iter().all(&can_open)
             };
             let due = inner.state.volumes.values().filter(is_due);
-            due.map(|volume| decide::volume_info(&inner.state, volume)).collect()
+            due.map(|volume| views::volume_info(&inner.state, volume)).collect()
         };
         for volume in due {
             let name = volume.name.clone();
@@ -64,9 +65,9 @@ impl Service {
         request: &FinishRestore,
     ) -> Result<VolumeInfo, Problem> {
         let mut inner = self.lock_current(id)?;
-        let mut volume = decide::find(&inner.state, id)?.clone();
+        let mut volume = inner.state.volume(id)?.clone();
         if let Some(name) = registry::final_name(&volume.name).map(str::to_owned) {
-            decide::check_epoch(&volume, request.epoch)?;
+            volume.check_epoch(request.epoch)?;
             if inner.state.volumes.values().any(|other| other.name == name) {
                 return Err(problem(ProblemCode::InUse, format!("volume {name} already exists")));
             }

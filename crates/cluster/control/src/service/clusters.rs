@@ -11,9 +11,9 @@ use registry::{
 };
 
 use super::{Inner, Service};
+use crate::error::problem;
 use crate::health::usage::milliseconds;
 use crate::policy::clusters::{Fleet, Reports, actions, hosts, progress, requests, status};
-use crate::policy::decide::problem;
 use crate::policy::{documents, endpoints};
 use crate::store::records::{RecordChange, Records};
 use crate::store::state::VolumeRecord;

@@ -17,8 +17,9 @@ use telemetry::Metrics;
 use types::Lsn;
 
 use super::*;
-use crate::fixtures::{Willing, registration};
-use crate::leader::election::{Campaign, Seat};
+use crate::fixtures::registration;
+use crate::node_client::fake::FakeNodes;
+use crate::store::election::{Campaign, Leadership};
 use crate::store::meta::embedded::Embedded;
 use crate::store::meta::{Compare, Lease, MetaError, MetaStore, Snapshot, Write};
 
@@ -190,13 +191,15 @@ impl World {
         }
         let (records, fate) = (Arc::clone(&self.records), Arc::clone(&self.fate));
         let meta: Arc<dyn MetaStore> = Arc::new(Mortal { records, fate });
-        let Campaign::Won(seat) = Seat::take(&meta, "here")? else { panic!("nobody else leads") };
-        let store = Store::open(meta, Arc::new(seat))?;
+        let Campaign::Won(leadership) = Leadership::take(&meta, "here")? else {
+            panic!("nobody else leads")
+        };
+        let store = Store::open(meta, Arc::new(leadership))?;
         let (replace_after, replace_slow_after) = (Duration::MAX, Duration::MAX);
         let patience = Patience { replace_after, replace_slow_after };
         Service::new(
             store,
-            Arc::new(Willing),
+            Arc::new(FakeNodes),
             Some(Arc::new(rewind::Prompt)),
             self.gauges.clone(),
             patience,

@@ -12,7 +12,6 @@ use tokio::sync::watch;
 use types::VolumeId;
 
 use super::{Inner, Service};
-use crate::policy::decide;
 use crate::policy::failover::{self, Scene, Step};
 use crate::policy::{replace, replicas, rewind};
 use crate::store::state::{Change, VolumeRecord};
@@ -22,7 +21,7 @@ const LOOK_AGAIN: Duration = Duration::from_millis(50);
 
 impl Inner {
     fn answer(&self, volume: VolumeId, instance: &str) -> Result<HeartbeatAnswer, Problem> {
-        let volume = decide::find(&self.state, volume)?;
+        let volume = self.state.volume(volume)?;
         let (hold, writer) = self.of_replicas(volume.id, volume.epoch);
         Ok(HeartbeatAnswer {
             hold,
@@ -52,7 +51,7 @@ impl Service {
 
     pub(crate) fn heartbeat(&self, beat: InstanceHeartbeat) -> Result<HeartbeatAnswer, Problem> {
         let mut inner = self.lock();
-        let volume = decide::find(&inner.state, beat.volume)?;
+        let volume = inner.state.volume(beat.volume)?;
         rewind::check_in_use(volume, registry::ProblemCode::Fenced)?;
         let epoch = volume.epoch;
         if beat.epoch > epoch {
@@ -156,7 +155,7 @@ impl Service {
             inner.check_region_writes(id)?;
             inner.heartbeats.tick(Instant::now());
             let (decided, may_change) = {
-                let scene = inner.scene(decide::find(&inner.state, id)?);
+                let scene = inner.scene(inner.state.volume(id)?);
                 (failover::switch(&scene, wish), scene.is_new())
             };
             if decided.is_err() && may_change {

@@ -10,9 +10,9 @@ use registry::{
 use types::{COPIES, NodeId, VolumeId};
 
 use super::{Inner, Service};
+use crate::error::problem;
 use crate::health::usage;
 use crate::policy::clusters::{Fleet, waiting};
-use crate::policy::decide::problem;
 use crate::policy::global;
 use crate::policy::stalls::{self, Facts, Storage, Watch, WriterNeed};
 use crate::store::records::RecordChange;

@@ -8,9 +8,9 @@ use registry::{Filled, OpenVolume, Problem, VolumeInfo};
 use types::VolumeId;
 
 use super::{Inner, Service};
-use crate::policy::decide;
 use crate::policy::failover::Scene;
 use crate::policy::idle_repair::{self, Desk};
+use crate::policy::views;
 use crate::store::state::VolumeRecord;
 
 /// One volume is not to keep others waiting for ever: a node's disk may be full.
@@ -53,7 +53,7 @@ impl Service {
         let (last, volumes) = (inner.tended, &inner.state.volumes);
         let later = volumes.range((Excluded(last), Unbounded)).chain(volumes.range(..=last));
         let volume = later.map(|(_, volume)| volume).find(is_in_need)?;
-        let info = decide::volume_info(&inner.state, volume);
+        let info = views::volume_info(&inner.state, volume);
         inner.tended = info.id;
         Some(info).filter(|_| !self.stopping.load(Ordering::Relaxed))
     }
@@ -80,7 +80,7 @@ impl Desk for AtWork<'_> {
 
     fn is_over(&self) -> bool {
         let inner = self.service.lock();
-        let Ok(volume) = decide::find(&inner.state, self.volume) else { return true };
+        let Ok(volume) = inner.state.volume(self.volume) else { return true };
         let scene = inner.scene(volume);
         let is_wanted = scene.instances.iter().any(|seen| seen.silent < self.begun.elapsed());
         let is_late = self.begun.elapsed() > TURN || self.service.stopping.load(Ordering::Relaxed);

@@ -26,7 +26,6 @@ use registry::{ControlStatus, InstanceInfo, NodeState, Problem, ProblemCode};
 use tokio::sync::watch;
 use types::{ClusterId, NodeId, VolumeId};
 
-pub(crate) use self::global::GlobalGauges;
 use crate::health::heartbeats::Heartbeats;
 use crate::health::node_starts::NodeStarts;
 use crate::health::regions::Regions;
@@ -35,7 +34,7 @@ use crate::health::usage::{Accounts, Heard, milliseconds};
 use crate::metrics::Gauges;
 use crate::node_client::Nodes;
 use crate::policy::backup::Archivers;
-use crate::policy::decide;
+use crate::policy::groups;
 use crate::policy::idle_repair::Caretaker;
 use crate::policy::replace::{self, Health};
 use crate::policy::staleness::Verification;
@@ -267,7 +266,7 @@ impl Service {
         self.gauges.stale.set(i64::from(inner.check_store().is_err()));
         self.gauges.nodes.set(count(inner.state.nodes.len()));
         self.gauges.volumes.set(count(inner.state.volumes.len()));
-        self.gauges.unconfirmed.set(count(decide::unconfirmed(&inner.state).len()));
+        self.gauges.unconfirmed.set(count(groups::unconfirmed(&inner.state).len()));
         let groups = inner.state.volumes.values().flat_map(|volume| &volume.groups);
         self.gauges.joining.set(count(groups.map(|group| group.joining.len()).sum()));
         let (now, nodes) = (Instant::now(), inner.state.nodes.keys());

@@ -9,9 +9,9 @@ use registry::{
 use types::NodeId;
 
 use super::{HEARD_WITHIN, Inner, Service};
+use crate::error::problem;
 use crate::health::usage::milliseconds;
-use crate::policy::decide::{self, problem};
-use crate::policy::{encryption, replace, staleness, volumes};
+use crate::policy::{encryption, registration, replace, staleness, views, volumes};
 use crate::store::state::{Loads, NodeRecord, VolumeRecord};
 
 impl Inner {
@@ -77,7 +77,7 @@ impl Service {
         let heard = inner.heard.get(&node.name);
         let lives = heard.is_some_and(|heard| heard.elapsed() < HEARD_WITHIN)
             || inner.starts.state(node.name, Instant::now()) == NodeState::Starting;
-        let changes = decide::register(&inner.state, node, summary.is_some(), lives)?;
+        let changes = registration::register(&inner.state, node, summary.is_some(), lives)?;
         // A node tells of each new file of its log, too.
         let is_other = |known: &NodeRecord| known.pid != node.pid || known.address != node.address;
         let has_started = inner.state.nodes.get(&node.name).is_none_or(is_other);
@@ -104,7 +104,7 @@ impl Service {
         inner.verify(false);
         let (cluster, news) = (inner.state.cluster, inner.news);
         let segments = (node.news != Some(news)).then(|| {
-            let mut segments = decide::segments(&inner.state, node.name);
+            let mut segments = views::segments(&inner.state, node.name);
             // A stale record would have a replaced member create an empty segment that votes.
             segments.retain(|place| summary.is_none() || inner.is_current(place.volume));
             segments

@@ -6,7 +6,7 @@ use registry::{HeartbeatAnswer, InstanceHeartbeat, InstanceRole, Problem, Writer
 use types::{Lsn, VolumeId};
 
 use super::{Inner, Service};
-use crate::policy::{decide, replicas};
+use crate::policy::replicas;
 
 impl Inner {
     fn heard_instances(&self) -> Vec<(&InstanceHeartbeat, Duration)> {
@@ -29,7 +29,7 @@ impl Inner {
 impl Service {
     pub(crate) fn instances(&self, id: VolumeId) -> Result<Vec<registry::InstanceInfo>, Problem> {
         let inner = self.lock();
-        decide::find(&inner.state, id)?;
+        inner.state.volume(id)?;
         let heard = inner.instances.values().filter(|(beat, _)| beat.volume == id);
         let info = |(beat, at): &(InstanceHeartbeat, Instant)| registry::InstanceInfo {
             heartbeat: beat.clone(),
@@ -45,7 +45,7 @@ impl Service {
     ) -> Result<HeartbeatAnswer, Problem> {
         {
             let inner = self.lock();
-            let volume = decide::find(&inner.state, id)?;
+            let volume = inner.state.volume(id)?;
             replicas::admit(volume, &beat, &inner.heard_instances())?;
             // Until it knows better it may read as of where the low-water mark is now.
             let writer = inner.of_replicas(id, volume.epoch).1;

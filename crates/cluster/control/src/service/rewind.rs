@@ -12,7 +12,7 @@ use registry::{
 use types::VolumeId;
 
 use super::{Inner, Service};
-use crate::policy::decide::{self, problem};
+use crate::error::problem;
 use crate::policy::rewind;
 
 impl Inner {
@@ -20,7 +20,7 @@ impl Inner {
     pub(super) fn check_may_open(&self, id: VolumeId, request: &OpenVolume) -> Result<(), Problem> {
         self.check_not_rewinding(id)?;
         if self.suspensions.is_suspended(id) {
-            let name = &decide::find(&self.state, id)?.name;
+            let name = &self.state.volume(id)?.name;
             return Err(problem(
                 ProblemCode::TooFewNodes,
                 format!("volume {name} is being upgraded; retry"),
@@ -28,7 +28,7 @@ impl Inner {
         }
         match request.instance == RESTORE_WRITER {
             true => Ok(()),
-            false => rewind::check_in_use(decide::find(&self.state, id)?, ProblemCode::Fenced),
+            false => rewind::check_in_use(self.state.volume(id)?, ProblemCode::Fenced),
         }
     }
 
@@ -37,7 +37,7 @@ impl Inner {
             return Ok(());
         }
         // Clients of every version retry after this code.
-        let name = &decide::find(&self.state, id)?.name;
+        let name = &self.state.volume(id)?.name;
         Err(problem(ProblemCode::TooFewNodes, format!("volume {name} is being rewound; retry")))
     }
 

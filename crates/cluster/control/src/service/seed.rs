@@ -6,7 +6,7 @@ use registry::{CreateSeeded, Problem, ProblemCode, VolumeInfo};
 use types::VolumeId;
 
 use super::Service;
-use crate::policy::decide::problem;
+use crate::error::problem;
 use crate::policy::{seed, volumes};
 use crate::store::random_id;
 

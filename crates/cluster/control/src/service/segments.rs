@@ -7,7 +7,7 @@ use types::{ClusterId, GroupId, MembershipEpoch, NodeId, SegmentId, VolumeId};
 
 use super::Service;
 use crate::node_client;
-use crate::policy::{decide, replace};
+use crate::policy::{groups, replace};
 use crate::store::state::FormerRecord;
 
 /// Longest wait for a node that is to forget a copy.
@@ -31,7 +31,7 @@ impl Service {
         let mut inner = self.lock();
         for one in confirmed {
             let noted =
-                decide::confirm(&inner.state, id, one.group, &[(one.node, one.incarnation)])
+                groups::confirm(&inner.state, id, one.group, &[(one.node, one.incarnation)])
                     .and_then(|change| inner.commit(change.into_iter().collect()));
             if let Err(problem) = noted {
                 // The node holds it all the same; the retry asks again, which changes nothing there.
@@ -53,7 +53,7 @@ impl Service {
             let instances = inner.instances.values();
             self.gauges.of_volumes.show(&inner.state, &inner.accounts, instances);
             let alive = inner.alive();
-            let missing = decide::unconfirmed(&inner.state).into_iter();
+            let missing = groups::unconfirmed(&inner.state).into_iter();
             let orders =
                 missing.filter(|(volume, _, node)| alive(*node) && inner.is_current(*volume));
             (inner.state.cluster, node_client::orders_for(&inner.state, orders))

@@ -7,8 +7,9 @@ use registry::{MetadataSummary, NodeRegistration, Problem, ProblemCode};
 use types::{COPIES, READ_QUORUM, VolumeId, WRITE_QUORUM};
 
 use super::{HEARD_WITHIN, Inner, Service};
+use crate::error::problem;
 use crate::node_client;
-use crate::policy::decide::{self, problem};
+use crate::policy::groups;
 use crate::policy::staleness;
 use crate::store::state::NodeRecord;
 
@@ -97,8 +98,7 @@ impl Service {
             // Where no node is heard at all, a store that only knows older nodes opens volumes as their version did.
             let trust_older_nodes = is_late && inner.heard.is_empty();
             inner.verify(trust_older_nodes);
-            match decide::find(&inner.state, id).and_then(|volume| inner.verification.check(volume))
-            {
+            match inner.state.volume(id).and_then(|volume| inner.verification.check(volume)) {
                 Ok(()) => return Ok(inner),
                 Err(problem) if is_late || problem.code != ProblemCode::TooFewNodes => {
                     return Err(problem);
@@ -113,7 +113,7 @@ impl Service {
     /// The group may lie on other nodes altogether, and group 0 takes part in every opening.
     pub(super) fn announce_group(&self, id: VolumeId) -> Result<(), Problem> {
         let mut inner = self.lock();
-        let Some(change) = decide::announce_group(&inner.state, id)? else { return Ok(()) };
+        let Some(change) = groups::announce_group(&inner.state, id)? else { return Ok(()) };
         inner.commit(vec![change])?;
         drop(inner);
         self.describe(id)
@@ -122,7 +122,7 @@ impl Service {
     /// Has four members of group 0 store the volume's description as it is now.
     pub(super) fn describe(&self, id: VolumeId) -> Result<(), Problem> {
         let inner = self.lock();
-        let volume = decide::find(&inner.state, id)?;
+        let volume = inner.state.volume(id)?;
         let (cluster, description) =
             (inner.state.cluster, staleness::describe(&inner.state, volume));
         let members = volume.all_groups().take(1).flat_map(|group| &group.members);

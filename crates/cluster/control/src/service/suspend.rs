@@ -10,7 +10,7 @@ use registry::{Problem, ProblemCode, Rewind, Suspend, VolumeInfo};
 use types::VolumeId;
 
 use super::Service;
-use crate::policy::decide::{self, problem};
+use crate::error::problem;
 use crate::policy::rewind;
 
 /// Longer than fencing a volume may take.
@@ -63,7 +63,7 @@ impl Service {
 
     fn begin_suspension(&self, id: VolumeId) -> Result<VolumeInfo, Problem> {
         let mut inner = self.lock_current(id)?;
-        rewind::check_in_use(decide::find(&inner.state, id)?, ProblemCode::Changed)?;
+        rewind::check_in_use(inner.state.volume(id)?, ProblemCode::Changed)?;
         let volume = inner.volume_info(id)?;
         inner.suspensions.0.insert(id, (None, Instant::now()));
         drop(inner);

@@ -10,15 +10,15 @@ use registry::{
 use types::VolumeId;
 
 use super::{Inner, Service};
+use crate::error::problem;
 use crate::health::usage::live_bytes;
-use crate::policy::decide::{self, problem};
-use crate::policy::{endpoints, replace, rewind, volumes};
+use crate::policy::{endpoints, groups, replace, rewind, views, volumes};
 use crate::store::random_id;
 use crate::store::state::GroupRecord;
 
 impl Inner {
     pub(super) fn volume_info(&self, id: VolumeId) -> Result<VolumeInfo, Problem> {
-        decide::find(&self.state, id).map(|volume| decide::volume_info(&self.state, volume))
+        self.state.volume(id).map(|volume| views::volume_info(&self.state, volume))
     }
 
     fn volume_use(&self, id: VolumeId) -> Result<VolumeUse, Problem> {
@@ -27,7 +27,7 @@ impl Inner {
             let named = (id, deleted.name.clone(), true);
             return Ok(self.accounts.of(named, deleted.nodes.iter().copied(), None, seen));
         }
-        let volume = decide::find(&self.state, id)?;
+        let volume = self.state.volume(id)?;
         let members = volume.all_groups().flat_map(GroupRecord::holders);
         let named = (id, volume.name.clone(), false);
         let live = live_bytes(volume, self.instances.values());
@@ -40,7 +40,7 @@ impl Service {
         let inner = self.lock();
         let volumes = inner.state.volumes.values();
         let mut infos: Vec<_> =
-            volumes.map(|volume| decide::volume_info(&inner.state, volume)).collect();
+            volumes.map(|volume| views::volume_info(&inner.state, volume)).collect();
         infos.sort_by(|a, b| a.name.cmp(&b.name));
         infos
     }
@@ -61,7 +61,7 @@ impl Service {
         &self,
         volume: VolumeInfo,
     ) -> Result<WithEngine<VolumeInfo>, Problem> {
-        let engine = decide::find(&self.lock().state, volume.id)?.engine.clone();
+        let engine = self.lock().state.volume(volume.id)?.engine.clone();
         Ok(WithEngine { volume, engine })
     }
 
@@ -73,17 +73,17 @@ impl Service {
         let random =
             random_id().map_err(|error| problem(ProblemCode::Internal, format!("{error:#}")))?;
         let id = self.place(|inner| {
-            decide::create(&inner.state, wish, engine, VolumeId(random), inner.fit())
+            volumes::create(&inner.state, wish, engine, VolumeId(random), inner.fit())
         })?;
-        let is_new = decide::find(&self.lock().state, id)?.groups.is_empty();
+        let is_new = self.lock().state.volume(id)?.groups.is_empty();
         if is_new {
             drop(self.lock_current(id)?);
             self.create_segments(id);
             self.announce_group(id)?;
         }
         let mut inner = self.lock();
-        if decide::find(&inner.state, id)?.groups.is_empty() {
-            let change = decide::join_group(&inner.state, id, None)?;
+        if inner.state.volume(id)?.groups.is_empty() {
+            let change = groups::join_group(&inner.state, id, None)?;
             inner.commit(change.into_iter().collect())?;
             tracing::info!(volume = wish.name, %id, "volume created");
         }
@@ -105,7 +105,7 @@ impl Service {
     ) -> Result<VolumeInfo, Problem> {
         let mut inner = self.lock_current(id)?;
         check(&inner)?;
-        let change = decide::open(&inner.state, id, wish)?;
+        let change = volumes::open(&inner.state, id, wish)?;
         inner.commit(vec![change])?;
         self.gauges.opens.inc();
         inner.heartbeats.opened(id);
@@ -128,7 +128,7 @@ impl Service {
         initialized: bool,
     ) -> Result<VolumeInfo, Problem> {
         let mut inner = self.lock_current(id)?;
-        let change = decide::ready(&inner.state, id, report, initialized)?;
+        let change = volumes::ready(&inner.state, id, report, initialized)?;
         inner.commit(vec![change])?;
         if initialized {
             inner.declared.insert(id, report.epoch);
@@ -139,11 +139,11 @@ impl Service {
 
     pub(crate) fn add_group(&self, id: VolumeId, wish: &AddGroup) -> Result<GroupAdded, Problem> {
         drop(self.lock_current(id)?);
-        self.place(|inner| Ok(((), decide::assign_group(&inner.state, id, wish, inner.fit())?)))?;
+        self.place(|inner| Ok(((), groups::assign_group(&inner.state, id, wish, inner.fit())?)))?;
         self.create_segments(id);
         self.announce_group(id)?;
         let mut inner = self.lock();
-        let change = decide::join_group(&inner.state, id, Some(wish))?;
+        let change = groups::join_group(&inner.state, id, Some(wish))?;
         inner.commit(change.into_iter().collect())?;
         self.gauges.groups_added.inc();
         self.measure(&inner);
@@ -185,7 +185,7 @@ impl Service {
         let open = inner.accounts.open_by(id, inner.instances.values());
         let changes = volumes::delete(&inner.state, id, open, wish.force)?;
         if !changes.is_empty() {
-            let is_scratch = registry::is_temporary(&decide::find(&inner.state, id)?.name);
+            let is_scratch = registry::is_temporary(&inner.state.volume(id)?.name);
             inner.commit(changes)?;
             inner.instances.retain(|_, (beat, _)| !is_scratch || beat.volume != id);
             self.gauges.deletions.inc();
@@ -197,7 +197,7 @@ impl Service {
 
     pub(crate) fn endpoints(&self, id: VolumeId) -> Result<Endpoints, Problem> {
         let inner = self.lock();
-        let volume = decide::find(&inner.state, id)?;
+        let volume = inner.state.volume(id)?;
         rewind::check_in_use(volume, ProblemCode::NotFound)?;
         let declared = inner.declared.get(&id).copied().unwrap_or(0);
         let heard = inner.instances.values().map(|(beat, at)| (beat, at.elapsed()));

@@ -2,11 +2,11 @@
 //! of it (rule C1), and rests on the lead (C19) and on the change before it: one that is late changes nothing.
 
 pub(crate) mod directory;
+pub(crate) mod election;
 mod groups;
+pub(crate) mod membership;
 pub mod meta;
 pub(crate) mod records;
-#[cfg(test)]
-mod split_tests;
 pub(crate) mod state;
 
 use std::cell::OnceCell;
@@ -19,9 +19,8 @@ use registry::{Problem, ProblemCode};
 use serde::Serialize;
 use types::ClusterId;
 
-use crate::leader::election::{LEADER, Seat};
-use crate::policy::decide::problem;
-use crate::policy::releases::needs_new_release;
+use crate::error::problem;
+use crate::store::election::{LEADER, Leadership};
 use crate::store::groups::{Groups, Update};
 use crate::store::meta::{Compare, MetaError, MetaStore, Write};
 use crate::store::state::{Change, State};
@@ -44,7 +43,7 @@ const WRITES_AT_ONCE: usize = 120;
 /// The records, to be changed by the leader of one term.
 pub(crate) struct Store {
     meta: Arc<dyn MetaStore>,
-    seat: Arc<Seat>,
+    leadership: Arc<Leadership>,
     /// The change that was made last.
     last: u64,
     /// Read with everything else, or before the first change.
@@ -109,19 +108,19 @@ fn load_with_groups(meta: &dyn MetaStore) -> anyhow::Result<(State, Groups)> {
 
 impl Store {
     /// The records, made with a new cluster identity when there are none.
-    pub fn open(meta: Arc<dyn MetaStore>, seat: Arc<Seat>) -> anyhow::Result<Store> {
+    pub fn open(meta: Arc<dyn MetaStore>, leadership: Arc<Leadership>) -> anyhow::Result<Store> {
         if owner(&*meta)?.is_none() {
             let cluster = ClusterId(random_id()?).to_string();
             let writes =
                 [Write::put(FORMAT_PATH, FORMAT.to_owned()), Write::put(CLUSTER_PATH, cluster)];
-            let made = meta.write(&[seat.held(), Compare::absent(FORMAT_PATH)], &writes)?;
+            let made = meta.write(&[leadership.held(), Compare::absent(FORMAT_PATH)], &writes)?;
             made.ok_or_else(|| {
                 MetaError::Away("another control process is the leader".to_owned())
             })?;
         }
         let found = meta.read(LAST_PATH)?.records;
         let last = found.get(LAST_PATH).map_or(0, |record| record.revision);
-        Ok(Store { meta, seat, last, groups: OnceCell::new() })
+        Ok(Store { meta, leadership, last, groups: OnceCell::new() })
     }
 
     /// Reads everything.
@@ -138,7 +137,11 @@ impl Store {
 
     /// Replaces every record of storage, and removes the others that are out of date with it. That takes several
     /// steps; until the last, [`Store::load`] refuses the store.
-    pub fn replace(meta: Arc<dyn MetaStore>, seat: Arc<Seat>, state: &State) -> anyhow::Result<()> {
+    pub fn replace(
+        meta: Arc<dyn MetaStore>,
+        leadership: Arc<Leadership>,
+        state: &State,
+    ) -> anyhow::Result<()> {
         let done = |written: Option<u64>| written.context("the leader lease expired");
         let mut begin = vec![
             Write::put(RECOVERING_PATH, String::new()),
@@ -148,8 +151,8 @@ impl Store {
         let found = owner(&*meta)?.map(|_| load_with_groups(&*meta)).transpose()?;
         begin.extend(found.is_none().then(|| Write::put(FORMAT_PATH, FORMAT.to_owned())));
         let (old, groups) = found.unwrap_or_default();
-        let last = done(meta.write(&[seat.held()], &begin)?)?;
-        let mut store = Store { meta, seat, last, groups: OnceCell::from(groups) };
+        let last = done(meta.write(&[leadership.held()], &begin)?)?;
+        let mut store = Store { meta, leadership, last, groups: OnceCell::from(groups) };
         let nodes = state.nodes.values().cloned().map(Change::Node);
         let volumes = state.volumes.values().cloned().map(Change::Volume);
         let deleted = state.deleted.values().cloned().map(Change::Deleted);
@@ -190,17 +193,17 @@ impl Store {
             let message = format!("{reason}; retry in a few seconds");
             problem(ProblemCode::NotLeader, message)
         };
-        if self.seat.is_over() {
+        if self.leadership.is_over() {
             return Err(over("leadership has been lost"));
         }
         match write(self) {
             Ok(Some(_)) => Ok(()),
             Ok(None) => {
-                self.seat.give_up();
+                self.leadership.give_up();
                 Err(over("another control process is the leader"))
             }
             Err(MetaError::Away(reason)) => {
-                self.seat.give_up();
+                self.leadership.give_up();
                 Err(over(&reason))
             }
             Err(MetaError::Refused(error)) => {
@@ -213,7 +216,7 @@ impl Store {
 
     /// One transaction, which rests on the lead and on the one before it.
     fn step(&mut self, mut writes: Vec<Write>) -> Result<Option<u64>, MetaError> {
-        let compares = [self.seat.held(), Compare::written(LAST_PATH, self.last)];
+        let compares = [self.leadership.held(), Compare::written(LAST_PATH, self.last)];
         writes.push(Write::put(LAST_PATH, String::new()));
         let revision = self.meta.write(&compares, &writes)?;
         self.last = revision.unwrap_or(self.last);
@@ -249,7 +252,7 @@ impl Store {
             // Version 0.1 would let an instance write to a secondary region's volume.
             Change::Global(_) => true,
             // It would drop the engine from the record, and place the volume on any node.
-            Change::Volume(volume) => needs_new_release(&volume.engine),
+            Change::Volume(volume) => volume.needs_new_release(),
             Change::Node(_) | Change::Deleted(_) => false,
         };
         if changes.iter().any(is_new_kind) || (groups.is_empty() && !puts.is_empty()) {
@@ -313,11 +316,14 @@ pub(crate) fn random_id() -> anyhow::Result<u128> {
 }
 
 #[cfg(test)]
+mod split_tests;
+
+#[cfg(test)]
 mod tests {
     use std::path::Path;
 
     use super::*;
-    use crate::leader::election::Campaign;
+    use crate::store::election::Campaign;
     use crate::store::meta::embedded::Embedded;
     use crate::store::state::NodeRecord;
 
@@ -341,12 +347,12 @@ mod tests {
         Arc::new(Embedded::open(dir).expect("opened"))
     }
 
-    fn lead(meta: &Arc<dyn MetaStore>) -> (Store, Arc<Seat>) {
-        let Campaign::Won(seat) = Seat::take(meta, "here").expect("answers") else {
+    fn lead(meta: &Arc<dyn MetaStore>) -> (Store, Arc<Leadership>) {
+        let Campaign::Won(leadership) = Leadership::take(meta, "here").expect("answers") else {
             panic!("another leads");
         };
-        let seat = Arc::new(seat);
-        (Store::open(Arc::clone(meta), Arc::clone(&seat)).expect("opened"), seat)
+        let leadership = Arc::new(leadership);
+        (Store::open(Arc::clone(meta), Arc::clone(&leadership)).expect("opened"), leadership)
     }
 
     #[test]
@@ -370,17 +376,17 @@ mod tests {
     fn a_leader_that_was_deposed_changes_nothing() {
         let dir = tempfile::tempdir().expect("a directory");
         let meta = embedded(dir.path());
-        let (mut old, seat) = lead(&meta);
+        let (mut old, leadership) = lead(&meta);
         assert!(
-            matches!(Seat::take(&meta, "there"), Ok(Campaign::Lost(other)) if other.address == "here")
+            matches!(Leadership::take(&meta, "there"), Ok(Campaign::Lost(other)) if other.address == "here")
         );
         // Its lease ends while it knows nothing of it.
-        meta.revoke(seat.lease).expect("ended");
+        meta.revoke(leadership.lease).expect("ended");
         let (mut new, _) = lead(&meta);
-        assert!(seat.is_sure());
+        assert!(leadership.is_sure());
         let refused = old.commit(&[node("a1")]).expect_err("deposed");
         assert_eq!(refused.code, ProblemCode::NotLeader);
-        assert!(seat.is_over());
+        assert!(leadership.is_over());
         assert!(new.load().expect("read").nodes.is_empty());
         new.commit(&[node("a1")]).expect("it leads");
     }

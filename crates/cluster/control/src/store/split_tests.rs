@@ -10,7 +10,7 @@ use super::meta::embedded::Embedded;
 use super::meta::{Lease, Snapshot};
 use super::state::{DeletedRecord, GroupRecord, MemberRecord, VolumeRecord};
 use super::*;
-use crate::leader::election::Campaign;
+use crate::store::election::Campaign;
 
 const ID: VolumeId = VolumeId(7);
 const LARGE: u32 = UNSPLIT_GROUPS_MAX as u32 + 1;
@@ -75,12 +75,14 @@ impl World {
 
     fn lead(limited: &Arc<Limited>) -> Store {
         let meta = Arc::clone(limited) as Arc<dyn MetaStore>;
-        let Ok(Campaign::Won(seat)) = Seat::take(&meta, "here") else { panic!("another leads") };
-        Store::open(meta, Arc::new(seat)).expect("opened")
+        let Ok(Campaign::Won(leadership)) = Leadership::take(&meta, "here") else {
+            panic!("another leads")
+        };
+        Store::open(meta, Arc::new(leadership)).expect("opened")
     }
 
     fn restart(&mut self) {
-        self.store.seat.resign();
+        self.store.leadership.resign();
         self.store = World::lead(&self.limited);
     }
 
@@ -174,7 +176,7 @@ fn a_recovery_replaces_a_split_volume_and_a_missing_group_is_noticed() {
     let mut state = load(&*world.limited).expect("readable");
     state.apply(Change::Volume(volume(LARGE, 2)));
     let meta = Arc::clone(&world.limited) as Arc<dyn MetaStore>;
-    Store::replace(meta, Arc::clone(&world.store.seat), &state).expect("replaced");
+    Store::replace(meta, Arc::clone(&world.store.leadership), &state).expect("replaced");
     assert_eq!((world.stored(), world.format().as_str()), (Some(volume(LARGE, 2)), SPLIT_FORMAT));
 
     world.restart();

@@ -2,12 +2,12 @@
 
 use std::collections::BTreeMap;
 
-use registry::{Duty, EngineVersion, Tombstone, text};
+use registry::{Duty, EngineVersion, Problem, ProblemCode, Tombstone, final_name, text};
 use serde::{Deserialize, Serialize};
 use types::{Az, ClusterId, Incarnation, NodeId, VolumeId};
 
-use crate::policy::roles::Membership;
-use crate::policy::staleness::kept_on_nodes;
+use crate::error::problem;
+use crate::store::membership::Membership;
 
 /// A node that has registered.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -168,6 +168,24 @@ impl VolumeRecord {
         self.announced.max(self.groups.last().map_or(0, |group| group.id + 1))
     }
 
+    /// Refuses a writer of any epoch but the current one.
+    pub fn check_epoch(&self, epoch: u64) -> Result<(), Problem> {
+        if epoch == self.epoch {
+            return Ok(());
+        }
+        let message = format!(
+            "epoch {epoch} of volume {} has ended (the current epoch is {}); this writer is fenced \
+         and must stop",
+            self.name, self.epoch
+        );
+        Err(problem(ProblemCode::Fenced, message))
+    }
+
+    /// Whether Sixfold 0.1.0 would misread this volume: it knows only the default engine and version.
+    pub fn needs_new_release(&self) -> bool {
+        self.engine != EngineVersion::default()
+    }
+
     /// Every group, the pending one last.
     pub fn all_groups(&self) -> impl Iterator<Item = &GroupRecord> {
         self.groups.iter().chain(&self.pending)
@@ -231,6 +249,25 @@ impl State {
         self.volumes.is_empty() && self.deleted.is_empty()
     }
 
+    /// The volume, or the error that says whether it was deleted or never existed.
+    pub fn volume(&self, volume: VolumeId) -> Result<&VolumeRecord, Problem> {
+        self.volumes.get(&volume).ok_or_else(|| match self.deleted.get(&volume) {
+            Some(deleted) => problem(
+                ProblemCode::Deleted,
+                format!(
+                    "volume {} ({volume}) was deleted; this id is never used again",
+                    deleted.name
+                ),
+            ),
+            None => problem(ProblemCode::NotFound, format!("this cluster has no volume {volume}")),
+        })
+    }
+
+    /// The unfinished restores and clones that are to get this name.
+    pub fn unfinished<'a>(&'a self, name: &'a str) -> impl Iterator<Item = &'a VolumeRecord> {
+        self.volumes.values().filter(move |volume| final_name(&volume.name) == Some(name))
+    }
+
     /// Whether a change concerns others: a node's log that goes on does not, nor does a region's RPO.
     pub fn is_news(&self, change: &Change) -> bool {
         match change {
@@ -240,8 +277,8 @@ impl State {
                 known.as_ref() != Some(node)
             }
             Change::Global(record) => {
-                self.globals.get(&record.config.id).map(kept_on_nodes)
-                    != Some(kept_on_nodes(record))
+                self.globals.get(&record.config.id).map(Membership::kept_on_nodes)
+                    != Some(record.kept_on_nodes())
             }
             Change::Volume(_) | Change::Deleted(_) => true,
         }

@@ -10,7 +10,7 @@ use types::Az;
 
 use super::validate::{self, require};
 use super::{Fleet, requests};
-use crate::policy::decide::problem;
+use crate::error::problem;
 use crate::policy::staleness;
 
 /// Refuses a registration that is malformed, is meant for another installation or host, or knows more than the store.

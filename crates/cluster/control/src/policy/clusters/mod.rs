@@ -11,8 +11,6 @@ mod placement;
 pub(crate) mod progress;
 pub(crate) mod requests;
 pub(crate) mod status;
-#[cfg(test)]
-mod tests;
 mod validate;
 pub(crate) mod waiting;
 
@@ -26,7 +24,7 @@ use registry::{
 
 use crate::health::usage::Heard;
 use crate::policy::global;
-use crate::policy::roles::Membership;
+use crate::store::membership::Membership;
 use crate::store::records::Records;
 use crate::store::state::{State, VolumeRecord};
 
@@ -172,3 +170,6 @@ fn is_master_pending(cluster: &DbCluster) -> bool {
 fn lacks_master(cluster: &DbCluster) -> bool {
     is_master_pending(cluster) && cluster.master_applied == 0 && !cluster.external
 }
+
+#[cfg(test)]
+mod tests;

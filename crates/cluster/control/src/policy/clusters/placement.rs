@@ -10,7 +10,7 @@ use registry::{
 
 use super::Fleet;
 use super::validate::{invalid, shown};
-use crate::policy::decide::problem;
+use crate::error::problem;
 
 /// Longest name of a daemon.
 const PROCESS_BYTES_MAX: usize = 15;

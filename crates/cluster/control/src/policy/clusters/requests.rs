@@ -12,7 +12,7 @@ use registry::{
 use super::Fleet;
 use super::placement::Place;
 use super::validate::{self, invalid, require, shown};
-use crate::policy::decide::problem;
+use crate::error::problem;
 use crate::policy::global::check_independent;
 use crate::policy::volumes::check_engine;
 

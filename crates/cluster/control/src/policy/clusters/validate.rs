@@ -2,7 +2,7 @@
 
 use registry::{DbCluster, Parameters, Problem, ProblemCode, WriteForwarding, is_resource_name};
 
-use crate::policy::decide::problem;
+use crate::error::problem;
 
 /// A writer and fifteen replicas.
 const INSTANCES_MAX: usize = 16;

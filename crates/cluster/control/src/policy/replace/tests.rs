@@ -4,7 +4,7 @@ use types::ClusterId;
 
 use super::*;
 use crate::fixtures::{self, VOLUME, group, node};
-use crate::policy::decide;
+use crate::policy::{groups, views};
 
 fn name(text: &str) -> NodeId {
     text.parse().expect("valid")
@@ -154,7 +154,7 @@ fn who_joins_copies_and_who_was_there_from_the_beginning_does_not() {
     let mut state = state();
     planned(&mut state, &but(Health::Lost, &["a1"]));
     let fresh = |node: &str| {
-        let segments = decide::segments(&state, name(node));
+        let segments = views::segments(&state, name(node));
         segments.iter().map(|place| place.fresh).collect::<Vec<_>>()
     };
     assert_eq!((fresh("a3"), fresh("a2"), fresh("b3")), (vec![false], vec![true], vec![]));
@@ -338,11 +338,11 @@ fn a_group_whose_nodes_are_lost_before_its_first_use_gets_others_and_joins() {
     assert_eq!(plan(&state, &but(Health::Silent, &["a1", "b1", "c1"])), []);
     let changes = plan(&state, &but(Health::Lost, &["a1", "b1", "c1"]));
     take(&mut state, changes);
-    assert!(decide::segments(&state, name("a3"))[0].fresh, "there is nothing to copy");
+    assert!(views::segments(&state, name("a3"))[0].fresh, "there is nothing to copy");
     let living = ["a2", "a3", "b2", "b3", "c2"].map(|text| (name(text), node(text).incarnation));
-    let confirmed = decide::confirm(&state, VOLUME, 0, &living).expect("it is there");
+    let confirmed = groups::confirm(&state, VOLUME, 0, &living).expect("it is there");
     take(&mut state, confirmed);
-    let joined = decide::join_group(&state, VOLUME, None).expect("five hold it");
+    let joined = groups::join_group(&state, VOLUME, None).expect("five hold it");
     take(&mut state, joined);
     assert_eq!(shown(&state), "5 a3 a2 b3 b2 c1 c2: a1 b1");
 }

@@ -13,13 +13,12 @@ use std::time::{Duration, Instant};
 use registry::{FOLLOWER, InstanceRole, Order, Problem, ProblemCode, RegionState};
 use types::{Lsn, VolumeId};
 
-pub(crate) use view::GlobalGauges;
-
 use super::{Inner, Service};
-use crate::policy::decide::problem;
+use crate::error::problem;
 use crate::policy::failover::{self, Step};
 use crate::policy::global;
-use crate::policy::roles::{Facts, Membership, Next, Peer, Phase};
+use crate::policy::roles::{Facts, Next, Peer};
+use crate::store::membership::{Membership, Phase};
 use crate::store::random_id;
 use crate::store::state::VolumeRecord;
 
@@ -250,7 +249,7 @@ impl Service {
             self.advance_global(&mut inner, &id);
             inner.send_requests(&id);
         }
-        self.gauges.of_globals.show(&inner);
+        self.gauges.of_globals.show(global::active(&inner.state).map(|record| inner.view(record)));
     }
 
     fn advance_global(&self, inner: &mut Inner, id: &str) {

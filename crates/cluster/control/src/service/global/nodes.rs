@@ -9,10 +9,10 @@ use registry::{
     VolumeInfo,
 };
 
-use crate::policy::decide::{self, problem};
+use crate::error::problem;
 use crate::policy::global;
-use crate::policy::roles::{Membership, Phase};
 use crate::service::{Inner, Service};
+use crate::store::membership::{Membership, Phase};
 
 /// Between a node's heartbeats: while a role changes, while it has a task, and otherwise.
 const HURRIED_MS: u64 = 20;
@@ -169,7 +169,7 @@ impl Service {
             FollowerAction::Seeded { epoch } => {
                 let mut inner = self.lock_current(id)?;
                 let record = inner.check_follower(request)?;
-                decide::check_epoch(decide::find(&inner.state, id)?, *epoch)?;
+                inner.state.volume(id)?.check_epoch(*epoch)?;
                 let changes = global::seeded(&inner.state, &record)?;
                 inner.commit_global(&record.config.id, changes)?;
                 tracing::info!(global = record.config.name, "seeding complete");

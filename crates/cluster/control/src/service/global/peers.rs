@@ -7,11 +7,12 @@ use registry::{CheckRegion, GlobalConfig, Problem, ProblemCode, Region, RegionSy
 use types::VolumeId;
 
 use super::new_id;
+use crate::error::problem;
 use crate::health::regions::Contact;
-use crate::policy::decide::problem;
 use crate::policy::global;
-use crate::policy::roles::{Membership, Phase, check_config};
+use crate::policy::roles::check_config;
 use crate::service::{Inner, Service};
+use crate::store::membership::{Membership, Phase};
 use crate::store::state::{Change, VolumeRecord};
 
 /// Between two requests to a region while nothing changes, and while commits depend on its answers.

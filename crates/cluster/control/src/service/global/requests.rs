@@ -9,10 +9,11 @@ use registry::{
 use types::Lsn;
 
 use super::new_name;
-use crate::policy::decide::{self, problem};
+use crate::error::problem;
 use crate::policy::global;
-use crate::policy::roles::{Membership, Phase};
+use crate::policy::volumes;
 use crate::service::{Inner, Service};
+use crate::store::membership::{Membership, Phase};
 
 /// A region that is about to be ready, as just after another operation, is waited for this long.
 const READY_WITHIN: Duration = Duration::from_secs(5);
@@ -32,9 +33,9 @@ fn find(inner: &Inner, name: &str) -> Result<Membership, Problem> {
 impl Service {
     pub(crate) fn create_global(&self, request: &CreateGlobal) -> Result<GlobalView, Problem> {
         let CreateGlobal { name, volume, region, .. } = request;
-        decide::check_name(name)
+        volumes::check_name(name)
             .map_err(|why| invalid(why.message.replace("volume name", "global database name")))?;
-        decide::check_name(volume)?;
+        volumes::check_name(volume)?;
         registry::check_region_name(region).map_err(invalid)?;
         let control = input::address::parse_servers(&request.control).map_err(invalid)?;
         let found = self.volumes().into_iter().find(|of| of.name == *volume).ok_or_else(|| {
@@ -67,7 +68,7 @@ impl Service {
         let config = GlobalConfig {
             id: new_name()?,
             name: name.clone(),
-            engine: decide::find(&inner.state, found.id)?.engine.clone(),
+            engine: inner.state.volume(found.id)?.engine.clone(),
             group_bytes: found.group_bytes,
             limit_bytes: found.limit_bytes,
             revision: 0,

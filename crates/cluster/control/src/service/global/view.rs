@@ -1,25 +1,17 @@
-//! This region's report, its view of all regions, and both as metrics.
+//! This region's report, and its view of all regions.
 
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
-use std::sync::{Arc, Mutex, PoisonError};
-use std::time::{Duration, Instant};
 
-use prometheus_client::metrics::family::Family;
-use prometheus_client::metrics::gauge::Gauge;
 use registry::{
     Endpoints, GlobalView, InstanceRole, Region, RegionRole, RegionState, RegionStatus,
     RegionWriter, ServerAt,
 };
-use telemetry::Metrics;
 use types::VolumeId;
 
 use crate::health::regions::age_ms;
-use crate::policy::roles::{Membership, Phase};
 use crate::policy::{endpoints, global};
 use crate::service::{Inner, Service};
-
-/// Between two updates of the metrics.
-const SHOW_EVERY: Duration = Duration::from_millis(250);
+use crate::store::membership::{Membership, Phase};
 
 /// Why a primary that has restarted does not write yet.
 pub(super) fn waiting(record: &Membership) -> String {
@@ -162,83 +154,5 @@ impl Service {
         let inner = self.lock();
         let kept = |record: &&Membership| record.kept.iter().any(|kept| kept.id == volume);
         inner.state.globals.values().find(kept).map(|record| record.own.volume.clone())
-    }
-}
-
-type Labels = [(&'static str, String); 2];
-/// A metric's name, help and value.
-type Measure = (&'static str, &'static str, fn(&GlobalView, &RegionStatus) -> i64);
-
-fn or_unknown(value: Option<u64>) -> i64 {
-    value.map_or(-1, u64::cast_signed)
-}
-
-const MEASURES: [Measure; 7] = [
-    ("global_primary", "1 for the primary region of a global database", |view, of| {
-        (view.config.primary() == of.name).into()
-    }),
-    ("global_term", "The term that a region is in", |_, of| of.term.cast_signed()),
-    ("global_reachable", "1 if the region's control plane answers this one", |_, of| {
-        of.is_reachable().into()
-    }),
-    ("global_conflict", "1 if the region follows a conflicting failover", |_, of| {
-        of.conflict.into()
-    }),
-    (
-        "global_rpo_milliseconds",
-        "Every commit older than this is durable in the secondary region; -1 if unknown",
-        |_, of| or_unknown(of.rpo_ms),
-    ),
-    (
-        "global_lag_milliseconds",
-        "Time until durable log is durable in the secondary region too; -1 if unknown",
-        |_, of| or_unknown(of.lag_ms),
-    ),
-    ("global_lag_bytes", "Log that the secondary region lacks; -1 if unknown", |_, of| {
-        or_unknown(of.lag_bytes)
-    }),
-];
-
-/// Gauges by global database and region. Clones share.
-#[derive(Clone)]
-pub(crate) struct GlobalGauges {
-    families: Vec<Family<Labels, Gauge>>,
-    /// The labels that are shown, and since when.
-    shown: Arc<Mutex<(Vec<Labels>, Instant)>>,
-}
-
-impl GlobalGauges {
-    pub(crate) fn new(metrics: &Metrics) -> GlobalGauges {
-        let family = |(name, help, _): &Measure| {
-            let family = Family::<Labels, Gauge>::default();
-            metrics.register(|registry| registry.register(*name, *help, family.clone()));
-            family
-        };
-        let shown = Arc::new(Mutex::new((Vec::new(), Instant::now())));
-        GlobalGauges { families: MEASURES.iter().map(family).collect(), shown }
-    }
-
-    pub(super) fn show(&self, inner: &Inner) {
-        let (before, at) = &mut *self.shown.lock().unwrap_or_else(PoisonError::into_inner);
-        if at.elapsed() < SHOW_EVERY {
-            return;
-        }
-        let mut now = Vec::new();
-        for view in global::active(&inner.state).map(|record| inner.view(record)) {
-            for status in &view.regions {
-                let labels =
-                    [("global", view.config.name.clone()), ("region", status.name.clone())];
-                for (family, (.., value)) in self.families.iter().zip(MEASURES) {
-                    family.get_or_create(&labels).set(value(&view, status));
-                }
-                now.push(labels);
-            }
-        }
-        for gone in before.iter().filter(|labels| !now.contains(labels)) {
-            for family in &self.families {
-                family.remove(gone);
-            }
-        }
-        (*before, *at) = (now, Instant::now());
     }
 }

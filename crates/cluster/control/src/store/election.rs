@@ -14,8 +14,8 @@ const LEASE_LASTS: Duration = Duration::from_secs(3);
 /// How often it renews its lease.
 pub(crate) const RENEW_EVERY: Duration = Duration::from_secs(1);
 
-/// The lead, held in one term.
-pub(crate) struct Seat {
+/// The leader's lease, held for one term.
+pub(crate) struct Leadership {
     meta: Arc<dyn MetaStore>,
     pub lease: Lease,
     /// The change that wrote the record.
@@ -26,7 +26,7 @@ pub(crate) struct Seat {
 
 /// How a campaign ends.
 pub(crate) enum Campaign {
-    Won(Seat),
+    Won(Leadership),
     Lost(Incumbent),
 }
 
@@ -36,7 +36,7 @@ pub(crate) struct Incumbent {
     pub revision: u64,
 }
 
-impl Seat {
+impl Leadership {
     /// Takes the lead if nobody has it.
     pub fn take(meta: &Arc<dyn MetaStore>, address: &str) -> Result<Campaign, MetaError> {
         let found = meta.read(LEADER)?;
@@ -50,7 +50,7 @@ impl Seat {
         match meta.write(&[Compare::absent(LEADER)], &writes)? {
             Some(revision) => {
                 let (meta, sure) = (Arc::clone(meta), Mutex::new(Some(asked)));
-                Ok(Campaign::Won(Seat { meta, lease, revision, sure }))
+                Ok(Campaign::Won(Leadership { meta, lease, revision, sure }))
             }
             None => {
                 // Another was quicker; the next campaign finds it.

@@ -12,12 +12,12 @@ use anyhow::Context as _;
 
 use crate::http::api;
 use crate::http::redirect::{Answers, Front};
-use crate::leader::election::{Campaign, LEADER, RENEW_EVERY, Seat};
 use crate::metrics::Gauges;
 use crate::node_client::Nodes;
 use crate::policy::idle_repair::Caretaker;
 use crate::service::{Patience, Service};
 use crate::store::directory::Home;
+use crate::store::election::{Campaign, LEADER, Leadership, RENEW_EVERY};
 use crate::store::meta::{MetaError, MetaStore};
 use crate::store::{self, Store};
 
@@ -44,7 +44,7 @@ pub(crate) struct Candidate {
 }
 
 struct Term {
-    seat: Arc<Seat>,
+    leadership: Arc<Leadership>,
     service: Arc<Service>,
 }
 
@@ -72,13 +72,13 @@ impl Candidate {
     fn campaign(&self) -> Result<Standing, MetaError> {
         let found = store::owner(&*self.meta)?;
         self.home.check(found, &self.meta.place()).map_err(MetaError::Refused)?;
-        match Seat::take(&self.meta, &self.address)? {
-            Campaign::Won(seat) => {
-                let seat = Arc::new(seat);
+        match Leadership::take(&self.meta, &self.address)? {
+            Campaign::Won(leadership) => {
+                let leadership = Arc::new(leadership);
                 // Reading a large store takes seconds.
-                let begun = seat.while_renewing(|| self.begin(Arc::clone(&seat)));
+                let begun = leadership.while_renewing(|| self.begin(Arc::clone(&leadership)));
                 if begun.is_err() {
-                    seat.resign();
+                    leadership.resign();
                 }
                 let failed =
                     |error: anyhow::Error| error.downcast().unwrap_or_else(MetaError::Refused);
@@ -96,8 +96,8 @@ impl Candidate {
         }
     }
 
-    fn begin(&self, seat: Arc<Seat>) -> anyhow::Result<Term> {
-        let store = Store::open(Arc::clone(&self.meta), Arc::clone(&seat))?;
+    fn begin(&self, leadership: Arc<Leadership>) -> anyhow::Result<Term> {
+        let store = Store::open(Arc::clone(&self.meta), Arc::clone(&leadership))?;
         let (nodes, caretaker) = (Arc::clone(&self.nodes), self.caretaker.clone());
         let gauges = self.gauges.clone();
         let mut service = Service::new(store, nodes, caretaker, gauges, self.patience)?;
@@ -105,10 +105,10 @@ impl Candidate {
         let service = Arc::new(service);
         self.home.belong_to(service.cluster())?;
         service.start_threads()?;
-        self.front.set(Answers::Api(api::routes(Arc::clone(&service)), Arc::clone(&seat)));
+        self.front.set(Answers::Api(api::routes(Arc::clone(&service)), Arc::clone(&leadership)));
         self.gauges.leading.set(1);
         tracing::info!(address = self.address, cluster = %service.cluster(), "elected control-plane leader");
-        Ok(Term { seat, service })
+        Ok(Term { leadership, service })
     }
 
     /// Tells why there is no leader as far as is known here; that is waited out.
@@ -123,12 +123,12 @@ impl Candidate {
     fn lead(&self, term: &Term, stopped: &Receiver<()>) -> End {
         let (mut answers, mut heard) = (true, Instant::now());
         while stopped.recv_timeout(RENEW_EVERY) == Err(RecvTimeoutError::Timeout) {
-            let renewed = term.seat.renew();
+            let renewed = term.leadership.renew();
             if let (Err(error), true) = (&renewed, answers) {
                 tracing::warn!(%error, "cannot renew the leader lease; retrying");
             }
             answers = renewed.is_ok();
-            if term.seat.is_over() {
+            if term.leadership.is_over() {
                 tracing::warn!("lost control-plane leadership");
                 return End::Lost;
             }
@@ -158,7 +158,7 @@ impl Candidate {
                         term.service.stop();
                     }
                     // Whatever is still at work for this term can change nothing any more.
-                    term.seat.resign();
+                    term.leadership.resign();
                     match end {
                         End::Stopped => return,
                         End::Lost => {}
@@ -225,7 +225,8 @@ mod tests {
     use telemetry::Metrics;
 
     use super::*;
-    use crate::fixtures::{Willing, registration};
+    use crate::fixtures::registration;
+    use crate::node_client::fake::FakeNodes;
     use crate::store::meta::embedded::Embedded;
 
     const PATIENCE: Patience =
@@ -249,7 +250,7 @@ mod tests {
             meta: Arc::clone(&meta),
             home: Home::of_cluster(dirs[usize::from(address == "other")].path()).expect("new"),
             address: address.to_owned(),
-            nodes: Arc::new(Willing),
+            nodes: Arc::new(FakeNodes),
             caretaker: None,
             backup: None,
             gauges: gauges.clone(),
@@ -270,7 +271,7 @@ mod tests {
             term.service.register(&registration(node, None), None).expect("a new node");
         }
         term.service.stop();
-        term.seat.resign();
+        term.leadership.resign();
 
         // Nodes that hold nothing may have been switched off.
         let Ok(Standing::Leads(term)) = one.campaign() else { panic!("it is the only one") };
@@ -280,7 +281,7 @@ mod tests {
         }
         assert!(hears_most(&term));
         term.service.stop();
-        term.seat.resign();
+        term.leadership.resign();
 
         let _one = Terms::start(one).expect("it leads");
         assert_eq!(leader(&meta).as_deref(), Some("one"));

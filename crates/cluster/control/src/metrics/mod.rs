@@ -1,9 +1,12 @@
 //! What the leader tells in metrics. Made once a process; every term goes on with them.
 
+mod global;
+
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::gauge::Gauge;
 use telemetry::Metrics;
 
+use self::global::GlobalGauges;
 use crate::health::usage::VolumeGauges;
 
 /// Clones share.
@@ -23,7 +26,7 @@ pub(crate) struct Gauges {
     pub deletions: Counter,
     pub refusals: Counter,
     pub of_volumes: VolumeGauges,
-    pub of_globals: crate::service::GlobalGauges,
+    pub of_globals: GlobalGauges,
 }
 
 impl Gauges {
@@ -59,7 +62,7 @@ impl Gauges {
             deletions: metrics.counter("control_deletions", "Volumes deleted"),
             refusals: metrics.counter("control_refusals", "Requests refused"),
             of_volumes: VolumeGauges::new(metrics),
-            of_globals: crate::service::GlobalGauges::new(metrics),
+            of_globals: GlobalGauges::new(metrics),
         }
     }
 }
