@@ -2,46 +2,16 @@
 //!
 //! A source that fails or gives a wrong key changes nothing: the node goes on with the keys that it has.
 
-use std::sync::{Mutex, PoisonError};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use encryption::{KeyId, KeySource};
-use registry::NodeEncryption;
-use segstore::{Store, StoreError};
+use encryption::KeySource;
+use segstore::StoreError;
 
 use crate::shared::Shared;
+use crate::shared::key_status::report;
 
 const INTERVAL: Duration = Duration::from_secs(1);
-
-/// What heartbeats say about encryption. It is a copy, because they must not wait for the disk.
-pub(crate) struct Reported(Mutex<NodeEncryption>);
-
-impl Reported {
-    pub(crate) fn of(store: &Store) -> Reported {
-        Reported(Mutex::new(report(store)))
-    }
-
-    pub(crate) fn get(&self) -> NodeEncryption {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
-    }
-
-    fn set(&self, report: NodeEncryption) {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = report;
-    }
-}
-
-/// The report of a disk that these master keys open.
-pub(crate) fn report_of(ids: &[KeyId]) -> NodeEncryption {
-    let master_keys = ids.iter().map(KeyId::to_string).collect();
-    NodeEncryption { master_keys, has_unencrypted_files: false }
-}
-
-fn report(store: &Store) -> NodeEncryption {
-    let found = store.encryption();
-    let has_unencrypted_files = !found.master_keys.is_empty() && found.unencrypted_bytes > 0;
-    NodeEncryption { has_unencrypted_files, ..report_of(&found.master_keys) }
-}
 
 /// Runs until the node stops, or its disk fails.
 pub(crate) fn run(shared: &Shared, source: &KeySource) -> Result<(), StoreError> {

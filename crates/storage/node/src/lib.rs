@@ -19,6 +19,7 @@ mod net;
 mod node;
 mod read;
 mod repair;
+mod requester;
 mod run;
 mod seed;
 mod shared;

@@ -23,8 +23,9 @@ use crate::metrics::NodeMetrics;
 use crate::net::channels::{self, Mail, Post};
 use crate::net::connections::Lines;
 use crate::read::event_loop::Reader;
+use crate::read::fetch;
 use crate::repair::{check, scrub, segment_copy};
-use crate::seed::requests::Seeding;
+use crate::seed::state::Seeding;
 use crate::seed::{download, worker};
 use crate::shared::Shared;
 use crate::start::{self, Addresses, Started};
@@ -201,10 +202,10 @@ impl Node {
         let (sender, jobs) = worker::jobs();
         let (with, mailbox) = (Arc::clone(shared), post.clone());
         self.spawn_detached("seed", move || worker::run(&with, &mailbox, &jobs))?;
-        for at in 0..download::FETCHERS {
+        for at in 0..fetch::FETCHERS {
             let (with, mailbox) = (Arc::clone(shared), post.clone());
             let name = format!("fetch-{at}");
-            self.spawn_detached(&name, move || download::serve_reads(&with, &mailbox))?;
+            self.spawn_detached(&name, move || fetch::serve_reads(&with, &mailbox))?;
         }
         let with = Arc::clone(shared);
         self.spawn_detached("download", move || download::run(&with))?;

@@ -21,8 +21,8 @@ use wire::SegmentSpec;
 
 use crate::config::NodeConfig;
 use crate::heartbeat::{INTERVAL, report_failure};
-use crate::keys;
 use crate::metadata::Metadata;
+use crate::shared::key_status;
 
 const ASK_AGAIN: Duration = Duration::from_millis(300);
 /// A new store takes the room of so many log files: one in use, one ready for when it is full, and
@@ -69,7 +69,7 @@ pub(crate) fn start(
         segstore::check_master_keys(disk.as_ref(), &config.data_dir, identity, masters)?;
     }
     let ids = masters.map(MasterKeys::ids).unwrap_or_default();
-    let encryption = found.is_none().then(|| keys::report_of(&ids));
+    let encryption = found.is_none().then(|| key_status::report_of(&ids));
     let incarnation = found.map_or_else(new_incarnation, |found| Ok(found.incarnation))?;
     let registration = NodeRegistration {
         name: config.name,

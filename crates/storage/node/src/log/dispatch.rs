@@ -17,13 +17,13 @@ use wire::{Message, Peer, Refusal, SegmentSpec};
 
 use crate::log::event_loop::LogLoop;
 use crate::metadata;
-use crate::net::channels::{Asker, LOG_LOOP, Mail};
-use crate::net::connections::LineId;
+use crate::net::channels::{LOG_LOOP, Mail};
 use crate::read::handlers;
+use crate::requester::{ConnectionId, Requester};
 
 impl LogLoop {
     /// Handles what one line said in this turn.
-    pub(crate) fn take_all(&mut self, line: LineId, messages: Vec<(u64, Message)>) {
+    pub(crate) fn take_all(&mut self, line: ConnectionId, messages: Vec<(u64, Message)>) {
         if let Some(peer) = self.peers.of_line(line) {
             for (request, message) in messages {
                 self.take_answer(peer, request, message);
@@ -36,12 +36,12 @@ impl LogLoop {
         }
         self.log_lines.insert(line);
         for (request, message) in messages {
-            self.take(Asker { at: LOG_LOOP, line, request }, message);
+            self.take(Requester { at: LOG_LOOP, line, request }, message);
         }
     }
 
     /// Gives a line that begins with a read to a reader loop, for good.
-    fn hand_over(&mut self, line: LineId, messages: Vec<(u64, Message)>) {
+    fn hand_over(&mut self, line: ConnectionId, messages: Vec<(u64, Message)>) {
         let Some(connection) = self.lines.remove(line) else { return };
         self.shared.metrics.connections.dec();
         let connection = Box::new(connection);
@@ -52,7 +52,7 @@ impl LogLoop {
     }
 
     /// Handles one request.
-    pub(crate) fn take(&mut self, from: Asker, message: Message) {
+    pub(crate) fn take(&mut self, from: Requester, message: Message) {
         if matches!(message, Message::AskManifest { .. } | Message::AskFile { .. }) {
             let own = "files are read on a connection that begins with AskManifest".to_owned();
             return self.refuse(from, Refusal::Malformed(own));
@@ -95,7 +95,7 @@ impl LogLoop {
         }
     }
 
-    fn take_for_segment(&mut self, from: Asker, message: Message) {
+    fn take_for_segment(&mut self, from: Requester, message: Message) {
         let late = matches!(message, Message::Adopt { .. });
         let number = self.asks.number(from, late);
         let input = match message {
@@ -146,7 +146,7 @@ impl LogLoop {
     }
 
     /// Counts a batch with so many bytes of records, and stops reading from its writer if the node is behind.
-    fn note_batch(&mut self, from: Asker, header: &wire::BatchHeader, bytes: usize) {
+    fn note_batch(&mut self, from: Requester, header: &wire::BatchHeader, bytes: usize) {
         self.shared.metrics.batches.inc();
         self.shared.metrics.batch_bytes.inc_by(bytes as u64);
         if let Some(held) = self.segments.get_mut(&header.segment) {
@@ -166,7 +166,7 @@ impl LogLoop {
     }
 
     /// Notes that a writer lives.
-    fn hear(&self, from: Asker, segment: SegmentId, epoch: Option<Epoch>) {
+    fn hear(&self, from: Requester, segment: SegmentId, epoch: Option<Epoch>) {
         let (writers, now) = (&self.shared.writers, Instant::now());
         match epoch {
             _ if from.at != LOG_LOOP => {}
@@ -175,7 +175,7 @@ impl LogLoop {
         }
     }
 
-    fn refuse(&mut self, to: Asker, refusal: Refusal) {
+    fn refuse(&mut self, to: Requester, refusal: Refusal) {
         self.shared.metrics.refusals.inc();
         self.answer(to, &Message::Refused(refusal));
     }
@@ -232,7 +232,7 @@ impl LogLoop {
         self.shared.note_assigned(met);
     }
 
-    fn create(&mut self, from: Asker, spec: SegmentSpec) {
+    fn create(&mut self, from: Requester, spec: SegmentSpec) {
         match self.hold_as_told(spec) {
             Ok(()) => self.answer(from, &Message::Done),
             Err(refusal) => self.refuse(from, refusal),
@@ -309,7 +309,7 @@ impl LogLoop {
     }
 
     /// Another node has the place, by this member set.
-    fn drop_segment(&mut self, from: Asker, id: SegmentId, by: MembershipEpoch) {
+    fn drop_segment(&mut self, from: Requester, id: SegmentId, by: MembershipEpoch) {
         self.given_away.note(id, by);
         if self.copy_since(id).is_some_and(|held| held < by) {
             self.forget(id);

@@ -28,14 +28,15 @@ use crate::log::fairness::Turns;
 use crate::log::tombstones::GivenAway;
 use crate::log::write_buffer::Unwritten;
 use crate::metrics::SegmentGauges;
-use crate::net::channels::{Asker, ChainJob, LOG_LOOP, Mail, Post};
-use crate::net::connections::{LineId, Lines};
+use crate::net::channels::{ChainJob, LOG_LOOP, Mail, Post};
+use crate::net::connections::Lines;
 use crate::net::peers::Peers;
 use crate::net::requests::Asks;
 use crate::repair::gossip::Pace;
 use crate::repair::lagging::Lagging;
 use crate::repair::segment_copy::{Hydrator, Order};
-use crate::seed::requests::Seeding;
+use crate::requester::{ConnectionId, Requester};
+use crate::seed::state::Seeding;
 use crate::shared::Shared;
 
 /// A writer that spoke less than this ago will do so again.
@@ -116,25 +117,25 @@ pub(crate) struct LogLoop {
     /// Inputs still to be handled in this turn.
     pub(crate) inputs: VecDeque<(SegmentId, Input)>,
     /// Lines that have spoken of the log, and stay here.
-    pub(crate) log_lines: BTreeSet<LineId>,
+    pub(crate) log_lines: BTreeSet<ConnectionId>,
     /// Volumes that were deleted, as far as this life of the process has heard.
     pub(crate) deleted: BTreeSet<VolumeId>,
     pub(crate) turns: Turns,
     pub(crate) given_away: GivenAway,
     pub(crate) seeding: Seeding,
     /// Who waits for a segment to have left the disk.
-    pub(crate) forgetting: BTreeMap<SegmentId, Vec<Asker>>,
+    pub(crate) forgetting: BTreeMap<SegmentId, Vec<Requester>>,
     listener: TcpListener,
     mail: Receiver<Mail>,
     hydrator: Hydrator,
-    lines_made: LineId,
+    lines_made: ConnectionId,
     pub(crate) unwritten: Unwritten,
     /// When to look again whether background work keeps up, and whether it did not.
     look: Instant,
     pub(crate) outrun: bool,
     hold: bool,
-    replies: Vec<(Asker, Message)>,
-    acks: BTreeMap<(usize, LineId, SegmentId), usize>,
+    replies: Vec<(Requester, Message)>,
+    acks: BTreeMap<(usize, ConnectionId, SegmentId), usize>,
     touched: BTreeSet<SegmentId>,
 }
 
@@ -279,7 +280,7 @@ impl LogLoop {
         }
     }
 
-    fn fresh_line(&mut self) -> LineId {
+    fn fresh_line(&mut self) -> ConnectionId {
         self.lines_made += 1;
         self.lines_made
     }
@@ -543,7 +544,7 @@ impl LogLoop {
     }
 
     /// Sends an answer where its asker is.
-    pub(crate) fn answer(&mut self, to: Asker, message: &Message) {
+    pub(crate) fn answer(&mut self, to: Requester, message: &Message) {
         if to.at == LOG_LOOP {
             self.lines.send(to.line, to.request, message);
             return;
@@ -555,11 +556,11 @@ impl LogLoop {
     }
 
     /// The reader loop that serves a line's questions.
-    pub(crate) fn reader_of(&self, line: LineId) -> usize {
+    pub(crate) fn reader_of(&self, line: ConnectionId) -> usize {
         1 + usize::try_from(line).unwrap_or(0) % (self.post.loops() - 1)
     }
 
-    fn ended(&mut self, ended: Vec<(LineId, LinkError)>) {
+    fn ended(&mut self, ended: Vec<(ConnectionId, LinkError)>) {
         for (line, error) in ended {
             match &error {
                 _ if self.peers.of_line(line).is_some() => {
@@ -575,7 +576,7 @@ impl LogLoop {
         }
     }
 
-    fn line_ended(&mut self, line: LineId) {
+    fn line_ended(&mut self, line: ConnectionId) {
         self.log_lines.remove(&line);
         self.seeding.line_ended(line);
         self.shared.writers.hung_up(line);

@@ -1,50 +1,20 @@
 //! Seeding, as far as the log loop is concerned. It lets go of a blank segment while a worker seeds it, so that the
 //! segment neither answers nor starts to copy files from its peers meanwhile.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::sync::mpsc::SyncSender;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use protocol::Segment;
-use segstore::{ClonePoint, FlushLimit, Seeded};
+use segstore::{ClonePoint, Seeded};
 use types::{COPIES, Epoch, Lsn, MembershipEpoch, SegmentId, VolumeId};
 use wire::{Message, Refusal, SegmentSpec};
 
-use super::worker::{Job, Origin, Seed};
 use crate::log::event_loop::LogLoop;
-use crate::net::channels::Asker;
-use crate::net::connections::LineId;
-
-/// Flushes go on after so long, even if the client that paused them hangs.
-const PAUSE_MAX: Duration = Duration::from_secs(30);
-
-/// What the log loop remembers of seeding.
-pub(crate) struct Seeding {
-    jobs: SyncSender<Job>,
-    /// Segments that a worker has.
-    pub(crate) segments: BTreeSet<SegmentId>,
-    pauses: BTreeMap<(LineId, SegmentId), (Instant, FlushLimit)>,
-}
-
-impl Seeding {
-    pub(crate) fn new(jobs: SyncSender<Job>) -> Seeding {
-        Seeding { jobs, segments: BTreeSet::new(), pauses: BTreeMap::new() }
-    }
-
-    /// Ends the pauses that have lasted too long.
-    pub(crate) fn expire(&mut self, now: Instant) {
-        self.pauses.retain(|_, (since, _)| now < *since + PAUSE_MAX);
-    }
-
-    /// Ends a closed connection's pauses.
-    pub(crate) fn line_ended(&mut self, line: LineId) {
-        self.pauses.retain(|(owner, _), _| *owner != line);
-    }
-}
+use crate::requester::Requester;
+use crate::seed::worker::{Job, Origin, Seed};
 
 impl LogLoop {
     /// Handles a message of seeding.
-    pub(crate) fn take_seeding(&mut self, from: Asker, message: Message) {
+    pub(crate) fn take_seeding(&mut self, from: Requester, message: Message) {
         let taken = match message {
             Message::PauseFlushes { volume } => return self.pause_flushes(from, volume),
             Message::AskFileUse { volume } => self.queue(Job::FileUse { from, volume }),
@@ -70,7 +40,7 @@ impl LogLoop {
     }
 
     /// A flush that is under way ends at or below the durable point in the answer.
-    fn pause_flushes(&mut self, from: Asker, volume: VolumeId) {
+    fn pause_flushes(&mut self, from: Requester, volume: VolumeId) {
         let mut reports = Vec::new();
         for (id, held) in self.segments.iter().filter(|(id, _)| id.volume == volume) {
             if let Ok(limit) = self.shared.store.limit_flushes(*id, Lsn::ZERO) {
@@ -86,7 +56,7 @@ impl LogLoop {
         self.seeding.jobs.try_send(job).map_err(busy)
     }
 
-    fn seed(&mut self, from: Asker, spec: SegmentSpec, origin: Origin) -> Result<(), Refusal> {
+    fn seed(&mut self, from: Requester, spec: SegmentSpec, origin: Origin) -> Result<(), Refusal> {
         let (id, since) = (spec.segment, spec.since(self.shared.host.welcome.node));
         if self.deleted.contains(&id.volume) {
             return Err(Refusal::Deleted(id.volume));
@@ -111,7 +81,7 @@ impl LogLoop {
     /// Takes a segment back from the worker. One that could not be seeded is blank, and is rebuilt from its peers.
     pub(crate) fn seeded(
         &mut self,
-        to: Asker,
+        to: Requester,
         spec: SegmentSpec,
         outcome: Result<Seeded, Refusal>,
     ) {

@@ -14,7 +14,7 @@ use registry::SegmentPlace;
 use types::{Lsn, MembershipEpoch, NodeId, SegmentId, VolumeId};
 use wire::{Message, SegmentReport};
 
-use crate::net::connections::LineId;
+use crate::requester::{ConnectionId, Requester};
 
 /// Letters a box holds.
 const LETTERS_MAX: usize = 8192;
@@ -22,24 +22,16 @@ const LETTERS_MAX: usize = 8192;
 /// The event loop that owns the segments.
 pub(crate) const LOG_LOOP: usize = 0;
 
-/// Where an answer goes.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Asker {
-    pub(crate) at: usize,
-    pub(crate) line: LineId,
-    pub(crate) request: u64,
-}
-
 /// One letter.
 pub(crate) enum Mail {
     /// A connection that turned out to belong here, with what it has said already.
-    Handover { line: LineId, connection: Box<Connection>, messages: Vec<(u64, Message)> },
+    Handover { line: ConnectionId, connection: Box<Connection>, messages: Vec<(u64, Message)> },
     /// A request that another loop received.
-    Ask { from: Asker, message: Message },
+    Ask { from: Requester, message: Message },
     /// An answer to be sent on a line of this loop.
-    Answer { line: LineId, bytes: Bytes },
+    Answer { line: ConnectionId, bytes: Bytes },
     /// Read the group's chain from the store and send it as a `Fill`.
-    Chain { to: Asker, job: ChainJob },
+    Chain { to: Requester, job: ChainJob },
     /// The control plane's list of this node's segments.
     Assigned(Vec<SegmentPlace>),
     /// Volumes of which something is held here, and which were deleted.
@@ -56,7 +48,11 @@ pub(crate) enum Mail {
     /// A segment that nobody speaks for any more has left the disk.
     Dropped(SegmentId),
     /// A worker has seeded a segment, or failed to.
-    Seeded { to: Asker, spec: wire::SegmentSpec, outcome: Result<segstore::Seeded, wire::Refusal> },
+    Seeded {
+        to: Requester,
+        spec: wire::SegmentSpec,
+        outcome: Result<segstore::Seeded, wire::Refusal>,
+    },
     /// End the loop.
     Stop,
 }
@@ -95,7 +91,7 @@ impl Post {
     }
 
     /// Sends an answer from a thread that is no event loop. If it is lost, the client asks again.
-    pub(crate) fn answer(&self, to: Asker, message: &Message) {
+    pub(crate) fn answer(&self, to: Requester, message: &Message) {
         let bytes = wire::frame::encode(to.request, message);
         self.post(to.at, Mail::Answer { line: to.line, bytes });
     }

@@ -17,10 +17,8 @@ use mio::{Events, Interest, Poll, Token, Waker};
 use wire::{Message, Refusal, frame};
 
 use crate::net::access::Access;
+use crate::requester::ConnectionId;
 use crate::shared::Shared;
-
-/// Number of a connection, unique in the process's life.
-pub(crate) type LineId = u64;
 
 /// Connections of one loop; more are closed at once.
 const LINES_MAX: usize = 4096;
@@ -78,13 +76,13 @@ pub(crate) struct Woken {
 pub(crate) struct Lines {
     poll: Poll,
     events: Events,
-    lines: BTreeMap<LineId, Line>,
-    busy: BTreeSet<LineId>,
-    dirty: BTreeSet<LineId>,
-    greeting: BTreeMap<LineId, Instant>,
-    held: BTreeSet<(Instant, LineId)>,
+    lines: BTreeMap<ConnectionId, Line>,
+    busy: BTreeSet<ConnectionId>,
+    dirty: BTreeSet<ConnectionId>,
+    greeting: BTreeMap<ConnectionId, Instant>,
+    held: BTreeSet<(Instant, ConnectionId)>,
     /// Lines that are not read until [`Lines::resume`].
-    paused: BTreeSet<LineId>,
+    paused: BTreeSet<ConnectionId>,
     timer: DueTimer,
     scratch: Vec<u8>,
     /// What access is decided by; without it, no authenticated caller has any.
@@ -119,7 +117,7 @@ impl Lines {
     }
 
     /// Takes a connection in; what is queued on it is sent at the next flush.
-    pub(crate) fn add(&mut self, id: LineId, mut connection: Connection) -> io::Result<()> {
+    pub(crate) fn add(&mut self, id: ConnectionId, mut connection: Connection) -> io::Result<()> {
         if self.lines.len() >= LINES_MAX {
             return Err(io::Error::other(format!("too many connections (limit {LINES_MAX})")));
         }
@@ -138,7 +136,7 @@ impl Lines {
     }
 
     /// Takes a connection out, to be closed or handed to another loop.
-    pub(crate) fn remove(&mut self, id: LineId) -> Option<Connection> {
+    pub(crate) fn remove(&mut self, id: ConnectionId) -> Option<Connection> {
         let mut line = self.lines.remove(&id)?;
         self.busy.remove(&id);
         self.dirty.remove(&id);
@@ -155,7 +153,7 @@ impl Lines {
     }
 
     /// The wire protocol version of a line, once it has shaken hands.
-    pub(crate) fn version(&self, id: LineId) -> Option<u16> {
+    pub(crate) fn version(&self, id: ConnectionId) -> Option<u16> {
         self.lines.get(&id)?.connection.version()
     }
 
@@ -183,7 +181,7 @@ impl Lines {
                 TOKEN_LISTEN => woken.accepting = true,
                 TOKEN_TIMER => {} // `release_held` looks at the clock
                 Token(number) => {
-                    let id = (number - LINES_FROM) as LineId;
+                    let id = (number - LINES_FROM) as ConnectionId;
                     let Some(line) = self.lines.get_mut(&id) else { continue };
                     line.closing |= event.is_read_closed() || event.is_error();
                     if event.is_readable() || line.closing {
@@ -214,8 +212,8 @@ impl Lines {
         }
     }
 
-    fn readable(&self) -> impl Iterator<Item = LineId> + '_ {
-        let paused = |id: &LineId| {
+    fn readable(&self) -> impl Iterator<Item = ConnectionId> + '_ {
+        let paused = |id: &ConnectionId| {
             let queued = |line: &Line| line.connection.queued_bytes();
             self.paused.contains(id)
                 || self.lines.get(id).is_some_and(|line| queued(line) > QUEUED_BYTES_PAUSE)
@@ -228,10 +226,10 @@ impl Lines {
     pub(crate) fn receive(
         &mut self,
         bytes_max: usize,
-        mut take: impl FnMut(LineId, Vec<(u64, Message)>),
-    ) -> Vec<(LineId, LinkError)> {
+        mut take: impl FnMut(ConnectionId, Vec<(u64, Message)>),
+    ) -> Vec<(ConnectionId, LinkError)> {
         let mut ended = Vec::new();
-        let readable: Vec<LineId> = self.readable().collect();
+        let readable: Vec<ConnectionId> = self.readable().collect();
         let share = bytes_max / readable.len().max(1) / READS_MAX;
         let share = share.clamp(READ_BYTES_MIN, SCRATCH_BYTES);
         for id in readable {
@@ -264,7 +262,7 @@ impl Lines {
     }
 
     /// Lines that have had long enough to shake hands.
-    pub(crate) fn speechless(&self, now: Instant) -> Vec<LineId> {
+    pub(crate) fn speechless(&self, now: Instant) -> Vec<ConnectionId> {
         // Numbers ascend with time: the oldest is the first.
         let old = self.greeting.values().take_while(|since| now >= **since + GREETING_MAX).count();
         let surplus = self.greeting.len().saturating_sub(GREETINGS_MAX);
@@ -272,15 +270,15 @@ impl Lines {
     }
 
     /// Leaves what a line's peer sends in its socket until [`Lines::resume`].
-    pub(crate) fn pause(&mut self, id: LineId) {
+    pub(crate) fn pause(&mut self, id: ConnectionId) {
         if self.lines.contains_key(&id) {
             self.paused.insert(id);
         }
     }
 
     /// Lines that are not read and whose peers have hung up.
-    pub(crate) fn left(&self) -> Vec<LineId> {
-        let closing = |id: &LineId| self.lines.get(id).is_some_and(|line| line.closing);
+    pub(crate) fn left(&self) -> Vec<ConnectionId> {
+        let closing = |id: &ConnectionId| self.lines.get(id).is_some_and(|line| line.closing);
         self.paused.iter().copied().filter(closing).collect()
     }
 
@@ -290,12 +288,12 @@ impl Lines {
     }
 
     /// Queues a message; a line that is gone needs no answer.
-    pub(crate) fn send(&mut self, id: LineId, request: u64, message: &Message) {
+    pub(crate) fn send(&mut self, id: ConnectionId, request: u64, message: &Message) {
         self.send_bytes(id, frame::encode(request, message));
     }
 
     /// Queues whole frames.
-    pub(crate) fn send_bytes(&mut self, id: LineId, bytes: Bytes) {
+    pub(crate) fn send_bytes(&mut self, id: ConnectionId, bytes: Bytes) {
         if let Some(line) = self.lines.get_mut(&id) {
             line.connection.send_bytes(bytes);
             self.dirty.insert(id);
@@ -303,7 +301,7 @@ impl Lines {
     }
 
     /// Sends what may leave. Lines that ended are removed and returned with the reason.
-    pub(crate) fn flush(&mut self) -> Vec<(LineId, LinkError)> {
+    pub(crate) fn flush(&mut self) -> Vec<(ConnectionId, LinkError)> {
         let mut ended = Vec::new();
         for id in std::mem::take(&mut self.dirty) {
             let Some(line) = self.lines.get_mut(&id) else { continue };

@@ -11,7 +11,8 @@ use registry::SegmentPlace;
 use types::{NodeId, SegmentId};
 use wire::{Message, SegmentSpec};
 
-use crate::net::connections::{LineId, Lines};
+use crate::net::connections::Lines;
+use crate::requester::ConnectionId;
 
 /// After a failure, a peer is left alone for this long.
 const LEAVE_ALONE: Duration = Duration::from_millis(500);
@@ -28,7 +29,7 @@ struct Asked {
 
 struct Peer {
     address: String,
-    line: Option<LineId>,
+    line: Option<ConnectionId>,
     again: Option<Instant>,
     asked: usize,
     /// It did not answer last time; told once.
@@ -77,7 +78,7 @@ impl Peers {
     }
 
     /// Whose line this is, if it is a peer's that we called.
-    pub(crate) fn of_line(&self, line: LineId) -> Option<NodeId> {
+    pub(crate) fn of_line(&self, line: ConnectionId) -> Option<NodeId> {
         let mut peers = self.peers.iter();
         peers.find(|(_, peer)| peer.line == Some(line)).map(|(node, _)| *node)
     }
@@ -88,7 +89,7 @@ impl Peers {
         &mut self,
         lines: &mut Lines,
         party: &Party,
-        fresh_line: impl FnOnce() -> LineId,
+        fresh_line: impl FnOnce() -> ConnectionId,
         (node, segment): (NodeId, SegmentId),
         message: &Message,
     ) -> bool {
@@ -134,7 +135,7 @@ impl Peers {
     }
 
     /// A line ended. If it was a peer's: the peer, and the segments whose questions are lost.
-    pub(crate) fn ended(&mut self, line: LineId) -> Option<(NodeId, Vec<SegmentId>)> {
+    pub(crate) fn ended(&mut self, line: ConnectionId) -> Option<(NodeId, Vec<SegmentId>)> {
         let node = self.of_line(line)?;
         if let Some(peer) = self.peers.get_mut(&node) {
             peer.line = None;
@@ -149,10 +150,10 @@ impl Peers {
     }
 
     /// Lines of peers that have not answered for too long, to be hung up.
-    pub(crate) fn silent(&self, now: Instant) -> Vec<LineId> {
+    pub(crate) fn silent(&self, now: Instant) -> Vec<ConnectionId> {
         // Numbers ascend with time: the oldest question is the first.
         let old = self.asked.values().take_while(|asked| now > asked.at + SILENCE_MAX);
-        let mut lines: Vec<LineId> =
+        let mut lines: Vec<ConnectionId> =
             old.filter_map(|asked| self.peers.get(&asked.peer)?.line).collect();
         lines.sort_unstable();
         lines.dedup();
@@ -164,8 +165,8 @@ fn call(
     lines: &mut Lines,
     party: &Party,
     (node, address): (NodeId, &str),
-    fresh_line: impl FnOnce() -> LineId,
-) -> anyhow::Result<LineId> {
+    fresh_line: impl FnOnce() -> ConnectionId,
+) -> anyhow::Result<ConnectionId> {
     let connection = Connection::connect(node, link::resolve(address)?, party)?;
     let line = fresh_line();
     lines.add(line, connection)?;

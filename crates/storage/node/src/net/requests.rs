@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use crate::net::channels::Asker;
+use crate::requester::Requester;
 
 /// Requests remembered: more than all writers' windows hold, in batches.
 const REMEMBERED: usize = 1 << 17;
@@ -17,13 +17,13 @@ const REMEMBERED_LATE: usize = 1 << 12;
 #[derive(Default)]
 pub(crate) struct Asks {
     first: u64,
-    recent: VecDeque<Asker>,
-    late: BTreeMap<u64, Asker>,
+    recent: VecDeque<Requester>,
+    late: BTreeMap<u64, Requester>,
 }
 
 impl Asks {
     /// A number for this asker. `late`: it may be answered long after others.
-    pub(crate) fn number(&mut self, asker: Asker, late: bool) -> protocol::Asker {
+    pub(crate) fn number(&mut self, asker: Requester, late: bool) -> protocol::Asker {
         let number = self.first + self.recent.len() as u64;
         self.recent.push_back(asker);
         if self.recent.len() > REMEMBERED {
@@ -40,7 +40,7 @@ impl Asks {
     }
 
     /// Who it is; `None` when that is too long ago.
-    pub(crate) fn find(&self, number: protocol::Asker) -> Option<Asker> {
+    pub(crate) fn find(&self, number: protocol::Asker) -> Option<Requester> {
         let recent = number.checked_sub(self.first).and_then(|index| usize::try_from(index).ok());
         let recent = recent.and_then(|index| self.recent.get(index));
         recent.or_else(|| self.late.get(&number)).copied()
@@ -54,7 +54,7 @@ mod tests {
     #[test]
     fn a_late_answer_finds_its_asker_and_no_other() {
         let mut asks = Asks::default();
-        let asker = |request| Asker { at: 0, line: 1, request };
+        let asker = |request| Requester { at: 0, line: 1, request };
         let adopt = asks.number(asker(77), true);
         let append = asks.number(asker(78), false);
         for request in 0..REMEMBERED as u64 {

@@ -6,10 +6,11 @@ use std::sync::mpsc::Receiver;
 use link::LinkError;
 use wire::{Message, frame};
 
-use crate::net::channels::{Asker, LOG_LOOP, Mail, Post};
-use crate::net::connections::{LineId, Lines};
+use crate::net::channels::{LOG_LOOP, Mail, Post};
+use crate::net::connections::Lines;
+use crate::read::fetch::answer_or_defer;
 use crate::read::handlers::{self, Exports};
-use crate::seed::download::answer_or_defer;
+use crate::requester::{ConnectionId, Requester};
 use crate::shared::Shared;
 
 /// Bytes of questions read in one turn.
@@ -98,8 +99,8 @@ impl Reader {
         true
     }
 
-    fn take(&mut self, line: LineId, request: u64, message: Message) {
-        let from = Asker { at: self.at, line, request };
+    fn take(&mut self, line: ConnectionId, request: u64, message: Message) {
+        let from = Requester { at: self.at, line, request };
         if handlers::is_read(&message) {
             let asker = (from, self.lines.version(line));
             if let Some(answer) = answer_or_defer(&self.shared, &mut self.exports, asker, message) {
@@ -112,7 +113,7 @@ impl Reader {
         }
     }
 
-    fn answer(&mut self, to: Asker, message: &Message) {
+    fn answer(&mut self, to: Requester, message: &Message) {
         if to.at == self.at {
             self.lines.send(to.line, to.request, message);
             return;
@@ -123,7 +124,7 @@ impl Reader {
         }
     }
 
-    fn drop_line(&mut self, line: LineId) {
+    fn drop_line(&mut self, line: ConnectionId) {
         self.lines.remove(line);
         self.exports.retain(|(owner, _), _| *owner != line);
     }
@@ -133,7 +134,7 @@ impl Reader {
         self.closed(ended);
     }
 
-    fn closed(&mut self, ended: Vec<(LineId, LinkError)>) {
+    fn closed(&mut self, ended: Vec<(ConnectionId, LinkError)>) {
         for (line, error) in ended {
             tracing::debug!(%error, "read connection closed");
             self.exports.retain(|(owner, _), _| *owner != line);

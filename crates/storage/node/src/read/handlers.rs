@@ -6,12 +6,12 @@
 use std::collections::BTreeMap;
 use std::time::Instant;
 
-use segstore::{Chain, Export};
+use segstore::{Chain, Export, NOT_DOWNLOADED};
 use types::{Lsn, PageKey, SegmentId};
 use wire::{Message, PageAnswer, Refusal};
 
 use crate::net::channels::ChainJob;
-use crate::net::connections::LineId;
+use crate::requester::ConnectionId;
 use crate::shared::Shared;
 
 /// Bytes of pages in one answer; what is beyond fails and is asked for again.
@@ -22,7 +22,7 @@ const CHUNK_BYTES_MAX: u32 = 8 << 20;
 const STORE_5_WIRE_VERSION: u16 = 3;
 
 /// Files pinned for each connection that asked for a manifest.
-pub(crate) type Exports = BTreeMap<(LineId, SegmentId), Export>;
+pub(crate) type Exports = BTreeMap<(ConnectionId, SegmentId), Export>;
 
 /// Whether a request is answered by [`answer`].
 pub(crate) fn is_read(message: &Message) -> bool {
@@ -41,7 +41,7 @@ pub(crate) fn is_read(message: &Message) -> bool {
 pub(crate) fn answer(
     shared: &Shared,
     exports: &mut Exports,
-    (line, version): (LineId, Option<u16>),
+    (line, version): (ConnectionId, Option<u16>),
     message: Message,
 ) -> Message {
     let result = match message {
@@ -86,6 +86,11 @@ pub(crate) fn answer(
     })
 }
 
+/// Whether a read was refused only because its page has yet to be fetched.
+pub(crate) fn is_not_downloaded(refusal: &Refusal) -> bool {
+    matches!(refusal, Refusal::Malformed(why) if why == NOT_DOWNLOADED)
+}
+
 /// What a read found damaged is mended without waiting for the scrub.
 fn wake_for(shared: &Shared, refusal: &Refusal) {
     if matches!(refusal, Refusal::Damaged(_)) {
@@ -112,7 +117,7 @@ fn read_pages(
         match &page {
             PageAnswer::Page { bytes, .. } => room = room.saturating_sub(bytes.len()),
             PageAnswer::Absent => {}
-            PageAnswer::Failed(refusal) if crate::seed::download::is_not_downloaded(refusal) => {}
+            PageAnswer::Failed(refusal) if is_not_downloaded(refusal) => {}
             PageAnswer::Failed(refusal) => {
                 shared.metrics.page_failures.inc();
                 wake_for(shared, refusal);
@@ -141,7 +146,7 @@ fn read_versions(
 fn manifest(
     shared: &Shared,
     exports: &mut Exports,
-    (line, version): (LineId, Option<u16>),
+    (line, version): (ConnectionId, Option<u16>),
     segment: SegmentId,
 ) -> Result<Message, Refusal> {
     // The account first: the files may then hold more than it says, never less.

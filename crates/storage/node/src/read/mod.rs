@@ -1,4 +1,5 @@
 //! The read path: threads that serve pages, scans, log ranges and files.
 
 pub(crate) mod event_loop;
+pub(crate) mod fetch;
 pub(crate) mod handlers;

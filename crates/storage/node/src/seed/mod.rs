@@ -1,8 +1,8 @@
 //! The first content of cloned and lazily restored volumes (rules N20 and N21).
 //!
-//! Reading order: [`requests`] (on the log loop), [`worker`] (flushing and linking, beside it), [`download`] (pages that
+//! Reading order: [`state`] (kept by the log loop), [`worker`] (flushing and linking, beside it), [`download`] (pages that
 //! are still in an object store).
 
 pub(crate) mod download;
-pub(crate) mod requests;
+pub(crate) mod state;
 pub(crate) mod worker;

@@ -11,7 +11,8 @@ use segstore::{ClonePoint, FlushLimit, Seeded};
 use types::{Lsn, PageKey, SegmentId, VolumeId};
 use wire::{Message, Refusal, SegmentSpec};
 
-use crate::net::channels::{Asker, LOG_LOOP, Mail, Post};
+use crate::net::channels::{LOG_LOOP, Mail, Post};
+use crate::requester::Requester;
 use crate::shared::Shared;
 
 /// Jobs that may wait: one for each group of a large volume.
@@ -34,7 +35,7 @@ pub(crate) enum Origin {
 
 /// A segment to seed.
 pub(crate) struct Seed {
-    pub(crate) from: Asker,
+    pub(crate) from: Requester,
     pub(crate) spec: SegmentSpec,
     pub(crate) origin: Origin,
     pub(crate) since: Instant,
@@ -43,7 +44,7 @@ pub(crate) struct Seed {
 /// Work that uses the disk, and so is kept off the log loop.
 pub(crate) enum Job {
     Seed(Box<Seed>),
-    FileUse { from: Asker, volume: VolumeId },
+    FileUse { from: Requester, volume: VolumeId },
 }
 
 /// The worker's queue.

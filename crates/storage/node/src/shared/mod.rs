@@ -1,5 +1,9 @@
 //! What the threads of a node share: the store, each segment's account, who we are.
 
+mod images;
+pub(crate) mod key_status;
+mod writers;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, RwLock};
@@ -11,8 +15,9 @@ use segstore::{Store, Usage};
 use types::{Lsn, SegmentId};
 use wire::{Refusal, SegmentReport};
 
-use crate::keys::Reported;
-use crate::log::writers::Writers;
+use self::images::Images;
+use self::key_status::EncryptionStatus;
+use self::writers::Writers;
 use crate::metadata::{self, Metadata};
 use crate::metrics::NodeMetrics;
 
@@ -22,12 +27,12 @@ type Accounts = BTreeMap<SegmentId, Arc<Mutex<SegmentReport>>>;
 pub(crate) struct Shared {
     pub(crate) store: Store,
     pub(crate) metadata: Metadata,
-    pub(crate) encryption: Reported,
+    pub(crate) encryption: EncryptionStatus,
     pub(crate) host: Host,
     pub(crate) party: Party,
     pub(crate) metrics: NodeMetrics,
     pub(crate) writers: Writers,
-    pub(crate) images: crate::seed::download::Images,
+    pub(crate) images: Images,
     accounts: RwLock<Accounts>,
     /// Segments that nobody speaks for any more and that the background thread has not dropped yet.
     dropping: Mutex<BTreeSet<SegmentId>>,
@@ -49,14 +54,14 @@ impl Shared {
         let (accounts, dropping) = (RwLock::default(), Mutex::default());
         let (scrubber, background, assign_again, stopping) = Default::default();
         Shared {
-            encryption: Reported::of(&store),
+            encryption: EncryptionStatus::of(&store),
             store,
             metadata,
             host,
             party,
             metrics,
             writers: Writers::default(),
-            images: crate::seed::download::Images::new(),
+            images: Images::new(),
             accounts,
             dropping,
             assign_again,

@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use registry::WriterHeard;
 use types::{Epoch, VolumeId};
 
-use crate::net::connections::LineId;
+use crate::requester::ConnectionId;
 
 /// A writer that has hung up is told of for so long.
 const TOLD_FOR: Duration = Duration::from_secs(60);
@@ -35,7 +35,7 @@ struct Heard {
     epoch: Epoch,
     at: Instant,
     /// Its connection; none once it has ended.
-    line: Option<LineId>,
+    line: Option<ConnectionId>,
 }
 
 impl Writers {
@@ -61,7 +61,7 @@ impl Writers {
     }
 
     /// A writer of this epoch has spoken on a line.
-    pub(crate) fn spoke(&self, line: LineId, volume: VolumeId, epoch: Epoch, now: Instant) {
+    pub(crate) fn spoke(&self, line: ConnectionId, volume: VolumeId, epoch: Epoch, now: Instant) {
         let mut heard = self.lock();
         let newest = heard.entry(volume).or_insert(Heard { epoch, at: now, line: None });
         if epoch >= newest.epoch {
@@ -70,7 +70,7 @@ impl Writers {
     }
 
     /// Something without an epoch was said on a line: by its writer, if it has one.
-    pub(crate) fn asked(&self, line: LineId, volume: VolumeId, now: Instant) {
+    pub(crate) fn asked(&self, line: ConnectionId, volume: VolumeId, now: Instant) {
         let mut heard = self.lock();
         if let Some(writer) = heard.get_mut(&volume).filter(|writer| writer.line == Some(line)) {
             writer.at = now;
@@ -78,7 +78,7 @@ impl Writers {
     }
 
     /// A line has ended.
-    pub(crate) fn hung_up(&self, line: LineId) {
+    pub(crate) fn hung_up(&self, line: ConnectionId) {
         let mut heard = self.lock();
         let of_line = heard.values_mut().filter(|writer| writer.line == Some(line));
         if of_line.map(|writer| writer.line = None).count() > 0 {
