@@ -1,1 +1,11 @@
-//! Administrative operations, for the command line and the RDS API alike.
+//! Administrative operations, for the command line and the RDS API alike. `README.md` has the rules.
+
+mod hooks;
+pub mod nodes;
+mod progress;
+pub mod restore;
+pub mod status;
+mod switchover;
+
+pub use progress::{Progress, Terminal, wait_for};
+pub use switchover::{Switchover, switch_over};

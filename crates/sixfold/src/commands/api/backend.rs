@@ -2,6 +2,8 @@
 
 use std::sync::{Arc, Mutex, PoisonError};
 
+use admin::Terminal;
+use admin::restore::{Method, Planned};
 use anyhow::Context as _;
 use backup::bucket::Store;
 use backup::{Location, Target, catalog};
@@ -9,7 +11,6 @@ use rds::{Backend, Point, Time};
 use registry::{Client, EngineVersion, MasterUser, Parameters, VolumeInfo};
 use types::VolumeId;
 
-use crate::commands::restore::Planned;
 use crate::engines::engine::{POSTGRES, settings_page};
 use crate::engines::postgres;
 use crate::output::progress::progress;
@@ -85,13 +86,14 @@ impl Backend for Local {
             Point::Time(time) => Target::Time(backup::Time(time.0)),
             Point::Snapshot(snapshot) => Target::Snapshot(snapshot.clone()),
         };
-        let planned = Planned::in_cluster(
+        let planned = Planned::new(
             Some(&self.control),
             &self.location()?,
             &source.to_string(),
             &target,
+            &Terminal,
         )?;
-        planned.run(&self.control, name)
+        Ok(planned.run(&self.control, name, Method::Automatic, &Terminal)?.volume)
     }
 
     fn clone_volume(&self, source: &VolumeInfo, name: &str) -> anyhow::Result<()> {

@@ -14,9 +14,9 @@ use crate::cli::backup::RETENTION_DEFAULT;
 use crate::commands::host::secrets::hosts::Hosts;
 use crate::commands::host::secrets::task::{Owner, Task};
 use crate::commands::host::secrets::{Backup, Secrets};
-use crate::commands::restore::wait::index_for;
 use crate::output::progress::wait_for;
 use crate::output::{print_result, say};
+use admin::restore::index_for;
 
 const CONFIGURED_WITHIN: Duration = Duration::from_secs(60);
 
@@ -93,7 +93,13 @@ fn observe(control: &Client, backup: &Backup) -> anyhow::Result<Vec<(String, Tim
             continue;
         }
         say(&format!("waiting for the backup of volume {}", volume.name));
-        let index = index_for(&bucket, Some(control), &volume.id.to_string(), &Target::Time(since));
+        let index = index_for(
+            &bucket,
+            Some(control),
+            &volume.id.to_string(),
+            &Target::Time(since),
+            &admin::Terminal,
+        );
         let index = index.with_context(|| format!("volume {}", volume.name))?;
         let latest = index.latest_time().filter(|time| *time >= since).with_context(|| {
             format!("volume {} has no restorable moment; see `sixfold backup status`", volume.name)

@@ -16,11 +16,11 @@ use super::args::VerifyArgs;
 use super::check_table;
 use super::scratch::Scratch;
 use crate::cli::engine::EngineName;
-use crate::commands::restore::wait::live_volume;
 use crate::engines::engine::POSTGRES;
 use crate::engines::{mariadb, postgres};
 use crate::output::progress::progress;
 use crate::output::{print_result, say};
+use admin::restore::live_volume;
 use system::signals;
 
 /// Between two looks at which drills are due.

@@ -2,6 +2,8 @@
 
 use std::time::{Duration, Instant};
 
+use admin::Terminal;
+use admin::restore::{Method, Planned};
 use anyhow::{Context as _, ensure};
 use backup::bucket::Store;
 use backup::{Location, Time, catalog};
@@ -10,7 +12,6 @@ use registry::Client;
 use super::args::DevBackup;
 use super::layout::{Layout, MAIN_VOLUME, OWN_BACKUP, Saved};
 use super::saved_duration::SavedDuration;
-use crate::commands::restore::Planned;
 use crate::output::say;
 
 /// Longest wait for the backup when the cluster stops.
@@ -30,7 +31,7 @@ pub(super) fn check(args: &DevBackup, before: Option<&Saved>) -> anyhow::Result<
     }
     let Some(from) = &args.restore_from else { return Ok(None) };
     let volume = args.restore_volume.as_deref().unwrap_or(MAIN_VOLUME);
-    Planned::new(from, volume, &args.target.target()).map(Some)
+    Planned::new(None, from, volume, &args.target.target(), &Terminal).map(Some)
 }
 
 /// Applies the options. A new cluster backs up into its own directory.
@@ -50,7 +51,7 @@ pub(super) fn restore(planned: &Planned, saved: &Saved) -> anyhow::Result<()> {
         control.volumes()?.iter().all(|volume| volume.name != MAIN_VOLUME),
         "this cluster already has a database; omit --restore-from to start it, or choose another --dir"
     );
-    planned.run(&control, MAIN_VOLUME)?;
+    planned.run(&control, MAIN_VOLUME, Method::Automatic, &Terminal)?;
     say(&planned.summary(MAIN_VOLUME));
     Ok(())
 }

@@ -15,7 +15,7 @@ use crate::commands::host::checkup::{Checkup, now_ms};
 use crate::commands::host::remote::RemoteHost;
 use crate::commands::host::service::certificates;
 use crate::commands::init::plan::Plan;
-use crate::commands::node::health::Survey;
+use admin::nodes::Survey;
 
 const CONNECT_WITHIN: Duration = Duration::from_secs(2);
 /// Longest wait for a new leader to hear from everybody.

@@ -7,7 +7,7 @@ use registry::{BackupState, ClusterStatus, HostMark, HostStatus};
 use crate::commands::host::checkup::Checkup;
 use crate::commands::host::report::{HostReport, ServerReleases};
 use crate::commands::host::service::certificates;
-use crate::commands::node::health::Survey;
+use admin::nodes::Survey;
 
 /// How the cluster was set up.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

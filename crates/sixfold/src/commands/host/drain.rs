@@ -12,9 +12,9 @@ use super::list;
 use super::lock::Lock;
 use super::remote::RemoteHost;
 use super::rolling::{CAUGHT_UP_WITHIN, QUORUMS, check_nodes};
-use crate::commands::node::wait::until_caught_up;
 use crate::output::progress::wait_for;
 use crate::output::say;
+use admin::nodes::until_caught_up;
 
 const DONE_WITHIN: Duration = Duration::from_secs(300);
 /// An agent sends a heartbeat every second.
@@ -72,7 +72,7 @@ pub(super) fn drain(control: &Client, args: &HostArgs, force: bool) -> anyhow::R
         })?;
         // Its own nodes may be the reason for the maintenance.
         if check_nodes(control, |node| host.has(&node.address)).is_ok() {
-            until_caught_up(control, CAUGHT_UP_WITHIN)?;
+            until_caught_up(control, CAUGHT_UP_WITHIN, &admin::Terminal)?;
         }
     }
     stop_instances(control, &host.name)?;
@@ -146,6 +146,6 @@ pub(super) fn undrain(control: &Client, args: &HostArgs) -> anyhow::Result<()> {
         }
         Ok(None)
     })?;
-    until_caught_up(control, CAUGHT_UP_WITHIN)?;
+    until_caught_up(control, CAUGHT_UP_WITHIN, &admin::Terminal)?;
     list::print(control, Some(&name), args.list.json)
 }

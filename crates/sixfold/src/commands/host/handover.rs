@@ -5,7 +5,6 @@ use std::time::Duration;
 use anyhow::Context as _;
 use registry::{Client, ClusterPhase, ClusterStatus, DbInstance, DbState, InstanceStatus};
 
-use crate::commands::failover::switch_over;
 use crate::output::progress::wait_for;
 use crate::output::say;
 
@@ -37,7 +36,7 @@ pub(crate) fn promote(
     let (cluster, name, host) = (&status.cluster.name, &replica.name, &replica.listener.host);
     let volume = control.volume(status.cluster.volume.context("the cluster has no volume")?)?;
     say(&format!("{cluster}: promoting {name} on {host}"));
-    switch_over(control, &volume, Some(replica.process.clone())).map(drop)
+    admin::switch_over(control, &volume, Some(replica.process.clone()), &admin::Terminal).map(drop)
 }
 
 /// Returns when no writer on `host` has a replica on a host in service left to hand over to.

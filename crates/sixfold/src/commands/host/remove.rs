@@ -11,9 +11,9 @@ use super::drain::{is_up, stop_instances};
 use super::handover::instances;
 use super::lock::Lock;
 use super::remote::{RemoteHost, is_first_host};
-use crate::commands::node::manage::evacuate;
 use crate::output::progress::wait_for;
 use crate::output::{print_result, say};
+use admin::nodes::evacuate;
 
 /// A node that has only just given a segment away, or met a new leader, cannot take one at once.
 const ACCEPTED_WITHIN: Duration = Duration::from_secs(30);
@@ -69,7 +69,7 @@ fn retire(control: &Client, host: &RemoteHost) -> anyhow::Result<()> {
     }
     stop_instances(control, name)?;
     for node in &nodes {
-        evacuate(control, node.name, duty)?;
+        evacuate(control, node.name, duty, &admin::Terminal)?;
     }
     if is_running {
         say(&format!("{name}: stopping and disabling its services"));

@@ -9,10 +9,10 @@ use registry::{Client, NodeInfo};
 use super::lock::Lock;
 use super::remote::{self, RemoteHost};
 use super::report::{ROUTER, Restart, ServiceReport, ServiceState};
-use crate::commands::node::health::Survey;
-use crate::commands::node::wait::until_caught_up;
 use crate::output::progress::wait_for;
 use crate::output::say;
+use admin::nodes::Survey;
+use admin::nodes::until_caught_up;
 
 /// The order of an upgrade: what answers requests comes before what sends them.
 const KINDS: [&str; 8] = ["host", "etcd", "control", "node", "api", "dns", "agent", ROUTER];
@@ -53,7 +53,7 @@ pub(crate) fn restart_services(
             count += names.len();
         }
         if kind == "node" && count > before {
-            until_caught_up(control, CAUGHT_UP_WITHIN)?;
+            until_caught_up(control, CAUGHT_UP_WITHIN, &admin::Terminal)?;
         }
     }
     // The last restart may have been the control plane's.
@@ -83,7 +83,7 @@ fn wait_until_dispensable(
     kind: &str,
 ) -> anyhow::Result<()> {
     if kind == "node" {
-        return until_caught_up(control, CAUGHT_UP_WITHIN);
+        return until_caught_up(control, CAUGHT_UP_WITHIN, &admin::Terminal);
     }
     wait_for_others(hosts, host, kind)
         .with_context(|| format!("{kind} on {} cannot be restarted safely", host.name))

@@ -202,7 +202,7 @@ fn check_services(hosts: &[Host]) -> anyhow::Result<()> {
 }
 
 fn check_registered(control: &Client, hosts: &[Host]) -> anyhow::Result<()> {
-    let (nodes, agents) = (super::node::health::Survey::take(control)?, control.hosts()?);
+    let (nodes, agents) = (admin::nodes::Survey::take(control)?, control.hosts()?);
     for host in hosts {
         host.nodes().iter().try_for_each(|name| nodes.check_up(name))?;
         let mut heard = agents.iter().filter(|agent| agent.seen_ms_ago.is_some());

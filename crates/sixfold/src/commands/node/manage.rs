@@ -1,7 +1,7 @@
 //! `sixfold node list`, `drain` and `replace`. JSON field names are a contract with scripts.
 
-use std::time::Instant;
-
+use admin::Terminal;
+use admin::nodes::{evacuate, until_caught_up};
 use anyhow::Context as _;
 use registry::{Client, Duty, NodeHealth, NodeInfo};
 use serde::Serialize;
@@ -9,9 +9,8 @@ use serde_json::json;
 use types::NodeId;
 
 use super::args::NodeCommand;
-use super::{POLL_EVERY, REPORT_EVERY, wait};
 use crate::cli::ListArgs;
-use crate::output::{print_result, row, say, table};
+use crate::output::{print_result, row, table};
 
 /// A storage node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
@@ -65,7 +64,13 @@ pub(crate) fn run(command: NodeCommand) -> anyhow::Result<()> {
             let client = client(&args)?;
             print(&client, &args, &client.topology()?.nodes, true)
         }
-        NodeCommand::Wait(args) => wait::run(&args),
+        NodeCommand::Wait(args) => {
+            let control = Client::new(&args.cluster.control_address()?);
+            // A wrong address is not waited for.
+            control.topology()?;
+            until_caught_up(&control, args.timeout, &Terminal)?;
+            print_result("all copies have caught up")
+        }
         NodeCommand::Drain(args) if args.cancel => {
             let client = client(&args.to)?;
             print(&client, &args.to, &[client.set_duty(args.name, Duty::Serving)?], false)
@@ -81,28 +86,7 @@ fn client(args: &ListArgs) -> anyhow::Result<Client> {
 
 fn move_away(args: &ListArgs, name: NodeId, duty: Duty) -> anyhow::Result<()> {
     let client = client(args)?;
-    print(&client, args, &[evacuate(&client, name, duty)?], false)
-}
-
-/// Gives the node its duty, and tells how its segments move until none is left.
-pub(crate) fn evacuate(client: &Client, name: NodeId, duty: Duty) -> anyhow::Result<NodeInfo> {
-    let mut node = client.set_duty(name, duty)?;
-    let mut told: Option<Instant> = None;
-    while node.segments > 0 {
-        if told.is_none_or(|told| told.elapsed() >= REPORT_EVERY) {
-            say(&format!("{name}: {} segments left to move", node.segments));
-            told = Some(Instant::now());
-        }
-        std::thread::sleep(POLL_EVERY);
-        let nodes = client.topology()?.nodes;
-        let found = nodes.into_iter().find(|node| node.name == name);
-        node = found.with_context(|| format!("node {name} is no longer registered"))?;
-        anyhow::ensure!(
-            node.duty == duty,
-            "another command cancelled or changed the move of {name}; see `sixfold node list`"
-        );
-    }
-    Ok(node)
+    print(&client, args, &[evacuate(&client, name, duty, &Terminal)?], false)
 }
 
 /// With `is_all`, it also names the nodes that have failed before they could register.

@@ -1,12 +1,9 @@
-//! `sixfold node`: runs a storage node. Its subcommands are in [`manage`] and [`wait`].
+//! `sixfold node`: runs a storage node. Its subcommands are in [`manage`].
 
 pub(crate) mod args;
-pub(crate) mod health;
-pub(crate) mod manage;
-pub(crate) mod wait;
+mod manage;
 
 use std::path::Path;
-use std::time::Duration;
 
 use backup::restore::download::Downloader;
 use input::address;
@@ -21,10 +18,6 @@ use system::private;
 
 /// Smallest file of a node's log.
 const LOG_FILE_BYTES_MIN: u64 = 1 << 20;
-/// Between two polls while waiting for the nodes.
-const POLL_EVERY: Duration = Duration::from_millis(200);
-/// Between two progress lines.
-const REPORT_EVERY: Duration = Duration::from_secs(2);
 
 /// Runs the subcommand, or else a node until it is asked to stop.
 pub(crate) fn run(args: NodeArgs) -> anyhow::Result<()> {

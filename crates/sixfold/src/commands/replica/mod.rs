@@ -9,7 +9,7 @@ use serde_json::json;
 use crate::commands::dev::layout::Layout;
 use crate::commands::dev::request::{Request, ask};
 use crate::commands::dev::startup::wait_until_ready;
-use crate::commands::status::{Instance, look, print};
+use crate::commands::status::{look, print};
 use crate::output::print_result;
 use args::ReplicaCommand;
 
@@ -35,7 +35,7 @@ pub(crate) fn run(command: &ReplicaCommand) -> anyhow::Result<()> {
         ReplicaCommand::List(args) => {
             let report = look(&args.cluster, &args.volume)?;
             let replicas = report.instances.into_iter().filter(|one| one.role == "replica");
-            let replicas: Vec<Instance> = replicas.collect();
+            let replicas: Vec<_> = replicas.collect();
             let mut text = String::new();
             match args.json {
                 true => {

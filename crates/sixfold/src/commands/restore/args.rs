@@ -1,5 +1,6 @@
 //! Options and help of `sixfold restore`.
 
+use admin::restore::Method;
 use backup::{Target, Time};
 use clap::Args;
 use types::Lsn;
@@ -31,7 +32,7 @@ pub(crate) struct RestoreArgs {
 }
 
 /// When the pages are downloaded.
-#[derive(Debug, Default, Args)]
+#[derive(Debug, Args)]
 #[group(multiple = false)]
 pub(crate) struct MethodArgs {
     /// Return before the pages are downloaded [default above 64 MB, if the storage nodes can read the backup].
@@ -40,6 +41,18 @@ pub(crate) struct MethodArgs {
     /// Download and check every page first, through this command.
     #[arg(long)]
     pub eager: bool,
+}
+
+impl MethodArgs {
+    pub fn method(&self) -> Method {
+        if self.lazy {
+            Method::Lazy
+        } else if self.eager {
+            Method::Eager
+        } else {
+            Method::Automatic
+        }
+    }
 }
 
 /// The point to restore.

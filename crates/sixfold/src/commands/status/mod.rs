@@ -1,16 +1,10 @@
 //! `sixfold status`: the cluster as an operator sees it, with parts of it down.
-//!
-//! Reading order: [`report`] (what is printed; field names are a contract), [`collect`] (asking the
-//! control plane and the nodes), [`print`](mod@print) (for people).
 
 pub(crate) mod args;
-mod collect;
+mod local;
 pub(crate) mod print;
-mod report;
 
-pub(crate) use collect::{Answers, ask_nodes};
-pub(crate) use report::{Instance, Report};
-
+use admin::status::{self, Group, Report};
 use anyhow::Context as _;
 
 use super::dev::layout::Layout;
@@ -21,11 +15,11 @@ use crate::output::print_result;
 /// The status of a volume.
 pub(crate) fn look(cluster: &ClusterArgs, volume: &str) -> anyhow::Result<Report> {
     match cluster.deployment()? {
-        Some(address) => collect::deployment(&address, volume),
+        Some(address) => status::of_deployment(&registry::Client::new(&address), volume),
         None => {
             let layout = Layout::new(&cluster.dir.dir)?;
             let saved = layout.require()?;
-            Ok(collect::development(&layout, &saved, volume))
+            Ok(status::of_supervised(&local::describe(&layout, &saved), volume))
         }
     }
 }
@@ -33,7 +27,7 @@ pub(crate) fn look(cluster: &ClusterArgs, volume: &str) -> anyhow::Result<Report
 /// The volume's files, if it is still being downloaded. Such a volume has no member from the first membership
 /// epoch. The nodes are asked only if enough of them answer, so that the status stays quick.
 fn lazy_restore(cluster: &ClusterArgs, report: &Report) -> Option<Files> {
-    let may_be = |group: &report::Group| {
+    let may_be = |group: &Group| {
         let answering = group.members.iter().filter(|member| member.state != "down");
         answering.count() >= types::WRITE_QUORUM
     };

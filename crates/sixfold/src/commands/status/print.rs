@@ -1,6 +1,7 @@
 //! The status for people: short tables, aligned.
 
-use super::report::{Instance, Report};
+use admin::status::{Instance, Report};
+
 use crate::output::{row, table};
 
 /// The report as text.
@@ -64,33 +65,4 @@ pub(crate) fn instances(out: &mut String, instances: &[Instance]) {
 
 fn optional(number: Option<u32>) -> String {
     number.map_or_else(|| "-".to_owned(), |number| number.to_string())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::super::report::{Group, GroupMember, ProcessLine};
-    use super::*;
-
-    #[test]
-    fn the_json_has_exactly_the_fields_that_scripts_rely_on() {
-        let report = Report {
-            processes: vec![ProcessLine::default()],
-            groups: vec![Group { members: vec![GroupMember::default()], ..Group::default() }],
-            instances: vec![Instance::default()],
-            ..Report::default()
-        };
-        let json = serde_json::to_value(&report).expect("plain values");
-        for (pointer, fields) in [
-            ("/volume", "epoch timeline vcl vdl low_water_mark"),
-            ("/endpoints", "writer reader"),
-            ("/processes/0", "role name az pid address state"),
-            ("/groups/0", "id membership_epoch members joining"),
-            ("/groups/0/members/0", "node scl state"),
-            ("/instances/0", "name role endpoint pid daemon_pid data_dir replay_lsn lag_ms"),
-        ] {
-            for field in fields.split(' ') {
-                assert!(json.pointer(pointer).expect(pointer).get(field).is_some(), "{field}");
-            }
-        }
-    }
 }

@@ -2,6 +2,8 @@
 
 use std::time::{Duration, Instant};
 
+use admin::Terminal;
+use admin::restore::Planned;
 use anyhow::{Context as _, ensure};
 use clap::Args;
 use registry::{Client, DeleteVolume, NameSuffix, Rewind, Rewound, VolumeInfo};
@@ -10,7 +12,6 @@ use serde_json::json;
 use super::{client, no_such};
 use crate::cli::ListArgs;
 use crate::cli::master_key::MasterKeyArgs;
-use crate::commands::restore::Planned;
 use crate::commands::restore::args::{MethodArgs, TargetArgs};
 use crate::output::{print_result, say};
 use system::signals;
@@ -120,13 +121,14 @@ fn restore(args: &RewindArgs, control: &Client) -> anyhow::Result<(VolumeInfo, P
     args.master_key.install();
     args.to.cluster.install_master_keys()?;
     let location = args.to.cluster.backup_location()?;
-    let planned = Planned::in_cluster(Some(control), &location, &args.name, &args.target.target())?;
+    let planned =
+        Planned::new(Some(control), &location, &args.name, &args.target.target(), &Terminal)?;
     signals::install()?;
     let staged = format!("{}{}", args.name, NameSuffix::Rewinding);
     if let Some(left) = super::find(control, &staged)? {
         control.delete_volume(left.id, &DeleteVolume { force: true })?;
     }
-    Ok((planned.run_by(&args.method, control, &staged)?.0, planned))
+    Ok((planned.run(control, &staged, args.method.method(), &Terminal)?.volume, planned))
 }
 
 fn switch(control: &Client, old: &VolumeInfo, request: &Rewind) -> anyhow::Result<Rewound> {

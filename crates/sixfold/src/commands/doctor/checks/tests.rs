@@ -13,7 +13,7 @@ use crate::commands::doctor::facts::{Host, HostAnswers};
 use crate::commands::doctor::finding::Level::{self, Failure, Skipped, Warning};
 use crate::commands::host::checkup::{Checkup, Disk, Expiry};
 use crate::commands::host::report::{ServiceReport, ServiceState};
-use crate::commands::node::health::Survey;
+use admin::nodes::Survey;
 
 const ID: &str = "00000000000000000000000000000001";
 const NODES: [&str; 6] = ["a1", "a2", "b1", "b2", "c1", "c2"];

@@ -4,23 +4,37 @@ use serde::Serialize;
 
 /// The whole of it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
-pub(crate) struct Report {
+#[non_exhaustive]
+pub struct Report {
+    /// The volume.
     pub volume: Volume,
+    /// Its endpoints.
     pub endpoints: Endpoints,
+    /// The cluster's processes.
     pub processes: Vec<ProcessLine>,
+    /// The volume's protection groups.
     pub groups: Vec<Group>,
+    /// The volume's instances.
     pub instances: Vec<Instance>,
 }
 
 /// The volume. Log positions as PostgreSQL prints them; null where nobody could be asked.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
-pub(crate) struct Volume {
+#[non_exhaustive]
+pub struct Volume {
+    /// Its id.
     pub id: Option<String>,
+    /// Its name.
     pub name: String,
+    /// Its epoch.
     pub epoch: Option<u64>,
+    /// Its WAL timeline.
     pub timeline: Option<u32>,
+    /// Volume complete LSN.
     pub vcl: Option<String>,
+    /// Volume durable LSN.
     pub vdl: Option<String>,
+    /// No reader needs a page older than this.
     pub low_water_mark: Option<String>,
     /// A word for the whole: `writable`, `waiting`, `no writer`, `control plane down`.
     pub state: String,
@@ -32,8 +46,11 @@ pub(crate) struct Volume {
 
 /// Where clients connect, whoever writes and reads; null where the routers are not known.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
-pub(crate) struct Endpoints {
+#[non_exhaustive]
+pub struct Endpoints {
+    /// The writer endpoint.
     pub writer: Option<String>,
+    /// The reader endpoint.
     pub reader: Option<String>,
 }
 
@@ -41,12 +58,19 @@ pub(crate) struct Endpoints {
 /// slower than the others), `starting` (a node that is opening its store), `failing` (one that has just ended with
 /// an error or keeps restarting), `stopped` (it stands still) or `down`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
-pub(crate) struct ProcessLine {
+#[non_exhaustive]
+pub struct ProcessLine {
+    /// Its role, such as `node` or `compute`.
     pub role: String,
+    /// Its name.
     pub name: String,
+    /// Its availability zone.
     pub az: Option<String>,
+    /// Its process id.
     pub pid: Option<u32>,
+    /// Where it listens.
     pub address: String,
+    /// One of the words above.
     pub state: String,
     /// The error that a node reported last.
     pub last_error: Option<String>,
@@ -54,9 +78,13 @@ pub(crate) struct ProcessLine {
 
 /// One group.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
-pub(crate) struct Group {
+#[non_exhaustive]
+pub struct Group {
+    /// Its number.
     pub id: u32,
+    /// Its membership epoch.
     pub membership_epoch: u64,
+    /// Its members.
     pub members: Vec<GroupMember>,
     /// Nodes that fill a copy, to take over a place.
     pub joining: Vec<GroupMember>,
@@ -65,24 +93,66 @@ pub(crate) struct Group {
 /// One of its six: `healthy`, `hydrating` (being rebuilt), `missing` (the node does not hold it),
 /// or `down`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
-pub(crate) struct GroupMember {
+#[non_exhaustive]
+pub struct GroupMember {
+    /// The node's name.
     pub node: String,
+    /// Segment complete LSN.
     pub scl: Option<String>,
+    /// One of the words above.
     pub state: String,
 }
 
 /// One instance.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
-pub(crate) struct Instance {
+#[non_exhaustive]
+pub struct Instance {
+    /// Its name.
     pub name: String,
+    /// `writer` or `replica`.
     pub role: String,
+    /// Where its server listens.
     pub endpoint: String,
+    /// The server's process id.
     pub pid: Option<u32>,
+    /// The daemon's process id.
     pub daemon_pid: Option<u32>,
+    /// The server's data directory.
     pub data_dir: String,
+    /// How far a replica has replayed.
     pub replay_lsn: Option<String>,
+    /// A replica's lag.
     pub lag_ms: Option<u64>,
     /// What its daemon says it is doing; `down` without one.
     pub state: String,
+    /// Log that a writer has sent to each copy.
     pub shipped_bytes_per_copy: Option<u64>,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_json_has_exactly_the_fields_that_scripts_rely_on() {
+        let report = Report {
+            processes: vec![ProcessLine::default()],
+            groups: vec![Group { members: vec![GroupMember::default()], ..Group::default() }],
+            instances: vec![Instance::default()],
+            ..Report::default()
+        };
+        let json = serde_json::to_value(&report).expect("plain values");
+        for (pointer, fields) in [
+            ("/volume", "epoch timeline vcl vdl low_water_mark"),
+            ("/endpoints", "writer reader"),
+            ("/processes/0", "role name az pid address state"),
+            ("/groups/0", "id membership_epoch members joining"),
+            ("/groups/0/members/0", "node scl state"),
+            ("/instances/0", "name role endpoint pid daemon_pid data_dir replay_lsn lag_ms"),
+        ] {
+            for field in fields.split(' ') {
+                assert!(json.pointer(pointer).expect(pointer).get(field).is_some(), "{field}");
+            }
+        }
+    }
 }

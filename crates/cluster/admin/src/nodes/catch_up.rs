@@ -1,4 +1,4 @@
-//! `sixfold node wait`: waits until a zone can be stopped safely.
+//! Waits until a zone can be stopped safely.
 //!
 //! Clients write on, so the copies are never all at one place. What counts is that each has what the most complete
 //! one of its group had when the wait began.
@@ -13,11 +13,8 @@ use registry::{
 };
 use types::{COPIES, GroupId, Lsn, NodeId, READ_QUORUM, SegmentId};
 
-use super::args::WaitArgs;
-use super::health::Survey;
-use super::{POLL_EVERY, REPORT_EVERY};
-use crate::commands::status::Answers;
-use crate::output::{print_result, say};
+use super::{Answers, POLL_EVERY, REPORT_EVERY, Survey};
+use crate::Progress;
 
 /// Nodes that are well need so long to show it, so no wait gives up sooner.
 const CONFIRMED_WITHIN: Duration = Duration::from_secs(3);
@@ -27,20 +24,15 @@ const NODES_PER_ZONE: usize = 2;
 /// How far the most complete copy of each group was.
 type Reached = BTreeMap<SegmentId, Lsn>;
 
-/// Waits.
-pub(super) fn run(args: &WaitArgs) -> anyhow::Result<()> {
-    let control = Client::new(&args.cluster.control_address()?);
-    // A wrong address is not waited for.
-    control.topology()?;
-    until_caught_up(&control, args.timeout)?;
-    print_result("all copies have caught up")
-}
-
 /// Waits, with progress lines, until every node that is needed is up and every copy has caught up.
 ///
 /// Only what is observed after the call counts, so it may follow a node's restart at once. A control plane that is
 /// away is waited for too.
-pub(crate) fn until_caught_up(control: &Client, limit: Duration) -> anyhow::Result<()> {
+pub fn until_caught_up(
+    control: &Client,
+    limit: Duration,
+    progress: &dyn Progress,
+) -> anyhow::Result<()> {
     let (begun, limit) = (Instant::now(), limit.max(CONFIRMED_WITHIN));
     let (mut reached, mut told) = (Reached::new(), None::<Instant>);
     loop {
@@ -65,7 +57,7 @@ pub(crate) fn until_caught_up(control: &Client, limit: Duration) -> anyhow::Resu
         if told.map_or(!reasons.is_empty() || waited >= REPORT_EVERY, |told| {
             told.elapsed() >= REPORT_EVERY
         }) {
-            say(&format!("waiting for {names}{reasons}"));
+            progress.say(&format!("waiting for {names}{reasons}"));
             told = Some(Instant::now());
         }
         std::thread::sleep(POLL_EVERY);

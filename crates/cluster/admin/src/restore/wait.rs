@@ -7,8 +7,7 @@ use backup::{Bucket, Index, Target, Time, catalog};
 use input::{duration, size};
 use registry::{ArchiverStatus, Client, VolumeInfo};
 
-use crate::output::say;
-use system::signals;
+use crate::Progress;
 
 /// A backup of another cluster that is further behind is taken to have ended.
 const RUNNING_WITHIN: Duration = Duration::from_secs(10);
@@ -20,22 +19,19 @@ const POLL_EVERY: Duration = Duration::from_millis(250);
 const REPORT_EVERY: Duration = Duration::from_secs(5);
 
 /// The volume with this name or id, if the cluster backs it up to this bucket.
-pub(crate) fn live_volume(
-    control: &Client,
-    bucket: &dyn Bucket,
-    volume: &str,
-) -> Option<VolumeInfo> {
+pub fn live_volume(control: &Client, bucket: &dyn Bucket, volume: &str) -> Option<VolumeInfo> {
     control.backup().ok()?.config.filter(|config| config.url == bucket.to_string())?;
     let is_it = |of: &VolumeInfo| of.name == volume || of.id.to_string() == volume;
     control.volumes().ok()?.into_iter().find(is_it).filter(|of| of.initialized)
 }
 
 /// The index to restore `target` from. It may still lack the target, which the plan then explains.
-pub(crate) fn index_for(
+pub fn index_for(
     bucket: &dyn Bucket,
     control: Option<&Client>,
     volume: &str,
     target: &Target,
+    progress: &dyn Progress,
 ) -> anyhow::Result<Index> {
     let live = control.and_then(|control| live_volume(control, bucket, volume));
     let runs = live.as_ref().is_some_and(|live| !registry::is_set_aside(&live.name));
@@ -60,7 +56,7 @@ pub(crate) fn index_for(
         if !runs && !index.latest_time().is_some_and(is_recent) {
             if let Some(latest) = index.latest_time().filter(|_| *target == Target::Latest) {
                 let age = duration::format(Duration::from_secs(asked.since(latest).as_secs()));
-                say(&format!("the backup ends at {latest}, {age} ago"));
+                progress.say(&format!("the backup ends at {latest}, {age} ago"));
             }
             return Ok(index);
         }
@@ -79,10 +75,10 @@ pub(crate) fn index_for(
             );
         }
         if told.is_none_or(|at| at.elapsed() >= REPORT_EVERY) {
-            say(&format!("waiting for the backup to reach {target}: {state}"));
+            progress.say(&format!("waiting for the backup to reach {target}: {state}"));
             told = Some(Instant::now());
         }
-        ensure!(signals::requests() == 0, "interrupted");
+        ensure!(!progress.is_cancelled(), "interrupted");
         std::thread::sleep(POLL_EVERY);
     }
 }

@@ -1,32 +1,19 @@
-//! Asking: the control plane once, every node at the same time, this machine's processes.
+//! Builds the status from the control plane's view and the nodes' answers.
 
 use std::collections::BTreeMap;
-use std::path::Path;
-use std::time::Duration;
 
-use link::{Client as Link, Party};
-use registry::{
-    Client, ControlStatus, Health, InstanceInfo, NodeInfo, NodeState, StallCause, VolumeInfo,
-};
-use types::{ClusterId, Lsn, NodeId, SegmentId, VolumeId};
-use wire::{Message, SegmentReport, Speaker};
+use registry::{Client, ControlStatus, Health, InstanceInfo, NodeState, StallCause, VolumeInfo};
+use types::{Lsn, NodeId, VolumeId};
+use wire::SegmentReport;
 
 use super::report::{Endpoints, Group, GroupMember, Instance, ProcessLine, Report, Volume};
-use crate::commands::dev::layout::{Layout, MAIN_VOLUME, Saved, WRITER};
-use crate::commands::dev::member::{self, Role};
-use system::processes::Process;
+use crate::nodes::{Answers, ask_nodes};
 
-/// A node that does not answer by then counts as down.
-const NODE_TIMEOUT: Duration = Duration::from_millis(1500);
-/// Somebody not heard for longer counts as down.
+/// A process without a heartbeat for longer counts as down.
 const SILENT_MS: u64 = 5_000;
 
-/// What each node says it holds; absent when it does not answer.
-pub(crate) type Answers = BTreeMap<String, Vec<(SegmentId, SegmentReport)>>;
-
 /// Status of a deployment named by its control plane.
-pub(crate) fn deployment(address: &str, volume: &str) -> anyhow::Result<Report> {
-    let control = Client::new(address);
+pub fn of_deployment(control: &Client, volume: &str) -> anyhow::Result<Report> {
     let status = control.status()?;
     let answers = ask_nodes(&status);
     let mut processes = vec![ProcessLine {
@@ -67,7 +54,7 @@ pub(crate) fn deployment(address: &str, volume: &str) -> anyhow::Result<Report> 
 }
 
 /// Adds what the control plane has observed of the nodes' starts and the volume's writes.
-fn with_health(mut report: Report, health: &Health, answers: &Answers) -> Report {
+pub(super) fn with_health(mut report: Report, health: &Health, answers: &Answers) -> Report {
     for line in report.processes.iter_mut().filter(|line| line.role == "node") {
         let Some(node) = health.node(&line.name) else { continue };
         let is_opening = node.state == NodeState::Starting && !answers.contains_key(&line.name);
@@ -98,117 +85,7 @@ fn heard(seen_ms_ago: Option<u64>) -> String {
     if alive { "running" } else { "down" }.to_owned()
 }
 
-/// Status of a development cluster: this machine's processes are looked at, too.
-pub(crate) fn development(layout: &Layout, saved: &Saved, volume: &str) -> Report {
-    let control_runs = member::find(saved, crate::commands::dev::layout::CONTROL)
-        .ok()
-        .and_then(|control| control.process(layout))
-        .is_some_and(|process| !process.is_stopped());
-    let status = control_runs.then(|| Client::new(saved.control()).status().ok()).flatten();
-    let known = saved.cluster.as_ref().and_then(|text| text.parse().ok());
-    let cluster = status.as_ref().map(|status| status.cluster).or(known);
-    let running = saved.nodes().filter(|name| {
-        let process = member::find(saved, name).ok().and_then(|node| node.process(layout));
-        process.is_some_and(|process| !process.is_stopped())
-    });
-    let addresses = running.map(|name| (name.to_owned(), saved.address(name).to_owned()));
-    let answers = cluster.map(|cluster| ask_at(cluster, addresses.collect())).unwrap_or_default();
-    let ailment = |name: &str| {
-        let mut nodes = status.iter().flat_map(|status| &status.nodes);
-        nodes.find(|node| node.name.as_str() == name).and_then(NodeInfo::ailment)
-    };
-    let processes = member::all(saved).map(|member| {
-        let process = member.process(layout);
-        ProcessLine {
-            role: member.role.as_str().to_owned(),
-            name: member.name.to_owned(),
-            az: member.az().map(ToOwned::to_owned),
-            pid: process.map(|process| process.pid),
-            address: member.address(saved),
-            state: match process {
-                None => "down",
-                Some(process) if process.is_stopped() => "stopped",
-                Some(_) => ailment(member.name).unwrap_or("running"),
-            }
-            .to_owned(),
-            last_error: None,
-        }
-    });
-    let id = status.as_ref().and_then(|status| {
-        status.volumes.iter().find(|known| known.name == volume).map(|known| known.id)
-    });
-    let told = status.iter().flat_map(|status| &status.instances);
-    let told: Vec<_> = told.filter(|told| Some(told.heartbeat.volume) == id).collect();
-    // The cluster's own instances and its router serve the main volume only.
-    let (instances, endpoints) = if volume == MAIN_VOLUME {
-        let (writer, reader) = (Some(saved.endpoint()), Some(saved.reader_endpoint()));
-        (local_instances(layout, saved, &told, status.is_some()), Endpoints { writer, reader })
-    } else {
-        let instances: Vec<_> = told.into_iter().map(instance_line).collect();
-        let endpoints = direct_endpoints(&instances);
-        (instances, endpoints)
-    };
-    let report = assemble(status.as_ref(), &answers, volume, processes.collect(), instances);
-    let health = status.and_then(|_| Client::new(saved.control()).health().ok());
-    with_health(Report { endpoints, ..report }, &health.unwrap_or_default(), &answers)
-}
-
-/// Endpoints of a volume that has no router: its writer's address, and a replica's if there is one.
-fn direct_endpoints(instances: &[Instance]) -> Endpoints {
-    let ready = |role: &str| {
-        let found = instances.iter().find(|one| one.role == role && one.state == "ready");
-        found.map(|one| one.endpoint.clone())
-    };
-    Endpoints { writer: ready("writer"), reader: ready("replica").or_else(|| ready("writer")) }
-}
-
-/// The cluster's own instances as this machine shows them, and the others that sent a heartbeat.
-fn local_instances(
-    layout: &Layout,
-    saved: &Saved,
-    told: &[&InstanceInfo],
-    control_is_up: bool,
-) -> Vec<Instance> {
-    let mut lines = Vec::new();
-    for own in member::all(saved)
-        .filter(|member| member.role == Role::Compute && !saved.served.contains_key(member.name))
-    {
-        let heard = told.iter().copied().find(|told| told.heartbeat.name == own.name);
-        let mut line = heard.map(instance_line).unwrap_or_else(|| Instance {
-            name: own.name.to_owned(),
-            role: if own.is_replica() { "replica" } else { WRITER }.to_owned(),
-            endpoint: own.address(saved),
-            data_dir: own.dir(layout, saved).join("pgdata").display().to_string(),
-            ..Instance::default()
-        });
-        let daemon = own.process(layout);
-        let told_by = line.daemon_pid;
-        line.daemon_pid = daemon.map(|process| process.pid);
-        line.pid = postmaster(Path::new(&line.data_dir)).map(|process| process.pid);
-        line.state = match daemon {
-            None => "down".to_owned(),
-            Some(process) if process.is_stopped() => "stopped".to_owned(),
-            Some(_) if !control_is_up && line.pid.is_some() => "running".to_owned(),
-            // What was heard may be of the daemon before.
-            Some(process) if told_by != Some(process.pid) => "opening".to_owned(),
-            Some(_) => line.state,
-        };
-        lines.push(line);
-    }
-    let strangers = told.iter().filter(|told| lines.iter().all(|l| l.name != told.heartbeat.name));
-    let strangers: Vec<Instance> = strangers.copied().map(instance_line).collect();
-    lines.extend(strangers);
-    lines
-}
-
-/// The server that runs on a data directory of this machine, if one does.
-fn postmaster(data_dir: &Path) -> Option<Process> {
-    let text = std::fs::read_to_string(data_dir.join("postmaster.pid")).ok()?;
-    let process = Process::find(text.lines().next()?.trim().parse().ok()?)?;
-    (process.cwd()? == data_dir.canonicalize().ok()?).then_some(process)
-}
-
-fn instance_line(info: &InstanceInfo) -> Instance {
+pub(super) fn instance_line(info: &InstanceInfo) -> Instance {
     let beat = &info.heartbeat;
     let alive = info.seen_ms_ago < SILENT_MS;
     Instance {
@@ -229,37 +106,8 @@ fn instance_line(info: &InstanceInfo) -> Instance {
     }
 }
 
-/// Asks all nodes that the control plane knows what they hold.
-pub(crate) fn ask_nodes(status: &ControlStatus) -> Answers {
-    let addresses = status.nodes.iter().map(|node| (node.name.to_string(), node.address.clone()));
-    ask_at(status.cluster, addresses.collect())
-}
-
-/// Asks all of these at once.
-fn ask_at(cluster: ClusterId, addresses: BTreeMap<String, String>) -> Answers {
-    std::thread::scope(|scope| {
-        let asked: Vec<_> = addresses
-            .into_iter()
-            .map(|(name, address)| {
-                let node = name.parse();
-                (name, scope.spawn(move || ask(cluster, node.ok()?, &address)))
-            })
-            .collect();
-        let answered = asked.into_iter();
-        answered.filter_map(|(name, asked)| Some((name, asked.join().ok().flatten()?))).collect()
-    })
-}
-
-fn ask(cluster: ClusterId, node: NodeId, address: &str) -> Option<Vec<(SegmentId, SegmentReport)>> {
-    let party = Party { cluster, from: Speaker::Control, az: None, az_latency: Duration::ZERO };
-    let mut node = Link::connect(node, address, &party, NODE_TIMEOUT).ok()?;
-    match node.call(&Message::ListSegments).ok()? {
-        Message::Segments(segments) => Some(segments),
-        _ => None,
-    }
-}
-
-fn assemble(
+/// Without a control plane, the segments in `answers` are taken to be this volume's.
+pub(super) fn assemble(
     status: Option<&ControlStatus>,
     answers: &Answers,
     name: &str,
@@ -267,10 +115,8 @@ fn assemble(
     instances: Vec<Instance>,
 ) -> Report {
     let info = status.and_then(|status| status.volumes.iter().find(|volume| volume.name == name));
-    // Without a control plane, what the nodes hold is taken for the main volume, and for no other.
     let none = Answers::new();
-    let is_known = info.is_some() || status.is_none() && name == MAIN_VOLUME;
-    let answers = if is_known { answers } else { &none };
+    let answers = if info.is_some() || status.is_none() { answers } else { &none };
     let groups = match info {
         Some(info) => groups_of(info, answers),
         None => groups_held(answers, &processes),

@@ -1,0 +1,36 @@
+//! Moves a node's segments to other nodes of its zone.
+
+use std::time::Instant;
+
+use anyhow::Context as _;
+use registry::{Client, Duty, NodeInfo};
+use types::NodeId;
+
+use super::{POLL_EVERY, REPORT_EVERY};
+use crate::Progress;
+
+/// Marks the node as draining or lost, and waits until it has no segment left.
+pub fn evacuate(
+    client: &Client,
+    name: NodeId,
+    duty: Duty,
+    progress: &dyn Progress,
+) -> anyhow::Result<NodeInfo> {
+    let mut node = client.set_duty(name, duty)?;
+    let mut told: Option<Instant> = None;
+    while node.segments > 0 {
+        if told.is_none_or(|told| told.elapsed() >= REPORT_EVERY) {
+            progress.say(&format!("{name}: {} segments left to move", node.segments));
+            told = Some(Instant::now());
+        }
+        std::thread::sleep(POLL_EVERY);
+        let nodes = client.topology()?.nodes;
+        let found = nodes.into_iter().find(|node| node.name == name);
+        node = found.with_context(|| format!("node {name} is no longer registered"))?;
+        anyhow::ensure!(
+            node.duty == duty,
+            "another command cancelled or changed the move of {name}; see `sixfold node list`"
+        );
+    }
+    Ok(node)
+}

@@ -1,0 +1,17 @@
+//! Storage nodes: whether they are up, waiting until they have caught up, and draining them.
+
+mod catch_up;
+mod drain;
+mod survey;
+
+use std::time::Duration;
+
+pub use catch_up::until_caught_up;
+pub use drain::evacuate;
+pub use survey::{Answers, Survey};
+pub(crate) use survey::{ask_at, ask_nodes};
+
+/// Between two polls while waiting for the nodes.
+const POLL_EVERY: Duration = Duration::from_millis(200);
+/// Between two progress lines.
+const REPORT_EVERY: Duration = Duration::from_secs(2);

@@ -1,0 +1,76 @@
+//! How an operation reports progress and learns that it is cancelled, and polling built on that.
+
+use std::time::{Duration, Instant};
+
+use anyhow::ensure;
+
+const STEP_REPORT_EVERY: Duration = Duration::from_secs(2);
+const WAIT_REPORT_EVERY: Duration = Duration::from_secs(5);
+const POLL_EVERY: Duration = Duration::from_millis(200);
+
+/// The caller's side of a long operation.
+pub trait Progress: Sync {
+    /// Takes a progress line or a warning.
+    fn say(&self, line: &str);
+
+    /// Whether the operation should clean up and fail.
+    fn is_cancelled(&self) -> bool {
+        false
+    }
+}
+
+/// A command's progress: lines go to standard error, and SIGINT or SIGTERM cancels.
+#[derive(Clone, Copy, Debug)]
+pub struct Terminal;
+
+impl Progress for Terminal {
+    fn say(&self, line: &str) {
+        system::say(line);
+    }
+
+    fn is_cancelled(&self) -> bool {
+        system::signals::requests() > 0
+    }
+}
+
+/// Reports each new phase of counted steps, and the count now and then. It fails once cancelled.
+pub(crate) fn steps(
+    progress: &dyn Progress,
+) -> impl FnMut(&'static str, u64, u64) -> anyhow::Result<()> {
+    let mut last = ("", Instant::now());
+    move |phase, done, total| {
+        ensure!(!progress.is_cancelled(), "interrupted");
+        if last.0 != phase || last.1.elapsed() >= STEP_REPORT_EVERY {
+            progress.say(&format!("{phase}: {done} of {total}"));
+            last = (phase, Instant::now());
+        }
+        Ok(())
+    }
+}
+
+/// Polls until `pending` returns `None`, and reports now and then what it returns instead. A control plane that is
+/// electing a leader is waited for too; any other error ends the wait. Cancellation does not, since a service that
+/// is shutting down waits with it.
+pub fn wait_for(
+    limit: Duration,
+    progress: &dyn Progress,
+    mut pending: impl FnMut() -> anyhow::Result<Option<String>>,
+) -> anyhow::Result<()> {
+    let (begun, mut reported) = (Instant::now(), Instant::now());
+    loop {
+        let reason = match pending() {
+            Ok(None) => return Ok(()),
+            Ok(Some(reason)) => reason,
+            Err(error) if error.downcast_ref().is_some_and(registry::Error::is_temporary) => {
+                format!("{error:#}")
+            }
+            Err(error) => return Err(error),
+        };
+        ensure!(begun.elapsed() < limit, "timed out after {} s: {reason}", limit.as_secs());
+        if reported.elapsed() >= WAIT_REPORT_EVERY {
+            progress.say(&format!("waiting: {reason}"));
+            reported = Instant::now();
+        }
+        std::thread::sleep(POLL_EVERY);
+    }
+}

@@ -1,0 +1,105 @@
+//! Restores a point of a backup into a new volume.
+
+mod wait;
+
+use backup::bucket::Store;
+use backup::restore::lazy::{self, NotLazy};
+use backup::restore::target;
+use backup::{Location, Plan, Target};
+use registry::{Client, VolumeInfo};
+
+pub use self::wait::{index_for, live_volume};
+use crate::Progress;
+use crate::hooks::POSTGRES;
+use crate::progress::steps;
+
+/// Up to this size an eager restore takes about a second, and it checks every object first.
+const EAGER_BYTES_MAX: u64 = 64 << 20;
+
+/// When a restore downloads the pages.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Method {
+    /// Lazily if the backup is large and the storage nodes can read it.
+    #[default]
+    Automatic,
+    /// The storage nodes download them after the volume is in use.
+    Lazy,
+    /// This process downloads and checks them first.
+    Eager,
+}
+
+/// A restore whose target has been found in the backup.
+pub struct Planned {
+    bucket: Store,
+    /// What will be restored.
+    pub plan: Plan,
+}
+
+/// A finished restore.
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct Restored {
+    /// The new volume.
+    pub volume: VolumeInfo,
+    /// Whether its nodes are still downloading.
+    pub is_lazy: bool,
+}
+
+impl Planned {
+    /// Finds the target in the backup of `volume`, a name or an id. Changes nothing. If `control` backs that volume up
+    /// there, the backup is known to be running, and is waited for.
+    pub fn new(
+        control: Option<&Client>,
+        from: &Location,
+        volume: &str,
+        target: &Target,
+        progress: &dyn Progress,
+    ) -> anyhow::Result<Planned> {
+        let bucket = Store::open(from)?;
+        let index = index_for(&bucket, control, volume, target, progress)?;
+        bucket.check_keys(index.volume)?;
+        let plan = Plan::new(&bucket, index, target, POSTGRES, &mut steps(progress))?;
+        Ok(Planned { bucket, plan })
+    }
+
+    /// Creates the volume.
+    pub fn run(
+        &self,
+        control: &Client,
+        name: &str,
+        method: Method,
+        progress: &dyn Progress,
+    ) -> anyhow::Result<Restored> {
+        let (bucket, plan, hooks) = (&self.bucket, &self.plan, POSTGRES);
+        let is_automatic = method == Method::Automatic;
+        if method == Method::Lazy || (is_automatic && plan.image.page_bytes > EAGER_BYTES_MAX) {
+            match lazy::restore(bucket, plan, hooks, control, name, &mut steps(progress)) {
+                Err(error) if is_automatic && error.is::<NotLazy>() => {
+                    progress.say(&format!("{error:#}; downloading everything first"));
+                }
+                restored => {
+                    let volume = restored?;
+                    progress.say(&format!(
+                        "the storage nodes go on downloading from {bucket}; see `sixfold volume files`"
+                    ));
+                    return Ok(Restored { volume, is_lazy: true });
+                }
+            }
+        }
+        let volume = target::restore(bucket, plan, hooks, control, name, &mut steps(progress))?;
+        Ok(Restored { volume, is_lazy: false })
+    }
+
+    /// What volume `name` holds afterwards.
+    pub fn summary(&self, name: &str) -> String {
+        let Plan { index, end, last_commit, .. } = &self.plan;
+        let commit =
+            last_commit.map_or_else(String::new, |time| format!(", last commit at {time}"));
+        format!(
+            "restored volume {name} from {} at LSN {end}{commit}\n\
+             It has no replication slots, and its subscriptions are paused (max_logical_replication_workers = 0).",
+            index.name
+        )
+    }
+}

@@ -1,0 +1,9 @@
+//! A cluster's status as an operator sees it, also with parts of it down.
+
+mod collect;
+mod report;
+mod supervised;
+
+pub use collect::of_deployment;
+pub use report::{Endpoints, Group, GroupMember, Instance, ProcessLine, Report, Volume};
+pub use supervised::{Member, Supervised, of_supervised};

@@ -1,0 +1,106 @@
+//! A planned switchover: promotes a replica, and waits until it accepts writes.
+
+use std::time::{Duration, Instant};
+
+use anyhow::bail;
+use registry::{Client, ControlStatus, InstanceRole, SwitchBegun, SwitchOver, VolumeInfo};
+use serde::Serialize;
+
+use crate::Progress;
+
+/// Between two looks at how far it is.
+const POLL_EVERY: Duration = Duration::from_millis(50);
+/// Between two lines about it.
+const REPORT_EVERY: Duration = Duration::from_secs(1);
+/// Longest wait: the old writer has a minute to stop.
+const OVER_WITHIN: Duration = Duration::from_secs(120);
+
+/// What happened; field names are a contract with scripts.
+#[derive(Debug, Serialize)]
+#[non_exhaustive]
+pub struct Switchover {
+    /// The old writer.
+    pub from: String,
+    /// The new writer.
+    pub to: String,
+    /// The volume's epoch afterwards.
+    pub epoch: u64,
+    /// How long it took.
+    pub ms: u64,
+}
+
+/// Promotes `target`, or the best replica, and returns once it accepts writes. It cannot be cancelled.
+pub fn switch_over(
+    client: &Client,
+    volume: &VolumeInfo,
+    target: Option<String>,
+    progress: &dyn Progress,
+) -> anyhow::Result<Switchover> {
+    let started = Instant::now();
+    let begun = client.switch_over(volume.id, &SwitchOver { target })?;
+    wait(client, volume, &begun, started, progress)
+}
+
+/// Waits until another instance is the writer.
+fn wait(
+    client: &Client,
+    volume: &VolumeInfo,
+    begun: &SwitchBegun,
+    started: Instant,
+    progress: &dyn Progress,
+) -> anyhow::Result<Switchover> {
+    let SwitchBegun { from, to, epoch } = begun;
+    let mut told = started;
+    while started.elapsed() < OVER_WITHIN {
+        // Without an answer nothing is known; it goes on all the same.
+        let status = client.status().ok();
+        let now = status.as_ref().and_then(|status| find(status, volume));
+        if let (Some(status), Some(now)) = (&status, now) {
+            if now.epoch > *epoch
+                && let Some(writer) = ready_writer(status, now)
+            {
+                if writer != *to {
+                    bail!(
+                        "promotion of {to} failed; {writer} is now the writer of volume {} (epoch {})",
+                        now.name,
+                        now.epoch
+                    );
+                }
+                let ms = u64::try_from(started.elapsed().as_millis()).unwrap_or(u64::MAX);
+                return Ok(Switchover { from: from.clone(), to: writer, epoch: now.epoch, ms });
+            }
+            if now.epoch == *epoch && now.next_writer.is_none() {
+                bail!(
+                    "promotion of {to} was cancelled; {from} is still the writer of volume {}",
+                    now.name
+                );
+            }
+        }
+        if told.elapsed() >= REPORT_EVERY {
+            told = Instant::now();
+            let phase = if now.is_some_and(|now| now.epoch > *epoch) {
+                format!("promoting {to}")
+            } else {
+                format!("stopping {from}")
+            };
+            progress.say(&format!("{phase} ({} s)", started.elapsed().as_secs()));
+        }
+        std::thread::sleep(POLL_EVERY);
+    }
+    bail!("the switchover is still running after {OVER_WITHIN:?}; follow it with `sixfold status`")
+}
+
+fn find<'a>(status: &'a ControlStatus, volume: &VolumeInfo) -> Option<&'a VolumeInfo> {
+    status.volumes.iter().find(|known| known.id == volume.id)
+}
+
+/// The writer of the volume's epoch, once it takes writes.
+fn ready_writer(status: &ControlStatus, volume: &VolumeInfo) -> Option<String> {
+    let mut beats = status.instances.iter().map(|instance| &instance.heartbeat);
+    let writer = beats.find(|beat| {
+        volume.writer.as_ref() == Some(&beat.name)
+            && (beat.volume, beat.epoch) == (volume.id, volume.epoch)
+            && (beat.role, beat.state.as_str()) == (InstanceRole::Writer, "ready")
+    });
+    writer.map(|beat| beat.name.clone())
+}
