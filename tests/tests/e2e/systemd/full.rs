@@ -243,7 +243,7 @@ fn with_release_package_installed_one_command_upgrades_sixfold_and_then_postgres
     let Some(mut installation) = hosts(Debian::Bookworm)? else { return Ok(()) };
     let released = build_package(&source.join("deploy"), &binaries, installation.hosts.dir())?;
     let current = installation.use_package(released);
-    let released_guide = std::fs::read_to_string(source.join("docs/deploy/three-hosts.md"))?;
+    let released_guide = std::fs::read_to_string(source.join("docs/deployment.md"))?;
     installation.guide = released_guide;
     // That release's nodes cannot start below the directory that its `init` creates.
     (1..=3).try_for_each(|host| {
