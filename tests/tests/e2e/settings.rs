@@ -11,7 +11,7 @@ use tests::following::{catch_up, instance, port_of};
 use tests::hard::{directory_for_postgres, lose_host, pairs, run, value};
 use tests::{Cluster, Options, Stock};
 
-/// Settings in which a writer differs from a stock server, on purpose: `docs/operate/administration.md` says why.
+/// Settings in which a writer differs from a stock server, on purpose: `docs/start/differences.md` says why.
 const DIFFERENT: &[&str] = &[
     "full_page_writes",
     "hot_standby",

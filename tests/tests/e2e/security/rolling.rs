@@ -1,4 +1,4 @@
-//! The procedures of `docs/deploy/security.md` under a ledger: turning TLS on, then replacing certificates and the CA.
+//! The procedures of `docs/deploy/without-agents.md` under a ledger: turning TLS on, then replacing certificates and the CA.
 
 use std::ffi::OsStr;
 use std::fs::File;
