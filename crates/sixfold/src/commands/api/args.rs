@@ -13,12 +13,12 @@ pub(crate) const REGION_DEFAULT: &str = "us-east-1";
 
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
-  sixfold api --control 10.0.0.1:7300 --tls /etc/sixfold/tls/admin
-  sixfold api --control 10.0.0.1:7300 --tls /etc/sixfold/tls/admin --listen 0.0.0.0:7380 --https /etc/sixfold/https
   sixfold api --config /etc/sixfold/api.toml
+  sixfold api --control 10.0.0.1:7300 --tls /etc/sixfold-tls/admin-api-host1 --listen 0.0.0.0:7380 --https ./https
 
-AWS's clients and browsers use the same address, with a key from `sixfold access-key create`. The server needs an
-administrator's identity and access to the backup. It keeps no state, so you can run several.")]
+`sixfold init` and `sixfold join` already run it on the first three hosts; set its options in /etc/sixfold/api.toml
+and restart sixfold-api. AWS's clients and browsers use the same address, with a key from `sixfold access-key create`.
+The server needs an administrator's identity and access to the backup. It keeps no state, so you can run several.")]
 pub(crate) struct ApiArgs {
     /// Control plane, as HOST:PORT or http://HOST:PORT; separate several with commas.
     #[arg(long, value_name = "ADDRESS", value_parser = address::parse_servers)]

@@ -99,12 +99,12 @@ pub(crate) enum ControlCommand {
 
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
+  sixfold control recover --config /etc/sixfold/control.toml --nodes 10.0.0.1:7401,10.0.0.2:7401 --dry-run
+  sixfold control recover --config /etc/sixfold/control.toml --nodes 10.0.0.1:7401,10.0.0.2:7401
   sixfold control recover --dry-run      show what would be written, for the development cluster in ./sixfold-dev
   sixfold control recover --dir /tmp/demo
-  sixfold control recover --dir /var/lib/sixfold-control --nodes 10.0.0.1:7400,10.0.0.2:7400,10.0.0.3:7400
-  sixfold control recover --etcd http://10.0.0.1:2379 --nodes 10.0.0.1:7400,10.0.0.2:7400 --json
-  sixfold control recover --config /etc/sixfold/control.toml --nodes 10.0.0.1:7400
 
+In an installation, each host has storage nodes on ports 7401 and 7402; name all of them if you can.
 Stop every control process first, and leave the storage nodes running; those of a stopped development cluster are
 started for you. Four of the six members of every protection group must answer, so a zone may be down. The command
 changes nothing on the nodes and is safe to repeat. Running writers restart once the control plane is back.")]

@@ -39,7 +39,7 @@ pub(super) fn run(control: &Client, args: &HostArgs) -> anyhow::Result<()> {
     }
     print_result(&format!(
         "removed {name}. Its disks still hold data and the installation's secrets: erase them. If you \
-         cannot, see \"A disk in other hands\" in deployment.md"
+         cannot, see \"A disk in other hands\" in docs/deploy/three-hosts.md"
     ))
 }
 
