@@ -2,11 +2,10 @@
 //! Exit status: 0 success, 1 failure, 2 wrong usage; the verify commands have their own.
 //!
 //! Reading order: [`cli`] (the command tree, shared options, configuration files), [`commands`] (one folder
-//! per command), [`output`] (what is printed), [`system`] (processes, users, signals, PostgreSQL's programs).
+//! per command), [`output`] (what is printed).
 
 mod cli;
 mod commands;
-mod engines;
 mod output;
 
 use std::io;
@@ -18,6 +17,7 @@ fn main() -> ExitCode {
         Err(error) => error.exit(),
     };
     system::private::restrict_new_files();
+    engine::library::embed(include!(concat!(env!("OUT_DIR"), "/embedded.rs")));
     match commands::run(cli.command) {
         Ok(code) => code,
         Err(error) => {

@@ -1,6 +1,6 @@
 //! Administrative operations, for the command line and the RDS API alike. `README.md` has the rules.
 
-mod hooks;
+pub mod engines;
 pub mod nodes;
 mod progress;
 pub mod restore;

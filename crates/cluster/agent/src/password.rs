@@ -2,7 +2,7 @@
 //! sees them.
 
 use anyhow::ensure;
-use registry::{EngineVersion, MasterUser};
+use registry::{EngineVersion, MasterUser, PasswordFormat};
 use ring::digest::{SHA1_FOR_LEGACY_USE_ONLY, digest};
 
 /// A master user.
@@ -14,10 +14,7 @@ pub fn master_user(
     name: &str,
     password: &str,
 ) -> anyhow::Result<MasterUser> {
-    let is_reserved = match engine.name.as_str() {
-        "mysql" => name.eq_ignore_ascii_case("public"),
-        _ => name.starts_with("pg_") || ["public", "none"].contains(&name),
-    };
+    let is_reserved = (engine.profile().reserves_user)(name);
     ensure!(!is_reserved, "{engine} reserves the user name {name}; choose another");
     Ok(MasterUser { name: name.to_owned(), verifier: password_verifier(engine, password) })
 }
@@ -26,7 +23,7 @@ pub fn master_user(
 /// `mysql_native_password` for MySQL.
 #[must_use]
 pub fn password_verifier(engine: &EngineVersion, password: &str) -> String {
-    if engine.name != "mysql" {
+    if engine.profile().password_format == PasswordFormat::ScramSha256 {
         return postgres_protocol::password::scram_sha_256(password.as_bytes());
     }
     let once = digest(&SHA1_FOR_LEGACY_USE_ONLY, password.as_bytes());

@@ -444,20 +444,6 @@ impl DbCluster {
     }
 }
 
-impl EngineVersion {
-    /// The port on which the engine usually listens.
-    #[must_use]
-    pub fn default_port(&self) -> u16 {
-        if self.name == "mysql" { 3306 } else { 5432 }
-    }
-
-    /// Whether its replicas can forward writes.
-    #[must_use]
-    pub fn can_forward_writes(&self) -> bool {
-        self.name != "mysql"
-    }
-}
-
 /// Whether this may name a cluster, an instance, an endpoint or a host.
 #[must_use]
 pub fn is_resource_name(name: &str) -> bool {

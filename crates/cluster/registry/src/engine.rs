@@ -4,6 +4,8 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use crate::engine_profile::EngineProfile;
+
 /// An engine and its major version. A record or request that names neither means PostgreSQL 15.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
@@ -23,6 +25,24 @@ impl EngineVersion {
         EngineVersion { name: name.to_owned(), version: version.to_owned() }
     }
 
+    /// Its names, defaults and capabilities. An engine that this release does not know gets PostgreSQL's.
+    #[must_use]
+    pub fn profile(&self) -> &'static EngineProfile {
+        EngineProfile::named(&self.name).unwrap_or(&EngineProfile::POSTGRESQL)
+    }
+
+    /// The port on which the engine usually listens.
+    #[must_use]
+    pub fn default_port(&self) -> u16 {
+        self.profile().port
+    }
+
+    /// Whether its replicas can forward writes.
+    #[must_use]
+    pub fn can_forward_writes(&self) -> bool {
+        self.profile().forwards_writes
+    }
+
     /// Checks that an instance which runs `self` may open a volume.
     ///
     /// # Errors
@@ -40,13 +60,14 @@ impl EngineVersion {
 
 impl Default for EngineVersion {
     fn default() -> EngineVersion {
-        EngineVersion::new("postgresql", "15")
+        EngineVersion::new(EngineProfile::POSTGRESQL.name, "15")
     }
 }
 
 impl fmt::Display for EngineVersion {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let name = if self.name == "postgresql" { "PostgreSQL" } else { &self.name };
+        let name =
+            EngineProfile::named(&self.name).map_or(&*self.name, |known| known.version_prefix);
         write!(f, "{name} {}", self.version)
     }
 }

@@ -138,9 +138,7 @@ impl Listeners {
         let (any, is_paused) = (false.into(), route.is_paused.into());
         let arrivals = Arc::new(Arrivals { any, is_paused, urgent: self.urgent.clone() });
         let mut options = self.options.clone();
-        if route.engine == "mysql" {
-            options.protocol = crate::Protocol::Mysql;
-        }
+        options.protocol = crate::Protocol::of_engine(&route.engine);
         let door = Door {
             hall: crate::hall(&known, &self.config, &options, self.measures.clone()),
             wish,

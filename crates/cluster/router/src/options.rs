@@ -11,6 +11,14 @@ pub enum Protocol {
     Mysql,
 }
 
+impl Protocol {
+    /// The protocol of the engine with this name.
+    #[must_use]
+    pub fn of_engine(name: &str) -> Protocol {
+        if name == "mysql" { Protocol::Mysql } else { Protocol::Postgres }
+    }
+}
+
 /// Further options; begin with `RouterOptions::default()`.
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]

@@ -15,8 +15,11 @@ use anyhow::{Context as _, bail, ensure};
 /// A user of this machine.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct User {
+    /// Login name.
     pub name: String,
+    /// User id.
     pub uid: u32,
+    /// Id of the primary group.
     pub gid: u32,
 }
 

@@ -13,7 +13,9 @@ use rustix::process::{Pid, Signal, kill_process};
 /// One process: its number and when it started, so that a number given out again is not mistaken.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Process {
+    /// Process id.
     pub pid: u32,
+    /// Start time in clock ticks since boot, which tells it from a later process with the same id.
     pub started: u64,
 }
 

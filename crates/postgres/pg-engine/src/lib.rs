@@ -1,1 +1,12 @@
 //! PostgreSQL behind the engine interface.
+//!
+//! `interface` implements the trait, and leaves anything longer to `programs`, `managed`, `restore`, `amcheck` and `verify`.
+
+mod amcheck;
+mod interface;
+mod managed;
+mod programs;
+mod restore;
+mod verify;
+
+pub use interface::Postgresql;

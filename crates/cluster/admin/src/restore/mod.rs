@@ -10,7 +10,7 @@ use registry::{Client, VolumeInfo};
 
 pub use self::wait::{index_for, live_volume};
 use crate::Progress;
-use crate::hooks::POSTGRES;
+use crate::engines::BACKUP_HOOKS;
 use crate::progress::steps;
 
 /// Up to this size an eager restore takes about a second, and it checks every object first.
@@ -59,7 +59,7 @@ impl Planned {
         let bucket = Store::open(from)?;
         let index = index_for(&bucket, control, volume, target, progress)?;
         bucket.check_keys(index.volume)?;
-        let plan = Plan::new(&bucket, index, target, POSTGRES, &mut steps(progress))?;
+        let plan = Plan::new(&bucket, index, target, BACKUP_HOOKS, &mut steps(progress))?;
         Ok(Planned { bucket, plan })
     }
 
@@ -71,7 +71,7 @@ impl Planned {
         method: Method,
         progress: &dyn Progress,
     ) -> anyhow::Result<Restored> {
-        let (bucket, plan, hooks) = (&self.bucket, &self.plan, POSTGRES);
+        let (bucket, plan, hooks) = (&self.bucket, &self.plan, BACKUP_HOOKS);
         let is_automatic = method == Method::Automatic;
         if method == Method::Lazy || (is_automatic && plan.image.page_bytes > EAGER_BYTES_MAX) {
             match lazy::restore(bucket, plan, hooks, control, name, &mut steps(progress)) {

@@ -23,8 +23,7 @@ impl Login {
 
     /// The master user, or else the engine's own administrator.
     pub fn user(&self, engine: &EngineVersion) -> &str {
-        let usual = if engine.name == "mysql" { "root" } else { "postgres" };
-        self.master_user.as_deref().unwrap_or(usual)
+        self.master_user.as_deref().unwrap_or(engine.profile().superuser)
     }
 
     /// Notes both in the request for a copy.

@@ -12,16 +12,14 @@ use std::path::{Path, PathBuf};
 use agent::Instance;
 use anyhow::Context as _;
 use compute::server::operator_files::{GENERATED, KEPT};
+use engine::{CERTIFICATE_FILE as CERTIFICATE, KEY_FILE as KEY, Place};
 use rcgen::KeyPair;
 use rustix::fs::{AtFlags, Mode, OFlags};
 
-use super::engines::{self, Place};
-use crate::cli::engine::EngineName;
+use super::sql;
 use crate::commands::dns::authority::{ServerCa, Verdict, new_key, now};
 use system::privileges::{User, is_root};
 
-pub(super) const CERTIFICATE: &str = "server.crt";
-pub(super) const KEY: &str = "server.key";
 /// In an instance's directory while its server has yet to load a new certificate.
 const RELOAD_DUE: &str = "reload-certificate";
 const FILE_BYTES_MAX: u64 = 64 << 10;
@@ -93,19 +91,16 @@ impl Folder {
 }
 
 /// Where a running server has its files.
-pub(super) fn directory(instance: &Instance, dir: &Path) -> PathBuf {
-    match EngineName::of(&instance.engine) {
-        EngineName::Postgresql => dir.join("pgdata"),
-        EngineName::Mysql => dir.to_owned(),
-    }
+fn directory(instance: &Instance, dir: &Path) -> PathBuf {
+    admin::engines::of(&instance.engine).certificate_directory(dir)
 }
 
 /// Gives an instance that is about to start a certificate, so that its first client can verify it.
 pub(super) fn prepare(ca: &ServerCa, instance: &Instance, place: &Place) -> anyhow::Result<()> {
     let has_files = |folder: &Folder| folder.has(KEY) || folder.has(CERTIFICATE);
-    let is_mysql = EngineName::of(&instance.engine) == EngineName::Mysql;
     let own = Folder::open(directory(instance, &place.dir), place)?;
-    let folder = match own.filter(|folder| is_mysql || has_files(folder)) {
+    // A directory below the instance's may be rebuilt at this start, and then gets the kept files.
+    let folder = match own.filter(|folder| folder.path == place.dir || has_files(folder)) {
         Some(folder) => folder,
         None => {
             let kept = place.dir.join(KEPT);
@@ -154,6 +149,6 @@ pub(super) fn reload(instance: &Instance, place: Place) -> anyhow::Result<()> {
     if marker.symlink_metadata().is_err() {
         return Ok(());
     }
-    engines::reload_certificate(instance, place).context("cannot load the new certificate")?;
+    sql::reload_certificate(instance, place).context("cannot load the new certificate")?;
     fs::remove_file(&marker).with_context(|| format!("cannot remove {}", marker.display()))
 }

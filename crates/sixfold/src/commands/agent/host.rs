@@ -15,16 +15,18 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use admin::engines;
 use agent::{Instance, Machine};
 use anyhow::{Context as _, ensure};
 use compute::server::directories::remove_instance;
+use engine::Place;
 use registry::{EngineVersion, ExternalCluster, HostSpec};
 
 use super::args::AgentArgs;
 use super::certificates;
 use super::children::{self, Children};
 use super::clients::Clients;
-use super::engines::{self, Place};
+use super::sql;
 use crate::commands::dev::agent::Development;
 use crate::commands::dev::credentials::{ensure_identity_at, instance_identity};
 use crate::commands::dns::authority::ServerCa;
@@ -75,7 +77,7 @@ impl Host {
         for dir in [&logs, &router] {
             fs::create_dir_all(dir).with_context(|| format!("cannot create {}", dir.display()))?;
         }
-        let engines = engines::installed();
+        let engines = engines::all().flat_map(|engine| engine.installed()).collect::<Vec<_>>();
         if engines.is_empty() {
             tracing::warn!("no database server is installed; this host only serves endpoints");
         }
@@ -263,11 +265,12 @@ impl Machine for Host {
             let (instance, error) = (&record.process, format!("{error:#}"));
             tracing::warn!(instance, error, "cannot issue the certificate for clients");
         }
-        engines::use_certificate(instance, &place, &mut command);
+        let engine = engines::of(&instance.engine);
+        engine.use_certificate(instance, &place, &mut command);
         command
             .args(instance.parameters.iter().map(|(name, value)| format!("--set={name}={value}")));
         remove(&place.parameters)?;
-        engines::command_line(instance, &place, &mut command)?;
+        engine.command_line(instance, &place, &mut command)?;
         self.children.spawn(command, dir, &self.log(&record.process))
     }
 
@@ -298,12 +301,12 @@ impl Machine for Host {
         match self.owner(instance) {
             // Its command line names no file of parameters.
             Some(_) => Ok(changed.is_empty()),
-            None => engines::reload(instance, self.place(instance), changed),
+            None => sql::reload(instance, self.place(instance), changed),
         }
     }
 
     fn set_up(&self, instance: &Instance) -> anyhow::Result<()> {
-        engines::set_up(instance, self.place(instance))
+        sql::set_up(instance, self.place(instance))
     }
 
     fn has_clients(&self, instance: &Instance) -> bool {

@@ -8,8 +8,8 @@ mod certificates;
 pub(crate) mod children;
 mod clients;
 pub(crate) mod domain;
-mod engines;
 mod host;
+mod sql;
 
 use std::fs::File;
 use std::sync::Arc;

@@ -11,9 +11,8 @@ use rds::{Backend, Point, Time};
 use registry::{Client, EngineVersion, MasterUser, Parameters, VolumeInfo};
 use types::VolumeId;
 
-use crate::engines::engine::{POSTGRES, settings_page};
-use crate::engines::postgres;
 use crate::output::progress::progress;
+use admin::engines::{BACKUP_HOOKS, pages_changed_by_restore};
 
 pub(super) struct Local {
     control: Client,
@@ -54,14 +53,12 @@ impl Backend for Local {
     }
 
     fn check_parameters(&self, engine: &EngineVersion, all: &Parameters) -> anyhow::Result<()> {
-        if engine.name == "mysql" {
-            return all.iter().try_for_each(|(name, value)| mysql::settings::check(name, value));
+        match admin::engines::of(engine).check_parameters(engine, all)? {
+            engine::ParameterCheck::ProgramsMissing(error) => {
+                Err(error.context("the API server needs the engine's programs to check parameters"))
+            }
+            _ => Ok(()),
         }
-        all.iter().try_for_each(|(name, value)| compute::settings::check(name, value))?;
-        let programs = postgres::programs_of(engine);
-        let programs =
-            programs.context("the API server needs the engine's programs to check parameters")?;
-        postgres::check_settings(&programs, all)
     }
 
     fn restorable(&self, volume: VolumeId) -> anyhow::Result<Vec<(Time, Time)>> {
@@ -97,7 +94,7 @@ impl Backend for Local {
     }
 
     fn clone_volume(&self, source: &VolumeInfo, name: &str) -> anyhow::Result<()> {
-        let engine = (POSTGRES, &[settings_page()][..]);
+        let engine = (BACKUP_HOOKS, &pages_changed_by_restore()[..]);
         backup::restore::clone::clone(&self.control, source, name, engine, &mut progress())
             .map(drop)
     }

@@ -3,9 +3,7 @@
 //! Reading order: [`args`], [`enable`], [`status`], [`verify`] (a drill and its schedule), [`scratch`] (its instance),
 //! [`amcheck`] and [`check_table`] (what it runs there).
 
-mod amcheck;
 pub(crate) mod args;
-mod check_table;
 mod enable;
 mod scratch;
 mod status;

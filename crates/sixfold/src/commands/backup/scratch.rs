@@ -4,39 +4,30 @@ use std::fs::{self, File};
 use std::net::TcpListener;
 use std::os::unix::fs::DirBuilderExt as _;
 use std::os::unix::process::CommandExt as _;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, bail, ensure};
 use compute::server::directories::remove_instance;
-use compute::server::process::ServerConfig;
+use engine::ScratchServer;
 use registry::{Client, VolumeInfo};
 use rustix::process::{Pid, Signal, kill_process};
 
 use super::args::VerifyArgs;
-use crate::cli::engine::EngineName;
 use crate::commands::dev::member::log_tail;
 use crate::output::say;
+use admin::engines::EngineRef;
 use system::privileges::{User, is_root};
 use system::signals;
 
 const READY_WITHIN: Duration = Duration::from_secs(300);
 const POLL_EVERY: Duration = Duration::from_millis(50);
-/// The copy must not act on the world, and must start whatever the original had prepared.
-const SERVER_SETTINGS: [&str; 4] = [
-    "max_logical_replication_workers=0",
-    "autovacuum=off",
-    "max_prepared_transactions=2000",
-    "unix_socket_permissions=0700",
-];
-/// These override what users have set for roles and databases.
-const SESSION_SETTINGS: &str = "-c search_path=pg_catalog -c statement_timeout=0 -c lock_timeout=0 \
-    -c default_transaction_read_only=off -c session_replication_role=replica -c role=none";
 
 /// See the module's description.
 pub(super) struct Scratch {
-    server: ServerConfig,
+    dir: PathBuf,
+    port: u16,
     superuser: String,
     daemon: Option<Child>,
 }
@@ -46,7 +37,7 @@ impl Scratch {
     pub fn start(
         control: &str,
         volume: &VolumeInfo,
-        engine: EngineName,
+        engine: EngineRef,
         args: &VerifyArgs,
     ) -> anyhow::Result<Scratch> {
         let name = format!("verify-{:08x}", volume.id.0 >> 96);
@@ -61,27 +52,21 @@ impl Scratch {
         remove_instance(&instance).ok();
         let port = TcpListener::bind("127.0.0.1:0")?.local_addr()?.port();
         fs::DirBuilder::new().mode(0o700).create(&instance).with_context(cannot)?;
-        let (pg_bin, listen) = (PathBuf::new(), String::new());
-        let server = ServerConfig { pg_bin, shim: None, instance, listen, port };
-        let mut scratch = Scratch { server, superuser: args.superuser.clone(), daemon: None };
-        let (dir, log) = (&scratch.server.instance, scratch.log());
+        let mut scratch =
+            Scratch { dir: instance, port, superuser: args.superuser.clone(), daemon: None };
+        let (dir, log) = (&scratch.dir, scratch.log());
         let output = File::create(&log).with_context(cannot)?;
         if is_root() {
             User::find("postgres")?.own(dir)?;
         }
 
-        let server = if engine.is_postgresql() { "PostgreSQL" } else { "MariaDB" };
+        let server = engine.profile().server;
         say(&format!("starting {server} on the restored volume"));
         let program = std::env::current_exe().context("cannot locate the sixfold executable")?;
         let mut command = Command::new(program);
         command.args(["compute", "--name", &name, "--control", control, "--volume", &volume.name]);
         command.args(["--port", &port.to_string(), "--cache-size=1GB"]);
-        match engine {
-            EngineName::Postgresql => command
-                .arg("--ignore-alter-system")
-                .args(SERVER_SETTINGS.iter().flat_map(|setting| ["--set", setting])),
-            EngineName::Mysql => command.arg("--engine=mysql"),
-        };
+        command.args(engine.table_checker().options);
         command.args(["--supervisor", &std::process::id().to_string()]).arg("--dir").arg(dir);
         if let Some(own) = tls::for_cluster(volume.cluster) {
             command.arg("--tls").arg(own.directory());
@@ -103,23 +88,13 @@ impl Scratch {
         }
     }
 
-    /// The instance's directory.
-    pub fn dir(&self) -> &Path {
-        &self.server.instance
+    /// Where it can be reached.
+    pub fn server(&self) -> ScratchServer<'_> {
+        ScratchServer { dir: &self.dir, port: self.port, superuser: &self.superuser }
     }
 
     fn log(&self) -> PathBuf {
-        self.server.instance.join("daemon.log")
-    }
-
-    /// A superuser's session in PostgreSQL, through the socket.
-    pub fn connect(&self, database: &str) -> anyhow::Result<postgres::Client> {
-        let mut config = postgres::Config::new();
-        config.host_path(self.server.socket_directory()).port(self.server.port);
-        config.user(&self.superuser).dbname(database).options(SESSION_SETTINGS);
-        config.connect(postgres::NoTls).with_context(|| {
-            format!("cannot log in to database {database} as {} (--superuser)", self.superuser)
-        })
+        self.dir.join("daemon.log")
     }
 }
 
@@ -132,8 +107,8 @@ impl Drop for Scratch {
             // The daemon kills a server that does not stop in time.
             daemon.wait().ok();
         }
-        if let Err(error) = remove_instance(&self.server.instance) {
-            say(&format!("warning: cannot remove {}: {error}", self.server.instance.display()));
+        if let Err(error) = remove_instance(&self.dir) {
+            say(&format!("warning: cannot remove {}: {error}", self.dir.display()));
         }
     }
 }

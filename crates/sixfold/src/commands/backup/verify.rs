@@ -11,16 +11,13 @@ use registry::{Client, VolumeInfo};
 use serde_json::json;
 use types::VolumeId;
 
-use super::amcheck::{self, Counts};
 use super::args::VerifyArgs;
-use super::check_table;
 use super::scratch::Scratch;
-use crate::cli::engine::EngineName;
-use crate::engines::engine::POSTGRES;
-use crate::engines::{mariadb, postgres};
 use crate::output::progress::progress;
 use crate::output::{print_result, say};
+use admin::engines::BACKUP_HOOKS;
 use admin::restore::live_volume;
+use engine::{LaunchOptions, TableCounts};
 use system::signals;
 
 /// Between two looks at which drills are due.
@@ -37,11 +34,12 @@ struct Verifier<'a> {
 
 pub(super) fn run(args: &VerifyArgs) -> anyhow::Result<()> {
     if !args.storage_only {
-        let variable = |name| std::env::var_os(name).map(std::path::PathBuf::from);
-        postgres::programs(variable("SIXFOLD_PG_BIN").as_deref())
-            .and_then(|_| postgres::shim(variable("SIXFOLD_SHIM").as_deref()))
-            .map(drop)
-            .or_else(|missing| mariadb::find().map(drop).map_err(|_| missing))
+        // Any one engine will do here; the first error is the default engine's.
+        let checks =
+            admin::engines::all().map(|engine| engine.prepare(&LaunchOptions::default()).map(drop));
+        checks
+            .reduce(|first, next| first.or_else(|error| next.map_err(|_| error)))
+            .transpose()
             .context(
                 "the drill starts a database server on this host, unless --storage-only is given",
             )?;
@@ -128,32 +126,29 @@ impl Verifier<'_> {
     fn drill(&self, name: &str, id: VolumeId) -> anyhow::Result<String> {
         let Verifier { args, bucket, control, .. } = self;
         let index = catalog::newest_index(bucket, id)?.context("it has not begun yet")?;
-        let mut plan = Plan::new(bucket, index, &Target::Latest, POSTGRES, &mut progress())?;
+        let mut plan = Plan::new(bucket, index, &Target::Latest, BACKUP_HOOKS, &mut progress())?;
         // The checks write a little, also to a volume that was full.
         plan.index.limit_bytes = None;
-        let (engine, mut counts) = (EngineName::of(&plan.index.engine), None::<Counts>);
+        let (engine, mut counts) = (admin::engines::of(&plan.index.engine), None::<TableCounts>);
         let mut inspect = |volume: &VolumeInfo| -> anyhow::Result<()> {
             if !args.storage_only {
                 let scratch = Scratch::start(&self.address, volume, engine, args)?;
-                counts = Some(match engine {
-                    EngineName::Postgresql => amcheck::check(&scratch, &mut progress())?,
-                    EngineName::Mysql => check_table::check(&scratch, &mut progress())?,
-                });
+                counts = Some(engine.check_tables(&scratch.server(), &mut progress())?);
             }
             Ok(())
         };
-        let checked = drill(bucket, &plan, POSTGRES, control, &mut progress(), &mut inspect)?;
+        let checked = drill(bucket, &plan, BACKUP_HOOKS, control, &mut progress(), &mut inspect)?;
         let (objects, pages, lsn) = (checked.objects, checked.pages, plan.end.to_string());
         if args.source.json {
-            let verified = json!({
-                "name": name, "lsn": lsn, "objects": objects, "pages": pages,
-                "amcheck": counts.filter(|_| engine.is_postgresql()),
-                "check_table": counts.filter(|_| !engine.is_postgresql()),
-            });
+            let mut verified =
+                json!({ "name": name, "lsn": lsn, "objects": objects, "pages": pages });
+            for any in admin::engines::all() {
+                verified[any.table_checker().json_field] = json!(counts.filter(|_| any == engine));
+            }
             return Ok(format!("{:#}", json!({ "verified": verified })));
         }
-        let checker = if engine.is_postgresql() { "amcheck" } else { "CHECK TABLE" };
-        let amcheck = counts.map(|Counts { databases, tables, indexes }| {
+        let checker = engine.table_checker().name;
+        let amcheck = counts.map(|TableCounts { databases, tables, indexes, .. }| {
             format!(
                 "; {checker} passed {tables} tables and {indexes} indexes in {databases} databases"
             )

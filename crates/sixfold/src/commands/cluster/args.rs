@@ -169,7 +169,7 @@ pub(crate) struct CreateArgs {
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u8).range(0..=16))]
     pub instances: u8,
     /// Database engine; `sixfold cluster hosts` lists those that are installed.
-    #[arg(long, default_value = "postgresql")]
+    #[arg(long, default_value = admin::engines::EngineRef::default().profile().name)]
     pub engine: String,
     /// Its major version [default: the oldest that is installed].
     #[arg(long, value_name = "VERSION")]

@@ -12,7 +12,6 @@ use registry::{
 
 use super::args::{CreateArgs, ModifyArgs, Settings, Target};
 use super::{free_names, print, wait};
-use crate::engines::postgres;
 use crate::output::say;
 
 const PASSWORD_BYTES_MAX: u64 = 1024;
@@ -48,7 +47,7 @@ fn master(
     engine: &EngineVersion,
     known: Option<&MasterUser>,
 ) -> anyhow::Result<(MasterUser, Option<String>)> {
-    let usual = if engine.name == "mysql" { "root" } else { "postgres" };
+    let usual = engine.profile().superuser;
     let name = settings.user.as_deref().or(known.map(|it| it.name.as_str())).unwrap_or(usual);
     let password =
         settings.password_file.as_deref().map_or_else(generate_password, read_password)?;
@@ -61,22 +60,14 @@ fn write_forwarding(settings: &Settings) -> Option<WriteForwarding> {
 }
 
 fn parameters(settings: &Settings, engine: &EngineVersion) -> anyhow::Result<Parameters> {
-    for (name, value) in &settings.set {
-        match engine.name.as_str() {
-            "postgresql" => compute::settings::check(name, value)?,
-            "mysql" => mysql::settings::check(name, value)?,
-            _ => {}
-        }
-    }
     let all = settings.set.iter().map(|(name, value)| (name.to_ascii_lowercase(), value.clone()));
     let all: Parameters = all.collect();
-    if engine.name == "postgresql" && !all.is_empty() {
-        match postgres::programs_of(engine) {
-            Ok(programs) => postgres::check_settings(&programs, &all)?,
-            Err(_) => say(&format!(
-                "warning: {engine} is not installed here, so the parameters are only checked at a reboot"
-            )),
-        }
+    if let engine::ParameterCheck::ProgramsMissing(_) =
+        admin::engines::of(engine).check_parameters(engine, &all)?
+    {
+        say(&format!(
+            "warning: {engine} is not installed here, so the parameters are only checked at a reboot"
+        ));
     }
     Ok(all)
 }
@@ -90,7 +81,7 @@ fn engine(control: &Client, args: &CreateArgs) -> anyhow::Result<EngineVersion> 
         return Ok(control.volume_with_engine(volume.id)?.engine);
     }
     let engine = args.engine.to_ascii_lowercase();
-    let engine = if engine == "postgres" { "postgresql" } else { &engine };
+    let engine = registry::EngineProfile::named(&engine).map_or(&*engine, |known| known.name);
     let installed = control.hosts()?.into_iter().flat_map(|host| host.host.engines);
     let oldest = installed.filter(|it| it.name == engine).map(|it| it.version).min();
     // The control plane explains an engine that is not installed.

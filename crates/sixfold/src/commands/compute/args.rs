@@ -7,9 +7,9 @@ use clap::{Args, ValueEnum};
 use input::{address, duration, size};
 use types::{Az, NodeId};
 
-use crate::cli::engine::EngineName;
 use crate::cli::security::ServiceTls;
 use crate::cli::{FileArg, Supervised, group_size, name_value};
+use admin::engines::EngineRef;
 
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
@@ -28,8 +28,8 @@ pub(crate) struct ComputeArgs {
     #[arg(long, value_name = "ADDRESS", value_parser = address::parse_servers)]
     pub control: String,
     /// Database engine.
-    #[arg(long, value_enum, ignore_case = true, default_value_t)]
-    pub engine: EngineName,
+    #[arg(long, value_parser = crate::cli::engine::parser(), ignore_case = true, default_value_t)]
+    pub engine: EngineRef,
     /// Role at startup.
     #[arg(long, value_enum, ignore_case = true, default_value_t = RoleName::Writer)]
     pub role: RoleName,
@@ -148,6 +148,22 @@ pub(crate) struct Tuning {
     /// Set a PostgreSQL parameter; may be repeated.
     #[arg(long, value_name = "NAME=VALUE", value_parser = name_value)]
     pub set: Vec<(String, String)>,
+}
+
+impl Tuning {
+    /// Those that depend on the engine.
+    pub fn launch_options(&self) -> engine::LaunchOptions {
+        let mut options = engine::LaunchOptions::default();
+        options.parameters.clone_from(&self.set);
+        options.version = self.pg_version.map(|version| version.to_string());
+        options.data_checksums = self.data_checksums;
+        options.locale.clone_from(&self.locale);
+        options.encoding.clone_from(&self.encoding);
+        options.icu_locale.clone_from(&self.icu_locale);
+        options.cache_limit = self.cache_limit;
+        options.write_forwarding = self.write_forwarding.unwrap_or(false);
+        options
+    }
 }
 
 fn interval(text: &str) -> Result<Duration, String> {

@@ -10,7 +10,6 @@ use registry::InstanceRole;
 
 use super::dev::credentials::{instance_identity, join};
 use super::service::{begin, follow};
-use crate::engines::{mariadb, postgres};
 use args::{ComputeArgs, RoleName};
 
 /// Default of `--cache-size`.
@@ -20,33 +19,15 @@ const CACHE_BYTES_DEFAULT: u64 = 8 << 30;
 pub(crate) fn run(args: ComputeArgs) -> anyhow::Result<()> {
     begin("compute", args.name.as_str(), &args.file)?;
     tracing::debug!(?args, "effective options");
-    let mysql =
-        (!args.engine.is_postgresql()).then(|| mariadb::prepare(&args.tuning)).transpose()?;
-    let (pg_bin, shim) = match &mysql {
-        Some((_, shim)) => (Default::default(), shim.clone()),
-        None => {
-            for (name, value) in &args.tuning.set {
-                compute::settings::check(name, value)?;
-            }
-            (
-                postgres::programs_for(args.tuning.pg_version, args.pg_bin.as_deref())?,
-                postgres::shim(args.shim.as_deref())?,
-            )
-        }
-    };
-    let hba = args.hba.map(std::path::absolute).transpose();
-    let hba = hba.context("cannot find the current directory")?;
-    let ident = args.ident.map(std::path::absolute).transpose();
-    let mut options = compute::ComputeOptions::default();
-    options.ident = ident.context("cannot find the current directory")?;
-    options.pg_version = args.tuning.pg_version;
-    options.data_checksums = args.tuning.data_checksums;
-    options.locale = args.tuning.locale;
-    options.encoding = args.tuning.encoding;
-    options.icu_locale = args.tuning.icu_locale;
-    options.write_forwarding = args.tuning.write_forwarding.unwrap_or(false);
+    let mut options = args.tuning.launch_options();
+    options.programs = args.pg_bin;
+    options.library = args.shim;
+    options.ident = args.ident;
     options.no_prewarm = !args.prewarm;
     options.working_set_interval = args.working_set_interval;
+    let launch = args.engine.prepare(&options)?;
+    let hba = args.hba.map(std::path::absolute).transpose();
+    let hba = hba.context("cannot find the current directory")?;
     let (identity, mut security) =
         (instance_identity(&args.volume, args.name.as_str()), args.security);
     if security.tls.is_none() && args.supervised.supervisor.is_none() {
@@ -55,7 +36,7 @@ pub(crate) fn run(args: ComputeArgs) -> anyhow::Result<()> {
     security.tls =
         security.tls.map(|dir| directory::keep_reachable(dir, &args.user)).transpose()?;
     security.install(&identity)?;
-    let (dir, shim) = directory::enter(&args.dir, &shim, &args.user)?;
+    let (dir, shim) = directory::enter(&args.dir, &launch.library, &args.user)?;
     follow(&args.supervised, Duration::ZERO)?;
     let cache_size = args.tuning.cache_size.unwrap_or(CACHE_BYTES_DEFAULT);
     let config = compute::ComputeConfig {
@@ -73,7 +54,7 @@ pub(crate) fn run(args: ComputeArgs) -> anyhow::Result<()> {
         listen: args.listen,
         relay: args.relay,
         hba,
-        pg_bin,
+        pg_bin: launch.programs,
         shim,
         cache_size,
         // A running transaction's pages stay however many they are; the disk is the limit then.
@@ -85,8 +66,5 @@ pub(crate) fn run(args: ComputeArgs) -> anyhow::Result<()> {
         ignore_alter_system: args.ignore_alter_system,
         evict_everything: args.evict_everything,
     };
-    match mysql {
-        Some((options, _)) => mysql::run(&config, &options),
-        None => compute::run_with(&config, &options),
-    }
+    (launch.run)(&config)
 }

@@ -170,7 +170,7 @@ impl Development {
     pub fn options(&self, instance: &Instance) -> anyhow::Result<Vec<String>> {
         let saved = self.saved()?;
         let mut options = vec![format!("--az-latency={}", saved.az_latency.to_flag())];
-        let cache_limit = saved.cache_limit.filter(|_| instance.engine != mysql::engine());
+        let cache_limit = saved.cache_limit.filter(|_| instance.engine.profile().has_cache_limit);
         options.extend(cache_limit.map(|bytes| format!("--cache-limit={bytes}")));
         let forwards = saved.write_forwarding && instance.cluster == MAIN_VOLUME;
         options.extend((forwards && !instance.forwards_writes).then(|| FORWARD_WRITES.to_owned()));

@@ -7,10 +7,10 @@ use clap::{Args, Subcommand, ValueEnum};
 use input::duration;
 
 use crate::cli::backup::{Destination, destination, retention};
-use crate::cli::engine::EngineName;
 use crate::cli::{DirArg, name_value};
 use crate::commands::compute::args::Tuning;
 use crate::commands::restore::args::TargetArgs;
+use admin::engines::EngineRef;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum DevCommand {
@@ -48,8 +48,8 @@ pub(crate) struct UpArgs {
     #[command(flatten)]
     pub dir: DirArg,
     /// Database engine; fixed when the cluster is created [default: postgresql].
-    #[arg(long, value_enum, ignore_case = true)]
-    pub engine: Option<EngineName>,
+    #[arg(long, value_parser = crate::cli::engine::parser(), ignore_case = true)]
+    pub engine: Option<EngineRef>,
     /// Port of the writer endpoint; the reader endpoint uses the next port [default: 5432, or 3306 for MySQL].
     #[arg(long, value_parser = clap::value_parser!(u16).range(1..i64::from(u16::MAX)))]
     pub port: Option<u16>,

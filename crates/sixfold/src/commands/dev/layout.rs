@@ -20,8 +20,8 @@ use serde::{Deserialize, Serialize};
 
 use super::args::DevNodes;
 use super::saved_duration::{Milliseconds, SavedDuration, Seconds};
-use crate::cli::engine::EngineName;
 use crate::commands::compute::args::Tuning;
+use admin::engines::EngineRef;
 use system::privileges::{User, is_root};
 
 /// Layout of the directory; another one is refused by name.
@@ -75,8 +75,8 @@ pub(crate) struct Saved {
     pub format: u32,
     /// Version of the program that wrote it last.
     pub version: String,
-    #[serde(default, skip_serializing_if = "EngineName::is_postgresql")]
-    pub engine: EngineName,
+    #[serde(default, skip_serializing_if = "EngineRef::is_default")]
+    pub engine: EngineRef,
     /// The writer endpoint's port; the reader endpoint's is the next.
     pub port: u16,
     /// Address of every process but the router, by name; an instance's is its PostgreSQL's.
@@ -142,8 +142,8 @@ pub(crate) struct Saved {
 pub(crate) struct Served {
     pub volume: String,
     pub port: u16,
-    #[serde(default, skip_serializing_if = "EngineName::is_postgresql")]
-    pub engine: EngineName,
+    #[serde(default, skip_serializing_if = "EngineRef::is_default")]
+    pub engine: EngineRef,
 }
 
 impl Layout {
@@ -274,7 +274,7 @@ impl Saved {
             None => Saved {
                 format: FORMAT,
                 version: String::new(),
-                engine: EngineName::default(),
+                engine: EngineRef::default(),
                 port: DEFAULT_PORT,
                 addresses: BTreeMap::new(),
                 http: BTreeMap::new(),

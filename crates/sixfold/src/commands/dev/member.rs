@@ -203,8 +203,8 @@ impl Member {
             arguments.push(format!("--{name}={value}"));
         };
         let engine = saved.served.get(self.name).map_or(saved.engine, |served| served.engine);
-        if matches!(self.role, Role::Compute | Role::Router) && !engine.is_postgresql() {
-            flag("engine", "mysql");
+        if matches!(self.role, Role::Compute | Role::Router) {
+            flag("engine", engine.profile().name);
         }
         match self.role {
             Role::Control => {
@@ -249,7 +249,7 @@ impl Member {
                 if let Some(bytes) = saved.cache_limit.filter(|_| engine == saved.engine) {
                     flag("cache-limit", &bytes.to_string());
                 }
-                if saved.write_forwarding && engine.is_postgresql() {
+                if saved.write_forwarding && engine.profile().forwards_writes {
                     flag("write-forwarding", "on");
                 }
                 for (name, value) in saved.locale.iter().filter(|_| engine == saved.engine) {
@@ -278,7 +278,7 @@ impl Member {
         if self.role == Role::Router {
             arguments.push("--reader-or-writer".to_owned());
             arguments.extend((!saved.regions.is_empty()).then(|| "--global".to_owned()));
-            let forwards = saved.tls && engine.is_postgresql();
+            let forwards = saved.tls && engine.profile().takes_client_address;
             arguments.extend(forwards.then(|| "--forward-client-address".to_owned()));
         }
         arguments

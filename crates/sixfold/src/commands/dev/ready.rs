@@ -3,7 +3,6 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{bail, ensure};
-use compute::server::worker::Worker;
 use registry::{Client, ProblemCode};
 
 use super::free_space;
@@ -114,27 +113,10 @@ pub(crate) fn nodes(supervisor: &mut Supervisor) -> anyhow::Result<bool> {
 
 /// Waits until a write is committed, and the router leads to where it was.
 pub(crate) fn write(supervisor: &mut Supervisor) -> anyhow::Result<bool> {
-    let worker = Worker::new(&supervisor.saved.instance(WRITER));
+    let writer = supervisor.saved.instance(WRITER);
     let (endpoint, engine) = (supervisor.saved.port, supervisor.saved.engine);
     // The router would hold us, and a failure meanwhile be seen late: it is asked when the server is there.
     wait_for(supervisor, "the first write", &[WRITER, ROUTER, CONTROL], WRITING_SPARES, || {
-        if !engine.is_postgresql() {
-            return Ok(super::engine::reaches_mysql(endpoint));
-        }
-        // Leaves a message in the WAL and nothing in the database, and waits for four copies.
-        Ok(worker.emit(1).is_ok() && reaches_postgres(endpoint))
+        Ok(engine.confirm_write(&writer) && engine.answers_at(endpoint))
     })
-}
-
-/// Whether a server answers at this port. It may refuse the login: roles and databases are the user's.
-pub(super) fn reaches_postgres(port: u16) -> bool {
-    let mut config = postgres::Config::new();
-    config.host("127.0.0.1").port(port).user("postgres").dbname("postgres");
-    config.connect_timeout(Duration::from_secs(2)).application_name("sixfold dev up");
-    // Class 57 is "not now", from the server or the router; class 08 is the connection's failure.
-    let is_final = |code: &str| !code.starts_with("57") && !code.starts_with("08");
-    match config.connect(postgres::NoTls) {
-        Ok(_) => true,
-        Err(error) => error.code().is_some_and(|state| is_final(state.code())),
-    }
 }

@@ -384,10 +384,7 @@ fn wait_until_ready(supervisor: &mut Supervisor) -> anyhow::Result<bool> {
             status.iter().any(|of| of.heartbeat.name == name && of.heartbeat.state == "ready")
         };
         let mut instances = member::all(&theirs).filter(|of| of.is_replica() || of.name == WRITER);
-        let is_postgresql = theirs.engine.is_postgresql();
-        let reaches =
-            if is_postgresql { ready::reaches_postgres } else { super::engine::reaches_mysql };
-        Ok(instances.all(|instance| serves(instance.name)) && reaches(theirs.port))
+        Ok(instances.all(|instance| serves(instance.name)) && theirs.engine.answers_at(theirs.port))
     };
     let is_done = ready::wait_for(
         supervisor,

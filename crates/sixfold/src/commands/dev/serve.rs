@@ -11,7 +11,6 @@ use super::args::ServeArgs;
 use super::layout::{Layout, MAIN_VOLUME, Served};
 use super::member::{self, log_tail};
 use super::request::{Request, ask};
-use crate::cli::engine::EngineName;
 use crate::output::{print_result, say};
 
 /// Longest wait for the instance.
@@ -61,7 +60,8 @@ pub(crate) fn start(layout: &Layout, volume: &str, port: u16) -> anyhow::Result<
         .with_context(|| format!("cannot listen on port {port}; choose another --port"))?;
     // Always the same name for a volume, so that the instance knows itself as the last writer.
     let name = format!("serve-{:08x}", found.id.0 >> 96);
-    let engine = EngineName::of(&Client::new(saved.control()).volume_with_engine(found.id)?.engine);
+    let engine =
+        admin::engines::of(&Client::new(saved.control()).volume_with_engine(found.id)?.engine);
     ask(layout, &Request::Serve(name.clone(), Served { volume: volume.to_owned(), port, engine }))?;
     if let Err(error) = wait_until_ready(layout, &name, port) {
         ask(layout, &Request::Remove(name))?;

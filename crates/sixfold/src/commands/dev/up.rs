@@ -3,7 +3,6 @@
 use std::fs::{File, OpenOptions};
 use std::io::Write as _;
 use std::net::TcpListener;
-use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context as _, bail};
@@ -16,7 +15,6 @@ use super::layout::{Layout, Saved, WRITER};
 use super::member::{self, Role};
 use super::supervisor::Supervisor;
 use super::{backup, credentials, engine, free_space, master_key, ready, regions};
-use crate::engines::{mariadb, postgres};
 use crate::output::say;
 use admin::restore::Planned;
 use system::privileges::{User, is_root};
@@ -28,16 +26,7 @@ pub(crate) fn run(args: &UpArgs) -> anyhow::Result<()> {
     let layout = Layout::new(&args.dir.dir)?;
     let before = layout.load()?;
     let engine = engine::choose(args, before.as_ref())?;
-    if engine.is_postgresql() {
-        for (name, value) in &args.tuning.set {
-            compute::settings::check(name, value)?;
-        }
-        let pg_bin = std::env::var_os("SIXFOLD_PG_BIN");
-        postgres::programs_for(args.tuning.pg_version, pg_bin.as_deref().map(Path::new))?;
-        postgres::shim(std::env::var_os("SIXFOLD_SHIM").as_deref().map(Path::new))?;
-    } else {
-        mariadb::prepare(&args.tuning)?;
-    }
+    engine.prepare(&args.tuning.launch_options())?;
     master_key::check(args.master_key_file.as_deref(), &layout, before.as_ref())?;
     let (restore, is_new) = (backup::check(&args.backup, before.as_ref())?, before.is_none());
     let lock = lock(&layout)?;

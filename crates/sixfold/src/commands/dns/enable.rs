@@ -51,10 +51,11 @@ pub(super) fn run(paths: &Paths, domain: &Domain) -> anyhow::Result<()> {
     })?;
     for status in control.clusters()? {
         port_warnings(&status.cluster).for_each(|warning| say(&warning));
-        if status.cluster.engine.name == mysql::engine().name {
-            let name = &status.cluster.name;
+        let engine = status.cluster.engine.profile();
+        if !engine.starts_tls_on_reload {
+            let (name, title) = (&status.cluster.name, engine.title);
             say(&format!(
-                "cluster {name}: a MySQL instance without TLS gets it at its next reboot"
+                "cluster {name}: a {title} instance without TLS gets it at its next reboot"
             ));
         }
     }

@@ -12,7 +12,7 @@ use types::NodeId;
 
 use super::dev::credentials::join;
 use super::service::{STORAGE_GRACE, begin, follow};
-use crate::engines::engine::POSTGRES;
+use admin::engines::BACKUP_HOOKS;
 use args::NodeArgs;
 use system::private;
 
@@ -61,10 +61,10 @@ pub(crate) fn run(args: NodeArgs) -> anyhow::Result<()> {
     config.store.log_file_bytes = args.log_file_size.unwrap_or(config.store.log_file_bytes);
     config.store.flush_bytes = args.flush_size.unwrap_or(config.store.flush_bytes);
     node::run_with(&config, |node| {
-        node.set_image_source(std::sync::Arc::new(Downloader::new(POSTGRES)));
+        node.set_image_source(std::sync::Arc::new(Downloader::new(BACKUP_HOOKS)));
         let (control, party) = (registry::Client::new(control), node.party().clone());
         replication::agent::start(replication, control.clone(), party.clone(), node.metrics())?;
-        backup::archive::agent::start(name, control, party, POSTGRES, node.metrics())
+        backup::archive::agent::start(name, control, party, BACKUP_HOOKS, node.metrics())
     })
 }
 

@@ -7,9 +7,9 @@ use clap::Args;
 use input::{address, duration};
 use types::NodeId;
 
-use crate::cli::engine::EngineName;
 use crate::cli::security::ServiceTls;
 use crate::cli::{FileArg, Supervised};
+use admin::engines::EngineRef;
 
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
@@ -32,8 +32,8 @@ pub(crate) struct RouterArgs {
     #[arg(conflicts_with_all = ["volume", "writer", "reader", "custom"])]
     pub host: Option<String>,
     /// Database engine of the volume, whose protocol the endpoints speak.
-    #[arg(long, value_enum, ignore_case = true, default_value_t)]
-    pub engine: EngineName,
+    #[arg(long, value_parser = crate::cli::engine::parser(), ignore_case = true, default_value_t)]
+    pub engine: EngineRef,
     /// Address of the writer endpoint.
     #[arg(long, value_name = "ADDRESS", value_parser = address::parse)]
     #[arg(required_unless_present_any = ["reader", "custom", "host"])]

@@ -29,9 +29,7 @@ pub(crate) fn run(args: RouterArgs) -> anyhow::Result<()> {
     };
     let mut options = RouterOptions::default();
     options.global = args.global;
-    if !args.engine.is_postgresql() {
-        options.protocol = router::Protocol::Mysql;
-    }
+    options.protocol = router::Protocol::of_engine(args.engine.profile().name);
     options.handoff = !args.no_handoff;
     options.forward_client_address = args.forward_client_address;
     options.clients_max = args.max_connections.map(usize::from);

@@ -8,15 +8,15 @@ use serde_json::json;
 use super::args::CloneArgs;
 use super::files::Files;
 use super::{client, find, no_such, print};
-use crate::engines::engine::{POSTGRES, settings_page};
 use crate::output::progress::progress;
+use admin::engines::{BACKUP_HOOKS, pages_changed_by_restore};
 use system::signals;
 
 pub(super) fn run(args: &CloneArgs) -> anyhow::Result<()> {
     let control = client(&args.to)?;
     let source = find(&control, &args.source)?.with_context(|| no_such(&args.source))?;
     signals::install()?;
-    let engine = (POSTGRES, &[settings_page()][..]);
+    let engine = (BACKUP_HOOKS, &pages_changed_by_restore()[..]);
     let cloned = clone(&control, &source, &args.new, engine, &mut progress())?;
     let (volume, files) = (&cloned.volume, Files::of(&cloned.volume)?);
     let missing: Vec<String> = cloned.missing.iter().map(ToString::to_string).collect();

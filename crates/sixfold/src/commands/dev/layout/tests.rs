@@ -17,7 +17,7 @@ pub(crate) fn saved() -> Saved {
     Saved {
         format: FORMAT,
         version: "0".to_owned(),
-        engine: EngineName::default(),
+        engine: EngineRef::default(),
         regions: Default::default(),
         port: 6000,
         addresses: BTreeMap::new(),

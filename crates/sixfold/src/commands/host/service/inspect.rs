@@ -5,8 +5,6 @@ use std::net::SocketAddr;
 use std::process::Command;
 use std::time::{Duration, SystemTime};
 
-use compute::server::programs;
-
 use super::Context;
 use super::manager::{self, Managed};
 use crate::cli::config_file;
@@ -16,7 +14,6 @@ use crate::commands::host::report::{
 };
 use crate::commands::init::plan::ETCD_PORT;
 use crate::commands::init::systemd;
-use crate::engines::mariadb;
 use system::processes::{INSTANCE_PROGRAMS, Process, working_in};
 
 const VERSION: &str = env!("CARGO_PKG_VERSION");
@@ -127,12 +124,7 @@ fn outdated_instances(context: &Context) -> Vec<String> {
 }
 
 pub(super) fn servers() -> ServerReleases {
-    let postgresql = |version| {
-        let (_, release) = programs::choose(Some(version), None).ok()?;
-        Some((format!("postgresql {version}"), format!("{version}.{}", release.minor)))
-    };
-    let mariadb = mariadb::release().map(|release| ("mariadb".to_owned(), release));
-    programs::installed().into_iter().filter_map(postgresql).chain(mariadb).collect()
+    admin::engines::all().flat_map(|engine| engine.releases()).collect()
 }
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! PostgreSQL instances. The agent logs in as `postgres` on the Unix socket, and only while it changes something.
+//! Instances that a host agent manages. The agent logs in as `postgres` on the Unix socket, and only while it changes something.
 
 use std::ffi::OsString;
 use std::fs;
@@ -8,22 +8,17 @@ use agent::Instance;
 use anyhow::Context as _;
 use env::{RealDisk, recipes};
 use postgres::{Client, NoTls};
-use registry::{EngineVersion, MasterUser, Parameters};
+use registry::{MasterUser, Parameters};
 
-use super::Place;
+use engine::Place;
 use system::privileges::{User, is_root};
 
 /// Overrides whatever users have set for the role or the database.
 const SESSION: &str = "-c search_path=pg_catalog -c default_transaction_read_only=off \
     -c synchronous_commit=on -c statement_timeout=25s -c log_statement=none";
 
-pub(super) fn installed() -> Vec<EngineVersion> {
-    let versions = compute::server::programs::installed().into_iter();
-    versions.map(|version| EngineVersion::new("postgresql", &version.to_string())).collect()
-}
-
 /// The daemon takes the major version from the volume.
-pub(super) fn command_line(place: &Place, command: &mut Command) -> anyhow::Result<()> {
+pub(crate) fn command_line(place: &Place, command: &mut Command) -> anyhow::Result<()> {
     if let Some(hba) = &place.hba {
         command.arg("--hba").arg(hba);
     }
@@ -62,7 +57,7 @@ fn execute(client: &mut Client, query: &str, first: &str, second: &str) -> anyho
     Ok(())
 }
 
-pub(super) fn set_up(
+pub(crate) fn set_up(
     place: &Place,
     master: &MasterUser,
     database: Option<&str>,
@@ -78,7 +73,7 @@ pub(super) fn set_up(
     database.map_or(Ok(()), |database| execute(&mut client, create, database, &master.name))
 }
 
-pub(super) fn reload_certificate(place: &Place) -> anyhow::Result<()> {
+pub(crate) fn reload_certificate(place: &Place) -> anyhow::Result<()> {
     Ok(connect(place)?.batch_execute("select pg_reload_conf()")?)
 }
 
@@ -95,7 +90,7 @@ fn write_parameters(place: &Place, parameters: &Parameters) -> anyhow::Result<()
 
 /// Only parameters that the running server accepts go into the file, so that none of them keeps it from restarting by
 /// itself. The others wait for a reboot, which reports what is wrong with them.
-pub(super) fn reload(
+pub(crate) fn reload(
     instance: &Instance,
     place: &Place,
     changed: &[String],

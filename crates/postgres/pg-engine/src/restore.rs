@@ -1,6 +1,6 @@
-//! What backup and restore need to know about the engines.
+//! What backup and restore need to know about PostgreSQL.
 
-use backup::{Engine, Time};
+use backup::Time;
 use bytes::Bytes;
 use compute::catalog::file;
 use pgwal::effects::XactKind;
@@ -8,19 +8,12 @@ use pgwal::keys::Key;
 use pgwal::layout::{op, record};
 use types::{PageKey, Span};
 
-/// PostgreSQL, in every supported version. It serves MySQL volumes too: their records are told apart by their first bytes, and none of their
-/// pages changes in a restore.
-pub(crate) const POSTGRES: Engine = Engine { commit_time, restored_page };
-
 /// PostgreSQL counts microseconds from the year 2000.
 const EPOCH: Time = Time(946_684_800_000_000);
 /// A restored copy must not consume the changes that the original's subscriptions wait for.
 const NO_SUBSCRIPTIONS: &[u8] = b"max_logical_replication_workers = '0'\n";
 
-fn commit_time(bytes: &[u8]) -> Option<Time> {
-    if let Some(time) = innodb::body::time(bytes) {
-        return Some(Time(time.try_into().ok()?));
-    }
+pub(crate) fn commit_time(bytes: &[u8]) -> Option<Time> {
     if *bytes.get(record::RMID)? != op::rm::XACT {
         return None;
     }
@@ -34,7 +27,7 @@ pub(crate) fn settings_page() -> PageKey {
     Key::File(file::AUTO_CONF).encode()
 }
 
-fn restored_page(key: &PageKey, page: Bytes) -> Bytes {
+pub(crate) fn restored_page(key: &PageKey, page: Bytes) -> Bytes {
     if *key != settings_page() || page.ends_with(NO_SUBSCRIPTIONS) {
         return page;
     }

@@ -1,21 +1,15 @@
-//! MySQL instances. The agent logs in with the daemon's account on the Unix socket.
+//! Instances that a host agent manages. The agent logs in with the daemon's account on the Unix socket.
 
 use std::ffi::OsString;
 use std::process::Command;
 
 use agent::Instance;
+use engine::{CERTIFICATE_FILE, KEY_FILE, Place};
 use mywire::quote;
-use registry::{EngineVersion, MasterUser};
-
-use super::Place;
-use crate::commands::agent::certificates;
-
-pub(super) fn installed() -> Option<EngineVersion> {
-    crate::engines::mariadb::find().ok().map(|_| mysql::engine())
-}
+use registry::MasterUser;
 
 /// A new database gets its master user at once, so that it never has an account without a password.
-pub(super) fn command_line(instance: &Instance, command: &mut Command) {
+pub(crate) fn command_line(instance: &Instance, command: &mut Command) {
     command.arg("--engine=mysql");
     for name in ["USER", "PASSWORD", "PASSWORD_HASH", "DATABASE"] {
         command.env_remove(format!("SIXFOLD_MYSQL_{name}"));
@@ -26,11 +20,11 @@ pub(super) fn command_line(instance: &Instance, command: &mut Command) {
 }
 
 /// If the instance has one, and unless the user's parameters name a certificate or a key.
-pub(super) fn use_certificate(instance: &Instance, place: &Place, command: &mut Command) {
-    let files = [("ssl_cert", certificates::CERTIFICATE), ("ssl_key", certificates::KEY)];
+pub(crate) fn use_certificate(instance: &Instance, place: &Place, command: &mut Command) {
+    let files = [("ssl_cert", CERTIFICATE_FILE), ("ssl_key", KEY_FILE)];
     let is_given =
         |option: &str| instance.parameters.keys().any(|name| name.eq_ignore_ascii_case(option));
-    let dir = certificates::directory(instance, &place.dir);
+    let dir = &place.dir;
     if files.iter().any(|(option, file)| is_given(option) || !dir.join(file).exists()) {
         return;
     }
@@ -42,12 +36,12 @@ pub(super) fn use_certificate(instance: &Instance, place: &Place, command: &mut 
 }
 
 /// `LOCAL` keeps the statement out of the binary log.
-pub(super) fn reload_certificate(place: &Place) -> anyhow::Result<()> {
+pub(crate) fn reload_certificate(place: &Place) -> anyhow::Result<()> {
     mysql::connect(&place.dir)?.query("FLUSH LOCAL SSL")?;
     Ok(())
 }
 
-pub(super) fn set_up(
+pub(crate) fn set_up(
     place: &Place,
     master: &MasterUser,
     database: Option<&str>,

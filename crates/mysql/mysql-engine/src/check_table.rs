@@ -2,9 +2,10 @@
 
 use anyhow::{Context as _, bail};
 use backup::restore::Report;
+use engine::{ScratchServer, TableChecker, TableCounts};
 
-use super::amcheck::Counts;
-use super::scratch::Scratch;
+pub(crate) const CHECKER: TableChecker =
+    TableChecker { name: "CHECK TABLE", json_field: "check_table", options: &["--engine=mysql"] };
 
 /// A table that cannot be opened has no engine. The log tables are CSV files.
 const TABLES: &str = "
@@ -13,11 +14,15 @@ const TABLES: &str = "
       AND IFNULL(engine, '') <> 'CSV' ORDER BY BINARY table_schema, 2";
 
 /// Fails at the first corruption, naming the table.
-pub(super) fn check(scratch: &Scratch, report: Report<'_>) -> anyhow::Result<Counts> {
-    let mut session = mysql::connect(scratch.dir()).context("cannot log in to MariaDB")?;
+pub(crate) fn check(
+    scratch: &ScratchServer<'_>,
+    report: Report<'_>,
+) -> anyhow::Result<TableCounts> {
+    let mut session = mysql::connect(scratch.dir).context("cannot log in to MariaDB")?;
     let tables = session.query(&format!("SET NAMES utf8mb4; {TABLES}"))?.rows;
     let databases = tables.chunk_by(|table, next| table.first() == next.first()).count() as u64;
-    let mut counts = Counts { databases, ..Counts::default() };
+    let mut counts = TableCounts::default();
+    counts.databases = databases;
     for table in &tables {
         report("checking tables and indexes", counts.tables, tables.len() as u64)?;
         let parts = table.iter().flatten().map(|part| format!("`{}`", part.replace('`', "``")));

@@ -1,11 +1,12 @@
 //! Checks every table and B-tree of a restored database server with PostgreSQL's `amcheck`.
 
+use std::path::PathBuf;
+
 use anyhow::{Context as _, bail};
 use backup::restore::Report;
+use compute::server::process::ServerConfig;
+use engine::{ScratchServer, TableChecker, TableCounts};
 use postgres::Client;
-use serde::Serialize;
-
-use super::scratch::Scratch;
 
 /// Each relation, whether it is an index, and whether that can be compared with its table without running users' code.
 const RELATIONS: &str = "
@@ -15,18 +16,42 @@ const RELATIONS: &str = "
        or a.amname = 'btree' and c.relkind = 'i' and i.indisvalid and i.indisready)
     order by 2, 1";
 
-/// What was checked.
-#[derive(Clone, Copy, Debug, Default, Serialize)]
-pub(super) struct Counts {
-    pub databases: u64,
-    pub tables: u64,
-    pub indexes: u64,
+/// The copy ignores the volume's `ALTER SYSTEM` settings, and must start whatever the original had prepared.
+pub(crate) const CHECKER: TableChecker = TableChecker {
+    name: "amcheck",
+    json_field: "amcheck",
+    options: &[
+        "--ignore-alter-system",
+        "--set=max_logical_replication_workers=0",
+        "--set=autovacuum=off",
+        "--set=max_prepared_transactions=2000",
+        "--set=unix_socket_permissions=0700",
+    ],
+};
+/// These override what users have set for roles and databases.
+const SESSION_SETTINGS: &str = "-c search_path=pg_catalog -c statement_timeout=0 -c lock_timeout=0 \
+    -c default_transaction_read_only=off -c session_replication_role=replica -c role=none";
+
+/// A superuser's session, through the socket.
+fn connect(scratch: &ScratchServer<'_>, database: &str) -> anyhow::Result<Client> {
+    let ScratchServer { dir, port, superuser } = *scratch;
+    let (pg_bin, listen) = (PathBuf::new(), String::new());
+    let server = ServerConfig { pg_bin, shim: None, instance: dir.to_owned(), listen, port };
+    let mut config = postgres::Config::new();
+    config.host_path(server.socket_directory()).port(port);
+    config.user(superuser).dbname(database).options(SESSION_SETTINGS);
+    config.connect(postgres::NoTls).with_context(|| {
+        format!("cannot log in to database {database} as {superuser} (--superuser)")
+    })
 }
 
 /// Fails at the first corruption, naming the database and the relation.
-pub(super) fn check(scratch: &Scratch, report: Report<'_>) -> anyhow::Result<Counts> {
-    let first = scratch.connect("postgres");
-    let mut first = first.or_else(|error| scratch.connect("template1").map_err(|_| error))?;
+pub(crate) fn check(
+    scratch: &ScratchServer<'_>,
+    report: Report<'_>,
+) -> anyhow::Result<TableCounts> {
+    let first = connect(scratch, "postgres");
+    let mut first = first.or_else(|error| connect(scratch, "template1").map_err(|_| error))?;
     // A limit of -2 marks a database that was being dropped.
     let databases =
         "select datname::text from pg_database where datallowconn and datconnlimit <> -2";
@@ -37,12 +62,12 @@ pub(super) fn check(scratch: &Scratch, report: Report<'_>) -> anyhow::Result<Cou
     let prepared =
         "select database::text, format('rollback prepared %L', gid) from pg_prepared_xacts";
     for row in first.query(prepared, &[])? {
-        scratch.connect(row.get(0))?.batch_execute(row.get(1))?;
+        connect(scratch, row.get(0))?.batch_execute(row.get(1))?;
     }
 
-    let mut counts = Counts::default();
+    let mut counts = TableCounts::default();
     for name in databases {
-        check_database(&mut scratch.connect(&name)?, &mut counts, &mut *report)
+        check_database(&mut connect(scratch, &name)?, &mut counts, &mut *report)
             .with_context(|| format!("amcheck of database {name}"))?;
         counts.databases += 1;
     }
@@ -51,7 +76,7 @@ pub(super) fn check(scratch: &Scratch, report: Report<'_>) -> anyhow::Result<Cou
 
 fn check_database(
     client: &mut Client,
-    counts: &mut Counts,
+    counts: &mut TableCounts,
     report: Report<'_>,
 ) -> anyhow::Result<()> {
     client.batch_execute(

@@ -1,4 +1,4 @@
-//! Where the stock server's programs and our preload library are, and what those programs accept.
+//! Where the stock server's programs are, and which parameters they accept.
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -8,37 +8,43 @@ use compute::server::programs::{self, Release};
 use pgwal::Version;
 use registry::{EngineVersion, Parameters};
 
-use crate::output::say;
+use system::say;
 
 /// From this minor release on, PostgreSQL 15 ignores a free space map entry past the relation's end.
 const MINOR_MIN: u32 = 7;
 
-/// The directory of PostgreSQL's programs: the one given, else that of the oldest supported version that is installed.
-pub(crate) fn programs(given: Option<&Path>) -> anyhow::Result<PathBuf> {
-    programs_for(None, given)
+/// `SIXFOLD_PG_BIN`.
+pub(crate) fn from_environment() -> Option<PathBuf> {
+    std::env::var_os("SIXFOLD_PG_BIN").map(PathBuf::from)
 }
 
-/// As [`programs()`], but those of the `wanted` version if there is one.
-pub(crate) fn programs_for(
-    wanted: Option<Version>,
-    given: Option<&Path>,
-) -> anyhow::Result<PathBuf> {
+/// The directory of PostgreSQL's programs: the one given, else that of the `wanted` or the oldest installed version.
+pub(crate) fn choose(wanted: Option<Version>, given: Option<&Path>) -> anyhow::Result<PathBuf> {
     let (dir, release) = programs::choose(wanted, given)?;
     if let Some(warning) = too_old(release) {
         // `dev up` has no log.
-        match tracing::enabled!(tracing::Level::WARN) {
-            true => tracing::warn!("{warning}"),
-            false => say(&format!("warning: {warning}")),
+        if tracing::enabled!(tracing::Level::WARN) {
+            tracing::warn!("{warning}");
+        } else {
+            say(&format!("warning: {warning}"));
         }
     }
     Ok(dir)
 }
 
 /// The programs of a cluster's version on this machine.
-pub(crate) fn programs_of(engine: &EngineVersion) -> anyhow::Result<PathBuf> {
+pub(crate) fn of_version(engine: &EngineVersion) -> anyhow::Result<PathBuf> {
     let version =
         engine.version.parse().ok().with_context(|| format!("{engine} is not supported"))?;
-    programs::find(version, std::env::var_os("SIXFOLD_PG_BIN").as_deref().map(Path::new))
+    programs::find(version, from_environment().as_deref())
+}
+
+pub(crate) fn releases() -> Vec<(String, String)> {
+    let release_of = |version| {
+        let (_, release) = programs::choose(Some(version), None).ok()?;
+        Some((format!("postgresql {version}"), format!("{version}.{}", release.minor)))
+    };
+    programs::installed().into_iter().filter_map(release_of).collect()
 }
 
 /// Has PostgreSQL parse the settings. With `-C` it prints one and exits, before it loads a library or opens a file
@@ -69,33 +75,6 @@ fn too_old(Release { version, minor }: Release) -> Option<String> {
     })
 }
 
-/// An instance changes its working directory before it uses these paths.
-fn absolute(path: &Path) -> anyhow::Result<PathBuf> {
-    std::path::absolute(path).context("cannot find the current directory")
-}
-
-/// The preload library: the one given, else the one in this program or beside it.
-pub(crate) fn shim(given: Option<&Path>) -> anyhow::Result<PathBuf> {
-    if given.is_none()
-        && let Some(path) = super::embedded::library("libsixfold_shim.so")?
-    {
-        return Ok(path);
-    }
-    let beside = || {
-        let program = std::env::current_exe().context("cannot locate the sixfold executable")?;
-        Ok::<_, anyhow::Error>(program.with_file_name("libsixfold_shim.so"))
-    };
-    let path = given.map_or_else(beside, |path| Ok(path.to_owned()))?;
-    if !path.is_file() {
-        bail!(
-            "the preload library {} is missing; build it (`cargo build -p sixfold-shim`, with \
-             --release for a release build) or set SIXFOLD_SHIM to its path",
-            path.display()
-        );
-    }
-    absolute(&path)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -109,18 +88,11 @@ mod tests {
     }
 
     #[test]
-    fn a_relative_path_is_made_absolute() {
-        assert!(shim(Some(Path::new("Cargo.toml"))).expect("a file").is_absolute());
-    }
-
-    #[test]
-    fn a_missing_server_or_library_is_named_with_what_to_do() {
-        let error = programs(Some(Path::new("/nonexistent"))).expect_err("absent").to_string();
+    fn a_missing_server_is_named_with_what_to_do() {
+        let error = choose(None, Some(Path::new("/nonexistent"))).expect_err("absent").to_string();
         assert!(
             error.contains("/nonexistent") && error.contains("install postgresql-15"),
             "{error}"
         );
-        let error = shim(Some(Path::new("/nonexistent.so"))).expect_err("absent").to_string();
-        assert!(error.contains("SIXFOLD_SHIM"), "{error}");
     }
 }

@@ -4,52 +4,40 @@ use std::fmt::Write as _;
 use std::path::Path;
 
 use anyhow::Context as _;
-use compute::verify::report::Outcome;
-use registry::{Client, VolumeInfo};
+use engine::{Comparison, DIFFERENCES_LISTED_MAX, Outcome};
+use registry::Client;
 use serde_json::json;
 
-use super::LISTED_MAX;
-use crate::cli::engine::EngineName;
-use crate::output::{print_result, say};
-
-/// The volume of this name, if it is one of MySQL.
-pub(super) fn find(control: &Client, name: &str) -> Option<VolumeInfo> {
-    let volume = control.volumes().ok()?.into_iter().find(|volume| volume.name == name)?;
-    let found = control.volume_with_engine(volume.id).ok()?;
-    (EngineName::of(&found.engine) == EngineName::Mysql).then_some(found.volume)
-}
-
-pub(super) fn compare(
+pub(crate) fn compare(
     control: &Client,
-    volume: &VolumeInfo,
-    as_json: bool,
-) -> anyhow::Result<Outcome> {
+    name: &str,
+    tell: &mut dyn FnMut(&str),
+) -> anyhow::Result<Comparison> {
+    let volume = control.volumes()?.into_iter().find(|volume| volume.name == name);
+    let volume = volume.with_context(|| format!("there is no volume {name}"))?;
     let beats = control.status()?.instances.into_iter().map(|instance| instance.heartbeat);
     let mut writers =
         beats.filter(|beat| beat.volume == volume.id && volume.writer.as_ref() == Some(&beat.name));
     let writer = writers.find(|beat| beat.state == "ready");
     let writer =
         writer.with_context(|| format!("volume {} has no writer that is ready", volume.name))?;
-    say(&format!("verify-volume: {} is comparing its files with storage", writer.name));
+    tell(&format!("{} is comparing its files with storage", writer.name));
     let report = mysql::verify::request(Path::new(&writer.data_dir))?;
     let (outcome, verdict) = match (report.differences.is_empty(), report.unsettled.is_empty()) {
         (false, _) => (Outcome::Different, "DIFFERENT"),
         (true, false) => (Outcome::Unsettled, "inconclusive (files kept changing)"),
         (true, true) => (Outcome::Same, "identical"),
     };
-    if as_json {
-        let counts = json!({
-            "tablespaces": report.tablespaces,
-            "pages_compared": report.pages_compared,
-            "pages_not_compared": report.pages_not_compared,
-            "files_compared": report.files_compared,
-        });
-        let all = json!({
-            "outcome": outcome, "writer": writer.name, "epoch": volume.epoch, "counts": counts,
-            "differences": report.differences, "unsettled": report.unsettled,
-        });
-        return print_result(&format!("{all:#}")).map(|()| outcome);
-    }
+    let counts = json!({
+        "tablespaces": report.tablespaces,
+        "pages_compared": report.pages_compared,
+        "pages_not_compared": report.pages_not_compared,
+        "files_compared": report.files_compared,
+    });
+    let all = json!({
+        "outcome": outcome, "writer": writer.name, "epoch": volume.epoch, "counts": counts,
+        "differences": report.differences, "unsettled": report.unsettled,
+    });
     let mut text = format!(
         "{verdict} (epoch {}, writer {})\n  tablespaces        {}\n  pages              {} compared, {} changed, freed or \
          compressed since\n  other files        {}\n",
@@ -63,9 +51,9 @@ pub(super) fn compare(
     let different = report.differences.iter().map(|what| ("different", what));
     for (how, what) in different
         .chain(report.unsettled.iter().map(|what| ("kept changing", what)))
-        .take(LISTED_MAX)
+        .take(DIFFERENCES_LISTED_MAX)
     {
         writeln!(text, "  {how:<18} {what}").expect("writing to a String does not fail");
     }
-    print_result(&text).map(|()| outcome)
+    Ok(Comparison { outcome, text, json: format!("{all:#}") })
 }

@@ -1,0 +1,102 @@
+//! The table of engines: the names, defaults and capabilities that must be known without the engine's code, in the
+//! control plane for example. Everything else about an engine is behind the `Engine` trait of `sixfold-engine`.
+
+/// How an engine stores a password.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum PasswordFormat {
+    /// A SCRAM-SHA-256 verifier.
+    ScramSha256,
+    /// The SHA-1 of the password's SHA-1, in hexadecimal after an asterisk.
+    DoubleSha1,
+}
+
+/// One row of the table.
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct EngineProfile {
+    /// The name in records and options.
+    pub name: &'static str,
+    /// Other spellings that options accept.
+    pub aliases: &'static [&'static str],
+    /// The edition's name in messages.
+    pub title: &'static str,
+    /// The database server's name in messages.
+    pub server: &'static str,
+    /// What precedes a version in messages.
+    pub(crate) version_prefix: &'static str,
+    /// The usual port.
+    pub port: u16,
+    /// The administrator of a new database.
+    pub superuser: &'static str,
+    /// Whether no user may have this name.
+    pub reserves_user: fn(&str) -> bool,
+    /// How passwords are stored.
+    pub password_format: PasswordFormat,
+    /// Whether replicas can forward writes.
+    pub forwards_writes: bool,
+    /// Whether a router can tell the server a client's address.
+    pub takes_client_address: bool,
+    /// Whether the cache has a hard limit beside its target size.
+    pub has_cache_limit: bool,
+    /// Whether a running server without TLS starts to use a certificate that it is given.
+    pub starts_tls_on_reload: bool,
+}
+
+impl EngineProfile {
+    /// PostgreSQL, the engine of any record or option that names none.
+    pub const POSTGRESQL: EngineProfile = EngineProfile {
+        name: "postgresql",
+        aliases: &["postgres", "aurora-postgresql"],
+        title: "PostgreSQL",
+        server: "PostgreSQL",
+        version_prefix: "PostgreSQL",
+        port: 5432,
+        superuser: "postgres",
+        reserves_user: |name| name.starts_with("pg_") || ["public", "none"].contains(&name),
+        password_format: PasswordFormat::ScramSha256,
+        forwards_writes: true,
+        takes_client_address: true,
+        has_cache_limit: true,
+        starts_tls_on_reload: true,
+    };
+
+    /// The MySQL edition.
+    pub const MYSQL: EngineProfile = EngineProfile {
+        name: "mysql",
+        aliases: &["mariadb", "aurora-mysql"],
+        title: "MySQL",
+        server: "MariaDB",
+        version_prefix: "mysql",
+        port: 3306,
+        superuser: "root",
+        reserves_user: |name| name.eq_ignore_ascii_case("public"),
+        password_format: PasswordFormat::DoubleSha1,
+        forwards_writes: false,
+        takes_client_address: false,
+        has_cache_limit: false,
+        starts_tls_on_reload: false,
+    };
+
+    /// The engine with this name or alias, in any case.
+    #[must_use]
+    pub fn named(name: &str) -> Option<&'static EngineProfile> {
+        let is_it = |known: &&str| known.eq_ignore_ascii_case(name);
+        let all = [&EngineProfile::POSTGRESQL, &EngineProfile::MYSQL];
+        all.into_iter().find(|engine| is_it(&engine.name) || engine.aliases.iter().any(is_it))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_engine_is_found_by_any_of_its_spellings() {
+        let name_of = |given| EngineProfile::named(given).map(|engine| engine.name);
+        assert_eq!(name_of("Postgres"), Some("postgresql"));
+        assert_eq!(name_of("aurora-mysql"), Some("mysql"));
+        assert_eq!(name_of("MariaDB"), Some("mysql"));
+        assert_eq!(name_of("oracle"), None);
+    }
+}

@@ -1,0 +1,114 @@
+//! The `Engine` trait.
+
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use agent::Instance;
+use anyhow::Result;
+use backup::Time;
+use backup::restore::Report;
+use bytes::Bytes;
+use registry::{Client, EngineProfile, EngineVersion, MasterUser, Parameters};
+use types::PageKey;
+
+use crate::checks::{Comparison, ScratchServer, TableChecker, TableCounts};
+use crate::launch::{Launch, LaunchOptions};
+use crate::place::Place;
+
+/// How far parameters that showed no fault could be checked.
+#[derive(Debug)]
+#[non_exhaustive]
+pub enum ParameterCheck {
+    /// As far as is possible without starting a server.
+    Complete,
+    /// Only against Sixfold's own rules, because the server's programs are not on this host.
+    ProgramsMissing(anyhow::Error),
+}
+
+/// A database engine. Only Sixfold's own crates implement this, and later releases may add methods.
+pub trait Engine: Sync {
+    /// Names, defaults and capabilities.
+    fn profile(&self) -> &'static EngineProfile;
+
+    /// Where the administrator of a new database connects, given `HOST:PORT`.
+    fn url(&self, address: &str) -> String;
+
+    // What this host has.
+
+    /// The major versions that this host can run.
+    fn installed(&self) -> Vec<EngineVersion>;
+
+    /// Each installed server and its full release, such as `postgresql 15` and `15.18`.
+    fn releases(&self) -> Vec<(String, String)>;
+
+    // Parameters.
+
+    /// Fails, with the reason, unless an instance of this version accepts all of them.
+    fn check_parameters(&self, version: &EngineVersion, all: &Parameters)
+    -> Result<ParameterCheck>;
+
+    // Running an instance.
+
+    /// Checks the options, the installed programs and the environment, without starting anything.
+    fn prepare(&self, options: &LaunchOptions) -> Result<Launch>;
+
+    /// Whether a server that takes sessions answers at this local port. It may refuse the login.
+    fn answers_at(&self, port: u16) -> bool;
+
+    /// Whether the writer in this directory has had a write acknowledged, if [`Engine::answers_at`] does not imply it.
+    fn confirm_write(&self, _instance_dir: &Path) -> bool {
+        true
+    }
+
+    // An instance that a host agent manages.
+
+    /// Adds the engine's own options to `sixfold compute`, after the user's parameters.
+    fn command_line(&self, instance: &Instance, place: &Place, command: &mut Command)
+    -> Result<()>;
+
+    /// Creates or changes the master user, and creates its database.
+    fn set_up(&self, place: &Place, master: &MasterUser, database: Option<&str>) -> Result<()>;
+
+    /// Applies changed parameters to the running server. Returns whether all of them are now in force.
+    fn reload(&self, instance: &Instance, place: &Place, changed: &[String]) -> Result<bool>;
+
+    /// Where a running server has its certificate for clients.
+    fn certificate_directory(&self, instance_dir: &Path) -> PathBuf;
+
+    /// Adds the options that make the server use that certificate, if it does not find it by itself.
+    fn use_certificate(&self, _instance: &Instance, _place: &Place, _command: &mut Command) {}
+
+    /// Has the running server read its certificate again.
+    fn reload_certificate(&self, place: &Place) -> Result<()>;
+
+    // Backup and restore. The archiver does not know a volume's engine, so these see other engines' records and keys too.
+
+    /// See [`backup::Engine::commit_time`].
+    fn commit_time(&self, record: &[u8]) -> Option<Time>;
+
+    /// The pages that a restore or a clone changes.
+    fn pages_changed_by_restore(&self) -> Vec<PageKey> {
+        Vec::new()
+    }
+
+    /// See [`backup::Engine::restored_page`].
+    fn restored_page(&self, _key: &PageKey, page: Bytes) -> Bytes {
+        page
+    }
+
+    // Checks.
+
+    /// What checks the tables in a restore drill.
+    fn table_checker(&self) -> TableChecker;
+
+    /// Checks every table and index. Fails at the first corruption, naming it.
+    fn check_tables(&self, server: &ScratchServer<'_>, report: Report<'_>) -> Result<TableCounts>;
+
+    /// Compares what storage gives with the files of the volume's writer.
+    fn verify_volume(
+        &self,
+        control: &Client,
+        volume: &str,
+        tell: &mut dyn FnMut(&str),
+    ) -> Result<Comparison>;
+}

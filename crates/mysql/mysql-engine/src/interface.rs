@@ -1,0 +1,108 @@
+//! `Engine` for MariaDB.
+
+use std::net::TcpStream;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::Duration;
+
+use agent::Instance;
+use anyhow::Result;
+use backup::Time;
+use backup::restore::Report;
+use engine::{
+    Comparison, Engine, Launch, LaunchOptions, ParameterCheck, Place, ScratchServer, TableChecker,
+    TableCounts,
+};
+use registry::{Client, EngineProfile, EngineVersion, MasterUser, Parameters};
+
+use crate::{check_table, managed, programs, verify};
+
+/// The MySQL edition.
+#[derive(Clone, Copy, Debug)]
+pub struct Mariadb;
+
+impl Engine for Mariadb {
+    fn profile(&self) -> &'static EngineProfile {
+        &EngineProfile::MYSQL
+    }
+
+    fn url(&self, address: &str) -> String {
+        format!("mysql://root@{address}/")
+    }
+
+    fn installed(&self) -> Vec<EngineVersion> {
+        programs::find().map(|_| mysql::engine()).into_iter().collect()
+    }
+
+    fn releases(&self) -> Vec<(String, String)> {
+        programs::release().map(|release| ("mariadb".to_owned(), release)).into_iter().collect()
+    }
+
+    fn check_parameters(&self, _: &EngineVersion, all: &Parameters) -> Result<ParameterCheck> {
+        all.iter().try_for_each(|(name, value)| mysql::settings::check(name, value))?;
+        Ok(ParameterCheck::Complete)
+    }
+
+    fn prepare(&self, options: &LaunchOptions) -> Result<Launch> {
+        programs::prepare(options)
+    }
+
+    /// A router leads to a writer only once that is ready, which is after its first writes have reached four copies.
+    fn answers_at(&self, port: u16) -> bool {
+        /// What the router says when it has no server.
+        const NO_SERVER: u16 = 1053;
+        let Ok(stream) = TcpStream::connect(("127.0.0.1", port)) else { return false };
+        stream.set_read_timeout(Some(Duration::from_millis(500))).is_ok()
+            && match mywire::Client::login(stream, "root", "") {
+                Ok(_) => true,
+                Err(error) => error.code().is_some_and(|code| code != NO_SERVER),
+            }
+    }
+
+    fn command_line(&self, instance: &Instance, _: &Place, command: &mut Command) -> Result<()> {
+        managed::command_line(instance, command);
+        Ok(())
+    }
+
+    fn set_up(&self, place: &Place, master: &MasterUser, database: Option<&str>) -> Result<()> {
+        managed::set_up(place, master, database)
+    }
+
+    /// MariaDB would forget `SET GLOBAL` when its daemon restarts it, so its parameters wait for a reboot.
+    fn reload(&self, _: &Instance, _: &Place, changed: &[String]) -> Result<bool> {
+        Ok(changed.is_empty())
+    }
+
+    fn certificate_directory(&self, instance_dir: &Path) -> PathBuf {
+        instance_dir.to_owned()
+    }
+
+    fn use_certificate(&self, instance: &Instance, place: &Place, command: &mut Command) {
+        managed::use_certificate(instance, place, command);
+    }
+
+    fn reload_certificate(&self, place: &Place) -> Result<()> {
+        managed::reload_certificate(place)
+    }
+
+    fn commit_time(&self, record: &[u8]) -> Option<Time> {
+        Some(Time(innodb::body::time(record)?.try_into().ok()?))
+    }
+
+    fn table_checker(&self) -> TableChecker {
+        check_table::CHECKER
+    }
+
+    fn check_tables(&self, server: &ScratchServer<'_>, report: Report<'_>) -> Result<TableCounts> {
+        check_table::check(server, report)
+    }
+
+    fn verify_volume(
+        &self,
+        control: &Client,
+        volume: &str,
+        tell: &mut dyn FnMut(&str),
+    ) -> Result<Comparison> {
+        verify::compare(control, volume, tell)
+    }
+}

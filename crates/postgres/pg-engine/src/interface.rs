@@ -1,0 +1,152 @@
+//! `Engine` for PostgreSQL.
+
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::Duration;
+
+use agent::Instance;
+use anyhow::{Context as _, Result};
+use backup::Time;
+use backup::restore::Report;
+use bytes::Bytes;
+use compute::server::worker::Worker;
+use engine::library::Library;
+use engine::{
+    Comparison, Engine, Launch, LaunchOptions, ParameterCheck, Place, ScratchServer, TableChecker,
+    TableCounts,
+};
+use registry::{Client, EngineProfile, EngineVersion, MasterUser, Parameters};
+use types::PageKey;
+
+use crate::{amcheck, managed, programs, restore, verify};
+
+const LIBRARY: Library = Library { package: "sixfold-shim", variable: "SIXFOLD_SHIM" };
+
+/// PostgreSQL, in every supported version.
+#[derive(Clone, Copy, Debug)]
+pub struct Postgresql;
+
+impl Engine for Postgresql {
+    fn profile(&self) -> &'static EngineProfile {
+        &EngineProfile::POSTGRESQL
+    }
+
+    fn url(&self, address: &str) -> String {
+        format!("postgres://postgres@{address}/postgres")
+    }
+
+    fn installed(&self) -> Vec<EngineVersion> {
+        let versions = compute::server::programs::installed().into_iter();
+        versions
+            .map(|version| EngineVersion::new(self.profile().name, &version.to_string()))
+            .collect()
+    }
+
+    fn releases(&self) -> Vec<(String, String)> {
+        programs::releases()
+    }
+
+    fn check_parameters(
+        &self,
+        version: &EngineVersion,
+        all: &Parameters,
+    ) -> Result<ParameterCheck> {
+        if all.is_empty() {
+            return Ok(ParameterCheck::Complete);
+        }
+        all.iter().try_for_each(|(name, value)| compute::settings::check(name, value))?;
+        match programs::of_version(version) {
+            Ok(dir) => programs::check_settings(&dir, all).map(|()| ParameterCheck::Complete),
+            Err(error) => Ok(ParameterCheck::ProgramsMissing(error)),
+        }
+    }
+
+    fn prepare(&self, given: &LaunchOptions) -> Result<Launch> {
+        given
+            .parameters
+            .iter()
+            .try_for_each(|(name, value)| compute::settings::check(name, value))?;
+        let version = given.version.as_deref().map(str::parse).transpose()?;
+        let dir = given.programs.clone().or_else(programs::from_environment);
+        let dir = programs::choose(version, dir.as_deref())?;
+        let library = LIBRARY.find(given.library.as_deref())?;
+        let ident = given.ident.as_ref().map(std::path::absolute).transpose();
+        let mut options = compute::ComputeOptions::default();
+        options.ident = ident.context("cannot find the current directory")?;
+        options.pg_version = version;
+        options.data_checksums = given.data_checksums;
+        options.locale.clone_from(&given.locale);
+        options.encoding.clone_from(&given.encoding);
+        options.icu_locale.clone_from(&given.icu_locale);
+        options.write_forwarding = given.write_forwarding;
+        options.no_prewarm = given.no_prewarm;
+        options.working_set_interval = given.working_set_interval;
+        Ok(Launch::new(dir, library, move |config| compute::run_with(config, &options)))
+    }
+
+    fn answers_at(&self, port: u16) -> bool {
+        let mut config = postgres::Config::new();
+        config.host("127.0.0.1").port(port).user("postgres").dbname("postgres");
+        config.connect_timeout(Duration::from_secs(2)).application_name("sixfold dev up");
+        // Class 57 is "not now", from the server or the router; class 08 is the connection's failure.
+        let is_final = |code: &str| !code.starts_with("57") && !code.starts_with("08");
+        match config.connect(postgres::NoTls) {
+            Ok(_) => true,
+            Err(error) => error.code().is_some_and(|state| is_final(state.code())),
+        }
+    }
+
+    /// Leaves a message in the WAL and nothing in the database, and waits for four copies.
+    fn confirm_write(&self, instance_dir: &Path) -> bool {
+        Worker::new(instance_dir).emit(1).is_ok()
+    }
+
+    fn command_line(&self, _: &Instance, place: &Place, command: &mut Command) -> Result<()> {
+        managed::command_line(place, command)
+    }
+
+    fn set_up(&self, place: &Place, master: &MasterUser, database: Option<&str>) -> Result<()> {
+        managed::set_up(place, master, database)
+    }
+
+    fn reload(&self, instance: &Instance, place: &Place, changed: &[String]) -> Result<bool> {
+        managed::reload(instance, place, changed)
+    }
+
+    fn certificate_directory(&self, instance_dir: &Path) -> PathBuf {
+        instance_dir.join("pgdata")
+    }
+
+    fn reload_certificate(&self, place: &Place) -> Result<()> {
+        managed::reload_certificate(place)
+    }
+
+    fn commit_time(&self, record: &[u8]) -> Option<Time> {
+        restore::commit_time(record)
+    }
+
+    fn pages_changed_by_restore(&self) -> Vec<PageKey> {
+        vec![restore::settings_page()]
+    }
+
+    fn restored_page(&self, key: &PageKey, page: Bytes) -> Bytes {
+        restore::restored_page(key, page)
+    }
+
+    fn table_checker(&self) -> TableChecker {
+        amcheck::CHECKER
+    }
+
+    fn check_tables(&self, server: &ScratchServer<'_>, report: Report<'_>) -> Result<TableCounts> {
+        amcheck::check(server, report)
+    }
+
+    fn verify_volume(
+        &self,
+        control: &Client,
+        volume: &str,
+        tell: &mut dyn FnMut(&str),
+    ) -> Result<Comparison> {
+        verify::compare(control, volume, tell)
+    }
+}
