@@ -90,18 +90,25 @@ fn the_ledger_is_complete_after_the_store_is_rolled_back_and_after_it_is_deleted
     let address = cluster.control_address()?;
     let volume =
         CreateVolume { name: "other".to_owned(), group_bytes: None, limit_bytes: Some(1 << 30) };
-    let request = WithEngine { volume, engine: EngineVersion::new("postgresql", "16") };
-    registry::Client::new(&address).create_volume_with_engine(&request)?;
+    let create = |engine| {
+        let request = WithEngine { volume: volume.clone(), engine };
+        registry::Client::new(&address).create_volume_with_engine(&request)
+    };
+    let refusal =
+        create(EngineVersion::new("postgresql", "16")).err().context("16 was accepted")?;
+    let named = "PostgreSQL 16; these cannot replay its records: a1, a2, b1, b2, c1, c2";
+    ensure!(refusal.to_string().contains(named), "{refusal}");
+    create(EngineVersion::new("mysql", "10.11"))?;
     for role in ["writer", "replica"] {
         let mut instance = Command::new(sixfold_binary());
         instance
             .args(["compute", "--name", "x", "--role", role, "--volume", "other", "--port", &port]);
         instance.args(["--control", &address, "--dir"]).arg(cluster.data_dir().with_file_name("x"));
-        expect_failure(&instance.output()?, &["volume other", "PostgreSQL 16", "PostgreSQL 15"])?;
+        expect_failure(&instance.output()?, &["volume other", "10.11", "PostgreSQL 15"])?;
     }
     cluster.sixfold(&["volume", "delete", "gone"])?;
     let before = list(&cluster)?;
-    ensure!(before[1][0][3] == "16" && before[0][0][2] == "postgresql", "{before:?}");
+    ensure!(before[1][0][3] == "10.11" && before[0][0][2] == "postgresql", "{before:?}");
     expect_failure(&cluster.try_sixfold(&["control", "recover"])?, &["dev kill control"])?;
 
     // Rolled back, and recovered while the cluster is stopped.

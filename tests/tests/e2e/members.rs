@@ -1,7 +1,7 @@
 //! Members replaced: lost, drained and given up, while PostgreSQL writes.
 
 use anyhow::{Context as _, Result, ensure};
-use serde_json::Value;
+use serde_json::{Value, json};
 use tests::cluster::PATIENCE;
 use tests::tools::{amcheck, pgbench};
 use tests::{Cluster, Ledger, Options};
@@ -42,6 +42,11 @@ fn node(cluster: &Cluster, name: &str) -> Result<Value> {
 #[test]
 fn a_lost_node_is_rebuilt_on_another_of_its_zone_while_writing_goes_on() -> Result<()> {
     let cluster = with_spares("12")?;
+    let engines =
+        [("postgresql", "15"), ("postgresql", "17"), ("postgresql", "18"), ("mysql", "10.11")]
+            .map(|(engine, version)| json!({ "engine": engine, "engine_version": version }));
+    let listed = node(&cluster, "b1")?;
+    ensure!(listed["engines"] == json!(engines), "{listed:#}");
     let mut client = cluster.connect()?;
     Ledger::create(&mut client)?;
     pgbench(&cluster, &["-i", "-q", "-s", tests::rounds("1", "2")])?;

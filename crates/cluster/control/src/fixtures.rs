@@ -20,6 +20,7 @@ pub(crate) fn node(name: &str) -> NodeRecord {
         earlier: Vec::new(),
         duty: Duty::Serving,
         keeps_metadata: false,
+        reported_engines: None,
         encryption: registry::NodeEncryption::default(),
     }
 }

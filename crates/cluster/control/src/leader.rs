@@ -260,7 +260,7 @@ mod tests {
         });
         let Ok(Standing::Leads(term)) = one.campaign() else { panic!("it is the only one") };
         for node in ["a1", "a2", "b1", "b2", "c1", "c2"] {
-            term.service.register(&registration(node, None), None).expect("a new node");
+            term.service.register(&registration(node, None), None, None).expect("a new node");
         }
         assert!(hears_most(&term));
         let wish = CreateVolume { name: "main".to_owned(), group_bytes: None, limit_bytes: None };
@@ -268,7 +268,7 @@ mod tests {
             .create_volume(&wish, &registry::EngineVersion::default())
             .expect("there are six");
         for node in ["a3", "a4", "b3", "b4", "c3", "c4", "c5"] {
-            term.service.register(&registration(node, None), None).expect("a new node");
+            term.service.register(&registration(node, None), None, None).expect("a new node");
         }
         term.service.stop();
         term.leadership.resign();
@@ -277,7 +277,7 @@ mod tests {
         let Ok(Standing::Leads(term)) = one.campaign() else { panic!("it is the only one") };
         assert!(!hears_most(&term));
         for node in ["a1", "a2", "b1", "b2", "c1", "c2"] {
-            term.service.register(&registration(node, None), None).expect("it is known");
+            term.service.register(&registration(node, None), None, None).expect("it is known");
         }
         assert!(hears_most(&term));
         term.service.stop();

@@ -46,6 +46,7 @@ impl Scale {
                     earlier: Vec::new(),
                     duty: Duty::Serving,
                     keeps_metadata: false,
+                    reported_engines: None,
                     encryption: registry::NodeEncryption::default(),
                 };
                 state.apply(Change::Node(node));

@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 use types::NodeId;
 
 use crate::client::BEAT_TIMEOUT;
-use crate::{Client, Error, NodeInfo, text};
+use crate::{Client, EngineVersion, Error, NodeInfo, text};
 
 /// A node that has sent nothing for so many milliseconds is silent.
 pub const NODE_SILENT_MS: u64 = 5_000;
@@ -63,6 +63,10 @@ pub struct NodeHealth {
     pub failed_starts: u32,
     /// The error that it reported last, until it has run well for a while.
     pub last_error: Option<String>,
+    /// What it can replay, as placement sees it (see [`crate::NodeReport::engines`]). `None` if it has not registered,
+    /// or the control plane is 0.2.0 or older.
+    #[serde(default)]
+    pub engines: Option<Vec<EngineVersion>>,
 }
 
 /// A node cannot go on.
@@ -157,7 +161,7 @@ impl NodeHealth {
     /// A node in this state that has not failed.
     #[must_use]
     pub fn new(name: NodeId, state: NodeState) -> NodeHealth {
-        NodeHealth { name, state, failed_starts: 0, last_error: None }
+        NodeHealth { name, state, failed_starts: 0, last_error: None, engines: None }
     }
 
     /// Why it is not `up`, in a sentence that names it.

@@ -4,7 +4,7 @@
 //! is 32 hexadecimal digits, a log position `0/16B3748`), epochs as numbers. Fields may be added;
 //! readers ignore what they do not know.
 //!
-//! Reading order: [`text`] (how identities become JSON); one module per resource: `nodes`, `groups`, `volumes`,
+//! Reading order: [`text`] (how identities become JSON); one module per resource: `nodes`, `engine_reports`, `groups`, `volumes`,
 //! `engine`, `instances`, `failover`, `metadata`, `encryption`, `endpoints`, `status`, `backup`, `rewind`, `seed`, `check` (served by the nodes themselves),
 //! `clusters`, `hosts`, `host_marks`, `documents`, `domain`, `dns_names`, `health`; [`error`] (what a caller
 //! does next), [`client`].
@@ -22,6 +22,7 @@ mod encryption;
 mod endpoints;
 mod engine;
 mod engine_profile;
+mod engine_reports;
 mod error;
 mod failover;
 mod global;
@@ -51,6 +52,7 @@ pub use encryption::{NodeEncryption, TopologyWithKeys};
 pub use endpoints::{Endpoints, ServerAt};
 pub use engine::{EngineVersion, WithEngine};
 pub use engine_profile::{EngineProfile, PasswordFormat};
+pub use engine_reports::{NodeReport, released_node_engines};
 pub use error::{Error, NotLeader, Problem, ProblemCode};
 pub use failover::*;
 pub use global::*;

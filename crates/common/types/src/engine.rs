@@ -39,4 +39,11 @@ pub trait Engine: Send + Sync {
 
     /// The page's name for messages.
     fn describe(&self, key: &PageKey) -> String;
+
+    /// The engines and major versions whose records it applies, as `(name, version)` in the spelling of a volume's
+    /// record. A node reports them, and is given no volume of any other. An empty list, the default, leaves the node
+    /// unchecked.
+    fn supported_versions(&self) -> Vec<(String, String)> {
+        Vec::new()
+    }
 }

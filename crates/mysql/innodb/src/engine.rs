@@ -34,6 +34,10 @@ impl Engine for InnoDb {
         }
     }
 
+    fn supported_versions(&self) -> Vec<(String, String)> {
+        vec![("mysql".to_owned(), "10.11".to_owned())]
+    }
+
     fn describe(&self, key: &PageKey) -> String {
         match Key::decode(key) {
             Some(Key::Page(id)) => format!("InnoDB tablespace {} page {}", id.space, id.page),

@@ -1,5 +1,6 @@
 //! The engine that storage nodes run: dispatch by key, and errors with record and page named.
 
+use pgwal::Version;
 use pgwal::effects::CatalogChange;
 use pgwal::keys::{Fork, Key, Rel};
 use pgwal::layout::op;
@@ -43,6 +44,11 @@ impl Engine for Postgres {
             }
             _ => false,
         }
+    }
+
+    fn supported_versions(&self) -> Vec<(String, String)> {
+        let named = |version: &Version| ("postgresql".to_owned(), version.major().to_string());
+        Version::ALL.iter().map(named).collect()
     }
 
     fn describe(&self, key: &PageKey) -> String {

@@ -27,6 +27,10 @@ impl Engine for ByKey {
         ByKey::of(key).replaces(key, body)
     }
 
+    fn supported_versions(&self) -> Vec<(String, String)> {
+        [redo::Postgres.supported_versions(), InnoDb.supported_versions()].concat()
+    }
+
     fn describe(&self, key: &PageKey) -> String {
         ByKey::of(key).describe(key)
     }

@@ -8,8 +8,8 @@ use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
 use registry::{
-    Client, NodeFailure, NodeHeartbeat, NodeHeartbeatAnswer, NodeMetadata, NodeRegistered,
-    NodeRegistration, ProblemCode,
+    Client, EngineVersion, NodeFailure, NodeHeartbeat, NodeHeartbeatAnswer, NodeMetadata,
+    NodeRegistered, NodeRegistration, NodeReport, ProblemCode,
 };
 use types::NodeId;
 
@@ -25,6 +25,7 @@ pub(crate) fn run(
     post: &Post,
     client: &Client,
     registration: &NodeRegistration,
+    engines: &[EngineVersion],
     first: Option<NodeHeartbeatAnswer>,
 ) -> anyhow::Result<()> {
     shared.writers.teller_is(thread::current());
@@ -88,7 +89,8 @@ pub(crate) fn run(
         shared.metadata.registers_as(NodeRegistration { log_life, ..registration.clone() });
         let summary = Some(shared.metadata.summary(&shared.copies()));
         let encryption = Some(shared.encryption.get());
-        match client.node_heartbeat(&NodeHeartbeat { node: now, summary, encryption }) {
+        let heartbeat = NodeHeartbeat { node: now, summary, encryption };
+        match client.report_node(&NodeReport::new(heartbeat, engines.to_vec())) {
             Ok(registered) => {
                 taken = true;
                 if !reachable {

@@ -124,7 +124,8 @@ impl Node {
         };
         let client = Client::new(&config.control);
         let started = start::start(config, disk, engine, addresses, &client, stopping)?;
-        let Started { store, metadata, identity, segments, registration, registered } = started;
+        let Started { store, metadata, identity, segments, registration, engines, registered } =
+            started;
         let welcome = Welcome {
             node: identity.node,
             incarnation: identity.incarnation,
@@ -186,7 +187,8 @@ impl Node {
         node.spawn_keys()?;
         let stopper = node.stopper();
         node.spawn_detached("heartbeat", move || {
-            let outcome = heartbeat::run(&shared, &post, &client, &registration, registered);
+            let outcome =
+                heartbeat::run(&shared, &post, &client, &registration, &engines, registered);
             if let Err(error) = outcome {
                 tracing::error!(reason = format!("{error:#}"), "node is stopping after an error");
                 stopper.finish(Err(error));

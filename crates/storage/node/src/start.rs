@@ -14,7 +14,9 @@ use anyhow::{Context as _, bail};
 use encryption::{KeySource, MasterKeys};
 use env::{Disk, room};
 use protocol::Segment;
-use registry::{Client, NodeHeartbeat, NodeHeartbeatAnswer, NodeRegistration};
+use registry::{
+    Client, EngineVersion, NodeHeartbeat, NodeHeartbeatAnswer, NodeRegistration, NodeReport,
+};
 use segstore::{Identity, RestoredSegment, Store, StoreError};
 use types::{ClusterId, Engine, Incarnation};
 use wire::SegmentSpec;
@@ -36,6 +38,8 @@ pub(crate) struct Started {
     pub(crate) identity: Identity,
     pub(crate) segments: Vec<(SegmentSpec, Segment)>,
     pub(crate) registration: NodeRegistration,
+    /// What the node can replay.
+    pub(crate) engines: Vec<EngineVersion>,
     pub(crate) registered: Option<NodeHeartbeatAnswer>,
 }
 
@@ -87,10 +91,11 @@ pub(crate) fn start(
         writers: Vec::new(),
     };
     let metadata = Metadata::load(Arc::clone(&disk), &config.data_dir, &registration);
-    let heartbeat = |node| NodeHeartbeat {
-        node,
-        summary: Some(metadata.summary(&[])),
-        encryption: encryption.clone(),
+    let versions = engine.supported_versions().into_iter();
+    let engines: Vec<_> = versions.map(|(name, version)| EngineVersion { name, version }).collect();
+    let heartbeat = |node| {
+        let (summary, encryption) = (Some(metadata.summary(&[])), encryption.clone());
+        NodeReport::new(NodeHeartbeat { node, summary, encryption }, engines.clone())
     };
     let registered = introduce(client, &heartbeat(registration.clone()), stopping)?;
     let (dir, options) = (&config.data_dir, config.store.clone());
@@ -131,24 +136,24 @@ pub(crate) fn start(
         // with the next heartbeat.
         let news = NodeRegistration { log_life: Some(store.life()), ..registration.clone() };
         metadata.registers_as(news.clone());
-        if let Err(error) = client.node_heartbeat(&heartbeat(news)) {
+        if let Err(error) = client.report_node(&heartbeat(news)) {
             tracing::warn!(%error, "cannot report the new log generation to the control plane");
         }
     }
     let segments = restored.into_iter().map(|one| restore(&identity, one)).collect();
-    Ok(Started { store, metadata, identity, segments, registration, registered })
+    Ok(Started { store, metadata, identity, segments, registration, engines, registered })
 }
 
 /// Registers; waits for the control plane only when nothing can be done without it.
 fn introduce(
     client: &Client,
-    heartbeat: &NodeHeartbeat,
+    report: &NodeReport,
     stopping: &dyn Fn() -> bool,
 ) -> anyhow::Result<Option<NodeHeartbeatAnswer>> {
-    let registration = &heartbeat.node;
+    let registration = &report.heartbeat.node;
     let mut told = false;
     while !stopping() {
-        match client.node_heartbeat(heartbeat) {
+        match client.report_node(report) {
             Ok(answer) => {
                 check_cluster(registration.cluster, answer.registered.cluster)?;
                 return Ok(Some(answer));
@@ -173,11 +178,11 @@ fn introduce(
 }
 
 /// Repeats a heartbeat until the result is dropped, so that a node with much log to read is not taken for dead.
-fn repeat(client: &Client, heartbeat: NodeHeartbeat) -> Option<Sender<()>> {
+fn repeat(client: &Client, heartbeat: NodeReport) -> Option<Sender<()>> {
     let (client, (stop, stopped)) = (client.clone(), mpsc::channel());
     let thread = thread::Builder::new().name("opening".to_owned()).spawn(move || {
         while stopped.recv_timeout(INTERVAL) == Err(RecvTimeoutError::Timeout) {
-            if let Err(error) = client.node_heartbeat(&heartbeat) {
+            if let Err(error) = client.report_node(&heartbeat) {
                 tracing::debug!(%error, "no heartbeat while the store is being opened");
             }
         }

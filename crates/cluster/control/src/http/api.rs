@@ -10,8 +10,8 @@ use axum::routing::{get, post};
 use axum::{Extension, Router, middleware};
 use registry::{
     AddGroup, CreateVolume, DeleteVolume, HeartbeatAnswer, InstanceHeartbeat, LimitVolume,
-    NodeHeartbeat, OpenVolume, Order, Problem, ProblemCode, Rescue, SetDuty, SwitchOver,
-    WithEngine, WriterReady,
+    NodeReport, OpenVolume, Order, Problem, ProblemCode, Rescue, SetDuty, SwitchOver, WithEngine,
+    WriterReady,
 };
 use serde::Deserialize;
 use telemetry::{Caller, JsonBody};
@@ -71,7 +71,7 @@ pub(crate) fn routes(service: Arc<Service>) -> Router {
         .with_state(service)
 }
 
-async fn register(State(service): Shared, body: Body<NodeHeartbeat>) -> Response {
+async fn register(State(service): Shared, body: Body<NodeReport>) -> Response {
     let Ok(JsonBody(beat)) = body else { return with_body(service, body, |_, _| Ok(())).await };
     // Heard while the store is stale, too: the heartbeat is what shows that.
     let register = move |service: &Service| service.node_heartbeat(&beat);

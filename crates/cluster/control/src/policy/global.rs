@@ -167,7 +167,12 @@ pub(crate) fn replace(
     };
     let mut planned = state.clone();
     changes.iter().cloned().for_each(|change| planned.apply(change));
-    let new = empty_volume(&planned, &record.config, (&old.name, id), alive)?;
+    // The follower retries after this code, until the nodes have been upgraded.
+    let temporary = |refusal: Problem| match refusal.code {
+        ProblemCode::Mismatch => Problem { code: ProblemCode::TooFewNodes, ..refusal },
+        _ => refusal,
+    };
+    let new = empty_volume(&planned, &record.config, (&old.name, id), alive).map_err(temporary)?;
     changes.extend([Change::Volume(new), Change::Global(Box::new(next))]);
     Ok(changes)
 }

@@ -4,26 +4,32 @@ use registry::{AddGroup, Duty, Problem, ProblemCode};
 use types::{NodeId, VolumeId, WRITE_QUORUM};
 
 use crate::error::problem;
+use crate::policy::engines::Requirement;
 use crate::policy::placement::{Candidate, place};
-use crate::store::state::{Change, GroupRecord, MemberRecord, State, VolumeRecord};
+use crate::store::state::{Change, GroupRecord, MemberRecord, NodeRecord, State, VolumeRecord};
 
-/// A group assigned to six nodes in their present lives.
+/// A group assigned to six nodes that meet the requirement, on their present disks. `code` is that of the error when
+/// there would be enough nodes without the requirement.
 pub(crate) fn new_group(
     state: &State,
     id: u32,
+    (requirement, code): (Requirement<'_>, ProblemCode),
     alive: impl Fn(NodeId) -> bool,
 ) -> Result<GroupRecord, Problem> {
     let loads = state.loads();
     let serving = state.nodes.values().filter(|node| node.duty == Duty::Serving);
-    let candidates: Vec<Candidate> = serving
-        .map(|node| Candidate {
-            node: node.name,
-            az: node.az,
-            alive: alive(node.name),
-            segments: loads.get(&node.name).copied().unwrap_or(0),
-        })
-        .collect();
-    let places = place(&candidates).map_err(|why| problem(ProblemCode::TooFewNodes, why))?;
+    let candidate = |node: &NodeRecord| Candidate {
+        node: node.name,
+        az: node.az,
+        alive: alive(node.name),
+        segments: loads.get(&node.name).copied().unwrap_or(0),
+    };
+    let qualified = serving.clone().filter(|node| requirement.is_met_by(node));
+    let places = place(&qualified.map(candidate).collect::<Vec<_>>()).or_else(|_| {
+        let all: Vec<Candidate> = serving.clone().map(candidate).collect();
+        let places = place(&all).map_err(|why| problem(ProblemCode::TooFewNodes, why))?;
+        requirement.check(serving, code).map(|()| places)
+    })?;
     let first = registry::first_members();
     let nodes = places.iter().filter_map(|node| state.nodes.get(node));
     let members = nodes.map(|node| MemberRecord::new(node, first)).collect();
@@ -45,7 +51,9 @@ pub(crate) fn assign_group(
         return Ok(None);
     }
     let next = volume.groups.last().map_or(0, |group| group.id + 1);
-    volume.pending = Some(new_group(state, next, alive)?);
+    // The writer waits and retries: it must not stop because a node has yet to be upgraded.
+    let needs = (Requirement::of(state, &volume), ProblemCode::TooFewNodes);
+    volume.pending = Some(new_group(state, next, needs, alive)?);
     Ok(Some(Change::Volume(volume)))
 }
 

@@ -1,7 +1,7 @@
 //! The control plane's decisions. Pure: the records and a request in, the changes and the answer out (rule C2).
 //! The caller stores the changes before it answers or acts on them.
 //!
-//! Reading order: [`registration`] (nodes), [`volumes`], [`groups`], [`placement`], [`views`] (answers),
+//! Reading order: [`registration`] (nodes), [`volumes`], [`groups`], [`placement`], [`engines`], [`views`] (answers),
 //! [`replace`] (members), [`failover`], [`replicas`], [`endpoints`], [`idle_repair`], [`rewind`], [`staleness`].
 
 pub(crate) mod backup;
@@ -9,6 +9,7 @@ pub(crate) mod clusters;
 pub(crate) mod documents;
 pub(crate) mod encryption;
 pub(crate) mod endpoints;
+mod engines;
 pub(crate) mod failover;
 pub(crate) mod global;
 pub(crate) mod groups;

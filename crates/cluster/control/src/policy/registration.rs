@@ -1,9 +1,9 @@
-//! Whether a node is admitted, and what is recorded of it (rules C3, C5 and C16). Pure.
+//! Whether a node is admitted, and what is recorded of it (rules C3, C5, C16 and C72). Pure.
 
-use registry::{Duty, NodeRegistration, Problem, ProblemCode};
+use registry::{Duty, EngineVersion, NodeRegistration, Problem, ProblemCode};
 
 use crate::error::problem;
-use crate::policy::releases;
+use crate::policy::{engines, releases};
 use crate::store::state::{Change, NodeRecord, State};
 
 /// A node introduces itself. A name keeps its zone; a disk keeps its cluster; and while the node that has a name lives
@@ -12,6 +12,7 @@ pub(crate) fn register(
     state: &State,
     node: &NodeRegistration,
     keeps_metadata: bool,
+    reported_engines: Option<&[EngineVersion]>,
     lives: bool,
 ) -> Result<Vec<Change>, Problem> {
     if let Some(theirs) = node.cluster.filter(|theirs| *theirs != state.cluster) {
@@ -96,11 +97,13 @@ pub(crate) fn register(
         earlier,
         duty: state.nodes.get(&node.name).map_or(Duty::Serving, |known| known.duty),
         keeps_metadata,
+        reported_engines: reported_engines.map(<[_]>::to_vec),
         encryption: known.map(|known| known.encryption.clone()).unwrap_or_default(),
     };
     if known == Some(&record) {
         return Ok(Vec::new());
     }
+    engines::admit(state, &record)?;
     let mut changes = reassigned(state, &record);
     changes.push(Change::Node(record));
     Ok(changes)

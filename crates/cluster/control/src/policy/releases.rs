@@ -1,7 +1,8 @@
 //! Which release of a storage node may hold which volumes (rule C71). Pure.
 //!
 //! A 0.1.0 node replays every record as PostgreSQL 15's. A cluster therefore has either such nodes or volumes of other
-//! engines and versions, never both, so that placement and repair need not tell nodes apart.
+//! engines and versions, never both: a 0.2.0 control process may lead at any time of an upgrade, and it places
+//! segments without telling nodes apart.
 
 use registry::{Duty, EngineVersion, Problem, ProblemCode};
 use types::NodeId;

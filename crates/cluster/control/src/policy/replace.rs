@@ -17,6 +17,7 @@ use types::{NodeId, READ_QUORUM, VolumeId, WRITE_QUORUM};
 
 use crate::error::problem;
 use crate::health::slow_nodes::Found;
+use crate::policy::engines::Requirement;
 use crate::store::state::{
     Change, FormerRecord, GroupRecord, JoiningRecord, Loads, MemberRecord, NodeRecord, State,
     VolumeRecord,
@@ -63,16 +64,24 @@ pub(crate) fn plan(state: &State, nodes: &Nodes<'_>) -> Vec<Change> {
             group.joining.is_empty()
                 && group.members.iter().all(|member| fit.contains(&member.node))
         };
+        let needs = Requirement::of(state, known);
         let mut volume: Option<VolumeRecord> = None;
         let unsettled = known.groups.iter().enumerate().filter(|(_, group)| !settled(group));
         for (index, group) in unsettled {
             let mut after = group.clone();
-            tend(state, loads.get_or_insert_with(|| state.loads()), *id, &mut after, nodes);
+            tend(
+                state,
+                loads.get_or_insert_with(|| state.loads()),
+                (*id, needs),
+                &mut after,
+                nodes,
+            );
             if after != *group {
                 volume.get_or_insert_with(|| known.clone()).groups[index] = after;
             }
         }
-        let pending = known.pending.as_ref().map(|group| without_lost(state, group, nodes.health));
+        let pending =
+            known.pending.as_ref().map(|group| without_lost(state, group, needs, nodes.health));
         if pending != known.pending {
             volume.get_or_insert_with(|| known.clone()).pending = pending;
         }
@@ -86,12 +95,14 @@ pub(crate) fn plan(state: &State, nodes: &Nodes<'_>) -> Vec<Change> {
 fn without_lost(
     state: &State,
     pending: &GroupRecord,
+    needs: Requirement<'_>,
     health: &dyn Fn(NodeId) -> Health,
 ) -> GroupRecord {
     let mut group = pending.clone();
     for (place, member) in pending.members.iter().enumerate() {
         if is_gone(state, member.node, health)
-            && let Some(new) = replacement(state, &state.loads(), &group, member.node, health)
+            && let Some(new) =
+                replacement(state, &state.loads(), &group, member.node, needs, health)
         {
             begin(&mut group, place, new);
             take_over(&mut group, place);
@@ -105,15 +116,16 @@ fn without_lost(
 fn tend(
     state: &State,
     loads: &mut Loads,
-    volume: VolumeId,
+    (volume, needs): (VolumeId, Requirement<'_>),
     group: &mut GroupRecord,
     nodes: &Nodes<'_>,
 ) {
     let gone = |node| is_gone(state, node, nodes.health);
     let leaves = |node| gone(node) || duty(state, node) == Duty::Draining;
     let well = |node| (nodes.found)(volume, node) == Found::Well && is_up(state, node, nodes);
-    let other =
-        |group: &_, present| replacement(state, &state.loads(), group, present, nodes.health);
+    let other = |group: &_, present| {
+        replacement(state, &state.loads(), group, present, needs, nodes.health)
+    };
     for place in 0..group.members.len() {
         let Some(joining) = joining(group, place) else { continue };
         let (present, joining) = (group.members[place].node, joining.member.node);
@@ -134,7 +146,7 @@ fn tend(
         if joining(group, place).is_some() || waits || !(leaves(present) || slow()) {
             continue;
         }
-        match replacement(state, loads, group, present, nodes.health) {
+        match replacement(state, loads, group, present, needs, nodes.health) {
             Some(node) => {
                 *loads.entry(node.name).or_default() += 1;
                 begin(group, place, node);
@@ -216,23 +228,33 @@ fn duty(state: &State, node: NodeId) -> Duty {
     state.nodes.get(&node).map_or(Duty::Lost, |record| record.duty)
 }
 
-/// The least loaded living node of the same zone that has nothing to do with the group.
+/// The healthy nodes of the same zone that have nothing to do with the group.
+fn spares<'a>(
+    state: &'a State,
+    group: &GroupRecord,
+    present: NodeId,
+    health: &dyn Fn(NodeId) -> Health,
+) -> impl Iterator<Item = &'a NodeRecord> {
+    let az = state.nodes.get(&present).map(|node| node.az);
+    state.nodes.values().filter(move |node| {
+        let is_outside = group.holder(node.name).is_none()
+            && group.former.iter().all(|former| former.node != node.name);
+        let is_able = node.duty == Duty::Serving && health(node.name) == Health::Alive;
+        Some(node.az) == az && is_outside && is_able
+    })
+}
+
+/// The least loaded spare that can replay the volume.
 fn replacement<'a>(
     state: &'a State,
     loads: &Loads,
     group: &GroupRecord,
     present: NodeId,
+    needs: Requirement<'_>,
     health: &dyn Fn(NodeId) -> Health,
 ) -> Option<&'a NodeRecord> {
-    let az = state.nodes.get(&present)?.az;
-    let free = |node: &&NodeRecord| {
-        let strange = group.holder(node.name).is_none()
-            && group.former.iter().all(|former| former.node != node.name);
-        let able = node.duty == Duty::Serving && health(node.name) == Health::Alive;
-        node.az == az && strange && able
-    };
-    let free = state.nodes.values().filter(free);
-    free.min_by_key(|node| (loads.get(&node.name).copied().unwrap_or(0), node.name))
+    let qualified = spares(state, group, present, health).filter(|node| needs.is_met_by(node));
+    qualified.min_by_key(|node| (loads.get(&node.name).copied().unwrap_or(0), node.name))
 }
 
 fn begin(group: &mut GroupRecord, place: usize, node: &NodeRecord) {
@@ -309,7 +331,8 @@ pub(crate) fn rescue(
         if let Some(group) = volume.groups.iter_mut().find(|group| group.id == crippled.group)
             && group.membership_epoch == crippled.membership_epoch
         {
-            places += replace_silent(state, group, &survivors, health);
+            places +=
+                replace_silent(state, group, &survivors, Requirement::of(state, known), health);
         }
     }
     Ok(((places > 0).then_some(Change::Volume(volume)), places))
@@ -325,6 +348,7 @@ fn replace_silent(
     state: &State,
     group: &mut GroupRecord,
     survivors: &[NodeId],
+    needs: Requirement<'_>,
     health: &dyn Fn(NodeId) -> Health,
 ) -> usize {
     // Places are counted, not names: one that is said twice is one.
@@ -339,7 +363,7 @@ fn replace_silent(
             continue;
         }
         if joining(group, place).is_none() {
-            let Some(new) = replacement(state, &state.loads(), group, node, health) else {
+            let Some(new) = replacement(state, &state.loads(), group, node, needs, health) else {
                 continue;
             };
             begin(group, place, new);
@@ -372,9 +396,13 @@ pub(crate) fn set_duty(
     }
     if duty != Duty::Serving {
         let loads = state.loads();
-        let groups = state.volumes.values().flat_map(|volume| &volume.groups);
-        for group in groups.filter(|group| keeps(group, name)) {
-            if replacement(state, &loads, group, name, health).is_none() {
+        let groups = state.volumes.values().flat_map(|volume| {
+            let needs = Requirement::of(state, volume);
+            volume.groups.iter().map(move |group| (group, needs))
+        });
+        for (group, needs) in groups.filter(|(group, _)| keeps(group, name)) {
+            if replacement(state, &loads, group, name, needs, health).is_none() {
+                needs.check(spares(state, group, name, health), ProblemCode::TooFewNodes)?;
                 let message = format!(
                     "zone {} has no other healthy node to take over {name}'s segments; start one \
                      there with `sixfold node`, then retry",

@@ -6,6 +6,7 @@ use registry::{NameSuffix, Problem, ProblemCode, is_set_aside};
 use types::VolumeId;
 
 use crate::error::problem;
+use crate::policy::engines::Requirement;
 use crate::store::state::{Change, State, VolumeRecord};
 
 /// Refuses a volume that instances may not use. Their answer to `code` is to look the name up again.
@@ -32,7 +33,17 @@ pub(crate) fn is_due(state: &State, from: VolumeId, to: VolumeId) -> Result<bool
         return Err(problem(ProblemCode::Invalid, message));
     }
     match (old_suffix, new_suffix) {
-        (None, Some(_)) if is_set_aside(&new.name) => Ok(true),
+        (None, Some(_)) if is_set_aside(&new.name) => {
+            // A major upgrade, or its undoing. Temporary, since a new leader may not have every node's list yet.
+            if old.engine != new.engine {
+                Requirement::of(state, new).check_members(
+                    state,
+                    &new.groups,
+                    ProblemCode::TooFewNodes,
+                )?;
+            }
+            Ok(true)
+        }
         (Some(suffix), None) if suffix.number().is_some() => Ok(false),
         _ => {
             let message = format!("volume {name} was rewound by another command meanwhile");

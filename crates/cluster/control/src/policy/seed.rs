@@ -6,13 +6,16 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use registry::{CLONING_SUFFIX, CreateSeeded, Problem, ProblemCode, RESTORING_SUFFIX, final_name};
+use registry::{
+    CLONING_SUFFIX, CreateSeeded, EngineVersion, Problem, ProblemCode, RESTORING_SUFFIX, final_name,
+};
 use types::{GROUP_BYTES_MIN, NodeId, VolumeId, WRITE_QUORUM};
 
 use crate::error::problem;
+use crate::policy::engines::{Requirement, check_engine};
 use crate::policy::groups::new_group;
 use crate::policy::releases;
-use crate::policy::volumes::{check_engine, check_limit, check_name, delete};
+use crate::policy::volumes::{check_limit, check_name, delete};
 use crate::store::state::{Change, GroupRecord, MemberRecord, State, VolumeRecord};
 
 /// The first membership epoch of a seeded group.
@@ -72,7 +75,7 @@ pub(crate) fn create(
         revision: 0,
     };
     volume.groups = match source {
-        Some(source) => beside(state, state.volume(*source)?, *groups)?,
+        Some(source) => beside(state, state.volume(*source)?, engine, *groups)?,
         None => placed(state, &volume, *groups, alive)?,
     };
     Ok(Change::Volume(volume))
@@ -88,14 +91,26 @@ fn seeded(state: &State, like: &GroupRecord) -> GroupRecord {
     GroupRecord { id: like.id, membership_epoch: SEEDED, members, joining, former }
 }
 
-fn beside(state: &State, source: &VolumeRecord, count: u32) -> Result<Vec<GroupRecord>, Problem> {
+fn beside(
+    state: &State,
+    source: &VolumeRecord,
+    engine: &EngineVersion,
+    count: u32,
+) -> Result<Vec<GroupRecord>, Problem> {
     let groups = source.groups.get(..count as usize).ok_or_else(|| {
         problem(
             ProblemCode::Invalid,
             format!("volume {} has fewer than {count} groups", source.name),
         )
     })?;
-    Ok(groups.iter().map(|group| seeded(state, group)).collect())
+    let groups: Vec<GroupRecord> = groups.iter().map(|group| seeded(state, group)).collect();
+    let requirement = if *engine == source.engine {
+        Requirement::of(state, source)
+    } else {
+        Requirement::new(engine)
+    };
+    requirement.check_members(state, &groups, ProblemCode::Mismatch)?;
+    Ok(groups)
 }
 
 /// Groups that are placed one after the other, each seeing the load of those before it.
@@ -105,9 +120,10 @@ fn placed(
     count: u32,
     alive: impl Fn(NodeId) -> bool,
 ) -> Result<Vec<GroupRecord>, Problem> {
+    let needs = (Requirement::new(&volume.engine), ProblemCode::Mismatch);
     let mut planned = state.clone();
     for id in 0..count {
-        let group = seeded(state, &new_group(&planned, id, &alive)?);
+        let group = seeded(state, &new_group(&planned, id, needs, &alive)?);
         planned.volumes.entry(volume.id).or_insert_with(|| volume.clone()).groups.push(group);
     }
     Ok(planned.volumes.remove(&volume.id).map(|volume| volume.groups).unwrap_or_default())

@@ -15,6 +15,7 @@ use types::{GROUP_BYTES_DEFAULT, GROUP_BYTES_MIN, NodeId, VolumeId, WRITE_QUORUM
 
 use crate::error::problem;
 use crate::health::usage::OpenBy;
+use crate::policy::engines::{Requirement, check_engine};
 use crate::policy::groups::new_group;
 use crate::policy::releases;
 use crate::store::state::{Change, DeletedRecord, State, VolumeRecord};
@@ -69,7 +70,12 @@ pub(crate) fn create(
         initialized: false,
         writer: None,
         groups: Vec::new(),
-        pending: Some(new_group(state, 0, alive)?),
+        pending: Some(new_group(
+            state,
+            0,
+            (Requirement::new(engine), ProblemCode::Mismatch),
+            alive,
+        )?),
         switch: None,
         announced: 0,
         revision: 0,
@@ -142,21 +148,6 @@ pub(crate) fn check_limit(limit_bytes: Option<u64>) -> Result<(), Problem> {
             Err(problem(ProblemCode::Invalid, message))
         }
     }
-}
-
-/// Checks the spelling of an engine. Which engines exist is for the instances to know.
-pub(crate) fn check_engine(engine: &EngineVersion) -> Result<(), Problem> {
-    let made_of = |text: &str, allowed: fn(char) -> bool| {
-        (1..=32).contains(&text.len()) && text.chars().all(allowed)
-    };
-    if made_of(&engine.name, |c| matches!(c, 'a'..='z' | '0'..='9' | '-'))
-        && made_of(&engine.version, |c| matches!(c, '0'..='9' | '.'))
-    {
-        return Ok(());
-    }
-    let message = "`engine` must be a lower-case name such as \"postgresql\" and `engine_version` a \
-                   major version such as \"15\", each of at most 32 characters";
-    Err(problem(ProblemCode::Invalid, message))
 }
 
 /// Gives a volume another limit.

@@ -217,7 +217,9 @@ impl Rebuilt {
     /// Registers an answering node, unless the control plane would refuse it.
     fn add_node(&mut self, one: &Inventory) -> bool {
         let name = one.node.name;
-        match registration::register(&self.state, &one.node, true, false) {
+        // An inventory has no list of engines. The node's first heartbeat corrects this one.
+        let engines = self.state.nodes.get(&name).and_then(|node| node.reported_engines.as_deref());
+        match registration::register(&self.state, &one.node, true, engines, false) {
             Ok(changes) => changes.into_iter().for_each(|change| self.state.apply(change)),
             Err(problem) => {
                 self.warnings.push(format!("node {name} is left out: {}", problem.message));
@@ -366,6 +368,7 @@ impl Rebuilt {
                 earlier: Vec::new(),
                 duty: Duty::Serving,
                 keeps_metadata: true,
+                reported_engines: None,
                 encryption: registry::NodeEncryption::default(),
             });
         }

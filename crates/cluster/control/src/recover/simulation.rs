@@ -175,7 +175,9 @@ impl Cluster {
         let evidence = staleness::evidence(&self.state, name, &node.metadata.summary(&node.copies));
         assert_eq!(evidence, None, "the current store looks stale");
         let held: BTreeSet<VolumeId> = node.copies.iter().map(|copy| copy.volume).collect();
-        self.apply(registration::register(&self.state, &node.node, true, false).expect("accepted"));
+        self.apply(
+            registration::register(&self.state, &node.node, true, None, false).expect("accepted"),
+        );
         let segments = views::segments(&self.state, name);
         let metadata = staleness::metadata(&self.state, name, &segments, &held);
         let update = NodeMetadata { segments, ..metadata };
@@ -195,7 +197,7 @@ impl Cluster {
         let id = VolumeId((self.below(1 << 30) as u128) << 32 | self.below(1 << 30) as u128);
         let group_bytes = Some((1 + self.below(9) as u64) << 20);
         let wish = CreateVolume { name: name.to_owned(), group_bytes, limit_bytes: None };
-        let engine = EngineVersion::new("postgresql", &(15 + self.below(3)).to_string());
+        let engine = EngineVersion::new("postgresql", ["15", "17", "18"][self.below(3)]);
         let made = volumes::create(&self.state, &wish, &engine, id, |node| self.is_up(node));
         let (id, change) = made.ok()?;
         self.apply(change);

@@ -68,7 +68,7 @@ fn volumes_that_no_node_can_name_get_a_name_and_absent_nodes_their_zone_when_the
     let rebuilt = rebuild(None, &released(&cluster), &Options::default()).expect("recovered");
     assert_eq!(names(&rebuilt), ["main"]);
     assert!(rebuilt.state.volumes[&first].initialized && rebuilt.warnings[0].contains("--name"));
-    registration::register(&rebuilt.state, &registration("c1", None), true, false)
+    registration::register(&rebuilt.state, &registration("c1", None), true, None, false)
         .expect("accepted");
 
     let second = add_volume(&mut cluster, "billing");

@@ -248,7 +248,8 @@ impl World {
         self.run(Service::watch_once);
         for name in NODES {
             let cluster = self.cluster;
-            let told = self.run(|service| service.register(&registration(name, cluster), None));
+            let told =
+                self.run(|service| service.register(&registration(name, cluster), None, None));
             let Some(told) = told else { return };
             let told = told.expect("of this cluster").registered.cluster;
             assert_eq!(*self.cluster.get_or_insert(told), told, "the cluster is another one");

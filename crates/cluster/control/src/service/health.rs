@@ -187,7 +187,12 @@ impl Service {
         let registered = &inner.state.nodes;
         let others = inner.starts.failing(fleet.now).filter(|node| !registered.contains_key(node));
         let nodes = registered.keys().copied().chain(others);
-        health.nodes = nodes.map(|node| inner.node_health(node, fleet.now)).collect();
+        let with_engines = |node| {
+            let mut health = inner.node_health(node, fleet.now);
+            health.engines = registered.get(&node).map(|record| record.engines().to_vec());
+            health
+        };
+        health.nodes = nodes.map(with_engines).collect();
         for (name, volume) in &fleet.volumes {
             if let Some((watch, missing)) = observed.volumes.get(&volume.id) {
                 let copies = COPIES.saturating_sub(missing.len());

@@ -249,7 +249,10 @@ impl Service {
             let decided = decide(&inner);
             let rests_on_nodes = match &decided {
                 Ok((_, change)) => change.is_some(),
-                Err(problem) => problem.code == ProblemCode::TooFewNodes,
+                // A mismatch is with what the nodes can replay, which an upgrade may have changed (rule C72).
+                Err(problem) => {
+                    matches!(problem.code, ProblemCode::TooFewNodes | ProblemCode::Mismatch)
+                }
             };
             if !rests_on_nodes || !inner.is_deaf() {
                 let (answer, change) = decided?;

@@ -3,8 +3,8 @@
 use std::time::Instant;
 
 use registry::{
-    Duty, MetadataSummary, NodeHeartbeat, NodeHeartbeatAnswer, NodeInfo, NodeRegistered,
-    NodeRegistration, NodeState, Problem, ProblemCode, Topology, TopologyWithKeys,
+    Duty, EngineVersion, MetadataSummary, NodeHeartbeatAnswer, NodeInfo, NodeRegistered,
+    NodeRegistration, NodeReport, NodeState, Problem, ProblemCode, Topology, TopologyWithKeys,
 };
 use types::NodeId;
 
@@ -51,10 +51,11 @@ impl Service {
     /// [`Service::register`], with the node's report on encryption.
     pub(crate) fn node_heartbeat(
         &self,
-        beat: &NodeHeartbeat,
+        report: &NodeReport,
     ) -> Result<NodeHeartbeatAnswer, Problem> {
+        let beat = &report.heartbeat;
         encryption::admit(&self.lock().state, &beat.node, beat.encryption.as_ref())?;
-        let answer = self.register(&beat.node, beat.summary.as_ref())?;
+        let answer = self.register(&beat.node, beat.summary.as_ref(), report.engines.as_deref())?;
         let mut inner = self.lock();
         let change = beat
             .encryption
@@ -68,6 +69,7 @@ impl Service {
         &self,
         node: &NodeRegistration,
         summary: Option<&MetadataSummary>,
+        engines: Option<&[EngineVersion]>,
     ) -> Result<NodeHeartbeatAnswer, Problem> {
         let mut inner = self.lock();
         if let Some(summary) = summary {
@@ -77,7 +79,8 @@ impl Service {
         let heard = inner.heard.get(&node.name);
         let lives = heard.is_some_and(|heard| heard.elapsed() < HEARD_WITHIN)
             || inner.starts.state(node.name, Instant::now()) == NodeState::Starting;
-        let changes = registration::register(&inner.state, node, summary.is_some(), lives)?;
+        let changes =
+            registration::register(&inner.state, node, summary.is_some(), engines, lives)?;
         // A node tells of each new file of its log, too.
         let is_other = |known: &NodeRecord| known.pid != node.pid || known.address != node.address;
         let has_started = inner.state.nodes.get(&node.name).is_none_or(is_other);

@@ -15,20 +15,22 @@ impl Service {
         let random =
             random_id().map_err(|error| problem(ProblemCode::Internal, format!("{error:#}")))?;
         let id = VolumeId(random);
-        {
+        let is_created = {
             let mut inner = match request.source {
                 Some(source) => self.lock_current(source)?,
                 None => self.lock(),
             };
             let changes = seed::delete_unfinished(&inner.state, &request.name)?;
             inner.commit(changes)?;
-            if request.source.is_some() {
-                // It is placed where its source is, so it need not wait to hear which nodes live.
-                let change = seed::create(&inner.state, request, id, |_| true)?;
-                inner.commit(vec![change])?;
+            // A clone is placed where its source is, so it need not wait to hear which nodes live, unless their
+            // next heartbeats could undo a refusal.
+            match request.source.map(|_| seed::create(&inner.state, request, id, |_| true)) {
+                None => false,
+                Some(Err(refusal)) if refusal.code == ProblemCode::Mismatch => false,
+                Some(change) => inner.commit(vec![change?]).map(|()| true)?,
             }
-        }
-        if request.source.is_none() {
+        };
+        if !is_created {
             self.place(|inner| {
                 Ok(((), Some(seed::create(&inner.state, request, id, inner.fit())?)))
             })?;

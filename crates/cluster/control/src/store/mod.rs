@@ -339,6 +339,7 @@ mod tests {
             earlier: Vec::new(),
             duty: registry::Duty::Serving,
             keeps_metadata: false,
+            reported_engines: None,
             encryption: registry::NodeEncryption::default(),
         })
     }

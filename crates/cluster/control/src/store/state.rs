@@ -35,11 +35,25 @@ pub(crate) struct NodeRecord {
     /// Which master keys opened its disk when it last reported.
     #[serde(default)]
     pub encryption: registry::NodeEncryption,
+    /// What it last reported that it can replay; see [`NodeRecord::engines`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub reported_engines: Option<Vec<EngineVersion>>,
 }
 
 impl NodeRecord {
     /// The disk of a node that a recovery could not reach. Such a record is a guess until the node registers.
     pub const UNKNOWN_DISK: Incarnation = Incarnation(0);
+
+    /// What it can replay: as reported, or else what its release could (rule C72).
+    pub fn engines(&self) -> &[EngineVersion] {
+        let released = || registry::released_node_engines(self.keeps_metadata);
+        self.reported_engines.as_deref().unwrap_or_else(released)
+    }
+
+    /// Whether it may store a volume of this engine. An empty list rules out none.
+    pub fn can_replay(&self, engine: &EngineVersion) -> bool {
+        self.engines().is_empty() || self.engines().contains(engine)
+    }
 }
 
 /// A holder of a place of a group's member set.

@@ -18,7 +18,7 @@ use types::{Incarnation, SegmentId};
 use wire::{Decoder, Frame, Message, Welcome};
 
 /// A node that creates what it is told to, while it is up.
-struct FakeNode {
+pub(crate) struct FakeNode {
     name: &'static str,
     address: String,
     incarnation: AtomicU64,
@@ -27,7 +27,7 @@ struct FakeNode {
 }
 
 impl FakeNode {
-    fn start(name: &'static str) -> Arc<FakeNode> {
+    pub(crate) fn start(name: &'static str) -> Arc<FakeNode> {
         let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
         let address = listener.local_addr().expect("bound").to_string();
         let node = Arc::new(FakeNode {
@@ -78,7 +78,7 @@ impl FakeNode {
         Incarnation(self.incarnation.load(Ordering::SeqCst).into())
     }
 
-    fn registration(&self) -> NodeRegistration {
+    pub(crate) fn registration(&self) -> NodeRegistration {
         NodeRegistration {
             name: self.name.parse().expect("valid"),
             az: self.name[..1].parse().expect("valid"),
@@ -101,7 +101,7 @@ impl FakeNode {
     }
 }
 
-fn start(dir: &Path) -> (Control, Client) {
+pub(crate) fn start(dir: &Path) -> (Control, Client) {
     let replace_after = control::REPLACE_AFTER_DEFAULT;
     let replace_slow_after = control::REPLACE_SLOW_AFTER_DEFAULT;
     let (dir, listen) = (dir.to_owned(), "127.0.0.1:0".to_owned());

@@ -2,4 +2,5 @@
 
 mod api;
 mod bad_requests;
+mod engines;
 mod global_roles;

@@ -13,8 +13,8 @@ use super::Fleet;
 use super::placement::Place;
 use super::validate::{self, invalid, require, shown};
 use crate::error::problem;
+use crate::policy::engines::check_engine;
 use crate::policy::global::check_independent;
-use crate::policy::volumes::check_engine;
 
 /// Requests that a record remembers, to recognise their repetition.
 const REQUESTS_KEPT: usize = 16;
