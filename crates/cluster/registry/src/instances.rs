@@ -27,6 +27,30 @@ pub enum InstanceRole {
     Replica,
 }
 
+/// What an instance is doing. It travels as the text in [`InstanceHeartbeat::state`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum InstanceState {
+    /// It is opening the volume.
+    Opening,
+    /// Its server is starting.
+    Starting,
+    /// Its server takes clients.
+    Ready,
+    /// Another writer has opened the volume.
+    Fenced,
+    /// It is shutting down.
+    Stopping,
+    /// It has shut down.
+    Stopped,
+    /// It has stopped writing on command, and can be given another.
+    Retired,
+    /// Its server has ended or does not answer; it can be given a command.
+    Idle,
+    /// A state that a later version has added.
+    Unknown,
+}
+
 /// An instance tells that it lives; sent every second or so.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct InstanceHeartbeat {
@@ -102,6 +126,22 @@ pub struct InstanceHeartbeat {
 }
 
 impl InstanceHeartbeat {
+    /// The field `state`, as a value to compare.
+    #[must_use]
+    pub fn state(&self) -> InstanceState {
+        match self.state.as_str() {
+            "opening" => InstanceState::Opening,
+            "starting" => InstanceState::Starting,
+            "ready" => InstanceState::Ready,
+            "fenced" => InstanceState::Fenced,
+            "stopping" => InstanceState::Stopping,
+            "stopped" => InstanceState::Stopped,
+            "retired" => InstanceState::Retired,
+            "idle" => InstanceState::Idle,
+            _ => InstanceState::Unknown,
+        }
+    }
+
     /// What an instance says that has nothing to tell yet.
     #[must_use]
     pub fn first(name: String, role: InstanceRole, volume: VolumeId) -> InstanceHeartbeat {
