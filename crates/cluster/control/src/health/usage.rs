@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
-use registry::{Holder, InstanceHeartbeat, SegmentUse, VolumeUse};
+use registry::{Holder, InstanceHeartbeat, InstanceState, SegmentUse, VolumeUse};
 use telemetry::Metrics;
 use types::{NodeId, VolumeId};
 
@@ -80,7 +80,9 @@ impl Accounts {
         instances: impl Iterator<Item = &'a Heard>,
     ) -> Option<OpenBy> {
         let told = instances.filter(|(beat, _)| beat.volume == volume);
-        let works = |beat: &InstanceHeartbeat| beat.state != "fenced" && beat.state != "stopped";
+        let works = |beat: &InstanceHeartbeat| {
+            beat.state() != InstanceState::Fenced && beat.state() != InstanceState::Stopped
+        };
         let told: Vec<_> = told.map(|(beat, at)| (&beat.name, at, works(beat))).collect();
         // What it says later counts more than that it opened the volume.
         let silent = |(name, at): &&(String, Instant)| {

@@ -3,7 +3,7 @@
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::time::Duration;
 
-use registry::{Endpoints, InstanceHeartbeat, InstanceRole, ServerAt};
+use registry::{Endpoints, InstanceHeartbeat, InstanceRole, InstanceState, ServerAt};
 
 use crate::store::state::VolumeRecord;
 
@@ -24,7 +24,7 @@ pub(crate) fn endpoints<'a>(
         if volume.writer.as_ref() == Some(&beat.name) {
             found.writer = Some(server(beat, writes(beat, volume.epoch, declared), None));
         } else if beat.role == InstanceRole::Replica {
-            let well = beat.state == "ready" && ago < SILENT_AFTER;
+            let well = beat.state() == InstanceState::Ready && ago < SILENT_AFTER;
             found.replicas.push(server(beat, well, beat.lag_ms));
         }
     }
@@ -43,10 +43,14 @@ fn server(beat: &InstanceHeartbeat, ready: bool, lag_ms: Option<u64>) -> ServerA
 /// Whether the writer works in the current epoch. It declares that as soon as it does; its heartbeat follows
 /// up to a second later, and may still be the one of before.
 fn writes(beat: &InstanceHeartbeat, epoch: u64, declared: u64) -> bool {
-    match beat.state.as_str() {
+    match beat.state() {
         // One that is still being promoted is ready to read.
-        "ready" if beat.epoch == epoch && beat.role == InstanceRole::Writer => true,
-        "fenced" | "stopping" | "stopped" if beat.epoch == epoch => false,
+        InstanceState::Ready if beat.epoch == epoch && beat.role == InstanceRole::Writer => true,
+        InstanceState::Fenced | InstanceState::Stopping | InstanceState::Stopped
+            if beat.epoch == epoch =>
+        {
+            false
+        }
         _ => declared == epoch,
     }
 }

@@ -15,7 +15,8 @@ use std::cmp::Reverse;
 use std::time::Duration;
 
 use registry::{
-    InstanceHeartbeat, InstanceRole, Order, Problem, ProblemCode, SwitchBegun, SwitchOver,
+    InstanceHeartbeat, InstanceRole, InstanceState, Order, Problem, ProblemCode, SwitchBegun,
+    SwitchOver,
 };
 use types::Lsn;
 
@@ -88,12 +89,12 @@ impl Seen<'_> {
 
     /// Whether it follows the log and could go on from there.
     fn follows(&self) -> bool {
-        self.beat.role == InstanceRole::Replica && self.beat.state == "ready"
+        self.beat.role == InstanceRole::Replica && self.beat.state() == InstanceState::Ready
     }
 
     /// Whether it has no server, and waits to be told what to do.
     fn is_free(&self) -> bool {
-        matches!(self.beat.state.as_str(), "idle" | "retired")
+        matches!(self.beat.state(), InstanceState::Idle | InstanceState::Retired)
     }
 
     fn is_able(&self) -> bool {
@@ -118,7 +119,7 @@ impl<'a> Scene<'a> {
         // A volume may have thousands of groups: they are looked at only if its writer is not well.
         let is_well = |Seen { beat, .. }: &Seen<'_>| {
             let writes = beat.role == InstanceRole::Writer && beat.epoch == volume.epoch;
-            writes && beat.state == "ready" && !beat.unanswered
+            writes && beat.state() == InstanceState::Ready && !beat.unanswered
         };
         let is_writer = |seen: &&Seen<'_>| volume.writer.as_ref() == Some(&seen.beat.name);
         let nodes = match instances.iter().find(is_writer) {
@@ -161,10 +162,14 @@ impl<'a> Scene<'a> {
             && beat.epoch == self.volume.epoch
             && *silent < LOST_AFTER
         {
-            match beat.state.as_str() {
-                "retired" => return Writer::Over("it has stepped down".to_owned()),
-                "idle" => return Writer::Over("its database server has failed".to_owned()),
-                "stopped" | "fenced" => return Writer::Over("it has stopped".to_owned()),
+            match beat.state() {
+                InstanceState::Retired => return Writer::Over("it has stepped down".to_owned()),
+                InstanceState::Idle => {
+                    return Writer::Over("its database server has failed".to_owned());
+                }
+                InstanceState::Stopped | InstanceState::Fenced => {
+                    return Writer::Over("it has stopped".to_owned());
+                }
                 _ => {}
             }
         }
@@ -188,7 +193,7 @@ impl<'a> Scene<'a> {
     fn judge_awaited(&self, writer: &Seen<'a>) -> Writer {
         let mut others = self.instances.iter().filter(|seen| seen.beat.name != writer.beat.name);
         // A replica says that it is one until it has opened the volume.
-        let opens = writer.follows() || writer.beat.state == "opening";
+        let opens = writer.follows() || writer.beat.state() == InstanceState::Opening;
         if !others.any(Seen::is_able) {
             Writer::Works
         } else if opens && self.nodes.reached < types::WRITE_QUORUM {

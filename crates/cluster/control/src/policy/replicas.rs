@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use registry::{InstanceHeartbeat, InstanceRole, Problem, ProblemCode, WriterSeen};
+use registry::{InstanceHeartbeat, InstanceRole, InstanceState, Problem, ProblemCode, WriterSeen};
 use types::{Lsn, REPLICA_BEHIND_BYTES_MAX, VolumeId};
 
 use crate::error::problem;
@@ -22,7 +22,7 @@ const UNHEARD_FOR: Duration = Duration::from_secs(3);
 type Heard<'a> = (&'a InstanceHeartbeat, Duration);
 
 fn lives((beat, silent): &Heard<'_>) -> bool {
-    *silent < SILENT_AFTER && beat.state != "stopped"
+    *silent < SILENT_AFTER && beat.state() != InstanceState::Stopped
 }
 
 /// Refuses a name that another living instance has. One that comes back to its directory on its host is the same,

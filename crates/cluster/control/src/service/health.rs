@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use registry::{
-    ClusterStatus, Document, Health, InstanceRole, NODE_SILENT_MS, NodeFailure, NodeHealth,
-    NodeState, Problem, ProblemCode, VolumeHealth,
+    ClusterStatus, Document, Health, InstanceRole, InstanceState, NODE_SILENT_MS, NodeFailure,
+    NodeHealth, NodeState, Problem, ProblemCode, VolumeHealth,
 };
 use types::{COPIES, NodeId, VolumeId};
 
@@ -76,14 +76,14 @@ impl Inner {
     fn stall_facts<'a>(&'a self, fleet: &Fleet<'_>, volume: &'a VolumeRecord) -> Facts<'a> {
         let heard = volume.writer.as_ref().and_then(|writer| self.instances.get(writer));
         let beat = heard.filter(|(_, at)| at.elapsed() < SILENT_AFTER).map(|(beat, _)| beat);
-        let current = (volume.id, volume.epoch, InstanceRole::Writer, "ready");
+        let current = (volume.id, volume.epoch, InstanceRole::Writer, InstanceState::Ready);
         let is_rebooting = self.clusters.delays_failover(&volume.name);
         let cluster = fleet.records.clusters.get(&volume.name);
         let view = global::of_volume(&self.state, volume.id).map(|record| self.view(record));
         Facts {
             volume,
             writer: beat
-                .filter(|beat| (beat.volume, beat.epoch, beat.role, &*beat.state) == current),
+                .filter(|beat| (beat.volume, beat.epoch, beat.role, beat.state()) == current),
             need: cluster.map_or(WriterNeed::Met, |cluster| {
                 waiting::writer_need(fleet, cluster, is_rebooting)
             }),

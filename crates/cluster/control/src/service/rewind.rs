@@ -6,8 +6,8 @@
 use std::time::Instant;
 
 use registry::{
-    InstanceHeartbeat, InstanceRole, OpenVolume, Problem, ProblemCode, RESTORE_WRITER, Rewind,
-    Rewound, VolumeInfo,
+    InstanceHeartbeat, InstanceRole, InstanceState, OpenVolume, Problem, ProblemCode,
+    RESTORE_WRITER, Rewind, Rewound, VolumeInfo,
 };
 use types::VolumeId;
 
@@ -44,7 +44,8 @@ impl Inner {
     /// The writer counts as opening the new volume, so that no replica takes its place while it finds that out.
     fn move_instances(&mut self, from: VolumeId, to: &VolumeInfo) {
         self.instances.retain(|name, (beat, _)| {
-            let is_writer = to.writer.as_ref() == Some(name) && beat.state != "stopped";
+            let is_writer =
+                to.writer.as_ref() == Some(name) && beat.state() != InstanceState::Stopped;
             if beat.volume == from && is_writer {
                 let first = InstanceHeartbeat::first(name.clone(), InstanceRole::Writer, to.id);
                 let InstanceHeartbeat { az, daemon_pid, tier, .. } = *beat;

@@ -19,7 +19,7 @@ use std::time::{Duration, Instant};
 
 use registry::{
     DbCluster, DbInstance, HostHeartbeat, HostMark, HostSpec, InstanceHeartbeat, InstanceReport,
-    InstanceRole, RouterActivity,
+    InstanceRole, InstanceState, RouterActivity,
 };
 
 use crate::health::usage::Heard;
@@ -87,7 +87,8 @@ impl<'a> Fleet<'a> {
     /// Whether it is known not to run. A host that shuts down stops its agent first, so the daemon's last word counts too.
     fn has_stopped(&self, instance: &DbInstance) -> bool {
         let last = self.instances.get(&instance.process);
-        self.is_down(instance) || last.is_some_and(|(beat, _)| beat.state == "stopped")
+        self.is_down(instance)
+            || last.is_some_and(|(beat, _)| beat.state() == InstanceState::Stopped)
     }
 
     fn responsive_hosts(&self) -> impl Iterator<Item = &'a HostSpec> {
@@ -126,14 +127,15 @@ impl<'a> Fleet<'a> {
     /// What a responsive daemon says about itself.
     fn heartbeat(&self, process: &str) -> Option<&'a InstanceHeartbeat> {
         let (beat, at) = self.instances.get(process)?;
-        (self.since(Some(*at)) < SILENT_AFTER && beat.state != "stopped").then_some(beat)
+        (self.since(Some(*at)) < SILENT_AFTER && beat.state() != InstanceState::Stopped)
+            .then_some(beat)
     }
 
     /// Whether it accepts connections. A heartbeat may be that of a daemon which has just ended.
     fn is_ready(&self, instance: &DbInstance) -> bool {
         self.heartbeat(&instance.process).is_some_and(|beat| {
             let is_current = |report: &InstanceReport| report.pid == Some(beat.daemon_pid);
-            beat.state == "ready" && self.report(instance).is_none_or(is_current)
+            beat.state() == InstanceState::Ready && self.report(instance).is_none_or(is_current)
         })
     }
 
@@ -156,7 +158,8 @@ impl<'a> Fleet<'a> {
         let beat = volume.writer.as_ref().and_then(|name| self.heartbeat(name));
         let own = cluster.instances.iter().find(|one| self.is_writer(cluster, one));
         beat.is_some_and(|beat| {
-            (beat.role, beat.epoch, &*beat.state) == (InstanceRole::Writer, volume.epoch, "ready")
+            (beat.role, beat.epoch, beat.state())
+                == (InstanceRole::Writer, volume.epoch, InstanceState::Ready)
         }) && own.is_none_or(|own| self.is_ready(own))
     }
 }

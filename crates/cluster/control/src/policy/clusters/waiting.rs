@@ -1,6 +1,8 @@
 //! What a cluster is waiting for: a writer, or the next step of an instance's start.
 
-use registry::{ClusterPhase, DbCluster, DbInstance, DbState, InstanceAction, Waiting};
+use registry::{
+    ClusterPhase, DbCluster, DbInstance, DbState, InstanceAction, InstanceState, Waiting,
+};
 
 use super::{Fleet, actions, lacks_master};
 use crate::policy::stalls::WriterNeed;
@@ -90,15 +92,21 @@ fn step(fleet: &Fleet<'_>, cluster: &DbCluster, instance: &DbInstance) -> String
             (None, None) => format!("its daemon is not running on host {host}"),
         };
     };
-    match beat.state.as_str() {
-        "opening" if cluster.secondary => "waiting for the primary region's data".to_owned(),
-        "opening" => "opening the volume".to_owned(),
-        "starting" => format!("its database server is starting on host {host}"),
-        "idle" => format!("its database server has failed; see its log on host {host}"),
-        "ready" if lacks_master(cluster) => "waiting for the master user to be set up".to_owned(),
-        "ready" if instance.transition == Some(DbState::Rebooting) => {
+    match beat.state() {
+        InstanceState::Opening if cluster.secondary => {
+            "waiting for the primary region's data".to_owned()
+        }
+        InstanceState::Opening => "opening the volume".to_owned(),
+        InstanceState::Starting => format!("its database server is starting on host {host}"),
+        InstanceState::Idle => {
+            format!("its database server has failed; see its log on host {host}")
+        }
+        InstanceState::Ready if lacks_master(cluster) => {
+            "waiting for the master user to be set up".to_owned()
+        }
+        InstanceState::Ready if instance.transition == Some(DbState::Rebooting) => {
             format!("waiting for the agent on host {host} to restart it")
         }
-        state => format!("its daemon reports `{state}`"),
+        _ => format!("its daemon reports `{}`", beat.state),
     }
 }

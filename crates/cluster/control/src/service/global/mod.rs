@@ -10,7 +10,7 @@ mod view;
 
 use std::time::{Duration, Instant};
 
-use registry::{FOLLOWER, InstanceRole, Order, Problem, ProblemCode, RegionState};
+use registry::{FOLLOWER, InstanceRole, InstanceState, Order, Problem, ProblemCode, RegionState};
 use types::{Lsn, VolumeId};
 
 use super::{Inner, Service};
@@ -180,7 +180,7 @@ impl Inner {
     fn note_peers_heard(&mut self, record: &Membership) {
         let epoch = self.state.volumes.get(&record.volume).map(|volume| volume.epoch);
         let never_stopped = self.instances.values().any(|(beat, _)| {
-            let writes = beat.role == InstanceRole::Writer && beat.state == "ready";
+            let writes = beat.role == InstanceRole::Writer && beat.state() == InstanceState::Ready;
             writes && beat.volume == record.volume && Some(beat.epoch) == epoch
         });
         let live = self.regions.of(&record.config.id);
@@ -195,7 +195,8 @@ impl Inner {
         let since = self.regions.globals.get(&record.config.id).map_or(self.began, |of| of.since);
         for kept in &record.kept {
             let is_used = self.instances.values().any(|(beat, at)| {
-                let lives = beat.state != "stopped" && at.elapsed() < INSTANCES_LEAVE_WITHIN;
+                let lives =
+                    beat.state() != InstanceState::Stopped && at.elapsed() < INSTANCES_LEAVE_WITHIN;
                 lives && beat.volume == kept.id
             });
             if !is_used && since.elapsed() > SET_ASIDE_MIN && self.is_current(kept.id) {
