@@ -1,6 +1,7 @@
 //! What nodes and instances report about themselves and each other. In memory only: each term starts without it.
 
 pub(crate) mod heartbeats;
+pub(crate) mod liveness;
 pub(crate) mod node_starts;
 pub(crate) mod regions;
 pub(crate) mod slow_nodes;

@@ -7,10 +7,11 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use registry::{NODE_SILENT_MS, NodeFailure, NodeHealth, NodeState};
+use registry::{NodeFailure, NodeHealth, NodeState};
 use types::NodeId;
 
-const SILENT_AFTER: Duration = Duration::from_millis(NODE_SILENT_MS);
+use crate::health::liveness::STALE_AFTER;
+
 /// A process that has served for so long has started well.
 const STABLE_AFTER: Duration = Duration::from_secs(5);
 /// So many processes in a row that did not are a crash loop.
@@ -57,7 +58,7 @@ impl Starts {
     }
 
     fn state(&self, now: Instant) -> NodeState {
-        let is_recent = |at: Instant| now.saturating_duration_since(at) < SILENT_AFTER;
+        let is_recent = |at: Instant| now.saturating_duration_since(at) < STALE_AFTER;
         let has_just_failed = self.last_failure.as_ref().is_some_and(|(_, at)| is_recent(*at));
         match self.current.filter(|process| is_recent(process.heard)) {
             None if has_just_failed => NodeState::Failing,
@@ -189,7 +190,7 @@ mod tests {
         assert_eq!(node.health().state, NodeState::Silent);
         assert_eq!([node.beat(1, false), node.beat(1, true)], [NodeState::Starting, NodeState::Up]);
         assert_eq!([node.beat(1, false), node.beat(1, true)], [NodeState::Starting, NodeState::Up]);
-        node.now += SILENT_AFTER;
+        node.now += STALE_AFTER;
         assert_eq!(node.health().state, NodeState::Silent);
     }
 

@@ -10,10 +10,9 @@ use registry::{
 };
 use types::NodeId;
 
+use crate::health::liveness::DOWN_AFTER;
 use crate::health::usage::milliseconds;
 
-/// A node that is silent for this long loses its tasks, and with them a hold or a seeding that is under way.
-const SILENT_AFTER: Duration = Duration::from_secs(10);
 /// A new leader waits this long for the nodes that have tasks already.
 const REPORTED_WITHIN: Duration = Duration::from_secs(1);
 
@@ -109,7 +108,7 @@ impl Regions {
 
     /// The node that replicates a global database. `running` is a node that says it does.
     pub fn assign(&mut self, global: &str, running: Option<NodeId>) -> Option<NodeId> {
-        self.nodes.retain(|_, (_, at)| at.elapsed() < SILENT_AFTER);
+        self.nodes.retain(|_, (_, at)| at.elapsed() < DOWN_AFTER);
         let known = self.of(global).node.filter(|node| self.nodes.contains_key(node));
         let least_loaded = || {
             let load = |node| self.globals.values().filter(|live| live.node == Some(node)).count();
@@ -128,7 +127,7 @@ impl Regions {
 impl Live {
     /// The follower's report, unless its node has fallen silent.
     pub fn recent_follower(&self) -> Option<&FollowerReport> {
-        let recent = self.follower.as_ref().filter(|(_, at)| at.elapsed() < SILENT_AFTER);
+        let recent = self.follower.as_ref().filter(|(_, at)| at.elapsed() < DOWN_AFTER);
         recent.map(|(report, _)| report)
     }
 }

@@ -7,8 +7,8 @@ use std::time::{Duration, Instant};
 use registry::{InstanceHeartbeat, NodeRegistration};
 use types::{NodeId, VolumeId};
 
-/// What a writer said longer ago counts for nothing; its heartbeats come every second.
-const STALE_AFTER: Duration = Duration::from_secs(5);
+use crate::health::liveness::STALE_AFTER;
+
 /// A node that acknowledged something so lately lives, whether or not it is heard here: writers ask
 /// quiet ones every three seconds.
 const VOUCHED_FOR: Duration = Duration::from_secs(10);

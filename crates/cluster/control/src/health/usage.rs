@@ -10,10 +10,8 @@ use registry::{Holder, InstanceHeartbeat, InstanceState, SegmentUse, VolumeUse};
 use telemetry::Metrics;
 use types::{NodeId, VolumeId};
 
+use crate::health::liveness::STALE_AFTER;
 use crate::store::state::{State, VolumeRecord};
-
-/// A writer not heard for this long has not got its volume open; its heartbeats come every second.
-const SILENT_AFTER: Duration = Duration::from_secs(5);
 
 /// When an instance was heard, and what it said.
 pub(crate) type Heard = (InstanceHeartbeat, Instant);
@@ -44,7 +42,7 @@ impl Accounts {
 
     /// How long until a writer that runs has certainly been heard.
     pub(crate) fn until_heard(&self) -> Duration {
-        SILENT_AFTER.saturating_sub(self.started.elapsed())
+        STALE_AFTER.saturating_sub(self.started.elapsed())
     }
 
     pub(crate) fn note_held(&mut self, node: NodeId, holds: &[SegmentUse]) {
@@ -94,7 +92,7 @@ impl Accounts {
         let open = working.min_by_key(|(_, at, _)| at.elapsed())?;
         let elapsed = open.1.elapsed();
         let seen_ms_ago = milliseconds(elapsed);
-        (elapsed < SILENT_AFTER).then(|| OpenBy { instance: open.0.clone(), seen_ms_ago })
+        (elapsed < STALE_AFTER).then(|| OpenBy { instance: open.0.clone(), seen_ms_ago })
     }
 
     /// What a volume takes. `holders` are those that the records name.

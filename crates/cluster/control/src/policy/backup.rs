@@ -7,8 +7,8 @@ use std::time::{Duration, Instant};
 use registry::{ArchiverStatus, BackupHeartbeat};
 use types::{NodeId, VolumeId};
 
-/// A node that is silent for so long loses its volumes.
-const SILENT_AFTER: Duration = Duration::from_secs(5);
+use crate::health::liveness::STALE_AFTER;
+
 /// A new leader waits so long for the archivers that run already.
 const REPORTED_WITHIN: Duration = Duration::from_secs(2);
 
@@ -34,7 +34,7 @@ impl Archivers {
     ) -> Vec<VolumeId> {
         let node = beat.node;
         self.heard.insert(node, now);
-        self.heard.retain(|_, at| now.duration_since(*at) < SILENT_AFTER);
+        self.heard.retain(|_, at| now.duration_since(*at) < STALE_AFTER);
         for status in beat.archivers.into_iter().filter(|status| status.node == node) {
             if self.assigned.get(&status.volume).is_none_or(|known| known.node == node) {
                 self.assigned.insert(status.volume, status);

@@ -5,10 +5,8 @@ use std::time::Duration;
 
 use registry::{Endpoints, InstanceHeartbeat, InstanceRole, InstanceState, ServerAt};
 
+use crate::health::liveness::STALE_AFTER;
 use crate::store::state::VolumeRecord;
-
-/// A replica not heard for this long is not well; heartbeats come every second.
-pub(crate) const SILENT_AFTER: Duration = Duration::from_secs(5);
 
 /// The servers of `volume`. `declared` is the newest epoch whose writer has said that it works, and `heard`
 /// what instances told last and how long ago; `running` is how long this process has listened to them.
@@ -18,13 +16,13 @@ pub(crate) fn endpoints<'a>(
     heard: impl Iterator<Item = (&'a InstanceHeartbeat, Duration)>,
     running: Duration,
 ) -> Endpoints {
-    let settled = running >= SILENT_AFTER;
+    let settled = running >= STALE_AFTER;
     let mut found = Endpoints { epoch: volume.epoch, settled, ..Endpoints::default() };
     for (beat, ago) in heard.filter(|(beat, _)| beat.volume == volume.id) {
         if volume.writer.as_ref() == Some(&beat.name) {
             found.writer = Some(server(beat, writes(beat, volume.epoch, declared), None));
         } else if beat.role == InstanceRole::Replica {
-            let well = beat.state() == InstanceState::Ready && ago < SILENT_AFTER;
+            let well = beat.state() == InstanceState::Ready && ago < STALE_AFTER;
             found.replicas.push(server(beat, well, beat.lag_ms));
         }
     }
@@ -125,7 +123,7 @@ mod tests {
         for other in [
             replica("ready", Some(17), NOW),
             replica("starting", Some(9), NOW),
-            replica("ready", Some(9), SILENT_AFTER),
+            replica("ready", Some(9), STALE_AFTER),
         ] {
             assert_ne!(well.number, other.number);
         }

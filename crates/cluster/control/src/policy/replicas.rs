@@ -9,12 +9,11 @@ use registry::{InstanceHeartbeat, InstanceRole, InstanceState, Problem, ProblemC
 use types::{Lsn, REPLICA_BEHIND_BYTES_MAX, VolumeId};
 
 use crate::error::problem;
+use crate::health::liveness::DOWN_AFTER;
 use crate::store::state::VolumeRecord;
 
 /// Replicas of one volume.
 const REPLICAS_MAX: usize = 15;
-/// An instance not heard for this long is gone: its name is free, and it holds nothing back.
-const SILENT_AFTER: Duration = Duration::from_secs(10);
 /// By then every living replica has been heard.
 const UNHEARD_FOR: Duration = Duration::from_secs(3);
 
@@ -22,7 +21,7 @@ const UNHEARD_FOR: Duration = Duration::from_secs(3);
 type Heard<'a> = (&'a InstanceHeartbeat, Duration);
 
 fn lives((beat, silent): &Heard<'_>) -> bool {
-    *silent < SILENT_AFTER && beat.state() != InstanceState::Stopped
+    *silent < DOWN_AFTER && beat.state() != InstanceState::Stopped
 }
 
 /// Refuses a name that another living instance has. One that comes back to its directory on its host is the same,
@@ -130,7 +129,7 @@ mod tests {
             hold(VOLUME, &heard, UNHEARD_FOR)
         };
         assert_eq!(hold(NOW), Some(Lsn(500)));
-        assert_eq!(hold(SILENT_AFTER), Some(Lsn(600)));
+        assert_eq!(hold(DOWN_AFTER), Some(Lsn(600)));
         let near = [(&near, NOW)];
         assert_eq!(super::hold(VolumeId(8), &near, UNHEARD_FOR), None, "another volume's");
         let writer = InstanceHeartbeat { low_water_mark: Some(Lsn(90)), ..writer };

@@ -4,13 +4,14 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use registry::{
-    ClusterStatus, Document, Health, InstanceRole, InstanceState, NODE_SILENT_MS, NodeFailure,
-    NodeHealth, NodeState, Problem, ProblemCode, VolumeHealth,
+    ClusterStatus, Document, Health, InstanceRole, InstanceState, NodeFailure, NodeHealth,
+    NodeState, Problem, ProblemCode, VolumeHealth,
 };
 use types::{COPIES, NodeId, VolumeId};
 
 use super::{Inner, Service};
 use crate::error::problem;
+use crate::health::liveness::STALE_AFTER;
 use crate::health::usage;
 use crate::policy::clusters::{Fleet, waiting};
 use crate::policy::global;
@@ -18,7 +19,6 @@ use crate::policy::stalls::{self, Facts, Storage, Watch, WriterNeed};
 use crate::store::records::RecordChange;
 use crate::store::state::VolumeRecord;
 
-const SILENT_AFTER: Duration = Duration::from_millis(NODE_SILENT_MS);
 /// Instances, agents and routers find a new leader within this time.
 const FOUND_WITHIN: Duration = Duration::from_secs(2);
 /// A stalled cluster has a document here, so that the next leader begins with what this one knew.
@@ -53,7 +53,7 @@ impl Inner {
 
     fn is_new_leader(&self) -> bool {
         let has_all = self.state.nodes.keys().all(|node| self.heard.contains_key(node));
-        self.began.elapsed() < if has_all { FOUND_WITHIN } else { SILENT_AFTER }
+        self.began.elapsed() < if has_all { FOUND_WITHIN } else { STALE_AFTER }
     }
 
     fn watch(&self, fleet: &Fleet<'_>, volume: VolumeId) -> Watch {
@@ -75,7 +75,7 @@ impl Inner {
 
     fn stall_facts<'a>(&'a self, fleet: &Fleet<'_>, volume: &'a VolumeRecord) -> Facts<'a> {
         let heard = volume.writer.as_ref().and_then(|writer| self.instances.get(writer));
-        let beat = heard.filter(|(_, at)| at.elapsed() < SILENT_AFTER).map(|(beat, _)| beat);
+        let beat = heard.filter(|(_, at)| at.elapsed() < STALE_AFTER).map(|(beat, _)| beat);
         let current = (volume.id, volume.epoch, InstanceRole::Writer, InstanceState::Ready);
         let is_rebooting = self.clusters.delays_failover(&volume.name);
         let cluster = fleet.records.clusters.get(&volume.name);

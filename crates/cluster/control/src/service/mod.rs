@@ -27,6 +27,7 @@ use tokio::sync::watch;
 use types::{ClusterId, NodeId, VolumeId};
 
 use crate::health::heartbeats::Heartbeats;
+use crate::health::liveness::DOWN_AFTER;
 use crate::health::node_starts::NodeStarts;
 use crate::health::regions::Regions;
 use crate::health::slow_nodes::Findings;
@@ -41,8 +42,6 @@ use crate::policy::staleness::Verification;
 use crate::store::state::{Change, GroupRecord, State};
 use crate::store::{CHANGES_AT_ONCE, Store, random_id};
 
-/// A node not heard for this long is placed last.
-const SILENT_AFTER: Duration = Duration::from_secs(10);
 /// Nodes that live are heard within this time of a start.
 const HEARD_WITHIN: Duration = Duration::from_secs(3);
 
@@ -121,7 +120,7 @@ impl Inner {
 
     fn alive(&self) -> impl Fn(NodeId) -> bool + '_ {
         |node| {
-            self.heard.get(&node).is_some_and(|heard| heard.elapsed() < SILENT_AFTER)
+            self.heard.get(&node).is_some_and(|heard| heard.elapsed() < DOWN_AFTER)
                 && self.starts.state(node, Instant::now()) != NodeState::Failing
         }
     }

@@ -22,14 +22,12 @@ use registry::{
     InstanceRole, InstanceState, RouterActivity,
 };
 
+use crate::health::liveness::DOWN_AFTER;
 use crate::health::usage::Heard;
 use crate::policy::global;
 use crate::store::membership::Membership;
 use crate::store::records::Records;
 use crate::store::state::{State, VolumeRecord};
-
-/// An agent, router or instance that has sent no heartbeat for so long is unresponsive. They send one every second.
-pub(crate) const SILENT_AFTER: Duration = Duration::from_secs(10);
 
 /// The last heartbeats of the hosts, by their names.
 #[derive(Debug, Default)]
@@ -64,11 +62,11 @@ impl<'a> Fleet<'a> {
     }
 
     fn is_responsive(&self, host: &str) -> bool {
-        self.host_silence(host) < SILENT_AFTER
+        self.host_silence(host) < DOWN_AFTER
     }
 
     fn is_lost(&self, host: &str) -> bool {
-        self.host_silence(host) >= self.replace_after.max(SILENT_AFTER)
+        self.host_silence(host) >= self.replace_after.max(DOWN_AFTER)
     }
 
     fn has_mark(&self, host: &str, mark: HostMark) -> bool {
@@ -127,7 +125,7 @@ impl<'a> Fleet<'a> {
     /// What a responsive daemon says about itself.
     fn heartbeat(&self, process: &str) -> Option<&'a InstanceHeartbeat> {
         let (beat, at) = self.instances.get(process)?;
-        (self.since(Some(*at)) < SILENT_AFTER && beat.state() != InstanceState::Stopped)
+        (self.since(Some(*at)) < DOWN_AFTER && beat.state() != InstanceState::Stopped)
             .then_some(beat)
     }
 

@@ -6,11 +6,12 @@ use std::time::Duration;
 use registry::{ClusterPhase, DbCluster, DbInstance, DbState};
 
 use super::placement::Place;
-use super::{Fleet, SILENT_AFTER, is_master_pending, lacks_master};
+use super::{Fleet, is_master_pending, lacks_master};
+use crate::health::liveness::DOWN_AFTER;
 use crate::store::state::VolumeRecord;
 
 /// An instance is forgotten without its agent's word once both have been silent for so long.
-const REMOVED_AFTER: Duration = SILENT_AFTER.saturating_mul(3);
+const REMOVED_AFTER: Duration = DOWN_AFTER.saturating_mul(3);
 
 /// The cluster's next record, if it has one.
 pub(crate) fn advance(fleet: &Fleet<'_>, known: &DbCluster) -> Option<DbCluster> {

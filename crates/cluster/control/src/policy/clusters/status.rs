@@ -4,7 +4,8 @@ use registry::{
     ClusterPhase, ClusterStatus, DbCluster, DbInstance, DbState, InstanceStatus, Listener,
 };
 
-use super::{Fleet, SILENT_AFTER, actions, is_master_pending};
+use super::{Fleet, actions, is_master_pending};
+use crate::health::liveness::DOWN_AFTER;
 
 /// What is known of a listener.
 enum Listening {
@@ -15,7 +16,7 @@ enum Listening {
 
 fn listening(fleet: &Fleet<'_>, Listener { host, address, external }: &Listener) -> Listening {
     let router = fleet.reports.routers.get(host);
-    let router = router.filter(|(_, at)| fleet.since(Some(*at)) < SILENT_AFTER);
+    let router = router.filter(|(_, at)| fleet.since(Some(*at)) < DOWN_AFTER);
     match router.and_then(|(it, _)| it.listeners.iter().find(|(known, _)| known == address)) {
         _ if *external => Listening::Open,
         Some((_, None)) => Listening::Open,
