@@ -14,8 +14,10 @@ pub mod mem;
 pub mod real;
 pub mod recipes;
 pub mod room;
+mod sync;
 
 pub use clock::{Clock, ManualClock, RealClock};
 pub use disk::{Disk, DiskError, ErrorKind, File, Mode, Operation};
 pub use mem::{MemDisk, Survive};
 pub use real::RealDisk;
+pub use sync::lock;

@@ -6,7 +6,7 @@
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 use anyhow::Context as _;
 use env::{Disk, recipes};
@@ -65,7 +65,7 @@ impl Metadata {
     }
 
     fn lock(&self) -> MutexGuard<'_, Known> {
-        self.known.lock().unwrap_or_else(PoisonError::into_inner)
+        env::lock(&self.known)
     }
 
     /// Notes how the node registers from now on. A recovery records the same, so that the node is accepted afterwards.

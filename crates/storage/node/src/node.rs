@@ -44,7 +44,7 @@ struct End {
 impl End {
     /// The first outcome counts: later ones are its consequences.
     fn set(&self, outcome: anyhow::Result<()>) {
-        let mut slot = self.outcome.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut slot = env::lock(&self.outcome);
         slot.get_or_insert(outcome);
         self.changed.notify_all();
     }
@@ -72,7 +72,7 @@ impl Stopper {
             // A loop whose box is full or that ended sees `stopping`, or needs no telling.
             self.post.post(loop_number, Mail::Stop);
         }
-        let sleepers = self.sleepers.lock().unwrap_or_else(PoisonError::into_inner);
+        let sleepers = env::lock(&self.sleepers);
         sleepers.iter().for_each(Thread::unpark);
     }
 }
@@ -263,7 +263,7 @@ impl Node {
     }
 
     fn remember(&self, thread: &JoinHandle<()>) {
-        let mut sleepers = self.stopper.sleepers.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut sleepers = env::lock(&self.stopper.sleepers);
         sleepers.push(thread.thread().clone());
     }
 
@@ -303,7 +303,7 @@ impl Node {
     /// The failure.
     pub fn wait(self) -> anyhow::Result<()> {
         let end = Arc::clone(&self.stopper.end);
-        let mut outcome = end.outcome.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut outcome = env::lock(&end.outcome);
         while outcome.is_none() {
             outcome = end.changed.wait(outcome).unwrap_or_else(PoisonError::into_inner);
         }

@@ -3,7 +3,7 @@
 use std::fs::File;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::thread;
 
 use anyhow::Context as _;
@@ -87,13 +87,13 @@ struct StopOrder {
 impl StopOrder {
     fn give(&self, signal: i32) {
         tracing::info!(signal, "stopping");
-        let to = self.to.lock().unwrap_or_else(PoisonError::into_inner);
+        let to = env::lock(&self.to);
         self.given.store(true, Ordering::Release);
         to.iter().for_each(Stopper::stop);
     }
 
     fn hand_to(&self, stopper: Stopper) {
-        let mut to = self.to.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut to = env::lock(&self.to);
         if self.given.load(Ordering::Acquire) {
             stopper.stop();
         }

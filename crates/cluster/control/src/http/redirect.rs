@@ -1,6 +1,6 @@
 //! What a control process answers: the API while it leads, else where the leader is.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use axum::extract::{Request, State};
@@ -49,12 +49,12 @@ impl Front {
 
     /// From now on.
     pub fn set(&self, answers: Answers) {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = answers;
+        *env::lock(&self.0) = answers;
     }
 
     /// The control store has been unusable since `since`, or longer. Returns whether the reason is a new one.
     pub fn lacks_store(&self, reason: &str, since: Instant) -> bool {
-        let mut answers = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut answers = env::lock(&self.0);
         let (is_news, since) = match &*answers {
             Answers::NoStore(known, earlier) => (known != reason, *earlier),
             _ => (true, since),
@@ -71,7 +71,7 @@ impl Front {
         let refuse = |message: String, leader: Option<String>| {
             Err(Refusal { refusal: not_leader(message, leader), store_is_down: false })
         };
-        match &*self.0.lock().unwrap_or_else(PoisonError::into_inner) {
+        match &*env::lock(&self.0) {
             Answers::Api(api, leadership) if leadership.is_sure() => Ok(api.clone()),
             Answers::Api(..) => {
                 let message = "this control process cannot confirm that it is the leader: the control \

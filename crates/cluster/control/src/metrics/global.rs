@@ -1,6 +1,6 @@
 //! The metrics of global databases.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use prometheus_client::metrics::family::Family;
@@ -66,7 +66,7 @@ impl GlobalGauges {
 
     /// Shows these global databases and no others. `views` is read only when an update is due.
     pub(crate) fn show(&self, views: impl Iterator<Item = GlobalView>) {
-        let (before, at) = &mut *self.shown.lock().unwrap_or_else(PoisonError::into_inner);
+        let (before, at) = &mut *env::lock(&self.shown);
         if at.elapsed() < SHOW_EVERY {
             return;
         }

@@ -19,7 +19,7 @@ mod volumes;
 
 use std::collections::BTreeMap;
 use std::sync::atomic::AtomicBool;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
 use registry::{ControlStatus, InstanceInfo, NodeState, Problem, ProblemCode};
@@ -234,7 +234,7 @@ impl Service {
 
     fn lock(&self) -> MutexGuard<'_, Inner> {
         // State changes by whole records after they are durable, so it is whole even after a panic.
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
+        env::lock(&self.inner)
     }
 
     /// Makes a decision that may give segments to nodes; not before it is known which of them live.

@@ -2,7 +2,7 @@
 
 use std::sync::atomic::Ordering;
 use std::sync::mpsc::{self, RecvTimeoutError, Sender};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
@@ -54,15 +54,14 @@ impl Service {
                 }
             })
             .with_context(|| format!("cannot start the {name} thread"))?;
-        self.threads.lock().unwrap_or_else(PoisonError::into_inner).push((stop, thread));
+        env::lock(&self.threads).push((stop, thread));
         Ok(())
     }
 
     /// Ends those threads.
     pub(crate) fn stop(&self) {
         self.stopping.store(true, Ordering::Relaxed);
-        let running =
-            std::mem::take(&mut *self.threads.lock().unwrap_or_else(PoisonError::into_inner));
+        let running = std::mem::take(&mut *env::lock(&self.threads));
         let (stops, threads): (Vec<_>, Vec<_>) = running.into_iter().unzip();
         drop(stops);
         if threads.into_iter().any(|thread| thread.join().is_err()) {

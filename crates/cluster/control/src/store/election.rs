@@ -2,7 +2,7 @@
 //! that it makes rests on that record being the one it wrote, so whoever has lost it can change nothing.
 
 use std::sync::mpsc::{self, RecvTimeoutError};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use crate::store::meta::{Compare, Lease, MetaError, MetaStore, Write};
@@ -67,12 +67,12 @@ impl Leadership {
     }
 
     fn set(&self, sure: impl FnOnce(Option<Instant>) -> Option<Instant>) {
-        let mut known = self.sure.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut known = env::lock(&self.sure);
         *known = sure(*known);
     }
 
     fn sure(&self) -> Option<Instant> {
-        *self.sure.lock().unwrap_or_else(PoisonError::into_inner)
+        *env::lock(&self.sure)
     }
 
     /// Whether nobody else can lead now.

@@ -1,7 +1,7 @@
 //! A check that an operator asks for: everything stored, or some segments of it, at once and not spread
 //! over the interval of the scrub. The scrubbing thread does it; `POST /check` asks, `GET /check` tells.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 use anyhow::Context as _;
 use axum::extract::State;
@@ -33,7 +33,7 @@ struct Told {
 
 impl Desk {
     fn lock(&self) -> MutexGuard<'_, Told> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        env::lock(&self.0)
     }
 
     fn ask(&self, wish: CheckWish) -> CheckProgress {

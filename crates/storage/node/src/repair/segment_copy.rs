@@ -8,7 +8,7 @@
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -56,10 +56,6 @@ pub(crate) struct Order {
 /// Segments that are ordered and not done.
 type Open = Arc<Mutex<BTreeSet<SegmentId>>>;
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 /// Where segments to copy are ordered.
 pub(crate) struct Hydrator {
     orders: SyncSender<Order>,
@@ -86,12 +82,12 @@ impl Hydrator {
     /// copied still: for what it was before it was dropped and begun again.
     pub(crate) fn order(&self, order: Order) -> bool {
         let segment = order.segment;
-        if !lock(&self.open).insert(segment) {
+        if !env::lock(&self.open).insert(segment) {
             return false;
         }
         let ordered = self.orders.try_send(order).is_ok();
         if !ordered {
-            lock(&self.open).remove(&segment);
+            env::lock(&self.open).remove(&segment);
         }
         ordered
     }
@@ -100,11 +96,11 @@ impl Hydrator {
 impl Orders {
     /// The next one, once there is one; none when there will be no more.
     fn next(&self) -> Option<Order> {
-        lock(&self.orders).recv().ok()
+        env::lock(&self.orders).recv().ok()
     }
 
     fn done(&self, segment: SegmentId) {
-        lock(&self.open).remove(&segment);
+        env::lock(&self.open).remove(&segment);
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 use std::time::{Duration, Instant};
 
 use segstore::ImageSource;
@@ -47,7 +47,7 @@ impl Images {
 
     /// The next deferred read, if one comes within `timeout`.
     pub(crate) fn next_read(&self, timeout: Duration) -> Option<Read> {
-        self.reads.1.lock().unwrap_or_else(PoisonError::into_inner).recv_timeout(timeout).ok()
+        env::lock(&self.reads.1).recv_timeout(timeout).ok()
     }
 
     /// Why the segment's last download failed.
@@ -56,6 +56,6 @@ impl Images {
     }
 
     pub(crate) fn problems(&self) -> MutexGuard<'_, BTreeMap<SegmentId, String>> {
-        self.problems.lock().unwrap_or_else(PoisonError::into_inner)
+        env::lock(&self.problems)
     }
 }

@@ -1,6 +1,6 @@
 //! Which master keys open this disk, as heartbeats report it.
 
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 
 use encryption::KeyId;
 use registry::NodeEncryption;
@@ -15,11 +15,11 @@ impl EncryptionStatus {
     }
 
     pub(crate) fn get(&self) -> NodeEncryption {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        env::lock(&self.0).clone()
     }
 
     pub(crate) fn set(&self, report: NodeEncryption) {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = report;
+        *env::lock(&self.0) = report;
     }
 }
 

@@ -110,7 +110,7 @@ impl Shared {
         // Whole values are replaced, so a panic elsewhere leaves nothing half-written.
         let accounts = self.accounts.read().unwrap_or_else(PoisonError::into_inner);
         if let Some(account) = accounts.get(&segment) {
-            *account.lock().unwrap_or_else(PoisonError::into_inner) = report;
+            *env::lock(account) = report;
             return;
         }
         drop(accounts);
@@ -143,7 +143,7 @@ impl Shared {
     }
 
     fn dropping(&self) -> MutexGuard<'_, BTreeSet<SegmentId>> {
-        self.dropping.lock().unwrap_or_else(PoisonError::into_inner)
+        env::lock(&self.dropping)
     }
 
     /// What every segment takes on the disk, as the control plane is told.
@@ -162,7 +162,7 @@ impl Shared {
     pub(crate) fn copies(&self) -> Vec<SegmentCopy> {
         let accounts = self.accounts.read().unwrap_or_else(PoisonError::into_inner);
         let copy = |(id, account): (&SegmentId, &Arc<Mutex<SegmentReport>>)| {
-            metadata::copy_of(*id, &account.lock().unwrap_or_else(PoisonError::into_inner), None)
+            metadata::copy_of(*id, &env::lock(account), None)
         };
         accounts.iter().map(copy).collect()
     }
@@ -174,7 +174,7 @@ impl Shared {
     fn look<T>(&self, segment: SegmentId, look: impl FnOnce(&SegmentReport) -> T) -> Option<T> {
         let accounts = self.accounts.read().unwrap_or_else(PoisonError::into_inner);
         let account = accounts.get(&segment)?;
-        let report = account.lock().unwrap_or_else(PoisonError::into_inner);
+        let report = env::lock(account);
         Some(look(&report))
     }
 

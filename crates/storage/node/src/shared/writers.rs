@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Mutex, MutexGuard, OnceLock};
 use std::thread::Thread;
 use std::time::{Duration, Instant};
 
@@ -40,7 +40,7 @@ struct Heard {
 
 impl Writers {
     fn lock(&self) -> MutexGuard<'_, BTreeMap<VolumeId, Heard>> {
-        self.heard.lock().unwrap_or_else(PoisonError::into_inner)
+        env::lock(&self.heard)
     }
 
     /// The thread to wake when a writer has hung up.

@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
-use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::{Condvar, Mutex, MutexGuard};
 use std::time::Duration;
 
 use anyhow::{Context as _, anyhow, bail};
@@ -138,7 +138,7 @@ impl Embedded {
 
     fn memory(&self) -> MutexGuard<'_, Memory> {
         // Changed only after the file is, by steps that do not panic.
-        self.memory.lock().unwrap_or_else(PoisonError::into_inner)
+        env::lock(&self.memory)
     }
 
     /// Does something with the file. When that fails it is closed: nobody knows what became of it.

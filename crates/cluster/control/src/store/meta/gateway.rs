@@ -2,7 +2,7 @@
 
 use std::io::{BufRead as _, BufReader, Read as _};
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, mpsc};
+use std::sync::{Arc, Mutex, MutexGuard, mpsc};
 use std::time::Duration;
 
 use anyhow::{anyhow, ensure};
@@ -189,7 +189,7 @@ impl Gateway {
     }
 
     fn token(&self) -> MutexGuard<'_, Option<String>> {
-        self.token.lock().unwrap_or_else(PoisonError::into_inner)
+        env::lock(&self.token)
     }
 
     fn post(&self, member: &str, path: &str) -> ureq::RequestBuilder<ureq::typestate::WithBody> {
