@@ -3,7 +3,7 @@
 use admin::Terminal;
 use admin::nodes::{evacuate, until_caught_up};
 use anyhow::Context as _;
-use registry::{Client, Duty, NodeHealth, NodeInfo};
+use registry::{Client, Duty, EngineVersion, NodeHealth, NodeInfo};
 use serde::Serialize;
 use serde_json::json;
 use types::NodeId;
@@ -35,6 +35,8 @@ struct Node {
     failed_starts: u32,
     /// The error that it reported last, until it has run well for a while.
     last_error: Option<String>,
+    /// The engines and major versions that it can replay; `null` if the control plane is 0.2.0 or older.
+    engines: Option<Vec<EngineVersion>>,
 }
 
 impl Node {
@@ -53,6 +55,7 @@ impl Node {
             disk_full: info.disk_full,
             failed_starts: health.failed_starts,
             last_error: health.last_error,
+            engines: health.engines,
         }
     }
 }
