@@ -1,10 +1,11 @@
 //! Sets of a group's six members, and which of them suffice to write and to decide.
 //!
-//! Invariant: the sufficient sets are enumerated (rule Q1). [`Rule`] is where full/tail segments will
-//! add their variants; the rest of the code asks a rule and never counts for itself. A membership
-//! change needs none: its joint places are counted as one place each ([`crate::points::by_place`]).
+//! [`Rule`] asks the crate's questions of a set. A membership change needs no rule of its own: a slot
+//! with two nodes counts as one slot ([`crate::points::by_place`]).
 
-use types::{COPIES, MemberIndex, READ_QUORUM, WRITE_QUORUM};
+use types::{COPIES, MemberIndex};
+
+use crate::questions::{can_recover, can_write};
 
 /// A subset of a group's six members, one bit each.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Debug)]
@@ -82,7 +83,7 @@ impl Rule {
     #[must_use]
     pub fn writes(self, holders: MemberSet) -> bool {
         match self {
-            Rule::FourOfSix => holders.count() >= WRITE_QUORUM,
+            Rule::FourOfSix => can_write(holders.count()),
         }
     }
 
@@ -91,7 +92,7 @@ impl Rule {
     #[must_use]
     pub fn decides(self, voters: MemberSet) -> bool {
         match self {
-            Rule::FourOfSix => voters.count() >= READ_QUORUM,
+            Rule::FourOfSix => can_recover(voters.count()),
         }
     }
 }
