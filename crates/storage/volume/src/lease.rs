@@ -9,7 +9,7 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use types::{Members, NodeId, Place, WRITE_QUORUM};
+use types::{Members, NodeId};
 
 /// An epoch that was confirmed lasts so long.
 const LEASE: Duration = Duration::from_secs(2);
@@ -64,12 +64,8 @@ impl Witnesses {
     /// seals three of them at least. Of a joint place both holders must have been heard: an opening may count either,
     /// once the place is the new one's and this writer does not know.
     pub fn confirmed(&self, members: &Members) -> Option<Instant> {
-        let of_place = |place: &Place| {
-            place.holders().map(|holder| self.0.get(&holder.node).copied()).min().flatten()
-        };
-        let mut heard: Vec<Instant> = members.places().iter().filter_map(of_place).collect();
-        heard.sort_unstable_by(|a, b| b.cmp(a));
-        heard.get(WRITE_QUORUM - 1).copied()
+        let heard = quorum::by_slot(members, |node| self.0.get(&node).copied());
+        quorum::reached_by_write_quorum(heard).flatten()
     }
 }
 

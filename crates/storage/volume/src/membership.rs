@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use registry::{GroupInfo, Member, VolumeInfo};
-use types::{Holder, Members, MembershipEpoch, NodeId, Place};
+use types::{COPIES, Holder, Members, MembershipEpoch, NodeId, Place};
 
 /// A group's members; `None` when there are not six, or a node has two places.
 #[must_use]
@@ -15,7 +15,7 @@ pub fn members(info: &GroupInfo) -> Option<Members> {
         Place { present: holder(member), joining }
     };
     let places: Vec<Place> = info.members.iter().enumerate().map(place).collect();
-    Members::new(<[Place; 6]>::try_from(places.as_slice()).ok()?)
+    Members::new(<[Place; COPIES]>::try_from(places.as_slice()).ok()?)
 }
 
 /// The address of every node that holds a segment of the volume.

@@ -2,9 +2,8 @@
 //!
 //! - Q1: the read point is PostgreSQL's own flush position, asked for after its checkpoint: by rule R1
 //!   four of six hold everything up to there. It may only move up.
-//! - Q2: a member may answer when it follows the current epoch and has everything up to the largest
-//!   SCL that at least three such members of its group told *after* the read point was taken: any
-//!   three of six meet the four that hold it.
+//! - Q2: the members that may answer are chosen (`volume` D52) among those that follow the current epoch,
+//!   from reports given *after* the read point was taken.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -13,12 +12,12 @@ use anyhow::{Context as _, bail};
 use bytes::Bytes;
 use link::{Client as Link, Party};
 use pgwal::keys::{Fork, Key, Rel};
+use quorum::Quorum;
 use redo::State;
 use registry::VolumeInfo;
-use types::{
-    ClusterId, Epoch, GroupId, Lsn, NodeId, PageKey, READ_QUORUM, SegmentId, WRITE_QUORUM,
-};
-use volume::ReadAt;
+use types::{ClusterId, Epoch, GroupId, Lsn, NodeId, PageKey, SegmentId};
+use volume::read::Reports;
+use volume::{ReadAt, Standing};
 use wire::{Message, PageAnswer, SegmentReport, Speaker};
 
 use crate::catalog::read::PageReader;
@@ -44,13 +43,6 @@ pub enum Stored {
 /// The catalog's entries: the version and content of each.
 pub type Entries = BTreeMap<Key, (Lsn, Bytes)>;
 
-/// How to read from a group.
-#[derive(Debug, Clone)]
-struct Route {
-    complete_to: Lsn,
-    readers: Vec<NodeId>,
-}
-
 /// See the module's description.
 #[derive(Debug)]
 pub struct Storage {
@@ -58,7 +50,7 @@ pub struct Storage {
     party: Party,
     reader: PageReader,
     read_point: Lsn,
-    routes: BTreeMap<GroupId, Route>,
+    routes: BTreeMap<GroupId, Standing>,
     /// Requests made: members take turns, so that all copies are looked at.
     turn: usize,
 }
@@ -76,7 +68,7 @@ impl Storage {
         let reader = PageReader::new(party.clone(), addresses);
         let (routes, read_point) = (BTreeMap::new(), Lsn::ZERO);
         let mut storage = Storage { info, party, reader, read_point, routes, turn: 0 };
-        storage.routes = storage.routes(WRITE_QUORUM)?;
+        storage.routes = storage.routes(Quorum::Write)?;
         Ok(storage)
     }
 
@@ -91,14 +83,14 @@ impl Storage {
     /// # Errors
     /// When a group lacks a read quorum of members that follow the volume's epoch.
     pub fn move_to(&mut self, read_point: Lsn) -> anyhow::Result<()> {
-        self.routes = self.routes(READ_QUORUM)?;
+        self.routes = self.routes(Quorum::Read)?;
         self.read_point = self.read_point.max(read_point);
         Ok(())
     }
 
     /// Who may answer. The members of a group just added follow the epoch once its writer has spoken
     /// to them, so too few are asked again for a while.
-    fn routes(&self, needed: usize) -> anyhow::Result<BTreeMap<GroupId, Route>> {
+    fn routes(&self, needed: Quorum) -> anyhow::Result<BTreeMap<GroupId, Standing>> {
         let begun = Instant::now();
         loop {
             match routes_of(&self.info, &self.ask_all(), needed) {
@@ -178,7 +170,7 @@ impl Storage {
     }
 
     /// How to read from a group, beginning with another member each time.
-    fn route(&mut self, group: GroupId) -> anyhow::Result<(Route, SegmentId)> {
+    fn route(&mut self, group: GroupId) -> anyhow::Result<(Standing, SegmentId)> {
         let mut route = self.routes.get(&group).context("an unknown group")?.clone();
         self.turn += 1;
         let count = route.readers.len();
@@ -271,35 +263,32 @@ fn party(cluster: ClusterId) -> Party {
 fn routes_of(
     info: &VolumeInfo,
     answers: &BTreeMap<NodeId, Vec<(SegmentId, SegmentReport)>>,
-    needed: usize,
-) -> anyhow::Result<BTreeMap<GroupId, Route>> {
+    needed: Quorum,
+) -> anyhow::Result<BTreeMap<GroupId, Standing>> {
     let epoch = Epoch(info.epoch);
     let mut routes = BTreeMap::new();
     for group in &info.groups {
         let segment = SegmentId { volume: info.id, group: GroupId(group.id) };
-        let told = |node: &NodeId| {
-            let (_, report) = answers.get(node)?.iter().find(|(id, _)| *id == segment)?;
-            let current =
-                report.full && report.sealed == epoch && report.history.last_epoch() == epoch;
-            current.then_some(report.scl)
-        };
-        let scls: Vec<(NodeId, Lsn)> = group
-            .members
-            .iter()
-            .filter_map(|member| Some((member.node, told(&member.node)?)))
-            .collect();
-        if scls.len() < needed {
+        let mut reports = Reports::default();
+        for member in &group.members {
+            let segments = answers.get(&member.node).map_or(&[][..], Vec::as_slice);
+            if let Some((_, report)) = segments.iter().find(|(id, _)| *id == segment)
+                && report.sealed == epoch
+                && report.history.last_epoch() == epoch
+            {
+                reports.add(member, report.clone());
+            }
+        }
+        let Some(standing) = reports.standing().filter(|_| needed.is_met(reports.agreeing()))
+        else {
             bail!(
                 "only {} of group {}'s six members answer in epoch {epoch}, {needed} are needed; see \
                  `sixfold status`",
-                scls.len(),
+                reports.agreeing(),
                 group.id
             );
-        }
-        let complete_to = scls.iter().map(|(_, scl)| *scl).max().unwrap_or(Lsn::ZERO);
-        let readers =
-            scls.iter().filter(|(_, scl)| *scl >= complete_to).map(|(node, _)| *node).collect();
-        routes.insert(GroupId(group.id), Route { complete_to, readers });
+        };
+        routes.insert(GroupId(group.id), standing);
     }
     Ok(routes)
 }
@@ -378,16 +367,27 @@ mod tests {
             ("b2", SegmentReport { full: false, ..report(5, 100) }),
             ("c2", report(4, 900)),
         ];
-        let routes = routes_of(&volume(), &answers(&told), 3).expect("three answer");
+        let routes = routes_of(&volume(), &answers(&told), Quorum::Read).expect("three answer");
         let route = routes.get(&GroupId(0)).expect("group 0");
         assert_eq!(route.complete_to, Lsn(100));
         assert_eq!(route.readers, [node("a1"), node("b1")]);
     }
 
     #[test]
+    fn a_member_sealed_by_a_newer_writer_does_not_count_towards_a_write_quorum() {
+        let mut told = ["a1", "a2", "b1", "b2"].map(|name| (name, report(5, 100)));
+        assert!(routes_of(&volume(), &answers(&told), Quorum::Write).is_ok());
+        told[3].1.sealed = Epoch(6);
+        assert!(routes_of(&volume(), &answers(&told), Quorum::Write).is_err());
+        assert!(routes_of(&volume(), &answers(&told), Quorum::Read).is_ok());
+    }
+
+    #[test]
     fn fewer_than_three_members_of_this_epoch_prove_nothing() {
         let told = [("a1", report(5, 100)), ("a2", report(5, 100)), ("c2", report(4, 900))];
-        let error = routes_of(&volume(), &answers(&told), 3).expect_err("two answer").to_string();
+        let error = routes_of(&volume(), &answers(&told), Quorum::Read)
+            .expect_err("two answer")
+            .to_string();
         assert!(error.contains("only 2"), "{error}");
     }
 }

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use anyhow::{anyhow, bail, ensure};
 use link::{Client, Party};
 use registry::{FileUse, GroupInfo, Member, VolumeInfo, WithEngine};
-use types::{GroupId, Holder, MembershipEpoch, NodeId, SegmentId, WRITE_QUORUM};
+use types::{GroupId, Holder, MembershipEpoch, NodeId, SegmentId};
 use wire::{Message, Peer, SegmentSpec, Speaker};
 
 use super::Report;
@@ -71,7 +71,7 @@ fn short_group<'a>(
 ) -> Option<&'a GroupInfo> {
     let count =
         |group: &GroupInfo| group.members.iter().filter(|of| has(of.node, group.id)).count();
-    volume.groups.iter().find(|group| count(group) < WRITE_QUORUM)
+    volume.groups.iter().find(|group| !quorum::can_write(count(group)))
 }
 
 /// Connections to a volume's nodes. A connection never spans a node's restart, so a request that is sent on one
@@ -187,7 +187,8 @@ fn refuse_short(
     };
     let reason = |of: &Member| failure(of.node, group.id).map(|why| format!("{}: {why}", of.node));
     let reasons: Vec<String> = group.members.iter().filter_map(reason).collect();
-    bail!("fewer than {WRITE_QUORUM} members of group {} {what} ({})", group.id, reasons.join("; "))
+    let needed = quorum::Quorum::Write;
+    bail!("fewer than {needed} members of group {} {what} ({})", group.id, reasons.join("; "))
 }
 
 fn spec(volume: &VolumeInfo, group: &GroupInfo) -> SegmentSpec {

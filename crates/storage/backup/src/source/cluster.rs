@@ -1,17 +1,16 @@
 //! What an archiver needs of its surroundings: the volume's description, its nodes and a clock.
 
-use std::collections::BTreeMap;
-use std::collections::btree_map::Entry;
 use std::time::Duration;
 
-use link::{Client, LinkError, Party};
+use link::Party;
 use registry::{Member, VolumeInfo, WithEngine};
-use types::{NodeId, VolumeId};
+use types::VolumeId;
+use volume::read::NodeClients;
 use wire::Message;
 
 use crate::time::Time;
 
-/// Longest wait for a connection or a report.
+/// Longest wait for a report.
 const PROMPT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Longest wait for log or pages.
 const READ_TIMEOUT: Duration = Duration::from_secs(20);
@@ -38,16 +37,15 @@ pub trait Cluster {
 #[derive(Debug)]
 pub struct LiveCluster {
     control: registry::Client,
-    party: Party,
     volume: VolumeId,
-    clients: BTreeMap<NodeId, Client>,
+    clients: NodeClients,
 }
 
 impl LiveCluster {
     /// Connects as `party` when first used.
     #[must_use]
     pub fn new(control: registry::Client, party: Party, volume: VolumeId) -> LiveCluster {
-        LiveCluster { control, party, volume, clients: BTreeMap::new() }
+        LiveCluster { control, volume, clients: NodeClients::new(party) }
     }
 }
 
@@ -57,25 +55,9 @@ impl Cluster for LiveCluster {
     }
 
     fn ask(&mut self, member: &Member, message: &Message) -> anyhow::Result<Message> {
-        let client = match self.clients.entry(member.node) {
-            Entry::Occupied(known) => known.into_mut(),
-            Entry::Vacant(new) => new.insert(Client::connect(
-                member.node,
-                &member.address,
-                &self.party,
-                PROMPT_TIMEOUT,
-            )?),
-        };
         let is_prompt = matches!(message, Message::AskStanding { .. });
-        client.set_timeout(if is_prompt { PROMPT_TIMEOUT } else { READ_TIMEOUT })?;
-        match client.call(message) {
-            Ok(answer) => Ok(answer),
-            Err(LinkError::Refused { refusal, .. }) => Ok(Message::Refused(refusal)),
-            Err(error) => {
-                self.clients.remove(&member.node);
-                Err(error.into())
-            }
-        }
+        let timeout = if is_prompt { PROMPT_TIMEOUT } else { READ_TIMEOUT };
+        self.clients.ask(member.node, &member.address, message, timeout)
     }
 
     fn now(&self) -> Time {

@@ -1,11 +1,11 @@
 //! Reads a live volume from its storage nodes, without its writer and without changing it.
 //!
-//! Reading order: `cluster` (the requests), `reader` (whom to ask, and what to believe), `tailer` (parts to records).
+//! Reading order: `cluster` (the requests), `reader` (in which order to ask, and what is final). The log reader and the
+//! choice of complete members are `volume`'s.
 
 mod cluster;
 mod reader;
-mod tailer;
 
 pub use cluster::{Cluster, LiveCluster};
 pub use reader::{Pulled, Reader, Survey};
-pub use tailer::{HOLD_KEYS, Tailer, weight};
+pub use volume::read::log::{HOLD_KEYS, Tailer, weight};

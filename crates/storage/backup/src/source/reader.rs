@@ -1,14 +1,16 @@
-//! Decides which members to ask, and which of their answers are final (rules B1 and B3).
+//! Decides in which order to ask members, and which of their answers are final (rules B1 and B3).
 
 use std::collections::BTreeMap;
 
-use anyhow::{Context as _, bail, ensure};
+use anyhow::{Context as _, bail};
+use quorum::Quorum;
 use registry::{Member, VolumeInfo, WithEngine};
-use types::{Epoch, GroupId, History, Lsn, NodeId, PageKey, READ_QUORUM, SegmentId, Span};
-use wire::{Batch, Message, Refusal, SegmentReport};
+use types::{Epoch, GroupId, History, Lsn, NodeId, PageKey, SegmentId, Span};
+use volume::read::Reports;
+use volume::read::log::{Fetched, HOLD_KEYS, LogRequest};
+use wire::{Batch, Message};
 
 use super::cluster::Cluster;
-use super::tailer::HOLD_KEYS;
 use crate::format::chunk::Chunk;
 
 /// What three full members of a group that follow one history say. One of them holds whatever was durable before
@@ -95,55 +97,46 @@ impl<C: Cluster> Reader<C> {
             info.with_context(|| format!("there is no group {group}"))?.members.clone();
         members.sort_by_key(|member| self.failed.get(&member.node).copied());
         let message = Message::AskStanding { segment: self.segment(group) };
-        let mut heard: BTreeMap<Epoch, Vec<(NodeId, SegmentReport)>> = BTreeMap::new();
+        let mut reports = Reports::default();
         for member in members.clone() {
             let Ok(Message::Report { report, .. }) = self.ask(&member, &message) else { continue };
             let epoch = report.history.last_epoch();
             // A group that was just added follows no history yet, and is empty.
-            let is_recent = epoch >= self.durable_epoch || epoch == Epoch(0);
-            if !report.full || report.since.0 != member.since || !is_recent {
-                continue;
+            if epoch >= self.durable_epoch || epoch == Epoch(0) {
+                reports.add(&member, report);
             }
-            let agreeing = heard.entry(epoch).or_default();
-            agreeing.push((member.node, report));
-            if agreeing.len() < READ_QUORUM {
-                continue;
+            let Some(standing) = reports.standing() else { continue };
+            self.watermark = self.watermark.max(standing.watermark);
+            if standing.durable > self.durable.end {
+                self.durable = standing.durable_record;
+                self.durable_epoch = standing.history.last_epoch();
             }
-            for (_, report) in agreeing.iter() {
-                self.watermark = self.watermark.max(report.watermark);
-                if report.vdl.end > self.durable.end {
-                    (self.durable, self.durable_epoch) = (report.vdl, epoch);
-                }
-            }
-            let best = agreeing.iter().max_by_key(|(_, report)| report.scl);
-            let (node, report) = best.expect("three have answered");
-            members.sort_by_key(|member| member.node != *node);
-            let (history, complete) = (report.history.clone(), report.scl);
+            members.sort_by_key(|member| Some(&member.node) != standing.readers.last());
+            let (history, complete) = (standing.history, standing.complete_to);
             return Ok(Survey { group, history, complete, members });
         }
-        bail!("fewer than {READ_QUORUM} members of group {group} answer and are up to date")
+        bail!("fewer than {} members of group {group} answer and are up to date", Quorum::Read)
     }
 
     /// The group's log after `after`.
     pub fn pull(&mut self, survey: &Survey, after: Lsn, bytes_max: u32) -> anyhow::Result<Pulled> {
-        let (segment, history) = (self.segment(survey.group), survey.history.clone());
-        let message = Message::Pull { segment, history, after, bytes_max };
-        let mut forgotten = 0;
-        for member in &survey.members {
-            match self.ask(member, &message) {
-                Ok(Message::Fill { report, batches, .. }) if !batches.is_empty() => {
-                    // Under an older history, parts below the durable point may be ones that were truncated.
-                    let is_recent = report.history.last_epoch() >= self.durable_epoch;
-                    let durable = if is_recent { self.durable.end } else { report.vdl.end };
-                    return Ok(Pulled::Batches(batches, durable.min(report.scl)));
-                }
-                Ok(Message::Refused(Refusal::Forgotten { .. })) => forgotten += 1,
-                _ => {}
+        let request =
+            LogRequest::new(self.segment(survey.group), &survey.history, after, bytes_max);
+        let nodes = survey.members.iter().map(|member| member.node);
+        let fetched = request.fetch(nodes, |node, message| {
+            let member = survey.members.iter().find(|member| member.node == node);
+            self.ask(member.context("it is not a member")?, message)
+        })?;
+        match fetched {
+            Fetched::Batches(batches, report) => {
+                // Under an older history, parts below the durable point may be ones that were truncated.
+                let is_recent = report.history.last_epoch() >= self.durable_epoch;
+                let durable = if is_recent { self.durable.end } else { report.vdl.end };
+                Ok(Pulled::Batches(batches, durable.min(report.scl)))
             }
+            Fetched::Forgotten => Ok(Pulled::Forgotten),
+            Fetched::Nothing => bail!("group {} has no log after {after}", survey.group),
         }
-        let group = survey.group;
-        ensure!(forgotten >= READ_QUORUM, "no member of group {group} sends its log after {after}");
-        Ok(Pulled::Forgotten)
     }
 
     /// About `bytes_max` of the group's pages from `from` on, as of a recent durable point.

@@ -436,7 +436,8 @@ impl VolumeLog {
         }
         let Some(members) = self.know_members(info) else { return };
         self.writer.set_members(group, membership, members);
-        let joint = |setup: &GroupSetup| setup.members.holders().count() > types::COPIES;
+        let joint =
+            |setup: &GroupSetup| setup.members.places().iter().any(|slot| slot.joining.is_some());
         self.joint = self.writer.groups().any(joint);
         {
             let mut positions = self.owner.state().positions_mut();

@@ -242,6 +242,8 @@ impl Session<'_> {
     /// Appends a record to the WAL, and notes the limits that it raises.
     fn lay(&self, wal: &mut SegmentBuilder, next: &LogRecord) -> anyhow::Result<()> {
         ensure!(next.bytes.len() >= record::SIZE, "record {} is too short", next.span);
+        let expected = wal.next_start();
+        ensure!(begins(next) == expected, "record {} does not begin at {expected}", next.span);
         if begins(next) != next.span.start {
             wal.push_cut_off(next.prev, page_of(next.span.start))?;
         }

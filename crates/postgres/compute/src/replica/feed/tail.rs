@@ -1,26 +1,23 @@
-//! Reads the volume's records in order, as they become durable.
+//! Polls the volume for its next durable records: decides which group and which member `volume`'s log reader asks.
 //!
-//! One member of a group is enough. It answers only under the history that it is asked with, and under that history
-//! every part up to a durable point is final. A record is taken only where the one before it ends, so a member that
-//! is behind can delay the log but not shorten it. Groups are asked only while a record is missing, the most recently
-//! useful first, so idle groups cost nothing.
+//! One member of a group is enough, and is kept for as long as it delivers. A member that is behind can delay the log
+//! but not shorten it. Groups are asked only while a record is missing, the most recently useful first, so idle groups
+//! cost nothing.
 
-use std::collections::btree_map::Entry;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use link::{Client, LinkError};
-use pgwal::layout::record_start;
-use types::{GroupId, History, Lsn, NodeId, READ_QUORUM};
-use volume::LogRecord;
-use wire::{Message, Refusal};
+use anyhow::Context as _;
+use types::{GroupId, History, Lsn, NodeId};
+use volume::read::NodeClients;
+use volume::read::log::{Fetched, LogRecord, LogRequest, Tailer};
+use wire::Message;
 
 use super::Source;
-use crate::bootstrap::rebuild::begins;
 
 /// About how much of a group's log is requested at once.
 const PULL_BYTES: u32 = 1 << 20;
-/// Longest wait for a connection or an answer, before another member is asked.
+/// Longest wait for an answer, before another member is asked.
 const TIMEOUT: Duration = Duration::from_secs(2);
 /// How often the watched member is compared with the others.
 const COMPARE_EVERY: Duration = Duration::from_secs(1);
@@ -29,19 +26,12 @@ const CATALOG: GroupId = GroupId(0);
 /// See the module's description.
 pub(super) struct Tail<'a> {
     source: &'a Source,
-    clients: BTreeMap<NodeId, Client>,
-    /// The member of each group that is asked.
-    asked: BTreeMap<GroupId, NodeId>,
+    clients: NodeClients,
+    tailer: Tailer,
+    /// The member of each group that is asked first.
+    preferred: BTreeMap<GroupId, NodeId>,
     /// The most recently useful first.
     groups: Vec<GroupId>,
-    /// End of the last record returned.
-    position: Lsn,
-    /// Records read beyond it, by where they begin.
-    ahead: BTreeMap<Lsn, LogRecord>,
-    /// Each group has been read up to here.
-    read_to: BTreeMap<GroupId, Lsn>,
-    /// Members that no longer have the log at `position`.
-    forgot: BTreeSet<NodeId>,
     compared: Instant,
 }
 
@@ -50,13 +40,10 @@ impl Tail<'_> {
     pub(super) fn new(source: &Source, position: Lsn) -> Tail<'_> {
         Tail {
             source,
-            clients: BTreeMap::new(),
-            asked: BTreeMap::new(),
+            clients: NodeClients::new(source.party.clone()),
+            tailer: Tailer::after(position),
+            preferred: BTreeMap::new(),
             groups: Vec::new(),
-            position,
-            ahead: BTreeMap::new(),
-            read_to: BTreeMap::new(),
-            forgot: BTreeSet::new(),
             compared: Instant::now(),
         }
     }
@@ -69,20 +56,22 @@ impl Tail<'_> {
         if compare {
             self.compared = Instant::now();
         }
+        let Some(node) = self.preferred(CATALOG) else { return };
         let Ok(Message::Report { report, .. }) =
-            self.ask(CATALOG, &Message::AskStanding { segment })
+            self.ask(CATALOG, node, &Message::AskStanding { segment })
         else {
-            return;
+            return self.rotate(CATALOG, Lsn::ZERO);
         };
         source.learn(&report.history, report.vdl.end);
         if others.is_some_and(|others| others.durable > report.vdl.end) {
-            self.choose(CATALOG, Lsn::ZERO);
+            self.rotate(CATALOG, Lsn::ZERO);
         }
     }
 
     /// The next records that end at or below `durable`; none if they cannot be had now.
     pub(super) fn read(&mut self, history: &History, durable: Lsn) -> Vec<LogRecord> {
-        if self.position >= durable {
+        let position = self.tailer.position.end;
+        if position >= durable {
             return Vec::new();
         }
         let all = self.source.whereabouts.groups();
@@ -90,111 +79,82 @@ impl Tail<'_> {
             let new: Vec<_> = all.into_iter().filter(|of| !self.groups.contains(of)).collect();
             self.groups.splice(..0, new);
         }
-        let is_open =
-            |group: &GroupId| self.read_to.get(group).is_none_or(|to| *to <= self.position);
-        let open: Vec<GroupId> = self.groups.iter().copied().filter(is_open).collect();
-        for group in &open {
-            if self.pull(*group, history, durable) {
-                self.groups.retain(|other| other != group);
-                self.groups.insert(0, *group);
+        let mut wanted = self.groups.clone();
+        wanted.retain(|group| self.tailer.wants(*group));
+        let mut is_forgotten = false;
+        for group in wanted.iter().copied() {
+            match self.fetch(group, history) {
+                Ok(Fetched::Batches(batches, _)) => {
+                    if self.tailer.take(group, batches, durable) {
+                        self.groups.retain(|other| *other != group);
+                        self.groups.insert(0, group);
+                    }
+                }
+                Ok(Fetched::Nothing) => {}
+                Ok(Fetched::Forgotten) => is_forgotten = true,
+                Err(error) => tracing::debug!(%error, "cannot read the log; will retry"),
             }
-            let records = self.release();
+            let records = std::iter::from_fn(|| self.tailer.release());
+            let records: Vec<LogRecord> = records.map(LogRecord::from).collect();
             if !records.is_empty() {
                 return records;
             }
         }
         // A member is behind, or the record is in a group that the next heartbeat will announce.
-        for group in open {
-            self.choose(group, durable);
+        for group in wanted {
+            self.rotate(group, durable);
         }
-        if self.forgot.len() >= READ_QUORUM {
-            let why = format!("the WAL after {} is no longer available", self.position);
+        if is_forgotten {
+            let why = format!("the WAL after {position} is no longer available");
             self.source.known().stuck = Some(why);
         }
         Vec::new()
     }
 
-    /// Takes the records that continue the log.
-    fn release(&mut self) -> Vec<LogRecord> {
-        let mut records = Vec::new();
-        let size = self.source.segment_size;
-        while let Some(record) = self.ahead.remove(&record_start(self.position, size)) {
-            self.position = record.span.end;
-            self.forgot.clear();
-            records.push(record);
-        }
-        records
-    }
-
-    /// Reads some of a group's log; whether it had anything new.
-    fn pull(&mut self, group: GroupId, history: &History, durable: Lsn) -> bool {
-        let (segment, after) = (self.source.whereabouts.segment(group), self.position);
-        let message =
-            Message::Pull { segment, history: history.clone(), after, bytes_max: PULL_BYTES };
-        let Ok(Message::Fill { batches, .. }) = self.ask(group, &message) else { return false };
-        let (mut to, known) = (after, self.ahead.len());
-        for batch in batches {
-            if batch.header.base > to {
-                break;
-            }
-            for part in batch.parts {
-                let span = part.meta.span;
-                if span.end <= to || span.end > durable {
-                    continue;
-                }
-                to = span.end;
-                // Otherwise another group has the record's bytes (D1).
-                if !part.body.is_empty() {
-                    let record = LogRecord { span, prev: part.meta.prev, bytes: part.body };
-                    self.ahead.insert(begins(&record), record);
-                }
-            }
-        }
-        self.read_to.insert(group, to);
-        self.ahead.len() > known
-    }
-
-    /// Asks the group's chosen member; after a failure the next request goes to another.
-    fn ask(&mut self, group: GroupId, message: &Message) -> anyhow::Result<Message> {
-        if !self.asked.contains_key(&group) {
-            self.choose(group, Lsn::ZERO);
-        }
-        let members = self.source.whereabouts.members(group);
-        let Some((node, address)) =
-            members.iter().find(|(of, _)| self.asked.get(&group) == Some(of))
-        else {
-            self.asked.remove(&group);
-            anyhow::bail!("the members of group {group} have changed");
-        };
-        let answer = match self.clients.entry(*node) {
-            Entry::Occupied(client) => client.into_mut().call(message),
-            Entry::Vacant(place) => Client::connect(*node, address, &self.source.party, TIMEOUT)
-                .and_then(|client| place.insert(client).call(message)),
-        };
-        answer.map_err(|error| {
-            tracing::debug!(%node, %group, %error, "cannot read the log; trying another member");
-            match &error {
-                LinkError::Refused { refusal: Refusal::Forgotten { .. }, .. } => {
-                    self.forgot.insert(*node);
-                }
-                _ => drop(self.clients.remove(node)),
-            }
-            self.choose(group, Lsn::ZERO);
-            error.into()
+    /// Asks the group's preferred member for log, and the others if that one fails. The last one asked is kept.
+    fn fetch(&mut self, group: GroupId, history: &History) -> anyhow::Result<Fetched> {
+        let (source, first) = (self.source, self.preferred(group));
+        // Ranking may ask every member, so it is done only after a failure.
+        let others = std::iter::once_with(|| ranked(source, group, first, Lsn::ZERO)).flatten();
+        let members = first.into_iter().chain(others.filter(|node| Some(*node) != first));
+        let (segment, after) = (source.whereabouts.segment(group), self.tailer.position.end);
+        let request = LogRequest::new(segment, history, after, PULL_BYTES).may_be_idle();
+        request.fetch(members, |node, message| {
+            self.preferred.insert(group, node);
+            self.ask(group, node, message)
         })
     }
 
-    /// Turns to another member, if possible one that answers and is complete up to `durable`.
-    fn choose(&mut self, group: GroupId, durable: Lsn) {
-        let whereabouts = &self.source.whereabouts;
-        let complete = whereabouts.standing_as_of(group, durable).unwrap_or_default().readers;
-        let mut members: Vec<NodeId> = whereabouts.members(group).iter().map(|of| of.0).collect();
-        let current = members.iter().position(|node| self.asked.get(&group) == Some(node));
-        members.rotate_left(current.map_or(0, |at| at + 1));
-        members.retain(|node| !self.forgot.contains(node));
-        if let Some(node) = members.iter().find(|node| complete.contains(node)).or(members.first())
-        {
-            self.asked.insert(group, *node);
+    fn ask(&mut self, group: GroupId, node: NodeId, message: &Message) -> anyhow::Result<Message> {
+        let members = self.source.whereabouts.members(group);
+        let member = members.iter().find(|(member, _)| *member == node);
+        let (_, address) = member.context("it is no longer a member")?;
+        self.clients.ask(node, address, message, TIMEOUT)
+    }
+
+    fn preferred(&mut self, group: GroupId) -> Option<NodeId> {
+        if !self.preferred.contains_key(&group) {
+            self.rotate(group, Lsn::ZERO);
+        }
+        self.preferred.get(&group).copied()
+    }
+
+    /// Prefers another member, if possible one that answers and is complete up to `durable`.
+    fn rotate(&mut self, group: GroupId, durable: Lsn) {
+        let current = self.preferred.get(&group).copied();
+        if let Some(node) = ranked(self.source, group, current, durable).first() {
+            self.preferred.insert(group, *node);
         }
     }
+}
+
+/// A group's members in turn after `current`, those that are complete up to `durable` first.
+fn ranked(source: &Source, group: GroupId, current: Option<NodeId>, durable: Lsn) -> Vec<NodeId> {
+    let complete = source.whereabouts.standing_as_of(group, durable).unwrap_or_default().readers;
+    let members = source.whereabouts.members(group);
+    let mut members: Vec<NodeId> = members.into_iter().map(|(node, _)| node).collect();
+    let current = members.iter().position(|node| Some(*node) == current);
+    members.rotate_left(current.map_or(0, |index| index + 1));
+    members.sort_by_key(|node| !complete.contains(node));
+    members
 }

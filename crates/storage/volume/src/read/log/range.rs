@@ -1,15 +1,17 @@
 //! Reads a range of the log back from the storage nodes and merges the groups' parts into records.
 //!
-//! Members may hold parts beyond the durable point, so the caller ends the range at or below it.
+//! Members may hold parts beyond the durable point, so the caller ends the range at or below it. Unlike a tailer's,
+//! the range may begin within a record, and has the records of only those groups that were read.
 
 use std::collections::BTreeMap;
 
 use anyhow::{bail, ensure};
 use bytes::Bytes;
+use protocol::Record;
 use types::{Lsn, SegmentId, Span};
-use wire::Message;
 
-use crate::read::completeness::Standing;
+use super::fetch::{Fetched, LogRequest};
+use crate::read::reports::Standing;
 use crate::read::scan::NodeReader;
 
 /// About how much of a group's log is requested at once.
@@ -24,6 +26,13 @@ pub struct LogRecord {
     pub prev: Lsn,
     /// The engine's bytes; empty until a group that stores them has been read.
     pub bytes: Bytes,
+}
+
+impl From<Record> for LogRecord {
+    fn from(Record { span, prev, parts }: Record) -> LogRecord {
+        let bytes = parts.into_iter().map(|(_, _, body)| body).find(|body| !body.is_empty());
+        LogRecord { span, prev, bytes: bytes.unwrap_or_default() }
+    }
 }
 
 /// Collects the records of one range, group by group.
@@ -47,14 +56,12 @@ impl<'a, F: Fn(&LogRecord) -> bool> LogReader<'a, F> {
     pub fn pull(&mut self, segment: SegmentId, standing: &Standing) -> anyhow::Result<()> {
         let (group, mut after) = (segment.group, self.start);
         while after < standing.complete_to {
-            let history = standing.history.clone();
-            let message = Message::Pull { segment, history, after, bytes_max: PULL_BYTES };
-            let Message::Fill { batches, .. } = self.nodes.ask(&standing.readers, &message)? else {
-                bail!("unexpected reply to a log request");
-            };
-            let Some(last) = batches.last().map(|batch| batch.header.last) else {
+            let request = LogRequest::new(segment, &standing.history, after, PULL_BYTES);
+            let ask = |node, message: &_| self.nodes.ask_one(node, message);
+            let Fetched::Batches(batches, _) = request.fetch(standing.readers.clone(), ask)? else {
                 bail!("group {group} no longer has its log after {after}");
             };
+            let last = batches.last().map_or(after, |batch| batch.header.last);
             ensure!(last > after, "the log of group {group} does not continue after {after}");
             after = last;
             for part in batches.into_iter().flat_map(|batch| batch.parts) {
