@@ -8,7 +8,6 @@ use link::{Client, Party};
 use registry::{Member, SegmentPlace, VolumeDescription};
 use types::{
     ClusterId, GroupId, Holder, Incarnation, MembershipEpoch, NodeId, SegmentId, VolumeId,
-    WRITE_QUORUM,
 };
 use wire::{Message, Peer, SegmentSpec, Speaker};
 
@@ -191,7 +190,7 @@ fn collect(answers: &mpsc::Receiver<Result<Confirmed, String>>) -> Vec<Confirmed
         match answers.recv_timeout(left) {
             Ok(Ok(one)) => {
                 confirmed.push(one);
-                if confirmed.len() == WRITE_QUORUM {
+                if quorum::can_write(confirmed.len()) {
                     deadline = deadline.min(Instant::now() + GRACE);
                 }
             }

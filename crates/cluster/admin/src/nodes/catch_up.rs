@@ -11,7 +11,7 @@ use registry::{
     Client, ControlStatus, Duty, InstanceInfo, InstanceRole, NODE_SILENT_MS, NodeInfo, NodeState,
     VolumeInfo,
 };
-use types::{COPIES, GroupId, Lsn, NodeId, READ_QUORUM, SegmentId};
+use types::{COPIES, GroupId, Lsn, NodeId, SegmentId};
 
 use super::{Answers, POLL_EVERY, REPORT_EVERY, Survey};
 use crate::Progress;
@@ -71,7 +71,7 @@ fn obstacles(
     waited: Duration,
 ) -> BTreeMap<String, Option<String>> {
     let Survey { status, health, answers } = survey;
-    note_targets(reached, answers);
+    note_targets(reached, &status.volumes, answers);
     let late =
         behind(&status.volumes, answers, reached).into_iter().chain(unconfirmed(status, waited));
     let mut obstacles: BTreeMap<_, _> = late.map(|node| (node, None)).collect();
@@ -129,15 +129,18 @@ fn unconfirmed(status: &ControlStatus, waited: Duration) -> BTreeSet<String> {
     nodes.iter().map(NodeId::to_string).collect()
 }
 
-/// Fixes each group's target, once a read quorum has answered: fewer copies may all lack a commit.
-fn note_targets(reached: &mut Reached, answers: &Answers) {
-    let mut counts = BTreeMap::<SegmentId, usize>::new();
-    for (segment, report) in answers.values().flatten() {
-        *counts.entry(*segment).or_default() += usize::from(report.full);
-    }
-    for (segment, furthest) in furthest(answers) {
-        if counts.get(&segment).is_some_and(|count| *count >= READ_QUORUM) {
-            reached.entry(segment).or_insert(furthest);
+/// Fixes each group's target, once a read quorum of its present members has answered: fewer may all lack a commit.
+/// A joining or former member's copy adds no slot.
+fn note_targets(reached: &mut Reached, volumes: &[VolumeInfo], answers: &Answers) {
+    let furthest = furthest(answers);
+    for volume in volumes {
+        for group in &volume.groups {
+            let segment = SegmentId { volume: volume.id, group: GroupId(group.id) };
+            let held = group.members.iter().filter_map(|member| answers.get(member.node.as_str()));
+            let full = held.flatten().filter(|(id, report)| *id == segment && report.full);
+            if quorum::can_recover(full.count()) {
+                reached.entry(segment).or_insert(furthest[&segment]);
+            }
         }
     }
 }
@@ -238,10 +241,19 @@ mod tests {
     #[test]
     fn no_target_is_set_while_too_few_copies_answer() {
         let mut reached = Reached::new();
-        note_targets(&mut reached, &answers(&[("a1", 5), ("a2", 5)]));
+        note_targets(&mut reached, &[volume(&[])], &answers(&[("a1", 5), ("a2", 5)]));
         let all = answers(&[("a1", 5), ("a2", 5), ("b1", 9), ("b2", 9), ("c1", 9), ("c2", 9)]);
-        note_targets(&mut reached, &all);
+        note_targets(&mut reached, &[volume(&[])], &all);
         assert_eq!(Vec::from_iter(behind(&[volume(&[])], &all, &reached)), ["a1", "a2"]);
+    }
+
+    #[test]
+    fn joining_and_former_members_do_not_make_a_read_quorum() {
+        // These are two slots. The other four may have a later commit.
+        let early = answers(&[("a1", 5), ("a2", 5), ("a3", 5), ("b3", 5)]);
+        let mut reached = Reached::new();
+        note_targets(&mut reached, &[volume(&["a3"])], &early);
+        assert_eq!(reached, Reached::new());
     }
 
     /// The six nodes, each heard 800 ms ago and with so many segments.

@@ -222,7 +222,7 @@ fn volume(
     // The last heartbeat may be older than what the nodes have been told since.
     let vdl = writer.and_then(|w| w.vdl).max(newest.map(|report| report.vdl.end));
     let writable = groups.iter().all(|group| {
-        group.members.iter().filter(|m| m.state == "healthy").count() >= types::WRITE_QUORUM
+        quorum::can_write(group.members.iter().filter(|m| m.state == "healthy").count())
     });
     Volume {
         id: info.map(|info| info.id.to_string()),

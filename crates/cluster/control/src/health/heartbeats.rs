@@ -4,12 +4,11 @@
 //! Time is the time for which this process has listened. One that stood still heard nobody, and does not
 //! hold that against them.
 
-use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use registry::{Order, WriterHeard};
-use types::{NodeId, READ_QUORUM, VolumeId, WRITE_QUORUM};
+use types::{NodeId, VolumeId};
 
 use crate::store::state::{GroupRecord, VolumeRecord};
 
@@ -205,15 +204,15 @@ impl Heartbeats {
         let first = self.data_path(volume);
         let mut all = first;
         for group in &volume.groups {
-            let mut slots: Vec<Reach> = (0..group.members.len())
+            let slots: Vec<Reach> = (0..group.members.len())
                 .map(|slot| holders(group, slot).map(|node| self.reach(volume, node)))
                 .filter_map(|holders| holders.reduce(Reach::and))
                 .collect();
-            if slots.iter().filter(|slot| slot.works).count() < WRITE_QUORUM {
+            if !quorum::can_write(slots.iter().filter(|slot| slot.works).count()) {
                 return first;
             }
-            slots.sort_unstable_by_key(|slot| Reverse(slot.missed));
-            all.awaited = all.awaited.max(slots[READ_QUORUM - 1].missed);
+            let missed = quorum::reached_by_blocking_set(slots.iter().map(|slot| slot.missed));
+            all.awaited = all.awaited.max(missed.unwrap_or_default());
             all.reached = all.reached.min(slots.iter().filter(|slot| slot.connected).count());
         }
         all
@@ -249,9 +248,7 @@ impl Heartbeats {
             let lately = told.filter(|told| self.now - told.last < TOLD_WITHIN);
             lately.map(lasted).max().unwrap_or_default()
         };
-        let mut places: Vec<Duration> = (0..group.members.len()).map(at_place).collect();
-        places.sort_unstable_by(|a, b| b.cmp(a));
-        places.get(READ_QUORUM - 1).copied().unwrap_or_default()
+        quorum::reached_by_blocking_set((0..group.members.len()).map(at_place)).unwrap_or_default()
     }
 
     /// Who was last told to take over a volume.

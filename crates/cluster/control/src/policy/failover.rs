@@ -33,8 +33,6 @@ const UNHEARD_FOR: Duration = Duration::from_millis(2_100);
 const STRANDED_AFTER: Duration = Duration::from_secs(3);
 /// One whose connections to the nodes have ended needs to miss only two heartbeats: its server answers nobody then.
 const DEAD_AFTER: Duration = Duration::from_millis(500);
-/// So many nodes that it has hung up on are enough, when it is connected to none.
-const HUNG_UP_ON: usize = types::READ_QUORUM;
 /// An instance that was not heard for so long is told nothing: its heartbeats come twice a second. And a process
 /// that has listened for less does not know yet who is there.
 const AWAY_AFTER: Duration = Duration::from_millis(1_500);
@@ -174,7 +172,7 @@ impl<'a> Scene<'a> {
             }
         }
         let silent = seen.map_or(self.nodes.silent, |seen| seen.silent);
-        let has_hung_up = self.nodes.connected == 0 && self.nodes.hung_up >= HUNG_UP_ON;
+        let has_hung_up = self.nodes.connected == 0 && quorum::blocks_writes(self.nodes.hung_up);
         if has_hung_up && silent >= DEAD_AFTER {
             return Writer::Over("it has disconnected from the storage nodes".to_owned());
         }
@@ -196,7 +194,7 @@ impl<'a> Scene<'a> {
         let opens = writer.follows() || writer.beat.state() == InstanceState::Opening;
         if !others.any(Seen::is_able) {
             Writer::Works
-        } else if opens && self.nodes.reached < types::WRITE_QUORUM {
+        } else if opens && !quorum::can_write(self.nodes.reached) {
             Writer::Over("it reaches too few nodes to open the volume".to_owned())
         } else if writer.beat.unanswered && writer.beat.epoch == self.volume.epoch {
             Writer::Stranded

@@ -1,7 +1,8 @@
 //! A protection group from its placement until it joins its volume (rules C3 to C5 and C33). Pure.
 
+use quorum::Quorum;
 use registry::{AddGroup, Duty, Problem, ProblemCode};
-use types::{NodeId, VolumeId, WRITE_QUORUM};
+use types::{NodeId, VolumeId};
 
 use crate::error::problem;
 use crate::policy::engines::Requirement;
@@ -117,9 +118,10 @@ pub(crate) fn join_group(
 fn check_held(volume: &str, pending: &GroupRecord) -> Result<(), Problem> {
     let held = pending.members.iter().filter(|member| member.created == Some(member.assigned));
     let held = held.count();
-    if held < WRITE_QUORUM {
+    if !quorum::can_write(held) {
+        let needed = Quorum::Write;
         let message = format!(
-            "too few nodes: {held} of 6 store group {} of volume {}, {WRITE_QUORUM} are needed; \
+            "too few nodes: {held} of 6 store group {} of volume {}, {needed} are needed; \
              start more nodes and retry",
             pending.id, volume
         );

@@ -13,7 +13,7 @@
 use std::collections::BTreeSet;
 
 use registry::{CrippledGroup, Duty, Filled, Problem, ProblemCode, Rescue};
-use types::{NodeId, READ_QUORUM, VolumeId, WRITE_QUORUM};
+use types::{NodeId, VolumeId};
 
 use crate::error::problem;
 use crate::health::slow_nodes::Found;
@@ -197,7 +197,7 @@ fn is_needed(group: &GroupRecord, place: usize, health: &dyn Fn(NodeId) -> Healt
         *other != place && joining(group, *other).is_none() && is_heard(node, health)
     };
     let others = (0..group.members.len()).filter(is_counted).count();
-    is_heard(group.members[place].node, health) && others < WRITE_QUORUM
+    is_heard(group.members[place].node, health) && !quorum::can_write(others)
 }
 
 fn is_up(state: &State, node: NodeId, nodes: &Nodes<'_>) -> bool {
@@ -221,7 +221,7 @@ fn is_too_slow(
     (nodes.found)(volume, slow) == Found::Slow
         && group.joining.is_empty()
         && state.nodes.keys().all(|node| *node == slow || well(*node))
-        && fine.count() >= WRITE_QUORUM
+        && quorum::can_write(fine.count())
 }
 
 fn duty(state: &State, node: NodeId) -> Duty {
@@ -353,7 +353,7 @@ fn replace_silent(
 ) -> usize {
     // Places are counted, not names: one that is said twice is one.
     let survives = |member: &&MemberRecord| survivors.contains(&member.node);
-    if group.members.iter().filter(survives).count() < READ_QUORUM {
+    if !quorum::can_rebuild(group.members.iter().filter(survives).count()) {
         return 0;
     }
     let mut places = 0;

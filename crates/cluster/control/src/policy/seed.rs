@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use registry::{
     CLONING_SUFFIX, CreateSeeded, EngineVersion, Problem, ProblemCode, RESTORING_SUFFIX, final_name,
 };
-use types::{GROUP_BYTES_MIN, NodeId, VolumeId, WRITE_QUORUM};
+use types::{GROUP_BYTES_MIN, NodeId, VolumeId};
 
 use crate::error::problem;
 use crate::policy::engines::{Requirement, check_engine};
@@ -145,7 +145,7 @@ impl UnfinishedClones {
         let is_unfinished = |volume: &&VolumeRecord| {
             let members = volume.groups.iter().take(1).flat_map(|group| &group.members);
             volume.name.ends_with(CLONING_SUFFIX)
-                && members.filter(|member| has_reported(member.node)).count() >= WRITE_QUORUM
+                && quorum::can_write(members.filter(|member| has_reported(member.node)).count())
         };
         let clones = state.volumes.values().filter(is_unfinished);
         let since = |id| (id, self.0.get(&id).copied().unwrap_or(now));

@@ -10,11 +10,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use quorum::Quorum;
 use registry::{
     MetadataSummary, NodeMetadata, Problem, ProblemCode, SegmentPlace, VolumeDescription,
     VolumeSummary,
 };
-use types::{NodeId, READ_QUORUM, VolumeId};
+use types::{NodeId, VolumeId};
 
 use crate::error::problem;
 use crate::policy::global;
@@ -130,11 +131,11 @@ impl Verification {
         Verification(state.volumes.keys().map(|id| (*id, 0)).collect())
     }
 
-    /// Confirms the groups for which `needed` members vouch. Returns whether that completed a volume.
+    /// Confirms the groups for which the `needed` quorum vouches. Returns whether that completed a volume.
     pub(crate) fn advance(
         &mut self,
         state: &State,
-        needed: usize,
+        needed: Quorum,
         vouches: &dyn Fn(VolumeId, &GroupRecord, &MemberRecord) -> bool,
     ) -> bool {
         let before = self.0.len();
@@ -145,7 +146,7 @@ impl Verification {
             let groups = volume.all_groups().take(volume.groups_announced().max(1) as usize);
             for group in groups.skip(*next) {
                 let members = group.members.iter();
-                if members.filter(|member| vouches(*id, group, member)).count() < needed {
+                if !needed.is_met(members.filter(|member| vouches(*id, group, member)).count()) {
                     return true;
                 }
                 *next += 1;
@@ -162,8 +163,9 @@ impl Verification {
     /// Refuses a volume that is not confirmed, with a temporary error.
     pub(crate) fn check(&self, volume: &VolumeRecord) -> Result<(), Problem> {
         let Some(group) = self.0.get(&volume.id) else { return Ok(()) };
+        let needed = Quorum::Read;
         let message = format!(
-            "too few nodes: fewer than {READ_QUORUM} complete members of group {group} of volume {} \
+            "too few nodes: fewer than {needed} complete members of group {group} of volume {} \
              have reported to this control process, so it cannot tell whether its store is current; \
              start the storage nodes and retry",
             volume.name

@@ -6,10 +6,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
+use quorum::Quorum;
 use registry::{
     ClusterStatus, DbState, InstanceHeartbeat, NODE_SILENT_MS, NodeState, Stall, StallCause,
 };
-use types::{COPIES, NodeId, VolumeId, WRITE_QUORUM};
+use types::{COPIES, NodeId, VolumeId};
 
 use crate::store::state::{GroupRecord, VolumeRecord};
 
@@ -84,10 +85,11 @@ pub(crate) fn missing_copies(storage: &Storage, facts: &Facts<'_>) -> Vec<(NodeI
 /// Says that too few copies work, if that is so.
 pub(crate) fn lost_quorum(missing: &[(NodeId, &str)]) -> Option<String> {
     let copies = COPIES.saturating_sub(missing.len());
-    (copies < WRITE_QUORUM).then(|| {
+    (!quorum::can_write(copies)).then(|| {
         let nodes: Vec<_> = missing.iter().map(|(node, why)| format!("{node} {why}")).collect();
         format!(
-            "only {copies} of {COPIES} copies take writes, and commits need {WRITE_QUORUM} (storage nodes: {})",
+            "only {copies} of {COPIES} copies take writes, and commits need {} (storage nodes: {})",
+            Quorum::Write,
             nodes.join(", ")
         )
     })
@@ -111,8 +113,9 @@ pub(crate) fn judge(facts: &Facts<'_>, missing: &[(NodeId, &str)]) -> Verdict {
     }
     if let Some(writer) = facts.writer.filter(|writer| writer.unanswered) {
         let why = format!(
-            "the writer {} gets answers from fewer than {WRITE_QUORUM} storage nodes, although enough of them are running",
-            writer.name
+            "the writer {} gets answers from fewer than {} storage nodes, although enough of them are running",
+            writer.name,
+            Quorum::Write
         );
         return stopped(StallCause::Partitioned, &why);
     }

@@ -7,11 +7,12 @@
 
 use std::collections::BTreeSet;
 
+use quorum::Quorum;
 use registry::{
     CreateVolume, EngineVersion, OpenVolume, Problem, ProblemCode, RESTORE_WRITER,
     RESTORING_SUFFIX, SegmentUse, WriterReady,
 };
-use types::{GROUP_BYTES_DEFAULT, GROUP_BYTES_MIN, NodeId, VolumeId, WRITE_QUORUM};
+use types::{GROUP_BYTES_DEFAULT, GROUP_BYTES_MIN, NodeId, VolumeId};
 
 use crate::error::problem;
 use crate::health::usage::OpenBy;
@@ -107,9 +108,9 @@ pub(crate) fn open(state: &State, id: VolumeId, request: &OpenVolume) -> Result<
     }
     if volume.groups.is_empty() {
         let message = format!(
-            "volume {} is not yet stored on {WRITE_QUORUM} nodes; start its nodes, then create \
-             it again",
-            volume.name
+            "volume {} is not yet stored on {} nodes; start its nodes, then create it again",
+            volume.name,
+            Quorum::Write
         );
         return Err(problem(ProblemCode::TooFewNodes, message));
     }

@@ -2,8 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use quorum::Quorum;
 use registry::{CopyMember, Inventory, Member, SegmentCopy, SegmentPlace};
-use types::{COPIES, Incarnation, NodeId, READ_QUORUM};
+use types::{COPIES, Incarnation, NodeId};
 
 use crate::store::state::{FormerRecord, GroupRecord, JoiningRecord, MemberRecord, NodeRecord};
 
@@ -111,18 +112,19 @@ impl<'a> GroupFacts<'a> {
         &self,
         id: u32,
         answered: &BTreeSet<NodeId>,
-        needed: usize,
+        needed: Quorum,
     ) -> Result<GroupRecord, String> {
         let view = self.newest().ok_or("none of its members answered")?;
         let copies = view.members.iter().filter_map(|holder| self.copy_of(*holder));
         let complete = copies.filter(|(copy, _)| copy.full).count();
         let present = self.members_among(answered);
-        if present < needed || complete < READ_QUORUM {
+        if !needed.is_met(present) || !quorum::can_recover(complete) {
             let silent = view.members.iter().filter(|(node, _)| !answered.contains(node));
             let silent: Vec<&str> = silent.map(|(node, _)| node.as_str()).collect();
             return Err(format!(
                 "{present} of 6 members answered ({needed} needed) and {complete} have a complete copy \
-                 ({READ_QUORUM} needed); not answering: {}",
+                 ({} needed); not answering: {}",
+                Quorum::Read,
                 if silent.is_empty() { "none".to_owned() } else { silent.join(" ") }
             ));
         }

@@ -4,8 +4,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use quorum::Quorum;
 use registry::{Duty, EngineVersion, Inventory, Tombstone, VolumeDescription};
-use types::{Az, ClusterId, GROUP_BYTES_DEFAULT, NodeId, READ_QUORUM, VolumeId, WRITE_QUORUM};
+use types::{Az, ClusterId, GROUP_BYTES_DEFAULT, NodeId, VolumeId};
 
 use super::groups::{EPOCH_GAP, GroupFacts, UNKNOWN_DISK};
 use super::options::Options;
@@ -64,7 +65,7 @@ pub(super) fn rebuild(
     new.stale = usable.iter().find_map(|one| {
         staleness::evidence(old, one.node.name, &one.metadata.summary(&one.copies))
     });
-    let needed = if options.read_quorum { READ_QUORUM } else { WRITE_QUORUM };
+    let needed = if options.read_quorum { Quorum::Read } else { Quorum::Write };
     let volumes = gather(old, &usable);
     let mut reasons = Vec::new();
     for id in options.names.keys().chain(&options.delete).filter(|id| !volumes.contains_key(id)) {
@@ -77,7 +78,7 @@ pub(super) fn rebuild(
             reasons.extend(lacking);
         }
     }
-    if reasons.is_empty() && usable.len() < needed {
+    if reasons.is_empty() && !needed.is_met(usable.len()) {
         reasons.push(format!(
             "too few nodes: {} answered, at least {needed} are needed",
             usable.len()
@@ -186,7 +187,7 @@ impl<'a> VolumeFacts<'a> {
     fn groups(
         &self,
         answered: &BTreeSet<NodeId>,
-        needed: usize,
+        needed: Quorum,
     ) -> Result<Vec<GroupRecord>, Vec<String>> {
         let used =
             self.copies().filter(|copy| copy.is_used()).map(|copy| copy.group.saturating_add(1));
@@ -198,7 +199,7 @@ impl<'a> VolumeFacts<'a> {
             // A quorum of group 0 would know if a writer had been given the group (rule C33).
             let was_never_announced = id >= required
                 && self.description.is_some()
-                && (id > 0 || facts.members_among(answered) >= needed);
+                && (id > 0 || needed.is_met(facts.members_among(answered)));
             match facts.decide(id, answered, needed) {
                 Ok(group) => groups.push(group),
                 Err(_) if was_never_announced => break,
@@ -237,7 +238,7 @@ impl Rebuilt {
         id: VolumeId,
         facts: &VolumeFacts<'_>,
         options: &Options,
-        needed: usize,
+        needed: Quorum,
     ) -> Result<(), Vec<String>> {
         let (epoch, known) = (facts.epoch(), facts.description.as_ref());
         let name = known.map(|known| known.name.clone());

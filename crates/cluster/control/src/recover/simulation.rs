@@ -7,6 +7,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use quorum::Quorum;
 use registry::{
     AddGroup, CopyMember, CreateVolume, Duty, EngineVersion, Filled, Inventory, Member,
     NodeMetadata, OpenVolume, SegmentCopy, SegmentPlace,
@@ -370,7 +371,8 @@ impl Cluster {
     /// Starts a control plane on a backup. Nodes report in random order, until one shows it to be stale.
     fn restore_a_backup(&mut self) {
         let Some(backup) = self.backup() else { return };
-        let needed = READ_QUORUM + self.below(2);
+        let (needed, quorum) =
+            [(READ_QUORUM, Quorum::Read), (WRITE_QUORUM, Quorum::Write)][self.below(2)];
         let (mut verification, mut reported) = (Verification::new(&backup), BTreeSet::new());
         let mut silent: Vec<NodeId> = self.nodes.keys().copied().collect();
         let loses_data = |cluster: &Cluster, id: &VolumeId| {
@@ -388,7 +390,7 @@ impl Cluster {
                 return self.note("stale backup detected");
             }
             reported.insert(name);
-            verification.advance(&backup, needed, &|volume, group, member| {
+            verification.advance(&backup, quorum, &|volume, group, member| {
                 let mut copies = self.nodes[&member.node].copies.iter();
                 let full = copies.find(|copy| (copy.volume, copy.group) == (volume, group.id));
                 reported.contains(&member.node)

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use quorum::Quorum;
 use registry::{FOLLOWER, GlobalConfig, Inventory, NodeMetadata, Region, Term};
 use types::{ClusterId, Lsn, VolumeId};
 
@@ -135,8 +136,8 @@ fn a_backup_from_the_middle_of_a_creation_needs_the_members_word_too() {
     let mut cluster = Cluster::new(1, 2);
     let id = cluster.create("orders").expect("there are six nodes");
     let mut verification = staleness::Verification::new(&cluster.state);
-    assert!(!verification.advance(&cluster.state, 3, &|_, _, _| false));
-    assert!(verification.advance(&cluster.state, 3, &|_, _, _| true));
+    assert!(!verification.advance(&cluster.state, Quorum::Read, &|_, _, _| false));
+    assert!(verification.advance(&cluster.state, Quorum::Read, &|_, _, _| true));
     assert!(verification.is_confirmed(id));
 }
 

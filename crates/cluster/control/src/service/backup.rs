@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use registry::{
     BackupAssignment, BackupHeartbeat, BackupState, FinishRestore, Problem, ProblemCode, VolumeInfo,
 };
-use types::{VolumeId, WRITE_QUORUM};
+use types::VolumeId;
 
 use super::Service;
 use crate::error::problem;
@@ -33,7 +33,7 @@ impl Service {
             let inner = self.lock();
             let alive = inner.alive();
             let can_open = |group: &GroupRecord| {
-                group.members.iter().filter(|member| alive(member.node)).count() >= WRITE_QUORUM
+                quorum::can_write(group.members.iter().filter(|member| alive(member.node)).count())
             };
             let is_due = |volume: &&VolumeRecord| {
                 inner.archivers.awaits(volume.id, volume.epoch)

@@ -3,8 +3,9 @@
 use std::sync::MutexGuard;
 use std::time::{Duration, Instant};
 
+use quorum::Quorum;
 use registry::{MetadataSummary, NodeRegistration, Problem, ProblemCode};
-use types::{COPIES, READ_QUORUM, VolumeId, WRITE_QUORUM};
+use types::VolumeId;
 
 use super::{HEARD_WITHIN, Inner, Service};
 use crate::error::problem;
@@ -69,7 +70,7 @@ impl Inner {
     pub(super) fn verify(&mut self, trust_older_nodes: bool) {
         let (state, accounts, heard) = (&self.state, &self.accounts, &self.heard);
         // Three suffice once every running node has had time to report.
-        let needed = if self.began.elapsed() < HEARD_WITHIN { WRITE_QUORUM } else { READ_QUORUM };
+        let needed = if self.began.elapsed() < HEARD_WITHIN { Quorum::Write } else { Quorum::Read };
         let confirmed = self.verification.advance(state, needed, &|volume, group, member| {
             let node = member.node;
             if !state.nodes.get(&node).is_some_and(|node| node.keeps_metadata) {
@@ -128,7 +129,7 @@ impl Service {
         let members = volume.all_groups().take(1).flat_map(|group| &group.members);
         let nodes = members.filter_map(|member| inner.state.nodes.get(&member.node));
         let (current, older): (Vec<_>, Vec<_>) = nodes.partition(|node| node.keeps_metadata);
-        let needed = WRITE_QUORUM.saturating_sub(older.len());
+        let needed = Quorum::Write.shortfall(older.len());
         let to = current.iter().map(|node| (node.name, node.address.clone())).collect();
         // With TLS a node serves an instance only once it knows the volume's name, so the new group's members
         // are told now; waiting for their next heartbeat would stall commits.
@@ -138,7 +139,7 @@ impl Service {
         let others = others.filter_map(|member| inner.state.nodes.get(&member.node)).filter(is_new);
         let others: Vec<_> = others.map(|node| (node.name, node.address.clone())).collect();
         drop(inner);
-        let enough = others.len().saturating_sub(COPIES - WRITE_QUORUM);
+        let enough = quorum::write_overlap(others.len());
         node_client::describe(&self.nodes, cluster, others, &description, enough);
         let stored = node_client::describe(&self.nodes, cluster, to, &description, needed);
         if stored >= needed {
