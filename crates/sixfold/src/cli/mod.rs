@@ -1,12 +1,16 @@
-//! The command tree. Each command's options and help text are in `commands/<noun>/args.rs`.
+//! The command tree. Each command's options and help text are in `commands/<noun>/args.rs`, and its group in
+//! `--help` is in [`help`].
 
 pub(crate) mod backup;
 mod cluster;
 pub(crate) mod config_file;
 pub(crate) mod engine;
+mod help;
 pub(crate) mod master_key;
 pub(crate) mod migration;
 mod options;
+#[cfg(test)]
+mod reference;
 pub(crate) mod security;
 
 use clap::{Parser, Subcommand};
@@ -50,17 +54,19 @@ use crate::commands::verify_redo::args::VerifyRedoArgs;
 use crate::commands::verify_volume::args::VerifyVolumeArgs;
 use crate::commands::volume::args::VolumeCommand;
 
-/// Aurora-style storage for stock PostgreSQL 15: six copies in three zones, four to commit.
+/// Aurora-style storage for stock PostgreSQL and MariaDB: six copies in three zones, four to commit.
 #[derive(Debug, Parser)]
 #[command(
     name = "sixfold",
     version,
+    help_template = help::template(),
     after_help = "Examples:
   sixfold dev up                     start a complete cluster on this machine
   sixfold status                     show its state
   sixfold dev kill c1                kill a storage node
   sixfold dev start c1               restart it
 
+`sixfold COMMAND --help` has a command's options and examples. An installation starts its services by itself.
 Sizes take a unit (64MB, 1.5GB, 8Gi), always a power of 1024. Durations take a unit too (500ms, 30s, 5m, 7d).
 Addresses are HOST:PORT, with an IPv6 host in brackets: [::1]:7300.
 
@@ -75,7 +81,7 @@ pub(crate) struct Cli {
 pub(crate) enum Command {
     /// Run a storage node, or list, drain and replace nodes.
     Node(NodeArgs),
-    /// Run a database instance: PostgreSQL and its storage daemon.
+    /// Run a database instance: a database server and its storage daemon.
     Compute(ComputeArgs),
     /// Run a host agent, which starts and stops this host's instances and endpoints.
     Agent(AgentArgs),
@@ -103,10 +109,10 @@ pub(crate) enum Command {
     VerifyVolume(VerifyVolumeArgs),
     /// Replay WAL and compare the result with PostgreSQL's own page images.
     VerifyRedo(VerifyRedoArgs),
-    /// Create, list, limit and delete volumes.
+    /// Create, list, clone, rewind, upgrade, limit and delete volumes.
     #[command(subcommand)]
     Volume(VolumeCommand),
-    /// Show and verify backups.
+    /// Turn backup on, and show and verify backups.
     #[command(subcommand)]
     Backup(BackupCommand),
     /// Restore a backup into a new volume, as of any moment.

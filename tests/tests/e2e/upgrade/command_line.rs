@@ -151,8 +151,10 @@ pub fn describe(build: &Build, unlisted: &Unlisted) -> Result<String> {
     let mut commands = vec![String::new()];
     while let Some(command) = commands.pop() {
         let text = help(build, dir.path(), &command, "-h")?.unwrap_or_default();
-        let section = |title| text.split("\n\n").find_map(|part| part.strip_prefix(title));
-        for line in section("Commands:\n").unwrap_or_default().lines() {
+        // The title is `Commands`, or that of a group, such as `Database commands`.
+        let sections = text.split("\n\n").filter_map(|section| section.split_once(":\n"));
+        let lists = sections.filter(|(title, _)| title.to_lowercase().ends_with("commands"));
+        for line in lists.flat_map(|(_, list)| list.lines()) {
             let name = line.split_whitespace().next().filter(|name| *name != "help");
             commands.extend(name.map(|name| format!("{command} {name}").trim().to_owned()));
         }
