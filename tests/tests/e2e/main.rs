@@ -41,6 +41,7 @@ mod input;
 mod install;
 mod large;
 mod lifecycle;
+mod manual;
 mod members;
 mod migrate;
 mod mysql;
