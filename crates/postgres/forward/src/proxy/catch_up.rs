@@ -73,3 +73,54 @@ impl CatchUp {
         known.insert(account);
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::net::{SocketAddr, TcpStream};
+    use std::path::PathBuf;
+    use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+
+    use super::*;
+    use crate::proxy::Writer;
+    use crate::session::Event;
+
+    /// A replica that replays one byte each time it is asked, and so needs at least a [`POLL`] for each.
+    struct Slow {
+        written: u64,
+        replayed: AtomicU64,
+    }
+
+    impl Cluster for Slow {
+        fn writer(&self) -> Option<Writer> {
+            None
+        }
+        fn term(&self) -> u64 {
+            0
+        }
+        fn replay(&self) -> Option<Replay> {
+            Some(Replay::At(self.replayed.fetch_add(1, Relaxed)))
+        }
+        fn writer_position(&self) -> Option<u64> {
+            Some(self.written)
+        }
+        fn certificate_files(&self) -> (PathBuf, PathBuf) {
+            Default::default()
+        }
+        fn state_address(&self, _: &TcpStream, _: SocketAddr) -> std::io::Result<()> {
+            Ok(())
+        }
+        fn count(&self, _: Event) {}
+    }
+
+    #[test]
+    fn a_slow_login_does_not_shorten_the_wait_for_a_database_that_was_created_again() {
+        let timeouts = Timeouts { connect: Duration::from_secs(600), ..Timeouts::default() };
+        let (catch_up, account) = (CatchUp::default(), || Account([None, None]));
+        for _ in 0..3 {
+            catch_up.note(account(), true);
+            let replica = Slow { written: 2 * BRIEF.as_millis() as u64, replayed: 0.into() };
+            catch_up.wait(&replica, timeouts, &account());
+            assert!(replica.replayed.into_inner() > replica.written);
+        }
+    }
+}
