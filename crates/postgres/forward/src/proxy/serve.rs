@@ -145,25 +145,21 @@ impl Serving<'_> {
         if !self.session.has_writer() {
             self.disconnect();
         }
-        let output = std::mem::take(&mut self.session.output);
+        let output = &mut self.session.output;
         if !output.replica.is_empty() {
             self.asked_replica_at = Instant::now();
         }
-        output.events.into_iter().for_each(|event| self.proxy.cluster.count(event));
-        for (stream, bytes) in
-            [(&mut *self.client, output.client), (&mut *self.replica, output.replica)]
-        {
-            if !bytes.is_empty() {
-                stream.send(&bytes);
-            }
-        }
+        output.events.drain(..).for_each(|event| self.proxy.cluster.count(event));
+        self.client.drain(&mut output.client);
+        self.replica.drain(&mut output.replica);
         if let Some(link) = self.link.as_mut().filter(|_| !output.writer.is_empty()) {
             if std::mem::take(&mut self.has_answered) {
                 std::thread::sleep(link.writer.added_latency);
             }
-            link.stream.send(&output.writer);
+            link.stream.drain(&mut output.writer);
             self.used_at = Instant::now();
         }
+        output.writer.clear();
     }
 
     fn wait(&mut self) -> io::Result<()> {
@@ -179,12 +175,18 @@ impl Serving<'_> {
         let is_congested =
             self.replica.is_congested() || writer.as_ref().is_some_and(|it| it.is_congested());
         let reads_servers = !self.client.is_congested();
-        let mut streams = vec![
-            (&mut *self.client, self.session.wants_input() && !is_congested),
-            (&mut *self.replica, reads_servers),
-        ];
-        streams.extend(writer.map(|writer| (writer, reads_servers)));
-        poll(&mut streams, timeout)?;
+        let has_unsent =
+            self.client.has_unsent() || writer.as_ref().is_some_and(|writer| writer.has_unsent());
+        let client = (&mut *self.client, self.session.wants_input() && !is_congested);
+        let replica = (&mut *self.replica, reads_servers);
+        match writer {
+            // Watching a socket costs time in every read. The others wait for `SHOW_AFTER` at most.
+            _ if may_show && !has_unsent && self.session.awaits_only_replica() => {
+                poll(&mut [replica], timeout)?
+            }
+            Some(writer) => poll(&mut [client, replica, (writer, reads_servers)], timeout)?,
+            None => poll(&mut [client, replica], timeout)?,
+        }
         if may_show && self.asked_replica_at.elapsed() >= SHOW_AFTER {
             self.session.show_activity();
         }

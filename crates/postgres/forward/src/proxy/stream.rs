@@ -98,6 +98,15 @@ impl Stream {
         self.flush();
     }
 
+    /// The same, and empties the buffer for its next use.
+    pub fn drain(&mut self, bytes: &mut Vec<u8>) {
+        if !bytes.is_empty() {
+            self.send(bytes);
+            bytes.clear();
+            bytes.shrink_to(READ_BYTES);
+        }
+    }
+
     fn flush(&mut self) {
         while !self.unsent.unread().is_empty() {
             let flags = SendFlags::DONTWAIT | SendFlags::NOSIGNAL;
@@ -112,6 +121,10 @@ impl Stream {
             };
             self.unsent.take(count);
         }
+    }
+
+    pub fn has_unsent(&self) -> bool {
+        !self.unsent.unread().is_empty()
     }
 
     pub fn is_congested(&self) -> bool {
@@ -200,27 +213,27 @@ pub(super) fn invalid(BadLength(length): BadLength) -> io::Error {
 
 /// Waits for any of the streams, then sends and receives what it can. A stream is read if its flag is set, or
 /// its peer is gone.
-pub(super) fn poll(
-    streams: &mut [(&mut Stream, bool)],
+pub(super) fn poll<const N: usize>(
+    streams: &mut [(&mut Stream, bool); N],
     timeout: Option<Duration>,
 ) -> io::Result<()> {
-    let is_watched = |stream: &Stream| !stream.is_ended || !stream.unsent.unread().is_empty();
-    let mut watched = Vec::with_capacity(streams.len());
-    for (stream, reads) in streams.iter().filter(|(stream, _)| is_watched(stream)) {
+    let is_watched = |stream: &Stream| !stream.is_ended || stream.has_unsent();
+    // The order does not matter to callers, and this way the watched ones are a prefix.
+    streams.sort_unstable_by_key(|(stream, _)| !is_watched(stream));
+    let count = streams.iter().filter(|(stream, _)| is_watched(stream)).count();
+    let mut watched = streams.each_ref().map(|(stream, reads)| {
         let mut wanted = PollFlags::empty();
         wanted.set(PollFlags::IN, *reads && !stream.is_ended);
-        wanted.set(PollFlags::OUT, !stream.unsent.unread().is_empty());
-        watched.push(PollFd::new(&stream.socket, wanted));
-    }
+        wanted.set(PollFlags::OUT, stream.has_unsent());
+        PollFd::new(&stream.socket, wanted)
+    });
     let timeout = timeout.map(Timespec::try_from).transpose().map_err(io::Error::other)?;
-    match rustix::event::poll(&mut watched, timeout.as_ref()) {
+    match rustix::event::poll(&mut watched[..count], timeout.as_ref()) {
         Ok(_) | Err(Errno::INTR) => {}
         Err(errno) => return Err(errno.into()),
     }
-    let ready: Vec<_> = watched.iter().map(PollFd::revents).collect();
-    for ((stream, _), ready) in
-        streams.iter_mut().filter(|(stream, _)| is_watched(stream)).zip(ready)
-    {
+    let ready = watched.map(|socket| socket.revents());
+    for ((stream, _), ready) in streams.iter_mut().zip(ready) {
         if !ready.is_empty() {
             stream.flush();
         }
