@@ -19,6 +19,7 @@ const READS: &[&str] = &[
     "select * from prices order by 1",
     "select current_user, current_setting('app.tenant', true), current_setting('timezone')",
     "show app.region",
+    "select current_setting('plpgsql.check_asserts', true)",
     "select n from generate_series(1, 3) n",
     "select 1 / (count(*) - count(*)) from log",
 ];
@@ -39,6 +40,7 @@ const WRITES: &[&str] = &[
     "insert into docs (body) values ('text') returning tenant",
     "insert into admin_only default values returning author",
     "select log_quickly()",
+    "select log_if_writable()",
     "select nextval('numbers')",
     "select last_value from numbers",
     "table volatile",
@@ -80,6 +82,18 @@ struct Generator(u64);
 
 /// In words, and in bytes.
 type Request = (String, Vec<u8>);
+
+/// The type of its parameter is that of a column which other sessions change.
+fn parse_insert() -> Request {
+    (
+        "parse insert".to_owned(),
+        [parse("insert", "insert into prices values ($1)"), sync()].concat(),
+    )
+}
+
+fn execute_insert() -> Request {
+    ("execute insert".to_owned(), [execute("insert", Some(5), 0), sync()].concat())
+}
 
 impl Generator {
     fn below(&mut self, bound: usize) -> usize {
@@ -145,10 +159,7 @@ impl Generator {
                 let (read, end) = (self.pick(READS), self.pick(&["commit", "rollback"]));
                 vec![simple("begin read only"), (words, query(&first)), simple(read), simple(end)]
             }
-            1 => {
-                let bytes = [parse("insert", "insert into prices values ($1)"), sync()];
-                vec![("parse insert".to_owned(), bytes.concat())]
-            }
+            1 => vec![parse_insert()],
             2..5 => (0..2 + self.below(3)).map(|_| self.request()).collect(),
             _ => vec![self.request()],
         }
@@ -199,6 +210,7 @@ fn run(pair: &mut Pair, owners: &mut [Raw; 2], seed: u64) -> Result<()> {
     let sessions = [connect(pair.writer, DATABASES[0])?, connect(pair.replica, DATABASES[1])?];
     let mut twins = Twins { sessions, history: Vec::new(), is_idle: true };
     let mut generator = Generator(seed);
+    twins.compare(vec![parse_insert()])?;
     for _ in 0..STEPS {
         match generator.below(16) {
             0 if twins.is_idle => {
@@ -210,6 +222,9 @@ fn run(pair: &mut Pair, owners: &mut [Raw; 2], seed: u64) -> Result<()> {
                 pair.disconnect()?;
                 twins.history.push("the writer's connection is lost".to_owned());
                 twins.is_pinned()?;
+                if generator.below(2) == 0 {
+                    twins.compare(vec![execute_insert()])?;
+                }
             }
             _ => twins.compare(generator.pipeline())?,
         }

@@ -29,4 +29,7 @@ create function insist() returns void language plpgsql as $$ begin
 end $$;
 create function log_quickly() returns void language plpgsql
   as $$ begin set local synchronous_commit = off; insert into log values ('quick'); end $$;
+create function log_if_writable() returns void language plpgsql as $$ begin
+  if not current_setting('transaction_read_only')::bool then insert into log values ('writable'); end if;
+end $$;
 create procedure become(who text) language plpgsql as $$ begin perform set_config('role', who, false); end $$;

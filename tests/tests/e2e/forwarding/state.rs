@@ -53,6 +53,82 @@ fn a_setting_that_needs_the_current_role_follows_the_session() -> Result<()> {
 }
 
 #[test]
+fn a_librarys_settings_exist_on_both_servers_once_either_has_loaded_it() -> Result<()> {
+    const SHOW: &str = "show plpgsql.check_asserts";
+    const INVALID: (&str, &str) = ("set plpgsql.check_asserts = perhaps", "!22023");
+    let pair = Pair::take()?;
+    let load_on_writer = (&*hidden("run", WRITE.0), "");
+    pair.session("app")?.script(&[
+        (SHOW, "!42704"),
+        load_on_writer,
+        (SHOW, "on"),
+        INVALID,
+        ON_REPLICA,
+        WRITE,
+    ])?;
+    let load_on_replica = (&*hidden("run", "select 1"), "");
+    pair.session("app")?.script(&[load_on_replica, ("begin", ""), ON_WRITER, (SHOW, "on"), INVALID])
+}
+
+#[test]
+fn a_client_cannot_load_the_library_of_a_function_that_it_may_not_call() -> Result<()> {
+    let mut pair = Pair::take()?;
+    pair.admin.batch_execute("revoke all on function insist from public")?;
+    pair.catch_up()?;
+    let load = |function| {
+        format!(
+            "select set_config('sixfold.libraries', '1,x,4000000000,' || '{function}'::regproc::oid, false) is null"
+        )
+    };
+    let show = "select current_setting('plpgsql.check_asserts', true) is null";
+    pair.session("app")?.script(&[
+        (&load("insist"), "f"),
+        (show, "t"),
+        (&load("run"), "f"),
+        (show, "f"),
+    ])
+}
+
+#[test]
+fn every_server_checks_the_forwarding_settings() -> Result<()> {
+    let pair = Pair::take()?;
+    let on_writer = Raw::connect(pair.writer, &[("user", "app"), ("database", "postgres")])?;
+    for mut session in [on_writer, pair.session("app")?] {
+        session.script(&[
+            ("alter role app set sixfold.consistency = globl", "!22023"),
+            ("select set_config('sixfold.route', 'writr', false)", "!22023"),
+            ("alter role app set sixfold.consistency = global", ""),
+        ])?;
+    }
+    Ok(())
+}
+
+#[test]
+fn a_function_that_writes_only_if_it_can_does_write() -> Result<()> {
+    const SETTING: &str = "select current_setting('transaction_read_only')";
+    let pair = Pair::take()?;
+    pair.session("app")?.script(&[
+        ("select log_if_writable()", ""),
+        (COUNT, "1"),
+        (SETTING, "off"),
+        ("show transaction_read_only", "on"),
+        ("begin read only", ""),
+        ("select log_if_writable()", ""),
+        (SETTING, "on"),
+        ("commit", ""),
+        (COUNT, "1"),
+    ])
+}
+
+#[test]
+fn pg_dump_includes_unlogged_tables() -> Result<()> {
+    let pair = Pair::take()?;
+    let dump = super::client("pg_dump", pair.replica, "", &["--data-only", "--table=volatile"])?;
+    ensure!(dump.contains("FROM stdin;\n7\n"), "{dump}");
+    Ok(())
+}
+
+#[test]
 fn a_reset_reaches_both_servers() -> Result<()> {
     let pair = Pair::take()?;
     pair.session("app")?.script(&[

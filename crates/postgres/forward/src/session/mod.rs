@@ -44,8 +44,6 @@ pub const MESSAGE_BYTES_MAX: usize = 256 << 20;
 const REQUEST_BYTES_MAX: usize = 1 << 20;
 /// Memory that a message takes beside its bytes, roughly.
 const MESSAGE_OVERHEAD_BYTES: usize = 64;
-/// A setting that exists on every server and takes no arbitrary text. See [`Message::new`].
-const STAND_IN: &str = "backslash_quote";
 
 /// One of a session's two servers.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -121,8 +119,6 @@ struct Message {
 }
 
 impl Message {
-    /// PostgreSQL would accept any value for a forwarding setting. A statement with an invalid one is replaced by
-    /// one that fails on the server, so that transactions and pipelines see an ordinary error.
     fn new(bytes: &[u8], standard_strings: bool) -> Message {
         let (kind, body) = (kind(bytes), body(bytes));
         let start = match kind {
@@ -131,15 +127,7 @@ impl Message {
             _ => return Message { bytes: bytes.into(), class: None },
         };
         let class = classify(string(&body[start..], 0), standard_strings);
-        let bytes = match &class.invalid {
-            None => bytes.into(),
-            Some((span, parameter)) => {
-                let failing = format!("SET {STAND_IN} TO '{}'", parameter.name);
-                let (before, after) = (&body[..start + span.start], &body[start + span.end..]);
-                message(kind, &[before, failing.as_bytes(), after]).into()
-            }
-        };
-        Message { bytes, class: Some(Arc::new(class)) }
+        Message { bytes: bytes.into(), class: Some(Arc::new(class)) }
     }
 
     fn kind(&self) -> u8 {
@@ -248,6 +236,8 @@ pub struct Session {
     writer: WriterSession,
     has_relied_on_writer: bool,
     is_promoted: bool,
+    /// The client is `pg_dump`, which leaves out unlogged tables if its server is a standby.
+    is_dump: bool,
     has_hung_up: bool,
     is_closed: bool,
 }
@@ -328,6 +318,15 @@ impl Session {
 
     /// Does nothing; see [`Session::wants_pause`].
     pub fn on_pause(&mut self) {}
+
+    /// Whether nothing can happen until the replica has answered a complete request.
+    pub(crate) fn awaits_only_replica(&self) -> bool {
+        self.active == Side::Replica
+            && !self.expected.is_empty()
+            && !self.is_open
+            && !self.is_copying
+            && self.internal.is_none()
+    }
 
     /// Whether the connection to the writer is still in use.
     #[must_use]

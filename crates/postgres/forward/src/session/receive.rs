@@ -5,8 +5,7 @@ use pgwire::report::{REPORT, Report};
 
 use super::statement::{self, Description};
 use super::statements::Name;
-use super::{Message, STAND_IN, Session, Side};
-use crate::sql::Parameter;
+use super::{Message, Session, Side};
 
 const STRANDED_HINT: &str = "Write forwarding cannot move a statement to the writer after the first of a read-only \
     transaction, after 64 kB of its result, or while the session has state on the replica. Set sixfold.route to writer.";
@@ -99,6 +98,7 @@ impl Session {
             b"client_encoding" => {
                 self.syntax.encoding = std::array::from_fn(|at| *value.get(at).unwrap_or(&0));
             }
+            b"application_name" => self.is_dump = matches!(value, b"pg_dump" | b"pg_dumpall"),
             b"in_hot_standby" => self.is_promoted = value == b"off",
             _ => {}
         }
@@ -183,20 +183,20 @@ impl Session {
             let error = report("ERROR", "0A000", "cached plan must not change result type", "");
             return Some(with_field(&error, b'R', "RevalidateCachedQuery"));
         }
-        if std::mem::take(&mut self.is_stranded) {
-            return match sqlstate {
-                b"0A000" | b"55000" | b"40001" | b"40P01" => None,
-                b"25006" => Some(with_field(error, b'H', STRANDED_HINT)),
-                // A handler has caught the refusal, and this error is a consequence.
-                _ => {
-                    let text = "a function has tried what only the writer can do";
-                    Some(report("ERROR", "25006", text, STRANDED_HINT))
-                }
-            };
+        if !std::mem::take(&mut self.is_stranded) {
+            return None;
         }
-        let parameter = invalid_parameter(error)?;
-        let text = format!("invalid value for parameter \"{}\"", parameter.name);
-        Some(report("ERROR", "22023", &text, &parameter.hint()))
+        match sqlstate {
+            b"40P01" => None,
+            b"0A000" | b"55000" | b"40001" | b"25006" => {
+                Some(with_field(error, b'H', STRANDED_HINT))
+            }
+            // A handler has caught the refusal, and this error is a consequence.
+            _ => {
+                let text = "a function has tried what only the writer can do";
+                Some(report("ERROR", "25006", text, STRANDED_HINT))
+            }
+        }
     }
 
     fn on_error(&mut self, error: &[u8]) {
@@ -256,15 +256,4 @@ fn with_field(error: &[u8], code: u8, value: &str) -> Vec<u8> {
         Some(fields) => message(b'E', &[fields, &[code], value.as_bytes(), b"\0\0"]),
         None => error.to_vec(),
     }
-}
-
-/// The forwarding setting whose invalid value caused this error; see `Message::new`.
-fn invalid_parameter(error: &[u8]) -> Option<&'static Parameter> {
-    if field(error, b'C') != b"22023" {
-        return None;
-    }
-    let text = String::from_utf8_lossy(field(error, b'M'));
-    let is_named =
-        |parameter: &&Parameter| text.contains(STAND_IN) && text.contains(parameter.name);
-    Parameter::ALL.into_iter().find(is_named)
 }

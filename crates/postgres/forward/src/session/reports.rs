@@ -60,12 +60,7 @@ impl Session {
         if let Some(idle) = idle {
             session.settings.on_login(idle.database, defaults, state);
         }
-        match session.settings.invalid() {
-            Some((parameter, text)) => {
-                session.close(&report("FATAL", "22023", &text, &parameter.hint()));
-            }
-            None => session.deliver_ready(),
-        }
+        session.deliver_ready();
         session
     }
 
@@ -134,11 +129,8 @@ impl Session {
     pub(super) fn adopt(&mut self, reports: Reports) {
         let Some(idle) = reports.idle else { return };
         let was_fixed = self.fixed_side() == Some(Side::Replica);
-        let is_changed =
-            reports.into_state().is_some_and(|state| self.settings.adopt(self.active, state));
-        if let Some((parameter, text)) = self.settings.invalid().filter(|_| is_changed) {
-            let text = format!("{text}; using \"{}\"", self.settings.parameter(parameter));
-            self.deliver(&report("WARNING", "22023", &text, &parameter.hint()));
+        if let Some(state) = reports.into_state() {
+            self.settings.adopt(self.active, state);
         }
         if self.active == Side::Writer {
             self.writer.idle = Some(idle);

@@ -180,7 +180,7 @@ impl Session {
             _ if !self.settings.is_known() => Some(Side::Writer),
             "writer" => Some(Side::Writer),
             "replica" => Some(Side::Replica),
-            _ => None,
+            _ => self.is_dump.then_some(Side::Writer),
         }
     }
 

@@ -101,25 +101,13 @@ impl Settings {
         self.defaults.get(name).map_or(&[], |(_, value)| value)
     }
 
-    /// The value of a forwarding setting. An invalid one counts as the value at login.
-    pub fn parameter(&self, parameter: &Parameter) -> &'static str {
+    /// The value of a forwarding setting.
+    fn parameter(&self, parameter: &Parameter) -> &'static str {
         parameter.parse(self.value(parameter.name)).unwrap_or_else(|| self.at_login(parameter))
     }
 
     pub fn at_login(&self, parameter: &Parameter) -> &'static str {
         parameter.parse(self.default_of(parameter.name.as_bytes())).unwrap_or(parameter.default)
-    }
-
-    /// A forwarding setting that has an invalid value, and a message that says so.
-    pub fn invalid(&self) -> Option<(&'static Parameter, String)> {
-        Parameter::ALL.into_iter().find_map(|parameter| {
-            let (name, value) = (parameter.name, self.value(parameter.name));
-            let is_invalid = !value.is_empty() && parameter.parse(value).is_none();
-            let value = String::from_utf8_lossy(value);
-            is_invalid.then(|| {
-                (parameter, format!("invalid value for parameter \"{name}\": \"{value}\""))
-            })
-        })
     }
 
     pub fn overrides(&self) -> impl Iterator<Item = (&[u8], &[u8])> {
@@ -158,16 +146,15 @@ impl Settings {
         self.reported[Side::Writer as usize] = state.unwrap_or_default();
     }
 
-    /// Takes a server's state after a request of the client's; returns whether that has changed it.
-    pub fn adopt(&mut self, side: Side, state: State) -> bool {
+    /// Takes a server's state after a request of the client's.
+    pub fn adopt(&mut self, side: Side, state: State) {
         if self.reported[side as usize] == state {
-            return false;
+            return;
         }
         let other = side.other() as usize;
         self.is_stale[other] |= self.reported[other] != state;
         self.reported[side as usize] = state.clone();
         self.want(state);
-        true
     }
 
     /// Takes a server's state after work whose effects the client must not see.

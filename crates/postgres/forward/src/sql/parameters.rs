@@ -1,4 +1,4 @@
-//! The two settings that control forwarding. To PostgreSQL they are custom settings with any text as their value.
+//! The two settings that control forwarding. The preload library defines them in every server.
 
 /// A setting with a fixed list of values.
 #[derive(Debug, PartialEq, Eq)]

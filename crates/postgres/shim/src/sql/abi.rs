@@ -14,6 +14,7 @@ type Opaque = *mut c_void;
 pub type UtilityHook =
     unsafe extern "C" fn(Opaque, *const c_char, bool, c_int, Opaque, Opaque, Opaque, Opaque);
 pub type AccessHook = unsafe extern "C" fn(c_int, u32, u32, c_int, Opaque);
+pub type LookupHook = unsafe extern "C" fn(u32) -> bool;
 pub type RelationHook = unsafe extern "C" fn(Opaque, u32, bool, Opaque);
 
 /// `PQcommMethods`.
@@ -34,6 +35,17 @@ pub struct ErrorContext {
     pub callback: unsafe extern "C" fn(Opaque),
     pub argument: usize,
 }
+
+/// `config_enum_entry`. A list of them ends with a null name.
+#[repr(C)]
+pub struct Choice {
+    pub name: *const c_char,
+    pub value: c_int,
+    pub is_hidden: bool,
+}
+
+// SAFETY: the name is a constant.
+unsafe impl Sync for Choice {}
 
 /// The start of `config_generic`.
 #[repr(C)]
@@ -88,6 +100,10 @@ symbols! {
     DefineCustomStringVariable: unsafe extern "C" fn(
         *const c_char, *const c_char, *const c_char, *mut *mut c_char, *const c_char, c_int, c_int,
         Option<CheckHook>, *const c_void, Option<ShowHook>,
+    );
+    DefineCustomEnumVariable: unsafe extern "C" fn(
+        *const c_char, *const c_char, *const c_char, *mut c_int, c_int, *const Choice, c_int, c_int,
+        *const c_void, *const c_void, *const c_void,
     );
     SetConfigOption: unsafe extern "C" fn(*const c_char, *const c_char, c_int, c_int);
     GetConfigOption: unsafe extern "C" fn(*const c_char, bool, bool) -> *const c_char;
@@ -154,6 +170,12 @@ symbols! {
     GetFlushRecPtr: unsafe extern "C" fn(*mut u32) -> u64;
     CountDBBackends: unsafe extern "C" fn(u32) -> c_int;
     MaxConnections: *const c_int;
+    XactReadOnly: *const bool;
+    needs_fmgr_hook: *mut Option<LookupHook>;
+    EstimateLibraryStateSpace: unsafe extern "C" fn() -> usize;
+    fmgr_info: unsafe extern "C" fn(u32, Opaque);
+    IsTransactionState: unsafe extern "C" fn() -> bool;
+    GetUserId: unsafe extern "C" fn() -> u32;
     HandleCatchupInterrupt: unsafe extern "C" fn();
 }
 

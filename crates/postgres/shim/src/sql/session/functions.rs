@@ -7,6 +7,7 @@
 
 use std::ffi::{CStr, c_int, c_void};
 use std::mem::offset_of;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 use super::hooked;
 use super::state::{self, Need};
@@ -17,8 +18,14 @@ use crate::version;
 const EXECUTE: c_int = 4;
 /// `FirstNormalObjectId`.
 const FIRST_USER_OID: u32 = 16_384;
+/// `FirstGenbkiObjectId`. The server finds a built-in function's code by such an ID, whatever `pg_proc` says.
+const BUILT_IN_OIDS: usize = 10_000;
 const INTERNAL_LANGUAGE: u32 = 12;
 const SQL_LANGUAGE: u32 = 14;
+
+/// Built-in functions that were found to need nothing, which saves the look-up at each later call.
+static NEEDS_NOTHING: [AtomicBool; BUILT_IN_OIDS] =
+    [const { AtomicBool::new(false) }; BUILT_IN_OIDS];
 
 /// Built-in functions that a replica answers. A final `*` stands for any ending.
 const LOCAL: &[&str] = &[
@@ -169,6 +176,13 @@ impl Function {
     }
 }
 
+/// # Safety
+/// Inside a transaction.
+pub(super) unsafe fn exists(server: &Server, oid: u32) -> bool {
+    // SAFETY: the caller's promise.
+    unsafe { Function::read(server, oid) }.is_some()
+}
+
 pub(super) unsafe extern "C" fn on_access(
     access: c_int,
     class: u32,
@@ -179,10 +193,16 @@ pub(super) unsafe extern "C" fn on_access(
     let hooked = hooked();
     // SAFETY: the server calls this inside a transaction; its arguments are passed on.
     unsafe {
+        let known = NEEDS_NOTHING.get(object as usize);
         if access == EXECUTE
+            && !known.is_some_and(|known| known.load(Relaxed))
             && let Some(function) = Function::read(hooked.server, object)
         {
-            state::admit(hooked.server, function.need(hooked.server), function.name());
+            let need = function.need(hooked.server);
+            if let Some(known) = known.filter(|_| function.language == INTERNAL_LANGUAGE) {
+                known.store(need == Need::Nothing, Relaxed);
+            }
+            state::admit(hooked.server, need, function.name());
         }
         if let Some(next) = hooked.access {
             next(access, class, object, part, argument);

@@ -4,13 +4,13 @@
 //! the bottom of that stack notes the errors that are a standby's own. From then on the transaction can neither send
 //! a result nor commit, whatever a function's handler has made of the error.
 
-use std::ffi::{CStr, c_void};
+use std::ffi::{CStr, c_char, c_void};
 use std::sync::atomic::{AtomicPtr, Ordering::Relaxed};
 
 use pgwire::report::Report;
 
-use super::{Flag, hooked, send, settings};
-use crate::sql::abi::{ErrorContext, Server, Variable, error_code};
+use super::{Flag, hooked, routing, send, settings};
+use crate::sql::abi::{ErrorContext, Server, ShowHook, Variable, error_code};
 
 const READ_ONLY: [u8; 5] = *b"25006";
 /// What a standby says to an unlogged table or serializable isolation, to a function that recovery excludes, and in a
@@ -31,6 +31,8 @@ static WAS_READ_ONLY_BY_DEFAULT: Flag = Flag::new();
 static IS_REFUSING: Flag = Flag::new();
 /// There was a refusal, and no error has been sent since.
 static IS_REFUSED: Flag = Flag::new();
+/// The client's own `SHOW` is running.
+pub(super) static IS_CLIENT_SHOWING: Flag = Flag::new();
 
 /// Called before each `ReadyForQuery`, because an error empties the stack.
 pub(super) fn arm(server: &Server, is_idle: bool) {
@@ -39,9 +41,12 @@ pub(super) fn arm(server: &Server, is_idle: bool) {
             |variable: &&&Variable| settings::name(variable) == c"transaction_read_only";
         if let Some(found) = settings::variables(server).iter().find(is_wanted) {
             READ_ONLY_SETTING.store(std::ptr::from_ref(*found).cast_mut(), Relaxed);
+            // SAFETY: it is that setting.
+            unsafe { hook_show(server, READ_ONLY_SETTING.load(Relaxed)) };
         }
         IS_ARMED.set(true);
     }
+    IS_CLIENT_SHOWING.set(false);
     // SAFETY: variables of the server, which is in its main loop and never writes to an entry of the stack.
     unsafe {
         if (*server.error_context_stack).is_null() {
@@ -53,12 +58,36 @@ pub(super) fn arm(server: &Server, is_idle: bool) {
     }
 }
 
+/// # Safety
+/// `setting` is `transaction_read_only`.
+unsafe fn hook_show(server: &Server, setting: *mut Variable) {
+    /// `config_generic` is shorter than this in every version. In `config_bool` it is followed by a pointer to the
+    /// variable, the default, and the check, assign and show hooks.
+    const GENERIC_WORDS_MAX: usize = 24;
+    const SHOW_HOOK_AFTER_WORDS: usize = 4;
+    let mut words = (0..GENERIC_WORDS_MAX).map(|at| setting.cast::<*const bool>().wrapping_add(at));
+    // SAFETY: the caller's promise. The search ends at the pointer, and the struct is in the server's writable data.
+    unsafe {
+        if let Some(variable) = words.find(|word| word.read() == server.XactReadOnly) {
+            variable.add(SHOW_HOOK_AFTER_WORDS).cast::<ShowHook>().write(show_read_only);
+        }
+    }
+}
+
+/// Queries and functions see the writer's value, or one that checks it before a write would skip that silently.
+/// `SHOW` stays the replica's own, because drivers use it to tell the servers apart.
+unsafe extern "C" fn show_read_only() -> *const c_char {
+    let server = hooked().server;
+    let is_writable =
+        is_guarding(server) && !is_read_only_by_choice(server) && !IS_CLIENT_SHOWING.get();
+    // SAFETY: a variable of the server.
+    if unsafe { *server.XactReadOnly } && !is_writable { c"on".as_ptr() } else { c"off".as_ptr() }
+}
+
 /// Whether this is a replica, and the client has not asked for the replica's own answers.
 fn is_guarding(server: &Server) -> bool {
     // SAFETY: it reads shared memory.
-    IS_ARMED.get()
-        && unsafe { (server.RecoveryInProgress)() }
-        && !settings::value(server, c"sixfold.route").eq_ignore_ascii_case(b"replica")
+    IS_ARMED.get() && unsafe { (server.RecoveryInProgress)() } && !routing::is_replica_chosen()
 }
 
 /// Whether this transaction would be read-only on the writer too. A standby accepts no other value for the setting.

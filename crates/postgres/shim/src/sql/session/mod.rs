@@ -2,12 +2,14 @@
 //! can (L62). The hooks are installed in a backend whose startup packet asks for reports, so others pay nothing.
 //!
 //! Reading order: here (the hooks' installation, and the messages), [`state`] (what is reported between
-//! transactions), [`settings`], [`guard`] (the replica's refusals), [`functions`] and [`statements`] (what each
-//! needs), [`signals`], [`activity`].
+//! transactions), [`settings`], [`libraries`], [`guard`] (the replica's refusals), [`functions`] and [`statements`] (what each
+//! needs), [`routing`] (the two settings for users), [`signals`], [`activity`].
 
 mod activity;
 mod functions;
 mod guard;
+mod libraries;
+mod routing;
 mod settings;
 mod signals;
 mod state;
@@ -21,7 +23,7 @@ use std::sync::atomic::{AtomicBool, AtomicPtr, Ordering::Relaxed};
 use pgwire::report::{REPORT, Report};
 
 use super::abi::{
-    self, ANY_USER, AccessHook, CheckHook, RelationHook, Server, Transport, UtilityHook,
+    self, ANY_USER, AccessHook, CheckHook, LookupHook, RelationHook, Server, Transport, UtilityHook,
 };
 use crate::symbols::{self, Backend};
 
@@ -58,6 +60,7 @@ struct Hooked {
     utility: UtilityHook,
     access: Option<AccessHook>,
     relation: Option<RelationHook>,
+    lookup: Option<LookupHook>,
 }
 
 static HOOKED: OnceLock<Hooked> = OnceLock::new();
@@ -68,11 +71,13 @@ fn hooked() -> &'static Hooked {
 
 /// Defines the settings through which write forwarding talks to this module.
 pub(super) fn define(server: &Server) {
-    static VALUES: [AtomicPtr<c_char>; 2] = [const { AtomicPtr::new(null_mut()) }; 2];
-    let settings: [(&CStr, c_int, CheckHook); 2] = [
+    static VALUES: [AtomicPtr<c_char>; 3] = [const { AtomicPtr::new(null_mut()) }; 3];
+    let settings: [(&CStr, c_int, CheckHook); 3] = [
         (c"sixfold.report_session", AT_LOGIN, on_request),
         (c"sixfold.activity", ANY_USER, activity::on_set),
+        (libraries::SETTING, ANY_USER, libraries::on_set),
     ];
+    routing::define(server);
     for ((name, context, check), value) in settings.into_iter().zip(&VALUES) {
         // SAFETY: the strings, the hook and the variable last as long as the process.
         unsafe {
@@ -122,6 +127,7 @@ fn install(server: &'static Server) {
             utility: (*server.ProcessUtility_hook).unwrap_or(server.standard_ProcessUtility),
             access: *server.object_access_hook,
             relation: *server.get_relation_info_hook,
+            lookup: *server.needs_fmgr_hook,
         });
         let mut transport = hooked.transport;
         transport.put_message = on_message;
@@ -129,6 +135,7 @@ fn install(server: &'static Server) {
         *server.ProcessUtility_hook = Some(statements::on_utility);
         *server.object_access_hook = Some(functions::on_access);
         *server.get_relation_info_hook = Some(guard::on_relation);
+        *server.needs_fmgr_hook = Some(libraries::on_lookup);
         (server.RegisterXactCallback)(state::on_transaction_event, null_mut());
     }
     signals::listen();

@@ -5,7 +5,7 @@ use std::ops::RangeInclusive;
 
 use pgwire::report::{Origin, Report};
 
-use super::{Flag, send};
+use super::{Flag, libraries, send};
 use crate::sql::abi::{Server, Variable};
 use crate::{process, routed, symbols, version};
 
@@ -47,7 +47,7 @@ pub(super) fn name(variable: &Variable) -> &CStr {
 }
 
 /// A setting's value, valid until the next call.
-pub(super) fn value<'a>(server: &'a Server, name: &CStr) -> &'a [u8] {
+fn value<'a>(server: &'a Server, name: &CStr) -> &'a [u8] {
     // SAFETY: it returns null or a terminated string, and with these arguments raises no error.
     unsafe {
         let value = (server.GetConfigOption)(name.as_ptr(), true, false);
@@ -64,6 +64,7 @@ pub(super) fn report(server: &Server, is_login: bool) {
     for variable in variables(server).iter().filter(|variable| variable.context >= IN_SESSION) {
         let has = |flag| variable.flags & flag != 0;
         let origin = match variable.source {
+            _ if name(variable) == libraries::SETTING => continue,
             // The identity, the transaction's properties, and a seed, whose effect has no value.
             BY_SESSION if has(flags.no_reset_all) => {
                 HAS_UNREPORTED.set(HAS_UNREPORTED.get() || name(variable) == c"seed");
@@ -85,6 +86,7 @@ pub(super) fn report(server: &Server, is_login: bool) {
             send(Report::Setting { origin, name, value });
         }
     }
+    libraries::report();
     for name in [c"session_authorization", c"role"] {
         let value = value(server, name);
         send(Report::Setting { origin: Origin::Identity, name: name.to_bytes(), value });

@@ -5,7 +5,7 @@ use std::ptr::null_mut;
 
 use pgwire::report::{Idle, Report};
 
-use super::{Flag, guard, hooked, send, settings, signals};
+use super::{Flag, guard, hooked, libraries, send, settings, signals};
 use crate::sql::abi::Server;
 
 /// `XACT_EVENT_COMMIT`, `XACT_EVENT_ABORT`, `XACT_EVENT_PREPARE` and `XACT_EVENT_PRE_COMMIT`.
@@ -90,7 +90,7 @@ pub(super) fn report(server: &Server) {
     let is_login = !HAS_LOGGED_IN.get();
     HAS_LOGGED_IN.set(true);
     let mut idle = Idle::default();
-    idle.has_settings = MAY_HAVE_CHANGED.take() || is_login;
+    idle.has_settings = MAY_HAVE_CHANGED.take() | libraries::take_change(server) | is_login;
     // SAFETY: these read only this process's variables and shared memory.
     unsafe {
         if !(server.RecoveryInProgress)() {

@@ -6,7 +6,7 @@ use std::ptr::null;
 use pgwire::report::Report;
 
 use super::state::{self, Need};
-use super::{hooked, send};
+use super::{guard, hooked, send};
 use crate::sql::abi::Server;
 use crate::version;
 
@@ -102,7 +102,9 @@ pub(super) unsafe extern "C" fn on_utility(
         let node = statement.byte_add(version::abi().utility_at).cast::<*mut c_void>().read();
         let tag = CStr::from_ptr((server.GetCommandTagName)((server.CreateCommandTag)(node)));
         state::admit(server, need(server, tag.to_bytes(), node, context == TOP_LEVEL), tag);
+        guard::IS_CLIENT_SHOWING.set(tag == c"SHOW" && context == TOP_LEVEL);
         next(statement, text, is_read_only, context, parameters, environment, receiver, completion);
+        guard::IS_CLIENT_SHOWING.set(false);
         match tag.to_bytes() {
             b"DEALLOCATE" => report_deallocated(server, text_at(node, NAME_AT).unwrap_or_default()),
             b"DEALLOCATE ALL" => send(Report::DeallocatedAll),
