@@ -1,10 +1,12 @@
 //! House rules as checks. Every complaint names the file, what is wrong and what to do.
 //!
 //! Reading order: [`ranks`] (who may depend on whom), [`cycles`] (the same within a crate), [`sources`] (headers, sizes, purity),
-//! [`size_ratchet`] (files that are too long, and may only shrink), [`aws_examples`] (no example addresses Amazon).
+//! [`size_ratchet`] (files that are too long, and may only shrink), [`aws_examples`] (no example addresses Amazon),
+//! [`engine_names`] (who may know which engine it has).
 
 mod aws_examples;
 mod cycles;
+mod engine_names;
 mod ranks;
 mod size_ratchet;
 mod sources;
@@ -33,6 +35,7 @@ pub(crate) fn run(root: &Path) -> Result<Vec<String>> {
             fs::read_to_string(&file).with_context(|| format!("cannot read {}", file.display()))?;
         let name = file.strip_prefix(root).unwrap_or(&file).display().to_string();
         complaints.extend(sources::check(&name, &text));
+        complaints.extend(engine_names::check(&name, &text));
         if !text.starts_with(GENERATED) {
             sizes.push((name.clone(), text.lines().count()));
         }
