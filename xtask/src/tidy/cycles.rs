@@ -6,8 +6,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Crates that must have no cycles.
-const ACYCLIC: &[&str] =
-    &["cluster/control", "storage/node", "mysql/mysql", "postgres/compute", "storage/volume"];
+const ACYCLIC: &[&str] = &[
+    "cluster/control",
+    "storage/node",
+    "mysql/mysql",
+    "postgres/compute",
+    "storage/segstore",
+    "storage/volume",
+];
 
 /// A module's path within its crate.
 type Module = Vec<String>;

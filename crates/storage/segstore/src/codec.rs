@@ -1,13 +1,12 @@
 //! Values to bytes and back, for manifests, log entries and page files: little-endian numbers and
 //! LEB128. The reader never believes a length before it has seen the bytes.
 
+use protocol::SegmentState;
 use types::{
     Epoch, EpochStart, GroupId, History, Holder, Lsn, MembershipEpoch, NodeId, PageKey, SegmentId,
     Span, Timeline, VolumeId,
 };
 use wire::{Peer, SegmentSpec};
-
-use crate::entry::SegmentState;
 
 /// Bytes that are not what the format says; the caller names file and offset.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

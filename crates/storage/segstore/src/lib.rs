@@ -5,60 +5,60 @@
 //! and small files are merged into larger ones, folding chains of parts into images.
 //! Formats: `FORMAT.md`. Rules S1 and on: `README.md`.
 //!
-//! Reading order: [`entry`] (what goes into the log), [`store`] (the front), `log`, `index` and `table`
-//! (memory), `version` and `read`, `pages` (files), `layers`, `choose`, `leisure`, `background`, `retire`, `reserve`, `merge`, `fold`, `manifest`, `ledger`,
-//! `keys`, `recover`, [`hydrate`], [`seed`], [`image`], [`scrub`], [`damage`], [`mend`].
+//! Reading order, each part using only those before it:
+//! 1. Basics: [`error`], [`options`], [`identity`], `sync`, `codec`, `throttle`, `keys`.
+//! 2. Data structures: `log`, [`entry`], `pages`, `index`, `segment`, `compaction`.
+//! 3. The [`store`], which holds them.
+//! 4. Its operations: `read`, `background`, `repair`, `copy`, [`seed`], [`stats`].
 
-mod append;
 mod background;
-mod choose;
-mod chunked;
 mod codec;
-pub mod damage;
-mod deletes;
+mod compaction;
+mod copy;
 pub mod entry;
 pub mod error;
-mod fold;
-mod freed;
-pub mod hydrate;
 pub mod identity;
-pub mod image;
 mod index;
 mod keys;
-mod layers;
-mod ledger;
-mod leisure;
-mod links;
 mod log;
-mod manifest;
-pub mod mend;
-mod merge;
 pub mod options;
 mod pages;
 mod read;
-mod read_many;
-mod recent;
-mod recover;
-mod reserve;
-mod retire;
-pub mod scrub;
+mod repair;
 pub mod seed;
 mod segment;
 pub mod stats;
 pub mod store;
-mod table;
-mod version;
+mod sync;
+mod throttle;
 
+pub use copy::{Export, Hold, Install, Want};
 pub use damage::{Damage, DamagedSegment};
 pub use entry::{HeldPart, LogEntry, PackedEntry, SegmentState};
 pub use error::StoreError;
-pub use hydrate::{Export, Hold, Install, Want};
 pub use identity::Identity;
 pub use image::{ImageSource, NOT_DOWNLOADED};
-pub use keys::{Encryption, check_master_keys};
-pub use mend::Mend;
+pub use keys::check_master_keys;
 pub use options::{MEMORY_BYTES_DEFAULT, MEMORY_BYTES_MIN, Options};
+pub use repair::{Mend, damage, scrub};
 pub use scrub::{Scrub, ScrubbedLog, ScrubbedSegment};
 pub use seed::{ClonePoint, FileSharing, FlushLimit, Seeded};
 pub use stats::{Stats, Usage};
+pub use store::key_maintenance::Encryption;
 pub use store::{Chain, RestoredSegment, ScanPage, Store};
+
+/// Pages that are still in an object store, after a lazy restore (S23).
+pub mod image {
+    pub use crate::pages::stub::{IMAGE_RECORD, NOT_DOWNLOADED};
+    pub use crate::seed::download::ImageSource;
+}
+
+/// The released path of the types for copying a segment. They are also at the crate's root.
+pub mod hydrate {
+    pub use crate::copy::{Export, Hold, Install, Want};
+}
+
+/// The released path of the type for repairing pages. It is also at the crate's root.
+pub mod mend {
+    pub use crate::repair::Mend;
+}

@@ -5,23 +5,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use types::SegmentId;
 
 use crate::index::Index;
-use crate::store::{Store, lock};
-
-/// Counted as it happens.
-#[derive(Default)]
-pub(crate) struct Counters {
-    pub(crate) log_writes: AtomicU64,
-    pub(crate) log_bytes_written: AtomicU64,
-    pub(crate) flushes: AtomicU64,
-    pub(crate) flushed_bytes: AtomicU64,
-    pub(crate) merges: AtomicU64,
-    pub(crate) merged_bytes: AtomicU64,
-    pub(crate) cold_parts_max: AtomicU64,
-    pub(crate) engine_errors: AtomicU64,
-    pub(crate) mends: AtomicU64,
-    pub(crate) damage_found: AtomicU64,
-    pub(crate) damage_mended: AtomicU64,
-}
+use crate::store::Store;
+use crate::sync::lock;
 
 /// A store in numbers, since it was opened.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

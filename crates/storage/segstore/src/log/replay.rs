@@ -13,21 +13,10 @@ use env::{Disk, DiskError, File, Mode};
 use types::Incarnation;
 
 use super::ring::{Life, LogFile, Tail};
-use super::scan::Scan;
+use super::scan::{Damage, Scan};
 use super::unit::{
     self, Entry, FILE_HEADER, FileHeader, Location, Position, UNIT_HEADER, UnitHeader,
 };
-
-/// Acknowledged bytes that cannot be read back.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) struct Damage {
-    /// In which life.
-    pub(crate) life: u64,
-    /// Where the lost part ends.
-    pub(crate) end: Position,
-    /// For humans.
-    pub(crate) what: String,
-}
 
 /// A log as read back.
 pub(crate) struct Replayed {

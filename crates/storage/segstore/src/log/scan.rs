@@ -3,8 +3,18 @@
 use bytes::Bytes;
 use types::Incarnation;
 
-use super::replay::Damage;
 use super::unit::{self, Entry, FILE_HEADER, Location, Position, SECTOR, UNIT_HEADER, UnitHeader};
+
+/// Acknowledged bytes that cannot be read back.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) struct Damage {
+    /// In which life.
+    pub(crate) life: u64,
+    /// Where the lost part ends.
+    pub(crate) end: Position,
+    /// For humans.
+    pub(crate) what: String,
+}
 
 /// The scan of one life.
 pub(super) struct Scan<'a> {

@@ -4,15 +4,12 @@
 
 use std::borrow::Cow;
 
-use bytes::Bytes;
 use env::DiskError;
 use types::SegmentId;
 
-use super::unit::{self, ENTRY_HEADER, Entry, Kind, Location};
-use crate::codec::{Malformed, Reader, put_segment};
-use crate::error::StoreError;
+use super::unit::{Entry, Kind};
+use crate::codec::put_segment;
 use crate::keys::Keys;
-use crate::store::Store;
 
 /// Bytes that sealing adds to a payload.
 const OVERHEAD: usize = 1 + encryption::OVERHEAD;
@@ -60,22 +57,4 @@ pub(crate) fn open(keys: &Keys, entry: Entry) -> Option<Entry> {
     keys.get(entry.segment.volume)?.open(&context(entry.segment), &mut payload).ok()?;
     let kind = Kind::from_number(payload.pop()?.into()).ok()?;
     Some(Entry { segment: entry.segment, kind, payload: payload.into() })
-}
-
-impl Store {
-    /// Reads one entry back from the log, decrypted. The unit's checksum is not looked at: the caller
-    /// checks the payload, and that it is the one expected.
-    pub(crate) fn read_entry(&self, location: Location) -> Result<Entry, StoreError> {
-        let damaged = |Malformed(why)| StoreError::Damaged {
-            what: format!("log generation {} at offset {}", location.life, location.offset),
-            why: why.to_owned(),
-        };
-        let file = self.lives.get(location.life);
-        let file = file.ok_or_else(|| damaged(Malformed("its file is missing")))?;
-        let mut raw = vec![0; ENTRY_HEADER + location.length as usize];
-        file.file.read_at(location.offset - ENTRY_HEADER as u64, &mut raw)?;
-        let (segment, kind, _) = unit::entry_header(&mut Reader::new(&raw)).map_err(damaged)?;
-        let entry = Entry { segment, kind, payload: Bytes::from(raw).slice(ENTRY_HEADER..) };
-        open(&self.keys, entry).ok_or_else(|| damaged(Malformed("entry fails authentication")))
-    }
 }

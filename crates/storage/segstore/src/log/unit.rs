@@ -67,7 +67,7 @@ impl Kind {
 }
 
 /// Reads an entry's segment, kind and payload length.
-pub(super) fn entry_header(reader: &mut Reader<'_>) -> Result<(SegmentId, Kind, u32), Malformed> {
+pub(crate) fn entry_header(reader: &mut Reader<'_>) -> Result<(SegmentId, Kind, u32), Malformed> {
     Ok((get_segment(reader)?, Kind::from_number(reader.u32()?)?, reader.u32()?))
 }
 

@@ -6,9 +6,8 @@
 use bytes::Bytes;
 use types::{Epoch, Lsn, PageKey, SegmentId, Span};
 
-use super::format::Layout;
+use super::version::{RangeDelete, Version, What};
 use crate::codec::{self, Malformed, Reader, get_segment, put_segment, put_varint};
-use crate::version::{RangeDelete, Version, What};
 
 /// Checksum behind a block.
 pub(crate) const CRC: usize = 4;
@@ -17,6 +16,18 @@ pub(crate) const FOOTER: usize = 128;
 
 /// Bytes of an index entry in layout 4.
 pub(crate) const INDEX_ENTRY_V4: usize = PageKey::SIZE + 12;
+
+const FILTER_PROBES: u64 = 6;
+
+/// The store format that wrote a page file.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub(crate) enum Layout {
+    /// A block is its content and a checksum.
+    V4 = 4,
+    /// Blocks are packed, and may be encrypted.
+    #[default]
+    V5 = 5,
+}
 
 fn footer_magic(layout: Layout) -> [u8; 8] {
     match layout {
@@ -254,8 +265,6 @@ pub(crate) fn key_hash(key: &PageKey) -> u64 {
     }
     hash ^ (hash >> 32)
 }
-
-const FILTER_PROBES: u64 = 6;
 
 fn probes(hash: u64, bits: u64) -> impl Iterator<Item = usize> {
     let step = (hash >> 33) | 1;

@@ -8,8 +8,8 @@ use types::PageKey;
 
 use super::block::FOOTER;
 use super::file::{Loaded, PageFile};
+use super::version::What;
 use crate::error::StoreError;
-use crate::version::What;
 
 /// A file being checked.
 pub(crate) struct FileCheck {

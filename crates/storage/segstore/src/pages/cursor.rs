@@ -6,8 +6,8 @@ use std::sync::Arc;
 use types::PageKey;
 
 use super::file::{Loaded, PageFile};
+use super::version::Version;
 use crate::error::StoreError;
-use crate::version::Version;
 
 /// A position in a page file.
 pub(crate) struct Cursor {

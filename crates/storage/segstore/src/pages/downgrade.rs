@@ -7,9 +7,9 @@ use std::ops::Range;
 use bytes::Bytes;
 use types::SegmentId;
 
-use super::block::{self, Binding, BlockAt, Footer, Section};
+use super::block::{self, Binding, BlockAt, Footer, Layout, Section};
 use super::file::{Loaded, PageFile};
-use super::format::{Layout, plain_length};
+use super::format::plain_length;
 use crate::error::StoreError;
 
 impl PageFile {

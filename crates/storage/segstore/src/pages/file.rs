@@ -3,54 +3,25 @@
 
 use std::ops::Range;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
 
 use bytes::Bytes;
 use env::{Disk, DiskError, ErrorKind, File, Mode};
-use types::{Engine, Lsn, PageKey, SegmentId};
+use types::{Engine, Lsn, PageKey};
 
 use super::bad::{Bad, after};
-use super::block::{self, Binding, BlockAt, FOOTER, Footer, Section};
-use super::format::{Format, Layout, plain_length};
-use super::ranges::Ranges;
-use super::writer::file_name;
+use super::block::{self, BlockAt, FOOTER, Footer, Section};
+use super::deletes::Deletes;
+use super::format::{Format, plain_length};
+use super::meta::{FileMeta, file_name};
+use super::ranges::{BlockRange, Entries, Ranges};
+use super::version::{Found, Place, Version, newest_delete};
 use crate::codec::Malformed;
-use crate::deletes::Deletes;
 use crate::error::StoreError;
-use crate::keys::{Keys, SealedKey};
-use crate::version::{Found, Place, Version, newest_delete};
+use crate::keys::Keys;
 
-/// What the manifest knows of a file.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub(crate) struct FileMeta {
-    /// Its name here.
-    pub(crate) number: u64,
-    /// The segment that first wrote it. Bound into its checksums, so it can be linked into another one.
-    pub(crate) origin: SegmentId,
-    /// Bound into its checksums.
-    pub(crate) birth: u64,
-    pub(crate) layout: Layout,
-    /// Its key, if it is encrypted.
-    pub(crate) key: Option<SealedKey>,
-    /// Its size without compression and encryption, as in layout 4. Merges are planned by this.
-    pub(crate) bytes: u64,
-    /// Its size on disk.
-    pub(crate) stored: u64,
-    /// Versions end in `(low, high]`.
-    pub(crate) low: Lsn,
-    pub(crate) high: Lsn,
-    pub(crate) images: u64,
-    pub(crate) deltas: u64,
-    pub(crate) deletes: u64,
-    /// Of a base file, the key at which its range begins; none in an upper (`layers`).
-    pub(crate) from: Option<PageKey>,
-}
-
-impl FileMeta {
-    pub(crate) fn binding(&self) -> Binding {
-        Binding { segment: self.origin, birth: self.birth }
-    }
-}
+/// Most bytes read at once.
+const BYTES_MAX: u64 = 8 << 20;
 
 /// A finished page file.
 pub(crate) struct PageFile {
@@ -65,9 +36,6 @@ pub(crate) struct PageFile {
     pub(super) ranges: Ranges,
     bad: Mutex<Bad>,
 }
-
-/// A block, decoded.
-pub(super) type Entries = Arc<Vec<(PageKey, Version)>>;
 
 /// What lookups need in memory.
 pub(crate) struct Loaded {
@@ -307,5 +275,41 @@ impl PageFile {
         }
         found.close(deleted);
         Ok(())
+    }
+
+    /// Announces lookups of keys from `first` to `last`; `None` if they span only one block, or more than `blocks_max`.
+    pub(crate) fn expect_keys(
+        &self,
+        (first, last): (&PageKey, &PageKey),
+        blocks_max: usize,
+    ) -> Option<Arc<BlockRange>> {
+        let loaded = self.loaded().ok()?;
+        let from = loaded.blocks.partition_point(|block| block.first < *first).saturating_sub(1);
+        let upto = loaded.blocks.partition_point(|block| block.first <= *last);
+        let blocks = loaded.blocks.get(from..upto).filter(|all| all.len() <= blocks_max)?;
+        let [head, .., tail] = blocks else { return None };
+        let (start, end) = (head.offset, tail.offset + u64::from(tail.length));
+        end.checked_sub(start).filter(|bytes| *bytes <= BYTES_MAX)?;
+        let blocks = blocks.iter().map(|at| (*at, OnceLock::new())).collect();
+        let range = Arc::new(BlockRange { blocks, start, end, raw: OnceLock::new() });
+        let mut ranges = self.ranges.lock();
+        ranges.retain(|range| range.strong_count() > 0);
+        ranges.push(Arc::downgrade(&range));
+        Some(range)
+    }
+
+    /// A block, if it lies in an announced range and is intact.
+    pub(super) fn expected_block(&self, at: &BlockAt) -> Option<Entries> {
+        let holds = |range: &Arc<BlockRange>| (range.start..range.end).contains(&at.offset);
+        let range = self.ranges.lock().iter().rev().filter_map(Weak::upgrade).find(holds)?;
+        let index = range.blocks.binary_search_by_key(&at.offset, |(at, _)| at.offset).ok()?;
+        let decode = || {
+            let raw = range.raw.get_or_init(|| self.raw(range.start, range.end - range.start).ok());
+            let from = usize::try_from(at.offset - range.start).ok()?;
+            let bytes = from..from + at.length as usize;
+            let raw = raw.as_ref().filter(|raw| bytes.end <= raw.len())?;
+            self.decode_block(at, raw.slice(bytes)).ok().map(Arc::new)
+        };
+        range.blocks.get(index)?.1.get_or_init(decode).clone()
     }
 }

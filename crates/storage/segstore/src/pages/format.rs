@@ -2,20 +2,10 @@
 
 use bytes::Bytes;
 
-use super::block::{Binding, CRC};
+use super::block::{Binding, CRC, Layout};
 use super::compress::{self, Effort, Packer};
+use super::file_key::FileKey;
 use crate::codec::Malformed;
-use crate::keys::FileKey;
-
-/// The store format that wrote a page file.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub(crate) enum Layout {
-    /// A block is its content and a checksum.
-    V4 = 4,
-    /// Blocks are packed, and may be encrypted.
-    #[default]
-    V5 = 5,
-}
 
 /// All that is needed to read or write a file's blocks.
 pub(crate) struct Format {

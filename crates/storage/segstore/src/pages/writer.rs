@@ -11,10 +11,11 @@ use types::{Lsn, PageKey};
 
 use super::block::{self, BlockAt, CRC, FOOTER, Footer, INDEX_ENTRY_V4, Section};
 use super::compress::{Effort, Packer};
-use super::file::{FileMeta, PageFile};
+use super::file::PageFile;
 use super::format::{Format, plain_length};
-use crate::leisure::Leisure;
-use crate::version::{RangeDelete, Version, What};
+use super::meta::{FileMeta, file_name};
+use super::version::{RangeDelete, Version, What};
+use crate::throttle::Leisure;
 
 const BUFFER: usize = 1 << 20;
 
@@ -40,11 +41,6 @@ pub(crate) struct PageWriter {
     blocks: Vec<BlockAt>,
     hashes: Vec<u64>,
     deletes: Vec<RangeDelete>,
-}
-
-/// Name of a page file in its segment's directory.
-pub(crate) fn file_name(number: u64) -> String {
-    format!("{number:08}.pages")
 }
 
 impl PageWriter {

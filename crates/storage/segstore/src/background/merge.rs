@@ -1,0 +1,217 @@
+//! Running merges: chooses the next one, advances it a step at a time, and commits its output. Repairs go first.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use types::Lsn;
+
+use crate::compaction::estimates;
+use crate::compaction::merge::{MergeJob, Merged, Sources, StepError};
+use crate::compaction::patch::{Mended, survey};
+use crate::compaction::policy::{self, UPPERS_MAX};
+use crate::compaction::{Merge, Work};
+use crate::error::StoreError;
+use crate::keys::Keys;
+use crate::pages::stub::stub;
+use crate::pages::{Layers, PageFile};
+use crate::segment::NewFiles;
+use crate::store::Store;
+
+/// Uppers of similar size that are merged together at least.
+const RUN: usize = 4;
+
+impl Store {
+    /// One step of the merge under way, or the choice of the next.
+    pub(super) fn merge(&self, work: &mut Work) -> Result<bool, StoreError> {
+        let Some(mut job) = work.merge.take() else { return self.begin_merge(work) };
+        let (fold_parts, bytes) = (self.options.fold_parts, self.options.merge_step_bytes);
+        let (segment, range) = (Arc::clone(&job.segment), job.sources.range());
+        let create = || self.create_file(&segment, range);
+        match job.step(&*self.engine, fold_parts, bytes, &create) {
+            Ok(false) => work.merge = Some(job),
+            Ok(true) => self.end_merge(work, job)?,
+            Err(StepError::Output(error)) => {
+                self.abandon(work, job)?;
+                return Err(self.unless_full(&error));
+            }
+            // The file remembers what it is; the segment is merged again when it has been mended.
+            Err(StepError::Input) => self.abandon(work, job)?,
+        }
+        Ok(true)
+    }
+
+    fn begin_merge(&self, work: &mut Work) -> Result<bool, StoreError> {
+        if self.merge_mend(work)? {
+            return Ok(true);
+        }
+        let segments = self.all_segments();
+        for step in 0..segments.len() {
+            let at = (work.turn + step) % segments.len();
+            let segment = &segments[at];
+            let (files, low_water, damaged) = {
+                let index = segment.read();
+                (Arc::clone(&index.files), index.state.low_water, index.is_damaged())
+            };
+            let (all, files) = (&files, &files[unsettled_uppers(&files, low_water)..]);
+            let deletes = files.iter().map(|file| file.meta.deletes as usize).sum();
+            let estimate = || estimates::by_merge(Layers::of(files), low_water);
+            let what = self.choose_merge(files, || work.freed_by_merge.get(all, deletes, estimate));
+            let what = what.or_else(|| work.fold_due(files, low_water));
+            let Some(what) = what.filter(|_| !damaged) else { continue };
+            let sources = Sources { files: files.to_vec(), what };
+            if !self.has_room_beside(self.merge_reserve(), segment, sources.stored())? {
+                continue;
+            }
+            work.turn = at + 1;
+            let low_water = low_water.min(sources.range().1);
+            let piece = self.piece(files);
+            // What cannot be read remembers that, and is mended first.
+            work.merge = MergeJob::new(Arc::clone(segment), sources, low_water, piece, None).ok();
+            return Ok(true);
+        }
+        Ok(false)
+    }
+
+    /// The next mend whose merge may begin. Those are thrown away whose segment has other damage by now: that
+    /// is mended anew.
+    fn next_mend(&self, work: &mut Work) -> Option<Mended> {
+        while let Some(mended) = work.mended.pop_front() {
+            let (places, _) = survey(&mended.segment.read().files);
+            if places == mended.patch.places && !places.is_empty() {
+                return Some(mended);
+            }
+            work.discard(&mended.segment, mended.patch);
+        }
+        None
+    }
+
+    /// Begins the merge of a mend; false when none waits, or there is no room for it.
+    fn merge_mend(&self, work: &mut Work) -> Result<bool, StoreError> {
+        let Some(mended) = self.next_mend(work) else { return Ok(false) };
+        let segment = Arc::clone(&mended.segment);
+        let (files, low_water) = {
+            let index = segment.read();
+            (index.files.to_vec(), index.state.low_water)
+        };
+        let needed: u64 = files.iter().map(|file| file.meta.stored).sum();
+        if !self.has_room(&segment, needed)? {
+            work.mended.push_back(mended);
+            return Ok(false);
+        }
+        let (piece, all) = (self.piece(&files), 0..Layers::of(&files).base.len());
+        let sources = Sources { files, what: Merge::Base(all) };
+        let low_water = low_water.min(sources.range().1);
+        let patch = Some(mended.patch);
+        match MergeJob::new(Arc::clone(&segment), sources, low_water, piece, patch) {
+            Ok(job) => work.merge = Some(job),
+            Err(patch) => patch.into_iter().for_each(|patch| work.discard(&segment, patch)),
+        }
+        Ok(true)
+    }
+
+    fn choose_merge(
+        &self,
+        files: &[Arc<PageFile>],
+        frees: impl FnOnce() -> Vec<u64>,
+    ) -> Option<Merge> {
+        let layers = Layers::of(files);
+        if stub(files).is_some() {
+            return merge_above(layers.uppers);
+        }
+        let metas = |files: &[Arc<PageFile>]| files.iter().map(|f| f.meta).collect::<Vec<_>>();
+        let frees = frees();
+        let (uppers, base) = (metas(layers.uppers), metas(layers.base));
+        let blocking = || layers.first_behind(layers.uppers.last()?);
+        let chosen = policy::merge(&uppers, &base, &frees, self.options.base_bytes_min, blocking);
+        chosen.or_else(|| self.keys.merge_to_encrypt(files))
+    }
+
+    /// Bytes of one of a segment's base files.
+    fn piece(&self, files: &[Arc<PageFile>]) -> u64 {
+        let base = Layers::of(files).base.iter().map(|file| file.meta.bytes).sum();
+        policy::piece(base, self.options.base_bytes_min)
+    }
+
+    fn end_merge(&self, work: &mut Work, job: MergeJob) -> Result<(), StoreError> {
+        let segment = Arc::clone(&job.segment);
+        self.counters.engine_errors.fetch_add(job.refused, Ordering::Relaxed);
+        let Merged { sources, outputs, horizon, patch } = job.finish();
+        let mends = patch.is_some();
+        patch.into_iter().for_each(|patch| work.discard(&segment, patch));
+        let (files, flushed) = {
+            let index = segment.read();
+            (Arc::clone(&index.files), index.flushed)
+        };
+        let bytes: u64 = outputs.iter().map(|file| file.meta.stored).sum();
+        let all = merged(&files, &sources, &outputs);
+        drop((files, sources));
+        self.commit(work, &segment, NewFiles { files: all, flushed, horizon }, outputs)?;
+        self.counters.mends.fetch_add(u64::from(mends), Ordering::Relaxed);
+        self.counters.merges.fetch_add(1, Ordering::Relaxed);
+        self.counters.merged_bytes.fetch_add(bytes, Ordering::Relaxed);
+        Ok(())
+    }
+}
+
+impl Keys {
+    /// A merge that gets an encrypted store closer to having no unencrypted file.
+    fn merge_to_encrypt(&self, files: &[Arc<PageFile>]) -> Option<Merge> {
+        let is_plain = |file: &Arc<PageFile>| self.encrypts() && file.meta.key.is_none();
+        let Layers { uppers, base } = Layers::of(files);
+        let first = |files: &[Arc<PageFile>]| files.iter().position(is_plain).map(|at| at..at + 1);
+        first(base).map(Merge::Base).or_else(|| first(uppers).map(Merge::Uppers))
+    }
+}
+
+/// What to merge while the base must be left alone: the newest uppers of similar size.
+fn merge_above(uppers: &[Arc<PageFile>]) -> Option<Merge> {
+    let mut sum = 0;
+    let is_similar = |file: &&Arc<PageFile>| {
+        let is_similar = sum == 0 || file.meta.bytes <= sum * 2;
+        sum += file.meta.bytes;
+        is_similar
+    };
+    match uppers.iter().take_while(is_similar).count() {
+        count @ RUN.. => Some(Merge::Uppers(0..count)),
+        _ => (uppers.len() > UPPERS_MAX).then_some(Merge::Uppers(0..RUN)),
+    }
+}
+
+/// The files after a merge: its outputs in the place of what they replace, without the oldest uppers
+/// that the base has taken in. Flushes may have come meanwhile, on top.
+fn merged(
+    files: &[Arc<PageFile>],
+    sources: &Sources,
+    outputs: &[Arc<PageFile>],
+) -> Vec<Arc<PageFile>> {
+    let replaced = |file: &Arc<PageFile>| sources.replaced().iter().any(|r| Arc::ptr_eq(r, file));
+    let is_base = matches!(sources.what, Merge::Base(_));
+    let Layers { uppers, base } = Layers::of(files);
+    let place = |layer: &[Arc<PageFile>], mine: bool| {
+        let mut kept: Vec<_> = layer.iter().filter(|file| !replaced(file)).cloned().collect();
+        if mine {
+            // Uppers are newest first, the base is in the order of keys.
+            let newer = |file: &Arc<PageFile>, new: &Arc<PageFile>| match is_base {
+                true => file.meta.from < new.meta.from,
+                false => file.meta.low >= new.meta.high,
+            };
+            let at = |new: &Arc<PageFile>| kept.partition_point(|file| newer(file, new));
+            let at = outputs.first().map_or(0, at);
+            kept.splice(at..at, outputs.iter().cloned());
+        }
+        kept
+    };
+    let (mut uppers, base) = (place(uppers, !is_base), place(base, is_base));
+    let below = Layers { uppers: &[], base: &base };
+    let is_taken_in = |upper: &mut _| !base.is_empty() && below.first_behind(upper).is_none();
+    while uppers.pop_if(is_taken_in).is_some() {}
+    uppers.extend(base);
+    uppers
+}
+
+/// How many of the newest uppers a merge leaves alone, as if they had been flushed after it began.
+fn unsettled_uppers(files: &[Arc<PageFile>], low_water: Lsn) -> usize {
+    let Layers { uppers, base } = Layers::of(files);
+    let metas = |files: &[Arc<PageFile>]| files.iter().map(|f| f.meta).collect::<Vec<_>>();
+    policy::unsettled(&metas(uppers), &metas(base), low_water)
+}

@@ -1,0 +1,108 @@
+//! Chooses the next unit of background work: remove a file, recycle the log, flush or merge.
+//!
+//! One unit runs at a time (the `work` lock), so file sets change in one place. Every failed write
+//! stops the store; a damaged input stops only the work on its segment.
+
+use std::sync::Arc;
+
+use super::backlog::{is_piled_up, unflushed};
+use crate::compaction::Work;
+use crate::compaction::estimates;
+use crate::compaction::policy::{self, Unflushed};
+use crate::error::StoreError;
+use crate::options::BACKLOG_TOTALS;
+use crate::pages::PageFile;
+use crate::segment::Segment;
+use crate::store::Store;
+use crate::sync::lock;
+
+impl Store {
+    /// Does one unit of background work (flush, recycle, merge, remove) and says whether there may
+    /// be more. For a low-priority thread, while appends and reads go on.
+    ///
+    /// # Errors
+    /// Poisoned.
+    pub fn background(&self) -> Result<bool, StoreError> {
+        self.check()?;
+        self.work_unit(&mut self.work())
+    }
+
+    pub(crate) fn work_unit(&self, work: &mut Work) -> Result<bool, StoreError> {
+        if self.bury(work)? || self.tidy_log()? || self.maintain_reserve()? {
+            return Ok(true);
+        }
+        let segments = self.all_segments();
+        let size =
+            |segment| unflushed(segment, estimates::by_flush(segment, &mut work.freed_by_flush));
+        let sizes: Vec<Unflushed> = segments.iter().map(Arc::as_ref).map(size).collect();
+        let chosen = policy::flush(&sizes, &self.options).and_then(|at| segments.get(at));
+        let piled_up = chosen.is_some_and(|segment| is_piled_up(segment));
+        self.leisure.hurry(piled_up || policy::owed(&sizes) > self.options.flush_total_bytes);
+        if let Some(segment) = chosen {
+            // What is not flushed yet costs memory, and is bounded by `is_behind`; files cost every read.
+            if piled_up && self.merge(work)? {
+                return Ok(true);
+            }
+            let freed = if self.is_log_overlong() { self.retire(work) } else { Ok(false) };
+            let done = match freed {
+                Ok(false) => self.flush(work, segment).map(|_| true),
+                done => done,
+            };
+            return self.or_make_room(work, done);
+        }
+        let freed = match self.retire_damaged(work) {
+            Ok(false) => self.retire(work),
+            done => done,
+        };
+        Ok(self.or_make_room(work, freed)? || self.merge(work)?)
+    }
+
+    /// What was done; where there was no room for it, something is freed instead.
+    fn or_make_room(
+        &self,
+        work: &mut Work,
+        done: Result<bool, StoreError>,
+    ) -> Result<bool, StoreError> {
+        match done {
+            Err(full) if full.is_full() => {
+                let news = self.note_low_on_space();
+                let freed = match self.make_room(work) {
+                    Err(full) if full.is_full() => false,
+                    freed => freed?,
+                };
+                (freed || news || self.release_reserve()?).then_some(true).ok_or(full)
+            }
+            done => done,
+        }
+    }
+
+    /// Whether flushes have been due for so long that most of the log is flushed, and waits to be let go of.
+    fn is_log_overlong(&self) -> bool {
+        let unflushed = BACKLOG_TOTALS.saturating_mul(self.options.flush_total_bytes);
+        let oldest = lock(&self.log).oldest_needed();
+        self.lives.bytes_from(oldest) > self.log_retained().saturating_add(unflushed)
+    }
+
+    /// Frees what can be freed without writing page files: what the merge under way has written so far, which a
+    /// flush that is due would keep from ever going on, and log files that nobody needs.
+    fn make_room(&self, work: &mut Work) -> Result<bool, StoreError> {
+        if let Some(job) = work.merge.take() {
+            self.abandon(work, job)?;
+            return Ok(true);
+        }
+        let freed = match self.retire_damaged(work) {
+            Err(full) if full.is_full() => false,
+            done => done?,
+        };
+        Ok(freed || self.retire(work)?)
+    }
+
+    fn bury(&self, work: &mut Work) -> Result<bool, StoreError> {
+        let unused = |(_, file): &(Arc<Segment>, Arc<PageFile>)| Arc::strong_count(file) == 1;
+        let Some(at) = work.graveyard.iter().position(unused) else { return Ok(false) };
+        let (segment, file) = work.graveyard.swap_remove(at);
+        env::recipes::remove_all(&*self.disk, &segment.dir, &[file.name()])
+            .map_err(|error| self.fatal(&error))?;
+        Ok(true)
+    }
+}

@@ -1,0 +1,111 @@
+//! Estimates of the space that deletions will free, by which flushes and merges are chosen (S17).
+
+use std::sync::{Arc, Weak};
+
+use types::Lsn;
+
+use crate::pages::bad::united;
+use crate::pages::version::RangeDelete;
+use crate::pages::{Layers, PageFile};
+use crate::segment::Segment;
+
+/// An estimate is used once more for every so many deletions that it took to make.
+const DELETES_PER_REUSE: usize = 256;
+
+type Files = Vec<Arc<PageFile>>;
+
+/// Recent estimates. Background work asks at every step, and an estimate reads all of a segment's deletions, so
+/// without reuse dropping many tables would take quadratic time. An old estimate is too low, never too high.
+#[derive(Default)]
+pub(crate) struct Estimates<T>(Vec<Estimate<T>>);
+
+struct Estimate<T> {
+    files: Weak<Files>,
+    reuses: usize,
+    value: T,
+}
+
+impl<T: Clone> Estimates<T> {
+    /// The estimate for the segment that has these files and this many deletions.
+    pub(crate) fn get(
+        &mut self,
+        files: &Arc<Files>,
+        deletes: usize,
+        make: impl FnOnce() -> T,
+    ) -> T {
+        self.0.retain(|old| old.reuses > 0 && old.files.strong_count() > 0);
+        if let Some(old) = self.0.iter_mut().find(|old| old.files.as_ptr() == Arc::as_ptr(files)) {
+            old.reuses -= 1;
+            return old.value.clone();
+        }
+        let (value, reuses) = (make(), deletes / DELETES_PER_REUSE);
+        self.0.push(Estimate { files: Arc::downgrade(files), reuses, value: value.clone() });
+        value
+    }
+}
+
+/// Bytes of a segment's files that lie under the deletions that a flush would take.
+pub(crate) fn by_flush(segment: &Segment, estimates: &mut Estimates<u64>) -> u64 {
+    let (files, count) = {
+        let index = segment.read();
+        (Arc::clone(&index.files), index.deletes.len())
+    };
+    if count == 0 {
+        return 0;
+    }
+    estimates.get(&files, count, || {
+        let deletes: Vec<_> = {
+            let index = segment.read();
+            let upto = if index.bytes > 0 { index.flushable().0 } else { index.flushed };
+            index.deletes.iter().filter(|delete| delete.span.end <= upto).cloned().collect()
+        };
+        bytes_in(&files, &deletes)
+    })
+}
+
+/// Bytes of files that lie under these deletions, about; none of what cannot be read.
+fn bytes_in(files: &[Arc<PageFile>], deletes: &[RangeDelete]) -> u64 {
+    if deletes.is_empty() {
+        return 0;
+    }
+    let ranges = united(deletes.iter().map(|delete| delete.from..delete.to).collect());
+    files.iter().map(|file| file.bytes_in(&ranges).unwrap_or(0)).sum()
+}
+
+/// Bytes of each base file that lie under deletions at or below the low-water mark that it has not taken in.
+pub(crate) fn by_merge(layers: Layers<'_>, low_water: Lsn) -> Vec<u64> {
+    let settled = |file: &Arc<PageFile>, after: Lsn| {
+        let loaded = (file.meta.deletes > 0).then(|| file.loaded().ok()).flatten();
+        let deletes = loaded.iter().flat_map(|loaded| loaded.deletes.iter());
+        let wanted = |d: &&RangeDelete| d.span.end > after && d.span.end <= low_water;
+        deletes.filter(wanted).cloned().collect::<Vec<_>>()
+    };
+    let above: Vec<RangeDelete> =
+        layers.uppers.iter().flat_map(|file| settled(file, Lsn::ZERO)).collect();
+    let freed = |base: &Arc<PageFile>| {
+        let news = above.iter().filter(|delete| delete.span.end > base.meta.high).cloned();
+        let deletes: Vec<_> = news.chain(settled(base, Lsn::ZERO)).collect();
+        bytes_in(std::slice::from_ref(base), &deletes)
+    };
+    layers.base.iter().map(freed).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_estimate_is_reused_in_proportion_to_its_cost_and_only_for_the_same_files() {
+        let (mut estimates, mut made) = (Estimates::default(), 0);
+        let mut get = |files: &Arc<Files>, deletes| {
+            estimates.get(files, deletes, || {
+                made += 1;
+                made
+            })
+        };
+        let (files, others) = (Arc::new(Vec::new()), Arc::new(Vec::new()));
+        assert_eq!([(); 2].map(|()| get(&files, DELETES_PER_REUSE - 1)), [1, 2]);
+        assert_eq!([(); 4].map(|()| get(&files, 2 * DELETES_PER_REUSE)), [3, 3, 3, 4]);
+        assert_eq!(get(&others, 2 * DELETES_PER_REUSE), 5);
+    }
+}

@@ -1,0 +1,52 @@
+//! The state behind the `work` lock: the merge in progress, pending repairs, and files that await removal.
+
+use std::collections::VecDeque;
+use std::sync::{Arc, Weak};
+
+use types::{Lsn, SegmentId};
+
+use super::estimates::Estimates;
+use super::merge::MergeJob;
+use super::patch::{Mended, Patch};
+use super::policy::Merge;
+use crate::pages::{Layers, PageFile};
+use crate::segment::Segment;
+
+/// What background work remembers between units.
+#[derive(Default)]
+pub(crate) struct Work {
+    pub(crate) merge: Option<MergeJob>,
+    /// Mends whose pages are here and whose merge has not begun.
+    pub(crate) mended: VecDeque<Mended>,
+    /// Files no manifest names, to be removed once nobody reads them.
+    pub(crate) graveyard: Vec<(Arc<Segment>, Arc<PageFile>)>,
+    /// Uppers that are mostly long chains above the low-water mark, to be folded once it has passed them.
+    /// After a restart they wait for an ordinary merge.
+    pub(crate) unfolded: Vec<Weak<PageFile>>,
+    /// Where the last merge choice looked, so that segments take turns.
+    pub(crate) turn: usize,
+    pub(crate) freed_by_flush: Estimates<u64>,
+    pub(crate) freed_by_merge: Estimates<Vec<u64>>,
+}
+
+impl Work {
+    /// The oldest upper that would shrink if it were written again now.
+    pub(crate) fn fold_due(&self, files: &[Arc<PageFile>], low_water: Lsn) -> Option<Merge> {
+        let is_unfolded = |file| self.unfolded.iter().any(|of| of.as_ptr() == Arc::as_ptr(file));
+        let mut uppers = Layers::of(files).uppers.iter();
+        let at = uppers.rposition(|file| file.meta.high <= low_water && is_unfolded(file))?;
+        Some(Merge::Uppers(at..at + 1))
+    }
+
+    /// Whether a mend of this segment is under way.
+    pub(crate) fn mends(&self, id: SegmentId) -> bool {
+        let merging = self.merge.as_ref().filter(|job| job.segment.id == id);
+        merging.is_some_and(|job| job.is_mend())
+            || self.mended.iter().any(|mended| mended.segment.id == id)
+    }
+
+    /// Has a patch's file removed once nobody reads it.
+    pub(crate) fn discard(&mut self, segment: &Arc<Segment>, patch: Patch) {
+        self.graveyard.extend(patch.file.map(|file| (Arc::clone(segment), file)));
+    }
+}

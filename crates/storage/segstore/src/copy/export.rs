@@ -1,0 +1,83 @@
+//! The source's side of a segment copy: pins the segment's files and serves their bytes.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use bytes::Bytes;
+use types::{History, SegmentId};
+
+use crate::error::StoreError;
+use crate::pages::PageFile;
+use crate::pages::block::Layout;
+use crate::store::Store;
+
+/// A segment's files, pinned while this lives, to be copied by a peer.
+pub struct Export {
+    /// The manifest's own encoding.
+    pub manifest: Bytes,
+    /// The history that the files follow.
+    pub history: History,
+    files: Vec<Arc<PageFile>>,
+    /// The segment, if its files are shown as format 4.
+    as_v4: Option<SegmentId>,
+}
+
+impl Export {
+    /// Bytes of a file; short only at its end.
+    ///
+    /// # Errors
+    /// When there is no such file, or it cannot be read.
+    pub fn read(&self, file: u64, offset: u64, length: u32) -> Result<Bytes, StoreError> {
+        let found = self.files.iter().find(|known| known.meta.number == file);
+        let found = found.ok_or_else(|| {
+            StoreError::Invalid(format!("file {file} is not in the exported manifest"))
+        })?;
+        match self.as_v4 {
+            Some(segment) => found.read_as_v4(segment, offset, u64::from(length)),
+            None => found.raw(offset, u64::from(length)),
+        }
+    }
+}
+
+impl Store {
+    /// Pins the segment's files for copying.
+    ///
+    /// # Errors
+    /// No such segment, or its files are damaged.
+    pub fn export(&self, id: SegmentId) -> Result<Export, StoreError> {
+        self.export_as(id, Layout::V5)
+    }
+
+    /// The same for a node that reads only store format 4: it gets the files uncompressed.
+    ///
+    /// # Errors
+    /// Also when this store is encrypted: that node would store the pages in the clear.
+    pub fn export_as_v4(&self, id: SegmentId) -> Result<Export, StoreError> {
+        if self.keys.encrypts() {
+            return Err(StoreError::Invalid(format!(
+                "segment {id} is encrypted, which the requesting node does not support; upgrade it"
+            )));
+        }
+        self.export_as(id, Layout::V4)
+    }
+
+    fn export_as(&self, id: SegmentId, version: Layout) -> Result<Export, StoreError> {
+        let segment = self.segment(id)?;
+        // Under the manifest's lock, so that list and files are of one moment.
+        let manifest = segment.manifest();
+        let index = segment.read();
+        if let Some(why) = index.damage() {
+            let what = format!("segment {id}");
+            return Err(StoreError::Damaged { what, why });
+        }
+        let lives = self.longer_retained() / self.options.log_file_bytes;
+        self.copied_until.store(self.lives.newest() + lives, Ordering::Relaxed);
+        let mut said = manifest.clone();
+        said.state = index.state.clone();
+        let files = index.files.to_vec();
+        drop((index, manifest));
+        let manifest = Bytes::from(self.keys.attach(&said.files, said.encode_as(version)));
+        let as_v4 = (version == Layout::V4).then_some(id);
+        Ok(Export { manifest, history: said.state.history, files, as_v4 })
+    }
+}

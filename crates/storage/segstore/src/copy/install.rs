@@ -1,0 +1,348 @@
+//! The target's side of a segment copy: receives a peer's files and installs them.
+//!
+//! Rule S9: nothing is installed before every block of every file has passed its checks against the segment
+//! that it is meant for. The source is not trusted.
+
+use std::collections::{BTreeSet, VecDeque};
+use std::sync::Arc;
+
+use bytes::Bytes;
+use env::{File, Mode, recipes};
+use types::{Lsn, SegmentId};
+
+use crate::codec::Malformed;
+use crate::error::StoreError;
+use crate::pages::format::Format;
+use crate::pages::layers;
+use crate::pages::meta::file_name;
+use crate::pages::{FileMeta, PageFile};
+use crate::segment::manifest;
+use crate::segment::{Manifest, NewFiles, Segment};
+use crate::store::Store;
+use crate::store::space::Claim;
+use crate::throttle::Leisure;
+
+/// Bytes asked for at once.
+const CHUNK: u64 = 1 << 20;
+
+/// Bytes of an immutable file that an install needs next.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Want {
+    /// The file's number in the source's manifest.
+    pub file: u64,
+    /// First byte.
+    pub offset: u64,
+    /// How many.
+    pub length: u32,
+}
+
+/// Keeps a segment's files from growing beyond those that are copied for it, or are to be.
+pub struct Hold(Arc<Segment>);
+
+impl Hold {
+    fn on(segment: &Arc<Segment>) -> Hold {
+        segment.write().held_back += 1;
+        Hold(Arc::clone(segment))
+    }
+}
+
+impl Drop for Hold {
+    fn drop(&mut self) {
+        self.0.write().held_back -= 1;
+    }
+}
+
+/// A file that a copy is written to, and how it is checked.
+type Target = (Arc<dyn File>, Format);
+
+/// A segment being copied from a peer: ask for what [`Install::want`] says, several at a time if need be,
+/// hand the answers to [`Install::supply`] in the same order until nothing is wanted and all has come, then
+/// [`Store::finish_install`]; or [`Store::abandon_install`], so that what has come takes no room.
+pub struct Install {
+    segment: Arc<Segment>,
+    _hold: Hold,
+    leisure: Arc<Leisure>,
+    claim: Claim,
+    source: Manifest,
+    /// The source's files under their numbers here, in the source's order: those still to come.
+    targets: VecDeque<(FileMeta, Target)>,
+    /// Those that are here, every block of them checked; not durable yet.
+    files: Vec<(Arc<PageFile>, Arc<dyn File>)>,
+    /// File and offset of what is to be asked for next.
+    asked: (usize, u64),
+    /// Offset in the first file to come of what is supplied next.
+    offset: u64,
+}
+
+impl Install {
+    /// The segment will hold everything up to here.
+    #[must_use]
+    pub fn flushed(&self) -> Lsn {
+        self.source.flushed
+    }
+
+    /// What to ask for next; `None` when all has been asked for.
+    pub fn want(&mut self) -> Option<Want> {
+        let (at, offset) = self.asked;
+        let file = self.source.files.get(at)?;
+        let length = length_at(file, offset);
+        let next = offset + u64::from(length);
+        self.asked = if next < file.stored { (at, next) } else { (at + 1, 0) };
+        Some(Want { file: file.number, offset, length })
+    }
+
+    /// Takes the answer to the first of the asked that has not come yet. With the last one of a file the whole
+    /// file is checked, while the next are on their way.
+    ///
+    /// # Errors
+    /// When they are too few or too many, damaged, or cannot be written; the install is over then.
+    pub fn supply(&mut self, bytes: &Bytes) -> Result<(), StoreError> {
+        let want = self.targets.front().map_or(0, |(meta, _)| length_at(meta, self.offset));
+        let Some((meta, (file, _))) = self.targets.front().filter(|_| bytes.len() == want as usize)
+        else {
+            let found = bytes.len();
+            return Err(StoreError::Invalid(format!("received {found} bytes, expected {want}")));
+        };
+        self.leisure.write(&**file, self.offset, bytes)?;
+        self.claim.take(bytes.len() as u64);
+        self.offset += bytes.len() as u64;
+        if self.offset >= meta.stored {
+            self.finish_file()?;
+        }
+        Ok(())
+    }
+
+    /// What is read here was written a moment ago: it comes from memory, not from the medium.
+    fn finish_file(&mut self) -> Result<(), StoreError> {
+        let Some((meta, (file, format))) = self.targets.pop_front() else { return Ok(()) };
+        self.offset = 0;
+        let path = self.segment.dir.join(file_name(meta.number));
+        let whole = Arc::new(PageFile::new(Arc::clone(&file), path, format, meta));
+        whole.verify_written()?;
+        // The system begins to write it while the next file comes, so that little is left to sync at the end.
+        file.uncache(0, meta.stored);
+        self.files.push((whole, file));
+        Ok(())
+    }
+}
+
+/// Bytes of a file that are asked for at once from here on.
+fn length_at(file: &FileMeta, offset: u64) -> u32 {
+    u32::try_from((file.stored - offset).min(CHUNK)).expect("a chunk is small")
+}
+
+/// Whether what a manifest says of its files fits together: ranges that follow each other, none beyond
+/// what is flushed, and nothing flushed beyond the durable point.
+fn check_claims(source: &Manifest) -> Result<(), StoreError> {
+    layers::check(&source.files, source.flushed).map_err(|number| {
+        StoreError::Invalid(format!("file {number} of the copied manifest is out of order"))
+    })?;
+    if source.flushed > source.state.vdl.end || source.horizon > source.flushed {
+        return Err(StoreError::Invalid(
+            "inconsistent positions in the copied manifest".to_owned(),
+        ));
+    }
+    Ok(())
+}
+
+impl Store {
+    /// Removes files in a segment's directory that nothing refers to. A manifest written aside may be about to
+    /// take its place: members are told of at any time.
+    fn sweep_dir(&self, segment: &Segment) -> Result<(), StoreError> {
+        let mut known: BTreeSet<String> =
+            segment.read().files.iter().map(|file| file.name()).collect();
+        known.insert(manifest::NAME.to_owned());
+        known.insert(format!("{}{}", manifest::NAME, recipes::ASIDE));
+        let names = self.disk.list(&segment.dir)?;
+        let unknown: Vec<String> = names.into_iter().filter(|n| !known.contains(n)).collect();
+        Ok(recipes::remove_all(&*self.disk, &segment.dir, &unknown)?)
+    }
+
+    /// Flushes nothing more of a segment while the hold lives. Taken before a peer is asked for its manifest: on
+    /// a slow disk one more flush could reach beyond that, each time anew.
+    ///
+    /// # Errors
+    /// No such segment.
+    pub fn hold(&self, id: SegmentId) -> Result<Hold, StoreError> {
+        let segment = self.segment(id)?;
+        // What is being flushed is to be done.
+        let _work = self.work();
+        Ok(Hold::on(&segment))
+    }
+
+    /// Begins to copy a segment that is held here, blank or damaged, from a peer's manifest.
+    ///
+    /// # Errors
+    /// When the manifest is malformed or of another segment, or outdated, or there is no room for its files.
+    pub fn begin_install(&self, id: SegmentId, manifest: &Bytes) -> Result<Install, StoreError> {
+        self.check()?;
+        let segment = self.segment(id)?;
+        let (peer_keys, manifest) = self.keys.detach(manifest)?;
+        let source = Manifest::decode(id, manifest).map_err(|Malformed(why)| {
+            StoreError::Invalid(format!("manifest of segment {id} from a peer: {why}"))
+        })?;
+        check_claims(&source)?;
+        // Held to the end: a merge that began meanwhile would find its files swept away.
+        let mut work = self.work();
+        self.still_held(&segment)?;
+        let (flushed, here) = (source.flushed, segment.read().flushed);
+        if flushed < here {
+            return Err(StoreError::Outdated { peer: flushed, here });
+        }
+        self.abandon_merge(&mut work, id)?;
+        // Files given out or still read are removed later all the same: their names are gone, and
+        // removing a name twice is no error.
+        self.sweep_dir(&segment)?;
+        let needed = source.files.iter().fold(0, |sum: u64, file| sum.saturating_add(file.stored));
+        if !self.has_room(&segment, needed)? {
+            let what = format!(
+                "not enough free space to copy segment {id} from a peer: {needed} bytes needed"
+            );
+            return Err(StoreError::Full(what));
+        }
+        let claim = self.claims.claim(needed);
+        let mut targets = VecDeque::new();
+        for file in &source.files {
+            let mut meta = FileMeta { number: segment.next_file(), ..*file };
+            let format = self.keys.adopt(&peer_keys, &mut meta).map_err(|error| match error {
+                StoreError::Disk(error) => self.replaced(&error),
+                other => other,
+            })?;
+            let opened = self.disk.open(&segment.dir.join(file_name(meta.number)), Mode::Create)?;
+            targets.push_back((meta, (opened, format)));
+        }
+        Ok(Install {
+            _hold: Hold::on(&segment),
+            segment,
+            leisure: Arc::clone(&self.leisure),
+            claim,
+            source,
+            targets,
+            files: Vec::new(),
+            asked: (0, 0),
+            offset: 0,
+        })
+    }
+
+    /// Gives a copy up: removes what has come of it.
+    ///
+    /// # Errors
+    /// Poisoned.
+    pub fn abandon_install(&self, install: Install) -> Result<(), StoreError> {
+        self.check()?;
+        let Install { segment, targets, files, .. } = install;
+        // Held to the end: another segment of its name would give its files the same names.
+        let _work = self.work();
+        if self.still_held(&segment).is_err() {
+            return Ok(());
+        }
+        let coming = targets.iter().map(|(meta, _)| file_name(meta.number));
+        let names: Vec<String> = files.iter().map(|(file, _)| file.name()).chain(coming).collect();
+        recipes::remove_all(&*self.disk, &segment.dir, &names).map_err(|error| self.fatal(&error))
+    }
+
+    /// Puts the copied files in place, durably; every block of them was checked when it came. Returns the
+    /// position up to which the segment now holds everything; parts above it in the log stay.
+    ///
+    /// # Errors
+    /// When something is missing; the segment is as before, and what has come is removed.
+    pub fn finish_install(&self, install: Install) -> Result<Lsn, StoreError> {
+        self.check()?;
+        match self.adopt(&install) {
+            // The manifest may name the files already.
+            Err(error @ StoreError::Poisoned(_)) => Err(error),
+            Err(error) => self.abandon_install(install).and(Err(error)),
+            done => done,
+        }
+    }
+
+    fn adopt(&self, install: &Install) -> Result<Lsn, StoreError> {
+        let Install { segment, source, targets, files, .. } = install;
+        if let Some((meta, _)) = targets.front() {
+            return Err(StoreError::Invalid(format!("file {} is not complete", meta.number)));
+        }
+        for (_, file) in files {
+            file.sync().map_err(|error| self.unless_full(&error))?;
+        }
+        let files = files.iter().map(|(file, _)| Arc::clone(file)).collect();
+        let mut work = self.work();
+        // It may have been dropped meanwhile, and its directory be gone: no error of the disk.
+        self.still_held(segment)?;
+        // One may have begun since the copy did, of files that are no longer the segment's.
+        self.abandon_merge(&mut work, segment.id)?;
+        self.disk.sync_dir(&segment.dir).map_err(|error| self.fatal(&error))?;
+        let flushed = source.flushed;
+        {
+            let mut index = segment.write();
+            assert!(flushed >= index.flushed, "a segment was flushed while its files were copied");
+            let state = &source.state;
+            // The files may reach beyond where a newer history cut what is held here.
+            index.void_by(&state.history);
+            let epoch = state.history.last_epoch();
+            index.advance_under(epoch, state.vdl, state.low_water, state.watermark);
+        }
+        let change = NewFiles { files, flushed, horizon: source.horizon };
+        self.commit(&mut work, segment, change, Vec::new())?;
+        let mut index = segment.write();
+        index.lost = None;
+        index.find_floor();
+        Ok(flushed)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use types::{GroupId, VolumeId};
+    use wire::SegmentSpec;
+
+    use super::*;
+    use crate::entry::SegmentState;
+    use crate::log::Position;
+
+    fn manifest(ranges: &[(u64, u64)], flushed: u64, vdl: u64) -> Manifest {
+        let segment = SegmentId { volume: VolumeId(1), group: GroupId(1) };
+        let mut state = SegmentState::default();
+        state.vdl.end = Lsn(vdl);
+        let spec = SegmentSpec {
+            segment,
+            membership: state.membership,
+            members: Vec::new(),
+            joining: Vec::new(),
+            fresh: false,
+        };
+        let file = |(low, high): &(u64, u64)| FileMeta {
+            low: Lsn(*low),
+            high: Lsn(*high),
+            ..FileMeta::default()
+        };
+        let (state_at, origin, covered) =
+            (Position::default(), Position::default(), Position::default());
+        let (generation, flushed, horizon, next_file) = (1, Lsn(flushed), Lsn::ZERO, 9);
+        let files = ranges.iter().map(file).collect();
+        Manifest {
+            spec,
+            generation,
+            state,
+            state_at,
+            origin,
+            covered,
+            flushed,
+            horizon,
+            next_file,
+            files,
+        }
+    }
+
+    #[test]
+    fn a_copy_that_claims_what_it_cannot_hold_is_refused() {
+        let claims = |ranges: &[(u64, u64)], flushed, vdl| {
+            check_claims(&manifest(ranges, flushed, vdl)).is_ok()
+        };
+        assert!(claims(&[(20, 30), (0, 20)], 30, 30));
+        assert!(claims(&[(20, 30), (0, 10)], 40, 50), "nothing was left of the rest");
+        assert!(!claims(&[(20, 30), (0, 25)], 30, 30), "overlapping");
+        assert!(!claims(&[(0, 20), (20, 30)], 30, 30), "the wrong way round");
+        assert!(!claims(&[(20, 50), (0, 20)], 30, 60), "beyond what is flushed");
+        assert!(!claims(&[(20, 30), (0, 20)], 30, 25), "beyond the durable point");
+    }
+}

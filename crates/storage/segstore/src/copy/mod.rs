@@ -1,0 +1,9 @@
+//! Segment copy: a node rebuilds a segment from a peer's page files.
+//!
+//! Reading order: `export` (the source), `install` (the target).
+
+mod export;
+mod install;
+
+pub use export::Export;
+pub use install::{Hold, Install, Want};

@@ -1,0 +1,42 @@
+//! Stubs, which stand for pages that are still in an object store after a lazy restore.
+//!
+//! A stub is the last base file of its segment. Its entries are not pages: each names the object that has the
+//! pages from that key on. It is checked, copied to peers and deleted like any other page file.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use types::{Epoch, Lsn, Span};
+
+use super::file::PageFile;
+use super::meta::FileMeta;
+use super::version::{Version, What};
+use crate::error::StoreError;
+
+/// The record that an image's pages count as written by. A restored volume's log goes on from it.
+pub const IMAGE_RECORD: Span = Span { start: Lsn(1), end: Lsn(2) };
+/// The reason for which a read is refused until [`Store::fetch`](crate::Store::fetch) has been called for its page.
+pub const NOT_DOWNLOADED: &str = "the page has not been downloaded from the backup yet";
+
+/// What a stub's entries are written at. No record ends there, so its end marks the file as a stub.
+pub(crate) const STUB: Span = Span { start: Lsn(0), end: Lsn(1) };
+
+impl FileMeta {
+    /// Whether the file names objects instead of holding pages.
+    pub(crate) fn is_stub(&self) -> bool {
+        self.from.is_some() && self.high == STUB.end
+    }
+}
+
+/// The stub among a segment's files.
+pub(crate) fn stub(files: &[Arc<PageFile>]) -> Option<&Arc<PageFile>> {
+    files.last().filter(|file| file.meta.is_stub())
+}
+
+pub(crate) fn not_downloaded() -> StoreError {
+    StoreError::Invalid(NOT_DOWNLOADED.to_owned())
+}
+
+pub(crate) fn put(span: Span, bytes: &Bytes) -> Version {
+    Version { span, number: 0, epoch: Epoch(0), what: What::Put(bytes.clone()) }
+}

@@ -1,0 +1,56 @@
+//! Reads that reach a stub (S23). They are answered from the cache of backup objects or refused as not
+//! downloaded, and never wait for the object store.
+
+use std::ops::Range;
+use std::sync::Arc;
+
+use types::{PageKey, SegmentId};
+
+use crate::error::StoreError;
+use crate::pages::PageFile;
+use crate::pages::stub::{IMAGE_RECORD, NOT_DOWNLOADED, not_downloaded, put, stub};
+use crate::pages::version::Found;
+use crate::store::Store;
+
+impl Store {
+    /// Finishes a read that has reached the stub; any other error stays one.
+    pub(crate) fn collect_from_image(
+        &self,
+        error: StoreError,
+        id: SegmentId,
+        key: &PageKey,
+        found: &mut Found,
+    ) -> Result<(), StoreError> {
+        if !matches!(&error, StoreError::Invalid(why) if why == NOT_DOWNLOADED) {
+            return Err(error);
+        }
+        let cached = self.images.find(id, key);
+        let pages = cached.as_ref().and_then(|cached| cached.pages.get()).ok_or(error)?;
+        let at = pages.binary_search_by_key(key, |(key, _)| *key).ok();
+        let page = at.and_then(|at| pages.get(at)).map(|(_, page)| put(IMAGE_RECORD, page));
+        found.walk(&*self.engine, key, page.into_iter(), None);
+        Ok(())
+    }
+
+    /// Ends a scan before the stub, or with its first object, and makes `keys` those of the shortened range, the
+    /// object's included. Returns where the scan ends.
+    pub(crate) fn scan_image(
+        &self,
+        id: SegmentId,
+        files: &[Arc<PageFile>],
+        range: Range<PageKey>,
+        keys: &mut Vec<PageKey>,
+    ) -> Result<PageKey, StoreError> {
+        let first = stub(files).and_then(|stub| stub.meta.from);
+        let Some(mut to) = first.filter(|first| *first < range.end && !range.is_empty()) else {
+            return Ok(range.end);
+        };
+        if to <= range.start {
+            let cached = self.images.find(id, &range.start).ok_or_else(not_downloaded)?;
+            keys.extend(cached.pages.get().ok_or_else(not_downloaded)?.iter().map(|(key, _)| *key));
+            to = cached.keys.end.min(range.end);
+        }
+        keys.retain(|key| (range.start..to).contains(key));
+        Ok(to)
+    }
+}

@@ -1,0 +1,205 @@
+//! Downloading a lazily restored segment's pages from the object store (S23).
+//!
+//! A read that needs a page under the stub is refused until [`Store::fetch`] has cached its object.
+//! [`Store::download`] replaces the front of the stub by a base file, until nothing is left of it. The base
+//! is not merged while it has a stub.
+
+use std::ops::Range;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use types::{Lsn, PageKey, SegmentId, Span};
+
+use crate::error::StoreError;
+use crate::pages::stub::{IMAGE_RECORD, STUB, put, stub};
+use crate::pages::{Cursor, PageFile};
+use crate::segment::{NewFiles, Segment};
+use crate::store::Store;
+use crate::store::image_cache::Pages;
+use crate::sync::lock;
+
+/// Reads the objects that a stub names. Every error is temporary to the store.
+pub trait ImageSource: Send + Sync {
+    /// Whether this object's store can be used from here.
+    ///
+    /// # Errors
+    /// Why not.
+    fn check(&self, object: &[u8]) -> Result<(), String>;
+
+    /// An object's pages, in key order.
+    ///
+    /// # Errors
+    /// Why they cannot be read now.
+    fn fetch(&self, object: &[u8]) -> Result<Vec<(PageKey, Bytes)>, String>;
+}
+
+/// A stub's entries: the first key of each range, and its object.
+fn objects(stub: &Arc<PageFile>) -> Result<Vec<(PageKey, Bytes)>, StoreError> {
+    let (mut cursor, mut objects) = (Cursor::new(Arc::clone(stub), &PageKey::MIN)?, Vec::new());
+    while let Some(key) = cursor.peek()? {
+        let mut versions = Vec::new();
+        cursor.take(&key, &mut versions)?;
+        objects.extend(versions.first().map(|version| (key, version.bytes().clone())));
+    }
+    Ok(objects)
+}
+
+/// The keys of the object at this position.
+fn keys_of(objects: &[(PageKey, Bytes)], at: usize) -> Range<PageKey> {
+    let start = |at: usize| objects.get(at).map_or(PageKey::MAX, |(key, _)| *key);
+    start(at)..start(at + 1)
+}
+
+fn fetch_checked(
+    source: &dyn ImageSource,
+    object: &[u8],
+    keys: &Range<PageKey>,
+) -> Result<Pages, StoreError> {
+    let pages = source.fetch(object).map_err(StoreError::Invalid)?;
+    if pages.is_sorted_by(|(a, _), (b, _)| a < b) && pages.iter().all(|(key, _)| keys.contains(key))
+    {
+        return Ok(pages);
+    }
+    let from = keys.start;
+    Err(StoreError::Invalid(format!("the backup object for the pages from {from} has other pages")))
+}
+
+impl Store {
+    /// How many of a segment's objects have not been downloaded; zero if it is not held.
+    #[must_use]
+    pub fn remote_objects(&self, id: SegmentId) -> u64 {
+        let count = |segment: Arc<Segment>| Some(stub(&segment.read().files)?.meta.images);
+        self.segment(id).ok().and_then(count).unwrap_or(0)
+    }
+
+    /// The segments that have objects to download. Frees what the cache has of all others.
+    #[must_use]
+    pub fn downloading(&self) -> Vec<SegmentId> {
+        let ids = self.all_segments().into_iter().map(|segment| segment.id);
+        let ids: Vec<SegmentId> = ids.filter(|id| self.remote_objects(*id) > 0).collect();
+        lock(&self.images.0).retain(|cached| ids.contains(&cached.segment));
+        ids
+    }
+
+    /// Brings the object with this key into the cache, if the key is under a stub. Waits for the source.
+    ///
+    /// # Errors
+    /// When the source fails, or the stub is damaged.
+    pub fn fetch(
+        &self,
+        id: SegmentId,
+        key: &PageKey,
+        source: &dyn ImageSource,
+    ) -> Result<(), StoreError> {
+        let files = Arc::clone(&self.segment(id)?.read().files);
+        let objects = stub(&files).map_or(Ok(Vec::new()), objects)?;
+        drop(files);
+        let at = objects.partition_point(|(first, _)| first <= key).checked_sub(1);
+        let Some((at, (_, object))) = at.and_then(|at| Some((at, objects.get(at)?))) else {
+            return Ok(());
+        };
+        let cached = self.images.find_or_add(id, keys_of(&objects, at));
+        let _fetching = lock(&cached.fetching);
+        if cached.pages.get().is_none() {
+            let pages = fetch_checked(source, object, &cached.keys)?;
+            cached.pages.get_or_init(|| pages);
+        }
+        Ok(())
+    }
+
+    /// Downloads a segment's next objects into one base file. Waits for the source, but holds no lock meanwhile.
+    /// False if there was nothing that could be done now.
+    ///
+    /// # Errors
+    /// When the source fails, or the disk is full; the call may be repeated.
+    pub fn download(&self, id: SegmentId, source: &dyn ImageSource) -> Result<bool, StoreError> {
+        self.check()?;
+        let segment = self.segment(id)?;
+        let old = {
+            let index = segment.read();
+            stub(&index.files).filter(|_| !index.is_replaced()).cloned()
+        };
+        let Some(old) = old else { return Ok(false) };
+        if !self.has_room(&segment, self.options.flush_bytes)? {
+            return Err(StoreError::Full(format!(
+                "not enough free space to download segment {id}"
+            )));
+        }
+        let objects = objects(&old)?;
+        let (mut pages, mut bytes, mut count) = (Pages::new(), 0, 0);
+        for (_, object) in &objects {
+            match fetch_checked(source, object, &keys_of(&objects, count)) {
+                Ok(more) => {
+                    bytes += more.iter().map(|(_, page)| page.len() as u64).sum::<u64>();
+                    pages.extend(more);
+                    count += 1;
+                }
+                Err(error) if count == 0 => return Err(error),
+                Err(_) => break,
+            }
+            if bytes >= self.options.flush_bytes {
+                break;
+            }
+        }
+        self.replace_stub(&segment, &old, &pages, objects.get(count..).unwrap_or_default())
+    }
+
+    /// Puts a base file with these pages, and a stub for the remaining objects, in the place of the old stub.
+    fn replace_stub(
+        &self,
+        segment: &Arc<Segment>,
+        old: &Arc<PageFile>,
+        pages: &[(PageKey, Bytes)],
+        remaining: &[(PageKey, Bytes)],
+    ) -> Result<bool, StoreError> {
+        let mut work = self.work();
+        self.still_held(segment)?;
+        let (mut files, flushed) = {
+            let index = segment.read();
+            if index.is_replaced() {
+                return Ok(false);
+            }
+            (index.files.to_vec(), index.flushed)
+        };
+        // A peer's files may have been put in place meanwhile.
+        let from = files.pop_if(|last| Arc::ptr_eq(last, old)).and_then(|old| old.meta.from);
+        let Some(from) = from else { return Ok(true) };
+        let mut new = Vec::from_iter(self.write_base(segment, from, IMAGE_RECORD, pages)?);
+        match self.write_stub(segment, remaining) {
+            Ok(stub) => new.extend(stub),
+            Err(error) => {
+                work.graveyard.extend(new.into_iter().map(|file| (Arc::clone(segment), file)));
+                return Err(error);
+            }
+        }
+        files.extend(new.iter().cloned());
+        self.commit(&mut work, segment, NewFiles { files, flushed, horizon: Lsn::ZERO }, new)?;
+        Ok(true)
+    }
+
+    /// A stub for these objects; `None` if there are none.
+    pub(crate) fn write_stub(
+        &self,
+        segment: &Segment,
+        objects: &[(PageKey, Bytes)],
+    ) -> Result<Option<Arc<PageFile>>, StoreError> {
+        objects.first().map_or(Ok(None), |(from, _)| self.write_base(segment, *from, STUB, objects))
+    }
+
+    fn write_base(
+        &self,
+        segment: &Segment,
+        from: PageKey,
+        span: Span,
+        entries: &[(PageKey, Bytes)],
+    ) -> Result<Option<Arc<PageFile>>, StoreError> {
+        let mut writer = self.writer(segment, (Lsn::ZERO, span.end))?;
+        writer.base_from(from);
+        for (key, bytes) in entries {
+            if let Err(error) = writer.push(key, &put(span, bytes)) {
+                return Err(self.give_up(writer, &error));
+            }
+        }
+        Ok(writer.finish().map_err(|error| self.unless_full(&error))?.map(Arc::new))
+    }
+}

@@ -1,0 +1,56 @@
+//! Appending: one durable write for all entries, then the index, in log order (S1).
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use types::SegmentId;
+
+use super::state::Store;
+use crate::entry::{self, LogEntry, PackedEntry};
+use crate::error::StoreError;
+use crate::log::Entry;
+use crate::segment::Segment;
+use crate::sync::lock;
+
+impl Store {
+    /// As [`Store::append_packed`], for batches that are not encoded yet.
+    ///
+    /// # Errors
+    /// The same.
+    pub fn append(&self, entries: &[(SegmentId, LogEntry)]) -> Result<(), StoreError> {
+        let packed = entries.iter().map(|(id, entry)| (*id, PackedEntry::from(entry)));
+        self.append_packed(&packed.collect::<Vec<_>>())
+    }
+
+    /// Makes entries durable, all in one write, and readable. A state entry's history voids at once.
+    ///
+    /// # Errors
+    /// No such segment: nothing was written. Full: nothing is acknowledged, and the same entries may be
+    /// appended again. Poisoned: this and every later call fails.
+    pub fn append_packed(&self, entries: &[(SegmentId, PackedEntry)]) -> Result<(), StoreError> {
+        self.check()?;
+        let segments: Vec<Arc<Segment>> =
+            entries.iter().map(|(id, _)| self.segment(*id)).collect::<Result<_, _>>()?;
+        let raw: Vec<Entry> = entries.iter().map(|(id, entry)| entry::encode(*id, entry)).collect();
+        let mut log = lock(&self.log);
+        self.check()?;
+        self.admit(&log, &raw)?;
+        let (locations, bytes) = log.append(&raw).map_err(|error| self.log_failed(error))?;
+        // Indexed in the log's order, before another append may pass.
+        for ((segment, (_, entry)), location) in segments.iter().zip(entries).zip(locations) {
+            let mut index = segment.write();
+            index.applied = location.position();
+            match entry {
+                PackedEntry::Batch(batch) => index.insert(batch, location),
+                PackedEntry::State(state) => {
+                    index.set_state(state);
+                    index.state_at = location.position();
+                }
+            }
+        }
+        drop(log);
+        self.counters.log_writes.fetch_add(1, Ordering::Relaxed);
+        self.counters.log_bytes_written.fetch_add(bytes, Ordering::Relaxed);
+        Ok(())
+    }
+}

@@ -1,0 +1,76 @@
+//! Creating page files, checking that there is space for them, and abandoning unfinished ones.
+
+use std::sync::Arc;
+
+use env::DiskError;
+use types::{Lsn, SegmentId};
+
+use super::state::Store;
+use crate::compaction::Work;
+use crate::compaction::merge::MergeJob;
+use crate::error::StoreError;
+use crate::pages::PageWriter;
+use crate::pages::block::Binding;
+use crate::segment::Segment;
+
+impl Store {
+    pub(crate) fn writer(
+        &self,
+        segment: &Segment,
+        range: (Lsn, Lsn),
+    ) -> Result<PageWriter, StoreError> {
+        self.create_file(segment, range).map_err(|error| self.unless_full(&error))
+    }
+
+    pub(crate) fn create_file(
+        &self,
+        segment: &Segment,
+        range: (Lsn, Lsn),
+    ) -> Result<PageWriter, DiskError> {
+        let number = segment.next_file();
+        let salt = self.identity.incarnation.0 as u64;
+        let binding = Binding { segment: segment.id, birth: salt.rotate_left(32) ^ number };
+        let bytes = self.options.block_bytes;
+        let disk = (Arc::clone(&self.disk), Arc::clone(&self.leisure));
+        PageWriter::create(disk, &segment.dir, number, self.keys.new_format(binding)?, range, bytes)
+    }
+
+    /// Ends a file that could not be written: of a full disk nothing is left but the error.
+    pub(crate) fn give_up(&self, writer: PageWriter, error: &DiskError) -> StoreError {
+        match writer.abandon() {
+            Ok(()) => self.unless_full(error),
+            Err(error) => self.fatal(&error),
+        }
+    }
+
+    pub(crate) fn abandon(&self, work: &mut Work, job: MergeJob) -> Result<(), StoreError> {
+        let segment = Arc::clone(&job.segment);
+        let (files, patch) = job.abandon().map_err(|error| self.fatal(&error))?;
+        work.graveyard.extend(files.into_iter().map(|file| (Arc::clone(&segment), file)));
+        patch.into_iter().for_each(|patch| work.discard(&segment, patch));
+        Ok(())
+    }
+
+    /// Ends the merge that is under way if it is this segment's: its files are about to change.
+    pub(crate) fn abandon_merge(&self, work: &mut Work, id: SegmentId) -> Result<(), StoreError> {
+        match work.merge.take_if(|job| job.segment.id == id) {
+            Some(job) => self.abandon(work, job),
+            None => Ok(()),
+        }
+    }
+
+    /// Whether there is room for so many bytes of page files that can wait: a copy's, or a repair's.
+    pub(crate) fn has_room(&self, segment: &Segment, needed: u64) -> Result<bool, StoreError> {
+        self.has_room_beside(self.options.reserve_bytes, segment, needed)
+    }
+
+    pub(crate) fn has_room_beside(
+        &self,
+        reserve: u64,
+        segment: &Segment,
+        needed: u64,
+    ) -> Result<bool, StoreError> {
+        let kept = reserve + self.claims.bytes();
+        Ok(self.disk.free_bytes(&segment.dir)? >= needed.saturating_add(kept))
+    }
+}

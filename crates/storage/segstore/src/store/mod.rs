@@ -1,0 +1,21 @@
+//! The [`Store`]: its state, opening it, appending to it, and the steps that its other operations share.
+//!
+//! Reading order: `results`, `counters`, `space` and `image_cache` (plain data), `state`; `reserve` (a full
+//! disk), `append`; `recover`, `open`; `commit`, `files`, `segments`, `key_maintenance`.
+
+mod append;
+mod commit;
+pub(crate) mod counters;
+mod files;
+pub(crate) mod image_cache;
+pub(crate) mod key_maintenance;
+mod open;
+mod recover;
+mod reserve;
+mod results;
+mod segments;
+pub(crate) mod space;
+mod state;
+
+pub use results::{Chain, RestoredSegment, ScanPage};
+pub use state::Store;
