@@ -25,21 +25,21 @@ const AHEAD: u64 = 4 * BURST;
 
 /// What background writes go by.
 #[derive(Default)]
-pub(crate) struct Leisure {
+pub(crate) struct Throttle {
     /// Pieces written since the last batch that a commit may wait for.
     pieces: AtomicU32,
-    hurried: AtomicBool,
+    urgent: AtomicBool,
 }
 
-impl Leisure {
+impl Throttle {
     /// Such a batch has come.
     pub(crate) fn note_commit(&self) {
         self.pieces.store(0, Ordering::Relaxed);
     }
 
     /// Whether what is to be written may not wait.
-    pub(crate) fn hurry(&self, hurried: bool) {
-        self.hurried.store(hurried, Ordering::Relaxed);
+    pub(crate) fn set_urgent(&self, urgent: bool) {
+        self.urgent.store(urgent, Ordering::Relaxed);
     }
 
     /// Counts a piece; how long the rest after it is, none where nobody commits.
@@ -48,7 +48,7 @@ impl Leisure {
             self.pieces.store(QUIET, Ordering::Relaxed);
             return None;
         }
-        Some(if self.hurried.load(Ordering::Relaxed) { 0 } else { RESTS })
+        Some(if self.urgent.load(Ordering::Relaxed) { 0 } else { RESTS })
     }
 
     /// Writes bytes that are durable afterwards.
@@ -149,8 +149,8 @@ mod tests {
 
     #[test]
     fn what_must_be_durable_rests_for_commits_and_ends_in_one_write_without_them() {
-        let (leisure, file) = (Leisure::default(), Asked::default());
-        leisure.write_durable(&file, 7, &vec![0; 2 * PIECE * QUIET as usize]).expect("written");
+        let (throttle, file) = (Throttle::default(), Asked::default());
+        throttle.write_durable(&file, 7, &vec![0; 2 * PIECE * QUIET as usize]).expect("written");
         let piece =
             |n: u32| (7 + u64::from(n) * PIECE as u64, Some(if n < QUIET { RESTS } else { 0 }));
         assert_eq!(file.take(), (0..=QUIET).map(piece).collect::<Vec<_>>());
@@ -158,22 +158,22 @@ mod tests {
 
     #[test]
     fn pieces_leave_the_disk_to_a_log_that_is_written_and_go_on_at_once_where_none_is() {
-        let (leisure, file) = (Leisure::default(), Asked::default());
-        let write = |bytes| leisure.write(&file, 7, &vec![0; bytes]).expect("written");
+        let (throttle, file) = (Throttle::default(), Asked::default());
+        let write = |bytes| throttle.write(&file, 7, &vec![0; bytes]).expect("written");
         write(PIECE + 1);
         assert_eq!(file.take(), [(7, Some(RESTS)), (7 + PIECE as u64, Some(RESTS))]);
-        leisure.hurry(true);
+        throttle.set_urgent(true);
         write(1);
         assert_eq!(file.take(), [(7, Some(0))], "still no burst");
-        leisure.hurry(false);
+        throttle.set_urgent(false);
         write(PIECE * QUIET as usize);
         assert_eq!(file.take().last().map(|(_, rests)| *rests), Some(None), "nobody commits");
         let told = || (file.1.load(Ordering::Relaxed), file.2.load(Ordering::Relaxed));
         assert_eq!(told(), (0, 1), "a whole burst has gone by, which began with rests");
-        leisure.write(&file, BURST + 7, &vec![0; AHEAD as usize]).expect("written");
+        throttle.write(&file, BURST + 7, &vec![0; AHEAD as usize]).expect("written");
         assert_eq!(told(), (1, 4));
         file.take();
-        leisure.note_commit();
+        throttle.note_commit();
         write(1);
         assert_eq!(file.take(), [(7, Some(RESTS))]);
     }

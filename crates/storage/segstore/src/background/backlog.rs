@@ -15,7 +15,7 @@ impl Store {
     /// it: memory and log have no other bound.
     #[must_use]
     pub fn is_behind(&self) -> bool {
-        self.is_outrun()
+        self.is_backlog_over_limit()
     }
 
     /// Whether parts that wait here could go to page files if peers sent those before them. While files are copied
@@ -33,7 +33,7 @@ impl Store {
     /// nothing but time is missing, for background work, or for peers to bring files and parts.
     ///
     /// What waits for a durable point only does not count: appending is what brings that.
-    pub(crate) fn is_outrun(&self) -> bool {
+    pub(crate) fn is_backlog_over_limit(&self) -> bool {
         let limit = self.options.flush_total_bytes.saturating_mul(BACKLOG_TOTALS);
         let segments = self.all_segments();
         let unflushed_bytes: u64 = segments.iter().map(|segment| segment.read().bytes).sum();
@@ -42,14 +42,14 @@ impl Store {
         }
         let sizes: Vec<Unflushed> = segments.iter().map(|segment| unflushed(segment, 0)).collect();
         let waiting: u64 = segments.iter().map(|segment| segment.read().waiting_for_peers()).sum();
-        policy::owed(&sizes) + waiting > limit
+        policy::backlog_bytes(&sizes) + waiting > limit
     }
 }
 
-/// Whether so many uppers lie on a segment that they are merged before another one is put there.
+/// Whether so many delta layers lie on a segment that they are merged before another one is put there.
 pub(crate) fn is_piled_up(segment: &Segment) -> bool {
     let files = Arc::clone(&segment.read().files);
-    Layers::of(&files).uppers.len() > 2 * policy::UPPERS_MAX
+    Layers::of(&files).delta_layers.len() > 2 * policy::DELTA_LAYERS_MAX
 }
 
 /// What a flush of this segment would take, if its deletions free so many bytes.

@@ -7,8 +7,8 @@ use types::Lsn;
 
 use crate::compaction::estimates;
 use crate::compaction::merge::{MergeJob, Merged, Sources, StepError};
-use crate::compaction::patch::{Mended, survey};
-use crate::compaction::policy::{self, UPPERS_MAX};
+use crate::compaction::patch::{PendingRepair, find_damage};
+use crate::compaction::policy::{self, DELTA_LAYERS_MAX};
 use crate::compaction::{Merge, Work};
 use crate::error::StoreError;
 use crate::keys::Keys;
@@ -17,7 +17,7 @@ use crate::pages::{Layers, PageFile};
 use crate::segment::NewFiles;
 use crate::store::Store;
 
-/// Uppers of similar size that are merged together at least.
+/// Delta layers of similar size that are merged together at least.
 const RUN: usize = 4;
 
 impl Store {
@@ -41,7 +41,7 @@ impl Store {
     }
 
     fn begin_merge(&self, work: &mut Work) -> Result<bool, StoreError> {
-        if self.merge_mend(work)? {
+        if self.merge_repair(work)? {
             return Ok(true);
         }
         let segments = self.all_segments();
@@ -52,14 +52,14 @@ impl Store {
                 let index = segment.read();
                 (Arc::clone(&index.files), index.state.low_water, index.is_damaged())
             };
-            let (all, files) = (&files, &files[unsettled_uppers(&files, low_water)..]);
+            let (all, files) = (&files, &files[unsettled_delta_layers(&files, low_water)..]);
             let deletes = files.iter().map(|file| file.meta.deletes as usize).sum();
             let estimate = || estimates::by_merge(Layers::of(files), low_water);
             let what = self.choose_merge(files, || work.freed_by_merge.get(all, deletes, estimate));
             let what = what.or_else(|| work.fold_due(files, low_water));
             let Some(what) = what.filter(|_| !damaged) else { continue };
             let sources = Sources { files: files.to_vec(), what };
-            if !self.has_room_beside(self.merge_reserve(), segment, sources.stored())? {
+            if !self.has_space_beside(self.merge_reserve(), segment, sources.stored())? {
                 continue;
             }
             work.turn = at + 1;
@@ -74,34 +74,34 @@ impl Store {
 
     /// The next mend whose merge may begin. Those are thrown away whose segment has other damage by now: that
     /// is mended anew.
-    fn next_mend(&self, work: &mut Work) -> Option<Mended> {
-        while let Some(mended) = work.mended.pop_front() {
-            let (places, _) = survey(&mended.segment.read().files);
-            if places == mended.patch.places && !places.is_empty() {
-                return Some(mended);
+    fn next_repair(&self, work: &mut Work) -> Option<PendingRepair> {
+        while let Some(repair) = work.repairs.pop_front() {
+            let (places, _) = find_damage(&repair.segment.read().files);
+            if places == repair.patch.places && !places.is_empty() {
+                return Some(repair);
             }
-            work.discard(&mended.segment, mended.patch);
+            work.discard(&repair.segment, repair.patch);
         }
         None
     }
 
     /// Begins the merge of a mend; false when none waits, or there is no room for it.
-    fn merge_mend(&self, work: &mut Work) -> Result<bool, StoreError> {
-        let Some(mended) = self.next_mend(work) else { return Ok(false) };
-        let segment = Arc::clone(&mended.segment);
+    fn merge_repair(&self, work: &mut Work) -> Result<bool, StoreError> {
+        let Some(repair) = self.next_repair(work) else { return Ok(false) };
+        let segment = Arc::clone(&repair.segment);
         let (files, low_water) = {
             let index = segment.read();
             (index.files.to_vec(), index.state.low_water)
         };
         let needed: u64 = files.iter().map(|file| file.meta.stored).sum();
-        if !self.has_room(&segment, needed)? {
-            work.mended.push_back(mended);
+        if !self.has_space(&segment, needed)? {
+            work.repairs.push_back(repair);
             return Ok(false);
         }
         let (piece, all) = (self.piece(&files), 0..Layers::of(&files).base.len());
         let sources = Sources { files, what: Merge::Base(all) };
         let low_water = low_water.min(sources.range().1);
-        let patch = Some(mended.patch);
+        let patch = Some(repair.patch);
         match MergeJob::new(Arc::clone(&segment), sources, low_water, piece, patch) {
             Ok(job) => work.merge = Some(job),
             Err(patch) => patch.into_iter().for_each(|patch| work.discard(&segment, patch)),
@@ -116,13 +116,14 @@ impl Store {
     ) -> Option<Merge> {
         let layers = Layers::of(files);
         if stub(files).is_some() {
-            return merge_above(layers.uppers);
+            return merge_above(layers.delta_layers);
         }
         let metas = |files: &[Arc<PageFile>]| files.iter().map(|f| f.meta).collect::<Vec<_>>();
         let frees = frees();
-        let (uppers, base) = (metas(layers.uppers), metas(layers.base));
-        let blocking = || layers.first_behind(layers.uppers.last()?);
-        let chosen = policy::merge(&uppers, &base, &frees, self.options.base_bytes_min, blocking);
+        let (delta_layers, base) = (metas(layers.delta_layers), metas(layers.base));
+        let blocking = || layers.first_behind(layers.delta_layers.last()?);
+        let chosen =
+            policy::merge(&delta_layers, &base, &frees, self.options.base_bytes_min, blocking);
         chosen.or_else(|| self.keys.merge_to_encrypt(files))
     }
 
@@ -136,7 +137,7 @@ impl Store {
         let segment = Arc::clone(&job.segment);
         self.counters.engine_errors.fetch_add(job.refused, Ordering::Relaxed);
         let Merged { sources, outputs, horizon, patch } = job.finish();
-        let mends = patch.is_some();
+        let is_repair = patch.is_some();
         patch.into_iter().for_each(|patch| work.discard(&segment, patch));
         let (files, flushed) = {
             let index = segment.read();
@@ -146,7 +147,7 @@ impl Store {
         let all = merged(&files, &sources, &outputs);
         drop((files, sources));
         self.commit(work, &segment, NewFiles { files: all, flushed, horizon }, outputs)?;
-        self.counters.mends.fetch_add(u64::from(mends), Ordering::Relaxed);
+        self.counters.mends.fetch_add(u64::from(is_repair), Ordering::Relaxed);
         self.counters.merges.fetch_add(1, Ordering::Relaxed);
         self.counters.merged_bytes.fetch_add(bytes, Ordering::Relaxed);
         Ok(())
@@ -157,27 +158,27 @@ impl Keys {
     /// A merge that gets an encrypted store closer to having no unencrypted file.
     fn merge_to_encrypt(&self, files: &[Arc<PageFile>]) -> Option<Merge> {
         let is_plain = |file: &Arc<PageFile>| self.encrypts() && file.meta.key.is_none();
-        let Layers { uppers, base } = Layers::of(files);
+        let Layers { delta_layers, base } = Layers::of(files);
         let first = |files: &[Arc<PageFile>]| files.iter().position(is_plain).map(|at| at..at + 1);
-        first(base).map(Merge::Base).or_else(|| first(uppers).map(Merge::Uppers))
+        first(base).map(Merge::Base).or_else(|| first(delta_layers).map(Merge::DeltaLayers))
     }
 }
 
-/// What to merge while the base must be left alone: the newest uppers of similar size.
-fn merge_above(uppers: &[Arc<PageFile>]) -> Option<Merge> {
+/// What to merge while the base must be left alone: the newest delta layers of similar size.
+fn merge_above(delta_layers: &[Arc<PageFile>]) -> Option<Merge> {
     let mut sum = 0;
     let is_similar = |file: &&Arc<PageFile>| {
         let is_similar = sum == 0 || file.meta.bytes <= sum * 2;
         sum += file.meta.bytes;
         is_similar
     };
-    match uppers.iter().take_while(is_similar).count() {
-        count @ RUN.. => Some(Merge::Uppers(0..count)),
-        _ => (uppers.len() > UPPERS_MAX).then_some(Merge::Uppers(0..RUN)),
+    match delta_layers.iter().take_while(is_similar).count() {
+        count @ RUN.. => Some(Merge::DeltaLayers(0..count)),
+        _ => (delta_layers.len() > DELTA_LAYERS_MAX).then_some(Merge::DeltaLayers(0..RUN)),
     }
 }
 
-/// The files after a merge: its outputs in the place of what they replace, without the oldest uppers
+/// The files after a merge: its outputs in the place of what they replace, without the oldest delta layers
 /// that the base has taken in. Flushes may have come meanwhile, on top.
 fn merged(
     files: &[Arc<PageFile>],
@@ -186,11 +187,11 @@ fn merged(
 ) -> Vec<Arc<PageFile>> {
     let replaced = |file: &Arc<PageFile>| sources.replaced().iter().any(|r| Arc::ptr_eq(r, file));
     let is_base = matches!(sources.what, Merge::Base(_));
-    let Layers { uppers, base } = Layers::of(files);
+    let Layers { delta_layers, base } = Layers::of(files);
     let place = |layer: &[Arc<PageFile>], mine: bool| {
         let mut kept: Vec<_> = layer.iter().filter(|file| !replaced(file)).cloned().collect();
         if mine {
-            // Uppers are newest first, the base is in the order of keys.
+            // Delta layers are newest first, the base is in the order of keys.
             let newer = |file: &Arc<PageFile>, new: &Arc<PageFile>| match is_base {
                 true => file.meta.from < new.meta.from,
                 false => file.meta.low >= new.meta.high,
@@ -201,17 +202,18 @@ fn merged(
         }
         kept
     };
-    let (mut uppers, base) = (place(uppers, !is_base), place(base, is_base));
-    let below = Layers { uppers: &[], base: &base };
-    let is_taken_in = |upper: &mut _| !base.is_empty() && below.first_behind(upper).is_none();
-    while uppers.pop_if(is_taken_in).is_some() {}
-    uppers.extend(base);
-    uppers
+    let (mut delta_layers, base) = (place(delta_layers, !is_base), place(base, is_base));
+    let below = Layers { delta_layers: &[], base: &base };
+    let is_taken_in =
+        |delta_layer: &mut _| !base.is_empty() && below.first_behind(delta_layer).is_none();
+    while delta_layers.pop_if(is_taken_in).is_some() {}
+    delta_layers.extend(base);
+    delta_layers
 }
 
-/// How many of the newest uppers a merge leaves alone, as if they had been flushed after it began.
-fn unsettled_uppers(files: &[Arc<PageFile>], low_water: Lsn) -> usize {
-    let Layers { uppers, base } = Layers::of(files);
+/// How many of the newest delta layers a merge leaves alone, as if they had been flushed after it began.
+fn unsettled_delta_layers(files: &[Arc<PageFile>], low_water: Lsn) -> usize {
+    let Layers { delta_layers, base } = Layers::of(files);
     let metas = |files: &[Arc<PageFile>]| files.iter().map(|f| f.meta).collect::<Vec<_>>();
-    policy::unsettled(&metas(uppers), &metas(base), low_water)
+    policy::unsettled(&metas(delta_layers), &metas(base), low_water)
 }

@@ -49,12 +49,12 @@ impl Store {
         }
         let longer = self.longer_retained();
         let is_copied = || self.lives.newest() < self.copied_until.load(Ordering::Relaxed);
-        let has_room = || {
+        let has_space = || {
             let free = self.disk.free_bytes(&self.log_dir());
             free.is_ok_and(|free| free >= longer.saturating_add(self.options.reserve_bytes))
         };
         let is_needed = self.has_lagging_peers.load(Ordering::Relaxed) || is_copied();
-        if is_needed && has_room() { longer } else { self.options.log_retain_bytes }
+        if is_needed && has_space() { longer } else { self.options.log_retain_bytes }
     }
 
     /// Says whether peers are far behind and still catching up. Meanwhile more of the log is retained (S12).

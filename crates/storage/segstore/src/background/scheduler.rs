@@ -28,7 +28,7 @@ impl Store {
     }
 
     pub(crate) fn work_unit(&self, work: &mut Work) -> Result<bool, StoreError> {
-        if self.bury(work)? || self.tidy_log()? || self.maintain_reserve()? {
+        if self.remove_obsolete_file(work)? || self.recycle_log()? || self.maintain_reserve()? {
             return Ok(true);
         }
         let segments = self.all_segments();
@@ -37,7 +37,8 @@ impl Store {
         let sizes: Vec<Unflushed> = segments.iter().map(Arc::as_ref).map(size).collect();
         let chosen = policy::flush(&sizes, &self.options).and_then(|at| segments.get(at));
         let piled_up = chosen.is_some_and(|segment| is_piled_up(segment));
-        self.leisure.hurry(piled_up || policy::owed(&sizes) > self.options.flush_total_bytes);
+        self.throttle
+            .set_urgent(piled_up || policy::backlog_bytes(&sizes) > self.options.flush_total_bytes);
         if let Some(segment) = chosen {
             // What is not flushed yet costs memory, and is bounded by `is_behind`; files cost every read.
             if piled_up && self.merge(work)? {
@@ -48,17 +49,17 @@ impl Store {
                 Ok(false) => self.flush(work, segment).map(|_| true),
                 done => done,
             };
-            return self.or_make_room(work, done);
+            return self.or_free_space(work, done);
         }
         let freed = match self.retire_damaged(work) {
             Ok(false) => self.retire(work),
             done => done,
         };
-        Ok(self.or_make_room(work, freed)? || self.merge(work)?)
+        Ok(self.or_free_space(work, freed)? || self.merge(work)?)
     }
 
     /// What was done; where there was no room for it, something is freed instead.
-    fn or_make_room(
+    fn or_free_space(
         &self,
         work: &mut Work,
         done: Result<bool, StoreError>,
@@ -66,7 +67,7 @@ impl Store {
         match done {
             Err(full) if full.is_full() => {
                 let news = self.note_low_on_space();
-                let freed = match self.make_room(work) {
+                let freed = match self.free_space(work) {
                     Err(full) if full.is_full() => false,
                     freed => freed?,
                 };
@@ -85,7 +86,7 @@ impl Store {
 
     /// Frees what can be freed without writing page files: what the merge under way has written so far, which a
     /// flush that is due would keep from ever going on, and log files that nobody needs.
-    fn make_room(&self, work: &mut Work) -> Result<bool, StoreError> {
+    fn free_space(&self, work: &mut Work) -> Result<bool, StoreError> {
         if let Some(job) = work.merge.take() {
             self.abandon(work, job)?;
             return Ok(true);
@@ -97,10 +98,10 @@ impl Store {
         Ok(freed || self.retire(work)?)
     }
 
-    fn bury(&self, work: &mut Work) -> Result<bool, StoreError> {
+    fn remove_obsolete_file(&self, work: &mut Work) -> Result<bool, StoreError> {
         let unused = |(_, file): &(Arc<Segment>, Arc<PageFile>)| Arc::strong_count(file) == 1;
-        let Some(at) = work.graveyard.iter().position(unused) else { return Ok(false) };
-        let (segment, file) = work.graveyard.swap_remove(at);
+        let Some(at) = work.obsolete_files.iter().position(unused) else { return Ok(false) };
+        let (segment, file) = work.obsolete_files.swap_remove(at);
         env::recipes::remove_all(&*self.disk, &segment.dir, &[file.name()])
             .map_err(|error| self.fatal(&error))?;
         Ok(true)

@@ -16,7 +16,7 @@ impl Store {
         (log_retain_bytes / 4 / log_file_bytes).clamp(2, 8) as usize
     }
 
-    pub(super) fn tidy_log(&self) -> Result<bool, StoreError> {
+    pub(super) fn recycle_log(&self) -> Result<bool, StoreError> {
         // Appends wait for this lock, so files are removed and zeroed outside of it.
         let (recycled, wanted) = {
             let mut log = lock(&self.log);
@@ -38,7 +38,7 @@ impl Store {
         let bytes = self.options.log_file_bytes;
         // A group's six nodes want one at the same moment, so no quorum hides what it costs commits.
         let write: env::recipes::Write<'_> =
-            &|file, at, zeros| self.leisure.write_durable(file, at, zeros);
+            &|file, at, zeros| self.throttle.write_durable(file, at, zeros);
         match log::ring::create(&*self.disk, &self.log_dir(), name, bytes, write) {
             Ok(file) => lock(&self.log).add_spare(file),
             // Other work may free a file.

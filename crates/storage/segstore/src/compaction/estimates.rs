@@ -81,7 +81,7 @@ pub(crate) fn by_merge(layers: Layers<'_>, low_water: Lsn) -> Vec<u64> {
         deletes.filter(wanted).cloned().collect::<Vec<_>>()
     };
     let above: Vec<RangeDelete> =
-        layers.uppers.iter().flat_map(|file| settled(file, Lsn::ZERO)).collect();
+        layers.delta_layers.iter().flat_map(|file| settled(file, Lsn::ZERO)).collect();
     let freed = |base: &Arc<PageFile>| {
         let news = above.iter().filter(|delete| delete.span.end > base.meta.high).cloned();
         let deletes: Vec<_> = news.chain(settled(base, Lsn::ZERO)).collect();

@@ -55,13 +55,13 @@ pub(crate) struct Sources {
 }
 
 impl Sources {
-    /// The files that the outputs replace. Uppers that a base merge has read stay until the base
+    /// The files that the outputs replace. Delta layers that a base merge has read stay until the base
     /// has taken in all their changes.
     pub(crate) fn replaced(&self) -> &[Arc<PageFile>] {
-        let uppers = Layers::of(&self.files).uppers.len();
+        let delta_layers = Layers::of(&self.files).delta_layers.len();
         match &self.what {
-            Merge::Uppers(range) => &self.files[range.clone()],
-            Merge::Base(range) => &self.files[uppers + range.start..uppers + range.end],
+            Merge::DeltaLayers(range) => &self.files[range.clone()],
+            Merge::Base(range) => &self.files[delta_layers + range.start..delta_layers + range.end],
         }
     }
 
@@ -72,8 +72,8 @@ impl Sources {
             (low, files.first().map_or(Lsn::ZERO, |file| file.meta.high))
         };
         match self.what {
-            Merge::Uppers(_) => ends(self.replaced()),
-            // Where there are no uppers, nothing has been written above the newest base file.
+            Merge::DeltaLayers(_) => ends(self.replaced()),
+            // Where there are no delta layers, nothing has been written above the newest base file.
             Merge::Base(_) => {
                 (Lsn::ZERO, self.files.iter().map(|file| file.meta.high).max().unwrap_or_default())
             }
@@ -92,7 +92,8 @@ impl Sources {
         let sum = |files: &[Arc<PageFile>]| {
             files.iter().fold((0, 0), |(a, b), file| (a + file.meta.bytes, b + file.meta.stored))
         };
-        let ((plain, stored), (above, above_stored)) = (sum(self.replaced()), sum(self.uppers()));
+        let ((plain, stored), (above, above_stored)) =
+            (sum(self.replaced()), sum(self.delta_layers()));
         let taken = u128::from(self.bytes().saturating_sub(plain));
         stored + (taken * u128::from(above_stored) / u128::from(above.max(1))) as u64
     }
@@ -100,21 +101,21 @@ impl Sources {
     /// Uncompressed bytes that are read, about.
     pub(crate) fn bytes(&self) -> u64 {
         let replaced: u64 = self.replaced().iter().map(|file| file.meta.bytes).sum();
-        if matches!(self.what, Merge::Uppers(_)) {
+        if matches!(self.what, Merge::DeltaLayers(_)) {
             return replaced;
         }
         let (from, until) = self.keys();
         let keys = from..until.unwrap_or(PageKey::MAX);
-        let uppers = Layers::of(&self.files).uppers.iter();
+        let delta_layers = Layers::of(&self.files).delta_layers.iter();
         let of = |file: &Arc<PageFile>| file.bytes_in(std::slice::from_ref(&keys)).unwrap_or(0);
-        replaced + uppers.map(of).sum::<u64>()
+        replaced + delta_layers.map(of).sum::<u64>()
     }
 
-    /// Uppers that are read, newest first.
-    fn uppers(&self) -> &[Arc<PageFile>] {
+    /// Delta layers that are read, newest first.
+    fn delta_layers(&self) -> &[Arc<PageFile>] {
         match &self.what {
-            Merge::Uppers(range) => &self.files[range.clone()],
-            Merge::Base(_) => Layers::of(&self.files).uppers,
+            Merge::DeltaLayers(range) => &self.files[range.clone()],
+            Merge::Base(_) => Layers::of(&self.files).delta_layers,
         }
     }
 
@@ -122,7 +123,9 @@ impl Sources {
     fn below(&self) -> Layers<'_> {
         let layers = Layers::of(&self.files);
         match &self.what {
-            Merge::Uppers(range) => Layers { uppers: &layers.uppers[range.end..], ..layers },
+            Merge::DeltaLayers(range) => {
+                Layers { delta_layers: &layers.delta_layers[range.end..], ..layers }
+            }
             Merge::Base(_) => Layers::default(),
         }
     }
@@ -137,8 +140,8 @@ pub(crate) struct MergeJob {
     pub(crate) sources: Sources,
     /// Of base files; the keys of one are below those of the next.
     base: Vec<Cursor>,
-    /// Of uppers, oldest first.
-    uppers: Vec<Cursor>,
+    /// Of delta layers, oldest first.
+    delta_layers: Vec<Cursor>,
     sweep: Sweep,
     /// Deletions that outputs carry.
     deletes: Vec<RangeDelete>,
@@ -171,14 +174,14 @@ impl MergeJob {
         patch: Option<Patch>,
     ) -> Result<MergeJob, Option<Patch>> {
         match MergeJob::open(&sources, patch.as_ref()) {
-            Ok((base, uppers, deletes, pages)) => {
+            Ok((base, delta_layers, deletes, pages)) => {
                 let bytes = sources.bytes();
                 let pieces = (bytes / piece.max(1)).max(1);
                 let kept = deletes.iter().filter(|delete| sources.keeps(delete, low_water));
                 Ok(MergeJob {
                     segment,
                     base,
-                    uppers,
+                    delta_layers,
                     deletes: kept.cloned().collect(),
                     sweep: Sweep::new(deletes),
                     patch: patch.map(|patch| (patch, pages)),
@@ -216,22 +219,22 @@ impl MergeJob {
             files.filter_map(|file| open(file).transpose()).collect::<Result<Vec<_>, _>>()
         };
         let base = match sources.what {
-            Merge::Uppers(_) => Vec::new(),
+            Merge::DeltaLayers(_) => Vec::new(),
             Merge::Base(_) => cursors(&mut sources.replaced().iter())?,
         };
-        let uppers = cursors(&mut sources.uppers().iter().rev())?;
+        let delta_layers = cursors(&mut sources.delta_layers().iter().rev())?;
         let pages = patch.and_then(|patch| patch.file.clone());
         let pages = pages.map(|file| Cursor::new(file, &PageKey::MIN)).transpose()?;
-        Ok((base, uppers, deletes, pages))
+        Ok((base, delta_layers, deletes, pages))
     }
 
     /// Whether it puts pages from peers in the place of damaged ones.
-    pub(crate) fn is_mend(&self) -> bool {
+    pub(crate) fn is_repair(&self) -> bool {
         self.patch.is_some()
     }
 
     fn bytes_read(&self) -> u64 {
-        self.base.iter().chain(&self.uppers).map(|cursor| cursor.bytes_read).sum()
+        self.base.iter().chain(&self.delta_layers).map(|cursor| cursor.bytes_read).sum()
     }
 
     /// Merges until about `bytes` more were read; true when all is written.
@@ -268,7 +271,7 @@ impl MergeJob {
         let (_, until) = self.sources.keys();
         let pages = self.patch.iter_mut().filter_map(|(_, pages)| pages.as_mut());
         let mut next: Option<PageKey> = None;
-        for cursor in self.base.iter_mut().chain(&mut self.uppers).chain(pages) {
+        for cursor in self.base.iter_mut().chain(&mut self.delta_layers).chain(pages) {
             let key = cursor.peek().map_err(|_| StepError::Input)?;
             next = [next, key].into_iter().flatten().min();
         }
@@ -281,15 +284,15 @@ impl MergeJob {
         for cursor in &mut self.base {
             cursor.take(key, &mut versions).map_err(|_| StepError::Input)?;
         }
-        // What the base has already is not taken from uppers again (S18).
+        // What the base has already is not taken from delta layers again (S18).
         let covered = Layers::of(&self.sources.files).covered(key);
         let mut above = Vec::new();
-        for cursor in &mut self.uppers {
+        for cursor in &mut self.delta_layers {
             cursor.take(key, &mut above).map_err(|_| StepError::Input)?;
         }
         versions.extend(above.into_iter().filter(|version| version.span.end > covered));
         let mut deletes = self.sweep.covering(key);
-        if matches!(self.sources.what, Merge::Uppers(_)) {
+        if matches!(self.sources.what, Merge::DeltaLayers(_)) {
             deletes.retain(|(end, _)| *end > covered);
         }
         if let Some((patch, pages)) = &mut self.patch {
@@ -375,7 +378,7 @@ impl Sources {
     /// Whether a deletion is still to be known by who reads the outputs.
     fn keeps(&self, delete: &RangeDelete, low_water: Lsn) -> bool {
         match self.what {
-            Merge::Uppers(_) => {
+            Merge::DeltaLayers(_) => {
                 let below = self.below();
                 delete.span.end > below.covered_everywhere()
                     && !(below.is_empty() && delete.span.end <= low_water)

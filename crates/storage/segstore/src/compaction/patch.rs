@@ -39,13 +39,13 @@ impl Patch {
 }
 
 /// A mend whose pages are here, waiting for its merge.
-pub(crate) struct Mended {
+pub(crate) struct PendingRepair {
     pub(crate) segment: Arc<Segment>,
     pub(crate) patch: Patch,
 }
 
 /// Damaged places of a segment's files, and the keys that they hide.
-pub(crate) fn survey(files: &[Arc<PageFile>]) -> (Places, Vec<Range<PageKey>>) {
+pub(crate) fn find_damage(files: &[Arc<PageFile>]) -> (Places, Vec<Range<PageKey>>) {
     let places = |file: &Arc<PageFile>| {
         let number = file.meta.number;
         file.damaged_places().into_iter().map(move |place| (number, place))

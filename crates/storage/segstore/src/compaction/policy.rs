@@ -14,16 +14,16 @@ use crate::pages::FileMeta;
 const FLUSHED_PER_FREED: u64 = 16;
 /// A range of the base is merged when a share of one in so many of its bytes is freed.
 const SHARE_FREED: u64 = 8;
-/// Uppers take at most a share of one in so many of the base's bytes before the base takes them in.
+/// Delta layers take at most a share of one in so many of the base's bytes before the base takes them in.
 const SHARE_ABOVE: u64 = 3;
-/// Merges of uppers write at most a share of one in so many of the base's bytes at once.
+/// Merges of delta layers write at most a share of one in so many of the base's bytes at once.
 const SHARE_AT_ONCE: u64 = 8;
 /// Base files that a segment has, about, once they are larger than the least.
 const PIECES: u64 = 16;
-/// Uppers of similar size that are merged together at least.
+/// Delta layers of similar size that are merged together at least.
 const RUN: usize = 4;
-/// Uppers above which the newest are merged whatever their sizes.
-pub(crate) const UPPERS_MAX: usize = 12;
+/// Delta layers above which the newest are merged whatever their sizes.
+pub(crate) const DELTA_LAYERS_MAX: usize = 12;
 /// A segment is not flushed for its size alone below so many bytes.
 const FLUSH_BYTES_MIN: u64 = 16 << 20;
 
@@ -49,14 +49,14 @@ impl Unflushed {
 
 /// Bytes that flushes would free now. What waits for a durable point or a missing part is not among them, as all
 /// is of a segment whose files are being copied: no flush of others makes that less.
-pub(crate) fn owed(segments: &[Unflushed]) -> u64 {
+pub(crate) fn backlog_bytes(segments: &[Unflushed]) -> u64 {
     segments.iter().filter(|s| s.is_worth_a_file()).map(|s| s.flushable).sum()
 }
 
 /// Which segment to flush: the largest that is due; else the one whose deletions free most, when they
 /// free enough.
 pub(crate) fn flush(segments: &[Unflushed], options: &Options) -> Option<usize> {
-    let total = owed(segments);
+    let total = backlog_bytes(segments);
     let due_at = |s: &Unflushed| match total >= options.flush_total_bytes {
         true => 1,
         // What is written at once is to be small beside what is there (S8).
@@ -75,9 +75,9 @@ pub(crate) fn flush(segments: &[Unflushed], options: &Options) -> Option<usize> 
 /// What to merge.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Merge {
-    /// These uppers into one.
-    Uppers(Range<usize>),
-    /// These base files with all that uppers have for their keys; none of none where there is no base yet.
+    /// These delta layers into one.
+    DeltaLayers(Range<usize>),
+    /// These base files with all that delta layers have for their keys; none of none where there is no base yet.
     Base(Range<usize>),
 }
 
@@ -86,31 +86,35 @@ pub(crate) fn piece(base_bytes: u64, least: u64) -> u64 {
     (base_bytes / PIECES).max(least)
 }
 
-/// How many of the newest uppers are not merged yet (S26). Versions above the low-water mark cannot be folded,
-/// so merging them would only copy them, unless reads meet too many files. An upper that some base file has
+/// How many of the newest delta layers are not merged yet (S26). Versions above the low-water mark cannot be folded,
+/// so merging them would only copy them, unless reads meet too many files. A delta layer that some base file has
 /// reached is always merged: the new base file will claim to reach as far.
-pub(crate) fn unsettled(uppers: &[FileMeta], base: &[FileMeta], low_water: Lsn) -> usize {
+pub(crate) fn unsettled(delta_layers: &[FileMeta], base: &[FileMeta], low_water: Lsn) -> usize {
     let reached = base.iter().map(|file| file.high).max().unwrap_or(Lsn::ZERO);
     let waits = |file: &&FileMeta| file.high > low_water && file.low >= reached;
-    if uppers.len() > 2 * UPPERS_MAX { 0 } else { uppers.iter().take_while(waits).count() }
+    if delta_layers.len() > 2 * DELTA_LAYERS_MAX {
+        0
+    } else {
+        delta_layers.iter().take_while(waits).count()
+    }
 }
 
 /// Which files to merge (`pages::layers`). `frees` are the bytes in each base file that deletions at or below the
 /// low-water mark cover, `least` is the size that base files have at least. `blocking` finds a base file that
-/// keeps the oldest upper from going, so that ranges without changes are not written again.
+/// keeps the oldest delta layer from going, so that ranges without changes are not written again.
 ///
 /// A range of the base is merged when that frees enough of it; the range that is furthest behind, when
-/// uppers take too much beside the base (so that all files stay below twice the live data, with what is being
-/// written); else the newest uppers of similar size (so that a read meets few files).
+/// delta layers take too much beside the base (so that all files stay below twice the live data, with what is being
+/// written); else the newest delta layers of similar size (so that a read meets few files).
 pub(crate) fn merge(
-    uppers: &[FileMeta],
+    delta_layers: &[FileMeta],
     base: &[FileMeta],
     frees: &[u64],
     least: u64,
     blocking: impl FnOnce() -> Option<usize>,
 ) -> Option<Merge> {
     let bytes = |files: &[FileMeta]| files.iter().map(|file| file.bytes).sum::<u64>();
-    let (above, below) = (bytes(uppers), bytes(base));
+    let (above, below) = (bytes(delta_layers), bytes(base));
     let whole = |first: usize| {
         // Small neighbours become one.
         let mut range = first..first + 1;
@@ -129,7 +133,7 @@ pub(crate) fn merge(
     if let Some((at, _)) = freed.max_by_key(|(_, (_, frees))| **frees) {
         return Some(whole(at));
     }
-    let newest = uppers.first()?;
+    let newest = delta_layers.first()?;
     if above.saturating_mul(SHARE_ABOVE) > below {
         if let Some(at) = blocking() {
             return Some(whole(at));
@@ -143,7 +147,7 @@ pub(crate) fn merge(
     }
     let mut count = 0;
     let mut sum = 0;
-    for file in uppers {
+    for file in delta_layers {
         if count > 0 && (file.bytes > sum || (sum + file.bytes) * SHARE_AT_ONCE > below) {
             break;
         }
@@ -151,9 +155,10 @@ pub(crate) fn merge(
         count += 1;
     }
     if count >= RUN {
-        return Some(Merge::Uppers(0..count));
+        return Some(Merge::DeltaLayers(0..count));
     }
-    (uppers.len() > UPPERS_MAX).then(|| Merge::Uppers(0..(uppers.len() - UPPERS_MAX + RUN)))
+    (delta_layers.len() > DELTA_LAYERS_MAX)
+        .then(|| Merge::DeltaLayers(0..(delta_layers.len() - DELTA_LAYERS_MAX + RUN)))
 }
 
 #[cfg(test)]
@@ -198,8 +203,8 @@ mod tests {
         assert!(due(49 << 20, 1 << 40) && !due(47 << 20, 1 << 40));
     }
 
-    /// Uppers of these bytes, newest first, above 500 of the log.
-    fn uppers(bytes: &[u64]) -> Vec<FileMeta> {
+    /// Delta layers of these bytes, newest first, above 500 of the log.
+    fn delta_layers(bytes: &[u64]) -> Vec<FileMeta> {
         let high = |at: usize| Lsn(500 + 10 * (bytes.len() - at) as u64);
         let file = |(at, bytes): (usize, &u64)| FileMeta {
             bytes: *bytes,
@@ -222,9 +227,11 @@ mod tests {
     }
 
     #[test]
-    fn uppers_above_the_low_water_mark_wait_unless_the_base_has_reached_them_or_they_are_many() {
-        let waiting =
-            |count, high, mark| unsettled(&uppers(&vec![1; count]), &base(&[(9, high)]), Lsn(mark));
+    fn delta_layers_above_the_low_water_mark_wait_unless_the_base_has_reached_them_or_they_are_many()
+     {
+        let waiting = |count, high, mark| {
+            unsettled(&delta_layers(&vec![1; count]), &base(&[(9, high)]), Lsn(mark))
+        };
         assert_eq!([waiting(3, 500, 0), waiting(3, 500, 519), waiting(3, 500, 530)], [3, 2, 0]);
         assert_eq!([waiting(3, 510, 0), waiting(3, 511, 0)], [2, 1]);
         assert_eq!([waiting(24, 500, 0), waiting(25, 500, 0)], [24, 0]);
@@ -232,8 +239,8 @@ mod tests {
 
     #[test]
     fn files_are_merged_for_what_is_freed_for_space_or_so_that_reads_meet_few() {
-        let (base_of, upper_of) =
-            (|range| Some(Merge::Base(range)), |range| Some(Merge::Uppers(range)));
+        let (base_of, deltas_of) =
+            (|range| Some(Merge::Base(range)), |range| Some(Merge::DeltaLayers(range)));
         let even = [(40, 500), (40, 490), (40, 480), (40, 500)];
         let small = [(40, 500), (4, 480), (3, 500), (2, 490), (40, 500)];
         for (above, below, frees, chosen) in [
@@ -252,16 +259,19 @@ mod tests {
             // Small neighbours become one.
             (&[54], &small, &[0; 5], base_of(1..4)),
             // Few files.
-            (&[1, 1, 1, 1], &even, &[0; 4], upper_of(0..4)),
+            (&[1, 1, 1, 1], &even, &[0; 4], deltas_of(0..4)),
             (&[1, 1, 1], &even, &[0; 4], None),
             (&[1, 2, 1, 1], &even, &[0; 4], None),
             (&[9, 9, 9, 9], &even, &[0; 4], None),
-            (&[1, 2, 4, 2, 4, 2, 4, 2, 4, 2, 4, 2, 4], &even, &[0; 4], upper_of(0..5)),
+            (&[1, 2, 4, 2, 4, 2, 4, 2, 4, 2, 4, 2, 4], &even, &[0; 4], deltas_of(0..5)),
         ] {
-            let chosen_now = merge(&uppers(above), &base(below), frees, 9, || None);
+            let chosen_now = merge(&delta_layers(above), &base(below), frees, 9, || None);
             assert_eq!(chosen_now, chosen, "{above:?} {below:?} {frees:?}");
         }
-        // Ranges that the oldest upper does not change stay behind.
-        assert_eq!(merge(&uppers(&[54]), &base(&even), &[0; 4], 9, || Some(3)), base_of(3..4));
+        // Ranges that the oldest delta layer does not change stay behind.
+        assert_eq!(
+            merge(&delta_layers(&[54]), &base(&even), &[0; 4], 9, || Some(3)),
+            base_of(3..4)
+        );
     }
 }

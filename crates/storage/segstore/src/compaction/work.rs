@@ -7,7 +7,7 @@ use types::{Lsn, SegmentId};
 
 use super::estimates::Estimates;
 use super::merge::MergeJob;
-use super::patch::{Mended, Patch};
+use super::patch::{Patch, PendingRepair};
 use super::policy::Merge;
 use crate::pages::{Layers, PageFile};
 use crate::segment::Segment;
@@ -17,10 +17,10 @@ use crate::segment::Segment;
 pub(crate) struct Work {
     pub(crate) merge: Option<MergeJob>,
     /// Mends whose pages are here and whose merge has not begun.
-    pub(crate) mended: VecDeque<Mended>,
+    pub(crate) repairs: VecDeque<PendingRepair>,
     /// Files no manifest names, to be removed once nobody reads them.
-    pub(crate) graveyard: Vec<(Arc<Segment>, Arc<PageFile>)>,
-    /// Uppers that are mostly long chains above the low-water mark, to be folded once it has passed them.
+    pub(crate) obsolete_files: Vec<(Arc<Segment>, Arc<PageFile>)>,
+    /// Delta layers that are mostly long chains above the low-water mark, to be folded once it has passed them.
     /// After a restart they wait for an ordinary merge.
     pub(crate) unfolded: Vec<Weak<PageFile>>,
     /// Where the last merge choice looked, so that segments take turns.
@@ -30,23 +30,23 @@ pub(crate) struct Work {
 }
 
 impl Work {
-    /// The oldest upper that would shrink if it were written again now.
+    /// The oldest delta layer that would shrink if it were written again now.
     pub(crate) fn fold_due(&self, files: &[Arc<PageFile>], low_water: Lsn) -> Option<Merge> {
         let is_unfolded = |file| self.unfolded.iter().any(|of| of.as_ptr() == Arc::as_ptr(file));
-        let mut uppers = Layers::of(files).uppers.iter();
-        let at = uppers.rposition(|file| file.meta.high <= low_water && is_unfolded(file))?;
-        Some(Merge::Uppers(at..at + 1))
+        let mut delta_layers = Layers::of(files).delta_layers.iter();
+        let at = delta_layers.rposition(|file| file.meta.high <= low_water && is_unfolded(file))?;
+        Some(Merge::DeltaLayers(at..at + 1))
     }
 
     /// Whether a mend of this segment is under way.
-    pub(crate) fn mends(&self, id: SegmentId) -> bool {
+    pub(crate) fn is_repairing(&self, id: SegmentId) -> bool {
         let merging = self.merge.as_ref().filter(|job| job.segment.id == id);
-        merging.is_some_and(|job| job.is_mend())
-            || self.mended.iter().any(|mended| mended.segment.id == id)
+        merging.is_some_and(|job| job.is_repair())
+            || self.repairs.iter().any(|repair| repair.segment.id == id)
     }
 
     /// Has a patch's file removed once nobody reads it.
     pub(crate) fn discard(&mut self, segment: &Arc<Segment>, patch: Patch) {
-        self.graveyard.extend(patch.file.map(|file| (Arc::clone(segment), file)));
+        self.obsolete_files.extend(patch.file.map(|file| (Arc::clone(segment), file)));
     }
 }

@@ -20,7 +20,7 @@ use crate::segment::manifest;
 use crate::segment::{Manifest, NewFiles, Segment};
 use crate::store::Store;
 use crate::store::space::Claim;
-use crate::throttle::Leisure;
+use crate::throttle::Throttle;
 
 /// Bytes asked for at once.
 const CHUNK: u64 = 1 << 20;
@@ -61,7 +61,7 @@ type Target = (Arc<dyn File>, Format);
 pub struct Install {
     segment: Arc<Segment>,
     _hold: Hold,
-    leisure: Arc<Leisure>,
+    throttle: Arc<Throttle>,
     claim: Claim,
     source: Manifest,
     /// The source's files under their numbers here, in the source's order: those still to come.
@@ -103,7 +103,7 @@ impl Install {
             let found = bytes.len();
             return Err(StoreError::Invalid(format!("received {found} bytes, expected {want}")));
         };
-        self.leisure.write(&**file, self.offset, bytes)?;
+        self.throttle.write(&**file, self.offset, bytes)?;
         self.claim.take(bytes.len() as u64);
         self.offset += bytes.len() as u64;
         if self.offset >= meta.stored {
@@ -194,7 +194,7 @@ impl Store {
         // removing a name twice is no error.
         self.sweep_dir(&segment)?;
         let needed = source.files.iter().fold(0, |sum: u64, file| sum.saturating_add(file.stored));
-        if !self.has_room(&segment, needed)? {
+        if !self.has_space(&segment, needed)? {
             let what = format!(
                 "not enough free space to copy segment {id} from a peer: {needed} bytes needed"
             );
@@ -214,7 +214,7 @@ impl Store {
         Ok(Install {
             _hold: Hold::on(&segment),
             segment,
-            leisure: Arc::clone(&self.leisure),
+            throttle: Arc::clone(&self.throttle),
             claim,
             source,
             targets,

@@ -82,7 +82,7 @@ pub(crate) fn replay(
         oldest,
         next_name,
         last: Vec::new(),
-        ledger: BTreeMap::new(),
+        inventory: BTreeMap::new(),
     };
     for life in oldest..=last_life {
         let Some(found) = lives.remove(&life) else {

@@ -4,7 +4,7 @@
 //! 1. a new life's header is durable before its first unit, and tells where the life before it ended
 //!    and which lives are still needed;
 //! 2. a file is recycled only after a durable header has said that its life is no longer needed, and
-//!    the new life's ledger is durable.
+//!    the new life's inventory is durable.
 
 use std::collections::BTreeMap;
 use std::io::IoSlice;
@@ -151,7 +151,7 @@ pub(crate) struct Log {
     oldest_durable: u64,
     /// What the next life begins with: the newest note of each segment, and the drops that the log had
     /// no room for.
-    ledger: BTreeMap<SegmentId, Bytes>,
+    inventory: BTreeMap<SegmentId, Bytes>,
 }
 
 /// What replay found, from which the appender goes on.
@@ -164,7 +164,7 @@ pub(crate) struct Tail {
     pub(crate) next_name: u64,
     /// What may have been written last: life, offset and bytes.
     pub(crate) last: Vec<(u64, u64, Vec<u8>)>,
-    pub(crate) ledger: BTreeMap<SegmentId, Bytes>,
+    pub(crate) inventory: BTreeMap<SegmentId, Bytes>,
 }
 
 impl Log {
@@ -204,7 +204,7 @@ impl Log {
                 let file = match make(file_bytes) {
                     // On a full disk a short life is enough to serve reads and to free the log.
                     Err(error) if error.kind == ErrorKind::Full => {
-                        make(short_bytes(&tail.ledger, file_bytes))?
+                        make(short_bytes(&tail.inventory, file_bytes))?
                     }
                     made => made?,
                 };
@@ -226,7 +226,7 @@ impl Log {
             write: tail.write,
             oldest_needed: tail.oldest.max(1),
             oldest_durable: tail.oldest.max(1),
-            ledger: tail.ledger,
+            inventory: tail.inventory,
         };
         let short = log.spare.pop_if(|file| file.bytes != file_bytes);
         let begun = match short {
@@ -299,28 +299,28 @@ impl Log {
     /// Remembers a note that there was no room for: the next life begins with it. A drop, too, has to be
     /// read after the older lives' notes of what was held.
     pub(crate) fn note_later(&mut self, entry: Entry) {
-        self.ledger.insert(entry.segment, entry.payload);
+        self.inventory.insert(entry.segment, entry.payload);
     }
 
     /// Whether a segment was dropped and the log had no room to say so yet.
     pub(crate) fn owes_notes(&self) -> bool {
-        self.ledger.values().any(Bytes::is_empty)
+        self.inventory.values().any(Bytes::is_empty)
     }
 
     /// Remembers what every later life is to begin with.
     fn take_notes(&mut self, entries: &[Entry]) {
-        for entry in entries.iter().filter(|entry| entry.kind == Kind::Ledger) {
+        for entry in entries.iter().filter(|entry| entry.kind == Kind::Inventory) {
             match entry.payload.is_empty() {
-                true => self.ledger.remove(&entry.segment),
-                false => self.ledger.insert(entry.segment, entry.payload.clone()),
+                true => self.inventory.remove(&entry.segment),
+                false => self.inventory.insert(entry.segment, entry.payload.clone()),
             };
         }
     }
 
-    /// Begins a new life with room for `needed` bytes of units besides the ledger, and writes that.
+    /// Begins a new life with room for `needed` bytes of units besides the inventory, and writes that.
     /// Returns the bytes of units written.
     pub(crate) fn roll(&mut self, needed: u64) -> Result<u64, LogError> {
-        let least = opening_bytes(&self.ledger) + needed;
+        let least = opening_bytes(&self.inventory) + needed;
         let bytes = least.max(self.file_bytes);
         let file = match self.spare.iter().position(|file| file.bytes >= bytes) {
             Some(index) => self.spare.remove(index),
@@ -337,12 +337,12 @@ impl Log {
 
     /// Begins a life in a small file, to make it durable which older ones may go.
     pub(crate) fn roll_short(&mut self) -> Result<(), LogError> {
-        let file = self.make(short_bytes(&self.ledger, self.file_bytes))?;
+        let file = self.make(short_bytes(&self.inventory, self.file_bytes))?;
         self.begin_life(file).map(drop)
     }
 
     fn begin_life(&mut self, file: LogFile) -> Result<u64, LogError> {
-        let ledger = notes(&self.ledger);
+        let inventory = notes(&self.inventory);
         let header = FileHeader {
             life: self.at.life + 1,
             previous_end: self.at.offset,
@@ -355,9 +355,9 @@ impl Log {
         self.at = Position { life: header.life, offset: FILE_HEADER };
         self.lives.insert(header.life, file.clone());
         self.active = file;
-        let written = if ledger.is_empty() { 0 } else { self.write_unit(&ledger)?.0 };
-        self.ledger.retain(|_, payload| !payload.is_empty());
-        // Only now may an older life go: it has the ledger too.
+        let written = if inventory.is_empty() { 0 } else { self.write_unit(&inventory)?.0 };
+        self.inventory.retain(|_, payload| !payload.is_empty());
+        // Only now may an older life go: it has the inventory too.
         self.oldest_durable = header.oldest;
         Ok(written)
     }
@@ -438,22 +438,22 @@ impl Log {
     }
 }
 
-fn notes(ledger: &BTreeMap<SegmentId, Bytes>) -> Vec<Entry> {
+fn notes(inventory: &BTreeMap<SegmentId, Bytes>) -> Vec<Entry> {
     let note = |(segment, payload): (&SegmentId, &Bytes)| Entry {
         segment: *segment,
-        kind: Kind::Ledger,
+        kind: Kind::Inventory,
         payload: payload.clone(),
     };
-    ledger.iter().map(note).collect()
+    inventory.iter().map(note).collect()
 }
 
 /// Bytes that every life begins with.
-fn opening_bytes(ledger: &BTreeMap<SegmentId, Bytes>) -> u64 {
-    FILE_HEADER + unit::unit_bytes(unit::entries_bytes(&notes(ledger)))
+fn opening_bytes(inventory: &BTreeMap<SegmentId, Bytes>) -> u64 {
+    FILE_HEADER + unit::unit_bytes(unit::entries_bytes(&notes(inventory)))
 }
 
-fn short_bytes(ledger: &BTreeMap<SegmentId, Bytes>, file_bytes: u64) -> u64 {
-    opening_bytes(ledger) + (file_bytes / SHORT_LIFE_SHARE).next_multiple_of(SECTOR)
+fn short_bytes(inventory: &BTreeMap<SegmentId, Bytes>, file_bytes: u64) -> u64 {
+    opening_bytes(inventory) + (file_bytes / SHORT_LIFE_SHARE).next_multiple_of(SECTOR)
 }
 
 /// What became of a file that left the ring.

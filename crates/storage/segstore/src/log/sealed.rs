@@ -15,7 +15,7 @@ use crate::keys::Keys;
 const OVERHEAD: usize = 1 + encryption::OVERHEAD;
 
 fn is_secret(entry: &Entry) -> bool {
-    !matches!(entry.kind, Kind::State | Kind::Ledger)
+    !matches!(entry.kind, Kind::State | Kind::Inventory)
 }
 
 fn context(segment: SegmentId) -> Vec<u8> {

@@ -49,7 +49,7 @@ impl Location {
 pub(crate) enum Kind {
     Batch = 1,
     State = 2,
-    Ledger = 3,
+    Inventory = 3,
     /// An entry of another kind, encrypted. Only found on disk: see [`super::sealed`].
     Sealed = 4,
 }
@@ -59,7 +59,7 @@ impl Kind {
         match number {
             1 => Ok(Kind::Batch),
             2 => Ok(Kind::State),
-            3 => Ok(Kind::Ledger),
+            3 => Ok(Kind::Inventory),
             4 => Ok(Kind::Sealed),
             _ => Err(Malformed("unknown log entry type")),
         }

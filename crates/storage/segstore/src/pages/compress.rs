@@ -1,6 +1,6 @@
 //! Compression of one block: a byte that names the method, the content's length, then the data.
 //!
-//! Uppers are short-lived and get LZ4. A base file's blocks get LZ4 where that leaves a quarter or less,
+//! Delta layers are short-lived and get LZ4. A base file's blocks get LZ4 where that leaves a quarter or less,
 //! and otherwise zstd, which is about four times slower and far better on text and B-trees.
 
 use std::cell::RefCell;

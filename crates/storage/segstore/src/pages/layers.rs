@@ -33,18 +33,18 @@ use crate::error::StoreError;
 /// A segment's files, or those below some of them.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Layers<'a> {
-    pub(crate) uppers: &'a [Arc<PageFile>],
+    pub(crate) delta_layers: &'a [Arc<PageFile>],
     pub(crate) base: &'a [Arc<PageFile>],
 }
 
 impl<'a> Layers<'a> {
     pub(crate) fn of(files: &'a [Arc<PageFile>]) -> Layers<'a> {
-        let (uppers, base) = files.split_at(files.partition_point(|f| f.meta.from.is_none()));
-        Layers { uppers, base }
+        let (delta_layers, base) = files.split_at(files.partition_point(|f| f.meta.from.is_none()));
+        Layers { delta_layers, base }
     }
 
     pub(crate) fn is_empty(&self) -> bool {
-        self.uppers.is_empty() && self.base.is_empty()
+        self.delta_layers.is_empty() && self.base.is_empty()
     }
 
     /// The base file that a key belongs to.
@@ -59,19 +59,19 @@ impl<'a> Layers<'a> {
         self.under(key).map_or(Lsn::ZERO, |base| base.meta.high)
     }
 
-    /// Up to where every base file has everything: what uppers have at or below it is needed no more.
+    /// Up to where every base file has everything: what delta layers have at or below it is needed no more.
     pub(crate) fn covered_everywhere(&self) -> Lsn {
         self.base.iter().map(|file| file.meta.high).min().unwrap_or(Lsn::ZERO)
     }
 
-    /// The base file furthest behind of those that have yet to take in changes of this upper.
-    pub(crate) fn first_behind(&self, upper: &Arc<PageFile>) -> Option<usize> {
+    /// The base file furthest behind of those that have yet to take in changes of this delta layer.
+    pub(crate) fn first_behind(&self, delta_layer: &Arc<PageFile>) -> Option<usize> {
         let mut behind: Vec<usize> = (0..self.base.len()).collect();
-        behind.retain(|at| self.base[*at].meta.high < upper.meta.high);
+        behind.retain(|at| self.base[*at].meta.high < delta_layer.meta.high);
         behind.sort_by_key(|at| self.base[*at].meta.high);
         let from = |at: usize| self.base.get(at).and_then(|file| file.meta.from);
         // What cannot be read may hold anything.
-        let changed = |at: &usize| changes(upper, from(*at), from(at + 1)).unwrap_or(true);
+        let changed = |at: &usize| changes(delta_layer, from(*at), from(at + 1)).unwrap_or(true);
         behind.into_iter().find(changed)
     }
 
@@ -87,7 +87,7 @@ impl<'a> Layers<'a> {
     ) -> Result<(), StoreError> {
         let base = self.under(key);
         let covered = base.map_or(Lsn::ZERO, |base| base.meta.high);
-        let above = self.uppers.iter().take_while(|file| file.meta.high > covered);
+        let above = self.delta_layers.iter().take_while(|file| file.meta.high > covered);
         let above = above.map(|file| (file, covered));
         for (file, after) in above.chain(base.map(|base| (base, Lsn::ZERO))) {
             if found.is_done() || enough(found) {
@@ -101,14 +101,14 @@ impl<'a> Layers<'a> {
         Ok(())
     }
 
-    /// The uppers, and of the base what a range of keys concerns.
+    /// The delta layers, and of the base what a range of keys concerns.
     pub(crate) fn in_range(&self, from: &PageKey, to: &PageKey) -> Vec<Arc<PageFile>> {
         let begins =
             |file: &Arc<PageFile>, key: &PageKey| file.meta.from.is_some_and(|f| f <= *key);
         let first = self.base.partition_point(|file| begins(file, from)).saturating_sub(1);
         let last = self.base.partition_point(|file| file.meta.from.is_some_and(|f| f < *to));
         let base = self.base.get(first..last.max(first)).unwrap_or_default();
-        self.uppers.iter().chain(base).cloned().collect()
+        self.delta_layers.iter().chain(base).cloned().collect()
     }
 }
 
@@ -124,12 +124,12 @@ fn changes(
     Ok(deletes || Cursor::new(Arc::clone(file), &from)?.peek()?.is_some_and(is_before_end))
 }
 
-/// Whether what is said of files fits together: uppers that follow each other, a base that begins at the
+/// Whether what is said of files fits together: delta layers that follow each other, a base that begins at the
 /// least key and ascends, nothing beyond what is flushed. The number of one that does not, otherwise.
 pub(crate) fn check(files: &[FileMeta], flushed: Lsn) -> Result<(), u64> {
-    let (uppers, base) = files.split_at(files.partition_point(|file| file.from.is_none()));
+    let (delta_layers, base) = files.split_at(files.partition_point(|file| file.from.is_none()));
     let mut above = flushed;
-    for file in uppers {
+    for file in delta_layers {
         if file.high > above || file.low > file.high {
             return Err(file.number);
         }

@@ -27,7 +27,7 @@ pub(crate) struct FileMeta {
     pub(crate) images: u64,
     pub(crate) deltas: u64,
     pub(crate) deletes: u64,
-    /// Of a base file, the key at which its range begins; none in an upper (`layers`).
+    /// Of a base file, the key at which its range begins; none in a delta layer (`layers`).
     pub(crate) from: Option<PageKey>,
 }
 

@@ -37,6 +37,6 @@ pub(crate) fn not_downloaded() -> StoreError {
     StoreError::Invalid(NOT_DOWNLOADED.to_owned())
 }
 
-pub(crate) fn put(span: Span, bytes: &Bytes) -> Version {
+pub(crate) fn put_version(span: Span, bytes: &Bytes) -> Version {
     Version { span, number: 0, epoch: Epoch(0), what: What::Put(bytes.clone()) }
 }

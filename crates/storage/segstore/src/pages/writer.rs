@@ -15,14 +15,14 @@ use super::file::PageFile;
 use super::format::{Format, plain_length};
 use super::meta::{FileMeta, file_name};
 use super::version::{RangeDelete, Version, What};
-use crate::throttle::Leisure;
+use crate::throttle::Throttle;
 
 const BUFFER: usize = 1 << 20;
 
 /// Writes one page file.
 pub(crate) struct PageWriter {
     disk: Arc<dyn Disk>,
-    leisure: Arc<Leisure>,
+    throttle: Arc<Throttle>,
     path: PathBuf,
     file: Arc<dyn File>,
     format: Format,
@@ -46,7 +46,7 @@ pub(crate) struct PageWriter {
 impl PageWriter {
     /// Begins a file that will hold versions with ends in `(low, high]`.
     pub(crate) fn create(
-        (disk, leisure): (Arc<dyn Disk>, Arc<Leisure>),
+        (disk, throttle): (Arc<dyn Disk>, Arc<Throttle>),
         dir: &Path,
         number: u64,
         format: Format,
@@ -67,7 +67,7 @@ impl PageWriter {
         };
         Ok(PageWriter {
             disk,
-            leisure,
+            throttle,
             path,
             file,
             format,
@@ -149,7 +149,7 @@ impl PageWriter {
     }
 
     fn drain(&mut self) -> Result<(), DiskError> {
-        self.leisure.write(&*self.file, self.written, &self.buffer)?;
+        self.throttle.write(&*self.file, self.written, &self.buffer)?;
         self.written += self.buffer.len() as u64;
         self.buffer.clear();
         Ok(())

@@ -8,7 +8,7 @@ use types::{PageKey, SegmentId};
 
 use crate::error::StoreError;
 use crate::pages::PageFile;
-use crate::pages::stub::{IMAGE_RECORD, NOT_DOWNLOADED, not_downloaded, put, stub};
+use crate::pages::stub::{IMAGE_RECORD, NOT_DOWNLOADED, not_downloaded, put_version, stub};
 use crate::pages::version::Found;
 use crate::store::Store;
 
@@ -27,7 +27,7 @@ impl Store {
         let cached = self.images.find(id, key);
         let pages = cached.as_ref().and_then(|cached| cached.pages.get()).ok_or(error)?;
         let at = pages.binary_search_by_key(key, |(key, _)| *key).ok();
-        let page = at.and_then(|at| pages.get(at)).map(|(_, page)| put(IMAGE_RECORD, page));
+        let page = at.and_then(|at| pages.get(at)).map(|(_, page)| put_version(IMAGE_RECORD, page));
         found.walk(&*self.engine, key, page.into_iter(), None);
         Ok(())
     }

@@ -36,7 +36,7 @@ impl Store {
         bytes_max: usize,
     ) -> Result<ScanPage, StoreError> {
         let segment = self.segment(id)?;
-        let mut keys = Keys::new(self, &segment, from, *to, read_point)?;
+        let mut keys = ScanKeys::new(self, &segment, from, *to, read_point)?;
         let mut out: Vec<(PageKey, Lsn, Bytes)> = Vec::new();
         let mut bytes = 0;
         loop {
@@ -66,21 +66,21 @@ impl Store {
 
 /// Keys that may exist in a range, ascending, from memory and all files as they were at one moment: a
 /// flush meanwhile moves pages from the one to the other.
-struct Keys {
+struct ScanKeys {
     cursors: Vec<Cursor>,
     /// Descending, to take from the end.
     memory: Vec<PageKey>,
     to: PageKey,
 }
 
-impl Keys {
+impl ScanKeys {
     fn new(
         store: &Store,
         segment: &Segment,
         from: &PageKey,
         to: PageKey,
         read_point: Lsn,
-    ) -> Result<Keys, StoreError> {
+    ) -> Result<ScanKeys, StoreError> {
         let (files, mut memory) = {
             let index = segment.read();
             index.check_horizon(read_point)?;
@@ -93,7 +93,7 @@ impl Keys {
             files.into_iter().filter(|file| file.meta.low < read_point && !file.meta.is_stub());
         let cursors = wanted.map(|file| Cursor::new(file, from));
         let cursors = cursors.collect::<Result<Vec<_>, _>>()?;
-        Ok(Keys { cursors, memory, to })
+        Ok(ScanKeys { cursors, memory, to })
     }
 
     fn next(&mut self) -> Result<Option<PageKey>, StoreError> {

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use types::SegmentId;
 
 use crate::store::Store;
-use crate::store::counters::Place;
+use crate::store::counters::DamagedPlace;
 use crate::sync::lock;
 
 /// A segment with damage.
@@ -44,11 +44,12 @@ impl Store {
         let mut segments = BTreeMap::new();
         for segment in self.all_segments() {
             let index = segment.read();
-            let mut places: BTreeSet<Place> = index.lost.iter().map(|_| Place::Lost).collect();
+            let mut places: BTreeSet<DamagedPlace> =
+                index.lost.iter().map(|_| DamagedPlace::Lost).collect();
             for file in index.files.iter() {
                 let number = file.meta.number;
                 let blocks = file.damaged_places().into_iter();
-                places.extend(blocks.map(|offset| Place::Block { file: number, offset }));
+                places.extend(blocks.map(|offset| DamagedPlace::Block { file: number, offset }));
             }
             if let Some(why) = index.damage() {
                 let (lost, count) = (index.lost.is_some(), places.len() as u64);

@@ -13,7 +13,7 @@ use bytes::Bytes;
 use types::{Epoch, Lsn, PageKey, SegmentId, Span};
 
 use crate::background::backlog::is_piled_up;
-use crate::compaction::patch::{Mended, Patch, Places, survey};
+use crate::compaction::patch::{Patch, PendingRepair, Places, find_damage};
 use crate::error::StoreError;
 use crate::pages::PageWriter;
 use crate::pages::stub::{not_downloaded, stub};
@@ -95,7 +95,7 @@ impl Store {
     /// No such segment, or poisoned.
     pub fn begin_mend(&self, segment: SegmentId) -> Result<Option<Mend>, StoreError> {
         self.check()?;
-        self.plan_mend(segment)
+        self.plan_repair(segment)
     }
 
     /// Has background work put the pages in place. If more was found damaged meanwhile, nothing comes
@@ -105,7 +105,7 @@ impl Store {
     /// When pages are still wanted, or poisoned.
     pub fn finish_mend(&self, mend: Mend) -> Result<(), StoreError> {
         self.check()?;
-        self.end_mend(mend)
+        self.end_repair(mend)
     }
 
     /// Gives a mend up.
@@ -114,16 +114,16 @@ impl Store {
     /// Poisoned.
     pub fn abandon_mend(&self, mend: Mend) -> Result<(), StoreError> {
         self.check()?;
-        self.drop_mend(mend)
+        self.drop_repair(mend)
     }
 
-    pub(crate) fn plan_mend(&self, id: SegmentId) -> Result<Option<Mend>, StoreError> {
+    pub(crate) fn plan_repair(&self, id: SegmentId) -> Result<Option<Mend>, StoreError> {
         let mut work = self.work();
         let segment = self.segment(id)?;
-        if work.mends(id) {
+        if work.is_repairing(id) {
             return Ok(None);
         }
-        let to_mend = {
+        let to_repair = {
             let index = segment.read();
             let damaged = index.files.iter().any(|file| file.damage().is_some());
             // A mend merges all files, and a stub has no pages.
@@ -132,7 +132,7 @@ impl Store {
             }
             damaged && index.lost.is_none() && !index.is_replaced()
         };
-        if !to_mend {
+        if !to_repair {
             return Ok(None);
         }
         self.abandon_merge(&mut work, id)?;
@@ -145,13 +145,13 @@ impl Store {
             let index = segment.read();
             (Arc::clone(&index.files), index.flushed)
         };
-        let (places, holes) = survey(&files);
+        let (places, holes) = find_damage(&files);
         let writer = self.writer(&segment, (Lsn::ZERO, read_point))?;
         let wanted = holes.iter().cloned().collect();
         Ok(Some(Mend { segment, places, holes, read_point, wanted, writer: Some(writer) }))
     }
 
-    pub(crate) fn end_mend(&self, mend: Mend) -> Result<(), StoreError> {
+    pub(crate) fn end_repair(&self, mend: Mend) -> Result<(), StoreError> {
         let Mend { segment, places, holes, read_point, wanted, writer } = mend;
         if let Some(range) = wanted.front() {
             let from = range.start;
@@ -166,11 +166,11 @@ impl Store {
             _ => return Ok(()),
         };
         let patch = Patch { places, holes, read_point, file };
-        work.mended.push_back(Mended { segment, patch });
+        work.repairs.push_back(PendingRepair { segment, patch });
         Ok(())
     }
 
-    pub(crate) fn drop_mend(&self, mend: Mend) -> Result<(), StoreError> {
+    pub(crate) fn drop_repair(&self, mend: Mend) -> Result<(), StoreError> {
         // Held to the end: another segment of its name would give its files the same names.
         let _work = self.work();
         match mend.writer {

@@ -100,7 +100,7 @@ impl Store {
         }
         // A quiet group may never have heard of this durable point.
         parent.write().advance_under(point.epoch, point.at, Lsn::ZERO, point.watermark);
-        self.leisure.hurry(true);
+        self.throttle.set_urgent(true);
         self.flush(&mut work, parent)?;
         let (files, flushed, horizon) = {
             let index = parent.read();

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use types::{Lsn, PageKey, SegmentId, Span};
 
 use crate::error::StoreError;
-use crate::pages::stub::{IMAGE_RECORD, STUB, put, stub};
+use crate::pages::stub::{IMAGE_RECORD, STUB, put_version, stub};
 use crate::pages::{Cursor, PageFile};
 use crate::segment::{NewFiles, Segment};
 use crate::store::Store;
@@ -120,7 +120,7 @@ impl Store {
             stub(&index.files).filter(|_| !index.is_replaced()).cloned()
         };
         let Some(old) = old else { return Ok(false) };
-        if !self.has_room(&segment, self.options.flush_bytes)? {
+        if !self.has_space(&segment, self.options.flush_bytes)? {
             return Err(StoreError::Full(format!(
                 "not enough free space to download segment {id}"
             )));
@@ -168,7 +168,7 @@ impl Store {
         match self.write_stub(segment, remaining) {
             Ok(stub) => new.extend(stub),
             Err(error) => {
-                work.graveyard.extend(new.into_iter().map(|file| (Arc::clone(segment), file)));
+                work.obsolete_files.extend(new.into_iter().map(|file| (Arc::clone(segment), file)));
                 return Err(error);
             }
         }
@@ -196,7 +196,7 @@ impl Store {
         let mut writer = self.writer(segment, (Lsn::ZERO, span.end))?;
         writer.base_from(from);
         for (key, bytes) in entries {
-            if let Err(error) = writer.push(key, &put(span, bytes)) {
+            if let Err(error) = writer.push(key, &put_version(span, bytes)) {
                 return Err(self.give_up(writer, &error));
             }
         }

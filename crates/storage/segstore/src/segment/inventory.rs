@@ -14,7 +14,7 @@ use crate::log::{Entry, Kind, Position};
 
 /// What is noted of one segment.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) struct Noted {
+pub(crate) struct InventoryRecord {
     /// Where in the log it was added: tells one use of its name from another.
     pub(crate) origin: Position,
     /// Its manifest's generation, or an earlier one.
@@ -23,10 +23,10 @@ pub(crate) struct Noted {
     pub(crate) spec: SegmentSpec,
 }
 
-impl Noted {
-    pub(crate) fn of(manifest: &Manifest) -> Noted {
+impl InventoryRecord {
+    pub(crate) fn of(manifest: &Manifest) -> InventoryRecord {
         let Manifest { origin, generation, spec, .. } = manifest;
-        Noted { origin: *origin, generation: *generation, spec: spec.clone() }
+        InventoryRecord { origin: *origin, generation: *generation, spec: spec.clone() }
     }
 
     /// As an entry of the log.
@@ -35,10 +35,13 @@ impl Noted {
         put_position(&mut payload, self.origin);
         put_varint(&mut payload, self.generation);
         put_spec(&mut payload, &self.spec);
-        Entry { segment: self.spec.segment, kind: Kind::Ledger, payload: payload.into() }
+        Entry { segment: self.spec.segment, kind: Kind::Inventory, payload: payload.into() }
     }
 
-    pub(crate) fn decode(segment: SegmentId, payload: &Bytes) -> Result<Noted, Malformed> {
+    pub(crate) fn decode(
+        segment: SegmentId,
+        payload: &Bytes,
+    ) -> Result<InventoryRecord, Malformed> {
         let mut reader = Reader::new(payload);
         let origin = get_position(&mut reader)?;
         let generation = reader.varint()?;
@@ -46,7 +49,7 @@ impl Noted {
         if spec.segment != segment || !reader.is_done() {
             return Err(Malformed("log entry belongs to another segment"));
         }
-        Ok(Noted { origin, generation, spec })
+        Ok(InventoryRecord { origin, generation, spec })
     }
 
     /// Whether a directory with this manifest is the one last noted, or a newer one: a crash may come
@@ -58,5 +61,5 @@ impl Noted {
 
 /// The entry that says that a segment is held no more.
 pub(crate) fn dropped(segment: SegmentId) -> Entry {
-    Entry { segment, kind: Kind::Ledger, payload: Bytes::new() }
+    Entry { segment, kind: Kind::Inventory, payload: Bytes::new() }
 }

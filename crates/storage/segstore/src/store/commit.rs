@@ -8,7 +8,7 @@ use crate::compaction::Work;
 use crate::error::StoreError;
 use crate::log::Entry;
 use crate::pages::PageFile;
-use crate::segment::inventory::Noted;
+use crate::segment::inventory::InventoryRecord;
 use crate::segment::{Manifest, NewFiles, Segment};
 use crate::sync::lock;
 
@@ -22,7 +22,7 @@ impl Store {
         edit: impl FnOnce(&mut Manifest),
     ) -> Result<Vec<Arc<PageFile>>, StoreError> {
         let gone = segment.commit(&*self.disk, change, edit).map_err(|e| self.replaced(&e))?;
-        let noted = Noted::of(&segment.manifest()); // its lock is not held while the log is written
+        let noted = InventoryRecord::of(&segment.manifest()); // its lock is not held while the log is written
         self.note_soon(noted.entry())?;
         Ok(gone)
     }
@@ -57,11 +57,11 @@ impl Store {
         let gone = match self.save(segment, Some(change), |_| {}) {
             Ok(gone) => gone,
             Err(error) => {
-                work.graveyard.extend(new.into_iter().map(|file| (Arc::clone(segment), file)));
+                work.obsolete_files.extend(new.into_iter().map(|file| (Arc::clone(segment), file)));
                 return Err(error);
             }
         };
-        work.graveyard.extend(gone.into_iter().map(|file| (Arc::clone(segment), file)));
+        work.obsolete_files.extend(gone.into_iter().map(|file| (Arc::clone(segment), file)));
         Ok(())
     }
 }

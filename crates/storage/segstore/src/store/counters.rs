@@ -23,15 +23,15 @@ pub(crate) struct Counters {
 
 /// A damaged place, by which it is counted.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub(crate) enum Place {
+pub(crate) enum DamagedPlace {
     Lost,
     Block { file: u64, offset: u64 },
 }
 
 /// Places counted as found and not yet as mended.
 #[derive(Default)]
-pub(crate) struct Known {
-    pub(crate) segments: BTreeMap<SegmentId, BTreeSet<Place>>,
+pub(crate) struct KnownDamage {
+    pub(crate) segments: BTreeMap<SegmentId, BTreeSet<DamagedPlace>>,
     pub(crate) lives: BTreeSet<u64>,
 }
 

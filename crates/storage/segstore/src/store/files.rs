@@ -31,7 +31,7 @@ impl Store {
         let salt = self.identity.incarnation.0 as u64;
         let binding = Binding { segment: segment.id, birth: salt.rotate_left(32) ^ number };
         let bytes = self.options.block_bytes;
-        let disk = (Arc::clone(&self.disk), Arc::clone(&self.leisure));
+        let disk = (Arc::clone(&self.disk), Arc::clone(&self.throttle));
         PageWriter::create(disk, &segment.dir, number, self.keys.new_format(binding)?, range, bytes)
     }
 
@@ -46,7 +46,7 @@ impl Store {
     pub(crate) fn abandon(&self, work: &mut Work, job: MergeJob) -> Result<(), StoreError> {
         let segment = Arc::clone(&job.segment);
         let (files, patch) = job.abandon().map_err(|error| self.fatal(&error))?;
-        work.graveyard.extend(files.into_iter().map(|file| (Arc::clone(&segment), file)));
+        work.obsolete_files.extend(files.into_iter().map(|file| (Arc::clone(&segment), file)));
         patch.into_iter().for_each(|patch| work.discard(&segment, patch));
         Ok(())
     }
@@ -60,11 +60,11 @@ impl Store {
     }
 
     /// Whether there is room for so many bytes of page files that can wait: a copy's, or a repair's.
-    pub(crate) fn has_room(&self, segment: &Segment, needed: u64) -> Result<bool, StoreError> {
-        self.has_room_beside(self.options.reserve_bytes, segment, needed)
+    pub(crate) fn has_space(&self, segment: &Segment, needed: u64) -> Result<bool, StoreError> {
+        self.has_space_beside(self.options.reserve_bytes, segment, needed)
     }
 
-    pub(crate) fn has_room_beside(
+    pub(crate) fn has_space_beside(
         &self,
         reserve: u64,
         segment: &Segment,

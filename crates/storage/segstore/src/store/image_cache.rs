@@ -16,7 +16,7 @@ const CACHED_OBJECTS: usize = 32;
 pub(crate) type Pages = Vec<(PageKey, Bytes)>;
 
 /// One object in the cache.
-pub(crate) struct Cached {
+pub(crate) struct CachedObject {
     pub(crate) segment: SegmentId,
     pub(crate) keys: Range<PageKey>,
     /// Held while it is fetched, so that other readers wait instead of fetching it, too.
@@ -26,10 +26,10 @@ pub(crate) struct Cached {
 
 /// The objects that reads used last, the latest at the back.
 #[derive(Default)]
-pub(crate) struct Cache(pub(crate) Mutex<VecDeque<Arc<Cached>>>);
+pub(crate) struct ImageCache(pub(crate) Mutex<VecDeque<Arc<CachedObject>>>);
 
-impl Cache {
-    pub(crate) fn find(&self, segment: SegmentId, key: &PageKey) -> Option<Arc<Cached>> {
+impl ImageCache {
+    pub(crate) fn find(&self, segment: SegmentId, key: &PageKey) -> Option<Arc<CachedObject>> {
         let mut all = lock(&self.0);
         let at = all.iter().rposition(|of| of.segment == segment && of.keys.contains(key))?;
         let found = all.remove(at)?;
@@ -37,7 +37,11 @@ impl Cache {
         Some(found)
     }
 
-    pub(crate) fn find_or_add(&self, segment: SegmentId, keys: Range<PageKey>) -> Arc<Cached> {
+    pub(crate) fn find_or_add(
+        &self,
+        segment: SegmentId,
+        keys: Range<PageKey>,
+    ) -> Arc<CachedObject> {
         let mut all = lock(&self.0);
         if let Some(found) = all.iter().find(|of| of.segment == segment && of.keys == keys) {
             return Arc::clone(found);
@@ -46,7 +50,7 @@ impl Cache {
             all.pop_front();
         }
         let (fetching, pages) = Default::default();
-        let new = Arc::new(Cached { segment, keys, fetching, pages });
+        let new = Arc::new(CachedObject { segment, keys, fetching, pages });
         all.push_back(Arc::clone(&new));
         new
     }

@@ -10,7 +10,7 @@ use env::{Disk, recipes};
 use types::Engine;
 
 use super::counters::Counters;
-use super::image_cache::Cache;
+use super::image_cache::ImageCache;
 use super::recover;
 use super::reserve;
 use super::results::RestoredSegment;
@@ -21,7 +21,7 @@ use crate::identity::Identity;
 use crate::keys::Keys;
 use crate::log::Log;
 use crate::options::Options;
-use crate::segment::inventory::Noted;
+use crate::segment::inventory::InventoryRecord;
 
 impl Store {
     /// Creates an empty store in `dir`, which may not hold one.
@@ -119,8 +119,8 @@ impl Store {
             // life nothing tells of it any more.
             if told.damage.is_some() {
                 segment.commit(&*disk, None, |_| {})?;
-                let noted = Noted::of(&segment.manifest()).entry();
-                replayed.tail.ledger.insert(id, noted.payload);
+                let noted = InventoryRecord::of(&segment.manifest()).entry();
+                replayed.tail.inventory.insert(id, noted.payload);
             }
             segments.insert(id, Arc::new(segment));
             restored.push(told);
@@ -142,9 +142,9 @@ impl Store {
             work: Mutex::default(),
             next: Mutex::default(),
             counters: Counters::default(),
-            leisure: Arc::default(),
+            throttle: Arc::default(),
             claims: Claims::default(),
-            images: Cache::default(),
+            images: ImageCache::default(),
             reserve: Reserve::default(),
             copied_until: AtomicU64::new(0),
             has_lagging_peers: AtomicBool::new(false),

@@ -19,12 +19,12 @@ use crate::log::sealed;
 use crate::log::{Entry, Kind, Location, Position};
 use crate::pages::PageFile;
 use crate::segment::handle::{dir_name, from_dir_name};
-use crate::segment::inventory::Noted;
+use crate::segment::inventory::InventoryRecord;
 use crate::segment::manifest;
 use crate::segment::{Manifest, Segment};
 
 /// One segment while the store opens.
-pub(crate) struct Opening {
+pub(crate) struct RecoveringSegment {
     id: SegmentId,
     dir: std::path::PathBuf,
     index: Index,
@@ -70,7 +70,7 @@ pub(crate) fn load_segments(
     disk: &dyn Disk,
     dir: &Path,
     keys: &Keys,
-) -> Result<BTreeMap<SegmentId, Opening>, StoreError> {
+) -> Result<BTreeMap<SegmentId, RecoveringSegment>, StoreError> {
     let mut found = BTreeMap::new();
     for name in disk.list(dir)? {
         let Some(id) = from_dir_name(&name) else { continue };
@@ -99,11 +99,16 @@ pub(crate) fn load_segments(
     Ok(found)
 }
 
-fn opening(id: SegmentId, dir: &Path, manifest: Manifest, files: Vec<Arc<PageFile>>) -> Opening {
+fn opening(
+    id: SegmentId,
+    dir: &Path,
+    manifest: Manifest,
+    files: Vec<Arc<PageFile>>,
+) -> RecoveringSegment {
     let mut index = Index::new(manifest.state.clone(), manifest.flushed, manifest.horizon, files);
     index.state_at = manifest.state_at;
     index.applied = manifest.covered;
-    Opening { id, dir: dir.to_owned(), index, manifest, held: Vec::new(), damage: None }
+    RecoveringSegment { id, dir: dir.to_owned(), index, manifest, held: Vec::new(), damage: None }
 }
 
 fn load_segment(
@@ -112,7 +117,7 @@ fn load_segment(
     dir: &Path,
     mut manifest: Manifest,
     keys: &Keys,
-) -> Result<Opening, StoreError> {
+) -> Result<RecoveringSegment, StoreError> {
     let mut files = Vec::new();
     let mut damage = None;
     for meta in &manifest.files {
@@ -159,7 +164,7 @@ pub(crate) fn replay_log(
     dir: &Path,
     seg_dir: &Path,
     (incarnation, keys): (Incarnation, &Keys),
-    segments: &mut BTreeMap<SegmentId, Opening>,
+    segments: &mut BTreeMap<SegmentId, RecoveringSegment>,
 ) -> Result<Replayed, StoreError> {
     let mut malformed: Vec<(SegmentId, String)> = Vec::new();
     let (mut notes, mut locked) = (BTreeMap::new(), None);
@@ -167,14 +172,14 @@ pub(crate) fn replay_log(
         let id = entry.segment;
         let Some(entry) = sealed::open(keys, entry) else {
             // What a dropped segment left in the log outlasts its key.
-            let needs = |opening: &Opening| {
+            let needs = |opening: &RecoveringSegment| {
                 opening.damage.is_none() && location.position() > opening.manifest.origin
             };
             locked = locked.or(segments.get(&id).is_some_and(needs).then_some(id.volume));
             return;
         };
         let taken = match (entry.kind, segments.get_mut(&entry.segment)) {
-            (Kind::Ledger, _) => take_note(&mut notes, &entry, location),
+            (Kind::Inventory, _) => take_note(&mut notes, &entry, location),
             (_, Some(opening)) => opening.apply(&entry, location),
             (_, None) => Ok(()),
         };
@@ -192,15 +197,15 @@ pub(crate) fn replay_log(
     }
     for opening in segments.values_mut() {
         opening.judge(&replayed);
-        let noted = Noted::of(&opening.manifest).entry();
-        replayed.tail.ledger.insert(opening.id, noted.payload);
+        let noted = InventoryRecord::of(&opening.manifest).entry();
+        replayed.tail.inventory.insert(opening.id, noted.payload);
     }
     Ok(replayed)
 }
 
 /// What the log says of a segment's directory last.
 enum Note {
-    Held(Noted),
+    Held(InventoryRecord),
     /// Dropped, at this place in the log.
     Dropped(Position),
 }
@@ -212,7 +217,9 @@ fn take_note(
 ) -> Result<(), String> {
     let note = match entry.payload.is_empty() {
         true => Note::Dropped(location.position()),
-        false => Note::Held(Noted::decode(entry.segment, &entry.payload).map_err(|why| why.0)?),
+        false => {
+            Note::Held(InventoryRecord::decode(entry.segment, &entry.payload).map_err(|why| why.0)?)
+        }
     };
     let newer = match (notes.get(&entry.segment), &note) {
         // Two threads may have noted their manifests in the other order.
@@ -231,7 +238,7 @@ fn take_note(
 /// that failed. From now on they are believed (S16).
 fn settle(
     disk: &dyn Disk,
-    segments: &BTreeMap<SegmentId, Opening>,
+    segments: &BTreeMap<SegmentId, RecoveringSegment>,
     notes: &BTreeMap<SegmentId, Note>,
 ) -> Result<(), StoreError> {
     for opening in segments.values().filter(|opening| opening.damage.is_none()) {
@@ -248,12 +255,12 @@ fn settle(
     Ok(())
 }
 
-/// Holds the directories against the ledger: what was dropped is removed; what is gone, or an earlier
+/// Holds the directories against the inventory: what was dropped is removed; what is gone, or an earlier
 /// copy, begins again.
 fn reconcile(
     disk: &dyn Disk,
     dir: &Path,
-    segments: &mut BTreeMap<SegmentId, Opening>,
+    segments: &mut BTreeMap<SegmentId, RecoveringSegment>,
     notes: &BTreeMap<SegmentId, Note>,
     last_life: u64,
 ) -> Result<(), StoreError> {
@@ -291,7 +298,7 @@ fn remove_segment(disk: &dyn Disk, dir: &Path) -> Result<(), DiskError> {
     disk.remove_dir(dir)
 }
 
-impl Opening {
+impl RecoveringSegment {
     /// Lets go of what it has: it does not know what it promised.
     fn begin_again(&mut self, why: String) {
         self.index.begin_again();
@@ -303,7 +310,7 @@ impl Opening {
         self.damage.get_or_insert(why);
     }
 
-    fn hold_against(&mut self, noted: &Noted) {
+    fn hold_against(&mut self, noted: &InventoryRecord) {
         // Manifests on disk count from one: without a generation its own is damaged or gone.
         let damaged = self.manifest.generation == 0;
         let earlier = !damaged && !noted.is_met_by(&self.manifest);
@@ -367,7 +374,7 @@ impl Opening {
                 self.index.set_state(&state);
                 self.index.state_at = position;
             }
-            Kind::State | Kind::Ledger | Kind::Sealed => {}
+            Kind::State | Kind::Inventory | Kind::Sealed => {}
         }
         self.index.applied = self.index.applied.max(position);
         Ok(())

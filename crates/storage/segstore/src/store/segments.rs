@@ -13,7 +13,7 @@ use crate::error::StoreError;
 use crate::index::Index;
 use crate::segment::Segment;
 use crate::segment::handle::dir_name;
-use crate::segment::inventory::{self, Noted};
+use crate::segment::inventory::{self, InventoryRecord};
 use crate::segment::manifest;
 use crate::sync::lock;
 
@@ -36,7 +36,7 @@ impl Store {
         recipes::create_dir(&*self.disk, &dir).map_err(|error| self.replaced(&error))?;
         let manifest = first_manifest(spec, state, origin);
         manifest.save(&*self.disk, &dir).map_err(|error| self.replaced(&error))?;
-        self.note(Noted::of(&manifest).entry())?;
+        self.note(InventoryRecord::of(&manifest).entry())?;
         let mut index = Index::new(state.clone(), Lsn::ZERO, Lsn::ZERO, Vec::new());
         (index.state_at, index.applied) = (origin, origin);
         let segment = Arc::new(Segment::new(id, dir, index, manifest));
@@ -56,8 +56,8 @@ impl Store {
         let Some(segment) = removed else { return Ok(()) };
         self.abandon_merge(&mut work, id)?;
         // Another segment of its name will give its files the same names.
-        work.graveyard.retain(|(owner, _)| owner.id != id);
-        work.mended.retain(|mended| mended.segment.id != id);
+        work.obsolete_files.retain(|(owner, _)| owner.id != id);
+        work.repairs.retain(|repair| repair.segment.id != id);
         // The log knows first, then the manifest goes: without it the rest is garbage. (Had the log no
         // room to know, an opening before its next life finds the segment gone, and thus not full.)
         self.note_soon(inventory::dropped(id))?;

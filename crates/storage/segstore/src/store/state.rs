@@ -11,8 +11,8 @@ use env::{Disk, DiskError, ErrorKind, Operation};
 use types::{Engine, SegmentId};
 use wire::{SegmentReport, SegmentSpec};
 
-use super::counters::{Counters, Known};
-use super::image_cache::Cache;
+use super::counters::{Counters, KnownDamage};
+use super::image_cache::ImageCache;
 use super::space::{Claims, Reserve};
 use crate::compaction::Work;
 use crate::error::StoreError;
@@ -22,7 +22,7 @@ use crate::log::{Lives, Log, LogError};
 use crate::options::Options;
 use crate::segment::Segment;
 use crate::sync::lock;
-use crate::throttle::Leisure;
+use crate::throttle::Throttle;
 
 /// All segments of one node. Shared between threads.
 pub struct Store {
@@ -41,14 +41,14 @@ pub struct Store {
     /// Held by whoever is next to get `work`.
     pub(super) next: Mutex<()>,
     pub(crate) counters: Counters,
-    pub(crate) leisure: Arc<Leisure>,
+    pub(crate) throttle: Arc<Throttle>,
     pub(crate) claims: Claims,
-    pub(crate) images: Cache,
+    pub(crate) images: ImageCache,
     pub(crate) reserve: Reserve,
     /// Until this life begins, peers may be copying files from here.
     pub(crate) copied_until: AtomicU64,
     pub(crate) has_lagging_peers: AtomicBool,
-    pub(crate) known_damage: Mutex<Known>,
+    pub(crate) known_damage: Mutex<KnownDamage>,
 }
 
 impl Store {
@@ -137,7 +137,7 @@ impl Store {
 
     /// Says that somebody is committing: background writes leave the disk to the log for a while (S20).
     pub fn note_commit(&self) {
-        self.leisure.note_commit();
+        self.throttle.note_commit();
     }
 
     /// Tells marks that came without a persisted batch: what may be flushed and folded. They count
