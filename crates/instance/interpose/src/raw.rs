@@ -39,7 +39,7 @@ pub unsafe fn fopen(path: *const c_char, mode: *const c_char) -> *mut libc::FILE
         NEXT.store(next, SeqCst);
     }
     if next.is_null() {
-        seam::sys::set_errno(libc::ENOSYS);
+        ipc::sys::set_errno(libc::ENOSYS);
         return next.cast();
     }
     // SAFETY: the function of that name has this signature, and the caller's promises are passed on.

@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering::SeqCst;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64};
 use std::time::Duration;
 
-use seam::sys::{self, Mapping};
+use ipc::sys::{self, Mapping};
 
 /// All zeros is a valid start: nothing durable, and no lease.
 #[derive(Debug)]

@@ -160,8 +160,8 @@ impl Cache {
         let request = PageRequest { space, first, count: (into.len() / PAGE_BYTES) as u32 };
         let sockets = self.socket_returned.wait_while(lock(&self.sockets), |free| free.is_empty());
         let socket = sockets.unwrap_or_else(PoisonError::into_inner).pop().unwrap_or(-1);
-        let answered = seam::socket::send(socket, request.encode().as_flattened(), true)
-            .and_then(|()| seam::socket::receive(socket, into));
+        let answered = ipc::socket::send(socket, request.encode().as_flattened(), true)
+            .and_then(|()| ipc::socket::receive(socket, into));
         if answered.is_err() {
             fatal("the daemon did not answer a page request");
         }
@@ -219,7 +219,7 @@ impl Cache {
 
     /// Evicts those of the pages that were not used or written since they were picked.
     fn discard(&self, space: &Space, numbers: &[u32]) {
-        let open = |path: &CStr| seam::sys::open(path, libc::O_WRONLY, 0).ok();
+        let open = |path: &CStr| ipc::sys::open(path, libc::O_WRONLY, 0).ok();
         // Without a free descriptor the pages stay for now.
         let Some(fd) = lock(&space.path).as_deref().and_then(open) else { return };
         for number in numbers {
@@ -233,7 +233,7 @@ impl Cache {
                 self.board.evicted_pages.fetch_add(1, Relaxed);
             }
         }
-        seam::sys::close(fd);
+        ipc::sys::close(fd);
     }
 }
 

@@ -5,9 +5,9 @@ use std::slice;
 use std::sync::atomic::Ordering::Relaxed;
 
 use interpose::{export, raw};
+use ipc::sys;
 use libc::{off_t, size_t, ssize_t, syscall};
 use mysql_seam::Event;
-use seam::sys;
 
 use crate::descriptors::{self, Kind};
 use crate::shim::Shim;

@@ -61,7 +61,7 @@ unsafe fn open_at(at: c_int, path: *const c_char, flags: c_int, mode: mode_t) ->
         Place::Carried(name) if writes && !shim.setup.is_replica => {
             let mut sender = shim.stream.sender();
             open(Some(Kind::Carried)).inspect(|fd| {
-                let length = seam::sys::file_bytes(*fd as c_int);
+                let length = ipc::sys::file_bytes(*fd as c_int);
                 let is_empty = length.unwrap_or_else(|_| fatal("cannot stat an open file")) == 0;
                 sender.send(Event::Open { handle: fd.cast_unsigned(), path: &name, is_empty });
             })

@@ -54,8 +54,8 @@ extern "C" fn on_load() {
 
 fn receive_setup(stream: c_int) -> Option<Setup> {
     let mut length = [0; 4];
-    seam::socket::receive(stream, &mut length).ok()?;
+    ipc::socket::receive(stream, &mut length).ok()?;
     let mut content = vec![0; u32::from_le_bytes(length) as usize];
-    seam::socket::receive(stream, &mut content).ok()?;
+    ipc::socket::receive(stream, &mut content).ok()?;
     Setup::decode(&content)
 }

@@ -56,7 +56,7 @@ impl Sender<'_> {
     pub fn send(&mut self, event: Event<'_>) {
         let Some(fd) = self.stream.fd else { return };
         event.encode(&mut self.buffer);
-        if seam::socket::send(fd, &self.buffer, true).is_err() {
+        if ipc::socket::send(fd, &self.buffer, true).is_err() {
             fatal("the daemon is gone");
         }
         self.buffer.clear();

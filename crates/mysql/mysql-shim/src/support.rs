@@ -4,7 +4,7 @@ use std::ffi::c_int;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use interpose::raw;
-use seam::sys::{check, set_errno};
+use ipc::sys::{check, set_errno};
 
 /// A result, or an errno.
 pub type Outcome<T = i64> = Result<T, c_int>;
@@ -29,7 +29,7 @@ pub fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 
 /// Ends the server at once. The daemon then opens the volume again, or another instance does.
 pub fn fatal(why: &str) -> ! {
-    seam::sys::write(2, format!("sixfold: stopping the server: {why}\n").as_bytes()).ok();
+    ipc::sys::write(2, format!("sixfold: stopping the server: {why}\n").as_bytes()).ok();
     // SAFETY: ends the process.
     unsafe { libc::_exit(70) }
 }

@@ -4,7 +4,7 @@
 //! (H1, H2, …). Everything here works by raw system calls and without allocation, because half of
 //! it runs inside PostgreSQL, in a library that interposes the ordinary file calls.
 //!
-//! Reading order: [`sys`] (system calls), [`name`] (which file a path means), [`instance`] (where
+//! Reading order: [`sys`] (system calls, from `ipc`), [`name`] (which file a path means), [`instance`] (where
 //! things are), [`board`] (the commit path), [`slot`] (who holds claims), [`map`] (presence maps and
 //! their words), `life` (whether the driver lives), [`access`] (reads, writes and discards that obey
 //! them), [`request`] (messages on the driver's socket), [`socket`] (its addresses), [`worker`] (commands from
@@ -15,7 +15,6 @@
 
 pub mod access;
 pub mod board;
-pub mod descriptor;
 pub mod instance;
 mod life;
 pub mod map;
@@ -24,12 +23,12 @@ pub mod request;
 pub mod slot;
 pub mod socket;
 pub mod sql;
-pub mod sys;
 pub mod vacuum;
 pub mod worker;
 
 pub use board::{Board, BoardError, Flush, Mode, NoRoom, SharedBoard};
 pub use instance::{Instance, PathText};
+pub use ipc::{descriptor, sys};
 pub use map::{BLOCK_BYTES, BLOCKS_PER_SEGMENT, Map, State};
 pub use name::{FileKind, STAGED_SLOTS, SegmentName, classify};
 pub use request::{Reply, Request};

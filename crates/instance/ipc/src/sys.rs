@@ -1,11 +1,13 @@
 //! Raw system calls, errno, futexes and shared mappings, without allocation or re-entry.
 //!
-//! `libc::open` and its like must not be used in this crate: inside the preload library those names
+//! `libc::open` and its like must not be used in this crate: inside a preload library those names
 //! are the library's own hooks. Results are `Err(errno)`; every call restarts itself on EINTR.
 
 use std::ffi::{CStr, c_long};
 use std::ptr::NonNull;
 use std::sync::atomic::AtomicU32;
+
+use crate::path::PathText;
 
 /// The calling thread's errno.
 #[must_use]
@@ -97,8 +99,8 @@ pub fn identity(path: &CStr) -> Result<(u64, u64), i32> {
     Ok((stat.st_dev, stat.st_ino))
 }
 
-/// Gives a file that root has made to the owner of `directory`, so that PostgreSQL, which refuses
-/// to run as root, can use it. Does nothing for anybody but root.
+/// Gives a file that root has made to the owner of `directory`, so that a server that refuses
+/// to run as root can use it. Does nothing for anybody but root.
 ///
 /// # Errors
 /// The errno.
@@ -216,7 +218,7 @@ pub fn uptime() -> u64 {
 /// lives (a zombie does not: it runs nothing any more). Tells a process from a later one of its pid.
 #[must_use]
 pub fn process_started(pid: u32) -> Option<u64> {
-    let mut path = crate::PathText::new();
+    let mut path = PathText::new();
     path.push(b"/proc/").push_number(u64::from(pid)).push(b"/stat");
     let fd = loop {
         match open(path.as_c_str()?, libc::O_RDONLY, 0) {

@@ -1,0 +1,15 @@
+//! How a preload library and its daemon talk, for any engine: shared mappings, futexes and Unix sockets.
+//!
+//! Everything here works by raw system calls and without allocation (rules I1 and I2 of the README), because it also
+//! runs inside the server, in a library that interposes the ordinary file calls.
+//!
+//! Reading order: [`PathText`], [`sys`] (system calls), [`socket`], [`descriptor`] (passing sockets).
+
+#![expect(unsafe_code, reason = "shared memory and raw system calls are this crate's subject")]
+
+pub mod descriptor;
+mod path;
+pub mod socket;
+pub mod sys;
+
+pub use path::PathText;
