@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 const ACYCLIC: &[&str] = &[
     "cluster/control",
     "storage/node",
+    "instance/daemon",
     "mysql/mysql",
     "postgres/compute",
     "storage/segstore",

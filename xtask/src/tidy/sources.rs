@@ -50,7 +50,7 @@ const WALL_CLOCK: &[(&str, &str)] = &[
     ("crates/mysql/mysql/src/ship.rs", "the times that users restore to"),
     ("crates/storage/backup/src/time.rs", "the times that users restore to"),
     ("crates/cluster/rds/src/time.rs", "the age of a signature, and the times of events"),
-    ("crates/postgres/compute/src/server/directories.rs", "a name that is new"),
+    ("crates/instance/daemon/src/process/directory.rs", "a name that is new"),
     ("crates/postgres/compute/src/auxiliary/free_space.rs", "times of files, of hints"),
 ];
 const NO_WALL_CLOCK: &[(&str, &str)] = &[(

@@ -1,1 +1,24 @@
-//! What the daemons of all engines share: roles, heartbeats, relays and the life of an instance.
+//! What the daemons of all engines share: roles, heartbeats, relays and the life of an instance. The README has the
+//! numbered rules that comments cite.
+//!
+//! Reading order, each part using only those before it: `process`, `metrics`, `roles`, `writer`, `replica`,
+//! [`lifecycle`].
+
+pub mod lifecycle;
+mod metrics;
+mod process;
+mod replica;
+mod roles;
+mod writer;
+
+pub use metrics::cache::CacheStats;
+pub use metrics::exported::{DaemonMetrics, PrewarmMetrics, SlotMetrics, replay_lag};
+pub use process::config::ComputeConfig;
+pub use process::health::HangDetector;
+pub use process::{directory, signals};
+pub use replica::heartbeat::{HeartbeatThread, Position, ReplicaHeartbeat};
+pub use replica::relay;
+pub use roles::{region, rewind, role};
+pub use writer::allocator::ExtentAllocator;
+pub use writer::maintenance;
+pub use writer::startup::StartupProgress;

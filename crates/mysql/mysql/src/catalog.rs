@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use anyhow::{Context as _, bail, ensure};
-use compute::catalog::allocator::Room;
+use daemon::ExtentAllocator;
 use innodb::keys::Key;
 use innodb::log::PageId;
 use innodb::page::PAGE_BYTES;
@@ -50,7 +50,7 @@ pub struct Catalog {
     /// File numbers by path.
     pub files: BTreeMap<Vec<u8>, u64>,
     pub next_file: u64,
-    room: Room,
+    allocator: ExtentAllocator,
     /// Pages in each group.
     filled: BTreeMap<GroupId, u64>,
 }
@@ -64,7 +64,7 @@ impl Catalog {
             spaces: BTreeMap::new(),
             files: BTreeMap::new(),
             next_file: 0,
-            room: Room { group, extent: (group / 8).clamp(8, 1024) },
+            allocator: ExtentAllocator { group, extent: (group / 8).clamp(8, 1024) },
             filled: volume.groups.iter().map(|group| (GroupId(group.id), 0)).collect(),
         }
     }
@@ -79,7 +79,7 @@ impl Catalog {
                     format == FORMAT && extent_pages > 0,
                     "the volume has MySQL format {format}, and this version reads {FORMAT}; upgrade Sixfold"
                 );
-                self.room.extent = extent_pages.into();
+                self.allocator.extent = extent_pages.into();
                 self.manifest = Some(manifest);
             }
             Some(Key::Space(id)) => self.spaces.entry(id).or_default().path = checked(content)?,
@@ -98,7 +98,7 @@ impl Catalog {
     }
 
     pub fn extent_pages(&self) -> u32 {
-        self.room.extent as u32
+        self.allocator.extent as u32
     }
 
     /// `None` for a page that no record has named.
@@ -113,7 +113,7 @@ impl Catalog {
         let mut new = None;
         let extent = self.spaces.get_mut(&id.space)?.extents.entry(number).or_insert_with(|| {
             new = Some(Key::Extent(id.space, number));
-            Extent { group: self.room.place(&self.filled), pages: 0 }
+            Extent { group: self.allocator.place(&self.filled), pages: 0 }
         });
         if pages > extent.pages {
             *self.filled.entry(extent.group).or_default() += u64::from(pages - extent.pages);
@@ -153,7 +153,7 @@ impl Catalog {
     }
 
     pub fn wants_group(&self) -> bool {
-        self.room.wants_group(&self.filled)
+        self.allocator.wants_group(&self.filled)
     }
 
     pub fn live_bytes(&self) -> u64 {

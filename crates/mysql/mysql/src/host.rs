@@ -4,10 +4,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
-use compute::ComputeConfig;
-use compute::cache::CacheStats;
-use compute::daemon::metrics::DriverMetrics;
-use compute::daemon::role;
+use daemon::{CacheStats, ComputeConfig, DaemonMetrics, role};
 use innodb::page::PAGE_BYTES;
 use mysql_seam::Board;
 use prometheus_client::metrics::gauge::Gauge;
@@ -53,7 +50,7 @@ pub struct Host<'a> {
     pub http: String,
     /// Where replicas reach the server.
     pub relay: String,
-    pub metrics: DriverMetrics,
+    pub metrics: DaemonMetrics,
     pub lag: Gauge,
     pub stats: Arc<CacheStats>,
 }

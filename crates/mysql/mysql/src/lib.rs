@@ -3,7 +3,7 @@
 //!
 //! Reading order, each part using only those before it: [`settings`], [`programs`], `catalog`, `translate` (events to
 //! records), `storage` (reads), `commits` and `ship` (the commit path), `layout` and `create` (data directories), `host`,
-//! `server`, `relay`, [`verify`], `writer`, `replica` and `run`. The `compute` crate has what does not depend on the engine.
+//! `server`, `relay`, [`verify`], `writer`, `replica` and `run`. The `daemon` crate has what does not depend on the engine.
 
 mod catalog;
 mod commits;

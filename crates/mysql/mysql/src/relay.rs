@@ -11,7 +11,7 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 use std::thread::Builder;
 
-use compute::relay::transport::{self, ACCEPT_AGAIN_AFTER, Rejection, Service, pass_on};
+use daemon::relay::{self as transport, ACCEPT_AGAIN_AFTER, Rejection, Service, pass_on};
 use mywire::packet::{self, ServerError};
 use registry::Client;
 use tls::{Channel, audit};

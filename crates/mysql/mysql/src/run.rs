@@ -1,16 +1,14 @@
-//! MariaDB's daemon, as an edition of `compute`'s lifecycle.
+//! MariaDB's daemon, as an edition of `daemon::lifecycle`.
 
 use std::fs;
 use std::sync::Arc;
 use std::time::Instant;
 
 use anyhow::Context as _;
-use compute::ComputeConfig;
-use compute::daemon::lifecycle::{self, Edition};
-use compute::daemon::metrics::{DriverMetrics, replay_lag};
-use compute::daemon::role::{Candidate, End};
-use compute::daemon::signals::{self, asked_to_stop};
-use compute::relay::transport;
+use daemon::lifecycle::{self, Edition};
+use daemon::role::{Candidate, End};
+use daemon::signals::{self, asked_to_stop};
+use daemon::{ComputeConfig, DaemonMetrics, replay_lag};
 use registry::{Client, VolumeInfo, WithEngine};
 use telemetry::Metrics;
 use types::VolumeId;
@@ -35,7 +33,7 @@ pub fn run(config: &ComputeConfig, options: &Options) -> anyhow::Result<()> {
     signals::install();
     telemetry::raise_open_files();
     options.account.check()?;
-    let _lock = compute::run::lock(&config.dir)?;
+    let _lock = daemon::directory::lock(&config.dir)?;
     let metrics = Metrics::new("compute", config.name.as_str());
     let http = telemetry::serve_http(&config.http, &metrics, axum::Router::new())?;
     let control = Client::new(&config.control);
@@ -46,8 +44,8 @@ pub fn run(config: &ComputeConfig, options: &Options) -> anyhow::Result<()> {
         settings: Settings::new(&config.settings)?,
         control,
         http: http.address().to_string(),
-        relay: config.reached(transport::listen(&config.relay, relay)?),
-        metrics: DriverMetrics::new(&metrics),
+        relay: config.reached(daemon::relay::listen(&config.relay, relay)?),
+        metrics: DaemonMetrics::new(&metrics),
         lag: replay_lag(&metrics),
         stats: Arc::default(),
     };

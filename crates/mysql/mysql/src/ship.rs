@@ -13,8 +13,8 @@ use std::sync::mpsc::Receiver;
 use std::time::{Duration, Instant, SystemTime};
 
 use anyhow::{Context as _, bail};
-use compute::daemon::metrics::DriverMetrics;
-use compute::daemon::upkeep::Order;
+use daemon::DaemonMetrics;
+use daemon::maintenance::Command;
 use mysql_seam::{Board, Event};
 use types::{Lsn, WRITER_LEAD_BYTES_MAX};
 use volume::VolumeLog;
@@ -32,7 +32,7 @@ pub struct Shipper {
     pub log: VolumeLog,
     pub translator: Translator,
     pub storage: Arc<Storage>,
-    pub metrics: DriverMetrics,
+    pub metrics: DaemonMetrics,
 }
 
 /// The part of the stream that has been read.
@@ -92,7 +92,7 @@ impl Shipper {
         mut self,
         stream: UnixStream,
         board: &Board,
-        orders: &Receiver<Order>,
+        commands: &Receiver<Command>,
         stop: &AtomicBool,
     ) -> anyhow::Result<()> {
         stream.set_nonblocking(true)?;
@@ -102,7 +102,7 @@ impl Shipper {
             Incoming { stream, scratch, pending, events: 0, commits: Commits::default(), waiting };
         let mut is_readable = true;
         while !stop.load(Ordering::Relaxed) {
-            orders.try_iter().for_each(|order| order.apply(&mut self.log));
+            commands.try_iter().for_each(|command| command.apply(&mut self.log));
             let has_room = self.log.writer().lead_bytes() < WRITER_LEAD_BYTES_MAX;
             if is_readable && has_room {
                 is_readable = self.read(&mut incoming)?;

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, anyhow};
 use bytes::Bytes;
-use compute::cache::CacheStats;
+use daemon::CacheStats;
 use innodb::keys::{self, Key};
 use innodb::log::PageId;
 use link::Party;

@@ -7,7 +7,7 @@ use std::time::Instant;
 
 use registry::{Filled, NodeSeen};
 use types::{Epoch, GroupId, Lsn, NodeId, SegmentId, Span, VolumeId};
-use volume::{LogMetrics, Positions, VolumeState};
+use volume::{Positions, VolumeState};
 
 pub use crate::auxiliary::{file_copy as copies, message as carrier, requests as office};
 pub use crate::bootstrap::{
@@ -83,12 +83,6 @@ pub mod volume_log {
 pub mod volume_view {
     pub use crate::ingest::state::Shared;
     pub use volume::{GroupView, Positions};
-}
-
-impl From<metrics::DriverMetrics> for LogMetrics {
-    fn from(metrics: metrics::DriverMetrics) -> LogMetrics {
-        LogMetrics::from(&metrics)
-    }
 }
 
 /// `Deref` serves method calls, but not paths such as `Shared::vdl`.

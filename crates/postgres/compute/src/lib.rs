@@ -2,8 +2,9 @@
 //! The README has the numbered rules (D1 and on) that comments cite.
 //!
 //! Reading order, each part using only those before it: [`catalog`], [`ingest`], [`server`], [`cache`],
-//! [`daemon`], [`auxiliary`], `functions`, [`bootstrap`], `slots`, [`prewarm`], [`writer`], [`relay`], [`replica`], `forwarding`,
-//! [`mod@run`]; and [`mod@verify`]. The storage client is the `volume` crate.
+//! [`self::daemon`], [`auxiliary`], `functions`, [`bootstrap`], `slots`, [`prewarm`], [`writer`], [`relay`], [`replica`],
+//! `forwarding`, [`mod@run`]; and [`mod@verify`]. The storage client is the `volume` crate, and the `daemon` crate has
+//! what does not depend on the engine.
 
 pub mod auxiliary;
 pub mod bootstrap;
@@ -23,8 +24,8 @@ mod slots;
 pub mod verify;
 pub mod writer;
 
+pub use self::daemon::options::ComputeOptions;
+pub use ::daemon::ComputeConfig;
 #[doc(hidden)]
 pub use compat::*;
-pub use daemon::config::ComputeConfig;
-pub use daemon::options::ComputeOptions;
 pub use run::{run, run_with};

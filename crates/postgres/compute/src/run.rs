@@ -1,12 +1,15 @@
 //! PostgreSQL's daemon, and how its writer begins: open the volume, lay out and start PostgreSQL, or
 //! re-attach to it.
 
-use std::path::Path;
 use std::sync::Arc;
 use std::time::Instant;
 
 use anyhow::{Context as _, anyhow, bail};
 use bytes::Bytes;
+pub use daemon::directory::lock;
+use daemon::lifecycle::{self, Edition};
+use daemon::role::{Candidate, End};
+use daemon::{ComputeConfig, DaemonMetrics, replay_lag, signals};
 use prometheus_client::metrics::gauge::Gauge;
 use protocol::Timelines;
 use registry::{Client, InstanceRole, VolumeInfo};
@@ -24,13 +27,8 @@ use crate::bootstrap::restart::{self, CleanStop};
 use crate::bootstrap::statistics;
 use crate::catalog::Catalog;
 use crate::catalog::read::PageReader;
-use crate::daemon::config::ComputeConfig;
 use crate::daemon::host::Host;
-use crate::daemon::lifecycle::{self, Edition};
-use crate::daemon::metrics::{DriverMetrics, replay_lag};
 use crate::daemon::options::ComputeOptions;
-use crate::daemon::role::{Candidate, End};
-use crate::daemon::signals;
 use crate::daemon::version;
 use crate::functions::status::Status;
 use crate::ingest::split::Router;
@@ -86,20 +84,6 @@ pub fn run_with(config: &ComputeConfig, options: &ComputeOptions) -> anyhow::Res
         crate::forwarding::start(&daemon.host, &metrics)?;
     }
     lifecycle::run(&mut daemon, begun)
-}
-
-/// One daemon an instance.
-///
-/// # Errors
-/// When another daemon has the directory.
-pub fn lock(dir: &Path) -> anyhow::Result<std::fs::File> {
-    let path = dir.join("daemon.lock");
-    let file = std::fs::File::create(&path)
-        .with_context(|| format!("cannot create {}", path.display()))?;
-    rustix::fs::flock(&file, rustix::fs::FlockOperation::NonBlockingLockExclusive).with_context(
-        || format!("another daemon is running on {}; stop it first", dir.display()),
-    )?;
-    Ok(file)
 }
 
 struct Daemon<'a> {
@@ -160,7 +144,7 @@ impl<'a> Daemon<'a> {
             server,
             instance,
             control: Client::new(&config.control),
-            metrics: DriverMetrics::new(metrics),
+            metrics: DaemonMetrics::new(metrics),
             http: http.address().to_string(),
             relay: config.reached(relay),
         };

@@ -11,7 +11,7 @@ use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 
 use anyhow::Context as _;
-use compute::server::directories;
+use daemon::directory;
 pub use files::{OldBinlogs, path_in};
 use innodb::log::{FreshLog, PageId};
 use innodb::page::{self, PAGE_BYTES};
@@ -44,7 +44,7 @@ pub fn build(
     (innodb_lsn, log_bytes): (u64, u64),
     stop: Stop<'_>,
 ) -> anyhow::Result<Layout> {
-    directories::move_aside(dir, &[DATA, TEMPORARY])?;
+    directory::move_aside(dir, &[DATA, TEMPORARY])?;
     let data = dir.join(DATA);
     for directory in [&data, &dir.join(TEMPORARY)] {
         fs::create_dir(directory)

@@ -4,12 +4,12 @@ use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, bail, ensure};
-use compute::daemon::region;
-use compute::replica::heartbeat::Pulse;
+use daemon::{ReplicaHeartbeat, region};
 use mywire::{Rows, quote};
 
 use crate::host::Host;
 use crate::relay::{Source, Tunnel};
+use crate::replica::pin::Pin;
 use crate::server::{REPLICA_USER, Reconnecting};
 
 const LOOK_EVERY: Duration = Duration::from_millis(20);
@@ -23,7 +23,7 @@ const UNKNOWN_POSITION: &str = "1236";
 
 pub struct Follower<'a> {
     host: &'a Host<'a>,
-    pulse: &'a Pulse,
+    heartbeat: &'a ReplicaHeartbeat<Pin>,
     tunnel: &'a Tunnel,
     password: &'a str,
     session: Reconnecting<'a>,
@@ -38,13 +38,13 @@ pub struct Follower<'a> {
 impl<'a> Follower<'a> {
     pub fn new(
         host: &'a Host<'a>,
-        pulse: &'a Pulse,
+        heartbeat: &'a ReplicaHeartbeat<Pin>,
         tunnel: &'a Tunnel,
         password: &'a str,
     ) -> Follower<'a> {
         let session = Reconnecting::new(&host.config.dir);
         let (source, received, current_at) = (None, VecDeque::new(), Instant::now());
-        Follower { host, pulse, tunnel, password, session, source, received, current_at }
+        Follower { host, heartbeat, tunnel, password, session, source, received, current_at }
     }
 
     /// Runs until `is_over`. An error means that the replica must rebase.
@@ -62,12 +62,12 @@ impl<'a> Follower<'a> {
                 Ok(lag) => {
                     failures = 0;
                     let ms = lag.map(|lag| lag.as_millis() as u64);
-                    self.pulse.set(|beat| beat.lag_ms = ms);
+                    self.heartbeat.set(|beat| beat.lag_ms = ms);
                     self.host.lag.set(ms.map_or(-1, u64::cast_signed));
                     if !is_ready && (ms.is_none_or(|ms| ms == 0) || begun.elapsed() > READY_WITHIN)
                     {
                         is_ready = true;
-                        self.pulse.set(|beat| "ready".clone_into(&mut beat.state));
+                        self.heartbeat.set(|beat| "ready".clone_into(&mut beat.state));
                         tracing::info!(port = self.host.config.port, "ready for reads");
                     }
                 }
@@ -87,12 +87,12 @@ impl<'a> Follower<'a> {
     /// The writer to follow. In a secondary region it is the primary's: the volumes have the same binary log.
     fn writer(&self) -> Option<Source> {
         if region::is_secondary() {
-            let view = self.host.control.global_of(self.pulse.volume(), None).ok()??;
+            let view = self.host.control.global_of(self.heartbeat.volume(), None).ok()??;
             let writer = view.primary_writer().filter(|writer| writer.ready)?;
             let volume = Some(view.config.region(view.config.primary())?.volume.clone());
             return Some(Source { relay: writer.relay.clone(), volume, epoch: writer.epoch });
         }
-        let writer = self.pulse.writer().filter(|writer| writer.state == "ready")?;
+        let writer = self.heartbeat.writer().filter(|writer| writer.state == "ready")?;
         Some(Source { relay: writer.relay, volume: None, epoch: writer.epoch })
     }
 

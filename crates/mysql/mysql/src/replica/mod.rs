@@ -13,10 +13,9 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, bail};
-use compute::daemon::role::{Candidate as _, End};
-use compute::daemon::signals::{asked_to_stop, check_stop};
-use compute::replica::heartbeat::{Beating, Pulse};
-use compute::server::directories;
+use daemon::role::{Candidate as _, End};
+use daemon::signals::{asked_to_stop, check_stop};
+use daemon::{HeartbeatThread, ReplicaHeartbeat, directory};
 use follow::Follower;
 use innodb::page::PAGE_BYTES;
 use pin::{Pin, Pinned};
@@ -43,26 +42,26 @@ const PRIVATE_PAGES_MIN: u64 = 2048;
 pub fn run(host: &Host<'_>, volume: VolumeId, tunnel: &Tunnel) -> anyhow::Result<End> {
     loop {
         host.options.programs.check_again()?;
-        let pulse = Arc::new(attach(host, volume)?);
-        let beating = Beating::start(Arc::clone(&pulse))?;
-        let Err(why) = serve(host, &pulse, tunnel);
+        let heartbeat = Arc::new(attach(host, volume)?);
+        let heartbeat_thread = HeartbeatThread::start(Arc::clone(&heartbeat))?;
+        let Err(why) = serve(host, &heartbeat, tunnel);
         host.lag.set(-1);
         if asked_to_stop() {
             return Ok(End::Asked);
         }
-        if pulse.called().is_some() {
+        if heartbeat.called().is_some() {
             tracing::info!("this instance is to be promoted");
-            beating.hand_over();
+            heartbeat_thread.hand_over();
             return Ok(End::Free { state: "idle", epoch: 0 });
         }
-        if why.is::<registry::Error>() || why.is::<CannotStart>() && pulse.fallen().is_none() {
+        if why.is::<registry::Error>() || why.is::<CannotStart>() && heartbeat.fallen().is_none() {
             return Err(why);
         }
         let why = format!("{why:#}");
         tracing::warn!(why, "restarting this replica on a newer state of the volume");
-        pulse.set(|beat| (beat.state, beat.pid) = ("opening".to_owned(), None));
+        heartbeat.set(|beat| (beat.state, beat.pid) = ("opening".to_owned(), None));
         std::thread::sleep(RETRY_AFTER);
-        beating.hand_over();
+        heartbeat_thread.hand_over();
     }
 }
 
@@ -77,17 +76,17 @@ impl std::fmt::Display for CannotStart {
 }
 
 /// From the answer on, the low-water mark stays at or below where it is now.
-fn attach(host: &Host<'_>, volume: VolumeId) -> anyhow::Result<Pulse> {
+fn attach(host: &Host<'_>, volume: VolumeId) -> anyhow::Result<ReplicaHeartbeat<Pin>> {
     let first = host.introduction(InstanceRole::Replica, volume);
     loop {
         let attached = patiently("attach to the volume", &asked_to_stop, || {
-            match Pulse::attach(&host.control, first.clone()) {
+            match ReplicaHeartbeat::attach(&host.control, first.clone()) {
                 Err(error) if error.code() == Some(ProblemCode::NotReady) => Ok(None),
                 other => other.map(Some),
             }
         })?;
-        if let Some(pulse) = attached {
-            return Ok(pulse);
+        if let Some(heartbeat) = attached {
+            return Ok(heartbeat);
         }
         tracing::info!("waiting for the volume to hold a database");
         std::thread::sleep(2 * RETRY_AFTER);
@@ -96,9 +95,9 @@ fn attach(host: &Host<'_>, volume: VolumeId) -> anyhow::Result<Pulse> {
 }
 
 /// Fails when the server must end, however far it has got.
-fn check(pulse: &Pulse) -> anyhow::Result<()> {
+fn check(heartbeat: &ReplicaHeartbeat<Pin>) -> anyhow::Result<()> {
     check_stop()?;
-    match (pulse.called(), pulse.fallen()) {
+    match (heartbeat.called(), heartbeat.fallen()) {
         (Some(_), _) => bail!("promoted"),
         (None, Some(why)) => bail!(why),
         (None, None) => Ok(()),
@@ -106,37 +105,41 @@ fn check(pulse: &Pulse) -> anyhow::Result<()> {
 }
 
 /// Runs one server on one pin. The error says why it has ended.
-fn serve(host: &Host<'_>, pulse: &Pulse, tunnel: &Tunnel) -> anyhow::Result<Infallible> {
+fn serve(
+    host: &Host<'_>,
+    heartbeat: &ReplicaHeartbeat<Pin>,
+    tunnel: &Tunnel,
+) -> anyhow::Result<Infallible> {
     let (begun, dir) = (Instant::now(), &host.config.dir);
-    let mut pinned = Pinned::now(host, pulse)?;
+    let mut pinned = Pinned::now(host, heartbeat)?;
     for _ in 1..PIN_TRIES {
         if !pinned.has_ddl_under_way()? {
             break;
         }
         std::thread::sleep(LOOK_EVERY);
-        pinned = Pinned::now(host, pulse)?;
+        pinned = Pinned::now(host, heartbeat)?;
     }
     let Pinned { pin, innodb_lsn, storage } = pinned;
     let manifest =
         lock(&storage.catalog).manifest.clone().context("the volume holds no database yet")?;
     let log = (innodb_lsn, host.settings.log_bytes);
-    let layout = layout::build(dir, &storage, log, &|| check(pulse).is_err())?;
+    let layout = layout::build(dir, &storage, log, &|| check(heartbeat).is_err())?;
     let (mut server, _stream) = Server::start(host, &storage, layout, true).context(CannotStart)?;
     server.board.set_lease(Duration::MAX);
-    pulse.set(|beat| (beat.state, beat.pid) = ("starting".to_owned(), Some(server.pid())));
-    server.wait_ready(&mut || check(pulse)).context(CannotStart)?;
+    heartbeat.set(|beat| (beat.state, beat.pid) = ("starting".to_owned(), Some(server.pid())));
+    server.wait_ready(&mut || check(heartbeat)).context(CannotStart)?;
     let ms = begun.elapsed().as_millis();
     tracing::info!(pin = %pin.at, ms, "MariaDB has started on the volume");
-    directories::sweep_later(dir)?;
+    directory::sweep_later(dir)?;
 
     let (stop, failure) = (AtomicBool::new(false), Mutex::new(None));
     let is_over = || stop.load(Relaxed);
     let fail = |error: anyhow::Error| *lock(&failure) = Some(error);
     std::thread::scope(|scope| {
-        let follower = Follower::new(host, pulse, tunnel, &manifest.replica_password);
+        let follower = Follower::new(host, heartbeat, tunnel, &manifest.replica_password);
         scope.spawn(|| follower.run(&is_over).unwrap_or_else(fail));
         scope.spawn(|| survey(host, &pin, &is_over).unwrap_or_else(fail));
-        let ended = watch(host, pulse, &mut server, &failure);
+        let ended = watch(host, heartbeat, &mut server, &failure);
         stop.store(true, Relaxed);
         server.kill();
         ended
@@ -145,7 +148,7 @@ fn serve(host: &Host<'_>, pulse: &Pulse, tunnel: &Tunnel) -> anyhow::Result<Infa
 
 fn watch(
     host: &Host<'_>,
-    pulse: &Pulse,
+    heartbeat: &ReplicaHeartbeat<Pin>,
     server: &mut Server,
     failure: &Mutex<Option<anyhow::Error>>,
 ) -> anyhow::Result<Infallible> {
@@ -153,7 +156,7 @@ fn watch(
     loop {
         std::thread::sleep(LOOK_EVERY);
         host.show(&server.board);
-        check(pulse)?;
+        check(heartbeat)?;
         if let Some(status) = server.exit() {
             bail!("MariaDB exited ({status})");
         }

@@ -3,8 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
-use compute::daemon::role;
-use compute::replica::heartbeat::{Position, Pulse};
+use daemon::{Position, ReplicaHeartbeat, role};
 use innodb::keys::Key;
 use registry::VolumeInfo;
 use types::Lsn;
@@ -55,16 +54,16 @@ pub struct Pinned {
 
 impl Pinned {
     /// Pins the newest durable point that the storage nodes know.
-    pub fn now(host: &Host<'_>, pulse: &Pulse) -> anyhow::Result<Pinned> {
-        let info = role::read(host, pulse.volume())?;
+    pub fn now(host: &Host<'_>, heartbeat: &ReplicaHeartbeat<Pin>) -> anyhow::Result<Pinned> {
+        let info = role::read(host, heartbeat.volume())?;
         let party = host.config.party(&info);
         let members = Arc::new(Members::new(party.clone(), info));
         let (at, innodb_lsn) = members.durable()?;
         let view = View::Pinned(at, Arc::clone(&members));
         let pin = Arc::new(Pin { at, members, durable: at.0.into() });
-        pulse.report(Arc::<Pin>::clone(&pin));
+        heartbeat.report(Arc::<Pin>::clone(&pin));
         // Read again: the pin may lie in a group that was added meanwhile.
-        let info = role::read(host, pulse.volume())?;
+        let info = role::read(host, heartbeat.volume())?;
         pin.learn(&info);
         let storage = Storage::open(&info, view, party, Arc::clone(&host.stats))?;
         Ok(Pinned { pin, innodb_lsn, storage: Arc::new(storage) })

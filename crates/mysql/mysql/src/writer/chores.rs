@@ -5,8 +5,8 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
-use compute::daemon::upkeep::every;
-use compute::server::health::Vitals;
+use daemon::HangDetector;
+use daemon::maintenance::every;
 
 use crate::catalog::lock;
 use crate::host::Host;
@@ -22,7 +22,7 @@ const BINLOG_BYTES_KEPT: u64 = 8 << 20;
 const BINLOG_FILES_MAX: usize = 16;
 
 /// Any answer counts, an error too: a server that hangs gives none.
-pub fn check_health(dir: &Path, vitals: &Mutex<Vitals>, stop: &AtomicBool) {
+pub fn check_health(dir: &Path, vitals: &Mutex<HangDetector>, stop: &AtomicBool) {
     let mut session = Reconnecting::new(dir);
     every(stop, CHECK_EVERY, || {
         lock(vitals).asked();

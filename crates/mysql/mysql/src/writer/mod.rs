@@ -10,11 +10,10 @@ use std::sync::{Arc, Mutex};
 use std::time::Instant;
 
 use anyhow::{anyhow, ensure};
-use compute::bootstrap::progress::Opening;
-use compute::daemon::role::End;
-use compute::daemon::signals::asked_to_stop;
-use compute::daemon::upkeep::{self, Order};
-use compute::server::health::Vitals;
+use daemon::maintenance::{self, Command};
+use daemon::role::End;
+use daemon::signals::asked_to_stop;
+use daemon::{HangDetector, StartupProgress};
 use mysql_seam::Event;
 use protocol::Timelines;
 use registry::VolumeInfo;
@@ -34,29 +33,29 @@ use crate::translate::Translator;
 
 /// Writes the volume, unless another instance has opened it since `volume` was read.
 pub fn run(host: &Host<'_>, volume: &VolumeInfo, begun: Instant) -> anyhow::Result<End> {
-    let mut opening = Opening::begin_for(host, volume, begun)?;
+    let mut opening = StartupProgress::begin(host, volume, begun)?;
     if !volume.initialized {
         tracing::info!("creating MariaDB's system tables");
         let options = host.options;
         create::install(&host.config.dir, &options.programs, &host.settings, &options.account)?;
     }
     let (opened, positions, mut shipper) = open(host, volume, &mut opening)?;
-    opening.done_with("catalog");
-    let (orders, ordered) = mpsc::channel();
-    let state = WriterState::new(host, &opened, positions, &shipper, orders);
+    opening.end_phase("catalog");
+    let (commands, received) = mpsc::channel();
+    let state = WriterState::new(host, &opened, positions, &shipper, commands);
     opening.hand_over();
     let end = std::thread::scope(|scope| {
         let _stop = StopOnDrop(&state);
-        scope.spawn(|| upkeep::run(&state));
+        scope.spawn(|| maintenance::run(&state));
         let layout = lay_out(&state, (volume, &opened), &mut shipper);
         // Being fenced is the better reason for a failed read.
         let layout = layout.or_else(|error| state.check().and(Err(error)))?;
-        opening.done_with(&format!("layout of {} tablespaces", layout.spaces.len()));
-        serve(&state, layout, (shipper, ordered), (opening, begun))
+        opening.end_phase(&format!("layout of {} tablespaces", layout.spaces.len()));
+        serve(&state, layout, (shipper, received), (opening, begun))
     });
     if matches!(end, Ok(End::Asked)) {
         *lock(&state.phase) = "stopped";
-        upkeep::heartbeat(&state);
+        maintenance::heartbeat(&state);
     }
     end
 }
@@ -77,7 +76,7 @@ impl Owner for LogOwner {
 fn open(
     host: &Host<'_>,
     volume: &VolumeInfo,
-    opening: &mut Opening,
+    opening: &mut StartupProgress,
 ) -> anyhow::Result<(VolumeInfo, Arc<VolumeState>, Shipper)> {
     let party = host.config.party(volume);
     let Recovered { info, opened, links } = volume::open_volume(
@@ -86,10 +85,10 @@ fn open(
         Some(volume.epoch),
         Timelines::KeepOr(Timeline(1)),
         &party,
-        &mut |epoch| opening.in_epoch(epoch),
+        &mut |epoch| opening.set_epoch(epoch),
         &asked_to_stop,
     )?;
-    opening.done_with("recovery");
+    opening.end_phase("recovery");
     let state = Arc::new(VolumeState::new(info.id, Epoch(info.epoch), Positions::of(&opened)));
     for (node, address) in volume::addresses(&info) {
         state.set_address(node, &address);
@@ -135,8 +134,8 @@ fn lay_out(
 fn serve(
     state: &WriterState<'_>,
     layout: Layout,
-    (shipper, orders): (Shipper, Receiver<Order>),
-    (opening, begun): (Opening, Instant),
+    (shipper, commands): (Shipper, Receiver<Command>),
+    (opening, begun): (StartupProgress, Instant),
 ) -> anyhow::Result<End> {
     let host = state.host;
     let (server, stream) = Server::start(host, &state.storage, layout, false)?;
@@ -144,13 +143,13 @@ fn serve(
     let leased = Arc::clone(board);
     state.volume.watch_lease(move |left| leased.set_lease(left));
     *lock(&state.phase) = "starting";
-    let vitals = &Mutex::new(Vitals::new(Instant::now()));
+    let vitals = &Mutex::new(HangDetector::new(Instant::now()));
     std::thread::scope(|scope| {
         let _stop = StopOnDrop(state);
         // Dropping it kills the server, which frees the threads that wait for an answer.
         let mut watch = Watch { state, server, vitals };
         scope.spawn(move || {
-            let ship = AssertUnwindSafe(|| shipper.run(stream, board, &orders, &state.stop));
+            let ship = AssertUnwindSafe(|| shipper.run(stream, board, &commands, &state.stop));
             let panicked = |_| Err(anyhow!("the shipping thread panicked"));
             catch_unwind(ship).unwrap_or_else(panicked).unwrap_or_else(|error| state.fail(error));
         });

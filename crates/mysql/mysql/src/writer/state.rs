@@ -1,12 +1,12 @@
-//! What a writer's threads share during one epoch. `compute`'s upkeep reports on it to the control plane.
+//! What a writer's threads share during one epoch. `daemon::maintenance` reports on it to the control plane.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::sync::mpsc::Sender;
 use std::sync::{Arc, Mutex, OnceLock};
 
-use compute::daemon::role::Candidate as _;
-use compute::daemon::upkeep::{Fenced, Order, Parts, Writer};
+use daemon::maintenance::{Command, Fenced, Parts, Writer};
+use daemon::role::Candidate as _;
 use mio::Waker;
 use mysql_seam::SharedBoard;
 use registry::{InstanceHeartbeat, InstanceRole, VolumeInfo};
@@ -34,7 +34,7 @@ pub struct WriterState<'a> {
     /// Why this writer may not go on.
     failure: Mutex<Option<anyhow::Error>>,
     /// To the shipping thread.
-    orders: Sender<Order>,
+    commands: Sender<Command>,
     waker: Arc<Waker>,
     limit: AtomicU64,
     geometry_epoch: AtomicU64,
@@ -58,7 +58,7 @@ impl<'a> WriterState<'a> {
         opened: &VolumeInfo,
         volume: Arc<VolumeState>,
         shipper: &Shipper,
-        orders: Sender<Order>,
+        commands: Sender<Command>,
     ) -> WriterState<'a> {
         WriterState {
             host,
@@ -70,7 +70,7 @@ impl<'a> WriterState<'a> {
             retire: AtomicBool::new(false),
             stop: AtomicBool::new(false),
             failure: Mutex::default(),
-            orders,
+            commands,
             waker: shipper.log.links().waker(),
             limit: opened.limit_bytes.unwrap_or(u64::MAX).into(),
             geometry_epoch: opened.geometry_epoch.into(),
@@ -117,9 +117,9 @@ impl Writer for WriterState<'_> {
         }
     }
 
-    fn order(&self, order: Order) {
+    fn order(&self, command: Command) {
         // A shipping thread that has ended has stopped the writer.
-        self.orders.send(order).ok();
+        self.commands.send(command).ok();
         self.waker.wake().ok();
     }
 
@@ -145,7 +145,7 @@ impl Writer for WriterState<'_> {
         }
     }
 
-    /// Orders are not carried out before the server starts.
+    /// Commands are not carried out before the server starts.
     fn wants_group(&self) -> bool {
         self.server.get().is_some() && lock(&self.storage.catalog).wants_group()
     }

@@ -4,12 +4,9 @@ use std::sync::Mutex;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
-use compute::bootstrap::progress::Opening;
-use compute::daemon::region;
-use compute::daemon::role::End;
-use compute::daemon::signals::{asked_to_stop, check_stop};
-use compute::server::directories;
-use compute::server::health::Vitals;
+use daemon::role::End;
+use daemon::signals::{asked_to_stop, check_stop};
+use daemon::{HangDetector, StartupProgress, directory, region};
 use registry::WriterReady;
 use types::Lsn;
 use volume::patiently;
@@ -25,15 +22,15 @@ const STOP_WITHIN: Duration = Duration::from_secs(5);
 pub struct Watch<'a> {
     pub state: &'a WriterState<'a>,
     pub server: Server,
-    pub vitals: &'a Mutex<Vitals>,
+    pub vitals: &'a Mutex<HangDetector>,
 }
 
 impl Watch<'_> {
     /// Waits until the server takes writes, and tells the control plane.
-    pub fn declare(&mut self, mut opening: Opening, begun: Instant) -> anyhow::Result<()> {
+    pub fn declare(&mut self, mut opening: StartupProgress, begun: Instant) -> anyhow::Result<()> {
         let (state, host) = (self.state, self.state.host);
         self.server.wait_ready(&mut || state.check().and_then(|()| check_stop()))?;
-        opening.done_with("mariadb");
+        opening.end_phase("mariadb");
         let ready = WriterReady { epoch: state.volume.epoch().0, timeline: state.timeline };
         let give_up = || asked_to_stop() || state.has_failed();
         let declared = patiently("declare the writer ready", &give_up, || {
@@ -44,7 +41,7 @@ impl Watch<'_> {
         let (port, ms) = (host.config.port, begun.elapsed().as_millis());
         tracing::info!(port, epoch = ready.epoch, ms, "ready for writes");
         opening.report();
-        Ok(directories::sweep_later(&host.config.dir)?)
+        Ok(directory::sweep_later(&host.config.dir)?)
     }
 
     pub fn serve(&mut self) -> anyhow::Result<End> {

@@ -10,6 +10,8 @@ use std::time::Duration;
 
 use anyhow::{Context as _, bail};
 use bytes::Bytes;
+use daemon::DaemonMetrics;
+use daemon::signals::check_stop;
 use types::{Epoch, GroupId};
 use volume::VolumeLog;
 
@@ -17,9 +19,7 @@ use crate::bootstrap::checkpoint::last_checkpoint;
 use crate::bootstrap::import::import;
 use crate::bootstrap::open::Volume;
 use crate::catalog::Catalog;
-use crate::daemon::metrics::DriverMetrics;
 use crate::daemon::options::ComputeOptions;
-use crate::daemon::signals::check_stop;
 use crate::functions;
 use crate::ingest::split::Router;
 use crate::ingest::state::Shared;
@@ -112,7 +112,7 @@ pub fn create_database(
     volume: Volume,
     pg_bin: &Path,
     instance: &Path,
-    metrics: &DriverMetrics,
+    metrics: &DaemonMetrics,
 ) -> anyhow::Result<()> {
     create_database_with(volume, pg_bin, instance, metrics, &ComputeOptions::default())
 }
@@ -125,7 +125,7 @@ pub fn create_database_with(
     volume: Volume,
     pg_bin: &Path,
     instance: &Path,
-    metrics: &DriverMetrics,
+    metrics: &DaemonMetrics,
     options: &ComputeOptions,
 ) -> anyhow::Result<()> {
     tracing::info!("the volume is empty: creating a database");

@@ -1,112 +1,55 @@
-//! What an opening is doing: told to the control plane from the daemon's first moment on, and to the
-//! log at its end, phase by phase.
+//! [`StartupProgress`] under its released name and signatures, one of which names PostgreSQL's [`Host`].
 
-use std::fmt::Write as _;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::thread::Thread;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
-use registry::{Client, InstanceHeartbeat, InstanceRole, VolumeInfo};
+use daemon::StartupProgress;
+use daemon::role::Candidate;
+use registry::VolumeInfo;
 
 use crate::daemon::host::Host;
-use crate::daemon::role::Candidate;
 
-const BEAT_EVERY: Duration = Duration::from_secs(1);
-
-/// An opening under way.
+/// A writer's start that is under way.
 #[derive(Debug)]
-pub struct Opening {
-    begun: Instant,
-    last: Instant,
-    phases: String,
-    beat: Arc<Beat>,
-    thread: Option<Thread>,
-}
-
-#[derive(Debug, Default)]
-struct Beat {
-    over: AtomicBool,
-    epoch: AtomicU64,
-}
+pub struct Opening(StartupProgress);
 
 impl Opening {
-    /// Begins, with what went before since `begun`. The control plane hears of it from now on.
-    ///
-    /// # Errors
-    /// When a thread cannot be had.
+    /// See [`StartupProgress::begin`].
     pub fn begin(host: &Host<'_>, volume: &VolumeInfo, begun: Instant) -> anyhow::Result<Opening> {
         Opening::begin_for(host, volume, begun)
     }
 
     /// [`Opening::begin`] for an instance of any engine.
-    ///
-    /// # Errors
-    /// When a thread cannot be had.
     pub fn begin_for(
         host: &impl Candidate,
         volume: &VolumeInfo,
         begun: Instant,
     ) -> anyhow::Result<Opening> {
-        let beat = Arc::new(Beat::default());
-        let (told, control) = (Arc::clone(&beat), host.control().clone());
-        let first = host.introduction(InstanceRole::Writer, volume.id);
-        let thread = std::thread::Builder::new()
-            .name("opening".to_owned())
-            .spawn(move || tell(&told, &control, first))?;
-        let thread = Some(thread.thread().clone());
-        let mut opening = Opening { begun, last: begun, phases: String::new(), beat, thread };
-        opening.done_with("found");
-        Ok(opening)
+        StartupProgress::begin(host, volume, begun).map(Opening)
     }
 
-    /// The same when somebody else tells the control plane.
+    /// See [`StartupProgress::without_heartbeats`].
     #[must_use]
     pub fn untold() -> Opening {
-        let (begun, beat, thread) = (Instant::now(), Arc::default(), None);
-        Opening { begun, last: begun, phases: String::new(), beat, thread }
+        Opening(StartupProgress::without_heartbeats())
     }
 
-    /// Notes the end of a phase.
+    /// See [`StartupProgress::end_phase`].
     pub fn done_with(&mut self, phase: &str) {
-        let now = Instant::now();
-        let took = now.duration_since(std::mem::replace(&mut self.last, now)).as_millis();
-        let comma = if self.phases.is_empty() { "" } else { ", " };
-        write!(self.phases, "{comma}{phase} {took}").expect("writing to a String does not fail");
+        self.0.end_phase(phase);
     }
 
-    /// Notes the epoch in which it happens.
+    /// See [`StartupProgress::set_epoch`].
     pub fn in_epoch(&self, epoch: u64) {
-        self.beat.epoch.store(epoch, Ordering::Relaxed);
+        self.0.set_epoch(epoch);
     }
 
-    /// From now on somebody else tells the control plane.
+    /// See [`StartupProgress::hand_over`].
     pub fn hand_over(&mut self) {
-        self.beat.over.store(true, Ordering::Relaxed);
-        if let Some(thread) = self.thread.take() {
-            thread.unpark();
-        }
+        self.0.hand_over();
     }
 
-    /// Writes the log's line.
+    /// See [`StartupProgress::report`].
     pub fn report(&self) {
-        tracing::info!("opened in {} ms: {}", self.begun.elapsed().as_millis(), self.phases);
-    }
-}
-
-impl Drop for Opening {
-    fn drop(&mut self) {
-        self.hand_over();
-    }
-}
-
-/// Nobody waits for this thread: a control plane that does not answer must not hold up anything.
-fn tell(beat: &Beat, control: &Client, mut what: InstanceHeartbeat) {
-    while !beat.over.load(Ordering::Relaxed) {
-        what.epoch = beat.epoch.load(Ordering::Relaxed);
-        if let Err(error) = control.heartbeat(&what) {
-            tracing::debug!(%error, "no heartbeat");
-        }
-        std::thread::park_timeout(BEAT_EVERY);
+        self.0.report();
     }
 }

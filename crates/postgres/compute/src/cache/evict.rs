@@ -11,6 +11,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
+use daemon::CacheStats;
 use seam::slot;
 use types::Lsn;
 
@@ -21,7 +22,6 @@ use crate::cache::punch::{Outcome, Verdict, claim_and_punch};
 use crate::cache::resident::{self, Candidates, Clock};
 use crate::cache::size::Measured;
 use crate::cache::source::{FetchError, Log, PageSource, fork_of};
-use crate::cache::stats::CacheStats;
 
 /// Blocks let go at once: one wait for the log serves them all.
 const BATCH_BLOCKS: usize = 2048;
@@ -255,7 +255,7 @@ impl Evictor {
                 }
             }
         }
-        self.stats.went(done.blocks);
+        self.stats.remove_resident(done.blocks * BLOCK as u64);
         CacheStats::add(&self.stats.evicted, done.blocks);
         CacheStats::add(&self.stats.pinned, done.pinned);
         CacheStats::add(&self.stats.different, done.different);

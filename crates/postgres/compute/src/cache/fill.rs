@@ -12,6 +12,7 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use daemon::CacheStats;
 use seam::{SegmentName, State};
 
 use crate::cache::claimants::Claimants;
@@ -20,7 +21,6 @@ use crate::cache::local::{BLOCK, Local};
 use crate::cache::open_files::OpenFiles;
 use crate::cache::read_ahead::{self, CHUNK_BLOCKS, WINDOW_MAX, WINDOW_MIN};
 use crate::cache::source::{FetchError, PageSource, fork_of};
-use crate::cache::stats::CacheStats;
 
 /// Most blocks asked for at once.
 const BATCH_BLOCKS: usize = CHUNK_BLOCKS as usize;
@@ -333,7 +333,7 @@ impl Filler {
         match done.unwrap_or_else(|| Err(io::Error::from_raw_os_error(libc::ENFILE))) {
             Ok(filled) => {
                 CacheStats::add(&self.stats.too_late, seen.len() as u64 - filled);
-                self.stats.came(filled);
+                self.stats.add_resident(filled * BLOCK as u64);
                 Ok(filled)
             }
             Err(error) => {

@@ -22,19 +22,23 @@ pub mod server;
 mod size;
 pub mod source;
 pub mod start;
-pub mod stats;
 pub mod storage;
 pub mod writer;
 
 pub use claimants::Claimants;
+pub use daemon::CacheStats;
 pub use evict::{Evictor, Limits};
 pub use fill::Filler;
 pub use server::Server;
 pub use source::{FetchError, Log, PageSource, fork_of};
 pub use start::{Cache, CacheConfig};
-pub use stats::CacheStats;
 pub use storage::{Route, StorageReader, VolumeView};
 pub use writer::WriterLog;
 
 #[doc(hidden)]
 pub use volume::read::completeness::{self as standing, Standing, Standings};
+
+#[doc(hidden)]
+pub mod stats {
+    pub use daemon::CacheStats;
+}

@@ -5,13 +5,13 @@ use std::io;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
+use daemon::CacheStats;
 use eviction::FEW_FILES;
 use seam::NoRoom;
 
 use crate::cache::claimants::Claimants;
 use crate::cache::local::BLOCK;
 use crate::cache::resident;
-use crate::cache::stats::CacheStats;
 
 /// Pause between measurements for each file beyond the first few: about a hundred times what a file takes.
 const PAUSE_PER_FILE: Duration = Duration::from_micros(250);

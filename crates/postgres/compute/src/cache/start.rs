@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::{Builder, JoinHandle};
 
 use anyhow::Context as _;
+use daemon::CacheStats;
 use link::Party;
 use seam::{Instance, SharedBoard};
 
@@ -14,7 +15,6 @@ use crate::cache::fill::Filler;
 use crate::cache::server::Office;
 use crate::cache::server::Server;
 use crate::cache::source::{Log, PageSource};
-use crate::cache::stats::CacheStats;
 use crate::cache::storage::{StorageReader, VolumeView};
 
 /// What the cache is told.

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use daemon::CacheStats;
 use link::Party;
 use pgwal::keys::{Fork, Key, Rel};
 use types::{GroupId, Lsn, PageKey, SegmentId, VolumeId};
@@ -11,7 +12,6 @@ use volume::HedgedReader;
 pub use volume::Route;
 
 use crate::cache::source::{FetchError, PageSource};
-use crate::cache::stats::CacheStats;
 
 /// One of [`HedgedReader`]'s requests: a value for each key.
 type Read<T> = fn(&HedgedReader, SegmentId, &Route, &[PageKey]) -> Result<Vec<Option<T>>, String>;

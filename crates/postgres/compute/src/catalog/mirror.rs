@@ -10,10 +10,10 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use daemon::ExtentAllocator;
 use pgwal::keys::{Fork, Key, Kind, Rel, database_range, fork_range, relation_range};
 use types::{GroupId, PageKey};
 
-use crate::catalog::allocator::Room;
 use crate::catalog::changes::{CATALOG, Draft};
 
 /// Bytes of a block.
@@ -245,7 +245,7 @@ impl Catalog {
         {
             return *group;
         }
-        let room = self.room();
+        let room = self.allocator();
         let extent_blocks = self.extent_blocks;
         let info = self.forks.entry((rel, fork)).or_default();
         let index = (block / extent_blocks) as usize;
@@ -391,11 +391,11 @@ impl Catalog {
     /// Whether the groups have so little room that the next one should be made.
     #[must_use]
     pub fn wants_group(&self) -> bool {
-        self.room().wants_group(&self.filled)
+        self.allocator().wants_group(&self.filled)
     }
 
-    fn room(&self) -> Room {
-        Room { group: self.group_pages, extent: self.extent_blocks.into() }
+    fn allocator(&self) -> ExtentAllocator {
+        ExtentAllocator { group: self.group_pages, extent: self.extent_blocks.into() }
     }
 
     /// Groups and the pages assigned to each.

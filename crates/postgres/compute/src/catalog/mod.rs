@@ -1,8 +1,7 @@
 //! The catalog: which relations, databases and small files exist, and in which group each extent lies.
 //!
-//! Reading order: [`changes`], [`mirror`], `allocator`, `copying`, `dialect`, [`origins`], [`read`].
+//! Reading order: [`changes`], [`mirror`], `copying`, `dialect`, [`origins`], [`read`].
 
-pub mod allocator;
 pub mod changes;
 mod copying;
 mod dialect;
@@ -11,3 +10,8 @@ pub mod origins;
 pub mod read;
 
 pub use mirror::{BLOCK_BYTES, Catalog, CatalogError, ForkInfo, extent_blocks, file};
+
+#[doc(hidden)]
+pub mod allocator {
+    pub use daemon::ExtentAllocator as Room;
+}

@@ -12,11 +12,10 @@ use std::thread::Builder;
 use std::time::Duration;
 
 use anyhow::Context as _;
+use daemon::region;
 use pgwire::routed::{ACCEPTED, ADDRESS_BYTES, Note};
 use seam::Instance;
 use tls::{Channel, Identity, Role};
-
-use crate::daemon::region;
 
 const ACTION: &str = "state a client's address";
 /// Pause when no connection can be accepted.

@@ -5,11 +5,11 @@ use std::io::ErrorKind;
 use std::path::Path;
 
 use anyhow::Context as _;
+use daemon::signals::asked_to_reload;
 
 use crate::catalog::{Catalog, file};
 use crate::daemon::host::Host;
 use crate::daemon::options::ComputeOptions;
-use crate::daemon::signals::asked_to_reload;
 use crate::server::files::replace_file;
 use crate::server::process::Server;
 use crate::server::{certificate, reset, settings};

@@ -3,13 +3,13 @@
 use std::path::PathBuf;
 
 use anyhow::Context as _;
+use daemon::role::Candidate;
+use daemon::{ComputeConfig, DaemonMetrics};
 use link::Party;
 use registry::{Client, InstanceHeartbeat, InstanceRole, VolumeInfo};
 use seam::Instance;
 use types::VolumeId;
 
-use crate::daemon::config::ComputeConfig;
-use crate::daemon::metrics::DriverMetrics;
 use crate::server::process::ServerConfig;
 use crate::server::settings;
 
@@ -24,7 +24,7 @@ pub struct Host<'a> {
     /// The control plane.
     pub control: Client,
     /// Metrics.
-    pub metrics: DriverMetrics,
+    pub metrics: DaemonMetrics,
     /// Where metrics are served.
     pub http: String,
     /// Where replicas reach the server.
@@ -34,6 +34,20 @@ pub struct Host<'a> {
 impl std::fmt::Debug for Host<'_> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "Host of {}", self.config.name)
+    }
+}
+
+impl Candidate for Host<'_> {
+    fn config(&self) -> &ComputeConfig {
+        self.config
+    }
+
+    fn control(&self) -> &Client {
+        &self.control
+    }
+
+    fn introduction(&self, role: InstanceRole, volume: VolumeId) -> InstanceHeartbeat {
+        Host::introduction(self, role, volume)
     }
 }
 

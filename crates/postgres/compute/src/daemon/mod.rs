@@ -1,17 +1,33 @@
-//! What the writer and replica roles share: configuration, metrics, signals, and the choice of role.
+//! What PostgreSQL's writer and replica share: the host, its options, configuration files and version.
 //!
-//! The MySQL edition's daemon uses these too, through [`lifecycle::Edition`] and [`upkeep::Writer`].
+//! What does not depend on the engine is in the `daemon` crate, and keeps its released paths here.
 
 pub(crate) mod claims;
-pub mod config;
 pub mod config_files;
 pub mod host;
-pub mod lifecycle;
-pub mod metrics;
 pub mod options;
 pub mod region;
-pub mod rewind;
-pub mod role;
-pub mod signals;
-pub mod upkeep;
 pub(crate) mod version;
+
+#[doc(hidden)]
+pub use daemon::{lifecycle, rewind, signals};
+
+#[doc(hidden)]
+pub mod config {
+    pub use daemon::ComputeConfig;
+}
+
+#[doc(hidden)]
+pub mod metrics {
+    pub use daemon::{DaemonMetrics as DriverMetrics, replay_lag};
+}
+
+#[doc(hidden)]
+pub mod role {
+    pub use daemon::role::{Candidate, End, REOPENING, Role as Duty, first, is_own, next, read};
+}
+
+#[doc(hidden)]
+pub mod upkeep {
+    pub use daemon::maintenance::{Command as Order, Fenced, Parts, Writer, every, heartbeat, run};
+}

@@ -3,11 +3,11 @@
 //! - D120: the volume decides the version. The instance's options apply only to a volume that it creates.
 
 use anyhow::Context as _;
+use daemon::lifecycle::look_up;
 use pgwal::Version;
 use registry::{EngineVersion, VolumeInfo, WithEngine};
 
 use crate::daemon::host::Host;
-use crate::daemon::lifecycle::look_up;
 use crate::daemon::options::ComputeOptions;
 use crate::server::programs;
 

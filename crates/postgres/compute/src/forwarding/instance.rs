@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
+use daemon::region;
 use forward::session::Event;
 use forward::{Cluster, Replay, Writer};
 use pgwire::routed::{ACCEPTED, NOTE_BYTES, Note, Preamble, encode_address};
@@ -17,7 +18,6 @@ use tls::{Channel, Expect};
 use super::position::WriterPosition;
 use super::target::Target;
 use crate::daemon::host::Host;
-use crate::daemon::region;
 use crate::server::settings::value_of;
 use crate::server::worker::Worker;
 

@@ -18,12 +18,12 @@ use std::thread::Builder;
 use std::time::Duration;
 
 use anyhow::{Context as _, bail};
+use daemon::ComputeConfig;
 use forward::sql::Parameter;
 use forward::{Connection, Proxy, Timeouts};
 use pgwire::routed::{ADDRESS_BYTES, FORWARDING_SOCKET, decode_address};
 use telemetry::Metrics;
 
-use crate::daemon::config::ComputeConfig;
 use crate::daemon::host::Host;
 use crate::daemon::options::ComputeOptions;
 pub(crate) use target::{follow, follow_relay};

@@ -11,13 +11,13 @@ use std::thread::Builder;
 use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
+use daemon::region;
 use registry::{Client, GlobalView, InstanceInfo, InstanceRole};
 use seam::sql::{Question, send_text};
 use serde_json::{Value, json};
 use types::{Lsn, VolumeId};
 
 use crate::daemon::host::Host;
-use crate::daemon::region;
 use crate::server::process::ask;
 
 const FRESH_FOR: Duration = Duration::from_millis(100);

@@ -14,13 +14,13 @@ use std::io;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use daemon::PrewarmMetrics;
 use seam::SharedBoard;
 
 use crate::auxiliary::message::Carrier;
 use crate::cache::{Cache, CacheStats, Filler};
 use crate::catalog::file;
 use crate::daemon::host::Host;
-use crate::daemon::metrics::PrewarmMetrics;
 use crate::daemon::options::ComputeOptions;
 use crate::ingest::state::Shared;
 use crate::prewarm::working_set::WorkingSet;

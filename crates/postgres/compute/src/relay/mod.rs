@@ -7,7 +7,6 @@
 
 pub mod allowlist;
 mod answers;
-pub mod transport;
 pub(crate) mod tunnel;
 
 use std::io::{self, BufRead as _, BufReader, Read as _, Write as _};
@@ -16,6 +15,8 @@ use std::os::unix::net::UnixStream;
 use std::path::PathBuf;
 use std::thread::Builder;
 
+pub use daemon::relay as transport;
+use daemon::relay::{Rejection, Service, pass_on};
 use pgwire::messages::fatal;
 use pgwire::replies;
 use pgwire::startup::{Asked, parse};
@@ -24,7 +25,6 @@ use tls::{Channel, audit};
 #[doc(hidden)]
 pub use allowlist as speech;
 use allowlist::{Purpose, Refused, admit_as};
-use transport::{Rejection, Service, pass_on};
 
 use crate::server::process::ServerConfig;
 use crate::server::worker::Worker;
@@ -140,7 +140,7 @@ fn relay(caller: &Channel, target: &Target) -> Result<(), Ended> {
 
 fn is_peer(caller: &Channel) -> bool {
     let identities = tls::installed().zip(caller.identity());
-    identities.is_some_and(|(own, who)| crate::daemon::region::is_peer(own.identity(), &who))
+    identities.is_some_and(|(own, who)| daemon::region::is_peer(own.identity(), &who))
 }
 
 /// Serves a replica's daemon in the server's place.

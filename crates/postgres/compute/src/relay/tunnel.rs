@@ -14,10 +14,10 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::Builder;
 
 use anyhow::Context as _;
+use daemon::relay::{ACCEPT_AGAIN_AFTER, connect, pass_on};
 use pgwire::messages::fatal;
 use rustix::net::sockopt::socket_peercred;
 
-use super::transport::{ACCEPT_AGAIN_AFTER, connect, pass_on};
 use crate::server::process::ServerConfig;
 
 /// Relays that keep their socket: the present writer's, and those of the last few.

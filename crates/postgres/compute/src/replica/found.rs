@@ -1,5 +1,7 @@
 //! What a replica starts from: its writer's new checkpoint (D32), or the volume's durable point (D101).
 
+use daemon::role;
+use daemon::signals::asked_to_stop;
 use pgwal::ControlFile;
 use registry::VolumeInfo;
 use types::{Lsn, VolumeId};
@@ -7,8 +9,6 @@ use types::{Lsn, VolumeId};
 use crate::bootstrap::datadir::Skeleton;
 use crate::catalog::Catalog;
 use crate::daemon::host::Host;
-use crate::daemon::role;
-use crate::daemon::signals::asked_to_stop;
 use crate::replica::feed::start::Start;
 use crate::replica::heartbeat::Pulse;
 use crate::replica::origin::Origin;

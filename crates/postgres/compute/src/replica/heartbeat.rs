@@ -1,65 +1,19 @@
-//! A replica's heartbeats, for any engine: what it tells the control plane, and what it hears of its writer.
-//!
-//! What it tells of its position holds back the volume's low-water mark. When it hears that the mark has
-//! passed it, it has lost its hold (it was silent, or too far behind): it is thrown away (rule D33).
+//! What a standby's heartbeats report: how far it has replayed. [`ReplicaHeartbeat`] sends them.
 
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::thread::{JoinHandle, Thread};
-use std::time::{Duration, Instant};
+use std::sync::Arc;
 
-use registry::{
-    Client, HeartbeatAnswer, InstanceHeartbeat, Order, ProblemCode, VolumeInfo, WriterSeen,
-};
-use types::{Lsn, VolumeId};
+pub use daemon::Position;
+use daemon::{HeartbeatThread, ReplicaHeartbeat};
+use registry::VolumeInfo;
+use types::Lsn;
 
-use crate::daemon::region;
 use crate::replica::log::ReplicaLog;
 use crate::replica::view::Whereabouts;
 
-/// The answer to a heartbeat waits so long for an order or for news.
-const WAIT_MS: u64 = 500;
-/// Longer than a position is read as of (`cache::standing`).
-const READ_FOR: Duration = Duration::from_millis(1_500);
-/// Between two heartbeats that were answered at once.
-const BREATH: Duration = Duration::from_millis(50);
-
-/// What is told and heard. Shared by the daemon's threads.
-#[derive(Debug)]
-pub struct Pulse {
-    control: Client,
-    beat: Mutex<InstanceHeartbeat>,
-    heard: Mutex<HeartbeatAnswer>,
-    /// Once there is a server.
-    following: Mutex<Option<Arc<dyn Position>>>,
-    steps: Mutex<Steps>,
-    /// Why the control plane hears it no more.
-    refused: Mutex<Option<String>>,
-    /// Whether a rewind has set the volume aside.
-    set_aside: AtomicBool,
-    over: AtomicBool,
-    /// Somebody else speaks for this instance from now on.
-    handed_over: AtomicBool,
-}
-
-/// Where the replay was a moment ago: pages are read as of there.
-#[derive(Debug, Default)]
-struct Steps {
-    last: Option<(Lsn, Instant)>,
-    before: Option<Lsn>,
-}
-
-impl Steps {
-    /// Takes where it is now; where it was at least [`READ_FOR`] ago.
-    fn take(&mut self, replayed: Option<Lsn>, now: Instant) -> Option<Lsn> {
-        let old = |(_, at): (Lsn, Instant)| now.saturating_duration_since(at) >= READ_FOR;
-        if let Some(replayed) = replayed.filter(|_| self.last.is_none_or(old)) {
-            self.before = self.last.map(|(last, _)| last);
-            self.last = Some((replayed, now));
-        }
-        self.before
-    }
-}
+/// A standby's heartbeats.
+pub type Pulse = ReplicaHeartbeat<Following>;
+/// The thread that sends them.
+pub type Beating = HeartbeatThread<Following>;
 
 /// What heartbeats look after while there is a server.
 #[derive(Debug, Clone)]
@@ -68,26 +22,6 @@ pub struct Following {
     pub log: Arc<ReplicaLog>,
     /// To learn of new members.
     pub whereabouts: Arc<Whereabouts>,
-}
-
-/// Where in the volume a replica's server is.
-pub trait Position: Send + Sync {
-    /// How far a promotion would not have to catch up.
-    fn replayed(&self) -> Lsn;
-    /// The position as of which it reads pages now.
-    fn read_point(&self) -> Lsn;
-    /// The same, if that never moves.
-    fn pin(&self) -> Option<Lsn> {
-        None
-    }
-    /// Takes the volume's current members.
-    fn learn(&self, volume: &VolumeInfo);
-}
-
-impl std::fmt::Debug for dyn Position {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "Position at {}", self.read_point())
-    }
 }
 
 impl Position for Following {
@@ -101,200 +35,5 @@ impl Position for Following {
 
     fn learn(&self, volume: &VolumeInfo) {
         self.whereabouts.learn(volume);
-    }
-}
-
-/// The thread that beats, until this is dropped.
-#[derive(Debug)]
-pub struct Beating {
-    pulse: Arc<Pulse>,
-    thread: Option<JoinHandle<()>>,
-}
-
-fn lock<T>(of: &Mutex<T>) -> MutexGuard<'_, T> {
-    of.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
-impl Pulse {
-    /// Attaches to the volume: from the answer on the low-water mark stays at or below where it is now.
-    ///
-    /// # Errors
-    /// When the control plane refuses, or does not answer.
-    pub fn attach(control: &Client, first: InstanceHeartbeat) -> Result<Pulse, registry::Error> {
-        let heard = control.attach(&first)?;
-        let held = heard.writer.as_ref().and_then(|writer| writer.low_water_mark);
-        let (reads_from, wait_ms) = (held, WAIT_MS);
-        let beat = InstanceHeartbeat { reads_from, wait_ms, epoch: heard.epoch, ..first };
-        Ok(Pulse {
-            control: control.clone(),
-            beat: Mutex::new(beat),
-            heard: Mutex::new(heard),
-            following: Mutex::default(),
-            steps: Mutex::default(),
-            refused: Mutex::default(),
-            set_aside: AtomicBool::new(false),
-            over: AtomicBool::new(false),
-            handed_over: AtomicBool::new(false),
-        })
-    }
-
-    /// Changes what is told.
-    pub fn set(&self, change: impl FnOnce(&mut InstanceHeartbeat)) {
-        change(&mut lock(&self.beat));
-    }
-
-    /// From now on the server's position is told.
-    pub fn follow(&self, following: Following) {
-        self.report(Arc::new(following));
-    }
-
-    /// [`Pulse::follow`] for any engine.
-    pub fn report(&self, position: Arc<dyn Position>) {
-        *lock(&self.following) = Some(position);
-    }
-
-    /// The volume's writer, when one was heard lately.
-    #[must_use]
-    pub fn writer(&self) -> Option<WriterSeen> {
-        lock(&self.heard).writer.clone()
-    }
-
-    /// The epoch from which this instance is to take over the volume, if it is.
-    #[must_use]
-    pub fn called(&self) -> Option<u64> {
-        match lock(&self.heard).order? {
-            Order::TakeOver { epoch } => Some(epoch),
-            Order::Retire { .. } => None,
-        }
-    }
-
-    /// Whether the volume has lost its name, so that no writer will come.
-    pub(crate) fn is_set_aside(&self) -> bool {
-        self.set_aside.load(Ordering::SeqCst)
-    }
-
-    /// The volume.
-    #[must_use]
-    pub fn volume(&self) -> VolumeId {
-        lock(&self.beat).volume
-    }
-
-    /// Why the replica cannot go on, if it cannot.
-    #[must_use]
-    pub fn fallen(&self) -> Option<String> {
-        if let Some(why) = lock(&self.refused).clone() {
-            return Some(why);
-        }
-        let low_water = self.writer()?.low_water_mark?;
-        let replayed = lock(&self.following).as_ref()?.read_point();
-        (replayed < low_water).then(|| {
-            format!(
-                "replay is at {replayed}, but the volume keeps no page versions below {low_water}"
-            )
-        })
-    }
-
-    fn tell(&self) {
-        let following = lock(&self.following).clone();
-        let replayed: Option<Lsn> = following.as_ref().map(|following| following.replayed());
-        let beat = {
-            let mut beat = lock(&self.beat);
-            // Before there is a server: where the mark was when the control plane first told.
-            let mark = || self.writer().and_then(|writer| writer.low_water_mark);
-            let before = lock(&self.steps).take(replayed, Instant::now());
-            let pin = following.as_ref().and_then(|following| following.pin());
-            beat.reads_from = pin.or(before).or(beat.reads_from).or_else(mark);
-            beat.replay_lsn = replayed;
-            beat.clone()
-        };
-        let answer = match region::heartbeat(&self.control, &beat) {
-            Ok(answer) => answer,
-            Err(error) if error.code() == Some(ProblemCode::InUse) => {
-                *lock(&self.refused) = Some(error.to_string());
-                return;
-            }
-            Err(error) if error.code() == Some(ProblemCode::Fenced) => {
-                *lock(&self.refused) = Some(error.to_string());
-                lock(&self.heard).writer = None;
-                return self.set_aside.store(true, Ordering::SeqCst);
-            }
-            Err(error) => return tracing::debug!(%error, "no heartbeat"),
-        };
-        lock(&self.beat).epoch = answer.epoch;
-        let news = std::mem::replace(&mut *lock(&self.heard), answer.clone()).news != answer.news;
-        if news && let Some(following) = following {
-            match self.control.volume(beat.volume) {
-                Ok(volume) => following.learn(&volume),
-                Err(error) => {
-                    tracing::debug!(%error, "cannot refresh the volume's members");
-                    lock(&self.heard).news = answer.news.wrapping_sub(1); // once more
-                }
-            }
-        }
-    }
-}
-
-impl Beating {
-    /// Starts the thread.
-    ///
-    /// # Errors
-    /// When it cannot be had.
-    pub fn start(pulse: Arc<Pulse>) -> std::io::Result<Beating> {
-        let told = Arc::clone(&pulse);
-        let beat = move || {
-            while !told.over.load(Ordering::SeqCst) {
-                told.tell();
-                std::thread::park_timeout(BREATH);
-            }
-            if !told.handed_over.load(Ordering::SeqCst) {
-                told.set(|beat| beat.state = "stopped".to_owned());
-                told.tell();
-            }
-        };
-        let thread = std::thread::Builder::new().name("pulse".to_owned()).spawn(beat)?;
-        Ok(Beating { pulse, thread: Some(thread) })
-    }
-
-    /// Ends without a last word, and without waiting for an answer: somebody else speaks from now on.
-    pub fn hand_over(mut self) {
-        self.pulse.handed_over.store(true, Ordering::SeqCst);
-        self.thread = None;
-    }
-
-    /// Has the next heartbeat come at once.
-    pub fn hurry(&self) {
-        self.thread.as_ref().map(JoinHandle::thread).inspect(|thread| Thread::unpark(thread));
-    }
-}
-
-impl Drop for Beating {
-    fn drop(&mut self) {
-        self.pulse.over.store(true, Ordering::SeqCst);
-        self.hurry();
-        if let Some(thread) = self.thread.take()
-            && thread.join().is_err()
-        {
-            tracing::error!("the thread of heartbeats had panicked");
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn what_is_held_back_is_older_than_any_page_is_read_as_of() {
-        let (mut steps, begun) = (Steps::default(), Instant::now());
-        let mut take = |ms, lsn| steps.take(Some(Lsn(lsn)), begun + Duration::from_millis(ms));
-        for (ms, lsn, before) in [
-            (0, 10, None),
-            (1_499, 20, None),
-            (1_500, 30, Some(10)),
-            (1_550, 40, Some(10)),
-            (3_000, 50, Some(30)),
-        ] {
-            assert_eq!(take(ms, lsn), before.map(Lsn), "at {ms}");
-        }
     }
 }

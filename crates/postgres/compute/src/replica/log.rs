@@ -9,11 +9,11 @@ use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
+use daemon::HangDetector;
 use seam::SharedBoard;
 use types::Lsn;
 
 use crate::cache::Log;
-use crate::server::health::Vitals;
 use crate::server::process::ServerConfig;
 use crate::server::worker::Worker;
 
@@ -21,7 +21,7 @@ use crate::server::worker::Worker;
 pub struct ReplicaLog {
     board: SharedBoard,
     server: ServerConfig,
-    vitals: Mutex<Vitals>,
+    vitals: Mutex<HangDetector>,
     /// No block is read as of an earlier position.
     floor: Arc<AtomicU64>,
 }
@@ -36,11 +36,11 @@ impl ReplicaLog {
     /// Asks this server how far it has replayed.
     #[must_use]
     pub fn new(board: SharedBoard, server: ServerConfig, floor: Arc<AtomicU64>) -> ReplicaLog {
-        let vitals = Mutex::new(Vitals::new(Instant::now()));
+        let vitals = Mutex::new(HangDetector::new(Instant::now()));
         ReplicaLog { board, server, vitals, floor }
     }
 
-    fn vitals(&self) -> MutexGuard<'_, Vitals> {
+    fn vitals(&self) -> MutexGuard<'_, HangDetector> {
         self.vitals.lock().unwrap_or_else(PoisonError::into_inner)
     }
 

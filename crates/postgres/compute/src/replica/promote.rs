@@ -12,6 +12,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, bail, ensure};
+use daemon::role::{self, End};
+use daemon::signals::{asked_to_stop, check_stop};
 use protocol::Timelines;
 use registry::InstanceRole;
 use seam::SharedBoard;
@@ -25,8 +27,6 @@ use crate::bootstrap::statistics;
 use crate::cache::{Cache, init_forks};
 use crate::catalog::read::PageReader;
 use crate::daemon::host::Host;
-use crate::daemon::role::{self, End};
-use crate::daemon::signals::{asked_to_stop, check_stop};
 use crate::ingest::wal_tail::WalTail;
 use crate::replica::archive::Archive;
 use crate::replica::feed::Feed;

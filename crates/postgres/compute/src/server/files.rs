@@ -1,24 +1,12 @@
 //! Files and directories that only the server's user may read.
 
-use std::fs::{self, DirBuilder, OpenOptions, Permissions};
+use std::fs::{self, OpenOptions};
 use std::io::{self, Write as _};
-use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _, PermissionsExt as _};
+use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
 
 use anyhow::Context as _;
-
-/// Makes a directory and those above it, for the owner only.
-///
-/// # Errors
-/// When the file system refuses.
-pub fn make_directory(path: &Path) -> anyhow::Result<()> {
-    DirBuilder::new()
-        .recursive(true)
-        .mode(0o700)
-        .create(path)
-        .and_then(|()| fs::set_permissions(path, Permissions::from_mode(0o700)))
-        .with_context(|| format!("cannot create the directory {}", path.display()))
-}
+pub use daemon::directory::make_directory;
 
 pub(crate) fn open_for_writing(path: &Path) -> io::Result<fs::File> {
     OpenOptions::new().write(true).create(true).truncate(false).mode(0o600).open(path)

@@ -1,11 +1,10 @@
-//! The PostgreSQL server as a child process: its settings, directories, start, health and end.
+//! The PostgreSQL server as a child process: its settings, directories, start and end.
 
 pub mod attachment;
 pub(crate) mod certificate;
 pub mod directories;
 mod elf;
 pub mod files;
-pub mod health;
 mod imports;
 pub mod operator_files;
 mod preload;
@@ -15,3 +14,8 @@ pub mod reset;
 pub mod settings;
 mod shared_memory;
 pub mod worker;
+
+#[doc(hidden)]
+pub mod health {
+    pub use daemon::HangDetector as Vitals;
+}

@@ -10,6 +10,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, bail, ensure};
+use daemon::signals::check_stop;
 use pgwal::effects::CatalogChange;
 use pgwal::slot::{SlotFile, mapping_name, snapshot_name};
 use protocol::Holds;
@@ -19,7 +20,6 @@ use volume::{HeldPages, NodeReader};
 
 use crate::bootstrap::epoch_start::Beginning;
 use crate::daemon::host::Host;
-use crate::daemon::signals::check_stop;
 use crate::server::files::{make_directory, write_file};
 use crate::server::process::Server;
 use crate::server::settings::raised;

@@ -13,10 +13,10 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use bytes::Bytes;
+use daemon::SlotMetrics;
 use pgwal::slot::{SlotFile, is_slot_name, snapshot_name, snapshot_position};
 use types::Lsn;
 
-use crate::daemon::metrics::SlotMetrics;
 use crate::ingest::state::Shared;
 use crate::slots::files::{is_standby, names, read, remove_staged};
 use crate::slots::stored::{StoredSlot, hold_name, persistent, slot_holds};

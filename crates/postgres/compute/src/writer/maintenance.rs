@@ -1,4 +1,4 @@
-//! A writer's work that may be slow, each kind on a thread of its own: [`upkeep`] of the volume, free space maps, and
+//! A writer's work that may be slow, each kind on a thread of its own: [`maintenance`] of the volume, free space maps, and
 //! the check that nothing was flushed behind the daemon's back.
 //!
 //! - R3: PostgreSQL's flush position is compared with what the driver has published; when it is
@@ -10,18 +10,17 @@ use std::sync::mpsc::Sender;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
+pub use daemon::maintenance::Fenced;
+use daemon::maintenance::{self, Command, Parts, Writer, every};
+use daemon::{ComputeConfig, HangDetector};
 use mio::Waker;
 use registry::{Client, InstanceHeartbeat, InstanceRole};
 use seam::{NoRoom, SharedBoard};
 use types::{GroupId, Lsn, Timeline};
 
 use crate::auxiliary::free_space::FreeSpace;
-use crate::daemon::config::ComputeConfig;
 use crate::daemon::region;
-pub use crate::daemon::upkeep::Fenced;
-use crate::daemon::upkeep::{self, Order, Parts, Writer, every};
 use crate::ingest::state::Shared;
-use crate::server::health::Vitals;
 use crate::server::process::ServerConfig;
 
 const FLUSH_CHECK_EVERY: Duration = Duration::from_secs(1);
@@ -30,13 +29,13 @@ const FLUSH_CHECK_EVERY: Duration = Duration::from_secs(1);
 #[derive(Debug)]
 pub struct Notes {
     /// Of life.
-    pub vitals: Mutex<Vitals>,
+    pub vitals: Mutex<HangDetector>,
     /// Whether another instance is to write.
     pub retire: AtomicBool,
 }
 
 impl Notes {
-    fn vitals(&self) -> MutexGuard<'_, Vitals> {
+    fn vitals(&self) -> MutexGuard<'_, HangDetector> {
         self.vitals.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -83,7 +82,7 @@ pub struct Tender {
     /// The groups' membership epochs that the driver was told.
     pub memberships: Mutex<BTreeMap<u32, u64>>,
     /// To the driver's thread.
-    pub orders: Sender<Order>,
+    pub orders: Sender<Command>,
     /// Wakes it.
     pub waker: Arc<Waker>,
     /// The supervisor's account.
@@ -136,9 +135,9 @@ impl Writer for Tender {
         region::limit_commits(self.board);
     }
 
-    fn order(&self, order: Order) {
+    fn order(&self, command: Command) {
         // A driver's thread that is gone has ended the daemon already.
-        if self.orders.send(order).is_ok()
+        if self.orders.send(command).is_ok()
             && let Err(error) = self.waker.wake()
         {
             tracing::warn!(%error, "cannot wake the WAL shipping thread");
@@ -182,9 +181,9 @@ impl Tender {
         std::thread::scope(|scope| {
             scope.spawn(|| free_space.run(&self.stop, &self.leave));
             scope.spawn(|| every(&self.stop, FLUSH_CHECK_EVERY, || self.check_flush()));
-            upkeep::run(&self);
+            maintenance::run(&self);
         });
-        upkeep::heartbeat(&self);
+        maintenance::heartbeat(&self);
     }
 
     fn account(&self) -> Account {

@@ -5,6 +5,8 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, bail, ensure};
+use daemon::role::End;
+use daemon::signals::{self, check_stop};
 use registry::WriterReady;
 use types::Timeline;
 use volume::patiently;
@@ -12,8 +14,6 @@ use volume::patiently;
 use crate::bootstrap::progress::Opening;
 use crate::bootstrap::restart;
 use crate::daemon::host::Host;
-use crate::daemon::role::End;
-use crate::daemon::signals::{self, check_stop};
 use crate::server::attachment::Attachment;
 use crate::server::directories;
 use crate::server::process::{Server, ask};

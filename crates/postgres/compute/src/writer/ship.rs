@@ -15,14 +15,15 @@ use std::sync::mpsc::Receiver;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, anyhow};
+use daemon::DaemonMetrics;
+use daemon::maintenance::Command;
+pub use daemon::maintenance::Command as Order;
 use pgwal::layout::op;
 use seam::SharedBoard;
 use types::{Lsn, Timeline, WRITER_LEAD_BYTES_MAX};
 use volume::write::limits::check_length;
 use volume::{LogError, VolumeLog};
 
-use crate::daemon::metrics::DriverMetrics;
-pub use crate::daemon::upkeep::Order;
 use crate::ingest::state::Shared;
 use crate::ingest::wal_tail::WalTail;
 use crate::writer::wakeup::Bell;
@@ -60,9 +61,9 @@ pub struct Shipper {
     shared: Arc<Shared>,
     log: VolumeLog,
     tail: WalTail,
-    orders: Receiver<Order>,
+    orders: Receiver<Command>,
     stop: Arc<AtomicBool>,
-    metrics: DriverMetrics,
+    metrics: DaemonMetrics,
     /// Writes that wait for the durable point.
     waiting: VecDeque<Waiting>,
     /// Count of writes that have been read.
@@ -81,9 +82,9 @@ impl Shipper {
         shared: Arc<Shared>,
         log: VolumeLog,
         tail: WalTail,
-        orders: Receiver<Order>,
+        orders: Receiver<Command>,
         stop: Arc<AtomicBool>,
-        metrics: DriverMetrics,
+        metrics: DaemonMetrics,
     ) -> anyhow::Result<Shipper> {
         log.links().watch(bell.descriptor())?;
         Ok(Shipper {

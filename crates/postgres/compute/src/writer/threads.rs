@@ -8,6 +8,7 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use anyhow::bail;
+use daemon::HangDetector;
 use link::Party;
 use seam::SharedBoard;
 use types::{Epoch, History, Lsn};
@@ -27,7 +28,6 @@ use crate::ingest::state::Shared;
 use crate::ingest::wal_tail::WalTail;
 use crate::prewarm::Prewarm;
 use crate::server::attachment::Attachment;
-use crate::server::health::Vitals;
 use crate::server::reset;
 use crate::slots::Slots;
 use crate::writer::maintenance::{Account, Fenced, Notes, Tender};
@@ -149,7 +149,7 @@ impl Threads {
         }));
         let fenced = Arc::new(Mutex::new(None));
         let notes = Arc::new(Notes {
-            vitals: Mutex::new(Vitals::new(Instant::now())),
+            vitals: Mutex::new(HangDetector::new(Instant::now())),
             retire: AtomicBool::new(false),
         });
         let leave = Arc::new(AtomicBool::new(false));

@@ -152,7 +152,7 @@ impl World {
             let done = if instance.beat.state == "stopping" { "retired" } else { "ready" };
             instance.beat.state = done.to_owned();
         }
-        // Whoever wrote last and comes back goes on at once (`compute` D34).
+        // Whoever wrote last and comes back goes on at once (`daemon` D34).
         if is_writer && (instance.beat.epoch, instance.beat.state.as_str()) == (0, "idle") {
             return self.obey(index, Order::TakeOver { epoch }, delay);
         }

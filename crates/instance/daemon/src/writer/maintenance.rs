@@ -11,13 +11,13 @@ use registry::{AddGroup, Client, GroupInfo, HeartbeatAnswer, InstanceHeartbeat};
 use types::{GroupId, NodeId, REPLICA_BEHIND_BYTES_MAX};
 use volume::{VolumeLog, VolumeState};
 
-use crate::daemon::region;
+use crate::roles::region;
 
 const BEAT_EVERY: Duration = Duration::from_millis(250);
 const LOOK_EVERY: Duration = Duration::from_millis(50);
 const GROW_AGAIN_AFTER: Duration = Duration::from_millis(250);
 
-/// Why a server must stop although nothing of the driver's has failed.
+/// Why a server must stop although nothing in the daemon has failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Fenced {
     /// Its epoch is over.
@@ -28,9 +28,9 @@ pub enum Fenced {
     Broken(String),
 }
 
-/// What other threads ask of the driver's.
+/// What other threads ask of the one that ships the log.
 #[derive(Debug)]
-pub enum Order {
+pub enum Command {
     /// The volume has one more group.
     AddGroup(GroupInfo),
     /// A group's member set has changed.
@@ -39,13 +39,13 @@ pub enum Order {
     Address(NodeId, String),
 }
 
-impl Order {
+impl Command {
     /// Carries it out, on the thread that ships the log.
     pub fn apply(self, log: &mut VolumeLog) {
         match self {
-            Order::Address(node, address) => log.set_address(node, &address),
-            Order::AddGroup(info) => log.add_group(&info),
-            Order::Members(info) => log.set_members(&info),
+            Command::Address(node, address) => log.set_address(node, &address),
+            Command::AddGroup(info) => log.add_group(&info),
+            Command::Members(info) => log.set_members(&info),
         }
     }
 }
@@ -77,8 +77,8 @@ pub trait Writer: Sync {
     fn describe(&self) -> InstanceHeartbeat;
     /// Called after each heartbeat, answered or not.
     fn after_heartbeat(&self) {}
-    /// Passes an order to the thread that ships the log.
-    fn order(&self, order: Order);
+    /// Passes a command to the thread that ships the log.
+    fn order(&self, command: Command);
     /// Stops the server.
     fn fence(&self, reason: Fenced);
     /// Bytes of pages in the volume.
@@ -179,13 +179,13 @@ fn refresh(writer: &impl Writer, newest_geometry: u64) -> bool {
     writer.set_limit(info.limit_bytes);
     for member in info.groups.iter().flat_map(GroupInfo::holders) {
         if state.set_address(member.node, &member.address) {
-            writer.order(Order::Address(member.node, member.address.clone()));
+            writer.order(Command::Address(member.node, member.address.clone()));
         }
     }
     if newest_geometry > geometry_epoch.load(Ordering::SeqCst) {
         geometry_epoch.fetch_max(info.geometry_epoch, Ordering::SeqCst);
         for group in &info.groups {
-            writer.order(Order::AddGroup(group.clone()));
+            writer.order(Command::AddGroup(group.clone()));
         }
     }
     // Only changes are passed on. The log ignores a member set that it began with.
@@ -193,7 +193,7 @@ fn refresh(writer: &impl Writer, newest_geometry: u64) -> bool {
     for group in info.groups {
         let before = known.insert(group.id, group.membership_epoch);
         if before.unwrap_or(registry::first_members()) != group.membership_epoch {
-            writer.order(Order::Members(group));
+            writer.order(Command::Members(group));
         }
     }
     true
@@ -232,7 +232,7 @@ fn grow(writer: &impl Writer) {
             for member in &added.group.members {
                 state.set_address(member.node, &member.address);
             }
-            writer.order(Order::AddGroup(added.group));
+            writer.order(Command::AddGroup(added.group));
             // Until the shipping thread has added it, the newest group still looks full.
             for _ in 0..40 {
                 if writer.has_group(group) {

@@ -8,10 +8,10 @@ use registry::{CreateVolume, EngineVersion, InstanceRole, ProblemCode, VolumeInf
 use types::VolumeId;
 use volume::{LogError, patiently};
 
-use crate::daemon::role::{self, Candidate, Duty, End};
-use crate::daemon::signals::asked_to_stop;
-use crate::daemon::upkeep::Fenced;
-use crate::daemon::{region, rewind};
+use crate::process::signals::asked_to_stop;
+use crate::roles::role::{self, Candidate, End, Role};
+use crate::roles::{region, rewind};
+use crate::writer::maintenance::Fenced;
 
 /// What differs between the engines' daemons. Any error ends the daemon, unless it only says that another instance
 /// has the volume, or that the volume was rewound.
@@ -58,13 +58,13 @@ pub fn run(edition: &mut impl Edition, mut begun: Instant) -> anyhow::Result<()>
 
 fn serve(edition: &impl Edition, volume: &VolumeInfo, mut begun: Instant) -> anyhow::Result<()> {
     let host = edition.host();
-    let mut duty = begin(host, volume)?;
+    let mut current = begin(host, volume)?;
     loop {
-        let ended = match &duty {
-            Duty::Write(volume) => write(edition, volume, begun),
-            Duty::Follow => edition.follow(volume.id),
+        let ended = match &current {
+            Role::Write(volume) => write(edition, volume, begun),
+            Role::Follow => edition.follow(volume.id),
         };
-        duty = match ended {
+        current = match ended {
             Ok(End::Asked) => return Ok(()),
             Ok(End::Free { state: role::REOPENING, .. }) => {
                 begin(host, &role::read(host, volume.id)?)?
@@ -80,7 +80,7 @@ fn serve(edition: &impl Edition, volume: &VolumeInfo, mut begun: Instant) -> any
     }
 }
 
-fn begin(host: &impl Candidate, volume: &VolumeInfo) -> anyhow::Result<Duty> {
+fn begin(host: &impl Candidate, volume: &VolumeInfo) -> anyhow::Result<Role> {
     rewind::check_in_use(&volume.name)?;
     role::first(host, volume).map_or_else(|| role::next(host, volume.id, "idle", 0), Ok)
 }

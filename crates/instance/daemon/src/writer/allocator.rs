@@ -1,23 +1,21 @@
 //! Where new extents go, and when a volume needs another group. Pure.
 //!
-//! Room that was freed in any group is used again before a group is added (D26).
+//! Space that was freed in any group is used again before a group is added (D26).
 
 use std::collections::BTreeMap;
 
 use types::GroupId;
 
-use crate::catalog::changes::CATALOG;
-
-/// What groups and extents take, in pages.
+/// Places extents in groups, given the sizes of both.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Room {
+pub struct ExtentAllocator {
     /// Pages of a group. The limit is soft: extents grow where they are.
     pub group: u64,
     /// Pages of an extent.
     pub extent: u64,
 }
 
-impl Room {
+impl ExtentAllocator {
     /// Pages left in a group; less than an extent, or than a quarter of a small group, is none.
     fn left(self, filled: u64) -> u64 {
         let left = self.group.saturating_sub(filled);
@@ -29,7 +27,7 @@ impl Room {
     #[must_use]
     pub fn place(self, filled: &BTreeMap<GroupId, u64>) -> GroupId {
         let with_room = filled.iter().rev().find(|(_, pages)| self.left(**pages) > 0);
-        with_room.or(filled.last_key_value()).map_or(CATALOG, |(group, _)| *group)
+        with_room.or(filled.last_key_value()).map_or(GroupId(0), |(group, _)| *group)
     }
 
     /// Whether the groups together have so little room that the next one should be made.
@@ -63,18 +61,18 @@ mod tests {
         ] {
             let groups = filled.iter().zip(0..).map(|(pages, id)| (GroupId(id), *pages));
             let groups: BTreeMap<GroupId, u64> = groups.collect();
-            let room = Room { group: 1024, extent: 128 };
-            assert_eq!(room.place(&groups), GroupId(place), "{filled:?}");
-            assert_eq!(room.wants_group(&groups), wants, "{filled:?}");
+            let allocator = ExtentAllocator { group: 1024, extent: 128 };
+            assert_eq!(allocator.place(&groups), GroupId(place), "{filled:?}");
+            assert_eq!(allocator.wants_group(&groups), wants, "{filled:?}");
         }
     }
 
     #[test]
     fn a_group_no_larger_than_an_extent_takes_many_relations() {
-        let room = Room { group: 128, extent: 128 };
+        let allocator = ExtentAllocator { group: 128, extent: 128 };
         let of = |pages| BTreeMap::from([(GroupId(0), pages)]);
-        assert!(!room.wants_group(&of(90)) && room.wants_group(&of(100)));
-        assert!(!Room { group: 1, extent: 128 }.wants_group(&of(0)));
-        assert!(!room.wants_group(&BTreeMap::new()), "group 0 comes with the volume");
+        assert!(!allocator.wants_group(&of(90)) && allocator.wants_group(&of(100)));
+        assert!(!ExtentAllocator { group: 1, extent: 128 }.wants_group(&of(0)));
+        assert!(!allocator.wants_group(&BTreeMap::new()), "group 0 comes with the volume");
     }
 }

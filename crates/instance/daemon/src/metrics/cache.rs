@@ -2,12 +2,10 @@
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
-use crate::cache::local::BLOCK;
-
 /// Counters, all monotonic except the gauges at the end.
 #[derive(Debug, Default)]
 pub struct CacheStats {
-    /// Blocks filled because PostgreSQL waited for them.
+    /// Blocks filled because the server waited for them.
     pub demanded: AtomicU64,
     /// Blocks filled ahead of need.
     pub prefetched: AtomicU64,
@@ -52,14 +50,13 @@ impl CacheStats {
         reachable > 0 && self.resident_bytes.load(Relaxed) > reachable + spare
     }
 
-    /// Notes blocks that came to the local disk.
-    pub(crate) fn came(&self, blocks: u64) {
-        self.resident_bytes.fetch_add(blocks * BLOCK as u64, Relaxed);
+    /// Notes bytes that came to the local disk.
+    pub fn add_resident(&self, bytes: u64) {
+        self.resident_bytes.fetch_add(bytes, Relaxed);
     }
 
-    /// Notes blocks that went from the local disk.
-    pub(crate) fn went(&self, blocks: u64) {
-        let bytes = blocks * BLOCK as u64;
+    /// Notes bytes that went from the local disk.
+    pub fn remove_resident(&self, bytes: u64) {
         let less = |resident: u64| Some(resident.saturating_sub(bytes));
         // The closure always gives a value, so this does not fail.
         self.resident_bytes.fetch_update(Relaxed, Relaxed, less).ok();

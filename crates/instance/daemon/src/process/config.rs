@@ -10,6 +10,8 @@ use types::{Az, NodeId, VolumeId};
 use wire::Speaker;
 
 /// Everything the daemon needs to know. Nothing is read from the environment.
+///
+/// The daemons of other engines ignore `hba`, `pg_bin` and `ignore_alter_system`.
 #[derive(Debug, Clone)]
 pub struct ComputeConfig {
     /// The instance's name, unique in its cluster.
@@ -26,9 +28,9 @@ pub struct ComputeConfig {
     pub volume: String,
     /// Bytes of pages in one group, when the volume is made.
     pub group_bytes: Option<u64>,
-    /// PostgreSQL's port.
+    /// The server's port.
     pub port: u16,
-    /// Address for PostgreSQL to listen on.
+    /// Address for the server to listen on.
     pub listen: String,
     /// Address where the volume's replicas reach the server, `host:port`; port 0 chooses one.
     pub relay: String,
@@ -48,7 +50,7 @@ pub struct ComputeConfig {
     pub az_latency: Duration,
     /// Address for metrics, `host:port`; port 0 chooses one.
     pub http: String,
-    /// The user's PostgreSQL settings.
+    /// The user's server settings.
     pub settings: Vec<(String, String)>,
     /// Start without what ALTER SYSTEM has set.
     pub ignore_alter_system: bool,

@@ -1,4 +1,4 @@
-//! The driver's metrics; names as in `docs/reference/metrics.md`.
+//! The daemon's metrics; names as in `docs/reference/metrics.md`.
 
 use std::sync::atomic::AtomicU64;
 
@@ -8,11 +8,11 @@ use prometheus_client::metrics::histogram::Histogram;
 use telemetry::Metrics;
 use volume::LogMetrics;
 
-use crate::cache::CacheStats;
+use crate::metrics::cache::CacheStats;
 
 /// Counters that the hot loop moves, and gauges read from the shared view now and then.
 #[derive(Clone, Debug)]
-pub struct DriverMetrics {
+pub struct DaemonMetrics {
     /// Records routed.
     pub records: Counter,
     /// Bytes of batches handed to sockets, all copies.
@@ -37,25 +37,31 @@ pub struct DriverMetrics {
     pub free_space_kept: Gauge,
     /// Commit records routed.
     pub commits: Counter,
-    /// From reading WAL that PostgreSQL has written until it is durable.
+    /// From reading log that the server has written until it is durable.
     pub commit_wait: Histogram,
-    pub(crate) slots: SlotMetrics,
-    pub(crate) prewarm: PrewarmMetrics,
+    /// Replication slots; zero for an engine without them.
+    pub slots: SlotMetrics,
+    /// Prewarming; zero for an engine without it.
+    pub prewarm: PrewarmMetrics,
     /// The cache's counters, in the order of [`CACHE`].
     cache: [Gauge; CACHE.len()],
 }
 
 /// The working set in the volume, and how much of it has been fetched.
 #[derive(Clone, Debug)]
-pub(crate) struct PrewarmMetrics {
-    pub(crate) working_set: Gauge,
-    pub(crate) pending: Gauge,
-    pub(crate) loaded: Counter,
+#[non_exhaustive]
+pub struct PrewarmMetrics {
+    /// Blocks in the working set.
+    pub working_set: Gauge,
+    /// Blocks yet to be considered.
+    pub pending: Gauge,
+    /// Blocks fetched.
+    pub loaded: Counter,
 }
 
-/// The writer's replication slots and the log held for them, in the order of [`SLOTS`].
+/// The writer's replication slots and the log held for them.
 #[derive(Clone, Debug)]
-pub(crate) struct SlotMetrics([Gauge; SLOTS.len()]);
+pub struct SlotMetrics([Gauge; SLOTS.len()]);
 
 const SLOTS: [(&str, &str); 4] = [
     ("replication_slots", "Replication slots stored in the volume"),
@@ -65,7 +71,8 @@ const SLOTS: [(&str, &str); 4] = [
 ];
 
 impl SlotMetrics {
-    pub(crate) fn set(&self, values: [i64; SLOTS.len()]) {
+    /// Sets the numbers of stored, invalidated and unprotected slots, and the bytes of held log.
+    pub fn set(&self, values: [i64; SLOTS.len()]) {
         for (gauge, value) in self.0.iter().zip(values) {
             gauge.set(value);
         }
@@ -99,11 +106,11 @@ const CACHE: [(&str, &str, Field); 10] = [
     ("cache_full", "1 while the cache is at its limit and relations cannot grow", |s| &s.full),
 ];
 
-impl DriverMetrics {
+impl DaemonMetrics {
     /// Registers them.
     #[must_use]
-    pub fn new(metrics: &Metrics) -> DriverMetrics {
-        DriverMetrics {
+    pub fn new(metrics: &Metrics) -> DaemonMetrics {
+        DaemonMetrics {
             records: metrics.counter("records", "WAL records routed to groups"),
             sent_bytes: metrics.counter("sent_bytes", "Bytes of batches sent, all copies"),
             vdl: metrics.gauge("vdl_lsn", "Durable point of the volume"),
@@ -148,8 +155,8 @@ pub fn replay_lag(metrics: &Metrics) -> Gauge {
     metrics.gauge("replay_lag_milliseconds", help)
 }
 
-impl From<&DriverMetrics> for LogMetrics {
-    fn from(metrics: &DriverMetrics) -> LogMetrics {
+impl From<&DaemonMetrics> for LogMetrics {
+    fn from(metrics: &DaemonMetrics) -> LogMetrics {
         LogMetrics {
             sent_bytes: metrics.sent_bytes.clone(),
             vdl: metrics.vdl.clone(),
@@ -159,5 +166,11 @@ impl From<&DriverMetrics> for LogMetrics {
             queued_bytes: metrics.queued_bytes.clone(),
             suspect_nodes: metrics.suspect_nodes.clone(),
         }
+    }
+}
+
+impl From<DaemonMetrics> for LogMetrics {
+    fn from(metrics: DaemonMetrics) -> LogMetrics {
+        LogMetrics::from(&metrics)
     }
 }

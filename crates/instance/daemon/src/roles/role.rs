@@ -12,15 +12,14 @@ use registry::{Client, InstanceHeartbeat, InstanceRole, Order, VolumeInfo};
 use types::VolumeId;
 use volume::patiently;
 
-use crate::daemon::config::ComputeConfig;
-use crate::daemon::host::Host;
-use crate::daemon::region;
-use crate::daemon::signals::asked_to_stop;
+use crate::process::config::ComputeConfig;
+use crate::process::signals::asked_to_stop;
+use crate::roles::region;
 
 /// The answer to a heartbeat waits so long for an order.
 const WAIT_MS: u64 = 500;
 /// Between two heartbeats that were answered at once.
-const BREATH: Duration = Duration::from_millis(50);
+const HEARTBEAT_PAUSE: Duration = Duration::from_millis(50);
 const EXPLAIN: Duration = Duration::from_secs(5);
 
 /// The state in [`End::Free`] of an instance that has the volume and is to open it again, with a new server.
@@ -36,35 +35,21 @@ pub trait Candidate {
     fn introduction(&self, role: InstanceRole, volume: VolumeId) -> InstanceHeartbeat;
 }
 
-impl Candidate for Host<'_> {
-    fn config(&self) -> &ComputeConfig {
-        self.config
-    }
-
-    fn control(&self) -> &Client {
-        &self.control
-    }
-
-    fn introduction(&self, role: InstanceRole, volume: VolumeId) -> InstanceHeartbeat {
-        Host::introduction(self, role, volume)
-    }
-}
-
 /// What an instance does.
 #[derive(Debug)]
-pub enum Duty {
+pub enum Role {
     /// It writes, from the epoch given here.
     Write(VolumeInfo),
     /// It is a replica of whoever writes.
     Follow,
 }
 
-/// How a duty ended when nothing is wrong with this host.
+/// How a role ended when nothing is wrong with this host.
 #[derive(Debug)]
 pub enum End {
     /// The daemon was asked to stop.
     Asked,
-    /// There is no server any more, and another duty may come.
+    /// There is no server any more, and another role may come.
     Free {
         /// What it says of itself meanwhile: `idle` or `retired`.
         state: &'static str,
@@ -81,12 +66,12 @@ pub fn is_own(host: &impl Candidate, volume: &VolumeInfo) -> bool {
 
 /// What the instance begins with; none when somebody else writes, or did.
 #[must_use]
-pub fn first(host: &impl Candidate, volume: &VolumeInfo) -> Option<Duty> {
+pub fn first(host: &impl Candidate, volume: &VolumeInfo) -> Option<Role> {
     let writer = volume.writer.as_ref().filter(|name| *name != registry::RESTORE_WRITER);
     match (writer, host.config().role) {
-        _ if is_own(host, volume) => Some(Duty::Write(volume.clone())),
-        (None, InstanceRole::Writer) => Some(Duty::Write(volume.clone())),
-        (_, InstanceRole::Replica) => Some(Duty::Follow),
+        _ if is_own(host, volume) => Some(Role::Write(volume.clone())),
+        (None, InstanceRole::Writer) => Some(Role::Write(volume.clone())),
+        (_, InstanceRole::Replica) => Some(Role::Follow),
         (Some(_), InstanceRole::Writer) => None,
     }
 }
@@ -108,7 +93,7 @@ pub fn next(
     volume: VolumeId,
     state: &'static str,
     epoch: u64,
-) -> anyhow::Result<Duty> {
+) -> anyhow::Result<Role> {
     let role = if epoch > 0 { InstanceRole::Writer } else { InstanceRole::Replica };
     let beat = InstanceHeartbeat {
         state: state.to_owned(),
@@ -124,12 +109,12 @@ pub fn next(
         if let Some(Order::TakeOver { epoch }) = answer.order {
             let now = read(host, volume)?;
             if now.epoch == epoch {
-                return Ok(Duty::Write(now));
+                return Ok(Role::Write(now));
             }
         }
         let other = answer.writer.filter(|writer| writer.endpoint != beat.endpoint);
         if other.is_some_and(|writer| writer.state == "ready") || region::is_secondary() {
-            return Ok(Duty::Follow);
+            return Ok(Role::Follow);
         }
         if asked_to_stop() {
             bail!("asked to stop while waiting for a role");
@@ -138,6 +123,6 @@ pub fn next(
             told = Some(Instant::now());
             tracing::info!(state, "waiting for a writer to follow, or to be promoted");
         }
-        std::thread::sleep(BREATH);
+        std::thread::sleep(HEARTBEAT_PAUSE);
     }
 }

@@ -12,10 +12,10 @@ const HANGS_AFTER: Duration = Duration::from_secs(3);
 /// The most that counts between two looks; they come twenty times a second.
 const LOOK_MAX: Duration = Duration::from_millis(200);
 
-/// A server's signs of life. Only time in which this daemon has looked counts: one that stood still with its
+/// Watches a server's signs of life. Only time in which this daemon has looked counts: one that stood still with its
 /// whole host saw nothing.
 #[derive(Clone, Copy, Debug)]
-pub struct Vitals {
+pub struct HangDetector {
     looked: Instant,
     /// For how long a question to it has not been answered; none while there is no question.
     silent: Option<Duration>,
@@ -23,11 +23,11 @@ pub struct Vitals {
     flushed: (Lsn, Duration),
 }
 
-impl Vitals {
+impl HangDetector {
     /// Of a server that has just become ready.
     #[must_use]
-    pub fn new(now: Instant) -> Vitals {
-        Vitals { looked: now, silent: None, flushed: (Lsn::ZERO, Duration::ZERO) }
+    pub fn new(now: Instant) -> HangDetector {
+        HangDetector { looked: now, silent: None, flushed: (Lsn::ZERO, Duration::ZERO) }
     }
 
     /// It is asked something.
@@ -68,46 +68,46 @@ mod tests {
     #[test]
     fn a_server_hangs_when_it_neither_answers_nor_flushes() {
         let mut now = Instant::now();
-        let mut vitals = Vitals::new(now);
-        let mut hangs = |vitals: &mut Vitals, seconds: u32, flushed: u64| {
+        let mut detector = HangDetector::new(now);
+        let mut hangs = |detector: &mut HangDetector, seconds: u32, flushed: u64| {
             let mut hangs = false;
             for _ in 0..seconds * 10 {
                 now += Duration::from_millis(100);
-                hangs = vitals.hangs(Lsn(flushed), now);
+                hangs = detector.hangs(Lsn(flushed), now);
             }
             hangs
         };
-        assert!(!hangs(&mut vitals, 9, 0), "nobody has asked it anything");
-        vitals.asked();
-        assert!(!hangs(&mut vitals, 2, 0));
-        vitals.asked(); // the first question counts
-        assert!(hangs(&mut vitals, 1, 0));
-        assert!(!hangs(&mut vitals, 2, 8), "it is only busy");
-        assert!(hangs(&mut vitals, 2, 8));
-        vitals.answered();
-        assert!(!hangs(&mut vitals, 9, 8));
+        assert!(!hangs(&mut detector, 9, 0), "nobody has asked it anything");
+        detector.asked();
+        assert!(!hangs(&mut detector, 2, 0));
+        detector.asked(); // the first question counts
+        assert!(hangs(&mut detector, 1, 0));
+        assert!(!hangs(&mut detector, 2, 8), "it is only busy");
+        assert!(hangs(&mut detector, 2, 8));
+        detector.answered();
+        assert!(!hangs(&mut detector, 9, 8));
     }
 
     #[test]
     fn an_excused_server_has_its_time_again_for_the_same_question() {
         let begun = Instant::now();
         let at = |ms| begun + Duration::from_millis(ms);
-        let mut vitals = Vitals::new(begun);
-        vitals.asked();
-        let hangs = |vitals: &mut Vitals, from: u64, to: u64| {
-            (from..to).step_by(100).any(|ms| vitals.hangs(Lsn::ZERO, at(ms)))
+        let mut detector = HangDetector::new(begun);
+        detector.asked();
+        let hangs = |detector: &mut HangDetector, from: u64, to: u64| {
+            (from..to).step_by(100).any(|ms| detector.hangs(Lsn::ZERO, at(ms)))
         };
-        assert!(!hangs(&mut vitals, 0, 2_900));
-        vitals.excuse(at(9_000));
-        assert!(!hangs(&mut vitals, 9_000, 11_900));
-        assert!(hangs(&mut vitals, 11_900, 12_200));
+        assert!(!hangs(&mut detector, 0, 2_900));
+        detector.excuse(at(9_000));
+        assert!(!hangs(&mut detector, 9_000, 11_900));
+        assert!(hangs(&mut detector, 11_900, 12_200));
     }
 
     #[test]
     fn a_daemon_that_stood_still_with_its_host_holds_nothing_against_its_server() {
         let begun = Instant::now();
-        let mut vitals = Vitals::new(begun);
-        vitals.asked();
-        assert!(!vitals.hangs(Lsn::ZERO, begun + Duration::from_secs(60)));
+        let mut detector = HangDetector::new(begun);
+        detector.asked();
+        assert!(!detector.hangs(Lsn::ZERO, begun + Duration::from_secs(60)));
     }
 }

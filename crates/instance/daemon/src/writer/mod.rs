@@ -1,0 +1,6 @@
+//! A writer's work beside the log: `startup` until its server runs, `maintenance` from then on, and `allocator` (where
+//! new extents go).
+
+pub(crate) mod allocator;
+pub mod maintenance;
+pub(crate) mod startup;

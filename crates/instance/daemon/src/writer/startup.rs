@@ -1,0 +1,104 @@
+//! The progress of a writer's start: heartbeats to the control plane from the first moment on, and one log line at the
+//! end with the time of each phase.
+
+use std::fmt::Write as _;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::thread::Thread;
+use std::time::{Duration, Instant};
+
+use registry::{Client, InstanceHeartbeat, InstanceRole, VolumeInfo};
+
+use crate::roles::role::Candidate;
+
+const BEAT_EVERY: Duration = Duration::from_secs(1);
+
+/// A writer's start that is under way.
+#[derive(Debug)]
+pub struct StartupProgress {
+    begun: Instant,
+    last: Instant,
+    phases: String,
+    beat: Arc<Beat>,
+    thread: Option<Thread>,
+}
+
+#[derive(Debug, Default)]
+struct Beat {
+    over: AtomicBool,
+    epoch: AtomicU64,
+}
+
+impl StartupProgress {
+    /// Begins, with what went before since `begun`. The control plane hears of it from now on.
+    ///
+    /// # Errors
+    /// When a thread cannot be had.
+    pub fn begin(
+        host: &impl Candidate,
+        volume: &VolumeInfo,
+        begun: Instant,
+    ) -> anyhow::Result<StartupProgress> {
+        let beat = Arc::new(Beat::default());
+        let (shared, control) = (Arc::clone(&beat), host.control().clone());
+        let first = host.introduction(InstanceRole::Writer, volume.id);
+        let thread = std::thread::Builder::new()
+            .name("opening".to_owned())
+            .spawn(move || send_heartbeats(&shared, &control, first))?;
+        let thread = Some(thread.thread().clone());
+        let mut progress =
+            StartupProgress { begun, last: begun, phases: String::new(), beat, thread };
+        progress.end_phase("found");
+        Ok(progress)
+    }
+
+    /// The same without heartbeats, for a replica that is promoted and sends its own.
+    #[must_use]
+    pub fn without_heartbeats() -> StartupProgress {
+        let (begun, beat, thread) = (Instant::now(), Arc::default(), None);
+        StartupProgress { begun, last: begun, phases: String::new(), beat, thread }
+    }
+
+    /// Notes the end of a phase.
+    pub fn end_phase(&mut self, phase: &str) {
+        let now = Instant::now();
+        let took = now.duration_since(std::mem::replace(&mut self.last, now)).as_millis();
+        let comma = if self.phases.is_empty() { "" } else { ", " };
+        write!(self.phases, "{comma}{phase} {took}").expect("writing to a String does not fail");
+    }
+
+    /// Notes the epoch in which it happens.
+    pub fn set_epoch(&self, epoch: u64) {
+        self.beat.epoch.store(epoch, Ordering::Relaxed);
+    }
+
+    /// Ends the heartbeats; the writer's own follow.
+    pub fn hand_over(&mut self) {
+        self.beat.over.store(true, Ordering::Relaxed);
+        if let Some(thread) = self.thread.take() {
+            thread.unpark();
+        }
+    }
+
+    /// Writes the log's line.
+    pub fn report(&self) {
+        tracing::info!("opened in {} ms: {}", self.begun.elapsed().as_millis(), self.phases);
+    }
+}
+
+impl Drop for StartupProgress {
+    fn drop(&mut self) {
+        self.hand_over();
+    }
+}
+
+/// Nobody waits for this thread: a control plane that does not answer must not hold up anything.
+fn send_heartbeats(beat: &Beat, control: &Client, mut what: InstanceHeartbeat) {
+    while !beat.over.load(Ordering::Relaxed) {
+        what.epoch = beat.epoch.load(Ordering::Relaxed);
+        if let Err(error) = control.heartbeat(&what) {
+            tracing::debug!(%error, "no heartbeat");
+        }
+        std::thread::park_timeout(BEAT_EVERY);
+    }
+}
