@@ -1,6 +1,6 @@
 //! Ranks: a crate depends only on crates of lower rank, so that the shape stays what it is drawn as.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -34,6 +34,10 @@ const POSTGRES_CLIENT: &str = "postgres";
 /// Its examples and tests show that it is usable without an engine, so the rule covers them too.
 const CLIENT: &str = "sixfold-volume";
 
+/// Folders of `crates/`, and those that their crates may not depend on, even through others.
+const APART: &[(&str, &[&str])] =
+    &[("instance", &["mysql", "postgres"]), ("mysql", &["postgres"]), ("postgres", &["mysql"])];
+
 /// One crate of the workspace.
 #[derive(Clone, Debug)]
 pub(super) struct Package {
@@ -41,6 +45,14 @@ pub(super) struct Package {
     pub manifest: PathBuf,
     pub rank: Option<u64>,
     pub dependencies: Vec<Dependency>,
+}
+
+impl Package {
+    /// Whether it is `crates/<folder>/<its name>`.
+    fn is_in(&self, folder: &str) -> bool {
+        let parent = self.manifest.ancestors().nth(2);
+        parent.is_some_and(|parent| parent.ends_with(Path::new("crates").join(folder)))
+    }
 }
 
 /// What a crate depends on.
@@ -121,7 +133,49 @@ pub(super) fn check(packages: &[Package]) -> Vec<String> {
             }
         }
     }
+    complaints.extend(engines_apart(packages));
     complaints
+}
+
+/// Complaints about crates that reach another engine's folder.
+fn engines_apart(packages: &[Package]) -> Vec<String> {
+    let mut complaints = Vec::new();
+    for (folder, forbidden) in APART {
+        for package in packages.iter().filter(|package| package.is_in(folder)) {
+            for other in *forbidden {
+                complaints.extend(route_into(other, package, packages).map(|route| {
+                    format!(
+                        "{route}: crates/{folder} may not depend on crates/{other}; move what \
+                         both engines need to crates/instance"
+                    )
+                }));
+            }
+        }
+    }
+    complaints
+}
+
+/// The shortest chain of dependencies from `start` to a crate in `folder`. Its tests may not name such a crate
+/// either, but may use one that does, such as a storage node.
+fn route_into(folder: &str, start: &Package, packages: &[Package]) -> Option<String> {
+    let mut seen = BTreeSet::new();
+    let mut queue = VecDeque::from([(start, start.name.clone())]);
+    while let Some((package, route)) = queue.pop_front() {
+        let is_start = package.name == start.name;
+        for dependency in package.dependencies.iter().filter(|used| is_start || !used.dev) {
+            let Some(next) = packages.iter().find(|other| other.name == dependency.name) else {
+                continue;
+            };
+            let route = format!("{route} -> {}", next.name);
+            if next.is_in(folder) {
+                return Some(route);
+            }
+            if !dependency.dev && seen.insert(&next.name) {
+                queue.push_back((next, route));
+            }
+        }
+    }
+    None
 }
 
 fn knows_engine(name: &str) -> bool {
@@ -141,6 +195,27 @@ mod tests {
             rank,
             dependencies: dependencies.iter().map(dependency).collect(),
         }
+    }
+
+    #[test]
+    fn engines_depend_on_each_other_neither_directly_nor_through_other_crates() {
+        let at = |folder: &str, name: &str, rank, dependencies: &[(&str, bool)]| Package {
+            manifest: format!("/checkout/crates/{folder}/{name}/Cargo.toml").into(),
+            ..package(name, Some(rank), dependencies)
+        };
+        let complaints = check(&[
+            at("postgres", "pgwal", 0, &[]),
+            at("mysql", "innodb", 0, &[]),
+            at("storage", "node", 1, &[("pgwal", false), ("innodb", false)]),
+            at("storage", "client", 1, &[("pgwal", true)]),
+            at("instance", "shared", 2, &[("client", false), ("node", true)]),
+            at("mysql", "allowed", 3, &[("shared", false), ("innodb", false), ("node", true)]),
+            at("instance", "biased", 2, &[("pgwal", false)]),
+            at("mysql", "indirect", 2, &[("node", false)]),
+            at("postgres", "tested", 2, &[("innodb", true)]),
+        ]);
+        let routes: Vec<_> = complaints.iter().filter_map(|text| text.split(':').next()).collect();
+        assert_eq!(routes, ["biased -> pgwal", "indirect -> node -> pgwal", "tested -> innodb"]);
     }
 
     #[test]
