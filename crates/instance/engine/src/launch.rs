@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use compute::ComputeConfig;
+use daemon::ComputeConfig;
 
 /// The options of `sixfold compute` that only some engines have. An engine refuses by name those that it lacks.
 #[derive(Clone, Debug, Default)]
