@@ -4,7 +4,7 @@
 
 use std::collections::BTreeSet;
 
-use registry::{EngineVersion, Problem, ProblemCode};
+use registry::{EngineProfile, EngineVersion, Problem, ProblemCode};
 
 use crate::error::problem;
 use crate::store::state::{GroupRecord, NodeRecord, State, VolumeRecord};
@@ -20,9 +20,13 @@ pub(crate) struct Requirement<'a> {
 }
 
 impl<'a> Requirement<'a> {
-    /// For a new volume.
-    pub fn new(engine: &'a EngineVersion) -> Requirement<'a> {
-        Requirement { engine, is_waived: false }
+    /// For a new volume. A name that neither Sixfold nor any node knows is a library user's own, for whole pages.
+    pub fn new(state: &State, engine: &'a EngineVersion) -> Requirement<'a> {
+        let lists_name =
+            |node: &NodeRecord| node.engines().iter().any(|known| known.name == engine.name);
+        let is_known =
+            EngineProfile::named(&engine.name).is_some() || state.nodes.values().any(lists_name);
+        Requirement { engine, is_waived: !is_known }
     }
 
     /// For a volume that exists. Sixfold 0.2.0 accepted any engine, and a volume of whole pages needs no replay. If no

@@ -107,7 +107,7 @@ fn beside(
     let requirement = if *engine == source.engine {
         Requirement::of(state, source)
     } else {
-        Requirement::new(engine)
+        Requirement::new(state, engine)
     };
     requirement.check_members(state, &groups, ProblemCode::Mismatch)?;
     Ok(groups)
@@ -120,7 +120,7 @@ fn placed(
     count: u32,
     alive: impl Fn(NodeId) -> bool,
 ) -> Result<Vec<GroupRecord>, Problem> {
-    let needs = (Requirement::new(&volume.engine), ProblemCode::Mismatch);
+    let needs = (Requirement::new(state, &volume.engine), ProblemCode::Mismatch);
     let mut planned = state.clone();
     for id in 0..count {
         let group = seeded(state, &new_group(&planned, id, needs, &alive)?);

@@ -74,7 +74,7 @@ pub(crate) fn create(
         pending: Some(new_group(
             state,
             0,
-            (Requirement::new(engine), ProblemCode::Mismatch),
+            (Requirement::new(state, engine), ProblemCode::Mismatch),
             alive,
         )?),
         switch: None,

@@ -198,7 +198,8 @@ impl Cluster {
         let id = VolumeId((self.below(1 << 30) as u128) << 32 | self.below(1 << 30) as u128);
         let group_bytes = Some((1 + self.below(9) as u64) << 20);
         let wish = CreateVolume { name: name.to_owned(), group_bytes, limit_bytes: None };
-        let engine = EngineVersion::new("postgresql", ["15", "17", "18"][self.below(3)]);
+        let engine =
+            EngineVersion::new(&EngineVersion::default().name, ["15", "17", "18"][self.below(3)]);
         let made = volumes::create(&self.state, &wish, &engine, id, |node| self.is_up(node));
         let (id, change) = made.ok()?;
         self.apply(change);

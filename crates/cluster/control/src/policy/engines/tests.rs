@@ -244,3 +244,10 @@ fn a_node_may_not_lose_the_engine_of_a_volume_that_it_stores_nor_report_nonsense
         );
     }
 }
+
+#[test]
+fn a_library_users_own_engine_is_accepted_but_not_an_unsupported_version_of_ours() {
+    create(&state(), &EngineVersion::new("my-pages", "1")).expect("as in 0.2.0");
+    let unsupported = EngineVersion { version: "16".to_owned(), ..EngineVersion::default() };
+    create(&state(), &unsupported).expect_err("no node can replay it");
+}
