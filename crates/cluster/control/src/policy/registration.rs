@@ -6,9 +6,6 @@ use crate::error::problem;
 use crate::policy::{engines, releases};
 use crate::store::state::{Change, NodeRecord, State};
 
-/// Earlier disks that a node's record names. A node that fails before it has a store registers a new one at every start.
-const EARLIER_MAX: usize = 64;
-
 /// A node introduces itself. A name keeps its zone; a disk keeps its cluster; and while the node that has a name lives
 /// at another address, nobody else gets it.
 pub(crate) fn register(
@@ -62,12 +59,7 @@ pub(crate) fn register(
         ));
     }
     let mut earlier = known.map_or_else(Vec::new, |known| known.earlier.clone());
-    let before = known.map(|known| known.incarnation);
-    // A new disk registers before it has a store. One that has a store and is not the current one may therefore be
-    // among those that a full list has dropped.
-    let may_be_dropped =
-        earlier.len() >= EARLIER_MAX && node.cluster.is_some() && before != Some(node.incarnation);
-    if earlier.contains(&node.incarnation) || may_be_dropped {
+    if earlier.contains(&node.incarnation) {
         return Err(problem(
             ProblemCode::OlderDisk,
             format!(
@@ -78,11 +70,8 @@ pub(crate) fn register(
             ),
         ));
     }
+    let before = known.map(|known| known.incarnation);
     earlier.extend(before.filter(|before| *before != node.incarnation));
-    if earlier.len() > EARLIER_MAX {
-        // A 0.2.0 leader refuses only the listed disks, and those that held data are at the ends of a crash loop.
-        earlier.drain(EARLIER_MAX / 2..earlier.len() - EARLIER_MAX / 2);
-    }
     let told = known.filter(|known| known.incarnation == node.incarnation);
     let told = told.map_or(0, |known| known.log_life);
     if let Some(life) = node.log_life.filter(|life| *life < told) {
@@ -135,42 +124,4 @@ fn reassigned(state: &State, node: &NodeRecord) -> Vec<Change> {
         }
     }
     changes
-}
-
-#[cfg(test)]
-mod tests {
-    use types::Incarnation;
-
-    use super::*;
-    use crate::fixtures::registration;
-
-    #[test]
-    fn a_crash_loop_keeps_the_record_small_and_every_earlier_disk_refused() {
-        let start = |state: &State, disk, has_store: bool| {
-            let node = registration("a1", has_store.then_some(state.cluster));
-            register(
-                state,
-                &NodeRegistration { incarnation: Incarnation(disk), ..node },
-                true,
-                None,
-                false,
-            )
-        };
-        let mut state = State::default();
-        for disk in 1..=500 {
-            for change in start(&state, disk, false).expect("a new disk") {
-                state.apply(change);
-            }
-        }
-        let record = state.nodes.values().next().expect("registered");
-        assert_eq!(record.earlier.len(), EARLIER_MAX);
-        assert!(
-            record.earlier.contains(&Incarnation(1)) && record.earlier.contains(&Incarnation(499))
-        );
-        for disk in 1..500 {
-            let refusal = start(&state, disk, true).expect_err("an earlier disk");
-            assert_eq!(refusal.code, ProblemCode::OlderDisk);
-        }
-        assert_eq!(start(&state, 500, true), Ok(Vec::new()));
-    }
 }
