@@ -40,7 +40,7 @@ pub use identity::Identity;
 pub use image::{ImageSource, NOT_DOWNLOADED};
 pub use keys::check_master_keys;
 pub use options::{MEMORY_BYTES_DEFAULT, MEMORY_BYTES_MIN, Options};
-pub use repair::{Mend, Mend as Repair, damage, scrub};
+pub use repair::{Mend, damage, scrub};
 pub use scrub::{Scrub, ScrubbedLog, ScrubbedSegment};
 pub use seed::{ClonePoint, FileSharing, FlushLimit, Seeded};
 pub use stats::{Stats, Usage};

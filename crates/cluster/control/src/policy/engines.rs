@@ -29,11 +29,15 @@ impl<'a> Requirement<'a> {
         Requirement { engine, is_waived: !is_known }
     }
 
-    /// For a volume that exists. Sixfold 0.2.0 accepted any engine, and a volume of whole pages needs no replay. If no
-    /// node lists its engine, any node serves it as well as its members do, and it must still grow and be repaired.
+    /// For a volume that exists. Sixfold 0.2.0 accepted any engine, and a volume of whole pages needs no replay. If one
+    /// of its members does without the engine then so can any node, and the volume must still grow and be repaired.
     pub fn of(state: &State, volume: &'a VolumeRecord) -> Requirement<'a> {
-        let is_listed = state.nodes.values().any(|node| node.engines().contains(&volume.engine));
-        Requirement { engine: &volume.engine, is_waived: !is_listed }
+        let members = volume.groups.iter().flat_map(|group| &group.members);
+        let mut nodes = members.filter_map(|member| state.nodes.get(&member.node));
+        Requirement {
+            engine: &volume.engine,
+            is_waived: nodes.any(|node| !node.can_replay(&volume.engine)),
+        }
     }
 
     pub fn is_met_by(self, node: &NodeRecord) -> bool {

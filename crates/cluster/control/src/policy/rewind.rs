@@ -36,7 +36,7 @@ pub(crate) fn is_due(state: &State, from: VolumeId, to: VolumeId) -> Result<bool
         (None, Some(_)) if is_set_aside(&new.name) => {
             // A major upgrade, or its undoing. Temporary, since a new leader may not have every node's list yet.
             if old.engine != new.engine {
-                Requirement::of(state, new).check_members(
+                Requirement::new(state, &new.engine).check_members(
                     state,
                     &new.groups,
                     ProblemCode::TooFewNodes,

@@ -104,12 +104,9 @@ fn beside(
         )
     })?;
     let groups: Vec<GroupRecord> = groups.iter().map(|group| seeded(state, group)).collect();
-    let requirement = if *engine == source.engine {
-        Requirement::of(state, source)
-    } else {
-        Requirement::new(state, engine)
-    };
-    requirement.check_members(state, &groups, ProblemCode::Mismatch)?;
+    if *engine != source.engine {
+        Requirement::new(state, engine).check_members(state, &groups, ProblemCode::Mismatch)?;
+    }
     Ok(groups)
 }
 

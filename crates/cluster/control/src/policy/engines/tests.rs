@@ -125,15 +125,17 @@ fn a_new_volume_goes_to_nodes_that_can_replay_it() {
 #[test]
 fn a_new_group_goes_to_nodes_that_can_replay_it_or_its_writer_is_told_to_retry() {
     assert_eq!(pending(&grow(&state()).expect("placed")), UPGRADED);
-    assert_refused(grow(&short_of_nodes()), ProblemCode::TooFewNodes, "a0, b0, c0, c2");
+    let mut draining = state();
+    draining.nodes.get_mut(&name("c2")).expect("it exists").duty = Duty::Draining;
+    assert_refused(grow(&draining), ProblemCode::TooFewNodes, "a0, b0, c0");
 }
 
 #[test]
-fn restores_and_clones_need_nodes_that_can_replay_them() {
-    for (source, lacking) in [(None, "a0, b0, c0, c2"), (Some(VOLUME), "c2")] {
+fn a_restore_needs_nodes_that_can_replay_it_and_a_clone_has_its_sources() {
+    for source in [None, Some(VOLUME)] {
         assert_eq!(members(&copy(&state(), source).expect("placed").groups[0]), UPGRADED);
-        assert_refused(copy(&short_of_nodes(), source), ProblemCode::Mismatch, lacking);
     }
+    assert_refused(copy(&short_of_nodes(), None), ProblemCode::Mismatch, "a0, b0, c0, c2");
 }
 
 #[test]
@@ -216,9 +218,10 @@ fn a_name_moves_to_another_version_only_if_its_members_can_replay_that() {
 }
 
 #[test]
-fn an_existing_volume_of_an_engine_that_no_node_lists_still_grows_and_is_repaired() {
+fn an_existing_volume_whose_members_do_without_its_engine_still_grows_and_is_repaired() {
     let mut state = state();
-    UPGRADED.iter().for_each(|name| add(&mut state, name, None));
+    // A rolling upgrade has reached one of them.
+    UPGRADED[1..].iter().for_each(|name| add(&mut state, name, None));
     assert!(grow(&state).is_ok() && copy(&state, Some(VOLUME)).is_ok());
     let nodes = Nodes { health: &a1_is_lost, found: &|_, _| Found::Well };
     assert_eq!(replace::plan(&state, &nodes).len(), 1);
