@@ -11,6 +11,7 @@ from collections.abc import Callable
 from pathlib import Path
 
 import aurora_mysql
+import both_ways
 import metrics
 import options
 import protocol
@@ -24,6 +25,8 @@ QUICK = [
     protocol.keys_limit_access,
     protocol.exactly_the_documented_actions_exist,
     scenarios.create_and_fail_over,
+    both_ways.failover_names_the_clusters,
+    both_ways.snapshots_are_one_list,
 ]
 REST = [
     scenarios.snapshot_and_restore,
@@ -79,6 +82,8 @@ def main(binary: str, directory: str, suite: str, tools: str | None = None) -> N
             run(region, aurora_mysql.CASES)
         case "recovery":
             run(region, [recovery.clusters_keep_their_settings])
+        case "rewind":
+            run(region, [both_ways.rewind_without_a_writer])
         case "metrics":
             run(region, [metrics.every_monitored_metric_is_served])
         case "global":

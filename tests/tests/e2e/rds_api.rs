@@ -117,6 +117,11 @@ mod full {
     }
 
     #[test]
+    fn a_rewind_without_a_writer_ends_the_same_by_command_and_through_the_api() -> Result<()> {
+        python(&cluster(&[])?.0, &["rewind"])
+    }
+
+    #[test]
     fn boto3_manages_a_mysql_cluster_and_the_console_shows_it() -> Result<()> {
         python(&cluster(&[])?.0, &["mysql"])
     }

@@ -11,6 +11,7 @@ use tokio::sync::Semaphore;
 
 use crate::actions::{self, overview};
 use crate::keys::AccessKey;
+use crate::model::discovery::Discovery;
 use crate::model::state::State;
 use crate::model::store::CONFLICT;
 use crate::model::timelines::Timelines;
@@ -50,6 +51,7 @@ pub struct Api {
     pub(crate) control: Client,
     pub(crate) backend: Arc<dyn Backend>,
     pub(crate) timelines: Arc<Timelines>,
+    discovery: Arc<Discovery>,
     pub(crate) wakeup: Wakeup,
     slots: Arc<Semaphore>,
     actions: Counter,
@@ -67,6 +69,7 @@ impl Api {
     ) -> Arc<Api> {
         Arc::new(Api {
             config,
+            discovery: Arc::new(Discovery::new(control.clone(), Arc::clone(&backend))),
             control,
             timelines: Arc::new(Timelines::new(Arc::clone(&backend))),
             backend,
@@ -132,6 +135,9 @@ impl Api {
             return Err(Error::new("AccessDenied", message));
         }
         let outcome = action.check(params).and_then(|()| {
+            if action.concerns_snapshots(params) {
+                self.discovery.refresh();
+            }
             let attempts = (0..CONFLICTS_MAX).map(|_| (action.run)(&State::load(self)?, params));
             let mut settled =
                 attempts.filter(|outcome| !outcome.as_ref().is_err_and(|e| e.code == CONFLICT));
@@ -155,6 +161,7 @@ impl Api {
     /// # Errors
     /// When the control plane does not answer.
     pub fn overview(&self, cluster: &str) -> Result<Value> {
+        self.discovery.refresh_in_background();
         overview::describe(&State::load(self)?, cluster)
     }
 }

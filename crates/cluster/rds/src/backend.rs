@@ -1,4 +1,4 @@
-//! What the API needs of the database engines and the backup. The binary implements it.
+//! What the API needs of the database engines and the backup. `standard` implements it.
 
 use registry::{EngineVersion, MasterUser, Parameters, VolumeInfo};
 use serde::{Deserialize, Serialize};
@@ -66,4 +66,13 @@ pub trait Backend: Send + Sync {
     /// # Errors
     /// When too few of its nodes can take part.
     fn clone_volume(&self, source: &VolumeInfo, name: &str) -> anyhow::Result<()>;
+
+    /// The backups that can be read, with their snapshots. Without this, the API knows only the snapshots that it has
+    /// taken itself.
+    ///
+    /// # Errors
+    /// When the backup cannot be listed.
+    fn snapshots(&self) -> anyhow::Result<Vec<admin::snapshots::Backup>> {
+        Ok(Vec::new())
+    }
 }

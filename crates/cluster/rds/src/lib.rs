@@ -1,8 +1,8 @@
 //! A management API that speaks the protocol of Amazon RDS, so that AWS's own clients can manage a Sixfold
 //! installation. A server keeps no state: everything is in the control store. `README.md` has the rules.
 //!
-//! Reading order: [`protocol`] (requests, signatures, XML), [`keys`], `backend` (what the binary supplies), `model`
-//! (resources and their records), `api` (one request), `actions`, `http`, `reconcile` (work that outlasts a request).
+//! Reading order: [`protocol`] (requests, signatures, XML), [`keys`], `backend` and `standard` (engines and backup),
+//! `model` (resources and their records), `api` (one request), `actions`, `http`, `reconcile` (work that outlasts a request).
 
 mod actions;
 mod api;
@@ -12,6 +12,7 @@ pub mod keys;
 mod model;
 pub mod protocol;
 mod reconcile;
+mod standard;
 mod time;
 
 pub use api::{Api, Caller, Config};
@@ -19,4 +20,5 @@ pub use backend::{Backend, Point};
 pub use http::{REQUEST_BYTES_MAX, serve_request};
 pub use protocol::error::{Error, Result};
 pub use protocol::params::Params;
+pub use standard::StandardBackend;
 pub use time::Time;

@@ -2,8 +2,8 @@
 
 use std::path::PathBuf;
 
+use admin::migration::{Check, Context};
 use clap::{Args, ValueEnum};
-use migrate::{Check, Context};
 use registry::Client;
 
 use super::ClusterArgs;

@@ -9,6 +9,15 @@ use anyhow::Context as _;
 pub(crate) use system::say;
 pub(crate) use table::{row, table};
 
+/// Writes a result as JSON, or else as text.
+pub(crate) fn print_either(
+    as_json: bool,
+    json: &serde_json::Value,
+    text: impl FnOnce() -> String,
+) -> anyhow::Result<()> {
+    print_result(&if as_json { format!("{json:#}") } else { text() })
+}
+
 /// Writes a result to standard output.
 pub(crate) fn print_result(text: &str) -> anyhow::Result<()> {
     match writeln!(std::io::stdout(), "{}", text.trim_end()) {

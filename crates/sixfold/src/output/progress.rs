@@ -1,8 +1,6 @@
-//! Progress lines for work that goes through phases of counted steps, and for waits.
+//! Progress lines for waits.
 
 use std::time::Duration;
-
-pub(crate) use system::progress;
 
 /// [`admin::wait_for`] on the terminal.
 pub(crate) fn wait_for(

@@ -1,13 +1,15 @@
-//! Storage nodes: whether they are up, waiting until they have caught up, and draining them.
+//! Storage nodes: whether they are up, waiting until they have caught up, draining them, and checking their disks.
 
 mod catch_up;
 mod drain;
+mod scrub;
 mod survey;
 
 use std::time::Duration;
 
 pub use catch_up::until_caught_up;
 pub use drain::evacuate;
+pub use scrub::{ScrubOptions, Scrubbed, scrub};
 pub use survey::{Answers, Survey};
 pub(crate) use survey::{ask_at, ask_nodes};
 

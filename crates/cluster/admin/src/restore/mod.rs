@@ -8,10 +8,11 @@ use backup::restore::target;
 use backup::{Location, Plan, Target};
 use registry::{Client, VolumeInfo};
 
-pub use self::wait::{index_for, live_volume};
-use crate::Progress;
+pub use self::wait::index_for;
+pub(crate) use self::wait::live_volume;
 use crate::engines::BACKUP_HOOKS;
 use crate::progress::steps;
+use crate::{Progress, snapshots};
 
 /// Up to this size an eager restore takes about a second, and it checks every object first.
 const EAGER_BYTES_MAX: u64 = 64 << 20;
@@ -46,6 +47,24 @@ pub struct Restored {
     pub is_lazy: bool,
 }
 
+/// Replaces a snapshot's name by its key, and the volume by the one that has it. If there is none, the plan says so.
+fn resolve(
+    control: Option<&Client>,
+    bucket: &Store,
+    volume: &str,
+    target: &Target,
+) -> anyhow::Result<(String, Target)> {
+    if let Target::Snapshot(name) = target {
+        let live = control.and_then(|control| live_volume(control, bucket, volume));
+        if let Some(found) =
+            snapshots::find(control, bucket, volume, live.map(|live| live.id), name)?
+        {
+            return Ok((found.volume.to_string(), Target::Snapshot(found.key)));
+        }
+    }
+    Ok((volume.to_owned(), target.clone()))
+}
+
 impl Planned {
     /// Finds the target in the backup of `volume`, a name or an id. Changes nothing. If `control` backs that volume up
     /// there, the backup is known to be running, and is waited for.
@@ -57,6 +76,7 @@ impl Planned {
         progress: &dyn Progress,
     ) -> anyhow::Result<Planned> {
         let bucket = Store::open(from)?;
+        let (volume, target) = &resolve(control, &bucket, volume, target)?;
         let index = index_for(&bucket, control, volume, target, progress)?;
         bucket.check_keys(index.volume)?;
         let plan = Plan::new(&bucket, index, target, BACKUP_HOOKS, &mut steps(progress))?;

@@ -23,6 +23,7 @@ pub fn of_deployment(control: &Client, volume: &str) -> anyhow::Result<Report> {
         pid: Some(status.pid),
         address: control.leader(),
         state: "running".to_owned(),
+        node_state: None,
         last_error: None,
     }];
     processes.extend(status.nodes.iter().map(|node| ProcessLine {
@@ -35,6 +36,7 @@ pub fn of_deployment(control: &Client, volume: &str) -> anyhow::Result<Report> {
             state if state == "running" => node.ailment().unwrap_or("running").to_owned(),
             state => state,
         },
+        node_state: None,
         last_error: None,
     }));
     processes.extend(status.instances.iter().map(|instance| ProcessLine {
@@ -44,6 +46,7 @@ pub fn of_deployment(control: &Client, volume: &str) -> anyhow::Result<Report> {
         pid: Some(instance.heartbeat.daemon_pid),
         address: instance.heartbeat.endpoint.clone(),
         state: heard(Some(instance.seen_ms_ago)),
+        node_state: None,
         last_error: None,
     }));
     let asked = status.volumes.iter().find(|known| known.name == volume).map(|known| known.id);
@@ -56,12 +59,14 @@ pub fn of_deployment(control: &Client, volume: &str) -> anyhow::Result<Report> {
 /// Adds what the control plane has observed of the nodes' starts and the volume's writes.
 pub(super) fn with_health(mut report: Report, health: &Health, answers: &Answers) -> Report {
     for line in report.processes.iter_mut().filter(|line| line.role == "node") {
+        line.node_state = Some(node_state(&line.state).as_str());
         let Some(node) = health.node(&line.name) else { continue };
         let is_opening = node.state == NodeState::Starting && !answers.contains_key(&line.name);
         // A development cluster's process that has ended is not restarted.
         let exists = line.pid.is_some() && line.state != "stopped";
         if exists && (is_opening || node.state == NodeState::Failing) {
             node.state.as_str().clone_into(&mut line.state);
+            line.node_state = Some(node.state.as_str());
         }
         line.last_error = node.last_error.clone().filter(|_| line.state != "running");
     }
@@ -78,6 +83,16 @@ pub(super) fn with_health(mut report: Report, health: &Health, answers: &Answers
         }
     }
     report
+}
+
+/// A node's state, from the released word for its process.
+fn node_state(process: &str) -> NodeState {
+    match process {
+        "running" => NodeState::Up,
+        "full" => NodeState::Full,
+        "suspect" => NodeState::Suspect,
+        _ => NodeState::Silent,
+    }
 }
 
 fn heard(seen_ms_ago: Option<u64>) -> String {
@@ -247,5 +262,33 @@ fn volume(
             _ => "waiting for a write quorum",
         }
         .to_owned(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn nodes_get_the_words_of_the_node_list_and_keep_the_released_ones() {
+        let line = |(role, state): (&str, &str)| ProcessLine {
+            role: role.to_owned(),
+            state: state.to_owned(),
+            ..ProcessLine::default()
+        };
+        let lines = [("node", "running"), ("node", "full"), ("node", "down"), ("control", "down")];
+        let report = Report { processes: lines.map(line).into(), ..Report::default() };
+        let processes = with_health(report, &Health::default(), &Answers::new()).processes;
+        let states: Vec<_> =
+            processes.iter().map(|line| (line.state.as_str(), line.node_state)).collect();
+        assert_eq!(
+            states,
+            [
+                ("running", Some("up")),
+                ("full", Some("full")),
+                ("down", Some("silent")),
+                ("down", None)
+            ]
+        );
     }
 }

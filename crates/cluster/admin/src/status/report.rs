@@ -72,6 +72,8 @@ pub struct ProcessLine {
     pub address: String,
     /// One of the words above.
     pub state: String,
+    /// A node's state in the words of `sixfold node list`.
+    pub node_state: Option<&'static str>,
     /// The error that a node reported last.
     pub last_error: Option<String>,
 }
@@ -145,7 +147,7 @@ mod tests {
         for (pointer, fields) in [
             ("/volume", "epoch timeline vcl vdl low_water_mark"),
             ("/endpoints", "writer reader"),
-            ("/processes/0", "role name az pid address state"),
+            ("/processes/0", "role name az pid address state node_state"),
             ("/groups/0", "id membership_epoch members joining"),
             ("/groups/0/members/0", "node scl state"),
             ("/instances/0", "name role endpoint pid daemon_pid data_dir replay_lsn lag_ms"),

@@ -71,6 +71,7 @@ pub fn of_supervised(own: &Supervised, volume: &str) -> Report {
             Some(_) => ailment(&member.name).unwrap_or("running"),
         }
         .to_owned(),
+        node_state: None,
         last_error: None,
     });
     let id = status.as_ref().and_then(|status| {

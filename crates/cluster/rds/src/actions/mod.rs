@@ -68,6 +68,11 @@ impl Action {
         self.name.starts_with("Describe") || self.name.starts_with("List")
     }
 
+    /// Whether its outcome depends on which snapshots there are.
+    pub fn concerns_snapshots(&self, params: &Params) -> bool {
+        self.name.contains("Snapshot") || params.text("FinalDBSnapshotIdentifier").is_some()
+    }
+
     /// Refuses the parameters that it would not honour.
     pub fn check(&self, params: &Params) -> Result<()> {
         let is_known = |name: &str| {

@@ -16,13 +16,7 @@ pub(crate) fn family(engine: &EngineVersion) -> String {
 
 /// By name, then oldest version first. The first of each name is its default.
 pub(crate) fn installed(control: &Client) -> Result<Vec<EngineVersion>> {
-    let mut all: Vec<_> = control.hosts()?.into_iter().flat_map(|host| host.host.engines).collect();
-    all.sort_by_key(|engine| {
-        let numbers = engine.version.split('.').map(|number| number.parse::<u32>().ok());
-        (engine.name.clone(), numbers.collect::<Vec<_>>())
-    });
-    all.dedup();
-    Ok(all)
+    Ok(admin::clusters::installed_engines(control)?)
 }
 
 /// The installed engine that `Engine` and `EngineVersion` ask for.

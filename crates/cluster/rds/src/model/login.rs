@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 
 use super::notes::{DATABASE, INHERITED_MASTER};
 
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Login {
     /// `None` if no password was ever set through the control plane.
     master_user: Option<String>,
@@ -14,9 +14,8 @@ pub(crate) struct Login {
 
 impl Login {
     pub fn of(cluster: &DbCluster) -> Login {
-        let own = cluster.master.as_ref().map(|master| &master.name);
         Login {
-            master_user: own.or(cluster.annotations.get(INHERITED_MASTER)).cloned(),
+            master_user: admin::clusters::master_name(cluster).map(str::to_owned),
             database: cluster.database.as_ref().or(cluster.annotations.get(DATABASE)).cloned(),
         }
     }

@@ -1,5 +1,6 @@
-//! Snapshots. A record names a snapshot in a volume's backup, and outlives its cluster.
+//! Snapshots. A record adds the API's fields to a snapshot in a volume's backup, and outlives its cluster.
 
+use admin::snapshots::{API_RECORDS as FOLDER, unique_key};
 use registry::{Client, DbCluster, EngineVersion, text};
 use serde::{Deserialize, Serialize};
 use types::VolumeId;
@@ -8,8 +9,6 @@ use super::login::Login;
 use super::notes::{self, Tags};
 use super::store::{self, Stored};
 use crate::{Result, Time, keys};
-
-const FOLDER: &str = "rds/snapshots/";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -40,7 +39,7 @@ pub(crate) struct Snapshot {
 
 /// A name in the backup that no earlier snapshot of the volume can have had.
 pub(crate) fn new_backup_name(name: &str) -> String {
-    format!("{name:.54}.{}", keys::random(8))
+    unique_key(name, u32::from_str_radix(&keys::random(8), 16).expect("hexadecimal digits"))
 }
 
 /// The record of a snapshot that is yet to be taken.

@@ -1,25 +1,20 @@
 //! One step of a cluster's operation. Each first looks whether an earlier attempt has done the work.
 
-use std::time::{Duration, Instant};
-
+use admin::volumes;
 use anyhow::{Context as _, ensure};
 use input::abbreviate;
-use registry::{
-    Client, ClusterChange, DbCluster, DeleteVolume, GlobalChange, NameSuffix, Rewind, VolumeInfo,
-};
+use registry::{Client, ClusterChange, DbCluster, DeleteVolume, GlobalChange, VolumeInfo};
 
 use crate::model::backtracks::{self, Backtrack, HISTORY_MAX};
 use crate::model::events::Source;
 use crate::model::notes::{self, Operation};
 use crate::model::snapshots::{self, Status};
 use crate::model::store::{self, CONFLICT};
+use crate::standard::Log;
 use crate::{Api, Point};
 
 /// An operation is given up when so many steps have failed for a reason that may not pass.
 const FAILURES_MAX: u32 = 3;
-/// Longest wait for the writer after a backtrack.
-const WRITER_WITHIN: Duration = Duration::from_secs(120);
-const POLL_EVERY: Duration = Duration::from_millis(200);
 
 /// Whether a step failed only because the control plane was away or a record had changed.
 pub(super) fn is_passing(error: &anyhow::Error) -> bool {
@@ -45,7 +40,20 @@ pub(super) fn step(
         Operation::Clone { source } => unless_created(api, cluster, || {
             api.backend.clone_volume(&api.control.volume(*source)?, &cluster.name)
         }),
-        Operation::Backtrack(backtrack) => rewind(api, cluster, backtrack),
+        Operation::Backtrack(backtrack) => match rewind(api, cluster, backtrack) {
+            // The wait is long, so it is not repeated.
+            Ok(volume) => {
+                let waited = volumes::wait_for_writer(&api.control, &volume, &Log);
+                let failure = waited.err().map(|error| {
+                    format!(
+                        "volume {} was rewound, but its writer is not ready yet: {error:#}",
+                        volume.name
+                    )
+                });
+                return finish(api, cluster, operation, failure.as_deref());
+            }
+            Err(error) => Err(error),
+        },
         Operation::Join { global, primary } => join(api, cluster, global, primary.as_deref()),
         Operation::Delete { snapshot } => delete(api, cluster, snapshot.as_ref()),
     };
@@ -121,29 +129,16 @@ fn unless_created(
     Ok(true)
 }
 
-fn rewind(api: &Api, cluster: &DbCluster, backtrack: &Backtrack) -> anyhow::Result<bool> {
+/// Returns the volume that has the cluster's name afterwards.
+fn rewind(api: &Api, cluster: &DbCluster, backtrack: &Backtrack) -> anyhow::Result<VolumeInfo> {
     let control = &api.control;
-    let mut current =
-        volume(control, &cluster.name)?.context("the cluster's volume was deleted")?;
-    if current.id == backtrack.replaced {
-        let staged = format!("{}{}", cluster.name, NameSuffix::Rewinding);
-        if let Some(left) = volume(control, &staged)? {
-            control.delete_volume(left.id, &DeleteVolume { force: true })?;
-        }
-        let restored =
-            api.backend.restore(backtrack.source, &Point::Time(backtrack.to), &staged)?;
-        current = control.rewind(current.id, &Rewind { to: restored.id })?.volume;
+    let current = volume(control, &cluster.name)?.context("the cluster's volume was deleted")?;
+    if current.id != backtrack.replaced {
+        return Ok(current);
     }
-    let begun = Instant::now();
-    let is_served =
-        !cluster.instances.is_empty() && cluster.phase == registry::ClusterPhase::Running;
-    while is_served && begun.elapsed() < WRITER_WITHIN {
-        if control.endpoints(current.id, None)?.writer.is_some_and(|writer| writer.ready) {
-            break;
-        }
-        std::thread::sleep(POLL_EVERY);
-    }
-    Ok(true)
+    let restore =
+        |staged: &str| api.backend.restore(backtrack.source, &Point::Time(backtrack.to), staged);
+    Ok(volumes::rewind(control, &current, restore, &Log)?.volume)
 }
 
 fn join(

@@ -1,13 +1,12 @@
 //! `sixfold api`: serves the RDS API and the console.
 
 pub(crate) mod args;
-mod backend;
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context as _;
-use rds::{Api, Config};
+use rds::{Api, Config, StandardBackend};
 use registry::Client;
 use telemetry::Metrics;
 
@@ -31,7 +30,7 @@ pub(crate) fn run(args: ApiArgs) -> anyhow::Result<()> {
         peers: args.peer.into_iter().collect(),
     };
     let (control, metrics) = (Client::new(&args.control), Metrics::new("api", "api"));
-    let backend = Arc::new(backend::Local::new(control.clone()));
+    let backend = Arc::new(StandardBackend::new(control.clone()));
     let api = Api::new(config, control, backend, &metrics);
     let server = telemetry::serve_public(
         &args.listen,

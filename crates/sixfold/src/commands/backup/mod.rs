@@ -1,11 +1,7 @@
 //! `sixfold backup`: turning backup on, the state of backups, and restore drills.
-//!
-//! Reading order: [`args`], [`enable`], [`status`], [`verify`] (a drill and its schedule), [`scratch`] (its instance),
-//! [`amcheck`] and [`check_table`] (what it runs there).
 
 pub(crate) mod args;
 mod enable;
-mod scratch;
 mod status;
 mod verify;
 

@@ -1,144 +1,26 @@
-//! `sixfold backup status`. What is restorable comes from the bucket; the control plane adds the archivers' reports.
-//! The JSON field names are a contract.
+//! `sixfold backup status`.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
-use anyhow::{Context as _, bail};
-use backup::bucket::Store;
-use backup::verification::Verification;
-use backup::{Index, Time, catalog};
+use admin::backups::{Drill, Report, Volume, status};
+use anyhow::ensure;
 use input::{duration, size};
-use registry::{ArchiverStatus, BackupState, Client, VolumeInfo};
-use serde::Serialize;
+use registry::Client;
 
 use super::args::StatusArgs;
 use crate::output::print_result;
 
-#[derive(Serialize)]
-struct Report {
-    url: String,
-    retention_seconds: Option<u64>,
-    volumes: Vec<Volume>,
-    /// Why the bucket, or a volume's index, cannot be read.
-    errors: Vec<String>,
-}
-
-#[derive(Serialize)]
-struct Volume {
-    name: String,
-    id: String,
-    /// Oldest first; between two is a gap.
-    intervals: Vec<Interval>,
-    latest_time: Option<String>,
-    lag_seconds: Option<u64>,
-    stored_bytes: u64,
-    images: usize,
-    snapshots: usize,
-    archiver: Option<ArchiverStatus>,
-    /// The last restore drill.
-    verification: Option<Drill>,
-}
-
-#[derive(Serialize)]
-struct Drill {
-    time: String,
-    passed: bool,
-    error: Option<String>,
-    last_passed_time: Option<String>,
-}
-
-#[derive(Serialize)]
-struct Interval {
-    from_time: Option<String>,
-    to_time: Option<String>,
-    from_lsn: String,
-    to_lsn: String,
-}
-
 pub(super) fn run(args: &StatusArgs) -> anyhow::Result<()> {
     let location = args.source.location()?;
-    let url = location.to_string();
-    let (mut indexes, mut errors, mut drills) = (Vec::new(), Vec::new(), BTreeMap::new());
-    match Store::open(&location).and_then(|bucket| Ok((catalog::indexes(&bucket)?, bucket))) {
-        Ok((found, bucket)) => {
-            (indexes, errors) = found;
-            for index in &indexes {
-                match Verification::read(&bucket, index.volume) {
-                    Ok(last) => drills.extend(last.map(|last| (index.volume, last))),
-                    Err(error) => errors.push(error),
-                }
-            }
-        }
-        Err(error) => errors.push(error),
-    }
-    let is_own =
-        |(state, _): &(BackupState, _)| state.config.as_ref().is_some_and(|of| of.url == url);
-    let (state, live) = running(args).filter(is_own).unzip();
-    let live = live.into_iter().flatten();
-    for volume in live.filter(|of| of.initialized && !registry::is_temporary(&of.name)) {
-        match indexes.iter_mut().find(|index| index.volume == volume.id) {
-            // The index learns of a rewind a few seconds later.
-            Some(index) => index.name = volume.name,
-            None => {
-                indexes.push(Index { volume: volume.id, name: volume.name, ..Index::default() })
-            }
-        }
-    }
-    let is_wanted = |index: &&Index| {
-        args.volume.as_ref().is_none_or(|of| *of == index.name || *of == index.volume.to_string())
-    };
-    let archivers = state.as_ref().map_or(&[][..], |state| &state.archivers);
-    let describe = |index: &Index| volume(index, archivers, drills.remove(&index.volume));
-    let report = Report {
-        volumes: indexes.iter().filter(is_wanted).map(describe).collect(),
-        retention_seconds: state.and_then(|state| state.config).map(|of| of.retention_seconds),
-        errors: errors.iter().map(|error| format!("{error:#}")).collect(),
-        url,
-    };
-    print_result(&match args.source.json {
-        true => serde_json::to_string_pretty(&report).context("plain values")?,
-        false => text(&report),
+    let control = args.source.cluster.control_address().ok().map(|address| Client::new(&address));
+    let report = status(control.as_ref(), &location, args.volume.as_deref());
+    print_result(&if args.source.json {
+        serde_json::to_string_pretty(&report)?
+    } else {
+        text(&report)
     })?;
-    if !report.errors.is_empty() {
-        bail!("{}", report.errors.join("\n"));
-    }
+    ensure!(report.errors.is_empty(), "{}", report.errors.join("\n"));
     Ok(())
-}
-
-/// The cluster's view, if there is one that answers.
-fn running(args: &StatusArgs) -> Option<(BackupState, Vec<VolumeInfo>)> {
-    let control = Client::new(&args.source.cluster.control_address().ok()?);
-    Some((control.backup().ok()?, control.volumes().ok()?))
-}
-
-fn volume(index: &Index, archivers: &[ArchiverStatus], drill: Option<Verification>) -> Volume {
-    let intervals = index.intervals().into_iter().map(|interval| Interval {
-        from_time: interval.times.map(|(from, _)| from.to_string()),
-        to_time: interval.times.map(|(_, to)| to.to_string()),
-        from_lsn: interval.positions.0.to_string(),
-        to_lsn: interval.positions.1.to_string(),
-    });
-    Volume {
-        name: index.name.clone(),
-        id: index.volume.to_string(),
-        intervals: intervals.collect(),
-        latest_time: index.latest_time().map(|time| time.to_string()),
-        lag_seconds: index
-            .latest_time()
-            .filter(|_| !registry::is_set_aside(&index.name))
-            .map(|time| Time::now().since(time).as_secs()),
-        stored_bytes: index.stored_bytes(),
-        images: index.images.len(),
-        snapshots: index.snapshots.len(),
-        archiver: archivers.iter().find(|status| status.volume == index.volume).cloned(),
-        verification: drill.map(|last| Drill {
-            time: last.time.to_string(),
-            passed: last.error.is_none(),
-            error: last.error,
-            last_passed_time: last.passed.map(|time| time.to_string()),
-        }),
-    }
 }
 
 fn text(report: &Report) -> String {

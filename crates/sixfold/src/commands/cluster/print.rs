@@ -1,12 +1,12 @@
 //! Clusters and hosts as tables and as JSON.
 
+use admin::clusters::Reasons;
 use registry::{
     Client, ClusterStatus, DbCluster, DbEndpoint, DbInstance, HostStatus, InstanceStatus,
     WRITER_ENDPOINT,
 };
 use serde_json::{Value, json};
 
-use super::waiting;
 use crate::output::{print_result, row, table};
 
 /// An agent that has been silent for longer is shown as down.
@@ -81,10 +81,13 @@ pub(super) fn cluster(
     password: Option<&str>,
     as_json: bool,
 ) -> anyhow::Result<()> {
-    let reasons = waiting::of(control, status);
+    let reasons = Reasons::of(control, status);
     if as_json {
         let mut json = json_of(status);
-        waiting::add_to(&mut json, &reasons);
+        json["waiting_for"] = reasons.get(None).into();
+        for instance in json["instances"].as_array_mut().into_iter().flatten() {
+            instance["waiting_for"] = reasons.get(instance["name"].as_str()).into();
+        }
         json["password"] = password.into();
         return print_result(&format!("{json:#}"));
     }
@@ -107,7 +110,7 @@ pub(super) fn cluster(
     }
     table(&mut out, &rows);
     out.extend(crate::commands::dns::port_warnings(cluster).map(|warning| format!("\n{warning}")));
-    out.push_str(&waiting::lines(status, &reasons, "\n"));
+    out.push_str(&reasons.lines(status, "\n"));
     print_result(&out)
 }
 

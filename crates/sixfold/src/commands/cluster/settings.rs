@@ -1,17 +1,16 @@
-//! `cluster create` and `cluster modify`: from options to a request.
+//! `cluster create` and `cluster modify`.
 
 use std::fs::File;
 use std::io::Read as _;
 use std::path::Path;
 
+use admin::Terminal;
+use admin::clusters::{self, CreateOptions, ModifyOptions, Requested};
 use anyhow::{Context as _, ensure};
-use registry::{
-    Client, ClusterChange, ClusterSpec, ClusterStatus, EngineVersion, InstanceSpec, MasterUser,
-    Parameters, WriteForwarding,
-};
+use registry::Client;
 
 use super::args::{CreateArgs, ModifyArgs, Settings, Target};
-use super::{free_names, print, wait};
+use super::{print, wait};
 use crate::output::say;
 
 const PASSWORD_BYTES_MAX: u64 = 1024;
@@ -33,117 +32,33 @@ fn read_password(file: &Path) -> anyhow::Result<String> {
     Ok(password.to_owned())
 }
 
-fn generate_password() -> anyhow::Result<String> {
-    let mut bytes = [0; 16];
-    File::open("/dev/urandom")
-        .and_then(|mut source| source.read_exact(&mut bytes))
-        .context("cannot read /dev/urandom")?;
-    Ok(format!("{:032x}", u128::from_be_bytes(bytes)))
-}
-
-/// The master user, and its password if that was generated.
-fn master(
-    settings: &Settings,
-    engine: &EngineVersion,
-    known: Option<&MasterUser>,
-) -> anyhow::Result<(MasterUser, Option<String>)> {
-    let usual = engine.profile().superuser;
-    let name = settings.user.as_deref().or(known.map(|it| it.name.as_str())).unwrap_or(usual);
-    let password =
-        settings.password_file.as_deref().map_or_else(generate_password, read_password)?;
-    let master = agent::master_user(engine, name, &password)?;
-    Ok((master, settings.password_file.is_none().then_some(password)))
-}
-
-fn write_forwarding(settings: &Settings) -> Option<WriteForwarding> {
-    settings.write_forwarding.map(|is_on| WriteForwarding { local: is_on, global: is_on })
-}
-
-fn parameters(settings: &Settings, engine: &EngineVersion) -> anyhow::Result<Parameters> {
-    let all = settings.set.iter().map(|(name, value)| (name.to_ascii_lowercase(), value.clone()));
-    let all: Parameters = all.collect();
-    if let engine::ParameterCheck::ProgramsMissing(_) =
-        admin::engines::of(engine).check_parameters(engine, &all)?
-    {
-        say(&format!(
-            "warning: {engine} is not installed here, so the parameters are only checked at a reboot"
-        ));
-    }
-    Ok(all)
-}
-
-fn engine(control: &Client, args: &CreateArgs) -> anyhow::Result<EngineVersion> {
-    let name = &args.target.of.name;
-    if args.existing_volume {
-        let volume = control.volumes()?.into_iter().find(|volume| volume.name == *name);
-        let volume = volume
-            .with_context(|| format!("there is no volume {name}; see `sixfold volume list`"))?;
-        return Ok(control.volume_with_engine(volume.id)?.engine);
-    }
-    let engine = args.engine.to_ascii_lowercase();
-    let engine = registry::EngineProfile::named(&engine).map_or(&*engine, |known| known.name);
-    let installed = control.hosts()?.into_iter().flat_map(|host| host.host.engines);
-    let oldest = installed.filter(|it| it.name == engine).map(|it| it.version).min();
-    // The control plane explains an engine that is not installed.
-    let version =
-        args.engine_version.clone().or(oldest).unwrap_or(EngineVersion::default().version);
-    Ok(EngineVersion::new(engine, &version))
+fn settings(args: &Settings) -> anyhow::Result<clusters::Settings> {
+    let mut settings = clusters::Settings::default();
+    settings.password = args.password_file.as_deref().map(read_password).transpose()?;
+    (settings.user, settings.parameters) = (args.user.clone(), args.set.clone());
+    (settings.auto_pause, settings.write_forwarding) = (args.auto_pause, args.write_forwarding);
+    Ok(settings)
 }
 
 pub(super) fn create(control: &Client, args: &CreateArgs) -> anyhow::Result<()> {
-    let (settings, of, engine) = (&args.settings, &args.target.of, engine(control, args)?);
-    let is_asked =
-        settings.user.is_some() || settings.password_file.is_some() || args.database.is_some();
-    let is_needed = !args.existing_volume && of.list.cluster.deployment()?.is_some();
-    let master = (is_asked || is_needed).then(|| master(settings, &engine, None)).transpose()?;
-    let (master, generated) = master.unzip();
-    let names = free_names(control, &of.name, args.instances.into())?.into_iter();
-    let status = control.create_cluster(&ClusterSpec {
-        name: of.name.clone(),
-        parameters: parameters(settings, &engine)?,
-        engine,
-        existing_volume: args.existing_volume,
-        port: args.port,
-        master,
-        database: args.database.clone(),
-        auto_pause_seconds: settings.auto_pause.map(|time| time.as_secs()),
-        write_forwarding: write_forwarding(settings).unwrap_or_default(),
-        instances: names.map(|name| InstanceSpec { name, ..InstanceSpec::default() }).collect(),
-        ..ClusterSpec::default()
-    })?;
-    finish(control, &args.target, status, generated.flatten())
+    let (mut options, of) = (CreateOptions::default(), &args.target.of);
+    (options.engine, options.engine_version) = (args.engine.clone(), args.engine_version.clone());
+    (options.instances, options.port) = (args.instances.into(), args.port);
+    (options.database, options.existing_volume) = (args.database.clone(), args.existing_volume);
+    options.requires_password = of.list.cluster.deployment()?.is_some();
+    options.settings = settings(&args.settings)?;
+    finish(control, &args.target, clusters::create(control, &of.name, &options, &Terminal)?)
 }
 
 pub(super) fn modify(control: &Client, args: &ModifyArgs) -> anyhow::Result<()> {
-    let (settings, name) = (&args.settings, &args.target.of.name);
-    let (mut cluster, mut changes, mut generated) =
-        (control.cluster(name)?.cluster, Vec::new(), None);
-    if !settings.set.is_empty() || !args.unset.is_empty() {
-        cluster
-            .parameters
-            .retain(|name, _| !args.unset.iter().any(|it| it.eq_ignore_ascii_case(name)));
-        cluster.parameters.extend(parameters(settings, &cluster.engine)?);
-        changes.push(ClusterChange::Parameters(cluster.parameters));
-    }
-    if settings.auto_pause.is_some() || args.no_auto_pause {
-        changes.push(ClusterChange::AutoPause(settings.auto_pause.map(|time| time.as_secs())));
-    }
-    changes.extend(write_forwarding(settings).map(ClusterChange::WriteForwarding));
-    if settings.user.is_some() || settings.password_file.is_some() {
-        let (master, password) = master(settings, &cluster.engine, cluster.master.as_ref())?;
-        changes.push(ClusterChange::Master(master));
-        generated = password;
-    }
-    ensure!(!changes.is_empty(), "nothing to change; see `sixfold cluster modify --help`");
-    finish(control, &args.target, control.change_cluster(name, changes)?, generated)
+    let (mut options, name) = (ModifyOptions::default(), &args.target.of.name);
+    (options.unset, options.no_auto_pause) = (args.unset.clone(), args.no_auto_pause);
+    options.settings = settings(&args.settings)?;
+    finish(control, &args.target, clusters::modify(control, name, &options, &Terminal)?)
 }
 
-fn finish(
-    control: &Client,
-    target: &Target,
-    status: ClusterStatus,
-    generated: Option<String>,
-) -> anyhow::Result<()> {
+fn finish(control: &Client, target: &Target, requested: Requested) -> anyhow::Result<()> {
+    let Requested { status, generated_password: generated, .. } = requested;
     // At once, since the wait may fail or be interrupted.
     if let Some(password) = &generated {
         say(&format!("generated password: {password}"));

@@ -2,8 +2,8 @@
 
 pub(crate) mod args;
 
+use admin::migration::{Exported, export};
 use input::size;
-use migrate::export::{Exported, export};
 use serde_json::json;
 
 use crate::output::print_result;

@@ -3,7 +3,6 @@
 pub(crate) mod args;
 
 use admin::{Switchover, Terminal, switch_over};
-use anyhow::Context as _;
 use registry::Client;
 use serde_json::json;
 
@@ -14,9 +13,7 @@ use args::FailoverArgs;
 pub(crate) fn run(args: &FailoverArgs) -> anyhow::Result<()> {
     let client = Client::new(&args.of.cluster.control_address()?);
     let name = &args.of.volume;
-    let found = client.volumes()?.into_iter().find(|volume| volume.name == *name);
-    let volume = found
-        .with_context(|| format!("volume {name} does not exist; see `sixfold volume list`"))?;
+    let volume = admin::volumes::find_selected(&client, name)?;
     let done = switch_over(&client, &volume, args.target.clone(), &Terminal)?;
     if args.of.json {
         return print_result(&json!({ "failover": done }).to_string());

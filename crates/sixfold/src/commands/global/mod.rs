@@ -1,29 +1,18 @@
-//! `sixfold global`: one database in several regions. The control planes do the work; this asks and waits.
+//! `sixfold global`: one database in several regions.
 
 pub(crate) mod args;
 pub(crate) mod report;
 
-use std::time::{Duration, Instant};
-
-use anyhow::{Context as _, anyhow, bail, ensure};
-use registry::{
-    Client, CreateGlobal, GlobalChange, GlobalDatabase, GlobalView, ProblemCode, RegionState,
-};
+use admin::Terminal;
+use admin::global::{self, Promoted};
+use anyhow::ensure;
+use registry::{Client, CreateGlobal, GlobalChange, GlobalDatabase, GlobalView};
 use serde_json::json;
 
 use super::dev::layout::Layout;
 use super::dev::regions;
 use crate::output::{print_result, say};
 use args::{AddArgs, CreateArgs, FailoverArgs, GlobalArgs, GlobalCommand};
-
-/// Longest wait for a new primary to take writes.
-const PRIMARY_WITHIN: Duration = Duration::from_secs(180);
-/// How long a failover is retried while its region cannot begin it yet.
-const ACCEPTED_WITHIN: Duration = Duration::from_secs(30);
-/// An instance that has been silent for this long is not waited for.
-const INSTANCE_SILENT_MS: u64 = 5_000;
-const POLL_EVERY: Duration = Duration::from_millis(200);
-const REPORT_EVERY: Duration = Duration::from_secs(2);
 
 /// Runs a subcommand.
 pub(crate) fn run(command: &GlobalCommand) -> anyhow::Result<()> {
@@ -47,9 +36,8 @@ pub(crate) fn run(command: &GlobalCommand) -> anyhow::Result<()> {
             print(args.json, &report::json(&view), &report::text(&view))
         }
         GlobalCommand::Switchover(args) => {
-            let (database, started) = (find(&args.of)?, Instant::now());
-            let begun = switch_over(&database, &args.to)?;
-            finish(&args.of, &database, (&begun, &args.to), ("switchover", started))
+            let promoted = global::switch_over(&find(&args.of)?, &args.to, &Terminal)?;
+            print_promoted(&args.of, "switchover", &args.to, promoted)
         }
         GlobalCommand::Failover(args) => fail_over(args),
         GlobalCommand::RpoLimit(args) => {
@@ -101,119 +89,44 @@ fn add_region(args: &AddArgs) -> anyhow::Result<()> {
         control: args.region_control.clone(),
         volume: args.region_volume.clone(),
     })?;
-    let mut told = Instant::now();
-    let state = loop {
-        let status = view.status(region).with_context(|| format!("region {region} was removed"))?;
-        if args.no_wait || !matches!(status.state, RegionState::Seeding | RegionState::Unknown) {
-            break status.state;
-        }
-        if told.elapsed() >= REPORT_EVERY {
-            told = Instant::now();
-            let copied = status.seeded_bytes.unwrap_or(0) >> 20;
-            let problem =
-                status.problem.as_ref().map_or_else(String::new, |why| format!(" ({why})"));
-            say(&format!("seeding region {region}: {copied} MB copied{problem}"));
-        }
-        std::thread::sleep(POLL_EVERY);
-        view = database.status().unwrap_or(view);
-    };
+    if !args.no_wait {
+        view = global::wait_until_seeded(&database, view, region, &Terminal)?;
+    }
     let name = &view.config.name;
-    let text = match state {
-        RegionState::Seeding | RegionState::Unknown => {
-            format!(
-                "added region {region} to {name}; follow its seeding with `sixfold global status`"
-            )
-        }
-        _ => format!("region {region} of {name} has a complete copy"),
+    let text = if global::is_seeded(&view, region) {
+        format!("region {region} of {name} has a complete copy")
+    } else {
+        format!("added region {region} to {name}; follow its seeding with `sixfold global status`")
     };
     print(args.of.json, &report::json(&view), &text)
 }
 
-fn switch_over(database: &GlobalDatabase, to: &str) -> anyhow::Result<GlobalView> {
-    let (control, view) = database.primary().map_err(|error| match error.code() {
-        Some(ProblemCode::NotReady) => anyhow!(
-            "{error}. A switchover needs the primary; if that is lost, run `sixfold global failover --to {to}`"
-        ),
-        _ => error.into(),
-    })?;
-    let change = GlobalChange::Switchover { target: to.to_owned() };
-    Ok(control.change_global(&view.config.id, &change)?)
-}
-
 fn fail_over(args: &FailoverArgs) -> anyhow::Result<()> {
-    let (database, started, to) = (find(&args.of)?, Instant::now(), &args.to);
-    let (control, view) = database.region(to)?;
-    let has_conflict = view.regions.iter().any(|region| region.conflict);
-    let is_settled = view.state() == RegionState::Primary && !has_conflict;
-    // It may have been promoted by an earlier run of this command.
-    if is_settled && view.primary_writer().is_some_and(|writer| writer.ready) {
-        bail!("region {to} is already the primary");
-    }
-    report::loss(&view).iter().for_each(|line| say(line));
-    if !args.allow_data_loss {
-        bail!("nothing was changed; add --allow-data-loss to fail over to {to}");
-    }
-    // Its storage nodes may still be starting.
-    let (change, asked) = (GlobalChange::Failover { target: to.clone() }, Instant::now());
-    let begun = loop {
-        match control.change_global(&view.config.id, &change) {
-            Err(error) if error.is_temporary() && asked.elapsed() < ACCEPTED_WITHIN => {
-                say(&format!("waiting for region {to}: {error}"));
-                std::thread::sleep(Duration::from_secs(1));
-            }
-            answer => break answer?,
-        }
-    };
-    finish(&args.of, &database, (&begun, to), ("failover", started))
-}
-
-/// Whether an instance runs on a region's volume, ready or not.
-fn has_instances(database: &GlobalDatabase, region: &str) -> bool {
-    let Ok((control, view)) = database.region(region) else { return false };
-    let volume = view.status(region).and_then(|own| own.volume);
-    let instances = control.status().map(|status| status.instances).unwrap_or_default();
-    instances.iter().any(|of| {
-        let lives = of.heartbeat.state != "stopped" && of.seen_ms_ago < INSTANCE_SILENT_MS;
-        lives && Some(of.heartbeat.volume) == volume
-    })
-}
-
-/// Waits for the new primary, and says what has happened.
-fn finish(
-    args: &GlobalArgs,
-    database: &GlobalDatabase,
-    (begun, to): (&GlobalView, &str),
-    (operation, started): (&str, Instant),
-) -> anyhow::Result<()> {
-    let mut told = Instant::now();
-    let progress = &mut |view: &GlobalView| {
-        if told.elapsed() >= REPORT_EVERY {
-            told = Instant::now();
-            let step = match view.state() {
-                RegionState::Secondary => {
-                    format!("waiting for the end of the log from {}", view.config.primary())
-                }
-                RegionState::Primary => format!("promoting an instance in {to}"),
-                RegionState::Waiting => "waiting for the other regions".to_owned(),
-                _ => format!("fencing the volume in {to}"),
-            };
-            let problem = view.status(to).and_then(|own| own.problem.as_ref());
-            let problem = problem.map_or_else(String::new, |why| format!(": {why}"));
-            say(&format!("{step} ({} s){problem}", started.elapsed().as_secs()));
-        }
-    };
-    let mut view = database.wait_for_primary(begun, to, PRIMARY_WITHIN, progress)?;
-    // An instance that is still starting will take the writes.
-    while view.primary_writer().is_none() && has_instances(database, to) {
+    let to = &args.to;
+    let confirm = |view: &GlobalView| {
+        report::loss(view).iter().for_each(|line| say(line));
         ensure!(
-            started.elapsed() < PRIMARY_WITHIN,
-            "region {to} is the primary, but none of its instances takes writes; see `sixfold status` there"
+            args.allow_data_loss,
+            "nothing was changed; add --allow-data-loss to fail over to {to}"
         );
-        progress(&view);
-        std::thread::sleep(POLL_EVERY);
-        view = database.wait_for_primary(begun, to, PRIMARY_WITHIN, progress)?;
-    }
-    let (from, ms) = (begun.config.primary(), started.elapsed().as_millis() as u64);
+        Ok(())
+    };
+    print_promoted(
+        &args.of,
+        "failover",
+        to,
+        global::fail_over(&find(&args.of)?, to, confirm, &Terminal)?,
+    )
+}
+
+fn print_promoted(
+    args: &GlobalArgs,
+    operation: &str,
+    to: &str,
+    promoted: Promoted,
+) -> anyhow::Result<()> {
+    let Promoted { from, view, elapsed, .. } = promoted;
+    let ms = elapsed.as_millis() as u64;
     let (name, term) = (&view.config.name, view.config.term());
     let writer = view.primary_writer().map(|writer| &writer.name);
     let done = json!({

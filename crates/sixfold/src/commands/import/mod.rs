@@ -2,82 +2,46 @@
 
 pub(crate) mod args;
 
-use std::path::Path;
-
-use anyhow::{Context as _, bail, ensure};
+use admin::Terminal;
+use admin::migration::{Context, Destination, Imported, Outcome, Source, Step, import};
+use admin::volumes::wait_for_writer;
+use anyhow::Context as _;
 use input::size;
-use migrate::Context;
-use migrate::import::{Destination, Imported, Online, check_directory, from_directory};
-use serde_json::{Value, json};
+use serde_json::json;
 
 use super::dev::layout::{Layout, MAIN_VOLUME};
-use super::volume::rewind::wait_for_writer;
-use crate::output::print_result;
+use crate::output::print_either;
 use args::ImportArgs;
 
 /// Does the step that was asked for.
 pub(crate) fn run(args: &ImportArgs) -> anyhow::Result<()> {
-    let directory = directory(&args.from.0)?;
+    let (source, name) = (Source::parse(&args.from.0)?, &args.volume);
     let context = args.migration.context(&args.to.cluster, Some(&args.programs))?;
-    let destination = Destination::new(&context, &args.volume, args.replace, args.group_size)?;
-    if let Some(path) = directory {
-        ensure!(
-            !args.cancel && !args.source_stopped,
-            "--cancel and --source-stopped are for a server, not a directory; give its URL with --from"
-        );
-        return match args.check {
-            true => checked(args, check_directory(&context, path, &destination)?),
-            false => serve(args, &context, &from_directory(&context, path, &destination)?),
-        };
-    }
-    let (online, name) = (Online::new(&context, &args.from.0, destination)?, &args.volume);
-    if args.check {
-        checked(args, online.check()?)
-    } else if args.cancel {
-        online.cancel()?;
-        print(
-            args,
-            &json!({ "cancelled": { "name": name } }),
-            &format!("cancelled the import into volume {name}"),
-        )
-    } else if args.source_stopped {
-        serve(args, &context, &online.cut_over_after_shutdown()?)
-    } else if args.cutover {
-        serve(args, &context, &online.cut_over()?)
-    } else {
-        online.follow()?;
-        print(
-            args,
-            &json!({ "taken_over": { "name": name } }),
-            &format!("another command has taken over the import into volume {name}"),
-        )
-    }
-}
-
-/// The source as a path, unless it is a server. No error quotes what could hold a password.
-fn directory(source: &str) -> anyhow::Result<Option<&Path>> {
-    let path = Path::new(source.strip_prefix("file://").unwrap_or(source));
-    match source.split_once("://") {
-        Some(("postgres" | "postgresql", _)) => Ok(None),
-        _ if path.is_dir() => Ok(Some(path)),
-        None if source.contains('=') => Ok(None),
-        Some(("file", _)) | None if !source.contains('@') => {
-            bail!(
-                "--from {source} is not a directory that this user can reach; a running server is given as postgres://USER@HOST"
-            )
-        }
-        _ => bail!("--from must be a data directory, or a URL that begins with postgres://"),
-    }
-}
-
-fn print(args: &ImportArgs, value: &Value, text: &str) -> anyhow::Result<()> {
-    print_result(&if args.to.json { format!("{value:#}") } else { text.to_owned() })
-}
-
-fn checked(args: &ImportArgs, bytes: u64) -> anyhow::Result<()> {
-    let text =
-        format!("the source ({}) can be imported into volume {}", size::format(bytes), args.volume);
-    print(args, &json!({ "checked": { "name": args.volume, "bytes": bytes } }), &text)
+    let destination = Destination::new(&context, name, args.replace, args.group_size)?;
+    let steps = [
+        (args.check, Step::Check),
+        (args.cancel, Step::Cancel),
+        (args.source_stopped, Step::CutOverAfterShutdown),
+        (args.cutover, Step::CutOver),
+    ];
+    let step =
+        steps.into_iter().find(|(is_given, _)| *is_given).map_or(Step::Copy, |given| given.1);
+    let (value, text) = match import(&context, source, destination, step)? {
+        Outcome::Imported(imported) => return serve(args, &context, &imported),
+        Outcome::Checked(bytes) => (
+            json!({ "checked": { "name": name, "bytes": bytes } }),
+            format!("the source ({}) can be imported into volume {name}", size::format(bytes)),
+        ),
+        Outcome::Cancelled => (
+            json!({ "cancelled": { "name": name } }),
+            format!("cancelled the import into volume {name}"),
+        ),
+        Outcome::TakenOver => (
+            json!({ "taken_over": { "name": name } }),
+            format!("another command has taken over the import into volume {name}"),
+        ),
+    };
+    print_either(args.to.json, &value, || text)
 }
 
 /// Waits for a server on the new volume where there is to be one, and says how to connect.
@@ -92,9 +56,9 @@ fn serve(args: &ImportArgs, context: &Context, imported: &Imported) -> anyhow::R
                 super::dev::serve::start(layout, name, port).map(|_| Some(port))
             }
             _ if previous.is_none() => Ok(None),
-            (None, _) => wait_for_writer(&context.control, volume).map(|()| None),
+            (None, _) => wait_for_writer(&context.control, volume, &Terminal).map(|()| None),
             (Some(layout), None) => {
-                wait_for_writer(&context.control, volume)?;
+                wait_for_writer(&context.control, volume, &Terminal)?;
                 let saved = layout.require()?;
                 let served = saved
                     .served
@@ -140,7 +104,7 @@ fn serve(args: &ImportArgs, context: &Context, imported: &Imported) -> anyhow::R
         "previous": previous.as_ref().map(|old| json!({ "name": old.name, "id": old.id.to_string() })),
         "url": url,
     }});
-    print(args, &value, &text)?;
+    print_either(args.to.json, &value, || text)?;
     started
         .map(drop)
         .with_context(|| format!("volume {name} was imported, but its writer is not ready yet"))

@@ -28,7 +28,7 @@ pub(crate) fn text(report: &Report) -> String {
     let mut rows = vec![row(["process", "role", "az", "pid", "address", "state"])];
     rows.extend(report.processes.iter().map(|p| {
         let az = p.az.as_deref().unwrap_or("-");
-        row([&p.name, &p.role, az, &optional(p.pid), &p.address, &p.state])
+        row([&p.name, &p.role, az, &optional(p.pid), &p.address, p.node_state.unwrap_or(&p.state)])
     }));
     table(&mut out, &rows);
     for process in &report.processes {

@@ -1,23 +1,20 @@
 //! `sixfold volume clone`.
 
-use anyhow::Context as _;
-use backup::restore::clone::clone;
+use admin::Terminal;
+use admin::volumes::{Files, clone, find};
 use input::size;
 use serde_json::json;
+use system::signals;
 
 use super::args::CloneArgs;
-use super::files::Files;
-use super::{client, find, no_such, print};
-use crate::output::progress::progress;
-use admin::engines::{BACKUP_HOOKS, pages_changed_by_restore};
-use system::signals;
+use super::client;
+use crate::output::print_either;
 
 pub(super) fn run(args: &CloneArgs) -> anyhow::Result<()> {
     let control = client(&args.to)?;
-    let source = find(&control, &args.source)?.with_context(|| no_such(&args.source))?;
+    let source = find(&control, &args.source)?;
     signals::install()?;
-    let engine = (BACKUP_HOOKS, &pages_changed_by_restore()[..]);
-    let cloned = clone(&control, &source, &args.new, engine, &mut progress())?;
+    let cloned = clone(&control, &source, &args.new, &Terminal)?;
     let (volume, files) = (&cloned.volume, Files::of(&cloned.volume)?);
     let missing: Vec<String> = cloned.missing.iter().map(ToString::to_string).collect();
     let json = json!({ "cloned": {
@@ -29,7 +26,7 @@ pub(super) fn run(args: &CloneArgs) -> anyhow::Result<()> {
         "private_bytes": files.private_bytes,
         "missing_nodes": missing,
     }});
-    print(&args.to, &json, || {
+    print_either(args.to.json, &json, || {
         let (shared, private) =
             (size::format(files.shared_bytes), size::format(files.private_bytes));
         let rebuilt = match missing.is_empty() {

@@ -1,27 +1,18 @@
 //! `sixfold volume rewind`: restores an earlier point and moves the volume's name to it, or moves the name back.
 
-use std::time::{Duration, Instant};
-
-use admin::Terminal;
 use admin::restore::Planned;
-use anyhow::{Context as _, ensure};
+use admin::{Terminal, volumes};
+use anyhow::Context as _;
 use clap::Args;
-use registry::{Client, DeleteVolume, NameSuffix, Rewind, Rewound, VolumeInfo};
+use registry::Rewound;
 use serde_json::json;
+use system::signals;
 
-use super::{client, no_such};
+use super::client;
 use crate::cli::ListArgs;
 use crate::cli::master_key::MasterKeyArgs;
 use crate::commands::restore::args::{MethodArgs, TargetArgs};
-use crate::output::{print_result, say};
-use system::signals;
-
-/// Longest wait for the control plane, and then for the writer.
-const TIMEOUT: Duration = Duration::from_secs(180);
-/// An instance that is silent for longer is not running.
-const SILENT_MS: u64 = 5_000;
-const POLL_EVERY: Duration = Duration::from_millis(100);
-const REPORT_EVERY: Duration = Duration::from_secs(5);
+use crate::output::print_either;
 
 #[derive(Debug, Args)]
 #[command(mut_group("TargetArgs", |group| group.arg("undo").required(true)))]
@@ -51,21 +42,23 @@ pub(crate) struct RewindArgs {
 
 pub(super) fn run(args: &RewindArgs) -> anyhow::Result<()> {
     let (control, name) = (client(&args.to)?, args.name.as_str());
-    let volumes = control.volumes()?;
-    let old = volumes.iter().find(|volume| volume.name == name).with_context(|| no_such(name))?;
-    let (base, suffix) = NameSuffix::split(name);
-    ensure!(suffix.is_none(), "volume {name} is not in use; rewind {base} instead");
-    ensure!(old.initialized, "volume {name} holds no database yet");
-    let (new, planned) = match &args.undo {
-        Some(kept) => (set_aside(&volumes, name, kept)?.id, None),
-        None => {
-            let (new, planned) = restore(args, &control)?;
-            (new.id, Some(planned))
-        }
+    let old = volumes::find(&control, name)?;
+    let (Rewound { volume, previous }, planned) = if let Some(kept) = args.undo.as_deref() {
+        let kept = Some(kept).filter(|kept| !kept.is_empty());
+        (volumes::undo_rewind(&control, &old, kept, &Terminal)?, None)
+    } else {
+        volumes::check_rewindable(&old)?;
+        args.master_key.install();
+        args.to.cluster.install_master_keys()?;
+        let (location, target) = (args.to.cluster.backup_location()?, args.target.target());
+        let planned = Planned::new(Some(&control), &location, name, &target, &Terminal)?;
+        signals::install()?;
+        let restore = |staged: &str| {
+            Ok(planned.run(&control, staged, args.method.method(), &Terminal)?.volume)
+        };
+        (volumes::rewind(&control, &old, restore, &Terminal)?, Some(planned))
     };
-
-    let Rewound { volume, previous } = switch(&control, old, &Rewind { to: new })?;
-    let waited = wait_for_writer(&control, &volume);
+    let waited = volumes::wait_for_writer(&control, &volume, &Terminal);
     let plan = planned.as_ref().map(|planned| &planned.plan);
     let (kept, last_commit) = (&previous.name, plan.and_then(|plan| plan.last_commit));
     let text = match plan {
@@ -85,88 +78,6 @@ pub(super) fn run(args: &RewindArgs) -> anyhow::Result<()> {
         "last_commit_time": last_commit.map(|time| time.to_string()),
         "previous": { "name": kept, "id": previous.id.to_string() },
     }});
-    print_result(&if args.to.json { format!("{value:#}") } else { text })?;
+    print_either(args.to.json, &value, || text)?;
     waited.with_context(|| format!("volume {name} was rewound, but its writer is not ready yet"))
-}
-
-/// The volume named `kept`, or else the one that the last rewind has set aside.
-fn set_aside<'a>(
-    volumes: &'a [VolumeInfo],
-    name: &str,
-    kept: &str,
-) -> anyhow::Result<&'a VolumeInfo> {
-    let numbered = volumes.iter().filter_map(|volume| match NameSuffix::split(&volume.name) {
-        (base, Some(suffix)) if base == name => Some((suffix.number()?, suffix, volume)),
-        _ => None,
-    });
-    let names: Vec<&str> = numbered.clone().map(|(.., volume)| volume.name.as_str()).collect();
-    let wanted = numbered.filter(|(_, suffix, volume)| match kept {
-        "" => matches!(suffix, NameSuffix::Before(_)),
-        kept => volume.name == kept,
-    });
-    wanted.max_by_key(|(number, ..)| *number).map(|(.., volume)| volume).with_context(|| {
-        let choices = match names.is_empty() {
-            true => String::new(),
-            false => format!("; --undo can name {}", names.join(", ")),
-        };
-        match kept {
-            "" => format!("volume {name} has no rewind to undo{choices}"),
-            kept => format!("no rewind of volume {name} has set aside {kept}{choices}"),
-        }
-    })
-}
-
-/// Restores the target beside the volume, in place of what an interrupted rewind has left.
-fn restore(args: &RewindArgs, control: &Client) -> anyhow::Result<(VolumeInfo, Planned)> {
-    args.master_key.install();
-    args.to.cluster.install_master_keys()?;
-    let location = args.to.cluster.backup_location()?;
-    let planned =
-        Planned::new(Some(control), &location, &args.name, &args.target.target(), &Terminal)?;
-    signals::install()?;
-    let staged = format!("{}{}", args.name, NameSuffix::Rewinding);
-    if let Some(left) = super::find(control, &staged)? {
-        control.delete_volume(left.id, &DeleteVolume { force: true })?;
-    }
-    Ok((planned.run(control, &staged, args.method.method(), &Terminal)?.volume, planned))
-}
-
-fn switch(control: &Client, old: &VolumeInfo, request: &Rewind) -> anyhow::Result<Rewound> {
-    say(&format!("fencing volume {} and switching", old.name));
-    let begun = Instant::now();
-    loop {
-        let error = match control.rewind(old.id, request) {
-            Ok(rewound) => return Ok(rewound),
-            Err(error) => error,
-        };
-        if !error.is_temporary() || begun.elapsed() > TIMEOUT || signals::requests() > 0 {
-            let advice =
-                "the rewind did not finish; `sixfold volume list` shows whether the name has moved";
-            return Err(error).context(advice);
-        }
-        say(&format!("retrying: {error}"));
-        std::thread::sleep(Duration::from_secs(1));
-    }
-}
-
-/// Waits until the volume takes writes, unless it has no running instance.
-pub(crate) fn wait_for_writer(control: &Client, volume: &VolumeInfo) -> anyhow::Result<()> {
-    let begun = Instant::now();
-    let mut told = begun;
-    loop {
-        if let Ok(status) = control.status() {
-            let mut running = status.instances.iter().filter(|of| of.seen_ms_ago < SILENT_MS);
-            let is_served = running.any(|instance| instance.heartbeat.volume == volume.id);
-            let writer = control.endpoints(volume.id, None).ok().and_then(|known| known.writer);
-            if !is_served || writer.is_some_and(|writer| writer.ready) {
-                return Ok(());
-            }
-        }
-        ensure!(begun.elapsed() < TIMEOUT && signals::requests() == 0, "see `sixfold status`");
-        if told.elapsed() >= REPORT_EVERY {
-            say(&format!("waiting for the writer ({} s)", begun.elapsed().as_secs()));
-            told = Instant::now();
-        }
-        std::thread::sleep(POLL_EVERY);
-    }
 }

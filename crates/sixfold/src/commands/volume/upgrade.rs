@@ -1,15 +1,14 @@
 //! `sixfold volume upgrade`: a later major version of PostgreSQL. JSON field names are a contract.
 
-use anyhow::Context as _;
+use admin::Terminal;
+use admin::migration::{Upgrade, Upgraded, check_upgrade, upgrade};
 use clap::Args;
-use migrate::upgrade::{Upgraded, check, upgrade};
 use pgwal::Version;
 use serde_json::json;
 
-use super::print;
-use super::rewind::wait_for_writer;
 use crate::cli::ListArgs;
 use crate::cli::migration::{MigrationArgs, ProgramArgs};
+use crate::output::print_either;
 
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
@@ -42,15 +41,14 @@ pub(super) fn run(args: &UpgradeArgs) -> anyhow::Result<()> {
     let (name, to) = (&args.name, args.major);
     let context = args.migration.context(&args.list.cluster, Some(&args.programs))?;
     if args.check {
-        check(&context, name, to)?;
+        check_upgrade(&context, name, to)?;
         let value = json!({ "checked": { "name": name, "engine_version": to.to_string() } });
-        return print(&args.list, &value, || {
+        return print_either(args.list.json, &value, || {
             format!("volume {name} can be upgraded to PostgreSQL {to}")
         });
     }
-    let Upgraded { volume, previous, from, suspended, .. } = upgrade(&context, name, to)?;
-    let waited = wait_for_writer(&context.control, &volume);
-    let pause = suspended.elapsed();
+    let Upgrade { volumes, pause, writer, .. } = upgrade(&context, name, to, &Terminal)?;
+    let Upgraded { volume, previous, from, .. } = volumes;
     let value = json!({ "upgraded": {
         "name": name,
         "id": volume.id.to_string(),
@@ -58,7 +56,7 @@ pub(super) fn run(args: &UpgradeArgs) -> anyhow::Result<()> {
         "pause_ms": pause.as_millis() as u64,
         "previous": { "name": previous.name, "id": previous.id.to_string(), "engine_version": from.to_string() },
     }});
-    print(&args.list, &value, || {
+    print_either(args.list.json, &value, || {
         format!(
             "upgraded volume {name} from PostgreSQL {from} to {to}; writes paused for {:.1} s\n\
              Run `vacuumdb --all --analyze-in-stages` next. It has no replication slots.\n\
@@ -67,5 +65,5 @@ pub(super) fn run(args: &UpgradeArgs) -> anyhow::Result<()> {
             previous.name
         )
     })?;
-    waited.with_context(|| format!("volume {name} was upgraded, but its writer is not ready yet; does its host have PostgreSQL {to}?"))
+    writer
 }

@@ -1,20 +1,23 @@
-//! What is said of volumes. Field names are a contract with scripts; fields may be added.
+//! Volumes with their sizes. Field names are a contract with scripts; fields may be added.
 
-use std::fmt::Write as _;
+use std::fmt;
 
-use input::size;
-use registry::{ControlStatus, EngineVersion, InstanceInfo, VolumeInfo, VolumeUse};
+use anyhow::Context as _;
+use registry::{Client, ControlStatus, EngineVersion, InstanceInfo, VolumeInfo, VolumeUse};
 use serde::Serialize;
 
-use crate::output::{row, table};
+use super::lookup::missing;
 
 /// An instance not heard for longer has nothing open.
 const SILENT_MS: u64 = 5_000;
 
 /// A volume. Bytes are null where nobody could be asked.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
-pub(crate) struct Volume {
+#[non_exhaustive]
+pub struct Volume {
+    /// Its name.
     pub name: String,
+    /// Its id.
     pub id: String,
     /// `engine` and `engine_version`.
     #[serde(flatten)]
@@ -23,10 +26,15 @@ pub(crate) struct Volume {
     pub state: String,
     /// The instance that writes it.
     pub writer: Option<String>,
+    /// Its epoch.
     pub epoch: u64,
+    /// Its WAL timeline.
     pub timeline: u32,
+    /// Rises when it gets a group.
     pub geometry_epoch: u64,
+    /// The size of a protection group.
     pub group_bytes: u64,
+    /// Its size limit.
     pub limit_bytes: Option<u64>,
     /// Pages that exist.
     pub live_bytes: Option<u64>,
@@ -34,31 +42,45 @@ pub(crate) struct Volume {
     pub file_bytes: u64,
     /// Hot log, all copies.
     pub log_bytes: u64,
+    /// Its protection groups.
     pub groups: Vec<Group>,
 }
 
 /// A group.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
-pub(crate) struct Group {
+#[non_exhaustive]
+pub struct Group {
+    /// Its number.
     pub id: u32,
+    /// Its membership epoch.
     pub membership_epoch: u64,
+    /// Page files, all copies.
     pub file_bytes: u64,
+    /// Hot log, all copies.
     pub log_bytes: u64,
+    /// Its members.
     pub members: Vec<Member>,
 }
 
 /// A node's share of a group; null before the node has told.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
-pub(crate) struct Member {
+#[non_exhaustive]
+pub struct Member {
+    /// The node's name.
     pub node: String,
+    /// Page files.
     pub file_bytes: Option<u64>,
+    /// Hot log.
     pub log_bytes: Option<u64>,
 }
 
 /// What a deletion has come to.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
-pub(crate) struct Deleted {
+#[non_exhaustive]
+pub struct Deleted {
+    /// The volume's name.
     pub name: String,
+    /// Its id.
     pub id: String,
     /// Nodes that hold nothing of it any more.
     pub freed: Vec<String>,
@@ -67,7 +89,7 @@ pub(crate) struct Deleted {
 }
 
 impl Volume {
-    pub(crate) fn new(
+    fn new(
         status: &ControlStatus,
         info: &VolumeInfo,
         engine: EngineVersion,
@@ -132,7 +154,7 @@ fn group_of(info: &registry::GroupInfo, used: &VolumeUse) -> Group {
 }
 
 impl Deleted {
-    pub(crate) fn new(used: &VolumeUse) -> Deleted {
+    pub(super) fn new(used: &VolumeUse) -> Deleted {
         let holds = |holder: &&registry::Holder| {
             holder.segments.as_ref().is_none_or(|segments| !segments.is_empty())
         };
@@ -149,66 +171,40 @@ impl Deleted {
     }
 }
 
-/// Volumes, a line each.
-pub(crate) fn list(volumes: &[Volume]) -> String {
-    let mut rows =
-        vec![row(["volume", "state", "writer", "groups", "live", "files", "log", "limit"])];
-    rows.extend(volumes.iter().map(|v| {
-        row([
-            &v.name,
-            &v.state,
-            v.writer.as_deref().unwrap_or("-"),
-            &v.groups.len().to_string(),
-            &optional(v.live_bytes),
-            &size::format(v.file_bytes),
-            &size::format(v.log_bytes),
-            &v.limit_bytes.map_or_else(|| "none".to_owned(), size::format),
-        ])
-    }));
-    let mut out = String::new();
-    table(&mut out, &rows);
-    out.trim_start().to_owned()
+impl fmt::Display for Deleted {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "deleted volume {}", self.name)?;
+        if !self.freed.is_empty() {
+            write!(f, "; space freed on {}", self.freed.join(" "))?;
+        }
+        if !self.holding.is_empty() {
+            write!(f, "; pending on {}", self.holding.join(" "))?;
+        }
+        Ok(())
+    }
 }
 
-/// One volume in full.
-pub(crate) fn show(volume: &Volume) -> String {
-    let mut out = list(std::slice::from_ref(volume));
-    let line = format!(
-        "\n{}, id {}, epoch {}, timeline {}, geometry epoch {}, group size {}\n",
-        volume.engine,
-        volume.id,
-        volume.epoch,
-        volume.timeline,
-        volume.geometry_epoch,
-        size::format(volume.group_bytes),
-    );
-    out.push_str(&line);
-    let mut rows = vec![row(["group", "member", "files", "log"])];
-    for group in &volume.groups {
-        rows.extend(group.members.iter().map(|m| {
-            row([&group.id.to_string(), &m.node, &optional(m.file_bytes), &optional(m.log_bytes)])
-        }));
-    }
-    table(&mut out, &rows);
-    out
+/// Every volume.
+pub fn list(control: &Client) -> anyhow::Result<Vec<Volume>> {
+    describe(control, None)
 }
 
-/// A deletion's outcome.
-pub(crate) fn deleted(deleted: &Deleted) -> String {
-    let mut out = format!("deleted volume {}", deleted.name);
-    if !deleted.freed.is_empty() {
-        write!(out, "; space freed on {}", deleted.freed.join(" "))
-            .expect("writing to a String does not fail");
-    }
-    if !deleted.holding.is_empty() {
-        write!(out, "; pending on {}", deleted.holding.join(" "))
-            .expect("writing to a String does not fail");
-    }
-    out
+/// The volume of this name.
+pub fn show(control: &Client, name: &str) -> anyhow::Result<Volume> {
+    describe(control, Some(name))?.pop().with_context(|| missing(name))
 }
 
-fn optional(bytes: Option<u64>) -> String {
-    bytes.map_or_else(|| "?".to_owned(), size::format)
+fn describe(control: &Client, name: Option<&str>) -> anyhow::Result<Vec<Volume>> {
+    let status = control.status()?;
+    let mut found = Vec::new();
+    for info in status.volumes.iter().filter(|info| name.is_none_or(|name| info.name == name)) {
+        let used = control.volume_use(info.id)?;
+        if !used.deleted {
+            let engine = control.volume_with_engine(info.id)?.engine;
+            found.push(Volume::new(&status, info, engine, &used));
+        }
+    }
+    Ok(found)
 }
 
 #[cfg(test)]

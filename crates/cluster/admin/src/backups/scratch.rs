@@ -4,7 +4,7 @@ use std::fs::{self, File};
 use std::net::TcpListener;
 use std::os::unix::fs::DirBuilderExt as _;
 use std::os::unix::process::CommandExt as _;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
@@ -14,34 +14,62 @@ use engine::ScratchServer;
 use registry::{Client, VolumeInfo};
 use rustix::process::{Pid, Signal, kill_process};
 
-use super::args::VerifyArgs;
-use crate::commands::dev::member::log_tail;
-use crate::output::say;
-use admin::engines::EngineRef;
 use system::privileges::{User, is_root};
-use system::signals;
 
+use crate::Progress;
+use crate::engines::EngineRef;
+use crate::volumes::has_ready_writer;
+
+const LOG_LINES: usize = 15;
 const READY_WITHIN: Duration = Duration::from_secs(300);
 const POLL_EVERY: Duration = Duration::from_millis(50);
 
+/// How a drill starts its instance.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct ScratchOptions {
+    /// The `sixfold` executable.
+    pub program: PathBuf,
+    /// The role that checks the tables.
+    pub superuser: String,
+    /// Where the instance keeps its cache, if not in the system's temporary directory.
+    pub cache_dir: Option<PathBuf>,
+}
+
+impl ScratchOptions {
+    /// With the cache in the system's temporary directory.
+    #[must_use]
+    pub fn new(program: PathBuf, superuser: String) -> ScratchOptions {
+        ScratchOptions { program, superuser, cache_dir: None }
+    }
+}
+
+fn last_lines(log: &Path) -> String {
+    let tail = system::logs::log_tail(log);
+    let skipped = tail.lines().count().saturating_sub(LOG_LINES);
+    tail.lines().skip(skipped).map(|line| format!("  {line}\n")).collect()
+}
+
 /// See the module's description.
-pub(super) struct Scratch {
+pub(super) struct Scratch<'a> {
+    progress: &'a dyn Progress,
     dir: PathBuf,
     port: u16,
     superuser: String,
     daemon: Option<Child>,
 }
 
-impl Scratch {
+impl<'a> Scratch<'a> {
     /// Starts the instance, without the volume's `ALTER SYSTEM` settings, and waits until it is ready.
     pub fn start(
-        control: &str,
+        control: &Client,
         volume: &VolumeInfo,
         engine: EngineRef,
-        args: &VerifyArgs,
-    ) -> anyhow::Result<Scratch> {
+        options: &ScratchOptions,
+        progress: &'a dyn Progress,
+    ) -> anyhow::Result<Scratch<'a>> {
         let name = format!("verify-{:08x}", volume.id.0 >> 96);
-        let parent = args.cache_dir.clone().unwrap_or_else(std::env::temp_dir);
+        let parent = options.cache_dir.clone().unwrap_or_else(std::env::temp_dir);
         let cannot =
             || format!("cannot create a directory in {}; see --cache-dir", parent.display());
         let instance = parent
@@ -52,8 +80,13 @@ impl Scratch {
         remove_instance(&instance).ok();
         let port = TcpListener::bind("127.0.0.1:0")?.local_addr()?.port();
         fs::DirBuilder::new().mode(0o700).create(&instance).with_context(cannot)?;
-        let mut scratch =
-            Scratch { dir: instance, port, superuser: args.superuser.clone(), daemon: None };
+        let mut scratch = Scratch {
+            progress,
+            dir: instance,
+            port,
+            superuser: options.superuser.clone(),
+            daemon: None,
+        };
         let (dir, log) = (&scratch.dir, scratch.log());
         let output = File::create(&log).with_context(cannot)?;
         if is_root() {
@@ -61,10 +94,17 @@ impl Scratch {
         }
 
         let server = engine.profile().server;
-        say(&format!("starting {server} on the restored volume"));
-        let program = std::env::current_exe().context("cannot locate the sixfold executable")?;
-        let mut command = Command::new(program);
-        command.args(["compute", "--name", &name, "--control", control, "--volume", &volume.name]);
+        progress.say(&format!("starting {server} on the restored volume"));
+        let mut command = Command::new(&options.program);
+        command.args([
+            "compute",
+            "--name",
+            &name,
+            "--control",
+            control.address(),
+            "--volume",
+            &volume.name,
+        ]);
         command.args(["--port", &port.to_string(), "--cache-size=1GB"]);
         command.args(engine.table_checker().options);
         command.args(["--supervisor", &std::process::id().to_string()]).arg("--dir").arg(dir);
@@ -74,15 +114,14 @@ impl Scratch {
         command.process_group(0).stdin(Stdio::null()).stdout(output.try_clone()?).stderr(output);
         let daemon = scratch.daemon.insert(command.spawn().context("cannot start the instance")?);
 
-        let (control, begun) = (Client::new(control), Instant::now());
+        let begun = Instant::now();
         loop {
-            let writer = control.endpoints(volume.id, None).ok().and_then(|known| known.writer);
-            if writer.is_some_and(|writer| writer.ready) {
+            if has_ready_writer(control, volume) {
                 return Ok(scratch);
             }
-            ensure!(signals::requests() == 0, "interrupted");
+            ensure!(!progress.is_cancelled(), "interrupted");
             if daemon.try_wait()?.is_some() || begun.elapsed() > READY_WITHIN {
-                bail!("{server} did not start on the restored volume:\n{}", log_tail(&log, 15));
+                bail!("{server} did not start on the restored volume:\n{}", last_lines(&log));
             }
             std::thread::sleep(POLL_EVERY);
         }
@@ -98,7 +137,7 @@ impl Scratch {
     }
 }
 
-impl Drop for Scratch {
+impl Drop for Scratch<'_> {
     fn drop(&mut self) {
         if let Some(mut daemon) = self.daemon.take()
             && matches!(daemon.try_wait(), Ok(None))
@@ -108,7 +147,7 @@ impl Drop for Scratch {
             daemon.wait().ok();
         }
         if let Err(error) = remove_instance(&self.dir) {
-            say(&format!("warning: cannot remove {}: {error}", self.dir.display()));
+            self.progress.say(&format!("warning: cannot remove {}: {error}", self.dir.display()));
         }
     }
 }

@@ -1,51 +1,60 @@
-//! `sixfold volume files`: where a volume's pages are stored, as its nodes report it. Field names are a contract.
+//! Where a volume's pages are stored, as its nodes report it. Field names are a contract.
 
 use std::time::{Duration, Instant};
 
-use anyhow::{Context as _, ensure};
+use anyhow::ensure;
 use backup::restore::seed::file_use;
-use input::size;
-use registry::{FileUse, VolumeInfo};
+use registry::{Client, FileUse, VolumeInfo};
 use serde::Serialize;
-use serde_json::json;
 
-use super::args::FilesArgs;
-use super::{client, find, no_such, print};
-use crate::output::{row, say, table};
+use super::lookup::find;
+use crate::Progress;
 
 const POLL_EVERY: Duration = Duration::from_millis(500);
 const REPORT_EVERY: Duration = Duration::from_secs(2);
 
 /// Sums over the nodes that answer.
 #[derive(Debug, Serialize)]
-pub(crate) struct Files {
-    name: String,
+#[non_exhaustive]
+pub struct Files {
+    /// The volume's name.
+    pub name: String,
+    /// Page files shared with other volumes.
     pub shared_bytes: u64,
+    /// Its own page files.
     pub private_bytes: u64,
     /// Objects that nodes have yet to download from a backup.
     pub remote_objects: u64,
-    nodes: Vec<Node>,
+    /// Each node's part.
+    pub nodes: Vec<NodeFiles>,
 }
 
+/// One node's part.
 #[derive(Debug, Serialize)]
-struct Node {
-    name: String,
-    answers: bool,
-    shared_bytes: u64,
-    private_bytes: u64,
-    remote_objects: u64,
+#[non_exhaustive]
+pub struct NodeFiles {
+    /// The node's name.
+    pub name: String,
+    /// Whether it answers.
+    pub answers: bool,
+    /// Page files shared with other volumes.
+    pub shared_bytes: u64,
+    /// The volume's own page files.
+    pub private_bytes: u64,
+    /// Objects that it has yet to download.
+    pub remote_objects: u64,
     /// Segments that are being rebuilt from peers.
-    rebuilding: usize,
+    pub rebuilding: usize,
     /// Why it does not answer, or cannot download.
-    problem: Option<String>,
+    pub problem: Option<String>,
 }
 
-impl Node {
-    fn new(name: String, answer: anyhow::Result<Vec<FileUse>>) -> Node {
+impl NodeFiles {
+    fn new(name: String, answer: anyhow::Result<Vec<FileUse>>) -> NodeFiles {
         let failure = answer.as_ref().err().map(|error| format!("{error:#}"));
         let segments = answer.unwrap_or_default();
         let sum = |field: fn(&FileUse) -> u64| segments.iter().map(field).sum();
-        Node {
+        NodeFiles {
             name,
             answers: failure.is_none(),
             shared_bytes: sum(|of| of.shared_bytes),
@@ -61,8 +70,9 @@ impl Files {
     /// Asks the volume's nodes.
     pub fn of(volume: &VolumeInfo) -> anyhow::Result<Files> {
         let answers = file_use(volume)?.into_iter();
-        let nodes: Vec<Node> = answers.map(|(name, of)| Node::new(name.to_string(), of)).collect();
-        let sum = |field: fn(&Node) -> u64| nodes.iter().map(field).sum();
+        let nodes: Vec<NodeFiles> =
+            answers.map(|(name, of)| NodeFiles::new(name.to_string(), of)).collect();
+        let sum = |field: fn(&NodeFiles) -> u64| nodes.iter().map(field).sum();
         Ok(Files {
             name: volume.name.clone(),
             shared_bytes: sum(|node| node.shared_bytes),
@@ -82,41 +92,25 @@ impl Files {
             format!("volume {name} depends on its backup: {count} objects to download{problem}")
         })
     }
-
-    fn text(&self) -> String {
-        let (shared, private) = (size::format(self.shared_bytes), size::format(self.private_bytes));
-        let mut out = format!("volume {}: {shared} shared, {private} private\n", self.name);
-        out.extend(self.dependency().map(|line| line + "\n"));
-        let mut rows = vec![row(["NODE", "SHARED", "PRIVATE", "TO DOWNLOAD", "NOTE"])];
-        for node in &self.nodes {
-            let rebuilding = if node.rebuilding > 0 { "being rebuilt" } else { "" };
-            let known = |text: String| if node.answers { text } else { "-".to_owned() };
-            rows.push(row([
-                &node.name,
-                &known(size::format(node.shared_bytes)),
-                &known(size::format(node.private_bytes)),
-                &known(node.remote_objects.to_string()),
-                node.problem.as_deref().unwrap_or(rebuilding),
-            ]));
-        }
-        table(&mut out, &rows);
-        out
-    }
 }
 
-pub(super) fn run(args: &FilesArgs) -> anyhow::Result<()> {
-    let control = client(&args.to)?;
+/// Waits until the nodes that answer have downloaded all of a lazily restored volume.
+pub fn wait_for_download(
+    control: &Client,
+    name: &str,
+    progress: &dyn Progress,
+) -> anyhow::Result<Files> {
     let mut told: Option<Instant> = None;
     loop {
-        let volume = find(&control, &args.name)?.with_context(|| no_such(&args.name))?;
-        let files = Files::of(&volume)?;
-        let answers = files.nodes.iter().any(|node| node.answers);
-        ensure!(answers || !args.wait, "no storage node of volume {} answers", args.name);
-        let Some(dependency) = files.dependency().filter(|_| args.wait) else {
-            return print(&args.to, &json!({ "files": files }), || files.text());
-        };
+        let files = Files::of(&find(control, name)?)?;
+        ensure!(
+            files.nodes.iter().any(|node| node.answers),
+            "no storage node of volume {name} answers"
+        );
+        let Some(dependency) = files.dependency() else { return Ok(files) };
+        ensure!(!progress.is_cancelled(), "interrupted");
         if told.is_none_or(|told| told.elapsed() >= REPORT_EVERY) {
-            say(&dependency);
+            progress.say(&dependency);
             told = Some(Instant::now());
         }
         std::thread::sleep(POLL_EVERY);

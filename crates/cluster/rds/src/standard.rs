@@ -1,32 +1,46 @@
-//! Engines, backup and restore for the RDS API, by the same code as the commands.
+//! The standard backend: the same operations as the command line's, from `admin`.
 
 use std::sync::{Arc, Mutex, PoisonError};
 
-use admin::Terminal;
+use admin::clusters::{self, Unchecked};
 use admin::restore::{Method, Planned};
+use admin::{Progress, snapshots, volumes};
 use anyhow::Context as _;
 use backup::bucket::Store;
 use backup::{Location, Target, catalog};
-use rds::{Backend, Point, Time};
 use registry::{Client, EngineVersion, MasterUser, Parameters, VolumeInfo};
 use types::VolumeId;
 
-use crate::output::progress::progress;
-use admin::engines::{BACKUP_HOOKS, pages_changed_by_restore};
+use crate::{Backend, Point, Time};
 
-pub(super) struct Local {
+const OFF: &str =
+    "backup is off, so nothing can be restored; turn it on with `sixfold backup enable LOCATION`";
+
+/// Progress goes to the log. Nothing is cancelled: what a server leaves unfinished, the next one takes up (rule A3).
+pub(crate) struct Log;
+
+impl Progress for Log {
+    fn say(&self, line: &str) {
+        tracing::info!("{line}");
+    }
+}
+
+/// The engines of this build, and the backup that the control plane names.
+pub struct StandardBackend {
     control: Client,
     /// The bucket that was used last, and its URL.
     bucket: Mutex<Option<(String, Arc<Store>)>>,
 }
 
-impl Local {
-    pub fn new(control: Client) -> Local {
-        Local { control, bucket: Mutex::default() }
+impl StandardBackend {
+    /// For the installation of this control plane.
+    #[must_use]
+    pub fn new(control: Client) -> StandardBackend {
+        StandardBackend { control, bucket: Mutex::default() }
     }
 
     fn location(&self) -> anyhow::Result<Location> {
-        let config = self.control.backup()?.config.context(crate::cli::backup::OFF)?;
+        let config = self.control.backup()?.config.context(OFF)?;
         config.url.parse().map_err(anyhow::Error::msg)
     }
 
@@ -42,23 +56,18 @@ impl Local {
     }
 }
 
-impl Backend for Local {
+impl Backend for StandardBackend {
     fn master_user(
         &self,
         engine: &EngineVersion,
         name: &str,
         password: &str,
     ) -> anyhow::Result<MasterUser> {
-        agent::master_user(engine, name, password)
+        clusters::master_user(engine, name, password)
     }
 
     fn check_parameters(&self, engine: &EngineVersion, all: &Parameters) -> anyhow::Result<()> {
-        match admin::engines::of(engine).check_parameters(engine, all)? {
-            engine::ParameterCheck::ProgramsMissing(error) => {
-                Err(error.context("the API server needs the engine's programs to check parameters"))
-            }
-            _ => Ok(()),
-        }
+        clusters::check_parameters(engine, all, Unchecked::Refuse)
     }
 
     fn restorable(&self, volume: VolumeId) -> anyhow::Result<Vec<(Time, Time)>> {
@@ -88,14 +97,16 @@ impl Backend for Local {
             &self.location()?,
             &source.to_string(),
             &target,
-            &Terminal,
+            &Log,
         )?;
-        Ok(planned.run(&self.control, name, Method::Automatic, &Terminal)?.volume)
+        Ok(planned.run(&self.control, name, Method::Automatic, &Log)?.volume)
     }
 
     fn clone_volume(&self, source: &VolumeInfo, name: &str) -> anyhow::Result<()> {
-        let engine = (BACKUP_HOOKS, &pages_changed_by_restore()[..]);
-        backup::restore::clone::clone(&self.control, source, name, engine, &mut progress())
-            .map(drop)
+        volumes::clone(&self.control, source, name, &Log).map(drop)
+    }
+
+    fn snapshots(&self) -> anyhow::Result<Vec<snapshots::Backup>> {
+        snapshots::all(&*self.bucket()?)
     }
 }

@@ -1,0 +1,9 @@
+//! The state of backups, and restore drills.
+
+mod drill;
+mod scratch;
+mod status;
+
+pub use drill::{Verified, Verifier, check_programs};
+pub use scratch::ScratchOptions;
+pub use status::{Drill, Interval, Report, Volume, status};

@@ -1,0 +1,151 @@
+//! The state of a backup. What is restorable comes from the bucket; the control plane adds the archivers' reports.
+//! The JSON field names are a contract.
+
+use std::collections::BTreeMap;
+
+use backup::bucket::Store;
+use backup::verification::Verification;
+use backup::{Index, Location, Time, catalog};
+use registry::{ArchiverStatus, BackupState, Client};
+use serde::Serialize;
+
+/// The backups at one location.
+#[derive(Debug, Serialize)]
+#[non_exhaustive]
+pub struct Report {
+    /// The location.
+    pub url: String,
+    /// The retention, if the cluster backs up there.
+    pub retention_seconds: Option<u64>,
+    /// Each volume's backup.
+    pub volumes: Vec<Volume>,
+    /// Why the bucket, or a volume's index, cannot be read.
+    pub errors: Vec<String>,
+}
+
+/// One volume's backup.
+#[derive(Debug, Serialize)]
+#[non_exhaustive]
+pub struct Volume {
+    /// The volume's name.
+    pub name: String,
+    /// Its id.
+    pub id: String,
+    /// Oldest first; between two is a gap.
+    pub intervals: Vec<Interval>,
+    /// The last restorable moment.
+    pub latest_time: Option<String>,
+    /// How old that is.
+    pub lag_seconds: Option<u64>,
+    /// Its size in the bucket.
+    pub stored_bytes: u64,
+    /// Its number of images.
+    pub images: usize,
+    /// Its number of snapshots.
+    pub snapshots: usize,
+    /// What its archiver reports.
+    pub archiver: Option<ArchiverStatus>,
+    /// The last restore drill.
+    pub verification: Option<Drill>,
+}
+
+/// The result of a restore drill.
+#[derive(Debug, Serialize)]
+#[non_exhaustive]
+pub struct Drill {
+    /// When it ended.
+    pub time: String,
+    /// Whether it passed.
+    pub passed: bool,
+    /// Why not.
+    pub error: Option<String>,
+    /// When one last passed.
+    pub last_passed_time: Option<String>,
+}
+
+/// A period without a gap that can be restored.
+#[derive(Debug, Serialize)]
+#[non_exhaustive]
+pub struct Interval {
+    /// Its first moment.
+    pub from_time: Option<String>,
+    /// Its last moment.
+    pub to_time: Option<String>,
+    /// Its first position.
+    pub from_lsn: String,
+    /// Its last position.
+    pub to_lsn: String,
+}
+
+/// The backups at a location, or only those of the volumes with this name or id. It needs no cluster.
+#[must_use]
+pub fn status(control: Option<&Client>, location: &Location, only: Option<&str>) -> Report {
+    let url = location.to_string();
+    let (mut indexes, mut errors, mut drills) = (Vec::new(), Vec::new(), BTreeMap::new());
+    match Store::open(location).and_then(|bucket| Ok((catalog::indexes(&bucket)?, bucket))) {
+        Ok((found, bucket)) => {
+            (indexes, errors) = found;
+            for index in &indexes {
+                match Verification::read(&bucket, index.volume) {
+                    Ok(last) => drills.extend(last.map(|last| (index.volume, last))),
+                    Err(error) => errors.push(error),
+                }
+            }
+        }
+        Err(error) => errors.push(error),
+    }
+    let is_own =
+        |(state, _): &(BackupState, _)| state.config.as_ref().is_some_and(|of| of.url == url);
+    let running =
+        control.and_then(|control| Some((control.backup().ok()?, control.volumes().ok()?)));
+    let (state, live) = running.filter(is_own).unzip();
+    let live = live.into_iter().flatten();
+    for volume in live.filter(|of| of.initialized && !registry::is_temporary(&of.name)) {
+        match indexes.iter_mut().find(|index| index.volume == volume.id) {
+            // The index learns of a rewind a few seconds later.
+            Some(index) => index.name = volume.name,
+            None => {
+                indexes.push(Index { volume: volume.id, name: volume.name, ..Index::default() })
+            }
+        }
+    }
+    let is_wanted =
+        |index: &&Index| only.is_none_or(|of| of == index.name || of == index.volume.to_string());
+    let archivers = state.as_ref().map_or(&[][..], |state| &state.archivers);
+    let describe = |index: &Index| volume(index, archivers, drills.remove(&index.volume));
+    Report {
+        volumes: indexes.iter().filter(is_wanted).map(describe).collect(),
+        retention_seconds: state.and_then(|state| state.config).map(|of| of.retention_seconds),
+        errors: errors.iter().map(|error| format!("{error:#}")).collect(),
+        url,
+    }
+}
+
+fn volume(index: &Index, archivers: &[ArchiverStatus], drill: Option<Verification>) -> Volume {
+    let intervals = index.intervals().into_iter().map(|interval| Interval {
+        from_time: interval.times.map(|(from, _)| from.to_string()),
+        to_time: interval.times.map(|(_, to)| to.to_string()),
+        from_lsn: interval.positions.0.to_string(),
+        to_lsn: interval.positions.1.to_string(),
+    });
+    Volume {
+        name: index.name.clone(),
+        id: index.volume.to_string(),
+        intervals: intervals.collect(),
+        latest_time: index.latest_time().map(|time| time.to_string()),
+        lag_seconds: index
+            .latest_time()
+            .filter(|_| !registry::is_set_aside(&index.name))
+            .map(|time| Time::now().since(time).as_secs()),
+        stored_bytes: index.stored_bytes(),
+        images: index.images.len(),
+        snapshots: index.snapshots.len(),
+        archiver: archivers.iter().find(|status| status.volume == index.volume).cloned(),
+        verification: drill.map(|last| Drill {
+            time: last.time.to_string(),
+            passed: last.error.is_none(),
+            error: last.error,
+            last_passed_time: last.passed.map(|time| time.to_string()),
+        }),
+    }
+}

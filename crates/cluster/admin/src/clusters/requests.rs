@@ -1,0 +1,189 @@
+//! Turns options into requests that create or change a cluster.
+
+use std::fs::File;
+use std::io::Read as _;
+use std::time::Duration;
+
+use anyhow::{Context as _, ensure};
+use registry::{
+    Client, ClusterChange, ClusterSpec, ClusterStatus, EngineProfile, EngineVersion, InstanceSpec,
+    MasterUser, Parameters, WriteForwarding,
+};
+
+use super::settings::{Unchecked, check_parameters, installed_engines, master_name, master_user};
+use crate::Progress;
+use crate::volumes::lookup;
+
+/// What can be set at creation and changed later. It has no `Debug`, as it holds a password.
+#[derive(Clone, Default)]
+#[non_exhaustive]
+pub struct Settings {
+    /// The master user, if not the present one or the engine's administrator.
+    pub user: Option<String>,
+    /// Its password, if none is to be generated.
+    pub password: Option<String>,
+    /// Parameters to set.
+    pub parameters: Vec<(String, String)>,
+    /// How long the instances run without a client.
+    pub auto_pause: Option<Duration>,
+    /// Whether replicas forward writes.
+    pub write_forwarding: Option<bool>,
+}
+
+/// A new cluster.
+#[derive(Clone, Default)]
+#[non_exhaustive]
+pub struct CreateOptions {
+    /// Its number of instances.
+    pub instances: usize,
+    /// The engine's name or alias.
+    pub engine: String,
+    /// Its major version, if not the oldest that is installed.
+    pub engine_version: Option<String>,
+    /// The endpoints' port.
+    pub port: Option<u16>,
+    /// A database to create for the master user.
+    pub database: Option<String>,
+    /// Whether it takes the volume of its name, with that volume's engine and users.
+    pub existing_volume: bool,
+    /// Whether a new database gets a master user even if no option asks for one.
+    pub requires_password: bool,
+    /// The rest.
+    pub settings: Settings,
+}
+
+/// A change of a cluster.
+#[derive(Clone, Default)]
+#[non_exhaustive]
+pub struct ModifyOptions {
+    /// What to set.
+    pub settings: Settings,
+    /// Parameters to remove.
+    pub unset: Vec<String>,
+    /// Whether to turn auto-pause off.
+    pub no_auto_pause: bool,
+}
+
+/// A request that is stored, but has had no effect yet.
+#[non_exhaustive]
+pub struct Requested {
+    /// The cluster.
+    pub status: ClusterStatus,
+    /// The master user's password, if it was generated. It is stored nowhere.
+    pub generated_password: Option<String>,
+}
+
+/// Checks the options and requests a new cluster.
+pub fn create(
+    control: &Client,
+    name: &str,
+    options: &CreateOptions,
+    progress: &dyn Progress,
+) -> anyhow::Result<Requested> {
+    let (settings, engine) = (&options.settings, engine(control, name, options)?);
+    let is_asked =
+        settings.user.is_some() || settings.password.is_some() || options.database.is_some();
+    let is_needed = options.requires_password && !options.existing_volume;
+    let master = (is_asked || is_needed).then(|| master(settings, &engine, None)).transpose()?;
+    let (master, generated) = master.unzip();
+    let names = free_names(control, name, options.instances)?.into_iter();
+    let status = control.create_cluster(&ClusterSpec {
+        name: name.to_owned(),
+        parameters: parameters(settings, &engine, progress)?,
+        engine,
+        existing_volume: options.existing_volume,
+        port: options.port,
+        master,
+        database: options.database.clone(),
+        auto_pause_seconds: settings.auto_pause.map(|time| time.as_secs()),
+        write_forwarding: write_forwarding(settings).unwrap_or_default(),
+        instances: names.map(|name| InstanceSpec { name, ..InstanceSpec::default() }).collect(),
+        ..ClusterSpec::default()
+    })?;
+    Ok(Requested { status, generated_password: generated.flatten() })
+}
+
+/// Checks the options and requests the changes.
+pub fn modify(
+    control: &Client,
+    name: &str,
+    options: &ModifyOptions,
+    progress: &dyn Progress,
+) -> anyhow::Result<Requested> {
+    let (settings, cluster) = (&options.settings, control.cluster(name)?.cluster);
+    let (mut changes, mut generated_password) = (Vec::new(), None);
+    if !settings.parameters.is_empty() || !options.unset.is_empty() {
+        let mut all = cluster.parameters.clone();
+        all.retain(|name, _| !options.unset.iter().any(|unset| unset.eq_ignore_ascii_case(name)));
+        all.extend(parameters(settings, &cluster.engine, progress)?);
+        changes.push(ClusterChange::Parameters(all));
+    }
+    if settings.auto_pause.is_some() || options.no_auto_pause {
+        changes.push(ClusterChange::AutoPause(settings.auto_pause.map(|time| time.as_secs())));
+    }
+    changes.extend(write_forwarding(settings).map(ClusterChange::WriteForwarding));
+    if settings.user.is_some() || settings.password.is_some() {
+        let (master, generated) = master(settings, &cluster.engine, master_name(&cluster))?;
+        changes.push(ClusterChange::Master(master));
+        generated_password = generated;
+    }
+    ensure!(!changes.is_empty(), "nothing to change; see `sixfold cluster modify --help`");
+    Ok(Requested { status: control.change_cluster(name, changes)?, generated_password })
+}
+
+/// Unused instance names: the cluster's, with a number.
+pub fn free_names(control: &Client, cluster: &str, count: usize) -> anyhow::Result<Vec<String>> {
+    let (all, start) = (control.clusters()?, cluster.get(..59).unwrap_or(cluster));
+    let names = (1..1000).map(|number| format!("{start}-{number}"));
+    let is_free = |name: &String| all.iter().all(|other| other.cluster.instance(name).is_none());
+    Ok(names.filter(is_free).take(count).collect())
+}
+
+fn engine(control: &Client, name: &str, options: &CreateOptions) -> anyhow::Result<EngineVersion> {
+    if options.existing_volume {
+        let volume = lookup(control, name)?
+            .with_context(|| format!("there is no volume {name}; see `sixfold volume list`"))?;
+        return Ok(control.volume_with_engine(volume.id)?.engine);
+    }
+    let engine = options.engine.to_ascii_lowercase();
+    let engine = EngineProfile::named(&engine).map_or(&*engine, |known| known.name);
+    let oldest = installed_engines(control)?.into_iter().find(|installed| installed.name == engine);
+    // The control plane explains an engine that is not installed.
+    let version = options.engine_version.clone().unwrap_or(oldest.unwrap_or_default().version);
+    Ok(EngineVersion::new(engine, &version))
+}
+
+/// The master user, and its password if that was generated.
+fn master(
+    settings: &Settings,
+    engine: &EngineVersion,
+    known: Option<&str>,
+) -> anyhow::Result<(MasterUser, Option<String>)> {
+    let name = settings.user.as_deref().or(known).unwrap_or(engine.profile().superuser);
+    let password = settings.password.clone().map_or_else(generate_password, Ok)?;
+    Ok((master_user(engine, name, &password)?, settings.password.is_none().then_some(password)))
+}
+
+fn generate_password() -> anyhow::Result<String> {
+    let mut bytes = [0; 16];
+    File::open("/dev/urandom")
+        .and_then(|mut source| source.read_exact(&mut bytes))
+        .context("cannot read /dev/urandom")?;
+    Ok(format!("{:032x}", u128::from_be_bytes(bytes)))
+}
+
+fn write_forwarding(settings: &Settings) -> Option<WriteForwarding> {
+    settings.write_forwarding.map(|is_on| WriteForwarding { local: is_on, global: is_on })
+}
+
+fn parameters(
+    settings: &Settings,
+    engine: &EngineVersion,
+    progress: &dyn Progress,
+) -> anyhow::Result<Parameters> {
+    let all =
+        settings.parameters.iter().map(|(name, value)| (name.to_ascii_lowercase(), value.clone()));
+    let all: Parameters = all.collect();
+    check_parameters(engine, &all, Unchecked::Warn(progress))?;
+    Ok(all)
+}

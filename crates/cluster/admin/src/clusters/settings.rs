@@ -1,0 +1,56 @@
+//! A cluster's engine, parameters and master user.
+
+pub use agent::master_user;
+use engine::ParameterCheck;
+use registry::{Client, DbCluster, EngineVersion, INHERITED_MASTER, Parameters};
+
+use crate::{Progress, engines};
+
+/// What to do with parameters that cannot be checked in full, because this host lacks the engine's programs.
+#[derive(Clone, Copy)]
+#[non_exhaustive]
+pub enum Unchecked<'a> {
+    /// Accept them with a warning.
+    Warn(&'a dyn Progress),
+    /// Refuse them, as a server must whose clients would see no warning.
+    Refuse,
+}
+
+/// Fails with the first parameter that an instance could not start with.
+pub fn check_parameters(
+    engine: &EngineVersion,
+    all: &Parameters,
+    unchecked: Unchecked<'_>,
+) -> anyhow::Result<()> {
+    if let ParameterCheck::ProgramsMissing(error) =
+        engines::of(engine).check_parameters(engine, all)?
+    {
+        let Unchecked::Warn(progress) = unchecked else {
+            return Err(
+                error.context("the API server needs the engine's programs to check parameters")
+            );
+        };
+        progress.say(&format!(
+            "warning: {engine} is not installed here, so the parameters are only checked at a reboot"
+        ));
+    }
+    Ok(())
+}
+
+/// The engines that the hosts have, by name and then oldest version first. The first of each name is its default.
+pub fn installed_engines(control: &Client) -> Result<Vec<EngineVersion>, registry::Error> {
+    let mut all: Vec<_> = control.hosts()?.into_iter().flat_map(|host| host.host.engines).collect();
+    all.sort_by_key(|engine| {
+        let numbers = engine.version.split('.').map(|number| number.parse::<u32>().ok());
+        (engine.name.clone(), numbers.collect::<Vec<_>>())
+    });
+    all.dedup();
+    Ok(all)
+}
+
+/// The name of a cluster's master user: its own, or the one that a copy has from its source.
+#[must_use]
+pub fn master_name(cluster: &DbCluster) -> Option<&str> {
+    let own = cluster.master.as_ref().map(|master| &master.name);
+    own.or(cluster.annotations.get(INHERITED_MASTER)).map(String::as_str)
+}

@@ -1,0 +1,112 @@
+//! Waits for a request's effect, and says why a cluster or its instances are not available.
+
+use std::time::{Duration, Instant};
+
+use anyhow::{bail, ensure};
+use registry::{Client, ClusterStatus, DbState, ProblemCode, Waiting};
+
+use crate::Progress;
+
+const POLL_EVERY: Duration = Duration::from_millis(50);
+const REPORT_EVERY: Duration = Duration::from_secs(5);
+/// Longer than an agent's longest wait between two starts.
+const RETRIED_WITHIN: Duration = Duration::from_secs(20);
+const DONE_WITHIN: Duration = Duration::from_secs(600);
+
+/// What a cluster and its instances are waiting for.
+#[derive(Debug)]
+pub struct Reasons(Vec<Waiting>);
+
+impl Reasons {
+    /// Asks the control plane. The reasons only explain states, so there are none if it does not answer.
+    #[must_use]
+    pub fn of(control: &Client, status: &ClusterStatus) -> Reasons {
+        let mut states =
+            status.instances.iter().map(|instance| instance.state).chain([status.state]);
+        let is_starting =
+            |state| matches!(state, DbState::Creating | DbState::Starting | DbState::Rebooting);
+        let health = states.any(is_starting).then(|| control.health().ok()).flatten();
+        let all = health.into_iter().flat_map(|health| health.waiting);
+        Reasons(all.filter(|waiting| waiting.cluster == status.cluster.name).collect())
+    }
+
+    /// The reason of an instance, or else of the cluster.
+    #[must_use]
+    pub fn get(&self, instance: Option<&str>) -> Option<&str> {
+        let found = self.0.iter().find(|waiting| waiting.instance.as_deref() == instance);
+        found.map(|waiting| waiting.reason.as_str())
+    }
+
+    /// The problem or the reason of the cluster and of each instance that has its own, each after `separator`.
+    #[must_use]
+    pub fn lines(&self, status: &ClusterStatus, separator: &str) -> String {
+        let own = status.problem.as_deref().or(self.get(None));
+        let instances = status.instances.iter().map(|instance| {
+            let why = instance.problem.as_deref().or(self.get(Some(&instance.name)));
+            (&instance.name, why.filter(|why| Some(*why) != own))
+        });
+        let all = instances.chain([(&status.cluster.name, own)]);
+        all.filter_map(|(name, why)| Some(format!("{separator}{name}: {}", why?))).collect()
+    }
+}
+
+/// Waits until nothing is under way in the cluster, or in one instance. `None` if the cluster is gone.
+pub fn wait(
+    control: &Client,
+    mut status: ClusterStatus,
+    only: Option<&str>,
+    progress: &dyn Progress,
+) -> anyhow::Result<Option<ClusterStatus>> {
+    let (name, id, begun) = (status.cluster.name.clone(), status.cluster.id, Instant::now());
+    let (mut reported, mut unreachable) = (begun, None);
+    // The request may be the remedy for a failure, which shows only when the agent has tried again.
+    let had_failed = pending(&status, only).is_err();
+    let outstanding = |status: &ClusterStatus| match pending(status, only) {
+        Err(error) if had_failed && begun.elapsed() < RETRIED_WITHIN => Ok(Some(error.to_string())),
+        outcome => outcome,
+    };
+    while let Some(pending) = outstanding(&status)? {
+        ensure!(!progress.is_cancelled(), "interrupted");
+        let is_late = begun.elapsed() >= DONE_WITHIN;
+        if is_late || reported.elapsed() >= REPORT_EVERY {
+            let reasons = match unreachable.take() {
+                Some(error) => format!("\n  {error}"),
+                None => Reasons::of(control, &status).lines(&status, "\n  "),
+            };
+            ensure!(!is_late, "{pending}; see `sixfold cluster show {name}`{reasons}");
+            progress.say(&format!("{pending} ({} s){reasons}", begun.elapsed().as_secs()));
+            reported = Instant::now();
+        }
+        std::thread::sleep(POLL_EVERY);
+        match control.cluster(&name) {
+            Ok(now) if now.cluster.id == id => (status, unreachable) = (now, None),
+            Err(error) if error.is_temporary() => unreachable = Some(error),
+            Err(error) if error.code() != Some(ProblemCode::NotFound) => return Err(error.into()),
+            _ => return Ok(None),
+        }
+    }
+    Ok(Some(status))
+}
+
+/// What is still under way; an error if it has failed.
+fn pending(status: &ClusterStatus, only: Option<&str>) -> anyhow::Result<Option<String>> {
+    let cluster = ("cluster", &status.cluster.name, status.state, &status.problem);
+    // An instance that had failed before is none of this request's business.
+    let instances = status.instances.iter().zip(&status.cluster.instances);
+    let instances = instances.filter(|(instance, record)| {
+        record.transition.is_some() && only.is_none_or(|only| instance.name == only)
+    });
+    let instances = instances
+        .map(|(instance, _)| ("instance", &instance.name, instance.state, &instance.problem));
+    for (kind, name, state, problem) in instances.chain(only.is_none().then_some(cluster)) {
+        match state {
+            DbState::Available | DbState::StorageFull | DbState::Stopped | DbState::Paused => {}
+            DbState::Failed => bail!(
+                "{kind} {name} has failed, and its agent keeps trying: {}",
+                problem.as_deref().unwrap_or_default()
+            ),
+            state => return Ok(Some(format!("{kind} {name} is {}", state.as_str()))),
+        }
+    }
+    Ok(None)
+}

@@ -1,0 +1,156 @@
+//! Operations on a global database. The regions' control planes do the work; this asks and waits.
+
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, anyhow, ensure};
+use registry::{GlobalChange, GlobalDatabase, GlobalView, ProblemCode, RegionState};
+
+use crate::Progress;
+
+/// Longest wait for a new primary to take writes.
+const PRIMARY_WITHIN: Duration = Duration::from_secs(180);
+/// How long a failover is retried while its region cannot begin it yet.
+const ACCEPTED_WITHIN: Duration = Duration::from_secs(30);
+/// An instance that has been silent for this long is not waited for.
+const INSTANCE_SILENT_MS: u64 = 5_000;
+const POLL_EVERY: Duration = Duration::from_millis(200);
+const REPORT_EVERY: Duration = Duration::from_secs(2);
+
+/// Whether a region has a complete copy.
+#[must_use]
+pub fn is_seeded(view: &GlobalView, region: &str) -> bool {
+    let state = view.status(region).map(|status| status.state);
+    state.is_some_and(|state| !matches!(state, RegionState::Seeding | RegionState::Unknown))
+}
+
+/// Waits until a region that `view` has just got has a complete copy. Cancelling does not stop the copying.
+pub fn wait_until_seeded(
+    database: &GlobalDatabase,
+    mut view: GlobalView,
+    region: &str,
+    progress: &dyn Progress,
+) -> anyhow::Result<GlobalView> {
+    let mut told = Instant::now();
+    while !is_seeded(&view, region) {
+        let status = view.status(region).with_context(|| format!("region {region} was removed"))?;
+        ensure!(!progress.is_cancelled(), "interrupted");
+        if told.elapsed() >= REPORT_EVERY {
+            told = Instant::now();
+            let copied = status.seeded_bytes.unwrap_or(0) >> 20;
+            let problem =
+                status.problem.as_ref().map_or_else(String::new, |why| format!(" ({why})"));
+            progress.say(&format!("seeding region {region}: {copied} MB copied{problem}"));
+        }
+        std::thread::sleep(POLL_EVERY);
+        view = database.status().unwrap_or(view);
+    }
+    Ok(view)
+}
+
+/// A region that has become the primary.
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct Promoted {
+    /// The old primary.
+    pub from: String,
+    /// The database as the new primary sees it.
+    pub view: GlobalView,
+    /// How long it took.
+    pub elapsed: Duration,
+}
+
+/// Moves the primary to region `to` without losing a commit.
+pub fn switch_over(
+    database: &GlobalDatabase,
+    to: &str,
+    progress: &dyn Progress,
+) -> anyhow::Result<Promoted> {
+    let started = Instant::now();
+    let (control, view) = database.primary().map_err(|error| match error.code() {
+        Some(ProblemCode::NotReady) => anyhow!(
+            "{error}. A switchover needs the primary; if that is lost, run `sixfold global failover --to {to}`"
+        ),
+        _ => error.into(),
+    })?;
+    let change = GlobalChange::Switchover { target: to.to_owned() };
+    let begun = control.change_global(&view.config.id, &change)?;
+    wait_for_primary(database, &begun, to, started, progress)
+}
+
+/// Promotes region `to` without the primary. `confirm` gets that region's view first, and may refuse the loss.
+pub fn fail_over(
+    database: &GlobalDatabase,
+    to: &str,
+    confirm: impl FnOnce(&GlobalView) -> anyhow::Result<()>,
+    progress: &dyn Progress,
+) -> anyhow::Result<Promoted> {
+    let started = Instant::now();
+    let (control, view) = database.region(to)?;
+    let has_conflict = view.regions.iter().any(|region| region.conflict);
+    let is_settled = view.state() == RegionState::Primary && !has_conflict;
+    // It may have been promoted by an earlier run of this command.
+    let takes_writes = view.primary_writer().is_some_and(|writer| writer.ready);
+    ensure!(!(is_settled && takes_writes), "region {to} is already the primary");
+    confirm(&view)?;
+    // Its storage nodes may still be starting.
+    let (change, asked) = (GlobalChange::Failover { target: to.to_owned() }, Instant::now());
+    let begun = loop {
+        match control.change_global(&view.config.id, &change) {
+            Err(error) if error.is_temporary() && asked.elapsed() < ACCEPTED_WITHIN => {
+                progress.say(&format!("waiting for region {to}: {error}"));
+                std::thread::sleep(Duration::from_secs(1));
+            }
+            answer => break answer?,
+        }
+    };
+    wait_for_primary(database, &begun, to, started, progress)
+}
+
+/// Whether an instance runs on a region's volume, ready or not.
+fn has_instances(database: &GlobalDatabase, region: &str) -> bool {
+    let Ok((control, view)) = database.region(region) else { return false };
+    let volume = view.status(region).and_then(|own| own.volume);
+    let instances = control.status().map(|status| status.instances).unwrap_or_default();
+    instances.iter().any(|of| {
+        let lives = of.heartbeat.state != "stopped" && of.seen_ms_ago < INSTANCE_SILENT_MS;
+        lives && Some(of.heartbeat.volume) == volume
+    })
+}
+
+fn wait_for_primary(
+    database: &GlobalDatabase,
+    begun: &GlobalView,
+    to: &str,
+    started: Instant,
+    progress: &dyn Progress,
+) -> anyhow::Result<Promoted> {
+    let mut told = Instant::now();
+    let report = &mut |view: &GlobalView| {
+        if told.elapsed() >= REPORT_EVERY {
+            told = Instant::now();
+            let step = match view.state() {
+                RegionState::Secondary => {
+                    format!("waiting for the end of the log from {}", view.config.primary())
+                }
+                RegionState::Primary => format!("promoting an instance in {to}"),
+                RegionState::Waiting => "waiting for the other regions".to_owned(),
+                _ => format!("fencing the volume in {to}"),
+            };
+            let problem = view.status(to).and_then(|own| own.problem.as_ref());
+            let problem = problem.map_or_else(String::new, |why| format!(": {why}"));
+            progress.say(&format!("{step} ({} s){problem}", started.elapsed().as_secs()));
+        }
+    };
+    let mut view = database.wait_for_primary(begun, to, PRIMARY_WITHIN, report)?;
+    // An instance that is still starting will take the writes.
+    while view.primary_writer().is_none() && has_instances(database, to) {
+        ensure!(
+            started.elapsed() < PRIMARY_WITHIN,
+            "region {to} is the primary, but none of its instances takes writes; see `sixfold status` there"
+        );
+        report(&view);
+        std::thread::sleep(POLL_EVERY);
+        view = database.wait_for_primary(begun, to, PRIMARY_WITHIN, report)?;
+    }
+    Ok(Promoted { from: begun.config.primary().to_owned(), view, elapsed: started.elapsed() })
+}

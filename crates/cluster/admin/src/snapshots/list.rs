@@ -1,0 +1,144 @@
+//! Reads the snapshots from a backup.
+
+use backup::format::index::Image;
+use backup::format::keys::Folder;
+use backup::{Bucket, Index, Time, catalog};
+use registry::{Client, EngineVersion, NameSuffix};
+use types::{Lsn, VolumeId};
+
+use super::names::Names;
+
+/// A snapshot.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct Snapshot {
+    /// The name that its user gave.
+    pub name: String,
+    /// Its key in the backup.
+    pub key: String,
+    /// The volume whose backup has it.
+    pub volume: VolumeId,
+    /// When it was taken.
+    pub time: Time,
+    /// Where its log ends.
+    pub lsn: Lsn,
+}
+
+impl Snapshot {
+    pub(super) fn new(volume: VolumeId, name: &str, key: &str, image: &Image) -> Snapshot {
+        Snapshot {
+            name: name.to_owned(),
+            key: key.to_owned(),
+            volume,
+            time: image.through,
+            lsn: image.end,
+        }
+    }
+}
+
+/// One volume's backup.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct Backup {
+    /// The volume.
+    pub volume: VolumeId,
+    /// Its name, without the suffix that a rewind adds.
+    pub name: String,
+    /// Its engine.
+    pub engine: EngineVersion,
+    /// Its snapshots.
+    pub snapshots: Vec<Snapshot>,
+}
+
+/// The snapshots in an index, but for those that were deleted: the index of a deleted volume never changes.
+pub(super) fn of_index(
+    bucket: &dyn Bucket,
+    index: &Index,
+    names: &Names,
+) -> anyhow::Result<Vec<Snapshot>> {
+    if index.snapshots.is_empty() {
+        return Ok(Vec::new());
+    }
+    let requested = bucket.list(&Folder::Snapshots.of(index.volume))?;
+    let kept = index.snapshots.iter().filter(|(key, _)| requested.contains(key));
+    let snapshot = |(key, image): (&String, &Image)| {
+        // 0.2.0 let the API and the command line give the same name.
+        let name = Some(names.of(key)).filter(|name| !requested.iter().any(|other| other == name));
+        Snapshot::new(index.volume, name.unwrap_or(key), key, image)
+    };
+    Ok(kept.map(snapshot).collect())
+}
+
+/// Every backup whose index can be read, oldest first.
+pub fn all(bucket: &dyn Bucket) -> anyhow::Result<Vec<Backup>> {
+    let backup = |index: Index| {
+        let snapshots = of_index(bucket, &index, &Names::default())?;
+        let name = NameSuffix::split(&index.name).0.to_owned();
+        Ok(Backup { volume: index.volume, name, engine: index.engine, snapshots })
+    };
+    catalog::indexes(bucket)?.0.into_iter().map(backup).collect()
+}
+
+/// The snapshots of the volume with this id, or of every volume that has had this name. Those of `live` come first,
+/// then those of newer volumes. Also returns why any index cannot be read.
+fn of_volume(
+    control: Option<&Client>,
+    bucket: &dyn Bucket,
+    volume: &str,
+    live: Option<VolumeId>,
+) -> anyhow::Result<(Vec<Snapshot>, Option<anyhow::Error>)> {
+    let by_id =
+        volume.parse().ok().map(|id| catalog::newest_index(bucket, id)).transpose()?.flatten();
+    let (mut indexes, failures) = match by_id {
+        Some(index) => (vec![index], Vec::new()),
+        None => catalog::indexes(bucket)?,
+    };
+    indexes.retain(|index| {
+        let known_as = [index.name.as_str(), NameSuffix::split(&index.name).0];
+        Some(index.volume) == live
+            || known_as.contains(&volume)
+            || index.volume.to_string() == volume
+    });
+    indexes.sort_by_key(|index| (Some(index.volume) == live, index.name == volume, index.created));
+    let names = Names::read(control, indexes.iter().flat_map(|index| index.snapshots.keys()));
+    let mut snapshots = Vec::new();
+    for index in indexes.iter().rev() {
+        snapshots.extend(of_index(bucket, index, &names)?);
+    }
+    Ok((snapshots, failures.into_iter().next()))
+}
+
+/// The snapshots that can be restored under a volume's name or id, oldest first. It needs no cluster.
+pub fn list(
+    control: Option<&Client>,
+    bucket: &dyn Bucket,
+    volume: &str,
+) -> anyhow::Result<Vec<Snapshot>> {
+    let (mut snapshots, failure) = of_volume(control, bucket, volume, None)?;
+    failure.map_or(Ok(()), Err)?;
+    if snapshots.is_empty() {
+        // A volume that has no backup there is an error.
+        catalog::find(bucket, volume)?;
+    }
+    snapshots.sort_by_key(|snapshot| snapshot.time);
+    Ok(snapshots)
+}
+
+/// The snapshot that a name or a key means, for a restore or a deletion.
+pub(crate) fn find(
+    control: Option<&Client>,
+    bucket: &dyn Bucket,
+    volume: &str,
+    live: Option<VolumeId>,
+    name: &str,
+) -> anyhow::Result<Option<Snapshot>> {
+    // Were this one unreadable, an older snapshot of the same name would be taken for the one that is meant.
+    live.map(|live| catalog::newest_index(bucket, live)).transpose()?;
+    let (snapshots, failure) = of_volume(control, bucket, volume, live)?;
+    let found =
+        snapshots.into_iter().find(|snapshot| snapshot.name == name || snapshot.key == name);
+    match failure {
+        Some(error) if found.is_none() || live.is_none() => Err(error),
+        _ => Ok(found),
+    }
+}

@@ -1,0 +1,10 @@
+//! Snapshots: named points of a volume's backup. The backup is the only list of them (rule O3).
+
+mod list;
+mod names;
+mod requests;
+
+pub(crate) use list::find;
+pub use list::{Backup, Snapshot, all, list};
+pub use names::{API_RECORDS, unique_key};
+pub use requests::{create, delete};

@@ -1,0 +1,74 @@
+//! Creates, clones and deletes volumes.
+
+use std::time::{Duration, Instant};
+
+use anyhow::ensure;
+use backup::restore::clone::Cloned;
+use registry::{Client, CreateVolume, DeleteVolume, VolumeInfo, VolumeUse};
+
+use super::lookup::{find, lookup};
+use super::report::Deleted;
+use crate::Progress;
+use crate::engines::{BACKUP_HOOKS, pages_changed_by_restore};
+use crate::progress::steps;
+
+/// A node not heard for longer is away: its part of a deletion is not waited for.
+const AWAY_MS: u64 = 5_000;
+/// Between two looks at how far a deletion is.
+const POLL_EVERY: Duration = Duration::from_millis(200);
+/// Between two lines about it.
+const REPORT_EVERY: Duration = Duration::from_secs(1);
+/// Longest wait for the nodes that answer.
+const FREED_WITHIN: Duration = Duration::from_secs(60);
+
+/// Creates an empty volume, or finishes one that an earlier try has left half made.
+pub fn create(control: &Client, request: &CreateVolume) -> anyhow::Result<()> {
+    let name = &request.name;
+    ensure!(
+        lookup(control, name)?.is_none_or(|volume| volume.groups.is_empty()),
+        "volume {name} already exists; choose another name, or delete it first"
+    );
+    control.create_volume(request)?;
+    Ok(())
+}
+
+/// Creates volume `name` with every commit that `source` has acknowledged, sharing its page files.
+pub fn clone(
+    control: &Client,
+    source: &VolumeInfo,
+    name: &str,
+    progress: &dyn Progress,
+) -> anyhow::Result<Cloned> {
+    let hooks = (BACKUP_HOOKS, &pages_changed_by_restore()[..]);
+    backup::restore::clone::clone(control, source, name, hooks, &mut steps(progress))
+}
+
+/// Deletes a volume, and waits up to a minute for the nodes that answer to free its space.
+pub fn delete(
+    control: &Client,
+    name: &str,
+    force: bool,
+    progress: &dyn Progress,
+) -> anyhow::Result<Deleted> {
+    let volume = find(control, name)?;
+    let mut used = control.delete_volume(volume.id, &DeleteVolume { force })?;
+    let begun = Instant::now();
+    let mut told = begun;
+    while waited_for(&used) && begun.elapsed() < FREED_WITHIN && !progress.is_cancelled() {
+        if told.elapsed() >= REPORT_EVERY {
+            progress.say(&Deleted::new(&used).to_string());
+            told = Instant::now();
+        }
+        std::thread::sleep(POLL_EVERY);
+        used = control.volume_use(volume.id)?;
+    }
+    Ok(Deleted::new(&used))
+}
+
+/// Whether a node that answers holds something still.
+fn waited_for(used: &VolumeUse) -> bool {
+    let here = |ms: Option<u64>| ms.is_some_and(|ms| ms < AWAY_MS);
+    let holds = |segments: &Vec<_>| !segments.is_empty();
+    let mut holders = used.holders.iter();
+    holders.any(|holder| here(holder.seen_ms_ago) && holder.segments.as_ref().is_none_or(holds))
+}

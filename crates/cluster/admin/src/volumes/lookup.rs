@@ -1,0 +1,50 @@
+//! Finds a volume by its name, and says what there is if it is missing.
+
+use anyhow::Context as _;
+use registry::{Client, NameSuffix, VolumeInfo};
+
+/// An error names at most so many volumes.
+const CHOICES_MAX: usize = 10;
+
+pub(crate) fn lookup(control: &Client, name: &str) -> anyhow::Result<Option<VolumeInfo>> {
+    Ok(control.volumes()?.into_iter().find(|volume| volume.name == name))
+}
+
+/// The volume of this name.
+pub fn find(control: &Client, name: &str) -> anyhow::Result<VolumeInfo> {
+    lookup(control, name)?.with_context(|| missing(name))
+}
+
+/// The same for a name from `--volume`, which the user may have left at its default.
+pub fn find_selected(control: &Client, name: &str) -> anyhow::Result<VolumeInfo> {
+    let all = control.volumes()?;
+    let found = all.iter().find(|volume| volume.name == name).cloned();
+    found.with_context(|| with_choices(name, all.iter().map(|volume| volume.name.as_str())))
+}
+
+pub(super) fn missing(name: &str) -> String {
+    format!("volume {name} does not exist; see `sixfold volume list`")
+}
+
+fn with_choices<'a>(name: &str, all: impl Iterator<Item = &'a str>) -> String {
+    let mut in_use: Vec<&str> = all.filter(|name| NameSuffix::split(name).1.is_none()).collect();
+    in_use.sort_unstable();
+    if !(1..=CHOICES_MAX).contains(&in_use.len()) {
+        return missing(name);
+    }
+    format!("volume {name} does not exist; choose a cluster with --volume: {}", in_use.join(", "))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_missing_volume_is_reported_with_the_clusters_that_exist() {
+        assert_eq!(
+            with_choices("main", ["shop", "orders.before-1", "orders"].into_iter()),
+            "volume main does not exist; choose a cluster with --volume: orders, shop"
+        );
+        assert_eq!(with_choices("main", std::iter::empty()), missing("main"));
+    }
+}

@@ -1,0 +1,17 @@
+//! Whole volumes: finding, creating, cloning, rewinding and deleting them, and what they take on the nodes.
+
+mod files;
+mod lifecycle;
+mod lookup;
+mod report;
+mod rewind;
+mod writer;
+
+pub use files::{Files, NodeFiles, wait_for_download};
+pub use lifecycle::{clone, create, delete};
+pub(crate) use lookup::lookup;
+pub use lookup::{find, find_selected};
+pub use report::{Deleted, Group, Member, Volume, list, show};
+pub use rewind::{check_rewindable, rewind, undo_rewind};
+pub(crate) use writer::has_ready_writer;
+pub use writer::wait_for_writer;

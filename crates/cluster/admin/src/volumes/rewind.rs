@@ -1,0 +1,101 @@
+//! A rewind restores an earlier point beside a volume and moves the volume's name to it. An undo moves the name back.
+//! Either has succeeded only when `wait_for_writer` has (rule O2).
+
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, ensure};
+use registry::{Client, DeleteVolume, NameSuffix, Rewind, Rewound, VolumeInfo};
+
+use super::lookup::lookup;
+use crate::Progress;
+
+/// Longest wait for the control plane to move the name.
+const TIMEOUT: Duration = Duration::from_secs(180);
+
+/// Refuses a volume that has no database, or is set aside.
+pub fn check_rewindable(volume: &VolumeInfo) -> anyhow::Result<()> {
+    let name = &volume.name;
+    let (base, suffix) = NameSuffix::split(name);
+    ensure!(suffix.is_none(), "volume {name} is not in use; rewind {base} instead");
+    ensure!(volume.initialized, "volume {name} holds no database yet");
+    Ok(())
+}
+
+/// Has `restore` create a volume of the name that it is given, in place of what an interrupted rewind has left. That
+/// volume then takes the name of `old`.
+pub fn rewind(
+    control: &Client,
+    old: &VolumeInfo,
+    restore: impl FnOnce(&str) -> anyhow::Result<VolumeInfo>,
+    progress: &dyn Progress,
+) -> anyhow::Result<Rewound> {
+    check_rewindable(old)?;
+    let staged = format!("{}{}", old.name, NameSuffix::Rewinding);
+    if let Some(left) = lookup(control, &staged)? {
+        control.delete_volume(left.id, &DeleteVolume { force: true })?;
+    }
+    switch(control, old, &Rewind { to: restore(&staged)?.id }, progress)
+}
+
+/// Moves the name of `old` to the set-aside volume `kept`, or else to the one from before the last rewind.
+pub fn undo_rewind(
+    control: &Client,
+    old: &VolumeInfo,
+    kept: Option<&str>,
+    progress: &dyn Progress,
+) -> anyhow::Result<Rewound> {
+    check_rewindable(old)?;
+    let to = set_aside(&control.volumes()?, &old.name, kept.unwrap_or_default())?.id;
+    switch(control, old, &Rewind { to }, progress)
+}
+
+/// The volume named `kept`, or else the one that the last rewind has set aside.
+fn set_aside<'a>(
+    volumes: &'a [VolumeInfo],
+    name: &str,
+    kept: &str,
+) -> anyhow::Result<&'a VolumeInfo> {
+    let numbered = volumes.iter().filter_map(|volume| match NameSuffix::split(&volume.name) {
+        (base, Some(suffix)) if base == name => Some((suffix.number()?, suffix, volume)),
+        _ => None,
+    });
+    let names: Vec<&str> = numbered.clone().map(|(.., volume)| volume.name.as_str()).collect();
+    let wanted = numbered.filter(|(_, suffix, volume)| match kept {
+        "" => matches!(suffix, NameSuffix::Before(_)),
+        kept => volume.name == kept,
+    });
+    wanted.max_by_key(|(number, ..)| *number).map(|(.., volume)| volume).with_context(|| {
+        let choices = if names.is_empty() {
+            String::new()
+        } else {
+            format!("; --undo can name {}", names.join(", "))
+        };
+        match kept {
+            "" => format!("volume {name} has no rewind to undo{choices}"),
+            kept => format!("no rewind of volume {name} has set aside {kept}{choices}"),
+        }
+    })
+}
+
+fn switch(
+    control: &Client,
+    old: &VolumeInfo,
+    request: &Rewind,
+    progress: &dyn Progress,
+) -> anyhow::Result<Rewound> {
+    progress.say(&format!("fencing volume {} and switching", old.name));
+    let begun = Instant::now();
+    loop {
+        let error = match control.rewind(old.id, request) {
+            Ok(rewound) => return Ok(rewound),
+            Err(error) => error,
+        };
+        if !error.is_temporary() || begun.elapsed() > TIMEOUT || progress.is_cancelled() {
+            let advice =
+                "the rewind did not finish; `sixfold volume list` shows whether the name has moved";
+            return Err(error).context(advice);
+        }
+        progress.say(&format!("retrying: {error}"));
+        std::thread::sleep(Duration::from_secs(1));
+    }
+}
