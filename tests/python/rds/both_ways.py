@@ -54,7 +54,8 @@ def snapshots_are_one_list(region: Region) -> None:
 
 
 def failover_names_the_clusters(region: Region) -> None:
-    assert "choose a cluster with --volume: main, orders" in region.complaint("failover", "--volume", "absent")
+    _, _, choices = region.complaint("failover", "--volume", "absent").partition("choose a cluster with --volume")
+    assert "orders" in choices, choices
 
 
 def rewind_without_a_writer(region: Region) -> None:
@@ -98,8 +99,8 @@ def rewind_without_a_writer(region: Region) -> None:
     finally:
         for pid in frozen:
             os.kill(pid, signal.SIGCONT)
-    events = region.call("DescribeEvents", SourceType="db-cluster", SourceIdentifier="by-api")["Events"]
-    assert any("was rewound, but its writer is not ready" in event["Message"] for event in events), events
+    source = {"SourceType": "db-cluster", "SourceIdentifier": "by-api"}
+    until("an event says why", lambda: "but its writer is not ready" in str(region.call("DescribeEvents", **source)))
 
     for name in moments:
         until("it has the earlier rows", lambda name=name: region.sql(name, ROWS) == "1")

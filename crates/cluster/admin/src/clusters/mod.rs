@@ -1,9 +1,11 @@
 //! The clusters that host agents run: checking a request's settings, making the request, and waiting for its effect.
 
+mod describe;
 mod requests;
 mod settings;
 mod wait;
 
+pub use describe::describe;
 pub use requests::{CreateOptions, ModifyOptions, Requested, Settings, create, free_names, modify};
 pub use settings::{Unchecked, check_parameters, installed_engines, master_name, master_user};
 pub use wait::{Reasons, wait};

@@ -2,6 +2,7 @@
 
 mod catch_up;
 mod drain;
+mod list;
 mod scrub;
 mod survey;
 
@@ -9,6 +10,7 @@ use std::time::Duration;
 
 pub use catch_up::until_caught_up;
 pub use drain::evacuate;
+pub use list::Node;
 pub use scrub::{ScrubOptions, Scrubbed, scrub};
 pub use survey::{Answers, Survey};
 pub(crate) use survey::{ask_at, ask_nodes};

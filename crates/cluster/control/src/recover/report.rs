@@ -14,16 +14,15 @@ const CLUSTERS: &str = "the host agents bring back the clusters, with their para
     with `sixfold cluster create NAME --existing-volume`";
 const AFTER_LOSS: [&str; 3] = [
     "the RDS API's access keys are lost; make new ones with `sixfold access-key create`",
-    "its snapshot identifiers are lost, but not their data; see `sixfold snapshot list --volume \
-     NAME` and `sixfold restore --snapshot`",
+    "its snapshots are found again in the backup, without their tags; see `sixfold snapshot list \
+     --volume NAME`",
     "its unused parameter groups, its events, and the tags and deletion protection of global \
      clusters are lost; set again what you need",
 ];
 const AFTER_ROLLBACK: [&str; 2] = [
     "the RDS API's access keys are those of the old store. If that is a backup, deleted keys work \
      again; check `sixfold access-key list`",
-    "so are its snapshot identifiers, unused parameter groups and global clusters' settings; \
-     `sixfold snapshot list --volume NAME` shows all snapshots",
+    "so are its snapshots' tags, unused parameter groups and global clusters' settings",
 ];
 
 /// The rebuilt store.

@@ -1,6 +1,6 @@
 //! Clusters and hosts as tables and as JSON.
 
-use admin::clusters::Reasons;
+use admin::clusters::{Reasons, describe};
 use registry::{
     Client, ClusterStatus, DbCluster, DbEndpoint, DbInstance, HostStatus, InstanceStatus,
     WRITER_ENDPOINT,
@@ -36,45 +36,6 @@ fn joined<T: ToString>(all: &[T]) -> String {
     all.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
 }
 
-fn json_of(ClusterStatus { cluster, state, problem, instances }: &ClusterStatus) -> Value {
-    let endpoint = |it: &DbEndpoint| {
-        let name = cluster.dns_name(it);
-        let port = name.as_ref().and(cluster.dns_port(it));
-        json!({ "name": it.name, "target": it.target, "addresses": addresses(it), "dns_name": name, "dns_port": port })
-    };
-    let instance = |(record, status): (&DbInstance, &InstanceStatus)| {
-        json!({
-            "name": record.name,
-            "process": record.process,
-            "role": role(status),
-            "state": status.state,
-            "host": record.listener.host,
-            "az": record.zone,
-            "address": record.listener.address,
-            "dns_name": cluster.instance_dns_name(record),
-            "tier": record.tier,
-            "lag_ms": status.lag_ms,
-            "pending_reboot": status.pending_reboot,
-            "problem": status.problem,
-        })
-    };
-    json!({
-        "name": cluster.name,
-        "state": state,
-        "problem": problem,
-        "engine": cluster.engine.name,
-        "engine_version": cluster.engine.version,
-        "port": cluster.port,
-        "user": cluster.master.as_ref().map(|master| &master.name),
-        "database": cluster.database,
-        "parameters": cluster.parameters,
-        "auto_pause_seconds": cluster.auto_pause_seconds,
-        "write_forwarding": cluster.forwards_writes(),
-        "endpoints": cluster.endpoints.iter().map(endpoint).collect::<Vec<_>>(),
-        "instances": cluster.instances.iter().zip(instances).map(instance).collect::<Vec<_>>(),
-    })
-}
-
 pub(super) fn cluster(
     control: &Client,
     status: &ClusterStatus,
@@ -83,7 +44,7 @@ pub(super) fn cluster(
 ) -> anyhow::Result<()> {
     let reasons = Reasons::of(control, status);
     if as_json {
-        let mut json = json_of(status);
+        let mut json = describe(status);
         json["waiting_for"] = reasons.get(None).into();
         for instance in json["instances"].as_array_mut().into_iter().flatten() {
             instance["waiting_for"] = reasons.get(instance["name"].as_str()).into();
@@ -116,7 +77,7 @@ pub(super) fn cluster(
 
 pub(super) fn clusters(all: &[ClusterStatus], as_json: bool) -> anyhow::Result<()> {
     if as_json {
-        let clusters: Vec<Value> = all.iter().map(json_of).collect();
+        let clusters: Vec<Value> = all.iter().map(describe).collect();
         return print_result(&format!("{:#}", json!({ "clusters": clusters })));
     }
     let mut rows = vec![row(["cluster", "state", "engine", "instances", "writer endpoint"])];

@@ -43,7 +43,7 @@ pub(crate) fn run(command: &GlobalCommand) -> anyhow::Result<()> {
         GlobalCommand::RpoLimit(args) => {
             let limit_ms = args.limit.0;
             let view = find(&args.of)?.change(&GlobalChange::RpoLimit { limit_ms })?;
-            let limit = limit_ms.map_or_else(|| "off".to_owned(), report::duration);
+            let limit = limit_ms.map_or_else(|| "off".to_owned(), global::format_ms);
             let text = format!("the RPO limit of {} is {limit}", view.config.name);
             print(args.of.json, &report::json(&view), &text)
         }
@@ -104,7 +104,7 @@ fn add_region(args: &AddArgs) -> anyhow::Result<()> {
 fn fail_over(args: &FailoverArgs) -> anyhow::Result<()> {
     let to = &args.to;
     let confirm = |view: &GlobalView| {
-        report::loss(view).iter().for_each(|line| say(line));
+        global::loss(view).iter().for_each(|line| say(line));
         ensure!(
             args.allow_data_loss,
             "nothing was changed; add --allow-data-loss to fail over to {to}"

@@ -1,64 +1,15 @@
-//! `sixfold node list`, `drain` and `replace`. JSON field names are a contract with scripts.
+//! `sixfold node list`, `wait`, `drain` and `replace`.
 
 use admin::Terminal;
-use admin::nodes::{evacuate, until_caught_up};
+use admin::nodes::{Node, evacuate, until_caught_up};
 use anyhow::Context as _;
 use registry::{Client, Duty, EngineVersion, NodeHealth, NodeInfo};
-use serde::Serialize;
 use serde_json::json;
 use types::NodeId;
 
 use super::args::NodeCommand;
 use crate::cli::ListArgs;
 use crate::output::{print_result, row, table};
-
-/// A storage node.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-struct Node {
-    name: String,
-    az: String,
-    address: String,
-    /// A [`registry::NodeState`].
-    state: &'static str,
-    /// `serving`, `draining` or `lost`.
-    duty: Duty,
-    /// Segments whose place it has.
-    segments: usize,
-    /// Segments that it copies, to take over a place.
-    filling: usize,
-    seen_ms_ago: Option<u64>,
-    /// For how long some writer has found it suspect.
-    suspect_ms: Option<u64>,
-    /// Whether it said last that its disk is full.
-    disk_full: bool,
-    /// How many of its processes in a row have ended soon after their start.
-    failed_starts: u32,
-    /// The error that it reported last, until it has run well for a while.
-    last_error: Option<String>,
-    /// The engines and major versions that it can replay; `null` if the control plane is 0.2.0 or older.
-    engines: Option<Vec<EngineVersion>>,
-}
-
-impl Node {
-    fn new(info: &NodeInfo, health: Option<&NodeHealth>) -> Node {
-        let health = health.cloned().unwrap_or_else(|| info.into());
-        Node {
-            name: info.name.to_string(),
-            az: info.az.to_string(),
-            address: info.address.clone(),
-            state: health.state.as_str(),
-            duty: info.duty,
-            segments: info.segments,
-            filling: info.filling,
-            seen_ms_ago: info.seen_ms_ago,
-            suspect_ms: info.suspect_ms,
-            disk_full: info.disk_full,
-            failed_starts: health.failed_starts,
-            last_error: health.last_error,
-            engines: health.engines,
-        }
-    }
-}
 
 /// Does what was asked.
 pub(crate) fn run(command: NodeCommand) -> anyhow::Result<()> {

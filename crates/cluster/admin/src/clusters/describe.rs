@@ -1,0 +1,47 @@
+//! A cluster as scripts read it. Field names are a contract.
+
+use registry::{ClusterStatus, DbEndpoint, DbInstance, InstanceStatus};
+use serde_json::{Value, json};
+
+/// A cluster with its endpoints and instances, and without its password's verifier.
+#[must_use]
+pub fn describe(ClusterStatus { cluster, state, problem, instances }: &ClusterStatus) -> Value {
+    let endpoint = |endpoint: &DbEndpoint| {
+        let name = cluster.dns_name(endpoint);
+        let port = name.as_ref().and(cluster.dns_port(endpoint));
+        let addresses: Vec<_> =
+            endpoint.listeners.iter().map(|listener| listener.address.to_string()).collect();
+        json!({ "name": endpoint.name, "target": endpoint.target, "addresses": addresses, "dns_name": name, "dns_port": port })
+    };
+    let instance = |(record, status): (&DbInstance, &InstanceStatus)| {
+        json!({
+            "name": record.name,
+            "process": record.process,
+            "role": if status.is_writer { "writer" } else { "replica" },
+            "state": status.state,
+            "host": record.listener.host,
+            "az": record.zone,
+            "address": record.listener.address,
+            "dns_name": cluster.instance_dns_name(record),
+            "tier": record.tier,
+            "lag_ms": status.lag_ms,
+            "pending_reboot": status.pending_reboot,
+            "problem": status.problem,
+        })
+    };
+    json!({
+        "name": cluster.name,
+        "state": state,
+        "problem": problem,
+        "engine": cluster.engine.name,
+        "engine_version": cluster.engine.version,
+        "port": cluster.port,
+        "user": cluster.master.as_ref().map(|master| &master.name),
+        "database": cluster.database,
+        "parameters": cluster.parameters,
+        "auto_pause_seconds": cluster.auto_pause_seconds,
+        "write_forwarding": cluster.forwards_writes(),
+        "endpoints": cluster.endpoints.iter().map(endpoint).collect::<Vec<_>>(),
+        "instances": cluster.instances.iter().zip(instances).map(instance).collect::<Vec<_>>(),
+    })
+}
