@@ -13,7 +13,6 @@ use compute::server::directories::remove_instance;
 use engine::ScratchServer;
 use registry::{Client, VolumeInfo};
 use rustix::process::{Pid, Signal, kill_process};
-
 use system::privileges::{User, is_root};
 
 use crate::Progress;

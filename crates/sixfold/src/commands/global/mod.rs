@@ -11,7 +11,7 @@ use serde_json::json;
 
 use super::dev::layout::Layout;
 use super::dev::regions;
-use crate::output::{print_result, say};
+use crate::output::{print_either, say};
 use args::{AddArgs, CreateArgs, FailoverArgs, GlobalArgs, GlobalCommand};
 
 /// Runs a subcommand.
@@ -29,11 +29,11 @@ pub(crate) fn run(command: &GlobalCommand) -> anyhow::Result<()> {
             } else {
                 format!("removed region {region} from {name}; its volume is now independent")
             };
-            print(args.of.json, &json!({ "name": name, "removed": region }), &text)
+            print_either(args.of.json, &json!({ "name": name, "removed": region }), || text)
         }
         GlobalCommand::Status(args) => {
             let view = find(args)?.status()?;
-            print(args.json, &report::json(&view), &report::text(&view))
+            print_either(args.json, &report::json(&view), || report::text(&view))
         }
         GlobalCommand::Switchover(args) => {
             let promoted = global::switch_over(&find(&args.of)?, &args.to, &Terminal)?;
@@ -45,13 +45,9 @@ pub(crate) fn run(command: &GlobalCommand) -> anyhow::Result<()> {
             let view = find(&args.of)?.change(&GlobalChange::RpoLimit { limit_ms })?;
             let limit = limit_ms.map_or_else(|| "off".to_owned(), global::format_ms);
             let text = format!("the RPO limit of {} is {limit}", view.config.name);
-            print(args.of.json, &report::json(&view), &text)
+            print_either(args.of.json, &report::json(&view), || text)
         }
     }
-}
-
-fn print(as_json: bool, json: &serde_json::Value, text: &str) -> anyhow::Result<()> {
-    if as_json { print_result(&format!("{json:#}")) } else { print_result(text) }
 }
 
 /// Through the cluster that was named; in a development cluster, through all its regions.
@@ -79,7 +75,7 @@ fn create(args: &CreateArgs) -> anyhow::Result<()> {
     })?;
     let (name, region) = (&view.config.name, &view.region);
     let text = format!("created global database {name} with primary region {region}");
-    print(args.json, &report::json(&view), &text)
+    print_either(args.json, &report::json(&view), || text)
 }
 
 fn add_region(args: &AddArgs) -> anyhow::Result<()> {
@@ -98,7 +94,7 @@ fn add_region(args: &AddArgs) -> anyhow::Result<()> {
     } else {
         format!("added region {region} to {name}; follow its seeding with `sixfold global status`")
     };
-    print(args.of.json, &report::json(&view), &text)
+    print_either(args.of.json, &report::json(&view), || text)
 }
 
 fn fail_over(args: &FailoverArgs) -> anyhow::Result<()> {
@@ -141,5 +137,5 @@ fn print_promoted(
             "{to} is the primary of {name} (term {term}); start an instance there to take writes"
         ),
     };
-    print(args.json, &json!({ operation: done }), &text)
+    print_either(args.json, &json!({ operation: done }), || text)
 }

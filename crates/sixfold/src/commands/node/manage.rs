@@ -3,7 +3,7 @@
 use admin::Terminal;
 use admin::nodes::{Node, evacuate, until_caught_up};
 use anyhow::Context as _;
-use registry::{Client, Duty, EngineVersion, NodeHealth, NodeInfo};
+use registry::{Client, Duty, NodeHealth, NodeInfo};
 use serde_json::json;
 use types::NodeId;
 
