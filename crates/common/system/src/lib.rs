@@ -7,4 +7,4 @@ pub mod privileges;
 pub mod processes;
 pub mod signals;
 
-pub use messages::{progress, say};
+pub use messages::say;
