@@ -1,11 +1,10 @@
 //! Import, export and the major upgrade. `migrate` moves the data; this chooses the step and waits for the effect.
 
-use std::path::Path;
 use std::time::Duration;
 
-use anyhow::{Context as _, bail, ensure};
+use anyhow::{Context as _, ensure};
 pub use migrate::export::{Exported, export};
-pub use migrate::import::{Destination, Imported};
+pub use migrate::import::{Destination, Imported, Source};
 use migrate::import::{Online, check_directory, from_directory};
 pub use migrate::upgrade::{Upgraded, check as check_upgrade};
 pub use migrate::{Check, Context};
@@ -13,39 +12,6 @@ use pgwal::Version;
 
 use crate::Progress;
 use crate::volumes::wait_for_writer;
-
-/// What an import reads. It has no `Debug`, as a URL may hold a password.
-#[derive(Clone, Copy)]
-#[non_exhaustive]
-pub enum Source<'a> {
-    /// A stopped server's data directory.
-    Directory(&'a Path),
-    /// A running server's URL or connection string.
-    Server(&'a str),
-}
-
-impl Source<'_> {
-    /// Tells which of the two `text` is.
-    pub fn parse(text: &str) -> anyhow::Result<Source<'_>> {
-        Ok(directory(text)?.map_or(Source::Server(text), Source::Directory))
-    }
-}
-
-/// The source as a path, unless it is a server. No error quotes what could hold a password.
-fn directory(source: &str) -> anyhow::Result<Option<&Path>> {
-    let path = Path::new(source.strip_prefix("file://").unwrap_or(source));
-    match source.split_once("://") {
-        Some(("postgres" | "postgresql", _)) => Ok(None),
-        _ if path.is_dir() => Ok(Some(path)),
-        None if source.contains('=') => Ok(None),
-        Some(("file", _)) | None if !source.contains('@') => {
-            bail!(
-                "--from {source} is not a directory that this user can reach; a running server is given as postgres://USER@HOST"
-            )
-        }
-        _ => bail!("--from must be a data directory, or a URL that begins with postgres://"),
-    }
-}
 
 /// A step of an import.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

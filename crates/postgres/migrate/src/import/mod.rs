@@ -9,6 +9,7 @@ mod follow;
 mod load;
 mod online;
 mod server;
+mod source;
 pub(crate) mod target;
 
 use std::path::Path;
@@ -18,6 +19,7 @@ use input::size;
 pub use online::Online;
 use pgwal::Version;
 use registry::{NameSuffix, Rewind, VolumeInfo};
+pub use source::Source;
 use types::Lsn;
 
 use crate::checks::{self, facts::Facts};
