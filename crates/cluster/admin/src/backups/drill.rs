@@ -54,14 +54,13 @@ pub struct Verifier<'a> {
 
 /// Fails unless this host can start a database server of some engine.
 pub fn check_programs() -> anyhow::Result<()> {
-    // Any one engine will do here; the first error is the default engine's.
-    let checks = engines::all().map(|engine| engine.prepare(&LaunchOptions::default()).map(drop));
-    checks
-        .reduce(|first, next| first.or_else(|error| next.map_err(|_| error)))
-        .transpose()
-        .context(
+    let prepare = |engine: engines::EngineRef| engine.prepare(&LaunchOptions::default());
+    if !engines::all().any(|engine| prepare(engine).is_ok()) {
+        let installed = engines::all().find(|engine| !engine.installed().is_empty());
+        prepare(installed.unwrap_or_default()).context(
             "the drill starts a database server on this host, unless --storage-only is given",
         )?;
+    }
     Ok(())
 }
 

@@ -22,9 +22,9 @@ pub fn check_parameters(
     all: &Parameters,
     unchecked: Unchecked<'_>,
 ) -> anyhow::Result<()> {
-    if let ParameterCheck::ProgramsMissing(error) =
-        engines::of(engine).check_parameters(engine, all)?
-    {
+    // The control plane explains an engine that does not exist.
+    let Some(known) = engines::named(&engine.name) else { return Ok(()) };
+    if let ParameterCheck::ProgramsMissing(error) = known.check_parameters(engine, all)? {
         let Unchecked::Warn(progress) = unchecked else {
             return Err(
                 error.context("the API server needs the engine's programs to check parameters")
