@@ -70,7 +70,6 @@ pub fn run_with(config: &ComputeConfig, options: &ComputeOptions) -> anyhow::Res
     );
     signals::install();
     telemetry::raise_open_files();
-    let config = &crate::forwarding::with_defaults(config, options)?;
     settings::configuration(&config.settings)?;
     for directory in [&config.dir, &config.dir.join("shm")] {
         make_directory(directory)?;

@@ -46,7 +46,12 @@ impl Raw {
     }
 
     /// Sends bytes, and returns the replies up to the `count`th `ReadyForQuery`, or to the end of the connection.
-    pub fn exchange(&mut self, bytes: &[u8], mut count: usize) -> Result<String> {
+    pub fn exchange(&mut self, bytes: &[u8], count: usize) -> Result<String> {
+        self.exchange_until(bytes, b'Z', count)
+    }
+
+    /// The same for replies of another kind.
+    pub fn exchange_until(&mut self, bytes: &[u8], last: u8, mut count: usize) -> Result<String> {
         self.socket.write_all(bytes)?;
         let (mut replies, mut buffer) = (Vec::new(), [0; 8192]);
         while count > 0 {
@@ -59,7 +64,7 @@ impl Raw {
                 }
                 continue;
             };
-            count -= usize::from(kind(reply) == b'Z');
+            count -= usize::from(kind(reply) == last);
             if let (b'K', Some(pid)) = (kind(reply), body(reply).first_chunk()) {
                 self.pid = i32::from_be_bytes(*pid);
             }

@@ -57,32 +57,39 @@ fn a_librarys_settings_exist_on_both_servers_once_either_has_loaded_it() -> Resu
     const SHOW: &str = "show plpgsql.check_asserts";
     const INVALID: (&str, &str) = ("set plpgsql.check_asserts = perhaps", "!22023");
     let pair = Pair::take()?;
-    let load_on_writer = (&*hidden("run", WRITE.0), "");
+    let load = (&*hidden("run", "select 1"), "");
     pair.session("app")?.script(&[
         (SHOW, "!42704"),
-        load_on_writer,
+        ("begin", ""),
+        ON_WRITER,
+        load,
+        ("commit", ""),
         (SHOW, "on"),
         INVALID,
         ON_REPLICA,
         WRITE,
     ])?;
-    let load_on_replica = (&*hidden("run", "select 1"), "");
-    pair.session("app")?.script(&[load_on_replica, ("begin", ""), ON_WRITER, (SHOW, "on"), INVALID])
+    pair.session("app")?.script(&[load, ("begin", ""), ON_WRITER, (SHOW, "on"), INVALID])
 }
 
 #[test]
 fn a_client_cannot_load_the_library_of_a_function_that_it_may_not_call() -> Result<()> {
     let mut pair = Pair::take()?;
-    pair.admin.batch_execute("revoke all on function insist from public")?;
+    pair.admin.batch_execute(
+        "revoke all on function insist from public; create schema if not exists private; \
+         create or replace function private.hidden() returns void language plpgsql as 'begin end'",
+    )?;
     pair.catch_up()?;
     let load = |function| {
         format!(
-            "select set_config('sixfold.libraries', '1,x,4000000000,' || '{function}'::regproc::oid, false) is null"
+            "select set_config('sixfold.libraries', '1,x,4000000000,' || oid, false) is null \
+             from pg_proc where proname = '{function}'"
         )
     };
     let show = "select current_setting('plpgsql.check_asserts', true) is null";
     pair.session("app")?.script(&[
         (&load("insist"), "f"),
+        (&load("hidden"), "f"),
         (show, "t"),
         (&load("run"), "f"),
         (show, "f"),
@@ -115,7 +122,10 @@ fn a_function_that_writes_only_if_it_can_does_write() -> Result<()> {
         ("begin read only", ""),
         ("select log_if_writable()", ""),
         (SETTING, "on"),
+        ("commit and chain", ""),
+        (SETTING, "on"),
         ("commit", ""),
+        (SETTING, "off"),
         (COUNT, "1"),
     ])
 }
@@ -236,8 +246,11 @@ fn a_first_statement_that_is_prepared_separately_moves_its_transaction() -> Resu
 
     // asyncpg sends `Flush`, and the rest only after the reply.
     session.script(&[("begin read only", "")])?;
-    session.exchange(&[parse("", size), pgwire::frames::message(b'H', &[])].concat(), 0)?;
-    std::thread::sleep(std::time::Duration::from_millis(300));
+    session.exchange_until(
+        &[parse("", size), pgwire::frames::message(b'H', &[])].concat(),
+        b'1',
+        1,
+    )?;
     ensure!(session.rows(&run(""))? == "0,on");
     session.script(&[("commit", ""), ON_REPLICA])
 }
@@ -361,7 +374,8 @@ fn process_ids_are_the_writers() -> Result<()> {
         (&format!("select pg_terminate_backend({other}, 60000)"), "t"),
     ])?;
     let last = victim.rows(&query("select 1"));
-    ensure!(last.as_ref().is_ok_and(|last| last == "!57P01") || last.is_err(), "{last:?}");
+    let last = last.unwrap_or_else(|error| error.to_string());
+    ensure!(["!57P01", "reset", "Broken pipe"].iter().any(|end| last.contains(end)), "{last}");
 
     // This one is not on the writer, and must not be mistaken for a session that is.
     let options = [("user", "postgres"), ("sixfold.consistency", "eventual")];
@@ -388,7 +402,9 @@ fn a_new_role_logs_in_to_a_new_database_at_once() -> Result<()> {
     pair.admin.batch_execute("create database fresh")?;
     let port = pair.replica;
     let login = std::thread::spawn(move || Raw::connect(port, &[("user", "fresh")]));
-    std::thread::sleep(std::time::Duration::from_millis(100));
+    // A login that did not wait would have been refused by now.
+    std::thread::sleep(std::time::Duration::from_millis(300));
+    ensure!(!login.is_finished());
     reader.script(&[("commit", "")])?;
     login.join().expect("no panic")?.script(&[("select current_database()", "fresh")])
 }

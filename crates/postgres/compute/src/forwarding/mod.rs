@@ -17,43 +17,18 @@ use std::sync::Arc;
 use std::thread::Builder;
 use std::time::Duration;
 
-use anyhow::{Context as _, bail};
-use daemon::ComputeConfig;
-use forward::sql::Parameter;
+use anyhow::Context as _;
 use forward::{Connection, Proxy, Timeouts};
 use pgwire::routed::{ADDRESS_BYTES, FORWARDING_SOCKET, decode_address};
 use telemetry::Metrics;
 
 use crate::daemon::host::Host;
-use crate::daemon::options::ComputeOptions;
 pub(crate) use target::{follow, follow_relay};
 
 /// Pause when no connection can be accepted.
 const ACCEPT_AGAIN_AFTER: Duration = Duration::from_millis(200);
 /// Longest wait for each message of a backend.
 const BACKEND_WITHIN: Duration = Duration::from_secs(10);
-
-/// The configuration with defaults for the forwarding settings, so that `SHOW` and `RESET` know them.
-pub(crate) fn with_defaults(
-    config: &ComputeConfig,
-    options: &ComputeOptions,
-) -> anyhow::Result<ComputeConfig> {
-    let mut config = config.clone();
-    if !options.write_forwarding {
-        return Ok(config);
-    }
-    for (name, value) in &config.settings {
-        let plain = value.trim().trim_matches('\'').as_bytes();
-        if let Some(parameter) =
-            Parameter::named(name.trim()).filter(|it| it.parse(plain).is_none())
-        {
-            bail!("invalid value `{value}` for {name}; use one of {}", parameter.values.join(", "));
-        }
-    }
-    let defaults = Parameter::ALL.map(|it| (it.name.to_owned(), it.default.to_owned()));
-    config.settings.splice(..0, defaults);
-    Ok(config)
-}
 
 /// Accepts clients from the instance's backends as long as this process lives.
 #[expect(unsafe_code, reason = "takes over a new descriptor")]

@@ -105,6 +105,12 @@ pub fn check(name: &str, value: &str) -> Result<(), Refused> {
         "wal_level" if plain == "minimal" => {
             Some("minimal logs too little to build pages from; use replica or logical")
         }
+        "sixfold.consistency" if forward::sql::CONSISTENCY.parse(plain.as_bytes()).is_none() => {
+            Some("use one of eventual, session, global")
+        }
+        "sixfold.route" if forward::sql::ROUTE.parse(plain.as_bytes()).is_none() => {
+            Some("use one of auto, writer, replica")
+        }
         "hot_standby" => Some("it follows from the instance's role; remove the setting"),
         "wal_init_zero" if on => Some("Sixfold turns it off; remove the setting"),
         "data_directory" | "config_file" | "hba_file" | "ident_file" | "external_pid_file" => {

@@ -324,6 +324,7 @@ impl Session {
         self.active == Side::Replica
             && !self.expected.is_empty()
             && !self.is_open
+            && self.input.is_empty()
             && !self.is_copying
             && self.internal.is_none()
     }

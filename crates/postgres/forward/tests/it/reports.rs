@@ -129,10 +129,13 @@ fn a_writer_without_reports(fixture: &Fixture) -> Result<()> {
 fn a_crowded_writer(fixture: &Fixture) -> Result<()> {
     let mut primary = fixture.primary()?;
     let limit: usize = value(&mut primary, "show max_connections")?.parse()?;
+    let count = "select count(*) from pg_stat_activity where application_name = 'reader'";
+    let uncrowded = connect(fixture.port, "application_name=reader")?;
+    ensure!(value(&mut primary, count)? == "1");
+    drop(uncrowded);
     let _crowd = (0..limit / 2).map(|_| fixture.primary()).collect::<Result<Vec<_>>>()?;
     let mut session = connect(fixture.port, "application_name=reader")?;
     script(&mut session, &[(WHERE, "t")])?;
-    let count = "select count(*) from pg_stat_activity where application_name = 'reader'";
     wait_until("the connection is given back", || Ok(value(&mut primary, count)? == "0"))?;
     ensure!(value(&mut session, "select bump()")? == "1");
     Ok(())

@@ -176,11 +176,13 @@ impl Function {
     }
 }
 
+/// The function's schema, if it exists.
+///
 /// # Safety
 /// Inside a transaction.
-pub(super) unsafe fn exists(server: &Server, oid: u32) -> bool {
+pub(super) unsafe fn schema_of(server: &Server, oid: u32) -> Option<u32> {
     // SAFETY: the caller's promise.
-    unsafe { Function::read(server, oid) }.is_some()
+    unsafe { Function::read(server, oid) }.map(|function| function.namespace_and_owner[0])
 }
 
 pub(super) unsafe extern "C" fn on_access(

@@ -31,6 +31,8 @@ static WAS_READ_ONLY_BY_DEFAULT: Flag = Flag::new();
 static IS_REFUSING: Flag = Flag::new();
 /// There was a refusal, and no error has been sent since.
 static IS_REFUSED: Flag = Flag::new();
+/// This transaction was chained to one that was read-only by choice.
+static IS_CHAINED: Flag = Flag::new();
 /// The client's own `SHOW` is running.
 pub(super) static IS_CLIENT_SHOWING: Flag = Flag::new();
 
@@ -53,6 +55,7 @@ pub(super) fn arm(server: &Server, is_idle: bool) {
             *server.error_context_stack = &raw const WATCHER;
         }
         if is_idle {
+            IS_CHAINED.set(false);
             WAS_READ_ONLY_BY_DEFAULT.set(*server.DefaultXactReadOnly);
         }
     }
@@ -95,8 +98,14 @@ fn is_read_only_by_choice(server: &Server) -> bool {
     // SAFETY: null or a built-in setting, which is never freed; and a variable of the server.
     unsafe {
         READ_ONLY_SETTING.load(Relaxed).as_ref().is_some_and(|setting| !setting.stack.is_null())
+            || IS_CHAINED.get()
             || WAS_READ_ONLY_BY_DEFAULT.get() && *server.DefaultXactReadOnly
     }
+}
+
+/// Called before `COMMIT` or `ROLLBACK`. `AND CHAIN` passes the access mode on without setting it.
+pub(super) fn on_transaction_end(server: &Server, is_chained: bool) {
+    IS_CHAINED.set(is_chained && is_read_only_by_choice(server));
 }
 
 unsafe extern "C" fn on_error(_: *mut c_void) {

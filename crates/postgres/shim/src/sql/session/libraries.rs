@@ -18,9 +18,17 @@ pub(super) const SETTING: &CStr = c"sixfold.libraries";
 const FUNCTIONS_MAX: usize = 64;
 /// An object ID and a comma.
 const ENTRY_BYTES_MAX: usize = 11;
-/// `ProcedureRelationId` and `ACL_EXECUTE`.
-const FUNCTION_CATALOG: u32 = 1255;
-const EXECUTE: u32 = 1 << 7;
+
+/// A kind of object and a right on it.
+struct Right {
+    catalog: u32,
+    mode: u32,
+    /// What checks it in PostgreSQL 15.
+    check: &'static CStr,
+}
+
+const EXECUTE: Right = Right { catalog: 1255, mode: 1 << 7, check: c"pg_proc_aclcheck" };
+const USE_SCHEMA: Right = Right { catalog: 2615, mode: 1 << 8, check: c"pg_namespace_aclcheck" };
 
 /// Zero where unused.
 static FUNCTIONS: [AtomicU32; FUNCTIONS_MAX] = [const { AtomicU32::new(0) }; FUNCTIONS_MAX];
@@ -51,12 +59,10 @@ fn settle(server: &Server) {
     }
 }
 
-/// Returns whether it is new.
-fn add(function: u32) -> bool {
+fn add(function: u32) {
     let place = FUNCTIONS.iter().find(|place| [0, function].contains(&place.load(Relaxed)));
     let is_new = place.is_some_and(|place| place.swap(function, Relaxed) != function);
     HAS_GROWN.set(HAS_GROWN.get() || is_new);
-    is_new
 }
 
 /// Whether the list has changed since the last call.
@@ -93,7 +99,10 @@ pub(super) unsafe extern "C" fn on_set(
         }
         let listed = CStr::from_ptr(*value).to_str().unwrap_or_default().split(',');
         for function in listed.filter_map(|oid| oid.parse().ok()).filter(|oid| *oid != 0) {
-            if add(function) && functions::exists(server, function) && may_execute(server, function)
+            add(function);
+            if let Some(schema) = functions::schema_of(server, function)
+                && has_right(server, &USE_SCHEMA, schema)
+                && has_right(server, &EXECUTE, function)
             {
                 (server.fmgr_info)(function, [0usize; 16].as_mut_ptr().cast());
             }
@@ -103,17 +112,17 @@ pub(super) unsafe extern "C" fn on_set(
 }
 
 /// # Safety
-/// Inside a transaction, for a function that exists.
-unsafe fn may_execute(server: &Server, function: u32) -> bool {
-    type AnyObject = unsafe extern "C" fn(u32, u32, u32, u64) -> c_int;
-    type Function = unsafe extern "C" fn(u32, u32, u32) -> c_int;
-    // SAFETY: the caller's promise. PostgreSQL 15 has the second function, and later versions the first.
+/// Inside a transaction, for an object that exists.
+unsafe fn has_right(server: &Server, right: &Right, object: u32) -> bool {
+    type AnyKind = unsafe extern "C" fn(u32, u32, u32, u64) -> c_int;
+    type OneKind = unsafe extern "C" fn(u32, u32, u32) -> c_int;
+    // SAFETY: the caller's promise. PostgreSQL 15 has a function for each kind, and later versions one for all.
     unsafe {
         let user = (server.GetUserId)();
-        let verdict = match symbols::function::<AnyObject>(c"object_aclcheck") {
-            Some(check) => Some(check(FUNCTION_CATALOG, function, user, EXECUTE.into())),
-            None => symbols::function::<Function>(c"pg_proc_aclcheck")
-                .map(|check| check(function, user, EXECUTE)),
+        let verdict = match symbols::function::<AnyKind>(c"object_aclcheck") {
+            Some(check) => Some(check(right.catalog, object, user, right.mode.into())),
+            None => symbols::function::<OneKind>(right.check)
+                .map(|check| check(object, user, right.mode)),
         };
         verdict == Some(0)
     }

@@ -18,6 +18,9 @@ const NAME_AT: usize = 8;
 const CURSOR_OPTIONS_AT: usize = 16;
 const RELATION_AT: usize = 8;
 const FILE_NAME_AT: usize = 40;
+/// Offsets of `savepoint_name` and `chain` in `TransactionStmt`.
+const SAVEPOINT_AT: usize = 16;
+const CHAIN_AT: usize = 32;
 /// `CURSOR_OPT_HOLD`.
 const WITH_HOLD: c_int = 0x20;
 /// `AccessShareLock`, which `COPY TO` takes too.
@@ -102,6 +105,9 @@ pub(super) unsafe extern "C" fn on_utility(
         let node = statement.byte_add(version::abi().utility_at).cast::<*mut c_void>().read();
         let tag = CStr::from_ptr((server.GetCommandTagName)((server.CreateCommandTag)(node)));
         state::admit(server, need(server, tag.to_bytes(), node, context == TOP_LEVEL), tag);
+        if [c"COMMIT", c"ROLLBACK"].contains(&tag) && text_at(node, SAVEPOINT_AT).is_none() {
+            guard::on_transaction_end(server, node.byte_add(CHAIN_AT).cast::<bool>().read());
+        }
         guard::IS_CLIENT_SHOWING.set(tag == c"SHOW" && context == TOP_LEVEL);
         next(statement, text, is_read_only, context, parameters, environment, receiver, completion);
         guard::IS_CLIENT_SHOWING.set(false);
