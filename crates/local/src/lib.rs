@@ -1,1 +1,27 @@
-//! A whole cluster on one machine.
+//! A whole cluster on one machine, each service in its own process. `README.md` has the rules.
+//!
+//! Reading order: `directory` (files and saved options), `members` (the processes), `supervisor` (their parent), `up`
+//! (from a directory to a ready cluster), `operations` (the other commands), `development` (the agent's view).
+
+mod development;
+mod directory;
+mod members;
+mod operations;
+mod supervisor;
+mod up;
+
+pub use development::around_agent;
+pub use directory::layout::Layout;
+pub use directory::names::WRITER;
+pub use directory::regions::controls;
+pub use directory::saved::Saved;
+pub use members::credentials::join;
+pub use operations::environment::environment;
+pub use operations::faults::{Fault, kill, wipe};
+pub use operations::inspect::{describe, examine};
+pub use operations::recover::with_nodes;
+pub use operations::replicas::{add_replica, remove_replica};
+pub use operations::serve::{Serving, check_servable, serve, stop_serving};
+pub use operations::start::start;
+pub use up::options::UpOptions;
+pub use up::run::up;

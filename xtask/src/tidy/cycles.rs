@@ -8,6 +8,8 @@ use std::collections::{BTreeMap, BTreeSet};
 /// Crates that must have no cycles.
 const ACYCLIC: &[&str] = &[
     "cluster/control",
+    "cluster/installation",
+    "local",
     "storage/node",
     "instance/daemon",
     "mysql/mysql",

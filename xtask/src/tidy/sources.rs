@@ -42,10 +42,10 @@ const WALL_CLOCK: &[(&str, &str)] = &[
     ),
     ("crates/common/tls/src/certificate.rs", "the validity of certificates, and the audit log"),
     (
-        "crates/sixfold/src/commands/host/service/certificates/renewal.rs",
+        "crates/cluster/installation/src/host_service/renewal.rs",
         "certificates are checked again at once when it jumps",
     ),
-    ("crates/sixfold/src/commands/dns/authority.rs", "the validity of certificates"),
+    ("crates/cluster/installation/src/host/server_ca.rs", "the validity of certificates"),
     ("crates/postgres/compute/src/replica/feed/sender.rs", "the times in pg_stat_wal_receiver"),
     ("crates/mysql/mysql/src/ship.rs", "the times that users restore to"),
     ("crates/storage/backup/src/time.rs", "the times that users restore to"),

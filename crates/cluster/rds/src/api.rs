@@ -18,6 +18,9 @@ use crate::model::timelines::Timelines;
 use crate::reconcile::{self, Wakeup};
 use crate::{Backend, Error, Params, Result};
 
+/// The region of a server that is given none.
+pub const REGION_DEFAULT: &str = "us-east-1";
+
 /// An action whose record was changed by another request starts again, so many times.
 const CONFLICTS_MAX: usize = 8;
 /// Requests that are served at a time.

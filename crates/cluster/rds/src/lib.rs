@@ -15,7 +15,7 @@ mod reconcile;
 mod standard;
 mod time;
 
-pub use api::{Api, Caller, Config};
+pub use api::{Api, Caller, Config, REGION_DEFAULT};
 pub use backend::{Backend, Point};
 pub use http::{REQUEST_BYTES_MAX, serve_request};
 pub use protocol::error::{Error, Result};

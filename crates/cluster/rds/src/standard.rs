@@ -13,9 +13,6 @@ use types::VolumeId;
 
 use crate::{Backend, Point, Time};
 
-const OFF: &str =
-    "backup is off, so nothing can be restored; turn it on with `sixfold backup enable LOCATION`";
-
 /// Progress goes to the log. Nothing is cancelled: what a server leaves unfinished, the next one takes up (rule A3).
 pub(crate) struct Log;
 
@@ -40,7 +37,7 @@ impl StandardBackend {
     }
 
     fn location(&self) -> anyhow::Result<Location> {
-        let config = self.control.backup()?.config.context(OFF)?;
+        let config = self.control.backup()?.config.context(admin::backups::OFF)?;
         config.url.parse().map_err(anyhow::Error::msg)
     }
 

@@ -6,10 +6,11 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context as _, bail};
 use clap::Args;
 use input::address;
+use installation::host::{config_file, identity};
+use local::Layout;
 
-use super::{DirArg, DirIsGiven, config_file, security};
+use super::{DirArg, DirIsGiven};
 use crate::commands::control::args::LISTEN_DEFAULT;
-use crate::commands::dev::layout::Layout;
 
 /// The files that lead to an installed host's control plane: the one from `init` or `join`, then hand-written ones.
 const INSTALLED: [&str; 4] = [
@@ -59,7 +60,7 @@ impl ClusterArgs {
     /// here on the command uses its identity.
     pub fn deployment(&self) -> anyhow::Result<Option<String>> {
         let config = self.config_file();
-        security::act_as_given(self.tls.as_deref(), config.as_deref())?;
+        identity::act_as_given(self.tls.as_deref(), config.as_deref())?;
         match (&self.control, &config) {
             (Some(address), _) => Ok(Some(address.clone())),
             (None, Some(file)) => control_of(file).map(Some),

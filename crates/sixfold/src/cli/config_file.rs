@@ -1,27 +1,20 @@
 //! A service's options from a file: `sixfold node --config FILE`. A key is an option's name without its leading
 //! dashes, so files and command lines share one list of options and one validation. The command line wins.
 
-use std::collections::BTreeMap;
 use std::ffi::{OsStr, OsString};
-use std::fs::File;
-use std::io::Read as _;
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
 
 use clap::error::ErrorKind;
 use clap::{ArgAction, Command, CommandFactory as _, FromArgMatches as _, Parser as _};
 use input::abbreviate;
+use installation::host::config_file::{MESSAGE_BYTES_MAX, plain, read};
 use toml::Value;
 
 use crate::cli::Cli;
 
 /// Commands that take their options from a file. For the others, `--config` selects a cluster.
 const ROLES: &[&str] = &["node", "compute", "control", "router", "dns", "agent", "api"];
-/// Largest configuration file.
-const FILE_BYTES_MAX: u64 = 1 << 20;
-/// Longest error message about one; it may quote the file.
-const MESSAGE_BYTES_MAX: usize = 1000;
-
 /// Reads the command line, and the file that it names.
 ///
 /// # Errors
@@ -60,35 +53,6 @@ fn gist(error: &clap::Error) -> String {
     let text = error.to_string();
     let first = text.split("\n\n").next().unwrap_or_default();
     abbreviate(first.trim_start_matches("error: "), MESSAGE_BYTES_MAX).into_owned()
-}
-
-/// Reads a configuration file. Its keys are spelled as options are: `lag_limit` becomes `lag-limit`.
-pub(crate) fn read(file: &Path) -> Result<BTreeMap<String, Value>, String> {
-    let name = file.display();
-    let table: toml::Table = read_text(file)?.parse().map_err(|why: toml::de::Error| {
-        let why = why.to_string();
-        let why = abbreviate(why.trim_end(), MESSAGE_BYTES_MAX);
-        format!("{name} is not TOML; write `key = \"value\"`, with quotes around sizes and durations too: {why}")
-    })?;
-    let mut keys = BTreeMap::new();
-    for (key, value) in table {
-        let key = key.trim_start_matches('-').to_ascii_lowercase().replace('_', "-");
-        if keys.insert(key.clone(), value).is_some() {
-            return Err(format!("{name}: `{}` is set twice; remove one", abbreviate(&key, 80)));
-        }
-    }
-    Ok(keys)
-}
-
-pub(super) fn read_text(file: &Path) -> Result<String, String> {
-    let (name, mut bytes) = (file.display(), Vec::new());
-    File::open(file)
-        .and_then(|file| file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes))
-        .map_err(|why| format!("cannot read {name}: {why}"))?;
-    if bytes.len() as u64 > FILE_BYTES_MAX {
-        return Err(format!("{name} is over 1MB, too large for a configuration file"));
-    }
-    input::file::decode(&bytes).map_err(|why| format!("{name}: {why}"))
 }
 
 /// The file's keys as options of a command line.
@@ -136,18 +100,6 @@ fn pairs(prefix: &str, table: &toml::Table) -> Option<Vec<String>> {
         _ => Some(vec![format!("{prefix}{name}={}", plain(value)?)]),
     };
     Some(table.iter().map(entry).collect::<Option<Vec<_>>>()?.concat())
-}
-
-/// A value as it is written on a command line; a list has commas there.
-pub(crate) fn plain(value: &Value) -> Option<String> {
-    match value {
-        Value::String(text) => Some(text.clone()),
-        Value::Integer(number) => Some(number.to_string()),
-        Value::Float(number) => Some(number.to_string()),
-        Value::Boolean(yes) => Some(yes.to_string()),
-        Value::Array(list) => Some(list.iter().map(plain).collect::<Option<Vec<_>>>()?.join(",")),
-        Value::Table(_) | Value::Datetime(_) => None,
-    }
 }
 
 #[cfg(test)]

@@ -1,13 +1,13 @@
 //! Options that say where the master keys are.
 
-use std::collections::BTreeSet;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use clap::Args;
 use encryption::KeySource;
+use installation::host::configured_key_source;
+use local::Layout;
 
-use super::{ClusterArgs, config_file};
-use crate::commands::dev::layout::Layout;
+use super::ClusterArgs;
 
 /// The master keys of encryption at rest.
 #[derive(Debug, Args)]
@@ -47,7 +47,7 @@ impl ClusterArgs {
     /// nodes, or of the development cluster. They are read only when something is encrypted.
     pub fn install_master_keys(&self) -> anyhow::Result<()> {
         let source = match (&self.config_file(), &self.control) {
-            (Some(file), _) => source_in(file)?.or_else(|| source_beside(file)),
+            (Some(file), _) => configured_key_source(file)?,
             (None, Some(_)) => None,
             (None, None) => {
                 let layout = Layout::new(&self.dir.dir)?;
@@ -63,24 +63,4 @@ impl ClusterArgs {
         }
         Ok(())
     }
-}
-
-/// The source of the first storage node that is configured beside this file.
-fn source_beside(file: &Path) -> Option<KeySource> {
-    let file = std::path::absolute(file).ok()?;
-    let is_node = |path: &PathBuf| {
-        let name = path.file_name().unwrap_or_default().to_string_lossy();
-        name.starts_with("node-") && name.ends_with(".toml")
-    };
-    let entries = std::fs::read_dir(file.parent()?).ok()?.flatten();
-    let nodes: BTreeSet<_> = entries.map(|entry| entry.path()).filter(is_node).collect();
-    nodes.iter().find_map(|node| source_in(node).ok().flatten())
-}
-
-/// The source that a service's configuration file names.
-pub(crate) fn source_in(file: &Path) -> anyhow::Result<Option<KeySource>> {
-    let keys = config_file::read(file).map_err(anyhow::Error::msg)?;
-    let value = |key: &str| keys.get(key).and_then(config_file::plain);
-    let file = value("master-key-file").map(|path| KeySource::File(path.into()));
-    Ok(file.or_else(|| value("master-key-command").map(KeySource::Command)))
 }

@@ -3,7 +3,7 @@
 
 pub(crate) mod backup;
 mod cluster;
-pub(crate) mod config_file;
+mod config_file;
 pub(crate) mod engine;
 mod help;
 pub(crate) mod master_key;

@@ -16,7 +16,7 @@ pub(super) fn begin(role: &str, name: &str, file: &FileArg) -> anyhow::Result<()
     telemetry::stop_on_panic();
     if let Some(file) = &file.config {
         tracing::info!(file = %file.display(), "loaded configuration file");
-        crate::cli::backup::use_settings_beside(file);
+        installation::host::use_settings_beside(file);
     }
     Ok(())
 }

@@ -1,6 +1,5 @@
 //! What commands print: results on standard output, progress and warnings on standard error.
 
-pub(crate) mod progress;
 mod table;
 
 use std::io::Write as _;

@@ -9,8 +9,6 @@ use crate::cli::master_key::MasterKeyArgs;
 use crate::cli::security::ServiceTls;
 use crate::cli::{FileArg, Supervised};
 
-pub(crate) const REGION_DEFAULT: &str = "us-east-1";
-
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
   sixfold api --config /etc/sixfold/api.toml
@@ -30,7 +28,7 @@ pub(crate) struct ApiArgs {
     #[arg(long, value_name = "DIR")]
     pub https: Option<PathBuf>,
     /// The region that requests are signed for, and that ARNs name.
-    #[arg(long, default_value = REGION_DEFAULT, value_parser = region)]
+    #[arg(long, default_value = rds::REGION_DEFAULT, value_parser = region)]
     pub region: String,
     /// Another region and its control plane, for global clusters; may be repeated.
     #[arg(long, value_name = "REGION=ADDRESS", value_parser = peer)]

@@ -1,18 +1,17 @@
-//! `sixfold cert`: a CA and identities in a directory. [`installed`] and [`rotate`] are for the hosts of an installation.
+//! `sixfold cert`: a CA and identities in a directory.
 
 pub(crate) mod args;
-mod installed;
-mod rotate;
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, ensure};
 use args::{CertArgs, CertCommand, IssueOptions, ModeName, OwnCa, RotateArgs, Step};
+use installation::certificates as installed;
+use installation::maintenance::{RotationOptions, rotate_cas};
+use local::Layout;
 use serde_json::json;
 use tls::{Authority, Identity, Issued, Mode, Request};
 
-use super::dev::credentials;
-use super::dev::layout::Layout;
 use crate::output::{print_result, row, say, table};
 use system::privileges::User;
 
@@ -20,9 +19,9 @@ const COPY: &str = "copy the identities' directories to their hosts";
 
 /// Runs a subcommand, and lists the identities that it concerned.
 pub(crate) fn run(args: &CertArgs) -> anyhow::Result<()> {
-    let layout = Layout::new(&installed::directory(args)?)?;
+    let layout = Layout::new(&directory(args)?)?;
     let is_development = layout.saved_file().exists();
-    let dir = if is_development { credentials::directory(&layout) } else { layout.dir };
+    let dir = if is_development { layout.tls() } else { layout.dir };
     let authority = match &args.command {
         CertCommand::Init { own, issue, .. } => {
             issue.owner.as_deref().map(User::find).transpose()?;
@@ -82,6 +81,13 @@ pub(crate) fn run(args: &CertArgs) -> anyhow::Result<()> {
     Ok(())
 }
 
+/// `--dir`, or this host's own directory if the default one does not exist.
+fn directory(args: &CertArgs) -> anyhow::Result<PathBuf> {
+    let is_new = matches!(args.command, CertCommand::Init { .. });
+    let is_chosen = is_new || args.dir_is_given.0 || args.dir.exists();
+    Ok(installed::host_directory()?.filter(|_| !is_chosen).unwrap_or_else(|| args.dir.clone()))
+}
+
 fn rotate_ca(authority: &Authority, dir: &Path, args: &RotateArgs) -> anyhow::Result<()> {
     let (host, own) = (installed::host_of(dir), args.own.files());
     let Some(step) = args.step else {
@@ -92,11 +98,15 @@ fn rotate_ca(authority: &Authority, dir: &Path, args: &RotateArgs) -> anyhow::Re
                 dir.display()
             )
         })?;
-        return rotate::run(&paths, args);
+        let mut options = RotationOptions::default();
+        options.ca = own;
+        options.etcd_ca = args.etcd_ca_cert.as_deref().zip(args.etcd_ca_key.as_deref());
+        options.trusted_elsewhere = args.trusted_elsewhere;
+        return rotate_cas(&paths, &options, args.validity.valid_for);
     };
     ensure!(matches!(step, Step::Prepare) || own.is_none(), "--ca-cert belongs to `prepare`");
     if let Some(paths) = &host {
-        installed::check_step(paths, dir, step, own.is_some())?;
+        installed::check_step(paths, dir, matches!(step, Step::Prepare) && own.is_none())?;
     }
     match step {
         Step::Prepare => authority.prepare_rotation(own)?,
@@ -104,12 +114,6 @@ fn rotate_ca(authority: &Authority, dir: &Path, args: &RotateArgs) -> anyhow::Re
         Step::Finish => authority.finish_rotation()?,
     }
     Ok(())
-}
-
-impl RotateArgs {
-    fn etcd_files(&self) -> Option<(&Path, &Path)> {
-        self.etcd_ca_cert.as_deref().zip(self.etcd_ca_key.as_deref())
-    }
 }
 
 impl OwnCa {

@@ -70,7 +70,7 @@ pub(super) fn cluster(
         rows.push(row([&it.name, role(it), it.state.as_str(), host, &record.zone, &address, note]));
     }
     table(&mut out, &rows);
-    out.extend(crate::commands::dns::port_warnings(cluster).map(|warning| format!("\n{warning}")));
+    out.extend(installation::host::port_warnings(cluster).map(|warning| format!("\n{warning}")));
     out.push_str(&reasons.lines(status, "\n"));
     print_result(&out)
 }

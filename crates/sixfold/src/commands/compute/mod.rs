@@ -6,9 +6,10 @@ mod directory;
 use std::time::Duration;
 
 use anyhow::Context as _;
+use installation::host::identity::instance_identity;
+use local::join;
 use registry::InstanceRole;
 
-use super::dev::credentials::{instance_identity, join};
 use super::service::{begin, follow};
 use args::{ComputeArgs, RoleName};
 

@@ -6,8 +6,9 @@ mod repair_writer;
 
 use std::sync::Arc;
 
+use installation::host::RETENTION_DEFAULT;
+
 use super::service::{STORAGE_GRACE, begin, follow};
-use crate::cli::backup::RETENTION_DEFAULT;
 use args::{ControlArgs, ControlCommand};
 use repair_writer::RepairWriter;
 use system::{private, signals};

@@ -6,11 +6,11 @@ use anyhow::{Context as _, ensure};
 use control::EtcdConfig;
 use control::recover::{Options, RecoveredRegion, RecoveredVolume, Report};
 use input::size;
+use installation::host::{config_file, identity};
+use local::Layout;
+use local::with_nodes;
 
 use super::args::{RecoverArgs, etcd_members};
-use crate::cli::{config_file, security};
-use crate::commands::dev::layout::Layout;
-use crate::commands::dev::recover::with_nodes;
 use crate::output::{print_result, row, say, table};
 use system::private;
 
@@ -33,7 +33,7 @@ pub(super) fn run(mut args: RecoverArgs) -> anyhow::Result<()> {
         access.etcd_password_file =
             access.etcd_password_file.take().or_else(|| path("etcd-password-file"));
     }
-    security::act_as_given(args.tls.as_deref(), None)?;
+    identity::act_as_given(args.tls.as_deref(), None)?;
     args.etcd_access.install()?;
     ensure!(args.etcd.is_some() || args.etcd_prefix.is_none(), "--etcd-prefix requires --etcd");
     let prefix = args.etcd_prefix.unwrap_or_else(|| "/sixfold".to_owned());
@@ -48,8 +48,8 @@ pub(super) fn run(mut args: RecoverArgs) -> anyhow::Result<()> {
     let report = match development_cluster(&options)? {
         Some(layout) => with_nodes(&layout, options.dry_run, |saved| {
             options.dir = Some(layout.control());
-            options.nodes.extend(saved.nodes().map(|name| saved.address(name).to_owned()));
-            options.group_bytes = options.group_bytes.or(saved.group_size);
+            options.nodes.extend(saved.node_addresses());
+            options.group_bytes = options.group_bytes.or(saved.group_size());
             control::recover::run(&options, &say)
         })?,
         None => {

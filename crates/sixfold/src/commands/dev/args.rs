@@ -9,6 +9,7 @@ use input::duration;
 use crate::cli::backup::{Destination, destination, retention};
 use crate::cli::{DirArg, name_value};
 use crate::commands::compute::args::Tuning;
+use crate::commands::global::args::region;
 use crate::commands::restore::args::TargetArgs;
 use admin::engines::EngineRef;
 
@@ -17,7 +18,7 @@ pub(crate) enum DevCommand {
     /// Start six storage nodes, the control plane, a writer and a router, or resume an existing cluster.
     Up(Box<UpArgs>),
     /// Print the shell commands that set the RDS API's address, region and access key for AWS's clients.
-    Env(super::api::EnvArgs),
+    Env(EnvArgs),
     /// Start an instance on another volume, such as a restored one, and wait until it is ready.
     Serve(ServeArgs),
     /// Kill or signal a process; for an instance, both its daemon and PostgreSQL.
@@ -62,7 +63,7 @@ pub(crate) struct UpArgs {
     #[command(flatten)]
     pub nodes: DevNodes,
     #[command(flatten)]
-    pub regions: super::regions::RegionArgs,
+    pub regions: RegionArgs,
     /// Encrypt data at rest with the master key in this file; it stays on for this directory [default: with
     /// --secure, a new key in DIR/master.key].
     #[arg(long, value_name = "FILE")]
@@ -73,6 +74,36 @@ pub(crate) struct UpArgs {
     pub backup: DevBackup,
     #[command(flatten)]
     pub security: DevSecurity,
+}
+
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:
+  eval \"$(sixfold dev env)\"
+  aws rds describe-db-clusters --endpoint-url \"${AWS_ENDPOINT_URL:?}\"
+
+Always name the endpoint: some AWS clients ignore AWS_ENDPOINT_URL and would send the request to Amazon. Those that
+read it use it for every service, S3 included.")]
+pub(crate) struct EnvArgs {
+    #[command(flatten)]
+    pub dir: DirArg,
+    /// Print JSON.
+    #[arg(long)]
+    pub json: bool,
+}
+
+/// The regions of a development cluster.
+#[derive(Debug, Args)]
+pub(crate) struct RegionArgs {
+    /// Run a global database with these regions, such as east,west. The first begins as the primary. Region k, from
+    /// 0, has its endpoints at PORT+100k and PORT+100k+1; every writer endpoint leads to the primary.
+    #[arg(long, value_name = "NAMES", value_delimiter = ',', value_parser = region)]
+    pub regions: Vec<String>,
+    /// Simulated round-trip time between regions; a bare number is milliseconds [default: 0].
+    #[arg(long, value_name = "DURATION", value_parser = duration::milliseconds)]
+    pub region_latency: Option<Duration>,
+    /// Stop when this `dev up`, which runs the first region, exits.
+    #[arg(long, hide = true, value_name = "PID")]
+    pub first_region: Option<u32>,
 }
 
 /// How well a development cluster is protected.

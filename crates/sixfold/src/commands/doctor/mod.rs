@@ -1,27 +1,20 @@
 //! `sixfold doctor`: what is wrong with an installation, and what to do about it. JSON field names are a contract.
-//!
-//! Reading order: [`facts`] (what is known), [`collect`] (asking for it), [`finding`], [`checks`] (the pure judgement).
 
 pub(crate) mod args;
-mod checks;
-mod collect;
-mod facts;
-mod finding;
 
 use std::process::ExitCode;
 
 use args::DoctorArgs;
-use finding::{Finding, Level};
+use installation::doctor::{Finding, Level, examine_deployment};
 use serde_json::json;
 
+use crate::cli::ClusterArgs;
 use crate::output::{print_result, say};
 
 /// Prints the findings; the exit status is that of the worst.
 pub(crate) fn run(args: &DoctorArgs) -> ExitCode {
-    let findings = match collect::facts(&args.list.cluster) {
-        Ok(facts) => checks::all(&facts),
-        Err(error) => vec![Finding::unusable(&error)],
-    };
+    let findings =
+        examine(&args.list.cluster).unwrap_or_else(|error| vec![Finding::unusable(&error)]);
     let count = |level| findings.iter().filter(|finding| finding.level == level).count();
     let (failures, warnings) = (count(Level::Failure), count(Level::Warning));
     let (status, code) = match (failures, warnings) {
@@ -45,8 +38,16 @@ pub(crate) fn run(args: &DoctorArgs) -> ExitCode {
     }
 }
 
+/// Fails only if no cluster is selected, or this user's identity cannot be loaded.
+fn examine(cluster: &ClusterArgs) -> anyhow::Result<Vec<Finding>> {
+    if let Some(control) = cluster.deployment()? {
+        return Ok(examine_deployment(&control, cluster.join_file().as_deref()));
+    }
+    local::examine(&local::Layout::new(&cluster.dir.dir)?)
+}
+
 fn lines(findings: &[Finding]) -> String {
-    let line = |Finding { check, level, message, remedy }: &Finding| {
+    let line = |Finding { check, level, message, remedy, .. }: &Finding| {
         let remedy = remedy.as_ref().map(|remedy| format!("{:23}fix: {remedy}\n", ""));
         format!("{:9}{check:14}{message}\n{}", level.as_str(), remedy.unwrap_or_default())
     };

@@ -6,11 +6,10 @@ pub(crate) mod report;
 use admin::Terminal;
 use admin::global::{self, Promoted};
 use anyhow::ensure;
+use local::Layout;
 use registry::{Client, CreateGlobal, GlobalChange, GlobalDatabase, GlobalView};
 use serde_json::json;
 
-use super::dev::layout::Layout;
-use super::dev::regions;
 use crate::output::{print_either, say};
 use args::{AddArgs, CreateArgs, FailoverArgs, GlobalArgs, GlobalCommand};
 
@@ -56,7 +55,7 @@ fn find(args: &GlobalArgs) -> anyhow::Result<GlobalDatabase> {
         Some(address) => vec![Client::new(&address)],
         None => {
             let layout = Layout::new(&args.cluster.dir.dir)?;
-            let all = regions::controls(&layout, &layout.require()?);
+            let all = local::controls(&layout, &layout.require()?);
             all.iter().map(|(_, control)| Client::new(control)).collect()
         }
     };

@@ -7,9 +7,9 @@ use admin::migration::{Context, Destination, Imported, Outcome, Source, Step, im
 use admin::volumes::wait_for_writer;
 use anyhow::Context as _;
 use input::size;
+use local::Layout;
 use serde_json::json;
 
-use super::dev::layout::{Layout, MAIN_VOLUME};
 use crate::output::print_either;
 use args::ImportArgs;
 
@@ -52,20 +52,12 @@ fn serve(args: &ImportArgs, context: &Context, imported: &Imported) -> anyhow::R
         cluster.deployment()?.is_none().then(|| Layout::new(&cluster.dir.dir)).transpose()?;
     let start = || -> anyhow::Result<Option<u16>> {
         match (&layout, args.port) {
-            (Some(layout), Some(port)) => {
-                super::dev::serve::start(layout, name, port).map(|_| Some(port))
-            }
+            (Some(layout), Some(port)) => local::serve(layout, name, port).map(|_| Some(port)),
             _ if previous.is_none() => Ok(None),
             (None, _) => wait_for_writer(&context.control, volume, &Terminal).map(|()| None),
             (Some(layout), None) => {
                 wait_for_writer(&context.control, volume, &Terminal)?;
-                let saved = layout.require()?;
-                let served = saved
-                    .served
-                    .values()
-                    .find(|served| served.volume == *name)
-                    .map(|served| served.port);
-                Ok(served.or((name == MAIN_VOLUME).then_some(saved.port)))
+                Ok(layout.require()?.port_of(name))
             }
         }
     };

@@ -2,10 +2,13 @@
 
 use std::net::IpAddr;
 
+use backup::Location;
 use clap::Args;
 use registry::{AddressBlock, Domain};
 use types::Az;
 
+use crate::cli::backup::BackupArgs;
+use crate::cli::master_key::MasterKeyArgs;
 use crate::commands::services::args::RootArg;
 
 #[derive(Debug, Args)]
@@ -28,9 +31,25 @@ pub(crate) struct InitArgs {
     #[arg(long)]
     pub domain: Option<Domain>,
     #[command(flatten)]
-    pub secrets: super::secrets::SecretArgs,
+    pub secrets: SecretArgs,
     #[command(flatten)]
     pub setup: SetupArgs,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct SecretArgs {
+    /// Back up every volume to s3://BUCKET/PREFIX, or to file:///PATH on a file system that all hosts share [default:
+    /// off until `sixfold backup enable`].
+    #[arg(long, value_name = "URL")]
+    pub backup: Option<Location>,
+    #[command(flatten)]
+    pub backup_settings: BackupArgs,
+    /// Encrypt storage and backups with a new master key; --master-key-file or --master-key-command use yours instead
+    /// [default: off until `sixfold key enable`].
+    #[arg(long)]
+    pub encrypt: bool,
+    #[command(flatten)]
+    pub master_key: MasterKeyArgs,
 }
 
 /// How to set up this host.

@@ -4,7 +4,7 @@ use backup::bucket::{Store, stored_keys};
 use registry::Client;
 use serde_json::json;
 
-use super::{buckets, ids};
+use super::{ids, scope};
 use crate::cli::backup::SourceArgs;
 use crate::output::{print_result, row, table};
 
@@ -15,7 +15,7 @@ pub(super) fn run(args: &SourceArgs) -> anyhow::Result<()> {
     let stored = |buckets: Vec<Store>| {
         buckets.iter().map(|bucket| stored_keys(bucket)).collect::<anyhow::Result<Vec<_>>>()
     };
-    let (backups, backup_error) = match buckets(args, &control).and_then(stored) {
+    let (backups, backup_error) = match scope(args)?.buckets().and_then(stored) {
         Ok(keys) => (keys.concat(), None),
         Err(error) => (Vec::new(), Some(format!("{error:#}"))),
     };

@@ -7,10 +7,10 @@ use std::path::Path;
 
 use backup::restore::download::Downloader;
 use input::address;
+use local::join;
 use replication::agent::{Config, HOLD_BYTES_DEFAULT};
 use types::NodeId;
 
-use super::dev::credentials::join;
 use super::service::{STORAGE_GRACE, begin, follow};
 use admin::engines::BACKUP_HOOKS;
 use args::NodeArgs;

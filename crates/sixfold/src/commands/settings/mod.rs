@@ -2,7 +2,8 @@
 
 pub(crate) mod args;
 
-use super::dev::layout::{Layout, WRITER};
+use local::{Layout, WRITER};
+
 use crate::output::print_result;
 use args::SettingsCommand;
 

@@ -1,13 +1,12 @@
 //! `sixfold status`: the cluster as an operator sees it, with parts of it down.
 
 pub(crate) mod args;
-mod local;
 pub(crate) mod print;
 
 use admin::status::{self, Report};
 use anyhow::Context as _;
+use local::Layout;
 
-use super::dev::layout::Layout;
 use crate::cli::{ClusterArgs, VolumeArgs};
 use crate::output::print_result;
 

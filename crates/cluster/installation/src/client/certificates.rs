@@ -1,0 +1,30 @@
+//! What a host service says about its certificates. Adjacent releases exchange this, so fields are only added, with defaults.
+
+use serde::{Deserialize, Serialize};
+
+use crate::certificates::rotation::Step;
+
+/// `GET` returns a [`Status`].
+pub(crate) const STATUS_PATH: &str = "/host/certificates";
+/// `POST` takes a `StepRequest`, and `GET` returns what is still `Pending`.
+pub(crate) const ROTATION_PATH: &str = "/host/certificates/rotation";
+
+/// What a rotation needs to know of a host before it begins or continues.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Status {
+    /// The host's latest rotation.
+    pub rotation: Option<Progress>,
+    /// The names of trusted CAs that belong to other installations, such as other regions.
+    pub foreign_cas: Vec<String>,
+    /// Why certificates cannot be renewed.
+    pub problems: Vec<String>,
+}
+
+/// A host's record of a rotation, without its secrets.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Progress {
+    pub id: String,
+    pub step: Step,
+    pub has_own_ca: bool,
+}

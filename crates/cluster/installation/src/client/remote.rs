@@ -1,0 +1,134 @@
+//! The client of a host service.
+
+use std::net::{IpAddr, SocketAddr};
+use std::time::Duration;
+
+use anyhow::{Context as _, anyhow, bail};
+use registry::{Client, HostSpec, Problem};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use tls::{Expect, Role};
+use ureq::Body;
+use ureq::http::Response;
+
+use super::report::{HOST_PORT, HostReport};
+use crate::host::plan::Host;
+
+const CONNECT_WITHIN: Duration = Duration::from_secs(2);
+const READ_WITHIN: Duration = Duration::from_secs(15);
+/// A change may have to wait for a service to stop.
+const CHANGE_WITHIN: Duration = Duration::from_secs(120);
+
+/// A host of the installation, which may be this one.
+#[derive(Clone, Debug)]
+pub(crate) struct RemoteHost {
+    pub name: String,
+    pub zone: String,
+    pub address: IpAddr,
+    http: ureq::Agent,
+}
+
+impl RemoteHost {
+    /// It is called with the identity that this process has by now.
+    fn new(name: &str, zone: &str, address: IpAddr) -> RemoteHost {
+        let config = ureq::Agent::config_builder().http_status_as_error(false).proxy(None);
+        // No pooled connections: the service may have restarted since the last request.
+        let config = config.timeout_connect(Some(CONNECT_WITHIN)).max_idle_connections(0).build();
+        let http = tls::http::agent(tls::installed(), Expect::Role(Role::Admin), config);
+        RemoteHost { name: name.to_owned(), zone: zone.to_owned(), address, http }
+    }
+
+    /// A host of the join file.
+    pub fn planned(host: &Host) -> RemoteHost {
+        RemoteHost::new(host.name.as_str(), host.zone.as_str(), host.address)
+    }
+
+    fn registered(host: &HostSpec) -> Option<RemoteHost> {
+        let address = host.addresses.first()?.iter().next()?;
+        Some(RemoteHost::new(&host.name, &host.zones.join(","), address))
+    }
+
+    /// Every host that is registered with the control plane, by name.
+    pub fn all(control: &Client) -> anyhow::Result<Vec<RemoteHost>> {
+        let hosts = control.hosts()?;
+        Ok(hosts.iter().filter_map(|status| RemoteHost::registered(&status.host)).collect())
+    }
+
+    /// The registered host of this name.
+    pub fn find(control: &Client, name: &str) -> anyhow::Result<RemoteHost> {
+        let found = RemoteHost::all(control)?.into_iter().find(|host| host.name == name);
+        found.with_context(|| format!("there is no host {name}; see `sixfold host list`"))
+    }
+
+    /// Whether this `HOST:PORT` is on it.
+    pub fn has(&self, address: &str) -> bool {
+        input::address::split(address).is_some_and(|(ip, _)| ip.parse() == Ok(self.address))
+    }
+
+    pub fn report(&self) -> anyhow::Result<HostReport> {
+        self.get("/host")
+    }
+
+    pub fn get<A: DeserializeOwned>(&self, path: &str) -> anyhow::Result<A> {
+        let request = self.http.get(self.url(path)).config().timeout_global(Some(READ_WITHIN));
+        self.read(request.build().call())
+    }
+
+    pub fn post<A: DeserializeOwned>(
+        &self,
+        path: &str,
+        body: &impl Serialize,
+    ) -> anyhow::Result<A> {
+        let request = self.http.post(self.url(path)).config().timeout_global(Some(CHANGE_WITHIN));
+        self.read(request.build().send_json(body))
+    }
+
+    fn url(&self, path: &str) -> String {
+        format!("http://{}{path}", SocketAddr::new(self.address, HOST_PORT))
+    }
+
+    fn read<A: DeserializeOwned>(
+        &self,
+        response: Result<Response<Body>, ureq::Error>,
+    ) -> anyhow::Result<A> {
+        let (name, address) = (&self.name, SocketAddr::new(self.address, HOST_PORT));
+        let mut response = response.map_err(|error| {
+            anyhow!(
+                "{name} does not answer at {address} ({error}); check that it is up and runs \
+                 sixfold-host, which versions before 0.3 lack"
+            )
+        })?;
+        let status = response.status();
+        if status.is_success() {
+            let answer = response.body_mut().read_json();
+            return answer.with_context(|| format!("cannot read the answer of {name}"));
+        }
+        match response.body_mut().read_json::<Problem>() {
+            Ok(problem) => bail!("{name}: {}", problem.message),
+            Err(_) => {
+                bail!("{name} answered {status}; run `sixfold upgrade` if its version is older")
+            }
+        }
+    }
+}
+
+/// Whether this is one of the hosts that run etcd, as `sixfold init` names them.
+pub(crate) fn is_first_host(name: &str) -> bool {
+    ["host1", "host2", "host3"].contains(&name)
+}
+
+/// Every host's report, in the same order. They are asked at the same time, since some may be down.
+pub(crate) fn reports(hosts: &[RemoteHost]) -> Vec<anyhow::Result<HostReport>> {
+    at_once(hosts, RemoteHost::report)
+}
+
+/// Asks about each in a thread of its own, and returns the answers in the same order.
+pub(crate) fn at_once<T: Sync, A: Send>(all: &[T], ask: impl Fn(&T) -> A + Sync) -> Vec<A> {
+    std::thread::scope(|scope| {
+        let threads: Vec<_> = all.iter().map(|one| scope.spawn(|| ask(one))).collect();
+        let answers = threads.into_iter().map(std::thread::ScopedJoinHandle::join);
+        answers
+            .map(|answer| answer.unwrap_or_else(|panic| std::panic::resume_unwind(panic)))
+            .collect()
+    })
+}

@@ -1,0 +1,102 @@
+//! Checks of the clusters, their instances and their backup.
+
+use input::size;
+use registry::{ClusterStatus, DbState, NODE_SILENT_MS};
+
+use super::shared::{need_control, start_remedy};
+use crate::doctor::facts::{Facts, Setup};
+use crate::doctor::finding::{Findings, Level};
+
+/// An archiver that keeps up has far less log left to upload.
+const BACKUP_BEHIND_BYTES: u64 = 256 << 20;
+
+pub(crate) fn clusters(facts: &Facts, findings: &mut Findings) {
+    let Some(control) = need_control(facts, findings) else { return };
+    let survey = &control.survey;
+    for ClusterStatus { cluster, state, problem, instances } in &control.clusters {
+        let name = &cluster.name;
+        let show = format!("correct the cause, then follow `sixfold cluster show {name}`");
+        if matches!(state, DbState::Failed | DbState::Stalled | DbState::StorageFull) {
+            // The check of the quorums has named a stall's cause.
+            let why = problem.iter().filter(|_| *state == DbState::Failed);
+            let why: String = why.map(|problem| format!(": {problem}")).collect();
+            findings.problem(
+                Level::Failure,
+                format!("cluster {name} is {}{why}", state.as_str()),
+                &show,
+            );
+        }
+        let failed = instances.iter().filter(|instance| instance.state == DbState::Failed);
+        for instance in failed.clone() {
+            let why = instance.problem.as_deref().unwrap_or("the cause is unknown");
+            let message = format!("instance {} of cluster {name} has failed: {why}", instance.name);
+            findings.problem(Level::Warning, message, &show);
+        }
+        for waiting in survey.health.waiting.iter().filter(|waiting| waiting.cluster == *name) {
+            if failed.clone().all(|instance| Some(&instance.name) != waiting.instance.as_ref()) {
+                let part =
+                    waiting.instance.as_ref().map(|instance| format!("instance {instance} of "));
+                let message = format!(
+                    "{}cluster {name} is not available: {}",
+                    part.unwrap_or_default(),
+                    waiting.reason
+                );
+                findings.problem(Level::Warning, message, format!("if that lasts, {show}"));
+            }
+        }
+    }
+    // No agent speaks for an instance that was started by hand.
+    for instance in survey.status.instances.iter().filter(|_| control.agents.is_empty()) {
+        let beat = &instance.heartbeat;
+        let volume = survey.status.volumes.iter().find(|volume| volume.id == beat.volume);
+        let is_lost = instance.seen_ms_ago >= NODE_SILENT_MS && beat.state != "stopped";
+        if let Some(volume) = volume.filter(|_| is_lost) {
+            let is_writer = volume.writer.as_ref() == Some(&beat.name);
+            let (level, effect) = if is_writer {
+                (Level::Failure, ", so the volume has no writer")
+            } else {
+                (Level::Warning, "")
+            };
+            let message = format!(
+                "instance {} of volume {} sends no heartbeats{effect}",
+                beat.name, volume.name
+            );
+            findings.problem(level, message, start_remedy(facts, &beat.name));
+        }
+    }
+    findings.otherwise("no cluster or instance has failed");
+}
+
+pub(crate) fn backup(facts: &Facts, findings: &mut Findings) {
+    let Some(control) = need_control(facts, findings) else { return };
+    let Some(config) = &control.backup.config else {
+        let remedy = match facts.setup {
+            Setup::Installed => "run `sixfold backup enable LOCATION`",
+            Setup::Development => "run `sixfold dev up --backup URL`",
+            Setup::Manual => "start every `sixfold control` with --backup URL",
+        };
+        return findings.problem(
+            Level::Warning,
+            "backup is off, so nothing can be restored",
+            remedy,
+        );
+    };
+    let remedy = "check the bucket's credentials, quota and network; `sixfold backup status` shows what can be restored";
+    let volumes = control.survey.status.volumes.iter();
+    for volume in
+        volumes.filter(|volume| volume.initialized && !registry::is_temporary(&volume.name))
+    {
+        let archiver =
+            control.backup.archivers.iter().find(|archiver| archiver.volume == volume.id);
+        let (level, what) = match archiver.map(|archiver| (&archiver.problem, archiver.lag_bytes)) {
+            None => (Level::Warning, "has no storage node to run on".to_owned()),
+            Some((Some(problem), _)) => (Level::Failure, format!("makes no progress: {problem}")),
+            Some((None, lag)) if lag >= BACKUP_BEHIND_BYTES => {
+                (Level::Warning, format!("is {} of log behind", size::format(lag)))
+            }
+            Some(_) => continue,
+        };
+        findings.problem(level, format!("the backup of volume {} {what}", volume.name), remedy);
+    }
+    findings.otherwise(format!("backup to {} keeps up", config.url));
+}

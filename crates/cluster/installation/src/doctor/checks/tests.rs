@@ -1,0 +1,269 @@
+//! Each check on a healthy installation with one thing wrong.
+
+use std::collections::BTreeMap;
+
+use admin::nodes::Survey;
+use registry::{
+    ArchiverStatus, BackupConfig, BackupState, ControlStatus, Health, HostMark, NodeState, Stall,
+    StallCause, VolumeHealth,
+};
+use serde_json::json;
+
+use crate::client::checkup::{Checkup, Disk, Expiry};
+use crate::client::report::{ServiceReport, ServiceState};
+use crate::doctor::facts::{Host, HostAnswers};
+use crate::doctor::finding::Level::{self, Failure, Skipped, Warning};
+
+use super::*;
+use crate::doctor::facts::{Control, Setup};
+
+const ID: &str = "00000000000000000000000000000001";
+const NODES: [&str; 6] = ["a1", "a2", "b1", "b2", "c1", "c2"];
+const DAY: u64 = 86_400;
+const NOW: u64 = 1_000 * DAY;
+
+fn healthy_control() -> Control {
+    let node = |name: &str| {
+        json!({
+            "name": name, "node": name, "az": &name[..1], "address": "there", "incarnation": ID,
+            "pid": 1, "seen_ms_ago": 10, "segments": 1
+        })
+    };
+    let volume = json!({
+        "cluster": ID, "id": ID, "name": "main", "epoch": 1, "timeline": 1, "geometry_epoch": 1,
+        "group_bytes": 1, "initialized": true,
+        "groups": [{"id": 0, "membership_epoch": 1, "members": NODES.map(node)}]
+    });
+    let status = json!({"cluster": ID, "pid": 1, "nodes": NODES.map(node), "volumes": [volume], "instances": []});
+    let status: ControlStatus = serde_json::from_value(status).expect("a status");
+    let mut health = Health::default();
+    health.version = Some("1.0".to_owned());
+    health.nodes = status.nodes.iter().map(Into::into).collect();
+    let backup = BackupState {
+        config: Some(BackupConfig::new("s3://bucket".to_owned(), DAY)),
+        archivers: vec![ArchiverStatus::new(status.volumes[0].id, status.nodes[0].name)],
+    };
+    let answers = NODES.map(|name| (name.to_owned(), Vec::new())).into();
+    let (clusters, agents, marks) = Default::default();
+    Control {
+        leader: "there".to_owned(),
+        survey: Survey { status, health, answers },
+        clusters,
+        agents,
+        marks,
+        backup,
+    }
+}
+
+fn healthy() -> Facts {
+    let host = |name: &str| {
+        let mut answers = HostAnswers { ahead_ms: (-5, 5), ..HostAnswers::default() };
+        "1.0".clone_into(&mut answers.report.installed_version);
+        answers.report.services = vec![ServiceReport {
+            name: "api".to_owned(),
+            state: ServiceState::Running,
+            ..ServiceReport::default()
+        }];
+        answers.servers = [("postgresql 15".to_owned(), "15.9".to_owned())].into();
+        answers.checkup.disks =
+            vec![Disk { path: "/data".to_owned(), free_bytes: 50 << 30, total_bytes: 100 << 30 }];
+        answers.checkup.certificates = vec![Expiry {
+            name: "node/a1".to_owned(),
+            is_ca: false,
+            not_before: NOW - 165 * DAY,
+            not_after: NOW + 200 * DAY,
+        }];
+        Host { name: name.to_owned(), answers: Ok(answers) }
+    };
+    Facts {
+        setup: Setup::Installed,
+        version: "1.0".to_owned(),
+        now: NOW,
+        control: Ok(healthy_control()),
+        control_ports: [("there".to_owned(), true)].into(),
+        node_ports: BTreeMap::new(),
+        hosts: ["host1", "host2", "host3"].map(host).into(),
+        local: Checkup::default(),
+        stopped_processes: Vec::new(),
+    }
+}
+
+fn control(facts: &mut Facts) -> &mut Control {
+    facts.control.as_mut().expect("it answers")
+}
+
+fn host2(facts: &mut Facts) -> &mut HostAnswers {
+    facts.hosts[1].answers.as_mut().expect("it answers")
+}
+
+/// The findings other than `ok` are these: check, level, and a part of the message or the remedy.
+#[track_caller]
+fn expect(change: impl FnOnce(&mut Facts), expected: &[(&str, Level, &str)]) {
+    let mut facts = healthy();
+    change(&mut facts);
+    let mut findings = all(&facts);
+    for (check, _) in CHECKS {
+        assert!(findings.iter().any(|finding| finding.check == check), "{check} says nothing");
+    }
+    findings.retain(|finding| finding.level != Level::Ok);
+    assert_eq!(findings.len(), expected.len(), "{findings:#?}");
+    for (finding, (check, level, part)) in findings.iter().zip(expected) {
+        let text = format!("{} {}", finding.message, finding.remedy.as_deref().unwrap_or_default());
+        assert!(
+            finding.check == *check && finding.level == *level && text.contains(part),
+            "{finding:#?}"
+        );
+    }
+}
+
+#[test]
+fn a_healthy_installation_has_nothing_to_report() {
+    expect(|_| {}, &[]);
+}
+
+#[test]
+fn a_crash_loop_is_a_failure_and_costs_a_copy() {
+    let change = |facts: &mut Facts| {
+        let node = &mut control(facts).survey.health.nodes[0];
+        (node.state, node.failed_starts, node.last_error) =
+            (NodeState::Failing, 300, Some("cannot sync".to_owned()));
+    };
+    expect(
+        change,
+        &[
+            ("nodes", Failure, "(300 starts in a row); last error: cannot sync"),
+            ("quorum", Warning, "5 of 6"),
+        ],
+    );
+}
+
+#[test]
+fn nodes_that_do_not_answer_count_as_down_whatever_the_control_plane_believes() {
+    let change =
+        |facts: &mut Facts| control(facts).survey.answers.retain(|name, _| name.as_str() < "b2");
+    let down = |name| ("nodes", Warning, name);
+    expect(change, &[down("b2"), down("c1"), down("c2"), ("quorum", Failure, "3 of 6")]);
+}
+
+#[test]
+fn a_stall_has_the_remedy_of_its_cause() {
+    let stall = Some(Stall::new(StallCause::SizeLimit, "too large".to_owned()));
+    let volume = VolumeHealth::new("main".to_owned(), 6, stall);
+    expect(
+        |facts| control(facts).survey.health.volumes.push(volume),
+        &[("quorum", Failure, "volume limit main")],
+    );
+}
+
+#[test]
+fn disks_clocks_and_certificates_warn_before_they_fail() {
+    for (gigabytes, level) in [(9, Warning), (1, Failure)] {
+        expect(
+            |facts| host2(facts).checkup.disks[0].free_bytes = gigabytes << 30,
+            &[("disks", level, "host2: /data")],
+        );
+    }
+    for (ms, level) in [(2_000, Warning), (-400_000, Failure)] {
+        expect(|facts| host2(facts).ahead_ms = (ms, ms + 10), &[("clocks", level, "host2")]);
+    }
+    expect(|facts| host2(facts).ahead_ms = (-9_000, 9_000), &[]);
+    for (end, level, part) in [
+        (NOW + 9 * DAY, Warning, "in 9 days"),
+        (NOW + 60, Failure, "within a day"),
+        (NOW - 1, Failure, "has expired"),
+    ] {
+        expect(
+            |facts| host2(facts).checkup.certificates[0].not_after = end,
+            &[("certificates", level, part)],
+        );
+    }
+}
+
+#[test]
+fn a_short_lived_certificate_is_fine_but_a_failing_renewal_is_not() {
+    let shorten = |facts: &mut Facts| {
+        let expiry = &mut host2(facts).checkup.certificates[0];
+        (expiry.not_before, expiry.not_after) = (NOW - 3 * DAY, NOW + 5 * DAY);
+    };
+    expect(shorten, &[]);
+    let fail = |facts: &mut Facts| host2(facts).renewal.problems.push("read-only".to_owned());
+    expect(fail, &[("certificates", Warning, "read-only")]);
+}
+
+#[test]
+fn a_backup_may_be_off_behind_stuck_or_unassigned() {
+    expect(|facts| control(facts).backup.config = None, &[("backup", Warning, "backup enable")]);
+    expect(
+        |facts| control(facts).backup.archivers[0].lag_bytes = 1 << 30,
+        &[("backup", Warning, "1.0GB")],
+    );
+    let problem = Some("access denied".to_owned());
+    expect(
+        |facts| control(facts).backup.archivers[0].problem = problem,
+        &[("backup", Failure, "access denied")],
+    );
+    expect(
+        |facts| control(facts).backup.archivers.clear(),
+        &[("backup", Warning, "no storage node")],
+    );
+}
+
+#[test]
+fn versions_may_differ_between_hosts_or_from_what_runs() {
+    let skew = |part| [("versions", Warning, part)];
+    expect(|facts| host2(facts).report.installed_version = "1.1".to_owned(), &skew("1.1 (host2)"));
+    expect(|facts| control(facts).survey.health.version = None, &skew("0.2.0 or older"));
+    let newer = [("postgresql 15".to_owned(), "15.10".to_owned())].into();
+    expect(|facts| host2(facts).servers = newer, &skew("15.10 (host2); 15.9 (host1, host3)"));
+    expect(|facts| host2(facts).report.services[0].is_outdated = true, &skew("sixfold upgrade"));
+}
+
+#[test]
+fn services_that_are_down_and_drained_hosts_are_named() {
+    for (state, level) in [(ServiceState::Failing, Failure), (ServiceState::Stopped, Warning)] {
+        expect(
+            |facts| host2(facts).report.services[0].state = state,
+            &[("services", level, "host2: api")],
+        );
+    }
+    let mark = ("host2".to_owned(), HostMark::Drained);
+    expect(|facts| control(facts).marks.push(mark), &[("services", Warning, "host undrain host2")]);
+}
+
+#[test]
+fn with_two_hosts_down_it_still_says_that_writes_have_stopped() {
+    let change = |facts: &mut Facts| {
+        facts.control = Err("no control-plane leader".to_owned());
+        facts.hosts[1..]
+            .iter_mut()
+            .for_each(|host| host.answers = Err(format!("{} is silent", host.name)));
+        facts.node_ports = NODES.map(|name| (name.to_owned(), name < "b1")).into();
+    };
+    let (down, unasked) =
+        (|name| ("nodes", Warning, name), |check| (check, Skipped, "host2, host3"));
+    let expected = [
+        ("control", Failure, "no control-plane leader"),
+        ("services", Warning, "`sixfold join` on a new machine"),
+        ("services", Warning, "`sixfold join` on a new machine"),
+        down("b1"),
+        down("b2"),
+        down("c1"),
+        down("c2"),
+        ("nodes", Skipped, "control plane"),
+        ("quorum", Failure, "writes have stopped"),
+        ("clusters", Skipped, "control plane"),
+        unasked("disks"),
+        unasked("clocks"),
+        unasked("certificates"),
+        ("backup", Skipped, "control plane"),
+        unasked("versions"),
+    ];
+    expect(change, &expected);
+}
+
+#[test]
+fn a_deployment_by_hand_says_what_was_not_checked() {
+    let change = |facts: &mut Facts| (facts.setup, facts.hosts) = (Setup::Manual, Vec::new());
+    let checks = ["services", "disks", "clocks", "certificates", "versions"];
+    expect(change, &checks.map(|check| (check, Skipped, "sixfold init")));
+}

@@ -1,0 +1,164 @@
+//! Asks the control plane, the nodes and the hosts. Whoever does not answer is a fact too, not an error.
+
+use std::collections::BTreeMap;
+use std::net::TcpStream;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+use admin::nodes::Survey;
+use registry::{Client, HostMark};
+
+use super::checks;
+use super::facts::{Control, Facts, Host, HostAnswers, Setup};
+use super::finding::Finding;
+use crate::client::certificates;
+use crate::client::checkup::{Checkup, now_ms};
+use crate::client::remote::{RemoteHost, at_once};
+use crate::host::plan::Plan;
+
+const CONNECT_WITHIN: Duration = Duration::from_secs(2);
+/// Longest wait for a new leader to hear from everybody.
+const SETTLES_WITHIN: Duration = Duration::from_secs(6);
+const POLL_EVERY: Duration = Duration::from_millis(200);
+/// `sixfold init` gives a host's storage nodes these.
+const NODE_PORTS: [u16; 2] = [7401, 7402];
+
+/// What only this machine knows of a development cluster.
+#[derive(Debug, Default)]
+#[non_exhaustive]
+pub struct DevelopmentFacts {
+    /// The directories that hold its data.
+    pub directories: Vec<PathBuf>,
+    /// The directory of its CA, if it has TLS.
+    pub tls: Option<PathBuf>,
+    /// Its processes that do not run, other than nodes and instances.
+    pub stopped_processes: Vec<String>,
+    /// Its storage nodes' names and addresses.
+    pub nodes: Vec<(String, String)>,
+}
+
+/// Checks the deployment of this control plane. On an installed host, `join_file` names the first hosts.
+pub fn examine_deployment(control: &str, join_file: Option<&Path>) -> Vec<Finding> {
+    let client = Client::new(control);
+    let mut facts = common_facts(&client, control);
+    if join_file.is_some() || facts.control.as_ref().is_ok_and(has_installed_names) {
+        add_installation(&mut facts, &client, join_file.and_then(|file| Plan::read(file).ok()));
+    } else if let Some(credentials) = tls::installed() {
+        facts.local.add_identity(&credentials);
+    }
+    checks::all(&facts)
+}
+
+/// Checks a development cluster.
+pub fn examine_development(control: &str, development: DevelopmentFacts) -> Vec<Finding> {
+    let mut facts = common_facts(&Client::new(control), control);
+    add_development(&mut facts, development);
+    checks::all(&facts)
+}
+
+fn common_facts(client: &Client, addresses: &str) -> Facts {
+    let own_name = |address: &str| (address.to_owned(), address.to_owned());
+    Facts {
+        setup: Setup::Manual,
+        version: env!("CARGO_PKG_VERSION").to_owned(),
+        now: now_ms() / 1000,
+        control: ask_control(client).map_err(|error| error.to_string()),
+        control_ports: probe(addresses.split(',').map(own_name).collect()),
+        node_ports: BTreeMap::new(),
+        hosts: Vec::new(),
+        local: Checkup::default(),
+        stopped_processes: Vec::new(),
+    }
+}
+
+fn ask_control(client: &Client) -> Result<Control, registry::Error> {
+    let begun = Instant::now();
+    while client.health()?.is_new_leader && begun.elapsed() < SETTLES_WITHIN {
+        std::thread::sleep(POLL_EVERY);
+    }
+    Ok(Control {
+        survey: Survey::take(client)?,
+        clusters: client.clusters()?,
+        agents: client.hosts()?,
+        marks: if is_administrator() { client.host_marks()? } else { Vec::new() },
+        backup: client.backup()?,
+        leader: client.leader(),
+    })
+}
+
+fn is_administrator() -> bool {
+    tls::installed().is_none_or(|credentials| credentials.identity().role().is_unrestricted())
+}
+
+/// Whether the nodes are named after the hosts, as `sixfold init` and `sixfold join` do it.
+fn has_installed_names(control: &Control) -> bool {
+    let has_node = |host: &str| control.survey.health.node(&format!("{host}-1")).is_some();
+    control.agents.iter().any(|agent| has_node(&agent.host.name))
+}
+
+fn add_development(facts: &mut Facts, development: DevelopmentFacts) {
+    facts.setup = Setup::Development;
+    facts.local.add_disks(development.directories);
+    if let Some(dir) = &development.tls {
+        // An instance gets a new certificate when it starts, and old ones stay behind.
+        facts.local.add_authority(dir, |_| false);
+    }
+    facts.stopped_processes = development.stopped_processes;
+    if facts.control.is_err() {
+        facts.node_ports = probe(development.nodes);
+    }
+}
+
+/// Without the control plane, the join file names the first three hosts.
+fn add_installation(facts: &mut Facts, client: &Client, plan: Option<Plan>) {
+    facts.setup = Setup::Installed;
+    let first = plan.map(|plan| plan.hosts).unwrap_or_default();
+    let mut hosts =
+        facts.control.is_ok().then(|| RemoteHost::all(client).ok()).flatten().unwrap_or_default();
+    if hosts.is_empty() {
+        hosts = first.iter().map(RemoteHost::planned).collect();
+    }
+    match &facts.control {
+        Ok(control) => {
+            hosts.retain(|host| !control.marks.contains(&(host.name.clone(), HostMark::Removed)));
+        }
+        Err(_) => {
+            let nodes = first.iter().flat_map(|host| {
+                host.nodes().into_iter().zip(NODE_PORTS.map(|port| host.at(port).to_string()))
+            });
+            facts.node_ports = probe(nodes.collect());
+        }
+    }
+    if is_administrator() {
+        facts.hosts = at_once(&hosts, |host| Host {
+            name: host.name.clone(),
+            answers: ask_host(host).map_err(|error| format!("{error:#}")),
+        });
+    }
+    if let Some(credentials) = tls::installed().filter(|_| facts.answers().next().is_none()) {
+        facts.local.add_identity(&credentials);
+    }
+}
+
+fn ask_host(host: &RemoteHost) -> anyhow::Result<HostAnswers> {
+    let asked = now_ms();
+    let checkup: Checkup = host.get("/host/checkup")?;
+    let ahead_of = |own_ms: u64| checkup.now_ms.cast_signed().saturating_sub(own_ms.cast_signed());
+    let ahead_ms = (ahead_of(now_ms()), ahead_of(asked));
+    Ok(HostAnswers {
+        report: host.report()?,
+        servers: host.get("/host/servers")?,
+        checkup,
+        renewal: host.get(certificates::STATUS_PATH)?,
+        ahead_ms,
+    })
+}
+
+/// Whether each name's address accepts connections.
+fn probe(addresses: Vec<(String, String)>) -> BTreeMap<String, bool> {
+    let accepts = |address: &str| {
+        let address = link::resolve(address);
+        address.is_ok_and(|address| TcpStream::connect_timeout(&address, CONNECT_WITHIN).is_ok())
+    };
+    at_once(&addresses, |(name, address)| (name.clone(), accepts(address))).into_iter().collect()
+}

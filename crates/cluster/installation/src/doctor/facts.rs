@@ -1,0 +1,81 @@
+//! Everything that the checks judge, as plain values.
+
+use std::collections::BTreeMap;
+
+use admin::nodes::Survey;
+use registry::{BackupState, ClusterStatus, HostMark, HostStatus};
+
+use crate::client::certificates;
+use crate::client::checkup::Checkup;
+use crate::client::report::{HostReport, ServerReleases};
+
+/// How the cluster was set up.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Setup {
+    /// With `sixfold init`: every host should run the host service.
+    Installed,
+    /// With `sixfold dev up`, on this machine.
+    Development,
+    /// By hand.
+    Manual,
+}
+
+pub(crate) struct Facts {
+    pub setup: Setup,
+    /// This program's version.
+    pub version: String,
+    /// This machine's clock, in seconds since 1970.
+    pub now: u64,
+    /// Or why the control plane does not answer.
+    pub control: Result<Control, String>,
+    /// Whether each control process accepts connections, by address.
+    pub control_ports: BTreeMap<String, bool>,
+    /// The same for the nodes that are known without the control plane, by name; only while it does not answer.
+    pub node_ports: BTreeMap<String, bool>,
+    /// An installation's hosts.
+    pub hosts: Vec<Host>,
+    /// What this machine shows of a cluster without host services.
+    pub local: Checkup,
+    /// A development cluster's processes that do not run, other than nodes and instances.
+    pub stopped_processes: Vec<String>,
+}
+
+/// The control plane's answers.
+pub(crate) struct Control {
+    pub leader: String,
+    pub survey: Survey,
+    pub clusters: Vec<ClusterStatus>,
+    pub agents: Vec<HostStatus>,
+    /// Empty for an operator, who may not read them.
+    pub marks: Vec<(String, HostMark)>,
+    pub backup: BackupState,
+}
+
+pub(crate) struct Host {
+    pub name: String,
+    /// Or why its host service does not answer.
+    pub answers: Result<HostAnswers, String>,
+}
+
+#[derive(Default)]
+pub(crate) struct HostAnswers {
+    pub report: HostReport,
+    pub servers: ServerReleases,
+    pub checkup: Checkup,
+    pub renewal: certificates::Status,
+    /// The least and the most that its clock is ahead of this machine's, in milliseconds.
+    pub ahead_ms: (i64, i64),
+}
+
+impl Facts {
+    /// The hosts that have answered.
+    pub fn answers(&self) -> impl Iterator<Item = (&str, &HostAnswers)> + Clone {
+        self.hosts.iter().filter_map(|host| Some((&*host.name, host.answers.as_ref().ok()?)))
+    }
+
+    /// The same hosts' disks and certificates, and this machine's.
+    pub fn checkups(&self) -> impl Iterator<Item = (&str, &Checkup)> + Clone {
+        let remote = self.answers().map(|(name, answers)| (name, &answers.checkup));
+        remote.chain([("this machine", &self.local)])
+    }
+}

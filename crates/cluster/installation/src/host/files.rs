@@ -1,0 +1,230 @@
+//! A host's certificates and configuration files. What exists already is kept, so an interrupted setup can be repeated.
+
+use std::fs::{self, Permissions};
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context as _, ensure};
+use env::{RealDisk, recipes};
+use registry::AddressBlock;
+use serde_json::{Value, json};
+use system::private;
+use system::privileges::User;
+use tls::{Authority, Credentials, Request};
+
+use super::paths::Paths;
+use super::plan::{
+    CONTROL_PORT, Ca, DNS_HTTP_PORT, DNS_PORT, ETCD_PEER_PORT, ETCD_PORT, Host, Plan,
+};
+
+/// First of the agent's ports for metrics and WAL streaming.
+const INTERNAL_PORTS: u16 = 7500;
+
+pub(crate) fn create_directory(dir: &Path) -> anyhow::Result<()> {
+    private::create_passage(dir).with_context(|| format!("cannot create {}", dir.display()))
+}
+
+/// Writes a file that everybody may read, unless it exists.
+pub(crate) fn write_new(path: &Path, text: &str) -> anyhow::Result<()> {
+    if !path.exists() {
+        recipes::replace(&RealDisk, path, text.as_bytes())?;
+    } else if fs::read(path).is_ok_and(|old| old != text.as_bytes()) {
+        return Ok(());
+    }
+    fs::set_permissions(path, Permissions::from_mode(0o644))
+        .with_context(|| format!("cannot change the mode of {}", path.display()))
+}
+
+/// The CA in this directory; a new one if there is none.
+pub(crate) fn create_ca(dir: &Path) -> anyhow::Result<Ca> {
+    create_directory(dir)?;
+    if !Authority::exists(dir) {
+        Authority::create(dir, None)?;
+    }
+    let read = |name: &str| {
+        let path = dir.join("ca").join(name);
+        fs::read_to_string(&path).with_context(|| format!("cannot read {}", path.display()))
+    };
+    Ok(Ca { certificate: read("tls.crt")?, key: read("tls.key")? })
+}
+
+fn install_ca(dir: &Path, ca: &Ca) -> anyhow::Result<()> {
+    if Authority::exists(dir) {
+        return Ok(());
+    }
+    create_directory(dir)?;
+    let (certificate, key) = (dir.join("joining.crt"), dir.join("joining.key"));
+    recipes::replace(&RealDisk, &certificate, ca.certificate.as_bytes())?;
+    recipes::replace(&RealDisk, &key, ca.key.as_bytes())?;
+    let created = Authority::create(dir, Some((&certificate, &key)));
+    fs::remove_file(certificate)
+        .and(fs::remove_file(key))
+        .context("cannot remove a copy of the CA")?;
+    created.map(drop).context("the CA in the join file cannot be used")
+}
+
+/// Installs both CAs, and keeps the join file for further hosts. Refuses a host that belongs to another installation.
+pub(crate) fn accept(paths: &Paths, plan: &Plan) -> anyhow::Result<()> {
+    let file = paths.join_file();
+    if file.exists() {
+        let mut known = Plan::read(&file)?;
+        known.server_ca = known.server_ca.or_else(|| plan.server_ca.clone());
+        known.has_run = plan.has_run;
+        ensure!(
+            known == *plan,
+            "this host belongs to another installation, which {} describes",
+            file.display()
+        );
+    }
+    install_ca(&paths.tls, &plan.ca)?;
+    install_ca(&paths.etcd_tls(), &plan.etcd_ca)?;
+    create_directory(&paths.etc)?;
+    Ok(recipes::replace(&RealDisk, &file, format!("{:#}\n", json!(plan)).as_bytes())?)
+}
+
+/// Writes one host's files.
+pub(crate) struct Writer<'a> {
+    pub paths: &'a Paths,
+    pub plan: &'a Plan,
+    pub host: &'a Host,
+    /// Runs the storage nodes, etcd, the control plane, the API and the router; otherwise the caller does.
+    pub user: Option<User>,
+}
+
+impl Writer<'_> {
+    /// All of them. The agent's comes last, and shows that the setup is complete.
+    pub fn write(&self, more_addresses: &[AddressBlock]) -> anyhow::Result<()> {
+        let (host, tls) = (self.host, &self.paths.tls);
+        let control = json!(self.first_hosts("", CONTROL_PORT));
+        if self.plan.hosts.contains(host) {
+            self.etcd()?;
+            let etcd_identity = format!("etcd/control-{}", host.name);
+            let keys = [
+                ("listen", json!(host.at(CONTROL_PORT))),
+                ("dir", json!(self.data("control")?)),
+                ("etcd", json!(self.first_hosts("https://", ETCD_PORT))),
+                ("etcd-tls", json!(self.issue(&self.paths.etcd_tls(), &etcd_identity)?)),
+                ("tls", json!(self.issue(tls, &format!("control/{}", host.name))?)),
+            ];
+            self.toml("control", &keys)?;
+            let identity = self.issue(tls, &format!("admin/api-{}", host.name))?;
+            self.toml("api", &[("control", control.clone()), ("tls", json!(identity))])?;
+        }
+        for (offset, name) in (1..).zip(host.nodes()) {
+            let keys = [
+                ("name", json!(name)),
+                ("az", json!(host.zone.as_str())),
+                ("listen", json!(host.at(7400 + offset))),
+                ("http", json!(host.at(7410 + offset))),
+                ("dir", json!(self.data(&name)?)),
+                ("control", control.clone()),
+                ("tls", json!(self.issue(tls, &format!("node/{name}"))?)),
+            ];
+            self.toml(&format!("node-{name}"), &keys)?;
+        }
+        self.domain()?;
+        let more = more_addresses.iter().map(ToString::to_string);
+        let addresses: Vec<_> = [host.address.to_string()].into_iter().chain(more).collect();
+        let mut keys = vec![
+            ("name", json!(host.name.as_str())),
+            ("az", json!(host.zone.as_str())),
+            ("addresses", json!(addresses)),
+            ("internal-ports", json!(INTERNAL_PORTS)),
+            ("dir", json!(self.paths.data.join("agent"))),
+            ("control", control),
+            ("tls", json!(self.identity(tls, &format!("admin/{}", host.name))?)),
+            ("ca", json!(tls)),
+        ];
+        keys.extend(self.user.iter().map(|user| ("router-user", json!(user.name))));
+        self.toml("agent", &keys)
+    }
+
+    /// The name server's files and the CA for clients, if the installation has a domain.
+    pub fn domain(&self) -> anyhow::Result<()> {
+        let (host, tls) = (self.host, &self.paths.tls);
+        let Some(ca) = &self.plan.server_ca else { return Ok(()) };
+        if self.plan.hosts.contains(host) {
+            let servers: Vec<_> = self.plan.hosts.iter().map(|first| first.address).collect();
+            let mut keys = vec![
+                ("domain", json!(ca.domain)),
+                ("listen", json!(host.at(DNS_PORT))),
+                ("servers", json!(servers)),
+                ("router-port", json!(INTERNAL_PORTS)),
+                ("http", json!(host.at(DNS_HTTP_PORT))),
+                ("dir", json!(self.data("dns")?)),
+                ("control", json!(self.first_hosts("", CONTROL_PORT))),
+                ("tls", json!(self.issue(tls, &format!("operator/dns-{}", host.name))?)),
+            ];
+            keys.extend(self.user.iter().map(|user| ("user", json!(user.name))));
+            self.toml("dns", &keys)?;
+        }
+        ca.save(tls)
+    }
+
+    fn first_hosts(&self, scheme: &str, port: u16) -> Vec<String> {
+        self.plan.hosts.iter().map(|host| format!("{scheme}{}", host.at(port))).collect()
+    }
+
+    fn hand_over(&self, dir: PathBuf) -> anyhow::Result<PathBuf> {
+        self.user.iter().try_for_each(|user| user.own(&dir)).map(|()| dir)
+    }
+
+    /// A service's data directory.
+    fn data(&self, name: &str) -> anyhow::Result<PathBuf> {
+        create_directory(&self.paths.data)?;
+        let dir = self.paths.data.join(name);
+        fs::create_dir_all(&dir).with_context(|| format!("cannot create {}", dir.display()))?;
+        self.hand_over(dir)
+    }
+
+    fn identity(&self, ca: &Path, identity: &str) -> anyhow::Result<PathBuf> {
+        let mut request = Request::new(identity.parse()?);
+        let dir = ca.join(request.identity.directory());
+        if Credentials::load(&dir).is_err() {
+            request.hosts = vec![self.host.address.to_string()];
+            Authority::open(ca)?.issue(&request)?;
+        }
+        Ok(dir)
+    }
+
+    /// A service's identity.
+    fn issue(&self, ca: &Path, identity: &str) -> anyhow::Result<PathBuf> {
+        self.hand_over(self.identity(ca, identity)?)
+    }
+
+    /// JSON's strings, numbers and arrays are TOML's too.
+    fn toml(&self, service: &str, keys: &[(&str, Value)]) -> anyhow::Result<()> {
+        let command = service.split('-').next().unwrap_or(service);
+        let mut text = format!("# `sixfold {command} --help` explains every key.\n");
+        text.extend(keys.iter().map(|(key, value)| format!("{key} = {value}\n")));
+        write_new(&self.paths.etc.join(format!("{service}.toml")), &text)
+    }
+
+    fn etcd(&self) -> anyhow::Result<()> {
+        let (host, url) = (self.host, |host: &Host, port| format!("https://{}", host.at(port)));
+        let identity = self.issue(&self.paths.etcd_tls(), &format!("etcd/{}", host.name))?;
+        let members =
+            self.plan.hosts.iter().map(|it| format!("{}={}", it.name, url(it, ETCD_PEER_PORT)));
+        let settings = [
+            ("NAME", host.name.to_string()),
+            ("DATA_DIR", self.data("etcd")?.display().to_string()),
+            ("LISTEN_CLIENT_URLS", url(host, ETCD_PORT)),
+            ("ADVERTISE_CLIENT_URLS", url(host, ETCD_PORT)),
+            ("LISTEN_PEER_URLS", url(host, ETCD_PEER_PORT)),
+            ("INITIAL_ADVERTISE_PEER_URLS", url(host, ETCD_PEER_PORT)),
+            ("INITIAL_CLUSTER", members.collect::<Vec<_>>().join(",")),
+            // Old revisions would fill the space quota.
+            ("AUTO_COMPACTION_RETENTION", "1".to_owned()),
+        ];
+        let mut text: String =
+            settings.map(|(key, value)| format!("ETCD_{key}={value}\n")).concat();
+        for prefix in ["ETCD", "ETCD_PEER"] {
+            text += &format!("{prefix}_CLIENT_CERT_AUTH=true\n");
+            let files = [("CERT", "tls.crt"), ("KEY", "tls.key"), ("TRUSTED_CA", "ca.crt")];
+            text.extend(files.map(|(key, file)| {
+                format!("{prefix}_{key}_FILE={}\n", identity.join(file).display())
+            }));
+        }
+        write_new(&self.paths.etc.join("etcd.env"), &text)
+    }
+}

@@ -1,0 +1,20 @@
+//! One host's files, and the identity with which its processes act.
+//!
+//! Reading order: `paths`, `config_file`, `local` (what they say about this host), `plan` (the join file), `files` (what
+//! set-up writes), `identity`, `secrets`, then `server_ca` and `domain` (names and certificates for clients).
+
+pub mod config_file;
+pub(crate) mod domain;
+pub(crate) mod files;
+pub mod identity;
+pub(crate) mod local;
+pub(crate) mod paths;
+pub(crate) mod plan;
+pub(crate) mod secrets;
+pub(crate) mod server_ca;
+
+pub use domain::{client_ca, port_warnings};
+pub use paths::Paths;
+pub use secrets::backup_options::{BackupOptions, RETENTION_DEFAULT, use_settings_beside};
+pub use secrets::key_source::configured_key_source;
+pub use secrets::task::perform_task;

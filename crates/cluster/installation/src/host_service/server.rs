@@ -1,0 +1,128 @@
+//! The process: its routes, who may call them, and its background threads.
+
+use std::net::SocketAddr;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use anyhow::{Context as _, ensure};
+use axum::extract::{Request, State};
+use axum::middleware::{Next, from_fn};
+use axum::response::Response;
+use axum::routing::{get, post};
+use axum::{Json, Router};
+use registry::{Client, HostMark};
+use system::signals;
+use telemetry::{Caller, Metrics, forbidden};
+use tls::{Identity, Role};
+
+use super::context::{Context, respond};
+use super::{certificates, domain, inspect, renewal, secrets};
+use crate::client::checkup::Checkup;
+use crate::client::etcd::Etcd;
+use crate::client::report::{HOST_PORT, Restart};
+use crate::host::identity;
+use crate::host::local::LocalHost;
+use crate::host::paths::{Paths, stopped_file};
+use crate::host::plan::{ETCD_PORT, Plan};
+use crate::services::manager::Manager;
+
+const MARK_CHECK_EVERY: Duration = Duration::from_millis(500);
+
+fn routes() -> Router<Arc<Context>> {
+    let restart = |State(context), Json(Restart { name })| {
+        respond(context, move |context| context.manager.restart(&context.paths, &name))
+    };
+    let retire =
+        |State(context)| respond(context, |context| context.manager.retire(&context.paths));
+    Router::new()
+        .route("/host", get(|State(context)| respond(context, inspect::report)))
+        .route("/host/servers", get(|State(context)| respond(context, |_| Ok(inspect::servers()))))
+        .route(
+            "/host/checkup",
+            get(|State(context)| respond(context, |context| Checkup::of_host(&context.paths))),
+        )
+        .route("/host/restart", post(restart))
+        .route("/host/retire", post(retire))
+        .merge(certificates::routes())
+        .merge(secrets::routes())
+        .merge(domain::routes())
+        .route_layer(from_fn(only_hosts_administrators))
+}
+
+/// Other servers also admit control processes, and plaintext while `sixfold cert mode` allows it. The API server is an
+/// administrator too, but its key belongs to the services' user, who must not act as root through this service.
+async fn only_hosts_administrators(request: Request, next: Next) -> Response {
+    let caller = request.extensions().get::<Caller>().and_then(|caller| caller.identity.as_ref());
+    let is_api =
+        |identity: &Identity| identity.name().is_some_and(|name| name.starts_with("api-host"));
+    if caller.is_some_and(|identity| identity.role() == Role::Admin && !is_api(identity)) {
+        return next.run(request).await;
+    }
+    forbidden("the host service is only for administrators, over TLS".to_owned())
+}
+
+/// Runs the service until it is asked to stop.
+pub fn run_host_service(paths: Paths) -> anyhow::Result<()> {
+    let LocalHost { name, address, control, identity } = LocalHost::read(&paths)?;
+    telemetry::init_logging("host", &name)?;
+    telemetry::stop_on_panic();
+    signals::install()?;
+    ensure!(
+        identity.is_some(),
+        "the host service needs TLS; set `tls` in {}",
+        paths.config("agent").display()
+    );
+    renewal::renew(&paths).warn();
+    identity::install(identity.as_deref(), None, "admin")?;
+    let program = std::env::current_exe().context("cannot locate the sixfold executable")?;
+    let (manager, metrics) = (Manager::find(&paths), Metrics::new("host", &name));
+    let context =
+        Arc::new(Context { paths, name, address, manager, program, join_file: Mutex::default() });
+    renewal::start(&context, &metrics)?;
+    let listen = SocketAddr::new(address, HOST_PORT).to_string();
+    let _server = telemetry::serve_http(&listen, &metrics, routes().with_state(context.clone()))?;
+    let control = Client::new(&control);
+    let noted = Arc::clone(&context);
+    let thread = std::thread::Builder::new().name("etcd".into());
+    thread.spawn(move || note_etcd_has_run(&noted)).context("cannot start a thread")?;
+    let clear = move || clear_stopped_mark(&context, &control);
+    std::thread::Builder::new()
+        .name("mark".into())
+        .spawn(clear)
+        .context("cannot start a thread")?;
+    tracing::info!(listen, "host service is running");
+    signals::wait();
+    Ok(())
+}
+
+/// Records in the join file that etcd has had a quorum, so that a host that joins with it later cannot take the
+/// installation for a new one.
+fn note_etcd_has_run(context: &Context) {
+    let is_noted = || Plan::read(&context.paths.join_file()).is_ok_and(|plan| plan.has_run);
+    let address = SocketAddr::new(context.address, ETCD_PORT);
+    while context.paths.config("etcd").exists() && !is_noted() {
+        if Etcd::new(&context.paths, &context.name, address).is_ok_and(|etcd| etcd.is_healthy())
+            && let Err(error) = context.update_join_file(|plan| plan["has_run"] = true.into())
+        {
+            tracing::warn!(error = format!("{error:#}"), "cannot update the join file; retrying");
+        }
+        std::thread::sleep(MARK_CHECK_EVERY);
+    }
+}
+
+/// Tells the control plane whenever this host has been started again after a stop.
+fn clear_stopped_mark(context: &Context, control: &Client) {
+    let (file, key) = (stopped_file(&context.paths.agent()), HostMark::Stopped.key(&context.name));
+    loop {
+        // The file is read last, since a stop creates it before the mark.
+        if matches!(control.document(&key), Ok(Some(_))) && !file.exists() {
+            match control.mark_host(&context.name, HostMark::Stopped, false) {
+                Ok(()) => tracing::info!("this host is back in service"),
+                Err(error) => {
+                    tracing::warn!(%error, "cannot return this host to service; retrying")
+                }
+            }
+        }
+        std::thread::sleep(MARK_CHECK_EVERY);
+    }
+}

@@ -1,0 +1,79 @@
+//! The hosts and their states. JSON field names are a contract with scripts.
+
+use registry::{Client, HostMark};
+use serde::Serialize;
+
+use super::drain::is_running;
+use super::handover::instances;
+use crate::client::remote::{self, RemoteHost};
+use crate::client::report::ServiceReport;
+
+/// A host, as `sixfold host list` shows it.
+#[derive(Debug, Serialize)]
+#[non_exhaustive]
+pub struct HostSummary {
+    /// Its name.
+    pub name: String,
+    /// Its availability zone.
+    pub az: String,
+    /// Its first IP address.
+    pub address: String,
+    /// `up`, `degraded` (see `problems`), `unreachable`, `draining`, `drained` or `stopped`.
+    pub state: &'static str,
+    /// The installed version.
+    pub version: Option<String>,
+    /// Whether `sixfold upgrade` has something to restart here.
+    pub pending_upgrade: bool,
+    /// The instances that are placed on it.
+    pub instances: Vec<String>,
+    /// Those of the instances that are writers.
+    pub writers: Vec<String>,
+    /// What is wrong with its services.
+    pub problems: Vec<String>,
+}
+
+/// All hosts, or only one.
+pub fn list_hosts(control: &Client, only: Option<&str>) -> anyhow::Result<Vec<HostSummary>> {
+    let (mut hosts, marks) = (RemoteHost::all(control)?, control.host_marks()?);
+    hosts.retain(|host| only.is_none_or(|only| host.name == only));
+    let clusters = control.clusters()?;
+    let mut listed = Vec::new();
+    for (host, report) in hosts.iter().zip(remote::reports(&hosts)) {
+        let problems = match &report {
+            Ok(report) => report.services.iter().filter_map(ServiceReport::problem).collect(),
+            Err(error) => vec![format!("{error:#}")],
+        };
+        let report = report.ok();
+        let observed = match &report {
+            None => "unreachable",
+            Some(_) if problems.is_empty() => "up",
+            Some(_) => "degraded",
+        };
+        let mark = marks.iter().find(|(name, _)| *name == host.name).map(|(_, mark)| *mark);
+        let own = clusters.iter().flat_map(instances);
+        let own: Vec<_> = own.filter(|(record, _)| record.listener.host == host.name).collect();
+        let writers = own.iter().filter(|(_, status)| status.is_writer);
+        listed.push(HostSummary {
+            name: host.name.clone(),
+            az: host.zone.clone(),
+            address: host.address.to_string(),
+            state: match mark {
+                Some(HostMark::Drained)
+                    if own.iter().any(|(_, status)| is_running(status.state)) =>
+                {
+                    "draining"
+                }
+                mark => mark.map_or(observed, HostMark::as_str),
+            },
+            pending_upgrade: report.as_ref().is_some_and(|report| {
+                !report.outdated_instances.is_empty()
+                    || report.services.iter().any(|service| service.is_outdated)
+            }),
+            version: report.map(|report| report.installed_version),
+            instances: own.iter().map(|(record, _)| record.name.clone()).collect(),
+            writers: writers.map(|(record, _)| record.name.clone()).collect(),
+            problems,
+        });
+    }
+    Ok(listed)
+}

@@ -1,0 +1,211 @@
+//! `sixfold upgrade`: restarts every process whose program has been replaced on disk.
+//!
+//! What is left to do is read from the hosts each time, so the command keeps no state and can always be repeated.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use admin::{Terminal, wait_for};
+use anyhow::{Context as _, bail, ensure};
+use registry::{Client, ClusterChange, ClusterStatus, DbInstance, DbState};
+use system::say;
+
+use super::handover::{best_replica, instances, promote};
+use super::lock::Lock;
+use super::rolling::{check_nodes, restart_services};
+use crate::client::remote::{self, RemoteHost};
+use crate::client::report::{HostReport, ROUTER, ServerReleases, ServiceReport, ServiceState};
+
+const AVAILABLE_WITHIN: Duration = Duration::from_secs(300);
+
+/// What an upgrade has found.
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct Upgrade {
+    /// The version of Sixfold that every host has installed.
+    pub version: String,
+    /// The number of hosts.
+    pub host_count: usize,
+    /// The services and instances that were outdated, by host.
+    pub outdated: BTreeMap<String, Vec<String>>,
+}
+
+impl Upgrade {
+    /// What was outdated, with an indented line for each host.
+    pub fn describe_outdated(&self) -> String {
+        lines(&self.outdated)
+    }
+}
+
+/// Restarts what is outdated; a dry run only finds it.
+pub fn upgrade(control: &Client, dry_run: bool) -> anyhow::Result<Upgrade> {
+    let hosts = RemoteHost::all(control)?;
+    let before = reports(&hosts)?;
+    let version = common_version(&before)?;
+    check_servers(&hosts)?;
+    check_nothing_fails(&before)?;
+    let outdated = outdated(&before);
+    if !outdated.is_empty() {
+        check_nodes(control, |_| true).context("an upgrade needs every storage node")?;
+    }
+    if !dry_run && !outdated.is_empty() {
+        restart_outdated(control, &hosts)
+            .context("the upgrade is incomplete; repeat it to continue")?;
+    }
+    if !dry_run {
+        check_nothing_fails(&reports(&hosts)?)?;
+    }
+    Ok(Upgrade { version, host_count: hosts.len(), outdated })
+}
+
+fn reports(hosts: &[RemoteHost]) -> anyhow::Result<Vec<HostReport>> {
+    let reports: anyhow::Result<_> = remote::reports(hosts).into_iter().collect();
+    reports.context("an upgrade needs every host, with the new package installed")
+}
+
+/// A service that cannot start with the new version is not outdated, so a repeated upgrade would pass over it.
+fn check_nothing_fails(reports: &[HostReport]) -> anyhow::Result<()> {
+    for report in reports {
+        let mut failing =
+            report.services.iter().filter(|service| service.state == ServiceState::Failing);
+        if let Some(problem) = failing.find_map(ServiceReport::problem) {
+            bail!("on {}, {problem}; correct that and repeat the upgrade", report.name);
+        }
+    }
+    Ok(())
+}
+
+/// The outdated services and instances of each host that has some.
+fn outdated(reports: &[HostReport]) -> BTreeMap<String, Vec<String>> {
+    let of_host = |report: &HostReport| {
+        let services = report.services.iter().filter(|service| service.is_outdated);
+        let instances = report.outdated_instances.iter().map(|name| format!("instance {name}"));
+        let all: Vec<_> = services.map(|service| service.name.clone()).chain(instances).collect();
+        (!all.is_empty()).then(|| (report.name.clone(), all))
+    };
+    reports.iter().filter_map(of_host).collect()
+}
+
+fn lines(by_host: &BTreeMap<String, Vec<String>>) -> String {
+    let line = |(host, names): (&String, &Vec<String>)| format!("  {host}: {}", names.join(", "));
+    by_host.iter().map(line).collect::<Vec<_>>().join("\n")
+}
+
+/// The release that all these hosts have installed.
+fn require_same<'a>(what: &str, installed: &[(&str, &'a str)]) -> anyhow::Result<&'a str> {
+    let (_, first) = installed.first().context("no host is registered")?;
+    let each: Vec<_> = installed.iter().map(|(host, own)| format!("{host} has {own}")).collect();
+    ensure!(
+        installed.iter().all(|(_, own)| own == first),
+        "the hosts have different versions of {what} ({}); install the same on all of them first",
+        each.join(", ")
+    );
+    Ok(first)
+}
+
+fn common_version(reports: &[HostReport]) -> anyhow::Result<String> {
+    let installed: Vec<_> =
+        reports.iter().map(|report| (&*report.name, &*report.installed_version)).collect();
+    require_same("Sixfold", &installed).map(str::to_owned)
+}
+
+/// A replica must not be of an older minor release than its writer, and any instance may become the writer.
+fn check_servers(hosts: &[RemoteHost]) -> anyhow::Result<()> {
+    let releases = hosts.iter().map(|host| host.get::<ServerReleases>("/host/servers"));
+    let releases = releases.collect::<anyhow::Result<Vec<_>>>()?;
+    for server in releases.iter().flat_map(BTreeMap::keys).collect::<BTreeSet<_>>() {
+        let installed = hosts.iter().zip(&releases);
+        let installed =
+            installed.filter_map(|(host, own)| Some((&*host.name, &**own.get(server)?)));
+        require_same(server, &installed.collect::<Vec<_>>())?;
+    }
+    Ok(())
+}
+
+fn restart_outdated(control: &Client, hosts: &[RemoteHost]) -> anyhow::Result<()> {
+    let lock = Lock::take(control)?;
+    let is_router = |service: &ServiceReport| service.name == ROUTER;
+    restart_services(control, hosts, |_, service| service.is_outdated && !is_router(service))?;
+    for status in control.clusters()? {
+        // A failover at the wrong moment only makes for one more round.
+        while upgrade_next_instance(control, hosts, &lock, &status.cluster.name)? {}
+    }
+    restart_services(control, hosts, |_, service| service.is_outdated && is_router(service))?;
+    let left = outdated(&reports(hosts)?);
+    ensure!(left.is_empty(), "these are still outdated:\n{}", lines(&left));
+    Ok(())
+}
+
+/// Takes one step for a cluster: replicas first, then a switchover. Returns whether there was one to take.
+fn upgrade_next_instance(
+    control: &Client,
+    hosts: &[RemoteHost],
+    lock: &Lock,
+    cluster: &str,
+) -> anyhow::Result<bool> {
+    let Some(status) = settled(control, cluster)? else { return Ok(false) };
+    let reports = reports(hosts)?;
+    let is_outdated = |record: &DbInstance| {
+        let report = reports.iter().find(|report| report.name == record.listener.host);
+        report.is_some_and(|report| report.outdated_instances.contains(&record.process))
+    };
+    let outdated = instances(&status).filter(|(record, _)| is_outdated(record));
+    let Some((record, observed)) = outdated.min_by_key(|(_, observed)| observed.is_writer) else {
+        return Ok(false);
+    };
+    lock.confirm()?;
+    if let Some(replica) = best_replica(&status, |_| observed.is_writer) {
+        return promote(control, &status, replica).map(|()| true);
+    }
+    say(&format!("{cluster}: restarting {} on {}", record.name, record.listener.host));
+    control.change_cluster(cluster, vec![ClusterChange::Reboot(record.name.clone())])?;
+    Ok(true)
+}
+
+/// Waits until none of the cluster's instances is starting or stopping. `None` if the cluster has been deleted.
+fn settled(control: &Client, cluster: &str) -> anyhow::Result<Option<ClusterStatus>> {
+    let mut found = None;
+    wait_for(AVAILABLE_WITHIN, &Terminal, || {
+        found = control.clusters()?.into_iter().find(|status| status.cluster.name == cluster);
+        for (record, observed) in found.iter().flat_map(instances) {
+            match observed.state {
+                DbState::Available | DbState::Stopped | DbState::Paused => {}
+                // One that had failed before the upgrade starts with the new version whenever it does.
+                DbState::Failed if record.transition != Some(DbState::Rebooting) => {}
+                DbState::Failed => bail!(
+                    "instance {} does not start: {}",
+                    record.name,
+                    observed.problem.as_deref().unwrap_or_default()
+                ),
+                state => {
+                    return Ok(Some(format!("instance {} is {}", record.name, state.as_str())));
+                }
+            }
+        }
+        Ok(None)
+    })?;
+    Ok(found)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_service_in_a_crash_loop_fails_the_upgrade() {
+        let check = |state| {
+            let service = ServiceReport { name: "api".into(), state, ..ServiceReport::default() };
+            check_nothing_fails(&[HostReport { services: vec![service], ..HostReport::default() }])
+        };
+        assert!(check(ServiceState::Running).is_ok() && check(ServiceState::Stopped).is_ok());
+        assert!(check(ServiceState::Failing).is_err());
+    }
+
+    #[test]
+    fn hosts_with_different_versions_are_named() {
+        let same = [("host1", "15.14"), ("host2", "15.14")];
+        assert_eq!(require_same("postgresql 15", &same).expect("the same"), "15.14");
+        let error = require_same("Sixfold", &[("host1", "0.4.0"), ("host2", "0.3.0")]);
+        assert!(error.expect_err("they differ").to_string().contains("host2 has 0.3.0"));
+    }
+}

@@ -1,0 +1,154 @@
+//! Keeps each instance's certificate for clients valid, once the host has a domain.
+//!
+//! The files have the names and the place of the self-signed pair that a PostgreSQL daemon generates, so a user's own
+//! files and `ssl` settings win as before. A renewal keeps the key and replaces only the certificate, so a server never
+//! finds a pair that does not match. The certificate needs no control plane: its names follow from the instance alone.
+
+use std::fs::{self, File};
+use std::io::{self, Read as _, Write as _};
+use std::os::unix::fs::fchown;
+use std::path::{Path, PathBuf};
+
+use agent::Instance;
+use anyhow::Context as _;
+use compute::server::operator_files::{GENERATED, KEPT};
+use engine::{CERTIFICATE_FILE as CERTIFICATE, KEY_FILE as KEY, Place};
+use rcgen::KeyPair;
+use rustix::fs::{AtFlags, Mode, OFlags};
+use system::privileges::{User, is_root};
+
+use super::sql;
+use crate::host::server_ca::{ServerCa, Verdict, new_key, now};
+
+/// In an instance's directory while its server has yet to load a new certificate.
+const RELOAD_DUE: &str = "reload-certificate";
+const FILE_BYTES_MAX: u64 = 64 << 10;
+
+/// A directory of the server's user. The agent is root, so it follows no link there.
+struct Folder {
+    path: PathBuf,
+    handle: File,
+    owner: Option<User>,
+}
+
+impl Folder {
+    fn open(path: PathBuf, place: &Place) -> anyhow::Result<Option<Folder>> {
+        let flags = OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+        let handle = match rustix::fs::open(&path, flags, Mode::empty()) {
+            Err(rustix::io::Errno::NOENT) => return Ok(None),
+            opened => opened.with_context(|| format!("cannot open {}", path.display()))?.into(),
+        };
+        let owner = is_root().then(|| User::find(&place.user)).transpose()?;
+        Ok(Some(Folder { path, handle, owner }))
+    }
+
+    fn has(&self, name: &str) -> bool {
+        rustix::fs::statat(&self.handle, name, AtFlags::SYMLINK_NOFOLLOW).is_ok()
+    }
+
+    /// `None` for what is no readable text file.
+    fn read(&self, name: &str) -> Option<String> {
+        let flags = OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
+        let file = File::from(rustix::fs::openat(&self.handle, name, flags, Mode::empty()).ok()?);
+        let mut text = String::new();
+        file.take(FILE_BYTES_MAX).read_to_string(&mut text).ok().map(|_| text)
+    }
+
+    fn hand_over(&self, file: &File) -> io::Result<()> {
+        self.owner.iter().try_for_each(|user| fchown(file, Some(user.uid), Some(user.gid)))
+    }
+
+    fn write(&self, name: &str, text: &str) -> anyhow::Result<()> {
+        let (dir, draft) = (&self.handle, format!("{name}.draft"));
+        let replace = || -> io::Result<()> {
+            rustix::fs::unlinkat(dir, &draft, AtFlags::empty()).ok(); // usually there is none
+            let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::CLOEXEC;
+            let mut file =
+                File::from(rustix::fs::openat(dir, &draft, flags, Mode::RUSR | Mode::WUSR)?);
+            self.hand_over(&file)?;
+            file.write_all(text.as_bytes())?;
+            file.sync_all()?;
+            Ok(rustix::fs::renameat(dir, &draft, dir, name)?)
+        };
+        replace().with_context(|| format!("cannot write {}", self.path.join(name).display()))
+    }
+
+    /// The new certificate, if the files here are Sixfold's and need one.
+    fn renewal(&self, ca: &ServerCa, instance: &Instance) -> anyhow::Result<Option<String>> {
+        let Some(key) = self.read(KEY).filter(|key| key.starts_with(GENERATED)) else {
+            return Ok(None);
+        };
+        let key = KeyPair::from_pem(&key[GENERATED.len()..])
+            .with_context(|| format!("{} is damaged", self.path.join(KEY).display()))?;
+        let (cluster, process) = (&instance.cluster, &instance.record.process);
+        let verdict = match self.read(CERTIFICATE) {
+            Some(pem) => ca.judge(&pem, cluster, process, &key, now()),
+            None if self.has(CERTIFICATE) => Verdict::Foreign,
+            None => Verdict::Renew,
+        };
+        (verdict == Verdict::Renew).then(|| ca.issue(cluster, process, &key, now())).transpose()
+    }
+}
+
+/// Where a running server has its files.
+fn directory(instance: &Instance, dir: &Path) -> PathBuf {
+    admin::engines::of(&instance.engine).certificate_directory(dir)
+}
+
+/// Gives an instance that is about to start a certificate, so that its first client can verify it.
+pub(crate) fn prepare(ca: &ServerCa, instance: &Instance, place: &Place) -> anyhow::Result<()> {
+    let has_files = |folder: &Folder| folder.has(KEY) || folder.has(CERTIFICATE);
+    let own = Folder::open(directory(instance, &place.dir), place)?;
+    // A directory below the instance's may be rebuilt at this start, and then gets the kept files.
+    let folder = match own.filter(|folder| folder.path == place.dir || has_files(folder)) {
+        Some(folder) => folder,
+        None => {
+            let kept = place.dir.join(KEPT);
+            let cannot = || format!("cannot create {}", kept.display());
+            fs::create_dir_all(&kept).with_context(cannot)?;
+            let folder = Folder::open(kept.clone(), place)?.with_context(cannot)?;
+            folder.hand_over(&folder.handle).with_context(cannot)?;
+            folder
+        }
+    };
+    if !has_files(&folder) {
+        folder.write(KEY, &format!("{GENERATED}{}", new_key()?.serialize_pem()))?;
+    }
+    replace(&folder, ca, instance, place)
+}
+
+fn replace(
+    folder: &Folder,
+    ca: &ServerCa,
+    instance: &Instance,
+    place: &Place,
+) -> anyhow::Result<()> {
+    let Some(pem) = folder.renewal(ca, instance)? else { return Ok(()) };
+    // A new certificate needs no reload, but a server may have outlived its daemon.
+    if folder.has(CERTIFICATE)
+        && let Some(top) = Folder::open(place.dir.clone(), place)?
+    {
+        top.write(RELOAD_DUE, "")?;
+    }
+    folder.write(CERTIFICATE, &pem)?;
+    tracing::info!(instance = instance.record.process, "issued a certificate for clients");
+    Ok(())
+}
+
+/// Renews a running instance's certificate if that is due.
+pub(crate) fn renew(ca: &ServerCa, instance: &Instance, place: &Place) -> anyhow::Result<()> {
+    let folder = Folder::open(directory(instance, &place.dir), place)?;
+    // Otherwise the daemon is moving the files to a new data directory.
+    let folder = folder.filter(|folder| folder.has(CERTIFICATE));
+    folder.map_or(Ok(()), |folder| replace(&folder, ca, instance, place))
+}
+
+/// Has the server load a certificate that was renewed, even by an agent that was killed since.
+pub(crate) fn reload(instance: &Instance, place: Place) -> anyhow::Result<()> {
+    let marker = place.dir.join(RELOAD_DUE);
+    if marker.symlink_metadata().is_err() {
+        return Ok(());
+    }
+    sql::reload_certificate(instance, place).context("cannot load the new certificate")?;
+    fs::remove_file(&marker).with_context(|| format!("cannot remove {}", marker.display()))
+}

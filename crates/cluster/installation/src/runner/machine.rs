@@ -1,0 +1,312 @@
+//! This host, as the `agent` crate needs it.
+//!
+//! ```text
+//! DIR/instances/NAME        an instance's cache          DIR/log/NAME.log   its daemon's log
+//! DIR/instances/NAME.conf   parameters set since its start      DIR/endpoints   the router's working directory
+//! ```
+//!
+//! In a development cluster, `instances` and `log` are the cluster's.
+
+use std::fs;
+use std::io::ErrorKind;
+use std::net::{IpAddr, SocketAddr};
+use std::os::unix::process::CommandExt as _;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::sync::{Mutex, MutexGuard};
+
+use admin::engines;
+use agent::{Instance, Machine};
+use anyhow::{Context as _, ensure};
+use compute::server::directories::remove_instance;
+use engine::Place;
+use registry::{EngineVersion, ExternalCluster, HostSpec};
+use system::logs::log_tail;
+use system::private;
+use system::privileges::{User, is_root};
+use system::processes::Process;
+
+use super::children::{self, Children, ROUTER_NAME};
+use super::clients::Clients;
+use super::options::{AgentOptions, DevelopmentCluster};
+use super::{certificates, sql};
+use crate::host::identity::{ensure_identity_at, instance_identity};
+use crate::host::paths::stopped_file;
+use crate::host::server_ca::ServerCa;
+
+pub(crate) struct Host {
+    options: AgentOptions,
+    development: Option<Box<dyn DevelopmentCluster>>,
+    /// Found at the start: after an upgrade, this process's own executable has no name any more.
+    program: PathBuf,
+    instances: PathBuf,
+    logs: PathBuf,
+    router: PathBuf,
+    engines: Vec<EngineVersion>,
+    children: Children,
+    clients: Clients,
+    /// Held while an instance's certificate is written.
+    issuing: Mutex<()>,
+}
+
+fn remove(path: &Path) -> anyhow::Result<()> {
+    match if path.is_dir() { remove_instance(path) } else { fs::remove_file(path) } {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
+        removed => removed.with_context(|| format!("cannot remove {}", path.display())),
+    }
+}
+
+impl Host {
+    pub fn new(
+        options: AgentOptions,
+        development: Option<Box<dyn DevelopmentCluster>>,
+    ) -> anyhow::Result<Host> {
+        let (instances, logs) = match &development {
+            Some(development) => development.directories()?,
+            None => (options.dir.join("instances"), options.dir.join("log")),
+        };
+        let router = options.dir.join(ROUTER_NAME);
+        let passages = [Some(&instances), options.router_user.as_ref().map(|_| &router)];
+        for dir in passages.into_iter().flatten() {
+            private::create_passage(dir)
+                .with_context(|| format!("cannot create {}", dir.display()))?;
+        }
+        for dir in [&logs, &router] {
+            fs::create_dir_all(dir).with_context(|| format!("cannot create {}", dir.display()))?;
+        }
+        let engines = engines::all().flat_map(|engine| engine.installed()).collect::<Vec<_>>();
+        if engines.is_empty() {
+            tracing::warn!("no database server is installed; this host only serves endpoints");
+        }
+        let program = std::env::current_exe().context("cannot locate the sixfold executable")?;
+        let (children, clients, issuing) = Default::default();
+        Ok(Host {
+            options,
+            development,
+            program,
+            instances,
+            logs,
+            router,
+            engines,
+            children,
+            clients,
+            issuing,
+        })
+    }
+
+    /// The CA that clients trust, if the host has a domain.
+    pub fn server_ca(&self) -> anyhow::Result<Option<ServerCa>> {
+        self.options.ca.as_deref().map_or(Ok(None), ServerCa::load)
+    }
+
+    fn issuing(&self) -> MutexGuard<'_, ()> {
+        env::lock(&self.issuing)
+    }
+
+    fn prepare_certificate(&self, instance: &Instance, place: &Place) -> anyhow::Result<()> {
+        let _issuing = self.issuing();
+        self.server_ca()?.map_or(Ok(()), |ca| certificates::prepare(&ca, instance, place))
+    }
+
+    /// Keeps a running instance's certificate for clients valid.
+    pub fn renew_certificate(&self, ca: &ServerCa, instance: &Instance) -> anyhow::Result<()> {
+        if instance.record.listener.external || self.daemon(instance).is_none() {
+            return Ok(());
+        }
+        let (place, issuing) = (self.place(instance), self.issuing());
+        certificates::renew(ca, instance, &place)?;
+        drop(issuing);
+        certificates::reload(instance, place)
+    }
+
+    fn log(&self, name: &str) -> PathBuf {
+        self.logs.join(format!("{name}.log"))
+    }
+
+    fn place(&self, instance: &Instance) -> Place {
+        let name = &instance.record.process;
+        let dev_hba = self.development.as_ref().and_then(|it| it.hba(instance));
+        Place {
+            dir: self.instances.join(name),
+            parameters: self.instances.join(format!("{name}.conf")),
+            hba: dev_hba.or_else(|| self.options.hba.clone()),
+            user: self.options.user.clone(),
+        }
+    }
+
+    fn dir(&self, instance: &Instance) -> PathBuf {
+        self.instances.join(&instance.record.process)
+    }
+
+    /// The development cluster, if that has started the instance.
+    fn owner(&self, instance: &Instance) -> Option<&dyn DevelopmentCluster> {
+        self.development.as_deref().filter(|_| instance.record.listener.external)
+    }
+
+    fn daemon(&self, instance: &Instance) -> Option<Process> {
+        match self.owner(instance) {
+            Some(development) => development.process(&instance.record.process),
+            None => self.children.find(&self.dir(instance)),
+        }
+    }
+
+    /// One of `--internal-ports`, or any port.
+    fn internal(&self, ip: IpAddr, offset: u16) -> String {
+        let port = self.options.internal_ports.and_then(|first| first.checked_add(offset));
+        SocketAddr::new(ip, port.unwrap_or(0)).to_string()
+    }
+
+    /// A subcommand with the options that all children have.
+    fn command(
+        &self,
+        role: &str,
+        identity: &str,
+        user: Option<&str>,
+        ip: IpAddr,
+    ) -> anyhow::Result<Command> {
+        let mut command = Command::new(&self.program);
+        command.args([role, "--control", &self.options.control]).env_remove("SIXFOLD_TLS");
+        if let Some(ca) = &self.options.ca {
+            command.arg("--tls").arg(ensure_identity_at(ca, identity, user, Some(ip))?);
+        }
+        if let Some(pid) = self.options.supervisor {
+            command.arg(format!("--supervisor={pid}"));
+        }
+        for variable in ["SIXFOLD_PG_BIN", "SIXFOLD_SHIM", "SIXFOLD_LOG_FILE"] {
+            if let Some(Ok(path)) = std::env::var_os(variable).map(std::path::absolute) {
+                command.env(variable, path);
+            }
+        }
+        Ok(command)
+    }
+}
+
+impl Machine for Host {
+    fn describe(&self) -> anyhow::Result<(HostSpec, Option<ExternalCluster>)> {
+        let external = self.development.as_deref().map(DevelopmentCluster::cluster).transpose()?;
+        let mut reserved = vec![ROUTER_NAME.to_owned()];
+        reserved.extend(self.development.iter().flat_map(|development| development.reserved()));
+        let host = HostSpec {
+            name: self.options.name.clone(),
+            zones: self.options.az.iter().map(ToString::to_string).collect(),
+            addresses: self.options.addresses.clone(),
+            engines: self.engines.clone(),
+            reserved,
+        };
+        Ok((host, external))
+    }
+
+    fn keep_router(&self) -> anyhow::Result<()> {
+        if self.children.find(&self.router).is_some() || stopped_file(&self.options.dir).exists() {
+            return Ok(());
+        }
+        let (name, user) =
+            (&self.options.name, self.options.router_user.as_deref().filter(|_| is_root()));
+        let ip = self.options.addresses.iter().flat_map(|block| block.iter()).next();
+        let ip = ip.context("the agent has no address")?;
+        let mut command = self.command("router", &format!("router/{name}"), user, ip)?;
+        command.args(["--host", name, "--http", &self.internal(ip, 0)]);
+        command.args(self.options.ca.is_some().then_some("--forward-client-address"));
+        if let Some(user) = user.map(User::find).transpose()? {
+            command.uid(user.uid).gid(user.gid);
+        }
+        tracing::info!("starting the router");
+        self.children.spawn(command, &self.router, &self.log(ROUTER_NAME))
+    }
+
+    fn find(&self, instance: &Instance) -> Option<u32> {
+        self.daemon(instance).map(|process| process.pid)
+    }
+
+    fn start(&self, instance: &Instance) -> anyhow::Result<()> {
+        let (record, place) = (&instance.record, self.place(instance));
+        if let Some(development) = self.owner(instance) {
+            return development.start(&record.process);
+        }
+        ensure!(!record.listener.external, "it belongs to a development cluster");
+        ensure!(
+            !stopped_file(&self.options.dir).exists(),
+            "its host's instances are stopped; run `systemctl start sixfold-instances` there"
+        );
+        let (address, user) = (record.listener.address, &self.options.user);
+        let identity = instance_identity(&instance.cluster, &record.process);
+        let mut command = self.command("compute", &identity, Some(user), address.ip())?;
+        let internal =
+            |nth| self.internal(address.ip(), record.slot.saturating_mul(2).saturating_add(nth));
+        let options = [
+            ("name", record.process.clone()),
+            ("volume", instance.cluster.clone()),
+            ("role", if instance.secondary { "replica" } else { "writer" }.to_owned()),
+            ("tier", record.tier.to_string()),
+            ("az", record.zone.clone()),
+            ("listen", address.ip().to_string()),
+            ("port", address.port().to_string()),
+            ("http", internal(1)),
+            ("relay", internal(2)),
+            ("user", user.clone()),
+        ];
+        command.args(options.map(|(name, value)| format!("--{name}={value}")));
+        command.arg("--dir").arg(&place.dir);
+        command.args(self.options.cache_size.map(|bytes| format!("--cache-size={bytes}")));
+        command.args(instance.forwards_writes.then_some("--write-forwarding=on"));
+        if let Some(file) = &self.options.audit_log {
+            command.arg("--audit-log").arg(file);
+        }
+        if let Some(development) = &self.development {
+            command.args(development.options(instance)?);
+        }
+        let dir = &place.dir;
+        fs::create_dir_all(dir).with_context(|| format!("cannot create {}", dir.display()))?;
+        // Clients that verify nothing can still be served, and the renewal tries again.
+        if let Err(error) = self.prepare_certificate(instance, &place) {
+            let (instance, error) = (&record.process, format!("{error:#}"));
+            tracing::warn!(instance, error, "cannot issue the certificate for clients");
+        }
+        let engine = engines::of(&instance.engine);
+        engine.use_certificate(instance, &place, &mut command);
+        command
+            .args(instance.parameters.iter().map(|(name, value)| format!("--set={name}={value}")));
+        remove(&place.parameters)?;
+        engine.command_line(instance, &place, &mut command)?;
+        self.children.spawn(command, dir, &self.log(&record.process))
+    }
+
+    fn stop(&self, instance: &Instance) -> anyhow::Result<()> {
+        children::stop(self.daemon(instance), &self.dir(instance))
+    }
+
+    fn remove(&self, instance: &Instance) -> anyhow::Result<()> {
+        let (name, place) = (&instance.record.process, self.place(instance));
+        self.children.find(&place.dir); // reaps it
+        let identity = instance_identity(&instance.cluster, name).replace('/', "-");
+        let identity = self.options.ca.as_ref().map(|ca| ca.join(identity));
+        let own = [place.dir.clone(), place.parameters, self.log(name)];
+        own.into_iter().chain(identity).try_for_each(|path| remove(&path))?;
+        self.children.forget(&place.dir);
+        Ok(())
+    }
+
+    fn last_error(&self, instance: &Instance) -> String {
+        let log = self.log(&instance.record.process);
+        let tail = log_tail(&log);
+        let run = tail.rsplit("process starts").next().unwrap_or_default();
+        let error = run.rsplit_once("\nsixfold: ").map_or("its daemon exited", |(_, error)| error);
+        format!("{} (see {})", input::abbreviate(error.trim(), 1000), log.display())
+    }
+
+    fn reload(&self, instance: &Instance, changed: Vec<String>) -> anyhow::Result<bool> {
+        match self.owner(instance) {
+            // Its command line names no file of parameters.
+            Some(_) => Ok(changed.is_empty()),
+            None => sql::reload(instance, self.place(instance), changed),
+        }
+    }
+
+    fn set_up(&self, instance: &Instance) -> anyhow::Result<()> {
+        sql::set_up(instance, self.place(instance))
+    }
+
+    fn has_clients(&self, instance: &Instance) -> bool {
+        self.clients.any_at(instance.record.listener.address)
+    }
+}

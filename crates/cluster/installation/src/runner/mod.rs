@@ -1,0 +1,17 @@
+//! Runs the instances and endpoints that the control plane assigns to this host.
+//!
+//! The `agent` crate decides. `machine` carries it out, with `children` (processes) and `clients` (connections). `domain`
+//! and `certificates` keep the certificates that clients verify.
+
+mod certificates;
+pub(crate) mod children;
+mod clients;
+mod domain;
+mod machine;
+mod options;
+mod sql;
+mod start;
+
+pub use children::{ROUTER_NAME, is_service};
+pub use options::{AgentOptions, DevelopmentCluster};
+pub use start::start_agent;

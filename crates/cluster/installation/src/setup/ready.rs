@@ -1,0 +1,76 @@
+//! Waits until the services of new hosts answer and have registered.
+
+use std::time::{Duration, Instant};
+
+use anyhow::{bail, ensure};
+use registry::Client;
+use system::say;
+
+use crate::client::remote::RemoteHost;
+use crate::client::report::ServiceState;
+use crate::host::plan::Host;
+
+const READY_WITHIN: Duration = Duration::from_secs(180);
+/// A service that has exited so often is not waited for.
+const RESTARTS_MAX: u32 = 5;
+const POLL_EVERY: Duration = Duration::from_millis(200);
+const REPORT_EVERY: Duration = Duration::from_secs(5);
+
+/// A service that keeps exiting, which no wait will cure.
+#[derive(Debug)]
+struct CrashLoop(String);
+
+impl std::fmt::Display for CrashLoop {
+    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        formatter.write_str(&self.0)
+    }
+}
+
+impl std::error::Error for CrashLoop {}
+
+/// Checks that each service of these hosts runs and answers; etcd only when it can have a quorum.
+pub(crate) fn check_services(hosts: &[Host]) -> anyhow::Result<()> {
+    let (mut waiting, is_alone) = (None, hosts.len() == 1);
+    for host in hosts {
+        let remote = RemoteHost::planned(host);
+        for service in remote.report()?.services {
+            let Some(problem) = service.problem() else { continue };
+            let problem = format!("on {}, {problem}", host.name);
+            match service.state {
+                ServiceState::Failing if service.restarts >= RESTARTS_MAX => {
+                    bail!(CrashLoop(problem))
+                }
+                ServiceState::Starting if is_alone && service.name == "etcd" => {}
+                _ => waiting = waiting.or(Some(problem)),
+            }
+        }
+    }
+    waiting.map_or(Ok(()), |problem| bail!(problem))
+}
+
+pub(crate) fn check_registered(control: &Client, hosts: &[Host]) -> anyhow::Result<()> {
+    let (nodes, agents) = (admin::nodes::Survey::take(control)?, control.hosts()?);
+    for host in hosts {
+        host.nodes().iter().try_for_each(|name| nodes.check_up(name))?;
+        let mut heard = agents.iter().filter(|agent| agent.seen_ms_ago.is_some());
+        let is_heard = heard.any(|agent| agent.host.name == host.name.as_str());
+        ensure!(is_heard, "the agent of {} has not registered", host.name);
+    }
+    Ok(())
+}
+
+pub(crate) fn wait_until(logs: &str, check: impl Fn() -> anyhow::Result<()>) -> anyhow::Result<()> {
+    let (begun, mut reported) = (Instant::now(), Instant::now());
+    while let Err(error) = check() {
+        ensure!(
+            begun.elapsed() < READY_WITHIN && !error.is::<CrashLoop>(),
+            "the services are started, but {error:#}; see {logs}"
+        );
+        if reported.elapsed() > REPORT_EVERY {
+            say(&format!("waiting: {error:#}"));
+            reported = Instant::now();
+        }
+        std::thread::sleep(POLL_EVERY);
+    }
+    Ok(())
+}
