@@ -8,7 +8,6 @@ use admin::{Terminal, wait_for};
 use anyhow::{Context as _, anyhow};
 use registry::{Client, NodeState};
 use system::say;
-use types::WRITE_QUORUM;
 
 use crate::directory::layout::Layout;
 use crate::directory::regions::target;
@@ -81,7 +80,7 @@ fn missing_dependency(layout: &Layout, saved: &Saved, member: Member) -> Option<
     if running(Role::Control) == 0 {
         return Some("the control plane runs");
     }
-    let lacks_quorum = member.role == Role::Compute && running(Role::Node) < WRITE_QUORUM;
+    let lacks_quorum = member.role == Role::Compute && !quorum::can_write(running(Role::Node));
     lacks_quorum.then_some("four storage nodes run")
 }
 

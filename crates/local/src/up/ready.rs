@@ -14,7 +14,7 @@ use crate::supervisor::parent::Supervisor;
 /// Longest wait for each step; a loaded machine takes its time.
 const LIMIT: Duration = Duration::from_secs(300);
 /// Nodes that may be down while four of six take a write.
-const WRITING_SPARES: usize = 2;
+const WRITING_SPARES: usize = quorum::can_lose(types::COPIES);
 /// After so long without progress, and again and again, it is said what is waited for.
 const SAY_EVERY: Duration = Duration::from_secs(5);
 /// How often the control plane is asked whether it has found its store to be stale.

@@ -10,7 +10,7 @@ use crate::volumes::Files;
 pub fn lazy_restore(control: &Client, report: &Report) -> Option<Files> {
     let may_be = |group: &Group| {
         let answering = group.members.iter().filter(|member| member.state != "down");
-        answering.count() >= types::WRITE_QUORUM
+        quorum::can_write(answering.count())
     };
     let is_seeded = report.groups.first()?.membership_epoch > registry::first_members();
     let id = report.volume.id.as_ref().filter(|_| is_seeded && report.groups.iter().all(may_be))?;

@@ -1,8 +1,9 @@
 //! Checks of the storage nodes, the volumes' quorums and the disks.
 
 use input::size;
+use quorum::Quorum;
 use registry::{Duty, GroupInfo, NodeState, StallCause};
-use types::{COPIES, WRITE_QUORUM};
+use types::COPIES;
 
 use super::shared::{need_control, skip_unreached_hosts, start_remedy};
 use crate::doctor::facts::Facts;
@@ -67,7 +68,7 @@ pub(crate) fn nodes(facts: &Facts, findings: &mut Findings) {
 
 pub(crate) fn quorum(facts: &Facts, findings: &mut Findings) {
     let down = facts.node_ports.values().filter(|accepts| !**accepts).count();
-    if down > COPIES - WRITE_QUORUM {
+    if quorum::blocks_writes(down) {
         let message = format!(
             "{down} of {} storage nodes are down, so writes have stopped on every volume with three copies among them",
             facts.node_ports.len()
@@ -88,7 +89,8 @@ pub(crate) fn quorum(facts: &Facts, findings: &mut Findings) {
             survey.health.volumes.iter().filter(|told| told.name == *name).map(|told| told.copies);
         let copies = volume.groups.iter().map(of_group).chain(told).min().unwrap_or(COPIES);
         let have = format!(
-            "volume {name}: {copies} of {COPIES} copies take writes, and commits need {WRITE_QUORUM}"
+            "volume {name}: {copies} of {COPIES} copies take writes, and commits need {}",
+            Quorum::Write
         );
         if let Some(stall) = survey.health.stall(name) {
             findings.problem(
@@ -96,9 +98,9 @@ pub(crate) fn quorum(facts: &Facts, findings: &mut Findings) {
                 format!("volume {name}: {}", stall.message),
                 stall_remedy(stall.cause, name),
             );
-        } else if copies < WRITE_QUORUM {
+        } else if !quorum::can_write(copies) {
             findings.problem(Level::Failure, have, RESTORE_QUORUM);
-        } else if copies < COPIES {
+        } else if !quorum::is_fully_replicated(copies) {
             let remedy = "stop no further node until `sixfold node wait` succeeds";
             findings.problem(Level::Warning, have, remedy);
         }
