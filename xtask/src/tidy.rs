@@ -2,11 +2,12 @@
 //!
 //! Reading order: [`ranks`] (who may depend on whom), [`cycles`] (the same within a crate), [`sources`] (headers, sizes, purity),
 //! [`size_ratchet`] (files that are too long, and may only shrink), [`aws_examples`] (no example addresses Amazon),
-//! [`engine_names`] (who may know which engine it has).
+//! [`engine_names`] (who may know which engine it has), [`quorums`] (only `quorum` counts members).
 
 mod aws_examples;
 mod cycles;
 mod engine_names;
+mod quorums;
 mod ranks;
 mod size_ratchet;
 mod sources;
@@ -43,6 +44,7 @@ pub(crate) fn run(root: &Path) -> Result<Vec<String>> {
     }
     complaints.extend(size_ratchet::check(&sizes));
     complaints.extend(cycles::check(&texts));
+    complaints.extend(quorums::check(&texts));
     complaints.extend(examples(root)?);
     Ok(complaints)
 }
