@@ -84,7 +84,7 @@ fn serve(args: &ImportArgs, context: &Context, imported: &Imported) -> anyhow::R
             layout.shell_word()
         ),
         (None, None) if previous.is_none() => {
-            format!("Serve it with `sixfold compute --volume {name}`.")
+            format!("Serve it with `sixfold cluster create {name} --existing-volume`.")
         }
         (None, None) => String::new(),
     };

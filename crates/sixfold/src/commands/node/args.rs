@@ -15,8 +15,8 @@ use crate::cli::{ClusterArgs, FileArg, ListArgs, Supervised};
 #[command(args_conflicts_with_subcommands = true, subcommand_negates_reqs = true)]
 #[command(after_help = "Examples:
   sixfold node list
-  sixfold node --config /etc/sixfold/node-a1.toml
-  sixfold node --name a1 --az us-east-1a --listen 10.0.0.11:7400 --control 10.0.0.1:7300 --dir /var/lib/sixfold")]
+  sixfold node --config /etc/sixfold/node-host1-1.toml
+  sixfold node --name host1-1 --az us-east-1a --listen 10.0.0.11:7401 --control 10.0.0.1:7300 --dir /var/lib/sixfold")]
 // Required options are `Option`s because a subcommand needs none of them.
 pub(crate) struct NodeArgs {
     #[command(subcommand)]

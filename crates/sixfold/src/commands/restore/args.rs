@@ -14,8 +14,8 @@ use crate::cli::backup::SourceArgs;
   sixfold restore --from s3://backups/prod --volume orders --name orders --control 10.0.0.1:7300
 
 Creates a new volume and leaves the original as it is. Without a target it restores every commit made so
-far, and waits for a running backup to get there. Serve the volume with `sixfold dev serve NAME --port PORT` or
-`sixfold compute --volume NAME`.")]
+far, and waits for a running backup to get there. Serve the volume with
+`sixfold cluster create NAME --existing-volume`.")]
 pub(crate) struct RestoreArgs {
     /// Name of the new volume.
     #[arg(long)]

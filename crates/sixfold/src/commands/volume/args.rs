@@ -25,12 +25,12 @@ storage nodes, summed over all copies.")]
     #[command(after_help = "Examples:
   sixfold volume create orders
   sixfold volume create orders --group-size 1GB --limit 50GB
-  sixfold compute --volume orders --name orders-1 --control 10.0.0.1:7300 --dir /var/lib/sixfold/orders")]
+  sixfold cluster create orders --existing-volume")]
     Create(CreateArgs),
     /// Make an instant copy of a volume that shares its page files.
     #[command(after_help = "Examples:
   sixfold volume clone main experiment
-  sixfold dev serve experiment --port 6000
+  sixfold cluster create experiment --existing-volume
   sixfold volume clone orders staging --json --control 10.0.0.1:7300
 
 The clone has every commit that was acknowledged before the command started. The source keeps running, and either
