@@ -28,6 +28,8 @@ def snapshots_are_one_list(region: Region) -> None:
     region.call("CreateDBClusterSnapshot", **ORDERS, DBClusterSnapshotIdentifier="by-api")
     region.wait("db_cluster_snapshot_available", DBClusterSnapshotIdentifier="by-api")
     region.sixfold("snapshot", "create", "by-command", *volume)
+    arn = region.cluster("orders")["DBClusterArn"].replace(":cluster:orders", ":cluster-snapshot:by-command")
+    region.call("ListTagsForResource", ResourceName=arn)
     with refused("DBClusterSnapshotAlreadyExistsFault"):
         region.rds.create_db_cluster_snapshot(**ORDERS, DBClusterSnapshotIdentifier="by-command")
     assert "already exists" in region.complaint("snapshot", "create", "by-api", *volume)

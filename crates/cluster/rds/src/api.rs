@@ -12,6 +12,8 @@ use tokio::sync::Semaphore;
 use crate::actions::{self, overview};
 use crate::keys::AccessKey;
 use crate::model::discovery::Discovery;
+use crate::model::names::SNAPSHOT;
+use crate::model::snapshots::{self, Status};
 use crate::model::state::State;
 use crate::model::store::CONFLICT;
 use crate::model::timelines::Timelines;
@@ -138,7 +140,7 @@ impl Api {
             return Err(Error::new("AccessDenied", message));
         }
         let outcome = action.check(params).and_then(|()| {
-            if action.concerns_snapshots(params) {
+            if action.concerns_snapshots(params) && !self.names_changing_snapshot(params)? {
                 self.discovery.refresh();
             }
             let attempts = (0..CONFLICTS_MAX).map(|_| (action.run)(&State::load(self)?, params));
@@ -157,6 +159,17 @@ impl Api {
             tls::audit::changed(None, address, &described, result);
         }
         outcome
+    }
+
+    /// Whether the request is about a snapshot that is being taken or deleted. Waiters poll those, and reading the
+    /// backup would not change their records.
+    fn names_changing_snapshot(&self, params: &Params) -> Result<bool> {
+        let Some(given) = params.text("DBClusterSnapshotIdentifier") else { return Ok(false) };
+        let name = SNAPSHOT.name_in(&self.config.region, given);
+        Ok(snapshots::all(&self.control)?.iter().any(|record| {
+            record.value.name == name
+                && matches!(record.value.status, Status::Creating | Status::Deleting)
+        }))
     }
 
     /// Every resource, and the restorable periods and events of one cluster: this one if it exists, or else the first.

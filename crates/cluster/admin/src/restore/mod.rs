@@ -47,7 +47,7 @@ pub struct Restored {
     pub is_lazy: bool,
 }
 
-/// Replaces a snapshot's name by its key, and the volume by the one that has it. If there is none, the plan says so.
+/// Replaces a snapshot's name by its key, and the volume by the one that has it.
 fn resolve(
     control: Option<&Client>,
     bucket: &Store,
@@ -56,11 +56,8 @@ fn resolve(
 ) -> anyhow::Result<(String, Target)> {
     if let Target::Snapshot(name) = target {
         let live = control.and_then(|control| live_volume(control, bucket, volume));
-        if let Some(found) =
-            snapshots::find(control, bucket, volume, live.map(|live| live.id), name)?
-        {
-            return Ok((found.volume.to_string(), Target::Snapshot(found.key)));
-        }
+        let found = snapshots::find(control, bucket, volume, live.map(|live| live.id), name)?;
+        return Ok((found.volume.to_string(), Target::Snapshot(found.key)));
     }
     Ok((volume.to_owned(), target.clone()))
 }

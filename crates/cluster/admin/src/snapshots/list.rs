@@ -6,6 +6,7 @@ use backup::{Bucket, Index, Time, catalog};
 use registry::{Client, EngineVersion, NameSuffix};
 use types::{Lsn, VolumeId};
 
+use super::choice::{self, Holder};
 use super::names::Names;
 
 /// A snapshot.
@@ -46,6 +47,8 @@ pub struct Backup {
     pub name: String,
     /// Its engine.
     pub engine: EngineVersion,
+    /// When its backup in this bucket began.
+    pub created: Time,
     /// Its snapshots.
     pub snapshots: Vec<Snapshot>,
 }
@@ -74,19 +77,27 @@ pub fn all(bucket: &dyn Bucket) -> anyhow::Result<Vec<Backup>> {
     let backup = |index: Index| {
         let snapshots = of_index(bucket, &index, &Names::default())?;
         let name = NameSuffix::split(&index.name).0.to_owned();
-        Ok(Backup { volume: index.volume, name, engine: index.engine, snapshots })
+        Ok(Backup {
+            volume: index.volume,
+            name,
+            engine: index.engine,
+            created: index.created,
+            snapshots,
+        })
     };
     catalog::indexes(bucket)?.0.into_iter().map(backup).collect()
 }
 
-/// The snapshots of the volume with this id, or of every volume that has had this name. Those of `live` come first,
-/// then those of newer volumes. Also returns why any index cannot be read.
-fn of_volume(
+/// The volume with this id, or every volume that has had this name, newest first. Also returns why any index cannot
+/// be read.
+pub(super) fn holders(
     control: Option<&Client>,
     bucket: &dyn Bucket,
     volume: &str,
     live: Option<VolumeId>,
-) -> anyhow::Result<(Vec<Snapshot>, Option<anyhow::Error>)> {
+) -> anyhow::Result<(Vec<Holder>, Option<anyhow::Error>)> {
+    // Were this one unreadable, an older snapshot of the same name would be taken for the one that is meant.
+    live.map(|live| catalog::newest_index(bucket, live)).transpose()?;
     let by_id =
         volume.parse().ok().map(|id| catalog::newest_index(bucket, id)).transpose()?.flatten();
     let (mut indexes, failures) = match by_id {
@@ -99,13 +110,17 @@ fn of_volume(
             || known_as.contains(&volume)
             || index.volume.to_string() == volume
     });
-    indexes.sort_by_key(|index| (Some(index.volume) == live, index.name == volume, index.created));
     let names = Names::read(control, indexes.iter().flat_map(|index| index.snapshots.keys()));
-    let mut snapshots = Vec::new();
-    for index in indexes.iter().rev() {
-        snapshots.extend(of_index(bucket, index, &names)?);
+    let mut holders = Vec::new();
+    for index in indexes.into_iter().rev() {
+        let snapshots = of_index(bucket, &index, &names)?;
+        let deleted = (index.snapshots.iter())
+            .filter(|(key, _)| snapshots.iter().all(|kept| kept.key != **key))
+            .map(|(key, image)| Snapshot::new(index.volume, names.of(key), key, image))
+            .collect();
+        holders.push(Holder { volume: index.volume, name: index.name, snapshots, deleted });
     }
-    Ok((snapshots, failures.into_iter().next()))
+    Ok((holders, failures.into_iter().next()))
 }
 
 /// The snapshots that can be restored under a volume's name or id, oldest first. It needs no cluster.
@@ -114,8 +129,9 @@ pub fn list(
     bucket: &dyn Bucket,
     volume: &str,
 ) -> anyhow::Result<Vec<Snapshot>> {
-    let (mut snapshots, failure) = of_volume(control, bucket, volume, None)?;
+    let (holders, failure) = holders(control, bucket, volume, None)?;
     failure.map_or(Ok(()), Err)?;
+    let mut snapshots: Vec<_> = holders.into_iter().flat_map(|holder| holder.snapshots).collect();
     if snapshots.is_empty() {
         // A volume that has no backup there is an error.
         catalog::find(bucket, volume)?;
@@ -124,21 +140,22 @@ pub fn list(
     Ok(snapshots)
 }
 
-/// The snapshot that a name or a key means, for a restore or a deletion.
+/// The snapshot that a name or a key means, for a restore.
 pub(crate) fn find(
     control: Option<&Client>,
     bucket: &dyn Bucket,
     volume: &str,
     live: Option<VolumeId>,
     name: &str,
-) -> anyhow::Result<Option<Snapshot>> {
-    // Were this one unreadable, an older snapshot of the same name would be taken for the one that is meant.
-    live.map(|live| catalog::newest_index(bucket, live)).transpose()?;
-    let (snapshots, failure) = of_volume(control, bucket, volume, live)?;
-    let found =
-        snapshots.into_iter().find(|snapshot| snapshot.name == name || snapshot.key == name);
+) -> anyhow::Result<Snapshot> {
+    let (holders, failure) = holders(control, bucket, volume, live)?;
+    if holders.is_empty() && live.is_none() {
+        // A volume that has no backup there is another error.
+        catalog::find(bucket, volume)?;
+    }
+    let found = choice::to_restore(&holders, volume, live, name);
     match failure {
-        Some(error) if found.is_none() || live.is_none() => Err(error),
-        _ => Ok(found),
+        Some(error) if found.is_err() || live.is_none() => Err(error),
+        _ => found.cloned(),
     }
 }

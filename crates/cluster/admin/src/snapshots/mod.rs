@@ -1,10 +1,13 @@
 //! Snapshots: named points of a volume's backup. The backup is the only list of them (rule O3).
 
+mod choice;
 mod list;
 mod names;
 mod requests;
+mod usage;
 
 pub(crate) use list::find;
 pub use list::{Backup, Snapshot, all, list};
 pub use names::{API_RECORDS, unique_key};
 pub use requests::{create, delete};
+pub use usage::{API_OPERATION, is_needed_by};

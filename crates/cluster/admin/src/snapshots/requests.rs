@@ -9,8 +9,10 @@ use backup::catalog::{newest_index, request_snapshot, settled_snapshot};
 use registry::Client;
 use types::VolumeId;
 
-use super::list::{Snapshot, find, of_index};
+use super::choice;
+use super::list::{Snapshot, holders, of_index};
 use super::names::Names;
+use super::usage::is_needed_by;
 use crate::Progress;
 use crate::volumes::find_selected;
 
@@ -55,7 +57,7 @@ pub fn create(
     Ok(Snapshot::new(id, name, name, &image))
 }
 
-/// Deletes the snapshot that a restore would find under these names. Its volume may have been deleted.
+/// Deletes a snapshot of the volume with this name or id, which may have been deleted (rule O6).
 pub fn delete(
     control: &Client,
     bucket: &dyn Bucket,
@@ -64,11 +66,23 @@ pub fn delete(
     progress: &dyn Progress,
 ) -> anyhow::Result<Snapshot> {
     let volumes = control.volumes()?;
-    let live = volumes.iter().find(|live| live.name == volume).map(|live| live.id);
-    let Some(snapshot) = find(Some(control), bucket, volume, live, name)? else {
-        find_selected(control, volume)?;
-        bail!("there is no snapshot {name}; see `sixfold snapshot list`");
-    };
+    let live = volumes.iter().find(|live| live.name == volume || live.id.to_string() == volume);
+    let live = live.map(|live| live.id);
+    let (holders, failure) = holders(Some(control), bucket, volume, live)?;
+    if live.is_none() {
+        failure.map_or(Ok(()), Err)?;
+        if holders.is_empty() {
+            find_selected(control, volume)?;
+        }
+    }
+    let snapshot = choice::to_delete(&holders, live, name)?.clone();
+    for cluster in control.clusters()?.into_iter().map(|status| status.cluster) {
+        ensure!(
+            !is_needed_by(&cluster.annotations, cluster.volume, snapshot.volume, &snapshot.key),
+            "snapshot {name} is in use by cluster {}; try again when its restore or deletion has finished",
+            cluster.name
+        );
+    }
     request_snapshot(bucket, snapshot.volume, &snapshot.key, false)?;
     // A deleted volume has no archiver.
     if volumes.iter().any(|live| live.id == snapshot.volume) {

@@ -14,8 +14,8 @@ const CLUSTERS: &str = "the host agents bring back the clusters, with their para
     with `sixfold cluster create NAME --existing-volume`";
 const AFTER_LOSS: [&str; 3] = [
     "the RDS API's access keys are lost; make new ones with `sixfold access-key create`",
-    "its snapshots are found again in the backup, without their tags; see `sixfold snapshot list \
-     --volume NAME`",
+    "its snapshots are found again in the backup, without their tags, and those of deleted \
+     clusters without their master user's name; see `sixfold snapshot list --volume NAME`",
     "its unused parameter groups, its events, and the tags and deletion protection of global \
      clusters are lost; set again what you need",
 ];

@@ -70,7 +70,9 @@ impl Action {
 
     /// Whether its outcome depends on which snapshots there are.
     pub fn concerns_snapshots(&self, params: &Params) -> bool {
-        self.name.contains("Snapshot") || params.text("FinalDBSnapshotIdentifier").is_some()
+        self.name.contains("Snapshot")
+            || params.text("FinalDBSnapshotIdentifier").is_some()
+            || params.text("ResourceName").is_some_and(|arn| arn.contains(":cluster-snapshot:"))
     }
 
     /// Refuses the parameters that it would not honour.

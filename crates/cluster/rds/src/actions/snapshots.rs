@@ -1,5 +1,6 @@
 //! Actions on snapshots.
 
+use admin::snapshots::is_needed_by;
 use registry::{DbCluster, VolumeInfo};
 use serde_json::{Value, json};
 
@@ -7,11 +8,10 @@ use super::listing::{self, Listing};
 use super::{Action, action, clusters, tags};
 use crate::model::engines;
 use crate::model::names::{SNAPSHOT, new_name};
-use crate::model::notes::Operation;
 use crate::model::snapshots::{self, Snapshot, Status};
 use crate::model::state::State;
 use crate::protocol::error::require;
-use crate::{Error, Params, Point, Result};
+use crate::{Error, Params, Result};
 
 const NAME: &str = "DBClusterSnapshotIdentifier";
 const SNAPSHOTS_MAX: usize = 1000;
@@ -62,7 +62,7 @@ pub(super) fn describe(state: &State<'_>, snapshot: &Snapshot) -> Value {
         "EngineVersion": snapshot.engine.version,
         "EngineMode": "provisioned",
         "Port": snapshot.port,
-        "MasterUsername": snapshot.login.user(&snapshot.engine),
+        "MasterUsername": snapshot.master_user(),
         "AvailabilityZones": state.zones,
         "StorageEncrypted": state.is_encrypted,
         "TagList": tags::describe(&snapshot.tags),
@@ -77,7 +77,8 @@ pub(super) fn check_new<'a>(
 ) -> Result<&'a VolumeInfo> {
     state.require_backup("a snapshot")?;
     require(state.snapshot(name).is_err(), || SNAPSHOT.exists(name))?;
-    require(state.snapshots.len() < SNAPSHOTS_MAX, || {
+    let own = state.snapshots.iter().filter(|snapshot| !snapshot.value.has_plain_key());
+    require(own.count() < SNAPSHOTS_MAX, || {
         Error::new(
             "SnapshotQuotaExceeded",
             format!("there may be at most {SNAPSHOTS_MAX} snapshots"),
@@ -121,15 +122,10 @@ fn attributes(state: &State<'_>, params: &Params) -> Result<Value> {
 fn delete(state: &State<'_>, params: &Params) -> Result<Value> {
     let mut snapshot = state.snapshot(params.required(NAME)?)?.clone();
     for cluster in state.clusters.iter().map(|status| &status.cluster) {
-        if let Some(
-            Operation::Restore { point: Point::Snapshot(needed), .. }
-            | Operation::Delete { snapshot: Some((_, needed)) },
-        ) = Operation::of(cluster)
-        {
-            require(needed != snapshot.value.backup_name, || {
-                invalid_state(&snapshot.value, &format!("is in use by DB cluster {}", cluster.name))
-            })?;
-        }
+        let Snapshot { volume, backup_name, .. } = &snapshot.value;
+        require(!is_needed_by(&cluster.annotations, cluster.volume, *volume, backup_name), || {
+            invalid_state(&snapshot.value, &format!("is in use by DB cluster {}", cluster.name))
+        })?;
     }
     snapshot.value.status = Status::Deleting;
     snapshot.save(state.control)?;

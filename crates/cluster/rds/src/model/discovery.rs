@@ -5,8 +5,10 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use admin::snapshots::{API_RECORDS, Backup};
-use registry::{Client, DbCluster, NameSuffix};
+use registry::{Client, DbCluster, NameSuffix, VolumeInfo};
 
+use super::comparison::{Found, Listing};
+use super::events::Source;
 use super::login::Login;
 use super::notes::{self, Tags};
 use super::snapshots::{self, Snapshot, Status};
@@ -17,6 +19,8 @@ use crate::{Backend, Result, Time};
 const WAIT_MAX: Duration = Duration::from_secs(10);
 /// The console shows a change in the backup within about this time.
 const BACKGROUND_EVERY: Duration = Duration::from_secs(10);
+/// A pass gives up when other servers have come first so many times.
+const CONFLICTS_MAX: usize = 8;
 
 pub(crate) struct Discovery {
     control: Client,
@@ -94,35 +98,36 @@ impl Discovery {
         // A snapshot that was available before the backup is read is in it, unless it has been deleted.
         let before = snapshots::all(control)?;
         let backups = self.backend.snapshots()?;
-        for record in before.iter().filter(|record| is_deleted(&record.value, &backups)) {
-            unless_changed(record.delete(control))?;
-        }
-        // One that the API has taken had its record before that.
-        let mut records = snapshots::all(control)?;
-        for backup in &backups {
-            for found in &backup.snapshots {
-                let is_known = before
-                    .iter()
-                    .filter(|old| !is_deleted(&old.value, &backups))
-                    .chain(&records)
-                    .any(|record| {
-                        record.value.volume == found.volume && record.value.backup_name == found.key
-                    });
-                if is_known {
-                    continue;
-                }
-                let is_free =
-                    |name: &String| records.iter().all(|record| record.value.name != *name);
-                let name = identifiers(backup, &found.name).into_iter().find(is_free);
-                let settled = self.backend.snapshot_time(found.volume, &found.key)?;
-                let Some((name, time)) = name.zip(settled) else { continue };
-                let mut record =
-                    describe(backup, self.cluster_of(backup)?, name, found.key.clone(), time);
-                unless_changed(record.save(control))?;
-                records.push(record);
+        let listing = listing(&backups, &control.volumes()?);
+        for record in before.iter().filter(|record| listing.is_deleted(&record.value)) {
+            if is_written(record.delete(control))? {
+                let source = Source::snapshot(&record.value.cluster, &record.value.name);
+                source.record(control, "deletion", "Snapshot deleted: the backup no longer has it");
             }
         }
-        Ok(())
+        for _ in 0..CONFLICTS_MAX {
+            // One that the API has taken had its record before that.
+            let now = snapshots::all(control)?;
+            if self.add(&backups, listing.missing(&values(&before), &values(&now)))? {
+                return Ok(());
+            }
+        }
+        anyhow::bail!("the snapshots' records keep changing")
+    }
+
+    /// Stores the records. Returns false as soon as an identifier has been taken, perhaps for the same snapshot.
+    fn add(&self, backups: &[Backup], missing: Vec<(String, &Found<'_>)>) -> anyhow::Result<bool> {
+        for (name, found) in missing {
+            let backup = backups.iter().find(|backup| backup.volume == found.volume);
+            let settled = self.backend.snapshot_time(found.volume, found.key)?;
+            let Some((backup, time)) = backup.zip(settled) else { continue };
+            let mut record =
+                describe(backup, self.cluster_of(backup)?, name, found.key.to_owned(), time);
+            if !is_written(record.save(&self.control))? {
+                return Ok(false);
+            }
+        }
+        Ok(true)
     }
 
     /// The cluster whose volume this is, or was until a rewind.
@@ -135,25 +140,33 @@ impl Discovery {
     }
 }
 
-/// Another request or server has come first.
-fn unless_changed(outcome: Result<()>) -> Result<()> {
-    outcome.or_else(|error| if error.code == CONFLICT { Ok(()) } else { Err(error) })
+/// False if another request or server has come first.
+fn is_written(outcome: Result<()>) -> Result<bool> {
+    match outcome {
+        Err(error) if error.code == CONFLICT => Ok(false),
+        outcome => outcome.map(|()| true),
+    }
 }
 
-/// Only a backup that can be read shows that. A later snapshot of the same key has another time.
-fn is_deleted(record: &Snapshot, backups: &[Backup]) -> bool {
-    let lacks_it = |backup: &Backup| {
-        let mut snapshots = backup.snapshots.iter();
-        !snapshots.any(|found| found.key == record.backup_name && found.time.0 == record.time.0)
-    };
-    record.status == Status::Available
-        && backups.iter().any(|backup| backup.volume == record.volume && lacks_it(backup))
+fn values(records: &[Stored<Snapshot>]) -> Vec<&Snapshot> {
+    records.iter().map(|record| &record.value).collect()
 }
 
-/// The command line's names are unique only within a volume, so the first of these that is free is used.
-fn identifiers(backup: &Backup, name: &str) -> [String; 3] {
-    [name.to_owned(), format!("{}.{name}", backup.name), format!("{}.{name}", backup.volume)]
-        .map(|identifier| identifier.to_ascii_lowercase())
+fn listing<'a>(backups: &'a [Backup], volumes: &[VolumeInfo]) -> Listing<'a> {
+    let found = backups.iter().flat_map(|backup| {
+        let is_live =
+            volumes.iter().any(|volume| volume.id == backup.volume && volume.name == backup.name);
+        backup.snapshots.iter().map(move |snapshot| Found {
+            volume: backup.volume,
+            cluster: &backup.name,
+            is_live,
+            name: &snapshot.name,
+            key: &snapshot.key,
+            time: Time(snapshot.time.0),
+        })
+    });
+    let began = backups.iter().map(|backup| (backup.volume, Time(backup.created.0)));
+    Listing { began: began.collect(), found: found.collect() }
 }
 
 fn describe(

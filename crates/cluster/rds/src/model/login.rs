@@ -20,6 +20,10 @@ impl Login {
         }
     }
 
+    pub fn has_master(&self) -> bool {
+        self.master_user.is_some()
+    }
+
     /// The master user, or else the engine's own administrator.
     pub fn user(&self, engine: &EngineVersion) -> &str {
         self.master_user.as_deref().unwrap_or(engine.profile().superuser)

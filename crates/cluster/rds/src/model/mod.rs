@@ -4,6 +4,7 @@
 //! their annotations (`notes`). Snapshots, parameter groups, backtracks and events are documents (`store`).
 
 pub(crate) mod backtracks;
+mod comparison;
 pub(crate) mod discovery;
 pub(crate) mod engines;
 pub(crate) mod events;

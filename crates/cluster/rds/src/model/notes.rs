@@ -26,7 +26,7 @@ pub(crate) const GROUP: &str = "parameter-group";
 /// The revision of the group that the record's parameters come from.
 pub(crate) const GROUP_REVISION: &str = "parameter-group-revision";
 /// An [`Operation`].
-pub(crate) const OPERATION: &str = "operation";
+pub(crate) const OPERATION: &str = admin::snapshots::API_OPERATION;
 /// Why the operation that was to create the cluster has failed.
 pub(crate) const FAILURE: &str = "failure";
 const TAG: &str = "tag:";
@@ -110,4 +110,23 @@ pub(crate) fn tags(notes: &Parameters) -> Tags {
 
 pub(crate) fn tag_edits(old: &Tags, new: &Tags) -> Edits {
     old.keys().chain(new.keys()).map(|key| (format!("{TAG}{key}"), new.get(key).cloned())).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn admin_reads_which_snapshot_an_operation_needs() {
+        let (source, own) = (VolumeId(1), VolumeId(2));
+        let restore = Operation::Restore { source, point: Point::Snapshot("key".into()) };
+        let delete = Operation::Delete { snapshot: Some(("name".into(), "key".into())) };
+        for (operation, needed, other) in [(restore, source, own), (delete, own, source)] {
+            let notes = Parameters::from([(OPERATION.to_owned(), operation.to_note())]);
+            let needs =
+                |volume, key| admin::snapshots::is_needed_by(&notes, Some(own), volume, key);
+            assert!(needs(needed, "key"), "{operation:?}");
+            assert!(!needs(other, "key") && !needs(needed, "name"), "{operation:?}");
+        }
+    }
 }

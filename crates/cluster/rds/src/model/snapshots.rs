@@ -37,6 +37,19 @@ pub(crate) struct Snapshot {
     pub tags: Tags,
 }
 
+impl Snapshot {
+    /// Whether the command line took it. Its key is then its name, which a later snapshot may have too. The API's keys
+    /// are unique, and end with a suffix that the identifier lacks.
+    pub fn has_plain_key(&self) -> bool {
+        self.name.ends_with(&self.backup_name.to_ascii_lowercase())
+    }
+
+    /// `None` if it was found in the backup after its cluster had been deleted.
+    pub fn master_user(&self) -> Option<&str> {
+        (self.cluster_id != 0 || self.login.has_master()).then(|| self.login.user(&self.engine))
+    }
+}
+
 /// A name in the backup that no earlier snapshot of the volume can have had.
 pub(crate) fn new_backup_name(name: &str) -> String {
     unique_key(name, u32::from_str_radix(&keys::random(8), 16).expect("hexadecimal digits"))
@@ -69,4 +82,35 @@ pub(crate) fn new(
 
 pub(crate) fn all(control: &Client) -> Result<Vec<Stored<Snapshot>>> {
     store::list(control, FOLDER)
+}
+
+/// An available snapshot of volume 1, whose cluster is unknown.
+#[cfg(test)]
+pub(crate) fn example(name: &str, key: &str, time: i64) -> Snapshot {
+    Snapshot {
+        name: name.to_owned(),
+        status: Status::Available,
+        volume: VolumeId(1),
+        backup_name: key.to_owned(),
+        time: Time(time),
+        cluster: "main".to_owned(),
+        cluster_id: 0,
+        cluster_created: None,
+        engine: EngineVersion::new("postgresql", "15"),
+        port: 5432,
+        login: Login::default(),
+        tags: Tags::new(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_master_user_of_an_unknown_cluster_is_not_guessed() {
+        let found = example("s", "s", 10);
+        assert_eq!(found.master_user(), None);
+        assert_eq!(Snapshot { cluster_id: 7, ..found }.master_user(), Some("postgres"));
+    }
 }

@@ -9,7 +9,7 @@ use super::operations::is_passing;
 use crate::model::events::{MESSAGE_BYTES_MAX, Source};
 use crate::model::snapshots::{Snapshot, Status};
 use crate::model::store::Stored;
-use crate::{Api, Time};
+use crate::{Api, Backend, Time};
 
 /// A snapshot is given up when so many steps have failed, which takes at least 20 seconds.
 const FAILURES_MAX: u32 = 5;
@@ -22,7 +22,7 @@ pub(super) fn step(api: &Api, mut stored: Stored<Snapshot>, failures: u32) -> an
     let snapshot = stored.value.clone();
     let (control, source) = (&api.control, Source::snapshot(&snapshot.cluster, &snapshot.name));
     let backup = control.backup()?;
-    let withdraw = || api.backend.request_snapshot(snapshot.volume, &snapshot.backup_name, false);
+    let withdraw = || withdraw(&*api.backend, &snapshot);
     if snapshot.status == Status::Deleting {
         // Never given up: the backup would keep the snapshot's objects for ever.
         if let Some(Err(error)) = backup.config.is_some().then(withdraw) {
@@ -54,6 +54,22 @@ pub(super) fn step(api: &Api, mut stored: Stored<Snapshot>, failures: u32) -> an
     report(api, source, &format!("Snapshot failed: {why}"));
     // Deleting the failed snapshot does this again.
     if backup.config.is_some() { withdraw() } else { Ok(()) }
+}
+
+/// Withdraws the request for the snapshot, but not for a later one that has its key.
+fn withdraw(backend: &dyn Backend, snapshot: &Snapshot) -> anyhow::Result<()> {
+    let Snapshot { volume, backup_name, time, .. } = snapshot;
+    if snapshot.has_plain_key() && backend.snapshot_time(*volume, backup_name)? != Some(*time) {
+        // A snapshot has no time while a new archiver takes over, but is still listed.
+        let mut listed = backend.snapshots()?.into_iter().flat_map(|backup| backup.snapshots);
+        let is_listed = listed.any(|found| {
+            found.volume == *volume && found.key == *backup_name && found.time.0 == time.0
+        });
+        if !is_listed {
+            return Ok(());
+        }
+    }
+    backend.request_snapshot(*volume, backup_name, false)
 }
 
 /// Records a failure. An event is short, and the cause comes before the store's own lengthy answer.
@@ -96,4 +112,71 @@ fn take(api: &Api, snapshot: &Snapshot, backup: &BackupState) -> anyhow::Result<
         );
     }
     Ok(Progress::Requested)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::atomic::{AtomicBool, Ordering};
+
+    use registry::{EngineVersion, MasterUser, Parameters, VolumeInfo};
+    use types::VolumeId;
+
+    use super::*;
+    use crate::Point;
+    use crate::model::snapshots::example;
+
+    /// A backup with at most one snapshot.
+    struct OneSnapshot {
+        time: Option<Time>,
+        is_withdrawn: AtomicBool,
+    }
+
+    impl Backend for OneSnapshot {
+        fn request_snapshot(&self, _: VolumeId, _: &str, wanted: bool) -> anyhow::Result<()> {
+            self.is_withdrawn.store(!wanted, Ordering::SeqCst);
+            Ok(())
+        }
+
+        fn snapshot_time(&self, _: VolumeId, _: &str) -> anyhow::Result<Option<Time>> {
+            Ok(self.time)
+        }
+
+        fn master_user(&self, _: &EngineVersion, _: &str, _: &str) -> anyhow::Result<MasterUser> {
+            bail!("not needed")
+        }
+
+        fn check_parameters(&self, _: &EngineVersion, _: &Parameters) -> anyhow::Result<()> {
+            bail!("not needed")
+        }
+
+        fn restorable(&self, _: VolumeId) -> anyhow::Result<Vec<(Time, Time)>> {
+            bail!("not needed")
+        }
+
+        fn restore(&self, _: VolumeId, _: &Point, _: &str) -> anyhow::Result<VolumeInfo> {
+            bail!("not needed")
+        }
+
+        fn clone_volume(&self, _: &VolumeInfo, _: &str) -> anyhow::Result<()> {
+            bail!("not needed")
+        }
+    }
+
+    #[test]
+    fn a_deletion_spares_a_later_snapshot_of_the_same_key() {
+        let withdraws = |name, key, time: Option<i64>| {
+            let backend = OneSnapshot { time: time.map(Time), is_withdrawn: false.into() };
+            withdraw(&backend, &example(name, key, 10)).expect("the backup works");
+            backend.is_withdrawn.into_inner()
+        };
+        for name in ["nightly", "main.nightly"] {
+            assert!(withdraws(name, "Nightly", Some(10)));
+            assert!(!withdraws(name, "Nightly", Some(20)));
+            assert!(!withdraws(name, "Nightly", None), "a later one may have been requested");
+        }
+        // The API's own may be deleted before the record has its time.
+        for key in ["nightly._abc123", "nightly.1a2b3c4d"] {
+            assert!(withdraws("nightly", key, None) && withdraws("nightly", key, Some(20)));
+        }
+    }
 }

@@ -41,7 +41,12 @@ fn open(args: &VolumeArgs) -> anyhow::Result<(Client, Store)> {
 }
 
 fn describe(snapshot: &Snapshot) -> Value {
-    json!({ "name": snapshot.name, "time": snapshot.time.to_string(), "lsn": snapshot.lsn.to_string() })
+    json!({
+        "name": snapshot.name,
+        "time": snapshot.time.to_string(),
+        "lsn": snapshot.lsn.to_string(),
+        "volume_id": snapshot.volume.to_string(),
+    })
 }
 
 fn list(args: &ListSnapshotsArgs) -> anyhow::Result<()> {
@@ -50,9 +55,9 @@ fn list(args: &ListSnapshotsArgs) -> anyhow::Result<()> {
     let all = snapshots::list(control.as_ref(), &bucket, &args.volume)?;
     let described: Vec<Value> = all.iter().map(describe).collect();
     print_either(args.source.json, &json!({ "snapshots": described }), || {
-        let mut rows = vec![row(["SNAPSHOT", "TIME", "LSN"])];
-        for Snapshot { name, time, lsn, .. } in &all {
-            rows.push(row([name, &time.to_string(), &lsn.to_string()]));
+        let mut rows = vec![row(["SNAPSHOT", "TIME", "LSN", "VOLUME ID"])];
+        for Snapshot { name, time, lsn, volume, .. } in &all {
+            rows.push(row([name, &time.to_string(), &lsn.to_string(), &volume.to_string()]));
         }
         let mut text = String::new();
         table(&mut text, &rows);

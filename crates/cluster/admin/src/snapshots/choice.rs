@@ -1,0 +1,178 @@
+//! Decides which snapshot a name means, when several volumes have had the volume's name (rule O6).
+
+use anyhow::{bail, ensure};
+use registry::NameSuffix;
+use types::VolumeId;
+
+use super::list::Snapshot;
+
+/// A volume that has or had the name. Lists of them are newest first.
+pub(super) struct Holder {
+    pub volume: VolumeId,
+    /// With the suffix that a rewind adds.
+    pub name: String,
+    pub snapshots: Vec<Snapshot>,
+    /// Those that were deleted, and are still in its index.
+    pub deleted: Vec<Snapshot>,
+}
+
+type Candidate<'a> = (&'a Holder, &'a Snapshot);
+
+fn is_called(snapshot: &Snapshot, name: &str) -> bool {
+    snapshot.name == name || snapshot.key == name
+}
+
+fn candidates<'a>(holders: &'a [Holder], name: &str) -> Vec<Candidate<'a>> {
+    let all = holders.iter().flat_map(|holder| holder.snapshots.iter().map(move |of| (holder, of)));
+    all.filter(|(_, snapshot)| is_called(snapshot, name)).collect()
+}
+
+fn choices(candidates: &[Candidate<'_>]) -> String {
+    let line = |(holder, Snapshot { key, volume, time, .. }): &Candidate<'_>| {
+        format!("\n  {key} --volume {volume}  (taken of {} at {time})", holder.name)
+    };
+    candidates.iter().map(line).collect()
+}
+
+/// The only candidate, or the only one of `volume` if that is given.
+fn only<'a>(
+    mut candidates: Vec<Candidate<'a>>,
+    volume: Option<VolumeId>,
+    name: &str,
+) -> anyhow::Result<&'a Snapshot> {
+    candidates.retain(|(holder, _)| volume.is_none_or(|volume| holder.volume == volume));
+    match candidates[..] {
+        [(_, snapshot)] => Ok(snapshot),
+        [] => bail!("there is no snapshot {name}; see `sixfold snapshot list`"),
+        _ => bail!("several snapshots are called {name}; choose one:{}", choices(&candidates)),
+    }
+}
+
+/// That of the volume that has the name now, or else that of the newest volume.
+pub(super) fn to_restore<'a>(
+    holders: &'a [Holder],
+    volume: &str,
+    live: Option<VolumeId>,
+    name: &str,
+) -> anyhow::Result<&'a Snapshot> {
+    let candidates = candidates(holders, name);
+    let Some(&(newest, _)) = candidates.first() else {
+        let all = holders.iter().flat_map(|holder| &holder.snapshots);
+        let names: Vec<&str> = all.map(|snapshot| snapshot.name.as_str()).collect();
+        let refusal = format!("the backup of volume {volume} cannot restore snapshot {name}");
+        ensure!(!names.is_empty(), "{refusal}: it has no snapshots");
+        bail!("{refusal}: its snapshots are {}", names.join(", "));
+    };
+    let named = holders.iter().find(|holder| holder.name == volume).map(|holder| holder.volume);
+    let has_it = |id: &VolumeId| candidates.iter().any(|(holder, _)| holder.volume == *id);
+    // The user has discarded an undone rewind, so being newer is no reason to prefer it.
+    let is_undone = matches!(NameSuffix::split(&newest.name).1, Some(NameSuffix::Undone(_)));
+    let chosen = live.or(named).filter(has_it).or((!is_undone).then_some(newest.volume));
+    only(candidates, chosen, name)
+}
+
+/// That of the live volume, even if its deletion has begun, so that repeating a deletion never takes another one.
+/// Without a live volume, the only one.
+pub(super) fn to_delete<'a>(
+    holders: &'a [Holder],
+    live: Option<VolumeId>,
+    name: &str,
+) -> anyhow::Result<&'a Snapshot> {
+    let own = holders.iter().filter(|holder| Some(holder.volume) == live);
+    if let Some(begun) = own.flat_map(|holder| &holder.deleted).find(|of| is_called(of, name)) {
+        return Ok(begun);
+    }
+    let candidates = candidates(holders, name);
+    let is_elsewhere = |live| candidates.iter().all(|(holder, _)| holder.volume != live);
+    ensure!(
+        candidates.is_empty() || !live.is_some_and(is_elsewhere),
+        "there is no snapshot {name} of the current volume; to delete that of an earlier one, give its id:{}",
+        choices(&candidates)
+    );
+    only(candidates, live, name)
+}
+
+#[cfg(test)]
+mod tests {
+    use backup::format::index::Image;
+
+    use super::super::names::Names;
+    use super::*;
+
+    const LIVE: Option<VolumeId> = Some(VolumeId(3));
+
+    fn holder(id: u8, name: &str, kept: &[&str], deleted: &[&str]) -> Holder {
+        let (volume, names) = (VolumeId(id.into()), Names::default());
+        let snapshot = |key: &&str| Snapshot::new(volume, names.of(key), key, &Image::default());
+        let [snapshots, deleted] = [kept, deleted].map(|keys| keys.iter().map(snapshot).collect());
+        Holder { volume, name: name.to_owned(), snapshots, deleted }
+    }
+
+    fn assert_lists(refused: anyhow::Result<&Snapshot>, ids: &[u8]) {
+        let message = refused.expect_err("refused").to_string();
+        for id in ids {
+            assert!(message.contains(&format!("--volume {}", VolumeId((*id).into()))), "{message}");
+        }
+    }
+
+    #[test]
+    fn a_restore_prefers_a_rewound_volume_to_an_older_deleted_one() {
+        let holders = [
+            holder(3, "main", &[], &[]),
+            holder(2, "main.before-1", &["s"], &[]),
+            holder(1, "main", &["s"], &[]),
+        ];
+        for live in [LIVE, None] {
+            assert_eq!(to_restore(&holders, "main", live, "s").expect("found").volume, VolumeId(2));
+        }
+    }
+
+    #[test]
+    fn a_restore_takes_an_undone_rewinds_snapshot_only_if_there_is_no_other() {
+        let holders = [
+            holder(4, "main.undone-2", &["current", "earlier", "alone"], &[]),
+            holder(3, "main", &["current"], &[]),
+            holder(2, "main.before-1", &["earlier"], &[]),
+        ];
+        for live in [LIVE, None] {
+            let restore = |name| to_restore(&holders, "main", live, name);
+            assert_eq!(restore("current").expect("found").volume, VolumeId(3));
+            assert_eq!(restore("alone").expect("found").volume, VolumeId(4));
+            assert_lists(restore("earlier"), &[4, 2]);
+        }
+    }
+
+    #[test]
+    fn a_deleted_snapshot_is_not_restored_and_the_refusal_has_the_listed_names() {
+        let holders = [holder(1, "main", &["kept._abc123"], &["gone"])];
+        let message = to_restore(&holders, "main", None, "gone").expect_err("deleted").to_string();
+        assert!(message.ends_with("its snapshots are kept"), "{message}");
+    }
+
+    #[test]
+    fn repeating_a_deletion_never_takes_an_earlier_volumes_snapshot() {
+        for earlier in ["main", "main.before-1"] {
+            let with =
+                |kept, deleted| [holder(3, "main", kept, deleted), holder(2, earlier, &["s"], &[])];
+            for holders in [with(&["s"], &[]), with(&[], &["s"]), with(&[], &["s._abc123"])] {
+                assert_eq!(to_delete(&holders, LIVE, "s").expect("found").volume, VolumeId(3));
+            }
+            assert_lists(to_delete(&with(&[], &[]), LIVE, "s"), &[2]);
+        }
+    }
+
+    #[test]
+    fn without_a_live_volume_only_an_unambiguous_name_is_deleted() {
+        let holders = [holder(2, "main", &["both"], &[]), holder(1, "main", &["both", "one"], &[])];
+        assert_eq!(to_delete(&holders, None, "one").expect("found").volume, VolumeId(1));
+        assert_lists(to_delete(&holders, None, "both"), &[2, 1]);
+    }
+
+    #[test]
+    fn two_snapshots_of_one_name_in_a_volume_need_their_keys() {
+        let holders = [holder(3, "main", &["s._aaaaaa", "s._bbbbbb"], &[])];
+        assert_lists(to_delete(&holders, LIVE, "s"), &[3]);
+        assert_lists(to_restore(&holders, "main", LIVE, "s"), &[3]);
+        assert_eq!(to_delete(&holders, LIVE, "s._bbbbbb").expect("found").key, "s._bbbbbb");
+    }
+}

@@ -1,0 +1,25 @@
+//! Tells whether an unfinished operation of the RDS API needs a snapshot, which may then not be deleted.
+
+use registry::Parameters;
+use serde_json::Value;
+use types::VolumeId;
+
+/// The annotation in which the RDS API keeps a cluster's unfinished operation, as JSON.
+pub const API_OPERATION: &str = "operation";
+
+/// Whether the cluster with these annotations and the volume `own` is being restored from the snapshot `key` of
+/// `volume`, or is being deleted with that as its final snapshot.
+#[must_use]
+pub fn is_needed_by(
+    annotations: &Parameters,
+    own: Option<VolumeId>,
+    volume: VolumeId,
+    key: &str,
+) -> bool {
+    let operation = annotations.get(API_OPERATION).and_then(|note| serde_json::from_str(note).ok());
+    let operation: Value = operation.unwrap_or_default();
+    let (restore, delete) = (&operation["restore"], &operation["delete"]);
+    let source = restore["source"].as_str().and_then(|id| id.parse().ok());
+    (source == Some(volume) && restore["point"]["snapshot"] == key)
+        || (own == Some(volume) && delete["snapshot"][1] == key)
+}

@@ -1,0 +1,127 @@
+//! Compares the snapshot records with what the backup has (rule A8). It reads and writes nothing.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+
+use types::VolumeId;
+
+use super::snapshots::{Snapshot, Status};
+use crate::Time;
+
+/// A snapshot in the backup.
+pub(super) struct Found<'a> {
+    pub volume: VolumeId,
+    pub cluster: &'a str,
+    /// Whether its volume exists and is not set aside.
+    pub is_live: bool,
+    pub name: &'a str,
+    pub key: &'a str,
+    pub time: Time,
+}
+
+/// The backups that could be read.
+pub(super) struct Listing<'a> {
+    /// When each volume's backup began.
+    pub began: BTreeMap<VolumeId, Time>,
+    pub found: Vec<Found<'a>>,
+}
+
+impl Found<'_> {
+    fn has_key_of(&self, record: &Snapshot) -> bool {
+        self.volume == record.volume && self.key == record.backup_name
+    }
+
+    /// The command line's names are unique only within a volume, so the first of these that is free is used.
+    fn identifiers(&self) -> [String; 3] {
+        let Found { volume, cluster, name, .. } = self;
+        [(*name).to_owned(), format!("{cluster}.{name}"), format!("{volume}.{name}")]
+            .map(|identifier| identifier.to_ascii_lowercase())
+    }
+}
+
+impl<'a> Listing<'a> {
+    /// Whether the snapshot is gone, for a record that was read before the backup.
+    pub fn is_deleted(&self, record: &Snapshot) -> bool {
+        let is_gone = match self.found.iter().find(|found| found.has_key_of(record)) {
+            Some(found) => found.time != record.time,
+            // A snapshot from before the backup began is in the bucket that the backup has moved from.
+            None => self.began.get(&record.volume).is_some_and(|began| *began <= record.time),
+        };
+        record.status == Status::Available && is_gone
+    }
+
+    /// The snapshots that need a record, with their identifiers. `before` was read before the backup, `now` after it.
+    pub fn missing(&self, before: &[&Snapshot], now: &[&Snapshot]) -> Vec<(String, &Found<'a>)> {
+        // A record that has gone meanwhile was deleted through the API, perhaps after the backup was read.
+        let known: Vec<_> = before.iter().filter(|old| !self.is_deleted(old)).chain(now).collect();
+        let is_new = |found: &&Found<'_>| !known.iter().any(|record| found.has_key_of(record));
+        let mut new: Vec<_> = self.found.iter().filter(is_new).collect();
+        // The API's own get their identifiers back; then a name means what it does on the command line.
+        new.sort_by_key(|found| Reverse((found.name != found.key, found.is_live, found.time)));
+        let mut taken: BTreeSet<String> = now.iter().map(|record| record.name.clone()).collect();
+        let named = new.into_iter().filter_map(|found| {
+            let free = found.identifiers().into_iter().find(|name| taken.insert(name.clone()));
+            Some((free?, found))
+        });
+        named.collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::model::snapshots::example;
+
+    fn found(volume: u8, key: &str, time: i64) -> Found<'_> {
+        let volume = VolumeId(volume.into());
+        Found { volume, cluster: "main", is_live: false, name: "s", key, time: Time(time) }
+    }
+
+    fn listing(began: i64, found: Vec<Found<'_>>) -> Listing<'_> {
+        Listing { began: BTreeMap::from([(VolumeId(1), Time(began))]), found }
+    }
+
+    #[test]
+    fn a_record_is_deleted_only_if_its_own_backup_shows_that() {
+        let record = example("s", "s", 10);
+        assert!(listing(5, vec![]).is_deleted(&record));
+        assert!(listing(5, vec![found(2, "s", 10)]).is_deleted(&record));
+        assert!(!listing(5, vec![found(1, "s", 10)]).is_deleted(&record));
+        assert!(!listing(15, vec![]).is_deleted(&record), "the backup has moved");
+        let unreadable = Listing { began: BTreeMap::new(), found: vec![] };
+        assert!(!unreadable.is_deleted(&record));
+        assert!(!listing(5, vec![]).is_deleted(&Snapshot { status: Status::Creating, ..record }));
+    }
+
+    #[test]
+    fn a_later_snapshot_of_the_same_key_replaces_the_record() {
+        let record = example("s", "s", 10);
+        for began in [5, 15] {
+            let listing = listing(began, vec![found(1, "s", 20)]);
+            assert!(listing.is_deleted(&record));
+            assert_eq!(listing.missing(&[&record], &[])[0].0, "s");
+        }
+    }
+
+    #[test]
+    fn a_name_goes_to_the_apis_snapshot_then_the_live_volumes_then_the_newest() {
+        let mut listing = listing(0, vec![found(1, "s", 30)]);
+        let live = Found { is_live: true, ..found(3, "s", 20) };
+        for next in [found(2, "s", 40), live, found(4, "s._abc123", 10)] {
+            let volume = next.volume;
+            listing.found.push(next);
+            let missing = listing.missing(&[], &[]);
+            assert_eq!((missing[0].0.as_str(), missing[0].1.volume), ("s", volume));
+            assert_eq!(missing[1].0, "main.s");
+            assert_eq!(missing.len(), listing.found.len());
+        }
+    }
+
+    #[test]
+    fn a_snapshot_gets_no_second_record() {
+        let (listing, record) = (listing(0, vec![found(1, "s", 10)]), example("main.s", "s", 10));
+        assert!(listing.missing(&[], &[&record]).is_empty(), "another server has made one");
+        assert!(listing.missing(&[&record], &[]).is_empty(), "it has just been deleted");
+        assert_eq!(listing.missing(&[], &[&example("s", "other", 10)])[0].0, "main.s");
+    }
+}
