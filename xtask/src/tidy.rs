@@ -3,10 +3,12 @@
 //! Reading order: [`ranks`] (who may depend on whom), [`cycles`] (the same within a crate), [`sources`] (headers, sizes, purity),
 //! [`size_ratchet`] (files that are too long, and may only shrink), [`aws_examples`] (no example addresses Amazon),
 //! [`engine_names`] (who may know which engine it has), [`quorums`] (only `quorum` counts members).
+//! [`product_code`] leaves out comments and unit tests for them.
 
 mod aws_examples;
 mod cycles;
 mod engine_names;
+mod product_code;
 mod quorums;
 mod ranks;
 mod size_ratchet;

@@ -1,9 +1,11 @@
 //! Import cycles among a crate's files, and among its folders.
 //!
-//! Imports are read as text: every `crate::` or `super::` path outside comments and unit tests, and the
-//! re-exports of a `mod.rs`. A path counts for the file of the deepest module that it names.
+//! Imports are read as text: every path outside comments and unit tests that starts with `crate`, `super`, `self` or
+//! the name of a child module. A path counts for the file of the deepest module that it names.
 
 use std::collections::{BTreeMap, BTreeSet};
+
+use super::product_code;
 
 /// Crates that must have no cycles.
 const ACYCLIC: &[&str] = &[
@@ -42,7 +44,12 @@ pub(super) fn check(files: &[(String, String)]) -> Vec<String> {
 }
 
 fn imports(root: &str, files: &[(String, String)]) -> Graph {
+    let tests: Vec<String> =
+        files.iter().flat_map(|(name, text)| product_code::test_modules(name, text)).collect();
     let module = |name: &str| {
+        if tests.iter().any(|prefix| name.starts_with(prefix)) {
+            return None;
+        }
         let path = name.strip_prefix(root)?.strip_suffix(".rs")?;
         let path = path.strip_suffix("/mod").unwrap_or(path);
         (path != "lib").then(|| path.split('/').map(str::to_owned).collect::<Module>())
@@ -61,17 +68,35 @@ fn imports(root: &str, files: &[(String, String)]) -> Graph {
 
 /// The paths that a module's text names, from the crate's root.
 fn paths(module: &Module, text: &str) -> Vec<Module> {
-    let lines = text.lines().take_while(|line| !line.starts_with("#[cfg(test)]"));
-    let code: Vec<&str> = lines.filter(|line| !line.trim_start().starts_with("//")).collect();
+    let code: Vec<&str> = product_code::lines(text).into_iter().map(|(_, line)| line).collect();
     let code = code.join("\n");
-    let parent = module.split_last().map_or(&[][..], |(_, parent)| parent);
     let mut found = Vec::new();
-    for (start, base) in [("crate::", &[][..]), ("super::", parent), ("use ", &module[..])] {
-        for (at, _) in code.match_indices(start) {
-            expand(&mut &code[at + start.len()..], base.to_vec(), &mut found);
+    let mut rest = code.as_str();
+    while let Some(start) = rest.find(is_in_name) {
+        rest = &rest[start..];
+        expand(&mut rest, Module::new(), &mut found);
+    }
+    // A name alone is a variable, or the declaration `mod x;`.
+    found.into_iter().filter(|path| path.len() > 1).map(|path| resolve(module, path)).collect()
+}
+
+/// A path as written in `module`, from the crate's root. One into another crate ends up below `module`, where it names
+/// no file.
+fn resolve(module: &Module, path: Module) -> Module {
+    let mut resolved = module.clone();
+    for name in path {
+        match name.as_str() {
+            "crate" => resolved.clear(),
+            "super" => resolved.truncate(resolved.len().saturating_sub(1)),
+            "self" => {}
+            _ => resolved.push(name),
         }
     }
-    found
+    resolved
+}
+
+fn is_in_name(c: char) -> bool {
+    c.is_alphanumeric() || c == '_'
 }
 
 /// Reads `a::b` or `a::{b, c::d}` from the front of `text`.
@@ -87,8 +112,14 @@ fn expand(text: &mut &str, mut path: Module, found: &mut Vec<Module>) {
             *text = text.strip_prefix('}').unwrap_or(text);
             return;
         }
-        let rest = text.trim_start_matches(|c: char| c.is_alphanumeric() || c == '_');
+        let rest = text.trim_start_matches(is_in_name);
         if rest.len() == text.len() {
+            if text.starts_with('*') {
+                path.push("*".to_owned());
+                found.push(path);
+            } else if text.starts_with('<') {
+                found.push(path);
+            }
             return;
         }
         path.push(text[..text.len() - rest.len()].to_owned());
@@ -162,6 +193,51 @@ mod tests {
         ]);
         assert_eq!(found.len(), 1, "{found:?}");
         assert!(found[0].contains("folders: a -> b -> a;"), "{found:?}");
+    }
+
+    #[test]
+    fn imports_after_a_test_module_count() {
+        let b = "#[cfg(test)]\nmod tests;\nuse crate::a::A;";
+        let found = complaints(&[("a.rs", "use crate::b::B;"), ("b.rs", b)]);
+        assert!(found.iter().any(|cycle| cycle.contains("files: a -> b -> a;")), "{found:?}");
+    }
+
+    #[test]
+    fn a_parent_imports_the_child_that_it_names() {
+        for parent in ["fn f() { x::start() }", "struct S(Vec<x::X>);", "self::x::f::<u8>()"] {
+            for child in ["use super::S;", "use super::*;", "use super::super::a::S;"] {
+                let found = complaints(&[("a/mod.rs", parent), ("a/x.rs", child)]);
+                assert_eq!(found.len(), 1, "{parent} {child}: {found:?}");
+                assert!(found[0].contains("files: a -> a::x -> a;"), "{found:?}");
+            }
+        }
+    }
+
+    #[test]
+    fn a_declaration_or_a_namesake_of_a_child_is_no_import() {
+        for parent in [
+            "mod x;",
+            "text.x::<u8>()",
+            "let x = max::f(x);",
+            "std::x::f()",
+            "use std::{io, x::X};",
+        ] {
+            let found = complaints(&[("a/mod.rs", parent), ("a/x.rs", "use super::S;")]);
+            assert_eq!(found, [""; 0], "{parent}");
+        }
+    }
+
+    #[test]
+    fn files_of_a_test_module_import_nothing() {
+        let with = |declaration| {
+            complaints(&[
+                ("a/mod.rs", declaration),
+                ("a/races.rs", "fn f() { more::g() }"),
+                ("a/races/more.rs", "use super::*;"),
+            ])
+        };
+        assert_eq!(with("mod races;").len(), 1);
+        assert_eq!(with("#[cfg(test)]\nmod races;"), [""; 0]);
     }
 
     #[test]

@@ -1,6 +1,8 @@
 //! Only an engine's own crates know which engine they have (`engine` E1). Other code cannot test an engine's name if it
 //! cannot spell one.
 
+use super::product_code;
+
 /// Where names may be spelled: the engines' folders, their two lists, and the router's choice of protocol.
 const HOMES: &[&str] = &[
     "crates/postgres/",
@@ -31,9 +33,8 @@ pub(super) fn check(name: &str, text: &str) -> Vec<String> {
     if !is_product || HOMES.iter().any(|home| name.starts_with(home)) {
         return Vec::new();
     }
-    let lines = text.lines().zip(1..).take_while(|(line, _)| !line.starts_with("#[cfg(test)]"));
-    let code = lines.filter(|(line, _)| !line.trim_start().starts_with("//"));
-    code.filter_map(|(line, number)| {
+    let code = product_code::lines(text).into_iter();
+    code.filter_map(|(number, line)| {
         let line = line.to_ascii_lowercase();
         let found = SPELLINGS.iter().find(|spelling| line.contains(**spelling))?;
         Some(format!(
@@ -46,6 +47,12 @@ pub(super) fn check(name: &str, text: &str) -> Vec<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn code_after_a_test_module_is_checked() {
+        let text = "#[cfg(test)]\nmod tests;\nengine.is_mysql()";
+        assert_eq!(check("crates/cluster/rds/src/x.rs", text).len(), 1);
+    }
 
     #[test]
     fn an_engine_is_named_only_in_its_own_folders_and_in_tests() {

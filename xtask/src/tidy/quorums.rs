@@ -3,6 +3,8 @@
 //! The check reads text, so it finds the usual spellings: a quorum-size constant, a constant that is described as one,
 //! and a count of members that is compared with a number. Tests, the simulator and the model count for themselves.
 
+use super::product_code;
+
 const EXEMPT: &[&str] = &[
     "crates/common/types/src/limits.rs",
     "crates/storage/protocol/",
@@ -39,7 +41,7 @@ const SEPARATORS: &[&str] = &[";", ",", "&&", "||", " = ", "=>"];
 /// Complaints about all Rust files, given as names and texts.
 pub(super) fn check(files: &[(String, String)]) -> Vec<String> {
     let tests: Vec<String> =
-        files.iter().flat_map(|(name, text)| test_modules(name, text)).collect();
+        files.iter().flat_map(|(name, text)| product_code::test_modules(name, text)).collect();
     let is_product = |name: &str| {
         let mut exempt = EXEMPT.iter().copied().chain(tests.iter().map(String::as_str));
         name.starts_with("crates/")
@@ -48,7 +50,7 @@ pub(super) fn check(files: &[(String, String)]) -> Vec<String> {
     };
     let mut complaints = Vec::new();
     for (name, text) in files.iter().filter(|(name, _)| is_product(name)) {
-        let lines = without_tests(text);
+        let lines = product_code::without_tests(text);
         let mut found = [constants(&lines), comparisons(&lines)].concat();
         found.sort();
         complaints.extend(found.into_iter().map(|(line, what)| {
@@ -58,31 +60,6 @@ pub(super) fn check(files: &[(String, String)]) -> Vec<String> {
         }));
     }
     complaints
-}
-
-/// How the paths begin of the modules that this file declares for tests only.
-fn test_modules(name: &str, text: &str) -> Vec<String> {
-    let roots = ["/lib.rs", "/main.rs", "/mod.rs", ".rs"];
-    let folder = roots.iter().find_map(|root| name.strip_suffix(root)).unwrap_or(name);
-    let declarations = text.lines().zip(text.lines().skip(1));
-    declarations
-        .filter(|(attribute, _)| *attribute == "#[cfg(test)]")
-        .filter_map(|(_, item)| item.strip_suffix(';')?.split_once("mod "))
-        .flat_map(|(_, module)| [format!("{folder}/{module}.rs"), format!("{folder}/{module}/")])
-        .collect()
-}
-
-/// The file's lines, with those of top-level `#[cfg(test)]` items left empty.
-fn without_tests(text: &str) -> Vec<&str> {
-    let mut is_test = false;
-    let mut lines = Vec::new();
-    for line in text.lines() {
-        let skip = is_test || line == "#[cfg(test)]";
-        let ends_item = !line.starts_with(' ') && line.ends_with([';', '}']);
-        is_test = skip && !ends_item;
-        lines.push(if skip { "" } else { line });
-    }
-    lines
 }
 
 fn is_comment(line: &str) -> bool {

@@ -1,5 +1,7 @@
 //! Checks of one source file: its header, and what a pure crate may not touch.
 
+use super::product_code;
+
 /// Crates without I/O, clocks, threads or randomness of their own, and without maps whose order
 /// differs from run to run.
 const PURE: &[&str] = &[
@@ -102,13 +104,11 @@ fn silences_without_reason(text: &str) -> bool {
 
 /// Uses of what is banned, outside comments and tests.
 fn forbidden(name: &str, text: &str, banned: &[(&str, &str)]) -> Vec<String> {
-    let is_code = |line: &str| !line.trim_start().starts_with("//");
-    let lines = text.lines().enumerate().take_while(|(_, line)| !line.starts_with("#[cfg(test)]"));
     let mut complaints = Vec::new();
-    for (index, line) in lines.filter(|(_, line)| is_code(line)) {
+    for (number, line) in product_code::lines(text) {
         let used = banned.iter().filter(|(what, _)| line.contains(what));
         complaints.extend(used.map(|(what, instead)| {
-            format!("{name}:{}: uses {what} where it must not; {instead}", index + 1)
+            format!("{name}:{number}: uses {what} where it must not; {instead}")
         }));
     }
     complaints
@@ -125,6 +125,14 @@ mod tests {
         assert_eq!(complaints.len(), 1, "{complaints:?}");
         assert!(complaints[0].starts_with("crates/storage/protocol/src/x.rs:3: uses Instant::now"));
         assert!(check("crates/storage/node/src/x.rs", text).is_empty());
+    }
+
+    #[test]
+    fn code_after_a_test_module_is_checked() {
+        let text = "//! Job.\n#[cfg(test)]\nmod tests;\nuse std::fs;\n";
+        let complaints = check("crates/storage/protocol/src/x.rs", text);
+        assert_eq!(complaints.len(), 1, "{complaints:?}");
+        assert!(complaints[0].contains("x.rs:4: uses std::fs"), "{complaints:?}");
     }
 
     #[test]
