@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use registry::{
     Assignment, ClusterPhase, ClusterRequest, ClusterStatus, CreateCluster, CreateVolume,
@@ -10,44 +10,14 @@ use registry::{
     HostStatus, NameSuffix, Polled, Problem, ProblemCode, Route, RouterActivity,
 };
 
+use super::cluster_state::Clusters;
 use super::{Inner, Service};
 use crate::error::problem;
 use crate::health::usage::milliseconds;
-use crate::policy::clusters::{Fleet, Reports, actions, hosts, progress, requests, status};
+use crate::policy::clusters::{Fleet, actions, hosts, progress, requests, status};
 use crate::policy::{documents, endpoints};
 use crate::store::records::{RecordChange, Records};
 use crate::store::state::VolumeRecord;
-
-/// Longest time that failover waits for a rebooting writer.
-const REBOOT_WITHIN: Duration = Duration::from_secs(90);
-
-/// The records of this module, and what is known beside them in this term.
-#[derive(Debug, Default)]
-pub(super) struct Clusters {
-    records: Records,
-    reports: Reports,
-    /// Since when each cluster with auto-pause has had no client and nothing under way.
-    idle: BTreeMap<String, Instant>,
-    /// Since when the writer of each of these clusters has been rebooting.
-    rebooting: BTreeMap<String, Instant>,
-}
-
-impl Clusters {
-    pub(super) fn new(records: Records) -> Clusters {
-        Clusters { records, ..Clusters::default() }
-    }
-
-    /// Refuses to delete a volume that a cluster needs.
-    pub(super) fn check_deletion(&self, volume: &VolumeRecord, force: bool) -> Result<(), Problem> {
-        let cluster = self.records.clusters.get(&volume.name);
-        cluster.map_or(Ok(()), |cluster| requests::check_volume_deletion(cluster, force))
-    }
-
-    /// Whether the volume's writer is restarting on request, so that no replica is to take over (rule C62).
-    pub(super) fn delays_failover(&self, volume: &str) -> bool {
-        self.rebooting.get(volume).is_some_and(|since| since.elapsed() < REBOOT_WITHIN)
-    }
-}
 
 impl Inner {
     /// Makes changes durable, then believes them (rule C1).

@@ -8,17 +8,25 @@
 
 mod rewind;
 
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::{Duration, Instant};
+
 use registry::{
     AddGroup, CreateVolume, DeleteVolume, Duty, Filled, GroupInfo, HeartbeatAnswer,
-    InstanceHeartbeat, InstanceRole, Joining, OpenVolume, Order, SwitchOver, VolumeInfo,
-    WriterReady,
+    InstanceHeartbeat, InstanceRole, Joining, OpenVolume, Order, Problem, ProblemCode, SwitchOver,
+    VolumeInfo, WriterReady,
 };
 use telemetry::Metrics;
-use types::Lsn;
+use types::{ClusterId, Lsn, VolumeId};
 
 use super::*;
 use crate::fixtures::registration;
+use crate::metrics::Gauges;
 use crate::node_client::fake::FakeNodes;
+use crate::policy::idle_repair::Caretaker;
+use crate::policy::replace;
+use crate::store::Store;
 use crate::store::election::{Campaign, Leadership};
 use crate::store::meta::embedded::Embedded;
 use crate::store::meta::{Compare, Lease, MetaError, MetaStore, Snapshot, Write};

@@ -24,18 +24,6 @@ const FOUND_WITHIN: Duration = Duration::from_secs(2);
 /// A stalled cluster has a document here, so that the next leader begins with what this one knew.
 const STALLS: &str = "control/stalls/";
 
-/// Nodes that take no writes, each with the reason.
-type MissingCopies = Vec<(NodeId, &'static str)>;
-
-/// What was found at the last look.
-#[derive(Debug, Default)]
-pub(super) struct Observed {
-    /// Each volume's stall, and the members of its weakest group that take no writes.
-    volumes: BTreeMap<VolumeId, (Watch, MissingCopies)>,
-    /// Why a cluster's volume could not be created, by cluster.
-    pub creation_problems: BTreeMap<String, String>,
-}
-
 fn stall_key(volume: VolumeId) -> String {
     format!("{STALLS}{volume}")
 }

@@ -7,6 +7,7 @@ use quorum::Quorum;
 use registry::{MetadataSummary, NodeRegistration, Problem, ProblemCode};
 use types::VolumeId;
 
+use super::inner::Stale;
 use super::{HEARD_WITHIN, Inner, Service};
 use crate::error::problem;
 use crate::node_client;
@@ -17,13 +18,6 @@ use crate::store::state::NodeRecord;
 /// A node of another cluster blocks an empty store for so long after its last heartbeat: it may only have been given
 /// the wrong address.
 const FOREIGN_NODE_BLOCKS_FOR: Duration = Duration::from_secs(5);
-
-/// Why the store must not be used.
-pub(super) struct Stale {
-    evidence: String,
-    /// The rest of the term when none.
-    until: Option<Instant>,
-}
 
 impl Inner {
     /// Refuses everything while the store is known to be stale (rule C31).

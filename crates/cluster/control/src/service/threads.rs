@@ -1,9 +1,8 @@
 //! What the control plane does by itself, again and again.
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::mpsc::{self, RecvTimeoutError, Sender};
-use std::sync::{Arc, Mutex};
-use std::thread::JoinHandle;
+use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::Duration;
 
 use anyhow::Context as _;
@@ -20,9 +19,6 @@ const CARE_EVERY: Duration = Duration::from_secs(2);
 const HEALTH_EVERY: Duration = Duration::from_millis(500);
 /// How often it is looked whether somebody else must write.
 const WATCH_EVERY: Duration = Duration::from_millis(50);
-
-/// Running threads, each with what ends it.
-pub(super) type Threads = Mutex<Vec<(Sender<()>, JoinHandle<()>)>>;
 
 impl Service {
     /// Starts the threads that try unconfirmed segments again, care for closed volumes and watch over writers.

@@ -7,9 +7,9 @@ use anyhow::Context as _;
 use registry::{DbCluster, Document, HostSpec, Problem};
 use serde::de::DeserializeOwned;
 
+use super::handle::{Store, put};
 use super::meta::{MetaError, MetaStore, Write};
 use super::state::State;
-use super::{Store, put};
 
 const CLUSTERS: &str = "clusters";
 const HOSTS: &str = "hosts";

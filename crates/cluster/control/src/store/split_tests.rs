@@ -1,16 +1,20 @@
 //! Split volumes: migration, cost of a change, and failures at every transaction.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 use std::time::Duration;
 
+use anyhow::anyhow;
 use types::{Incarnation, VolumeId};
 
+use super::format::{FORMAT, FORMAT_PATH, SPLIT_FORMAT};
 use super::groups::UNSPLIT_GROUPS_MAX;
+use super::handle::put;
 use super::meta::embedded::Embedded;
-use super::meta::{Lease, Snapshot};
-use super::state::{DeletedRecord, GroupRecord, MemberRecord, VolumeRecord};
+use super::meta::{Compare, Lease, MetaError, MetaStore, Snapshot, Write};
+use super::state::{Change, DeletedRecord, GroupRecord, MemberRecord, VolumeRecord};
 use super::*;
-use crate::store::election::Campaign;
+use crate::store::election::{Campaign, Leadership};
 
 const ID: VolumeId = VolumeId(7);
 const LARGE: u32 = UNSPLIT_GROUPS_MAX as u32 + 1;

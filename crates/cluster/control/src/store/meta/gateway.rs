@@ -10,8 +10,8 @@ use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
-use super::MetaError;
 use super::access::EtcdAccess;
+use super::error::{EtcdFull, MetaError};
 
 /// A member that takes no connection, or gives no answer, for so long is left for another.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
@@ -35,15 +35,6 @@ const UNAUTHENTICATED: i64 = 16;
 /// etcd's other words for a request that needs a new token.
 const NEEDS_TOKEN: [&str; 2] = ["user name is empty", "revision of auth store is old"];
 const AUTHENTICATE: &str = "/v3/auth/authenticate";
-
-/// etcd has raised its `NOSPACE` alarm and takes no writes until an operator clears it.
-#[derive(Debug, thiserror::Error)]
-#[error(
-    "etcd is full ({0}). Free space with `etcdctl compact REVISION` (`etcdctl endpoint status -w \
-     json` shows the revision) and `etcdctl defrag --cluster`, then run `etcdctl alarm disarm`. To \
-     prevent this, start etcd with --auto-compaction-retention=1. Commits are not affected"
-)]
-pub(crate) struct EtcdFull(String);
 
 /// The members of one etcd cluster.
 #[derive(Clone)]

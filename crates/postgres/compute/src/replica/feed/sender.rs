@@ -23,8 +23,9 @@ use types::{GroupId, History, Lsn, Timeline};
 use volume::LogRecord;
 
 use super::protocol::{self, Command};
+use super::source::Source;
+use super::start;
 use super::tail::Tail;
-use super::{Source, start};
 use crate::bootstrap::rebuild::begins;
 use crate::bootstrap::timelines::Lineage;
 

@@ -13,7 +13,7 @@ use volume::read::NodeClients;
 use volume::read::log::{Fetched, LogRecord, LogRequest, Tailer};
 use wire::Message;
 
-use super::Source;
+use super::source::Source;
 
 /// About how much of a group's log is requested at once.
 const PULL_BYTES: u32 = 1 << 20;

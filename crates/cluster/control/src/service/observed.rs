@@ -1,0 +1,19 @@
+//! The results of the latest health checks.
+
+use std::collections::BTreeMap;
+
+use types::{NodeId, VolumeId};
+
+use crate::policy::stalls::Watch;
+
+/// Nodes that take no writes, each with the reason.
+pub(super) type MissingCopies = Vec<(NodeId, &'static str)>;
+
+/// What was found at the last look.
+#[derive(Debug, Default)]
+pub(super) struct Observed {
+    /// Each volume's stall, and the members of its weakest group that take no writes.
+    pub volumes: BTreeMap<VolumeId, (Watch, MissingCopies)>,
+    /// Why a cluster's volume could not be created, by cluster.
+    pub creation_problems: BTreeMap<String, String>,
+}
