@@ -67,8 +67,8 @@ impl Standings {
         if !fresh || standing.through < wanted {
             let through = now();
             let reports = self.ask(segment, members);
-            let found = reports.standing().ok_or_else(|| {
-                let (count, needed) = (reports.agreeing(), Quorum::Read);
+            let found = reports.newest_standing().map_err(|count| {
+                let needed = Quorum::Read;
                 format!(
                     "{count} members of group {} answered in the same epoch; {needed} are needed",
                     segment.group
@@ -87,7 +87,7 @@ impl Standings {
         let mut first = true;
         let mut asked: Vec<(NodeId, Sent)> = Vec::new();
         let mut reports = Reports::default();
-        while reports.standing().is_none() && began.elapsed() < DEADLINE {
+        while reports.newest_standing().is_err() && began.elapsed() < DEADLINE {
             for (node, address) in std::mem::take(&mut wanted) {
                 let pool = &self.pool;
                 let had = if first { pool.want(node, &address) } else { pool.look(node, &address) };

@@ -60,22 +60,31 @@ impl Reports {
     /// `None` while too few follow one history. `through` is left at zero: only the caller knows what was durable.
     #[must_use]
     pub fn standing(&self) -> Option<Standing> {
-        self.0.values().rev().find_map(|agreeing| {
-            let reports = || agreeing.iter().map(|(_, report)| report);
-            let complete_to = quorum::durable_bound(reports().map(|report| report.scl))?;
-            let readers = agreeing.iter().filter(|(_, report)| report.scl >= complete_to);
-            let durable_record = reports().map(|report| report.vdl).max_by_key(|vdl| vdl.end)?;
-            Some(Standing {
-                complete_to,
-                readers: readers.map(|(node, _)| *node).collect(),
-                history: reports().next()?.history.clone(),
-                durable: durable_record.end,
-                durable_record,
-                watermark: reports().map(|report| report.watermark).max()?,
-                ..Standing::default()
-            })
-        })
+        self.0.values().rev().find_map(|agreeing| standing_of(agreeing))
     }
+
+    /// The same for a caller whose list of members may be old. Three of those can follow a history that a newer one has
+    /// ended, so only the newest that any member reports counts. Fails with the number of members that follow it.
+    pub(super) fn newest_standing(&self) -> Result<Standing, usize> {
+        let newest = self.0.values().next_back().map_or(&[][..], Vec::as_slice);
+        standing_of(newest).ok_or(newest.len())
+    }
+}
+
+fn standing_of(agreeing: &[(NodeId, SegmentReport)]) -> Option<Standing> {
+    let reports = || agreeing.iter().map(|(_, report)| report);
+    let complete_to = quorum::durable_bound(reports().map(|report| report.scl))?;
+    let readers = agreeing.iter().filter(|(_, report)| report.scl >= complete_to);
+    let durable_record = reports().map(|report| report.vdl).max_by_key(|vdl| vdl.end)?;
+    Some(Standing {
+        complete_to,
+        readers: readers.map(|(node, _)| *node).collect(),
+        history: reports().next()?.history.clone(),
+        durable: durable_record.end,
+        durable_record,
+        watermark: reports().map(|report| report.watermark).max()?,
+        ..Standing::default()
+    })
 }
 
 #[cfg(test)]
@@ -124,6 +133,17 @@ mod tests {
         let mut held = [90, 70, 80].map(|scl| report(1, scl));
         held[1].since = types::MembershipEpoch(4);
         assert_eq!(found(&held), None);
+    }
+
+    #[test]
+    fn a_reader_with_an_old_list_of_members_waits_for_the_newest_history() {
+        let mut reports = Reports::default();
+        for (number, epoch) in [2, 2, 1, 1, 1].into_iter().enumerate() {
+            reports.add_node(node(number), report(epoch, 50));
+        }
+        assert_eq!(reports.newest_standing().err(), Some(2));
+        reports.add_node(node(5), report(2, 50));
+        assert_eq!(reports.newest_standing().expect("three agree").readers.len(), 3);
     }
 
     #[test]

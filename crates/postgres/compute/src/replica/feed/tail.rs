@@ -19,6 +19,8 @@ use super::source::Source;
 const PULL_BYTES: u32 = 1 << 20;
 /// Longest wait for an answer, before another member is asked.
 const TIMEOUT: Duration = Duration::from_secs(2);
+/// One call asks no further member after this long, so that the standby gets its keepalives.
+const READ_WITHIN: Duration = Duration::from_secs(4);
 /// How often the watched member is compared with the others.
 const COMPARE_EVERY: Duration = Duration::from_secs(1);
 const CATALOG: GroupId = GroupId(0);
@@ -82,8 +84,9 @@ impl Tail<'_> {
         let mut wanted = self.groups.clone();
         wanted.retain(|group| self.tailer.wants(*group));
         let mut is_forgotten = false;
+        let deadline = Instant::now() + READ_WITHIN;
         for group in wanted.iter().copied() {
-            match self.fetch(group, history) {
+            match self.fetch(group, history, deadline) {
                 Ok(Fetched::Batches(batches, _)) => {
                     if self.tailer.take(group, batches, durable) {
                         self.groups.retain(|other| *other != group);
@@ -99,6 +102,13 @@ impl Tail<'_> {
             if !records.is_empty() {
                 return records;
             }
+            if Instant::now() >= deadline {
+                // The next call starts with the other groups, and at this one's next member.
+                self.groups.retain(|other| *other != group);
+                self.groups.push(group);
+                self.rotate(group, durable);
+                return Vec::new();
+            }
         }
         // A member is behind, or the record is in a group that the next heartbeat will announce.
         for group in wanted {
@@ -112,11 +122,18 @@ impl Tail<'_> {
     }
 
     /// Asks the group's preferred member for log, and the others if that one fails. The last one asked is kept.
-    fn fetch(&mut self, group: GroupId, history: &History) -> anyhow::Result<Fetched> {
+    fn fetch(
+        &mut self,
+        group: GroupId,
+        history: &History,
+        deadline: Instant,
+    ) -> anyhow::Result<Fetched> {
         let (source, first) = (self.source, self.preferred(group));
         // Ranking may ask every member, so it is done only after a failure.
         let others = std::iter::once_with(|| ranked(source, group, first, Lsn::ZERO)).flatten();
-        let members = first.into_iter().chain(others.filter(|node| Some(*node) != first));
+        let others =
+            others.filter(|node| Some(*node) != first).take_while(|_| Instant::now() < deadline);
+        let members = first.into_iter().chain(others);
         let (segment, after) = (source.whereabouts.segment(group), self.tailer.position.end);
         let request = LogRequest::new(segment, history, after, PULL_BYTES).may_be_idle();
         request.fetch(members, |node, message| {
