@@ -6,10 +6,13 @@ use std::process::Command;
 use anyhow::{Context as _, Result};
 use tests::cluster::sixfold_binary;
 
+/// Options that the manual names by themselves, and that belong to other programs.
+const OTHER_PROGRAMS: &[&str] = &[];
+
 /// What a command's help lists.
 #[derive(Clone)]
 struct Usage {
-    has_subcommands: bool,
+    subcommands: Vec<String>,
     /// Each long option, and whether it takes a value.
     options: BTreeMap<String, bool>,
 }
@@ -31,7 +34,14 @@ impl Usage {
                 options.extend(names.map(|name| (name.to_owned(), takes_value)));
             }
         }
-        Self { has_subcommands: help.to_lowercase().contains("commands:\n"), options }
+        let sections = help.split("\n\n").filter_map(|section| section.split_once('\n'));
+        let lists = sections.filter(|(heading, _)| heading.to_lowercase().ends_with("commands:"));
+        let entries = lists
+            .flat_map(|(_, list)| list.lines())
+            .filter_map(|line| line.strip_prefix("  ")?.split(' ').next());
+        let subcommands =
+            entries.filter(|name| !["", "help"].contains(name)).map(str::to_owned).collect();
+        Self { subcommands, options }
     }
 }
 
@@ -49,6 +59,35 @@ impl Help {
         Ok(faults)
     }
 
+    /// The same for inline code that leaves out the program: `cluster create --port`, or `--port` alone.
+    pub fn check_short_form(&mut self, code: &str) -> Result<Vec<String>> {
+        let words = words(code);
+        let Some(first) = words.first().and_then(|word| word.split('=').next()) else {
+            return Ok(Vec::new());
+        };
+        let is_option =
+            first.strip_prefix("--").is_some_and(|name| name.starts_with(char::is_alphabetic));
+        if is_option && !OTHER_PROGRAMS.contains(&first) && !self.has_option("sixfold", first)? {
+            return Ok(vec![format!("no command has the option `{first}`")]);
+        }
+        let root = self.usage("sixfold")?.context("`sixfold help` failed")?;
+        if root.subcommands.iter().any(|name| name == first) {
+            self.check_arguments(&words)
+        } else {
+            Ok(Vec::new())
+        }
+    }
+
+    /// Whether the command or any below it has the option.
+    fn has_option(&mut self, command: &str, option: &str) -> Result<bool> {
+        let usage = self.usage(command)?.with_context(|| format!("`{command}` has no help"))?;
+        let mut is_found = usage.options.contains_key(option);
+        for name in usage.subcommands {
+            is_found = is_found || self.has_option(&format!("{command} {name}"), option)?;
+        }
+        Ok(is_found)
+    }
+
     fn check_arguments(&mut self, arguments: &[String]) -> Result<Vec<String>> {
         let mut command = "sixfold".to_owned();
         let mut usage = self.usage(&command)?.context("`sixfold help` failed")?;
@@ -63,10 +102,10 @@ impl Help {
                     None => {
                         faults.push(format!("`{command}` has no option `{name}`"));
                         // The next word may be its value or a subcommand.
-                        usage.has_subcommands = false;
+                        usage.subcommands.clear();
                     }
                 }
-            } else if usage.has_subcommands {
+            } else if !usage.subcommands.is_empty() {
                 // After a placeholder such as `COMMAND` or `...`, the command is unknown. A path means that the program
                 // is an argument itself, of `install` for example.
                 let is_name = word.starts_with(|letter: char| letter.is_ascii_lowercase());

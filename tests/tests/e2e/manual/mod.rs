@@ -54,6 +54,14 @@ fn faults(root: &Path) -> Result<Vec<String>> {
             for (line, code) in page.inline_code.iter().chain(&page.block_lines) {
                 found.extend(help.check(code)?.into_iter().map(|fault| (line, fault)));
             }
+            // The pages on internals name the options of test programs and benchmarks.
+            let is_for_users =
+                !["docs/internals", "docs/reference/benchmarks.md", "docs/reference/scale.md"]
+                    .iter()
+                    .any(|part| name.starts_with(part));
+            for (line, code) in page.inline_code.iter().filter(|_| is_for_users) {
+                found.extend(help.check_short_form(code)?.into_iter().map(|fault| (line, fault)));
+            }
         }
         found.sort();
         faults.extend(
@@ -106,6 +114,8 @@ eval "$(target/release/sixfold dev env --nothing)"
 sudo sixfold cluster create orders \
     --nothing=1
 ```
+
+`host drian`, `--nothing 5`, `--port 1`, `cluster create --port`
 "#;
 
 #[test]
@@ -126,6 +136,8 @@ fn each_kind_of_fault_is_reported_with_its_line() -> Result<()> {
         "README.md:10: path docs/none.md does not exist",
         "README.md:14: `sixfold dev env` has no option `--nothing`",
         "README.md:15: `sixfold cluster create` has no option `--nothing`",
+        "README.md:19: `sixfold host` has no command `drian`",
+        "README.md:19: no command has the option `--nothing`",
     ];
     assert_eq!(faults(root.path())?, expected);
     Ok(())
