@@ -9,6 +9,7 @@ use super::product_code;
 
 /// Crates that must have no cycles.
 const ACYCLIC: &[&str] = &[
+    "cluster/admin",
     "cluster/control",
     "cluster/installation",
     "local",

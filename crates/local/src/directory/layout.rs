@@ -16,6 +16,7 @@ use super::names::CONTROL;
 
 /// The directory of a cluster.
 #[derive(Clone, Debug)]
+#[non_exhaustive]
 pub struct Layout {
     /// Its absolute path.
     pub dir: PathBuf,

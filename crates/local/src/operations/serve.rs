@@ -42,7 +42,7 @@ pub fn stop_serving(layout: &Layout, volume: &str) -> anyhow::Result<String> {
     ask(layout, &Request::Remove(name)).map(|(name, _)| name)
 }
 
-/// Starts an instance on a volume and waits until it accepts connections.
+/// Starts an instance on a volume and waits until it accepts connections. See also [`check_servable`].
 pub fn serve(layout: &Layout, volume: &str, port: u16) -> anyhow::Result<Serving> {
     let saved = layout.require()?;
     if let Some(Served { port, .. }) = saved.served.values().find(|served| served.volume == volume)

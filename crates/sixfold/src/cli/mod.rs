@@ -66,7 +66,8 @@ use crate::commands::volume::args::VolumeCommand;
   sixfold dev kill c1                kill a storage node
   sixfold dev start c1               restart it
 
-`sixfold COMMAND --help` has a command's options and examples. An installation starts its services by itself.
+`sixfold help COMMAND` or `sixfold COMMAND --help` has a command's options and examples.
+An installation starts its services by itself.
 Sizes take a unit (64MB, 1.5GB, 8Gi), always a power of 1024. Durations take a unit too (500ms, 30s, 5m, 7d).
 Addresses are HOST:PORT, with an IPv6 host in brackets: [::1]:7300.
 

@@ -13,7 +13,8 @@ use registry::{
 };
 use types::{COPIES, GroupId, Lsn, NodeId, SegmentId};
 
-use super::{Answers, POLL_EVERY, REPORT_EVERY, Survey};
+use super::pace::{POLL_EVERY, REPORT_EVERY};
+use super::survey::{Answers, Survey};
 use crate::Progress;
 
 /// Nodes that are well need so long to show it, so no wait gives up sooner.

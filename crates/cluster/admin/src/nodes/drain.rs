@@ -6,7 +6,7 @@ use anyhow::Context as _;
 use registry::{Client, Duty, NodeInfo};
 use types::NodeId;
 
-use super::{POLL_EVERY, REPORT_EVERY};
+use super::pace::{POLL_EVERY, REPORT_EVERY};
 use crate::Progress;
 
 /// Marks the node as draining or lost, and waits until it has no segment left.

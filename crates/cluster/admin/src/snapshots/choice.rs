@@ -4,7 +4,7 @@ use anyhow::{bail, ensure};
 use registry::NameSuffix;
 use types::VolumeId;
 
-use super::list::Snapshot;
+use super::snapshot::Snapshot;
 
 /// A volume that has or had the name. Lists of them are newest first.
 pub(super) struct Holder {

@@ -4,10 +4,12 @@ mod choice;
 mod list;
 mod names;
 mod requests;
+mod snapshot;
 mod usage;
 
 pub(crate) use list::find;
-pub use list::{Backup, Snapshot, all, list};
+pub use list::{Backup, all, list};
 pub use names::{API_RECORDS, unique_key};
 pub use requests::{create, delete};
+pub use snapshot::Snapshot;
 pub use usage::{API_OPERATION, is_needed_by};
