@@ -1,5 +1,6 @@
 //! Reads the snapshots from a backup.
 
+use backup::format::index::Image;
 use backup::format::keys::Folder;
 use backup::{Bucket, Index, Time, catalog};
 use registry::{Client, EngineVersion, NameSuffix};

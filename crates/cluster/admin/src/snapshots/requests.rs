@@ -10,8 +10,9 @@ use registry::Client;
 use types::VolumeId;
 
 use super::choice;
-use super::list::{Snapshot, holders, of_index};
+use super::list::{holders, of_index};
 use super::names::Names;
+use super::snapshot::Snapshot;
 use super::usage::is_needed_by;
 use crate::Progress;
 use crate::volumes::find_selected;
