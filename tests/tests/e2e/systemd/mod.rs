@@ -41,6 +41,9 @@ fn the_guide_gives_a_database_that_outlives_a_reboot_and_a_reinstallation() -> R
             ensure!(installation.hosts.on(host, restarts)? == "0", "a service has exited");
         }
 
+        // Slim images leave out documentation, so the package itself is asked.
+        installation.hosts.on(1, "dpkg-deb -c sixfold_*.deb | grep doc/sixfold/operate/troubleshooting.md")?;
+
         for identity in ["control-host1", "admin-api-host1"] {
             let command = format!("sixfold upgrade --tls /etc/sixfold-tls/{identity}");
             let refusal = installation.hosts.on(1, &command).err().map(|error| format!("{error:#}"));
