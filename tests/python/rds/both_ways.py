@@ -6,7 +6,7 @@ import signal
 from datetime import UTC, datetime
 
 from harness import ENGINE, Json, Region, refused, until
-from scenarios import ORDERS, ROWS
+from scenarios import ORDERS, ROWS, settings
 
 
 def command(region: Region, *arguments: str) -> Json:
@@ -22,7 +22,8 @@ def snapshots_are_one_list(region: Region) -> None:
         lsns = {one["name"]: one["lsn"] for one in command(region, "snapshot", "list", *volume)["snapshots"]}
         described = region.call("DescribeDBClusterSnapshots", **ORDERS)["DBClusterSnapshots"]
         statuses = {one["DBClusterSnapshotIdentifier"]: one["Status"] for one in described}
-        assert statuses == dict.fromkeys(lsns, "available"), (statuses, lsns)
+        identifiers = [name if name == "by-api" else f"orders.{name}" for name in lsns]
+        assert statuses == dict.fromkeys(identifiers, "available"), (statuses, lsns)
         return lsns
 
     region.call("CreateDBClusterSnapshot", **ORDERS, DBClusterSnapshotIdentifier="by-api")
@@ -40,6 +41,9 @@ def snapshots_are_one_list(region: Region) -> None:
     restored = command(region, "restore", "--snapshot", "by-api", "--name", "spare", *volume)["restored"]
     assert restored["lsn"] == lsns["by-api"], restored
     region.sixfold("volume", "delete", "spare", "--force")
+    restored = command(region, "restore", "--snapshot", "orders.by-command", "--name", "extra")["restored"]
+    assert restored["lsn"] == lsns["by-command"], restored
+    region.sixfold("volume", "delete", "extra", "--force")
     region.call(
         "RestoreDBClusterFromSnapshot", DBClusterIdentifier="twin", SnapshotIdentifier="by-command", Engine=ENGINE
     )
@@ -53,6 +57,32 @@ def snapshots_are_one_list(region: Region) -> None:
     region.call("DeleteDBClusterSnapshot", DBClusterSnapshotIdentifier="by-command")
     region.wait("db_cluster_snapshot_deleted", DBClusterSnapshotIdentifier="by-command")
     assert not listed()
+
+
+def groups_leave_other_parameters(region: Region) -> None:
+    """Uses a cluster without instances, whose record shows each change at once."""
+    cluster, group = {"DBClusterIdentifier": "mixed"}, {"DBClusterParameterGroupName": "mixed"}
+
+    def parameters() -> Json:
+        return command(region, "cluster", "show", "mixed")["parameters"]
+
+    version = region.call("DescribeDBEngineVersions", Engine=ENGINE, DefaultOnly=True)["DBEngineVersions"][0]
+    family = version["DBParameterGroupFamily"]
+    region.call("CreateDBClusterParameterGroup", **group, DBParameterGroupFamily=family, Description="mixed")
+    region.create_cluster("mixed", DeletionProtection=True)
+    region.wait("db_cluster_available", **cluster)
+    region.sixfold("cluster", "modify", "mixed", "--set", "work_mem=10MB", "--no-wait")
+    region.call("ModifyDBCluster", **cluster, **group)
+    region.call("ModifyDBClusterParameterGroup", **group, Parameters=settings(temp_buffers="9MB"))
+    until("the group's value is there", lambda: "temp_buffers" in parameters())
+    assert parameters() == {"work_mem": "10MB", "temp_buffers": "9MB"}, parameters()
+    with refused("InvalidParameterCombination", "mixed --no-deletion-protection"):
+        region.rds.delete_db_cluster(**cluster, SkipFinalSnapshot=True)
+    assert "mixed --no-deletion-protection" in region.complaint("cluster", "delete", "mixed", "--yes")
+    region.call("ModifyDBCluster", **cluster, DBClusterParameterGroupName=f"default.{family}", DeletionProtection=False)
+    assert parameters() == {"work_mem": "10MB"}, parameters()
+    region.call("DeleteDBClusterParameterGroup", **group)
+    region.delete_cluster("mixed")
 
 
 def failover_names_the_clusters(region: Region) -> None:

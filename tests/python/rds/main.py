@@ -27,6 +27,7 @@ QUICK = [
     scenarios.create_and_fail_over,
     both_ways.failover_names_the_clusters,
     both_ways.snapshots_are_one_list,
+    both_ways.groups_leave_other_parameters,
 ]
 REST = [
     scenarios.snapshot_and_restore,

@@ -166,10 +166,11 @@ impl Api {
     fn names_changing_snapshot(&self, params: &Params) -> Result<bool> {
         let Some(given) = params.text("DBClusterSnapshotIdentifier") else { return Ok(false) };
         let name = SNAPSHOT.name_in(&self.config.region, given);
-        Ok(snapshots::all(&self.control)?.iter().any(|record| {
-            record.value.name == name
-                && matches!(record.value.status, Status::Creating | Status::Deleting)
-        }))
+        let all = snapshots::all(&self.control)?;
+        Ok(matches!(
+            snapshots::matching(&all, &name)[..],
+            [only] if matches!(only.value.status, Status::Creating | Status::Deleting)
+        ))
     }
 
     /// Every resource, and the restorable periods and events of one cluster: this one if it exists, or else the first.

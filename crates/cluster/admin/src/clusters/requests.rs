@@ -4,15 +4,18 @@ use std::fs::File;
 use std::io::Read as _;
 use std::time::Duration;
 
-use anyhow::{Context as _, ensure};
+use anyhow::{Context as _, bail, ensure};
 use registry::{
     Client, ClusterChange, ClusterSpec, ClusterStatus, EngineProfile, EngineVersion, InstanceSpec,
-    MasterUser, Parameters, WriteForwarding,
+    MasterUser, Parameters, ProblemCode, WriteForwarding,
 };
 
 use super::settings::{Unchecked, check_parameters, installed_engines, master_name, master_user};
 use crate::Progress;
 use crate::volumes::lookup;
+
+/// A change of parameters is given up when other changes have come first so many times.
+const CONFLICTS_MAX: usize = 16;
 
 /// What can be set at creation and changed later. It has no `Debug`, as it holds a password.
 #[derive(Clone, Default)]
@@ -112,12 +115,9 @@ pub fn modify(
 ) -> anyhow::Result<Requested> {
     let (settings, cluster) = (&options.settings, control.cluster(name)?.cluster);
     let (mut changes, mut generated_password) = (Vec::new(), None);
-    if !settings.parameters.is_empty() || !options.unset.is_empty() {
-        let mut all = cluster.parameters.clone();
-        all.retain(|name, _| !options.unset.iter().any(|unset| unset.eq_ignore_ascii_case(name)));
-        all.extend(parameters(settings, &cluster.engine, progress)?);
-        changes.push(ClusterChange::Parameters(all));
-    }
+    let sets_parameters = !settings.parameters.is_empty() || !options.unset.is_empty();
+    let set =
+        sets_parameters.then(|| parameters(settings, &cluster.engine, progress)).transpose()?;
     if settings.auto_pause.is_some() || options.no_auto_pause {
         changes.push(ClusterChange::AutoPause(settings.auto_pause.map(|time| time.as_secs())));
     }
@@ -127,8 +127,37 @@ pub fn modify(
         changes.push(ClusterChange::Master(master));
         generated_password = generated;
     }
-    ensure!(!changes.is_empty(), "nothing to change; see `sixfold cluster modify --help`");
-    Ok(Requested { status: control.change_cluster(name, changes)?, generated_password })
+    ensure!(
+        sets_parameters || !changes.is_empty(),
+        "nothing to change; see `sixfold cluster modify --help`"
+    );
+    let status = match set {
+        Some(set) => change_parameters(control, name, &set, &options.unset, &changes)?,
+        None => control.change_cluster(name, changes)?,
+    };
+    Ok(Requested { status, generated_password })
+}
+
+/// Changes some parameters along with `others`, without undoing what a parameter group changes meanwhile.
+fn change_parameters(
+    control: &Client,
+    name: &str,
+    set: &Parameters,
+    unset: &[String],
+    others: &[ClusterChange],
+) -> anyhow::Result<ClusterStatus> {
+    for _ in 0..CONFLICTS_MAX {
+        let cluster = control.cluster(name)?.cluster;
+        let mut all = cluster.parameters;
+        all.retain(|name, _| !unset.iter().any(|unset| unset.eq_ignore_ascii_case(name)));
+        all.extend(set.clone());
+        let changes = [&[ClusterChange::Parameters(all)], others].concat();
+        match control.change_cluster_at(name, Some(cluster.version), changes) {
+            Err(error) if error.code() == Some(ProblemCode::Changed) => {}
+            outcome => return Ok(outcome?),
+        }
+    }
+    bail!("cluster {name} keeps changing; try again")
 }
 
 /// Unused instance names: the cluster's, with a number.

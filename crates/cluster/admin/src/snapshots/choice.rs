@@ -58,7 +58,9 @@ pub(super) fn to_restore<'a>(
     let candidates = candidates(holders, name);
     let Some(&(newest, _)) = candidates.first() else {
         let all = holders.iter().flat_map(|holder| &holder.snapshots);
-        let names: Vec<&str> = all.map(|snapshot| snapshot.name.as_str()).collect();
+        let mut names: Vec<&str> = all.map(|snapshot| snapshot.name.as_str()).collect();
+        names.sort_unstable();
+        names.dedup();
         let refusal = format!("the backup of volume {volume} cannot restore snapshot {name}");
         ensure!(!names.is_empty(), "{refusal}: it has no snapshots");
         bail!("{refusal}: its snapshots are {}", names.join(", "));
@@ -69,6 +71,22 @@ pub(super) fn to_restore<'a>(
     let is_undone = matches!(NameSuffix::split(&newest.name).1, Some(NameSuffix::Undone(_)));
     let chosen = live.or(named).filter(has_it).or((!is_undone).then_some(newest.volume));
     only(candidates, chosen, name)
+}
+
+/// The snapshot with this identifier of the RDS API, `CLUSTER.NAME` or `VOLUME_ID.NAME`, among the volumes that its
+/// first part names. `recorded` is the volume and key in the API's record, which decide.
+pub(super) fn identified<'a>(
+    holders: &'a [Holder],
+    name: &str,
+    recorded: Option<&(VolumeId, String)>,
+) -> anyhow::Result<Option<&'a Snapshot>> {
+    let all = holders.iter().flat_map(|holder| holder.snapshots.iter().map(move |of| (holder, of)));
+    let is_meant = |(_, snapshot): &Candidate<'_>| match recorded {
+        Some((volume, key)) => snapshot.volume == *volume && snapshot.key == *key,
+        None => snapshot.name.eq_ignore_ascii_case(name),
+    };
+    let candidates: Vec<_> = all.filter(is_meant).collect();
+    (!candidates.is_empty()).then(|| only(candidates, None, name)).transpose()
 }
 
 /// That of the live volume, even if its deletion has begun, so that repeating a deletion never takes another one.
@@ -144,9 +162,23 @@ mod tests {
 
     #[test]
     fn a_deleted_snapshot_is_not_restored_and_the_refusal_has_the_listed_names() {
-        let holders = [holder(1, "main", &["kept._abc123"], &["gone"])];
+        let holders =
+            [holder(2, "main", &["kept"], &[]), holder(1, "main", &["kept._abc123"], &["gone"])];
         let message = to_restore(&holders, "main", None, "gone").expect_err("deleted").to_string();
         assert!(message.ends_with("its snapshots are kept"), "{message}");
+    }
+
+    #[test]
+    fn an_identifier_means_what_the_api_has_recorded_or_else_the_only_snapshot() {
+        let holders =
+            [holder(3, "two", &["s", "One"], &[]), holder(2, "two.before-1", &["s"], &[])];
+        let volume = |name: &str, recorded: Option<(VolumeId, String)>| {
+            identified(&holders, name, recorded.as_ref()).map(|found| found.map(|one| one.volume))
+        };
+        assert_eq!(volume("one", None).expect("clear"), Some(VolumeId(3)));
+        assert_eq!(volume("absent", None).expect("clear"), None);
+        assert_eq!(volume("s", Some((VolumeId(2), "s".into()))).expect("clear"), Some(VolumeId(2)));
+        assert!(volume("s", None).is_err());
     }
 
     #[test]

@@ -1,12 +1,14 @@
 //! Snapshots: named points of a volume's backup. The backup is the only list of them (rule O3).
 
 mod choice;
+mod identifiers;
 mod list;
 mod names;
 mod requests;
 mod snapshot;
 mod usage;
 
+pub use identifiers::resolve_identifier;
 pub(crate) use list::find;
 pub use list::{Backup, all, list};
 pub use names::{API_RECORDS, unique_key};

@@ -232,6 +232,8 @@ fn modify(state: &State<'_>, params: &Params) -> Result<Value> {
     require(params.number("Port", 0..=u16::MAX)?.is_none_or(|port| port == cluster.port), || {
         Error::combination("Port cannot be changed; restore or clone the cluster with another one")
     })?;
+    // A record of 0.2.0 must learn what its group sets before it leaves the group. The action then starts again.
+    groups::reconcile(state.control, [cluster])?;
     let mut changes = Options::read(state, params, &cluster.engine)?.changes(cluster);
     if let Some(password) = params.text("MasterUserPassword") {
         require(state.global_of(cluster).is_none_or(registry::GlobalView::is_primary), || {
@@ -304,14 +306,23 @@ fn fail_over(state: &State<'_>, params: &Params) -> Result<Value> {
     Ok(answer)
 }
 
+/// The end of a refusal that deletion protection causes.
+pub(super) fn how_to_unprotect(cluster: &str) -> String {
+    format!(
+        "disable deletion protection first, with `aws rds modify-db-cluster --endpoint-url URL \
+         --db-cluster-identifier {cluster} --no-deletion-protection`"
+    )
+}
+
 fn delete(state: &State<'_>, params: &Params) -> Result<Value> {
     let status = state.named_cluster(params)?;
     let cluster = &status.cluster;
     // The Terraform provider matches on "disable deletion pro" and on "is a part of a global cluster".
     require(!notes::is_set(&cluster.annotations, notes::DELETION_PROTECTION), || {
         Error::combination(format!(
-            "DB cluster {} is protected; disable deletion protection first",
-            cluster.name
+            "DB cluster {} is protected; {}",
+            cluster.name,
+            how_to_unprotect(&cluster.name)
         ))
     })?;
     require(!cluster.external, || {

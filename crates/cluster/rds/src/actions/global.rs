@@ -420,7 +420,10 @@ fn delete(state: &State<'_>, params: &Params) -> Result<Value> {
         invalid_state(&global, "is not empty; remove its members first")
     })?;
     require(!global.record.value.deletion_protection, || {
-        Error::combination("the global cluster is protected; disable deletion protection first")
+        Error::combination(
+            "the global cluster is protected; disable deletion protection first, with `aws rds \
+             modify-global-cluster --endpoint-url URL --global-cluster-identifier NAME --no-deletion-protection`",
+        )
     })?;
     global.record.delete(state.control)?;
     let mut answer = answer(state, &global);

@@ -227,8 +227,9 @@ fn delete(state: &State<'_>, params: &Params) -> Result<Value> {
         status.instances.iter().all(|of| of.name == *name || of.state == DbState::Deleting);
     require(!is_last || !notes::is_set(&cluster.annotations, notes::DELETION_PROTECTION), || {
         Error::combination(format!(
-            "{name} is the last instance of the protected DB cluster {}; disable deletion protection first",
-            cluster.name
+            "{name} is the last instance of the protected DB cluster {}; {}",
+            cluster.name,
+            super::clusters::how_to_unprotect(&cluster.name)
         ))
     })?;
     change(state, status, name, ClusterChange::RemoveInstance(name.clone()))

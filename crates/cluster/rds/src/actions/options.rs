@@ -1,8 +1,7 @@
 //! The options that creating, restoring and modifying a cluster have in common.
 
 use registry::{
-    ClusterChange, ClusterSpec, ClusterStatus, DbCluster, EngineVersion, Parameters,
-    WriteForwarding,
+    ClusterChange, ClusterSpec, ClusterStatus, DbCluster, EngineVersion, WriteForwarding,
 };
 
 use super::tags;
@@ -10,7 +9,7 @@ use crate::model::groups::{self, Group};
 use crate::model::names::{CLUSTER, CLUSTER_GROUP, Kind, new_name};
 use crate::model::notes::{self, Edits};
 use crate::model::state::State;
-use crate::model::{engines, store};
+use crate::model::{engines, group_copies, store};
 use crate::protocol::error::require;
 use crate::{Error, Params, Result};
 
@@ -26,7 +25,7 @@ const PAUSE_SECONDS_DEFAULT: u64 = 300;
 #[derive(Default)]
 pub(super) struct Options {
     edits: Edits,
-    parameters: Option<Parameters>,
+    group: Option<Group>,
     auto_pause: Option<Option<u64>>,
     forward_locally: Option<bool>,
     forward_globally: Option<bool>,
@@ -55,14 +54,10 @@ impl Options {
         }
         let group = group(state, params, ("DBClusterParameterGroupName", CLUSTER_GROUP), engine);
         // Here AWS uses another code than in the actions on groups.
-        let group = group.map_err(|error| match error.status() {
+        options.group = group.map_err(|error| match error.status() {
             404 => Error::new("DBClusterParameterGroupNotFound", error),
             _ => error,
         })?;
-        if let Some(group) = group {
-            options.edits.extend(group.edits());
-            options.parameters = Some(group.values());
-        }
         Ok(options)
     }
 
@@ -113,7 +108,7 @@ impl Options {
 
     pub fn changes(self, cluster: &DbCluster) -> Vec<ClusterChange> {
         let forwarding = self.write_forwarding(cluster.write_forwarding);
-        let parameters = self.parameters.map(ClusterChange::Parameters);
+        let parameters = self.group.iter().flat_map(|group| group_copies::apply(cluster, group));
         let auto_pause = self.auto_pause.map(ClusterChange::AutoPause);
         [ClusterChange::Annotate(self.edits), ClusterChange::WriteForwarding(forwarding)]
             .into_iter()
@@ -196,13 +191,14 @@ pub(super) fn new_cluster(
             Error::value(format!("AvailabilityZones can name only {}", zones.join(", ")))
         },
     )?;
-    let options = Options::read(state, params, &engine)?;
+    let mut options = Options::read(state, params, &engine)?;
+    options.edits.extend(options.group.iter().flat_map(group_copies::cluster_edits));
     Ok(ClusterSpec {
         name,
         engine,
         port: params.number("Port", 1150..=u16::MAX)?,
         write_forwarding: options.write_forwarding(WriteForwarding::default()),
-        parameters: options.parameters.unwrap_or_default(),
+        parameters: options.group.as_ref().map(Group::values).unwrap_or_default(),
         auto_pause_seconds: options.auto_pause.flatten(),
         annotations: notes::initial(options.edits, tags::given(params)?),
         ..ClusterSpec::default()

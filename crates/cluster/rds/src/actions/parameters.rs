@@ -201,6 +201,8 @@ impl Level {
     }
 
     fn publish(&self, state: &State<'_>, mut group: Stored<Group>) -> Result<Value> {
+        // Records of 0.2.0 must learn what the group sets before that changes.
+        groups::reconcile(state.control, state.clusters.iter().map(|status| &status.cluster))?;
         group.value.revision += 1;
         group.save(state.control)?;
         groups::reconcile(

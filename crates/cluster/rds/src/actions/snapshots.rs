@@ -76,7 +76,7 @@ pub(super) fn check_new<'a>(
     name: &str,
 ) -> Result<&'a VolumeInfo> {
     state.require_backup("a snapshot")?;
-    require(state.snapshot(name).is_err(), || SNAPSHOT.exists(name))?;
+    require(snapshots::matching(&state.snapshots, name).is_empty(), || SNAPSHOT.exists(name))?;
     let own = state.snapshots.iter().filter(|snapshot| !snapshot.value.has_plain_key());
     require(own.count() < SNAPSHOTS_MAX, || {
         Error::new(

@@ -1,6 +1,5 @@
 //! Compares the snapshot records with what the backup has (rule A8). It reads and writes nothing.
 
-use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use types::VolumeId;
@@ -12,8 +11,6 @@ use crate::Time;
 pub(super) struct Found<'a> {
     pub volume: VolumeId,
     pub cluster: &'a str,
-    /// Whether its volume exists and is not set aside.
-    pub is_live: bool,
     pub name: &'a str,
     pub key: &'a str,
     pub time: Time,
@@ -31,11 +28,17 @@ impl Found<'_> {
         self.volume == record.volume && self.key == record.backup_name
     }
 
-    /// The command line's names are unique only within a volume, so the first of these that is free is used.
-    fn identifiers(&self) -> [String; 3] {
-        let Found { volume, cluster, name, .. } = self;
-        [(*name).to_owned(), format!("{cluster}.{name}"), format!("{volume}.{name}")]
-            .map(|identifier| identifier.to_ascii_lowercase())
+    /// The first of these that is free is used. Only the API's own snapshot gets a bare name, so that no identifier passes
+    /// to another cluster. The later forms tell apart volumes of one name, and names that differ only in case.
+    fn identifiers(&self) -> impl Iterator<Item = String> {
+        let Found { volume, cluster, name, key, time } = self;
+        let own = (name != key).then(|| (*name).to_owned());
+        let qualified = [
+            format!("{cluster}.{name}"),
+            format!("{volume}.{name}"),
+            format!("{volume}-{}.{name}", time.0),
+        ];
+        own.into_iter().chain(qualified).map(|identifier| identifier.to_ascii_lowercase())
     }
 }
 
@@ -56,11 +59,11 @@ impl<'a> Listing<'a> {
         let known: Vec<_> = before.iter().filter(|old| !self.is_deleted(old)).chain(now).collect();
         let is_new = |found: &&Found<'_>| !known.iter().any(|record| found.has_key_of(record));
         let mut new: Vec<_> = self.found.iter().filter(is_new).collect();
-        // The API's own get their identifiers back; then a name means what it does on the command line.
-        new.sort_by_key(|found| Reverse((found.name != found.key, found.is_live, found.time)));
+        // Oldest first, so that a recovery gives them what they got one by one.
+        new.sort_by_key(|found| found.time);
         let mut taken: BTreeSet<String> = now.iter().map(|record| record.name.clone()).collect();
         let named = new.into_iter().filter_map(|found| {
-            let free = found.identifiers().into_iter().find(|name| taken.insert(name.clone()));
+            let free = found.identifiers().find(|name| taken.insert(name.clone()));
             Some((free?, found))
         });
         named.collect()
@@ -74,11 +77,15 @@ mod tests {
 
     fn found(volume: u8, key: &str, time: i64) -> Found<'_> {
         let volume = VolumeId(volume.into());
-        Found { volume, cluster: "main", is_live: false, name: "s", key, time: Time(time) }
+        Found { volume, cluster: "main", name: "s", key, time: Time(time) }
     }
 
     fn listing(began: i64, found: Vec<Found<'_>>) -> Listing<'_> {
         Listing { began: BTreeMap::from([(VolumeId(1), Time(began))]), found }
+    }
+
+    fn identifiers(found: Vec<Found<'_>>) -> Vec<String> {
+        listing(0, found).missing(&[], &[]).into_iter().map(|(name, _)| name).collect()
     }
 
     #[test]
@@ -99,22 +106,26 @@ mod tests {
         for began in [5, 15] {
             let listing = listing(began, vec![found(1, "s", 20)]);
             assert!(listing.is_deleted(&record));
-            assert_eq!(listing.missing(&[&record], &[])[0].0, "s");
+            assert_eq!(listing.missing(&[&record], &[])[0].0, "main.s");
         }
     }
 
     #[test]
-    fn a_name_goes_to_the_apis_snapshot_then_the_live_volumes_then_the_newest() {
-        let mut listing = listing(0, vec![found(1, "s", 30)]);
-        let live = Found { is_live: true, ..found(3, "s", 20) };
-        for next in [found(2, "s", 40), live, found(4, "s._abc123", 10)] {
-            let volume = next.volume;
-            listing.found.push(next);
-            let missing = listing.missing(&[], &[]);
-            assert_eq!((missing[0].0.as_str(), missing[0].1.volume), ("s", volume));
-            assert_eq!(missing[1].0, "main.s");
-            assert_eq!(missing.len(), listing.found.len());
-        }
+    fn an_identifier_does_not_depend_on_other_clusters_snapshots() {
+        let of_two = || Found { cluster: "two", ..found(2, "s", 20) };
+        assert_eq!(identifiers(vec![found(1, "s", 10), of_two()]), ["main.s", "two.s"]);
+        assert_eq!(identifiers(vec![of_two()]), ["two.s"]);
+        assert_eq!(identifiers(vec![of_two(), found(1, "s._abc123", 30)]), ["two.s", "s"]);
+    }
+
+    #[test]
+    fn later_snapshots_of_one_cluster_and_name_get_their_volumes_id() {
+        let upper = Found { name: "S", ..found(2, "S", 30) };
+        let id = VolumeId(2);
+        assert_eq!(
+            identifiers(vec![upper, found(2, "s", 20), found(1, "s", 10)]),
+            ["main.s".to_owned(), format!("{id}.s"), format!("{id}-30.s")]
+        );
     }
 
     #[test]

@@ -5,7 +5,7 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use admin::snapshots::{API_RECORDS, Backup};
-use registry::{Client, DbCluster, NameSuffix, VolumeInfo};
+use registry::{Client, DbCluster, NameSuffix};
 
 use super::comparison::{Found, Listing};
 use super::events::Source;
@@ -98,7 +98,7 @@ impl Discovery {
         // A snapshot that was available before the backup is read is in it, unless it has been deleted.
         let before = snapshots::all(control)?;
         let backups = self.backend.snapshots()?;
-        let listing = listing(&backups, &control.volumes()?);
+        let listing = listing(&backups);
         for record in before.iter().filter(|record| listing.is_deleted(&record.value)) {
             if is_written(record.delete(control))? {
                 let source = Source::snapshot(&record.value.cluster, &record.value.name);
@@ -152,14 +152,11 @@ fn values(records: &[Stored<Snapshot>]) -> Vec<&Snapshot> {
     records.iter().map(|record| &record.value).collect()
 }
 
-fn listing<'a>(backups: &'a [Backup], volumes: &[VolumeInfo]) -> Listing<'a> {
+fn listing(backups: &[Backup]) -> Listing<'_> {
     let found = backups.iter().flat_map(|backup| {
-        let is_live =
-            volumes.iter().any(|volume| volume.id == backup.volume && volume.name == backup.name);
         backup.snapshots.iter().map(move |snapshot| Found {
             volume: backup.volume,
             cluster: &backup.name,
-            is_live,
             name: &snapshot.name,
             key: &snapshot.key,
             time: Time(snapshot.time.0),

@@ -8,7 +8,8 @@ use serde::{Deserialize, Serialize};
 
 use super::engines;
 use super::events::Source;
-use super::names::{CLUSTER_GROUP, INSTANCE_GROUP, Kind};
+use super::group_copies::{self, Held, held};
+use super::names::Kind;
 use super::notes::{self, Edits, Tags};
 use super::store::{self, Stored};
 use crate::Result;
@@ -79,28 +80,6 @@ pub(crate) fn find(control: &Client, kind: Kind, name: &str) -> Result<Stored<Gr
         .ok_or_else(|| kind.not_found(name))
 }
 
-/// A record's copy of its group.
-struct Held<'a> {
-    key: String,
-    name: &'a str,
-    revision: u64,
-    parameters: &'a Parameters,
-    /// `None` for the cluster's own.
-    instance: Option<&'a str>,
-}
-
-fn held(cluster: &DbCluster) -> impl Iterator<Item = Held<'_>> {
-    let instances = cluster.instances.iter();
-    let instances = instances.map(|it| (Some(it.name.as_str()), &it.annotations, &it.parameters));
-    let all = instances.chain([(None, &cluster.annotations, &cluster.parameters)]);
-    all.filter_map(|(instance, annotations, parameters)| {
-        let name = annotations.get(notes::GROUP)?;
-        let kind = if instance.is_some() { INSTANCE_GROUP } else { CLUSTER_GROUP };
-        let revision = notes::get(annotations, notes::GROUP_REVISION).unwrap_or(0);
-        Some(Held { key: key(kind, name), name, revision, parameters, instance })
-    })
-}
-
 /// Makes these clusters' records and their groups agree (rule A5). One that cannot change now does not keep the others
 /// waiting.
 pub(crate) fn reconcile<'a>(
@@ -130,11 +109,8 @@ fn reconcile_one(control: &Client, cluster: &DbCluster, groups: &[Stored<Group>]
             return bring_back(control, cluster, &copy, stored);
         };
         match copy.instance {
-            _ if group.revision == copy.revision => {}
-            None => changes.extend([
-                ClusterChange::Parameters(group.values()),
-                ClusterChange::Annotate(group.edits()),
-            ]),
+            _ if group.revision == copy.revision && copy.values.is_some() => {}
+            None => changes.extend(group_copies::apply(cluster, group)),
             Some(name) => changes.push(ClusterChange::ModifyInstance {
                 name: name.to_owned(),
                 tier: None,
@@ -157,9 +133,11 @@ fn bring_back(
     stored: Option<&Stored<Group>>,
 ) -> Result<()> {
     // The record was read before the groups, so it may have left one that was deleted since.
-    if control.cluster(&cluster.name)?.cluster.version != cluster.version {
-        return Ok(());
-    }
+    let clusters: Vec<_> = control.clusters()?.into_iter().map(|status| status.cluster).collect();
+    let is_current =
+        clusters.iter().any(|now| now.id == cluster.id && now.version == cluster.version);
+    let recovered = group_copies::recover(&clusters, &copy.key).filter(|_| is_current);
+    let Some((revision, values)) = recovered else { return Ok(()) };
     let mut group = stored.cloned().unwrap_or_else(|| {
         let description = format!("Recovered from DB cluster {}", cluster.name);
         let (name, engine) = (copy.name.to_owned(), cluster.engine.clone());
@@ -168,8 +146,8 @@ fn bring_back(
     let setting = |(name, value): (&String, &String)| {
         (name.clone(), Setting { value: value.clone(), apply_method: "immediate".to_owned() })
     };
-    group.value.parameters = copy.parameters.iter().map(setting).collect();
-    group.value.revision = copy.revision;
+    group.value.parameters = values.iter().map(setting).collect();
+    group.value.revision = revision;
     group.save(control)?;
     let message = format!("Parameter group {} was recovered from the cluster", copy.name);
     Source::cluster(&cluster.name).record(control, "recovery", &message);

@@ -8,6 +8,7 @@ mod comparison;
 pub(crate) mod discovery;
 pub(crate) mod engines;
 pub(crate) mod events;
+pub(crate) mod group_copies;
 pub(crate) mod groups;
 pub(crate) mod login;
 pub(crate) mod names;

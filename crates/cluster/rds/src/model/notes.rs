@@ -25,6 +25,8 @@ pub(crate) const DATABASE: &str = "database";
 pub(crate) const GROUP: &str = "parameter-group";
 /// The revision of the group that the record's parameters come from.
 pub(crate) const GROUP_REVISION: &str = "parameter-group-revision";
+/// What a cluster's group set at that revision, as JSON. The cluster's other parameters come from `--set`.
+pub(crate) const GROUP_VALUES: &str = "parameter-group-values";
 /// An [`Operation`].
 pub(crate) const OPERATION: &str = admin::snapshots::API_OPERATION;
 /// Why the operation that was to create the cluster has failed.

@@ -84,6 +84,19 @@ pub(crate) fn all(control: &Client) -> Result<Vec<Stored<Snapshot>>> {
     store::list(control, FOLDER)
 }
 
+/// What a name in lower case can mean: the snapshot with that identifier, or else those that the command line took as
+/// `NAME` or that are `VOLUME_ID.NAME`.
+pub(crate) fn matching<'a>(all: &'a [Stored<Snapshot>], name: &str) -> Vec<&'a Stored<Snapshot>> {
+    if let Some(exact) = all.iter().find(|record| record.value.name == name) {
+        return vec![exact];
+    }
+    let is_meant = |snapshot: &Snapshot| {
+        let key = snapshot.backup_name.to_ascii_lowercase();
+        snapshot.has_plain_key() && (name == key || name == format!("{}.{key}", snapshot.volume))
+    };
+    all.iter().filter(|record| is_meant(&record.value)).collect()
+}
+
 /// An available snapshot of volume 1, whose cluster is unknown.
 #[cfg(test)]
 pub(crate) fn example(name: &str, key: &str, time: i64) -> Snapshot {
@@ -106,6 +119,27 @@ pub(crate) fn example(name: &str, key: &str, time: i64) -> Snapshot {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_bare_name_means_the_apis_snapshot_or_else_the_command_lines() {
+        let all = [
+            ("main.one", "One"),
+            ("main.both", "both"),
+            ("two.both", "both"),
+            ("main.own", "own"),
+            ("own", "own._abc123"),
+        ]
+        .map(|(name, key)| Stored::new(String::new(), example(name, key, 10)));
+        let meant = |name: &str| -> Vec<String> {
+            matching(&all, name).iter().map(|record| record.value.name.clone()).collect()
+        };
+        for name in ["one", "main.one", &format!("{}.one", VolumeId(1))] {
+            assert_eq!(meant(name), ["main.one"]);
+        }
+        assert_eq!(meant("both"), ["main.both", "two.both"]);
+        assert_eq!(meant("own"), ["own"]);
+        assert!(meant("two.one").is_empty());
+    }
 
     #[test]
     fn the_master_user_of_an_unknown_cluster_is_not_guessed() {

@@ -93,10 +93,17 @@ impl State<'_> {
 
     pub fn snapshot(&self, given: &str) -> Result<&Stored<Snapshot>> {
         let name = SNAPSHOT.name_in(self.region, given);
-        self.snapshots
-            .iter()
-            .find(|of| of.value.name == name)
-            .ok_or_else(|| SNAPSHOT.not_found(given))
+        match &snapshots::matching(&self.snapshots, &name)[..] {
+            [] => Err(SNAPSHOT.not_found(given)),
+            [only] => Ok(*only),
+            several => {
+                let names: Vec<_> = several.iter().map(|found| found.value.name.as_str()).collect();
+                let names = names.join(", ");
+                Err(Error::value(format!(
+                    "several snapshots are called {name}; give one of {names}"
+                )))
+            }
+        }
     }
 
     pub fn volume(&self, name: &str) -> Option<&VolumeInfo> {

@@ -17,7 +17,9 @@ pub(crate) fn run(args: &RestoreArgs) -> anyhow::Result<()> {
     let control = Client::new(&args.source.cluster.control_address()?);
     check_name_is_free(&control, &args.name)?;
     let (location, target) = (args.source.location()?, args.target.target());
-    let planned = Planned::new(Some(&control), &location, &args.volume, &target, &Terminal)?;
+    let (source, target) =
+        admin::snapshots::resolve_identifier(&control, &location, &args.volume, target)?;
+    let planned = Planned::new(Some(&control), &location, &source, &target, &Terminal)?;
     signals::install()?;
     let Restored { volume, is_lazy, .. } =
         planned.run(&control, &args.name, args.method.method(), &Terminal)?;
