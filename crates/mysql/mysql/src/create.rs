@@ -113,9 +113,22 @@ pub fn install(
         .stdin(Stdio::null())
         .output()
         .with_context(|| format!("cannot run {}", programs.install.display()))?;
-    let said = String::from_utf8_lossy(&output.stderr);
-    ensure!(output.status.success(), "mariadb-install-db failed: {}", said.trim());
+    ensure!(
+        output.status.success(),
+        "mariadb-install-db failed ({}): {}",
+        output.status,
+        installer_messages(&output.stderr, &output.stdout)
+    );
     Ok(())
+}
+
+/// The server's messages, then the script's own, on one line. The script's reason is followed by a page of advice.
+fn installer_messages(stderr: &[u8], stdout: &[u8]) -> String {
+    const SCRIPT_LINES: usize = 3;
+    let (stderr, stdout) = (String::from_utf8_lossy(stderr), String::from_utf8_lossy(stdout));
+    let has_text = |line: &&str| !line.trim().is_empty();
+    let script = stdout.lines().filter(has_text).take(SCRIPT_LINES);
+    stderr.lines().filter(has_text).chain(script).map(str::trim).collect::<Vec<_>>().join(" ")
 }
 
 /// Copies what [`install`] has made into the volume, and waits until it is durable.
@@ -154,4 +167,15 @@ pub fn import(
     })?;
     shipper.commit(stop)?;
     fs::remove_dir_all(&scratch).with_context(|| format!("cannot remove {}", scratch.display()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::installer_messages;
+
+    #[test]
+    fn the_installers_reason_may_be_on_either_stream() {
+        assert_eq!(installer_messages(b"", b"\nFATAL ERROR: no x\n\n"), "FATAL ERROR: no x");
+        assert_eq!(installer_messages(b"full\n", b"a\nb\nc\nadvice\n"), "full a b c");
+    }
 }

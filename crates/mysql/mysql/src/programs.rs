@@ -9,8 +9,8 @@ use anyhow::{Context as _, ensure};
 const DEBIAN: &str = "/usr/sbin/mariadbd";
 /// Earlier releases log the creation of a tablespace, and write the log file, in ways that were not examined.
 const PATCH_MIN: u32 = 18;
-const ADVICE: &str = "install MariaDB 10.11 (Debian 12: `apt-get install mariadb-server-core`), \
-                      or set SIXFOLD_MARIADBD to its mariadbd";
+const ADVICE: &str = "install MariaDB 10.11 (Debian 12: `apt-get install mariadb-server-core \
+                      mariadb-client-core`), or set SIXFOLD_MARIADBD to its mariadbd";
 
 /// A supported installation.
 #[derive(Clone, Debug)]
@@ -50,10 +50,15 @@ pub fn find(given: Option<&Path>) -> anyhow::Result<Programs> {
     let answer = answer.with_context(|| format!("cannot run {}; {ADVICE}", server.display()))?;
     check_version(String::from_utf8_lossy(&answer.stdout).trim())?;
     let base = server.ancestors().nth(2).unwrap_or(Path::new("/")).to_owned();
-    let places = ["bin", "scripts"].map(|folder| base.join(folder).join("mariadb-install-db"));
-    let install = places.into_iter().find(|place| place.is_file());
-    let missing = || format!("there is no mariadb-install-db in {}/bin; {ADVICE}", base.display());
-    Ok(Programs { server, install: install.with_context(missing)?, base, checked })
+    let program = |name: &str, other_folder: &str| {
+        let places = ["bin", other_folder].map(|folder| base.join(folder).join(name));
+        let found = places.into_iter().find(|place| place.is_file());
+        found.with_context(|| format!("there is no {name} in {}/bin; {ADVICE}", base.display()))
+    };
+    let install = program("mariadb-install-db", "scripts")?;
+    // The installer runs it, and Debian has it in the client's package.
+    program("my_print_defaults", "extra")?;
+    Ok(Programs { server, install, base, checked })
 }
 
 fn check_version(answer: &str) -> anyhow::Result<()> {
@@ -78,7 +83,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_server_that_is_replaced_is_checked_again() {
+    fn every_program_is_needed_and_a_replaced_server_is_checked_again() {
         let dir = tempfile::tempdir().expect("a directory");
         let server = dir.path().join("bin/mariadbd");
         std::fs::create_dir(dir.path().join("bin")).expect("created");
@@ -91,6 +96,9 @@ mod tests {
             std::fs::rename(new, &server).expect("renamed");
         };
         install("10.11.19-MariaDB");
+        let error = find(Some(&server)).expect_err("incomplete").to_string();
+        assert!(error.contains("my_print_defaults") && error.contains("client-core"), "{error}");
+        std::fs::write(dir.path().join("bin/my_print_defaults"), "").expect("written");
         let programs = find(Some(&server)).expect("supported");
         programs.check_again().expect("unchanged");
         install("11.8.3-MariaDB");

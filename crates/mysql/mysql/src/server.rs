@@ -173,7 +173,10 @@ impl Server {
         loop {
             check()?;
             if let Some(status) = self.exit() {
-                bail!("MariaDB did not start ({status}); its messages are above");
+                bail!(
+                    "MariaDB did not start ({status}); the instance's log has the reason, which is \
+                     often an unknown or invalid parameter"
+                );
             }
             let dir = dir.clone();
             let thread = attempt
