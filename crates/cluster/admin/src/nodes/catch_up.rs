@@ -13,6 +13,7 @@ use registry::{
 };
 use types::{COPIES, GroupId, Lsn, NodeId, SegmentId};
 
+use super::closed;
 use super::pace::{POLL_EVERY, REPORT_EVERY};
 use super::survey::{Answers, Survey};
 use crate::Progress;
@@ -38,8 +39,12 @@ pub fn until_caught_up(
     let (mut reached, mut told) = (Reached::new(), None::<Instant>);
     loop {
         let waited = begun.elapsed();
+        let mut without_writer = String::new();
         let obstacles = match Survey::take(control) {
-            Ok(survey) => obstacles(&survey, &mut reached, waited),
+            Ok(survey) => {
+                without_writer = closed_volumes(&survey);
+                obstacles(&survey, &mut reached, waited)
+            }
             Err(error) if error.is_temporary() => {
                 BTreeMap::from([("the control plane".to_owned(), Some(error.to_string()))])
             }
@@ -49,8 +54,8 @@ pub fn until_caught_up(
             return Ok(());
         }
         let names = obstacles.keys().cloned().collect::<Vec<_>>().join(", ");
-        let reasons: String =
-            obstacles.values().flatten().map(|why| format!("\n  {why}")).collect();
+        let reasons = obstacles.values().flatten().map(|why| format!("\n  {why}"));
+        let reasons: String = reasons.chain([without_writer]).collect();
         ensure!(
             begun.elapsed() < limit,
             "timed out after {limit:?} waiting for {names} to catch up; see `sixfold status`{reasons}"
@@ -63,6 +68,19 @@ pub fn until_caught_up(
         }
         std::thread::sleep(POLL_EVERY);
     }
+}
+
+/// Names the volumes without a writer that have a copy being rebuilt or moved.
+fn closed_volumes(survey: &Survey) -> String {
+    closed::note(&survey.status, |volume| {
+        volume.groups.iter().any(|group| {
+            let segment = SegmentId { volume: volume.id, group: GroupId(group.id) };
+            let members = group.members.iter();
+            let held = members.filter_map(|member| survey.answers.get(member.node.as_str()));
+            !group.joining.is_empty()
+                || held.flatten().any(|(id, report)| *id == segment && !report.full)
+        })
+    })
 }
 
 /// The nodes that are still waited for, each with the reason unless it only needs a moment.
@@ -272,6 +290,26 @@ mod tests {
         let mut health = registry::Health::default();
         health.nodes = status.nodes.iter().map(Into::into).collect();
         Survey { status, health, answers }
+    }
+
+    #[test]
+    fn a_volume_without_a_writer_is_named_while_a_copy_is_rebuilt_or_moved() {
+        let with = |scl, joining: &[&str]| {
+            let mut survey = survey(1, answers(&[("a1", 9), ("a2", scl)]));
+            survey.status.volumes.push(volume(joining));
+            survey
+        };
+        assert_eq!(closed_volumes(&with(9, &[])), "");
+        assert!(closed_volumes(&with(9, &["a3"])).contains("no writer on main:"));
+        let mut rebuilding = with(1, &[]);
+        assert!(closed_volumes(&rebuilding).contains("no writer on main:"));
+        let heartbeat = registry::InstanceHeartbeat::first(
+            "main-1".to_owned(),
+            InstanceRole::Writer,
+            SEGMENT.volume,
+        );
+        rebuilding.status.instances.push(InstanceInfo { heartbeat, seen_ms_ago: 10 });
+        assert_eq!(closed_volumes(&rebuilding), "");
     }
 
     #[test]

@@ -3,9 +3,10 @@
 use std::time::Instant;
 
 use anyhow::Context as _;
-use registry::{Client, Duty, NodeInfo};
+use registry::{Client, Duty, NodeInfo, VolumeInfo};
 use types::NodeId;
 
+use super::closed;
 use super::pace::{POLL_EVERY, REPORT_EVERY};
 use crate::Progress;
 
@@ -18,9 +19,14 @@ pub fn evacuate(
 ) -> anyhow::Result<NodeInfo> {
     let mut node = client.set_duty(name, duty)?;
     let mut told: Option<Instant> = None;
+    let is_on_node = |volume: &VolumeInfo| {
+        volume.groups.iter().flat_map(|group| &group.members).any(|member| member.node == name)
+    };
     while node.segments > 0 {
         if told.is_none_or(|told| told.elapsed() >= REPORT_EVERY) {
-            progress.say(&format!("{name}: {} segments left to move", node.segments));
+            let note = client.status().map(|status| closed::note(&status, is_on_node));
+            let note = note.unwrap_or_default();
+            progress.say(&format!("{name}: {} segments left to move{note}", node.segments));
             told = Some(Instant::now());
         }
         std::thread::sleep(POLL_EVERY);

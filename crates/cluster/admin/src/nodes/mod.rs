@@ -1,6 +1,7 @@
 //! Storage nodes: whether they are up, waiting until they have caught up, draining them, and checking their disks.
 
 mod catch_up;
+mod closed;
 mod drain;
 mod list;
 mod pace;
