@@ -71,6 +71,11 @@ impl Accounts {
         self.opened.insert(volume, (instance.to_owned(), Instant::now()));
     }
 
+    /// For a writer that sends no heartbeats, and so cannot say that it has stopped.
+    pub(crate) fn note_closed(&mut self, volume: VolumeId) {
+        self.opened.remove(&volume);
+    }
+
     /// The writer that has the volume open, as far as is known here.
     pub(crate) fn open_by<'a>(
         &self,

@@ -74,6 +74,7 @@ impl Service {
             (volume.name, volume.initialized) = (name.clone(), true);
             volume.revision += 1;
             inner.commit(vec![Change::Volume(volume)])?;
+            inner.accounts.note_closed(id);
             tracing::info!(volume = name, %id, "volume restored");
         }
         drop(inner);
