@@ -237,8 +237,19 @@ fn a_dropped_table_comes_back_and_a_failed_restore_leaves_nothing() -> Result<()
     let copied = format!("host=127.0.0.1 port={port} user=postgres dbname=copied");
     assert_eq!(value::<i32>(&mut Client::connect(&copied, postgres::NoTls)?, "table seed")?, 7);
     assert_eq!(value::<String>(&mut restored, "show max_logical_replication_workers")?, "0");
+    let status_of_copy = || -> Result<Value> {
+        let status = cluster.try_sixfold(&["backup", "status", "--volume=before", "--json"])?;
+        Ok(json(status)?["volumes"][0].clone())
+    };
+    assert_eq!(status_of_copy()?["deleted"], false);
     cluster.sixfold(&["dev", "serve", "before", "--stop"])?;
     cluster.sixfold(&["volume", "delete", "before", "--force"])?;
+    // It is listed only if its backup had begun.
+    let gone = status_of_copy()?;
+    assert!(gone.is_null() || (gone["deleted"] == true && gone["lag_seconds"].is_null()), "{gone}");
+    let summary = cluster.sixfold(&["restore", "--to-time", &time, "--name=brief"])?;
+    assert!(summary.contains("no replication slots"), "{summary}");
+    cluster.sixfold(&["volume", "delete", "brief"])?;
 
     let restore = |more: &str| cluster.try_sixfold(&["restore", "--name=x", more]);
     assert_refused(restore("--to-time=2020-01-01 00:00Z")?, "its restorable times are");

@@ -375,7 +375,7 @@ mod full {
             says(&hosts.boto3("restore kept copy")?, "available")?;
             ensure!(hosts.restored_notes("undo", "--eager")? == ["first"]);
             let status = hosts.sixfold("host1", "key status")?;
-            says(&status, "backup of")?;
+            says(&status, "backup of main (")?;
             ensure!(!status.contains("not encrypted"), "{status}");
             Ok(())
         })

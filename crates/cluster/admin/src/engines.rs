@@ -44,6 +44,12 @@ pub fn of(version: &EngineVersion) -> EngineRef {
     named(&version.name).unwrap_or_default()
 }
 
+/// [`Engine::restore_note`] as a further line of a message, or nothing.
+#[must_use]
+pub fn restore_note(version: &EngineVersion) -> String {
+    of(version).restore_note().map_or_else(String::new, |note| format!("\n{note}"))
+}
+
 /// One of the engines. It is compared, printed and stored by its name.
 #[derive(Clone, Copy)]
 pub struct EngineRef(&'static dyn Engine);

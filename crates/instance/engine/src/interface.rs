@@ -96,6 +96,11 @@ pub trait Engine: Sync {
         page
     }
 
+    /// A sentence on how a restored, rewound or cloned volume differs from its original, if it does.
+    fn restore_note(&self) -> Option<&'static str> {
+        None
+    }
+
     // Checks.
 
     /// What checks the tables in a restore drill.

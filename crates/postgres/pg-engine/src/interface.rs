@@ -133,6 +133,12 @@ impl Engine for Postgresql {
         restore::restored_page(key, page)
     }
 
+    fn restore_note(&self) -> Option<&'static str> {
+        Some(
+            "It has no replication slots, and its subscriptions are paused (max_logical_replication_workers = 0).",
+        )
+    }
+
     fn table_checker(&self) -> TableChecker {
         amcheck::CHECKER
     }

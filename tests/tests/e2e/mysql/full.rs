@@ -227,7 +227,15 @@ fn a_clone_and_a_restore_to_before_a_drop_are_whole() -> Result<()> {
     }
     let drill = cluster.sixfold(&["backup", "verify"])?;
     ensure!(drill.contains("CHECK TABLE passed"), "{drill}");
-    cluster.sixfold(&["volume", "rewind", "main", "--to-time", &time])?;
+    // A host without the server has no result to record.
+    let mut elsewhere = Command::new(sixfold_binary());
+    elsewhere.args(["backup", "verify", "--dir"]).arg(cluster.data_dir());
+    let refused = elsewhere.env("SIXFOLD_MARIADBD", "/nonexistent").output()?;
+    crate::backup::assert_refused(refused, "on this host");
+    let status = cluster.sixfold(&["backup", "status"])?;
+    ensure!(status.contains("passed at") && !status.contains("FAILED"), "{status}");
+    let rewound = cluster.sixfold(&["volume", "rewind", "main", "--to-time", &time])?;
+    ensure!(rewound.contains("rewound") && !rewound.contains("replication slots"), "{rewound}");
     eventually(|| check(&mut login(cluster.writer_port(), "root", "")?, &ledger.acknowledged(), 0))
 }
 

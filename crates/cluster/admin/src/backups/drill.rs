@@ -138,8 +138,24 @@ impl<'a> Verifier<'a> {
         }
     }
 
-    /// One drill; records its result.
+    /// Fails if the drill needs a server that this host lacks. An index that cannot be read is left to the drill.
+    fn check_server(&self, name: &str, id: VolumeId) -> anyhow::Result<()> {
+        if self.scratch.is_some()
+            && let Ok(Some(index)) = catalog::newest_index(&self.bucket, id)
+        {
+            ensure!(
+                engines::of(&index.engine).installed().contains(&index.engine),
+                "cannot check the backup of volume {name}: {} is not installed on this host; \
+                 install it, use another host, or give --storage-only",
+                index.engine
+            );
+        }
+        Ok(())
+    }
+
+    /// One drill; records its result, unless this host cannot run it.
     fn verify(&self, name: &str, id: VolumeId) -> anyhow::Result<Verified> {
+        self.check_server(name, id)?;
         let outcome = self.drill(name, id);
         let error = outcome.as_ref().err().map(|error| format!("{error:#}"));
         let was_interrupted = error.is_some() && self.progress.is_cancelled();

@@ -31,11 +31,13 @@ pub struct Volume {
     pub name: String,
     /// Its id.
     pub id: String,
+    /// Whether the cluster that backs up here has no such volume: it was deleted, or was another cluster's.
+    pub deleted: bool,
     /// Oldest first; between two is a gap.
     pub intervals: Vec<Interval>,
     /// The last restorable moment.
     pub latest_time: Option<String>,
-    /// How old that is.
+    /// How old that is, unless the volume is deleted or set aside.
     pub lag_seconds: Option<u64>,
     /// Its size in the bucket.
     pub stored_bytes: u64,
@@ -99,6 +101,7 @@ pub fn status(control: Option<&Client>, location: &Location, only: Option<&str>)
     let running =
         control.and_then(|control| Some((control.backup().ok()?, control.volumes().ok()?)));
     let (state, live) = running.filter(is_own).unzip();
+    let ids: Option<Vec<_>> = live.as_ref().map(|all| all.iter().map(|volume| volume.id).collect());
     let live = live.into_iter().flatten();
     for volume in live.filter(|of| of.initialized && !registry::is_temporary(&of.name)) {
         match indexes.iter_mut().find(|index| index.volume == volume.id) {
@@ -112,7 +115,10 @@ pub fn status(control: Option<&Client>, location: &Location, only: Option<&str>)
     let is_wanted =
         |index: &&Index| only.is_none_or(|of| of == index.name || of == index.volume.to_string());
     let archivers = state.as_ref().map_or(&[][..], |state| &state.archivers);
-    let describe = |index: &Index| volume(index, archivers, drills.remove(&index.volume));
+    let describe = |index: &Index| {
+        let deleted = ids.as_ref().is_some_and(|ids| !ids.contains(&index.volume));
+        volume(index, deleted, archivers, drills.remove(&index.volume))
+    };
     Report {
         volumes: indexes.iter().filter(is_wanted).map(describe).collect(),
         retention_seconds: state.and_then(|state| state.config).map(|of| of.retention_seconds),
@@ -121,7 +127,12 @@ pub fn status(control: Option<&Client>, location: &Location, only: Option<&str>)
     }
 }
 
-fn volume(index: &Index, archivers: &[ArchiverStatus], drill: Option<Verification>) -> Volume {
+fn volume(
+    index: &Index,
+    deleted: bool,
+    archivers: &[ArchiverStatus],
+    drill: Option<Verification>,
+) -> Volume {
     let intervals = index.intervals().into_iter().map(|interval| Interval {
         from_time: interval.times.map(|(from, _)| from.to_string()),
         to_time: interval.times.map(|(_, to)| to.to_string()),
@@ -131,11 +142,12 @@ fn volume(index: &Index, archivers: &[ArchiverStatus], drill: Option<Verificatio
     Volume {
         name: index.name.clone(),
         id: index.volume.to_string(),
+        deleted,
         intervals: intervals.collect(),
         latest_time: index.latest_time().map(|time| time.to_string()),
         lag_seconds: index
             .latest_time()
-            .filter(|_| !registry::is_set_aside(&index.name))
+            .filter(|_| !deleted && !registry::is_set_aside(&index.name))
             .map(|time| Time::now().since(time).as_secs()),
         stored_bytes: index.stored_bytes(),
         images: index.images.len(),

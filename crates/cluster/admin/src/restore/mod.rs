@@ -10,7 +10,7 @@ use registry::{Client, VolumeInfo};
 
 pub use self::wait::index_for;
 pub(crate) use self::wait::live_volume;
-use crate::engines::BACKUP_HOOKS;
+use crate::engines::{BACKUP_HOOKS, restore_note};
 use crate::progress::steps;
 use crate::{Progress, snapshots};
 
@@ -114,9 +114,9 @@ impl Planned {
         let commit =
             last_commit.map_or_else(String::new, |time| format!(", last commit at {time}"));
         format!(
-            "restored volume {name} from {} at LSN {end}{commit}\n\
-             It has no replication slots, and its subscriptions are paused (max_logical_replication_workers = 0).",
-            index.name
+            "restored volume {name} from {} at LSN {end}{commit}{}",
+            index.name,
+            restore_note(&index.engine)
         )
     }
 }

@@ -33,6 +33,9 @@ fn text(report: &Report) -> String {
     for volume in &report.volumes {
         lines.push(format!("\nvolume {} ({})", volume.name, volume.id));
         let mut line = |label: &str, text: &str| lines.push(format!("  {label:<12}{text}"));
+        if volume.deleted {
+            line("state", "deleted, or not a volume of this installation");
+        }
         if volume.intervals.is_empty() {
             line("restorable", if report.errors.is_empty() { "nothing yet" } else { "unknown" });
         }

@@ -1,6 +1,9 @@
 //! `sixfold key status`: which master keys open what. It needs no key.
 
+use std::collections::BTreeMap;
+
 use backup::bucket::{Store, stored_keys};
+use backup::catalog;
 use registry::Client;
 use serde_json::json;
 
@@ -12,7 +15,11 @@ pub(super) fn run(args: &SourceArgs) -> anyhow::Result<()> {
     args.install_master_keys()?;
     let control = Client::new(&args.cluster.control_address()?);
     let cluster = control.topology_with_keys()?;
+    let mut names = BTreeMap::new();
     let stored = |buckets: Vec<Store>| {
+        // A backup whose index cannot be read is listed by its id alone.
+        let indexes = buckets.iter().filter_map(|bucket| catalog::indexes(bucket).ok());
+        names.extend(indexes.flat_map(|(found, _)| found).map(|index| (index.volume, index.name)));
         buckets.iter().map(|bucket| stored_keys(bucket)).collect::<anyhow::Result<Vec<_>>>()
     };
     let (backups, backup_error) = match scope(args)?.buckets().and_then(stored) {
@@ -32,7 +39,7 @@ pub(super) fn run(args: &SourceArgs) -> anyhow::Result<()> {
             json!({ "name": name, "master_keys": it.master_keys, "has_unencrypted_files": it.has_unencrypted_files })
         });
         let backups = backups.iter().map(
-            |key| json!({ "volume": key.volume.to_string(), "master_keys": ids(&key.master_keys) }),
+            |key| json!({ "volume": key.volume.to_string(), "name": names.get(&key.volume), "master_keys": ids(&key.master_keys) }),
         );
         let status = json!({
             "master_keys": own,
@@ -52,12 +59,18 @@ pub(super) fn run(args: &SourceArgs) -> anyhow::Result<()> {
         row([&format!("node {name}"), &it.master_keys.join(" "), state])
     }));
     rows.extend(backups.iter().map(|key| {
-        let state = "encrypted since it has a key; older objects are not";
-        row([&format!("backup of {}", key.volume), &ids(&key.master_keys).join(" "), state])
+        let id = key.volume;
+        let volume = names.get(&id).map_or_else(|| id.to_string(), |name| format!("{name} ({id})"));
+        row([&format!("backup of {volume}"), &ids(&key.master_keys).join(" "), "encrypted"])
     }));
     let own = if own.is_empty() { "none".to_owned() } else { own.join(" ") };
     let mut out = format!("configured master keys, newest first: {own}\n");
     table(&mut out, &rows);
+    if !backups.is_empty() {
+        out.push_str(
+            "\nIf a backup began before encryption was turned on, its objects from that time stay readable until they expire.\n",
+        );
+    }
     out.extend(key_error.iter().chain(&backup_error).map(|error| format!("warning: {error}\n")));
     print_result(&out)
 }

@@ -13,6 +13,7 @@ use crate::output::print_either;
 pub(super) fn run(args: &CloneArgs) -> anyhow::Result<()> {
     let control = client(&args.to)?;
     let source = find(&control, &args.source)?;
+    let note = admin::engines::restore_note(&control.volume_with_engine(source.id)?.engine);
     signals::install()?;
     let cloned = clone(&control, &source, &args.new, &Terminal)?;
     let (volume, files) = (&cloned.volume, Files::of(&cloned.volume)?);
@@ -36,8 +37,7 @@ pub(super) fn run(args: &CloneArgs) -> anyhow::Result<()> {
             }
         };
         format!(
-            "cloned volume {} to {} at LSN {}: {shared} shared, {private} private\n\
-             It has no replication slots, and its subscriptions are paused (max_logical_replication_workers = 0).{rebuilt}",
+            "cloned volume {} to {} at LSN {}: {shared} shared, {private} private{note}{rebuilt}",
             source.name, volume.name, cloned.end
         )
     })

@@ -63,11 +63,11 @@ pub(super) fn run(args: &RewindArgs) -> anyhow::Result<()> {
     let (kept, last_commit) = (&previous.name, plan.and_then(|plan| plan.last_commit));
     let text = match plan {
         Some(plan) => format!(
-            "rewound volume {name} to LSN {}{}\n\
-             It has no replication slots, and its subscriptions are paused (max_logical_replication_workers = 0).\n\
+            "rewound volume {name} to LSN {}{}{}\n\
              Its previous state is kept as {kept}; `sixfold volume rewind {name} --undo` returns to it.",
             plan.end,
             last_commit.map_or_else(String::new, |time| format!(", last commit at {time}")),
+            admin::engines::restore_note(&plan.index.engine),
         ),
         None => format!("undid the rewind of volume {name}; its state until now is kept as {kept}"),
     };
