@@ -20,6 +20,11 @@ const INSTALLED: [&str; 4] = [
     "/etc/sixfold/control.toml",
 ];
 
+/// Whether this host belongs to an installation.
+pub(crate) fn is_installed_host() -> bool {
+    INSTALLED.iter().any(|file| Path::new(file).exists())
+}
+
 /// Selects a cluster.
 #[derive(Debug, Args)]
 pub(crate) struct ClusterArgs {

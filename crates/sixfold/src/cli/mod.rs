@@ -2,7 +2,7 @@
 //! `--help` is in [`help`].
 
 pub(crate) mod backup;
-mod cluster;
+pub(crate) mod cluster;
 mod config_file;
 pub(crate) mod engine;
 mod help;
@@ -65,6 +65,12 @@ use crate::commands::volume::args::VolumeCommand;
   sixfold status                     show its state
   sixfold dev kill c1                kill a storage node
   sixfold dev start c1               restart it
+
+On three hosts:
+  sixfold init --hosts 10.0.0.1,10.0.0.2,10.0.0.3     set up the first host
+  sixfold join join.json                              set up each of the others
+  sixfold cluster create orders --instances 2         create a database cluster
+  sixfold doctor                                      check the installation
 
 `sixfold help COMMAND` or `sixfold COMMAND --help` has a command's options and examples.
 An installation starts its services by itself.

@@ -92,7 +92,8 @@ fn page() -> String {
         "# Commands\n\n<!-- Generated from the help texts by: {REGENERATE} -->\n\n\
          `sixfold COMMAND --help` adds examples, and [Configuration](configuration.md#values) describes sizes, durations and addresses.\n\
          `--json` prints the result as JSON. The exit status is 0 for success, 1 for failure and 2 for wrong usage; the\n\
-         verification commands exit with 1 for a difference and with 2 if they are inconclusive.\n\n\
+         verification commands exit with 1 for a difference and with 2 if they are inconclusive, and `doctor` exits with 1\n\
+         for warnings and with 2 for failures.\n\n\
          | Group | Commands |\n|---|---|\n"
     );
     for (heading, names) in GROUPS {

@@ -302,10 +302,23 @@ pub(crate) fn switch(
     };
     let replicas = || scene.instances.iter().filter(|seen| seen.follows() && seen.is_here());
     if replicas().next().is_none() {
-        let message = format!(
-            "volume {name} has no replica to promote in place of {writer}; start one first \
-             (`sixfold status` lists instances)"
-        );
+        let coming = scene.instances.iter().find(|seen| {
+            seen.beat.name != *writer
+                && seen.is_here()
+                && seen.beat.state() != InstanceState::Stopped
+        });
+        let remedy = match coming {
+            Some(seen) => format!(
+                "{} is {}, so retry when `sixfold status` shows it as a ready replica",
+                seen.beat.name, seen.beat.state
+            ),
+            None => {
+                "wait for one that is restarting, or add one with `sixfold cluster add-instance`"
+                    .to_owned()
+            }
+        };
+        let message =
+            format!("volume {name} has no replica to promote in place of {writer}; {remedy}");
         return Err(problem(ProblemCode::NotFound, message));
     }
     let to = match &wish.target {

@@ -404,8 +404,9 @@ pub(crate) fn set_duty(
             if replacement(state, &loads, group, name, needs, health).is_none() {
                 needs.check(spares(state, group, name, health), ProblemCode::TooFewNodes)?;
                 let message = format!(
-                    "zone {} has no other healthy node to take over {name}'s segments; start one \
-                     there with `sixfold node`, then retry",
+                    "zone {} has no other healthy node to take over {name}'s segments; add a host \
+                     to that zone with `sixfold join`, then retry. A lost disk needs no spare: \
+                     start the node on an empty one",
                     known.az
                 );
                 return Err(problem(ProblemCode::TooFewNodes, message));

@@ -79,18 +79,18 @@ Without a password, one is generated and printed once. In a development cluster,
     /// Remove an instance; if it is the writer, a replica is promoted.
     #[command(after_help = "Example:
   sixfold cluster remove-instance orders reports")]
-    RemoveInstance(PartArgs),
+    RemoveInstance(InstanceArgs),
     /// Restart an instance; a writer stays the writer.
     #[command(after_help = "Example:
   sixfold cluster reboot orders orders-1")]
-    Reboot(PartArgs),
+    Reboot(InstanceArgs),
     /// Add a custom endpoint, or change its instances.
     #[command(after_help = "Examples:
   sixfold cluster set-endpoint orders analytics --members reports
   sixfold cluster set-endpoint orders web --exclude reports --replicas-only")]
     SetEndpoint {
         #[command(flatten)]
-        endpoint: PartArgs,
+        endpoint: EndpointArgs,
         /// Route only to these instances [default: all].
         #[arg(long, value_name = "INSTANCE", value_delimiter = ',', value_parser = name)]
         members: Vec<String>,
@@ -104,10 +104,13 @@ Without a password, one is generated and printed once. In a development cluster,
     /// Remove a custom endpoint.
     #[command(after_help = "Example:
   sixfold cluster remove-endpoint orders analytics")]
-    RemoveEndpoint(PartArgs),
-    /// List the hosts that have an agent.
+    RemoveEndpoint(EndpointArgs),
+    /// List the hosts that can run instances, with their zones, addresses and engines.
     #[command(after_help = "Example:
-  sixfold cluster hosts")]
+  sixfold cluster hosts
+
+This is what the agents have registered, also in a development cluster. For the versions and services of an
+installation's hosts, see `sixfold host list`.")]
     Hosts(ListArgs),
 }
 
@@ -130,12 +133,22 @@ pub(crate) struct Target {
     pub no_wait: bool,
 }
 
-/// An instance or an endpoint of a cluster.
+/// An instance of a cluster.
 #[derive(Debug, Args)]
-pub(crate) struct PartArgs {
+pub(crate) struct InstanceArgs {
     #[command(flatten)]
     pub target: Target,
-    /// Name of the instance or endpoint.
+    /// Instance name.
+    #[arg(value_name = "NAME", value_parser = name)]
+    pub part: String,
+}
+
+/// An endpoint of a cluster.
+#[derive(Debug, Args)]
+pub(crate) struct EndpointArgs {
+    #[command(flatten)]
+    pub target: Target,
+    /// Endpoint name.
     #[arg(value_name = "NAME", value_parser = name)]
     pub part: String,
 }

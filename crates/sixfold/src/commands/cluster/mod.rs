@@ -6,7 +6,7 @@ mod settings;
 
 use admin::Terminal;
 use admin::clusters::{self, free_names};
-use args::{ClusterCommand, PartArgs, Target};
+use args::{ClusterCommand, EndpointArgs, InstanceArgs, Target};
 use registry::{Client, ClusterChange, ClusterStatus, EndpointTarget, InstanceSpec};
 
 use crate::cli::ListArgs;
@@ -52,10 +52,10 @@ pub(crate) fn run(command: ClusterCommand) -> anyhow::Result<()> {
                 InstanceSpec { name: name.clone(), zone: az, tier, ..InstanceSpec::default() };
             change(&target, ClusterChange::AddInstance(spec), Some(&name))
         }
-        ClusterCommand::RemoveInstance(PartArgs { target, part }) => {
+        ClusterCommand::RemoveInstance(InstanceArgs { target, part }) => {
             change(&target, ClusterChange::RemoveInstance(part.clone()), Some(&part))
         }
-        ClusterCommand::Reboot(PartArgs { target, part }) => {
+        ClusterCommand::Reboot(InstanceArgs { target, part }) => {
             change(&target, ClusterChange::Reboot(part.clone()), Some(&part))
         }
         ClusterCommand::SetEndpoint { endpoint, members, exclude, replicas_only } => {
@@ -63,7 +63,7 @@ pub(crate) fn run(command: ClusterCommand) -> anyhow::Result<()> {
             let (name, annotations) = (endpoint.part, std::collections::BTreeMap::new());
             change(&endpoint.target, ClusterChange::PutEndpoint { name, target, annotations }, None)
         }
-        ClusterCommand::RemoveEndpoint(PartArgs { target, part }) => {
+        ClusterCommand::RemoveEndpoint(EndpointArgs { target, part }) => {
             change(&target, ClusterChange::RemoveEndpoint(part), None)
         }
     }

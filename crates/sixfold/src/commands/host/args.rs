@@ -10,7 +10,9 @@ use crate::commands::services::args::RootArg;
 pub(crate) enum HostCommand {
     /// List the hosts, with their versions, instances and failing services.
     #[command(after_help = "Example:
-  sixfold host list --json")]
+  sixfold host list --json
+
+For the engines and addresses that each host offers to clusters, see `sixfold cluster hosts`.")]
     List(ListArgs),
     /// Prepare a host for maintenance: move its writers to other hosts and stop its instances.
     #[command(after_help = "Example:

@@ -11,8 +11,8 @@ pub(crate) enum ReplicaCommand {
   sixfold replica add
   sixfold replica add replica-7
 
-A replica copies no data and accepts queries within seconds. In a deployment, add one by running
-`sixfold compute --role replica`.")]
+A replica copies no data and accepts queries within seconds. In an installation, add one with
+`sixfold cluster add-instance`.")]
     Add(AddArgs),
     /// Stop a development cluster's replica and delete its cache.
     #[command(after_help = "Example:

@@ -228,6 +228,7 @@ fn a_switch_that_cannot_be_is_refused_with_the_reason() {
         (&[well, A, "b replica starting 5 1 0 0"], Some("b"), "b is starting, not ready"),
         (&[well, A, "b replica ready 5 9000 0 0"], Some("b"), "b does not answer"),
         (&[well], None, "has no replica"),
+        (&[well, "b replica starting 5 1 0 0"], None, "b is starting, so retry"),
         (&["w writer idle 5 100 0 0", A], Some("a"), "no working writer"),
         (&[far, A, B, B], Some("a"), "a is 299 MB of log behind w"),
     ] {

@@ -9,6 +9,8 @@ use super::shared::{need_control, skip_unreached_hosts, start_remedy};
 use crate::doctor::facts::Facts;
 use crate::doctor::finding::{Findings, Level};
 
+/// A zone needs so many other nodes to take over a node's segments.
+const COPIES_PER_ZONE: usize = 2;
 /// A node needs room for a few log files.
 const DISK_FAILURE_BYTES: u64 = 256 << 20;
 const DISK_FAILURE_PERCENT: u64 = 2;
@@ -38,7 +40,16 @@ pub(crate) fn nodes(facts: &Facts, findings: &mut Findings) {
             up += 1;
             continue;
         };
-        let replace = format!("if its data is lost, run `sixfold node replace {name}`");
+        let peers = survey.status.nodes.iter().filter(|peer| {
+            info.is_some_and(|info| peer.az == info.az && peer.name != info.name)
+                && peer.duty == Duty::Serving
+                && survey.check_up(peer.name.as_str()).is_ok()
+        });
+        let replace = if peers.count() >= COPIES_PER_ZONE {
+            format!("if its data is lost, run `sixfold node replace {name}`")
+        } else {
+            "if its data is lost, start it on an empty disk, and its peers rebuild it".to_owned()
+        };
         let (level, remedy) = match node.state {
             NodeState::Failing => {
                 (Level::Failure, format!("correct the cause, which its log has in full; {replace}"))

@@ -146,6 +146,34 @@ fn nodes_that_do_not_answer_count_as_down_whatever_the_control_plane_believes() 
 }
 
 #[test]
+fn replacing_a_node_is_suggested_only_if_its_zone_has_a_spare() {
+    for (has_spare, remedy) in [(false, "on an empty disk"), (true, "sixfold node replace a1")] {
+        let change = |facts: &mut Facts| {
+            let survey = &mut control(facts).survey;
+            survey.answers.remove("a1");
+            if has_spare {
+                let mut spare = survey.status.nodes[1].clone();
+                spare.name = "a3".parse().expect("a name");
+                survey.health.nodes.push((&spare).into());
+                survey.status.nodes.push(spare);
+                survey.answers.insert("a3".to_owned(), Vec::new());
+            }
+        };
+        expect(change, &[("nodes", Warning, remedy), ("quorum", Warning, "5 of 6")]);
+    }
+}
+
+#[test]
+fn an_empty_control_store_is_to_be_recovered() {
+    let mut facts = healthy();
+    facts.control = Err("etcd holds no records; run `sixfold control recover`".to_owned());
+    let findings = all(&facts);
+    let found = findings.iter().find(|finding| finding.check == "control");
+    let remedy = found.and_then(|finding| finding.remedy.as_deref()).expect("a remedy");
+    assert!(remedy.contains("sixfold control recover"), "{remedy}");
+}
+
+#[test]
 fn a_stall_has_the_remedy_of_its_cause() {
     let stall = Some(Stall::new(StallCause::SizeLimit, "too large".to_owned()));
     let volume = VolumeHealth::new("main".to_owned(), 6, stall);
