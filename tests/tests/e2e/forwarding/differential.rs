@@ -120,7 +120,10 @@ impl Generator {
             }
         };
         match self.pick(&["run", "try", "", "", "", ""]) {
-            "" => (sql.to_owned(), sql.to_owned()),
+            // A function does not find a statement that DDL has made invalid, which the manual lists as a limit.
+            function if function.is_empty() || sql == "deallocate a" => {
+                (sql.to_owned(), sql.to_owned())
+            }
             function => (format!("{function}({sql})"), hidden(function, sql)),
         }
     }

@@ -282,6 +282,18 @@ fn a_prepared_statement_keeps_its_types() -> Result<()> {
 }
 
 #[test]
+fn the_client_never_runs_an_unnamed_statement_of_the_proxys() -> Result<()> {
+    let pair = Pair::take()?;
+    let mut session = pair.session("app")?;
+    // The first is prepared on the replica, and the proxy gives it to the writer before the second.
+    session.rows(&[parse("read", COUNT), sync()].concat())?;
+    session.rows(&[parse("write", WRITE.0), sync()].concat())?;
+    let both = [execute("write", None, 0), execute("", None, 0), sync()].concat();
+    ensure!(session.rows(&both)? == "!26000");
+    Ok(())
+}
+
+#[test]
 fn a_session_keeps_the_defaults_and_the_role_that_it_began_with() -> Result<()> {
     let mut pair = Pair::take()?;
     pair.admin.batch_execute("alter role app set app.tenant = 'old'; create role brief login")?;

@@ -118,6 +118,8 @@ impl Session {
             ];
             bytes.extend(messages.concat());
             names.push_back(name);
+            // The client must not find the proxy's unnamed statement.
+            self.statements.add_outdated(Side::Writer, Name::new());
         }
         bytes
     }
