@@ -115,7 +115,7 @@ pub fn install(
         .with_context(|| format!("cannot run {}", programs.install.display()))?;
     ensure!(
         output.status.success(),
-        "mariadb-install-db failed ({}): {}",
+        "mariadb-install-db failed ({}): {} (on Debian it needs mariadb-client-core too)",
         output.status,
         installer_messages(&output.stderr, &output.stdout)
     );

@@ -50,14 +50,10 @@ pub fn find(given: Option<&Path>) -> anyhow::Result<Programs> {
     let answer = answer.with_context(|| format!("cannot run {}; {ADVICE}", server.display()))?;
     check_version(String::from_utf8_lossy(&answer.stdout).trim())?;
     let base = server.ancestors().nth(2).unwrap_or(Path::new("/")).to_owned();
-    let program = |name: &str, other_folder: &str| {
-        let places = ["bin", other_folder].map(|folder| base.join(folder).join(name));
-        let found = places.into_iter().find(|place| place.is_file());
-        found.with_context(|| format!("there is no {name} in {}/bin; {ADVICE}", base.display()))
-    };
-    let install = program("mariadb-install-db", "scripts")?;
-    // The installer runs it, and Debian has it in the client's package.
-    program("my_print_defaults", "extra")?;
+    let places = ["bin", "scripts"].map(|folder| base.join(folder).join("mariadb-install-db"));
+    let install = places.into_iter().find(|place| place.is_file());
+    let missing = || format!("there is no mariadb-install-db in {}/bin; {ADVICE}", base.display());
+    let install = install.with_context(missing)?;
     Ok(Programs { server, install, base, checked })
 }
 
@@ -83,7 +79,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_program_is_needed_and_a_replaced_server_is_checked_again() {
+    fn a_server_that_is_replaced_is_checked_again() {
         let dir = tempfile::tempdir().expect("a directory");
         let server = dir.path().join("bin/mariadbd");
         std::fs::create_dir(dir.path().join("bin")).expect("created");
@@ -96,9 +92,6 @@ mod tests {
             std::fs::rename(new, &server).expect("renamed");
         };
         install("10.11.19-MariaDB");
-        let error = find(Some(&server)).expect_err("incomplete").to_string();
-        assert!(error.contains("my_print_defaults") && error.contains("client-core"), "{error}");
-        std::fs::write(dir.path().join("bin/my_print_defaults"), "").expect("written");
         let programs = find(Some(&server)).expect("supported");
         programs.check_again().expect("unchanged");
         install("11.8.3-MariaDB");
