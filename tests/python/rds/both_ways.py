@@ -54,8 +54,10 @@ def snapshots_are_one_list(region: Region) -> None:
 
     region.sixfold("snapshot", "delete", "by-api", *volume)
     assert set(listed()) == {"by-command"}
-    region.call("DeleteDBClusterSnapshot", DBClusterSnapshotIdentifier="by-command")
-    region.wait("db_cluster_snapshot_deleted", DBClusterSnapshotIdentifier="by-command")
+    with refused("DBClusterSnapshotNotFoundFault"):
+        region.rds.delete_db_cluster_snapshot(DBClusterSnapshotIdentifier="by-command")
+    region.call("DeleteDBClusterSnapshot", DBClusterSnapshotIdentifier="orders.by-command")
+    region.wait("db_cluster_snapshot_deleted", DBClusterSnapshotIdentifier="orders.by-command")
     assert not listed()
 
 

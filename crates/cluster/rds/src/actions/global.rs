@@ -421,8 +421,8 @@ fn delete(state: &State<'_>, params: &Params) -> Result<Value> {
     })?;
     require(!global.record.value.deletion_protection, || {
         Error::combination(
-            "the global cluster is protected; disable deletion protection first, with `aws rds \
-             modify-global-cluster --endpoint-url URL --global-cluster-identifier NAME --no-deletion-protection`",
+            "the global cluster is protected; disable deletion protection first, with \
+             `aws rds modify-global-cluster --endpoint-url URL --global-cluster-identifier NAME --no-deletion-protection`",
         )
     })?;
     global.record.delete(state.control)?;

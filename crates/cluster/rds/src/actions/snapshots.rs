@@ -76,7 +76,10 @@ pub(super) fn check_new<'a>(
     name: &str,
 ) -> Result<&'a VolumeInfo> {
     state.require_backup("a snapshot")?;
-    require(snapshots::matching(&state.snapshots, name).is_empty(), || SNAPSHOT.exists(name))?;
+    let is_taken = snapshots::matching(&state.snapshots, name)
+        .iter()
+        .any(|other| other.value.name == name || other.value.cluster == cluster.name);
+    require(!is_taken, || SNAPSHOT.exists(name))?;
     let own = state.snapshots.iter().filter(|snapshot| !snapshot.value.has_plain_key());
     require(own.count() < SNAPSHOTS_MAX, || {
         Error::new(
@@ -120,7 +123,12 @@ fn attributes(state: &State<'_>, params: &Params) -> Result<Value> {
 }
 
 fn delete(state: &State<'_>, params: &Params) -> Result<Value> {
-    let mut snapshot = state.snapshot(params.required(NAME)?)?.clone();
+    let given = params.required(NAME)?;
+    let mut snapshot = state.snapshot(given)?.clone();
+    // Repeating the deletion of the API's own snapshot must not take the command line's of the same name.
+    require(given.contains('.') || snapshot.value.name.eq_ignore_ascii_case(given), || {
+        SNAPSHOT.not_found(given)
+    })?;
     for cluster in state.clusters.iter().map(|status| &status.cluster) {
         let Snapshot { volume, backup_name, .. } = &snapshot.value;
         require(!is_needed_by(&cluster.annotations, cluster.volume, *volume, backup_name), || {

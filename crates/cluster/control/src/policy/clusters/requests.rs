@@ -197,8 +197,8 @@ fn check_unprotected(cluster: &DbCluster) -> Result<(), Problem> {
     let protection = cluster.annotations.get(registry::DELETION_PROTECTION);
     require(protection.is_none_or(|value| value != "true"), || {
         format!(
-            "cluster {0} is protected; disable deletion protection first, with `aws rds modify-db-cluster \
-             --endpoint-url URL --db-cluster-identifier {0} --no-deletion-protection`",
+            "cluster {0} is protected; disable deletion protection first, with \
+             `aws rds modify-db-cluster --endpoint-url URL --db-cluster-identifier {0} --no-deletion-protection`",
             cluster.name
         )
     })
