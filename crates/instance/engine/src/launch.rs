@@ -15,7 +15,7 @@ pub struct LaunchOptions {
     /// `--pg-bin`.
     pub programs: Option<PathBuf>,
     /// `--shim`.
-    pub library: Option<PathBuf>,
+    pub shim: Option<PathBuf>,
     /// `--ident`.
     pub ident: Option<PathBuf>,
     /// `--data-checksums`.
@@ -45,7 +45,7 @@ pub struct Launch {
     /// For [`ComputeConfig::pg_bin`].
     pub programs: PathBuf,
     /// The preload library.
-    pub library: PathBuf,
+    pub shim: PathBuf,
     /// Runs it until it is asked to stop.
     pub run: Run,
 }
@@ -54,9 +54,9 @@ impl Launch {
     /// From its parts.
     pub fn new(
         programs: PathBuf,
-        library: PathBuf,
+        shim: PathBuf,
         run: impl FnOnce(&ComputeConfig) -> anyhow::Result<()> + 'static,
     ) -> Launch {
-        Launch { programs, library, run: Box::new(run) }
+        Launch { programs, shim, run: Box::new(run) }
     }
 }

@@ -69,7 +69,7 @@ impl Engine for Postgresql {
         let version = given.version.as_deref().map(str::parse).transpose()?;
         let dir = given.programs.clone().or_else(programs::from_environment);
         let dir = programs::choose(version, dir.as_deref())?;
-        let library = LIBRARY.find(given.library.as_deref())?;
+        let library = LIBRARY.find(given.shim.as_deref())?;
         let ident = given.ident.as_ref().map(std::path::absolute).transpose();
         let mut options = compute::ComputeOptions::default();
         options.ident = ident.context("cannot find the current directory")?;

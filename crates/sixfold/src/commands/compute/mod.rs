@@ -22,7 +22,7 @@ pub(crate) fn run(args: ComputeArgs) -> anyhow::Result<()> {
     tracing::debug!(?args, "effective options");
     let mut options = args.tuning.launch_options();
     options.programs = args.pg_bin;
-    options.library = args.shim;
+    options.shim = args.shim;
     options.ident = args.ident;
     options.no_prewarm = !args.prewarm;
     options.working_set_interval = args.working_set_interval;
@@ -37,7 +37,7 @@ pub(crate) fn run(args: ComputeArgs) -> anyhow::Result<()> {
     security.tls =
         security.tls.map(|dir| directory::keep_reachable(dir, &args.user)).transpose()?;
     security.install(&identity)?;
-    let (dir, shim) = directory::enter(&args.dir, &launch.library, &args.user)?;
+    let (dir, shim) = directory::enter(&args.dir, &launch.shim, &args.user)?;
     follow(&args.supervised, Duration::ZERO)?;
     let cache_size = args.tuning.cache_size.unwrap_or(CACHE_BYTES_DEFAULT);
     let config = compute::ComputeConfig {
