@@ -248,7 +248,9 @@ pub(crate) fn versions(facts: &Facts, findings: &mut Findings) {
     }
     let remedy = match facts.setup {
         Setup::Installed => UPGRADE,
-        Setup::Development => "run `sixfold dev down`, then `sixfold dev up` with this version",
+        Setup::Development => {
+            "stop `sixfold dev up` with Ctrl-C, then start it again with this version"
+        }
         Setup::Manual => {
             "install the same version everywhere, and restart the services one zone at a time"
         }
