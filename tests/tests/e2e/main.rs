@@ -46,6 +46,7 @@ mod members;
 mod migrate;
 mod mysql;
 mod nodes;
+mod operations;
 mod prewarm;
 mod rds_api;
 mod refusals;

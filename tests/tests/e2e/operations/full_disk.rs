@@ -1,0 +1,1 @@
+//! A full disk on the database host.

@@ -1,0 +1,1 @@
+//! WAL records up to PostgreSQL's own maximum.

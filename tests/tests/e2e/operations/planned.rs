@@ -1,0 +1,1 @@
+//! Planned operations check first, stop the writer cleanly, and verify their effect.

@@ -1,0 +1,1 @@
+//! Changes to a global database reach every region.

@@ -1,0 +1,1 @@
+//! Every server of a volume runs with one effective configuration.
