@@ -4,7 +4,6 @@
 //! (what PostgreSQL's installation does for us); `settings`, `checks`; then [`import`], [`mod@export`] and [`mod@upgrade`].
 
 mod checks;
-pub mod conf;
 mod context;
 pub mod export;
 pub mod import;
@@ -17,4 +16,5 @@ pub mod upgrade;
 mod workspace;
 
 pub use checks::Check;
+pub use compute::server::conf;
 pub use context::Context;

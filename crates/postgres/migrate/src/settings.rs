@@ -6,13 +6,15 @@ use std::path::Path;
 use bytes::Bytes;
 use compute::catalog::changes::Draft;
 use compute::catalog::{Catalog, file};
+use compute::server::conf::{expand, format_line, parse_line};
+use compute::server::effective::{Effective, Origin};
 use compute::server::files::{make_directory, write_file};
+use compute::server::parameters::Record;
 use redo::state::Parameters;
 
-use crate::conf::{format_line, parse_line};
 use crate::context::Context;
 use crate::programs::Programs;
-use crate::workspace::{hand_over, list};
+use crate::workspace::hand_over;
 
 /// Beginnings of the names that stay behind, beside those that Sixfold refuses.
 const OF_HOST: &[&str] = &[
@@ -53,8 +55,8 @@ const OF_HOST: &[&str] = &[
     "unix_socket_",
     "wal_",
 ];
-/// As deep as PostgreSQL follows includes.
-const INCLUDE_DEPTH_MAX: u32 = 10;
+/// PostgreSQL accepts no smaller `max_locks_per_transaction`.
+const LOCKS_MIN: u32 = 10;
 const INITDB_COMMENT: &str = "# created by initdb ";
 
 type List = Vec<(String, String)>;
@@ -66,11 +68,14 @@ pub(crate) struct Settings {
     pub configured: List,
     /// From `ALTER SYSTEM`.
     pub altered: List,
+    /// The parameters that a volume's writers have recorded, which lie between the two.
+    recorded: Record,
     /// The line that records a volume's `initdb` options.
     comment: String,
 }
 
 impl Settings {
+    /// What a volume stores, to be stored in another.
     pub fn of_volume(catalog: &Catalog) -> Settings {
         let text =
             |number| String::from_utf8_lossy(catalog.file(number).map_or(&[][..], |file| file));
@@ -81,23 +86,39 @@ impl Settings {
         Settings {
             configured: parse(file::INITIAL_SETTINGS),
             altered: parse(file::AUTO_CONF),
+            recorded: Record::of(catalog),
             comment,
         }
+    }
+
+    /// What a volume's writer ran with, without Sixfold's own values, for a server outside Sixfold.
+    /// Also returns the names that stay with the volume's hosts.
+    pub fn effective(catalog: &Catalog) -> (Settings, Vec<String>) {
+        let comment = Settings::of_volume(catalog).comment;
+        let (mut settings, mut left_out) =
+            (Settings { comment, ..Settings::default() }, Vec::new());
+        for entry in Effective::of_volume(catalog).entries() {
+            match entry.origin {
+                Origin::Default | Origin::Fixed => {}
+                _ if entry.left_out.is_some() => left_out.push(entry.name.clone()),
+                Origin::AlterSystem => {
+                    settings.altered.push((entry.name.clone(), entry.value.clone()))
+                }
+                _ => settings.set(&entry.name, &entry.value),
+            }
+        }
+        (settings, left_out)
     }
 
     /// Debian keeps `postgresql.conf` elsewhere; the last start's command line says where.
     pub fn of_directory(context: &Context, pgdata: &Path) -> Settings {
         let options = fs::read_to_string(pgdata.join("postmaster.opts")).unwrap_or_default();
         let named = options.split('"').find_map(|word| word.strip_prefix("config_file="));
-        let mut settings = Settings::default();
-        read(
-            context,
-            &pgdata.join(named.unwrap_or("postgresql.conf")),
-            0,
-            &mut settings.configured,
-        );
-        read(context, &pgdata.join("postgresql.auto.conf"), 0, &mut settings.altered);
-        settings
+        Settings {
+            configured: read(context, pgdata, named.unwrap_or("postgresql.conf")),
+            altered: read(context, pgdata, "postgresql.auto.conf"),
+            ..Settings::default()
+        }
     }
 
     pub fn get(&self, name: &str) -> Option<&str> {
@@ -112,6 +133,10 @@ impl Settings {
 
     /// Adds what the cluster last ran with, wherever it was set.
     pub fn set_parameters(&mut self, parameters: &Parameters) {
+        // No server has started on an export, or on its import, yet. Its limits are placeholders.
+        if parameters.max_locks_per_xact < LOCKS_MIN {
+            return;
+        }
         for (name, value) in [
             ("max_connections", parameters.max_connections),
             ("max_prepared_transactions", parameters.max_prepared_xacts),
@@ -154,7 +179,9 @@ impl Settings {
                 outcome => Ok(outcome.is_ok()),
             }
         };
-        if accepts(&(lines(&self.configured) + &lines(&self.altered)))? {
+        let recorded: String =
+            self.recorded.entries().map(|(name, value, _)| format_line(name, value)).collect();
+        if accepts(&(lines(&self.configured) + &recorded + &lines(&self.altered)))? {
             return Ok(());
         }
         let mut failure = None;
@@ -177,6 +204,11 @@ impl Settings {
                 list.extract_if(.., |(name, value)| !keep(name, value)).map(|(name, _)| name),
             );
         }
+        self.recorded.retain(|name, value| {
+            let is_kept = keep(name, value);
+            removed.extend((!is_kept).then(|| name.to_owned()));
+            is_kept
+        });
         removed.sort();
         removed.dedup();
         removed
@@ -206,46 +238,31 @@ impl Settings {
     pub fn store(&self, catalog: &mut Catalog, draft: &mut Draft) {
         let (configured, altered) = self.files();
         catalog.put_file(draft, file::INITIAL_SETTINGS, Bytes::from(configured));
+        if self.recorded != Record::default() {
+            catalog.put_file(draft, file::PARAMETERS, Bytes::from(self.recorded.encode()));
+        }
         // An empty page would read as a missing one.
         let header = "# Do not edit this file manually!\n";
         catalog.put_file(draft, file::AUTO_CONF, Bytes::from(format!("{header}{altered}")));
     }
 }
 
-fn lines(list: &List) -> String {
+pub(crate) fn lines(list: &List) -> String {
     list.iter().map(|(name, value)| format_line(name, value)).collect()
 }
 
-fn read(context: &Context, path: &Path, depth: u32, into: &mut List) {
-    let text = match fs::read(path) {
-        Ok(text) => text,
-        Err(error) => {
-            return context.say(&format!(
-                "warning: the settings in {} are left out: {error}",
-                path.display()
-            ));
-        }
-    };
-    for (name, value) in String::from_utf8_lossy(&text).lines().filter_map(parse_line) {
-        let named = path.with_file_name("").join(&value);
-        let included = match name.as_str() {
-            "include_if_exists" if !named.exists() => Vec::new(),
-            "include" | "include_if_exists" => vec![named],
-            "include_dir" => {
-                let names = list(&named).unwrap_or_default().into_iter();
-                names
-                    .filter(|name| name.ends_with(".conf") && !name.starts_with('.'))
-                    .map(|name| named.join(name))
-                    .collect()
-            }
-            _ => {
-                into.retain(|(known, _)| *known != name);
-                into.push((name, value));
-                continue;
-            }
-        };
-        for path in included.iter().filter(|_| depth < INCLUDE_DEPTH_MAX) {
-            read(context, path, depth + 1, into);
-        }
-    }
+fn read(context: &Context, pgdata: &Path, file: &str) -> List {
+    let mut settings = List::new();
+    expand(("include".to_owned(), file.to_owned()), pgdata, &mut settings, &mut |path, error| {
+        context.say(&format!("warning: the settings in {} are left out: {error}", path.display()));
+    });
+    settings
+}
+
+/// The least that a stock server needs to start on WAL segments of this size, where its defaults are too small.
+pub(crate) fn for_wal_segments(segment_size: u32) -> List {
+    let least = 2 * (segment_size >> 20);
+    let defaults = [("min_wal_size", 80), ("max_wal_size", 1024)].into_iter();
+    let too_small = defaults.filter(|(_, megabytes)| *megabytes < least);
+    too_small.map(|(name, _)| (name.to_owned(), format!("{least}MB"))).collect()
 }

@@ -22,6 +22,7 @@ pub(crate) const CHECKER: TableChecker = TableChecker {
     json_field: "amcheck",
     options: &[
         "--ignore-alter-system",
+        "--set=sixfold.temporary_server=on",
         "--set=max_logical_replication_workers=0",
         "--set=autovacuum=off",
         "--set=max_prepared_transactions=2000",
@@ -39,7 +40,10 @@ fn connect(scratch: &ScratchServer<'_>, database: &str) -> anyhow::Result<Client
     let server = ServerConfig { pg_bin, shim: None, instance: dir.to_owned(), listen, port };
     let mut config = postgres::Config::new();
     config.host_path(server.socket_directory()).port(port);
-    config.user(superuser).dbname(database).options(SESSION_SETTINGS);
+    // The default stands for the bootstrap superuser, whatever its name is.
+    let user =
+        if superuser == "postgres" { compute::server::session::ADMINISTRATOR } else { superuser };
+    config.user(user).dbname(database).options(SESSION_SETTINGS);
     config.connect(postgres::NoTls).with_context(|| {
         format!("cannot log in to database {database} as {superuser} (--superuser)")
     })

@@ -18,6 +18,15 @@ pub const REPLICATION_USER: &str =
     "sixfold_replication____________________________________________";
 const _: () = assert!(REPLICATION_USER.len() == 63);
 
+/// The same for the SQL sessions of the agent and of commands.
+pub const ADMINISTRATOR: &str = "sixfold_administrator__________________________________________";
+const _: () = assert!(ADMINISTRATOR.len() == 63);
+
+/// The daemon's answer to an `ALTER SYSTEM` that it refuses (rule L53).
+pub const REFUSAL_ERRNO: i32 = libc::ENOTSUP;
+/// The file with its reason, below the data directory.
+pub const REFUSAL_FILE: &std::ffi::CStr = c"pg_stat_tmp/sixfold.refusal";
+
 /// What the daemon has the worker do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Command {

@@ -103,6 +103,9 @@ fn sync(fd: c_int, plain: impl FnOnce() -> c_int) -> c_int {
         }
         Meaning::Told(request) => {
             if let Err(errno) = process::quietly(|| driver::tell(&request)) {
+                if matches!(request, Request::Settings) && errno == seam::worker::REFUSAL_ERRNO {
+                    crate::sql::raise_refusal();
+                }
                 return failed(errno);
             }
         }

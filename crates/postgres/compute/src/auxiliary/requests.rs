@@ -1,12 +1,14 @@
 //! What PostgreSQL's processes ask of the daemon besides pages: to be let in, and to have kept what
 //! the log does not say.
 //!
-//! - D23: the settings that `ALTER SYSTEM` writes are in the volume before the statement succeeds.
+//! - D23: the settings that `ALTER SYSTEM` writes are in the volume before the statement succeeds. One that is
+//!   refused (D6) fails the statement.
 
 use std::path::Path;
 use std::sync::Arc;
 
 use anyhow::Context as _;
+use seam::worker::{REFUSAL_ERRNO, REFUSAL_FILE};
 use seam::{Instance, Request, SharedBoard};
 
 use crate::auxiliary::file_copy::{Directory, forget_copy, keep_copy};
@@ -14,6 +16,8 @@ use crate::auxiliary::message::Carrier;
 use crate::catalog::file;
 use crate::ingest::payload::Rider;
 use crate::ingest::state::Shared;
+use crate::server::files::write_file;
+use crate::server::settings::refusal_of_change;
 
 /// See the module's description.
 #[derive(Debug)]
@@ -34,7 +38,10 @@ impl Office {
     pub fn answer(&self, request: Request) -> i32 {
         let outcome = match request {
             Request::Hello { pid, postmaster } => return self.admit(pid, postmaster),
-            Request::Settings => self.keep_settings(),
+            Request::Settings => match self.keep_settings() {
+                Ok(errno) => return errno,
+                Err(error) => Err(error),
+            },
             Request::Directory { tablespace, database, pid } => {
                 let directory = Directory { tablespace, database, pid };
                 keep_copy(&self.instance, &self.shared, &self.carrier, directory)
@@ -70,11 +77,21 @@ impl Office {
         0
     }
 
-    fn keep_settings(&self) -> anyhow::Result<()> {
+    /// Returns zero, or the errno of a refusal.
+    fn keep_settings(&self) -> anyhow::Result<i32> {
         let pgdata = self.instance.pgdata();
-        let path = Path::new(pgdata.as_str()).join("postgresql.auto.conf.tmp");
+        let pgdata = Path::new(pgdata.as_str());
+        let path = pgdata.join("postgresql.auto.conf.tmp");
         let content =
             std::fs::read(&path).with_context(|| format!("cannot read {}", path.display()))?;
-        self.carrier.carry(vec![Rider::File(file::AUTO_CONF, content.into())])
+        let old = std::fs::read(pgdata.join("postgresql.auto.conf")).unwrap_or_default();
+        let [old, new] = [&old, &content].map(|text| String::from_utf8_lossy(text));
+        if let Some(refusal) = refusal_of_change(&old, &new) {
+            let path = pgdata.join(&*REFUSAL_FILE.to_string_lossy());
+            // The message must be valid in every client's encoding.
+            let reason = refusal.to_string().replace(|c: char| !c.is_ascii(), "?");
+            return write_file(&path, reason.as_bytes()).map(|()| REFUSAL_ERRNO);
+        }
+        self.carrier.carry(vec![Rider::File(file::AUTO_CONF, content.into())]).map(|()| 0)
     }
 }

@@ -37,6 +37,8 @@ pub mod file {
     pub const ORIGINS: u32 = 5;
     /// The settings that initdb chose. Volumes of version 0.1.0 have none.
     pub const INITIAL_SETTINGS: u32 = 6;
+    /// The writers' parameters: see [`crate::server::parameters`]. Absent until a writer has had any.
+    pub const PARAMETERS: u32 = 7;
     /// Row counts for autovacuum, as `seam::vacuum` encodes them.
     pub const VACUUM_COUNTS: std::ops::Range<u32> = 0x1000..0x1400;
     /// The writer's working set, in pieces: see [`crate::prewarm`].

@@ -10,7 +10,9 @@ use daemon::signals::asked_to_reload;
 use crate::catalog::{Catalog, file};
 use crate::daemon::host::Host;
 use crate::daemon::options::ComputeOptions;
+use crate::server::effective::{self, Effective};
 use crate::server::files::replace_file;
+use crate::server::parameters::{Given, Owner, Record};
 use crate::server::process::Server;
 use crate::server::{certificate, reset, settings};
 
@@ -18,18 +20,40 @@ use crate::server::{certificate, reset, settings};
 const NOT_A_BACKUP: &str = "0-Sixfold-cache-with-missing-pages;back-up-with-pg_basebackup\n";
 const IDENT_HEADER: &str = "# Overwritten at every start; see `sixfold compute --ident`.\n";
 
+/// Puts what is inherited now into a running server's `postgresql.conf`. Returns whether that has changed.
+pub(crate) fn replace_inherited(
+    pgdata: &Path,
+    record: &Record,
+    given: &Given,
+) -> anyhow::Result<bool> {
+    let path = pgdata.join("postgresql.conf");
+    let old = fs::read(&path).with_context(|| format!("cannot read {}", path.display()))?;
+    let old = String::from_utf8_lossy(&old);
+    let new = effective::with_inherited(&old, record, given);
+    if new == old {
+        return Ok(false);
+    }
+    replace_file(&path, new.as_bytes()).map(|()| true)
+}
+
 impl Host<'_> {
     /// Content of `postgresql.conf`.
     ///
     /// # Errors
     /// When a setting of the operator's is refused.
     pub fn configuration(&self, catalog: &Catalog) -> anyhow::Result<String> {
-        let initial = catalog.file(file::INITIAL_SETTINGS).cloned().unwrap_or_default();
-        let defaults = settings::defaults_of(catalog.dialect().version);
-        let initial = defaults.to_owned() + &String::from_utf8_lossy(&initial);
-        let configuration = settings::configuration_over(&initial, &self.config.settings)?;
-        let more = settings::for_subscriptions(catalog, &configuration);
-        Ok(configuration + &more)
+        Ok(Effective::new(catalog, &self.given()).configuration(&self.config.settings)?)
+    }
+
+    /// The instance's parameters, as they are now.
+    pub(crate) fn given(&self) -> Given {
+        Given::new(self.owner(), &self.config.settings, &self.server.pgdata())
+    }
+
+    /// Their owner, unless they name a cluster.
+    pub(crate) fn owner(&self) -> Owner {
+        let installation = ComputeOptions::current().installation;
+        installation.map(|id| Owner::volume(id, &self.config.volume)).unwrap_or_default()
     }
 
     /// Content of `postgresql.auto.conf`, from the volume's.

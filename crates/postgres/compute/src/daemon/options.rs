@@ -34,6 +34,8 @@ pub struct ComputeOptions {
     pub data_checksums: Option<bool>,
     /// As a replica, the instance forwards its clients' writes to the writer.
     pub write_forwarding: bool,
+    /// The installation, once the volume has been found.
+    pub(crate) installation: Option<types::ClusterId>,
 }
 
 impl ComputeOptions {

@@ -20,6 +20,7 @@ pub(crate) fn find_volume(host: &mut Host<'_>) -> anyhow::Result<VolumeInfo> {
         (programs::release(given)?.version, ComputeOptions::current().pg_version);
     let new = EngineVersion::new(ENGINE, &wanted.unwrap_or(configured).to_string());
     let WithEngine { volume, engine } = look_up(&*host, &new)?;
+    ComputeOptions { installation: Some(volume.cluster), ..ComputeOptions::current() }.install();
     let supported = engine.version.parse::<Version>().ok().filter(|_| engine.name == ENGINE);
     let version = supported.with_context(|| {
         format!(

@@ -1,11 +1,12 @@
 //! A standby's settings: the volume's, kept up to date, with limits raised to its writer's.
 //!
 //! - D46: what `ALTER SYSTEM` stores reaches a running replica once its replay has passed it, and is reloaded there.
+//!   So do the parameters that it inherits, as in a secondary region (D131).
 //! - D47: a standby needs at least its writer's `max_connections` and the like, so promoting standbys would never lower
 //!   them. One that runs with more than it is configured to have is restarted when it takes over from a writer that
 //!   stopped cleanly. After a crash it is promoted as it is.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::fmt::Write as _;
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::sync::{Arc, Weak};
@@ -18,14 +19,19 @@ use types::Lsn;
 
 use crate::cache::{StorageReader, VolumeView};
 use crate::catalog::{Catalog, file};
+use crate::daemon::config_files::replace_inherited;
 use crate::daemon::host::Host;
 use crate::replica::view::Whereabouts;
+use crate::server::parameters::Record;
 use crate::server::process::Server;
 use crate::server::{reset, settings};
 
 const READ_EVERY: Duration = Duration::from_millis(500);
 /// Reads go on for so long after the replay has moved: they may be as of a position a little behind it.
 const READ_FOR: Duration = Duration::from_secs(5);
+
+/// The volume's `postgresql.auto.conf` and its record of parameters.
+type Update = (Bytes, Record);
 
 /// See the module's description.
 #[derive(Debug)]
@@ -38,7 +44,10 @@ pub struct StandbySettings {
     started_with: String,
     /// The volume's file as last applied.
     stored: RefCell<Bytes>,
-    updates: Receiver<Bytes>,
+    /// The volume's record of parameters as last read, and when that was last applied.
+    record: RefCell<Record>,
+    inherited_at: Cell<Instant>,
+    updates: Receiver<Update>,
     /// The reading thread ends when this is dropped.
     _running: Arc<()>,
 }
@@ -65,6 +74,8 @@ impl StandbySettings {
             least: least.to_vec(),
             started_with: accepted(host, &stored)?,
             stored: RefCell::new(stored),
+            record: RefCell::new(Record::of(catalog)),
+            inherited_at: Cell::new(Instant::now()),
             updates,
             _running: running,
         })
@@ -88,7 +99,13 @@ impl StandbySettings {
     /// # Errors
     /// When the file cannot be written or the server signalled.
     pub fn refresh(&self, host: &Host<'_>, server: &Server) -> anyhow::Result<()> {
-        let Some(stored) = self.updates.try_iter().last() else { return Ok(()) };
+        let Some((stored, record)) = self.updates.try_iter().last() else {
+            // The instance's own parameters may have changed what it inherits.
+            let is_due = self.inherited_at.get().elapsed() >= READ_EVERY;
+            return if is_due { self.inherit(host, server) } else { Ok(()) };
+        };
+        self.record.replace(record);
+        self.inherit(host, server)?;
         if self.stored.replace(stored.clone()) == stored {
             return Ok(());
         }
@@ -96,6 +113,15 @@ impl StandbySettings {
         host.write_server_file("postgresql.auto.conf", &altered)?;
         tracing::info!("ALTER SYSTEM has changed the volume's settings; reloading");
         server.reload()
+    }
+
+    fn inherit(&self, host: &Host<'_>, server: &Server) -> anyhow::Result<()> {
+        self.inherited_at.set(Instant::now());
+        if replace_inherited(&host.server.pgdata(), &self.record.borrow(), &host.given())? {
+            tracing::info!("the inherited parameters have changed; reloading");
+            server.reload()?;
+        }
+        Ok(())
     }
 
     /// One of these limits that the server was started below: its replay pauses when it gets there.
@@ -145,7 +171,7 @@ fn accepted(host: &Host<'_>, stored: &[u8]) -> anyhow::Result<String> {
 }
 
 /// Reads the volume's file while the replay moves. In a thread of its own, since storage may be slow.
-fn read_on(whereabouts: &Arc<Whereabouts>, party: Party, to: &Sender<Bytes>, wanted: &Weak<()>) {
+fn read_on(whereabouts: &Arc<Whereabouts>, party: Party, to: &Sender<Update>, wanted: &Weak<()>) {
     let view = Arc::clone(whereabouts) as Arc<dyn VolumeView>;
     let reader = StorageReader::new(party, view, Arc::default());
     let (mut at, mut moved) = (Lsn::ZERO, Instant::now());
@@ -160,9 +186,13 @@ fn read_on(whereabouts: &Arc<Whereabouts>, party: Party, to: &Sender<Bytes>, wan
         } else if moved.elapsed() > READ_FOR {
             continue;
         }
-        match reader.entries(&[Key::File(file::AUTO_CONF)]).map(|mut all| all.pop().flatten()) {
-            Ok(Some(stored)) => to.send(stored).unwrap_or_default(),
-            Ok(None) => {}
+        match reader.entries(&[file::AUTO_CONF, file::PARAMETERS].map(Key::File)) {
+            Ok(files) => {
+                if let [Some(stored), record] = &files[..] {
+                    let record = Record::decode(record.as_deref().unwrap_or_default());
+                    to.send((stored.clone(), record)).unwrap_or_default();
+                }
+            }
             Err(error) => {
                 tracing::debug!(%error, "cannot read the volume's settings now");
                 moved = Instant::now();

@@ -2,15 +2,19 @@
 
 pub mod attachment;
 pub(crate) mod certificate;
+pub mod conf;
 pub mod directories;
+pub mod effective;
 mod elf;
 pub mod files;
 mod imports;
 pub mod operator_files;
+pub mod parameters;
 mod preload;
 pub mod process;
 pub mod programs;
 pub mod reset;
+pub mod session;
 pub mod settings;
 mod shared_memory;
 pub mod worker;

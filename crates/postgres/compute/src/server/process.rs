@@ -24,7 +24,7 @@ use seam::SharedBoard;
 use super::preload;
 use crate::server::files::make_directory;
 use crate::server::reset;
-use crate::server::settings::owned;
+use crate::server::settings::{owned, owned_in};
 use crate::server::worker::Worker;
 
 /// Longest path of a socket, with its final zero.
@@ -201,6 +201,10 @@ impl Server {
         let quoted = format!("\"{}\"", sockets.to_string_lossy().replace('"', "\"\""));
         set("unix_socket_directories", &quoted);
         owned(role).for_each(|(name, value)| set(name, value));
+        version_of(config)
+            .into_iter()
+            .flat_map(owned_in)
+            .for_each(|(name, value)| set(name, value));
         if let Some(shim) = &config.shim {
             preload::apply(&mut command, shim, &config.instance)?;
         }
@@ -393,6 +397,12 @@ pub fn ask<T: Send + 'static>(
             Err(_) => bail!("the server does not answer"),
         }
     }
+}
+
+/// The version of the data directory.
+fn version_of(config: &ServerConfig) -> Option<pgwal::Version> {
+    let control = config.worker().control_file().ok()?;
+    Some(pgwal::ControlFile::decode_any(&control).ok()?.version())
 }
 
 /// The last lines of a log, from this byte on.

@@ -10,8 +10,10 @@ use std::path::Path;
 
 use anyhow::{Context as _, ensure};
 
+use crate::server::effective::inherited_in;
 use crate::server::files::replace_file;
-use crate::server::settings::assignment;
+use crate::server::parameters::DISCARD_INHERITED;
+use crate::server::settings::{assignment, value_of};
 
 const REQUEST: &str = "reset_settings.conf";
 
@@ -77,8 +79,8 @@ pub fn finish(dir: &Path) -> anyhow::Result<()> {
     }
 }
 
-/// What to tell an operator whose server ended while starting, having logged `log`; empty if `ALTER SYSTEM` has set
-/// nothing.
+/// What to tell an operator whose server ended while starting, having logged `log`: where the setting that it
+/// complains of comes from, and how to remove it. Empty if there is no suspect.
 #[must_use]
 pub fn advice(dir: &Path, log: &str) -> String {
     let altered = altered(dir).unwrap_or_default();
@@ -87,6 +89,9 @@ pub fn advice(dir: &Path, log: &str) -> String {
     if !suspects.is_empty() {
         let command = command(&suspects.join(" "));
         return format!("\nto undo what ALTER SYSTEM has set, run {command} and start again");
+    }
+    if let Some(advice) = advice_on_configuration(dir, log) {
+        return advice;
     }
     let names: Vec<&str> = altered.lines().filter_map(assignment).map(|(name, _)| name).collect();
     match names.is_empty() {
@@ -97,6 +102,25 @@ pub fn advice(dir: &Path, log: &str) -> String {
             command("NAME")
         ),
     }
+}
+
+/// The same for a setting in `postgresql.conf`.
+fn advice_on_configuration(dir: &Path, log: &str) -> Option<String> {
+    let configuration = fs::read_to_string(dir.join("pgdata/postgresql.conf")).ok()?;
+    let name = *suspects(&configuration, log).last()?;
+    let value = value_of(&[&configuration], name)?;
+    let inherited = inherited_in(&configuration);
+    Some(if inherited.iter().any(|(of, its)| of == name && its == value) {
+        format!(
+            "\n{name} = '{value}' is inherited from the volume's source; override it with --set, \
+             or drop it with --set {DISCARD_INHERITED}={name}"
+        )
+    } else {
+        format!(
+            "\n{name} = '{value}' is not from ALTER SYSTEM; change it with --set. \
+             `sixfold settings show` has its origin"
+        )
+    })
 }
 
 /// Settings whose name, or quoted value, is in the server's complaints. Of a list, any item counts.
@@ -182,5 +206,10 @@ mod tests {
         assert!(said.contains(r"it'\''s here"), "{said}");
         assert!(advise("HINT:  Reduce work_mem.").contains("reset work_mem --dir"));
         assert!(advise("HINT:  Reduce maintenance_work_mem.").contains("reset NAME --dir"));
+
+        let configuration = scratch.path().join("pgdata/postgresql.conf");
+        fs::write(configuration, "shared_buffers = '9TB'\n").expect("written");
+        let said = advise("HINT:  Reduce shared_buffers.");
+        assert!(said.contains("shared_buffers = '9TB' is not from ALTER SYSTEM"), "{said}");
     }
 }

@@ -2,8 +2,8 @@
 //!
 //! - D5: what a promise rests on is given on the server's command line, where neither a
 //!   configuration file nor `ALTER SYSTEM` can change it.
-//! - D6: a user setting that contradicts it is refused with the reason before the server starts;
-//!   in `postgresql.auto.conf`, which must not make a volume unopenable, it is dropped and logged.
+//! - D6: a user setting that contradicts it is refused with the reason, before the server starts or at its
+//!   `ALTER SYSTEM`. In the volume's files, which must not make it unopenable, it is dropped and logged.
 
 use std::fmt::Write as _;
 use std::sync::OnceLock;
@@ -13,6 +13,7 @@ use registry::InstanceRole;
 
 use crate::catalog::origins;
 use crate::catalog::{Catalog, file};
+use crate::server::conf::{format_line, parse_line, unquoted};
 
 /// Settings on every server's command line: a promise rests on each.
 const OWNED: &[(&str, &str)] = &[
@@ -22,6 +23,12 @@ const OWNED: &[(&str, &str)] = &[
     ("recovery_target_action", "promote"),
     ("ignore_invalid_pages", "off"),
     ("zero_damaged_pages", "off"),
+    ("synchronous_standby_names", ""),
+    ("recovery_min_apply_delay", "0"),
+    ("wal_receiver_create_temp_slot", "off"),
+    ("primary_slot_name", ""),
+    ("archive_cleanup_command", ""),
+    ("recovery_end_command", ""),
 ];
 
 /// A writer's, too. It answers only once it may write, not between its start and its new timeline.
@@ -47,11 +54,22 @@ pub fn owned(role: InstanceRole) -> impl Iterator<Item = &'static (&'static str,
     OWNED.iter().chain(own)
 }
 
+/// Those that not every version has.
+pub(crate) fn owned_in(version: Version) -> impl Iterator<Item = (&'static str, &'static str)> {
+    let all = [
+        (version == Version::V15, ("promote_trigger_file", "")),
+        (version >= Version::V17, ("debug_io_direct", "")),
+        (version >= Version::V17, ("summarize_wal", "off")),
+        (version >= Version::V18, ("file_copy_method", "copy")),
+    ];
+    all.into_iter().filter(|(has_it, _)| *has_it).map(|(_, setting)| setting)
+}
+
 /// Slots beside those of the subscriptions there are: for new ones, whose progress replicas need room for, too.
-const SPARE_SLOTS: u64 = 10;
+pub(crate) const SPARE_SLOTS: u64 = 10;
 
 /// Settings that the user may override.
-const DEFAULTS: &[(&str, &str)] = &[
+pub(crate) const DEFAULTS: &[(&str, &str)] = &[
     ("wal_level", "replica"),
     ("wal_recycle", "on"),
     // No opening replays anything; but free space maps are as stale as the last checkpoint (D22).
@@ -95,9 +113,24 @@ pub struct Refused {
 /// When it would break a promise, or is the driver's to choose.
 pub fn check(name: &str, value: &str) -> Result<(), Refused> {
     let name = name.trim().to_ascii_lowercase();
+    match refusal(&name, value) {
+        None => Ok(()),
+        Some(reason) => Err(Refused { name, value: value.to_owned(), reason }),
+    }
+}
+
+/// Whether PostgreSQL reads this as true. It accepts any beginning of `true` and `yes`.
+pub(crate) fn is_on(value: &str) -> bool {
+    let value = value.to_ascii_lowercase();
+    let begins = |word: &str| !value.is_empty() && word.starts_with(&value);
+    value == "on" || value == "1" || begins("true") || begins("yes")
+}
+
+/// Why a setting is refused, if it is. The name is in lower case.
+pub(crate) fn refusal(name: &str, value: &str) -> Option<&'static str> {
     let plain = value.trim().trim_matches('\'').to_ascii_lowercase();
-    let on = ["on", "true", "yes", "1"].contains(&plain.as_str());
-    let reason = match name.as_str() {
+    let on = is_on(&plain);
+    match name {
         "fsync" if !on => Some("commits would not be durable; leave it on"),
         "wal_sync_method" if plain != "fdatasync" => {
             Some("only fdatasync waits for the storage nodes; remove the setting")
@@ -158,10 +191,6 @@ pub fn check(name: &str, value: &str) -> Result<(), Refused> {
             Some("Sixfold manages recovery; remove the setting")
         }
         _ => None,
-    };
-    match reason {
-        None => Ok(()),
-        Some(reason) => Err(Refused { name, value: value.to_owned(), reason }),
     }
 }
 
@@ -191,7 +220,7 @@ pub fn configuration_over(initial: &str, user: &[(String, String)]) -> Result<St
         .expect("writing to a String does not fail");
     text += initial;
     for (name, value) in user {
-        writeln!(text, "{name} = {}", quoted(value)).expect("writing to a String does not fail");
+        text += &format_line(name, unquoted(value));
     }
     Ok(text)
 }
@@ -244,12 +273,14 @@ pub fn raised(files: &[&str], least: &[(String, u64)]) -> String {
 #[must_use]
 pub fn for_subscriptions(catalog: &Catalog, configuration: &str) -> String {
     let count = catalog.file(file::ORIGINS).map_or(0, |file| origins::count(file));
-    let limit = match catalog.dialect().version {
-        Version::V15 | Version::V17 => "max_replication_slots",
-        _ => "max_active_replication_origins",
-    };
+    let limit = limit_of_origins(catalog.dialect().version);
     let needed = (count > 0).then(|| (limit.to_owned(), count + SPARE_SLOTS));
     raised(&[configuration], needed.as_slice())
+}
+
+/// The setting that limits the number of replication origins.
+pub(crate) fn limit_of_origins(version: Version) -> &'static str {
+    if version >= Version::V18 { "max_active_replication_origins" } else { "max_replication_slots" }
 }
 
 /// Defaults for settings that only this version has.
@@ -287,19 +318,12 @@ pub fn of_initdb(made: &str) -> String {
     lines.filter(is_kept).flat_map(|line| [line, "\n"]).collect()
 }
 
-const INITDB_LINE: &str = "# created by initdb ";
+pub(crate) const INITDB_LINE: &str = "# created by initdb ";
 
 /// A comment that records how a volume was created.
 #[must_use]
 pub fn initdb_line(arguments: &[String]) -> String {
     format!("{INITDB_LINE}{}\n", arguments.join(" ").replace(char::is_control, " "))
-}
-
-/// A value as the configuration file wants it.
-fn quoted(value: &str) -> String {
-    let inner = value.trim();
-    let inner = inner.strip_prefix('\'').and_then(|v| v.strip_suffix('\'')).unwrap_or(inner);
-    format!("'{}'", inner.replace('\\', r"\\").replace('\'', "''"))
 }
 
 /// `postgresql.auto.conf` without the lines that are refused, and why they are.
@@ -308,8 +332,7 @@ pub fn accepted_auto_conf(text: &str) -> (String, Vec<Refused>) {
     let mut kept = String::new();
     let mut refused = Vec::new();
     for line in text.lines() {
-        let setting = line.split_once('=').filter(|_| !line.trim_start().starts_with('#'));
-        match setting.map(|(name, value)| check(name, value)) {
+        match parse_line(line).map(|(name, value)| check(&name, &value)) {
             Some(Err(reason)) => refused.push(reason),
             _ => {
                 kept.push_str(line);
@@ -320,11 +343,19 @@ pub fn accepted_auto_conf(text: &str) -> (String, Vec<Refused>) {
     (kept, refused)
 }
 
+/// Why the `ALTER SYSTEM` that turns the file `old` into `new` is refused. What was there before is not its fault.
+pub(crate) fn refusal_of_change(old: &str, new: &str) -> Option<Refused> {
+    let before: Vec<_> = old.lines().filter_map(parse_line).collect();
+    let added = new.lines().filter_map(parse_line).filter(|setting| !before.contains(setting));
+    added.filter_map(|(name, value)| check(&name, &value).err()).next()
+}
+
 /// What the daemon needs itself, before everything else in `pg_hba.conf`. Only PostgreSQL's user reaches the socket.
 pub const HBA_OWN: &str = "\
 local all         postgres trust
 local replication postgres trust
 local replication sixfold_replication____________________________________________ trust
+local all         sixfold_administrator__________________________________________ trust
 ";
 
 /// The rest unless the operator has a file: by the socket, or with a password. This machine is not trusted, because a
@@ -349,6 +380,8 @@ mod tests {
         assert!(refused("wal_sync_method", "open_datasync"));
         assert!(refused("wal_level", "minimal"));
         assert!(refused("port", "1"));
+        assert!(refused("zero_damaged_pages", "t") && refused("ignore_invalid_pages", "'Y'"));
+        assert!(!refused("fsync", "t") && refused("fsync", "f"));
         assert!(refused("io_method", "io_uring") && !refused("io_method", "'worker'"));
         assert!(refused("file_copy_method", "clone") && refused("summarize_wal", "on"));
         assert!(refused("debug_io_direct", "data") && !refused("debug_io_direct", "''"));
@@ -375,6 +408,22 @@ mod tests {
             accepted_auto_conf("# comment = x\nfsync = 'off'\nwork_mem = '64MB'\n");
         assert_eq!(kept, "# comment = x\nwork_mem = '64MB'\n");
         assert_eq!(refused.len(), 1);
+    }
+
+    #[test]
+    fn alter_system_is_refused_for_what_it_adds() {
+        let old = "fsync off\n";
+        assert_eq!(accepted_auto_conf(old).0, "", "the equals sign is optional");
+        assert_eq!(refusal_of_change(old, "fsync = 'off'\nwork_mem = '1MB'\n"), None);
+        let refusal = refusal_of_change(old, "fsync = 'off'\nwal_level = 'minimal'\n");
+        assert_eq!(refusal.map(|refusal| refusal.name).as_deref(), Some("wal_level"));
+    }
+
+    #[test]
+    fn the_preload_librarys_users_may_log_in() {
+        let words: Vec<&str> = HBA_OWN.split_whitespace().collect();
+        assert!(words.contains(&seam::worker::ADMINISTRATOR));
+        assert!(words.contains(&seam::worker::REPLICATION_USER));
     }
 
     #[test]

@@ -3,6 +3,7 @@
 //! Reading order: [`ship`] (the commit path), [`wakeup`], [`maintenance`], [`threads`], [`serve`].
 
 pub mod maintenance;
+mod parameters;
 pub mod serve;
 pub mod ship;
 pub mod threads;

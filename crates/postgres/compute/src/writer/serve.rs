@@ -2,6 +2,7 @@
 
 use std::io::Write as _;
 use std::path::Path;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, bail, ensure};
@@ -28,6 +29,8 @@ const START_GRACE: Duration = Duration::from_secs(5);
 const STOP_LIMIT: Duration = Duration::from_secs(60);
 /// How long transactions may go on when another instance is to write.
 const DRAIN_LIMIT: Duration = Duration::from_secs(2);
+/// How long a new writer waits for its parameters to be recorded before it serves.
+const RECORD_LIMIT: Duration = Duration::from_secs(5);
 const LOOK_EVERY: Duration = Duration::from_millis(50);
 
 /// A server that writes, or is about to.
@@ -156,6 +159,12 @@ impl Serving {
         reset::finish(&host.config.dir)?;
         let ready = WriterReady { epoch: attachment.epoch.0, timeline: attachment.timeline.0 };
         let give_up = || signals::asked_to_stop() || threads.check().is_err();
+        // Only now: parameters with which the server does not start are not to be inherited.
+        let (recorder, asked) = (Arc::clone(&threads.recorder), Instant::now());
+        let is_late = || give_up() || asked.elapsed() > RECORD_LIMIT;
+        if let Err(error) = ask(move || recorder.record(), &is_late) {
+            tracing::debug!(error = format!("{error:#}"), "the parameters will be recorded later");
+        }
         patiently("declare the writer ready", &give_up, || {
             host.control.writer_ready(attachment.volume, &ready)
         })?;

@@ -31,6 +31,7 @@ use crate::server::attachment::Attachment;
 use crate::server::reset;
 use crate::slots::Slots;
 use crate::writer::maintenance::{Account, Fenced, Notes, Tender};
+use crate::writer::parameters::Recorder;
 use crate::writer::ship::Shipper;
 use crate::writer::wakeup::Bell;
 
@@ -116,6 +117,7 @@ pub struct Threads {
     shared: Arc<Shared>,
     waker: Arc<mio::Waker>,
     leave: Arc<AtomicBool>,
+    pub(super) recorder: Arc<Recorder>,
     /// The board that the driver publishes on.
     pub board: SharedBoard,
     /// Dropped last, after PostgreSQL has ended.
@@ -192,6 +194,7 @@ impl Threads {
         let is_ready = move || told.lock().unwrap_or_else(PoisonError::into_inner).state == "ready";
         let volume = (Arc::clone(&shared), Arc::clone(&carrier));
         Installer::start(host, volume.clone(), Arc::clone(&stop), is_ready.clone())?;
+        let recorder = Recorder::start(host, volume.clone(), Arc::clone(&stop), is_ready.clone())?;
         Prewarm::start(host, (&cache, board), volume, is_ready)?;
         let free_space = FreeSpace::new(
             host.instance,
@@ -232,6 +235,7 @@ impl Threads {
             shared,
             waker,
             leave,
+            recorder,
             board,
             cache,
         })

@@ -96,8 +96,11 @@ fn clear(to: &Path) -> anyhow::Result<()> {
 }
 
 fn write_settings(context: &Context, snapshot: &Snapshot<'_>) -> anyhow::Result<()> {
-    let mut settings = snapshot.settings();
-    settings.keep_portable();
+    let (mut settings, left_out) = snapshot.portable_settings();
+    if !left_out.is_empty() {
+        context
+            .say(&format!("settings that stay with the volume's hosts: {}", left_out.join(", ")));
+    }
     SAFE.iter().for_each(|(name, value)| settings.set(name, value));
     if snapshot.origins() > 0 {
         settings.pause_subscriptions();

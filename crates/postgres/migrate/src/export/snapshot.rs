@@ -16,9 +16,9 @@ use compute::bootstrap::open::Volume;
 use compute::catalog::changes::Draft;
 use compute::catalog::{BLOCK_BYTES, Catalog, file, origins};
 use input::size;
+use pgwal::ControlFile;
 use pgwal::keys::{Fork, Key, Kind, Rel, catalog_range, database_range, relation_range};
 use pgwal::layout::BLOCK_SIZE;
-use pgwal::{ControlFile, Version};
 use protocol::Timelines;
 use registry::{NameSuffix, VolumeInfo};
 use seam::BLOCKS_PER_SEGMENT;
@@ -27,7 +27,7 @@ use types::{Epoch, EpochStart, GroupId, History, Lsn, PageKey, SegmentId, Timeli
 use volume::{NodeReader, ReadAt};
 
 use crate::context::{Context, TIMEOUT, party};
-use crate::settings::Settings;
+use crate::settings::{self, Settings};
 use crate::system_catalogs::{self, FIRST_USER_OID};
 use crate::workspace::catalog_files;
 
@@ -125,7 +125,7 @@ impl<'a> Snapshot<'a> {
             control: point.control,
             wal: point.wal,
             histories: point.histories,
-            configuration: String::new(),
+            configuration: settings::lines(&settings::for_wal_segments(control.wal_segment_size)),
             auto_configuration: String::new(),
             authentication: AUTHENTICATION.to_owned(),
             signal: SIGNAL_FILE,
@@ -157,7 +157,7 @@ impl<'a> Snapshot<'a> {
 
     /// What the directory takes when it is complete.
     pub fn bytes_needed(&self) -> u64 {
-        self.bytes() + OTHER_BYTES
+        self.bytes() + OTHER_BYTES + 2 * u64::from(self.control.wal_segment_size)
     }
 
     /// The settings that the volume stores.
@@ -165,20 +165,23 @@ impl<'a> Snapshot<'a> {
         Settings::of_volume(&self.catalog)
     }
 
-    /// Those, and what a server needs to start on the directory.
+    /// The effective settings, with the limits that the last writer ran with.
     pub fn settings(&self) -> Settings {
-        let mut settings = self.stored_settings();
+        let (mut settings, _) = Settings::effective(&self.catalog);
         settings.set_parameters(&self.state.parameters);
-        if self.origins() > 0 {
-            let name = if self.control.version() >= Version::V18 {
-                "max_active_replication_origins"
-            } else {
-                "max_replication_slots"
-            };
-            let given = settings.get(name).and_then(|value| value.parse().ok());
-            settings.set(name, &given.unwrap_or(0).max(self.origins() + 10).to_string());
-        }
         settings
+    }
+
+    /// The same for a stock server on another host, and the names of those that are left out.
+    pub fn portable_settings(&self) -> (Settings, Vec<String>) {
+        let (mut settings, mut left_out) = (self.settings(), Settings::effective(&self.catalog).1);
+        left_out.extend(settings.keep_portable());
+        left_out.sort();
+        left_out.dedup();
+        for (name, value) in settings::for_wal_segments(self.control.wal_segment_size) {
+            settings.set(&name, &value);
+        }
+        (settings, left_out)
     }
 
     /// The number of replication origins; each subscription has one.

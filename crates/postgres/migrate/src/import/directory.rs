@@ -21,7 +21,7 @@ use super::target::{Staging, Target};
 use crate::checks::{self, facts::Facts};
 use crate::context::Context;
 use crate::programs::Programs;
-use crate::settings::Settings;
+use crate::settings::{self, Settings};
 use crate::workspace::{catalog_files, hand_over, list};
 
 /// The volume's last record ends this far into a block of log positions, where no WAL page has its header.
@@ -160,7 +160,8 @@ impl Directory {
             }
         }
         copy_file("PG_VERSION")?;
-        write_file(&copy.join("postgresql.conf"), b"")?;
+        let configuration = settings::lines(&settings::for_wal_segments(size));
+        write_file(&copy.join("postgresql.conf"), configuration.as_bytes())?;
         hand_over(programs.context, &copy)?;
         Facts::of_copy(programs, &copy)
     }

@@ -3,13 +3,16 @@
 //!
 //! A function that raises an error leaves by `longjmp`, so callers hold nothing that needs dropping.
 //!
-//! Reading order: [`abi`], [`settings`], [`commits`], [`script`], [`session`].
+//! Reading order: [`abi`], [`settings`], [`commits`], [`alter_system`], [`script`], [`session`].
 
 mod abi;
+mod alter_system;
 mod commits;
 mod script;
 mod session;
 mod settings;
+
+pub use alter_system::raise_refusal;
 
 /// Defines the settings and installs the hooks; called once, in the postmaster.
 ///

@@ -1,4 +1,4 @@
-//! Admits replicas' WAL senders whatever has been done to roles (rule L16).
+//! Admits replicas' WAL senders and the agent's sessions, whatever has been done to roles (rule L16).
 //!
 //! A WAL sender needs a role that may log in and replicate, and users may lock, demote or rename `postgres`. The
 //! daemon therefore connects under a name of its own, and this hook makes that the bootstrap superuser, which cannot
@@ -6,7 +6,7 @@
 
 use std::ffi::{CStr, c_int};
 
-use seam::worker::REPLICATION_USER;
+use seam::worker::{ADMINISTRATOR, REPLICATION_USER};
 
 use super::abi::{self, NAME_BYTES, Port, Role, Server};
 
@@ -28,8 +28,9 @@ pub unsafe extern "C" fn after_authentication(port: *mut Port, status: c_int) {
         crate::routed::forwarding::send_verifier(user, status == AUTHENTICATED);
         let is_physical = *server.am_walsender && !*server.am_db_walsender;
         let is_local = c_int::from((*port).local.address.ss_family) == libc::AF_UNIX;
-        let is_ours = CStr::from_ptr(user).to_bytes() == REPLICATION_USER.as_bytes();
-        if !(status == AUTHENTICATED && is_physical && is_local && is_ours) {
+        let own_name = if is_physical { REPLICATION_USER } else { ADMINISTRATOR };
+        let is_ours = CStr::from_ptr(user).to_bytes() == own_name.as_bytes();
+        if !(status == AUTHENTICATED && is_local && is_ours) {
             return;
         }
         change_cached_role(server, BY_OID, BOOTSTRAP_SUPERUSER, |role| {

@@ -1,4 +1,10 @@
-//! Lines of `postgresql.conf`. Pure.
+//! Lines of `postgresql.conf`, and the files that they include.
+
+use std::path::{Path, PathBuf};
+use std::{fs, io};
+
+/// As deep as PostgreSQL follows includes.
+const INCLUDE_DEPTH_MAX: u32 = 10;
 
 /// The name, in lower case, and the unquoted value of a line; `None` for a comment or a line that PostgreSQL refuses.
 #[must_use]
@@ -59,4 +65,68 @@ pub fn format_line(name: &str, value: &str) -> String {
     let value =
         value.replace('\\', r"\\").replace('\'', "''").replace('\n', r"\n").replace('\r', r"\r");
     format!("{name} = '{value}'\n")
+}
+
+/// A parameter's value without the quotes that a configuration file would have around it.
+#[must_use]
+pub fn unquoted(value: &str) -> &str {
+    let value = value.trim();
+    value.strip_prefix('\'').and_then(|rest| rest.strip_suffix('\'')).unwrap_or(value)
+}
+
+/// Adds a setting to `into`, or the settings of the files that it includes. Their names are relative to `directory`.
+/// A name that comes again moves to the end. `failed` is told of each file that cannot be read.
+pub fn expand(
+    setting: (String, String),
+    directory: &Path,
+    into: &mut Vec<(String, String)>,
+    failed: &mut dyn FnMut(&Path, io::Error),
+) {
+    expand_at(0, setting, directory, into, failed);
+}
+
+fn expand_at(
+    depth: u32,
+    (name, value): (String, String),
+    directory: &Path,
+    into: &mut Vec<(String, String)>,
+    failed: &mut dyn FnMut(&Path, io::Error),
+) {
+    let named = directory.join(&value);
+    let included = match name.as_str() {
+        "include_if_exists" if !named.exists() => Vec::new(),
+        "include" | "include_if_exists" => vec![named],
+        "include_dir" => files_in(&named).unwrap_or_else(|error| {
+            failed(&named, error);
+            Vec::new()
+        }),
+        _ => {
+            into.retain(|(known, _)| *known != name);
+            return into.push((name, value));
+        }
+    };
+    for path in included.iter().filter(|_| depth <= INCLUDE_DEPTH_MAX) {
+        match fs::read(path) {
+            Ok(text) => {
+                for setting in String::from_utf8_lossy(&text).lines().filter_map(parse_line) {
+                    expand_at(depth + 1, setting, &path.with_file_name(""), into, failed);
+                }
+            }
+            Err(error) => failed(path, error),
+        }
+    }
+}
+
+/// The files that `include_dir` reads, in its order.
+fn files_in(directory: &Path) -> io::Result<Vec<PathBuf>> {
+    let mut paths = Vec::new();
+    for entry in fs::read_dir(directory)? {
+        let name = entry?.file_name();
+        let bytes = name.as_encoded_bytes();
+        if bytes.ends_with(b".conf") && !bytes.starts_with(b".") {
+            paths.push(directory.join(name));
+        }
+    }
+    paths.sort();
+    Ok(paths)
 }
