@@ -1,1 +1,0 @@
-//! Random sequences of operations against a model.
