@@ -6,7 +6,8 @@ use std::sync::mpsc::sync_channel;
 use std::time::{Duration, Instant};
 
 use crate::{
-    Client, Error, GlobalChange, GlobalView, Problem, ProblemCode, RegionState, RegionStatus,
+    Client, Error, GlobalChange, GlobalConfig, GlobalView, Problem, ProblemCode, RegionState,
+    RegionStatus,
 };
 
 const POLL_EVERY: Duration = Duration::from_millis(50);
@@ -29,6 +30,18 @@ fn refused(code: ProblemCode, message: String) -> Error {
 fn newest(found: &[Found]) -> Option<&GlobalView> {
     let rank = |view: &&GlobalView| (view.config.term(), view.config.revision, view.is_primary());
     found.iter().map(|(_, view)| view).max_by_key(rank)
+}
+
+/// Says who has won, if a term that began after `begun` has made another region than `target` the primary.
+fn overtaken(begun: &GlobalConfig, now: &GlobalConfig, target: &str) -> Option<String> {
+    let (winner, term) = (now.primary(), now.term());
+    let is_later = now.term_id() != begun.term_id() && now.supersedes(begun);
+    (is_later && winner != target).then(|| {
+        format!(
+            "region {winner} has become the primary instead (term {term}), and {target} follows \
+             it; to move the primary, run `sixfold global switchover --to {target}`"
+        )
+    })
 }
 
 impl GlobalDatabase {
@@ -155,7 +168,7 @@ impl GlobalDatabase {
     /// change; `progress` is called with the target's view meanwhile.
     ///
     /// # Errors
-    /// When the operation was cancelled, or is still running after `timeout`.
+    /// When the operation was cancelled or overtaken by another, or is still running after `timeout`.
     pub fn wait_for_primary(
         &self,
         begun: &GlobalView,
@@ -170,7 +183,18 @@ impl GlobalDatabase {
         let old = is_switchover.then(|| self.region(&begun.region).ok()).flatten();
         let has_instances = before.status(target).is_some_and(|status| status.replicas > 0);
         while started.elapsed() < timeout {
-            if let Ok(Some(view)) = control.global(id, None) {
+            let answer = control.global(id, None);
+            if matches!(answer, Ok(None)) {
+                let message = format!(
+                    "region {target} was removed from global database {} meanwhile",
+                    begun.config.name
+                );
+                return Err(refused(ProblemCode::Changed, message));
+            }
+            if let Ok(Some(view)) = answer {
+                if let Some(message) = overtaken(&begun.config, &view.config, target) {
+                    return Err(refused(ProblemCode::Changed, message));
+                }
                 let writes = view.primary_writer().map(|writer| writer.ready);
                 if view.state() == RegionState::Primary && writes.unwrap_or(!has_instances) {
                     return Ok(view);
@@ -194,5 +218,47 @@ impl GlobalDatabase {
             timeout.as_secs()
         );
         Err(refused(ProblemCode::NotReady, message))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use types::Lsn;
+
+    use super::*;
+    use crate::{EngineVersion, Term};
+
+    fn config(primaries: &[&str]) -> GlobalConfig {
+        let term = |(primary, number): (&&str, u64)| Term {
+            number,
+            id: format!("{primary}{number}"),
+            primary: (*primary).to_owned(),
+            begins: Lsn::ZERO,
+        };
+        GlobalConfig {
+            id: "1".to_owned(),
+            name: "main".to_owned(),
+            engine: EngineVersion::default(),
+            group_bytes: 1,
+            limit_bytes: None,
+            revision: 0,
+            regions: Vec::new(),
+            terms: primaries.iter().zip(1..).map(term).collect(),
+            overruled: Vec::new(),
+            rpo_limit_ms: None,
+            simulated_latency_ms: 0,
+        }
+    }
+
+    #[test]
+    fn only_a_later_term_of_another_region_overtakes_a_promotion() {
+        let begun = config(&["west", "east"]);
+        let outcome = |primaries| overtaken(&begun, &config(primaries), "north");
+        assert_eq!(outcome(&["west"]), None, "the target has not heard of the present term");
+        assert_eq!(outcome(&["west", "east"]), None);
+        assert_eq!(outcome(&["west", "east", "north"]), None);
+        for primaries in [&["west", "east", "west"][..], &["west", "east", "north", "west"]] {
+            assert!(outcome(primaries).is_some_and(|why| why.starts_with("region west has")));
+        }
     }
 }

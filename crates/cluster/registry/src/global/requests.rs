@@ -1,11 +1,13 @@
 //! Requests about a global database to one region's control plane.
 
+use std::sync::LazyLock;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use types::VolumeId;
 
 use crate::client::BEAT_TIMEOUT;
+use crate::documents::token;
 use crate::{
     AnswerWithRole, Client, Error, GlobalConfig, GlobalView, HeartbeatAnswer, InstanceHeartbeat,
     Problem, ProblemCode, RegionRole, RegionStatus,
@@ -92,6 +94,16 @@ pub struct CheckRegion {
     pub volume: String,
 }
 
+/// A process that sends a secondary's writes to the primary region.
+#[derive(Clone, Copy, Debug)]
+#[non_exhaustive]
+pub enum Forwarder<'a> {
+    /// The router of the volume of this name.
+    Router(&'a str),
+    /// A replica of this volume with write forwarding.
+    Replica(VolumeId),
+}
+
 impl Client {
     /// Creates a global database with this cluster as its only region.
     ///
@@ -134,6 +146,39 @@ impl Client {
     pub fn global(&self, name: &str, after: Option<u64>) -> Result<Option<GlobalView>, Error> {
         let after = after.map_or_else(String::new, |number| format!("?after={number}"));
         self.get(&format!("/global/{}{after}", in_path(name)?))
+    }
+
+    /// [`Client::global`] or [`Client::global_of`] for a process that sends writes to the primary region. It must have
+    /// acted on the view `after`: the control plane lists it among the [`Client::forwarders`] until that view is no
+    /// secondary's.
+    ///
+    /// # Errors
+    /// When there is no answer.
+    pub fn follow_global(
+        &self,
+        forwarder: Forwarder<'_>,
+        after: Option<u64>,
+    ) -> Result<Option<GlobalView>, Error> {
+        static PROCESS: LazyLock<u64> = LazyLock::new(token);
+        let (path, kind) = match forwarder {
+            Forwarder::Router(name) => (format!("/global/{}", in_path(name)?), "router"),
+            Forwarder::Replica(volume) => (format!("/volumes/{volume}/global"), "replica"),
+        };
+        let after = after.map_or_else(String::new, |number| format!("&after={number}"));
+        let (pid, random) = (std::process::id(), *PROCESS);
+        match self.get(&format!("{path}?forwarder={kind}-{pid}-{random:x}{after}")) {
+            // A control plane from before global databases, or a volume that was replaced.
+            Err(error) if error.code() == Some(ProblemCode::NotFound) => Ok(None),
+            answer => answer,
+        }
+    }
+
+    /// The routers and replicas that may still send writes for the volume of this name to another region.
+    ///
+    /// # Errors
+    /// A temporary one while a new leader has not heard from them; `NotFound` from a control plane of 0.2.0.
+    pub fn forwarders(&self, volume: &str) -> Result<Vec<String>, Error> {
+        self.get(&format!("/forwarders/{}", in_path(volume)?))
     }
 
     /// Changes a global database, or begins to.

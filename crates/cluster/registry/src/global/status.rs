@@ -144,6 +144,12 @@ pub struct RegionStatus {
     pub conflict: bool,
     /// What keeps it from making progress.
     pub problem: Option<String>,
+    /// Whether all its storage nodes encrypt; `None` from 0.2.0.
+    pub encrypted: Option<bool>,
+    /// The master user of its database cluster.
+    pub master_user: Option<String>,
+    /// Whether it is the primary and has instances, of which none takes writes yet.
+    pub awaits_writer: bool,
 }
 
 impl RegionStatus {
