@@ -5,11 +5,12 @@
 //!
 //! Reading order: [`config`], [`node`] (threads), [`start`] (opening the store), [`log`] (the commit
 //! path), [`read`] (page reads), [`net`] (connections), [`repair`], [`seed`], [`maintenance`], [`heartbeat`],
-//! [`metadata`].
+//! [`idle_volumes`], [`metadata`].
 
 mod config;
 mod engines;
 mod heartbeat;
+mod idle_volumes;
 mod keys;
 mod log;
 mod maintenance;

@@ -185,6 +185,10 @@ impl Node {
         let mailbox = post.clone();
         node.spawn("scrub", move || scrub::run(&with, &mailbox, &desk, interval))?;
         node.spawn_keys()?;
+        let (with, mailbox, control) = (Arc::downgrade(&shared), post.clone(), client.clone());
+        node.spawn_detached("idle-volumes", move || {
+            crate::idle_volumes::run(&with, &mailbox, &control);
+        })?;
         let stopper = node.stopper();
         node.spawn_detached("heartbeat", move || {
             let outcome =

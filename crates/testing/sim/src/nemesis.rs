@@ -38,6 +38,9 @@ impl<R: Rules> World<R> {
             self.nodes[node].paused_until = self.now + self.rng.between(5_000, 400_000);
         }
         if self.rng.chance(options.flushes) {
+            if !self.instances.iter().any(|instance| matches!(instance.role, Role::Writing(..))) {
+                self.oracle.raised(self.nodes[node].raise_low_water());
+            }
             let flushed = self.nodes[node].flush();
             self.stored(node, flushed)?;
         }

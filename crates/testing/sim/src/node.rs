@@ -536,6 +536,17 @@ impl<R: Rules> Node<R> {
         Ok(())
     }
 
+    /// Raises every low-water mark as far as a node does for a volume without a writer; returns the highest.
+    pub fn raise_low_water(&mut self) -> Lsn {
+        let Some(store) = self.storage.store() else { return Lsn::ZERO };
+        let raise = |copy: &mut Copy<R>| {
+            copy.segment.raise_low_water(Lsn::MAX);
+            copy.publish(store);
+            copy.segment.low_water()
+        };
+        self.copies.values_mut().map(raise).max().unwrap_or_default()
+    }
+
     /// Moves what is durable of every segment from the log into files.
     ///
     /// # Errors

@@ -336,6 +336,16 @@ impl LogLoop {
         }
     }
 
+    /// Moves the marks of segments whose volumes have no writer (N26).
+    pub(crate) fn raise_low_water(&mut self, marks: Vec<(SegmentId, types::Lsn)>) {
+        for (id, mark) in marks {
+            if let Some(held) = self.segments.get_mut(&id) {
+                held.segment.raise_low_water(mark);
+                self.touched.insert(id);
+            }
+        }
+    }
+
     /// Volumes that the control plane says were deleted: their segments speak no more from here on,
     /// and their disk is freed by a thread that may take its time (N11). Called between turns, when
     /// nothing of theirs waits to be persisted.

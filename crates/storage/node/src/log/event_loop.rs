@@ -136,7 +136,7 @@ pub(crate) struct LogLoop {
     hold: bool,
     replies: Vec<(Requester, Message)>,
     acks: BTreeMap<(usize, ConnectionId, SegmentId), usize>,
-    touched: BTreeSet<SegmentId>,
+    pub(super) touched: BTreeSet<SegmentId>,
 }
 
 /// What the loop is built from.
@@ -293,6 +293,7 @@ impl LogLoop {
                 Mail::Answer { line, bytes } => self.lines.send_bytes(line, bytes),
                 Mail::Assigned(places) => self.assigned(&places),
                 Mail::Deleted(volumes) => self.drop_deleted(volumes),
+                Mail::LowWater(marks) => self.raise_low_water(marks),
                 Mail::Hydrating { segment, peer, flushed } => {
                     self.inputs.push_back((segment, Input::Hydrating { peer, flushed }));
                 }

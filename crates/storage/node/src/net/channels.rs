@@ -36,6 +36,8 @@ pub(crate) enum Mail {
     Assigned(Vec<SegmentPlace>),
     /// Volumes of which something is held here, and which were deleted.
     Deleted(Vec<VolumeId>),
+    /// New low-water marks for segments of volumes without a writer.
+    LowWater(Vec<(SegmentId, Lsn)>),
     /// A copy of a peer's files has begun; they hold everything to `flushed`.
     Hydrating { segment: SegmentId, peer: NodeId, flushed: Lsn },
     /// Files of this node's copy of a segment, the one given to it by the member set `since`, were

@@ -86,6 +86,7 @@ impl Reader {
                 Mail::Answer { line, bytes } => self.lines.send_bytes(line, bytes),
                 Mail::Assigned(_)
                 | Mail::Deleted(_)
+                | Mail::LowWater(_)
                 | Mail::Hydrating { .. }
                 | Mail::Hydrated { .. }
                 | Mail::NotHydrated { .. }

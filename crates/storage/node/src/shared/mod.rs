@@ -167,6 +167,16 @@ impl Shared {
         accounts.iter().map(copy).collect()
     }
 
+    /// The segments whose durable point is above their low-water mark, with that point.
+    pub(crate) fn above_low_water(&self) -> Vec<(SegmentId, Lsn)> {
+        let accounts = self.accounts.read().unwrap_or_else(PoisonError::into_inner);
+        let above = |(id, account): (&SegmentId, &Arc<Mutex<SegmentReport>>)| {
+            let report = env::lock(account);
+            (report.vdl.end > report.low_water).then_some((*id, report.vdl.end))
+        };
+        accounts.iter().filter_map(above).collect()
+    }
+
     pub(crate) fn report(&self, segment: SegmentId) -> Option<SegmentReport> {
         self.look(segment, SegmentReport::clone)
     }

@@ -356,6 +356,11 @@ impl<R: Rules> Segment<R> {
         self.accepted.low_water
     }
 
+    /// Raises the low-water mark of a volume that has no writer to do it, but not above the durable point (V19).
+    pub fn raise_low_water(&mut self, to: Lsn) {
+        self.accepted.low_water = self.accepted.low_water.max(to.min(self.durable.vdl.end));
+    }
+
     /// Whether pages may be served from here: `complete_to` is the end of the group's last part at
     /// or below the read point.
     ///
