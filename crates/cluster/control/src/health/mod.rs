@@ -1,5 +1,6 @@
 //! What nodes and instances report about themselves and each other. In memory only: each term starts without it.
 
+pub(crate) mod forwarders;
 pub(crate) mod heartbeats;
 pub(crate) mod liveness;
 pub(crate) mod node_starts;

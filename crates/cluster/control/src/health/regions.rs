@@ -10,6 +10,7 @@ use registry::{
 };
 use types::NodeId;
 
+use crate::health::forwarders::Forwarders;
 use crate::health::liveness::DOWN_AFTER;
 use crate::health::usage::milliseconds;
 
@@ -25,6 +26,7 @@ pub(crate) struct Regions {
     pub nodes: BTreeMap<NodeId, (ReplicationHeartbeat, Instant)>,
     /// By the id of the global database.
     pub globals: BTreeMap<String, Live>,
+    pub forwarders: Forwarders,
 }
 
 /// One global database.
@@ -73,7 +75,8 @@ pub(crate) struct Contact {
 
 impl Regions {
     pub fn new(id: u64, now: Instant) -> Regions {
-        Regions { id, began: now, nodes: BTreeMap::new(), globals: BTreeMap::new() }
+        let forwarders = Forwarders::default();
+        Regions { id, began: now, nodes: BTreeMap::new(), globals: BTreeMap::new(), forwarders }
     }
 
     pub fn of(&mut self, global: &str) -> &mut Live {

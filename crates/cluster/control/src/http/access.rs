@@ -39,6 +39,8 @@ pub(crate) const RULES: &[Rule] = &[
     Rule::new("GET /hosts/{name}/routes", &[Router]),
     Rule::new("POST /hosts/{name}/activity", &[Router]).routine(),
     Rule::new("GET /status", &[Operator]),
+    Rule::new("GET /idle-volumes", &[Operator, Node]),
+    Rule::new("GET /forwarders/{name}", &[Operator]),
     Rule::new("GET /backup", &[Operator, Node]),
     Rule::new("GET /volumes", &[Operator, Node, Instance, Router]),
     Rule::new("GET /volumes/{id}", &[Operator, Node, Instance, Router]),

@@ -57,6 +57,7 @@ pub(crate) fn routes(service: Arc<Service>) -> Router {
         .route("/volumes/{id}/restored", post(restored))
         .route("/volumes/{id}/rewind", post(rewind))
         .route("/volumes/{id}/suspend", post(suspend))
+        .route("/idle-volumes", get(idle_volumes))
         .route("/backup", get(backup))
         .route("/backup/heartbeats", post(backup_heartbeat))
         .route("/instances", post(heartbeat))
@@ -69,6 +70,10 @@ pub(crate) fn routes(service: Arc<Service>) -> Router {
             access::check,
         ))
         .with_state(service)
+}
+
+async fn idle_volumes(State(service): Shared) -> Response {
+    perform(service, Service::idle_volumes).await
 }
 
 async fn register(State(service): Shared, body: Body<NodeReport>) -> Response {

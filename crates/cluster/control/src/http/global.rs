@@ -28,6 +28,7 @@ pub(super) fn routes() -> Router<Arc<Service>> {
         .route("/global", get(list).post(create))
         .route("/global/{name}", get(named).post(change))
         .route("/volumes/{id}/global", get(of_volume))
+        .route("/forwarders/{name}", get(forwarders))
         .route("/regions/check", post(check))
         .route("/regions/sync", post(sync))
         .route("/replication/heartbeats", post(heartbeat))
@@ -40,10 +41,12 @@ pub(super) fn replaced(method: &Method) -> Response {
     refuse(problem(code, "the volume was replaced when its region rejoined its global database"))
 }
 
-/// The number of the view that the caller has.
 #[derive(Deserialize)]
 struct Known {
+    /// The number of the view that the caller has.
     after: Option<u64>,
+    /// The caller's name, if it sends writes to the primary region.
+    forwarder: Option<String>,
 }
 
 type After = Result<Query<Known>, QueryRejection>;
@@ -68,9 +71,17 @@ async fn watch<F>(service: Arc<Service>, after: After, look: F) -> Response
 where
     F: Fn(&Service) -> Result<Option<GlobalView>, Problem> + Clone + Send + 'static,
 {
-    let after = match after {
-        Ok(Query(known)) => known.after,
+    let Known { after, forwarder } = match after {
+        Ok(Query(known)) => known,
         Err(rejection) => return refuse(problem(ProblemCode::Invalid, rejection.body_text())),
+    };
+    let forwarder = forwarder.filter(|name| registry::is_resource_name(name));
+    let look = move |service: &Service| {
+        let view = look(service)?;
+        if let Some(name) = &forwarder {
+            service.note_forwarder(name, view.as_ref(), after);
+        }
+        Ok(view)
     };
     let (until, mut stirred) = (Instant::now() + NEWS_WITHIN, service.stirred());
     loop {
@@ -90,6 +101,10 @@ async fn change(
     body: Body<GlobalChange>,
 ) -> Response {
     with_body(service, body, move |service, change| service.change_global(&name, &change)).await
+}
+
+async fn forwarders(State(service): Shared, Path(volume): Path<String>) -> Response {
+    perform(service, move |service| service.forwarders(&volume)).await
 }
 
 async fn check(State(service): Shared, body: Body<CheckRegion>) -> Response {

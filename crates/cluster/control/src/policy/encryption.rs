@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use registry::{NodeEncryption, NodeRegistration, Problem, ProblemCode};
+use registry::{Duty, NodeEncryption, NodeRegistration, Problem, ProblemCode, TopologyWithKeys};
 
 use crate::error::problem;
 use crate::store::state::{Change, State};
@@ -44,6 +44,36 @@ pub(crate) fn admit(
         Vec::from_iter(in_use).join(" or ")
     );
     Err(problem(ProblemCode::Mismatch, message))
+}
+
+/// Whether every node that is not lost encrypts.
+pub(crate) fn is_complete(state: &State) -> bool {
+    let mut nodes = state.nodes.values().filter(|node| node.duty != Duty::Lost).peekable();
+    nodes.peek().is_some() && nodes.all(|node| !node.encryption.master_keys.is_empty())
+}
+
+/// Refuses a new region that would store an encrypted database in the clear (rule C57).
+pub(crate) fn admit_region(
+    state: &State,
+    region: &str,
+    theirs: &TopologyWithKeys,
+) -> Result<(), Problem> {
+    let is_encrypted = state.nodes.values().any(|node| !node.encryption.master_keys.is_empty());
+    let has_key = |name: &str| {
+        theirs.encryption.get(name).is_some_and(|report| !report.master_keys.is_empty())
+    };
+    let mut nodes = theirs.topology.nodes.iter().filter(|node| node.duty != Duty::Lost);
+    match nodes.find(|node| is_encrypted && !has_key(node.name.as_str())) {
+        None => Ok(()),
+        Some(node) => {
+            let message = format!(
+                "cannot add region {region}: the database is encrypted, but node {} there has no \
+                 master key; run `sixfold key enable` in {region} first",
+                node.name
+            );
+            Err(problem(ProblemCode::Invalid, message))
+        }
+    }
 }
 
 /// Records a registered node's report, if it is news.

@@ -1,8 +1,8 @@
 //! What a region's role means for its volumes (rules C51, C54 and C56). Pure.
 
 use registry::{
-    CreateVolume, FOLLOWER, GlobalConfig, KeptVolume, NameSuffix, Problem, ProblemCode,
-    RESTORE_WRITER,
+    CreateVolume, DbCluster, FOLLOWER, GlobalConfig, INHERITED_MASTER, KeptVolume, NameSuffix,
+    Problem, ProblemCode, RESTORE_WRITER,
 };
 use types::{Lsn, NodeId, VolumeId};
 
@@ -82,6 +82,8 @@ pub(crate) fn store(state: &State, mut next: Membership) -> Result<Vec<Change>, 
         return Ok(vec![Change::Global(Box::new(next))]);
     };
     let mut changes = Vec::new();
+    let limited = with_shared_limit(state, volume, &next);
+    let volume = limited.as_ref().unwrap_or(volume);
     if next.phase.is_held() && volume.writer.as_deref() != Some(FOLLOWER) {
         let (epoch, writer) = (volume.epoch + 1, Some(FOLLOWER.to_owned()));
         changes.push(Change::Volume(VolumeRecord {
@@ -99,9 +101,50 @@ pub(crate) fn store(state: &State, mut next: Membership) -> Result<Vec<Change>, 
             changes.push(Change::Volume(VolumeRecord { name, epoch, ..old.clone() }));
             next.volume = old.id;
         }
+    } else {
+        changes.extend(limited.map(Change::Volume));
     }
     changes.push(Change::Global(Box::new(next)));
     Ok(changes)
+}
+
+/// The volume with the size limit of a new version of the configuration, if it has another (rule C57). A new term alone
+/// changes nothing: 0.2.0 did not keep the configuration's limit up to date.
+fn with_shared_limit(
+    state: &State,
+    volume: &VolumeRecord,
+    next: &Membership,
+) -> Option<VolumeRecord> {
+    let (before, now) = (&state.globals.get(&next.config.id)?.config, &next.config);
+    let is_revised = now.term_id() == before.term_id() && now.revision > before.revision;
+    let is_new = now.limit_bytes != before.limit_bytes || (is_revised && next.is_secondary());
+    let (limit_bytes, revision) = (now.limit_bytes, volume.revision + 1);
+    (is_new && limit_bytes != volume.limit_bytes).then(|| VolumeRecord {
+        limit_bytes,
+        revision,
+        ..volume.clone()
+    })
+}
+
+/// The name of a cluster's master user, which may have come with the data.
+pub(crate) fn master_user(cluster: &DbCluster) -> Option<&str> {
+    let own = cluster.master.as_ref().map(|master| &master.name);
+    own.or(cluster.annotations.get(INHERITED_MASTER)).map(String::as_str)
+}
+
+/// Refuses a master user or password anywhere but in an undisturbed primary, whose log takes it to the others.
+pub(crate) fn check_takes_master(record: &Membership) -> Result<(), Problem> {
+    let (name, global, primary) =
+        (&record.own.volume, &record.config.name, record.config.primary());
+    let message = match record.phase {
+        Phase::Primary => return Ok(()),
+        Phase::Following => format!(
+            "cluster {name} is a secondary of global database {global}, and gets its master user \
+             and password from region {primary}; set them there"
+        ),
+        _ => format!("the primary of global database {global} is changing; retry afterwards"),
+    };
+    Err(problem(ProblemCode::NotReady, message))
 }
 
 /// An empty volume that only its follower may open.
@@ -209,4 +252,63 @@ pub(crate) fn seeded(state: &State, record: &Membership) -> Result<Vec<Change>, 
     }
     changes.push(Change::Global(Box::new(next)));
     Ok(changes)
+}
+
+#[cfg(test)]
+mod tests {
+    use registry::{EngineVersion, Region, Term};
+    use types::ClusterId;
+
+    use super::*;
+    use crate::fixtures::{self, VOLUME};
+
+    /// West's state as a secondary whose volume has a limit of 100, and whose configuration has none.
+    fn west() -> (State, Membership) {
+        let (name, volume) = ("west".to_owned(), "main".to_owned());
+        let (control, membership) = (String::new(), String::new());
+        let own = Region { name, control, cluster: ClusterId(1), volume, membership };
+        let config = GlobalConfig {
+            id: "1".to_owned(),
+            name: "main".to_owned(),
+            engine: EngineVersion::default(),
+            group_bytes: 1,
+            limit_bytes: None,
+            revision: 0,
+            regions: vec![own.clone()],
+            terms: vec![term(1, "east")],
+            overruled: Vec::new(),
+            rpo_limit_ms: None,
+            simulated_latency_ms: 0,
+        };
+        let record = Membership::new(config, own, VOLUME, Phase::Following);
+        let mut state = State::default();
+        state.apply(Change::Volume(VolumeRecord { limit_bytes: Some(100), ..fixtures::volume() }));
+        state.apply(Change::Global(Box::new(record.clone())));
+        (state, record)
+    }
+
+    fn term(number: u64, primary: &str) -> Term {
+        Term { number, id: number.to_string(), primary: primary.to_owned(), begins: Lsn::ZERO }
+    }
+
+    #[test]
+    fn a_secondary_takes_the_limit_of_a_new_revision_but_not_of_a_new_term_alone() {
+        let limit_after = |change: &dyn Fn(&mut GlobalConfig)| {
+            let (mut state, mut next) = west();
+            next.config.revision += 1;
+            change(&mut next.config);
+            let changes = store(&state, next).expect("stored");
+            assert_eq!(changes.len(), 2, "one change of each record");
+            changes.into_iter().for_each(|change| state.apply(change));
+            state.volumes[&VOLUME].limit_bytes
+        };
+        assert_eq!(limit_after(&|config| config.limit_bytes = Some(200)), Some(200));
+        assert_eq!(limit_after(&|_| ()), None);
+        assert_eq!(limit_after(&|config| config.terms.push(term(2, "west"))), Some(100));
+        let both = |config: &mut GlobalConfig| {
+            config.terms.push(term(2, "north"));
+            config.limit_bytes = Some(200);
+        };
+        assert_eq!(limit_after(&both), Some(200));
+    }
 }

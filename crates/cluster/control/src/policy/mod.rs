@@ -14,6 +14,7 @@ pub(crate) mod failover;
 pub(crate) mod global;
 pub(crate) mod groups;
 pub(crate) mod idle_repair;
+pub(crate) mod low_water;
 mod placement;
 pub(crate) mod registration;
 pub(crate) mod releases;

@@ -335,6 +335,15 @@ impl Membership {
         }))
     }
 
+    /// Sets the size limit of every region's volume. It is a new revision even if the limit stays, so that a region
+    /// with another one takes it.
+    pub(crate) fn limit(&self, limit_bytes: Option<u64>) -> Result<Membership, Problem> {
+        self.check_primary()?;
+        let mut next = self.clone();
+        (next.config.limit_bytes, next.config.revision) = (limit_bytes, self.config.revision + 1);
+        Ok(next)
+    }
+
     /// Begins a switchover.
     ///
     /// # Errors

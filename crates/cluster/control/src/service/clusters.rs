@@ -15,7 +15,7 @@ use super::{Inner, Service};
 use crate::error::problem;
 use crate::health::usage::milliseconds;
 use crate::policy::clusters::{Fleet, actions, hosts, progress, requests, status};
-use crate::policy::{documents, endpoints};
+use crate::policy::{documents, endpoints, global};
 use crate::store::records::{RecordChange, Records};
 use crate::store::state::VolumeRecord;
 
@@ -71,7 +71,11 @@ fn polled<T>(content: T, hasher: &DefaultHasher, after: Option<u64>) -> Polled<T
 }
 
 impl Service {
-    fn commit_cluster(&self, inner: &mut Inner, mut cluster: DbCluster) -> Result<(), Problem> {
+    pub(super) fn commit_cluster(
+        &self,
+        inner: &mut Inner,
+        mut cluster: DbCluster,
+    ) -> Result<(), Problem> {
         let known = inner.clusters.records.clusters.get(&cluster.name);
         if known.is_none_or(|known| known.phase != cluster.phase) {
             tracing::info!(cluster = cluster.name, phase = ?cluster.phase, "cluster changed");
@@ -126,6 +130,7 @@ impl Service {
     ) -> Result<ClusterStatus, Problem> {
         let mut inner = self.lock();
         let changed = requests::change(&inner.fleet(), name, request)?;
+        changed.iter().try_for_each(|cluster| inner.check_master_change(cluster))?;
         changed.map_or(Ok(()), |cluster| self.commit_cluster(&mut inner, cluster))?;
         inner.cluster_status(name)
     }
@@ -224,7 +229,7 @@ impl Service {
         host: &str,
         after: Option<u64>,
     ) -> Result<Polled<Vec<Route>>, Problem> {
-        let inner = self.lock();
+        let mut inner = self.lock();
         inner.check_host(host)?;
         // A stale store lacks the later clusters, and the router would close their endpoints before a node has told.
         if inner.is_deaf() && inner.heard.is_empty() {
@@ -243,6 +248,10 @@ impl Service {
         let (routes, mut hasher) =
             (actions::routes(&inner.fleet(), host, servers), DefaultHasher::new());
         routes.hash(&mut hasher);
+        let secondaries = global::active(&inner.state).filter(|record| record.is_secondary());
+        let volumes = secondaries.map(|record| record.own.volume.clone()).collect();
+        let (router, is_applied) = (format!("router of {host}"), after == Some(hasher.finish()));
+        inner.regions.forwarders.note(&router, volumes, is_applied, Instant::now());
         Ok(polled(routes, &hasher, after))
     }
 

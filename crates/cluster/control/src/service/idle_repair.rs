@@ -4,13 +4,13 @@ use std::ops::Bound::{Excluded, Unbounded};
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use registry::{Filled, OpenVolume, Problem, VolumeInfo};
+use registry::{Filled, IdleVolume, OpenVolume, Problem, VolumeInfo};
 use types::VolumeId;
 
 use super::{Inner, Service};
 use crate::policy::failover::Scene;
 use crate::policy::idle_repair::{self, Desk};
-use crate::policy::views;
+use crate::policy::{low_water, views};
 use crate::store::state::VolumeRecord;
 
 /// One volume is not to keep others waiting for ever: a node's disk may be full.
@@ -26,6 +26,14 @@ impl Inner {
 }
 
 impl Service {
+    /// The volumes whose nodes may move the low-water mark themselves (rule C38).
+    pub(crate) fn idle_volumes(&self) -> Result<Vec<IdleVolume>, Problem> {
+        let inner = self.lock();
+        inner.check_store()?;
+        let current = inner.state.volumes.values().filter(|volume| inner.is_current(volume.id));
+        Ok(current.filter_map(|volume| low_water::idle(&inner.scene(volume))).collect())
+    }
+
     /// Has a closed volume tended that lacks something.
     pub(super) fn care_once(&self) {
         let Some((caretaker, volume)) = self.caretaker.as_ref().zip(self.in_need()) else { return };

@@ -12,9 +12,9 @@ use types::VolumeId;
 use super::{Inner, Service};
 use crate::error::problem;
 use crate::health::usage::live_bytes;
-use crate::policy::{endpoints, groups, replace, rewind, views, volumes};
+use crate::policy::{endpoints, global, groups, replace, rewind, views, volumes};
 use crate::store::random_id;
-use crate::store::state::GroupRecord;
+use crate::store::state::{Change, GroupRecord};
 
 impl Inner {
     pub(super) fn volume_info(&self, id: VolumeId) -> Result<VolumeInfo, Problem> {
@@ -167,7 +167,10 @@ impl Service {
     pub(crate) fn limit(&self, id: VolumeId, wish: &LimitVolume) -> Result<VolumeInfo, Problem> {
         let mut inner = self.lock();
         let changes = volumes::limit(&inner.state, id, wish.limit_bytes)?;
-        inner.commit(changes)?;
+        let member = global::of_volume(&inner.state, id);
+        let shared = member.map(|record| record.limit(wish.limit_bytes)).transpose()?;
+        let record = shared.map(|record| Change::Global(Box::new(record)));
+        inner.commit(changes.into_iter().chain(record).collect())?;
         inner.volume_info(id)
     }
 
@@ -178,7 +181,7 @@ impl Service {
             std::thread::sleep(wait);
         }
         let mut inner = self.lock();
-        crate::policy::global::check_independent(&inner.state, id, "deleted")?;
+        global::check_independent(&inner.state, id, "deleted")?;
         if let Some(volume) = inner.state.volumes.get(&id) {
             inner.clusters.check_deletion(volume, wish.force)?;
         }

@@ -86,6 +86,11 @@ impl Phase {
 }
 
 impl Membership {
+    /// Whether another region is the primary.
+    pub(crate) fn is_secondary(&self) -> bool {
+        self.config.primary() != self.own.name
+    }
+
     /// The record without its RPO, which changes all the time.
     pub(crate) fn kept_on_nodes(&self) -> Membership {
         Membership { safe_before_us: None, ..self.clone() }

@@ -8,6 +8,7 @@ use registry::{ClusterPhase, DbCluster, DbInstance, DbState};
 use super::placement::Place;
 use super::{Fleet, is_master_pending, lacks_master};
 use crate::health::liveness::DOWN_AFTER;
+use crate::store::membership::Membership;
 use crate::store::state::VolumeRecord;
 
 /// An instance is forgotten without its agent's word once both have been silent for so long.
@@ -20,8 +21,7 @@ pub(crate) fn advance(fleet: &Fleet<'_>, known: &DbCluster) -> Option<DbCluster>
     if let Some(volume) = fleet.volume(known).filter(is_whole) {
         cluster.engine.clone_from(&volume.engine);
         cluster.volume = Some(volume.id);
-        cluster.secondary =
-            fleet.global(known).is_some_and(|it| it.config.primary() != it.own.name);
+        cluster.secondary = fleet.global(known).is_some_and(Membership::is_secondary);
         if matches!(cluster.phase, ClusterPhase::CreatingVolume | ClusterPhase::AwaitingVolume) {
             cluster.phase = ClusterPhase::Running;
         }
@@ -29,6 +29,10 @@ pub(crate) fn advance(fleet: &Fleet<'_>, known: &DbCluster) -> Option<DbCluster>
     let reports = known.instances.iter().filter_map(|instance| fleet.report(instance));
     let applied = reports.map(|report| report.master_applied).max().unwrap_or(0);
     cluster.master_applied = cluster.master_applied.max(applied);
+    if fleet.global(known).is_some_and(Membership::is_secondary) {
+        // A password that a failover has left behind would replace a later one when this region writes again (rule C57).
+        cluster.master_applied = cluster.master_version;
+    }
     cluster.instances.retain(|instance| !is_removed(fleet, instance));
     let is_open = cluster.phase == ClusterPhase::Running && !lacks_master(&cluster);
     for at in 0..cluster.instances.len() {

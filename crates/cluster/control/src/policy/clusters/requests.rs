@@ -14,7 +14,7 @@ use super::placement::Place;
 use super::validate::{self, invalid, require, shown};
 use crate::error::problem;
 use crate::policy::engines::check_engine;
-use crate::policy::global::check_independent;
+use crate::policy::global::{check_independent, check_takes_master};
 
 /// Requests that a record remembers, to recognise their repetition.
 const REQUESTS_KEPT: usize = 16;
@@ -60,6 +60,8 @@ pub(crate) fn create(
         ..DbCluster::default()
     };
     fleet.check_engine(&cluster)?;
+    let member = fleet.global(&cluster).filter(|_| cluster.master.is_some());
+    member.map_or(Ok(()), check_takes_master)?;
     cluster.port = spec.port.unwrap_or_else(|| fleet.default_port(&cluster));
     add_endpoint(fleet, &mut cluster, WRITER_ENDPOINT, EndpointTarget::Writer)?;
     add_endpoint(fleet, &mut cluster, READER_ENDPOINT, EndpointTarget::Reader)?;
@@ -119,7 +121,9 @@ fn apply(
     match change {
         ClusterChange::Parameters(parameters) => cluster.parameters = parameters,
         ClusterChange::Master(master) => {
-            if cluster.secondary {
+            fleet.global(cluster).map_or(Ok(()), check_takes_master)?;
+            // Its volume has yet to be created.
+            if cluster.secondary && cluster.volume.is_none() {
                 return Err(not_now("cluster", &cluster.name, "a secondary; change its primary"));
             }
             cluster.master = Some(master);

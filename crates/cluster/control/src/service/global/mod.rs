@@ -1,8 +1,9 @@
 //! Global databases: this region's role, kept in step with the other regions and carried out by its nodes.
 //!
 //! Reading order: this file (storing a step, and what a role means for instances), `view` (reports), `requests`
-//! (operators), `peers` (other regions), `nodes` (sources and followers).
+//! (operators), `peers` (other regions), `nodes` (sources and followers), `master` (the master user).
 
+mod master;
 mod nodes;
 mod peers;
 mod requests;
@@ -134,7 +135,6 @@ impl Inner {
         let Some(record) = self.state.globals.get(id).cloned() else { return Ok(()) };
         self.release_kept(&record)?;
         if record.phase == Phase::Detached {
-            self.regions.globals.remove(id);
             return Ok(());
         }
         if self.state.deleted.contains_key(&record.volume) {
@@ -143,6 +143,13 @@ impl Inner {
         self.note_peers_heard(&record);
         if !self.is_current(record.volume) {
             return Ok(());
+        }
+        let limit = self.state.volumes.get(&record.volume).map(|volume| volume.limit_bytes);
+        if let Some(limit) = limit.filter(|limit| *limit != record.config.limit_bytes)
+            && record.phase == Phase::Primary
+        {
+            // It was set by 0.2.0, which told no other region.
+            return self.store_global(record.limit(limit)?);
         }
         let facts = self.facts(&record);
         let term_id = if record.phase.is_held() && record.phase != Phase::Following {
@@ -249,6 +256,7 @@ impl Service {
             inner.collect_answers(&id);
             self.advance_global(&mut inner, &id);
             inner.send_requests(&id);
+            self.adopt_master_user(&mut inner, &id);
         }
         self.gauges.of_globals.show(global::active(&inner.state).map(|record| inner.view(record)));
     }
@@ -260,6 +268,9 @@ impl Service {
             tracing::warn!(problem = message, "cannot change the region's role; will retry");
         }
         let record = inner.state.globals.get(id).filter(|record| record.phase != Phase::Detached);
+        if record.is_none() && inner.regions.globals.remove(id).is_some() {
+            self.stir.send_replace(());
+        }
         if let Some(number) = record.map(|record| inner.view(record).number)
             && std::mem::replace(&mut inner.regions.of(id).number, number) != number
         {

@@ -132,6 +132,13 @@ impl Inner {
             let message = format!("that cluster has another global database named {}", config.name);
             return Err(problem(ProblemCode::InUse, message));
         }
+        if self.has_pending_master(name) {
+            let message = format!(
+                "its cluster {name} has a master password of its own, and a secondary gets the \
+                 primary's; delete that cluster, and create it without one"
+            );
+            return Err(problem(ProblemCode::InUse, message));
+        }
         global::empty_volume(&self.state, config, (name, VolumeId(new_id()?)), self.fit())
     }
 

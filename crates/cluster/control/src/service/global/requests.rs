@@ -10,8 +10,7 @@ use types::Lsn;
 
 use super::new_name;
 use crate::error::problem;
-use crate::policy::global;
-use crate::policy::volumes;
+use crate::policy::{encryption, global, volumes};
 use crate::service::{Inner, Service};
 use crate::store::membership::{Membership, Phase};
 
@@ -142,12 +141,14 @@ impl Service {
                  ca.crt must list the other's CA"
             )),
         };
-        let cluster = client.topology().map_err(explain)?.cluster;
+        let theirs = client.topology_with_keys().map_err(explain)?;
+        let cluster = theirs.topology.cluster;
         let (name, volume, membership) = (name.to_owned(), volume.to_owned(), new_name()?);
         let region = Region { name, control: control.clone(), cluster, volume, membership };
         if record.add_region(region.clone())?.config.regions.len() > record.config.regions.len() {
             let request = CheckRegion { config: record.config, volume: region.volume.clone() };
             client.check_region(&request).map_err(explain)?;
+            encryption::admit_region(&self.lock().state, &region.name, &theirs)?;
         }
         Ok(region)
     }
@@ -164,7 +165,8 @@ fn decide_change(
         (_, Some(region)) => record.add_region(region),
         (GlobalChange::RemoveRegion { region }, _) => record.remove_region(region),
         (GlobalChange::Switchover { target }, _) => {
-            record.switch_over(target, &inner.facts(record))
+            let next = record.switch_over(target, &inner.facts(record))?;
+            inner.check_master_applied(record).map(|()| next)
         }
         (GlobalChange::Failover { target }, _) if *target == record.own.name => {
             record.fail_over(&inner.facts(record))

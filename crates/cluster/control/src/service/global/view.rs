@@ -1,16 +1,19 @@
 //! This region's report, and its view of all regions.
 
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
+use std::time::Instant;
 
 use registry::{
-    Endpoints, GlobalView, InstanceRole, Region, RegionRole, RegionState, RegionStatus,
-    RegionWriter, ServerAt,
+    Endpoints, GlobalView, InstanceRole, InstanceState, Problem, ProblemCode, Region, RegionRole,
+    RegionState, RegionStatus, RegionWriter, ServerAt,
 };
 use types::VolumeId;
 
+use crate::error::problem;
+use crate::health::liveness::STALE_AFTER;
 use crate::health::regions::age_ms;
-use crate::policy::{endpoints, global};
-use crate::service::{Inner, Service};
+use crate::policy::{encryption, endpoints, global};
+use crate::service::{HEARD_WITHIN, Inner, Service};
 use crate::store::membership::{Membership, Phase};
 
 /// Why a primary that has restarted does not write yet.
@@ -33,6 +36,9 @@ impl Inner {
         status.safe_before_us = record.safe_before_us;
         let exists = |kept: &&registry::KeptVolume| self.state.volumes.contains_key(&kept.id);
         status.kept = record.kept.iter().filter(exists).cloned().collect();
+        status.encrypted = Some(encryption::is_complete(&self.state));
+        let cluster = self.clusters.records.clusters.get(&record.own.volume);
+        status.master_user = cluster.and_then(global::master_user).map(str::to_owned);
         self.describe_instances(record, &mut status);
         let Some(live) = self.regions.globals.get(&record.config.id) else { return status };
         status.problem.clone_from(&live.problem);
@@ -67,6 +73,12 @@ impl Inner {
         let heard = self.instances.values().map(|(beat, at)| (beat, at.elapsed()));
         let found = endpoints::endpoints(volume, declared, heard, self.began.elapsed());
         status.replicas = found.replicas.iter().filter(|replica| replica.ready).count() as u32;
+        let has_instances = self.instances.values().any(|(beat, at)| {
+            let lives = beat.state() != InstanceState::Stopped && at.elapsed() < STALE_AFTER;
+            lives && beat.volume == volume.id
+        });
+        let writes = found.writer.as_ref().is_some_and(|writer| writer.ready);
+        status.awaits_writer = record.phase == Phase::Primary && has_instances && !writes;
         let Some(writer) = found.writer.filter(|_| record.phase.sends()) else { return };
         let Some((beat, _)) = self.instances.get(&writer.name) else { return };
         status.position = beat.vdl.filter(|_| beat.role == InstanceRole::Writer);
@@ -143,6 +155,25 @@ impl Service {
     pub(crate) fn global_of(&self, volume: VolumeId) -> Option<GlobalView> {
         let inner = self.lock();
         global::of_volume(&inner.state, volume).map(|record| inner.view(record))
+    }
+
+    /// Notes the view that a router or a replica gets, which has acted on the one numbered `after`.
+    pub(crate) fn note_forwarder(&self, name: &str, view: Option<&GlobalView>, after: Option<u64>) {
+        let is_applied = after == Some(view.map_or(0, |view| view.number));
+        let secondary = view.filter(|view| !view.is_primary());
+        let own = secondary.and_then(|view| view.config.region(&view.region));
+        let volumes = own.iter().map(|own| own.volume.clone()).collect();
+        self.lock().regions.forwarders.note(name, volumes, is_applied, Instant::now());
+    }
+
+    /// The processes that may still send a volume's writes to another region (rule C58).
+    pub(crate) fn forwarders(&self, volume: &str) -> Result<Vec<String>, Problem> {
+        let inner = self.lock();
+        if inner.began.elapsed() < HEARD_WITHIN {
+            let message = "the control plane has just started; retry";
+            return Err(problem(ProblemCode::TooFewNodes, message));
+        }
+        Ok(inner.regions.forwarders.of(volume, Instant::now()))
     }
 
     pub(crate) fn region_role(&self, volume: VolumeId) -> Option<RegionRole> {

@@ -1,0 +1,78 @@
+//! The master user of a global database (rule C57). Its password is set in the primary's database, and reaches the other
+//! regions with the log.
+
+use registry::{DbCluster, INHERITED_MASTER, Problem, ProblemCode};
+
+use crate::error::problem;
+use crate::policy::global;
+use crate::service::{Inner, Service};
+use crate::store::membership::{Membership, Phase};
+
+impl Inner {
+    /// Whether the cluster of this name has a password that its database lacks.
+    pub(super) fn has_pending_master(&self, name: &str) -> bool {
+        let cluster = self.clusters.records.clusters.get(name);
+        cluster.is_some_and(|cluster| cluster.master_applied < cluster.master_version)
+    }
+
+    /// Refuses a new password that could not reach every region now.
+    pub(in crate::service) fn check_master_change(&self, next: &DbCluster) -> Result<(), Problem> {
+        let known = self.clusters.records.clusters.get(&next.name);
+        let is_changed = known.is_some_and(|known| known.master_version != next.master_version);
+        let record = next.volume.and_then(|volume| global::of_volume(&self.state, volume));
+        let Some(view) = record.filter(|_| is_changed).map(|record| self.view(record)) else {
+            return Ok(());
+        };
+        let Some(away) = view.regions.iter().find(|region| !region.is_reachable()) else {
+            return Ok(());
+        };
+        let message = format!(
+            "region {0} is unreachable and would keep the old password, so nothing was changed; \
+             bring it back or run `sixfold global remove-region {0}`. A password that is set in SQL \
+             reaches it when it returns",
+            away.name
+        );
+        Err(problem(ProblemCode::NotReady, message))
+    }
+
+    /// Refuses a switchover that would leave a new password behind.
+    pub(super) fn check_master_applied(&self, record: &Membership) -> Result<(), Problem> {
+        let (cluster, region) = (&record.own.volume, &record.own.name);
+        if record.phase != Phase::Primary || !self.has_pending_master(cluster) {
+            return Ok(());
+        }
+        let message = format!(
+            "cluster {cluster} in {region} has yet to apply a new master password, so {region} \
+             stays the primary; that needs a running writer there"
+        );
+        Err(problem(ProblemCode::NotReady, message))
+    }
+
+    /// A secondary's cluster with the primary's master user, if it names another.
+    fn with_primary_master(&self, id: &str) -> Option<DbCluster> {
+        let record =
+            self.state.globals.get(id).filter(|record| record.phase == Phase::Following)?;
+        let primary = self.regions.globals.get(id)?.peers.get(record.config.primary())?;
+        let status = &primary.heard.as_ref()?.0.status;
+        let is_current = status.term_id == record.config.term_id();
+        let name = status.master_user.as_deref().filter(|_| is_current)?;
+        let known = self.clusters.records.clusters.get(&record.own.volume)?;
+        let mut cluster = (global::master_user(known) != Some(name)).then(|| known.clone())?;
+        match &mut cluster.master {
+            Some(master) => name.clone_into(&mut master.name),
+            None => drop(cluster.annotations.insert(INHERITED_MASTER.to_owned(), name.to_owned())),
+        }
+        Some(cluster)
+    }
+}
+
+impl Service {
+    /// Lets a secondary's cluster know whose password to set once it is the primary.
+    pub(super) fn adopt_master_user(&self, inner: &mut Inner, id: &str) {
+        if let Some(cluster) = inner.with_primary_master(id)
+            && let Err(why) = self.commit_cluster(inner, cluster)
+        {
+            tracing::debug!(problem = why.message, "cannot note the master user; will retry");
+        }
+    }
+}
