@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
 use anyhow::Context as _;
-use registry::{Client, GlobalConfig, GlobalView, RegionWriter, ServerAt};
+use registry::{Client, Forwarder, GlobalConfig, GlobalView, RegionWriter, ServerAt};
 
 use crate::known::Known;
 
@@ -62,6 +62,8 @@ struct Shared {
 #[derive(Default)]
 struct State {
     primary: Option<Primary>,
+    /// The writer that the sessions were last told of.
+    told: Option<ServerAt>,
     /// The control planes that have a thread, besides the router's own.
     asked: BTreeSet<String>,
 }
@@ -85,7 +87,7 @@ impl Shared {
     fn ask_own(self: &Arc<Shared>, control: &Client, volume: &str) {
         let mut after = None;
         while self.known.strong_count() > 0 {
-            match control.global(volume, after) {
+            match control.follow_global(Forwarder::Router(volume), after) {
                 Ok(view) => {
                     after = Some(view.as_ref().map_or(0, |view| view.number));
                     self.learn(
@@ -126,10 +128,13 @@ impl Shared {
     /// `own` is the router's region. Without a view, the volume belongs to no global database.
     fn learn(self: &Arc<Shared>, state: &mut State, view: Option<&GlobalView>, own: Option<&str>) {
         let before = state.primary.take();
-        let had = before.as_ref().map(Primary::server);
         state.primary = view.map(|view| Primary::learn(before, view));
-        let writer = state.primary.as_ref().map(Primary::server);
-        if let Some(known) = self.known.upgrade().filter(|_| writer != had) {
+        // Another region may tell of this one's removal before its own control plane does.
+        let is_member =
+            |primary: &&Primary| own.is_some_and(|own| primary.config.region(own).is_some());
+        let writer = state.primary.as_ref().filter(is_member).map(Primary::server);
+        if let Some(known) = self.known.upgrade().filter(|_| writer != state.told) {
+            state.told.clone_from(&writer);
             known.tell_global_writer(writer);
         }
         let Some((Primary { config, .. }, own)) = state.primary.as_ref().zip(own) else { return };

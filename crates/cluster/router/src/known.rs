@@ -9,7 +9,7 @@ use registry::{Client, Endpoints, Error, ProblemCode, ServerAt};
 use tokio::sync::watch;
 use types::VolumeId;
 
-use crate::routes::learn;
+use crate::routes::{REMOTE, has_remote_writer, learn};
 
 const ASK_AGAIN_AFTER: Duration = Duration::from_millis(100);
 
@@ -51,7 +51,7 @@ impl Known {
             // Another region's instance may have the name of one here, which a custom endpoint would then lead to.
             let is_here = servers.writer.as_ref().is_some_and(|own| own.address == global.address);
             let name =
-                if is_here { global.name.clone() } else { format!("primary/{}", global.name) };
+                if is_here { global.name.clone() } else { format!("{REMOTE}{}", global.name) };
             servers.writer = Some(ServerAt { name, ..global.clone() });
         }
         if let Some(writer) = servers.writer.as_ref().filter(|writer| writer.ready) {
@@ -64,6 +64,12 @@ impl Known {
                 }
                 moved
             });
+        } else if has_remote_writer(&self.servers.borrow())
+            && told.1.is_none()
+            && !has_remote_writer(&servers)
+        {
+            // The region has left its global database. Sessions on that writer end now, not when another is ready (T15).
+            self.writer.send_replace("".into());
         }
         self.servers.send_replace(Arc::new(servers));
     }
@@ -142,5 +148,22 @@ impl Follower {
                 Err(error)
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn sessions_on_another_regions_writer_end_when_the_region_leaves_even_without_a_new_writer() {
+        let (name, address) = ("w".to_owned(), "east:1".to_owned());
+        let writer = ServerAt { name, address, ready: true, lag_ms: None };
+        let known = Known::default();
+        known.tell_global_writer(Some(writer.clone()));
+        known.tell_global_writer(Some(ServerAt { ready: false, ..writer }));
+        assert_eq!(&**known.writer().borrow(), "east:1", "it may be the same server again");
+        known.tell_global_writer(None);
+        assert_eq!(&**known.writer().borrow(), "");
     }
 }

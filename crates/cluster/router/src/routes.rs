@@ -20,6 +20,14 @@ pub enum Wish {
     Named(Vec<String>),
 }
 
+/// Begins the name of a writer in another region.
+pub(crate) const REMOTE: &str = "primary/";
+
+/// Whether the writer is in another region. It is that only for as long as every answer says so.
+pub(crate) fn has_remote_writer(known: &Endpoints) -> bool {
+    known.writer.as_ref().is_some_and(|writer| writer.name.starts_with(REMOTE))
+}
+
 /// What is known after this answer. While the control plane has only just started, whom it does not know
 /// is taken to be as before; a writer is, until there is a newer epoch.
 #[must_use]
@@ -27,7 +35,7 @@ pub fn learn(known: &Endpoints, mut news: Endpoints) -> Endpoints {
     if news.epoch < known.epoch {
         return Endpoints { number: news.number, ..known.clone() };
     }
-    if news.epoch == known.epoch && news.writer.is_none() {
+    if news.epoch == known.epoch && news.writer.is_none() && !has_remote_writer(known) {
         news.writer.clone_from(&known.writer);
     }
     if !news.settled {
@@ -125,6 +133,12 @@ mod tests {
         assert_eq!(names(&after), ["b", "a"]);
         assert!(!after.replicas[0].ready, "what is told counts");
         assert_eq!(names(&learn(&before, known(3, true, "", &[]))), [""; 0]);
+    }
+
+    #[test]
+    fn the_writer_of_another_region_is_forgotten_as_soon_as_it_is_not_named() {
+        let before = known(3, true, "primary/w", &[]);
+        assert_eq!(learn(&before, known(3, true, "", &[])).writer, None);
     }
 
     #[test]

@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use forward::Writer;
-use registry::{Client, GlobalView, RegionState};
+use registry::{Client, Forwarder, GlobalView, RegionState};
 use types::VolumeId;
 
 /// After a failed request, and while the daemon has no volume.
@@ -101,7 +101,7 @@ pub(super) fn watch(control: &Client) -> io::Result<Arc<Target>> {
     })?;
     let (client, known) = (control.clone(), Arc::clone(&target));
     repeat(move |volume, after| {
-        let view = client.global_of(volume, after)?;
+        let view = client.follow_global(Forwarder::Replica(volume), after)?;
         *lock(&known.remote) = view.as_ref().filter(|view| !view.is_primary()).map(Remote::of);
         Ok(view.map_or(0, |view| view.number))
     })?;

@@ -97,6 +97,10 @@ impl Serving<'_> {
             }
             // A promoted replica serves reads without the wait for replay, which would notice this too.
             self.check_term();
+            // Nor may a session's first write use a connection from an earlier term.
+            if self.link.as_ref().is_some_and(|link| link.term != self.proxy.cluster.term()) {
+                self.check_writer();
+            }
             let step = self.session.advance();
             if self.term.is_none() && self.session.has_relied_on_writer() {
                 self.term = self.link.as_ref().map(|link| link.term);
