@@ -31,6 +31,15 @@ def global_clusters(east: Region, west: Region) -> None:
 
     until("both are connected", settled)
 
+    def protected(region: Region) -> bool:
+        [described] = region.rds.describe_global_clusters(**name)["GlobalClusters"]
+        return bool(described["DeletionProtection"])
+
+    assert protected(west)
+    for wanted in [False, True]:
+        west.call("ModifyGlobalCluster", **name, DeletionProtection=wanted)
+        assert protected(east) == protected(west) == wanted
+
     # A secondary that loses its control store is a secondary again, and still refuses writes.
     assert {"global": "world", "region": west.name, "volume": "orders", "primary": east.name} in west.lose_store()[
         "regions"

@@ -1,7 +1,11 @@
-//! Global databases: their status, adding a region, and moving the primary.
+//! Global databases: their status, adding and removing a region, moving the primary, and their limits.
 
+mod limits;
 mod operations;
+mod removal;
 mod report;
 
+pub use limits::{set_rpo_limit, set_size_limit};
 pub use operations::{Promoted, fail_over, is_seeded, switch_over, wait_until_seeded};
+pub use removal::{Removed, remove_region};
 pub use report::{Region, Report, Unreplicated, Writer, format_ms, loss};

@@ -3,12 +3,13 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, anyhow, ensure};
-use registry::{GlobalChange, GlobalDatabase, GlobalView, ProblemCode, RegionState};
+use registry::{Client, GlobalChange, GlobalDatabase, GlobalView, ProblemCode, RegionState};
+use types::VolumeId;
 
 use crate::Progress;
 
 /// Longest wait for a new primary to take writes.
-const PRIMARY_WITHIN: Duration = Duration::from_secs(180);
+pub(super) const PRIMARY_WITHIN: Duration = Duration::from_secs(180);
 /// How long a failover is retried while its region cannot begin it yet.
 const ACCEPTED_WITHIN: Duration = Duration::from_secs(30);
 /// An instance that has been silent for this long is not waited for.
@@ -20,7 +21,9 @@ const REPORT_EVERY: Duration = Duration::from_secs(2);
 #[must_use]
 pub fn is_seeded(view: &GlobalView, region: &str) -> bool {
     let state = view.status(region).map(|status| status.state);
-    state.is_some_and(|state| !matches!(state, RegionState::Seeding | RegionState::Unknown))
+    state.is_some_and(|state| {
+        !matches!(state, RegionState::Seeding | RegionState::Detached | RegionState::Unknown)
+    })
 }
 
 /// Waits until a region that `view` has just got has a complete copy. Cancelling does not stop the copying.
@@ -110,10 +113,15 @@ pub fn fail_over(
 fn has_instances(database: &GlobalDatabase, region: &str) -> bool {
     let Ok((control, view)) = database.region(region) else { return false };
     let volume = view.status(region).and_then(|own| own.volume);
+    volume.is_some_and(|volume| is_in_use(&control, volume))
+}
+
+/// The same for a volume.
+pub(super) fn is_in_use(control: &Client, volume: VolumeId) -> bool {
     let instances = control.status().map(|status| status.instances).unwrap_or_default();
     instances.iter().any(|of| {
         let lives = of.heartbeat.state != "stopped" && of.seen_ms_ago < INSTANCE_SILENT_MS;
-        lives && Some(of.heartbeat.volume) == volume
+        lives && of.heartbeat.volume == volume
     })
 }
 
@@ -152,5 +160,9 @@ fn wait_for_primary(
         std::thread::sleep(POLL_EVERY);
         view = database.wait_for_primary(begun, to, PRIMARY_WITHIN, report)?;
     }
+    let rivals = view.regions.iter().filter(|region| region.conflict);
+    rivals
+        .flat_map(|rival| &rival.problem)
+        .for_each(|why| progress.say(&format!("warning: {why}")));
     Ok(Promoted { from: begun.config.primary().to_owned(), view, elapsed: started.elapsed() })
 }

@@ -58,6 +58,8 @@ pub struct Region {
     pub replicas: u32,
     /// The storage node that replicates for it.
     pub node: Option<String>,
+    /// Whether it encrypts at rest; `None` if it has not said.
+    pub encrypted: Option<bool>,
     /// Volumes with commits that a failover has left behind.
     pub unreplicated: Vec<Unreplicated>,
     /// What keeps it from making progress.
@@ -132,6 +134,7 @@ fn describe(view: &GlobalView, region: &RegionStatus) -> Region {
         }),
         replicas: region.replicas,
         node: region.node.clone(),
+        encrypted: region.encrypted,
         unreplicated: region.kept.iter().filter_map(unreplicated).collect(),
         problem: problem(view, region),
     }

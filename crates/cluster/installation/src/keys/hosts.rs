@@ -11,6 +11,7 @@ use encryption::{KeySource, MasterKeys};
 use registry::{Client, NodeInfo};
 use system::say;
 
+use super::regions::{check_secondaries_encrypt, warn_of_retired};
 use super::steps::{ids, is_in_use, wait_for_nodes, with_new_key};
 use crate::host::plan::Plan;
 use crate::host::secrets::files::KEY_FILE;
@@ -37,10 +38,18 @@ pub struct Encrypting {
     pub nodes_with_unencrypted_files: Vec<String>,
 }
 
-/// Turns encryption on with the given key, the one that a host has, or a new one.
-pub fn enable(control: Option<&str>, given: Option<&KeySource>) -> anyhow::Result<Encrypting> {
+/// Turns encryption on with the given key, the one that a host has, or a new one. The secondaries of this
+/// installation's global databases must encrypt already, unless `this_region_only`.
+pub fn enable(
+    control: Option<&str>,
+    given: Option<&KeySource>,
+    this_region_only: bool,
+) -> anyhow::Result<Encrypting> {
     let hosts = Hosts::survey(control, BY_HAND)?;
     let known = hosts.master_key()?;
+    if known.is_none() && !this_region_only {
+        check_secondaries_encrypt(&hosts.control)?;
+    }
     let given = given.map(MasterKey::from_source).transpose()?;
     let key = given.or_else(|| known.clone());
     let key = key.unwrap_or_else(|| MasterKey::of(&MasterKeys::generate()));
@@ -170,9 +179,11 @@ impl<'a> Rotation<'a> {
         say(
             "Keep your copy of the older keys for as long as you keep a backup at an earlier location.",
         );
+        let retired = ids(&self.keys.ids()[1..]);
         self.hand_out(newest.clone())?;
         self.rewrap()?;
         wait_until_dropped(&self.hosts.control, &ids(&newest.ids()))?;
+        warn_of_retired(&self.hosts.control, &retired);
         Ok(newest)
     }
 }

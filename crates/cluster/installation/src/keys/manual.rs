@@ -10,7 +10,9 @@ use backup::bucket::{Store, rewrap};
 use encryption::source::replace_file;
 use encryption::{KeySource, MasterKeys};
 use registry::Client;
+use system::say;
 
+use super::regions::{Region, RegionKeys};
 use super::steps::{ids, wait_for_nodes, with_new_key};
 
 /// Keeps a second `rotate` or `retire` from overwriting the key that this one adds.
@@ -22,30 +24,109 @@ fn lock(source: &KeySource) -> anyhow::Result<Option<File>> {
     Ok(Some(dir))
 }
 
-/// A cluster and the backup locations that its master keys open.
+/// A cluster, its other regions, and the backup locations that its master keys open.
 #[derive(Debug)]
 pub struct Scope {
     control: Client,
-    is_development: bool,
     other_location: Option<Location>,
+    others: Others,
+}
+
+/// Which other regions use the same keys.
+#[derive(Debug)]
+enum Others {
+    /// Those of a development cluster, which read one key file.
+    Development(Vec<Region>),
+    /// Those of its global databases whose nodes say so.
+    Members,
+    /// The operator sees to them.
+    Ignored,
 }
 
 impl Scope {
     /// The cluster of this control plane, with another backup location than its own if there is one.
-    pub fn new(control: Client, is_development: bool, other_location: Option<Location>) -> Scope {
-        Scope { control, is_development, other_location }
+    pub fn new(control: Client, other_location: Option<Location>, this_region_only: bool) -> Scope {
+        let others = if this_region_only { Others::Ignored } else { Others::Members };
+        Scope { control, other_location, others }
+    }
+
+    /// The same for a development cluster, with the names and control planes of its other regions.
+    pub fn development(
+        control: Client,
+        other_location: Option<Location>,
+        regions: &[(String, String)],
+    ) -> Scope {
+        let regions = regions.iter().map(|(name, control)| Region::new(name, control)).collect();
+        Scope { control, other_location, others: Others::Development(regions) }
+    }
+
+    fn location(&self, control: &Client) -> anyhow::Result<Option<Location>> {
+        let own = control.backup()?.config.map(|config| config.url.parse::<Location>());
+        let own = own.transpose().map_err(anyhow::Error::msg)?;
+        // A development cluster creates its directory with the first backup.
+        let is_unused = |location: &Location| matches!((location, &self.others), (Location::Directory(path), Others::Development(_)) if !path.exists());
+        Ok(own.filter(|location| !is_unused(location)))
     }
 
     /// The cluster's backup location, if it has one, and the other.
     pub fn buckets(&self) -> anyhow::Result<Vec<Store>> {
-        let own = self.control.backup()?.config.map(|config| config.url.parse::<Location>());
-        let own = own.transpose().map_err(anyhow::Error::msg)?;
-        // A development cluster creates its directory with the first backup.
-        let is_development = self.is_development;
-        let own = own.filter(
-            |it| !matches!(it, Location::Directory(path) if is_development && !path.exists()),
-        );
-        own.iter().chain(&self.other_location).map(Store::open).collect()
+        self.location(&self.control)?.iter().chain(&self.other_location).map(Store::open).collect()
+    }
+
+    fn regions(&self) -> anyhow::Result<Vec<Region>> {
+        match &self.others {
+            Others::Development(regions) => Ok(regions.clone()),
+            Others::Members => Region::all(&self.control),
+            Others::Ignored => Ok(Vec::new()),
+        }
+    }
+
+    /// How the other regions encrypt.
+    pub fn region_keys(&self) -> anyhow::Result<Vec<RegionKeys>> {
+        Ok(self.regions()?.iter().map(Region::describe).collect())
+    }
+
+    /// Whether another region uses one of these keys.
+    fn shares(&self, region: &Region, masters: &MasterKeys) -> anyhow::Result<bool> {
+        let (theirs, own) = (region.keys()?.master_keys, ids(&masters.ids()));
+        let is_development = matches!(self.others, Others::Development(_));
+        Ok(is_development || theirs.iter().any(|id| own.contains(id)))
+    }
+
+    /// Wraps another region's backup with these keys, and returns it.
+    fn rewrap_region(
+        &self,
+        region: &Region,
+        masters: &MasterKeys,
+    ) -> anyhow::Result<Option<Store>> {
+        let open = |location: Location| {
+            let here = self.location(&self.control)?.map(|here| here.to_string());
+            ensure!(
+                here != Some(location.to_string()),
+                "on this host, {location} is this region's"
+            );
+            let bucket = Store::open(&location)?;
+            rewrap(&bucket, masters).map(|_| bucket)
+        };
+        let bucket = self.location(&region.control).and_then(|found| found.map(open).transpose());
+        bucket.with_context(|| format!("cannot rewrap the backup of region {}", region.name))
+    }
+
+    /// What to do about a region that is not ready to lose the older keys.
+    fn advice(&self, region: &Region) -> String {
+        let name = &region.name;
+        match self.others {
+            Others::Development(_) => {
+                format!(
+                    "no key was retired; run `sixfold dev start {name}`, and this command again"
+                )
+            }
+            _ => format!(
+                "no key was retired, as region {name} may need it. Once its nodes have the newest key \
+                 and `sixfold key rewrap` has run there, or if it has a key file of its own, add \
+                 --this-region-only"
+            ),
+        }
     }
 }
 
@@ -77,10 +158,19 @@ pub fn add_to_file<'a>(
     rewrap_all(&buckets, &old)?;
     replace_file(path, &masters).with_context(|| format!("cannot write {}", path.display()))?;
     rewrap_all(&buckets, &masters)?;
+    // Only where the file is known to be shared: other regions get the key when the operator copies it.
+    if let Others::Development(regions) = &scope.others {
+        for region in regions {
+            if let Err(error) = scope.rewrap_region(region, &masters) {
+                say(&format!("warning: {error:#}; `sixfold key retire` will need that region"));
+            }
+        }
+    }
     Ok((path, masters))
 }
 
-/// Once the newest key opens every node and backup, removes the others from the backups and from a key file. Returns that key.
+/// Once the newest key opens every node and backup, also in the other regions that use these keys,
+/// removes the others from the backups and from a key file. Returns that key.
 pub fn retire_from_source(
     source: &KeySource,
     timeout: Duration,
@@ -90,8 +180,19 @@ pub fn retire_from_source(
     let (_lock, masters) = (lock(source)?, source.load()?);
     let (newest, id) = (masters.only_newest(), masters.ids()[0]);
     let scope = scope()?;
-    let buckets = scope.buckets()?;
+    let mut buckets = scope.buckets()?;
     wait_for_nodes(&scope.control, id, timeout, force)?;
+    for region in scope.regions()? {
+        let prepare = || {
+            if !scope.shares(&region, &masters)? {
+                return Ok(None);
+            }
+            wait_for_nodes(&region.control, id, timeout, force)
+                .with_context(|| format!("in region {}", region.name))?;
+            scope.rewrap_region(&region, &masters)
+        };
+        buckets.extend(prepare().with_context(|| scope.advice(&region))?);
+    }
     rewrap_all(&buckets, &masters)?;
     if let KeySource::File(path) = source {
         replace_file(path, &newest).with_context(|| format!("cannot write {}", path.display()))?;

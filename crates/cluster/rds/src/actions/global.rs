@@ -1,9 +1,10 @@
 //! Actions on global clusters. The regions' control planes hold the members and carry out a switchover or a failover.
-//! A document in this region adds tags and deletion protection, and stands for a global cluster without members.
+//! A document in this region adds tags and deletion protection, and stands for a global cluster without members. The
+//! other members keep a copy of it (rule A9).
 
 use registry::{
     Client, ClusterChange, ClusterSpec, ClusterStatus, CreateGlobal, DbCluster, EngineVersion,
-    GlobalChange, GlobalView, Region, RegionState,
+    GlobalChange, GlobalDatabase, GlobalView, Region, RegionState,
 };
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -18,11 +19,14 @@ use crate::model::notes::{self, Operation, Tags};
 use crate::model::state::{self, State};
 use crate::model::store::{self, Stored};
 use crate::protocol::error::require;
+use crate::standard::Log;
 use crate::{Error, Params, Result};
 
 const NAME: &str = "GlobalClusterIdentifier";
 const TARGET: &str = "TargetDbClusterIdentifier";
 const FOLDER: &str = "rds/globals/";
+/// By the id of the global database, so that a copy means nothing once its region has left.
+const COPIES: &str = "rds/global-copies/";
 const GLOBALS_MAX: usize = 200;
 
 pub(super) const ACTIONS: &[Action] = &[
@@ -72,6 +76,45 @@ fn new_record(name: &str, engine: &EngineVersion) -> Stored<Record> {
     Stored::new(format!("{FOLDER}{name}"), record)
 }
 
+/// A record that is not stored yet, with what the member `control` knows of the global cluster.
+fn copied_record(control: &Client, view: &GlobalView) -> Result<Stored<Record>> {
+    let mut record = new_record(&view.config.name, &view.config.engine);
+    let own = store::get::<Record>(control, &record.key)?;
+    let copy = || store::get::<Record>(control, &format!("{COPIES}{}", view.config.id));
+    if let Some(known) = own.map_or_else(copy, |own| Ok(Some(own)))? {
+        record.value = known.value;
+    }
+    Ok(record)
+}
+
+/// Stores a record at a member: in its own if it has one, and otherwise as a copy.
+fn store_at(control: &Client, view: &GlobalView, record: &Record) -> Result<()> {
+    let own = format!("{FOLDER}{}", record.name);
+    let has_own = control.document(&own)?.is_some();
+    let key = if has_own { own } else { format!("{COPIES}{}", view.config.id) };
+    store::update(control, &key, |stored: &mut Record| stored.clone_from(record))
+}
+
+/// Stores the changed record in every member, or refuses while one is unreachable.
+pub(super) fn save(state: &State<'_>, global: &mut Global) -> Result<()> {
+    let Some(view) = &global.view else { return global.record.save(state.control) };
+    let mut members = Vec::new();
+    for Region { name, .. } in &view.config.regions {
+        let control = control_of(state, view, name);
+        if let Err(error) = control.globals() {
+            let advice = "bring it back or remove it";
+            let why =
+                format!("was not changed, as region {name} is unreachable ({error}); {advice}");
+            return Err(invalid_state(global, &why));
+        }
+        members.push(control);
+    }
+    if global.record.version != 0 {
+        global.record.save(state.control)?;
+    }
+    members.iter().try_for_each(|member| store_at(member, view, &global.record.value))
+}
+
 /// The global clusters that this region has a record of or belongs to.
 fn all(state: &State<'_>) -> Result<Vec<Global>> {
     let records = store::list::<Record>(state.control, FOLDER)?.into_iter();
@@ -81,7 +124,7 @@ fn all(state: &State<'_>) -> Result<Vec<Global>> {
         match all.iter_mut().find(|global| global.record.value.name == config.name) {
             Some(global) => global.view = Some(view.clone()),
             None => all.push(Global {
-                record: new_record(&config.name, &config.engine),
+                record: copied_record(state.control, view)?,
                 view: Some(view.clone()),
             }),
         }
@@ -89,22 +132,29 @@ fn all(state: &State<'_>) -> Result<Vec<Global>> {
     Ok(all)
 }
 
-/// A global cluster that this region knows, or else one that another region belongs to.
+/// A global cluster that this region belongs to, or else one that another region belongs to, or else an empty one.
 pub(super) fn find(state: &State<'_>, given: &str) -> Result<Global> {
     let name = GLOBAL.name_in("", given);
-    if let Some(global) = all(state)?.into_iter().find(|global| global.record.value.name == name) {
-        return Ok(global);
-    }
-    let views = state
+    let own = all(state)?.into_iter().find(|global| global.record.value.name == name);
+    let record = match own {
+        Some(global @ Global { view: Some(_), .. }) => return Ok(global),
+        own => own.map(|global| global.record),
+    };
+    let is_member =
+        |view: &GlobalView| view.config.name == name && view.config.region(&view.region).is_some();
+    let member = state
         .api
         .config
         .peers
         .values()
-        .flat_map(|peer| Client::new(peer).globals().unwrap_or_default());
-    let mut views =
-        views.filter(|view| view.config.name == name && view.config.region(&view.region).is_some());
-    let view = views.next().ok_or_else(|| GLOBAL.not_found(given))?;
-    Ok(Global { record: new_record(&name, &view.config.engine), view: Some(view) })
+        .map(|peer| Client::new(peer))
+        .find_map(|peer| Some((peer.globals().ok()?.into_iter().find(is_member)?, peer)));
+    let Some((view, peer)) = member else {
+        return Ok(Global { record: record.ok_or_else(|| GLOBAL.not_found(given))?, view: None });
+    };
+    // The record of a region that has left may be out of date.
+    let version = record.map_or(0, |record| record.version);
+    Ok(Global { record: Stored { version, ..copied_record(&peer, &view)? }, view: Some(view) })
 }
 
 fn invalid_state(global: &Global, problem: &str) -> Error {
@@ -122,10 +172,19 @@ fn member_arn(state: &State<'_>, view: &GlobalView, member: &Region) -> String {
 fn status(view: &GlobalView) -> &'static str {
     let any =
         |wanted: RegionState| view.regions.iter().any(|of| of.is_reachable() && of.state == wanted);
-    match (any(RegionState::Promoting), any(RegionState::SwitchingOver)) {
-        (true, _) => "failing-over",
-        (_, true) => "switching-over",
-        _ => "available",
+    let primary = view.status(view.config.primary()).filter(|primary| primary.is_reachable());
+    // The old primary has handed over, and the new one has yet to take the term.
+    let is_handed_over = primary.is_some_and(|primary| {
+        matches!(primary.state, RegionState::Secondary | RegionState::Rejoining)
+    });
+    if any(RegionState::Promoting) {
+        "failing-over"
+    } else if any(RegionState::SwitchingOver) || is_handed_over {
+        "switching-over"
+    } else if primary.is_some_and(|primary| primary.awaits_writer) {
+        "modifying"
+    } else {
+        "available"
     }
 }
 
@@ -159,6 +218,7 @@ fn describe(state: &State<'_>, Global { record, view }: &Global) -> Value {
         Some(view) => members(state, view),
         None => Vec::from_iter(waiting.next().map(first)),
     };
+    let mut regions = view.iter().flat_map(|view| &view.regions);
     json!({
         NAME: record.name,
         "GlobalClusterArn": GLOBAL.arn("", &record.name),
@@ -166,7 +226,7 @@ fn describe(state: &State<'_>, Global { record, view }: &Global) -> Value {
         "Engine": engines::name(&record.engine),
         "EngineVersion": record.engine.version,
         "DatabaseName": record.database,
-        "StorageEncrypted": state.is_encrypted,
+        "StorageEncrypted": state.is_encrypted && regions.all(|region| region.encrypted != Some(false)),
         "DeletionProtection": record.deletion_protection,
         "GlobalClusterMembers": members,
         "TagList": tags::describe(&record.tags),
@@ -276,8 +336,11 @@ pub(super) fn prepare_member(state: &State<'_>, name: &str, spec: &mut ClusterSp
     };
     spec.annotations.insert(notes::OPERATION.into(), operation.to_note());
     (spec.secondary, spec.existing_volume) = (primary.is_some(), primary.is_some());
-    match primary {
-        Some(primary) => note_login(primary, spec)?,
+    match global.view.as_ref().zip(primary) {
+        Some((view, primary)) => {
+            note_login(primary, spec)?;
+            store_at(state.control, view, record)?;
+        }
         None => spec.database.clone_from(&record.database),
     }
     Ok(())
@@ -299,7 +362,7 @@ fn modify(state: &State<'_>, params: &Params) -> Result<Value> {
     let mut global = find(state, params.required(NAME)?)?;
     if let Some(protected) = params.flag("DeletionProtection")? {
         global.record.value.deletion_protection = protected;
-        global.record.save(state.control)?;
+        save(state, &mut global)?;
     }
     Ok(answer(state, &global))
 }
@@ -322,6 +385,16 @@ fn member<'a>(
     }
 }
 
+/// The control plane of a member.
+fn control_of(state: &State<'_>, view: &GlobalView, region: &str) -> Client {
+    let is_own =
+        region == view.region && state.globals.iter().any(|own| own.config.id == view.config.id);
+    match view.config.region(region).filter(|_| !is_own) {
+        Some(member) => Client::new(&member.control),
+        None => state.control.clone(),
+    }
+}
+
 /// Sends a change to the control plane of one member.
 fn send(
     state: &State<'_>,
@@ -330,12 +403,7 @@ fn send(
     region: &str,
     change: &GlobalChange,
 ) -> Result<()> {
-    let is_own =
-        region == view.region && state.globals.iter().any(|own| own.config.id == view.config.id);
-    let control = match view.config.region(region).filter(|_| !is_own) {
-        Some(member) => Client::new(&member.control),
-        None => state.control.clone(),
-    };
+    let control = control_of(state, view, region);
     control.change_global(&view.config.name, change).map(drop).map_err(|error| {
         match error.is_temporary() {
             true => Error::unavailable(error),
@@ -401,13 +469,16 @@ fn remove(state: &State<'_>, params: &Params) -> Result<Value> {
     if region == primary && global.record.version == 0 {
         global.record.save(state.control)?;
     }
-    let change = GlobalChange::RemoveRegion { region: region.clone() };
-    match send(state, &global, &view, primary, &change) {
-        Err(error) if error.status() >= 500 && region != primary => {
-            send(state, &global, &view, &region, &change)
+    let database =
+        GlobalDatabase::new(vec![control_of(state, &view, &view.region)], &view.config.id);
+    admin::global::remove_region(&database, &region, &Log).map_err(|error| match error
+        .downcast_ref::<registry::Error>(
+    ) {
+        Some(cause) if !cause.is_temporary() => {
+            invalid_state(&global, &format!("cannot be changed: {error:#}"))
         }
-        outcome => outcome,
-    }?;
+        _ => Error::unavailable(format!("{error:#}")),
+    })?;
     view.config.regions.retain(|member| member.name != region);
     global.view = Some(view);
     Ok(answer(state, &global))

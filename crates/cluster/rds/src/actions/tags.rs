@@ -74,11 +74,11 @@ fn resource<'a>(state: &'a State<'_>, params: &Params) -> Result<(Tags, Save<'a>
         return Ok((old, Box::new(save)));
     }
     if kind == GLOBAL.arn {
-        let mut record = global::find(state, name)?.record;
-        let old = record.value.tags.clone();
+        let mut found = global::find(state, name)?;
+        let old = found.record.value.tags.clone();
         let save = move |tags| {
-            record.value.tags = tags;
-            record.save(control)
+            found.record.value.tags = tags;
+            global::save(state, &mut found)
         };
         return Ok((old, Box::new(save)));
     }

@@ -99,8 +99,8 @@ pub(crate) struct AddArgs {
 #[command(after_help = "Examples:
   sixfold global remove-region us-west-2
 
-The region keeps its data, and one of its instances becomes its writer. A region that is down finds out when it
-returns.")]
+The region keeps its data. The command returns when its endpoints no longer lead to the primary, and one of its
+instances is its writer. A region that is down finds out when it returns.")]
 pub(crate) struct RemoveArgs {
     /// The region.
     #[arg(value_parser = region)]

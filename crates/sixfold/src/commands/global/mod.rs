@@ -11,25 +11,14 @@ use registry::{Client, CreateGlobal, GlobalChange, GlobalDatabase, GlobalView};
 use serde_json::json;
 
 use crate::output::{print_either, say};
-use args::{AddArgs, CreateArgs, FailoverArgs, GlobalArgs, GlobalCommand};
+use args::{AddArgs, CreateArgs, FailoverArgs, GlobalArgs, GlobalCommand, RemoveArgs};
 
 /// Runs a subcommand.
 pub(crate) fn run(command: &GlobalCommand) -> anyhow::Result<()> {
     match command {
         GlobalCommand::Create(args) => create(args),
         GlobalCommand::AddRegion(args) => add_region(args),
-        GlobalCommand::RemoveRegion(args) => {
-            let region = &args.region;
-            let view =
-                find(&args.of)?.change(&GlobalChange::RemoveRegion { region: region.clone() })?;
-            let name = &view.config.name;
-            let text = if view.config.primary() == region {
-                format!("ended global database {name}; its volume in {region} stays as it is")
-            } else {
-                format!("removed region {region} from {name}; its volume is now independent")
-            };
-            print_either(args.of.json, &json!({ "name": name, "removed": region }), || text)
-        }
+        GlobalCommand::RemoveRegion(args) => remove_region(args),
         GlobalCommand::Status(args) => {
             let view = find(args)?.status()?;
             print_either(args.json, &report::json(&view), || report::text(&view))
@@ -41,7 +30,7 @@ pub(crate) fn run(command: &GlobalCommand) -> anyhow::Result<()> {
         GlobalCommand::Failover(args) => fail_over(args),
         GlobalCommand::RpoLimit(args) => {
             let limit_ms = args.limit.0;
-            let view = find(&args.of)?.change(&GlobalChange::RpoLimit { limit_ms })?;
+            let view = global::set_rpo_limit(&find(&args.of)?, limit_ms, &Terminal)?;
             let limit = limit_ms.map_or_else(|| "off".to_owned(), global::format_ms);
             let text = format!("the RPO limit of {} is {limit}", view.config.name);
             print_either(args.of.json, &report::json(&view), || text)
@@ -94,6 +83,27 @@ fn add_region(args: &AddArgs) -> anyhow::Result<()> {
         format!("added region {region} to {name}; follow its seeding with `sixfold global status`")
     };
     print_either(args.of.json, &report::json(&view), || text)
+}
+
+fn remove_region(args: &RemoveArgs) -> anyhow::Result<()> {
+    let region = &args.region;
+    let removed = global::remove_region(&find(&args.of)?, region, &Terminal)?;
+    let (name, writer) = (&removed.name, removed.wait_for_writer(&Terminal)?);
+    let text = match &writer {
+        _ if removed.was_last => {
+            format!("ended global database {name}; its volume in {region} stays as it is")
+        }
+        _ if !removed.is_detached => format!(
+            "removed region {region} from {name}; it is unreachable, and becomes independent when it \
+             hears of that. Until then its endpoints may still lead to the primary"
+        ),
+        Some(writer) => format!(
+            "removed region {region} from {name}; its volume is now independent, and {writer} takes writes"
+        ),
+        None => format!("removed region {region} from {name}; its volume is now independent"),
+    };
+    let done = json!({ "name": name, "removed": region, "detached": removed.is_detached, "writer": writer });
+    print_either(args.of.json, &done, || text)
 }
 
 fn fail_over(args: &FailoverArgs) -> anyhow::Result<()> {

@@ -18,6 +18,7 @@ pub(super) fn text(view: &GlobalView) -> String {
     let mut rows =
         vec![row(["region", "role", "state", "durable", "lag", "rpo", "writer", "replicas"])];
     let mut notes = String::new();
+    let is_encrypted = regions.iter().any(|region| region.encrypted == Some(true));
     for region in regions {
         let or_dash = |text: Option<String>| text.unwrap_or_else(|| "-".to_owned());
         rows.push(row([
@@ -36,7 +37,9 @@ pub(super) fn text(view: &GlobalView) -> String {
                 format!("volume {volume} has its unreplicated log, from {after_lsn} to {end_lsn}")
             },
         );
-        for note in copied.into_iter().chain(region.problem).chain(kept) {
+        let plain = (is_encrypted && region.encrypted == Some(false))
+            .then(|| "its copy is not encrypted; run `sixfold key enable` there".to_owned());
+        for note in copied.into_iter().chain(region.problem).chain(plain).chain(kept) {
             notes += &format!("{}: {note}\n", region.name);
         }
     }

@@ -56,7 +56,7 @@ Without `sixfold init`, it only adds a key to the key file and to the backups: c
   sixfold key retire
   sixfold key retire --timeout 5m
 
-It changes nothing while a node, for example one that is down, still needs an older key.")]
+It changes nothing while a node, for example one that is down, or another region still needs an older key.")]
     Retire(RetireArgs),
     /// Wrap a backup location's data keys with exactly the current master keys.
     #[command(after_help = "Example:
@@ -70,6 +70,9 @@ It changes nothing while a node, for example one that is down, still needs an ol
 pub(crate) struct EnableArgs {
     #[command(flatten)]
     pub master_key: MasterKeyArgs,
+    /// Go on although a secondary region of a global database does not encrypt.
+    #[arg(long)]
+    pub this_region_only: bool,
     #[command(flatten)]
     pub to: ListArgs,
 }
@@ -94,6 +97,9 @@ pub(crate) struct RetireArgs {
     /// Retire the keys even if some nodes still need them; those must then be wiped and rebuilt.
     #[arg(long)]
     pub force: bool,
+    /// Without `sixfold init`, leave out the other regions of global databases, even if they use these keys.
+    #[arg(long)]
+    pub this_region_only: bool,
     #[command(flatten)]
     pub source: SourceArgs,
 }

@@ -11,6 +11,7 @@ use backup::bucket::{Store, rewrap};
 use encryption::source::create_file;
 use encryption::{KeyId, KeySource, MasterKeys};
 use installation::keys::{self, Encrypting, Scope};
+use local::Layout;
 use registry::Client;
 use serde_json::json;
 
@@ -65,15 +66,23 @@ fn source(args: &SourceArgs) -> anyhow::Result<&'static KeySource> {
     )
 }
 
-fn scope(args: &SourceArgs) -> anyhow::Result<Scope> {
-    let control = Client::new(&args.cluster.control_address()?);
-    Ok(Scope::new(control, args.cluster.deployment()?.is_none(), args.from.clone()))
+fn scope(args: &SourceArgs, this_region_only: bool) -> anyhow::Result<Scope> {
+    let (control, from) = (Client::new(&args.cluster.control_address()?), args.from.clone());
+    if args.cluster.deployment()?.is_some() {
+        return Ok(Scope::new(control, from, this_region_only));
+    }
+    ensure!(
+        !this_region_only,
+        "a development cluster's regions read one key file; remove --this-region-only"
+    );
+    let layout = Layout::new(&args.cluster.dir.dir)?;
+    Ok(Scope::development(control, from, &local::controls(&layout, &layout.require()?)[1..]))
 }
 
 fn enable(args: &EnableArgs) -> anyhow::Result<()> {
     let control = args.to.cluster.deployment()?;
     let Encrypting { master_keys, nodes_with_unencrypted_files: rewriting, .. } =
-        keys::enable(control.as_deref(), args.master_key.source().as_ref())?;
+        keys::enable(control.as_deref(), args.master_key.source().as_ref(), args.this_region_only)?;
     if args.to.json {
         let enabled =
             json!({ "master_keys": master_keys, "nodes_with_unencrypted_files": rewriting });
@@ -93,7 +102,7 @@ fn rotate(options: &RotateArgs) -> anyhow::Result<()> {
     let (args, source) = (&options.source, source(&options.source)?);
     let new_key_file = options.new_key_file.as_deref();
     if !keys::is_kept_by_hosts(args.cluster.join_file().as_deref(), source)? {
-        let (path, masters) = keys::add_to_file(source, new_key_file, || scope(args))?;
+        let (path, masters) = keys::add_to_file(source, new_key_file, || scope(args, false))?;
         let (id, path) = (masters.ids()[0], path.display());
         let next = "copy the file to every storage host and to your safe place, then run `sixfold key retire`";
         return print(&masters, args.json, &format!("added master key {id} to {path}; {next}"));
@@ -110,7 +119,7 @@ fn rotate(options: &RotateArgs) -> anyhow::Result<()> {
 }
 
 fn retire(options: &RetireArgs) -> anyhow::Result<()> {
-    let RetireArgs { timeout, force, source: args } = options;
+    let RetireArgs { timeout, force, this_region_only, source: args } = options;
     let source = source(args)?;
     if keys::is_kept_by_hosts(args.cluster.join_file().as_deref(), source)? {
         let control = args.cluster.deployment()?;
@@ -118,7 +127,8 @@ fn retire(options: &RetireArgs) -> anyhow::Result<()> {
             keys::retire_on_hosts(control.as_deref(), args.from.as_ref(), *timeout, *force)?;
         return print_retired(&newest, args.json);
     }
-    let newest = keys::retire_from_source(source, *timeout, *force, || scope(args))?;
+    let newest =
+        keys::retire_from_source(source, *timeout, *force, || scope(args, *this_region_only))?;
     let next = match source {
         KeySource::File(path) => format!("copy {} to every storage host", path.display()),
         KeySource::Command(_) => "remove the others from the command's output".to_owned(),

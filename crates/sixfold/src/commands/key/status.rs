@@ -22,7 +22,9 @@ pub(super) fn run(args: &SourceArgs) -> anyhow::Result<()> {
         names.extend(indexes.flat_map(|(found, _)| found).map(|index| (index.volume, index.name)));
         buckets.iter().map(|bucket| stored_keys(bucket)).collect::<anyhow::Result<Vec<_>>>()
     };
-    let (backups, backup_error) = match scope(args)?.buckets().and_then(stored) {
+    let scope = scope(args, false)?;
+    let regions = scope.region_keys()?;
+    let (backups, backup_error) = match scope.buckets().and_then(stored) {
         Ok(keys) => (keys.concat(), None),
         Err(error) => (Vec::new(), Some(format!("{error:#}"))),
     };
@@ -45,6 +47,7 @@ pub(super) fn run(args: &SourceArgs) -> anyhow::Result<()> {
             "master_keys": own,
             "nodes": nodes.collect::<Vec<_>>(),
             "backups": backups.collect::<Vec<_>>(),
+            "regions": regions,
             "errors": key_error.iter().chain(&backup_error).collect::<Vec<_>>(),
         });
         return print_result(&format!("{status:#}"));
@@ -62,6 +65,9 @@ pub(super) fn run(args: &SourceArgs) -> anyhow::Result<()> {
         let id = key.volume;
         let volume = names.get(&id).map_or_else(|| id.to_string(), |name| format!("{name} ({id})"));
         row([&format!("backup of {volume}"), &ids(&key.master_keys).join(" "), "encrypted"])
+    }));
+    rows.extend(regions.iter().map(|region| {
+        row([&format!("region {}", region.name), &region.master_keys.join(" "), region.state])
     }));
     let own = if own.is_empty() { "none".to_owned() } else { own.join(" ") };
     let mut out = format!("configured master keys, newest first: {own}\n");

@@ -59,7 +59,7 @@ Returns when all reachable nodes have freed the space. A node that is down frees
 
 At the limit, statements that extend a table or an index fail with \"no space left on device\"; all others
 keep working. The limit is checked every 50 ms, so a volume can exceed it by a few megabytes. DROP and TRUNCATE
-free space.")]
+free space. The regions of a global database have one limit, which can be set in any of them.")]
     Limit(LimitArgs),
     /// Take a volume back to an earlier point of its backup, or undo that.
     Rewind(super::rewind::RewindArgs),
@@ -128,6 +128,9 @@ pub(crate) struct LimitArgs {
     /// Size limit, such as 100GB, or `none`.
     #[arg(value_parser = limit)]
     pub limit: Limit,
+    /// In a global database, go on without regions that are unreachable; they get the limit when they return.
+    #[arg(long)]
+    pub skip_unreachable: bool,
     #[command(flatten)]
     pub to: ListArgs,
 }

@@ -8,7 +8,7 @@ mod upgrade;
 
 use admin::Terminal;
 use admin::volumes::{self, Files};
-use registry::{Client, CreateVolume, LimitVolume};
+use registry::{Client, CreateVolume};
 use serde_json::json;
 
 use crate::cli::ListArgs;
@@ -46,7 +46,8 @@ pub(crate) fn run(command: VolumeCommand) -> anyhow::Result<()> {
         VolumeCommand::Limit(args) => {
             let control = client(&args.to)?;
             let volume = volumes::find(&control, &args.name)?;
-            control.limit_volume(volume.id, &LimitVolume { limit_bytes: args.limit.0 })?;
+            let (limit, skip) = (args.limit.0, args.skip_unreachable);
+            admin::global::set_size_limit(&control, &volume, limit, skip, &Terminal)?;
             show(&control, &args.to, &args.name)
         }
         VolumeCommand::Rewind(args) => rewind::run(&args),
