@@ -6,9 +6,10 @@
 //!
 //! Reading order: [`text`] (how identities become JSON); one module per resource: `nodes`, `engine_reports`, `groups`, `volumes`,
 //! `engine`, `instances`, `failover`, `metadata`, `encryption`, `endpoints`, `status`, `backup`, `rewind`, `seed`, `check` (served by the nodes themselves),
-//! `clusters`, `hosts`, `host_marks`, `documents`, `domain`, `dns_names`, `health`; [`error`] (what a caller
+//! `clusters`, `hosts`, `host_marks`, `documents`, `domain`, `dns_names`, `health`, `activation`; [`error`] (what a caller
 //! does next), [`client`].
 
+mod activation;
 mod address_block;
 mod backup;
 mod check;
@@ -41,6 +42,7 @@ mod suspend;
 pub mod text;
 mod volumes;
 
+pub use activation::{Activation, ActivationReport, ActivationState, ActivationView};
 pub use address_block::AddressBlock;
 pub use backup::*;
 pub use check::*;

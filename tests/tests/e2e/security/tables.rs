@@ -104,6 +104,9 @@ pub const ROUTES: &[(&[&str], &str, &[&str])] = &[
     (CONTROL, "POST /volumes/{id}/restored", NOBODY),
     (CONTROL, "POST /volumes/{id}/rewind", NOBODY),
     (CONTROL, "POST /volumes/{id}/suspend", NOBODY),
+    (CONTROL, "GET /volumes/{id}/activation", &[OPERATOR, INSTANCE, SIBLING]),
+    (CONTROL, "POST /volumes/{id}/activation", INSTANCES),
+    (CONTROL, "POST /volumes/{id}/activate", NOBODY),
     (CONTROL, "POST /volumes/seeded", NOBODY),
 ];
 

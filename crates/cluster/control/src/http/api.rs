@@ -58,6 +58,8 @@ pub(crate) fn routes(service: Arc<Service>) -> Router {
         .route("/volumes/{id}/rewind", post(rewind))
         .route("/volumes/{id}/suspend", post(suspend))
         .route("/idle-volumes", get(idle_volumes))
+        .route("/volumes/{id}/activation", get(activation).post(report_activation))
+        .route("/volumes/{id}/activate", post(request_activation))
         .route("/backup", get(backup))
         .route("/backup/heartbeats", post(backup_heartbeat))
         .route("/instances", post(heartbeat))
@@ -283,6 +285,25 @@ async fn rewind(
 ) -> Response {
     with_body(service, body, move |service, request| service.rewind(volume_id(&id)?, &request))
         .await
+}
+
+async fn activation(State(service): Shared, Path(id): Path<String>) -> Response {
+    perform(service, move |service| service.activation(volume_id(&id)?)).await
+}
+
+async fn report_activation(
+    State(service): Shared,
+    Path(id): Path<String>,
+    body: Body<registry::ActivationReport>,
+) -> Response {
+    with_body(service, body, move |service, report| {
+        service.report_activation(volume_id(&id)?, report)
+    })
+    .await
+}
+
+async fn request_activation(State(service): Shared, Path(id): Path<String>) -> Response {
+    perform(service, move |service| service.request_activation(volume_id(&id)?)).await
 }
 
 async fn suspend(

@@ -3,6 +3,7 @@
 //! Reading order: [`handle`] (the service), [`inner`] (what it knows, with [`cluster_state`], [`observed`] and
 //! [`suspensions`]), then the operations, one file for each subject.
 
+mod activation;
 mod backup;
 mod cluster_state;
 mod clusters;

@@ -1,7 +1,9 @@
 //! The results of the latest health checks.
 
 use std::collections::BTreeMap;
+use std::time::Instant;
 
+use registry::ActivationReport;
 use types::{NodeId, VolumeId};
 
 use crate::policy::stalls::Watch;
@@ -16,4 +18,8 @@ pub(super) struct Observed {
     pub volumes: BTreeMap<VolumeId, (Watch, MissingCopies)>,
     /// Why a cluster's volume could not be created, by cluster.
     pub creation_problems: BTreeMap<String, String>,
+    /// Each writer's last report on its volume's activation, and when it came.
+    pub activations: BTreeMap<VolumeId, (ActivationReport, Instant)>,
+    /// When an operator last asked for a volume's activation.
+    pub activation_requests: BTreeMap<VolumeId, Instant>,
 }

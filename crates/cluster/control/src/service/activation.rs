@@ -1,0 +1,68 @@
+//! Passes writers' reports on inactive copies to operators, and operators' requests to writers (rule C90).
+
+use std::time::{Duration, Instant};
+
+use registry::{ActivationReport, ActivationView, Problem, ProblemCode};
+use types::VolumeId;
+
+use super::{Inner, Service};
+use crate::error::problem;
+use crate::policy::rewind::check_in_use;
+use crate::store::membership::{Membership, Phase};
+
+/// A request lapses soon after the command that repeats it has ended.
+const REQUEST_LASTS: Duration = Duration::from_secs(2);
+/// Longer than the pause between two reports.
+const REPORT_LASTS: Duration = Duration::from_secs(10);
+
+impl Service {
+    pub(crate) fn activation(&self, id: VolumeId) -> Result<ActivationView, Problem> {
+        view(&self.lock(), id)
+    }
+
+    pub(crate) fn report_activation(
+        &self,
+        id: VolumeId,
+        report: ActivationReport,
+    ) -> Result<ActivationView, Problem> {
+        let inner = &mut *self.lock();
+        let epoch = inner.state.volume(id)?.epoch;
+        if report.epoch != epoch {
+            let message = format!("the volume is in epoch {epoch}, not {}", report.epoch);
+            return Err(problem(ProblemCode::Fenced, message));
+        }
+        let reports = &mut inner.observed.activations;
+        if reports.insert(id, (report, Instant::now())).is_none() {
+            reports.retain(|volume, _| inner.state.volumes.contains_key(volume));
+        }
+        view(inner, id)
+    }
+
+    pub(crate) fn request_activation(&self, id: VolumeId) -> Result<ActivationView, Problem> {
+        let mut inner = self.lock();
+        check_in_use(inner.state.volume(id)?, ProblemCode::Invalid)?;
+        let requests = &mut inner.observed.activation_requests;
+        requests.retain(|_, at| at.elapsed() < REQUEST_LASTS);
+        requests.insert(id, Instant::now());
+        view(&inner, id)
+    }
+}
+
+fn view(inner: &Inner, id: VolumeId) -> Result<ActivationView, Problem> {
+    let epoch = inner.state.volume(id)?.epoch;
+    let mut view = ActivationView::default();
+    if let Some((report, at)) = inner.observed.activations.get(&id) {
+        view.reported = Some(report.activation.clone());
+        view.is_current = report.epoch == epoch && at.elapsed() < REPORT_LASTS;
+    }
+    let requested = inner.observed.activation_requests.get(&id);
+    view.is_requested = requested.is_some_and(|at| at.elapsed() < REQUEST_LASTS);
+    let was_removed = |record: &&Membership| {
+        record.volume == id
+            && record.phase == Phase::Detached
+            && record.config.primary() != record.own.name
+    };
+    let removed = inner.state.globals.values().find(was_removed);
+    view.ended_membership = removed.map(|record| record.own.membership.clone());
+    Ok(view)
+}
