@@ -6,7 +6,6 @@ use std::ops::Deref;
 use engine::Engine;
 use registry::{EngineProfile, EngineVersion};
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
-use types::PageKey;
 
 /// The default is first.
 const ALL: [&dyn Engine; 2] = [&pg_engine::Postgresql, &mysql_engine::Mariadb];
@@ -19,12 +18,6 @@ pub const BACKUP_HOOKS: backup::Engine = backup::Engine {
         ALL.iter().fold(page, |page, engine| engine.restored_page(key, page))
     },
 };
-
-/// The pages that a restore or a clone changes, for a volume of any engine.
-#[must_use]
-pub fn pages_changed_by_restore() -> Vec<PageKey> {
-    ALL.iter().flat_map(|engine| engine.pages_changed_by_restore()).collect()
-}
 
 /// Every engine, the default first.
 pub fn all() -> impl Iterator<Item = EngineRef> {

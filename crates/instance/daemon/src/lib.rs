@@ -1,9 +1,10 @@
 //! What the daemons of all engines share: roles, heartbeats, relays and the life of an instance. The README has the
 //! numbered rules that comments cite.
 //!
-//! Reading order, each part using only those before it: `process`, `metrics`, `roles`, `writer`, `replica`,
+//! Reading order, each part using only those before it: `process`, `metrics`, `roles`, `writer`, `replica`, [`activation`],
 //! [`lifecycle`].
 
+pub mod activation;
 pub mod lifecycle;
 mod metrics;
 mod process;

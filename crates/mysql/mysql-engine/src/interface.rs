@@ -9,11 +9,14 @@ use agent::Instance;
 use anyhow::Result;
 use backup::Time;
 use backup::restore::Report;
+use bytes::Bytes;
 use engine::{
     Comparison, Engine, Launch, LaunchOptions, ParameterCheck, Place, ScratchServer, TableChecker,
     TableCounts,
 };
+use innodb::keys::Key;
 use registry::{Client, EngineProfile, EngineVersion, MasterUser, Parameters};
+use types::PageKey;
 
 use crate::{check_table, managed, programs, verify};
 
@@ -87,6 +90,14 @@ impl Engine for Mariadb {
 
     fn commit_time(&self, record: &[u8]) -> Option<Time> {
         Some(Time(innodb::body::time(record)?.try_into().ok()?))
+    }
+
+    fn pages_changed_by_restore(&self) -> Vec<PageKey> {
+        vec![Key::Manifest.encode()]
+    }
+
+    fn restored_page(&self, key: &PageKey, page: Bytes) -> Bytes {
+        if *key == Key::Manifest.encode() { mysql::marked(page) } else { page }
     }
 
     fn table_checker(&self) -> TableChecker {

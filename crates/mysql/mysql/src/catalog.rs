@@ -4,7 +4,9 @@ use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use anyhow::{Context as _, bail, ensure};
+use bytes::Bytes;
 use daemon::ExtentAllocator;
+use daemon::activation::Stamp;
 use innodb::keys::Key;
 use innodb::log::PageId;
 use innodb::page::PAGE_BYTES;
@@ -28,6 +30,22 @@ pub struct Manifest {
     pub extent_pages: u32,
     /// The password with which replicas read the writer's binary log.
     pub replica_password: String,
+    /// The mark that a restore or a clone leaves, and the first writer replaces with a stamp (rule M10).
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_new_copy: bool,
+    /// Whether the volume is an inactive copy. Earlier releases store none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub stamp: Option<Stamp>,
+}
+
+/// A volume's manifest with the mark of a new copy. One that cannot be read is left to the writer, which refuses it.
+#[must_use]
+pub fn marked(manifest: Bytes) -> Bytes {
+    let Ok(serde_json::Value::Object(mut fields)) = serde_json::from_slice(&manifest) else {
+        return manifest;
+    };
+    fields.insert("is_new_copy".to_owned(), true.into());
+    serde_json::Value::Object(fields).to_string().into()
 }
 
 #[derive(Clone, Copy)]

@@ -163,7 +163,14 @@ pub fn import(
             }
         }
         let (extent_pages, replica_password) = (catalog.extent_pages(), random_password()?);
-        translator.complete(catalog, Manifest { format: FORMAT, extent_pages, replica_password })
+        let manifest = Manifest {
+            format: FORMAT,
+            extent_pages,
+            replica_password,
+            is_new_copy: false,
+            stamp: None,
+        };
+        translator.complete(catalog, manifest)
     })?;
     shipper.commit(stop)?;
     fs::remove_dir_all(&scratch).with_context(|| format!("cannot remove {}", scratch.display()))

@@ -22,6 +22,7 @@ mod translate;
 pub mod verify;
 mod writer;
 
+pub use catalog::marked;
 pub use create::FirstAccount;
 pub use host::Options;
 pub use run::run;

@@ -89,6 +89,15 @@ impl<'a> Reconnecting<'a> {
     }
 }
 
+/// What a server is started as.
+#[derive(Clone, Copy)]
+pub enum Role<'a> {
+    Replica,
+    Writer,
+    /// The writer of a copy that is not active (rule M10), with the statement that defines its activation procedure.
+    HeldWriter(&'a str),
+}
+
 /// Killed when dropped.
 pub struct Server {
     child: Child,
@@ -105,11 +114,12 @@ impl Server {
         host: &Host<'_>,
         storage: &Arc<Storage>,
         layout: Layout,
-        is_replica: bool,
+        role: Role<'_>,
     ) -> anyhow::Result<(Server, UnixStream)> {
+        let is_replica = matches!(role, Role::Replica);
         let dir = &host.config.dir;
         let data = dir.join(DATA).canonicalize()?;
-        write_accounts(dir, storage).context("cannot write the server's run folder")?;
+        write_accounts(dir, storage, role).context("cannot write the server's run folder")?;
         let memory = memfd_create("sixfold-board", MemfdFlags::CLOEXEC)?;
         let board = Arc::new(SharedBoard::map(memory.as_raw_fd())?);
         layout.old_binlogs.hold(&board);
@@ -118,7 +128,7 @@ impl Server {
             pairs.collect::<Result<Vec<_>, _>>()?.into_iter().unzip();
         let sockets = theirs.iter().map(UnixStream::as_raw_fd);
         let inherited = [memory.as_raw_fd()].into_iter().chain(sockets).collect();
-        let child = spawn(host, &data, is_replica, inherited)
+        let child = spawn(host, &data, role, inherited)
             .with_context(|| format!("cannot start {}", host.options.programs.server.display()))?;
         drop(theirs);
         let alive = Arc::new(());
@@ -238,7 +248,7 @@ fn probe(dir: &Path, is_replica: bool) -> anyhow::Result<bool> {
 }
 
 /// The server recreates the daemon's two accounts at each start, whatever users have done to them.
-fn write_accounts(dir: &Path, storage: &Storage) -> anyhow::Result<()> {
+fn write_accounts(dir: &Path, storage: &Storage, role: Role<'_>) -> anyhow::Result<()> {
     let run = dir.join(RUN);
     fs::DirBuilder::new().recursive(true).mode(0o700).create(&run)?;
     let manifest =
@@ -253,7 +263,12 @@ fn write_accounts(dir: &Path, storage: &Storage) -> anyhow::Result<()> {
          CREATE OR REPLACE USER {REPLICA_USER}@localhost IDENTIFIED BY PASSWORD '{replica}' PASSWORD EXPIRE NEVER;\n\
          GRANT REPLICATION SLAVE ON *.* TO {REPLICA_USER}@localhost;\n"
     );
-    fs::write(run.join("accounts.sql"), statements)?;
+    let procedure = match role {
+        Role::Replica => "",
+        Role::Writer => "DROP PROCEDURE IF EXISTS mysql.sixfold_activate;\n",
+        Role::HeldWriter(definition) => definition,
+    };
+    fs::write(run.join("accounts.sql"), statements + procedure)?;
     let socket = run.join(SOCKET);
     let login =
         format!("[client]\nuser=sixfold\npassword={password}\nsocket=\"{}\"\n", socket.display());
@@ -264,7 +279,7 @@ fn write_accounts(dir: &Path, storage: &Storage) -> anyhow::Result<()> {
 fn spawn(
     host: &Host<'_>,
     data: &Path,
-    is_replica: bool,
+    role: Role<'_>,
     inherited: Vec<RawFd>,
 ) -> anyhow::Result<Child> {
     let config = host.config;
@@ -274,10 +289,18 @@ fn spawn(
     let server_id = (u128::from_le_bytes(random()?) as u32).max(2);
     // LD_PRELOAD cannot hold a space or a colon, which the directory's path may.
     let shim = config.shim.strip_prefix(&config.dir).map(|name| Path::new(".").join(name));
+    let held: &[&str] = match role {
+        Role::HeldWriter(_) if host.settings.runs_events() => {
+            &["--skip-slave-start", "--event-scheduler=OFF"]
+        }
+        Role::HeldWriter(_) => &["--skip-slave-start"],
+        Role::Replica | Role::Writer => &[],
+    };
     let mut command = Command::new(&host.options.programs.server);
     command
         .args(["--no-defaults", "--tmpdir=../tmp"])
-        .args(host.settings.arguments(is_replica))
+        .args(host.settings.arguments(matches!(role, Role::Replica)))
+        .args(held)
         .arg(format!("--basedir={}", host.options.programs.base.display()))
         .arg(format!("--datadir={}", data.display()))
         .args([format!("--port={}", config.port), format!("--bind-address={}", config.listen)])

@@ -174,6 +174,19 @@ impl Settings {
         self.get("binlog_expire_logs_seconds").or(self.get("expire_logs_days")).is_some()
     }
 
+    /// Whether the user has switched the event scheduler on, in any spelling.
+    pub fn runs_events(&self) -> bool {
+        let mut given =
+            self.given.iter().rev().map(|(name, value)| (name.trim_start_matches("loose_"), value));
+        let is_meant = |name: &str| name.len() > 1 && "event_scheduler".starts_with(name);
+        let found = given.find_map(|(name, value)| match name.split_once('_') {
+            Some(("skip" | "disable", rest)) if is_meant(rest) => Some(false),
+            Some(("enable", rest)) if is_meant(rest) => Some(means_the_same(value, "1")),
+            _ => is_meant(name).then(|| means_the_same(value, "1")),
+        });
+        found.unwrap_or(false)
+    }
+
     /// The options of a server. Later ones win.
     pub fn arguments(&self, is_replica: bool) -> Vec<String> {
         let given = self.given.iter().map(|(name, value)| (name.as_str(), value.as_str()));

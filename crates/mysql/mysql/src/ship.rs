@@ -9,11 +9,12 @@ use std::os::fd::AsRawFd as _;
 use std::os::unix::net::UnixStream;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::mpsc::Receiver;
+use std::sync::mpsc::{Receiver, Sender};
 use std::time::{Duration, Instant, SystemTime};
 
 use anyhow::{Context as _, bail};
 use daemon::DaemonMetrics;
+use daemon::activation::Stamp;
 use daemon::maintenance::Command;
 use mysql_seam::{Board, Event};
 use types::{Lsn, WRITER_LEAD_BYTES_MAX};
@@ -27,6 +28,9 @@ use crate::translate::Translator;
 const READ_BYTES: usize = 256 << 10;
 /// The pause while too much is not yet durable.
 const BACK_PRESSURE: Duration = Duration::from_millis(5);
+
+/// A stamp to store, and who is told the position that makes it durable.
+pub type StampRequest = (Stamp, Sender<Lsn>);
 
 pub struct Shipper {
     pub log: VolumeLog,
@@ -92,7 +96,7 @@ impl Shipper {
         mut self,
         stream: UnixStream,
         board: &Board,
-        commands: &Receiver<Command>,
+        (commands, stamps): (&Receiver<Command>, &Receiver<StampRequest>),
         stop: &AtomicBool,
     ) -> anyhow::Result<()> {
         stream.set_nonblocking(true)?;
@@ -103,6 +107,10 @@ impl Shipper {
         let mut is_readable = true;
         while !stop.load(Ordering::Relaxed) {
             commands.try_iter().for_each(|command| command.apply(&mut self.log));
+            for (stamp, stored) in stamps.try_iter() {
+                self.append(|translator, catalog| translator.stamp(catalog, stamp))?;
+                stored.send(self.log.writer().submitted().end).ok(); // the writer may be ending
+            }
             let has_room = self.log.writer().lead_bytes() < WRITER_LEAD_BYTES_MAX;
             if is_readable && has_room {
                 is_readable = self.read(&mut incoming)?;

@@ -8,6 +8,7 @@ use std::ops::Range;
 
 use anyhow::{Context as _, ensure};
 use bytes::Bytes;
+use daemon::activation::Stamp;
 use innodb::body::Body;
 use innodb::keys::{self, CHUNK_BYTES, Key};
 use innodb::log::{FileChange, Mtrs, PageId, Record, Records};
@@ -235,6 +236,15 @@ impl Translator {
         self.put(Key::Manifest, &serde_json::to_vec(&manifest)?);
         catalog.manifest = Some(manifest);
         self.finish(Body::Catalog, true);
+        Ok(())
+    }
+
+    /// Replaces the manifest's mark and stamp. That is no commit, so the record has no time.
+    pub fn stamp(&mut self, catalog: &mut Catalog, stamp: Stamp) -> anyhow::Result<()> {
+        let manifest = catalog.manifest.as_mut().context("the volume holds no database")?;
+        (manifest.is_new_copy, manifest.stamp) = (false, Some(stamp));
+        self.put(Key::Manifest, &serde_json::to_vec(manifest)?);
+        self.finish(Body::Catalog, false);
         Ok(())
     }
 

@@ -2,10 +2,11 @@
 //! The README has the numbered rules (D1 and on) that comments cite.
 //!
 //! Reading order, each part using only those before it: [`catalog`], [`ingest`], [`server`], [`cache`],
-//! [`self::daemon`], [`auxiliary`], `functions`, [`bootstrap`], `slots`, [`prewarm`], [`writer`], [`relay`], [`replica`],
+//! [`activation`], [`self::daemon`], [`auxiliary`], `functions`, [`bootstrap`], `slots`, [`prewarm`], [`writer`], [`relay`], [`replica`],
 //! `forwarding`, [`mod@run`]; and [`mod@verify`]. The storage client is the `volume` crate, and the `daemon` crate has
 //! what does not depend on the engine.
 
+pub mod activation;
 pub mod auxiliary;
 pub mod bootstrap;
 pub mod cache;

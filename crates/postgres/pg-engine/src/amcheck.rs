@@ -83,6 +83,11 @@ fn check_database(
     counts: &mut TableCounts,
     report: Report<'_>,
 ) -> anyhow::Result<()> {
+    // One that is enabled always would fire for the extension. The copy is thrown away, and ALTER EVENT TRIGGER fires none.
+    let triggers = "select format('alter event trigger %I disable', evtname) from pg_event_trigger";
+    for row in client.query(triggers, &[])? {
+        client.batch_execute(row.get(0))?;
+    }
     client.batch_execute(
         "create extension if not exists amcheck schema pg_catalog; alter extension amcheck update",
     )?;

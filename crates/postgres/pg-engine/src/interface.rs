@@ -134,9 +134,7 @@ impl Engine for Postgresql {
     }
 
     fn restore_note(&self) -> Option<&'static str> {
-        Some(
-            "It has no replication slots, and its subscriptions are paused (max_logical_replication_workers = 0).",
-        )
+        Some("It has no replication slots.")
     }
 
     fn table_checker(&self) -> TableChecker {

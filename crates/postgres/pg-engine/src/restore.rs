@@ -10,8 +10,6 @@ use types::{PageKey, Span};
 
 /// PostgreSQL counts microseconds from the year 2000.
 const EPOCH: Time = Time(946_684_800_000_000);
-/// A restored copy must not consume the changes that the original's subscriptions wait for.
-const NO_SUBSCRIPTIONS: &[u8] = b"max_logical_replication_workers = '0'\n";
 
 pub(crate) fn commit_time(bytes: &[u8]) -> Option<Time> {
     if *bytes.get(record::RMID)? != op::rm::XACT {
@@ -27,10 +25,7 @@ pub(crate) fn settings_page() -> PageKey {
     Key::File(file::AUTO_CONF).encode()
 }
 
+/// Marks the volume as a new copy.
 pub(crate) fn restored_page(key: &PageKey, page: Bytes) -> Bytes {
-    if *key != settings_page() || page.ends_with(NO_SUBSCRIPTIONS) {
-        return page;
-    }
-    let newline: &[u8] = if page.ends_with(b"\n") { b"" } else { b"\n" };
-    [&page[..], newline, NO_SUBSCRIPTIONS].concat().into()
+    if *key == settings_page() { compute::activation::marked(&page) } else { page }
 }

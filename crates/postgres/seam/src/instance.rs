@@ -104,6 +104,13 @@ impl Instance {
         self.below(b"/shm/server_version")
     }
 
+    /// The file that holds background workers for as long as it exists. Each held worker has a shared lock on it,
+    /// and appends a line with its library and its type, separated by a tab.
+    #[must_use]
+    pub fn worker_gate(&self) -> PathText {
+        self.below(b"/shm/inactive")
+    }
+
     /// Directory of the presence maps.
     #[must_use]
     pub fn maps(&self) -> PathText {

@@ -8,6 +8,13 @@ use crate::socket;
 /// Longest text, in bytes.
 pub const TEXT_BYTES_MAX: usize = 1 << 20;
 
+/// Sent in place of a [`Question`]: asks whether the volume is active.
+pub const SHOW_ACTIVATION: u8 = 4;
+/// Sent in place of a [`Question`]: activates the volume. The answer is [`ACTIVE`], or an error's message.
+pub const ACTIVATE: u8 = 5;
+/// The answer to both if nothing is held.
+pub const ACTIVE: &str = "active";
+
 /// What a backend wants to know. An empty answer means that the daemon does not know.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]

@@ -9,7 +9,7 @@ use registry::{Client, CreateVolume, DeleteVolume, VolumeInfo, VolumeUse};
 use super::lookup::{find, lookup};
 use super::report::Deleted;
 use crate::Progress;
-use crate::engines::{BACKUP_HOOKS, pages_changed_by_restore};
+use crate::engines::{self, BACKUP_HOOKS};
 use crate::progress::steps;
 
 /// A node not heard for longer is away: its part of a deletion is not waited for.
@@ -39,7 +39,8 @@ pub fn clone(
     name: &str,
     progress: &dyn Progress,
 ) -> anyhow::Result<Cloned> {
-    let hooks = (BACKUP_HOOKS, &pages_changed_by_restore()[..]);
+    let engine = engines::of(&control.volume_with_engine(source.id)?.engine);
+    let hooks = (BACKUP_HOOKS, &engine.pages_changed_by_restore()[..]);
     backup::restore::clone::clone(control, source, name, hooks, &mut steps(progress))
 }
 

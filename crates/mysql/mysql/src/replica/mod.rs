@@ -124,7 +124,8 @@ fn serve(
         lock(&storage.catalog).manifest.clone().context("the volume holds no database yet")?;
     let log = (innodb_lsn, host.settings.log_bytes);
     let layout = layout::build(dir, &storage, log, &|| check(heartbeat).is_err())?;
-    let (mut server, _stream) = Server::start(host, &storage, layout, true).context(CannotStart)?;
+    let (mut server, _stream) =
+        Server::start(host, &storage, layout, crate::server::Role::Replica).context(CannotStart)?;
     server.board.set_lease(Duration::MAX);
     heartbeat.set(|beat| (beat.state, beat.pid) = ("starting".to_owned(), Some(server.pid())));
     server.wait_ready(&mut || check(heartbeat)).context(CannotStart)?;

@@ -1,5 +1,6 @@
 //! The writer's role: open the volume, build a data directory, start MariaDB on it, and watch until something ends that.
 
+mod activation;
 mod chores;
 mod state;
 mod watch;
@@ -9,7 +10,9 @@ use std::sync::mpsc::{self, Receiver};
 use std::sync::{Arc, Mutex};
 use std::time::Instant;
 
+use activation::ServerWorkers;
 use anyhow::{anyhow, ensure};
+use daemon::activation::Activator;
 use daemon::maintenance::{self, Command};
 use daemon::role::End;
 use daemon::signals::asked_to_stop;
@@ -26,8 +29,8 @@ use crate::catalog::lock;
 use crate::create;
 use crate::host::Host;
 use crate::layout::{self, Layout};
-use crate::server::Server;
-use crate::ship::Shipper;
+use crate::server::{Role, Server};
+use crate::ship::{Shipper, StampRequest};
 use crate::storage::{Storage, View};
 use crate::translate::Translator;
 
@@ -42,7 +45,8 @@ pub fn run(host: &Host<'_>, volume: &VolumeInfo, begun: Instant) -> anyhow::Resu
     let (opened, positions, mut shipper) = open(host, volume, &mut opening)?;
     opening.end_phase("catalog");
     let (commands, received) = mpsc::channel();
-    let state = WriterState::new(host, &opened, positions, &shipper, commands);
+    let (stamps, stamps_received) = mpsc::channel();
+    let state = WriterState::new(host, &opened, positions, &shipper, (commands, stamps));
     opening.hand_over();
     let end = std::thread::scope(|scope| {
         let _stop = StopOnDrop(&state);
@@ -51,7 +55,7 @@ pub fn run(host: &Host<'_>, volume: &VolumeInfo, begun: Instant) -> anyhow::Resu
         // Being fenced is the better reason for a failed read.
         let layout = layout.or_else(|error| state.check().and(Err(error)))?;
         opening.end_phase(&format!("layout of {} tablespaces", layout.spaces.len()));
-        serve(&state, layout, (shipper, received), (opening, begun))
+        serve(&state, layout, (shipper, received, stamps_received), (opening, begun))
     });
     if matches!(end, Ok(End::Asked)) {
         *lock(&state.phase) = "stopped";
@@ -134,11 +138,16 @@ fn lay_out(
 fn serve(
     state: &WriterState<'_>,
     layout: Layout,
-    (shipper, commands): (Shipper, Receiver<Command>),
+    (mut shipper, commands, stamps): (Shipper, Receiver<Command>, Receiver<StampRequest>),
     (opening, begun): (StartupProgress, Instant),
 ) -> anyhow::Result<End> {
     let host = state.host;
-    let (server, stream) = Server::start(host, &state.storage, layout, false)?;
+    let stamp = activation::restamp(state, &mut shipper)?;
+    let mut workers = ServerWorkers::new(state, &stamp)?;
+    let procedure = workers.procedure();
+    let activator = &Activator::new(stamp, state.volume.epoch().0);
+    let role = procedure.as_deref().map_or(Role::Writer, Role::HeldWriter);
+    let (server, stream) = Server::start(host, &state.storage, layout, role)?;
     let (_, board) = state.server.get_or_init(|| (server.pid(), Arc::clone(&server.board)));
     let leased = Arc::clone(board);
     state.volume.watch_lease(move |left| leased.set_lease(left));
@@ -149,12 +158,14 @@ fn serve(
         // Dropping it kills the server, which frees the threads that wait for an answer.
         let mut watch = Watch { state, server, vitals };
         scope.spawn(move || {
-            let ship = AssertUnwindSafe(|| shipper.run(stream, board, &commands, &state.stop));
+            let ship =
+                AssertUnwindSafe(|| shipper.run(stream, board, (&commands, &stamps), &state.stop));
             let panicked = |_| Err(anyhow!("the shipping thread panicked"));
             catch_unwind(ship).unwrap_or_else(panicked).unwrap_or_else(|error| state.fail(error));
         });
         scope.spawn(|| chores::check_health(&host.config.dir, vitals, &state.stop));
         scope.spawn(|| chores::run(host, &state.storage, &state.stop));
-        watch.declare(opening, begun).and_then(|()| watch.serve())
+        scope.spawn(move || activator.run(&host.control, &mut workers, &state.stop));
+        watch.declare(activator, opening, begun).and_then(|()| watch.serve())
     })
 }

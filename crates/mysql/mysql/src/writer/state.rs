@@ -15,7 +15,7 @@ use volume::VolumeState;
 
 use crate::catalog::lock;
 use crate::host::Host;
-use crate::ship::Shipper;
+use crate::ship::{Shipper, StampRequest};
 use crate::storage::Storage;
 
 pub struct WriterState<'a> {
@@ -35,6 +35,7 @@ pub struct WriterState<'a> {
     failure: Mutex<Option<anyhow::Error>>,
     /// To the shipping thread.
     commands: Sender<Command>,
+    stamps: Sender<StampRequest>,
     waker: Arc<Waker>,
     limit: AtomicU64,
     geometry_epoch: AtomicU64,
@@ -58,7 +59,7 @@ impl<'a> WriterState<'a> {
         opened: &VolumeInfo,
         volume: Arc<VolumeState>,
         shipper: &Shipper,
-        commands: Sender<Command>,
+        (commands, stamps): (Sender<Command>, Sender<StampRequest>),
     ) -> WriterState<'a> {
         WriterState {
             host,
@@ -71,12 +72,19 @@ impl<'a> WriterState<'a> {
             stop: AtomicBool::new(false),
             failure: Mutex::default(),
             commands,
+            stamps,
             waker: shipper.log.links().waker(),
             limit: opened.limit_bytes.unwrap_or(u64::MAX).into(),
             geometry_epoch: opened.geometry_epoch.into(),
             news: AtomicU64::new(0),
             memberships: Mutex::default(),
         }
+    }
+
+    /// Passes a stamp to the shipping thread. If that has ended, the request's sender is dropped.
+    pub fn store_stamp(&self, request: StampRequest) {
+        self.stamps.send(request).ok();
+        self.waker.wake().ok();
     }
 
     /// Ends this writer. The first reason counts.

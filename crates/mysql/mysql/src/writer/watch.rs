@@ -4,6 +4,7 @@ use std::sync::Mutex;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
+use daemon::activation::Activator;
 use daemon::role::End;
 use daemon::signals::{asked_to_stop, check_stop};
 use daemon::{HangDetector, StartupProgress, directory, region};
@@ -27,10 +28,16 @@ pub struct Watch<'a> {
 
 impl Watch<'_> {
     /// Waits until the server takes writes, and tells the control plane.
-    pub fn declare(&mut self, mut opening: StartupProgress, begun: Instant) -> anyhow::Result<()> {
+    pub fn declare(
+        &mut self,
+        activator: &Activator,
+        mut opening: StartupProgress,
+        begun: Instant,
+    ) -> anyhow::Result<()> {
         let (state, host) = (self.state, self.state.host);
         self.server.wait_ready(&mut || state.check().and_then(|()| check_stop()))?;
         opening.end_phase("mariadb");
+        activator.await_check(&mut || state.check().and_then(|()| check_stop()))?;
         let ready = WriterReady { epoch: state.volume.epoch().0, timeline: state.timeline };
         let give_up = || asked_to_stop() || state.has_failed();
         let declared = patiently("declare the writer ready", &give_up, || {

@@ -43,6 +43,8 @@ pub mod file {
     pub const VACUUM_COUNTS: std::ops::Range<u32> = 0x1000..0x1400;
     /// The writer's working set, in pieces: see [`crate::prewarm`].
     pub const WORKING_SET: std::ops::Range<u32> = 0x2000..0x2010;
+    /// Whether the volume is an inactive copy: see [`crate::activation`].
+    pub const ACTIVATION: u32 = 0x3ffe;
     /// The version of the SQL functions that every database has, one byte.
     pub const FUNCTIONS: u32 = 0x3fff;
     /// No transaction older than this one is running, u32 little-endian.

@@ -7,6 +7,7 @@ use std::path::Path;
 use anyhow::Context as _;
 use daemon::signals::asked_to_reload;
 
+use crate::activation::{self, gate, stored::Stored};
 use crate::catalog::{Catalog, file};
 use crate::daemon::host::Host;
 use crate::daemon::options::ComputeOptions;
@@ -65,6 +66,7 @@ impl Host<'_> {
     /// The same from that file's bytes.
     #[must_use]
     pub fn auto_configuration_of(&self, stored: &[u8]) -> String {
+        let stored = &activation::unmarked(stored)[..];
         let reset = reset::applied(&self.config.dir, stored);
         settings::of_stored(reset.as_deref().unwrap_or(stored), self.config.ignore_alter_system)
     }
@@ -142,6 +144,7 @@ impl Host<'_> {
         let version = catalog.file(file::PG_VERSION).context("the volume has no PG_VERSION")?;
         replace_file(Path::new(self.instance.version_file().as_str()), version)?;
         self.write_server_file("PG_VERSION", NOT_A_BACKUP)?;
+        gate::prepare(&self.instance, Stored::of(catalog).is_held())?;
         self.write_server_file(settings::NOT_BACKED_UP_FILE, settings::NOT_BACKED_UP)?;
         self.write_authentication()?;
         self.warn_of_other_locale(catalog);

@@ -4,7 +4,7 @@
 //! privileges, which `pg_dump` then prints, and take an object id from their range.
 
 /// Raised whenever a definition changes, so that writers install them again.
-pub(crate) const VERSION: u8 = 1;
+pub(crate) const VERSION: u8 = 2;
 
 /// The object ids follow this one in the order of [`FUNCTIONS`]. `initdb` stays far below, and users begin at 16384.
 const FIRST_OID: u32 = 16_350;
@@ -35,7 +35,7 @@ const fn rows(name: &'static str, setting: &'static str, columns: Fields) -> Fun
 }
 
 /// Append only: a function keeps its object id.
-const FUNCTIONS: [Function; 7] = [
+const FUNCTIONS: [Function; 9] = [
     value(
         "aurora_db_instance_identifier",
         "text",
@@ -114,6 +114,12 @@ const FUNCTIONS: [Function; 7] = [
         returns: Returns::Value("boolean"),
         body: "SELECT sixfold_wait_for_lsn($1, interval '10 seconds')",
     },
+    value("sixfold_activation", "text", "SELECT current_setting('sixfold.activation')"),
+    value(
+        "sixfold_activate",
+        "text",
+        "SELECT current_setting('sixfold.activation') FROM set_config('sixfold.activate', 'on', true)",
+    ),
 ];
 
 /// SQL that installs or replaces the functions in the current database, without a blank line. It leaves the ids of the

@@ -1,9 +1,7 @@
 //! Installs the functions in every database (D107).
 
 use std::collections::BTreeSet;
-use std::io::{self, Read as _, Write as _};
-use std::os::fd::AsRawFd as _;
-use std::os::unix::net::UnixListener;
+use std::io::{self, Write as _};
 use std::path::Path;
 use std::process::{Command, Stdio};
 use std::sync::Arc;
@@ -11,17 +9,14 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, ensure};
-use rustix::event::{PollFd, PollFlags, Timespec, poll};
-use seam::Instance;
-use seam::name::GLOBAL_TABLESPACE;
 
 use super::definitions::{VERSION, script};
+use super::scripts::Scripts;
 use crate::auxiliary::message::Carrier;
 use crate::catalog::file;
 use crate::daemon::host::Host;
 use crate::ingest::payload::Rider;
 use crate::ingest::state::Shared;
-use crate::server::worker::Worker;
 
 /// In a data directory that is about to be imported: the content of [`file::FUNCTIONS`].
 pub(crate) const MARKER: &str = "sixfold_functions";
@@ -29,8 +24,6 @@ pub(crate) const MARKER: &str = "sixfold_functions";
 const LOOK_EVERY: Duration = Duration::from_millis(50);
 /// The pause after a failure doubles from the first value up to the second.
 const RETRY_AFTER: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(600));
-const STARTS_WITHIN: Timespec = Timespec { tv_sec: 30, tv_nsec: 0 };
-const ENDS_WITHIN: Duration = Duration::from_secs(120);
 
 /// Installs them in a directory that `initdb` has just made. If that fails, the first writer does it.
 pub(crate) fn in_new_directory(pg_bin: &Path, directory: &Path) {
@@ -63,9 +56,7 @@ fn run_single_user(pg_bin: &Path, directory: &Path, database: &str) -> anyhow::R
 
 /// Installs them through a running writer.
 pub(crate) struct Installer {
-    instance: Instance,
-    worker: Worker,
-    shared: Arc<Shared>,
+    scripts: Scripts,
     carrier: Arc<Carrier>,
     done: BTreeSet<u32>,
 }
@@ -83,8 +74,8 @@ impl Installer {
         if stored >= Some(VERSION) {
             return Ok(());
         }
-        let (instance, worker) = (host.instance, host.server.worker());
-        let mut installer = Installer { instance, worker, shared, carrier, done: BTreeSet::new() };
+        let scripts = Scripts::new(host, shared);
+        let mut installer = Installer { scripts, carrier, done: BTreeSet::new() };
         let run = move || {
             let (mut due, mut pause) = (Instant::now(), RETRY_AFTER.0);
             while !stop.load(Ordering::Relaxed) {
@@ -104,55 +95,11 @@ impl Installer {
     }
 
     fn install_all(&mut self, is_ready: &dyn Fn() -> bool) -> anyhow::Result<()> {
-        let listener = super::listen(&self.instance, &self.instance.script_socket())?;
-        // Directories may outlive their databases. Each run says which databases there are now.
-        let mut databases: BTreeSet<u32> = {
-            let router = self.shared.router();
-            let directories = router.catalog.databases().keys();
-            directories
-                .filter(|(space, _)| *space != GLOBAL_TABLESPACE)
-                .map(|(_, oid)| *oid)
-                .collect()
-        };
         self.done.pop_last(); // so that at least one runs
-        let (mut tried, mut failures) = (self.done.clone(), Vec::new());
-        while let Some(database) = databases.difference(&tried).next().copied() {
-            ensure!(is_ready(), "the server is stopping");
-            tried.insert(database);
-            match self.install(&listener, database) {
-                Ok(now) => {
-                    self.done.insert(database);
-                    databases = now;
-                }
-                Err(error) => failures.push((database, error)),
-            }
-        }
-        if let Some((database, error)) = failures.into_iter().find(|(of, _)| databases.contains(of))
-        {
-            return Err(error.context(format!("database {database}")));
-        }
+        let parse = |ids: &str| ids.split(' ').map(|oid| Ok(oid.parse()?)).collect();
+        self.scripts.run_everywhere(&script(), &mut self.done, is_ready, parse)?;
         self.carrier.carry(vec![Rider::File(file::FUNCTIONS, vec![VERSION].into())])?;
-        tracing::info!(databases = databases.len(), "SQL functions installed");
+        tracing::info!(databases = self.done.len(), "SQL functions installed");
         Ok(())
-    }
-
-    /// Runs the script in one database; returns the ids of all.
-    fn install(&self, listener: &UnixListener, database: u32) -> anyhow::Result<BTreeSet<u32>> {
-        self.worker.run_script(database)?;
-        let waiting = poll(&mut [PollFd::new(listener, PollFlags::IN)], Some(&STARTS_WITHIN))?;
-        ensure!(waiting > 0, "the background worker did not start");
-        let (mut connection, _) = listener.accept()?;
-        connection.set_read_timeout(Some(ENDS_WITHIN))?;
-        let fd = connection.as_raw_fd();
-        let length = seam::sql::send_text(fd, script().as_bytes())
-            .and_then(|()| seam::sql::receive_length(fd));
-        let mut result = vec![
-            0;
-            length
-                .map_err(io::Error::from_raw_os_error)
-                .context("the background worker failed")?
-        ];
-        connection.read_exact(&mut result)?;
-        String::from_utf8(result)?.split(' ').map(|oid| Ok(oid.parse()?)).collect()
     }
 }

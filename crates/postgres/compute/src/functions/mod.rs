@@ -6,10 +6,12 @@
 //! - D107: a new volume gets them before it is imported. In any other, the writer installs them in the background,
 //!   database by database, and then notes that in the catalog. New databases copy them from their template.
 //!
-//! Reading order: [`definitions`], [`install`], [`status`].
+//! Reading order: [`definitions`], [`scripts`], [`install`], [`activation`], [`status`].
 
+pub(crate) mod activation;
 pub(crate) mod definitions;
 pub(crate) mod install;
+pub(crate) mod scripts;
 pub(crate) mod status;
 
 use std::io;

@@ -13,10 +13,12 @@ use std::time::{Duration, Instant};
 use anyhow::Context as _;
 use daemon::region;
 use registry::{Client, GlobalView, InstanceInfo, InstanceRole};
-use seam::sql::{Question, send_text};
+use seam::Instance;
+use seam::sql::{ACTIVATE, Question, SHOW_ACTIVATION, send_text};
 use serde_json::{Value, json};
 use types::{Lsn, VolumeId};
 
+use super::activation;
 use crate::daemon::host::Host;
 use crate::server::process::ask;
 
@@ -33,6 +35,7 @@ const ACCEPT_AGAIN_AFTER: Duration = Duration::from_millis(200);
 #[derive(Debug)]
 pub(crate) struct Status {
     name: String,
+    instance: Instance,
     control: Client,
     volume: Mutex<Option<VolumeId>>,
     instances: Cached<Vec<InstanceInfo>>,
@@ -71,6 +74,7 @@ impl Status {
         let listener = super::listen(&host.instance, &host.instance.sql_socket())?;
         let status = Arc::new(Status {
             name: host.config.name.to_string(),
+            instance: host.instance,
             control: host.control.clone(),
             volume: Mutex::default(),
             instances: Cached::default(),
@@ -100,7 +104,11 @@ impl Status {
     fn serve(&self, mut backend: &UnixStream) -> io::Result<()> {
         let mut question = [0];
         backend.read_exact(&mut question)?;
-        let answer = Question::decode(question[0]).and_then(|question| self.answer(question));
+        let answer = match question[0] {
+            SHOW_ACTIVATION => Some(activation::show(&self.instance)),
+            ACTIVATE => Some(activation::activate()),
+            other => Question::decode(other).and_then(|question| self.answer(question)),
+        };
         let sent = send_text(backend.as_raw_fd(), answer.unwrap_or_default().as_bytes());
         sent.map_err(io::Error::from_raw_os_error)
     }

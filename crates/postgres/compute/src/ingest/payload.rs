@@ -7,7 +7,7 @@
 //!
 //! Pure.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
 use pgwal::keys::{Fork, Key, Rel};
@@ -52,8 +52,8 @@ pub struct Riders {
     waiting: VecDeque<Rider>,
     /// How many ever came.
     came: u64,
-    /// A small file that does not wait for a carrier.
-    early: Option<(u32, Bytes)>,
+    /// Small files that do not wait for a carrier.
+    early: BTreeMap<u32, Bytes>,
     /// Row counts for autovacuum, which are stored with the records that change them.
     pub(crate) vacuum_counts: VacuumCounts,
     /// Running transactions, which are stored in the same way.
@@ -83,11 +83,16 @@ impl Riders {
 
     /// Stores a small file with the next record of any kind, before every rider.
     pub fn add_early_file(&mut self, number: u32, content: Bytes) {
-        self.early = Some((number, content));
+        self.early.insert(number, content);
+    }
+
+    /// A small file that is yet to be stored in this way.
+    pub(crate) fn early_file(&self, number: u32) -> Option<&Bytes> {
+        self.early.get(&number)
     }
 
     pub(crate) fn put_early_file(&mut self, catalog: &mut Catalog, draft: &mut Draft) {
-        if let Some((number, content)) = self.early.take() {
+        while let Some((number, content)) = self.early.pop_first() {
             catalog.put_file(draft, number, content);
         }
     }

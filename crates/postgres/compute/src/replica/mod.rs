@@ -6,9 +6,10 @@
 //!
 //! Reading order: [`mod@run`] (its life), `found` (where it starts), [`origin`] (what the writer says of itself), [`view`] (pages as of
 //! the replay), [`log`] (when a block may go), [`archive`] (files of the log from the volume), [`requests`]
-//! (what the server asks), [`heartbeat`], [`settings`], [`lag`] (how far behind it is), [`promote`] (it becomes the writer),
+//! (what the server asks), [`heartbeat`], [`settings`], `activation`, [`lag`] (how far behind it is), [`promote`] (it becomes the writer),
 //! `feed` (following the volume without a writer).
 
+mod activation;
 pub mod archive;
 mod feed;
 mod found;

@@ -158,6 +158,7 @@ fn attach(
         Upstream::Volume => feed.start(host).map(|()| String::new())?,
     };
     lay_out(host, &laid, &catalog, (&control, wal), &settings)?;
+    let watching = super::activation::watch(host, &whereabouts, party.clone())?;
     let archive = Arc::new(Archive {
         whereabouts: Arc::clone(&whereabouts),
         party: party.clone(),
@@ -211,6 +212,7 @@ fn attach(
     });
     match end {
         Ok(Outcome::Opened(volume, opening)) => {
+            drop(watching);
             let standby = Standby { server, cache, board, log, archive, feed, settings };
             let end = promote::go_on(host, standby, (pulse, beating), *volume, opening)?;
             return Ok(Outcome::Over(end));

@@ -10,6 +10,7 @@ use registry::InstanceRole;
 
 use crate::catalog::{Catalog, file, origins};
 use crate::server::conf::{format_line, parse_line, unquoted};
+use crate::server::copy_mark;
 use crate::server::parameters::{Given, Record, TEMPORARY_SERVER};
 use crate::server::settings::{self, DEFAULTS, INITDB_LINE, NOT_BACKED_UP, Refused, SPARE_SLOTS};
 
@@ -96,7 +97,8 @@ impl Effective {
     pub fn new(catalog: &Catalog, given: &Given) -> Effective {
         let text =
             |number| String::from_utf8_lossy(catalog.file(number).map_or(&[][..], |file| file));
-        let (initial, altered) = (text(file::INITIAL_SETTINGS), text(file::AUTO_CONF));
+        let altered = copy_mark::unmarked(text(file::AUTO_CONF).as_bytes());
+        let (initial, altered) = (text(file::INITIAL_SETTINGS), String::from_utf8_lossy(&altered));
         let (version, record) = (catalog.dialect().version, Record::of(catalog));
         let mut all = Effective::default();
 

@@ -33,15 +33,20 @@ const REQUIRED: &[&str] = &["open", "pread", "pwrite", "fdatasync"];
 /// No table of a real server is larger.
 const TABLE_BYTES_MAX: u64 = 64 << 20;
 
-pub(super) fn check(program: &Path, version: Version) -> anyhow::Result<()> {
-    let shown = program.display();
-    let file = File::open(program).with_context(|| format!("cannot read {shown}"))?;
+/// The symbols that a program or a library imports; `None` if it has no ELF symbol table.
+pub(crate) fn of(path: &Path) -> anyhow::Result<Option<BTreeSet<String>>> {
+    let file = File::open(path).with_context(|| format!("cannot read {}", path.display()))?;
     let read = |at: u64, length: u64| {
         let mut bytes =
             vec![0; usize::try_from(length).ok().filter(|_| length <= TABLE_BYTES_MAX)?];
         file.read_exact_at(&mut bytes, at).ok().map(|()| bytes)
     };
-    let Some(imports) = elf::imports(read) else {
+    Ok(elf::imports(read))
+}
+
+pub(super) fn check(program: &Path, version: Version) -> anyhow::Result<()> {
+    let shown = program.display();
+    let Some(imports) = of(program)? else {
         tracing::warn!("cannot check which functions {shown} imports: it has no ELF symbol table");
         return Ok(());
     };

@@ -3,11 +3,12 @@
 pub mod attachment;
 pub(crate) mod certificate;
 pub mod conf;
+pub(crate) mod copy_mark;
 pub mod directories;
 pub mod effective;
 mod elf;
 pub mod files;
-mod imports;
+pub(crate) mod imports;
 pub mod operator_files;
 pub mod parameters;
 mod preload;

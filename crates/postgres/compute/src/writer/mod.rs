@@ -2,6 +2,7 @@
 //!
 //! Reading order: [`ship`] (the commit path), [`wakeup`], [`maintenance`], [`threads`], [`serve`].
 
+mod activation;
 pub mod maintenance;
 mod parameters;
 pub mod serve;

@@ -156,6 +156,7 @@ impl Serving {
             check_timeline(&pgdata, attachment.timeline)
         })?;
         opening.done_with("postgres");
+        threads.activator.await_check(&mut || threads.check().and_then(|()| check_stop()))?;
         reset::finish(&host.config.dir)?;
         let ready = WriterReady { epoch: attachment.epoch.0, timeline: attachment.timeline.0 };
         let give_up = || signals::asked_to_stop() || threads.check().is_err();

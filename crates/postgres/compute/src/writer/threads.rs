@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::bail;
 use daemon::HangDetector;
+use daemon::activation::Activator;
 use link::Party;
 use seam::SharedBoard;
 use types::{Epoch, History, Lsn};
@@ -30,6 +31,7 @@ use crate::prewarm::Prewarm;
 use crate::server::attachment::Attachment;
 use crate::server::reset;
 use crate::slots::Slots;
+use crate::writer::activation;
 use crate::writer::maintenance::{Account, Fenced, Notes, Tender};
 use crate::writer::parameters::Recorder;
 use crate::writer::ship::Shipper;
@@ -118,6 +120,7 @@ pub struct Threads {
     waker: Arc<mio::Waker>,
     leave: Arc<AtomicBool>,
     pub(super) recorder: Arc<Recorder>,
+    pub(super) activator: Arc<Activator>,
     /// The board that the driver publishes on.
     pub board: SharedBoard,
     /// Dropped last, after PostgreSQL has ended.
@@ -193,6 +196,7 @@ impl Threads {
         let told = Arc::clone(&account);
         let is_ready = move || told.lock().unwrap_or_else(PoisonError::into_inner).state == "ready";
         let volume = (Arc::clone(&shared), Arc::clone(&carrier));
+        let activator = activation::start(host, attachment, volume.clone(), Arc::clone(&stop))?;
         Installer::start(host, volume.clone(), Arc::clone(&stop), is_ready.clone())?;
         let recorder = Recorder::start(host, volume.clone(), Arc::clone(&stop), is_ready.clone())?;
         Prewarm::start(host, (&cache, board), volume, is_ready)?;
@@ -236,6 +240,7 @@ impl Threads {
             waker,
             leave,
             recorder,
+            activator,
             board,
             cache,
         })

@@ -4,6 +4,7 @@
 //! export, and the next export may clear one (rule M6).
 
 pub(crate) mod snapshot;
+mod workers;
 
 use std::fs::{self, File};
 use std::os::unix::fs::symlink;
@@ -102,10 +103,7 @@ fn write_settings(context: &Context, snapshot: &Snapshot<'_>) -> anyhow::Result<
             .say(&format!("settings that stay with the volume's hosts: {}", left_out.join(", ")));
     }
     SAFE.iter().for_each(|(name, value)| settings.set(name, value));
-    if snapshot.origins() > 0 {
-        settings.pause_subscriptions();
-        context.say("subscriptions are paused in the export (max_logical_replication_workers = 0)");
-    }
+    workers::hold(context, snapshot, &mut settings);
     let (configured, altered) = settings.files();
     write_file(
         &snapshot.pgdata.join("postgresql.conf"),

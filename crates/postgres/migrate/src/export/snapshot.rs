@@ -67,6 +67,8 @@ pub(crate) struct Snapshot<'a> {
     pub end: Lsn,
     reader: NodeReader,
     copied: u64,
+    /// Whether the volume is a copy that is not activated.
+    is_inactive: bool,
     _clone: Temporary<'a>,
 }
 
@@ -101,6 +103,9 @@ impl<'a> Snapshot<'a> {
         let (state, control) =
             whole.with_context(|| format!("volume {} holds no complete database", source.name))?;
         catalog.void_copies(&mut Draft::new());
+        let is_inactive = context.ask("ask whether the volume is a copy", |control| {
+            compute::activation::is_inactive(control, source, &catalog)
+        })?;
 
         // The directory begins a history of its own, on timeline 1.
         let last = volume.opened.vdl;
@@ -146,6 +151,7 @@ impl<'a> Snapshot<'a> {
             end: cloned.end,
             reader,
             copied: 0,
+            is_inactive,
             _clone: clone,
         })
     }
@@ -162,7 +168,9 @@ impl<'a> Snapshot<'a> {
 
     /// The settings that the volume stores.
     pub fn stored_settings(&self) -> Settings {
-        Settings::of_volume(&self.catalog)
+        let mut settings = Settings::of_volume(&self.catalog);
+        settings.is_copy = self.is_inactive;
+        settings
     }
 
     /// The effective settings, with the limits that the last writer ran with.

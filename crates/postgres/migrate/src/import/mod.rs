@@ -174,14 +174,13 @@ fn check_host(
         ));
     }
     checks::warn(context, "replication slots are not imported", slots);
-    if !facts.subscriptions.is_empty() {
-        settings.pause_subscriptions();
-        checks::warn(
-            context,
-            "subscriptions are paused in the volume (max_logical_replication_workers = 0)",
-            &facts.subscriptions,
-        );
-    }
+    // Also after a cut-over: the source's workers run for as long as it does.
+    settings.is_copy = true;
+    checks::warn(
+        context,
+        "these subscriptions are held until the volume is activated",
+        &facts.subscriptions,
+    );
     Ok(settings)
 }
 

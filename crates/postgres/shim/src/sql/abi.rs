@@ -64,8 +64,9 @@ pub struct Variable {
 
 const _: () = assert!(offset_of!(Variable, source) == 44 && offset_of!(Variable, stack) == 72);
 
-/// `PGC_INTERNAL` and `PGC_USERSET`.
+/// `PGC_INTERNAL`, `PGC_SUSET` and `PGC_USERSET`.
 pub const READ_ONLY: c_int = 0;
+pub const SUPERUSER: c_int = 5;
 pub const ANY_USER: c_int = 6;
 /// `LOG` and `ERROR`.
 pub const LOG: c_int = 15;
@@ -131,6 +132,9 @@ symbols! {
     CreateCommandTag: unsafe extern "C" fn(Opaque) -> c_int;
     GetCommandTagName: unsafe extern "C" fn(c_int) -> *const c_char;
 
+    MyBgworkerEntry: *mut *const c_char;
+    ProcessConfigFile: unsafe extern "C" fn(c_int);
+    proc_exit: unsafe extern "C" fn(c_int) -> !;
     BackgroundWorkerUnblockSignals: unsafe extern "C" fn();
     BackgroundWorkerInitializeConnectionByOid: unsafe extern "C" fn(u32, u32, u32);
     SetCurrentStatementStartTimestamp: unsafe extern "C" fn();

@@ -3,11 +3,12 @@
 //!
 //! A function that raises an error leaves by `longjmp`, so callers hold nothing that needs dropping.
 //!
-//! Reading order: [`abi`], [`settings`], [`commits`], [`alter_system`], [`script`], [`session`].
+//! Reading order: [`abi`], [`settings`], [`commits`], [`alter_system`], [`gate`], [`script`], [`session`].
 
 mod abi;
 mod alter_system;
 mod commits;
+mod gate;
 mod script;
 mod session;
 mod settings;
@@ -22,6 +23,7 @@ pub fn register() -> Result<(), &'static str> {
     let server = abi::server()?;
     settings::define(server);
     commits::hook(server);
+    gate::install(server);
     session::define(server);
     Ok(())
 }

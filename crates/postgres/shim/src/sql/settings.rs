@@ -6,10 +6,10 @@ use std::ffi::{CStr, c_char, c_int, c_void};
 use std::ptr::{null, null_mut};
 use std::sync::atomic::AtomicPtr;
 
-use seam::sql::Question;
+use seam::sql::{ACTIVATE, ACTIVE, Question, SHOW_ACTIVATION};
 use seam::{socket, sys};
 
-use super::abi::{self, ANY_USER, CheckHook, READ_ONLY, Server, ShowHook};
+use super::abi::{self, ANY_USER, CheckHook, READ_ONLY, SUPERUSER, Server, ShowHook};
 use crate::process;
 
 /// `GUC_NO_SHOW_ALL`: `pg_settings` leaves it out, and so does not ask the daemon.
@@ -32,7 +32,7 @@ const fn computed(name: &'static CStr, description: &'static CStr, show: ShowHoo
     Setting { name, description, value: c"", context, flags, check: None, show: Some(show) }
 }
 
-const SETTINGS: [Setting; 6] = [
+const SETTINGS: [Setting; 8] = [
     Setting {
         name: c"rds.extensions",
         description: c"Lets AWS's drivers recognise the Aurora functions.",
@@ -51,6 +51,16 @@ const SETTINGS: [Setting; 6] = [
         check: Some(wait_for_lsn),
         show: None,
     },
+    Setting {
+        name: c"sixfold.activate",
+        description: c"Setting this to on activates a copy.",
+        value: c"",
+        context: SUPERUSER,
+        flags: HIDDEN,
+        check: Some(activate),
+        show: None,
+    },
+    computed(c"sixfold.activation", c"Whether the volume is an inactive copy.", show_activation),
     computed(c"sixfold.instance_name", c"This instance's name.", show_name),
     computed(c"sixfold.instances", c"The volume's instances.", show_instances),
     computed(c"sixfold.regions", c"The global database's regions.", show_regions),
@@ -82,15 +92,19 @@ pub(super) fn define(server: &Server) {
 }
 
 extern "C" fn show_name() -> *const c_char {
-    ask(Question::Name)
+    ask(Question::Name as u8)
 }
 
 extern "C" fn show_instances() -> *const c_char {
-    ask(Question::Instances)
+    ask(Question::Instances as u8)
 }
 
 extern "C" fn show_regions() -> *const c_char {
-    ask(Question::Regions)
+    ask(Question::Regions as u8)
+}
+
+extern "C" fn show_activation() -> *const c_char {
+    ask(SHOW_ACTIVATION)
 }
 
 extern "C" fn show_blocked() -> *const c_char {
@@ -98,11 +112,11 @@ extern "C" fn show_blocked() -> *const c_char {
 }
 
 /// The daemon's answer, in the current memory context.
-fn ask(question: Question) -> *const c_char {
+fn ask(question: u8) -> *const c_char {
     let Ok(server) = abi::server() else { return c"".as_ptr() };
     let fd = process::instance().and_then(|at| socket::connect_to(&at.sql_socket()).ok());
     let answer = fd.and_then(|fd| {
-        let sent = socket::send(fd, &[question as u8], true);
+        let sent = socket::send(fd, &[question], true);
         let answer = sent.ok().and_then(|()| server.receive_text(fd));
         sys::close(fd);
         answer
@@ -142,4 +156,23 @@ unsafe extern "C" fn wait_for_lsn(
         }
         !is_invalid
     }
+}
+
+/// Only a session's own `SET` activates: a stored setting would activate every later copy too.
+unsafe extern "C" fn activate(value: *mut *mut c_char, _: *mut *mut c_void, source: c_int) -> bool {
+    let Ok(server) = abi::server() else { return false };
+    // SAFETY: the server passes the proposed value, null or terminated. So is the daemon's answer.
+    unsafe {
+        if (*value).is_null() || **value == 0 {
+            return true;
+        }
+        if source != BY_SESSION || CStr::from_ptr(*value) != c"on" {
+            return false;
+        }
+        let answer = CStr::from_ptr(ask(ACTIVATE));
+        if answer.to_bytes() != ACTIVE.as_bytes() {
+            server.raise(*b"55000", answer);
+        }
+    }
+    true
 }

@@ -9,6 +9,6 @@ mod locks;
 mod login;
 mod process;
 
-pub use abi::{Address, Port, Tuple, symbol};
+pub use abi::{Address, BackgroundWorker, Port, Tuple, symbol};
 pub use locks::replay_waits_for_a_reader;
 pub use process::{keep_library_open, register};

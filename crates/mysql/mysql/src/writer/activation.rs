@@ -1,0 +1,125 @@
+//! Scheduled events and replication from outside in a copy: which there are, and how they are started (rule M10).
+//!
+//! `CALL mysql.sixfold_activate()` talks to the daemon through two user locks with secret names. That writes nothing
+//! to the binary log, where it could upset the positions of an outside primary.
+
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::mpsc::channel;
+use std::time::Duration;
+
+use anyhow::{Context as _, ensure};
+use daemon::activation::{Identity, Stamp, Workers};
+
+use super::state::WriterState;
+use crate::catalog::lock;
+use crate::create::random;
+use crate::server::Reconnecting;
+use crate::ship::Shipper;
+
+const LOOK_EVERY: Duration = Duration::from_millis(5);
+
+/// Decides whether the volume is an inactive copy, and appends its stamp if that has changed.
+pub fn restamp(state: &WriterState<'_>, shipper: &mut Shipper) -> anyhow::Result<Stamp> {
+    let host = state.host;
+    let identity = Identity::of_writer(&host.control, state.volume.volume(), &host.config.volume)?;
+    let manifest =
+        lock(&state.storage.catalog).manifest.clone().context("the volume holds no database")?;
+    let stamp = Stamp::decide(manifest.stamp.as_ref(), manifest.is_new_copy, identity);
+    if manifest.is_new_copy || manifest.stamp.as_ref() != Some(&stamp) {
+        shipper.append(|translator, catalog| translator.stamp(catalog, stamp.clone()))?;
+    }
+    Ok(stamp)
+}
+
+pub struct ServerWorkers<'a> {
+    state: &'a WriterState<'a>,
+    session: Reconnecting<'a>,
+    /// The start of the locks' names; `None` in a volume that was active from the start, which has no procedure.
+    secret: Option<String>,
+    is_released: bool,
+}
+
+impl<'a> ServerWorkers<'a> {
+    pub fn new(state: &'a WriterState<'a>, stamp: &Stamp) -> anyhow::Result<ServerWorkers<'a>> {
+        let secret = format!("sixfold-{:032x}", u128::from_le_bytes(random()?));
+        let session = Reconnecting::new(&state.host.config.dir);
+        Ok(ServerWorkers {
+            state,
+            session,
+            secret: (!stamp.is_active()).then_some(secret),
+            is_released: false,
+        })
+    }
+
+    /// The procedure's definition, on one line. Its `SET GLOBAL` changes nothing, and needs the caller to have `SUPER`.
+    pub fn procedure(&self) -> Option<String> {
+        let secret = self.secret.as_ref()?;
+        Some(format!(
+            "CREATE OR REPLACE DEFINER = sixfold@localhost PROCEDURE mysql.sixfold_activate() SQL SECURITY INVOKER \
+             BEGIN DECLARE polls INT DEFAULT 0; \
+             SET GLOBAL max_error_count = @@GLOBAL.max_error_count; \
+             DO GET_LOCK('{secret}-asked', 0); \
+             WHILE IS_FREE_LOCK('{secret}-done') AND polls < 300 DO DO SLEEP(0.1); SET polls = polls + 1; END WHILE; \
+             DO RELEASE_LOCK('{secret}-asked'); \
+             IF IS_FREE_LOCK('{secret}-done') THEN SIGNAL SQLSTATE '45000' \
+             SET MESSAGE_TEXT = 'the copy was not activated; call this on the writer, or see its log'; END IF; END;\n"
+        ))
+    }
+
+    /// The names of the connections to other primaries; the default one has an empty name.
+    fn sources(&mut self) -> anyhow::Result<Vec<String>> {
+        let rows = self.session.query("SHOW ALL SLAVES STATUS")?.rows;
+        Ok(rows
+            .into_iter()
+            .map(|row| row.into_iter().next().flatten().unwrap_or_default())
+            .collect())
+    }
+}
+
+impl Workers for ServerWorkers<'_> {
+    fn is_up(&mut self) -> bool {
+        self.session.query("DO 0").is_ok()
+    }
+
+    fn find(&mut self) -> anyhow::Result<Vec<String>> {
+        let events = "SET NAMES utf8mb4; SELECT CONCAT('event ', db, '.', name) FROM mysql.event ORDER BY db, name";
+        let events = self.session.query(events)?.rows.into_iter().flatten().flatten();
+        let sources = self.sources()?.into_iter().map(|name| {
+            if name.is_empty() { "replication".to_owned() } else { format!("replication {name}") }
+        });
+        Ok(sources.chain(events).collect())
+    }
+
+    fn store(&mut self, stamp: &Stamp) -> anyhow::Result<()> {
+        let (stored, position) = channel();
+        self.state.store_stamp((stamp.clone(), stored));
+        let end = position.recv().context("the writer is stopping")?;
+        while self.state.volume.vdl().end < end {
+            ensure!(!self.state.stop.load(Relaxed), "the writer is stopping");
+            std::thread::sleep(LOOK_EVERY);
+        }
+        Ok(())
+    }
+
+    fn release(&mut self) -> anyhow::Result<()> {
+        if self.state.host.settings.runs_events() {
+            self.session.query("SET GLOBAL event_scheduler = ON")?;
+        }
+        if !self.sources()?.is_empty() {
+            self.session.query("START ALL SLAVES")?;
+        }
+        self.is_released = true;
+        Ok(())
+    }
+
+    /// Also gives the procedure its answer, anew after a user has killed the session that had the lock.
+    fn is_requested(&mut self) -> bool {
+        let Some(secret) = &self.secret else { return false };
+        let question = if self.is_released {
+            format!("SELECT IF(IS_FREE_LOCK('{secret}-done'), GET_LOCK('{secret}-done', 0), 1) < 0")
+        } else {
+            format!("SELECT NOT IS_FREE_LOCK('{secret}-asked')")
+        };
+        self.session.query(&question).is_ok_and(|rows| rows.value() == Some("1"))
+    }
+}

@@ -1,0 +1,105 @@
+//! Runs the daemon's SQL in every database of a writer, through a background worker (`shim` L52).
+
+use std::collections::BTreeSet;
+use std::io::{self, Read as _};
+use std::os::fd::AsRawFd as _;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, ensure};
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use seam::Instance;
+use seam::name::GLOBAL_TABLESPACE;
+
+use crate::daemon::host::Host;
+use crate::ingest::state::Shared;
+use crate::server::worker::Worker;
+
+const LOOK_EVERY: Timespec = Timespec { tv_sec: 0, tv_nsec: 100_000_000 };
+const STARTS_WITHIN: Duration = Duration::from_secs(30);
+const ENDS_WITHIN: Duration = Duration::from_secs(120);
+/// The previous script's worker may keep its slot for a moment after it has answered.
+const SLOT_FREE_WITHIN: Duration = Duration::from_secs(1);
+const SLOT_POLL_EVERY: Duration = Duration::from_millis(5);
+
+/// An instance has one socket for scripts.
+static TURN: Mutex<()> = Mutex::new(());
+
+/// See the module's description.
+pub(crate) struct Scripts {
+    instance: Instance,
+    worker: Worker,
+    shared: Arc<Shared>,
+}
+
+impl Scripts {
+    pub fn new(host: &Host<'_>, shared: Arc<Shared>) -> Scripts {
+        Scripts { instance: host.instance, worker: host.server.worker(), shared }
+    }
+
+    /// Runs `script` in each database that is not in `done`, and adds it there. `take` gets what the script has left in
+    /// `sixfold.script_result`, and returns the ids of the databases that exist according to it.
+    pub fn run_everywhere(
+        &self,
+        script: &str,
+        done: &mut BTreeSet<u32>,
+        may_go_on: &dyn Fn() -> bool,
+        mut take: impl FnMut(&str) -> anyhow::Result<BTreeSet<u32>>,
+    ) -> anyhow::Result<()> {
+        // Directories may outlive their databases.
+        let mut databases: BTreeSet<u32> = {
+            let router = self.shared.router();
+            let directories = router.catalog.databases().keys();
+            directories
+                .filter(|(space, _)| *space != GLOBAL_TABLESPACE)
+                .map(|(_, oid)| *oid)
+                .collect()
+        };
+        let (mut tried, mut failures) = (done.clone(), Vec::new());
+        while let Some(database) = databases.difference(&tried).next().copied() {
+            tried.insert(database);
+            match self.run(script, database, may_go_on).and_then(|result| take(&result)) {
+                Ok(now) => {
+                    done.insert(database);
+                    databases = now;
+                }
+                Err(error) if may_go_on() => failures.push((database, error)),
+                Err(error) => return Err(error),
+            }
+        }
+        let failure = failures.into_iter().find(|(of, _)| databases.contains(of));
+        failure
+            .map_or(Ok(()), |(database, error)| Err(error.context(format!("database {database}"))))
+    }
+
+    fn run(
+        &self,
+        script: &str,
+        database: u32,
+        may_go_on: &dyn Fn() -> bool,
+    ) -> anyhow::Result<String> {
+        let _turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
+        ensure!(may_go_on(), "the server is stopping");
+        let listener = super::listen(&self.instance, &self.instance.script_socket())?;
+        let begun = Instant::now();
+        while let Err(error) = self.worker.run_script(database) {
+            if begun.elapsed() > SLOT_FREE_WITHIN || !may_go_on() {
+                return Err(error);
+            }
+            std::thread::sleep(SLOT_POLL_EVERY);
+        }
+        while poll(&mut [PollFd::new(&listener, PollFlags::IN)], Some(&LOOK_EVERY))? == 0 {
+            ensure!(may_go_on(), "the server is stopping");
+            ensure!(begun.elapsed() < STARTS_WITHIN, "the background worker did not start");
+        }
+        let (mut connection, _) = listener.accept()?;
+        connection.set_read_timeout(Some(ENDS_WITHIN))?;
+        let fd = connection.as_raw_fd();
+        let length = seam::sql::send_text(fd, script.as_bytes())
+            .and_then(|()| seam::sql::receive_length(fd))
+            .map_err(io::Error::from_raw_os_error);
+        let mut result = vec![0; length.context("the background worker failed")?];
+        connection.read_exact(&mut result)?;
+        Ok(String::from_utf8_lossy(&result).into_owned())
+    }
+}
