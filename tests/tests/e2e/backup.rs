@@ -236,7 +236,7 @@ fn a_dropped_table_comes_back_and_a_failed_restore_leaves_nothing() -> Result<()
     let port = value::<i32>(&mut restored, "select inet_server_port()")?;
     let copied = format!("host=127.0.0.1 port={port} user=postgres dbname=copied");
     assert_eq!(value::<i32>(&mut Client::connect(&copied, postgres::NoTls)?, "table seed")?, 7);
-    assert_eq!(value::<String>(&mut restored, "show max_logical_replication_workers")?, "0");
+    assert_eq!(value::<String>(&mut restored, "select sixfold_activation()")?, "active");
     let status_of_copy = || -> Result<Value> {
         let status = cluster.try_sixfold(&["backup", "status", "--volume=before", "--json"])?;
         Ok(json(status)?["volumes"][0].clone())

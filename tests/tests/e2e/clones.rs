@@ -108,7 +108,7 @@ fn a_clone_under_load_with_a_node_down_is_cloned_again_and_outlives_both() -> Re
     let mut first = serve(&cluster, "first")?;
     promised.verify(&mut first)?;
     assert_eq!(value::<i64>(&mut first, "select count(*) from pg_replication_slots")?, 0);
-    assert_eq!(value::<String>(&mut first, "show max_logical_replication_workers")?, "0");
+    assert_eq!(value::<String>(&mut first, "select sixfold_activation()")?, "active");
     assert_eq!(value::<String>(&mut first, "show work_mem")?, "7MB");
     wait_for(&cluster, &["volume", "files", "first"], |files| {
         let has_pages = |node: &Value| node["shared_bytes"] != 0 || node["private_bytes"] != 0;
@@ -189,7 +189,7 @@ fn a_lazy_restore_serves_and_commits_while_its_bucket_fails_and_a_zone_is_lost()
     // It waits for the chunk.
     let reader =
         std::thread::spawn(move || value::<i64>(&mut reader, "select count(text) from big"));
-    assert_eq!(value::<String>(&mut lazy, "show max_logical_replication_workers")?, "0");
+    assert_eq!(value::<String>(&mut lazy, "select sixfold_activation()")?, "active");
     lazy.batch_execute("create table meanwhile as select 1 n")?;
     let names_chunk = |node: &Value| {
         node["problem"].as_str().is_some_and(|why| why.contains(&*chunk.to_string_lossy()))

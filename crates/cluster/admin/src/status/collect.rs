@@ -244,6 +244,7 @@ fn volume(
         name: name.to_owned(),
         problem: None,
         remote_objects: None,
+        activation: None,
         epoch: info.map(|info| info.epoch).or(held.map(|report| report.sealed.0).max()),
         timeline: writer
             .map(|writer| writer.timeline)

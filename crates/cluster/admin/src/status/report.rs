@@ -42,6 +42,8 @@ pub struct Volume {
     pub problem: Option<String>,
     /// Objects of a backup that its nodes have yet to download; null unless there are any.
     pub remote_objects: Option<u64>,
+    /// Whether it is an inactive copy, as its writer last reported.
+    pub activation: Option<registry::Activation>,
 }
 
 /// Where clients connect, whoever writes and reads; null where the routers are not known.

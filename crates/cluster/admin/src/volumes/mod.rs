@@ -1,5 +1,6 @@
 //! Whole volumes: finding, creating, cloning, rewinding and deleting them, and what they take on the nodes.
 
+mod activation;
 mod files;
 mod lifecycle;
 mod lookup;
@@ -7,6 +8,7 @@ mod report;
 mod rewind;
 mod writer;
 
+pub use activation::{activate, activation, copy_note, inactive_note};
 pub use files::{Files, NodeFiles, wait_for_download};
 pub use lifecycle::{clone, create, delete};
 pub(crate) use lookup::lookup;

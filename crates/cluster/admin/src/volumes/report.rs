@@ -3,9 +3,12 @@
 use std::fmt;
 
 use anyhow::Context as _;
-use registry::{Client, ControlStatus, EngineVersion, InstanceInfo, VolumeInfo, VolumeUse};
+use registry::{
+    Activation, Client, ControlStatus, EngineVersion, InstanceInfo, VolumeInfo, VolumeUse,
+};
 use serde::Serialize;
 
+use super::activation::activation;
 use super::lookup::missing;
 
 /// An instance not heard for longer has nothing open.
@@ -26,6 +29,8 @@ pub struct Volume {
     pub state: String,
     /// The instance that writes it.
     pub writer: Option<String>,
+    /// Whether it is an inactive copy, as its writer last reported.
+    pub activation: Option<Activation>,
     /// Its epoch.
     pub epoch: u64,
     /// Its WAL timeline.
@@ -111,6 +116,7 @@ impl Volume {
             }
             .to_owned(),
             writer: writer.map(|told| told.heartbeat.name.clone()),
+            activation: None,
             epoch: info.epoch,
             timeline: info.timeline,
             geometry_epoch: info.geometry_epoch,
@@ -201,7 +207,8 @@ fn describe(control: &Client, name: Option<&str>) -> anyhow::Result<Vec<Volume>>
         let used = control.volume_use(info.id)?;
         if !used.deleted {
             let engine = control.volume_with_engine(info.id)?.engine;
-            found.push(Volume::new(&status, info, engine, &used));
+            let activation = activation(control, info.id);
+            found.push(Volume { activation, ..Volume::new(&status, info, engine, &used) });
         }
     }
     Ok(found)
@@ -219,7 +226,7 @@ mod tests {
         for (pointer, fields) in [
             (
                 "",
-                "name id state writer epoch timeline geometry_epoch group_bytes limit_bytes \
+                "name id state writer activation epoch timeline geometry_epoch group_bytes limit_bytes \
                  engine engine_version live_bytes file_bytes log_bytes groups",
             ),
             ("/groups/0", "id membership_epoch file_bytes log_bytes members"),

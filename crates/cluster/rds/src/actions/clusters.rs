@@ -96,6 +96,11 @@ pub(super) fn describe(state: &State<'_>, status: &ClusterStatus) -> Value {
         );
         Some(json!({ "StatusType": "endpoint", "Normal": true, "Message": message }))
     });
+    let activation = cluster.volume.and_then(|id| admin::volumes::activation(state.control, id));
+    let inactive = activation.and_then(|known| known.notice(&cluster.name)).map(|notice| {
+        let message = format!("{notice}, or call the SQL routine sixfold_activate() as the master user");
+        json!({ "StatusType": "activation", "Normal": false, "Status": "inactive", "Message": message })
+    });
     let scaling = notes::get::<f64>(annotations, notes::CAPACITY_MAX).map(|most| {
         json!({
             "MinCapacity": notes::get::<f64>(annotations, notes::CAPACITY_MIN),
@@ -109,7 +114,7 @@ pub(super) fn describe(state: &State<'_>, status: &ClusterStatus) -> Value {
         "DBClusterArn": state.arn(CLUSTER, &cluster.name),
         "DbClusterResourceId": resource_id(cluster.id),
         "Status": state.status(status),
-        "StatusInfos": problems.chain(elsewhere).collect::<Vec<_>>(),
+        "StatusInfos": problems.chain(elsewhere).chain(inactive).collect::<Vec<_>>(),
         "ClusterCreateTime": annotations.get(notes::CREATED),
         "Engine": engines::name(&cluster.engine),
         "EngineVersion": cluster.engine.version,

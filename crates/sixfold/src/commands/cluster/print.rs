@@ -43,8 +43,10 @@ pub(super) fn cluster(
     as_json: bool,
 ) -> anyhow::Result<()> {
     let reasons = Reasons::of(control, status);
+    let activation = status.cluster.volume.and_then(|id| admin::volumes::activation(control, id));
     if as_json {
         let mut json = describe(status);
+        json["activation"] = json!(activation);
         json["waiting_for"] = reasons.get(None).into();
         for instance in json["instances"].as_array_mut().into_iter().flatten() {
             instance["waiting_for"] = reasons.get(instance["name"].as_str()).into();
@@ -71,6 +73,8 @@ pub(super) fn cluster(
     }
     table(&mut out, &rows);
     out.extend(installation::host::port_warnings(cluster).map(|warning| format!("\n{warning}")));
+    let inactive = activation.and_then(|known| known.notice(&cluster.name));
+    out.extend(inactive.map(|notice| format!("\n{notice}")));
     out.push_str(&reasons.lines(status, "\n"));
     print_result(&out)
 }

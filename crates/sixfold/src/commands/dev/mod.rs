@@ -77,7 +77,13 @@ fn serve(args: &ServeArgs) -> anyhow::Result<()> {
     let (json, text) = match args.port {
         Some(port) => {
             let Serving { instance, url, .. } = local::serve(&layout, volume, port)?;
-            (json!({ "volume": volume, "instance": instance, "url": url }), format!("ready: {url}"))
+            let control = registry::Client::new(layout.require()?.control());
+            let note =
+                admin::volumes::inactive_note(&control, &admin::volumes::find(&control, volume)?);
+            (
+                json!({ "volume": volume, "instance": instance, "url": url }),
+                format!("ready: {url}{note}"),
+            )
         }
         None => {
             let name = local::stop_serving(&layout, volume)?;

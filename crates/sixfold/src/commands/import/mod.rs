@@ -88,6 +88,7 @@ fn serve(args: &ImportArgs, context: &Context, imported: &Imported) -> anyhow::R
         }
         (None, None) => String::new(),
     };
+    text += &admin::volumes::copy_note(&context.control, volume);
     let value = json!({ "imported": {
         "name": name,
         "id": volume.id.to_string(),

@@ -34,6 +34,8 @@ pub(crate) fn run(args: &VolumeArgs) -> anyhow::Result<()> {
     let control = registry::Client::new(&args.cluster.control_address()?);
     let files = status::lazy_restore(&control, &report);
     report.volume.remote_objects = files.as_ref().map(|files| files.remote_objects);
+    let id = report.volume.id.as_ref().and_then(|id| id.parse().ok());
+    report.volume.activation = id.and_then(|id| admin::volumes::activation(&control, id));
     let text = if args.json {
         serde_json::to_string_pretty(&report).context("a report is plain values")?
     } else {

@@ -37,6 +37,15 @@ The clone has every commit that was acknowledged before the command started. The
 volume can be changed or deleted without affecting the other. No backup is needed. To copy an earlier moment, use
 `sixfold restore`.")]
     Clone(CloneArgs),
+    /// Start the subscriptions, scheduled jobs and other background workers of a copy.
+    #[command(after_help = "Examples:
+  sixfold volume activate restored
+  sixfold volume show restored --json | jq .volume.activation      what is held
+
+A clone, a restored or rewound volume and an import hold that work, so that they do not take the original's changes
+or repeat its jobs. Stop the original's work first. The copy needs a running writer, which is not restarted. A copy
+that has no such work is active by itself.")]
+    Activate(NameArgs),
     /// Show how much of a volume is shared with clones, private, or still only in a backup.
     #[command(after_help = "Examples:
   sixfold volume files experiment

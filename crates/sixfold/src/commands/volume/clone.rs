@@ -17,6 +17,7 @@ pub(super) fn run(args: &CloneArgs) -> anyhow::Result<()> {
     signals::install()?;
     let cloned = clone(&control, &source, &args.new, &Terminal)?;
     let (volume, files) = (&cloned.volume, Files::of(&cloned.volume)?);
+    let note = note + &admin::volumes::copy_note(&control, volume);
     let missing: Vec<String> = cloned.missing.iter().map(ToString::to_string).collect();
     let json = json!({ "cloned": {
         "name": volume.name,

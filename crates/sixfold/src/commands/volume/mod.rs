@@ -13,7 +13,7 @@ use serde_json::json;
 
 use crate::cli::ListArgs;
 use crate::output::print_either;
-use args::{CreateArgs, VolumeCommand};
+use args::{CreateArgs, NameArgs, VolumeCommand};
 
 /// Runs a subcommand.
 pub(crate) fn run(command: VolumeCommand) -> anyhow::Result<()> {
@@ -30,6 +30,19 @@ pub(crate) fn run(command: VolumeCommand) -> anyhow::Result<()> {
             show(&control, &to, &request.name)
         }
         VolumeCommand::Clone(args) => clone::run(&args),
+        VolumeCommand::Activate(NameArgs { name, to }) => {
+            let control = client(&to)?;
+            let started = volumes::activate(&control, &volumes::find(&control, &name)?, &Terminal)?;
+            print_either(
+                to.json,
+                &json!({ "activated": { "name": name, "started": started } }),
+                || {
+                    let list =
+                        if started.is_empty() { "nothing".to_owned() } else { started.join(", ") };
+                    format!("volume {name} is active; started: {list}")
+                },
+            )
+        }
         VolumeCommand::Files(args) => {
             let control = client(&args.to)?;
             let files = if args.wait {

@@ -23,6 +23,8 @@ pub(super) fn list(volumes: &[Volume]) -> String {
     }));
     let mut out = String::new();
     table(&mut out, &rows);
+    let notices = volumes.iter().filter_map(|of| of.activation.as_ref()?.notice(&of.name));
+    out.extend(notices.map(|notice| notice + "\n"));
     out.trim_start().to_owned()
 }
 

@@ -67,15 +67,20 @@ pub(super) fn run(args: &RewindArgs) -> anyhow::Result<()> {
              Its previous state is kept as {kept}; `sixfold volume rewind {name} --undo` returns to it.",
             plan.end,
             last_commit.map_or_else(String::new, |time| format!(", last commit at {time}")),
-            admin::engines::restore_note(&plan.index.engine),
+            admin::engines::restore_note(&plan.index.engine)
+                + &volumes::copy_note(&control, &volume),
         ),
-        None => format!("undid the rewind of volume {name}; its state until now is kept as {kept}"),
+        None => format!(
+            "undid the rewind of volume {name}; its state until now is kept as {kept}{}",
+            volumes::inactive_note(&control, &volume)
+        ),
     };
     let value = json!({ "rewound": {
         "name": volume.name,
         "id": volume.id.to_string(),
         "lsn": plan.map(|plan| plan.end.to_string()),
         "last_commit_time": last_commit.map(|time| time.to_string()),
+        "activation": volumes::activation(&control, volume.id),
         "previous": { "name": kept, "id": previous.id.to_string() },
     }});
     print_either(args.to.json, &value, || text)?;

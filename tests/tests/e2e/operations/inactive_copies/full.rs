@@ -1,0 +1,191 @@
+//! The other ways in which a copy comes to be, and what is not a copy.
+
+use anyhow::{Context as _, Result, ensure};
+use registry::RegionState;
+use tests::cluster::regions::Regions;
+use tests::cluster::{connect_to, free_port_pair};
+use tests::hard::{directory_for_postgres, lose_host, value};
+use tests::{Cluster, Options, Stock};
+
+use super::{
+    HAS_LAUNCHER, HAS_WORKED, PRELOAD, activation, check_held, publisher, rewind, serve, subscribe,
+    wait_for,
+};
+use crate::backup::assert_refused;
+use crate::mysql::harness::{self as mariadb, eventually};
+
+const HELD: &str = "inactive: workers of pg_prewarm";
+
+#[test]
+fn restores_are_inactive_through_a_failover_and_an_undone_rewind_is_active() -> Result<()> {
+    let cluster = Cluster::up(Options::with(&["--replicas=1"]))?;
+    let mut main = cluster.connect()?;
+    main.batch_execute(PRELOAD)?;
+    main.batch_execute(
+        "create function frozen() returns event_trigger language plpgsql as $$ begin raise 'frozen'; end $$;
+         create event trigger frozen on ddl_command_start execute function frozen();
+         alter event trigger frozen enable always",
+    )?;
+    rewind(&cluster, "first")?;
+    for method in ["lazy", "eager"] {
+        let said = cluster.sixfold(&[
+            "restore",
+            "--snapshot=first",
+            "--name",
+            method,
+            &format!("--{method}"),
+        ])?;
+        assert!(said.contains(&format!("`sixfold volume activate {method}`")), "{said}");
+        assert_eq!(activation(&mut serve(&cluster, method)?)?, HELD);
+        cluster.sixfold(&["dev", "serve", method, "--stop"])?;
+    }
+
+    mariadb::ready(&cluster, "replica-1", "replica")?;
+    cluster.sixfold(&["failover", "--to", "replica-1"])?;
+    let mut replica = connect_to(mariadb::ready(&cluster, "writer", "replica")?)?;
+    let mut main = cluster.connect_when_ready()?;
+    check_held(&mut main)?;
+    assert_eq!(
+        (activation(&mut main)?, activation(&mut replica)?),
+        (HELD.into(), "inactive".into())
+    );
+    assert!(!value::<bool>(&mut replica, HAS_WORKED)?);
+    replica.batch_execute("select sixfold_activate()").expect_err("a replica");
+    cluster.sixfold(&["volume", "activate", "main"])?;
+    wait_for(&mut replica, HAS_WORKED)?;
+
+    eventually(|| cluster.sixfold(&["backup", "verify", "--volume=main"]))?;
+    cluster.sixfold(&["volume", "rewind", "main", "--undo"])?;
+    assert_eq!(activation(&mut cluster.connect_when_ready()?)?, "active");
+    Ok(())
+}
+
+#[test]
+fn subscriptions_that_a_setting_has_paused_are_not_reported_as_started() -> Result<()> {
+    let cluster = Cluster::up(Options::with(&["--replicas=0", "--backup=off"]))?;
+    cluster.connect()?.batch_execute("alter system set max_logical_replication_workers = 0")?;
+    let mut main = lose_host(&cluster)?;
+    let step = "ALTER SYSTEM RESET max_logical_replication_workers";
+    assert_refused(cluster.try_sixfold(&["volume", "activate", "main"])?, step);
+    main.batch_execute(step)?;
+    wait_for(&mut lose_host(&cluster)?, HAS_LAUNCHER)?;
+    cluster.sixfold(&["volume", "activate", "main"]).map(drop)
+}
+
+#[test]
+fn an_import_and_an_export_are_copies_and_an_upgrade_keeps_the_state() -> Result<()> {
+    if !tests::installed::postgresql(17) || !tests::installed::postgresql(18) {
+        return Ok(());
+    }
+    let (dir, subscriber_dir) = (directory_for_postgres()?, directory_for_postgres()?);
+    let (source, _) = publisher(dir.path())?;
+    let subscriber = Stock::start(subscriber_dir.path(), &[])?;
+    let mut client = connect_to(subscriber.port)?;
+    subscribe(&mut client, &source)?;
+    client.batch_execute(PRELOAD)?;
+    let major: u32 = value::<String>(&mut client, "show server_version_num")?[..2].parse()?;
+    let subscriber = subscriber.restart(subscriber_dir.path())?;
+    let cluster = Cluster::up(Options::with(&["--replicas=0", "--backup=off"]))?;
+    let from = format!("postgres://postgres@127.0.0.1:{}", subscriber.port);
+    let said = cluster.sixfold(&["import", "--from", &from, "--replace", "--cutover"])?;
+    assert!(said.contains("`sixfold volume activate main`"), "{said}");
+    let held = "inactive: subscription news, workers of pg_prewarm";
+    assert_eq!(activation(&mut cluster.connect_when_ready()?)?, held);
+
+    let exported = directory_for_postgres()?;
+    cluster.sixfold(&["export", "--to", &exported.path().join("data").to_string_lossy()])?;
+    let stock = Stock::adopt(exported.path())?;
+    let limits = "select current_setting('max_worker_processes') || current_setting('max_logical_replication_workers')";
+    assert_eq!(value::<String>(&mut connect_to(stock.port)?, limits)?, "00");
+
+    for to in [17, 18].into_iter().filter(|to| *to > major) {
+        cluster.sixfold(&["volume", "upgrade", "main", &format!("--to={to}")])?;
+        let mut main = cluster.connect_when_ready()?;
+        check_held(&mut main)?;
+        eventually(|| activation(&mut main))?;
+        assert_eq!(activation(&mut main)?, held);
+        cluster.sixfold(&["volume", "activate", "main"])?;
+        wait_for(&mut main, HAS_WORKED)?;
+        if to == 17 {
+            cluster.sixfold(&["volume", "upgrade", "main", "--to=18"])?;
+            wait_for(&mut cluster.connect_when_ready()?, HAS_LAUNCHER)?;
+            // Back to the inactive import.
+            cluster.sixfold(&["volume", "rewind", "main", "--undo", "main.before-2"])?;
+        }
+    }
+    Ok(())
+}
+
+#[test]
+fn a_promoted_region_is_active_and_what_leaves_a_global_database_is_not() -> Result<()> {
+    const EAST: usize = 0;
+    const WEST: usize = 1;
+    let options = Options::with(&["--set=shared_preload_libraries=pg_prewarm"]);
+    let regions = Regions::up(&["east", "west"], options)?;
+    regions.writer(EAST)?.batch_execute("create table notes as select 1 n")?;
+    regions.wait_for_replica(WEST, "select count(*) from notes", "1")?;
+    regions.wait_until_current(WEST, 1)?;
+    regions.global(&["switchover", "--to", "west"])?;
+    assert_eq!(activation(&mut regions.writer(WEST)?)?, "active");
+    regions.wait_until_current(EAST, 2)?;
+
+    // West is lost, removed while it is away, and comes back with its own stamp.
+    regions.cluster.kill("west", "KILL")?;
+    regions.global(&["failover", "--to", "east", "--allow-data-loss"])?;
+    assert_eq!(activation(&mut regions.writer(EAST)?)?, "active");
+    regions.global(&["remove-region", "west"])?;
+    regions.cluster.start("west")?;
+    regions.wait_for("west is an inactive copy", || {
+        let control = regions.control(WEST)?;
+        let volume = control.volumes()?.into_iter().find(|volume| volume.name == "main");
+        let reported = control.activation(volume.context("no volume")?.id)?.reported;
+        Ok(reported.filter(|reported| reported.held == ["workers of pg_prewarm"]))
+    })?;
+    let activated = regions.try_sixfold(WEST, &["volume", "activate", "main"])?;
+    ensure!(activated.status.success(), "{activated:?}");
+    assert_eq!(regions.own(EAST)?.state, RegionState::Primary);
+    assert_eq!(activation(&mut lose_host(&regions.cluster)?)?, "active");
+    Ok(())
+}
+
+#[test]
+fn a_mariadb_copy_runs_no_event_and_follows_no_primary_until_it_is_activated() -> Result<()> {
+    let Some(cluster) = mariadb::up(&["--replicas=0", "--set=event_scheduler=ON"], &[])? else {
+        return Ok(());
+    };
+    let running = |session: &mut mariadb::Session| -> Result<String> {
+        let status = session.query("SHOW SLAVE STATUS")?;
+        let follows = status.get("Slave_SQL_Running").unwrap_or("-");
+        Ok(format!("{} {follows}", mariadb::value(session, "SELECT @@event_scheduler")?))
+    };
+    let port = cluster.writer_port();
+    rewind(&cluster, "plain")?;
+    let mut main = mariadb::connect(port)?;
+    assert_eq!(running(&mut main)?, "ON -");
+    main.query(&format!(
+        "CREATE DATABASE shop; CREATE EVENT shop.pay ON SCHEDULE EVERY 1 HOUR DO DO 0;
+         CREATE USER plain; GRANT EXECUTE ON *.* TO plain;
+         CHANGE MASTER TO master_host = '127.0.0.1', master_port = {}, master_user = 'copy'; START SLAVE",
+        free_port_pair()?
+    ))?;
+    let said = rewind(&cluster, "busy")?;
+    assert!(said.contains("held: replication, event shop.pay;"), "{said}");
+    cluster.sixfold(&["volume", "clone", "main", "second"])?;
+    mariadb::crash(&cluster, "writer")?;
+    let mut main = mariadb::connect(port)?;
+    assert_eq!(running(&mut main)?, "OFF No");
+    let call = "CALL mysql.sixfold_activate()";
+    assert!(mariadb::refusal(&mut mariadb::login(port, "plain", "")?, call)?.contains("SUPER"));
+    main.query(call)?;
+    assert_eq!(running(&mut main)?, "ON Yes");
+    mariadb::crash(&cluster, "writer")?;
+    assert_eq!(running(&mut mariadb::connect(port)?)?, "ON Yes");
+
+    let port = free_port_pair()?;
+    cluster.sixfold(&["dev", "serve", "second", "--port", &port.to_string()])?;
+    let mut second = mariadb::connect(port)?;
+    assert_eq!(running(&mut second)?, "OFF No");
+    cluster.sixfold(&["volume", "activate", "second"])?;
+    assert_eq!(running(&mut second)?, "ON Yes");
+    Ok(())
+}
