@@ -122,4 +122,17 @@ impl Removed {
         })?;
         Ok(writer.map(|writer| writer.name))
     }
+
+    /// What is held in the region's volume, which is now a copy, as a further line of a message.
+    #[must_use]
+    pub fn copy_note(&self) -> String {
+        let note = |control: &Client| {
+            let volume = crate::volumes::find(control, &self.volume).ok()?;
+            // An earlier report may be from when the region was the primary.
+            let view = control.activation(volume.id).ok()?;
+            let notice = view.reported.filter(|_| view.is_current)?.notice(&volume.name)?;
+            Some(format!("\nIn region {}, {notice}", self.region))
+        };
+        self.control.as_ref().and_then(note).unwrap_or_default()
+    }
 }

@@ -102,6 +102,7 @@ fn remove_region(args: &RemoveArgs) -> anyhow::Result<()> {
         ),
         None => format!("removed region {region} from {name}; its volume is now independent"),
     };
+    let text = text + &removed.copy_note();
     let done = json!({ "name": name, "removed": region, "detached": removed.is_detached, "writer": writer });
     print_either(args.of.json, &done, || text)
 }
