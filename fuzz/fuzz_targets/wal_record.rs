@@ -15,6 +15,9 @@ fuzz_target!(|input: &[u8]| {
     *length = (input.len() as u32).to_le_bytes();
     let bytes = Bytes::from(bytes);
     within((16 << 10) + 32 * input.len(), || {
+        if let Some((piece, data)) = pgwal::large::Piece::of(&bytes) {
+            assert_eq!(data.len(), piece.range().len());
+        }
         let Ok(record) = Record::parse(Span::ZERO, bytes) else { return };
         let mut page = [0; pgwal::layout::BLOCK_SIZE];
         for image in record.blocks.iter().filter_map(|block| block.image.as_ref()) {

@@ -198,18 +198,14 @@ fn a_slot_beyond_its_limit_is_lost_loudly_and_releases_its_log() -> Result<()> {
         Ok(lost == 1.0 && writer_metric(&cluster, "sixfold_held_log_bytes")? == 0.0)
     })?;
 
-    // The volume cannot hold so large a record. The host still has it, and a new host must not skip it.
-    run(
-        &mut client,
-        "select pg_create_logical_replication_slot('gap', 'test_decoding');
-         select pg_logical_emit_message(true, 'large', repeat('x', 31 << 20))",
-    )?;
+    // This slot reserves log from before the volume held any. The host still has it, and a new host must not skip it.
+    run(&mut client, "select pg_create_physical_replication_slot('gap', true)")?;
     eventually(&cluster, "the slot is unprotected", || {
         Ok(writer_metric(&cluster, "sixfold_replication_slots_unprotected")? == 1.0)
     })?;
     let mut client = lose_host(&cluster)?;
     same("slots", &slots(&mut client)?, &["gap lost", "stalled lost"].map(String::from))?;
-    let read = run(&mut client, "select pg_logical_slot_peek_changes('gap', null, null)");
+    let read = run(&mut client, "select pg_logical_slot_peek_changes('stalled', null, null)");
     // "get changes from" until version 17, then "access".
     ensure!(format!("{read:?}").contains("can no longer "), "{read:?}");
     let log = std::fs::read_to_string(cluster.data_dir().join("log/writer.log"))?;

@@ -216,7 +216,8 @@ impl<'a> Daemon<'a> {
             .map_err(|error| anyhow!("{error}"))?;
         let xids = Xids::new(volume.opened.watermark.max(state.checkpoint.next_xid));
         let router = Router::new(catalog, xids, state.parameters.track_commit_timestamp);
-        let tail = self.tail_after(&volume, &attachment).dialect(control.dialect());
+        let tail =
+            self.tail_after(&volume, &router.catalog, &attachment).dialect(control.dialect());
         let writing = Writing::begin(host, volume, router, None, false);
         let threads = Threads::start(host, writing, tail, board, &attachment)?;
         attachment.save(&host.config.dir)?;
@@ -228,10 +229,10 @@ impl<'a> Daemon<'a> {
     }
 
     /// The server's log from the volume's last record on.
-    fn tail_after(&self, volume: &Volume, attachment: &Attachment) -> WalTail {
+    fn tail_after(&self, volume: &Volume, catalog: &Catalog, attachment: &Attachment) -> WalTail {
         let Attachment { timeline, segment_size, system_id, .. } = *attachment;
-        let (pgdata, last) = (self.host.server.pgdata(), volume.opened.vdl);
-        WalTail::new(&pgdata, timeline, segment_size, system_id, last.start, last.end)
+        let (prev, position) = catalog.resume_after(volume.opened.vdl);
+        WalTail::new(&self.host.server.pgdata(), timeline, segment_size, system_id, prev, position)
     }
 
     /// Opens the volume with a new epoch and timeline, and fills it first if it is empty.
@@ -379,7 +380,9 @@ impl<'a> Daemon<'a> {
         let commit_timestamps = state.parameters.track_commit_timestamp;
         let router = Router::new(catalog, Xids::reattached(next_xid), commit_timestamps);
         let attachment = Attachment { epoch: Epoch(opened.info.epoch), ..before };
-        let tail = self.tail_after(&opened, &attachment).dialect(router.catalog.dialect());
+        let tail = self
+            .tail_after(&opened, &router.catalog, &attachment)
+            .dialect(router.catalog.dialect());
         attachment.save(&self.host.config.dir)?;
         opening.done_with("catalog");
         opening.hand_over();

@@ -1,10 +1,13 @@
 //! Records into bytes: a record from its parts, and WAL segments from records, byte for byte as
 //! PostgreSQL lays them out.
 
+use std::ops::Range;
+
 use bytes::{BufMut, Bytes, BytesMut};
 use types::{Lsn, Span, Timeline};
 
 use crate::checkpoint::CheckPoint;
+use crate::large::Piece;
 use crate::layout::{self, BLOCK_SIZE, WAL_PAGE_SIZE, block as flag, op, page, record as header};
 use crate::page::PageHeader;
 use crate::record::{BlockRef, Compression, Record};
@@ -212,6 +215,8 @@ pub struct SegmentBuilder {
     /// End of the last record.
     at: Lsn,
     segments: Vec<Segment>,
+    /// Segments that begin elsewhere are left out.
+    kept: Range<Lsn>,
 }
 
 impl SegmentBuilder {
@@ -255,6 +260,7 @@ impl SegmentBuilder {
             removable,
             at: start,
             segments,
+            kept: Lsn::ZERO..Lsn::MAX,
         };
         let segment = layout::segment_start(start, segment_size);
         if start != segment {
@@ -274,6 +280,12 @@ impl SegmentBuilder {
     /// The pages that follow belong to this timeline.
     pub fn set_timeline(&mut self, timeline: Timeline) {
         self.timeline = timeline;
+    }
+
+    /// Keeps only the segments that begin in this range, however many a record runs through.
+    pub fn keep_only(&mut self, segments: Range<Lsn>) {
+        self.segments.retain(|segment| segments.contains(&segment.start));
+        self.kept = segments;
     }
 
     /// End of the last record.
@@ -311,6 +323,20 @@ impl SegmentBuilder {
         Span { start, end }
     }
 
+    /// Appends one piece of a large record, given its bytes of that record; where it lies.
+    pub fn push_piece(&mut self, piece: &Piece, bytes: &[u8]) -> Span {
+        let (start, range) = (self.next_start(), piece.range());
+        let left = piece.record.length - range.start as u32;
+        if !piece.is_first() {
+            self.page_header(layout::page_of(start), left);
+        } else if start != self.at {
+            self.page_header(self.at, 0);
+        }
+        let following = piece.record.length - range.end as u32;
+        self.at = self.spread(bytes, following, Lsn::MAX).aligned();
+        Span { start, end: self.at }
+    }
+
     /// Appends the beginning of a record whose rest a crash has lost, and begins the page at `until` afresh, as
     /// PostgreSQL does then (`XLP_FIRST_IS_OVERWRITE_CONTRECORD`, `access/xlog_internal.h`). Nobody has kept that
     /// record: it is zeros here, but for the length and the link to `prev`, which a reader checks on its way.
@@ -334,12 +360,17 @@ impl SegmentBuilder {
 
     /// Writes a record over pages, but nothing from the page at `until` on; where that has ended.
     fn lay(&mut self, record: &[u8], until: Lsn) -> Lsn {
-        let page_size = WAL_PAGE_SIZE as u64;
-        if self.at.0.is_multiple_of(page_size) {
+        if self.at.0.is_multiple_of(WAL_PAGE_SIZE as u64) {
             self.page_header(self.at, 0);
         }
+        self.spread(record, 0, until)
+    }
+
+    /// As [`SegmentBuilder::lay`] on a page that has its header, for bytes after which the record has `following` more.
+    fn spread(&mut self, bytes: &[u8], following: u32, until: Lsn) -> Lsn {
+        let page_size = WAL_PAGE_SIZE as u64;
         let mut at = self.next_start();
-        let mut rest = record;
+        let mut rest = bytes;
         loop {
             let room = (page_size - at.0 % page_size) as usize;
             let (now, later) = rest.split_at(rest.len().min(room));
@@ -349,7 +380,7 @@ impl SegmentBuilder {
             if rest.is_empty() || at == until {
                 return at;
             }
-            self.page_header(at, rest.len() as u32);
+            self.page_header(at, rest.len() as u32 + following);
             at = layout::record_start(at, self.segment_size);
         }
     }
@@ -401,6 +432,9 @@ impl SegmentBuilder {
     /// Writes bytes that do not cross a segment's end.
     fn write(&mut self, at: Lsn, bytes: &[u8]) {
         let start = layout::segment_start(at, self.segment_size);
+        if !self.kept.contains(&start) {
+            return;
+        }
         if self.segments.last().is_none_or(|segment| segment.start != start) {
             let bytes = vec![0; self.segment_size as usize];
             self.segments.push(Segment { start, bytes });

@@ -162,6 +162,32 @@ pub fn record_start(end: Lsn, segment_size: u32) -> Lsn {
     }
 }
 
+const PAGE: u64 = WAL_PAGE_SIZE as u64;
+const SHORT_HEADER: u64 = page::SHORT_SIZE as u64;
+const LONG_HEADER: u64 = page::LONG_SIZE as u64;
+
+/// Bytes of a segment that are not page headers.
+fn usable(segment_size: u32) -> u64 {
+    u64::from(segment_size) / PAGE * (PAGE - SHORT_HEADER) - (LONG_HEADER - SHORT_HEADER)
+}
+
+/// The number of bytes before `lsn` that are not page headers.
+#[must_use]
+pub fn payload_offset(lsn: Lsn, segment_size: u32) -> u64 {
+    let (segment, within) = (lsn.0 / u64::from(segment_size), lsn.0 % u64::from(segment_size));
+    let headers = within.div_ceil(PAGE) * SHORT_HEADER + (LONG_HEADER - SHORT_HEADER);
+    segment * usable(segment_size) + within.saturating_sub(headers)
+}
+
+/// Where the byte lies that has this [`payload_offset`].
+#[must_use]
+pub fn payload_position(offset: u64, segment_size: u32) -> Lsn {
+    let (segment, within) = (offset / usable(segment_size), offset % usable(segment_size));
+    let within = within + (LONG_HEADER - SHORT_HEADER);
+    let headers = (within / (PAGE - SHORT_HEADER) + 1) * SHORT_HEADER;
+    Lsn(segment * u64::from(segment_size) + within + headers)
+}
+
 /// Name of a segment's file, for example `000000010000000000000001`.
 #[must_use]
 pub fn segment_name(timeline: Timeline, segment: u64, segment_size: u32) -> String {

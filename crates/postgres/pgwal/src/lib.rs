@@ -4,7 +4,7 @@
 //! [`page`] and [`decode`] (the stream decoder), [`keys`] (names of pages and catalog entries in a
 //! volume), [`vm`], [`fsm`] and [`slru`] (where recovery keeps what), [`mod@effects`] (implicit changes
 //! of a record), [`image`] and [`pglz`] (full-page images), [`build`] (records and segments from
-//! parts), [`checkpoint`] and [`control_file`], [`slot`], [`checksum`], [`error`].
+//! parts), [`large`] (records that are stored in pieces), [`checkpoint`] and [`control_file`], [`slot`], [`checksum`], [`error`].
 //!
 //! Items that take no version describe PostgreSQL 15. [`version`] lists what later versions changed.
 
@@ -19,6 +19,7 @@ pub mod error;
 pub mod fsm;
 pub mod image;
 pub mod keys;
+pub mod large;
 pub mod layout;
 pub mod page;
 pub mod pglz;

@@ -280,7 +280,7 @@ impl<B: Source> Parser<'_, B> {
 }
 
 #[inline(always)] // As `Parser::fragments`.
-fn block_header<B: Source>(
+pub(crate) fn block_header<B: Source>(
     header: &mut Cursor<'_, B>,
     id: u8,
     rel_before: Option<Rel>,

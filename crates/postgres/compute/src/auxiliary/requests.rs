@@ -19,6 +19,9 @@ use crate::ingest::state::Shared;
 use crate::server::files::write_file;
 use crate::server::settings::refusal_of_change;
 
+/// Largest `postgresql.auto.conf`. One record stores it.
+const SETTINGS_BYTES_MAX: usize = 8 << 20;
+
 /// See the module's description.
 #[derive(Debug)]
 pub struct Office {
@@ -86,10 +89,15 @@ impl Office {
             std::fs::read(&path).with_context(|| format!("cannot read {}", path.display()))?;
         let old = std::fs::read(pgdata.join("postgresql.auto.conf")).unwrap_or_default();
         let [old, new] = [&old, &content].map(|text| String::from_utf8_lossy(text));
-        if let Some(refusal) = refusal_of_change(&old, &new) {
+        let refusal = if content.len() > SETTINGS_BYTES_MAX {
+            Some(format!("postgresql.auto.conf would exceed {} MiB", SETTINGS_BYTES_MAX >> 20))
+        } else {
+            refusal_of_change(&old, &new).map(|refusal| refusal.to_string())
+        };
+        if let Some(refusal) = refusal {
             let path = pgdata.join(&*REFUSAL_FILE.to_string_lossy());
             // The message must be valid in every client's encoding.
-            let reason = refusal.to_string().replace(|c: char| !c.is_ascii(), "?");
+            let reason = refusal.replace(|c: char| !c.is_ascii(), "?");
             return write_file(&path, reason.as_bytes()).map(|()| REFUSAL_ERRNO);
         }
         self.carrier.carry(vec![Rider::File(file::AUTO_CONF, content.into())]).map(|()| 0)

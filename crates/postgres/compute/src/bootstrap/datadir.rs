@@ -186,7 +186,8 @@ impl Skeleton {
             self.fork(major, rel, fork, blocks, relation)?;
         }
         let next_xid = control.as_ref().map_or(0, |control| control.checkpoint_copy.next_xid);
-        for (xid, state) in catalog.prepared() {
+        for (xid, entry) in catalog.prepared() {
+            let state = &catalog.prepared_state(entry)?;
             self.write(&format!("pg_twophase/{}", major.two_phase_name(*xid, next_xid)), state)?;
         }
         let version =

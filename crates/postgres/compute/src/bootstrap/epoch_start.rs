@@ -6,7 +6,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use anyhow::Context as _;
 use pgwal::ControlFile;
-use types::Epoch;
+use types::{Epoch, Span};
 
 use crate::bootstrap::checkpoint::{StartPoint, start_point};
 use crate::bootstrap::open::Volume;
@@ -67,11 +67,12 @@ impl Beginning {
     pub fn of(found: Found) -> anyhow::Result<Beginning> {
         let Found { volume, catalog, state, template } = found;
         let now = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_secs());
+        let last = volume.opened.vdl;
         let point = start_point(
             &template,
             &state.checkpoint,
             state.parameters.track_commit_timestamp,
-            volume.opened.vdl,
+            Span { start: catalog.link_after(last), end: last.end },
             &volume.opened.history,
             volume.opened.watermark,
             now.cast_signed(),

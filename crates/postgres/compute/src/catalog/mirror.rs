@@ -49,8 +49,12 @@ pub mod file {
     pub const FUNCTIONS: u32 = 0x3fff;
     /// No transaction older than this one is running, u32 little-endian.
     pub const OLDEST_RUNNING: u32 = 0x4000;
+    /// The last piece of a large WAL record that was stored, as [`pgwal::large::Piece::encode`] gives it.
+    pub(crate) const LAST_PIECE: u32 = 0x4800;
     /// The exclusive locks of running transactions, as PostgreSQL logs them.
     pub const LOCKS: std::ops::Range<u32> = 0x0100_0000..0x0200_0000;
+    /// Pieces of large `PREPARE` records.
+    pub(crate) const PREPARED_PIECES: std::ops::Range<u32> = 0x1000_0000..0x2000_0000;
 }
 
 /// An entry that does not decode: the volume was written by something else, or is damaged.
@@ -82,7 +86,7 @@ pub struct Catalog {
     prepared: BTreeMap<u32, Bytes>,
     /// Directories being filled by copying, and whether all pages are there.
     pub(super) copies: BTreeMap<(u32, u32), bool>,
-    files: BTreeMap<u32, Bytes>,
+    pub(super) files: BTreeMap<u32, Bytes>,
     /// Pages assigned to each group, by length of the forks that lie there.
     filled: BTreeMap<GroupId, u64>,
     /// The volume's log holds, which group 0 stores too. Only a writer loads them.
@@ -226,7 +230,7 @@ impl Catalog {
         &self.maps
     }
 
-    /// Prepared transactions' state files by xid.
+    /// Prepared transactions' state files by xid. The entry of one above 14 MiB only refers to its state.
     #[must_use]
     pub fn prepared(&self) -> &BTreeMap<u32, Bytes> {
         &self.prepared
@@ -374,7 +378,8 @@ impl Catalog {
 
     /// A prepared transaction has ended.
     pub fn end_prepared(&mut self, draft: &mut Draft, xid: u32) {
-        if self.prepared.remove(&xid).is_some() {
+        if let Some(entry) = self.prepared.remove(&xid) {
+            self.drop_prepared_pieces(draft, &entry);
             draft.delete_entry(Key::TwoPhase(xid));
         }
     }

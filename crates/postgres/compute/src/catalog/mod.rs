@@ -1,10 +1,11 @@
 //! The catalog: which relations, databases and small files exist, and in which group each extent lies.
 //!
-//! Reading order: [`changes`], [`mirror`], `copying`, `dialect`, [`origins`], [`read`].
+//! Reading order: [`changes`], [`mirror`], `copying`, `dialect`, `large`, [`origins`], [`read`].
 
 pub mod changes;
 mod copying;
 mod dialect;
+mod large;
 pub mod mirror;
 pub mod origins;
 pub mod read;

@@ -1,7 +1,9 @@
 //! From PostgreSQL's WAL to the volume's records.
 //!
-//! Reading order: [`wal_tail`], [`split`], [`xids`], `running`, [`vacuum_counts`], [`payload`], [`state`].
+//! Reading order: [`wal_tail`], `large_check`, [`split`], `drops`, [`xids`], `running`, [`vacuum_counts`], [`payload`], [`state`].
 
+mod drops;
+mod large_check;
 pub mod payload;
 pub(crate) mod running;
 pub mod split;

@@ -11,11 +11,13 @@ use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
 use pgwal::keys::{Fork, Key, Rel};
+use pgwal::large::Piece;
 use pgwal::layout::op::rm;
 use wire::Change;
 
 use crate::catalog::Catalog;
 use crate::catalog::changes::Draft;
+use crate::ingest::drops::Drops;
 use crate::ingest::running::Running;
 use crate::ingest::vacuum_counts::VacuumCounts;
 
@@ -58,6 +60,10 @@ pub struct Riders {
     pub(crate) vacuum_counts: VacuumCounts,
     /// Running transactions, which are stored in the same way.
     pub(crate) running: Running,
+    /// Dropped relations that the next records delete.
+    pub(super) drops: Drops,
+    /// The catalog's last piece of a large record, which every record's link is compared with.
+    pub(super) last_piece: Option<Piece>,
 }
 
 impl Riders {

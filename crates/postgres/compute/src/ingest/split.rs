@@ -8,15 +8,22 @@
 //!
 //! - D19: a record that copies a database finds the pages in the volume already (see
 //!   [`crate::auxiliary::file_copy`]); it only makes them a database's.
+//! - D170: a large record is stored as a run of pieces ([`pgwal::large`]). Only the last one changes what the record
+//!   changes, so it takes effect as a whole or not at all.
 //!
 //! Pure.
 
+use std::ops::Range;
+
+use anyhow::Context as _;
+use bytes::Bytes;
 use pgwal::effects::{CatalogChange, CheckpointKind, Effects, Truncated};
 use pgwal::keys::{Fork, Key, Slru};
+use pgwal::large::{Piece, Summary};
 use pgwal::layout::op;
 use pgwal::slru::{PAGES_PER_SEGMENT, SlruTruncate};
-use pgwal::{WalError, vm};
-use types::{GroupId, PageKey, Span};
+use pgwal::{Dialect, WalError, vm};
+use types::{GroupId, Lsn, PageKey, Span};
 use wire::Change;
 
 use crate::catalog::changes::{CATALOG, Draft};
@@ -38,6 +45,10 @@ pub struct Signs {
 
 /// Where `xl_parameter_change` has `track_commit_timestamp`: after six counts and a flag.
 const TRACK_COMMIT_TIMESTAMP_AT: usize = 25;
+
+/// A record above this size is held without its changes, which its consumers do not read and which might not fit
+/// into a batch twice.
+const HELD_WITH_CHANGES_MAX: usize = 1 << 20;
 
 /// A record that cannot be routed (D4).
 #[derive(Debug, thiserror::Error)]
@@ -82,6 +93,7 @@ impl Router {
         let (mut riders, signs) = (Riders::default(), Signs::default());
         riders.vacuum_counts = VacuumCounts::of(&catalog);
         riders.running = Running::of(&catalog);
+        riders.last_piece = catalog.last_piece();
         Router { catalog, xids, commit_timestamps, riders, signs }
     }
 
@@ -93,32 +105,117 @@ impl Router {
         let mut effects = Effects::default();
         effects.read(record)?;
         let mut draft = Draft::new();
+        let deletions = self.changes(&mut draft, record, &effects)?;
+        let mut split = finish(draft, (record.span, self.link(record.prev)), &record.bytes);
+        if record.bytes.len() + deletions > HELD_WITH_CHANGES_MAX {
+            self.hold_body(&mut split, record.bytes.clone());
+        } else {
+            self.catalog.holds.append(&mut split);
+        }
+        Ok(split)
+    }
+
+    /// Splits one piece of a large record; `read` gives ranges of that record's bytes. Pieces come in log order.
+    ///
+    /// # Errors
+    /// Those of `read` and of [`Router::route`].
+    pub fn route_piece(
+        &mut self,
+        piece: &Piece,
+        dialect: Dialect,
+        read: &mut dyn FnMut(Range<usize>) -> anyhow::Result<Vec<u8>>,
+    ) -> anyhow::Result<protocol::Record> {
+        let prev = if piece.is_first() {
+            self.link(piece.record.prev)
+        } else {
+            let before = self.riders.last_piece.filter(|before| before.record == piece.record);
+            before
+                .with_context(|| format!("the piece before {} is missing", piece.span))?
+                .span
+                .start
+        };
+        let (bytes, mut draft) = (Bytes::from(read(piece.range())?), Draft::new());
+        let mut entry = None;
+        if piece.record.is_prepare() {
+            entry = Some(self.catalog.put_prepared_piece(&mut draft, piece, bytes.clone())?);
+        }
+        let plain = piece.body(dialect, None, &bytes);
+        let mut body = plain.clone();
+        if piece.is_last() {
+            let summary = Summary::of(&piece.record, dialect, read)?;
+            let record = summary.record(dialect, piece.span)?;
+            let mut effects = pgwal::effects(&record)?;
+            effects.catalog.extend(summary.dropped().iter().copied().map(CatalogChange::Dropped));
+            for change in &mut effects.catalog {
+                if let (CatalogChange::Prepared { file, .. }, Some(entry)) = (change, &entry) {
+                    *file = entry.clone();
+                }
+            }
+            self.changes(&mut draft, &record, &effects)?;
+            body = piece.body(dialect, Some(&summary), &bytes);
+        }
+        self.catalog.put_file(&mut draft, file::LAST_PIECE, piece.encode().into());
+        self.riders.last_piece = Some(*piece);
+        let mut split = finish(draft, (piece.span, prev), &body);
+        self.hold_body(&mut split, plain);
+        Ok(split)
+    }
+
+    /// The start of the volume's record that ends the WAL record at `prev`.
+    fn link(&self, prev: Lsn) -> Lsn {
+        match &self.riders.last_piece {
+            Some(piece) if piece.record.start == prev && piece.is_last() => piece.span.start,
+            _ => prev,
+        }
+    }
+
+    /// Adds what holds a record, of which only this body is held.
+    fn hold_body(&mut self, split: &mut protocol::Record, body: Bytes) {
+        let parts = vec![(CATALOG, Vec::new(), body)];
+        let mut held = protocol::Record { span: split.span, prev: split.prev, parts };
+        self.catalog.holds.append(&mut held);
+        let added: Vec<Change> =
+            held.parts.into_iter().flat_map(|(_, changes, _)| changes).collect();
+        match split.parts.first_mut() {
+            Some((CATALOG, changes, _)) => changes.extend(added),
+            _ if added.is_empty() => {}
+            _ => split.parts.insert(0, (CATALOG, added, Bytes::new())),
+        }
+    }
+
+    /// Collects what a record changes. Returns the bytes that the deletion of relations takes among that.
+    fn changes(
+        &mut self,
+        draft: &mut Draft,
+        record: &pgwal::Record,
+        effects: &Effects,
+    ) -> Result<usize, RouteError> {
         for block in &record.blocks {
             if block.fork == Fork::Fsm && block.image.is_none() {
                 continue; // a hint, logged because of checksums; the map's content is stored separately (D22)
             }
-            let group = self.catalog.touch(&mut draft, block.rel, block.fork, block.block);
+            let group = self.catalog.touch(draft, block.rel, block.fork, block.block);
             draft.apply(group, Key::Block(block.rel, block.fork, block.block).encode());
         }
-        self.implicit_pages(&mut draft, &effects);
+        self.implicit_pages(draft, effects);
         for change in &effects.catalog {
-            self.catalog_change(&mut draft, change, record)?;
+            self.catalog_change(draft, change, record)?;
         }
+        let deletions = self.riders.drops.delete(&mut self.catalog, draft, record.bytes.len());
         if effects.checkpoint == Some(CheckpointKind::Shutdown) {
-            self.catalog.void_copies(&mut draft); // every process of before has ended
+            self.catalog.void_prepared_pieces(draft);
+            self.catalog.void_copies(draft); // every process of before has ended
         }
-        self.riders.vacuum_counts.note(record, &effects, &mut self.catalog, &mut draft);
-        self.riders.running.note(record, &effects, &mut self.catalog, &mut draft);
-        self.riders.put_early_file(&mut self.catalog, &mut draft);
+        self.riders.vacuum_counts.note(record, effects, &mut self.catalog, draft);
+        self.riders.running.note(record, effects, &mut self.catalog, draft);
+        self.riders.put_early_file(&mut self.catalog, draft);
         if is_carrier(record) {
-            self.riders.board(&mut self.catalog, &mut draft);
+            self.riders.board(&mut self.catalog, draft);
         }
-        self.note_signs(record, &effects);
-        self.xids.note(record.span, record.xid, &effects);
+        self.note_signs(record, effects);
+        self.xids.note(record.span, record.xid, effects);
         self.note_parameters(record);
-        let mut split = finish(draft, record);
-        self.catalog.holds.append(&mut split);
-        Ok(split)
+        Ok(deletions)
     }
 
     /// Whether commits set timestamps is what the log last said, as in recovery.
@@ -181,8 +278,11 @@ impl Router {
     ) -> Result<(), RouteError> {
         let (catalog, span) = (&mut self.catalog, record.span);
         match change {
-            CatalogChange::Created(rel, fork) => catalog.create_fork(draft, *rel, *fork),
-            CatalogChange::Dropped(rel) => catalog.drop_relation(draft, *rel),
+            CatalogChange::Created(rel, fork) => {
+                self.riders.drops.settle(catalog, draft, *rel);
+                catalog.create_fork(draft, *rel, *fork);
+            }
+            CatalogChange::Dropped(rel) => self.riders.drops.add(*rel),
             CatalogChange::Truncated(truncated) => truncate(catalog, draft, truncated),
             CatalogChange::DatabaseCreated { tablespace, database } => {
                 catalog.create_database(draft, *tablespace, *database);
@@ -200,6 +300,7 @@ impl Router {
                 }
             }
             CatalogChange::DatabaseDropped { tablespace, database } => {
+                self.riders.drops.forget(*tablespace, *database);
                 catalog.drop_database(draft, *tablespace, *database);
             }
             CatalogChange::TablespaceCreated { tablespace, path } => {
@@ -249,25 +350,25 @@ fn truncate(catalog: &mut Catalog, draft: &mut Draft, cut: &Truncated) {
 }
 
 /// Gives the parts their bytes (D1, D2).
-fn finish(draft: Draft, record: &pgwal::Record) -> protocol::Record {
-    let mut parts: Vec<(GroupId, Vec<Change>, bytes::Bytes)> = draft
+fn finish(draft: Draft, (span, prev): (Span, Lsn), bytes: &Bytes) -> protocol::Record {
+    let mut parts: Vec<(GroupId, Vec<Change>, Bytes)> = draft
         .into_parts()
         .into_iter()
         .map(|(group, changes)| {
             let applies = changes.iter().any(|change| matches!(change, Change::Apply(_)));
-            let body = if applies { record.bytes.clone() } else { bytes::Bytes::new() };
+            let body = if applies { bytes.clone() } else { Bytes::new() };
             (group, changes, body)
         })
         .collect();
     if parts.is_empty() {
-        parts.push((CATALOG, Vec::new(), bytes::Bytes::new()));
+        parts.push((CATALOG, Vec::new(), Bytes::new()));
     }
     if parts.iter().all(|(_, _, body)| body.is_empty())
         && let Some((_, _, body)) = parts.first_mut()
     {
-        *body = record.bytes.clone();
+        *body = bytes.clone();
     }
-    protocol::Record { span: record.span, prev: record.prev, parts }
+    protocol::Record { span, prev, parts }
 }
 
 /// Key ranges of the pages that a truncation removes.

@@ -3,23 +3,45 @@
 //! - D11: reading stops at the first record that is not complete. A record all of whose bytes lie
 //!   before the last page written must be complete: if it is not, local WAL is damaged, and the
 //!   writer stops without acknowledging it.
+//! - D171: a large record is never in memory. It is checked as it is written, and read again piece by piece once it is
+//!   whole. So PostgreSQL's own crash recovery finds every record of which the volume has a piece.
 //!
 //! PostgreSQL writes whole pages and rewrites its last one while it fills, so that page, and only
 //! that page, may be caught half-written.
 
 use std::fs::File;
 use std::io;
+use std::ops::Range;
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 
-use pgwal::decode::Decoder;
+use pgwal::decode::{Decoder, Waiting};
 use pgwal::error::RecordProblem;
-use pgwal::layout::{WAL_PAGE_SIZE, page, page_of, record, segment_name};
+use pgwal::large::LargeRecord;
+use pgwal::layout::{WAL_PAGE_SIZE, page, page_of, record, record_start, segment_name};
 use pgwal::{Dialect, Record, WalError};
 use types::{Lsn, Timeline};
 
+use crate::ingest::large_check::{Check, Finding};
+
 /// Most bytes read before records are handed on.
 const READ_BYTES_MAX: u64 = 1 << 20;
+/// Most bytes of a large record that are checked in one call.
+const CHECK_BYTES_MAX: u64 = 16 << 20;
+const PAGE: u64 = WAL_PAGE_SIZE as u64;
+
+/// What comes next in the WAL.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Next {
+    /// Records for [`WalTail::read_small`], or nothing.
+    Small,
+    /// A large record, of which more is written than has been checked: ask again.
+    Unchecked,
+    /// A large record that is not all written.
+    Incomplete,
+    /// A large record, whole. [`WalTail::pass`] goes on after it.
+    Large(LargeRecord),
+}
 
 /// Why the local WAL cannot be read on.
 #[derive(Debug, thiserror::Error)]
@@ -50,7 +72,11 @@ pub struct WalTail {
     directory: PathBuf,
     timeline: Timeline,
     segment_size: u32,
+    system_id: u64,
+    dialect: Dialect,
     decoder: Decoder,
+    /// The large record that follows the decoder's position, and whether it is whole.
+    large: Option<(Check, bool)>,
     file: Option<(u64, PathBuf, File)>,
     buffer: Vec<u8>,
 }
@@ -71,7 +97,10 @@ impl WalTail {
             directory: pgdata.join("pg_wal"),
             timeline,
             segment_size,
+            system_id,
+            dialect: Dialect::default(),
             decoder,
+            large: None,
             file: None,
             buffer: Vec::new(),
         }
@@ -80,7 +109,7 @@ impl WalTail {
     /// Reads the WAL of this dialect, instead of PostgreSQL 15's without checksums.
     #[must_use]
     pub fn dialect(self, dialect: Dialect) -> WalTail {
-        WalTail { decoder: self.decoder.dialect(dialect), ..self }
+        WalTail { decoder: self.decoder.dialect(dialect), dialect, ..self }
     }
 
     /// The timeline that is read.
@@ -103,6 +132,24 @@ impl WalTail {
     pub fn read(
         &mut self,
         written: Lsn,
+        take: &mut dyn FnMut(Record) -> bool,
+    ) -> Result<(), TailError> {
+        self.read_records(written, false, take)
+    }
+
+    /// As [`WalTail::read`], but stops before a large record: see [`WalTail::next`].
+    pub(crate) fn read_small(
+        &mut self,
+        written: Lsn,
+        take: &mut dyn FnMut(Record) -> bool,
+    ) -> Result<(), TailError> {
+        self.read_records(written, true, take)
+    }
+
+    fn read_records(
+        &mut self,
+        written: Lsn,
+        stops_at_large: bool,
         take: &mut dyn FnMut(Record) -> bool,
     ) -> Result<(), TailError> {
         let start = self.decoder.rewind();
@@ -129,16 +176,116 @@ impl WalTail {
                     Err(_) => return Ok(()),
                 }
             }
+            if stops_at_large && self.meets_large()? {
+                return Ok(());
+            }
             if exhausted {
                 return self.check_zeros(written);
             }
         }
     }
 
+    /// Whether the decoder waits within a large record, whose check then begins.
+    fn meets_large(&mut self) -> Result<bool, TailError> {
+        let Waiting::Record { start, length, held } = self.decoder.waiting() else {
+            return Ok(false);
+        };
+        // With two pages of it, the decoder has checked its header, and that no longer changes.
+        if length < LargeRecord::LENGTH_MIN || u64::from(held) < 2 * PAGE {
+            return Ok(false);
+        }
+        let header = self.payload(start, record::SIZE)?;
+        let large = LargeRecord::of(start, &header, self.segment_size).zip(header.first_chunk());
+        self.large =
+            large.map(|(record, header)| (Check::new(record, *header, self.segment_size), false));
+        Ok(self.large.is_some())
+    }
+
+    /// Checks more of a large record that [`WalTail::read_small`] has stopped at.
+    pub(crate) fn next(&mut self, written: Lsn) -> Result<Next, TailError> {
+        let Some((mut check, is_whole)) = self.large else { return Ok(Next::Small) };
+        if is_whole {
+            return Ok(Next::Large(check.record));
+        }
+        let until = check.at.plus(CHECK_BYTES_MAX);
+        while check.at < until {
+            if check.at >= written {
+                return Ok(Next::Incomplete);
+            }
+            let from = check.at;
+            self.fill(from, written.min(page_of(from).plus(READ_BYTES_MAX)))?;
+            let mut rest = &self.buffer[..];
+            while !rest.is_empty() {
+                let page = page_of(check.at);
+                let room = page.plus(PAGE).bytes_since(check.at) as usize;
+                let (bytes, later) = rest.split_at(room.min(rest.len()));
+                let may_change = page >= last_page(written);
+                match check.page(bytes) {
+                    Ok(Finding::Whole) => {
+                        self.large = Some((check, true));
+                        return Ok(Next::Large(check.record));
+                    }
+                    Ok(Finding::Abandoned) => {
+                        self.restart(check.record.prev, page);
+                        return Ok(Next::Small);
+                    }
+                    _ if may_change => return Ok(Next::Incomplete),
+                    Ok(Finding::Continues) => self.large = Some((check, false)),
+                    Err(source) => return Err(TailError::Damaged { written, source }),
+                }
+                rest = later;
+            }
+        }
+        Ok(Next::Unchecked)
+    }
+
+    /// Whether [`WalTail::read_small`] has stopped at a large record.
+    pub(crate) fn is_at_large(&self) -> bool {
+        self.large.is_some()
+    }
+
+    /// Some bytes of a large record that is whole.
+    pub(crate) fn bytes_of(
+        &mut self,
+        record: &LargeRecord,
+        range: Range<usize>,
+    ) -> Result<Vec<u8>, TailError> {
+        self.payload(record.position_of(range.start), range.len())
+    }
+
+    /// Goes on after a large record.
+    pub(crate) fn pass(&mut self, record: &LargeRecord) {
+        self.restart(record.start, record.end());
+    }
+
+    /// The dialect that is read.
+    pub(crate) fn reads(&self) -> Dialect {
+        self.dialect
+    }
+
+    fn restart(&mut self, prev: Lsn, position: Lsn) {
+        let system_id = Some(self.system_id);
+        let decoder = Decoder::new(position, Some(prev), self.segment_size, system_id, None);
+        (self.decoder, self.large) = (decoder.dialect(self.dialect), None);
+    }
+
+    /// So many bytes from `at` on, without page headers.
+    fn payload(&mut self, mut at: Lsn, length: usize) -> Result<Vec<u8>, TailError> {
+        let mut bytes = Vec::with_capacity(length);
+        while bytes.len() < length {
+            at = record_start(at, self.segment_size);
+            let end = page_of(at).plus(PAGE).min(at.plus((length - bytes.len()) as u64));
+            self.fill(at, end)?;
+            bytes.extend_from_slice(&self.buffer);
+            at = end;
+        }
+        Ok(bytes)
+    }
+
     /// Zeros where a record should begin are the end of what is written only on the last page.
     fn check_zeros(&self, written: Lsn) -> Result<(), TailError> {
         let at = self.decoder.position();
-        let zeros = self.decoder.waiting() == pgwal::decode::Waiting::Zeros;
+        let zeros = self.decoder.waiting() == Waiting::Zeros;
         if zeros && at.plus(WAL_PAGE_SIZE as u64) < last_page(written) {
             let problem = RecordProblem::Length;
             let source = WalError::Record { start: at, length: 0, problem };
@@ -148,10 +295,16 @@ impl WalTail {
     }
 
     fn feed(&mut self, at: Lsn, written: Lsn) -> Result<(), TailError> {
+        self.fill(at, written)?;
+        self.decoder.feed(at, &self.buffer).map_err(|source| TailError::Damaged { written, source })
+    }
+
+    /// Reads into the buffer from `at` towards `until`, within one segment.
+    fn fill(&mut self, at: Lsn, until: Lsn) -> Result<(), TailError> {
         let segment_size = u64::from(self.segment_size);
         let segment = at.0 / segment_size;
         let offset = at.0 % segment_size;
-        let length = written.bytes_since(at).min(segment_size - offset).min(READ_BYTES_MAX);
+        let length = until.bytes_since(at).min(segment_size - offset).min(READ_BYTES_MAX);
         if self.file.as_ref().is_none_or(|(number, ..)| *number != segment) {
             let name = segment_name(self.timeline, segment, self.segment_size);
             let path = self.directory.join(name);
@@ -168,8 +321,7 @@ impl WalTail {
             path: path.clone(),
             offset,
             source,
-        })?;
-        self.decoder.feed(at, &self.buffer).map_err(|source| TailError::Damaged { written, source })
+        })
     }
 }
 

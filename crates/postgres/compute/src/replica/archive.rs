@@ -37,7 +37,7 @@ pub struct Archive {
     pub segment_size: u32,
     /// The segment given out last, and when.
     pub given: Mutex<Option<(Timeline, Lsn, Instant)>>,
-    /// Where the server was when the volume first had not the log that it needs, and when.
+    /// Where the server was when the volume first had not the log that it needs, and when it counts as stuck there.
     pub missed: Mutex<Option<(Lsn, Instant)>>,
     /// The timeline that this very instance opens, and the end of its epoch's first record, which is durable.
     /// The server will make that timeline itself, and must not find it here.
@@ -46,6 +46,9 @@ pub struct Archive {
 
 /// How long a server may stand where the volume has no log for it: its writer may still have some.
 const MISSED_FOR: Duration = Duration::from_secs(20);
+
+/// The same for a server that waits for the rest of a record which its writer has lost. Nobody has that.
+const CUT_OFF_FOR: Duration = Duration::from_secs(2);
 
 /// The same segment is not built more often: a server that cannot stream asks all the time.
 const AGAIN_AFTER: Duration = Duration::from_secs(1);
@@ -76,6 +79,11 @@ impl Archive {
         let number = u64::from(high) * ((1 << 32) / size) + u64::from(low);
         let start = Lsn(number.checked_mul(size).context("a segment past the end of the log")?);
         let Some((first, ends)) = lineage.range(timeline) else { return Ok(false) };
+        if start >= ends && self.board.replayed() < ends.0 {
+            // It has received the beginning of a record that never became durable, and does not go back (D173).
+            self.note_missed(Some(CUT_OFF_FOR));
+            return Ok(false);
+        }
         let end = ends.min(durable).min(Lsn(start.0.saturating_add(size)));
         if first.0 >= start.0.saturating_add(size) || end <= start || end.0 <= self.board.replayed()
         {
@@ -88,8 +96,9 @@ impl Archive {
         }
         let geometry = (self.system_id, self.segment_size);
         let rebuilt = self.records(start, end, durable);
-        let rebuilt = rebuilt.and_then(|records| segments(&lineage, geometry, &records));
-        self.note_missed(rebuilt.is_err());
+        let rebuilt =
+            rebuilt.and_then(|records| segments(&lineage, geometry, &records, start..end));
+        self.note_missed(rebuilt.is_err().then_some(MISSED_FOR));
         let segment = rebuilt?.into_iter().find(|segment| segment.start == start);
         let segment = segment.context("the records lie elsewhere")?;
         tracing::info!(%timeline, from = %start, to = %end, "WAL segment rebuilt from the volume");
@@ -98,18 +107,19 @@ impl Archive {
         Ok(true)
     }
 
-    fn note_missed(&self, missed: bool) {
+    fn note_missed(&self, patience: Option<Duration>) {
         let at = Lsn(self.board.replayed());
         let mut before = self.missed.lock().unwrap_or_else(PoisonError::into_inner);
         let same = before.filter(|(lsn, _)| *lsn == at);
-        *before = missed.then(|| same.unwrap_or((at, Instant::now())));
+        *before = patience.map(|patience| same.unwrap_or((at, Instant::now() + patience)));
     }
 
     /// Why the server will never go on, if so: neither its writer nor the volume has the log that it needs.
     #[must_use]
     pub fn stuck(&self) -> Option<String> {
-        let (at, since) = *self.missed.lock().unwrap_or_else(PoisonError::into_inner).as_ref()?;
-        let stuck = at == Lsn(self.board.replayed()) && since.elapsed() > MISSED_FOR;
+        let (at, deadline) =
+            *self.missed.lock().unwrap_or_else(PoisonError::into_inner).as_ref()?;
+        let stuck = at == Lsn(self.board.replayed()) && Instant::now() > deadline;
         stuck.then(|| format!("the WAL after {at} is no longer available"))
     }
 

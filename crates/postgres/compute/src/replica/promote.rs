@@ -71,6 +71,13 @@ pub(super) struct Standby {
 #[error("{0} was lowered: PostgreSQL is restarted instead of promoted")]
 struct Lowered(String);
 
+/// The standby may wait for the rest of a record that the last writer did not finish (D173).
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "the standby cannot replay to the end of the volume: PostgreSQL is restarted instead of promoted"
+)]
+struct CutOff;
+
 /// Where the server goes on as a writer.
 struct Start {
     attachment: Attachment,
@@ -149,7 +156,7 @@ pub(super) fn go_on(
         Err(error) => {
             server.finish(board);
             check_stop()?;
-            if error.is::<Lowered>() {
+            if error.is::<Lowered>() || error.is::<CutOff>() {
                 tracing::info!("{error}");
                 return Ok(End::Free { state: role::REOPENING, epoch });
             }
@@ -184,6 +191,7 @@ fn replay(
     if stopped_cleanly && let Some(name) = standby.settings.lowered(host, &settings) {
         return Err(Lowered(name).into());
     }
+    ensure!(!catalog.ends_within_a_record(volume.opened.vdl), CutOff);
     let beginning = Beginning::of(Found { volume, catalog, state, template })?;
     let start = Start {
         attachment: beginning.attachment(),
@@ -236,6 +244,7 @@ fn follow(standby: &mut Standby, writing: &mut Writing, end: Lsn) -> anyhow::Res
             "PostgreSQL is only at {at} of {end} after {REPLAY_LIMIT:?}"
         );
         let now = replayed()?;
+        ensure!(standby.archive.stuck().or_else(|| standby.feed.stuck()).is_none(), CutOff);
         if now != at {
             (at, moved, by_force) = (now, Instant::now(), false);
         } else if moved.elapsed() > STANDS_STILL {

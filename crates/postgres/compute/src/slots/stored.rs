@@ -15,6 +15,10 @@ const PREFIX: &str = "slot/";
 /// The volume keeps at most this much log for a slot, whatever `max_slot_wal_keep_size` allows.
 const LIMIT_BYTES: u64 = 64 << 30;
 
+/// The snapshots of all slots together, which may be stored by one record. Each has four bytes for every
+/// (sub)transaction that has changed the catalog.
+const SNAPSHOTS_BYTES_MAX: usize = 16 << 20;
+
 /// A slot and what it needs besides the log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct StoredSlot {
@@ -37,6 +41,20 @@ pub(super) fn persistent(holds: &Holds) -> impl Iterator<Item = (StoredSlot, Opt
     let slots =
         slot_holds(holds).filter_map(|(_, hold)| Some((StoredSlot::of(hold).ok()?, hold.from)));
     slots.filter(|(slot, _)| slot.file.is_persistent())
+}
+
+/// Has the slots with the largest snapshots stored as lost, until the rest fit into a record. Returns their names.
+pub(super) fn shed_snapshots(slots: &mut [StoredSlot]) -> Vec<String> {
+    let bytes = |slot: &StoredSlot| slot.snapshot.as_ref().map_or(0, |(_, content)| content.len());
+    let mut names = Vec::new();
+    while slots.iter().map(bytes).sum::<usize>() > SNAPSHOTS_BYTES_MAX
+        && let Some(largest) = slots.iter_mut().max_by_key(|slot| bytes(slot))
+    {
+        largest.snapshot = None;
+        largest.file.invalidate();
+        names.push(largest.file.name().to_owned());
+    }
+    names
 }
 
 impl StoredSlot {

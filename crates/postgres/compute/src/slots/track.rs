@@ -19,7 +19,7 @@ use types::Lsn;
 
 use crate::ingest::state::Shared;
 use crate::slots::files::{is_standby, names, read, remove_staged};
-use crate::slots::stored::{StoredSlot, hold_name, persistent, slot_holds};
+use crate::slots::stored::{self, StoredSlot, hold_name, persistent, slot_holds};
 
 const REPORT_EVERY: Duration = Duration::from_millis(250);
 
@@ -49,6 +49,7 @@ impl Tracker {
         for name in names(&self.pgdata.join("pg_replslot"))? {
             slots.extend(self.read_slot(&name)?);
         }
+        let oversized = stored::shed_snapshots(&mut slots);
         let mut router = self.shared.router_mut();
         let holds = &mut router.catalog.holds;
         let is_gone = |name: &&str| slots.iter().all(|slot| slot.file.name() != *name);
@@ -59,7 +60,13 @@ impl Tracker {
         for slot in &slots {
             let name = hold_name(slot.file.name());
             let before = holds.get(&name).and_then(|hold| hold.from);
-            if before.is_some() && slot.file.is_invalidated() {
+            if before.is_some() && oversized.iter().any(|name| name == slot.file.name()) {
+                tracing::warn!(
+                    slot = slot.file.name(),
+                    "the snapshot of this replication slot is too large for the volume; a failover loses the slot \
+                     until its consumer has advanced"
+                );
+            } else if before.is_some() && slot.file.is_invalidated() {
                 tracing::error!(
                     slot = slot.file.name(),
                     "replication slot is lost and its log released; drop it and resynchronize its consumer"

@@ -53,7 +53,8 @@ impl HeldWal {
             return Ok(false);
         }
         let Some(records) = self.records(start, end)? else { return Ok(false) };
-        let segments = rebuild::segments(&lineage, (system_id, segment_size), &records)?;
+        let segments =
+            rebuild::segments(&lineage, (system_id, segment_size), &records, start..next)?;
         let segment = segments.iter().find(|segment| segment.start == start);
         // PostgreSQL removes files with this prefix after a crash.
         let temporary = path.with_file_name("xlogtemp.held");
@@ -94,13 +95,12 @@ pub(super) fn complete_first_segment(
     let Some(after) = after.filter(|after| *after < opened.vdl.end) else { return Ok(()) };
     let mut records = held_records(pages, after, opened.vdl.end)?;
     let bytes = checkpoint.bytes.clone();
-    records.push(LogRecord { span: checkpoint.span, prev: checkpoint.prev, bytes });
+    records.push(LogRecord { span: checkpoint.span, prev: opened.vdl.start, bytes });
     let lineage = Lineage::of(&opened.history, size, opened.vdl.end);
-    for segment in rebuild::segments(&lineage, (point.system_id, size), &records)? {
-        if segment.start >= start {
-            let name = segment_name(lineage.newest(), segment.start.0 / u64::from(size), size);
-            write_file(&pgdata.join("pg_wal").join(name), &segment.bytes)?;
-        }
+    for segment in rebuild::segments(&lineage, (point.system_id, size), &records, start..Lsn::MAX)?
+    {
+        let name = segment_name(lineage.newest(), segment.start.0 / u64::from(size), size);
+        write_file(&pgdata.join("pg_wal").join(name), &segment.bytes)?;
     }
     Ok(())
 }

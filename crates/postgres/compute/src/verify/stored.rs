@@ -146,6 +146,9 @@ impl Storage {
                 _ => false,
             };
             if !is_own {
+                // Files, and so the pieces of a large state, come first.
+                let is_prepared = matches!(key, Key::TwoPhase(_));
+                let content = if is_prepared { catalog.prepared_state(&content)? } else { content };
                 entries.insert(key, (version, content));
             }
             Ok(())

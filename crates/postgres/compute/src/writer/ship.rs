@@ -18,6 +18,7 @@ use anyhow::{Context as _, anyhow};
 use daemon::DaemonMetrics;
 use daemon::maintenance::Command;
 pub use daemon::maintenance::Command as Order;
+use pgwal::large::LargeRecord;
 use pgwal::layout::op;
 use seam::SharedBoard;
 use types::{Lsn, Timeline, WRITER_LEAD_BYTES_MAX};
@@ -25,12 +26,15 @@ use volume::write::limits::check_length;
 use volume::{LogError, VolumeLog};
 
 use crate::ingest::state::Shared;
-use crate::ingest::wal_tail::WalTail;
+use crate::ingest::wal_tail::{Next, WalTail};
 use crate::writer::wakeup::Bell;
 
 /// Once everything is durable, the last two of six acknowledgements are not worth waking up for one
 /// by one: for so long only PostgreSQL can wake the loop.
 const STRAGGLERS: Duration = Duration::from_millis(2);
+/// Pieces of a large record are submitted while less than this is not durable.
+const PIECES_LEAD_BYTES_MAX: u64 = 8 << 20;
+const CANNOT_STORE: &str = "PostgreSQL wrote a record that the volume cannot store";
 
 /// Writes to the local log whose records are on their way.
 #[derive(Debug)]
@@ -155,39 +159,23 @@ impl Shipper {
                 anyhow!("PostgreSQL writes timeline {theirs}, this epoch's is {ours}").into()
             );
         }
-        let mut failed = None;
-        let mut held_back = false;
         let (noticed, mut commits) = (Instant::now(), 0);
-        {
-            let mut router = self.shared.router_mut();
-            let writer = self.log.writer();
-            let mut records = 0;
-            self.tail
-                .read(Lsn(end), &mut |record| {
-                    match router.route(&record).map_err(anyhow::Error::from) {
-                        Ok(record) => match check_length(&record) {
-                            Ok(()) => writer.submit(record, router.xids.next()),
-                            Err(error) => failed = Some(error),
-                        },
-                        Err(error) => failed = Some(error),
+        loop {
+            let has_room = match self.tail.next(Lsn(end)).context("cannot read PostgreSQL's log")? {
+                Next::Small => {
+                    let has_room = self.submit_records(Lsn(end), &mut commits)?;
+                    if has_room && !self.tail.is_at_large() {
+                        break;
                     }
-                    records += 1;
-                    commits += u64::from(is_commit(&record));
-                    held_back = writer.lead_bytes() >= WRITER_LEAD_BYTES_MAX;
-                    !held_back && failed.is_none()
-                })
-                .context("cannot read PostgreSQL's log")?;
-            self.metrics.records.inc_by(records);
-            self.metrics.commits.inc_by(commits);
-            self.metrics.free_space_seen.set(router.signs.vacuum.cast_signed());
-            self.shared.set_running(self.tail.position(), router.xids.oldest_running());
-        }
-        if let Some(error) = failed {
-            let what = "PostgreSQL wrote a record that the volume cannot store";
-            return Err(error.context(what).into());
-        }
-        if held_back {
-            return Ok(false);
+                    has_room
+                }
+                Next::Large(record) => self.submit_pieces(&record).context(CANNOT_STORE)?,
+                Next::Incomplete => break,
+                Next::Unchecked => false,
+            };
+            if !has_room {
+                return Ok(false);
+            }
         }
         self.handled = writes;
         let position = self.tail.position();
@@ -199,6 +187,52 @@ impl Shipper {
             }
             _ => self.waiting.push_back(new),
         }
+        Ok(true)
+    }
+
+    /// Submits the whole records below `written`, up to a large one; false when too much is not durable.
+    fn submit_records(&mut self, written: Lsn, commits: &mut u64) -> anyhow::Result<bool> {
+        let (mut failed, mut held_back) = (None, false);
+        let (mut records, commits_before) = (0, *commits);
+        let mut router = self.shared.router_mut();
+        let writer = self.log.writer();
+        self.tail
+            .read_small(written, &mut |record| {
+                match router.route(&record).map_err(anyhow::Error::from) {
+                    Ok(record) => match check_length(&record) {
+                        Ok(()) => writer.submit(record, router.xids.next()),
+                        Err(error) => failed = Some(error),
+                    },
+                    Err(error) => failed = Some(error),
+                }
+                records += 1;
+                *commits += u64::from(is_commit(&record));
+                held_back = writer.lead_bytes() >= WRITER_LEAD_BYTES_MAX;
+                !held_back && failed.is_none()
+            })
+            .context("cannot read PostgreSQL's log")?;
+        self.metrics.records.inc_by(records);
+        self.metrics.commits.inc_by(*commits - commits_before);
+        self.metrics.free_space_seen.set(router.signs.vacuum.cast_signed());
+        self.shared.set_running(self.tail.position(), router.xids.oldest_running());
+        failed.map_or(Ok(!held_back), |error| Err(error.context(CANNOT_STORE)))
+    }
+
+    /// Submits the pieces of a large record that the volume lacks; false when some must wait.
+    fn submit_pieces(&mut self, record: &LargeRecord) -> anyhow::Result<bool> {
+        let (writer, dialect) = (self.log.writer(), self.tail.reads());
+        while let Some(piece) = record.piece_after(writer.submitted().end) {
+            if writer.lead_bytes() >= PIECES_LEAD_BYTES_MAX {
+                return Ok(false);
+            }
+            let mut router = self.shared.router_mut();
+            let read = &mut |range| Ok(self.tail.bytes_of(record, range)?);
+            let split = router.route_piece(&piece, dialect, read)?;
+            check_length(&split)?;
+            writer.submit(split, router.xids.next());
+        }
+        self.tail.pass(record);
+        self.metrics.records.inc();
         Ok(true)
     }
 

@@ -8,6 +8,7 @@ use compute::catalog::changes::Draft;
 use compute::ingest::split::Router;
 use input::size;
 use pgwal::Decoder;
+use pgwal::large::LargeRecord;
 use pgwal::layout::op::{dbase, rm};
 use types::Lsn;
 
@@ -47,8 +48,9 @@ impl Follower<'_> {
     /// A stream with an end does not use the slot, which a command that was just fenced may still hold.
     pub fn stream(&mut self, server: &mut Server<'_>, until: Option<Lsn>) -> anyhow::Result<()> {
         let (last, context) = (self.target.last(), self.target.context);
+        let (prev, from) = self.router.catalog.resume_after(last);
         let (from, prev) =
-            if last.end > self.start { (last.end, Some(last.start)) } else { (self.start, None) };
+            if last.end > self.start { (from, Some(prev)) } else { (self.start, None) };
         let (system_id, timeline) = (server.identity.system_id, server.identity.timeline);
         let mut decoder = Decoder::new(from, prev, server.segment_size, Some(system_id), None)
             .dialect(server.dialect());
@@ -76,7 +78,7 @@ impl Follower<'_> {
                         while let Some(record) =
                             decoder.next().context("cannot decode the source's WAL")?
                         {
-                            self.write(&record)?;
+                            self.write(&record, server.segment_size)?;
                         }
                         self.target.grow(&mut self.router.catalog)?;
                     }
@@ -92,7 +94,8 @@ impl Follower<'_> {
                     bail!(SourceError("the source ended the WAL stream".to_owned()));
                 }
             }
-            let durable = self.target.durable().end.max(self.start);
+            // The source must keep a record until all its pieces are durable.
+            let durable = self.target.durable().end.min(decoder.position()).max(self.start);
             let every = if durable == confirmed.0 { HEARTBEAT_EVERY } else { CONFIRM_EVERY };
             if is_asked || confirmed.1.elapsed() >= every {
                 self.target.flush()?;
@@ -117,10 +120,22 @@ impl Follower<'_> {
         self.target.commit()
     }
 
-    fn write(&mut self, record: &pgwal::Record) -> anyhow::Result<()> {
+    fn write(&mut self, record: &pgwal::Record, segment_size: u32) -> anyhow::Result<()> {
         // Also if the original is not in the volume: the base backup may have come too late for it, and too early for the copy.
         ensure!((record.rmid, record.op()) != (rm::DBASE, dbase::CREATE_FILE_COPY), UnloggedCopy);
-        let mut split = self.router.route(record)?;
+        let Some(large) = LargeRecord::of(record.span.start, &record.bytes, segment_size) else {
+            let split = self.router.route(record)?;
+            return self.submit(split);
+        };
+        while let Some(piece) = large.piece_after(self.target.last().end) {
+            let read = &mut |range| Ok(record.bytes.slice(range).to_vec());
+            let split = self.router.route_piece(&piece, record.dialect(), read)?;
+            self.submit(split)?;
+        }
+        self.target.commit()
+    }
+
+    fn submit(&mut self, mut split: protocol::Record) -> anyhow::Result<()> {
         for (group, changes) in std::mem::take(&mut self.pending).into_parts() {
             match split.parts.binary_search_by_key(&group, |(group, ..)| *group) {
                 Ok(at) => split.parts[at].1.extend(changes),

@@ -126,6 +126,7 @@ symbols! {
     pg_lsn_in_internal: unsafe extern "C" fn(*const c_char, *mut bool) -> u64;
 
     RegisterXactCallback: unsafe extern "C" fn(unsafe extern "C" fn(c_int, Opaque), Opaque);
+    xactGetCommittedChildren: unsafe extern "C" fn(*mut *mut u32) -> c_int;
     GetTopTransactionIdIfAny: unsafe extern "C" fn() -> u32;
     ProcessUtility_hook: *mut Option<UtilityHook>;
     standard_ProcessUtility: UtilityHook;

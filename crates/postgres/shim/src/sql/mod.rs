@@ -1,14 +1,15 @@
-//! What SQL sessions see of Sixfold: the settings behind the SQL functions, the RPO limit (rules L50 to L52), and
+//! What SQL sessions see of Sixfold: the settings behind the SQL functions, the limits on commits (rules L50 to L52, L90), and
 //! the reports to write forwarding (L61 to L63).
 //!
 //! A function that raises an error leaves by `longjmp`, so callers hold nothing that needs dropping.
 //!
-//! Reading order: [`abi`], [`settings`], [`commits`], [`alter_system`], [`gate`], [`script`], [`session`].
+//! Reading order: [`abi`], [`settings`], [`commits`], [`limits`], [`alter_system`], [`gate`], [`script`], [`session`].
 
 mod abi;
 mod alter_system;
 mod commits;
 mod gate;
+mod limits;
 mod script;
 mod session;
 mod settings;
@@ -23,6 +24,7 @@ pub fn register() -> Result<(), &'static str> {
     let server = abi::server()?;
     settings::define(server);
     commits::hook(server);
+    limits::hook(server);
     gate::install(server);
     session::define(server);
     Ok(())

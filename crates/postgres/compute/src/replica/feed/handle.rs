@@ -79,6 +79,7 @@ impl Feed {
             version: control.version(),
             system_id: control.system_id,
             segment_size: control.wal_segment_size,
+            started_at: control.min_recovery_point,
             known: Mutex::default(),
         };
         Feed {

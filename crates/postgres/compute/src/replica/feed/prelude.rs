@@ -11,16 +11,12 @@
 use anyhow::{Context as _, ensure};
 use bytes::Bytes;
 use pgwal::layout::op::{rm, standby, xlog};
-use pgwal::layout::{WAL_PAGE_SIZE, page, record, segment_start};
+use pgwal::layout::{payload_offset, payload_position, record, segment_start};
 use pgwal::slru::FIRST_NORMAL_XID;
 use pgwal::{CheckPoint, ControlFile, Draft, Segment, SegmentBuilder};
 use types::{Lsn, Span};
 
 use crate::ingest::running::Lock;
-
-const PAGE: u64 = WAL_PAGE_SIZE as u64;
-const SHORT_HEADER: u64 = page::SHORT_SIZE as u64;
-const LONG_HEADER: u64 = page::LONG_SIZE as u64;
 
 /// The transactions that are running at the end of the last record.
 #[derive(Debug, Default)]
@@ -52,9 +48,10 @@ pub(super) fn build(
     for draft in drafts(&checkpoint) {
         length += (draft.encode(Lsn::ZERO)?.len() as u64).next_multiple_of(8);
     }
-    let first = offset(last.start, size).checked_sub(length).context("the log is too short")?;
+    let first =
+        payload_offset(last.start, size).checked_sub(length).context("the log is too short")?;
     // A checkpoint that is its own redo point needs no earlier record in any version.
-    checkpoint.redo = position(first, size);
+    checkpoint.redo = payload_position(first, size);
     let (timeline, system_id) = (checkpoint.timeline, template.system_id);
     let mut wal = SegmentBuilder::for_version(version, timeline, system_id, size, checkpoint.redo);
     let mut laid = Span::ZERO;
@@ -86,32 +83,13 @@ fn filler(span: Span, segment_size: u32) -> anyhow::Result<Draft> {
     if span.end == segment_start(span.start, segment_size).plus(segment_size.into()) {
         return Ok(draft(rm::XLOG, xlog::SWITCH, Vec::new()));
     }
-    let length = offset(span.end, segment_size).saturating_sub(offset(span.start, segment_size));
+    let length = payload_offset(span.end, segment_size)
+        .saturating_sub(payload_offset(span.start, segment_size));
     let data =
         (length as usize).checked_sub(record::SIZE).context("the last record is too short")?;
     // Up to 255 bytes of main data have a header of two bytes, longer ones of five.
     let main = if data <= 2 + 255 { data.saturating_sub(2) } else { data - 5 };
     Ok(draft(rm::XLOG, xlog::NOOP, vec![0; main]))
-}
-
-/// Bytes of a segment that are not page headers.
-fn usable(segment_size: u32) -> u64 {
-    u64::from(segment_size) / PAGE * (PAGE - SHORT_HEADER) - (LONG_HEADER - SHORT_HEADER)
-}
-
-/// The number of bytes before `lsn` that are not page headers.
-fn offset(lsn: Lsn, segment_size: u32) -> u64 {
-    let (segment, within) = (lsn.0 / u64::from(segment_size), lsn.0 % u64::from(segment_size));
-    let headers = within.div_ceil(PAGE) * SHORT_HEADER + (LONG_HEADER - SHORT_HEADER);
-    segment * usable(segment_size) + within.saturating_sub(headers)
-}
-
-/// Where a record starts that has so many such bytes before it.
-fn position(offset: u64, segment_size: u32) -> Lsn {
-    let (segment, within) = (offset / usable(segment_size), offset % usable(segment_size));
-    let within = within + (LONG_HEADER - SHORT_HEADER);
-    let headers = (within / (PAGE - SHORT_HEADER) + 1) * SHORT_HEADER;
-    Lsn(segment * u64::from(segment_size) + within + headers)
 }
 
 #[cfg(test)]
@@ -148,7 +126,10 @@ mod tests {
             for last in drafts.iter().chain([&draft(rm::XLOG, xlog::SWITCH, Vec::new())]) {
                 let mut real = SegmentBuilder::new(Timeline(3), 0, SIZE, end);
                 let last = real.push(&last.encode(Lsn(8)).expect("short"));
-                assert_eq!(position(offset(end, SIZE), SIZE), record_start(end, SIZE));
+                assert_eq!(
+                    payload_position(payload_offset(end, SIZE), SIZE),
+                    record_start(end, SIZE)
+                );
                 let (wal, checkpoint) =
                     build(&template(), &counters, &snapshot, last).expect("fits");
                 let bytes: Vec<u8> = wal.iter().flat_map(|of| of.bytes.clone()).collect();

@@ -12,9 +12,9 @@ use std::sync::{Arc, Weak};
 use std::thread::Builder;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-use anyhow::{Context as _, bail, ensure};
+use anyhow::{Context as _, anyhow, ensure};
 use pgwal::layout::op::{rm, xlog};
-use pgwal::layout::{page_of, record, segment_name, segment_start};
+use pgwal::layout::{record, segment_name, segment_start};
 use pgwal::{Record, SegmentBuilder};
 use pgwire::messages::fatal;
 use pgwire::replies;
@@ -26,7 +26,7 @@ use super::protocol::{self, Command};
 use super::source::Source;
 use super::start;
 use super::tail::Tail;
-use crate::bootstrap::rebuild::begins;
+use crate::bootstrap::rebuild::{self, begins};
 use crate::bootstrap::timelines::Lineage;
 
 /// Pause between two looks at the durable point while it moves, and once it has stood still for [`QUIET_AFTER`].
@@ -39,6 +39,8 @@ const ACCEPT_AGAIN_AFTER: Duration = Duration::from_millis(200);
 const MESSAGE_BYTES_MAX: usize = 10_000;
 /// WAL in one message.
 const SEND_BYTES_MAX: usize = 128 << 10;
+/// Longest beginning of a record, cut off by a crash of PostgreSQL, that is rebuilt in memory.
+const CUT_OFF_BYTES_MAX: u64 = 64 << 20;
 /// PostgreSQL counts time from the year 2000.
 const POSTGRES_EPOCH: Duration = Duration::from_secs(946_684_800);
 
@@ -171,17 +173,22 @@ impl Session<'_> {
         let mut sent = self.send_replayed(&view, (from, replayed), timeline)?;
         let mut wal =
             SegmentBuilder::for_version(version, timeline, system_id, segment_size, replayed);
-        let mut tail = Tail::new(self.source, replayed);
+        let (mut tail, mut open) = (Tail::new(self.source, replayed), None);
         let (mut moved, mut spoke) = (Instant::now(), Instant::now());
         while self.wanted.strong_count() > 0 {
             let view = self.view();
             let end = range(&view)?.1;
+            if from > end && replayed < end {
+                return Err(
+                    self.give_up(format!("the WAL record after {replayed} was never finished"))
+                );
+            }
             if wal.position() >= end && timeline < view.newest {
                 return Ok(Some((view.lineage.at(end), end)));
             }
             let records = tail.read(&view.history, view.durable.min(end));
             for record in &records {
-                self.lay(&mut wal, record)?;
+                self.lay((&mut wal, &mut open), &view.lineage, record)?;
             }
             while sent < wal.position() {
                 let bytes = wal.written_from(sent).context("WAL was dropped before it was sent")?;
@@ -224,8 +231,7 @@ impl Session<'_> {
             let mut bytes = vec![0; end.bytes_since(from) as usize];
             if file.is_none_or(|mut file| file.read_exact(&mut bytes).is_err()) {
                 let why = format!("cannot read the replayed WAL in {}", names[0]);
-                self.source.known().stuck = Some(why.clone());
-                bail!(why);
+                return Err(self.give_up(why));
             }
             from = self.send_wal(from, view.durable, &bytes)?;
         }
@@ -240,16 +246,36 @@ impl Session<'_> {
         Ok(at)
     }
 
-    /// Appends a record to the WAL, and notes the limits that it raises.
-    fn lay(&self, wal: &mut SegmentBuilder, next: &LogRecord) -> anyhow::Result<()> {
-        ensure!(next.bytes.len() >= record::SIZE, "record {} is too short", next.span);
-        let expected = wal.next_start();
-        ensure!(begins(next) == expected, "record {} does not begin at {expected}", next.span);
-        if begins(next) != next.span.start {
-            wal.push_cut_off(next.prev, page_of(next.span.start))?;
+    /// Has the replica attach anew, and ends the session.
+    fn give_up(&self, why: String) -> anyhow::Error {
+        self.source.known().stuck = Some(why.clone());
+        anyhow!(why)
+    }
+
+    /// Appends a record to the WAL, and notes the limits that it raises. `open` is the start of a large record of
+    /// which some pieces, but not all, have been appended.
+    fn lay(
+        &self,
+        (wal, open): (&mut SegmentBuilder, &mut Option<Lsn>),
+        lineage: &Lineage,
+        next: &LogRecord,
+    ) -> anyhow::Result<()> {
+        let (expected, span) = (wal.next_start(), next.span);
+        ensure!(begins(next) == expected, "record {span} does not begin at {expected}");
+        // Pieces are sent before it is known whether their record will be finished (D173).
+        let piece = rebuild::piece(next);
+        let live = piece.filter(|piece| !rebuild::is_unfinished(lineage, piece));
+        let continued = live.filter(|piece| !piece.is_first()).map(|piece| piece.record.start);
+        let follows_filler = wal.position() == self.source.started_at;
+        if continued != *open
+            || follows_filler && rebuild::wal_link(next) != next.prev
+            || span.start.bytes_since(expected) > CUT_OFF_BYTES_MAX
+        {
+            let why = format!("replay cannot pass the large WAL record before {}", span.start);
+            return Err(self.give_up(why));
         }
-        let span = wal.push(&next.bytes);
-        ensure!(span == next.span, "record {} was laid out at {span}", next.span);
+        *open = live.filter(|piece| !piece.is_last()).map(|piece| piece.record.start);
+        rebuild::append(wal, next, live.is_none())?;
         let kind = (next.bytes[record::RMID], next.bytes[record::INFO] & 0xf0);
         if kind == (rm::XLOG, xlog::PARAMETER_CHANGE) {
             let main = Record::parse(span, next.bytes.clone())?.main;

@@ -20,6 +20,8 @@ pub(super) struct Source {
     pub version: Version,
     pub system_id: u64,
     pub segment_size: u32,
+    /// Where the prelude ends, if the server has started from one.
+    pub started_at: Lsn,
     pub known: Mutex<Known>,
 }
 

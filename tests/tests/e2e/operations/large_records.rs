@@ -1,1 +1,0 @@
-//! WAL records up to PostgreSQL's own maximum.
