@@ -283,8 +283,11 @@ async fn rewind(
     Path(id): Path<String>,
     body: Body<registry::Rewind>,
 ) -> Response {
-    with_body(service, body, move |service, request| service.rewind(volume_id(&id)?, &request))
-        .await
+    with_body(service, body, move |service, request| {
+        let id = volume_id(&id)?;
+        service.after_clean_stop(id, || service.rewind(id, &request))
+    })
+    .await
 }
 
 async fn activation(State(service): Shared, Path(id): Path<String>) -> Response {
@@ -311,7 +314,11 @@ async fn suspend(
     Path(id): Path<String>,
     body: Body<registry::Suspend>,
 ) -> Response {
-    with_body(service, body, move |service, step| service.suspend(volume_id(&id)?, &step)).await
+    with_body(service, body, move |service, step| {
+        let id = volume_id(&id)?;
+        service.after_clean_stop(id, || service.suspend(id, &step))
+    })
+    .await
 }
 
 async fn backup(State(service): Shared) -> Response {

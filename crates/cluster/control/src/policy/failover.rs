@@ -154,7 +154,17 @@ impl<'a> Scene<'a> {
         self.volume.switch.as_ref().filter(|wish| wish.epoch == self.volume.epoch)
     }
 
+    /// A writer that has retired for a rewind or an upgrade which sealed its volume and then failed.
+    fn sealed_writer(&self) -> Option<&Seen<'a>> {
+        self.writer().filter(|seen| {
+            seen.beat.state() == InstanceState::Retired && seen.beat.epoch < self.volume.epoch
+        })
+    }
+
     fn judge(&self) -> Writer {
+        if self.sealed_writer().is_some_and(Seen::is_here) {
+            return Writer::Over("it was stopped for a rewind or an upgrade".to_owned());
+        }
         let seen = self.writer();
         if let Some(Seen { beat, silent }) = seen
             && beat.epoch == self.volume.epoch
@@ -224,11 +234,14 @@ impl<'a> Scene<'a> {
     }
 
     /// Who takes over: whoever was told lately, so that two do not race for nothing; before that whoever is
-    /// wished for; else the best.
+    /// wished for, or the sealed writer, whose directory has the unlogged rows; else the best.
     fn successor(&self) -> Option<&Seen<'a>> {
         let preferred = match self.told() {
             Some(told) => Some(told.to).filter(|_| told.ago < ORDER_PATIENCE),
-            None => self.wish().map(|wish| wish.to.as_str()),
+            None => {
+                let sealed = self.sealed_writer().map(|seen| seen.beat.name.as_str());
+                self.wish().map(|wish| wish.to.as_str()).or(sealed)
+            }
         };
         let preferred = preferred.and_then(|name| self.named(name)).filter(|seen| seen.is_able());
         preferred.or_else(|| self.best())
@@ -275,6 +288,21 @@ pub(crate) fn decide(scene: &Scene<'_>) -> Step {
 /// Whether the volume's writer writes no more.
 pub(crate) fn has_stopped(scene: &Scene<'_>) -> bool {
     !scene.is_new() && matches!(scene.judge(), Writer::Over(_))
+}
+
+/// Whether the writer may have acknowledged commits that only a clean stop makes durable. It `has_declared` itself
+/// ready before its heartbeat says so.
+pub(crate) fn may_have_clients(scene: &Scene<'_>, has_declared: bool) -> bool {
+    let Some(Seen { beat, silent }) = scene.writer() else {
+        return scene.is_new() && scene.nodes.connected > 0;
+    };
+    if beat.state() == InstanceState::Stopped {
+        // A daemon that goes on says `retired` next, and must then count as the new volume's writer.
+        return *silent < DEAD_AFTER;
+    }
+    let is_serving = matches!(beat.state(), InstanceState::Ready | InstanceState::Stopping)
+        && (beat.role, beat.epoch) == (InstanceRole::Writer, scene.volume.epoch);
+    (is_serving || has_declared) && !matches!(scene.judge(), Writer::Over(_))
 }
 
 /// Which instance takes over a volume whose region has just become the primary.

@@ -106,7 +106,13 @@ impl Service {
         inner.heartbeats.tick(Instant::now());
         let (mut orders, mut changes) = (BTreeMap::new(), Vec::new());
         for volume in inner.state.volumes.values().filter(|volume| inner.is_current(volume.id)) {
+            if inner.clean_stops.is_requested(volume.id) {
+                let order = (volume.id, Order::Retire { epoch: volume.epoch });
+                orders.extend(volume.writer.clone().map(|writer| (writer, order)));
+                continue;
+            }
             if inner.clusters.delays_failover(&volume.name)
+                || inner.rewinding.contains(&volume.id)
                 || inner.suspensions.is_suspended(volume.id)
             {
                 continue;

@@ -11,6 +11,7 @@ use registry::{ControlStatus, InstanceInfo, Problem, ProblemCode};
 use tokio::sync::watch;
 use types::{ClusterId, VolumeId};
 
+use super::clean_stop::CleanStops;
 use super::cluster_state::Clusters;
 use super::inner::{HEARD_WITHIN, Inner};
 use super::observed::Observed;
@@ -88,6 +89,7 @@ impl Service {
             archivers: Archivers::new(Instant::now()),
             rewinding: Vec::new(),
             suspensions: Suspensions::default(),
+            clean_stops: CleanStops::default(),
             clones: crate::policy::seed::UnfinishedClones::default(),
             accounts: Accounts::new(),
             heartbeats: Heartbeats::new(Instant::now()),

@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 use registry::{NodeState, Problem};
 use types::{NodeId, VolumeId};
 
+use super::clean_stop::CleanStops;
 use super::cluster_state::Clusters;
 use super::observed::Observed;
 use super::suspensions::Suspensions;
@@ -43,6 +44,7 @@ pub(super) struct Inner {
     /// The volumes of rewinds that are under way.
     pub rewinding: Vec<VolumeId>,
     pub suspensions: Suspensions,
+    pub clean_stops: CleanStops,
     pub clones: crate::policy::seed::UnfinishedClones,
     pub accounts: Accounts,
     pub clusters: Clusters,

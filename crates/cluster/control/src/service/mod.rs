@@ -5,6 +5,7 @@
 
 mod activation;
 mod backup;
+mod clean_stop;
 mod cluster_state;
 mod clusters;
 mod failover;

@@ -1,4 +1,4 @@
-//! A rewind: fence the volume, move its name, tell the nodes (rule C35).
+//! A rewind: stop the writer, fence the volume, move its name, tell the nodes (rule C35).
 //!
 //! Meanwhile instances cannot open either volume. That is kept only in memory: if the leader dies before the name has
 //! moved, the fenced writer opens its volume again, and the client repeats its request.
@@ -67,6 +67,9 @@ impl Service {
         crate::policy::global::check_independent(&inner.state, from, "rewound")?;
         let is_due = rewind::is_due(&inner.state, from, to)?;
         [from, to].into_iter().try_for_each(|id| inner.check_not_rewinding(id))?;
+        if is_due {
+            inner.stop_writer(from)?;
+        }
         let old = inner.volume_info(from)?;
         inner.rewinding.extend([from, to]);
         drop(inner);

@@ -34,6 +34,8 @@ impl Service {
     fn begin_suspension(&self, id: VolumeId) -> Result<VolumeInfo, Problem> {
         let mut inner = self.lock_current(id)?;
         rewind::check_in_use(inner.state.volume(id)?, ProblemCode::Changed)?;
+        crate::policy::global::check_independent(&inner.state, id, "upgraded")?;
+        inner.stop_writer(id)?;
         let volume = inner.volume_info(id)?;
         inner.suspensions.0.insert(id, (None, Instant::now()));
         drop(inner);

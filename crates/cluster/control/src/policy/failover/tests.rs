@@ -118,6 +118,8 @@ fn a_writer_is_over_when_it_says_so_or_when_nobody_hears_it() {
         ("w writer retired 5 100 0 0", HEARD, "b takes over"),
         ("w writer stopped 5 100 0 0", HEARD, "b takes over"),
         ("w writer idle 4 100 0 0", HEARD, "-"),
+        // Its volume was sealed for an upgrade that has failed.
+        ("w writer retired 4 100 0 0", HEARD, "w takes over"),
         ("w writer opening 5 100 0 0", HEARD, "-"),
         ("w writer stopping 5 100 0 0", HEARD, "-"),
     ] {

@@ -36,7 +36,16 @@ pub(super) fn rewind_and_undo(world: &mut World) {
     let second = world.leader().volumes().pop().expect("two volumes").id;
     for (from, to, kept) in [(first, second, "main.before-1"), (second, first, "main.undone-2")] {
         let before = world.leader().volume(from).expect("in use");
-        let rewound = world.ask(|service| service.rewind(from, &Rewind { to })).expect("rewound");
+        let rewound = loop {
+            match world.ask(|service| service.rewind(from, &Rewind { to })) {
+                Err(problem) if problem.message.ends_with("is shutting down") => {
+                    world.run(Service::watch_once);
+                    world.beat("w");
+                }
+                answer => break answer.expect("rewound"),
+            }
+        };
+        assert_eq!(world.cast["w"].state, "retired");
         let (new, old) = (rewound.volume, rewound.previous);
         assert_eq!((new.id, new.name.as_str(), old.name.as_str()), (to, "main", kept));
         assert!(

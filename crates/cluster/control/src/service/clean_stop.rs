@@ -1,0 +1,95 @@
+//! Stops a writer cleanly before its volume is sealed for a rewind or an upgrade (rule C73).
+//!
+//! A seal alone would lose the asynchronous commits that the server has not flushed yet. The request is refused, with a
+//! code that every client retries, until the writer has stopped. Nothing is stored: when the client or the leader dies,
+//! failover gives the volume a writer again.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use registry::{Problem, ProblemCode};
+use types::VolumeId;
+
+use super::{Inner, Service};
+use crate::error::problem;
+use crate::policy::failover;
+
+/// Longer than a daemon waits for its server's shutdown. After that the writer is fenced.
+const STOPS_WITHIN: Duration = Duration::from_secs(70);
+/// A stop is dropped when its request is not repeated for so long.
+const REPEATED_WITHIN: Duration = Duration::from_secs(5);
+/// How long one request waits. Together with a seal, it is less than a client waits for an answer.
+const REQUEST_WAITS: Duration = Duration::from_secs(3);
+const POLL_EVERY: Duration = Duration::from_millis(20);
+
+#[derive(Debug)]
+struct Stop {
+    epoch: u64,
+    begun: Instant,
+    repeated: Instant,
+}
+
+/// The volumes whose writers are to stop without a successor.
+#[derive(Debug, Default)]
+pub(super) struct CleanStops(BTreeMap<VolumeId, Stop>);
+
+impl CleanStops {
+    pub fn is_requested(&self, id: VolumeId) -> bool {
+        self.0.get(&id).is_some_and(|stop| stop.repeated.elapsed() < REPEATED_WITHIN)
+    }
+
+    /// Returns for how long this epoch's writer has been asked.
+    fn request(&mut self, id: VolumeId, epoch: u64) -> Duration {
+        self.0.retain(|_, stop| stop.repeated.elapsed() < REPEATED_WITHIN);
+        let now = Instant::now();
+        let known = self.0.get(&id).filter(|stop| stop.epoch == epoch);
+        let begun = known.map_or(now, |stop| stop.begun);
+        self.0.insert(id, Stop { epoch, begun, repeated: now });
+        now - begun
+    }
+
+    pub fn end(&mut self, id: VolumeId) {
+        self.0.remove(&id);
+    }
+}
+
+impl Inner {
+    /// Has the writer retire, and fails until the volume may be sealed.
+    pub(super) fn stop_writer(&mut self, id: VolumeId) -> Result<(), Problem> {
+        self.heartbeats.tick(Instant::now());
+        let volume = self.state.volume(id)?;
+        let has_declared = self.declared.get(&id) == Some(&volume.epoch);
+        let is_serving = failover::may_have_clients(&self.scene(volume), has_declared);
+        let waited = self.clean_stops.request(id, volume.epoch);
+        if is_serving && waited < STOPS_WITHIN {
+            let message = format!("the writer of volume {} is shutting down", volume.name);
+            return Err(problem(ProblemCode::TooFewNodes, message));
+        }
+        if is_serving {
+            tracing::warn!(volume = volume.name, "the writer did not shut down; fencing it");
+        }
+        self.clean_stops.end(id);
+        Ok(())
+    }
+}
+
+impl Service {
+    /// Repeats a request for a few seconds while it waits for the volume's writer.
+    pub(crate) fn after_clean_stop<T>(
+        &self,
+        id: VolumeId,
+        request: impl Fn() -> Result<T, Problem>,
+    ) -> Result<T, Problem> {
+        let begun = Instant::now();
+        loop {
+            let answer = request();
+            let is_waiting =
+                answer.as_ref().is_err_and(|problem| problem.code == ProblemCode::TooFewNodes)
+                    && self.lock().clean_stops.is_requested(id);
+            if !is_waiting || begun.elapsed() > REQUEST_WAITS {
+                return answer;
+            }
+            std::thread::sleep(POLL_EVERY);
+        }
+    }
+}
