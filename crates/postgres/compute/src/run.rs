@@ -25,6 +25,7 @@ use crate::bootstrap::open::{Volume, open_volume};
 use crate::bootstrap::progress::Opening;
 use crate::bootstrap::restart::{self, CleanStop};
 use crate::bootstrap::statistics;
+use crate::bootstrap::unlogged::Kept;
 use crate::catalog::Catalog;
 use crate::catalog::read::PageReader;
 use crate::daemon::host::Host;
@@ -194,8 +195,10 @@ impl<'a> Daemon<'a> {
             }
             volume = opened.info;
         }
+        let unlogged = Kept::take_out(&self.host.config.dir, &volume);
         let found = self.open(&volume, &mut opening)?;
-        self.serve_fresh(found, opening)
+        let unlogged = unlogged.filter(|kept| kept.belongs_to(&found));
+        self.serve_fresh(found, unlogged, opening)
     }
 
     /// Starts PostgreSQL on the directory that it shut down cleanly (D48), and serves.
@@ -296,11 +299,17 @@ impl<'a> Daemon<'a> {
     }
 
     /// Lays out the data directory, starts PostgreSQL on it and serves.
-    fn serve_fresh(&self, found: Found, mut opening: Opening) -> anyhow::Result<End> {
+    fn serve_fresh(
+        &self,
+        found: Found,
+        unlogged: Option<Kept>,
+        mut opening: Opening,
+    ) -> anyhow::Result<End> {
         let beginning = Beginning::of(found)?;
         let catalog = &beginning.router.catalog;
         let files = catalog.forks().count();
         let board = self.lay_out(catalog, &beginning.point)?;
+        unlogged.map(|kept| kept.put_back(catalog)).transpose()?;
         crate::slots::restore(&self.host, &beginning)?;
         statistics::hand_over(
             &self.host.instance,

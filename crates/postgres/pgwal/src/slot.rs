@@ -27,6 +27,10 @@ const PERSISTENCY_AT: usize = 84;
 const RESTART_AT: usize = 96;
 const INVALIDATED_AT: usize = 104;
 const CONFIRMED_AT: usize = 112;
+const TWO_PHASE_AT: usize = 128;
+const PLUGIN_AT: usize = 129;
+const PLUGIN_END: usize = 193;
+const FAILOVER_AT: usize = 194;
 
 /// A file that is not a slot's state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -90,6 +94,39 @@ impl SlotFile {
         self.word(DATABASE_AT) != 0
     }
 
+    /// The object id of a logical slot's database.
+    #[must_use]
+    pub fn database(&self) -> u32 {
+        self.word(DATABASE_AT)
+    }
+
+    /// The name of a logical slot's output plugin.
+    #[must_use]
+    pub fn plugin(&self) -> &str {
+        let name = self.0[PLUGIN_AT..PLUGIN_END].split(|byte| *byte == 0).next();
+        name.and_then(|name| std::str::from_utf8(name).ok()).unwrap_or_default()
+    }
+
+    /// Whether it sends transactions when they are prepared.
+    #[must_use]
+    pub fn is_two_phase(&self) -> bool {
+        self.0[TWO_PHASE_AT] != 0
+    }
+
+    /// Whether it has the option `failover` of PostgreSQL 17.
+    #[must_use]
+    pub fn is_for_failover(&self) -> bool {
+        self.stores_cause() && self.0[FAILOVER_AT] != 0
+    }
+
+    /// Makes it begin at this position, with nothing to send before it.
+    pub fn move_to(&mut self, position: Lsn) {
+        for at in [RESTART_AT, CONFIRMED_AT] {
+            self.0[at..][..8].copy_from_slice(&position.0.to_le_bytes());
+        }
+        self.update_checksum();
+    }
+
     /// Whether it outlives a restart. Temporary slots do not, nor does one that is still being created.
     #[must_use]
     pub fn is_persistent(&self) -> bool {
@@ -127,9 +164,13 @@ impl SlotFile {
                 self.0.copy_within(RESTART_AT..INVALIDATED_AT, INVALIDATED_AT);
             }
             self.0[RESTART_AT..INVALIDATED_AT].fill(0);
-            let checksum = self.checksum();
-            self.0[CHECKSUM_AT..VERSION_AT].copy_from_slice(&checksum.to_le_bytes());
+            self.update_checksum();
         }
+    }
+
+    fn update_checksum(&mut self) {
+        let checksum = self.checksum();
+        self.0[CHECKSUM_AT..VERSION_AT].copy_from_slice(&checksum.to_le_bytes());
     }
 
     /// The oldest version that has the file's format.

@@ -70,6 +70,33 @@ pub fn saved() -> Result<(), i32> {
     Ok(())
 }
 
+/// L26: has the shutdown checkpoint save every slot. PostgreSQL 15 does not save one whose consumer has only confirmed more.
+pub fn save_at_shutdown() -> Result<(), i32> {
+    // SAFETY: the signatures are those of `slot.h`, and a name has 64 bytes. Marking takes the slot's spinlock, and its
+    // memory stays if it is dropped meanwhile. This process has no slot of its own.
+    unsafe {
+        if call!(c"RecoveryInProgress"() -> bool) {
+            return Ok(());
+        }
+        let own = symbol(c"MyReplicationSlot")?.cast::<*mut c_void>();
+        for index in 0..*symbol(c"max_replication_slots")?.cast::<c_int>() {
+            let mut name: [c_char; 64] = [0; 64];
+            let name = name.as_mut_ptr();
+            if !call!(c"ReplicationSlotName"(index => c_int, name => *mut c_char) -> bool) {
+                continue;
+            }
+            let slot = call!(c"SearchNamedReplicationSlot"(name => *mut c_char, true => bool) -> *mut c_void);
+            if !slot.is_null() {
+                let mark = symbol(c"ReplicationSlotMarkDirty")?;
+                own.write(slot);
+                std::mem::transmute::<*mut c_void, unsafe extern "C" fn()>(mark)();
+                own.write(std::ptr::null_mut());
+            }
+        }
+    }
+    Ok(())
+}
+
 /// L21: opens a WAL segment. One that a writer's client wants to read and that is not here is rebuilt from the log
 /// that the volume holds.
 pub fn open_segment(request: Request, flags: c_int, open: impl Fn(c_int) -> c_int) -> c_int {

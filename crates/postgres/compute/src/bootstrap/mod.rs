@@ -14,3 +14,4 @@ pub(crate) mod rebuild;
 pub mod restart;
 pub mod statistics;
 pub mod timelines;
+pub(crate) mod unlogged;

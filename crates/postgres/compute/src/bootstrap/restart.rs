@@ -6,12 +6,14 @@
 //!
 //! While the server runs nothing in the directory is synced. So the order is: the server ends, the directory is
 //! synced, the marker is written; and at the next start the marker is removed, durably, before anything is changed. A
-//! crash at any other moment leaves no marker, and the directory is laid out afresh.
+//! crash at any other moment leaves no marker, and the directory is laid out afresh. A writer that retires keeps its
+//! marker in memory instead, so its successor waits for no sync.
 
 use std::fs::{self, File};
 use std::io::{self, Write as _};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use anyhow::{Context as _, ensure};
 use pgwal::ControlFile;
@@ -48,15 +50,25 @@ const NOT_STOPPED: &[&str] =
     &["postmaster.pid", "recovery.signal", "standby.signal", "backup_label"];
 
 /// What a clean stop left.
-#[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CleanStop {
     format: u32,
     volume: String,
     timeline: u32,
     /// Links to tablespaces are absolute, so a directory that was moved is not reused.
     directory: PathBuf,
-    /// Number of files, and a checksum of their names, lengths and times.
-    files: (u64, u32),
+    /// Number of files, and a checksum of their names, lengths and times. None in a marker that is kept in memory.
+    files: Option<(u64, u32)>,
+}
+
+fn retired() -> MutexGuard<'static, Option<CleanStop>> {
+    static RETIRED: Mutex<Option<CleanStop>> = Mutex::new(None);
+    RETIRED.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// Marks the directory as reusable by this process, if its server shut down cleanly.
+pub(crate) fn mark_in_memory(dir: &Path, attachment: &Attachment, board: &Board) {
+    *retired() = CleanStop::new(dir, attachment, board);
 }
 
 /// Marks the directory as reusable if its server, which has ended, shut down cleanly. Returns whether it did.
@@ -64,17 +76,9 @@ pub struct CleanStop {
 /// # Errors
 /// When the directory cannot be read or synced; it is then not marked.
 pub fn mark(dir: &Path, attachment: &Attachment, board: &Board) -> anyhow::Result<bool> {
-    if stopped(dir, attachment.timeline).is_err() || seam::slot::has_claims(board) {
-        return Ok(false);
-    }
+    let Some(mut stop) = CleanStop::new(dir, attachment, board) else { return Ok(false) };
     tracing::info!("syncing the data directory for the next start");
-    let stop = CleanStop {
-        format: FORMAT,
-        volume: attachment.volume.to_string(),
-        timeline: attachment.timeline.0,
-        directory: dir.to_owned(),
-        files: fingerprint(dir)?,
-    };
+    stop.files = Some(fingerprint(dir)?);
     sync_file_systems(dir).with_context(|| format!("cannot sync {}", dir.display()))?;
     // A marker that is cut short does not parse.
     let path = dir.join(MARKER);
@@ -93,6 +97,7 @@ pub fn mark(dir: &Path, attachment: &Attachment, board: &Board) -> anyhow::Resul
 /// # Errors
 /// When the file system refuses.
 pub fn unmark(dir: &Path) -> anyhow::Result<()> {
+    retired().take_if(|stop| stop.directory == dir);
     let path = dir.join(MARKER);
     match fs::remove_file(&path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
@@ -103,15 +108,44 @@ pub fn unmark(dir: &Path) -> anyhow::Result<()> {
 }
 
 impl CleanStop {
+    fn new(dir: &Path, attachment: &Attachment, board: &Board) -> Option<CleanStop> {
+        let is_clean = stopped(dir, attachment.timeline).is_ok() && !seam::slot::has_claims(board);
+        is_clean.then(|| CleanStop {
+            format: FORMAT,
+            volume: attachment.volume.to_string(),
+            timeline: attachment.timeline.0,
+            directory: dir.to_owned(),
+            files: None,
+        })
+    }
+
+    fn load(dir: &Path) -> Option<CleanStop> {
+        let stored = || serde_json::from_slice(&fs::read(dir.join(MARKER)).ok()?).ok();
+        let stop = retired().clone().or_else(stored)?;
+        (stop.format == FORMAT && stop.directory == dir).then_some(stop)
+    }
+
+    /// If the directory is as a clean stop on another volume left it: that volume's id, and the control file.
+    pub(crate) fn of_other_volume(
+        dir: &Path,
+        volume: &VolumeInfo,
+    ) -> Option<(String, ControlFile)> {
+        let stop = CleanStop::load(dir).filter(|stop| stop.volume != volume.id.to_string())?;
+        let control = stopped(dir, stop.timeline()).ok()?;
+        stop.check_files().ok().map(|()| (stop.volume, control))
+    }
+
+    fn check_files(&self) -> anyhow::Result<()> {
+        let Some(files) = self.files else { return Ok(()) };
+        ensure!(fingerprint(&self.directory)? == files, "its files have changed since");
+        Ok(())
+    }
+
     /// The directory's marker, unless the control plane already knows of a later writer.
     #[must_use]
     pub fn find(dir: &Path, volume: &VolumeInfo) -> Option<CleanStop> {
-        let stop: CleanStop = serde_json::from_slice(&fs::read(dir.join(MARKER)).ok()?).ok()?;
-        let fits = stop.format == FORMAT
-            && stop.directory == dir
-            && stop.volume == volume.id.to_string()
-            && stop.timeline >= volume.timeline;
-        fits.then_some(stop)
+        CleanStop::load(dir)
+            .filter(|stop| stop.volume == volume.id.to_string() && stop.timeline >= volume.timeline)
     }
 
     /// The timeline that the server wrote.
@@ -141,7 +175,7 @@ impl CleanStop {
             last.end,
             control.checkpoint
         );
-        ensure!(fingerprint(&self.directory)? == self.files, "its files have changed since");
+        self.check_files()?;
         Ok(control)
     }
 }

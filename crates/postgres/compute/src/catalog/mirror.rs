@@ -39,6 +39,8 @@ pub mod file {
     pub const INITIAL_SETTINGS: u32 = 6;
     /// The writers' parameters: see [`crate::server::parameters`]. Absent until a writer has had any.
     pub const PARAMETERS: u32 = 7;
+    /// The volume that this one is the major upgrade of, and its last checkpoint.
+    pub(crate) const UPGRADED_FROM: u32 = 0x3100;
     /// Row counts for autovacuum, as `seam::vacuum` encodes them.
     pub const VACUUM_COUNTS: std::ops::Range<u32> = 0x1000..0x1400;
     /// The writer's working set, in pieces: see [`crate::prewarm`].

@@ -1,20 +1,18 @@
 //! Asks the writer's relay how far its WAL is durable, for clients that are about to log in (`forward` F13).
 
-use std::io::{self, Read as _, Write as _};
+use std::io;
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use pgwire::frames::{Frames, columns, kind, message};
 use tls::Channel;
 use types::Lsn;
 
 use super::target::Relay;
-use crate::relay::{allowlist, transport};
+use crate::relay::{allowlist, client};
 
 const ANSWER_WITHIN: Duration = Duration::from_secs(2);
 /// After a failure, logins go on without a position for this long.
 const RETRY_AFTER: Duration = Duration::from_secs(10);
-const MESSAGE_BYTES_MAX: usize = 4096;
 
 #[derive(Default)]
 struct Last {
@@ -60,33 +58,11 @@ impl WriterPosition {
 }
 
 fn connect(relay: &Relay) -> io::Result<Channel> {
-    let channel = transport::connect(&relay.address, relay.volume.as_deref())?;
-    channel.socket().set_read_timeout(Some(ANSWER_WITHIN))?;
-    exchange(&channel, &pgwire::startup::start(&[("user", "postgres")]))?;
-    Ok(channel)
+    client::connect(&relay.address, relay.volume.as_deref(), ANSWER_WITHIN)
 }
 
 fn ask(channel: Channel) -> io::Result<(Channel, u64)> {
-    let row = exchange(&channel, &message(b'Q', &[allowlist::DURABLE.as_bytes(), b"\0"]))?;
-    let text = columns(&row).and_then(|row| std::str::from_utf8((*row.first()?)?).ok());
-    let position: Lsn =
-        text.and_then(|text| text.parse().ok()).ok_or(io::ErrorKind::InvalidData)?;
-    Ok((channel, position.0))
-}
-
-/// Sends a request, and returns the last row before `ReadyForQuery`.
-fn exchange(mut channel: &Channel, request: &[u8]) -> io::Result<Vec<u8>> {
-    channel.write_all(request)?;
-    let (mut frames, mut buffer, mut row) = (Frames::default(), [0; 512], Vec::new());
-    loop {
-        match frames.message(MESSAGE_BYTES_MAX).map_err(|_| io::ErrorKind::InvalidData)? {
-            Some(reply) if kind(reply) == b'Z' => return Ok(row),
-            Some(reply) if kind(reply) == b'D' => row = reply.to_vec(),
-            Some(_) => {}
-            None => match channel.read(&mut buffer)? {
-                0 => return Err(io::ErrorKind::UnexpectedEof.into()),
-                count => frames.push(&buffer[..count]),
-            },
-        }
-    }
+    let rows = client::ask(&channel, allowlist::DURABLE)?;
+    let position: Option<Lsn> = rows.first().and_then(|row| row.first()?.parse().ok());
+    Ok((channel, position.ok_or(io::ErrorKind::InvalidData)?.0))
 }

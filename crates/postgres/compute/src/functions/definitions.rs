@@ -152,7 +152,7 @@ impl Function {
         )
     }
 
-    /// A user's own function of this name in `pg_catalog` stays.
+    /// A user's own function of this name in `pg_catalog` stays, and so do the grants on an earlier definition.
     fn install(&self, oid: u32) -> String {
         let Function { name, parameters, .. } = self;
         let types = |fields| {
@@ -177,15 +177,15 @@ impl Function {
             ),
         };
         format!(
-            "DELETE FROM pg_proc WHERE oid = {oid} AND proname = '{name}';\n\
+            "WITH old AS (DELETE FROM pg_proc WHERE oid = {oid} AND proname = '{name}' RETURNING proacl) \
              INSERT INTO pg_proc (oid, proname, pronamespace, proowner, prolang, procost, provariadic, \
              prosupport, prokind, prosecdef, proleakproof, proisstrict, provolatile, proparallel, pronargs, \
              pronargdefaults, proargtypes, proretset, prorows, prorettype, proallargtypes, proargmodes, \
-             proargnames, prosrc, proconfig) \
+             proargnames, prosrc, proconfig, proacl) \
              SELECT {oid}, '{name}', 11, 10, 14, 100, 0, 0, 'f', false, false, true, 'v', 'u', {count}, 0, \
-             {arguments}, {result}, '{body}', ARRAY['search_path=pg_catalog, pg_temp'] \
-             WHERE NOT EXISTS (SELECT FROM pg_proc WHERE oid = {oid}) AND NOT EXISTS (SELECT FROM pg_proc \
-             WHERE proname = '{name}' AND pronamespace = 11 AND pronargs = {count});\n"
+             {arguments}, {result}, '{body}', ARRAY['search_path=pg_catalog, pg_temp'], (SELECT proacl FROM old) \
+             WHERE NOT EXISTS (SELECT FROM pg_proc WHERE oid = {oid} AND proname <> '{name}') \
+             AND NOT EXISTS (SELECT FROM pg_proc WHERE oid <> {oid} AND proname = '{name}' AND pronamespace = 11 AND pronargs = {count});\n"
         )
     }
 }

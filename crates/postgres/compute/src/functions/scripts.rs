@@ -8,7 +8,6 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, ensure};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
-use seam::Instance;
 use seam::name::GLOBAL_TABLESPACE;
 
 use crate::daemon::host::Host;
@@ -27,14 +26,13 @@ static TURN: Mutex<()> = Mutex::new(());
 
 /// See the module's description.
 pub(crate) struct Scripts {
-    instance: Instance,
     worker: Worker,
     shared: Arc<Shared>,
 }
 
 impl Scripts {
     pub fn new(host: &Host<'_>, shared: Arc<Shared>) -> Scripts {
-        Scripts { instance: host.instance, worker: host.server.worker(), shared }
+        Scripts { worker: host.server.worker(), shared }
     }
 
     /// Runs `script` in each database that is not in `done`, and adds it there. `take` gets what the script has left in
@@ -58,7 +56,7 @@ impl Scripts {
         let (mut tried, mut failures) = (done.clone(), Vec::new());
         while let Some(database) = databases.difference(&tried).next().copied() {
             tried.insert(database);
-            match self.run(script, database, may_go_on).and_then(|result| take(&result)) {
+            match run(&self.worker, script, database, may_go_on).and_then(|result| take(&result)) {
                 Ok(now) => {
                     done.insert(database);
                     databases = now;
@@ -71,35 +69,37 @@ impl Scripts {
         failure
             .map_or(Ok(()), |(database, error)| Err(error.context(format!("database {database}"))))
     }
+}
 
-    fn run(
-        &self,
-        script: &str,
-        database: u32,
-        may_go_on: &dyn Fn() -> bool,
-    ) -> anyhow::Result<String> {
-        let _turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
-        ensure!(may_go_on(), "the server is stopping");
-        let listener = super::listen(&self.instance, &self.instance.script_socket())?;
-        let begun = Instant::now();
-        while let Err(error) = self.worker.run_script(database) {
-            if begun.elapsed() > SLOT_FREE_WITHIN || !may_go_on() {
-                return Err(error);
-            }
-            std::thread::sleep(SLOT_POLL_EVERY);
+/// Runs `script` in one database; returns what it has left in `sixfold.script_result`.
+pub(crate) fn run(
+    worker: &Worker,
+    script: &str,
+    database: u32,
+    may_go_on: &dyn Fn() -> bool,
+) -> anyhow::Result<String> {
+    let _turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
+    ensure!(may_go_on(), "the server is stopping");
+    let instance = worker.instance()?;
+    let listener = super::listen(&instance, &instance.script_socket())?;
+    let begun = Instant::now();
+    while let Err(error) = worker.run_script(database) {
+        if begun.elapsed() > SLOT_FREE_WITHIN || !may_go_on() {
+            return Err(error);
         }
-        while poll(&mut [PollFd::new(&listener, PollFlags::IN)], Some(&LOOK_EVERY))? == 0 {
-            ensure!(may_go_on(), "the server is stopping");
-            ensure!(begun.elapsed() < STARTS_WITHIN, "the background worker did not start");
-        }
-        let (mut connection, _) = listener.accept()?;
-        connection.set_read_timeout(Some(ENDS_WITHIN))?;
-        let fd = connection.as_raw_fd();
-        let length = seam::sql::send_text(fd, script.as_bytes())
-            .and_then(|()| seam::sql::receive_length(fd))
-            .map_err(io::Error::from_raw_os_error);
-        let mut result = vec![0; length.context("the background worker failed")?];
-        connection.read_exact(&mut result)?;
-        Ok(String::from_utf8_lossy(&result).into_owned())
+        std::thread::sleep(SLOT_POLL_EVERY);
     }
+    while poll(&mut [PollFd::new(&listener, PollFlags::IN)], Some(&LOOK_EVERY))? == 0 {
+        ensure!(may_go_on(), "the server is stopping");
+        ensure!(begun.elapsed() < STARTS_WITHIN, "the background worker did not start");
+    }
+    let (mut connection, _) = listener.accept()?;
+    connection.set_read_timeout(Some(ENDS_WITHIN))?;
+    let fd = connection.as_raw_fd();
+    let length = seam::sql::send_text(fd, script.as_bytes())
+        .and_then(|()| seam::sql::receive_length(fd))
+        .map_err(io::Error::from_raw_os_error);
+    let mut result = vec![0; length.context("the background worker failed")?];
+    connection.read_exact(&mut result)?;
+    Ok(String::from_utf8_lossy(&result).into_owned())
 }

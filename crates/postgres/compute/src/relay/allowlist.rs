@@ -15,8 +15,10 @@ pub const DURABLE: &str = "select pg_current_wal_flush_lsn()";
 pub const LEAST: &str = "select name, setting from pg_settings where name in ('max_connections', \
                          'max_worker_processes', 'max_wal_senders', 'max_prepared_transactions', \
                          'max_locks_per_transaction')";
+/// The logical slots as they are in the server's memory. A major upgrade asks this.
+pub(crate) const SLOTS: &str = "select slot_name, confirmed_flush_lsn, active from pg_replication_slots where confirmed_flush_lsn is not null";
 
-const QUESTIONS: [&str; 4] = [CHECKPOINT, CONTROL, DURABLE, LEAST];
+const QUESTIONS: [&str; 5] = [CHECKPOINT, CONTROL, DURABLE, LEAST, SLOTS];
 
 /// What a session is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -6,8 +6,12 @@ use std::fmt::Write as _;
 use anyhow::{bail, ensure};
 use types::Lsn;
 
-use crate::relay::allowlist::{CHECKPOINT, CONTROL, DURABLE, LEAST};
+use crate::functions::scripts;
+use crate::relay::allowlist::{CHECKPOINT, CONTROL, DURABLE, LEAST, SLOTS};
 use crate::server::worker::Worker;
+
+/// The object id of `template0`.
+const TEMPLATE0: u32 = 4;
 
 /// The rows that answer a query of the allowlist.
 ///
@@ -23,6 +27,16 @@ pub(super) fn rows(worker: &Worker, query: &str) -> anyhow::Result<Vec<Vec<Strin
         LEAST => {
             let limits = worker.limits()?.into_iter();
             limits.map(|(name, value)| vec![name, value.to_string()]).collect()
+        }
+        SLOTS => {
+            let sql = format!(
+                "select set_config('sixfold.script_result', \
+                 concat(string_agg(concat_ws(' ', name, confirmed, active), ',')), false) \
+                 from ({SLOTS}) slots(name, confirmed, active)"
+            );
+            let slots = scripts::run(worker, &sql, TEMPLATE0, &|| true)?;
+            let row = |slot: &str| slot.split(' ').map(str::to_owned).collect();
+            slots.split_terminator(',').map(row).collect()
         }
         _ => bail!("unknown query"),
     })

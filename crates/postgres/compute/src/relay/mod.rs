@@ -7,6 +7,7 @@
 
 pub mod allowlist;
 mod answers;
+pub(crate) mod client;
 pub(crate) mod tunnel;
 
 use std::io::{self, BufRead as _, BufReader, Read as _, Write as _};

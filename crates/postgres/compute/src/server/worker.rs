@@ -33,10 +33,13 @@ impl Worker {
         Worker { instance: instance.to_owned() }
     }
 
+    pub(crate) fn instance(&self) -> anyhow::Result<Instance> {
+        Instance::new(self.instance.as_os_str().as_encoded_bytes(), None)
+            .with_context(|| format!("the path {} is too long", self.instance.display()))
+    }
+
     fn call(&self, command: Command) -> anyhow::Result<Values> {
-        let instance = Instance::new(self.instance.as_os_str().as_encoded_bytes(), None)
-            .with_context(|| format!("the path {} is too long", self.instance.display()))?;
-        seam::worker::call(&instance, command).map_err(|errno| match errno {
+        seam::worker::call(&self.instance()?, command).map_err(|errno| match errno {
             libc::EROFS => anyhow::anyhow!("PostgreSQL is in recovery"),
             errno => anyhow::Error::new(io::Error::from_raw_os_error(errno))
                 .context("cannot reach the sixfold background worker in PostgreSQL"),

@@ -4,8 +4,9 @@
 //! from. Rewrite mappings are attachments of the held log.
 //!
 //! Reading order: `stored` (a slot as a hold), `files`, `track` (data directory to volume), `wal` (segments from the
-//! held log), `restore` (volume to data directory), `requests`.
+//! held log), `restore` (volume to data directory), `requests`, `backlog` (what a slot has yet to send).
 
+mod backlog;
 mod files;
 mod requests;
 mod restore;
@@ -13,5 +14,7 @@ mod stored;
 mod track;
 mod wal;
 
+pub(crate) use backlog::undelivered;
 pub(crate) use requests::Slots;
 pub(crate) use restore::{await_loaded, restore, settings, stage};
+pub(crate) use stored::{persistent_files, starting_at};

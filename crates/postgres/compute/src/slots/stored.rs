@@ -7,8 +7,9 @@ use anyhow::ensure;
 use bytes::{Buf as _, Bytes};
 use pgwal::layout::segment_start;
 use pgwal::slot::SlotFile;
-use protocol::{Hold, Holds};
-use types::Lsn;
+use protocol::{Hold, Holds, Record};
+use types::{Lsn, Span};
+use wire::Change;
 
 const PREFIX: &str = "slot/";
 
@@ -55,6 +56,28 @@ pub(super) fn shed_snapshots(slots: &mut [StoredSlot]) -> Vec<String> {
         names.push(largest.file.name().to_owned());
     }
     names
+}
+
+/// The files of those slots.
+pub(crate) fn persistent_files(holds: &Holds) -> Vec<SlotFile> {
+    persistent(holds).map(|(slot, _)| slot.file).collect()
+}
+
+/// The changes that store logical slots in a volume whose log begins at `start`, with a shutdown checkpoint. There a
+/// decoder loads `snapshot`, so it misses no transaction.
+pub(crate) fn starting_at(files: &[SlotFile], snapshot: &Bytes, start: Lsn) -> Vec<Change> {
+    let span = Span { start, end: start };
+    let mut record = Record { span, prev: Lsn::ZERO, parts: Vec::new() };
+    let mut holds = Holds::default();
+    holds.append(&mut record); // nothing before `start` is held
+    for mut file in files.iter().cloned() {
+        file.move_to(start);
+        let slot = StoredSlot { file, snapshot: Some((start, snapshot.clone())) };
+        // The segment size matters only to a physical slot.
+        holds.put(&hold_name(slot.file.name()), slot.hold(start, 1));
+    }
+    holds.append(&mut record);
+    record.parts.into_iter().flat_map(|(_, changes, _)| changes).collect()
 }
 
 impl StoredSlot {

@@ -105,7 +105,7 @@ pub(super) fn complete_first_segment(
     Ok(())
 }
 
-fn held_records(
+pub(super) fn held_records(
     pages: &mut impl Scan<Error = anyhow::Error>,
     after: Lsn,
     until: Lsn,

@@ -13,7 +13,7 @@ use types::Timeline;
 use volume::patiently;
 
 use crate::bootstrap::progress::Opening;
-use crate::bootstrap::restart;
+use crate::bootstrap::{restart, unlogged};
 use crate::daemon::host::Host;
 use crate::server::attachment::Attachment;
 use crate::server::directories;
@@ -59,10 +59,9 @@ impl Serving {
         }
         let board = self.threads.board;
         let ended = self.threads.finish();
-        // Not for a successor's sake, which waits for this.
-        if !matches!(outcome, Ok(End::Free { state: "retired", .. }))
-            && let Err(error) = restart::mark(&host.config.dir, &self.attachment, board)
-        {
+        if matches!(outcome, Ok(End::Free { state: "retired", .. })) {
+            restart::mark_in_memory(&host.config.dir, &self.attachment, board);
+        } else if let Err(error) = restart::mark(&host.config.dir, &self.attachment, board) {
             let error = format!("{error:#}");
             tracing::warn!(error, "the next start will not reuse the data directory");
         }
@@ -156,6 +155,7 @@ impl Serving {
             check_timeline(&pgdata, attachment.timeline)
         })?;
         opening.done_with("postgres");
+        unlogged::finish(&host.config.dir)?;
         threads.activator.await_check(&mut || threads.check().and_then(|()| check_stop()))?;
         reset::finish(&host.config.dir)?;
         let ready = WriterReady { epoch: attachment.epoch.0, timeline: attachment.timeline.0 };

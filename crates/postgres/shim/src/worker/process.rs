@@ -142,7 +142,11 @@ extern "C" fn sixfold_worker_main(_argument: usize) {
         .ok_or(libc::EIO)
         .and_then(|instance| socket::listen_at(instance, &instance.worker_socket()));
     match listener {
-        Ok(listener) => serve(server, listener),
+        Ok(listener) => {
+            serve(server, listener);
+            // Otherwise a consumer is sent some transactions again.
+            let _marked = crate::slots::save_at_shutdown();
+        }
         Err(_) => {
             driver::complain(
                 b"sixfold: the background worker cannot create its socket; retrying\n",

@@ -50,7 +50,32 @@ pub fn clone(
     control: &Client,
     source: &VolumeInfo,
     name: &str,
+    hooks: (Engine, &[PageKey]),
+    report: Report<'_>,
+) -> anyhow::Result<Cloned> {
+    create(control, source, name, hooks, false, report)
+}
+
+/// The same for a clone that is only read: it keeps the source's log holds, and their log up to [`Cloned::end`].
+///
+/// # Errors
+/// As [`clone`].
+pub fn clone_with_holds(
+    control: &Client,
+    source: &VolumeInfo,
+    name: &str,
+    hooks: (Engine, &[PageKey]),
+    report: Report<'_>,
+) -> anyhow::Result<Cloned> {
+    create(control, source, name, hooks, true, report)
+}
+
+fn create(
+    control: &Client,
+    source: &VolumeInfo,
+    name: &str,
     (engine, settings): (Engine, &[PageKey]),
+    keeps_holds: bool,
     report: Report<'_>,
 ) -> anyhow::Result<Cloned> {
     check_name_is_free(control, name)?;
@@ -84,7 +109,7 @@ pub fn clone(
     let epoch = nodes.seed(&volume, &request, report).and_then(|unseeded| {
         missing = unseeded;
         report("opening the clone", 0, 1)?;
-        detach(Filler::open(control, &volume, point.at)?, &point, engine, settings)
+        detach(Filler::open(control, &volume, point.at)?, &point, engine, settings, keeps_holds)
     });
     Ok(Cloned { volume: finish(control, &volume, epoch)?, end, missing })
 }
@@ -118,6 +143,7 @@ fn detach(
     point: &ClonePoint,
     engine: Engine,
     settings: &[PageKey],
+    keeps_holds: bool,
 ) -> anyhow::Result<u64> {
     for record in &point.tail {
         filler.write(record.clone(), point.watermark)?;
@@ -128,7 +154,9 @@ fn detach(
         Change::Put(*key, (engine.restored_page)(key, page.unwrap_or_default()))
     };
     let mut changes: Vec<Change> = settings.iter().zip(pages).map(put).collect();
-    changes.push(Change::Delete { from: HOLD_KEYS.start, to: HOLD_KEYS.end });
+    if !keeps_holds {
+        changes.push(Change::Delete { from: HOLD_KEYS.start, to: HOLD_KEYS.end });
+    }
     let last = point.tail.last().map_or(point.at, |record| record.span);
     let end = Lsn(last.end.0.next_multiple_of(LOG_BLOCK) + INTO_BLOCK);
     let (span, parts) =

@@ -1,0 +1,121 @@
+//! Finds the changes that a logical slot has yet to deliver, in the log that its volume holds.
+//!
+//! The answer errs towards "undelivered": it knows nothing of publications or of the plugin's filters.
+
+use std::collections::BTreeSet;
+
+use pgwal::Record;
+use pgwal::effects::XactKind;
+use pgwal::large::Piece;
+use pgwal::layout::op::{heap, heap_flags, heap2, rm};
+use pgwal::slot::SlotFile;
+use protocol::holds::{HoldError, Scan};
+use types::Lsn;
+
+use crate::ingest::payload::is_carrier;
+use crate::slots::wal::held_records;
+
+/// Log that is in memory at once.
+const CHUNK_BYTES: u64 = 8 << 20;
+/// System catalogs, whose changes are not decoded, have lower file numbers until they are rewritten.
+const FIRST_USER_RELATION: u32 = 16_384;
+/// Where `xl_logical_message` says whether it is transactional.
+const TRANSACTIONAL_AT: usize = 4;
+
+/// The position of something in the log up to `end` that the slot has to send after `confirmed`. `progress` is told how
+/// far the log has been read.
+pub(crate) fn undelivered(
+    pages: &mut impl Scan<Error = anyhow::Error>,
+    slot: &SlotFile,
+    (confirmed, end): (Lsn, Lsn),
+    progress: &dyn Fn(Lsn) -> anyhow::Result<()>,
+) -> anyhow::Result<Option<Lsn>> {
+    // What a transaction has changed may lie far back, so that is read only if any has ended.
+    let passes = [(confirmed, None), (slot.restart().unwrap_or(confirmed), Some(BTreeSet::new()))];
+    let mut found = Some(confirmed);
+    for (from, changed) in passes {
+        let mut search = Search { slot, confirmed, changed };
+        found = match search.run(pages, (from, end), progress) {
+            Err(error) if error.is::<HoldError>() => break,
+            searched => searched?,
+        };
+        if found.is_none() {
+            break;
+        }
+    }
+    Ok(found)
+}
+
+struct Search<'a> {
+    slot: &'a SlotFile,
+    confirmed: Lsn,
+    /// The running transactions that have changes for the slot. Without the set, each may have some.
+    changed: Option<BTreeSet<u32>>,
+}
+
+impl Search<'_> {
+    fn run(
+        &mut self,
+        pages: &mut impl Scan<Error = anyhow::Error>,
+        (mut from, end): (Lsn, Lsn),
+        progress: &dyn Fn(Lsn) -> anyhow::Result<()>,
+    ) -> anyhow::Result<Option<Lsn>> {
+        while from < end {
+            progress(from)?;
+            for held in held_records(pages, from, from.plus(CHUNK_BYTES).min(end))? {
+                from = held.span.end;
+                if !held.bytes.is_empty()
+                    && self.makes_output(&Record::parse(held.span, held.bytes)?)?
+                    && held.span.start >= self.confirmed
+                {
+                    return Ok(Some(held.span.start));
+                }
+            }
+        }
+        Ok(None)
+    }
+
+    /// Whether the decoder sends something when it reaches this record.
+    fn makes_output(&mut self, record: &Record) -> anyhow::Result<bool> {
+        if record.rmid == rm::XACT {
+            return self.ends_changes(record);
+        }
+        let is_message = record.rmid == rm::LOGICALMSG;
+        // Its last piece says neither whose it is nor whether it is transactional.
+        let is_large_message = is_message && Piece::of(&record.bytes).is_some();
+        if !is_large_message && !is_change(record, self.slot.database()) {
+            return Ok(false);
+        }
+        if let Some(changed) = &mut self.changed {
+            changed.insert(record.xid);
+        }
+        Ok(is_large_message || (is_message && record.main.get(TRANSACTIONAL_AT) == Some(&0)))
+    }
+
+    fn ends_changes(&mut self, record: &Record) -> anyhow::Result<bool> {
+        let Some(xact) = pgwal::effects(record)?.xact else { return Ok(false) };
+        let is_sent =
+            xact.kind.is_commit() || (self.slot.is_two_phase() && xact.kind != XactKind::Abort);
+        let Some(changed) = &mut self.changed else { return Ok(is_sent) };
+        let mut has_changes = false;
+        for xid in xact.subxacts.iter().chain([&xact.xid]) {
+            has_changes |=
+                if xact.kind.is_end() { changed.remove(xid) } else { changed.contains(xid) };
+        }
+        Ok(is_sent && has_changes)
+    }
+}
+
+/// Whether a record changes a user's table in this database, or is a user's message there.
+fn is_change(record: &Record, database: u32) -> bool {
+    let names_database = record.main.starts_with(&database.to_le_bytes());
+    match (record.rmid, record.op() & heap_flags::OP_MASK) {
+        (rm::HEAP, heap::INSERT | heap::UPDATE | heap::HOT_UPDATE | heap::DELETE)
+        | (rm::HEAP2, heap2::MULTI_INSERT) => record.block(0).is_some_and(|block| {
+            block.rel.database == database && block.rel.relation >= FIRST_USER_RELATION
+        }),
+        (rm::HEAP, heap::TRUNCATE) => names_database,
+        (rm::LOGICALMSG, _) => names_database && !is_carrier(record),
+        _ => false,
+    }
+}
