@@ -2,16 +2,19 @@
 
 use std::time::Duration;
 
-use anyhow::{Context as _, ensure};
+use anyhow::{anyhow, ensure};
 pub use migrate::export::{Exported, export};
 pub use migrate::import::{Destination, Imported, Source};
 use migrate::import::{Online, check_directory, from_directory};
-pub use migrate::upgrade::{Upgraded, check as check_upgrade};
+pub use migrate::upgrade::Upgraded;
 pub use migrate::{Check, Context};
 use pgwal::Version;
+use registry::{EngineVersion, VolumeInfo};
 
-use crate::Progress;
-use crate::volumes::wait_for_writer;
+use crate::{Progress, volumes, wait_for};
+
+/// Longest wait for the old writer after a failed upgrade.
+const RESUMES_WITHIN: Duration = Duration::from_secs(60);
 
 /// A step of an import.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -84,16 +87,62 @@ pub struct Upgrade {
     pub writer: anyhow::Result<()>,
 }
 
-/// Upgrades a volume to a later major version of PostgreSQL, and waits for its writer.
+/// Refuses an upgrade after which the instances of the volume's cluster would not start.
+fn check_cluster(
+    context: &Context,
+    name: &str,
+    to: Version,
+    progress: &dyn Progress,
+) -> anyhow::Result<Option<VolumeInfo>> {
+    // `migrate` explains a volume that is missing or cannot be upgraded.
+    let control = &context.control;
+    let Ok(volume) = volumes::find(control, name) else { return Ok(None) };
+    let current = control.volume_with_engine(volume.id)?.engine;
+    let engine = EngineVersion::new("postgresql", &to.to_string());
+    if current.name == engine.name && current.version.parse().is_ok_and(|from: Version| from < to) {
+        volumes::check_servable(control, &volume, &engine, progress)?;
+    }
+    Ok(Some(volume))
+}
+
+/// Rehearses the whole upgrade on a clone, and changes nothing.
+pub fn check_upgrade(
+    context: &Context,
+    name: &str,
+    to: Version,
+    progress: &dyn Progress,
+) -> anyhow::Result<()> {
+    check_cluster(context, name, to, progress)?;
+    migrate::upgrade::check(context, name, to)
+}
+
+/// Upgrades a volume to a later major version of PostgreSQL, and waits for its writer. If that fails after the writer
+/// was stopped, it waits for the writer of the old volume.
 pub fn upgrade(
     context: &Context,
     name: &str,
     to: Version,
     progress: &dyn Progress,
 ) -> anyhow::Result<Upgrade> {
-    let volumes = migrate::upgrade::upgrade(context, name, to)?;
-    let writer = wait_for_writer(&context.control, &volumes.volume, progress).with_context(|| {
-        format!("volume {name} was upgraded, but its writer is not ready yet; does its host have PostgreSQL {to}?")
-    });
-    Ok(Upgrade { pause: volumes.suspended.elapsed(), volumes, writer })
+    let (control, old) = (&context.control, check_cluster(context, name, to, progress)?);
+    let was_served = old.filter(|old| volumes::has_ready_writer(control, old));
+    let upgraded = migrate::upgrade::upgrade(context, name, to).map_err(|error| {
+        let now = was_served.as_ref().and_then(|old| control.volume(old.id).ok());
+        let Some(now) =
+            now.filter(|now| now.name == name && !volumes::has_ready_writer(control, now))
+        else {
+            return error;
+        };
+        progress.say("the upgrade has failed; waiting for the writer to start again");
+        let pending = || {
+            let is_ready = volumes::has_ready_writer(control, &now);
+            Ok((!is_ready).then(|| "its writer is not ready".to_owned()))
+        };
+        match wait_for(RESUMES_WITHIN, progress, pending) {
+            Ok(()) => anyhow!("{error:#}\nThe volume is unchanged, and takes writes again."),
+            Err(_) => anyhow!("{error:#}\nIts writer is not ready yet; see `sixfold status`."),
+        }
+    })?;
+    let writer = volumes::verify_replacement(control, &upgraded.volume, "upgraded", progress);
+    Ok(Upgrade { pause: upgraded.suspended.elapsed(), volumes: upgraded, writer })
 }

@@ -38,6 +38,8 @@ pub struct Context {
     pub ignored: Vec<Check>,
     /// Storage nodes that share one disk.
     pub nodes_per_disk: u64,
+    /// Whether an upgrade leaves all replication slots behind.
+    pub drops_slots: bool,
     say: fn(&str),
     is_interrupted: fn() -> bool,
     told: Cell<Instant>,
@@ -55,6 +57,7 @@ impl Context {
             work_dir: std::env::temp_dir(),
             ignored: Vec::new(),
             nodes_per_disk: 1,
+            drops_slots: false,
             say,
             is_interrupted,
             told: Cell::new(Instant::now()),

@@ -166,6 +166,22 @@ impl Settings {
 
     /// Removes the settings that these programs refuse, with a warning.
     pub fn keep_accepted(&mut self, programs: &Programs<'_>) -> anyhow::Result<()> {
+        let (version, names) = (programs.version, self.remove_refused(programs)?.join(", "));
+        if !names.is_empty() {
+            programs.context.say(&format!("warning: PostgreSQL {version} on this host refuses these settings, which are left out: {names}"));
+        }
+        Ok(())
+    }
+
+    /// The parameters that the instances of this cluster or volume are given, and will be given again.
+    pub fn parameters_of(&self, name: &str) -> Settings {
+        let own = self.recorded.entries().filter(|(.., owner)| owner.name() == name);
+        let configured = own.map(|(name, value, _)| (name.to_owned(), value.to_owned())).collect();
+        Settings { configured, ..Settings::default() }
+    }
+
+    /// Removes the settings that these programs refuse; returns their names.
+    pub fn remove_refused(&mut self, programs: &Programs<'_>) -> anyhow::Result<Vec<String>> {
         let directory = programs.workspace.join("settings");
         make_directory(&directory)?;
         let accepts = |text: &str| -> anyhow::Result<bool> {
@@ -181,7 +197,7 @@ impl Settings {
         let recorded: String =
             self.recorded.entries().map(|(name, value, _)| format_line(name, value)).collect();
         if accepts(&(lines(&self.configured) + &recorded + &lines(&self.altered)))? {
-            return Ok(());
+            return Ok(Vec::new());
         }
         let mut failure = None;
         let refused = self.retain(&mut |name, value| {
@@ -190,10 +206,7 @@ impl Settings {
                 true
             })
         });
-        failure.map_or(Ok(()), Err)?;
-        let (version, names) = (programs.version, refused.join(", "));
-        programs.context.say(&format!("warning: PostgreSQL {version} on this host refuses these settings, which are left out: {names}"));
-        Ok(())
+        failure.map_or(Ok(refused), Err)
     }
 
     fn retain(&mut self, keep: &mut dyn FnMut(&str, &str) -> bool) -> Vec<String> {

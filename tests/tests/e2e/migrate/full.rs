@@ -16,7 +16,7 @@ use tests::{Cluster, Ledger, Options, Stock};
 use super::support::{Exported, LATER, PASSWORD, Running, Source, check_contents};
 use crate::backup::assert_refused;
 
-fn names(cluster: &Cluster) -> Result<Vec<String>> {
+pub(crate) fn names(cluster: &Cluster) -> Result<Vec<String>> {
     let list: Value = serde_json::from_str(&cluster.sixfold(&["volume", "list", "--json"])?)?;
     let volumes = list["volumes"].as_array().context("volumes")?.iter();
     Ok(volumes.filter_map(|volume| volume["name"].as_str().map(str::to_owned)).collect())

@@ -1,7 +1,7 @@
 //! `import`, `volume upgrade` and `export`: a stock server's ledger comes through all three with nothing lost.
 
-mod full;
-pub mod support;
+pub(crate) mod full;
+pub(crate) mod support;
 
 use anyhow::Result;
 use serde_json::Value;

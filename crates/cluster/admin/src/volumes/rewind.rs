@@ -1,25 +1,19 @@
 //! A rewind restores an earlier point beside a volume and moves the volume's name to it. An undo moves the name back.
-//! Either has succeeded only when `wait_for_writer` has (rule O2).
+//! Either has succeeded only when `verify_replacement` has (rule O2).
 
 use std::time::{Duration, Instant};
 
-use anyhow::{Context as _, ensure};
+use anyhow::Context as _;
 use registry::{Client, DeleteVolume, NameSuffix, Rewind, Rewound, VolumeInfo};
 
 use super::lookup::lookup;
+use super::replacement::{check_rewindable, check_servable};
 use crate::Progress;
 
 /// Longest wait for the control plane to move the name.
 const TIMEOUT: Duration = Duration::from_secs(180);
-
-/// Refuses a volume that has no database, or is set aside.
-pub fn check_rewindable(volume: &VolumeInfo) -> anyhow::Result<()> {
-    let name = &volume.name;
-    let (base, suffix) = NameSuffix::split(name);
-    ensure!(suffix.is_none(), "volume {name} is not in use; rewind {base} instead");
-    ensure!(volume.initialized, "volume {name} holds no database yet");
-    Ok(())
-}
+const UNFINISHED: &str =
+    "the rewind did not finish; `sixfold volume list` shows whether the name has moved";
 
 /// Has `restore` create a volume of the name that it is given, in place of what an interrupted rewind has left. That
 /// volume then takes the name of `old`.
@@ -29,12 +23,38 @@ pub fn rewind(
     restore: impl FnOnce(&str) -> anyhow::Result<VolumeInfo>,
     progress: &dyn Progress,
 ) -> anyhow::Result<Rewound> {
-    check_rewindable(old)?;
+    check_rewindable(control, old)?;
     let staged = format!("{}{}", old.name, NameSuffix::Rewinding);
     if let Some(left) = lookup(control, &staged)? {
         control.delete_volume(left.id, &DeleteVolume { force: true })?;
     }
-    switch(control, old, &Rewind { to: restore(&staged)?.id }, progress)
+    let to = restore(&staged)?.id;
+    switch(control, old, &Rewind { to }, progress).map_err(|error| {
+        // Without the control plane's refusal, the name may yet move.
+        let is_refused = error.downcast_ref().and_then(registry::Error::code).is_some();
+        let is_deleted = is_refused
+            && control.volume(to).is_ok_and(|volume| volume.name == staged)
+            && control.delete_volume(to, &DeleteVolume { force: true }).is_ok();
+        error.context(if is_deleted {
+            format!("volume {} was not rewound", old.name)
+        } else {
+            UNFINISHED.to_owned()
+        })
+    })
+}
+
+/// The volume that [`undo_rewind`] would bring back, after its checks. Changes nothing.
+pub fn plan_undo(
+    control: &Client,
+    old: &VolumeInfo,
+    kept: Option<&str>,
+    progress: &dyn Progress,
+) -> anyhow::Result<VolumeInfo> {
+    check_rewindable(control, old)?;
+    let to = set_aside(&control.volumes()?, &old.name, kept.unwrap_or_default())?.id;
+    let found = control.volume_with_engine(to)?;
+    check_servable(control, old, &found.engine, progress)?;
+    Ok(found.volume)
 }
 
 /// Moves the name of `old` to the set-aside volume `kept`, or else to the one from before the last rewind.
@@ -44,9 +64,8 @@ pub fn undo_rewind(
     kept: Option<&str>,
     progress: &dyn Progress,
 ) -> anyhow::Result<Rewound> {
-    check_rewindable(old)?;
-    let to = set_aside(&control.volumes()?, &old.name, kept.unwrap_or_default())?.id;
-    switch(control, old, &Rewind { to }, progress)
+    let to = plan_undo(control, old, kept, progress)?.id;
+    switch(control, old, &Rewind { to }, progress).context(UNFINISHED)
 }
 
 /// The volume named `kept`, or else the one that the last rewind has set aside.
@@ -83,7 +102,7 @@ fn switch(
     request: &Rewind,
     progress: &dyn Progress,
 ) -> anyhow::Result<Rewound> {
-    progress.say(&format!("fencing volume {} and switching", old.name));
+    progress.say(&format!("stopping the writer of volume {} and switching", old.name));
     let begun = Instant::now();
     loop {
         let error = match control.rewind(old.id, request) {
@@ -91,11 +110,9 @@ fn switch(
             Err(error) => error,
         };
         if !error.is_temporary() || begun.elapsed() > TIMEOUT || progress.is_cancelled() {
-            let advice =
-                "the rewind did not finish; `sixfold volume list` shows whether the name has moved";
-            return Err(error).context(advice);
+            return Err(error.into());
         }
-        progress.say(&format!("retrying: {error}"));
+        progress.say(&format!("waiting: {error}"));
         std::thread::sleep(Duration::from_secs(1));
     }
 }

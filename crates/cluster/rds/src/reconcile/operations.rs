@@ -43,13 +43,8 @@ pub(super) fn step(
         Operation::Backtrack(backtrack) => match rewind(api, cluster, backtrack) {
             // The wait is long, so it is not repeated.
             Ok(volume) => {
-                let waited = volumes::wait_for_writer(&api.control, &volume, &Log);
-                let failure = waited.err().map(|error| {
-                    format!(
-                        "volume {} was rewound, but its writer is not ready yet: {error:#}",
-                        volume.name
-                    )
-                });
+                let waited = volumes::verify_replacement(&api.control, &volume, "rewound", &Log);
+                let failure = waited.err().map(|error| format!("{error:#}"));
                 return finish(api, cluster, operation, failure.as_deref());
             }
             Err(error) => Err(error),
@@ -135,6 +130,10 @@ fn rewind(api: &Api, cluster: &DbCluster, backtrack: &Backtrack) -> anyhow::Resu
     let current = volume(control, &cluster.name)?.context("the cluster's volume was deleted")?;
     if current.id != backtrack.replaced {
         return Ok(current);
+    }
+    // It has another version if it is from before an upgrade. A deleted volume is only in the backup.
+    if let Ok(source) = control.volume_with_engine(backtrack.source) {
+        volumes::check_servable(control, &current, &source.engine, &Log)?;
     }
     let restore =
         |staged: &str| api.backend.restore(backtrack.source, &Point::Time(backtrack.to), staged);

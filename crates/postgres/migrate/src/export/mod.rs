@@ -53,6 +53,7 @@ pub struct Exported {
 pub fn export(context: &Context, name: &str, to: &Path) -> anyhow::Result<Exported> {
     let (volume, version) = context.database(name)?;
     let cannot = || format!("cannot use {} as --to", to.display());
+    let is_new = !to.exists();
     fs::create_dir_all(to).with_context(cannot)?;
     let to = to.canonicalize().with_context(cannot)?;
     let lock = File::open(&to).with_context(cannot)?;
@@ -83,7 +84,9 @@ pub fn export(context: &Context, name: &str, to: &Path) -> anyhow::Result<Export
         Ok((snapshot.end, snapshot.bytes()))
     };
     let (lsn, bytes) = write().inspect_err(|_| {
-        if let Err(error) = clear(&to) {
+        let cleared =
+            clear(&to).and_then(|()| Ok(is_new.then(|| fs::remove_dir(&to)).transpose()?));
+        if let Err(error) = cleared {
             context.say(&format!("warning: {error:#}"));
         }
     })?;

@@ -7,7 +7,7 @@ use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use anyhow::{Context as _, ensure};
+use anyhow::{Context as _, bail, ensure};
 use backup::{Engine, Time};
 use compute::bootstrap::checkpoint::start_point;
 use compute::bootstrap::datadir::{Contents, Skeleton, sparse_file};
@@ -16,13 +16,14 @@ use compute::bootstrap::open::Volume;
 use compute::catalog::changes::Draft;
 use compute::catalog::{BLOCK_BYTES, Catalog, file, origins};
 use input::size;
-use pgwal::ControlFile;
 use pgwal::keys::{Fork, Key, Kind, Rel, catalog_range, database_range, relation_range};
 use pgwal::layout::BLOCK_SIZE;
+use pgwal::slot::SlotFile;
+use pgwal::{CheckPoint, ControlFile};
 use protocol::Timelines;
 use registry::{NameSuffix, VolumeInfo};
 use seam::BLOCKS_PER_SEGMENT;
-use seam::name::{GLOBAL_TABLESPACE, SegmentName};
+use seam::name::{FileKind, GLOBAL_TABLESPACE, SegmentName, classify};
 use types::{Epoch, EpochStart, GroupId, History, Lsn, PageKey, SegmentId, Timeline, VolumeId};
 use volume::{NodeReader, ReadAt};
 
@@ -86,7 +87,7 @@ impl<'a> Snapshot<'a> {
         let report = &mut |phase: &'static str, done, total| {
             context.progress(|| format!("{phase}: {done} of {total}"))
         };
-        let cloned = backup::restore::clone::clone(
+        let cloned = backup::restore::clone::clone_with_holds(
             &context.control,
             source,
             &name,
@@ -197,19 +198,60 @@ impl<'a> Snapshot<'a> {
         self.catalog.file(file::ORIGINS).map_or(0, |file| origins::count(file))
     }
 
+    /// The volume's last checkpoint.
+    pub fn checkpoint(&self) -> &CheckPoint {
+        &self.state.checkpoint
+    }
+
+    pub fn prepared_transactions(&self) -> usize {
+        self.catalog.prepared().len()
+    }
+
+    /// The volume's replication slots, which the directory does not get.
+    pub fn slots(&self) -> Vec<SlotFile> {
+        compute::upgrade::stored_slots(&self.catalog)
+    }
+
+    /// The position of a change that a logical slot has to send after `confirmed`.
+    pub fn undelivered_change(
+        &self,
+        slot: &SlotFile,
+        confirmed: Lsn,
+    ) -> anyhow::Result<Option<Lsn>> {
+        let progress = |read: Lsn| {
+            let left = size::format(self.end.bytes_since(read));
+            self.context
+                .progress(|| format!("reading the WAL of slot {}: {left} left", slot.name()))
+        };
+        let volume = (&self.volume, party(&self.volume.info));
+        compute::upgrade::undelivered_change(volume, slot, (confirmed, self.end), &progress)
+    }
+
     /// Writes every page.
     pub fn copy_all(&mut self) -> anyhow::Result<()> {
         let blocks = catalog_range().1;
         let mut end = PageKey::MIN;
         end.0[0] = blocks.0[0] + 1;
         self.copy((blocks, end))?;
-        // A server resets unlogged relations only after a crash.
-        for (rel, ..) in self.catalog.forks().filter(|(_, fork, _)| *fork == Fork::Init) {
-            let main = self.path(rel, Fork::Main, 0);
-            fs::copy(self.path(rel, Fork::Init, 0), &main)
-                .with_context(|| format!("cannot write {}", main.display()))?;
-        }
-        Ok(())
+        let mut unlogged = self.catalog.forks().filter(|(_, fork, _)| *fork == Fork::Init);
+        unlogged.try_for_each(|(rel, ..)| self.reset(rel))
+    }
+
+    /// Writes the pages of the relation that has this path in the directory.
+    pub fn copy_relation(&mut self, path: &str) -> anyhow::Result<()> {
+        let FileKind::Relation(name) = classify(path.as_bytes()) else {
+            bail!("{path} is not a relation's file");
+        };
+        let (rel, _) = compute::cache::source::fork_of(&name);
+        self.copy(relation_range(Kind::Block, rel))?;
+        self.catalog.blocks(rel, Fork::Init).map_or(Ok(()), |_| self.reset(rel))
+    }
+
+    /// Empties an unlogged relation, which a server does only after a crash.
+    fn reset(&self, rel: Rel) -> anyhow::Result<()> {
+        let main = self.path(rel, Fork::Main, 0);
+        let copied = fs::copy(self.path(rel, Fork::Init, 0), &main);
+        copied.map(drop).with_context(|| format!("cannot write {}", main.display()))
     }
 
     /// Writes the pages of the system catalogs.

@@ -8,6 +8,7 @@ use anyhow::{Context as _, bail, ensure};
 use compute::bootstrap::datadir::make_directories;
 use compute::catalog::origins;
 use compute::server::files::{make_directory, write_file};
+use compute::upgrade::Inheritance;
 use pgwal::ControlFile;
 use pgwal::control_file::DbState;
 use pgwal::keys::{Fork, Slru};
@@ -37,6 +38,8 @@ pub(crate) struct Directory {
     tablespaces: Vec<(u32, PathBuf)>,
     /// Relative paths of the directories to import, each with its files' names and sizes.
     contents: Vec<(String, Vec<(String, u64)>)>,
+    /// What the volume gets beside the directory, if that is the result of an upgrade.
+    pub inheritance: Option<Inheritance>,
 }
 
 impl Directory {
@@ -48,6 +51,7 @@ impl Directory {
             control,
             tablespaces: Vec::new(),
             contents: Vec::new(),
+            inheritance: None,
         };
         let mut parents = vec!["base".to_owned()];
         for name in list(&path.join("pg_tblspc"))? {
@@ -214,8 +218,12 @@ impl Directory {
         );
         loader.check_positions(start)?;
         settings.store(&mut loader.catalog, &mut loader.draft);
+        let end = Lsn(start.0.next_multiple_of(LOG_BLOCK) + INTO_BLOCK);
+        if let Some(inheritance) = &self.inheritance {
+            inheritance.store(&mut loader.catalog, &mut loader.draft, end);
+        }
         // This record stands for the shutdown checkpoint.
-        loader.write(Span { start, end: Lsn(start.0.next_multiple_of(LOG_BLOCK) + INTO_BLOCK) })
+        loader.write(Span { start, end })
     }
 }
 

@@ -12,6 +12,7 @@ use crate::cli::VolumeArgs;
 
 New transactions become read-only and running ones get two seconds to finish. Then sessions are closed and
 the replica is promoted. No acknowledged commit is lost, and the old writer restarts as a replica.
+PostgreSQL's unlogged tables are empty afterwards.
 Failover after a crash is automatic and does not need this command.")]
 pub(crate) struct FailoverArgs {
     /// Replica to promote [default: the most up-to-date replica of the lowest tier].

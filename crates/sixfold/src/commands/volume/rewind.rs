@@ -2,7 +2,6 @@
 
 use admin::restore::Planned;
 use admin::{Terminal, volumes};
-use anyhow::Context as _;
 use clap::Args;
 use registry::Rewound;
 use serde_json::json;
@@ -19,11 +18,13 @@ use crate::output::print_either;
 #[command(after_help = "Examples:
   sixfold volume rewind main --to-time '2026-03-01 14:02:55+00'
   sixfold volume rewind main --snapshot before-migration
+  sixfold volume rewind main --snapshot nightly --check
   sixfold volume rewind main --undo                  back to where it was before the last rewind
   sixfold volume rewind main --undo main.undone-2    to any volume that was set aside
 
-The database keeps running while the point is restored. Then its instances restart on the result, at the same
-endpoints. The volume as it was is kept as NAME.before-N until you delete it.")]
+The database keeps running while the point is restored. Then its writer shuts down, and the instances restart on the
+result, at the same endpoints. The volume as it was is kept as NAME.before-N until you delete it, without the rows of
+PostgreSQL's unlogged tables.")]
 pub(crate) struct RewindArgs {
     /// Volume name.
     pub name: String,
@@ -32,6 +33,9 @@ pub(crate) struct RewindArgs {
     /// Undo the last rewind, or go back to this volume that a rewind has set aside.
     #[arg(long, value_name = "VOLUME", num_args = 0..=1, default_missing_value = "", conflicts_with = "MethodArgs")]
     pub undo: Option<String>,
+    /// Find the target and run the checks, and change nothing.
+    #[arg(long)]
+    pub check: bool,
     #[command(flatten)]
     pub method: MethodArgs,
     #[command(flatten)]
@@ -43,22 +47,36 @@ pub(crate) struct RewindArgs {
 pub(super) fn run(args: &RewindArgs) -> anyhow::Result<()> {
     let (control, name) = (client(&args.to)?, args.name.as_str());
     let old = volumes::find(&control, name)?;
+    let checked = |to: String| {
+        let value = json!({ "checked": { "name": name, "to": to } });
+        print_either(args.to.json, &value, || format!("volume {name} can be rewound to {to}"))
+    };
     let (Rewound { volume, previous }, planned) = if let Some(kept) = args.undo.as_deref() {
         let kept = Some(kept).filter(|kept| !kept.is_empty());
+        if args.check {
+            return checked(volumes::plan_undo(&control, &old, kept, &Terminal)?.name);
+        }
         (volumes::undo_rewind(&control, &old, kept, &Terminal)?, None)
     } else {
-        volumes::check_rewindable(&old)?;
+        volumes::check_rewindable(&control, &old)?;
         args.master_key.install();
         args.to.cluster.install_master_keys()?;
         let (location, target) = (args.to.cluster.backup_location()?, args.target.target());
         let planned = Planned::new(Some(&control), &location, name, &target, &Terminal)?;
+        volumes::check_servable(&control, &old, &planned.plan.index.engine, &Terminal)?;
+        if args.check {
+            return checked(planned.plan.end.to_string());
+        }
         signals::install()?;
         let restore = |staged: &str| {
             Ok(planned.run(&control, staged, args.method.method(), &Terminal)?.volume)
         };
         (volumes::rewind(&control, &old, restore, &Terminal)?, Some(planned))
     };
-    let waited = volumes::wait_for_writer(&control, &volume, &Terminal);
+    let waited = volumes::verify_replacement(&control, &volume, "rewound", &Terminal);
+    if waited.is_err() && !args.to.json {
+        return waited;
+    }
     let plan = planned.as_ref().map(|planned| &planned.plan);
     let (kept, last_commit) = (&previous.name, plan.and_then(|plan| plan.last_commit));
     let text = match plan {
@@ -84,5 +102,5 @@ pub(super) fn run(args: &RewindArgs) -> anyhow::Result<()> {
         "previous": { "name": kept, "id": previous.id.to_string() },
     }});
     print_either(args.to.json, &value, || text)?;
-    waited.with_context(|| format!("volume {name} was rewound, but its writer is not ready yet"))
+    waited
 }

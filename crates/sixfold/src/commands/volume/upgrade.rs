@@ -12,23 +12,27 @@ use crate::output::print_either;
 
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
-  sixfold volume upgrade main --to 18 --check     while the database runs; changes nothing
+  sixfold volume upgrade main --to 18 --check     rehearse it on a clone; changes nothing
   sixfold volume upgrade main --to 18
   sixfold volume upgrade orders --to 18 --work-dir /mnt/scratch --control 10.0.0.1:7300
   sixfold volume rewind main --undo               back to the old version, as it was at the upgrade
 
-The volume takes no writes while it is copied to --work-dir, upgraded with pg_upgrade and copied back. Then its
-instances restart on the new version, at the same endpoints, so every database host needs that version installed. The
-old volume is kept as NAME.before-N until you delete it.")]
+The upgrade is first rehearsed on the schema. Then the writer shuts down, and the volume is copied to --work-dir, upgraded
+with pg_upgrade and copied back. Its instances restart on the new version, at the same endpoints, so every database host
+needs that version installed. Logical replication slots are carried over; their consumers must have caught up. The old
+volume is kept as NAME.before-N until you delete it.")]
 pub(crate) struct UpgradeArgs {
     /// Volume name.
     pub name: String,
     /// The new major version.
     #[arg(long = "to", value_name = "VERSION")]
     pub major: Version,
-    /// Run the checks, including pg_upgrade's, and change nothing.
+    /// Rehearse the whole upgrade on a clone while the database runs, and change nothing.
     #[arg(long)]
     pub check: bool,
+    /// Drop all replication slots, with the changes that they have not delivered.
+    #[arg(long)]
+    pub drop_slots: bool,
     #[command(flatten)]
     pub migration: MigrationArgs,
     #[command(flatten)]
@@ -39,29 +43,41 @@ pub(crate) struct UpgradeArgs {
 
 pub(super) fn run(args: &UpgradeArgs) -> anyhow::Result<()> {
     let (name, to) = (&args.name, args.major);
-    let context = args.migration.context(&args.list.cluster, Some(&args.programs))?;
+    let mut context = args.migration.context(&args.list.cluster, Some(&args.programs))?;
+    context.drops_slots = args.drop_slots;
     if args.check {
-        check_upgrade(&context, name, to)?;
+        check_upgrade(&context, name, to, &Terminal)?;
         let value = json!({ "checked": { "name": name, "engine_version": to.to_string() } });
         return print_either(args.list.json, &value, || {
             format!("volume {name} can be upgraded to PostgreSQL {to}")
         });
     }
     let Upgrade { volumes, pause, writer, .. } = upgrade(&context, name, to, &Terminal)?;
-    let Upgraded { volume, previous, from, .. } = volumes;
+    let Upgraded { volume, previous, from, kept_slots, dropped_slots, .. } = volumes;
     let value = json!({ "upgraded": {
         "name": name,
         "id": volume.id.to_string(),
         "engine_version": to.to_string(),
         "pause_ms": pause.as_millis() as u64,
+        "kept_slots": kept_slots,
+        "dropped_slots": dropped_slots,
         "previous": { "name": previous.name, "id": previous.id.to_string(), "engine_version": from.to_string() },
     }});
+    if writer.is_err() && !args.list.json {
+        return writer;
+    }
+    let slots = |what: &str, names: &[String]| match names {
+        [] => String::new(),
+        names => format!("Replication slots {what}: {}\n", names.join(", ")),
+    };
     print_either(args.list.json, &value, || {
         format!(
             "upgraded volume {name} from PostgreSQL {from} to {to}; writes paused for {:.1} s\n\
-             Run `vacuumdb --all --analyze-in-stages` next. It has no replication slots.\n\
+             {}{}Run `vacuumdb --all --analyze-in-stages` next.\n\
              The old volume is kept as {}; `sixfold volume rewind {name} --undo` returns to it.",
             pause.as_secs_f64(),
+            slots("carried over", &kept_slots),
+            slots("dropped", &dropped_slots),
             previous.name
         )
     })?;

@@ -1,0 +1,79 @@
+//! What is checked before a volume's name moves to another volume, and verified afterwards (rules O2, O7).
+
+use anyhow::{Context as _, bail, ensure};
+use registry::{Client, EngineVersion, NameSuffix, VolumeInfo};
+
+use super::writer::wait_for_writer;
+use crate::Progress;
+use crate::clusters::{Unchecked, check_parameters};
+
+/// Refuses a volume that has no database, is set aside, or belongs to a global database.
+pub fn check_rewindable(control: &Client, volume: &VolumeInfo) -> anyhow::Result<()> {
+    let name = &volume.name;
+    let (base, suffix) = NameSuffix::split(name);
+    ensure!(suffix.is_none(), "volume {name} is not in use; rewind {base} instead");
+    ensure!(volume.initialized, "volume {name} holds no database yet");
+    if let Some(global) = control.global_of(volume.id, None)? {
+        bail!(
+            "volume {name} belongs to global database {} and cannot be rewound; detach it first with `sixfold global remove-region`",
+            global.config.name
+        );
+    }
+    Ok(())
+}
+
+/// Refuses to put a volume of `engine` in the place of `old`, if the instances of its cluster could not serve that.
+pub fn check_servable(
+    control: &Client,
+    old: &VolumeInfo,
+    engine: &EngineVersion,
+    progress: &dyn Progress,
+) -> anyhow::Result<()> {
+    let (name, current) = (&old.name, control.volume_with_engine(old.id)?.engine);
+    if current == *engine {
+        return Ok(());
+    }
+    ensure!(
+        current.name == engine.name,
+        "volume {name} holds {current}, and cannot become {engine}"
+    );
+    let mut clusters = control.clusters()?.into_iter().map(|status| status.cluster);
+    let Some(cluster) = clusters.find(|cluster| cluster.name == *name) else { return Ok(()) };
+    let listeners = || cluster.instances.iter().map(|instance| &instance.listener);
+    for host in control.hosts()?.into_iter().map(|status| status.host) {
+        ensure!(
+            host.engines.contains(engine)
+                || listeners().all(|listener| listener.external || listener.host != host.name),
+            "host {} runs an instance of {name} and does not have {engine}; install it and restart the agent there",
+            host.name
+        );
+    }
+    check_parameters(engine, &cluster.parameters, Unchecked::Warn(progress)).with_context(|| {
+        format!(
+            "cluster {name} would not start with {engine}; change the parameter with `sixfold cluster modify {name} --unset NAME` \
+             and reboot the instances"
+        )
+    })
+}
+
+/// Waits for the writer of a volume that has just got its name. `done` is what happened to it, such as `rewound`.
+pub fn verify_replacement(
+    control: &Client,
+    volume: &VolumeInfo,
+    done: &str,
+    progress: &dyn Progress,
+) -> anyhow::Result<()> {
+    wait_for_writer(control, volume, progress).map_err(|error| {
+        let name = &volume.name;
+        let volumes = control.volumes().unwrap_or_default();
+        let numbered = volumes.iter().filter_map(|other| match NameSuffix::split(&other.name) {
+            (base, Some(suffix)) if base == name => Some((suffix.number()?, other.name.as_str())),
+            _ => None,
+        });
+        let previous = numbered.max().map_or("", |(_, previous)| previous);
+        anyhow::anyhow!(
+            "volume {name} was {done}, but its writer is not ready yet: {error:#}\n\
+             Nothing is lost. Remove the cause, or go back with `sixfold volume rewind {name} --undo {previous}`."
+        )
+    })
+}

@@ -1,0 +1,58 @@
+//! The suspension under which an upgrade takes its copy. It ends with this process.
+
+use std::sync::mpsc::{RecvTimeoutError, SyncSender, sync_channel};
+use std::thread::JoinHandle;
+use std::time::Duration;
+
+use registry::{Suspend, VolumeInfo};
+use types::VolumeId;
+
+use crate::context::Context;
+
+const RENEW_EVERY: Duration = Duration::from_secs(1);
+
+/// Keeps every instance from opening a volume, until it is dropped (`control` C70).
+pub(super) struct Lease<'a> {
+    context: &'a Context,
+    /// The volume in the epoch that fenced its writer, which identifies the lease.
+    pub volume: VolumeInfo,
+    renewer: Option<(SyncSender<()>, JoinHandle<()>)>,
+}
+
+impl<'a> Lease<'a> {
+    /// Stops the writer cleanly, and seals the volume.
+    pub fn take(context: &'a Context, id: VolumeId) -> anyhow::Result<Lease<'a>> {
+        let volume = context
+            .ask("stop the volume's writer", |control| control.suspend(id, &Suspend::Begin))?;
+        let (control, renewal) = (context.control.clone(), Suspend::Renew { epoch: volume.epoch });
+        let (stop, stopped) = sync_channel(0);
+        let renewer = std::thread::Builder::new().name("lease".to_owned()).spawn(move || {
+            while stopped.recv_timeout(RENEW_EVERY) == Err(RecvTimeoutError::Timeout) {
+                // The switch is refused if the lease has lapsed.
+                control.suspend(id, &renewal).ok();
+            }
+        })?;
+        Ok(Lease { context, volume, renewer: Some((stop, renewer)) })
+    }
+
+    /// Moves the name to volume `to`; returns the old volume.
+    pub fn switch(self, to: VolumeId) -> anyhow::Result<VolumeInfo> {
+        let request = Suspend::Switch { epoch: self.volume.epoch, to };
+        self.context
+            .ask("switch to the new volume", |control| control.suspend(self.volume.id, &request))
+    }
+}
+
+impl Drop for Lease<'_> {
+    fn drop(&mut self) {
+        if let Some((stop, renewer)) = self.renewer.take() {
+            drop(stop);
+            renewer.join().ok();
+        }
+        // Otherwise it lapses by itself.
+        self.context
+            .control
+            .suspend(self.volume.id, &Suspend::End { epoch: self.volume.epoch })
+            .ok();
+    }
+}

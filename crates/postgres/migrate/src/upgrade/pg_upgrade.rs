@@ -1,0 +1,129 @@
+//! Runs `pg_upgrade` on an export. The servers that it starts have no background workers (rule M8).
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context as _, anyhow};
+use compute::server::files::write_file;
+use pgwal::{ControlFile, Version};
+
+use crate::programs::Programs;
+use crate::settings::Settings;
+use crate::workspace::{hand_over, list};
+
+/// The settings that the old server needs to start.
+const NEEDED_TO_START: [&str; 4] = [
+    "max_prepared_transactions",
+    "max_replication_slots",
+    "max_active_replication_origins",
+    "track_commit_timestamp",
+];
+const NEEDED_BY_SCHEMA: [&str; 2] = ["shared_preload_libraries", "max_locks_per_transaction"];
+/// A subscription would confirm changes that the volume never gets, and an extension's worker would run its jobs a
+/// second time.
+const NO_WORKERS: &str = "max_logical_replication_workers = 0\nmax_worker_processes = 0\n";
+/// Lines of each of `pg_upgrade`'s reports that an error shows.
+const LINES_SHOWN: usize = 15;
+
+/// A data directory, and the programs of its version.
+pub(super) struct Cluster<'a> {
+    pub programs: Programs<'a>,
+    pub pgdata: PathBuf,
+}
+
+impl Cluster<'_> {
+    /// Replaces the settings of the servers that are started on it.
+    pub fn configure(&self, settings: &str) -> anyhow::Result<()> {
+        write_file(&self.pgdata.join("postgresql.auto.conf"), settings.as_bytes())?;
+        hand_over(self.programs.context, self.programs.workspace)
+    }
+
+    /// Gives an export the least that it needs to be inspected.
+    pub fn configure_for_inspection(&self, settings: &Settings) -> anyhow::Result<()> {
+        self.configure(&settings.file_of(&NEEDED_TO_START))
+    }
+
+    /// Runs statements, one a line, in single-user mode.
+    pub fn execute(&self, database: &str, script: &str) -> anyhow::Result<()> {
+        self.programs.single_user(&self.pgdata, database, script).map(drop)
+    }
+
+    /// The rows of a query with four columns of text.
+    pub fn query(&self, database: &str, query: &str) -> anyhow::Result<Vec<[String; 4]>> {
+        let statement = crate::checks::facts::statement(query);
+        let answer = self.programs.single_user(&self.pgdata, database, &statement)?;
+        crate::checks::facts::decode(&answer)
+            .with_context(|| format!("unexpected answer from PostgreSQL: {answer}"))
+    }
+
+    /// Creates the empty cluster that one with this control file is upgraded into.
+    pub fn create(&self, old: &ControlFile, superuser: &str) -> anyhow::Result<()> {
+        let mut arguments = vec![
+            format!("--username={superuser}"),
+            format!("--wal-segsize={}", old.wal_segment_size >> 20),
+        ];
+        if old.dialect().checksums {
+            arguments.push("--data-checksums".to_owned());
+        } else if self.programs.version >= Version::V18 {
+            arguments.push("--no-data-checksums".to_owned());
+        }
+        self.programs.initdb(&self.pgdata, &arguments)?;
+        // Grants and views may refer to the functions. Every database is created again from `template0`, whose rows
+        // must be frozen because the commit log is replaced.
+        let script = compute::upgrade::functions_script() + "VACUUM (FREEZE) pg_proc";
+        self.execute("template0", &script).context("cannot install Sixfold's SQL functions")
+    }
+}
+
+/// An SQL expression for any text, on one line.
+pub(super) fn literal(text: &str) -> String {
+    let bytes: Vec<String> = text.bytes().map(|byte| format!("{byte:02x}")).collect();
+    format!("convert_from(decode('{}', 'hex'), 'UTF8')", bytes.concat())
+}
+
+/// The line that lets a server of this version track so many replication origins, and some more.
+pub(super) fn room_for_origins(version: Version, count: usize) -> String {
+    let name = if version >= Version::V18 {
+        "max_active_replication_origins"
+    } else {
+        "max_replication_slots"
+    };
+    format!("{name} = {}\n", count + 10)
+}
+
+/// Upgrades `old`, which has so many subscriptions and origins, into `new`.
+pub(super) fn run(
+    (old, new): (&Cluster<'_>, &Cluster<'_>),
+    settings: &Settings,
+    superuser: &str,
+    origins: usize,
+) -> anyhow::Result<()> {
+    let of_schema = settings.file_of(&NEEDED_BY_SCHEMA) + NO_WORKERS;
+    old.configure(&format!("fsync = off\n{}{of_schema}", settings.file_of(&NEEDED_TO_START)))?;
+    new.configure(&(of_schema + &room_for_origins(new.programs.version, origins)))?;
+    let jobs = std::thread::available_parallelism().map_or(1, usize::from).min(8);
+    let mut command = new.programs.command("pg_upgrade");
+    command.args(["--link", "--no-sync", &format!("--jobs={jobs}")]);
+    command.arg(format!("--username={superuser}")).arg("--socketdir").arg(new.programs.workspace);
+    command.arg("--old-bindir").arg(&old.programs.bin).arg("--old-datadir").arg(&old.pgdata);
+    command.arg("--new-bindir").arg(&new.programs.bin).arg("--new-datadir").arg(&new.pgdata);
+    // The workspace is about to go, so the error quotes the reports that pg_upgrade refers to.
+    new.programs.run(&mut command).map(drop).map_err(|error| {
+        let said = format!("{error:#}");
+        anyhow!("{said}{}", reports(&new.pgdata.join("pg_upgrade_output.d"), &said))
+    })
+}
+
+/// The ends of the files below `path` that `said` names.
+fn reports(path: &Path, said: &str) -> String {
+    if let Ok(names) = list(path) {
+        return names.iter().map(|name| reports(&path.join(name), said)).collect();
+    }
+    let name = path.file_name().unwrap_or_default().to_string_lossy();
+    let Some(text) = fs::read(path).ok().filter(|_| said.contains(&*name)) else {
+        return String::new();
+    };
+    let text = String::from_utf8_lossy(&text);
+    let lines: Vec<&str> = text.lines().filter(|line| !line.trim().is_empty()).collect();
+    format!("\n{name}:\n  {}", lines[lines.len().saturating_sub(LINES_SHOWN)..].join("\n  "))
+}

@@ -1,1 +1,0 @@
-//! Planned operations check first, stop the writer cleanly, and verify their effect.

@@ -1,0 +1,218 @@
+//! Refusals before and after the stop, consumers and subscriptions through an upgrade, and the other planned stops.
+
+use std::process::{Child, Command, Stdio};
+
+use anyhow::{Result, ensure};
+use tests::cluster::connect_to;
+use tests::cluster::systemd::eventually;
+use tests::hard::{run, value};
+use tests::tools::pg_bin;
+use tests::{Cluster, Options};
+
+use super::{AsyncCommits, UNLOGGED, UPGRADE, check_unlogged, consume, major, upgradable};
+use crate::backup::assert_refused;
+use crate::migrate::full::names;
+use crate::migrate::support::{Running, Source};
+
+const SLOT: &str = "
+    create table orders(id serial primary key);
+    select pg_create_logical_replication_slot('orders', 'test_decoding')";
+
+#[test]
+fn a_change_after_the_check_resumes_the_old_writer_unless_the_slots_are_dropped() -> Result<()> {
+    let Some(cluster) = upgradable(&["--set=wal_level=logical", "--replicas=1"])? else {
+        return Ok(());
+    };
+    let mut session = cluster.connect()?;
+    run(&mut session, UNLOGGED)?;
+    run(&mut session, SLOT)?;
+    let mut upgrade = Running::start(&cluster, &UPGRADE)?;
+    upgrade.wait_for("rehearsing with the schema")?;
+    run(&mut session, "insert into orders default values")?;
+    upgrade.wait_for("was not upgraded: replication slot orders has changes")?;
+    upgrade.wait_for("takes writes again")?;
+    assert_eq!(names(&cluster)?, ["main"]);
+    let mut session = connect_to(cluster.writer_port())?;
+    check_unlogged(&mut session)?;
+    assert_eq!(consume(&mut session, "orders")?.len(), 1);
+
+    run(&mut session, "select pg_logical_emit_message(false, 'note', 'text'); checkpoint")?;
+    assert_refused(cluster.try_sixfold(&UPGRADE)?, "--drop-slots");
+    let said = cluster.sixfold(&[&UPGRADE[..], &["--drop-slots"]].concat())?;
+    assert!(said.contains("Replication slots dropped: orders"), "{said}");
+    let mut session = connect_to(cluster.writer_port())?;
+    assert_eq!(value::<i64>(&mut session, "select count(*) from pg_replication_slots")?, 0);
+    check_unlogged(&mut session)?;
+
+    // They are unlogged still.
+    eventually(|| cluster.sixfold(&["failover"]))?;
+    let mut session = connect_to(cluster.writer_port())?;
+    assert_eq!(value::<i64>(&mut session, "select count(*) from scratch")?, 0);
+    Ok(())
+}
+
+/// `pg_recvlogical`, which reconnects by itself.
+struct Receiver(Child);
+
+impl Drop for Receiver {
+    fn drop(&mut self) {
+        self.0.kill().and_then(|()| self.0.wait()).ok();
+    }
+}
+
+#[test]
+fn a_consumer_and_a_subscription_miss_nothing_through_an_upgrade() -> Result<()> {
+    let Some(cluster) = upgradable(&["--set=wal_level=logical"])? else { return Ok(()) };
+    let publisher = Source::start(&[("wal_level", "logical")])?;
+    let mut upstream = connect_to(publisher.port())?;
+    run(
+        &mut upstream,
+        "create table orders(id serial primary key); create publication news for table orders",
+    )?;
+    let mut session = cluster.connect()?;
+    run(&mut session, SLOT)?;
+    let subscribe = format!(
+        "create subscription \"it's\" connection 'host=127.0.0.1 port={} user=postgres' publication news",
+        publisher.port()
+    );
+    run(&mut session, &subscribe)?;
+    eventually(|| {
+        let state: String =
+            value(&mut session, "select srsubstate::text from pg_subscription_rel")?;
+        ensure!(state == "r", "the table is in state {state}");
+        Ok(())
+    })?;
+    let file = publisher.dir.path().join("received");
+    let mut command = Command::new(pg_bin().join("pg_recvlogical"));
+    command.args([
+        "-h",
+        "127.0.0.1",
+        "-U",
+        "postgres",
+        "-d",
+        "postgres",
+        "-S",
+        "orders",
+        "--start",
+    ]);
+    command.args(["-s", "1", "-F", "1", "-p", &cluster.writer_port().to_string(), "-f"]).arg(&file);
+    let _receiver = Receiver(command.stdin(Stdio::null()).stderr(Stdio::null()).spawn()?);
+
+    let mut count = 0;
+    std::thread::scope(|scope| {
+        let upgrade = scope.spawn(|| cluster.sixfold(&UPGRADE));
+        while !upgrade.is_finished() {
+            count = value(&mut upstream, "insert into orders default values returning id")?;
+            std::thread::sleep(std::time::Duration::from_millis(20));
+        }
+        upgrade.join().expect("no panic")
+    })?;
+    // A slot that a new writer has rebuilt from the volume has the same log.
+    cluster.kill("writer", "KILL")?;
+    cluster.start("writer")?;
+    let expected: Vec<i32> = (1..=count).collect();
+    eventually(|| {
+        let text = std::fs::read_to_string(&file)?;
+        let ids = text.lines().filter_map(|line| line.split_once("id[integer]:")?.1.parse().ok());
+        let mut ids: Vec<i32> = ids.collect();
+        ids.sort_unstable();
+        ids.dedup();
+        ensure!(ids == expected, "received {} of {count} rows", ids.len());
+        Ok(())
+    })
+}
+
+#[test]
+fn a_check_rehearses_everything_and_leaves_nothing() -> Result<()> {
+    let Some(cluster) = upgradable(&["--set=max_prepared_transactions=1"])? else { return Ok(()) };
+    let check = [&UPGRADE[..], &["--check"]].concat();
+    let mut session = cluster.connect()?;
+    run(&mut session, "begin; prepare transaction 'open'")?;
+    assert_refused(cluster.try_sixfold(&check)?, "prepared transactions");
+    // `pg_upgrade --check` passes this view, whose column PostgreSQL 17 has removed.
+    if major(&mut session)? == 15 {
+        run(
+            &mut session,
+            "rollback prepared 'open'; create view old as select checkpoints_timed from pg_stat_bgwriter",
+        )?;
+        assert_refused(cluster.try_sixfold(&UPGRADE)?, "checkpoints_timed");
+        run(&mut session, "drop view old")?;
+    } else {
+        run(&mut session, "rollback prepared 'open'")?;
+    }
+    cluster.sixfold(&check)?;
+    assert_eq!(names(&cluster)?, ["main"]);
+    assert!(major(&mut session)? < 18, "no session has ended");
+    Ok(())
+}
+
+#[test]
+fn a_parameter_that_the_other_version_refuses_stops_an_upgrade_and_its_undo() -> Result<()> {
+    let Some(cluster) = upgradable(&["--set=db_user_namespace=off"])? else { return Ok(()) };
+    let mut session = cluster.connect()?;
+    if major(&mut session)? != 15 {
+        return Ok(());
+    }
+    assert_refused(cluster.try_sixfold(&UPGRADE)?, "db_user_namespace");
+    run(&mut session, "select 1")?;
+
+    cluster.sixfold(&[
+        "cluster",
+        "create",
+        "shop",
+        "--engine-version=15",
+        "--set=vacuum_defer_cleanup_age=1000",
+    ])?;
+    let upgrade = ["volume", "upgrade", "shop", "--to=18"];
+    assert_refused(cluster.try_sixfold(&upgrade)?, "vacuum_defer_cleanup_age");
+    cluster.sixfold(&["cluster", "modify", "shop", "--unset=vacuum_defer_cleanup_age"])?;
+    cluster.sixfold(&["cluster", "reboot", "shop"])?;
+    cluster.sixfold(&upgrade)?;
+    cluster.sixfold(&["cluster", "modify", "shop", "--set=transaction_timeout=1h"])?;
+    assert_refused(
+        cluster.try_sixfold(&["volume", "rewind", "shop", "--undo"])?,
+        "transaction_timeout",
+    );
+    assert_eq!(names(&cluster)?, ["main", "shop", "shop.before-1"]);
+    Ok(())
+}
+
+#[test]
+fn a_rewind_is_checked_before_anything_is_restored() -> Result<()> {
+    let cluster = Cluster::up(Options::default())?;
+    cluster.sixfold(&["snapshot", "create", "first"])?;
+    let rewind = ["volume", "rewind", "main", "--snapshot=first"];
+    let said = cluster.sixfold(&[&rewind[..], &["--check"]].concat())?;
+    assert!(said.contains("can be rewound"), "{said}");
+    cluster.sixfold(&["global", "create", "--region=east"])?;
+    let refused = cluster.try_sixfold(&rewind)?;
+    assert!(!String::from_utf8_lossy(&refused.stderr).contains("stopping"), "{refused:?}");
+    assert_refused(refused, "belongs to global database");
+    assert_eq!(names(&cluster)?, ["main"]);
+    Ok(())
+}
+
+#[test]
+fn stops_reboots_switchovers_and_rewinds_keep_asynchronous_commits() -> Result<()> {
+    let cluster = Cluster::up(Options::with(&["--replicas=1"]))?;
+    let connect = || eventually(|| connect_to(cluster.writer_port()));
+    run(&mut connect()?, UNLOGGED)?;
+    cluster.sixfold(&["snapshot", "create", "first"])?;
+    let operations: [(&[&str], bool); 4] = [
+        (&["cluster reboot main"], true),
+        (&["cluster stop main", "cluster start main"], true),
+        (&["failover"], false),
+        (&["volume rewind main --snapshot=first", "volume rewind main --undo"], false),
+    ];
+    for (commands, keeps_unlogged) in operations {
+        let commits = AsyncCommits::start(connect()?)?;
+        for command in commands {
+            cluster.sixfold(&command.split(' ').collect::<Vec<_>>())?;
+        }
+        commits.verify(&mut connect()?).map_err(|error| error.context(commands[0]))?;
+        if keeps_unlogged {
+            check_unlogged(&mut connect()?)?;
+        }
+    }
+    Ok(())
+}
