@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, anyhow, ensure};
 use link::Party;
-use pgwal::layout::record_start;
+use pgwal::layout::{record_start, segment_name};
 use seam::SharedBoard;
 use types::{GroupId, Lsn, Timeline};
 use volume::{LogReader, LogRecord, NodeReader, Standing};
@@ -94,17 +94,40 @@ impl Archive {
         if own.is_none() && last.is_some_and(|(_, _, since)| since.elapsed() < AGAIN_AFTER) {
             return Ok(false);
         }
-        let geometry = (self.system_id, self.segment_size);
-        let rebuilt = self.records(start, end, durable);
-        let rebuilt =
-            rebuilt.and_then(|records| segments(&lineage, geometry, &records, start..end));
+        let rebuild = |from: Lsn| -> anyhow::Result<Vec<u8>> {
+            let geometry = (self.system_id, self.segment_size);
+            let records = self.records(from, end, durable)?;
+            let all = segments(&lineage, geometry, &records, start..end)?;
+            let segment = all.into_iter().find(|segment| segment.start == start);
+            Ok(segment.context("the records lie elsewhere")?.bytes)
+        };
+        let replayed = Lsn(self.board.replayed());
+        let rebuilt = match rebuild(start) {
+            // The nodes' log begins within the segment in a new clone, and when other volumes' log has displaced it.
+            Err(_) if start < replayed && replayed < end => rebuild(replayed).map(|mut bytes| {
+                let timelines = [timeline, lineage.at(Lsn(replayed.0 - 1))];
+                self.copy_local(timelines, number, &mut bytes[..(replayed.0 - start.0) as usize]);
+                bytes
+            }),
+            rebuilt => rebuilt,
+        };
         self.note_missed(rebuilt.is_err().then_some(MISSED_FOR));
-        let segment = rebuilt?.into_iter().find(|segment| segment.start == start);
-        let segment = segment.context("the records lie elsewhere")?;
+        let bytes = rebuilt?;
         tracing::info!(%timeline, from = %start, to = %end, "WAL segment rebuilt from the volume");
-        write_file(&directory.join("RECOVERYXLOG"), &segment.bytes)?;
+        write_file(&directory.join("RECOVERYXLOG"), &bytes)?;
         *given = Some((timeline, start, Instant::now()));
         Ok(true)
+    }
+
+    /// Copies the beginning of the server's own file of a segment, if it has one: the rebuilt file replaces it.
+    fn copy_local(&self, timelines: [Timeline; 2], segment: u64, beginning: &mut [u8]) {
+        let local = timelines.into_iter().find_map(|timeline| {
+            let name = segment_name(timeline, segment, self.segment_size);
+            std::fs::read(self.pgdata.join("pg_wal").join(name)).ok()
+        });
+        if let Some(local) = local.as_ref().and_then(|local| local.get(..beginning.len())) {
+            beginning.copy_from_slice(local);
+        }
     }
 
     fn note_missed(&self, patience: Option<Duration>) {
