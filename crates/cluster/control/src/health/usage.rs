@@ -76,6 +76,11 @@ impl Accounts {
         self.opened.remove(&volume);
     }
 
+    /// For instances whose heartbeats are forgotten, and with them their word that they have stopped.
+    pub(crate) fn note_removed(&mut self, instances: &[String]) {
+        self.opened.retain(|_, (name, _)| !instances.contains(name));
+    }
+
     /// The writer that has the volume open, as far as is known here.
     pub(crate) fn open_by<'a>(
         &self,

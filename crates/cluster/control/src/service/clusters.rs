@@ -88,6 +88,7 @@ impl Service {
         inner.clusters.idle.remove(&cluster.name);
         inner.commit_records(vec![RecordChange::Cluster(Box::new(cluster))])?;
         inner.instances.retain(|name, _| !removed.contains(name));
+        inner.accounts.note_removed(&removed);
         inner.note_reboots();
         self.stir.send_replace(());
         Ok(())
