@@ -15,7 +15,7 @@ use super::scratch::{Scratch, ScratchOptions};
 use crate::Progress;
 use crate::engines::{self, BACKUP_HOOKS, EngineRef};
 use crate::progress::steps;
-use crate::restore::live_volume;
+use crate::volumes::live_volume;
 
 /// Between two looks at which drills are due.
 const LOOK_EVERY: Duration = Duration::from_secs(10);

@@ -9,9 +9,9 @@ use backup::{Location, Plan, Target};
 use registry::{Client, VolumeInfo};
 
 pub use self::wait::index_for;
-pub(crate) use self::wait::live_volume;
 use crate::engines::{BACKUP_HOOKS, restore_note};
 use crate::progress::steps;
+use crate::volumes::live_volume;
 use crate::{Progress, snapshots};
 
 /// Up to this size an eager restore takes about a second, and it checks every object first.

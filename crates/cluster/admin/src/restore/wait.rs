@@ -5,9 +5,10 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, bail, ensure};
 use backup::{Bucket, Index, Target, Time, catalog};
 use input::{duration, size};
-use registry::{ArchiverStatus, Client, VolumeInfo};
+use registry::{ArchiverStatus, Client};
 
 use crate::Progress;
+use crate::volumes::live_volume;
 
 /// A backup of another cluster that is further behind is taken to have ended.
 const RUNNING_WITHIN: Duration = Duration::from_secs(10);
@@ -17,13 +18,6 @@ const STALLED_AFTER: Duration = Duration::from_secs(60);
 const CLOCK_SKEW_MAX: Duration = Duration::from_secs(5);
 const POLL_EVERY: Duration = Duration::from_millis(250);
 const REPORT_EVERY: Duration = Duration::from_secs(5);
-
-/// The volume with this name or id, if the cluster backs it up to this bucket.
-pub fn live_volume(control: &Client, bucket: &dyn Bucket, volume: &str) -> Option<VolumeInfo> {
-    control.backup().ok()?.config.filter(|config| config.url == bucket.to_string())?;
-    let is_it = |of: &VolumeInfo| of.name == volume || of.id.to_string() == volume;
-    control.volumes().ok()?.into_iter().find(is_it).filter(|of| of.initialized)
-}
 
 /// The index to restore `target` from. It may still lack the target, which the plan then explains.
 pub fn index_for(

@@ -9,6 +9,7 @@ use types::VolumeId;
 use super::choice::{self, Holder};
 use super::names::Names;
 use super::snapshot::Snapshot;
+use crate::volumes::live_volume;
 
 /// One volume's backup.
 #[derive(Clone, Debug)]
@@ -105,7 +106,9 @@ pub fn list(
     let (holders, failure) = holders(control, bucket, volume, None)?;
     failure.map_or(Ok(()), Err)?;
     let mut snapshots: Vec<_> = holders.into_iter().flat_map(|holder| holder.snapshots).collect();
-    if snapshots.is_empty() {
+    // A new volume has no index for a moment.
+    let is_live = |control| live_volume(control, bucket, volume).is_some();
+    if snapshots.is_empty() && !control.is_some_and(is_live) {
         // A volume that has no backup there is an error.
         catalog::find(bucket, volume)?;
     }

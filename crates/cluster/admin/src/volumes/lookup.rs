@@ -1,6 +1,7 @@
 //! Finds a volume by its name, and says what there is if it is missing.
 
 use anyhow::Context as _;
+use backup::Bucket;
 use registry::{Client, NameSuffix, VolumeInfo};
 
 /// An error names at most so many volumes.
@@ -33,6 +34,17 @@ fn with_choices<'a>(name: &str, all: impl Iterator<Item = &'a str>) -> String {
         return missing(name);
     }
     format!("volume {name} does not exist; choose a cluster with --volume: {}", in_use.join(", "))
+}
+
+/// The volume with this name or id, if the cluster backs it up to this bucket.
+pub(crate) fn live_volume(
+    control: &Client,
+    bucket: &dyn Bucket,
+    volume: &str,
+) -> Option<VolumeInfo> {
+    control.backup().ok()?.config.filter(|config| config.url == bucket.to_string())?;
+    let is_it = |of: &VolumeInfo| of.name == volume || of.id.to_string() == volume;
+    control.volumes().ok()?.into_iter().find(is_it).filter(|of| of.initialized)
 }
 
 #[cfg(test)]

@@ -34,7 +34,15 @@ pub fn wait_for_writer(
 
 pub(crate) fn has_ready_writer(control: &Client, volume: &VolumeInfo) -> bool {
     let writer = control.endpoints(volume.id, None).ok().and_then(|known| known.writer);
-    writer.is_some_and(|writer| writer.ready)
+    writer.is_some_and(|writer| writer.ready) && !is_shown_as_starting(control, volume)
+}
+
+/// A cluster's status follows its writer's heartbeats, and so lags behind the endpoints.
+fn is_shown_as_starting(control: &Client, volume: &VolumeInfo) -> bool {
+    let instances = control.cluster(&volume.name).into_iter().flat_map(|status| status.instances);
+    instances
+        .filter(|instance| instance.is_writer)
+        .any(|writer| writer.state == registry::DbState::Starting)
 }
 
 fn is_served(control: &Client, volume: &VolumeInfo) -> Result<bool, registry::Error> {
