@@ -3,6 +3,7 @@
 //! Each seed features one kind of operation, so any [`KINDS`]`.len()` consecutive seeds try every kind.
 
 use std::cell::Cell;
+use std::iter::{repeat_n, repeat_with};
 
 use super::model::settings::{NEEDS_RESTART, REFUSED, RELOADED};
 use super::model::{Model, NEW_VERSION, OLD_VERSION, TEMPLATE};
@@ -15,8 +16,6 @@ const LENGTH: usize = 7;
 const REFUSED_ONE_IN: usize = 4;
 /// Random arguments that are tried for a kind before another kind is chosen.
 const DRAWS: usize = 24;
-/// Added to the featured kind's weight until the sequence has it.
-const FEATURED_WEIGHT: usize = 60;
 
 /// A name for the counts, a weight, and how to draw its arguments.
 type Kind = (&'static str, usize, fn(&Generator, &Name) -> Action);
@@ -25,18 +24,18 @@ type Kind = (&'static str, usize, fn(&Generator, &Name) -> Action);
 pub const KINDS: [Kind; 27] = [
     ("clone", 5, |draw, _| Action::Clone { to: draw.database() }),
     ("create cluster", 4, |draw, _| Action::Serve { instances: draw.instances() }),
-    ("snapshot", 12, |draw, _| Action::Snapshot(draw.snapshot())),
-    ("delete snapshot", 6, |draw, name| Action::DeleteSnapshot {
+    ("snapshot", 16, |draw, _| Action::Snapshot(draw.snapshot())),
+    ("delete snapshot", 8, |draw, name| Action::DeleteSnapshot {
         snapshot: draw.snapshot(),
         holder: draw.pick(&draw.model.holders(name)).filter(|_| draw.one_in(2)),
     }),
     ("restore", 7, |draw, _| Action::Restore {
-        point: if draw.one_in(6) { Point::Latest } else { draw.point() },
+        point: if draw.one_in(14) { Point::Latest } else { draw.point() },
         to: draw.database(),
         is_lazy: draw.one_in(2),
     }),
-    ("rewind", 12, |draw, _| Action::Rewind { point: draw.point(), is_lazy: draw.one_in(2) }),
-    ("undo", 24, |draw, name| {
+    ("rewind", 13, |draw, _| Action::Rewind { point: draw.point(), is_lazy: draw.one_in(2) }),
+    ("undo", 36, |draw, name| {
         let kept = draw.pick(&draw.model.holders(name)).filter(|_| draw.one_in(2));
         Action::Undo { to: kept.map(|index| draw.model.volumes[index].name.text.clone()) }
     }),
@@ -50,7 +49,7 @@ pub const KINDS: [Kind; 27] = [
         let all = [&RELOADED[..], &[NEEDS_RESTART; 2], &REFUSED].concat();
         Action::Set(all[draw.below(all.len())])
     }),
-    ("unset parameter", 6, |draw, name| {
+    ("unset parameter", 12, |draw, name| {
         let cluster = draw.model.clusters.get(name);
         let set: Vec<_> = cluster.iter().flat_map(|of| of.parameters.keys().copied()).collect();
         Action::Unset(draw.pick(&set).unwrap_or("work_mem"))
@@ -69,16 +68,36 @@ pub const KINDS: [Kind; 27] = [
     ("failover", 10, |_, _| Action::Failover),
     ("create global", 2, |_, _| Action::CreateGlobal),
     ("add region", 6, |_, _| Action::AddRegion),
-    ("switchover", 30, |_, _| Action::Switchover),
-    ("global failover", 10, |draw, _| Action::GlobalFailover { allows_loss: !draw.one_in(3) }),
+    ("switchover", 45, |_, _| Action::Switchover),
+    ("global failover", 14, |draw, _| Action::GlobalFailover { allows_loss: !draw.one_in(3) }),
     ("remove region", 16, |_, _| Action::RemoveRegion),
 ];
+
+/// The kind that makes this one possible.
+fn precondition(kind: &str) -> &str {
+    match kind {
+        "create cluster" => "clone",
+        "delete snapshot" => "snapshot",
+        "undo" | "delete volume" => "rewind",
+        "unset parameter" => "set parameter",
+        "start" => "stop",
+        "wake" => "pause",
+        "failover" => "add replica",
+        "add region" | "switchover" | "global failover" | "remove region" => "create global",
+        _ => kind,
+    }
+}
 
 /// The operations of a seed.
 pub fn sequence(seed: u64) -> Vec<Operation> {
     let featured = KINDS[(seed % KINDS.len() as u64) as usize].0;
-    let mut generator =
-        Generator { seed, random: seed.into(), model: Model::new(), operations: Vec::new() };
+    let mut generator = Generator {
+        seed,
+        random: seed.into(),
+        model: Model::new(),
+        operations: Vec::new(),
+        wanted: None,
+    };
     while !generator.fill(featured) {}
     generator.operations
 }
@@ -89,26 +108,26 @@ pub struct Generator {
     /// The state after `operations`, without rows.
     model: Model,
     operations: Vec<Operation>,
+    /// The featured kind, until it has succeeded.
+    wanted: Option<&'static str>,
 }
 
 impl Generator {
-    /// Draws a new sequence. Returns whether the featured kind succeeds in it, with operations after it.
+    /// Draws a new sequence. Returns whether the featured kind succeeds in it.
     fn fill(&mut self, featured: &'static str) -> bool {
-        (self.model, self.operations) = (Model::new(), Vec::new());
+        (self.model, self.operations, self.wanted) = (Model::new(), Vec::new(), Some(featured));
         let first = Action::Clone { to: self.database_called('a') };
         self.push("set-up", Name::new(Region::East, TEMPLATE), first);
-        let mut wanted = Some(featured);
-        for remaining in (0..LENGTH).rev() {
-            if remaining == 1 && wanted.is_some() {
-                return false;
-            }
-            // The first operations give it something to keep.
-            let operation = self.next(wanted.filter(|_| remaining < LENGTH - 2));
-            let succeeds = self.model.refusal(&operation).is_none();
-            wanted = wanted.filter(|kind| !succeeds || *kind != operation.kind);
+        // The operations before it give it something to keep.
+        let featured_from = 1 + self.below(3);
+        for position in 0..LENGTH {
+            let wanted = self.wanted.filter(|_| position >= featured_from);
+            let towards =
+                |kind| self.draw(kind, false).or_else(|| self.draw(precondition(kind), false));
+            let operation = wanted.and_then(towards).unwrap_or_else(|| self.next());
             self.push(operation.kind, operation.name, operation.action);
         }
-        true
+        self.wanted.is_none()
     }
 
     /// Adds an operation, and those without which its result could not be checked.
@@ -117,6 +136,7 @@ impl Generator {
         let succeeds = self.model.refusal(&operation).is_none();
         self.model.apply(&operation, &[]);
         self.operations.push(operation);
+        self.wanted.take_if(|wanted| succeeds && *wanted == kind);
         let serve = Action::Serve { instances: self.instances() };
         let serving = if kind == "set-up" { kind } else { "create cluster" };
         match action {
@@ -132,34 +152,34 @@ impl Generator {
         }
     }
 
-    fn next(&self, wanted: Option<&str>) -> Operation {
+    fn next(&self) -> Operation {
         let is_refused = self.one_in(REFUSED_ONE_IN);
-        let weight = |&(kind, weight, _): &Kind| match kind {
-            // Refusals are cheap.
-            _ if is_refused => weight.clamp(4, 8),
-            _ if Some(kind) == wanted => weight + FEATURED_WEIGHT,
-            _ => weight,
-        };
+        let weight = |kind: &Kind| if is_refused { kind.1.clamp(6, 12) } else { kind.1 };
+        let lots: Vec<&str> =
+            KINDS.iter().flat_map(|kind| repeat_n(kind.0, weight(kind))).collect();
         loop {
-            let mut rest = self.below(KINDS.iter().map(weight).sum());
-            let chosen = KINDS.iter().find(|kind| {
-                let is_chosen = rest < weight(kind);
-                rest = rest.saturating_sub(weight(kind));
-                is_chosen
-            });
-            let (kind, _, draw) = *chosen.expect("the number is below the sum");
-            // A name that never existed is the dullest reason for a refusal.
-            let is_missing = is_refused && self.one_in(8);
-            for _ in 0..DRAWS {
-                let name = if is_missing { self.missing() } else { self.name() };
-                let operation = Operation { kind, action: draw(self, &name), name };
-                if self.model.refusal(&operation).is_some() == is_refused
-                    && is_worth_trying(&self.model, &operation)
-                {
-                    return operation;
-                }
+            if let Some(operation) = self.draw(lots[self.below(lots.len())], is_refused) {
+                return operation;
             }
         }
+    }
+
+    /// An operation of this kind that must succeed, or be refused, if one is found.
+    fn draw(&self, kind: &str, is_refused: bool) -> Option<Operation> {
+        let (kind, _, action) = *KINDS.iter().find(|known| known.0 == kind)?;
+        // Something that does not exist is the dullest reason for a refusal, and always possible.
+        let may_be_dull = is_refused && self.one_in(8);
+        let candidates = repeat_with(|| {
+            let name = if may_be_dull && self.one_in(3) { self.missing() } else { self.name() };
+            Operation { kind, action: action(self, &name), name }
+        });
+        candidates.take(DRAWS).find(|operation| {
+            let fits = match self.model.refusal(operation) {
+                Some(cause) => is_refused && (may_be_dull || cause != operation.name.text),
+                None => !is_refused,
+            };
+            fits && is_worth_trying(&self.model, operation)
+        })
     }
 
     /// SplitMix64.
@@ -209,10 +229,10 @@ impl Generator {
 
     fn point(&self) -> Point {
         let moments: Vec<usize> = self.model.moments.keys().copied().collect();
-        match (self.below(10), self.pick(&moments)) {
+        match (self.below(12), self.pick(&moments)) {
             (0, _) => Point::BeforeBackup,
             (1, _) => Point::Future,
-            (2..=3, Some(step)) => Point::Moment(step),
+            (2, Some(step)) => Point::Moment(step),
             _ => Point::Snapshot(self.snapshot()),
         }
     }

@@ -24,7 +24,7 @@ use self::installation::Installation;
 use self::model::{Model, NEW_VERSION, OLD_VERSION};
 
 /// Chosen for the kinds that they cover.
-const QUICK_SEEDS: [u64; 2] = [6, 24];
+const QUICK_SEEDS: [u64; 2] = [48, 170];
 
 /// How often each kind succeeded, and how often it was refused.
 #[derive(Default)]

@@ -71,7 +71,6 @@ pub fn is_worth_trying(model: &Model, operation: &Operation) -> bool {
         Action::Unset(setting) => {
             model.clusters.get(name).is_none_or(|cluster| cluster.parameters.contains_key(setting))
         }
-        Action::Limit { .. } => is_primary,
         _ => true,
     }
 }

@@ -131,7 +131,7 @@ impl Model {
             | Action::AddRegion
             | Action::Switchover
             | Action::RemoveRegion => self.change_regions(name, action, attempts),
-            Action::DeleteVolume => self.delete(name),
+            Action::DeleteVolume => self.delete(self.index(name)),
             Action::AlterSystem((setting, value)) => self.change_contents(name, |contents| {
                 contents.altered.insert(setting, value);
             }),
@@ -162,8 +162,7 @@ impl Model {
         }
     }
 
-    fn delete(&mut self, name: &Name) {
-        let index = self.index(name);
+    fn delete(&mut self, index: usize) {
         self.volumes[index].is_deleted = true;
         // Its backup ends wherever the archiver was.
         self.moments.retain(|_, moment| moment.volume != index);
@@ -210,7 +209,8 @@ impl Model {
             }
             Action::RemoveRegion => {
                 let index = self.index(name);
-                self.volumes[index].contents = self.copy(name, attempts);
+                self.volumes[index].contents =
+                    self.contents_with(index, attempts, |attempt| attempt.was_durable);
                 (other.region, false)
             }
             _ => (region, true),
@@ -234,7 +234,8 @@ impl Model {
             Action::DeleteCluster { keeps_volume } => {
                 self.clusters.remove(name);
                 if !keeps_volume {
-                    self.delete(name);
+                    // With those that were set aside.
+                    self.holders(name).into_iter().for_each(|index| self.delete(index));
                 }
             }
             _ => self.cluster(name).change(action),
