@@ -13,7 +13,7 @@ use super::client::{self, Writer};
 use super::commands::Command;
 use super::installation::{Installation, eventually, items, writer_endpoint};
 use super::model::Model;
-use super::operation::{Action, Name, Operation, Point, Region};
+use super::operation::{Action, Name, Operation, Point, Region, SET_UP};
 
 pub struct Executor<'a> {
     pub installation: &'a Installation,
@@ -106,6 +106,20 @@ impl<'a> Executor<'a> {
         }
         self.check_names(operation)?;
         self.check_replicas()?;
+        // It reads the volume, which costs more than the other checks.
+        let may_change_settings = matches!(
+            action,
+            Action::Serve { .. }
+                | Action::Set(_)
+                | Action::Unset(_)
+                | Action::AlterSystem(_)
+                | Action::Rewind { .. }
+                | Action::Undo { .. }
+                | Action::Upgrade { .. }
+        );
+        if may_change_settings && operation.kind != SET_UP && self.clusters.contains_key(name) {
+            self.check_shown_settings(name)?;
+        }
         Ok(!succeeds)
     }
 

@@ -5,9 +5,9 @@
 use std::cell::Cell;
 use std::iter::{repeat_n, repeat_with};
 
-use super::model::settings::{NEEDS_RESTART, REFUSED, RELOADED};
+use super::model::settings::{NEEDS_RESTART, REFUSED, RELOADED, WATCHED};
 use super::model::{Model, NEW_VERSION, OLD_VERSION, TEMPLATE};
-use super::operation::{Action, Name, Operation, Point, Region};
+use super::operation::{Action, Name, Operation, Point, Region, SET_UP};
 use super::scope::is_worth_trying;
 
 /// Operations in a sequence, without those that only prepare or follow another.
@@ -49,11 +49,7 @@ pub const KINDS: [Kind; 27] = [
         let all = [&RELOADED[..], &[NEEDS_RESTART; 2], &REFUSED].concat();
         Action::Set(all[draw.below(all.len())])
     }),
-    ("unset parameter", 12, |draw, name| {
-        let cluster = draw.model.clusters.get(name);
-        let set: Vec<_> = cluster.iter().flat_map(|of| of.parameters.keys().copied()).collect();
-        Action::Unset(draw.pick(&set).unwrap_or("work_mem"))
-    }),
+    ("unset parameter", 12, |draw, _| Action::Unset(WATCHED[draw.below(WATCHED.len())])),
     ("alter system", 12, |draw, _| {
         let all = [&RELOADED[..], &REFUSED].concat();
         Action::AlterSystem(all[draw.below(all.len())])
@@ -117,7 +113,7 @@ impl Generator {
     fn fill(&mut self, featured: &'static str) -> bool {
         (self.model, self.operations, self.wanted) = (Model::new(), Vec::new(), Some(featured));
         let first = Action::Clone { to: self.database_called('a') };
-        self.push("set-up", Name::new(Region::East, TEMPLATE), first);
+        self.push(SET_UP, Name::new(Region::East, TEMPLATE), first);
         // The operations before it give it something to keep.
         let featured_from = 1 + self.below(3);
         for position in 0..LENGTH {
@@ -138,7 +134,7 @@ impl Generator {
         self.operations.push(operation);
         self.wanted.take_if(|wanted| succeeds && *wanted == kind);
         let serve = Action::Serve { instances: self.instances() };
-        let serving = if kind == "set-up" { kind } else { "create cluster" };
+        let serving = if kind == SET_UP { kind } else { "create cluster" };
         match action {
             _ if !succeeds => {}
             Action::Clone { to } | Action::Restore { to, .. } => {

@@ -158,6 +158,9 @@ impl Action {
     }
 }
 
+/// The kind of the operations that create a sequence's first cluster.
+pub const SET_UP: &str = "set-up";
+
 /// One step of a sequence.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Operation {

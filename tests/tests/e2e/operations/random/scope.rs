@@ -68,9 +68,15 @@ pub fn is_worth_trying(model: &Model, operation: &Operation) -> bool {
         Action::Wake => state == Some(State::Paused),
         // These would do nothing.
         Action::Start => !is_running,
-        Action::Unset(setting) => {
-            model.clusters.get(name).is_none_or(|cluster| cluster.parameters.contains_key(setting))
+        Action::Set((setting, value)) => {
+            model.clusters.get(name).is_none_or(|of| of.parameters.get(setting) != Some(value))
         }
+        Action::Unset(setting) => model.clusters.get(name).is_none_or(|cluster| {
+            let is_altered = volume
+                .is_some_and(|index| model.volumes[index].contents.altered.contains_key(setting));
+            cluster.parameters.contains_key(setting)
+                || (!is_altered && !model.setting(name, setting).contains(&None))
+        }),
         _ => true,
     }
 }

@@ -29,7 +29,7 @@ impl Executor<'_> {
             let writer = writer.with_context(|| format!("cluster {name}: {cluster}"))?;
             writers.extend(writer.map(|session| (name.clone(), session)));
         }
-        for name in self.running() {
+        for name in self.model.running() {
             let number = client::next_number();
             client::connect(self.endpoint(&name)?)
                 .and_then(|mut session| client::insert(&mut session, number))
@@ -48,7 +48,7 @@ impl Executor<'_> {
 
     /// Waits until every replica has its writer's rows and settings.
     pub fn check_replicas(&mut self) -> Result<()> {
-        for name in self.running() {
+        for name in self.model.running() {
             let writers = usize::from(self.model.primary(&name) == name);
             if self.model.clusters[&name].instances > writers {
                 let cluster = eventually(|| self.check_replicas_of(&name, writers));
@@ -59,9 +59,25 @@ impl Executor<'_> {
         Ok(())
     }
 
-    fn running(&self) -> Vec<Name> {
-        let names = self.model.clusters.keys();
-        names.filter(|name| self.model.state(name) == Some(State::Running)).cloned().collect()
+    /// `sixfold settings show` has the model's values, also for a cluster that does not run.
+    pub fn check_shown_settings(&self, name: &Name) -> Result<()> {
+        let shown = self
+            .installation
+            .json(name.region, &format!("settings show --volume {}", name.text))?;
+        for setting in WATCHED {
+            let strongest = items(&shown["settings"])
+                .find(|of| of["name"] == setting && of["state"] != "left_out");
+            let given = strongest
+                .filter(|of| !["default", "initdb", "fixed"].contains(&text(&of["origin"])));
+            // The elements of a list may be quoted.
+            let found = given.map(|of| text(&of["value"]).replace('"', ""));
+            let allowed = self.model.setting(name, setting);
+            ensure!(
+                allowed.iter().any(|value| *value == found.as_deref()),
+                "`settings show` has {strongest:?} for {name}, not one of {allowed:?} as its {setting}"
+            );
+        }
+        Ok(())
     }
 
     /// Returns a session on its writer, if it must have one.
@@ -77,12 +93,18 @@ impl Executor<'_> {
         let expected = [
             ("state", json!(state)),
             ("engine_version", json!(version.to_string())),
-            ("parameters", json!(cluster.parameters)),
             ("auto_pause_seconds", json!(cluster.pauses.then_some(3))),
         ];
         for (field, value) in expected {
             ensure!(listed[field] == value, "its {field} is not {value}");
         }
+        let mut parameters = listed["parameters"].as_object().context("parameters")?.clone();
+        parameters.remove("sixfold.discard_inherited");
+        ensure!(
+            json!(parameters) == json!(cluster.parameters),
+            "its parameters are not {:?}",
+            cluster.parameters
+        );
         let instances: Vec<&Value> = items(&listed["instances"]).collect();
         ensure!(instances.len() == cluster.instances, "it must have {}", cluster.instances);
         if cluster.state != State::Running {
@@ -113,12 +135,21 @@ impl Executor<'_> {
         ensure!(u32::try_from(version)? == contents.version, "it runs version {version}");
         for (setting, found) in WATCHED.into_iter().zip(values) {
             let default = self.installation.defaults[setting].as_str();
-            let expected = self.model.setting(name, setting).unwrap_or(default);
-            let mut pending = self.model.clusters[name].pending.iter();
-            let is_pending = instance["pending_reboot"] == true
-                && setting == NEEDS_RESTART.0
-                && pending.any(|former| former.unwrap_or(default) == found);
-            ensure!(found == expected || is_pending, "{setting} is `{found}`, not `{expected}`");
+            let mut allowed = self.model.setting(name, setting);
+            // No cluster marks a change that it inherits from another region.
+            let cluster = &self.model.clusters[name];
+            let is_inherited = setting == NEEDS_RESTART.0
+                && self.regions.len() > 1
+                && !cluster.parameters.contains_key(setting);
+            if instance["pending_reboot"] == true || is_inherited {
+                allowed.extend(cluster.pending(setting));
+            }
+            let allowed: Vec<&str> =
+                allowed.into_iter().map(|value| value.unwrap_or(default)).collect();
+            ensure!(
+                allowed.contains(&found.as_str()),
+                "{setting} is `{found}`, not one of {allowed:?}"
+            );
         }
         Ok(())
     }

@@ -1,7 +1,9 @@
 //! What an operation and the rows written during it do to the model.
 
+use std::collections::BTreeSet;
+
 use super::rows::{Attempt, Rows};
-use super::settings::{NEEDS_RESTART, Settings};
+use super::settings::Settings;
 use super::{Cluster, Contents, Global, Model, Moment, State};
 use crate::operations::random::operation::{Action, Name, Operation, Point};
 
@@ -15,12 +17,7 @@ impl Model {
             let contents = self.contents_with(volume, early, |attempt| attempt.was_durable);
             self.moments.insert(self.step, Moment { volume, contents });
         }
-        let names = self.clusters.keys();
-        let former: Vec<_> =
-            names.map(|name| (name.clone(), self.setting(name, NEEDS_RESTART.0))).collect();
-        for (name, value) in former {
-            self.cluster(&name).pending.push(value);
-        }
+        self.remember_settings();
         let rest = if is_refused { attempts } else { self.carry_out(operation, attempts) };
         if let Some(name) = written.filter(|_| !rest.is_empty()) {
             self.write(&name, |rows| *rows = rows.with(rest, |_| true));
@@ -29,27 +26,12 @@ impl Model {
         self.step += 1;
     }
 
-    /// Each writer replaces its cluster's parameters in the volume, and the inherited ones of the same names.
-    fn record_parameters(&mut self) {
-        for (name, cluster) in self.clusters.clone() {
-            if cluster.state == State::Running && self.primary(&name) == name {
-                self.change_contents(&name, |contents| {
-                    contents.recorded.retain(|_, (_, owner)| *owner != cluster.id);
-                    let own = cluster.parameters.iter();
-                    contents
-                        .recorded
-                        .extend(own.map(|(setting, value)| (*setting, (*value, cluster.id))));
-                });
-            }
-        }
-    }
-
     /// Changes the rows under a name, in every region.
     pub fn write(&mut self, name: &Name, change: impl Fn(&mut Rows)) {
         self.change_contents(name, |contents| change(&mut contents.rows));
     }
 
-    fn change_contents(&mut self, name: &Name, change: impl Fn(&mut Contents)) {
+    pub(super) fn change_contents(&mut self, name: &Name, change: impl Fn(&mut Contents)) {
         for index in self.members(name) {
             change(&mut self.volumes[index].contents);
         }
@@ -83,11 +65,11 @@ impl Model {
         self.contents_at(name, point).cloned().unwrap_or_else(|| self.copy(name, attempts))
     }
 
-    fn index(&self, name: &Name) -> usize {
+    pub(super) fn index(&self, name: &Name) -> usize {
         self.find(name).expect("an operation on a missing volume is refused")
     }
 
-    fn cluster(&mut self, name: &Name) -> &mut Cluster {
+    pub(super) fn cluster(&mut self, name: &Name) -> &mut Cluster {
         self.clusters.get_mut(name).expect("an operation on a missing cluster is refused")
     }
 
@@ -157,9 +139,6 @@ impl Model {
         self.volumes[old].name.text = aside;
         self.volumes[new].name = name.clone();
         self.volumes[new].limit_gigabytes = self.volumes[old].limit_gigabytes;
-        if let Some(cluster) = self.clusters.get_mut(name) {
-            cluster.pending.clear();
-        }
     }
 
     fn delete(&mut self, index: usize) {
@@ -227,7 +206,8 @@ impl Model {
                     instances,
                     pauses: false,
                     parameters: Settings::new(),
-                    pending: Vec::new(),
+                    discarded: BTreeSet::new(),
+                    earlier: BTreeSet::new(),
                 };
                 self.clusters.insert(name.clone(), cluster);
             }
@@ -245,19 +225,23 @@ impl Model {
 
 impl Cluster {
     fn change(&mut self, action: &Action) {
-        if self.state != State::Running {
-            self.pending.clear();
-        }
         match *action {
             Action::Set((setting, value)) => drop(self.parameters.insert(setting, value)),
-            Action::Unset(setting) => drop(self.parameters.remove(setting)),
+            Action::Unset(setting) => {
+                if self.parameters.remove(setting).is_none() {
+                    self.discarded.insert(setting);
+                }
+            }
             Action::Stop => self.state = State::Stopped,
             Action::Pause => (self.state, self.pauses) = (State::Paused, true),
             Action::Start | Action::Wake => (self.state, self.pauses) = (State::Running, false),
-            Action::Reboot if self.instances == 1 => self.pending.clear(),
+            Action::Reboot if self.instances == 1 => self.earlier.clear(),
             Action::Reboot => {}
             Action::AddReplica => self.instances += 1,
             _ => unreachable!("{action:?} changes no cluster"),
+        }
+        if self.state != State::Running {
+            self.earlier.clear();
         }
     }
 }

@@ -7,10 +7,10 @@ mod refusals;
 pub mod rows;
 pub mod settings;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use self::rows::Rows;
-use self::settings::Settings;
+use self::settings::{Recorded, Settings, Value};
 use super::operation::{Action, Name, Operation, Point, Region};
 
 /// The volume that every sequence begins by cloning.
@@ -25,8 +25,7 @@ pub struct Contents {
     pub version: u32,
     /// From `ALTER SYSTEM`.
     pub altered: Settings,
-    /// The parameters that its writers ran with, each with its cluster's id. Other clusters inherit them.
-    pub recorded: BTreeMap<&'static str, (&'static str, usize)>,
+    pub recorded: BTreeMap<&'static str, Recorded>,
 }
 
 #[derive(Clone, Debug)]
@@ -58,8 +57,10 @@ pub struct Cluster {
     pub instances: usize,
     pub pauses: bool,
     pub parameters: Settings,
-    /// Earlier values of the setting that needs a restart, which its instances may still have. `None` is the default.
-    pub pending: Vec<Option<&'static str>>,
+    /// The inherited parameters that were unset.
+    pub discarded: BTreeSet<&'static str>,
+    /// What it has run with since all its instances were last started.
+    pub earlier: BTreeSet<(&'static str, Value)>,
 }
 
 /// A global database has the name of its volumes.
@@ -147,13 +148,9 @@ impl Model {
         (self.state(&name) == Some(State::Running)).then_some(name)
     }
 
-    /// A setting's value in a cluster; `None` is the default.
-    pub fn setting(&self, name: &Name, setting: &str) -> Option<&'static str> {
-        let (contents, cluster) =
-            (&self.volumes[self.find(name)?].contents, self.clusters.get(name)?);
-        let inherited = contents.recorded.get(setting).filter(|(_, owner)| *owner != cluster.id);
-        let own = contents.altered.get(setting).or(cluster.parameters.get(setting));
-        own.or(inherited.map(|(value, _)| value)).copied()
+    pub fn running(&self) -> Vec<Name> {
+        let names = self.clusters.keys();
+        names.filter(|name| self.state(name) == Some(State::Running)).cloned().collect()
     }
 
     /// The volumes of this name that have such a snapshot, oldest first.

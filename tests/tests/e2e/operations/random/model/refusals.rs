@@ -57,7 +57,13 @@ impl Model {
                 let version = volume?.contents.version;
                 independent.and(refuse_if(*to <= version, &version.to_string()))
             }
-            Action::Set(assignment) | Action::AlterSystem(assignment) => {
+            Action::Set(assignment @ (setting, value)) => {
+                let is_running = cluster?.state == State::Running;
+                refuse_if(REFUSED.contains(assignment), setting)?;
+                let altered = volume?.contents.altered.get(setting);
+                refuse_if(is_running && altered.is_some_and(|other| other != value), "ALTER SYSTEM")
+            }
+            Action::AlterSystem(assignment) => {
                 cluster.and(refuse_if(REFUSED.contains(assignment), assignment.0))
             }
             Action::Unset(_) | Action::Stop | Action::Start | Action::Pause | Action::Wake => {
