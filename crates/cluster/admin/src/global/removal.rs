@@ -128,9 +128,7 @@ impl Removed {
     pub fn copy_note(&self) -> String {
         let note = |control: &Client| {
             let volume = crate::volumes::find(control, &self.volume).ok()?;
-            // An earlier report may be from when the region was the primary.
-            let view = control.activation(volume.id).ok()?;
-            let notice = view.reported.filter(|_| view.is_current)?.notice(&volume.name)?;
+            let notice = crate::volumes::activation(control, volume.id)?.notice(&volume.name)?;
             Some(format!("\nIn region {}, {notice}", self.region))
         };
         self.control.as_ref().and_then(note).unwrap_or_default()

@@ -50,6 +50,12 @@ pub fn activate(
     progress: &dyn Progress,
 ) -> anyhow::Result<Vec<String>> {
     let name = &volume.name;
+    if let Some(view) = control.global_of(volume.id, None)?.filter(|view| !view.is_primary()) {
+        let primary = view.config.primary();
+        bail!(
+            "volume {name} is in a secondary region and follows its primary; activate that, in region {primary}"
+        );
+    }
     wait_for_writer(control, volume, progress)
         .with_context(|| format!("volume {name} was not activated, as its writer is not ready"))?;
     ensure!(

@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 use registry::{ActivationReport, ActivationView, Problem, ProblemCode};
 use types::VolumeId;
 
+use super::observed::HeardActivation;
 use super::{Inner, Service};
 use crate::error::problem;
 use crate::policy::rewind::check_in_use;
@@ -31,8 +32,9 @@ impl Service {
             let message = format!("the volume is in epoch {epoch}, not {}", report.epoch);
             return Err(problem(ProblemCode::Fenced, message));
         }
+        let heard = HeardActivation { report, at: Instant::now(), identity: identity(inner, id)? };
         let reports = &mut inner.observed.activations;
-        if reports.insert(id, (report, Instant::now())).is_none() {
+        if reports.insert(id, heard).is_none() {
             reports.retain(|volume, _| inner.state.volumes.contains_key(volume));
         }
         view(inner, id)
@@ -48,21 +50,28 @@ impl Service {
     }
 }
 
-fn view(inner: &Inner, id: VolumeId) -> Result<ActivationView, Problem> {
-    let epoch = inner.state.volume(id)?.epoch;
-    let mut view = ActivationView::default();
-    if let Some((report, at)) = inner.observed.activations.get(&id) {
-        view.reported = Some(report.activation.clone());
-        view.is_current = report.epoch == epoch && at.elapsed() < REPORT_LASTS;
-    }
-    let requested = inner.observed.activation_requests.get(&id);
-    view.is_requested = requested.is_some_and(|at| at.elapsed() < REQUEST_LASTS);
+/// A volume's name, and the membership that ended if a global database has gone on without it.
+fn identity(inner: &Inner, id: VolumeId) -> Result<(String, Option<String>), Problem> {
     let was_removed = |record: &&Membership| {
         record.volume == id
             && record.phase == Phase::Detached
             && record.config.primary() != record.own.name
     };
     let removed = inner.state.globals.values().find(was_removed);
-    view.ended_membership = removed.map(|record| record.own.membership.clone());
+    Ok((inner.state.volume(id)?.name.clone(), removed.map(|record| record.own.membership.clone())))
+}
+
+fn view(inner: &Inner, id: VolumeId) -> Result<ActivationView, Problem> {
+    let (epoch, identity) = (inner.state.volume(id)?.epoch, identity(inner, id)?);
+    let mut view = ActivationView::default();
+    if let Some(heard) =
+        inner.observed.activations.get(&id).filter(|heard| heard.identity == identity)
+    {
+        view.reported = Some(heard.report.activation.clone());
+        view.is_current = heard.report.epoch == epoch && heard.at.elapsed() < REPORT_LASTS;
+    }
+    let requested = inner.observed.activation_requests.get(&id);
+    view.is_requested = requested.is_some_and(|at| at.elapsed() < REQUEST_LASTS);
+    view.ended_membership = identity.1;
     Ok(view)
 }
