@@ -341,8 +341,10 @@ fn every_file_call_of_the_server_is_handled_or_harmless() {
         assert!(imports.contains(*name), "`{name}` is not imported: take it off the list");
     }
     let of_the_worker = ["Pg_magic_func", "sixfold_worker_main", "sixfold_script_main"];
-    // `kill` announces cancellations to sessions that forward writes (rule L63).
-    for export in exports.iter().filter(|name| !name.starts_with('_') && *name != "kill") {
+    // `kill` announces cancellations to sessions that forward writes (rule L63), and `sigaction` holds workers (L70).
+    let is_file_call =
+        |name: &&String| !name.starts_with('_') && !["kill", "sigaction"].contains(&name.as_str());
+    for export in exports.iter().filter(is_file_call) {
         assert!(
             calls.contains(export.as_str()) || of_the_worker.contains(&export.as_str()),
             "the library exports `{export}`, which is no file call"

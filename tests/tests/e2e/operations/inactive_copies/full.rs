@@ -8,8 +8,8 @@ use tests::hard::{directory_for_postgres, lose_host, value};
 use tests::{Cluster, Options, Stock};
 
 use super::{
-    HAS_LAUNCHER, HAS_WORKED, PRELOAD, activation, check_held, publisher, rewind, serve, subscribe,
-    wait_for,
+    HAS_LAUNCHER, HAS_WORKED, PRELOAD, activation, backup_to, check_held, publisher, rewind, serve,
+    subscribe, wait_for,
 };
 use crate::backup::assert_refused;
 use crate::mysql::harness::{self as mariadb, eventually};
@@ -18,7 +18,8 @@ const HELD: &str = "inactive: workers of pg_prewarm";
 
 #[test]
 fn restores_are_inactive_through_a_failover_and_an_undone_rewind_is_active() -> Result<()> {
-    let cluster = Cluster::up(Options::with(&["--replicas=1"]))?;
+    let backups = tempfile::tempdir()?;
+    let cluster = Cluster::up(Options::with(&["--replicas=1", &backup_to(&backups)]))?;
     let mut main = cluster.connect()?;
     main.batch_execute(PRELOAD)?;
     main.batch_execute(
@@ -54,7 +55,8 @@ fn restores_are_inactive_through_a_failover_and_an_undone_rewind_is_active() -> 
     cluster.sixfold(&["volume", "activate", "main"])?;
     wait_for(&mut replica, HAS_WORKED)?;
 
-    eventually(|| cluster.sixfold(&["backup", "verify", "--volume=main"]))?;
+    cluster.sixfold(&["snapshot", "create", "second"])?;
+    cluster.sixfold(&["backup", "verify", "--volume=main"])?;
     cluster.sixfold(&["volume", "rewind", "main", "--undo"])?;
     assert_eq!(activation(&mut cluster.connect_when_ready()?)?, "active");
     Ok(())
@@ -62,7 +64,7 @@ fn restores_are_inactive_through_a_failover_and_an_undone_rewind_is_active() -> 
 
 #[test]
 fn subscriptions_that_a_setting_has_paused_are_not_reported_as_started() -> Result<()> {
-    let cluster = Cluster::up(Options::with(&["--replicas=0", "--backup=off"]))?;
+    let cluster = Cluster::up(Options::default())?;
     cluster.connect()?.batch_execute("alter system set max_logical_replication_workers = 0")?;
     let mut main = lose_host(&cluster)?;
     let step = "ALTER SYSTEM RESET max_logical_replication_workers";
@@ -85,12 +87,13 @@ fn an_import_and_an_export_are_copies_and_an_upgrade_keeps_the_state() -> Result
     client.batch_execute(PRELOAD)?;
     let major: u32 = value::<String>(&mut client, "show server_version_num")?[..2].parse()?;
     let subscriber = subscriber.restart(subscriber_dir.path())?;
-    let cluster = Cluster::up(Options::with(&["--replicas=0", "--backup=off"]))?;
+    let cluster = Cluster::up(Options::default())?;
     let from = format!("postgres://postgres@127.0.0.1:{}", subscriber.port);
     let said = cluster.sixfold(&["import", "--from", &from, "--replace", "--cutover"])?;
     assert!(said.contains("`sixfold volume activate main`"), "{said}");
     let held = "inactive: subscription news, workers of pg_prewarm";
-    assert_eq!(activation(&mut cluster.connect_when_ready()?)?, held);
+    // The writer installs the SQL functions in the background.
+    assert_eq!(eventually(|| activation(&mut cluster.connect()?))?, held);
 
     let exported = directory_for_postgres()?;
     cluster.sixfold(&["export", "--to", &exported.path().join("data").to_string_lossy()])?;
@@ -102,8 +105,7 @@ fn an_import_and_an_export_are_copies_and_an_upgrade_keeps_the_state() -> Result
         cluster.sixfold(&["volume", "upgrade", "main", &format!("--to={to}")])?;
         let mut main = cluster.connect_when_ready()?;
         check_held(&mut main)?;
-        eventually(|| activation(&mut main))?;
-        assert_eq!(activation(&mut main)?, held);
+        assert_eq!(eventually(|| activation(&mut main))?, held);
         cluster.sixfold(&["volume", "activate", "main"])?;
         wait_for(&mut main, HAS_WORKED)?;
         if to == 17 {
@@ -128,6 +130,7 @@ fn a_promoted_region_is_active_and_what_leaves_a_global_database_is_not() -> Res
     regions.global(&["switchover", "--to", "west"])?;
     assert_eq!(activation(&mut regions.writer(WEST)?)?, "active");
     regions.wait_until_current(EAST, 2)?;
+    assert_refused(regions.try_sixfold(EAST, &["volume", "activate", "main"])?, "in region west");
 
     // West is lost, removed while it is away, and comes back with its own stamp.
     regions.cluster.kill("west", "KILL")?;
@@ -150,7 +153,9 @@ fn a_promoted_region_is_active_and_what_leaves_a_global_database_is_not() -> Res
 
 #[test]
 fn a_mariadb_copy_runs_no_event_and_follows_no_primary_until_it_is_activated() -> Result<()> {
-    let Some(cluster) = mariadb::up(&["--replicas=0", "--set=event_scheduler=ON"], &[])? else {
+    let backups = tempfile::tempdir()?;
+    let Some(cluster) = mariadb::up(&[&backup_to(&backups), "--set=event_scheduler=ON"], &[])?
+    else {
         return Ok(());
     };
     let running = |session: &mut mariadb::Session| -> Result<String> {

@@ -37,8 +37,12 @@ fn serve(cluster: &Cluster, volume: &str) -> Result<Client> {
     connect_to(port)
 }
 
+fn backup_to(dir: &tempfile::TempDir) -> String {
+    format!("--backup=file://{}", dir.path().display())
+}
+
 fn rewind(cluster: &Cluster, snapshot: &str) -> Result<String> {
-    eventually(|| cluster.sixfold(&["snapshot", "create", snapshot]))?;
+    cluster.sixfold(&["snapshot", "create", snapshot])?;
     cluster.sixfold(&["volume", "rewind", "main", "--snapshot", snapshot])
 }
 
@@ -79,7 +83,8 @@ fn check_held(client: &mut Client) -> Result<()> {
 fn a_copy_holds_its_workers_until_it_is_activated_and_one_without_any_is_active() -> Result<()> {
     let dir = directory_for_postgres()?;
     let (source, mut published) = publisher(dir.path())?;
-    let cluster = Cluster::up(Options::with(&["--replicas=0"]))?;
+    let backups = tempfile::tempdir()?;
+    let cluster = Cluster::up(Options::with(&[&backup_to(&backups)]))?;
     cluster.connect()?.batch_execute("create extension pg_prewarm; create role plain")?;
     let said = rewind(&cluster, "plain")?;
     assert!(!said.contains("inactive"), "{said}");
