@@ -87,6 +87,7 @@ install-test-packages:
 	@missing=""; \
 	command -v etcd >/dev/null || missing="etcd-server"; \
 	command -v ip >/dev/null || missing="$$missing iproute2"; \
+	command -v mkfs.xfs >/dev/null || missing="$$missing xfsprogs"; \
 	command -v openssl >/dev/null || missing="$$missing openssl"; \
 	[ -e $(FAKETIME) ] || missing="$$missing libfaketime"; \
 	command -v systemd-analyze >/dev/null || missing="$$missing systemd"; \

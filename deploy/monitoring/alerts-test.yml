@@ -183,6 +183,19 @@ tests:
         exp_alerts:
           - exp_labels: {job: sixfold-bad, instance: h, name: "n", severity: critical}
             exp_annotations: {summary: "Instance n cannot grow its tables."}
+  - name: SixfoldInstanceDiskFull
+    interval: 1m
+    input_series:
+      - series: 'sixfold_cache_disk_full{job="sixfold-bad",instance="h",name="n"}'
+        values: 1x40
+      - series: 'sixfold_cache_disk_full{job="sixfold-good",instance="h",name="n"}'
+        values: 0x40
+    alert_rule_test:
+      - eval_time: 30m
+        alertname: SixfoldInstanceDiskFull
+        exp_alerts:
+          - exp_labels: {job: sixfold-bad, instance: h, name: "n", severity: critical}
+            exp_annotations: {summary: "The disk of instance n is full."}
   - name: SixfoldReplicaLagging
     interval: 1m
     input_series:

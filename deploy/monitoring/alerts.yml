@@ -81,6 +81,12 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "Instance {{ $labels.name }} cannot grow its tables."
+      - alert: SixfoldInstanceDiskFull
+        expr: sixfold_cache_disk_full == 1
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "The disk of instance {{ $labels.name }} is full."
       - alert: SixfoldReplicaLagging
         expr: sixfold_replay_lag_milliseconds > 5000
         for: 5m

@@ -2,29 +2,56 @@
 
 use std::fs::OpenOptions;
 use std::io::Write as _;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 
-/// A file system in memory, gone when dropped.
+/// A file system, gone when dropped.
 pub struct SmallDisk {
-    dir: tempfile::TempDir,
+    path: PathBuf,
+    /// Holds the mount point or the image.
+    _scratch: tempfile::TempDir,
 }
 
 impl SmallDisk {
-    /// One of so many megabytes that every user can reach. None, and the reason printed, where this
+    /// A tmpfs of so many megabytes that every user can reach. None, and the reason printed, where this
     /// process may not mount: root in a container without the right, or an ordinary user.
     ///
     /// # Errors
     /// When there is no `mount` at all.
     pub fn mount(megabytes: u64) -> Result<Option<SmallDisk>> {
-        let dir = tempfile::Builder::new().prefix("sixfold-disk-").tempdir()?;
-        let output = Command::new("mount")
-            .args(["-t", "tmpfs", "-o", &format!("size={megabytes}m,mode=755"), "sixfold-test"])
-            .arg(dir.path())
-            .output()
-            .context("run mount")?;
+        SmallDisk::mount_at(None, "tmpfs", megabytes)
+    }
+
+    /// The same over a given directory, and of any kind that has an `mkfs`. None also without that program.
+    ///
+    /// # Errors
+    /// When there is no `mount` at all, or `mkfs` fails.
+    pub fn mount_at(path: Option<&Path>, kind: &str, megabytes: u64) -> Result<Option<SmallDisk>> {
+        let scratch = tempfile::Builder::new().prefix("sixfold-disk-").tempdir()?;
+        let path = path.unwrap_or(scratch.path()).to_owned();
+        let mut mount = Command::new("mount");
+        if kind == "tmpfs" {
+            mount.args([
+                "-t",
+                "tmpfs",
+                "-o",
+                &format!("size={megabytes}m,mode=755"),
+                "sixfold-test",
+            ]);
+        } else {
+            let image = scratch.path().join("image");
+            std::fs::File::create(&image)?.set_len(megabytes << 20)?;
+            let Ok(made) = Command::new(format!("mkfs.{kind}")).arg("-q").arg(&image).output()
+            else {
+                eprintln!("skipped: mkfs.{kind} is not installed");
+                return Ok(None);
+            };
+            ensure!(made.status.success(), "mkfs.{kind}: {made:?}");
+            mount.args(["-o", "loop"]).arg(&image);
+        }
+        let output = mount.arg(&path).output().context("run mount")?;
         if !output.status.success() {
             let said = String::from_utf8_lossy(&output.stderr);
             eprintln!(
@@ -33,13 +60,13 @@ impl SmallDisk {
             );
             return Ok(None);
         }
-        Ok(Some(SmallDisk { dir }))
+        Ok(Some(SmallDisk { path, _scratch: scratch }))
     }
 
     /// Where it is.
     #[must_use]
     pub fn path(&self) -> &Path {
-        self.dir.path()
+        &self.path
     }
 
     /// Takes all the room that is left; `false` gives it back.
@@ -47,7 +74,7 @@ impl SmallDisk {
     /// # Errors
     /// When the file cannot be made or removed.
     pub fn fill(&self, full: bool) -> Result<()> {
-        let path = self.dir.path().join("filler");
+        let path = self.path.join("filler");
         if !full {
             return std::fs::remove_file(&path).context("remove the filler");
         }
@@ -61,9 +88,9 @@ impl SmallDisk {
 
 impl Drop for SmallDisk {
     fn drop(&mut self) {
-        match Command::new("umount").arg("--lazy").arg(self.dir.path()).status() {
+        match Command::new("umount").arg("--lazy").arg(&self.path).status() {
             Ok(status) if status.success() => {}
-            outcome => eprintln!("{} stays mounted: {outcome:?}", self.dir.path().display()),
+            outcome => eprintln!("{} stays mounted: {outcome:?}", self.path.display()),
         }
     }
 }

@@ -13,6 +13,7 @@ mod roles;
 mod writer;
 
 pub use metrics::cache::CacheStats;
+pub use metrics::disk::DiskSpace;
 pub use metrics::exported::{DaemonMetrics, PrewarmMetrics, SlotMetrics, replay_lag};
 pub use process::config::ComputeConfig;
 pub use process::health::HangDetector;

@@ -330,6 +330,28 @@ impl Mapping {
         }
     }
 
+    /// Whether the page at this offset can be read. A hole in a file of a full tmpfs cannot.
+    #[must_use]
+    pub fn can_read(&self, at: usize) -> bool {
+        assert!(at < self.bytes, "not in the mapping");
+        let before = errno();
+        // SAFETY: the page lies in a live mapping; its content stays.
+        let read = check(unsafe {
+            let start = self.start.as_ptr().add(at);
+            libc::syscall(libc::SYS_madvise, start, 1_usize, libc::MADV_POPULATE_READ)
+        });
+        set_errno(before);
+        read != Err(libc::EFAULT)
+    }
+
+    /// Turns read-ahead off. It makes large folios, and a store into one needs disk space for all of its holes.
+    pub fn read_no_further(&self) {
+        // SAFETY: advice about a live mapping; its content stays.
+        let _advised = unsafe {
+            libc::syscall(libc::SYS_madvise, self.start.as_ptr(), self.bytes, libc::MADV_RANDOM)
+        };
+    }
+
     /// A mapping made earlier and forgotten.
     ///
     /// # Safety

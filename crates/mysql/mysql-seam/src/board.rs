@@ -31,6 +31,12 @@ pub struct Board {
     pub private_pages: AtomicU64,
     /// Pages evicted so far.
     pub evicted_pages: AtomicU64,
+    /// Pages to evict, whatever the cache's size, because the disk is nearly full. The daemon sets it.
+    pub surplus_pages: AtomicU64,
+    /// A write has found the disk full. The daemon clears it.
+    pub was_disk_full: AtomicBool,
+    /// Changed pages that a replica keeps in memory because the disk is full.
+    pub overflow_pages: AtomicU64,
 }
 
 impl Board {

@@ -14,12 +14,19 @@ use interpose::raw;
 use mysql_seam::{PageRequest, Setup, SharedBoard};
 
 use crate::space::{Pages, Space, Swept, Used};
-use crate::support::{Outcome, fatal, lock, outcome, read_at, write_at};
+use crate::support::{Outcome, fatal, is_full, lock, outcome, read_at, write_at};
 
 const PAGE: u64 = PAGE_BYTES as u64;
 const LOCKS: usize = 1024;
 /// Eviction goes up to so many pages below the cache's size, so that it runs in batches.
 const SLACK_PAGES_MAX: u64 = 64;
+/// Pages evicted when a write finds the disk full (16 MB), and how often one write tries that.
+const GIVEN_BACK_PAGES: u64 = 1024;
+const ATTEMPTS: usize = 3;
+/// 256 MB.
+const OVERFLOW_PAGES_MAX: u64 = 16_384;
+/// The smallest block of a file system.
+const SECTOR: usize = 512;
 
 pub struct Cache {
     /// By path relative to the data directory.
@@ -71,7 +78,10 @@ impl Cache {
         }
         if !page::is_blank(into) {
             self.note(space, number, false);
-        } else if self.fetch(space, number, into) && self.pages_max > 0 {
+        } else if !self.read_overflow(space, number, into)
+            && self.fetch(space, number, into)
+            && self.pages_max > 0
+        {
             self.keep(fd, space, number, into);
         }
         drop(guard);
@@ -87,6 +97,7 @@ impl Cache {
         for (page, number) in pages.chunks_mut(PAGE_BYTES).zip(first..) {
             let _guard = self.lock_page(space, number);
             length += read_at(fd, page, u64::from(number) * PAGE)? as usize;
+            self.read_overflow(space, number, page);
         }
         pages.truncate(length.next_multiple_of(PAGE_BYTES));
         if pages.chunks(PAGE_BYTES).any(page::is_blank) {
@@ -109,11 +120,7 @@ impl Cache {
         for (bytes, number) in from.chunks(PAGE_BYTES).zip((at / PAGE) as u32..) {
             let _guard = self.lock_page(space, number);
             if self.is_replica {
-                let written = write_at(fd, bytes, u64::from(number) * PAGE)?;
-                if written < bytes.len() as i64 {
-                    return Err(libc::ENOSPC);
-                }
-                self.note(space, number, true);
+                self.write_private(fd, space, number, bytes)?;
             } else if self.compares_writes {
                 self.compare(space, number, bytes);
                 punch(fd, number);
@@ -125,12 +132,74 @@ impl Cache {
         Ok(from.len() as i64)
     }
 
+    /// Writes a page that exists nowhere else. If the disk is full, it stays in memory. The page is locked.
+    fn write_private(
+        &self,
+        fd: c_int,
+        space: &Arc<Space>,
+        number: u32,
+        bytes: &[u8],
+    ) -> Outcome<()> {
+        let in_memory = &self.board.overflow_pages;
+        match write_at(fd, bytes, u64::from(number) * PAGE) {
+            Ok(written) if written == bytes.len() as i64 => {
+                if in_memory.load(Relaxed) > 0 {
+                    let removed = lock(&space.pages).overflow.remove(&number);
+                    in_memory.fetch_sub(removed.is_some().into(), Relaxed);
+                }
+            }
+            Err(errno) if !is_full(errno) => return Err(errno),
+            _ => {
+                self.board.was_disk_full.store(true, Relaxed);
+                if in_memory.load(Relaxed) >= OVERFLOW_PAGES_MAX {
+                    fatal("the disk is full, and too many changed pages are in memory");
+                }
+                punch(fd, number);
+                let mut pages = lock(&space.pages);
+                if !pages.is_deleted && pages.overflow.insert(number, bytes.into()).is_none() {
+                    in_memory.fetch_add(1, Relaxed);
+                }
+            }
+        }
+        self.note(space, number, true);
+        Ok(())
+    }
+
+    /// Fills `into` if the page is in memory. The page is locked.
+    fn read_overflow(&self, space: &Space, number: u32, into: &mut [u8]) -> bool {
+        if self.board.overflow_pages.load(Relaxed) == 0 {
+            return false;
+        }
+        let pages = lock(&space.pages);
+        pages.overflow.get(&number).map(|page| into[..page.len()].copy_from_slice(page)).is_some()
+    }
+
+    /// Runs a call on another file, and again with space from the cache if the disk was full (rule M15). No lock of
+    /// this library is held.
+    pub fn with_room(&self, mut call: impl FnMut() -> Outcome) -> Outcome {
+        let mut result = call();
+        for _ in 0..ATTEMPTS {
+            if !result.is_err_and(is_full) {
+                break;
+            }
+            self.board.was_disk_full.store(true, Relaxed);
+            let before = self.board.evicted_pages.load(Relaxed);
+            self.shrink_by(GIVEN_BACK_PAGES);
+            if self.board.evicted_pages.load(Relaxed) == before {
+                break;
+            }
+            result = call();
+        }
+        result
+    }
+
     /// Caches a page that storage has. If the disk is full or the page is compressed, it leaves a hole instead.
     fn keep(&self, fd: c_int, space: &Arc<Space>, number: u32, bytes: &[u8]) {
         let is_whole = bytes.len() == PAGE_BYTES;
         if is_whole && write_at(fd, bytes, u64::from(number) * PAGE) == Ok(PAGE.cast_signed()) {
             self.note(space, number, false);
         } else {
+            self.board.was_disk_full.fetch_or(is_whole, Relaxed);
             punch(fd, number);
         }
     }
@@ -192,17 +261,30 @@ impl Cache {
     /// Stops counting the pages of a file that was deleted.
     pub fn forget(&self, space: &Space) {
         let deleted = Pages { is_deleted: true, ..Pages::default() };
-        let Pages { evictable, private, .. } = std::mem::replace(&mut *lock(&space.pages), deleted);
+        let Pages { evictable, private, overflow, .. } =
+            std::mem::replace(&mut *lock(&space.pages), deleted);
         lock(&self.used.0).remove(&space.serial);
         self.board.resident_pages.fetch_sub((evictable.len() + private.len()) as u64, Relaxed);
         self.board.private_pages.fetch_sub(private.len() as u64, Relaxed);
+        self.board.overflow_pages.fetch_sub(overflow.len() as u64, Relaxed);
     }
 
     /// Evicts pages if there are too many. No page is locked.
     fn evict(&self) {
+        if self.board.surplus_pages.load(Relaxed) > 0 {
+            self.shrink_by(self.board.surplus_pages.swap(0, Relaxed));
+        }
+        self.shrink_to(self.pages_max);
+    }
+
+    fn shrink_by(&self, pages: u64) {
+        self.shrink_to(self.board.resident_pages.load(Relaxed).saturating_sub(pages));
+    }
+
+    fn shrink_to(&self, pages_max: u64) {
         let excess = || {
             let private = self.board.private_pages.load(Relaxed);
-            self.board.resident_pages.load(Relaxed).saturating_sub(self.pages_max.max(private))
+            self.board.resident_pages.load(Relaxed).saturating_sub(pages_max.max(private))
         };
         if excess() == 0 {
             return;
@@ -210,7 +292,7 @@ impl Cache {
         let mut clock = lock(&self.clock);
         // The first round may only clear marks.
         for _ in (0..2).take_while(|_| excess() > 0) {
-            let want = excess() + SLACK_PAGES_MAX.min(self.pages_max / 16);
+            let want = excess() + SLACK_PAGES_MAX.min(pages_max / 16);
             for (Swept(space), pages) in clock.pick(&self.used, want as usize).unwrap_or_default() {
                 self.discard(&space, &pages);
             }
@@ -219,7 +301,7 @@ impl Cache {
 
     /// Evicts those of the pages that were not used or written since they were picked.
     fn discard(&self, space: &Space, numbers: &[u32]) {
-        let open = |path: &CStr| ipc::sys::open(path, libc::O_WRONLY, 0).ok();
+        let open = |path: &CStr| ipc::sys::open(path, libc::O_RDWR, 0).ok();
         // Without a free descriptor the pages stay for now.
         let Some(fd) = lock(&space.path).as_deref().and_then(open) else { return };
         for number in numbers {
@@ -240,7 +322,23 @@ impl Cache {
 fn punch(fd: c_int, number: u32) {
     let mode = libc::FALLOC_FL_PUNCH_HOLE | libc::FALLOC_FL_KEEP_SIZE;
     let page = PAGE.cast_signed();
-    if let Err(errno) = outcome(raw::fallocate(fd, mode, i64::from(number) * page, page)) {
+    let punched = match outcome(raw::fallocate(fd, mode, i64::from(number) * page, page)) {
+        Err(errno) if is_full(errno) => blank(fd, number),
+        punched => punched.map(drop),
+    };
+    if let Err(errno) = punched {
         fatal(&format!("cannot punch a hole into a tablespace file (errno {errno})"));
     }
+}
+
+/// Overwrites what a page has with zeros, which takes no new space. A full XFS may refuse to punch.
+fn blank(fd: c_int, number: u32) -> Outcome<()> {
+    let (mut content, start) = (vec![0; PAGE_BYTES], u64::from(number) * PAGE);
+    read_at(fd, &mut content, start)?;
+    for (sector, at) in content.chunks(SECTOR).zip((start..).step_by(SECTOR)) {
+        if !page::is_blank(sector) && write_at(fd, &[0; SECTOR], at)? < SECTOR as i64 {
+            return Err(libc::ENOSPC);
+        }
+    }
+    Ok(())
 }

@@ -11,7 +11,7 @@ use mysql_seam::Event;
 
 use crate::descriptors::{self, Kind};
 use crate::shim::Shim;
-use crate::support::{Outcome, fatal, lock, outcome, to_c, write_at};
+use crate::support::{Outcome, fatal, is_full, lock, outcome, to_c, write_at};
 
 /// A larger write becomes several events, which bounds the daemon's buffer.
 const EVENT_BYTES_MAX: usize = 1 << 20;
@@ -43,10 +43,10 @@ unsafe fn pwrite_any(fd: c_int, from: *mut u8, length: size_t, at: off_t) -> ssi
             Some((shim, Kind::Space(space))) => {
                 shim.cache.write(fd, &space, slice::from_raw_parts(from, length), offset)
             }
-            Some((shim, Kind::Carried)) => {
-                carry(shim, fd, slice::from_raw_parts(from, length), Some(offset))
-            }
-            _ => outcome(raw::pwrite(fd, from, length, at)),
+            Some((shim, Kind::Carried)) => shim
+                .cache
+                .with_room(|| carry(shim, fd, slice::from_raw_parts(from, length), Some(offset))),
+            _ => with_room(fd, || outcome(raw::pwrite(fd, from, length, at))),
         }
     })
 }
@@ -57,7 +57,7 @@ unsafe fn write_any(fd: c_int, from: *const u8, length: size_t) -> ssize_t {
         let write = || outcome(raw::write(fd, from, length));
         match descriptors::get(fd).filter(|_| length > 0) {
             Some((shim, Kind::Carried)) => {
-                carry(shim, fd, slice::from_raw_parts(from, length), None)
+                shim.cache.with_room(|| carry(shim, fd, slice::from_raw_parts(from, length), None))
             }
             // TLS libraries use `write` instead of `send`.
             Some((shim, Kind::Client)) => {
@@ -65,9 +65,18 @@ unsafe fn write_any(fd: c_int, from: *const u8, length: size_t) -> ssize_t {
                 write()
             }
             Some((_, Kind::Log | Kind::Space(_))) => Err(libc::EPERM),
-            _ => write(),
+            _ => with_room(fd, write),
         }
     })
+}
+
+/// Gives a call on a file that is not the volume's, such as a temporary one, the cache's space if it needs it. Not on
+/// the standard streams, which signal handlers write to.
+fn with_room(fd: c_int, mut call: impl FnMut() -> Outcome) -> Outcome {
+    match (call(), crate::shim::get()) {
+        (Err(errno), Some(shim)) if is_full(errno) && fd > 2 => shim.cache.with_room(call),
+        (result, _) => result,
+    }
 }
 
 /// Writes to a carried file, at `offset` or else at its position.
@@ -138,7 +147,7 @@ fn allocate(fd: c_int, mode: c_int, at: off_t, length: off_t) -> c_int {
         }
         Some((_, Kind::Space(_))) => Ok(0),
         Some((_, Kind::Carried | Kind::Log)) => Err(libc::EOPNOTSUPP),
-        _ => outcome(raw::fallocate(fd, mode, at, length)),
+        _ => with_room(fd, || outcome(raw::fallocate(fd, mode, at, length))),
     })
 }
 

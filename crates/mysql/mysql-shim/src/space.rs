@@ -28,6 +28,8 @@ pub struct Pages {
     pub evictable: BTreeMap<u32, bool>,
     /// Those that a replica has written.
     pub private: BTreeSet<u32>,
+    /// Those of them that the disk had no space for. They are holes in the file.
+    pub overflow: BTreeMap<u32, Box<[u8]>>,
     /// The pages of a deleted file are not counted.
     pub is_deleted: bool,
 }

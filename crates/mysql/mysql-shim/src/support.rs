@@ -23,6 +23,11 @@ pub fn to_c<T: TryFrom<i64> + From<i8>>(outcome: Outcome) -> T {
     })
 }
 
+/// Whether an errno means that the disk, or a quota on it, is full.
+pub fn is_full(errno: c_int) -> bool {
+    matches!(errno, libc::ENOSPC | libc::EDQUOT)
+}
+
 pub fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
-use daemon::{CacheStats, ComputeConfig, DaemonMetrics, role};
+use daemon::{CacheStats, ComputeConfig, DaemonMetrics, DiskSpace, role};
 use innodb::page::PAGE_BYTES;
 use mysql_seam::Board;
 use prometheus_client::metrics::gauge::Gauge;
@@ -56,12 +56,17 @@ pub struct Host<'a> {
 }
 
 impl Host<'_> {
-    /// Updates the cache's metrics.
+    /// Updates the cache's metrics, and tells it how much space the disk lacks.
     pub fn show(&self, board: &Board) {
         let resident = board.resident_pages.load(Relaxed) * PAGE_BYTES as u64;
         self.stats.resident_bytes.store(resident, Relaxed);
         self.stats.evicted.store(board.evicted_pages.load(Relaxed), Relaxed);
         self.metrics.show(&self.stats);
+        let shortfall = DiskSpace::of(&self.config.dir).map_or(0, |disk| disk.shortfall());
+        board.surplus_pages.store(shortfall.div_ceil(PAGE_BYTES as u64), Relaxed);
+        let is_full = board.was_disk_full.swap(false, Relaxed) || shortfall > 0;
+        let overflow = board.overflow_pages.load(Relaxed) * PAGE_BYTES as u64;
+        self.metrics.show_disk(&self.config.dir, is_full, overflow);
     }
 }
 

@@ -72,8 +72,11 @@ impl Edition for Daemon<'_> {
         let (ours, dir) = (crate::engine(), &self.host.config.dir);
         let WithEngine { volume, engine } = lifecycle::look_up(&self.host, &ours)?;
         ours.check_volume(&volume.name, &engine).map_err(anyhow::Error::msg)?;
-        fs::write(dir.join(SERVED), volume.id.to_string())
-            .with_context(|| format!("cannot write to {}", dir.display()))?;
+        // Not again: the disk may be full until the old data directory is deleted.
+        if served_volume(dir) != Some(volume.id) {
+            fs::write(dir.join(SERVED), volume.id.to_string())
+                .with_context(|| format!("cannot write to {}", dir.display()))?;
+        }
         Ok(volume)
     }
 

@@ -1,7 +1,7 @@
 //! The daemon beside PostgreSQL: it ships the WAL to a volume, serves page misses and supervises the server.
 //! The README has the numbered rules (D1 and on) that comments cite.
 //!
-//! Reading order, each part using only those before it: [`catalog`], [`ingest`], [`server`], [`cache`],
+//! Reading order, each part using only those before it: [`catalog`], [`ingest`], `disk`, [`server`], [`cache`],
 //! [`activation`], [`self::daemon`], [`auxiliary`], `functions`, [`bootstrap`], `slots`, [`prewarm`], [`writer`], [`relay`], [`replica`],
 //! `forwarding`, [`mod@run`]; [`mod@verify`] and [`upgrade`]. The storage client is the `volume` crate, and the `daemon` crate has
 //! what does not depend on the engine.
@@ -13,6 +13,7 @@ pub mod cache;
 pub mod catalog;
 mod compat;
 pub mod daemon;
+mod disk;
 mod forwarding;
 mod functions;
 pub mod ingest;

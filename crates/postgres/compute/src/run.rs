@@ -47,6 +47,8 @@ use crate::writer::threads::{Threads, Writing};
 
 /// Bytes that an instance writes until it is ready: a log segment, small files, presence maps.
 const ROOM_TO_OPEN: u64 = 40 << 20;
+/// The same on the directory of a clean stop: shared memory and a few small files.
+const ROOM_TO_RESTART: u64 = 1 << 20;
 /// The same with a database to be made first, by `initdb`.
 const ROOM_TO_CREATE: u64 = 120 << 20;
 
@@ -175,9 +177,11 @@ impl<'a> Daemon<'a> {
         }
         // Before the epoch rises: whoever writes now goes on when there is no room here.
         let needed = if volume.initialized { ROOM_TO_OPEN } else { ROOM_TO_CREATE };
-        directories::make_room(&self.host.config.dir, needed)?;
+        let dir = &self.host.config.dir;
+        let is_reusable = CleanStop::find(dir, volume).is_some();
+        directories::make_room(dir, if is_reusable { ROOM_TO_RESTART } else { needed })?;
         let mut volume = volume.clone();
-        if let Some(stop) = CleanStop::find(&self.host.config.dir, &volume) {
+        if let Some(stop) = CleanStop::find(dir, &volume) {
             let keep = Timelines::KeepOr(stop.timeline());
             let opened = self.open_once(&volume, Some(volume.epoch), keep, &mut opening)?;
             let (catalog, state) = self.catalog(&opened, &mut |_, _, _| Ok(()))?;
@@ -193,6 +197,7 @@ impl<'a> Daemon<'a> {
                     "the data directory is not reused; unlogged tables start empty"
                 ),
             }
+            directories::make_room(dir, needed)?;
             volume = opened.info;
         }
         let unlogged = Kept::take_out(&self.host.config.dir, &volume);
@@ -369,6 +374,9 @@ impl<'a> Daemon<'a> {
         let board = Board::open(&self.host.instance).map_err(|error| anyhow!("{error}"))?;
         if board.is_fenced() {
             bail!("it was fenced");
+        }
+        if board.has_overflow() {
+            bail!("the disk was full, and pages that it had written were lost with its daemon");
         }
         if before.volume != volume.id {
             bail!("it runs on volume {}, not {}", before.volume, volume.id);

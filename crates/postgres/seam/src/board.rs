@@ -21,6 +21,8 @@ use crate::{Instance, PathText};
 const MAGIC: u64 = 0x4452_414f_4258_4953;
 /// Layout version; both sides come from one build, a mismatch is refused.
 const VERSION: u32 = 4;
+/// Set in the version while the driver holds pages in memory, so that older drivers refuse the board then.
+const OVERFLOW: u32 = 1 << 16;
 /// How long a waiter sleeps before it looks at the fence again and wakes the driver once more.
 const RECHECK_MILLISECONDS: u32 = 200;
 /// Places for processes that hold claims; also the number of owners a map word can name.
@@ -186,7 +188,7 @@ impl Board {
         });
         sys::close(fd);
         let board = Board::of(mapping?);
-        if board.magic.load(SeqCst) != MAGIC || board.version.load(SeqCst) != VERSION {
+        if board.magic.load(SeqCst) != MAGIC || board.version.load(SeqCst) & !OVERFLOW != VERSION {
             return Err(BoardError::Foreign);
         }
         Ok(board)
@@ -323,6 +325,17 @@ impl Board {
             true => self.no_room.fetch_or(why as u32, SeqCst),
             false => self.no_room.fetch_and(!(why as u32), SeqCst),
         };
+    }
+
+    /// Says whether the driver holds written blocks in its memory, for lack of disk space (rule H13).
+    pub fn set_overflow(&self, is_used: bool) {
+        self.version.store(if is_used { VERSION | OVERFLOW } else { VERSION }, SeqCst);
+    }
+
+    /// Whether the driver holds such blocks. If it has died, its server must not go on.
+    #[must_use]
+    pub fn has_overflow(&self) -> bool {
+        self.version.load(SeqCst) & OVERFLOW != 0
     }
 
     /// Blocks by which PostgreSQL has grown relation files since the board was made.

@@ -147,6 +147,15 @@ impl Instance {
         path
     }
 
+    /// A file that has the space of one WAL segment, for when the disk is full. `number` is below
+    /// [`crate::space::SPARE_SEGMENTS`].
+    #[must_use]
+    pub fn spare_wal(&self, number: u32) -> PathText {
+        let mut path = self.below(b"/shm/spare_wal.");
+        path.push_number(number.into());
+        path
+    }
+
     /// The driver's socket.
     #[must_use]
     pub fn socket(&self) -> PathText {

@@ -9,7 +9,7 @@
 //! their words), `life` (whether the driver lives), [`access`] (reads, writes and discards that obey
 //! them), [`request`] (messages on the driver's socket), [`socket`] (its addresses), [`worker`] (commands from
 //! the daemon to the server), [`vacuum`] (row counts for autovacuum), [`descriptor`] (passing sockets),
-//! [`sql`] (questions of the SQL functions).
+//! [`sql`] (questions of the SQL functions), [`space`] (requests on a full disk).
 
 #![expect(unsafe_code, reason = "shared memory and raw system calls are this crate's subject")]
 
@@ -22,6 +22,7 @@ pub mod name;
 pub mod request;
 pub mod slot;
 pub mod socket;
+pub mod space;
 pub mod sql;
 pub mod vacuum;
 pub mod worker;

@@ -2,7 +2,8 @@
 //! which PostgreSQL's processes and the driver change that without a lock between them.
 //!
 //! ```text
-//! byte 0      magic, 8 bytes; zeros up to 4096
+//! byte 0      magic, 8 bytes
+//! byte 8      32 bits: the file has no hole below this offset (0: unknown); zeros up to 4096
 //! byte 4096   one 32-bit word per block of the segment (131,072 of them):
 //!             bit 0 ABSENT   1 REFERENCED   2 WRITTEN   3 WRITING   4 WAITERS
 //!             bits 5..17 owner of the claim (place on the board), 0 = unclaimed
@@ -35,6 +36,8 @@ pub const BLOCKS_PER_SEGMENT: u32 = 131_072;
 
 const MAGIC: &[u8; 8] = b"SIXMAP01";
 const HEADER_BYTES: usize = 4096;
+/// Where the header says how far the file has its space on the disk.
+const ALLOCATED_AT: usize = 8;
 /// What the system gives a mapped file its place by.
 const PAGE_BYTES: usize = 4096;
 const MAP_BYTES: usize = HEADER_BYTES + BLOCKS_PER_SEGMENT as usize * 4;
@@ -227,7 +230,7 @@ impl Map {
             Err(errno) => Err(errno),
         };
         sys::close(fd);
-        mapping.map(|mapping| Map { mapping })
+        mapping.inspect(Mapping::read_no_further).map(|mapping| Map { mapping })
     }
 
     /// Gives up the value but not the mapping, for tables of plain words.
@@ -249,12 +252,21 @@ impl Map {
     }
 
     /// Makes sure that an untouched block's word can be written. Its page may be a hole in the map's file; on a full
-    /// disk a store there would end the process.
+    /// disk a store there would end the process (rule H14).
     ///
     /// # Errors
     /// ENOSPC.
     pub fn make_room(&self, block: u32) -> Result<(), i32> {
         let at = HEADER_BYTES + block as usize * 4;
+        let allocated = self.allocated().load(SeqCst) as usize;
+        if allocated != 0 && block < BLOCKS_PER_SEGMENT {
+            let end = (at + 1).next_multiple_of(PAGE_BYTES);
+            if end > allocated {
+                self.mapping.make_room(allocated, end - allocated)?;
+                self.allocated().fetch_max(end as u32, SeqCst);
+            }
+            return Ok(());
+        }
         let begins_page = at.is_multiple_of(PAGE_BYTES);
         if block >= BLOCKS_PER_SEGMENT
             || !begins_page && block.checked_sub(1).is_some_and(|last| !self.is_untouched(last))
@@ -262,6 +274,21 @@ impl Map {
             return Ok(()); // the word before is in the same page, and was written
         }
         self.mapping.make_room(at - at % PAGE_BYTES, PAGE_BYTES)
+    }
+
+    /// [`Map::make_room`] for a range of blocks.
+    ///
+    /// # Errors
+    /// ENOSPC.
+    pub fn make_room_for(&self, blocks: std::ops::Range<u32>) -> Result<(), i32> {
+        let last = blocks.clone().next_back();
+        blocks.step_by(PAGE_BYTES / 4).chain(last).try_for_each(|block| self.make_room(block))
+    }
+
+    /// The offset below which the map's file has no hole; zero in the maps of older versions.
+    fn allocated(&self) -> &AtomicU32 {
+        // SAFETY: as in `word`.
+        unsafe { self.mapping.start().add(ALLOCATED_AT).cast::<AtomicU32>().as_ref() }
     }
 
     /// Whether the block has never been read, written or absent: an idea of a file's growth.
@@ -275,6 +302,11 @@ impl Map {
             return None;
         }
         let at = HEADER_BYTES + block as usize * 4;
+        // On a full tmpfs even reading a hole would end the process. Its words are zero.
+        let allocated = self.allocated().load(SeqCst) as usize;
+        if (1..=at).contains(&allocated) && !self.mapping.can_read(at - at % PAGE_BYTES) {
+            return None;
+        }
         // SAFETY: `at` is inside the mapping (its size was checked) and a multiple of four; the
         // mapping lives as long as `self`; the words are only ever used as atomics.
         Some(unsafe { self.mapping.start().add(at).cast::<AtomicU32>().as_ref() })
@@ -464,6 +496,10 @@ fn write_new(fd: i32, absent: u32) -> Result<(), i32> {
     for (place, byte) in header.iter_mut().zip(MAGIC) {
         *place = *byte;
     }
+    let allocated = (HEADER_BYTES + absent as usize * 4).next_multiple_of(PAGE_BYTES) as u32;
+    for (place, byte) in header.iter_mut().skip(ALLOCATED_AT).zip(allocated.to_ne_bytes()) {
+        *place = byte;
+    }
     for word in words.chunks_exact_mut(4) {
         word.copy_from_slice(&ABSENT.to_ne_bytes());
     }
@@ -471,7 +507,10 @@ fn write_new(fd: i32, absent: u32) -> Result<(), i32> {
     let mut from = 0; // the header goes with the first words
     loop {
         let count = left.min(WORDS);
-        let bytes = buffer.get(from..HEADER_BYTES + count * 4).unwrap_or(&[]);
+        // Whole pages: a file system with smaller blocks would leave a hole in the last one.
+        let end = HEADER_BYTES + count * 4;
+        buffer.get_mut(end..).unwrap_or_default().fill(0);
+        let bytes = buffer.get(from..end.next_multiple_of(PAGE_BYTES)).unwrap_or(&[]);
         if sys::write(fd, bytes)? != bytes.len() {
             return Err(libc::ENOSPC);
         }

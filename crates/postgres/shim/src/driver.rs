@@ -4,6 +4,7 @@
 
 use std::sync::atomic::{AtomicBool, AtomicI32, Ordering::SeqCst};
 
+use seam::space::SpaceRequest;
 use seam::{Instance, Reply, Request, SegmentName, socket, sys};
 
 use crate::{process, replay};
@@ -65,6 +66,27 @@ pub fn tell(request: &Request) -> Result<(), i32> {
     }
 }
 
+/// Sends a request about a full disk, followed by `sent`, and returns the errno of its reply. After zero, `received`
+/// is filled. `None` when the driver is gone, or too old to know the request.
+pub fn ask_space(request: SpaceRequest, sent: &[u8], received: &mut [u8]) -> Option<i32> {
+    let instance = process::instance()?;
+    if process::board().ok()?.is_fenced() {
+        stop();
+    }
+    let exchange = |fd| {
+        socket::send(fd, &request.encode(), true)?;
+        if !sent.is_empty() {
+            socket::send(fd, sent, true)?;
+        }
+        let reply = receive_reply(fd)?;
+        if reply.errno == 0 {
+            socket::receive(fd, received)?;
+        }
+        Ok(reply)
+    };
+    with_connection(instance, exchange).ok().map(|reply| reply.errno)
+}
+
 /// Says that blocks will be read soon. Nothing is waited for, nothing is lost if it fails.
 pub fn prefetch(name: &SegmentName, first: u32, count: u32) {
     let Some(instance) = process::instance() else { return };
@@ -118,20 +140,28 @@ fn disconnect(fd: i32) {
 }
 
 fn ask(instance: &Instance, request: &Request) -> Result<Reply, i32> {
+    with_connection(instance, |fd| {
+        socket::send(fd, &request.encode(), true)?;
+        receive_reply(fd)
+    })
+}
+
+fn with_connection(
+    instance: &Instance,
+    exchange: impl FnOnce(i32) -> Result<Reply, i32>,
+) -> Result<Reply, i32> {
     if BUSY.swap(true, SeqCst) {
         let fd = socket::connect(instance)?;
-        let reply = exchange(fd, request);
+        let reply = exchange(fd);
         sys::close(fd);
         return reply;
     }
-    let reply =
-        connection(instance).and_then(|fd| exchange(fd, request).inspect_err(|_| disconnect(fd)));
+    let reply = connection(instance).and_then(|fd| exchange(fd).inspect_err(|_| disconnect(fd)));
     BUSY.store(false, SeqCst);
     reply
 }
 
-fn exchange(fd: i32, request: &Request) -> Result<Reply, i32> {
-    socket::send(fd, &request.encode(), true)?;
+fn receive_reply(fd: i32) -> Result<Reply, i32> {
     let mut bytes = [0; Reply::SIZE];
     socket::await_message(fd, &mut bytes)?;
     Reply::decode(&bytes).ok_or(libc::EPROTO)

@@ -13,7 +13,7 @@ use seam::{BLOCK_BYTES, FileKind, Map, Request, SegmentName, sys};
 
 use crate::place::{self, Place};
 use crate::table::{self, Meaning};
-use crate::{driver, process, raw, relation, tablespace, wal};
+use crate::{driver, process, raw, relation, space, tablespace, wal};
 
 const HERE: c_int = libc::AT_FDCWD;
 
@@ -53,13 +53,21 @@ unsafe fn truncate_path(path: *const c_char, bytes: off_t) -> c_int {
 
 fn allocate(fd: c_int, offset: off_t, bytes: off_t) -> c_int {
     // What a file grows by is present (H8): nothing to note. This call answers with the errno.
-    if table::is_ours(fd)
-        && matches!(table::meaning(fd), Meaning::Relation(_, Some(_)))
-        && process::quietly(|| process::board().is_ok_and(relation::has_no_room))
-    {
-        return libc::ENOSPC;
-    }
-    process::quietly(|| if raw::fallocate(fd, 0, offset, bytes) == 0 { 0 } else { sys::errno() })
+    let plain = || sys::check(raw::fallocate(fd, 0, offset, bytes).into());
+    let allocated = process::quietly(|| match table::meaning(fd) {
+        Meaning::Nothing => plain(),
+        Meaning::Relation(_, Some(_)) if process::board().is_ok_and(relation::has_no_room) => {
+            Err(libc::ENOSPC)
+        }
+        Meaning::Relation(_, Some(map)) => space::with_room(|| {
+            if let Some(extent) = relation::extent(offset, usize::try_from(bytes).unwrap_or(0)) {
+                map.make_room_for(extent.first()..extent.first() + extent.count())?;
+            }
+            plain()
+        }),
+        _ => space::with_room(plain),
+    });
+    allocated.err().unwrap_or(0)
 }
 
 fn allocate_mode(fd: c_int, mode: c_int, offset: off_t, bytes: off_t) -> c_int {

@@ -11,10 +11,11 @@ use std::ffi::{c_int, c_void};
 use interpose::export;
 use libc::{iovec, off_t, size_t, ssize_t};
 use seam::access::Extent;
+use seam::space::is_full;
 use seam::{Map, SegmentName, sys};
 
 use crate::table::{self, Meaning};
-use crate::{raw, relation, replay, wal};
+use crate::{raw, relation, replay, space, wal};
 
 /// Runs a call piece by piece until it is done, comes up short, or fails.
 fn piecewise(whole: Extent, mut call: impl FnMut(Extent, usize) -> isize) -> ssize_t {
@@ -59,9 +60,14 @@ unsafe fn pread_relation(
     piecewise(whole, |piece, done| {
         let (bytes, offset) = numbers(piece);
         // SAFETY: `done + bytes` stays within what the caller gave.
-        relation::read(map, name, piece, || unsafe {
-            raw::pread(fd, into.add(done), bytes, offset)
-        })
+        let into = unsafe { into.add(done) };
+        let read = || unsafe { raw::pread(fd, into, bytes, offset) };
+        let result = relation::read(map, name, piece, read);
+        if result >= 0 || !is_full(sys::errno()) {
+            return result;
+        }
+        let into = unsafe { std::slice::from_raw_parts_mut(into, bytes) };
+        space::read_through(fd, map, name, piece, into)
     })
 }
 
@@ -79,9 +85,13 @@ unsafe fn pwrite_relation(
     piecewise(whole, |piece, done| {
         let (bytes, offset) = numbers(piece);
         // SAFETY: `done + bytes` stays within what the caller gave.
-        relation::write(fd, map, name, piece, || unsafe {
-            raw::pwrite(fd, from.add(done), bytes, offset)
-        })
+        let from = unsafe { from.add(done) };
+        let write = || unsafe { raw::pwrite(fd, from, bytes, offset) };
+        let result = relation::write(fd, map, name, piece, write);
+        if result == bytes.cast_signed() || result < 0 && !is_full(sys::errno()) {
+            return result;
+        }
+        space::write_again(fd, map, name, piece, unsafe { std::slice::from_raw_parts(from, bytes) })
     })
 }
 
@@ -119,7 +129,18 @@ unsafe fn pwrite_any(fd: c_int, from: *const c_void, bytes: size_t, offset: off_
             pwrite_relation(fd, from, bytes, offset, &name, &map)
         },
         Meaning::Wal(segment) => wal::wrote(segment, u64::try_from(offset).unwrap_or(0), plain()),
-        _ => plain(),
+        Meaning::NewWal if space::sizes_segment(offset, bytes) => {
+            match crate::process::quietly(|| space::allocate_segment(fd)) {
+                Ok(()) => plain(),
+                Err(errno) => {
+                    sys::set_errno(errno);
+                    -1
+                }
+            }
+        }
+        _ => space::write_all(bytes, |done| unsafe {
+            raw::pwrite(fd, from.add(done), bytes - done, offset.saturating_add(done as off_t))
+        }),
     }
 }
 
@@ -161,7 +182,18 @@ unsafe fn write_any(fd: c_int, from: *const c_void, bytes: size_t) -> ssize_t {
             }
             at_own_offset(fd, |offset| unsafe { pwrite_any(fd, from, bytes, offset) })
         }
-        _ => plain(),
+        // It is to be a history file or a copy, which begin empty.
+        Meaning::SpareWal => {
+            if raw::ftruncate(fd, 0) != 0 {
+                return -1;
+            }
+            table::set_new_wal(fd, false);
+            unsafe { write_any(fd, from, bytes) }
+        }
+        Meaning::Origins => space::write_origins(fd, plain),
+        _ => space::write_all(bytes, |done| unsafe {
+            raw::write(fd, from.cast::<u8>().add(done), bytes - done)
+        }),
     }
 }
 
@@ -254,7 +286,7 @@ unsafe fn pwritev2_any(
             }
         }
         Meaning::Wal(segment) => wal::wrote(segment, u64::try_from(offset).unwrap_or(0), plain()),
-        _ => plain(),
+        _ => space::retrying(plain),
     }
 }
 

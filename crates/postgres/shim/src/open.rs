@@ -16,7 +16,7 @@ use seam::{FileKind, Map, Request, SegmentName, sys};
 
 use crate::place::{self, Place};
 use crate::table::{self, Meaning, Wal};
-use crate::{backup, driver, files, process, raw, relation, replay, vacuum_counts};
+use crate::{backup, driver, files, process, raw, relation, replay, space, vacuum_counts};
 
 #[cfg(not(any(target_arch = "x86_64", target_arch = "aarch64")))]
 compile_error!(
@@ -30,9 +30,9 @@ fn failed(errno: i32) -> c_int {
 
 unsafe fn open_at(at: c_int, path: *const c_char, flags: c_int, mode: mode_t) -> c_int {
     let place = unsafe { place::of(at, path) };
-    let plain = |flags| unsafe { raw::openat(at, path, flags, mode) };
+    let plain = |flags| space::retrying(|| unsafe { raw::openat(at, path, flags, mode) });
     match place {
-        Place::Outside => plain(flags),
+        Place::Outside => unsafe { raw::openat(at, path, flags, mode) },
         Place::Inside(FileKind::Settings) => told(plain(flags), Request::Settings),
         Place::Inside(FileKind::Slots) => told(plain(flags), Request::Slots),
         Place::Inside(FileKind::Database { tablespace, database })
@@ -80,7 +80,19 @@ unsafe fn open_local(at: c_int, path: *const c_char, flags: c_int, mode: mode_t)
         }
     }
     let substitute = unsafe { backup::substitute(at, path) };
-    let fd = unsafe { raw::openat(at, backup::chosen(substitute.as_ref(), path), flags, mode) };
+    let path = backup::chosen(substitute.as_ref(), path);
+    let fd = space::retrying(|| unsafe { raw::openat(at, path, flags, mode) });
+    let is_full = fd < 0 && seam::space::is_full(sys::errno());
+    if name == space::NEXT_ORIGINS.to_bytes() && flags & libc::O_CREAT != 0 {
+        let fd = if is_full { space::open_origins_in_place().unwrap_or_else(failed) } else { fd };
+        table::set_origins(fd);
+        return fd;
+    }
+    if name.starts_with(b"pg_wal/xlogtemp.") {
+        let fd = if is_full { process::quietly(space::open_spare).unwrap_or(fd) } else { fd };
+        table::set_new_wal(fd, is_full);
+        return fd;
+    }
     table::set_local(fd);
     fd
 }
@@ -113,7 +125,9 @@ fn open_relation(name: &SegmentName, flags: c_int, open: impl Fn(c_int) -> c_int
         // A new file gets its map before anybody can open it.
         let mapped = process::quietly(|| match exists(name) {
             true => Ok(()),
-            false => Map::for_new_file(instance, name, process::claimant()?).map(drop),
+            false => space::with_room(|| {
+                Map::for_new_file(instance, name, process::claimant()?).map(drop)
+            }),
         });
         if let Err(errno) = mapped {
             return failed(errno);
@@ -155,7 +169,7 @@ fn duplicate(fd: c_int, copy: c_int) -> c_int {
     }
     let noted = match table::meaning(fd) {
         Meaning::Nothing => Ok(true),
-        Meaning::Local => {
+        Meaning::Local | Meaning::NewWal | Meaning::SpareWal | Meaning::Origins => {
             table::set_local(copy);
             Ok(true)
         }

@@ -101,7 +101,9 @@ pub fn truncate(fd: i32, map: &Map, name: &SegmentName, bytes: i64) -> i32 {
         }
         let block =
             |blocks: u64| u32::try_from(blocks).unwrap_or(u32::MAX).min(seam::BLOCKS_PER_SEGMENT);
-        Ok((block(kept), block(old.div_ceil(BLOCK_BYTES)), process::claimant()?))
+        let old = block(old.div_ceil(BLOCK_BYTES));
+        map.make_room_for(old..block(kept))?;
+        Ok((block(kept), old, process::claimant()?))
     });
     let (kept, old, claimant) = match prepared {
         Ok(prepared) => prepared,

@@ -21,6 +21,9 @@ const WAL: u32 = 2;
 const RELATION: u32 = 3;
 const SETTINGS: u32 = 4;
 const DATABASE: u32 = 5;
+const NEW_WAL: u32 = 6;
+const ORIGINS: u32 = 7;
+const SPARE_WAL: u32 = 8;
 const SLOTS: u32 = 20;
 
 struct Entry {
@@ -62,6 +65,12 @@ pub enum Meaning {
     /// A file below the data directory that is neither of the others.
     Local,
     Wal(Wal),
+    /// `pg_wal/xlogtemp.<pid>`: a WAL segment or history file that does not have its name yet.
+    NewWal,
+    /// The same, but it could not be created, and a spare segment has taken its place.
+    SpareWal,
+    /// The file that will replace `pg_logical/replorigin_checkpoint`.
+    Origins,
     Relation(SegmentName, Option<ManuallyDrop<Map>>),
     /// A file or directory whose sync is told to the driver.
     Told(Request),
@@ -88,6 +97,9 @@ pub fn meaning(fd: c_int) -> Meaning {
     let Some(entry) = entry(fd) else { return Meaning::Nothing };
     match entry.kind.load(SeqCst) {
         LOCAL => Meaning::Local,
+        NEW_WAL => Meaning::NewWal,
+        SPARE_WAL => Meaning::SpareWal,
+        ORIGINS => Meaning::Origins,
         WAL => Meaning::Wal(Wal {
             timeline: entry.timeline.load(SeqCst),
             start: entry.start.load(SeqCst),
@@ -116,6 +128,20 @@ pub fn meaning(fd: c_int) -> Meaning {
 pub fn set_local(fd: c_int) {
     if let Some(entry) = entry(fd) {
         entry.kind.store(LOCAL, SeqCst);
+    }
+}
+
+/// Notes a new file of the log. One whose number is past the table is an ordinary file.
+pub fn set_new_wal(fd: c_int, is_spare: bool) {
+    if let Some(entry) = entry(fd) {
+        entry.kind.store(if is_spare { SPARE_WAL } else { NEW_WAL }, SeqCst);
+    }
+}
+
+/// Notes the replication origins' next file. One whose number is past the table is an ordinary file.
+pub fn set_origins(fd: c_int) {
+    if let Some(entry) = entry(fd) {
+        entry.kind.store(ORIGINS, SeqCst);
     }
 }
 

@@ -1,5 +1,6 @@
 //! The daemon's metrics; names as in `docs/reference/metrics.md`.
 
+use std::path::Path;
 use std::sync::atomic::AtomicU64;
 
 use prometheus_client::metrics::counter::Counter;
@@ -9,6 +10,7 @@ use telemetry::Metrics;
 use volume::LogMetrics;
 
 use crate::metrics::cache::CacheStats;
+use crate::metrics::disk::DiskMetrics;
 
 /// Counters that the hot loop moves, and gauges read from the shared view now and then.
 #[derive(Clone, Debug)]
@@ -45,6 +47,7 @@ pub struct DaemonMetrics {
     pub prewarm: PrewarmMetrics,
     /// The cache's counters, in the order of [`CACHE`].
     cache: [Gauge; CACHE.len()],
+    disk: DiskMetrics,
 }
 
 /// The working set in the volume, and how much of it has been fetched.
@@ -136,7 +139,13 @@ impl DaemonMetrics {
                 loaded: metrics.counter("prewarmed_blocks", "Blocks fetched by prewarming"),
             },
             cache: CACHE.map(|(name, help, _)| metrics.gauge(name, help)),
+            disk: DiskMetrics::new(metrics),
         }
+    }
+
+    /// Shows whether the disk with this directory has been full since the last call, and warns of it once a minute.
+    pub fn show_disk(&self, directory: &Path, is_full: bool, overflow_bytes: u64) {
+        self.disk.show(directory, is_full, overflow_bytes);
     }
 
     /// Shows what the cache has done.

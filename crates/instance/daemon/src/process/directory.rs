@@ -94,6 +94,13 @@ fn spread(directory: &Path) {
     }
 }
 
+/// Whether the disk has less than 1 GB free. An old directory is then deleted before the new one is laid out.
+#[must_use]
+pub fn is_short_of_space(instance: &Path) -> bool {
+    rustix::fs::statvfs(instance)
+        .is_ok_and(|disk| disk.f_bavail.saturating_mul(disk.f_frsize) < 1 << 30)
+}
+
 /// Deletes what was moved aside.
 ///
 /// # Errors

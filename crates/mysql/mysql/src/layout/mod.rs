@@ -44,6 +44,11 @@ pub fn build(
     (innodb_lsn, log_bytes): (u64, u64),
     stop: Stop<'_>,
 ) -> anyhow::Result<Layout> {
+    if directory::is_short_of_space(dir) {
+        for name in [directory::ASIDE, DATA, TEMPORARY] {
+            fs::remove_dir_all(dir.join(name)).ok(); // what is left is moved aside
+        }
+    }
     directory::move_aside(dir, &[DATA, TEMPORARY])?;
     let data = dir.join(DATA);
     for directory in [&data, &dir.join(TEMPORARY)] {

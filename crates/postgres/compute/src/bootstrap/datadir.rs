@@ -21,6 +21,7 @@ use seam::{BLOCKS_PER_SEGMENT, Instance, SegmentName};
 use crate::bootstrap::restart;
 use crate::catalog::origins;
 use crate::catalog::{BLOCK_BYTES, Catalog, file};
+use crate::disk;
 use crate::server::directories;
 use crate::server::files::{make_directory, open_for_writing, write_file};
 use crate::server::operator_files;
@@ -90,6 +91,9 @@ impl Skeleton {
         restart::unmark(instance)?;
         operator_files::take_out(instance)?;
         directories::move_aside(instance, &["pgdata", "tablespaces"])?;
+        if daemon::directory::is_short_of_space(instance) {
+            directories::sweep(instance).ok(); // what is left goes once the server runs
+        }
         directories::make_afresh(instance, "tablespaces")?;
         directories::make_afresh(instance, "pgdata")?;
         make_directories(&pgdata)?;
@@ -138,12 +142,9 @@ impl Skeleton {
             let name = format!("{:04X}", page / slru::PAGES_PER_SEGMENT);
             let path = self.pgdata.join(directory).join(name);
             let end = u64::from(page % slru::PAGES_PER_SEGMENT + 1) * BLOCK_BYTES;
-            let reach = |file: fs::File| match file.metadata()?.len() < end {
-                true => file.set_len(end),
-                false => Ok(()),
-            };
-            open_for_writing(&path)
-                .and_then(reach)
+            // With its space: stock PostgreSQL overwrites these pages in place.
+            let reach = || disk::reserve::allocate(&open_for_writing(&path)?, end);
+            disk::with_room(&path, 0, reach)
                 .with_context(|| format!("cannot lengthen {}", path.display()))?;
         }
         Ok(())
@@ -193,9 +194,9 @@ impl Skeleton {
         let version =
             catalog.file(file::PG_VERSION).cloned().unwrap_or(Bytes::from_static(b"15\n"));
         self.write("PG_VERSION", &version)?;
-        if let Some(progress) = catalog.file(file::ORIGINS) {
-            self.write(origins::PATH, progress)?;
-        }
+        // Even without origins: on a full disk, a checkpoint overwrites this file (`shim` L83).
+        let no_origins = origins::changed(&[], 0, None, false);
+        self.write(origins::PATH, catalog.file(file::ORIGINS).unwrap_or(&no_origins))?;
         // `ControlFile` lacks a field of PostgreSQL 18, which the volume's first file has.
         let completed =
             control.filter(|_| major >= Version::V18).zip(catalog.file(file::CONTROL_TEMPLATE));

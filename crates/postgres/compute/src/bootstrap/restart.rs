@@ -82,13 +82,15 @@ pub fn mark(dir: &Path, attachment: &Attachment, board: &Board) -> anyhow::Resul
     sync_file_systems(dir).with_context(|| format!("cannot sync {}", dir.display()))?;
     // A marker that is cut short does not parse.
     let path = dir.join(MARKER);
-    let write = || -> anyhow::Result<()> {
+    let text = serde_json::to_vec(&stop)?;
+    let write = || {
         let mut file = File::create(&path)?;
-        file.write_all(&serde_json::to_vec(&stop)?)?;
+        file.write_all(&text)?;
         file.sync_all()?;
-        Ok(File::open(dir)?.sync_all()?)
+        File::open(dir)?.sync_all()
     };
-    write().with_context(|| format!("cannot write {}", path.display()))?;
+    crate::disk::with_room(&path, text.len(), write)
+        .with_context(|| format!("cannot write {}", path.display()))?;
     Ok(true)
 }
 

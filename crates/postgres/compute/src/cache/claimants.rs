@@ -6,12 +6,15 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use seam::{Claimant, Instance, SharedBoard, slot};
 
+use crate::cache::overflow::Overflow;
+
 /// See the module's description.
 #[derive(Debug)]
 pub struct Claimants {
     board: SharedBoard,
     instance: Instance,
     free: Mutex<Vec<u32>>,
+    overflow: Arc<Overflow>,
 }
 
 impl Claimants {
@@ -19,7 +22,13 @@ impl Claimants {
     #[must_use]
     pub fn new(board: SharedBoard, instance: Instance) -> Arc<Claimants> {
         slot::sweep(board, &instance);
-        Arc::new(Claimants { board, instance, free: Mutex::new(Vec::new()) })
+        let overflow = Overflow::of(board);
+        Arc::new(Claimants { board, instance, free: Mutex::new(Vec::new()), overflow })
+    }
+
+    /// The server's blocks that are in memory.
+    pub(super) fn overflow(&self) -> &Overflow {
+        &self.overflow
     }
 
     /// The instance.

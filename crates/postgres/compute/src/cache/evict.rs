@@ -12,7 +12,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use daemon::CacheStats;
-use seam::slot;
+use seam::{SegmentName, slot};
 use types::Lsn;
 
 use crate::cache::claimants::Claimants;
@@ -22,11 +22,13 @@ use crate::cache::punch::{Outcome, Verdict, claim_and_punch};
 use crate::cache::resident::{self, Candidates, Clock};
 use crate::cache::size::Measured;
 use crate::cache::source::{FetchError, Log, PageSource, fork_of};
+use crate::disk::reserve::Reserve;
+use crate::disk::shortage::Supplier;
 
 /// Blocks let go at once: one wait for the log serves them all.
-const BATCH_BLOCKS: usize = 2048;
+pub(super) const BATCH_BLOCKS: usize = 2048;
 /// Blocks asked about at once.
-const ASK_BLOCKS: usize = 256;
+pub(super) const ASK_BLOCKS: usize = 256;
 /// Blocks claimed at once; a write by PostgreSQL may wait for all of them.
 const CLAIM_BLOCKS: usize = 64;
 /// Longest wait for the log to become durable up to where PostgreSQL has inserted.
@@ -47,6 +49,8 @@ const GIST_BUILD_LSN: Lsn = Lsn(1);
 const WAL_PAGE: u64 = 8192;
 const SHORT_HEADER: u64 = 24;
 const LONG_HEADER: u64 = 40;
+
+type ReadBlock<'a> = &'a dyn Fn(u32, &mut [u8]) -> io::Result<()>;
 
 /// How large the cache may be.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -84,15 +88,18 @@ pub enum EvictError {
 
 /// See the module's description.
 pub struct Evictor {
-    claimants: Arc<Claimants>,
+    pub(super) claimants: Arc<Claimants>,
     source: Arc<dyn PageSource>,
-    log: Arc<dyn Log>,
-    stats: Arc<CacheStats>,
-    limits: Limits,
+    pub(super) log: Arc<dyn Log>,
+    pub(super) stats: Arc<CacheStats>,
+    pub(super) limits: Limits,
     /// Let everything go that may go, whatever the size, compared with storage first (test mode).
     everything: bool,
-    clock: Clock,
+    pub(super) clock: Clock,
     measured: Option<Measured>,
+    reserve: Option<Reserve>,
+    /// Free bytes that the reserve is waiting for.
+    pub(super) reserve_needs: u64,
 }
 
 impl std::fmt::Debug for Evictor {
@@ -112,7 +119,23 @@ impl Evictor {
         limits: Limits,
     ) -> Evictor {
         let (everything, clock) = (false, Clock::default());
-        Evictor { claimants, source, log, stats, limits, everything, clock, measured: None }
+        Evictor {
+            claimants,
+            source,
+            log,
+            stats,
+            limits,
+            everything,
+            clock,
+            measured: None,
+            reserve: None,
+            reserve_needs: 0,
+        }
+    }
+
+    /// The same, keeping this reserve filled.
+    pub(super) fn with_reserve(self, reserve: Reserve) -> Evictor {
+        Evictor { reserve: Some(reserve), ..self }
     }
 
     /// The test mode: [`Evictor::run`] lets everything go that may go, all the time.
@@ -124,10 +147,12 @@ impl Evictor {
     /// Works until told to stop. Troubles are reported and tried again.
     pub fn run(mut self, stop: &AtomicBool) {
         let mut failing_since: Option<Instant> = None;
+        let supplier = Supplier::new();
         while !stop.load(Ordering::SeqCst) {
             // A block that a dead process has claimed could neither go nor be compared.
             slot::sweep(self.claimants.board(), self.claimants.instance());
             let begun = Instant::now();
+            let relieved = self.relieve(&supplier);
             let turned = if self.everything {
                 self.evict_everything()
             } else if self.is_far_below_limits() {
@@ -135,6 +160,7 @@ impl Evictor {
             } else {
                 self.turn()
             };
+            let turned = turned.and_then(|done| relieved.map(|()| done));
             // A search that found nothing to evict has passed over every file.
             let is_stuck = matches!(turned, Ok(Evicted { blocks: 0, .. }))
                 && CacheStats::get(&self.stats.resident_bytes) > self.limits.cache_size;
@@ -156,14 +182,29 @@ impl Evictor {
                 (Err(_), Some(_)) => {}
             }
             let paused = Instant::now();
-            let stopping = || stop.load(Ordering::SeqCst);
-            while paused.elapsed() < pause && !self.stats.is_crowded(0) && !stopping() {
+            let is_called = || stop.load(Ordering::SeqCst) || supplier.is_wanted();
+            while paused.elapsed() < pause && !self.stats.is_crowded(0) && !is_called() {
                 std::thread::sleep(GLANCE);
             }
             if paused.elapsed() < GLANCE {
                 std::thread::sleep(GLANCE);
             }
         }
+    }
+
+    /// Serves those who wait for disk space, empties the overflow and fills the reserve.
+    fn relieve(&mut self, supplier: &Supplier) -> Result<(), EvictError> {
+        let mut given = Ok(false);
+        supplier.supply(|bytes| {
+            given = self.give_back(bytes);
+            matches!(given, Ok(true))
+        });
+        let drained = self.drain_overflow();
+        // Not at once, or it would take what was just freed for somebody else.
+        if !given? && let Some(reserve) = &self.reserve {
+            self.reserve_needs = reserve.replenish()?;
+        }
+        drained
     }
 
     /// One look at the cache's size; lets go what is too much.
@@ -175,11 +216,11 @@ impl Evictor {
         loop {
             let resident = self.size()?;
             // Once at it, an eighth more: readers then have room until the next turn.
-            let size = self.limits.cache_size;
+            let size = self.size_allowed(resident);
             let surplus = if resident > size { resident - (size - size / 8) } else { 0 };
             let want = usize::try_from(surplus.div_ceil(BLOCK as u64)).unwrap_or(usize::MAX);
             if want == 0 {
-                self.stats.reachable_bytes.store(self.limits.cache_size, Ordering::Relaxed);
+                self.stats.reachable_bytes.store(size, Ordering::Relaxed);
                 return Ok(total);
             }
             let picked = self.clock.pick(self.claimants.instance(), want.min(BATCH_BLOCKS))?;
@@ -190,7 +231,7 @@ impl Evictor {
             // Fills have to wait only while they undo what was reached: what is pinned, or much, as
             // after a large transaction, takes its time.
             let now = CacheStats::get(&self.stats.resident_bytes);
-            let reachable = now.max(self.limits.cache_size);
+            let reachable = now.max(size);
             self.stats.reachable_bytes.store(reachable, Ordering::Relaxed);
             if done.blocks == 0 {
                 return Ok(total);
@@ -212,7 +253,8 @@ impl Evictor {
 
     /// Whether the cache was measured recently and is at most half of what it may be.
     fn is_far_below_limits(&mut self) -> bool {
-        let half = self.limits.cache_size.min(self.limits.cache_limit) / 2;
+        let size = self.size_allowed(CacheStats::get(&self.stats.resident_bytes));
+        let half = size.min(self.limits.cache_limit) / 2;
         self.measured.as_mut().is_some_and(|last| {
             last.at.elapsed() < MEASURE_AT_LEAST_EVERY
                 && last.estimate(&self.claimants, &self.stats) < half
@@ -220,7 +262,7 @@ impl Evictor {
     }
 
     /// The cache's size. Growth is refused, and allowed again, only after a measurement.
-    fn size(&mut self) -> Result<u64, EvictError> {
+    pub(super) fn size(&mut self) -> Result<u64, EvictError> {
         let limit = self.limits.cache_limit;
         let recent = self.measured.as_mut().filter(|last| last.at.elapsed() < last.pause());
         match recent.map(|last| last.estimate(&self.claimants, &self.stats)) {
@@ -232,7 +274,11 @@ impl Evictor {
         }
     }
 
-    fn evict(&self, candidates: &[Candidates], compare: bool) -> Result<Evicted, EvictError> {
+    pub(super) fn evict(
+        &self,
+        candidates: &[Candidates],
+        compare: bool,
+    ) -> Result<Evicted, EvictError> {
         for Candidates { local, blocks } in candidates {
             for block in blocks {
                 local.map.clear_written(*block);
@@ -242,13 +288,10 @@ impl Evictor {
         self.log.letting_go();
         let (mut done, mut vacuuming) = (Evicted::default(), None);
         for Candidates { local, blocks } in candidates {
+            self.prepare_punch(local)?;
+            let read = |block: u32, into: &mut [u8]| local.read(block, into);
             for blocks in blocks.chunks(ASK_BLOCKS) {
-                let mut verdicts = self.judge(local, blocks, compare, &mut vacuuming)?;
-                let (routed, oldest_running) = self.log.running();
-                // Rule R4d: older than the first record of every transaction still running.
-                let newest = oldest_running.min(routed).min(self.log.durable());
-                verdicts.retain(|verdict| verdict.lsn <= newest);
-                verdicts.sort_unstable_by_key(|verdict| verdict.block);
+                let verdicts = self.judge(&local.name, &read, blocks, compare, &mut vacuuming)?;
                 done.pinned += (blocks.len() - verdicts.len()) as u64;
                 for verdicts in verdicts.chunks(CLAIM_BLOCKS) {
                     self.let_go(local, verdicts, compare, &mut done)?;
@@ -263,7 +306,7 @@ impl Evictor {
     }
 
     /// Rule R4c: waits until everything inserted by now is durable.
-    fn await_log(&self) -> Result<(), EvictError> {
+    pub(super) fn await_log(&self) -> Result<(), EvictError> {
         let inserted =
             self.log.insert_position().map_err(|error| EvictError::Log(format!("{error:#}")))?;
         let inserted = record_end(inserted, self.claimants.board().wal_segment_bytes());
@@ -285,28 +328,47 @@ impl Evictor {
         Ok(())
     }
 
+    /// Those blocks that may go, in order. `read` gives a block's local copy.
+    pub(super) fn judge(
+        &self,
+        name: &SegmentName,
+        read: ReadBlock<'_>,
+        blocks: &[u32],
+        compare: bool,
+        vacuuming: &mut Option<bool>,
+    ) -> Result<Vec<Verdict>, EvictError> {
+        let mut verdicts = self.in_storage(name, read, blocks, compare, vacuuming)?;
+        let (routed, oldest_running) = self.log.running();
+        // Rule R4d: older than the first record of every transaction still running.
+        let newest = oldest_running.min(routed).min(self.log.durable());
+        verdicts.retain(|verdict| verdict.lsn <= newest);
+        verdicts.sort_unstable_by_key(|verdict| verdict.block);
+        Ok(verdicts)
+    }
+
     /// Rule R4b: those blocks of which storage has the local copy's state or a later one.
     ///
     /// A later one is as good. A record may change a page without moving its LSN. Or PostgreSQL
     /// holds the newer page in its buffers and has not written it yet (a page by which it has grown
     /// a relation is all zeros until then): nobody reads this copy before it does.
-    fn judge(
+    fn in_storage(
         &self,
-        local: &Local,
+        name: &SegmentName,
+        read: ReadBlock<'_>,
         blocks: &[u32],
         compare: bool,
         vacuuming: &mut Option<bool>,
     ) -> Result<Vec<Verdict>, EvictError> {
-        let (rel, fork) = fork_of(&local.name);
+        let (rel, fork) = fork_of(name);
         let in_fork = |blocks: &[u32]| -> Vec<u32> {
-            blocks.iter().map(|block| local.name.first_block() + block).collect()
+            blocks.iter().map(|block| name.first_block() + block).collect()
         };
         let versions = self.source.versions(rel, fork, &in_fork(blocks))?;
         let mut verdicts = Vec::new();
         let mut doubtful = Vec::new();
         for (block, version) in blocks.iter().copied().zip(versions) {
             let mut content = [0; BLOCK];
-            match local.read(block, &mut content) {
+            match read(block, &mut content) {
                 Ok(()) => {}
                 // Truncated meanwhile.
                 Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => continue,

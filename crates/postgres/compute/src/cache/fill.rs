@@ -21,6 +21,7 @@ use crate::cache::local::{BLOCK, Local};
 use crate::cache::open_files::OpenFiles;
 use crate::cache::read_ahead::{self, CHUNK_BLOCKS, WINDOW_MAX, WINDOW_MIN};
 use crate::cache::source::{FetchError, PageSource, fork_of};
+use crate::disk::{self, shortage};
 
 /// Most blocks asked for at once.
 const BATCH_BLOCKS: usize = CHUNK_BLOCKS as usize;
@@ -35,6 +36,8 @@ const LANDED_WITHIN: Duration = Duration::from_secs(2);
 const COMPLAIN_EVERY: Duration = Duration::from_secs(5);
 /// Free disk space that blocks which may never be read must leave.
 const DISK_RESERVE_BYTES: u64 = 256 << 20;
+/// For so many milliseconds after a fill has found the disk full, none is tried.
+const FULL_FOR_MILLISECONDS: u64 = 100;
 
 #[derive(Default)]
 struct Flying {
@@ -53,6 +56,8 @@ pub struct Filler {
     landed: Condvar,
     stopped: AtomicBool,
     misses: AtomicU64,
+    /// The [`seam::sys::uptime`] until which the disk is taken to be full; zero once that has passed.
+    full_until: AtomicU64,
 }
 
 impl std::fmt::Debug for Filler {
@@ -99,6 +104,7 @@ impl Filler {
             landed: Condvar::new(),
             stopped: AtomicBool::new(false),
             misses: AtomicU64::new(0),
+            full_until: AtomicU64::new(0),
         })
     }
 
@@ -156,6 +162,9 @@ impl Filler {
             if self.stopped.load(SeqCst) {
                 return Err(libc::EIO);
             }
+            if self.is_disk_full() {
+                return Err(libc::ENOSPC);
+            }
             let flight = self.take_off(local, absent.iter().copied());
             if flight.blocks.is_empty() {
                 self.wait_for_landing(name, &absent);
@@ -171,6 +180,67 @@ impl Filler {
             // Those that were not put in place belong to somebody who writes, evicts or discards
             // them; or were made absent once more: both show in the next look.
         }
+    }
+
+    /// Whether a fill has just failed for lack of space. Pages would then be fetched only to be thrown away.
+    fn is_disk_full(&self) -> bool {
+        let until = self.full_until.load(SeqCst);
+        until != 0
+            && (seam::sys::uptime() < until
+                || self.full_until.compare_exchange(until, 0, SeqCst, SeqCst).is_err())
+    }
+
+    /// The page of an absent block, for a reader whose fetch has failed for lack of space (rule C20). EAGAIN if the
+    /// block is not absent throughout: a fill would have been refused then, too.
+    pub(super) fn read_through(&self, name: &SegmentName, block: u32) -> Result<Bytes, i32> {
+        let local = self.open(name)?.ok_or(libc::EAGAIN)?;
+        let seen = local.map.state(block);
+        if !seen.is_absent() {
+            return Err(libc::EAGAIN);
+        }
+        let page = match self.claimants.overflow().page(name, block, seen) {
+            Some(page) => Some(page),
+            None => self.pages_at_last(name, &[block])?.pop().flatten(),
+        };
+        let now = local.map.look_again(block);
+        if !now.is_absent() || !seen.same_absence(now) {
+            return Err(libc::EAGAIN);
+        }
+        CacheStats::add(&self.stats.demanded, 1);
+        let page = page.unwrap_or_else(|| vec![0; BLOCK].into());
+        if page.len() == BLOCK { Ok(page) } else { Err(libc::EIO) }
+    }
+
+    /// Takes a page that PostgreSQL could not write for lack of space (rule C21).
+    pub(super) fn write_through(
+        &self,
+        name: &SegmentName,
+        block: u32,
+        page: &Bytes,
+    ) -> Result<(), i32> {
+        shortage::note();
+        // The file has been removed.
+        let Some(local) = self.open(name)? else { return Ok(()) };
+        let overflow = self.claimants.overflow();
+        let write = || {
+            let written =
+                self.claimants.with(|claimant| overflow.write(&local, block, page, claimant));
+            written.ok_or(libc::ENFILE)?.map_err(|error| error.raw_os_error().unwrap_or(libc::EIO))
+        };
+        write().or_else(|errno| {
+            if !seam::space::is_full(errno) {
+                return Err(errno);
+            }
+            // The evictor empties the overflow after each round, so before the second one.
+            shortage::make_room(0);
+            shortage::make_room(0);
+            write()
+        })
+    }
+
+    /// Bytes of written pages that are in memory.
+    pub(super) fn overflow_bytes(&self) -> u64 {
+        self.claimants.overflow().bytes()
     }
 
     /// Makes blocks present that nobody is fetching yet; comes to nothing if storage is not there.
@@ -208,7 +278,7 @@ impl Filler {
         counter: &AtomicU64,
     ) -> Option<u64> {
         let flight = self.take_off(local, blocks);
-        if self.is_stopped() {
+        if self.is_stopped() || self.is_disk_full() {
             return None;
         }
         if flight.blocks.is_empty() {
@@ -329,12 +399,24 @@ impl Filler {
         if self.is_stopped() {
             return Err(libc::EIO);
         }
+        let newest = |((block, state), stored): (&(u32, State), &Option<Bytes>)| {
+            self.claimants.overflow().page(&local.name, *block, *state).or_else(|| stored.clone())
+        };
+        let has_overflow = self.claimants.board().has_overflow();
+        let merged: Option<Vec<_>> =
+            has_overflow.then(|| seen.iter().zip(pages).map(newest).collect());
+        let pages = merged.as_deref().unwrap_or(pages);
         let done = self.claimants.with(|claimant| install(local, seen, pages, claimant));
         match done.unwrap_or_else(|| Err(io::Error::from_raw_os_error(libc::ENFILE))) {
             Ok(filled) => {
                 CacheStats::add(&self.stats.too_late, seen.len() as u64 - filled);
                 self.stats.add_resident(filled * BLOCK as u64);
                 Ok(filled)
+            }
+            Err(error) if disk::is_full(&error) => {
+                shortage::note();
+                self.full_until.store(seam::sys::uptime() + FULL_FOR_MILLISECONDS, SeqCst);
+                Err(libc::ENOSPC)
             }
             Err(error) => {
                 let block = seen.first().map(|(block, _)| block);

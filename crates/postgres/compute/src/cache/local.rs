@@ -104,6 +104,21 @@ impl Local {
         Ok(rustix::fs::fallocate(self.file.as_fd(), how, start, run.len() as u64 * BLOCK_BYTES)?)
     }
 
+    /// Frees blocks beyond the file's end, under claims. Does nothing if the file has grown into them.
+    pub(super) fn punch_beyond_end(&self, blocks: std::ops::Range<u32>) -> io::Result<()> {
+        let start = u64::from(blocks.start) * BLOCK_BYTES;
+        if self.file.metadata()?.len() > start {
+            return Ok(());
+        }
+        let how = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
+        Ok(rustix::fs::fallocate(&self.file, how, start, blocks.len() as u64 * BLOCK_BYTES)?)
+    }
+
+    /// Whether both are open on one file.
+    pub(super) fn is_same_file(&self, other: &Local) -> bool {
+        matches!((self.identity(), other.identity()), (Ok(ours), Ok(theirs)) if ours == theirs)
+    }
+
     /// The file's device and inode.
     pub(super) fn identity(&self) -> io::Result<(u64, u64)> {
         self.file.metadata().map(|metadata| (metadata.dev(), metadata.ino()))

@@ -5,7 +5,8 @@
 //! (absent to present), [`server`] (requests from PostgreSQL's processes), `read_ahead`, [`source`] and [`storage`]
 //! (pages from storage nodes), [`resident`] (what is there, and what goes next), `size`, [`evict`] and `punch`
 //! (present to absent), [`page`] (what eviction looks at in a page), [`writer`] (what a writer's cache knows of its
-//! volume), [`start`] (all of it together), [`init_forks`] (before a promotion).
+//! volume), [`start`] (all of it together), [`init_forks`] (before a promotion). For a full disk: `overflow`,
+//! `low_space` and `preallocation`.
 
 pub mod claimants;
 pub mod evict;
@@ -13,8 +14,11 @@ pub mod fill;
 pub mod init_forks;
 mod install;
 pub mod local;
+mod low_space;
 mod open_files;
+mod overflow;
 pub mod page;
+mod preallocation;
 mod punch;
 pub(crate) mod read_ahead;
 pub mod resident;

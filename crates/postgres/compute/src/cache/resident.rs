@@ -8,6 +8,7 @@ use eviction::{Blocks, Files};
 use seam::{Instance, SegmentName};
 
 use crate::cache::local::Local;
+use crate::cache::preallocation::{self, Preallocated};
 
 /// Fork numbers as in file names.
 const MAIN: u32 = 0;
@@ -44,23 +45,38 @@ pub fn resident_bytes(instance: &Instance) -> io::Result<u64> {
     bytes_of(instance, &segments(instance)?)
 }
 
-/// Bytes that these files take on the local disk.
+/// Bytes that these files' blocks take on the local disk.
 pub(crate) fn bytes_of(instance: &Instance, names: &[SegmentName]) -> io::Result<u64> {
+    measure(instance, names).map(|(bytes, _)| bytes)
+}
+
+/// [`bytes_of`], and what is allocated beyond the files' ends.
+pub(super) fn measure(
+    instance: &Instance,
+    names: &[SegmentName],
+) -> io::Result<(u64, Vec<Preallocated>)> {
     use std::os::unix::fs::MetadataExt as _;
-    let mut bytes = 0;
+    let (mut bytes, mut preallocated) = (0, Vec::new());
+    let may_preallocate = preallocation::is_possible(instance);
     for name in names {
         match fs::metadata(instance.data(name).as_str()) {
-            Ok(metadata) => bytes += metadata.blocks() * 512,
+            Ok(file) => {
+                let beyond = may_preallocate.then(|| Preallocated::of(instance, name, &file));
+                let beyond = beyond.flatten();
+                let unused = beyond.as_ref().map_or(0, |beyond| beyond.bytes);
+                bytes += (file.blocks() * 512).saturating_sub(unused);
+                preallocated.extend(beyond);
+            }
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             Err(error) => return Err(error),
         }
     }
-    Ok(bytes)
+    Ok((bytes, preallocated))
 }
 
 /// Rule R4a: the main fork of a permanent relation. An unlogged one has an init fork; temporary
 /// ones have no map at all.
-fn may_go(instance: &Instance, name: &SegmentName) -> bool {
+pub(super) fn may_go(instance: &Instance, name: &SegmentName) -> bool {
     let init = SegmentName { fork: INIT, segment: 0, ..*name };
     name.fork == MAIN && fs::symlink_metadata(instance.data(&init).as_str()).is_err()
 }

@@ -1,7 +1,7 @@
 //! Requests from PostgreSQL's processes: one connection and one thread per process that has missed
 //! a block, plus a few threads that read ahead.
 
-use std::io::{self, Write as _};
+use std::io::{self, Read as _, Write as _};
 use std::net::Shutdown;
 use std::ops::Range;
 use std::os::fd::{AsRawFd as _, FromRawFd as _, OwnedFd};
@@ -11,11 +11,15 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel};
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::thread::{Builder, JoinHandle};
 
+use bytes::Bytes;
+use seam::space::SpaceRequest;
 use seam::{Instance, Reply, Request, SegmentName, SharedBoard, socket};
 
 use crate::cache::fill::Filler;
+use crate::cache::local::BLOCK;
 use crate::cache::open_files::KEPT_FOR;
 use crate::cache::read_ahead::{self, Scans};
+use crate::disk::shortage;
 
 /// Stack of a connection's thread: it does little.
 const STACK_BYTES: usize = 256 << 10;
@@ -135,6 +139,12 @@ fn serve(shared: &Shared, mut stream: &UnixStream) {
     // An end of the connection is an end of the process, in whatever way.
     while socket::await_message(stream.as_raw_fd(), &mut bytes).is_ok() {
         let Some(request) = Request::decode(&bytes) else {
+            if let Some(request) = SpaceRequest::decode(&bytes) {
+                if serve_space(shared, stream, request).is_err() {
+                    return;
+                }
+                continue;
+            }
             tracing::error!("invalid request on the cache socket; closing the connection");
             return;
         };
@@ -162,6 +172,26 @@ fn serve(shared: &Shared, mut stream: &UnixStream) {
             look_ahead(shared, &name, blocks);
         }
     }
+}
+
+/// Answers a process that has found the disk full.
+fn serve_space(shared: &Shared, mut stream: &UnixStream, request: SpaceRequest) -> io::Result<()> {
+    let answer = match request {
+        SpaceRequest::Room if shortage::make_room(0) => Ok(Bytes::new()),
+        SpaceRequest::Read(name, block) => shared.filler.read_through(&name, block),
+        SpaceRequest::Write(name, block) => {
+            let mut page = vec![0; BLOCK];
+            stream.read_exact(&mut page)?;
+            shared.filler.write_through(&name, block, &page.into()).map(|()| Bytes::new())
+        }
+        _ => Err(libc::ENOSPC),
+    };
+    if answer.is_err() && shared.stopping.load(SeqCst) {
+        return Err(io::ErrorKind::Interrupted.into()); // it may have failed only because of that
+    }
+    let (errno, page) = answer.map_or_else(|errno| (errno, Bytes::new()), |page| (0, page));
+    let reply = Reply { errno, generation: shared.board.generation() };
+    stream.write_all(&[&reply.encode()[..], &page[..]].concat())
 }
 
 /// Makes missed blocks present. Returns their chunk if it is worth fetching once the process has its answer.

@@ -34,7 +34,10 @@ impl Measured {
     ) -> io::Result<Measured> {
         let (at, grown_blocks) = (Instant::now(), claimants.board().grown_blocks());
         let names = resident::segments(claimants.instance())?;
-        let resident = resident::bytes_of(claimants.instance(), &names)?;
+        let (resident, preallocated) = resident::measure(claimants.instance(), &names)?;
+        if let Err(error) = preallocated.iter().try_for_each(|beyond| beyond.release(claimants)) {
+            tracing::debug!(%error, "cannot release preallocated blocks");
+        }
         let full = resident >= cache_limit;
         claimants.board().set_no_room(NoRoom::Cache, full);
         stats.resident_bytes.store(resident, Relaxed);

@@ -1,11 +1,12 @@
 //! The cache of one instance, put together and running.
 
+use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::{Builder, JoinHandle};
 
 use anyhow::Context as _;
-use daemon::CacheStats;
+use daemon::{CacheStats, DaemonMetrics};
 use link::Party;
 use seam::{Instance, SharedBoard};
 
@@ -16,6 +17,8 @@ use crate::cache::server::Office;
 use crate::cache::server::Server;
 use crate::cache::source::{Log, PageSource};
 use crate::cache::storage::{StorageReader, VolumeView};
+use crate::disk::reserve::Reserve;
+use crate::disk::shortage;
 
 /// What the cache is told.
 #[derive(Clone, Debug)]
@@ -60,6 +63,8 @@ impl Cache {
         let pages: Arc<dyn PageSource> = Arc::clone(&source) as Arc<dyn PageSource>;
         let filler = Filler::new(Arc::clone(&claimants), Arc::clone(&pages), Arc::clone(&stats));
         let evictor = Evictor::new(claimants, pages, log, Arc::clone(&stats), config.limits);
+        let reserve = Reserve::new(config.instance, config.board.wal_segment_bytes());
+        let evictor = evictor.with_reserve(reserve);
         let evictor = if config.evict_everything {
             tracing::warn!(
                 "test mode: blocks are evicted as early as possible and compared with storage"
@@ -83,6 +88,12 @@ impl Cache {
     #[must_use]
     pub fn stats(&self) -> &Arc<CacheStats> {
         &self.stats
+    }
+
+    /// Updates the metrics of the cache, and of the disk with this directory.
+    pub(crate) fn show(&self, metrics: &DaemonMetrics, directory: &Path) {
+        metrics.show(&self.stats);
+        metrics.show_disk(directory, shortage::take_note(), self.filler.overflow_bytes());
     }
 
     /// What makes blocks present.

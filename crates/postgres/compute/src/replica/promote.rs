@@ -35,6 +35,7 @@ use crate::replica::log::ReplicaLog;
 use crate::replica::settings::StandbySettings;
 use crate::replica::upstream::leave_primary;
 use crate::server::attachment::Attachment;
+use crate::server::directories;
 use crate::server::files::write_file;
 use crate::server::process::{Server, ask};
 use crate::slots;
@@ -47,6 +48,8 @@ const RECORD_LIMIT: Duration = Duration::from_secs(30);
 const REPLAY_LIMIT: Duration = Duration::from_secs(10);
 /// A replay that has not moved for so long is looked after: readers may be in its way.
 const STANDS_STILL: Duration = Duration::from_millis(200);
+/// Bytes for the settings, history files and slots that a promotion writes.
+const SMALL_FILES: u64 = 1 << 20;
 
 /// A hot standby and what the daemon has beside it.
 pub(super) struct Standby {
@@ -174,6 +177,8 @@ fn replay(
     volume: Volume,
     opening: &mut Opening,
 ) -> anyhow::Result<(Start, Writing)> {
+    // The last segment is restored from the volume, and then copied to the new timeline.
+    directories::free_up(&host.config.dir, 2 * standby.board.wal_segment_bytes() + SMALL_FILES)?;
     // It may hang with the connection open: nothing is awaited from it any more.
     if !standby.feed.is_running() {
         leave_primary(&host.server.pgdata())?;

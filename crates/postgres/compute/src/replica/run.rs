@@ -390,7 +390,7 @@ impl Watch<'_> {
 
     /// Follows the writer where it has gone; why the replica cannot go on, if it cannot.
     fn look(&self, server: &Server, writer: &mut Followed) -> anyhow::Result<Option<String>> {
-        self.host.metrics.show(self.cache.stats());
+        self.cache.show(&self.host.metrics, &self.host.config.dir);
         self.host.reload_if_asked(server);
         self.settings.refresh(self.host, server)?;
         let ready = self.pulse.writer().filter(|now| now.state == "ready");

@@ -46,7 +46,8 @@ impl Attachment {
             segment_size: self.segment_size,
         };
         let (path, draft) = (instance.join(FILE), instance.join("attachment.json.new"));
-        std::fs::write(&draft, serde_json::to_vec(&text)?)
+        let text = serde_json::to_vec(&text)?;
+        crate::disk::with_room(&draft, text.len(), || std::fs::write(&draft, &text))
             .and_then(|()| std::fs::rename(&draft, &path))
             .with_context(|| format!("cannot write {}", path.display()))
     }

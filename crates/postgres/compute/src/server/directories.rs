@@ -10,6 +10,7 @@ use daemon::directory::{self, ASIDE};
 pub use daemon::directory::{make_afresh, move_aside};
 use env::{RealDisk, room};
 
+use crate::disk::{reserve, shortage};
 use crate::server::{operator_files, shared_memory};
 
 /// Deletes what was moved aside, in a thread of its own: nobody waits for it.
@@ -26,7 +27,7 @@ pub fn sweep_later(instance: &Path) -> io::Result<()> {
 /// # Errors
 /// When there is too little room even so, or the file system refuses.
 pub fn make_room(instance: &Path, needed: u64) -> anyhow::Result<()> {
-    let is_enough = room::free(&RealDisk, instance)? >= needed;
+    let is_enough = free_up(instance, needed)?;
     if !is_enough {
         operator_files::take_out(instance)?;
         free_old_memory(instance);
@@ -41,7 +42,22 @@ pub fn make_room(instance: &Path, needed: u64) -> anyhow::Result<()> {
             _ => {}
         }
     }
+    // XFS frees the space of deleted files in the background.
+    for _ in (0..20).take_while(|_| room::free(&RealDisk, instance).is_ok_and(|free| free < needed))
+    {
+        std::thread::sleep(std::time::Duration::from_millis(50));
+    }
     Ok(room::require(&RealDisk, instance, needed, "an instance")?)
+}
+
+/// Frees `needed` bytes if they are not free, from a running cache and then from the reserve. Returns whether they are.
+pub(crate) fn free_up(instance: &Path, needed: u64) -> anyhow::Result<bool> {
+    let missing = || anyhow::Ok(needed.saturating_sub(room::free(&RealDisk, instance)?));
+    if missing()? > 0 {
+        shortage::make_room(missing()?);
+    }
+    while missing()? > 0 && reserve::release_file(instance) {}
+    Ok(missing()? == 0)
 }
 
 /// Deletes what was moved aside.

@@ -8,6 +8,8 @@ use std::path::Path;
 use anyhow::Context as _;
 pub use daemon::directory::make_directory;
 
+use crate::disk::with_room;
+
 pub(crate) fn open_for_writing(path: &Path) -> io::Result<fs::File> {
     OpenOptions::new().write(true).create(true).truncate(false).mode(0o600).open(path)
 }
@@ -17,8 +19,11 @@ pub(crate) fn open_for_writing(path: &Path) -> io::Result<fs::File> {
 /// # Errors
 /// When the file system refuses.
 pub fn write_file(path: &Path, content: &[u8]) -> anyhow::Result<()> {
-    open_for_writing(path)
-        .and_then(|mut file| file.set_len(0).and_then(|()| file.write_all(content)))
+    let write = || {
+        let mut file = open_for_writing(path)?;
+        file.set_len(0).and_then(|()| file.write_all(content))
+    };
+    with_room(path, content.len(), write)
         .with_context(|| format!("cannot write {}", path.display()))
 }
 
@@ -38,5 +43,6 @@ pub fn replace_file(path: &Path, content: &[u8]) -> anyhow::Result<()> {
         file.write_all(content)?;
         fs::rename(&draft, path)
     };
-    replace().with_context(|| format!("cannot write {}", path.display()))
+    with_room(path, content.len(), replace)
+        .with_context(|| format!("cannot write {}", path.display()))
 }

@@ -83,7 +83,7 @@ impl Serving {
                 tracing::error!(how, "PostgreSQL exited unexpectedly");
                 return Ok(self.free("idle"));
             }
-            host.metrics.show(self.threads.cache.stats());
+            self.threads.cache.show(&host.metrics, &host.config.dir);
             host.reload_if_asked(&self.server);
             let is_unconfirmed = self.threads.is_unconfirmed();
             if is_unconfirmed != was_unconfirmed {
@@ -185,7 +185,11 @@ fn drain(host: &Host<'_>, server: &Server) -> anyhow::Result<()> {
         let mut file = std::fs::OpenOptions::new().append(true).open(&path)?;
         file.write_all(b"default_transaction_read_only = on\n")
     };
-    refuse().with_context(|| format!("cannot write {}", path.display()))?;
+    match crate::disk::with_room(&path, 0, refuse) {
+        // The stop that follows aborts them instead.
+        Err(error) if crate::disk::is_full(&error) => return Ok(()),
+        refused => refused.with_context(|| format!("cannot write {}", path.display()))?,
+    }
     server.reload()?;
     let (worker, begun) = (host.server.worker(), Instant::now());
     let wait = move || {
