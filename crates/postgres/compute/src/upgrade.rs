@@ -33,10 +33,10 @@ pub fn stored_slots(catalog: &Catalog) -> Vec<SlotFile> {
 }
 
 /// The position of a change that a logical slot has to send after `confirmed`, in a volume whose held log reaches `end`.
-/// Log that is not held counts as one. `progress` is told how far the log has been read.
+/// `progress` is told how far the log has been read.
 ///
 /// # Errors
-/// When the log cannot be read, or `progress` fails.
+/// When the log after `confirmed` is not held or cannot be read, or `progress` fails.
 pub fn undelivered_change(
     (volume, party): (&Volume, Party),
     slot: &SlotFile,

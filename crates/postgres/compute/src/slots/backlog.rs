@@ -31,19 +31,13 @@ pub(crate) fn undelivered(
     progress: &dyn Fn(Lsn) -> anyhow::Result<()>,
 ) -> anyhow::Result<Option<Lsn>> {
     // What a transaction has changed may lie far back, so that is read only if any has ended.
-    let passes = [(confirmed, None), (slot.restart().unwrap_or(confirmed), Some(BTreeSet::new()))];
-    let mut found = Some(confirmed);
-    for (from, changed) in passes {
-        let mut search = Search { slot, confirmed, changed };
-        found = match search.run(pages, (from, end), progress) {
-            Err(error) if error.is::<HoldError>() => break,
-            searched => searched?,
-        };
-        if found.is_none() {
-            break;
-        }
+    let any = Search { slot, confirmed, changed: None }.run(pages, (confirmed, end), progress)?;
+    let Some(restart) = slot.restart().filter(|_| any.is_some()) else { return Ok(any) };
+    let mut exact = Search { slot, confirmed, changed: Some(BTreeSet::new()) };
+    match exact.run(pages, (restart, end), progress) {
+        Err(error) if error.is::<HoldError>() => Ok(any),
+        found => found,
     }
-    Ok(found)
 }
 
 struct Search<'a> {

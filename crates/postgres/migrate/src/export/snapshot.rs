@@ -233,6 +233,10 @@ impl<'a> Snapshot<'a> {
         let mut end = PageKey::MIN;
         end.0[0] = blocks.0[0] + 1;
         self.copy((blocks, end))?;
+        self.reset_unlogged()
+    }
+
+    fn reset_unlogged(&self) -> anyhow::Result<()> {
         let mut unlogged = self.catalog.forks().filter(|(_, fork, _)| *fork == Fork::Init);
         unlogged.try_for_each(|(rel, ..)| self.reset(rel))
     }
@@ -278,7 +282,8 @@ impl<'a> Snapshot<'a> {
                 self.copy(relation_range(Kind::Block, rel(*file)))?;
             }
         }
-        Ok(())
+        // `pg_upgrade` needs a file for every relation.
+        self.reset_unlogged()
     }
 
     fn path(&self, rel: Rel, fork: Fork, segment: u32) -> PathBuf {

@@ -165,7 +165,10 @@ fn catches_up(
     loop {
         let confirmed =
             slot.confirmed().max(live.as_ref().map(|live| live.confirmed).unwrap_or_default());
-        let Some(change) = snapshot.undelivered_change(slot, confirmed)? else { return Ok(true) };
+        let change = snapshot.undelivered_change(slot, confirmed).with_context(|| {
+            format!("cannot tell whether replication slot {name} has delivered everything; let its consumer catch up, or use --drop-slots")
+        })?;
+        let Some(change) = change else { return Ok(true) };
         loop {
             match &live {
                 Some(live) if live.confirmed > change => break,

@@ -86,7 +86,7 @@ fn create(
     );
     let nodes = Nodes::connect(source, &Message::PauseFlushes { volume: source.id }, report)?;
     nodes.check_quorum(source)?;
-    let point = find_point(control, source, &nodes, report)?;
+    let point = find_point(control, source, &nodes, keeps_holds, report)?;
     let request = CreateSeeded {
         name: name.to_owned(),
         source: Some(source.id),
@@ -118,6 +118,7 @@ fn find_point(
     control: &Client,
     source: &VolumeInfo,
     nodes: &Nodes,
+    keeps_holds: bool,
     report: Report<'_>,
 ) -> anyhow::Result<ClonePoint> {
     let mut paused: Vec<SegmentReport> = Vec::new();
@@ -129,7 +130,7 @@ fn find_point(
     let begun = Instant::now();
     loop {
         let cluster = LiveCluster::new(control.clone(), party(source), source.id);
-        match ClonePoint::find(nodes.answering(cluster), &paused) {
+        match ClonePoint::find_keeping(nodes.answering(cluster), &paused, keeps_holds) {
             Err(_) if begun.elapsed() < POINT_WITHIN => report("waiting for the source", 0, 1)?,
             found => return found.with_context(|| format!("cannot clone volume {}", source.name)),
         }

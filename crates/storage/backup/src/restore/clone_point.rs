@@ -38,6 +38,15 @@ impl ClonePoint {
     /// # Errors
     /// When too few members answer, or the volume is being opened. Both may pass.
     pub fn find(cluster: impl Cluster, paused: &[SegmentReport]) -> anyhow::Result<ClonePoint> {
+        ClonePoint::find_keeping(cluster, paused, false)
+    }
+
+    /// The same; with `holds`, the tail keeps its changes to log holds.
+    pub(super) fn find_keeping(
+        cluster: impl Cluster,
+        paused: &[SegmentReport],
+        holds: bool,
+    ) -> anyhow::Result<ClonePoint> {
         let durable = paused.iter().map(|report| report.vdl).max_by_key(|vdl| vdl.end);
         let at = durable.filter(|at| at.end > Lsn::ZERO).context("the volume has no commits")?;
         // The groups and their members' positions are read after that point was known.
@@ -54,6 +63,7 @@ impl ClonePoint {
         let watermark =
             paused.iter().map(|report| report.watermark).fold(reader.watermark, u64::max);
         let mut tailer = Tailer::new(at, watermark);
+        tailer.keeps_holds = holds;
         for survey in &surveys {
             let (mut batches, mut after) = (Vec::new(), at.end);
             while after < survey.complete {

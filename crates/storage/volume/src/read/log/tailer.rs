@@ -31,6 +31,8 @@ pub struct Tailer {
     /// The group of each queue's first part, by the start of the record before that part.
     heads: BTreeMap<Lsn, GroupId>,
     knows_start: bool,
+    /// Whether the records keep what they put under [`HOLD_KEYS`]. By default they do not.
+    pub keeps_holds: bool,
 }
 
 impl Tailer {
@@ -42,6 +44,7 @@ impl Tailer {
             queues: BTreeMap::new(),
             heads: BTreeMap::new(),
             knows_start: true,
+            keeps_holds: false,
         }
     }
 
@@ -103,7 +106,7 @@ impl Tailer {
         for group in groups {
             let mut queue = self.queues.remove(&group)?;
             let Part { mut changes, body, .. } = queue.pop_front()?;
-            changes.retain(|change| !is_hold(change));
+            changes.retain(|change| self.keeps_holds || !is_hold(change));
             parts.push((group, changes, body));
             self.enqueue(group, queue);
         }
