@@ -5,7 +5,7 @@
 #![no_main]
 #![expect(dead_code, reason = "the import uses more of them")]
 
-#[path = "../../crates/postgres/migrate/src/conf.rs"]
+#[path = "../../crates/postgres/compute/src/server/conf.rs"]
 mod conf;
 #[path = "../../crates/postgres/migrate/src/system_catalogs.rs"]
 mod system_catalogs;

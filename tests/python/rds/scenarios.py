@@ -132,6 +132,13 @@ def parameter_groups(region: Region) -> None:
     reboot_when_pending()
     shows("max_files_per_process", "900")
 
+    source = {"SourceDBClusterIdentifier": "orders", "RestoreType": "copy-on-write"}
+    chosen = {"DBClusterParameterGroupName": f"default.{engine['DBParameterGroupFamily']}"}
+    region.call("RestoreDBClusterToPointInTime", DBClusterIdentifier="plain", **source, **chosen)
+    region.add_instance("plain", "plain-1")
+    region.expect("plain", "show work_mem", "4MB")
+    region.delete_cluster("plain")
+
     region.call("CreateDBParameterGroup", **own, **about)
     region.call("ModifyDBParameterGroup", **own, Parameters=settings(work_mem="11MB"))
     region.call("ModifyDBInstance", **writer, **own, PromotionTier=5, ApplyImmediately=True)

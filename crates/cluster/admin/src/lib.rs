@@ -10,6 +10,7 @@ pub mod migration;
 pub mod nodes;
 mod progress;
 pub mod restore;
+pub mod settings;
 pub mod snapshots;
 pub mod status;
 mod switchover;

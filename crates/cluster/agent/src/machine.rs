@@ -2,8 +2,12 @@
 
 use registry::{
     DbCluster, DbInstance, EngineVersion, ExternalCluster, HostSpec, MasterUser, Parameters,
+    ParametersReport,
 };
 use serde::{Deserialize, Serialize};
+
+/// The annotation in which an [`Instance`]'s copy of its record has the cluster's id.
+const CLUSTER_ID: &str = "sixfold.cluster_id";
 
 /// An instance, with what it takes from its cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -38,8 +42,12 @@ impl Instance {
     /// One of a cluster's instances.
     #[must_use]
     pub fn new(cluster: &DbCluster, record: &DbInstance) -> Instance {
+        let mut own = record.clone();
+        if !cluster.external {
+            own.annotations.insert(CLUSTER_ID.to_owned(), cluster.id.to_string());
+        }
         Instance {
-            record: record.clone(),
+            record: own,
             cluster: cluster.name.clone(),
             engine: cluster.engine.clone(),
             secondary: cluster.secondary,
@@ -53,7 +61,39 @@ impl Instance {
             forwards_writes: cluster.forwards_writes(),
         }
     }
+
+    /// Its cluster's id, unless `sixfold dev up` runs that cluster.
+    #[must_use]
+    pub fn cluster_id(&self) -> Option<u64> {
+        self.record.annotations.get(CLUSTER_ID)?.parse().ok()
+    }
 }
+
+/// The error of [`Machine::reload`] for parameters that the server refuses or overrides. The others are applied.
+#[derive(Debug)]
+pub struct NotInForce {
+    /// The reason for each name.
+    reasons: Parameters,
+    pub(crate) needs_reboot: bool,
+}
+
+impl NotInForce {
+    /// With the reason for each name, and whether other parameters wait for a reboot.
+    #[must_use]
+    pub fn new(reasons: Parameters, needs_reboot: bool) -> NotInForce {
+        NotInForce { reasons, needs_reboot }
+    }
+}
+
+impl std::fmt::Display for NotInForce {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let parts =
+            self.reasons.iter().map(|(name, why)| ParametersReport::not_in_force(name, why));
+        f.write_str(&parts.collect::<Vec<_>>().join("; "))
+    }
+}
+
+impl std::error::Error for NotInForce {}
 
 /// A host. Each instance has a thread of its own, so these may block. All of them may be repeated.
 pub trait Machine: Send + Sync {
@@ -96,7 +136,7 @@ pub trait Machine: Send + Sync {
     /// Applies the parameters to the running server as far as possible. Returns whether all of `changed` are in effect.
     ///
     /// # Errors
-    /// When the server does not answer.
+    /// When the server does not answer, or [`NotInForce`].
     fn reload(&self, instance: &Instance, changed: Vec<String>) -> anyhow::Result<bool>;
 
     /// Creates or updates the master user and its database.

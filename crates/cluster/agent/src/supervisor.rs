@@ -3,9 +3,9 @@
 
 use std::time::{Duration, Instant};
 
-use registry::{InstanceAction, InstanceReport, Parameters};
+use registry::{InstanceAction, InstanceReport, Parameters, ParametersReport};
 
-use crate::{Files, Instance, Machine, Started};
+use crate::{Files, Instance, Machine, NotInForce, Started};
 
 /// How often a running daemon is looked at.
 const WATCH_EVERY: Duration = Duration::from_millis(250);
@@ -18,6 +18,10 @@ const RETRY_AFTER_MAX: Duration = Duration::from_secs(10);
 const FAILURES_REPORTED: u32 = 3;
 /// A daemon that has run for so long did not fail to start.
 const HEALTHY_AFTER: Duration = Duration::from_secs(30);
+/// How often parameters that are not in force are tried again: the cause may have been removed in the database.
+const RELOAD_EVERY: Duration = Duration::from_secs(30);
+/// Among the loaded parameters, a name that none can have: some of them are not in force.
+const INCOMPLETE: &str = "";
 
 /// Failures in a row of one kind of attempt.
 #[derive(Debug, Default)]
@@ -66,6 +70,8 @@ pub struct Supervisor<'a> {
     failures: Failures,
     /// Of SQL.
     refusals: Failures,
+    /// Why some of the wanted parameters are not in force, and when that was found.
+    not_in_force: Option<(String, Instant)>,
     report: InstanceReport,
 }
 
@@ -84,6 +90,7 @@ impl<'a> Supervisor<'a> {
             is_stopped: false,
             failures: Failures::default(),
             refusals: Failures::default(),
+            not_in_force: None,
             report: InstanceReport::default(),
         }
     }
@@ -92,6 +99,18 @@ impl<'a> Supervisor<'a> {
     #[must_use]
     pub fn report(&self) -> &InstanceReport {
         &self.report
+    }
+
+    /// What to tell it about the instance's parameters, once it has been started.
+    #[must_use]
+    pub fn parameters(&self) -> Option<ParametersReport> {
+        let (loaded, wanted) = (&self.started.as_ref()?.loaded, &self.wanted.as_ref()?.parameters);
+        let failure = |error| format!("{}: {error}", ParametersReport::NONE_APPLIED);
+        let problem = self.not_in_force.as_ref().map(|(problem, _)| problem.clone());
+        Some(match problem.or_else(|| self.refusals.problem().map(failure)) {
+            Some(problem) if loaded != wanted => ParametersReport::new(wanted, Some(problem)),
+            _ => ParametersReport::new(loaded, None),
+        })
     }
 
     /// Takes one step towards the assignment; without one, the instance is removed. Returns when to take the next,
@@ -174,7 +193,7 @@ impl<'a> Supervisor<'a> {
             InstanceAction::Wait => {}
             InstanceAction::Run | InstanceAction::SetUp => {
                 if self.run(instance, pid, now)? && self.refusals.is_due(now) {
-                    match self.configure(instance, action) {
+                    match self.configure(instance, action, now) {
                         Ok(()) => self.refusals = Failures::default(),
                         Err(error) => self.refusals.add(&self.process, format!("{error:#}"), now),
                     }
@@ -195,7 +214,7 @@ impl<'a> Supervisor<'a> {
         }
         if self.wanted.as_ref() != Some(instance) {
             // The change may be the remedy.
-            (self.failures, self.refusals) = Default::default();
+            (self.failures, self.refusals, self.not_in_force) = Default::default();
             self.wanted = Some(instance.clone());
         }
         Ok(())
@@ -251,11 +270,19 @@ impl<'a> Supervisor<'a> {
         Ok(false)
     }
 
-    fn configure(&mut self, instance: &Instance, action: InstanceAction) -> anyhow::Result<()> {
+    fn configure(
+        &mut self,
+        instance: &Instance,
+        action: InstanceAction,
+        now: Instant,
+    ) -> anyhow::Result<()> {
         if action == InstanceAction::SetUp && self.report.master_applied < instance.master_version {
             self.machine.set_up(instance)?;
             self.report.master_applied = instance.master_version;
             tracing::info!(cluster = instance.cluster, "master user set up");
+        }
+        if self.not_in_force.as_ref().is_some_and(|(_, found)| now < *found + RELOAD_EVERY) {
+            return Ok(());
         }
         let wanted = &instance.parameters;
         let Some(started) = self.started.as_ref().filter(|started| started.loaded != *wanted)
@@ -264,11 +291,19 @@ impl<'a> Supervisor<'a> {
         };
         let initial = &started.instance.parameters;
         let changed = wanted.iter().filter(|(name, value)| initial.get(*name) != Some(value));
-        let is_applied = self.machine.reload(instance, changed.map(|it| it.0.clone()).collect())?;
+        let outcome = self.machine.reload(instance, changed.map(|it| it.0.clone()).collect());
         // The command line still has a parameter that was removed.
         let is_whole = initial.keys().all(|name| wanted.contains_key(name));
+        let (mut loaded, mut not_in_force) = (wanted.clone(), None);
+        let is_applied = outcome.or_else(|error| {
+            let refusal = error.downcast::<NotInForce>()?;
+            loaded.insert(INCOMPLETE.to_owned(), String::new());
+            not_in_force = Some((refusal.to_string(), now));
+            anyhow::Ok(!refusal.needs_reboot)
+        })?;
+        self.not_in_force = not_in_force;
         self.update(|started| {
-            (started.loaded, started.pending_reboot) = (wanted.clone(), !(is_applied && is_whole));
+            (started.loaded, started.pending_reboot) = (loaded, !(is_applied && is_whole));
         })
     }
 

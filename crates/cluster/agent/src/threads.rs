@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
 use registry::{
-    Assignment, Client, ClusterPhase, HostHeartbeat, HostRegistration, InstanceAction, Polled,
+    Assignment, Client, ClusterPhase, HostRegistration, HostReport, InstanceAction, Polled,
     ProblemCode,
 };
 
@@ -26,7 +26,7 @@ struct Agent {
     control: Client,
     machine: Arc<dyn Machine>,
     files: Files,
-    heartbeat: Mutex<HostHeartbeat>,
+    heartbeat: Mutex<HostReport>,
     /// Sends the next heartbeat at once.
     urgent: SyncSender<()>,
     /// Each instance's thread and its latest task, by daemon name. A thread removes its own entry.
@@ -86,7 +86,7 @@ impl Agent {
         loop {
             urgent.recv_timeout(HEARTBEAT_EVERY).ok();
             let heartbeat = lock(&self.heartbeat).clone();
-            if let Err(error) = self.control.host_heartbeat(&self.name, &heartbeat) {
+            if let Err(error) = self.control.host_report(&self.name, &heartbeat) {
                 tracing::debug!(%error, "cannot send a heartbeat");
                 std::thread::sleep(RETRY_AFTER);
             }
@@ -197,10 +197,14 @@ impl Agent {
             let assignment = task.as_ref().map(|(instance, action)| (instance, *action));
             let wait = supervisor.step(assignment, Instant::now());
             let report = task.as_ref().map(|_| supervisor.report());
+            let parameters = report.and_then(|_| supervisor.parameters());
             let mut heartbeat = lock(&self.heartbeat);
-            if heartbeat.instances.get(process) != report {
-                heartbeat.instances.remove(process);
-                heartbeat.instances.extend(report.map(|it| (process.to_owned(), it.clone())));
+            let HostReport { heartbeat: beat, parameters: told, .. } = &mut *heartbeat;
+            if beat.instances.get(process) != report || told.get(process) != parameters.as_ref() {
+                beat.instances.remove(process);
+                beat.instances.extend(report.map(|it| (process.to_owned(), it.clone())));
+                told.remove(process);
+                told.extend(parameters.map(|report| (process.to_owned(), report)));
                 self.urgent.try_send(()).ok(); // or one is due already
             }
             drop(heartbeat);

@@ -394,7 +394,7 @@ pub struct InstanceStatus {
     pub pending_forwarding: bool,
     /// A replica's lag.
     pub lag_ms: Option<u64>,
-    /// Why it has failed or takes no writes.
+    /// Why it has failed or takes no writes, or why a parameter is not in force.
     pub problem: Option<String>,
 }
 

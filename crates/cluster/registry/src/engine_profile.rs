@@ -1,6 +1,9 @@
 //! The table of engines: the names, defaults and capabilities that must be known without the engine's code, in the
 //! control plane for example. Everything else about an engine is behind the `Engine` trait of `sixfold-engine`.
 
+/// The parameter that lists the names that a copy is not to inherit from its source; `*` stands for all.
+pub const DISCARD_INHERITED: &str = "sixfold.discard_inherited";
+
 /// How an engine stores a password.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
@@ -41,6 +44,8 @@ pub struct EngineProfile {
     pub has_cache_limit: bool,
     /// Whether a running server without TLS starts to use a certificate that it is given.
     pub starts_tls_on_reload: bool,
+    /// Whether copies of a volume inherit its writer's parameters, unless [`DISCARD_INHERITED`] names them.
+    pub copies_inherit_parameters: bool,
 }
 
 impl EngineProfile {
@@ -59,6 +64,7 @@ impl EngineProfile {
         takes_client_address: true,
         has_cache_limit: true,
         starts_tls_on_reload: true,
+        copies_inherit_parameters: true,
     };
 
     /// The MySQL edition.
@@ -76,6 +82,7 @@ impl EngineProfile {
         takes_client_address: false,
         has_cache_limit: false,
         starts_tls_on_reload: false,
+        copies_inherit_parameters: false,
     };
 
     /// The engine with this name or alias, in any case.

@@ -7,7 +7,8 @@ use serde::{Deserialize, Serialize};
 use types::ClusterId;
 
 use crate::{
-    AddressBlock, Client, DbCluster, EndpointTarget, Endpoints, EngineVersion, Error, text,
+    AddressBlock, Client, DbCluster, EndpointTarget, Endpoints, EngineVersion, Error, Parameters,
+    text,
 };
 
 /// What a host offers.
@@ -134,6 +135,67 @@ pub struct HostHeartbeat {
     pub instances: BTreeMap<String, InstanceReport>,
 }
 
+/// An agent's heartbeat with what release 0.2.0 lacks.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct HostReport {
+    /// The rest.
+    #[serde(flatten)]
+    pub heartbeat: HostHeartbeat,
+    /// By the instances' `process`.
+    #[serde(default)]
+    pub parameters: BTreeMap<String, ParametersReport>,
+}
+
+/// Which parameters an agent has last dealt with for an instance, and with what result.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct ParametersReport {
+    /// A hash of the parameters.
+    digest: u64,
+    /// Why some are neither in force nor waiting for a reboot.
+    pub problem: Option<String>,
+}
+
+impl ParametersReport {
+    /// Begins a problem that is not with particular parameters.
+    pub const NONE_APPLIED: &str = "its parameters could not be applied";
+
+    /// About these parameters.
+    #[must_use]
+    pub fn new(parameters: &Parameters, problem: Option<String>) -> ParametersReport {
+        ParametersReport { digest: digest(parameters), problem }
+    }
+
+    /// Whether it is about these parameters.
+    #[must_use]
+    pub fn is_about(&self, parameters: &Parameters) -> bool {
+        self.digest == digest(parameters)
+    }
+
+    /// The part of a problem that is about one parameter.
+    #[must_use]
+    pub fn not_in_force(name: &str, reason: &str) -> String {
+        format!("parameter {name} is not in force: {reason}")
+    }
+
+    /// Whether a problem has such a part.
+    #[must_use]
+    pub fn names(problem: &str, name: &str) -> bool {
+        problem.contains(&ParametersReport::not_in_force(name, ""))
+    }
+}
+
+/// FNV-1a, which is the same in every release.
+fn digest(parameters: &Parameters) -> u64 {
+    let texts = parameters.iter().flat_map(|(name, value)| [name, value]);
+    let bytes = texts.flat_map(|text| text.bytes().chain([0]));
+    bytes.fold(0xcbf2_9ce4_8422_2325, |hash, byte| {
+        (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3)
+    })
+}
+
 /// One listener of a host's router.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Route {
@@ -190,6 +252,14 @@ impl Client {
     /// `NotFound` until the host is registered.
     pub fn host_heartbeat(&self, host: &str, heartbeat: &HostHeartbeat) -> Result<(), Error> {
         self.post(&format!("/hosts/{host}/heartbeat"), heartbeat)
+    }
+
+    /// The same with the instances' parameters.
+    ///
+    /// # Errors
+    /// As [`Client::host_heartbeat`].
+    pub fn host_report(&self, host: &str, report: &HostReport) -> Result<(), Error> {
+        self.post(&format!("/hosts/{host}/heartbeat"), report)
     }
 
     /// What a host is to run, as soon as it differs from the answer numbered `after`, or after some seconds.

@@ -54,7 +54,7 @@ pub use domain::Domain;
 pub use encryption::{NodeEncryption, TopologyWithKeys};
 pub use endpoints::{Endpoints, ServerAt};
 pub use engine::{EngineVersion, WithEngine};
-pub use engine_profile::{EngineProfile, PasswordFormat};
+pub use engine_profile::{DISCARD_INHERITED, EngineProfile, PasswordFormat};
 pub use engine_reports::{NodeReport, released_node_engines};
 pub use error::{Error, NotLeader, Problem, ProblemCode};
 pub use failover::*;

@@ -14,6 +14,7 @@ use types::PageKey;
 use crate::checks::{Comparison, ScratchServer, TableChecker, TableCounts};
 use crate::launch::{Launch, LaunchOptions};
 use crate::place::Place;
+use crate::settings::{Settings, SettingsOf};
 
 /// How far parameters that showed no fault could be checked.
 #[derive(Debug)]
@@ -33,6 +34,11 @@ pub trait Engine: Sync {
     /// Where the administrator of a new database connects, given `HOST:PORT`.
     fn url(&self, address: &str) -> String;
 
+    /// The same for the database that the instance in this directory serves, whose names may be others.
+    fn url_of(&self, _instance_dir: &Path, address: &str) -> String {
+        self.url(address)
+    }
+
     // What this host has.
 
     /// The major versions that this host can run.
@@ -46,6 +52,9 @@ pub trait Engine: Sync {
     /// Fails, with the reason, unless an instance of this version accepts all of them.
     fn check_parameters(&self, version: &EngineVersion, all: &Parameters)
     -> Result<ParameterCheck>;
+
+    /// A volume's settings from all sources.
+    fn settings(&self, of: &SettingsOf<'_>) -> Result<Settings>;
 
     // Running an instance.
 
@@ -69,7 +78,8 @@ pub trait Engine: Sync {
     /// Creates or changes the master user, and creates its database.
     fn set_up(&self, place: &Place, master: &MasterUser, database: Option<&str>) -> Result<()>;
 
-    /// Applies changed parameters to the running server. Returns whether all of them are now in force.
+    /// Applies changed parameters to the running server. Returns whether all of them are now in force, or fails with
+    /// [`agent::NotInForce`].
     fn reload(&self, instance: &Instance, place: &Place, changed: &[String]) -> Result<bool>;
 
     /// Where a running server has its certificate for clients.

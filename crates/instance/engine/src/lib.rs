@@ -1,13 +1,14 @@
 //! The interface to a database engine, for everything above the page. The README has the rules.
 //!
 //! Reading order: [`Engine`], then what its methods take and return: `launch` (starting a daemon), `place` (an
-//! agent's instance) and `checks` (drills and comparisons). [`library`] finds preload libraries.
+//! agent's instance), `settings` and `checks` (drills and comparisons). [`library`] finds preload libraries.
 
 mod checks;
 mod interface;
 mod launch;
 pub mod library;
 mod place;
+mod settings;
 
 pub use checks::{
     Comparison, DIFFERENCES_LISTED_MAX, Outcome, ScratchServer, TableChecker, TableCounts,
@@ -15,3 +16,4 @@ pub use checks::{
 pub use interface::{Engine, ParameterCheck};
 pub use launch::{Launch, LaunchOptions};
 pub use place::{CERTIFICATE_FILE, KEY_FILE, Place};
+pub use settings::{Setting, SettingState, Settings, SettingsOf};

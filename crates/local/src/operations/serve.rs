@@ -68,7 +68,8 @@ pub fn serve(layout: &Layout, volume: &str, port: u16) -> anyhow::Result<Serving
         ask(layout, &Request::Remove(name))?;
         return Err(error);
     }
-    Ok(Serving { instance: name, url: engine.url(&format!("127.0.0.1:{port}")) })
+    let url = engine.url_of(&saved.instance(&name), &format!("127.0.0.1:{port}"));
+    Ok(Serving { instance: name, url })
 }
 
 fn wait_until_ready(layout: &Layout, name: &str, port: u16) -> anyhow::Result<()> {

@@ -52,7 +52,8 @@ pub fn up(
         if !is_up {
             return Ok(());
         }
-        ready(&supervisor.saved.engine.url(&supervisor.saved.endpoint()))?;
+        let saved = &supervisor.saved;
+        ready(&saved.engine.url_of(&saved.instance(WRITER), &saved.endpoint()))?;
         supervise(&mut supervisor)
     });
     regions::stop_with(&mut supervisor, Supervisor::stop);

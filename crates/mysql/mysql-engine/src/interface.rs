@@ -11,8 +11,8 @@ use backup::Time;
 use backup::restore::Report;
 use bytes::Bytes;
 use engine::{
-    Comparison, Engine, Launch, LaunchOptions, ParameterCheck, Place, ScratchServer, TableChecker,
-    TableCounts,
+    Comparison, Engine, Launch, LaunchOptions, ParameterCheck, Place, ScratchServer, Setting,
+    Settings, SettingsOf, TableChecker, TableCounts,
 };
 use innodb::keys::Key;
 use registry::{Client, EngineProfile, EngineVersion, MasterUser, Parameters};
@@ -44,6 +44,25 @@ impl Engine for Mariadb {
     fn check_parameters(&self, _: &EngineVersion, all: &Parameters) -> Result<ParameterCheck> {
         all.iter().try_for_each(|(name, value)| mysql::settings::check(name, value))?;
         Ok(ParameterCheck::Complete)
+    }
+
+    /// The volume holds none of them.
+    fn settings(&self, of: &SettingsOf<'_>) -> Result<Settings> {
+        let parameters = of.cluster.iter().flat_map(|status| &status.cluster.parameters);
+        let layers = mysql::settings::layers(parameters.map(|(name, value)| (&**name, &**value)));
+        let mut all = Vec::new();
+        for (values, origin) in layers.iter().zip(["default", "cluster_parameter", "fixed"]) {
+            all.extend(values.iter().map(|(name, value)| Setting::new(name, Some(value), origin)));
+        }
+        let mut notes = vec![
+            "For MariaDB, values from SET GLOBAL and from --set of `dev up` or `compute` are not shown."
+                .to_owned(),
+        ];
+        let instances = of.cluster.iter().flat_map(|status| &status.instances);
+        notes.extend(instances.filter(|instance| instance.pending_reboot).map(|instance| {
+            format!("Instance {} runs with earlier parameters until it is rebooted.", instance.name)
+        }));
+        Ok(Settings::new(all, notes))
     }
 
     fn prepare(&self, options: &LaunchOptions) -> Result<Launch> {

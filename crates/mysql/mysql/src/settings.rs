@@ -213,6 +213,15 @@ impl Settings {
     }
 }
 
+/// Sixfold's defaults, then the user's settings, then the fixed values.
+#[must_use]
+pub fn layers<'a>(given: impl Iterator<Item = (&'a str, &'a str)>) -> [Vec<(String, String)>; 3] {
+    let owned = |(name, value): (&str, &str)| (normalized(name), value.to_owned());
+    let log = (LOG_SIZE.to_owned(), LOG_BYTES_DEFAULT.to_string());
+    let defaults = DEFAULTS.iter().copied().map(owned).chain([log]);
+    [defaults.collect(), given.map(owned).collect(), fixed().map(owned).collect()]
+}
+
 fn fixed<'a>() -> impl Iterator<Item = (&'a str, &'a str)> {
     FIXED.iter().map(|(name, value, ..)| (*name, *value))
 }

@@ -135,6 +135,12 @@ impl Settings {
         self.configured.push((name.to_owned(), value.to_owned()));
     }
 
+    /// Adds a setting from `ALTER SYSTEM`, or else from the configuration.
+    pub fn add(&mut self, is_altered: bool, name: String, value: String) {
+        let list = if is_altered { &mut self.altered } else { &mut self.configured };
+        list.push((name, value));
+    }
+
     /// Adds what the cluster last ran with, wherever it was set.
     pub fn set_parameters(&mut self, parameters: &Parameters) {
         // No server has started on an export, or on its import, yet. Its limits are placeholders.

@@ -9,18 +9,36 @@ use anyhow::{Context as _, Result};
 use backup::Time;
 use backup::restore::Report;
 use bytes::Bytes;
+use compute::server::session;
 use compute::server::worker::Worker;
 use engine::library::Library;
 use engine::{
-    Comparison, Engine, Launch, LaunchOptions, ParameterCheck, Place, ScratchServer, TableChecker,
-    TableCounts,
+    Comparison, Engine, Launch, LaunchOptions, ParameterCheck, Place, ScratchServer, Settings,
+    SettingsOf, TableChecker, TableCounts,
 };
 use registry::{Client, EngineProfile, EngineVersion, MasterUser, Parameters};
 use types::PageKey;
 
-use crate::{amcheck, managed, programs, restore, verify};
+use crate::{amcheck, managed, programs, reload, restore, settings, verify};
 
 const LIBRARY: Library = Library { package: "sixfold-shim", variable: "SIXFOLD_SHIM" };
+
+/// A superuser and a database to connect to: `postgres`, or else the oldest.
+const ADMINISTRATOR: &str = "select
+    (select rolname::text from pg_roles where rolsuper and rolcanlogin
+        order by rolname <> 'postgres', oid limit 1),
+    (select datname::text from pg_database where datallowconn
+        order by datname <> 'postgres', datistemplate, oid limit 1)";
+
+fn percent_encoded(name: &str) -> String {
+    let encode = |byte: u8| match byte {
+        b'a'..=b'z' | b'A'..=b'Z' | b'0'..=b'9' | b'-' | b'.' | b'_' => {
+            char::from(byte).to_string()
+        }
+        _ => format!("%{byte:02X}"),
+    };
+    name.bytes().map(encode).collect()
+}
 
 /// PostgreSQL, in every supported version.
 #[derive(Clone, Copy, Debug)]
@@ -33,6 +51,17 @@ impl Engine for Postgresql {
 
     fn url(&self, address: &str) -> String {
         format!("postgres://postgres@{address}/postgres")
+    }
+
+    fn url_of(&self, instance_dir: &Path, address: &str) -> String {
+        let names = session::ask(instance_dir, "-c search_path=pg_catalog", |client| {
+            let row = client.query_one(ADMINISTRATOR, &[])?;
+            Ok([row.try_get::<_, String>(0)?, row.try_get(1)?])
+        });
+        match names.map(|names| names.map(|name| percent_encoded(&name))) {
+            Ok([user, database]) => format!("postgres://{user}@{address}/{database}"),
+            Err(_) => self.url(address),
+        }
     }
 
     fn installed(&self) -> Vec<EngineVersion> {
@@ -59,6 +88,10 @@ impl Engine for Postgresql {
             Ok(dir) => programs::check_settings(&dir, all).map(|()| ParameterCheck::Complete),
             Err(error) => Ok(ParameterCheck::ProgramsMissing(error)),
         }
+    }
+
+    fn settings(&self, of: &SettingsOf<'_>) -> Result<Settings> {
+        settings::describe(of)
     }
 
     fn prepare(&self, given: &LaunchOptions) -> Result<Launch> {
@@ -101,8 +134,13 @@ impl Engine for Postgresql {
         Worker::new(instance_dir).emit(1).is_ok()
     }
 
-    fn command_line(&self, _: &Instance, place: &Place, command: &mut Command) -> Result<()> {
-        managed::command_line(place, command)
+    fn command_line(
+        &self,
+        instance: &Instance,
+        place: &Place,
+        command: &mut Command,
+    ) -> Result<()> {
+        managed::command_line(instance, place, command)
     }
 
     fn set_up(&self, place: &Place, master: &MasterUser, database: Option<&str>) -> Result<()> {
@@ -110,7 +148,7 @@ impl Engine for Postgresql {
     }
 
     fn reload(&self, instance: &Instance, place: &Place, changed: &[String]) -> Result<bool> {
-        managed::reload(instance, place, changed)
+        reload::reload(instance, place, changed)
     }
 
     fn certificate_directory(&self, instance_dir: &Path) -> PathBuf {

@@ -6,7 +6,9 @@ mod amcheck;
 mod interface;
 mod managed;
 mod programs;
+mod reload;
 mod restore;
+mod settings;
 mod verify;
 
 pub use interface::Postgresql;

@@ -140,7 +140,7 @@ pub(crate) enum Command {
     /// Verify the data on the storage nodes.
     #[command(subcommand)]
     Segment(SegmentCommand),
-    /// Change PostgreSQL's settings while it is not running.
+    /// Show a database's settings, or undo one that prevents startup.
     #[command(subcommand)]
     Settings(SettingsCommand),
     /// Create, list and delete the keys of the RDS API and the console.

@@ -1,13 +1,14 @@
 //! Turns options into requests that create or change a cluster.
 
+use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::Read as _;
 use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
 use registry::{
-    Client, ClusterChange, ClusterSpec, ClusterStatus, EngineProfile, EngineVersion, InstanceSpec,
-    MasterUser, Parameters, ProblemCode, WriteForwarding,
+    Client, ClusterChange, ClusterSpec, ClusterStatus, DISCARD_INHERITED, DbCluster, EngineProfile,
+    EngineVersion, InstanceSpec, MasterUser, Parameters, ProblemCode, WriteForwarding,
 };
 
 use super::settings::{Unchecked, check_parameters, installed_engines, master_name, master_user};
@@ -74,6 +75,17 @@ pub struct Requested {
     pub status: ClusterStatus,
     /// The master user's password, if it was generated. It is stored nowhere.
     pub generated_password: Option<String>,
+    pub(super) changed: Changed,
+}
+
+/// What a request has changed.
+#[derive(Debug, Default)]
+pub(super) struct Changed {
+    /// The names of the parameters that it sets.
+    pub names: BTreeSet<String>,
+    /// The cluster's parameters before it, if it changes any.
+    pub previous: Option<Parameters>,
+    pub master: bool,
 }
 
 /// Checks the options and requests a new cluster.
@@ -103,7 +115,7 @@ pub fn create(
         instances: names.map(|name| InstanceSpec { name, ..InstanceSpec::default() }).collect(),
         ..ClusterSpec::default()
     })?;
-    Ok(Requested { status, generated_password: generated.flatten() })
+    Ok(Requested { status, generated_password: generated.flatten(), changed: Changed::default() })
 }
 
 /// Checks the options and requests the changes.
@@ -131,30 +143,68 @@ pub fn modify(
         sets_parameters || !changes.is_empty(),
         "nothing to change; see `sixfold cluster modify --help`"
     );
+    let master = settings.user.is_some() || settings.password.is_some();
+    let mut changed = Changed { master, ..Changed::default() };
     let status = match set {
-        Some(set) => change_parameters(control, name, &set, &options.unset, &changes)?,
+        Some(mut set) => {
+            discard_inherited(control, &cluster, &options.unset, &mut set)?;
+            let (status, previous) =
+                change_parameters(control, name, &set, &options.unset, &changes)?;
+            (changed.names, changed.previous) = (set.into_keys().collect(), Some(previous));
+            status
+        }
         None => control.change_cluster(name, changes)?,
     };
-    Ok(Requested { status, generated_password })
+    Ok(Requested { status, generated_password, changed })
 }
 
-/// Changes some parameters along with `others`, without undoing what a parameter group changes meanwhile.
+/// Adds to `set` what removes those of `unset` that the cluster has inherited from its volume's source.
+fn discard_inherited(
+    control: &Client,
+    cluster: &DbCluster,
+    unset: &[String],
+    set: &mut Parameters,
+) -> anyhow::Result<()> {
+    let mut names: Vec<String> = unset.iter().map(|name| name.to_ascii_lowercase()).collect();
+    names.retain(|name| !cluster.parameters.keys().any(|own| own.eq_ignore_ascii_case(name)));
+    if names.is_empty() || !cluster.engine.profile().copies_inherit_parameters {
+        return Ok(());
+    }
+    let Some(volume) = lookup(control, &cluster.name)?.filter(|volume| volume.initialized) else {
+        return Ok(());
+    };
+    let all = crate::settings::show(control, &volume)?.settings;
+    names.retain(|name| {
+        all.iter().any(|value| value.name == *name && value.inherited_from.is_some())
+    });
+    if !names.is_empty() {
+        let listed = set.get(DISCARD_INHERITED).or(cluster.parameters.get(DISCARD_INHERITED));
+        names.extend(listed.into_iter().flat_map(|list| list.split(',')).map(str::to_owned));
+        names.sort();
+        names.dedup();
+        set.insert(DISCARD_INHERITED.to_owned(), names.join(","));
+    }
+    Ok(())
+}
+
+/// Changes some parameters along with `others`, without undoing what a parameter group changes meanwhile. Also returns
+/// the previous parameters.
 fn change_parameters(
     control: &Client,
     name: &str,
     set: &Parameters,
     unset: &[String],
     others: &[ClusterChange],
-) -> anyhow::Result<ClusterStatus> {
+) -> anyhow::Result<(ClusterStatus, Parameters)> {
     for _ in 0..CONFLICTS_MAX {
         let cluster = control.cluster(name)?.cluster;
-        let mut all = cluster.parameters;
+        let mut all = cluster.parameters.clone();
         all.retain(|name, _| !unset.iter().any(|unset| unset.eq_ignore_ascii_case(name)));
         all.extend(set.clone());
         let changes = [&[ClusterChange::Parameters(all)], others].concat();
         match control.change_cluster_at(name, Some(cluster.version), changes) {
             Err(error) if error.code() == Some(ProblemCode::Changed) => {}
-            outcome => return Ok(outcome?),
+            outcome => return Ok((outcome?, cluster.parameters)),
         }
     }
     bail!("cluster {name} keeps changing; try again")

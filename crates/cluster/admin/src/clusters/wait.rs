@@ -53,10 +53,23 @@ impl Reasons {
 /// Waits until nothing is under way in the cluster, or in one instance. `None` if the cluster is gone.
 pub fn wait(
     control: &Client,
-    mut status: ClusterStatus,
+    status: ClusterStatus,
     only: Option<&str>,
     progress: &dyn Progress,
 ) -> anyhow::Result<Option<ClusterStatus>> {
+    wait_until(control, status, only, progress, &|_| Ok(None))
+}
+
+/// The same until `more` finds nothing under way either.
+pub(super) fn wait_until(
+    control: &Client,
+    mut status: ClusterStatus,
+    only: Option<&str>,
+    progress: &dyn Progress,
+    more: &dyn Fn(&ClusterStatus) -> anyhow::Result<Option<String>>,
+) -> anyhow::Result<Option<ClusterStatus>> {
+    let pending =
+        |status: &ClusterStatus, only| anyhow::Ok(more(status)?.or(pending(status, only)?));
     let (name, id, begun) = (status.cluster.name.clone(), status.cluster.id, Instant::now());
     let (mut reported, mut unreachable) = (begun, None);
     // The request may be the remedy for a failure, which shows only when the agent has tried again.
@@ -93,8 +106,11 @@ fn pending(status: &ClusterStatus, only: Option<&str>) -> anyhow::Result<Option<
     let cluster = ("cluster", &status.cluster.name, status.state, &status.problem);
     // An instance that had failed before is none of this request's business.
     let instances = status.instances.iter().zip(&status.cluster.instances);
+    let lacks_master = status.cluster.master_applied < status.cluster.master_version;
+    let holds_up = status.state == DbState::Modifying && lacks_master;
     let instances = instances.filter(|(instance, record)| {
-        record.transition.is_some() && only.is_none_or(|only| instance.name == only)
+        let is_needed = only.is_none() && holds_up && instance.is_writer;
+        (record.transition.is_some() || is_needed) && only.is_none_or(|only| instance.name == only)
     });
     let instances = instances
         .map(|(instance, _)| ("instance", &instance.name, instance.state, &instance.problem));

@@ -2,8 +2,8 @@
 
 use std::time::{Duration, Instant};
 
-use anyhow::ensure;
-use registry::{Client, ClusterPhase, DbCluster, VolumeInfo};
+use anyhow::{bail, ensure};
+use registry::{Client, ClusterPhase, DbCluster, InstanceState, NameSuffix, VolumeInfo};
 
 use crate::Progress;
 
@@ -13,15 +13,20 @@ const SILENT_MS: u64 = 5_000;
 const POLL_EVERY: Duration = Duration::from_millis(100);
 const REPORT_EVERY: Duration = Duration::from_secs(5);
 
-/// Waits until the volume takes writes, unless no instance runs on it and no agent is to start one.
+/// Waits until the volume takes writes, unless no instance runs on it and no agent is to start one. Fails if the
+/// instances that ran on it, or had its name, have exited.
 pub fn wait_for_writer(
     control: &Client,
     volume: &VolumeInfo,
     progress: &dyn Progress,
 ) -> anyhow::Result<()> {
     let begun = Instant::now();
-    let mut told = begun;
-    while !has_ready_writer(control, volume) && is_served(control, volume).unwrap_or(true) {
+    let (mut told, mut heard) = (begun, None);
+    while !has_ready_writer(control, volume) {
+        if !is_served(control, volume, begun, &mut heard).unwrap_or(true) {
+            let Some(instance) = heard else { return Ok(()) };
+            bail!("instance {instance} has exited without becoming the writer; see its log");
+        }
         ensure!(begun.elapsed() < READY_WITHIN && !progress.is_cancelled(), "see `sixfold status`");
         if told.elapsed() >= REPORT_EVERY {
             progress.say(&format!("waiting for the writer ({} s)", begun.elapsed().as_secs()));
@@ -45,11 +50,30 @@ fn is_shown_as_starting(control: &Client, volume: &VolumeInfo) -> bool {
         .any(|writer| writer.state == registry::DbState::Starting)
 }
 
-fn is_served(control: &Client, volume: &VolumeInfo) -> Result<bool, registry::Error> {
-    let is_running =
-        control.status()?.instances.iter().any(|instance| {
-            instance.seen_ms_ago < SILENT_MS && instance.heartbeat.volume == volume.id
-        });
+/// Whether an instance runs on the volume or is on its way there. `heard` gets one that was to become its writer.
+fn is_served(
+    control: &Client,
+    volume: &VolumeInfo,
+    since: Instant,
+    heard: &mut Option<String>,
+) -> Result<bool, registry::Error> {
+    let volumes = control.volumes()?;
+    let had_name = |id| {
+        let name = volumes.iter().find(|other| other.id == id).map_or("", |other| &other.name);
+        registry::is_set_aside(name) && NameSuffix::split(name).0 == volume.name
+    };
+    let (mut is_running, waited) = (false, since.elapsed());
+    for instance in control.status()?.instances {
+        let (beat, silent) = (&instance.heartbeat, instance.seen_ms_ago);
+        let is_on_its_way = had_name(beat.volume) && beat.state() != InstanceState::Stopped;
+        if silent < SILENT_MS && (beat.volume == volume.id || is_on_its_way) {
+            is_running = true;
+            // One that was killed just before the name moved is not expected back.
+            if beat.volume == volume.id || Duration::from_millis(silent) < waited {
+                *heard = Some(beat.name.clone());
+            }
+        }
+    }
     let is_to_run = |cluster: &DbCluster| {
         cluster.name == volume.name
             && cluster.phase == ClusterPhase::Running

@@ -4,7 +4,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::{Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
-use agent::{Files, Instance, Machine, Supervisor};
+use agent::{Files, Instance, Machine, NotInForce, Supervisor};
 use registry::InstanceAction::{Pause, Remove, Run, Stop};
 use registry::{
     DbCluster, DbInstance, ExternalCluster, HostSpec, InstanceAction, InstanceReport, Listener,
@@ -80,6 +80,9 @@ impl Machine for Fake {
     }
 
     fn reload(&self, _: &Instance, changed: Vec<String>) -> anyhow::Result<bool> {
+        if changed.iter().any(|name| name == "bad") {
+            return Err(NotInForce::new([("bad".into(), "invalid".into())].into(), false).into());
+        }
         Ok(changed.iter().all(|name| name != "static"))
     }
 
@@ -182,4 +185,24 @@ fn a_client_prevents_a_pause_and_only_a_static_or_removed_parameter_needs_a_rebo
     host.state().has_clients = false;
     assert!(settle(1, &[], Pause).pid.is_none());
     assert!(settle(1, &[], Remove).removed && !host.state().has_files);
+}
+
+#[test]
+fn a_refused_parameter_is_reported_by_every_agent_until_it_is_removed() {
+    let (dir, host) = (tempfile::tempdir().expect("a directory"), Fake::default());
+    let files = Files::new(dir.path());
+    settle(&host, &files, Some((&instance(false, 0, &[]), Run)));
+    let problem = |parameters: &[&str]| {
+        let (mut supervisor, wanted) =
+            (Supervisor::new(&host, &files, "db"), instance(false, 0, parameters));
+        supervisor.step(Some((&wanted, Run)), Instant::now());
+        let report = supervisor.parameters().expect("it has been started");
+        assert!(report.is_about(&wanted.parameters));
+        report.problem
+    };
+    for _ in 0..2 {
+        let expected = "parameter bad is not in force: invalid";
+        assert_eq!(problem(&["bad", "dynamic"]).as_deref(), Some(expected));
+    }
+    assert_eq!(problem(&["dynamic"]), None);
 }

@@ -9,7 +9,7 @@ use axum::extract::{Path, Query, State};
 use axum::response::Response;
 use axum::routing::{get, post};
 use registry::{
-    ClusterRequest, CreateCluster, DocumentTransaction, HostHeartbeat, HostRegistration, Polled,
+    ClusterRequest, CreateCluster, DocumentTransaction, HostRegistration, HostReport, Polled,
     Problem, ProblemCode, RouterActivity,
 };
 use serde::{Deserialize, Serialize};
@@ -92,7 +92,7 @@ async fn register(State(service): Shared, body: Body<HostRegistration>) -> Respo
 async fn heartbeat(
     State(service): Shared,
     Path(host): Path<String>,
-    body: Body<HostHeartbeat>,
+    body: Body<HostReport>,
 ) -> Response {
     with_body(service, body, move |service, beat| service.host_heartbeat(host, beat)).await
 }

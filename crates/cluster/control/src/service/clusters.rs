@@ -7,7 +7,7 @@ use std::time::Instant;
 use registry::{
     Assignment, ClusterPhase, ClusterRequest, ClusterStatus, CreateCluster, CreateVolume,
     DbCluster, DeleteVolume, Document, DocumentTransaction, HostHeartbeat, HostRegistration,
-    HostStatus, NameSuffix, Polled, Problem, ProblemCode, Route, RouterActivity,
+    HostReport, HostStatus, NameSuffix, Polled, Problem, ProblemCode, Route, RouterActivity,
 };
 
 use super::cluster_state::Clusters;
@@ -178,9 +178,11 @@ impl Service {
         Ok(inner.state.cluster.to_string())
     }
 
-    pub(crate) fn host_heartbeat(&self, host: String, beat: HostHeartbeat) -> Result<(), Problem> {
+    pub(crate) fn host_heartbeat(&self, host: String, report: HostReport) -> Result<(), Problem> {
         let mut inner = self.lock();
         inner.check_host(&host)?;
+        let beat = report.heartbeat;
+        inner.clusters.reports.parameters.insert(host.clone(), report.parameters);
         let agents = &mut inner.clusters.reports.agents;
         let is_news = agents.get(&host).is_none_or(|(before, _)| *before != beat);
         agents.insert(host, (beat, Instant::now()));

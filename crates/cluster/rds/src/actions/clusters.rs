@@ -81,7 +81,7 @@ pub(super) fn describe(state: &State<'_>, status: &ClusterStatus) -> Value {
         json!({
             "DBInstanceIdentifier": instance.name,
             "IsClusterWriter": observed.is_writer,
-            "DBClusterParameterGroupStatus": instances::apply_status(observed),
+            "DBClusterParameterGroupStatus": instances::apply_status(status, observed),
             "PromotionTier": instance.tier,
         })
     });

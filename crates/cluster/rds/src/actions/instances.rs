@@ -47,8 +47,16 @@ pub(super) fn invalid_state(name: &str, problem: &str) -> Error {
     Error::new("InvalidDBInstanceState", format!("DB instance {name} {problem}"))
 }
 
-pub(super) fn apply_status(observed: &InstanceStatus) -> &'static str {
-    if observed.pending_reboot { "pending-reboot" } else { "in-sync" }
+pub(super) fn apply_status(status: &ClusterStatus, observed: &InstanceStatus) -> &'static str {
+    if status.state == DbState::Modifying {
+        "applying"
+    } else if observed.state == DbState::Available && observed.problem.is_some() {
+        "failed-to-apply"
+    } else if observed.pending_reboot {
+        "pending-reboot"
+    } else {
+        "in-sync"
+    }
 }
 
 fn describe(state: &State<'_>, status: &ClusterStatus, at: usize) -> Value {
@@ -85,7 +93,7 @@ fn describe(state: &State<'_>, status: &ClusterStatus, at: usize) -> Value {
         "DBName": login.database,
         "DBParameterGroups": [{
             "DBParameterGroupName": groups::name_in(annotations, &cluster.engine),
-            "ParameterApplyStatus": apply_status(observed),
+            "ParameterApplyStatus": apply_status(status, observed),
         }],
         "StorageType": "aurora",
         "StorageEncrypted": state.is_encrypted,

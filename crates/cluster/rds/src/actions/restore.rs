@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use registry::{ClusterSpec, DbCluster};
+use registry::{ClusterSpec, DISCARD_INHERITED, DbCluster};
 use serde_json::Value;
 use types::VolumeId;
 
@@ -37,11 +37,17 @@ pub(super) const ACTIONS: &[Action] = &[
 
 fn create(
     state: &State<'_>,
+    params: &Params,
     mut spec: ClusterSpec,
     operation: &Operation,
     login: Login,
 ) -> Result<Value> {
     spec.existing_volume = true;
+    // A group that is named decides alone. Without one, the copy keeps its source's parameters.
+    let has_group = params.text("DBClusterParameterGroupName").is_some();
+    if has_group && spec.engine.profile().copies_inherit_parameters {
+        spec.parameters.insert(DISCARD_INHERITED.into(), "*".into());
+    }
     spec.annotations.insert(notes::OPERATION.into(), operation.to_note());
     login.pass_to(&mut spec);
     Ok(clusters::answer(state, &options::create(state, &spec)?))
@@ -57,7 +63,7 @@ fn from_snapshot(state: &State<'_>, params: &Params) -> Result<Value> {
     let spec = options::new_cluster(state, params, snapshot.engine.clone())?;
     let point = Point::Snapshot(snapshot.backup_name.clone());
     let operation = Operation::Restore { source: snapshot.volume, point };
-    create(state, spec, &operation, snapshot.login.clone())
+    create(state, params, spec, &operation, snapshot.login.clone())
 }
 
 fn to_point_in_time(state: &State<'_>, params: &Params) -> Result<Value> {
@@ -96,7 +102,7 @@ fn to_point_in_time(state: &State<'_>, params: &Params) -> Result<Value> {
             return Err(Error::combination("give either RestoreToTime or UseLatestRestorableTime"));
         }
     };
-    create(state, spec, &operation, Login::of(cluster))
+    create(state, params, spec, &operation, Login::of(cluster))
 }
 
 /// What a cluster's backup can restore now.

@@ -185,8 +185,13 @@ impl State<'_> {
     }
 
     /// Fails unless the cluster has one of these statuses. A stall forbids nothing, since a request may be its remedy.
+    /// Nor do parameters that are being applied.
     pub fn require_status(&self, status: &ClusterStatus, allowed: &[&str]) -> Result<()> {
-        let state = if is_stall(status.state) { DbState::Available } else { status.state };
+        let is_reloading = status.state == DbState::Modifying
+            && status.cluster.master_applied >= status.cluster.master_version
+            && status.instances.iter().all(|instance| !instance.pending_forwarding);
+        let is_usable = is_stall(status.state) || is_reloading;
+        let state = if is_usable { DbState::Available } else { status.state };
         let now = self.status_in(&status.cluster, state);
         // The Terraform provider retries on these words.
         let wanted = allowed.first().unwrap_or(&"available");

@@ -1,16 +1,18 @@
 //! Reads the catalog from the storage nodes, outside the page cache's path.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
-use anyhow::Context as _;
+use anyhow::{Context as _, anyhow, bail, ensure};
 use bytes::Bytes;
 use link::Party;
 use pgwal::keys::{Key, Slru, catalog_range};
-use types::{Lsn, NodeId};
-use volume::{NodeReader, ReadAt};
-use wire::Message;
+use registry::VolumeInfo;
+use types::{GroupId, Lsn, NodeId, SegmentId};
+use volume::{NodeReader, ReadAt, Standings};
+use wire::{Message, SegmentReport, Speaker};
 
-use crate::catalog::mirror::Catalog;
+use crate::catalog::mirror::{Catalog, file};
 
 /// A [`NodeReader`] that knows PostgreSQL's keys.
 #[derive(Debug)]
@@ -83,4 +85,49 @@ pub fn read_catalog(
     })?;
     catalog.loaded();
     Ok((catalog, state))
+}
+
+/// The report of an up-to-date member of group 0, and where to read as of its durable point.
+pub(crate) fn durable_point(
+    party: Party,
+    volume: &VolumeInfo,
+    reader: &mut PageReader,
+) -> anyhow::Result<(SegmentReport, ReadAt)> {
+    let segment = SegmentId { volume: volume.id, group: GroupId(0) };
+    let group = volume.groups.first().context("the volume has no group yet")?;
+    let members: Vec<_> = group.members.iter().map(|of| (of.node, of.address.clone())).collect();
+    let standings = Standings::new(party);
+    let standing = |at| standings.of(segment, &members, at, || at).map_err(|why| anyhow!(why));
+    let readers = standing(Lsn::ZERO)?.readers;
+    let Message::Report { report, .. } = reader.ask(&readers, &Message::AskStanding { segment })?
+    else {
+        bail!("unexpected reply to a request for a segment's position");
+    };
+    ensure!(report.vdl.end > Lsn::ZERO, "the storage nodes know no durable point yet");
+    let found = standing(report.vdl.end)?;
+    let (read_point, complete_to) = (report.vdl.end, found.complete_to);
+    Ok((report, ReadAt { segment, read_point, complete_to, readers: found.readers }))
+}
+
+/// A catalog with only the files that make up the volume's settings, as of the durable point that the storage nodes
+/// know. It needs no writer, and disturbs none.
+///
+/// # Errors
+/// When too few nodes answer.
+pub fn read_settings(volume: &VolumeInfo) -> anyhow::Result<Catalog> {
+    let (cluster, from) = (volume.cluster, Speaker::Control);
+    let party = Party { cluster, from, az: None, az_latency: Duration::ZERO };
+    let mut reader = PageReader::new(party.clone(), volume::addresses(volume));
+    let files = (Key::File(file::PG_VERSION).encode(), Key::File(file::PARAMETERS + 1).encode());
+    let mut read = || -> anyhow::Result<Catalog> {
+        let (_, at) = durable_point(party.clone(), volume, &mut reader)?;
+        let mut catalog = Catalog::new(volume.group_bytes, [GroupId(0)]);
+        reader.0.scan(&at, files, &mut |key, _, content| {
+            Key::decode(&key).map_or(Ok(()), |key| Ok(catalog.load(key, &content)?))
+        })?;
+        Ok(catalog)
+    };
+    // Nothing holds the read point, so a busy volume may pass it.
+    let catalog = read().or_else(|_| read());
+    catalog.with_context(|| format!("cannot read the settings of volume {}", volume.name))
 }

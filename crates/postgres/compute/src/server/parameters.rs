@@ -10,6 +10,7 @@ use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::path::Path;
 
+use registry::DISCARD_INHERITED;
 use types::ClusterId;
 
 use crate::catalog::{Catalog, file};
@@ -17,8 +18,6 @@ use crate::server::conf::{self, format_line, parse_line};
 
 /// The parameter in which an agent passes the id of the instance's cluster.
 pub const CLUSTER_ID: &str = "sixfold.cluster_id";
-/// The parameter that lists the names that are not to be inherited; `*` stands for all.
-pub const DISCARD_INHERITED: &str = "sixfold.discard_inherited";
 /// With this parameter on, a server takes from its source only what the data needs.
 pub(crate) const TEMPORARY_SERVER: &str = "sixfold.temporary_server";
 /// In a writer's directory: the parameters that it has recorded, as lines of `postgresql.conf`.
@@ -145,14 +144,6 @@ impl Record {
     /// Keeps the parameters whose name and value `keep` accepts.
     pub fn retain(&mut self, mut keep: impl FnMut(&str, &str) -> bool) {
         self.0.retain(|name, (value, _)| keep(name, value));
-    }
-
-    /// What this owner's last writer was given.
-    #[must_use]
-    pub fn given_by(&self, owner: &Owner) -> Given {
-        let own = self.entries().filter(|(_, _, of)| *of == owner);
-        let values = own.map(|(name, value, _)| (name.to_owned(), value.to_owned())).collect();
-        Given { owner: owner.clone(), values }
     }
 
     /// The record once a writer runs with `given`.

@@ -9,10 +9,10 @@ use std::io::ErrorKind;
 use std::path::Path;
 
 use anyhow::{Context as _, ensure};
+use registry::DISCARD_INHERITED;
 
 use crate::server::effective::inherited_in;
 use crate::server::files::replace_file;
-use crate::server::parameters::DISCARD_INHERITED;
 use crate::server::settings::{assignment, value_of};
 
 const REQUEST: &str = "reset_settings.conf";

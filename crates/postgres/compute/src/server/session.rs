@@ -4,12 +4,15 @@
 
 use std::fs;
 use std::path::Path;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
 use postgres::{Client, NoTls};
 pub use seam::worker::ADMINISTRATOR;
 
+use crate::server::process;
+
+const ANSWERS_WITHIN: Duration = Duration::from_secs(5);
 /// Users may drop either.
 const DATABASES: [&str; 2] = ["postgres", "template1"];
 /// A server that was started by release 0.2.0 knows only the second.
@@ -36,4 +39,18 @@ pub fn connect(dir: &Path, application: &str, options: &str) -> anyhow::Result<C
     }
     let error = first_error.context("no database to connect to")?;
     Err(anyhow::Error::new(error).context("cannot connect to the database postgres or template1"))
+}
+
+/// Asks a question in a session of its own, and gives up after a few seconds: users' locks can block even a login.
+///
+/// # Errors
+/// As [`connect`], those of the question, and when it is given up.
+pub fn ask<T: Send + 'static>(
+    dir: &Path,
+    options: &'static str,
+    question: fn(&mut Client) -> anyhow::Result<T>,
+) -> anyhow::Result<T> {
+    let (dir, begun) = (dir.to_owned(), Instant::now());
+    let ask = move || question(&mut connect(&dir, "sixfold", options)?);
+    process::ask(ask, &|| begun.elapsed() > ANSWERS_WITHIN)
 }

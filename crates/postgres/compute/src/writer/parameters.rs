@@ -1,5 +1,5 @@
 //! Keeps the volume's record of the writer's parameters up to date (D131). An agent changes them while the server
-//! runs, in a file that they include.
+//! runs, in a file that they include, and waits for the acknowledgement (D132).
 
 use std::io;
 use std::path::PathBuf;

@@ -15,6 +15,7 @@ use seam::name::{DEFAULT_TABLESPACE, FileKind, GLOBAL_TABLESPACE, classify};
 use types::{Lsn, Span};
 use wire::Change;
 
+use super::settings::CustomNames;
 use super::target::Target;
 use crate::checks;
 
@@ -40,6 +41,7 @@ enum Current {
     Prepared(u32),
     Origins,
     Control,
+    Configuration,
 }
 
 /// See the module's description.
@@ -51,6 +53,8 @@ pub(super) struct Loader<'t, 'a> {
     draft_bytes: usize,
     /// Whether pages must have valid checksums. A server checks those of a base backup itself.
     pub verifies: bool,
+    /// What the configuration files have.
+    pub custom_names: CustomNames,
     path: String,
     current: Current,
     buffer: BytesMut,
@@ -79,6 +83,7 @@ impl<'t, 'a> Loader<'t, 'a> {
             draft,
             draft_bytes: 0,
             verifies: false,
+            custom_names: CustomNames::default(),
             path: String::new(),
             current: Current::Ignored,
             buffer: BytesMut::new(),
@@ -119,6 +124,9 @@ impl<'t, 'a> Loader<'t, 'a> {
                     self.catalog.touch(&mut self.draft, rel, fork, end - 1);
                 }
                 Current::Relation(rel, fork, name.first_block())
+            }
+            _ if CustomNames::is_configuration(path) && size <= SMALL_FILE_MAX => {
+                Current::Configuration
             }
             _ => self.other_file(path),
         };
@@ -192,6 +200,7 @@ impl<'t, 'a> Loader<'t, 'a> {
             Current::Prepared(xid) if !content.is_empty() => {
                 self.catalog.put_prepared(draft, xid, content)
             }
+            Current::Configuration => self.custom_names.add_file(&self.path, &content),
             Current::Origins => self.catalog.put_file(draft, file::ORIGINS, content),
             Current::Control => self.control = Some(content),
             _ => {}

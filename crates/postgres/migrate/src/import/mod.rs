@@ -1,7 +1,7 @@
 //! Imports a stock PostgreSQL cluster into a new volume.
 //!
 //! Reading order: `target` (the volume), `load` (files to records), `directory` (a stopped server); for a running one
-//! `server`, `base_backup`, `follow` and `online`.
+//! `server`, `settings`, `base_backup`, `follow` and `online`.
 
 mod base_backup;
 pub(crate) mod directory;
@@ -9,6 +9,7 @@ mod follow;
 mod load;
 mod online;
 mod server;
+mod settings;
 mod source;
 pub(crate) mod target;
 

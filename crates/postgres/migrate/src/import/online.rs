@@ -16,6 +16,7 @@ use volume::LogError;
 use super::follow::{Follower, UnloggedCopy};
 use super::load::Loader;
 use super::server::{Identity, Server};
+use super::settings::{self, CustomNames};
 use super::target::Target;
 use super::{Destination, Imported, base_backup};
 use crate::context::Context;
@@ -103,7 +104,7 @@ impl<'a> Online<'a> {
         self.destination.check_version(self.context, server.version)?;
         let workspace = Workspace::new(self.context, "import", &self.destination.name)?;
         let programs = Programs::find(self.context, &workspace, server.version)?;
-        let (mut facts, settings) = (server.facts()?, server.settings()?);
+        let (mut facts, settings) = (server.facts()?, settings::read(self.context, server)?);
         let settings = super::check_host(&programs, &mut facts, settings, &server.slots()?)?;
         if server.accepts_any_synchronous_standby()? {
             self.context.say(
@@ -145,6 +146,8 @@ impl<'a> Online<'a> {
                     "resuming at {}",
                     follower.target.durable().end.max(follower.start)
                 ));
+                let names = CustomNames::of(&Settings::of_volume(&follower.router.catalog));
+                let settings = names.complete(server, settings)?;
                 settings.store(&mut follower.router.catalog, &mut follower.pending);
                 return Ok(follower);
             };
@@ -193,6 +196,9 @@ impl<'a> Online<'a> {
             let state = redo::State::of_control_file(&loader.add_control_file(start)?);
             let progress =
                 Progress { volume, source: server.identity, wal_start: start.0, wal_end: end.0 };
+            // With the progress, since a resumed import has no other way to learn these names.
+            let settings = loader.custom_names.complete(server, settings)?;
+            settings.store(&mut loader.catalog, &mut loader.draft);
             loader.catalog.put_file(
                 &mut loader.draft,
                 PROGRESS_FILE,
@@ -215,9 +221,7 @@ impl<'a> Online<'a> {
             }
         })?;
         context.say("copied; following the WAL");
-        let mut follower = follower(target, catalog, &state, &progress);
-        settings.store(&mut follower.router.catalog, &mut follower.pending);
-        Ok(follower)
+        Ok(follower(target, catalog, &state, &progress))
     }
 
     /// Takes a new base backup, unless another command has the volume by now.

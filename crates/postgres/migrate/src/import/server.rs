@@ -10,7 +10,6 @@ use types::Lsn;
 use crate::checks::{self, BUILD_OPTIONS, facts::Facts};
 use crate::context::Context;
 use crate::libpq::{Connection, Options};
-use crate::settings::Settings;
 
 /// How long the source must go without a write before a cutover (rule M5), and how many such periods are tried.
 const QUIET: Duration = Duration::from_secs(1);
@@ -128,7 +127,7 @@ impl<'a> Server<'a> {
     }
 
     /// Runs a query. The session may have been idle for hours, so a failure is tried once more on a new one.
-    fn query(&mut self, statements: &str) -> anyhow::Result<Vec<Vec<String>>> {
+    pub fn query(&mut self, statements: &str) -> anyhow::Result<Vec<Vec<String>>> {
         self.session.query(statements).or_else(|_| {
             self.context.check_interrupt()?;
             let again = Server::connect(self.context, self.options, self.slot)?;
@@ -141,7 +140,11 @@ impl<'a> Server<'a> {
         })
     }
 
-    fn value(&mut self, query: &str) -> anyhow::Result<String> {
+    pub fn warn(&self, message: &str) {
+        self.context.say(&format!("warning: {message}"));
+    }
+
+    pub fn value(&mut self, query: &str) -> anyhow::Result<String> {
         Ok(self.query(query)?.concat().concat())
     }
 
@@ -183,36 +186,6 @@ impl<'a> Server<'a> {
                 }
             }
         })
-    }
-
-    /// The settings from its files and its command line.
-    pub fn settings(&mut self) -> anyhow::Result<Settings> {
-        let mut query = "SELECT lower(name), setting, sourcefile FROM pg_catalog.pg_settings \
-                         WHERE source IN ('configuration file', 'command line')"
-            .to_owned();
-        let may = |server: &mut Self, test: &str| {
-            anyhow::Ok(server.value(&format!("SELECT pg_catalog.{test}"))? == "t")
-        };
-        if may(self, "has_function_privilege('pg_catalog.pg_show_all_file_settings()', 'EXECUTE')")?
-        {
-            // Applications' own settings are only here.
-            query += " UNION SELECT lower(name), setting, sourcefile FROM pg_catalog.pg_show_all_file_settings() \
-                      WHERE applied AND lower(name) NOT IN (SELECT lower(name) FROM pg_catalog.pg_settings)";
-        }
-        if !may(self, "pg_has_role('pg_read_all_settings', 'USAGE')")? {
-            self.context.say("warning: this role cannot read shared_preload_libraries and some other settings; GRANT pg_read_all_settings to import them");
-        }
-        let mut settings = Settings::default();
-        for row in self.query(&format!("{query} ORDER BY 1"))? {
-            let [name, value, file] = crate::libpq::first_row(vec![row])?;
-            let list = if file.ends_with("/postgresql.auto.conf") {
-                &mut settings.altered
-            } else {
-                &mut settings.configured
-            };
-            list.push((name, value));
-        }
-        Ok(settings)
     }
 
     /// The names of its replication slots, other than those of imports.

@@ -75,7 +75,7 @@ pub(crate) struct VerifyArgs {
     /// Check the objects and the restored pages, but do not start a database server.
     #[arg(long)]
     pub storage_only: bool,
-    /// PostgreSQL's superuser.
+    /// PostgreSQL's superuser; `postgres` stands for the one that created the database, whatever its name is.
     #[arg(long, value_name = "ROLE", default_value = "postgres")]
     pub superuser: String,
     /// Where the instance keeps its cache of about 1 GB [default: the system's temporary directory].

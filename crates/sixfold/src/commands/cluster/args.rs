@@ -206,7 +206,7 @@ pub(crate) struct ModifyArgs {
     pub target: Target,
     #[command(flatten)]
     pub settings: Settings,
-    /// Remove a parameter; may be repeated.
+    /// Remove a parameter, also an inherited one; may be repeated.
     #[arg(long, value_name = "NAME")]
     pub unset: Vec<String>,
     /// Turn auto-pause off.

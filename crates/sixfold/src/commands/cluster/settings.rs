@@ -10,7 +10,7 @@ use anyhow::{Context as _, ensure};
 use registry::Client;
 
 use super::args::{CreateArgs, ModifyArgs, Settings, Target};
-use super::{print, wait};
+use super::print;
 use crate::output::say;
 
 const PASSWORD_BYTES_MAX: u64 = 1024;
@@ -58,11 +58,15 @@ pub(super) fn modify(control: &Client, args: &ModifyArgs) -> anyhow::Result<()> 
 }
 
 fn finish(control: &Client, target: &Target, requested: Requested) -> anyhow::Result<()> {
-    let Requested { status, generated_password: generated, .. } = requested;
+    let generated = requested.generated_password.clone();
     // At once, since the wait may fail or be interrupted.
     if let Some(password) = &generated {
         say(&format!("generated password: {password}"));
     }
-    let status = wait(control, target, status, None)?.context("the cluster has been deleted")?;
+    let status = if target.no_wait {
+        requested.status
+    } else {
+        clusters::wait_for_effect(control, requested, &Terminal)?
+    };
     print::cluster(control, &status, generated.as_deref(), target.of.list.json)
 }

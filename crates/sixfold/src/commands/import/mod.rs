@@ -46,7 +46,7 @@ pub(crate) fn run(args: &ImportArgs) -> anyhow::Result<()> {
 
 /// Waits for a server on the new volume where there is to be one, and says how to connect.
 fn serve(args: &ImportArgs, context: &Context, imported: &Imported) -> anyhow::Result<()> {
-    let Imported { volume, previous, version, lsn, superuser, .. } = imported;
+    let Imported { volume, previous, version, lsn, .. } = imported;
     let (name, cluster) = (&volume.name, &args.to.cluster);
     let layout =
         cluster.deployment()?.is_none().then(|| Layout::new(&cluster.dir.dir)).transpose()?;
@@ -62,13 +62,8 @@ fn serve(args: &ImportArgs, context: &Context, imported: &Imported) -> anyhow::R
         }
     };
     let started = start();
-    let user = superuser.as_deref().unwrap_or("postgres");
-    let url = started
-        .as_ref()
-        .ok()
-        .copied()
-        .flatten()
-        .map(|port| format!("postgres://{user}@127.0.0.1:{port}/postgres"));
+    let address = started.as_ref().ok().copied().flatten().map(|port| format!("127.0.0.1:{port}"));
+    let url = address.and_then(|at| admin::settings::url(&context.control, volume, &at).ok());
 
     let mut text = format!("imported PostgreSQL {version} into volume {name} at LSN {lsn}\n");
     if let Some(previous) = previous {

@@ -24,7 +24,8 @@ pub(crate) fn run(args: &RestoreArgs) -> anyhow::Result<()> {
     let Restored { volume, is_lazy, .. } =
         planned.run(&control, &args.name, args.method.method(), &Terminal)?;
     if !args.source.json {
-        let note = admin::volumes::copy_note(&control, &volume);
+        let note = admin::volumes::copy_note(&control, &volume)
+            + &admin::settings::left_out_note(&control, &volume);
         return print_result(&(planned.summary(&volume.name) + &note));
     }
     let restored = json!({ "restored": {

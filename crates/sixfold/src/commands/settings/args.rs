@@ -2,12 +2,30 @@
 
 use clap::{Args, Subcommand};
 
-use crate::cli::DirArg;
+use crate::cli::{DirArg, VolumeArgs};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum SettingsCommand {
+    /// Show a database's settings, each with its origin.
+    Show(ShowArgs),
     /// Undo an ALTER SYSTEM setting that keeps PostgreSQL from starting.
     Reset(ResetArgs),
+}
+
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:
+  sixfold settings show                                   in the development cluster
+  sixfold settings show work_mem timezone --volume orders
+  sixfold settings show --volume copy --json | jq '.settings[] | select(.origin == \"inherited\")'
+
+It reads the volume, so it needs no writer. For each name the strongest value comes first. A setting that is not
+listed has the database server's own default. Settings of roles and databases are not shown.")]
+pub(crate) struct ShowArgs {
+    /// Show only these settings.
+    #[arg(value_name = "NAME")]
+    pub names: Vec<String>,
+    #[command(flatten)]
+    pub of: VolumeArgs,
 }
 
 #[derive(Debug, Args)]

@@ -31,6 +31,7 @@ pub(super) fn run(args: &CloneArgs) -> anyhow::Result<()> {
     print_either(args.to.json, &json, || {
         let (shared, private) =
             (size::format(files.shared_bytes), size::format(files.private_bytes));
+        let note = note + &admin::settings::left_out_note(&control, volume);
         let rebuilt = match missing.is_empty() {
             true => String::new(),
             false => {

@@ -19,7 +19,7 @@ use std::time::{Duration, Instant};
 
 use registry::{
     DbCluster, DbInstance, HostHeartbeat, HostMark, HostSpec, InstanceHeartbeat, InstanceReport,
-    InstanceRole, InstanceState, RouterActivity,
+    InstanceRole, InstanceState, ParametersReport, RouterActivity,
 };
 
 use crate::health::liveness::DOWN_AFTER;
@@ -33,6 +33,8 @@ use crate::store::state::{State, VolumeRecord};
 #[derive(Debug, Default)]
 pub(crate) struct Reports {
     pub agents: BTreeMap<String, (HostHeartbeat, Instant)>,
+    /// By the instances' `process`. An agent of release 0.2.0 reports none.
+    pub parameters: BTreeMap<String, BTreeMap<String, ParametersReport>>,
     pub routers: BTreeMap<String, (RouterActivity, Instant)>,
 }
 
@@ -120,6 +122,12 @@ impl<'a> Fleet<'a> {
         let host = &instance.listener.host;
         let (heartbeat, _) = self.reports.agents.get(host).filter(|_| self.is_responsive(host))?;
         heartbeat.instances.get(&instance.process).filter(|report| report.id == instance.id)
+    }
+
+    /// What it says about the parameters of an instance that accepts connections.
+    fn parameters(&self, instance: &DbInstance) -> Option<&'a ParametersReport> {
+        self.report(instance).filter(|_| self.is_ready(instance))?;
+        self.reports.parameters.get(&instance.listener.host)?.get(&instance.process)
     }
 
     /// What a responsive daemon says about itself.

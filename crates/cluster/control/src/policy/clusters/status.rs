@@ -58,6 +58,9 @@ fn instance(fleet: &Fleet<'_>, cluster: &DbCluster, instance: &DbInstance) -> In
     };
     let is_writer = !cluster.secondary && fleet.is_writer(cluster, instance) || will_write();
     let beat = fleet.heartbeat(&instance.process).filter(|_| is_ready && !is_writer);
+    let parameters = fleet.parameters(instance);
+    let parameters = parameters.filter(|report| report.is_about(&cluster.parameters_of(instance)));
+    let not_in_force = parameters.and_then(|report| report.problem.clone());
     InstanceStatus {
         name: instance.name.clone(),
         state,
@@ -65,7 +68,7 @@ fn instance(fleet: &Fleet<'_>, cluster: &DbCluster, instance: &DbInstance) -> In
         pending_reboot: report.is_some_and(|report| report.pending_reboot),
         pending_forwarding: fleet.is_forwarding_pending(cluster, instance),
         lag_ms: beat.and_then(|beat| beat.lag_ms),
-        problem: problem.filter(|_| state == DbState::Failed),
+        problem: problem.filter(|_| state == DbState::Failed).or(not_in_force),
     }
 }
 
@@ -97,6 +100,11 @@ pub(crate) fn status(fleet: &Fleet<'_>, known: &DbCluster) -> ClusterStatus {
         record.transition == Some(DbState::Starting) && status.state == DbState::Starting
     };
     let is_forwarding_pending = instances.iter().any(|instance| instance.pending_forwarding);
+    let is_reloading = known.instances.iter().any(|instance| {
+        let report = fleet.parameters(instance);
+        report.is_some_and(|report| !report.is_about(&known.parameters_of(instance)))
+    });
+    let any_is_ready = known.instances.iter().any(|instance| fleet.is_ready(instance));
     let state = match known.phase {
         ClusterPhase::CreatingVolume | ClusterPhase::AwaitingVolume => DbState::Creating,
         ClusterPhase::Deleting { .. } => DbState::Deleting,
@@ -105,8 +113,12 @@ pub(crate) fn status(fleet: &Fleet<'_>, known: &DbCluster) -> ClusterStatus {
         _ if problem.is_some() => DbState::Failed,
         ClusterPhase::Paused if !any(DbState::Available) => DbState::Paused,
         _ if known.instances.iter().zip(&instances).any(is_starting) => DbState::Starting,
-        _ if is_opening || is_forwarding_pending => DbState::Modifying,
-        _ if is_master_pending(known) && any(DbState::Available) => DbState::Modifying,
+        _ if is_opening || is_forwarding_pending || is_reloading => DbState::Modifying,
+        _ if is_master_pending(known)
+            && (any(DbState::Available) || any_is_ready && any(DbState::Failed)) =>
+        {
+            DbState::Modifying
+        }
         _ => DbState::Available,
     };
     let problem = problem.filter(|_| state == DbState::Failed);

@@ -5,22 +5,20 @@ use std::io::ErrorKind;
 use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 
-use anyhow::{Context as _, anyhow, bail, ensure};
+use anyhow::{Context as _, ensure};
 use bytes::Bytes;
 use pgwal::control_file::DbState;
 use pgwal::layout::{BLOCK_SIZE, segment_name};
 use pgwal::slru::{FIRST_NORMAL_XID, PAGES_PER_SEGMENT, XACTS_PER_PAGE, xact_page, xid_precedes};
 use pgwal::{CheckPoint, ControlFile};
 use registry::VolumeInfo;
-use types::{GroupId, Lsn, SegmentId};
-use volume::{ReadAt, Standings};
-use wire::{Message, SegmentReport};
+use types::{GroupId, Lsn};
 
 use super::prelude::{self, Snapshot};
 use crate::bootstrap::checkpoint::newest_stamped;
 use crate::bootstrap::datadir::Skeleton;
 use crate::bootstrap::timelines::Lineage;
-use crate::catalog::read::{PageReader, read_catalog};
+use crate::catalog::read::{PageReader, durable_point, read_catalog};
 use crate::catalog::{Catalog, file};
 use crate::daemon::host::Host;
 use crate::daemon::role;
@@ -63,7 +61,7 @@ impl Start {
         hold: impl FnOnce(Lsn),
     ) -> anyhow::Result<Start> {
         let mut reader = PageReader::new(host.party(volume), volume::addresses(volume));
-        let (report, at) = durable_point(host, volume, &mut reader)?;
+        let (report, at) = durable_point(host.party(volume), volume, &mut reader)?;
         hold(at.read_point);
         let volume = role::read(host, volume.id)?;
         let empty = Catalog::new(volume.group_bytes, volume.groups.iter().map(|of| GroupId(of.id)));
@@ -122,28 +120,6 @@ impl Start {
         let wal = wal.into_iter().map(|segment| (name(segment.start), segment.bytes)).collect();
         Ok(Start { volume, catalog, control, wal, least })
     }
-}
-
-/// The report of an up-to-date member of group 0, and where to read as of its durable point.
-fn durable_point(
-    host: &Host<'_>,
-    volume: &VolumeInfo,
-    reader: &mut PageReader,
-) -> anyhow::Result<(SegmentReport, ReadAt)> {
-    let segment = SegmentId { volume: volume.id, group: GroupId(0) };
-    let group = volume.groups.first().context("the volume has no group yet")?;
-    let members: Vec<_> = group.members.iter().map(|of| (of.node, of.address.clone())).collect();
-    let standings = Standings::new(host.party(volume));
-    let standing = |at| standings.of(segment, &members, at, || at).map_err(|why| anyhow!(why));
-    let readers = standing(Lsn::ZERO)?.readers;
-    let Message::Report { report, .. } = reader.ask(&readers, &Message::AskStanding { segment })?
-    else {
-        bail!("unexpected reply to a request for a segment's position");
-    };
-    ensure!(report.vdl.end > Lsn::ZERO, "the storage nodes know no durable point yet");
-    let found = standing(report.vdl.end)?;
-    let (read_point, complete_to) = (report.vdl.end, found.complete_to);
-    Ok((report, ReadAt { segment, read_point, complete_to, readers: found.readers }))
 }
 
 /// The transactions that have not ended (D100). `pg_xact` is kept from `oldest_kept` up to `next`.

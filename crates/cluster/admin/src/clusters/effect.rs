@@ -1,0 +1,74 @@
+//! Waits until a cluster's new parameters and master password have been observed in force (rule O9).
+
+use anyhow::{Context as _, bail};
+use registry::{Client, ClusterChange, ClusterPhase, ClusterStatus, DbState, ParametersReport};
+
+use super::requests::{Changed, Requested};
+use super::wait::wait_until;
+use crate::Progress;
+
+/// Waits for the effect of [`create`](super::create) or [`modify`](super::modify). If a server refuses or overrides one
+/// of the request's parameters, all of them are taken back.
+pub fn wait_for_effect(
+    control: &Client,
+    requested: Requested,
+    progress: &dyn Progress,
+) -> anyhow::Result<ClusterStatus> {
+    let Requested { status, changed, .. } = requested;
+    let stored = status.cluster.parameters.clone();
+    let status = wait_until(control, status, None, progress, &|now| outstanding(now, &changed))?;
+    let status = status.context("the cluster has been deleted")?;
+    let Some(previous) = changed.previous else { return Ok(status) };
+    let (name, version) = (&status.cluster.name, status.cluster.version);
+    let problems = status.instances.iter().filter_map(|instance| {
+        Some((&instance.name, instance.problem.as_deref()?, instance.state))
+    });
+    for (instance, problem, state) in problems {
+        if changed.names.iter().any(|name| ParametersReport::names(problem, name)) {
+            let undo = vec![ClusterChange::Parameters(previous)];
+            let is_undone = status.cluster.parameters == stored
+                && control.change_cluster_at(name, Some(version), undo).is_ok();
+            if !is_undone {
+                bail!(
+                    "instance {instance}: {problem}\nThe cluster keeps the value; remove it with --unset"
+                );
+            }
+            wait_until(control, control.cluster(name)?, None, progress, &|_| Ok(None))?;
+            bail!("instance {instance}: {problem}\nThe cluster's parameters are unchanged");
+        }
+        if state == DbState::Available && problem.starts_with(ParametersReport::NONE_APPLIED) {
+            bail!("instance {instance}: {problem}\nIts agent keeps trying");
+        }
+        progress.say(&format!("warning: instance {instance}: {problem}"));
+    }
+    if !is_running(&status) {
+        progress.say("no instance is running; the change takes effect when one starts");
+    }
+    Ok(status)
+}
+
+fn is_running(status: &ClusterStatus) -> bool {
+    status.cluster.phase == ClusterPhase::Running
+        && status.instances.iter().any(|instance| instance.state != DbState::Stopped)
+}
+
+/// What the writer has yet to show, beyond the cluster's state; an error if it has failed.
+fn outstanding(status: &ClusterStatus, changed: &Changed) -> anyhow::Result<Option<String>> {
+    let cluster = &status.cluster;
+    let lacks_master = changed.master && cluster.master_applied < cluster.master_version;
+    let writer = status.instances.iter().find(|instance| instance.is_writer);
+    let Some(writer) = writer.filter(|_| is_running(status) && !cluster.secondary) else {
+        return Ok(None);
+    };
+    match writer.state {
+        DbState::Failed if lacks_master || changed.previous.is_some() => bail!(
+            "the change is stored but not in force, because instance {} has failed: {}",
+            writer.name,
+            writer.problem.as_deref().unwrap_or_default()
+        ),
+        DbState::Starting if changed.previous.is_some() => {
+            Ok(Some(format!("instance {} is starting", writer.name)))
+        }
+        _ => Ok(lacks_master.then(|| "the master user is being set up".to_owned())),
+    }
+}
