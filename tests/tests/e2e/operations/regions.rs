@@ -73,9 +73,12 @@ fn remove_west(regions: &Regions) -> Result<()> {
 
 #[test]
 fn keys_and_limits_reach_both_regions_and_a_removed_one_writes_only_to_itself() -> Result<()> {
-    let (_dir, key) = master_key()?;
-    let regions =
-        Regions::up(&TWO, Options::with(&[&key, "--write-forwarding", "--region-latency=40"]))?;
+    let (dir, key) = master_key()?;
+    let backup = dir.path().join("backup");
+    std::fs::create_dir(&backup)?;
+    let backup = format!("--backup=file://{}", backup.display());
+    let options = Options::with(&[&key, &backup, "--write-forwarding", "--region-latency=40"]);
+    let regions = Regions::up(&TWO, options)?;
     regions.writer(EAST)?.batch_execute("create table notes(note text)")?;
     for (through, given, bytes) in [(EAST, "1GB", Some(1 << 30)), (WEST, "none", None)] {
         run(&regions, through, &format!("volume limit main {given}"))?;

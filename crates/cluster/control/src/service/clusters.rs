@@ -120,6 +120,8 @@ impl Service {
     pub(crate) fn create_cluster(&self, request: CreateCluster) -> Result<ClusterStatus, Problem> {
         let (mut inner, name) = (self.lock(), request.spec.name.clone());
         let created = requests::create(&inner.fleet(), request)?;
+        // Before its first instance starts, since the rules for logging in may depend on the master user.
+        let created = created.map(|cluster| inner.with_primary_master(&cluster).unwrap_or(cluster));
         created.map_or(Ok(()), |cluster| self.commit_cluster(&mut inner, cluster))?;
         inner.cluster_status(&name)
     }

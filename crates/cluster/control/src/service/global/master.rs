@@ -49,14 +49,16 @@ impl Inner {
     }
 
     /// A secondary's cluster with the primary's master user, if it names another.
-    fn with_primary_master(&self, id: &str) -> Option<DbCluster> {
-        let record =
-            self.state.globals.get(id).filter(|record| record.phase == Phase::Following)?;
-        let primary = self.regions.globals.get(id)?.peers.get(record.config.primary())?;
+    pub(in crate::service) fn with_primary_master(&self, known: &DbCluster) -> Option<DbCluster> {
+        let follows = |record: &&Membership| {
+            record.own.volume == known.name && record.phase == Phase::Following
+        };
+        let record = global::active(&self.state).find(follows)?;
+        let primary =
+            self.regions.globals.get(&record.config.id)?.peers.get(record.config.primary())?;
         let status = &primary.heard.as_ref()?.0.status;
         let is_current = status.term_id == record.config.term_id();
         let name = status.master_user.as_deref().filter(|_| is_current)?;
-        let known = self.clusters.records.clusters.get(&record.own.volume)?;
         let mut cluster = (global::master_user(known) != Some(name)).then(|| known.clone())?;
         match &mut cluster.master {
             Some(master) => name.clone_into(&mut master.name),
@@ -69,7 +71,9 @@ impl Inner {
 impl Service {
     /// Lets a secondary's cluster know whose password to set once it is the primary.
     pub(super) fn adopt_master_user(&self, inner: &mut Inner, id: &str) {
-        if let Some(cluster) = inner.with_primary_master(id)
+        let name = inner.state.globals.get(id).map(|record| &record.own.volume);
+        let known = name.and_then(|name| inner.clusters.records.clusters.get(name));
+        if let Some(cluster) = known.and_then(|known| inner.with_primary_master(known))
             && let Err(why) = self.commit_cluster(inner, cluster)
         {
             tracing::debug!(problem = why.message, "cannot note the master user; will retry");
