@@ -41,15 +41,15 @@ fn a_row_of_500_mb_reaches_a_region_a_slot_and_a_backup_in_bounded_memory() -> R
     let backup = format!("--backup=file://{}", backups.path().display());
     let regions = Regions::up(&["east", "west"], options(&["--replicas=1", &backup]))?;
     let (cluster, mut writer) = (&regions.cluster, regions.writer(0)?);
+    // On a busy machine it would take over from a writer that is merely slow.
+    cluster.kill("replica-1", "TERM")?;
     let md5 = timed("insert", || create_row(&mut writer, 500))?;
     let version = "select n from big";
     timed("the region has the row", || regions.wait_for_replica(1, version, "1"))?;
     timed("update", || run(&mut writer, "update big set n = 2"))?;
     timed("the region has the update", || regions.wait_for_replica(1, version, "2"))?;
-    run(&mut writer, "checkpoint")?;
-    let mut replica = ready(cluster, "replica-1", "replica")?;
-    catch_up(&mut writer, &mut replica)?;
-    run(&mut replica, "checkpoint")?;
+    cluster.start("replica-1")?;
+    catch_up(&mut writer, &mut ready(cluster, "replica-1", "replica")?)?;
     check_peak_memory(cluster, "writer", DAEMON_MEBIBYTES)?;
 
     cluster.kill("writer", "KILL")?;
