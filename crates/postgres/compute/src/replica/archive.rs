@@ -111,7 +111,10 @@ impl Archive {
             }),
             rebuilt => rebuilt,
         };
-        self.note_missed(rebuilt.is_err().then_some(MISSED_FOR));
+        // Later segments of a large record do not help a server that lacks the first, and reads it again and again.
+        if rebuilt.is_err() || start <= replayed {
+            self.note_missed(rebuilt.is_err().then_some(MISSED_FOR));
+        }
         let bytes = rebuilt?;
         tracing::info!(%timeline, from = %start, to = %end, "WAL segment rebuilt from the volume");
         write_file(&directory.join("RECOVERYXLOG"), &bytes)?;
