@@ -319,6 +319,9 @@ fn traffic_is_encrypted_and_each_identity_may_do_only_what_the_tables_say() -> R
     eventually("the node knows the volume's name", || {
         Ok(send(&mut stranger, &Message::AskStanding { segment })? == Verdict::Forbidden)
     })?;
+    // The tables cause more refusals than the audit log records, so the one that it must show comes first.
+    let http = agent(Some(&target.issue(WRONG_VOLUME)?));
+    ensure!(target.request(&http, "control", "GET /volumes/{id}/use")? == Verdict::Forbidden);
     for caller in target.callers()? {
         target.check_messages(&caller)?;
         target.check_routes(&caller)?;
