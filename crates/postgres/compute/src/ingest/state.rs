@@ -4,7 +4,7 @@
 //! router's lock while it splits a run of records.
 
 use std::ops::Deref;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use seam::SharedBoard;
@@ -27,6 +27,8 @@ pub struct Shared {
     published: AtomicU64,
     /// Bytes of pages beyond which the volume may not grow.
     limit: AtomicU64,
+    /// Written WAL is left unread, behind a large record or until more is durable.
+    is_behind: AtomicBool,
 }
 
 impl Deref for Shared {
@@ -56,6 +58,7 @@ impl Shared {
             oldest_running: AtomicU64::new(router.xids.oldest_running().0),
             published: AtomicU64::new(u64::MAX),
             limit: AtomicU64::new(u64::MAX),
+            is_behind: AtomicBool::new(false),
             router: RwLock::new(router),
             state: VolumeState::new(volume, epoch, positions),
         }
@@ -106,6 +109,15 @@ impl Shared {
     #[must_use]
     pub fn published(&self) -> Lsn {
         Lsn(self.published.load(Ordering::SeqCst))
+    }
+
+    /// Whether a flush of PostgreSQL's would have to wait for the daemon or the quorum now.
+    pub(crate) fn delays_flushes(&self) -> bool {
+        self.is_behind.load(Ordering::SeqCst) || self.running().0 > self.vdl().end
+    }
+
+    pub(crate) fn set_behind(&self, is_behind: bool) {
+        self.is_behind.store(is_behind, Ordering::SeqCst);
     }
 
     pub(crate) fn set_published(&self, end: Lsn) {

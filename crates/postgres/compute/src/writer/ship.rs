@@ -121,6 +121,7 @@ impl Shipper {
         while !self.stop.load(Ordering::Relaxed) {
             self.take_orders();
             let all_read = self.read_log()?;
+            self.shared.set_behind(!all_read);
             self.log.send();
             self.publish();
             let timeout = if !all_read {

@@ -288,8 +288,7 @@ impl Threads {
     #[must_use]
     pub fn server_hangs(&self) -> bool {
         // A worker that is in the middle of a flush answers only once the quorum has.
-        let waits_for_quorum = self.shared.running().0 > self.shared.vdl().end;
-        if self.is_unconfirmed() || waits_for_quorum {
+        if self.is_unconfirmed() || self.shared.delays_flushes() {
             self.notes.excuse();
             return false;
         }
