@@ -98,6 +98,28 @@ fn a_record_is_finished_by_a_restarted_daemon_and_left_out_on_a_new_host() -> Re
 }
 
 #[test]
+fn a_server_that_waits_for_a_large_record_is_not_taken_for_hung() -> Result<()> {
+    let cluster = Cluster::up(options(&[]))?;
+    let mut client = cluster.connect()?;
+    create_row(&mut client, 100)?;
+    let daemon = cluster.pid("writer")?;
+    let nodes = [cluster.pid("a1")?, cluster.pid("b1")?, cluster.pid("c1")?];
+    let update = stop_within_an_update(&cluster)?;
+    for node in nodes {
+        signal(node, libc::SIGSTOP);
+    }
+    signal(daemon, libc::SIGCONT);
+    // The background worker, which answers health checks, flushes for this statement.
+    let setting = std::thread::spawn(move || run(&mut client, "alter system set work_mem = '5MB'"));
+    std::thread::sleep(Duration::from_secs(8));
+    for node in nodes {
+        signal(node, libc::SIGCONT);
+    }
+    update.join().expect("no panic")?;
+    setting.join().expect("no panic")
+}
+
+#[test]
 fn replicas_and_regions_go_on_after_a_failover_within_a_record() -> Result<()> {
     let regions = Regions::up(&["east", "west"], options(&["--replicas=2"]))?;
     let cluster = &regions.cluster;
