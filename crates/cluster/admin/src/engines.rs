@@ -43,6 +43,13 @@ pub fn restore_note(version: &EngineVersion) -> String {
     of(version).restore_note().map_or_else(String::new, |note| format!("\n{note}"))
 }
 
+/// Says what is lost when a volume of this engine gets another writer, or is set aside.
+pub(crate) fn say_switchover_note(version: &EngineVersion, progress: &dyn crate::Progress) {
+    if let Some(note) = of(version).switchover_note() {
+        progress.say(&format!("note: {note}"));
+    }
+}
+
 /// One of the engines. It is compared, printed and stored by its name.
 #[derive(Clone, Copy)]
 pub struct EngineRef(&'static dyn Engine);

@@ -7,6 +7,7 @@ use registry::{Client, ControlStatus, InstanceRole, SwitchBegun, SwitchOver, Vol
 use serde::Serialize;
 
 use crate::Progress;
+use crate::engines::say_switchover_note;
 
 /// Between two looks at how far it is.
 const POLL_EVERY: Duration = Duration::from_millis(50);
@@ -36,8 +37,9 @@ pub fn switch_over(
     target: Option<String>,
     progress: &dyn Progress,
 ) -> anyhow::Result<Switchover> {
-    let started = Instant::now();
+    let (engine, started) = (client.volume_with_engine(volume.id)?.engine, Instant::now());
     let begun = client.switch_over(volume.id, &SwitchOver { target })?;
+    say_switchover_note(&engine, progress);
     wait(client, volume, &begun, started, progress)
 }
 

@@ -106,6 +106,11 @@ pub trait Engine: Sync {
         page
     }
 
+    /// A sentence on what only a writer's directory has, and so is lost when another instance or volume takes its place.
+    fn switchover_note(&self) -> Option<&'static str> {
+        None
+    }
+
     /// A sentence on how a restored, rewound or cloned volume differs from its original, if it does.
     fn restore_note(&self) -> Option<&'static str> {
         None

@@ -171,6 +171,10 @@ impl Engine for Postgresql {
         restore::restored_page(key, page)
     }
 
+    fn switchover_note(&self) -> Option<&'static str> {
+        Some("the rows of unlogged tables are not kept")
+    }
+
     fn restore_note(&self) -> Option<&'static str> {
         Some("It has no replication slots.")
     }

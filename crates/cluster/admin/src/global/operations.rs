@@ -7,6 +7,7 @@ use registry::{Client, GlobalChange, GlobalDatabase, GlobalView, ProblemCode, Re
 use types::VolumeId;
 
 use crate::Progress;
+use crate::engines::say_switchover_note;
 
 /// Longest wait for a new primary to take writes.
 pub(super) const PRIMARY_WITHIN: Duration = Duration::from_secs(180);
@@ -77,6 +78,7 @@ pub fn switch_over(
     })?;
     let change = GlobalChange::Switchover { target: to.to_owned() };
     let begun = control.change_global(&view.config.id, &change)?;
+    say_switchover_note(&view.config.engine, progress);
     wait_for_primary(database, &begun, to, started, progress)
 }
 

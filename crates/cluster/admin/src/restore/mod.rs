@@ -1,5 +1,6 @@
 //! Restores a point of a backup into a new volume.
 
+mod space;
 mod wait;
 
 use backup::bucket::Store;
@@ -80,6 +81,17 @@ impl Planned {
         Ok(Planned { bucket, plan })
     }
 
+    /// Refuses a restore whose pages do not fit on the nodes even as compressed as they are in the backup.
+    pub fn check_space(&self, control: &Client) -> anyhow::Result<()> {
+        let image = &self.plan.image;
+        let bytes = image.stored_bytes.saturating_sub(image.log_bytes).min(image.page_bytes);
+        // Asking the nodes would take as long as a small restore.
+        if bytes <= EAGER_BYTES_MAX {
+            return Ok(());
+        }
+        space::check(control, bytes)
+    }
+
     /// Creates the volume.
     pub fn run(
         &self,
@@ -88,6 +100,7 @@ impl Planned {
         method: Method,
         progress: &dyn Progress,
     ) -> anyhow::Result<Restored> {
+        self.check_space(control)?;
         let (bucket, plan, hooks) = (&self.bucket, &self.plan, BACKUP_HOOKS);
         let is_automatic = method == Method::Automatic;
         if method == Method::Lazy || (is_automatic && plan.image.page_bytes > EAGER_BYTES_MAX) {

@@ -9,6 +9,7 @@ use registry::{Client, DeleteVolume, NameSuffix, Rewind, Rewound, VolumeInfo};
 use super::lookup::lookup;
 use super::replacement::{check_rewindable, check_servable};
 use crate::Progress;
+use crate::engines::say_switchover_note;
 
 /// Longest wait for the control plane to move the name.
 const TIMEOUT: Duration = Duration::from_secs(180);
@@ -103,6 +104,9 @@ fn switch(
     progress: &dyn Progress,
 ) -> anyhow::Result<Rewound> {
     progress.say(&format!("stopping the writer of volume {} and switching", old.name));
+    if let Ok(found) = control.volume_with_engine(old.id) {
+        say_switchover_note(&found.engine, progress);
+    }
     let begun = Instant::now();
     loop {
         let error = match control.rewind(old.id, request) {

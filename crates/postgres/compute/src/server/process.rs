@@ -265,6 +265,21 @@ impl Server {
         self.processes.signal_postmaster(Signal::INT).context("cannot signal the server")
     }
 
+    /// Ends its WAL senders. A shutdown waits for each until its client has confirmed everything, which may be never.
+    pub(crate) fn end_wal_senders(&self) {
+        let raw = self.processes.postmaster.as_raw_nonzero().get();
+        let children = Process::new(raw).and_then(|process| process.task_main_thread()?.children());
+        for child in children.unwrap_or_default().into_iter().map(u32::cast_signed) {
+            let title = Process::new(child).and_then(|process| process.cmdline());
+            if title.is_ok_and(|title| title.concat().contains(": walsender "))
+                && let Some(pid) = Pid::from_raw(child)
+                && let Err(error) = kill_process(pid, Signal::TERM)
+            {
+                tell(error, pid);
+            }
+        }
+    }
+
     /// Has it read its settings again.
     ///
     /// # Errors

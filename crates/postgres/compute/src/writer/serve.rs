@@ -27,6 +27,8 @@ const READY_LIMIT: Duration = Duration::from_secs(120);
 const START_GRACE: Duration = Duration::from_secs(5);
 /// Longest orderly shutdown.
 const STOP_LIMIT: Duration = Duration::from_secs(60);
+/// How long a shutdown waits for replication clients to confirm what they were sent.
+const CONFIRM_LIMIT: Duration = Duration::from_secs(30);
 /// How long transactions may go on when another instance is to write.
 const DRAIN_LIMIT: Duration = Duration::from_secs(2);
 /// How long a new writer waits for its parameters to be recorded before it serves.
@@ -122,7 +124,13 @@ impl Serving {
         if !matches!(end, End::Asked) {
             drain(host, &self.server)?;
         }
-        self.stop()?;
+        match self.stop() {
+            // It may be told to write again, or to follow.
+            Err(error) if !matches!(end, End::Asked) && self.threads.check().is_ok() => {
+                tracing::warn!(error = format!("{error:#}"), "stepping down without a clean stop");
+            }
+            stopped => stopped?,
+        }
         Ok(end)
     }
 
@@ -130,9 +138,14 @@ impl Serving {
     fn stop(&mut self) -> anyhow::Result<()> {
         tracing::info!("stopping PostgreSQL");
         self.server.stop_fast()?;
-        let begun = Instant::now();
+        let (begun, mut waits_for_clients) = (Instant::now(), true);
         while !self.server.ended_within(LOOK_EVERY) {
             self.threads.check()?;
+            if waits_for_clients && begun.elapsed() > CONFIRM_LIMIT {
+                tracing::warn!("the shutdown is slow; disconnecting replication clients");
+                self.server.end_wal_senders();
+                waits_for_clients = false;
+            }
             ensure!(
                 begun.elapsed() < STOP_LIMIT,
                 "PostgreSQL did not stop within {STOP_LIMIT:?}; it was killed"

@@ -65,6 +65,7 @@ pub(super) fn run(args: &RewindArgs) -> anyhow::Result<()> {
         let planned = Planned::new(Some(&control), &location, name, &target, &Terminal)?;
         volumes::check_servable(&control, &old, &planned.plan.index.engine, &Terminal)?;
         if args.check {
+            planned.check_space(&control)?;
             return checked(planned.plan.end.to_string());
         }
         signals::install()?;

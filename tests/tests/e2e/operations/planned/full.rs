@@ -1,10 +1,11 @@
 //! Refusals before and after the stop, consumers and subscriptions through an upgrade, and the other planned stops.
 
+use std::path::Path;
 use std::process::{Child, Command, Stdio};
 
 use anyhow::{Result, ensure};
-use tests::cluster::connect_to;
 use tests::cluster::systemd::eventually;
+use tests::cluster::{connect_to, signal};
 use tests::hard::{run, value};
 use tests::tools::pg_bin;
 use tests::{Cluster, Options};
@@ -54,6 +55,27 @@ fn a_change_after_the_check_resumes_the_old_writer_unless_the_slots_are_dropped(
 /// `pg_recvlogical`, which reconnects by itself.
 struct Receiver(Child);
 
+impl Receiver {
+    fn start(cluster: &Cluster, file: &Path) -> Result<Receiver> {
+        let mut command = Command::new(pg_bin().join("pg_recvlogical"));
+        command.args([
+            "-h",
+            "127.0.0.1",
+            "-U",
+            "postgres",
+            "-d",
+            "postgres",
+            "-S",
+            "orders",
+            "--start",
+        ]);
+        command
+            .args(["-s", "1", "-F", "1", "-p", &cluster.writer_port().to_string(), "-f"])
+            .arg(file);
+        Ok(Receiver(command.stdin(Stdio::null()).stderr(Stdio::null()).spawn()?))
+    }
+}
+
 impl Drop for Receiver {
     fn drop(&mut self) {
         self.0.kill().and_then(|()| self.0.wait()).ok();
@@ -83,20 +105,7 @@ fn a_consumer_and_a_subscription_miss_nothing_through_an_upgrade() -> Result<()>
         Ok(())
     })?;
     let file = publisher.dir.path().join("received");
-    let mut command = Command::new(pg_bin().join("pg_recvlogical"));
-    command.args([
-        "-h",
-        "127.0.0.1",
-        "-U",
-        "postgres",
-        "-d",
-        "postgres",
-        "-S",
-        "orders",
-        "--start",
-    ]);
-    command.args(["-s", "1", "-F", "1", "-p", &cluster.writer_port().to_string(), "-f"]).arg(&file);
-    let _receiver = Receiver(command.stdin(Stdio::null()).stderr(Stdio::null()).spawn()?);
+    let _receiver = Receiver::start(&cluster, &file)?;
 
     let mut count = 0;
     std::thread::scope(|scope| {
@@ -120,6 +129,26 @@ fn a_consumer_and_a_subscription_miss_nothing_through_an_upgrade() -> Result<()>
         ensure!(ids == expected, "received {} of {count} rows", ids.len());
         Ok(())
     })
+}
+
+#[test]
+fn a_consumer_that_confirms_nothing_does_not_prevent_a_clean_stop() -> Result<()> {
+    let cluster =
+        Cluster::up(Options::with(&["--set=wal_level=logical", "--set=wal_sender_timeout=0"]))?;
+    let mut session = cluster.connect()?;
+    run(&mut session, SLOT)?;
+    let receiver = Receiver::start(&cluster, Path::new("/dev/null"))?;
+    eventually(|| {
+        ensure!(
+            value::<bool>(&mut session, "select active from pg_replication_slots")?,
+            "not connected"
+        );
+        Ok(())
+    })?;
+    signal(receiver.0.id(), libc::SIGSTOP);
+    run(&mut session, UNLOGGED)?;
+    cluster.sixfold(&["cluster", "reboot", "main", "writer"])?;
+    check_unlogged(&mut cluster.connect_when_ready()?)
 }
 
 #[test]
@@ -166,7 +195,7 @@ fn a_parameter_that_the_other_version_refuses_stops_an_upgrade_and_its_undo() ->
     let upgrade = ["volume", "upgrade", "shop", "--to=18"];
     assert_refused(cluster.try_sixfold(&upgrade)?, "vacuum_defer_cleanup_age");
     cluster.sixfold(&["cluster", "modify", "shop", "--unset=vacuum_defer_cleanup_age"])?;
-    cluster.sixfold(&["cluster", "reboot", "shop"])?;
+    cluster.sixfold(&["cluster", "reboot", "shop", "shop-1"])?;
     cluster.sixfold(&upgrade)?;
     cluster.sixfold(&["cluster", "modify", "shop", "--set=transaction_timeout=1h"])?;
     assert_refused(
@@ -179,7 +208,9 @@ fn a_parameter_that_the_other_version_refuses_stops_an_upgrade_and_its_undo() ->
 
 #[test]
 fn a_rewind_is_checked_before_anything_is_restored() -> Result<()> {
-    let cluster = Cluster::up(Options::default())?;
+    let backups = tempfile::tempdir()?;
+    let url = format!("file://{}", backups.path().display());
+    let cluster = Cluster::up(Options::with(&["--backup", &url]))?;
     cluster.sixfold(&["snapshot", "create", "first"])?;
     let rewind = ["volume", "rewind", "main", "--snapshot=first"];
     let said = cluster.sixfold(&[&rewind[..], &["--check"]].concat())?;
@@ -194,12 +225,14 @@ fn a_rewind_is_checked_before_anything_is_restored() -> Result<()> {
 
 #[test]
 fn stops_reboots_switchovers_and_rewinds_keep_asynchronous_commits() -> Result<()> {
-    let cluster = Cluster::up(Options::with(&["--replicas=1"]))?;
+    let backups = tempfile::tempdir()?;
+    let url = format!("file://{}", backups.path().display());
+    let cluster = Cluster::up(Options::with(&["--backup", &url, "--replicas=1"]))?;
     let connect = || eventually(|| connect_to(cluster.writer_port()));
     run(&mut connect()?, UNLOGGED)?;
     cluster.sixfold(&["snapshot", "create", "first"])?;
     let operations: [(&[&str], bool); 4] = [
-        (&["cluster reboot main"], true),
+        (&["cluster reboot main writer"], true),
         (&["cluster stop main", "cluster start main"], true),
         (&["failover"], false),
         (&["volume rewind main --snapshot=first", "volume rewind main --undo"], false),
