@@ -7,10 +7,7 @@ pub(crate) mod shortage;
 use std::io;
 use std::path::Path;
 
-/// Whether an error means that the disk, or a quota on it, is full.
-pub(crate) fn is_full(error: &io::Error) -> bool {
-    matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
-}
+pub(crate) use shortage::is_full;
 
 /// Runs `write`, which puts about `bytes` into a file of an instance. If the disk is full, it runs again with space
 /// from the ballast, and then from the cache.

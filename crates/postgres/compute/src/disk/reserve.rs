@@ -12,6 +12,8 @@ use rustix::io::Errno;
 use seam::Instance;
 use seam::space::SPARE_SEGMENTS;
 
+use crate::disk::shortage::is_full;
+
 /// The ballast's file, below the instance's directory.
 const BALLAST: &str = "shm/ballast";
 const BALLAST_BYTES: u64 = 2 << 20;
@@ -63,7 +65,7 @@ impl Reserve {
             if let Err(error) = self.create(&draft, bytes).and_then(|()| fs::rename(&draft, &path))
             {
                 fs::remove_file(&draft).ok(); // it may not exist
-                return if super::is_full(&error) { Ok(needed) } else { Err(error) };
+                return if is_full(&error) { Ok(needed) } else { Err(error) };
             }
         }
         Ok(0)

@@ -1,6 +1,7 @@
 //! Requests for the cache's space, from whichever thread has found the disk full to the evictor. A daemon has one
 //! instance, so they are the process's.
 
+use std::io;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -25,6 +26,11 @@ static NOTED: AtomicBool = AtomicBool::new(false);
 
 fn requests() -> MutexGuard<'static, Requests> {
     REQUESTS.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// Whether an error means that the disk, or a quota on it, is full.
+pub(crate) fn is_full(error: &io::Error) -> bool {
+    matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
 }
 
 /// Notes, for the metrics, that the disk is short of space.
