@@ -5,7 +5,7 @@
 
 use pgwal::effects::{Effects, Xact, effects};
 use pgwal::keys::Slru;
-use pgwal::layout::op::{clog, commit_ts, multixact, rm};
+use pgwal::layout::op::{clog, commit_ts, multixact, rm, xact_flags};
 use pgwal::slru::{
     self as layout, COMMIT_TS_PER_PAGE, MEMBERS_PER_PAGE, OFFSETS_PER_PAGE, XACTS_PER_PAGE,
 };
@@ -21,6 +21,8 @@ const ABORTED: u8 = 2;
 const COMMIT_TS_SIZE: usize = 10;
 /// Bytes of four members: four flag bytes, then four transaction ids.
 const MEMBER_GROUP_SIZE: usize = 20;
+/// With more subtransactions than this, a page's own are searched for instead of reading them all for every page.
+const SUBXACTS_READ_MAX: usize = 4096;
 
 /// Applies a record to a page of an area.
 pub(crate) fn apply(record: &Record<'_>, area: Slru, number: u32, page: &mut [u8]) -> Res<()> {
@@ -31,8 +33,10 @@ pub(crate) fn apply(record: &Record<'_>, area: Slru, number: u32, page: &mut [u8
         return Ok(());
     }
     let any = match (record.rmid, area) {
-        (rm::XACT, Slru::Xact) => set_status(&xact(record)?, number, page)?,
-        (rm::XACT, Slru::CommitTs) => set_times(&xact(record)?, number, page)?,
+        (rm::XACT, Slru::Xact) => set_status(&xact(record, number, XACTS_PER_PAGE)?, number, page)?,
+        (rm::XACT, Slru::CommitTs) => {
+            set_times(&xact(record, number, COMMIT_TS_PER_PAGE)?, number, page)?
+        }
         (rm::MULTIXACT, Slru::MultiOffsets) => set_offsets(&Multi::read(record)?, number, page)?,
         (rm::MULTIXACT, Slru::MultiMembers) => set_members(&Multi::read(record)?, number, page)?,
         _ => return fault!("the record changes no page of {area:?}"),
@@ -58,9 +62,37 @@ pub(crate) fn effects_of(record: &Record<'_>) -> Res<Effects> {
     effects(record).map_err(|error| Fault(error.to_string()))
 }
 
-fn xact(record: &Record<'_>) -> Res<Xact> {
+/// The main data of a transaction's end with only the `count` subtransactions from `first` on, if it has many.
+/// PostgreSQL lists them in the order of their ids.
+fn narrowed(record: &Record<'_>, first: u32, count: u32) -> Option<Vec<u8>> {
+    let main = record.main;
+    let word = |at: usize| Some(u32::from_le_bytes(*main.get(at..)?.first_chunk()?));
+    let xinfo = word(8).filter(|_| record.info & xact_flags::HAS_INFO != 0)?;
+    let count_at = if xinfo & xact_flags::HAS_DBINFO == 0 { 12 } else { 20 };
+    let listed = word(count_at).filter(|_| xinfo & xact_flags::HAS_SUBXACTS != 0)? as usize;
+    if listed <= SUBXACTS_READ_MAX {
+        return None;
+    }
+    let (subxacts, rest) = main.get(count_at + 4..)?.split_at_checked(listed * 4)?;
+    let subxacts = subxacts.as_chunks::<4>().0;
+    let below = |limit: u32| {
+        let precedes =
+            |xid: &[u8; 4]| u32::from_le_bytes(*xid).wrapping_sub(limit).cast_signed() < 0;
+        subxacts.partition_point(precedes)
+    };
+    let own = subxacts.get(below(first)..below(first.wrapping_add(count)))?;
+    let length = (own.len() as u32).to_le_bytes();
+    Some([main.get(..count_at)?, &length[..], own.as_flattened(), rest].concat())
+}
+
+/// The end of a transaction, with at least its subtransactions on page `number` of an area with `per_page` entries.
+fn xact(record: &Record<'_>, number: u32, per_page: u32) -> Res<Xact> {
     let mut effects = Effects::default();
-    effects.read(record).map_err(|error| Fault(error.to_string()))?;
+    let read = match narrowed(record, number.wrapping_mul(per_page), per_page) {
+        Some(main) => effects.read(&Record { main: &main[..], ..record.clone() }),
+        None => effects.read(record),
+    };
+    read.map_err(|error| Fault(error.to_string()))?;
     match effects.xact {
         Some(xact) if xact.kind.is_end() => Ok(*xact),
         _ => fault!("the record ends no transaction"),
@@ -148,4 +180,43 @@ fn set_members(multi: &Multi, number: u32, page: &mut [u8]) -> Res<bool> {
         }
     }
     Ok(any)
+}
+
+#[cfg(test)]
+mod tests {
+    use pgwal::layout::op::xact::COMMIT;
+    use types::{Lsn, Span};
+
+    use super::*;
+
+    #[test]
+    fn each_page_gets_exactly_its_own_of_many_subtransactions_across_a_wraparound() {
+        let top = u32::MAX - 50_000;
+        let ids = (1..40_000).map(|step: u32| top.wrapping_add(3 * step));
+        let subxacts: Vec<u32> = ids.filter(|xid| *xid >= layout::FIRST_NORMAL_XID).collect();
+        let xinfo = xact_flags::HAS_DBINFO | xact_flags::HAS_SUBXACTS;
+        let head = [77, 0, xinfo, 5, 1663, subxacts.len() as u32];
+        let main: Vec<u8> =
+            head.iter().chain(&subxacts).flat_map(|word| word.to_le_bytes()).collect();
+        let info = COMMIT | xact_flags::HAS_INFO;
+        let draft = pgwal::Draft {
+            xid: top,
+            rmid: rm::XACT,
+            info,
+            main: main.into(),
+            ..Default::default()
+        };
+        let bytes = draft.encode(Lsn(8)).expect("a record");
+        let record = Record::parse(Span::ZERO, &bytes[..]).expect("valid");
+        let effects = effects(&record).expect("known");
+        let whole = effects.xact.expect("a commit");
+        let stamped = whole.commit_ts_pages().into_iter().map(|page| (Slru::CommitTs, page));
+        for (area, number) in effects.slru.into_iter().chain(stamped) {
+            let (mut found, mut expected) = (vec![0; PAGE_SIZE], vec![0; PAGE_SIZE]);
+            assert!(apply(&record, area, number, &mut found).is_ok());
+            let set = if area == Slru::Xact { set_status } else { set_times };
+            assert!(set(&whole, number, &mut expected).is_ok());
+            assert!(found == expected, "page {number} of {area:?}");
+        }
+    }
 }

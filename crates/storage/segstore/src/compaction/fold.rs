@@ -16,6 +16,14 @@ const CHAIN_BYTES: usize = 8192;
 /// many times `fold_parts` parts.
 const UNSETTLED_FOLDS: usize = 32;
 
+/// A part of this size is written as the image that it produces, if that is smaller. Its body would otherwise be
+/// stored once for each of the pages that it changes.
+const LARGE_PART_BYTES: usize = 512 << 10;
+
+fn is_large(version: &Version) -> bool {
+    matches!(&version.what, What::Apply(body) if body.len() > LARGE_PART_BYTES)
+}
+
 /// What folding needs to know besides the versions.
 pub(crate) struct Folder<'a> {
     pub(crate) engine: &'a dyn Engine,
@@ -131,7 +139,7 @@ impl Folder<'_> {
     }
 
     /// Puts images between the parts of a chain that is long although reads may still want every
-    /// version of it.
+    /// version of it, and in the place of large parts.
     fn add_images(
         &mut self,
         key: &PageKey,
@@ -141,7 +149,7 @@ impl Folder<'_> {
     ) -> Vec<Version> {
         let interval = self.fold_parts * UNSETTLED_FOLDS;
         let is_part = |version: &&Version| matches!(version.what, What::Apply(_));
-        if versions.iter().filter(is_part).count() <= interval {
+        if versions.iter().filter(is_part).count() <= interval && !versions.iter().any(is_large) {
             return versions;
         }
         let Some(mut page) = (if whole { Some(Vec::new()) } else { self.below(key) }) else {
@@ -149,7 +157,7 @@ impl Folder<'_> {
         };
         let mut out = Vec::with_capacity(versions.len() + versions.len() / interval + 1);
         let (mut since, mut before) = (0, None);
-        for version in &versions {
+        for (at, version) in versions.iter().enumerate() {
             let between = |place: &&Place| {
                 **place < version.place() && before.is_none_or(|before| before < **place)
             };
@@ -160,6 +168,14 @@ impl Folder<'_> {
             before = Some(version.place());
             if self.step(key, &mut page, version).is_none() {
                 return versions;
+            }
+            if is_large(version) && page.len() < LARGE_PART_BYTES {
+                // An earlier fold may have put its image after it already.
+                if versions.get(at + 1).is_none_or(|next| next.place() != version.place()) {
+                    out.push(Version { what: What::Image(page.clone().into()), ..version.clone() });
+                }
+                since = 0;
+                continue;
             }
             out.push(version.clone());
             since = if matches!(version.what, What::Apply(_)) { since + 1 } else { 0 };
