@@ -98,8 +98,8 @@ fn check_cluster(
     let control = &context.control;
     let Ok(volume) = volumes::find(control, name) else { return Ok(None) };
     let current = control.volume_with_engine(volume.id)?.engine;
-    let engine = EngineVersion::new("postgresql", &to.to_string());
-    if current.name == engine.name && current.version.parse().is_ok_and(|from: Version| from < to) {
+    let engine = EngineVersion::new(&current.name, &to.to_string());
+    if current.version.parse().is_ok_and(|from: Version| from < to) {
         volumes::check_servable(control, &volume, &engine, progress)?;
     }
     Ok(Some(volume))

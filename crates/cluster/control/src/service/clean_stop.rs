@@ -4,7 +4,6 @@
 //! code that every client retries, until the writer has stopped. Nothing is stored: when the client or the leader dies,
 //! failover gives the volume a writer again.
 
-use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use registry::{Problem, ProblemCode};
@@ -16,42 +15,9 @@ use crate::policy::failover;
 
 /// Longer than a daemon waits for its server's shutdown. After that the writer is fenced.
 const STOPS_WITHIN: Duration = Duration::from_secs(70);
-/// A stop is dropped when its request is not repeated for so long.
-const REPEATED_WITHIN: Duration = Duration::from_secs(5);
 /// How long one request waits. Together with a seal, it is less than a client waits for an answer.
 const REQUEST_WAITS: Duration = Duration::from_secs(3);
 const POLL_EVERY: Duration = Duration::from_millis(20);
-
-#[derive(Debug)]
-struct Stop {
-    epoch: u64,
-    begun: Instant,
-    repeated: Instant,
-}
-
-/// The volumes whose writers are to stop without a successor.
-#[derive(Debug, Default)]
-pub(super) struct CleanStops(BTreeMap<VolumeId, Stop>);
-
-impl CleanStops {
-    pub fn is_requested(&self, id: VolumeId) -> bool {
-        self.0.get(&id).is_some_and(|stop| stop.repeated.elapsed() < REPEATED_WITHIN)
-    }
-
-    /// Returns for how long this epoch's writer has been asked.
-    fn request(&mut self, id: VolumeId, epoch: u64) -> Duration {
-        self.0.retain(|_, stop| stop.repeated.elapsed() < REPEATED_WITHIN);
-        let now = Instant::now();
-        let known = self.0.get(&id).filter(|stop| stop.epoch == epoch);
-        let begun = known.map_or(now, |stop| stop.begun);
-        self.0.insert(id, Stop { epoch, begun, repeated: now });
-        now - begun
-    }
-
-    pub fn end(&mut self, id: VolumeId) {
-        self.0.remove(&id);
-    }
-}
 
 impl Inner {
     /// Has the writer retire, and fails until the volume may be sealed.

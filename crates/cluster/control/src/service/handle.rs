@@ -11,10 +11,10 @@ use registry::{ControlStatus, InstanceInfo, Problem, ProblemCode};
 use tokio::sync::watch;
 use types::{ClusterId, VolumeId};
 
-use super::clean_stop::CleanStops;
 use super::cluster_state::Clusters;
 use super::inner::{HEARD_WITHIN, Inner};
 use super::observed::Observed;
+use super::stop_requests::CleanStops;
 use super::suspensions::Suspensions;
 use crate::health::heartbeats::Heartbeats;
 use crate::health::node_starts::NodeStarts;

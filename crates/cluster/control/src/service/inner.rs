@@ -6,9 +6,9 @@ use std::time::{Duration, Instant};
 use registry::{NodeState, Problem};
 use types::{NodeId, VolumeId};
 
-use super::clean_stop::CleanStops;
 use super::cluster_state::Clusters;
 use super::observed::Observed;
+use super::stop_requests::CleanStops;
 use super::suspensions::Suspensions;
 use crate::health::heartbeats::Heartbeats;
 use crate::health::liveness::DOWN_AFTER;

@@ -22,6 +22,7 @@ mod seal;
 mod seed;
 mod segments;
 mod staleness;
+mod stop_requests;
 mod suspend;
 mod suspensions;
 mod threads;
