@@ -94,7 +94,7 @@ fn a_consumer_and_a_subscription_miss_nothing_through_an_upgrade() -> Result<()>
     let mut session = cluster.connect()?;
     run(&mut session, SLOT)?;
     let subscribe = format!(
-        "create subscription \"it's\" connection 'host=127.0.0.1 port={} user=postgres' publication news",
+        "create subscription \"it's\" connection 'host=127.0.0.1 port={} user=postgres' publication news with (slot_name = news)",
         publisher.port()
     );
     run(&mut session, &subscribe)?;
