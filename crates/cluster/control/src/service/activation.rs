@@ -8,6 +8,7 @@ use types::VolumeId;
 use super::observed::HeardActivation;
 use super::{Inner, Service};
 use crate::error::problem;
+use crate::policy::global;
 use crate::policy::rewind::check_in_use;
 use crate::store::membership::{Membership, Phase};
 
@@ -57,7 +58,8 @@ fn identity(inner: &Inner, id: VolumeId) -> Result<(String, Option<String>), Pro
             && record.phase == Phase::Detached
             && record.config.primary() != record.own.name
     };
-    let removed = inner.state.globals.values().find(was_removed);
+    let is_member = global::of_volume(&inner.state, id).is_some();
+    let removed = inner.state.globals.values().find(was_removed).filter(|_| !is_member);
     Ok((inner.state.volume(id)?.name.clone(), removed.map(|record| record.own.membership.clone())))
 }
 

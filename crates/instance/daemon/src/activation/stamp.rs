@@ -49,7 +49,9 @@ impl Identity {
     pub fn of_writer(control: &Client, volume: VolumeId, name: &str) -> anyhow::Result<Identity> {
         let ask = || Identity::ask(control, volume, name);
         let identity = patiently("ask whether the volume is a copy", &asked_to_stop, ask)?;
-        Ok(Identity { is_global: region::is_global(), ..identity })
+        // The last heartbeat may be from before the removal that let this writer open the volume.
+        let is_global = region::is_global() && identity.ended_membership.is_none();
+        Ok(Identity { is_global, ..identity })
     }
 
     fn continues(&self, stamped: &Identity) -> bool {

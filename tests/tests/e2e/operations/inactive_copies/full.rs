@@ -42,7 +42,7 @@ fn restores_are_inactive_through_a_failover_and_an_undone_rewind_is_active() -> 
     }
 
     mariadb::ready(&cluster, "replica-1", "replica")?;
-    cluster.sixfold(&["failover", "--to", "replica-1"])?;
+    cluster.sixfold(&["failover", "--target", "replica-1"])?;
     let mut replica = connect_to(mariadb::ready(&cluster, "writer", "replica")?)?;
     let mut main = cluster.connect_when_ready()?;
     check_held(&mut main)?;
@@ -97,6 +97,7 @@ fn an_import_and_an_export_are_copies_and_an_upgrade_keeps_the_state() -> Result
 
     let exported = directory_for_postgres()?;
     cluster.sixfold(&["export", "--to", &exported.path().join("data").to_string_lossy()])?;
+    std::fs::write(exported.path().join("data/pg_hba.conf"), "host all all 127.0.0.1/32 trust\n")?;
     let stock = Stock::adopt(exported.path())?;
     let limits = "select current_setting('max_worker_processes') || current_setting('max_logical_replication_workers')";
     assert_eq!(value::<String>(&mut connect_to(stock.port)?, limits)?, "00");
@@ -141,8 +142,10 @@ fn a_promoted_region_is_active_and_what_leaves_a_global_database_is_not() -> Res
     regions.wait_for("west is an inactive copy", || {
         let control = regions.control(WEST)?;
         let volume = control.volumes()?.into_iter().find(|volume| volume.name == "main");
-        let reported = control.activation(volume.context("no volume")?.id)?.reported;
-        Ok(reported.filter(|reported| reported.held == ["workers of pg_prewarm"]))
+        let view = control.activation(volume.context("no volume")?.id)?;
+        let held = view.reported.as_ref().map(|reported| reported.held.join(", "));
+        ensure!(held.as_deref() == Some("workers of pg_prewarm"), "{view:?}");
+        Ok(Some(()))
     })?;
     let activated = regions.try_sixfold(WEST, &["volume", "activate", "main"])?;
     ensure!(activated.status.success(), "{activated:?}");

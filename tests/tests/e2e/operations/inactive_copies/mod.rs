@@ -107,7 +107,9 @@ fn a_copy_holds_its_workers_until_it_is_activated_and_one_without_any_is_active(
     assert_eq!(value::<i64>(&mut main, "select count(*) from news")?, 1);
     assert!(value::<i64>(&mut main, "select pg_prewarm('news')")? > 0, "the library is loaded");
     let log = std::fs::read_to_string(cluster.data_dir().join("log/writer.log"))?;
-    assert!(log.contains(notice) && log.contains("is held until this copy is active"), "{log}");
+    assert!(log.contains(notice), "{log}");
+    let log: String = value(&mut main, "select pg_read_file('../postgres.log')")?;
+    assert!(log.contains("is held until this copy is active"), "{log}");
     let refused = main.batch_execute("set local role plain; select sixfold_activate()");
     assert_eq!(refused.expect_err("no superuser").code(), Some(&SqlState::INSUFFICIENT_PRIVILEGE));
     main.batch_execute("alter system set sixfold.activate = 'on'").expect_err("only in a session");
