@@ -8,6 +8,7 @@ use pgwal::Record;
 use pgwal::effects::XactKind;
 use pgwal::large::Piece;
 use pgwal::layout::op::{heap, heap_flags, heap2, rm};
+use pgwal::layout::record as header;
 use pgwal::slot::SlotFile;
 use protocol::holds::{HoldError, Scan};
 use types::Lsn;
@@ -71,19 +72,26 @@ impl Search<'_> {
 
     /// Whether the decoder sends something when it reaches this record.
     fn makes_output(&mut self, record: &Record) -> anyhow::Result<bool> {
+        if let Some((piece, bytes)) = Piece::of(&record.bytes) {
+            // Pieces are held as `NOOP`s, so every large record counts. The first one has the record's own header.
+            let xid = bytes.get(header::XID..).and_then(|rest| rest.first_chunk::<4>());
+            if piece.is_first()
+                && let (Some(changed), Some(xid)) = (&mut self.changed, xid)
+            {
+                changed.insert(u32::from_le_bytes(*xid));
+            }
+            return Ok(piece.is_last());
+        }
         if record.rmid == rm::XACT {
             return self.ends_changes(record);
         }
-        let is_message = record.rmid == rm::LOGICALMSG;
-        // Its last piece says neither whose it is nor whether it is transactional.
-        let is_large_message = is_message && Piece::of(&record.bytes).is_some();
-        if !is_large_message && !is_change(record, self.slot.database()) {
+        if !is_change(record, self.slot.database()) {
             return Ok(false);
         }
         if let Some(changed) = &mut self.changed {
             changed.insert(record.xid);
         }
-        Ok(is_large_message || (is_message && record.main.get(TRANSACTIONAL_AT) == Some(&0)))
+        Ok(record.rmid == rm::LOGICALMSG && record.main.get(TRANSACTIONAL_AT) == Some(&0))
     }
 
     fn ends_changes(&mut self, record: &Record) -> anyhow::Result<bool> {

@@ -52,6 +52,22 @@ fn a_change_after_the_check_resumes_the_old_writer_unless_the_slots_are_dropped(
     Ok(())
 }
 
+#[test]
+fn an_undelivered_change_in_a_large_record_refuses_an_upgrade() -> Result<()> {
+    let Some(cluster) = upgradable(&["--set=wal_level=logical"])? else { return Ok(()) };
+    let mut session = cluster.connect()?;
+    run(
+        &mut session,
+        "create table big(n int, body text);
+         alter table big alter body set storage external, replica identity full;
+         insert into big values (1, repeat('x', 30 << 20))",
+    )?;
+    run(&mut session, SLOT)?;
+    run(&mut session, "update big set n = 2")?;
+    assert_refused(cluster.try_sixfold(&UPGRADE)?, "--drop-slots");
+    Ok(())
+}
+
 /// `pg_recvlogical`, which reconnects by itself.
 struct Receiver(Child);
 
