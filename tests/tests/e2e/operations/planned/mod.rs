@@ -112,7 +112,7 @@ fn an_upgrade_keeps_commits_unlogged_rows_grants_and_slots_or_is_refused_first()
     assert_eq!(said["upgraded"]["dropped_slots"], json!(["standby"]));
     let mut session = cluster.connect()?;
     assert_eq!(major(&mut session)?, 18);
-    run(&mut session, "insert into orders default values")?;
+    run(&mut session, "insert into orders values (2)")?;
     assert_eq!(consume(&mut session, "orders")?, ["table public.orders: INSERT: id[integer]:2"]);
     let kept = "select concat_ws(' ', slot_name, plugin, database, two_phase, \
         pg_replication_origin_progress('feed', false), (select count(*) > 0 from instances), \
