@@ -15,8 +15,9 @@ use tests::metrics::writer_metric;
 use super::{MEBIBYTE, ROW, create_row, decoded, options, ready, restore, serve};
 
 const NODES: [&str; 6] = ["a1", "a2", "b1", "b2", "c1", "c2"];
-/// The default of `node --memory`.
-const NODE_MEBIBYTES: u64 = 400;
+/// `node --memory` is 400 MiB, which any long load can exceed while flushes lag. A node that kept the largest record
+/// here and its held copy would need over 1000.
+const NODE_MEBIBYTES: u64 = 700;
 const DAEMON_MEBIBYTES: u64 = 300;
 
 fn check_peak_memory(cluster: &Cluster, process: &str, limit: u64) -> Result<()> {
