@@ -39,6 +39,10 @@ pub(crate) fn describe(of: &SettingsOf<'_>) -> anyhow::Result<Settings> {
 
     let writer = of.cluster.and_then(|status| status.instances.iter().find(|one| one.is_writer));
     if writer.is_some_and(|writer| writer.pending_reboot) {
+        if managed.is_none() {
+            let note = "The writer needs a reboot. Until then, a removed cluster parameter is shown as from --set.";
+            settings.notes.push(note.to_owned());
+        }
         for name in wanted.keys().chain(recorded.keys()).collect::<BTreeSet<_>>() {
             let is_decisive = effective
                 .get(name)

@@ -161,7 +161,7 @@ mod full {
         assert_eq!(shown(&dev, "main", "work_mem")?, ["9MB command_line effective"]);
         sixfold(&dev, "snapshot create before")?;
         sixfold(&dev, "cluster modify main --unset lock_timeout")?;
-        assert_eq!(shown(&dev, "main", "lock_timeout")?, ["- default pending_restart"]);
+        assert!(sixfold(&dev, "settings show lock_timeout")?.contains("needs a reboot"));
         sixfold(&dev, "cluster reboot main writer")?;
         sixfold(&dev, "volume rewind main --snapshot before")?;
         let names = "work_mem temp_buffers lock_timeout";
@@ -198,6 +198,8 @@ mod full {
         let names = "app.region work_mem max_locks_per_transaction max_connections temp_buffers";
         let expected = "eu-1 | 9MB | 99 | 100 | 10MB";
         assert_eq!(current(&mut login(second, "my shop", "app")?, names)?, expected);
+        let databases = "select count(*) from pg_database";
+        assert_eq!(value::<i64>(&mut login(second, "my shop", "app")?, databases)?, 3);
         let refused =
             login(second, "my shop", "app")?.batch_execute("alter system set summarize_wal = on");
         assert!(format!("{refused:?}").contains("is refused"), "{refused:?}");

@@ -98,6 +98,7 @@ pub(super) fn run(
     superuser: &str,
     origins: usize,
 ) -> anyhow::Result<()> {
+    let has_postgres = free_oid_of_postgres(old, new)?;
     let of_schema = settings.file_of(&NEEDED_BY_SCHEMA) + NO_WORKERS;
     old.configure(&format!("fsync = off\n{}{of_schema}", settings.file_of(&NEEDED_TO_START)))?;
     new.configure(&(of_schema + &room_for_origins(new.programs.version, origins)))?;
@@ -111,7 +112,22 @@ pub(super) fn run(
     new.programs.run(&mut command).map(drop).map_err(|error| {
         let said = format!("{error:#}");
         anyhow!("{said}{}", reports(&new.pgdata.join("pg_upgrade_output.d"), &said))
-    })
+    })?;
+    if has_postgres { Ok(()) } else { new.execute("template1", "DROP DATABASE postgres") }
+}
+
+/// `pg_upgrade` needs a database `postgres` in the new cluster, and keeps each database's OID. If the old cluster's was
+/// renamed, the new one's therefore gets another OID. Returns whether the old cluster has a database of that name.
+fn free_oid_of_postgres(old: &Cluster<'_>, new: &Cluster<'_>) -> anyhow::Result<bool> {
+    let query = "SELECT bool_or(datname = 'postgres')::text, bool_or(oid = 5 AND datname <> 'postgres')::text, \
+                 greatest(max(oid::bigint) + 1, 16384)::text, '' FROM pg_database";
+    let rows = old.query("template0", query)?;
+    let [has_postgres, is_renamed, free, _] = rows.first().context("there is no database")?;
+    if is_renamed == "true" {
+        let script = format!("DROP DATABASE postgres\nCREATE DATABASE postgres OID = {free}");
+        new.execute("template1", &script)?;
+    }
+    Ok(has_postgres == "true")
 }
 
 /// The ends of the files below `path` that `said` names.
