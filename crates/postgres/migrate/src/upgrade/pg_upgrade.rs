@@ -75,10 +75,10 @@ impl Cluster<'_> {
     }
 }
 
-/// An SQL expression for any text, on one line.
+/// An SQL expression for any text, on one line. It runs as the superuser, so it must not resolve to a user's function.
 pub(super) fn literal(text: &str) -> String {
     let bytes: Vec<String> = text.bytes().map(|byte| format!("{byte:02x}")).collect();
-    format!("convert_from(decode('{}', 'hex'), 'UTF8')", bytes.concat())
+    format!("pg_catalog.convert_from(pg_catalog.decode('{}', 'hex'), 'UTF8')", bytes.concat())
 }
 
 /// The line that lets a server of this version track so many replication origins, and some more.

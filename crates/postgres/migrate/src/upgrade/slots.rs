@@ -97,7 +97,7 @@ impl Slots {
             let [_, database, ..] =
                 found.with_context(|| format!("replication slot {name} has no database"))?;
             let statement = format!(
-                "SELECT pg_catalog.pg_create_logical_replication_slot('{name}', {}::name, false, {}, {})",
+                "SELECT pg_catalog.pg_create_logical_replication_slot('{name}', {}::pg_catalog.name, false, {}, {})",
                 literal(plugin),
                 slot.is_two_phase(),
                 slot.is_for_failover()

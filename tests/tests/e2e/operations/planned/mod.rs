@@ -89,6 +89,7 @@ fn an_upgrade_keeps_commits_unlogged_rows_grants_and_slots_or_is_refused_first()
         &mut session,
         "create database other;
          create role monitor;
+         create function convert_from(bytea, text) returns text language sql return 'not_a_plugin';
          revoke execute on function aurora_replica_status() from public;
          grant execute on function aurora_replica_status() to monitor;
          create view instances as select server_id from aurora_replica_status();
