@@ -33,6 +33,8 @@ use subscriptions::Subscriptions;
 const NEW_CLUSTER_BYTES: u64 = 128 << 20;
 /// This host may have less memory than the database's.
 const ON_THIS_HOST: &str = "shared_buffers = 16MB\nhuge_pages = off\n";
+/// The volume's limits are meant for applications, and would fail the upgrade's own statements.
+const NO_LIMITS: &str = "default_transaction_read_only = off\nstatement_timeout = 0\n";
 const SEQUENCES: &str = "SELECT pg_relation_filepath(oid), '', '', '' FROM pg_class WHERE relkind = 'S' AND relpersistence <> 't'";
 
 /// A finished upgrade.
@@ -246,7 +248,7 @@ impl<'a> Upgrade<'a> {
         let (configured, altered) = settings.files();
         let origins = pg_upgrade::room_for_origins(version, subscriptions.origins);
         let slots = source.slots.settings(subscriptions.origins);
-        new.configure(&format!("{configured}{altered}{ON_THIS_HOST}{origins}{slots}"))?;
+        new.configure(&format!("{configured}{altered}{ON_THIS_HOST}{NO_LIMITS}{origins}{slots}"))?;
         // Single-user mode loads the libraries, but runs no background worker.
         new.execute("template1", "SELECT 1").with_context(|| {
             format!("PostgreSQL {version} does not start with the volume's settings")
