@@ -31,8 +31,9 @@ pub fn rewind(
     }
     let to = restore(&staged)?.id;
     switch(control, old, &Rewind { to }, progress).map_err(|error| {
-        // Without the control plane's refusal, the name may yet move.
-        let is_refused = error.downcast_ref().and_then(registry::Error::code).is_some();
+        // Without the control plane's final refusal, the name may yet move.
+        let is_final = |error: &registry::Error| error.code().is_some() && !error.is_temporary();
+        let is_refused = error.downcast_ref::<registry::Error>().is_some_and(is_final);
         let is_deleted = is_refused
             && control.volume(to).is_ok_and(|volume| volume.name == staged)
             && control.delete_volume(to, &DeleteVolume { force: true }).is_ok();
