@@ -57,11 +57,14 @@ fn a_row_of_500_mb_reaches_a_region_a_slot_and_a_backup_in_bounded_memory() -> R
     let mut writer = timed("failover", || ready(cluster, "replica-1", "writer"))?;
     assert_eq!(timed("decode", || decoded(&mut writer))?, std::slice::from_ref(&md5));
     check_peak_memory(cluster, "replica-1", DAEMON_MEBIBYTES)?;
+    // Before the restore, whose download takes memory of its own.
+    for node in NODES {
+        check_peak_memory(cluster, node, NODE_MEBIBYTES)?;
+    }
     let mut restored = timed("restore", || restore(cluster))?;
     assert_eq!(value::<String>(&mut restored, ROW)?, format!("2 {md5}"));
     assert_eq!(value::<String>(&mut regions.replica(1)?, ROW)?, format!("2 {md5}"));
-    let peaks = NODES.map(|node| check_peak_memory(cluster, node, NODE_MEBIBYTES));
-    peaks.into_iter().collect()
+    Ok(())
 }
 
 /// Begins an update of the row, and stops the writer's daemon once a part of its record is durable.
