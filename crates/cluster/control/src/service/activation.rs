@@ -8,7 +8,6 @@ use types::VolumeId;
 use super::observed::HeardActivation;
 use super::{Inner, Service};
 use crate::error::problem;
-use crate::policy::global;
 use crate::policy::rewind::check_in_use;
 use crate::store::membership::{Membership, Phase};
 
@@ -51,16 +50,17 @@ impl Service {
     }
 }
 
-/// A volume's name, and the membership that ended if a global database has gone on without it.
+/// A volume's name, and its memberships that ended when a global database went on without it. Only a removal changes
+/// the latter: founding another global database and ending it does not make the volume a copy.
 fn identity(inner: &Inner, id: VolumeId) -> Result<(String, Option<String>), Problem> {
     let was_removed = |record: &&Membership| {
         record.volume == id
             && record.phase == Phase::Detached
             && record.config.primary() != record.own.name
     };
-    let is_member = global::of_volume(&inner.state, id).is_some();
-    let removed = inner.state.globals.values().find(was_removed).filter(|_| !is_member);
-    Ok((inner.state.volume(id)?.name.clone(), removed.map(|record| record.own.membership.clone())))
+    let removed = inner.state.globals.values().filter(was_removed);
+    let ended: Vec<&str> = removed.map(|record| record.own.membership.as_str()).collect();
+    Ok((inner.state.volume(id)?.name.clone(), (!ended.is_empty()).then(|| ended.join(" "))))
 }
 
 fn view(inner: &Inner, id: VolumeId) -> Result<ActivationView, Problem> {

@@ -49,8 +49,12 @@ impl Identity {
     pub fn of_writer(control: &Client, volume: VolumeId, name: &str) -> anyhow::Result<Identity> {
         let ask = || Identity::ask(control, volume, name);
         let identity = patiently("ask whether the volume is a copy", &asked_to_stop, ask)?;
+        let mut is_global = region::is_global();
         // The last heartbeat may be from before the removal that let this writer open the volume.
-        let is_global = region::is_global() && identity.ended_membership.is_none();
+        if is_global && identity.ended_membership.is_some() {
+            let ask = || control.global_of(volume, None);
+            is_global = patiently("ask for the global database", &asked_to_stop, ask)?.is_some();
+        }
         Ok(Identity { is_global, ..identity })
     }
 

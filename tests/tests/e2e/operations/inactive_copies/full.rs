@@ -149,6 +149,14 @@ fn a_promoted_region_is_active_and_what_leaves_a_global_database_is_not() -> Res
     })?;
     let activated = regions.try_sixfold(WEST, &["volume", "activate", "main"])?;
     ensure!(activated.status.success(), "{activated:?}");
+
+    // Otherwise its writer would forget the removal, and take it for a new one once this global database has ended.
+    let created = regions.try_sixfold(WEST, &["global", "create", "again", "--region=west"])?;
+    ensure!(created.status.success(), "{created:?}");
+    let control = regions.control(WEST)?;
+    let volume = control.volumes()?.into_iter().find(|volume| volume.name == "main");
+    assert!(control.activation(volume.context("no volume")?.id)?.ended_membership.is_some());
+
     assert_eq!(regions.own(EAST)?.state, RegionState::Primary);
     assert_eq!(activation(&mut lose_host(&regions.cluster)?)?, "active");
     Ok(())
