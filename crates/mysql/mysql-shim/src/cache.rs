@@ -258,6 +258,13 @@ impl Cache {
         self.board.resident_pages.fetch_add(before.is_none().into(), Relaxed);
     }
 
+    /// Drops the pages in memory that a file of this length does not have.
+    pub fn forget_overflow_beyond(&self, space: &Space, length: u64) {
+        let first = u32::try_from(length.div_ceil(PAGE)).unwrap_or(u32::MAX);
+        let dropped = lock(&space.pages).overflow.split_off(&first);
+        self.board.overflow_pages.fetch_sub(dropped.len() as u64, Relaxed);
+    }
+
     /// Stops counting the pages of a file that was deleted.
     pub fn forget(&self, space: &Space) {
         let deleted = Pages { is_deleted: true, ..Pages::default() };

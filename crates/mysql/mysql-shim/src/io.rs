@@ -133,6 +133,9 @@ fn resize(fd: c_int, length: u64) -> Outcome {
         {
             Err(libc::ENOSPC)
         }
+        Some((shim, Kind::Space(space))) => {
+            resize().inspect(|_| shim.cache.forget_overflow_beyond(&space, length))
+        }
         Some((_, Kind::Log)) => Err(libc::EPERM),
         _ => resize(),
     }

@@ -179,7 +179,14 @@ impl<'a> Daemon<'a> {
         let needed = if volume.initialized { ROOM_TO_OPEN } else { ROOM_TO_CREATE };
         let dir = &self.host.config.dir;
         let is_reusable = CleanStop::find(dir, volume).is_some();
-        directories::make_room(dir, if is_reusable { ROOM_TO_RESTART } else { needed })?;
+        // First, since making room may delete the directory that has them.
+        directories::free_up(dir, ROOM_TO_RESTART)?;
+        let unlogged = Kept::take_out(dir, volume);
+        let room = directories::make_room(dir, if is_reusable { ROOM_TO_RESTART } else { needed });
+        if room.is_err() && unlogged.is_some() {
+            tracing::warn!("the disk is full, so the rows of unlogged tables are not kept");
+        }
+        room?;
         let mut volume = volume.clone();
         if let Some(stop) = CleanStop::find(dir, &volume) {
             let keep = Timelines::KeepOr(stop.timeline());
@@ -200,7 +207,6 @@ impl<'a> Daemon<'a> {
             directories::make_room(dir, needed)?;
             volume = opened.info;
         }
-        let unlogged = Kept::take_out(&self.host.config.dir, &volume);
         let found = self.open(&volume, &mut opening)?;
         let unlogged = unlogged.filter(|kept| kept.belongs_to(&found));
         self.serve_fresh(found, unlogged, opening)

@@ -81,19 +81,35 @@ unsafe fn open_local(at: c_int, path: *const c_char, flags: c_int, mode: mode_t)
     }
     let substitute = unsafe { backup::substitute(at, path) };
     let path = backup::chosen(substitute.as_ref(), path);
-    let fd = space::retrying(|| unsafe { raw::openat(at, path, flags, mode) });
+    let open = || unsafe { raw::openat(at, path, flags, mode) };
+    if name.starts_with(b"pg_wal/xlogtemp.") {
+        return open_new_wal(open);
+    }
+    let fd = space::retrying(open);
     let is_full = fd < 0 && seam::space::is_full(sys::errno());
     if name == space::NEXT_ORIGINS.to_bytes() && flags & libc::O_CREAT != 0 {
         let fd = if is_full { space::open_origins_in_place().unwrap_or_else(failed) } else { fd };
         table::set_origins(fd);
         return fd;
     }
-    if name.starts_with(b"pg_wal/xlogtemp.") {
-        let fd = if is_full { process::quietly(space::open_spare).unwrap_or(fd) } else { fd };
-        table::set_new_wal(fd, is_full);
-        return fd;
-    }
     table::set_local(fd);
+    fd
+}
+
+/// Creates a file of the log. A spare comes before the cache's space: evicting waits for the log, which this process may
+/// have locked.
+fn open_new_wal(open: impl Fn() -> c_int) -> c_int {
+    let mut is_spare = false;
+    let fd = space::retrying(|| {
+        let fd = open();
+        if fd >= 0 || !seam::space::is_full(sys::errno()) {
+            return fd;
+        }
+        let spare = process::quietly(space::open_spare);
+        is_spare = spare.is_some();
+        spare.unwrap_or(fd)
+    });
+    table::set_new_wal(fd, is_spare);
     fd
 }
 

@@ -1,7 +1,7 @@
 //! A full disk on the database host: reads, commits and checkpoints go on, and everything recovers by itself.
 
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
 use postgres::Client;
@@ -116,7 +116,7 @@ fn check_sum(client: &mut Client, updates: i64) -> Result<()> {
 
 fn work_goes_on(kind: &str, megabytes: u64, arguments: &[&str]) -> Result<()> {
     let Some(host) = Host::postgres(kind, megabytes, arguments)? else { return Ok(()) };
-    let cluster = &host.cluster;
+    let (cluster, begun) = (&host.cluster, Instant::now());
     let (mut client, mut other) = (cluster.connect()?, cluster.connect()?);
     let mut replica = host.add_replica()?;
     host.wait_for_reserve("writer")?;
@@ -158,7 +158,8 @@ fn work_goes_on(kind: &str, megabytes: u64, arguments: &[&str]) -> Result<()> {
     check_sum(&mut replica, 2)?;
     host.wait_for("writer", DISK_FULL, |full| full == 0.0)?;
     let log = std::fs::read_to_string(cluster.data_dir().join("log/writer.log"))?;
-    ensure!((1..=3).contains(&log.matches("the disk is full").count()), "{log}");
+    let warnings = log.matches("the disk is full or nearly full").count() as u64;
+    ensure!((1..=1 + begun.elapsed().as_secs() / 60).contains(&warnings), "{log}");
     cluster.verify_volume().map(drop)
 }
 
@@ -243,7 +244,7 @@ mod full {
 
     #[test]
     fn a_failover_and_a_restart_work_on_a_full_disk() -> Result<()> {
-        let Some(mut host) = Host::postgres("tmpfs", 300, &[])? else { return Ok(()) };
+        let Some(host) = Host::postgres("tmpfs", 300, &[])? else { return Ok(()) };
         let mut replica = host.add_replica()?;
         host.cluster.connect()?.batch_execute("update cold set v = v + 1")?;
         eventually(|| check_sum(&mut replica, 1))?;
@@ -258,9 +259,14 @@ mod full {
         replica.batch_execute("create unlogged table kept as select 1 as n")?;
         host.wait_for_reserve(REPLICA)?;
         host.disk.fill(true)?;
-        host.cluster.down()?;
+        let daemon = host.cluster.pid(REPLICA)?;
+        tests::cluster::signal(daemon, libc::SIGTERM);
+        eventually(|| {
+            ensure!(!std::fs::exists(format!("/proc/{daemon}"))?, "the daemon is still running");
+            Ok(())
+        })?;
         host.disk.fill(true)?;
-        host.cluster.resume()?;
+        host.cluster.start(REPLICA).ok(); // it may have been restarted already
         let mut client = host.cluster.connect_when_ready()?;
         ensure!(value::<i64>(&mut client, "select count(*) from kept")? == 1);
         check_sum(&mut client, 2)

@@ -31,7 +31,10 @@ impl Evictor {
             shortage::note();
         }
         let available = resident.saturating_add(disk.free);
-        let allowed = available.saturating_sub(disk.headroom + self.reserve_needs);
+        let allowed = available.saturating_sub(disk.headroom);
+        // The cache gives way to the reserve only if that would be enough.
+        let with_reserve = allowed.saturating_sub(self.reserve_needs);
+        let allowed = if with_reserve >= CACHE_BYTES_MIN { with_reserve } else { allowed };
         allowed.max(CACHE_BYTES_MIN).min(self.limits.cache_size)
     }
 

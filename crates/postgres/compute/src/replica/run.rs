@@ -288,6 +288,8 @@ fn lay_out(
         authentication: host.authentication()?,
         signal: "standby.signal",
     };
+    // A restartpoint writes these pages, and must find their space on a full disk.
+    laid.reach(control.checkpoint_copy.next_xid, false)?;
     laid.finish(catalog, &contents, &mut laid_out_absent(&host.instance))?;
     host.prepare_start(catalog)
 }

@@ -29,6 +29,10 @@ pub fn sweep_later(instance: &Path) -> io::Result<()> {
 pub fn make_room(instance: &Path, needed: u64) -> anyhow::Result<()> {
     let is_enough = free_up(instance, needed)?;
     if !is_enough {
+        // First, since even moving the operator's files takes a little space.
+        for name in ["pgdata/pg_wal", "pgdata/base"] {
+            fs::remove_dir_all(instance.join(name)).ok(); // a failure is reported below
+        }
         operator_files::take_out(instance)?;
         free_old_memory(instance);
         shared_memory::free(&instance.join("pgdata"));

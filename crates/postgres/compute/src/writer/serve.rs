@@ -1,6 +1,5 @@
 //! A writer's server with the daemon's threads beside it, watched until something ends.
 
-use std::io::Write as _;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -194,14 +193,15 @@ impl Serving {
 fn drain(host: &Host<'_>, server: &Server) -> anyhow::Result<()> {
     // In the file that is this server's alone: the volume keeps what ALTER SYSTEM says.
     let path = host.server.pgdata().join("postgresql.conf");
-    let refuse = || -> std::io::Result<()> {
-        let mut file = std::fs::OpenOptions::new().append(true).open(&path)?;
-        file.write_all(b"default_transaction_read_only = on\n")
-    };
-    match crate::disk::with_room(&path, 0, refuse) {
+    let mut settings =
+        std::fs::read(&path).with_context(|| format!("cannot read {}", path.display()))?;
+    settings.extend_from_slice(b"default_transaction_read_only = on\n");
+    match crate::server::files::replace_file(&path, &settings) {
         // The stop that follows aborts them instead.
-        Err(error) if crate::disk::is_full(&error) => return Ok(()),
-        refused => refused.with_context(|| format!("cannot write {}", path.display()))?,
+        Err(error) if error.downcast_ref::<std::io::Error>().is_some_and(crate::disk::is_full) => {
+            return Ok(());
+        }
+        replaced => replaced?,
     }
     server.reload()?;
     let (worker, begun) = (host.server.worker(), Instant::now());
