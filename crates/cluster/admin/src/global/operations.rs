@@ -8,6 +8,7 @@ use types::VolumeId;
 
 use crate::Progress;
 use crate::engines::say_switchover_note;
+use crate::volumes::is_shown_as_starting;
 
 /// Longest wait for a new primary to take writes.
 pub(super) const PRIMARY_WITHIN: Duration = Duration::from_secs(180);
@@ -127,6 +128,14 @@ pub(super) fn is_in_use(control: &Client, volume: VolumeId) -> bool {
     })
 }
 
+/// Whether a region's cluster does not show its writer as available yet.
+fn is_writer_starting(database: &GlobalDatabase, region: &str) -> bool {
+    let Ok((control, view)) = database.region(region) else { return false };
+    let id = view.status(region).and_then(|own| own.volume);
+    let volume = id.and_then(|id| control.volume(id).ok());
+    volume.is_some_and(|volume| is_shown_as_starting(&control, &volume))
+}
+
 fn wait_for_primary(
     database: &GlobalDatabase,
     begun: &GlobalView,
@@ -153,7 +162,11 @@ fn wait_for_primary(
     };
     let mut view = database.wait_for_primary(begun, to, PRIMARY_WITHIN, report)?;
     // An instance that is still starting will take the writes.
-    while view.primary_writer().is_none() && has_instances(database, to) {
+    let is_due = |view: &GlobalView| match view.primary_writer() {
+        Some(_) => is_writer_starting(database, to),
+        None => has_instances(database, to),
+    };
+    while is_due(&view) {
         ensure!(
             started.elapsed() < PRIMARY_WITHIN,
             "region {to} is the primary, but none of its instances takes writes; see `sixfold status` there"

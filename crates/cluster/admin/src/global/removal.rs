@@ -6,6 +6,7 @@ use anyhow::Context as _;
 use registry::{Client, GlobalChange, GlobalDatabase, GlobalView, ProblemCode, RegionState};
 
 use super::operations::{PRIMARY_WITHIN, is_in_use};
+use crate::volumes::is_shown_as_starting;
 use crate::{Progress, wait_for};
 
 /// With the next, less than a client of the RDS API waits for an answer.
@@ -110,7 +111,10 @@ impl Removed {
                 return Ok(None);
             };
             writer = control.endpoints(volume.id, None)?.writer.filter(|writer| writer.ready);
-            let is_due = writer.is_none() && is_in_use(control, volume.id);
+            let is_due = match writer {
+                Some(_) => is_shown_as_starting(control, volume),
+                None => is_in_use(control, volume.id),
+            };
             Ok(is_due.then(|| format!("promoting an instance in {}", self.region)))
         });
         waited.with_context(|| {

@@ -17,5 +17,5 @@ pub(crate) use lookup::{live_volume, lookup};
 pub use replacement::{check_rewindable, check_servable, verify_replacement};
 pub use report::{Deleted, Group, Member, Volume, list, show};
 pub use rewind::{plan_undo, rewind, undo_rewind};
-pub(crate) use writer::has_ready_writer;
 pub use writer::wait_for_writer;
+pub(crate) use writer::{has_ready_writer, is_shown_as_starting};

@@ -43,7 +43,7 @@ pub(crate) fn has_ready_writer(control: &Client, volume: &VolumeInfo) -> bool {
 }
 
 /// A cluster's status follows its writer's heartbeats, and so lags behind the endpoints.
-fn is_shown_as_starting(control: &Client, volume: &VolumeInfo) -> bool {
+pub(crate) fn is_shown_as_starting(control: &Client, volume: &VolumeInfo) -> bool {
     let instances = control.cluster(&volume.name).into_iter().flat_map(|status| status.instances);
     instances
         .filter(|instance| instance.is_writer)
