@@ -30,6 +30,8 @@ pub(crate) struct Recorder {
     carrier: Arc<Carrier>,
     /// What is known to be durable.
     recorded: Mutex<Option<Given>>,
+    /// From the first attempt to write the record on, the catalog may be ahead of what is durable.
+    has_written: AtomicBool,
 }
 
 impl Recorder {
@@ -48,6 +50,7 @@ impl Recorder {
             shared,
             carrier,
             recorded: Mutex::default(),
+            has_written: AtomicBool::new(false),
         });
         let own = Arc::clone(&recorder);
         let run = move || {
@@ -76,8 +79,10 @@ impl Recorder {
         }
         let stored = Record::of(&self.shared.router().catalog);
         let record = stored.with(&given);
-        // After a change it is written in any case: the catalog runs ahead of what a failed attempt made durable.
-        if record != stored || recorded.is_some() {
+        // If this attempt fails, the volume may have either the old parameters or the new.
+        *recorded = None;
+        if record != stored || self.has_written.load(Ordering::Relaxed) {
+            self.has_written.store(true, Ordering::Relaxed);
             self.carrier.carry(vec![Rider::File(file::PARAMETERS, record.encode().into())])?;
         }
         if replace_inherited(&pgdata, &record, &given)?
