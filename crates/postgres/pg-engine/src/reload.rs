@@ -6,7 +6,7 @@ use std::time::{Duration, Instant, SystemTime};
 use agent::{Instance, NotInForce};
 use anyhow::ensure;
 use compute::server::conf::{format_line, unquoted};
-use compute::server::parameters::RECORDED_FILE;
+use compute::server::parameters::{NOT_RECORDED, RECORDED_FILE};
 use engine::Place;
 use env::{RealDisk, recipes};
 use postgres::Client;
@@ -120,12 +120,12 @@ fn refusal(client: &mut Client, name: &str, value: &str) -> Option<String> {
 fn wait_until_recorded(place: &Place, old: &str, new: &str) -> anyhow::Result<()> {
     let has = |text: &str, line: &str| text.lines().any(|known| known == line);
     wait("the writer has not recorded the parameters in the volume", || {
-        // A daemon of release 0.2.0 records nothing.
+        // A daemon of release 0.2.0 records nothing. Later ones create the file before their server writes.
         let Ok(recorded) = fs::read_to_string(place.dir.join(RECORDED_FILE)) else {
             return Ok(true);
         };
         let mut all = new.lines().chain(old.lines());
-        Ok(all.all(|line| has(&recorded, line) == has(new, line)))
+        Ok(recorded != NOT_RECORDED && all.all(|line| has(&recorded, line) == has(new, line)))
     })
 }
 

@@ -22,6 +22,8 @@ pub const CLUSTER_ID: &str = "sixfold.cluster_id";
 pub(crate) const TEMPORARY_SERVER: &str = "sixfold.temporary_server";
 /// In a writer's directory: the parameters that it has recorded, as lines of `postgresql.conf`.
 pub const RECORDED_FILE: &str = "recorded_parameters.conf";
+/// The content of that file until the writer has recorded its parameters for the first time.
+pub const NOT_RECORDED: &str = "# Not recorded yet.\n";
 
 const HEADER: &str = "# Parameters of the volume's writers.\n";
 const FROM: &str = "# from ";

@@ -14,7 +14,7 @@ use crate::daemon::host::Host;
 use crate::ingest::payload::Rider;
 use crate::ingest::state::Shared;
 use crate::server::files::replace_file;
-use crate::server::parameters::{Given, Owner, RECORDED_FILE, Record};
+use crate::server::parameters::{Given, NOT_RECORDED, Owner, RECORDED_FILE, Record};
 use crate::server::process::{Server, ServerConfig};
 
 const LOOK_EVERY: Duration = Duration::from_millis(200);
@@ -52,6 +52,11 @@ impl Recorder {
             recorded: Mutex::default(),
             has_written: AtomicBool::new(false),
         });
+        // Without the file, an agent takes this for a daemon that records nothing, and does not wait.
+        if let Err(error) = replace_file(&recorder.acknowledgement, NOT_RECORDED.as_bytes()) {
+            let error = format!("{error:#}");
+            tracing::warn!(error, "a parameter change may be reported before the volume has it");
+        }
         let own = Arc::clone(&recorder);
         let run = move || {
             let mut has_failed = false;
