@@ -148,6 +148,28 @@ fn a_consumer_and_a_subscription_miss_nothing_through_an_upgrade() -> Result<()>
 }
 
 #[test]
+fn a_subscription_with_a_name_in_another_encoding_stays_enabled() -> Result<()> {
+    let Some(cluster) = upgradable(&["--set=max_logical_replication_workers=0"])? else {
+        return Ok(());
+    };
+    let publisher = Source::start(&[("wal_level", "logical")])?;
+    run(&mut connect_to(publisher.port())?, "create publication news")?;
+    run(
+        &mut cluster.connect()?,
+        "create database latin template template0 encoding 'LATIN1' locale 'C'",
+    )?;
+    let subscribe = format!(
+        "create subscription \"café\" connection 'host=127.0.0.1 port={} user=postgres' publication news with (slot_name = news)",
+        publisher.port()
+    );
+    run(&mut cluster.connect_to_database("latin")?, &subscribe)?;
+    cluster.sixfold(&UPGRADE)?;
+    let is_enabled = "select subenabled from pg_subscription where subname = 'café'";
+    assert!(value::<bool>(&mut cluster.connect_to_database("latin")?, is_enabled)?);
+    Ok(())
+}
+
+#[test]
 fn a_consumer_that_confirms_nothing_does_not_prevent_a_clean_stop() -> Result<()> {
     let cluster =
         Cluster::up(Options::with(&["--set=wal_level=logical", "--set=wal_sender_timeout=0"]))?;
