@@ -11,7 +11,7 @@ mod subscriptions;
 
 use std::time::Instant;
 
-use anyhow::{Context as _, ensure};
+use anyhow::{Context as _, bail, ensure};
 use compute::upgrade::Inheritance;
 use pgwal::Version;
 use registry::{NameSuffix, ProblemCode, VolumeInfo};
@@ -62,6 +62,7 @@ pub struct Upgraded {
 pub fn check(context: &Context, name: &str, to: Version) -> anyhow::Result<()> {
     let workspace = Workspace::new(context, "upgrade", name)?;
     let upgrade = Upgrade::new(context, &workspace, name, to)?;
+    upgrade.check_no_other()?;
     let superuser = upgrade.rehearse()?;
     context.say("rehearsing with all data; the database keeps running");
     let begun = Instant::now();
@@ -227,13 +228,29 @@ impl<'a> Upgrade<'a> {
         context.say("running pg_upgrade");
         self.convert(&mut source, superuser)?;
         context.say("importing the result");
-        let staging = Staging {
-            name: format!("{}{}", volume.name, NameSuffix::Upgrading),
-            group_bytes: Some(volume.group_bytes),
-        };
         let mut directory = Directory::open(&self.new.pgdata)?;
         directory.inheritance = Some(source.inheritance);
-        Ok((directory.import(context, &staging, &stored)?, source.slots))
+        if !is_stopped {
+            self.check_no_other()?;
+        }
+        Ok((directory.import(context, &self.staging(), &stored)?, source.slots))
+    }
+
+    fn staging(&self) -> Staging {
+        Staging {
+            name: format!("{}{}", self.volume.name, NameSuffix::Upgrading),
+            group_bytes: Some(self.volume.group_bytes),
+        }
+    }
+
+    /// An import replaces the volume of an earlier one. A check must not: that volume may be about to take the name.
+    fn check_no_other(&self) -> anyhow::Result<()> {
+        let Some(other) = self.staging().find(self.context)? else { return Ok(()) };
+        bail!(
+            "another upgrade or check of volume {} is running; if it was killed, delete volume {} with `sixfold volume delete`",
+            self.volume.name,
+            other.name
+        )
     }
 
     /// Runs `pg_upgrade`, starts the result with the volume's settings, and adds what `pg_upgrade` leaves out.
