@@ -44,6 +44,8 @@ host  all         all ::1/128      scram-sha-256
 const SIGNAL_FILE: &str = "recovery.signal";
 /// Room for the WAL segments, the SLRUs and small files.
 const OTHER_BYTES: u64 = 64 << 20;
+/// The most that a checkpoint record takes of the log, with a page header in it.
+const CHECKPOINT_BYTES: u64 = 160;
 const WRITE_BYTES: usize = 1 << 20;
 const RETRY_EVERY: Duration = Duration::from_millis(500);
 
@@ -201,6 +203,12 @@ impl<'a> Snapshot<'a> {
     /// The volume's last checkpoint.
     pub fn checkpoint(&self) -> &CheckPoint {
         &self.state.checkpoint
+    }
+
+    /// Whether the last record is a shutdown checkpoint, the only kind that is its own redo point.
+    pub fn ends_with_shutdown(&self) -> bool {
+        let at = self.state.last_checkpoint;
+        self.state.checkpoint.redo == at && self.end.0 <= at.0 + CHECKPOINT_BYTES
     }
 
     pub fn prepared_transactions(&self) -> usize {

@@ -66,7 +66,7 @@ pub fn check(context: &Context, name: &str, to: Version) -> anyhow::Result<()> {
     let superuser = upgrade.rehearse()?;
     context.say("rehearsing with all data; the database keeps running");
     let begun = Instant::now();
-    let (copy, _) = upgrade.run(&upgrade.volume, &superuser, false)?;
+    let (copy, _) = upgrade.run(&upgrade.volume, &superuser, Writer::Untouched)?;
     let seconds = begun.elapsed().as_secs_f64();
     context.uninterrupted(|| context.discard(copy.id))?;
     context.say(&format!("the steps during which writes will pause took {seconds:.1} s"));
@@ -82,11 +82,14 @@ pub fn upgrade(context: &Context, name: &str, to: Version) -> anyhow::Result<Upg
     let upgrade = Upgrade::new(context, &workspace, name, to)?;
     let superuser = upgrade.rehearse()?;
 
+    let had_writer = slots::writer_relay(context, &upgrade.volume)?.is_some();
     context.say(&format!("stopping writes to volume {name}"));
     let unchanged = || format!("volume {name} was not upgraded");
     let suspended = Instant::now();
     let lease = Lease::take(context, upgrade.volume.id).with_context(unchanged)?;
-    let (new, slots) = upgrade.run(&lease.volume, &superuser, true).with_context(unchanged)?;
+    let (new, slots) = upgrade
+        .run(&lease.volume, &superuser, Writer::Stopped { was_ready: had_writer })
+        .with_context(unchanged)?;
     context.say("switching to the new volume");
     // Ctrl-C would leave the outcome open.
     let previous = context.uninterrupted(|| lease.switch(new.id)).map_err(|error| {
@@ -111,6 +114,15 @@ struct Upgrade<'a> {
     volume: VolumeInfo,
     old: Cluster<'a>,
     new: Cluster<'a>,
+}
+
+/// What was done to the writer of the volume that is copied.
+#[derive(Clone, Copy)]
+enum Writer {
+    /// Nothing: this is a check.
+    Untouched,
+    /// The volume is suspended. `was_ready` says whether it had a writer just before.
+    Stopped { was_ready: bool },
 }
 
 /// What is kept of a snapshot once its pages are written out.
@@ -207,16 +219,23 @@ impl<'a> Upgrade<'a> {
         Ok(facts.superuser)
     }
 
-    /// Upgrades a copy of the volume, and imports the result. Slots of a volume that `is_stopped` must be at its end.
+    /// Upgrades a copy of the volume, and imports the result. Slots of a stopped volume must be at its end.
     fn run(
         &self,
         volume: &VolumeInfo,
         superuser: &str,
-        is_stopped: bool,
+        writer: Writer,
     ) -> anyhow::Result<(VolumeInfo, Slots)> {
         let context = self.context;
         let (mut snapshot, mut source) = self.snapshot(volume)?;
-        if is_stopped {
+        if let Writer::Stopped { was_ready } = writer {
+            // Refusing would bring nothing back: the old version would start as after a crash, too.
+            if was_ready && !snapshot.ends_with_shutdown() {
+                context.say(
+                    "warning: the writer did not shut down cleanly; as after a crash, unlogged tables will be empty, \
+                     and the last asynchronous commits may be lost",
+                );
+            }
             source.slots.check(context, &snapshot, None)?;
         }
         context.say(&format!("exporting {}", input::size::format(snapshot.bytes())));
@@ -230,7 +249,7 @@ impl<'a> Upgrade<'a> {
         context.say("importing the result");
         let mut directory = Directory::open(&self.new.pgdata)?;
         directory.inheritance = Some(source.inheritance);
-        if !is_stopped {
+        if matches!(writer, Writer::Untouched) {
             self.check_no_other()?;
         }
         Ok((directory.import(context, &self.staging(), &stored)?, source.slots))

@@ -132,7 +132,10 @@ fn newest_snapshot(new: &Cluster<'_>) -> anyhow::Result<Bytes> {
 }
 
 /// The relay address of the volume's writer, if one is ready.
-fn writer_relay(context: &Context, volume: &VolumeInfo) -> anyhow::Result<Option<String>> {
+pub(super) fn writer_relay(
+    context: &Context,
+    volume: &VolumeInfo,
+) -> anyhow::Result<Option<String>> {
     let writer = context.read(|control| control.volume(volume.id))?.writer;
     let mut beats =
         context.read(Client::status)?.instances.into_iter().map(|known| known.heartbeat);
