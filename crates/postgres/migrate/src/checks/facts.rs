@@ -19,8 +19,7 @@ const OF_CLUSTER: &str = "
     UNION SELECT 'collation', datlocprovider::text,
         CASE datlocprovider WHEN 'c' THEN datcollate ELSE coalesce(j->>'daticulocale', j->>'datlocale') END,
         coalesce(datcollversion, '') FROM pg_database d, to_jsonb(d) j
-    UNION SELECT 'tablespace', spcname::text, '', '' FROM pg_tablespace WHERE oid >= 16384
-    UNION SELECT 'subscription', subname::text, '', '' FROM pg_subscription WHERE subenabled";
+    UNION SELECT 'tablespace', spcname::text, '', '' FROM pg_tablespace WHERE oid >= 16384";
 
 /// `pg_depend` leaves out built-in collations, of which `unicode` uses ICU.
 const OF_DATABASE: &str = "
@@ -31,6 +30,8 @@ const OF_DATABASE: &str = "
         coalesce(collversion, '') FROM pg_collation c, to_jsonb(c) j WHERE collprovider IN ('c', 'i')
         AND c.oid IN (SELECT refobjid FROM pg_depend WHERE refclassid = 'pg_collation'::regclass
             UNION SELECT attcollation FROM pg_attribute)
+    UNION SELECT 'subscription', subname::text, '', '' FROM pg_subscription JOIN pg_database d ON d.oid = subdbid
+        WHERE subenabled AND datname = current_database()
     UNION SELECT 'unlogged', current_database() || '.' || oid::regclass, '', '' FROM pg_class
         WHERE relpersistence = 'u' AND relkind = 'r'";
 
