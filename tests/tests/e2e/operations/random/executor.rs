@@ -81,7 +81,9 @@ impl<'a> Executor<'a> {
         self.model.apply(operation, &attempts);
         match action {
             _ if !succeeds => {}
-            Action::Pause => self.wait_until_paused(name)?,
+            Action::Pause => self.wait_for_state(name, "paused")?,
+            // The client is served as soon as the writer is ready, and no command waits for the status to follow.
+            Action::Wake => self.wait_for_state(name, "available")?,
             Action::Failover => {
                 ensure!(self.writer_name(name) != old_writer, "the writer is the same")
             }
@@ -207,11 +209,14 @@ impl<'a> Executor<'a> {
         Ok(statements.iter().try_for_each(|statement| session.batch_execute(statement))?)
     }
 
-    fn wait_until_paused(&mut self, name: &Name) -> Result<()> {
+    /// Waits until a cluster and all its instances have this state.
+    fn wait_for_state(&mut self, name: &Name, state: &str) -> Result<()> {
         self.clusters = eventually(|| {
             let clusters = self.installation.list(self.regions, "cluster")?;
             let cluster = clusters.get(name).context("the cluster is gone")?;
-            ensure!(cluster["state"] == "paused", "it has not paused: {cluster}");
+            let has_state =
+                items(&cluster["instances"]).chain([cluster]).all(|part| part["state"] == state);
+            ensure!(has_state, "it is not {state}: {cluster}");
             Ok(clusters)
         })?;
         Ok(())
