@@ -4,7 +4,7 @@ use anyhow::{Context as _, bail, ensure};
 use engine::ParameterCheck;
 use registry::{Client, EngineVersion, NameSuffix, VolumeInfo};
 
-use super::writer::wait_for_writer;
+use super::writer::wait_after_rename;
 use crate::{Progress, engines};
 
 /// Refuses a volume that has no database, is set aside, or belongs to a global database.
@@ -69,7 +69,7 @@ pub fn verify_replacement(
     done: &str,
     progress: &dyn Progress,
 ) -> anyhow::Result<()> {
-    wait_for_writer(control, volume, progress).map_err(|error| {
+    wait_after_rename(control, volume, progress).map_err(|error| {
         let name = &volume.name;
         let volumes = control.volumes().unwrap_or_default();
         let numbered = volumes.iter().filter_map(|other| match NameSuffix::split(&other.name) {

@@ -20,10 +20,30 @@ pub fn wait_for_writer(
     volume: &VolumeInfo,
     progress: &dyn Progress,
 ) -> anyhow::Result<()> {
+    wait(control, volume, Duration::from_millis(SILENT_MS), progress)
+}
+
+/// The same for a volume that has just got its name. The control plane lists the previous writer under it even if that
+/// was killed before, so only an instance that is heard from now on is expected to write.
+pub(super) fn wait_after_rename(
+    control: &Client,
+    volume: &VolumeInfo,
+    progress: &dyn Progress,
+) -> anyhow::Result<()> {
+    wait(control, volume, Duration::ZERO, progress)
+}
+
+/// A heartbeat on the volume from up to `earlier` before the call counts as one from a future writer.
+fn wait(
+    control: &Client,
+    volume: &VolumeInfo,
+    earlier: Duration,
+    progress: &dyn Progress,
+) -> anyhow::Result<()> {
     let begun = Instant::now();
     let (mut told, mut heard) = (begun, None);
     while !has_ready_writer(control, volume) {
-        if !is_served(control, volume, begun, &mut heard).unwrap_or(true) {
+        if !is_served(control, volume, (begun, earlier), &mut heard).unwrap_or(true) {
             let Some(instance) = heard else { return Ok(()) };
             bail!("instance {instance} has exited without becoming the writer; see its log");
         }
@@ -54,7 +74,7 @@ pub(crate) fn is_shown_as_starting(control: &Client, volume: &VolumeInfo) -> boo
 fn is_served(
     control: &Client,
     volume: &VolumeInfo,
-    since: Instant,
+    (since, earlier): (Instant, Duration),
     heard: &mut Option<String>,
 ) -> Result<bool, registry::Error> {
     let volumes = control.volumes()?;
@@ -69,7 +89,8 @@ fn is_served(
         if silent < SILENT_MS && (beat.volume == volume.id || is_on_its_way) {
             is_running = true;
             // One that was killed just before the name moved is not expected back.
-            if beat.volume == volume.id || Duration::from_millis(silent) < waited {
+            let within = if beat.volume == volume.id { waited + earlier } else { waited };
+            if Duration::from_millis(silent) < within {
                 *heard = Some(beat.name.clone());
             }
         }
