@@ -10,6 +10,7 @@ use serde_json::Value;
 
 /// Jobs that start first, longest first, so that the run does not end with one of them alone.
 const LONGEST: &[&str] = &[
+    "e2e::operations",
     "oracle",
     "e2e::global",
     "e2e::backup",
