@@ -93,7 +93,7 @@ fn a_volume_is_rewound_twice_and_back_under_its_instances_and_endpoints() -> Res
     cluster.kill("replica-1", "KILL")?;
     cluster.kill("writer", "KILL")?;
     cluster.sixfold(&["volume", "rewind", "main", "--undo"])?;
-    cluster.sixfold(&["volume", "delete", "main.undone-4", "--force"])?;
+    cluster.sixfold(&["volume", "delete", "main.undone-4"])?;
     cluster.start("writer")?;
     cluster.start("replica-1")?;
     commit(&cluster, "d")?;

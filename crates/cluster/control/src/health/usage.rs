@@ -71,7 +71,7 @@ impl Accounts {
         self.opened.insert(volume, (instance.to_owned(), Instant::now()));
     }
 
-    /// For a writer that sends no heartbeats, and so cannot say that it has stopped.
+    /// For a writer that cannot say that it has stopped: it sends no heartbeats, or they now count for another volume.
     pub(crate) fn note_closed(&mut self, volume: VolumeId) {
         self.opened.remove(&volume);
     }

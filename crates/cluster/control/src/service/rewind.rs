@@ -54,6 +54,7 @@ impl Inner {
             }
             beat.volume != from
         });
+        self.accounts.note_closed(from);
         self.heartbeats.tick(Instant::now());
         self.heartbeats.opened(to.id);
     }
