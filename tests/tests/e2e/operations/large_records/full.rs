@@ -15,9 +15,8 @@ use tests::metrics::writer_metric;
 use super::{MEBIBYTE, ROW, create_row, decoded, options, ready, restore, serve};
 
 const NODES: [&str; 6] = ["a1", "a2", "b1", "b2", "c1", "c2"];
-/// `node --memory` is 400 MiB, which any long load can exceed while flushes lag. A node that kept the largest record
-/// here and its held copy would need over 1000.
-const NODE_MEBIBYTES: u64 = 700;
+/// The default of `node --memory`.
+const NODE_MEBIBYTES: u64 = 400;
 const DAEMON_MEBIBYTES: u64 = 300;
 
 fn check_peak_memory(cluster: &Cluster, process: &str, limit: u64) -> Result<()> {
@@ -57,14 +56,11 @@ fn a_row_of_500_mb_reaches_a_region_a_slot_and_a_backup_in_bounded_memory() -> R
     let mut writer = timed("failover", || ready(cluster, "replica-1", "writer"))?;
     assert_eq!(timed("decode", || decoded(&mut writer))?, std::slice::from_ref(&md5));
     check_peak_memory(cluster, "replica-1", DAEMON_MEBIBYTES)?;
-    // Before the restore, whose download takes memory of its own.
-    for node in NODES {
-        check_peak_memory(cluster, node, NODE_MEBIBYTES)?;
-    }
     let mut restored = timed("restore", || restore(cluster))?;
     assert_eq!(value::<String>(&mut restored, ROW)?, format!("2 {md5}"));
     assert_eq!(value::<String>(&mut regions.replica(1)?, ROW)?, format!("2 {md5}"));
-    Ok(())
+    let peaks = NODES.map(|node| check_peak_memory(cluster, node, NODE_MEBIBYTES));
+    peaks.into_iter().collect()
 }
 
 /// Begins an update of the row, and stops the writer's daemon once a part of its record is durable.
