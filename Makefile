@@ -393,6 +393,7 @@ FUZZ_HOST := x86_64-unknown-linux-gnu
 # Clippy takes the same options as the build, so that libFuzzer is compiled once.
 FUZZ_CARGO = cd fuzz && RUSTFLAGS="$(FUZZ_FLAGS)" $(CARGO) $(1) --release --locked --target $(FUZZ_HOST)
 
+# Each target replays all of fuzz/corpus before it tries new inputs.
 fuzz: install-ci
 	$(call FUZZ_CARGO,build) --bins
 	@mkdir -p fuzz/artifacts $(foreach t,$(TARGETS),fuzz/target/corpus/$(t))
@@ -414,7 +415,12 @@ lint: install-ci target/venv/installed
 	target/venv/bin/ruff check --no-cache tests/python
 	target/venv/bin/ruff format --no-cache --check tests/python
 	target/venv/bin/mypy --strict --cache-dir target/mypy tests/python/pin_api.py
+
+.PHONY: lint-rust lint-fuzz
+lint: lint-rust lint-fuzz
+lint-rust: install
 	$(CARGO) clippy --locked --workspace --all-targets -- -D warnings
+lint-fuzz: install-ci
 	$(call FUZZ_CARGO,clippy) --all-targets -- -D warnings
 
 tidy:
@@ -423,10 +429,16 @@ tidy:
 docs:
 	RUSTDOCFLAGS="-D warnings -A rustdoc::private_intra_doc_links" $(CARGO) doc --locked --workspace --no-deps --document-private-items -q
 
-# Each fuzz target replays all of fuzz/corpus before it tries new inputs.
-ci: SECONDS = 5
-ci: TEST_FLAGS = --strict
-ci: install-ci fmt tidy lint docs test instructions fuzz
+# Downloads and a chain of dependent crates both leave a core idle, so two lanes run side by side. Only one of them installs packages,
+# and only the other builds in target/debug. The tests then get the machine to themselves.
+.PHONY: ci-tools ci-build
+CI_MAKE = $(MAKE) --no-print-directory UNAVAILABLE='exit 1' TEST_FLAGS=--strict SECONDS=5
+ci: install-ci
+	$(CI_MAKE) ci-tools & tools=$$!; status=0; $(CI_MAKE) ci-build || status=$$?; wait $$tools; exit $$status
+	$(CI_MAKE) lint test
+ci-tools: install-test lint-console lint-monitoring lint-fuzz fuzz
+ci-build: fmt tidy lint-rust docs instructions
+	$(CARGO) build --locked --workspace --lib --bins --tests --examples
 
 clean:
 	$(CARGO) clean
