@@ -156,6 +156,15 @@ impl Instance {
         path
     }
 
+    /// An empty file in `pg_wal` whose name is as long as a segment's. Deleting it frees a directory entry on a full
+    /// disk. `number` is below [`crate::space::WAL_PLACEHOLDERS`].
+    #[must_use]
+    pub fn wal_placeholder(&self, number: u32) -> PathText {
+        let mut path = self.pgdata();
+        path.push(b"/pg_wal/.sixfold_reserved_name.").push_number(number.into());
+        path
+    }
+
     /// The driver's socket.
     #[must_use]
     pub fn socket(&self) -> PathText {

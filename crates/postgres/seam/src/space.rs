@@ -7,6 +7,8 @@ use crate::{Request, SegmentName};
 
 /// Spare WAL segments that an instance may have ([`crate::Instance::spare_wal`]).
 pub const SPARE_SEGMENTS: u32 = 2;
+/// Placeholders that `pg_wal` may have ([`crate::Instance::wal_placeholder`]).
+pub const WAL_PLACEHOLDERS: u32 = 6;
 
 const ROOM: u8 = 30;
 const READ: u8 = 31;

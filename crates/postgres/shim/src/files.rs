@@ -226,6 +226,19 @@ unsafe fn is_relation(at: c_int, path: *const c_char) -> bool {
     matches!(unsafe { place::of(at, path) }, Place::Inside(FileKind::Relation(_)))
 }
 
+/// Runs a call that creates the name `to`.
+unsafe fn add_name(to: *const c_char, call: impl Fn() -> c_int) -> c_int {
+    let (before, result) = (sys::errno(), call());
+    let is_full = result < 0 && seam::space::is_full(sys::errno());
+    // The kernel has read the name by now, so it is valid.
+    if !is_full || !unsafe { CStr::from_ptr(to) }.to_bytes().starts_with(b"pg_wal/") {
+        return result;
+    }
+    let result = space::with_wal_entry(|| sys::check(call().into()));
+    sys::set_errno(before);
+    result.map_or_else(failed, |_| 0)
+}
+
 unsafe fn rename_at2(
     at: c_int,
     from: *const c_char,
@@ -236,7 +249,7 @@ unsafe fn rename_at2(
     if unsafe { is_relation(at, from) || is_relation(to_at, to) } {
         return failed(libc::EXDEV);
     }
-    unsafe { raw::renameat2(at, from, to_at, to, flags) }
+    unsafe { add_name(to, || raw::renameat2(at, from, to_at, to, flags)) }
 }
 
 unsafe fn rename_at(at: c_int, from: *const c_char, to_at: c_int, to: *const c_char) -> c_int {
@@ -257,7 +270,7 @@ unsafe fn link_at(
     if unsafe { is_relation(at, from) || is_relation(to_at, to) } {
         return failed(libc::EXDEV);
     }
-    unsafe { raw::linkat(at, from, to_at, to, flags) }
+    unsafe { add_name(to, || raw::linkat(at, from, to_at, to, flags)) }
 }
 
 unsafe fn link_here(from: *const c_char, to: *const c_char) -> c_int {

@@ -4,7 +4,7 @@
 use std::ffi::{CStr, c_int};
 
 use seam::access::Extent;
-use seam::space::{SPARE_SEGMENTS, SpaceRequest, is_full};
+use seam::space::{SPARE_SEGMENTS, SpaceRequest, WAL_PLACEHOLDERS, is_full};
 use seam::{BLOCK_BYTES, Map, SegmentName, sys};
 
 use crate::{driver, process, raw, relation, replay};
@@ -176,6 +176,21 @@ pub fn allocate_segment(fd: c_int) -> Result<(), i32> {
     })
 }
 
+/// Runs a call that adds a name to `pg_wal`. If the directory cannot grow, placeholders give up their entries (rule L82).
+pub fn with_wal_entry<T>(mut call: impl FnMut() -> Result<T, i32>) -> Result<T, i32> {
+    let mut result = call();
+    for number in 0..WAL_PLACEHOLDERS {
+        if !result.as_ref().is_err_and(|errno| is_full(*errno)) {
+            break;
+        }
+        let path = process::instance().map(|instance| instance.wal_placeholder(number));
+        if path.is_some_and(|path| path.as_c_str().is_some_and(|path| sys::unlink(path).is_ok())) {
+            result = call();
+        }
+    }
+    result
+}
+
 /// Moves a spare segment to `pg_wal/xlogtemp.<pid>`, where this process creates one, and opens it.
 pub fn open_spare() -> Option<c_int> {
     let (instance, bytes) = (process::instance()?, process::board().ok()?.wal_segment_bytes());
@@ -183,7 +198,9 @@ pub fn open_spare() -> Option<c_int> {
     path.push(b"/pg_wal/xlogtemp.").push_number(sys::own_pid().into());
     let path = path.as_c_str()?;
     (0..SPARE_SEGMENTS).find_map(|number| {
-        sys::rename(instance.spare_wal(number).as_c_str()?, path).ok()?;
+        let spare = instance.spare_wal(number);
+        let spare = spare.as_c_str()?;
+        with_wal_entry(|| sys::rename(spare, path)).ok()?;
         let fd = sys::open(path, libc::O_RDWR, 0).ok()?;
         if sys::file_bytes(fd) == Ok(bytes) {
             return Some(fd);

@@ -1,5 +1,5 @@
 //! Files that hold space for a full disk (rule C23): spare WAL segments, which the preload library renames into
-//! `pg_wal`, and a ballast that is cut short when the daemon must write a small file.
+//! `pg_wal`, placeholders for their names there, and a ballast that is cut short when the daemon must write a small file.
 
 use std::fs::{self, File, OpenOptions};
 use std::io;
@@ -10,7 +10,7 @@ use daemon::DiskSpace;
 use rustix::fs::FallocateFlags;
 use rustix::io::Errno;
 use seam::Instance;
-use seam::space::SPARE_SEGMENTS;
+use seam::space::{SPARE_SEGMENTS, WAL_PLACEHOLDERS};
 
 use crate::disk::shortage::is_full;
 
@@ -48,6 +48,10 @@ impl Reserve {
     /// Creates what is missing, as far as the disk allows. Returns the bytes that must be free, beyond the headroom,
     /// for the next file; zero when none is missing.
     pub(crate) fn replenish(&self) -> io::Result<u64> {
+        for number in 0..WAL_PLACEHOLDERS {
+            // It usually exists. Otherwise the disk may be full, or the data directory not built yet.
+            File::create_new(self.instance.wal_placeholder(number).as_str()).ok();
+        }
         let shm = PathBuf::from(self.instance.shm().as_str());
         let count = if self.segment_bytes > SMALL_SEGMENT_BYTES { 1 } else { SPARE_SEGMENTS };
         let spares = (0..count).map(|number| (spare(&self.instance, number), self.segment_bytes));
