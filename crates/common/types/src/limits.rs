@@ -24,5 +24,6 @@ pub const GROUP_BYTES_DEFAULT: u64 = 10 << 30;
 pub const GROUP_BYTES_MIN: u64 = 1 << 20;
 /// Log that a replica may be behind its writer before it holds no versions of pages back any more, bytes.
 pub const REPLICA_BEHIND_BYTES_MAX: u64 = 1 << 30;
-/// Bytes that the writer may run ahead of the durable point before it waits (back-pressure).
-pub const WRITER_LEAD_BYTES_MAX: u64 = 64 << 20;
+/// Bytes that the writer may run ahead of the durable point before it waits (back-pressure). Storage nodes cannot
+/// flush them, so twice as much (a slot holds a copy) must fit into a node's smallest memory budget.
+pub const WRITER_LEAD_BYTES_MAX: u64 = 16 << 20;

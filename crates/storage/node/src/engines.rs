@@ -1,7 +1,15 @@
 //! The engines that a node runs. A page's key says which one it belongs to, so one node holds volumes of all.
 
+use std::sync::Arc;
+
 use innodb::InnoDb;
 use types::{Engine, EngineError, PageKey, Span};
+
+/// What applies the records of every engine to pages, as a node does.
+#[must_use]
+pub fn redo() -> Arc<dyn Engine> {
+    Arc::new(ByKey)
+}
 
 /// InnoDB for its own keys, PostgreSQL for all others.
 pub(crate) struct ByKey;

@@ -7,6 +7,8 @@
 //! path), [`read`] (page reads), [`net`] (connections), [`repair`], [`seed`], [`maintenance`], [`heartbeat`],
 //! [`idle_volumes`], [`metadata`].
 
+#[cfg(target_env = "gnu")]
+mod allocator;
 mod config;
 mod engines;
 mod heartbeat;
@@ -27,6 +29,7 @@ mod shared;
 mod start;
 
 pub use config::{NodeConfig, SCRUB_INTERVAL_DEFAULT};
+pub use engines::redo;
 pub use node::{Node, Stopper};
 pub use run::{run, run_with};
 pub use segstore::MEMORY_BYTES_MIN;

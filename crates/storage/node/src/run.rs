@@ -46,6 +46,9 @@ fn serve(
     beside: impl FnOnce(&Node) -> anyhow::Result<()>,
 ) -> anyhow::Result<()> {
     let _lock = lock(&config.data_dir)?;
+    #[cfg(target_env = "gnu")]
+    crate::allocator::keep_within(config.store.memory_bytes())
+        .context("cannot start the memory thread")?;
     let mut signals = Signals::new([SIGTERM, SIGINT]).context("cannot handle signals")?;
     let order = Arc::new(StopOrder::default());
     let ordered = Arc::clone(&order);

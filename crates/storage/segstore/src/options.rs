@@ -4,14 +4,17 @@
 pub const MEMORY_BYTES_DEFAULT: u64 = 400 << 20;
 /// The smallest memory budget.
 pub const MEMORY_BYTES_MIN: u64 = 256 << 20;
-/// The part of the budget that is not for the flush backlog: a writer's lead over the durable point,
-/// socket buffers, a merge's buffers and the process itself.
-const MEMORY_BYTES_FIXED: u64 = 176 << 20;
-/// Appends wait when the backlog is this many times `flush_total_bytes`.
-pub(crate) const BACKLOG_TOTALS: u64 = 4;
+/// The fixed shares of the budget (`node` N27): the process itself, the archivers, and the buffers of connections,
+/// reads, gossip, regions and compaction.
+const MEMORY_BYTES_FIXED: u64 = (40 + 64 + 56) << 20;
+/// One part in so many of the budget is for the indexes of page files, and for what the allocator keeps.
+const SHARE_SPARE: u64 = 8;
+/// The rest is for unflushed log, and is this many times `flush_total_bytes`.
+const BACKLOG_TOTALS: u64 = 4;
 
 fn flush_total_bytes(memory_bytes: u64) -> u64 {
-    (memory_bytes.max(MEMORY_BYTES_MIN) - MEMORY_BYTES_FIXED) / BACKLOG_TOTALS
+    let bytes = memory_bytes.max(MEMORY_BYTES_MIN);
+    (bytes - bytes / SHARE_SPARE - MEMORY_BYTES_FIXED) / BACKLOG_TOTALS
 }
 
 /// Sizes of a store.
@@ -43,6 +46,28 @@ impl Options {
     pub fn set_memory(&mut self, bytes: u64) {
         self.flush_total_bytes = flush_total_bytes(bytes);
     }
+
+    /// The memory budget that these sizes need; the inverse of [`Options::set_memory`].
+    #[must_use]
+    pub fn memory_bytes(&self) -> u64 {
+        let shared = self.backlog_bytes_max().saturating_add(MEMORY_BYTES_FIXED);
+        shared.saturating_add(shared / (SHARE_SPARE - 1))
+    }
+
+    /// The share of unflushed log. Lazy restores borrow up to half of it.
+    pub(crate) fn backlog_bytes_max(&self) -> u64 {
+        self.flush_total_bytes.saturating_mul(BACKLOG_TOTALS)
+    }
+
+    /// Bytes of backup objects that are cached for reads.
+    pub(crate) fn image_cache_bytes(&self) -> u64 {
+        self.backlog_bytes_max() / 8 * 3
+    }
+
+    /// Bytes of backup objects that are downloaded into one file, about.
+    pub(crate) fn download_bytes(&self) -> u64 {
+        self.flush_bytes.min(self.backlog_bytes_max() / 8)
+    }
 }
 
 impl Default for Options {
@@ -57,6 +82,22 @@ impl Default for Options {
             base_bytes_min: 4 << 20,
             merge_step_bytes: 4 << 20,
             reserve_bytes: 256 << 20,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_shares_add_up_to_the_budget_and_leave_room_for_a_writers_lead() {
+        for bytes in [MEMORY_BYTES_MIN, MEMORY_BYTES_DEFAULT, 64 << 30] {
+            let mut options = Options::default();
+            options.set_memory(bytes);
+            assert_eq!(options.memory_bytes(), bytes);
+            // A slot holds a second copy of the log.
+            assert!(2 * types::WRITER_LEAD_BYTES_MAX <= options.backlog_bytes_max() / 2);
         }
     }
 }

@@ -23,6 +23,9 @@ pub const HEADER_SIZE: usize = 28;
 /// Longest payload before the handshake is done: a stranger gets no more memory than this.
 pub const HANDSHAKE_BYTES_MAX: usize = 8 << 10;
 
+/// A decoder's buffer leaves with a payload that is longer than this.
+const BUFFER_BYTES_KEPT: usize = 1 << 20;
+
 const MAGIC: u32 = u32::from_le_bytes(*b"6fF\n");
 const KIND_HELLO: u8 = 1;
 const KIND_WELCOME: u8 = 2;
@@ -263,7 +266,7 @@ impl Decoder {
             return Ok(None);
         }
         self.buffer.advance(HEADER_SIZE);
-        let payload = self.buffer.split_to(head.length).freeze();
+        let payload = self.take_payload(&head);
         let computed = match head.kind {
             KIND_APPEND | KIND_APPEND_PACKED => 0,
             _ => crc32c::crc32c_append(head.payload_seed, &payload),
@@ -286,6 +289,21 @@ impl Decoder {
             return Err(WireError::Invalid { what: "a frame whose version is not its content's" });
         }
         Ok(Some(frame))
+    }
+
+    /// A node keeps a batch until it is flushed, and counts only its length. As a slice of the buffer it would keep
+    /// the frames around it in memory too, so it is copied.
+    fn take_payload(&mut self, head: &Head) -> Bytes {
+        if head.length > BUFFER_BYTES_KEPT {
+            let rest = BytesMut::from(&self.buffer[head.length..]);
+            return std::mem::replace(&mut self.buffer, rest).split_to(head.length).freeze();
+        }
+        if matches!(head.kind, KIND_APPEND | KIND_APPEND_PACKED) {
+            let payload = Bytes::copy_from_slice(&self.buffer[..head.length]);
+            self.buffer.advance(head.length);
+            return payload;
+        }
+        self.buffer.split_to(head.length).freeze()
     }
 
     fn take_announcement(&mut self, head: &Head, payload: Bytes) -> Result<(), WireError> {

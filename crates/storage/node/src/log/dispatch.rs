@@ -101,10 +101,12 @@ impl LogLoop {
         let input = match message {
             Message::Append(batch) => {
                 let bytes = batch.parts.iter().map(|part| part.body.len()).sum();
+                self.throttle.note(bytes_of(&batch));
                 self.note_batch(from, &batch.header, bytes);
                 (batch.header.segment, Input::Append { from: number, batch })
             }
             Message::AppendPacked(batch) => {
+                self.throttle.note(batch.parts().bytes().len());
                 self.note_batch(from, batch.header(), batch.body_bytes());
                 let id = batch.header().segment;
                 return match self.segments.contains_key(&id) {
@@ -160,7 +162,7 @@ impl LogLoop {
             self.turns.note(header.segment.volume, now);
         }
         self.hear(from, header.segment, Some(header.epoch));
-        if self.unwritten.is_heavy() || self.outrun {
+        if self.unwritten.is_heavy() || self.throttle.stops_writers() {
             self.lines.pause(from.line);
         }
     }
@@ -191,6 +193,7 @@ impl LogLoop {
             }
             Message::Fill { segment, report, batches } => {
                 self.shared.metrics.filled_batches.inc_by(batches.len() as u64);
+                batches.iter().for_each(|batch| self.throttle.note(bytes_of(batch)));
                 let held = self.segments.get(&segment);
                 let scls = held.and_then(|held| held.scls(&report));
                 let lags = scls.is_some_and(|scls| self.lagging.note((segment, peer), scls, now));
@@ -361,6 +364,10 @@ impl LogLoop {
             }
         }
     }
+}
+
+fn bytes_of(batch: &wire::Batch) -> usize {
+    batch.parts.iter().map(wire::Part::bytes_estimate).sum()
 }
 
 fn spec_of(place: &SegmentPlace) -> SegmentSpec {

@@ -25,6 +25,7 @@ use types::{Epoch, History, Lsn, MembershipEpoch, NodeId, SegmentId, Span, Volum
 use wire::{Message, PackedBatch, SegmentSpec};
 
 use crate::log::fairness::Turns;
+use crate::log::throttle::Throttle;
 use crate::log::tombstones::GivenAway;
 use crate::log::write_buffer::Unwritten;
 use crate::metrics::SegmentGauges;
@@ -41,8 +42,6 @@ use crate::shared::Shared;
 
 /// A writer that spoke less than this ago will do so again.
 const FED: Duration = Duration::from_secs(1);
-/// How often to look whether background work keeps up.
-const LOOK: Duration = Duration::from_millis(50);
 
 /// One segment and what the loop remembers of it.
 pub(crate) struct Held {
@@ -130,10 +129,7 @@ pub(crate) struct LogLoop {
     hydrator: Hydrator,
     lines_made: ConnectionId,
     pub(crate) unwritten: Unwritten,
-    /// When to look again whether background work keeps up, and whether it did not.
-    look: Instant,
-    pub(crate) outrun: bool,
-    hold: bool,
+    pub(super) throttle: Throttle,
     replies: Vec<(Requester, Message)>,
     acks: BTreeMap<(usize, ConnectionId, SegmentId), usize>,
     pub(super) touched: BTreeSet<SegmentId>,
@@ -177,9 +173,7 @@ impl LogLoop {
             hydrator,
             lines_made: 0,
             unwritten: Unwritten::default(),
-            look: Instant::now(),
-            outrun: false,
-            hold,
+            throttle: Throttle::new(hold),
             replies: Vec::new(),
             acks: BTreeMap::new(),
             touched: BTreeSet::new(),
@@ -229,7 +223,7 @@ impl LogLoop {
 
     /// One turn; false to stop.
     fn turn(&mut self) -> anyhow::Result<bool> {
-        let look = self.outrun.then_some(self.look);
+        let look = self.throttle.due();
         let due = self.pace.next().into_iter().chain(self.unwritten.again()).chain(look).min();
         self.shared.writers.listen(self.has_time_for_writers());
         let woken = self.lines.wait(due).context("cannot wait for events")?;
@@ -243,8 +237,8 @@ impl LogLoop {
         }
         let batches = self.receive();
         self.tick(begin);
-        if begin >= self.look && (batches > 0 || self.outrun) {
-            self.look_behind(begin);
+        if self.throttle.look(&self.shared, begin) {
+            self.read_writers();
         }
         self.settle()?;
         self.publish();
@@ -354,20 +348,10 @@ impl LogLoop {
         }
     }
 
-    /// Writers wait for background work, or for a copy from a peer, that they have outrun: memory and log have no other bound (N16).
-    fn look_behind(&mut self, now: Instant) {
-        self.look = now + LOOK;
-        let outrun = !self.hold && self.shared.store.is_behind();
-        if std::mem::replace(&mut self.outrun, outrun) == outrun {
-            return;
-        }
-        if outrun {
-            self.shared.metrics.writer_waits.inc();
-            tracing::warn!("throttling writes: flush or segment copy is too far behind");
-        } else {
-            tracing::info!("flush backlog cleared; writes are no longer throttled");
-            self.read_writers();
-        }
+    /// What its writers may not send does not come from peers either, but where that alone can help.
+    fn may_pull(&self, id: SegmentId) -> bool {
+        !self.throttle.stops_writers()
+            || (!self.throttle.stops_peers() && self.shared.store.is_severed(id))
     }
 
     /// Reads from all writers again when there is nothing left to wait for.
@@ -378,7 +362,7 @@ impl LogLoop {
     }
 
     fn has_time_for_writers(&self) -> bool {
-        !self.unwritten.is_waiting() && !self.outrun
+        !self.unwritten.is_waiting() && !self.throttle.stops_writers()
     }
 
     /// Feeds the segments and persists, until neither leads to more.
@@ -419,10 +403,7 @@ impl LogLoop {
         match output {
             Output::Persist { seq, entry } => self.unwritten.push(id, seq, (&entry).into()),
             Output::Reply { to, message } => self.reply(to, message),
-            // What its writers may not send does not come from peers either, but where that alone can help.
-            Output::Ask { peer, message: Message::Pull { .. } }
-                if self.outrun && !self.shared.store.is_severed(id) =>
-            {
+            Output::Ask { peer, message: Message::Pull { .. } } if !self.may_pull(id) => {
                 self.inputs.push_back((id, Input::PeerRefused { peer, refusal: None }));
             }
             Output::Ask { peer, message } => {

@@ -11,7 +11,7 @@ use segstore::{PackedEntry, Store, StoreError};
 use types::SegmentId;
 
 /// Bytes that may wait for room; what writers send beyond stays in their sockets.
-const WAITING_BYTES_MAX: usize = 64 << 20;
+const WAITING_BYTES_MAX: usize = 16 << 20;
 /// Between two attempts at first; doubles up to the longest.
 const AGAIN: Duration = Duration::from_millis(50);
 const AGAIN_LONGEST: Duration = Duration::from_secs(2);

@@ -22,13 +22,14 @@ pub(crate) struct Images {
     source: OnceLock<Arc<dyn ImageSource>>,
     reads: (SyncSender<Read>, Mutex<Receiver<Read>>),
     problems: Mutex<BTreeMap<SegmentId, String>>,
+    last_read: Mutex<Option<Instant>>,
 }
 
 impl Images {
     pub(crate) fn new() -> Images {
         let (sender, receiver) = sync_channel(WAITING_MAX);
-        let (source, problems) = Default::default();
-        Images { source, reads: (sender, Mutex::new(receiver)), problems }
+        let (source, problems, last_read) = Default::default();
+        Images { source, reads: (sender, Mutex::new(receiver)), problems, last_read }
     }
 
     pub(crate) fn set_source(&self, source: Arc<dyn ImageSource>) {
@@ -42,7 +43,13 @@ impl Images {
 
     /// Queues a read for the fetch threads; false if too many wait.
     pub(crate) fn defer(&self, from: Requester, message: Message) -> bool {
+        *env::lock(&self.last_read) = Some(Instant::now());
         self.reads.0.try_send((from, message, Instant::now())).is_ok()
+    }
+
+    /// Whether a read has needed the object store within this time.
+    pub(crate) fn was_read_within(&self, period: Duration) -> bool {
+        env::lock(&self.last_read).is_some_and(|at| at.elapsed() < period)
     }
 
     /// The next deferred read, if one comes within `timeout`.

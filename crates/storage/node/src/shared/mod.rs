@@ -84,7 +84,7 @@ impl Shared {
         self.scrubber.get_or_init(|| thread);
     }
 
-    /// The thread to wake when a segment is to be dropped.
+    /// The thread to wake when there may be work for it.
     pub(crate) fn background_is(&self, thread: Thread) {
         self.background.get_or_init(|| thread);
     }
@@ -125,6 +125,11 @@ impl Shared {
     /// Has the background thread free what a segment takes. The log loop has let go of it.
     pub(crate) fn drop_later(&self, segment: SegmentId) {
         self.dropping().insert(segment);
+        self.wake_background();
+    }
+
+    /// Ends the background thread's rest.
+    pub(crate) fn wake_background(&self) {
         self.background.get().inspect(|thread| thread.unpark());
     }
 

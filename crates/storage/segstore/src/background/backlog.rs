@@ -5,17 +5,25 @@ use std::sync::Arc;
 use types::SegmentId;
 
 use crate::compaction::policy::{self, Unflushed};
-use crate::options::BACKLOG_TOTALS;
+use crate::compaction::pressure::Pressure;
 use crate::pages::Layers;
+use crate::pages::stub::stub;
 use crate::segment::Segment;
 use crate::store::Store;
 
 impl Store {
     /// Whether background work, or what peers are to bring, is so far behind that appending should wait for
-    /// it: memory and log have no other bound.
+    /// it: memory and log have no other bound. What waits only for a durable point never makes it so: appending is
+    /// what brings that.
     #[must_use]
     pub fn is_behind(&self) -> bool {
-        self.is_backlog_over_limit()
+        self.pressure(&self.all_segments()).is_behind()
+    }
+
+    /// Whether flushes are so far behind that parts from peers should wait, too.
+    #[must_use]
+    pub fn is_flush_behind(&self) -> bool {
+        self.pressure(&self.all_segments()).is_flush_behind()
     }
 
     /// Whether parts that wait here could go to page files if peers sent those before them. While files are copied
@@ -29,20 +37,25 @@ impl Store {
         self.segment(id).is_ok_and(severed)
     }
 
-    /// Whether far more waits in memory than ever should, and what is appended meanwhile makes it worse:
-    /// nothing but time is missing, for background work, or for peers to bring files and parts.
-    ///
-    /// What waits for a durable point only does not count: appending is what brings that.
-    pub(crate) fn is_backlog_over_limit(&self) -> bool {
-        let limit = self.options.flush_total_bytes.saturating_mul(BACKLOG_TOTALS);
-        let segments = self.all_segments();
-        let unflushed_bytes: u64 = segments.iter().map(|segment| segment.read().bytes).sum();
-        if unflushed_bytes <= limit {
-            return false;
+    /// How full the share of unflushed log is.
+    pub(super) fn pressure(&self, segments: &[Arc<Segment>]) -> Pressure {
+        let (mut bytes, mut is_downloading) = (self.images.bytes(), false);
+        for segment in segments {
+            let index = segment.read();
+            bytes += index.memory_bytes();
+            is_downloading |= stub(&index.files).is_some();
         }
-        let sizes: Vec<Unflushed> = segments.iter().map(|segment| unflushed(segment, 0)).collect();
-        let waiting: u64 = segments.iter().map(|segment| segment.read().waiting_for_peers()).sum();
-        policy::backlog_bytes(&sizes) + waiting > limit
+        if is_downloading {
+            bytes += self.options.download_bytes();
+        }
+        Pressure::new(bytes, self.options.backlog_bytes_max(), || {
+            let sizes = |segment: &Arc<Segment>| {
+                let index = segment.read();
+                let waiting = index.waiting_for_peers() + index.waiting_for_clones();
+                (index.in_memory(index.flushable().1), index.in_memory(waiting))
+            };
+            segments.iter().map(sizes).collect()
+        })
     }
 }
 

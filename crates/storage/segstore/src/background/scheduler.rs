@@ -10,7 +10,6 @@ use crate::compaction::Work;
 use crate::compaction::estimates;
 use crate::compaction::policy::{self, Unflushed};
 use crate::error::StoreError;
-use crate::options::BACKLOG_TOTALS;
 use crate::pages::PageFile;
 use crate::segment::Segment;
 use crate::store::Store;
@@ -35,10 +34,12 @@ impl Store {
         let size =
             |segment| unflushed(segment, estimates::by_flush(segment, &mut work.freed_by_flush));
         let sizes: Vec<Unflushed> = segments.iter().map(Arc::as_ref).map(size).collect();
-        let chosen = policy::flush(&sizes, &self.options).and_then(|at| segments.get(at));
+        let pressed = self.pressure(&segments).flush();
+        let chosen = pressed.or_else(|| policy::flush(&sizes, &self.options));
+        let chosen = chosen.and_then(|at| segments.get(at));
         let piled_up = chosen.is_some_and(|segment| is_piled_up(segment));
-        self.throttle
-            .set_urgent(piled_up || policy::backlog_bytes(&sizes) > self.options.flush_total_bytes);
+        let is_late = policy::backlog_bytes(&sizes) > self.options.flush_total_bytes;
+        self.throttle.set_urgent(piled_up || is_late || pressed.is_some());
         if let Some(segment) = chosen {
             // What is not flushed yet costs memory, and is bounded by `is_behind`; files cost every read.
             if piled_up && self.merge(work)? {
@@ -79,7 +80,7 @@ impl Store {
 
     /// Whether flushes have been due for so long that most of the log is flushed, and waits to be let go of.
     fn is_log_overlong(&self) -> bool {
-        let unflushed = BACKLOG_TOTALS.saturating_mul(self.options.flush_total_bytes);
+        let unflushed = self.options.backlog_bytes_max();
         let oldest = lock(&self.log).oldest_needed();
         self.lives.bytes_from(oldest) > self.log_retained().saturating_add(unflushed)
     }

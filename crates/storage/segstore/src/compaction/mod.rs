@@ -1,6 +1,6 @@
 //! What to flush and merge, and how page files are merged. Nothing here knows the store: `background` runs it.
 //!
-//! Reading order: [`policy`] and [`estimates`] (choosing), [`fold`] (parts into images), [`patch`] (pages from
+//! Reading order: [`policy`], [`pressure`] and [`estimates`] (choosing), [`fold`] (parts into images), [`patch`] (pages from
 //! peers), [`merge`], `work` (the state between two units of work).
 
 pub(crate) mod estimates;
@@ -8,6 +8,7 @@ pub(crate) mod fold;
 pub(crate) mod merge;
 pub(crate) mod patch;
 pub(crate) mod policy;
+pub(crate) mod pressure;
 mod work;
 
 pub(crate) use policy::Merge;

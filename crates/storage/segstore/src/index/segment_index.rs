@@ -299,6 +299,28 @@ impl Index {
         if self.is_replaced() { self.bytes } else { self.links.severed() }
     }
 
+    /// Bytes of durable parts that only a clone keeps from being flushed.
+    pub(crate) fn waiting_for_clones(&self) -> u64 {
+        if self.flush_limits.is_empty() || self.is_replaced() {
+            return 0;
+        }
+        let durable = self.links.prefix(self.state.vdl.end).map_or(0, |(_, bytes)| bytes);
+        durable.saturating_sub(self.flushable().1)
+    }
+
+    /// Memory that the unflushed parts take, with their index and the images that reads have kept.
+    pub(crate) fn memory_bytes(&self) -> u64 {
+        let frozen = self.frozen.as_ref().map_or(0, |frozen| frozen.table.extra_bytes());
+        self.links.bytes() + self.table.extra_bytes() + frozen
+    }
+
+    /// The share of [`Index::memory_bytes`] that falls to so many bytes of parts.
+    pub(crate) fn in_memory(&self, part_bytes: u64) -> u64 {
+        let all = self.links.bytes();
+        let share = u128::from(self.memory_bytes()) * u128::from(part_bytes.min(all));
+        (share / u128::from(all.max(1))) as u64
+    }
+
     /// Sets the versions up to the flush point apart for a flush; they are read from there until
     /// [`Index::publish`] says that files hold them. The point is the caller's: what has become flushable since
     /// it was read waits for the next flush, or this one would leave a rest for a file of its own.

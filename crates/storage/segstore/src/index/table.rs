@@ -20,6 +20,10 @@ use crate::pages::version::{Version, What};
 const NONE: u32 = u32::MAX;
 /// Memory that a change takes besides its bytes.
 pub(crate) const SLOT_BYTES: u64 = size_of::<Slot>() as u64;
+/// Memory that a page takes in the hash map and in the list, both about two thirds full.
+const PAGE_BYTES: usize = (size_of::<(PageKey, u32)>() + size_of::<Page>()) * 3 / 2;
+/// Memory that a source takes in the list and with the allocator, about.
+const SOURCE_BYTES: usize = 2 * size_of::<Source>() + 192;
 
 /// A buffer that slots point into: a batch's parts, or an image.
 struct Source {
@@ -88,6 +92,7 @@ pub(crate) struct Table {
     pages: Vec<Page>,
     slots: Chunked<Slot>,
     sources: Vec<Source>,
+    image_bytes: u64,
     /// No version ends above this.
     last: Lsn,
 }
@@ -102,6 +107,12 @@ impl Table {
     pub(crate) fn begin(&mut self, epoch: Epoch, bytes: Bytes) {
         let first_slot = index(self.slots.len());
         self.sources.push(Source { bytes, epoch, first_slot, last: Lsn::ZERO });
+    }
+
+    /// Memory that it takes besides its parts and their slots.
+    pub(crate) fn extra_bytes(&self) -> u64 {
+        (self.pages.len() * PAGE_BYTES + self.sources.len() * SOURCE_BYTES) as u64
+            + self.image_bytes
     }
 
     /// Takes what one part does to pages; range deletions are not for here.
@@ -122,6 +133,7 @@ impl Table {
     /// Takes an image that includes everything up to this version.
     pub(crate) fn insert_image(&mut self, key: PageKey, after: &Version, bytes: Bytes) {
         let slot = Slot::new(after.span, after.number, Kind::Image, &(0..bytes.len()));
+        self.image_bytes += bytes.len() as u64;
         self.begin(after.epoch, bytes);
         let slot = self.place(&key, slot);
         self.chain(slot);
@@ -226,6 +238,9 @@ impl Table {
                 out.begin(source.epoch, source.bytes.clone());
             }
             for slot in slots {
+                if slot.kind() == Kind::Image {
+                    out.image_bytes += u64::from(slot.length);
+                }
                 let slot = out.place(&self.pages[slot.page as usize].key, *slot);
                 out.chain(slot);
             }

@@ -8,14 +8,14 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use types::{Lsn, PageKey, SegmentId, Span};
+use types::{Engine, Lsn, PageKey, SegmentId, Span};
 
 use crate::error::StoreError;
 use crate::pages::stub::{IMAGE_RECORD, STUB, put_version, stub};
 use crate::pages::{Cursor, PageFile};
 use crate::segment::{NewFiles, Segment};
 use crate::store::Store;
-use crate::store::image_cache::Pages;
+use crate::store::image_cache::{Pages, compact};
 use crate::sync::lock;
 
 /// Reads the objects that a stub names. Every error is temporary to the store.
@@ -31,6 +31,18 @@ pub trait ImageSource: Send + Sync {
     /// # Errors
     /// Why they cannot be read now.
     fn fetch(&self, object: &[u8]) -> Result<Vec<(PageKey, Bytes)>, String>;
+
+    /// The same with the store's engine, for an object whose pages have records to apply. The store calls only this.
+    ///
+    /// # Errors
+    /// Why they cannot be read now.
+    fn fetch_with_redo(
+        &self,
+        object: &[u8],
+        _redo: &dyn Engine,
+    ) -> Result<Vec<(PageKey, Bytes)>, String> {
+        self.fetch(object)
+    }
 }
 
 /// A stub's entries: the first key of each range, and its object.
@@ -51,11 +63,11 @@ fn keys_of(objects: &[(PageKey, Bytes)], at: usize) -> Range<PageKey> {
 }
 
 fn fetch_checked(
-    source: &dyn ImageSource,
+    (source, redo): (&dyn ImageSource, &dyn Engine),
     object: &[u8],
     keys: &Range<PageKey>,
 ) -> Result<Pages, StoreError> {
-    let pages = source.fetch(object).map_err(StoreError::Invalid)?;
+    let pages = source.fetch_with_redo(object, redo).map_err(StoreError::Invalid)?;
     if pages.is_sorted_by(|(a, _), (b, _)| a < b) && pages.iter().all(|(key, _)| keys.contains(key))
     {
         return Ok(pages);
@@ -101,8 +113,8 @@ impl Store {
         let cached = self.images.find_or_add(id, keys_of(&objects, at));
         let _fetching = lock(&cached.fetching);
         if cached.pages.get().is_none() {
-            let pages = fetch_checked(source, object, &cached.keys)?;
-            cached.pages.get_or_init(|| pages);
+            let pages = fetch_checked((source, &*self.engine), object, &cached.keys)?;
+            self.images.fill(&cached, pages, self.options.image_cache_bytes());
         }
         Ok(())
     }
@@ -128,16 +140,16 @@ impl Store {
         let objects = objects(&old)?;
         let (mut pages, mut bytes, mut count) = (Pages::new(), 0, 0);
         for (_, object) in &objects {
-            match fetch_checked(source, object, &keys_of(&objects, count)) {
-                Ok(more) => {
-                    bytes += more.iter().map(|(_, page)| page.len() as u64).sum::<u64>();
+            match fetch_checked((source, &*self.engine), object, &keys_of(&objects, count)) {
+                Ok(mut more) => {
+                    bytes += compact(&mut more);
                     pages.extend(more);
                     count += 1;
                 }
                 Err(error) if count == 0 => return Err(error),
                 Err(_) => break,
             }
-            if bytes >= self.options.flush_bytes {
+            if bytes >= self.options.download_bytes() {
                 break;
             }
         }

@@ -359,7 +359,8 @@ impl RecoveringSegment {
         let place = || format!("log generation {} at offset {}", location.life, location.offset);
         match entry.kind {
             Kind::Batch => {
-                let batch = PackedBatch::parse(entry.payload.clone())
+                // A slice would keep the entries around it in memory for as long as this one.
+                let batch = PackedBatch::parse(bytes::Bytes::copy_from_slice(&entry.payload))
                     .map_err(|error| format!("{}: {error}", place()))?;
                 let flushed = self.manifest.flushed;
                 if batch.header().last > flushed {

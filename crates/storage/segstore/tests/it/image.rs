@@ -177,3 +177,21 @@ fn ranges_out_of_order_and_an_object_with_other_pages_are_refused() {
     let error = store.download(SEGMENT, &Bucket::default()).expect_err("refused");
     assert!(error.to_string().contains("has other pages"), "{error}");
 }
+
+#[test]
+fn the_cache_keeps_no_more_objects_than_its_share_of_memory_holds() {
+    // Three eighths of four times this hold five objects.
+    let options = segstore::Options { flush_total_bytes: 8 << 10, ..small() };
+    let (store, mut model) = (try_create(&MemDisk::new(), options).expect("creates"), model());
+    store.seed_image(&spec(SEGMENT), &objects()).expect("seeds");
+    store.append(&[(SEGMENT, LogEntry::State(model.reopen()))]).expect("appends");
+    let is_cached = |key: &PageKey| {
+        !matches!(store.read_page(SEGMENT, key, model.vdl.end), PageAnswer::Failed(_))
+    };
+    for (first, _) in objects() {
+        store.fetch(SEGMENT, &first, &Bucket::default()).expect("fetches");
+        assert!(is_cached(&first));
+    }
+    let cached: Vec<bool> = objects().iter().map(|(first, _)| is_cached(first)).collect();
+    assert_eq!((&cached[..4], &cached[6..]), (&[false; 4][..], &[true; 4][..]));
+}

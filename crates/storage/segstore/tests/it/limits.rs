@@ -342,13 +342,46 @@ fn what_background_work_could_have_flushed_and_has_not_is_told_and_nothing_else(
     store.advance(SEGMENT, &model.report());
     assert!(store.is_behind());
     write(&mut model, 120);
-    assert!(!store.is_behind(), "most of it waits, so that nothing would be flushed");
+    assert!(store.is_behind(), "what waits for a durable point takes memory, too");
+    work_off(&store);
+    assert!(!store.is_behind(), "the smaller part was flushed, and the rest needs more appends");
     model.settle(Lsn::ZERO);
     store.advance(SEGMENT, &model.report());
     assert!(store.is_behind());
     work_off(&store);
     assert!(!store.is_behind());
     model.check(&store, 3, &[Lsn::MAX]);
+}
+
+#[test]
+fn what_a_clone_keeps_from_being_flushed_is_bounded() {
+    let (store, mut model) = (create(&MemDisk::new(), small()), Model::new());
+    let pause = store.limit_flushes(SEGMENT, Lsn::ZERO).expect("is held");
+    for _ in 0..60 {
+        let parts = (0..8).map(|i| (vec![apply(i % 3)], body(i, 500))).collect();
+        store.append(&[batch_entry(model.batch(parts))]).expect("appends");
+    }
+    model.settle(Lsn::ZERO);
+    store.advance(SEGMENT, &model.report());
+    assert!(store.is_behind() && !store.is_flush_behind());
+    drop(pause);
+    work_off(&store);
+    assert!(!store.is_behind());
+}
+
+#[test]
+fn the_index_of_many_small_changes_counts_as_memory() {
+    let (store, mut model) = (create(&MemDisk::new(), small()), Model::new());
+    let mut pages = 0..;
+    while !store.is_behind() {
+        let parts = pages.by_ref().take(8).map(|page| (vec![apply(page)], body(page, 8))).collect();
+        store.append(&[batch_entry(model.batch(parts))]).expect("appends");
+        model.settle(Lsn::ZERO);
+        store.advance(SEGMENT, &model.report());
+    }
+    assert!(store.stats().unflushed_bytes < 3 * small().flush_total_bytes, "{:?}", store.stats());
+    work_off(&store);
+    assert!(!store.is_behind());
 }
 
 /// Without a turn for merges while something is due to be flushed, each unit of work left one file more.
@@ -385,7 +418,7 @@ fn what_waits_for_a_missing_part_is_bounded_and_makes_no_other_segment_due() {
         model.settle(Lsn::ZERO);
         store.advance(SEGMENT, &model.report());
     };
-    write(&mut model, 50);
+    write(&mut model, 40);
     assert!(!store.is_behind());
     let mut other = Model::new();
     let mut batch = other.batch(vec![(vec![apply(1)], body(1, 60))]);
@@ -400,7 +433,9 @@ fn what_waits_for_a_missing_part_is_bounded_and_makes_no_other_segment_due() {
         store.is_behind(),
         "peers bring what is missing, and more of this would only cost memory"
     );
+    assert!(!store.is_flush_behind(), "peers may send");
     store.append(&[batch_entry(missing)]).expect("appends");
+    assert!(store.is_flush_behind());
     work_off(&store);
     assert!(!store.is_behind());
     model.check(&store, 3, &[Lsn::MAX]);

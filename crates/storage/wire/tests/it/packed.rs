@@ -3,7 +3,9 @@
 use bytes::Bytes;
 use proptest::prelude::*;
 use proptest::sample::Index;
-use wire::{Batch, BatchBuilder, BatchHeader, Message, PackedBatch, WireError, frame};
+use wire::{
+    Batch, BatchBuilder, BatchHeader, Decoder, Frame, Message, PackedBatch, WireError, frame,
+};
 
 use crate::strategies::batch;
 
@@ -33,6 +35,29 @@ fn seal(mut bytes: Vec<u8>) -> Bytes {
 
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
+
+    #[test]
+    fn a_received_batch_shares_no_memory_with_its_neighbours(
+        mut batch in batch(),
+        is_long in any::<bool>(),
+    ) {
+        if let Some(part) = batch.parts.first_mut().filter(|_| is_long) {
+            part.body = vec![7; 2 << 20].into();
+        }
+        let sent = frame::encode(7, &Message::AppendPacked(PackedBatch::from(&batch)));
+        let mut decoder = Decoder::new();
+        decoder.established();
+        decoder.feed(&sent.repeat(3));
+        for _ in 0..3 {
+            let Ok(Some(Frame::Message { message: Message::AppendPacked(packed), .. })) = decoder.next() else {
+                panic!("a batch was sent");
+            };
+            prop_assert_eq!(&packed.unpack(), &batch);
+            let encoded = packed.encoded().clone();
+            drop(packed);
+            prop_assert!(encoded.is_unique());
+        }
+    }
 
     #[test]
     fn a_built_batch_unpacks_to_its_parts_and_converts_to_format_1(
