@@ -265,6 +265,23 @@ tests:
         exp_alerts:
           - exp_labels: {job: sixfold-bad, instance: h, name: "n", severity: warning}
             exp_annotations: {summary: "The latest restorable time is more than a minute old on node n."}
+  - name: SixfoldBackupHoldFilling
+    interval: 1m
+    input_series:
+      - series: 'sixfold_backup_held_bytes{job="sixfold-bad",instance="h",name="n"}'
+        values: 0+10x40
+      - series: 'sixfold_backup_hold_limit_bytes{job="sixfold-bad",instance="h",name="n"}'
+        values: 1000x40
+      - series: 'sixfold_backup_held_bytes{job="sixfold-good",instance="h",name="n"}'
+        values: 10x40
+      - series: 'sixfold_backup_hold_limit_bytes{job="sixfold-good",instance="h",name="n"}'
+        values: 1000x40
+    alert_rule_test:
+      - eval_time: 30m
+        alertname: SixfoldBackupHoldFilling
+        exp_alerts:
+          - exp_labels: {job: sixfold-bad, instance: h, name: "n", severity: critical}
+            exp_annotations: {summary: "WAL is piling up on node n, waiting for the backup's bucket."}
   - name: SixfoldBackupGap
     interval: 1m
     input_series:
@@ -278,6 +295,19 @@ tests:
         exp_alerts:
           - exp_labels: {job: sixfold-bad, instance: h, name: "n", severity: critical}
             exp_annotations: {summary: "WAL was dropped before node n archived it."}
+  - name: SixfoldBackupEndangered
+    interval: 1m
+    input_series:
+      - series: 'sixfold_backup_endangered{job="sixfold-bad",instance="h",name="n"}'
+        values: 1x40
+      - series: 'sixfold_backup_endangered{job="sixfold-good",instance="h",name="n"}'
+        values: 0x40
+    alert_rule_test:
+      - eval_time: 30m
+        alertname: SixfoldBackupEndangered
+        exp_alerts:
+          - exp_labels: {job: sixfold-bad, instance: h, name: "n", severity: critical}
+            exp_annotations: {summary: "The bucket deletes or archives the backup of a volume of node n."}
   - name: SixfoldRestoreDrillFailed
     interval: 1m
     input_series:

@@ -119,11 +119,21 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The latest restorable time is more than a minute old on node {{ $labels.name }}."
+      - alert: SixfoldBackupHoldFilling
+        expr: sixfold_backup_held_bytes > sixfold_backup_hold_limit_bytes / 4
+        labels: {severity: critical}
+        annotations:
+          summary: "WAL is piling up on node {{ $labels.name }}, waiting for the backup's bucket."
       - alert: SixfoldBackupGap
         expr: increase(sixfold_backup_gaps_total[1h]) > 0
         labels: {severity: critical}
         annotations:
           summary: "WAL was dropped before node {{ $labels.name }} archived it."
+      - alert: SixfoldBackupEndangered
+        expr: sixfold_backup_endangered > 0
+        labels: {severity: critical}
+        annotations:
+          summary: "The bucket deletes or archives the backup of a volume of node {{ $labels.name }}."
       - alert: SixfoldRestoreDrillFailed
         expr: sixfold_backup_verify_failed > 0
         labels: {severity: critical}

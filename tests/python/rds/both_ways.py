@@ -71,8 +71,11 @@ def groups_leave_other_parameters(region: Region) -> None:
     version = region.call("DescribeDBEngineVersions", Engine=ENGINE, DefaultOnly=True)["DBEngineVersions"][0]
     family = version["DBParameterGroupFamily"]
     region.call("CreateDBClusterParameterGroup", **group, DBParameterGroupFamily=family, Description="mixed")
-    region.create_cluster("mixed", DeletionProtection=True)
+    region.create_cluster("mixed", DeletionProtection=True, BackupRetentionPeriod=30)
     region.wait("db_cluster_available", **cluster)
+    assert command(region, "backup", "retention", "--volume", "mixed")["retention"]["seconds"] == 30 * 24 * 3600
+    region.sixfold("cluster", "modify", "mixed", "--backup-retention", "2d")
+    assert region.cluster("mixed")["BackupRetentionPeriod"] == 2
     region.sixfold("cluster", "modify", "mixed", "--set", "work_mem=10MB", "--no-wait")
     region.call("ModifyDBCluster", **cluster, **group)
     region.call("ModifyDBClusterParameterGroup", **group, Parameters=settings(temp_buffers="9MB"))

@@ -63,7 +63,7 @@ def bad_requests_are_refused(region: Region) -> None:
         ({"DBClusterIdentifier": "MAIN"}, "DBClusterAlreadyExistsFault", "main"),
         ({"Engine": "oracle-ee"}, "InvalidParameterCombination", "oracle-ee"),
         ({"StorageEncrypted": True}, "InvalidParameterCombination", "StorageEncrypted"),
-        ({"BackupRetentionPeriod": 35}, "InvalidParameterValue", "BackupRetentionPeriod"),
+        ({"BackupRetentionPeriod": 36}, "InvalidParameterValue", "BackupRetentionPeriod"),
         ({"DBClusterParameterGroupName": "none"}, "DBClusterParameterGroupNotFound", "none"),
         ({"MasterUsername": "a'; --"}, "InvalidParameterValue", "MasterUsername"),
         ({"MasterUsername": "pg_boss"}, "InvalidParameterValue", "reserves"),

@@ -45,6 +45,7 @@ def global_clusters(east: Region, west: Region) -> None:
         "regions"
     ]
     replica = west.instance("west-1")["Endpoint"]["Address"]
+    east.expect("orders", "select slot_name from pg_create_physical_replication_slot('feed')", "feed")
     east.expect("orders", "create table later as select 7 n", "")
     west.wait_for_sql("orders", "table later", "7", replica)
     west.wait_for_sql("orders", "delete from later", "read-only transaction", replica)
@@ -58,6 +59,8 @@ def global_clusters(east: Region, west: Region) -> None:
         found = east.rds.describe_global_clusters(Filters=[{"Name": "db-cluster-id", "Values": [cluster]}])
         assert len(found["GlobalClusters"]) == count, found
     east.call("SwitchoverGlobalCluster", **name, TargetDbClusterIdentifier=arns[west])
+    events = east.call("DescribeEvents", SourceType="db-cluster", SourceIdentifier="orders")["Events"]
+    assert any("slots will be lost: feed;" in event["Message"] for event in events), events
     promoted(west, 2)
     until("both are connected", settled)
     west.lose_store()

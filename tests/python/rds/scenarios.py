@@ -210,9 +210,18 @@ def password_stop_and_final_snapshot(region: Region) -> None:
     region.call("StartDBCluster", **ORDERS)
     region.wait("db_cluster_available", **ORDERS)
     region.expect("orders", "delete from t where n > 1", "")
-    region.delete_cluster("orders", FinalDBSnapshotIdentifier="last")
+
+    def moments() -> list[object]:
+        names = json.loads(region.sixfold("backup", "status", "--volume", "orders", "--json"))["names"]
+        return [period for name in names for period in name["periods"]]
+
+    assert moments()
+    region.delete_cluster("orders", FinalDBSnapshotIdentifier="last", DeleteAutomatedBackups=True)
     assert '"orders' not in region.sixfold("volume", "list", "--json")
-    region.call("RestoreDBClusterFromSnapshot", **ORDERS, SnapshotIdentifier="last", Engine=ENGINE)
+    until("only the snapshots are left of the backup", lambda: not moments())
+    restored = {"SnapshotIdentifier": "last", "Engine": ENGINE, "BackupRetentionPeriod": 12}
+    region.call("RestoreDBClusterFromSnapshot", **ORDERS, **restored)
+    assert region.cluster("orders")["BackupRetentionPeriod"] == 12
     region.add_instance("orders", "orders-1")
     region.expect("orders", ROWS, "1")
 

@@ -23,7 +23,7 @@ use crate::Network;
 pub const PATIENCE: Duration = Duration::from_secs(180);
 
 /// The limit of a cluster's own waits: longer outside `make test`, where databases may be large.
-fn patience() -> Duration {
+pub(super) fn patience() -> Duration {
     if speed::is_quick_run() { PATIENCE } else { Duration::from_secs(600) }
 }
 

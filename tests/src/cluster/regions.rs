@@ -9,7 +9,7 @@ use postgres::Client;
 use registry::{GlobalView, RegionState, RegionStatus};
 use serde_json::Value;
 
-use super::{Cluster, Options, PATIENCE, connect_to, sixfold_binary};
+use super::{Cluster, Options, connect_to, sixfold_binary};
 use crate::faults::wan::{Wan, control_of, region_dir};
 
 /// See the module's description. Regions are given by their index.
@@ -93,7 +93,7 @@ impl Regions {
     /// Waits until `look` finds something. Its errors count as not yet.
     ///
     /// # Errors
-    /// When it does not for [`PATIENCE`].
+    /// When it does not for [`super::PATIENCE`], or longer outside `make test`.
     pub fn wait_for<T>(
         &self,
         what: &str,
@@ -107,7 +107,7 @@ impl Regions {
             };
             let status = || self.cluster.sixfold(&["global", "status"]).unwrap_or_default();
             ensure!(
-                started.elapsed() < PATIENCE,
+                started.elapsed() < super::dev::patience(),
                 "waited in vain until {what}: {last:?}\n{}",
                 status()
             );

@@ -1,4 +1,4 @@
-//! Faults that tests inject: in clocks, disks, threads and the network.
+//! Faults that tests inject: in clocks, disks, threads, the network and the bucket.
 
 pub mod clocks;
 pub mod failing;
@@ -7,6 +7,7 @@ pub mod moments;
 pub mod namespaces;
 pub mod network;
 pub mod node_disk;
+pub mod s3_proxy;
 pub mod small_disk;
 pub mod waiting;
 pub mod wan;

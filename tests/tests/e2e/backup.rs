@@ -11,8 +11,11 @@ use postgres::Client;
 use serde_json::Value;
 use tests::cluster::minio::Minio;
 use tests::cluster::{PATIENCE, connect_to, free_port_pair, signal, sixfold_binary};
+use tests::faults::s3_proxy::{Faults, Outage};
 use tests::hard::value;
 use tests::{Cluster, Options};
+
+use crate::restored_pages::{Pages, Way};
 
 const URL: &str = "s3://backups/some prefix";
 
@@ -35,7 +38,7 @@ pub fn assert_refused(output: Output, cause: &str) {
 }
 
 /// Waits until `condition` holds for the backup of volume `main`.
-fn wait_for_backup(
+pub fn wait_for_backup(
     cluster: &Cluster,
     environment: &[(String, String)],
     condition: impl Fn(&Value) -> bool,
@@ -55,21 +58,21 @@ fn wait_for_backup(
 }
 
 /// The time in the form that `backup status` prints, which sorts as text.
-fn now(client: &mut Client) -> Result<String> {
+pub fn now(client: &mut Client) -> Result<String> {
     value(
         client,
         r#"select to_char(clock_timestamp() at time zone 'UTC', 'YYYY-MM-DD"T"HH24:MI:SS.US"Z"')"#,
     )
 }
 
-fn serve(cluster: &Cluster, volume: &str) -> Result<Client> {
+pub fn serve(cluster: &Cluster, volume: &str) -> Result<Client> {
     let port = free_port_pair()?;
     cluster.sixfold(&["dev", "serve", volume, "--port", &port.to_string()])?;
     connect_to(port)
 }
 
 /// Heaps and indexes of the test's tables and of the main catalogs are sound.
-fn amcheck(client: &mut Client) -> Result<()> {
+pub fn amcheck(client: &mut Client) -> Result<()> {
     client.batch_execute("create extension amcheck")?;
     let ours = "(relnamespace = 'public'::regnamespace or relname ~ '^pg_(class|attribute)')";
     let indexes = format!(
@@ -140,6 +143,7 @@ fn a_lost_cluster_is_restored_from_s3_to_moments_across_failover_and_growth() ->
         return Ok(());
     }
     let minio = Minio::start()?;
+    minio.proxy().set_faults(Faults::ORDINARY);
     let environment = minio.environment();
     let with = |arguments: &[&str]| Options {
         environment: environment.clone(),
@@ -156,9 +160,9 @@ fn a_lost_cluster_is_restored_from_s3_to_moments_across_failover_and_growth() ->
     };
 
     // Commits go on while the bucket hangs, and the backup catches up afterwards.
-    minio.set_hanging(true);
+    minio.proxy().set_outage(Some(Outage::Silent));
     note(&cluster)?;
-    minio.set_hanging(false);
+    minio.proxy().set_outage(None);
 
     let control = registry::Client::new(&cluster.control_address()?);
     let groups = || anyhow::Ok(control.volumes()?[0].groups.len());
@@ -262,7 +266,9 @@ fn a_dropped_table_comes_back_and_a_failed_restore_leaves_nothing() -> Result<()
 
     let control = registry::Client::new(&cluster.control_address()?);
     let chunks = backups.path().join(format!("volumes/{}/chunks", control.volumes()?[0].id));
-    let chunk = std::fs::read_dir(chunks)?.next().context("a chunk")??.path();
+    // The first is from the base, which the snapshot needs.
+    let chunk =
+        std::fs::read_dir(chunks)?.flatten().map(|entry| entry.path()).min().context("a chunk")?;
     let intact = std::fs::read(&chunk)?;
     std::fs::write(&chunk, &intact[..intact.len() - 1])?;
     assert_refused(restore("--snapshot=hundred")?, &format!("{}: its checksum", chunk.display()));
@@ -350,4 +356,55 @@ fn positions_and_a_dead_writers_last_commit_restore_and_a_scheduled_drill_finds_
         std::thread::sleep(Duration::from_millis(200));
     }
     Ok(())
+}
+
+#[test]
+fn changes_are_restored_from_deltas_and_outlast_a_directory_that_goes_away() -> Result<()> {
+    let backups = tempfile::tempdir()?;
+    let (mounted, away) = (backups.path().join("mounted"), backups.path().join("away"));
+    let url = format!("file://{}", mounted.display());
+    let cluster = Cluster::up(Options::with(&["--backup", &url]))?;
+    let id = wait_for_backup(&cluster, &[], |of| of["latest_time"].is_string())?["id"].take();
+    let mut client = cluster.connect()?;
+    client.batch_execute(
+        "create table big as select n, repeat('x', 200) from generate_series(1, 15000) n",
+    )?;
+    client.batch_execute("create index on big(n); delete from big where n % 3 = 0")?;
+    let (time, pages) = (now(&mut client)?, Pages::of(&cluster, "main")?);
+
+    // As when a shared file system is unmounted.
+    std::fs::rename(&mounted, &away)?;
+    std::fs::create_dir_all(&mounted)?;
+    client.batch_execute("update big set n = -n")?;
+    let is_alarmed = |of: &Value| {
+        of["archiver"]["problem"]
+            .as_str()
+            .is_some_and(|why| why.contains("no longer has this volume's backup"))
+    };
+    wait_for_backup(&cluster, &[], is_alarmed)?;
+    std::fs::remove_dir_all(&mounted)?;
+    std::fs::rename(&away, &mounted)?;
+
+    // A second image means that the changes have been cut, and their chunks rewritten.
+    let status = wait_for_backup(&cluster, &[], |of| of["images"].as_u64() > Some(1))?;
+    assert_eq!(status["intervals"].as_array().map(Vec::len), Some(1), "a gap: {status:#}");
+    assert!(mounted.join(format!("volumes/{}/deltas", id.as_str().context("an id")?)).is_dir());
+    cluster.sixfold(&["restore", "--name=past", "--lazy", "--to-time", &time])?;
+    let mut past = serve(&cluster, "past")?;
+    assert_eq!(value::<i64>(&mut past, "select sum(n) from big")?, 75_000_000);
+    amcheck(&mut past)?;
+    cluster.sixfold(&["dev", "serve", "past", "--stop"])?;
+    cluster.sixfold(&["volume", "delete", "past", "--force"])?;
+    for way in [Way::Lazy, Way::EagerProgram] {
+        pages.check_restore(&cluster, &url, way, "compared")?;
+        cluster.sixfold(&["volume", "delete", "compared", "--force"])?;
+    }
+
+    std::fs::rename(&mounted, &away)?;
+    std::fs::create_dir_all(&mounted)?;
+    wait_for_backup(&cluster, &[], is_alarmed)?;
+    cluster.sixfold(&["backup", "restart"])?;
+    let is_working =
+        |of: &Value| of["latest_time"].is_string() && of["archiver"]["problem"].is_null();
+    wait_for_backup(&cluster, &[], is_working).map(drop)
 }

@@ -174,11 +174,22 @@ fn a_lazy_restore_serves_and_commits_while_its_bucket_fails_and_a_zone_is_lost()
     wait_for(&cluster, &status, |of| of["volumes"][0]["latest_time"].is_string())?;
 
     let chunks = format!("volumes/{}/chunks", source.as_str().context("an id")?);
-    let chunk = chunk_of_big(&backups.path().join(chunks))?;
+    let chunks = backups.path().join(chunks);
+    let chunk = chunk_of_big(&chunks)?;
     let (intact, restore) = (std::fs::read(&chunk)?, ["restore", "--volume=source", "--name=lazy"]);
     let restore = [&restore[..], &["--lazy"]].concat();
+    // Every start needs the first chunk, so the nodes must have served it before the restore succeeds.
+    let first = std::fs::read_dir(&chunks)?.flatten().map(|entry| entry.path()).min();
+    let first = first.context("a chunk")?;
+    let kept = std::fs::read(&first)?;
+    std::fs::write(&first, &kept[..kept.len() - 1])?;
+    let said = refusal(&cluster, &restore)?;
+    assert!(said.contains("can read their pages") && said.contains("its checksum"), "{said}");
+    std::fs::write(&first, kept)?;
     std::fs::remove_file(&chunk)?;
     assert!(refusal(&cluster, &restore)?.contains("is missing"));
+    let pins = std::fs::read_dir(chunks.with_file_name("leases"))?.count();
+    assert_eq!(pins, 0, "a restore that failed keeps its pin");
     std::fs::write(&chunk, &intact[..intact.len() - 1])?;
     assert_eq!(json(&cluster, &restore)?["restored"]["lazy"], true);
 

@@ -1,9 +1,12 @@
 //! End-to-end tests: the real binary and real PostgreSQL. One module a subject; see `docs/internals/testing.md`.
 
 mod agent;
+mod archivers;
 mod backup;
+mod backup_names;
 mod backups;
 mod behind;
+mod buckets;
 mod client_address;
 mod clients;
 mod clocks;
@@ -52,6 +55,7 @@ mod rds_api;
 mod refusals;
 mod replicas;
 mod restart;
+mod restored_pages;
 mod rewind;
 mod router;
 mod secrets;

@@ -11,6 +11,7 @@ use serde_json::Value;
 use tests::Namespaces;
 use tests::cluster::minio::Minio;
 use tests::cluster::{open_to_everyone, sixfold_binary};
+use tests::faults::s3_proxy::Faults;
 
 const HOSTS: [&str; 3] = ["host1", "host2", "host3"];
 const INIT: &str = "init --hosts 127.0.0.1,127.0.0.2,127.0.0.3";
@@ -50,6 +51,7 @@ fn with_installation(test: fn(&Installation, &Minio) -> Result<()>) -> Result<()
     let Some(network) = Namespaces::new(&[("hosts", "10.0.0.1")]) else { return Ok(()) };
     network.on("hosts", || {
         let minio = Minio::start()?;
+        minio.proxy().set_faults(Faults::ORDINARY);
         let lines =
             minio.environment().into_iter().map(|(name, value)| format!("{name}={value}\n"));
         fs::write(installation.path("s3.env"), lines.collect::<String>())?;

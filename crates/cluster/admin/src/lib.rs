@@ -2,13 +2,18 @@
 //!
 //! Reading order: [`Progress`] (what every long operation takes), [`engines`], then any module.
 
+mod api_records;
+mod backup_deletion;
 pub mod backups;
 pub mod clusters;
 pub mod engines;
 pub mod global;
 pub mod migration;
+mod names;
 pub mod nodes;
 mod progress;
+mod reminder;
+pub mod replication;
 pub mod restore;
 pub mod settings;
 pub mod snapshots;

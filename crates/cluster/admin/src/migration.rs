@@ -50,7 +50,9 @@ pub fn import(
     source: Source<'_>,
     destination: Destination,
     step: Step,
+    progress: &dyn Progress,
 ) -> anyhow::Result<Outcome> {
+    let served = volumes::served_volumes(&context.control);
     let imported = match source {
         Source::Directory(path) => {
             ensure!(
@@ -73,6 +75,9 @@ pub fn import(
             }
         }
     };
+    if let Some(previous) = imported.previous.as_ref().filter(|old| served.contains(&old.id)) {
+        volumes::warn_of_unclean_stop(&context.control, previous, progress);
+    }
     Ok(Outcome::Imported(Box::new(imported)))
 }
 

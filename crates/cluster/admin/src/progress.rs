@@ -13,6 +13,11 @@ pub trait Progress: Sync {
     /// Takes a progress line or a warning.
     fn say(&self, line: &str);
 
+    /// Takes a warning that the owner of the data must see, even if nobody follows the progress.
+    fn warn(&self, warning: &str) {
+        self.say(&format!("warning: {warning}"));
+    }
+
     /// Whether the operation should clean up and fail.
     fn is_cancelled(&self) -> bool {
         false

@@ -63,7 +63,8 @@ fn wait(
             {
                 if writer != *to {
                     bail!(
-                        "promotion of {to} failed; {writer} is now the writer of volume {} (epoch {})",
+                        "promotion of {to} failed; {writer} is now the writer of volume {} (epoch {}). \
+                         The log of {to} has the cause, and `sixfold doctor` checks its host",
                         now.name,
                         now.epoch
                     );

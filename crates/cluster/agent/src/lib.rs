@@ -11,7 +11,7 @@ mod supervisor;
 mod threads;
 
 pub use files::{Files, Started};
-pub use machine::{Instance, Machine, NotInForce};
+pub use machine::{Instance, LOCALE_ANNOTATIONS, Machine, NotInForce};
 pub use password::{master_user, password_verifier};
 pub use supervisor::Supervisor;
 pub use threads::start;

@@ -9,6 +9,13 @@ use serde::{Deserialize, Serialize};
 /// The annotation in which an [`Instance`]'s copy of its record has the cluster's id.
 const CLUSTER_ID: &str = "sixfold.cluster_id";
 
+/// The cluster's annotations for a new database's locale, encoding and ICU locale, and the daemon's option for each.
+pub const LOCALE_ANNOTATIONS: [(&str, &str); 3] = [
+    ("sixfold.locale", "--locale"),
+    ("sixfold.encoding", "--encoding"),
+    ("sixfold.icu_locale", "--icu-locale"),
+];
+
 /// An instance, with what it takes from its cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Instance {
@@ -46,6 +53,10 @@ impl Instance {
         if !cluster.external {
             own.annotations.insert(CLUSTER_ID.to_owned(), cluster.id.to_string());
         }
+        for (key, _) in LOCALE_ANNOTATIONS {
+            let value = cluster.annotations.get(key);
+            own.annotations.extend(value.map(|value| (key.to_owned(), value.clone())));
+        }
         Instance {
             record: own,
             cluster: cluster.name.clone(),
@@ -60,6 +71,13 @@ impl Instance {
             auto_pause: cluster.auto_pause_seconds.is_some(),
             forwards_writes: cluster.forwards_writes(),
         }
+    }
+
+    /// The daemon's options for the locale and encoding that its cluster was created with.
+    pub fn locale_options(&self) -> impl Iterator<Item = String> {
+        LOCALE_ANNOTATIONS.into_iter().filter_map(|(key, option)| {
+            self.record.annotations.get(key).map(|value| format!("{option}={value}"))
+        })
     }
 
     /// Its cluster's id, unless `sixfold dev up` runs that cluster.

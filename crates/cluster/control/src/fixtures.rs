@@ -49,7 +49,9 @@ pub(crate) fn volume() -> VolumeRecord {
         pending: None,
         switch: None,
         announced: 0,
+        succession: crate::store::state::Succession::default(),
         revision: 0,
+        backup: crate::store::state::BackupRecord::default(),
     }
 }
 

@@ -78,7 +78,9 @@ impl Scale {
             pending: None,
             switch: None,
             announced: 0,
+            succession: crate::store::state::Succession::default(),
             revision: 0,
+            backup: crate::store::state::BackupRecord::default(),
         };
         state.apply(Change::Volume(volume));
         Scale { state }

@@ -1,5 +1,6 @@
 //! What the API needs of the database engines and the backup. `standard` implements it.
 
+use admin::backups::{ClusterBackup, DeletedBackup};
 use registry::{EngineVersion, MasterUser, Parameters, VolumeInfo};
 use serde::{Deserialize, Serialize};
 use types::VolumeId;
@@ -42,6 +43,28 @@ pub trait Backend: Send + Sync {
     /// # Errors
     /// When the backup cannot be read.
     fn restorable(&self, volume: VolumeId) -> anyhow::Result<Vec<(Time, Time)>>;
+
+    /// The same for a cluster, each period with the volume that had the cluster's name then. `volumes` are those of it
+    /// that exist, the current one last.
+    ///
+    /// # Errors
+    /// When the backup cannot be read.
+    fn periods(&self, volumes: &[VolumeId]) -> anyhow::Result<Vec<(Time, Time, VolumeId)>> {
+        let mut all = Vec::new();
+        for volume in volumes {
+            all.extend(self.restorable(*volume)?.into_iter().map(|(from, to)| (from, to, *volume)));
+        }
+        all.sort();
+        Ok(all)
+    }
+
+    /// Deletes the backup of a cluster that is gone, except for its snapshots.
+    ///
+    /// # Errors
+    /// When the backup cannot be written.
+    fn delete_backup(&self, _cluster: &ClusterBackup) -> anyhow::Result<Vec<DeletedBackup>> {
+        anyhow::bail!("this server cannot delete backups")
+    }
 
     /// Asks the volume's archiver to take a snapshot, or to drop it.
     ///

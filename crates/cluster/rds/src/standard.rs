@@ -2,6 +2,7 @@
 
 use std::sync::{Arc, Mutex, PoisonError};
 
+use admin::backups::{ClusterBackup, DeletedBackup};
 use admin::clusters::{self, Unchecked};
 use admin::restore::{Method, Planned};
 use admin::{Progress, snapshots, volumes};
@@ -68,14 +69,32 @@ impl Backend for StandardBackend {
     }
 
     fn restorable(&self, volume: VolumeId) -> anyhow::Result<Vec<(Time, Time)>> {
-        let index = catalog::newest_index(&*self.bucket()?, volume)?;
+        let mut index = catalog::newest_index(&*self.bucket()?, volume)?;
+        if let Some((index, state)) = index.as_mut().zip(self.control.backup().ok()) {
+            admin::backups::extend_to_reported_time(index, &state.archivers);
+        }
         let times =
             index.iter().flat_map(backup::Index::intervals).filter_map(|interval| interval.times);
         Ok(times.map(|(from, to)| (Time(from.0), Time(to.0))).collect())
     }
 
+    fn periods(&self, volumes: &[VolumeId]) -> anyhow::Result<Vec<(Time, Time, VolumeId)>> {
+        let all = admin::backups::restorable(&self.control, &*self.bucket()?, volumes)?;
+        Ok(all.iter().map(|of| (Time(of.from.0), Time(of.through.0), of.volume)).collect())
+    }
+
+    fn delete_backup(&self, cluster: &ClusterBackup) -> anyhow::Result<Vec<DeletedBackup>> {
+        cluster.delete(&self.control, &*self.bucket()?, &Log)
+    }
+
     fn request_snapshot(&self, volume: VolumeId, name: &str, wanted: bool) -> anyhow::Result<()> {
-        catalog::request_snapshot(&*self.bucket()?, volume, name, wanted)
+        catalog::request_snapshot(&*self.bucket()?, volume, name, wanted)?;
+        // Without this the archiver takes minutes to look. The reconciler repeats a request until it is answered.
+        self.control.request_backup(volume).ok();
+        if !wanted {
+            admin::backups::free_unused(&self.control, &*self.bucket()?, volume, &Log)?;
+        }
+        Ok(())
     }
 
     fn snapshot_time(&self, volume: VolumeId, name: &str) -> anyhow::Result<Option<Time>> {

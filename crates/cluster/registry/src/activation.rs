@@ -95,7 +95,8 @@ pub struct ActivationView {
     pub is_current: bool,
     /// Whether an operator is waiting for the volume's activation.
     pub is_requested: bool,
-    /// If a global database has gone on without this volume's region: the [`crate::Region::membership`] that ended.
+    /// The [`crate::Region::membership`] ids, separated by spaces, of every global database that has gone on without
+    /// this volume's region.
     pub ended_membership: Option<String>,
 }
 

@@ -3,12 +3,15 @@
 use serde::{Deserialize, Serialize};
 use types::{NodeId, VolumeId};
 
-use crate::{Client, Error, VolumeInfo, text};
+use crate::{Client, Error, HistoryOrder, HistoryReport, VolumeInfo, text};
 
 /// Ends the name of a volume that is being restored.
 pub const RESTORING_SUFFIX: &str = ".restoring";
 /// The only client that may open such a volume. It stays its last writer until an instance opens it.
 pub const RESTORE_WRITER: &str = "volume-restore";
+
+/// The newest backup format of this release.
+pub const BACKUP_FORMAT: u32 = 2;
 
 /// A cluster's backup settings.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -44,9 +47,55 @@ pub struct ArchiverStatus {
     pub image_bytes: Option<u64>,
     /// Why it makes no progress.
     pub problem: Option<String>,
+    /// Why the bucket cannot be trusted with the backup, such as a rule that deletes old objects.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub bucket_dangers: Vec<String>,
+    /// What else should be changed about the bucket or its credentials.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub bucket_warnings: Vec<String>,
     /// The volume's epoch, while its nodes hold log that they have not been told is durable.
     #[serde(default)]
     pub unannounced_in: Option<u64>,
+    /// Every commit before this moment, in microseconds since 1970, is in the bucket. While nothing is written, the
+    /// bucket itself says so only some minutes later, or after a [`BackupRequest`].
+    #[serde(default)]
+    pub complete_before_us: Option<i64>,
+    /// Log that waits on its node for the bucket.
+    #[serde(default)]
+    pub held_bytes: u64,
+    /// Where the log in the bucket ends, while it writes there.
+    #[serde(default)]
+    pub archived_lsn: Option<u64>,
+    /// It has the log from this position on, and follows it.
+    #[serde(default)]
+    pub held_from_lsn: Option<u64>,
+    /// Whether its node could write to the bucket when it last tried.
+    #[serde(default)]
+    pub reaches_bucket: Option<bool>,
+    /// What it has written into the bucket to own the volume's backup.
+    #[serde(default)]
+    pub claim: Option<BackupClaim>,
+    /// The retention that it applies; `None` from 0.2.0, which applies the installation's.
+    #[serde(default)]
+    pub retention_seconds: Option<u64>,
+}
+
+/// An archiver's claim. A location that has neither it nor a later one is not the one that was written to.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct BackupClaim {
+    /// The location.
+    pub url: String,
+    /// The archiver's generation.
+    pub generation: u64,
+}
+
+impl BackupClaim {
+    /// This claim.
+    #[must_use]
+    pub fn new(url: String, generation: u64) -> BackupClaim {
+        BackupClaim { url, generation }
+    }
 }
 
 impl ArchiverStatus {
@@ -59,7 +108,16 @@ impl ArchiverStatus {
             lag_bytes: 0,
             image_bytes: None,
             problem: None,
+            bucket_dangers: Vec::new(),
+            bucket_warnings: Vec::new(),
             unannounced_in: None,
+            complete_before_us: None,
+            archived_lsn: None,
+            held_from_lsn: None,
+            reaches_bucket: None,
+            held_bytes: 0,
+            claim: None,
+            retention_seconds: None,
         }
     }
 }
@@ -82,6 +140,109 @@ pub struct BackupAssignment {
     /// The volumes that the node is to archive.
     #[serde(with = "text::list")]
     pub volumes: Vec<VolumeId>,
+}
+
+/// A [`BackupHeartbeat`], with what later releases have added.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct BackupReport {
+    /// The heartbeat.
+    #[serde(flatten)]
+    pub beat: BackupHeartbeat,
+    /// The volumes for which it stands by.
+    #[serde(default)]
+    pub standbys: Vec<ArchiverStatus>,
+    /// The newest backup format that the node knows; zero from 0.2.0.
+    #[serde(default)]
+    pub format: u32,
+    /// The volumes whose archivers were told to stop, and are making their last uploads.
+    #[serde(default, with = "text::list")]
+    pub stopping: Vec<VolumeId>,
+    /// See [`BackupOrders::history`].
+    #[serde(default)]
+    pub history: Option<HistoryReport>,
+}
+
+impl BackupReport {
+    /// The report of a node of this release.
+    #[must_use]
+    pub fn new(beat: BackupHeartbeat) -> BackupReport {
+        let (standbys, stopping) = Default::default();
+        BackupReport { beat, standbys, stopping, history: None, format: BACKUP_FORMAT }
+    }
+}
+
+/// A [`BackupAssignment`], with what later releases have added.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct BackupOrders {
+    /// The assignment.
+    #[serde(flatten)]
+    pub assignment: BackupAssignment,
+    /// The newest backup format that every node knows; zero from 0.2.0, or while a node runs that.
+    #[serde(default)]
+    pub format: u32,
+    /// One for each volume that is backed up, by whichever node.
+    #[serde(default)]
+    pub orders: Vec<ArchiverOrder>,
+    /// For one node at a time, while the bucket may lack a change of a name.
+    #[serde(default)]
+    pub history: Option<HistoryOrder>,
+}
+
+impl BackupOrders {
+    /// These orders.
+    #[must_use]
+    pub fn new(
+        assignment: BackupAssignment,
+        format: u32,
+        orders: Vec<ArchiverOrder>,
+    ) -> BackupOrders {
+        BackupOrders { assignment, history: None, format, orders }
+    }
+}
+
+/// What a volume's archiver must know, and cannot learn from the bucket without polling it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct ArchiverOrder {
+    /// The volume.
+    #[serde(with = "text")]
+    pub volume: VolumeId,
+    /// Whether the node that gets this order is to hold the log in case it must take over. The volume is then not
+    /// in its assignment.
+    #[serde(default)]
+    pub stand_by: bool,
+    /// The last [`ArchiverStatus::archived_lsn`] of the volume's archiver.
+    #[serde(default)]
+    pub archived_lsn: Option<u64>,
+    /// Whether the archiver cannot reach the bucket, so that those who stand by should try.
+    #[serde(default)]
+    pub probe: bool,
+    /// Changes with each [`BackupRequest`].
+    pub requests: u64,
+    /// Whether it is to go on with whatever the location holds now.
+    pub restart: bool,
+    /// The last claim that an archiver has reported.
+    pub claim: Option<BackupClaim>,
+    /// Every commit acknowledged before this moment, in microseconds since 1970, has reached this region's nodes.
+    /// The greatest value if the volume follows no other region.
+    pub received_before_us: Option<i64>,
+    /// The volume's retention, if it is not the installation's.
+    #[serde(default)]
+    pub retention_seconds: Option<u64>,
+}
+
+/// Has a volume's archiver look for snapshot requests and a drill's result, and bring its index up to date.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct BackupRequest {
+    /// The volume.
+    #[serde(with = "text")]
+    pub volume: VolumeId,
+    /// See [`ArchiverOrder::restart`].
+    #[serde(default)]
+    pub restart: bool,
 }
 
 /// Backup as the control plane sees it.
@@ -107,6 +268,30 @@ impl Client {
     /// When there is no answer.
     pub fn backup_heartbeat(&self, node: &BackupHeartbeat) -> Result<BackupAssignment, Error> {
         self.post("/backup/heartbeats", node)
+    }
+
+    /// The same with what later releases have added.
+    ///
+    /// # Errors
+    /// When there is no answer.
+    pub fn backup_report(&self, report: &BackupReport) -> Result<BackupOrders, Error> {
+        self.post("/backup/heartbeats", report)
+    }
+
+    /// Sends a [`BackupRequest`]. It is kept only in the leader's memory, so a caller that waits should repeat it.
+    ///
+    /// # Errors
+    /// When there is no answer, or the control plane runs 0.2.0, whose archivers need no request.
+    pub fn request_backup(&self, volume: VolumeId) -> Result<BackupState, Error> {
+        self.post("/backup/requests", &BackupRequest { volume, restart: false })
+    }
+
+    /// The same, and the archiver goes on with whatever the location holds now, even if that is nothing.
+    ///
+    /// # Errors
+    /// As [`Client::request_backup`].
+    pub fn restart_backup(&self, volume: VolumeId) -> Result<BackupState, Error> {
+        self.post("/backup/requests", &BackupRequest { volume, restart: true })
     }
 
     /// The backup settings and the archivers' reports.

@@ -5,13 +5,14 @@
 //! readers ignore what they do not know.
 //!
 //! Reading order: [`text`] (how identities become JSON); one module per resource: `nodes`, `engine_reports`, `groups`, `volumes`,
-//! `engine`, `instances`, `failover`, `metadata`, `encryption`, `endpoints`, `status`, `backup`, `rewind`, `seed`, `check` (served by the nodes themselves),
+//! `engine`, `instances`, `failover`, `metadata`, `encryption`, `endpoints`, `status`, `backup`, `backup_history`, `rewind`, `seed`, `check` (served by the nodes themselves),
 //! `clusters`, `hosts`, `host_marks`, `documents`, `domain`, `dns_names`, `health`, `activation`; [`error`] (what a caller
 //! does next), [`client`].
 
 mod activation;
 mod address_block;
 mod backup;
+mod backup_history;
 mod check;
 mod client;
 mod cluster_states;
@@ -45,6 +46,7 @@ mod volumes;
 pub use activation::{Activation, ActivationReport, ActivationState, ActivationView};
 pub use address_block::AddressBlock;
 pub use backup::*;
+pub use backup_history::*;
 pub use check::*;
 pub use client::Client;
 pub use clusters::*;

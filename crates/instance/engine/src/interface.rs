@@ -8,7 +8,7 @@ use anyhow::Result;
 use backup::Time;
 use backup::restore::Report;
 use bytes::Bytes;
-use registry::{Client, EngineProfile, EngineVersion, MasterUser, Parameters};
+use registry::{Client, EngineProfile, EngineVersion, MasterUser, Parameters, VolumeInfo};
 use types::PageKey;
 
 use crate::checks::{Comparison, ScratchServer, TableChecker, TableCounts};
@@ -24,6 +24,16 @@ pub enum ParameterCheck {
     Complete,
     /// Only against Sixfold's own rules, because the server's programs are not on this host.
     ProgramsMissing(anyhow::Error),
+}
+
+/// The names of a volume's replication slots.
+#[derive(Debug, Default)]
+#[non_exhaustive]
+pub struct ReplicationSlots {
+    /// Those from which a consumer can go on.
+    pub usable: Vec<String>,
+    /// Those that are invalidated, or that the volume's next writer invalidates.
+    pub lost: Vec<String>,
 }
 
 /// A database engine. Only Sixfold's own crates implement this, and later releases may add methods.
@@ -52,6 +62,11 @@ pub trait Engine: Sync {
     /// Fails, with the reason, unless an instance of this version accepts all of them.
     fn check_parameters(&self, version: &EngineVersion, all: &Parameters)
     -> Result<ParameterCheck>;
+
+    /// Whether a new database takes `--locale`, `--encoding` and `--icu-locale`.
+    fn takes_locale(&self) -> bool {
+        false
+    }
 
     /// A volume's settings from all sources.
     fn settings(&self, of: &SettingsOf<'_>) -> Result<Settings>;
@@ -111,9 +126,35 @@ pub trait Engine: Sync {
         None
     }
 
+    /// Whether a sealed volume may lack commits that its last writer had acknowledged, as that did not shut down cleanly.
+    fn may_lack_commits(&self, _volume: &VolumeInfo) -> Result<bool> {
+        Ok(false)
+    }
+
     /// A sentence on how a restored, rewound or cloned volume differs from its original, if it does.
     fn restore_note(&self) -> Option<&'static str> {
         None
+    }
+
+    // Replication to and from other servers.
+
+    /// Whether a publisher keeps its consumers' positions in slots, as opposed to each consumer its own.
+    fn has_replication_slots(&self) -> bool {
+        false
+    }
+
+    /// A volume's slots; for one that is set aside, as an undo would leave them.
+    fn replication_slots(
+        &self,
+        _control: &Client,
+        _volume: &VolumeInfo,
+    ) -> Result<ReplicationSlots> {
+        Ok(ReplicationSlots::default())
+    }
+
+    /// The enabled subscriptions of the writer with this relay address.
+    fn enabled_subscriptions(&self, _relay: &str) -> Result<Vec<String>> {
+        Ok(Vec::new())
     }
 
     // Checks.

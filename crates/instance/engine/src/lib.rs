@@ -13,7 +13,7 @@ mod settings;
 pub use checks::{
     Comparison, DIFFERENCES_LISTED_MAX, Outcome, ScratchServer, TableChecker, TableCounts,
 };
-pub use interface::{Engine, ParameterCheck};
+pub use interface::{Engine, ParameterCheck, ReplicationSlots};
 pub use launch::{Launch, LaunchOptions};
 pub use place::{CERTIFICATE_FILE, KEY_FILE, Place};
 pub use settings::{Setting, SettingState, Settings, SettingsOf};

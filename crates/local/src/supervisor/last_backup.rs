@@ -24,6 +24,7 @@ pub(crate) fn catch_up(layout: &Layout, saved: &Saved, give_up: &dyn Fn() -> boo
     let wait = || -> anyhow::Result<()> {
         let in_use = |name: &str| registry::NameSuffix::split(name).1.is_none();
         for volume in volumes.iter().filter(|of| of.initialized && in_use(&of.name)) {
+            control.request_backup(volume.id)?;
             loop {
                 let archivers = control.backup()?.archivers;
                 let problem = archivers.into_iter().find(|status| status.volume == volume.id);

@@ -3,7 +3,7 @@
 use admin::Terminal;
 use admin::restore::{Method, Planned};
 use anyhow::ensure;
-use backup::bucket::Store;
+use backup::bucket::{Hazards, Store};
 use backup::{Location, Target, catalog};
 use registry::Client;
 use system::say;
@@ -24,7 +24,11 @@ pub(crate) fn check(
         let is_absent = matches!(location, Location::Directory(path) if !path.exists());
         // A bucket that is down must not keep an existing cluster from starting.
         if !is_known && !is_absent {
-            catalog::check_owner(&Store::open(location)?, cluster)?;
+            let bucket = Store::open(location)?;
+            catalog::check_owner(&bucket, cluster)?;
+            for warning in Hazards::check(&bucket)? {
+                say(&format!("warning: {warning}"));
+            }
         }
     }
     let Some(from) = &options.restore_from else { return Ok(None) };

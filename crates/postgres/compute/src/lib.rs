@@ -20,6 +20,7 @@ pub mod ingest;
 pub mod prewarm;
 pub mod relay;
 pub mod replica;
+pub mod replication;
 pub mod run;
 pub mod server;
 mod slots;

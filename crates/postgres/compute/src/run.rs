@@ -312,10 +312,11 @@ impl<'a> Daemon<'a> {
     /// Lays out the data directory, starts PostgreSQL on it and serves.
     fn serve_fresh(
         &self,
-        found: Found,
+        mut found: Found,
         unlogged: Option<Kept>,
         mut opening: Opening,
     ) -> anyhow::Result<End> {
+        crate::slots::invalidate_overtaken(&self.host, &mut found)?;
         let beginning = Beginning::of(found)?;
         let catalog = &beginning.router.catalog;
         let files = catalog.forks().count();

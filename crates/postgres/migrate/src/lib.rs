@@ -5,6 +5,7 @@
 
 mod checks;
 mod context;
+mod excerpt;
 pub mod export;
 pub mod import;
 mod libpq;

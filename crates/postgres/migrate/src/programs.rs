@@ -11,6 +11,7 @@ use compute::server::files::write_file;
 use pgwal::Version;
 
 use crate::context::Context;
+use crate::excerpt;
 use crate::workspace::Workspace;
 
 const POLL_EVERY: Duration = Duration::from_millis(5);
@@ -75,10 +76,8 @@ impl<'a> Programs<'a> {
             std::thread::sleep(POLL_EVERY);
         };
         let said = String::from_utf8_lossy(&fs::read(&path)?).into_owned();
-        let lines: Vec<&str> =
-            said.lines().filter(|line| !line.trim().is_empty() && !line.ends_with(" ok")).collect();
-        let tail = lines[lines.len().saturating_sub(LINES_SHOWN)..].join("\n  ");
-        ensure!(status.success(), "{} failed ({status}):\n  {tail}", program.display());
+        let tail = excerpt::last_lines(&said, LINES_SHOWN);
+        ensure!(status.success(), "{} failed ({status}):\n{tail}", program.display());
         Ok(said)
     }
 

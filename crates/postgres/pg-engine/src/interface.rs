@@ -13,8 +13,8 @@ use compute::server::session;
 use compute::server::worker::Worker;
 use engine::library::Library;
 use engine::{
-    Comparison, Engine, Launch, LaunchOptions, ParameterCheck, Place, ScratchServer, Settings,
-    SettingsOf, TableChecker, TableCounts,
+    Comparison, Engine, Launch, LaunchOptions, ParameterCheck, Place, ReplicationSlots,
+    ScratchServer, Settings, SettingsOf, TableChecker, TableCounts,
 };
 use registry::{Client, EngineProfile, EngineVersion, MasterUser, Parameters};
 use types::PageKey;
@@ -88,6 +88,10 @@ impl Engine for Postgresql {
             Ok(dir) => programs::check_settings(&dir, all).map(|()| ParameterCheck::Complete),
             Err(error) => Ok(ParameterCheck::ProgramsMissing(error)),
         }
+    }
+
+    fn takes_locale(&self) -> bool {
+        true
     }
 
     fn settings(&self, of: &SettingsOf<'_>) -> Result<Settings> {
@@ -173,6 +177,31 @@ impl Engine for Postgresql {
 
     fn switchover_note(&self) -> Option<&'static str> {
         Some("the rows of unlogged tables are not kept")
+    }
+
+    fn may_lack_commits(&self, volume: &registry::VolumeInfo) -> Result<bool> {
+        Ok(!compute::catalog::read::was_shut_down(volume)?)
+    }
+
+    fn has_replication_slots(&self) -> bool {
+        true
+    }
+
+    fn replication_slots(
+        &self,
+        control: &Client,
+        volume: &registry::VolumeInfo,
+    ) -> Result<ReplicationSlots> {
+        let mut slots = ReplicationSlots::default();
+        for file in compute::replication::slots(control, volume)? {
+            let names = if file.is_invalidated() { &mut slots.lost } else { &mut slots.usable };
+            names.push(file.name().to_owned());
+        }
+        Ok(slots)
+    }
+
+    fn enabled_subscriptions(&self, relay: &str) -> Result<Vec<String>> {
+        compute::replication::enabled_subscriptions(relay)
     }
 
     fn restore_note(&self) -> Option<&'static str> {

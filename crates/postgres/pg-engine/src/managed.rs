@@ -25,6 +25,7 @@ pub(crate) fn command_line(
     command: &mut Command,
 ) -> anyhow::Result<()> {
     command.args(instance.cluster_id().map(|id| format!("--set={CLUSTER_ID}={id}")));
+    command.args(instance.locale_options());
     // It is the last daemon's, if there is one.
     fs::remove_file(place.dir.join(RECORDED_FILE)).ok();
     if let Some(hba) = &place.hba {

@@ -77,6 +77,8 @@ fn parameters_of_writer(status: &ClusterStatus) -> Parameters {
 fn setting(entry: &Entry, of_cluster: &Parameters) -> Setting {
     let origin = match entry.origin {
         Origin::Initdb => "initdb",
+        // An import turns it on, whatever the source had.
+        Origin::Import if entry.name == "ssl" => "default",
         Origin::Import => "import",
         Origin::Inherited(_) => "inherited",
         Origin::Parameter if of_cluster.contains_key(&entry.name) => "cluster_parameter",

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use admin::backups::OFF;
+use admin::backups::{OFF, Retention};
 use anyhow::Context as _;
 use backup::Location;
 use clap::Args;
@@ -60,6 +60,15 @@ pub(crate) fn retention(text: &str) -> Result<Duration, String> {
     }
 }
 
+/// Parses the retention of one cluster or volume.
+pub(crate) fn own_retention(text: &str) -> Result<Retention, String> {
+    if text.eq_ignore_ascii_case("default") {
+        Ok(Retention::Default)
+    } else {
+        retention(text).map(Retention::Own)
+    }
+}
+
 /// Selects a backup location and a cluster.
 #[derive(Debug, Args)]
 pub(crate) struct SourceArgs {
@@ -79,8 +88,7 @@ impl SourceArgs {
     /// Gives this process the master keys that were named, or else the cluster's, and this host's S3 settings.
     pub fn install_master_keys(&self) -> anyhow::Result<()> {
         self.master_key.install();
-        self.cluster.use_s3_settings();
-        self.cluster.install_master_keys()
+        self.cluster.prepare_for_backup()
     }
 
     /// The location given, or else the cluster's. From here on the process has the master keys for it.
@@ -93,6 +101,12 @@ impl SourceArgs {
 impl ClusterArgs {
     fn use_s3_settings(&self) {
         self.config_file().iter().for_each(|file| use_settings_beside(file));
+    }
+
+    /// Gives this process the cluster's master keys and this host's S3 settings.
+    pub fn prepare_for_backup(&self) -> anyhow::Result<()> {
+        self.use_s3_settings();
+        self.install_master_keys()
     }
 
     /// The installation's join file, if the command runs on one of its hosts.

@@ -1,17 +1,18 @@
 //! What a bucket holds: its owner, each volume's newest index, and the requests for snapshots.
 
-use anyhow::{Context as _, bail, ensure};
+use anyhow::{Context as _, ensure};
 use bytes::Bytes;
-use registry::NameSuffix;
+use registry::Tenure;
 use types::{ClusterId, VolumeId};
 
-use crate::bucket::{Bucket, names, read};
+use crate::bucket::{Bucket, in_parallel, names};
+use crate::format::id::Kind;
 use crate::format::index::{Image, Index};
 use crate::format::keys::{Folder, OWNER, VOLUMES};
+use crate::format::series::Series;
+use crate::history::{History, tenures};
+use crate::layers::objects::{Objects, Stored};
 use crate::restore::plan::Target;
-
-/// An index may be replaced between the listing and the read; it is looked for this often.
-const TRIES: usize = 5;
 
 /// Fails if a cluster other than `cluster` backs up here; returns whether the location has an owner.
 ///
@@ -33,13 +34,31 @@ pub fn check_owner(bucket: &dyn Bucket, cluster: Option<ClusterId>) -> anyhow::R
 /// # Errors
 /// When the store fails or that index is corrupt.
 pub fn newest_index(bucket: &dyn Bucket, volume: VolumeId) -> anyhow::Result<Option<Index>> {
-    for _ in 0..TRIES {
-        let Some(name) = names(bucket, volume, Folder::Index)?.pop() else { return Ok(None) };
-        if let Some(index) = read(bucket, &name.key(volume), Index::decode)? {
-            return Ok(Some(index));
+    Ok(Objects::new(bucket, volume).newest()?.map(Stored::view))
+}
+
+/// How many complete sets of pages a volume's backup has. In format 2 they share the chunks that have not changed.
+///
+/// # Errors
+/// As [`newest_index`].
+pub fn image_count(bucket: &dyn Bucket, volume: VolumeId) -> anyhow::Result<usize> {
+    Ok(match Objects::new(bucket, volume).newest_index()? {
+        None => 0,
+        Some(Stored::Images(index)) => index.images.len(),
+        Some(Stored::Layers(root)) => {
+            let restorable = root.series.iter().filter(|series| series.first.is_some());
+            let eras = |series: &Series| series.groups.iter().map(|group| group.eras.len()).max();
+            root.base.images.len() + restorable.filter_map(eras).sum::<usize>()
         }
-    }
-    bail!("{bucket} lists an index of volume {volume} that it does not have")
+    })
+}
+
+/// The volumes that have any object in the bucket.
+///
+/// # Errors
+/// When the store cannot be listed.
+pub fn volumes(bucket: &dyn Bucket) -> anyhow::Result<Vec<VolumeId>> {
+    Ok(bucket.list(VOLUMES)?.iter().filter_map(|name| name.parse().ok()).collect())
 }
 
 /// The newest index of every volume, oldest backup first, and why any others cannot be read.
@@ -48,8 +67,9 @@ pub fn newest_index(bucket: &dyn Bucket, volume: VolumeId) -> anyhow::Result<Opt
 /// When the store cannot be listed.
 pub fn indexes(bucket: &dyn Bucket) -> anyhow::Result<(Vec<Index>, Vec<anyhow::Error>)> {
     let (mut found, mut failures) = (Vec::new(), Vec::new());
-    for volume in bucket.list(VOLUMES)?.iter().filter_map(|name| name.parse().ok()) {
-        match newest_index(bucket, volume) {
+    let read = |volume| Ok(newest_index(bucket, volume));
+    for index in in_parallel(bucket.concurrency(), volumes(bucket)?, read)? {
+        match index {
             Ok(index) => found.extend(index),
             Err(error) => failures.push(error),
         }
@@ -58,7 +78,19 @@ pub fn indexes(bucket: &dyn Bucket) -> anyhow::Result<(Vec<Index>, Vec<anyhow::E
     Ok((found, failures))
 }
 
-/// The backup of the volume with this id, or of the newest volume with this name.
+/// The history of names, with `known` from the control plane, and why any index cannot be read.
+///
+/// # Errors
+/// When the store cannot be listed.
+pub fn history(
+    bucket: &dyn Bucket,
+    known: Vec<Tenure>,
+) -> anyhow::Result<(History, Vec<anyhow::Error>)> {
+    let (indexes, failures) = indexes(bucket)?;
+    Ok((History::new(tenures(bucket, known)?, indexes), failures))
+}
+
+/// The backup of the volume with this id, or of the last volume with this name.
 ///
 /// # Errors
 /// When there is none, or an index that might be it cannot be read.
@@ -68,46 +100,53 @@ pub fn find(bucket: &dyn Bucket, volume: &str) -> anyhow::Result<Index> {
     {
         return Ok(index);
     }
-    let (mut all, failures) = indexes(bucket)?;
-    if let Some(error) = failures.into_iter().next() {
-        return Err(error);
-    }
-    ensure!(!all.is_empty(), "there is no backup at {bucket}; check the URL");
-    let at = all.iter().rposition(|index| index.name == volume).with_context(|| {
-        let names: Vec<&str> = all.iter().map(|index| index.name.as_str()).collect();
-        format!("{bucket} has no backup of volume {volume}; --volume can be {}", names.join(", "))
-    })?;
-    Ok(all.swap_remove(at))
+    let (history, failures) = history(bucket, Vec::new())?;
+    failures.into_iter().next().map_or(Ok(()), Err)?;
+    find_in(bucket, &history, volume).cloned()
 }
 
-/// If `target` is from before `current` had the name, the backup of the volume that had it then (rule B13).
+/// The same for a name, in a history that was read from `bucket`.
 ///
 /// # Errors
-/// When the store cannot be listed.
+/// When there is none.
+pub fn find_in<'a>(
+    bucket: &dyn Bucket,
+    history: &'a History,
+    name: &'a str,
+) -> anyhow::Result<&'a Index> {
+    let all = &history.indexes;
+    ensure!(!all.is_empty(), "there is no backup at {bucket}; check the URL");
+    // Only an index tells a name with a suffix.
+    let found = history.of(name).latest()?.or(all.iter().rfind(|index| index.name == name));
+    found.with_context(|| {
+        let names: Vec<&str> = all.iter().map(|index| index.name.as_str()).collect();
+        format!("{bucket} has no backup of volume {name}; --volume can be {}", names.join(", "))
+    })
+}
+
+/// If `current` lacks `target` because another volume had the name then, and that one has it, its backup (rule B13).
+///
+/// # Errors
+/// When the store cannot be listed, or it is not known which volume had the name.
 pub fn predecessor(
     bucket: &dyn Bucket,
     name: &str,
     current: &Index,
     target: &Target,
 ) -> anyhow::Result<Option<Index>> {
-    let has_target = |index: &Index| match target {
+    let has_target = |index: &&Index| match target {
         Target::Time(time) => index.images.iter().any(|image| image.covers(*time)),
         Target::Snapshot(snapshot) => index.snapshots.contains_key(snapshot),
         _ => false,
     };
-    let is_earlier = match target {
-        Target::Time(time) => current.images.iter().all(|image| *time < image.from),
-        Target::Snapshot(_) => !has_target(current),
-        _ => false,
+    let history = history(bucket, Vec::new())?.0;
+    let volumes = match target {
+        Target::Time(time) => history.of(name).at(*time)?.into_iter().collect(),
+        Target::Snapshot(_) if !has_target(&current) => history.of(name).holders(),
+        _ => Vec::new(),
     };
-    if !is_earlier {
-        return Ok(None);
-    }
-    let had_name = |index: &Index| {
-        let (base, suffix) = NameSuffix::split(&index.name);
-        base == name && matches!(suffix, None | Some(NameSuffix::Before(_)))
-    };
-    Ok(indexes(bucket)?.0.into_iter().rfind(|index| had_name(index) && has_target(index)))
+    let others = volumes.into_iter().filter(|volume| *volume != current.volume);
+    Ok(others.filter_map(|volume| history.index(volume)).find(has_target).cloned())
 }
 
 /// Checks a snapshot's name.
@@ -122,7 +161,8 @@ pub fn snapshot_name(name: &str) -> Result<String, String> {
     Err("a snapshot's name has 1 to 63 letters, digits, hyphens, underscores or inner dots".into())
 }
 
-/// Asks the volume's archiver to take a snapshot, or to drop it.
+/// Asks the volume's archiver to take a snapshot, or to drop it. The archiver looks every ten minutes, or at once after
+/// [`registry::Client::request_backup`].
 ///
 /// # Errors
 /// When the store fails.
@@ -133,7 +173,37 @@ pub fn request_snapshot(
     wanted: bool,
 ) -> anyhow::Result<()> {
     let key = format!("{}/{name}", Folder::Snapshots.of(volume));
-    if wanted { bucket.put(&key, Bytes::new()) } else { bucket.delete(&key) }
+    let taken = format!("{}/{name}", Kind::Taken.of(volume));
+    if !wanted {
+        bucket.delete(&key)?;
+        return bucket.delete(&taken);
+    }
+    // A repeated request must not take a snapshot again that was lost (rule B9).
+    if bucket.get(&key)?.is_none() {
+        bucket.delete(&taken)?;
+        bucket.put(&key, Bytes::new())?;
+    }
+    Ok(())
+}
+
+fn dropped_key(volume: VolumeId, name: &str) -> String {
+    format!("{VOLUMES}/{volume}/dropped/{name}")
+}
+
+/// Notes that a volume's snapshot is being deleted while an earlier volume has one of the same name.
+///
+/// # Errors
+/// When the store fails.
+pub fn note_dropped(bucket: &dyn Bucket, volume: VolumeId, name: &str) -> anyhow::Result<()> {
+    bucket.put(&dropped_key(volume, name), Bytes::new())
+}
+
+/// Whether [`note_dropped`] was called.
+///
+/// # Errors
+/// When the store fails.
+pub fn was_dropped(bucket: &dyn Bucket, volume: VolumeId, name: &str) -> anyhow::Result<bool> {
+    Ok(bucket.get(&dropped_key(volume, name))?.is_some())
 }
 
 /// A snapshot, once every later archiver is sure to keep it as it is (rule B9).

@@ -1,5 +1,7 @@
 //! The little that backup must know about a database engine.
 
+use std::fmt;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -26,5 +28,21 @@ impl Engine {
     pub(crate) fn time_of(&self, record: &Record, archived: Time) -> Option<Time> {
         let (_, _, body) = record.parts.iter().find(|(_, _, body)| !body.is_empty())?;
         Some((self.commit_time)(body)?.min(archived.plus(CLOCK_SKEW_MAX)))
+    }
+}
+
+/// What applies records to pages, if the caller has given it (rule B26).
+#[derive(Clone, Default)]
+pub(crate) struct Redo(pub Option<Arc<dyn types::Engine>>);
+
+impl Redo {
+    pub fn get(&self) -> Option<&dyn types::Engine> {
+        self.0.as_deref()
+    }
+}
+
+impl fmt::Debug for Redo {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("Redo").field(&self.0.is_some()).finish()
     }
 }

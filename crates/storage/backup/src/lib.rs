@@ -1,17 +1,19 @@
 //! Continuous backup of volumes to an object store, and restore to any moment, for any engine.
 //!
-//! A backup is a series of images (every page, read while the volume is in use) and the log from each image's
-//! start on. An index names what is restorable. `README.md` has the rules, `FORMAT.md` the bytes.
+//! A backup is a base of chunks (every page, read while the volume is in use), the log from there on, and the same
+//! log sorted by page. An index names what is restorable. `README.md` has the rules, `FORMAT.md` the bytes.
 //!
-//! Reading order: [`time`], [`engine`], [`mod@format`] (the objects), [`bucket`] (where they are stored), [`catalog`]
-//! (finding a backup, snapshots), [`source`] (reading a live volume), [`archive`] (writing a backup), [`restore`],
-//! [`pins`], [`verification`].
+//! Reading order: [`time`], [`engine`], [`mod@format`] (the objects), [`bucket`] (where they are stored), `layers`
+//! (reading and writing them), [`history`] (which volume had a name), [`catalog`] (finding a backup, snapshots), [`source`] (reading a live volume),
+//! [`archive`] (writing a backup), [`restore`], [`pins`], [`verification`].
 
 pub mod archive;
 pub mod bucket;
 pub mod catalog;
 pub mod engine;
 pub mod format;
+pub mod history;
+mod layers;
 pub mod pins;
 pub mod restore;
 pub mod source;

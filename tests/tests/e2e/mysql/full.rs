@@ -12,6 +12,8 @@ use tests::{Cluster, rounds};
 use super::harness::{
     EVICT, Ledger, check, connect, crash, eventually, has, login, ready, refusal, up, value, verify,
 };
+use crate::backup::wait_for_backup;
+use crate::restored_pages::{Pages, Way};
 
 const WORKLOAD: &str = include_str!("../../../../crates/mysql/innodb/tests/it/workload.sql");
 
@@ -237,6 +239,32 @@ fn a_clone_and_a_restore_to_before_a_drop_are_whole() -> Result<()> {
     let rewound = cluster.sixfold(&["volume", "rewind", "main", "--to-time", &time])?;
     ensure!(rewound.contains("rewound") && !rewound.contains("replication slots"), "{rewound}");
     eventually(|| check(&mut login(cluster.writer_port(), "root", "")?, &ledger.acknowledged(), 0))
+}
+
+#[test]
+fn pages_that_are_restored_from_deltas_equal_the_volumes() -> Result<()> {
+    let backups = tempfile::tempdir()?;
+    let url = format!("file://{}", backups.path().display());
+    let Some(cluster) = up(&["--backup", &url, "--group-size", "8MB"], &[])? else { return Ok(()) };
+    wait_for_backup(&cluster, &[], |of| of["latest_time"].is_string())?;
+    let (mut root, mut positions) = (connect(cluster.writer_port())?, Vec::new());
+    root.query("CREATE DATABASE shop; USE shop")?;
+    for round in [
+        "CREATE TABLE a(n INT PRIMARY KEY) SELECT seq n, REPEAT('a', 200) t FROM seq_1_to_20000",
+        "CREATE TABLE b SELECT * FROM a; DROP TABLE a; UPDATE b SET n = -n WHERE n % 3 = 0",
+    ] {
+        root.query(round)?;
+        positions.push(Pages::of(&cluster, "main")?);
+    }
+    wait_for_backup(&cluster, &[], |of| of["images"].as_u64() > Some(1))?;
+    positions.iter().try_for_each(|pages| pages.check_restores(&cluster, &url))?;
+    positions[1].check_restore(&cluster, &url, Way::Lazy, "served")?;
+    let count = value(
+        &mut connect(serve(&cluster, "served")?)?,
+        "SELECT COUNT(*) FROM shop.b WHERE n < 0",
+    )?;
+    ensure!(count == "6666", "{count} rows were updated");
+    Ok(())
 }
 
 #[test]

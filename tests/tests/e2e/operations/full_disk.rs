@@ -80,7 +80,10 @@ impl Host {
             result.unwrap_or_else(|panic| std::panic::resume_unwind(panic))
         });
         self.disk.fill(false)?;
-        result.with_context(|| self.cluster.logs())
+        let server_log = self.disk.path().join("writer/postgres.log");
+        result.with_context(|| {
+            self.cluster.logs() + &std::fs::read_to_string(server_log).unwrap_or_default()
+        })
     }
 
     fn wait_for(&self, instance: &str, name: &str, condition: impl Fn(f64) -> bool) -> Result<()> {
@@ -120,6 +123,8 @@ fn work_goes_on(kind: &str, megabytes: u64, arguments: &[&str]) -> Result<()> {
     let (mut client, mut other) = (cluster.connect()?, cluster.connect()?);
     let mut replica = host.add_replica()?;
     host.wait_for_reserve("writer")?;
+    let files: Vec<_> = (0..300).map(|number| host.disk.path().join(format!("{number}"))).collect();
+    files.iter().try_for_each(|file| std::fs::write(file, ""))?;
     host.while_full(|| {
         host.wait_for("writer", DISK_FULL, |full| full == 1.0)?;
         check_sum(&mut client, 0)?;
@@ -136,7 +141,11 @@ fn work_goes_on(kind: &str, megabytes: u64, arguments: &[&str]) -> Result<()> {
         client.batch_execute("commit")?;
         check_sum(&mut other, 2)?;
 
-        // The next WAL segment does not exist yet.
+        // The next WAL segment does not exist yet, and its directory has no room for another name.
+        let wal = host.disk.path().join("writer/pgdata/pg_wal");
+        for (number, file) in files.iter().enumerate() {
+            std::fs::rename(file, wal.join(format!(".{number:023}"))).ok(); // until it is full
+        }
         client.batch_execute("select pg_switch_wal()")?;
         for _ in 0..20 {
             client.batch_execute("update cold set v = v where n = 1")?;
@@ -270,6 +279,24 @@ mod full {
         let mut client = host.cluster.connect_when_ready()?;
         ensure!(value::<i64>(&mut client, "select count(*) from kept")? == 1);
         check_sum(&mut client, 2)
+    }
+
+    #[test]
+    fn a_replica_that_has_used_up_its_reserve_takes_over_with_a_new_server() -> Result<()> {
+        let Some(host) = Host::postgres("tmpfs", 300, &[])? else { return Ok(()) };
+        drop(host.add_replica()?);
+        host.disk.fill(true)?;
+        host.wait_for(REPLICA, DISK_FULL, |full| full == 1.0)?;
+        for spare in ["shm/spare_wal.0", "shm/spare_wal.1"] {
+            std::fs::remove_file(host.disk.path().join(REPLICA).join(spare))?;
+            host.disk.fill(true)?;
+        }
+        host.wait_for(REPLICA, RESIDENT, |bytes| bytes < 4e6)?;
+        host.disk.fill(true)?;
+        host.cluster.sixfold(&["failover", "--target", REPLICA])?;
+        let mut client = host.cluster.connect_when_ready()?;
+        client.batch_execute("update cold set v = v + 1")?;
+        check_sum(&mut client, 1)
     }
 
     #[test]

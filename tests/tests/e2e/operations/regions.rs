@@ -129,6 +129,8 @@ mod full {
         drop(plain);
 
         regions.cluster.kill("west", "TERM")?;
+        let at_once = attempt(&regions, EAST, "volume limit main 1GB")?;
+        assert_refused(at_once, "region west is unreachable");
         wait_until_west_is_unreachable(&regions)?;
         let password = dir.path().join("password");
         std::fs::write(&password, "not applied")?;

@@ -118,6 +118,15 @@ fn settings_follow_a_database_through_its_import_its_cluster_and_a_clone() -> Re
     let said = refusal(&dev, "cluster modify shop --set work_mem=8MB --set temp_buffers=10MB")?;
     assert!(said.contains("ALTER SYSTEM overrides it"), "{said}");
     assert_eq!(now(shop, "work_mem temp_buffers")?, "7MB | 9MB");
+    let obstacle = dev.data_dir().join("instances/shop-1.conf.new");
+    fs::create_dir(&obstacle)?;
+    let said = refusal(&dev, "cluster modify shop --set temp_buffers=12MB")?;
+    assert!(said.contains("could not be applied") && said.contains("unchanged"), "{said}");
+    fs::remove_dir(&obstacle)?;
+    assert_eq!(shown(&dev, "shop", "temp_buffers")?, ["9MB cluster_parameter effective"]);
+    let output = dev.try_sixfold(&["cluster", "modify", "shop", "--unset", "app.region"])?;
+    let said = String::from_utf8_lossy(&output.stderr);
+    assert!(said.contains("app.region is not a parameter of cluster shop"), "{said}");
 
     let refused = session.batch_execute("alter system set synchronous_standby_names = 'x'");
     let error = refused.err().context("it was accepted")?;
@@ -233,6 +242,26 @@ mod full {
         regions.wait_for_replica(1, "current_setting('work_mem')", "9MB")?;
         regions.global(&["switchover", "--to=west"])?;
         assert_eq!(current(&mut regions.writer(1)?, "work_mem")?, "9MB");
+        Ok(())
+    }
+
+    #[test]
+    fn a_cluster_is_created_with_a_locale_and_an_encoding_or_says_why_not() -> Result<()> {
+        let dev = Cluster::up(Options::default())?;
+        let shop = json(&dev, "cluster create shop --encoding=LATIN1 --icu-locale=sv")?;
+        let address = shop["instances"][0]["address"].as_str().context("an address")?.parse()?;
+        let mut client = login(address, "postgres", "postgres")?;
+        let chosen = "select getdatabaseencoding() || ' ' || ('a' < 'B')";
+        assert_eq!(value::<String>(&mut client, chosen)?, "LATIN1 true");
+        sixfold(&dev, "volume clone shop copy")?;
+        for (words, reason) in [
+            ("copy --existing-volume --locale=C", "for a new volume"),
+            ("other --engine=mysql --encoding=latin1", "not available for"),
+            ("other --locale=xx_YY", "invalid locale name"),
+        ] {
+            let said = refusal(&dev, &format!("cluster create {words}"))?;
+            assert!(said.contains(reason), "{said}");
+        }
         Ok(())
     }
 }

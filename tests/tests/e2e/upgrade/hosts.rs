@@ -9,8 +9,10 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command};
 
 use anyhow::{Context as _, Result};
+use postgres::Client;
 use tests::Etcd;
-use tests::cluster::{PATIENCE, free_port_pair, signal, wait_for_exit};
+use tests::cluster::systemd::eventually;
+use tests::cluster::{PATIENCE, connect_to, free_port_pair, signal, wait_for_exit};
 
 use super::{Build, Cluster, NODES};
 
@@ -25,6 +27,8 @@ pub struct Hosts {
     pub cli: Build,
     /// `--log-retain` of the nodes that are started from now on.
     pub log_retain: &'static str,
+    /// `--backup` of the control processes that are started from now on.
+    pub backup: Option<String>,
     dir: PathBuf,
     /// Each process also has the next port, for its metrics.
     ports: BTreeMap<String, u16>,
@@ -52,7 +56,15 @@ impl Hosts {
         }
         std::fs::write(dir.join(PORTS_FILE), serde_json::to_vec(&ports)?)?;
         let (cli, dir) = (cli.clone(), dir.to_owned());
-        Ok(Hosts { etcd, cli, log_retain: "4MB", dir, ports, running: BTreeMap::new() })
+        Ok(Hosts {
+            etcd,
+            cli,
+            log_retain: "4MB",
+            backup: None,
+            dir,
+            ports,
+            running: BTreeMap::new(),
+        })
     }
 
     pub fn port(&self, name: &str) -> u16 {
@@ -73,9 +85,10 @@ impl Hosts {
         let (role, az) = name.split_once('-').unwrap_or(("node", &name[..1]));
         let mut command = build.command();
         match role {
-            "control" => {
-                command.args(["control", "--listen", &address, "--etcd"]).arg(self.etcd.endpoints())
-            }
+            "control" => command
+                .args(["control", "--listen", &address, "--etcd"])
+                .arg(self.etcd.endpoints())
+                .args(self.backup.iter().flat_map(|url| ["--backup", url])),
             "router" => command.args(["router", "--writer", &address]),
             "db" => command
                 .args(["compute", "--name", name, "--az", az, "--group-size", "8MB"])
@@ -93,6 +106,22 @@ impl Hosts {
         if role != "router" {
             command.arg("--dir").arg(self.dir.join(name));
         }
+        self.spawn(command, name)
+    }
+
+    /// Starts a writer of another volume on the port of `db-a`. The process has the volume's name.
+    pub fn serve(&mut self, build: &Build, volume: &str) -> Result<Client> {
+        let (port, mut command) = (self.port("db-a"), build.command());
+        command.args(["compute", "--name", volume, "--volume", volume, "--az", "a"]);
+        command.args(["--port", &port.to_string(), "--control", &self.control()]);
+        command.args(["--http", &self.http_address("db-a")?]);
+        command.arg("--hba").arg(self.dir.join("pg_hba.conf"));
+        command.arg("--dir").arg(self.dir.join(volume));
+        self.spawn(command, volume)?;
+        eventually(|| connect_to(port)).with_context(|| self.logs())
+    }
+
+    fn spawn(&mut self, mut command: Command, name: &str) -> Result<()> {
         let log = self.log_dir().join(format!("{name}.log"));
         let log = File::options().create(true).append(true).open(log)?;
         let child = command.stdout(log.try_clone()?).stderr(log).spawn()?;

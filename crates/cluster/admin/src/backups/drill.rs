@@ -15,6 +15,7 @@ use super::scratch::{Scratch, ScratchOptions};
 use crate::Progress;
 use crate::engines::{self, BACKUP_HOOKS, EngineRef};
 use crate::progress::steps;
+use crate::reminder::Reminder;
 use crate::volumes::live_volume;
 
 /// Between two looks at which drills are due.
@@ -164,6 +165,7 @@ impl<'a> Verifier<'a> {
         {
             self.progress.say(&format!("warning: cannot record the result: {error:#}"));
         }
+        Reminder::new(Some(&self.control), id).send();
         outcome.with_context(|| format!("the backup of volume {name} did not verify"))
     }
 
@@ -171,7 +173,8 @@ impl<'a> Verifier<'a> {
         let (Verifier { bucket, control, .. }, progress) = (self, self.progress);
         let index = catalog::newest_index(bucket, id)?.context("it has not begun yet")?;
         let mut plan =
-            Plan::new(bucket, index, &Target::Latest, BACKUP_HOOKS, &mut steps(progress))?;
+            Plan::new(bucket, index, &Target::Latest, BACKUP_HOOKS, &mut steps(progress))?
+                .with_redo(node::redo());
         // The checks write a little, also to a volume that was full.
         plan.index.limit_bytes = None;
         let (engine, mut counts) = (engines::of(&plan.index.engine), None::<TableCounts>);

@@ -1,13 +1,22 @@
-//! The state of backups, and restore drills.
+//! The state of backups, their retention and deletion, and restore drills.
 
+mod current;
 mod drill;
+mod location;
+mod restart;
+mod retention;
 mod scratch;
 mod status;
 
+pub use current::{extend_to_reported_time, restorable};
 pub use drill::{Verified, Verifier, check_programs};
+pub use location::{OFF, own_bucket};
+pub use restart::restart;
+pub(crate) use retention::wait_until_applied;
+pub use retention::{Retention, RetentionReport, retention, set_retention};
 pub use scratch::ScratchOptions;
-pub use status::{Drill, Interval, Report, Volume, status};
+pub use status::{Drill, Interval, Name, Period, Report, Volume, status};
 
-/// What an operation says while backup is off.
-pub const OFF: &str =
-    "backup is off, so nothing can be restored; turn it on with `sixfold backup enable LOCATION`";
+pub use crate::backup_deletion::{
+    ClusterBackup, DeleteOptions, DeletedBackup, Snapshots, delete, free_unused,
+};

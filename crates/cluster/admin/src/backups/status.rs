@@ -1,13 +1,17 @@
 //! The state of a backup. What is restorable comes from the bucket; the control plane adds the archivers' reports.
 //! The JSON field names are a contract.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
-use backup::bucket::Store;
+use backup::bucket::{Hazards, Store};
+use backup::history::{History, tenures};
 use backup::verification::Verification;
 use backup::{Index, Location, Time, catalog};
-use registry::{ArchiverStatus, BackupState, Client};
+use registry::{ArchiverStatus, BackupState, Client, NameSuffix};
 use serde::Serialize;
+
+use super::current::refresh;
+use crate::names::known;
 
 /// The backups at one location.
 #[derive(Debug, Serialize)]
@@ -19,8 +23,36 @@ pub struct Report {
     pub retention_seconds: Option<u64>,
     /// Each volume's backup.
     pub volumes: Vec<Volume>,
-    /// Why the bucket, or a volume's index, cannot be read.
+    /// What can be restored under each name, whichever volume had it.
+    pub names: Vec<Name>,
+    /// Why the bucket, or a volume's index, cannot be read or cannot be trusted.
     pub errors: Vec<String>,
+    /// What should be changed about the bucket or its credentials.
+    pub warnings: Vec<String>,
+}
+
+/// The history of a name.
+#[derive(Debug, Serialize)]
+#[non_exhaustive]
+pub struct Name {
+    /// The name.
+    pub name: String,
+    /// Its retention, if a volume of the cluster that backs up here has it.
+    pub retention_seconds: Option<u64>,
+    /// Oldest first.
+    pub periods: Vec<Period>,
+}
+
+/// Moments that can be restored under a name, without a gap.
+#[derive(Debug, Serialize)]
+#[non_exhaustive]
+pub struct Period {
+    /// The first.
+    pub from_time: String,
+    /// The last.
+    pub to_time: String,
+    /// The id of the volume that had the name.
+    pub volume: String,
 }
 
 /// One volume's backup.
@@ -41,7 +73,7 @@ pub struct Volume {
     pub lag_seconds: Option<u64>,
     /// Its size in the bucket.
     pub stored_bytes: u64,
-    /// Its number of images.
+    /// Its number of images: complete sets of pages, which share those that have not changed.
     pub images: usize,
     /// Its number of snapshots.
     pub snapshots: usize,
@@ -83,25 +115,49 @@ pub struct Interval {
 #[must_use]
 pub fn status(control: Option<&Client>, location: &Location, only: Option<&str>) -> Report {
     let url = location.to_string();
-    let (mut indexes, mut errors, mut drills) = (Vec::new(), Vec::new(), BTreeMap::new());
-    match Store::open(location).and_then(|bucket| Ok((catalog::indexes(&bucket)?, bucket))) {
-        Ok((found, bucket)) => {
-            (indexes, errors) = found;
-            for index in &indexes {
-                match Verification::read(&bucket, index.volume) {
-                    Ok(last) => drills.extend(last.map(|last| (index.volume, last))),
-                    Err(error) => errors.push(error),
-                }
-            }
-        }
-        Err(error) => errors.push(error),
-    }
     let is_own =
         |(state, _): &(BackupState, _)| state.config.as_ref().is_some_and(|of| of.url == url);
     let running =
         control.and_then(|control| Some((control.backup().ok()?, control.volumes().ok()?)));
     let (state, live) = running.filter(is_own).unzip();
+    let (mut indexes, mut errors) = (Vec::new(), Vec::new());
+    let mut recorded = Vec::new();
+    let (mut drills, mut images) = (BTreeMap::new(), BTreeMap::new());
+    let mut hazards = Hazards::default();
+    match Store::open(location).and_then(|bucket| Ok((catalog::indexes(&bucket)?, bucket))) {
+        Ok((found, bucket)) => {
+            (indexes, errors) = found;
+            match tenures(&bucket, known(control, &bucket)) {
+                Ok(all) => recorded = all,
+                Err(error) => errors.push(error),
+            }
+            if let Some((control, state)) = control.zip(state.as_ref()) {
+                refresh(control, &bucket, &mut indexes, &state.archivers);
+            }
+            for index in &indexes {
+                images.extend(
+                    catalog::image_count(&bucket, index.volume).map(|count| (index.volume, count)),
+                );
+                match Verification::read(&bucket, index.volume) {
+                    Ok(last) => drills.extend(last.map(|last| (index.volume, last))),
+                    Err(error) => errors.push(error),
+                }
+            }
+            let found = Hazards::find(&bucket, &indexes.iter().collect::<Vec<_>>());
+            hazards = found.map_err(|error| errors.push(error)).unwrap_or_default();
+        }
+        Err(error) => errors.push(error),
+    }
+    let retentions =
+        control.and_then(|control| control.backup_retentions().ok()).unwrap_or_default();
     let ids: Option<Vec<_>> = live.as_ref().map(|all| all.iter().map(|volume| volume.id).collect());
+    let retention = |name: &str| {
+        let config = state.as_ref()?.config.as_ref()?;
+        live.as_ref()?.iter().find(|volume| volume.name == name)?;
+        Some(retentions.get(name).copied().unwrap_or(config.retention_seconds))
+    };
+    let history = History::new(recorded, indexes);
+    let (names, mut indexes) = (names(&history, only, retention), history.indexes);
     let live = live.into_iter().flatten();
     for volume in live.filter(|of| of.initialized && !registry::is_temporary(&of.name)) {
         match indexes.iter_mut().find(|index| index.volume == volume.id) {
@@ -117,14 +173,64 @@ pub fn status(control: Option<&Client>, location: &Location, only: Option<&str>)
     let archivers = state.as_ref().map_or(&[][..], |state| &state.archivers);
     let describe = |index: &Index| {
         let deleted = ids.as_ref().is_some_and(|ids| !ids.contains(&index.volume));
-        volume(index, deleted, archivers, drills.remove(&index.volume))
+        let described = volume(index, deleted, archivers, drills.remove(&index.volume));
+        Volume { images: images.remove(&index.volume).unwrap_or(described.images), ..described }
     };
-    Report {
+    let report = Report {
         volumes: indexes.iter().filter(is_wanted).map(describe).collect(),
         retention_seconds: state.and_then(|state| state.config).map(|of| of.retention_seconds),
         errors: errors.iter().map(|error| format!("{error:#}")).collect(),
+        names,
+        warnings: Vec::new(),
         url,
+    };
+    with_hazards(report, hazards)
+}
+
+/// A backup that its bucket endangers has no restorable moments.
+fn with_hazards(mut report: Report, hazards: Hazards) -> Report {
+    for volume in &mut report.volumes {
+        let lost = hazards.lost.iter().find(|(id, _)| id.to_string() == volume.id);
+        report.errors.extend(lost.map(|(_, why)| why.clone()));
+        if lost.is_some() || !hazards.dangers.is_empty() {
+            (volume.intervals, volume.latest_time, volume.lag_seconds) = (Vec::new(), None, None);
+            for name in &mut report.names {
+                name.periods.retain(|period| period.volume != volume.id);
+            }
+        }
     }
+    if !hazards.dangers.is_empty() {
+        // Also those of volumes that are not listed.
+        report.names.iter_mut().for_each(|name| name.periods.clear());
+    }
+    report.errors.extend(hazards.dangers);
+    report.warnings.extend(hazards.warnings);
+    report
+}
+
+fn names(
+    history: &History,
+    only: Option<&str>,
+    retention: impl Fn(&str) -> Option<u64>,
+) -> Vec<Name> {
+    let indexed = history.indexes.iter().map(|index| NameSuffix::split(&index.name).0);
+    let mut all: BTreeSet<&str> =
+        history.tenures.iter().map(|of| of.name.as_str()).chain(indexed).collect();
+    all.retain(|name| only.is_none_or(|only| only == *name));
+    let describe = |name: &str| {
+        let periods = history.of(name).periods().into_iter().map(|period| Period {
+            from_time: period.from.to_string(),
+            to_time: period.through.to_string(),
+            volume: period.volume.to_string(),
+        });
+        Name {
+            name: name.to_owned(),
+            retention_seconds: retention(name),
+            periods: periods.collect(),
+        }
+    };
+    let names = all.into_iter().map(describe);
+    names.filter(|name| name.retention_seconds.is_some() || !name.periods.is_empty()).collect()
 }
 
 fn volume(

@@ -8,7 +8,7 @@ use super::wait::wait_until;
 use crate::Progress;
 
 /// Waits for the effect of [`create`](super::create) or [`modify`](super::modify). If a server refuses or overrides one
-/// of the request's parameters, all of them are taken back.
+/// of the request's parameters, or cannot be given them, all of them are taken back.
 pub fn wait_for_effect(
     control: &Client,
     requested: Requested,
@@ -18,13 +18,18 @@ pub fn wait_for_effect(
     let stored = status.cluster.parameters.clone();
     let status = wait_until(control, status, None, progress, &|now| outstanding(now, &changed))?;
     let status = status.context("the cluster has been deleted")?;
+    if changed.retention {
+        crate::backups::wait_until_applied(control, &status.cluster.name, progress)?;
+    }
     let Some(previous) = changed.previous else { return Ok(status) };
     let (name, version) = (&status.cluster.name, status.cluster.version);
     let problems = status.instances.iter().filter_map(|instance| {
         Some((&instance.name, instance.problem.as_deref()?, instance.state))
     });
     for (instance, problem, state) in problems {
-        if changed.names.iter().any(|name| ParametersReport::names(problem, name)) {
+        let has_none =
+            state == DbState::Available && problem.starts_with(ParametersReport::NONE_APPLIED);
+        if has_none || changed.names.iter().any(|name| ParametersReport::names(problem, name)) {
             let undo = vec![ClusterChange::Parameters(previous)];
             let is_undone = status.cluster.parameters == stored
                 && control.change_cluster_at(name, Some(version), undo).is_ok();
@@ -35,9 +40,6 @@ pub fn wait_for_effect(
             }
             wait_until(control, control.cluster(name)?, None, progress, &|_| Ok(None))?;
             bail!("instance {instance}: {problem}\nThe cluster's parameters are unchanged");
-        }
-        if state == DbState::Available && problem.starts_with(ParametersReport::NONE_APPLIED) {
-            bail!("instance {instance}: {problem}\nIts agent keeps trying");
         }
         progress.say(&format!("warning: instance {instance}: {problem}"));
     }

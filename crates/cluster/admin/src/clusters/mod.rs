@@ -1,11 +1,13 @@
 //! The clusters that host agents run: checking a request's settings, making the request, and waiting for its effect.
 
+mod delete;
 mod describe;
 mod effect;
 mod requests;
 mod settings;
 mod wait;
 
+pub use delete::delete_with_backup;
 pub use describe::describe;
 pub use effect::wait_for_effect;
 pub use requests::{CreateOptions, ModifyOptions, Requested, Settings, create, free_names, modify};

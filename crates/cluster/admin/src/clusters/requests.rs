@@ -13,6 +13,7 @@ use registry::{
 
 use super::settings::{Unchecked, check_parameters, installed_engines, master_name, master_user};
 use crate::Progress;
+use crate::backups::Retention;
 use crate::volumes::lookup;
 
 /// A change of parameters is given up when other changes have come first so many times.
@@ -32,6 +33,8 @@ pub struct Settings {
     pub auto_pause: Option<Duration>,
     /// Whether replicas forward writes.
     pub write_forwarding: Option<bool>,
+    /// How far back its moments stay restorable.
+    pub backup_retention: Option<Retention>,
 }
 
 /// A new cluster.
@@ -48,6 +51,12 @@ pub struct CreateOptions {
     pub port: Option<u16>,
     /// A database to create for the master user.
     pub database: Option<String>,
+    /// The locale of its first databases.
+    pub locale: Option<String>,
+    /// Their encoding.
+    pub encoding: Option<String>,
+    /// Their ICU locale.
+    pub icu_locale: Option<String>,
     /// Whether it takes the volume of its name, with that volume's engine and users.
     pub existing_volume: bool,
     /// Whether a new database gets a master user even if no option asks for one.
@@ -86,6 +95,7 @@ pub(super) struct Changed {
     /// The cluster's parameters before it, if it changes any.
     pub previous: Option<Parameters>,
     pub master: bool,
+    pub retention: bool,
 }
 
 /// Checks the options and requests a new cluster.
@@ -102,6 +112,10 @@ pub fn create(
     let master = (is_asked || is_needed).then(|| master(settings, &engine, None)).transpose()?;
     let (master, generated) = master.unzip();
     let names = free_names(control, name, options.instances)?.into_iter();
+    let retention =
+        settings.backup_retention.map(|wanted| wanted.annotation(control)).transpose()?;
+    let mut annotations = locale_annotations(options, &engine)?;
+    annotations.extend(retention.and_then(|(key, value)| Some((key, value?))));
     let status = control.create_cluster(&ClusterSpec {
         name: name.to_owned(),
         parameters: parameters(settings, &engine, progress)?,
@@ -113,9 +127,12 @@ pub fn create(
         auto_pause_seconds: settings.auto_pause.map(|time| time.as_secs()),
         write_forwarding: write_forwarding(settings).unwrap_or_default(),
         instances: names.map(|name| InstanceSpec { name, ..InstanceSpec::default() }).collect(),
+        annotations,
         ..ClusterSpec::default()
     })?;
-    Ok(Requested { status, generated_password: generated.flatten(), changed: Changed::default() })
+    let changed =
+        Changed { retention: finish_retention(control, name, settings)?, ..Changed::default() };
+    Ok(Requested { status, generated_password: generated.flatten(), changed })
 }
 
 /// Checks the options and requests the changes.
@@ -134,8 +151,17 @@ pub fn modify(
         changes.push(ClusterChange::AutoPause(settings.auto_pause.map(|time| time.as_secs())));
     }
     changes.extend(write_forwarding(settings).map(ClusterChange::WriteForwarding));
+    if let Some(wanted) = settings.backup_retention {
+        changes.push(ClusterChange::Annotate([wanted.annotation(control)?].into()));
+    }
     if settings.user.is_some() || settings.password.is_some() {
         let (master, generated) = master(settings, &cluster.engine, master_name(&cluster))?;
+        if settings.user.is_none() && master_name(&cluster).is_none() {
+            progress.say(&format!(
+                "{} becomes the master user, and is created if it does not exist; --user names another",
+                master.name
+            ));
+        }
         changes.push(ClusterChange::Master(master));
         generated_password = generated;
     }
@@ -148,6 +174,7 @@ pub fn modify(
     let status = match set {
         Some(mut set) => {
             discard_inherited(control, &cluster, &options.unset, &mut set)?;
+            warn_of_unknown(&cluster, &options.unset, &set, progress);
             let (status, previous) =
                 change_parameters(control, name, &set, &options.unset, &changes)?;
             (changed.names, changed.previous) = (set.into_keys().collect(), Some(previous));
@@ -155,7 +182,16 @@ pub fn modify(
         }
         None => control.change_cluster(name, changes)?,
     };
+    changed.retention = finish_retention(control, name, settings)?;
     Ok(Requested { status, generated_password, changed })
+}
+
+/// Removes a retention that the cluster's volume has of its own, if the default is wanted. Returns whether any is.
+fn finish_retention(control: &Client, name: &str, settings: &Settings) -> anyhow::Result<bool> {
+    if settings.backup_retention == Some(Retention::Default) {
+        Retention::Default.set_in_volume(control, name)?;
+    }
+    Ok(settings.backup_retention.is_some())
 }
 
 /// Adds to `set` what removes those of `unset` that the cluster has inherited from its volume's source.
@@ -185,6 +221,24 @@ fn discard_inherited(
         set.insert(DISCARD_INHERITED.to_owned(), names.join(","));
     }
     Ok(())
+}
+
+/// Names those of `unset` that are neither the cluster's parameters nor discarded by `set`.
+fn warn_of_unknown(
+    cluster: &DbCluster,
+    unset: &[String],
+    set: &Parameters,
+    progress: &dyn Progress,
+) {
+    let discarded = set.get(DISCARD_INHERITED).into_iter().flat_map(|list| list.split(','));
+    let known: Vec<&str> = cluster.parameters.keys().map(String::as_str).chain(discarded).collect();
+    for name in unset.iter().filter(|name| !known.iter().any(|own| own.eq_ignore_ascii_case(name)))
+    {
+        progress.say(&format!(
+            "warning: {name} is not a parameter of cluster {}, so it stays as it is; `sixfold settings show` has its origin",
+            cluster.name
+        ));
+    }
 }
 
 /// Changes some parameters along with `others`, without undoing what a parameter group changes meanwhile. Also returns
@@ -230,6 +284,28 @@ fn engine(control: &Client, name: &str, options: &CreateOptions) -> anyhow::Resu
     // The control plane explains an engine that is not installed.
     let version = options.engine_version.clone().unwrap_or(oldest.unwrap_or_default().version);
     Ok(EngineVersion::new(engine, &version))
+}
+
+fn locale_annotations(
+    options: &CreateOptions,
+    engine: &EngineVersion,
+) -> anyhow::Result<Parameters> {
+    let values = [&options.locale, &options.encoding, &options.icu_locale];
+    let mut annotations = Parameters::new();
+    for ((key, option), value) in agent::LOCALE_ANNOTATIONS.into_iter().zip(values) {
+        let Some(value) = value else { continue };
+        ensure!(
+            !options.existing_volume,
+            "{option} is for a new volume; choose it for a database with CREATE DATABASE"
+        );
+        ensure!(
+            crate::engines::of(engine).takes_locale(),
+            "{option} is not available for {engine}; choose the character set and collation with --set"
+        );
+        ensure!(!value.is_empty() && !value.contains(char::is_control), "{option} needs a name");
+        annotations.insert(key.to_owned(), value.clone());
+    }
+    Ok(annotations)
 }
 
 /// The master user, and its password if that was generated.

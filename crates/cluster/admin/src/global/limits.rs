@@ -27,8 +27,11 @@ pub fn set_size_limit(
     let (primary, view) = database.primary().context(
         "only the primary region can set the limit of a global database, so nothing was changed",
     )?;
-    if let Some(away) = view.regions.iter().find(|region| !region.is_reachable())
-        && !skip_unreachable
+    // The primary takes some seconds to notice that a region is gone.
+    let mut others = view.regions.iter().filter(|region| region.name != view.region);
+    if !skip_unreachable
+        && let Some(away) =
+            others.find(|region| !region.is_reachable() || database.region(&region.name).is_err())
     {
         bail!(
             "region {0} is unreachable and would keep the old limit, so nothing was changed; bring \

@@ -1,10 +1,12 @@
 //! Global databases: their status, adding and removing a region, moving the primary, and their limits.
 
+mod consumers;
 mod limits;
 mod operations;
 mod removal;
 mod report;
 
+pub use consumers::{failover_warnings, switchover_warning};
 pub use limits::{set_rpo_limit, set_size_limit};
 pub use operations::{Promoted, fail_over, is_seeded, switch_over, wait_until_seeded};
 pub use removal::{Removed, remove_region};

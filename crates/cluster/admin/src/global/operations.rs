@@ -6,8 +6,10 @@ use anyhow::{Context as _, anyhow, ensure};
 use registry::{Client, GlobalChange, GlobalDatabase, GlobalView, ProblemCode, RegionState};
 use types::VolumeId;
 
+use super::consumers::{failover_warnings, slots_left_behind};
 use crate::Progress;
 use crate::engines::say_switchover_note;
+use crate::replication::{as_note, enabled_subscriptions, gap_warning, slots_note};
 use crate::volumes::is_shown_as_starting;
 
 /// Longest wait for a new primary to take writes.
@@ -62,9 +64,21 @@ pub struct Promoted {
     pub view: GlobalView,
     /// How long it took.
     pub elapsed: Duration,
+    /// The replication slots that a switchover has left behind.
+    pub lost_slots: Vec<String>,
+    /// The enabled subscriptions after a failover, which may have lost changes that their publishers had sent.
+    pub subscriptions: Vec<String>,
 }
 
-/// Moves the primary to region `to` without losing a commit.
+impl Promoted {
+    /// What to do about those slots and subscriptions, as further lines of a message.
+    #[must_use]
+    pub fn notes(&self) -> String {
+        slots_note(&self.lost_slots, "are") + &as_note(gap_warning(&self.subscriptions))
+    }
+}
+
+/// Moves the primary to region `to` without losing a commit. Replication slots are lost.
 pub fn switch_over(
     database: &GlobalDatabase,
     to: &str,
@@ -77,10 +91,14 @@ pub fn switch_over(
         ),
         _ => error.into(),
     })?;
+    let (lost_slots, warning) = slots_left_behind(&control, &view);
+    if let Some(warning) = warning {
+        progress.warn(&warning);
+    }
     let change = GlobalChange::Switchover { target: to.to_owned() };
     let begun = control.change_global(&view.config.id, &change)?;
     say_switchover_note(&view.config.engine, progress);
-    wait_for_primary(database, &begun, to, started, progress)
+    Ok(Promoted { lost_slots, ..wait_for_primary(database, &begun, to, started, progress)? })
 }
 
 /// Promotes region `to` without the primary. `confirm` gets that region's view first, and may refuse the loss.
@@ -97,6 +115,8 @@ pub fn fail_over(
     // It may have been promoted by an earlier run of this command.
     let takes_writes = view.primary_writer().is_some_and(|writer| writer.ready);
     ensure!(!(is_settled && takes_writes), "region {to} is already the primary");
+    let warnings = failover_warnings(&view, to);
+    warnings.iter().for_each(|warning| progress.warn(warning));
     confirm(&view)?;
     // Its storage nodes may still be starting.
     let (change, asked) = (GlobalChange::Failover { target: to.to_owned() }, Instant::now());
@@ -109,7 +129,16 @@ pub fn fail_over(
             answer => break answer?,
         }
     };
-    wait_for_primary(database, &begun, to, started, progress)
+    let mut promoted = wait_for_primary(database, &begun, to, started, progress)?;
+    let volume = promoted.view.status(to).and_then(|own| own.volume);
+    let has_writer = promoted.view.primary_writer().is_some();
+    if let Some(volume) = volume.filter(|_| has_writer && !warnings.is_empty()) {
+        match enabled_subscriptions(&control, volume) {
+            Ok(names) => promoted.subscriptions = names,
+            Err(error) => progress.warn(&format!("cannot list the subscriptions: {error:#}")),
+        }
+    }
+    Ok(promoted)
 }
 
 /// Whether an instance runs on a region's volume, ready or not.
@@ -179,5 +208,6 @@ fn wait_for_primary(
     rivals
         .flat_map(|rival| &rival.problem)
         .for_each(|why| progress.say(&format!("warning: {why}")));
-    Ok(Promoted { from: begun.config.primary().to_owned(), view, elapsed: started.elapsed() })
+    let (from, elapsed) = (begun.config.primary().to_owned(), started.elapsed());
+    Ok(Promoted { from, view, elapsed, lost_slots: Vec::new(), subscriptions: Vec::new() })
 }

@@ -132,7 +132,8 @@ impl Removed {
     pub fn copy_note(&self) -> String {
         let note = |control: &Client| {
             let volume = crate::volumes::find(control, &self.volume).ok()?;
-            let notice = crate::volumes::activation(control, volume.id)?.notice(&volume.name)?;
+            let known = crate::volumes::activation(control, volume.id)?;
+            let notice = crate::volumes::notice(&known, &volume.name)?;
             Some(format!("\nIn region {}, {notice}", self.region))
         };
         self.control.as_ref().and_then(note).unwrap_or_default()

@@ -207,7 +207,7 @@ pub fn loss(view: &GlobalView) -> Vec<String> {
             lines.push(format!("{name} has diverged; its commits since then will be set aside"));
         } else if other.name == primary && other.state == RegionState::Primary && own.connected {
             lines.push(format!(
-                "{name} was up a moment ago; if it still is, `sixfold global switchover --to {to}` loses nothing"
+                "{name} was up a moment ago; if it still is, `sixfold global switchover --to {to}` loses no commit"
             ));
         } else if other.state == RegionState::Secondary
             && other.position > own.position

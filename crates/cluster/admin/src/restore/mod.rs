@@ -78,7 +78,8 @@ impl Planned {
         let index = index_for(&bucket, control, volume, target, progress)?;
         bucket.check_keys(index.volume)?;
         let plan = Plan::new(&bucket, index, target, BACKUP_HOOKS, &mut steps(progress))?;
-        Ok(Planned { bucket, plan })
+        bucket.be_patient();
+        Ok(Planned { bucket, plan: plan.with_redo(node::redo()) })
     }
 
     /// Refuses a restore whose pages do not fit on the nodes even as compressed as they are in the backup.
@@ -104,12 +105,17 @@ impl Planned {
         let (bucket, plan, hooks) = (&self.bucket, &self.plan, BACKUP_HOOKS);
         let is_automatic = method == Method::Automatic;
         if method == Method::Lazy || (is_automatic && plan.image.page_bytes > EAGER_BYTES_MAX) {
-            match lazy::restore(bucket, plan, hooks, control, name, &mut steps(progress)) {
+            let report = &mut steps(progress);
+            match lazy::restore_and_list_lacking(bucket, plan, hooks, control, name, report) {
                 Err(error) if is_automatic && error.is::<NotLazy>() => {
                     progress.say(&format!("{error:#}; downloading everything first"));
                 }
                 restored => {
-                    let volume = restored?;
+                    let (volume, lacking) = restored?;
+                    for (node, why) in lacking {
+                        progress
+                            .say(&format!("warning: node {node} cannot serve its copy yet: {why}"));
+                    }
                     progress.say(&format!(
                         "the storage nodes go on downloading from {bucket}; see `sixfold volume files`"
                     ));

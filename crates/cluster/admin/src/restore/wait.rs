@@ -8,15 +8,17 @@ use input::{duration, size};
 use registry::{ArchiverStatus, Client};
 
 use crate::Progress;
+use crate::names::holder_for;
+use crate::reminder::Reminder;
 use crate::volumes::live_volume;
 
-/// A backup of another cluster that is further behind is taken to have ended.
+/// A backup of another cluster that is further behind is taken to have ended, or to be idle.
 const RUNNING_WITHIN: Duration = Duration::from_secs(10);
 /// A backup of this cluster that makes no progress for so long is given up.
 const STALLED_AFTER: Duration = Duration::from_secs(60);
 /// A target that is further ahead of this host's clock is not waited for.
 const CLOCK_SKEW_MAX: Duration = Duration::from_secs(5);
-const POLL_EVERY: Duration = Duration::from_millis(250);
+const POLL_EVERY: Duration = Duration::from_millis(150);
 const REPORT_EVERY: Duration = Duration::from_secs(5);
 
 /// The index to restore `target` from. It may still lack the target, which the plan then explains.
@@ -27,10 +29,17 @@ pub fn index_for(
     target: &Target,
     progress: &dyn Progress,
 ) -> anyhow::Result<Index> {
+    let holder = holder_for(control, bucket, volume, target)?.map(|id| id.to_string());
+    let volume = holder.as_deref().unwrap_or(volume);
     let live = control.and_then(|control| live_volume(control, bucket, volume));
     let runs = live.as_ref().is_some_and(|live| !registry::is_set_aside(&live.name));
     let (asked, mut told) = (Time::now(), None::<Instant>);
     let mut last = (Instant::now(), String::new());
+    let mut reminder = live.as_ref().map(|live| Reminder::new(control, live.id));
+    if *target == Target::Latest {
+        // It is behind in any case, and can catch up while its index is read.
+        reminder.iter_mut().for_each(Reminder::send);
+    }
     loop {
         let index = match &live {
             None => catalog::find(bucket, volume)?,
@@ -40,12 +49,10 @@ pub fn index_for(
                 ..Index::default()
             }),
         };
-        if let Some(earlier) = catalog::predecessor(bucket, volume, &index, target)? {
-            return Ok(earlier);
-        }
         if !is_behind(&index, target, asked) {
             return Ok(index);
         }
+        reminder.iter_mut().for_each(Reminder::send);
         let is_recent = |latest| Time::now().since(latest) < RUNNING_WITHIN;
         if !runs && !index.latest_time().is_some_and(is_recent) {
             if let Some(latest) = index.latest_time().filter(|_| *target == Target::Latest) {

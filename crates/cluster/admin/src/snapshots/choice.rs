@@ -11,6 +11,8 @@ pub(super) struct Holder {
     pub volume: VolumeId,
     /// With the suffix that a rewind adds.
     pub name: String,
+    /// Whether the live volume has replaced it, in a rewind or the like.
+    pub is_same_database: bool,
     pub snapshots: Vec<Snapshot>,
     /// Those that were deleted, and are still in its index.
     pub deleted: Vec<Snapshot>,
@@ -90,7 +92,7 @@ pub(super) fn identified<'a>(
 }
 
 /// That of the live volume, even if its deletion has begun, so that repeating a deletion never takes another one.
-/// Without a live volume, the only one.
+/// If that has none, the only one, unless it is of an earlier database of this name.
 pub(super) fn to_delete<'a>(
     holders: &'a [Holder],
     live: Option<VolumeId>,
@@ -102,12 +104,26 @@ pub(super) fn to_delete<'a>(
     }
     let candidates = candidates(holders, name);
     let is_elsewhere = |live| candidates.iter().all(|(holder, _)| holder.volume != live);
-    ensure!(
-        candidates.is_empty() || !live.is_some_and(is_elsewhere),
+    if candidates.is_empty() || !live.is_some_and(is_elsewhere) {
+        return only(candidates, live, name);
+    }
+    match candidates[..] {
+        [(holder, snapshot)] if holder.is_same_database => Ok(snapshot),
+        _ => bail!(needs_id(holders, name)),
+    }
+}
+
+/// The refusal to delete an earlier volume's snapshot by its name alone.
+pub(super) fn needs_id(holders: &[Holder], name: &str) -> String {
+    format!(
         "there is no snapshot {name} of the current volume; to delete that of an earlier one, give its id:{}",
-        choices(&candidates)
-    );
-    only(candidates, live, name)
+        choices(&candidates(holders, name))
+    )
+}
+
+/// Whether another volume has a snapshot of the same name.
+pub(super) fn is_shared(holders: &[Holder], snapshot: &Snapshot) -> bool {
+    candidates(holders, &snapshot.name).iter().any(|(holder, _)| holder.volume != snapshot.volume)
 }
 
 #[cfg(test)]
@@ -123,7 +139,13 @@ mod tests {
         let (volume, names) = (VolumeId(id.into()), Names::default());
         let snapshot = |key: &&str| Snapshot::new(volume, names.of(key), key, &Image::default());
         let [snapshots, deleted] = [kept, deleted].map(|keys| keys.iter().map(snapshot).collect());
-        Holder { volume, name: name.to_owned(), snapshots, deleted }
+        Holder {
+            volume,
+            name: name.to_owned(),
+            is_same_database: name.contains('.'),
+            snapshots,
+            deleted,
+        }
     }
 
     fn assert_lists(refused: anyhow::Result<&Snapshot>, ids: &[u8]) {
@@ -189,8 +211,20 @@ mod tests {
             for holders in [with(&["s"], &[]), with(&[], &["s"]), with(&[], &["s._abc123"])] {
                 assert_eq!(to_delete(&holders, LIVE, "s").expect("found").volume, VolumeId(3));
             }
-            assert_lists(to_delete(&with(&[], &[]), LIVE, "s"), &[2]);
         }
+    }
+
+    #[test]
+    fn an_earlier_snapshot_is_deleted_by_name_only_if_it_is_the_only_one_and_of_this_database() {
+        let with = |earlier: &[&str]| -> Vec<Holder> {
+            let earlier =
+                earlier.iter().zip([2, 1]).map(|(name, id)| holder(id, name, &["s"], &[]));
+            [holder(3, "main", &[], &[])].into_iter().chain(earlier).collect()
+        };
+        let rewound = with(&["main.before-1"]);
+        assert_eq!(to_delete(&rewound, LIVE, "s").expect("found").volume, VolumeId(2));
+        assert_lists(to_delete(&with(&["main"]), LIVE, "s"), &[2]);
+        assert_lists(to_delete(&with(&["main.before-2", "main.before-1"]), LIVE, "s"), &[2, 1]);
     }
 
     #[test]

@@ -7,7 +7,7 @@ use types::VolumeId;
 
 use super::choice;
 use super::list::holders;
-use super::names::API_RECORDS;
+use crate::api_records::API_RECORDS;
 
 /// The volume that commands take when the user names none.
 const DEFAULT_VOLUME: &str = "main";

@@ -2,6 +2,7 @@
 
 use backup::format::index::Image;
 use backup::format::keys::Folder;
+use backup::history::History;
 use backup::{Bucket, Index, Time, catalog};
 use registry::{Client, EngineVersion, NameSuffix};
 use types::VolumeId;
@@ -74,25 +75,31 @@ pub(super) fn holders(
     live.map(|live| catalog::newest_index(bucket, live)).transpose()?;
     let by_id =
         volume.parse().ok().map(|id| catalog::newest_index(bucket, id)).transpose()?.flatten();
-    let (mut indexes, failures) = match by_id {
-        Some(index) => (vec![index], Vec::new()),
-        None => catalog::indexes(bucket)?,
+    let (history, failures) = match by_id {
+        Some(index) => (History::new(Vec::new(), vec![index]), Vec::new()),
+        None => crate::names::history(control, bucket)?,
     };
-    indexes.retain(|index| {
-        let known_as = [index.name.as_str(), NameSuffix::split(&index.name).0];
-        Some(index.volume) == live
-            || known_as.contains(&volume)
-            || index.volume.to_string() == volume
-    });
+    let of_name = history.of(volume);
+    let (had_name, lineage) = (of_name.holders(), live.map(|live| of_name.lineage(live)));
+    let is_meant = |index: &Index| {
+        Some(index.volume) == live || index.name == volume || index.volume.to_string() == volume
+    };
+    let mut indexes: Vec<&Index> = history.indexes.iter().rev().collect();
+    indexes.retain(|index| is_meant(index) || had_name.contains(&index.volume));
+    // After an undo, the volume that had the name last is not the newest.
+    indexes.sort_by_key(|index| Some(&index.volume) != had_name.first());
     let names = Names::read(control, indexes.iter().flat_map(|index| index.snapshots.keys()));
     let mut holders = Vec::new();
-    for index in indexes.into_iter().rev() {
-        let snapshots = of_index(bucket, &index, &names)?;
+    for index in indexes {
+        let mut snapshots = of_index(bucket, index, &names)?;
         let deleted = (index.snapshots.iter())
             .filter(|(key, _)| snapshots.iter().all(|kept| kept.key != **key))
             .map(|(key, image)| Snapshot::new(index.volume, names.of(key), key, image))
             .collect();
-        holders.push(Holder { volume: index.volume, name: index.name, snapshots, deleted });
+        snapshots.retain(|snapshot| is_meant(index) || of_name.includes(index, snapshot.time));
+        let (volume, name) = (index.volume, index.name.clone());
+        let is_same_database = lineage.as_ref().is_some_and(|all| all.contains(&volume));
+        holders.push(Holder { volume, name, is_same_database, snapshots, deleted });
     }
     Ok((holders, failures.into_iter().next()))
 }
@@ -105,10 +112,11 @@ pub fn list(
 ) -> anyhow::Result<Vec<Snapshot>> {
     let (holders, failure) = holders(control, bucket, volume, None)?;
     failure.map_or(Ok(()), Err)?;
+    let has_backup = !holders.is_empty();
     let mut snapshots: Vec<_> = holders.into_iter().flat_map(|holder| holder.snapshots).collect();
     // A new volume has no index for a moment.
     let is_live = |control| live_volume(control, bucket, volume).is_some();
-    if snapshots.is_empty() && !control.is_some_and(is_live) {
+    if snapshots.is_empty() && !has_backup && !control.is_some_and(is_live) {
         // A volume that has no backup there is an error.
         catalog::find(bucket, volume)?;
     }

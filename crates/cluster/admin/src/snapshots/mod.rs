@@ -6,12 +6,12 @@ mod list;
 mod names;
 mod requests;
 mod snapshot;
-mod usage;
 
 pub use identifiers::resolve_identifier;
 pub(crate) use list::find;
 pub use list::{Backup, all, list};
-pub use names::{API_RECORDS, unique_key};
+pub use names::unique_key;
 pub use requests::{create, delete};
 pub use snapshot::Snapshot;
-pub use usage::{API_OPERATION, is_needed_by};
+
+pub use crate::api_records::{API_OPERATION, API_RECORDS, is_needed_by};

@@ -7,8 +7,8 @@ use std::collections::BTreeMap;
 
 use registry::Client;
 
-/// The folder of the RDS API's snapshot records in the control store.
-pub const API_RECORDS: &str = "rds/snapshots/";
+use crate::api_records::API_RECORDS;
+
 /// Begins the suffix, which ends with hexadecimal digits.
 const MARK: &str = "._";
 const DIGITS: usize = 6;

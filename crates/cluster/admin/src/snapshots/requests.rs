@@ -5,7 +5,9 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, bail, ensure};
 use backup::Bucket;
-use backup::catalog::{newest_index, request_snapshot, settled_snapshot};
+use backup::catalog::{
+    newest_index, note_dropped, request_snapshot, settled_snapshot, was_dropped,
+};
 use registry::Client;
 use types::VolumeId;
 
@@ -13,8 +15,10 @@ use super::choice;
 use super::list::{holders, of_index};
 use super::names::Names;
 use super::snapshot::Snapshot;
-use super::usage::is_needed_by;
 use crate::Progress;
+use crate::api_records::is_needed_by;
+use crate::backup_deletion::free_unused;
+use crate::reminder::Reminder;
 use crate::volumes::find_selected;
 
 /// Longest wait for the archiver.
@@ -44,17 +48,22 @@ pub fn create(
             .all(|other| other.name != name && other.key != name);
         ensure!(is_new, "snapshot {name} already exists; choose another name, or delete it first");
         // Otherwise the request would bring back a deleted snapshot.
-        wait_until_dropped(bucket, id, name, progress)
+        wait_until_dropped((control, bucket), id, name, progress)
             .with_context(|| format!("an earlier snapshot {name} is still being deleted"))?;
     }
     request_snapshot(bucket, id, name, true)?;
-    let image = wait(progress, || settled_snapshot(bucket, id, name)).map_err(|error| {
-        let withdrawn = request_snapshot(bucket, id, name, false);
-        let outcome =
-            if withdrawn.is_ok() { "was not created" } else { "may still be created later" };
-        let problem = archiver_problem(control, id).map(|problem| format!(" ({problem})"));
-        error.context(format!("snapshot {name} {outcome}{}", problem.unwrap_or_default()))
-    })?;
+    let image =
+        wait(Reminder::new(Some(control), id), progress, || settled_snapshot(bucket, id, name))
+            .map_err(|error| {
+                let withdrawn = request_snapshot(bucket, id, name, false);
+                let outcome = if withdrawn.is_ok() {
+                    "was not created"
+                } else {
+                    "may still be created later"
+                };
+                let problem = archiver_problem(control, id).map(|problem| format!(" ({problem})"));
+                error.context(format!("snapshot {name} {outcome}{}", problem.unwrap_or_default()))
+            })?;
     Ok(Snapshot::new(id, name, name, &image))
 }
 
@@ -69,14 +78,19 @@ pub fn delete(
     let volumes = control.volumes()?;
     let live = volumes.iter().find(|live| live.name == volume || live.id.to_string() == volume);
     let live = live.map(|live| live.id);
-    let (holders, failure) = holders(Some(control), bucket, volume, live)?;
+    let (holders, mut failure) = holders(Some(control), bucket, volume, live)?;
     if live.is_none() {
-        failure.map_or(Ok(()), Err)?;
+        failure.take().map_or(Ok(()), Err)?;
         if holders.is_empty() {
             find_selected(control, volume)?;
         }
     }
     let snapshot = choice::to_delete(&holders, live, name)?.clone();
+    if let Some(live) = live.filter(|live| *live != snapshot.volume) {
+        // It may not be the only one.
+        failure.take().map_or(Ok(()), Err)?;
+        ensure!(!was_dropped(bucket, live, &snapshot.name)?, choice::needs_id(&holders, name));
+    }
     for cluster in control.clusters()?.into_iter().map(|status| status.cluster) {
         ensure!(
             !is_needed_by(&cluster.annotations, cluster.volume, snapshot.volume, &snapshot.key),
@@ -84,29 +98,38 @@ pub fn delete(
             cluster.name
         );
     }
+    // Repeating this deletion must not take an earlier volume's snapshot (rule O6).
+    let may_be_shared = failure.is_some() || choice::is_shared(&holders, &snapshot);
+    if live == Some(snapshot.volume) && may_be_shared {
+        note_dropped(bucket, snapshot.volume, &snapshot.name)?;
+    }
     request_snapshot(bucket, snapshot.volume, &snapshot.key, false)?;
     // A deleted volume has no archiver.
     if volumes.iter().any(|live| live.id == snapshot.volume) {
-        wait_until_dropped(bucket, snapshot.volume, &snapshot.key, progress).with_context(
-            || format!("snapshot {name} will be deleted when the backup runs again"),
-        )?;
+        wait_until_dropped((control, bucket), snapshot.volume, &snapshot.key, progress)
+            .with_context(|| {
+                format!("snapshot {name} will be deleted when the backup runs again")
+            })?;
+    } else {
+        free_unused(control, bucket, snapshot.volume, progress)?;
     }
     Ok(snapshot)
 }
 
 fn wait_until_dropped(
-    bucket: &dyn Bucket,
+    (control, bucket): (&Client, &dyn Bucket),
     volume: VolumeId,
     key: &str,
     progress: &dyn Progress,
 ) -> anyhow::Result<()> {
-    wait(progress, || {
+    wait(Reminder::new(Some(control), volume), progress, || {
         let index = newest_index(bucket, volume)?;
         Ok(index.is_none_or(|index| !index.snapshots.contains_key(key)).then_some(()))
     })
 }
 
 fn wait<T>(
+    mut reminder: Reminder<'_>,
     progress: &dyn Progress,
     mut done: impl FnMut() -> anyhow::Result<Option<T>>,
 ) -> anyhow::Result<T> {
@@ -116,6 +139,7 @@ fn wait<T>(
         if let Some(done) = done()? {
             return Ok(done);
         }
+        reminder.send();
         ensure!(!progress.is_cancelled(), "interrupted");
         if begun.elapsed() > TIMEOUT {
             bail!("the backup did not catch up in time; see `sixfold backup status`");

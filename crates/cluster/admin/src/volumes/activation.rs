@@ -3,11 +3,12 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, bail, ensure};
-use registry::{Activation, ActivationView, Client, ProblemCode, VolumeInfo};
+use registry::{Activation, ActivationState, ActivationView, Client, ProblemCode, VolumeInfo};
 use types::VolumeId;
 
 use super::writer::{has_ready_writer, wait_for_writer};
 use crate::Progress;
+use crate::replication::{as_note, enabled_subscriptions, gap_warning};
 
 const ACTIVE_WITHIN: Duration = Duration::from_secs(60);
 /// A ready writer reports within this time, unless it is of a release that does not.
@@ -21,12 +22,35 @@ pub fn activation(control: &Client, volume: VolumeId) -> Option<Activation> {
     control.activation(volume).ok()?.reported
 }
 
+/// The name of the subscription that an entry of [`Activation::held`] stands for, with ` (disabled)` if it is.
+fn subscription(work: &str) -> Option<&str> {
+    work.strip_prefix("subscription ")
+}
+
+/// The subscriptions that were enabled when the copy was checked.
+fn enabled(held: &[String]) -> Vec<String> {
+    let names = held.iter().filter_map(|work| subscription(work));
+    names.filter(|name| !name.ends_with(" (disabled)")).map(str::to_owned).collect()
+}
+
+/// What the subscriptions that are held may miss, as a further line of a message, or nothing.
+#[must_use]
+pub fn subscriptions_note(known: &Activation) -> String {
+    as_note(gap_warning(&enabled(&known.held)))
+}
+
+/// What is held in volume `name`, how to activate it, and what to consider first; `None` if it is active.
+#[must_use]
+pub fn notice(known: &Activation, name: &str) -> Option<String> {
+    Some(known.notice(name)? + &subscriptions_note(known))
+}
+
 /// What is held in a volume and how to activate it, as a further line of a message; nothing unless it is known to be
 /// inactive.
 #[must_use]
 pub fn inactive_note(control: &Client, volume: &VolumeInfo) -> String {
-    let notice = activation(control, volume.id).and_then(|known| known.notice(&volume.name));
-    notice.map_or_else(String::new, |notice| format!("\n{notice}"))
+    let text = activation(control, volume.id).and_then(|known| notice(&known, &volume.name));
+    text.map_or_else(String::new, |text| format!("\n{text}"))
 }
 
 /// The same for a copy that has just been made, which no writer may have checked yet.
@@ -42,8 +66,8 @@ pub fn copy_note(control: &Client, volume: &VolumeInfo) -> String {
     )
 }
 
-/// Has the volume's writer start what is held, and waits until it has. Returns what was held, which is nothing if the
-/// volume was active.
+/// Has the volume's writer start what is held, and waits until it has. Returns what has started, which is nothing if the
+/// volume was active. Warns first of what its subscriptions may miss.
 pub fn activate(
     control: &Client,
     volume: &VolumeInfo,
@@ -63,21 +87,29 @@ pub fn activate(
         "volume {name} has no writer, and only that can activate it; start an instance on it first, which holds \
          its background work"
     );
-    let (begun, mut held) = (Instant::now(), Vec::new());
+    let before = activation(control, volume.id).filter(|known| !known.is_active());
+    let mut started = before.as_ref().map(|known| due(control, volume, known, progress));
+    let unchecked = before.filter(|known| known.state == ActivationState::Checking);
+    let begun = Instant::now();
     let mut told = begun;
     loop {
         let view = request(control, volume)?;
         match view.reported.filter(|_| view.is_current) {
             Some(now) if now.is_active() => {
-                return match now.problem {
-                    Some(problem) => bail!("volume {name} is active, but {problem}"),
-                    None => Ok(held),
-                };
+                if let Some(problem) = now.problem {
+                    bail!("volume {name} is active, but {problem}");
+                }
+                if let Some(problem) = unchecked.and_then(|known| known.problem) {
+                    bail!(
+                        "volume {name} is active, but it is not known what has started: {problem}"
+                    );
+                }
+                return Ok(started.unwrap_or_default());
             }
             Some(now) => {
+                started.get_or_insert_with(|| due(control, volume, &now, progress));
                 let why = now.problem.unwrap_or_else(|| "see its writer's log".to_owned());
                 ensure!(begun.elapsed() < ACTIVE_WITHIN, "volume {name} is not active yet: {why}");
-                held = now.held;
             }
             None => ensure!(
                 begun.elapsed() < REPORT_WITHIN,
@@ -95,6 +127,21 @@ pub fn activate(
         }
         std::thread::sleep(POLL_EVERY);
     }
+}
+
+/// What an activation is about to start. Subscriptions may have been changed since the copy was checked.
+fn due(
+    control: &Client,
+    volume: &VolumeInfo,
+    known: &Activation,
+    progress: &dyn Progress,
+) -> Vec<String> {
+    let names = enabled_subscriptions(control, volume.id).unwrap_or_else(|_| enabled(&known.held));
+    if let Some(warning) = gap_warning(&names) {
+        progress.warn(&warning);
+    }
+    let others = known.held.iter().filter(|work| subscription(work).is_none()).cloned();
+    names.iter().map(|name| format!("subscription {name}")).chain(others).collect()
 }
 
 fn request(control: &Client, volume: &VolumeInfo) -> anyhow::Result<ActivationView> {

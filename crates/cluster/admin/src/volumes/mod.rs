@@ -9,13 +9,14 @@ mod report;
 mod rewind;
 mod writer;
 
-pub use activation::{activate, activation, copy_note, inactive_note};
+pub use activation::{activate, activation, copy_note, inactive_note, notice, subscriptions_note};
 pub use files::{Files, NodeFiles, wait_for_download};
 pub use lifecycle::{clone, create, delete};
 pub use lookup::{find, find_selected};
 pub(crate) use lookup::{live_volume, lookup};
 pub use replacement::{check_rewindable, check_servable, verify_replacement};
+pub(crate) use replacement::{served_volumes, warn_of_unclean_stop};
 pub use report::{Deleted, Group, Member, Volume, list, show};
-pub use rewind::{plan_undo, rewind, undo_rewind};
+pub use rewind::{describe_undo, plan_undo, rewind, undo_rewind};
 pub use writer::wait_for_writer;
 pub(crate) use writer::{has_ready_writer, is_shown_as_starting};

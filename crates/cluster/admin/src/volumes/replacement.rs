@@ -2,7 +2,8 @@
 
 use anyhow::{Context as _, bail, ensure};
 use engine::ParameterCheck;
-use registry::{Client, EngineVersion, NameSuffix, VolumeInfo};
+use registry::{Client, EngineVersion, InstanceRole, InstanceState, NameSuffix, VolumeInfo};
+use types::VolumeId;
 
 use super::writer::wait_after_rename;
 use crate::{Progress, engines};
@@ -62,6 +63,35 @@ pub fn check_servable(
     Ok(())
 }
 
+/// The volumes whose writers took clients when they were last heard.
+pub(crate) fn served_volumes(control: &Client) -> Vec<VolumeId> {
+    let instances = control.status().into_iter().flat_map(|status| status.instances);
+    let serving = instances.map(|instance| instance.heartbeat).filter(|beat| {
+        beat.role == InstanceRole::Writer
+            && matches!(beat.state(), InstanceState::Ready | InstanceState::Stopping)
+    });
+    serving.map(|beat| beat.volume).collect()
+}
+
+/// Warns if the writer of a volume that has just been set aside was killed or fenced. The volume itself shows that.
+pub(crate) fn warn_of_unclean_stop(control: &Client, kept: &VolumeInfo, progress: &dyn Progress) {
+    let may_lack_commits = || -> anyhow::Result<bool> {
+        let found = control.volume_with_engine(kept.id)?;
+        engines::of(&found.engine).may_lack_commits(&found.volume)
+    };
+    let name = &kept.name;
+    match may_lack_commits() {
+        Ok(false) => {}
+        Ok(true) => progress.warn(&format!(
+            "the writer did not shut down cleanly, so volume {name} may lack the last asynchronous commits, and has \
+             no rows of unlogged tables"
+        )),
+        Err(error) => progress.warn(&format!(
+            "cannot tell whether volume {name} has the last asynchronous commits: {error:#}"
+        )),
+    }
+}
+
 /// Waits for the writer of a volume that has just got its name. `done` is what happened to it, such as `rewound`.
 pub fn verify_replacement(
     control: &Client,
@@ -69,7 +99,9 @@ pub fn verify_replacement(
     done: &str,
     progress: &dyn Progress,
 ) -> anyhow::Result<()> {
-    wait_after_rename(control, volume, progress).map_err(|error| {
+    let waited = wait_after_rename(control, volume, progress);
+    crate::names::wait_until_recorded(control, &volume.name, progress);
+    waited.map_err(|error| {
         let name = &volume.name;
         let volumes = control.volumes().unwrap_or_default();
         let numbered = volumes.iter().filter_map(|other| match NameSuffix::split(&other.name) {

@@ -7,9 +7,11 @@ use anyhow::Context as _;
 use registry::{Client, DeleteVolume, NameSuffix, Rewind, Rewound, VolumeInfo};
 
 use super::lookup::lookup;
-use super::replacement::{check_rewindable, check_servable};
+use super::replacement::{check_rewindable, check_servable, served_volumes, warn_of_unclean_stop};
 use crate::Progress;
 use crate::engines::say_switchover_note;
+use crate::names::wait_until_covered;
+use crate::replication::{lost_slots, slots_warning};
 
 /// Longest wait for the control plane to move the name.
 const TIMEOUT: Duration = Duration::from_secs(180);
@@ -66,8 +68,23 @@ pub fn undo_rewind(
     kept: Option<&str>,
     progress: &dyn Progress,
 ) -> anyhow::Result<Rewound> {
-    let to = plan_undo(control, old, kept, progress)?.id;
-    switch(control, old, &Rewind { to }, progress).context(UNFINISHED)
+    let returning = plan_undo(control, old, kept, progress)?;
+    if let Some(warning) = slots_warning(&lost_slots(control, &returning, progress), "will be") {
+        progress.warn(&warning);
+    }
+    wait_until_covered(control, old.id);
+    switch(control, old, &Rewind { to: returning.id }, progress).context(UNFINISHED)
+}
+
+/// Says that `volume` has its name back from `previous`, and which version it runs if that has changed.
+#[must_use]
+pub fn describe_undo(control: &Client, volume: &VolumeInfo, previous: &VolumeInfo) -> String {
+    let engine = |of: &VolumeInfo| control.volume_with_engine(of.id).ok().map(|found| found.engine);
+    let name = &volume.name;
+    match engine(volume).zip(engine(previous)) {
+        Some((now, before)) if now != before => format!("volume {name} is back on {now}"),
+        _ => format!("undid the rewind of volume {name}"),
+    }
 }
 
 /// The volume named `kept`, or else the one that the last rewind has set aside.
@@ -108,10 +125,16 @@ fn switch(
     if let Ok(found) = control.volume_with_engine(old.id) {
         say_switchover_note(&found.engine, progress);
     }
+    let was_served = served_volumes(control).contains(&old.id);
     let begun = Instant::now();
     loop {
         let error = match control.rewind(old.id, request) {
-            Ok(rewound) => return Ok(rewound),
+            Ok(rewound) => {
+                if was_served {
+                    warn_of_unclean_stop(control, &rewound.previous, progress);
+                }
+                return Ok(rewound);
+            }
             Err(error) => error,
         };
         if !error.is_temporary() || begun.elapsed() > TIMEOUT || progress.is_cancelled() {

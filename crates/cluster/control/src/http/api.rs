@@ -61,7 +61,11 @@ pub(crate) fn routes(service: Arc<Service>) -> Router {
         .route("/volumes/{id}/activation", get(activation).post(report_activation))
         .route("/volumes/{id}/activate", post(request_activation))
         .route("/backup", get(backup))
+        .route("/backup/history", get(backup_history))
+        .route("/backup/retentions", get(backup_retentions))
+        .route("/volumes/{id}/retention", post(set_retention))
         .route("/backup/heartbeats", post(backup_heartbeat))
+        .route("/backup/requests", post(request_backup))
         .route("/instances", post(heartbeat))
         .route("/status", get(status))
         .merge(super::clusters::routes())
@@ -325,11 +329,31 @@ async fn backup(State(service): Shared) -> Response {
     perform(service, |service| Ok(service.backup_state())).await
 }
 
-async fn backup_heartbeat(
+async fn backup_history(State(service): Shared) -> Response {
+    perform(service, |service| Ok(service.backup_history())).await
+}
+
+async fn backup_retentions(State(service): Shared) -> Response {
+    perform(service, |service| Ok(service.backup_retentions())).await
+}
+
+async fn set_retention(
     State(service): Shared,
-    body: Body<registry::BackupHeartbeat>,
+    Path(id): Path<String>,
+    body: Body<registry::SetRetention>,
 ) -> Response {
+    with_body(service, body, move |service, request| {
+        service.set_retention(volume_id(&id)?, request)
+    })
+    .await
+}
+
+async fn backup_heartbeat(State(service): Shared, body: Body<registry::BackupReport>) -> Response {
     with_body(service, body, |service, beat| Ok(service.backup_heartbeat(beat))).await
+}
+
+async fn request_backup(State(service): Shared, body: Body<registry::BackupRequest>) -> Response {
+    with_body(service, body, |service, request| service.request_backup(&request)).await
 }
 
 async fn status(State(service): Shared) -> Response {

@@ -2,7 +2,7 @@
 //! The caller stores the changes before it answers or acts on them.
 //!
 //! Reading order: [`registration`] (nodes), [`volumes`], [`groups`], [`placement`], [`engines`], [`views`] (answers),
-//! [`replace`] (members), [`failover`], [`replicas`], [`endpoints`], [`idle_repair`], [`rewind`], [`staleness`].
+//! [`replace`] (members), [`failover`], [`replicas`], [`endpoints`], [`idle_repair`], [`rewind`], [`names`], [`staleness`].
 
 pub(crate) mod backup;
 pub(crate) mod clusters;
@@ -15,6 +15,7 @@ pub(crate) mod global;
 pub(crate) mod groups;
 pub(crate) mod idle_repair;
 pub(crate) mod low_water;
+pub(crate) mod names;
 mod placement;
 pub(crate) mod registration;
 pub(crate) mod releases;
@@ -25,5 +26,6 @@ pub mod roles;
 pub(crate) mod seed;
 pub(crate) mod staleness;
 pub(crate) mod stalls;
+mod standbys;
 pub(crate) mod views;
 pub(crate) mod volumes;

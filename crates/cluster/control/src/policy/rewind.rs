@@ -7,7 +7,7 @@ use types::VolumeId;
 
 use crate::error::problem;
 use crate::policy::engines::Requirement;
-use crate::store::state::{Change, State, VolumeRecord};
+use crate::store::state::{Change, State, Succession, VolumeRecord};
 
 /// Refuses a volume that instances may not use. Their answer to `code` is to look the name up again.
 pub(crate) fn check_in_use(volume: &VolumeRecord, code: ProblemCode) -> Result<(), Problem> {
@@ -52,11 +52,38 @@ pub(crate) fn is_due(state: &State, from: VolumeId, to: VolumeId) -> Result<bool
     }
 }
 
+/// What `new` records when it takes the name of `old` (rule C91). `is_held`: `old` is known to be an inactive copy.
+pub(crate) fn succession(
+    state: &State,
+    old: &VolumeRecord,
+    new: &VolumeRecord,
+    is_held: bool,
+) -> Succession {
+    let Succession { unserved_since, inactive_since, .. } = &old.succession;
+    let ran_nothing = !unserved_since.is_empty() || is_held;
+    let inactive_since = if ran_nothing { inactive_since.as_slice() } else { &[] };
+    let is_returning = NameSuffix::split(&new.name).1.and_then(NameSuffix::number).is_some();
+    let overtaken =
+        |spared: &[VolumeId]| (is_returning && !spared.contains(&new.id)).then_some(new.epoch);
+    let passed_on = |spared: &[VolumeId]| {
+        let kept = spared.iter().filter(|id| **id != new.id && state.volumes.contains_key(id));
+        kept.copied().chain([old.id]).collect()
+    };
+    let before = &new.succession;
+    Succession {
+        unserved_since: passed_on(unserved_since),
+        inactive_since: passed_on(inactive_since),
+        overtaken_in: overtaken(unserved_since).or(before.overtaken_in),
+        overtaken_by_active_in: overtaken(inactive_since).or(before.overtaken_by_active_in),
+    }
+}
+
 /// Moves the name. `sealed` is the epoch in which `from` was fenced at its nodes.
 pub(crate) fn move_name(
     state: &State,
     (from, sealed): (VolumeId, u64),
     to: VolumeId,
+    is_held: bool,
 ) -> Result<Vec<Change>, Problem> {
     if !is_due(state, from, to)? {
         return Ok(Vec::new());
@@ -86,6 +113,7 @@ pub(crate) fn move_name(
         limit_bytes: old.limit_bytes,
         writer: old.writer.clone(),
         switch: None,
+        succession: succession(state, old, new, is_held),
         ..new.clone()
     };
     Ok(vec![Change::Volume(previous), Change::Volume(current)])
@@ -109,4 +137,69 @@ pub(crate) fn interrupted(state: &State) -> Vec<(VolumeId, String)> {
             && state.deleted.values().all(|deleted| deleted.name != *name)
     };
     last.into_iter().filter(is_orphaned).map(|(name, of)| (of.id, name.to_owned())).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use registry::WriterReady;
+
+    use super::*;
+    use crate::fixtures;
+    use crate::policy::volumes::ready;
+
+    #[derive(Clone, Copy, Debug)]
+    enum Use {
+        Unserved,
+        Inactive,
+        Active,
+    }
+
+    /// Gives the name of volume 0 to each volume in turn, after that use of the one that has it. Returns whether the
+    /// last move has found its volume overtaken, and overtaken by an active one.
+    fn is_overtaken(moves: &[(Use, u128)]) -> (bool, bool) {
+        let (mut state, mut from) = (State::default(), VolumeId(0));
+        state.volumes.insert(from, VolumeRecord { id: from, ..fixtures::volume() });
+        let mut found = (false, false);
+        for (used, to) in moves.iter().map(|(used, to)| (*used, VolumeId(*to))) {
+            let name = "main.rewinding".to_owned();
+            let staged = VolumeRecord { id: to, name, ..fixtures::volume() };
+            let before = state.volumes.entry(to).or_insert(staged).succession.clone();
+            let epoch = state.volumes[&from].epoch;
+            if !matches!(used, Use::Unserved) {
+                let report = WriterReady { epoch, timeline: 4 };
+                state.apply(ready(&state, from, &report, true).expect("current"));
+            }
+            let is_held = matches!(used, Use::Inactive);
+            for change in move_name(&state, (from, epoch), to, is_held).expect("due") {
+                state.apply(change);
+            }
+            let after = &state.volumes[&to].succession;
+            found = (
+                after.overtaken_in != before.overtaken_in,
+                after.overtaken_by_active_in != before.overtaken_by_active_in,
+            );
+            from = to;
+        }
+        found
+    }
+
+    #[test]
+    fn a_volume_is_overtaken_by_whatever_ran_under_its_name_while_it_was_set_aside() {
+        use Use::{Active, Inactive, Unserved};
+        let cases: [(&[(Use, u128)], _); 10] = [
+            (&[(Active, 1)], (false, false)),
+            (&[(Active, 1), (Unserved, 0)], (false, false)),
+            (&[(Active, 1), (Inactive, 0)], (true, false)),
+            (&[(Active, 1), (Active, 0)], (true, true)),
+            (&[(Active, 1), (Active, 2), (Unserved, 0)], (true, true)),
+            (&[(Active, 1), (Inactive, 2), (Unserved, 0)], (true, false)),
+            (&[(Active, 1), (Unserved, 2), (Unserved, 0)], (false, false)),
+            (&[(Active, 1), (Active, 0), (Unserved, 1)], (false, false)),
+            (&[(Active, 1), (Unserved, 0), (Active, 1)], (true, true)),
+            (&[(Active, 1), (Active, 0), (Active, 1), (Active, 0)], (true, true)),
+        ];
+        for (moves, expected) in cases {
+            assert_eq!(is_overtaken(moves), expected, "{moves:?}");
+        }
+    }
 }

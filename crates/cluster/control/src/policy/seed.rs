@@ -72,7 +72,9 @@ pub(crate) fn create(
         pending: None,
         switch: None,
         announced: *groups,
+        succession: crate::store::state::Succession::default(),
         revision: 0,
+        backup: crate::store::state::BackupRecord::default(),
     };
     volume.groups = match source {
         Some(source) => beside(state, state.volume(*source)?, engine, *groups)?,

@@ -79,7 +79,9 @@ pub(crate) fn create(
         )?),
         switch: None,
         announced: 0,
+        succession: crate::store::state::Succession::default(),
         revision: 0,
+        backup: crate::store::state::BackupRecord::default(),
     };
     Ok((new_id, Some(Change::Volume(volume))))
 }
@@ -136,6 +138,7 @@ pub(crate) fn ready(
     volume.check_epoch(report.epoch)?;
     volume.timeline = report.timeline;
     volume.initialized |= initialized;
+    volume.succession.unserved_since.clear();
     volume.revision += 1;
     Ok(Change::Volume(volume))
 }
@@ -194,6 +197,7 @@ pub(crate) fn delete(
         name: volume.name.clone(),
         nodes: nodes.into_iter().collect(),
         epoch: Some(volume.epoch),
+        tenures: Vec::new(),
     })])
 }
 

@@ -257,6 +257,7 @@ impl Rebuilt {
                     .or(name)
                     .unwrap_or_else(|| id.to_string()),
                 nodes: nodes.into_iter().collect(),
+                tenures: Vec::new(),
                 epoch: tombstone.map_or(Some(epoch.saturating_add(EPOCH_GAP)), |one| one.epoch),
             }));
             return Ok(());
@@ -291,6 +292,10 @@ impl Rebuilt {
                 .max()
                 .unwrap_or(0),
             geometry_epoch: groups.len() as u64,
+            backup: crate::store::state::BackupRecord {
+                is_retention_lost: true,
+                ..crate::store::state::BackupRecord::default()
+            },
             group_bytes: known
                 .map(|known| known.group_bytes)
                 .or(options.group_bytes)
@@ -303,6 +308,7 @@ impl Rebuilt {
             pending: None,
             switch: None,
             announced: 0,
+            succession: crate::store::state::Succession::default(),
             revision: known.map_or(0, |known| known.revision),
         }));
         Ok(())

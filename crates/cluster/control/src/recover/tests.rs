@@ -175,7 +175,7 @@ fn a_rewind_is_recovered_whole_or_not_at_all_whichever_nodes_had_heard_of_it() {
         cluster.settle();
         let (stale, unaware) = (cluster.state.clone(), cluster.inventories(&[]));
         let sealed = (from, stale.volumes[&from].epoch);
-        cluster.apply(rewind::move_name(&stale, sealed, to).expect("due"));
+        cluster.apply(rewind::move_name(&stale, sealed, to, false).expect("due"));
         for (told, holder) in
             [(vec![], from), (vec![from], from), (vec![to], to), (vec![from, to], to)]
         {

@@ -1,20 +1,28 @@
-//! Passes writers' reports on inactive copies to operators, and operators' requests to writers (rule C90).
+//! Passes writers' reports on inactive copies to operators, and operators' requests to writers (rules C90, C91).
 
 use std::time::{Duration, Instant};
 
-use registry::{ActivationReport, ActivationView, Problem, ProblemCode};
+use registry::{ActivationReport, ActivationView, NameSuffix, Problem, ProblemCode};
 use types::VolumeId;
 
 use super::observed::HeardActivation;
 use super::{Inner, Service};
 use crate::error::problem;
-use crate::policy::rewind::check_in_use;
+use crate::policy::rewind::{check_in_use, succession};
 use crate::store::membership::{Membership, Phase};
 
 /// A request lapses soon after the command that repeats it has ended.
 const REQUEST_LASTS: Duration = Duration::from_secs(2);
 /// Longer than the pause between two reports.
 const REPORT_LASTS: Duration = Duration::from_secs(10);
+
+impl Inner {
+    /// Whether the writer of `epoch` has last reported that its background work is held.
+    pub(super) fn is_held(&self, id: VolumeId, epoch: u64) -> bool {
+        let report = self.observed.activations.get(&id).map(|heard| &heard.report);
+        report.is_some_and(|report| report.epoch == epoch && !report.activation.is_active())
+    }
+}
 
 impl Service {
     pub(crate) fn activation(&self, id: VolumeId) -> Result<ActivationView, Problem> {
@@ -51,7 +59,8 @@ impl Service {
 }
 
 /// A volume's name, and its memberships that ended when a global database went on without it. Only a removal changes
-/// the latter: founding another global database and ending it does not make the volume a copy.
+/// the latter: founding another global database and ending it does not make the volume a copy. Its [`returns`]
+/// are listed with them.
 fn identity(inner: &Inner, id: VolumeId) -> Result<(String, Option<String>), Problem> {
     let was_removed = |record: &&Membership| {
         record.volume == id
@@ -59,8 +68,25 @@ fn identity(inner: &Inner, id: VolumeId) -> Result<(String, Option<String>), Pro
             && record.config.primary() != record.own.name
     };
     let removed = inner.state.globals.values().filter(was_removed);
-    let ended: Vec<&str> = removed.map(|record| record.own.membership.as_str()).collect();
+    let removed = removed.map(|record| record.own.membership.clone());
+    let ended: Vec<String> = removed.chain(returns(inner, id)?).collect();
     Ok((inner.state.volume(id)?.name.clone(), (!ended.is_empty()).then(|| ended.join(" "))))
+}
+
+/// When a volume last got its name back after it was overtaken, as the daemon reads it (`daemon` D164). For a volume
+/// that is set aside, what an undo would record now.
+fn returns(inner: &Inner, id: VolumeId) -> Result<Vec<String>, Problem> {
+    let volume = inner.state.volume(id)?;
+    let (base, suffix) = NameSuffix::split(&volume.name);
+    let holder = suffix.and_then(|_| inner.state.volumes.values().find(|other| other.name == base));
+    let recorded = holder.map_or_else(
+        || volume.succession.clone(),
+        |holder| succession(&inner.state, holder, volume, inner.is_held(holder.id, holder.epoch)),
+    );
+    let served = recorded.overtaken_in.map(|epoch| format!("overtaken:{epoch}"));
+    let active =
+        recorded.overtaken_by_active_in.map(|epoch| format!("overtaken-by-active:{epoch}"));
+    Ok(served.into_iter().chain(active).collect())
 }
 
 fn view(inner: &Inner, id: VolumeId) -> Result<ActivationView, Problem> {

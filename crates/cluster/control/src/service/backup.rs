@@ -3,7 +3,8 @@
 use std::time::{Duration, Instant};
 
 use registry::{
-    BackupAssignment, BackupHeartbeat, BackupState, FinishRestore, Problem, ProblemCode, VolumeInfo,
+    BackupAssignment, BackupOrders, BackupReport, BackupRequest, BackupState, FinishRestore,
+    Problem, ProblemCode, VolumeInfo,
 };
 use types::VolumeId;
 
@@ -17,14 +18,47 @@ use crate::store::state::{Change, GroupRecord, VolumeRecord};
 const ANNOUNCE_AFTER: Duration = Duration::from_secs(8);
 
 impl Service {
-    pub(crate) fn backup_heartbeat(&self, beat: BackupHeartbeat) -> BackupAssignment {
+    pub(crate) fn backup_heartbeat(&self, report: BackupReport) -> BackupOrders {
         let mut inner = self.lock();
+        if let Some(config) = &self.backup {
+            inner.recover_retentions(&report, config.retention_seconds);
+        }
+        let history = self.backup.as_ref().and_then(|_| inner.history_order(&report));
         let volumes = inner.state.volumes.values();
         let wanted = volumes.filter(|of| of.initialized && !registry::is_temporary(&of.name));
         let wanted: Vec<VolumeId> =
             wanted.filter(|_| self.backup.is_some()).map(|volume| volume.id).collect();
-        let volumes = inner.archivers.heartbeat(beat, &wanted, Instant::now());
-        BackupAssignment { config: self.backup.clone(), volumes }
+        let now = Instant::now();
+        let zones = inner.state.nodes.values().map(|node| (node.name, node.az)).collect();
+        inner.archivers.set_zones(zones);
+        let node = report.beat.node;
+        let volumes = inner.archivers.heartbeat(report, &wanted, now);
+        let mut orders = inner.archivers.orders(node);
+        for order in &mut orders {
+            let mut globals = inner.state.globals.values();
+            let followed =
+                globals.find(|record| record.volume == order.volume && record.phase.is_held());
+            order.received_before_us = match followed {
+                Some(record) => {
+                    let live = inner.regions.globals.get(&record.config.id);
+                    live.and_then(|live| live.safe_before_us).or(record.safe_before_us)
+                }
+                // Nobody else commits, up to the moment of this answer.
+                None => Some(i64::MAX),
+            };
+        }
+        let assignment = BackupAssignment { config: self.backup.clone(), volumes };
+        let answer = BackupOrders::new(assignment, inner.archivers.format(now), orders);
+        inner.complete_orders(answer, history)
+    }
+
+    pub(crate) fn request_backup(&self, request: &BackupRequest) -> Result<BackupState, Problem> {
+        {
+            let mut inner = self.lock();
+            inner.state.volume(request.volume)?;
+            inner.archivers.request(request);
+        }
+        Ok(self.backup_state())
     }
 
     /// Opens the closed volumes whose backup waits for a durable point that their writer never announced (rule C29).

@@ -330,6 +330,7 @@ impl Service {
         for volume in volumes.filter(|volume| NameSuffix::split(&volume.name).0 == name) {
             self.delete(volume.id, &DeleteVolume { force: true })?;
         }
+        self.lock().keep_retention(name)?;
         self.lock().commit_records(vec![RecordChange::RemoveCluster(name.clone())])?;
         tracing::info!(cluster = name, "cluster deleted");
         self.stir.send_replace(());

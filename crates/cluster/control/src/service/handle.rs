@@ -87,6 +87,7 @@ impl Service {
             declared: BTreeMap::new(),
             regions: Regions::new(random_id()? as u64, Instant::now()),
             archivers: Archivers::new(Instant::now()),
+            copying: crate::policy::names::Copying::new(random_id()? as u64),
             rewinding: Vec::new(),
             suspensions: Suspensions::default(),
             clean_stops: CleanStops::default(),

@@ -17,6 +17,7 @@ use crate::health::regions::Regions;
 use crate::health::slow_nodes::Findings;
 use crate::health::usage::{Accounts, Heard};
 use crate::policy::backup::Archivers;
+use crate::policy::names::Copying;
 use crate::policy::replace::{self, Health};
 use crate::policy::staleness::Verification;
 use crate::store::state::{Change, GroupRecord, State};
@@ -41,6 +42,7 @@ pub(super) struct Inner {
     /// The newest epoch of each volume whose writer has declared that it works.
     pub declared: BTreeMap<VolumeId, u64>,
     pub archivers: Archivers,
+    pub copying: Copying,
     /// The volumes of rewinds that are under way.
     pub rewinding: Vec<VolumeId>,
     pub suspensions: Suspensions,
@@ -67,11 +69,12 @@ pub(super) struct Stale {
 
 impl Inner {
     /// Makes changes durable, then believes them (rule C1).
-    pub(super) fn commit(&mut self, changes: Vec<Change>) -> Result<(), Problem> {
+    pub(super) fn commit(&mut self, mut changes: Vec<Change>) -> Result<(), Problem> {
         if changes.is_empty() {
             return Ok(());
         }
         self.check_store()?;
+        self.record_names(&mut changes);
         self.store.commit(&changes)?;
         let news = changes.iter().any(|change| self.state.is_news(change));
         changes.into_iter().for_each(|change| self.state.apply(change));

@@ -14,6 +14,7 @@ mod handle;
 mod health;
 mod idle_repair;
 mod inner;
+mod names;
 mod nodes;
 mod observed;
 mod replicas;

@@ -87,12 +87,13 @@ impl Service {
     }
 
     fn fence_and_move(&self, old: VolumeInfo, to: VolumeId) -> Result<(), Problem> {
-        let (from, name) = (old.id, old.name.clone());
+        let (from, name, epoch) = (old.id, old.name.clone(), old.epoch);
         let sealed = self.seal(old).map_err(|error| {
             problem(ProblemCode::TooFewNodes, format!("cannot fence volume {name}: {error:#}"))
         })?;
         let mut inner = self.lock();
-        let changes = rewind::move_name(&inner.state, (from, sealed), to)?;
+        let changes =
+            rewind::move_name(&inner.state, (from, sealed), to, inner.is_held(from, epoch))?;
         inner.commit(changes)?;
         let current = inner.volume_info(to)?;
         inner.move_instances(from, &current);

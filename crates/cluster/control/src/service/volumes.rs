@@ -189,6 +189,7 @@ impl Service {
         let changes = volumes::delete(&inner.state, id, open, wish.force)?;
         if !changes.is_empty() {
             let is_scratch = registry::is_temporary(&inner.state.volume(id)?.name);
+            inner.leave_retention(id)?;
             inner.commit(changes)?;
             inner.instances.retain(|_, (beat, _)| !is_scratch || beat.volume != id);
             self.gauges.deletions.inc();

@@ -142,7 +142,13 @@ fn a_volume_stays_in_the_released_form_until_it_is_large_and_then_changes_cost_l
     assert_eq!(operations, 5, "the head, two groups, the superseded one, and `meta/last`");
     assert_eq!(world.stored(), Some(next));
 
-    let deleted = DeletedRecord { id: ID, name: "main".to_owned(), nodes: Vec::new(), epoch: None };
+    let deleted = DeletedRecord {
+        id: ID,
+        name: "main".to_owned(),
+        nodes: Vec::new(),
+        epoch: None,
+        tenures: Vec::new(),
+    };
     world.store.write(&[Change::Deleted(deleted)]).expect("deleted");
     world.store.write(&[]).expect("the next change");
     assert_eq!((world.stored(), world.group_records()), (None, 0));

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use registry::{Duty, EngineVersion, Problem, ProblemCode, Tombstone, final_name, text};
+use registry::{Duty, EngineVersion, Problem, ProblemCode, Tenure, Tombstone, final_name, text};
 use serde::{Deserialize, Serialize};
 use types::{Az, ClusterId, Incarnation, NodeId, VolumeId};
 
@@ -166,6 +166,50 @@ pub(crate) struct VolumeRecord {
     /// Counts changes of the limit, timeline and `initialized`, so that a recovery finds the newest.
     #[serde(default)]
     pub revision: u64,
+    #[serde(default)]
+    pub backup: BackupRecord,
+    #[serde(default, skip_serializing_if = "Succession::is_empty")]
+    pub succession: Succession,
+}
+
+/// What happened under a volume's name while another volume had it (rule C91). A volume that is in neither list is
+/// assumed to have been overtaken.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Succession {
+    /// Set-aside volumes after which no writer has been ready under the name.
+    #[serde(with = "text::list")]
+    pub unserved_since: Vec<VolumeId>,
+    /// Those after which no background work ran under the name, until this volume got it.
+    #[serde(with = "text::list")]
+    pub inactive_since: Vec<VolumeId>,
+    /// The epoch from which this volume last returned after another had been served.
+    pub overtaken_in: Option<u64>,
+    /// The same, after another had been active.
+    pub overtaken_by_active_in: Option<u64>,
+}
+
+impl Succession {
+    fn is_empty(&self) -> bool {
+        *self == Succession::default()
+    }
+}
+
+/// What a volume's backup must know. 0.2.0 drops it, and so does a recovery; the bucket keeps the tenures.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct BackupRecord {
+    /// When it had which name, oldest first.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub tenures: Vec<Tenure>,
+    /// Its name's retention, unless that is the installation's or its cluster's.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub retention_seconds: Option<u64>,
+    /// Whether a recovery has lost that, and no archiver has reported it since (rule C103).
+    #[serde(default)]
+    pub is_retention_lost: bool,
+    /// Whether it is set aside under a name whose volume was deleted, and so has a retention of its own.
+    #[serde(default)]
+    pub is_detached: bool,
 }
 
 /// Another instance is to write instead of the one that does.
@@ -224,6 +268,9 @@ pub(crate) struct DeletedRecord {
     /// Its last epoch; earlier versions did not record it.
     #[serde(default)]
     pub epoch: Option<u64>,
+    /// When it had which name.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub tenures: Vec<Tenure>,
 }
 
 impl DeletedRecord {
@@ -249,6 +296,10 @@ pub(crate) struct State {
 
 /// One record that becomes durable.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[expect(
+    clippy::large_enum_variant,
+    reason = "most changes are those of volumes, and none is kept"
+)]
 pub(crate) enum Change {
     Global(Box<Membership>),
     Node(NodeRecord),

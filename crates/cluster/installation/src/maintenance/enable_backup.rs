@@ -12,7 +12,7 @@ use system::say;
 
 use super::secrets::Hosts;
 use crate::host::secrets::backup_options::{BackupOptions, RETENTION_DEFAULT};
-use crate::host::secrets::task::{Owner, Task};
+use crate::host::secrets::task::{Owner, Task, warn_about};
 use crate::host::secrets::values::{Backup, Secrets};
 
 const CONFIGURED_WITHIN: Duration = Duration::from_secs(60);
@@ -68,6 +68,7 @@ pub fn enable_backup(
         is_first: is_first && same.is_none(),
     };
     hosts.run_everywhere(check).context("nothing was changed")?;
+    warn_about(&backup);
     hosts.apply(&Secrets { backup: Some(backup.clone()), master_key: None })?;
     let volumes = observe(control, &backup)
         .context("every host has the settings, but the backup does not work yet")?;

@@ -16,7 +16,7 @@ use crate::host::paths::Paths;
 use crate::host::plan::{Host, Plan};
 use crate::host::secrets::backup_options::RETENTION_DEFAULT;
 use crate::host::secrets::files::Files;
-use crate::host::secrets::task::{Owner, Task};
+use crate::host::secrets::task::{Owner, Task, warn_about};
 use crate::host::secrets::values::{Backup, MasterKey, Secrets};
 use crate::services::systemd;
 
@@ -111,7 +111,9 @@ fn check_backup(files: &Files<'_>, backup: &Backup, is_first: bool) -> anyhow::R
     say(&format!("checking {}", backup.describe()));
     let owner = if is_first { Owner::Nobody } else { Owner::Anybody };
     let checked = Task::CheckBackup { backup: backup.clone(), owner, is_first }.run(files);
-    checked.map(drop).context("the backup location cannot be used, so this host was not set up")
+    checked.context("the backup location cannot be used, so this host was not set up")?;
+    warn_about(backup);
+    Ok(())
 }
 
 /// Writes this host's settings, once it has its identity, and returns them. A join file may be older than the last change,

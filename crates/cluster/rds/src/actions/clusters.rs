@@ -68,7 +68,23 @@ pub(super) fn resource_id(id: u64) -> String {
 }
 
 pub(super) fn retention_days(state: &State<'_>, cluster: &DbCluster) -> u64 {
-    let most = state.retention.map_or(0, |retention| retention.as_secs() / DAY_SECONDS);
+    let Some(default) = state.retention else { return 0 };
+    // The state is from before the request, which may have changed the cluster.
+    let is_known = |status: &ClusterStatus| {
+        status.cluster.name == cluster.name
+            && status.cluster.annotations.contains_key(registry::BACKUP_RETENTION)
+    };
+    let of_volume = state
+        .retentions
+        .get(&cluster.name)
+        .copied()
+        .filter(|_| !state.clusters.iter().any(is_known));
+    if let Some(seconds) =
+        notes::get(&cluster.annotations, registry::BACKUP_RETENTION).or(of_volume)
+    {
+        return seconds / DAY_SECONDS;
+    }
+    let most = default.as_secs() / DAY_SECONDS;
     notes::get(&cluster.annotations, notes::RETENTION_DAYS).unwrap_or(most).min(most)
 }
 
@@ -97,9 +113,10 @@ pub(super) fn describe(state: &State<'_>, status: &ClusterStatus) -> Value {
         Some(json!({ "StatusType": "endpoint", "Normal": true, "Message": message }))
     });
     let activation = cluster.volume.and_then(|id| admin::volumes::activation(state.control, id));
-    let inactive = activation.and_then(|known| known.notice(&cluster.name)).map(|notice| {
-        let message = format!("{notice}, or call the SQL routine sixfold_activate() as the master user");
-        json!({ "StatusType": "activation", "Normal": false, "Status": "inactive", "Message": message })
+    let inactive = activation.and_then(|known| {
+        let (notice, note) = (known.notice(&cluster.name)?, admin::volumes::subscriptions_note(&known));
+        let message = format!("{notice}, or call the SQL routine sixfold_activate() as the master user{note}");
+        Some(json!({ "StatusType": "activation", "Normal": false, "Status": "inactive", "Message": message }))
     });
     let scaling = notes::get::<f64>(annotations, notes::CAPACITY_MAX).map(|most| {
         json!({
@@ -179,7 +196,7 @@ fn list(state: &State<'_>, params: &Params) -> Result<Value> {
         Some(name) => std::slice::from_ref(state.cluster(name)?),
         None => &state.clusters,
     };
-    let volumes: Vec<_> = chosen.iter().flat_map(|status| state.lineage(&status.cluster)).collect();
+    let volumes: Vec<_> = chosen.iter().map(|status| state.lineage(&status.cluster)).collect();
     state.api.timelines.refresh(&volumes);
     LISTING.page(params, chosen.iter().map(|status| describe(state, status)))
 }
@@ -239,7 +256,8 @@ fn modify(state: &State<'_>, params: &Params) -> Result<Value> {
     })?;
     // A record of 0.2.0 must learn what its group sets before it leaves the group. The action then starts again.
     groups::reconcile(state.control, [cluster])?;
-    let mut changes = Options::read(state, params, &cluster.engine)?.changes(cluster);
+    let mut changes =
+        Options::read(state, params, &cluster.engine, Some(cluster))?.changes(cluster);
     if let Some(password) = params.text("MasterUserPassword") {
         require(state.global_of(cluster).is_none_or(registry::GlobalView::is_primary), || {
             Error::combination("MasterUserPassword can be changed only in the primary region")
@@ -347,7 +365,11 @@ fn delete(state: &State<'_>, params: &Params) -> Result<Value> {
         Some(_) => state.require_status(status, &["available"])?,
         None => {}
     }
-    Ok(answer(state, &state.begin(cluster, &Operation::Delete { snapshot })?))
+    // Unlike on AWS, the backup stays unless the request says otherwise.
+    let deletes_backup = params.is_set("DeleteAutomatedBackups")? && state.retention.is_some();
+    let mut edits = notes::edit(notes::OPERATION, Some(Operation::Delete { snapshot }.to_note()));
+    edits.insert(notes::DELETE_BACKUP.into(), deletes_backup.then(|| true.to_string()));
+    Ok(answer(state, &state.change(cluster, vec![ClusterChange::Annotate(edits)])?))
 }
 
 fn final_snapshot(

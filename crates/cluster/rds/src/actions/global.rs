@@ -16,6 +16,7 @@ use crate::model::events::Source;
 use crate::model::login::Login;
 use crate::model::names::{CLUSTER, GLOBAL, new_name, split_arn};
 use crate::model::notes::{self, Operation, Tags};
+use crate::model::regions::change_all;
 use crate::model::state::{self, State};
 use crate::model::store::{self, Stored};
 use crate::protocol::error::require;
@@ -95,8 +96,14 @@ fn store_at(control: &Client, view: &GlobalView, record: &Record) -> Result<()> 
     store::update(control, &key, |stored: &mut Record| stored.clone_from(record))
 }
 
-/// Stores the changed record in every member, or refuses while one is unreachable.
-pub(super) fn save(state: &State<'_>, global: &mut Global) -> Result<()> {
+/// Changes the record in every member, or refuses while one is unreachable.
+pub(super) fn change(
+    state: &State<'_>,
+    global: &mut Global,
+    edit: impl FnOnce(&mut Record),
+) -> Result<()> {
+    let before = global.record.value.clone();
+    edit(&mut global.record.value);
     let Some(view) = &global.view else { return global.record.save(state.control) };
     let mut members = Vec::new();
     for Region { name, .. } in &view.config.regions {
@@ -107,12 +114,17 @@ pub(super) fn save(state: &State<'_>, global: &mut Global) -> Result<()> {
                 format!("was not changed, as region {name} is unreachable ({error}); {advice}");
             return Err(invalid_state(global, &why));
         }
-        members.push(control);
+        members.push((name.as_str(), control));
     }
-    if global.record.version != 0 {
-        global.record.save(state.control)?;
-    }
-    members.iter().try_for_each(|member| store_at(member, view, &global.record.value))
+    // The record that was read changes last, so a client that looks again after a failure or a crash repeats its request.
+    members.sort_by_key(|(name, _)| *name == view.region);
+    let mut change = |name: &str, control: &Client| {
+        if global.record.version != 0 && name == view.region {
+            global.record.save(state.control)?;
+        }
+        store_at(control, view, &global.record.value)
+    };
+    change_all(&members, &mut change, &|control| store_at(control, view, &before))
 }
 
 /// The global clusters that this region has a record of or belongs to.
@@ -361,8 +373,7 @@ fn note_login(primary: &Region, spec: &mut ClusterSpec) -> Result<()> {
 fn modify(state: &State<'_>, params: &Params) -> Result<Value> {
     let mut global = find(state, params.required(NAME)?)?;
     if let Some(protected) = params.flag("DeletionProtection")? {
-        global.record.value.deletion_protection = protected;
-        save(state, &mut global)?;
+        change(state, &mut global, |record| record.deletion_protection = protected)?;
     }
     Ok(answer(state, &global))
 }
@@ -431,16 +442,21 @@ fn promote(state: &State<'_>, params: &Params, may_lose: bool) -> Result<Value> 
         true => (target.name.as_str(), GlobalChange::Failover { target: name }, "failing-over"),
         false => (primary, GlobalChange::Switchover { target: name }, "switching-over"),
     };
+    let warnings = if may_lose {
+        admin::global::failover_warnings(view, &target.name)
+    } else {
+        Vec::from_iter(admin::global::switchover_warning(&control_of(state, view, primary), view))
+    };
     send(state, &global, view, asked, &change)?;
     if let Some(own) = state.clusters.iter().find(|status| state::is_member(view, &status.cluster))
     {
         let message =
             format!("Global cluster {} is {status} to region {}", view.config.name, target.name);
-        Source::cluster(&own.cluster.name).record(
-            state.control,
-            "global failover",
-            &message.replace("ing-over", "ing over"),
-        );
+        let source = Source::cluster(&own.cluster.name);
+        source.record(state.control, "global failover", &message.replace("ing-over", "ing over"));
+        for warning in warnings {
+            source.record(state.control, "notification", &format!("Warning: {warning}"));
+        }
     }
     let mut answer = answer(state, &global);
     answer["GlobalCluster"]["Status"] = status.into();

@@ -19,6 +19,8 @@ pub(super) const PARAMETERS: &str = "DBClusterIdentifier Port DBClusterParameter
     EnableLocalWriteForwarding EnableGlobalWriteForwarding";
 
 pub(super) const DAY_SECONDS: u64 = 24 * 3600;
+/// As on AWS, unless the installation's retention is longer.
+const RETENTION_DAYS_MAX: u64 = 35;
 const PAUSE_SECONDS_DEFAULT: u64 = 300;
 
 /// What a request says of them.
@@ -32,12 +34,17 @@ pub(super) struct Options {
 }
 
 impl Options {
-    pub fn read(state: &State<'_>, params: &Params, engine: &EngineVersion) -> Result<Options> {
+    pub fn read(
+        state: &State<'_>,
+        params: &Params,
+        engine: &EngineVersion,
+        known: Option<&DbCluster>,
+    ) -> Result<Options> {
         let mut options = Options { edits: shared_edits(params)?, ..Options::default() };
         if let Some(protected) = params.flag("DeletionProtection")? {
             options.edits.insert(notes::DELETION_PROTECTION.into(), Some(protected.to_string()));
         }
-        options.read_retention(state, params)?;
+        options.read_retention(state, params, known)?;
         let forwards = |parameter: &str| {
             require(engine.can_forward_writes() || !params.is_set(parameter)?, || {
                 Error::combination(format!(
@@ -61,23 +68,36 @@ impl Options {
         Ok(options)
     }
 
-    /// Retention belongs to the installation, so a cluster may ask for any period up to that.
-    fn read_retention(&mut self, state: &State<'_>, params: &Params) -> Result<()> {
-        for (parameter, note, unit) in [
-            ("BackupRetentionPeriod", notes::RETENTION_DAYS, DAY_SECONDS),
-            ("BacktrackWindow", notes::BACKTRACK_WINDOW, 1),
-        ] {
-            let Some(period) = params.number(parameter, 0..=u64::from(u32::MAX))? else { continue };
-            if period > 0 {
-                let most = state.require_backup(parameter)?.as_secs() / unit;
-                require(period <= most, || {
-                    Error::value(format!(
-                        "{parameter} can be at most {most}; raise the control plane's --backup-retention for more"
-                    ))
-                })?;
+    /// `known` is the cluster that is being changed.
+    fn read_retention(
+        &mut self,
+        state: &State<'_>,
+        params: &Params,
+        known: Option<&DbCluster>,
+    ) -> Result<()> {
+        const PERIOD: &str = "BackupRetentionPeriod";
+        const WINDOW: &str = "BacktrackWindow";
+        let mut own = known.and_then(|cluster| state.retentions.get(&cluster.name).copied());
+        if let Some(days) = params.number(PERIOD, 0..=u64::from(u32::MAX))? {
+            own = (days > 0).then_some(days * DAY_SECONDS);
+            if days > 0 {
+                let most =
+                    (state.require_backup(PERIOD)?.as_secs() / DAY_SECONDS).max(RETENTION_DAYS_MAX);
+                require(days <= most, || Error::value(format!("{PERIOD} can be at most {most}")))?;
             }
-            self.edits.insert(note.into(), Some(period.to_string()));
+            self.edits
+                .insert(registry::BACKUP_RETENTION.into(), own.map(|seconds| seconds.to_string()));
+            self.edits.insert(notes::RETENTION_DAYS.into(), (days == 0).then(|| days.to_string()));
         }
+        let Some(window) = params.number(WINDOW, 0..=u64::from(u32::MAX))? else { return Ok(()) };
+        if window > 0 {
+            let default = state.require_backup(WINDOW)?.as_secs();
+            let most = own.unwrap_or(default).max(default);
+            require(window <= most, || {
+                Error::value(format!("{WINDOW} can be at most {most}; raise {PERIOD} for more"))
+            })?;
+        }
+        self.edits.insert(notes::BACKTRACK_WINDOW.into(), Some(window.to_string()));
         Ok(())
     }
 
@@ -191,7 +211,7 @@ pub(super) fn new_cluster(
             Error::value(format!("AvailabilityZones can name only {}", zones.join(", ")))
         },
     )?;
-    let mut options = Options::read(state, params, &engine)?;
+    let mut options = Options::read(state, params, &engine, None)?;
     options.edits.extend(options.group.iter().flat_map(group_copies::cluster_edits));
     Ok(ClusterSpec {
         name,

@@ -15,7 +15,7 @@ pub(crate) fn describe(state: &State<'_>, wanted: &str) -> Result<Value> {
     let (mut recent, mut periods) = (of(state.control, NODES)?, Vec::new());
     if let Some(cluster) = selected {
         recent.extend(of(state.control, &cluster.name)?);
-        state.api.timelines.refresh(&state.lineage(cluster));
+        state.api.timelines.refresh(&[state.lineage(cluster)]);
         periods.extend(
             state.restorable(cluster).iter().map(|(from, to)| [from.to_string(), to.to_string()]),
         );

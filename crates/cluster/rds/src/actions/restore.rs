@@ -59,6 +59,12 @@ fn from_snapshot(state: &State<'_>, params: &Params) -> Result<Value> {
     require(snapshot.status == Status::Available, || {
         snapshots::invalid_state(snapshot, "is not available")
     })?;
+    require(!snapshot.is_missing, || {
+        snapshots::invalid_state(
+            snapshot,
+            "is not at the backup's present location; if the backup was moved, use `sixfold restore --from`",
+        )
+    })?;
     engines::check_same(params, &snapshot.engine)?;
     let spec = options::new_cluster(state, params, snapshot.engine.clone())?;
     let point = Point::Snapshot(snapshot.backup_name.clone());
@@ -116,19 +122,24 @@ impl Periods {
         state.require_backup(purpose)?;
         let (current, created) =
             (state.database_volume(cluster)?.id, notes::created(&cluster.annotations));
-        let mut all = Vec::new();
-        for volume in state.lineage(cluster) {
-            let periods = state.api.backend.restorable(volume);
-            let periods = periods.map_err(|error| {
-                Error::unavailable(format!("cannot read the backup: {error:#}"))
-            })?;
-            let own = periods.into_iter().filter(|(_, to)| Some(*to) >= created);
-            all.extend(own.map(|(from, to)| (from, to, volume)));
+        let all = state.api.backend.periods(&state.lineage(cluster));
+        let mut all =
+            all.map_err(|error| Error::unavailable(format!("cannot read the backup: {error:#}")))?;
+        all.retain(|(_, to, _)| Some(*to) >= created);
+        // Right after an undo, the current volume's last period may be from before the rewind.
+        let tenures = match state.control.backup_history() {
+            // A control plane of 0.2.0.
+            Err(error) if error.code() == Some(registry::ProblemCode::NotFound) => Vec::new(),
+            outcome => outcome?.tenures,
+        };
+        let open = tenures.iter().find(|of| of.volume == current && of.until_us.is_none());
+        let (since, now) = (open.map(|open| Time(open.from_us)), Time::now().plus(SKEW_MAX));
+        if let Some(last) = all.last_mut().filter(|last| last.2 == current) {
+            match since.filter(|since| last.1 < *since) {
+                Some(since) => all.push((since, now, current)),
+                None => last.1 = now.max(last.1),
+            }
         }
-        if let Some((_, to, _)) = all.last_mut().filter(|last| last.2 == current) {
-            *to = Time::now().plus(SKEW_MAX).max(*to);
-        }
-        all.sort();
         Ok(Periods { all })
     }
 

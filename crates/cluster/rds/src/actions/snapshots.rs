@@ -48,12 +48,13 @@ pub(super) fn invalid_state(snapshot: &Snapshot, problem: &str) -> Error {
 }
 
 pub(super) fn describe(state: &State<'_>, snapshot: &Snapshot) -> Value {
+    let is_missing = snapshot.is_missing && snapshot.status == Status::Available;
     json!({
         NAME: snapshot.name,
         "DBClusterSnapshotArn": state.arn(SNAPSHOT, &snapshot.name),
         "DBClusterIdentifier": snapshot.cluster,
         "DbClusterResourceId": clusters::resource_id(snapshot.cluster_id),
-        "Status": snapshot.status,
+        "Status": if is_missing { json!("unavailable") } else { json!(snapshot.status) },
         "PercentProgress": if snapshot.status == Status::Available { 100 } else { 0 },
         "SnapshotType": "manual",
         "SnapshotCreateTime": snapshot.time.to_string(),

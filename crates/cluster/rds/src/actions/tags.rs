@@ -76,10 +76,7 @@ fn resource<'a>(state: &'a State<'_>, params: &Params) -> Result<(Tags, Save<'a>
     if kind == GLOBAL.arn {
         let mut found = global::find(state, name)?;
         let old = found.record.value.tags.clone();
-        let save = move |tags| {
-            found.record.value.tags = tags;
-            global::save(state, &mut found)
-        };
+        let save = move |tags| global::change(state, &mut found, |record| record.tags = tags);
         return Ok((old, Box::new(save)));
     }
     if let Some(kind) = [CLUSTER_GROUP, INSTANCE_GROUP].into_iter().find(|own| own.arn == kind) {

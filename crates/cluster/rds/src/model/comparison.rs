@@ -53,6 +53,14 @@ impl<'a> Listing<'a> {
         record.status == Status::Available && is_gone
     }
 
+    /// Whether the snapshot cannot be restored from this location, but may still be at another.
+    pub fn is_missing(&self, record: &Snapshot) -> bool {
+        let is_found = self.found.iter().any(|found| found.has_key_of(record));
+        // A backend that cannot list snapshots reports no backups at all.
+        let is_listed = !self.began.is_empty();
+        record.status == Status::Available && is_listed && !is_found && !self.is_deleted(record)
+    }
+
     /// The snapshots that need a record, with their identifiers. `before` was read before the backup, `now` after it.
     pub fn missing(&self, before: &[&Snapshot], now: &[&Snapshot]) -> Vec<(String, &Found<'a>)> {
         // A record that has gone meanwhile was deleted through the API, perhaps after the backup was read.
@@ -97,6 +105,8 @@ mod tests {
         assert!(!listing(15, vec![]).is_deleted(&record), "the backup has moved");
         let unreadable = Listing { began: BTreeMap::new(), found: vec![] };
         assert!(!unreadable.is_deleted(&record));
+        assert!(listing(15, vec![]).is_missing(&record) && !unreadable.is_missing(&record));
+        assert!(!listing(5, vec![found(1, "s", 10)]).is_missing(&record));
         assert!(!listing(5, vec![]).is_deleted(&Snapshot { status: Status::Creating, ..record }));
     }
 

@@ -105,6 +105,13 @@ impl Discovery {
                 source.record(control, "deletion", "Snapshot deleted: the backup no longer has it");
             }
         }
+        for record in
+            before.iter().filter(|of| listing.is_missing(&of.value) != of.value.is_missing)
+        {
+            let mut record = record.clone();
+            record.value.is_missing ^= true;
+            is_written(record.save(control))?;
+        }
         for _ in 0..CONFLICTS_MAX {
             // One that the API has taken had its record before that.
             let now = snapshots::all(control)?;
@@ -188,6 +195,7 @@ fn describe(
         port: cluster.map_or(backup.engine.default_port(), |cluster| cluster.port),
         login: cluster.map(Login::of).unwrap_or_default(),
         tags: Tags::new(),
+        is_missing: false,
     };
     Stored::new(key, snapshot)
 }

@@ -13,6 +13,7 @@ pub(crate) mod groups;
 pub(crate) mod login;
 pub(crate) mod names;
 pub(crate) mod notes;
+pub(crate) mod regions;
 pub(crate) mod snapshots;
 pub(crate) mod state;
 pub(crate) mod store;

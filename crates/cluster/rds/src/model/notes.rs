@@ -13,7 +13,10 @@ use crate::{Point, Time};
 pub(crate) const CREATED: &str = "created";
 pub(crate) const COPY_TAGS: &str = "copy-tags-to-snapshot";
 pub(crate) const MINOR_UPGRADES: &str = "auto-minor-version-upgrade";
+/// A `BackupRetentionPeriod` that is only shown: zero, or one that 0.2.0 took while it kept the installation's.
 pub(crate) const RETENTION_DAYS: &str = "backup-retention-days";
+/// Whether the deletion in [`OPERATION`] includes the backup.
+pub(crate) const DELETE_BACKUP: &str = "delete-automated-backups";
 pub(crate) const BACKTRACK_WINDOW: &str = "backtrack-window-seconds";
 pub(crate) const BACKUP_WINDOW: &str = "backup-window";
 pub(crate) const MAINTENANCE_WINDOW: &str = "maintenance-window";

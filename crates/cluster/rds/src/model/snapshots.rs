@@ -35,6 +35,9 @@ pub(crate) struct Snapshot {
     #[serde(flatten)]
     pub login: Login,
     pub tags: Tags,
+    /// Whether the backup's location does not show it, although nobody has deleted it: the backup has moved.
+    #[serde(default)]
+    pub is_missing: bool,
 }
 
 impl Snapshot {
@@ -76,6 +79,7 @@ pub(crate) fn new(
         port: cluster.port,
         login: Login::of(cluster),
         tags: if copies_tags { notes::tags(&cluster.annotations) } else { Tags::new() },
+        is_missing: false,
     };
     Stored::new(format!("{FOLDER}{name}"), snapshot)
 }
@@ -113,6 +117,7 @@ pub(crate) fn example(name: &str, key: &str, time: i64) -> Snapshot {
         port: 5432,
         login: Login::default(),
         tags: Tags::new(),
+        is_missing: false,
     }
 }
 

@@ -1,11 +1,11 @@
 //! The installation as one request sees it.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use registry::{
     Client, ClusterChange, ClusterPhase, ClusterStatus, DbCluster, DbState, GlobalView, NameSuffix,
-    VolumeInfo,
+    ProblemCode, VolumeInfo,
 };
 use types::VolumeId;
 
@@ -27,8 +27,12 @@ pub(crate) struct State<'a> {
     pub zones: BTreeSet<String>,
     /// Whether every storage node encrypts.
     pub is_encrypted: bool,
-    /// `None` when backup is off.
+    /// The installation's; `None` when backup is off.
     pub retention: Option<Duration>,
+    /// The seconds of the clusters that have their own.
+    pub retentions: BTreeMap<String, u64>,
+    /// The volumes whose backup must not be called restorable.
+    endangered: BTreeSet<VolumeId>,
 }
 
 impl State<'_> {
@@ -41,6 +45,8 @@ impl State<'_> {
             keys.is_some_and(|of| !of.master_keys.is_empty())
         };
         let mut in_use = nodes.iter().filter(|node| node.duty != registry::Duty::Lost);
+        let backup = control.backup()?;
+        let endangered = backup.archivers.iter().filter(|status| !status.bucket_dangers.is_empty());
         Ok(State {
             api,
             control,
@@ -51,7 +57,13 @@ impl State<'_> {
             globals: control.globals()?,
             zones: nodes.iter().map(|node| node.az.to_string()).collect(),
             is_encrypted: !nodes.is_empty() && in_use.all(|node| encrypts(node.name.as_str())),
-            retention: control.backup()?.config.map(|of| Duration::from_secs(of.retention_seconds)),
+            endangered: endangered.map(|status| status.volume).collect(),
+            retention: backup.config.map(|of| Duration::from_secs(of.retention_seconds)),
+            retentions: match control.backup_retentions() {
+                // A control plane of 0.2.0.
+                Err(error) if error.code() == Some(ProblemCode::NotFound) => BTreeMap::new(),
+                outcome => outcome?,
+            },
         })
     }
 
@@ -126,9 +138,7 @@ impl State<'_> {
     pub fn lineage(&self, cluster: &DbCluster) -> Vec<VolumeId> {
         let position = |volume: &VolumeInfo| match NameSuffix::split(&volume.name) {
             (base, None) if base == cluster.name => Some((u32::MAX, volume.id)),
-            (base, Some(NameSuffix::Before(number))) if base == cluster.name => {
-                Some((number, volume.id))
-            }
+            (base, Some(suffix)) if base == cluster.name => Some((suffix.number()?, volume.id)),
             _ => None,
         };
         let volumes =
@@ -139,10 +149,12 @@ impl State<'_> {
     /// A cluster's restorable periods as last read, oldest first.
     pub fn restorable(&self, cluster: &DbCluster) -> Vec<(Time, Time)> {
         let created = notes::created(&cluster.annotations);
-        let all =
-            self.lineage(cluster).into_iter().flat_map(|volume| self.api.timelines.of(volume));
-        let mut periods: Vec<_> = all.filter(|(_, to)| Some(*to) >= created).collect();
-        periods.sort();
+        let lineage = self.lineage(cluster);
+        if lineage.iter().any(|volume| self.endangered.contains(volume)) {
+            return Vec::new();
+        }
+        let mut periods = self.api.timelines.of(&lineage);
+        periods.retain(|(_, to)| Some(*to) >= created);
         periods
     }
 

@@ -1,4 +1,4 @@
-//! What each volume's backup can restore, read in the background so that a slow bucket delays no description.
+//! What each cluster's backup can restore, read in the background so that a slow bucket delays no description.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
@@ -14,6 +14,9 @@ const FRESH_FOR: Duration = Duration::from_secs(2);
 const WAIT_MAX: Duration = Duration::from_millis(500);
 const FORGOTTEN_AFTER: Duration = Duration::from_secs(3600);
 
+/// A cluster's volumes, the current one last.
+type Lineage = Vec<VolumeId>;
+
 pub(crate) struct Timelines {
     backend: Arc<dyn Backend>,
     cache: Mutex<Cache>,
@@ -22,9 +25,9 @@ pub(crate) struct Timelines {
 
 #[derive(Default)]
 struct Cache {
-    known: BTreeMap<VolumeId, (Instant, Vec<(Time, Time)>)>,
+    known: BTreeMap<Lineage, (Instant, Vec<(Time, Time)>)>,
     /// A thread is reading while this is not empty.
-    wanted: BTreeSet<VolumeId>,
+    wanted: BTreeSet<Lineage>,
 }
 
 impl Timelines {
@@ -36,14 +39,14 @@ impl Timelines {
         self.cache.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Reads those of the volumes that are out of date, and waits a moment for them.
-    pub fn refresh(self: &Arc<Self>, volumes: &[VolumeId]) {
+    /// Reads those of the clusters that are out of date, and waits a moment for them.
+    pub fn refresh(self: &Arc<Self>, clusters: &[Lineage]) {
         let mut cache = self.lock();
         cache.known.retain(|_, (read, _)| read.elapsed() < FORGOTTEN_AFTER);
         let was_idle = cache.wanted.is_empty();
-        for volume in volumes {
-            if cache.known.get(volume).is_none_or(|(read, _)| read.elapsed() > FRESH_FOR) {
-                cache.wanted.insert(*volume);
+        for lineage in clusters.iter().filter(|lineage| !lineage.is_empty()) {
+            if cache.known.get(lineage).is_none_or(|(read, _)| read.elapsed() > FRESH_FOR) {
+                cache.wanted.insert(lineage.clone());
             }
         }
         if was_idle && !cache.wanted.is_empty() {
@@ -54,26 +57,29 @@ impl Timelines {
             }
         }
         let is_missing =
-            |cache: &mut Cache| volumes.iter().any(|volume| cache.wanted.contains(volume));
+            |cache: &mut Cache| clusters.iter().any(|lineage| cache.wanted.contains(lineage));
         drop(self.read.wait_timeout_while(cache, WAIT_MAX, is_missing));
     }
 
     /// The periods as last read.
-    pub fn of(&self, volume: VolumeId) -> Vec<(Time, Time)> {
-        self.lock().known.get(&volume).map(|(_, periods)| periods.clone()).unwrap_or_default()
+    pub fn of(&self, lineage: &[VolumeId]) -> Vec<(Time, Time)> {
+        self.lock().known.get(lineage).map(|(_, periods)| periods.clone()).unwrap_or_default()
     }
 
     fn read_wanted(&self) {
-        let mut next = self.lock().wanted.first().copied();
-        while let Some(volume) = next {
-            let periods = self.backend.restorable(volume).unwrap_or_else(|error| {
-                tracing::warn!(%volume, "cannot read the backup: {error:#}");
-                self.of(volume)
-            });
+        let mut next = self.lock().wanted.first().cloned();
+        while let Some(lineage) = next {
+            let periods = match self.backend.periods(&lineage) {
+                Ok(periods) => periods.into_iter().map(|(from, to, _)| (from, to)).collect(),
+                Err(error) => {
+                    tracing::warn!(volumes = ?lineage, "cannot read the backup: {error:#}");
+                    self.of(&lineage)
+                }
+            };
             let mut cache = self.lock();
-            cache.known.insert(volume, (Instant::now(), periods));
-            cache.wanted.remove(&volume);
-            next = cache.wanted.range(volume..).next().or(cache.wanted.first()).copied();
+            cache.wanted.remove(&lineage);
+            next = cache.wanted.range(lineage.clone()..).next().or(cache.wanted.first()).cloned();
+            cache.known.insert(lineage, (Instant::now(), periods));
             self.read.notify_all();
         }
     }

@@ -3,6 +3,7 @@
 //! Each turn reads the records and starts one step for each that needs one. A step runs on its own thread, may be
 //! repeated, and decides from the records alone.
 
+mod backups;
 mod claims;
 mod observer;
 mod operations;
@@ -14,6 +15,7 @@ use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
+use admin::backups::ClusterBackup;
 use registry::ClusterStatus;
 
 use self::claims::Claims;
@@ -103,6 +105,7 @@ impl Jobs {
 struct Reconciler {
     operations: Jobs,
     snapshots: Jobs,
+    backups: Jobs,
     claims: Claims,
     observer: Observer,
     expired: Option<Instant>,
@@ -125,13 +128,15 @@ impl Reconciler {
     fn turn(&mut self, api: &Arc<Api>) -> Result<()> {
         self.operations.collect();
         self.snapshots.collect();
+        self.backups.collect();
         let control = &api.control;
         let begun = Instant::now();
         // First, so that it covers the clusters' states if the leader is new.
         let health = control.health().inspect_err(|_| self.observer.miss(begun))?;
         let clusters = control.clusters()?;
         self.observer.observe(control, &clusters, &control.topology()?.nodes, &health);
-        self.start_operations(api, &clusters)?;
+        let deletions = self.start_backups(api)?;
+        self.start_operations(api, &clusters, deletions)?;
         self.start_snapshots(api)?;
         let all = clusters.iter().map(|status| &status.cluster);
         groups::reconcile(control, all.filter(|it| !state::is_being_removed(it)))?;
@@ -142,8 +147,28 @@ impl Reconciler {
         Ok(())
     }
 
-    fn start_operations(&mut self, api: &Arc<Api>, clusters: &[ClusterStatus]) -> Result<()> {
+    /// Returns the keys of the claims that it needs.
+    fn start_backups(&mut self, api: &Arc<Api>) -> Result<Vec<String>> {
         let mut keys = Vec::new();
+        for marked in ClusterBackup::marked(&api.control, backups::FOLDER)? {
+            let key = marked.key().replace('/', ".");
+            if self.claims.hold(api, &key)? {
+                let api = Arc::clone(api);
+                self.backups.start(&key, move |failures| backups::step(&api, &marked, failures));
+            }
+            keys.push(key);
+        }
+        self.backups.keep(&keys);
+        Ok(keys)
+    }
+
+    /// `keys` has those of the claims that other jobs need.
+    fn start_operations(
+        &mut self,
+        api: &Arc<Api>,
+        clusters: &[ClusterStatus],
+        mut keys: Vec<String>,
+    ) -> Result<()> {
         for cluster in clusters.iter().map(|status| &status.cluster) {
             let Some(operation) = Operation::of(cluster) else { continue };
             let key = cluster.id.to_string();

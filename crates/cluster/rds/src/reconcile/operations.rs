@@ -1,6 +1,7 @@
 //! One step of a cluster's operation. Each first looks whether an earlier attempt has done the work.
 
-use admin::volumes;
+use admin::backups::ClusterBackup;
+use admin::{Progress, volumes};
 use anyhow::{Context as _, ensure};
 use input::abbreviate;
 use registry::{Client, ClusterChange, DbCluster, DeleteVolume, GlobalChange, VolumeInfo};
@@ -137,7 +138,25 @@ fn rewind(api: &Api, cluster: &DbCluster, backtrack: &Backtrack) -> anyhow::Resu
     }
     let restore =
         |staged: &str| api.backend.restore(backtrack.source, &Point::Time(backtrack.to), staged);
-    Ok(volumes::rewind(control, &current, restore, &Log)?.volume)
+    let progress = ClusterProgress { control, cluster: &cluster.name };
+    Ok(volumes::rewind(control, &current, restore, &progress)?.volume)
+}
+
+/// Progress goes to the log, and a warning becomes an event of the cluster.
+struct ClusterProgress<'a> {
+    control: &'a Client,
+    cluster: &'a str,
+}
+
+impl Progress for ClusterProgress<'_> {
+    fn say(&self, line: &str) {
+        Log.say(line);
+    }
+
+    fn warn(&self, warning: &str) {
+        let message = format!("Warning: {warning}");
+        Source::cluster(self.cluster).record(self.control, "notification", &message);
+    }
 }
 
 fn join(
@@ -189,6 +208,9 @@ fn delete(api: &Api, cluster: &DbCluster, last: Option<&(String, String)>) -> an
     if all.iter().any(|of| of.value.cluster_id == cluster.id && of.value.status == Status::Creating)
     {
         return Ok(false);
+    }
+    if notes::is_set(&cluster.annotations, notes::DELETE_BACKUP) {
+        ClusterBackup::mark(control, super::backups::FOLDER, &cluster.name)?;
     }
     if let Some(history) = store::get::<Vec<Backtrack>>(control, &backtracks::key(cluster))? {
         let is_replaced =

@@ -28,7 +28,7 @@ pub trait Workers {
     /// Whether the server takes writes.
     fn is_up(&mut self) -> bool;
 
-    /// Names everything that would act on its own.
+    /// Names everything that would act on its own. A subscription is `subscription NAME`, followed by ` (disabled)` if it is.
     ///
     /// # Errors
     /// When that cannot be found out.
@@ -51,8 +51,8 @@ pub trait Workers {
         false
     }
 
-    /// Why some work does not run in an active volume, and what to do about that.
-    fn obstacle(&self) -> Option<String> {
+    /// Why some work does not run in an active volume, and what to do about that. It is asked again until there is none.
+    fn obstacle(&mut self) -> Option<String> {
         None
     }
 }
@@ -128,7 +128,7 @@ impl Activator {
 
     /// Does the work until `stop` is set.
     pub fn run(&self, control: &Client, workers: &mut dyn Workers, stop: &AtomicBool) {
-        self.announce(workers);
+        self.adopt(self.current(), workers);
         let (mut retry_at, mut pause) = (Instant::now(), RETRY_AFTER.0);
         let (mut report_at, mut is_asked) = (Instant::now(), false);
         // An activation that may be durable is finished, whoever waits for it.
@@ -151,6 +151,9 @@ impl Activator {
                     self.lock().problem = Some(error);
                     (retry_at, pause) = (Instant::now() + pause, (pause * 2).min(RETRY_AFTER.1));
                 }
+            }
+            if before.is_active() && before.problem.is_some() && Instant::now() >= report_at {
+                self.adopt(before.clone(), workers);
             }
             let current = self.current();
             if current != before || Instant::now() >= report_at {
@@ -184,9 +187,11 @@ impl Activator {
     fn advance(&self, workers: &mut dyn Workers, is_activating: &mut bool) -> anyhow::Result<()> {
         let mut stamp = self.stamp.clone();
         stamp.activation = Activation::new(ActivationState::Active);
+        let has_returned = std::mem::take(&mut stamp.has_returned);
         if !*is_activating {
             let held = workers.find().context("cannot check the copy for background work")?;
-            *is_activating = held.is_empty();
+            let counts = |work: &String| !has_returned || work.starts_with("subscription ");
+            *is_activating = !held.iter().any(counts);
             if !*is_activating {
                 stamp.activation.state = ActivationState::Inactive;
                 stamp.activation.held = shortened(held);
@@ -197,19 +202,18 @@ impl Activator {
             workers.release().context("cannot start the copy's background work")?;
             tracing::info!("the copy is active");
         }
-        *self.lock() = stamp.activation;
-        self.announce(workers);
+        self.adopt(stamp.activation, workers);
         Ok(())
     }
 
-    /// Logs what an inactive copy holds, or notes what keeps an active volume's work from running.
-    fn announce(&self, workers: &dyn Workers) {
-        let mut current = self.lock();
-        if current.is_active() {
-            current.problem = workers.obstacle();
-        } else if current.state == ActivationState::Inactive {
-            tracing::warn!("{}", current.notice(self.stamp.volume().1).unwrap_or_default());
+    /// Shows this state from now on, with what keeps an active volume's work from running. Logs what a copy holds.
+    fn adopt(&self, mut next: Activation, workers: &mut dyn Workers) {
+        if next.is_active() {
+            next.problem = workers.obstacle();
+        } else if next.state == ActivationState::Inactive {
+            tracing::warn!("{}", next.notice(self.stamp.volume().1).unwrap_or_default());
         }
+        *self.lock() = next;
     }
 }
 

@@ -112,6 +112,15 @@ impl Workers for ServerWorkers<'_> {
         Ok(())
     }
 
+    fn obstacle(&mut self) -> Option<String> {
+        let question = "SELECT @@event_scheduler <> 'ON' AND EXISTS (SELECT 1 FROM mysql.event WHERE status = 'ENABLED')";
+        let is_off = self.is_released
+            && self.session.query(question).is_ok_and(|rows| rows.value() == Some("1"));
+        is_off.then(|| {
+            "events do not run while event_scheduler is off; use --set event_scheduler=ON, then restart".to_owned()
+        })
+    }
+
     /// Also gives the procedure its answer, anew after a user has killed the session that had the lock.
     fn is_requested(&mut self) -> bool {
         let Some(secret) = &self.secret else { return false };

@@ -5,9 +5,11 @@
 
 pub(crate) mod gate;
 mod libraries;
+mod limits;
 pub(crate) mod stored;
 
 pub use libraries::may_start_workers;
-pub use stored::is_inactive;
+pub(crate) use limits::zero_limit;
+pub use stored::{is_inactive, is_overtaken};
 
 pub use crate::server::copy_mark::{marked, unmarked};

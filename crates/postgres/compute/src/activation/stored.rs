@@ -36,7 +36,12 @@ impl<'a> Stored<'a> {
     /// The stamp that a writer of this identity goes on with.
     pub fn decide(self, identity: Identity) -> Stamp {
         let (stamp, is_marked) = self.parse();
-        Stamp::decide(stamp.as_ref(), is_marked, identity)
+        Stamp::decide_for_subscriber(stamp.as_ref(), is_marked, identity)
+    }
+
+    /// Whether the consumers of its slots may have followed another volume since these were stored.
+    pub fn is_overtaken(self, identity: &Identity) -> bool {
+        identity.is_overtaken(self.parse().0.as_ref())
     }
 
     /// Whether the writer that stored these held its workers.
@@ -57,6 +62,18 @@ pub fn is_inactive(
 ) -> Result<bool, registry::Error> {
     let identity = Identity::ask(control, volume.id, &volume.name)?;
     Ok(!Stored::of(catalog).decide(identity).is_active())
+}
+
+/// Whether the next writer of a volume, which has this catalog, would invalidate its replication slots (rule D65).
+///
+/// # Errors
+/// When the control plane does not answer.
+pub fn is_overtaken(
+    control: &Client,
+    volume: &VolumeInfo,
+    catalog: &Catalog,
+) -> Result<bool, registry::Error> {
+    Ok(Stored::of(catalog).is_overtaken(&Identity::ask(control, volume.id, &volume.name)?))
 }
 
 #[cfg(test)]

@@ -14,6 +14,9 @@ use wire::{Message, SegmentReport, Speaker};
 
 use crate::catalog::mirror::{Catalog, file};
 
+/// The most that a checkpoint record takes of the log, with a page header in it.
+const CHECKPOINT_BYTES: u64 = 160;
+
 /// A [`NodeReader`] that knows PostgreSQL's keys.
 #[derive(Debug)]
 pub struct PageReader(pub(crate) NodeReader);
@@ -109,14 +112,44 @@ pub(crate) fn durable_point(
     Ok((report, ReadAt { segment, read_point, complete_to, readers: found.readers }))
 }
 
+pub(crate) fn observer(volume: &VolumeInfo) -> Party {
+    let (cluster, from) = (volume.cluster, Speaker::Control);
+    Party { cluster, from, az: None, az_latency: Duration::ZERO }
+}
+
+/// Whether the record that ends at `end` is a shutdown checkpoint, the only kind that is its own redo point.
+#[must_use]
+pub fn ends_with_shutdown(state: &redo::State, end: Lsn) -> bool {
+    let at = state.last_checkpoint;
+    state.checkpoint.redo == at && end.0 <= at.0 + CHECKPOINT_BYTES
+}
+
+/// Whether a sealed volume [`ends_with_shutdown`].
+///
+/// # Errors
+/// When too few nodes answer.
+pub fn was_shut_down(volume: &VolumeInfo) -> anyhow::Result<bool> {
+    let mut reader = PageReader::new(observer(volume), volume::addresses(volume));
+    let (_, at) = durable_point(observer(volume), volume, &mut reader)?;
+    let mut is_clean = false;
+    reader.0.scan(&at, (Key::State.encode(), Key::File(0).encode()), &mut |key, _, content| {
+        if key == Key::State.encode() {
+            let state = redo::State::decode(&content)
+                .map_err(|fault| anyhow!("the server's counters: {fault}"))?;
+            is_clean = ends_with_shutdown(&state, at.read_point);
+        }
+        Ok(())
+    })?;
+    Ok(is_clean)
+}
+
 /// A catalog with only the files that make up the volume's settings, as of the durable point that the storage nodes
 /// know. It needs no writer, and disturbs none.
 ///
 /// # Errors
 /// When too few nodes answer.
 pub fn read_settings(volume: &VolumeInfo) -> anyhow::Result<Catalog> {
-    let (cluster, from) = (volume.cluster, Speaker::Control);
-    let party = Party { cluster, from, az: None, az_latency: Duration::ZERO };
+    let party = observer(volume);
     let mut reader = PageReader::new(party.clone(), volume::addresses(volume));
     let files = (Key::File(file::PG_VERSION).encode(), Key::File(file::PARAMETERS + 1).encode());
     let mut read = || -> anyhow::Result<Catalog> {

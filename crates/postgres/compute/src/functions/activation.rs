@@ -28,10 +28,18 @@ pub(super) fn show(instance: &Instance) -> String {
     match activator().map(|activator| activator.current()) {
         Some(current) if current.is_active() => ACTIVE.to_owned(),
         Some(current) if current.held.is_empty() => "inactive".to_owned(),
-        Some(current) => format!("inactive: {}", current.held.join(", ")),
+        Some(current) => format!("inactive: {}", ascii(&current.held.join(", "))),
         None if gate::is_closed(instance) => "inactive".to_owned(),
         None => ACTIVE.to_owned(),
     }
+}
+
+/// Escapes what would not be valid in every database's encoding.
+fn ascii(text: &str) -> String {
+    let escaped = |char: char| {
+        if char.is_ascii() { char.to_string() } else { char.escape_unicode().to_string() }
+    };
+    text.chars().map(escaped).collect()
 }
 
 pub(super) fn activate() -> String {

@@ -17,8 +17,10 @@ pub const LEAST: &str = "select name, setting from pg_settings where name in ('m
                          'max_locks_per_transaction')";
 /// The logical slots as they are in the server's memory. A major upgrade asks this.
 pub(crate) const SLOTS: &str = "select slot_name, confirmed_flush_lsn, active from pg_replication_slots where confirmed_flush_lsn is not null";
+/// The enabled subscriptions of all databases, whose encodings may differ, and then an empty row.
+pub(crate) const SUBSCRIPTIONS: &str = "select encode(namesend(subname), 'hex') from pg_subscription where subenabled union all select ''";
 
-const QUESTIONS: [&str; 5] = [CHECKPOINT, CONTROL, DURABLE, LEAST, SLOTS];
+const QUESTIONS: [&str; 6] = [CHECKPOINT, CONTROL, DURABLE, LEAST, SLOTS, SUBSCRIPTIONS];
 
 /// What a session is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

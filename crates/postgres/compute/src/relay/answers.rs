@@ -7,7 +7,7 @@ use anyhow::{bail, ensure};
 use types::Lsn;
 
 use crate::functions::scripts;
-use crate::relay::allowlist::{CHECKPOINT, CONTROL, DURABLE, LEAST, SLOTS};
+use crate::relay::allowlist::{CHECKPOINT, CONTROL, DURABLE, LEAST, SLOTS, SUBSCRIPTIONS};
 use crate::server::worker::Worker;
 
 /// The object id of `template0`.
@@ -37,6 +37,14 @@ pub(super) fn rows(worker: &Worker, query: &str) -> anyhow::Result<Vec<Vec<Strin
             let slots = scripts::run(worker, &sql, TEMPLATE0, &|| true)?;
             let row = |slot: &str| slot.split(' ').map(str::to_owned).collect();
             slots.split_terminator(',').map(row).collect()
+        }
+        SUBSCRIPTIONS => {
+            let sql = format!(
+                "select set_config('sixfold.script_result', string_agg(name, ',' order by name = '', name), false) \
+                 from ({SUBSCRIPTIONS}) subscriptions(name)"
+            );
+            let names = scripts::run(worker, &sql, TEMPLATE0, &|| true)?;
+            names.split(',').map(|name| vec![name.to_owned()]).collect()
         }
         _ => bail!("unknown query"),
     })

@@ -4,13 +4,15 @@
 //! - D31: nothing is given out beyond the durable point, and nothing with a gap: each record must follow
 //!   the one before it.
 
+use std::ops::Range;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, anyhow, ensure};
 use link::Party;
-use pgwal::layout::{record_start, segment_name};
+use pgwal::ControlFile;
+use pgwal::layout::{page, page_of, record_start, segment_name};
 use seam::SharedBoard;
 use types::{GroupId, Lsn, Timeline};
 use volume::{LogReader, LogRecord, NodeReader, Standing};
@@ -104,11 +106,15 @@ impl Archive {
         let replayed = Lsn(self.board.replayed());
         let rebuilt = match rebuild(start) {
             // The nodes' log begins within the segment in a new clone, and when other volumes' log has displaced it.
-            Err(_) if start < replayed && replayed < end => rebuild(replayed).map(|mut bytes| {
-                let timelines = [timeline, lineage.at(Lsn(replayed.0 - 1))];
-                self.copy_local(timelines, number, &mut bytes[..(replayed.0 - start.0) as usize]);
-                bytes
-            }),
+            Err(_) if start < replayed && replayed < end => {
+                rebuild(replayed).and_then(|mut bytes| {
+                    // The file of a later timeline may still be arriving.
+                    let timelines = [lineage.at(Lsn(replayed.0 - 1)), timeline];
+                    let names = timelines.map(|of| segment_name(of, number, self.segment_size));
+                    let paths = names.map(|name| self.pgdata.join("pg_wal").join(name));
+                    keep_replayed(&paths, start..replayed, self.redo()?, &mut bytes).map(|()| bytes)
+                })
+            }
             rebuilt => rebuilt,
         };
         // Later segments of a large record do not help a server that lacks the first, and reads it again and again.
@@ -122,15 +128,10 @@ impl Archive {
         Ok(true)
     }
 
-    /// Copies the beginning of the server's own file of a segment, if it has one: the rebuilt file replaces it.
-    fn copy_local(&self, timelines: [Timeline; 2], segment: u64, beginning: &mut [u8]) {
-        let local = timelines.into_iter().find_map(|timeline| {
-            let name = segment_name(timeline, segment, self.segment_size);
-            std::fs::read(self.pgdata.join("pg_wal").join(name)).ok()
-        });
-        if let Some(local) = local.as_ref().and_then(|local| local.get(..beginning.len())) {
-            beginning.copy_from_slice(local);
-        }
+    /// Where the server would begin its replay after a crash.
+    fn redo(&self) -> anyhow::Result<Lsn> {
+        let control = std::fs::read(self.pgdata.join("global/pg_control"))?;
+        Ok(ControlFile::decode_any(&control)?.checkpoint_copy.redo)
     }
 
     fn note_missed(&self, patience: Option<Duration>) {
@@ -167,5 +168,76 @@ impl Archive {
         let last = records.last().map_or(start, |record| record.span.end);
         ensure!(last >= end, "the log ends at {last}, not {end}");
         Ok(records)
+    }
+}
+
+/// Copies what the server has replayed of a segment from its own file, which the rebuilt one replaces.
+///
+/// It reads that again after a crash, and to commit a prepared transaction. So only a server that has replayed nothing
+/// since `redo`, such as a new one, can do without.
+fn keep_replayed(
+    paths: &[PathBuf],
+    replayed: Range<Lsn>,
+    redo: Lsn,
+    rebuilt: &mut [u8],
+) -> anyhow::Result<()> {
+    let offset = |at: Lsn| at.bytes_since(replayed.start) as usize;
+    let length = offset(replayed.end);
+    // A new file has zeros, and a recycled one the pages of an older segment.
+    let is_written = |file: &Vec<u8>| {
+        let has_page =
+            |at: Lsn| file[offset(at) + page::ADDRESS..].starts_with(&at.0.to_le_bytes());
+        file.len() == rebuilt.len()
+            && has_page(replayed.start)
+            && has_page(page_of(Lsn(replayed.end.0 - 1)))
+    };
+    let mut files = paths.iter().flat_map(std::fs::read);
+    if let Some(file) = files.find(is_written) {
+        rebuilt[..length].copy_from_slice(&file[..length]);
+        return Ok(());
+    }
+    ensure!(
+        redo >= replayed.end,
+        "neither the volume nor this host has the WAL before {}",
+        replayed.end
+    );
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use pgwal::SegmentBuilder;
+
+    use super::*;
+
+    const SIZE: u32 = 1 << 20;
+    const START: Lsn = Lsn(5 << 20);
+    const REPLAYED: Lsn = Lsn(START.0 + 20_000);
+
+    /// A segment whose first page and the page of `at` have their headers.
+    fn segment(at: Lsn) -> Vec<u8> {
+        SegmentBuilder::new(Timeline(1), 7, SIZE, at).finish().remove(0).bytes
+    }
+
+    #[test]
+    fn replayed_wal_is_never_replaced_by_zeros_or_by_an_older_segment() -> anyhow::Result<()> {
+        let directory = tempfile::tempdir()?;
+        let paths = [directory.path().join("own")];
+        let kept = |redo| {
+            let mut rebuilt = segment(REPLAYED);
+            keep_replayed(&paths, START..REPLAYED, redo, &mut rebuilt).map(|()| rebuilt)
+        };
+        let recycled = segment(Lsn(REPLAYED.0 - u64::from(SIZE)));
+        let arriving = segment(START.plus(800));
+        for useless in [None, Some(vec![0; SIZE as usize]), Some(recycled), Some(arriving)] {
+            useless.map(|file| std::fs::write(&paths[0], file)).transpose()?;
+            assert!(kept(START).is_err(), "the server may read it again");
+            assert!(kept(REPLAYED)? == segment(REPLAYED), "a new server needs only the headers");
+        }
+        let mut own = segment(REPLAYED);
+        own[1000] = 1;
+        std::fs::write(&paths[0], &own)?;
+        assert!(kept(START)? == own);
+        Ok(())
     }
 }

@@ -14,6 +14,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, bail, ensure};
 use daemon::role::{self, End};
 use daemon::signals::{asked_to_stop, check_stop};
+use env::{RealDisk, room};
 use protocol::Timelines;
 use registry::InstanceRole;
 use seam::SharedBoard;
@@ -163,11 +164,25 @@ pub(super) fn go_on(
                 tracing::info!("{error}");
                 return Ok(End::Free { state: role::REOPENING, epoch });
             }
+            // A new server also gets the space of the old data directory.
+            if room::free(&RealDisk, &host.config.dir).is_ok_and(|free| free < room_needed(board)) {
+                let error = format!("{error:#}");
+                tracing::warn!(
+                    error,
+                    "the disk is too full for a promotion; restarting PostgreSQL"
+                );
+                return Ok(End::Free { state: role::REOPENING, epoch });
+            }
             let error = format!("{error:#}");
             tracing::warn!(error, "cannot promote the running PostgreSQL; discarding it");
             Ok(End::Free { state: "idle", epoch })
         }
     }
+}
+
+/// The last segment is restored from the volume, and then copied to the new timeline.
+fn room_needed(board: SharedBoard) -> u64 {
+    2 * board.wal_segment_bytes() + SMALL_FILES
 }
 
 /// Puts the epoch's first record into the volume, and has the standby replay to its end.
@@ -177,8 +192,7 @@ fn replay(
     volume: Volume,
     opening: &mut Opening,
 ) -> anyhow::Result<(Start, Writing)> {
-    // The last segment is restored from the volume, and then copied to the new timeline.
-    directories::free_up(&host.config.dir, 2 * standby.board.wal_segment_bytes() + SMALL_FILES)?;
+    directories::free_up(&host.config.dir, room_needed(standby.board))?;
     // It may hang with the connection open: nothing is awaited from it any more.
     if !standby.feed.is_running() {
         leave_primary(&host.server.pgdata())?;
@@ -197,7 +211,9 @@ fn replay(
         return Err(Lowered(name).into());
     }
     ensure!(!catalog.ends_within_a_record(volume.opened.vdl), CutOff);
-    let beginning = Beginning::of(Found { volume, catalog, state, template })?;
+    let mut found = Found { volume, catalog, state, template };
+    slots::invalidate_overtaken(host, &mut found)?;
+    let beginning = Beginning::of(found)?;
     let start = Start {
         attachment: beginning.attachment(),
         tail: beginning.tail(&host.server.pgdata()),

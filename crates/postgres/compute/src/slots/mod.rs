@@ -1,4 +1,4 @@
-//! Replication slots that survive the loss of their host (rules D60 to D63).
+//! Replication slots that survive the loss of their host (rules D60 to D63, D65).
 //!
 //! Each slot is a log hold (`protocol::holds`) whose state is the slot's file and the snapshot that decoding restarts
 //! from. Rewrite mappings are attachments of the held log.
@@ -16,5 +16,5 @@ mod wal;
 
 pub(crate) use backlog::undelivered;
 pub(crate) use requests::Slots;
-pub(crate) use restore::{await_loaded, restore, settings, stage};
+pub(crate) use restore::{await_loaded, invalidate_overtaken, restore, settings, stage};
 pub(crate) use stored::{persistent_files, starting_at};

@@ -3,6 +3,7 @@
 //! - D61: the server has the slots before it takes writes, so nothing they need is vacuumed. A new server finds them
 //!   in its directory. For a standby they are staged, and it loads them as its recovery ends (`shim` L22).
 //! - D62: a slot whose log the volume does not hold is restored as invalidated. It never resumes further on.
+//! - D65: so is every slot of a volume that returns after another was served under its name.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -10,6 +11,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, bail, ensure};
+use daemon::activation::Identity;
 use daemon::signals::check_stop;
 use pgwal::effects::CatalogChange;
 use pgwal::slot::{SlotFile, mapping_name, snapshot_name};
@@ -18,13 +20,14 @@ use protocol::holds::{HoldError, Scan};
 use types::Span;
 use volume::{HeldPages, NodeReader};
 
-use crate::bootstrap::epoch_start::Beginning;
+use crate::activation::stored::Stored;
+use crate::bootstrap::epoch_start::{Beginning, Found};
 use crate::daemon::host::Host;
 use crate::server::files::{make_directory, write_file};
 use crate::server::process::Server;
 use crate::server::settings::raised;
 use crate::slots::files::{is_standby, names, read, staged};
-use crate::slots::stored::{StoredSlot, persistent, slot_holds};
+use crate::slots::stored::{StoredSlot, hold_name, persistent, slot_holds};
 use crate::slots::wal::complete_first_segment;
 
 const SLOTS: &str = "pg_replslot";
@@ -48,6 +51,32 @@ pub(crate) fn settings(holds: &Holds, configuration: &str) -> String {
         lines += "wal_level = logical\n";
     }
     lines
+}
+
+/// Has the epoch's first record invalidate the slots if their consumers may have followed another volume. Such a
+/// consumer asks for its position there, and PostgreSQL would skip every commit before that.
+pub(crate) fn invalidate_overtaken(host: &Host<'_>, found: &mut Found) -> anyhow::Result<()> {
+    let slots = persistent(&found.catalog.holds).map(|(slot, _)| slot.file);
+    let files: Vec<SlotFile> = slots.filter(|file| file.restart().is_some()).collect();
+    if files.is_empty() {
+        return Ok(());
+    }
+    let identity = Identity::of_writer(&host.control, found.volume.info.id, &host.config.volume)?;
+    if !Stored::of(&found.catalog).is_overtaken(&identity) {
+        return Ok(());
+    }
+    let holds = &mut found.catalog.holds;
+    for mut file in files {
+        tracing::error!(
+            slot = file.name(),
+            "replication slot is lost: its consumer may have followed the volume that had this name meanwhile; drop it \
+             and resynchronize its consumer"
+        );
+        file.invalidate();
+        let (name, slot) = (hold_name(file.name()), StoredSlot { file, snapshot: None });
+        holds.put(&name, slot.hold(holds.end(), found.template.wal_segment_size));
+    }
+    Ok(())
 }
 
 /// Adds the slots to a data directory that has just been laid out.

@@ -11,7 +11,7 @@ use serde::Deserialize;
 
 use crate::activation::gate::{self, Gate};
 use crate::activation::stored::{self, Stored};
-use crate::activation::{may_start_workers, unmarked};
+use crate::activation::{may_start_workers, unmarked, zero_limit};
 use crate::auxiliary::message::Carrier;
 use crate::catalog::file;
 use crate::daemon::host::Host;
@@ -19,33 +19,39 @@ use crate::functions;
 use crate::functions::scripts::Scripts;
 use crate::ingest::payload::Rider;
 use crate::ingest::state::Shared;
+use crate::replication::decode_name;
 use crate::server::attachment::Attachment;
-use crate::server::settings::value_of;
+use crate::server::effective::Effective;
 use crate::server::worker::Worker;
 
-/// Leaves [`Found`]. Users' objects begin at 16384, and a database with a limit of -2 was being dropped.
-const SCRIPT: &str = "
-    SELECT set_config('sixfold.script_result', json_build_object(
-        'databases', ARRAY(SELECT oid::int8 FROM pg_database WHERE datconnlimit <> -2),
-        'subscriptions', ARRAY(SELECT subname::text FROM pg_subscription),
-        'libraries', ARRAY(SELECT DISTINCT probin FROM pg_proc WHERE oid >= 16384 AND probin IS NOT NULL),
-        'preloaded', current_setting('shared_preload_libraries'),
-        'libdir', (SELECT setting FROM pg_config() WHERE name = 'PKGLIBDIR'),
-        'search_path', current_setting('dynamic_library_path'))::text, false)";
 /// It takes no connections, so it has nothing of a user's.
 const TEMPLATE0: u32 = 4;
 /// The library of PostgreSQL's own workers. Its launcher always runs, and acts only for subscriptions.
 const CORE: &str = "postgres";
 /// Mostly installed for its function. Its workers only fill the buffers, so it counts only where it is preloaded.
 const PREWARM: &str = "pg_prewarm";
-/// With one of these at 0, workers do not run in an active volume either. That is how 0.2.0 paused a copy, and how an
-/// export does.
-const WORKER_LIMITS: [&str; 2] = ["max_logical_replication_workers", "max_worker_processes"];
+
+/// Leaves [`Found`]. Users' objects begin at 16384, and a database with a limit of -2 was being dropped. A subscription's
+/// name is in the encoding of its own database, so only there can it be converted to `encoding`.
+fn script(encoding: &str) -> String {
+    format!(
+        "SELECT set_config('sixfold.script_result', json_build_object(
+        'databases', ARRAY(SELECT oid::int8 FROM pg_database WHERE datconnlimit <> -2),
+        'subscriptions', ARRAY(SELECT encode(convert_to(
+            subname::text || CASE WHEN subenabled THEN '' ELSE ' (disabled)' END, '{encoding}'), 'hex') FROM pg_subscription
+            WHERE subdbid IN ({TEMPLATE0}, (SELECT oid FROM pg_database WHERE datname = current_database()))),
+        'libraries', ARRAY(SELECT DISTINCT probin FROM pg_proc WHERE oid >= 16384 AND probin IS NOT NULL),
+        'preloaded', current_setting('shared_preload_libraries'),
+        'libdir', (SELECT setting FROM pg_config() WHERE name = 'PKGLIBDIR'),
+        'search_path', current_setting('dynamic_library_path'))::text, false)"
+    )
+}
 
 /// What one database says.
 #[derive(Deserialize)]
 struct Found {
     databases: BTreeSet<u32>,
+    /// In hexadecimal.
     subscriptions: Vec<String>,
     /// Those of its functions. An instance that does not preload one of them may be followed by one that does.
     libraries: Vec<String>,
@@ -55,6 +61,10 @@ struct Found {
 }
 
 impl Found {
+    fn subscriptions(&self) -> impl Iterator<Item = String> {
+        self.subscriptions.iter().map(|hex| decode_name(hex))
+    }
+
     fn libraries(&self) -> impl Iterator<Item = &str> {
         let preloaded = self.preloaded.split(',').map(|name| name.trim().trim_matches('"'));
         let used = self.libraries.iter().map(String::as_str);
@@ -74,8 +84,8 @@ struct ServerWorkers {
     scripts: Scripts,
     carrier: Arc<Carrier>,
     stop: Arc<AtomicBool>,
-    /// One of [`WORKER_LIMITS`] that is 0.
-    zero_limit: Option<&'static str>,
+    /// Why a setting keeps workers from starting.
+    zero_limit: Option<String>,
 }
 
 /// Holds the workers of a copy, has the volume's stamp stored with the next record, and starts the activator's thread.
@@ -94,15 +104,16 @@ pub(super) fn start(
     } else {
         Some(Gate::close(&host.instance)?)
     };
+    let given = host.given();
+    let effective = Effective::new(&shared.router().catalog, &given);
+    let altered = if host.config.ignore_alter_system { "" } else { &settings };
     let mut workers = ServerWorkers {
         gate,
         worker: host.server.worker(),
         scripts: Scripts::new(host, shared),
         carrier,
         stop: Arc::clone(&stop),
-        zero_limit: WORKER_LIMITS.into_iter().find(|name| {
-            !host.config.ignore_alter_system && value_of(&[&settings], name) == Some("0")
-        }),
+        zero_limit: zero_limit(effective.entries(), altered),
     };
     let activator = Arc::new(Activator::new(stamp, attachment.epoch.0));
     functions::activation::serve(&activator);
@@ -139,9 +150,9 @@ impl Workers for ServerWorkers {
     fn find(&mut self) -> anyhow::Result<Vec<String>> {
         let (mut held, mut judged) = (BTreeSet::new(), BTreeSet::new());
         let mut starting = BTreeSet::new();
-        let take = |result: &str| {
+        let mut take = |result: &str| {
             let found: Found = serde_json::from_str(result)?;
-            held.extend(found.subscriptions.iter().map(|name| format!("subscription {name}")));
+            held.extend(found.subscriptions().map(|name| format!("subscription {name}")));
             for library in found.libraries().filter(|library| judged.insert((*library).to_owned()))
             {
                 if may_start_workers(library, &found.libdir, &found.search_path) {
@@ -151,7 +162,12 @@ impl Workers for ServerWorkers {
             Ok(found.databases)
         };
         let may_go_on = || !self.stop.load(Ordering::Relaxed);
-        self.scripts.run_everywhere(SCRIPT, &mut BTreeSet::from([TEMPLATE0]), &may_go_on, take)?;
+        let mut done = BTreeSet::from([TEMPLATE0]);
+        let mut run = |encoding| {
+            self.scripts.run_everywhere(&script(encoding), &mut done, &may_go_on, &mut take)
+        };
+        // Not every name has a UTF-8 form. The second attempt takes the remaining databases' names as they are.
+        run("UTF8").or_else(|_| run("SQL_ASCII"))?;
         for (library, kind) in self.gate.as_ref().context("nothing is held")?.workers()? {
             if library != CORE && !starting.contains(short(&library)) {
                 held.insert(format!("worker \"{kind}\""));
@@ -169,11 +185,7 @@ impl Workers for ServerWorkers {
         self.gate.as_ref().map_or(Ok(()), Gate::open)
     }
 
-    fn obstacle(&self) -> Option<String> {
-        self.zero_limit.map(|name| {
-            format!(
-                "workers cannot start while {name} is 0; run ALTER SYSTEM RESET {name}, then restart the instances"
-            )
-        })
+    fn obstacle(&mut self) -> Option<String> {
+        self.zero_limit.clone()
     }
 }

@@ -193,6 +193,9 @@ impl Shipper {
 
     /// Submits the whole records below `written`, up to a large one; false when too much is not durable.
     fn submit_records(&mut self, written: Lsn, commits: &mut u64) -> anyhow::Result<bool> {
+        if self.log.writer().lead_bytes() >= WRITER_LEAD_BYTES_MAX {
+            return Ok(false);
+        }
         let (mut failed, mut held_back) = (None, false);
         let (mut records, commits_before) = (0, *commits);
         let mut router = self.shared.router_mut();

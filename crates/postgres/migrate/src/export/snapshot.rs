@@ -44,8 +44,6 @@ host  all         all ::1/128      scram-sha-256
 const SIGNAL_FILE: &str = "recovery.signal";
 /// Room for the WAL segments, the SLRUs and small files.
 const OTHER_BYTES: u64 = 64 << 20;
-/// The most that a checkpoint record takes of the log, with a page header in it.
-const CHECKPOINT_BYTES: u64 = 160;
 const WRITE_BYTES: usize = 1 << 20;
 const RETRY_EVERY: Duration = Duration::from_millis(500);
 
@@ -72,6 +70,8 @@ pub(crate) struct Snapshot<'a> {
     copied: u64,
     /// Whether the volume is a copy that is not activated.
     is_inactive: bool,
+    /// An undo has brought it back, and no writer has invalidated its slots yet.
+    is_overtaken: bool,
     _clone: Temporary<'a>,
 }
 
@@ -106,9 +106,11 @@ impl<'a> Snapshot<'a> {
         let (state, control) =
             whole.with_context(|| format!("volume {} holds no complete database", source.name))?;
         catalog.void_copies(&mut Draft::new());
-        let is_inactive = context.ask("ask whether the volume is a copy", |control| {
-            compute::activation::is_inactive(control, source, &catalog)
-        })?;
+        let (is_inactive, is_overtaken) =
+            context.ask("ask whether the volume is a copy", |control| {
+                let is_inactive = compute::activation::is_inactive(control, source, &catalog)?;
+                Ok((is_inactive, compute::activation::is_overtaken(control, source, &catalog)?))
+            })?;
 
         // The directory begins a history of its own, on timeline 1.
         let last = volume.opened.vdl;
@@ -155,6 +157,7 @@ impl<'a> Snapshot<'a> {
             reader,
             copied: 0,
             is_inactive,
+            is_overtaken,
             _clone: clone,
         })
     }
@@ -205,10 +208,8 @@ impl<'a> Snapshot<'a> {
         &self.state.checkpoint
     }
 
-    /// Whether the last record is a shutdown checkpoint, the only kind that is its own redo point.
     pub fn ends_with_shutdown(&self) -> bool {
-        let at = self.state.last_checkpoint;
-        self.state.checkpoint.redo == at && self.end.0 <= at.0 + CHECKPOINT_BYTES
+        compute::catalog::read::ends_with_shutdown(&self.state, self.end)
     }
 
     pub fn prepared_transactions(&self) -> usize {
@@ -217,7 +218,11 @@ impl<'a> Snapshot<'a> {
 
     /// The volume's replication slots, which the directory does not get.
     pub fn slots(&self) -> Vec<SlotFile> {
-        compute::upgrade::stored_slots(&self.catalog)
+        let mut slots = compute::upgrade::stored_slots(&self.catalog);
+        if self.is_overtaken {
+            slots.iter_mut().for_each(SlotFile::invalidate);
+        }
+        slots
     }
 
     /// The position of a change that a logical slot has to send after `confirmed`.

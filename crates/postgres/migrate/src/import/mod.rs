@@ -165,6 +165,12 @@ fn check_host(
     checks::host(facts, programs)?;
     settings.set("ssl", "on");
     settings.keep_accepted(programs)?;
+    if let Some(names) = settings.get("shared_preload_libraries").filter(|names| !names.is_empty())
+    {
+        context.say(&format!(
+            "any background workers of these libraries are held until the volume is activated: {names}"
+        ));
+    }
     if !left_out.is_empty() {
         context.say(&format!("settings that stay with the source's host: {}", left_out.join(", ")));
     }

@@ -11,8 +11,8 @@ use crate::libpq::{Connection, first_row};
 use crate::settings::Settings;
 
 const AUTO_CONF: &str = "postgresql.auto.conf";
-const IN_FILES: &str = "SELECT lower(name), setting, coalesce(sourcefile, '') FROM pg_catalog.pg_settings \
-    WHERE source IN ('configuration file', 'command line')";
+const IN_FILES: &str = "SELECT lower(name), CASE WHEN unit IS NULL THEN setting ELSE pg_catalog.current_setting(name) END, \
+    coalesce(sourcefile, '') FROM pg_catalog.pg_settings WHERE source IN ('configuration file', 'command line')";
 const ONLY_IN_FILES: &str = "SELECT lower(name), setting, sourcefile FROM pg_catalog.pg_show_all_file_settings() \
     WHERE applied AND lower(name) NOT IN (SELECT lower(name) FROM pg_catalog.pg_settings \
         WHERE source NOT IN ('global', 'database', 'user', 'database user', 'client')) \

@@ -7,6 +7,7 @@ use anyhow::{Context as _, anyhow};
 use compute::server::files::write_file;
 use pgwal::{ControlFile, Version};
 
+use crate::excerpt;
 use crate::programs::Programs;
 use crate::settings::Settings;
 use crate::workspace::{hand_over, list};
@@ -111,7 +112,11 @@ pub(super) fn run(
     // The workspace is about to go, so the error quotes the reports that pg_upgrade refers to.
     new.programs.run(&mut command).map(drop).map_err(|error| {
         let said = format!("{error:#}");
-        anyhow!("{said}{}", reports(&new.pgdata.join("pg_upgrade_output.d"), &said))
+        let reports = reports(&new.pgdata.join("pg_upgrade_output.d"), &said);
+        let cause = excerpt::cause(&reports).map(|cause| {
+            format!("{cause}\nChange or remove what this refers to, and try again.\n")
+        });
+        anyhow!("{}{said}{reports}", cause.unwrap_or_default())
     })?;
     if has_postgres { Ok(()) } else { new.execute("template1", "DROP DATABASE postgres") }
 }
@@ -139,7 +144,5 @@ fn reports(path: &Path, said: &str) -> String {
     let Some(text) = fs::read(path).ok().filter(|_| said.contains(&*name)) else {
         return String::new();
     };
-    let text = String::from_utf8_lossy(&text);
-    let lines: Vec<&str> = text.lines().filter(|line| !line.trim().is_empty()).collect();
-    format!("\n{name}:\n  {}", lines[lines.len().saturating_sub(LINES_SHOWN)..].join("\n  "))
+    format!("\n{name}:\n{}", excerpt::last_lines(&String::from_utf8_lossy(&text), LINES_SHOWN))
 }

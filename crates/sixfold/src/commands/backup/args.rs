@@ -3,12 +3,13 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use admin::backups::Retention;
 use backup::Location;
 use clap::{Args, Subcommand};
 use input::duration;
 
 use crate::cli::ListArgs;
-use crate::cli::backup::{BackupArgs, SourceArgs};
+use crate::cli::backup::{BackupArgs, SourceArgs, own_retention};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum BackupCommand {
@@ -18,6 +19,12 @@ pub(crate) enum BackupCommand {
     Status(StatusArgs),
     /// Check every object of a backup, restore it into a scratch volume, and check that with a database server.
     Verify(VerifyArgs),
+    /// Take a new full copy of a volume, after its backup was erased, replaced or damaged.
+    Restart(RestartArgs),
+    /// Show or change how far back one cluster or volume can be restored.
+    Retention(RetentionArgs),
+    /// Permanently delete the backup of a deleted cluster or volume.
+    Delete(DeleteArgs),
 }
 
 #[derive(Debug, Args)]
@@ -83,6 +90,66 @@ pub(crate) struct VerifyArgs {
     pub cache_dir: Option<PathBuf>,
     #[command(flatten)]
     pub source: SourceArgs,
+}
+
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:
+  sixfold backup restart
+  sixfold backup restart --volume orders
+
+Keeps whatever the location has now, and returns when the archiver has started there. If the location is only
+unmounted, mount it instead: the backup then goes on by itself, without a gap.")]
+pub(crate) struct RestartArgs {
+    /// Name of the volume.
+    #[arg(long, default_value = "main")]
+    pub volume: String,
+    #[command(flatten)]
+    pub to: ListArgs,
+}
+
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:
+  sixfold backup retention --volume orders
+  sixfold backup retention --volume orders 30d
+  sixfold backup retention --volume orders default
+
+The retention stays with the name through rewinds and upgrades. A shorter one drops the older moments at once.")]
+pub(crate) struct RetentionArgs {
+    /// The new retention, such as 30d, or `default` for the installation's.
+    #[arg(value_name = "DURATION", value_parser = own_retention)]
+    pub retention: Option<Retention>,
+    /// Name of the cluster or volume.
+    #[arg(long, default_value = "main")]
+    pub volume: String,
+    #[command(flatten)]
+    pub to: ListArgs,
+}
+
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:
+  sixfold backup delete preview --yes
+  sixfold backup delete orders --yes --keep-snapshots
+
+A name means every deleted volume that had it; `sixfold backup status` lists their ids. If the command is interrupted,
+run it again.")]
+#[expect(clippy::struct_excessive_bools, reason = "they are flags")]
+pub(crate) struct DeleteArgs {
+    /// Name or id of the deleted volume.
+    pub volume: String,
+    /// Keep its snapshots, and the objects that they need.
+    #[arg(long, conflicts_with = "delete_snapshots")]
+    pub keep_snapshots: bool,
+    /// Delete its snapshots too.
+    #[arg(long)]
+    pub delete_snapshots: bool,
+    /// Also if a lazily restored volume may still be downloading from it. One that is loses its data.
+    #[arg(long)]
+    pub force: bool,
+    /// Confirm that the backup is to be deleted.
+    #[arg(long, required = true)]
+    pub yes: bool,
+    #[command(flatten)]
+    pub to: ListArgs,
 }
 
 fn period(text: &str) -> Result<Duration, String> {

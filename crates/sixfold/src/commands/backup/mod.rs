@@ -1,7 +1,9 @@
-//! `sixfold backup`: turning backup on, the state of backups, and restore drills.
+//! `sixfold backup`: turning backup on, the state of backups, their retention and deletion, and restore drills.
 
 pub(crate) mod args;
 mod enable;
+mod manage;
+mod restart;
 mod status;
 mod verify;
 
@@ -13,5 +15,8 @@ pub(crate) fn run(command: &BackupCommand) -> anyhow::Result<()> {
         BackupCommand::Enable(args) => enable::run(args),
         BackupCommand::Status(args) => status::run(args),
         BackupCommand::Verify(args) => verify::run(args),
+        BackupCommand::Retention(args) => manage::retention(args),
+        BackupCommand::Delete(args) => manage::delete(args),
+        BackupCommand::Restart(args) => restart::run(args),
     }
 }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use admin::backups::{Drill, Report, Volume, status};
+use admin::backups::{Drill, Period, Report, Volume, status};
 use anyhow::ensure;
 use input::{duration, size};
 use registry::Client;
@@ -27,17 +27,39 @@ fn text(report: &Report) -> String {
     let period = |seconds| duration::format(Duration::from_secs(seconds));
     let kept = report.retention_seconds.map(|seconds| format!(", kept for {}", period(seconds)));
     let mut lines = vec![format!("backups in {}{}", report.url, kept.unwrap_or_default())];
+    lines.extend(report.warnings.iter().map(|warning| format!("warning: {warning}")));
     if report.volumes.is_empty() && report.errors.is_empty() {
         lines.push("no volume has a backup there".to_owned());
+    }
+    for name in &report.names {
+        let own =
+            name.retention_seconds.filter(|_| name.retention_seconds != report.retention_seconds);
+        let is_obvious =
+            |id: &String| report.volumes.iter().any(|of| of.id == *id && of.name == name.name);
+        let has_history = name
+            .periods
+            .iter()
+            .any(|of| of.volume != name.periods[0].volume || !is_obvious(&of.volume));
+        if own.is_some() || has_history {
+            let kept = own.map(|seconds| format!(", kept for {}", period(seconds)));
+            lines.push(format!("\nname {}{}", name.name, kept.unwrap_or_default()));
+            lines.extend(name.periods.iter().map(
+                |Period { from_time, to_time, volume, .. }| {
+                    format!("  restorable  {from_time} to {to_time}, from volume {volume}")
+                },
+            ));
+        }
     }
     for volume in &report.volumes {
         lines.push(format!("\nvolume {} ({})", volume.name, volume.id));
         let mut line = |label: &str, text: &str| lines.push(format!("  {label:<12}{text}"));
         if volume.deleted {
             line("state", "deleted, or not a volume of this installation");
+            line("expires", "never; see `sixfold backup delete --help`");
         }
         if volume.intervals.is_empty() {
-            line("restorable", if report.errors.is_empty() { "nothing yet" } else { "unknown" });
+            let nothing = if volume.deleted { "no moments" } else { "nothing yet" };
+            line("restorable", if report.errors.is_empty() { nothing } else { "unknown" });
         }
         for (at, interval) in volume.intervals.iter().enumerate() {
             if at > 0 {
@@ -68,6 +90,9 @@ fn text(report: &Report) -> String {
         let image = archiver.image_bytes.map(size::format);
         let image = image.map(|read| format!(", taking an image ({read} so far)"));
         line("archiver", &format!("on node {}{}", archiver.node, image.unwrap_or_default()));
+        if archiver.held_bytes > 0 && archiver.problem.is_some() {
+            line("waiting", &format!("{} of log, on that node", size::format(archiver.held_bytes)));
+        }
         if let Some(problem) = &archiver.problem {
             line("problem", problem);
         }

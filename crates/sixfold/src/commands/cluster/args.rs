@@ -3,9 +3,11 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use admin::backups::Retention;
 use clap::{Args, Subcommand};
 use input::duration;
 
+use crate::cli::backup::own_retention;
 use crate::cli::{ListArgs, name_value};
 use crate::commands::agent::args::name;
 
@@ -16,6 +18,7 @@ pub(crate) enum ClusterCommand {
   sixfold cluster create orders
   sixfold cluster create orders --instances 3 --user app --database orders
   sixfold cluster create preview --auto-pause 5m
+  sixfold cluster create shop --locale de_DE.UTF-8
   sixfold volume clone main test && sixfold cluster create test --existing-volume
 
 Without a password, one is generated and printed once. In a development cluster, that happens only with --user or
@@ -29,10 +32,11 @@ Without a password, one is generated and printed once. In a development cluster,
     #[command(after_help = "Example:
   sixfold cluster show orders")]
     Show(ShowArgs),
-    /// Change a cluster's parameters, auto-pause, write forwarding or master password.
+    /// Change a cluster's parameters, auto-pause, write forwarding, backup retention or master password.
     #[command(after_help = "Examples:
   sixfold cluster modify orders --set work_mem=64MB --unset max_connections
   sixfold cluster modify preview --no-auto-pause
+  sixfold cluster modify orders --backup-retention 30d
   sixfold cluster modify orders --password-file new-password.txt
 
 `sixfold cluster show` marks the instances that need a reboot for a parameter.")]
@@ -48,13 +52,19 @@ Without a password, one is generated and printed once. In a development cluster,
     /// Delete a cluster with its instances, endpoints and volume.
     #[command(after_help = "Examples:
   sixfold cluster delete preview --yes
-  sixfold cluster delete orders --keep-volume")]
+  sixfold cluster delete preview --yes --delete-backup
+  sixfold cluster delete orders --keep-volume
+
+Without --delete-backup, the backup stays until `sixfold backup delete`.")]
     Delete {
         #[command(flatten)]
         target: Target,
         /// Keep the volume and its data.
         #[arg(long)]
         keep_volume: bool,
+        /// Delete its backup too, except for its snapshots. If that is interrupted, run the command again.
+        #[arg(long, conflicts_with_all = ["keep_volume", "no_wait"])]
+        delete_backup: bool,
         /// Confirm that the data is to be deleted.
         #[arg(long, required_unless_present = "keep_volume")]
         yes: bool,
@@ -172,6 +182,9 @@ pub(crate) struct Settings {
     #[arg(long, value_name = "on|off", ignore_case = true, hide_possible_values = true,
         value_parser = clap::builder::BoolishValueParser::new())]
     pub write_forwarding: Option<bool>,
+    /// How far back any moment can be restored, such as 30d, or `default` for the installation's retention.
+    #[arg(long, value_name = "DURATION", value_parser = own_retention)]
+    pub backup_retention: Option<Retention>,
 }
 
 #[derive(Debug, Args)]
@@ -193,6 +206,15 @@ pub(crate) struct CreateArgs {
     /// Create this database for the master user.
     #[arg(long)]
     pub database: Option<String>,
+    /// Locale, as for initdb; it must be installed on every host [default: C.UTF-8].
+    #[arg(long, value_name = "NAME")]
+    pub locale: Option<String>,
+    /// Encoding, as for initdb [default: the locale's].
+    #[arg(long, value_name = "NAME")]
+    pub encoding: Option<String>,
+    /// Collate with this ICU locale.
+    #[arg(long, value_name = "NAME")]
+    pub icu_locale: Option<String>,
     /// Use the existing volume of this name, such as a clone or a restore. Its users and passwords stay.
     #[arg(long, conflicts_with_all = ["engine", "engine_version"])]
     pub existing_volume: bool,

@@ -10,7 +10,7 @@ use args::{ClusterCommand, EndpointArgs, InstanceArgs, Target};
 use registry::{Client, ClusterChange, ClusterStatus, EndpointTarget, InstanceSpec};
 
 use crate::cli::ListArgs;
-use crate::output::print_result;
+use crate::output::{print_either, print_result, say};
 
 fn connect(args: &ListArgs) -> anyhow::Result<Client> {
     Ok(Client::new(&args.cluster.control_address()?))
@@ -40,8 +40,13 @@ pub(crate) fn run(command: ClusterCommand) -> anyhow::Result<()> {
         ClusterCommand::Modify(args) => settings::modify(&connect(&args.target.of.list)?, &args),
         ClusterCommand::Stop(target) => change(&target, ClusterChange::Stop, None),
         ClusterCommand::Start(target) => change(&target, ClusterChange::Start, None),
+        ClusterCommand::Delete { target, delete_backup: true, .. } => delete_with_backup(&target),
         ClusterCommand::Delete { target, keep_volume, .. } => {
-            change(&target, ClusterChange::Delete { keep_volume }, None)
+            change(&target, ClusterChange::Delete { keep_volume }, None)?;
+            if !keep_volume {
+                say_backup_stays(&connect(&target.of.list)?, &target.of.list, &target.of.name);
+            }
+            Ok(())
         }
         ClusterCommand::AddInstance { target, instance, az, tier } => {
             let name = match instance {
@@ -66,6 +71,25 @@ pub(crate) fn run(command: ClusterCommand) -> anyhow::Result<()> {
         ClusterCommand::RemoveEndpoint(EndpointArgs { target, part }) => {
             change(&target, ClusterChange::RemoveEndpoint(part), None)
         }
+    }
+}
+
+fn delete_with_backup(Target { of, .. }: &Target) -> anyhow::Result<()> {
+    let (control, name) = (connect(&of.list)?, &of.name);
+    of.list.cluster.prepare_for_backup()?;
+    let deleted = clusters::delete_with_backup(&control, name, &Terminal)?;
+    let json = serde_json::json!({ "deleted": name, "deleted_backups": deleted });
+    print_either(of.list.json, &json, || {
+        let lines = deleted.iter().map(ToString::to_string);
+        [format!("deleted cluster {name}")].into_iter().chain(lines).collect::<Vec<_>>().join("\n")
+    })
+}
+
+fn say_backup_stays(control: &Client, args: &ListArgs, name: &str) {
+    if !args.json && control.backup().is_ok_and(|state| state.config.is_some()) {
+        say(&format!(
+            "its backup does not expire; delete it with `sixfold backup delete {name} --yes`"
+        ));
     }
 }
 

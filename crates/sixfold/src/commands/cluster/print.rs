@@ -1,5 +1,7 @@
 //! Clusters and hosts as tables and as JSON.
 
+use std::time::Duration;
+
 use admin::clusters::{Reasons, describe};
 use registry::{
     Client, ClusterStatus, DbCluster, DbEndpoint, DbInstance, HostStatus, InstanceStatus,
@@ -44,8 +46,10 @@ pub(super) fn cluster(
 ) -> anyhow::Result<()> {
     let reasons = Reasons::of(control, status);
     let activation = status.cluster.volume.and_then(|id| admin::volumes::activation(control, id));
+    let retention = admin::backups::retention(control, &status.cluster.name).ok();
     if as_json {
         let mut json = describe(status);
+        json["backup_retention_seconds"] = retention.map(|of| of.seconds).into();
         json["activation"] = json!(activation);
         json["waiting_for"] = reasons.get(None).into();
         for instance in json["instances"].as_array_mut().into_iter().flatten() {
@@ -60,6 +64,8 @@ pub(super) fn cluster(
     facts.extend(cluster.database.iter().map(|database| format!("database {database}")));
     facts.extend(cluster.auto_pause_seconds.map(|seconds| format!("pauses after {seconds} s")));
     facts.extend(cluster.forwards_writes().then(|| "replicas forward writes".to_owned()));
+    let own = retention.filter(|of| !of.is_default).map(|of| Duration::from_secs(of.seconds));
+    facts.extend(own.map(|period| format!("backup kept for {}", input::duration::format(period))));
     let mut out = format!("cluster {}: {}\n", cluster.name, facts.join(", "));
     out.extend(cluster.parameters.iter().map(|(name, value)| format!("  {name} = {value}\n")));
     let mut rows = vec![row(["endpoint", "addresses"])];
@@ -73,7 +79,7 @@ pub(super) fn cluster(
     }
     table(&mut out, &rows);
     out.extend(installation::host::port_warnings(cluster).map(|warning| format!("\n{warning}")));
-    let inactive = activation.and_then(|known| known.notice(&cluster.name));
+    let inactive = activation.and_then(|known| admin::volumes::notice(&known, &cluster.name));
     out.extend(inactive.map(|notice| format!("\n{notice}")));
     out.push_str(&reasons.lines(status, "\n"));
     print_result(&out)

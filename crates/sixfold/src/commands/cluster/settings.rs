@@ -37,6 +37,7 @@ fn settings(args: &Settings) -> anyhow::Result<clusters::Settings> {
     settings.password = args.password_file.as_deref().map(read_password).transpose()?;
     (settings.user, settings.parameters) = (args.user.clone(), args.set.clone());
     (settings.auto_pause, settings.write_forwarding) = (args.auto_pause, args.write_forwarding);
+    settings.backup_retention = args.backup_retention;
     Ok(settings)
 }
 
@@ -45,6 +46,8 @@ pub(super) fn create(control: &Client, args: &CreateArgs) -> anyhow::Result<()> 
     (options.engine, options.engine_version) = (args.engine.clone(), args.engine_version.clone());
     (options.instances, options.port) = (args.instances.into(), args.port);
     (options.database, options.existing_volume) = (args.database.clone(), args.existing_volume);
+    (options.locale, options.encoding) = (args.locale.clone(), args.encoding.clone());
+    options.icu_locale.clone_from(&args.icu_locale);
     options.requires_password = of.list.cluster.deployment()?.is_some();
     options.settings = settings(&args.settings)?;
     finish(control, &args.target, clusters::create(control, &of.name, &options, &Terminal)?)

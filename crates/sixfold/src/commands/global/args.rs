@@ -23,7 +23,7 @@ pub(crate) enum GlobalCommand {
 lag  time until log that is durable in the primary region is durable in this one
 rpo  a failover to this region now loses no commit older than this")]
     Status(GlobalArgs),
-    /// Move the primary to another region without losing a commit.
+    /// Move the primary to another region without losing a commit. Replication slots are lost.
     Switchover(SwitchoverArgs),
     /// Promote a secondary region when the primary is lost.
     Failover(FailoverArgs),

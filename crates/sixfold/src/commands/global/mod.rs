@@ -131,13 +131,15 @@ fn print_promoted(
     to: &str,
     promoted: Promoted,
 ) -> anyhow::Result<()> {
-    let Promoted { from, view, elapsed, .. } = promoted;
+    let notes = promoted.notes();
+    let Promoted { from, view, elapsed, lost_slots, subscriptions, .. } = promoted;
     let ms = elapsed.as_millis() as u64;
     let (name, term) = (&view.config.name, view.config.term());
     let writer = view.primary_writer().map(|writer| &writer.name);
     let done = json!({
         "name": name, "from": from, "to": to, "term": term, "writer": writer, "ms": ms,
         "position": view.config.terms.last().map(|term| term.begins.to_string()),
+        "lost_slots": lost_slots, "subscriptions_to_check": subscriptions,
     });
     let text = match writer {
         Some(writer) => {
@@ -147,5 +149,5 @@ fn print_promoted(
             "{to} is the primary of {name} (term {term}); start an instance there to take writes"
         ),
     };
-    print_either(args.json, &json!({ operation: done }), || text)
+    print_either(args.json, &json!({ operation: done }), || text + &notes)
 }

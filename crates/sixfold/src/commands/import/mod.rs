@@ -26,7 +26,7 @@ pub(crate) fn run(args: &ImportArgs) -> anyhow::Result<()> {
     ];
     let step =
         steps.into_iter().find(|(is_given, _)| *is_given).map_or(Step::Copy, |given| given.1);
-    let (value, text) = match import(&context, source, destination, step)? {
+    let (value, text) = match import(&context, source, destination, step, &Terminal)? {
         Outcome::Imported(imported) => return serve(args, &context, &imported),
         Outcome::Checked(bytes) => (
             json!({ "checked": { "name": name, "bytes": bytes } }),

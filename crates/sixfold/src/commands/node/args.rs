@@ -50,7 +50,7 @@ pub(crate) struct NodeArgs {
     /// Log to keep after it has been flushed to page files, for peers that need to catch up; eight times as much while one is doing so [default: 128MB].
     #[arg(long, value_name = "SIZE", env = "SIXFOLD_LOG_RETAIN", value_parser = size::parse)]
     pub log_retain: Option<u64>,
-    /// Memory budget; writers are throttled while the flush backlog would exceed it [default: 400MB].
+    /// Budget for resident memory, at least 256MB; writers are throttled while unflushed log fills its share [default: 400MB].
     #[arg(long, value_name = "SIZE", env = "SIXFOLD_NODE_MEMORY", value_parser = size::parse)]
     pub memory: Option<u64>,
     /// Address on which it serves other regions, once a global database needs that [default: any free port of
@@ -64,6 +64,9 @@ pub(crate) struct NodeArgs {
     /// [default: 10GB].
     #[arg(long, value_name = "SIZE", env = "SIXFOLD_REPLICATION_HOLD", value_parser = size::parse)]
     pub replication_hold: Option<u64>,
+    /// Disk space for log that waits for the backup's bucket; beyond it, the backup has a gap [default: 10GB].
+    #[arg(long, value_name = "SIZE", env = "SIXFOLD_BACKUP_HOLD", value_parser = size::parse)]
+    pub backup_hold: Option<u64>,
     /// For benchmarks: disable flushing, compaction and garbage collection.
     #[arg(long, hide = true, env = "SIXFOLD_HOLD_BACKGROUND")]
     pub hold_background: bool,

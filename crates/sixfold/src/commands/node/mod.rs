@@ -64,7 +64,13 @@ pub(crate) fn run(args: NodeArgs) -> anyhow::Result<()> {
         node.set_image_source(std::sync::Arc::new(Downloader::new(BACKUP_HOOKS)));
         let (control, party) = (registry::Client::new(control), node.party().clone());
         replication::agent::start(replication, control.clone(), party.clone(), node.metrics())?;
-        backup::archive::agent::start(name, control, party, BACKUP_HOOKS, node.metrics())
+        let hold = args.backup_hold.unwrap_or(backup::archive::agent::HOLD_BYTES_DEFAULT);
+        backup::archive::agent::start_in(
+            (dir, hold),
+            (name, control, party),
+            BACKUP_HOOKS,
+            node.metrics(),
+        )
     })
 }
 

@@ -22,7 +22,8 @@ pub(crate) fn text(report: &Report) -> String {
     );
     out.push_str(&line);
     out.extend(volume.problem.iter().map(|problem| format!("{problem}\n")));
-    let inactive = volume.activation.as_ref().and_then(|known| known.notice(&volume.name));
+    let inactive =
+        volume.activation.as_ref().and_then(|known| admin::volumes::notice(known, &volume.name));
     out.extend(inactive.map(|notice| notice + "\n"));
     if let (Some(writer), Some(reader)) = (&report.endpoints.writer, &report.endpoints.reader) {
         out.push_str(&format!("writer endpoint {writer}, reader endpoint {reader}\n"));

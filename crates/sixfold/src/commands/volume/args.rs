@@ -44,7 +44,8 @@ volume can be changed or deleted without affecting the other. No backup is neede
 
 A clone, a restored or rewound volume and an import hold that work, so that they do not take the original's changes
 or repeat its jobs. Stop the original's work first. The copy needs a running writer, which is not restarted. A copy
-that has no such work is active by itself.")]
+that has no such work is active by itself. A subscription does not get the changes that its publisher has already
+sent, even to another copy.")]
     Activate(NameArgs),
     /// Show how much of a volume is shared with clones, private, or still only in a backup.
     #[command(after_help = "Examples:

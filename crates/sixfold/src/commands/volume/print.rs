@@ -1,6 +1,6 @@
 //! Volumes as tables.
 
-use admin::volumes::{Files, Volume};
+use admin::volumes::{Files, Volume, notice};
 use input::size;
 
 use crate::output::{row, table};
@@ -23,7 +23,7 @@ pub(super) fn list(volumes: &[Volume]) -> String {
     }));
     let mut out = String::new();
     table(&mut out, &rows);
-    let notices = volumes.iter().filter_map(|of| of.activation.as_ref()?.notice(&of.name));
+    let notices = volumes.iter().filter_map(|of| notice(of.activation.as_ref()?, &of.name));
     out.extend(notices.map(|notice| notice + "\n"));
     out.trim_start().to_owned()
 }

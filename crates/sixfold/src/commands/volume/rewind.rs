@@ -1,5 +1,6 @@
 //! `sixfold volume rewind`: restores an earlier point and moves the volume's name to it, or moves the name back.
 
+use admin::replication::{lost_slots, slots_note};
 use admin::restore::Planned;
 use admin::{Terminal, volumes};
 use clap::Args;
@@ -24,7 +25,7 @@ use crate::output::print_either;
 
 The database keeps running while the point is restored. Then its writer shuts down, and the instances restart on the
 result, at the same endpoints. The volume as it was is kept as NAME.before-N until you delete it, without the rows of
-PostgreSQL's unlogged tables.")]
+PostgreSQL's unlogged tables. If a writer has run since, an undo brings its replication slots back as lost.")]
 pub(crate) struct RewindArgs {
     /// Volume name.
     pub name: String,
@@ -47,14 +48,19 @@ pub(crate) struct RewindArgs {
 pub(super) fn run(args: &RewindArgs) -> anyhow::Result<()> {
     let (control, name) = (client(&args.to)?, args.name.as_str());
     let old = volumes::find(&control, name)?;
-    let checked = |to: String| {
-        let value = json!({ "checked": { "name": name, "to": to } });
-        print_either(args.to.json, &value, || format!("volume {name} can be rewound to {to}"))
+    let checked = |to: &str, lost: &[String]| {
+        let mut value = json!({ "checked": { "name": name, "to": to } });
+        if args.undo.is_some() {
+            value["checked"]["lost_slots"] = json!(lost);
+        }
+        let note = slots_note(lost, "will be");
+        print_either(args.to.json, &value, || format!("volume {name} can be rewound to {to}{note}"))
     };
     let (Rewound { volume, previous }, planned) = if let Some(kept) = args.undo.as_deref() {
         let kept = Some(kept).filter(|kept| !kept.is_empty());
         if args.check {
-            return checked(volumes::plan_undo(&control, &old, kept, &Terminal)?.name);
+            let returning = volumes::plan_undo(&control, &old, kept, &Terminal)?;
+            return checked(&returning.name, &lost_slots(&control, &returning, &Terminal));
         }
         (volumes::undo_rewind(&control, &old, kept, &Terminal)?, None)
     } else {
@@ -66,7 +72,7 @@ pub(super) fn run(args: &RewindArgs) -> anyhow::Result<()> {
         volumes::check_servable(&control, &old, &planned.plan.index.engine, &Terminal)?;
         if args.check {
             planned.check_space(&control)?;
-            return checked(planned.plan.end.to_string());
+            return checked(&planned.plan.end.to_string(), &[]);
         }
         signals::install()?;
         let restore = |staged: &str| {
@@ -80,6 +86,7 @@ pub(super) fn run(args: &RewindArgs) -> anyhow::Result<()> {
     }
     let plan = planned.as_ref().map(|planned| &planned.plan);
     let (kept, last_commit) = (&previous.name, plan.and_then(|plan| plan.last_commit));
+    let lost = plan.is_none().then(|| lost_slots(&control, &volume, &Terminal));
     let text = match plan {
         Some(plan) => format!(
             "rewound volume {name} to LSN {}{}{}\n\
@@ -90,7 +97,9 @@ pub(super) fn run(args: &RewindArgs) -> anyhow::Result<()> {
                 + &volumes::copy_note(&control, &volume),
         ),
         None => format!(
-            "undid the rewind of volume {name}; its state until now is kept as {kept}{}",
+            "{}; its state until now is kept as {kept}{}{}",
+            volumes::describe_undo(&control, &volume, &previous),
+            slots_note(lost.as_deref().unwrap_or_default(), "are"),
             volumes::inactive_note(&control, &volume)
         ),
     };
@@ -100,6 +109,7 @@ pub(super) fn run(args: &RewindArgs) -> anyhow::Result<()> {
         "lsn": plan.map(|plan| plan.end.to_string()),
         "last_commit_time": last_commit.map(|time| time.to_string()),
         "activation": volumes::activation(&control, volume.id),
+        "lost_slots": lost,
         "previous": { "name": kept, "id": previous.id.to_string() },
     }});
     print_either(args.to.json, &value, || text)?;

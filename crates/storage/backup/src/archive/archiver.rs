@@ -1,4 +1,5 @@
-//! One generation of one volume's archiver: tails the log, takes images and snapshots, publishes the index.
+//! The archiver of format 1: tails the log, takes images and snapshots, publishes the index. A node uses it only while
+//! another still runs 0.2.0; see `incremental` for format 2.
 //!
 //! It keeps nothing that the bucket and the nodes do not have. After any bucket error it is dropped, and the next
 //! generation goes on from the newest index; so an outage costs no memory, and a crash needs no special care.
@@ -6,23 +7,22 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use anyhow::{Context as _, ensure};
+use anyhow::{Context as _, bail, ensure};
 use bytes::Bytes;
-use protocol::Record;
-use types::{GroupId, Lsn, PageKey, Span};
+use types::{ClusterId, GroupId, Lsn, PageKey, Span, VolumeId};
 
 use super::collector::Collector;
-use super::coverage::Coverage;
 use super::lull::Lull;
-use crate::bucket::{Bucket, names, read, write};
+use super::tail::Tail;
+use crate::bucket::{Bucket, names, write};
 use crate::catalog::{check_owner, is_newest, snapshot_name};
 use crate::engine::Engine;
-use crate::format::FormatError;
 use crate::format::chunk::Contents;
 use crate::format::index::{Image, Index};
 use crate::format::keys::{Folder, Name, OWNER};
 use crate::format::log::LogObject;
-use crate::source::{Cluster, Pulled, Reader, Survey, Tailer, weight};
+use crate::layers::objects::{Objects, Stored, is_damage};
+use crate::source::{Cluster, Reader, Tailer};
 use crate::time::Time;
 
 /// Between two surveys of all groups.
@@ -30,17 +30,13 @@ pub const SURVEY_EVERY: Duration = Duration::from_millis(500);
 /// Between two indexes, unless a log object is full or the log has become quiet.
 const PUBLISH_EVERY: Duration = Duration::from_secs(4);
 /// The most that one step counts as running time, however far the clock has moved.
-const STEP_MAX: Duration = Duration::from_secs(10);
+pub(super) const STEP_MAX: Duration = Duration::from_secs(10);
 /// A time in the index that is further ahead was taken from a wrong clock.
-const AHEAD_MAX: Duration = Duration::from_secs(10);
+pub(super) const AHEAD_MAX: Duration = Duration::from_secs(10);
 /// While the log is behind, an image gets only one step in so many: a gap would cost the image too.
 const SCAN_EVERY_WHILE_BEHIND: u64 = 8;
 /// Indexes that an archiver keeps, for readers that have just listed them.
-const INDEXES_KEPT: u64 = 3;
-/// Log that is requested from all groups together, and the least from one. Decoded, small records take several
-/// times that.
-const PULL_BYTES: u32 = 1 << 20;
-const PULL_BYTES_MIN: u32 = 64 << 10;
+pub(super) const INDEXES_KEPT: u64 = 3;
 
 /// Sizes and periods.
 #[derive(Clone, Copy, Debug)]
@@ -99,24 +95,17 @@ struct Unfinished {
 /// See the module's description.
 pub struct Archiver<'a, C> {
     bucket: &'a dyn Bucket,
-    reader: Reader<C>,
+    tail: Tail<C>,
     engine: Engine,
     settings: Settings,
     index: Index,
     next_index: u64,
     next_chunk: u64,
-    /// `None` at first and after a gap, until an image begins.
-    tailer: Option<Tailer>,
-    /// Released records, with their size, and the record before them.
-    buffer: Vec<Record>,
-    buffer_bytes: usize,
+    /// The record before the buffer.
     archived: Span,
     unfinished: Option<Unfinished>,
-    coverage: Coverage,
     lull: Lull,
     collector: Collector,
-    surveys: Vec<Survey>,
-    surveyed: Time,
     published: Time,
     steps: u64,
     stepped: Time,
@@ -143,20 +132,16 @@ impl<'a, C: Cluster> Archiver<'a, C> {
     ) -> anyhow::Result<Self> {
         let reader = Reader::new(cluster)?;
         let (volume, owner) = (reader.described.volume.id, reader.described.volume.cluster);
-        if !check_owner(bucket, Some(owner))? {
-            bucket.put(OWNER, format!("{owner}\n").into())?;
-        }
-        let mut earlier = names(bucket, volume, Folder::Claims)?;
-        earlier.extend(names(bucket, volume, Folder::Index)?);
-        let newest = earlier.iter().map(|name| name.generation >> 32).max().unwrap_or(0);
-        let generation = (newest + 1) << 32 | u64::from(random);
-        let claim = Name { folder: Folder::Claims, generation, number: 0 };
-        bucket.put(&claim.key(volume), Bytes::new())?;
+        let generation = claim(bucket, (volume, owner), random)?;
 
         let now = reader.cluster.now();
-        let found = newest_intact_index(bucket, &reader)?;
-        let mut index =
-            found.unwrap_or(Index { volume, created: now, steady: now, ..Index::default() });
+        let mut index = match newest_intact_index(Objects::new(bucket, volume))? {
+            None => Index { volume, created: now, steady: now, ..Index::default() },
+            Some(Stored::Images(index)) => index,
+            Some(Stored::Layers(_)) => {
+                bail!("the backup has format 2, which this archiver does not write")
+            }
+        };
         ensure!(index.generation < generation, "another node has taken over this volume's backup");
         drop_erased_images(bucket, &mut index)?;
         index.generation = generation;
@@ -166,22 +151,16 @@ impl<'a, C: Cluster> Archiver<'a, C> {
         let position = open.map(|image| Span { start: image.end_record, end: image.end });
         Ok(Archiver {
             bucket,
-            reader,
             engine,
             settings,
-            tailer: position.map(|position| Tailer::new(position, 0)),
+            tail: Tail::new(reader, position.map(|position| Tailer::new(position, 0))),
             index,
             next_index: 0,
             next_chunk: 0,
-            buffer: Vec::new(),
-            buffer_bytes: 0,
             archived: position.unwrap_or(Span::ZERO),
             unfinished: None,
-            coverage: Coverage::default(),
             lull: Lull::default(),
             collector: Collector::new(settings.grace),
-            surveys: Vec::new(),
-            surveyed: Time(0),
             published: Time(0),
             steps: 0,
             stepped: now,
@@ -198,7 +177,7 @@ impl<'a, C: Cluster> Archiver<'a, C> {
 
     /// The volume's durable point, as far as the nodes know it.
     pub fn durable(&self) -> Lsn {
-        self.reader.durable.end
+        self.tail.reader.durable.end
     }
 
     /// Bytes of pages read so far for an image that is being taken.
@@ -206,22 +185,27 @@ impl<'a, C: Cluster> Archiver<'a, C> {
         self.unfinished.as_ref().map(|unfinished| unfinished.image.page_bytes)
     }
 
+    /// For a volume that follows another region: the commits before this moment have reached its nodes.
+    pub(super) fn set_received_before(&mut self, time: Option<Time>) {
+        self.tail.received_before = time;
+    }
+
     /// Archives at most one log object and one chunk. Returns whether more work is waiting.
     ///
     /// # Errors
     /// When the bucket fails or a later generation exists. The archiver must then be dropped.
     pub fn step(&mut self) -> anyhow::Result<bool> {
-        let now = self.reader.cluster.now();
+        let now = self.tail.reader.cluster.now();
         self.steady = self.steady.plus(now.since(self.stepped).min(STEP_MAX));
         (self.stepped, self.steps) = (now, self.steps + 1);
-        let surveying = now.is_due(self.surveyed, SURVEY_EVERY);
+        let surveying = now.is_due(self.tail.surveyed, SURVEY_EVERY);
         if surveying {
-            self.survey(now);
+            self.tail.survey(now);
         }
-        let before = self.buffer.len();
-        let is_intact = self.tail();
-        let is_full = self.buffer_bytes >= self.settings.object_bytes as usize;
-        let is_quiet = surveying && before > 0 && self.buffer.len() == before;
+        let before = self.tail.buffer.len();
+        let is_intact = self.tail.fill(self.settings.object_bytes as usize);
+        let is_full = self.tail.buffer_bytes >= self.settings.object_bytes as usize;
+        let is_quiet = surveying && before > 0 && self.tail.buffer.len() == before;
         let may_scan = !is_full || self.steps.is_multiple_of(SCAN_EVERY_WHILE_BEHIND);
         let scanned = is_intact && may_scan && self.scan()?;
         let awaited = self.unfinished.as_ref().is_some_and(|image| image.next.is_none());
@@ -230,85 +214,16 @@ impl<'a, C: Cluster> Archiver<'a, C> {
         {
             self.publish(is_intact)?;
         }
-        let begun = self.buffer.is_empty() && self.begin_image(now);
+        let begun = self.tail.buffer.is_empty() && self.begin_image(now);
+        self.progress.problem.clone_from(&self.tail.problem);
+        self.progress.unannounced_in = self.tail.unannounced_in;
         Ok(is_full || scanned || begun)
     }
 
     /// The latest commit time in the backup.
     fn committed(&self) -> Time {
         let earlier = self.index.images.iter().map(|image| image.committed);
-        earlier.fold(self.coverage.committed, Time::max)
-    }
-
-    fn noting<T>(&mut self, outcome: anyhow::Result<T>) -> Option<T> {
-        outcome.map_err(|error| self.progress.problem = Some(format!("{error:#}"))).ok()
-    }
-
-    /// Finds out how far every group is. `now` is from before the list of groups was read.
-    fn survey(&mut self, now: Time) {
-        (self.surveyed, self.progress.problem) = (now, None);
-        let refreshed = self.reader.refresh();
-        let mut is_complete = self.noting(refreshed).is_some();
-        self.surveys.clear();
-        for group in (0..self.reader.groups()).map(GroupId) {
-            let survey = self.reader.survey(group);
-            match self.noting(survey) {
-                Some(survey) => self.surveys.push(survey),
-                None => is_complete = false,
-            }
-        }
-        let bound = self.surveys.iter().map(|survey| survey.complete).max();
-        let (bound, volume) = (bound.filter(|_| is_complete), &self.reader.described.volume);
-        let is_unannounced = bound > Some(self.reader.durable.end);
-        self.progress.unannounced_in = is_unannounced.then_some(volume.epoch);
-        // Moments after a rewind belong to the volume that has the name (rule B13).
-        if let Some(bound) = bound.filter(|_| !registry::is_set_aside(&volume.name)) {
-            self.coverage.observe(now, bound);
-        }
-    }
-
-    /// Fills the buffer with the next records. False when the nodes no longer have them.
-    fn tail(&mut self) -> bool {
-        let Some(tailer) = &mut self.tailer else { return true };
-        let bytes_max = (PULL_BYTES / self.reader.groups().max(1)).max(PULL_BYTES_MIN);
-        // A group that has nothing more to give in this step is not asked again.
-        let mut surveys: Vec<&Survey> = self.surveys.iter().collect();
-        let mut is_intact = true;
-        loop {
-            while self.buffer_bytes < self.settings.object_bytes as usize {
-                let Some(record) = tailer.release() else { break };
-                self.buffer_bytes += weight(&record);
-                self.buffer.push(record);
-            }
-            let after = tailer.position.end;
-            if self.buffer_bytes >= self.settings.object_bytes as usize
-                || after >= self.reader.durable.end
-            {
-                return true;
-            }
-            let mut took = false;
-            surveys.retain(|survey| {
-                if !tailer.wants(survey.group) || survey.complete <= after {
-                    return true;
-                }
-                let more = match self.reader.pull(survey, after, bytes_max) {
-                    Ok(Pulled::Batches(batches, upto)) => tailer.take(survey.group, batches, upto),
-                    Ok(Pulled::Forgotten) => {
-                        is_intact = false;
-                        false
-                    }
-                    Err(error) => {
-                        self.progress.problem = Some(format!("{error:#}"));
-                        false
-                    }
-                };
-                took |= more;
-                more
-            });
-            if !took {
-                return is_intact;
-            }
-        }
+        earlier.fold(self.tail.coverage.committed, Time::max)
     }
 
     /// Begins an image at the end of the archived log if one is due. The buffer is empty.
@@ -322,23 +237,24 @@ impl<'a, C: Cluster> Archiver<'a, C> {
         let log_bytes_min = self.settings.image_log_bytes_min;
         let is_due = self.lull.wants_image(&self.index, log_bytes_min, now) || is_due;
         // Every chunk must be read at or after the start.
-        let durable = self.reader.durable;
+        let durable = self.tail.reader.durable;
         if !is_due || self.unfinished.is_some() || durable.end < self.archived.end.max(Lsn(1)) {
             return false;
         }
         // Groups that are added after this have nothing at or below the start.
-        let refreshed = self.reader.refresh();
-        if self.noting(refreshed).is_none() {
+        let refreshed = self.tail.reader.refresh();
+        if self.tail.noting(refreshed).is_none() {
             return false;
         }
-        let watermark = self.reader.watermark;
-        let start = self.tailer.get_or_insert_with(|| Tailer::new(durable, watermark)).position;
+        let watermark = self.tail.reader.watermark;
+        let start =
+            self.tail.tailer.get_or_insert_with(|| Tailer::new(durable, watermark)).position;
         self.archived = start;
         let image = Image {
             generation: self.index.generation,
             chunks: self.next_chunk..self.next_chunk,
             log: self.index.next_log..self.index.next_log,
-            groups: self.reader.groups(),
+            groups: self.tail.reader.groups(),
             start_record: start.start,
             start: start.end,
             end_record: start.start,
@@ -357,8 +273,8 @@ impl<'a, C: Cluster> Archiver<'a, C> {
         let Some(Unfinished { next: Some((group, from)), .. }) = self.unfinished else {
             return Ok(false);
         };
-        let chunk = self.reader.scan(group, from, self.settings.object_bytes);
-        let Some(chunk) = self.noting(chunk) else { return Ok(false) };
+        let chunk = self.tail.reader.scan(group, from, self.settings.object_bytes);
+        let Some(chunk) = self.tail.noting(chunk) else { return Ok(false) };
         let (content, number) = (chunk.encode(), self.next_chunk);
         let stored = self.upload(Folder::Chunks, number, &content)?;
         self.next_chunk += 1;
@@ -366,7 +282,7 @@ impl<'a, C: Cluster> Archiver<'a, C> {
             self.unfinished.as_mut().context("checked above")?;
         image.chunks.end = self.next_chunk;
         image.consistent = chunk.read_point;
-        image.from = self.reader.cluster.now();
+        image.from = self.tail.reader.cluster.now();
         image.page_bytes += content.len() as u64;
         image.stored_bytes += stored;
         *next = match chunk.to {
@@ -392,24 +308,25 @@ impl<'a, C: Cluster> Archiver<'a, C> {
 
     /// Uploads the buffer as the next log object of every open image.
     fn flush(&mut self, now: Time) -> anyhow::Result<()> {
-        let Some(tailer) = self.tailer.as_ref().filter(|_| !self.buffer.is_empty()) else {
+        let Some(tailer) = self.tail.tailer.as_ref().filter(|_| !self.tail.buffer.is_empty())
+        else {
             return Ok(());
         };
         let (end, watermark) = (tailer.position, tailer.watermark);
-        let records = std::mem::take(&mut self.buffer);
+        let records = std::mem::take(&mut self.tail.buffer);
         let times = records.iter().filter_map(|record| self.engine.time_of(record, now));
-        self.coverage.committed = times.fold(self.coverage.committed, Time::max);
+        self.tail.coverage.committed = times.fold(self.tail.coverage.committed, Time::max);
         let content =
             LogObject { after: self.archived, watermark, archived: now, records }.encode();
         let stored = self.upload(Folder::Log, self.index.next_log, &content)?;
         self.index.next_log += 1;
         self.progress.log_bytes += end.end.bytes_since(self.archived.end);
-        (self.archived, self.buffer_bytes) = (end, 0);
+        (self.archived, self.tail.buffer_bytes) = (end, 0);
         let unfinished = self.unfinished.as_mut().map(|unfinished| &mut unfinished.image);
         for image in self.index.images.iter_mut().filter(|image| image.open).chain(unfinished) {
             (image.log.end, image.end_record, image.end) =
                 (self.index.next_log, end.start, end.end);
-            image.committed = image.committed.max(self.coverage.committed);
+            image.committed = image.committed.max(self.tail.coverage.committed);
             image.log_bytes += content.len() as u64;
             image.stored_bytes += stored;
         }
@@ -418,7 +335,7 @@ impl<'a, C: Cluster> Archiver<'a, C> {
 
     /// Uploads the buffer, then an index that includes it.
     fn publish(&mut self, is_intact: bool) -> anyhow::Result<()> {
-        let (now, volume) = (self.reader.cluster.now(), self.index.volume);
+        let (now, volume) = (self.tail.reader.cluster.now(), self.index.volume);
         // A clock that was set back must not make commits look older than they are.
         self.flush(now.max(self.steady))?;
         self.advance_images(now);
@@ -427,12 +344,12 @@ impl<'a, C: Cluster> Archiver<'a, C> {
             let position = self.archived.end;
             tracing::warn!(%volume, %position, "the backup has a gap: the nodes no longer have the log; taking a new image");
             self.index.images.iter_mut().for_each(|image| image.open = false);
-            (self.tailer, self.unfinished) = (None, None);
+            (self.tail.tailer, self.unfinished) = (None, None);
             self.progress.gaps += 1;
         }
         let elapsed = self.steady.since(std::mem::replace(&mut self.index.steady, self.steady));
         self.index.expire(now, elapsed, self.settings.retention);
-        let described = &self.reader.described;
+        let described = &self.tail.reader.described;
         self.index.name.clone_from(&described.volume.name);
         self.index.engine.clone_from(&described.engine);
         self.index.group_bytes = described.volume.group_bytes;
@@ -464,7 +381,7 @@ impl<'a, C: Cluster> Archiver<'a, C> {
         for image in self.index.images.iter_mut().filter(|of| of.through > now.plus(AHEAD_MAX)) {
             image.through = image.through.min(Time(image.committed.0.saturating_sub(1)));
         }
-        let through = self.coverage.through(self.archived.end, now);
+        let through = self.tail.coverage.through(self.archived.end, now);
         let mut is_superseded = false;
         for image in self.index.images.iter_mut().rev().filter(|image| image.open) {
             image.through = image.through.max(through);
@@ -477,14 +394,14 @@ impl<'a, C: Cluster> Archiver<'a, C> {
     fn take_snapshots(&mut self, now: Time) -> anyhow::Result<()> {
         let mut wanted = self.bucket.list(&Folder::Snapshots.of(self.index.volume))?;
         wanted.retain(|name| snapshot_name(name).is_ok());
-        let seen = self.reader.cluster.now();
+        let seen = self.tail.reader.cluster.now();
         self.index.snapshots.retain(|name, _| wanted.contains(name));
         self.requests.retain(|name, _| wanted.contains(name));
         wanted.retain(|name| !self.index.snapshots.contains_key(name));
         for name in wanted {
             let requested = *self.requests.entry(name.clone()).or_insert(seen);
             let newest = self.index.images.last().filter(|image| image.open);
-            if let Some(image) = newest.filter(|_| self.coverage.observed > requested) {
+            if let Some(image) = newest.filter(|_| self.tail.coverage.observed > requested) {
                 self.requests.remove(&name);
                 self.index
                     .snapshots
@@ -493,6 +410,23 @@ impl<'a, C: Cluster> Archiver<'a, C> {
         }
         Ok(())
     }
+}
+
+/// Writes a claim above all that exist; returns its generation.
+pub(super) fn claim(
+    bucket: &dyn Bucket,
+    (volume, owner): (VolumeId, ClusterId),
+    random: u32,
+) -> anyhow::Result<u64> {
+    if !check_owner(bucket, Some(owner))? {
+        bucket.put(OWNER, format!("{owner}\n").into())?;
+    }
+    let mut earlier = names(bucket, volume, Folder::Claims)?;
+    earlier.extend(names(bucket, volume, Folder::Index)?);
+    let newest = earlier.iter().map(|name| name.generation >> 32).max().unwrap_or(0);
+    let generation = (newest + 1) << 32 | u64::from(random);
+    let claim = Name { folder: Folder::Claims, generation, number: 0 };
+    bucket.put(&claim.key(volume), Bytes::new()).map(|()| generation)
 }
 
 /// If a backup is erased under a running archiver, its next index names images that are gone; they must not be
@@ -507,24 +441,18 @@ fn drop_erased_images(bucket: &dyn Bucket, index: &mut Index) -> anyhow::Result<
 }
 
 /// The newest index that is not corrupt: one bad object must not stop all later backups.
-fn newest_intact_index<C>(
-    bucket: &dyn Bucket,
-    reader: &Reader<C>,
-) -> anyhow::Result<Option<Index>> {
-    let volume = reader.described.volume.id;
+pub(super) fn newest_intact_index(objects: Objects<'_>) -> anyhow::Result<Option<Stored>> {
     let mut corrupt = None;
-    for name in names(bucket, volume, Folder::Index)?.into_iter().rev() {
-        match read(bucket, &name.key(volume), Index::decode) {
+    for name in names(objects.bucket, objects.volume, Folder::Index)?.into_iter().rev() {
+        match objects.index(name.into()) {
             Ok(index) => {
                 return index.context("another node is writing this volume's backup").map(Some);
             }
-            Err(error) => match error.downcast_ref() {
-                Some(FormatError::Checksum | FormatError::Malformed(_)) => {
-                    tracing::warn!(error = format!("{error:#}"), "skipping a corrupt backup index");
-                    corrupt.get_or_insert(error);
-                }
-                _ => return Err(error),
-            },
+            Err(error) if is_damage(&error) => {
+                tracing::warn!(error = format!("{error:#}"), "skipping a corrupt backup index");
+                corrupt.get_or_insert(error);
+            }
+            Err(error) => return Err(error),
         }
     }
     // Starting afresh would collect every object that the lost index named.

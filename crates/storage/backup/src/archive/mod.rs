@@ -1,10 +1,23 @@
-//! Writes backups. Each storage node runs an [`agent`], which runs one [`archiver`] for each volume that the control
-//! plane assigns to it.
+//! Writes backups. Each storage node runs an [`agent`], which runs one archiver for each volume that the control plane
+//! assigns to it.
 //!
-//! Reading order: [`archiver`], `coverage` (which moments are complete), `collector` (deleting objects), [`agent`].
+//! Reading order: `tail` (following the log), `coverage` (which moments are complete), `incremental` (the archiver),
+//! `turns` and `worker` (its threads), `claims` (what a location must hold), `watch` (its hazards), `names`, `retentions`, [`agent`].
+//! [`archiver`], `collector` and `lull` write format 1.
 
 pub mod agent;
 pub mod archiver;
+mod claims;
 mod collector;
 mod coverage;
+#[doc(hidden)]
+pub mod incremental;
 mod lull;
+mod names;
+mod retentions;
+mod tail;
+mod turns;
+mod watch;
+mod worker;
+
+pub use incremental::delete::{Users, break_pins, delete_backup};

@@ -1,4 +1,4 @@
-//! Encryption of the objects that hold data: log objects and chunks.
+//! Encryption of the objects that hold data: log objects, chunks, manifests, and each part of a delta file.
 //!
 //! A volume's data key is stored beside them in `keys/`, wrapped by the master keys, so the bucket and a
 //! master key are all that a restore needs. Archivers that start at the same moment may each create a key;
@@ -13,9 +13,10 @@ use encryption::{Key, KeyId, KeySource, MasterKeys, wrap};
 use types::VolumeId;
 
 use super::Bucket;
+use crate::format::FormatError;
 use crate::format::keys::VOLUMES;
 
-const MAGIC: [u8; 5] = *b"6fBE\x01";
+pub(crate) const MAGIC: [u8; 5] = *b"6fBE\x01";
 
 /// The data keys that one [`super::Store`] has used.
 #[derive(Debug)]
@@ -39,7 +40,11 @@ pub struct StoredKey {
 fn volume_of(name: &str) -> Option<VolumeId> {
     let mut parts = name.strip_prefix(VOLUMES)?.split('/').skip(1);
     let volume = parts.next()?.parse().ok()?;
-    matches!(parts.next()?, "log" | "chunks").then_some(volume)
+    match parts.next()? {
+        "log" | "chunks" | "manifests" => Some(volume),
+        "deltas" if name.contains('@') => Some(volume),
+        _ => None,
+    }
 }
 
 fn folder(volume: VolumeId) -> String {
@@ -82,6 +87,19 @@ fn write_key(
     bucket.put(name, wrap::wrap(masters, name.as_bytes(), key.expose()).into())
 }
 
+/// If the data key of an object is missing, its name, and whether the volume has other keys. It needs no master key.
+pub(super) fn missing_key(
+    bucket: &dyn Bucket,
+    volume: VolumeId,
+    object: &str,
+) -> anyhow::Result<Option<(String, bool)>> {
+    let start = bucket.get_range(object, 0..(MAGIC.len() + size_of::<KeyId>()) as u64)?;
+    let id = start.as_ref().and_then(|start| start.strip_prefix(&MAGIC)?.first_chunk());
+    let Some(id) = id.map(|id| KeyId(*id).to_string()) else { return Ok(None) };
+    let stored = bucket.list(&folder(volume))?;
+    Ok((!stored.contains(&id)).then(|| (format!("{}/{id}", folder(volume)), !stored.is_empty())))
+}
+
 /// The data keys of every volume in a bucket.
 ///
 /// # Errors
@@ -112,6 +130,10 @@ pub fn rewrap(bucket: &dyn Bucket, masters: &MasterKeys) -> anyhow::Result<usize
 impl DataKeys {
     pub(super) fn new(source: Option<KeySource>) -> DataKeys {
         DataKeys { source, known: Mutex::default() }
+    }
+
+    pub(super) fn is_configured(&self) -> bool {
+        self.source.is_some()
     }
 
     /// Held while a key is fetched, so that parallel downloads run the key command once.
@@ -178,7 +200,7 @@ impl DataKeys {
         let (Some(volume), Some((id, sealed))) = (volume_of(name), header) else {
             return Ok(stored);
         };
-        let unusable = |why: String| anyhow!("cannot use backup object {bucket}/{name}: {why}");
+        let unusable = || format!("cannot use backup object {bucket}/{name}");
         let key = {
             let (id, mut known) = (KeyId(*id), self.known());
             let keys = known.entry(volume).or_default();
@@ -186,11 +208,14 @@ impl DataKeys {
                 *keys = self.fetch(bucket, volume)?;
             }
             let key = keys.iter().find(|key| key.id() == id).cloned();
-            key.ok_or_else(|| unusable(format!("its data key {}/{id} is missing", folder(volume))))?
+            key.ok_or_else(|| {
+                anyhow!("{}: its data key {}/{id} is missing", unusable(), folder(volume))
+            })?
         };
         let mut object = sealed.to_vec();
         key.open(name.as_bytes(), &mut object)
-            .map_err(|why| unusable(format!("it is corrupt ({why})")))?;
+            .map_err(|_| FormatError::Malformed("it fails authentication"))
+            .with_context(unusable)?;
         Ok(object.into())
     }
 }

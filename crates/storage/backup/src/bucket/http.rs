@@ -1,7 +1,12 @@
 //! The S3 client's transport: the blocking HTTP client that the rest of Sixfold uses. Every caller waits for its
 //! own request, so blocking inside the future delays nothing else.
+//!
+//! Requests are repeated here and not by the library, whose pauses need a timer that stands still while another thread
+//! is blocked. Every answer that is no success becomes a [`Failure`].
 
-use std::time::Duration;
+use std::hash::{BuildHasher as _, RandomState};
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
 use http_body_util::BodyExt as _;
@@ -9,25 +14,69 @@ use object_store::ClientOptions;
 use object_store::client::{
     HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse, HttpService,
 };
+use ureq::AsSendBody;
+use ureq::http::request::Parts;
+use ureq::http::{HeaderMap, Request, Response};
 use ureq::tls::{PemItem, RootCerts, TlsConfig, parse_pem};
 
+use super::errors::{Cause, Failure, Refusal, one_line};
+use super::lifecycle::is_archive;
+use super::lock;
+use super::retry::Pace;
 use crate::format::envelope::CONTENT_BYTES_MAX;
 
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
-const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
-/// For a whole request, with its body.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(120);
+/// For one try that is never silent for long, with its body.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(300);
+/// Only a patient caller's requests are repeated for so long.
+const WARN_AFTER: Duration = Duration::from_secs(15);
+/// Requests that one caller makes at once, and so the connections that are kept.
+pub(super) const CONCURRENCY: usize = 32;
+
+/// What a store's requests have found out. It outlasts a change of the settings.
+#[derive(Debug, Default)]
+pub(super) struct Learned {
+    pub pace: Pace,
+    pub signs: Signs,
+    pub needs_checksum: bool,
+}
+
+/// What any answer so far has shown of the bucket's configuration.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Signs {
+    /// When an object will be deleted, and by which rule.
+    pub expiration: Option<String>,
+    pub is_archived: bool,
+    pub is_versioned: bool,
+}
 
 #[derive(Clone, Debug)]
 pub(super) struct Transport {
     proxied: ureq::Agent,
     /// For this host and its link-local credential services, which no proxy can reach.
     direct: ureq::Agent,
+    learned: Arc<Mutex<Learned>>,
+}
+
+fn header<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
+    headers.get(name)?.to_str().ok()
+}
+
+impl Signs {
+    fn note(&mut self, headers: &HeaderMap) {
+        // Some buckets say "NotImplemented".
+        if let Some(when) =
+            header(headers, "x-amz-expiration").filter(|when| when.contains("expiry-date"))
+        {
+            self.expiration = Some(one_line(when));
+        }
+        self.is_archived |= header(headers, "x-amz-storage-class").is_some_and(is_archive);
+        self.is_versioned |= header(headers, "x-amz-version-id").is_some_and(|id| id != "null");
+    }
 }
 
 impl Transport {
     /// Trusts the certificates in `ca_bundle`, which is PEM, or else the usual public authorities.
-    pub fn new(ca_bundle: Option<&str>) -> anyhow::Result<Transport> {
+    pub fn new(ca_bundle: Option<&str>, learned: Arc<Mutex<Learned>>) -> anyhow::Result<Transport> {
         let mut tls = TlsConfig::builder();
         if let Some(pem) = ca_bundle {
             let what = "cannot read the certificates in AWS_CA_BUNDLE";
@@ -44,13 +93,89 @@ impl Transport {
             ureq::Agent::config_builder()
                 .http_status_as_error(false)
                 .max_redirects(0)
+                .max_idle_connections(CONCURRENCY)
+                .max_idle_connections_per_host(CONCURRENCY)
                 .tls_config(tls.clone())
-                .timeout_connect(Some(CONNECT_TIMEOUT))
-                .timeout_recv_response(Some(RESPONSE_TIMEOUT))
                 .timeout_global(Some(REQUEST_TIMEOUT))
         };
         let (proxied, direct) = (config().build(), config().proxy(None).build());
-        Ok(Transport { proxied: proxied.into(), direct: direct.into() })
+        Ok(Transport { proxied: proxied.into(), direct: direct.into(), learned })
+    }
+
+    /// Makes a request until it succeeds or is given up. Every request here may be repeated.
+    pub fn send(&self, head: &Parts, body: &[u8]) -> Result<Response<Vec<u8>>, Failure> {
+        let is_signed = head.headers.contains_key("x-amz-date")
+            || head.uri.query().is_some_and(|query| query.contains("X-Amz-Signature="));
+        let server = head.uri.authority().map_or("the store", |server| server.as_str());
+        let (mut tries, begun) = (lock(&self.learned).pace.tries(body.len()), Instant::now());
+        let mut has_warned = false;
+        loop {
+            let cause = match self.try_once(head, body, tries.silence) {
+                Ok(response) => return Ok(response),
+                Err(cause) => cause,
+            };
+            let pause = tries.after(&cause, begun.elapsed());
+            let failure =
+                Failure { server: server.to_owned(), is_for_credentials: !is_signed, cause };
+            let Some(pause) = pause else { return Err(failure) };
+            if begun.elapsed() > WARN_AFTER && !std::mem::replace(&mut has_warned, true) {
+                tracing::warn!(%failure, "a request to the backup's store fails; retrying");
+            }
+            // Requests that failed together do not come back together.
+            let share = 50 + RandomState::new().hash_one(()) % 51;
+            std::thread::sleep(pause * share as u32 / 100);
+        }
+    }
+
+    fn try_once(
+        &self,
+        head: &Parts,
+        body: &[u8],
+        silence: Duration,
+    ) -> Result<Response<Vec<u8>>, Cause> {
+        let response = if ["PUT", "POST"].contains(&head.method.as_str()) {
+            self.exchange(Request::from_parts(head.clone(), body), silence)
+        } else {
+            self.exchange(Request::from_parts(head.clone(), ()), silence)
+        };
+        let response = response.map_err(|error| match error {
+            ureq::Error::Timeout(_) => Cause::TimedOut,
+            ureq::Error::Io(error) => Cause::Network(one_line(&error.to_string())),
+            error => Cause::Network(one_line(&error.to_string())),
+        })?;
+        let signs = &mut lock(&self.learned).signs;
+        signs.note(response.headers());
+        // AWS_IMDSV1_FALLBACK has the library look at this status.
+        let is_for_library = response.status() == 403
+            && head.headers.contains_key("x-aws-ec2-metadata-token-ttl-seconds");
+        if response.status().is_success() || is_for_library {
+            return Ok(response);
+        }
+        let region = header(response.headers(), "x-amz-bucket-region");
+        let refusal = Refusal::parse(response.status().as_u16(), region, response.body());
+        signs.is_archived |= refusal.is_archived();
+        Err(Cause::Refused(refusal))
+    }
+
+    fn exchange(
+        &self,
+        request: Request<impl AsSendBody>,
+        silence: Duration,
+    ) -> Result<Response<Vec<u8>>, ureq::Error> {
+        let host = request.uri().host().unwrap_or_default();
+        let is_local = |ip: std::net::Ipv4Addr| ip.is_loopback() || ip.is_link_local();
+        let is_direct = ["localhost", "[::1]"].contains(&host) || host.parse().is_ok_and(is_local);
+        let agent = if is_direct { &self.direct } else { &self.proxied };
+        let request = agent
+            .configure_request(request)
+            .timeout_connect(Some(silence))
+            .timeout_per_write(Some(silence))
+            .timeout_per_read(Some(silence));
+        let begun = Instant::now();
+        let (head, body) = agent.run(request.build())?.into_parts();
+        lock(&self.learned).pace.note_answer(begun.elapsed());
+        let body = body.into_with_config().limit(CONTENT_BYTES_MAX).read_to_vec()?;
+        Ok(Response::from_parts(head, body))
     }
 }
 
@@ -65,26 +190,9 @@ impl HttpService for Transport {
     async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
         let (head, body) = request.into_parts();
         let body = body.collect().await?.to_bytes();
-        let host = head.uri.host().unwrap_or_default();
-        let is_local = |ip: std::net::Ipv4Addr| ip.is_loopback() || ip.is_link_local();
-        let is_direct = ["localhost", "[::1]"].contains(&host) || host.parse().is_ok_and(is_local);
-        let agent = if is_direct { &self.direct } else { &self.proxied };
-        let response = match ["PUT", "POST"].contains(&head.method.as_str()) {
-            true => agent.run(ureq::http::Request::from_parts(head, &body[..])),
-            false => agent.run(ureq::http::Request::from_parts(head, ())),
-        };
-        let (head, body) = response.map_err(classify)?.into_parts();
-        let body = body.into_with_config().limit(CONTENT_BYTES_MAX).read_to_vec();
-        Ok(HttpResponse::from_parts(head, body.map_err(classify)?.into()))
+        let response = self.send(&head, &body);
+        let response =
+            response.map_err(|failure| HttpError::new(HttpErrorKind::Unknown, failure))?;
+        Ok(response.map(Into::into))
     }
-}
-
-/// Every request here may be repeated, so a network error is always of a kind that is retried.
-fn classify(error: ureq::Error) -> HttpError {
-    use ureq::Error::{ConnectionFailed, HostNotFound, Io, Timeout};
-    let kind = match error {
-        Io(_) | Timeout(_) | HostNotFound | ConnectionFailed => HttpErrorKind::Connect,
-        _ => HttpErrorKind::Unknown,
-    };
-    HttpError::new(kind, error)
 }

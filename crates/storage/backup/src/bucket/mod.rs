@@ -1,22 +1,33 @@
-//! The object store behind four blocking calls. It must read and list what was written before; conditional writes
+//! The object store behind a few blocking calls. It must read and list what was written before; conditional writes
 //! are not needed.
 //!
 //! Reading order: here, `location` (URLs), `store` (S3 and directories), `settings` (S3's endpoint and
-//! credentials), `variables` (a file of them), `http` (the S3 client's transport), `encrypted`.
+//! credentials), `variables` and `profile` (files of them), `http` (the S3 client's transport), `retry`, `errors`,
+//! `encrypted`, `hazards` (what endangers a backup) and `lifecycle` (the bucket's rules).
 
 mod encrypted;
+mod errors;
+mod hazards;
 mod http;
+mod lifecycle;
 mod location;
 mod owner;
+mod profile;
+mod retry;
 mod settings;
 mod store;
 mod variables;
 
+use std::collections::BTreeMap;
 use std::fmt::Display;
+use std::ops::Range;
+use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use anyhow::Context as _;
 use bytes::Bytes;
+pub(crate) use encrypted::MAGIC as ENCRYPTED_MAGIC;
 pub use encrypted::{StoredKey, rewrap, stored_keys};
+pub use hazards::Hazards;
 pub use location::Location;
 pub use settings::{S3Settings, use_host_file};
 pub use store::Store;
@@ -58,6 +69,92 @@ pub trait Bucket: Display + Sync {
     /// # Errors
     /// When the store fails.
     fn delete(&self, key: &str) -> anyhow::Result<()>;
+
+    /// Some bytes of an object as it is stored, fewer if it ends before; `None` if there is none.
+    ///
+    /// # Errors
+    /// When the store fails.
+    fn get_range(&self, key: &str, range: Range<u64>) -> anyhow::Result<Option<Bytes>> {
+        Ok(self.get(key)?.map(|object| {
+            let end = object.len().min(range.end as usize);
+            object.slice(end.min(range.start as usize)..end)
+        }))
+    }
+
+    /// The first `limit` names after `after` in a folder that has no subfolders, in order.
+    ///
+    /// # Errors
+    /// When the store fails.
+    fn list_after(&self, folder: &str, after: &str, limit: usize) -> anyhow::Result<Vec<String>> {
+        let mut names = self.list(folder)?;
+        names.retain(|name| name.as_str() > after);
+        names.sort_unstable();
+        names.truncate(limit);
+        Ok(names)
+    }
+
+    /// Whether it encrypts the objects that hold data.
+    fn encrypts(&self) -> bool {
+        false
+    }
+
+    /// What to store for one part of an object that is read by ranges. `name` is `KEY@OFFSET`.
+    ///
+    /// # Errors
+    /// When the data key cannot be had.
+    fn encrypt_part(&self, _name: &str, part: Bytes) -> anyhow::Result<Bytes> {
+        Ok(part)
+    }
+
+    /// Reverses [`Bucket::encrypt_part`].
+    ///
+    /// # Errors
+    /// Also when the part is corrupt.
+    fn decrypt_part(&self, _name: &str, stored: Bytes) -> anyhow::Result<Bytes> {
+        Ok(stored)
+    }
+
+    /// How many requests one caller should make at once.
+    fn concurrency(&self) -> usize {
+        1
+    }
+
+    /// Whether it is a directory. Requests then cost nothing, and it may be unmounted at any moment.
+    fn is_directory(&self) -> bool {
+        false
+    }
+}
+
+/// Does `work` for each item, up to `width` at once. The first error, in the items' order, ends it.
+pub(crate) fn in_parallel<I: Send, T: Send>(
+    width: usize,
+    items: Vec<I>,
+    work: impl Fn(I) -> anyhow::Result<T> + Sync,
+) -> anyhow::Result<Vec<T>> {
+    let width = width.min(items.len());
+    let (waiting, done) = (Mutex::new(items.into_iter().enumerate()), Mutex::new(BTreeMap::new()));
+    let next = || lock(&waiting).next();
+    let run = || {
+        while let Some((at, item)) = next() {
+            let outcome = work(item);
+            if outcome.is_err() {
+                lock(&waiting).by_ref().for_each(drop);
+            }
+            lock(&done).insert(at, outcome);
+        }
+    };
+    std::thread::scope(|scope| {
+        for _ in 1..width {
+            // With fewer threads it only takes longer.
+            std::thread::Builder::new().spawn_scoped(scope, run).ok();
+        }
+        run();
+    });
+    done.into_inner().unwrap_or_else(PoisonError::into_inner).into_values().collect()
+}
+
+pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Checks and decodes an object; `None` if there is none.

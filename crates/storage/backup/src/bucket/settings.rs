@@ -7,18 +7,24 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::io::ErrorKind;
 use std::path::PathBuf;
-use std::sync::OnceLock;
+use std::sync::{Arc, OnceLock};
 
 use anyhow::{Context as _, bail, ensure};
 use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey};
 use serde::{Deserialize, Serialize};
 
-use super::http::Transport;
 use super::location::Location;
+use super::profile::Profile;
+use crate::time::Time;
 
 const KEY_ID: &str = "AWS_ACCESS_KEY_ID";
 const SECRET: &str = "AWS_SECRET_ACCESS_KEY";
 const SESSION_TOKEN: &str = "AWS_SESSION_TOKEN";
+/// As `aws configure export-credentials` prints it.
+const EXPIRATION: &str = "AWS_CREDENTIAL_EXPIRATION";
+const PROFILE_FILE: &str = "AWS_SHARED_CREDENTIALS_FILE";
+/// Kept only with the file.
+const PROFILE: &str = "AWS_PROFILE";
 const WEB_TOKEN: &str = "AWS_WEB_IDENTITY_TOKEN_FILE";
 const ROLE: &str = "AWS_ROLE_ARN";
 const TASK_URI: &str = "AWS_CONTAINER_CREDENTIALS_RELATIVE_URI";
@@ -26,8 +32,20 @@ const POD_URI: &str = "AWS_CONTAINER_CREDENTIALS_FULL_URI";
 const POD_TOKEN: &str = "AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE";
 /// Kept only with the value `false`, which asks for the instance's role.
 const NO_METADATA: &str = "AWS_EC2_METADATA_DISABLED";
-const CREDENTIALS: [&str; 9] =
-    [KEY_ID, SECRET, SESSION_TOKEN, WEB_TOKEN, ROLE, TASK_URI, POD_URI, POD_TOKEN, NO_METADATA];
+const CREDENTIALS: [&str; 12] = [
+    KEY_ID,
+    SECRET,
+    SESSION_TOKEN,
+    EXPIRATION,
+    PROFILE_FILE,
+    PROFILE,
+    WEB_TOKEN,
+    ROLE,
+    TASK_URI,
+    POD_URI,
+    POD_TOKEN,
+    NO_METADATA,
+];
 const ENDPOINT: &str = "AWS_ENDPOINT_URL";
 const REGION: &str = "AWS_REGION";
 const CA_BUNDLE: &str = "AWS_CA_BUNDLE";
@@ -55,6 +73,16 @@ pub struct S3Settings {
     certificates: Option<String>,
 }
 
+/// Where credentials come from.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Source {
+    Keys,
+    WebIdentity,
+    Container,
+    Profile,
+    InstanceRole,
+}
+
 #[derive(Serialize, Deserialize)]
 struct HostFile {
     location: String,
@@ -73,7 +101,7 @@ fn library_key(name: &str) -> Option<AmazonS3ConfigKey> {
 }
 
 fn is_known(name: &str) -> bool {
-    [NO_METADATA, CA_BUNDLE].contains(&name) || library_key(name).is_some()
+    CREDENTIALS.contains(&name) || name == CA_BUNDLE || library_key(name).is_some()
 }
 
 impl S3Settings {
@@ -84,6 +112,11 @@ impl S3Settings {
         for (kept, names) in ALIASES {
             let values: Vec<_> = names.iter().filter_map(|name| variables.remove(*name)).collect();
             variables.extend(values.into_iter().next().map(|value| (kept.to_owned(), value)));
+        }
+        for (name, needs) in [(PROFILE, PROFILE_FILE), (EXPIRATION, SESSION_TOKEN)] {
+            if !variables.contains_key(needs) {
+                variables.remove(name);
+            }
         }
         S3Settings { variables, certificates: None }
     }
@@ -145,6 +178,24 @@ impl S3Settings {
         self.get(SESSION_TOKEN).is_some()
     }
 
+    /// What to say of credentials that expire and that nothing renews.
+    pub(super) fn expiry_warning(&self) -> Option<String> {
+        let time = self.get(EXPIRATION).and_then(|time| time.parse::<Time>().ok());
+        let when = time.map(|time| format!(" at {time}")).unwrap_or_default();
+        (self.is_temporary() && self.source().ok() == Some(Source::Keys)).then(|| {
+            format!(
+                "credentials with {SESSION_TOKEN} expire{when}, and a backup that uses them stops; replace them in time \
+                 with `sixfold backup enable`, or use {PROFILE_FILE} or a role, which are renewed"
+            )
+        })
+    }
+
+    /// Whether a later request of this process may find other credentials.
+    pub(super) fn may_be_renewed(&self) -> bool {
+        self.source().ok() != Some(Source::Keys)
+            || HOST_FILE.get().is_some_and(|path| path.exists())
+    }
+
     /// The content of the file for [`use_host_file`], on a host that backs up to `location`.
     #[must_use]
     pub fn to_host_file(&self, location: &Location) -> String {
@@ -181,24 +232,39 @@ impl S3Settings {
         CREDENTIALS.iter().any(|name| self.get(name).is_some())
     }
 
+    /// The first source that is named at all must be complete. The library would go on to the next, and in the end
+    /// to the instance metadata service (rule B40).
+    fn source(&self) -> anyhow::Result<Source> {
+        let sources: [(Source, &[&str]); 5] = [
+            (Source::Keys, &[KEY_ID, SECRET]),
+            (Source::WebIdentity, &[WEB_TOKEN, ROLE]),
+            (Source::Container, &[TASK_URI]),
+            (Source::Container, &[POD_URI, POD_TOKEN]),
+            (Source::Profile, &[PROFILE_FILE]),
+        ];
+        for (source, names) in sources {
+            match names.iter().partition::<Vec<&&str>, _>(|name| self.get(name).is_some()) {
+                (set, _) if set.is_empty() => {}
+                (_, missing) if missing.is_empty() => return Ok(source),
+                (_, missing) => {
+                    bail!("{} is missing; set both {}", missing[0], names.join(" and "))
+                }
+            }
+        }
+        ensure!(!self.is_temporary(), "{SESSION_TOKEN} needs {KEY_ID} and {SECRET}");
+        ensure!(
+            self.get(NO_METADATA).is_some(),
+            "no credentials; set {KEY_ID} and {SECRET}, or {NO_METADATA}=false to use the EC2 instance's role"
+        );
+        Ok(Source::InstanceRole)
+    }
+
     /// Checks them, without a request.
     ///
     /// # Errors
     /// When a value is malformed, or the credentials are incomplete.
     pub fn check(&self) -> anyhow::Result<()> {
-        let has = |name| self.get(name).is_some();
-        ensure!(has(KEY_ID) == has(SECRET), "set both {KEY_ID} and {SECRET}");
-        // With anything less than one of these, the library would ask the instance metadata service.
-        let sources: [&[&str]; 5] =
-            [&[KEY_ID], &[WEB_TOKEN, ROLE], &[TASK_URI], &[POD_URI, POD_TOKEN], &[NO_METADATA]];
-        if !sources.iter().any(|names| names.iter().all(|name| has(name))) {
-            ensure!(has(WEB_TOKEN) == has(ROLE), "set both {WEB_TOKEN} and {ROLE}");
-            ensure!(has(POD_URI) == has(POD_TOKEN), "set both {POD_URI} and {POD_TOKEN}");
-            bail!(
-                "no credentials; set {KEY_ID} and {SECRET}, or {NO_METADATA}=false to use the EC2 \
-                 instance's role"
-            );
-        }
+        self.source()?;
         // These go into headers and URLs.
         for name in [KEY_ID, SESSION_TOKEN] {
             let is_plain =
@@ -224,15 +290,23 @@ impl S3Settings {
         Ok(())
     }
 
+    /// The authorities to trust, in PEM, unless they are the public ones.
+    pub(super) fn certificates(&self) -> anyhow::Result<Option<String>> {
+        Ok(self.clone().with_certificates_read()?.certificates)
+    }
+
     pub(super) fn builder(&self) -> anyhow::Result<AmazonS3Builder> {
         self.check()?;
-        let certificates = self.clone().with_certificates_read()?.certificates;
         let mut builder = AmazonS3Builder::new();
         for (name, value) in &self.variables {
             if let Some(key) = library_key(name) {
                 builder = builder.with_config(key, value);
             }
         }
-        Ok(builder.with_http_connector(Transport::new(certificates.as_deref())?))
+        if let (Source::Profile, Some(path)) = (self.source()?, self.get(PROFILE_FILE)) {
+            let name = self.get(PROFILE).unwrap_or("default").to_owned();
+            builder = builder.with_credentials(Arc::new(Profile { path: path.to_owned(), name }));
+        }
+        Ok(builder)
     }
 }

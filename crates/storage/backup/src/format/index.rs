@@ -1,5 +1,5 @@
-//! The index: what a volume's backup can restore, and from which objects. Writing it is the only step that makes
-//! anything restorable (rule B4).
+//! What a volume's backup can restore. In format 1 this is the stored index, which also names the objects; readers of
+//! format 2 get the same view of theirs.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -106,6 +106,11 @@ impl Image {
         (self.from..=self.through).contains(&time)
     }
 
+    /// The number of the series that it stands for, if it is from the view of an index of format 2.
+    pub(crate) fn series(&self) -> Option<u64> {
+        self.chunks.is_empty().then_some(self.chunks.start)
+    }
+
     /// Whether one of its chunks, or its table of contents, has this name.
     pub(crate) fn has_chunk(&self, name: Name) -> bool {
         name.generation == self.generation
@@ -127,12 +132,16 @@ impl Index {
     pub fn decode(content: Bytes) -> Result<Index, FormatError> {
         let index: Index = serde_json::from_slice(&content)
             .map_err(|_| FormatError::Malformed("it is not an index"))?;
-        for image in index.referenced() {
+        index.check().map(|()| index)
+    }
+
+    pub(super) fn check(&self) -> Result<(), FormatError> {
+        for image in self.referenced() {
             let Image { start_record, start, consistent, end, .. } = *image;
             let ordered = start_record < start && start <= consistent && consistent <= end;
-            check(ordered && image.log.end <= index.next_log, "an image's positions disagree")?;
+            check(ordered && image.log.end <= self.next_log, "an image's positions disagree")?;
         }
-        Ok(index)
+        Ok(())
     }
 
     fn referenced(&self) -> impl Iterator<Item = &Image> {

@@ -1,6 +1,7 @@
 //! The objects of a backup and their keys. Pure; `FORMAT.md` describes the bytes.
 //!
-//! Reading order: [`keys`], [`envelope`] (compression and checksum), [`index`], [`log`], [`chunk`].
+//! Reading order: [`keys`], [`envelope`] (compression and checksum), [`index`], [`log`], [`chunk`]; then what
+//! format 2 adds: `id`, `delta`, `manifest`, `log_table`, `series`, `root`. Those are public only for the tests.
 
 pub mod chunk;
 pub mod envelope;
@@ -8,5 +9,19 @@ mod fields;
 pub mod index;
 pub mod keys;
 pub mod log;
+
+#[doc(hidden)]
+pub mod delta;
+#[doc(hidden)]
+pub mod id;
+#[doc(hidden)]
+pub mod log_table;
+#[doc(hidden)]
+pub mod manifest;
+#[doc(hidden)]
+pub mod root;
+#[doc(hidden)]
+pub mod series;
+pub(crate) mod tenure;
 
 pub use fields::FormatError;

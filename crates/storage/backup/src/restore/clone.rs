@@ -107,7 +107,7 @@ fn create(
         watermark: point.watermark,
     };
     let epoch = nodes.seed(&volume, &request, report).and_then(|unseeded| {
-        missing = unseeded;
+        missing = unseeded.into_keys().collect();
         report("opening the clone", 0, 1)?;
         detach(Filler::open(control, &volume, point.at)?, &point, engine, settings, keeps_holds)
     });

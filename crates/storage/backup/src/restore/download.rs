@@ -1,31 +1,52 @@
-//! How a storage node reads the chunks of a lazily restored volume, and keeps them pinned meanwhile.
+//! How a storage node reads the pages of a lazily restored volume, and keeps their objects pinned meanwhile.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, ensure};
 use bytes::Bytes;
+use registry::text;
 use segstore::ImageSource;
 use serde::{Deserialize, Serialize};
-use types::PageKey;
+use types::{PageKey, VolumeId};
 
-use crate::bucket::{Bucket, Store, read};
+use crate::bucket::{Bucket, Store, lock};
 use crate::engine::Engine;
 use crate::format::chunk::Chunk;
+use crate::format::id::{Id, Kind};
+use crate::layers::objects::Objects;
+use crate::layers::piece::{Piece, Tables};
 use crate::pins::Pin;
 use crate::time::Time;
 
 /// Between two renewals of a pin by one node.
 const RENEW_EVERY: Duration = Duration::from_secs(3600);
 
-/// Where a chunk is. Storage nodes keep it in their stubs, as JSON.
+/// Where the pages of a key range are. Storage nodes keep it in their stubs, as JSON.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct ChunkAddress {
     pub(super) url: String,
     #[serde(flatten)]
-    pub(super) pin: Pin,
-    pub(super) number: u64,
+    pub(super) source: Source,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(untagged)]
+pub(super) enum Source {
+    /// A chunk of an image in format 1.
+    Chunk {
+        #[serde(flatten)]
+        pin: Pin,
+        number: u64,
+    },
+    /// It lacks the fields of a chunk's address, so a node of 0.2.0 refuses it and does not serve the chunk alone.
+    Piece {
+        #[serde(with = "text")]
+        volume: VolumeId,
+        lease: Id,
+        piece: Piece,
+    },
 }
 
 impl ChunkAddress {
@@ -41,20 +62,71 @@ impl ChunkAddress {
         serde_json::from_slice(object).context("invalid address of a backup object")
     }
 
-    /// The chunk's pages, as a restored volume gets them.
+    /// The pages, as a restored volume gets them.
     ///
     /// # Errors
-    /// When the bucket fails, or the chunk is missing or corrupt.
+    /// When the bucket fails, an object is missing or corrupt, or the address is from a plan
+    /// [with redo](crate::Plan::with_redo).
     pub fn pages(
         &self,
         bucket: &dyn Bucket,
         engine: Engine,
     ) -> anyhow::Result<Vec<(PageKey, Bytes)>> {
-        let key = self.pin.chunk(self.number).key(self.pin.volume);
-        let chunk = read(bucket, &key, Chunk::decode)?;
-        let chunk = chunk.with_context(|| format!("backup object {bucket}/{key} is missing"))?;
+        self.build(bucket, &Tables::default(), engine, None)
+    }
+
+    /// The same for any address.
+    ///
+    /// # Errors
+    /// When the bucket fails, or an object is missing or corrupt.
+    pub fn pages_with_redo(
+        &self,
+        bucket: &dyn Bucket,
+        engine: Engine,
+        redo: &dyn types::Engine,
+    ) -> anyhow::Result<Vec<(PageKey, Bytes)>> {
+        self.build(bucket, &Tables::default(), engine, Some(redo))
+    }
+
+    fn build(
+        &self,
+        bucket: &dyn Bucket,
+        tables: &Tables,
+        engine: Engine,
+        redo: Option<&dyn types::Engine>,
+    ) -> anyhow::Result<Vec<(PageKey, Bytes)>> {
+        let objects = Objects::new(bucket, self.volume());
+        let pages = match &self.source {
+            Source::Chunk { pin, number } => {
+                objects.read(&pin.chunk(*number).key(pin.volume), Chunk::decode)?.pages
+            }
+            Source::Piece { piece, .. } => piece.pages(objects, tables, redo)?,
+        };
         let restored = |(key, page)| (key, (engine.restored_page)(&key, page));
-        Ok(chunk.pages.into_iter().map(restored).collect())
+        Ok(pages.into_iter().map(restored).collect())
+    }
+
+    fn volume(&self) -> VolumeId {
+        match &self.source {
+            Source::Chunk { pin, .. } => pin.volume,
+            Source::Piece { volume, .. } => *volume,
+        }
+    }
+
+    fn pin_key(&self) -> String {
+        match &self.source {
+            Source::Chunk { pin, .. } => pin.key(),
+            Source::Piece { volume, lease, .. } => Kind::Leases.key(*volume, *lease),
+        }
+    }
+
+    fn renew(&self, bucket: &dyn Bucket) -> anyhow::Result<()> {
+        match &self.source {
+            Source::Chunk { pin, .. } => pin.renew(bucket, Time::now()),
+            Source::Piece { volume, lease, .. } => {
+                Objects::new(bucket, *volume).renew(*lease, Time::now())
+            }
+        }
     }
 }
 
@@ -65,17 +137,34 @@ pub struct Downloader {
     buckets: Mutex<BTreeMap<String, Arc<Store>>>,
     /// When each pin was last renewed from here.
     renewed: Mutex<BTreeMap<String, Instant>>,
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+    /// The address of the store, and the pin, that were checked last. A volume has one check for each segment.
+    checked: Mutex<(String, String)>,
+    tables: Tables,
 }
 
 impl Downloader {
     /// Uses the process's credentials.
     #[must_use]
     pub fn new(engine: Engine) -> Downloader {
-        Downloader { engine, buckets: Mutex::default(), renewed: Mutex::default() }
+        Downloader {
+            engine,
+            buckets: Mutex::default(),
+            renewed: Mutex::default(),
+            checked: Mutex::default(),
+            tables: Tables::default(),
+        }
+    }
+
+    fn pages(
+        &self,
+        object: &[u8],
+        redo: Option<&dyn types::Engine>,
+    ) -> Result<Vec<(PageKey, Bytes)>, String> {
+        let pages = self.open(object).and_then(|(address, bucket)| {
+            self.renew_if_due(&bucket, &address);
+            address.build(&*bucket, &self.tables, self.engine, redo)
+        });
+        pages.map_err(|error| format!("{error:#}"))
     }
 
     fn open(&self, object: &[u8]) -> anyhow::Result<(ChunkAddress, Arc<Store>)> {
@@ -90,37 +179,50 @@ impl Downloader {
     }
 
     /// A pin that cannot be renewed must not stop the download.
-    fn renew_if_due(&self, bucket: &Store, pin: &Pin) {
+    fn renew_if_due(&self, bucket: &Store, address: &ChunkAddress) {
         {
             let mut renewed = lock(&self.renewed);
             renewed.retain(|_, at| at.elapsed() < RENEW_EVERY);
-            if renewed.contains_key(&pin.key()) {
+            if renewed.contains_key(&address.pin_key()) {
                 return;
             }
-            renewed.insert(pin.key(), Instant::now());
+            renewed.insert(address.pin_key(), Instant::now());
         }
-        if let Err(error) = pin.renew(bucket, Time::now()) {
-            tracing::warn!(error = format!("{error:#}"), "cannot renew the pin of a backup image");
+        if let Err(error) = address.renew(bucket) {
+            tracing::warn!(error = format!("{error:#}"), "cannot renew the pin of a backup");
         }
     }
 }
 
 impl ImageSource for Downloader {
     fn check(&self, object: &[u8]) -> Result<(), String> {
-        let checked = self.open(object).and_then(|(ChunkAddress { pin, .. }, bucket)| {
-            let is_there = bucket.get(&pin.key())?.is_some();
-            ensure!(is_there, "{bucket} is not the same store on this node");
-            lock(&self.renewed).insert(pin.key(), Instant::now());
+        let checked = self.open(object).and_then(|(address, bucket)| {
+            let pin = (address.url.clone(), address.pin_key());
+            let is_image = matches!(address.source, Source::Chunk { .. });
+            // An image's pin is the same for every restore.
+            if is_image || *lock(&self.checked) != pin {
+                ensure!(
+                    bucket.get(&pin.1)?.is_some(),
+                    "{bucket} is not the same store on this node"
+                );
+                bucket.check_keys(address.volume())?;
+            }
+            lock(&self.renewed).insert(pin.1.clone(), Instant::now());
+            *lock(&self.checked) = pin;
             Ok(())
         });
         checked.map_err(|error| format!("{error:#}"))
     }
 
     fn fetch(&self, object: &[u8]) -> Result<Vec<(PageKey, Bytes)>, String> {
-        let pages = self.open(object).and_then(|(address, bucket)| {
-            self.renew_if_due(&bucket, &address.pin);
-            address.pages(&*bucket, self.engine)
-        });
-        pages.map_err(|error| format!("{error:#}"))
+        self.pages(object, None)
+    }
+
+    fn fetch_with_redo(
+        &self,
+        object: &[u8],
+        redo: &dyn types::Engine,
+    ) -> Result<Vec<(PageKey, Bytes)>, String> {
+        self.pages(object, Some(redo))
     }
 }

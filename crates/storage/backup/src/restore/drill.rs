@@ -11,13 +11,14 @@ use serde::Serialize;
 use types::{GroupId, Lsn, PageKey};
 use wire::Speaker;
 
-use super::Report;
 use super::objects::Objects;
 use super::plan::Plan;
 use super::target::{discard, restore};
+use super::{Report, audit};
 use crate::bucket::Bucket;
 use crate::engine::Engine;
 use crate::format::index::{Image, Index};
+use crate::layers;
 use crate::source::{LiveCluster, Reader};
 
 const SCAN_BYTES: u32 = 4 << 20;
@@ -45,7 +46,12 @@ pub fn check_objects(
 ) -> anyhow::Result<u64> {
     let mut checked: Vec<&Image> = Vec::new();
     let mut count = 0;
-    for image in index.images.iter().chain(index.snapshots.values()) {
+    let all = index.images.iter().chain(index.snapshots.values());
+    let (series, images): (Vec<&Image>, _) = all.partition(|image| image.series().is_some());
+    if !series.is_empty() {
+        count += audit::check(layers::objects::Objects::new(bucket, index.volume), &mut *report)?;
+    }
+    for image in images {
         let includes = |other: &&Image| {
             (other.generation, &other.chunks) == (image.generation, &image.chunks)
                 && other.log.end >= image.log.end
@@ -66,7 +72,7 @@ pub fn check_objects(
     Ok(count)
 }
 
-/// Checks the objects, restores the plan, reads the result, hands it to `inspect` and deletes it.
+/// Restores the plan, checks the objects, reads the result, hands it to `inspect` and deletes it.
 ///
 /// # Errors
 /// Whatever a restore would meet, a page that cannot be built, or the error of `inspect`.
@@ -78,16 +84,18 @@ pub fn drill(
     report: Report<'_>,
     inspect: &mut dyn FnMut(&VolumeInfo) -> anyhow::Result<()>,
 ) -> anyhow::Result<Checked> {
-    let objects = check_objects(bucket, &plan.index, &mut *report)?;
     let name = format!("{}{}", plan.index.volume, NameSuffix::Verifying);
     if let Some(left) = control.volumes()?.iter().find(|volume| volume.name == name) {
         discard(control, left);
     }
     let volume = restore(bucket, plan, engine, control, &name, &mut *report)?;
-    let pages = read_pages(control, &volume, plan.end, report)
-        .and_then(|pages| inspect(&volume).map(|()| pages));
+    // After the restore, whose plan would not outlast this.
+    let checked = check_objects(bucket, &plan.index, &mut *report).and_then(|objects| {
+        let pages = read_pages(control, &volume, plan.end, report)?;
+        inspect(&volume).map(|()| Checked { objects, pages })
+    });
     discard(control, &volume);
-    Ok(Checked { objects, pages: pages? })
+    checked
 }
 
 fn read_pages(

@@ -1,28 +1,37 @@
-//! Lazy restore: each segment starts with the list of its chunks, and only the log since the image is written. The
-//! nodes fetch a chunk when a read needs it, and all of them in the background ([`super::download`]).
+//! Lazy restore: each segment starts with the list of its pieces, and only the log after those is written. The
+//! nodes fetch a piece when a read needs it, and all of them in the background ([`super::download`]).
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::thread;
 
-use anyhow::{Context as _, ensure};
+use anyhow::{Context as _, anyhow, ensure};
 use bytes::Bytes;
 use registry::{Client, CreateSeeded, VolumeInfo};
 use segstore::image::IMAGE_RECORD;
-use types::{GroupId, PageKey};
+use types::{GroupId, NodeId, PageKey, VolumeId};
 use wire::{Message, SegmentSpec};
 
 use super::Report;
-use super::download::ChunkAddress;
+use super::download::{ChunkAddress, Source};
+use super::layered::Layered;
 use super::objects::Objects;
 use super::plan::Plan;
 use super::replay::replay_log;
-use super::seed::Nodes;
+use super::seed::{Nodes, read_first_pages};
 use super::target::{Filler, ask, check_name_is_free, finish};
 use crate::bucket::{Bucket, names};
 use crate::engine::Engine;
 use crate::format::chunk::Contents;
+use crate::format::id::Id;
 use crate::format::keys::Folder;
+use crate::layers;
 use crate::pins::Pin;
 use crate::time::Time;
+
+/// The pieces at the two ends of group 0 that the nodes fetch at once. Engines keep there what every start reads.
+const PREFETCHED_FIRST: usize = 8;
+const PREFETCHED_LAST: usize = 2;
 
 /// Marks the errors after which an eager restore may still work.
 #[derive(Debug, thiserror::Error)]
@@ -34,9 +43,15 @@ pub struct NotLazy;
 #[derive(Debug)]
 pub struct PinnedImage {
     url: String,
-    pin: Pin,
+    held: Held,
     /// Its table of contents.
     pub contents: Contents,
+}
+
+#[derive(Debug)]
+enum Held {
+    Image(Pin),
+    Pieces { volume: VolumeId, lease: Id, layered: Arc<Layered>, has_redo: bool },
 }
 
 impl PinnedImage {
@@ -45,8 +60,22 @@ impl PinnedImage {
     /// # Errors
     /// When the bucket cannot be written ([`NotLazy`]), or an object is missing.
     pub fn new(bucket: &dyn Bucket, plan: &Plan, now: Time) -> anyhow::Result<PinnedImage> {
+        let image = PinnedImage::pin(bucket, plan, now)?;
+        image.check_pieces(bucket).inspect_err(|_| image.release(bucket))?;
+        Ok(image)
+    }
+
+    /// The same, but without [`PinnedImage::check_pieces`].
+    fn pin(bucket: &dyn Bucket, plan: &Plan, now: Time) -> anyhow::Result<PinnedImage> {
         let (index, image) = (&plan.index, &plan.image);
         ensure!(IMAGE_RECORD.end <= image.start_record, NotLazy);
+        if let Some(layered) = plan.layered.clone() {
+            let lease = layered.pin(bucket, now).context(NotLazy)?;
+            let (volume, has_redo) = (index.volume, plan.has_redo());
+            let contents = layered.contents(has_redo);
+            let held = Held::Pieces { volume, lease, layered, has_redo };
+            return Ok(PinnedImage { url: bucket.to_string(), held, contents });
+        }
         let pin = Pin::take(bucket, index.volume, image, now).context(NotLazy)?;
         let contents = Objects { bucket, index, image }.contents()?;
         let found = BTreeSet::from_iter(names(bucket, index.volume, Folder::Chunks)?);
@@ -54,17 +83,50 @@ impl PinnedImage {
             let key = name.key(index.volume);
             ensure!(found.contains(&name), "backup object {bucket}/{key} is missing");
         }
-        Ok(PinnedImage { url: bucket.to_string(), pin, contents })
+        Ok(PinnedImage { url: bucket.to_string(), held: Held::Image(pin), contents })
+    }
+
+    fn check_pieces(&self, bucket: &dyn Bucket) -> anyhow::Result<()> {
+        match &self.held {
+            Held::Image(_) => Ok(()),
+            Held::Pieces { layered, .. } => layered.check_present(bucket),
+        }
+    }
+
+    /// Ends the pin of a restore that has failed. An image's pin is shared with other restores.
+    fn release(&self, bucket: &dyn Bucket) {
+        if let Held::Pieces { volume, lease, .. } = self.held {
+            layers::objects::Objects::new(bucket, volume).release(lease).ok(); // otherwise it runs out
+        }
+    }
+
+    /// The first key of each piece that is prefetched.
+    fn first_keys(&self) -> Vec<PageKey> {
+        let own = self.contents.0.iter().take_while(|extent| extent.group == GroupId(0));
+        let mut keys: Vec<PageKey> = own.map(|extent| extent.from).collect();
+        if keys.len() > PREFETCHED_FIRST + PREFETCHED_LAST {
+            keys.drain(PREFETCHED_FIRST..keys.len() - PREFETCHED_LAST);
+        }
+        keys
     }
 
     /// What a segment of this group is seeded with: each chunk's first key and address.
     #[must_use]
     pub fn objects(&self, group: GroupId) -> Vec<(PageKey, Bytes)> {
-        let chunks = self.contents.0.iter().zip(self.pin.chunks.clone());
-        let address =
-            |number| ChunkAddress { url: self.url.clone(), pin: self.pin.clone(), number };
-        let own = chunks.filter(|(extent, _)| extent.group == group);
-        own.map(|(extent, number)| (extent.from, address(number).encode())).collect()
+        let address = |source| ChunkAddress { url: self.url.clone(), source }.encode();
+        match &self.held {
+            Held::Image(pin) => {
+                let chunks = self.contents.0.iter().zip(pin.chunks.clone());
+                let own = chunks.filter(|(extent, _)| extent.group == group);
+                let source = |number| Source::Chunk { pin: pin.clone(), number };
+                own.map(|(extent, number)| (extent.from, address(source(number)))).collect()
+            }
+            &Held::Pieces { volume, lease, ref layered, has_redo } => {
+                let own = layered.pieces(group, has_redo);
+                let source = |piece| Source::Piece { volume, lease, piece };
+                own.map(|piece| (piece.from, address(source(piece)))).collect()
+            }
+        }
     }
 }
 
@@ -81,8 +143,27 @@ pub fn restore(
     name: &str,
     report: Report<'_>,
 ) -> anyhow::Result<VolumeInfo> {
+    let (volume, lacking) = restore_and_list_lacking(bucket, plan, engine, control, name, report)?;
+    for (node, why) in lacking {
+        tracing::warn!(%node, why, "a storage node cannot read the restored volume's backup");
+    }
+    Ok(volume)
+}
+
+/// The same. Also returns the nodes that cannot serve their copy yet, with the reasons (rule B27).
+///
+/// # Errors
+/// As [`restore`].
+pub fn restore_and_list_lacking(
+    bucket: &dyn Bucket,
+    plan: &Plan,
+    engine: Engine,
+    control: &Client,
+    name: &str,
+    report: Report<'_>,
+) -> anyhow::Result<(VolumeInfo, BTreeMap<NodeId, String>)> {
     check_name_is_free(control, name)?;
-    let image = PinnedImage::new(bucket, plan, Time::now())?;
+    let image = PinnedImage::pin(bucket, plan, Time::now())?;
     let request = CreateSeeded {
         name: name.to_owned(),
         source: None,
@@ -91,17 +172,27 @@ pub fn restore(
         limit_bytes: plan.index.limit_bytes,
         engine: plan.index.engine.clone(),
     };
-    let volume = ask("create the volume", || control.create_seeded(&request))?;
+    let volume = ask("create the volume", || control.create_seeded(&request))
+        .inspect_err(|_| image.release(bucket))?;
+    let mut lacking = BTreeMap::new();
     let mut fill = || {
         let nodes = Nodes::connect(&volume, &Message::ListSegments, report)?;
         nodes.check_quorum(&volume)?;
         let request =
             |spec: SegmentSpec| Message::SeedImage { objects: image.objects(spec.group()), spec };
-        nodes.seed(&volume, &request, report).context(NotLazy)?;
+        lacking = nodes.seed(&volume, &request, report).context(NotLazy)?;
+        read_first_pages(&volume, &image.first_keys(), &mut lacking, report).context(NotLazy)?;
         let mut filler = Filler::open(control, &volume, IMAGE_RECORD)?;
         let write = &mut |record, watermark| filler.write(record, watermark);
         replay_log(bucket, plan, engine, (&image.contents, IMAGE_RECORD), report, write)?;
         filler.close(plan.end)
     };
-    finish(control, &volume, fill())
+    let epoch = thread::scope(|scope| {
+        let check = thread::Builder::new().spawn_scoped(scope, || image.check_pieces(bucket))?;
+        let epoch = fill();
+        check.join().unwrap_or_else(|_| Err(anyhow!("the search for missing objects panicked")))?;
+        epoch
+    });
+    let volume = finish(control, &volume, epoch.inspect_err(|_| image.release(bucket)))?;
+    Ok((volume, lacking))
 }

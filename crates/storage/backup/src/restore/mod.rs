@@ -1,13 +1,16 @@
 //! Makes a new volume from a backup, or from a live volume.
 //!
-//! Reading order: [`plan`] (which image, and where the log ends), `objects` (reading them), [`replay`] (the records
-//! of the new volume), [`target`] (writing them), [`drill`] (`backup verify`); then, for volumes whose segments are
+//! Reading order: [`plan`] (where the log ends), `layered` and `objects` (reading formats 2 and 1), `deltas` and [`replay`] (the
+//! records of the new volume), [`target`] (writing them), [`drill`] and `audit` (`backup verify`); then, for volumes whose segments are
 //! seeded: [`seed`] (asking the nodes), [`lazy`] and [`download`] (lazy restore), [`clone_point`] and [`mod@clone`].
 
+mod audit;
 pub mod clone;
 pub mod clone_point;
+mod deltas;
 pub mod download;
 pub mod drill;
+mod layered;
 pub mod lazy;
 mod objects;
 pub mod plan;

@@ -3,15 +3,18 @@
 
 use std::fmt;
 use std::ops::ControlFlow;
+use std::sync::Arc;
 
 use anyhow::{Context as _, ensure};
 use types::Lsn;
 
 use super::Report;
+use super::layered::{Layered, find_end};
 use super::objects::Objects;
 use crate::bucket::Bucket;
-use crate::engine::Engine;
+use crate::engine::{Engine, Redo};
 use crate::format::index::{Image, Index};
+use crate::layers;
 use crate::time::Time;
 
 /// What to restore.
@@ -53,13 +56,16 @@ pub struct Plan {
     pub last_commit: Option<Time>,
     /// The number of groups that the new volume needs.
     pub groups: u32,
+    /// Its pieces and log, if the image stands for a series of format 2.
+    pub(super) layered: Option<Arc<Layered>>,
+    pub(super) redo: Redo,
 }
 
 impl Plan {
-    /// Reads the log up to the target (rule B6).
+    /// Finds the target in the log (rule B6). A backup in format 2 is read as it is now, even if `index` is older.
     ///
     /// # Errors
-    /// When the target is not restorable, or a log object before it is missing or corrupt.
+    /// When the target is not restorable, or an object that leads to it is missing or corrupt.
     pub fn new(
         bucket: &dyn Bucket,
         index: Index,
@@ -68,6 +74,9 @@ impl Plan {
         report: Report<'_>,
     ) -> anyhow::Result<Plan> {
         let image = choose(&index, target).with_context(|| refusal(&index, target))?.clone();
+        if image.series().is_some() {
+            return Plan::layered(bucket, index, target, engine, report);
+        }
         let (mut end, mut last_commit, mut groups) = (image.start, None, image.groups);
         let (mut groups_seen, mut is_past) = (groups, false);
         let objects = Objects { bucket, index: &index, image: &image };
@@ -100,7 +109,49 @@ impl Plan {
         let is_whole = end >= image.consistent
             && (end == image.end || matches!(target, Target::Time(_) | Target::Lsn(_)));
         ensure!(is_whole, "the log of {bucket} ends at {end}, before where its index says");
-        Ok(Plan { index, image, end, last_commit, groups })
+        Ok(Plan { index, image, end, last_commit, groups, layered: None, redo: Redo::default() })
+    }
+
+    fn layered(
+        bucket: &dyn Bucket,
+        index: Index,
+        target: &Target,
+        engine: Engine,
+        report: Report<'_>,
+    ) -> anyhow::Result<Plan> {
+        report("searching the log", 0, 1)?;
+        let objects = layers::objects::Objects::new(bucket, index.volume);
+        let root = objects.root()?;
+        let current = root.view();
+        let mut image =
+            choose(&current, target).with_context(|| refusal(&current, target))?.clone();
+        // An archiver that takes over has not got what the last one was still uploading.
+        let known = index.images.last().map_or(Lsn::ZERO, |image| image.end);
+        ensure!(
+            *target != Target::Latest || known <= image.end,
+            "the backup in {bucket} ended at LSN {known} a moment ago, and now at {}; try again",
+            image.end
+        );
+        let Some(number) = image.series() else {
+            return Plan::new(bucket, current, target, engine, report);
+        };
+        let series = root.numbered(number);
+        let series = series.with_context(|| format!("an image in {bucket} has no chunks"))?;
+        let (end, last_commit) = find_end(objects, (&root, series), target, engine)?;
+        let layered = Some(Arc::new(Layered::new(objects, (&root, series), end, &mut image)?));
+        let (end, groups) = (end.end, end.groups);
+        Ok(Plan { index, image, end, last_commit, groups, layered, redo: Redo::default() })
+    }
+
+    /// The same, with the engine that applies records to pages. A restore from format 2 is then faster, because the
+    /// changes above its chunks are not written as records.
+    #[must_use]
+    pub fn with_redo(self, redo: Arc<dyn types::Engine>) -> Plan {
+        Plan { redo: Redo(Some(redo)), ..self }
+    }
+
+    pub(super) fn has_redo(&self) -> bool {
+        self.redo.0.is_some()
     }
 }
 
@@ -133,6 +184,10 @@ fn refusal(index: &Index, target: &Target) -> String {
         false => format!("its {what} are {}", choices.join(", ")),
     };
     let is_ahead = matches!(target, Target::Time(time) if Some(*time) > index.latest_time());
-    let advice = if is_ahead { "; a running backup is a few seconds behind" } else { "" };
+    let advice = if is_ahead {
+        "; a running backup is a few seconds behind, and without a target a restore has all that was archived"
+    } else {
+        ""
+    };
     format!("the backup of volume {} cannot restore {target}: {choices}{advice}", index.name)
 }

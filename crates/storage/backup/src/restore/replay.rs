@@ -17,9 +17,12 @@ use super::plan::Plan;
 use crate::bucket::Bucket;
 use crate::engine::Engine;
 use crate::format::chunk::{Contents, Extent};
+use crate::format::log::LogObject;
 
 /// Log positions that a chunk's record takes.
 const STEP: u64 = 8;
+/// Bytes of pages after which the next record begins.
+const RECORD_BYTES: usize = 5 << 20;
 
 /// Each chunk's first key and read point, by its group and the first key past it.
 #[derive(Debug)]
@@ -80,21 +83,46 @@ pub fn replay(
     write: &mut dyn FnMut(Record, u64) -> anyhow::Result<()>,
 ) -> anyhow::Result<()> {
     let image = &plan.image;
-    let objects = Objects { bucket, index: &plan.index, image };
     let mut last = Span::ZERO;
-    let contents = objects.chunks(("restoring pages", &mut *report), |chunk| {
-        if chunk.pages.is_empty() {
-            return Ok(());
+    let mut put_pages = |group: GroupId, pages: Vec<(PageKey, Bytes)>| {
+        let mut pages = pages.into_iter().peekable();
+        while pages.peek().is_some() {
+            let start = last.end.max(Lsn(STEP));
+            let (span, prev) = (Span { start, end: start.plus(STEP) }, last.start);
+            ensure!(
+                span.end <= image.start_record,
+                "the image does not fit below LSN {}",
+                image.start
+            );
+            let (mut changes, mut bytes) = (Vec::new(), 0);
+            while let Some((key, page)) = pages.next_if(|_| bytes < RECORD_BYTES) {
+                bytes += size_of::<Change>() + page.len();
+                changes.push(Change::Put(key, (engine.restored_page)(&key, page)));
+            }
+            last = span;
+            write(Record { span, prev, parts: vec![(group, changes, Bytes::new())] }, 0)?;
         }
-        let start = last.end.max(Lsn(STEP));
-        let (span, prev) = (Span { start, end: start.plus(STEP) }, last.start);
-        ensure!(span.end <= image.start_record, "the image does not fit below LSN {}", image.start);
-        let put = |(key, page)| Change::Put(key, (engine.restored_page)(&key, page));
-        let changes = chunk.pages.into_iter().map(put).collect();
-        last = span;
-        write(Record { span, prev, parts: vec![(chunk.group, changes, Bytes::new())] }, 0)
-    })?;
+        Ok(())
+    };
+    let contents = match &plan.layered {
+        Some(layered) => {
+            layered.pages((bucket, plan.redo.get()), &mut *report, put_pages)?;
+            layered.contents(plan.has_redo())
+        }
+        None => Objects { bucket, index: &plan.index, image }
+            .chunks(("restoring pages", &mut *report), |chunk| {
+                put_pages(chunk.group, chunk.pages)
+            })?,
+    };
     replay_log(bucket, plan, engine, (&contents, last), report, write)
+}
+
+fn restore_pages(engine: Engine, changes: &mut [Change]) {
+    for change in changes {
+        if let Change::Put(key, page) = change {
+            *page = (engine.restored_page)(key, std::mem::take(page));
+        }
+    }
 }
 
 /// Hands `write` the records that follow the image, whose pages were written by the records up to `last`.
@@ -105,38 +133,52 @@ pub fn replay_log(
     bucket: &dyn Bucket,
     plan: &Plan,
     engine: Engine,
-    (contents, last): (&Contents, Span),
+    (contents, mut last): (&Contents, Span),
     report: Report<'_>,
     write: &mut dyn FnMut(Record, u64) -> anyhow::Result<()>,
 ) -> anyhow::Result<()> {
     let (image, chunks) = (&plan.image, Chunks::of(contents));
     let objects = Objects { bucket, index: &plan.index, image };
+    if let Some(layered) = plan.layered.as_ref().filter(|_| !plan.has_redo()) {
+        layered.deltas((bucket, image), &mut *report, |span, mut parts| {
+            ensure!(last.end <= span.start, "the image does not fit below LSN {}", span.start);
+            parts.iter_mut().for_each(|(_, changes, _)| restore_pages(engine, changes));
+            let prev = std::mem::replace(&mut last, span).start;
+            write(Record { span, prev, parts }, image.watermark)
+        })?;
+    }
     // An empty record stands for the last one before the log, to which the next one links.
     let span = Span { start: image.start_record, end: image.start };
-    let parts = vec![(GroupId(0), Vec::new(), Bytes::new())];
-    write(Record { span, prev: last.start, parts }, image.watermark)?;
+    if last != span {
+        let parts = vec![(GroupId(0), Vec::new(), Bytes::new())];
+        write(Record { span, prev: last.start, parts }, image.watermark)?;
+    }
     if plan.end == image.start {
         return Ok(());
     }
 
-    objects.log(("restoring the log", report), |object| {
+    let mut reached = image.start;
+    let take = |object: LogObject| {
         for mut record in object.records {
             let end = record.span.end;
             for (group, changes, _) in &mut record.parts {
                 if end <= image.consistent {
                     *changes = chunks.missing(*group, end, std::mem::take(changes));
                 }
-                for change in changes {
-                    if let Change::Put(key, page) = change {
-                        *page = (engine.restored_page)(key, std::mem::take(page));
-                    }
-                }
+                restore_pages(engine, changes);
             }
             write(record, object.watermark)?;
+            reached = end;
             if end >= plan.end {
                 return Ok(ControlFlow::Break(()));
             }
         }
         Ok(ControlFlow::Continue(()))
-    })
+    };
+    match &plan.layered {
+        Some(layered) => layered.log((bucket, span), report, take)?,
+        None => objects.log(("restoring the log", report), take)?,
+    }
+    ensure!(reached == plan.end, "the log of {bucket} ends at {reached}, not at {}", plan.end);
+    Ok(())
 }

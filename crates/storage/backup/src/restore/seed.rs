@@ -1,16 +1,17 @@
 //! Asks all nodes of a volume at once: to seed its segments, or where its pages are stored. Once a write quorum of
 //! every group has answered, the other nodes are waited for only briefly; they are rebuilt from their peers.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::mpsc::sync_channel;
 use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{anyhow, bail, ensure};
-use link::{Client, Party};
+use link::{Client, LinkError, Party};
 use registry::{FileUse, GroupInfo, Member, VolumeInfo, WithEngine};
-use types::{GroupId, Holder, MembershipEpoch, NodeId, SegmentId};
-use wire::{Message, Peer, SegmentSpec, Speaker};
+use segstore::image::IMAGE_RECORD;
+use types::{GroupId, Holder, Lsn, MembershipEpoch, NodeId, PageKey, SegmentId};
+use wire::{Message, PageAnswer, Peer, SegmentSpec, Speaker};
 
 use super::Report;
 use crate::source::Cluster;
@@ -122,13 +123,13 @@ impl Nodes {
         refuse_short(volume, "answer", &|node, _| failure(node))
     }
 
-    /// Sends each member the request for each of its segments. Returns the nodes that lack one afterwards.
+    /// Sends each member the request for each of its segments. Returns the nodes that lack one afterwards, and why.
     pub fn seed(
         self,
         volume: &VolumeInfo,
         request: &dyn Fn(SegmentSpec) -> Message,
         report: Report<'_>,
-    ) -> anyhow::Result<BTreeSet<NodeId>> {
+    ) -> anyhow::Result<BTreeMap<NodeId, String>> {
         let (mut tasks, mut failed) = (Vec::new(), Answers::new());
         for (node, answer) in self.0 {
             let is_member = |group: &&GroupInfo| group.members.iter().any(|of| of.node == node);
@@ -151,8 +152,64 @@ impl Nodes {
         let mut answers = gather(tasks, (&is_enough, SEED_GRACE), ("creating segments", report))?;
         answers.append(&mut failed);
         refuse_short(volume, "could create their copy", &|node, of| failure(&answers, node, of))?;
-        answers.retain(|_, answer| !answer.as_ref().is_ok_and(BTreeMap::is_empty));
-        Ok(answers.into_keys().collect())
+        let reason = |(node, answer): (NodeId, anyhow::Result<BTreeMap<u32, String>>)| match answer
+        {
+            Ok(refusals) => Some((node, refusals.into_values().next()?)),
+            Err(error) => Some((node, format!("{error:#}"))),
+        };
+        Ok(answers.into_iter().filter_map(reason).collect())
+    }
+}
+
+/// Has the members of group 0, which was just seeded, fetch the pieces with these keys, and waits for the first piece.
+/// Adds those that refuse to `lacking`, and fails unless a write quorum has served it (rule B27).
+pub(super) fn read_first_pages(
+    volume: &VolumeInfo,
+    keys: &[PageKey],
+    lacking: &mut BTreeMap<NodeId, String>,
+    report: Report<'_>,
+) -> anyhow::Result<()> {
+    let Some(group) = volume.groups.first().filter(|_| !keys.is_empty()) else { return Ok(()) };
+    let segment = SegmentId { volume: volume.id, group: GroupId(group.id) };
+    let (read_point, complete_to) = (IMAGE_RECORD.end, Lsn::ZERO);
+    let read =
+        |key: &PageKey| Message::ReadPages { segment, read_point, complete_to, keys: vec![*key] };
+    let task = |member: &Member| {
+        let (node, address, party) = (member.node, member.address.clone(), party(volume));
+        let reads: Vec<Message> = keys.iter().map(read).collect();
+        (node, move || read_first(Client::connect(node, &address, &party, PROMPT_TIMEOUT)?, &reads))
+    };
+    let seeded = group.members.iter().filter(|member| !lacking.contains_key(&member.node));
+    let is_enough = |answers: &Answers<Option<String>>| {
+        quorum::can_write(answers.values().flatten().filter(|refusal| refusal.is_none()).count())
+    };
+    let progress = ("reading the first pages", report);
+    let answers = gather(seeded.map(task).collect(), (&is_enough, PROMPT_GRACE), progress)?;
+    let mut late = BTreeMap::new();
+    for (node, answer) in answers {
+        match answer {
+            Ok(refusal) => lacking.extend(refusal.map(|why| (node, why))),
+            Err(error) => drop(late.insert(node, format!("{error:#}"))),
+        }
+    }
+    let failure =
+        |node, of| lacking.get(&node).or(late.get(&node)).filter(|_| of == group.id).cloned();
+    refuse_short(volume, "can read their pages from the backup", &failure)
+}
+
+/// Sends all reads, and returns why the first was refused, if it was. The node fetches what the others need all the same.
+fn read_first(mut client: Client, reads: &[Message]) -> anyhow::Result<Option<String>> {
+    client.set_timeout(SEED_TIMEOUT)?;
+    let numbers = reads.iter().map(|read| client.send(read)).collect::<Result<Vec<_>, _>>()?;
+    let Some(first) = numbers.first() else { return Ok(None) };
+    match client.answer_to(*first) {
+        Ok(Message::Pages(pages)) => Ok(match pages.first() {
+            Some(PageAnswer::Failed(refusal)) => Some(refusal.to_string()),
+            _ => None,
+        }),
+        Ok(_) => bail!("unexpected answer from the node"),
+        Err(LinkError::Refused { refusal, .. }) => Ok(Some(refusal.to_string())),
+        Err(error) => Err(error.into()),
     }
 }
 

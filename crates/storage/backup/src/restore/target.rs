@@ -17,6 +17,8 @@ use super::plan::Plan;
 use super::replay::replay;
 use crate::bucket::Bucket;
 use crate::engine::Engine;
+use crate::layers::objects::Objects;
+use crate::time::Time;
 
 /// Longest wait for the control plane or a write quorum.
 const TIMEOUT: Duration = Duration::from_secs(120);
@@ -57,7 +59,16 @@ pub fn restore(
     report: Report<'_>,
 ) -> anyhow::Result<VolumeInfo> {
     let volume = create(control, plan, name)?;
-    finish(control, &volume, fill(bucket, plan, engine, control, &volume, report))
+    // Compaction replaces objects all the time. With a bucket that it may only read, it relies on the grace period.
+    let pin = plan.layered.as_ref().and_then(|layered| layered.pin(bucket, Time::now()).ok());
+    let filled = fill(bucket, plan, engine, control, &volume, report);
+    if let Some(Err(error)) = pin.map(|pin| Objects::new(bucket, plan.index.volume).release(pin)) {
+        tracing::warn!(
+            error = format!("{error:#}"),
+            "cannot release the restore's pin; it will run out"
+        );
+    }
+    finish(control, &volume, filled)
 }
 
 /// Gives a volume that was filled in this epoch its name, or else deletes it.

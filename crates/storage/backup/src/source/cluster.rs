@@ -12,7 +12,9 @@ use crate::time::Time;
 
 /// Longest wait for a report.
 const PROMPT_TIMEOUT: Duration = Duration::from_secs(2);
-/// Longest wait for log or pages.
+/// Longest wait for log. Another member has it too, and none keeps it for long.
+const LOG_TIMEOUT: Duration = Duration::from_secs(5);
+/// Longest wait for pages.
 const READ_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// See the module's description.
@@ -55,8 +57,11 @@ impl Cluster for LiveCluster {
     }
 
     fn ask(&mut self, member: &Member, message: &Message) -> anyhow::Result<Message> {
-        let is_prompt = matches!(message, Message::AskStanding { .. });
-        let timeout = if is_prompt { PROMPT_TIMEOUT } else { READ_TIMEOUT };
+        let timeout = match message {
+            Message::AskStanding { .. } => PROMPT_TIMEOUT,
+            Message::Pull { .. } => LOG_TIMEOUT,
+            _ => READ_TIMEOUT,
+        };
         self.clients.ask(member.node, &member.address, message, timeout)
     }
 

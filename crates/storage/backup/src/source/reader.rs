@@ -1,6 +1,7 @@
 //! Decides in which order to ask members, and which of their answers are final (rules B1 and B3).
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 
 use anyhow::{Context as _, bail};
 use quorum::Quorum;
@@ -141,15 +142,27 @@ impl<C: Cluster> Reader<C> {
 
     /// About `bytes_max` of the group's pages from `from` on, as of a recent durable point.
     pub fn scan(&mut self, group: GroupId, from: PageKey, bytes_max: u32) -> anyhow::Result<Chunk> {
+        self.scan_range(group, from..PageKey::MAX, bytes_max)
+    }
+
+    /// The same, but no further than the end of `keys`.
+    pub(crate) fn scan_range(
+        &mut self,
+        group: GroupId,
+        keys: Range<PageKey>,
+        bytes_max: u32,
+    ) -> anyhow::Result<Chunk> {
         // The first survey finds a read point that the group still serves; the second, made after that point was
         // durable, finds a member that holds it.
         self.survey(group)?;
         let read_point = self.durable.end;
         let survey = self.survey(group)?;
         let (segment, complete_to) = (self.segment(group), survey.complete.min(read_point));
-        let (to, past) = match from < HOLD_KEYS.start {
-            true => (HOLD_KEYS.start, HOLD_KEYS.end),
-            false => (PageKey::MAX, PageKey::MAX),
+        let from = keys.start;
+        let (to, past) = if from < HOLD_KEYS.start && keys.end > HOLD_KEYS.start {
+            (HOLD_KEYS.start, HOLD_KEYS.end.min(keys.end))
+        } else {
+            (keys.end, keys.end)
         };
         let message = Message::Scan { segment, read_point, complete_to, from, to, bytes_max };
         // Only this member is known to follow the right history; another may have as long a log that is stale.

@@ -2,8 +2,8 @@
 
 use std::path::{Path, PathBuf};
 
-use backup::Location;
-use backup::bucket::{Bucket as _, Store, rewrap, stored_keys};
+use backup::bucket::{Bucket as _, Hazards, Store, rewrap, stored_keys};
+use backup::{Index, Location};
 use bytes::Bytes;
 use encryption::{KeySource, MasterKeys};
 use types::VolumeId;
@@ -83,4 +83,18 @@ fn rotation_rewrites_only_the_keys() {
     rewrap(&bucket, &new).expect("rewraps");
     assert_eq!([&old, &new].map(opens), [false, true]);
     assert_eq!(std::fs::read(file(dir, "chunks")).expect("reads"), before);
+}
+
+#[test]
+fn a_missing_data_key_is_found_without_a_master_key() {
+    let (dir, masters) = (tempfile::tempdir().expect("a directory"), MasterKeys::generate());
+    store(dir.path(), Some(&masters)).put(&name("chunks"), ROW).expect("writes");
+    let (plain, index) = (store(dir.path(), None), Index { volume: VOLUME, ..Index::default() });
+    let lost = || Hazards::find(&plain, &[&index]).expect("reads").lost;
+    assert_eq!(lost(), []);
+    std::fs::remove_dir_all(dir.path().join(format!("bucket/volumes/{VOLUME}/keys")))
+        .expect("removes");
+    assert!(matches!(&lost()[..], [(VOLUME, why)] if why.contains("data key")), "{:?}", lost());
+    // A truncated object gives fewer bytes, and so is corrupt and not unreadable.
+    assert_eq!(plain.get_range(&name("chunks"), 1000..1001).expect("reads"), Some(Bytes::new()));
 }

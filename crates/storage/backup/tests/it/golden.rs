@@ -1,10 +1,11 @@
-//! A backup in format 1, as it was once written, restores to the pages that its volume had.
+//! A backup in each format, as it was once written, restores to the pages that its volume had.
 //!
-//! `tests/format-1.txt` must never change once released. A new format gets a file of its own.
+//! `tests/format-N.txt` must never change once released. A new format gets a file of its own.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
-use std::sync::Mutex;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use backup::catalog::{find, request_snapshot};
 use backup::restore::drill::check_objects;
@@ -13,11 +14,9 @@ use backup::verification::Verification;
 use backup::{Plan, Target, Time};
 use types::GroupId;
 
-use crate::simulation::{Run, Seen, quiet, restore};
-use crate::world::{ENGINE, Pages, Shared, VOLUME, World, apply};
-
-/// Lines `object KEY HEX`, `empty KEY` and `restores TARGET RESULT`.
-const FIXTURE: &str = include_str!("../format-1.txt");
+use crate::incremental::Rig;
+use crate::simulation::{quiet, restore};
+use crate::world::{ENGINE, Pages, Redo, Shared, VOLUME, World, apply};
 
 fn target(text: &str) -> Target {
     match text.split_once('=') {
@@ -32,8 +31,14 @@ fn target(text: &str) -> Target {
 fn result(shared: &Shared, target: &Target) -> String {
     let index = find(shared, "main").expect("a backup");
     let plan = Plan::new(shared, index, target, ENGINE, &mut quiet).expect("a plan");
+    let result = result_of(shared, &plan);
+    assert_eq!(result_of(shared, &plan.with_redo(Arc::new(Redo))), result, "{target}");
+    result
+}
+
+fn result_of(shared: &Shared, plan: &Plan) -> String {
     let mut groups: BTreeMap<GroupId, Pages> = BTreeMap::new();
-    let restored = replay(shared, &plan, ENGINE, &mut quiet, &mut |record, _| {
+    let restored = replay(shared, plan, ENGINE, &mut quiet, &mut |record, _| {
         for (group, changes, body) in &record.parts {
             apply(groups.entry(*group).or_default(), changes, body);
         }
@@ -51,9 +56,19 @@ fn result(shared: &Shared, target: &Target) -> String {
 
 #[test]
 fn a_backup_in_format_1_restores() {
+    check_fixture("tests/format-1.txt");
+}
+
+#[test]
+fn a_backup_in_format_2_restores() {
+    check_fixture("tests/format-2.txt");
+}
+
+/// The file has lines `object KEY HEX`, `empty KEY` and `restores TARGET RESULT`.
+fn check_fixture(path: &str) {
     let shared = Shared(Mutex::new(World::default()));
     let mut restores = 0;
-    for line in FIXTURE.lines() {
+    for line in std::fs::read_to_string(path).expect("a fixture").lines() {
         match line.split(' ').collect::<Vec<_>>()[..] {
             ["object", key, hex] => {
                 let byte = |at| u8::from_str_radix(&hex[at..at + 2], 16).expect("hexadecimal");
@@ -77,12 +92,13 @@ fn a_backup_in_format_1_restores() {
 #[test]
 #[ignore = "prints a new fixture"]
 fn print_fixture() {
-    let (shared, mut seen) = (Shared(Mutex::new(World::new(3))), Seen::default());
-    let mut run = Run::new(&shared, &mut seen);
+    let shared = Shared(Mutex::new(World::new(3)));
+    let mut rig = Rig::new(&shared, Duration::from_secs(3600));
+    (rig.tuning.grace, rig.tuning.page_entries) = (Duration::ZERO, 4);
     request_snapshot(&shared, VOLUME, "first", true).expect("requested");
-    run.steps(30);
-    run.crash();
-    run.steps(25);
+    rig.steps(40);
+    rig.crash(0);
+    rig.steps(40);
     shared.lock().moving = false;
     Verification::record(&shared, VOLUME, Time(1), None).expect("recorded");
     let mut text = String::new();
@@ -95,8 +111,10 @@ fn print_fixture() {
     }
     let index = find(&shared, "main").expect("a backup");
     let image = index.images.last().expect("an image");
-    let (time, lsn) =
-        (format!("time={}", image.from), format!("lsn={}", image.consistent.plus(40)));
+    let (time, lsn) = (
+        format!("time={}", image.from.plus(image.through.since(image.from) / 2)),
+        format!("lsn={}", image.consistent.plus(40)),
+    );
     for to in ["latest", "snapshot=first", &time, &lsn] {
         restore(&shared, &index, &target(to)).expect("it agrees with the model");
         write!(text, "\nrestores {to} {}", result(&shared, &target(to))).expect("a string");

@@ -3,6 +3,7 @@
 mod encrypted;
 mod format;
 mod golden;
+mod incremental;
 mod parsers;
 mod scenarios;
 mod seeding;

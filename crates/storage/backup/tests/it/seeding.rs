@@ -17,7 +17,8 @@ use protocol::Record;
 use segstore::image::IMAGE_RECORD;
 use types::{GroupId, Lsn};
 
-use crate::world::{ENGINE, Pages, Shared, VOLUME, World, apply};
+use crate::simulation::sometimes_with_redo;
+use crate::world::{ENGINE, Pages, Redo, Shared, VOLUME, World, apply};
 
 fn seeds(quick: u64, full: u64) -> std::ops::Range<u64> {
     0..if std::env::var_os("SIXFOLD_TEST_FULL").is_some() { full } else { quick }
@@ -88,18 +89,44 @@ fn a_clone_has_every_acknowledged_record_and_its_members_agree() {
 }
 
 /// A lazy restore that has written its log, and has yet to download its image.
-struct Restored {
+pub struct Restored {
     plan: Plan,
+    has_redo: bool,
     image: PinnedImage,
     log: Vec<Record>,
 }
 
 impl Restored {
-    fn check(&self, shared: &Shared) -> anyhow::Result<()> {
+    pub fn new(shared: &Shared, plan: Plan) -> anyhow::Result<Restored> {
+        let (plan, has_redo) = sometimes_with_redo(plan);
+        let now = shared.lock().now;
+        let (image, mut log) = (PinnedImage::new(shared, &plan, now)?, Vec::new());
+        replay_log(
+            shared,
+            &plan,
+            ENGINE,
+            (&image.contents, IMAGE_RECORD),
+            &mut quiet,
+            &mut |record, _| {
+                log.push(record);
+                Ok(())
+            },
+        )
+        .expect("the log is there");
+        Ok(Restored { plan, has_redo, image, log })
+    }
+
+    /// Downloads every page as a node does, and compares the volume with the model.
+    pub fn check(&self, shared: &Shared) -> anyhow::Result<()> {
         for group in (0..self.plan.groups).map(GroupId) {
             let mut pages = Pages::new();
             for (_, object) in self.image.objects(group) {
-                pages.extend(ChunkAddress::decode(&object)?.pages(shared, ENGINE)?);
+                let address = ChunkAddress::decode(&object)?;
+                pages.extend(if self.has_redo {
+                    address.pages_with_redo(shared, ENGINE, &Redo)?
+                } else {
+                    address.pages(shared, ENGINE)?
+                });
             }
             let restored = after(pages, group, self.log.iter());
             assert_eq!(restored, expected(&shared.lock(), group, self.plan.end));
@@ -143,18 +170,10 @@ fn the_collector_spares_a_pinned_image_until_its_lease_ends() {
             let plan = plan.expect("an advertised point");
             // The image may expire between choosing and pinning it.
             backup.run(round % 3 / 2 * 60);
-            let now = shared.lock().now;
-            let Ok(image) = PinnedImage::new(&shared, &plan, now) else {
-                *seen.entry("expired before it was pinned").or_default() += 1;
-                continue;
-            };
-            let (mut log, base) = (Vec::new(), (&image.contents, IMAGE_RECORD));
-            replay_log(&shared, &plan, ENGINE, base, &mut quiet, &mut |record, _| {
-                log.push(record);
-                Ok(())
-            })
-            .expect("the log is there");
-            restores.push(Restored { plan, image, log });
+            match Restored::new(&shared, plan) {
+                Ok(restored) => restores.push(restored),
+                Err(_) => *seen.entry("expired before it was pinned").or_default() += 1,
+            }
         }
         shared.lock().faulty = false;
         backup.run(60);

@@ -59,6 +59,25 @@ fn incomplete_credentials_are_refused_unless_the_instance_role_was_asked_for() {
 }
 
 #[test]
+fn half_of_one_source_is_refused_by_name_whatever_comes_after_it() {
+    for (half, missing) in [
+        ("AWS_WEB_IDENTITY_TOKEN_FILE=/token", "AWS_ROLE_ARN is missing"),
+        ("AWS_WEB_IDENTITY_TOKEN_FILE=/token\nAWS_ROLE_ARN=", "AWS_ROLE_ARN is missing"),
+        ("AWS_ROLE_ARN=role", "AWS_WEB_IDENTITY_TOKEN_FILE is missing"),
+        ("AWS_ROLE_ARN=role\nAWS_CONTAINER_CREDENTIALS_RELATIVE_URI=/a", "TOKEN_FILE is missing"),
+        ("AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE=/token", "FULL_URI is missing"),
+        ("AWS_SECRET_ACCESS_KEY=secret", "AWS_ACCESS_KEY_ID is missing"),
+        ("AWS_SESSION_TOKEN=token", "needs AWS_ACCESS_KEY_ID"),
+    ] {
+        let settings = parse(&format!("{half}\nAWS_EC2_METADATA_DISABLED=false"));
+        let error = settings.check().expect_err(half);
+        assert!(error.to_string().contains(missing), "{half}: {error}");
+    }
+    parse(&format!("{KEYS}AWS_ROLE_ARN=unused")).check().expect("the keys come first");
+    parse("AWS_PROFILE=backup").check().expect_err("~/.aws is not read");
+}
+
+#[test]
 fn an_endpoint_must_be_a_url() {
     for endpoint in
         ["127.0.0.1:9000", "ftp://127.0.0.1", "http://", "http://127.0.0.1:99999", "http://a b"]

@@ -1,14 +1,14 @@
-//! Seeded runs of the real archiver, collector and restore against a model (`world`). Two archivers compete and
+//! Seeded runs of the archiver of format 1, collector and restore against a model (`world`). Two archivers compete and
 //! fail at any request; between their steps, points that the bucket advertises are restored and compared with the
 //! model's log. `SIXFOLD_BACKUP_SEEDS` sets the number of runs.
 
 use std::collections::BTreeMap;
-use std::sync::Mutex;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use types::{GroupId, Lsn, Span};
 
-use crate::world::{ENGINE, Pages, Shared, VOLUME, World, apply};
+use crate::world::{ENGINE, Pages, Redo, Shared, VOLUME, World, apply};
 use backup::archive::archiver::{Archiver, Settings};
 use backup::catalog::{check_owner, find, newest_index, request_snapshot, settled_snapshot};
 use backup::format::keys::{Folder, Name};
@@ -27,9 +27,16 @@ pub fn quiet(_: &'static str, _: u64, _: u64) -> anyhow::Result<()> {
     Ok(())
 }
 
+/// Gives half of all plans the redo. The others write their deltas as records.
+pub fn sometimes_with_redo(plan: Plan) -> (Plan, bool) {
+    let has_redo = plan.end.0.count_ones().is_multiple_of(2);
+    (if has_redo { plan.with_redo(Arc::new(Redo)) } else { plan }, has_redo)
+}
+
 /// Restores a target and compares it with the log; returns where it ends.
 pub fn restore(shared: &Shared, index: &Index, target: &Target) -> anyhow::Result<Lsn> {
-    let plan = Plan::new(shared, index.clone(), target, ENGINE, &mut quiet)?;
+    let (plan, _) =
+        sometimes_with_redo(Plan::new(shared, index.clone(), target, ENGINE, &mut quiet)?);
     let mut restored: BTreeMap<GroupId, Pages> = BTreeMap::new();
     let (mut last, mut watermark) = (Span::ZERO, 0);
     replay(shared, &plan, ENGINE, &mut quiet, &mut |record, covering| {
@@ -66,7 +73,7 @@ pub fn restore(shared: &Shared, index: &Index, target: &Target) -> anyhow::Resul
     Ok(plan.end)
 }
 
-fn assert_has_commits_before(world: &World, time: Time, end: Lsn) {
+pub fn assert_has_commits_before(world: &World, time: Time, end: Lsn) {
     let mut later =
         world.log.iter().filter(|of| of.record.span.end > end && of.committed.is_some());
     assert!(later.all(|of| of.acknowledged.is_none_or(|at| at >= time)), "a commit is missing");

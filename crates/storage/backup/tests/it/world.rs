@@ -11,8 +11,8 @@ use bytes::Bytes;
 use protocol::Record;
 use registry::{EngineVersion, GroupInfo, Member, VolumeInfo, WithEngine};
 use types::{
-    ClusterId, Epoch, EpochStart, GroupId, History, Incarnation, Lsn, MembershipEpoch, PageKey,
-    SegmentId, Span, Timeline, VolumeId,
+    ClusterId, EngineError, Epoch, EpochStart, GroupId, History, Incarnation, Lsn, MembershipEpoch,
+    PageKey, SegmentId, Span, Timeline, VolumeId,
 };
 use wire::{Batch, BatchHeader, Change, Message, Part, PartMeta, Refusal, SegmentReport};
 
@@ -47,6 +47,30 @@ pub fn apply(pages: &mut Pages, changes: &[Change], body: &[u8]) {
             Change::Put(key, content) => drop(pages.insert(*key, content.clone())),
             Change::Delete { from, to } => pages.retain(|key, _| key < from || key >= to),
         }
+    }
+}
+
+/// The model's redo.
+pub struct Redo;
+
+impl types::Engine for Redo {
+    fn apply(
+        &self,
+        _: &PageKey,
+        page: &mut Vec<u8>,
+        _: Span,
+        body: &[u8],
+    ) -> Result<(), EngineError> {
+        *page = crc32c::crc32c_append(crc32c::crc32c(page), body).to_le_bytes().to_vec();
+        Ok(())
+    }
+
+    fn replaces(&self, _: &PageKey, _: &[u8]) -> bool {
+        false
+    }
+
+    fn describe(&self, key: &PageKey) -> String {
+        key.to_string()
     }
 }
 
@@ -124,6 +148,17 @@ pub struct World {
     pub crash_in: Option<usize>,
     /// Follows the volume's name.
     pub suffix: &'static str,
+    /// Until then, the bucket answers every request with an error, as S3 does with 503.
+    pub unavailable_until: Time,
+    /// Requests to the bucket.
+    pub requests: u64,
+    pub is_directory: bool,
+    /// Whether the volume follows another region.
+    pub follows: bool,
+    /// Whether a scan returns as much as it is asked for, instead of a few pages.
+    pub scans_fully: bool,
+    /// Whether requests overlap, so that the world moves only during some of them.
+    pub overlaps: bool,
 }
 
 impl World {
@@ -202,6 +237,26 @@ impl World {
         self.log.push(Written { record, watermark: self.watermark, committed, acknowledged: None });
     }
 
+    /// Commits whole pages of group 0, and tells every member so.
+    pub fn commit(&mut self, pages: Vec<(PageKey, Bytes)>) {
+        let last = self.log.last().map_or(Span::ZERO, |written| written.record.span);
+        let start = last.end.max(Lsn(1 << 20));
+        let (span, prev) = (Span { start, end: start.plus(8) }, last.start);
+        let changes: Vec<_> = pages.into_iter().map(|(key, page)| Change::Put(key, page)).collect();
+        let body = Bytes::from([&b"C"[..], &self.now.0.to_le_bytes()].concat());
+        let meta = PartMeta { span, prev, shared: Default::default() };
+        self.watermark += 1;
+        let part = Part { meta, changes: changes.clone(), body: body.clone() };
+        self.groups[0].0.push((part, self.watermark));
+        let record = Record { span, prev, parts: vec![(GroupId(0), changes, body)] };
+        let (watermark, committed) = (self.watermark, Some(self.now));
+        self.log.push(Written { record, watermark, committed, acknowledged: None });
+        for _ in 0..2 {
+            (0..6).for_each(|member| self.replicate(0, member, 0));
+            self.advance();
+        }
+    }
+
     /// A member adopts the history and gets all of its group's parts but the last `behind`.
     fn replicate(&mut self, group: usize, member: usize, behind: usize) {
         let vdl = self.log[..self.durable].last().map_or(Span::ZERO, |last| last.record.span);
@@ -236,6 +291,15 @@ impl World {
     /// Every member drops its durable log.
     pub fn forget_everything(&mut self) {
         self.groups.iter_mut().flat_map(|(_, members)| members).for_each(Replica::forget);
+    }
+
+    /// Every member drops the first `count` records, as far as they are durable.
+    pub fn forget_up_to(&mut self, count: usize) {
+        let end = self.log[..count].last().map_or(Lsn::ZERO, |last| last.record.span.end);
+        for replica in self.groups.iter_mut().flat_map(|(_, members)| members) {
+            replica.forget();
+            replica.floor = replica.floor.min(end);
+        }
     }
 
     fn crash_point(&mut self) -> anyhow::Result<()> {
@@ -312,7 +376,7 @@ impl World {
             Message::Pull { segment, history, after, .. } => {
                 pull(replica(segment), *segment, history, *after, cuts)
             }
-            Message::Scan { segment, read_point, complete_to, from, to, .. } => {
+            Message::Scan { segment, read_point, complete_to, from, to, bytes_max } => {
                 let replica = replica(segment);
                 if replica.scl() < *complete_to {
                     let (scl, asked) = (replica.scl(), *complete_to);
@@ -324,7 +388,9 @@ impl World {
                     apply(&mut pages, &part.changes, &part.body);
                 }
                 let mut found = pages.range(*from..*to);
-                let entries = found.by_ref().take(cuts[1]);
+                let page_bytes = pages.values().map(Bytes::len).max().unwrap_or(1);
+                let fitting = (*bytes_max as usize).div_ceil(page_bytes);
+                let entries = found.by_ref().take(if self.scans_fully { fitting } else { cuts[1] });
                 let entries =
                     entries.map(|(key, page)| (*key, *read_point, page.clone())).collect();
                 Message::Entries { entries, next: found.next().map(|(key, _)| *key) }
@@ -381,19 +447,30 @@ impl Shared {
     /// A request that may fail before or after it has taken effect.
     fn request<T>(&self, work: impl FnOnce(&mut World) -> T) -> anyhow::Result<T> {
         let mut world = self.lock();
-        world.tick();
+        let ticks = usize::from(!world.overlaps || (world.moving && world.below(8) == 0));
+        (0..ticks).for_each(|_| world.tick());
         ensure!(!world.fails(150), "injected: lost request");
         let done = work(&mut world);
-        world.tick();
+        (0..ticks).for_each(|_| world.tick());
         ensure!(!world.fails(150), "injected: lost answer");
         Ok(done)
+    }
+
+    /// A request to the bucket.
+    fn access<T>(&self, work: impl FnOnce(&mut World) -> T) -> anyhow::Result<T> {
+        {
+            let mut world = self.lock();
+            world.requests += 1;
+            ensure!(!world.moving || world.now >= world.unavailable_until, "injected: 503");
+        }
+        self.request(work)
     }
 
     /// A request that changes the bucket.
     fn change(&self, work: impl FnOnce(&mut World)) -> anyhow::Result<()> {
         ensure!(!self.lock().bucket_is_down, "injected: the bucket is down");
         self.lock().crash_point()?;
-        self.request(work)?;
+        self.access(work)?;
         self.lock().crash_point()
     }
 }
@@ -412,6 +489,7 @@ impl Cluster for &Shared {
             GroupInfo { id, membership_epoch: 1, members, joining: Vec::new() }
         };
         let name = format!("main{}", self.lock().suffix);
+        let writer = self.lock().follows.then(|| registry::FOLLOWER.to_owned());
         let volume = VolumeInfo {
             cluster: ClusterId(1),
             id: VOLUME,
@@ -422,7 +500,7 @@ impl Cluster for &Shared {
             group_bytes: 1 << 20,
             limit_bytes: None,
             initialized: true,
-            writer: None,
+            writer,
             next_writer: None,
             groups: (0..self.request(|world| world.groups.len() as u32)?).map(group).collect(),
         };
@@ -452,21 +530,21 @@ impl fmt::Display for Shared {
 impl Bucket for Shared {
     fn put(&self, key: &str, object: Bytes) -> anyhow::Result<()> {
         self.change(|world| {
-            let is_new = world.objects.insert(key.to_owned(), object).is_none();
-            let may_change = key.contains("/snapshots/")
-                || key.contains("/pins/")
-                || key.ends_with("/verification");
+            let before = world.objects.insert(key.to_owned(), object.clone());
+            let is_new = before.is_none_or(|before| before == object);
+            let may_change =
+                ["/pins/", "/leases/", "/verification"].iter().any(|part| key.contains(part));
             assert!(is_new || may_change, "{key} was written twice");
         })
     }
 
     fn get(&self, key: &str) -> anyhow::Result<Option<Bytes>> {
-        self.request(|world| world.objects.get(key).cloned())
+        self.access(|world| world.objects.get(key).cloned())
     }
 
     fn list(&self, folder: &str) -> anyhow::Result<Vec<String>> {
         let prefix = format!("{folder}/");
-        self.request(|world| {
+        self.access(|world| {
             let below = world.objects.range(prefix.clone()..);
             let below = below.map_while(|(key, _)| key.strip_prefix(&prefix)?.split('/').next());
             let mut names: Vec<String> = below.map(str::to_owned).collect();
@@ -480,5 +558,9 @@ impl Bucket for Shared {
             let existed = world.objects.remove(key).is_some();
             world.deleted_chunks += usize::from(existed && key.contains("/chunks/"));
         })
+    }
+
+    fn is_directory(&self) -> bool {
+        self.lock().is_directory
     }
 }

@@ -15,6 +15,7 @@ use crate::backup::assert_refused;
 use crate::mysql::harness::{self as mariadb, eventually};
 
 const HELD: &str = "inactive: workers of pg_prewarm";
+const GAP: &str = "are not sent again to these subscriptions: news;";
 
 #[test]
 fn restores_are_inactive_through_a_failover_and_an_undone_rewind_is_active() -> Result<()> {
@@ -63,6 +64,86 @@ fn restores_are_inactive_through_a_failover_and_an_undone_rewind_is_active() -> 
 }
 
 #[test]
+fn a_subscriber_that_returns_after_an_active_volume_is_held_and_told_what_it_misses() -> Result<()>
+{
+    const UNDO: [&str; 4] = ["volume", "rewind", "main", "--undo"];
+    let (dir, backups) = (directory_for_postgres()?, tempfile::tempdir()?);
+    let (source, mut published) = publisher(dir.path())?;
+    let cluster = Cluster::up(Options::with(&[&backup_to(&backups)]))?;
+    let mut main = cluster.connect()?;
+    subscribe(&mut main, &source)?;
+    main.batch_execute(&format!(
+        "create subscription idle connection 'host=127.0.0.1 port={}' publication news with (connect = false)",
+        source.port
+    ))?;
+
+    // An inactive successor has taken nothing.
+    for said in [rewind(&cluster, "first")?, cluster.sixfold(&["status"])?] {
+        assert!(said.contains(GAP), "{said}");
+    }
+    published.batch_execute("insert into news values (2)")?;
+    cluster.sixfold(&UNDO)?;
+    wait_for(&mut cluster.connect_when_ready()?, "select count(*) = 2 from news")?;
+
+    rewind(&cluster, "second")?;
+    let activated = cluster.try_sixfold(&["volume", "activate", "main"])?;
+    assert!(String::from_utf8_lossy(&activated.stderr).contains(GAP), "{activated:?}");
+    assert!(activated.stdout.ends_with(b"started: subscription news\n"), "{activated:?}");
+    published.batch_execute("insert into news values (3)")?;
+    wait_for(&mut cluster.connect_when_ready()?, "select count(*) = 3 from news")?;
+    let said = cluster.sixfold(&UNDO)?;
+    assert!(said.contains("is an inactive copy") && said.contains(GAP), "{said}");
+    let mut main = lose_host(&cluster)?;
+    assert_eq!(activation(&mut main)?, "inactive: subscription idle (disabled), subscription news");
+
+    // The manual's recipe.
+    main.batch_execute("drop subscription news")?;
+    main.batch_execute("truncate news")?;
+    main.batch_execute(&format!(
+        "create subscription news connection 'host=127.0.0.1 port={} user=postgres' publication news with (enabled = false)",
+        source.port
+    ))?;
+    let said = cluster.sixfold(&["volume", "activate", "main"])?;
+    assert!(said.contains("started: nothing"), "it was enabled at the check: {said}");
+    main.batch_execute("alter subscription news enable")?;
+    wait_for(&mut main, "select count(*) = 3 from news")?;
+    assert_eq!(activation(&mut lose_host(&cluster)?)?, "active");
+    Ok(())
+}
+
+#[test]
+fn a_change_of_the_primary_region_names_its_slots_and_subscriptions() -> Result<()> {
+    const EAST: usize = 0;
+    const WEST: usize = 1;
+    let dir = directory_for_postgres()?;
+    let (source, mut published) = publisher(dir.path())?;
+    let regions = Regions::up(&["east", "west"], Options::with(&["--set=wal_level=logical"]))?;
+    let mut east = regions.writer(EAST)?;
+    east.batch_execute("select pg_create_logical_replication_slot('feed', 'test_decoding')")?;
+    subscribe(&mut east, &source)?;
+    regions.wait_for_replica(WEST, "select count(*) from news", "1")?;
+    regions.wait_until_current(WEST, 1)?;
+
+    let switched = regions.cluster.try_sixfold(&["global", "switchover", "--to", "west"])?;
+    for (said, tense) in [(&switched.stderr, "will be"), (&switched.stdout, "are")] {
+        let warning = format!("slots {tense} lost: feed;");
+        assert!(String::from_utf8_lossy(said).contains(&warning), "{switched:?}");
+    }
+    published.batch_execute("insert into news values (2)")?;
+    regions.wait_for_replica(EAST, "select count(*) from news", "2")?;
+    regions.wait_until_current(EAST, 2)?;
+
+    regions.cluster.kill("west", "KILL")?;
+    let failover = ["global", "failover", "--to", "east"];
+    assert_refused(regions.cluster.try_sixfold(&failover)?, "not sent again to any subscriptions");
+    let said = regions.cluster.sixfold(&[&failover[..], &["--allow-data-loss"]].concat())?;
+    assert!(said.contains(GAP), "{said}");
+    let status = "select wal_status from pg_replication_slots";
+    assert_eq!(value::<String>(&mut regions.writer(EAST)?, status)?, "lost");
+    Ok(())
+}
+
+#[test]
 fn subscriptions_that_a_setting_has_paused_are_not_reported_as_started() -> Result<()> {
     let cluster = Cluster::up(Options::default())?;
     cluster.connect()?.batch_execute("alter system set max_logical_replication_workers = 0")?;
@@ -71,7 +152,48 @@ fn subscriptions_that_a_setting_has_paused_are_not_reported_as_started() -> Resu
     assert_refused(cluster.try_sixfold(&["volume", "activate", "main"])?, step);
     main.batch_execute(step)?;
     wait_for(&mut lose_host(&cluster)?, HAS_LAUNCHER)?;
-    cluster.sixfold(&["volume", "activate", "main"]).map(drop)
+    cluster.sixfold(&["volume", "activate", "main"])?;
+
+    cluster.connect()?.batch_execute("alter system set max_worker_processes = 1")?;
+    lose_host(&cluster)?;
+    let refused = cluster.try_sixfold(&["volume", "activate", "main"])?;
+    assert_refused(refused, "max_worker_processes is 1");
+
+    cluster.sixfold(&["cluster", "create", "shop", "--set=max_logical_replication_workers=0"])?;
+    assert_refused(cluster.try_sixfold(&["volume", "activate", "shop"])?, "origin: parameter");
+    Ok(())
+}
+
+#[test]
+fn subscriptions_are_named_whatever_the_encodings_of_their_databases() -> Result<()> {
+    let cluster = Cluster::up(Options::default())?;
+    let databases = [
+        ("latin", "LATIN1", "'caf' || chr(233)"),
+        ("japanese", "EUC_JP", "'注文'"),
+        ("raw", "SQL_ASCII", r"E'raw\xff'"),
+    ];
+    for (database, encoding, name) in databases {
+        cluster.connect()?.batch_execute(&format!(
+            "create database {database} template template0 encoding '{encoding}' locale 'C'"
+        ))?;
+        cluster.connect_to_database(database)?.batch_execute(&format!(
+            "set client_min_messages = error; -- The warning's context has the name.
+             do $$ begin execute format('create subscription %I connection ''host=127.0.0.1'' publication news
+                 with (connect = false, slot_name = none)', {name}); end $$"
+        ))?;
+    }
+    cluster.sixfold(&["volume", "clone", "main", "copy"])?;
+    let port = free_port_pair()?;
+    cluster.sixfold(&["dev", "serve", "copy", "--port", &port.to_string()])?;
+    let said = cluster.sixfold(&["volume", "show", "copy"])?;
+    let held = r"held: subscription café (disabled), subscription raw\xff (disabled), subscription 注文 (disabled);";
+    assert!(said.contains(held), "{said}");
+    for (database, ..) in databases {
+        let url = format!("postgres://postgres@127.0.0.1:{port}/{database}");
+        let said = activation(&mut postgres::Client::connect(&url, postgres::NoTls)?)?;
+        assert!(said.starts_with(r"inactive: subscription caf\u{e9} (disabled), "), "{said}");
+    }
+    Ok(())
 }
 
 #[test]
@@ -187,6 +309,7 @@ fn a_mariadb_copy_runs_no_event_and_follows_no_primary_until_it_is_activated() -
     let said = rewind(&cluster, "busy")?;
     assert!(said.contains("held: replication, event shop.pay;"), "{said}");
     cluster.sixfold(&["volume", "clone", "main", "second"])?;
+    cluster.sixfold(&["volume", "clone", "main", "third"])?;
     mariadb::crash(&cluster, "writer")?;
     let mut main = mariadb::connect(port)?;
     assert_eq!(running(&mut main)?, "OFF No");
@@ -203,5 +326,12 @@ fn a_mariadb_copy_runs_no_event_and_follows_no_primary_until_it_is_activated() -
     assert_eq!(running(&mut second)?, "OFF No");
     cluster.sixfold(&["volume", "activate", "second"])?;
     assert_eq!(running(&mut second)?, "ON Yes");
-    Ok(())
+
+    // A cluster has only its own parameters.
+    let activate = ["volume", "activate", "third"];
+    cluster.sixfold(&["cluster", "create", "third", "--existing-volume"])?;
+    assert_refused(cluster.try_sixfold(&activate)?, "event_scheduler is off");
+    cluster.sixfold(&["cluster", "modify", "third", "--set=event_scheduler=ON"])?;
+    cluster.sixfold(&["cluster", "reboot", "third", "third-1"])?;
+    eventually(|| cluster.sixfold(&activate)).map(drop)
 }

@@ -12,21 +12,14 @@ use tests::following::catch_up;
 use tests::hard::{lose_host, run, value};
 use tests::metrics::writer_metric;
 
-use super::{MEBIBYTE, ROW, create_row, decoded, options, ready, restore, serve};
+use super::{
+    LEAST_MEBIBYTES, MEBIBYTE, ROW, check_nodes_memory, check_peak_memory, create_row, decoded,
+    options, ready, restore, serve, with_least_memory,
+};
 
-const NODES: [&str; 6] = ["a1", "a2", "b1", "b2", "c1", "c2"];
 /// The default of `node --memory`.
 const NODE_MEBIBYTES: u64 = 400;
 const DAEMON_MEBIBYTES: u64 = 300;
-
-fn check_peak_memory(cluster: &Cluster, process: &str, limit: u64) -> Result<()> {
-    let status = std::fs::read_to_string(format!("/proc/{}/status", cluster.pid(process)?))?;
-    let peak = status.lines().find_map(|line| line.strip_prefix("VmHWM:")?.strip_suffix("kB"));
-    let peak = peak.context("VmHWM")?.trim().parse::<u64>()? >> 10;
-    eprintln!("{process}: at most {peak} MiB");
-    ensure!(peak <= limit, "{process} has used {peak} MiB");
-    Ok(())
-}
 
 fn timed<T>(what: &str, work: impl FnOnce() -> Result<T>) -> Result<T> {
     let begun = Instant::now();
@@ -35,32 +28,51 @@ fn timed<T>(what: &str, work: impl FnOnce() -> Result<T>) -> Result<T> {
     outcome
 }
 
+/// It needs about 20 GB of disk.
 #[test]
-fn a_row_of_500_mb_reaches_a_region_a_slot_and_a_backup_in_bounded_memory() -> Result<()> {
+fn a_row_of_500_mb_reaches_a_replica_a_slot_and_a_backup_in_bounded_memory() -> Result<()> {
     let backups = tempfile::tempdir()?;
     let backup = format!("--backup=file://{}", backups.path().display());
-    let regions = Regions::up(&["east", "west"], options(&["--replicas=1", &backup]))?;
-    let (cluster, mut writer) = (&regions.cluster, regions.writer(0)?);
+    let cluster = &Cluster::up(options(&["--replicas=1", &backup]))?;
+    let mut writer = cluster.connect()?;
     // On a busy machine it would take over from a writer that is merely slow.
     cluster.kill("replica-1", "TERM")?;
     let md5 = timed("insert", || create_row(&mut writer, 500))?;
-    let version = "select n from big";
-    timed("the region has the row", || regions.wait_for_replica(1, version, "1"))?;
     timed("update", || run(&mut writer, "update big set n = 2"))?;
-    timed("the region has the update", || regions.wait_for_replica(1, version, "2"))?;
     cluster.start("replica-1")?;
     catch_up(&mut writer, &mut ready(cluster, "replica-1", "replica")?)?;
-    check_peak_memory(cluster, "writer", DAEMON_MEBIBYTES)?;
+    check_peak_memory(&cluster.status()?, "writer", DAEMON_MEBIBYTES)?;
 
     cluster.kill("writer", "KILL")?;
     let mut writer = timed("failover", || ready(cluster, "replica-1", "writer"))?;
     assert_eq!(timed("decode", || decoded(&mut writer))?, std::slice::from_ref(&md5));
-    check_peak_memory(cluster, "replica-1", DAEMON_MEBIBYTES)?;
+    check_peak_memory(&cluster.status()?, "replica-1", DAEMON_MEBIBYTES)?;
     let mut restored = timed("restore", || restore(cluster))?;
     assert_eq!(value::<String>(&mut restored, ROW)?, format!("2 {md5}"));
-    assert_eq!(value::<String>(&mut regions.replica(1)?, ROW)?, format!("2 {md5}"));
-    let peaks = NODES.map(|node| check_peak_memory(cluster, node, NODE_MEBIBYTES));
-    peaks.into_iter().collect()
+    check_nodes_memory(&cluster.status()?, NODE_MEBIBYTES)
+}
+
+#[test]
+fn nodes_with_the_least_memory_take_a_bulk_load_catch_up_and_serve_a_restore() -> Result<()> {
+    let backups = tempfile::tempdir()?;
+    let backup = format!("--backup=file://{}", backups.path().display());
+    let cluster = Cluster::up(with_least_memory(options(&[&backup])))?;
+    let mut client = cluster.connect()?;
+    run(&mut client, "select pg_create_logical_replication_slot('changes', 'test_decoding')")?;
+    // It misses more than the writer keeps for it, and then takes new log above a gap.
+    let away = cluster.pid("c2")?;
+    signal(away, libc::SIGSTOP);
+    let rows = format!(
+        "with noise as materialized (select {MEBIBYTE}::bytea bytes)
+         select n, substr(bytes, n % 4096 * 256, 256) from noise, generate_series(1, 300000) n"
+    );
+    let created = timed("create", || run(&mut client, &format!("create table t as {rows}")));
+    signal(away, libc::SIGCONT);
+    created?;
+    timed("insert", || run(&mut client, &format!("insert into t {rows}")))?;
+    let mut restored = timed("restore", || restore(&cluster))?;
+    assert_eq!(value::<i64>(&mut restored, "select count(*) from t")?, 600_000);
+    check_nodes_memory(&cluster.status()?, LEAST_MEBIBYTES)
 }
 
 /// Begins an update of the row, and stops the writer's daemon once a part of its record is durable.
@@ -138,9 +150,11 @@ fn replicas_and_regions_go_on_after_a_failover_within_a_record() -> Result<()> {
     }
     run(&mut writer, "update big set n = 3")?;
     assert_eq!(decoded(&mut writer)?, std::slice::from_ref(&md5));
+    regions.wait_for_replica(1, ROW, &format!("3 {md5}"))?;
     cluster.sixfold(&["volume", "clone", "main", "copy"])?;
     assert_eq!(value::<String>(&mut serve(cluster, "copy")?, ROW)?, format!("3 {md5}"));
-    Ok(())
+    let west = regions.try_sixfold(1, &["status", "--json"])?.stdout;
+    check_nodes_memory(&serde_json::from_slice(&west)?, NODE_MEBIBYTES)
 }
 
 #[test]
@@ -202,7 +216,7 @@ fn a_commit_with_millions_of_subtransactions_is_stored_and_one_with_too_many_is_
          from generate_series(0, 7999999, 9973) n"
     );
     ensure!(value::<bool>(&mut client, &committed)?);
-    NODES.map(|node| check_peak_memory(&cluster, node, NODE_MEBIBYTES)).into_iter().collect()
+    check_nodes_memory(&cluster.status()?, NODE_MEBIBYTES)
 }
 
 #[test]

@@ -2,8 +2,9 @@
 
 mod full;
 
-use anyhow::{Result, ensure};
+use anyhow::{Context as _, Result, ensure};
 use postgres::Client;
+use serde_json::Value;
 use tests::cluster::{connect_to, free_port_pair};
 use tests::following::{catch_up, instance, port_of};
 use tests::hard::{run, value};
@@ -13,6 +14,32 @@ const LOGICAL: [&str; 4] = ["--set", "wal_level=logical", "--set", "max_prepared
 /// One MiB of text that does not compress well.
 const MEBIBYTE: &str = "(select string_agg(md5(n::text), '') from generate_series(1, 32768) n)";
 const ROW: &str = "select n || ' ' || md5(body) from big";
+
+/// The smallest `node --memory`.
+const LEAST_MEBIBYTES: u64 = 256;
+
+fn with_least_memory(mut options: Options) -> Options {
+    options.environment.push(("SIXFOLD_NODE_MEMORY".to_owned(), format!("{LEAST_MEBIBYTES}MB")));
+    options
+}
+
+/// Checks the largest resident size that a process in this status has had, in MiB.
+fn check_peak_memory(status: &Value, name: &str, limit: u64) -> Result<()> {
+    let mut processes = status["processes"].as_array().context("processes")?.iter();
+    let pid = processes.find(|process| process["name"] == name).map(|process| &process["pid"]);
+    let pid = pid.and_then(Value::as_u64).with_context(|| format!("{name} does not run"))?;
+    let sizes = std::fs::read_to_string(format!("/proc/{pid}/status"))?;
+    let peak = sizes.lines().find_map(|line| line.strip_prefix("VmHWM:")?.strip_suffix("kB"));
+    let peak = peak.context("VmHWM")?.trim().parse::<u64>()? >> 10;
+    eprintln!("{name}: at most {peak} MiB");
+    ensure!(peak <= limit, "{name} has used {peak} MiB");
+    Ok(())
+}
+
+fn check_nodes_memory(status: &Value, limit: u64) -> Result<()> {
+    let nodes = ["a1", "a2", "b1", "b2", "c1", "c2"];
+    nodes.map(|node| check_peak_memory(status, node, limit)).into_iter().collect()
+}
 
 fn options(more: &[&str]) -> Options {
     Options::with(&[&LOGICAL[..], more].concat())
@@ -63,7 +90,7 @@ fn restore(cluster: &Cluster) -> Result<Client> {
 fn a_row_larger_than_a_batch_is_replicated_decoded_after_a_failover_and_restored() -> Result<()> {
     let backups = tempfile::tempdir()?;
     let backup = format!("--backup=file://{}", backups.path().display());
-    let cluster = Cluster::up(options(&["--replicas=1", &backup]))?;
+    let cluster = Cluster::up(with_least_memory(options(&["--replicas=1", &backup])))?;
     let (mut writer, mut replica) = (cluster.connect()?, ready(&cluster, "replica-1", "replica")?);
     let md5 = create_row(&mut writer, 64)?;
     // The replica removes the record's segments, so the slot will read them from the volume.
@@ -82,5 +109,5 @@ fn a_row_larger_than_a_batch_is_replicated_decoded_after_a_failover_and_restored
     let mut writer = ready(&cluster, "replica-1", "writer")?;
     assert_eq!(decoded(&mut writer)?, std::slice::from_ref(&md5));
     assert_eq!(value::<String>(&mut restore(&cluster)?, ROW)?, format!("2 {md5}"));
-    Ok(())
+    check_nodes_memory(&cluster.status()?, LEAST_MEBIBYTES)
 }

@@ -6,11 +6,13 @@ use std::process::{Child, Command, Stdio};
 use anyhow::{Result, ensure};
 use tests::cluster::systemd::eventually;
 use tests::cluster::{connect_to, signal};
-use tests::hard::{run, value};
+use tests::hard::{lose_host, run, value};
 use tests::tools::pg_bin;
 use tests::{Cluster, Options};
 
-use super::{AsyncCommits, UNLOGGED, UPGRADE, check_unlogged, consume, major, upgradable};
+use super::{
+    AsyncCommits, UNDO, UNLOGGED, UPGRADE, check_unlogged, consume, lost_slots, major, upgradable,
+};
 use crate::backup::assert_refused;
 use crate::migrate::full::names;
 use crate::migrate::support::{Running, Source};
@@ -285,5 +287,75 @@ fn stops_reboots_switchovers_and_rewinds_keep_asynchronous_commits() -> Result<(
             check_unlogged(&mut connect()?)?;
         }
     }
+    Ok(())
+}
+
+#[test]
+fn a_rewind_warns_only_if_its_writer_did_not_shut_down() -> Result<()> {
+    let backups = tempfile::tempdir()?;
+    let url = format!("file://{}", backups.path().display());
+    let cluster = Cluster::up(Options::with(&["--backup", &url]))?;
+    run(&mut cluster.connect()?, UNLOGGED)?;
+    cluster.sixfold(&["snapshot", "create", "first"])?;
+    let clean = cluster.try_sixfold(&["volume", "rewind", "main", "--snapshot=first"])?;
+    let said = String::from_utf8_lossy(&clean.stderr);
+    assert!(clean.status.success() && !said.contains("asynchronous"), "{clean:?}");
+
+    run(&mut cluster.connect_when_ready()?, "create table later()")?;
+    let daemon = cluster.pid("writer")?;
+    signal(daemon, libc::SIGSTOP);
+    let mut undo = Running::start(&cluster, &["volume", "rewind", "main", "--undo"])?;
+    let warned = undo.wait_for("did not shut down cleanly, so volume main.undone-2 may lack");
+    signal(daemon, libc::SIGCONT);
+    warned.map(drop)
+}
+
+#[test]
+fn an_undo_keeps_the_slots_only_if_no_writer_has_run_under_the_name() -> Result<()> {
+    let backups = tempfile::tempdir()?;
+    let url = format!("file://{}", backups.path().display());
+    let cluster = Cluster::up(Options::with(&["--backup", &url, "--set=wal_level=logical"]))?;
+    let connect = || eventually(|| connect_to(cluster.writer_port()));
+    let mut session = connect()?;
+    run(&mut session, SLOT)?;
+    // A physical slot is protected from the next segment on.
+    run(
+        &mut session,
+        "select pg_create_physical_replication_slot('standby', true); checkpoint;
+         insert into orders values (1); select pg_switch_wal(); create table later();
+         select pg_replication_slot_advance('standby', pg_current_wal_lsn()); checkpoint",
+    )?;
+    cluster.sixfold(&["snapshot", "create", "first"])?;
+    let rewind = ["volume", "rewind", "main", "--snapshot=first"];
+
+    cluster.sixfold(&["cluster", "stop", "main"])?;
+    cluster.sixfold(&rewind)?;
+    let said = cluster.sixfold(&UNDO)?;
+    assert!(!said.contains("lost"), "{said}");
+    cluster.sixfold(&["cluster", "start", "main"])?;
+    let mut session = connect()?;
+    assert_eq!(lost_slots(&mut session)?, [""; 0]);
+    assert_eq!(consume(&mut session, "orders")?.len(), 1);
+
+    // The volume that was served is gone, and no writer runs, when the name comes back.
+    cluster.sixfold(&rewind)?;
+    let create = "select pg_create_logical_replication_slot('orders', 'test_decoding')";
+    run(&mut connect()?, create)?;
+    cluster.sixfold(&["cluster", "stop", "main"])?;
+    cluster.sixfold(&rewind)?;
+    cluster.sixfold(&["volume", "delete", "main.before-4", "--force"])?;
+    let said = cluster.sixfold(&UNDO)?;
+    assert!(said.contains("slots are lost: orders, standby;"), "{said}");
+    cluster.sixfold(&["cluster", "start", "main"])?;
+    connect()?;
+    let mut session = lose_host(&cluster)?;
+    assert_eq!(lost_slots(&mut session)?, ["orders", "standby"]);
+    consume(&mut session, "orders").expect_err("it is lost");
+
+    // A new slot is not affected.
+    run(&mut session, "select pg_drop_replication_slot('orders')")?;
+    run(&mut session, create)?;
+    run(&mut session, "insert into orders values (2)")?;
+    assert_eq!(consume(&mut lose_host(&cluster)?, "orders")?.len(), 1);
     Ok(())
 }

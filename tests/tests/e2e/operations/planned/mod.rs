@@ -15,6 +15,7 @@ use crate::backup::assert_refused;
 use crate::migrate::full::names;
 
 const UPGRADE: [&str; 4] = ["volume", "upgrade", "main", "--to=18"];
+const UNDO: [&str; 4] = ["volume", "rewind", "main", "--undo"];
 
 /// Unlogged rows, with an index, a sequence and a TOAST table.
 const UNLOGGED: &str = "
@@ -49,6 +50,12 @@ fn consume(client: &mut Client, slot: &str) -> Result<Vec<String>> {
         "select array(select data from pg_logical_slot_get_changes('{slot}', null, null) where data like 'table %')"
     );
     value(client, &changes)
+}
+
+fn lost_slots(client: &mut Client) -> Result<Vec<String>> {
+    let lost =
+        "select slot_name::text from pg_replication_slots where wal_status = 'lost' order by 1";
+    tests::hard::column(client, lost)
 }
 
 /// Commits asynchronously until its session ends. The WAL writer is slowed down, so only a clean stop keeps the last ones.
@@ -125,7 +132,13 @@ fn an_upgrade_keeps_commits_unlogged_rows_grants_and_slots_or_is_refused_first()
 
     // A volume that is set aside has every commit, too.
     let commits = AsyncCommits::start(cluster.connect_to_database("other")?)?;
-    cluster.sixfold(&["volume", "rewind", "main", "--undo"])?;
-    cluster.sixfold(&["volume", "rewind", "main", "--undo", "main.undone-2"])?;
+    // The slot's consumer may have followed the other volume each time.
+    let said = cluster.sixfold(&[&UNDO[..], &["--check"]].concat())?;
+    assert!(said.contains("slots will be lost: orders;"), "{said}");
+    for to in ["main.before-1", "main.undone-2"] {
+        let said = cluster.sixfold(&[&UNDO[..], &[to]].concat())?;
+        assert!(said.contains("is back on") && said.contains("slots are lost: orders;"), "{said}");
+        assert_eq!(lost_slots(&mut cluster.connect()?)?, ["orders"]);
+    }
     commits.verify(&mut cluster.connect_to_database("other")?)
 }

@@ -75,6 +75,10 @@ impl Executor<'_> {
             }
             Action::AddReplica => format!("cluster add-instance {name}"),
             Action::Failover => format!("failover --volume {name}"),
+            // Repeating a member's own command would succeed.
+            Action::CreateGlobal if self.model.global(&operation.name).is_some() => {
+                format!("global create --volume {name} --region elsewhere")
+            }
             Action::CreateGlobal => format!("global create --volume {name} --region {here}"),
             Action::AddRegion => {
                 let control = self.installation.control(region).context("the region's address")?;

@@ -225,6 +225,11 @@ impl Generator {
 
     fn point(&self) -> Point {
         let moments: Vec<usize> = self.model.moments.keys().copied().collect();
+        // Few sequences have one, so it is preferred.
+        let undone = moments.iter().rfind(|step| self.model.is_undone(**step));
+        if let Some(step) = undone.filter(|_| !self.one_in(3)) {
+            return Point::Moment(*step);
+        }
         match (self.below(12), self.pick(&moments)) {
             (0, _) => Point::BeforeBackup,
             (1, _) => Point::Future,

@@ -153,14 +153,13 @@ impl Installation {
         Ok(())
     }
 
-    /// Removes the backups of deleted volumes, as the manual says to, so that later seeds do not have to read them.
+    /// Deletes the backups of deleted volumes, so that later seeds do not have to read them.
     pub fn remove_old_backups(&self, regions: &[Region]) -> Result<()> {
         for &region in regions {
             let status = self.json(region, "backup status")?;
-            let location = text(&status["url"]).strip_prefix("file://").context("a directory")?;
             for volume in items(&status["volumes"]).filter(|volume| volume["deleted"] == true) {
-                let dir = format!("{location}/volumes/{}", text(&volume["id"]));
-                std::fs::remove_dir_all(&dir).context(dir)?;
+                let id = text(&volume["id"]);
+                self.json(region, &format!("backup delete {id} --yes --delete-snapshots --force"))?;
             }
         }
         Ok(())

@@ -22,9 +22,10 @@ use self::executor::Executor;
 use self::generator::{KINDS, sequence};
 use self::installation::Installation;
 use self::model::{Model, NEW_VERSION, OLD_VERSION};
+use self::operation::Point;
 
-/// Chosen for the kinds that they cover.
-const QUICK_SEEDS: [u64; 2] = [48, 170];
+/// Chosen for the kinds that it covers.
+const QUICK_SEED: u64 = 170;
 
 /// How often each kind succeeded, and how often it was refused.
 #[derive(Default)]
@@ -106,8 +107,8 @@ fn run(seeds: &[u64]) -> Result<Option<Counts>> {
 }
 
 #[test]
-fn every_command_of_a_few_sequences_does_what_it_says_or_changes_nothing() -> Result<()> {
-    run(&QUICK_SEEDS).map(drop)
+fn every_command_of_a_sequence_does_what_it_says_or_changes_nothing() -> Result<()> {
+    run(&[QUICK_SEED]).map(drop)
 }
 
 #[test]
@@ -115,6 +116,22 @@ fn consecutive_seeds_try_every_kind_and_a_seed_gives_one_sequence() {
     let counts = Counts::planned(1000..1000 + KINDS.len() as u64);
     assert_eq!(counts.never_succeeded(), [""; 0]);
     assert_eq!(sequence(7), sequence(7));
+}
+
+#[test]
+fn some_seeds_go_back_to_a_moment_that_was_undone() {
+    let does = |seed: &u64| {
+        let mut model = Model::new();
+        sequence(*seed).iter().any(|operation| {
+            let is_undone = matches!(operation.action.point(), Some(Point::Moment(step)) if model.is_undone(*step));
+            let does = is_undone && !operation.name.is_set_aside() && model.refusal(operation).is_none();
+            model.apply(operation, &[]);
+            does
+        })
+    };
+    let seeds: Vec<u64> = (0..300).filter(does).collect();
+    eprintln!("they are {seeds:?}");
+    assert!(!seeds.is_empty());
 }
 
 mod full {

@@ -53,10 +53,11 @@ pub fn is_worth_trying(model: &Model, operation: &Operation) -> bool {
         }
         // For a member it only changes the address.
         Action::AddRegion => !is_global,
-        // A region with unreplicated commits keeps its volume, and so its snapshots, under another name.
+        // The old primary may get a new volume. That decides what a snapshot's name means there.
         Action::GlobalFailover { .. } => {
-            let old = model.find(&model.primary(name));
-            is_refused || old.is_some_and(|index| model.volumes[index].snapshots.is_empty())
+            let holders = model.holders(&model.primary(name));
+            let mut old = holders.iter().map(|index| &model.volumes[*index]);
+            is_refused || old.all(|old| old.snapshots.is_empty() && old.dropped.is_empty())
         }
         // These need a session, or would wake the cluster.
         Action::AlterSystem(_) => is_running && is_primary,
@@ -90,20 +91,8 @@ fn is_point_in_scope(model: &Model, name: &Name, point: &Point) -> bool {
             live.is_some() || model.holders(name).is_empty()
         }
         Point::Moment(step) => {
-            let index = model.moments[step].volume;
-            let volume = &model.volumes[index];
-            if live == Some(index) {
-                return true;
-            }
-            // A backup does not record when its volume was set aside. So for a time at which several volumes of a
-            // name existed, a restore under that name may take the wrong one.
-            let is_rival = |&other: &usize| {
-                model.volumes[other].created <= *step && (other > index || Some(other) == live)
-            };
-            live.is_some()
-                && volume.name.base() == *name
-                && volume.name.text.contains(".before-")
-                && !model.holders(name).iter().any(is_rival)
+            let holder = &model.volumes[model.moments[step].volume].name;
+            holder == name || holder.base() == *name
         }
     }
 }

@@ -99,7 +99,7 @@ fn step(fleet: &Fleet<'_>, cluster: &DbCluster, instance: &DbInstance) -> String
         InstanceState::Opening => "opening the volume".to_owned(),
         InstanceState::Starting => format!("its database server is starting on host {host}"),
         InstanceState::Idle => {
-            format!("its database server has failed; see its log on host {host}")
+            format!("its database server is not running; if that lasts, see its log on host {host}")
         }
         InstanceState::Ready if lacks_master(cluster) => {
             "waiting for the master user to be set up".to_owned()

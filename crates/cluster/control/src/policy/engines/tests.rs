@@ -211,7 +211,7 @@ fn a_name_moves_to_another_version_only_if_its_members_can_replay_that() {
             engine: next(),
             ..fixtures::volume()
         }));
-        rewind::move_name(&state, (VOLUME, 5), NEW)
+        rewind::move_name(&state, (VOLUME, 5), NEW, false)
     };
     assert_eq!(switch(state()).expect("moved").len(), 2);
     assert_refused(switch(short_of_nodes()), ProblemCode::TooFewNodes, "c2");

@@ -1,5 +1,7 @@
 //! Checks of the clusters, their instances and their backup.
 
+use std::collections::BTreeSet;
+
 use input::size;
 use registry::{ClusterStatus, DbState, NODE_SILENT_MS};
 
@@ -97,6 +99,20 @@ pub(crate) fn backup(facts: &Facts, findings: &mut Findings) {
             Some(_) => continue,
         };
         findings.problem(level, format!("the backup of volume {} {what}", volume.name), remedy);
+    }
+    // Each volume's archiver reports the same of the bucket.
+    let archivers = || control.backup.archivers.iter();
+    let dangers: BTreeSet<_> = archivers().flat_map(|archiver| &archiver.bucket_dangers).collect();
+    let warnings: BTreeSet<_> =
+        archivers().flat_map(|archiver| &archiver.bucket_warnings).collect();
+    for (level, hazards) in [(Level::Failure, dangers), (Level::Warning, warnings)] {
+        for hazard in hazards {
+            let (message, remedy) = hazard.rsplit_once("; ").unwrap_or((hazard, "correct that"));
+            let remedy = format!(
+                "{remedy}. `sixfold backup status` looks again at once, this check within half an hour"
+            );
+            findings.problem(level, message, remedy);
+        }
     }
     findings.otherwise(format!("backup to {} keeps up", config.url));
 }

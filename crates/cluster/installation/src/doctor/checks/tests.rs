@@ -237,6 +237,17 @@ fn a_backup_may_be_off_behind_stuck_or_unassigned() {
 }
 
 #[test]
+fn a_buckets_hazards_are_reported_once_for_all_volumes() {
+    let change = |facts: &mut Facts| {
+        let archivers = &mut control(facts).backup.archivers;
+        archivers[0].bucket_dangers = vec!["objects expire; remove the rule".to_owned()];
+        archivers[0].bucket_warnings = vec!["versions are kept".to_owned()];
+        archivers.push(archivers[0].clone());
+    };
+    expect(change, &[("backup", Failure, "remove the rule"), ("backup", Warning, "versions")]);
+}
+
+#[test]
 fn versions_may_differ_between_hosts_or_from_what_runs() {
     let skew = |part| [("versions", Warning, part)];
     expect(|facts| host2(facts).report.installed_version = "1.1".to_owned(), &skew("1.1 (host2)"));

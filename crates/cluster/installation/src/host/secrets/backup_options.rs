@@ -72,11 +72,6 @@ impl BackupOptions {
         if self.s3_settings.is_none() && known.is_some_and(|known| *known != settings) {
             say("taking new S3 settings from this shell's AWS_* variables");
         }
-        if settings.is_temporary() {
-            say(
-                "warning: credentials with AWS_SESSION_TOKEN expire; replace them in time with `sixfold backup enable`",
-            );
-        }
         settings.with_certificates_read()
     }
 }

@@ -5,11 +5,12 @@ use std::io::Write as _;
 use std::process::{Command, Stdio};
 
 use anyhow::{Context as _, ensure};
-use backup::bucket::{Store, rewrap};
+use backup::bucket::{Hazards, Store, rewrap};
 use backup::format::keys::OWNER;
 use backup::{Bucket as _, Location, catalog};
 use encryption::{Key, KeyId};
 use serde::{Deserialize, Serialize};
+use system::say;
 use types::ClusterId;
 
 use super::files::Files;
@@ -28,7 +29,7 @@ const SYSTEMD_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/s
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Task {
-    /// Writes, reads, lists and deletes an object. The first host leaves the marker, and the others look for it.
+    /// Writes, reads, lists and deletes an object. At a new location the first host looks for hazards and leaves the marker; the others look for it.
     CheckBackup { backup: Backup, owner: Owner, is_first: bool },
     /// Loads the keys.
     CheckKey(MasterKey),
@@ -104,6 +105,22 @@ pub fn perform_task() -> anyhow::Result<String> {
     Ok(ids.iter().map(|id| format!("{id}\n")).collect())
 }
 
+/// Prints what should be changed about a bucket that has passed the checks.
+pub(crate) fn warn_about(backup: &Backup) {
+    let Location::S3 { .. } = backup.location else { return };
+    let hazards = Store::open_with(&backup.location, &backup.s3).and_then(|bucket| {
+        bucket.get(MARKER)?;
+        Hazards::find(&bucket, &[])
+    });
+    match hazards {
+        Ok(hazards) => {
+            let all = hazards.dangers.iter().chain(&hazards.warnings);
+            all.for_each(|hazard| say(&format!("warning: {hazard}")));
+        }
+        Err(error) => say(&format!("warning: {error:#}")),
+    }
+}
+
 fn check_backup(backup: &Backup, owner: Owner, is_first: bool) -> anyhow::Result<()> {
     if let Location::Directory(dir) = &backup.location {
         let remedy = if is_first { "create it for the services' user" } else { MOUNT_EVERYWHERE };
@@ -139,5 +156,10 @@ fn check_backup(backup: &Backup, owner: Owner, is_first: bool) -> anyhow::Result
         "{} does not return and list an object that was just written",
         backup.describe()
     );
-    if is_first { bucket.put(MARKER, backup.marker.clone().into()) } else { Ok(()) }
+    // A rule that was added later must not keep a host from joining, or credentials from being renewed.
+    if is_first {
+        Hazards::check(&bucket)?;
+        bucket.put(MARKER, backup.marker.clone().into())?;
+    }
+    Ok(())
 }

@@ -101,7 +101,6 @@ impl Model {
                 // The old primary may get a new volume, with a backup of its own.
                 let old = self.index(&self.primary(name));
                 self.moments.retain(|_, moment| moment.volume != old);
-                self.volumes[old].created = self.step;
                 self.change_regions(name, action, attempts);
                 return later;
             }
@@ -138,6 +137,7 @@ impl Model {
         self.volumes[old].contents = self.contents_with(old, last_rows, |_| true);
         self.volumes[old].name.text = aside;
         self.volumes[new].name = name.clone();
+        self.volumes[new].database = self.volumes[old].database;
         self.volumes[new].limit_gigabytes = self.volumes[old].limit_gigabytes;
     }
 
@@ -166,6 +166,10 @@ impl Model {
                 let index =
                     self.holder_to_delete(name, snapshot, *holder).expect("or it is refused");
                 self.volumes[index].snapshots.remove(snapshot);
+                let is_shared = !self.snapshot_holders(name, snapshot).is_empty();
+                if holder.is_none() && self.find(name) == Some(index) && is_shared {
+                    self.volumes[index].dropped.insert(snapshot.clone());
+                }
             }
             _ => unreachable!("{action:?} is about no copy"),
         }

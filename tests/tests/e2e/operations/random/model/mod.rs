@@ -31,8 +31,8 @@ pub struct Contents {
 #[derive(Clone, Debug)]
 pub struct Volume {
     pub name: Name,
-    /// The step that created it.
-    pub created: usize,
+    /// The first of the volumes that have passed its name on to each other.
+    pub database: usize,
     /// Its snapshots outlive it.
     pub is_deleted: bool,
     pub is_lazy: bool,
@@ -40,6 +40,8 @@ pub struct Volume {
     pub limit_gigabytes: Option<u64>,
     pub contents: Contents,
     pub snapshots: BTreeMap<String, Contents>,
+    /// Its snapshots that were deleted by name while another volume had one of that name.
+    pub dropped: BTreeSet<String>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -121,6 +123,11 @@ impl Model {
         (0..self.volumes.len()).filter(|&index| had_it(&self.volumes[index])).collect()
     }
 
+    /// Whether a step's moment lies between a rewind and its undoing.
+    pub fn is_undone(&self, step: usize) -> bool {
+        self.volumes[self.moments[&step].volume].name.text.contains(".undone-")
+    }
+
     pub fn state(&self, name: &Name) -> Option<State> {
         self.clusters.get(name).map(|cluster| cluster.state)
     }
@@ -171,9 +178,16 @@ impl Model {
     /// The volume whose snapshot a deletion takes (`admin` O6).
     fn holder_to_delete(&self, name: &Name, snapshot: &str, by_id: Option<usize>) -> Option<usize> {
         let holders = self.snapshot_holders(name, snapshot);
+        let only = holders.first().copied().filter(|_| holders.len() == 1);
         match by_id.or(self.find(name)) {
-            Some(volume) => holders.contains(&volume).then_some(volume),
-            None => holders.first().copied().filter(|_| holders.len() == 1),
+            Some(volume) if holders.contains(&volume) => Some(volume),
+            Some(live) => only.filter(|&earlier| {
+                let (live, earlier) = (&self.volumes[live], &self.volumes[earlier]);
+                by_id.is_none()
+                    && earlier.database == live.database
+                    && !live.dropped.contains(snapshot)
+            }),
+            None => only,
         }
     }
 
@@ -202,12 +216,13 @@ impl Model {
     fn add(&mut self, name: Name, contents: Contents) -> usize {
         self.volumes.push(Volume {
             name,
-            created: self.step,
+            database: self.volumes.len(),
             is_deleted: false,
             is_lazy: false,
             limit_gigabytes: None,
             contents,
             snapshots: BTreeMap::new(),
+            dropped: BTreeSet::new(),
         });
         self.volumes.len() - 1
     }

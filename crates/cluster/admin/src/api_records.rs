@@ -1,9 +1,11 @@
-//! Tells whether an unfinished operation of the RDS API needs a snapshot, which may then not be deleted.
+//! What the RDS API keeps about snapshots: their records, and the unfinished operations that need one.
 
 use registry::Parameters;
 use serde_json::Value;
 use types::VolumeId;
 
+/// The folder of the RDS API's snapshot records in the control store.
+pub const API_RECORDS: &str = "rds/snapshots/";
 /// The annotation in which the RDS API keeps a cluster's unfinished operation, as JSON.
 pub const API_OPERATION: &str = "operation";
 

@@ -1,0 +1,83 @@
+//! An idle volume's index is written only every few minutes. Its archiver knows up to which moment it still holds.
+
+use std::time::{Duration, Instant};
+
+use backup::history::{History, Period, tenures};
+use backup::{Bucket, Index, Time, catalog};
+use registry::{ArchiverStatus, Client, NameSuffix};
+use types::VolumeId;
+
+use crate::names::known;
+
+/// An index that is less far behind its archiver is left as it is.
+const BEHIND_MAX: Duration = Duration::from_secs(1);
+/// Longest wait for the archivers to write their indexes.
+const WRITTEN_WITHIN: Duration = Duration::from_secs(2);
+const POLL_EVERY: Duration = Duration::from_millis(150);
+
+fn reported(index: &Index, archivers: &[ArchiverStatus]) -> Option<Time> {
+    archivers.iter().find(|status| status.volume == index.volume)?.complete_before_us.map(Time)
+}
+
+/// Extends an index's last moment to the one that the volume's archiver reports. A restore to such a moment has the
+/// archiver write its index first.
+pub fn extend_to_reported_time(index: &mut Index, archivers: &[ArchiverStatus]) {
+    let time = reported(index, archivers);
+    let newest = index.images.iter_mut().rfind(|image| image.from <= image.through);
+    if let Some((image, time)) = newest.filter(|image| image.open).zip(time) {
+        image.through = image.through.max(time);
+    }
+}
+
+/// Has the archivers write the indexes that are behind, so that what a status shows survives the cluster.
+pub(super) fn refresh(
+    control: &Client,
+    bucket: &dyn Bucket,
+    indexes: &mut [Index],
+    archivers: &[ArchiverStatus],
+) {
+    let is_behind = |index: &Index| {
+        let times = reported(index, archivers).zip(index.latest_time());
+        times.is_some_and(|(reported, written)| reported.since(written) > BEHIND_MAX)
+    };
+    let mut behind: Vec<&mut Index> = indexes.iter_mut().filter(|index| is_behind(index)).collect();
+    let begun = Instant::now();
+    let is_asked = behind.iter().all(|index| control.request_backup(index.volume).is_ok());
+    while is_asked && !behind.is_empty() && begun.elapsed() < WRITTEN_WITHIN {
+        std::thread::sleep(POLL_EVERY);
+        behind.retain_mut(|index| {
+            if let Ok(Some(newer)) = catalog::newest_index(bucket, index.volume) {
+                **index = newer;
+            }
+            is_behind(index)
+        });
+    }
+    // A caller that may only read cannot ask.
+    for index in behind.into_iter().filter(|_| !is_asked) {
+        extend_to_reported_time(index, archivers);
+    }
+}
+
+/// What can be restored under the name of these volumes, since the database of that name was created. It reads only
+/// that database's indexes.
+pub fn restorable(
+    control: &Client,
+    bucket: &dyn Bucket,
+    volumes: &[VolumeId],
+) -> anyhow::Result<Vec<Period>> {
+    let Some(last) = volumes.last() else { return Ok(Vec::new()) };
+    let name = NameSuffix::split(&control.volume(*last)?.name).0.to_owned();
+    let mut history = History::new(tenures(bucket, known(Some(control), bucket))?, Vec::new());
+    let mut wanted = history.of(&name).lineage(*last);
+    wanted.extend(volumes);
+    wanted.sort_unstable();
+    wanted.dedup();
+    let archivers = control.backup()?.archivers;
+    for volume in wanted {
+        if let Some(mut index) = catalog::newest_index(bucket, volume)? {
+            extend_to_reported_time(&mut index, &archivers);
+            history.indexes.push(index);
+        }
+    }
+    Ok(history.of(&name).periods())
+}

@@ -1,0 +1,98 @@
+//! Deletes the objects that an index does not need, a grace period after it was published (rules B8 and B14).
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use crate::archive::archiver::INDEXES_KEPT;
+use crate::format::id::{Id, Kind};
+use crate::format::keys::Folder;
+use crate::format::root::Root;
+use crate::layers::needs;
+use crate::layers::objects::Objects;
+use crate::pins::Pins;
+use crate::time::Time;
+
+/// The most names that one listing keeps, which bounds memory; and the most listings of one folder.
+const GARBAGE_MAX: usize = 20_000;
+const LISTINGS_MAX: usize = 100;
+/// Deletions at once.
+const DELETES_AT_ONCE: usize = 16;
+
+/// The task.
+#[derive(Clone)]
+pub(super) struct Collect {
+    /// The index. One that was published later says that this may happen.
+    pub root: Arc<Root>,
+    /// Objects of its own generation from this number on belong to tasks whose results it does not have.
+    pub unfinished: u64,
+}
+
+impl Collect {
+    fn is_garbage(&self, needed: &BTreeSet<(Kind, Id)>, kind: Kind, id: Id) -> bool {
+        let (root, own) = (&self.root, self.root.id());
+        let below = |number: u64| id < Id { number, ..own };
+        match kind {
+            Kind::Claims => below(0),
+            Kind::Index => below(own.number.saturating_sub(INDEXES_KEPT)),
+            Kind::Log => {
+                let name = id.name(Folder::Log);
+                let is_in_series =
+                    root.series.iter().any(|series| series.log().contains(&id.number))
+                        && root.base.log_name(id.number) == name;
+                below(root.base.next_log) && !is_in_series && !root.base.needs(name)
+            }
+            _ => {
+                let is_in_image = kind == Kind::Chunks && root.base.needs(id.name(Folder::Chunks));
+                below(self.unfinished) && !is_in_image && !needed.contains(&(kind, id))
+            }
+        }
+    }
+
+    /// Returns whether garbage is left, because it is pinned or there is too much.
+    pub fn run(&self, objects: Objects<'_>, now: Time) -> anyhow::Result<bool> {
+        let Objects { bucket, volume, .. } = objects;
+        objects.check_mounted()?;
+        let (pinned, images) = (objects.pinned(now)?, Pins::read(bucket, &self.root.base, now)?);
+        objects.check_mounted()?;
+        let is_pinned = |kind: Kind, id: Id| {
+            pinned.contains(&(kind, id))
+                || (kind == Kind::Chunks && images.covers(id.name(Folder::Chunks)))
+        };
+        let mut needed = BTreeSet::new();
+        needs::visit(objects, &self.root, &mut |need| {
+            needed.insert(need.object());
+        })?;
+
+        let mut is_left = false;
+        let mut sweep = |kind: Kind| -> anyhow::Result<bool> {
+            let (folder, mut garbage) = (kind.of(volume), Vec::new());
+            bucket.visit(&folder, &mut |entry| match Id::parse(entry)
+                .filter(|id| self.is_garbage(&needed, kind, *id))
+            {
+                Some(id) if is_pinned(kind, id) => is_left = true,
+                Some(_) if garbage.len() < GARBAGE_MAX => garbage.push(entry.to_owned()),
+                _ => {}
+            })?;
+            if !garbage.is_empty() {
+                // Any later generation now starts from that index or a newer one.
+                objects.check_claim()?;
+            }
+            for batch in garbage.chunks(DELETES_AT_ONCE) {
+                let delete = |entry| bucket.delete(&format!("{folder}/{entry}"));
+                objects.each(batch.iter().collect(), delete)?;
+            }
+            Ok(garbage.len() < GARBAGE_MAX)
+        };
+        let mut has_more = false;
+        for kind in
+            [Kind::Chunks, Kind::Deltas, Kind::Manifests, Kind::Log, Kind::Index, Kind::Claims]
+        {
+            let mut is_all = false;
+            for _ in 0..LISTINGS_MAX {
+                is_all = is_all || sweep(kind)?;
+            }
+            has_more |= !is_all;
+        }
+        objects.check_mounted().map(|()| is_left || has_more)
+    }
+}

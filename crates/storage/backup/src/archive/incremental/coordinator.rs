@@ -1,0 +1,312 @@
+//! One generation of one volume's archiver: turns the log into objects, and decides what they make restorable.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use types::{Lsn, PageKey};
+
+use super::hold::{Filled, Hold};
+use super::schedule::Schedule;
+use super::tuning::{BUSY_SURVEY_EVERY, FLUSH_BURST, FLUSH_EVERY, Tuning};
+use crate::archive::archiver::{AHEAD_MAX, STEP_MAX, SURVEY_EVERY};
+use crate::archive::tail::Tail;
+use crate::engine::Engine;
+use crate::format::log_table::Point;
+use crate::format::root::{Root, Snapshot};
+use crate::format::series::{Group, Series, Unread};
+use crate::source::{Cluster, Tailer};
+use crate::time::Time;
+use crate::verification::Verification;
+
+/// What an archiver has done since these were last taken.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Counters {
+    /// Bytes written to the bucket.
+    pub uploaded_bytes: u64,
+    /// Bytes of log positions archived.
+    pub log_bytes: u64,
+    /// Times that the nodes no longer had the log that was needed.
+    pub gaps: u64,
+    /// Tasks that failed.
+    pub errors: u64,
+}
+
+/// See the module's description.
+pub struct Coordinator<C> {
+    pub(super) tail: Tail<C>,
+    pub(super) engine: Engine,
+    pub(super) tuning: Tuning,
+    /// The next index. Every object that it names is in the bucket.
+    pub(super) root: Root,
+    pub(super) hold: Hold,
+    pub(super) schedule: Schedule,
+    /// The end of the last log object, uploaded or not.
+    pub(super) sealed: Point,
+    /// The clock at the last step, and the time that archivers have run (rule B12). All periods go by the latter.
+    pub(super) now: Time,
+    pub(super) steady: Time,
+    /// When the buffer got its first record, and its last.
+    pub(super) buffered: Time,
+    pub(super) written: Time,
+    /// The log objects that were not full have used up their budget until then.
+    pub(super) flushed_until: Time,
+    /// Whether a log object has filled up since the last survey.
+    pub(super) has_filled: bool,
+    /// The latest survey that the uploaded log covers.
+    pub(super) observed: Time,
+    /// Somebody waits for an index that covers this moment; and since when.
+    pub(super) requested: Option<(Time, Time)>,
+    /// Snapshots that were requested, and when that was first seen.
+    pub(super) snapshot_requests: BTreeMap<String, Time>,
+    /// Whether a new base is to be taken, although the log has no gap.
+    pub(super) wants_base: bool,
+    /// The result of the last drill, once it has been read.
+    pub verification: Option<Verification>,
+    /// The caller may take them.
+    pub counters: Counters,
+}
+
+impl<C: Cluster> Coordinator<C> {
+    /// The next index.
+    pub fn root(&self) -> &Root {
+        &self.root
+    }
+
+    /// Looks for snapshot requests, and writes an index that covers this moment.
+    pub fn request(&mut self) {
+        let since = self.requested.map_or(self.steady, |(_, since)| since);
+        self.requested = Some((self.tail.reader.cluster.now(), since));
+        self.tail.surveyed = Time(0);
+        self.schedule.wants_poll = true;
+    }
+
+    /// For a volume that follows another region: the commits before this moment have reached its nodes.
+    pub fn set_received_before(&mut self, time: Option<Time>) {
+        self.tail.received_before = time;
+    }
+
+    /// Applies another retention from the next index on.
+    pub fn set_retention(&mut self, retention: Duration) {
+        if retention != self.tuning.retention {
+            self.tuning = Tuning { retention, grace: Tuning::new(retention).grace, ..self.tuning };
+            self.schedule.has_changes = true;
+        }
+    }
+
+    /// Where the log in the bucket ends.
+    pub fn archived(&self) -> Option<Lsn> {
+        self.root.series.last().map(|series| series.last.end)
+    }
+
+    /// Whether its last uploads, indexes and listings have succeeded.
+    pub fn reaches_bucket(&self) -> bool {
+        self.schedule.is_reachable() && self.schedule.takes_log()
+    }
+
+    /// Durable log that is not in the bucket yet.
+    pub fn lag_bytes(&self) -> u64 {
+        self.archived().map_or(0, |end| self.tail.reader.durable.end.0.saturating_sub(end.0))
+    }
+
+    /// Bytes of log objects that wait for the bucket.
+    pub fn held_bytes(&self) -> u64 {
+        self.hold.bytes
+    }
+
+    /// Bytes of pages read so far for a base that is being taken.
+    pub fn base_progress(&self) -> Option<u64> {
+        let series =
+            self.root.series.last().filter(|series| series.first.is_none() && series.is_open())?;
+        Some(series.groups.iter().map(|group| group.summary.base).sum())
+    }
+
+    /// The volume's epoch, while the nodes hold log above the durable point that they know.
+    pub fn unannounced_in(&self) -> Option<u64> {
+        self.tail.unannounced_in
+    }
+
+    /// Why it is not making progress.
+    pub fn problem(&self) -> Option<String> {
+        let problems =
+            [self.schedule.problem(), self.hold.problem.as_deref(), self.tail.problem.as_deref()];
+        let problems: Vec<&str> = problems.into_iter().flatten().collect();
+        (!problems.is_empty()).then(|| problems.join("; "))
+    }
+
+    /// The last moment whose commits the bucket can restore, even if its index does not say so yet.
+    pub fn complete_before(&self) -> Option<Time> {
+        let published =
+            self.schedule.published.series.iter().rfind(|series| series.has_moments())?;
+        let current = self.root.numbered(published.number).filter(|_| self.schedule.is_reachable());
+        Some(current.unwrap_or(published).through)
+    }
+
+    /// Reads the next log from the nodes, and makes at most one log object. Returns whether more log is waiting.
+    pub fn step(&mut self) -> bool {
+        let now = self.tail.reader.cluster.now();
+        self.steady = self.steady.plus(now.since(self.now).min(STEP_MAX));
+        self.now = now;
+        let has_read_all = self.tail.tailer.as_ref().map(|tailer| tailer.position.end)
+            >= Some(self.tail.reader.durable.end);
+        let period = if self.has_filled && has_read_all { BUSY_SURVEY_EVERY } else { SURVEY_EVERY };
+        let is_surveying = now.is_due(self.tail.surveyed, period);
+        if is_surveying {
+            self.has_filled = false;
+            self.tail.survey(now);
+        }
+        let is_busy = self.hold.make_room() && self.read_log(is_surveying);
+        // The moments of this step may be later than its beginning.
+        self.now = self.now.max(self.tail.reader.cluster.now().min(now.plus(STEP_MAX)));
+        self.steady = self.steady.plus(self.now.since(now));
+        self.advance();
+        self.begin_series();
+        is_busy
+    }
+
+    fn read_log(&mut self, is_surveying: bool) -> bool {
+        let before = self.tail.buffer.len();
+        let Filled { is_full, is_intact } =
+            self.hold.fill(&mut self.tail, self.tuning.log_object_bytes());
+        self.has_filled |= is_full;
+        let has_grown = self.tail.buffer.len() > before;
+        if has_grown {
+            self.written = self.steady;
+            self.buffered = if before == 0 { self.steady } else { self.buffered };
+        }
+        let is_ripe =
+            (is_surveying && !has_grown) || self.steady.since(self.buffered) >= FLUSH_EVERY;
+        let is_awaited = self.requested.is_some()
+            || !self.snapshot_requests.is_empty()
+            || self
+                .root
+                .series
+                .last()
+                .is_some_and(|series| is_base_read(series) && series.first.is_none());
+        if is_full || !is_intact || (is_awaited && is_surveying) {
+            self.seal();
+        } else if is_ripe && before > 0 && self.flushed_until <= self.steady.plus(FLUSH_BURST) {
+            self.flushed_until = self.flushed_until.max(self.steady).plus(FLUSH_EVERY);
+            self.seal();
+        }
+        if !is_intact {
+            let (volume, position) = (self.root.base.volume, self.sealed.end);
+            tracing::warn!(%volume, %position, "the backup has a gap: the nodes no longer have the log; taking a new base");
+            self.tail.tailer = None;
+            self.counters.gaps += 1;
+        }
+        is_full
+    }
+
+    /// Makes the buffer the next log object.
+    fn seal(&mut self) {
+        let writer = (self.engine, self.root.base.generation);
+        self.hold.seal((&mut self.tail, &mut self.sealed), writer, self.steady);
+    }
+
+    /// Brings the series up to the log that has been uploaded.
+    pub(super) fn advance(&mut self) {
+        let now = self.now;
+        while let Some(held) = self.hold.pop_uploaded() {
+            let before = self.root.series.last().map_or(Lsn::MAX, |series| series.last.end);
+            self.counters.log_bytes += held.log.point.end.0.saturating_sub(before.0);
+            self.root.append(held.log);
+            self.observed = held.observed;
+        }
+        let mut through = Time(0);
+        if self.hold.is_empty() {
+            through = self.tail.coverage.through(self.sealed.end, now);
+            self.observed = self.tail.coverage.observed;
+        }
+        let earlier = self.root.base.images.iter().map(|image| image.committed);
+        let committed = earlier.chain(self.root.series.iter().map(|series| series.committed)).max();
+        let (earliest, mut is_superseded) = (now.max(committed.unwrap_or_default()), false);
+        for series in self.root.series.iter_mut().rev() {
+            if series.is_open() {
+                series.through = series.through.max(through);
+                if series.first.is_none()
+                    && is_base_read(series)
+                    && series.consistent <= series.last.end
+                {
+                    tracing::info!(volume = %self.root.base.volume, "backup base complete");
+                    (series.first, series.from) = (Some(series.last), earliest);
+                    self.tail.surveyed = Time(0);
+                }
+                series.closed = is_superseded.then_some(self.steady);
+                is_superseded |= series.has_moments();
+            }
+            // Either the clock was wrong then or it is now. Only a commit vouches for a moment in both cases.
+            if series.through > now.plus(AHEAD_MAX) {
+                let through = series.through.min(Time(series.committed.0.saturating_sub(1)));
+                self.schedule.has_changes |= through < series.through;
+                series.through = through;
+            }
+            series.milestones.retain(|milestone| milestone.time <= earliest.plus(AHEAD_MAX));
+            if series.is_open() && series.from > earliest.plus(AHEAD_MAX) {
+                series.from = earliest;
+            }
+        }
+        self.take_snapshots();
+    }
+
+    /// A new snapshot holds every commit from before its request.
+    fn take_snapshots(&mut self) {
+        let is_usable = |series: &&Series| series.is_open() && series.first.is_some();
+        let Some(series) = self.root.series.iter().rfind(is_usable) else { return };
+        let Series { number, last, committed, .. } = *series;
+        let snapshot = Snapshot { series: number, point: last, time: self.now, committed };
+        let due = self.snapshot_requests.extract_if(.., |_, requested| self.observed > *requested);
+        self.root.snapshots.extend(due.map(|(name, _)| (name, snapshot)));
+    }
+
+    /// Begins a base: at first, after a gap, or in place of a damaged one.
+    fn begin_series(&mut self) {
+        let is_broken = self.tail.tailer.is_none();
+        let durable = self.tail.reader.durable;
+        if is_broken && self.hold.is_empty() {
+            self.root
+                .series
+                .iter_mut()
+                .for_each(|series| series.closed = series.closed.or(Some(self.steady)));
+        }
+        let is_due = if is_broken { self.hold.is_empty() } else { self.wants_base };
+        if !is_due || durable.end < self.sealed.end.max(Lsn(1)) {
+            return;
+        }
+        // Groups that are added after this have nothing at or below the start.
+        let refreshed = self.tail.reader.refresh();
+        if self.tail.noting(refreshed).is_none() {
+            return;
+        }
+        let (groups, previous) = (self.tail.reader.groups(), self.root.series.last());
+        let start = match previous.filter(|_| !is_broken) {
+            Some(series) => Point { groups: groups.max(series.last.groups), ..series.last },
+            None => {
+                // A number is left out, so that no reader takes the next objects for a continuation (rule B18).
+                self.root.base.next_log += 1;
+                let (watermark, next_log) = (self.tail.reader.watermark, self.root.base.next_log);
+                self.tail.tailer = Some(Tailer::new(durable, watermark));
+                self.sealed =
+                    Point { record: durable.start, end: durable.end, watermark, groups, next_log };
+                self.sealed
+            }
+        };
+        let unread = Group { unread: Some(Unread(PageKey::MIN)), ..Group::default() };
+        let series = Series {
+            number: previous.map_or(1, |series| series.number + 1),
+            cut: start,
+            last: start,
+            committed: previous.map_or(Time(0), |series| series.committed),
+            groups: vec![unread; start.groups as usize],
+            ..Series::default()
+        };
+        for unfinished in self.root.series.iter_mut().filter(|series| series.first.is_none()) {
+            unfinished.closed = unfinished.closed.or(Some(self.steady));
+        }
+        self.root.series.push(series);
+        self.wants_base = false;
+    }
+}
+
+fn is_base_read(series: &Series) -> bool {
+    series.groups.iter().all(|group| group.unread.is_none())
+}

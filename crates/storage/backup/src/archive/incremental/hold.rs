@@ -1,0 +1,199 @@
+//! One volume's log objects that the bucket does not have yet (rule B17).
+//!
+//! An object stays until all before it are uploaded too: only then does the next generation find it (rule B18).
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use anyhow::{Context as _, ensure};
+use bytes::Bytes;
+use types::Lsn;
+
+use super::space::{Share, Space, Stash};
+use crate::archive::tail::Tail;
+use crate::engine::Engine;
+use crate::format::envelope;
+use crate::format::log::LogObject;
+use crate::format::log_table::{LogRef, Point};
+use crate::source::Cluster;
+use crate::time::Time;
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Upload {
+    Waiting,
+    Running,
+    Done,
+}
+
+/// A log object on its way.
+pub(super) struct Held {
+    pub log: LogRef,
+    /// The latest survey that the log up to its end covers.
+    pub observed: Time,
+    stash: Arc<Stash>,
+    upload: Upload,
+}
+
+/// What [`Hold::fill`] has found.
+#[derive(Clone, Copy)]
+pub(super) struct Filled {
+    /// Whether the buffer is to be sealed.
+    pub is_full: bool,
+    /// False when the nodes no longer have the next record.
+    pub is_intact: bool,
+}
+
+/// The objects, in order.
+pub(super) struct Hold {
+    share: Share,
+    queue: VecDeque<Held>,
+    /// Why there is no room for the newest object. It can be uploaded, but no more log is read meanwhile.
+    pub problem: Option<String>,
+    /// Bytes of all.
+    pub bytes: u64,
+}
+
+/// Compresses an object, and notes in `log` what its name says of its content.
+fn pack(object: LogObject, engine: Engine, log: &mut LogRef) -> Bytes {
+    let times = object.records.iter().filter_map(|record| engine.time_of(record, object.archived));
+    log.committed = times.max().map_or(Time(0), |time| time.max(Time(1)));
+    let content = object.encode();
+    drop(object);
+    let packed = envelope::pack(&content).into_boxed_slice();
+    (log.bytes, log.stored) = (content.len() as u64, packed.len() as u64);
+    packed.into()
+}
+
+impl Hold {
+    pub fn new(space: Arc<Space>) -> Hold {
+        Hold { share: Share::new(space), queue: VecDeque::new(), problem: None, bytes: 0 }
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.queue.is_empty()
+    }
+
+    /// Reads the next records into the tail's buffer, up to `bytes_max` or what the node can spare.
+    pub fn fill(&mut self, tail: &mut Tail<impl Cluster>, bytes_max: usize) -> Filled {
+        let bytes_max = self.share.grow(bytes_max);
+        let is_intact = tail.fill(bytes_max);
+        self.share.set(tail.buffer_bytes);
+        Filled { is_full: tail.buffer_bytes >= bytes_max, is_intact }
+    }
+
+    /// Makes the tail's buffer the object after `sealed`, and moves that to its end. It is at least `earliest` by now:
+    /// a clock that was set back must not make commits look older than they are.
+    pub fn seal(
+        &mut self,
+        (tail, sealed): (&mut Tail<impl Cluster>, &mut Point),
+        (engine, generation): (Engine, u64),
+        earliest: Time,
+    ) {
+        let Some(tailer) = tail.tailer.as_ref().filter(|_| !tail.buffer.is_empty()) else { return };
+        let point = Point {
+            record: tailer.position.start,
+            end: tailer.position.end,
+            watermark: tailer.watermark.max(sealed.watermark),
+            groups: tail.reader.groups().max(sealed.groups),
+            next_log: sealed.next_log + 1,
+        };
+        let (records, now) = (std::mem::take(&mut tail.buffer), tail.reader.cluster.now());
+        tail.buffer_bytes = 0;
+        let (after, archived) = (std::mem::replace(sealed, point).span(), now.max(earliest));
+        let mut log = LogRef { generation, point, ..LogRef::default() };
+        let object = LogObject { after, watermark: point.watermark, archived, records };
+        let content = pack(object, engine, &mut log);
+        tail.coverage.committed = tail.coverage.committed.max(log.committed);
+        log.through = tail.coverage.through(point.end, now);
+
+        let stash = Arc::new(self.place(content));
+        self.bytes += log.stored;
+        let observed = tail.coverage.observed;
+        self.queue.push_back(Held { log, observed, stash, upload: Upload::Waiting });
+    }
+
+    /// Stashes the newest object.
+    fn place(&mut self, content: Bytes) -> Stash {
+        let placed = Stash::new(&self.share.space, content.clone());
+        self.problem = placed.as_ref().err().map(|error| format!("{error:#}"));
+        self.share.set(if placed.is_ok() { 0 } else { content.len() });
+        placed.unwrap_or_else(|_| Stash::excess(&self.share.space, content))
+    }
+
+    /// Whether it takes another object.
+    pub fn make_room(&mut self) -> bool {
+        if self.problem.is_none() {
+            return true;
+        }
+        let Some(mut newest) = self.queue.pop_back() else {
+            self.problem = None;
+            return true;
+        };
+        if let Ok(content) = newest.stash.read() {
+            newest.stash = Arc::new(self.place(content));
+        }
+        self.queue.push_back(newest);
+        self.problem.is_none()
+    }
+
+    /// The oldest object that nobody uploads.
+    pub fn begin_upload(&mut self) -> Option<(LogRef, Arc<Stash>)> {
+        let held = self.queue.iter_mut().find(|held| held.upload == Upload::Waiting)?;
+        held.upload = Upload::Running;
+        Some((held.log, Arc::clone(&held.stash)))
+    }
+
+    pub fn end_upload(&mut self, number: u64, is_stored: bool) {
+        if let Some(held) = self.queue.iter_mut().find(|held| held.log.number() == number) {
+            held.upload = if is_stored { Upload::Done } else { Upload::Waiting };
+        }
+    }
+
+    /// The oldest object, if it has been uploaded.
+    pub fn pop_uploaded(&mut self) -> Option<Held> {
+        self.pop_if(|held| held.upload == Upload::Done)
+    }
+
+    /// The oldest object, if it ends at or below `position`.
+    pub fn pop_below(&mut self, position: Lsn) -> Option<Held> {
+        self.pop_if(|held| held.log.point.end <= position)
+    }
+
+    fn pop_if(&mut self, is_due: impl FnOnce(&mut Held) -> bool) -> Option<Held> {
+        self.queue.pop_front_if(is_due).inspect(|held| self.bytes -= held.log.stored)
+    }
+
+    /// Makes the objects those of a new generation, whose log in the bucket ends at `end`. That must be at the start
+    /// of the oldest object or within it. Returns where the newest ends.
+    pub fn follow(
+        &mut self,
+        mut end: Point,
+        (engine, generation): (Engine, u64),
+    ) -> anyhow::Result<Point> {
+        let oldest = self.queue.front_mut().context("no log is held")?;
+        let mut object = LogObject::decode(envelope::unpack(&oldest.stash.read()?)?)?;
+        let known = object.records.partition_point(|record| record.span.end <= end.end);
+        let before = object.records.drain(..known).next_back();
+        ensure!(
+            before.map_or(object.after, |record| record.span).end == end.end,
+            "the held log does not go on from LSN {}",
+            end.end
+        );
+        (object.after, object.watermark) = (end.span(), object.watermark.max(end.watermark));
+        self.bytes -= oldest.log.stored;
+        oldest.stash =
+            Arc::new(Stash::excess(&self.share.space, pack(object, engine, &mut oldest.log)));
+        self.bytes += oldest.log.stored;
+
+        for held in &mut self.queue {
+            end = Point {
+                watermark: held.log.point.watermark.max(end.watermark),
+                groups: held.log.point.groups.max(end.groups),
+                next_log: end.next_log + 1,
+                ..held.log.point
+            };
+            (held.log.point, held.log.generation, held.upload) = (end, generation, Upload::Waiting);
+        }
+        Ok(end)
+    }
+}

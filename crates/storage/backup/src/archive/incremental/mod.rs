@@ -1,0 +1,28 @@
+//! The archiver of format 2. It is public only for the crate's simulation.
+//!
+//! A [`Coordinator`] follows the log and makes every decision, but never waits for the bucket. It hands out [`Task`]s,
+//! which share nothing with it and may run at once, and takes their results in any order.
+//!
+//! Reading order: `tuning`, `coordinator` (the log, and what is restorable), `start`, `space` and `hold` (log that
+//! waits), `standby`, `schedule` (which task is due, and its result), `task`; then the tasks `cut`, `compact` and `collect`.
+
+mod collect;
+mod compact;
+mod coordinator;
+mod cut;
+pub(super) mod delete;
+mod hold;
+mod schedule;
+mod space;
+mod standby;
+mod start;
+mod task;
+mod tuning;
+
+pub use coordinator::{Coordinator, Counters};
+pub(super) use space::HeldLogLost;
+pub use space::Space;
+pub use standby::Standby;
+pub use start::{Start, check_location};
+pub use task::{Done, Lane, Task};
+pub use tuning::Tuning;

@@ -1,0 +1,222 @@
+//! The start of a generation: its claim, and going on from the newest index in either format (rules B7 and B21).
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use anyhow::ensure;
+use types::{Lsn, VolumeId};
+
+use super::compact::summarize;
+use super::coordinator::{Coordinator, Counters};
+use super::hold::Hold;
+use super::schedule::Schedule;
+use super::space::Space;
+use super::tuning::Tuning;
+use crate::archive::archiver::{claim, newest_intact_index};
+use crate::archive::tail::Tail;
+use crate::bucket::{Bucket, ENCRYPTED_MAGIC, names};
+use crate::engine::Engine;
+use crate::format::chunk::Contents;
+use crate::format::id::{Id, Kind};
+use crate::format::index::{Image, Index};
+use crate::format::keys::Folder;
+use crate::format::log::LogObject;
+use crate::format::log_table::{LogTable, Point};
+use crate::format::manifest::{ChunkRef, Manifest};
+use crate::format::root::Root;
+use crate::format::series::{Era, Group, Series};
+use crate::layers::objects::{Away, Names, Objects, Stored, Superseded, is_damage};
+use crate::source::{Cluster, Reader, Tailer};
+use crate::time::Time;
+
+/// What a generation starts with.
+#[derive(Clone, Debug)]
+pub struct Start {
+    /// The engine's functions.
+    pub engine: Engine,
+    /// Sizes and periods.
+    pub tuning: Tuning,
+    /// Where log waits for the bucket.
+    pub space: Arc<Space>,
+    /// Keeps apart archivers that start at the same moment.
+    pub random: u32,
+    /// Whether to take a new base in any case.
+    pub wants_base: bool,
+}
+
+/// Fails unless the location has the claim of this generation, or a later one (rule B20).
+///
+/// # Errors
+/// Also when the bucket fails.
+pub fn check_location(
+    bucket: &dyn Bucket,
+    volume: VolumeId,
+    generation: u64,
+) -> anyhow::Result<()> {
+    let newest = names(bucket, volume, Folder::Claims)?.pop();
+    ensure!(newest.is_some_and(|claim| claim.generation >= generation), Away(bucket.to_string()));
+    Ok(())
+}
+
+impl<C: Cluster> Coordinator<C> {
+    /// Claims the next generation, and writes its first index.
+    ///
+    /// # Errors
+    /// When the bucket fails or is another cluster's, or the control plane does not answer.
+    pub fn start(bucket: &dyn Bucket, cluster: C, start: Start) -> anyhow::Result<Self> {
+        let reader = Reader::new(cluster)?;
+        let (volume, owner) = (reader.described.volume.id, reader.described.volume.cluster);
+        let generation = claim(bucket, (volume, owner), start.random)?;
+        let objects = Objects { bucket, volume, generation: Some(generation) };
+        let now = reader.cluster.now();
+        let mut root = match newest_intact_index(objects)? {
+            None => convert(
+                objects,
+                Index { volume, created: now, steady: now, ..Index::default() },
+                0,
+            )?,
+            Some(Stored::Images(index)) => convert(objects, index, reader.groups())?,
+            Some(Stored::Layers(mut root)) => objects.add_later_log(&mut root).map(|()| root)?,
+        };
+        ensure!(root.base.generation < generation, Superseded);
+        (root.base.generation, root.number) = (generation, 0);
+        root.base.log_generations.insert(root.base.next_log, generation);
+        describe(&mut root, &reader);
+        let uploaded_bytes = objects.put_root(&root)?;
+
+        let (last, steady) = (root.series.last(), root.base.steady);
+        let open = last.filter(|series| series.is_open());
+        let tailer = open.map(|series| Tailer::new(series.last.span(), series.last.watermark));
+        Ok(Coordinator {
+            tail: Tail::new(reader, tailer),
+            engine: start.engine,
+            tuning: start.tuning,
+            hold: Hold::new(start.space),
+            schedule: Schedule::new(&root, bucket),
+            sealed: last.map(|series| series.last).unwrap_or_default(),
+            now,
+            steady,
+            buffered: steady,
+            written: steady,
+            flushed_until: steady,
+            has_filled: false,
+            observed: Time(0),
+            // The moments since the last index of an idle volume.
+            requested: Some((now, steady)),
+            snapshot_requests: BTreeMap::new(),
+            wants_base: start.wants_base,
+            verification: None,
+            counters: Counters { uploaded_bytes, ..Counters::default() },
+            root,
+        })
+    }
+}
+
+/// Copies the volume's description into the index.
+pub(super) fn describe<C>(root: &mut Root, reader: &Reader<C>) {
+    let described = &reader.described;
+    root.base.name.clone_from(&described.volume.name);
+    root.base.engine.clone_from(&described.engine);
+    root.base.group_bytes = described.volume.group_bytes;
+    root.base.limit_bytes = described.volume.limit_bytes;
+}
+
+/// The index of format 2 that goes on from one of format 1. The images stay as they are until they expire.
+fn convert(objects: Objects<'_>, mut index: Index, groups: u32) -> anyhow::Result<Root> {
+    let open = || index.images.iter().enumerate().filter(|(_, image)| image.open);
+    let newest = open().rfind(|(_, image)| image.from <= image.through).or(open().next_back());
+    let mut series = Vec::new();
+    if let Some((at, image)) = newest {
+        match continuation(objects, &index, image, groups) {
+            Ok(next) => {
+                index.images[at].through = next.through;
+                series.push(next);
+            }
+            Err(error) if is_damage(&error) => {
+                objects.check_claim()?;
+                tracing::error!(
+                    error = format!("{error:#}"),
+                    "the newest image is damaged; taking a new base"
+                );
+            }
+            Err(error) => return Err(error),
+        }
+    }
+    index.images.iter_mut().for_each(|image| image.open = false);
+    let log = LogTable { first: index.next_log, ..LogTable::default() };
+    Ok(Root { base: index, log, series, ..Root::default() })
+}
+
+/// A series whose base is the image's chunks. All of the image's log has yet to be cut.
+fn continuation(
+    objects: Objects<'_>,
+    index: &Index,
+    image: &Image,
+    groups: u32,
+) -> anyhow::Result<Series> {
+    let id = |number| Id { generation: image.generation, number };
+    let key = objects.key(Kind::Chunks, id(image.chunks.end));
+    let Contents(extents) = objects.read(&key, Contents::decode)?;
+    if extents.len() as u64 != image.chunks.end.saturating_sub(image.chunks.start) {
+        return Err(objects.misfit(&key, "it does not fit into its image"));
+    }
+    let key = objects.key(Kind::Chunks, id(image.chunks.start));
+    let head = objects.bucket.get_range(&key, 0..ENCRYPTED_MAGIC.len() as u64)?;
+    let encrypted = head.ok_or_else(|| objects.missing(&key))? == ENCRYPTED_MAGIC[..];
+    // The image has only totals.
+    let count = extents.len().max(1) as u64;
+    let packing = image.stored_bytes as f64 / (image.page_bytes + image.log_bytes).max(1) as f64;
+    let bytes = image.page_bytes / count;
+    let mut manifests: BTreeMap<_, Manifest> = BTreeMap::new();
+    for (extent, number) in extents.iter().zip(image.chunks.clone()) {
+        let (from, to, read_point) = (extent.from, extent.to, extent.read_point);
+        let stored = (bytes as f64 * packing) as u64;
+        let chunk = ChunkRef {
+            id: Some(id(number)),
+            from,
+            to,
+            read_point,
+            bytes,
+            stored,
+            above: 0,
+            encrypted,
+        };
+        manifests.entry(extent.group).or_default().chunks.push(chunk);
+    }
+    let mut names = Names::new(objects.generation.unwrap_or_default(), 0);
+    let named = manifests.into_values().map(|manifest| Ok((names.take()?, manifest)));
+    let store = |(id, manifest): (Id, Manifest)| {
+        objects.put_json(&objects.key(Kind::Manifests, id), &manifest)?;
+        let era = Era { from: Lsn::ZERO, to: Lsn::MAX, manifest: id, stored: manifest.stored() };
+        Ok(Group {
+            eras: vec![era],
+            summary: summarize(&manifest, 0, u32::MAX),
+            ..Group::default()
+        })
+    };
+    let stored_groups = objects.each(named.collect::<anyhow::Result<_>>()?, store)?;
+
+    let (watermark, next_log) = (image.watermark, image.log.start);
+    let groups = groups.max(image.groups);
+    let cut = Point { record: image.start_record, end: image.start, watermark, groups, next_log };
+    let mut last =
+        Point { record: image.end_record, end: image.end, next_log: index.next_log, ..cut };
+    if let Some(number) = image.log.clone().next_back() {
+        let object = objects.read(&index.log_name(number).key(index.volume), LogObject::decode)?;
+        last.watermark = object.watermark.max(watermark);
+    }
+    // No commit up to `last` is later than this, and every earlier one is there.
+    let through = image.through.max(image.committed);
+    Ok(Series {
+        number: 1,
+        consistent: image.consistent,
+        first: Some(last),
+        cut,
+        last,
+        from: through.max(image.from),
+        through,
+        committed: image.committed,
+        groups: stored_groups,
+        ..Series::default()
+    })
+}

@@ -1,0 +1,188 @@
+//! Every request that an archiver makes to the bucket after its start is part of a task. A task may fail, take any
+//! time or never end, and changes nothing that counts until an index has its result.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use types::VolumeId;
+
+use super::collect::Collect;
+use super::compact::{Compact, CompactDone};
+use super::cut::{Cut, CutDone};
+use super::space::Stash;
+use super::tuning::Tuning;
+use crate::archive::archiver::INDEXES_KEPT;
+use crate::bucket::Bucket;
+use crate::catalog::snapshot_name;
+use crate::format::envelope;
+use crate::format::id::{Id, Kind};
+use crate::format::keys::Folder;
+use crate::format::log_table::LogRef;
+use crate::format::root::Root;
+use crate::layers::objects::{Names, Objects, is_damage};
+use crate::source::Cluster;
+use crate::time::Time;
+use crate::verification::Verification;
+
+/// The kinds of tasks. Apart from uploads, one of each runs at a time.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Lane {
+    /// Uploads a log object.
+    Upload,
+    /// Writes an index.
+    Publish,
+    /// Reads the snapshot requests and the last drill's result.
+    Poll,
+    /// Sorts log into runs.
+    Cut,
+    /// Works on one group's chunks and runs.
+    Compact,
+    /// Deletes garbage.
+    Collect,
+}
+
+/// An index, and which snapshots to mark as taken, or no longer, once it is written.
+pub(super) struct Publish {
+    pub root: Arc<Root>,
+    /// Objects from this number on may belong to tasks whose results it lacks.
+    pub unfinished: u64,
+    pub mark: Vec<String>,
+    pub unmark: Vec<String>,
+}
+
+pub(super) struct Polled {
+    /// The snapshots that are requested, without those that were taken once and are lost.
+    pub wanted: BTreeSet<String>,
+    pub verification: Option<Verification>,
+}
+
+pub(super) enum Work {
+    Upload(LogRef, Arc<Stash>),
+    Publish(Publish),
+    /// With the snapshots that the index has.
+    Poll(BTreeSet<String>),
+    Cut(Cut),
+    Compact(Compact),
+    Collect(Collect),
+}
+
+pub(super) enum Outcome {
+    /// With the object's key and bytes.
+    Uploaded(String, Bytes),
+    Published(Publish),
+    Polled(Polled),
+    Cut(CutDone),
+    Compacted(CompactDone),
+    /// With whether garbage is left.
+    Collected(bool),
+}
+
+/// See the module's description.
+pub struct Task {
+    /// Its kind.
+    pub lane: Lane,
+    pub(super) number: u64,
+    pub(super) volume: VolumeId,
+    pub(super) generation: u64,
+    pub(super) tuning: Tuning,
+    pub(super) now: Time,
+    pub(super) work: Work,
+}
+
+/// A task's result.
+pub struct Done {
+    pub(super) lane: Lane,
+    pub(super) number: u64,
+    /// The number of its log object, or of the series that it worked on.
+    pub(super) subject: Option<u64>,
+    /// With the bytes that it uploaded.
+    pub(super) outcome: anyhow::Result<(Outcome, u64)>,
+}
+
+impl Task {
+    /// The size of its log object, if it is an upload.
+    #[must_use]
+    pub fn upload_bytes(&self) -> u64 {
+        if let Work::Upload(log, _) = &self.work { log.stored } else { 0 }
+    }
+
+    /// Does the work. Only a compaction uses `cluster`.
+    pub fn run(self, bucket: &dyn Bucket, cluster: impl Cluster) -> Done {
+        let Task { lane, number, volume, generation, tuning, now, work } = self;
+        let objects = Objects { bucket, volume, generation: Some(generation) };
+        let names = &mut Names::new(generation, number);
+        let subject = match &work {
+            Work::Upload(log, _) => Some(log.number()),
+            Work::Cut(Cut { series, .. }) | Work::Compact(Compact { series, .. }) => Some(*series),
+            _ => None,
+        };
+        let outcome = match work {
+            Work::Upload(log, stash) => upload(objects, &log, &stash),
+            Work::Publish(index) => {
+                publish(objects, &index).map(|bytes| (Outcome::Published(index), bytes))
+            }
+            Work::Poll(known) => poll(objects, &known).map(|polled| (Outcome::Polled(polled), 0)),
+            Work::Cut(cut) => {
+                cut.run(objects, names, tuning).map(|(done, bytes)| (Outcome::Cut(done), bytes))
+            }
+            Work::Compact(compact) => compact
+                .run((objects, cluster), names, tuning)
+                .map(|(done, bytes)| (Outcome::Compacted(done), bytes)),
+            Work::Collect(collect) => {
+                collect.run(objects, now).map(|is_left| (Outcome::Collected(is_left), 0))
+            }
+        };
+        // An object also seems to be missing when the location is away, or a later generation has collected it.
+        let outcome = outcome.or_else(|error| {
+            if is_damage(&error) {
+                objects.check_claim()?;
+            }
+            Err(error)
+        });
+        Done { lane, number, subject, outcome }
+    }
+}
+
+fn upload(objects: Objects<'_>, log: &LogRef, stash: &Stash) -> anyhow::Result<(Outcome, u64)> {
+    let key = objects.log_key(log);
+    let object = envelope::wrap(&key, &stash.read()?);
+    let bytes = objects.put(&key, object.clone())?;
+    Ok((Outcome::Uploaded(key, object), bytes))
+}
+
+fn publish(
+    objects: Objects<'_>,
+    Publish { root, mark, unmark, .. }: &Publish,
+) -> anyhow::Result<u64> {
+    objects.check_claim()?;
+    let bytes = objects.put_root(root)?;
+    let taken = |name: &String| format!("{}/{name}", Kind::Taken.of(objects.volume));
+    if !mark.is_empty() || !unmark.is_empty() {
+        objects.check_claim()?;
+        objects.each(mark.iter().collect(), |name| objects.put(&taken(name), Bytes::new()))?;
+        objects.each(unmark.iter().collect(), |name| objects.bucket.delete(&taken(name)))?;
+    }
+    if let Some(number) = root.number.checked_sub(INDEXES_KEPT) {
+        objects.bucket.delete(&objects.key(Kind::Index, Id { number, ..root.id() })).ok(); // or by the collector
+    }
+    Ok(bytes)
+}
+
+fn poll(objects: Objects<'_>, known: &BTreeSet<String>) -> anyhow::Result<Polled> {
+    let Objects { bucket, volume, .. } = objects;
+    objects.check_mounted()?;
+    let mut wanted = BTreeSet::from_iter(bucket.list(&Folder::Snapshots.of(volume))?);
+    wanted.retain(|name| snapshot_name(name).is_ok());
+    if !wanted.is_subset(known) {
+        for name in bucket.list(&Kind::Taken.of(volume))? {
+            if !known.contains(&name) {
+                wanted.remove(&name);
+            }
+        }
+    }
+    let verification = Verification::read(bucket, volume).ok().map(Option::unwrap_or_default);
+    // Otherwise an empty location would delete every snapshot.
+    objects.check_claim()?;
+    Ok(Polled { wanted, verification })
+}

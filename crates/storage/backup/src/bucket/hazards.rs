@@ -1,0 +1,124 @@
+//! What about a bucket endangers the backups in it, or costs money for nothing (rules B38 and B39).
+//!
+//! The lifecycle rules show it beforehand, if the credentials may read them. The headers of ordinary answers show most of
+//! it with any credentials, so each volume's oldest chunk is read too.
+
+use bytes::Bytes;
+use types::VolumeId;
+
+use super::encrypted::missing_key;
+use super::lifecycle::Lifecycle;
+use super::location::Location;
+use super::store::Store;
+use super::{Bucket as _, in_parallel};
+use crate::format::index::Index;
+use crate::format::keys::{Folder, VOLUMES};
+
+const LEAVE_ALONE: &str = "a backup needs its oldest objects for as long as it exists, and deletes the others itself. \
+    Exclude this prefix from the rule, then check an existing backup with `sixfold backup verify`";
+
+/// See the module's description.
+#[derive(Clone, Debug, Default)]
+#[non_exhaustive]
+pub struct Hazards {
+    /// Why nothing at the location can be called restorable.
+    pub dangers: Vec<String>,
+    /// The same for single volumes.
+    pub lost: Vec<(VolumeId, String)>,
+    /// What else should be changed.
+    pub warnings: Vec<String>,
+}
+
+impl Hazards {
+    /// Examines a store and these backups in it. What earlier answers to `store` have shown counts too.
+    ///
+    /// # Errors
+    /// When the store fails.
+    pub fn find(store: &Store, backups: &[&Index]) -> anyhow::Result<Hazards> {
+        let mut hazards = Hazards::default();
+        let sample = |index: &Index| match read_oldest_chunk(store, index.volume) {
+            Err(_) if store.signs().is_archived => Ok(None),
+            read => read,
+        };
+        let missing = in_parallel(store.concurrency(), backups.to_vec(), sample)?;
+        for (index, key) in backups.iter().zip(missing) {
+            let Some((key, has_others)) = key else { continue };
+            let what = format!("the data key {store}/{key} of volume {} is missing", index.name);
+            // A later image may have been taken with a later key.
+            if has_others && index.images.len() > 1 {
+                hazards.warnings.push(format!("{what}, so its older moments cannot be restored"));
+            } else {
+                let remedy = "put it back, or take a new copy with `sixfold backup restart`";
+                hazards.lost.push((index.volume, format!("{what}; {remedy}")));
+            }
+        }
+        if let Location::S3 { bucket, prefix } = store.location() {
+            hazards.add_bucket(store, bucket, prefix)?;
+        }
+        Ok(hazards)
+    }
+
+    /// Fails if a backup must not be started at the location; otherwise returns the warnings. In a bucket it writes an
+    /// object, to see what the answer says of it, and deletes it.
+    ///
+    /// # Errors
+    /// Also when the store fails.
+    pub fn check(store: &Store) -> anyhow::Result<Vec<String>> {
+        if !store.is_directory() {
+            // Readers skip a name that is not a volume's id.
+            let key = format!("{VOLUMES}/check");
+            store.put(&key, Bytes::new())?;
+            store.delete(&key)?;
+        }
+        let hazards = Hazards::find(store, &[])?;
+        anyhow::ensure!(hazards.dangers.is_empty(), "{}", hazards.dangers.join("\n"));
+        Ok(hazards.warnings)
+    }
+
+    fn add_bucket(&mut self, store: &Store, bucket: &str, prefix: &str) -> anyhow::Result<()> {
+        let mut danger = |what: &str, remedy: &str| {
+            self.dangers.push(format!("{store} cannot keep a backup: {what}; {remedy}"));
+        };
+        if bucket.ends_with("--x-s3") {
+            danger("a directory bucket does not list in order", "use a general purpose bucket");
+            return Ok(());
+        }
+        let (rules, signs) = (store.lifecycle()?, store.signs());
+        let mut harms = rules.as_ref().map(|rules| rules.harms(prefix)).unwrap_or_default();
+        if harms.is_empty() {
+            let expires = |when| format!("a lifecycle rule deletes its objects ({when})");
+            harms.extend(signs.expiration.map(expires));
+        }
+        harms.iter().for_each(|harm| danger(harm, LEAVE_ALONE));
+        if signs.is_archived {
+            danger(
+                "some of its objects are in an archive storage class",
+                "restore them there, copy them back to a class that can be read at once, and exclude this prefix from archiving",
+            );
+        }
+
+        if let Err(why) = &rules {
+            self.warnings.push(format!(
+                "cannot read the lifecycle rules of bucket {bucket} ({why}), so one that archives the backup would be \
+                 noticed too late; allow s3:GetLifecycleConfiguration"
+            ));
+        }
+        let is_cleaned = |rules: &Lifecycle| rules.cleans_up_versions(prefix);
+        if signs.is_versioned && !rules.as_ref().is_ok_and(is_cleaned) {
+            self.warnings.push(format!(
+                "bucket {bucket} keeps versions, so what the backup deletes goes on costing money and slows listings; \
+                 it needs a lifecycle rule with NoncurrentVersionExpiration and ExpiredObjectDeleteMarker"
+            ));
+        }
+        self.warnings.extend(store.settings().expiry_warning());
+        Ok(())
+    }
+}
+
+/// Returns the name of the chunk's data key if that is missing, and whether the volume has others.
+fn read_oldest_chunk(store: &Store, volume: VolumeId) -> anyhow::Result<Option<(String, bool)>> {
+    let folder = Folder::Chunks.of(volume);
+    // Every name sorts after this one.
+    let Some(name) = store.list_after(&folder, "0", 1)?.pop() else { return Ok(None) };
+    missing_key(store, volume, &format!("{folder}/{name}"))
+}

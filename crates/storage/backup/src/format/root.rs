@@ -1,0 +1,227 @@
+//! The index of format 2. Everything else is found from it, and writing it is what makes a change count (rule B4).
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+use types::Lsn;
+
+use super::fields::{FormatError, check};
+use super::id::Id;
+use super::index::{Image, Index};
+use super::log_table::{LogRef, LogTable, Point};
+use super::manifest::Run;
+use super::series::{Milestone, Series};
+use crate::time::Time;
+
+/// Milestones within one retention period. Moments stay restorable for that much longer.
+const MILESTONES: u32 = 32;
+
+/// A point that is kept whatever the retention.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Snapshot {
+    /// The number of its series.
+    pub series: u64,
+    /// Where it ends.
+    pub point: Point,
+    /// When it was taken.
+    pub time: Time,
+    /// The latest commit time up to there; zero if none is known.
+    pub committed: Time,
+}
+
+/// See the module's description.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Root {
+    /// The volume's description, the numbering of its log, and the images and snapshots that remain of format 1.
+    pub base: Index,
+    /// Its number within its generation.
+    pub number: u64,
+    /// Objects that this index does not need may be deleted from now on, unless they are pinned (rule B14).
+    pub swept: Id,
+    /// The log objects.
+    pub log: LogTable,
+    /// Oldest first. Only the last one gets new chunks and runs.
+    pub series: Vec<Series>,
+    /// The snapshots, by name.
+    pub snapshots: BTreeMap<String, Snapshot>,
+}
+
+impl Root {
+    /// Its name.
+    #[must_use]
+    pub fn id(&self) -> Id {
+        Id { generation: self.base.generation, number: self.number }
+    }
+
+    /// Reads an object's content.
+    ///
+    /// # Errors
+    /// When it is malformed.
+    pub fn decode(content: Bytes) -> Result<Root, FormatError> {
+        let root: Root = serde_json::from_slice(&content)
+            .map_err(|_| FormatError::Malformed("it is not an index"))?;
+        root.base.check()?;
+        for series in &root.series {
+            let is_within = |point: Point| {
+                point.record < point.end
+                    && point.end <= series.last.end
+                    && point.next_log <= series.last.next_log
+            };
+            let points = series.first.into_iter().chain([series.cut, series.last]);
+            let mut points = points.chain(root.snapshot_points(series));
+            let is_ordered = points.all(is_within) && series.last.next_log <= root.base.next_log;
+            check(is_ordered, "a series' positions disagree")?;
+        }
+        let is_known = |snapshot: &Snapshot| root.numbered(snapshot.series).is_some();
+        check(root.snapshots.values().all(is_known), "a snapshot has no series")?;
+        Ok(root)
+    }
+
+    /// The series with this number.
+    #[must_use]
+    pub fn numbered(&self, number: u64) -> Option<&Series> {
+        self.series.iter().find(|series| series.number == number)
+    }
+
+    /// Where the snapshots of a series end.
+    pub fn snapshot_points(&self, series: &Series) -> impl Iterator<Item = Point> {
+        let number = series.number;
+        let own = self.snapshots.values().filter(move |snapshot| snapshot.series == number);
+        own.map(|snapshot| snapshot.point)
+    }
+
+    /// Whether there is a snapshot of this name, in either format.
+    #[must_use]
+    pub fn has_snapshot(&self, name: &str) -> bool {
+        self.snapshots.contains_key(name) || self.base.snapshots.contains_key(name)
+    }
+
+    /// Adds the next log object to every open series.
+    pub fn append(&mut self, log: LogRef) {
+        self.base.next_log = log.point.next_log;
+        self.log.recent.push(log);
+        for series in self.series.iter_mut().filter(|series| series.is_open()) {
+            series.last = log.point;
+            series.through = series.through.max(log.through);
+            series.committed = series.committed.max(log.committed);
+        }
+    }
+
+    /// What it restores, as an index of format 1 would say it. A series appears as an image without chunks, whose
+    /// empty range of chunks is at the series' number.
+    #[must_use]
+    pub fn view(&self) -> Index {
+        let mut index = self.base.clone();
+        let image = |series: &Series, first: Point, last: Point| Image {
+            chunks: series.number..series.number,
+            log: first.next_log..last.next_log,
+            groups: last.groups,
+            start_record: first.record,
+            start: first.end,
+            consistent: first.end,
+            end_record: last.record,
+            end: last.end,
+            watermark: first.watermark,
+            from: series.from,
+            through: series.through,
+            committed: series.committed,
+            open: series.is_open(),
+            page_bytes: series.groups.iter().map(|group| group.summary.base).sum(),
+            stored_bytes: self.stored_bytes(series),
+            ..Image::default()
+        };
+        for series in &self.series {
+            index.images.extend(series.first.map(|first| image(series, first, series.last)));
+        }
+        for (name, Snapshot { series, point, time, .. }) in &self.snapshots {
+            let Some(series) = self.numbered(*series) else { continue };
+            let image = image(series, *point, *point);
+            index.snapshots.insert(name.clone(), Image { through: *time, open: false, ..image });
+        }
+        index
+    }
+
+    fn stored_bytes(&self, series: &Series) -> u64 {
+        let numbers = series.log();
+        let pages = self.log.pages.iter().filter(|page| numbers.contains(&page.numbers.start));
+        let recent = self.log.recent.iter().filter(|log| numbers.contains(&log.number()));
+        let eras = series.groups.iter().flat_map(|group| &group.eras).map(|era| era.stored);
+        let fresh = series.groups.iter().flat_map(|group| &group.fresh).map(Run::stored);
+        let log = pages.map(|page| page.stored).chain(recent.map(|log| log.stored));
+        log.chain(eras).chain(fresh).fold(0, u64::saturating_add)
+    }
+
+    /// Drops what restores nothing within `retention`, by the clock and by `base.steady` (rule B12); never the newest
+    /// point. The archiver has run for `elapsed` since the last call.
+    pub fn expire(&mut self, now: Time, elapsed: Duration, retention: Duration) {
+        let steady = self.base.steady;
+        let is_old = |time: Time, then: Time| now.since(time).min(steady.since(then)) > retention;
+        let newest = self.series.iter().rposition(|series| series.first.is_some());
+        for (at, series) in self.series.iter_mut().enumerate() {
+            let has_passed = |closed| is_old(series.through, closed);
+            if Some(at) < newest && series.closed.is_some_and(has_passed) {
+                (series.first, series.milestones) = (None, Vec::new());
+            }
+            let through = series.through;
+            let is_passed =
+                |next: &&Milestone| next.time <= through && is_old(next.time, next.steady);
+            let passed = series.milestones.iter().take_while(is_passed).count();
+            if let Some(first) = series.milestones.drain(..passed).next_back() {
+                (series.first, series.from) = (Some(first.point), series.from.max(first.time));
+            }
+            let (point, time) = (series.last, through.max(series.committed));
+            let is_due = series.milestones.last().is_none_or(|last| {
+                last.time != time && steady.since(last.steady) >= retention / MILESTONES
+            });
+            if is_due && series.is_open() && series.has_moments() && time > series.from {
+                series.milestones.push(Milestone { point, time, steady });
+            }
+        }
+        for image in &mut self.base.images {
+            image.closed_ms = image.closed_ms.saturating_add(elapsed.as_millis() as u64);
+        }
+        if newest.is_some() {
+            self.base.images.retain(|image| {
+                now.since(image.through).min(Duration::from_millis(image.closed_ms)) <= retention
+            });
+        }
+        self.drop_unused();
+    }
+
+    /// Forgets the series, eras and log objects that neither retention nor a snapshot keeps.
+    fn drop_unused(&mut self) {
+        // The last series stays, so that its number is not given again.
+        let last = self.series.last().map(|series| series.number);
+        for mut series in std::mem::take(&mut self.series) {
+            let kept: Vec<Lsn> = self.snapshot_points(&series).map(|point| point.end).collect();
+            if series.first.is_none()
+                && !series.is_open()
+                && kept.is_empty()
+                && Some(series.number) != last
+            {
+                continue;
+            }
+            let mut groups = std::mem::take(&mut series.groups);
+            for group in &mut groups {
+                group.eras.retain(|era| {
+                    era.to == Lsn::MAX
+                        || series.retains(era)
+                        || kept.iter().any(|end| era.has(*end))
+                });
+            }
+            self.series.push(Series { groups, ..series });
+        }
+        let used: Vec<_> = self.series.iter().map(Series::log).collect();
+        let is_used = |from, to| used.iter().any(|used| used.start.max(from) < used.end.min(to));
+        self.log.pages.retain(|page| is_used(page.numbers.start, page.numbers.end));
+        self.log.recent.retain(|log| is_used(log.number(), log.point.next_log));
+        let images = self.base.images.iter().chain(self.base.snapshots.values());
+        let starts = images.map(|image| image.log.start).chain(used.iter().map(|used| used.start));
+        let first = starts.min().unwrap_or(self.base.next_log);
+        if let Some((&writer, _)) = self.base.log_generations.range(..=first).next_back() {
+            self.base.log_generations = self.base.log_generations.split_off(&writer);
+        }
+    }
+}

@@ -1,0 +1,122 @@
+//! Finds log objects by number, position or commit time, and reads them in order.
+
+use std::collections::BTreeMap;
+use std::ops::{ControlFlow, Range};
+
+use anyhow::Context as _;
+use bytes::Bytes;
+use types::{Lsn, Span};
+
+use super::objects::Objects;
+use crate::bucket::in_parallel;
+use crate::format::envelope;
+use crate::format::id::Kind;
+use crate::format::log::LogObject;
+use crate::format::log_table::{LogRef, Page};
+use crate::format::root::Root;
+use crate::time::Time;
+
+/// What a log object of format 1 is taken to hold; its name does not say.
+const UNLISTED_BYTES: u64 = 2 << 20;
+
+/// A log object's key, and about how many bytes its content has.
+pub(crate) type LogKey = (String, u64);
+
+/// Which of the matching log objects a search returns.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Which {
+    First,
+    Last,
+}
+
+fn overlap(one: &Range<u64>, other: &Range<u64>) -> bool {
+    one.start.max(other.start) < one.end.min(other.end)
+}
+
+/// The keys of those log objects with these numbers that were written in format 1.
+pub(crate) fn unlisted_keys(root: &Root, numbers: Range<u64>) -> Vec<LogKey> {
+    let key = |number| (root.base.log_name(number).key(root.base.volume), UNLISTED_BYTES);
+    (numbers.start..numbers.end.min(root.log.first)).map(key).collect()
+}
+
+impl Objects<'_> {
+    fn page(self, page: &Page) -> anyhow::Result<Vec<LogRef>> {
+        self.read(&self.key(Kind::Manifests, page.id), Page::decode)
+    }
+
+    /// The keys of the log objects with these numbers.
+    pub(crate) fn log_keys(self, root: &Root, numbers: Range<u64>) -> anyhow::Result<Vec<LogKey>> {
+        let mut keys = unlisted_keys(root, numbers.clone());
+        let pages = root.log.pages.iter().filter(|page| overlap(&page.numbers, &numbers));
+        let paged = self.each(pages.collect(), |page| self.page(page))?;
+        let listed = paged.iter().flatten().chain(&root.log.recent);
+        let listed = listed.filter(|log| numbers.contains(&log.number()));
+        keys.extend(listed.map(|log| (self.log_key(log), log.bytes)));
+        Ok(keys)
+    }
+
+    /// A log object among `numbers` whose end and latest commit time match. What matches one must match any greater.
+    pub(crate) fn find_log(
+        self,
+        root: &Root,
+        (which, numbers): (Which, Range<u64>),
+        matches: impl Fn(Lsn, Time) -> bool,
+    ) -> anyhow::Result<Option<LogRef>> {
+        let may_match =
+            |page: &&Page| overlap(&page.numbers, &numbers) && matches(page.end, page.committed);
+        let pages = root.log.pages.iter().filter(may_match);
+        let mut places: Vec<Option<&Page>> = pages.map(Some).chain([None]).collect();
+        if which == Which::Last {
+            places.reverse();
+        }
+        for place in places {
+            let logs = place.map_or_else(|| Ok(root.log.recent.clone()), |page| self.page(page))?;
+            let mut found = logs.into_iter().filter(|log| {
+                numbers.contains(&log.number()) && matches(log.point.end, log.committed)
+            });
+            if let Some(log) = if which == Which::First { found.next() } else { found.next_back() }
+            {
+                return Ok(Some(log));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Hands `take` these log objects, which follow `after`, until it breaks. Up to `ahead_bytes` are downloaded at
+    /// once, unless they are `cached`. A bad object beyond the one at which it breaks does not matter.
+    pub(crate) fn read_log(
+        self,
+        (mut after, mut keys): (Span, &[LogKey]),
+        (ahead_bytes, cached): (u64, &BTreeMap<String, Bytes>),
+        mut take: impl FnMut(LogObject) -> anyhow::Result<ControlFlow<()>>,
+    ) -> anyhow::Result<()> {
+        while !keys.is_empty() {
+            let mut bytes = 0u64;
+            let fits = |(_, more): &&LogKey| {
+                bytes = bytes.saturating_add(*more);
+                bytes <= ahead_bytes
+            };
+            let (batch, rest) = keys.split_at(keys.iter().take_while(fits).count().max(1));
+            let fetch = |(key, _): &LogKey| match cached.get(key) {
+                Some(object) => Ok(object.clone()),
+                None => self.bucket.get(key)?.ok_or_else(|| self.missing(key)),
+            };
+            let fetched = in_parallel(self.bucket.concurrency(), batch.iter().collect(), |key| {
+                Ok(fetch(key))
+            })?;
+            for ((key, _), object) in batch.iter().zip(fetched) {
+                let object = envelope::open(key, object?).and_then(LogObject::decode);
+                let object = object.with_context(|| self.unusable(key))?;
+                if object.after != after {
+                    return Err(self.misfit(key, "it does not follow the log object before it"));
+                }
+                after = object.records.last().map_or(after, |record| record.span);
+                if take(object)?.is_break() {
+                    return Ok(());
+                }
+            }
+            keys = rest;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,104 @@
+//! Keeps the chunks and delta files of a restore in the bucket while it is read (rule B14). Like the pin of an image,
+//! it is a lease; the list of its objects is a second object, which is written once.
+
+use std::collections::BTreeSet;
+
+use anyhow::ensure;
+use bytes::Bytes;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+
+use super::objects::{Objects, Stored};
+use crate::bucket::{read, write};
+use crate::format::FormatError;
+use crate::format::id::{Id, Kind};
+use crate::pins::PIN_LEASE;
+use crate::time::Time;
+
+#[derive(Serialize, Deserialize)]
+struct Lease {
+    renewed: Time,
+}
+
+#[derive(Serialize, Deserialize)]
+struct Pinned {
+    chunks: Vec<Id>,
+    deltas: Vec<Id>,
+}
+
+fn decode<T: DeserializeOwned>(content: Bytes) -> Result<T, FormatError> {
+    serde_json::from_slice(&content).map_err(|_| FormatError::Malformed("it is not a pin"))
+}
+
+impl Objects<'_> {
+    /// Pins objects that index `planned_from` needs, and then checks that none of them can have been deleted.
+    pub(crate) fn pin(
+        self,
+        planned_from: Id,
+        kept: &BTreeSet<(Kind, Id)>,
+        now: Time,
+    ) -> anyhow::Result<Id> {
+        let of =
+            |wanted| kept.iter().filter(|(kind, _)| *kind == wanted).map(|(_, id)| *id).collect();
+        let list =
+            serde_json::to_vec(&Pinned { chunks: of(Kind::Chunks), deltas: of(Kind::Deltas) })?;
+        let number = now.0.cast_unsigned() ^ u64::from(crc32c::crc32c(&list)) << 16;
+        let pin = Id { generation: planned_from.generation, number: number & ((1 << 48) - 1) };
+        self.renew(pin, now)?;
+        let pinned = write(self.bucket, &self.key(Kind::Pinned, pin), &list)
+            .and_then(|_| self.check_not_swept(planned_from));
+        if pinned.is_err() {
+            self.release(pin).ok(); // otherwise it runs out
+        }
+        pinned.map(|()| pin)
+    }
+
+    /// Fails if an index has announced the deletion of what index `planned_from` needs. Only a later one can have.
+    fn check_not_swept(self, planned_from: Id) -> anyhow::Result<()> {
+        let folder = Kind::Index.of(self.volume);
+        let later = self.bucket.list_after(&folder, &planned_from.to_string(), usize::MAX)?;
+        let Some(newest) = later.iter().filter_map(|entry| Id::parse(entry)).max() else {
+            return Ok(());
+        };
+        let stored =
+            self.index(newest)?.map_or_else(|| self.newest_index(), |found| Ok(Some(found)))?;
+        let is_kept = matches!(stored, Some(Stored::Layers(root)) if root.swept <= planned_from);
+        ensure!(is_kept, "the backup has moved on since the restore was planned; run it again");
+        Ok(())
+    }
+
+    /// Extends a pin's lease.
+    pub(crate) fn renew(self, pin: Id, now: Time) -> anyhow::Result<()> {
+        let lease = serde_json::to_vec(&Lease { renewed: now })?;
+        write(self.bucket, &self.key(Kind::Leases, pin), &lease).map(drop)
+    }
+
+    /// Removes a pin. The lease goes last, because pins are found by it.
+    pub(crate) fn release(self, pin: Id) -> anyhow::Result<()> {
+        self.bucket.delete(&self.key(Kind::Pinned, pin))?;
+        self.bucket.delete(&self.key(Kind::Leases, pin))
+    }
+
+    /// Every object that is pinned. Removes the pins that have run out.
+    pub(crate) fn pinned(self, now: Time) -> anyhow::Result<BTreeSet<(Kind, Id)>> {
+        let mut kept = BTreeSet::new();
+        let entries = self.bucket.list(&Kind::Leases.of(self.volume))?;
+        for pin in entries.iter().filter_map(|entry| Id::parse(entry)) {
+            match read(self.bucket, &self.key(Kind::Leases, pin), decode::<Lease>) {
+                Ok(Some(lease)) if now.since(lease.renewed) > PIN_LEASE => {
+                    self.release(pin)?;
+                    continue;
+                }
+                Ok(_) => {}
+                Err(error) if error.is::<FormatError>() => self.renew(pin, now)?,
+                Err(error) => return Err(error),
+            }
+            if let Some(pinned) = read(self.bucket, &self.key(Kind::Pinned, pin), decode::<Pinned>)?
+            {
+                kept.extend(pinned.chunks.into_iter().map(|id| (Kind::Chunks, id)));
+                kept.extend(pinned.deltas.into_iter().map(|id| (Kind::Deltas, id)));
+            }
+        }
+        Ok(kept)
+    }
+}

@@ -1,0 +1,78 @@
+//! A live volume for the thread that follows its log. That must not wait for a control plane that is down or electing
+//! a leader: the nodes would drop the log meanwhile.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+use std::sync::mpsc::channel;
+use std::thread;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, ensure};
+use link::Party;
+use registry::{Client, Member, VolumeInfo, WithEngine};
+use types::VolumeId;
+use wire::Message;
+
+use super::cluster::{Cluster, LiveCluster};
+use crate::time::Time;
+
+/// The wait for a description, besides twice what the last one took.
+const PATIENCE: Duration = Duration::from_millis(500);
+const IS_LATE: &str = "the control plane does not answer in time";
+
+#[derive(Default)]
+struct Request {
+    is_running: AtomicBool,
+    /// How long the last one that was answered took.
+    millis: AtomicU64,
+}
+
+/// See the module's description.
+pub(crate) struct PromptCluster {
+    live: LiveCluster,
+    control: Client,
+    volume: VolumeId,
+    request: Arc<Request>,
+    /// The first description is waited for.
+    is_described: bool,
+}
+
+impl PromptCluster {
+    pub fn new(control: Client, party: Party, volume: VolumeId) -> PromptCluster {
+        let live = LiveCluster::new(control.clone(), party, volume);
+        PromptCluster { live, control, volume, request: Arc::default(), is_described: false }
+    }
+}
+
+impl Cluster for PromptCluster {
+    /// A late answer is dropped: it may lack a group that was added before the next call (rule B5).
+    fn describe(&mut self) -> anyhow::Result<WithEngine<VolumeInfo>> {
+        if !self.is_described {
+            return self.live.describe().inspect(|_| self.is_described = true);
+        }
+        ensure!(!self.request.is_running.swap(true, Relaxed), IS_LATE);
+        let (control, volume, request) =
+            (self.control.clone(), self.volume, Arc::clone(&self.request));
+        let (sender, answer) = channel();
+        let ask = move || {
+            let (begun, described) = (Instant::now(), control.volume_with_engine(volume));
+            if described.is_ok() {
+                request.millis.store(begun.elapsed().as_millis() as u64, Relaxed);
+            }
+            request.is_running.store(false, Relaxed);
+            sender.send(described).ok(); // unless it is late
+        };
+        let spawned = thread::Builder::new().name("backup-describe".to_owned()).spawn(ask);
+        spawned.inspect_err(|_| self.request.is_running.store(false, Relaxed))?;
+        let patience = PATIENCE + 2 * Duration::from_millis(self.request.millis.load(Relaxed));
+        Ok(answer.recv_timeout(patience).ok().context(IS_LATE)??)
+    }
+
+    fn ask(&mut self, member: &Member, message: &Message) -> anyhow::Result<Message> {
+        self.live.ask(member, message)
+    }
+
+    fn now(&self) -> Time {
+        Time::now()
+    }
+}

@@ -1,0 +1,359 @@
+//! Particular faults: crashes, outages, a location that goes away, damage, wrong clocks, a region that receives no log,
+//! and the change from format 1.
+
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use backup::archive::archiver::{Archiver, Settings};
+use backup::archive::incremental::{Space, check_location};
+use backup::catalog::{request_snapshot, settled_snapshot};
+use backup::format::{FormatError, envelope};
+use backup::restore::drill::check_objects;
+use backup::restore::lazy::{NotLazy, PinnedImage};
+use backup::{Index, Plan, Target, Time};
+
+use super::{Rig, look, restore_both_ways, restore_bounds};
+use crate::simulation::{Run, Seen, quiet, restore};
+use crate::world::{ENGINE, Shared, VOLUME, World};
+
+const HOUR: Duration = Duration::from_secs(3600);
+
+fn seconds(count: u64) -> Duration {
+    Duration::from_secs(count)
+}
+
+/// Runs `scenario` after so many seconds of one archiver.
+fn after(first: u64, retention: Duration, scenario: impl FnOnce(&Shared, &mut Rig<'_>)) {
+    let shared = Shared(Mutex::new(World::new(5)));
+    let mut rig = Rig::new(&shared, retention);
+    rig.run_for(seconds(first));
+    scenario(&shared, &mut rig);
+}
+
+fn take_snapshot(shared: &Shared, rig: &mut Rig<'_>, name: &str) -> types::Lsn {
+    request_snapshot(shared, VOLUME, name, true).expect("requested");
+    rig.coordinator().request();
+    rig.run_for(seconds(12));
+    settled_snapshot(shared, VOLUME, name).expect("read").expect("taken").end
+}
+
+fn keys_in(shared: &Shared, folder: &str) -> Vec<String> {
+    let part = format!("/{folder}/");
+    shared.lock().objects.keys().filter(|key| key.contains(&part)).cloned().collect()
+}
+
+#[test]
+fn a_crash_before_or_after_any_write_or_deletion_loses_no_advertised_point() {
+    let mut deleted = false;
+    for crash in (0..700).step_by(if crate::is_full() { 1 } else { 13 }) {
+        after(0, seconds(4), |shared, rig| {
+            shared.lock().crash_in = Some(crash);
+            while shared.lock().crash_in.is_some() {
+                rig.step(0);
+            }
+            rig.crash(0);
+            deleted |= shared.lock().deleted_chunks > 0;
+            let before = look(shared, |index| {
+                restore_bounds(shared, index);
+                index.images.last().map(|image| image.end)
+            });
+            rig.steps(6);
+            look(shared, |index| {
+                assert!(
+                    index.images.last().map(|image| image.end) >= before
+                        && index.intervals().len() <= 1
+                );
+                restore_bounds(shared, index);
+            });
+        });
+    }
+    assert!(deleted, "the collector was not reached");
+}
+
+#[test]
+fn the_log_can_be_cut_at_every_record_and_around_every_commit() {
+    after(40, HOUR, |shared, _| {
+        look(shared, |index| {
+            let interval = index.intervals().pop().expect("an interval");
+            let ((first, last), (from, to)) = (interval.positions, interval.times.expect("times"));
+            let mut targets = Vec::new();
+            for written in &shared.lock().log {
+                let positions =
+                    [written.record.span.start.plus(1), written.record.span.end].into_iter();
+                targets.extend(positions.filter(|at| (first..=last).contains(at)).map(Target::Lsn));
+                let times = written.committed.into_iter().flat_map(|at| [Time(at.0 - 1), at]);
+                targets.extend(times.filter(|at| (from..=to).contains(at)).map(Target::Time));
+            }
+            assert!(targets.len() > 100, "too tame");
+            for target in targets.iter().step_by(if crate::is_full() { 1 } else { 7 }) {
+                let end = restore_both_ways(shared, index, target);
+                let is_commit = |world: &World| {
+                    world.log.iter().any(|of| of.record.span.end == end && of.committed.is_some())
+                };
+                assert!(
+                    matches!(target, Target::Lsn(_)) || end == first || is_commit(&shared.lock()),
+                    "{target}"
+                );
+            }
+        });
+    });
+}
+
+#[test]
+fn an_outage_of_five_minutes_leaves_a_gap_only_beyond_the_hold() {
+    for (disk_max, gaps) in [(1 << 20, 0), (2000, 1)] {
+        after(0, HOUR, |shared, rig| {
+            let dir = tempfile::tempdir().expect("a directory");
+            rig.space = Arc::new(Space::new(dir.path().to_owned(), 2000, disk_max));
+            rig.run_for(seconds(15));
+            let back = shared.lock().now.plus(seconds(300));
+            shared.lock().unavailable_until = back;
+            while shared.lock().now < back {
+                rig.run_for(seconds(2));
+                // The nodes keep nothing that the archiver could have read.
+                let read = shared.lock().log.len().saturating_sub(60);
+                shared.lock().forget_up_to(read);
+            }
+            let problem = rig.coordinator().problem().expect("it says why");
+            assert!(
+                problem.contains("503") && problem.contains("--backup-hold") == (gaps > 0),
+                "{problem}"
+            );
+            assert!(rig.coordinator().held_bytes() > 2000);
+            shared.lock().writing = false;
+            for _ in 0..100 {
+                if rig.coordinator().held_bytes() > 0 {
+                    rig.run_for(seconds(5));
+                }
+            }
+            rig.run_for(seconds(60));
+            assert_eq!((rig.gaps, rig.generations, rig.space.bytes()), (gaps, 1, 0));
+            assert_eq!(std::fs::read_dir(dir.path()).expect("listed").count(), 0);
+            look(shared, |index| {
+                assert_eq!(index.intervals().len() as u64, 1 + gaps);
+                restore_bounds(shared, index);
+                let during = Target::Time(Time(back.0 - 100_000_000));
+                assert_eq!(restore(shared, index, &during).is_err(), gaps > 0);
+            });
+        });
+    }
+}
+
+#[test]
+fn an_unfinished_base_is_resumed_by_the_next_generation() {
+    after(0, HOUR, |shared, rig| {
+        (0..2000).for_each(|_| shared.lock().tick());
+        (shared.lock().writing, rig.tuning.chunks_per_task) = (false, 1);
+        while keys_in(shared, "chunks").len() < 4 {
+            rig.step(0);
+        }
+        assert!(look(shared, |index| index.images.is_empty()), "too tame");
+        let first = keys_in(shared, "chunks").remove(0);
+        rig.crash(0);
+        rig.run_for(seconds(60));
+        assert!(keys_in(shared, "chunks").contains(&first), "the base was begun again");
+        look(shared, |index| restore_both_ways(shared, index, &Target::Latest));
+    });
+}
+
+#[test]
+fn a_location_that_goes_away_is_an_alarm_and_loses_nothing() {
+    after(0, HOUR, |shared, rig| {
+        shared.lock().is_directory = true;
+        rig.run_for(seconds(20));
+        let kept = take_snapshot(shared, rig, "keep");
+        let generation = rig.coordinator().root().base.generation;
+        let real = std::mem::take(&mut shared.lock().objects);
+        rig.run_for(seconds(30));
+        assert!(
+            rig.coordinator()
+                .problem()
+                .expect("an alarm")
+                .contains("no longer has this volume's backup")
+        );
+        assert!(shared.lock().objects.is_empty(), "it has written to the mount point");
+        check_location(shared, VOLUME, generation).expect_err("no generation starts there");
+        shared.lock().objects = real;
+        check_location(shared, VOLUME, generation).expect("it is back");
+        rig.run_for(seconds(40));
+        assert_eq!(rig.coordinator().problem(), None);
+        look(shared, |index| {
+            assert_eq!(index.intervals().len(), 1);
+            restore_bounds(shared, index);
+            assert_eq!(
+                restore_both_ways(shared, index, &Target::Snapshot("keep".to_owned())),
+                kept
+            );
+        });
+    });
+}
+
+#[test]
+fn a_snapshot_that_was_lost_with_its_index_is_not_taken_again() {
+    after(20, HOUR, |shared, rig| {
+        take_snapshot(shared, rig, "keep");
+        rig.crash(0);
+        rig.orphans.clear();
+        shared.lock().objects.retain(|key, _| !key.contains("/index/"));
+        request_snapshot(shared, VOLUME, "keep", true).expect("repeated");
+        rig.run_for(seconds(40));
+        assert!(look(shared, |index| index.latest_time().is_some() && index.snapshots.is_empty()));
+        request_snapshot(shared, VOLUME, "keep", false).expect("deleted");
+        take_snapshot(shared, rig, "keep");
+    });
+}
+
+#[test]
+fn a_secondary_region_vouches_only_for_the_moments_whose_log_has_arrived() {
+    after(20, HOUR, |shared, rig| {
+        shared.lock().writing = false;
+        rig.run_for(seconds(5));
+        let arrived = shared.lock().now;
+        shared.lock().follows = true;
+        rig.coordinator().set_received_before(Some(arrived));
+        request_snapshot(shared, VOLUME, "s", true).expect("requested");
+        rig.coordinator().request();
+        rig.run_for(seconds(20));
+        assert_eq!(rig.coordinator().complete_before(), Some(arrived));
+        assert!(look(shared, |index| index.latest_time() == Some(arrived)
+            && index.snapshots.is_empty()));
+        let later = shared.lock().now;
+        rig.coordinator().set_received_before(Some(later));
+        rig.run_for(seconds(5));
+        assert!(
+            look(shared, |index| index.latest_time() == Some(later) && index.snapshots.len() == 1)
+        );
+    });
+}
+
+#[test]
+fn bad_objects_are_named_and_one_that_stops_compaction_brings_a_new_base() {
+    after(30, HOUR, |shared, rig| {
+        shared.lock().writing = false;
+        rig.run_for(seconds(30));
+        for folder in ["chunks", "deltas", "manifests", "log"] {
+            let key = keys_in(shared, folder).pop().expect("an object");
+            let intact = shared.lock().objects.remove(&key).expect("it exists");
+            let mut flipped = intact.to_vec();
+            flipped[10] ^= 1;
+            for (object, cause) in [(None, "missing"), (Some(flipped.into()), "corrupt")] {
+                shared.lock().objects.extend(object.map(|object| (key.clone(), object)));
+                let error =
+                    look(shared, |index| check_objects(shared, index, &mut quiet)).expect_err(&key);
+                let error = format!("{error:#}");
+                assert!(error.contains(&key) && error.contains(cause), "{error}");
+            }
+            shared.lock().objects.insert(key, intact);
+        }
+        shared.lock().objects.retain(|key, _| !key.contains("/manifests/"));
+        shared.lock().writing = true;
+        rig.run_for(seconds(40));
+        look(shared, |index| {
+            assert_eq!((index.images.len(), index.intervals().len()), (2, 1));
+            restore_both_ways(shared, index, &Target::Latest);
+        });
+    });
+}
+
+#[test]
+fn a_restart_takes_a_new_base_without_a_gap() {
+    after(20, HOUR, |shared, rig| {
+        rig.crash(0);
+        rig.wants_base = true;
+        rig.run_for(seconds(30));
+        look(shared, |index| {
+            assert_eq!(
+                index.images.iter().map(|image| image.open).collect::<Vec<_>>(),
+                [false, true]
+            );
+            assert_eq!(index.intervals().len(), 1);
+            restore_bounds(shared, index);
+            restore_both_ways(shared, index, &Target::Time(index.images[0].through));
+        });
+    });
+}
+
+#[test]
+fn a_plan_whose_objects_may_have_been_deleted_cannot_be_pinned() {
+    after(20, seconds(4), |shared, rig| {
+        let plan = look(shared, |index| {
+            Plan::new(shared, index.clone(), &Target::Latest, ENGINE, &mut quiet)
+        });
+        rig.run_for(seconds(30));
+        let pinned = look(shared, |_| PinnedImage::new(shared, &plan.expect("a plan"), Time(1)));
+        assert!(pinned.expect_err("too late").is::<NotLazy>());
+        // Its lease has run out long ago.
+        rig.run_for(seconds(30));
+        assert_eq!((keys_in(shared, "leases"), keys_in(shared, "pinned")), (vec![], vec![]));
+    });
+}
+
+#[test]
+fn a_jump_of_the_archivers_clock_deletes_nothing_and_leaves_no_false_moments() {
+    const YEAR: i64 = 365 * 24 * 3600 * 1_000_000;
+    for jump in [YEAR, -YEAR] {
+        after(20, HOUR, |shared, rig| {
+            let first = look(shared, |index| index.images[0].from);
+            shared.lock().skew = jump;
+            rig.run_for(seconds(15));
+            rig.crash(0);
+            rig.run_for(seconds(15));
+            shared.lock().skew = 0;
+            shared.lock().writing = false;
+            rig.run_for(seconds(10));
+            rig.coordinator().request();
+            rig.run_for(seconds(5));
+            look(shared, |index| {
+                let (from, to) = index.intervals()[0].times.expect("times");
+                assert!(from == first && to <= shared.lock().now, "{jump}: {index:?}");
+                assert!(shared.lock().now.since(to) < seconds(10), "{jump}: {index:?}");
+                restore_bounds(shared, index);
+            });
+        });
+    }
+}
+
+#[test]
+fn a_backup_in_format_1_is_continued_without_a_gap_or_a_new_copy_and_older_archivers_leave_it_alone()
+ {
+    for steps in [45, 60, 75] {
+        let (shared, mut seen) = (&Shared(Mutex::new(World::new(3))), Seen::default());
+        shared.lock().retention = HOUR;
+        let mut old = Run::new(shared, &mut seen);
+        request_snapshot(shared, VOLUME, "old", true).expect("requested");
+        old.steps(steps);
+        let before = look(shared, Index::clone);
+
+        let mut rig = Rig::new(shared, seconds(120));
+        rig.step(0);
+        assert!(rig.coordinator().base_progress().is_none(), "it copies the volume again");
+        for _ in 0..12 {
+            rig.steps(3);
+            look(shared, |index| {
+                assert_eq!(index.intervals().len(), 1);
+                assert_eq!(index.intervals()[0].positions.0, before.intervals()[0].positions.0);
+                restore_bounds(shared, index);
+            });
+        }
+
+        // An archiver of 0.2.0 cannot read the index, so it neither writes one nor collects.
+        let key = keys_in(shared, "index").pop().expect("an index");
+        assert_eq!(
+            envelope::open(&key, shared.lock().objects[&key].clone()),
+            Err(FormatError::Version(2))
+        );
+        assert!(Archiver::start(shared, shared, ENGINE, Settings::new(HOUR), 1).is_err());
+        rig.run_for(seconds(140));
+        look(shared, |index| {
+            assert_eq!(
+                (index.images.len(), index.intervals().len()),
+                (1, 1),
+                "the old images have not expired"
+            );
+            restore_bounds(shared, index);
+            check_objects(shared, index, &mut quiet).expect("intact");
+            let snapshot = restore_both_ways(shared, index, &Target::Snapshot("old".to_owned()));
+            assert_eq!(snapshot, before.snapshots["old"].end);
+        });
+    }
+}

@@ -1,0 +1,137 @@
+//! Format 2 in a real store: range requests, listings, encryption, and a node's downloader.
+//!
+//! It uses a directory. `SIXFOLD_BACKUP_TEST_URL` names an empty S3 prefix instead, with the settings in `AWS_*`.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use backup::archive::incremental::{Coordinator, Lane, Start};
+use backup::bucket::Store;
+use backup::catalog::find;
+use backup::restore::download::{ChunkAddress, Downloader};
+use backup::restore::drill::check_objects;
+use backup::restore::lazy::PinnedImage;
+use backup::restore::replay::replay;
+use backup::{Bucket as _, Location, Plan, Target, Time};
+use encryption::{KeySource, MasterKeys};
+use segstore::ImageSource as _;
+use types::{GroupId, Lsn};
+
+use super::Rig;
+use crate::simulation::quiet;
+use crate::world::{ENGINE, Pages, Redo, Shared, VOLUME, World, apply};
+
+/// One generation, whose tasks run at once. It ends with log that no index names.
+fn archive(shared: &Shared, store: &Store) {
+    let rig = Rig::new(shared, Duration::from_secs(3600));
+    let (tuning, space) = (rig.tuning, Arc::clone(&rig.space));
+    let start = Start { engine: ENGINE, tuning, space, random: 1, wants_base: false };
+    let mut coordinator = Coordinator::start(store, shared, start).expect("it starts");
+    for round in 0.. {
+        coordinator.step();
+        while let Some(task) = coordinator.next_task() {
+            let is_upload = task.lane == Lane::Upload;
+            coordinator.finish(task.run(store, shared)).expect("it is the newest");
+            if is_upload && round > 25 {
+                let archived = coordinator.root().series.last().map(|series| series.last.end);
+                assert_eq!(
+                    find(store, "main").expect("a backup").images.last().map(|image| image.end),
+                    archived
+                );
+                return assert_eq!(coordinator.counters.errors, 0, "{:?}", coordinator.problem());
+            }
+        }
+        (0..30).for_each(|_| shared.lock().tick());
+    }
+}
+
+/// Restores a position eagerly and compares it with the model. Returns the stub of group 0 for a lazy restore.
+fn restore(shared: &Shared, store: &Store, at: Lsn) -> Vec<bytes::Bytes> {
+    let index = find(store, "main").expect("a backup");
+    let plan = Plan::new(store, index, &Target::Lsn(at), ENGINE, &mut quiet).expect("a plan");
+    let plan = plan.with_redo(Arc::new(Redo));
+    let add = |groups: &mut BTreeMap<GroupId, Pages>, record: &protocol::Record| {
+        for (group, changes, body) in &record.parts {
+            apply(groups.entry(*group).or_default(), changes, body);
+        }
+        groups.retain(|_, pages| !pages.is_empty());
+    };
+    let (mut restored, mut expected) = (BTreeMap::new(), BTreeMap::new());
+    let mut write = |record: protocol::Record, _: u64| -> anyhow::Result<()> {
+        add(&mut restored, &record);
+        Ok(())
+    };
+    replay(store, &plan, ENGINE, &mut quiet, &mut write).expect("it restores");
+    for written in shared.lock().log.iter().filter(|written| written.record.span.end <= at) {
+        add(&mut expected, &written.record);
+    }
+    assert_eq!(restored, expected, "{at}");
+    let image = PinnedImage::new(store, &plan, Time::now()).expect("pinned");
+    image.objects(GroupId(0)).into_iter().map(|(_, address)| address).collect()
+}
+
+#[test]
+fn a_backup_that_is_encrypted_later_restores_and_a_node_without_the_key_refuses_it() {
+    let (shared, dir) =
+        (&Shared(Mutex::new(World::new(2))), tempfile::tempdir().expect("a directory"));
+    let location = std::env::var("SIXFOLD_BACKUP_TEST_URL")
+        .map_or(Location::Directory(dir.path().join("bucket")), |url| {
+            url.parse().expect("a location")
+        });
+    let (plain, key) = (Store::create(&location).expect("it opens"), dir.path().join("key"));
+    let positions = || find(&plain, "main").expect("a backup").intervals()[0].positions;
+    let node = Downloader::new(ENGINE);
+
+    archive(shared, &plain);
+    let (first, last) = positions();
+    for address in restore(shared, &plain, Lsn(first.0.midpoint(last.0))) {
+        node.check(&address).expect("it can be read");
+        let pages = ChunkAddress::decode(&address)
+            .and_then(|piece| piece.pages_with_redo(&plain, ENGINE, &Redo));
+        assert_eq!(node.fetch_with_redo(&address, &Redo), Ok(pages.expect("its pages")));
+    }
+
+    // The latest point must not move back between finding and planning.
+    let (index, log) = (find(&plain, "main").expect("a backup"), format!("volumes/{VOLUME}/log"));
+    let newest = plain.list(&log).expect("listed").into_iter().max().expect("a log object");
+    let newest = format!("{log}/{newest}");
+    let object = plain.get(&newest).expect("read").expect("it exists");
+    plain.delete(&newest).expect("deleted");
+    let plan = Plan::new(&plain, index, &Target::Latest, ENGINE, &mut quiet);
+    assert!(plan.expect_err("it lacks commits").to_string().contains("a moment ago"));
+    plain.put(&newest, object).expect("written");
+
+    let earlier = plain.list(&format!("volumes/{VOLUME}/deltas")).expect("listed");
+    encryption::source::create_file(&key, &MasterKeys::generate()).expect("created");
+    let keyed =
+        Store::open(&location).expect("it opens").with_master_keys(Some(KeySource::File(key)));
+    archive(shared, &keyed);
+    let index = find(&plain, "main").expect("a status needs no key");
+    check_objects(&keyed, &index, &mut quiet).expect("intact");
+    let (first, last) = positions();
+    for at in [first, Lsn(first.0.midpoint(last.0)), last] {
+        let stub = restore(shared, &keyed, at);
+        let refusal = node.check(&stub[0]).expect_err("the node has no key");
+        assert!(refusal.contains("no master key"), "{refusal}");
+    }
+    for address in restore(shared, &keyed, last) {
+        assert!(
+            node.fetch_with_redo(&address, &Redo).is_err(),
+            "a chunk from before is still in use"
+        );
+    }
+    let mut later = plain.list(&format!("volumes/{VOLUME}/deltas")).expect("listed");
+    later.retain(|name| !earlier.contains(name));
+    assert!(!later.is_empty(), "too tame");
+    for name in later {
+        let object = plain
+            .get(&format!("volumes/{VOLUME}/deltas/{name}"))
+            .expect("read")
+            .expect("it exists");
+        assert!(
+            !object.windows(4).any(|window| window == b"6fBK"),
+            "{name} has a part that is not encrypted"
+        );
+    }
+}

@@ -1,0 +1,216 @@
+//! The archiver and its standbys, with MinIO behind a proxy. The nodes keep less log than is written during a fault.
+
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, Result, ensure};
+use postgres::Client;
+use registry::ArchiverStatus;
+use serde_json::Value;
+use tests::cluster::minio::Minio;
+use tests::cluster::{PATIENCE, connect_to, free_port_pair};
+use tests::faults::s3_proxy::{Faults, Outage};
+use tests::hard::value;
+use tests::metrics::metric;
+use tests::{Cluster, Options};
+
+const NODES: [&str; 6] = ["a1", "a2", "b1", "b2", "c1", "c2"];
+/// About two megabytes of log that does not compress.
+const NOISE: &str = "insert into noise select (select string_agg(sha512((random() + n + m)::text::bytea), '') \
+                     from generate_series(1, 25) m) from generate_series(1, 1250) n";
+const CONTENT: &str = "select count(*) || ' ' || sum(hashtext(md5(bytes))) from noise";
+
+struct Archived {
+    cluster: Cluster,
+    minio: Minio,
+    client: Client,
+    control: registry::Client,
+}
+
+impl Archived {
+    /// A cluster whose backup has its first restorable moment.
+    fn up() -> Result<Archived> {
+        let minio = Minio::start()?;
+        minio
+            .proxy()
+            .set_faults(Faults { latency: Duration::from_millis(30), ..Faults::default() });
+        let mut options = Options::with(&["--backup", "s3://backups/archivers"]);
+        options.environment = minio.environment();
+        for (name, size) in [("SIXFOLD_LOG_RETAIN", "6MB"), ("SIXFOLD_FLUSH_SIZE", "1MB")] {
+            options.environment.push((name.to_owned(), size.to_owned()));
+        }
+        let cluster = Cluster::up(options)?;
+        let (mut client, control) =
+            (cluster.connect()?, registry::Client::new(&cluster.control_address()?));
+        client.batch_execute("create table noise(bytes bytea)")?;
+        let archived = Archived { cluster, minio, client, control };
+        archived
+            .wait_for("the backup has begun", || Ok(archived.archiver()?.complete_before_us))?;
+        Ok(archived)
+    }
+
+    fn wait_for<T>(&self, what: &str, look: impl Fn() -> Result<Option<T>>) -> Result<T> {
+        let begun = Instant::now();
+        loop {
+            if let Ok(Some(found)) = look() {
+                return Ok(found);
+            }
+            ensure!(
+                begun.elapsed() < PATIENCE,
+                "waited in vain until {what}: {:?}\n{}",
+                self.archiver(),
+                self.cluster.logs()
+            );
+            std::thread::sleep(Duration::from_millis(100));
+        }
+    }
+
+    fn archiver(&self) -> Result<ArchiverStatus> {
+        self.control.backup()?.archivers.pop().context("no archiver")
+    }
+
+    fn gauge(&self, node: &str, name: &str) -> f64 {
+        metric(&self.cluster, node, name).unwrap_or(0.0)
+    }
+
+    /// Writes 16 MB, no faster than the archiver and two standbys hold it.
+    fn write(&mut self) -> Result<()> {
+        for round in 0..8 {
+            self.client.batch_execute(NOISE)?;
+            let least = f64::from(round) * 1.9e6;
+            let holds = |node: &&str| self.gauge(node, "sixfold_backup_held_bytes") > least;
+            self.wait_for("three nodes hold the log", || {
+                Ok((NODES.into_iter().filter(holds).count() >= 3).then_some(()))
+            })?;
+        }
+        Ok(())
+    }
+
+    fn sixfold(&self, arguments: &[&str]) -> Result<Value> {
+        let mut command = std::process::Command::new(tests::cluster::sixfold_binary());
+        command.args(arguments).args(["--json", "--dir"]).arg(self.cluster.data_dir());
+        let output = command.envs(self.minio.environment()).output()?;
+        ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+        Ok(serde_json::from_slice(&output.stdout)?)
+    }
+
+    /// The backup catches up, has no gap, and restores what was written.
+    fn check(&mut self) -> Result<()> {
+        self.sixfold(&["restore", "--name=copy"])?;
+        let status = self.sixfold(&["backup", "status", "--volume=main"])?;
+        let intervals = status["volumes"][0]["intervals"].as_array().map(Vec::len);
+        ensure!(intervals == Some(1), "a gap: {status:#}\n{}", self.cluster.logs());
+        let port = free_port_pair()?;
+        self.cluster.sixfold(&["dev", "serve", "copy", "--port", &port.to_string()])?;
+        let restored: String = value(&mut connect_to(port)?, CONTENT)?;
+        assert_eq!(restored, value::<String>(&mut self.client, CONTENT)?);
+        Ok(())
+    }
+}
+
+#[test]
+fn an_outage_makes_no_gap_and_a_node_that_stays_cut_off_loses_its_volume() -> Result<()> {
+    if !tests::installed::minio() {
+        return Ok(());
+    }
+    let mut archived = Archived::up()?;
+    let first = archived.archiver()?.node;
+    archived.minio.proxy().set_outage(Some(Outage::Unavailable));
+    archived.write()?;
+    assert_eq!(archived.archiver()?.node, first, "no node reaches the bucket");
+
+    archived.minio.proxy().cut_off(Some(archived.cluster.pid(first.as_str())?));
+    archived.minio.proxy().set_outage(None);
+    archived.wait_for("another node has the volume", || {
+        Ok(Some(archived.archiver()?).filter(|status| status.node != first))
+    })?;
+    archived.check()
+}
+
+mod full {
+    use tests::cluster::regions::Regions;
+
+    use super::*;
+
+    #[test]
+    fn the_archivers_node_restarts_and_its_successor_is_lost_during_an_outage() -> Result<()> {
+        if !tests::installed::minio() {
+            return Ok(());
+        }
+        let mut archived = Archived::up()?;
+        archived.minio.proxy().set_outage(Some(Outage::Silent));
+        archived.write()?;
+        for is_restarted in [true, false] {
+            let node = archived.archiver()?.node;
+            archived.cluster.kill(node.as_str(), "KILL")?;
+            if is_restarted {
+                archived.cluster.start(node.as_str())?;
+            }
+            archived.wait_for("a standby has the volume", || {
+                Ok(Some(archived.archiver()?).filter(|status| status.node != node))
+            })?;
+            archived.client.batch_execute(NOISE)?;
+        }
+        archived.minio.proxy().set_outage(None);
+        archived.check()?;
+        archived.wait_for("the standbys have dropped their log", || {
+            let held = NODES.map(|node| archived.gauge(node, "sixfold_backup_held_bytes"));
+            Ok(held.iter().all(|bytes| *bytes < 1e6).then_some(()))
+        })
+    }
+
+    #[test]
+    fn the_log_is_archived_while_the_control_plane_hangs() -> Result<()> {
+        if !tests::installed::minio() {
+            return Ok(());
+        }
+        let mut archived = Archived::up()?;
+        let (node, control) = (archived.archiver()?.node, archived.cluster.pid("control")?);
+        let logged =
+            |archived: &Archived| archived.gauge(node.as_str(), "sixfold_backup_log_bytes_total");
+        let before = logged(&archived);
+        tests::cluster::signal(control, libc::SIGSTOP);
+        let written = (0..8).try_for_each(|round| {
+            archived.client.batch_execute(NOISE)?;
+            let least = before + f64::from(round) * 1.9e6;
+            archived.wait_for("it is archived", || Ok((logged(&archived) >= least).then_some(())))
+        });
+        tests::cluster::signal(control, libc::SIGCONT);
+        written.and_then(|()| archived.check())
+    }
+
+    #[test]
+    fn a_secondary_region_vouches_for_no_moment_whose_log_has_not_arrived() -> Result<()> {
+        const WEST: usize = 1;
+        let regions = Regions::up(&["east", "west"], Options::default())?;
+        let mut writer = regions.writer(0)?;
+        writer.batch_execute("create table numbers(n int)")?;
+        let control = regions.control(WEST)?;
+        let complete = || {
+            anyhow::Ok(
+                control.backup()?.archivers.pop().and_then(|status| status.complete_before_us),
+            )
+        };
+        regions.wait_for("the secondary has a backup", complete)?;
+
+        regions.wan.set_cut(true);
+        writer.batch_execute("insert into numbers select generate_series(1, 20)")?;
+        let micros = "select (extract(epoch from clock_timestamp()) * 1e6)::bigint";
+        let committed: i64 = value(&mut writer, micros)?;
+        let time: String = value(&mut writer, "select clock_timestamp()::text")?;
+        for _ in 0..30 {
+            assert!(complete()? < Some(committed), "it vouches for a commit that it lacks");
+            std::thread::sleep(Duration::from_millis(200));
+        }
+        regions.wan.set_cut(false);
+
+        let port = free_port_pair()?.to_string();
+        let restore = ["restore", "--to-time", &time, "--name=past"];
+        for arguments in [&restore[..], &["dev", "serve", "past", "--port", &port]] {
+            let output = regions.try_sixfold(WEST, arguments)?;
+            ensure!(output.status.success(), "{output:?}");
+        }
+        let count: i64 = value(&mut connect_to(port.parse()?)?, "select count(*) from numbers")?;
+        assert_eq!(count, 20);
+        Ok(())
+    }
+}

@@ -1,0 +1,196 @@
+//! A name's backup through rewinds, undos and deletions: what is restored, listed, kept and deleted.
+
+use std::path::Path;
+
+use anyhow::{Context as _, Result};
+use serde_json::{Value, json};
+use tests::cluster::systemd::eventually;
+use tests::hard::value;
+use tests::{Cluster, Options};
+
+use crate::backup::assert_refused;
+
+fn run(cluster: &Cluster, line: &str) -> Result<Value> {
+    let words: Vec<&str> = line.split(' ').chain(["--json"]).collect();
+    Ok(serde_json::from_str(&cluster.sixfold(&words)?)?)
+}
+
+fn refused(cluster: &Cluster, line: &str, cause: &str) -> Result<()> {
+    assert_refused(cluster.try_sixfold(&line.split(' ').collect::<Vec<_>>())?, cause);
+    Ok(())
+}
+
+fn id(cluster: &Cluster, name: &str) -> Result<String> {
+    let shown = run(cluster, &format!("volume show {name}"))?;
+    Ok(shown["volume"]["id"].as_str().context("an id")?.to_owned())
+}
+
+/// Returns a moment after the commit.
+fn commit(cluster: &Cluster, step: &str) -> Result<String> {
+    cluster.connect_when_ready()?.execute("insert into steps values ($1)", &[&step])?;
+    Ok(backup::Time::now().to_string())
+}
+
+fn steps(cluster: &Cluster) -> Result<String> {
+    value(
+        &mut cluster.connect_when_ready()?,
+        "select string_agg(step, '' order by step) from steps",
+    )
+}
+
+/// Waits until the name's history has these volumes.
+fn wait_for_history(cluster: &Cluster, name: &str, volumes: &[&str]) -> Result<Value> {
+    eventually(|| {
+        let status = run(cluster, &format!("backup status --volume {name}"))?;
+        let periods = status["names"][0]["periods"].as_array().context("periods")?;
+        let found: Vec<_> = periods.iter().filter_map(|period| period["volume"].as_str()).collect();
+        anyhow::ensure!(found == volumes, "{status:#}");
+        Ok(status)
+    })
+}
+
+fn has_backup(bucket: &Path, volume: &str) -> bool {
+    bucket.join("volumes").join(volume).exists()
+}
+
+/// Rewinds `main` to the snapshot `a` and undoes that. Returns both volumes' ids, and a moment between.
+fn rewind_and_undo(cluster: &Cluster) -> Result<(String, String, String)> {
+    cluster.connect()?.batch_execute("create table steps as select 'a' step")?;
+    run(cluster, "snapshot create a")?;
+    commit(cluster, "b")?;
+    let first = id(cluster, "main")?;
+    run(cluster, "volume rewind main --snapshot a")?;
+    let second = id(cluster, "main")?;
+    wait_for_history(cluster, "main", &[&first, &second])?;
+    let between = commit(cluster, "x")?;
+    run(cluster, "volume rewind main --undo")?;
+    Ok((first, second, between))
+}
+
+#[test]
+fn a_name_keeps_its_history_snapshots_and_retention_until_its_backup_is_deleted() -> Result<()> {
+    let bucket = tempfile::tempdir()?;
+    let url = format!("file://{}", bucket.path().display());
+    let cluster = Cluster::up(Options::with(&["--backup", &url]))?;
+    run(&cluster, "backup retention 30d")?;
+    let (first, second, between) = rewind_and_undo(&cluster)?;
+    run(&cluster, "volume delete main.undone-2 --force")?;
+    wait_for_history(&cluster, "main", &[&first, &second, &first])?;
+
+    run(&cluster, &format!("volume rewind main --to-time {between}"))?;
+    assert_eq!(steps(&cluster)?, "ax");
+    let third = id(&cluster, "main")?;
+    let status = wait_for_history(&cluster, "main", &[&first, &second, &first, &third])?;
+    let own = status["volumes"].as_array().context("volumes")?.last().context("a volume")?;
+    assert_eq!(own["archiver"]["retention_seconds"], 30 * 24 * 3600, "{status:#}");
+
+    // The snapshot is the first volume's.
+    run(&cluster, "volume delete main.before-3 --force")?;
+    refused(&cluster, "backup delete main --yes", "still exists")?;
+    refused(&cluster, &format!("backup delete {first} --yes"), "--keep-snapshots")?;
+    let deleted = run(&cluster, &format!("backup delete {first} --yes --keep-snapshots"))?;
+    assert_eq!(deleted["deleted_backups"][0]["kept_snapshots"], json!(["a"]));
+    wait_for_history(&cluster, "main", &[&second, &third])?;
+    assert_eq!(run(&cluster, "snapshot list")?["snapshots"][0]["name"], "a");
+    run(&cluster, "snapshot delete a")?;
+    assert!(!has_backup(bucket.path(), &first) && has_backup(bucket.path(), &second));
+    Ok(())
+}
+
+mod full {
+    use super::*;
+
+    #[test]
+    fn a_lost_installation_is_restored_from_the_volume_that_had_the_name() -> Result<()> {
+        let bucket = tempfile::tempdir()?;
+        let url = format!("file://{}", bucket.path().display());
+        let mut cluster = Cluster::up(Options::with(&["--backup", &url]))?;
+        let (.., between) = rewind_and_undo(&cluster)?;
+        run(&cluster, "volume delete main.undone-2 --force")?;
+        commit(&cluster, "c")?;
+        run(&cluster, "snapshot create archived")?;
+        cluster.down()?;
+        for (target, wanted) in [(&[][..], "abc"), (&["--to-time", &between], "ax")] {
+            let arguments = [&["--restore-from", &url], target].concat();
+            assert_eq!(steps(&Cluster::up(Options::with(&arguments))?)?, wanted);
+        }
+        Ok(())
+    }
+
+    #[test]
+    fn a_change_is_recorded_when_the_bucket_is_back_and_the_control_plane_has_restarted()
+    -> Result<()> {
+        let dir = tempfile::tempdir()?;
+        let (bucket, away) = (dir.path().join("bucket"), dir.path().join("away"));
+        let url = format!("file://{}", bucket.display());
+        let mut cluster = Cluster::up(Options::with(&["--backup", &url]))?;
+        let (first, second, _) = rewind_and_undo(&cluster)?;
+        wait_for_history(&cluster, "main", &[&first, &second, &first])?;
+        let between = commit(&cluster, "c")?;
+        std::fs::rename(&bucket, &away)?;
+        let redone =
+            cluster.try_sixfold(&["volume", "rewind", "main", "--undo", "main.undone-2"])?;
+        let said = String::from_utf8_lossy(&redone.stderr);
+        assert!(redone.status.success() && said.contains("does not know yet"), "{said}");
+        cluster.kill("control", "KILL")?;
+        cluster.start("control")?;
+        std::fs::rename(&away, &bucket)?;
+        // Each of the four tenures has its start or its end there.
+        eventually(|| {
+            let entries = std::fs::read_dir(bucket.join("names"))?.filter_map(Result::ok);
+            let ended =
+                entries.filter(|entry| entry.file_name().to_string_lossy().ends_with(".moved"));
+            anyhow::ensure!(ended.count() == 3, "the history is incomplete");
+            Ok(())
+        })?;
+        wait_for_history(&cluster, "main", &[&first, &second, &first, &second])?;
+        cluster.down()?;
+        let restored =
+            Cluster::up(Options::with(&["--restore-from", &url, "--to-time", &between]))?;
+        assert_eq!(steps(&restored)?, "abc");
+        Ok(())
+    }
+
+    #[test]
+    fn a_cluster_is_deleted_with_its_own_backup_only() -> Result<()> {
+        let bucket = tempfile::tempdir()?;
+        let url = format!("file://{}", bucket.path().display());
+        let cluster = Cluster::up(Options::with(&["--backup", &url]))?;
+        let create = |options: &str| {
+            run(&cluster, "volume clone main shop")?;
+            let created = run(
+                &cluster,
+                &format!("cluster create shop --existing-volume --instances 0{options}"),
+            )?;
+            run(&cluster, "snapshot create s --volume shop")?;
+            anyhow::Ok((id(&cluster, "shop")?, created["backup_retention_seconds"].as_u64()))
+        };
+        let (earlier, retention) = create(" --backup-retention 1h")?;
+        assert_eq!(retention, Some(3600));
+        // As if a deletion with its backup was interrupted before it began.
+        let control = registry::Client::new(&cluster.control_address()?);
+        let key = format!("backup/deletions/shop/{earlier}");
+        let value = Some(json!({"key": key, "name": "shop", "volumes": [earlier]}));
+        control.write_documents(vec![registry::DocumentWrite { key, expected: None, value }])?;
+        run(&cluster, "cluster delete shop --yes")?;
+        let (rewound, retention) = create("")?;
+        assert_eq!(retention, Some(7 * 24 * 3600), "it is another database");
+        run(&cluster, "volume rewind shop --snapshot s")?;
+        run(&cluster, "volume delete shop.before-1")?;
+        run(&cluster, "snapshot create s --volume shop")?;
+        let last = id(&cluster, "shop")?;
+        run(&cluster, "snapshot delete s --volume shop")?;
+        refused(&cluster, "snapshot delete s --volume shop", "give its id")?;
+
+        run(&cluster, "cluster delete shop --yes --delete-backup")?;
+        refused(&cluster, "cluster delete shop --yes --delete-backup", "there is no cluster")?;
+        assert!(!has_backup(bucket.path(), &last));
+        wait_for_history(&cluster, "shop", &[&earlier])?;
+        run(&cluster, &format!("restore --volume {rewound} --snapshot s --name copy --lazy"))?;
+        refused(&cluster, "backup delete shop --yes --delete-snapshots", "--force")?;
+        run(&cluster, "volume files copy --wait")?;
+        run(&cluster, "backup delete shop --yes --delete-snapshots --force")?;
+        assert!(!has_backup(bucket.path(), &earlier) && !has_backup(bucket.path(), &rewound));
+        Ok(())
+    }
+}
