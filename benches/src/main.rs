@@ -46,6 +46,9 @@ mod repair;
 mod report;
 mod restart;
 mod router;
+#[expect(dead_code, reason = "the suites use more of it")]
+#[path = "../../tests/src/faults/s3_proxy.rs"]
+mod s3_proxy;
 mod scale;
 mod security;
 mod sixfold;
@@ -153,7 +156,7 @@ enum Command {
     Forwarding(forwarding::Arguments),
     /// A second region: lag, bytes, CPU, a partition, switchover and failover, beside a stock standby.
     Global(global::Arguments),
-    /// Backup, restore and clones, beside pgBackRest on the same object store.
+    /// A backup's restore times, gaps, size, requests and memory, beside pgBackRest on the same object store.
     Backup(backup::Arguments),
     /// The MySQL edition beside MariaDB with two semi-synchronous replicas.
     Mysql(mysql::Arguments),
@@ -183,7 +186,7 @@ fn main() -> Result<()> {
         Some(Command::Operation(arguments)) => return operation::run(arguments, &mut report),
         Some(Command::Tables(arguments)) => return tables::run(arguments, &mut report),
         Some(Command::Attach(arguments)) => return attach::run(arguments, &mut report),
-        Some(Command::Backup(arguments)) => return backup::run(arguments, &mut report),
+        Some(Command::Backup(arguments)) => return backup::run(arguments),
         Some(Command::Import(arguments)) => return import::run(arguments, &mut report),
         Some(Command::Global(arguments)) => return global::run(arguments, &mut report),
         Some(Command::Forwarding(arguments)) => return forwarding::run(arguments, &mut report),

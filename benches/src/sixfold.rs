@@ -94,12 +94,20 @@ impl Sixfold {
     /// # Errors
     /// When it does not get ready.
     pub fn restart(&mut self, arguments: &[&str]) -> Result<()> {
+        self.restart_with(arguments, &[])
+    }
+
+    /// The same, every process with this environment.
+    ///
+    /// # Errors
+    /// As [`Sixfold::restart`].
+    pub fn restart_with(&mut self, arguments: &[&str], environment: &[(&str, &str)]) -> Result<()> {
         // SAFETY: kill(2) touches no memory of ours.
         unsafe { libc::kill(libc::pid_t::try_from(self.up.id())?, libc::SIGTERM) };
         self.up.wait()?;
         let mut up = Command::new(&self.binary);
         up.args(["dev", "up", "--dir"]).arg(self.cluster_dir()).args(arguments);
-        self.up = up.stdout(Stdio::piped()).spawn()?;
+        self.up = up.envs(environment.iter().copied()).stdout(Stdio::piped()).spawn()?;
         let mut line = String::new();
         BufReader::new(self.up.stdout.take().context("piped")?).read_line(&mut line)?;
         ensure!(line.starts_with("ready: "), "dev up said `{line}`");

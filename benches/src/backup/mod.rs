@@ -1,200 +1,228 @@
-//! Backup, restore and clones, beside stock PostgreSQL with pgBackRest on the same MinIO server.
+//! What a backup promises, beside stock PostgreSQL with pgBackRest on the same MinIO server, with latency added.
 //!
-//! Each system is loaded once. Commits are measured at the small size; then the database grows to the large one.
-//!
-//! Reading order: [`store`] (MinIO), [`ours`] and [`theirs`] (the two systems), here (the steps), [`table`].
+//! Reading order: here (the arguments, and what runs when), [`store`] (MinIO), [`subject`] with [`ours`] and [`theirs`]
+//! (the two systems), [`ticker`] and [`blobs`] (what is written and checked), then the parts: [`restore`], [`stream`],
+//! [`stored`] and [`requests`].
 
+mod blobs;
 mod ours;
+mod requests;
+mod restore;
 mod store;
-mod table;
+mod stored;
+mod stream;
+mod subject;
 mod theirs;
+mod ticker;
 
+use std::io::Read as _;
+use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context as _, Result, ensure};
-use serde_json::{Value, json};
+use anyhow::{Result, ensure};
+use clap::ValueEnum;
+use serde_json::Value;
 
 use crate::arguments::Files;
-use crate::load;
-use crate::report::{Report, median};
-use crate::system::{System, connect};
+use crate::report::{Column, Report};
+use ours::Ours;
 use store::Store;
+use subject::{Setup, Subject};
+use theirs::Theirs;
 
-/// Megabytes of tables and indexes per unit of pgbench's scale.
-const MEGABYTES_PER_SCALE: u32 = 15;
-const WORKLOAD: &str = "tpcb-like";
-const WARM_UP_SECONDS: u32 = 2;
-const SAMPLE_EVERY: Duration = Duration::from_millis(700);
-const PATIENCE: Duration = Duration::from_secs(900);
+const MEGABYTE: f64 = (1 << 20) as f64;
+const PATIENCE: Duration = Duration::from_secs(600);
+const PROGRESS_EVERY: Duration = Duration::from_secs(15);
 
 /// See the module's description.
 #[derive(clap::Args, Debug)]
+#[command(after_help = "Examples:\n  \
+    sixfold-bench backup\n  \
+    sixfold-bench backup --parts restore --megabytes 450 --systems sixfold\n  \
+    sixfold-bench backup --parts throughput --throughput-rate 20\n  \
+    sixfold-bench backup --parts outage,stored,requests --outage-seconds 60")]
 pub struct Arguments {
-    /// Database sizes in megabytes, ascending.
-    #[arg(long, value_delimiter = ',', default_value = "300,3000")]
-    megabytes: Vec<u32>,
-    /// Seconds of each pgbench run.
-    #[arg(long, default_value_t = 10)]
-    seconds: u32,
-    /// Pairs of runs with and without backup.
-    #[arg(long, default_value_t = 2)]
-    rounds: u32,
-    /// pgbench's clients.
-    #[arg(long, default_value_t = 8)]
-    clients: u32,
+    /// What to measure.
+    #[arg(
+        long,
+        value_delimiter = ',',
+        default_value = "restore,throughput,outage,stored,requests"
+    )]
+    parts: Vec<Part>,
+    /// Whose backup to measure.
+    #[arg(long, value_delimiter = ',', default_value = "sixfold,pgbackrest")]
+    systems: Vec<Tool>,
+    /// Milliseconds added to every request to the store.
+    #[arg(long, default_value_t = 30)]
+    latency_ms: u64,
+    /// Every storage node's `--memory`, in megabytes.
+    #[arg(long, default_value_t = 400)]
+    memory: u32,
     #[command(flatten)]
     files: Files,
+    #[command(flatten)]
+    restore: restore::Options,
+    #[command(flatten)]
+    stream: stream::Options,
+    #[command(flatten)]
+    stored: stored::Options,
+    #[command(flatten)]
+    requests: requests::Options,
 }
 
-/// A database with its backup.
-trait Subject {
-    fn system(&self) -> &dyn System;
-    /// Starts or stops archiving.
-    fn set_archiving(&mut self, on: bool) -> Result<()>;
-    /// Waits until everything committed is in the store.
-    fn catch_up(&self) -> Result<()>;
-    /// Seconds since the latest restorable time.
-    fn lag(&self) -> Result<f64>;
-    /// Bytes of its archived log in the store.
-    fn log_bytes(&self) -> Result<u64>;
-    /// Makes sure of a full backup of the idle database; returns the uploader's peak memory in megabytes.
-    fn back_up(&mut self) -> Result<f64>;
-    /// Restores the latest point and serves it; returns the time until [`first_query`] has succeeded.
-    fn restore(&self) -> Result<Duration>;
-    /// The same for a clone, with the bytes that were copied; `None` if it has no clones.
-    fn clone_database(&self) -> Result<Option<(Duration, u64)>>;
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+enum Part {
+    /// Time to the first query, at random moments of a sustained load.
+    Restore,
+    /// Gaps, lag and memory at a high rate of WAL, while garbage is collected.
+    Throughput,
+    /// The same across an outage of the bucket.
+    Outage,
+    /// Bytes besides the log, after a hundredth of the pages has changed in each period.
+    Stored,
+    /// Requests a month, idle and at one commit a second.
+    Requests,
 }
 
-/// Runs it all and writes the table.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+enum Tool {
+    Sixfold,
+    Pgbackrest,
+}
+
+impl Tool {
+    fn name(self) -> &'static str {
+        match self {
+            Tool::Sixfold => "Sixfold",
+            Tool::Pgbackrest => "pgBackRest",
+        }
+    }
+}
+
+/// What the parts share.
+struct Bench<'a> {
+    arguments: &'a Arguments,
+    store: Store,
+    begun: Instant,
+    report: Mutex<Report>,
+    /// The tables of the parts that have ended.
+    text: Mutex<String>,
+    failures: Mutex<Vec<String>>,
+}
+
+/// Runs the parts, and writes each one's table when it ends. One that fails does not stop the others.
 ///
 /// # Errors
-/// When a program is missing or fails.
-pub fn run(arguments: &Arguments, report: &mut Report) -> Result<()> {
-    let smallest = *arguments.megabytes.first().context("--megabytes needs a size")?;
-    ensure!(arguments.megabytes.is_sorted(), "--megabytes must ascend");
-    let store = Store::start()?;
-    for is_ours in [true, false] {
-        let mut subject: Box<dyn Subject> = match is_ours {
-            true => Box::new(ours::Ours::up(&store, arguments.files.sixfold())?),
-            false => Box::new(theirs::Theirs::up(&store)?),
-        };
-        let (subject, name) = (subject.as_mut(), table::SYSTEMS[usize::from(!is_ours)]);
-        let mut add = |mut result: Value| {
-            result["system"] = name.into();
-            report.add(result)
-        };
-        eprintln!("{name}: loading {smallest} MB ...");
-        load::initialise(subject.system(), smallest.div_ceil(MEGABYTES_PER_SCALE).max(1))?;
-        for megabytes in arguments.megabytes.iter().copied() {
-            if megabytes > smallest {
-                eprintln!("{name}: growing to {megabytes} MB ...");
-                subject.set_archiving(false)?;
-                grow(subject.system(), megabytes)?;
-            }
-            add(copies(subject, megabytes)?)?;
-            if megabytes == smallest {
-                eprintln!("{name}: commits with and without backup ...");
-                add(archiving(subject, arguments)?)?;
-                for round in 0..arguments.rounds {
-                    for on in [round % 2 == 1, round % 2 == 0] {
-                        add(commits(subject, arguments, on)?)?;
-                    }
-                }
-            }
+/// When a program is missing or fails, or a restore has the wrong content.
+pub fn run(arguments: &Arguments) -> Result<()> {
+    let store = Store::start(Duration::from_millis(arguments.latency_ms))?;
+    let (report, text, failures) = Default::default();
+    let bench = &Bench { arguments, store, begun: Instant::now(), report, text, failures };
+    let run = |part, measure: fn(&Bench<'_>)| {
+        if arguments.parts.contains(&part) {
+            measure(bench);
         }
-    }
-    let text = table::render(report.results(), &arguments.megabytes);
-    eprintln!("\n{text}");
-    report.write_text(&arguments.files.table("backup"), &text)
-}
-
-/// Adds copies of pgbench's accounts until the database has this size.
-fn grow(system: &dyn System, megabytes: u32) -> Result<()> {
-    let mut client = connect(system.port())?;
-    client.batch_execute("create table if not exists more (like pgbench_accounts)")?;
-    loop {
-        let size: i64 = client.query_one("select pg_database_size('postgres')", &[])?.get(0);
-        // A row takes about 134 bytes.
-        let rows = ((i64::from(megabytes) << 20) - size) / 134;
-        if rows < 1000 {
-            return Ok(client.batch_execute("checkpoint")?);
-        }
-        client.execute("insert into more select * from pgbench_accounts limit $1", &[&rows])?;
-    }
-}
-
-/// A full backup, a restore and a clone.
-fn copies(subject: &mut dyn Subject, megabytes: u32) -> Result<Value> {
-    let memory = subject.back_up()?;
-    // SAFETY: sync(2) has no preconditions.
-    unsafe { libc::sync() };
-    let restored = subject.restore()?;
-    let (cloned, copied) = subject.clone_database()?.unzip();
-    Ok(json!({
-        "measure": "copies", "megabytes": megabytes, "uploader_mb": memory,
-        "restore_seconds": restored.as_secs_f64(),
-        "clone_seconds": cloned.map(|time| time.as_secs_f64()),
-        "clone_copied_mb": copied.map(|bytes| bytes as f64 / f64::from(1 << 20)),
-    }))
-}
-
-/// Lag and uploaded bytes under load. The sampling would disturb latencies, so those have runs of their own.
-fn archiving(subject: &dyn Subject, arguments: &Arguments) -> Result<Value> {
-    subject.catch_up()?;
-    let (before, port) = (subject.log_bytes()?, subject.system().port());
-    let position = || -> Result<i64> {
-        let query = "select (pg_current_wal_insert_lsn() - '0/0')::bigint";
-        Ok(connect(port)?.query_one(query, &[])?.get(0))
     };
-    let (start, mut lags) = (position()?, Vec::new());
-    let mut pgbench = std::process::Command::new(crate::system::pg_bin().join("pgbench"));
-    pgbench.args(["-h", "127.0.0.1", "-U", "postgres", "-n", "-p", &port.to_string()]);
-    pgbench.args([
-        "-c",
-        &arguments.clients.to_string(),
-        "-T",
-        &(2 * arguments.seconds).to_string(),
-    ]);
-    let output = std::thread::scope(|scope| {
-        let load = scope.spawn(|| crate::system::run(pgbench.arg("postgres")));
-        while !load.is_finished() {
-            lags.push(subject.lag()?);
-            std::thread::sleep(SAMPLE_EVERY);
+    // Counts of requests and of bytes do not depend on the machine's load, so those parts run beside others.
+    std::thread::scope(|scope| {
+        scope.spawn(|| run(Part::Requests, requests::run));
+        std::thread::scope(|scope| {
+            scope.spawn(|| run(Part::Stored, stored::run));
+            run(Part::Outage, stream::outage);
+        });
+        run(Part::Throughput, stream::throughput);
+        run(Part::Restore, restore::run);
+    });
+    let failures = bench.failures.lock().expect("no panic");
+    ensure!(failures.is_empty(), "some measurements failed:\n{}", failures.join("\n"));
+    Ok(())
+}
+
+/// One measurement of one system.
+struct Trial<'a> {
+    bench: &'a Bench<'a>,
+    tool: Tool,
+    title: String,
+}
+
+impl Bench<'_> {
+    /// Sets up a system, measures it and removes it.
+    fn trial(
+        &self,
+        (tool, title): (Tool, &str),
+        setup: Setup,
+        measure: impl FnOnce(&Trial<'_>, &mut dyn Subject) -> Result<()>,
+    ) {
+        let trial = Trial { bench: self, tool, title: format!("{title}, {}", tool.name()) };
+        trial.say("starting");
+        let measured = self.set_up(tool, setup).and_then(|mut subject| {
+            measure(&trial, subject.as_mut()).inspect_err(|_| subject.print_warnings())
+        });
+        if let Err(error) = measured {
+            trial.say(&format!("FAILED: {error:#}"));
+            self.failures.lock().expect("no panic").push(format!("{}: {error:#}", trial.title));
         }
-        load.join().expect("no panic")
-    })?;
-    let processed = output.split("actually processed: ").nth(1).context("pgbench's count")?;
-    let transactions: f64 = processed.split(['/', '\n']).next().unwrap_or_default().parse()?;
-    let written = (position()? - start) as f64;
-    subject.catch_up()?;
-    let uploaded = subject.log_bytes()?.saturating_sub(before) as f64;
-    Ok(json!({
-        "measure": "archiving",
-        "lag_median_seconds": median(lags.iter().copied()),
-        "lag_max_seconds": lags.into_iter().reduce(f64::max),
-        "uploaded_per_log_byte": uploaded / written,
-        "uploaded_per_tx": uploaded / transactions,
-    }))
-}
-
-fn commits(subject: &mut dyn Subject, arguments: &Arguments, on: bool) -> Result<Value> {
-    subject.set_archiving(on)?;
-    if on {
-        subject.catch_up()?;
     }
-    let run = |seconds| load::run_one(subject.system(), WORKLOAD, arguments.clients, seconds);
-    run(WARM_UP_SECONDS)?;
-    let mut result = run(arguments.seconds)?;
-    result["measure"] = if on { "with" } else { "without" }.into();
-    Ok(result)
+
+    fn set_up(&self, tool: Tool, setup: Setup) -> Result<Box<dyn Subject>> {
+        let (prefix, Arguments { files, memory, .. }) = (self.store.prefix()?, self.arguments);
+        Ok(match tool {
+            Tool::Sixfold => Box::new(Ours::up(prefix, setup, files.sixfold(), *memory)?),
+            Tool::Pgbackrest => Box::new(Theirs::up(prefix, setup)?),
+        })
+    }
+
+    /// Does something for all systems at the same time.
+    fn at_once(&self, work: impl Fn(Tool) + Sync) {
+        std::thread::scope(|scope| {
+            for tool in &self.arguments.systems {
+                scope.spawn(|| work(*tool));
+            }
+        });
+    }
+
+    /// Prints the results of one measure, and adds them to the file.
+    fn print_table(&self, title: &str, measure: &str, columns: &[Column]) {
+        let report = self.report.lock().expect("no panic");
+        let table = format!("### {title}\n\n{}\n", report.rows(measure, columns));
+        eprint!("\n{table}");
+        let mut text = self.text.lock().expect("no panic");
+        *text += &table;
+        if let Err(error) = report.write_text(&self.arguments.files.table("backup"), &text) {
+            self.failures.lock().expect("no panic").push(format!("write the table: {error:#}"));
+        }
+    }
 }
 
-/// Reads one row through an index, on a server that accepts writes.
-fn first_query(port: u16) -> Result<()> {
-    let query = "select 1 from pgbench_accounts where aid = 4321 and not pg_is_in_recovery()";
-    wait_until("the copy answers", Duration::from_millis(10), || {
-        Ok(connect(port).is_ok_and(|mut client| client.query_one(query, &[]).is_ok()))
-    })
+impl Trial<'_> {
+    fn say(&self, progress: &str) {
+        let seconds = self.bench.begun.elapsed().as_secs();
+        eprintln!("[{:2}:{:02}] {}: {progress}", seconds / 60, seconds % 60, self.title);
+    }
+
+    fn add(&self, measure: &str, mut result: Value) -> Result<()> {
+        result["measure"] = measure.into();
+        result["system"] = self.tool.name().into();
+        self.bench.report.lock().expect("no panic").add(result)
+    }
+
+    /// Does long work, and says now and then that it goes on.
+    fn step<T: Send>(&self, what: &str, work: impl FnOnce() -> Result<T> + Send) -> Result<T> {
+        let (begun, mut said) = (Instant::now(), Instant::now());
+        let done = std::thread::scope(|scope| {
+            let worker = scope.spawn(work);
+            while !worker.is_finished() {
+                if said.elapsed() >= PROGRESS_EVERY {
+                    self.say(&format!("{what}, {} s so far", begun.elapsed().as_secs()));
+                    said = Instant::now();
+                }
+                std::thread::sleep(Duration::from_millis(50));
+            }
+            worker.join().expect("no panic")
+        })?;
+        self.say(&format!("{what} took {:.1} s", begun.elapsed().as_secs_f64()));
+        Ok(done)
+    }
 }
 
 fn wait_until(what: &str, pause: Duration, mut is_so: impl FnMut() -> Result<bool>) -> Result<()> {
@@ -206,6 +234,20 @@ fn wait_until(what: &str, pause: Duration, mut is_so: impl FnMut() -> Result<boo
     Ok(())
 }
 
+fn sleep_until(time: Instant) {
+    std::thread::sleep(time.saturating_duration_since(Instant::now()));
+}
+
 fn free_port() -> Result<u16> {
     Ok(std::net::TcpListener::bind("127.0.0.1:0")?.local_addr()?.port())
+}
+
+fn random_bytes(count: usize) -> Result<Vec<u8>> {
+    let mut bytes = vec![0; count];
+    std::fs::File::open("/dev/urandom")?.read_exact(&mut bytes)?;
+    Ok(bytes)
+}
+
+fn random_below(limit: u32) -> Result<u32> {
+    Ok((u64::from_le_bytes(random_bytes(8)?[..].try_into()?) % u64::from(limit)) as u32)
 }

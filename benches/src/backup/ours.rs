@@ -1,136 +1,198 @@
-//! Sixfold with its built-in backup.
+//! Sixfold with its built-in backup. It is watched through the nodes' metrics, since `backup status` makes requests.
 
-use std::path::{Path, PathBuf};
+use std::io::{BufRead as _, BufReader, Read as _, Write as _};
+use std::net::TcpStream;
+use std::path::Path;
+use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
-use anyhow::{Context as _, Result};
+use anyhow::{Context as _, Result, ensure};
 use serde_json::Value;
 
-use super::store::{BUCKET, Store, bytes_below};
-use super::{SAMPLE_EVERY, Subject, first_query, free_port, wait_until};
-use crate::report::median;
+use super::store::{BUCKET, Prefix};
+use super::subject::{
+    Positions, Sample, Scheduled, Setup, Subject, Timing, Visitor, memory_bytes, print_warnings_in,
+};
+use super::{free_port, wait_until};
 use crate::sixfold::Sixfold;
-use crate::system::{System, connect};
+use crate::system::{System as _, run};
 
-const PREFIX: &str = "sixfold";
 const NODES: [&str; 6] = ["a1", "a2", "b1", "b2", "c1", "c2"];
-/// Longer than the pause in writes after which an archiver takes a new image.
-const SETTLES_WITHIN: Duration = Duration::from_secs(14);
+const RESTORED: &str = "restored";
+const POLL_EVERY: Duration = Duration::from_millis(500);
+/// The metric of the lag is rounded down to seconds, and renewed with each heartbeat.
+const LAG_ERROR_SECONDS: f64 = 2.0;
 
 pub struct Ours {
     cluster: Sixfold,
-    objects: PathBuf,
-    is_archiving: bool,
+    /// Dropped after the cluster, which writes to it.
+    prefix: Prefix,
+    memory: String,
+    is_on: bool,
+    nodes: Vec<Node>,
 }
 
-fn url() -> String {
-    format!("s3://{BUCKET}/{PREFIX}")
+struct Node {
+    pid: u32,
+    metrics_address: String,
+}
+
+/// What a node has at `/metrics`.
+struct Metrics(String);
+
+impl Node {
+    fn metrics(&self) -> Result<Metrics> {
+        let (mut stream, mut text) = (TcpStream::connect(&self.metrics_address)?, String::new());
+        stream.write_all(b"GET /metrics HTTP/1.0\r\nHost: sixfold\r\n\r\n")?;
+        stream.read_to_string(&mut text)?;
+        Ok(Metrics(text))
+    }
+}
+
+impl Metrics {
+    fn backup(&self, name: &str) -> Result<f64> {
+        let start = format!("sixfold_backup_{name}{{");
+        let line = self.0.lines().find(|line| line.starts_with(&start));
+        let value = line.and_then(|line| line.rsplit(' ').next());
+        Ok(value.with_context(|| format!("a node has no metric sixfold_backup_{name}"))?.parse()?)
+    }
+}
+
+fn url(prefix: &Prefix) -> String {
+    format!("s3://{BUCKET}/{}", prefix.name)
+}
+
+fn endpoint(prefix: &Prefix) -> String {
+    format!("https://127.0.0.1:{}", prefix.proxy.port())
+}
+
+fn environment<'a>(endpoint: &'a str, memory: &'a str) -> [(&'a str, &'a str); 2] {
+    [("AWS_ENDPOINT_URL", endpoint), ("SIXFOLD_NODE_MEMORY", memory)]
+}
+
+fn nodes(cluster: &Sixfold) -> Result<Vec<Node>> {
+    let saved = std::fs::read(cluster.cluster_dir().join("dev.json"))?;
+    let saved: Value = serde_json::from_slice(&saved)?;
+    let node = |name: &&str| {
+        let address = saved["http"][name].as_str().context("a node's address")?;
+        Ok(Node { pid: cluster.node_pid(name)?, metrics_address: address.to_owned() })
+    };
+    NODES.iter().map(node).collect()
 }
 
 impl Ours {
-    pub fn up(store: &Store, binary: Option<&Path>) -> Result<Ours> {
-        let cluster = Sixfold::up_with(binary, &["--cache-size", "32GB", "--backup", &url()], &[])?;
-        Ok(Ours { cluster, objects: store.path(PREFIX), is_archiving: true })
+    pub fn up(prefix: Prefix, setup: Setup, binary: Option<&Path>, memory_mb: u32) -> Result<Ours> {
+        let (is_on, memory) = (setup.is_on_from_start, format!("{memory_mb}MB"));
+        let location = if is_on { url(&prefix) } else { "off".to_owned() };
+        let retention = format!("{}s", setup.retention.as_secs());
+        let arguments = ["--backup", &location, "--backup-retention", &retention];
+        let cluster =
+            Sixfold::up_with(binary, &arguments, &environment(&endpoint(&prefix), &memory))?;
+        Ok(Ours { nodes: nodes(&cluster)?, cluster, prefix, memory, is_on })
     }
 
-    fn json(&self, arguments: &[&str]) -> Result<Value> {
-        Ok(serde_json::from_str(&self.cluster.command(&[arguments, &["--json"]].concat())?)?)
+    fn command(&self, arguments: &[&str]) -> Command {
+        let mut command = Command::new(self.cluster.binary());
+        command.args(arguments).arg("--dir").arg(self.cluster.cluster_dir());
+        command.envs(environment(&endpoint(&self.prefix), &self.memory));
+        command
     }
 
-    fn status(&self) -> Result<Value> {
-        Ok(self.json(&["backup", "status", "--volume=main"])?["volumes"][0].take())
+    /// The periods without a gap.
+    fn intervals(&self) -> Result<Vec<Value>> {
+        let status = run(&mut self.command(&["backup", "status", "--volume=main", "--json"]))?;
+        let status: Value = serde_json::from_str(&status)?;
+        Ok(status["volumes"][0]["intervals"].as_array().cloned().unwrap_or_default())
     }
 
-    fn age(&self, status: &Value) -> Result<f64> {
-        let query = "select extract(epoch from clock_timestamp() - $1::text::timestamptz)::float8";
-        let time = status["latest_time"].as_str().unwrap_or("epoch");
-        Ok(connect(self.cluster.port())?.query_one(query, &[&time])?.get(0))
+    /// Runs `sixfold restore`, and returns its progress lines with their times.
+    fn restore_volume(&self, time: &str) -> Result<Vec<String>> {
+        let begun = Instant::now();
+        let mut command = self.command(&["restore", "--name", RESTORED, "--to-time", time]);
+        let mut child = command.stdout(Stdio::null()).stderr(Stdio::piped()).spawn()?;
+        let lines = BufReader::new(child.stderr.take().context("piped")?).lines();
+        let stamp = |line| format!("{:.2} s: {line}", begun.elapsed().as_secs_f64());
+        let said: Vec<String> = lines.map_while(Result::ok).map(stamp).collect();
+        ensure!(child.wait()?.success(), "the restore to {time} failed:\n{}", said.join("\n"));
+        Ok(said)
     }
-
-    /// Serves a volume that was asked for at `begun`, queries it, and deletes it.
-    fn serve(&self, volume: &str, begun: Instant) -> Result<Duration> {
-        let port = free_port()?;
-        self.cluster.command(&["dev", "serve", volume, "--port", &port.to_string()])?;
-        first_query(port)?;
-        let took = begun.elapsed();
-        self.cluster.command(&["dev", "serve", volume, "--stop"])?;
-        self.cluster.command(&["volume", "delete", volume, "--force"])?;
-        Ok(took)
-    }
-}
-
-/// A process' anonymous resident memory.
-fn megabytes(pid: u32) -> Result<f64> {
-    let status = std::fs::read_to_string(format!("/proc/{pid}/status"))?;
-    let line = status.lines().find_map(|line| line.strip_prefix("RssAnon:")).context("RssAnon")?;
-    Ok(line.trim().trim_end_matches(" kB").parse::<f64>()? / 1024.0)
 }
 
 impl Subject for Ours {
-    fn system(&self) -> &dyn System {
-        &self.cluster
+    fn port(&self) -> u16 {
+        self.cluster.port()
     }
 
-    /// Restarts the cluster even if nothing changes, so that all runs begin alike.
-    fn set_archiving(&mut self, on: bool) -> Result<()> {
-        self.is_archiving = on;
-        self.cluster.restart(&["--backup", &if on { url() } else { "off".to_owned() }])
+    fn prefix(&self) -> &Prefix {
+        &self.prefix
+    }
+
+    fn is_log(&self, file: &Path) -> bool {
+        file.strip_prefix(&self.prefix.path).is_ok_and(|key| key.iter().any(|name| name == "log"))
+    }
+
+    fn begin_backup(&mut self) -> Result<()> {
+        if !self.is_on {
+            let (location, endpoint) = (url(&self.prefix), endpoint(&self.prefix));
+            let environment = environment(&endpoint, &self.memory);
+            self.cluster.restart_with(&["--backup", &location], &environment)?;
+            (self.nodes, self.is_on) = (nodes(&self.cluster)?, true);
+        }
+        wait_until("a moment is restorable", POLL_EVERY, || {
+            Ok(self.intervals()?.last().is_some_and(|last| last["to_time"].is_string()))
+        })?;
+        self.catch_up()
+    }
+
+    fn back_up(&self, _: Scheduled) -> Result<()> {
+        Ok(())
     }
 
     fn catch_up(&self) -> Result<()> {
         let begun = Instant::now();
-        wait_until("the backup has caught up", SAMPLE_EVERY, || {
-            Ok(self.lag()? < begun.elapsed().as_secs_f64())
+        wait_until("the backup has caught up", POLL_EVERY, || {
+            Ok(self.sample(&[])?.lag_seconds + LAG_ERROR_SECONDS <= begun.elapsed().as_secs_f64())
         })
     }
 
-    fn lag(&self) -> Result<f64> {
-        self.age(&self.status()?)
-    }
-
-    fn log_bytes(&self) -> Result<u64> {
-        let id = self.status()?["id"].as_str().context("the volume's id")?.to_owned();
-        Ok(bytes_below(&self.objects.join(format!("volumes/{id}/log"))))
-    }
-
-    /// The archiver is a thread of a storage node, so its memory is what that node has more than the median node.
-    fn back_up(&mut self) -> Result<f64> {
-        if !self.is_archiving {
-            self.set_archiving(true)?;
+    fn sample(&self, _: &Positions) -> Result<Sample> {
+        let mut sample = Sample::default();
+        let (mut others, mut most_archived) = (Vec::new(), (0.0, 0));
+        for (at, node) in self.nodes.iter().enumerate() {
+            let metrics = node.metrics()?;
+            sample.lag_seconds = sample.lag_seconds.max(metrics.backup("lag_seconds")?);
+            // Standbys hold copies of the same log.
+            sample.held_bytes = sample.held_bytes.max(metrics.backup("held_bytes")?);
+            others.push(memory_bytes(node.pid, "VmHWM").context("a storage node has died")?);
+            let archived = metrics.backup("log_bytes_total")?;
+            if archived > most_archived.0 {
+                most_archived = (archived, at);
+            }
         }
-        let pids: Vec<u32> =
-            NODES.iter().map(|node| self.cluster.node_pid(node)).collect::<Result<_>>()?;
-        let (mut caught_up, mut peak) = (Instant::now(), 0.0_f64);
-        wait_until("the image is complete", Duration::ZERO, || {
-            let status = self.status()?;
-            let archiver = NODES.iter().position(|node| status["archiver"]["node"] == *node);
-            for _ in 0..20 {
-                let all: Vec<f64> = pids.iter().copied().map(megabytes).collect::<Result<_>>()?;
-                let usual = median(all.iter().copied()).unwrap_or_default();
-                peak = peak.max(archiver.map_or(0.0, |at| all[at] - usual));
-                std::thread::sleep(Duration::from_millis(50));
-            }
-            if status["archiver"]["lag_bytes"].as_u64().is_none_or(|bytes| bytes > 1 << 20) {
-                caught_up = Instant::now();
-            }
-            Ok(caught_up.elapsed() > SETTLES_WITHIN
-                && status["archiver"]["image_bytes"].is_null()
-                && self.age(&status)? < 10.0)
-        })?;
-        Ok(peak)
+        sample.memory_bytes = others.remove(most_archived.1);
+        sample.others_memory_bytes = others.into_iter().reduce(f64::max);
+        Ok(sample)
     }
 
-    fn restore(&self) -> Result<Duration> {
-        let latest = self.status()?["latest_time"].as_str().context("a time")?.to_owned();
-        let begun = Instant::now();
-        self.cluster.command(&["restore", "--name=restored", "--to-time", &latest])?;
-        self.serve("restored", begun)
+    /// The counters also know the gaps that have expired.
+    fn gaps(&self) -> Result<Option<u64>> {
+        let counters = self.nodes.iter().map(|node| node.metrics()?.backup("gaps_total"));
+        let counted = counters.sum::<Result<f64>>()? as u64;
+        Ok(Some(counted.max(self.intervals()?.len().saturating_sub(1) as u64)))
     }
 
-    fn clone_database(&self) -> Result<Option<(Duration, u64)>> {
-        let begun = Instant::now();
-        let cloned = self.json(&["volume", "clone", "main", "cloned"])?;
-        let copied = cloned["cloned"]["private_bytes"].as_u64().context("the clone's own bytes")?;
-        Ok(Some((self.serve("cloned", begun)?, copied)))
+    fn restore(&self, time: &str, visit: Visitor<'_>) -> Result<Vec<String>> {
+        let (port, begun) = (free_port()?, Instant::now());
+        let said = self.restore_volume(time)?;
+        let command = begun.elapsed();
+        run(&mut self.command(&["dev", "serve", RESTORED, "--port", &port.to_string()]))?;
+        visit(port, Timing { command, start: begun.elapsed() - command })?;
+        run(&mut self.command(&["dev", "serve", RESTORED, "--stop"]))?;
+        run(&mut self.command(&["volume", "delete", RESTORED, "--force"]))?;
+        Ok(said)
+    }
+
+    fn print_warnings(&self) {
+        print_warnings_in(&self.cluster.cluster_dir().join("log"));
     }
 }
