@@ -29,11 +29,16 @@ struct Archived {
 impl Archived {
     /// A cluster whose backup has its first restorable moment.
     fn up() -> Result<Archived> {
+        Archived::up_with(&[])
+    }
+
+    fn up_with(arguments: &[&str]) -> Result<Archived> {
         let minio = Minio::start()?;
         minio
             .proxy()
             .set_faults(Faults { latency: Duration::from_millis(30), ..Faults::default() });
-        let mut options = Options::with(&["--backup", "s3://backups/archivers"]);
+        let mut options =
+            Options::with(&[&["--backup", "s3://backups/archivers"], arguments].concat());
         options.environment = minio.environment();
         for (name, size) in [("SIXFOLD_LOG_RETAIN", "6MB"), ("SIXFOLD_FLUSH_SIZE", "1MB")] {
             options.environment.push((name.to_owned(), size.to_owned()));
@@ -123,6 +128,18 @@ fn an_outage_makes_no_gap_and_a_node_that_stays_cut_off_loses_its_volume() -> Re
     archived.wait_for("another node has the volume", || {
         Ok(Some(archived.archiver()?).filter(|status| status.node != first))
     })?;
+    archived.check()
+}
+
+#[test]
+fn other_nodes_copy_a_share_of_the_groups() -> Result<()> {
+    if !tests::installed::minio() {
+        return Ok(());
+    }
+    let mut archived = Archived::up_with(&["--group-size", "8MB"])?;
+    let has_helped = |node: &&str| archived.gauge(node, "sixfold_backup_jobs_total") > 0.0;
+    assert!(NODES.into_iter().filter(has_helped).count() >= 2, "{}", archived.cluster.logs());
+    archived.client.batch_execute(NOISE)?;
     archived.check()
 }
 

@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 use types::{NodeId, VolumeId};
 
-use crate::{Client, Error, HistoryOrder, HistoryReport, VolumeInfo, text};
+use crate::{BackupMail, Client, Error, HistoryOrder, HistoryReport, VolumeInfo, text};
 
 /// Ends the name of a volume that is being restored.
 pub const RESTORING_SUFFIX: &str = ".restoring";
@@ -155,12 +155,17 @@ pub struct BackupReport {
     /// The newest backup format that the node knows; zero from 0.2.0.
     #[serde(default)]
     pub format: u32,
-    /// The volumes whose archivers were told to stop, and are making their last uploads.
+    /// The volumes whose archivers were told to stop, and are making their last uploads; and those that it compacts
+    /// for other nodes.
     #[serde(default, with = "text::list")]
     pub stopping: Vec<VolumeId>,
     /// See [`BackupOrders::history`].
     #[serde(default)]
     pub history: Option<HistoryReport>,
+    /// Its messages for other nodes.
+    #[doc(hidden)]
+    #[serde(default)]
+    pub mail: Option<BackupMail>,
 }
 
 impl BackupReport {
@@ -168,7 +173,7 @@ impl BackupReport {
     #[must_use]
     pub fn new(beat: BackupHeartbeat) -> BackupReport {
         let (standbys, stopping) = Default::default();
-        BackupReport { beat, standbys, stopping, history: None, format: BACKUP_FORMAT }
+        BackupReport { beat, standbys, stopping, history: None, mail: None, format: BACKUP_FORMAT }
     }
 }
 
@@ -188,6 +193,10 @@ pub struct BackupOrders {
     /// For one node at a time, while the bucket may lack a change of a name.
     #[serde(default)]
     pub history: Option<HistoryOrder>,
+    /// Every other live node's messages for this one.
+    #[doc(hidden)]
+    #[serde(default)]
+    pub mail: Vec<BackupMail>,
 }
 
 impl BackupOrders {
@@ -198,7 +207,7 @@ impl BackupOrders {
         format: u32,
         orders: Vec<ArchiverOrder>,
     ) -> BackupOrders {
-        BackupOrders { assignment, history: None, format, orders }
+        BackupOrders { assignment, history: None, mail: Vec::new(), format, orders }
     }
 }
 

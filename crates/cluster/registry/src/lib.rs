@@ -5,7 +5,7 @@
 //! readers ignore what they do not know.
 //!
 //! Reading order: [`text`] (how identities become JSON); one module per resource: `nodes`, `engine_reports`, `groups`, `volumes`,
-//! `engine`, `instances`, `failover`, `metadata`, `encryption`, `endpoints`, `status`, `backup`, `backup_history`, `rewind`, `seed`, `check` (served by the nodes themselves),
+//! `engine`, `instances`, `failover`, `metadata`, `encryption`, `endpoints`, `status`, `backup`, `backup_history`, `backup_mail`, `rewind`, `seed`, `check` (served by the nodes themselves),
 //! `clusters`, `hosts`, `host_marks`, `documents`, `domain`, `dns_names`, `health`, `activation`; [`error`] (what a caller
 //! does next), [`client`].
 
@@ -13,6 +13,7 @@ mod activation;
 mod address_block;
 mod backup;
 mod backup_history;
+mod backup_mail;
 mod check;
 mod client;
 mod cluster_states;
@@ -47,6 +48,7 @@ pub use activation::{Activation, ActivationReport, ActivationState, ActivationVi
 pub use address_block::AddressBlock;
 pub use backup::*;
 pub use backup_history::*;
+pub use backup_mail::*;
 pub use check::*;
 pub use client::Client;
 pub use clusters::*;

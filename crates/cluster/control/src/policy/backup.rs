@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 use registry::{ArchiverOrder, ArchiverStatus, BACKUP_FORMAT, BackupReport, BackupRequest};
 use types::{Az, NodeId, VolumeId};
 
+use super::backup_mail::Mailboxes;
 use super::standbys::Standbys;
 use crate::health::liveness::STALE_AFTER;
 
@@ -48,6 +49,7 @@ pub(crate) struct Archivers {
     assigned: BTreeMap<VolumeId, ArchiverStatus>,
     standbys: BTreeMap<VolumeId, Standbys>,
     orders: BTreeMap<VolumeId, ArchiverOrder>,
+    pub mailboxes: Mailboxes,
 }
 
 impl Archivers {
@@ -64,6 +66,7 @@ impl Archivers {
             assigned,
             standbys,
             orders,
+            mailboxes: Mailboxes::default(),
         }
     }
 

@@ -5,6 +5,7 @@
 //! [`replace`] (members), [`failover`], [`replicas`], [`endpoints`], [`idle_repair`], [`rewind`], [`names`], [`staleness`].
 
 pub(crate) mod backup;
+mod backup_mail;
 pub(crate) mod clusters;
 pub(crate) mod documents;
 pub(crate) mod encryption;

@@ -18,7 +18,7 @@ use crate::store::state::{Change, GroupRecord, VolumeRecord};
 const ANNOUNCE_AFTER: Duration = Duration::from_secs(8);
 
 impl Service {
-    pub(crate) fn backup_heartbeat(&self, report: BackupReport) -> BackupOrders {
+    pub(crate) fn backup_heartbeat(&self, mut report: BackupReport) -> BackupOrders {
         let mut inner = self.lock();
         if let Some(config) = &self.backup {
             inner.recover_retentions(&report, config.retention_seconds);
@@ -32,6 +32,7 @@ impl Service {
         let zones = inner.state.nodes.values().map(|node| (node.name, node.az)).collect();
         inner.archivers.set_zones(zones);
         let node = report.beat.node;
+        let sent = report.mail.take().filter(|mail| mail.node == node);
         let volumes = inner.archivers.heartbeat(report, &wanted, now);
         let mut orders = inner.archivers.orders(node);
         for order in &mut orders {
@@ -48,7 +49,10 @@ impl Service {
             };
         }
         let assignment = BackupAssignment { config: self.backup.clone(), volumes };
-        let answer = BackupOrders::new(assignment, inner.archivers.format(now), orders);
+        let mut answer = BackupOrders::new(assignment, inner.archivers.format(now), orders);
+        if let Some(sent) = sent {
+            answer.mail = inner.archivers.mailboxes.exchange(sent, now);
+        }
         inner.complete_orders(answer, history)
     }
 

@@ -2,6 +2,7 @@
 //! archive or to stand by for. While the control plane does not answer, the workers go on.
 
 use std::collections::BTreeMap;
+use std::hash::{BuildHasher as _, RandomState};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
 use std::thread;
@@ -15,7 +16,9 @@ use telemetry::Metrics;
 use types::{NodeId, VolumeId};
 
 use super::claims::Claims;
+use super::exchange::Exchange;
 use super::incremental::Space;
+use super::jobs::Jobs;
 use super::names::NameCopier;
 use super::retentions::Retentions;
 use super::turns::Turns;
@@ -43,6 +46,7 @@ struct Agent {
     /// Workers that were told to stop.
     stopping: Vec<(VolumeId, Weak<Worker>)>,
     names: NameCopier,
+    jobs: Jobs,
     has_warned: bool,
     volumes: Gauge,
     lag_seconds: Gauge,
@@ -100,13 +104,17 @@ fn spawn(
         engine,
         space: Arc::new(space),
         turns: Turns::default(),
+        exchange: Exchange::new(node, RandomState::new().hash_one(node)).into(),
+        jobs: metrics.counter("backup_jobs", "Compactions done for other nodes' archivers"),
         uploaded_bytes: metrics.counter("backup_uploaded_bytes", "Bytes written to the bucket"),
         log_bytes: metrics.counter("backup_log_bytes", "Bytes of log archived"),
         gaps: metrics.counter("backup_gaps", "Times that log was lost before it was archived"),
         errors: metrics.counter("backup_errors", "Steps of an archiver that failed"),
     };
+    let shared = Arc::new(shared);
     let agent = Agent {
-        shared: Arc::new(shared),
+        jobs: Jobs::new(Arc::clone(&shared)),
+        shared,
         retentions: Retentions::load(claims.beside("backup-retentions.json")),
         claims,
         workers: BTreeMap::new(),
@@ -143,16 +151,20 @@ impl Agent {
             report.standbys = standbys;
             self.stopping.retain(|(_, worker)| worker.strong_count() > 0);
             report.stopping = self.stopping.iter().map(|(volume, _)| *volume).collect();
+            report.stopping.extend(self.jobs.volumes());
+            report.mail = Some(lock(&self.shared.exchange).mail());
             report.history = self.names.take_report();
             let (mut pause, asked) = (HEARTBEAT_EVERY, Time::now());
-            if let Ok(answer) = self.shared.control.backup_report(&report) {
+            let answer = self.shared.control.backup_report(&report).ok();
+            self.jobs.follow(answer.as_ref());
+            if let Some(answer) = answer {
                 self.follow(&answer, asked);
                 self.names.follow(&answer);
                 if answer.assignment.config.is_none() {
                     pause = HEARTBEAT_WHILE_OFF;
                 } else if self.names.is_running() {
                     pause = HEARTBEAT_WHILE_COPYING;
-                } else if !self.workers.is_empty() {
+                } else if !self.workers.is_empty() || lock(&self.shared.exchange).is_awaited() {
                     pause = HEARTBEAT_WHILE_ARCHIVING;
                 }
             }

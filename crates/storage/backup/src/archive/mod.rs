@@ -2,7 +2,8 @@
 //! assigns to it.
 //!
 //! Reading order: `tail` (following the log), `coverage` (which moments are complete), `incremental` (the archiver),
-//! `turns` and `worker` (its threads), `claims` (what a location must hold), `watch` (its hazards), `names`, `retentions`, [`agent`].
+//! `turns`, `exchange`, `worker` and `jobs` (its threads, here and on other nodes),
+//! `claims` (what a location must hold), `watch` (its hazards), `names`, `retentions`, [`agent`].
 //! [`archiver`], `collector` and `lull` write format 1.
 
 pub mod agent;
@@ -10,8 +11,10 @@ pub mod archiver;
 mod claims;
 mod collector;
 mod coverage;
+mod exchange;
 #[doc(hidden)]
 pub mod incremental;
+mod jobs;
 mod lull;
 mod names;
 mod retentions;

@@ -15,8 +15,10 @@ use registry::{ArchiverOrder, ArchiverStatus, BACKUP_FORMAT, BackupClaim, Backup
 use types::{Lsn, NodeId, VolumeId};
 
 use super::archiver::{Archiver, SURVEY_EVERY, Settings, newest_intact_index};
+use super::exchange::Exchange;
 use super::incremental::{
-    Coordinator, Done, HeldLogLost, Lane, Space, Standby, Start, Task, Tuning, check_location,
+    Coordinator, Done, HeldLogLost, Lane, Receipt, Space, Standby, Start, Task, Tuning,
+    check_location,
 };
 use super::turns::Turns;
 use crate::bucket::{Bucket as _, Store, lock};
@@ -50,6 +52,8 @@ pub(super) struct Shared {
     pub engine: Engine,
     pub space: Arc<Space>,
     pub turns: Turns,
+    pub exchange: Mutex<Exchange<(Receipt, Weak<Sender<Done>>)>>,
+    pub jobs: Counter,
     pub uploaded_bytes: Counter,
     pub log_bytes: Counter,
     pub gaps: Counter,
@@ -105,6 +109,8 @@ pub(super) struct Worker {
     pub config: BackupConfig,
     pub orders: Mutex<Orders>,
     state: Mutex<State>,
+    /// Each of its compactions on this node has a reference.
+    compacting: Arc<()>,
 }
 
 impl Worker {
@@ -125,8 +131,14 @@ impl Worker {
             "backing up volume"
         };
         tracing::info!(%volume, url = config.url, "{what}");
-        let worker =
-            Arc::new(Worker { shared, volume, config, orders: orders.into(), state: state.into() });
+        let worker = Arc::new(Worker {
+            shared,
+            volume,
+            config,
+            orders: orders.into(),
+            state: state.into(),
+            compacting: Arc::default(),
+        });
         let own = Arc::clone(&worker);
         thread::Builder::new().name("archiver".to_owned()).spawn(move || own.run())?;
         let own = Arc::clone(&worker);
@@ -340,6 +352,7 @@ impl Worker {
             }
             coordinator.set_received_before(order.received_before_us.map(Time));
             coordinator.set_retention(orders.retention);
+            coordinator.set_compactions_max(1 + lock(&self.shared.exchange).capacity());
             self.state().status.retention_seconds = Some(orders.retention.as_secs());
             stopping = stopping.or(stop.then(Instant::now));
             last = orders;
@@ -362,22 +375,30 @@ impl Worker {
         }
     }
 
-    /// A task whose generation has ended before its turn is dropped.
+    /// A task whose generation has ended before its turn is dropped. While this node compacts one group, others take the next.
     fn spawn_task(
         &self,
         task: Task,
         bucket: &Arc<Store>,
         results: Weak<Sender<Done>>,
     ) -> anyhow::Result<()> {
+        if Arc::strong_count(&self.compacting) > 1
+            && let Some((job, receipt)) = task.to_job(&**bucket)
+            && lock(&self.shared.exchange).give(job, (receipt, results.clone()), Instant::now())
+        {
+            return Ok(());
+        }
+        let compacting = (task.lane == Lane::Compact).then(|| Arc::clone(&self.compacting));
         let (shared, bucket, cluster) =
             (Arc::clone(&self.shared), Arc::clone(bucket), self.cluster());
         spawn(move || {
             if matches!(task.lane, Lane::Compact | Lane::Collect) {
-                rustix::process::setpriority_process(Some(rustix::thread::gettid()), NICE).ok();
+                lower_priority();
             }
             let done = shared.turns.take((task.lane, task.upload_bytes()), || {
                 (results.strong_count() > 0).then(|| task.run(&*bucket, cluster))
             });
+            drop(compacting);
             if let Some((results, done)) = results.upgrade().zip(done) {
                 results.send(done).ok();
             }
@@ -455,7 +476,12 @@ impl Worker {
     }
 }
 
-fn spawn(work: impl FnOnce() + Send + 'static) -> anyhow::Result<()> {
+/// For this thread. It is no error if the system refuses.
+pub(super) fn lower_priority() {
+    rustix::process::setpriority_process(Some(rustix::thread::gettid()), NICE).ok();
+}
+
+pub(super) fn spawn(work: impl FnOnce() + Send + 'static) -> anyhow::Result<()> {
     let thread = thread::Builder::new().name("backup-task".to_owned());
     thread.spawn(work).map(drop).context("cannot start a thread")
 }

@@ -7,6 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use anyhow::ensure;
+use registry::text;
+use serde::{Deserialize, Serialize};
 use types::{GroupId, Lsn, PageKey};
 
 use super::tuning::{FAN_IN, Tuning};
@@ -16,7 +18,7 @@ use crate::format::delta::{Action, ENTRY_BYTES};
 use crate::format::envelope;
 use crate::format::id::{Id, Kind};
 use crate::format::manifest::{ChunkRef, FileRef, Manifest, Run, Visible};
-use crate::format::series::{Era, Group, Summary, Unread};
+use crate::format::series::{Era, Group, Series, Summary, Unread};
 use crate::layers::objects::{Names, Objects};
 use crate::layers::runs::{Cursor, RunWriter, UPLOADS_AT_ONCE};
 use crate::source::{Cluster, Reader};
@@ -78,18 +80,21 @@ pub(super) fn summarize(manifest: &Manifest, dead: u64, object_bytes: u32) -> Su
 }
 
 /// The task.
+#[derive(Clone, Serialize, Deserialize)]
 pub(super) struct Compact {
     pub series: u64,
-    pub id: GroupId,
+    pub id: u32,
     pub group: Group,
     /// The group's runs, fresh ones included, are complete up to here.
+    #[serde(with = "text")]
     pub cut: Lsn,
 }
 
 /// Its result.
+#[derive(Serialize, Deserialize)]
 pub(super) struct CompactDone {
     pub series: u64,
-    pub id: GroupId,
+    pub id: u32,
     /// How many fresh runs the manifest has taken.
     pub absorbed: usize,
     /// These take the place of the last era.
@@ -97,6 +102,7 @@ pub(super) struct CompactDone {
     pub unread: Option<Unread>,
     pub summary: Summary,
     /// The highest read point of the base's chunks that it wrote.
+    #[serde(with = "text")]
     pub consistent: Lsn,
 }
 
@@ -110,6 +116,13 @@ struct Work<'a, 'n> {
 }
 
 impl Compact {
+    pub fn new(series: &Series, at: usize) -> Compact {
+        let mut group = series.groups[at].clone();
+        // It takes only so many, and needs to know whether more follow.
+        group.fresh.truncate(FAN_IN + 1);
+        Compact { series: series.number, id: at as u32, group, cut: series.cut.end }
+    }
+
     /// Also returns the bytes that it uploaded.
     pub fn run(
         mut self,
@@ -145,14 +158,15 @@ impl Compact {
         let mut consistent = Lsn::ZERO;
         if let Some(Unread(key)) = unread {
             let whole = std::iter::once(key..PageKey::MAX).collect();
-            let reached = work.rewrite(Reader::new(cluster)?, (self.id, self.cut), whole)?;
+            let reached =
+                work.rewrite(Reader::new(cluster)?, (GroupId(self.id), self.cut), whole)?;
             unread = Some(Unread(reached)).filter(|_| reached < PageKey::MAX);
             consistent = work.summary().newest;
         } else if let ranges = work.stale_ranges()
             && !ranges.is_empty()
             && !is_waiting
         {
-            work.rewrite(Reader::new(cluster)?, (self.id, self.cut), ranges)?;
+            work.rewrite(Reader::new(cluster)?, (GroupId(self.id), self.cut), ranges)?;
         }
         eras.push(work.store(from..Lsn::MAX)?);
         let (Compact { series, id, .. }, summary) = (self, work.summary());

@@ -93,6 +93,11 @@ impl<C: Cluster> Coordinator<C> {
         }
     }
 
+    /// Lets so many groups be compacted at once.
+    pub fn set_compactions_max(&mut self, count: usize) {
+        self.schedule.compactions_max = count;
+    }
+
     /// Where the log in the bucket ends.
     pub fn archived(&self) -> Option<Lsn> {
         self.root.series.last().map(|series| series.last.end)

@@ -4,7 +4,7 @@
 //! which share nothing with it and may run at once, and takes their results in any order.
 //!
 //! Reading order: `tuning`, `coordinator` (the log, and what is restorable), `start`, `space` and `hold` (log that
-//! waits), `standby`, `schedule` (which task is due, and its result), `task`; then the tasks `cut`, `compact` and `collect`.
+//! waits), `standby`, `schedule` (which task is due, and its result), `task` and `job`; then the tasks `cut`, `compact` and `collect`.
 
 mod collect;
 mod compact;
@@ -12,6 +12,7 @@ mod coordinator;
 mod cut;
 pub(super) mod delete;
 mod hold;
+mod job;
 mod schedule;
 mod space;
 mod standby;
@@ -20,6 +21,7 @@ mod task;
 mod tuning;
 
 pub use coordinator::{Coordinator, Counters};
+pub use job::{Job, Receipt};
 pub(super) use space::HeldLogLost;
 pub use space::Space;
 pub use standby::Standby;

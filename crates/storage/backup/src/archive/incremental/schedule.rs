@@ -59,6 +59,9 @@ pub(super) struct Schedule {
     cached: BTreeMap<String, Bytes>,
     /// Groups take turns.
     next_group: usize,
+    /// The group of each compaction that runs, and how many may.
+    compacting: BTreeMap<u64, usize>,
+    pub compactions_max: usize,
     /// The next collection, and when its grace period began.
     garbage: Option<(Collect, Time)>,
     /// What the index of the last one named, unless it has left something.
@@ -81,6 +84,8 @@ impl Schedule {
             marked: BTreeSet::new(),
             cached: BTreeMap::new(),
             next_group: 0,
+            compacting: BTreeMap::new(),
+            compactions_max: 1,
             garbage: None,
             collected: Vec::new(),
         }
@@ -102,7 +107,11 @@ impl Schedule {
     }
 
     fn is_free(&self, lane: Lane, steady: Time) -> bool {
-        let limit = if lane == Lane::Upload { UPLOADS_MAX } else { 1 };
+        let limit = match lane {
+            Lane::Upload => UPLOADS_MAX,
+            Lane::Compact if !self.failed.contains_key(&lane) => self.compactions_max,
+            _ => 1,
+        };
         self.running.values().filter(|running| **running == lane).count() < limit
             && self
                 .failed
@@ -282,11 +291,13 @@ impl<C: Cluster> Coordinator<C> {
             self.root.series.last().filter(|series| series.is_open() && !self.wants_base)?;
         let (schedule, count, cut) = (&mut self.schedule, series.groups.len(), series.cut.end);
         let mut turns = (0..count).map(|turn| (schedule.next_group + turn) % count);
-        let at = turns
-            .find(|at| compact::is_due(&series.groups[*at], cut, schedule.encrypts, self.tuning))?;
+        let at = turns.find(|at| {
+            !schedule.compacting.values().any(|busy| busy == at)
+                && compact::is_due(&series.groups[*at], cut, schedule.encrypts, self.tuning)
+        })?;
         schedule.next_group = at + 1;
-        let (id, group) = (GroupId(at as u32), series.groups[at].clone());
-        Some(Work::Compact(Compact { series: series.number, id, group, cut }))
+        schedule.compacting.insert(schedule.next_task, at);
+        Some(Work::Compact(Compact::new(series, at)))
     }
 
     fn collect(&mut self) -> Option<Work> {
@@ -313,6 +324,7 @@ impl<C: Cluster> Coordinator<C> {
     /// When a later generation exists, or held log is lost. The generation is then over.
     pub fn finish(&mut self, Done { lane, number, subject, outcome }: Done) -> anyhow::Result<()> {
         self.schedule.running.remove(&number);
+        self.schedule.compacting.remove(&number);
         if let (Lane::Upload, Some(log)) = (lane, subject) {
             self.hold.end_upload(log, outcome.is_ok());
         }
@@ -381,6 +393,7 @@ impl<C: Cluster> Coordinator<C> {
             Outcome::Polled(polled) => self.take_requests(polled),
             Outcome::Cut(done) => self.take_cut(done),
             Outcome::Compacted(done) => self.take_compaction(done),
+            Outcome::GivenUp => {}
             Outcome::Collected(is_left) => {
                 schedule.garbage = None;
                 if is_left {
@@ -425,7 +438,7 @@ impl<C: Cluster> Coordinator<C> {
     fn take_compaction(&mut self, done: CompactDone) {
         let Some(series) = self.newest_series(Some(done.series)) else { return };
         series.consistent = series.consistent.max(done.consistent);
-        let group = &mut series.groups[done.id.0 as usize];
+        let group = &mut series.groups[done.id as usize];
         group.fresh.drain(..done.absorbed);
         group.eras.pop();
         group.eras.extend(done.eras.into_iter().filter(|era| era.from < era.to));

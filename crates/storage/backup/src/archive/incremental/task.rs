@@ -25,7 +25,7 @@ use crate::source::Cluster;
 use crate::time::Time;
 use crate::verification::Verification;
 
-/// The kinds of tasks. Apart from uploads, one of each runs at a time.
+/// The kinds of tasks. Apart from uploads and compactions, one of each runs at a time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Lane {
     /// Uploads a log object.
@@ -74,6 +74,8 @@ pub(super) enum Outcome {
     Polled(Polled),
     Cut(CutDone),
     Compacted(CompactDone),
+    /// Another node was to run it. Whatever that still writes is garbage.
+    GivenUp,
     /// With whether garbage is left.
     Collected(bool),
 }

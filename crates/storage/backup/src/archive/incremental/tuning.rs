@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use serde::{Deserialize, Serialize};
+
 /// On average, at most one log object that is not full is written in this time.
 pub(super) const FLUSH_EVERY: Duration = Duration::from_secs(5);
 /// How far a volume that was idle may get ahead of that.
@@ -30,7 +32,7 @@ pub(super) const UNCUT_OBJECTS_MAX: u64 = 128;
 pub(super) const FAN_IN: usize = 8;
 
 /// The values that tests make smaller.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub struct Tuning {
     /// How far back moments stay restorable.
     pub retention: Duration,

@@ -12,7 +12,7 @@ mod store;
 use std::sync::Arc;
 use std::time::Duration;
 
-use backup::archive::incremental::{Coordinator, Done, Space, Standby, Start, Task, Tuning};
+use backup::archive::incremental::{Coordinator, Done, Job, Space, Standby, Start, Task, Tuning};
 use backup::catalog::newest_index;
 use backup::{Index, Plan, Target, Time};
 use types::Lsn;
@@ -49,6 +49,11 @@ pub struct Rig<'a> {
     pub generations: u64,
     /// Generations that began with a standby's log.
     pub handovers: u64,
+    /// Compactions that ran as on another node, and those that were given up before they did.
+    pub jobs: u64,
+    pub jobs_given_up: u64,
+    /// How many other nodes take them.
+    pub other_nodes: usize,
     dir: tempfile::TempDir,
 }
 
@@ -72,6 +77,9 @@ impl<'a> Rig<'a> {
             hangs: 0,
             generations: 0,
             handovers: 0,
+            jobs: 0,
+            jobs_given_up: 0,
+            other_nodes: 0,
             dir,
         }
     }
@@ -178,8 +186,25 @@ impl<'a> Rig<'a> {
             coordinator.take_over(standby);
             self.handovers += u64::from(coordinator.held_bytes() > 0);
         }
+        coordinator.set_compactions_max(1 + self.other_nodes);
         self.generations += 1;
         Ok(Generation { coordinator, tasks: Vec::new(), results: Vec::new() })
+    }
+
+    fn run(&mut self, task: Task) -> Done {
+        let shared = self.shared;
+        let job = task.to_job(shared).filter(|_| self.other_nodes > 0 && self.below(2) == 0);
+        let Some((job, receipt)) = job else { return task.run(shared, shared) };
+        let is_faulty = shared.lock().faulty;
+        if is_faulty && self.below(4) == 0 {
+            self.jobs_given_up += 1;
+            let late = self.arrival();
+            self.orphans.push((late, task));
+            return receipt.done(None);
+        }
+        let result = Job::decode(&job).expect("a job").run(shared, shared).ok();
+        self.jobs += u64::from(result.is_some());
+        receipt.done(result.as_deref())
     }
 
     fn drive(
@@ -193,7 +218,7 @@ impl<'a> Rig<'a> {
         }
         let now = self.now();
         for (_, task) in tasks.extract_if(.., |(at, _)| *at <= now) {
-            let done = task.run(self.shared, self.shared);
+            let done = self.run(task);
             results.push((self.arrival(), done));
         }
         let now = self.now();

@@ -94,7 +94,14 @@ impl Checker {
             (world.faulty, world.writing) = (false, false);
         }
         rig.crash(1);
-        rig.run_for(2 * RETENTION);
+        rig.run_for(RETENTION);
+        // The rig runs one task at a time, so cuts may be far behind.
+        let has_cut_all = (0..20).any(|_| {
+            rig.run_for(RETENTION);
+            let series = rig.coordinator().root().series.last();
+            series.is_some_and(|series| series.cut.end == series.last.end)
+        });
+        assert!(has_cut_all, "log stays uncut");
         look(shared, |index| {
             let end = restore_both_ways(shared, index, &Target::Latest);
             assert_eq!(Some(end), shared.lock().log.last().map(|last| last.record.span.end));
@@ -126,6 +133,7 @@ impl Checker {
 fn run(seed: u64, checker: &mut Checker) -> Vec<String> {
     let shared = &Shared(Mutex::new(World::new(seed)));
     let (mut rig, begun) = (Rig::new(shared, RETENTION), shared.lock().now);
+    rig.other_nodes = 2;
     for round in (0..).take_while(|_| shared.lock().now.since(begun) < 6 * RETENTION) {
         {
             let mut world = shared.lock();
@@ -163,6 +171,8 @@ fn run(seed: u64, checker: &mut Checker) -> Vec<String> {
     let counts = [("gaps", rig.gaps), ("hangs", rig.hangs), ("takeovers", rig.generations - 1)];
     counts.into_iter().for_each(|(what, times)| checker.count(what, times));
     checker.count("generations that began with held log", rig.handovers);
+    checker.count("compactions on other nodes", rig.jobs);
+    checker.count("compactions that were given up", rig.jobs_given_up);
     checker.count("truncated records", world.truncated);
     checker.count("deleted chunks", world.deleted_chunks);
     world.objects.keys().cloned().collect()
