@@ -18,10 +18,22 @@ pub fn is_needed_by(
     volume: VolumeId,
     key: &str,
 ) -> bool {
-    let operation = annotations.get(API_OPERATION).and_then(|note| serde_json::from_str(note).ok());
-    let operation: Value = operation.unwrap_or_default();
+    let operation = operation(annotations);
     let (restore, delete) = (&operation["restore"], &operation["delete"]);
     let source = restore["source"].as_str().and_then(|id| id.parse().ok());
     (source == Some(volume) && restore["point"]["snapshot"] == key)
         || (own == Some(volume) && delete["snapshot"][1] == key)
+}
+
+/// Whether the cluster with these annotations is being restored or backtracked to a moment of `volume`.
+pub(crate) fn needs_moments_of(annotations: &Parameters, volume: VolumeId) -> bool {
+    let operation = operation(annotations);
+    [&operation["restore"], &operation["backtrack"]]
+        .iter()
+        .any(|work| work["source"] == volume.to_string() && work["point"]["snapshot"].is_null())
+}
+
+fn operation(annotations: &Parameters) -> Value {
+    let note = annotations.get(API_OPERATION);
+    note.and_then(|note| serde_json::from_str(note).ok()).unwrap_or_default()
 }

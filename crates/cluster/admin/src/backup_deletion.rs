@@ -11,7 +11,7 @@ use registry::{Client, DocumentWrite, NameSuffix, text};
 use serde::{Deserialize, Serialize};
 use types::VolumeId;
 
-use crate::api_records::{API_RECORDS, is_needed_by};
+use crate::api_records::{API_RECORDS, is_needed_by, needs_moments_of};
 use crate::names::history;
 use crate::{Progress, wait_for};
 
@@ -99,6 +99,7 @@ pub fn delete(
     options: DeleteOptions,
     progress: &dyn Progress,
 ) -> anyhow::Result<Vec<DeletedBackup>> {
+    catalog::check_owner(bucket, Some(control.topology()?.cluster))?;
     let stored = catalog::volumes(bucket)?;
     let mut chosen: Vec<VolumeId> =
         volume.parse().into_iter().filter(|id| stored.contains(id)).collect();
@@ -127,6 +128,7 @@ pub fn delete(
     if let Some(found) = live.iter().find(|of| chosen.contains(&of.id)) {
         bail!("volume {} still exists; delete it first", found.name);
     }
+    check_not_restoring(control, &chosen)?;
     for id in &chosen {
         check_users(control, *id, &Users::read(bucket, *id, Time::now())?, options)?;
     }
@@ -142,6 +144,18 @@ pub fn delete(
         delete_one(control, bucket, *id, progress)
     };
     chosen.iter().map(delete_chosen).collect()
+}
+
+/// The RDS API accepts a restore before it has read anything.
+fn check_not_restoring(control: &Client, chosen: &[VolumeId]) -> anyhow::Result<()> {
+    for cluster in control.clusters()?.into_iter().map(|status| status.cluster) {
+        ensure!(
+            !chosen.iter().any(|id| needs_moments_of(&cluster.annotations, *id)),
+            "cluster {} is being restored from this backup; try again afterwards",
+            cluster.name
+        );
+    }
+    Ok(())
 }
 
 fn check_users(
@@ -297,6 +311,17 @@ impl ClusterBackup {
         remove_document(control, self.key.clone())
     }
 
+    /// Whether a database of this name was deleted between a volume's last tenure and the first of the cluster's own.
+    fn is_of_earlier_database(&self, history: &History, volume: VolumeId) -> bool {
+        let tenures = || history.tenures.iter().filter(|tenure| tenure.name == self.name);
+        let starts = |id: VolumeId| {
+            tenures().filter(move |tenure| tenure.volume == id).map(|tenure| tenure.from_us)
+        };
+        let own = self.volumes.last().and_then(|last| starts(*last).min());
+        let mut deletions = tenures().filter(|tenure| tenure.ended_by_deletion);
+        deletions.any(|deleted| starts(volume).max() < deleted.until_us && deleted.until_us <= own)
+    }
+
     /// Deletes the backups of the cluster's volumes and of those that they have replaced. Snapshots stay, and so does
     /// what a lazy restore needs.
     pub fn delete(
@@ -314,8 +339,10 @@ impl ClusterBackup {
         chosen.retain(|id| stored.contains(id));
         check_readable(&history, &chosen, failures)?;
         chosen.reverse();
-        chosen.extend(&self.volumes);
+        chosen
+            .extend(self.volumes.iter().filter(|id| !self.is_of_earlier_database(&history, **id)));
         chosen.retain(|id| stored.contains(id) && live.iter().all(|volume| volume.id != *id));
+        check_not_restoring(control, &chosen)?;
         let deleted = chosen.iter().map(|id| delete_one(control, bucket, *id, progress));
         let deleted = deleted.collect::<anyhow::Result<_>>()?;
         self.unmark(control).map(|()| deleted)
@@ -327,6 +354,27 @@ mod tests {
     use backup::Index;
 
     use super::*;
+
+    #[test]
+    fn a_volume_that_an_earlier_database_has_set_aside_is_not_the_clusters() {
+        let tenure = |(number, is_deleted): (u8, bool)| {
+            let from = 10 * i64::from(number);
+            let mut tenure =
+                registry::Tenure::new("shop".to_owned(), VolumeId(number.into()), from);
+            (tenure.until_us, tenure.ended_by_deletion) = (Some(from + 10), is_deleted);
+            tenure
+        };
+        let tenures = [(1, false), (2, true), (3, false), (4, true)].map(tenure);
+        let history = History::new(tenures.to_vec(), Vec::new());
+        let volumes = [1, 3, 4].map(VolumeId);
+        let marked = ClusterBackup {
+            key: String::new(),
+            name: "shop".to_owned(),
+            volumes: volumes.to_vec(),
+        };
+        let earlier = volumes.map(|id| marked.is_of_earlier_database(&history, id));
+        assert_eq!(earlier, [true, false, false]);
+    }
 
     #[test]
     fn a_backup_whose_index_cannot_be_read_is_not_chosen_by_name() {
