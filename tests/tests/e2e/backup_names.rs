@@ -152,6 +152,41 @@ mod full {
     }
 
     #[test]
+    fn a_backup_stays_for_backtracks_accepted_restores_and_its_own_installation() -> Result<()> {
+        let bucket = tempfile::tempdir()?;
+        let url = format!("file://{}", bucket.path().display());
+        let cluster = Cluster::up(Options::with(&["--backup", &url, "--api", "off"]))?;
+        let control = registry::Client::new(&cluster.control_address()?);
+        let annotate = |name: &str, value: Option<String>| {
+            let change = registry::ClusterChange::Annotate([(name.to_owned(), value)].into());
+            control.change_cluster("new", vec![change])
+        };
+        for name in ["old", "new"] {
+            run(&cluster, &format!("volume clone main {name}"))?;
+            run(&cluster, &format!("cluster create {name} --existing-volume --instances 0"))?;
+        }
+        annotate("backtrack-window-seconds", Some("900000".to_owned()))?;
+        let shown = run(&cluster, "backup retention --volume new default")?;
+        assert_eq!(shown["retention"]["seconds"], 900_000);
+
+        run(&cluster, "snapshot create kept --volume old")?;
+        let restore = json!({"restore": {"source": id(&cluster, "old")?, "point": "latest"}});
+        annotate("operation", Some(restore.to_string()))?;
+        let delete = "backup delete old --yes --delete-snapshots";
+        refused(&cluster, "cluster delete old --yes --delete-backup", "is being restored")?;
+        refused(&cluster, delete, "is being restored")?;
+        annotate("operation", None)?;
+
+        let owner = bucket.path().join("owner");
+        let own = std::fs::read(&owner)?;
+        std::fs::write(&owner, "another")?;
+        refused(&cluster, delete, "another cluster")?;
+        std::fs::write(&owner, own)?;
+        assert_eq!(run(&cluster, "snapshot list --volume old")?["snapshots"][0]["name"], "kept");
+        run(&cluster, delete).map(drop)
+    }
+
+    #[test]
     fn a_cluster_is_deleted_with_its_own_backup_only() -> Result<()> {
         let bucket = tempfile::tempdir()?;
         let url = format!("file://{}", bucket.path().display());

@@ -21,10 +21,12 @@ pub(crate) fn catch_up(layout: &Layout, saved: &Saved, give_up: &dyn Fn() -> boo
     let (stopped, begun) = (Time::now(), Instant::now());
     let control = Client::new(saved.control());
     let Ok(volumes) = control.volumes() else { return };
+    for volume in &volumes {
+        control.request_backup(volume.id).ok(); // the wait reports a backup that stays behind
+    }
     let wait = || -> anyhow::Result<()> {
         let in_use = |name: &str| registry::NameSuffix::split(name).1.is_none();
         for volume in volumes.iter().filter(|of| of.initialized && in_use(&of.name)) {
-            control.request_backup(volume.id)?;
             loop {
                 let archivers = control.backup()?.archivers;
                 let problem = archivers.into_iter().find(|status| status.volume == volume.id);

@@ -14,13 +14,23 @@ pub fn wait_for_effect(
     requested: Requested,
     progress: &dyn Progress,
 ) -> anyhow::Result<ClusterStatus> {
+    let has_retention = requested.changed.retention;
+    let status = wait_for_servers(control, requested, progress)?;
+    if has_retention {
+        crate::backups::wait_until_applied(control, &status.cluster.name, progress)?;
+    }
+    Ok(status)
+}
+
+fn wait_for_servers(
+    control: &Client,
+    requested: Requested,
+    progress: &dyn Progress,
+) -> anyhow::Result<ClusterStatus> {
     let Requested { status, changed, .. } = requested;
     let stored = status.cluster.parameters.clone();
     let status = wait_until(control, status, None, progress, &|now| outstanding(now, &changed))?;
     let status = status.context("the cluster has been deleted")?;
-    if changed.retention {
-        crate::backups::wait_until_applied(control, &status.cluster.name, progress)?;
-    }
     let Some(previous) = changed.previous else { return Ok(status) };
     let (name, version) = (&status.cluster.name, status.cluster.version);
     let problems = status.instances.iter().filter_map(|instance| {

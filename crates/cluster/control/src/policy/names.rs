@@ -32,6 +32,12 @@ fn all_tenures(state: &State) -> impl Iterator<Item = &Tenure> {
     live.chain(state.deleted.values().flat_map(|deleted| &deleted.tenures))
 }
 
+/// When the last volume of this name was set aside. A region's new copy succeeds it then, however long seeding takes.
+fn vacant_since(state: &State, name: &str) -> Option<i64> {
+    let named = all_tenures(state).filter(|tenure| tenure.name == name);
+    named.max_by_key(|tenure| tenure.until_us).filter(|last| !last.ended_by_deletion)?.until_us
+}
+
 /// Adds to a transaction the tenures that it ends and begins, and passes a name's retention on. Returns whether a
 /// name changes hands.
 pub(crate) fn record(state: &State, changes: &mut [Change], now_us: impl Fn() -> i64) -> bool {
@@ -78,7 +84,13 @@ pub(crate) fn record(state: &State, changes: &mut [Change], now_us: impl Fn() ->
             (ended.until_us, ended.ended_by_deletion) = (Some(*moment), is_deletion);
             tenures.push(ended);
         }
-        tenures.extend(name.map(|name| Tenure::new(name, id, *moment)));
+        let is_seeded = old.is_some_and(|old| {
+            !old.initialized && old.writer.as_deref() == Some(registry::FOLLOWER)
+        });
+        tenures.extend(name.map(|name| {
+            let from = vacant_since(state, &name).filter(|_| is_seeded).unwrap_or(*moment);
+            Tenure::new(name, id, from)
+        }));
     }
     has_changed
 }
@@ -92,11 +104,27 @@ pub(crate) fn tenures(state: &State, now_us: i64) -> Vec<Tenure> {
     all_tenures(state).filter(is_wanted).cloned().collect()
 }
 
-/// The retention in a cluster's record. It is at least the window of backtracks, which restore from the backup.
+/// The retention in a cluster's record.
 pub(crate) fn cluster_retention(cluster: &DbCluster) -> Option<u64> {
-    let seconds = |name| cluster.annotations.get(name)?.parse().ok();
-    let own: u64 = seconds(BACKUP_RETENTION).filter(|own| *own >= RETENTION_SECONDS_MIN)?;
-    Some(own.max(seconds(BACKTRACK_WINDOW).unwrap_or(0)))
+    seconds(cluster, BACKUP_RETENTION).filter(|own| *own >= RETENTION_SECONDS_MIN)
+}
+
+fn seconds(cluster: &DbCluster, annotation: &str) -> Option<u64> {
+    cluster.annotations.get(annotation)?.parse().ok()
+}
+
+/// Raises retentions to their clusters' windows of backtracks, which restore from the backup.
+pub(crate) fn with_backtracks<'a>(
+    mut retentions: BTreeMap<&'a str, u64>,
+    clusters: &'a BTreeMap<String, DbCluster>,
+    default: u64,
+) -> BTreeMap<&'a str, u64> {
+    for (name, cluster) in clusters {
+        let kept = retentions.get(name.as_str()).copied().unwrap_or(default);
+        let window = seconds(cluster, BACKTRACK_WINDOW).filter(|window| *window > kept);
+        retentions.extend(window.map(|window| (name.as_str(), window)));
+    }
+    retentions
 }
 
 /// The retention of each name that has its own. A cluster's comes before its volume's.
@@ -349,6 +377,33 @@ mod tests {
         }
         assert!(set_retention(&state, FIRST, Some(59)).is_err());
         assert!(set_retention(&state, SECOND, Some(90)).is_err(), "it is set aside");
+    }
+
+    #[test]
+    fn a_regions_new_copy_has_the_name_from_when_the_old_one_lost_it() {
+        let seeded = |initialized| {
+            let (name, writer) = ("main".to_owned(), Some(registry::FOLLOWER.to_owned()));
+            Change::Volume(VolumeRecord {
+                id: SECOND,
+                name,
+                writer,
+                initialized,
+                ..fixtures::volume()
+            })
+        };
+        let mut state = State::default();
+        commit(&mut state, vec![volume(FIRST, "main")], 10);
+        commit(&mut state, vec![volume(FIRST, "main.before-1"), seeded(false)], 20);
+        commit(&mut state, vec![seeded(true)], 99_000_000);
+        assert_eq!(history(&state), [(FIRST, 10, Some(20), false), (SECOND, 20, None, false)]);
+    }
+
+    #[test]
+    fn a_record_that_the_last_release_has_rewritten_leaves_the_retention_to_the_nodes() {
+        let mut record = serde_json::to_value(fixtures::volume()).expect("plain values");
+        record.as_object_mut().expect("an object").remove("backup");
+        let volume: VolumeRecord = serde_json::from_value(record).expect("a record");
+        assert_eq!(retention(&volume, &BTreeMap::new(), 600), UNKNOWN);
     }
 
     fn retention_of(state: &State, id: VolumeId) -> u64 {

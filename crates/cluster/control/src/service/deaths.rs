@@ -493,8 +493,6 @@ fn whoever_leads_finishes_what_was_begun_whenever_the_leaders_before_have_died()
         ("deletion", World::with_a_volume, delete),
         ("rewind", rewind::with_a_restore, rewind::rewind_and_undo),
     ];
-    // The first leader dies at every step; its successor at every step only in a full run.
-    let stride = if std::env::var_os("SIXFOLD_TEST_FULL").is_some() { 1 } else { 5 };
     for (name, begin, work) in works {
         let (mut steps, mut runs) = (0, 0);
         let mut with = |deaths: &[Death]| {
@@ -507,7 +505,7 @@ fn whoever_leads_finishes_what_was_begun_whenever_the_leaders_before_have_died()
                 while with(&[first, Death { at: next, done: false }])
                     && with(&[first, Death { at: next, done: true }])
                 {
-                    next += stride;
+                    next += 1;
                 }
             }
             steps += 1;

@@ -32,6 +32,11 @@ impl Inner {
         Some(order)
     }
 
+    fn retentions(&self, default: u64) -> BTreeMap<&str, u64> {
+        let clusters = &self.clusters.records.clusters;
+        names::with_backtracks(names::retentions(&self.state, clusters), clusters, default)
+    }
+
     /// Adds the history and each volume's retention to a node's orders.
     pub(super) fn complete_orders(
         &mut self,
@@ -39,7 +44,7 @@ impl Inner {
         history: Option<HistoryOrder>,
     ) -> BackupOrders {
         let Some(config) = &answer.assignment.config else { return answer };
-        let retentions = names::retentions(&self.state, &self.clusters.records.clusters);
+        let retentions = self.retentions(config.retention_seconds);
         for order in &mut answer.orders {
             let volume = self.state.volumes.get(&order.volume);
             order.retention_seconds = volume
@@ -91,7 +96,8 @@ impl Service {
 
     pub(crate) fn backup_retentions(&self) -> BTreeMap<String, u64> {
         let inner = self.lock();
-        let all = names::retentions(&inner.state, &inner.clusters.records.clusters);
+        let all = inner
+            .retentions(self.backup.as_ref().map_or(u64::MAX, |config| config.retention_seconds));
         all.into_iter().map(|(name, seconds)| (name.to_owned(), seconds)).collect()
     }
 

@@ -166,7 +166,7 @@ pub(crate) struct VolumeRecord {
     /// Counts changes of the limit, timeline and `initialized`, so that a recovery finds the newest.
     #[serde(default)]
     pub revision: u64,
-    #[serde(default)]
+    #[serde(default = "BackupRecord::dropped")]
     pub backup: BackupRecord,
     #[serde(default, skip_serializing_if = "Succession::is_empty")]
     pub succession: Succession,
@@ -210,6 +210,13 @@ pub(crate) struct BackupRecord {
     /// Whether it is set aside under a name whose volume was deleted, and so has a retention of its own.
     #[serde(default)]
     pub is_detached: bool,
+}
+
+impl BackupRecord {
+    /// For a volume's record that 0.2.0 has written.
+    fn dropped() -> BackupRecord {
+        BackupRecord { is_retention_lost: true, ..BackupRecord::default() }
+    }
 }
 
 /// Another instance is to write instead of the one that does.

@@ -132,12 +132,19 @@ fn rewind(api: &Api, cluster: &DbCluster, backtrack: &Backtrack) -> anyhow::Resu
     if current.id != backtrack.replaced {
         return Ok(current);
     }
-    // It has another version if it is from before an upgrade. A deleted volume is only in the backup.
+    // It has another version if it is from before an upgrade. A deleted volume's is known only after the restore.
     if let Ok(source) = control.volume_with_engine(backtrack.source) {
         volumes::check_servable(control, &current, &source.engine, &Log)?;
     }
-    let restore =
-        |staged: &str| api.backend.restore(backtrack.source, &Point::Time(backtrack.to), staged);
+    let restore = |staged: &str| {
+        let new = api.backend.restore(backtrack.source, &Point::Time(backtrack.to), staged)?;
+        let engine = control.volume_with_engine(new.id)?.engine;
+        if let Err(refusal) = volumes::check_servable(control, &current, &engine, &Log) {
+            control.delete_volume(new.id, &DeleteVolume { force: true })?;
+            return Err(refusal);
+        }
+        Ok(new)
+    };
     let progress = ClusterProgress { control, cluster: &cluster.name };
     Ok(volumes::rewind(control, &current, restore, &progress)?.volume)
 }
