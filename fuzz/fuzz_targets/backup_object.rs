@@ -1,28 +1,44 @@
-//! Any bytes as a backup's log object, chunk or part of a delta file: an error, or a value that survives encoding, in bounded memory.
+//! Any bytes as a backup's index, manifest, log object, chunk or part of a delta file: an error, or a value that survives encoding, in bounded memory.
 //!
 //! The decoders are included as files, because their crate would bring an S3 client and TLS into this build.
 
 #![no_main]
 
+extern crate self as registry;
+
 #[path = "../../crates/storage/backup/src/format"]
+#[expect(dead_code, reason = "only the encodings are used")]
 mod format {
     pub mod chunk;
-    #[expect(dead_code, reason = "only the encoding is used")]
     pub mod delta;
-    #[expect(dead_code, reason = "two errors belong to the envelope, which is not included")]
     pub mod fields;
+    pub mod id;
+    pub mod index;
+    pub mod keys;
     pub mod log;
+    pub mod log_table;
+    pub mod manifest;
+    pub mod root;
+    pub mod series;
 }
 
-mod time {
-    #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-    pub struct Time(pub i64);
-}
+#[path = "../../crates/cluster/registry/src/text.rs"]
+pub mod text;
+#[path = "../../crates/storage/backup/src/time.rs"]
+pub mod time;
+
+/// An index only carries it.
+type EngineVersion = serde_json::Value;
+
+use std::time::Duration;
 
 use bytes::Bytes;
 use format::chunk::{Chunk, Contents};
 use format::delta::{BlockBuilder, Table, decode_block};
 use format::log::LogObject;
+use format::log_table::{LogRef, Page};
+use format::manifest::Manifest;
+use format::root::Root;
 use fuzz::within;
 use libfuzzer_sys::fuzz_target;
 
@@ -49,4 +65,15 @@ fuzz_target!(|input: &[u8]| {
             assert_eq!(contents.encode(), content);
         }
     });
+    if let Ok(mut root) = Root::decode(content.clone()) {
+        root.expire(time::Time(1 << 51), Duration::from_secs(1), Duration::from_secs(60));
+        assert!(root.view().snapshots.len() >= root.snapshots.len());
+    }
+    if let Ok(manifest) = Manifest::decode(content.clone()) {
+        let visible = manifest.visible(types::Lsn::MAX);
+        assert!(visible.is_sorted_by(|(one, _), (next, _)| one.end <= next.start));
+    }
+    for log in Page::decode(content).unwrap_or_default() {
+        assert_eq!(LogRef::parse(&log.entry()), Some(log));
+    }
 });

@@ -145,8 +145,13 @@ pub fn predecessor(
         Target::Snapshot(_) if !has_target(&current) => history.of(name).holders(),
         _ => Vec::new(),
     };
-    let others = volumes.into_iter().filter(|volume| *volume != current.volume);
-    Ok(others.filter_map(|volume| history.index(volume)).find(has_target).cloned())
+    let others = || volumes.iter().filter(|volume| **volume != current.volume);
+    let found = others().filter_map(|volume| history.index(*volume)).find(has_target);
+    // After an undo, `current` spans moments at which it did not have the name (rule B31).
+    if let Some(holder) = others().next().filter(|_| found.is_none() && has_target(&current)) {
+        anyhow::bail!("volume {holder} had the name {name} then, and its backup lacks that moment");
+    }
+    Ok(found.cloned())
 }
 
 /// Checks a snapshot's name.
@@ -165,7 +170,7 @@ pub fn snapshot_name(name: &str) -> Result<String, String> {
 /// [`registry::Client::request_backup`].
 ///
 /// # Errors
-/// When the store fails.
+/// When the store fails, or the archiver has yet to drop an earlier snapshot of this name.
 pub fn request_snapshot(
     bucket: &dyn Bucket,
     volume: VolumeId,
@@ -180,6 +185,10 @@ pub fn request_snapshot(
     }
     // A repeated request must not take a snapshot again that was lost (rule B9).
     if bucket.get(&key)?.is_none() {
+        ensure!(
+            newest_index(bucket, volume)?.is_none_or(|index| !index.snapshots.contains_key(name)),
+            "an earlier snapshot {name} is still being deleted; try again later"
+        );
         bucket.delete(&taken)?;
         bucket.put(&key, Bytes::new())?;
     }

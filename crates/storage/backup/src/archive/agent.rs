@@ -52,6 +52,7 @@ struct Agent {
     lag_seconds: Gauge,
     lag_bytes: Gauge,
     held_bytes: Gauge,
+    hold_limit_bytes: Gauge,
     verify_age_seconds: Gauge,
     verify_failed: Gauge,
     endangered: Gauge,
@@ -95,8 +96,6 @@ fn spawn(
     engine: Engine,
     metrics: &Metrics,
 ) -> anyhow::Result<()> {
-    let limit = metrics.gauge("backup_hold_limit_bytes", "Log that can wait for the bucket");
-    limit.set(i64::try_from(space.bytes_max()).unwrap_or(i64::MAX));
     let shared = Shared {
         node,
         control,
@@ -126,6 +125,8 @@ fn spawn(
             .gauge("backup_lag_seconds", "Age of the latest restorable time, worst volume"),
         lag_bytes: metrics.gauge("backup_lag_bytes", "Durable log not yet archived, worst volume"),
         held_bytes: metrics.gauge("backup_held_bytes", "Log that waits for the bucket"),
+        hold_limit_bytes: metrics
+            .gauge("backup_hold_limit_bytes", "Log that can wait for the bucket"),
         verify_age_seconds: metrics
             .gauge("backup_verify_age_seconds", "Time since a restore drill passed, worst volume"),
         verify_failed: metrics
@@ -224,12 +225,13 @@ impl Agent {
 
         let (held, limit) = (self.shared.space.bytes(), self.shared.space.bytes_max());
         self.held_bytes.set(held.cast_signed());
+        self.hold_limit_bytes.set(i64::try_from(limit).unwrap_or(i64::MAX));
         let is_filling = held > (limit / 4).max(HOLD_MEMORY_BYTES);
         if is_filling && !self.has_warned {
             tracing::warn!(
                 held,
                 limit,
-                "log is waiting for the bucket; the backup will have a gap beyond --backup-hold"
+                "log is waiting for the bucket; the backup will have a gap beyond --backup-hold or the free disk space"
             );
         }
         self.has_warned = is_filling || (self.has_warned && held > 0);

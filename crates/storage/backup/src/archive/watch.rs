@@ -10,7 +10,7 @@ use types::VolumeId;
 use crate::bucket::{Hazards, Store};
 use crate::catalog;
 
-/// A look takes five or six requests (rule B19).
+/// A look takes five to ten requests (rule B19).
 const LOOK_EVERY: Duration = Duration::from_secs(1800);
 /// While there is a danger, or the last look has failed.
 const LOOK_AGAIN_AFTER: Duration = Duration::from_secs(600);

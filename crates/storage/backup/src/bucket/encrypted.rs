@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use anyhow::{Context as _, anyhow};
+use anyhow::Context as _;
 use bytes::Bytes;
 use encryption::{Key, KeyId, KeySource, MasterKeys, wrap};
 use types::VolumeId;
@@ -208,8 +208,8 @@ impl DataKeys {
                 *keys = self.fetch(bucket, volume)?;
             }
             let key = keys.iter().find(|key| key.id() == id).cloned();
-            key.ok_or_else(|| {
-                anyhow!("{}: its data key {}/{id} is missing", unusable(), folder(volume))
+            key.ok_or(FormatError::Malformed("it cannot be decrypted")).with_context(|| {
+                format!("{}: its data key {}/{id} is missing", unusable(), folder(volume))
             })?
         };
         let mut object = sealed.to_vec();

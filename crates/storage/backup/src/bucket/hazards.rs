@@ -11,8 +11,10 @@ use super::lifecycle::Lifecycle;
 use super::location::Location;
 use super::store::Store;
 use super::{Bucket as _, in_parallel};
+use crate::format::id::Kind;
 use crate::format::index::Index;
 use crate::format::keys::{Folder, VOLUMES};
+use crate::layers::objects::{Objects, Stored};
 
 const LEAVE_ALONE: &str = "a backup needs its oldest objects for as long as it exists, and deletes the others itself. \
     Exclude this prefix from the rule, then check an existing backup with `sixfold backup verify`";
@@ -36,20 +38,21 @@ impl Hazards {
     /// When the store fails.
     pub fn find(store: &Store, backups: &[&Index]) -> anyhow::Result<Hazards> {
         let mut hazards = Hazards::default();
-        let sample = |index: &Index| match read_oldest_chunk(store, index.volume) {
+        let sample = |index: &Index| match find_missing_key(store, index) {
             Err(_) if store.signs().is_archived => Ok(None),
             read => read,
         };
         let missing = in_parallel(store.concurrency(), backups.to_vec(), sample)?;
         for (index, key) in backups.iter().zip(missing) {
-            let Some((key, has_others)) = key else { continue };
+            let Some((key, is_current)) = key else { continue };
             let what = format!("the data key {store}/{key} of volume {} is missing", index.name);
-            // A later image may have been taken with a later key.
-            if has_others && index.images.len() > 1 {
-                hazards.warnings.push(format!("{what}, so its older moments cannot be restored"));
-            } else {
+            if is_current {
                 let remedy = "put it back, or take a new copy with `sixfold backup restart`";
                 hazards.lost.push((index.volume, format!("{what}; {remedy}")));
+            } else {
+                hazards.warnings.push(format!(
+                    "{what}, so its older moments and snapshots cannot be restored; delete those snapshots"
+                ));
             }
         }
         if let Location::S3 { bucket, prefix } = store.location() {
@@ -113,6 +116,27 @@ impl Hazards {
         self.warnings.extend(store.settings().expiry_warning());
         Ok(())
     }
+}
+
+/// The name of a data key that is missing, and whether the latest point needs it.
+fn find_missing_key(store: &Store, index: &Index) -> anyhow::Result<Option<(String, bool)>> {
+    let (volume, oldest) = (index.volume, read_oldest_chunk(store, index.volume)?);
+    if oldest.is_none() && !store.encrypts() {
+        return Ok(None);
+    }
+    let Some(Stored::Layers(root)) = Objects::new(store, volume).newest_index()? else {
+        // A later image may have been taken with a later key.
+        return Ok(oldest.map(|(key, has_others)| (key, !has_others || index.images.len() <= 1)));
+    };
+    let series = root.series.iter().rfind(|series| series.first.is_some());
+    if let Some(era) = series.and_then(|series| series.groups.first()?.eras.last())
+        && let Some((key, _)) =
+            missing_key(store, volume, &Kind::Manifests.key(volume, era.manifest))?
+    {
+        return Ok(Some((key, true)));
+    }
+    // The first series may continue an image whose key was lost before.
+    Ok(oldest.map(|(key, _)| (key, series.is_none_or(|series| series.number == 1))))
 }
 
 /// Returns the name of the chunk's data key if that is missing, and whether the volume has others.

@@ -83,7 +83,7 @@ impl LogRef {
         let (record, end, groups) = (Lsn(record), Lsn(end), u32::try_from(groups).ok()?);
         let log = LogRef {
             generation: id.generation,
-            point: Point { record, end, watermark, groups, next_log: id.number + 1 },
+            point: Point { record, end, watermark, groups, next_log: id.number.checked_add(1)? },
             through: Time(through.cast_signed()),
             committed: Time(committed.cast_signed()),
             bytes,
@@ -133,7 +133,7 @@ impl Page {
             numbers: first.number()..last.point.next_log,
             end: last.point.end,
             committed: logs.iter().map(|log| log.committed).max()?,
-            stored: logs.iter().map(|log| log.stored).sum(),
+            stored: logs.iter().map(|log| log.stored).fold(0, u64::saturating_add),
         })
     }
 

@@ -128,7 +128,11 @@ impl Root {
             through: series.through,
             committed: series.committed,
             open: series.is_open(),
-            page_bytes: series.groups.iter().map(|group| group.summary.base).sum(),
+            page_bytes: series
+                .groups
+                .iter()
+                .map(|group| group.summary.base)
+                .fold(0, u64::saturating_add),
             stored_bytes: self.stored_bytes(series),
             ..Image::default()
         };

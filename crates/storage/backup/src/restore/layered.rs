@@ -275,15 +275,27 @@ impl Layered {
         deltas.records((image.page_bytes / 4).min(SORT_BYTES_MAX), report, take)
     }
 
+    /// Downloads the first log objects, which are all unless the archiver was behind.
+    pub fn fetch_log(&self, bucket: &dyn Bucket) -> anyhow::Result<BTreeMap<String, Bytes>> {
+        let (objects, mut total) = (Objects::new(bucket, self.volume), 0u64);
+        let first = self.log.iter().take_while(|(_, bytes)| {
+            total = total.saturating_add(*bytes);
+            total <= LOG_AHEAD_BYTES
+        });
+        let fetch = |(key, _): &LogKey| Ok(bucket.get(key)?.map(|object| (key.clone(), object)));
+        Ok(objects.each(first.collect(), fetch)?.into_iter().flatten().collect())
+    }
+
     /// Hands `take` the log objects that follow the record `after`, until it breaks.
     pub fn log(
         &self,
         (bucket, after): (&dyn Bucket, Span),
+        fetched: &BTreeMap<String, Bytes>,
         report: Report<'_>,
         mut take: impl FnMut(LogObject) -> anyhow::Result<ControlFlow<()>>,
     ) -> anyhow::Result<()> {
         let mut done = 0;
-        let ahead = (LOG_AHEAD_BYTES, &BTreeMap::new());
+        let ahead = (LOG_AHEAD_BYTES, fetched);
         Objects::new(bucket, self.volume).read_log((after, &self.log), ahead, |object| {
             report("restoring the log", done, self.log.len() as u64)?;
             done += 1;

@@ -104,8 +104,11 @@ pub fn replay(
         }
         Ok(())
     };
+    let mut log = BTreeMap::new();
     let contents = match &plan.layered {
         Some(layered) => {
+            // The log is not pinned, and may expire while the pages are written.
+            log = layered.fetch_log(bucket)?;
             layered.pages((bucket, plan.redo.get()), &mut *report, put_pages)?;
             layered.contents(plan.has_redo())
         }
@@ -114,7 +117,7 @@ pub fn replay(
                 put_pages(chunk.group, chunk.pages)
             })?,
     };
-    replay_log(bucket, plan, engine, (&contents, last), report, write)
+    write_log((bucket, &log), plan, engine, (&contents, last), report, write)
 }
 
 fn restore_pages(engine: Engine, changes: &mut [Change]) {
@@ -131,6 +134,17 @@ fn restore_pages(engine: Engine, changes: &mut [Change]) {
 /// When an object is missing or corrupt, or `write` fails.
 pub fn replay_log(
     bucket: &dyn Bucket,
+    plan: &Plan,
+    engine: Engine,
+    image: (&Contents, Span),
+    report: Report<'_>,
+    write: &mut dyn FnMut(Record, u64) -> anyhow::Result<()>,
+) -> anyhow::Result<()> {
+    write_log((bucket, &BTreeMap::new()), plan, engine, image, report, write)
+}
+
+fn write_log(
+    (bucket, fetched): (&dyn Bucket, &BTreeMap<String, Bytes>),
     plan: &Plan,
     engine: Engine,
     (contents, mut last): (&Contents, Span),
@@ -176,7 +190,7 @@ pub fn replay_log(
         Ok(ControlFlow::Continue(()))
     };
     match &plan.layered {
-        Some(layered) => layered.log((bucket, span), report, take)?,
+        Some(layered) => layered.log((bucket, span), fetched, report, take)?,
         None => objects.log(("restoring the log", report), take)?,
     }
     ensure!(reached == plan.end, "the log of {bucket} ends at {reached}, not at {}", plan.end);

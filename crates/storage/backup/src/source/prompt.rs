@@ -16,8 +16,9 @@ use wire::Message;
 use super::cluster::{Cluster, LiveCluster};
 use crate::time::Time;
 
-/// The wait for a description, besides twice what the last one took.
+/// The wait for a description, besides twice what the last one took; and the longest.
 const PATIENCE: Duration = Duration::from_millis(500);
+const PATIENCE_MAX: Duration = Duration::from_secs(2);
 const IS_LATE: &str = "the control plane does not answer in time";
 
 #[derive(Default)]
@@ -65,7 +66,7 @@ impl Cluster for PromptCluster {
         let spawned = thread::Builder::new().name("backup-describe".to_owned()).spawn(ask);
         spawned.inspect_err(|_| self.request.is_running.store(false, Relaxed))?;
         let patience = PATIENCE + 2 * Duration::from_millis(self.request.millis.load(Relaxed));
-        Ok(answer.recv_timeout(patience).ok().context(IS_LATE)??)
+        Ok(answer.recv_timeout(patience.min(PATIENCE_MAX)).ok().context(IS_LATE)??)
     }
 
     fn ask(&mut self, member: &Member, message: &Message) -> anyhow::Result<Message> {

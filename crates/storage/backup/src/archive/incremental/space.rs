@@ -45,10 +45,17 @@ impl Space {
         self.memory.load(Relaxed) + self.disk.load(Relaxed)
     }
 
-    /// The most that may be held.
+    /// The most that may be held, or that the disk has room for once there are files.
     #[must_use]
     pub fn bytes_max(&self) -> u64 {
-        self.memory_max.saturating_add(self.disk_max)
+        let room = self.spare_bytes().unwrap_or(u64::MAX).saturating_add(self.disk.load(Relaxed));
+        self.memory_max.saturating_add(self.disk_max.min(room))
+    }
+
+    fn spare_bytes(&self) -> std::io::Result<u64> {
+        let disk = rustix::fs::statvfs(&self.dir)?;
+        let reserve = (disk.f_blocks * disk.f_frsize / 10).clamp(FREE_BYTES_MIN, FREE_BYTES_ENOUGH);
+        Ok((disk.f_bavail * disk.f_frsize).saturating_sub(reserve))
     }
 
     fn write_file(&self, content: &[u8]) -> anyhow::Result<PathBuf> {
@@ -60,10 +67,8 @@ impl Space {
         );
         fs::create_dir_all(&self.dir)
             .with_context(|| format!("cannot create {}", self.dir.display()))?;
-        let disk = rustix::fs::statvfs(&self.dir)?;
-        let reserve = (disk.f_blocks * disk.f_frsize / 10).clamp(FREE_BYTES_MIN, FREE_BYTES_ENOUGH);
         ensure!(
-            disk.f_bavail * disk.f_frsize > reserve + bytes,
+            self.spare_bytes()? > bytes,
             "the node's disk is too full to hold more log for the bucket"
         );
         let path = self.dir.join(format!("{:016x}", self.files.fetch_add(1, Relaxed)));
@@ -172,6 +177,13 @@ impl Drop for Stash {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_limit_is_no_more_than_the_disk_has() {
+        let limit = |disk_max| Space::new(std::env::temp_dir(), 7, disk_max).bytes_max();
+        assert_eq!(limit(0), 7);
+        assert!(limit(1 << 60) < 1 << 60);
+    }
 
     #[test]
     fn volumes_share_the_memory_for_their_buffers() {

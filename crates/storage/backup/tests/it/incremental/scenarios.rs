@@ -7,6 +7,7 @@ use std::time::Duration;
 use backup::archive::archiver::{Archiver, Settings};
 use backup::archive::incremental::{Space, check_location};
 use backup::catalog::{request_snapshot, settled_snapshot};
+use backup::format::root::Root;
 use backup::format::{FormatError, envelope};
 use backup::restore::drill::check_objects;
 use backup::restore::lazy::{NotLazy, PinnedImage};
@@ -356,4 +357,75 @@ fn a_backup_in_format_1_is_continued_without_a_gap_or_a_new_copy_and_older_archi
             assert_eq!(snapshot, before.snapshots["old"].end);
         });
     }
+}
+
+#[test]
+fn an_eager_restore_outlasts_the_expiry_of_its_log() {
+    after(10, HOUR, |shared, rig| {
+        let latest =
+            |index: &Index| Plan::new(shared, index.clone(), &Target::Latest, ENGINE, &mut quiet);
+        let mut plans = (0..100).map(|_| {
+            rig.steps(1);
+            look(shared, latest).expect("a plan")
+        });
+        let plan = plans.find(|plan| plan.image.start < plan.end).expect("one that has log");
+        let mut expire = |_, _| {
+            shared.lock().objects.retain(|key, _| !key.contains("/log/"));
+            Ok(())
+        };
+        backup::restore::replay::replay(shared, &plan, ENGINE, &mut quiet, &mut expire)
+            .expect("restored");
+    });
+}
+
+#[test]
+fn a_request_does_not_bring_back_a_snapshot_that_is_being_deleted() {
+    after(10, HOUR, |shared, rig| {
+        let first = take_snapshot(shared, rig, "nightly");
+        request_snapshot(shared, VOLUME, "nightly", false).expect("withdrawn");
+        request_snapshot(shared, VOLUME, "nightly", true).expect_err("the index still has it");
+        rig.coordinator().request();
+        rig.run_for(seconds(12));
+        assert!(take_snapshot(shared, rig, "nightly") > first);
+    });
+}
+
+#[test]
+fn no_other_backup_stands_in_for_the_volume_that_had_the_name() {
+    after(20, HOUR, |shared, _| {
+        look(shared, |index| {
+            let (from, to) = index.intervals()[0].times.expect("moments");
+            let (rewound, undone, other) = (from.0 + 1, to.0 - 1, types::VolumeId(0xdead));
+            for tenure in [
+                format!("{}.{VOLUME}.{rewound}.moved", from.0),
+                format!("{rewound}.{other}.{undone}.moved"),
+                format!("{undone}.{VOLUME}"),
+            ] {
+                shared.lock().objects.insert(format!("names/main.{tenure}"), bytes::Bytes::new());
+            }
+            let between = Target::Time(Time(from.0.midpoint(to.0)));
+            let found = backup::catalog::predecessor(shared, "main", index, &between);
+            assert!(found.expect_err("it has no backup").to_string().contains(&other.to_string()));
+        });
+    });
+}
+
+#[test]
+fn no_number_in_an_index_causes_a_panic() {
+    after(30, seconds(10), |shared, rig| {
+        take_snapshot(shared, rig, "kept");
+        let text = serde_json::to_string(rig.coordinator().root()).expect("plain values");
+        let (now, mut accepted) = (shared.lock().now, 0);
+        for (at, _) in text.match_indices(':') {
+            let (before, rest) = text.split_at(at + 1);
+            let after = rest.trim_start_matches(|c: char| c.is_ascii_digit());
+            for number in [0, i128::from(i64::MIN), i64::MAX.into(), u64::MAX.into()] {
+                if let Ok(mut root) = Root::decode(format!("{before}{number}{after}").into()) {
+                    root.expire(now, HOUR, seconds(1));
+                    accepted += root.view().intervals().len();
+                }
+            }
+        }
+        assert!(accepted > 100, "too tame: {accepted}");
+    });
 }

@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use backup::archive::incremental::{Coordinator, Lane, Start};
-use backup::bucket::Store;
+use backup::bucket::{Hazards, Store};
 use backup::catalog::find;
 use backup::restore::download::{ChunkAddress, Downloader};
 use backup::restore::drill::check_objects;
@@ -22,13 +22,19 @@ use super::Rig;
 use crate::simulation::quiet;
 use crate::world::{ENGINE, Pages, Redo, Shared, VOLUME, World, apply};
 
-/// One generation, whose tasks run at once. It ends with log that no index names.
 fn archive(shared: &Shared, store: &Store) {
+    let (errors, problem) = archive_counting_errors(shared, store);
+    assert_eq!(errors, 0, "{problem:?}");
+}
+
+/// One generation, whose tasks run at once. It ends with log that no index names.
+fn archive_counting_errors(shared: &Shared, store: &Store) -> (u64, Option<String>) {
     let rig = Rig::new(shared, Duration::from_secs(3600));
     let (tuning, space) = (rig.tuning, Arc::clone(&rig.space));
     let start = Start { engine: ENGINE, tuning, space, random: 1, wants_base: false };
     let mut coordinator = Coordinator::start(store, shared, start).expect("it starts");
-    for round in 0.. {
+    let mut round = 0;
+    loop {
         coordinator.step();
         while let Some(task) = coordinator.next_task() {
             let is_upload = task.lane == Lane::Upload;
@@ -39,9 +45,10 @@ fn archive(shared: &Shared, store: &Store) {
                     find(store, "main").expect("a backup").images.last().map(|image| image.end),
                     archived
                 );
-                return assert_eq!(coordinator.counters.errors, 0, "{:?}", coordinator.problem());
+                return (coordinator.counters.errors, coordinator.problem());
             }
         }
+        round += 1;
         (0..30).for_each(|_| shared.lock().tick());
     }
 }
@@ -134,4 +141,26 @@ fn a_backup_that_is_encrypted_later_restores_and_a_node_without_the_key_refuses_
             "{name} has a part that is not encrypted"
         );
     }
+}
+
+#[test]
+fn a_lost_data_key_is_an_alarm_until_the_next_generation_has_taken_a_new_base() {
+    let shared = &Shared(Mutex::new(World::new(2)));
+    let dir = tempfile::tempdir().expect("a directory");
+    let (bucket, key) = (dir.path().join("bucket"), dir.path().join("key"));
+    encryption::source::create_file(&key, &MasterKeys::generate()).expect("created");
+    let plain = || Store::create(&Location::Directory(bucket.clone())).expect("it opens");
+    let keyed = || plain().with_master_keys(Some(KeySource::File(key.clone())));
+    let index = || find(&plain(), "main").expect("a backup");
+    let is_lost = || !Hazards::find(&keyed(), &[&index()]).expect("read").lost.is_empty();
+    // The oldest chunk is not encrypted.
+    archive(shared, &plain());
+    archive(shared, &keyed());
+    assert!(!is_lost());
+    std::fs::remove_dir_all(bucket.join(format!("volumes/{VOLUME}/keys"))).expect("removed");
+    assert!(is_lost());
+
+    assert!(archive_counting_errors(shared, &keyed()).0 > 0);
+    assert!(!is_lost());
+    restore(shared, &keyed(), index().images.last().expect("a series").end);
 }
