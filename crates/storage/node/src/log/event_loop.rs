@@ -328,7 +328,7 @@ impl LogLoop {
     }
 
     fn tick(&mut self, now: Instant) {
-        self.seeding.expire(now);
+        self.seeding.expire(now, self.throttle.stops_writers() && !self.throttle.stops_peers());
         self.shared.store.keep_log_for_peers(self.lagging.any(now));
         for segment in self.pace.due(now) {
             // What gossip would bring now could only wait, too.

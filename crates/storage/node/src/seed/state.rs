@@ -12,6 +12,8 @@ use crate::seed::worker::Job;
 
 /// Flushes go on after so long, even if the client that paused them hangs.
 const PAUSE_MAX: Duration = Duration::from_secs(30);
+/// The same while the log that cannot be flushed makes writers wait.
+const BLOCKING_PAUSE_MAX: Duration = Duration::from_secs(3);
 
 /// What the log loop remembers of seeding.
 pub(crate) struct Seeding {
@@ -27,8 +29,9 @@ impl Seeding {
     }
 
     /// Ends the pauses that have lasted too long.
-    pub(crate) fn expire(&mut self, now: Instant) {
-        self.pauses.retain(|_, (since, _)| now < *since + PAUSE_MAX);
+    pub(crate) fn expire(&mut self, now: Instant, blocks_writers: bool) {
+        let longest = if blocks_writers { BLOCKING_PAUSE_MAX } else { PAUSE_MAX };
+        self.pauses.retain(|_, (since, _)| now < *since + longest);
     }
 
     /// Ends a closed connection's pauses.
