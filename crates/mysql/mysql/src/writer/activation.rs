@@ -5,7 +5,7 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::mpsc::channel;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, ensure};
 use daemon::activation::{Identity, Stamp, Workers};
@@ -17,6 +17,8 @@ use crate::server::Reconnecting;
 use crate::ship::Shipper;
 
 const LOOK_EVERY: Duration = Duration::from_millis(5);
+/// How long a question about events waits for a server that is starting.
+const UP_WITHIN: Duration = Duration::from_secs(30);
 
 /// Decides whether the volume is an inactive copy, and appends its stamp if that has changed.
 pub fn restamp(state: &WriterState<'_>, shipper: &mut Shipper) -> anyhow::Result<Stamp> {
@@ -113,9 +115,17 @@ impl Workers for ServerWorkers<'_> {
     }
 
     fn obstacle(&mut self) -> Option<String> {
+        let begun = Instant::now();
+        while !self.state.stop.load(Relaxed) && !self.is_up() && begun.elapsed() < UP_WITHIN {
+            std::thread::sleep(10 * LOOK_EVERY);
+        }
         let question = "SELECT @@event_scheduler <> 'ON' AND EXISTS (SELECT 1 FROM mysql.event WHERE status = 'ENABLED')";
-        let is_off = self.is_released
-            && self.session.query(question).is_ok_and(|rows| rows.value() == Some("1"));
+        let is_off = match self.session.query(question) {
+            Ok(rows) => rows.value() == Some("1"),
+            Err(error) => {
+                return Some(format!("cannot tell whether events run ({error}); try again"));
+            }
+        };
         is_off.then(|| {
             "events do not run while event_scheduler is off; use --set event_scheduler=ON, then restart".to_owned()
         })

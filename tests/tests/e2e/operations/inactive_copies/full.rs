@@ -331,6 +331,8 @@ fn a_mariadb_copy_runs_no_event_and_follows_no_primary_until_it_is_activated() -
     let activate = ["volume", "activate", "third"];
     cluster.sixfold(&["cluster", "create", "third", "--existing-volume"])?;
     assert_refused(cluster.try_sixfold(&activate)?, "event_scheduler is off");
+    cluster.sixfold(&["cluster", "reboot", "third", "third-1"])?;
+    assert_refused(cluster.try_sixfold(&activate)?, "event_scheduler is off");
     cluster.sixfold(&["cluster", "modify", "third", "--set=event_scheduler=ON"])?;
     cluster.sixfold(&["cluster", "reboot", "third", "third-1"])?;
     eventually(|| cluster.sixfold(&activate)).map(drop)
