@@ -1,8 +1,15 @@
 //! Quotes the output of PostgreSQL's programs in an error. It may echo a dump, which has secrets.
 
 /// What follows one of these on a line is a password, its verifier or a connection string.
-const BEFORE_SECRET: [&str; 6] =
-    ["password '", "password e'", "password\" '", "password=", "connection '", "connection e'"];
+const BEFORE_SECRET: [&str; 7] = [
+    "password '",
+    "password e'",
+    "password\" '",
+    "password\" e'",
+    "password=",
+    "connection '",
+    "connection e'",
+];
 
 /// The last `count` lines that say something, indented and without secrets.
 pub(crate) fn last_lines(output: &str, count: usize) -> String {
@@ -33,12 +40,13 @@ mod tests {
         let output = "ALTER ROLE \"é\" WITH LOGIN PASSWORD 'SCRAM-SHA-256$4096:secret';\n\
             CREATE SUBSCRIPTION s CONNECTION 'postgres://u:secret@h/d password=secret' PUBLICATION p;\n\
             \x20   \"password\" 'secret',\n\
+            \x20   \"password\" E'secret',\n\
             Checking roles ok\n\n\
             psql:globals.sql:31: ERROR:  unrecognized configuration parameter \"old\"\n";
         let excerpt = last_lines(output, 10);
         assert!(!excerpt.contains("secret"), "{excerpt}");
         assert!(excerpt.starts_with("  ALTER ROLE \"é\" WITH LOGIN PASSWORD '[hidden]\n"));
-        assert_eq!(excerpt.lines().count(), 4);
+        assert_eq!(excerpt.lines().count(), 5);
         assert_eq!(cause(&excerpt), Some("unrecognized configuration parameter \"old\""));
         assert_eq!(cause("all is well"), None);
     }
