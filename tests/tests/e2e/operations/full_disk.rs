@@ -143,9 +143,9 @@ fn work_goes_on(kind: &str, megabytes: u64, arguments: &[&str]) -> Result<()> {
 
         // The next WAL segment does not exist yet, and its directory has no room for another name.
         let wal = host.disk.path().join("writer/pgdata/pg_wal");
-        for (number, file) in files.iter().enumerate() {
-            std::fs::rename(file, wal.join(format!(".{number:023}"))).ok(); // until it is full
-        }
+        let rename = |(number, file)| std::fs::rename(file, wal.join(format!(".{number:023}")));
+        let refused = files.iter().enumerate().map(rename).filter(Result::is_err).count();
+        ensure!(kind != "xfs" || refused > 0, "pg_wal still has room for names");
         client.batch_execute("select pg_switch_wal()")?;
         for _ in 0..20 {
             client.batch_execute("update cold set v = v where n = 1")?;

@@ -154,7 +154,9 @@ fn replicas_and_regions_go_on_after_a_failover_within_a_record() -> Result<()> {
     cluster.sixfold(&["volume", "clone", "main", "copy"])?;
     assert_eq!(value::<String>(&mut serve(cluster, "copy")?, ROW)?, format!("3 {md5}"));
     let west = regions.try_sixfold(1, &["status", "--json"])?.stdout;
-    check_nodes_memory(&serde_json::from_slice(&west)?, NODE_MEBIBYTES)
+    let west = serde_json::from_slice(&west)?;
+    check_peak_memory(&west, "replica-1", DAEMON_MEBIBYTES)?;
+    check_nodes_memory(&west, NODE_MEBIBYTES)
 }
 
 #[test]

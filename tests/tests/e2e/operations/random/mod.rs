@@ -24,8 +24,8 @@ use self::installation::Installation;
 use self::model::{Model, NEW_VERSION, OLD_VERSION};
 use self::operation::Point;
 
-/// Chosen for the kinds that it covers.
-const QUICK_SEED: u64 = 170;
+/// Chosen for the kinds that they cover.
+const QUICK_SEEDS: [u64; 2] = [48, 170];
 
 /// How often each kind succeeded, and how often it was refused.
 #[derive(Default)]
@@ -108,7 +108,7 @@ fn run(seeds: &[u64]) -> Result<Option<Counts>> {
 
 #[test]
 fn every_command_of_a_sequence_does_what_it_says_or_changes_nothing() -> Result<()> {
-    run(&[QUICK_SEED]).map(drop)
+    run(&QUICK_SEEDS).map(drop)
 }
 
 #[test]
