@@ -63,9 +63,13 @@ pub struct FileRef {
     pub bounds: Bounds,
     /// Bytes of its entries.
     pub bytes: u64,
+    /// Whether it has much for every page within its bounds. Such a file is never merged (rule B29).
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub dense: bool,
 }
 
-/// Files whose entries, one file after the other, are sorted by key.
+/// Files whose entries, one file after the other, are sorted by key. In a fresh run, that holds for the dense files and
+/// for the others apart; a manifest has them in two runs.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Run {
     /// How many merges its entries have been through.
@@ -75,6 +79,19 @@ pub struct Run {
 }
 
 impl Run {
+    /// Whether all its files are dense.
+    #[must_use]
+    pub fn is_dense(&self) -> bool {
+        self.files.iter().all(|file| file.dense)
+    }
+
+    /// The run of some of its files, if there are any.
+    #[must_use]
+    pub fn only(&self, is_wanted: impl Fn(&FileRef) -> bool) -> Option<Run> {
+        let files: Vec<_> = self.files.iter().filter(|file| is_wanted(file)).cloned().collect();
+        (!files.is_empty()).then_some(Run { tier: self.tier, files })
+    }
+
     /// Bytes of its entries.
     #[must_use]
     pub fn bytes(&self) -> u64 {

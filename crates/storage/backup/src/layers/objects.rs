@@ -33,7 +33,7 @@ pub(crate) struct Superseded;
 #[derive(Debug, thiserror::Error)]
 #[error(
     "{0} no longer has this volume's backup: it is unmounted, or was emptied or replaced. Bring it back, or \
-     go on with what is there now by running `sixfold backup restart`"
+     go on with what is there now by running `sixfold backup restart --volume NAME`"
 )]
 pub(crate) struct Away(pub String);
 

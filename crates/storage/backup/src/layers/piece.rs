@@ -1,6 +1,6 @@
 //! A piece: one key range of a group at one position, built from a chunk and slices of delta files (rule B16).
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::{Arc, Mutex};
 
@@ -17,7 +17,7 @@ use crate::format::delta::{Action, Entry, Table};
 use crate::format::id::{Id, Kind, hex_key};
 use crate::format::manifest::{FileAddress, FileRef, Manifest};
 
-/// Tables that are cached; each has up to about 10 kB.
+/// Tables that are cached; each has up to about 16 kB.
 const TABLES_MAX: usize = 512;
 
 /// See the module's description.
@@ -46,32 +46,26 @@ pub struct Piece {
 pub(crate) fn pieces(manifest: &Manifest, position: Lsn, upto: Lsn) -> Option<(Vec<Piece>, u64)> {
     let visible = manifest.visible(position);
     let mut above: Vec<Vec<&FileRef>> = vec![Vec::new(); visible.len()];
-    // A range is split wherever a run has filled a file, so that a bulk load does not end up in one piece.
-    let (mut splits, mut bytes) = (BTreeSet::new(), 0u64);
-    for run in &manifest.runs {
-        for (place, file) in run.files.iter().enumerate() {
-            let first = visible.partition_point(|(keys, _)| keys.end <= file.bounds.first);
-            let mut is_used = false;
-            for ((keys, at), files) in
-                Manifest::touched(&visible, &file.bounds).iter().zip(&mut above[first..])
-            {
-                if file.bounds.touches(keys, manifest.chunks[*at].read_point, upto) {
-                    files.push(file);
-                    is_used = true;
-                    splits.extend(
-                        Some(file.bounds.first).filter(|key| place > 0 && keys.contains(key)),
-                    );
-                }
+    let mut bytes = 0u64;
+    for file in manifest.runs.iter().flat_map(|run| &run.files) {
+        let first = visible.partition_point(|(keys, _)| keys.end <= file.bounds.first);
+        let mut is_used = false;
+        for ((keys, at), files) in
+            Manifest::touched(&visible, &file.bounds).iter().zip(&mut above[first..])
+        {
+            if file.bounds.touches(keys, manifest.chunks[*at].read_point, upto) {
+                files.push(file);
+                is_used = true;
             }
-            bytes = bytes.saturating_add(if is_used { file.bytes } else { 0 });
         }
+        bytes = bytes.saturating_add(if is_used { file.bytes } else { 0 });
     }
     let (mut pieces, mut from) = (Vec::new(), PageKey::MIN);
     for ((keys, at), files) in visible.iter().zip(above) {
         (keys.start == from).then_some(())?;
         let (chunk, after) = (manifest.chunks[*at].id, manifest.chunks[*at].read_point);
         bytes = bytes.saturating_add(manifest.chunks[*at].bytes);
-        for to in splits.range(keys.clone()).filter(|key| **key > keys.start).chain([&keys.end]) {
+        for to in splits(keys, manifest.chunks[*at].bytes, &files).iter().chain([&keys.end]) {
             let own = files.iter().filter(|file| file.bounds.touches(&(from..*to), after, upto));
             let files = own.map(|file| file.address).collect();
             pieces.push(Piece { from, to: *to, chunk, after, upto, files });
@@ -81,21 +75,43 @@ pub(crate) fn pieces(manifest: &Manifest, position: Lsn, upto: Lsn) -> Option<(V
     (from == PageKey::MAX).then_some((pieces, bytes))
 }
 
+/// Where to split a chunk's range, so that a bulk load does not end up in one piece. Every piece reads the chunk and
+/// each file that spans it, so none gets much less than twice the chunk, or the largest file.
+fn splits(keys: &Range<PageKey>, chunk_bytes: u64, files: &[&FileRef]) -> Vec<PageKey> {
+    let enough = files.iter().map(|file| file.bytes).fold(chunk_bytes.saturating_mul(2), u64::max);
+    let starts = files.iter().map(|file| (file.bounds.first, file.bytes));
+    let mut starts: Vec<_> = starts.filter(|(key, _)| *key > keys.start).collect();
+    starts.sort_unstable();
+    let (mut splits, mut bytes) = (Vec::new(), chunk_bytes);
+    for (key, more) in starts {
+        bytes = bytes.saturating_add(more);
+        if bytes > enough && splits.last() != Some(&key) {
+            splits.push(key);
+            bytes = more;
+        }
+    }
+    splits
+}
+
 /// The tables of the files that were read lately. Neighbouring pieces have mostly the same files.
 #[derive(Debug, Default)]
-pub(crate) struct Tables(Mutex<BTreeMap<(VolumeId, FileAddress), Arc<Table>>>);
+pub(crate) struct Tables(Mutex<BTreeMap<(VolumeId, FileAddress), Arc<Slot>>>);
+
+/// Locked while its table is fetched, so that pieces that are built at once fetch it once.
+type Slot = Mutex<Option<Arc<Table>>>;
 
 impl Tables {
     fn get(&self, objects: Objects<'_>, file: FileAddress) -> anyhow::Result<Arc<Table>> {
-        if let Some(table) = lock(&self.0).get(&(objects.volume, file)) {
-            return Ok(Arc::clone(table));
-        }
-        let (table, mut tables) = (Arc::new(objects.table(file)?), lock(&self.0));
-        if tables.len() >= TABLES_MAX {
-            tables.clear();
-        }
-        tables.insert((objects.volume, file), Arc::clone(&table));
-        Ok(table)
+        let slot = {
+            let mut slots = lock(&self.0);
+            if slots.len() > TABLES_MAX {
+                slots.clear();
+            }
+            Arc::clone(slots.entry((objects.volume, file)).or_default())
+        };
+        let mut slot = lock(&slot);
+        let table = slot.clone().map_or_else(|| objects.table(file).map(Arc::new), Ok)?;
+        Ok(Arc::clone(slot.insert(table)))
     }
 }
 

@@ -6,6 +6,7 @@ use std::ops::Range;
 
 use anyhow::Context as _;
 use bytes::Bytes;
+use types::PageKey;
 
 use super::objects::{Names, Objects};
 use crate::format::delta::{BlockBuilder, Bounds, Entry, Table, decode_block};
@@ -15,6 +16,10 @@ use crate::format::{FormatError, envelope};
 
 /// Objects that one task uploads at once.
 pub(crate) const UPLOADS_AT_ONCE: usize = 3;
+/// Keys that differ within so many bytes are far apart, as those of two tables. A block ends between them, so that the
+/// pieces in between need not read it; but only in a file with fewer blocks than the second number.
+const FAR_PREFIX_BYTES: usize = 14;
+const BLOCKS_ENOUGH: usize = 128;
 
 /// A delta file's parts. Each has its own envelope and is encrypted alone.
 impl Objects<'_> {
@@ -135,6 +140,7 @@ pub(crate) struct RunWriter<'a, 'n> {
     /// The size of a chunk. A file has at most half of that as stored and twice that decoded; a block a 64th.
     object_bytes: usize,
     block: BlockBuilder,
+    last: PageKey,
     file: Option<OpenFile>,
     files: Vec<FileRef>,
     waiting: Vec<(String, Bytes)>,
@@ -149,6 +155,7 @@ impl<'a, 'n> RunWriter<'a, 'n> {
             names,
             object_bytes: object_bytes as usize,
             block: BlockBuilder::default(),
+            last: PageKey::MIN,
             file: None,
             files: Vec::new(),
             waiting: Vec::new(),
@@ -159,7 +166,10 @@ impl<'a, 'n> RunWriter<'a, 'n> {
 
     /// Appends an entry, which must rank after the one before.
     pub fn push(&mut self, entry: &Entry) -> anyhow::Result<()> {
-        if !self.block.has_room(entry, (self.object_bytes / 64).max(128)) {
+        let last = std::mem::replace(&mut self.last, entry.key);
+        let is_far = last.0[..FAR_PREFIX_BYTES] != entry.key.0[..FAR_PREFIX_BYTES]
+            && self.file.as_ref().is_none_or(|file| file.table.0.len() < BLOCKS_ENOUGH);
+        if is_far || !self.block.has_room(entry, (self.object_bytes / 64).max(128)) {
             self.close_block()?;
         }
         self.block.push(entry);
@@ -195,7 +205,7 @@ impl<'a, 'n> RunWriter<'a, 'n> {
         object.extend_from_slice(&self.objects.seal_part(&key, offset, &table.encode())?);
         let bounds = table.0.iter().map(|(bounds, _)| *bounds).reduce(Bounds::join);
         let address = FileAddress(id, offset as u64, object.len() as u64);
-        self.files.extend(bounds.map(|bounds| FileRef { address, bounds, bytes }));
+        self.files.extend(bounds.map(|bounds| FileRef { address, bounds, bytes, dense: false }));
         self.waiting_bytes += object.len();
         self.waiting.push((key, object.into_boxed_slice().into()));
         if self.waiting_bytes >= UPLOADS_AT_ONCE * self.object_bytes / 2 {

@@ -3,7 +3,7 @@
 //!
 //! A task needs only the bucket, the group's storage nodes and the group's entry in the index, and returns a new entry.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Range;
 
 use anyhow::ensure;
@@ -25,6 +25,8 @@ use crate::source::{Cluster, Reader};
 
 /// Fresh runs that may wait in the index while they are small.
 const FRESH_RUNS_MAX: usize = 4;
+/// Fresh runs that one task takes.
+const ABSORBED_MAX: usize = 4 * FAN_IN;
 /// No merge makes a run of more than so many cuts, and no era needs to be longer than the second number.
 const RUN_CUTS_MAX: u64 = 128;
 const ERA_CUTS_ENOUGH: u64 = 1024;
@@ -119,7 +121,7 @@ impl Compact {
     pub fn new(series: &Series, at: usize) -> Compact {
         let mut group = series.groups[at].clone();
         // It takes only so many, and needs to know whether more follow.
-        group.fresh.truncate(FAN_IN + 1);
+        group.fresh.truncate(ABSORBED_MAX + 1);
         Compact { series: series.number, id: at as u32, group, cut: series.cut.end }
     }
 
@@ -136,7 +138,7 @@ impl Compact {
             if is_empty { Manifest::default() } else { objects.manifest(last.as_ref())? };
         let mut work =
             Work { objects, names, tuning, manifest, dead: self.group.summary.dead, uploaded: 0 };
-        let absorbed = self.group.fresh.len().min(FAN_IN);
+        let absorbed = self.group.fresh.len().min(ABSORBED_MAX);
         let fresh = &self.group.fresh[..absorbed];
         let end =
             fresh.last().filter(|_| absorbed < self.group.fresh.len()).map_or(self.cut, Run::end);
@@ -149,7 +151,9 @@ impl Compact {
         if is_waiting && self.group.summary.newest <= end {
             let old = work.store(from..end)?;
             work.drop_history()?;
-            let shared: u64 = work.manifest.chunks.iter().map(|chunk| chunk.stored).sum();
+            let dense = work.manifest.runs.iter().filter(|run| run.is_dense()).map(Run::stored);
+            let shared: u64 =
+                work.manifest.chunks.iter().map(|chunk| chunk.stored).chain(dense).sum();
             eras.push(Era { stored: old.stored - shared, ..old });
             (from, is_waiting) = (end, false);
         }
@@ -203,7 +207,10 @@ impl Work<'_, '_> {
                 *at.map_or(&mut self.dead, |at| &mut self.manifest.chunks[at].above) += bytes;
             }
         }
-        self.manifest.runs.extend_from_slice(runs);
+        for run in runs {
+            self.manifest.runs.extend(run.only(|file| file.dense));
+            self.manifest.runs.extend(run.only(|file| !file.dense));
+        }
         Ok(())
     }
 
@@ -211,7 +218,9 @@ impl Work<'_, '_> {
     fn merge_tiers(&mut self) -> anyhow::Result<()> {
         loop {
             let mut tiers: BTreeMap<u32, Vec<usize>> = BTreeMap::new();
-            for (at, run) in self.manifest.runs.iter().enumerate() {
+            for (at, run) in
+                self.manifest.runs.iter().enumerate().filter(|(_, run)| !run.is_dense())
+            {
                 tiers.entry(run.tier).or_default().push(at);
             }
             let runs = &self.manifest.runs;
@@ -240,13 +249,17 @@ impl Work<'_, '_> {
         let (old, visible) = (&self.manifest, self.manifest.visible(Lsn::MAX));
         let is_live = |bounds: &_| old.lacks(&visible, bounds, Lsn::MAX);
         let mut writer = RunWriter::new(self.objects, self.names, self.tuning.object_bytes);
-        let mut runs = Vec::new();
+        let (dense, others): (Vec<_>, Vec<_>) = old.runs.iter().partition(|run| run.is_dense());
+        let mut runs: Vec<Run> =
+            dense.iter().filter_map(|run| run.only(|file| is_live(&file.bounds))).collect();
         // A few at a time, which bounds memory.
-        for some in old.runs.chunks(FAN_IN) {
+        for some in others.chunks(FAN_IN) {
             let cursor = |run: &Run| {
                 Cursor::new(self.objects, run.files.iter().filter(|file| is_live(&file.bounds)))
             };
-            writer.merge(some.iter().map(cursor).collect(), |entry| is_live(&entry.bounds()))?;
+            writer.merge(some.iter().copied().map(cursor).collect(), |entry| {
+                is_live(&entry.bounds())
+            })?;
             runs.extend(writer.end_run(0)?);
         }
         self.uploaded += writer.flush()?;
@@ -269,7 +282,12 @@ impl Work<'_, '_> {
             |chunk: &ChunkRef| is_due(chunk) || chunk.bytes < u64::from(object_bytes / 8);
         let visible: Visible = self.manifest.visible(Lsn::MAX);
         let mut ranges = Vec::new();
-        for some in visible.chunk_by(|one, next| may_join(chunk(one)) && may_join(chunk(next))) {
+        // Such a chunk does not wait for its neighbours.
+        let is_urgent = |chunk: &ChunkRef| chunk.above >= 2 * u64::from(object_bytes);
+        let joins = |one: &_, next: &_| {
+            may_join(chunk(one)) && may_join(chunk(next)) && !is_urgent(chunk(next))
+        };
+        for some in visible.chunk_by(joins) {
             let Some((first, _)) = some.iter().find(|range| is_due(chunk(range))) else { continue };
             let above = some.iter().map(|range| chunk(range).above).max();
             ranges.push((above, first.start..some[some.len() - 1].0.end));
@@ -278,7 +296,8 @@ impl Work<'_, '_> {
         ranges.into_iter().map(|(_, keys)| keys).collect()
     }
 
-    /// Reads these ranges from the live volume, as far as one task goes; returns the key at which it stopped.
+    /// Reads these ranges from the live volume, a chunk of each in turn, as far as one task goes. Returns the key at
+    /// which it stopped.
     fn rewrite(
         &mut self,
         mut reader: Reader<impl Cluster>,
@@ -288,17 +307,17 @@ impl Work<'_, '_> {
         let (before, known) = (newest_chunks(&self.manifest), self.manifest.chunks.len());
         let (mut floor, mut reached, mut waiting) =
             (self.summary().newest.max(cut), PageKey::MIN, Vec::new());
-        for mut keys in ranges {
-            while !keys.is_empty()
-                && self.manifest.chunks.len() - known < self.tuning.chunks_per_task
-            {
-                let chunk = scan(&mut reader, (group, floor), &keys, self.tuning.object_bytes)?;
-                (keys.start, reached, floor) = (chunk.to, chunk.to, chunk.read_point);
-                let id = self.names.take()?;
-                waiting.push(self.add_chunk(id, chunk));
-                if waiting.len() == UPLOADS_AT_ONCE {
-                    self.upload(std::mem::take(&mut waiting))?;
-                }
+        let mut ranges = VecDeque::from(ranges);
+        while self.manifest.chunks.len() - known < self.tuning.chunks_per_task
+            && let Some(keys) = ranges.pop_front()
+        {
+            let chunk = scan(&mut reader, (group, floor), &keys, self.tuning.object_bytes)?;
+            (reached, floor) = (chunk.to, chunk.read_point);
+            ranges.extend((reached < keys.end).then_some(reached..keys.end));
+            let id = self.names.take()?;
+            waiting.push(self.add_chunk(id, chunk));
+            if waiting.len() == UPLOADS_AT_ONCE {
+                self.upload(std::mem::take(&mut waiting))?;
             }
         }
         self.upload(waiting)?;
@@ -336,9 +355,16 @@ fn count(
     (manifest, visible): (&Manifest, &Visible),
     file: &FileRef,
 ) -> anyhow::Result<BTreeMap<Option<usize>, u64>> {
-    // Most files of a bulk load need not be read.
     if !manifest.lacks(visible, &file.bounds, Lsn::MAX) {
         return Ok([(None, file.bytes)].into());
+    }
+    if file.dense {
+        let (touched, mut counts) = (Manifest::touched(visible, &file.bounds), BTreeMap::new());
+        for (_, at) in touched {
+            let lacking = Some(*at).filter(|at| manifest.chunks[*at].read_point < file.bounds.high);
+            *counts.entry(lacking).or_default() += file.bytes / touched.len() as u64;
+        }
+        return Ok(counts);
     }
     if let [(keys, at)] = Manifest::touched(visible, &file.bounds)
         && file.bounds.last < keys.end

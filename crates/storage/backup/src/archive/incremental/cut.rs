@@ -7,11 +7,12 @@ use bytes::Bytes;
 use types::GroupId;
 use wire::Change;
 
+use super::dense::dense_ranges;
 use super::tuning::Tuning;
 use crate::format::delta::{Action, Entry};
 use crate::format::id::Kind;
 use crate::format::log_table::{LogRef, Page, Point};
-use crate::format::manifest::Run;
+use crate::format::manifest::{FileRef, Run};
 use crate::layers::log::LogKey;
 use crate::layers::objects::{Names, Objects};
 use crate::layers::runs::RunWriter;
@@ -78,8 +79,8 @@ impl Cut {
             (RunWriter::new(objects, names, tuning.object_bytes), Vec::new());
         for (group, mut entries) in groups {
             entries.sort_unstable_by_key(Entry::rank);
-            entries.iter().try_for_each(|entry| writer.push(entry))?;
-            runs.extend(writer.end_run(0)?.map(|run| (group, run)));
+            let files = write_files(&mut writer, &entries, tuning)?;
+            runs.extend((!files.is_empty()).then_some((group, Run { tier: 0, files })));
         }
         let mut uploaded = writer.flush()?;
         let page = Page::of(names.take()?, &self.page);
@@ -88,4 +89,28 @@ impl Cut {
         }
         Ok((CutDone { series: self.series, to, runs, page }, uploaded))
     }
+}
+
+/// Writes the dense ranges of these sorted entries, and then the rest.
+fn write_files(
+    writer: &mut RunWriter<'_, '_>,
+    entries: &[Entry],
+    tuning: Tuning,
+) -> anyhow::Result<Vec<FileRef>> {
+    let mut files = Vec::new();
+    let mut write = |parts: &[&[Entry]], dense: bool| {
+        parts.iter().copied().flatten().try_for_each(|entry| writer.push(entry))?;
+        let written = writer.end_run(0)?.into_iter().flat_map(|run| run.files);
+        files.extend(written.map(|file| FileRef { dense, ..file }));
+        anyhow::Ok(())
+    };
+    let (mut rest, mut from) = (Vec::new(), 0);
+    for range in dense_ranges(entries, tuning.object_bytes as usize) {
+        rest.push(&entries[from..range.start]);
+        from = range.end;
+        write(&[&entries[range]], true)?;
+    }
+    rest.push(&entries[from..]);
+    write(&rest, false)?;
+    Ok(files)
 }

@@ -4,13 +4,14 @@
 //! which share nothing with it and may run at once, and takes their results in any order.
 //!
 //! Reading order: `tuning`, `coordinator` (the log, and what is restorable), `start`, `space` and `hold` (log that
-//! waits), `standby`, `schedule` (which task is due, and its result), `task` and `job`; then the tasks `cut`, `compact` and `collect`.
+//! waits), `standby`, `schedule` (which task is due, and its result), `task` and `job`; then the tasks `cut` (with `dense`), `compact` and `collect`.
 
 mod collect;
 mod compact;
 mod coordinator;
 mod cut;
 pub(super) mod delete;
+mod dense;
 mod hold;
 mod job;
 mod schedule;

@@ -4,6 +4,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use backup::archive::incremental::Tuning;
+use backup::restore::download::ChunkAddress;
 use backup::restore::lazy::PinnedImage;
 use backup::{Plan, Target};
 use bytes::Bytes;
@@ -157,4 +158,58 @@ fn under_a_sustained_load_a_lazy_restore_takes_few_requests_and_replays_little()
             });
         }
     }
+}
+
+/// The most requests that one piece takes, and the number of pieces.
+fn cost_of_pieces(shared: &Shared, target: &Target) -> (u64, usize) {
+    look(shared, |index| {
+        restore_both_ways(shared, index, target);
+        let plan = Plan::new(shared, index.clone(), target, ENGINE, &mut quiet).expect("a plan");
+        let now = shared.lock().now;
+        let image = PinnedImage::new(shared, &plan.with_redo(Arc::new(Redo)), now).expect("pinned");
+        let requests = |(_, address): &(PageKey, Bytes)| {
+            let (before, piece) = (shared.lock().requests, ChunkAddress::decode(address));
+            piece.and_then(|piece| piece.pages_with_redo(shared, ENGINE, &Redo)).expect("pages");
+            shared.lock().requests - before
+        };
+        let pieces = image.objects(types::GroupId(0));
+        (pieces.iter().map(requests).max().expect("a piece"), pieces.len())
+    })
+}
+
+#[test]
+fn a_bulk_load_is_not_merged_and_does_not_keep_a_hot_chunk_from_being_rewritten() {
+    const PAGES: u64 = 9000;
+    let shared = still_world();
+    let mut rig = with_base(&shared, 100, HOUR);
+    // The load outruns the rewriting of its chunks.
+    rig.tuning.chunks_per_task = 2;
+    rig.crash(0);
+    for first in (1000..1000 + PAGES).step_by(100) {
+        write(&shared, [0, 2, 7].into_iter().chain(first..first + 100), PAGE_BYTES);
+        rig.run_for(Duration::from_millis(500));
+    }
+    rig.run_for(Duration::from_secs(2));
+    let deltas: usize = {
+        let world = shared.lock();
+        let deltas = world.objects.iter().filter(|(key, _)| key.contains("/deltas/"));
+        deltas.map(|(_, object)| object.len()).sum()
+    };
+    let (requests, _) = cost_of_pieces(&shared, &Target::Latest);
+    println!("{deltas} bytes of deltas, {requests} requests");
+    assert_eq!(deltas / (PAGES as usize * PAGE_BYTES), 1, "copies of the load");
+    assert!(requests <= 20);
+}
+
+#[test]
+fn runs_that_wait_for_a_compaction_do_not_split_a_chunk_at_every_file() {
+    let shared = still_world();
+    let mut rig = with_base(&shared, 1000, HOUR);
+    rig.coordinator().set_compactions_max(0);
+    for _ in 0..100 {
+        write(&shared, (0..20).map(|_| rig.below(1000)).collect::<Vec<_>>(), PAGE_BYTES);
+        rig.run_for(Duration::from_millis(500));
+    }
+    let (_, pieces) = cost_of_pieces(&shared, &Target::Latest);
+    assert!(pieces <= 80, "{pieces} pieces for 32 chunks");
 }

@@ -154,6 +154,8 @@ fn run(seed: u64, checker: &mut Checker) -> Vec<String> {
             let root = generation.coordinator.root();
             let groups = || root.series.iter().flat_map(|series| &series.groups);
             checker.count("several eras", groups().any(|group| group.eras.len() > 1));
+            let mut fresh = groups().flat_map(|group| &group.fresh).flat_map(|run| &run.files);
+            checker.count("dense files", fresh.any(|file| file.dense));
             checker.count("pages of the log table", root.log.pages.len());
         }
         if rig.below(10) == 0 {
