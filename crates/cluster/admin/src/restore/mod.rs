@@ -117,7 +117,7 @@ impl Planned {
                             .say(&format!("warning: node {node} cannot serve its copy yet: {why}"));
                     }
                     progress.say(&format!(
-                        "the storage nodes go on downloading from {bucket}; see `sixfold volume files`"
+                        "the storage nodes go on downloading from {bucket}; see `sixfold volume files NAME`"
                     ));
                     return Ok(Restored { volume, is_lazy: true });
                 }

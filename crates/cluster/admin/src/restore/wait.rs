@@ -54,14 +54,17 @@ pub fn index_for(
         }
         reminder.iter_mut().for_each(Reminder::send);
         let is_recent = |latest| Time::now().since(latest) < RUNNING_WITHIN;
-        if !runs && !index.latest_time().is_some_and(is_recent) {
+        let archiver =
+            control.filter(|_| live.is_some()).and_then(|control| archiver(control, &index));
+        // A volume that is set aside gains no moments, but its backup may still lack its pages or its last commits.
+        let is_unfinished = live.is_some() && !has_everything(&index, archiver.as_ref());
+        if !runs && !is_unfinished && !index.latest_time().is_some_and(is_recent) {
             if let Some(latest) = index.latest_time().filter(|_| *target == Target::Latest) {
                 let age = duration::format(Duration::from_secs(asked.since(latest).as_secs()));
                 progress.say(&format!("the backup ends at {latest}, {age} ago"));
             }
             return Ok(index);
         }
-        let archiver = control.filter(|_| runs).and_then(|control| archiver(control, &index));
         let state = state(&index, archiver.as_ref());
         if state != last.1 {
             last = (Instant::now(), state);
@@ -95,6 +98,16 @@ fn is_behind(index: &Index, target: &Target, asked: Time) -> bool {
     }
 }
 
+/// Whether the index has all that the archiver has seen on the storage nodes.
+fn has_everything(index: &Index, archiver: Option<&ArchiverStatus>) -> bool {
+    index.images.last().zip(archiver).is_some_and(|(image, archiver)| {
+        archiver.lag_bytes == 0
+            && archiver.reaches_bucket != Some(false)
+            && archiver.unannounced_in.is_none()
+            && archiver.archived_lsn.is_none_or(|archived| archived <= image.end.0)
+    })
+}
+
 fn archiver(control: &Client, index: &Index) -> Option<ArchiverStatus> {
     control.backup().ok()?.archivers.into_iter().find(|status| status.volume == index.volume)
 }
@@ -108,5 +121,25 @@ fn state(index: &Index, archiver: Option<&ArchiverStatus>) -> String {
     match archiver.and_then(|archiver| archiver.image_bytes) {
         Some(bytes) => format!("{reached}, taking an image ({} so far)", size::format(bytes)),
         None => reached,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use backup::format::index::Image;
+    use types::Lsn;
+
+    use super::*;
+
+    #[test]
+    fn a_backup_without_its_base_or_its_last_log_is_unfinished() {
+        let mut index = Index::default();
+        let mut archiver = ArchiverStatus::new(index.volume, "a1".parse().expect("a name"));
+        assert!(!has_everything(&index, Some(&archiver)));
+        index.images.push(Image { end: Lsn(7), ..Image::default() });
+        for (archived, lag_bytes, is_finished) in [(7, 0, true), (7, 1, false), (9, 0, false)] {
+            (archiver.archived_lsn, archiver.lag_bytes) = (Some(archived), lag_bytes);
+            assert_eq!(has_everything(&index, Some(&archiver)), is_finished);
+        }
     }
 }
