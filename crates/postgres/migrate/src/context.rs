@@ -139,7 +139,7 @@ impl Context {
         let name = &volume.name;
         ensure!(
             self.read(|control| control.global_of(volume.id, None))?.is_none(),
-            "volume {name} belongs to a global database; detach it first with `sixfold global remove-region`"
+            "volume {name} belongs to a global database; detach it first with `sixfold global remove-region REGION --name {name}`"
         );
         let engine = registry::EngineVersion::new("postgresql", &version.to_string());
         let (clusters, hosts) = (self.read(Client::clusters)?, self.read(Client::hosts)?);

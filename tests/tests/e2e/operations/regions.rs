@@ -129,12 +129,15 @@ mod full {
         drop(plain);
 
         regions.cluster.kill("west", "TERM")?;
-        let at_once = attempt(&regions, EAST, "volume limit main 1GB")?;
-        assert_refused(at_once, "region west is unreachable");
-        wait_until_west_is_unreachable(&regions)?;
         let password = dir.path().join("password");
         std::fs::write(&password, "not applied")?;
         let modify = format!("cluster modify main --password-file {}", password.display());
+        for line in ["global switchover --to west", &modify, "volume limit main 1GB"] {
+            assert_refused(attempt(&regions, EAST, line)?, "region west is unreachable");
+            assert_eq!(regions.view(EAST)?.state(), RegionState::Primary, "{line}");
+        }
+        assert_refused(attempt(&regions, EAST, "volume rewind main --undo")?, "--name main`");
+        wait_until_west_is_unreachable(&regions)?;
         run(&regions, EAST, "key rotate")?;
         for line in ["volume limit main 1GB", &modify, "key retire"] {
             assert_refused(attempt(&regions, EAST, line)?, "region west is unreachable");

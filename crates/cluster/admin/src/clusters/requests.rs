@@ -8,12 +8,14 @@ use std::time::Duration;
 use anyhow::{Context as _, bail, ensure};
 use registry::{
     Client, ClusterChange, ClusterSpec, ClusterStatus, DISCARD_INHERITED, DbCluster, EngineProfile,
-    EngineVersion, InstanceSpec, MasterUser, Parameters, ProblemCode, WriteForwarding,
+    EngineVersion, GlobalDatabase, InstanceSpec, MasterUser, Parameters, ProblemCode,
+    WriteForwarding,
 };
 
 use super::settings::{Unchecked, check_parameters, installed_engines, master_name, master_user};
 use crate::Progress;
 use crate::backups::Retention;
+use crate::global::unreachable_region;
 use crate::volumes::lookup;
 
 /// A change of parameters is given up when other changes have come first so many times.
@@ -155,6 +157,7 @@ pub fn modify(
         changes.push(ClusterChange::Annotate([wanted.annotation(control)?].into()));
     }
     if settings.user.is_some() || settings.password.is_some() {
+        check_regions_answer(control, &cluster)?;
         let (master, generated) = master(settings, &cluster.engine, master_name(&cluster))?;
         if settings.user.is_none() && master_name(&cluster).is_none() {
             progress.say(&format!(
@@ -184,6 +187,20 @@ pub fn modify(
     };
     changed.retention = finish_retention(control, name, settings)?;
     Ok(Requested { status, generated_password, changed })
+}
+
+/// Refuses a new password that a secondary region would not get now.
+fn check_regions_answer(control: &Client, cluster: &DbCluster) -> anyhow::Result<()> {
+    let Some(volume) = cluster.volume.filter(|_| !cluster.secondary) else { return Ok(()) };
+    let Some(view) = control.global_of(volume, None)? else { return Ok(()) };
+    let database = GlobalDatabase::new(vec![control.clone()], &view.config.id);
+    if let Some(away) = unreachable_region(&database, &view) {
+        bail!(
+            "region {away} is unreachable and would keep the old password, so nothing was changed; bring it \
+             back, or set the password in SQL, which reaches {away} when it returns"
+        );
+    }
+    Ok(())
 }
 
 /// Removes a retention that the cluster's volume has of its own, if the default is wanted. Returns whether any is.

@@ -27,16 +27,11 @@ pub fn set_size_limit(
     let (primary, view) = database.primary().context(
         "only the primary region can set the limit of a global database, so nothing was changed",
     )?;
-    // The primary takes some seconds to notice that a region is gone.
-    let mut others = view.regions.iter().filter(|region| region.name != view.region);
-    if !skip_unreachable
-        && let Some(away) =
-            others.find(|region| !region.is_reachable() || database.region(&region.name).is_err())
-    {
+    if !skip_unreachable && let Some(away) = unreachable_region(&database, &view) {
         bail!(
             "region {0} is unreachable and would keep the old limit, so nothing was changed; bring \
              it back, or add --skip-unreachable and {0} gets the limit when it returns",
-            away.name
+            away
         );
     }
     let id = view.status(&view.region).and_then(|own| own.volume);
@@ -46,6 +41,17 @@ pub fn set_size_limit(
         let volume = id.map(|id| control.volume(id)).transpose()?;
         Ok(volume.is_some_and(|volume| volume.limit_bytes == limit_bytes))
     })
+}
+
+/// Another region that does not answer now. The primary takes some seconds to notice that by itself.
+pub(crate) fn unreachable_region<'a>(
+    database: &GlobalDatabase,
+    view: &'a GlobalView,
+) -> Option<&'a str> {
+    let mut others = view.regions.iter().filter(|region| region.name != view.region);
+    let away =
+        others.find(|region| !region.is_reachable() || database.region(&region.name).is_err());
+    away.map(|region| region.name.as_str())
 }
 
 /// Sets or removes the RPO limit. An unreachable region does not prevent that, since it may be what holds commits back.

@@ -7,6 +7,7 @@ mod removal;
 mod report;
 
 pub use consumers::{failover_warnings, switchover_warning};
+pub(crate) use limits::unreachable_region;
 pub use limits::{set_rpo_limit, set_size_limit};
 pub use operations::{Promoted, fail_over, is_seeded, switch_over, wait_until_seeded};
 pub use removal::{Removed, remove_region};

@@ -87,8 +87,13 @@ pub fn switch_over(
     let started = Instant::now();
     let (control, view) = database.primary().map_err(|error| match error.code() {
         Some(ProblemCode::NotReady) => anyhow!(
-            "{error}. A switchover needs the primary; if that is lost, run `sixfold global failover --to {to}`"
+            "{error}. A switchover needs the primary; if that is lost, run `sixfold global failover --to {to} --name NAME`"
         ),
+        _ => error.into(),
+    })?;
+    // The primary takes some seconds to notice that a region is gone, and would stop its writer for nothing.
+    database.region(to).map_err(|error| match error.code() {
+        Some(ProblemCode::NotReady) => anyhow!("{error}. {} stays the primary", view.region),
         _ => error.into(),
     })?;
     let (lost_slots, warning) = slots_left_behind(&control, &view);
@@ -98,7 +103,17 @@ pub fn switch_over(
     let change = GlobalChange::Switchover { target: to.to_owned() };
     let begun = control.change_global(&view.config.id, &change)?;
     say_switchover_note(&view.config.engine, progress);
-    Ok(Promoted { lost_slots, ..wait_for_primary(database, &begun, to, started, progress)? })
+    let promoted = wait_for_primary(database, &begun, to, started, progress).map_err(|error| {
+        let code = error.downcast_ref().and_then(registry::Error::code);
+        if code == Some(ProblemCode::Changed) {
+            return error;
+        }
+        error.context(format!(
+            "the switchover has begun and may still finish; see `sixfold global status --name {}`",
+            view.config.name
+        ))
+    })?;
+    Ok(Promoted { lost_slots, ..promoted })
 }
 
 /// Promotes region `to` without the primary. `confirm` gets that region's view first, and may refuse the loss.

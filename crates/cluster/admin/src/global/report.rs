@@ -162,7 +162,8 @@ fn problem(view: &GlobalView, region: &RegionStatus) -> Option<String> {
         _ if !region.is_reachable() => region.problem.clone(),
         _ if region.conflict => Some(format!(
             "it follows another failover than {primary}; choose the region to keep with \
-             `sixfold global failover --to REGION --allow-data-loss`"
+             `sixfold global failover --to REGION --allow-data-loss --name {}`",
+            view.config.name
         )),
         RegionState::Waiting if region.name != primary => {
             Some(format!("it has restarted, and rejoins when it hears of term {term}"))
@@ -207,7 +208,7 @@ pub fn loss(view: &GlobalView) -> Vec<String> {
             lines.push(format!("{name} has diverged; its commits since then will be set aside"));
         } else if other.name == primary && other.state == RegionState::Primary && own.connected {
             lines.push(format!(
-                "{name} was up a moment ago; if it still is, `sixfold global switchover --to {to}` loses no commit"
+                "{name} was up a moment ago; if it still is, `sixfold global switchover --to {to} --name {}` loses no commit", view.config.name
             ));
         } else if other.state == RegionState::Secondary
             && other.position > own.position

@@ -39,7 +39,7 @@ pub(crate) fn check_independent(state: &State, id: VolumeId, what: &str) -> Resu
     let Some(Membership { config, own, .. }) = of_volume(state, id) else { return Ok(()) };
     let message = format!(
         "volume {} belongs to global database {} and cannot be {what}; detach it first with \
-         `sixfold global remove-region {}`",
+         `sixfold global remove-region {} --name {1}`",
         own.volume, config.name, own.name
     );
     Err(problem(ProblemCode::InUse, message))

@@ -240,7 +240,7 @@ impl Membership {
 
     fn busy(&self, what: &str) -> Problem {
         let message = format!(
-            "global database {} is in the middle of {what}; wait until `sixfold global status` \
+            "global database {0} is in the middle of {what}; wait until `sixfold global status --name {0}` \
              shows that it has finished",
             self.config.name
         );
@@ -374,8 +374,8 @@ impl Membership {
             },
         };
         let message = format!(
-            "region {to} {why}, so {} stays the primary; see `sixfold global status`",
-            self.own.name
+            "region {to} {why}, so {} stays the primary; see `sixfold global status --name {}`",
+            self.own.name, self.config.name
         );
         Err(problem(ProblemCode::NotReady, message))
     }
@@ -385,8 +385,8 @@ impl Membership {
     pub fn conflict_with(&self, other: &str) -> String {
         format!(
             "regions {} and {other} have diverged: they follow different failovers. Choose the \
-             region to keep with `sixfold global failover --to REGION --allow-data-loss`",
-            self.own.name
+             region to keep with `sixfold global failover --to REGION --allow-data-loss --name {}`",
+            self.own.name, self.config.name
         )
     }
 

@@ -80,7 +80,9 @@ fn add_region(args: &AddArgs) -> anyhow::Result<()> {
     let text = if global::is_seeded(&view, region) {
         format!("region {region} of {name} has a complete copy")
     } else {
-        format!("added region {region} to {name}; follow its seeding with `sixfold global status`")
+        format!(
+            "added region {region} to {name}; follow its seeding with `sixfold global status --name {name}`"
+        )
     };
     print_either(args.of.json, &report::json(&view), || text)
 }

@@ -54,6 +54,6 @@ pub(crate) fn summary(view: &GlobalView) -> Option<String> {
     let rpo = own.rpo_ms.map_or_else(String::new, |ms| format!(", RPO {}", format_ms(ms)));
     let (region, state) = (own.name, own.state);
     Some(format!(
-        "region {region} of global database {name}: {state}{rpo}; see `sixfold global status`"
+        "region {region} of global database {name}: {state}{rpo}; see `sixfold global status --name {name}`"
     ))
 }

@@ -28,9 +28,9 @@ impl Inner {
         };
         let message = format!(
             "region {0} is unreachable and would keep the old password, so nothing was changed; \
-             bring it back or run `sixfold global remove-region {0}`. A password that is set in SQL \
+             bring it back or run `sixfold global remove-region {0} --name {1}`. A password that is set in SQL \
              reaches it when it returns",
-            away.name
+            away.name, view.config.name
         );
         Err(problem(ProblemCode::NotReady, message))
     }

@@ -20,8 +20,8 @@ use crate::store::membership::{Membership, Phase};
 pub(super) fn waiting(record: &Membership) -> String {
     format!(
         "region {0} has restarted and has not heard from the other regions, one of which may have \
-         taken over. If none has, run `sixfold global failover --to {0} --allow-data-loss`",
-        record.own.name
+         taken over. If none has, run `sixfold global failover --to {0} --allow-data-loss --name {1}`",
+        record.own.name, record.config.name
     )
 }
 

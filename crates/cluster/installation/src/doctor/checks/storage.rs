@@ -134,7 +134,9 @@ fn stall_remedy(cause: StallCause, volume: &str) -> String {
         }
         StallCause::Suspended => "wait for `sixfold volume upgrade` to finish".to_owned(),
         StallCause::RpoLimit => {
-            "bring a secondary region back, or run `sixfold global rpo-limit off`".to_owned()
+            format!(
+                "bring a secondary region back, or run `sixfold global rpo-limit off --name {volume}`"
+            )
         }
         _ => format!("`sixfold cluster show {volume}` says what each instance is waiting for"),
     }
