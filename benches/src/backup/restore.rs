@@ -120,6 +120,10 @@ fn pgbench(subject: &dyn Subject) -> Command {
 
 fn measure(trial: &Trial<'_>, subject: &mut dyn Subject, megabytes: u32) -> Result<()> {
     let (options, scale) = (&trial.bench.arguments.restore, scale(megabytes).to_string());
+    if trial.tool == Tool::Sixfold {
+        // Otherwise the base may be read during the load, which is easier to restore than the load's own WAL.
+        subject.begin_backup()?;
+    }
     trial.step("loading", || execute(pgbench(subject).args(["-i", "-q", "-s", &scale])))?;
     trial.step("waiting for the backup", || subject.begin_backup())?;
     let (subject, is_ours) = (&*subject, trial.tool == Tool::Sixfold);
