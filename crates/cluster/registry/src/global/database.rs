@@ -39,7 +39,8 @@ fn overtaken(begun: &GlobalConfig, now: &GlobalConfig, target: &str) -> Option<S
     (is_later && winner != target).then(|| {
         format!(
             "region {winner} has become the primary instead (term {term}), and {target} follows \
-             it; to move the primary, run `sixfold global switchover --to {target}`"
+             it; to move the primary, run `sixfold global switchover --to {target} --name {}`",
+            now.name
         )
     })
 }
@@ -214,8 +215,9 @@ impl GlobalDatabase {
         }
         let message = format!(
             "region {target} takes no writes after {} s; the operation continues, follow it with \
-             `sixfold global status`",
-            timeout.as_secs()
+             `sixfold global status --name {}`",
+            timeout.as_secs(),
+            begun.config.name
         );
         Err(refused(ProblemCode::NotReady, message))
     }
