@@ -57,6 +57,19 @@ pub fn wait_for_backup(
     }
 }
 
+/// The status fails at once when the location is empty, and the archiver soon says so too.
+fn wait_for_alarm(cluster: &Cluster) -> Result<()> {
+    const ALARM: &str = "no longer has this volume's backup";
+    let status = || run(cluster, &[], &["backup", "status", "--volume=main", "--json"]);
+    assert_refused(status()?, ALARM);
+    tests::cluster::systemd::eventually(|| {
+        let status: Value = serde_json::from_slice(&status()?.stdout)?;
+        let problem = status["volumes"][0]["archiver"]["problem"].as_str();
+        ensure!(problem.is_some_and(|why| why.contains(ALARM)), "{status:#}");
+        Ok(())
+    })
+}
+
 /// The time in the form that `backup status` prints, which sorts as text.
 pub fn now(client: &mut Client) -> Result<String> {
     value(
@@ -256,6 +269,7 @@ fn a_dropped_table_comes_back_and_a_failed_restore_leaves_nothing() -> Result<()
     cluster.sixfold(&["volume", "delete", "brief"])?;
 
     let restore = |more: &str| cluster.try_sixfold(&["restore", "--name=x", more]);
+    assert_refused(restore("--to-time=2101-01-01 00:00Z")?, "is in the future");
     assert_refused(restore("--to-time=2020-01-01 00:00Z")?, "its restorable times are");
     assert_refused(restore("--to-time=2020-01-01 00:00")?, "has no time zone");
     assert_refused(cluster.try_sixfold(&["restore", "--name=main"])?, "already exists");
@@ -376,12 +390,7 @@ fn changes_are_restored_from_deltas_and_outlast_a_directory_that_goes_away() -> 
     std::fs::rename(&mounted, &away)?;
     std::fs::create_dir_all(&mounted)?;
     client.batch_execute("update big set n = -n")?;
-    let is_alarmed = |of: &Value| {
-        of["archiver"]["problem"]
-            .as_str()
-            .is_some_and(|why| why.contains("no longer has this volume's backup"))
-    };
-    wait_for_backup(&cluster, &[], is_alarmed)?;
+    wait_for_alarm(&cluster)?;
     std::fs::remove_dir_all(&mounted)?;
     std::fs::rename(&away, &mounted)?;
 
@@ -402,7 +411,7 @@ fn changes_are_restored_from_deltas_and_outlast_a_directory_that_goes_away() -> 
 
     std::fs::rename(&mounted, &away)?;
     std::fs::create_dir_all(&mounted)?;
-    wait_for_backup(&cluster, &[], is_alarmed)?;
+    wait_for_alarm(&cluster)?;
     cluster.sixfold(&["backup", "restart"])?;
     let is_working =
         |of: &Value| of["latest_time"].is_string() && of["archiver"]["problem"].is_null();

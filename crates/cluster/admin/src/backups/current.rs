@@ -2,6 +2,7 @@
 
 use std::time::{Duration, Instant};
 
+use backup::archive::incremental::check_location;
 use backup::history::{History, Period, tenures};
 use backup::{Bucket, Index, Time, catalog};
 use registry::{ArchiverStatus, Client, NameSuffix};
@@ -27,6 +28,22 @@ pub fn extend_to_reported_time(index: &mut Index, archivers: &[ArchiverStatus]) 
     if let Some((image, time)) = newest.filter(|image| image.open).zip(time) {
         image.through = image.through.max(time);
     }
+}
+
+/// An error for each volume whose archiver has written what the bucket no longer has. An idle archiver would take
+/// minutes to notice, so it is told to look.
+pub(super) fn missing_backups(
+    control: &Client,
+    bucket: &dyn Bucket,
+    archivers: &[ArchiverStatus],
+) -> Vec<anyhow::Error> {
+    let missing = |status: &ArchiverStatus| {
+        let claim = status.claim.as_ref().filter(|claim| claim.url == bucket.to_string())?;
+        let error = check_location(bucket, status.volume, claim.generation).err()?;
+        control.request_backup(status.volume).ok(); // a caller that may only read cannot ask
+        Some(error.context(format!("volume {}", status.volume)))
+    };
+    archivers.iter().filter_map(missing).collect()
 }
 
 /// Has the archivers write the indexes that are behind, so that what a status shows survives the cluster.

@@ -10,7 +10,7 @@ use backup::{Index, Location, Time, catalog};
 use registry::{ArchiverStatus, BackupState, Client, NameSuffix};
 use serde::Serialize;
 
-use super::current::refresh;
+use super::current::{missing_backups, refresh};
 use crate::names::known;
 
 /// The backups at one location.
@@ -132,6 +132,7 @@ pub fn status(control: Option<&Client>, location: &Location, only: Option<&str>)
                 Err(error) => errors.push(error),
             }
             if let Some((control, state)) = control.zip(state.as_ref()) {
+                errors.extend(missing_backups(control, &bucket, &state.archivers));
                 refresh(control, &bucket, &mut indexes, &state.archivers);
             }
             for index in &indexes {

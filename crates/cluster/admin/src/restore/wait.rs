@@ -50,6 +50,12 @@ pub fn index_for(
             }),
         };
         if !is_behind(&index, target, asked) {
+            let is_future =
+                matches!(*target, Target::Time(time) if index.latest_time() < Some(time));
+            ensure!(
+                !is_future,
+                "cannot restore {target}, which is in the future; check its zone, or give no target for the latest point"
+            );
             return Ok(index);
         }
         reminder.iter_mut().for_each(Reminder::send);

@@ -75,7 +75,9 @@ fn text(report: &Report) -> String {
         }
         let Volume { images, snapshots, .. } = volume;
         let stored = size::format(volume.stored_bytes);
-        line("stored", &format!("{stored} (images: {images}, snapshots: {snapshots})"));
+        let stored = format!("{stored} (images: {images}, snapshots: {snapshots})");
+        let is_unread = volume.stored_bytes == 0 && !report.errors.is_empty();
+        line("stored", if is_unread { "unknown" } else { &stored });
         line(
             "verified",
             &match &volume.verification {

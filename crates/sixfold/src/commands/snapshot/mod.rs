@@ -53,6 +53,9 @@ fn list(args: &ListSnapshotsArgs) -> anyhow::Result<()> {
     let bucket = Store::open(&args.source.location()?)?;
     let control = args.source.cluster.control_address().ok().map(|address| Client::new(&address));
     let all = snapshots::list(control.as_ref(), &bucket, &args.volume)?;
+    if all.is_empty() && !args.source.json {
+        system::say(&format!("volume {} has no snapshots; --volume names another", args.volume));
+    }
     let described: Vec<Value> = all.iter().map(describe).collect();
     print_either(args.source.json, &json!({ "snapshots": described }), || {
         let mut rows = vec![row(["SNAPSHOT", "TIME", "LSN", "VOLUME ID"])];

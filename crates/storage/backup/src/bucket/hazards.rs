@@ -47,7 +47,8 @@ impl Hazards {
             let Some((key, is_current)) = key else { continue };
             let what = format!("the data key {store}/{key} of volume {} is missing", index.name);
             if is_current {
-                let remedy = "put it back, or take a new copy with `sixfold backup restart --volume NAME`";
+                let remedy =
+                    "put it back, or take a new copy with `sixfold backup restart --volume NAME`";
                 hazards.lost.push((index.volume, format!("{what}; {remedy}")));
             } else {
                 hazards.warnings.push(format!(
