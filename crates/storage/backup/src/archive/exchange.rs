@@ -48,7 +48,7 @@ struct Given<T> {
 pub(super) enum Event<T> {
     /// This node is to run a job, and then to call [`Exchange::finish`].
     Run(Ticket, String),
-    /// A job that was given to this node has ended.
+    /// A job that this node gave to the named one has ended.
     Ended(NodeId, T, JobResult),
 }
 
@@ -77,9 +77,20 @@ impl<T> Exchange<T> {
         self.peers.iter().filter(|(node, _)| !self.avoided.contains_key(node))
     }
 
-    /// How many jobs other nodes can run at once.
-    pub fn capacity(&self) -> usize {
-        self.usable().count().min(GIVEN_MAX)
+    /// How many jobs other nodes can run at once for one archiver, beside those of the others.
+    pub fn capacity(&self, is_own: impl Fn(&T) -> bool) -> usize {
+        let others = self.given.values().filter(|given| !is_own(&given.waiter)).count();
+        self.usable().count().min(GIVEN_MAX).saturating_sub(others)
+    }
+
+    /// Withdraws the jobs for which nobody waits any more.
+    pub fn withdraw(&mut self, is_gone: impl Fn(&T) -> bool) {
+        self.given.retain(|_, given| !is_gone(&given.waiter));
+    }
+
+    /// Whether the sender of a job still waits for it.
+    pub fn is_wanted(&self, ticket: Ticket) -> bool {
+        self.wanted.values().any(|wanted| *wanted == ticket)
     }
 
     /// Gives a job to another node; false if none is free.
@@ -207,6 +218,18 @@ mod tests {
     }
 
     #[test]
+    fn a_withdrawn_job_is_not_wanted_and_frees_its_node_for_other_volumes() {
+        let now = Instant::now();
+        let (mut sender, mut receiver, ticket) = running(now);
+        assert!(receiver.is_wanted(ticket));
+        assert_eq!([7, 8].map(|own| sender.capacity(|waiter| *waiter == own)), [1, 0]);
+        sender.withdraw(|waiter| *waiter == 7);
+        receiver.receive(&[sender.mail()], now);
+        assert!(!receiver.is_wanted(ticket));
+        assert_eq!(sender.capacity(|_| false), 1);
+    }
+
+    #[test]
     fn a_node_that_has_restarted_does_not_run_the_job_again() {
         let now = Instant::now();
         let (mut sender, ..) = running(now);
@@ -222,8 +245,8 @@ mod tests {
         let (mut sender, receiver, _) = running(now);
         let events = sender.receive(&[receiver.mail()], now + JOB_TIMEOUT);
         assert!(matches!(events[..], [Event::Ended(_, 7, Err(_))]));
-        assert_eq!(sender.capacity(), 0);
+        assert_eq!(sender.capacity(|_| true), 0);
         sender.receive(&[receiver.mail()], now + JOB_TIMEOUT + AVOIDED_FOR);
-        assert_eq!(sender.capacity(), 1);
+        assert_eq!(sender.capacity(|_| true), 1);
     }
 }

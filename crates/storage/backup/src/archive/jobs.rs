@@ -3,7 +3,7 @@
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
-use anyhow::Context as _;
+use anyhow::{Context as _, ensure};
 use registry::{BackupConfig, BackupOrders};
 use types::VolumeId;
 
@@ -43,6 +43,7 @@ impl Jobs {
         }
         let mail = answer.map_or(&[][..], |answer| &answer.mail);
         let config = answer.and_then(|answer| answer.assignment.config.as_ref());
+        lock(&self.shared.exchange).withdraw(|(_, results)| results.strong_count() == 0);
         let events = lock(&self.shared.exchange).receive(mail, Instant::now());
         for event in events {
             match event {
@@ -76,9 +77,10 @@ impl Jobs {
         spawn(move || {
             lower_priority();
             let cluster = LiveCluster::new(shared.control.clone(), shared.party.clone(), *volume);
-            let result = shared
-                .turns
-                .take((Lane::Compact, 0), || job.run(&Store::open(&location)?, cluster));
+            let result = shared.turns.take((Lane::Compact, 0), || {
+                ensure!(lock(&shared.exchange).is_wanted(ticket), "the job was withdrawn");
+                job.run(&Store::open(&location)?, cluster)
+            });
             shared.jobs.inc_by(result.is_ok().into());
             lock(&shared.exchange).finish(ticket, result.map_err(|error| format!("{error:#}")));
         })

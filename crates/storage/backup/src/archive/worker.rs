@@ -352,7 +352,10 @@ impl Worker {
             }
             coordinator.set_received_before(order.received_before_us.map(Time));
             coordinator.set_retention(orders.retention);
-            coordinator.set_compactions_max(1 + lock(&self.shared.exchange).capacity());
+            let own = Arc::downgrade(&sender);
+            let elsewhere =
+                lock(&self.shared.exchange).capacity(|(_, results)| results.ptr_eq(&own));
+            coordinator.set_compactions_max(1 + elsewhere);
             self.state().status.retention_seconds = Some(orders.retention.as_secs());
             stopping = stopping.or(stop.then(Instant::now));
             last = orders;

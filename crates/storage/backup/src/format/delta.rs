@@ -116,7 +116,8 @@ pub struct BlockBuilder {
 }
 
 impl BlockBuilder {
-    fn earlier_copy(&self, entry: &Entry) -> Option<u32> {
+    /// The entry of this block that has the same record.
+    pub(crate) fn earlier_copy(&self, entry: &Entry) -> Option<u32> {
         let (at, body) = self.bodies.get(&(entry.span.start, entry.span.end))?;
         matches!(&entry.action, Action::Apply(own) if own == body).then_some(*at)
     }

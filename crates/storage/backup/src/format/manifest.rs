@@ -63,7 +63,7 @@ pub struct FileRef {
     pub bounds: Bounds,
     /// Bytes of its entries.
     pub bytes: u64,
-    /// Whether it has much for every page within its bounds. Such a file is never merged (rule B29).
+    /// Whether it has large changes of evenly spaced pages, and nothing else. Such a file is never merged (rule B29).
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub dense: bool,
 }

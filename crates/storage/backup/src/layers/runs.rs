@@ -17,7 +17,8 @@ use crate::format::{FormatError, envelope};
 /// Objects that one task uploads at once.
 pub(crate) const UPLOADS_AT_ONCE: usize = 3;
 /// Keys that differ within so many bytes are far apart, as those of two tables. A block ends between them, so that the
-/// pieces in between need not read it; but only in a file with fewer blocks than the second number.
+/// pieces in between need not read it; but not within a record, and only in a file
+/// with fewer blocks than the second number.
 const FAR_PREFIX_BYTES: usize = 14;
 const BLOCKS_ENOUGH: usize = 128;
 
@@ -168,6 +169,7 @@ impl<'a, 'n> RunWriter<'a, 'n> {
     pub fn push(&mut self, entry: &Entry) -> anyhow::Result<()> {
         let last = std::mem::replace(&mut self.last, entry.key);
         let is_far = last.0[..FAR_PREFIX_BYTES] != entry.key.0[..FAR_PREFIX_BYTES]
+            && self.block.earlier_copy(entry).is_none()
             && self.file.as_ref().is_none_or(|file| file.table.0.len() < BLOCKS_ENOUGH);
         if is_far || !self.block.has_room(entry, (self.object_bytes / 64).max(128)) {
             self.close_block()?;

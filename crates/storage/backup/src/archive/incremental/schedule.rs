@@ -331,8 +331,10 @@ impl<C: Cluster> Coordinator<C> {
         let error = match outcome {
             Ok((outcome, uploaded)) => {
                 self.counters.uploaded_bytes += uploaded;
+                if !matches!(outcome, Outcome::GivenUp) {
+                    self.schedule.failed.remove(&lane);
+                }
                 self.take(outcome);
-                self.schedule.failed.remove(&lane);
                 self.advance();
                 return Ok(());
             }
@@ -393,7 +395,7 @@ impl<C: Cluster> Coordinator<C> {
             Outcome::Polled(polled) => self.take_requests(polled),
             Outcome::Cut(done) => self.take_cut(done),
             Outcome::Compacted(done) => self.take_compaction(done),
-            Outcome::GivenUp => {}
+            Outcome::GivenUp => self.counters.errors += 1,
             Outcome::Collected(is_left) => {
                 schedule.garbage = None;
                 if is_left {
