@@ -136,7 +136,7 @@ fn other_nodes_copy_a_share_of_the_groups() -> Result<()> {
     if !tests::installed::minio() {
         return Ok(());
     }
-    let mut archived = Archived::up_with(&["--group-size", "8MB"])?;
+    let mut archived = Archived::up_with(&["--group-size", "2MB"])?;
     let has_helped = |node: &&str| archived.gauge(node, "sixfold_backup_jobs_total") > 0.0;
     assert!(NODES.into_iter().filter(has_helped).count() >= 2, "{}", archived.cluster.logs());
     archived.client.batch_execute(NOISE)?;
