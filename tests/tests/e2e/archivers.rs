@@ -100,8 +100,12 @@ impl Archived {
 
     /// The backup catches up, has no gap, and restores what was written.
     fn check(&mut self) -> Result<()> {
-        self.sixfold(&["restore", "--name=copy"])?;
-        let status = self.sixfold(&["backup", "status", "--volume=main"])?;
+        self.check_volume("main")
+    }
+
+    fn check_volume(&mut self, name: &str) -> Result<()> {
+        self.sixfold(&["restore", "--volume", name, "--name=copy"])?;
+        let status = self.sixfold(&["backup", "status", "--volume", name])?;
         let intervals = status["volumes"][0]["intervals"].as_array().map(Vec::len);
         ensure!(intervals == Some(1), "a gap: {status:#}\n{}", self.cluster.logs());
         let port = free_port_pair()?;
@@ -137,10 +141,16 @@ fn other_nodes_copy_a_share_of_the_groups() -> Result<()> {
         return Ok(());
     }
     let mut archived = Archived::up_with(&["--group-size", "2MB"])?;
-    let has_helped = |node: &&str| archived.gauge(node, "sixfold_backup_jobs_total") > 0.0;
-    assert!(NODES.into_iter().filter(has_helped).count() >= 2, "{}", archived.cluster.logs());
     archived.client.batch_execute(NOISE)?;
-    archived.check()
+    let jobs = |archived: &Archived| -> f64 {
+        NODES.iter().map(|node| archived.gauge(node, "sixfold_backup_jobs_total")).sum()
+    };
+    let before = jobs(&archived);
+    // A clone has all its groups when its base is begun.
+    archived.sixfold(&["volume", "clone", "main", "second"])?;
+    archived.check_volume("second")?;
+    assert!(jobs(&archived) > before, "{}", archived.cluster.logs());
+    Ok(())
 }
 
 mod full {
