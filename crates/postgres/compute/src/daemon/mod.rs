@@ -2,6 +2,8 @@
 //!
 //! What does not depend on the engine is in the `daemon` crate, and keeps its released paths here.
 
+#[cfg(target_env = "gnu")]
+pub(crate) mod allocator;
 pub(crate) mod claims;
 pub mod config_files;
 pub mod host;
