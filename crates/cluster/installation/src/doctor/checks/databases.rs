@@ -90,6 +90,15 @@ pub(crate) fn backup(facts: &Facts, findings: &mut Findings) {
     {
         let archiver =
             control.backup.archivers.iter().find(|archiver| archiver.volume == volume.id);
+        let node = archiver.map(|archiver| archiver.node);
+        if let Some(node) = node.filter(|node| control.survey.check_up(node.as_str()).is_err()) {
+            findings.problem(
+                Level::Warning,
+                format!("the backup of volume {} is on node {node}, which is down", volume.name),
+                "another node takes it over within a minute; run `sixfold doctor` again then",
+            );
+            continue;
+        }
         let (level, what) = match archiver.map(|archiver| (&archiver.problem, archiver.lag_bytes)) {
             None => (Level::Warning, "has no storage node to run on".to_owned()),
             Some((Some(problem), _)) => (Level::Failure, format!("makes no progress: {problem}")),

@@ -41,7 +41,7 @@ fn healthy_control() -> Control {
     health.nodes = status.nodes.iter().map(Into::into).collect();
     let backup = BackupState {
         config: Some(BackupConfig::new("s3://bucket".to_owned(), DAY)),
-        archivers: vec![ArchiverStatus::new(status.volumes[0].id, status.nodes[0].name)],
+        archivers: vec![ArchiverStatus::new(status.volumes[0].id, status.nodes[5].name)],
     };
     let answers = NODES.map(|name| (name.to_owned(), Vec::new())).into();
     let (clusters, agents, marks) = Default::default();
@@ -142,7 +142,8 @@ fn nodes_that_do_not_answer_count_as_down_whatever_the_control_plane_believes() 
     let change =
         |facts: &mut Facts| control(facts).survey.answers.retain(|name, _| name.as_str() < "b2");
     let down = |name| ("nodes", Warning, name);
-    expect(change, &[down("b2"), down("c1"), down("c2"), ("quorum", Failure, "3 of 6")]);
+    let (quorum, backup) = (("quorum", Failure, "3 of 6"), ("backup", Warning, "node c2"));
+    expect(change, &[down("b2"), down("c1"), down("c2"), quorum, backup]);
 }
 
 #[test]
@@ -216,6 +217,18 @@ fn a_short_lived_certificate_is_fine_but_a_failing_renewal_is_not() {
     expect(shorten, &[]);
     let fail = |facts: &mut Facts| host2(facts).renewal.problems.push("read-only".to_owned());
     expect(fail, &[("certificates", Warning, "read-only")]);
+}
+
+#[test]
+fn a_backup_does_not_keep_up_on_a_node_that_has_just_died() {
+    expect(
+        |facts| drop(control(facts).survey.answers.remove("c2")),
+        &[
+            ("nodes", Warning, "c2"),
+            ("quorum", Warning, "5 of 6"),
+            ("backup", Warning, "on node c2, which is down"),
+        ],
+    );
 }
 
 #[test]
