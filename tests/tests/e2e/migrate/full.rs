@@ -284,6 +284,9 @@ fn an_upgrade_that_is_killed_at_any_step_loses_nothing_and_can_be_undone() -> Re
         (18, vec!["main".to_owned(), "main.before-1".to_owned()])
     );
     before.verify(&mut cluster.connect_when_ready()?)?;
+    let said = cluster.try_sixfold(&["volume", "rewind", "main", "--undo", "--check"])?.stderr;
+    let said = String::from_utf8(said)?;
+    assert!(said.contains("from PostgreSQL 18 to PostgreSQL 15"), "{said}");
     cluster.sixfold(&["volume", "rewind", "main", "--undo"])?;
     assert_eq!(major()?, 15);
     before.verify(&mut cluster.connect_when_ready()?).map(drop)

@@ -58,6 +58,13 @@ pub fn plan_undo(
     let to = set_aside(&control.volumes()?, &old.name, kept.unwrap_or_default())?.id;
     let found = control.volume_with_engine(to)?;
     check_servable(control, old, &found.engine, progress)?;
+    let engine = control.volume_with_engine(old.id)?.engine;
+    if engine != found.engine {
+        progress.warn(&format!(
+            "this takes volume {} from {engine} to {}; what was committed on {engine} stays only in the volume that is set aside",
+            old.name, found.engine
+        ));
+    }
     Ok(found.volume)
 }
 
