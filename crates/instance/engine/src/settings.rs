@@ -96,7 +96,9 @@ impl Settings {
         self.settings.retain(|setting| names.is_empty() || names.contains(&setting.name));
         for name in &names {
             if self.settings.iter().all(|setting| setting.name != *name) {
-                self.notes.push(format!("Nothing sets {name}."));
+                self.notes.push(format!(
+                    "Nothing sets {name}: it has the server's default, or the name is misspelled."
+                ));
             }
         }
     }
