@@ -3,10 +3,7 @@
 use std::error::Error;
 use std::fmt;
 
-use serde::Deserialize;
-
-/// Longest text from a server that is shown.
-const QUOTED_MAX: usize = 300;
+use super::refusal::Refusal;
 
 /// A request that has failed for good.
 #[derive(Debug)]
@@ -24,124 +21,6 @@ pub(super) enum Cause {
     TimedOut,
     /// The connection could not be made, or broke.
     Network(String),
-}
-
-/// An answer that is no success. The rest of its body is dropped, because S3 repeats an expired token there.
-#[derive(Debug, Default, Deserialize)]
-#[serde(default, rename_all = "PascalCase")]
-pub(super) struct Refusal {
-    #[serde(skip)]
-    pub status: u16,
-    pub code: String,
-    message: String,
-    /// The bucket's, if the request named another.
-    region: Option<String>,
-    /// STS puts the fields one level down.
-    error: Option<Box<Detail>>,
-}
-
-#[derive(Debug, Default, Deserialize)]
-#[serde(default, rename_all = "PascalCase")]
-struct Detail {
-    code: String,
-    message: String,
-}
-
-/// A server's text on one line, of bounded length.
-pub(super) fn one_line(text: &str) -> String {
-    let words = text.split(|c: char| c.is_whitespace() || c.is_control());
-    let words: Vec<&str> = words.filter(|word| !word.is_empty()).collect();
-    words.join(" ").chars().take(QUOTED_MAX).collect()
-}
-
-impl Refusal {
-    /// `region` is from the header `x-amz-bucket-region`.
-    pub fn parse(status: u16, region: Option<&str>, body: &[u8]) -> Refusal {
-        let mut parsed: Refusal = quick_xml::de::from_reader(body).unwrap_or_default();
-        if let Some(detail) = parsed.error {
-            (parsed.code, parsed.message) = (detail.code, detail.message);
-        }
-        Refusal {
-            status,
-            code: one_line(&parsed.code),
-            message: one_line(&parsed.message),
-            region: region.or(parsed.region.as_deref()).map(one_line),
-            error: None,
-        }
-    }
-
-    /// Another 404 may come from a missing bucket, or from a load balancer.
-    pub fn is_absent(&self) -> bool {
-        self.status == 404 && self.code == "NoSuchKey"
-    }
-
-    pub fn is_expired(&self) -> bool {
-        ["ExpiredToken", "TokenRefreshRequired"].contains(&self.code.as_str())
-    }
-
-    pub fn is_archived(&self) -> bool {
-        self.code == "InvalidObjectState"
-    }
-
-    /// As Amazon S3 answers a PUT to a bucket with Object Lock.
-    pub fn wants_checksum(&self) -> bool {
-        self.status == 400
-            && self.message.contains("required")
-            && ["Content-MD5", "x-amz-checksum"].iter().any(|name| self.message.contains(name))
-    }
-
-    fn may_pass(&self) -> bool {
-        let codes = ["RequestTimeout", "OperationAborted", "IncompleteBody", "Throttling"];
-        matches!(self.status, 408 | 429 | 500 | 502..=504 | 520..) || codes.contains(&&*self.code)
-    }
-
-    fn advice(&self) -> Option<String> {
-        let advice = match (self.code.as_str(), &self.region) {
-            _ if self.is_expired() => {
-                "the credentials have expired; give new ones to `sixfold backup enable`, or use a kind that is renewed"
-            }
-            _ if self.is_archived() => {
-                "the object is in an archive storage class; restore it there and copy it back to a class that can be read at once"
-            }
-            ("InvalidAccessKeyId" | "SignatureDoesNotMatch", _) => {
-                "the store rejected the credentials; check AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY"
-            }
-            ("InvalidToken" | "InvalidTokenId", _) => {
-                "the store rejected the credentials; AWS_SESSION_TOKEN is wrong or has expired"
-            }
-            ("AccessDenied", _) => {
-                "the credentials lack permission; they need s3:GetObject, s3:PutObject, s3:DeleteObject and s3:ListBucket there"
-            }
-            ("NoSuchBucket", _) => "the bucket does not exist; create it first",
-            ("RequestTimeTooSkewed", _) => "this host's clock differs from the store's; set it",
-            (
-                "PermanentRedirect"
-                | "AuthorizationHeaderMalformed"
-                | "IllegalLocationConstraintException",
-                Some(region),
-            ) => return Some(format!("the bucket is in region {region}; set AWS_REGION to that")),
-            _ if (300..400).contains(&self.status) => {
-                "the store points to another address; check AWS_REGION and AWS_ENDPOINT_URL"
-            }
-            _ if self.may_pass() => "the store is overloaded or down",
-            ("", _) => "the answer is not one of S3's; check AWS_ENDPOINT_URL",
-            _ => return None,
-        };
-        Some(advice.to_owned())
-    }
-}
-
-impl fmt::Display for Refusal {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "HTTP {}", self.status)?;
-        if !self.code.is_empty() {
-            write!(f, " {}", self.code)?;
-        }
-        if !self.message.is_empty() {
-            write!(f, ": {}", self.message.trim_end_matches('.'))?;
-        }
-        Ok(())
-    }
 }
 
 impl Cause {
@@ -219,13 +98,5 @@ mod tests {
         for page in ["", "{}", "<html><body><h1>Not found<br></body>", &"<a>".repeat(100_000)] {
             assert!(said(404, page, false).starts_with("the answer is not one of S3's"));
         }
-    }
-
-    #[test]
-    fn only_a_missing_key_is_an_absent_object() {
-        let is_absent = |body: &str| Refusal::parse(404, None, body.as_bytes()).is_absent();
-        assert!(is_absent("<Error><Code>NoSuchKey</Code></Error>"));
-        assert!(!is_absent("<Error><Code>NoSuchBucket</Code></Error>"));
-        assert!(!is_absent("404 page not found"));
     }
 }

@@ -19,9 +19,10 @@ use ureq::http::request::Parts;
 use ureq::http::{HeaderMap, Request, Response};
 use ureq::tls::{PemItem, RootCerts, TlsConfig, parse_pem};
 
-use super::errors::{Cause, Failure, Refusal, one_line};
+use super::errors::{Cause, Failure};
 use super::lifecycle::is_archive;
 use super::lock;
+use super::refusal::{Refusal, one_line};
 use super::retry::Pace;
 use crate::format::envelope::CONTENT_BYTES_MAX;
 
@@ -29,8 +30,12 @@ use crate::format::envelope::CONTENT_BYTES_MAX;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(300);
 /// Only a patient caller's requests are repeated for so long.
 const WARN_AFTER: Duration = Duration::from_secs(15);
-/// Requests that one caller makes at once, and so the connections that are kept.
+/// Requests that one caller makes at once.
 pub(super) const CONCURRENCY: usize = 32;
+/// Connections that are kept. A node builds five pieces of a restore at once, and a TLS handshake costs more than a request.
+const IDLE_MAX: usize = 5 * CONCURRENCY;
+/// A connection has up to four buffers. An answer's headers must fit in one.
+const BUFFER_BYTES: usize = 32 << 10;
 
 /// What a store's requests have found out. It outlasts a change of the settings.
 #[derive(Debug, Default)]
@@ -93,8 +98,11 @@ impl Transport {
             ureq::Agent::config_builder()
                 .http_status_as_error(false)
                 .max_redirects(0)
-                .max_idle_connections(CONCURRENCY)
-                .max_idle_connections_per_host(CONCURRENCY)
+                .max_idle_connections(IDLE_MAX)
+                .max_idle_connections_per_host(IDLE_MAX)
+                .input_buffer_size(BUFFER_BYTES)
+                .output_buffer_size(BUFFER_BYTES)
+                .max_response_header_size(BUFFER_BYTES / 2)
                 .tls_config(tls.clone())
                 .timeout_global(Some(REQUEST_TIMEOUT))
         };
@@ -194,5 +202,47 @@ impl HttpService for Transport {
         let response =
             response.map_err(|failure| HttpError::new(HttpErrorKind::Unknown, failure))?;
         Ok(response.map(Into::into))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::{BufRead as _, BufReader, Write as _};
+    use std::net::TcpListener;
+    use std::sync::Barrier;
+    use std::thread;
+
+    use super::*;
+    use crate::bucket::in_parallel;
+
+    #[test]
+    fn the_connections_of_several_callers_are_used_again() -> anyhow::Result<()> {
+        const AT_ONCE: usize = 2 * CONCURRENCY;
+        let listener = TcpListener::bind("127.0.0.1:0")?;
+        let (head, ()) =
+            Request::get(format!("http://{}/", listener.local_addr()?)).body(())?.into_parts();
+        // It answers when all have asked, and refuses further connections.
+        let all = Arc::new(Barrier::new(AT_ONCE));
+        thread::spawn(move || {
+            for client in listener.incoming().flatten().take(AT_ONCE) {
+                let all = Arc::clone(&all);
+                thread::spawn(move || {
+                    for _ in BufReader::new(&client)
+                        .lines()
+                        .map_while(Result::ok)
+                        .filter(String::is_empty)
+                    {
+                        all.wait();
+                        (&client).write_all(b"HTTP/1.1 200 OK\r\nContent-Length: 1\r\n\r\nx").ok();
+                    }
+                });
+            }
+        });
+        let transport = Transport::new(None, Arc::default())?;
+        let get = |()| {
+            Ok(transport
+                .exchange(Request::from_parts(head.clone(), ()), Duration::from_secs(60))?)
+        };
+        (0..2).try_for_each(|_| in_parallel(AT_ONCE, vec![(); AT_ONCE], get).map(drop))
     }
 }

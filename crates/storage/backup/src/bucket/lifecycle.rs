@@ -3,9 +3,8 @@
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 
-use super::errors::one_line;
-use crate::format::keys::{OWNER, VOLUMES};
-use crate::format::tenure::NAMES;
+use super::refusal::one_line;
+use crate::format::keys::{NAMES, OWNER, VOLUMES};
 
 /// The answer to `GetBucketLifecycleConfiguration`.
 #[derive(Debug, Default, Deserialize)]
@@ -131,6 +130,8 @@ impl Lifecycle {
 
 #[cfg(test)]
 mod tests {
+    use proptest::prelude::*;
+
     use super::*;
 
     const EXPIRES: &str = "<Expiration><Days>30</Days></Expiration>";
@@ -197,5 +198,23 @@ mod tests {
     fn rules_of_another_dialect_are_not_taken_for_harmless() {
         let xml = b"<LifecycleConfiguration><Rule><Action><Delete/></Action></Rule></LifecycleConfiguration>";
         Lifecycle::parse(xml).expect_err("no status");
+    }
+
+    proptest! {
+        #![proptest_config(crate::bucket::seeded())]
+
+        #[test]
+        fn every_prefix_of_an_objects_key_is_harmful(prefix in "[a-c&<é ]{1,6}", length in 0..20usize) {
+            let filter: String = format!("{prefix}/volumes/7/log").chars().take(length).collect();
+            let filter = quick_xml::escape::escape(filter);
+            let harms = rule(&format!("<Filter><Prefix>{filter}</Prefix></Filter>{EXPIRES}")).harms(&prefix);
+            prop_assert_eq!(harms.len(), 1);
+        }
+
+        #[test]
+        fn an_answer_that_is_cut_off_is_not_taken_for_harmless(cut in any::<prop::sample::Index>()) {
+            let xml = format!("<LifecycleConfiguration><Rule><Status>Enabled</Status>{EXPIRES}</Rule></LifecycleConfiguration>");
+            prop_assert!(Lifecycle::parse(&xml.as_bytes()[..cut.index(xml.len())]).is_err());
+        }
     }
 }

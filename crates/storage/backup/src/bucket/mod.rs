@@ -3,7 +3,7 @@
 //!
 //! Reading order: here, `location` (URLs), `store` (S3 and directories), `settings` (S3's endpoint and
 //! credentials), `variables` and `profile` (files of them), `http` (the S3 client's transport), `retry`, `errors`,
-//! `encrypted`, `hazards` (what endangers a backup) and `lifecycle` (the bucket's rules).
+//! `refusal`, `encrypted`, `hazards` (what endangers a backup) and `lifecycle` (the bucket's rules).
 
 mod encrypted;
 mod errors;
@@ -13,6 +13,7 @@ mod lifecycle;
 mod location;
 mod owner;
 mod profile;
+mod refusal;
 mod retry;
 mod settings;
 mod store;
@@ -184,4 +185,11 @@ pub(crate) fn names(
     bucket.visit(&folder.of(volume), &mut |entry| names.extend(Name::parse(folder, entry)))?;
     names.sort_unstable();
     Ok(names)
+}
+
+/// Property tests see the same cases in every run.
+#[cfg(test)]
+fn seeded() -> proptest::test_runner::Config {
+    use proptest::test_runner::{Config, RngSeed};
+    Config { rng_seed: RngSeed::Fixed(6), failure_persistence: None, ..Config::default() }
 }

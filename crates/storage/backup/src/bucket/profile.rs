@@ -1,11 +1,12 @@
 //! Credentials from a file in the format of `~/.aws/credentials`. It is read for every request, so another program may
 //! keep replacing them before they expire.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use object_store::CredentialProvider;
 use object_store::aws::AwsCredential;
+
+use super::variables;
 
 /// One profile of such a file.
 #[derive(Debug)]
@@ -18,16 +19,7 @@ impl Profile {
     /// An error never quotes the file.
     fn read(&self) -> Result<AwsCredential, String> {
         let text = std::fs::read_to_string(&self.path).map_err(|error| error.to_string())?;
-        let (mut values, mut is_inside) = (BTreeMap::new(), false);
-        for line in text.lines().map(str::trim) {
-            if let Some((name, _)) = line.strip_prefix('[').and_then(|rest| rest.split_once(']')) {
-                is_inside = name.trim() == self.name;
-            } else if let Some((name, value)) = line.split_once('=').filter(|_| is_inside) {
-                values.insert(name.trim().to_ascii_lowercase(), value.trim());
-            }
-        }
-        // They go into headers.
-        values.retain(|_, value| !value.is_empty() && value.bytes().all(|c| c.is_ascii_graphic()));
+        let values = variables::profile(&text, &self.name);
         let get = |name: &str| values.get(name).map(|&value| value.to_owned());
         let need = |name| get(name).ok_or_else(|| format!("profile {} has no {name}", self.name));
         Ok(AwsCredential {
@@ -52,6 +44,8 @@ impl CredentialProvider for Profile {
 
 #[cfg(test)]
 mod tests {
+    use proptest::prelude::*;
+
     use super::*;
 
     #[test]
@@ -65,5 +59,17 @@ mod tests {
         let expected = AwsCredential { key_id: "b".into(), secret_key: "c=".into(), token: None };
         assert_eq!(read("backup"), Ok(expected));
         assert_eq!(read("default"), Err("profile default has no aws_secret_access_key".into()));
+    }
+
+    proptest! {
+        #![proptest_config(crate::bucket::seeded())]
+
+        #[test]
+        fn a_value_is_read_however_the_file_was_saved(
+            value in "[!-~]{1,40}", mark in "\u{feff}?", gap in "[ \t]{0,2}", end in "\r?\n", other in "[^\\[]{0,40}",
+        ) {
+            let text = format!("{mark}[ours]{end}Key{gap}={gap}{value}{gap}{end}[other]{end}key={other}");
+            prop_assert_eq!(variables::profile(&text, "ours"), [("key".to_owned(), value.as_str())].into());
+        }
     }
 }

@@ -67,7 +67,7 @@ impl Tries {
 
 #[cfg(test)]
 mod tests {
-    use super::super::errors::Refusal;
+    use super::super::refusal::Refusal;
     use super::*;
 
     /// Seconds until a request that always fails this way is given up.

@@ -19,10 +19,11 @@ use types::VolumeId;
 use ureq::http::{Method, Request};
 
 use super::encrypted::DataKeys;
-use super::errors::{Failure, Refusal};
+use super::errors::Failure;
 use super::http::{Learned, Signs, Transport};
 use super::lifecycle::Lifecycle;
 use super::location::Location;
+use super::refusal::Refusal;
 use super::retry::PATIENTLY_FOR;
 use super::settings::S3Settings;
 use super::{Bucket, lock};

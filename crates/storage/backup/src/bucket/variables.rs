@@ -2,6 +2,11 @@
 
 use std::collections::BTreeMap;
 
+/// Trimmed lines, without the byte order mark that some editors write.
+fn lines(text: &str) -> impl Iterator<Item = &str> {
+    text.trim_start_matches('\u{feff}').lines().map(str::trim)
+}
+
 /// A value without its quotes or a comment after it.
 fn unquote(value: &str) -> Option<&str> {
     let Some(quote) = value.chars().next().filter(|first| ['"', '\''].contains(first)) else {
@@ -17,7 +22,7 @@ pub(crate) fn parse(
     is_known: fn(&str) -> bool,
 ) -> Result<BTreeMap<String, String>, String> {
     let (mut variables, mut has_profile) = (BTreeMap::new(), false);
-    for (number, line) in (1..).zip(text.lines().map(str::trim)) {
+    for (number, line) in (1..).zip(lines(text)) {
         if line.is_empty() || line.starts_with(['#', ';']) {
             continue;
         }
@@ -42,4 +47,19 @@ pub(crate) fn parse(
         }
     }
     Ok(variables)
+}
+
+/// The values of one profile in a file like `~/.aws/credentials`, by name in lower case.
+pub(crate) fn profile<'a>(text: &'a str, profile: &str) -> BTreeMap<String, &'a str> {
+    let (mut values, mut is_inside) = (BTreeMap::new(), false);
+    for line in lines(text) {
+        if let Some((name, _)) = line.strip_prefix('[').and_then(|rest| rest.split_once(']')) {
+            is_inside = name.trim() == profile;
+        } else if let Some((name, value)) = line.split_once('=').filter(|_| is_inside) {
+            values.insert(name.trim().to_ascii_lowercase(), value.trim());
+        }
+    }
+    // They go into headers.
+    values.retain(|_, value| !value.is_empty() && value.bytes().all(|c| c.is_ascii_graphic()));
+    values
 }

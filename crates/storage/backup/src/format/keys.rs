@@ -6,6 +6,8 @@ use types::VolumeId;
 pub const OWNER: &str = "owner";
 /// Has one folder per volume.
 pub const VOLUMES: &str = "volumes";
+/// Has the history of names.
+pub(crate) const NAMES: &str = "names";
 
 /// The folders of a volume.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

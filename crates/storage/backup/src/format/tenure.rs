@@ -3,10 +3,7 @@
 
 use registry::Tenure;
 
-/// The folder, beside that of the volumes.
-pub(crate) const NAMES: &str = "names";
-
-/// The tenure's entry in that folder.
+/// The tenure's entry in the folder of names.
 pub(crate) fn entry(tenure: &Tenure) -> String {
     let Tenure { name, from_us, volume, .. } = tenure;
     let how = if tenure.ended_by_deletion { "deleted" } else { "moved" };

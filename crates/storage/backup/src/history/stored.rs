@@ -8,8 +8,8 @@ use registry::Tenure;
 use types::VolumeId;
 
 use crate::bucket::{Bucket, in_parallel};
-use crate::format::keys::VOLUMES;
-use crate::format::tenure::{NAMES, entry, parse};
+use crate::format::keys::{NAMES, VOLUMES};
+use crate::format::tenure::{entry, parse};
 
 fn stored(bucket: &dyn Bucket) -> anyhow::Result<BTreeSet<Tenure>> {
     Ok(bucket.list(NAMES)?.iter().filter_map(|entry| parse(entry)).collect())

@@ -1,0 +1,27 @@
+//! Any bytes as S3's error document or a bucket's lifecycle rules: whatever is shown of them is one short line.
+//!
+//! The parsers are included as files, because their crate would bring TLS into this build.
+
+#![no_main]
+#![expect(dead_code, reason = "only the parsers are used")]
+
+#[path = "../../crates/storage/backup/src/format"]
+mod format {
+    pub mod keys;
+}
+#[path = "../../crates/storage/backup/src/bucket/lifecycle.rs"]
+mod lifecycle;
+#[path = "../../crates/storage/backup/src/bucket/refusal.rs"]
+mod refusal;
+
+use libfuzzer_sys::fuzz_target;
+
+fuzz_target!(|input: &[u8]| {
+    let rules = lifecycle::Lifecycle::parse(input);
+    let mut shown = rules.map_or_else(|error| vec![error], |rules| rules.harms("prod"));
+    let refusal = refusal::Refusal::parse(400, None, input);
+    shown.extend(refusal.advice().into_iter().chain([refusal.to_string()]));
+    for line in shown {
+        assert!(line.chars().count() < 700 && !line.contains(char::is_control));
+    }
+});
