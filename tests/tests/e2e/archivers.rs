@@ -208,7 +208,9 @@ mod full {
     #[test]
     fn a_secondary_region_vouches_for_no_moment_whose_log_has_not_arrived() -> Result<()> {
         const WEST: usize = 1;
-        let regions = Regions::up(&["east", "west"], Options::default())?;
+        let bucket = tempfile::tempdir()?;
+        let backup = format!("--backup=file://{}", bucket.path().display());
+        let regions = Regions::up(&["east", "west"], Options::with(&[&backup]))?;
         let mut writer = regions.writer(0)?;
         writer.batch_execute("create table numbers(n int)")?;
         let control = regions.control(WEST)?;
@@ -238,6 +240,50 @@ mod full {
         }
         let count: i64 = value(&mut connect_to(port.parse()?)?, "select count(*) from numbers")?;
         assert_eq!(count, 20);
+        Ok(())
+    }
+
+    #[test]
+    fn an_old_primarys_backup_ends_at_the_failover() -> Result<()> {
+        let bucket = tempfile::tempdir()?;
+        let backup = format!("--backup=file://{}", bucket.path().display());
+        let regions = Regions::up(&["east", "west"], Options::with(&[&backup]))?;
+        let (east, now) = (&regions.cluster, || backup::Time::now().to_string());
+        let restore =
+            |name, time| east.try_sixfold(&["restore", "--name", name, "--to-time", time]);
+        east.sixfold(&["snapshot", "create", "begun"])?;
+        regions.wait_until_current(1, 1)?;
+        regions.wan.set_cut(true);
+        regions.writer(0)?.batch_execute("create table unreplicated()")?;
+        let before = now();
+        let failover =
+            regions.try_sixfold(1, &["global", "failover", "--to=west", "--allow-data-loss"])?;
+        ensure!(failover.status.success(), "{failover:?}");
+        regions.writer(1)?.batch_execute("create table later()")?;
+        let after = now();
+        // East does not know, and backs up that moment too.
+        east.sixfold(&["snapshot", "create", "apart"])?;
+
+        east.kill("east", "KILL")?;
+        let down = backup::Time::now().0;
+        east.start("east")?;
+        let complete = || {
+            Ok(regions.control(0)?.backup()?.archivers.pop().and_then(|of| of.complete_before_us))
+        };
+        for _ in 0..30 {
+            assert!(
+                regions.wait_for("east archives", complete)? < down,
+                "it vouches for its outage"
+            );
+            std::thread::sleep(Duration::from_millis(200));
+        }
+
+        regions.wan.set_cut(false);
+        regions.wait_until_current(0, 2)?;
+        east.sixfold(&["snapshot", "create", "rejoined"])?;
+        crate::backup::assert_refused(restore("after", &after)?, "the region that took over");
+        let restored = restore("before", &before)?;
+        ensure!(restored.status.success(), "{restored:?}");
         Ok(())
     }
 }

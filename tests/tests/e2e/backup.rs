@@ -369,6 +369,10 @@ fn positions_and_a_dead_writers_last_commit_restore_and_a_scheduled_drill_finds_
         ensure!(begun.elapsed() < PATIENCE, "no node reports the failed drill");
         std::thread::sleep(Duration::from_millis(200));
     }
+    cluster.wait_until("doctor reports it", |_| {
+        let said = cluster.try_sixfold(&["doctor"]).map(|output| output.stdout).unwrap_or_default();
+        String::from_utf8_lossy(&said).contains("the last restore drill of volume main has failed")
+    })?;
     Ok(())
 }
 

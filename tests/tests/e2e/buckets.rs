@@ -252,7 +252,7 @@ mod full {
         let status = || -> Result<Value> {
             Ok(serde_json::from_slice(&run("backup status --volume=main --json")?.stdout)?)
         };
-        let first = || anyhow::Ok(status()?["volumes"][0]["intervals"][0]["from_time"].take());
+        let first = || anyhow::Ok(status()?["volumes"][0]["intervals"][0]["from_time"].clone());
         wait_until("it is restorable", || Ok(first()?.is_string()))?;
         let (began, mut client) = (first()?, cluster.connect()?);
         client

@@ -129,9 +129,12 @@ pub fn delete(
         bail!("volume {} still exists; delete it first", found.name);
     }
     check_not_restoring(control, &chosen)?;
-    for id in &chosen {
-        check_users(control, *id, &Users::read(bucket, *id, Time::now())?, options)?;
-    }
+    // The option that answers one refusal applies to all volumes, so all are named.
+    let check =
+        |id: &VolumeId| check_users(control, *id, &Users::read(bucket, *id, Time::now())?, options);
+    let refusals: Vec<_> =
+        chosen.iter().filter_map(|id| check(id).err()).map(|error| format!("{error:#}")).collect();
+    ensure!(refusals.is_empty(), "{}", refusals.join("\n"));
     let delete_chosen = |id: &VolumeId| {
         if options.snapshots == Snapshots::Delete {
             for key in Users::read(bucket, *id, Time::now())?.snapshots {

@@ -75,8 +75,14 @@ pub(crate) fn holder_for(
     failures.into_iter().next().map_or(Ok(()), Err)?;
     let periods: Vec<_> =
         periods.iter().map(|of| format!("{} to {}", of.from, of.through)).collect();
+    let is_failover =
+        |of: &Tenure| of.ended_by_failover && of.name == name && of.until_us <= Some(time.0);
+    let hint = match history.tenures.iter().any(is_failover) {
+        true => "; for the time after a failover, use the backup of the region that took over",
+        false => "",
+    };
     bail!(
-        "the backup of volume {name} cannot restore {time}: its restorable times are {}",
+        "the backup of volume {name} cannot restore {time}: its restorable times are {}{hint}",
         periods.join(", ")
     )
 }

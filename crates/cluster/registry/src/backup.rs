@@ -78,6 +78,9 @@ pub struct ArchiverStatus {
     /// The retention that it applies; `None` from 0.2.0, which applies the installation's.
     #[serde(default)]
     pub retention_seconds: Option<u64>,
+    /// Whether the volume's last restore drill has failed.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub verify_failed: bool,
 }
 
 /// An archiver's claim. A location that has neither it nor a later one is not the one that was written to.
@@ -118,6 +121,7 @@ impl ArchiverStatus {
             held_bytes: 0,
             claim: None,
             retention_seconds: None,
+            verify_failed: false,
         }
     }
 }
@@ -236,6 +240,7 @@ pub struct ArchiverOrder {
     pub claim: Option<BackupClaim>,
     /// Every commit acknowledged before this moment, in microseconds since 1970, has reached this region's nodes.
     /// The greatest value if the volume follows no other region.
+    /// Zero if none is known to have, as in a primary that may have missed a failover.
     pub received_before_us: Option<i64>,
     /// The volume's retention, if it is not the installation's.
     #[serde(default)]

@@ -28,13 +28,16 @@ pub struct Tenure {
     /// Whether it ended because the volume was deleted, so that the name's next volume is another database.
     #[serde(default)]
     pub ended_by_deletion: bool,
+    /// Whether it ended because another region took over. The volume's backup may go on, but not as this database's.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub ended_by_failover: bool,
 }
 
 impl Tenure {
     /// One that has not ended.
     #[must_use]
     pub fn new(name: String, volume: VolumeId, from_us: i64) -> Tenure {
-        Tenure { name, from_us, volume, until_us: None, ended_by_deletion: false }
+        Tenure { name, from_us, volume, ..Tenure::default() }
     }
 }
 

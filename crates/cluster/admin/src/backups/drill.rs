@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, ensure};
 use backup::bucket::Store;
-use backup::restore::drill::drill;
+use backup::restore::drill::{check_objects, drill};
 use backup::verification::Verification;
 use backup::{Location, Plan, Target, Time, catalog};
 use engine::{LaunchOptions, TableCounts};
@@ -187,7 +187,26 @@ impl<'a> Verifier<'a> {
         };
         let checked =
             drill(bucket, &plan, BACKUP_HOOKS, control, &mut steps(progress), &mut inspect)?;
-        let (objects, pages) = (checked.objects, checked.pages);
+        let (objects, pages) = (checked.objects + self.check_earlier(name, id)?, checked.pages);
         Ok(Verified { name: name.to_owned(), engine, lsn: plan.end, objects, pages, counts })
+    }
+
+    /// Reads the objects of the volumes that this one has replaced, whose moments and snapshots go by its name. Returns their
+    /// number.
+    fn check_earlier(&self, name: &str, id: VolumeId) -> anyhow::Result<u64> {
+        if self.volume.as_ref().is_some_and(|given| given.parse::<VolumeId>().is_ok()) {
+            return Ok(0);
+        }
+        let check = |volume: VolumeId| match catalog::newest_index(&self.bucket, volume)? {
+            Some(index) => check_objects(&self.bucket, &index, &mut steps(self.progress)),
+            None => Ok(0),
+        };
+        // Its backup, or a snapshot, may be deleted meanwhile.
+        let check = |volume| check(volume).or_else(|_| check(volume));
+        let (history, _) = crate::names::history(Some(&self.control), &self.bucket)?;
+        let earlier = history.of(name).lineage(id).into_iter().filter(|volume| *volume != id);
+        earlier
+            .map(|volume| check(volume).with_context(|| format!("its earlier volume {volume}")))
+            .sum()
     }
 }

@@ -38,6 +38,25 @@ fn vacant_since(state: &State, name: &str) -> Option<i64> {
     named.max_by_key(|tenure| tenure.until_us).filter(|last| !last.ended_by_deletion)?.until_us
 }
 
+/// A term's id has the time at which it began, because regions of 0.2.0 would drop a field of its own.
+pub(crate) fn term_id(random: &str, now_us: i64) -> String {
+    format!("{random}-{now_us}")
+}
+
+/// If this change replaces a region's volume that lacks another region's term: the volume, and when that term began.
+fn superseded(state: &State, change: &Change) -> Option<(VolumeId, i64)> {
+    let Change::Global(next) = change else { return None };
+    let kept =
+        next.kept.last().filter(|kept| state.globals.values().any(|of| of.volume == kept.id))?;
+    let shared = kept.unreplicated_after.unwrap_or(kept.end);
+    let term = next
+        .config
+        .terms
+        .iter()
+        .find(|term| term.begins >= shared && term.primary != next.own.name)?;
+    Some((kept.id, term.id.split_once('-')?.1.parse().ok()?))
+}
+
 /// Adds to a transaction the tenures that it ends and begins, and passes a name's retention on. Returns whether a
 /// name changes hands.
 pub(crate) fn record(state: &State, changes: &mut [Change], now_us: impl Fn() -> i64) -> bool {
@@ -53,6 +72,7 @@ pub(crate) fn record(state: &State, changes: &mut [Change], now_us: impl Fn() ->
         let last = earlier.map(|tenure| tenure.until_us.unwrap_or(tenure.from_us)).max();
         now_us().max(last.unwrap_or(0).saturating_add(1))
     });
+    let superseded = changes.iter().find_map(|change| superseded(state, change));
     let mut has_changed = false;
     for change in changes {
         let (id, name, tenures, is_deletion) = match change {
@@ -80,8 +100,11 @@ pub(crate) fn record(state: &State, changes: &mut [Change], now_us: impl Fn() ->
         if let Some(old_name) = old_name {
             // It may have got the name under 0.2.0, or before a recovery of the store.
             let open = tenures.pop_if(|last| last.until_us.is_none());
-            let mut ended = open.unwrap_or_else(|| Tenure::new(old_name.to_owned(), id, *moment));
-            (ended.until_us, ended.ended_by_deletion) = (Some(*moment), is_deletion);
+            let failover = superseded.filter(|(volume, _)| *volume == id);
+            let end = failover.map_or(*moment, |(_, time)| time.min(*moment));
+            let mut ended = open.unwrap_or_else(|| Tenure::new(old_name.to_owned(), id, end));
+            ended.until_us = Some(end.max(ended.from_us));
+            (ended.ended_by_deletion, ended.ended_by_failover) = (is_deletion, failover.is_some());
             tenures.push(ended);
         }
         let is_seeded = old.is_some_and(|old| {

@@ -37,15 +37,16 @@ impl Service {
         let mut orders = inner.archivers.orders(node);
         for order in &mut orders {
             let mut globals = inner.state.globals.values();
-            let followed =
-                globals.find(|record| record.volume == order.volume && record.phase.is_held());
-            order.received_before_us = match followed {
-                Some(record) => {
+            order.received_before_us = match globals.find(|record| record.volume == order.volume) {
+                // Another region may have been taking commits while this one was down.
+                Some(record) if inner.is_waiting(record) => Some(0),
+                Some(record) if record.phase.switching_to().is_some() => Some(0),
+                Some(record) if record.phase.is_held() => {
                     let live = inner.regions.globals.get(&record.config.id);
-                    live.and_then(|live| live.safe_before_us).or(record.safe_before_us)
+                    live.and_then(|live| live.safe_before_us).or(record.safe_before_us).or(Some(0))
                 }
                 // Nobody else commits, up to the moment of this answer.
-                None => Some(i64::MAX),
+                _ => Some(i64::MAX),
             };
         }
         let assignment = BackupAssignment { config: self.backup.clone(), volumes };

@@ -10,7 +10,7 @@ use super::{Inner, Service};
 use crate::policy::names;
 use crate::store::state::Change;
 
-fn now_us() -> i64 {
+pub(super) fn now_us() -> i64 {
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     i64::try_from(since.as_micros()).unwrap_or(i64::MAX)
 }

@@ -218,7 +218,7 @@ impl Agent {
         self.volumes.set(states.len() as i64);
         self.lag_seconds.set(age(in_use().map(|state| state.latest).min()).cast_signed());
         self.verify_age_seconds.set(age(in_use().map(|state| state.verified).min()).cast_signed());
-        self.verify_failed.set(in_use().filter(|state| state.verify_failed).count() as i64);
+        self.verify_failed.set(in_use().filter(|state| state.status.verify_failed).count() as i64);
         let endangered = states.iter().filter(|state| !state.status.bucket_dangers.is_empty());
         self.endangered.set(endangered.count() as i64);
         self.lag_bytes.set(bytes.max().unwrap_or(0).cast_signed());

@@ -1,5 +1,7 @@
 //! Follows a volume's log on its storage nodes, and notes which moments it covers. It never waits for the bucket.
 
+use std::time::Duration;
+
 use protocol::Record;
 use types::GroupId;
 
@@ -7,6 +9,8 @@ use super::coverage::Coverage;
 use crate::source::{Cluster, Pulled, Reader, Survey, Tailer, weight};
 use crate::time::Time;
 
+/// For this long after the control plane has answered, a volume that it let write is taken to follow no region.
+const ORDER_LASTS: Duration = Duration::from_secs(3);
 /// Log that is requested from all groups together, and the least from one. Decoded, small records take several
 /// times that.
 const PULL_BYTES: u32 = 1 << 20;
@@ -23,7 +27,8 @@ pub(super) struct Tail<C> {
     pub coverage: Coverage,
     surveys: Vec<Survey>,
     pub surveyed: Time,
-    /// For a volume that follows another region: the commits before this moment have reached its nodes.
+    /// For a volume that follows another region: the commits before this moment have reached its nodes. Zero for
+    /// any volume that may lack commits of another region from any time.
     pub received_before: Option<Time>,
     /// Why the volume could not be read since the last survey began.
     pub problem: Option<String>,
@@ -68,14 +73,16 @@ impl<C: Cluster> Tail<C> {
         let (bound, volume) = (bound.filter(|_| is_complete), &self.reader.described.volume);
         let is_unannounced = bound > Some(self.reader.durable.end);
         self.unannounced_in = is_unannounced.then_some(volume.epoch);
-        let time = if registry::is_set_aside(&volume.name) {
+        let time = if registry::is_set_aside(&volume.name) || self.received_before == Some(Time(0))
+        {
             // Moments after a rewind belong to the volume that has the name (rule B13).
             None
         } else if volume.writer.as_deref() == Some(registry::FOLLOWER) {
             // That these nodes have nothing more does not mean that nothing more was committed (rule B5).
             self.received_before.map(|time| time.min(now))
         } else {
-            Some(now)
+            // With an old order, another region may have taken over since.
+            Some(self.received_before.filter(|time| now.since(*time) > ORDER_LASTS).unwrap_or(now))
         };
         if let Some((time, bound)) = time.zip(bound) {
             self.coverage.observe(time, bound);

@@ -80,14 +80,13 @@ pub(super) struct State {
     pub latest: Time,
     /// When the last drill passed, or else when the backup began.
     pub verified: Time,
-    pub verify_failed: bool,
     /// A volume that a rewind has set aside gets no new moments, and no drills.
     pub is_set_aside: bool,
 }
 
 impl State {
     fn note_drill(&mut self, last: &Verification, created: Time) {
-        (self.verified, self.verify_failed) =
+        (self.verified, self.status.verify_failed) =
             (last.passed.unwrap_or(created), last.error.is_some());
     }
 }
@@ -122,8 +121,7 @@ impl Worker {
     ) -> anyhow::Result<Arc<Worker>> {
         let (volume, now) = (orders.order.volume, Time::now());
         let status = ArchiverStatus::new(volume, shared.node);
-        let state =
-            State { status, latest: now, verified: now, verify_failed: false, is_set_aside: false };
+        let state = State { status, latest: now, verified: now, is_set_aside: false };
         let (shared, config) = (Arc::clone(shared), config.clone());
         let what = if orders.order.stand_by {
             "standing by for the backup of a volume"

@@ -6,7 +6,11 @@ use registry::Tenure;
 /// The tenure's entry in the folder of names.
 pub(crate) fn entry(tenure: &Tenure) -> String {
     let Tenure { name, from_us, volume, .. } = tenure;
-    let how = if tenure.ended_by_deletion { "deleted" } else { "moved" };
+    let how = match (tenure.ended_by_deletion, tenure.ended_by_failover) {
+        (true, _) => "deleted",
+        (_, true) => "superseded",
+        _ => "moved",
+    };
     let end = tenure.until_us.map(|until| format!(".{until}.{how}"));
     format!("{name}.{from_us}.{volume}{}", end.unwrap_or_default())
 }
@@ -18,7 +22,9 @@ pub(crate) fn parse(text: &str) -> Option<Tenure> {
     let mut tenure = Tenure::new(name, fields.next()?.parse().ok()?, from);
     if let Some(until) = fields.next() {
         tenure.until_us = Some(until.parse().ok().filter(|until| *until >= from)?);
-        tenure.ended_by_deletion = fields.next()? == "deleted";
+        let how = fields.next()?;
+        (tenure.ended_by_deletion, tenure.ended_by_failover) =
+            (how == "deleted", how == "superseded");
     }
     (entry(&tenure) == text).then_some(tenure)
 }
@@ -32,8 +38,13 @@ mod tests {
     #[test]
     fn an_entry_parses_back_and_a_changed_one_never_means_the_same() {
         let mut tenure = Tenure::new("a-1".to_owned(), VolumeId(0xab), 17);
-        for end in [(None, false), (Some(17), false), (Some(i64::MAX), true)] {
-            (tenure.until_us, tenure.ended_by_deletion) = end;
+        for end in [
+            (None, false, false),
+            (Some(17), false, false),
+            (Some(i64::MAX), true, false),
+            (Some(18), false, true),
+        ] {
+            (tenure.until_us, tenure.ended_by_deletion, tenure.ended_by_failover) = end;
             let text = entry(&tenure);
             assert_eq!(parse(&text).as_ref(), Some(&tenure));
             for at in 0..text.len() {

@@ -109,6 +109,7 @@ fn inferred(history: &History, index: &Index, name: &str) -> Vec<Span> {
     }
     if let Some((until, latest)) = last.until_us.map(Time).zip(latest)
         && index.name == name
+        && !last.ended_by_failover
         && latest.since(until) > REGAINED_AFTER
     {
         spans.push(span(until, latest));
@@ -126,7 +127,14 @@ impl<'a> Name<'a> {
     }
 
     fn covers(&self, volume: VolumeId, time: Time) -> bool {
-        let index = self.history.index(volume);
+        let is_superseded = |of: &Tenure| {
+            of.ended_by_failover
+                && of.volume == volume
+                && of.name == self.text
+                && of.until_us <= Some(time.0)
+        };
+        let index =
+            self.history.index(volume).filter(|_| !self.history.tenures.iter().any(is_superseded));
         index.is_some_and(|index| index.images.iter().any(|image| image.covers(time)))
     }
 

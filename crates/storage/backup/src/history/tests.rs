@@ -162,3 +162,16 @@ fn a_wrong_clock_of_the_control_plane_does_not_hide_a_rewind() {
         assert_eq!([at(&history, 5020), at(&history, 5050)], [Some(1), Some(2)]);
     }
 }
+
+#[test]
+fn what_an_old_primary_backs_up_after_a_failover_is_not_the_databases() {
+    let mut superseded = moved(1, 10, 30);
+    superseded.ended_by_failover = true;
+    for name in ["main", "main.before-1"] {
+        let seeding = History::new(vec![superseded.clone()], vec![index(1, name, 10, 50)]);
+        assert_eq!((periods(&seeding), at(&seeding, 40)), (vec![(1, 11, 30)], None));
+        let indexes = vec![index(1, name, 10, 50), index(2, "main", 60, 99)];
+        let seeded = History::new(vec![superseded.clone(), open(2, 30)], indexes);
+        assert_eq!((periods(&seeded), at(&seeded, 40)), (vec![(1, 11, 30), (2, 61, 99)], Some(2)));
+    }
+}

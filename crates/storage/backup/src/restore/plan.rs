@@ -179,6 +179,13 @@ fn refusal(index: &Index, target: &Target) -> String {
             ("restorable LSNs", positions.map(|(from, to)| format!("{from} to {to}")).collect())
         }
     };
+    if choices.is_empty() && index.images.is_empty() && !index.snapshots.is_empty() {
+        let names = Vec::from_iter(index.snapshots.keys().cloned()).join(", ");
+        return format!(
+            "the backup of volume {} has no {what}, only snapshots ({names}); give --snapshot",
+            index.name
+        );
+    }
     let choices = match choices.is_empty() {
         true => format!("it has no {what} yet"),
         false => format!("its {what} are {}", choices.join(", ")),

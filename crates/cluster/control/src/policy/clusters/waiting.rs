@@ -107,6 +107,6 @@ fn step(fleet: &Fleet<'_>, cluster: &DbCluster, instance: &DbInstance) -> String
         InstanceState::Ready if instance.transition == Some(DbState::Rebooting) => {
             format!("waiting for the agent on host {host} to restart it")
         }
-        _ => format!("its daemon reports `{}`", beat.state),
+        _ => format!("its daemon last reported `{}`", beat.state),
     }
 }

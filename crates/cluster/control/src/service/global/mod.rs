@@ -153,7 +153,7 @@ impl Inner {
         }
         let facts = self.facts(&record);
         let term_id = if record.phase.is_held() && record.phase != Phase::Following {
-            new_name()?
+            crate::policy::names::term_id(&new_name()?, super::names::now_us())
         } else {
             String::new()
         };
@@ -214,7 +214,7 @@ impl Inner {
         Ok(())
     }
 
-    fn is_waiting(&self, record: &Membership) -> bool {
+    pub(super) fn is_waiting(&self, record: &Membership) -> bool {
         let may_write = self.regions.globals.get(&record.config.id).is_some_and(|of| of.may_write);
         record.phase == Phase::Primary && record.config.regions.len() > 1 && !may_write
     }

@@ -83,13 +83,23 @@ pub(crate) fn backup(facts: &Facts, findings: &mut Findings) {
             remedy,
         );
     };
-    let remedy = "check the bucket's credentials, quota and network; `sixfold backup status` shows what can be restored";
+    let remedy = "unless that says what to do, check the bucket's credentials, quota and network; `sixfold backup status` shows what can be restored";
     let volumes = control.survey.status.volumes.iter();
     for volume in
         volumes.filter(|volume| volume.initialized && !registry::is_temporary(&volume.name))
     {
         let archiver =
             control.backup.archivers.iter().find(|archiver| archiver.volume == volume.id);
+        // The drills of a name cover the volumes that were set aside.
+        if archiver.is_some_and(|archiver| archiver.verify_failed)
+            && !registry::is_set_aside(&volume.name)
+        {
+            findings.problem(
+                Level::Failure,
+                format!("the last restore drill of volume {} has failed", volume.name),
+                format!("`sixfold backup status` says why; correct that, and run `sixfold backup verify --volume {}`", volume.name),
+            );
+        }
         let node = archiver.map(|archiver| archiver.node);
         if let Some(node) = node.filter(|node| control.survey.check_up(node.as_str()).is_err()) {
             findings.problem(

@@ -205,6 +205,21 @@ fn a_snapshot_that_was_lost_with_its_index_is_not_taken_again() {
 }
 
 #[test]
+fn a_primary_vouches_for_idle_moments_only_while_the_control_plane_lets_it_write() {
+    after(20, HOUR, |shared, rig| {
+        shared.lock().writing = false;
+        rig.run_for(seconds(5));
+        let ordered = shared.lock().now;
+        for order in [ordered, backup::Time(0)] {
+            rig.coordinator().set_received_before(Some(order));
+            rig.run_for(seconds(20));
+            let complete = rig.coordinator().complete_before().expect("a moment");
+            assert!((ordered..=ordered.plus(seconds(3))).contains(&complete));
+        }
+    });
+}
+
+#[test]
 fn a_secondary_region_vouches_only_for_the_moments_whose_log_has_arrived() {
     after(20, HOUR, |shared, rig| {
         shared.lock().writing = false;
