@@ -1,4 +1,4 @@
-//! A new writer fetches its predecessor's working set before anything asks for it.
+//! A replica and a new writer fetch the writer's working set before anything asks for it.
 
 use std::os::unix::fs::MetadataExt as _;
 
@@ -12,7 +12,7 @@ const ROWS: i64 = 12_000;
 const REPLICA: &str = "replica-1";
 
 #[test]
-fn a_promoted_replica_and_a_wiped_writer_fetch_the_working_set() -> Result<()> {
+fn a_replica_and_a_wiped_writer_fetch_the_working_set() -> Result<()> {
     let mut options = Options::with(&["--set", "autovacuum=off"]);
     options.environment.push(("SIXFOLD_WORKING_SET_INTERVAL".to_owned(), "1s".to_owned()));
     let cluster = Cluster::up(options)?;
@@ -39,11 +39,18 @@ fn a_promoted_replica_and_a_wiped_writer_fetch_the_working_set() -> Result<()> {
         let mut instances = status["instances"].as_array().into_iter().flatten();
         instances.any(|one| one["name"] == REPLICA && one["state"] == "ready")
     })?;
-    ensure!(resident(REPLICA) < most / 2.0, "the replica has read the table");
+    cluster.wait_until("the replica has the table", |_| resident(REPLICA) > most)?;
+    // Replay keeps the fetched pages current.
+    client.batch_execute("delete from hot where n % 2 = 0")?;
 
     cluster.kill("writer", "KILL")?;
     cluster.wipe("writer")?;
-    cluster.wait_until("the promoted replica has the table", |_| resident(REPLICA) > most)?;
+    let check_sum = || {
+        let sum: i64 = value(&mut cluster.connect_when_ready()?, "select sum(n) from hot")?;
+        ensure!(sum == ROWS * ROWS / 4, "the sum is {sum}");
+        Ok(())
+    };
+    check_sum()?;
     cluster.wait_until("its prewarming is over", |_| {
         known(REPLICA, "sixfold_prewarm_pending_blocks") == 0.0
     })?;
@@ -53,7 +60,5 @@ fn a_promoted_replica_and_a_wiped_writer_fetch_the_working_set() -> Result<()> {
     cluster.wipe(REPLICA)?;
     cluster.start(REPLICA)?;
     cluster.wait_until("the wiped writer has the table", |_| resident(REPLICA) > most)?;
-    let sum: i64 = value(&mut cluster.connect_when_ready()?, "select sum(n) from hot")?;
-    ensure!(sum == ROWS * (ROWS + 1) / 2, "the sum is {sum}");
-    Ok(())
+    check_sum()
 }

@@ -1,6 +1,7 @@
 //! A cache much smaller than the database: right results, and local disk back within its bound.
 
 use anyhow::{Result, ensure};
+use tests::metrics::writer_metric;
 use tests::resident::wait_for_resident_below;
 use tests::tools::{amcheck, check_pgbench_sums, pgbench};
 use tests::{Cluster, Options, rounds};
@@ -20,6 +21,15 @@ fn a_small_cache_gives_right_results_and_stays_small() -> Result<()> {
     check_pgbench_sums(&cluster)?;
     cluster.verify_volume()?;
     wait_for_resident_below(&cluster, CACHE + SLACK)?;
+
+    let blocks = |what| writer_metric(&cluster, &format!("sixfold_cache_{what}_blocks"));
+    let passed_on = || anyhow::Ok(blocks("demanded")? + blocks("prefetched")? - blocks("evicted")?);
+    let before = passed_on()?;
+    // The metrics lag, and blocks that were cached and not evicted count too, but only up to the cache's size.
+    cluster.wait_until("scattered reads have bypassed the cache", |_| {
+        pgbench(&cluster, &["-S", "-n", "-M", "prepared", "-c", "4", "-t", "2000"]).is_ok()
+            && passed_on().is_ok_and(|now| (now - before) * 8192.0 > CACHE as f64)
+    })?;
 
     let mut client = cluster.connect()?;
     client.batch_execute("create index by_filler on pgbench_accounts (abalance, aid)")?;

@@ -5,7 +5,7 @@
 use std::sync::atomic::{AtomicBool, AtomicI32, Ordering::SeqCst};
 
 use seam::space::SpaceRequest;
-use seam::{Instance, Reply, Request, SegmentName, socket, sys};
+use seam::{Instance, Reply, Request, SegmentName, bypass, socket, sys};
 
 use crate::{process, replay};
 
@@ -50,6 +50,28 @@ pub fn ring() {
 pub fn fetch(name: &SegmentName, first: u32, count: u32) -> Result<(), i32> {
     replay::note_replayed()?;
     tell(&Request::Fetch { name: *name, first, count, hint: 0 })
+}
+
+/// Asks for one block. True if its page is in `page`; false if it has been made present, or the driver is gone.
+pub fn fetch_page(name: &SegmentName, block: u32, page: &mut [u8]) -> Result<bool, i32> {
+    replay::note_replayed()?;
+    let instance = process::instance().ok_or(libc::EIO)?;
+    if process::board()?.is_fenced() {
+        stop();
+    }
+    let exchange = |fd| {
+        socket::send(fd, &bypass::request(name, block), true)?;
+        let reply = receive_reply(fd)?;
+        if reply.errno == bypass::PAGE_FOLLOWS {
+            socket::receive(fd, page)?;
+        }
+        Ok(reply)
+    };
+    match with_connection(instance, exchange).map_or(0, |reply| reply.errno) {
+        0 => Ok(false),
+        bypass::PAGE_FOLLOWS => Ok(true),
+        errno => Err(errno),
+    }
 }
 
 /// Has the driver do something; returns when it is done.

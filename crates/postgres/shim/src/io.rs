@@ -62,7 +62,8 @@ unsafe fn pread_relation(
         // SAFETY: `done + bytes` stays within what the caller gave.
         let into = unsafe { into.add(done) };
         let read = || unsafe { raw::pread(fd, into, bytes, offset) };
-        let result = relation::read(map, name, piece, read);
+        let result = unsafe { relation::read_absent(map, name, piece, into) };
+        let result = result.unwrap_or_else(|| relation::read(map, name, piece, read));
         if result >= 0 || !is_full(sys::errno()) {
             return result;
         }

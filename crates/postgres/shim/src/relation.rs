@@ -1,7 +1,7 @@
 //! Relation segment files: reads see only what is present, writes claim and win (rules R2, R2a).
 
 use seam::access::{self, Extent};
-use seam::{BLOCK_BYTES, Board, Map, SegmentName, sys};
+use seam::{BLOCK_BYTES, Board, Map, SegmentName, State, sys};
 
 use crate::{driver, process, raw, replay};
 
@@ -39,6 +39,34 @@ pub fn map(name: &SegmentName) -> Result<Option<Map>, i32> {
 pub fn read(map: &Map, name: &SegmentName, piece: Extent, read: impl FnMut() -> isize) -> isize {
     let fetch = |first, count| process::quietly(|| driver::fetch(name, first, count));
     access::read_present(map, piece, process::claimant, fetch, read).unwrap_or_else(failed)
+}
+
+/// Asks for a piece that is exactly one absent block (`seam` H15). `None` if it is to be read from the file.
+///
+/// # Safety
+/// `into` is valid for writing the piece's bytes.
+pub unsafe fn read_absent(
+    map: &Map,
+    name: &SegmentName,
+    piece: Extent,
+    into: *mut u8,
+) -> Option<isize> {
+    let (block, is_whole) =
+        (piece.first(), piece.bytes == BLOCK_BYTES && piece.offset.is_multiple_of(BLOCK_BYTES));
+    let is_missing = |state: State| state.is_absent() && !state.is_claimed();
+    if !is_whole || !is_missing(map.state(block)) {
+        return None;
+    }
+    let before = map.look(block);
+    // SAFETY: the caller's promise.
+    let page = unsafe { std::slice::from_raw_parts_mut(into, BLOCK_BYTES as usize) };
+    let is_sent = match process::quietly(|| driver::fetch_page(name, block, page)) {
+        Ok(is_sent) => is_sent,
+        Err(errno) => return Some(failed(errno)),
+    };
+    // The driver has opened the file by its name, which may be another file's by now.
+    let after = map.look_again(block);
+    (is_sent && is_missing(after) && before.same_absence(after)).then_some(BLOCK_BYTES as isize)
 }
 
 /// Writes one piece of a file: `write` is the system call on exactly that piece.

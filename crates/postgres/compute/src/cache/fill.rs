@@ -13,8 +13,10 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use daemon::CacheStats;
+use pgwal::keys::Fork;
 use seam::{SegmentName, State};
 
+use crate::cache::admission::RecentMisses;
 use crate::cache::claimants::Claimants;
 use crate::cache::install::install;
 use crate::cache::local::{BLOCK, Local};
@@ -56,6 +58,8 @@ pub struct Filler {
     landed: Condvar,
     stopped: AtomicBool,
     misses: AtomicU64,
+    passed_on: AtomicU64,
+    recent: Mutex<RecentMisses>,
     /// The [`seam::sys::uptime`] until which the disk is taken to be full; zero once that has passed.
     full_until: AtomicU64,
 }
@@ -104,6 +108,8 @@ impl Filler {
             landed: Condvar::new(),
             stopped: AtomicBool::new(false),
             misses: AtomicU64::new(0),
+            passed_on: AtomicU64::new(0),
+            recent: Mutex::default(),
             full_until: AtomicU64::new(0),
         })
     }
@@ -127,6 +133,13 @@ impl Filler {
     /// Misses of PostgreSQL so far.
     pub(crate) fn misses(&self) -> u64 {
         self.misses.load(SeqCst)
+    }
+
+    /// Blocks that have been put into the cache so far.
+    pub(crate) fn filled(&self) -> u64 {
+        let fetched =
+            CacheStats::get(&self.stats.demanded) + CacheStats::get(&self.stats.prefetched);
+        fetched.saturating_sub(CacheStats::get(&self.passed_on))
     }
 
     fn wait<'a>(&self, mut flying: MutexGuard<'a, Flying>) -> MutexGuard<'a, Flying> {
@@ -193,8 +206,29 @@ impl Filler {
     /// The page of an absent block, for a reader whose fetch has failed for lack of space (rule C20). EAGAIN if the
     /// block is not absent throughout: a fill would have been refused then, too.
     pub(super) fn read_through(&self, name: &SegmentName, block: u32) -> Result<Bytes, i32> {
-        let local = self.open(name)?.ok_or(libc::EAGAIN)?;
-        let seen = local.map.state(block);
+        self.absent_page(&*self.open(name)?.ok_or(libc::EAGAIN)?, block)
+    }
+
+    /// The page of a missed block that is not worth caching (rule C15). `None` if the block is to be filled.
+    pub(super) fn bypass(&self, local: &Local, block: u32) -> Result<Option<Bytes>, i32> {
+        let (name, size) = (&local.name, CacheStats::get(&self.stats.reachable_bytes));
+        let recent = || self.recent.lock().unwrap_or_else(PoisonError::into_inner);
+        if !self.is_nearly_full()
+            || fork_of(name).1 != Fork::Main
+            || self.flying().blocks.contains(&(*name, block))
+            || recent().is_repeated(name, block, size / BLOCK as u64)
+        {
+            return Ok(None);
+        }
+        self.misses.fetch_add(1, SeqCst);
+        match self.absent_page(local, block) {
+            Err(libc::EAGAIN) => Ok(None),
+            page => page.map(Some),
+        }
+    }
+
+    fn absent_page(&self, local: &Local, block: u32) -> Result<Bytes, i32> {
+        let (name, seen) = (&local.name, local.map.state(block));
         if !seen.is_absent() {
             return Err(libc::EAGAIN);
         }
@@ -207,6 +241,7 @@ impl Filler {
             return Err(libc::EAGAIN);
         }
         CacheStats::add(&self.stats.demanded, 1);
+        CacheStats::add(&self.passed_on, 1);
         let page = page.unwrap_or_else(|| vec![0; BLOCK].into());
         if page.len() == BLOCK { Ok(page) } else { Err(libc::EIO) }
     }
@@ -299,12 +334,15 @@ impl Filler {
         }
     }
 
-    /// Whether blocks that may never be read can be added without displacing others. Eviction stops at seven eighths
-    /// of the cache's size, so a cache that evicts never has room.
+    /// Whether blocks that may never be read can be added without displacing others.
     pub(crate) fn has_room(&self, local: &Local) -> bool {
+        !self.is_nearly_full() && local.free_bytes().is_ok_and(|free| free > DISK_RESERVE_BYTES)
+    }
+
+    /// Eviction stops at seven eighths of the cache's size, so a cache that evicts is always nearly full.
+    fn is_nearly_full(&self) -> bool {
         let size = CacheStats::get(&self.stats.reachable_bytes);
-        CacheStats::get(&self.stats.resident_bytes) < size / 16 * 13
-            && local.free_bytes().is_ok_and(|free| free > DISK_RESERVE_BYTES)
+        CacheStats::get(&self.stats.resident_bytes) >= size / 16 * 13
     }
 
     /// Closes files that have been open for a while.

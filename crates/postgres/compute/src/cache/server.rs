@@ -13,7 +13,7 @@ use std::thread::{Builder, JoinHandle};
 
 use bytes::Bytes;
 use seam::space::SpaceRequest;
-use seam::{Instance, Reply, Request, SegmentName, SharedBoard, socket};
+use seam::{Instance, Reply, Request, SegmentName, SharedBoard, bypass, socket};
 
 use crate::cache::fill::Filler;
 use crate::cache::local::BLOCK;
@@ -32,6 +32,15 @@ const AHEAD_QUEUE: usize = 256;
 pub type Office = Box<dyn Fn(Request) -> i32 + Send + Sync>;
 
 type Chunk = (SegmentName, Range<u32>);
+
+/// What is left to do when a request has succeeded.
+enum Answer {
+    Done,
+    /// This chunk is worth fetching once the process has its reply.
+    ThenFetch(Chunk),
+    /// The page goes with the reply.
+    Page(Bytes),
+}
 
 struct Shared {
     board: SharedBoard,
@@ -133,7 +142,7 @@ fn accept(listener: &UnixListener, shared: &Arc<Shared>) {
     }
 }
 
-fn serve(shared: &Shared, mut stream: &UnixStream) {
+fn serve(shared: &Shared, stream: &UnixStream) {
     let mut scans = Scans::default();
     let mut bytes = [0; Request::SIZE];
     // An end of the connection is an end of the process, in whatever way.
@@ -148,27 +157,29 @@ fn serve(shared: &Shared, mut stream: &UnixStream) {
             tracing::error!("invalid request on the cache socket; closing the connection");
             return;
         };
-        let (errno, around) = match request {
+        let (errno, answer) = match request {
             Request::Prefetch { name, first, count } => {
                 look_ahead(shared, &name, first..first.saturating_add(count));
                 continue;
             }
             Request::Fetch { name, first, count, hint } => {
-                match miss(shared, &mut scans, (name, first..first.saturating_add(count)), hint) {
-                    Ok(around) => (0, around),
-                    Err(errno) => (errno, None),
+                let missed = (name, first..first.saturating_add(count));
+                match miss(shared, &mut scans, missed, hint, bypass::is_allowed(&bytes)) {
+                    Ok(page @ Answer::Page(_)) => (bypass::PAGE_FOLLOWS, page),
+                    Ok(answer) => (0, answer),
+                    Err(errno) => (errno, Answer::Done),
                 }
             }
-            other => ((shared.office)(other), None),
+            other => ((shared.office)(other), Answer::Done),
         };
         if shared.stopping.load(SeqCst) {
             return; // it may have failed only because of that
         }
-        let reply = Reply { errno, generation: shared.board.generation() };
-        if stream.write_all(&reply.encode()).is_err() {
+        let page = if let Answer::Page(page) = &answer { &page[..] } else { &[] };
+        if reply(shared, stream, errno, page).is_err() {
             return;
         }
-        if let Some((name, blocks)) = around {
+        if let Answer::ThenFetch((name, blocks)) = answer {
             look_ahead(shared, &name, blocks);
         }
     }
@@ -190,30 +201,38 @@ fn serve_space(shared: &Shared, mut stream: &UnixStream, request: SpaceRequest) 
         return Err(io::ErrorKind::Interrupted.into()); // it may have failed only because of that
     }
     let (errno, page) = answer.map_or_else(|errno| (errno, Bytes::new()), |page| (0, page));
-    let reply = Reply { errno, generation: shared.board.generation() };
-    stream.write_all(&[&reply.encode()[..], &page[..]].concat())
+    reply(shared, stream, errno, &page)
 }
 
-/// Makes missed blocks present. Returns their chunk if it is worth fetching once the process has its answer.
+fn reply(shared: &Shared, mut stream: &UnixStream, errno: i32, page: &[u8]) -> io::Result<()> {
+    let reply = Reply { errno, generation: shared.board.generation() };
+    stream.write_all(&[&reply.encode(), page].concat())
+}
+
+/// Makes missed blocks present, or passes a single one on.
 fn miss(
     shared: &Shared,
     scans: &mut Scans,
     (name, missed): Chunk,
     hint: u32,
-) -> Result<Option<Chunk>, i32> {
+    may_bypass: bool,
+) -> Result<Answer, i32> {
     let (filler, first) = (&shared.filler, missed.start);
-    let Some(local) = filler.open(&name)? else { return Ok(None) };
+    let Some(local) = filler.open(&name)? else { return Ok(Answer::Done) };
     if let Some(plan) = scans.note(&name, missed.clone(), hint, filler.window_max()) {
         look_ahead(shared, &name, plan.later);
         filler.fetch_chunk(&local, plan.now);
-        return filler.fetch_into(&local, missed).map(|()| None);
+        return filler.fetch_into(&local, missed).map(|()| Answer::Done);
+    }
+    if may_bypass && let Some(page) = filler.bypass(&local, first)? {
+        return Ok(Answer::Page(page));
     }
     filler.fetch_into(&local, missed)?;
     let (chunk, state) = (read_ahead::chunk_of(first), |block| local.map.state(block));
     let is_wanted = read_ahead::is_dense(first, |block| state(block).is_referenced())
         && chunk.clone().any(|block| state(block).is_absent())
         && filler.has_room(&local);
-    Ok(is_wanted.then_some((name, chunk)))
+    Ok(if is_wanted { Answer::ThenFetch((name, chunk)) } else { Answer::Done })
 }
 
 fn look_ahead(shared: &Shared, name: &SegmentName, blocks: Range<u32>) {

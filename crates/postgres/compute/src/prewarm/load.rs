@@ -4,25 +4,77 @@
 //!   misses.
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
+use daemon::PrewarmMetrics;
 use seam::SegmentName;
 
 use crate::cache::read_ahead::CHUNK_BLOCKS;
-use crate::prewarm::Prewarm;
+use crate::cache::{Cache, CacheStats, Filler};
+use crate::daemon::host::Host;
+use crate::daemon::options::ComputeOptions;
 use crate::prewarm::working_set::WorkingSet;
 
 /// Requests in flight.
 const THREADS: usize = 2;
 /// Pause after a request that storage did not answer. Its blocks are left to be fetched on demand.
 const AFTER_FAILURE: Duration = Duration::from_secs(1);
+/// How soon the thread notices that the server is ready, or the cache has stopped.
+const LOOK_EVERY: Duration = Duration::from_millis(50);
 
-impl Prewarm {
-    /// Returns when the set has been fetched, the cache has no more room, or it has stopped.
-    pub(super) fn load(&self, set: &WorkingSet) {
+type IsWanted<'a> = &'a (dyn Fn(&SegmentName) -> bool + Sync);
+
+/// The cache that is warmed.
+pub(super) struct Loader {
+    pub filler: Arc<Filler>,
+    stats: Arc<CacheStats>,
+    pub metrics: PrewarmMetrics,
+}
+
+impl Loader {
+    /// `None` if prewarming is off.
+    pub fn new(host: &Host<'_>, cache: &Cache) -> Option<Loader> {
+        let is_off = ComputeOptions::current().no_prewarm || host.config.evict_everything;
+        (!is_off).then(|| Loader {
+            filler: Arc::clone(cache.filler()),
+            stats: Arc::clone(cache.stats()),
+            metrics: host.metrics.prewarm.clone(),
+        })
+    }
+
+    /// Fetches the wanted files of a stored set, until the cache has no more room or has stopped. Returns the set's size
+    /// in blocks.
+    pub fn load(&self, stored: &[u8], is_ready: &dyn Fn() -> bool, is_wanted: IsWanted<'_>) -> u64 {
+        let set = WorkingSet::decode(stored).unwrap_or_else(|error| {
+            tracing::warn!(%error, "not prewarming the cache");
+            WorkingSet::default()
+        });
+        self.metrics.working_set.set(set.blocks().cast_signed());
+        self.metrics.pending.set(set.blocks().cast_signed());
+        // The evictor's first measurement tells how much room there is.
+        let may_begin = || is_ready() && CacheStats::get(&self.stats.reachable_bytes) > 0;
+        while !may_begin() && self.sleep(LOOK_EVERY) {}
+        self.fetch_all(&set, is_wanted);
+        // After a promotion the gauge belongs to the next cache.
+        if !self.filler.is_stopped() {
+            self.metrics.pending.set(0);
+        }
+        set.blocks()
+    }
+
+    /// Returns false when the cache has stopped.
+    pub fn sleep(&self, time: Duration) -> bool {
+        let begun = Instant::now();
+        while !self.filler.is_stopped() && begun.elapsed() < time {
+            std::thread::sleep(time.saturating_sub(begun.elapsed()).min(LOOK_EVERY * 5));
+        }
+        !self.filler.is_stopped()
+    }
+
+    fn fetch_all(&self, set: &WorkingSet, is_wanted: IsWanted<'_>) {
         let (begun, filled) = (Instant::now(), AtomicU64::new(0));
-        let batches = Mutex::new(batches(set));
+        let batches = Mutex::new(batches(set).filter(|(name, _)| is_wanted(name)));
         let next = || batches.lock().unwrap_or_else(PoisonError::into_inner).next();
         let work = || {
             while let Some((name, blocks)) = next()

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use seam::Instance;
 
 use crate::cache::local::Local;
-use crate::cache::{CacheStats, resident};
+use crate::cache::resident;
 use crate::catalog::file;
 use crate::ingest::payload::{LOAD_BYTES, Rider};
 use crate::prewarm::Prewarm;
@@ -28,7 +28,7 @@ impl Prewarm {
     /// Runs until the cache stops. The stored set has `blocks` blocks.
     pub(super) fn save_periodically(&self, interval: Duration, mut blocks: u64) {
         let (mut pause, mut saved_at) = (interval, 0);
-        while self.sleep(pause) {
+        while self.loader.sleep(pause) {
             pause = interval;
             let arrived = self.arrived();
             if arrived.saturating_sub(saved_at) <= blocks / NEW_ONE_IN || !(self.is_ready)() {
@@ -37,9 +37,9 @@ impl Prewarm {
             match self.save() {
                 Ok((saved, rest)) => {
                     (blocks, saved_at, pause) = (saved, arrived, interval.max(rest));
-                    self.metrics.working_set.set(blocks.cast_signed());
+                    self.loader.metrics.working_set.set(blocks.cast_signed());
                 }
-                Err(_) if self.filler.is_stopped() => {}
+                Err(_) if self.loader.filler.is_stopped() => {}
                 Err(error) => {
                     let error = format!("{error:#}");
                     tracing::warn!(error, "cannot save the working set to the volume; retrying");
@@ -50,8 +50,7 @@ impl Prewarm {
 
     /// Blocks that have been fetched or created on this host.
     fn arrived(&self) -> u64 {
-        let fetched = [&self.stats.demanded, &self.stats.prefetched].map(CacheStats::get);
-        fetched.iter().sum::<u64>() + self.board.grown_blocks()
+        self.loader.filler.filled() + self.board.grown_blocks()
     }
 
     /// Returns the blocks stored, and the least time until the next save.
@@ -66,7 +65,7 @@ impl Prewarm {
             .collect();
         let written = riders.iter().map(Rider::bytes).sum::<usize>() as u64;
         // The directory, and the worker's socket, may be the next server's by now.
-        anyhow::ensure!(!self.filler.is_stopped(), "the cache has stopped");
+        anyhow::ensure!(!self.loader.filler.is_stopped(), "the cache has stopped");
         self.carrier.carry(riders)?;
         let blocks = WorkingSet::decode(&bytes)?.blocks();
         Ok((blocks, rest.max(Duration::from_secs(written) / BYTES_PER_SECOND)))

@@ -203,12 +203,13 @@ fn attach(
     let end = watch.serve(&mut server, &relay, || {
         tracing::info!("attached in {} ms", begun.elapsed().as_millis());
         beating.hurry();
-        Ok(LagMeter::start_with(
+        let meter = LagMeter::start_with(
             Arc::clone(pulse),
             Arc::clone(&log),
             Some(Arc::clone(&feed)),
             lag.clone(),
-        )?)
+        )?;
+        Ok((meter, crate::prewarm::follow::start(host, &cache, volume.id)?))
     });
     match end {
         Ok(Outcome::Opened(volume, opening)) => {

@@ -3,7 +3,7 @@
 //! - D29: pages are read as of a position that the replay has passed, never a newer one: that would show
 //!   what no snapshot here may see. Nor may a record be missing that was replayed on the page. But
 //!   whoever replays one reads the page before, and from then on it is in PostgreSQL's buffers or here:
-//!   so an absent block has seen none since blocks were last made absent. Any position from there on
+//!   so a block that is in neither has seen none since blocks were last made absent. Any position from there on
 //!   will do, and members need not be asked anew for every page.
 //!
 //! Nothing tells a replica which group a new extent was given to. It remembers where blocks were, and

@@ -77,7 +77,7 @@ pub(crate) struct ComputeArgs {
     /// ALTER SYSTEM replaces all of them; `sixfold settings reset` removes a single one.
     #[arg(long, env = "SIXFOLD_IGNORE_ALTER_SYSTEM")]
     pub ignore_alter_system: bool,
-    /// Whether a new writer fetches the pages that the previous one had cached, and records its own.
+    /// Whether a writer records its cached pages, and new writers and first-tier replicas fetch them.
     #[arg(long, value_name = "on|off", env = "SIXFOLD_PREWARM", default_value = "on", ignore_case = true,
         action = clap::ArgAction::Set, hide_possible_values = true,
         value_parser = clap::builder::BoolishValueParser::new())]

@@ -1,4 +1,4 @@
-//! Many blocks at once: scans, dense chunks, runs that a write interrupts, and files that are kept open.
+//! Many blocks at once: scans, dense chunks, blocks that are passed on, runs that a write interrupts, and files that are kept open.
 
 use std::io::{Read as _, Write as _};
 use std::os::unix::net::UnixStream;
@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering::SeqCst;
 use std::time::{Duration, Instant};
 
 use compute::cache::{CacheStats, Server};
-use seam::{Map, Reply, Request};
+use seam::{Map, Reply, Request, bypass};
 
 use super::world::{BLOCK, NAME, World, page};
 
@@ -52,6 +52,46 @@ impl Backend {
         self.stream.read_exact(&mut bytes).expect("answered");
         assert_eq!(Reply::decode(&bytes).map(|reply| reply.errno), Some(0));
     }
+
+    /// The page, if it is sent instead of being cached.
+    fn ask_for_page(&mut self, block: u32) -> Option<Vec<u8>> {
+        self.stream.write_all(&bypass::request(&NAME, block)).expect("sent");
+        let (mut reply, mut page) = ([0; Reply::SIZE], vec![0; BLOCK]);
+        self.stream.read_exact(&mut reply).expect("answered");
+        match Reply::decode(&reply).expect("a reply").errno {
+            0 => return None,
+            errno => assert_eq!(errno, bypass::PAGE_FOLLOWS),
+        }
+        self.stream.read_exact(&mut page).expect("a page");
+        Some(page)
+    }
+}
+
+#[test]
+fn a_full_cache_takes_in_a_block_only_at_its_second_miss() {
+    let world = stored(100);
+    let mut backend = Backend::of(&world);
+    world.stats.reachable_bytes.store(1 << 30, SeqCst);
+    assert_eq!(backend.ask_for_page(90), None, "there is room");
+    world.stats.resident_bytes.store(7 << 27, SeqCst);
+    assert_eq!(backend.ask_for_page(50), Some(page(150)));
+    assert_eq!(world.absent_blocks(100).len(), 99);
+    assert_eq!(backend.ask_for_page(50), None);
+    assert_eq!((world.local(50), world.absent_blocks(100).len()), (page(150), 98));
+}
+
+#[test]
+fn a_page_is_not_passed_on_if_its_block_was_written_meanwhile() {
+    let world = stored(9);
+    let mut backend = Backend::of(&world);
+    std::thread::scope(|scope| {
+        let gate = world.memory.gate.lock().expect("not poisoned");
+        scope.spawn(|| assert_eq!(backend.ask_for_page(4), None));
+        wait_until("storage is asked", || world.memory.requests.load(SeqCst) == 1);
+        world.write(4, &page(900));
+        drop(gate);
+    });
+    assert_eq!(world.local(4), page(900));
 }
 
 #[test]
