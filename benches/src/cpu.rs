@@ -1,4 +1,4 @@
-//! Processor time of process trees, from /proc.
+//! Processor time and file writes of process trees, from /proc.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -21,6 +21,24 @@ struct Process {
 /// # Errors
 /// When /proc cannot be read.
 pub fn seconds_of(roots: &[u32]) -> Result<f64> {
+    let ticks = sum(roots, |_, process| Some(process.ticks))?;
+    // SAFETY: sysconf(3) has no preconditions.
+    let per_second = unsafe { libc::sysconf(libc::_SC_CLK_TCK) };
+    Ok(ticks as f64 / per_second as f64)
+}
+
+/// Bytes of files that the same processes have changed, whether or not those have reached the disk.
+///
+/// # Errors
+/// When /proc cannot be read.
+pub fn bytes_written_by(roots: &[u32]) -> Result<u64> {
+    sum(roots, |pid, _| {
+        let text = std::fs::read_to_string(format!("/proc/{pid}/io")).ok()?;
+        text.lines().find_map(|line| line.strip_prefix("write_bytes: ")?.parse().ok())
+    })
+}
+
+fn sum(roots: &[u32], value: impl Fn(u32, &Process) -> Option<u64>) -> Result<u64> {
     let mut processes = BTreeMap::new();
     for entry in std::fs::read_dir("/proc")? {
         let Ok(pid) = entry?.file_name().to_string_lossy().parse::<u32>() else { continue };
@@ -40,11 +58,8 @@ pub fn seconds_of(roots: &[u32]) -> Result<f64> {
         }
         false
     };
-    let ticks: u64 =
-        processes.iter().filter(|(pid, _)| belongs(**pid)).map(|(_, process)| process.ticks).sum();
-    // SAFETY: sysconf(3) has no preconditions.
-    let per_second = unsafe { libc::sysconf(libc::_SC_CLK_TCK) };
-    Ok(ticks as f64 / per_second as f64)
+    let own = processes.iter().filter(|(pid, _)| belongs(**pid));
+    Ok(own.filter_map(|(pid, process)| value(*pid, process)).sum())
 }
 
 /// Waits, for a limited time, until these process trees have ended their background work.

@@ -1,10 +1,11 @@
 //! `table`, the default: Sixfold through its router beside a stock primary with two standbys and `ANY 1`.
 //!
-//! Reading order: here, [`pair`] (setting up both systems), [`oltp`], [`bulk`] and [`cold`] (the measurements),
+//! Reading order: here, [`pair`] (setting up both systems), [`oltp`], [`bulk`], [`cold`] and [`misses`] (the measurements),
 //! [`row`] (ratios, targets and Markdown), [`plot`].
 
 mod bulk;
 mod cold;
+mod misses;
 mod oltp;
 mod pair;
 mod plot;
@@ -83,6 +84,8 @@ enum Rows {
     Bulk,
     /// A scan and point reads after a restart with empty caches.
     Cold,
+    /// Lookups in seven times as much data as the cache holds.
+    Misses,
 }
 
 /// One side of the comparison.
@@ -143,6 +146,9 @@ pub fn run(arguments: &Arguments, report: &mut Report) -> Result<()> {
     }
     if arguments.wants(Rows::Cold) {
         rows.extend(cold::run(arguments, report).context("cold rows")?);
+    }
+    if arguments.wants(Rows::Misses) {
+        rows.extend(misses::run(arguments, report).context("rows of cache misses")?);
     }
     let text = format!("{}\n{}.\n", row::markdown(&rows), arguments.summary());
     eprintln!("\n{text}");

@@ -41,7 +41,18 @@ impl Subject {
     pub fn up(arguments: &Arguments, side: Side, stock: &str, data_bytes: u64) -> Result<Subject> {
         let cache = arguments.data_over_cache.map(|factor| (data_bytes as f64 / factor) as u64);
         let cache = cache.map(|bytes| format!("{}MB", bytes.max(CACHE_BYTES_MIN) >> 20));
-        let buffers = format!("shared_buffers={}", cache.as_deref().unwrap_or("1GB"));
+        let sizes = cache.as_deref().map_or(("1GB", "32GB"), |size| (size, size));
+        Subject::with_caches(arguments, side, stock, sizes)
+    }
+
+    /// The same with these sizes of `shared_buffers` and of Sixfold's page cache.
+    pub fn with_caches(
+        arguments: &Arguments,
+        side: Side,
+        stock: &str,
+        (buffers, cache): (&str, &str),
+    ) -> Result<Subject> {
+        let buffers = format!("shared_buffers={buffers}");
         let server = match side {
             Side::Stock => {
                 eprintln!("starting stock ({stock}) ...");
@@ -57,7 +68,7 @@ impl Subject {
                 eprintln!("starting sixfold ...");
                 let latency = format!("{}us", arguments.az_latency.as_micros());
                 let mut options = vec!["--set", &buffers, "--set", "max_wal_size=4GB"];
-                options.extend(["--cache-size", cache.as_deref().unwrap_or("32GB")]);
+                options.extend(["--cache-size", cache]);
                 options.extend(["--az-latency", &latency]);
                 options.extend(arguments.dev_arg.iter().map(String::as_str));
                 // The cold rows measure misses, which prewarming would hide.
