@@ -281,6 +281,8 @@ mod full {
         regions.wan.set_cut(false);
         regions.wait_until_current(0, 2)?;
         east.sixfold(&["snapshot", "create", "rejoined"])?;
+        // This one may wait for the new copy's first moment, and then has no advice.
+        crate::backup::assert_refused(restore("after", &after)?, "cannot restore");
         crate::backup::assert_refused(restore("after", &after)?, "the region that took over");
         let restored = restore("before", &before)?;
         ensure!(restored.status.success(), "{restored:?}");
