@@ -142,20 +142,23 @@ impl<C: Cluster> Reader<C> {
 
     /// About `bytes_max` of the group's pages from `from` on, as of a recent durable point.
     pub fn scan(&mut self, group: GroupId, from: PageKey, bytes_max: u32) -> anyhow::Result<Chunk> {
-        self.scan_range(group, from..PageKey::MAX, bytes_max)
+        self.scan_range(group, from..PageKey::MAX, bytes_max, None)
     }
 
-    /// The same, but no further than the end of `keys`.
+    /// The same, but no further than the end of `keys`, and as of an `earlier` chunk's read point if one is given.
     pub(crate) fn scan_range(
         &mut self,
         group: GroupId,
         keys: Range<PageKey>,
         bytes_max: u32,
+        earlier: Option<Lsn>,
     ) -> anyhow::Result<Chunk> {
         // The first survey finds a read point that the group still serves; the second, made after that point was
         // durable, finds a member that holds it.
-        self.survey(group)?;
-        let read_point = self.durable.end;
+        let read_point = match earlier {
+            Some(read_point) => read_point,
+            None => self.survey(group).map(|_| self.durable.end)?,
+        };
         let survey = self.survey(group)?;
         let (segment, complete_to) = (self.segment(group), survey.complete.min(read_point));
         let from = keys.start;

@@ -159,6 +159,8 @@ pub struct World {
     pub scans_fully: bool,
     /// Whether requests overlap, so that the world moves only during some of them.
     pub overlaps: bool,
+    /// Pages that a load adds at the end of the keys during each scan.
+    pub added_per_scan: u64,
 }
 
 impl World {
@@ -254,6 +256,14 @@ impl World {
         for _ in 0..2 {
             (0..6).for_each(|member| self.replicate(0, member, 0));
             self.advance();
+        }
+    }
+
+    fn load(&mut self) {
+        for _ in 0..self.added_per_scan {
+            let mut key = PageKey::MIN;
+            key.0[4..12].copy_from_slice(&(self.log.len() as u64).to_be_bytes());
+            self.commit(vec![(key, vec![7; 1024].into())]);
         }
     }
 
@@ -512,6 +522,9 @@ impl Cluster for &Shared {
             bail!("injected: the node is down");
         }
         let at = NODES.iter().position(|name| *name == member.node.as_str()).expect("a member");
+        if matches!(message, Message::Scan { .. }) {
+            self.lock().load();
+        }
         self.request(|world| world.answer(at, message))
     }
 

@@ -163,14 +163,14 @@ impl Compact {
         if let Some(Unread(key)) = unread {
             let whole = std::iter::once(key..PageKey::MAX).collect();
             let reached =
-                work.rewrite(Reader::new(cluster)?, (GroupId(self.id), self.cut), whole)?;
+                work.rewrite(Reader::new(cluster)?, (GroupId(self.id), self.cut), whole, true)?;
             unread = Some(Unread(reached)).filter(|_| reached < PageKey::MAX);
             consistent = work.summary().newest;
         } else if let ranges = work.stale_ranges()
             && !ranges.is_empty()
             && !is_waiting
         {
-            work.rewrite(Reader::new(cluster)?, (GroupId(self.id), self.cut), ranges)?;
+            work.rewrite(Reader::new(cluster)?, (GroupId(self.id), self.cut), ranges, false)?;
         }
         eras.push(work.store(from..Lsn::MAX)?);
         let (Compact { series, id, .. }, summary) = (self, work.summary());
@@ -303,6 +303,7 @@ impl Work<'_, '_> {
         mut reader: Reader<impl Cluster>,
         (group, cut): (GroupId, Lsn),
         ranges: Vec<Range<PageKey>>,
+        is_base: bool,
     ) -> anyhow::Result<PageKey> {
         let (before, known) = (newest_chunks(&self.manifest), self.manifest.chunks.len());
         let (mut floor, mut reached, mut waiting) =
@@ -311,7 +312,14 @@ impl Work<'_, '_> {
         while self.manifest.chunks.len() - known < self.tuning.chunks_per_task
             && let Some(keys) = ranges.pop_front()
         {
-            let chunk = scan(&mut reader, (group, floor), &keys, self.tuning.object_bytes)?;
+            let bytes_max = self.tuning.object_bytes;
+            // A base keeps its read point while the nodes serve it. With newer ones it would chase a growing table.
+            let same_point = (is_base && self.manifest.chunks.len() > known)
+                .then(|| reader.scan_range(group, keys.clone(), bytes_max, Some(floor)));
+            let chunk = match same_point {
+                Some(Ok(chunk)) => chunk,
+                _ => scan(&mut reader, (group, floor), &keys, bytes_max)?,
+            };
             (reached, floor) = (chunk.to, chunk.read_point);
             ranges.extend((reached < keys.end).then_some(reached..keys.end));
             let id = self.names.take()?;
@@ -409,7 +417,7 @@ fn scan(
             }
             reader.survey(other)?;
         }
-        let chunk = reader.scan_range(group, keys.clone(), bytes_max)?;
+        let chunk = reader.scan_range(group, keys.clone(), bytes_max, None)?;
         ensure!(
             chunk.read_point >= floor,
             "the storage nodes do not know yet that LSN {floor} is durable"

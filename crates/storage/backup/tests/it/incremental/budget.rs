@@ -213,3 +213,16 @@ fn runs_that_wait_for_a_compaction_do_not_split_a_chunk_at_every_file() {
     let (_, pieces) = cost_of_pieces(&shared, &Target::Latest);
     assert!(pieces <= 80, "{pieces} pieces for 32 chunks");
 }
+
+#[test]
+fn a_new_volume_becomes_restorable_while_it_grows_faster_than_it_is_read() {
+    let shared = still_world();
+    write(&shared, 0..6, PAGE_BYTES);
+    shared.lock().added_per_scan = 3;
+    let mut rig = Rig::new(&shared, HOUR);
+    rig.steps(1);
+    while rig.coordinator().complete_before().is_none() {
+        assert!(shared.lock().log.len() < 1500, "the base does not end");
+        rig.run_for(Duration::from_millis(500));
+    }
+}
