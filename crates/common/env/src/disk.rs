@@ -193,6 +193,12 @@ pub trait File: Send + Sync {
     /// `Eof` when the file ends first, or the system's failure.
     fn read_at(&self, offset: u64, buffer: &mut [u8]) -> Result<(), DiskError>;
 
+    /// Fills `buffer` from `offset` if that takes no wait for the medium. After false, [`File::read_at`] does the rest.
+    fn read_from_memory(&self, offset: u64, buffer: &mut [u8]) -> bool {
+        let _ = (offset, buffer);
+        false
+    }
+
     /// Writes all slices one after another, not yet durable.
     ///
     /// # Errors

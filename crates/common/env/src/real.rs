@@ -6,7 +6,7 @@
 
 use std::cell::Cell;
 use std::fs;
-use std::io::{self, IoSlice};
+use std::io::{self, IoSlice, IoSliceMut};
 use std::os::fd::AsRawFd as _;
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
@@ -15,7 +15,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use rustix::fs::{Advice, OFlags};
-use rustix::io::{Errno, ReadWriteFlags, pread, pwritev2};
+use rustix::io::{Errno, ReadWriteFlags, pread, preadv2, pwritev2};
 
 use crate::disk::{Disk, DiskError, ErrorKind, File, Mode, Operation};
 
@@ -253,6 +253,12 @@ impl File for RealFile {
             }
         }
         Ok(())
+    }
+
+    fn read_from_memory(&self, offset: u64, buffer: &mut [u8]) -> bool {
+        let length = buffer.len();
+        preadv2(&self.file, &mut [IoSliceMut::new(buffer)], offset, ReadWriteFlags::NOWAIT)
+            == Ok(length)
     }
 
     fn write_at(&self, offset: u64, slices: &[IoSlice<'_>]) -> Result<(), DiskError> {

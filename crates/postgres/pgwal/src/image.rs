@@ -42,8 +42,10 @@ impl<B: Source> BlockImage<B> {
             Compression::Pglz => {
                 pglz::decompress(&self.stored, target).ok_or(wrong("corrupt pglz data"))?
             }
-            Compression::Lz4 => lz4_flex::block::decompress_into(&self.stored, target)
-                .map_err(|_| wrong("corrupt LZ4 data"))?,
+            Compression::Lz4 => {
+                lz4::block::decompress_to_buffer(&self.stored, Some(length as i32), target)
+                    .map_err(|_| wrong("corrupt LZ4 data"))?
+            }
             Compression::Zstd => zstd::bulk::decompress_to_buffer(&self.stored, target)
                 .map_err(|_| wrong("corrupt Zstandard data"))?,
         };
@@ -98,7 +100,7 @@ mod tests {
         let page = page();
         let plain = BlockImage::of_page(&page, true, true);
         assert_eq!((plain.hole_offset, plain.hole_length), (100, 0x1f00 - 100));
-        let lz4 = Bytes::from(lz4_flex::block::compress(&plain.stored));
+        let lz4 = Bytes::from(lz4::block::compress(&plain.stored, None, false).expect("short"));
         let zstd = Bytes::from(zstd::bulk::compress(&plain.stored, 3).expect("compressible"));
         // One literal group at a time: what a pglz compressor writes that finds nothing.
         let pglz: Bytes = plain.stored.chunks(8).flat_map(|group| [&[0], group].concat()).collect();

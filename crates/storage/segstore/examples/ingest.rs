@@ -2,7 +2,9 @@
 //!
 //! The records are shaped like a bulk insert's: short, and alternating between a table and an index.
 //! `pack` is the writer's work, `ingest` a node's up to the acknowledgement, `flush` that and a page file.
+//! Two kinds count pages instead: `read` is a node's answer to a miss, and `load` takes whole pages into the base.
 
+use std::hint::black_box;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -13,9 +15,10 @@ use types::{
     ClusterId, Engine, EngineError, Epoch, EpochStart, GroupId, History, Incarnation, Lsn, Members,
     MembershipEpoch, NodeId, PageKey, SegmentId, Span, Timeline, VolumeId,
 };
-use wire::{Change, PackedBatch, Peer, SegmentReport, SegmentSpec};
+use wire::{Change, Message, PackedBatch, PageAnswer, Peer, SegmentReport, SegmentSpec};
 
 const RECORDS: u64 = 20_000;
+const PAGES: u64 = 1_000;
 const RECORD_BYTES: u64 = 80;
 const SEGMENT: SegmentId = SegmentId { volume: VolumeId(1), group: GroupId(0) };
 
@@ -74,17 +77,31 @@ fn noise() -> Bytes {
     (0..(RECORDS + 1) * RECORD_BYTES).map(byte).collect()
 }
 
-fn pack(noise: &Bytes) -> Vec<Bytes> {
+fn page_key(number: u64) -> PageKey {
+    let mut key = PageKey::MIN;
+    key.0[12..].copy_from_slice(&number.to_be_bytes());
+    key
+}
+
+/// A page that LZ4 shrinks to about a fifth.
+fn whole_page(number: u64, noise: &Bytes) -> Record {
+    let page = noise[number as usize * 512..][..2048].repeat(4);
+    let parts =
+        vec![(SEGMENT.group, vec![Change::Put(page_key(number), page.into())], Bytes::new())];
+    Record { parts, ..record(number, noise) }
+}
+
+fn pack(records: impl Iterator<Item = Record>) -> Vec<Bytes> {
     let (membership, tail) = (MembershipEpoch::FIRST, Lsn::ZERO);
     let group = GroupSetup { group: SEGMENT.group, membership, members: members(), tail };
     let mut writer = Writer::new(SEGMENT.volume, Epoch(1), vec![group], Span::ZERO, 0);
     writer.link_up(node("a1"));
-    (1..=RECORDS).for_each(|number| writer.submit(record(number, noise), 0));
+    records.for_each(|record| writer.submit(record, 0));
     writer.flush();
     std::iter::from_fn(|| writer.poll_send_packed(node("a1"))).collect()
 }
 
-fn ingest(batches: &[Bytes], flush: bool) {
+fn ingest(batches: &[Bytes], records: u64) -> (Store, SegmentReport) {
     let first = EpochStart { epoch: Epoch(1), begins: Lsn::ZERO, timeline: Timeline(1) };
     let history = History::new(vec![first]).expect("one epoch is in order");
     let state = SegmentState { sealed: Epoch(1), history, full: true, ..SegmentState::default() };
@@ -100,7 +117,7 @@ fn ingest(batches: &[Bytes], flush: bool) {
     };
     let identity =
         Identity { cluster: ClusterId(1), node: node("a1"), incarnation: Incarnation(1) };
-    let options = Options { log_file_bytes: 2 << 20, ..Options::default() };
+    let options = Options { log_file_bytes: 2 << 20, reserve_bytes: 0, ..Options::default() };
     let disk = Arc::new(env::MemDisk::new());
     let store = Store::create(disk, Arc::new(Last), Path::new("/node"), identity, options)
         .expect("creates");
@@ -113,27 +130,57 @@ fn ingest(batches: &[Bytes], flush: bool) {
             segment.handle(Input::Persisted { seq }, out);
         }
     }
-    assert_eq!(segment.scl(), span(RECORDS).end);
-    if flush {
-        store.advance(SEGMENT, &SegmentReport { vdl: span(RECORDS), ..segment.report() });
-        assert!(store.flush_segment(SEGMENT).expect("flushes"));
+    assert_eq!(segment.scl(), span(records).end);
+    (store, SegmentReport { vdl: span(records), ..segment.report() })
+}
+
+fn flush(store: &Store, report: &SegmentReport) {
+    store.advance(SEGMENT, report);
+    assert!(store.flush_segment(SEGMENT).expect("flushes"));
+}
+
+fn load(batches: &[Bytes]) -> Store {
+    let (store, report) = ingest(batches, PAGES);
+    flush(&store, &SegmentReport { low_water: report.vdl.end, ..report });
+    while store.stats().merges == 0 {
+        assert!(store.background().expect("works"));
+    }
+    store
+}
+
+fn read(store: &Store) {
+    for at in 0..PAGES {
+        let page = store.read_page(SEGMENT, &page_key(at * 77 % PAGES + 1), Lsn::MAX);
+        assert!(matches!(page, PageAnswer::Page { .. }));
+        black_box(wire::frame::encode(at, &Message::Pages(vec![page])));
     }
 }
 
 fn main() {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     let [kind, times] = arguments.as_slice() else {
-        panic!("usage: ingest pack|ingest|flush TIMES")
+        panic!("usage: ingest pack|ingest|flush|load|read TIMES")
     };
+    let rounds = 0..times.parse().expect("a number of rounds");
     let noise = noise();
-    let batches = pack(&noise);
-    for _ in 0..times.parse().expect("a number of rounds") {
+    let records = || (1..=RECORDS).map(|number| record(number, &noise));
+    let (batches, items) = match kind.as_str() {
+        "load" | "read" => (pack((1..=PAGES).map(|number| whole_page(number, &noise))), PAGES),
+        _ => (pack(records()), RECORDS),
+    };
+    let mut loaded = None;
+    for _ in rounds {
         match kind.as_str() {
-            "pack" => drop(std::hint::black_box(pack(&noise))),
-            "ingest" => ingest(&batches, false),
-            "flush" => ingest(&batches, true),
+            "pack" => drop(black_box(pack(records()))),
+            "ingest" => drop(ingest(&batches, RECORDS)),
+            "flush" => {
+                let (store, report) = ingest(&batches, RECORDS);
+                flush(&store, &report);
+            }
+            "load" => drop(load(&batches)),
+            "read" => read(loaded.get_or_insert_with(|| load(&batches))),
             other => panic!("no work is called {other}"),
         }
     }
-    println!("{RECORDS}");
+    println!("{items}");
 }

@@ -29,6 +29,7 @@ pub(crate) struct Throttle {
     /// Pieces written since the last batch that a commit may wait for.
     pieces: AtomicU32,
     urgent: AtomicBool,
+    pile_percent: AtomicU32,
 }
 
 impl Throttle {
@@ -42,13 +43,26 @@ impl Throttle {
         self.urgent.store(urgent, Ordering::Relaxed);
     }
 
+    /// How far delta layers have piled up on the segment that is being merged.
+    pub(crate) fn pile(&self) -> f64 {
+        f64::from(self.pile_percent.load(Ordering::Relaxed)) / 100.0
+    }
+
+    pub(crate) fn set_pile(&self, pile: f64) {
+        self.pile_percent.store((pile * 100.0) as u32, Ordering::Relaxed);
+    }
+
+    pub(crate) fn is_urgent(&self) -> bool {
+        self.urgent.load(Ordering::Relaxed)
+    }
+
     /// Counts a piece; how long the rest after it is, none where nobody commits.
     fn next_rests(&self) -> Option<u32> {
         if self.pieces.fetch_add(1, Ordering::Relaxed) >= QUIET {
             self.pieces.store(QUIET, Ordering::Relaxed);
             return None;
         }
-        Some(if self.urgent.load(Ordering::Relaxed) { 0 } else { RESTS })
+        Some(if self.is_urgent() { 0 } else { RESTS })
     }
 
     /// Writes bytes that are durable afterwards.

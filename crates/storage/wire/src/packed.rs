@@ -1,10 +1,9 @@
-//! A batch that stays encoded from the writer to the hot log, compressed if it is large.
+//! A batch that stays encoded from the writer to the hot log, compressed unless it is tiny.
 //!
 //! The writer encodes and compresses a batch once for all six members. A node checks it, stores the
 //! bytes that it received, and indexes the parts in place.
 
 use bytes::Bytes;
-use lz4_flex::block as lz4;
 use types::{BATCH_BYTES_MAX, Lsn};
 
 use crate::batch::{Batch, BatchHeader, Part};
@@ -13,8 +12,8 @@ use crate::codec::{Reader, Wire};
 use crate::error::WireError;
 use crate::parts::PackedParts;
 
-/// Shorter bodies are not compressed: a commit waits for them, and gains little.
-const COMPRESS_BYTES_MIN: usize = 16 << 10;
+/// Shorter bodies are not compressed: they have too few repetitions.
+const COMPRESS_BYTES_MIN: usize = 512;
 /// LZ4 cannot expand its input more than this many times.
 const EXPANSION_MAX: usize = 255;
 /// A builder gives up buffers that one long record made larger than this.
@@ -125,7 +124,7 @@ fn decompress(body: &[u8]) -> Result<Bytes, WireError> {
         let (found, limit) = (length as u64, limit as u64);
         return Err(WireError::Limit { what: "uncompressed batch length", found, limit });
     }
-    match lz4::decompress(block, length) {
+    match lz4::block::decompress(block, Some(length as i32)) {
         Ok(plain) if plain.len() == length => Ok(plain.into()),
         _ => Err(WireError::Invalid { what: "a batch body that does not decompress" }),
     }
@@ -186,11 +185,12 @@ impl BatchBuilder {
         if length < COMPRESS_BYTES_MIN {
             return None;
         }
-        let room = size_of::<u32>() + lz4::get_maximum_output_size(length);
+        let room = size_of::<u32>() + lz4::block::compress_bound(length).ok()?;
         self.compressed.resize(room.max(self.compressed.len()), 0);
         let (prefix, block) = self.compressed.split_first_chunk_mut()?;
         *prefix = u32::try_from(length).ok()?.to_le_bytes();
-        let end = size_of::<u32>() + lz4::compress_into(&self.body, block).ok()?;
+        let end = size_of::<u32>()
+            + lz4::block::compress_to_buffer(&self.body, None, false, block).ok()?;
         (end < length - length / 8).then_some(end)
     }
 }

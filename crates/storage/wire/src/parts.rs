@@ -265,9 +265,18 @@ fn get_key(from: &mut Reader, key: &mut PageKey) -> Result<u8, WireError> {
         // A copy of fixed length under a mask needs no call, unlike one of variable length.
         Some(window) => {
             let keep = &KEEP[PageKey::SIZE - common..][..PageKey::SIZE];
-            key.0 = std::array::from_fn(|at| (key.0[at] & keep[at]) | (window[at] & !keep[at]));
+            let [old, new, keep] = [words(&key.0), words(window), words(keep)];
+            key.0[..16].copy_from_slice(&(old.0 & keep.0 | new.0 & !keep.0).to_ne_bytes());
+            key.0[16..].copy_from_slice(&(old.1 & keep.1 | new.1 & !keep.1).to_ne_bytes());
         }
         None => key.0[common..].copy_from_slice(&before[rest]),
     }
     Ok(kind)
+}
+
+/// A key's bytes as two numbers.
+#[inline(always)]
+fn words(key: &[u8]) -> (u128, u32) {
+    let (head, tail) = key.first_chunk().zip(key.last_chunk()).expect("a key has twenty bytes");
+    (u128::from_ne_bytes(*head), u32::from_ne_bytes(*tail))
 }

@@ -26,6 +26,18 @@ impl Store {
         self.pressure(&self.all_segments()).is_flush_behind()
     }
 
+    /// How near appends are to waiting for flushes or merges, from zero to one.
+    #[must_use]
+    pub fn backlog(&self) -> f64 {
+        self.pressure(&self.all_segments()).level().max(self.throttle.pile())
+    }
+
+    /// Whether the last unit of background work found so much to do that it should not rest.
+    #[must_use]
+    pub fn is_urgent(&self) -> bool {
+        self.throttle.is_urgent()
+    }
+
     /// Whether parts that wait here could go to page files if peers sent those before them. While files are copied
     /// from a peer they could not.
     #[must_use]
@@ -59,10 +71,17 @@ impl Store {
     }
 }
 
-/// Whether so many delta layers lie on a segment that they are merged before another one is put there.
-pub(crate) fn is_piled_up(segment: &Segment) -> bool {
+/// How far a segment's delta layers have piled up: zero up to 24 of them, and one from 48 on (S19).
+pub(crate) fn pile(segment: &Segment) -> f64 {
     let files = Arc::clone(&segment.read().files);
-    Layers::of(&files).delta_layers.len() > 2 * policy::DELTA_LAYERS_MAX
+    let layers = Layers::of(&files).delta_layers.len() as f64;
+    (layers / (2 * policy::DELTA_LAYERS_MAX) as f64 - 1.0).clamp(0.0, 1.0)
+}
+
+/// How many steps of merging go before the next flush: more for a higher pile, and fewer as memory fills.
+pub(super) fn merge_steps_owed(pile: f64, pressure: &Pressure) -> usize {
+    const STEPS_MAX: f64 = 72.0;
+    if pile < 1.0 { (STEPS_MAX * pile * (1.0 - pressure.level())) as usize } else { usize::MAX }
 }
 
 /// What a flush of this segment would take, if its deletions free so many bytes.

@@ -43,6 +43,7 @@ impl Store {
         if upto <= flushed {
             return Ok(false);
         }
+        work.merge_steps = 0;
         let mut writer = self.writer(segment, (flushed, upto))?;
         for delete in &deletes {
             if !(files.is_empty() && delete.span.end <= low_water) {

@@ -23,6 +23,7 @@ const RUN: usize = 4;
 impl Store {
     /// One step of the merge under way, or the choice of the next.
     pub(super) fn merge(&self, work: &mut Work) -> Result<bool, StoreError> {
+        work.merge_steps += 1;
         let Some(mut job) = work.merge.take() else { return self.begin_merge(work) };
         let (fold_parts, bytes) = (self.options.fold_parts, self.options.merge_step_bytes);
         let (segment, range) = (Arc::clone(&job.segment), job.sources.range());
@@ -34,8 +35,12 @@ impl Store {
                 self.abandon(work, job)?;
                 return Err(self.unless_full(&error));
             }
+            Err(StepError::Input(error @ StoreError::Disk(_))) => {
+                self.abandon(work, job)?;
+                return Err(error);
+            }
             // The file remembers what it is; the segment is merged again when it has been mended.
-            Err(StepError::Input) => self.abandon(work, job)?,
+            Err(StepError::Input(_)) => self.abandon(work, job)?,
         }
         Ok(true)
     }
@@ -67,7 +72,7 @@ impl Store {
             let piece = self.piece(files);
             // What cannot be read remembers that, and is mended first.
             work.merge = MergeJob::new(Arc::clone(segment), sources, low_water, piece, None).ok();
-            return Ok(true);
+            return Ok(work.merge.is_some() || segment.read().is_damaged());
         }
         Ok(false)
     }
@@ -121,7 +126,8 @@ impl Store {
         let metas = |files: &[Arc<PageFile>]| files.iter().map(|f| f.meta).collect::<Vec<_>>();
         let frees = frees();
         let (delta_layers, base) = (metas(layers.delta_layers), metas(layers.base));
-        let blocking = || layers.first_behind(layers.delta_layers.last()?);
+        let oldest = layers.delta_layers.last();
+        let blocking = oldest.into_iter().flat_map(|oldest| layers.behind(oldest));
         let chosen =
             policy::merge(&delta_layers, &base, &frees, self.options.base_bytes_min, blocking);
         chosen.or_else(|| self.keys.merge_to_encrypt(files))
@@ -129,8 +135,10 @@ impl Store {
 
     /// Bytes of one of a segment's base files.
     fn piece(&self, files: &[Arc<PageFile>]) -> u64 {
-        let base = Layers::of(files).base.iter().map(|file| file.meta.bytes).sum();
-        policy::piece(base, self.options.base_bytes_min)
+        let bytes = |files: &[Arc<PageFile>]| files.iter().map(|file| file.meta.bytes).sum::<u64>();
+        let Layers { delta_layers, base } = Layers::of(files);
+        // In a load, the delta layers are most of the base to come.
+        policy::piece(bytes(base).max(bytes(delta_layers) / 2), self.options.base_bytes_min)
     }
 
     fn end_merge(&self, work: &mut Work, job: MergeJob) -> Result<(), StoreError> {
@@ -205,7 +213,7 @@ fn merged(
     let (mut delta_layers, base) = (place(delta_layers, !is_base), place(base, is_base));
     let below = Layers { delta_layers: &[], base: &base };
     let is_taken_in =
-        |delta_layer: &mut _| !base.is_empty() && below.first_behind(delta_layer).is_none();
+        |delta_layer: &mut _| !base.is_empty() && below.behind(delta_layer).next().is_none();
     while delta_layers.pop_if(is_taken_in).is_some() {}
     delta_layers.extend(base);
     delta_layers

@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use super::backlog::{is_piled_up, unflushed};
+use super::backlog::{merge_steps_owed, pile, unflushed};
 use crate::compaction::Work;
 use crate::compaction::estimates;
 use crate::compaction::policy::{self, Unflushed};
@@ -34,15 +34,25 @@ impl Store {
         let size =
             |segment| unflushed(segment, estimates::by_flush(segment, &mut work.freed_by_flush));
         let sizes: Vec<Unflushed> = segments.iter().map(Arc::as_ref).map(size).collect();
-        let pressed = self.pressure(&segments).flush();
+        let pressure = self.pressure(&segments);
+        let pressed = pressure.flush();
         let chosen = pressed.or_else(|| policy::flush(&sizes, &self.options));
         let chosen = chosen.and_then(|at| segments.get(at));
-        let piled_up = chosen.is_some_and(|segment| is_piled_up(segment));
+        let owed = chosen.map_or(0, |segment| merge_steps_owed(pile(segment), &pressure));
+        // A pile that cannot be merged is no reason to slow writers down.
+        self.throttle.set_pile(work.merge.as_ref().map_or(0.0, |job| pile(&job.segment)));
         let is_late = policy::backlog_bytes(&sizes) > self.options.flush_total_bytes;
-        self.throttle.set_urgent(piled_up || is_late || pressed.is_some());
+        self.throttle.set_urgent(
+            owed > 0
+                || self.throttle.pile() > 0.0
+                || is_late
+                || pressed.is_some()
+                || self.is_low_on_space()
+                || work.has_repairs(),
+        );
         if let Some(segment) = chosen {
             // What is not flushed yet costs memory, and is bounded by `is_behind`; files cost every read.
-            if piled_up && self.merge(work)? {
+            if work.merge_steps < owed && self.merge(work)? {
                 return Ok(true);
             }
             let freed = if self.is_log_overlong() { self.retire(work) } else { Ok(false) };

@@ -74,20 +74,21 @@ fn bytes_in(files: &[Arc<PageFile>], deletes: &[RangeDelete]) -> u64 {
 
 /// Bytes of each base file that lie under deletions at or below the low-water mark that it has not taken in.
 pub(crate) fn by_merge(layers: Layers<'_>, low_water: Lsn) -> Vec<u64> {
-    let settled = |file: &Arc<PageFile>, after: Lsn| {
+    let settled = |file: &Arc<PageFile>| {
         let loaded = (file.meta.deletes > 0).then(|| file.loaded().ok()).flatten();
         let deletes = loaded.iter().flat_map(|loaded| loaded.deletes.iter());
-        let wanted = |d: &&RangeDelete| d.span.end > after && d.span.end <= low_water;
+        let wanted = |d: &&RangeDelete| d.span.end <= low_water;
         deletes.filter(wanted).cloned().collect::<Vec<_>>()
     };
-    let above: Vec<RangeDelete> =
-        layers.delta_layers.iter().flat_map(|file| settled(file, Lsn::ZERO)).collect();
-    let freed = |base: &Arc<PageFile>| {
-        let news = above.iter().filter(|delete| delete.span.end > base.meta.high).cloned();
-        let deletes: Vec<_> = news.chain(settled(base, Lsn::ZERO)).collect();
-        bytes_in(std::slice::from_ref(base), &deletes)
-    };
-    layers.base.iter().map(freed).collect()
+    let mut of_base: Vec<_> = layers.base.iter().map(settled).collect();
+    for delete in layers.delta_layers.iter().flat_map(settled) {
+        for at in layers.base_in_range(&delete.from, &delete.to) {
+            if delete.span.end > layers.base[at].meta.high {
+                of_base[at].push(delete.clone());
+            }
+        }
+    }
+    layers.base.chunks(1).zip(of_base).map(|(base, deletes)| bytes_in(base, &deletes)).collect()
 }
 
 #[cfg(test)]

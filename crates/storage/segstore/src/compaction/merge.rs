@@ -13,6 +13,7 @@ use super::patch::Patch;
 use super::policy::Merge;
 use crate::error::StoreError;
 use crate::pages::bad::WHOLE;
+use crate::pages::original::Original;
 use crate::pages::version::{Place, RangeDelete, Version};
 use crate::pages::{Cursor, Layers, PageFile, PageWriter};
 use crate::segment::Segment;
@@ -41,8 +42,8 @@ impl Sweep {
 
 /// Why a step failed.
 pub(crate) enum StepError {
-    /// An input is damaged; it remembers where.
-    Input,
+    /// An input cannot be opened, or is damaged and remembers where.
+    Input(StoreError),
     /// The output could not be written.
     Output(DiskError),
 }
@@ -148,6 +149,8 @@ pub(crate) struct MergeJob {
     patch: Option<(Patch, Option<Cursor>)>,
     pub(crate) low_water: Lsn,
     pub(crate) refused: u64,
+    /// Blocks that begin with a version of the current key, in order.
+    originals: Vec<Original>,
     writer: Option<PageWriter>,
     done: Vec<Arc<PageFile>>,
     /// Bytes at which an output is followed by another.
@@ -187,6 +190,7 @@ impl MergeJob {
                     patch: patch.map(|patch| (patch, pages)),
                     low_water,
                     refused: 0,
+                    originals: Vec::new(),
                     writer: None,
                     done: Vec::new(),
                     cut_at: bytes / pieces + 1,
@@ -272,7 +276,7 @@ impl MergeJob {
         let pages = self.patch.iter_mut().filter_map(|(_, pages)| pages.as_mut());
         let mut next: Option<PageKey> = None;
         for cursor in self.base.iter_mut().chain(&mut self.delta_layers).chain(pages) {
-            let key = cursor.peek().map_err(|_| StepError::Input)?;
+            let key = cursor.peek().map_err(StepError::Input)?;
             next = [next, key].into_iter().flatten().min();
         }
         Ok(next.filter(|key| until.is_none_or(|until| *key < until)))
@@ -282,13 +286,17 @@ impl MergeJob {
     fn take(&mut self, key: &PageKey) -> Result<(Vec<Version>, Vec<Place>), StepError> {
         let mut versions = Vec::new();
         for cursor in &mut self.base {
-            cursor.take(key, &mut versions).map_err(|_| StepError::Input)?;
+            cursor
+                .take_with_blocks(key, &mut versions, &mut self.originals)
+                .map_err(StepError::Input)?;
         }
         // What the base has already is not taken from delta layers again (S18).
         let covered = Layers::of(&self.sources.files).covered(key);
         let mut above = Vec::new();
         for cursor in &mut self.delta_layers {
-            cursor.take(key, &mut above).map_err(|_| StepError::Input)?;
+            cursor
+                .take_with_blocks(key, &mut above, &mut self.originals)
+                .map_err(StepError::Input)?;
         }
         versions.extend(above.into_iter().filter(|version| version.span.end > covered));
         let mut deletes = self.sweep.covering(key);
@@ -298,7 +306,7 @@ impl MergeJob {
         if let Some((patch, pages)) = &mut self.patch {
             let mut page = Vec::new();
             if let Some(pages) = pages {
-                pages.take(key, &mut page).map_err(|_| StepError::Input)?;
+                pages.take(key, &mut page).map_err(StepError::Input)?;
             }
             if patch.covers(key) {
                 // Deletions up to the read point have done their work in the patch.
@@ -319,8 +327,13 @@ impl MergeJob {
         if is_base && self.writer.as_ref().is_some_and(|writer| writer.bytes() >= self.cut_at) {
             self.close()?;
         }
+        let mut originals = std::mem::take(&mut self.originals).into_iter().peekable();
         for version in versions {
-            self.output(Some(key), create)?.push(key, version)?;
+            let output = self.output(Some(key), create)?;
+            if let Some(original) = originals.next_if(|block| block.begins_with(version)) {
+                output.expect(original)?;
+            }
+            output.push(key, version)?;
         }
         Ok(())
     }

@@ -20,6 +20,8 @@ const SHARE_ABOVE: u64 = 3;
 const SHARE_AT_ONCE: u64 = 8;
 /// Base files that a segment has, about, once they are larger than the least.
 const PIECES: u64 = 16;
+/// A larger segment has more, so that a merge is short and a growing table rewrites little that is old.
+const PIECE_BYTES_MAX: u64 = 96 << 20;
 /// Delta layers of similar size that are merged together at least.
 const RUN: usize = 4;
 /// Delta layers above which the newest are merged whatever their sizes.
@@ -83,7 +85,7 @@ pub(crate) enum Merge {
 
 /// Bytes of a base file of a segment with a base of so many.
 pub(crate) fn piece(base_bytes: u64, least: u64) -> u64 {
-    (base_bytes / PIECES).max(least)
+    (base_bytes / PIECES).min(PIECE_BYTES_MAX).max(least)
 }
 
 /// How many of the newest delta layers are not merged yet (S26). Versions above the low-water mark cannot be folded,
@@ -92,26 +94,24 @@ pub(crate) fn piece(base_bytes: u64, least: u64) -> u64 {
 pub(crate) fn unsettled(delta_layers: &[FileMeta], base: &[FileMeta], low_water: Lsn) -> usize {
     let reached = base.iter().map(|file| file.high).max().unwrap_or(Lsn::ZERO);
     let waits = |file: &&FileMeta| file.high > low_water && file.low >= reached;
-    if delta_layers.len() > 2 * DELTA_LAYERS_MAX {
-        0
-    } else {
-        delta_layers.iter().take_while(waits).count()
-    }
+    let count = delta_layers.iter().take_while(waits).count();
+    if count > 2 * DELTA_LAYERS_MAX { 0 } else { count }
 }
 
 /// Which files to merge (`pages::layers`). `frees` are the bytes in each base file that deletions at or below the
-/// low-water mark cover, `least` is the size that base files have at least. `blocking` finds a base file that
-/// keeps the oldest delta layer from going, so that ranges without changes are not written again.
+/// low-water mark cover, `least` is the size that base files have at least. `blocking` yields the base files that
+/// keep the oldest delta layer from going, so that ranges without changes are not written again.
 ///
 /// A range of the base is merged when that frees enough of it; the range that is furthest behind, when
 /// delta layers take too much beside the base (so that all files stay below twice the live data, with what is being
-/// written); else the newest delta layers of similar size (so that a read meets few files).
+/// written); else the newest delta layers of similar size (so that a read meets few files), unless they change so little
+/// of the base that it is cheaper to merge them into that.
 pub(crate) fn merge(
     delta_layers: &[FileMeta],
     base: &[FileMeta],
     frees: &[u64],
     least: u64,
-    blocking: impl FnOnce() -> Option<usize>,
+    mut blocking: impl Iterator<Item = usize>,
 ) -> Option<Merge> {
     let bytes = |files: &[FileMeta]| files.iter().map(|file| file.bytes).sum::<u64>();
     let (above, below) = (bytes(delta_layers), bytes(base));
@@ -135,7 +135,7 @@ pub(crate) fn merge(
     }
     let newest = delta_layers.first()?;
     if above.saturating_mul(SHARE_ABOVE) > below {
-        if let Some(at) = blocking() {
+        if let Some(at) = blocking.next() {
             return Some(whole(at));
         }
         let behind = base.iter().enumerate().min_by_key(|(_, file)| file.high);
@@ -154,11 +154,18 @@ pub(crate) fn merge(
         sum += file.bytes;
         count += 1;
     }
-    if count >= RUN {
-        return Some(Merge::DeltaLayers(0..count));
-    }
-    (delta_layers.len() > DELTA_LAYERS_MAX)
-        .then(|| Merge::DeltaLayers(0..(delta_layers.len() - DELTA_LAYERS_MAX + RUN)))
+    let run = if count >= RUN {
+        0..count
+    } else {
+        let length = delta_layers.len().checked_sub(DELTA_LAYERS_MAX + 1)? + RUN + 1;
+        let (first, _) =
+            delta_layers.windows(length).enumerate().min_by_key(|(_, run)| bytes(run))?;
+        first..first + length
+    };
+    let blocking: Vec<usize> = blocking.collect();
+    let rewritten: u64 = blocking.iter().map(|at| base[*at].bytes).sum();
+    let first = blocking.first().filter(|_| rewritten <= above);
+    Some(first.map_or(Merge::DeltaLayers(run), |at| whole(*at)))
 }
 
 #[cfg(test)]
@@ -264,13 +271,18 @@ mod tests {
             (&[1, 2, 1, 1], &even, &[0; 4], None),
             (&[9, 9, 9, 9], &even, &[0; 4], None),
             (&[1, 2, 4, 2, 4, 2, 4, 2, 4, 2, 4, 2, 4], &even, &[0; 4], deltas_of(0..5)),
+            (&[2, 20, 1, 1, 1, 1, 1, 2, 2, 2, 2, 2, 2], &even, &[0; 4], deltas_of(2..7)),
         ] {
-            let chosen_now = merge(&delta_layers(above), &base(below), frees, 9, || None);
+            let chosen_now = merge(&delta_layers(above), &base(below), frees, 9, [].into_iter());
             assert_eq!(chosen_now, chosen, "{above:?} {below:?} {frees:?}");
         }
+        let of_load = |blocking: &[usize]| {
+            merge(&delta_layers(&[4; 13]), &base(&even), &[0; 4], 9, blocking.iter().copied())
+        };
+        assert_eq!([of_load(&[3]), of_load(&[2, 3])], [base_of(3..4), deltas_of(0..5)]);
         // Ranges that the oldest delta layer does not change stay behind.
         assert_eq!(
-            merge(&delta_layers(&[54]), &base(&even), &[0; 4], 9, || Some(3)),
+            merge(&delta_layers(&[54]), &base(&even), &[0; 4], 9, [3].into_iter()),
             base_of(3..4)
         );
     }

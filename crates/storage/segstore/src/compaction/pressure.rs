@@ -17,13 +17,13 @@ pub(crate) struct Pressure {
 }
 
 impl Pressure {
-    /// `segments` lists each one's freeable and waiting bytes. It is called only near the limit.
+    /// `segments` lists each one's freeable and waiting bytes. It is called only above half of the limit.
     pub(crate) fn new(
         bytes: u64,
         limit: u64,
         segments: impl FnOnce() -> Vec<(u64, u64)>,
     ) -> Pressure {
-        if bytes <= limit - limit / 4 {
+        if bytes <= limit / 2 {
             return Pressure { bytes, limit, ..Pressure::default() };
         }
         let segments = segments();
@@ -44,7 +44,16 @@ impl Pressure {
 
     /// The segment to flush, even if most of it must stay in memory.
     pub(crate) fn flush(&self) -> Option<usize> {
-        self.largest.filter(|_| self.freeable > self.allowance() / 2)
+        let is_near = self.bytes > self.limit - self.limit / 4;
+        self.largest.filter(|_| is_near && self.freeable > self.allowance() / 2)
+    }
+
+    /// How near appends are to waiting for flushes: zero up to half of the limit, one when they wait.
+    pub(crate) fn level(&self) -> f64 {
+        let above = |bytes: u64, limit: u64| {
+            (2.0 * bytes as f64 / limit.max(1) as f64 - 1.0).clamp(0.0, 1.0)
+        };
+        above(self.bytes, self.limit).min(above(self.freeable, self.allowance()))
     }
 
     /// Whether everything that adds parts waits for flushes.
@@ -72,7 +81,12 @@ mod tests {
                 let bytes = freeable + waiting + undurable;
                 let segments = || vec![(0, waiting), (freeable / 3, 0), (freeable / 3 * 2, 0)];
                 let pressure = Pressure::new(bytes, LIMIT, segments);
+                assert!(
+                    pressure.level() == 0.0 || (bytes > LIMIT / 2 && freeable > 0),
+                    "{pressure:?}"
+                );
                 if pressure.is_flush_behind() {
+                    assert_eq!(pressure.level(), 1.0);
                     assert_eq!(pressure.flush(), Some(2), "{pressure:?}");
                 } else if pressure.is_behind() {
                     assert!(waiting > LIMIT * 3 / 4, "{pressure:?}");

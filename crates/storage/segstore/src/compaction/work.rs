@@ -25,6 +25,8 @@ pub(crate) struct Work {
     pub(crate) unfolded: Vec<Weak<PageFile>>,
     /// Where the last merge choice looked, so that segments take turns.
     pub(crate) turn: usize,
+    /// Steps of merging since the last flush.
+    pub(crate) merge_steps: usize,
     pub(crate) freed_by_flush: Estimates<u64>,
     pub(crate) freed_by_merge: Estimates<Vec<u64>>,
 }
@@ -36,6 +38,10 @@ impl Work {
         let mut delta_layers = Layers::of(files).delta_layers.iter();
         let at = delta_layers.rposition(|file| file.meta.high <= low_water && is_unfolded(file))?;
         Some(Merge::DeltaLayers(at..at + 1))
+    }
+
+    pub(crate) fn has_repairs(&self) -> bool {
+        !self.repairs.is_empty() || self.merge.as_ref().is_some_and(MergeJob::is_repair)
     }
 
     /// Whether a mend of this segment is under way.

@@ -11,7 +11,9 @@ use env::{File, Mode, recipes};
 use types::{Lsn, SegmentId};
 
 use crate::codec::Malformed;
+use crate::compaction::Work;
 use crate::error::StoreError;
+use crate::pages::descriptors::Descriptors;
 use crate::pages::format::Format;
 use crate::pages::layers;
 use crate::pages::meta::file_name;
@@ -61,6 +63,7 @@ type Target = (Arc<dyn File>, Format);
 pub struct Install {
     segment: Arc<Segment>,
     _hold: Hold,
+    descriptors: Arc<Descriptors>,
     throttle: Arc<Throttle>,
     claim: Claim,
     source: Manifest,
@@ -117,7 +120,8 @@ impl Install {
         let Some((meta, (file, format))) = self.targets.pop_front() else { return Ok(()) };
         self.offset = 0;
         let path = self.segment.dir.join(file_name(meta.number));
-        let whole = Arc::new(PageFile::new(Arc::clone(&file), path, format, meta));
+        let whole =
+            Arc::new(PageFile::new(self.descriptors.add(Arc::clone(&file)), path, format, meta));
         whole.verify_written()?;
         // The system begins to write it while the next file comes, so that little is left to sync at the end.
         file.uncache(0, meta.stored);
@@ -148,9 +152,16 @@ fn check_claims(source: &Manifest) -> Result<(), StoreError> {
 impl Store {
     /// Removes files in a segment's directory that nothing refers to. A manifest written aside may be about to
     /// take its place: members are told of at any time.
-    fn sweep_dir(&self, segment: &Segment) -> Result<(), StoreError> {
+    fn sweep_dir(&self, work: &Work, segment: &Segment) -> Result<(), StoreError> {
         let mut known: BTreeSet<String> =
             segment.read().files.iter().map(|file| file.name()).collect();
+        // Whoever still reads one of these may have to open it again (S28).
+        let obsolete = work.obsolete_files.iter().filter(|(of, _)| of.id == segment.id);
+        let in_use = obsolete.map(|(_, file)| file).filter(|file| Arc::strong_count(file) > 1);
+        let repairs = work.repairs.iter().filter(|repair| repair.segment.id == segment.id);
+        known.extend(
+            in_use.chain(repairs.flat_map(|repair| &repair.patch.file)).map(|file| file.name()),
+        );
         known.insert(manifest::NAME.to_owned());
         known.insert(format!("{}{}", manifest::NAME, recipes::ASIDE));
         let names = self.disk.list(&segment.dir)?;
@@ -190,9 +201,8 @@ impl Store {
             return Err(StoreError::Outdated { peer: flushed, here });
         }
         self.abandon_merge(&mut work, id)?;
-        // Files given out or still read are removed later all the same: their names are gone, and
-        // removing a name twice is no error.
-        self.sweep_dir(&segment)?;
+        // Obsolete files are removed once more later, which is no error.
+        self.sweep_dir(&work, &segment)?;
         let needed = source.files.iter().fold(0, |sum: u64, file| sum.saturating_add(file.stored));
         if !self.has_space(&segment, needed)? {
             let what = format!(
@@ -214,6 +224,7 @@ impl Store {
         Ok(Install {
             _hold: Hold::on(&segment),
             segment,
+            descriptors: Arc::clone(&self.descriptors),
             throttle: Arc::clone(&self.throttle),
             claim,
             source,

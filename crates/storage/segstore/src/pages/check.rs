@@ -79,7 +79,7 @@ impl FileCheck {
             self.file.uncache(at.offset, u64::from(at.length));
         }
         let meta = self.file.meta;
-        for (key, version) in self.file.read_block(at)? {
+        for (key, version) in self.file.read_block(at)?.entries {
             let end = version.span.end;
             if self.last.is_some_and(|last| last > key) || end <= meta.low || end > meta.high {
                 return Err(self.file.damaged(at.offset, "entries out of order"));

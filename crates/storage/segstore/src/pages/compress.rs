@@ -60,14 +60,15 @@ impl Packer {
         if effort == Effort::None || content.len() > CONTENT_BYTES_MAX {
             return None;
         }
-        let room = lz4_flex::block::get_maximum_output_size(content.len());
+        let room = lz4::block::compress_bound(content.len()).ok()?;
         if self.scratch.len() < room {
             self.scratch.resize(room, 0);
         }
         if effort == Effort::Small && self.zstd_run > 0 {
             self.zstd_run -= 1;
         } else {
-            let bytes = lz4_flex::block::compress_into(content, &mut self.scratch).ok()?;
+            let bytes =
+                lz4::block::compress_to_buffer(content, None, false, &mut self.scratch).ok()?;
             if effort == Effort::Fast || bytes * LZ4_RATIO_GOOD <= content.len() {
                 return Some((LZ4, bytes));
             }
@@ -79,6 +80,11 @@ impl Packer {
         let bytes = self.zstd.as_mut()?.compress_to_buffer(content, &mut self.scratch[..]).ok()?;
         Some((ZSTD, bytes))
     }
+}
+
+/// Whether a block of a delta layer is small enough for a base file as it is.
+pub(crate) fn is_small(packed: &[u8], content: &[u8]) -> bool {
+    packed.len() * LZ4_RATIO_GOOD <= content.len()
 }
 
 thread_local! {
@@ -96,7 +102,7 @@ pub(crate) fn unpack(packed: &Bytes, bytes_max: u64) -> Result<Bytes, Malformed>
     }
     let content = match *method {
         STORED => Some(packed.slice(HEADER..)),
-        LZ4 => lz4_flex::block::decompress(data, length).ok().map(Bytes::from),
+        LZ4 => lz4::block::decompress(data, Some(length as i32)).ok().map(Bytes::from),
         ZSTD => {
             let mut content = Vec::with_capacity(length);
             let done =
@@ -150,6 +156,18 @@ mod tests {
 
     proptest! {
         #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(5), ..ProptestConfig::default() })]
+
+        /// Release 0.2.0 has `lz4_flex`. Its files and batches are read here, and it is sent ours.
+        #[test]
+        fn lz4_blocks_are_those_of_the_older_library(runs in vec((0u8..4, 1..40usize), 1..200)) {
+            let content: Vec<u8> = runs.iter().flat_map(|(byte, count)| vec![*byte; *count]).collect();
+            let ours = pack(&content, Effort::Fast);
+            let theirs = [&[LZ4], &ours[1..HEADER], &lz4_flex::block::compress(&content)].concat();
+            prop_assert_eq!(unpack(&theirs.into(), 8000), Ok(Bytes::from(content.clone())));
+            if ours[0] == LZ4 {
+                prop_assert_eq!(lz4_flex::block::decompress(&ours[HEADER..], content.len())?, content);
+            }
+        }
 
         #[test]
         fn blocks_round_trip_and_damaged_ones_stay_within_the_bound(

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use types::PageKey;
 
 use super::file::{Loaded, PageFile};
+use super::original::Original;
 use super::version::Version;
 use crate::error::StoreError;
 
@@ -15,6 +16,8 @@ pub(crate) struct Cursor {
     loaded: Arc<Loaded>,
     next_block: usize,
     entries: VecDeque<(PageKey, Version)>,
+    /// The block of `entries`, until its first one is taken.
+    original: Option<Original>,
     /// Blocks that are passed over.
     without: BTreeSet<u64>,
     /// Uncompressed bytes of blocks read.
@@ -36,7 +39,8 @@ impl Cursor {
         let loaded = file.loaded()?;
         let next_block = loaded.blocks.partition_point(|b| b.first < *from).saturating_sub(1);
         let entries = VecDeque::new();
-        let mut cursor = Cursor { file, loaded, next_block, entries, without, bytes_read: 0 };
+        let mut cursor =
+            Cursor { file, loaded, next_block, entries, original: None, without, bytes_read: 0 };
         while cursor.peek()?.is_some_and(|key| key < *from) {
             cursor.entries.pop_front();
         }
@@ -48,7 +52,9 @@ impl Cursor {
         while self.entries.is_empty() {
             let Some(at) = self.loaded.blocks.get(self.next_block) else { return Ok(None) };
             if !self.without.contains(&at.offset) {
-                self.entries = self.file.block(at)?.into();
+                let block = self.file.block(at)?;
+                self.original = Original::of(&block, self.file.meta.from.is_some());
+                self.entries = block.entries.into();
                 self.bytes_read += u64::from(at.plain);
             }
             self.next_block += 1;
@@ -58,7 +64,18 @@ impl Cursor {
 
     /// Moves every version of `key`, if it is next, to `out`.
     pub(crate) fn take(&mut self, key: &PageKey, out: &mut Vec<Version>) -> Result<(), StoreError> {
+        self.take_with_blocks(key, out, &mut Vec::new())
+    }
+
+    /// The same, and adds the blocks that begin with one of them to `originals`.
+    pub(crate) fn take_with_blocks(
+        &mut self,
+        key: &PageKey,
+        out: &mut Vec<Version>,
+        originals: &mut Vec<Original>,
+    ) -> Result<(), StoreError> {
         while self.peek()?.is_some_and(|next| next == *key) {
+            originals.extend(self.original.take());
             out.extend(self.entries.pop_front().map(|(_, version)| version));
         }
         Ok(())

@@ -6,13 +6,14 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
 
 use bytes::Bytes;
-use env::{Disk, DiskError, ErrorKind, File, Mode};
+use env::{DiskError, ErrorKind, Mode};
 use types::{Engine, Lsn, PageKey};
 
 use super::bad::{Bad, after};
 use super::block::{self, BlockAt, FOOTER, Footer, Section};
 use super::deletes::Deletes;
-use super::format::{Format, plain_length};
+use super::descriptors::{Descriptor, Descriptors};
+use super::format::{Decoded, Format, plain_length};
 use super::meta::{FileMeta, file_name};
 use super::ranges::{BlockRange, Entries, Ranges};
 use super::version::{Found, Place, Version, newest_delete};
@@ -25,7 +26,7 @@ const BYTES_MAX: u64 = 8 << 20;
 
 /// A finished page file.
 pub(crate) struct PageFile {
-    file: Arc<dyn File>,
+    file: Descriptor,
     path: PathBuf,
     format: Format,
     pub(crate) meta: FileMeta,
@@ -44,13 +45,14 @@ pub(crate) struct Loaded {
     pub(crate) deletes: Deletes,
 }
 
+/// A block's entries, whose bodies are slices of its content.
+pub(crate) struct Block {
+    pub(crate) entries: Vec<(PageKey, Version)>,
+    pub(crate) bytes: Decoded,
+}
+
 impl PageFile {
-    pub(crate) fn new(
-        file: Arc<dyn File>,
-        path: PathBuf,
-        format: Format,
-        meta: FileMeta,
-    ) -> PageFile {
+    pub(crate) fn new(file: Descriptor, path: PathBuf, format: Format, meta: FileMeta) -> PageFile {
         let (loaded, recent, ranges, bad) = Default::default();
         PageFile { file, path, format, meta, loaded, recent, ranges, bad }
     }
@@ -58,14 +60,14 @@ impl PageFile {
     /// Opens a file that a manifest names. Its content is checked as it is used.
     /// The error is `Foreign` if its key is not there, and `Disk` otherwise.
     pub(crate) fn open(
-        disk: &dyn Disk,
+        descriptors: &Arc<Descriptors>,
         dir: &Path,
         meta: FileMeta,
         keys: &Keys,
     ) -> Result<PageFile, StoreError> {
         let format = keys.format_of(&meta)?;
         let path = dir.join(file_name(meta.number));
-        let file = disk.open(&path, Mode::Read)?;
+        let file = descriptors.add(descriptors.disk.open(&path, Mode::Read)?);
         Ok(PageFile::new(file, path, format, meta))
     }
 
@@ -79,7 +81,7 @@ impl PageFile {
 
     /// Bytes that the file has now.
     pub(crate) fn length(&self) -> Result<u64, DiskError> {
-        self.file.len()
+        self.file.get(&self.path)?.len()
     }
 
     pub(crate) fn damaged(&self, offset: u64, why: &str) -> StoreError {
@@ -111,7 +113,12 @@ impl PageFile {
     pub(crate) fn raw(&self, offset: u64, length: u64) -> Result<Bytes, StoreError> {
         let length = length.min(self.meta.stored.saturating_sub(offset));
         let mut bytes = vec![0; usize::try_from(length).unwrap_or(0)];
-        match self.file.read_at(offset, &mut bytes) {
+        let file = self.file.get(&self.path).map_err(|error| match error.kind {
+            ErrorKind::Missing => self.damaged(0, "file is missing"),
+            // Out of descriptors, for example. That says nothing about the file.
+            _ => StoreError::Disk(error),
+        })?;
+        match file.read_at(offset, &mut bytes) {
             Ok(()) => Ok(Bytes::from(bytes)),
             Err(error) if error.kind == ErrorKind::Eof => Err(self.damaged(offset, "truncated")),
             // What the medium does not give back is as good as damaged: it is on other nodes.
@@ -123,7 +130,7 @@ impl PageFile {
         let raw = self.raw(section.offset, section.length)?;
         // Sections are not compressed.
         let opened = self.format.decode(section.offset, raw, section.length);
-        opened.map_err(|Malformed(why)| self.damaged(section.offset, why))
+        Ok(opened.map_err(|Malformed(why)| self.damaged(section.offset, why))?.content)
     }
 
     /// Index, filter and deletions.
@@ -147,11 +154,13 @@ impl PageFile {
 
     /// Makes the next read of these bytes ask the medium.
     pub(super) fn uncache(&self, offset: u64, length: u64) {
-        self.file.uncache(offset, length);
+        if let Ok(file) = self.file.get(&self.path) {
+            file.uncache(offset, length);
+        }
     }
 
     pub(super) fn note_sections(&self, error: &StoreError) -> bool {
-        self.bad().add_sections(error.to_string())
+        is_damage(error) && self.bad().add_sections(error.to_string())
     }
 
     fn read_sections(&self) -> Result<Loaded, StoreError> {
@@ -174,13 +183,20 @@ impl PageFile {
     /// Uncompressed bytes of blocks that begin in these ranges, which are in order.
     pub(crate) fn bytes_in(&self, ranges: &[Range<PageKey>]) -> Result<u64, StoreError> {
         let blocks = &self.loaded()?.blocks;
+        if blocks.len() < ranges.len() {
+            let is_inside = |block: &&BlockAt| {
+                let at = ranges.partition_point(|range| range.end <= block.first);
+                ranges.get(at).is_some_and(|range| range.start <= block.first)
+            };
+            return Ok(blocks.iter().filter(is_inside).map(|block| u64::from(block.plain)).sum());
+        }
         let begun = |key: &PageKey| blocks.partition_point(|block| block.first < *key);
         let of = |range: &Range<PageKey>| &blocks[begun(&range.start)..begun(&range.end)];
         Ok(ranges.iter().flat_map(of).map(|block| u64::from(block.plain)).sum())
     }
 
-    /// Entries of one block, checked.
-    pub(crate) fn block(&self, at: &BlockAt) -> Result<Vec<(PageKey, Version)>, StoreError> {
+    /// One block, checked. Damage is remembered.
+    pub(crate) fn block(&self, at: &BlockAt) -> Result<Block, StoreError> {
         self.read_block(at).inspect_err(|error| {
             self.note_block(at, error);
         })
@@ -188,31 +204,39 @@ impl PageFile {
 
     /// A block's content, checked and uncompressed.
     pub(super) fn content(&self, at: &BlockAt) -> Result<Bytes, StoreError> {
-        self.unpack(at, self.raw(at.offset, u64::from(at.length))?)
+        Ok(self.unpack(at, self.raw(at.offset, u64::from(at.length))?)?.content)
     }
 
-    fn unpack(&self, at: &BlockAt, raw: Bytes) -> Result<Bytes, StoreError> {
+    fn unpack(&self, at: &BlockAt, raw: Bytes) -> Result<Decoded, StoreError> {
         let plain = u64::from(at.plain);
-        let content = self.format.decode(at.offset, raw, plain);
-        let content = content.map_err(|Malformed(why)| self.damaged(at.offset, why))?;
-        if plain_length(&content) != plain {
+        let decoded = self.format.decode(at.offset, raw, plain);
+        let decoded = decoded.map_err(|Malformed(why)| self.damaged(at.offset, why))?;
+        if plain_length(&decoded.content) != plain {
             return Err(self.damaged(at.offset, "block length differs from the index"));
         }
-        Ok(content)
+        Ok(decoded)
     }
 
-    pub(super) fn read_block(&self, at: &BlockAt) -> Result<Vec<(PageKey, Version)>, StoreError> {
+    pub(super) fn read_block(&self, at: &BlockAt) -> Result<Block, StoreError> {
         self.decode_block(at, self.raw(at.offset, u64::from(at.length))?)
     }
 
-    /// The entries of a block, from its bytes as stored.
-    pub(super) fn decode_block(
-        &self,
-        at: &BlockAt,
-        raw: Bytes,
-    ) -> Result<Vec<(PageKey, Version)>, StoreError> {
-        let content = self.unpack(at, raw)?;
-        block::entries(&content).map_err(|Malformed(why)| self.damaged(at.offset, why))
+    fn block_from_memory(&self, at: &BlockAt) -> Result<Block, StoreError> {
+        let mut raw = vec![0; at.length as usize];
+        if !self.file.get(&self.path)?.read_from_memory(at.offset, &mut raw) {
+            return Err(not_in_memory());
+        }
+        self.decode_block(at, raw.into())
+    }
+
+    /// A block, from its bytes as stored.
+    fn decode_block(&self, at: &BlockAt, raw: Bytes) -> Result<Block, StoreError> {
+        let bytes = self.unpack(at, raw)?;
+        let entries = block::entries(&bytes.content);
+        Ok(Block {
+            entries: entries.map_err(|Malformed(why)| self.damaged(at.offset, why))?,
+            bytes,
+        })
     }
 
     /// Remembers that a block is damaged, and which keys' versions it held: from its first key to the
@@ -223,12 +247,17 @@ impl PageFile {
             let next = loaded.blocks.partition_point(|block| block.offset <= at.offset);
             loaded.blocks.get(next).map(|block| after(&block.first))
         });
-        self.bad().add_block(at.offset, at.first..next.unwrap_or(PageKey::MAX), error.to_string())
+        is_damage(error)
+            && self.bad().add_block(
+                at.offset,
+                at.first..next.unwrap_or(PageKey::MAX),
+                error.to_string(),
+            )
     }
 
     /// [`PageFile::block`], unless a range read has it or it is the one looked up last.
-    fn block_again(&self, at: &BlockAt) -> Result<Entries, StoreError> {
-        if let Some(entries) = self.expected_block(at) {
+    fn block_again(&self, at: &BlockAt, only_memory: bool) -> Result<Entries, StoreError> {
+        if !only_memory && let Some(entries) = self.expected_block(at) {
             return Ok(entries);
         }
         let recent = || self.recent.lock().unwrap_or_else(PoisonError::into_inner);
@@ -237,7 +266,8 @@ impl PageFile {
         {
             return Ok(Arc::clone(entries));
         }
-        let entries = Arc::new(self.block(at)?);
+        let block = if only_memory { self.block_from_memory(at) } else { self.block(at) };
+        let entries = Arc::new(block?.entries);
         *recent() = Some((at.offset, Arc::clone(&entries)));
         Ok(entries)
     }
@@ -253,14 +283,19 @@ impl PageFile {
         if self.meta.low >= read_point {
             return Ok(());
         }
-        let loaded = self.loaded()?;
+        let in_memory = self.loaded.try_lock().ok().and_then(|loaded| loaded.clone());
+        let loaded = match in_memory {
+            Some(loaded) => loaded,
+            None if found.only_memory => return Err(not_in_memory()),
+            None => self.loaded()?,
+        };
         let deleted: Option<Place> = newest_delete(loaded.deletes.around(key), key, read_point);
         let deleted = deleted.filter(|(end, _)| *end > after);
         if block::filter_may_hold(&loaded.filter, block::key_hash(key)) {
             // A key's versions may run over several blocks; the newest are in the last.
             let next = loaded.blocks.partition_point(|block| block.first <= *key);
             for at in loaded.blocks[..next].iter().rev() {
-                let entries = self.block_again(at)?;
+                let entries = self.block_again(at, found.only_memory)?;
                 let from = entries.partition_point(|(k, _)| k < key);
                 let upto = entries.partition_point(|(k, _)| k <= key);
                 let newest_first = entries[from..upto].iter().rev().map(|(_, version)| version);
@@ -308,8 +343,17 @@ impl PageFile {
             let from = usize::try_from(at.offset - range.start).ok()?;
             let bytes = from..from + at.length as usize;
             let raw = raw.as_ref().filter(|raw| bytes.end <= raw.len())?;
-            self.decode_block(at, raw.slice(bytes)).ok().map(Arc::new)
+            self.decode_block(at, raw.slice(bytes)).ok().map(|block| Arc::new(block.entries))
         };
         range.blocks.get(index)?.1.get_or_init(decode).clone()
     }
+}
+
+fn is_damage(error: &StoreError) -> bool {
+    !matches!(error, StoreError::Disk(_))
+}
+
+/// Ends a lookup that may not wait for the disk. Its caller asks again, and shows this to nobody.
+fn not_in_memory() -> StoreError {
+    StoreError::Invalid(String::new())
 }

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use super::block::{Binding, CRC, Layout};
-use super::compress::{self, Effort, Packer};
+use super::compress;
 use super::file_key::FileKey;
 use crate::codec::Malformed;
 
@@ -14,17 +14,17 @@ pub(crate) struct Format {
     pub(crate) key: Option<FileKey>,
 }
 
+/// A block that has passed its checks.
+pub(crate) struct Decoded {
+    pub(crate) content: Bytes,
+    /// The content as it was compressed; layout 4 has no such form.
+    pub(crate) packed: Option<Bytes>,
+}
+
 impl Format {
-    /// Replaces `out` with the block that stores `content` at `offset`.
-    pub(crate) fn encode(
-        &self,
-        offset: u64,
-        content: &[u8],
-        (packer, effort): (&mut Packer, Effort),
-        out: &mut Vec<u8>,
-    ) {
+    /// Turns packed content into the block that stores it at `offset`.
+    pub(crate) fn seal(&self, offset: u64, out: &mut Vec<u8>) {
         assert_eq!(self.layout, Layout::V5, "only the newest layout is written");
-        packer.pack(content, effort, out);
         if let Some(file) = &self.key {
             file.key.seal(&self.binding.context(offset), out);
         }
@@ -37,7 +37,7 @@ impl Format {
         offset: u64,
         raw: Bytes,
         bytes_max: u64,
-    ) -> Result<Bytes, Malformed> {
+    ) -> Result<Decoded, Malformed> {
         let mut block = self.binding.open(offset, raw)?;
         if let Some(file) = &self.key {
             let mut sealed = Vec::from(block);
@@ -46,8 +46,10 @@ impl Format {
             block = sealed.into();
         }
         match self.layout {
-            Layout::V4 => Ok(block),
-            Layout::V5 => compress::unpack(&block, bytes_max),
+            Layout::V4 => Ok(Decoded { content: block, packed: None }),
+            Layout::V5 => {
+                Ok(Decoded { content: compress::unpack(&block, bytes_max)?, packed: Some(block) })
+            }
         }
     }
 }

@@ -19,6 +19,7 @@
 //! In a list of files the delta layers come first, newest first; then the base, keys ascending. The first base
 //! file begins at the least key, so that there is one for every key, or none at all.
 
+use std::ops::Range;
 use std::sync::Arc;
 
 use types::{Engine, Lsn, PageKey};
@@ -64,15 +65,16 @@ impl<'a> Layers<'a> {
         self.base.iter().map(|file| file.meta.high).min().unwrap_or(Lsn::ZERO)
     }
 
-    /// The base file furthest behind of those that have yet to take in changes of this delta layer.
-    pub(crate) fn first_behind(&self, delta_layer: &Arc<PageFile>) -> Option<usize> {
+    /// The base files that have yet to take in changes of this delta layer, the one furthest behind first.
+    pub(crate) fn behind(self, delta_layer: &Arc<PageFile>) -> impl Iterator<Item = usize> {
         let mut behind: Vec<usize> = (0..self.base.len()).collect();
         behind.retain(|at| self.base[*at].meta.high < delta_layer.meta.high);
         behind.sort_by_key(|at| self.base[*at].meta.high);
-        let from = |at: usize| self.base.get(at).and_then(|file| file.meta.from);
+        let from = move |at: usize| self.base.get(at).and_then(|file| file.meta.from);
         // What cannot be read may hold anything.
-        let changed = |at: &usize| changes(delta_layer, from(*at), from(at + 1)).unwrap_or(true);
-        behind.into_iter().find(changed)
+        let changed =
+            move |at: &usize| changes(delta_layer, from(*at), from(at + 1)).unwrap_or(true);
+        behind.into_iter().filter(changed)
     }
 
     /// Adds to `found` what the files know of a page at or below the read point, newest first, until
@@ -103,12 +105,16 @@ impl<'a> Layers<'a> {
 
     /// The delta layers, and of the base what a range of keys concerns.
     pub(crate) fn in_range(&self, from: &PageKey, to: &PageKey) -> Vec<Arc<PageFile>> {
+        self.delta_layers.iter().chain(&self.base[self.base_in_range(from, to)]).cloned().collect()
+    }
+
+    /// The positions of the base files that a range of keys concerns.
+    pub(crate) fn base_in_range(&self, from: &PageKey, to: &PageKey) -> Range<usize> {
         let begins =
             |file: &Arc<PageFile>, key: &PageKey| file.meta.from.is_some_and(|f| f <= *key);
         let first = self.base.partition_point(|file| begins(file, from)).saturating_sub(1);
         let last = self.base.partition_point(|file| file.meta.from.is_some_and(|f| f < *to));
-        let base = self.base.get(first..last.max(first)).unwrap_or_default();
-        self.delta_layers.iter().chain(base).cloned().collect()
+        first..last.max(first)
     }
 }
 

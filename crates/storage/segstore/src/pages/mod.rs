@@ -2,7 +2,7 @@
 //!
 //! Reading order: [`version`] and [`deletes`] (what a file holds); [`block`], [`compress`], `file_key` and
 //! [`mod@format`] (how it is stored); [`meta`], `encryption`; [`bad`] (what is damaged), [`ranges`] (many
-//! blocks at once), [`mod@file`] (lookups); [`writer`], [`cursor`] (reading in order), [`check`] (scrubbing),
+//! blocks at once), [`descriptors`], [`mod@file`] (lookups); [`original`], [`writer`], [`cursor`] (reading in order), [`check`] (scrubbing),
 //! `downgrade` (for older nodes); [`stub`] (lazy restores) and [`layers`] (all files of a segment).
 
 pub(crate) mod bad;
@@ -11,6 +11,7 @@ pub(crate) mod check;
 pub(crate) mod compress;
 pub(crate) mod cursor;
 pub(crate) mod deletes;
+pub(crate) mod descriptors;
 mod downgrade;
 mod encryption;
 pub(crate) mod file;
@@ -18,6 +19,7 @@ mod file_key;
 pub(crate) mod format;
 pub(crate) mod layers;
 pub(crate) mod meta;
+pub(crate) mod original;
 pub(crate) mod ranges;
 pub(crate) mod stub;
 pub(crate) mod version;

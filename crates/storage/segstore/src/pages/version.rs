@@ -90,6 +90,8 @@ pub(crate) struct Found {
     /// Newest first.
     parts: Vec<(Span, Bytes)>,
     done: bool,
+    /// The lookup fails rather than wait for a block to come from the disk.
+    pub(crate) only_memory: bool,
 }
 
 impl Found {

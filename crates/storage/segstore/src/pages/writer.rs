@@ -6,14 +6,16 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use env::{Disk, DiskError, ErrorKind, File, Mode, recipes};
+use env::{DiskError, ErrorKind, File, Mode, recipes};
 use types::{Lsn, PageKey};
 
 use super::block::{self, BlockAt, CRC, FOOTER, Footer, INDEX_ENTRY_V4, Section};
 use super::compress::{Effort, Packer};
+use super::descriptors::Descriptors;
 use super::file::PageFile;
 use super::format::{Format, plain_length};
 use super::meta::{FileMeta, file_name};
+use super::original::Original;
 use super::version::{RangeDelete, Version, What};
 use crate::throttle::Throttle;
 
@@ -21,7 +23,7 @@ const BUFFER: usize = 1 << 20;
 
 /// Writes one page file.
 pub(crate) struct PageWriter {
-    disk: Arc<dyn Disk>,
+    descriptors: Arc<Descriptors>,
     throttle: Arc<Throttle>,
     path: PathBuf,
     file: Arc<dyn File>,
@@ -35,6 +37,8 @@ pub(crate) struct PageWriter {
     buffer: Vec<u8>,
     written: u64,
     block: Vec<u8>,
+    /// What `block` may turn out to be.
+    original: Option<Original>,
     block_first: PageKey,
     last: Option<PageKey>,
     in_block: Option<PageKey>,
@@ -46,7 +50,7 @@ pub(crate) struct PageWriter {
 impl PageWriter {
     /// Begins a file that will hold versions with ends in `(low, high]`.
     pub(crate) fn create(
-        (disk, throttle): (Arc<dyn Disk>, Arc<Throttle>),
+        (descriptors, throttle): (Arc<Descriptors>, Arc<Throttle>),
         dir: &Path,
         number: u64,
         format: Format,
@@ -54,7 +58,7 @@ impl PageWriter {
         block_bytes: usize,
     ) -> Result<PageWriter, DiskError> {
         let path = dir.join(file_name(number));
-        let file = disk.open(&path, Mode::Create)?;
+        let file = descriptors.disk.open(&path, Mode::Create)?;
         let meta = FileMeta {
             number,
             origin: format.binding.segment,
@@ -66,7 +70,7 @@ impl PageWriter {
             ..FileMeta::default()
         };
         Ok(PageWriter {
-            disk,
+            descriptors,
             throttle,
             path,
             file,
@@ -78,6 +82,7 @@ impl PageWriter {
             buffer: Vec::new(),
             written: 0,
             block: Vec::new(),
+            original: None,
             block_first: PageKey::MIN,
             last: None,
             in_block: None,
@@ -106,6 +111,24 @@ impl PageWriter {
         if self.block.len() >= self.block_bytes { self.end_block() } else { Ok(()) }
     }
 
+    /// The next version is the first of this block, and the others may follow unchanged.
+    pub(crate) fn expect(&mut self, original: Original) -> Result<(), DiskError> {
+        // A short block joins its neighbours instead, and none is cut very short for this.
+        let is_worth_it = original.content.len() >= self.block_bytes
+            && original.is_enough_for(self.effort())
+            && (self.block.is_empty()
+                || (self.original.is_none() && self.block.len() >= self.block_bytes / 4));
+        if is_worth_it {
+            self.end_block()?;
+            self.original = Some(original);
+        }
+        Ok(())
+    }
+
+    fn effort(&self) -> Effort {
+        if self.meta.from.is_some() { Effort::Small } else { Effort::Fast }
+    }
+
     /// Makes it a base file: it has all that there is from this key on, be it nothing.
     pub(crate) fn base_from(&mut self, key: PageKey) {
         self.meta.from = Some(key);
@@ -126,8 +149,7 @@ impl PageWriter {
             return Ok(());
         }
         let mut content = std::mem::take(&mut self.block);
-        let effort = if self.meta.from.is_some() { Effort::Small } else { Effort::Fast };
-        let Section { offset, length } = self.section(&content, effort)?;
+        let Section { offset, length } = self.section(&content, self.effort())?;
         let [length, plain] = [length, plain_length(&content)]
             .map(|bytes| u32::try_from(bytes).expect("a block is about one version long"));
         self.blocks.push(BlockAt { first: self.block_first, offset, length, plain });
@@ -139,7 +161,11 @@ impl PageWriter {
 
     fn section(&mut self, content: &[u8], effort: Effort) -> Result<Section, DiskError> {
         let offset = self.written + self.buffer.len() as u64;
-        self.format.encode(offset, content, (&mut self.packer, effort), &mut self.packed);
+        match self.original.take().filter(|original| original.content == content) {
+            Some(original) => original.packed[..].clone_into(&mut self.packed),
+            None => self.packer.pack(content, effort, &mut self.packed),
+        }
+        self.format.seal(offset, &mut self.packed);
         let length = self.packed.len() as u64;
         self.buffer.extend_from_slice(&self.packed);
         if self.buffer.len() >= BUFFER {
@@ -159,7 +185,12 @@ impl PageWriter {
     /// when the disk is full).
     pub(crate) fn finish(mut self) -> Result<Option<PageFile>, DiskError> {
         match self.complete() {
-            Ok(true) => Ok(Some(PageFile::new(self.file, self.path, self.format, self.meta))),
+            Ok(true) => Ok(Some(PageFile::new(
+                self.descriptors.add(self.file),
+                self.path,
+                self.format,
+                self.meta,
+            ))),
             Ok(false) => self.abandon().map(|()| None),
             Err(error) if error.kind == ErrorKind::Full => self.abandon().and(Err(error)),
             Err(error) => Err(error),
@@ -185,14 +216,14 @@ impl PageWriter {
         let footer = Footer { index, filter, deletes }.encode(binding, layout, at);
         self.buffer.extend_from_slice(&footer);
         self.drain()?;
-        recipes::publish(&*self.disk, &self.path, &*self.file)?;
+        recipes::publish(&*self.descriptors.disk, &self.path, &*self.file)?;
         self.meta.stored = self.written;
         Ok(true)
     }
 
     /// Removes the unfinished file, if an install has not done so.
     pub(crate) fn abandon(self) -> Result<(), DiskError> {
-        match self.disk.remove(&self.path) {
+        match self.descriptors.disk.remove(&self.path) {
             Err(error) if error.kind != ErrorKind::Missing => Err(error),
             _ => Ok(()),
         }

@@ -30,6 +30,16 @@ impl Store {
         self.chain(segment, after, upto, bytes_max)
     }
 
+    /// Bytes of the hot log, of all segments, from the file that has this one's next batch on; zero without such a batch.
+    #[must_use]
+    pub fn log_bytes_since(&self, segment: SegmentId, after: Lsn) -> u64 {
+        let next = self
+            .segment(segment)
+            .ok()
+            .and_then(|segment| segment.read().chain(after, Lsn::MAX, 0).pop());
+        next.map_or(0, |run| self.lives.bytes_from(run.location.life))
+    }
+
     pub(crate) fn chain(
         &self,
         id: SegmentId,

@@ -25,6 +25,20 @@ impl Store {
         self.answer(segment, key, read_point)
     }
 
+    /// [`Store::read_page`], if that succeeds without reading a block from the disk.
+    #[must_use]
+    pub fn read_page_from_memory(
+        &self,
+        segment: SegmentId,
+        key: &PageKey,
+        read_point: Lsn,
+    ) -> Option<PageAnswer> {
+        let page = self.build(&*self.segment(segment).ok()?, key, read_point, true).ok()?;
+        Some(
+            page.map_or(PageAnswer::Absent, |(version, bytes)| PageAnswer::Page { version, bytes }),
+        )
+    }
+
     /// End of the newest record that changed the page; `None` where no version exists.
     ///
     /// # Errors
@@ -44,6 +58,7 @@ impl Store {
         segment: &Segment,
         key: &PageKey,
         read_point: Lsn,
+        only_memory: bool,
         enough: impl Fn(&Found) -> bool,
     ) -> Result<(Found, Lsn), StoreError> {
         let (mut found, files, settled) = {
@@ -52,6 +67,7 @@ impl Store {
             let found = index.collect(&*self.engine, key, read_point);
             (found, Arc::clone(&index.files), index.state.vdl.end)
         };
+        found.only_memory = only_memory;
         let in_memory = found.part_count();
         Layers::of(&files)
             .collect(&*self.engine, key, read_point, &mut found, &enough)
@@ -67,7 +83,17 @@ impl Store {
         key: &PageKey,
         read_point: Lsn,
     ) -> Result<Option<(Lsn, Bytes)>, StoreError> {
-        let (found, settled) = self.collect(segment, key, read_point, |_| false)?;
+        self.build(segment, key, read_point, false)
+    }
+
+    fn build(
+        &self,
+        segment: &Segment,
+        key: &PageKey,
+        read_point: Lsn,
+        only_memory: bool,
+    ) -> Result<Option<(Lsn, Bytes)>, StoreError> {
+        let (found, settled) = self.collect(segment, key, read_point, only_memory, |_| false)?;
         let page = found.build(&*self.engine, key)?;
         if found.part_count() > self.options.fold_parts * 2
             && let Some((version, bytes)) = &page
@@ -97,7 +123,7 @@ impl Store {
     ) -> Result<Option<Lsn>, StoreError> {
         let segment = self.segment(id)?;
         let (found, _) =
-            self.collect(&segment, key, read_point, |found| found.version().is_some())?;
+            self.collect(&segment, key, read_point, false, |found| found.version().is_some())?;
         Ok(found.version())
     }
 }

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use types::{Epoch, Lsn, PageKey, SegmentId, Span};
 
-use crate::background::backlog::is_piled_up;
+use crate::background::backlog::pile;
 use crate::compaction::patch::{Patch, PendingRepair, Places, find_damage};
 use crate::error::StoreError;
 use crate::pages::PageWriter;
@@ -138,7 +138,7 @@ impl Store {
         self.abandon_merge(&mut work, id)?;
         // So that the read point is no older than what peers still answer for. A damaged segment is not
         // merged: attempt after attempt would only leave files.
-        if !is_piled_up(&segment) {
+        if pile(&segment) == 0.0 {
             self.flush(&mut work, &segment)?;
         }
         let (files, read_point) = {

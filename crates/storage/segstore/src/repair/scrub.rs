@@ -85,7 +85,7 @@ impl Store {
     /// read, merged or copied from then on.
     ///
     /// # Errors
-    /// Poisoned, when something damaged could not be written again.
+    /// Poisoned, when something damaged could not be written again; `Disk`, when a file cannot be opened.
     pub fn scrub(&self, scrub: &mut Scrub, bytes_max: u64) -> Result<bool, StoreError> {
         self.check()?;
         self.scrub_on(scrub, bytes_max)
@@ -136,7 +136,7 @@ impl Store {
         while scrub.bytes_checked < limit {
             let more = match std::mem::replace(&mut scrub.now, Now::Between) {
                 Now::Between => self.next_turn(scrub)?,
-                Now::Files { waiting, check } => self.check_file(scrub, waiting, check),
+                Now::Files { waiting, check } => self.check_file(scrub, waiting, check)?,
                 Now::Life(check) => self.check_life(scrub, check),
             };
             if !more {
@@ -182,8 +182,8 @@ impl Store {
         scrub: &mut Scrub,
         mut waiting: VecDeque<Weak<PageFile>>,
         check: Option<FileCheck>,
-    ) -> bool {
-        let Some(row) = scrub.segments.last_mut() else { return true };
+    ) -> Result<bool, StoreError> {
+        let Some(row) = scrub.segments.last_mut() else { return Ok(true) };
         let Some(mut check) = check.or_else(|| {
             // What the segment no longer has may be leaving the disk.
             let held = Arc::clone(&self.segment(row.segment).ok()?.read().files);
@@ -193,18 +193,24 @@ impl Store {
             row.files += u64::from(file.is_some());
             file.map(FileCheck::new)
         }) else {
-            return true;
+            return Ok(true);
         };
         let Some(step) = check.step(&*self.disk) else {
             scrub.now = Now::Files { waiting, check: None };
-            return true;
+            return Ok(true);
         };
+        match step.damage {
+            // Its files have gone with it.
+            Some(_) if self.segment(row.segment).is_err() => return Ok(true),
+            Some((unchecked @ StoreError::Disk(_), _)) => return Err(unchecked),
+            _ => {}
+        }
         row.blocks += 1;
         row.bytes += step.bytes;
         row.damaged += u64::from(step.damage.is_some());
         scrub.bytes_checked += step.bytes;
         scrub.now = Now::Files { waiting, check: Some(check) };
-        true
+        Ok(true)
     }
 
     fn check_life(&self, scrub: &mut Scrub, mut check: LifeCheck) -> bool {

@@ -198,7 +198,7 @@ impl Store {
             let name = file_name(meta.number);
             self.disk.link(&parent.dir.join(file.name()), &segment.dir.join(&name))?;
             names.push(name);
-            Ok(Arc::new(PageFile::open(&*self.disk, &segment.dir, meta, &self.keys)?))
+            Ok(Arc::new(PageFile::open(&self.descriptors, &segment.dir, meta, &self.keys)?))
         };
         let linked: Result<Vec<_>, _> = files.iter().map(link).collect();
         let settled = match linked {

@@ -31,7 +31,7 @@ impl Store {
         let salt = self.identity.incarnation.0 as u64;
         let binding = Binding { segment: segment.id, birth: salt.rotate_left(32) ^ number };
         let bytes = self.options.block_bytes;
-        let disk = (Arc::clone(&self.disk), Arc::clone(&self.throttle));
+        let disk = (Arc::clone(&self.descriptors), Arc::clone(&self.throttle));
         PageWriter::create(disk, &segment.dir, number, self.keys.new_format(binding)?, range, bytes)
     }
 

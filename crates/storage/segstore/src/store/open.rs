@@ -21,6 +21,7 @@ use crate::identity::Identity;
 use crate::keys::Keys;
 use crate::log::Log;
 use crate::options::Options;
+use crate::pages::descriptors::Descriptors;
 use crate::segment::inventory::InventoryRecord;
 
 impl Store {
@@ -108,7 +109,8 @@ impl Store {
         identity.upgrade(&*disk, dir)?;
         let log_dir = dir.join("log");
         let seg_dir = dir.join("seg");
-        let mut openings = recover::load_segments(&*disk, &seg_dir, &keys)?;
+        let descriptors = Descriptors::new(Arc::clone(&disk));
+        let mut openings = recover::load_segments(&descriptors, &seg_dir, &keys)?;
         let mut replayed =
             recover::replay_log(&*disk, &log_dir, &seg_dir, (incarnation, &keys), &mut openings)?;
         keys.ensure_all(&openings.keys().map(|id| id.volume).collect::<Vec<_>>())?;
@@ -130,6 +132,7 @@ impl Store {
         let log = Log::start(medium, log_dir, incarnation, bytes, replayed.tail)?;
         let store = Store {
             disk,
+            descriptors,
             engine,
             options,
             identity,

@@ -18,6 +18,7 @@ use crate::log::replay::{self, Replayed};
 use crate::log::sealed;
 use crate::log::{Entry, Kind, Location, Position};
 use crate::pages::PageFile;
+use crate::pages::descriptors::Descriptors;
 use crate::segment::handle::{dir_name, from_dir_name};
 use crate::segment::inventory::InventoryRecord;
 use crate::segment::manifest;
@@ -67,16 +68,17 @@ fn unknown(segment: SegmentId) -> SegmentSpec {
 
 /// Reads every segment's directory. What has no manifest was never finished, or was dropped.
 pub(crate) fn load_segments(
-    disk: &dyn Disk,
+    descriptors: &Arc<Descriptors>,
     dir: &Path,
     keys: &Keys,
 ) -> Result<BTreeMap<SegmentId, RecoveringSegment>, StoreError> {
+    let disk = &*descriptors.disk;
     let mut found = BTreeMap::new();
     for name in disk.list(dir)? {
         let Some(id) = from_dir_name(&name) else { continue };
         let dir = dir.join(&name);
         let opening = match Manifest::load(disk, &dir, id) {
-            Ok(Some(manifest)) => load_segment(disk, id, &dir, manifest, keys)?,
+            Ok(Some(manifest)) => load_segment(descriptors, id, &dir, manifest, keys)?,
             Ok(None) => {
                 let names = disk.list(&dir)?;
                 recipes::remove_all(disk, &dir, &names)?;
@@ -112,16 +114,17 @@ fn opening(
 }
 
 fn load_segment(
-    disk: &dyn Disk,
+    descriptors: &Arc<Descriptors>,
     id: SegmentId,
     dir: &Path,
     mut manifest: Manifest,
     keys: &Keys,
 ) -> Result<RecoveringSegment, StoreError> {
+    let disk = &*descriptors.disk;
     let mut files = Vec::new();
     let mut damage = None;
     for meta in &manifest.files {
-        let whole = PageFile::open(disk, dir, *meta, keys);
+        let whole = PageFile::open(descriptors, dir, *meta, keys);
         match whole.and_then(|file| Ok((file.length()? == meta.stored).then_some(file))) {
             Ok(Some(file)) => files.push(Arc::new(file)),
             Ok(None) => damage = Some(format!("page file {} is truncated", meta.number)),

@@ -20,6 +20,7 @@ use crate::identity::Identity;
 use crate::keys::Keys;
 use crate::log::{Lives, Log, LogError};
 use crate::options::Options;
+use crate::pages::descriptors::Descriptors;
 use crate::segment::Segment;
 use crate::sync::lock;
 use crate::throttle::Throttle;
@@ -27,6 +28,7 @@ use crate::throttle::Throttle;
 /// All segments of one node. Shared between threads.
 pub struct Store {
     pub(crate) disk: Arc<dyn Disk>,
+    pub(crate) descriptors: Arc<Descriptors>,
     pub(crate) engine: Arc<dyn Engine>,
     pub(crate) options: Options,
     pub(crate) identity: Identity,

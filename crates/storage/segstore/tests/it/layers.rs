@@ -156,3 +156,18 @@ fn an_upper_of_long_chains_is_folded_once_the_low_water_mark_has_passed_it() {
     assert_eq!(store.stats().deltas, 0);
     model.check(&store, KEYS + 1, &[Lsn::MAX]);
 }
+
+#[test]
+fn a_read_that_may_not_wait_gives_up_at_the_disk_and_leaves_no_damage() {
+    let store = create(&MemDisk::new(), small());
+    let mut model = Model::new();
+    let put = |number: u64| (vec![Change::Put(key(number), noise(number, 600))], body(number, 9));
+    flush(&store, &mut model, (0..KEYS).map(put).collect());
+    let batch = model.batch(vec![put(1), (vec![apply(2)], body(2, 9))]);
+    store.append(&[batch_entry(batch)]).expect("appends");
+    let is_answered =
+        |number| store.read_page_from_memory(SEGMENT, &key(number), Lsn::MAX).is_some();
+    assert_eq!([1, 2, 3].map(is_answered), [true, false, false]);
+    assert!(store.export(SEGMENT).is_ok());
+    model.check(&store, KEYS, &[Lsn::MAX]);
+}

@@ -272,7 +272,9 @@ impl Model {
             for number in 0..keys {
                 let key = key(number);
                 let page = self.page(&key, *read_point);
+                let early = store.read_page_from_memory(SEGMENT, &key, *read_point);
                 let answer = store.read_page(SEGMENT, &key, *read_point);
+                assert!(early.is_none_or(|early| early == answer), "page {number} from memory");
                 assert_eq!(together.pop().as_ref(), Some(&answer), "page {number} among others");
                 match (&page, &answer) {
                     (None, PageAnswer::Absent) => {}
