@@ -14,7 +14,8 @@ fn sealed(version: u16, kind: u8, payload: &[u8]) -> Vec<u8> {
     header[..4].copy_from_slice(b"6fF\n");
     header[4..6].copy_from_slice(&version.to_le_bytes());
     header[6] = kind;
-    header[8] = 1;
+    // Only messages have a request number.
+    header[8] = u8::from(kind >= 16);
     header[16..20].copy_from_slice(&(payload.len() as u32).to_le_bytes());
     let seed = crc32c::crc32c(&header[..20]);
     const APPEND: u8 = 16;
@@ -43,8 +44,7 @@ fn drain(decoder: &mut Decoder, sent: &[u8]) {
 fuzz_target!(|input: &[u8]| {
     let Some((head, payload)) = input.split_first_chunk::<2>() else { return };
     within((64 << 10) + 192 * input.len(), || {
-        let newest = head[1] & 0x80 != 0;
-        let version = if newest { wire::PROTOCOL_VERSION } else { wire::version::OLDEST_VERSION };
+        let version = wire::version::OLDEST_VERSION + u16::from(head[1] >> 6);
         let sent = sealed(version, head[0], payload);
         let mut decoder = Decoder::new();
         if head[1] & 1 != 0 {

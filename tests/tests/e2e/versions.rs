@@ -22,7 +22,7 @@ const WORKLOAD: &str = "
     create database copied strategy file_copy;
     begin; insert into t values (0, 'prepared'); prepare transaction 'open'";
 
-fn options(major: u32, more: &[&str]) -> Result<Options> {
+pub fn options(major: u32, more: &[&str]) -> Result<Options> {
     let version = format!("--pg-version={major}");
     let own = [version.as_str(), "--set=max_prepared_transactions=2"];
     let mut options = Options::with(&[&own, more].concat());

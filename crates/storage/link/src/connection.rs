@@ -264,6 +264,11 @@ impl Connection {
         Ok(())
     }
 
+    /// The latest pace that the node has asked for since the last call.
+    pub fn take_pace(&mut self) -> Option<Duration> {
+        self.decoder.take_pace()
+    }
+
     /// Queues bytes of whole frames.
     pub fn send_bytes(&mut self, bytes: Bytes) {
         self.enqueue(self.delayed.then(Instant::now), bytes);

@@ -31,6 +31,7 @@ pub(crate) struct NodeMetrics {
     pub(crate) refusals: Counter,
     pub(crate) connections: Gauge,
     pub(crate) disk_full: Gauge,
+    pub(crate) backlog_percent: Gauge,
     pub(crate) writer_waits: Counter,
     pub(crate) scrubs: Counter,
     pub(crate) scrubbed_bytes: Counter,
@@ -138,6 +139,10 @@ impl NodeMetrics {
             refusals: metrics.counter("node_refusals", "Requests refused"),
             connections: metrics
                 .gauge("node_connections", "Open connections, excluding read-only ones"),
+            backlog_percent: metrics.gauge(
+                "node_backlog_percent",
+                "Backlog of flushes, merges and backup: bulk writers are slowed above 0, and all writes wait at 100",
+            ),
             writer_waits: metrics.counter(
                 "node_writer_waits",
                 "Times writes were throttled by a flush or segment copy backlog",

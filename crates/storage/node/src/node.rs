@@ -23,7 +23,7 @@ use crate::metrics::NodeMetrics;
 use crate::net::channels::{self, Mail, Post};
 use crate::net::connections::Lines;
 use crate::read::event_loop::Reader;
-use crate::read::fetch;
+use crate::read::{disk, fetch};
 use crate::repair::{check, scrub, segment_copy};
 use crate::seed::state::Seeding;
 use crate::seed::{download, worker};
@@ -171,6 +171,7 @@ impl Node {
             let reader = Reader::new(at, Arc::clone(&shared), lines, post.clone(), mail);
             node.spawn(&format!("read-{at}"), move || reader.run())?;
         }
+        node.spawn_disk_readers(&shared, &post)?;
         for at in 0..segment_copy::COPIES_MAX {
             let (with, mailbox, orders) = (Arc::clone(&shared), post.clone(), orders.clone());
             node.spawn(&format!("hydrate-{at}"), move || {
@@ -201,6 +202,16 @@ impl Node {
         let (name, az) = (config.name, config.az);
         tracing::info!(%name, %az, %address, cluster = %cluster, "node is ready");
         Ok(node)
+    }
+
+    fn spawn_disk_readers(&mut self, shared: &Arc<Shared>, post: &Post) -> anyhow::Result<()> {
+        (0..disk::THREADS).try_for_each(|at| {
+            let (shared, post) = (Arc::clone(shared), post.clone());
+            self.spawn(&format!("disk-{at}"), move || {
+                disk::serve(&shared, &post);
+                Ok(())
+            })
+        })
     }
 
     /// The threads of clones and lazy restores. Those that may hang in a request to an object store are not joined.

@@ -211,6 +211,13 @@ impl Links {
         }
     }
 
+    /// The paces that nodes have asked for since the last call.
+    pub(crate) fn take_paces(&mut self) -> impl Iterator<Item = (NodeId, Duration)> {
+        self.links
+            .iter_mut()
+            .filter_map(|link| Some((link.node, link.connection.as_mut()?.take_pace()?)))
+    }
+
     /// Hands what is queued to the sockets.
     pub fn flush(&mut self, into: &mut Vec<LinkEvent>) {
         for index in 0..self.links.len() {

@@ -10,13 +10,15 @@
 //! header's first 20 bytes, so that a payload cannot pass under another's header; for an `Append`
 //! it is zero, since the batch carries its own. The version is the oldest that can read the frame.
 
+use std::time::Duration;
+
 use bytes::{Buf, Bytes, BytesMut};
 
 use crate::codec::{Reader, Wire};
 use crate::error::WireError;
 use crate::message::{Hello, Message, PROTOCOL_VERSION, PageAnswer, Refusal, Welcome};
 use crate::message_codec::{KIND_APPEND, KIND_APPEND_PACKED};
-use crate::version::{ANNOUNCING_VERSION, OLDEST_VERSION, PACKED_VERSION};
+use crate::version::{ANNOUNCING_VERSION, OLDEST_VERSION, PACE_VERSION, PACKED_VERSION};
 
 /// Bytes of a frame's header.
 pub const HEADER_SIZE: usize = 28;
@@ -31,6 +33,7 @@ const KIND_HELLO: u8 = 1;
 const KIND_WELCOME: u8 = 2;
 const KIND_REFUSAL: u8 = 3;
 const KIND_VERSION: u8 = 4;
+const KIND_PACE: u8 = 5;
 
 /// One frame.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -141,6 +144,14 @@ pub fn encode_version() -> Bytes {
     finish(out, ANNOUNCING_VERSION, KIND_VERSION, 0)
 }
 
+/// Asks a writer to take at least so long for each MiB of bulk writes. Only for peers from [`PACE_VERSION`] on.
+#[must_use]
+pub fn encode_pace(pace: Duration) -> Bytes {
+    let mut out = vec![0; HEADER_SIZE];
+    u32::try_from(pace.as_micros()).unwrap_or(u32::MAX).put(&mut out);
+    finish(out, PACE_VERSION, KIND_PACE, 0)
+}
+
 /// Makes encoded frames readable by a peer at `version`: each newer frame is replaced by a version
 /// refusal with the same request number, of which `replaced` is told.
 pub fn limit_to(version: u16, mut frames: Bytes, mut replaced: impl FnMut(u64, Refusal)) -> Bytes {
@@ -192,6 +203,7 @@ pub struct Decoder {
     limit: usize,
     failed: Option<WireError>,
     announced: Option<u16>,
+    pace: Option<Duration>,
 }
 
 impl Default for Decoder {
@@ -209,6 +221,7 @@ impl Decoder {
             limit: HANDSHAKE_BYTES_MAX,
             failed: None,
             announced: None,
+            pace: None,
         }
     }
 
@@ -217,6 +230,11 @@ impl Decoder {
     #[must_use]
     pub fn announced(&self) -> Option<u16> {
         self.announced
+    }
+
+    /// The latest pace that the peer has asked for since the last call. It is not yielded as a frame either.
+    pub fn take_pace(&mut self) -> Option<Duration> {
+        self.pace.take()
     }
 
     /// The peer has been welcomed: frames up to [`types::FRAME_BYTES_MAX`].
@@ -260,6 +278,17 @@ impl Decoder {
     }
 
     fn cut(&mut self) -> Result<Option<Frame>, WireError> {
+        while let Some((head, payload)) = self.take_checked()? {
+            match head.kind {
+                KIND_VERSION => self.take_announcement(&head, payload)?,
+                KIND_PACE => self.pace = Some(read_pace(&head, payload)?),
+                _ => return read_frame(&head, payload).map(Some),
+            }
+        }
+        Ok(None)
+    }
+
+    fn take_checked(&mut self) -> Result<Option<(Head, Bytes)>, WireError> {
         let Some(header) = self.buffer.first_chunk::<HEADER_SIZE>() else { return Ok(None) };
         let head = read_head(header, self.limit)?;
         if self.buffer.len() < HEADER_SIZE + head.length {
@@ -275,20 +304,7 @@ impl Decoder {
             let found = head.payload_crc;
             return Err(WireError::Checksum { what: "frame payload", found, computed });
         }
-        if head.kind == KIND_VERSION {
-            self.take_announcement(&head, payload)?;
-            return self.cut();
-        }
-        let frame = read_payload(head.kind, head.request, payload)?;
-        let needed = match &frame {
-            Frame::Hello(_) | Frame::Welcome(_) => OLDEST_VERSION,
-            Frame::Refusal(refusal) => refusal.version(),
-            Frame::Message { message, .. } => message.version(),
-        };
-        if head.version != needed {
-            return Err(WireError::Invalid { what: "a frame whose version is not its content's" });
-        }
-        Ok(Some(frame))
+        Ok(Some((head, payload)))
     }
 
     /// A node keeps a batch until it is flushed, and counts only its length. As a slice of the buffer it would keep
@@ -344,6 +360,26 @@ fn read_head(header: &[u8; HEADER_SIZE], limit: usize) -> Result<Head, WireError
     let request = request_of(header);
     let payload_seed = crc32c::crc32c(&header[..20]);
     Ok(Head { version, kind: header[6], request, length, payload_crc: u32_at(20), payload_seed })
+}
+
+fn read_frame(head: &Head, payload: Bytes) -> Result<Frame, WireError> {
+    let frame = read_payload(head.kind, head.request, payload)?;
+    let needed = match &frame {
+        Frame::Hello(_) | Frame::Welcome(_) => OLDEST_VERSION,
+        Frame::Refusal(refusal) => refusal.version(),
+        Frame::Message { message, .. } => message.version(),
+    };
+    if head.version != needed {
+        return Err(WireError::Invalid { what: "a frame whose version is not its content's" });
+    }
+    Ok(frame)
+}
+
+fn read_pace(head: &Head, payload: Bytes) -> Result<Duration, WireError> {
+    if head.version != PACE_VERSION || head.request != 0 {
+        return Err(WireError::Invalid { what: "a malformed pace" });
+    }
+    Ok(Duration::from_micros(whole::<u32>(payload)?.into()))
 }
 
 fn whole<T: Wire>(payload: Bytes) -> Result<T, WireError> {

@@ -17,8 +17,11 @@ pub(crate) const ANNOUNCING_VERSION: u16 = 3;
 /// The version that introduced `AppendPacked` and compressed batches.
 pub const PACKED_VERSION: u16 = 3;
 
+/// The version that introduced the `Pace` frame.
+pub const PACE_VERSION: u16 = 4;
+
 /// For each version older than the current one: its highest message kind and refusal tag.
-const HIGHEST_NUMBERS: [(u16, u8, u8); 1] = [(2, 43, 13)];
+const HIGHEST_NUMBERS: [(u16, u8, u8); 2] = [(2, 43, 13), (3, 54, 13)];
 
 /// The version of a connection whose peer announced `announced`, or nothing.
 #[must_use]

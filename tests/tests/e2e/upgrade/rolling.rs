@@ -13,6 +13,11 @@ fn switch_to(hosts: &Hosts, from: &str, to: &str, ledger: &Ledger) -> Result<()>
     hosts.wait_for_instance(to, "writer")?;
     hosts.wait_for_instance(from, "replica")?;
     ledger.wait_for_progress(100, PATIENCE)?;
+    // Wire 4: a load is compressed and paced between writers and nodes of either build.
+    let load =
+        "insert into noise select repeat(md5(n::text), 30)::bytea from generate_series(1, 9000) n";
+    connect_to(hosts.port(to))?.batch_execute(load)?;
+    ledger.wait_for_progress(10, PATIENCE)?;
     // Every replica, of either build, follows this writer.
     let count = "select count(*) from ledger_a";
     let rows: i64 = value(&mut connect_to(hosts.port(to))?, count)?;

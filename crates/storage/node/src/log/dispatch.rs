@@ -101,12 +101,12 @@ impl LogLoop {
         let input = match message {
             Message::Append(batch) => {
                 let bytes = batch.parts.iter().map(|part| part.body.len()).sum();
-                self.throttle.note(bytes_of(&batch));
+                self.note_parts(&batch.header, bytes_of(&batch));
                 self.note_batch(from, &batch.header, bytes);
                 (batch.header.segment, Input::Append { from: number, batch })
             }
             Message::AppendPacked(batch) => {
-                self.throttle.note(batch.parts().bytes().len());
+                self.note_parts(batch.header(), batch.parts().bytes().len());
                 self.note_batch(from, batch.header(), batch.body_bytes());
                 let id = batch.header().segment;
                 return match self.segments.contains_key(&id) {
@@ -145,6 +145,11 @@ impl LogLoop {
         } else {
             self.refuse(from, self.why_not_held(input.0));
         }
+    }
+
+    fn note_parts(&mut self, header: &wire::BatchHeader, bytes: usize) {
+        self.throttle.note(bytes);
+        self.pacing.note(header.segment.volume, bytes, Instant::now());
     }
 
     /// Counts a batch with so many bytes of records, and stops reading from its writer if the node is behind.

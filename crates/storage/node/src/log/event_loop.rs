@@ -25,6 +25,7 @@ use types::{Epoch, History, Lsn, MembershipEpoch, NodeId, SegmentId, Span, Volum
 use wire::{Message, PackedBatch, SegmentSpec};
 
 use crate::log::fairness::Turns;
+use crate::log::pacing::Pacing;
 use crate::log::throttle::Throttle;
 use crate::log::tombstones::GivenAway;
 use crate::log::write_buffer::Unwritten;
@@ -130,6 +131,7 @@ pub(crate) struct LogLoop {
     lines_made: ConnectionId,
     pub(crate) unwritten: Unwritten,
     pub(super) throttle: Throttle,
+    pub(super) pacing: Pacing,
     replies: Vec<(Requester, Message)>,
     acks: BTreeMap<(usize, ConnectionId, SegmentId), usize>,
     pub(super) touched: BTreeSet<SegmentId>,
@@ -174,6 +176,7 @@ impl LogLoop {
             lines_made: 0,
             unwritten: Unwritten::default(),
             throttle: Throttle::new(hold),
+            pacing: Pacing::default(),
             replies: Vec::new(),
             acks: BTreeMap::new(),
             touched: BTreeSet::new(),
@@ -242,6 +245,7 @@ impl LogLoop {
         }
         self.settle()?;
         self.publish();
+        self.pacing.end_turn(begin, Instant::now());
         self.send();
         if batches > 0 && !self.unwritten.is_waiting() {
             let seconds = begin.elapsed().as_secs_f64();
@@ -329,7 +333,9 @@ impl LogLoop {
 
     fn tick(&mut self, now: Instant) {
         self.seeding.expire(now, self.throttle.stops_writers() && !self.throttle.stops_peers());
-        self.shared.store.keep_log_for_peers(self.lagging.any(now));
+        self.shared
+            .store
+            .keep_log_for_peers(self.lagging.any(now) || self.shared.followers.need_more_log(now));
         for segment in self.pace.due(now) {
             // What gossip would bring now could only wait, too.
             if !self.unwritten.is_waiting() {
@@ -517,7 +523,11 @@ impl LogLoop {
     }
 
     fn send(&mut self) {
-        self.acks.clear();
+        for (at, line, segment) in std::mem::take(&mut self.acks).into_keys() {
+            if at == LOG_LOOP {
+                self.lines.send_pace(line, self.pacing.of(segment.volume, self.throttle.backlog));
+            }
+        }
         for (to, message) in std::mem::take(&mut self.replies) {
             self.answer(to, &message);
         }

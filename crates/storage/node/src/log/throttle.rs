@@ -17,12 +17,21 @@ pub(crate) struct Throttle {
     taken: Option<usize>,
     stops_writers: bool,
     stops_peers: bool,
+    /// [`segstore::Store::backlog`] at the last look, or the followers' if that is higher.
+    pub(crate) backlog: f64,
 }
 
 impl Throttle {
     pub(crate) fn new(is_off: bool) -> Throttle {
         let next_look = Instant::now();
-        Throttle { is_off, next_look, taken: None, stops_writers: false, stops_peers: false }
+        Throttle {
+            is_off,
+            next_look,
+            taken: None,
+            stops_writers: false,
+            stops_peers: false,
+            backlog: 0.0,
+        }
     }
 
     /// A batch has come, from a writer or from a peer.
@@ -42,13 +51,13 @@ impl Throttle {
 
     /// When to look again though nothing comes.
     pub(crate) fn due(&self) -> Option<Instant> {
-        self.stops_writers.then_some(self.next_look)
+        (self.stops_writers || self.backlog > 0.0).then_some(self.next_look)
     }
 
     /// Looks at the backlog if it is time to; true if writers may go on again.
     pub(crate) fn look(&mut self, shared: &Shared, now: Instant) -> bool {
         let is_much = self.taken.is_some_and(|bytes| bytes >= LOOK_BYTES);
-        let is_time = now >= self.next_look && (self.taken.is_some() || self.stops_writers);
+        let is_time = now >= self.next_look && (self.taken.is_some() || self.due().is_some());
         if !is_much && !is_time {
             return false;
         }
@@ -56,6 +65,12 @@ impl Throttle {
         if is_much {
             shared.wake_background();
         }
+        self.backlog = if self.is_off {
+            0.0
+        } else {
+            shared.store.backlog().max(shared.followers.backlog(now))
+        };
+        shared.metrics.backlog_percent.set((self.backlog * 100.0) as i64);
         let is_behind = !self.is_off && shared.store.is_behind();
         self.stops_peers = is_behind && shared.store.is_flush_behind();
         if std::mem::replace(&mut self.stops_writers, is_behind) == is_behind {

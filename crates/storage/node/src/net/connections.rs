@@ -14,6 +14,7 @@ use bytes::Bytes;
 use link::{Connection, DueTimer, LinkError, READS_MAX, Received, Sent};
 use mio::event::Source;
 use mio::{Events, Interest, Poll, Token, Waker};
+use wire::version::PACE_VERSION;
 use wire::{Message, Refusal, frame};
 
 use crate::net::access::Access;
@@ -43,6 +44,8 @@ struct Line {
     closing: bool,
     blocked: bool,
     held: Option<Instant>,
+    /// Whether the last pace that was sent is a limit.
+    is_paced: bool,
 }
 
 impl Line {
@@ -128,7 +131,14 @@ impl Lines {
             self.greeting.insert(id, Instant::now());
         }
         let access = self.shared.clone().map(Access::new);
-        let line = Line { connection, access, closing: false, blocked: false, held: None };
+        let line = Line {
+            connection,
+            access,
+            closing: false,
+            blocked: false,
+            held: None,
+            is_paced: false,
+        };
         self.lines.insert(id, line);
         self.busy.insert(id);
         self.dirty.insert(id);
@@ -155,6 +165,15 @@ impl Lines {
     /// The wire protocol version of a line, once it has shaken hands.
     pub(crate) fn version(&self, id: ConnectionId) -> Option<u16> {
         self.lines.get(&id)?.connection.version()
+    }
+
+    /// Whether a storage node's process has opened this line.
+    pub(crate) fn is_from_node(&self, id: ConnectionId) -> bool {
+        let peer = self.lines.get(&id).and_then(|line| line.connection.peer());
+        matches!(
+            peer,
+            Some(link::Peer::Guest(wire::Hello { from: wire::Speaker::Node { .. }, .. }))
+        )
     }
 
     /// Waits until something happens, but not beyond `deadline`.
@@ -290,6 +309,15 @@ impl Lines {
     /// Queues a message; a line that is gone needs no answer.
     pub(crate) fn send(&mut self, id: ConnectionId, request: u64, message: &Message) {
         self.send_bytes(id, frame::encode(request, message));
+    }
+
+    /// Tells a writer its pace, unless it is too old to understand. That there is no limit is said only once.
+    pub(crate) fn send_pace(&mut self, id: ConnectionId, pace: Duration) {
+        let Some(line) = self.lines.get_mut(&id) else { return };
+        let was_paced = std::mem::replace(&mut line.is_paced, !pace.is_zero());
+        if (was_paced || line.is_paced) && line.connection.version() >= Some(PACE_VERSION) {
+            self.send_bytes(id, frame::encode_pace(pace));
+        }
     }
 
     /// Queues whole frames.

@@ -2,13 +2,14 @@
 
 use std::sync::Arc;
 use std::sync::mpsc::Receiver;
+use std::time::Instant;
 
 use link::LinkError;
 use wire::{Message, frame};
 
 use crate::net::channels::{LOG_LOOP, Mail, Post};
 use crate::net::connections::Lines;
-use crate::read::fetch::answer_or_defer;
+use crate::read::disk::answer_or_queue;
 use crate::read::handlers::{self, Exports};
 use crate::requester::{ConnectionId, Requester};
 use crate::shared::Shared;
@@ -74,7 +75,7 @@ impl Reader {
                 }
                 Mail::Ask { from, message } => {
                     if let Some(answer) =
-                        answer_or_defer(&self.shared, &mut self.exports, (from, None), message)
+                        answer_or_queue(&self.shared, &mut self.exports, (from, None), message)
                     {
                         self.answer(from, &answer);
                     }
@@ -104,10 +105,18 @@ impl Reader {
         let from = Requester { at: self.at, line, request };
         if handlers::is_read(&message) {
             let asker = (from, self.lines.version(line));
-            if let Some(answer) = answer_or_defer(&self.shared, &mut self.exports, asker, message) {
+            if let Some(answer) = answer_or_queue(&self.shared, &mut self.exports, asker, message) {
                 self.lines.send(line, request, &answer);
             }
             return;
+        }
+        // Gossip never comes to a reader loop, and a replica must not slow its writer.
+        if let Message::Pull { segment, after, .. } = &message
+            && self.lines.is_from_node(line)
+        {
+            self.shared
+                .followers
+                .note(self.shared.store.log_bytes_since(*segment, *after), Instant::now());
         }
         if !self.post.post(LOG_LOOP, Mail::Ask { from, message }) {
             self.drop_line(line);

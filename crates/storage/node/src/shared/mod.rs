@@ -1,5 +1,7 @@
 //! What the threads of a node share: the store, each segment's account, who we are.
 
+mod disk_reads;
+mod followers;
 mod images;
 pub(crate) mod key_status;
 mod writers;
@@ -15,6 +17,8 @@ use segstore::{Store, Usage};
 use types::{Lsn, SegmentId};
 use wire::{Refusal, SegmentReport};
 
+use self::disk_reads::DiskReads;
+use self::followers::Followers;
 use self::images::Images;
 use self::key_status::EncryptionStatus;
 use self::writers::Writers;
@@ -32,7 +36,9 @@ pub(crate) struct Shared {
     pub(crate) party: Party,
     pub(crate) metrics: NodeMetrics,
     pub(crate) writers: Writers,
+    pub(crate) followers: Followers,
     pub(crate) images: Images,
+    pub(crate) disk_reads: DiskReads,
     accounts: RwLock<Accounts>,
     /// Segments that nobody speaks for any more and that the background thread has not dropped yet.
     dropping: Mutex<BTreeSet<SegmentId>>,
@@ -61,7 +67,9 @@ impl Shared {
             party,
             metrics,
             writers: Writers::default(),
+            followers: Followers::default(),
             images: Images::new(),
+            disk_reads: DiskReads::default(),
             accounts,
             dropping,
             assign_again,
@@ -77,6 +85,7 @@ impl Shared {
 
     pub(crate) fn stop(&self) {
         self.stopping.store(true, Ordering::Release);
+        self.disk_reads.close();
     }
 
     /// The thread to wake when damage is met.

@@ -121,9 +121,10 @@ fn a_node_with_a_full_disk_acknowledges_nothing_serves_reads_and_goes_on_when_th
 }
 
 /// A disk on which no page file is begun while the gate is held.
-struct Gated {
+#[derive(Default)]
+pub struct Gated {
     disk: env::RealDisk,
-    gate: std::sync::Mutex<()>,
+    pub gate: std::sync::Mutex<()>,
     waits: std::sync::atomic::AtomicBool,
 }
 

@@ -18,6 +18,7 @@ use crate::lease::{Silence, Witnesses};
 use crate::membership::members;
 use crate::metrics::LogMetrics;
 use crate::state::{GroupView, VolumeState};
+use crate::write::pace::Requests;
 use crate::write::slow_nodes::Suspicion;
 
 /// Quiet time after which the nodes are told the durable point.
@@ -90,6 +91,7 @@ pub struct VolumeLog {
     low_water: Lsn,
     adopt_at: Instant,
     suspicion: Suspicion,
+    paces: Requests,
     witnesses: Witnesses,
     silence: Silence,
     judge_at: Instant,
@@ -135,6 +137,7 @@ impl VolumeLog {
             aged: Lsn::ZERO,
             adopt_at: Instant::now(),
             suspicion: Suspicion::default(),
+            paces: Requests::default(),
             witnesses: Witnesses::default(),
             silence: Silence::default(),
             judge_at: Instant::now(),
@@ -174,6 +177,14 @@ impl VolumeLog {
     #[must_use]
     pub fn low_water(&self) -> Lsn {
         self.low_water
+    }
+
+    /// The least time that bulk writers should take for each MiB of log; zero for no limit. The log does not enforce it,
+    /// because commits would wait too.
+    pub fn bulk_pace(&mut self) -> Duration {
+        let now = Instant::now();
+        self.links.take_paces().for_each(|(node, pace)| self.paces.note(node, pace, now));
+        self.paces.pace(now, |node| self.suspicion.suspects().any(|suspect| suspect == node))
     }
 
     /// Hands what is pending to the sockets, and makes the durable point known in this process.

@@ -81,6 +81,21 @@ fn a_version_announcement_is_taken_once_and_is_no_frame() {
 }
 
 #[test]
+fn any_number_of_paces_are_no_frames_and_the_last_one_counts() {
+    use std::time::Duration;
+    let mut decoder = Decoder::new();
+    (0..=200_000)
+        .for_each(|micros| decoder.feed(&frame::encode_pace(Duration::from_micros(micros))));
+    decoder.feed(&frame::encode(1, &Message::Done));
+    assert_eq!(decoder.next(), Ok(Some(Frame::Message { request: 1, message: Message::Done })));
+    assert_eq!(
+        [decoder.take_pace(), decoder.take_pace()],
+        [Some(Duration::from_millis(200)), None]
+    );
+    assert_eq!(Message::AskInventory.version(), 3, "a released message keeps its version");
+}
+
+#[test]
 fn a_message_has_one_version() {
     let mut bytes = frame::encode(1, &Message::Done).to_vec();
     bytes[4] = 3;
