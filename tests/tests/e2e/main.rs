@@ -50,6 +50,7 @@ mod migrate;
 mod mysql;
 mod nodes;
 mod operations;
+mod pacing;
 mod prewarm;
 mod rds_api;
 mod refusals;

@@ -13,6 +13,7 @@ use std::sync::atomic::{AtomicU32, AtomicU64, Ordering::SeqCst};
 use std::time::Duration;
 
 use crate::life::Life;
+use crate::pace::BulkPace;
 use crate::slot::Slot;
 use crate::sys::{self, Mapping};
 use crate::{Instance, PathText};
@@ -133,7 +134,11 @@ struct FlushLine {
     flushed: AtomicU64,
     word: AtomicU32,
     waiters: AtomicU32,
+    bulk_pace: BulkPace,
 }
+
+// Boards of version 4 without the pace have padding in its place.
+const _: () = assert!(size_of::<FlushLine>() == 64);
 
 /// A mapped board; boards stay mapped for the life of the process.
 pub type SharedBoard = &'static Board;
@@ -268,6 +273,12 @@ impl Board {
     pub fn set_flushed(&self, writes: u64) {
         self.flush.flushed.fetch_max(writes, SeqCst);
         self.wake_flushes();
+    }
+
+    /// The pace of bulk writes.
+    #[must_use]
+    pub fn bulk_pace(&self) -> &BulkPace {
+        &self.flush.bulk_pace
     }
 
     fn wake_flushes(&self) {

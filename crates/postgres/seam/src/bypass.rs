@@ -1,11 +1,11 @@
 //! A fetch of one block that the driver may answer with the page itself, leaving the block absent (rule H15).
 //!
-//! It is a [`Request::Fetch`] with a flag in a word that fetches do not use, so either side may be an older one.
+//! It is a [`Request::Fetch`] with a flag in a word that fetches do not use, so either side may be of release 0.2.0.
 
-use crate::{Request, SegmentName};
+pub use crate::mailbox::PAGE_FOLLOWS;
+use crate::mailbox::{self, Mailbox};
+use crate::{Request, SegmentName, socket};
 
-/// In a reply, in place of an errno: the page comes next.
-pub const PAGE_FOLLOWS: i32 = -1;
 const FLAG_AT: usize = 8;
 
 /// The request's bytes.
@@ -20,6 +20,31 @@ pub fn request(name: &SegmentName, block: u32) -> [u8; Request::SIZE] {
 #[must_use]
 pub fn is_allowed(bytes: &[u8; Request::SIZE]) -> bool {
     bytes[FLAG_AT] == 1
+}
+
+/// Makes the request on a connection, through its mailbox if possible. Returns the errno of the reply.
+///
+/// # Errors
+/// The errno with which the connection has failed.
+pub fn exchange(
+    fd: i32,
+    mailbox: &mut Option<Mailbox>,
+    request: &[u8; Request::SIZE],
+    page: &mut [u8],
+) -> Result<i32, i32> {
+    if let Some(mailbox) = mailbox
+        && let Some(errno) = mailbox.ask(fd, request, page)?
+    {
+        return Ok(errno);
+    }
+    socket::send(fd, request, true)?;
+    loop {
+        match socket::await_reply(fd)?.errno {
+            mailbox::FOLLOWS => *mailbox = Some(Mailbox::receive(fd)?),
+            PAGE_FOLLOWS => return socket::receive(fd, page).map(|()| PAGE_FOLLOWS),
+            errno => return Ok(errno),
+        }
+    }
 }
 
 #[cfg(test)]

@@ -9,7 +9,7 @@
 //! their words), `life` (whether the driver lives), [`access`] (reads, writes and discards that obey
 //! them), [`request`] (messages on the driver's socket), [`socket`] (its addresses), [`worker`] (commands from
 //! the daemon to the server), [`vacuum`] (row counts for autovacuum), [`descriptor`] (passing sockets),
-//! [`sql`] (questions of the SQL functions), [`space`] (requests on a full disk), `bypass` (pages that are not cached).
+//! [`sql`] (questions of the SQL functions), [`space`] (requests on a full disk), `bypass` and `mailbox` (single pages), [`pace`] (bulk writes).
 
 #![expect(unsafe_code, reason = "shared memory and raw system calls are this crate's subject")]
 
@@ -19,8 +19,11 @@ pub mod board;
 pub mod bypass;
 pub mod instance;
 mod life;
+#[doc(hidden)]
+pub mod mailbox;
 pub mod map;
 pub mod name;
+pub mod pace;
 pub mod request;
 pub mod slot;
 pub mod socket;

@@ -2,7 +2,7 @@
 
 pub use ipc::socket::{accept, await_message, connect_abstract, connect_to, peek, receive, send};
 
-use crate::{Instance, PathText};
+use crate::{Instance, PathText, Reply};
 
 /// Connects to the driver. The descriptor is out of the way of the program's own.
 ///
@@ -10,6 +10,16 @@ use crate::{Instance, PathText};
 /// The errno; ECONNREFUSED or ENOENT when there is no driver.
 pub fn connect(instance: &Instance) -> Result<i32, i32> {
     ipc::socket::connect_high(&instance.socket())
+}
+
+/// Waits for the driver's reply.
+///
+/// # Errors
+/// The errno.
+pub fn await_reply(fd: i32) -> Result<Reply, i32> {
+    let mut bytes = [0; Reply::SIZE];
+    await_message(fd, &mut bytes)?;
+    Reply::decode(&bytes).ok_or(libc::EPROTO)
 }
 
 /// Makes the driver's socket and listens on it. An earlier driver's is replaced.

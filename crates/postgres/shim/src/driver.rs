@@ -2,8 +2,10 @@
 //! needed. A request that wants an answer is repeated until there is one: a driver that is gone is
 //! waited for, a fence ends the process.
 
-use std::sync::atomic::{AtomicBool, AtomicI32, Ordering::SeqCst};
+use std::ptr::null_mut;
+use std::sync::atomic::{AtomicBool, AtomicI32, AtomicPtr, Ordering::SeqCst};
 
+use seam::mailbox::Mailbox;
 use seam::space::SpaceRequest;
 use seam::{Instance, Reply, Request, SegmentName, bypass, socket, sys};
 
@@ -16,12 +18,15 @@ const PAUSE_MILLISECONDS: u32 = 50;
 const HELLO_ATTEMPTS: u32 = 200;
 
 static CONNECTION: AtomicI32 = AtomicI32::new(NONE);
+/// The mailbox of `CONNECTION`, between two requests.
+static MAILBOX: AtomicPtr<u8> = AtomicPtr::new(null_mut());
 static BELL: AtomicI32 = AtomicI32::new(NONE);
 /// A request is under way on `CONNECTION`; one made meanwhile, from a signal handler, takes its own.
 static BUSY: AtomicBool = AtomicBool::new(false);
 
 /// Forgets the parent's connection, in a child just forked.
 pub fn forget() {
+    drop(take_mailbox());
     let inherited = CONNECTION.swap(NONE, SeqCst);
     if inherited != NONE {
         sys::close(inherited);
@@ -59,15 +64,10 @@ pub fn fetch_page(name: &SegmentName, block: u32, page: &mut [u8]) -> Result<boo
     if process::board()?.is_fenced() {
         stop();
     }
-    let exchange = |fd| {
-        socket::send(fd, &bypass::request(name, block), true)?;
-        let reply = receive_reply(fd)?;
-        if reply.errno == bypass::PAGE_FOLLOWS {
-            socket::receive(fd, page)?;
-        }
-        Ok(reply)
-    };
-    match with_connection(instance, exchange).map_or(0, |reply| reply.errno) {
+    let request = bypass::request(name, block);
+    match with_mailbox(instance, |fd, mailbox| bypass::exchange(fd, mailbox, &request, page))
+        .unwrap_or(0)
+    {
         0 => Ok(false),
         bypass::PAGE_FOLLOWS => Ok(true),
         errno => Err(errno),
@@ -100,7 +100,7 @@ pub fn ask_space(request: SpaceRequest, sent: &[u8], received: &mut [u8]) -> Opt
         if !sent.is_empty() {
             socket::send(fd, sent, true)?;
         }
-        let reply = receive_reply(fd)?;
+        let reply = socket::await_reply(fd)?;
         if reply.errno == 0 {
             socket::receive(fd, received)?;
         }
@@ -112,16 +112,14 @@ pub fn ask_space(request: SpaceRequest, sent: &[u8], received: &mut [u8]) -> Opt
 /// Says that blocks will be read soon. Nothing is waited for, nothing is lost if it fails.
 pub fn prefetch(name: &SegmentName, first: u32, count: u32) {
     let Some(instance) = process::instance() else { return };
-    if replay::note_replayed().is_err() || BUSY.swap(true, SeqCst) {
+    if replay::note_replayed().is_err() || BUSY.load(SeqCst) {
         return;
     }
     let request = Request::Prefetch { name: *name, first, count };
-    if let Ok(fd) = connection(instance)
-        && !matches!(socket::send(fd, &request.encode(), false), Ok(()) | Err(libc::EAGAIN))
-    {
-        disconnect(fd);
-    }
-    BUSY.store(false, SeqCst);
+    let _sent = with_connection(instance, |fd| match socket::send(fd, &request.encode(), false) {
+        Err(libc::EAGAIN) => Ok(()),
+        sent => sent,
+    });
 }
 
 /// A server says hello before it may start (rule R3).
@@ -164,29 +162,43 @@ fn disconnect(fd: i32) {
 fn ask(instance: &Instance, request: &Request) -> Result<Reply, i32> {
     with_connection(instance, |fd| {
         socket::send(fd, &request.encode(), true)?;
-        receive_reply(fd)
+        socket::await_reply(fd)
     })
 }
 
-fn with_connection(
+fn with_connection<T>(
     instance: &Instance,
-    exchange: impl FnOnce(i32) -> Result<Reply, i32>,
-) -> Result<Reply, i32> {
+    exchange: impl FnOnce(i32) -> Result<T, i32>,
+) -> Result<T, i32> {
+    with_mailbox(instance, |fd, mailbox| {
+        mailbox.iter_mut().for_each(Mailbox::close);
+        exchange(fd)
+    })
+}
+
+fn with_mailbox<T>(
+    instance: &Instance,
+    exchange: impl FnOnce(i32, &mut Option<Mailbox>) -> Result<T, i32>,
+) -> Result<T, i32> {
     if BUSY.swap(true, SeqCst) {
         let fd = socket::connect(instance)?;
-        let reply = exchange(fd);
+        let reply = exchange(fd, &mut None);
         sys::close(fd);
         return reply;
     }
-    let reply = connection(instance).and_then(|fd| exchange(fd).inspect_err(|_| disconnect(fd)));
+    let mut mailbox = take_mailbox();
+    let reply = connection(instance)
+        .and_then(|fd| exchange(fd, &mut mailbox).inspect_err(|_| disconnect(fd)));
+    if let Some(mailbox) = mailbox.filter(|_| reply.is_ok()) {
+        MAILBOX.store(mailbox.into_raw(), SeqCst);
+    }
     BUSY.store(false, SeqCst);
     reply
 }
 
-fn receive_reply(fd: i32) -> Result<Reply, i32> {
-    let mut bytes = [0; Reply::SIZE];
-    socket::await_message(fd, &mut bytes)?;
-    Reply::decode(&bytes).ok_or(libc::EPROTO)
+fn take_mailbox() -> Option<Mailbox> {
+    // SAFETY: only `into_raw`'s results are stored there, and each is taken once.
+    unsafe { Mailbox::from_raw(MAILBOX.swap(null_mut(), SeqCst)) }
 }
 
 /// Stops the server: a newer epoch has taken over. Never returns, so no call reports success.

@@ -60,6 +60,7 @@ fn allocate(fd: c_int, offset: off_t, bytes: off_t) -> c_int {
             Err(libc::ENOSPC)
         }
         Meaning::Relation(_, Some(map)) => space::with_room(|| {
+            crate::pacing::pause_if_due(bytes.unsigned_abs());
             if let Some(extent) = relation::extent(offset, usize::try_from(bytes).unwrap_or(0)) {
                 map.make_room_for(extent.first()..extent.first() + extent.count())?;
             }

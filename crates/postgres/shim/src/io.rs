@@ -15,7 +15,7 @@ use seam::space::is_full;
 use seam::{Map, SegmentName, sys};
 
 use crate::table::{self, Meaning};
-use crate::{raw, relation, replay, space, wal};
+use crate::{pacing, raw, relation, replay, space, wal};
 
 /// Runs a call piece by piece until it is done, comes up short, or fails.
 fn piecewise(whole: Extent, mut call: impl FnMut(Extent, usize) -> isize) -> ssize_t {
@@ -57,6 +57,7 @@ unsafe fn pread_relation(
     let Some(whole) = relation::extent(offset, bytes) else {
         return unsafe { raw::pread(fd, into, bytes, offset) };
     };
+    pacing::pause_if_due(whole.bytes);
     piecewise(whole, |piece, done| {
         let (bytes, offset) = numbers(piece);
         // SAFETY: `done + bytes` stays within what the caller gave.
@@ -83,6 +84,7 @@ unsafe fn pwrite_relation(
     let Some(whole) = relation::extent(offset, bytes) else {
         return unsafe { raw::pwrite(fd, from, bytes, offset) };
     };
+    pacing::pause_if_due(whole.bytes);
     piecewise(whole, |piece, done| {
         let (bytes, offset) = numbers(piece);
         // SAFETY: `done + bytes` stays within what the caller gave.

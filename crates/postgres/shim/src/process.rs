@@ -113,6 +113,7 @@ extern "C" fn load() {
     if crate::replay::is_server() {
         crate::worker::keep_library_open();
         crate::routed::port::load();
+        crate::pacing::load();
     }
     moved();
 }

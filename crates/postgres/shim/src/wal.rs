@@ -5,6 +5,9 @@ use seam::Flush;
 use crate::table::Wal;
 use crate::{driver, process, replay};
 
+/// A write of this size is part of a load.
+const BULK_BYTES: u64 = 64 << 10;
+
 /// After a write to the log at `offset` of its file: counts it (rule H1).
 pub fn wrote(wal: Wal, offset: u64, result: isize) -> isize {
     let Ok(bytes @ 1..) = u64::try_from(result) else { return result };
@@ -13,6 +16,10 @@ pub fn wrote(wal: Wal, offset: u64, result: isize) -> isize {
         if let Ok(board) = process::board() {
             let end = wal.start.saturating_add(offset).saturating_add(bytes);
             board.wal_written(end, wal.timeline);
+            // A paced load leaves in small steps rather than with the next flush (rule L100).
+            if bytes >= BULK_BYTES && board.bulk_pace().is_limited() {
+                driver::ring();
+            }
         }
         if wal.synchronous {
             flush();

@@ -359,6 +359,15 @@ impl Filler {
         }
     }
 
+    /// [`Filler::open`] for a miss of this block.
+    pub(super) fn open_at(
+        &self,
+        name: &SegmentName,
+        block: u32,
+    ) -> Result<Option<Arc<Local>>, i32> {
+        self.files.lacking(name, block).map_or_else(|| self.open(name), |local| Ok(Some(local)))
+    }
+
     /// A segment file; `None` when it is wholly present or gone.
     pub(crate) fn open(&self, name: &SegmentName) -> Result<Option<Arc<Local>>, i32> {
         loop {

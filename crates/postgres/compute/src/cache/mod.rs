@@ -2,7 +2,7 @@
 //! they take too much room. Rules C1.. are this directory's README's.
 //!
 //! Reading order: [`local`] (one segment file and its map), `open_files`, [`claimants`], [`fill`] and `install`
-//! (absent to present), [`server`] (requests from PostgreSQL's processes), `read_ahead`, `admission`, [`source`] and [`storage`]
+//! (absent to present), [`server`] and `connection` (requests from PostgreSQL's processes), `read_ahead`, `admission`, [`source`] and [`storage`]
 //! (pages from storage nodes), [`resident`] (what is there, and what goes next), `size`, [`evict`] and `punch`
 //! (present to absent), [`page`] (what eviction looks at in a page), [`writer`] (what a writer's cache knows of its
 //! volume), [`start`] (all of it together), [`init_forks`] (before a promotion). For a full disk: `overflow`,
@@ -10,6 +10,7 @@
 
 mod admission;
 pub mod claimants;
+mod connection;
 pub mod evict;
 pub mod fill;
 pub mod init_forks;

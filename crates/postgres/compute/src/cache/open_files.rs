@@ -60,6 +60,13 @@ impl OpenFiles {
         Ok(Some(local))
     }
 
+    /// An open file in which this block is absent. Its path need not be checked: a removed file has no such block
+    /// (`seam` H9).
+    pub(super) fn lacking(&self, name: &SegmentName, block: u32) -> Option<Arc<Local>> {
+        let local = Arc::clone(&self.recent().files.get(name)?.1);
+        local.map.state(block).is_absent().then_some(local)
+    }
+
     /// Closes the files if they have been open for [`KEPT_FOR`].
     pub(super) fn close_old(&self) {
         drop(self.recent());

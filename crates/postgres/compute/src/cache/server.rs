@@ -1,10 +1,10 @@
 //! Requests from PostgreSQL's processes: one connection and one thread per process that has missed
 //! a block, plus a few threads that read ahead.
 
-use std::io::{self, Read as _, Write as _};
+use std::io;
 use std::net::Shutdown;
 use std::ops::Range;
-use std::os::fd::{AsRawFd as _, FromRawFd as _, OwnedFd};
+use std::os::fd::{FromRawFd as _, OwnedFd};
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel};
@@ -13,8 +13,9 @@ use std::thread::{Builder, JoinHandle};
 
 use bytes::Bytes;
 use seam::space::SpaceRequest;
-use seam::{Instance, Reply, Request, SegmentName, SharedBoard, bypass, socket};
+use seam::{Instance, Request, SegmentName, SharedBoard, bypass, socket};
 
+use crate::cache::connection::Connection;
 use crate::cache::fill::Filler;
 use crate::cache::local::BLOCK;
 use crate::cache::open_files::KEPT_FOR;
@@ -144,12 +145,11 @@ fn accept(listener: &UnixListener, shared: &Arc<Shared>) {
 
 fn serve(shared: &Shared, stream: &UnixStream) {
     let mut scans = Scans::default();
-    let mut bytes = [0; Request::SIZE];
-    // An end of the connection is an end of the process, in whatever way.
-    while socket::await_message(stream.as_raw_fd(), &mut bytes).is_ok() {
+    let mut connection = Connection::new(stream, shared.board);
+    while let Some(bytes) = connection.next_request() {
         let Some(request) = Request::decode(&bytes) else {
             if let Some(request) = SpaceRequest::decode(&bytes) {
-                if serve_space(shared, stream, request).is_err() {
+                if serve_space(shared, &mut connection, request).is_err() {
                     return;
                 }
                 continue;
@@ -157,6 +157,7 @@ fn serve(shared: &Shared, stream: &UnixStream) {
             tracing::error!("invalid request on the cache socket; closing the connection");
             return;
         };
+        let is_single = matches!(request, Request::Fetch { .. }) && bypass::is_allowed(&bytes);
         let (errno, answer) = match request {
             Request::Prefetch { name, first, count } => {
                 look_ahead(shared, &name, first..first.saturating_add(count));
@@ -164,7 +165,7 @@ fn serve(shared: &Shared, stream: &UnixStream) {
             }
             Request::Fetch { name, first, count, hint } => {
                 let missed = (name, first..first.saturating_add(count));
-                match miss(shared, &mut scans, missed, hint, bypass::is_allowed(&bytes)) {
+                match miss(shared, &mut scans, missed, hint, is_single) {
                     Ok(page @ Answer::Page(_)) => (bypass::PAGE_FOLLOWS, page),
                     Ok(answer) => (0, answer),
                     Err(errno) => (errno, Answer::Done),
@@ -176,7 +177,12 @@ fn serve(shared: &Shared, stream: &UnixStream) {
             return; // it may have failed only because of that
         }
         let page = if let Answer::Page(page) = &answer { &page[..] } else { &[] };
-        if reply(shared, stream, errno, page).is_err() {
+        let sent = if is_single {
+            connection.reply_to_miss(errno, page)
+        } else {
+            connection.reply(errno, page)
+        };
+        if sent.is_err() {
             return;
         }
         if let Answer::ThenFetch((name, blocks)) = answer {
@@ -186,13 +192,17 @@ fn serve(shared: &Shared, stream: &UnixStream) {
 }
 
 /// Answers a process that has found the disk full.
-fn serve_space(shared: &Shared, mut stream: &UnixStream, request: SpaceRequest) -> io::Result<()> {
+fn serve_space(
+    shared: &Shared,
+    connection: &mut Connection<'_>,
+    request: SpaceRequest,
+) -> io::Result<()> {
     let answer = match request {
         SpaceRequest::Room if shortage::make_room(0) => Ok(Bytes::new()),
         SpaceRequest::Read(name, block) => shared.filler.read_through(&name, block),
         SpaceRequest::Write(name, block) => {
             let mut page = vec![0; BLOCK];
-            stream.read_exact(&mut page)?;
+            connection.receive(&mut page)?;
             shared.filler.write_through(&name, block, &page.into()).map(|()| Bytes::new())
         }
         _ => Err(libc::ENOSPC),
@@ -201,12 +211,7 @@ fn serve_space(shared: &Shared, mut stream: &UnixStream, request: SpaceRequest) 
         return Err(io::ErrorKind::Interrupted.into()); // it may have failed only because of that
     }
     let (errno, page) = answer.map_or_else(|errno| (errno, Bytes::new()), |page| (0, page));
-    reply(shared, stream, errno, &page)
-}
-
-fn reply(shared: &Shared, mut stream: &UnixStream, errno: i32, page: &[u8]) -> io::Result<()> {
-    let reply = Reply { errno, generation: shared.board.generation() };
-    stream.write_all(&[&reply.encode(), page].concat())
+    connection.reply(errno, &page)
 }
 
 /// Makes missed blocks present, or passes a single one on.
@@ -218,7 +223,7 @@ fn miss(
     may_bypass: bool,
 ) -> Result<Answer, i32> {
     let (filler, first) = (&shared.filler, missed.start);
-    let Some(local) = filler.open(&name)? else { return Ok(Answer::Done) };
+    let Some(local) = filler.open_at(&name, first)? else { return Ok(Answer::Done) };
     if let Some(plan) = scans.note(&name, missed.clone(), hint, filler.window_max()) {
         look_ahead(shared, &name, plan.later);
         filler.fetch_chunk(&local, plan.now);

@@ -141,6 +141,7 @@ impl Shipper {
                 self.bell.silence();
             }
             self.publish();
+            self.board.bulk_pace().set(self.log.bulk_pace());
         }
         self.log.announce_before_closing();
         Ok(())

@@ -2,4 +2,5 @@
 
 mod common;
 mod imports;
+mod pacing;
 mod postgres;
