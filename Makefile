@@ -216,13 +216,14 @@ lint-monitoring: $(PROMTOOL) target/venv/installed
 	$(PROMTOOL) test rules deploy/monitoring/alerts-test.yml
 	target/venv/bin/python tests/python/monitoring.py $(PROMTOOL)
 
-# For `make bench ARGS=backup`.
+# For `make bench ARGS=backup` and `ARGS=bandwidth`.
 install-bench: install install-minio
-	@! [ -x /usr/bin/pgbackrest ] || exit 0; \
-	if [ "$$(id -u)" != 0 ]; then echo "Missing: pgbackrest. Install it (sudo apt-get install pgbackrest)." >&2; exit 1; fi; \
-	echo "installing pgbackrest"; \
+	@! { [ -x /usr/bin/pgbackrest ] && [ -x /usr/bin/sysbench ] && [ -x /sbin/tc ]; } || exit 0; \
+	packages="pgbackrest sysbench iproute2"; \
+	if [ "$$(id -u)" != 0 ]; then echo "Missing: one of $$packages. Install them (sudo apt-get install $$packages)." >&2; exit 1; fi; \
+	echo "installing $$packages"; \
 	export DEBIAN_FRONTEND=noninteractive; \
-	apt-get update -qq && apt-get install -y -qq --no-install-recommends pgbackrest
+	apt-get update -qq && apt-get install -y -qq --no-install-recommends $$packages
 
 build:
 	$(CARGO) build --release --locked -p sixfold-sixfold -p sixfold-shim -p sixfold-mysql-shim
@@ -266,10 +267,11 @@ test: install-test
 	$(TEST) $(ARGS)
 
 # With ARGS, only those of PostgreSQL's suites.
-ON_EVERY_VERSION := e2e::failover:: e2e::slots:: e2e::backup:: e2e::client_address:: e2e::global:: e2e::forwarding::state:: e2e::forwarding::differential:: e2e::migrate::a_stock_server
-test-full: install-test install-pg17
+ON_EVERY_VERSION := e2e::pacing:: e2e::failover:: e2e::slots:: e2e::backup:: e2e::client_address:: e2e::global:: e2e::forwarding::state:: e2e::forwarding::differential:: e2e::migrate::a_stock_server
+test-full: install-test install-ci install-pg17
 ifeq ($(ARGS),)
 	$(TEST) --full --strict
+	$(CARGO) xtask instructions --all
 	$(CARGO) test --release --locked -p sixfold-model -- --ignored --test-threads=1
 	$(MAKE) --no-print-directory test PG=17 ARGS='$(ON_EVERY_VERSION)'
 	$(MAKE) --no-print-directory test PG=18 ARGS='$(ON_EVERY_VERSION)'
@@ -352,7 +354,7 @@ REPORT ?= target/soak.md
 soak: install build
 	$(CARGO) run --release --locked -p sixfold-tests --bin soak -- --hours $(HOURS) --report $(REPORT)
 
-bench: install build $(if $(filter mysql,$(ARGS)),install-mysql) $(if $(filter router,$(ARGS)),install-proxies) $(if $(filter backup,$(ARGS)),install-bench)
+bench: install build $(if $(filter mysql,$(ARGS)),install-mysql) $(if $(filter router,$(ARGS)),install-proxies) $(if $(filter backup bandwidth,$(ARGS)),install-bench)
 	$(CARGO) run --release --locked -p sixfold-bench -- $(ARGS)
 
 # The proxies that `make bench ARGS=router` compares with. It starts its own; the packaged services stay off.

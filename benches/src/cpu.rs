@@ -1,9 +1,9 @@
-//! Processor time and file writes of process trees, from /proc.
+//! Processor time, memory and file writes of process trees, from /proc.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use anyhow::Result;
+use anyhow::{Context as _, Result};
 
 /// Processes are idle when they use less than this share of a core.
 const IDLE_SHARE: f64 = 0.2;
@@ -35,6 +35,18 @@ pub fn bytes_written_by(roots: &[u32]) -> Result<u64> {
     sum(roots, |pid, _| {
         let text = std::fs::read_to_string(format!("/proc/{pid}/io")).ok()?;
         text.lines().find_map(|line| line.strip_prefix("write_bytes: ")?.parse().ok())
+    })
+}
+
+/// The largest peak of resident memory among these processes, in the unit of `node --memory`.
+///
+/// # Errors
+/// When one of them has ended.
+pub fn peak_megabytes(pids: &[u32]) -> Result<f64> {
+    pids.iter().try_fold(0.0, |largest: f64, pid| {
+        let status = std::fs::read_to_string(format!("/proc/{pid}/status"))?;
+        let peak = status.lines().find_map(|line| line.strip_prefix("VmHWM:")?.strip_suffix("kB"));
+        Ok(largest.max(peak.context("no peak memory in /proc")?.trim().parse::<f64>()? / 1024.0))
     })
 }
 

@@ -18,8 +18,10 @@ use crate::report::{Column, Report};
 use crate::storage::nodes::Nodes;
 use crate::storage::writer::{PAGE, Writer};
 
-/// Bytes of the flood under way.
-const WINDOW: u64 = 8 << 20;
+/// The flood behaves like a session of PostgreSQL: it has so many bytes under way, and follows the nodes' pace in steps
+/// of this size (`shim` L100).
+const WINDOW: u64 = 3 << 20;
+const STEP: usize = 128 << 10;
 /// Distinct pages of the flood: 128 MiB.
 const FLOOD_PAGES: u32 = 16_384;
 /// Between two commits of the small volume.
@@ -158,6 +160,7 @@ fn pour(
     sent: &AtomicU64,
 ) -> Result<()> {
     let mut page = 0;
+    let mut next_step = Instant::now();
     let (mut since, mut poured) = (Instant::now(), 0u64);
     while !over.load(Ordering::SeqCst) {
         if !on.load(Ordering::SeqCst) {
@@ -169,13 +172,16 @@ fn pour(
             0 => u64::MAX,
             rate => (since.elapsed().as_micros() as u64).saturating_mul(rate),
         };
-        while writer.lead() < WINDOW && poured < due {
-            page = (page + 1) % FLOOD_PAGES;
-            writer.put(page, PAGE);
-            poured += PAGE as u64;
-            sent.fetch_add(PAGE as u64, Ordering::SeqCst);
+        while writer.lead() < WINDOW && poured < due && next_step <= Instant::now() {
+            next_step = Instant::now() + writer.pace().mul_f64(STEP as f64 / f64::from(1 << 20));
+            for _ in 0..STEP / PAGE {
+                page = (page + 1) % FLOOD_PAGES;
+                writer.put(page, PAGE);
+            }
+            poured += STEP as u64;
+            sent.fetch_add(STEP as u64, Ordering::SeqCst);
         }
-        writer.turn(Duration::from_millis(5))?;
+        writer.turn(Duration::from_millis(1))?;
     }
     Ok(())
 }

@@ -15,6 +15,7 @@
 mod arguments;
 mod attach;
 mod backup;
+mod bandwidth;
 mod cpu;
 mod delay;
 mod disk;
@@ -29,6 +30,7 @@ mod grey;
 mod hold;
 mod import;
 mod lag;
+mod large;
 #[expect(dead_code, reason = "the suites use more of it")]
 #[path = "../../tests/src/workloads/ledger.rs"]
 mod ledger;
@@ -122,6 +124,10 @@ pub struct Arguments {
 enum Command {
     /// Sixfold through its router beside a primary with two standbys, against the targets (the default).
     Table(table::Arguments),
+    /// Throughput and costs of the database host when its network link is the limit.
+    Bandwidth(bandwidth::Arguments),
+    /// Time and memory of a load, a failover, a clone, a rebuild and a restore with 3 and with 30 GB.
+    Large(large::Arguments),
     /// Replays one log with stock PostgreSQL's recovery and with ours, in turn.
     Redo(redo::Arguments),
     /// Commits and page reads while one node is stopped, slow, or has slow syncs.
@@ -172,6 +178,8 @@ fn main() -> Result<()> {
     let mut report = Report::default();
     match &arguments.command {
         Some(Command::Table(arguments)) => return table::run(arguments, &mut report),
+        Some(Command::Bandwidth(arguments)) => return bandwidth::run(arguments, &mut report),
+        Some(Command::Large(arguments)) => return large::run(arguments, &mut report),
         Some(Command::Redo(arguments)) => return redo::run(arguments, &mut report),
         Some(Command::Grey(arguments)) => return grey::run(arguments, &mut report),
         Some(Command::Repair(arguments)) => return repair::run(arguments, &mut report),

@@ -43,7 +43,15 @@ impl Pgbench {
     /// # Errors
     /// When pgbench fails.
     pub fn initialise(self, scale: u64) -> Result<()> {
-        run(self.program("pgbench").args(["-i", "-q", "-s", &scale.to_string()])).map(drop)
+        self.initialise_steps("dtgvp", scale)
+    }
+
+    /// `pgbench -i -I STEPS`.
+    ///
+    /// # Errors
+    /// When pgbench fails.
+    pub fn initialise_steps(self, steps: &str, scale: u64) -> Result<()> {
+        run(self.program("pgbench").args(["-iq", "-I", steps, "-s", &scale.to_string()])).map(drop)
     }
 
     /// Transactions per second of a built-in workload.

@@ -28,21 +28,21 @@ const SHARE: f64 = 0.9;
 pub struct Arguments {
     /// pgbench scale factor: a scale is about 16 MB, all of it in the working set.
     #[arg(long, default_value_t = 50)]
-    scale: u32,
+    pub scale: u32,
     /// Clients.
     #[arg(long, default_value_t = 8)]
-    clients: u32,
+    pub clients: u32,
     /// Failovers with prewarming, and as many without.
     #[arg(long, default_value_t = 3)]
-    rounds: u32,
+    pub rounds: u32,
     /// Seconds over which the rate before a failover is measured.
     #[arg(long, default_value_t = 3)]
-    seconds: u32,
+    pub seconds: u32,
     /// Simulated round trip between zones.
     #[arg(long, default_value = "0ms")]
-    az_latency: String,
+    pub az_latency: String,
     #[command(flatten)]
-    files: Files,
+    pub files: Files,
 }
 
 const COLUMNS: [Column; 5] = [
@@ -59,25 +59,7 @@ const COLUMNS: [Column; 5] = [
 /// When the cluster does not come back.
 pub fn run(arguments: &Arguments, report: &mut Report) -> Result<()> {
     for prewarm in ["on", "off"] {
-        let options = ["--replicas", "1", "--az-latency", &arguments.az_latency];
-        let options = [&options[..], &["--cache-size", "32GB"]].concat();
-        let environment = [("SIXFOLD_PREWARM", prewarm), ("SIXFOLD_WORKING_SET_INTERVAL", "1s")];
-        let cluster = Sixfold::up_with(arguments.files.sixfold(), &options, &environment)?;
-        // The replica would otherwise keep the pages that it replays.
-        let (mut down, mut runs) = (ready(&cluster, "replica")?, Vec::new());
-        cluster.command(&["dev", "kill", &down])?;
-        load::initialise(&cluster, arguments.scale)?;
-        for round in 1..=arguments.rounds {
-            cluster.command(&["dev", "wipe", &down])?;
-            cluster.command(&["dev", "start", &down, "--no-wait"])?;
-            ready(&cluster, "replica")?;
-            down = ready(&cluster, "writer")?;
-            let mut run = fail_over(&cluster, &down, arguments)?;
-            (run["measure"], run["prewarm"]) = ("prewarm_run".into(), prewarm.into());
-            run["round"] = round.into();
-            report.add(run.clone())?;
-            runs.push(run);
-        }
+        let runs = failovers(arguments, prewarm, report)?;
         let of = |field: &str| median(runs.iter().filter_map(|run| run[field].as_f64()));
         report.add(json!({
             "measure": "prewarm", "prewarm": prewarm, "runs": runs.len(),
@@ -86,6 +68,30 @@ pub fn run(arguments: &Arguments, report: &mut Report) -> Result<()> {
         }))?;
     }
     report.write_text(&arguments.files.table("prewarm"), &report.rows("prewarm", &COLUMNS))
+}
+
+/// The results of all rounds with prewarming `on` or `off`.
+pub fn failovers(arguments: &Arguments, prewarm: &str, report: &mut Report) -> Result<Vec<Value>> {
+    let options = ["--replicas", "1", "--az-latency", &arguments.az_latency];
+    let options = [&options[..], &["--cache-size", "32GB"]].concat();
+    let environment = [("SIXFOLD_PREWARM", prewarm), ("SIXFOLD_WORKING_SET_INTERVAL", "1s")];
+    let cluster = Sixfold::up_with(arguments.files.sixfold(), &options, &environment)?;
+    // The replica would otherwise keep the pages that it replays.
+    let (mut down, mut runs) = (ready(&cluster, "replica")?, Vec::new());
+    cluster.command(&["dev", "kill", &down])?;
+    load::initialise(&cluster, arguments.scale)?;
+    for round in 1..=arguments.rounds {
+        cluster.command(&["dev", "wipe", &down])?;
+        cluster.command(&["dev", "start", &down, "--no-wait"])?;
+        ready(&cluster, "replica")?;
+        down = ready(&cluster, "writer")?;
+        let mut run = fail_over(&cluster, &down, arguments)?;
+        (run["measure"], run["prewarm"]) = ("prewarm_run".into(), prewarm.into());
+        run["round"] = round.into();
+        report.add(run.clone())?;
+        runs.push(run);
+    }
+    Ok(runs)
 }
 
 /// Waits for an instance that is ready in this role, and returns its name.

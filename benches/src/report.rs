@@ -49,6 +49,24 @@ impl Report {
         text
     }
 
+    /// A table with a column for each result of one measure. `size` and `rows` are titles with their fields.
+    #[must_use]
+    pub fn growth(&self, measure: &str, size: (&str, &str), rows: &[(&str, &str)]) -> String {
+        let results: Vec<_> = self.results.iter().filter(|one| one["measure"] == measure).collect();
+        let cells = |field: &str, digits| {
+            results.iter().map(|one| number(&one[field], digits)).collect::<Vec<_>>().join(" | ")
+        };
+        let mut text = format!("| {} | {} | Last over first |\n", size.0, cells(size.1, 0));
+        text += &format!("|{}\n", "---|".repeat(results.len() + 2));
+        for (title, field) in rows {
+            let ratio =
+                || Some(results.last()?[field].as_f64()? / results.first()?[field].as_f64()?);
+            text +=
+                &format!("| {title} | {} | {} |\n", cells(field, 1), number(&ratio().into(), 1));
+        }
+        text
+    }
+
     /// Writes a comparison's own table.
     ///
     /// # Errors

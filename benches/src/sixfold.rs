@@ -20,6 +20,7 @@ pub struct Sixfold {
     port: u16,
     endpoint_port: u16,
     up: Child,
+    backup: Option<tempfile::TempDir>,
 }
 
 impl Sixfold {
@@ -39,7 +40,22 @@ impl Sixfold {
         Sixfold::up_with(binary, &["--cache-size", "32GB"], environment)
     }
 
-    /// The same with these further arguments of `dev up`.
+    /// A cluster with default sizes and backup.
+    ///
+    /// # Errors
+    /// As [`Sixfold::up`].
+    pub fn with_defaults(binary: Option<&Path>, arguments: &[&str]) -> Result<Sixfold> {
+        let backup = tempfile::Builder::new().prefix("sixfold-backup-").tempdir()?;
+        open_to_everyone(backup.path())?;
+        let url = format!("file://{}", backup.path().display());
+        let sizes = ["--set", "shared_buffers=128MB", "--set", "max_wal_size=1GB"];
+        let arguments = [&["--backup", &url][..], &sizes, arguments].concat();
+        let mut cluster = Sixfold::up_with(binary, &arguments, &[])?;
+        cluster.backup = Some(backup);
+        Ok(cluster)
+    }
+
+    /// A cluster with these further arguments of `dev up`.
     ///
     /// # Errors
     /// As [`Sixfold::up`].
@@ -83,7 +99,7 @@ impl Sixfold {
         let mut line = String::new();
         BufReader::new(up.stdout.take().context("piped")?).read_line(&mut line)?;
         ensure!(line.starts_with("ready: "), "dev up said `{line}`");
-        let mut cluster = Sixfold { binary, dir, port: 0, endpoint_port: port, up };
+        let mut cluster = Sixfold { binary, dir, port: 0, endpoint_port: port, up, backup: None };
         let status = cluster.status()?;
         cluster.port = port_of(&status["instances"][0])?;
         Ok(cluster)
@@ -135,6 +151,20 @@ impl Sixfold {
     #[must_use]
     pub fn cluster_dir(&self) -> PathBuf {
         self.dir.path().join("cluster")
+    }
+
+    /// How many lines of its logs tell of a node that held up writes.
+    ///
+    /// # Errors
+    /// When a log cannot be read.
+    pub fn stall_warnings(&self) -> Result<usize> {
+        let phrases = ["throttling writes", "marking it suspect", "timed out"];
+        let is_warning = |line: &&str| phrases.iter().any(|phrase| line.contains(phrase));
+        let mut count = 0;
+        for file in std::fs::read_dir(self.cluster_dir().join("log"))? {
+            count += std::fs::read_to_string(file?.path())?.lines().filter(is_warning).count();
+        }
+        Ok(count)
     }
 
     /// The port of the router before the writer.

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 
+use crate::bandwidth::hosts::{DATABASE_HOST, Hosts, STORAGE_HOST};
 use crate::system::{System, as_postgres, connect, run};
 
 const SETTINGS: &str = "
@@ -140,6 +141,29 @@ impl Stock {
     /// # Errors
     /// When PostgreSQL's programs fail.
     pub fn add_standby(&mut self, index: u16) -> Result<u16> {
+        let (data, port) = self.copy_for_standby(index, "127.0.0.1")?;
+        self.start(&data)?;
+        Ok(port)
+    }
+
+    /// Starts two standbys on the storage host, of which one must acknowledge.
+    ///
+    /// # Errors
+    /// When they do not come up.
+    pub fn quorum_across(&mut self, hosts: &Hosts) -> Result<()> {
+        let rules = self.primary().join("pg_hba.conf");
+        let rule = format!("host replication all {STORAGE_HOST}/32 trust\n");
+        std::fs::write(&rules, std::fs::read_to_string(&rules)? + &rule)?;
+        connect(self.port)?.batch_execute("select pg_reload_conf()")?;
+        for index in 1..=2 {
+            let (data, _) = self.copy_for_standby(index, DATABASE_HOST)?;
+            hosts.on_storage_host(|| self.start(&data))?;
+        }
+        self.require(1, 2)
+    }
+
+    /// The directory and port of a standby that reaches the primary at `host`.
+    fn copy_for_standby(&mut self, index: u16, host: &str) -> Result<(PathBuf, u16)> {
         let data = self.dir.path().join(format!("standby{index}"));
         run(as_postgres("pg_basebackup")
             .args(["-h", "127.0.0.1", "-U", "postgres", "-p", &self.port.to_string(), "-D"])
@@ -151,7 +175,7 @@ impl Stock {
             round_trip => crate::delay::relay(self.port, round_trip)?,
         };
         let from = format!(
-            "host=127.0.0.1 port={upstream} user=postgres sslmode=disable application_name=c{index}"
+            "host={host} port={upstream} user=postgres sslmode=disable application_name=c{index}"
         );
         // One of two standbys must be able to take over: it has the primary's buffers, and a slot.
         let own = if self.name == "standbys2" {
@@ -165,8 +189,7 @@ impl Stock {
         std::fs::remove_file(data.join("postgresql.auto.conf"))?;
         configure(&data, &settings, self.dir.path())?;
         self.standbys.push(data.clone());
-        self.start(&data)?;
-        Ok(port)
+        Ok((data, port))
     }
 
     /// Stops the last standby and throws its copy away.
@@ -177,6 +200,29 @@ impl Stock {
         let data = self.standbys.pop().context("a standby")?;
         run(as_postgres("pg_ctl").arg("-D").arg(&data).args(["-m", "immediate", "stop"]))?;
         Ok(std::fs::remove_dir_all(data)?)
+    }
+
+    /// Makes commits wait for so many of the copies.
+    fn require(&self, needed: u16, copies: u16) -> Result<()> {
+        let mut client = connect(self.port)?;
+        let names = (1..=copies).map(|index| format!("c{index}")).collect::<Vec<_>>().join(", ");
+        client.simple_query(&format!(
+            "alter system set synchronous_standby_names = 'ANY {needed} ({names})'"
+        ))?;
+        client.simple_query("select pg_reload_conf()")?;
+        for _ in 0..300 {
+            let ready: i64 = client
+                .query_one(
+                    "select count(*) from pg_stat_replication where sync_state = 'quorum'",
+                    &[],
+                )?
+                .get(0);
+            if ready == i64::from(copies) {
+                return Ok(());
+            }
+            std::thread::sleep(Duration::from_millis(100));
+        }
+        bail!("{copies} synchronous copies did not come up")
     }
 
     fn add_receiver(&mut self, index: u16) -> Result<()> {
@@ -214,25 +260,7 @@ impl System for Stock {
                 _ => return Ok(()),
             }
         }
-        let mut client = connect(self.port)?;
-        let names = (1..=copies).map(|index| format!("c{index}")).collect::<Vec<_>>().join(", ");
-        client.simple_query(&format!(
-            "alter system set synchronous_standby_names = 'ANY {needed} ({names})'"
-        ))?;
-        client.simple_query("select pg_reload_conf()")?;
-        for _ in 0..300 {
-            let ready: i64 = client
-                .query_one(
-                    "select count(*) from pg_stat_replication where sync_state = 'quorum'",
-                    &[],
-                )?
-                .get(0);
-            if ready == i64::from(copies) {
-                return Ok(());
-            }
-            std::thread::sleep(Duration::from_millis(100));
-        }
-        bail!("{copies} synchronous copies did not come up")
+        self.require(needed, copies)
     }
 
     fn compute_pids(&self) -> Result<Vec<u32>> {

@@ -2,9 +2,12 @@
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::time::{Duration, Instant};
 
-use anyhow::{Result, bail};
+use anyhow::{Result, bail, ensure};
 use postgres::{Client, NoTls};
+
+const PATIENCE: Duration = Duration::from_secs(600);
 
 /// One of the systems compared.
 pub trait System {
@@ -69,4 +72,16 @@ pub fn run(command: &mut Command) -> Result<String> {
         bail!("{command:?}: {}", String::from_utf8_lossy(&output.stderr));
     }
     Ok(String::from_utf8_lossy(&output.stdout).into_owned())
+}
+
+/// Seconds since `begun` when a statement first succeeds.
+///
+/// # Errors
+/// When it keeps failing.
+pub fn until_it_works(port: u16, statement: &str, begun: Instant) -> Result<f64> {
+    while let Err(error) = connect(port).and_then(|mut one| Ok(one.batch_execute(statement)?)) {
+        ensure!(begun.elapsed() < PATIENCE, "`{statement}` keeps failing: {error:#}");
+        std::thread::sleep(Duration::from_millis(5));
+    }
+    Ok(begun.elapsed().as_secs_f64())
 }

@@ -3,19 +3,18 @@
 
 use std::time::{Duration, Instant};
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::Result;
 use clap::Args;
-use serde_json::{Map, Value, json};
+use serde_json::{Map, Value};
 
 use crate::arguments::Files;
-use crate::cpu;
+use crate::cpu::{self, peak_megabytes};
 use crate::prewarm::ready;
-use crate::report::{Report, number};
+use crate::report::Report;
 use crate::sixfold::Sixfold;
 use crate::stock::Stock;
-use crate::system::{System as _, connect};
+use crate::system::{System as _, connect, until_it_works};
 
-const PATIENCE: Duration = Duration::from_secs(600);
 const PER_TRANSACTION: u32 = 100;
 const IDLE: Duration = Duration::from_secs(10);
 const REPLICA: &str = "replica-1";
@@ -54,21 +53,12 @@ const ROWS: [(&str, &str); 11] = [
 /// # Errors
 /// When a statement fails, or the cluster does not come back.
 pub fn run(arguments: &Arguments, report: &mut Report) -> Result<()> {
-    let mut results = Vec::new();
     for count in &arguments.counts {
         let mut result = measure(arguments, *count)?;
         (result["measure"], result["tables"]) = ("tables".into(), (*count).into());
-        report.add(result.clone())?;
-        results.push(result);
+        report.add(result)?;
     }
-    let counts: Vec<String> = arguments.counts.iter().map(u32::to_string).collect();
-    let mut text = format!("| Tables | {} | Last over first |\n", counts.join(" | "));
-    text += &format!("|{}\n", "---|".repeat(counts.len() + 2));
-    for (title, field) in ROWS {
-        let cells: Vec<String> = results.iter().map(|result| number(&result[field], 2)).collect();
-        let ratio = || Some(results.last()?[field].as_f64()? / results.first()?[field].as_f64()?);
-        text += &format!("| {title} | {} | {} |\n", cells.join(" | "), number(&json!(ratio()), 1));
-    }
+    let text = report.growth("tables", ("Tables", "tables"), &ROWS);
     report.write_text(&arguments.files.table("tables"), &text)
 }
 
@@ -84,8 +74,8 @@ fn measure(arguments: &Arguments, count: u32) -> Result<Value> {
     drop(stock);
     note("create_s", for_each_table(port, count, create)?);
     connect(port)?.batch_execute("checkpoint")?;
-    note("daemon_mb", peak_megabytes(cluster.node_pid("writer")?)?);
-    note("node_mb", peak_megabytes(cluster.node_pid("a1")?)?);
+    note("daemon_mb", peak_megabytes(&[cluster.node_pid("writer")?])?);
+    note("node_mb", peak_megabytes(&[cluster.node_pid("a1")?])?);
 
     let (read, write) = (format!("table t{count}"), format!("update t{count} set id = id + 1"));
     cluster.command(&["dev", "kill", "writer"])?;
@@ -93,7 +83,7 @@ fn measure(arguments: &Arguments, count: u32) -> Result<Value> {
     let begun = Instant::now();
     cluster.command(&["dev", "start", "writer", "--no-wait"])?;
     note("open_s", until_it_works(port, &write, begun)?);
-    note("opened_mb", peak_megabytes(cluster.node_pid("writer")?)?);
+    note("opened_mb", peak_megabytes(&[cluster.node_pid("writer")?])?);
 
     let begun = Instant::now();
     cluster.command(&["replica", "add", REPLICA, "--no-wait"])?;
@@ -120,19 +110,4 @@ fn for_each_table(port: u16, count: u32, statements: impl Fn(u32) -> String) -> 
         client.batch_execute(&tables.map(&statements).collect::<String>())?;
     }
     Ok(begun.elapsed().as_secs_f64())
-}
-
-/// Seconds since `begun` when a statement first succeeds.
-fn until_it_works(port: u16, statement: &str, begun: Instant) -> Result<f64> {
-    while let Err(error) = connect(port).and_then(|mut one| Ok(one.batch_execute(statement)?)) {
-        ensure!(begun.elapsed() < PATIENCE, "`{statement}` keeps failing: {error:#}");
-        std::thread::sleep(Duration::from_millis(5));
-    }
-    Ok(begun.elapsed().as_secs_f64())
-}
-
-fn peak_megabytes(pid: u32) -> Result<f64> {
-    let status = std::fs::read_to_string(format!("/proc/{pid}/status"))?;
-    let peak = status.lines().find_map(|line| line.strip_prefix("VmHWM:")?.strip_suffix("kB"));
-    Ok(peak.context("no peak memory in /proc")?.trim().parse::<f64>()? * 1024.0 / 1e6)
 }

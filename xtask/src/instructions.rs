@@ -14,23 +14,34 @@ use anyhow::{Context as _, Result, ensure};
 /// Where the counts are kept.
 const RECORD: &str = "benches/instructions.json";
 /// Each kind of work, and the example of `redo` or `segstore` that does it.
-const KINDS: [(&str, &str); 6] = [
+const KINDS: [(&str, &str); 8] = [
     ("decode", "instructions"),
     ("effects", "instructions"),
     ("redo", "instructions"),
     ("pack", "ingest"),
     ("ingest", "ingest"),
     ("flush", "ingest"),
+    ("load", "ingest"),
+    ("read", "ingest"),
 ];
+/// The daemon's share of a miss, from an example of `compute`. Building that takes minutes, so it is not in CI.
+const MISS: (&str, &str) = ("miss", "miss");
 const TIMES: [u64; 2] = [1, 5];
 /// How much a count may grow, in percent: other processors take other ways through `memcpy`.
 const TOLERANCE: f64 = 5.0;
 
 /// Complaints about counts that have grown; with `record`, writes them down instead.
-pub fn run(root: &Path, record: bool) -> Result<Vec<String>> {
-    build(root)?;
+pub fn run(root: &Path, all: bool, record: bool) -> Result<Vec<String>> {
+    build(root, "-p sixfold-redo -p sixfold-segstore --example instructions --example ingest")?;
+    if all {
+        // With the binary's package, so that `make build` has compiled the dependencies already.
+        build(
+            root,
+            "-p sixfold-sixfold -p sixfold-shim -p sixfold-mysql-shim -p sixfold-compute --example miss",
+        )?;
+    }
     let mut counts = BTreeMap::new();
-    for (kind, example) in KINDS {
+    for (kind, example) in KINDS.into_iter().chain(all.then_some(MISS)) {
         counts.insert(kind.to_owned(), per_item(root, example, kind)?);
     }
     let path = root.join(RECORD);
@@ -63,11 +74,11 @@ fn compare(known: &BTreeMap<String, f64>, counts: &BTreeMap<String, f64>) -> Vec
     complaints
 }
 
-fn build(root: &Path) -> Result<()> {
+fn build(root: &Path, targets: &str) -> Result<()> {
     let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
     let status = Command::new(cargo)
-        .args(["build", "--release", "--locked", "-p", "sixfold-redo", "-p", "sixfold-segstore"])
-        .args(["--example", "instructions", "--example", "ingest"])
+        .args(["build", "--release", "--locked"])
+        .args(targets.split(' '))
         .current_dir(root)
         .status()
         .context("cannot run cargo")?;

@@ -20,13 +20,14 @@ fn main() -> ExitCode {
     let result = match arguments.iter().map(String::as_str).collect::<Vec<_>>().as_slice() {
         ["test", arguments @ ..] => test::run(root, arguments),
         ["tidy"] => tidy::run(root),
-        ["instructions"] => instructions::run(root, false),
-        ["instructions", "--record"] => instructions::run(root, true),
+        ["instructions"] => instructions::run(root, false, false),
+        ["instructions", "--all"] => instructions::run(root, true, false),
+        ["instructions", "--record"] => instructions::run(root, true, true),
         ["plants"] => plants::run(root, PLANT_SEEDS, ""),
         ["plants", word] => plants::run(root, PLANT_SEEDS, word),
         _ => {
             eprintln!(
-                "usage: cargo xtask test [--full] [--strict] [--jobs N] [FILTER...]\n       cargo xtask tidy\n       cargo xtask instructions [--record]\n       cargo xtask plants [WORD]"
+                "usage: cargo xtask test [--full] [--strict] [--jobs N] [FILTER...]\n       cargo xtask tidy\n       cargo xtask instructions [--all | --record]\n       cargo xtask plants [WORD]"
             );
             return ExitCode::from(2);
         }

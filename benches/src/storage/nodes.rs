@@ -27,17 +27,25 @@ impl Nodes {
     /// # Errors
     /// When one does not get up.
     pub fn up(binary: Option<&Path>) -> Result<Nodes> {
+        Nodes::at("127.0.0.1", binary)
+    }
+
+    /// The same on this IP address.
+    ///
+    /// # Errors
+    /// As [`Nodes::up`].
+    pub fn at(host: &str, binary: Option<&Path>) -> Result<Nodes> {
         let beside = std::env::current_exe()?.with_file_name("sixfold");
         let mut nodes = Nodes {
             binary: binary.map_or(beside, Path::to_path_buf),
             dir: tempfile::Builder::new().prefix("sixfold-bench-").tempdir()?,
-            control: free_address()?,
+            control: free_address(host)?,
             running: Vec::new(),
         };
         let control = nodes.control.clone();
         nodes.spawn("control", &["control", "--listen", &control])?;
         for name in NODES {
-            let (zone, address) = (name.get(..1).context("a zone")?, free_address()?);
+            let (zone, address) = (name.get(..1).context("a zone")?, free_address(host)?);
             let listen = ["--listen", &address, "--control", &control];
             nodes.spawn(name, &[&["node", "--name", name, "--az", zone][..], &listen].concat())?;
         }
@@ -51,21 +59,41 @@ impl Nodes {
     }
 
     fn spawn(&mut self, name: &str, arguments: &[&str]) -> Result<()> {
+        let child = self.command(name, arguments)?.spawn();
+        self.running.push(child.with_context(|| format!("start {}", self.binary.display()))?);
+        Ok(())
+    }
+
+    /// `sixfold ARGUMENTS`, with a directory and a log of this name.
+    ///
+    /// # Errors
+    /// When the log cannot be opened.
+    pub fn command(&self, name: &str, arguments: &[&str]) -> Result<Command> {
         let log = std::fs::File::options()
             .create(true)
             .append(true)
             .open(self.dir.path().join(format!("{name}.log")))?;
-        let child = Command::new(&self.binary)
+        let mut command = Command::new(&self.binary);
+        command
             .args(arguments)
             .arg("--dir")
             .arg(self.dir.path().join(name))
             .stdin(Stdio::null())
             .stdout(log.try_clone()?)
-            .stderr(log)
-            .spawn()
-            .with_context(|| format!("start {}", self.binary.display()))?;
-        self.running.push(child);
-        Ok(())
+            .stderr(log);
+        Ok(command)
+    }
+
+    /// The directory of all of them.
+    #[must_use]
+    pub fn dir(&self) -> &Path {
+        self.dir.path()
+    }
+
+    /// The control plane's address.
+    #[must_use]
+    pub fn control_address(&self) -> &str {
+        &self.control
     }
 
     /// The control plane.
@@ -85,6 +113,6 @@ impl Drop for Nodes {
     }
 }
 
-fn free_address() -> Result<String> {
-    Ok(TcpListener::bind("127.0.0.1:0")?.local_addr()?.to_string())
+fn free_address(host: &str) -> Result<String> {
+    Ok(TcpListener::bind((host, 0))?.local_addr()?.to_string())
 }

@@ -1,5 +1,6 @@
 //! A volume's writer with a made-up log, over the daemon's own connections: pages put, commits waited for.
 
+use std::hash::{BuildHasher as _, RandomState};
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
@@ -16,11 +17,20 @@ const TIMEOUT: Duration = Duration::from_secs(600);
 /// Bytes of a page.
 pub const PAGE: usize = 8192;
 
+/// Different contents of pages, so that no batch has one twice.
+const NOISE_PAGES: usize = 64;
+
+/// Pages that do not compress.
+fn noise() -> Bytes {
+    let random = RandomState::new();
+    (0..NOISE_PAGES * PAGE / 8).flat_map(|at| random.hash_one(at).to_le_bytes()).collect()
+}
+
 /// A writer.
 pub struct Writer {
     session: Session,
     last: Span,
-    page: Vec<u8>,
+    noise: Bytes,
 }
 
 impl Writer {
@@ -31,18 +41,17 @@ impl Writer {
     pub fn open(control: &Client, name: &str) -> Result<Writer> {
         let volume = find_volume(control, name, None, &|| true)?;
         let mut session = Session::open(control, &volume, name, TIMEOUT)?;
-        Ok(Writer { last: session.log().vdl(), session, page: vec![0x5a; PAGE] })
+        Ok(Writer { last: session.log().vdl(), session, noise: noise() })
     }
 
     /// Adds a record that gives a page its content.
     pub fn put(&mut self, page: u32, bytes: usize) {
         let start = self.last.end.max(Lsn(8)); // nothing starts at zero
-        // Distinct content: nothing on the way can take it for a page that it has.
-        self.page[..8].copy_from_slice(&start.0.to_le_bytes());
         let rel = Rel { tablespace: 1663, database: 5, relation: 16_384 };
         let key = Key::Block(rel, Fork::Main, page).encode();
-        let content = Bytes::copy_from_slice(&self.page[..bytes.clamp(8, PAGE)]);
-        let body = Bytes::copy_from_slice(&self.page[..8]);
+        let content =
+            self.noise.slice(page as usize % NOISE_PAGES * PAGE..).slice(..bytes.clamp(8, PAGE));
+        let body = Bytes::copy_from_slice(&start.0.to_le_bytes());
         let span = Span { start, end: start.plus((bytes as u64).next_multiple_of(8)) };
         let parts = vec![(GroupId(0), vec![Change::Put(key, content)], body)];
         self.session.log().writer().submit(Record { span, prev: self.last.start, parts }, 3);
@@ -53,6 +62,11 @@ impl Writer {
     #[must_use]
     pub fn lead(&mut self) -> u64 {
         self.session.log().writer().lead_bytes()
+    }
+
+    /// The time for each MiB that the nodes ask for.
+    pub fn pace(&mut self) -> Duration {
+        self.session.log().bulk_pace()
     }
 
     /// Sends what there is and takes in what the nodes say, for at most so long.

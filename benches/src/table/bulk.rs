@@ -4,13 +4,12 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result};
-use serde_json::json;
 
 use super::pair::{SCALE_BYTES, Subject};
 use super::row::{Figure, Row, Target};
 use super::{Arguments, Side};
-use crate::disk;
 use crate::report::Report;
+use crate::{cpu, disk};
 
 const SCALE: u32 = 30;
 const INSERTED: u32 = 2_000_000;
@@ -20,7 +19,7 @@ const ROW_BYTES: u64 = 100;
 
 pub(super) fn run(arguments: &Arguments, report: &mut Report) -> Result<Vec<Row>> {
     let [scale, inserted, updated] = [SCALE, INSERTED, UPDATED].map(|count| arguments.sized(count));
-    let timed = |title| Row::new(title, "s", Figure::Ratio, Target::AtMost(1.5));
+    let timed = |title| Row::new(title, "s", Figure::Ratio, Target::AtMost(1.3));
     let own = |title, unit, bound| Row::new(title, unit, Figure::Own, Target::AtMost(bound));
     let mut steps = [
         (timed(format!("`pgbench -i -s {scale}`")), "load", None),
@@ -81,22 +80,13 @@ fn rest(
     result["disk_bytes"] = disk_bytes.into();
     result["database_bytes"] = database_bytes.into();
     if subject.side == Side::Sixfold {
-        let nodes = subject.system().storage_pids()?;
-        let of_nodes = |file, field| -> Result<Vec<u64>> {
-            nodes.iter().map(|pid| proc_field(*pid, file, field)).collect()
-        };
-        let peaks: Vec<_> = of_nodes("status", "VmHWM:")?.iter().map(|kb| kb >> 10).collect();
-        memory.add(Side::Sixfold, *peaks.iter().max().context("no node runs")? as f64);
-        result["node_peak_mb"] = json!(peaks);
-        result["node_written_bytes"] = json!(of_nodes("io", "write_bytes:").ok());
+        let peak = subject.node_peak_megabytes()?;
+        memory.add(Side::Sixfold, peak);
+        result["node_peak_mb"] = peak.into();
+        result["nodes_written_bytes"] =
+            cpu::bytes_written_by(&subject.system().storage_pids()?)?.into();
     }
     report.add(result)
-}
-
-fn proc_field(pid: u32, file: &str, field: &str) -> Result<u64> {
-    let text = std::fs::read_to_string(format!("/proc/{pid}/{file}"))?;
-    let value = text.lines().find_map(|line| line.strip_prefix(field)?.split_whitespace().next());
-    Ok(value.with_context(|| format!("no {field} in /proc/{pid}/{file}"))?.parse()?)
 }
 
 fn count(rows: u64) -> String {

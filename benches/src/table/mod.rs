@@ -1,10 +1,11 @@
 //! `table`, the default: Sixfold through its router beside a stock primary with two standbys and `ANY 1`.
 //!
-//! Reading order: here, [`pair`] (setting up both systems), [`oltp`], [`bulk`], [`cold`] and [`misses`] (the measurements),
+//! Reading order: here, [`pair`] (setting up both systems), [`oltp`], [`bulk`], [`load`], [`cold`] and [`misses`] (the measurements),
 //! [`row`] (ratios, targets and Markdown), [`plot`].
 
 mod bulk;
 mod cold;
+mod load;
 mod misses;
 mod oltp;
 mod pair;
@@ -18,7 +19,9 @@ use clap::{Args, ValueEnum};
 
 use crate::arguments::Files;
 use crate::pgbench::SslMode;
+use crate::prewarm;
 use crate::report::Report;
+use row::{Figure, Row, Target};
 
 /// Which rows, how long, how large.
 #[derive(Args, Debug)]
@@ -48,8 +51,8 @@ pub struct Arguments {
     /// Repetitions of the tpcb and select rows; the table shows medians.
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..))]
     rounds: u32,
-    /// Repetitions of the bulk and cold rows.
-    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..))]
+    /// Repetitions of the bulk, cold and load rows.
+    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..))]
     bulk_rounds: u32,
     /// Seconds between the bulk work and the measurement of disk use.
     #[arg(long, default_value_t = 30)]
@@ -86,6 +89,12 @@ enum Rows {
     Cold,
     /// Lookups in seven times as much data as the cache holds.
     Misses,
+    /// tpcb-like on ten times as much data as the caches hold.
+    SmallCache,
+    /// A large load with backup and a replica, beside another session's commits.
+    Load,
+    /// From the writer's death to 90 % of the read rate.
+    Failover,
 }
 
 /// One side of the comparison.
@@ -132,6 +141,23 @@ fn positive(text: &str) -> Result<f64, String> {
     number.ok_or_else(|| "expected a number above zero, such as 10 or 0.1".to_owned())
 }
 
+fn failover(arguments: &Arguments, report: &mut Report) -> Result<Row> {
+    let settings = prewarm::Arguments {
+        scale: u32::try_from(arguments.sized(20))?,
+        clients: 8,
+        rounds: arguments.rounds,
+        seconds: 3,
+        az_latency: format!("{}us", arguments.az_latency.as_micros()),
+        files: arguments.files.clone(),
+    };
+    let title = "From a failover to 90 % of the read rate".to_owned();
+    let mut row = Row::new(title, "s", Figure::Own, Target::AtMost(1.5));
+    for run in prewarm::failovers(&settings, "on", report)? {
+        row.add(Side::Sixfold, run["recovered_s"].as_f64().context("the time")?);
+    }
+    Ok(row)
+}
+
 /// Measures, and writes the table and its plot.
 ///
 /// # Errors
@@ -149,6 +175,15 @@ pub fn run(arguments: &Arguments, report: &mut Report) -> Result<()> {
     }
     if arguments.wants(Rows::Misses) {
         rows.extend(misses::run(arguments, report).context("rows of cache misses")?);
+    }
+    if arguments.wants(Rows::SmallCache) {
+        rows.push(oltp::with_small_caches(arguments, report).context("the row of small caches")?);
+    }
+    if arguments.wants(Rows::Load) {
+        rows.extend(load::run(arguments, report).context("rows of the large load")?);
+    }
+    if arguments.wants(Rows::Failover) && arguments.systems.contains(&Side::Sixfold) {
+        rows.push(failover(arguments, report).context("the failover row")?);
     }
     let text = format!("{}\n{}.\n", row::markdown(&rows), arguments.summary());
     eprintln!("\n{text}");

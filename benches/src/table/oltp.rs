@@ -2,30 +2,44 @@
 
 use anyhow::Result;
 
-use super::pair::{SCALE_BYTES, Subject};
+use super::pair::{SCALE_BYTES, Subject, cache_size};
 use super::row::{Figure, Row, Target};
-use super::{Arguments, Rows};
+use super::{Arguments, Rows, Side};
 use crate::report::Report;
 
 const SCALE: u32 = 20;
 const SELECT_CLIENTS: u32 = 8;
 
-pub(super) fn run(arguments: &Arguments, report: &mut Report) -> Result<Vec<Row>> {
+fn load(arguments: &Arguments, up: impl Fn(Side, u64) -> Result<Subject>) -> Result<Vec<Subject>> {
     let scale = arguments.sized(SCALE);
     let mut subjects = Vec::new();
     for side in &arguments.systems {
-        let subject = Subject::up(arguments, *side, "standbys2", scale * SCALE_BYTES)?;
+        let subject = up(*side, scale * SCALE_BYTES)?;
         subject.clients().initialise(scale)?;
         subject.clients().sql("checkpoint")?;
         subject.settle()?;
         subjects.push(subject);
     }
+    Ok(subjects)
+}
+
+pub(super) fn with_small_caches(arguments: &Arguments, report: &mut Report) -> Result<Row> {
+    let subjects = load(arguments, |side, bytes| {
+        let size = cache_size(bytes, 10.0);
+        Subject::with_caches(arguments, side, "standbys2", (&size, &size))
+    })?;
+    let mut row = measure(arguments, report, &subjects, ("tpcb-like", 32), Target::AtLeast(1.0))?;
+    row.title += ", a tenth cached";
+    Ok(row)
+}
+
+pub(super) fn run(arguments: &Arguments, report: &mut Report) -> Result<Vec<Row>> {
+    let subjects = load(arguments, |side, bytes| Subject::up(arguments, side, "standbys2", bytes))?;
     let mut rows = Vec::new();
     if arguments.wants(Rows::Tpcb) {
         for clients in &arguments.clients {
             let target = match clients {
-                1 => Target::AtLeast(0.9),
-                8 => Target::AtLeast(1.0),
+                1 | 8 => Target::AtLeast(1.0),
                 32 => Target::AtLeast(1.2),
                 _ => Target::None,
             };

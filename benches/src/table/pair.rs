@@ -17,6 +17,11 @@ pub(super) const SCALE_BYTES: u64 = 15 << 20;
 /// The smallest caches that `--data-over-cache` sets.
 const CACHE_BYTES_MIN: u64 = 16 << 20;
 
+/// A size that is `factor` times smaller than the data.
+pub(super) fn cache_size(data_bytes: u64, factor: f64) -> String {
+    format!("{}MB", ((data_bytes as f64 / factor) as u64).max(CACHE_BYTES_MIN) >> 20)
+}
+
 /// A running system.
 pub(super) struct Subject {
     pub side: Side,
@@ -39,8 +44,7 @@ pub(super) struct Usage {
 impl Subject {
     /// Starts a system for about this much data. `stock` names stock's configuration.
     pub fn up(arguments: &Arguments, side: Side, stock: &str, data_bytes: u64) -> Result<Subject> {
-        let cache = arguments.data_over_cache.map(|factor| (data_bytes as f64 / factor) as u64);
-        let cache = cache.map(|bytes| format!("{}MB", bytes.max(CACHE_BYTES_MIN) >> 20));
+        let cache = arguments.data_over_cache.map(|factor| cache_size(data_bytes, factor));
         let sizes = cache.as_deref().map_or(("1GB", "32GB"), |size| (size, size));
         Subject::with_caches(arguments, side, stock, sizes)
     }
@@ -55,14 +59,7 @@ impl Subject {
         let buffers = format!("shared_buffers={buffers}");
         let server = match side {
             Side::Stock => {
-                eprintln!("starting stock ({stock}) ...");
-                let mut stock = Stock::with(stock, &format!("{buffers}\nmax_wal_size=4GB\n"))?;
-                stock.set_round_trip(arguments.az_latency);
-                if arguments.sslmode == SslMode::Require {
-                    stock.turn_tls_on()?;
-                }
-                stock.quorum()?;
-                Server::Stock(stock)
+                start_stock(arguments, stock, &format!("{buffers}\nmax_wal_size=4GB\n"))?
             }
             Side::Sixfold => {
                 eprintln!("starting sixfold ...");
@@ -78,6 +75,29 @@ impl Subject {
             }
         };
         Ok(Subject { side, server, sslmode: arguments.sslmode })
+    }
+
+    /// Starts a system with default sizes. Sixfold has backup and one replica.
+    pub fn with_defaults(arguments: &Arguments, side: Side) -> Result<Subject> {
+        let server = if side == Side::Stock {
+            start_stock(arguments, "standbys2", "shared_buffers=128MB\nmax_wal_size=1GB\n")?
+        } else {
+            eprintln!("starting sixfold ...");
+            let latency = format!("{}us", arguments.az_latency.as_micros());
+            let mut options = vec!["--replicas", "1", "--az-latency", &latency];
+            options.extend(arguments.dev_arg.iter().map(String::as_str));
+            Server::Sixfold(Sixfold::with_defaults(arguments.files.sixfold(), &options)?)
+        };
+        Ok(Subject { side, server, sslmode: arguments.sslmode })
+    }
+
+    pub fn node_peak_megabytes(&self) -> Result<f64> {
+        cpu::peak_megabytes(&self.system().storage_pids()?)
+    }
+
+    pub fn stall_warnings(&self) -> Result<usize> {
+        let Server::Sixfold(sixfold) = &self.server else { return Ok(0) };
+        sixfold.stall_warnings()
     }
 
     pub fn system(&self) -> &dyn System {
@@ -136,4 +156,15 @@ impl Subject {
         cpu::wait_until_idle(&pids)?;
         crate::disk::sync(&self.copies())
     }
+}
+
+fn start_stock(arguments: &Arguments, name: &str, settings: &str) -> Result<Server> {
+    eprintln!("starting stock ({name}) ...");
+    let mut stock = Stock::with(name, settings)?;
+    stock.set_round_trip(arguments.az_latency);
+    if arguments.sslmode == SslMode::Require {
+        stock.turn_tls_on()?;
+    }
+    stock.quorum()?;
+    Ok(Server::Stock(stock))
 }
