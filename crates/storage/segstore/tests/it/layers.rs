@@ -38,9 +38,10 @@ fn a_deletion_that_the_base_has_taken_in_hides_nothing_that_came_after_it() {
     assert!(base.files > 8, "{base:?}");
 
     // Frees a few ranges, which alone are merged for that; two of its pages come back at once.
-    // The change to a distant range keeps the upper.
+    // The changes to distant ranges keep the upper, and make it too costly to merge into the base.
     let gone = vec![Change::Delete { from: key(3), to: key(10) }];
-    let back = [(put(5, 100), body(2, 9)), (put(6, 10), body(3, 9)), (put(35, 10), body(4, 9))];
+    let back = [(5, 10), (6, 10), (20, 1), (28, 1), (35, 1)]
+        .map(|(number, length)| (put(number, length), body(number, 9)));
     flush(&store, &mut model, [(gone, body(1, 9))].into_iter().chain(back).collect());
     let ahead = store.stats();
     assert!(ahead.merges > base.merges && ahead.file_bytes < base.file_bytes, "{ahead:?}");

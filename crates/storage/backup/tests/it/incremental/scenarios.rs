@@ -109,13 +109,16 @@ fn an_outage_of_five_minutes_leaves_a_gap_only_beyond_the_hold() {
             rig.run_for(seconds(15));
             let back = shared.lock().now.plus(seconds(300));
             shared.lock().unavailable_until = back;
+            let mut problem = None;
             while shared.lock().now < back {
+                // Before the step, which may outlast the outage.
+                problem = rig.coordinator().problem();
                 rig.run_for(seconds(2));
                 // The nodes keep nothing that the archiver could have read.
                 let read = shared.lock().log.len().saturating_sub(60);
                 shared.lock().forget_up_to(read);
             }
-            let problem = rig.coordinator().problem().expect("it says why");
+            let problem = problem.expect("it says why");
             assert!(
                 problem.contains("503") && problem.contains("--backup-hold") == (gaps > 0),
                 "{problem}"
