@@ -32,6 +32,8 @@ const RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// By how much a reader may crowd the cache before it gives eviction time, and how much at most.
 const SPARE_BYTES: u64 = 16 << 20;
 const GIVE_WAY: Duration = Duration::from_millis(20);
+/// After so many such pauses in vain, eviction is taken to be stalled. It may be waiting for that very reader.
+const VAIN_PAUSES_MAX: u64 = 50;
 /// Longest that a request to storage takes.
 const LANDED_WITHIN: Duration = Duration::from_secs(2);
 /// How often a wait for storage is reported.
@@ -59,6 +61,7 @@ pub struct Filler {
     stopped: AtomicBool,
     misses: AtomicU64,
     passed_on: AtomicU64,
+    vain_pauses: AtomicU64,
     recent: Mutex<RecentMisses>,
     /// The [`seam::sys::uptime`] until which the disk is taken to be full; zero once that has passed.
     full_until: AtomicU64,
@@ -109,6 +112,7 @@ impl Filler {
             stopped: AtomicBool::new(false),
             misses: AtomicU64::new(0),
             passed_on: AtomicU64::new(0),
+            vain_pauses: AtomicU64::new(0),
             recent: Mutex::default(),
             full_until: AtomicU64::new(0),
         })
@@ -216,7 +220,7 @@ impl Filler {
         if !self.is_nearly_full()
             || fork_of(name).1 != Fork::Main
             || self.flying().blocks.contains(&(*name, block))
-            || recent().is_repeated(name, block, size / BLOCK as u64)
+            || (!self.is_overfull() && recent().is_repeated(name, block, size / BLOCK as u64))
         {
             return Ok(None);
         }
@@ -291,7 +295,7 @@ impl Filler {
 
     /// Fetches the chunk that a scan has just missed a block of, unless eviction is far behind.
     pub(super) fn fetch_chunk(&self, local: &Local, blocks: Range<u32>) {
-        if !self.stats.is_crowded(SPARE_BYTES) {
+        if !self.is_overfull() {
             self.fetch_once(local, blocks, &self.stats.demanded);
         }
     }
@@ -354,9 +358,19 @@ impl Filler {
     /// that PostgreSQL waits for is not.
     fn give_way(&self) {
         let began = Instant::now();
-        while self.stats.is_crowded(SPARE_BYTES) && began.elapsed() < GIVE_WAY {
+        while self.is_overfull() {
+            if began.elapsed() >= GIVE_WAY || self.vain_pauses.load(SeqCst) >= VAIN_PAUSES_MAX {
+                self.vain_pauses.fetch_add(1, SeqCst);
+                return;
+            }
             std::thread::sleep(Duration::from_millis(1));
         }
+        self.vain_pauses.store(0, SeqCst);
+    }
+
+    /// Whether eviction is far behind.
+    pub(super) fn is_overfull(&self) -> bool {
+        self.stats.is_crowded(SPARE_BYTES)
     }
 
     /// [`Filler::open`] for a miss of this block.

@@ -224,7 +224,9 @@ fn miss(
 ) -> Result<Answer, i32> {
     let (filler, first) = (&shared.filler, missed.start);
     let Some(local) = filler.open_at(&name, first)? else { return Ok(Answer::Done) };
-    if let Some(plan) = scans.note(&name, missed.clone(), hint, filler.window_max()) {
+    if let Some(plan) = scans.note(&name, missed.clone(), hint, filler.window_max())
+        && !filler.is_overfull()
+    {
         look_ahead(shared, &name, plan.later);
         filler.fetch_chunk(&local, plan.now);
         return filler.fetch_into(&local, missed).map(|()| Answer::Done);

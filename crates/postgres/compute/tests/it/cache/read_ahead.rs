@@ -98,6 +98,22 @@ fn a_full_cache_takes_in_a_block_only_at_its_second_miss() {
 }
 
 #[test]
+fn scans_go_on_while_eviction_is_stalled() {
+    let world = stored(8000);
+    let mut backend = Backend::of(&world);
+    world.stats.reachable_bytes.store(1 << 20, SeqCst);
+    world.stats.resident_bytes.store(1 << 30, SeqCst);
+    for block in (0..100).chain(0..100) {
+        assert_eq!(backend.ask_for_page(block), Some(page(u64::from(block) + 100)));
+    }
+    // With a pause before each, these would outlast the wait.
+    let filler = world.filler();
+    let scan = std::thread::spawn(move || (0..8000).try_for_each(|at| filler.fetch(&NAME, at, 1)));
+    wait_until("the scan ends", || scan.is_finished());
+    assert_eq!(world.absent_blocks(8000), [0; 0]);
+}
+
+#[test]
 fn a_page_is_not_passed_on_if_its_block_was_written_meanwhile() {
     let world = stored(9);
     let mut backend = Backend::of(&world);
