@@ -239,7 +239,7 @@ impl Session<'_> {
     }
 
     fn send_wal(&self, mut at: Lsn, durable: Lsn, bytes: &[u8]) -> anyhow::Result<Lsn> {
-        for piece in bytes.chunks(SEND_BYTES_MAX) {
+        for piece in pieces(at, bytes) {
             self.send(&protocol::wal(at, durable, now(), piece))?;
             at = at.plus(piece.len() as u64);
         }
@@ -287,8 +287,29 @@ impl Session<'_> {
     }
 }
 
+/// Cuts WAL that begins at `at` into messages, at page boundaries. Replay takes a record that is cut anywhere else for
+/// a damaged one, and restarts the stream.
+fn pieces(at: Lsn, bytes: &[u8]) -> impl Iterator<Item = &[u8]> {
+    let to_boundary = at.0.next_multiple_of(SEND_BYTES_MAX as u64) - at.0;
+    let (first, rest) = bytes.split_at(bytes.len().min(to_boundary as usize));
+    first.chunks(SEND_BYTES_MAX).chain(rest.chunks(SEND_BYTES_MAX))
+}
+
 /// The time in a sender's messages, which the receiver only displays.
 fn now() -> i64 {
     let since = SystemTime::now().duration_since(UNIX_EPOCH + POSTGRES_EPOCH);
     since.map_or(0, |since| i64::try_from(since.as_micros()).unwrap_or(i64::MAX))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn messages_are_cut_only_at_page_boundaries() {
+        let lengths = |at, bytes| Vec::from_iter(pieces(Lsn(at), &vec![0; bytes]).map(<[u8]>::len));
+        assert_eq!(lengths(72, 300_000), [131_000, 131_072, 37_928]);
+        assert_eq!(lengths(1 << 24, 131_073), [131_072, 1]);
+        assert_eq!(lengths(72, 100), [100]);
+    }
 }
