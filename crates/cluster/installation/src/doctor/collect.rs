@@ -82,6 +82,7 @@ fn ask_control(client: &Client) -> Result<Control, registry::Error> {
         agents: client.hosts()?,
         marks: if is_administrator() { client.host_marks()? } else { Vec::new() },
         backup: client.backup()?,
+        globals: client.globals()?,
         leader: client.leader(),
     })
 }

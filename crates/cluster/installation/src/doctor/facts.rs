@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use admin::nodes::Survey;
-use registry::{BackupState, ClusterStatus, HostMark, HostStatus};
+use registry::{BackupState, ClusterStatus, GlobalView, HostMark, HostStatus};
 
 use crate::client::certificates;
 use crate::client::checkup::Checkup;
@@ -49,6 +49,7 @@ pub(crate) struct Control {
     /// Empty for an operator, who may not read them.
     pub marks: Vec<(String, HostMark)>,
     pub backup: BackupState,
+    pub globals: Vec<GlobalView>,
 }
 
 pub(crate) struct Host {

@@ -246,6 +246,11 @@ fn a_partition_raises_the_rpo_and_its_limit_holds_commits_without_a_local_failov
         regions.try_sixfold(EAST, &["global", "switchover", "--to=west"])?,
         "unreachable",
     );
+    let findings = String::from_utf8(regions.try_sixfold(EAST, &["doctor"])?.stdout)?;
+    assert!(
+        findings.contains("region west of ") && findings.contains(" is unreachable"),
+        "{findings}"
+    );
     let commit =
         std::thread::spawn(move || client.batch_execute("insert into notes values ('held')"));
     std::thread::sleep(Duration::from_secs(6));

@@ -1,7 +1,8 @@
-//! Checks of the clusters, their instances and their backup.
+//! Checks of the clusters, their instances, their backup and their other regions.
 
 use std::collections::BTreeSet;
 
+use admin::global::Report;
 use input::size;
 use registry::{ClusterStatus, DbState, NODE_SILENT_MS};
 
@@ -134,4 +135,29 @@ pub(crate) fn backup(facts: &Facts, findings: &mut Findings) {
         }
     }
     findings.otherwise(format!("backup to {} keeps up", config.url));
+}
+
+pub(crate) fn regions(facts: &Facts, findings: &mut Findings) {
+    let Some(control) = need_control(facts, findings) else { return };
+    for Report { name, regions, .. } in control.globals.iter().map(Report::new) {
+        for region in regions {
+            let level = match region.state {
+                "diverged" => Level::Failure,
+                "unreachable" | "disconnected" => Level::Warning,
+                _ if region.problem.is_some() => Level::Warning,
+                _ => continue,
+            };
+            let why = region.problem.map(|problem| format!(": {problem}")).unwrap_or_default();
+            findings.problem(
+                level,
+                format!("region {} of {name} is {}{why}", region.name, region.state),
+                format!("check that region and the network to it, then follow `sixfold global status --name {name}`"),
+            );
+        }
+    }
+    findings.otherwise(if control.globals.is_empty() {
+        "no database spans regions"
+    } else {
+        "all regions are connected"
+    });
 }

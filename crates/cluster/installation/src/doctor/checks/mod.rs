@@ -11,7 +11,7 @@ mod storage;
 type Check = fn(&Facts, &mut Findings);
 
 /// In the order in which they are printed: causes before their effects.
-const CHECKS: [(&str, Check); 10] = [
+const CHECKS: [(&str, Check); 11] = [
     ("control", hosts::control),
     ("services", hosts::services),
     ("nodes", storage::nodes),
@@ -21,6 +21,7 @@ const CHECKS: [(&str, Check); 10] = [
     ("clocks", hosts::clocks),
     ("certificates", hosts::certificates),
     ("backup", databases::backup),
+    ("regions", databases::regions),
     ("versions", hosts::versions),
 ];
 

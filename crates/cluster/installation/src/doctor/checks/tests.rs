@@ -52,6 +52,7 @@ fn healthy_control() -> Control {
         agents,
         marks,
         backup,
+        globals: Vec::new(),
     }
 }
 
