@@ -2,6 +2,7 @@
 
 use anyhow::{Context as _, Result, ensure};
 use tests::hard::value;
+use tests::metrics::metric;
 use tests::{Cluster, Instance, Ledger, Options};
 
 #[test]
@@ -31,6 +32,10 @@ fn paces_a_load(options: Options) -> Result<()> {
         ensure!(rows < 400_000, "the load has never taken a turn");
         rows += client.execute(load, &[])?;
     }
+    let paced = |node| metric(&cluster, node, "sixfold_node_paced_acks_total");
+    ensure!(
+        ["a1", "a2", "b1", "b2", "c1", "c2"].into_iter().map(paced).sum::<Result<f64>>()? > 0.0
+    );
     ledger.stop().verify(&mut other.connect()?)?;
     cluster.wait_until("the limit is lifted", |_| !board.bulk_pace().is_limited())?;
     ensure!(value::<i64>(&mut client, "select count(*) from loaded")? == i64::try_from(rows)?);

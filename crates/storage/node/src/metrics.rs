@@ -32,6 +32,7 @@ pub(crate) struct NodeMetrics {
     pub(crate) connections: Gauge,
     pub(crate) disk_full: Gauge,
     pub(crate) backlog_percent: Gauge,
+    pub(crate) paced_acks: Counter,
     pub(crate) writer_waits: Counter,
     pub(crate) scrubs: Counter,
     pub(crate) scrubbed_bytes: Counter,
@@ -143,6 +144,7 @@ impl NodeMetrics {
                 "node_backlog_percent",
                 "Backlog of flushes, merges and backup: bulk writers are slowed above 0, and all writes wait at 100",
             ),
+            paced_acks: metrics.counter("node_paced_acks", "Acknowledgements that limited the speed of large transactions"),
             writer_waits: metrics.counter(
                 "node_writer_waits",
                 "Times writes were throttled by a flush or segment copy backlog",

@@ -525,7 +525,9 @@ impl LogLoop {
     fn send(&mut self) {
         for (at, line, segment) in std::mem::take(&mut self.acks).into_keys() {
             if at == LOG_LOOP {
-                self.lines.send_pace(line, self.pacing.of(segment.volume, self.throttle.backlog));
+                let pace = self.pacing.of(segment.volume, self.throttle.backlog);
+                self.shared.metrics.paced_acks.inc_by(u64::from(!pace.is_zero()));
+                self.lines.send_pace(line, pace);
             }
         }
         for (to, message) in std::mem::take(&mut self.replies) {
