@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use admin::nodes::Survey;
-use registry::{Client, HostMark};
+use registry::{Client, HostMark, ProblemCode};
 
 use super::checks;
 use super::facts::{Control, Facts, Host, HostAnswers, Setup};
@@ -82,7 +82,11 @@ fn ask_control(client: &Client) -> Result<Control, registry::Error> {
         agents: client.hosts()?,
         marks: if is_administrator() { client.host_marks()? } else { Vec::new() },
         backup: client.backup()?,
-        globals: client.globals()?,
+        globals: match client.globals() {
+            // A control plane from before global databases.
+            Err(error) if error.code() == Some(ProblemCode::NotFound) => Vec::new(),
+            views => views?,
+        },
         leader: client.leader(),
     })
 }
