@@ -3,6 +3,7 @@
 use std::os::unix::fs::MetadataExt as _;
 
 use anyhow::{Result, ensure};
+use tests::cluster::connect_to;
 use tests::hard::value;
 use tests::metrics::metric;
 use tests::resident::resident_bytes;
@@ -10,17 +11,28 @@ use tests::{Cluster, Options};
 
 const ROWS: i64 = 12_000;
 const REPLICA: &str = "replica-1";
+const SETTINGS: [&str; 2] = ["--set", "autovacuum=off"];
+const BUFFERED_BYTES: &str = "select count(*) * 8192 from pg_buffercache
+    where pg_is_in_recovery() and relfilenode = pg_relation_filenode('hot')";
 
 #[test]
 fn a_replica_and_a_wiped_writer_fetch_the_working_set() -> Result<()> {
-    let mut options = Options::with(&["--set", "autovacuum=off"]);
+    fetches_the_working_set(Options::with(&SETTINGS))
+}
+
+#[test]
+fn the_working_set_is_fetched_on_postgresql_18() -> Result<()> {
+    fetches_the_working_set(crate::versions::options(18, &SETTINGS)?)
+}
+
+fn fetches_the_working_set(mut options: Options) -> Result<()> {
     options.environment.push(("SIXFOLD_WORKING_SET_INTERVAL".to_owned(), "1s".to_owned()));
     let cluster = Cluster::up(options)?;
     let mut client = cluster.connect()?;
     let known = |instance: &str, name: &str| metric(&cluster, instance, name).unwrap_or(-1.0);
     client.batch_execute(&format!(
         "create table hot as select n, repeat('x', 900) as pad from generate_series(1, {ROWS}) n;
-         checkpoint"
+         create extension pg_buffercache; checkpoint"
     ))?;
     let path: String = value(&mut client, "select pg_relation_filepath('hot')")?;
     let bytes: i64 = value(&mut client, "select pg_relation_size('hot')")?;
@@ -40,6 +52,11 @@ fn a_replica_and_a_wiped_writer_fetch_the_working_set() -> Result<()> {
         instances.any(|one| one["name"] == REPLICA && one["state"] == "ready")
     })?;
     cluster.wait_until("the replica has the table", |_| resident(REPLICA) > most)?;
+    cluster.wait_until("its shared buffers have the table", |_| {
+        connect_to(cluster.reader_port())
+            .and_then(|mut reader| value::<i64>(&mut reader, BUFFERED_BYTES))
+            .is_ok_and(|bytes| bytes as f64 > most)
+    })?;
     // Replay keeps the fetched pages current.
     client.batch_execute("delete from hot where n % 2 = 0")?;
 

@@ -70,7 +70,7 @@ impl Instance {
         self.pgdata
     }
 
-    fn below(&self, name: &[u8]) -> PathText {
+    pub(crate) fn below(&self, name: &[u8]) -> PathText {
         let mut path = self.directory;
         path.push(name);
         path

@@ -9,12 +9,14 @@
 //! their words), `life` (whether the driver lives), [`access`] (reads, writes and discards that obey
 //! them), [`request`] (messages on the driver's socket), [`socket`] (its addresses), [`worker`] (commands from
 //! the daemon to the server), [`vacuum`] (row counts for autovacuum), [`descriptor`] (passing sockets),
-//! [`sql`] (questions of the SQL functions), [`space`] (requests on a full disk), `bypass` and `mailbox` (single pages), [`pace`] (bulk writes).
+//! [`sql`] (questions of the SQL functions), [`space`] (requests on a full disk), `bypass` and `mailbox` (single pages), [`pace`] (bulk writes), `buffers` (prewarming).
 
 #![expect(unsafe_code, reason = "shared memory and raw system calls are this crate's subject")]
 
 pub mod access;
 pub mod board;
+#[doc(hidden)]
+pub mod buffers;
 #[doc(hidden)]
 pub mod bypass;
 pub mod instance;

@@ -27,6 +27,9 @@ pub const REFUSAL_ERRNO: i32 = libc::ENOTSUP;
 /// The file with its reason, below the data directory.
 pub const REFUSAL_FILE: &std::ffi::CStr = c"pg_stat_tmp/sixfold.refusal";
 
+/// The kind of command that `buffers` sends. [`Command`] is released, and cannot grow.
+pub(crate) const LOAD_BUFFERS: u32 = 8;
+
 /// What the daemon has the worker do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Command {
@@ -123,7 +126,7 @@ impl Command {
             Command::UnblockReplay { terminate } => (6, terminate.into()),
             Command::RunScript(database) => (7, database),
         };
-        (u64::from(kind) | u64::from(argument) << 32).to_le_bytes()
+        pack(kind, argument)
     }
 
     fn decode(bytes: [u8; 8]) -> Option<Command> {
@@ -142,14 +145,22 @@ impl Command {
     }
 }
 
+pub(crate) fn pack(kind: u32, argument: u32) -> [u8; 8] {
+    (u64::from(kind) | u64::from(argument) << 32).to_le_bytes()
+}
+
 /// Sends a command and waits for its answer, however long the worker takes.
 ///
 /// # Errors
 /// The worker's errno, or the connection's: ECONNREFUSED or ENOENT when no worker runs.
 pub fn call(instance: &Instance, command: Command) -> Result<Values, i32> {
+    exchange(instance, command.encode())
+}
+
+pub(crate) fn exchange(instance: &Instance, command: [u8; 8]) -> Result<Values, i32> {
     let fd = socket::connect_to(&instance.worker_socket())?;
     let mut answer = [[0; 8]; 6];
-    let exchanged = socket::send(fd, &command.encode(), true)
+    let exchanged = socket::send(fd, &command, true)
         .and_then(|()| socket::receive(fd, answer.as_flattened_mut()));
     sys::close(fd);
     exchanged?;
@@ -164,9 +175,25 @@ pub fn call(instance: &Instance, command: Command) -> Result<Values, i32> {
 /// # Errors
 /// The connection's errno.
 pub fn answer(fd: i32, execute: impl FnOnce(Command) -> Result<Values, i32>) -> Result<(), i32> {
-    let mut command = [0; 8];
-    socket::receive(fd, &mut command)?;
-    let words = match Command::decode(command).ok_or(libc::EPROTO).and_then(execute) {
+    answer_with_buffers(fd, execute, |_| Err(libc::EPROTO))
+}
+
+/// [`answer`] for a worker that can also load the buffers of a database.
+#[doc(hidden)]
+pub fn answer_with_buffers(
+    fd: i32,
+    execute: impl FnOnce(Command) -> Result<Values, i32>,
+    load_buffers: impl FnOnce(u32) -> Result<(), i32>,
+) -> Result<(), i32> {
+    let mut words = [[0; 4]; 2];
+    socket::receive(fd, words.as_flattened_mut())?;
+    let outcome = match words.map(u32::from_le_bytes) {
+        [LOAD_BUFFERS, database] => load_buffers(database).map(|()| Values::default()),
+        [kind, argument] => {
+            Command::decode(pack(kind, argument)).ok_or(libc::EPROTO).and_then(execute)
+        }
+    };
+    let words = match outcome {
         Ok([a, b, c, d, e]) => [0, a, b, c, d, e],
         Err(errno) => [errno.unsigned_abs().into(), 0, 0, 0, 0, 0],
     };

@@ -83,7 +83,7 @@ pub(crate) fn chunk_of(block: u32) -> Range<u32> {
 }
 
 /// A range, cut at the chunks' boundaries.
-pub(super) fn chunks(mut rest: Range<u32>) -> impl Iterator<Item = Range<u32>> {
+pub(crate) fn chunks(mut rest: Range<u32>) -> impl Iterator<Item = Range<u32>> {
     std::iter::from_fn(move || {
         let piece = rest.start..rest.end.min(chunk_of(rest.start).end);
         rest.start = piece.end;

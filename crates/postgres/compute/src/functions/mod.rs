@@ -23,7 +23,7 @@ use seam::{Instance, PathText};
 
 /// Listens on one of the instance's sockets.
 #[expect(unsafe_code, reason = "takes over a new descriptor")]
-fn listen(instance: &Instance, path: &PathText) -> anyhow::Result<UnixListener> {
+pub(crate) fn listen(instance: &Instance, path: &PathText) -> anyhow::Result<UnixListener> {
     let listener = seam::socket::listen_at(instance, path).map_err(io::Error::from_raw_os_error);
     let listener = listener.with_context(|| format!("cannot listen on {}", path.as_str()))?;
     // SAFETY: the descriptor was just made, and nothing else owns it.

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::io::{self, Read as _};
 use std::os::fd::AsRawFd as _;
+use std::os::unix::net::{UnixListener, UnixStream};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -17,7 +18,7 @@ use crate::server::worker::Worker;
 const LOOK_EVERY: Timespec = Timespec { tv_sec: 0, tv_nsec: 100_000_000 };
 const STARTS_WITHIN: Duration = Duration::from_secs(30);
 const ENDS_WITHIN: Duration = Duration::from_secs(120);
-/// The previous script's worker may keep its slot for a moment after it has answered.
+/// The previous worker may keep its slot for a moment after it has answered.
 const SLOT_FREE_WITHIN: Duration = Duration::from_secs(1);
 const SLOT_POLL_EVERY: Duration = Duration::from_millis(5);
 
@@ -82,19 +83,7 @@ pub(crate) fn run(
     ensure!(may_go_on(), "the server is stopping");
     let instance = worker.instance()?;
     let listener = super::listen(&instance, &instance.script_socket())?;
-    let begun = Instant::now();
-    while let Err(error) = worker.run_script(database) {
-        if begun.elapsed() > SLOT_FREE_WITHIN || !may_go_on() {
-            return Err(error);
-        }
-        std::thread::sleep(SLOT_POLL_EVERY);
-    }
-    while poll(&mut [PollFd::new(&listener, PollFlags::IN)], Some(&LOOK_EVERY))? == 0 {
-        ensure!(may_go_on(), "the server is stopping");
-        ensure!(begun.elapsed() < STARTS_WITHIN, "the background worker did not start");
-    }
-    let (mut connection, _) = listener.accept()?;
-    connection.set_read_timeout(Some(ENDS_WITHIN))?;
+    let mut connection = start_worker(&listener, || worker.run_script(database), may_go_on)?;
     let fd = connection.as_raw_fd();
     let length = seam::sql::send_text(fd, script.as_bytes())
         .and_then(|()| seam::sql::receive_length(fd))
@@ -102,4 +91,27 @@ pub(crate) fn run(
     let mut result = vec![0; length.context("the background worker failed")?];
     connection.read_exact(&mut result)?;
     Ok(String::from_utf8_lossy(&result).into_owned())
+}
+
+/// Registers a background worker, and waits for its connection.
+pub(crate) fn start_worker(
+    listener: &UnixListener,
+    register: impl Fn() -> anyhow::Result<()>,
+    may_go_on: &dyn Fn() -> bool,
+) -> anyhow::Result<UnixStream> {
+    let begun = Instant::now();
+    while let Err(error) = register() {
+        let is_final = error.downcast_ref().and_then(io::Error::raw_os_error) == Some(libc::ENOSPC);
+        if is_final || begun.elapsed() > SLOT_FREE_WITHIN || !may_go_on() {
+            return Err(error);
+        }
+        std::thread::sleep(SLOT_POLL_EVERY);
+    }
+    while poll(&mut [PollFd::new(listener, PollFlags::IN)], Some(&LOOK_EVERY))? == 0 {
+        ensure!(may_go_on(), "the server is stopping");
+        ensure!(begun.elapsed() < STARTS_WITHIN, "the background worker did not start");
+    }
+    let (connection, _) = listener.accept()?;
+    connection.set_read_timeout(Some(ENDS_WITHIN))?;
+    Ok(connection)
 }

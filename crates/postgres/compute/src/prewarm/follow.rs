@@ -1,4 +1,4 @@
-//! Keeps the cache of a replica warm for a failover.
+//! Keeps the cache and the shared buffers of a replica warm for a failover.
 //!
 //! - D73: a ready replica fetches each new working set of the writer, unless another ready one has a lower tier.
 
@@ -15,7 +15,9 @@ use crate::cache::{Cache, StorageReader, fork_of};
 use crate::catalog::file;
 use crate::daemon::host::Host;
 use crate::daemon::options::ComputeOptions;
+use crate::prewarm::buffers;
 use crate::prewarm::load::Loader;
+use crate::prewarm::working_set::WorkingSet;
 
 /// The longest time between two reads of the working set.
 const READ_EVERY: Duration = Duration::from_secs(15);
@@ -25,6 +27,7 @@ const AGAIN_AFTER: Duration = Duration::from_secs(300);
 const SILENT_AFTER_MS: u64 = 10_000;
 
 struct Follower {
+    instance: seam::Instance,
     loader: Loader,
     storage: Arc<StorageReader>,
     control: Client,
@@ -38,6 +41,7 @@ pub(crate) fn start(host: &Host<'_>, cache: &Cache, volume: VolumeId) -> io::Res
     let following = Arc::default();
     if let Some(loader) = Loader::new(host, cache) {
         let follower = Follower {
+            instance: host.instance,
             loader,
             storage: Arc::clone(cache.source()),
             control: host.control.clone(),
@@ -64,6 +68,7 @@ impl Follower {
             match self.stored() {
                 Ok(Some(stored)) if is_due(&stored) && is_following() => {
                     self.loader.load(&stored, &|| true, &is_wanted);
+                    self.load_buffers(&stored, &is_following);
                     (loaded, at) = (stored, Instant::now());
                 }
                 Ok(_) => {}
@@ -72,6 +77,13 @@ impl Follower {
             if !self.loader.sleep(interval.min(READ_EVERY)) {
                 return;
             }
+        }
+    }
+
+    fn load_buffers(&self, stored: &[u8], may_go_on: &dyn Fn() -> bool) {
+        let set = WorkingSet::decode(stored).unwrap_or_default();
+        if let Err(error) = buffers::load(&self.instance, &self.loader.filler, &set, may_go_on) {
+            tracing::debug!(%error, "stopped prewarming the shared buffers");
         }
     }
 

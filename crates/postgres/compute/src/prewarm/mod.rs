@@ -4,8 +4,9 @@
 //! - D70: the working set is a hint. It names blocks and holds none of their content, so a stale or unreadable one
 //!   costs time and nothing else.
 //!
-//! Reading order: [`working_set`] (the format), `load`, `save`, `follow`.
+//! Reading order: [`working_set`] (the format), `load`, `save`, `follow`, `buffers`.
 
+mod buffers;
 pub(crate) mod follow;
 mod load;
 mod save;

@@ -1,9 +1,10 @@
 //! Code that the daemon runs inside the server, so that supervision needs no SQL session (rules L15, L16).
 //!
 //! Reading order: [`abi`] (PostgreSQL's functions and structures), [`process`] (the background worker),
-//! [`commands`], [`locks`], and [`login`] (replicas' WAL senders).
+//! [`commands`], [`locks`], [`buffers`] (prewarming) and [`login`] (replicas' WAL senders).
 
 mod abi;
+mod buffers;
 mod commands;
 mod locks;
 mod login;

@@ -9,12 +9,13 @@ use std::sync::atomic::{AtomicBool, AtomicI32, Ordering::SeqCst};
 use seam::{PathText, socket, sys};
 
 use super::abi::{self, BackgroundWorker, Magic, Server, padded};
-use super::{commands, login};
+use super::{buffers, commands, login};
 use crate::{driver, process, symbols};
 
 const SHMEM_ACCESS: c_int = 1;
 const DATABASE_CONNECTION: c_int = 2;
 const START_WITH_POSTMASTER: c_int = 0;
+const START_WHEN_CONSISTENT: c_int = 1;
 const START_AFTER_RECOVERY: c_int = 2;
 const NEVER_RESTART: c_int = -1;
 /// `PGC_POSTMASTER` and `PGC_S_OVERRIDE`.
@@ -111,12 +112,31 @@ fn describe(name: &[u8], function: &[u8]) -> Result<BackgroundWorker, i32> {
 
 /// Has the postmaster start a worker that runs the daemon's SQL in one database (rule L52).
 pub(super) fn start_script(server: &Server, database: u32) -> Result<(), i32> {
+    let worker = describe(b"sixfold functions", b"sixfold_script_main")?;
+    start_in(server, database, START_AFTER_RECOVERY, &worker)
+}
+
+/// The same for a worker that loads a replica's buffers (rule L101).
+fn start_prewarming(server: &Server, database: u32) -> Result<(), i32> {
+    if !buffers::has_room(server) {
+        return Err(libc::ENOSPC);
+    }
+    let worker = describe(b"sixfold prewarm", b"sixfold_buffers_main")?;
+    start_in(server, database, START_WHEN_CONSISTENT, &worker)
+}
+
+fn start_in(
+    server: &Server,
+    database: u32,
+    start_time: c_int,
+    worker: &BackgroundWorker,
+) -> Result<(), i32> {
     let worker = BackgroundWorker {
         flags: SHMEM_ACCESS | DATABASE_CONNECTION,
-        start_time: START_AFTER_RECOVERY,
+        start_time,
         restart_seconds: NEVER_RESTART,
         argument: database as usize,
-        ..describe(b"sixfold functions", b"sixfold_script_main")?
+        ..*worker
     };
     // SAFETY: the server copies the struct, and no handle is asked for.
     let register =
@@ -178,6 +198,10 @@ fn answer_one(server: &Server, listener: c_int) {
         return sys::sleep(RETRY_MILLISECONDS);
     };
     // A daemon that got no answer asks again.
-    let _answered = seam::worker::answer(fd, |command| commands::execute(server, command));
+    let _answered = seam::worker::answer_with_buffers(
+        fd,
+        |command| commands::execute(server, command),
+        |database| start_prewarming(server, database),
+    );
     sys::close(fd);
 }

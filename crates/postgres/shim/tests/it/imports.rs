@@ -340,7 +340,8 @@ fn every_file_call_of_the_server_is_handled_or_harmless() {
     for name in harmless.keys() {
         assert!(imports.contains(*name), "`{name}` is not imported: take it off the list");
     }
-    let of_the_worker = ["Pg_magic_func", "sixfold_worker_main", "sixfold_script_main"];
+    let of_the_worker =
+        ["Pg_magic_func", "sixfold_worker_main", "sixfold_script_main", "sixfold_buffers_main"];
     // `kill` announces cancellations to sessions that forward writes (rule L63), and `sigaction` holds workers (L70).
     let is_file_call =
         |name: &&String| !name.starts_with('_') && !["kill", "sigaction"].contains(&name.as_str());
