@@ -5,6 +5,7 @@
 #![no_main]
 
 #[path = "../../crates/storage/segstore/src/pages/compress.rs"]
+#[expect(dead_code, reason = "only packing and unpacking are fuzzed")]
 mod compress;
 
 mod codec {
