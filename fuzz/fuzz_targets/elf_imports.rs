@@ -4,7 +4,7 @@
 
 #![no_main]
 
-#[path = "../../crates/postgres/compute/src/server/elf.rs"]
+#[path = "../../crates/instance/daemon/src/process/elf.rs"]
 mod elf;
 
 use fuzz::within;

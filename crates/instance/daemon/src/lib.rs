@@ -2,7 +2,7 @@
 //! numbered rules that comments cite.
 //!
 //! Reading order, each part using only those before it: `process`, `metrics`, `roles`, `writer`, `replica`, [`activation`],
-//! [`lifecycle`].
+//! [`topology`], [`lifecycle`].
 
 pub mod activation;
 pub mod lifecycle;
@@ -10,6 +10,7 @@ mod metrics;
 mod process;
 mod replica;
 mod roles;
+pub mod topology;
 mod writer;
 
 pub use metrics::cache::CacheStats;
@@ -17,6 +18,7 @@ pub use metrics::disk::DiskSpace;
 pub use metrics::exported::{DaemonMetrics, PrewarmMetrics, SlotMetrics, replay_lag};
 pub use process::config::ComputeConfig;
 pub use process::health::HangDetector;
+pub use process::imports::imports_of;
 pub use process::{directory, signals};
 pub use replica::heartbeat::{HeartbeatThread, Position, ReplicaHeartbeat};
 pub use replica::relay;

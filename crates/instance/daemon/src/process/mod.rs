@@ -2,5 +2,7 @@
 
 pub(crate) mod config;
 pub mod directory;
+mod elf;
 pub(crate) mod health;
+pub(crate) mod imports;
 pub mod signals;

@@ -77,6 +77,10 @@ pub trait Writer: Sync {
     fn describe(&self) -> InstanceHeartbeat;
     /// Called after each heartbeat, answered or not.
     fn after_heartbeat(&self) {}
+    /// Whether its replicas learn of commits from the storage nodes.
+    fn is_tailed(&self) -> bool {
+        false
+    }
     /// Passes a command to the thread that ships the log.
     fn order(&self, command: Command);
     /// Stops the server.
@@ -136,7 +140,7 @@ pub fn heartbeat(writer: &impl Writer) {
     let asked = Instant::now();
     let answer = region::heartbeat(control, &beat);
     writer.after_heartbeat();
-    state.announce_promptly(region::is_global());
+    state.announce_promptly(region::is_global() || writer.is_tailed());
     hold_back(state, answer.as_ref().ok());
     match answer {
         Ok(answer) if answer.epoch > epoch => {

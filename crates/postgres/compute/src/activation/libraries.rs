@@ -2,8 +2,6 @@
 
 use std::path::{Path, PathBuf};
 
-use crate::server::imports;
-
 const REGISTERING: [&str; 2] = ["RegisterBackgroundWorker", "RegisterDynamicBackgroundWorker"];
 
 /// Whether the library that the server would load by this name can start a background worker. One that cannot be
@@ -19,6 +17,7 @@ pub fn may_start_workers(name: &str, libdir: &Path, search_path: &str) -> bool {
     let searched = search_path.split(':').map(|directory| expand(directory).join(bare));
     let places = name.contains('/').then(|| expand(name)).into_iter().chain(searched);
     let mut files = places.flat_map(|path| [path.clone(), format!("{}.so", path.display()).into()]);
-    let imports = files.find(|file| file.is_file()).and_then(|file| imports::of(&file).ok()?);
+    let imports =
+        files.find(|file| file.is_file()).and_then(|file| daemon::imports_of(&file).ok()?);
     imports.is_none_or(|imports| REGISTERING.iter().any(|function| imports.contains(*function)))
 }

@@ -8,11 +8,12 @@ use std::os::fd::AsRawFd as _;
 use std::os::unix::net::UnixStream;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::Builder;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::Context as _;
 use daemon::region;
-use registry::{Client, GlobalView, InstanceInfo, InstanceRole};
+use daemon::topology::{Cached, Listed, list};
+use registry::{Client, GlobalView, InstanceInfo};
 use seam::Instance;
 use seam::sql::{ACTIVATE, Question, SHOW_ACTIVATION, send_text};
 use serde_json::{Value, json};
@@ -20,15 +21,7 @@ use types::{Lsn, VolumeId};
 
 use super::activation;
 use crate::daemon::host::Host;
-use crate::server::process::ask;
 
-const FRESH_FOR: Duration = Duration::from_millis(100);
-/// Longest wait for the control plane when there is an earlier answer, and the pause after a failure.
-const WAIT: Duration = Duration::from_secs(1);
-/// Longest wait for a first answer.
-const FIRST_WAIT: Duration = Duration::from_secs(5);
-/// A replica that has not been heard for so long is not listed.
-const SILENT_AFTER_MS: u64 = 10_000;
 const ACCEPT_AGAIN_AFTER: Duration = Duration::from_millis(200);
 
 /// See the module's description.
@@ -40,32 +33,6 @@ pub(crate) struct Status {
     volume: Mutex<Option<VolumeId>>,
     instances: Cached<Vec<InstanceInfo>>,
     regions: Cached<Option<GlobalView>>,
-}
-
-/// An answer of the control plane, and when it was requested.
-type Answer<T> = (T, Instant);
-
-/// The last answer, and until when no other is requested.
-#[derive(Debug, Default)]
-struct Cached<T>(Mutex<(Option<Answer<T>>, Option<Instant>)>);
-
-impl<T: Clone + Send + 'static> Cached<T> {
-    /// An answer, and its age in milliseconds.
-    fn get(
-        &self,
-        request: impl FnOnce() -> Result<T, registry::Error> + Send + 'static,
-    ) -> Option<(T, u64)> {
-        let (last, until) = &mut *self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let asked = Instant::now();
-        if until.is_none_or(|until| until <= asked) {
-            let limit = if last.is_some() { WAIT } else { FIRST_WAIT };
-            let answer = ask(move || Ok(request()?), &|| asked.elapsed() > limit);
-            *until = Some(Instant::now() + if answer.is_ok() { FRESH_FOR } else { WAIT });
-            *last = answer.ok().map(|answer| (answer, asked)).or(last.take());
-        }
-        let (answer, at) = last.clone()?;
-        Some((answer, u64::try_from(at.elapsed().as_millis()).unwrap_or(u64::MAX)))
-    }
 }
 
 impl Status {
@@ -138,38 +105,22 @@ fn number(lsn: Option<Lsn>) -> Option<u64> {
     lsn.map(|lsn| lsn.0)
 }
 
-/// The rows of `aurora_replica_status()`: the writer of the newest epoch, and the replicas that serve.
+/// The rows of `aurora_replica_status()`.
 fn instances(heard: &[InstanceInfo], age: u64) -> Vec<Value> {
-    let writers = heard.iter().filter(|of| of.heartbeat.role == InstanceRole::Writer);
-    let writer = writers.max_by_key(|of| (of.heartbeat.epoch, u64::MAX - of.seen_ms_ago));
-    let is_up = |of: &&InstanceInfo| {
-        ["starting", "ready", "stopping"].contains(&of.heartbeat.state.as_str())
-    };
-    let writer = writer.filter(is_up).filter(|_| !region::is_secondary());
-    let replicas = heard.iter().filter(|of| {
-        let beat = &of.heartbeat;
-        beat.role == InstanceRole::Replica
-            && beat.state == "ready"
-            && of.seen_ms_ago < SILENT_AFTER_MS
-    });
-    let row = |of: &InstanceInfo| {
-        let (beat, ago) = (&of.heartbeat, of.seen_ms_ago.saturating_add(age));
-        let session = match beat.role {
-            InstanceRole::Writer => "MASTER_SESSION_ID".to_owned(),
-            InstanceRole::Replica => format!("{}-{}", beat.name, beat.pid.unwrap_or(0)),
-        };
+    let row = |listed: Listed<'_>| {
+        let beat = listed.heartbeat;
         json!({
             "server_id": beat.name,
-            "session_id": session,
-            "durable_lsn": number(writer.and_then(|writer| writer.heartbeat.vdl)),
+            "session_id": listed.session_id,
+            "durable_lsn": number(listed.durable),
             "current_read_lsn": number(beat.replay_lsn),
-            "is_current": ago < SILENT_AFTER_MS,
-            "last_update_timestamp": ago,
+            "is_current": listed.is_current,
+            "last_update_timestamp": listed.age_ms,
             "replica_lag_in_msec": beat.lag_ms,
             "oldest_read_view_lsn": number(beat.reads_from),
         })
     };
-    writer.into_iter().chain(replicas).map(row).collect()
+    list(heard, age).into_iter().map(row).collect()
 }
 
 /// The rows of `aurora_global_db_status()`. As in Aurora, the primary's lags are -1.
@@ -191,6 +142,7 @@ fn regions(view: &GlobalView, age: u64) -> Vec<Value> {
 #[cfg(test)]
 mod tests {
     use registry::InstanceHeartbeat;
+    use registry::InstanceRole;
 
     use super::*;
 
@@ -206,7 +158,7 @@ mod tests {
             heard("promoted", InstanceRole::Writer, 4, "ready", 10),
             heard("serves", InstanceRole::Replica, 4, "ready", 10),
             heard("attaches", InstanceRole::Replica, 4, "starting", 10),
-            heard("silent", InstanceRole::Replica, 4, "ready", SILENT_AFTER_MS),
+            heard("silent", InstanceRole::Replica, 4, "ready", 10_000),
         ];
         let rows = instances(&all, 5);
         let column = |name: &str| rows.iter().map(|row| row[name].clone()).collect::<Vec<_>>();

@@ -4,14 +4,10 @@
 //!   to move file data, is refused: it could read absent pages as zeros.
 
 use std::collections::BTreeSet;
-use std::fs::File;
-use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 
 use anyhow::{Context as _, bail, ensure};
 use pgwal::Version;
-
-use crate::server::elf;
 
 /// Prefixes of functions that open files or move their data, and that the shim does not replace.
 const BYPASSING: &[&str] = &[
@@ -30,23 +26,9 @@ const BY_SETTING: &str = "io_uring_";
 /// Every server needs these. One that does not import them brings its own.
 const REQUIRED: &[&str] = &["open", "pread", "pwrite", "fdatasync"];
 
-/// No table of a real server is larger.
-const TABLE_BYTES_MAX: u64 = 64 << 20;
-
-/// The symbols that a program or a library imports; `None` if it has no ELF symbol table.
-pub(crate) fn of(path: &Path) -> anyhow::Result<Option<BTreeSet<String>>> {
-    let file = File::open(path).with_context(|| format!("cannot read {}", path.display()))?;
-    let read = |at: u64, length: u64| {
-        let mut bytes =
-            vec![0; usize::try_from(length).ok().filter(|_| length <= TABLE_BYTES_MAX)?];
-        file.read_exact_at(&mut bytes, at).ok().map(|()| bytes)
-    };
-    Ok(elf::imports(read))
-}
-
 pub(super) fn check(program: &Path, version: Version) -> anyhow::Result<()> {
     let shown = program.display();
-    let Some(imports) = of(program)? else {
+    let Some(imports) = daemon::imports_of(program)? else {
         tracing::warn!("cannot check which functions {shown} imports: it has no ELF symbol table");
         return Ok(());
     };
