@@ -7,13 +7,13 @@ use ring::digest::{SHA1_FOR_LEGACY_USE_ONLY, digest};
 use crate::packet::{self, PAYLOAD_BYTES_MAX, ServerError};
 
 /// Long passwords, protocol 4.1, transactions, secure login, several statements and results, login plugins.
-const CAPABILITIES: u32 = 0x1 | 0x200 | 0x2000 | 0x8000 | 0x1_0000 | 0x2_0000 | 0x8_0000;
-const UTF8MB4: u8 = 45;
+pub(crate) const CAPABILITIES: u32 = 0x1 | 0x200 | 0x2000 | 0x8000 | 0x1_0000 | 0x2_0000 | 0x8_0000;
+pub(crate) const UTF8MB4: u8 = 45;
 const QUERY: u8 = 3;
-const OK: u8 = 0;
+pub(crate) const OK: u8 = 0;
 /// Ends a list, or asks for another login method.
-const END: u8 = 0xfe;
-const MORE_RESULTS: u8 = 8;
+pub(crate) const END: u8 = 0xfe;
+pub(crate) const MORE_RESULTS: u8 = 8;
 
 /// Why a request failed.
 #[derive(Debug, thiserror::Error)]
@@ -172,7 +172,7 @@ fn sha1(bytes: &[u8]) -> Vec<u8> {
 }
 
 /// The answer to a `mysql_native_password` challenge.
-fn prove(password: &str, challenge: &[u8]) -> Vec<u8> {
+pub(crate) fn prove(password: &str, challenge: &[u8]) -> Vec<u8> {
     if password.is_empty() {
         return Vec::new();
     }
@@ -193,4 +193,10 @@ pub fn password_hash(password: &str) -> String {
 pub fn quote(text: &str) -> String {
     let escaped = text.replace('\\', r"\\").replace('\'', "''");
     format!("'{}'", escaped.replace('\n', r"\n").replace('\r', r"\r").replace('\0', r"\0"))
+}
+
+/// A name in backquotes.
+#[must_use]
+pub fn identifier(name: &str) -> String {
+    format!("`{}`", name.replace('`', "``"))
 }
