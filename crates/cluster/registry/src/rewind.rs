@@ -27,6 +27,8 @@ pub enum NameSuffix {
     Exporting,
     /// An upgraded copy that is about to take the name.
     Upgrading,
+    /// What an instance fills during an import, and the cutover clones.
+    Loading,
 }
 
 impl NameSuffix {
@@ -39,6 +41,7 @@ impl NameSuffix {
             _ if suffix == "rewinding" => Some(NameSuffix::Rewinding),
             _ if suffix == "importing" => Some(NameSuffix::Importing),
             _ if suffix == "exporting" => Some(NameSuffix::Exporting),
+            _ if suffix == "loading" => Some(NameSuffix::Loading),
             _ if suffix == "upgrading" => Some(NameSuffix::Upgrading),
             _ => (suffix == "verifying").then_some(NameSuffix::Verifying),
         };
@@ -66,6 +69,7 @@ impl fmt::Display for NameSuffix {
             NameSuffix::Verifying => f.write_str(".verifying"),
             NameSuffix::Importing => f.write_str(".importing"),
             NameSuffix::Exporting => f.write_str(".exporting"),
+            NameSuffix::Loading => f.write_str(".loading"),
             NameSuffix::Upgrading => f.write_str(".upgrading"),
         }
     }
@@ -74,7 +78,9 @@ impl fmt::Display for NameSuffix {
 /// Whether a volume of this name belongs to a rewind, so that no instance may use it.
 #[must_use]
 pub fn is_set_aside(name: &str) -> bool {
-    NameSuffix::split(name).1.is_some_and(|suffix| suffix != NameSuffix::Verifying)
+    NameSuffix::split(name)
+        .1
+        .is_some_and(|suffix| !matches!(suffix, NameSuffix::Verifying | NameSuffix::Loading))
 }
 
 /// Whether a volume of this name exists only while a command runs. It is not backed up.

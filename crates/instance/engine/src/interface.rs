@@ -157,6 +157,11 @@ pub trait Engine: Sync {
         Ok(Vec::new())
     }
 
+    /// How it imports, exports and upgrades. `None` for the default engine, for which the `migrate` crate does that.
+    fn migration(&self) -> Option<&'static dyn crate::migration::Migration> {
+        None
+    }
+
     // Checks.
 
     /// What checks the tables in a restore drill.

@@ -10,7 +10,7 @@ use daemon::ComputeConfig;
 pub struct LaunchOptions {
     /// `--set`.
     pub parameters: Vec<(String, String)>,
-    /// `--pg-version`.
+    /// `--engine-version` or `--pg-version`.
     pub version: Option<String>,
     /// `--pg-bin`.
     pub programs: Option<PathBuf>,

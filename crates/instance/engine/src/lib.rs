@@ -1,12 +1,14 @@
 //! The interface to a database engine, for everything above the page. The README has the rules.
 //!
 //! Reading order: [`Engine`], then what its methods take and return: `launch` (starting a daemon), `place` (an
-//! agent's instance), `settings` and `checks` (drills and comparisons). [`library`] finds preload libraries.
+//! agent's instance), `settings` and `checks` (drills and comparisons). [`migration`] moves data in and out, and
+//! [`library`] finds preload libraries.
 
 mod checks;
 mod interface;
 mod launch;
 pub mod library;
+pub mod migration;
 mod place;
 mod settings;
 

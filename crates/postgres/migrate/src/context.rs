@@ -84,7 +84,7 @@ impl Context {
     }
 
     /// Shows the line unless one was shown a moment ago; fails after an interrupt.
-    pub(crate) fn progress(&self, line: impl FnOnce() -> String) -> anyhow::Result<()> {
+    pub fn progress(&self, line: impl FnOnce() -> String) -> anyhow::Result<()> {
         if self.told.get().elapsed() >= REPORT_EVERY {
             self.say(&line());
         }
@@ -92,7 +92,7 @@ impl Context {
     }
 
     /// Repeats a control-plane request while its failure is temporary.
-    pub(crate) fn ask<T>(
+    pub fn ask<T>(
         &self,
         what: &str,
         request: impl Fn(&Client) -> Result<T, registry::Error>,
@@ -130,6 +130,16 @@ impl Context {
         self.read(Client::volumes)
     }
 
+    /// The name of a global database's volume cannot move.
+    pub fn check_not_global(&self, volume: &VolumeInfo) -> anyhow::Result<()> {
+        let name = &volume.name;
+        ensure!(
+            self.read(|control| control.global_of(volume.id, None))?.is_none(),
+            "volume {name} belongs to a global database; detach it first with `sixfold global remove-region REGION --name {name}`"
+        );
+        Ok(())
+    }
+
     /// Refuses to move a volume's name to one of this version if the switch, or the instances after it, would fail.
     pub(crate) fn check_replaceable(
         &self,
@@ -137,10 +147,7 @@ impl Context {
         version: Version,
     ) -> anyhow::Result<()> {
         let name = &volume.name;
-        ensure!(
-            self.read(|control| control.global_of(volume.id, None))?.is_none(),
-            "volume {name} belongs to a global database; detach it first with `sixfold global remove-region REGION --name {name}`"
-        );
+        self.check_not_global(volume)?;
         let engine = registry::EngineVersion::new("postgresql", &version.to_string());
         let (clusters, hosts) = (self.read(Client::clusters)?, self.read(Client::hosts)?);
         let own = clusters.iter().filter(|status| status.cluster.name == *name);
@@ -162,12 +169,18 @@ impl Context {
         Ok(self.volumes()?.into_iter().find(|volume| volume.name == name))
     }
 
-    /// The volume of this name, which must hold a PostgreSQL cluster, and its version.
-    pub(crate) fn database(&self, name: &str) -> anyhow::Result<(VolumeInfo, Version)> {
+    /// The volume of this name, which must hold a database.
+    pub fn initialized(&self, name: &str) -> anyhow::Result<registry::WithEngine<VolumeInfo>> {
         let missing = || format!("volume {name} does not exist; see `sixfold volume list`");
         let id = self.find(name)?.with_context(missing)?.id;
         let found = self.read(|control| control.volume_with_engine(id))?;
         ensure!(found.volume.initialized, "volume {name} holds no database yet");
+        Ok(found)
+    }
+
+    /// The volume of this name, which must hold a PostgreSQL cluster, and its version.
+    pub(crate) fn database(&self, name: &str) -> anyhow::Result<(VolumeInfo, Version)> {
+        let found = self.initialized(name)?;
         let version =
             found.engine.version.parse().ok().filter(|_| found.engine.name == "postgresql");
         let other =
@@ -177,7 +190,7 @@ impl Context {
     }
 
     /// Deletes a volume that a command has made for itself, unless it has got its final name meanwhile (rule M2).
-    pub(crate) fn discard(&self, id: VolumeId) -> anyhow::Result<()> {
+    pub fn discard(&self, id: VolumeId) -> anyhow::Result<()> {
         let Some(volume) = self.volumes()?.into_iter().find(|volume| volume.id == id) else {
             return Ok(());
         };
@@ -190,7 +203,7 @@ impl Context {
     }
 
     /// The same where a failure must not hide another outcome.
-    pub(crate) fn discard_or_warn(&self, id: VolumeId) {
+    pub fn discard_or_warn(&self, id: VolumeId) {
         if let Err(error) = self.discard(id) {
             self.say(&format!("warning: {error:#}"));
         }

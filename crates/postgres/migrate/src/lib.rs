@@ -16,6 +16,6 @@ pub mod tar;
 pub mod upgrade;
 mod workspace;
 
-pub use checks::Check;
+pub use checks::{Check, local_space};
 pub use compute::server::conf;
 pub use context::Context;

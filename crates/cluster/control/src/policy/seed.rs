@@ -39,8 +39,8 @@ pub(crate) fn create(
     alive: impl Fn(NodeId) -> bool,
 ) -> Result<Change, Problem> {
     let CreateSeeded { name, source, groups, group_bytes, limit_bytes, engine } = request;
-    let is_export = registry::NameSuffix::split(name).1 == Some(registry::NameSuffix::Exporting);
-    let is_temporary = is_export || source.is_none() && registry::is_temporary(name);
+    let is_rewind = registry::NameSuffix::split(name).1 == Some(registry::NameSuffix::Rewinding);
+    let is_temporary = registry::is_temporary(name) && (source.is_none() || !is_rewind);
     check_name(if is_temporary { registry::NameSuffix::split(name).0 } else { name })?;
     check_limit(*limit_bytes)?;
     check_engine(engine)?;

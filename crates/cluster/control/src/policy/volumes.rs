@@ -37,7 +37,11 @@ pub(crate) fn create(
     }
     check_name(match request.name.strip_suffix(RESTORING_SUFFIX) {
         Some(name) if registry::is_temporary(name) => registry::NameSuffix::split(name).0,
-        name => name.unwrap_or(&request.name),
+        Some(name) => name,
+        None => request
+            .name
+            .strip_suffix(&registry::NameSuffix::Loading.to_string())
+            .unwrap_or(&request.name),
     })?;
     if let Some(unfinished) = state.unfinished(&request.name).next() {
         let message = format!(

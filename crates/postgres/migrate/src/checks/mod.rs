@@ -173,7 +173,7 @@ fn missing_extensions(facts: &Facts, programs: &Programs<'_>) -> anyhow::Result<
 }
 
 /// Checks that the file system of `path` has room for `bytes`.
-pub(crate) fn local_space(context: &Context, path: &Path, bytes: u64) -> anyhow::Result<()> {
+pub fn local_space(context: &Context, path: &Path, bytes: u64) -> anyhow::Result<()> {
     let free = room::free(&RealDisk, path)?;
     let problem = (free < bytes).then(|| {
         let (needed, free) = (size::format(bytes), size::format(free));

@@ -52,6 +52,33 @@ pub struct Exported {
 /// When the directory is not empty or too small, or storage fails. Nothing is left in it then.
 pub fn export(context: &Context, name: &str, to: &Path) -> anyhow::Result<Exported> {
     let (volume, version) = context.database(name)?;
+    let (directory, (lsn, bytes)) = fill(context, to, "PG_VERSION", |unfinished| {
+        let to = unfinished.parent().unwrap_or(unfinished);
+        let mut snapshot = Snapshot::take(context, &volume, unfinished)?;
+        checks::local_space(context, to, snapshot.bytes_needed())?;
+        context.say(&format!(
+            "exporting {} of PostgreSQL {version}",
+            input::size::format(snapshot.bytes())
+        ));
+        snapshot.copy_all()?;
+        write_settings(context, &snapshot)?;
+        move_tablespaces(&snapshot.pgdata, to)?;
+        Ok((snapshot.pgdata.clone(), (snapshot.end, snapshot.bytes())))
+    })?;
+    Ok(Exported { directory, version, lsn, bytes })
+}
+
+/// Fills `to` with a data directory of any engine. `write` creates that below the directory that it is given, and returns
+/// its path. No server starts without the entry `last`. Returns the canonical form of `to`.
+///
+/// # Errors
+/// When the directory is not empty, or `write` fails. Nothing is left in it then.
+pub fn fill<T>(
+    context: &Context,
+    to: &Path,
+    last: &str,
+    write: impl FnOnce(&Path) -> anyhow::Result<(PathBuf, T)>,
+) -> anyhow::Result<(PathBuf, T)> {
     let cannot = || format!("cannot use {} as --to", to.display());
     let is_new = !to.exists();
     fs::create_dir_all(to).with_context(cannot)?;
@@ -63,34 +90,26 @@ pub fn export(context: &Context, name: &str, to: &Path) -> anyhow::Result<Export
     let names = list(&to)?;
     let has = |name: &str| names.iter().any(|found| found == name);
     ensure!(
-        names.iter().all(|name| name == LOST_AND_FOUND) || has(UNFINISHED) && !has("PG_VERSION"),
+        names.iter().all(|name| name == LOST_AND_FOUND) || has(UNFINISHED) && !has(last),
         "{} is not empty; choose a new or empty directory",
         to.display()
     );
     clear(&to)?;
 
-    let write = || -> anyhow::Result<(Lsn, u64)> {
+    let attempt = || -> anyhow::Result<T> {
         make_directory(&to)?;
         make_directory(&to.join(UNFINISHED))?;
-        let mut snapshot = Snapshot::take(context, &volume, &to.join(UNFINISHED))?;
-        checks::local_space(context, &to, snapshot.bytes_needed())?;
-        context.say(&format!(
-            "exporting {} of PostgreSQL {version}",
-            input::size::format(snapshot.bytes())
-        ));
-        snapshot.copy_all()?;
-        write_settings(context, &snapshot)?;
-        publish(context, &snapshot.pgdata, &to, &lock)?;
-        Ok((snapshot.end, snapshot.bytes()))
+        let (data, result) = write(&to.join(UNFINISHED))?;
+        publish(context, &data, (&to, &lock), last).map(|()| result)
     };
-    let (lsn, bytes) = write().inspect_err(|_| {
+    let result = attempt().inspect_err(|_| {
         let cleared =
             clear(&to).and_then(|()| Ok(is_new.then(|| fs::remove_dir(&to)).transpose()?));
         if let Err(error) = cleared {
             context.say(&format!("warning: {error:#}"));
         }
     })?;
-    Ok(Exported { directory: to, version, lsn, bytes })
+    Ok((to, result))
 }
 
 /// Removes an unfinished export; what marks it as one goes last.
@@ -115,14 +134,14 @@ fn write_settings(context: &Context, snapshot: &Snapshot<'_>) -> anyhow::Result<
     write_file(&snapshot.pgdata.join("postgresql.auto.conf"), altered.as_bytes())
 }
 
-/// Moves the data directory and its tablespaces up into `to`, durably.
-fn publish(context: &Context, pgdata: &Path, to: &Path, directory: &File) -> anyhow::Result<()> {
-    let rename = |from: PathBuf, name: &str| {
-        fs::rename(&from, to.join(name)).with_context(|| format!("cannot move {}", from.display()))
-    };
+fn move_into(to: &Path, from: &Path, name: &str) -> anyhow::Result<()> {
+    fs::rename(from, to.join(name)).with_context(|| format!("cannot move {}", from.display()))
+}
+
+fn move_tablespaces(pgdata: &Path, to: &Path) -> anyhow::Result<()> {
     let tablespaces = list(&pgdata.join("pg_tblspc"))?;
     if !tablespaces.is_empty() {
-        rename(pgdata.with_file_name(TABLESPACES), TABLESPACES)?;
+        move_into(to, &pgdata.with_file_name(TABLESPACES), TABLESPACES)?;
     }
     for oid in tablespaces {
         let link = pgdata.join("pg_tblspc").join(&oid);
@@ -130,13 +149,23 @@ fn publish(context: &Context, pgdata: &Path, to: &Path, directory: &File) -> any
             fs::remove_file(&link).and_then(|()| symlink(to.join(TABLESPACES).join(oid), &link));
         linked.with_context(|| format!("cannot link {}", link.display()))?;
     }
-    for name in list(pgdata)?.iter().filter(|name| *name != "PG_VERSION") {
-        rename(pgdata.join(name), name)?;
+    Ok(())
+}
+
+/// Moves the data directory up into `to`, durably.
+fn publish(
+    context: &Context,
+    data: &Path,
+    (to, directory): (&Path, &File),
+    last: &str,
+) -> anyhow::Result<()> {
+    for name in list(data)?.iter().filter(|name| *name != last) {
+        move_into(to, &data.join(name), name)?;
     }
     hand_over(context, to)?;
     let cannot = || format!("cannot sync {}", to.display());
     rustix::fs::syncfs(directory).with_context(cannot)?;
-    rename(pgdata.join("PG_VERSION"), "PG_VERSION")?;
+    move_into(to, &data.join(last), last)?;
     fs::remove_dir_all(to.join(UNFINISHED))?;
     directory.sync_all().with_context(cannot)
 }

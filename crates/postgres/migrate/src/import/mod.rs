@@ -68,11 +68,7 @@ impl Destination {
         replace: bool,
         group_bytes: Option<u64>,
     ) -> anyhow::Result<Destination> {
-        let is_allowed = |c: char| matches!(c, 'a'..='z' | '0'..='9' | '-');
-        ensure!(
-            (1..=63).contains(&name.len()) && name.chars().all(is_allowed),
-            "`{name}` is not a valid volume name; use 1 to 63 lower-case letters, digits or hyphens"
-        );
+        check_name(name)?;
         let existing = context.find(name)?;
         let staging = match &existing {
             None => Staging { name: name.to_owned(), group_bytes },
@@ -109,27 +105,12 @@ impl Destination {
         self.existing.as_ref().map_or(Ok(()), |old| context.check_replaceable(old, version))
     }
 
-    /// The new volume inherits the limit of the one that it replaces.
     fn check_limit(&self, bytes: u64) -> anyhow::Result<()> {
-        let limit = self.existing.as_ref().and_then(|old| old.limit_bytes).unwrap_or(u64::MAX);
-        ensure!(
-            bytes <= limit,
-            "too little space: the source has {}, and volume {} is limited to {}; see `sixfold volume limit`",
-            size::format(bytes),
-            self.name,
-            size::format(limit)
-        );
-        Ok(())
+        check_limit(self.existing.as_ref(), bytes)
     }
 
-    /// Checks the free space without creating a volume. The nodes are asked through any that exists.
     fn check_space(&self, context: &Context, bytes: u64) -> anyhow::Result<()> {
-        self.check_limit(bytes)?;
-        let volumes = context.volumes()?;
-        volumes
-            .iter()
-            .find(|volume| volume.initialized)
-            .map_or(Ok(()), |any| checks::storage_space(context, any, bytes))
+        check_space(context, self.existing.as_ref(), bytes)
     }
 
     /// Moves the name to a complete volume, if another has it.
@@ -150,6 +131,42 @@ impl Destination {
         }
         Ok(imported)
     }
+}
+
+/// Fails unless a user may give a volume this name.
+pub fn check_name(name: &str) -> anyhow::Result<()> {
+    let is_allowed = |c: char| matches!(c, 'a'..='z' | '0'..='9' | '-');
+    ensure!(
+        (1..=63).contains(&name.len()) && name.chars().all(is_allowed),
+        "`{name}` is not a valid volume name; use 1 to 63 lower-case letters, digits or hyphens"
+    );
+    Ok(())
+}
+
+/// The new volume inherits the limit of the one that it replaces.
+fn check_limit(replaced: Option<&VolumeInfo>, bytes: u64) -> anyhow::Result<()> {
+    let Some(VolumeInfo { name, limit_bytes: Some(limit), .. }) = replaced else { return Ok(()) };
+    ensure!(
+        bytes <= *limit,
+        "too little space: the source has {}, and volume {name} is limited to {}; see `sixfold volume limit`",
+        size::format(bytes),
+        size::format(*limit)
+    );
+    Ok(())
+}
+
+/// Checks the free space without creating a volume. The nodes are asked through any that exists.
+pub fn check_space(
+    context: &Context,
+    replaced: Option<&VolumeInfo>,
+    bytes: u64,
+) -> anyhow::Result<()> {
+    check_limit(replaced, bytes)?;
+    let volumes = context.volumes()?;
+    volumes
+        .iter()
+        .find(|volume| volume.initialized)
+        .map_or(Ok(()), |any| checks::storage_space(context, any, bytes))
 }
 
 /// Checks that this host can serve the source, says what will be different, and returns the volume's settings.

@@ -32,6 +32,8 @@ fn directory(source: &str) -> anyhow::Result<Option<&Path>> {
                 "--from {source} is not a directory that this user can reach; a running server is given as postgres://USER@HOST"
             )
         }
-        _ => bail!("--from must be a data directory, or a URL that begins with postgres://"),
+        _ => bail!(
+            "--from must be a data directory, or a URL that begins with postgres:// or mysql://"
+        ),
     }
 }

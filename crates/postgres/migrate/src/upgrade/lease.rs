@@ -4,7 +4,7 @@ use std::sync::mpsc::{RecvTimeoutError, SyncSender, sync_channel};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use registry::{Suspend, VolumeInfo};
+use registry::{ProblemCode, Suspend, VolumeInfo};
 use types::VolumeId;
 
 use crate::context::Context;
@@ -12,7 +12,8 @@ use crate::context::Context;
 const RENEW_EVERY: Duration = Duration::from_secs(1);
 
 /// Keeps every instance from opening a volume, until it is dropped (`control` C70).
-pub(super) struct Lease<'a> {
+#[derive(Debug)]
+pub struct Lease<'a> {
     context: &'a Context,
     /// The volume in the epoch that fenced its writer, which identifies the lease.
     pub volume: VolumeInfo,
@@ -35,11 +36,31 @@ impl<'a> Lease<'a> {
         Ok(Lease { context, volume, renewer: Some((stop, renewer)) })
     }
 
-    /// Moves the name to volume `to`; returns the old volume.
-    pub fn switch(self, to: VolumeId) -> anyhow::Result<VolumeInfo> {
-        let request = Suspend::Switch { epoch: self.volume.epoch, to };
-        self.context
-            .ask("switch to the new volume", |control| control.suspend(self.volume.id, &request))
+    /// Moves the name to volume `to`, or deletes that if the move is refused. Returns it and the old volume.
+    pub fn switch(self, to: VolumeId) -> anyhow::Result<(VolumeInfo, VolumeInfo)> {
+        let (context, request) = (self.context, Suspend::Switch { epoch: self.volume.epoch, to });
+        context.say("switching to the new volume");
+        // Ctrl-C would leave the outcome open.
+        let switched = context.uninterrupted(|| {
+            context.ask("switch to the new volume", |control| {
+                control.suspend(self.volume.id, &request)
+            })
+        });
+        let unchanged = format!("volume {} was not upgraded", self.volume.name);
+        drop(self);
+        let previous = switched.map_err(|error| {
+            // Without the control plane's refusal, the switch may yet happen.
+            let refusal = error.downcast_ref().and_then(registry::Error::code);
+            if !matches!(
+                refusal,
+                Some(ProblemCode::Changed | ProblemCode::InUse | ProblemCode::Invalid)
+            ) {
+                return error.context("`sixfold volume list` shows whether the name has moved");
+            }
+            context.discard_or_warn(to);
+            error.context(unchanged)
+        })?;
+        Ok((context.ask("read the new volume", |control| control.volume(to))?, previous))
     }
 }
 

@@ -14,7 +14,7 @@ use std::time::Instant;
 use anyhow::{Context as _, bail, ensure};
 use compute::upgrade::Inheritance;
 use pgwal::Version;
-use registry::{NameSuffix, ProblemCode, VolumeInfo};
+use registry::{NameSuffix, VolumeInfo};
 
 use crate::checks::{self, facts::Facts};
 use crate::context::Context;
@@ -24,7 +24,7 @@ use crate::import::target::Staging;
 use crate::programs::Programs;
 use crate::settings::Settings;
 use crate::workspace::{Workspace, remove_entries};
-use lease::Lease;
+pub use lease::Lease;
 use pg_upgrade::Cluster;
 use slots::Slots;
 use subscriptions::Subscriptions;
@@ -90,21 +90,7 @@ pub fn upgrade(context: &Context, name: &str, to: Version) -> anyhow::Result<Upg
     let (new, slots) = upgrade
         .run(&lease.volume, &superuser, Writer::Stopped { was_ready: had_writer })
         .with_context(unchanged)?;
-    context.say("switching to the new volume");
-    // Ctrl-C would leave the outcome open.
-    let previous = context.uninterrupted(|| lease.switch(new.id)).map_err(|error| {
-        // Without the control plane's refusal, the switch may yet happen.
-        let refusal = error.downcast_ref().and_then(registry::Error::code);
-        if !matches!(
-            refusal,
-            Some(ProblemCode::Changed | ProblemCode::InUse | ProblemCode::Invalid)
-        ) {
-            return error.context("`sixfold volume list` shows whether the name has moved");
-        }
-        context.discard_or_warn(new.id);
-        error.context(unchanged())
-    })?;
-    let volume = context.ask("read the new volume", |control| control.volume(new.id))?;
+    let (volume, previous) = lease.switch(new.id)?;
     let (from, kept_slots) = (upgrade.old.programs.version, slots.kept());
     Ok(Upgraded { volume, previous, from, suspended, kept_slots, dropped_slots: slots.dropped })
 }

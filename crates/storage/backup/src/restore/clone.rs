@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, ensure};
 use bytes::Bytes;
 use protocol::Record;
-use registry::{Client, CreateSeeded, VolumeInfo};
+use registry::{Client, CreateSeeded, EngineVersion, VolumeInfo};
 use types::{GroupId, Lsn, NodeId, PageKey, Span};
 use wire::{Change, Message, SegmentReport, SegmentSpec};
 
@@ -53,7 +53,7 @@ pub fn clone(
     hooks: (Engine, &[PageKey]),
     report: Report<'_>,
 ) -> anyhow::Result<Cloned> {
-    create(control, source, name, hooks, false, report)
+    create(control, source, (name, None), hooks, false, report)
 }
 
 /// The same for a clone that is only read: it keeps the source's log holds, and their log up to [`Cloned::end`].
@@ -67,13 +67,27 @@ pub fn clone_with_holds(
     hooks: (Engine, &[PageKey]),
     report: Report<'_>,
 ) -> anyhow::Result<Cloned> {
-    create(control, source, name, hooks, true, report)
+    create(control, source, (name, None), hooks, true, report)
+}
+
+/// [`clone`] for a volume that is recorded with this engine version, which must be able to open the source's pages.
+///
+/// # Errors
+/// As [`clone`].
+pub fn clone_as(
+    control: &Client,
+    source: &VolumeInfo,
+    (name, version): (&str, &EngineVersion),
+    hooks: (Engine, &[PageKey]),
+    report: Report<'_>,
+) -> anyhow::Result<Cloned> {
+    create(control, source, (name, Some(version)), hooks, false, report)
 }
 
 fn create(
     control: &Client,
     source: &VolumeInfo,
-    name: &str,
+    (name, version): (&str, Option<&EngineVersion>),
     (engine, settings): (Engine, &[PageKey]),
     keeps_holds: bool,
     report: Report<'_>,
@@ -93,7 +107,7 @@ fn create(
         groups: u32::try_from(point.complete_to.len())?,
         group_bytes: source.group_bytes,
         limit_bytes: source.limit_bytes,
-        engine: point.source.engine.clone(),
+        engine: version.unwrap_or(&point.source.engine).clone(),
     };
     let volume = ask("create the volume", || control.create_seeded(&request))?;
     let end = point.tail.last().map_or(point.at, |record| record.span).end;
