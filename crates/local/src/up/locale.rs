@@ -9,7 +9,9 @@ use registry::Client;
 use crate::directory::names::MAIN_VOLUME;
 use crate::supervisor::parent::Supervisor;
 
+/// The saved options are passed to `sixfold compute`, and earlier releases know only the first of these.
 const VERSION: &str = "pg-version";
+const ANY_VERSION: &str = "engine-version";
 
 /// The volume's own version counts, not the saved one: the volume may have been upgraded.
 fn check_version(control: &Client, wanted: &str) -> anyhow::Result<()> {
@@ -20,7 +22,7 @@ fn check_version(control: &Client, wanted: &str) -> anyhow::Result<()> {
     let engine = control.volume_with_engine(main.id).context("cannot read the volume")?.engine;
     anyhow::ensure!(
         engine.version == wanted,
-        "this cluster runs {engine}, not {wanted}; omit --{VERSION}, or choose another --dir"
+        "this cluster runs {engine}, not {wanted}; omit --{VERSION} or --{ANY_VERSION}, or choose another --dir"
     );
     Ok(())
 }
@@ -32,8 +34,9 @@ pub(crate) fn choose(supervisor: &mut Supervisor, given: &LaunchOptions) -> anyh
     if let Some(version) = &version {
         check_version(&Client::new(supervisor.saved.control()), version)?;
     }
+    let version_option = if supervisor.saved.engine.is_default() { VERSION } else { ANY_VERSION };
     let options = [
-        (VERSION, &version),
+        (version_option, &version),
         ("data-checksums", &checksums),
         ("locale", &given.locale),
         ("encoding", &given.encoding),
@@ -50,7 +53,7 @@ pub(crate) fn choose(supervisor: &mut Supervisor, given: &LaunchOptions) -> anyh
         saved.locale = given;
         return supervisor.layout.save(saved);
     }
-    let mut others = given.iter().filter(|(name, _)| *name != VERSION);
+    let mut others = given.iter().filter(|(name, _)| *name != version_option);
     match others.find(|(name, value)| saved.locale.get(*name) != Some(value)) {
         Some((name, _)) if name == "data-checksums" => bail!(
             "data checksums are fixed when the database is created; omit --{name}, or choose another --dir"

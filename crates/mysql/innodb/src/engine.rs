@@ -35,7 +35,7 @@ impl Engine for InnoDb {
     }
 
     fn supported_versions(&self) -> Vec<(String, String)> {
-        vec![("mysql".to_owned(), "10.11".to_owned())]
+        ["10.11", "11.8"].map(|series| ("mysql".to_owned(), series.to_owned())).into()
     }
 
     fn describe(&self, key: &PageKey) -> String {

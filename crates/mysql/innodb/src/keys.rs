@@ -23,6 +23,7 @@ const SPACE: u8 = 0x61;
 const EXTENT: u8 = 0x62;
 const FILE: u8 = 0x63;
 const CHUNK: u8 = 0x64;
+const ACTIVITY: u8 = 0x65;
 const PAGE: u8 = 0x68;
 
 /// A decoded key. All but [`Key::Page`] are stored in group 0.
@@ -102,6 +103,13 @@ pub fn everything() -> Range<PageKey> {
 #[must_use]
 pub fn catalog() -> Range<PageKey> {
     raw(MANIFEST, 0, 0)..raw(CHUNK, 0, 0)
+}
+
+/// The page in which a writer tells its replicas of running statements. It is only ever replaced whole, and earlier
+/// releases ignore it.
+#[must_use]
+pub fn activity() -> PageKey {
+    raw(ACTIVITY, 0, 0)
 }
 
 /// The chunks of all files.

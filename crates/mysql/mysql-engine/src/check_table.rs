@@ -25,7 +25,7 @@ pub(crate) fn check(
     counts.databases = databases;
     for table in &tables {
         report("checking tables and indexes", counts.tables, tables.len() as u64)?;
-        let parts = table.iter().flatten().map(|part| format!("`{}`", part.replace('`', "``")));
+        let parts = table.iter().flatten().map(|part| mywire::identifier(part));
         let name = parts.collect::<Vec<_>>().join(".");
         let mut check = || -> anyhow::Result<usize> {
             // Table, operation, kind of message, message. The last row is the verdict.

@@ -10,6 +10,7 @@ use anyhow::Result;
 use backup::Time;
 use backup::restore::Report;
 use bytes::Bytes;
+use engine::migration::Migration;
 use engine::{
     Comparison, Engine, Launch, LaunchOptions, ParameterCheck, Place, ScratchServer, Setting,
     Settings, SettingsOf, TableChecker, TableCounts,
@@ -18,6 +19,7 @@ use innodb::keys::Key;
 use registry::{Client, EngineProfile, EngineVersion, MasterUser, Parameters};
 use types::PageKey;
 
+use crate::migration::Migrator;
 use crate::{check_table, managed, programs, verify};
 
 /// The MySQL edition.
@@ -34,11 +36,15 @@ impl Engine for Mariadb {
     }
 
     fn installed(&self) -> Vec<EngineVersion> {
-        programs::find().map(|_| mysql::engine()).into_iter().collect()
+        programs::installed().map(|found| found.engine()).collect()
     }
 
     fn releases(&self) -> Vec<(String, String)> {
-        programs::release().map(|release| ("mariadb".to_owned(), release)).into_iter().collect()
+        // Release 0.2.0 reports its one series without a number.
+        let name = |series| {
+            if series == "10.11" { "mariadb".to_owned() } else { format!("mariadb {series}") }
+        };
+        programs::installed().map(|found| (name(found.series()), found.release())).collect()
     }
 
     fn check_parameters(&self, _: &EngineVersion, all: &Parameters) -> Result<ParameterCheck> {
@@ -49,7 +55,14 @@ impl Engine for Mariadb {
     /// The volume holds none of them.
     fn settings(&self, of: &SettingsOf<'_>) -> Result<Settings> {
         let parameters = of.cluster.iter().flat_map(|status| &status.cluster.parameters);
-        let layers = mysql::settings::layers(parameters.map(|(name, value)| (&**name, &**value)));
+        let engine = of.cluster.map(|status| status.cluster.engine.clone());
+        let engine = engine
+            .or_else(|| Some(mysql::programs::preferred().ok()?.engine()))
+            .unwrap_or_else(mysql::engine);
+        let layers = mysql::settings::layers(
+            &engine.version,
+            parameters.map(|(name, value)| (&**name, &**value)),
+        );
         let mut all = Vec::new();
         for (values, origin) in layers.iter().zip(["default", "cluster_parameter", "fixed"]) {
             all.extend(values.iter().map(|(name, value)| Setting::new(name, Some(value), origin)));
@@ -117,6 +130,10 @@ impl Engine for Mariadb {
 
     fn restored_page(&self, key: &PageKey, page: Bytes) -> Bytes {
         if *key == Key::Manifest.encode() { mysql::marked(page) } else { page }
+    }
+
+    fn migration(&self) -> Option<&'static dyn Migration> {
+        Some(&Migrator)
     }
 
     fn table_checker(&self) -> TableChecker {

@@ -1,10 +1,13 @@
 //! MariaDB behind the engine interface.
 //!
-//! `interface` implements the trait, and leaves anything longer to `programs`, `managed`, `check_table` and `verify`.
+//! `interface` implements the trait, and leaves anything longer to `programs`, `managed`, `check_table`, `verify`,
+//! `import` and `migration`.
 
 mod check_table;
+mod import;
 mod interface;
 mod managed;
+mod migration;
 mod programs;
 mod verify;
 

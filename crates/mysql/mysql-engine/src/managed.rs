@@ -10,7 +10,7 @@ use registry::MasterUser;
 
 /// A new database gets its master user at once, so that it never has an account without a password.
 pub(crate) fn command_line(instance: &Instance, command: &mut Command) {
-    command.arg("--engine=mysql");
+    command.args(["--engine=mysql", "--engine-version", &instance.engine.version]);
     for name in ["USER", "PASSWORD", "PASSWORD_HASH", "DATABASE"] {
         command.env_remove(format!("SIXFOLD_MYSQL_{name}"));
     }
@@ -47,14 +47,18 @@ pub(crate) fn set_up(
     database: Option<&str>,
 ) -> anyhow::Result<()> {
     let mut session = mysql::connect(&place.dir)?;
-    let (name, hash) = (quote(&master.name), quote(&master.verifier));
+    let name = quote(&master.name);
     for host in ["localhost", "%"] {
-        let grant = format!("GRANT ALL ON *.* TO {name}@'{host}' IDENTIFIED BY PASSWORD {hash}");
-        session.query(&format!("{grant} WITH GRANT OPTION"))?;
+        // A dump of accounts grants PROXY, as the administrator of a stock server may.
+        session.query(&format!(
+            "INSERT IGNORE INTO mysql.proxies_priv (User, Host, With_grant) VALUES ({name}, '{host}', 1); {}; \
+             GRANT ALL ON *.* TO {name}@'{host}' WITH GRANT OPTION",
+            mysql::define_account(&master.name, host, &master.verifier)
+        ))?;
     }
     if let Some(database) = database {
         session
-            .query(&format!("CREATE DATABASE IF NOT EXISTS `{}`", database.replace('`', "``")))?;
+            .query(&format!("CREATE DATABASE IF NOT EXISTS {}", mywire::identifier(database)))?;
     }
     Ok(())
 }

@@ -1,24 +1,17 @@
 //! Where MariaDB and its preload library are, and what a new MySQL database begins with.
 
-use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::path::PathBuf;
 
 use anyhow::{bail, ensure};
 use engine::library::Library;
 use engine::{Launch, LaunchOptions};
+use mysql::programs::{Programs, of_series, preferred, supported};
 
 const LIBRARY: Library = Library { package: "sixfold-mysql-shim", variable: "SIXFOLD_MYSQL_SHIM" };
 
-/// The installation that `SIXFOLD_MARIADBD` names, else Debian's.
-pub(crate) fn find() -> anyhow::Result<mysql::programs::Programs> {
-    mysql::programs::find(std::env::var_os("SIXFOLD_MARIADBD").as_deref().map(Path::new))
-}
-
-/// The installed release, such as `10.11.18`, if it is supported.
-pub(crate) fn release() -> Option<String> {
-    let printed = Command::new(find().ok()?.server).args(["--no-defaults", "--version"]).output();
-    let printed = String::from_utf8(printed.ok()?.stdout).ok()?;
-    Some(printed.split_once(" Ver ")?.1.split('-').next()?.to_owned())
+/// An installation of each series that this host has.
+pub(crate) fn installed() -> impl Iterator<Item = Programs> {
+    supported().filter_map(|series| of_series(series).ok())
 }
 
 /// Checks the options, the installation and the environment.
@@ -33,7 +26,6 @@ pub(crate) fn prepare(given: &LaunchOptions) -> anyhow::Result<Launch> {
         );
     }
     let of_postgresql = [
-        ("--pg-version", given.version.is_some()),
         ("--data-checksums", given.data_checksums.is_some()),
         ("--write-forwarding", given.write_forwarding),
     ];
@@ -41,7 +33,8 @@ pub(crate) fn prepare(given: &LaunchOptions) -> anyhow::Result<Launch> {
         ensure!(!is_given, "{option} is not available for MySQL; remove the option");
     }
     ensure!(given.cache_limit.is_none(), "--cache-limit is for PostgreSQL; use --cache-size");
-    let mut options = mysql::Options::new(find()?);
+    let mut options =
+        mysql::Options::new(given.version.as_deref().map_or_else(preferred, of_series)?);
     let variable = |name| std::env::var(name).ok().filter(|value| !value.is_empty());
     let password = variable("SIXFOLD_MYSQL_PASSWORD").map(|text| mywire::password_hash(&text));
     options.account.password_hash = variable("SIXFOLD_MYSQL_PASSWORD_HASH").or(password);

@@ -21,11 +21,14 @@ pub(crate) fn compare(
     let writer = writers.find(|beat| beat.state == "ready");
     let writer =
         writer.with_context(|| format!("volume {} has no writer that is ready", volume.name))?;
-    tell(&format!("{} is comparing its files with storage", writer.name));
+    tell(&format!(
+        "{} is comparing its files with storage, and its tables with the replicas",
+        writer.name
+    ));
     let report = mysql::verify::request(Path::new(&writer.data_dir))?;
     let (outcome, verdict) = match (report.differences.is_empty(), report.unsettled.is_empty()) {
         (false, _) => (Outcome::Different, "DIFFERENT"),
-        (true, false) => (Outcome::Unsettled, "inconclusive (files kept changing)"),
+        (true, false) => (Outcome::Unsettled, "inconclusive (not everything could be compared)"),
         (true, true) => (Outcome::Same, "identical"),
     };
     let counts = json!({
@@ -33,6 +36,8 @@ pub(crate) fn compare(
         "pages_compared": report.pages_compared,
         "pages_not_compared": report.pages_not_compared,
         "files_compared": report.files_compared,
+        "replicas": report.replicas,
+        "replica_tables_compared": report.replica_tables_compared,
     });
     let all = json!({
         "outcome": outcome, "writer": writer.name, "epoch": volume.epoch, "counts": counts,
@@ -40,17 +45,19 @@ pub(crate) fn compare(
     });
     let mut text = format!(
         "{verdict} (epoch {}, writer {})\n  tablespaces        {}\n  pages              {} compared, {} changed, freed or \
-         compressed since\n  other files        {}\n",
+         compressed since\n  other files        {}\n  replicas           {}, with {} tables equal to the writer's\n",
         volume.epoch,
         writer.name,
         report.tablespaces,
         report.pages_compared,
         report.pages_not_compared,
-        report.files_compared
+        report.files_compared,
+        report.replicas,
+        report.replica_tables_compared
     );
     let different = report.differences.iter().map(|what| ("different", what));
     for (how, what) in different
-        .chain(report.unsettled.iter().map(|what| ("kept changing", what)))
+        .chain(report.unsettled.iter().map(|what| ("not settled", what)))
         .take(DIFFERENCES_LISTED_MAX)
     {
         writeln!(text, "  {how:<18} {what}").expect("writing to a String does not fail");

@@ -37,6 +37,18 @@ pub struct Board {
     pub was_disk_full: AtomicBool,
     /// Changed pages that a replica keeps in memory because the disk is full.
     pub overflow_pages: AtomicU64,
+    /// The server has accepted its options, recovered its engines and opened its port.
+    pub has_recovered: AtomicBool,
+    /// Which of the library's three hooks have run in a session of the daemon's.
+    pub hooks_seen: [AtomicBool; 3],
+    /// Noted statements have overlapped for too long, so each is to pause when it ends.
+    pub wants_quiet: AtomicBool,
+    /// Open client connections.
+    pub clients: AtomicU64,
+    /// The server is to close connections that are idle or ping.
+    pub closes_idle: AtomicBool,
+    /// It is to close the others too, between transactions.
+    pub closes_busy: AtomicBool,
 }
 
 impl Board {

@@ -88,7 +88,7 @@ impl<'a> Event<'a> {
     }
 }
 
-fn frame(out: &mut Vec<u8>, pieces: &[&[u8]]) {
+pub(crate) fn frame(out: &mut Vec<u8>, pieces: &[&[u8]]) {
     let length: usize = pieces.iter().map(|piece| piece.len()).sum();
     out.extend_from_slice(&u32::try_from(length).expect("below 4 GiB").to_le_bytes());
     pieces.iter().for_each(|piece| out.extend_from_slice(piece));

@@ -44,7 +44,7 @@ pub fn explain<'a>(
 }
 
 /// Whether these two words follow each other, with any punctuation between them.
-fn has(statement: &[u8], first: &str, second: &str) -> bool {
+pub(crate) fn has(statement: &[u8], first: &str, second: &str) -> bool {
     let words = statement.split(|byte| !byte.is_ascii_alphanumeric() && *byte != b'_');
     let words = words.filter(|word| !word.is_empty());
     words.clone().zip(words.skip(1)).any(|(word, next)| {

@@ -1,6 +1,7 @@
 //! What each open descriptor refers to.
 
 use std::ffi::c_int;
+use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, PoisonError, RwLock};
 
 use crate::shim::{self, Shim};
@@ -11,11 +12,30 @@ pub enum Kind {
     Log,
     Space(Arc<Space>),
     /// A file whose changes are events.
-    Carried,
+    Carried(Content),
     /// Something else in the data directory; a local sync of it would be wasted.
     Local,
-    /// A client's socket.
-    Client,
+    /// A client's socket, and the uptime since which the client is idle.
+    Client(Arc<AtomicU64>),
+    /// What a replica's server takes for its listening socket.
+    Listener,
+}
+
+#[derive(Clone, Copy)]
+pub enum Content {
+    Binlog,
+    /// The log of DDL, or Aria's.
+    OtherLog,
+    Data,
+}
+
+impl Content {
+    pub fn at(path: &[u8]) -> Content {
+        if path == b"ddl_recovery.log" || path.starts_with(b"aria_log.") {
+            return Content::OtherLog;
+        }
+        mysql_seam::binlog_number(path).map_or(Content::Data, |_| Content::Binlog)
+    }
 }
 
 static KINDS: RwLock<Vec<Option<Kind>>> = RwLock::new(Vec::new());
@@ -37,4 +57,13 @@ pub fn set(fd: c_int, kind: Option<Kind>) {
         kinds.resize(index + 1, None);
     }
     kinds[index] = kind;
+}
+
+/// None of the sockets is closed meanwhile.
+pub fn for_each_client(visit: impl Fn(c_int, &AtomicU64)) {
+    for (fd, kind) in (0..).zip(KINDS.read().unwrap_or_else(PoisonError::into_inner).iter()) {
+        if let Some(Kind::Client(idle_since)) = kind {
+            visit(fd, idle_since);
+        }
+    }
 }

@@ -4,12 +4,15 @@ use std::ffi::{c_int, c_void};
 use std::slice;
 use std::sync::atomic::Ordering::Relaxed;
 
+use innodb::page::{self, PAGE_BYTES};
 use interpose::{export, raw};
 use ipc::sys;
 use libc::{off_t, size_t, ssize_t, syscall};
 use mysql_seam::Event;
 
-use crate::descriptors::{self, Kind};
+use crate::descriptors::{self, Content, Kind};
+use crate::sessions::phase::{self, Phase};
+use crate::sessions::{notes, refusals};
 use crate::shim::Shim;
 use crate::support::{Outcome, fatal, is_full, lock, outcome, to_c, write_at};
 
@@ -41,9 +44,13 @@ unsafe fn pwrite_any(fd: c_int, from: *mut u8, length: size_t, at: off_t) -> ssi
                 Ok(length as i64)
             }
             Some((shim, Kind::Space(space))) => {
-                shim.cache.write(fd, &space, slice::from_raw_parts(from, length), offset)
+                let pages = slice::from_raw_parts(from, length);
+                // A short page is compressed.
+                let lsn = pages.chunks_exact(PAGE_BYTES).map(page::lsn).max();
+                shim.stream.sync_redo(lsn.unwrap_or(u64::MAX));
+                shim.cache.write(fd, &space, pages, offset)
             }
-            Some((shim, Kind::Carried)) => shim
+            Some((shim, Kind::Carried(_))) => shim
                 .cache
                 .with_room(|| carry(shim, fd, slice::from_raw_parts(from, length), Some(offset))),
             _ => with_room(fd, || outcome(raw::pwrite(fd, from, length, at))),
@@ -56,12 +63,12 @@ unsafe fn write_any(fd: c_int, from: *const u8, length: size_t) -> ssize_t {
     to_c(unsafe {
         let write = || outcome(raw::write(fd, from, length));
         match descriptors::get(fd).filter(|_| length > 0) {
-            Some((shim, Kind::Carried)) => {
+            Some((shim, Kind::Carried(_))) => {
                 shim.cache.with_room(|| carry(shim, fd, slice::from_raw_parts(from, length), None))
             }
             // TLS libraries use `write` instead of `send`.
-            Some((shim, Kind::Client)) => {
-                crate::clients::hold_reply(shim);
+            Some((shim, Kind::Client(_))) => {
+                crate::clients::hold_reply(shim, fd);
                 write()
             }
             Some((_, Kind::Log | Kind::Space(_))) => Err(libc::EPERM),
@@ -81,6 +88,12 @@ fn with_room(fd: c_int, mut call: impl FnMut() -> Outcome) -> Outcome {
 
 /// Writes to a carried file, at `offset` or else at its position.
 fn carry(shim: &Shim, fd: c_int, bytes: &[u8], offset: Option<u64>) -> Outcome {
+    refusals::check_write(fd, bytes)?;
+    match descriptors::get(fd) {
+        Some((_, Kind::Carried(Content::Binlog))) => notes::before_binlog(),
+        Some((_, Kind::Carried(Content::OtherLog))) => notes::on_other_log(shim),
+        _ => {}
+    }
     let mut sender = shim.stream.sender();
     let (length, start) = match offset {
         Some(at) => (write_at(fd, bytes, at)? as usize, at),
@@ -109,9 +122,12 @@ fn sync_data(fd: c_int) -> c_int {
 /// In the data directory a sync waits for the write quorum instead of the disk (rule M1).
 fn sync(fd: c_int, local: fn(c_int) -> c_int) -> c_int {
     match descriptors::get(fd) {
-        Some((shim, Kind::Log | Kind::Carried | Kind::Local)) => shim.stream.sync(),
+        Some((shim, Kind::Log)) if phase::get() == Phase::Committing => {
+            shim.stream.sync_with_binlog()
+        }
+        Some((shim, Kind::Log | Kind::Carried(_) | Kind::Local)) => shim.stream.sync(),
         Some((_, Kind::Space(_))) => {}
-        Some((_, Kind::Client)) | None => return local(fd),
+        Some((_, Kind::Client(_) | Kind::Listener)) | None => return local(fd),
     }
     0
 }
@@ -123,7 +139,7 @@ fn truncate(fd: c_int, length: off_t) -> c_int {
 fn resize(fd: c_int, length: u64) -> Outcome {
     let resize = || sys::resize(fd, length).map(|()| 0);
     match descriptors::get(fd) {
-        Some((shim, Kind::Carried)) => {
+        Some((shim, Kind::Carried(_))) => {
             let mut sender = shim.stream.sender();
             resize().inspect(|_| sender.send(Event::Resize(fd as u64, length)))
         }
@@ -145,11 +161,11 @@ fn resize(fd: c_int, length: u64) -> Outcome {
 fn allocate(fd: c_int, mode: c_int, at: off_t, length: off_t) -> c_int {
     let end = at.cast_unsigned().saturating_add(length.cast_unsigned());
     to_c(match descriptors::get(fd) {
-        Some((_, Kind::Space(_) | Kind::Carried | Kind::Log)) if mode == 0 => {
+        Some((_, Kind::Space(_) | Kind::Carried(_) | Kind::Log)) if mode == 0 => {
             sys::file_bytes(fd).and_then(|now| if now < end { resize(fd, end) } else { Ok(0) })
         }
         Some((_, Kind::Space(_))) => Ok(0),
-        Some((_, Kind::Carried | Kind::Log)) => Err(libc::EOPNOTSUPP),
+        Some((_, Kind::Carried(_) | Kind::Log)) => Err(libc::EOPNOTSUPP),
         _ => with_room(fd, || outcome(raw::fallocate(fd, mode, at, length))),
     })
 }
@@ -165,7 +181,7 @@ unsafe fn map(
 ) -> *mut c_void {
     let is_refused = match descriptors::get(fd) {
         Some((_, Kind::Log | Kind::Space(_))) => true,
-        Some((_, Kind::Carried)) => access & libc::PROT_WRITE != 0,
+        Some((_, Kind::Carried(_))) => access & libc::PROT_WRITE != 0,
         _ => false,
     };
     if is_refused {

@@ -3,11 +3,12 @@
 //! In a process that the daemon did not start, and outside the data directory, every call passes through.
 //!
 //! Reading order: `support`, `shim` (the process's state), `stream` (events and durability), `log` (InnoDB's redo),
-//! `space` and `cache` (tablespace files), `paths` and `descriptors` (what a call refers to), `refusals`, and then the
-//! exported names: `names`, `io` and `clients`.
+//! `space` and `cache` (tablespace files), `paths` and `descriptors` (what a call refers to), `server` (MariaDB's inside),
+//! `aurora` and `sessions` (what happens there), and then the exported names: `names`, `io` and `clients`.
 
 #![expect(unsafe_code, reason = "exports of the C library's names, with its signatures")]
 
+mod aurora;
 mod cache;
 mod clients;
 mod descriptors;
@@ -15,7 +16,8 @@ mod io;
 mod log;
 mod names;
 mod paths;
-mod refusals;
+mod server;
+mod sessions;
 mod shim;
 mod space;
 mod stream;

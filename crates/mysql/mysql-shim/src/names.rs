@@ -2,13 +2,16 @@
 
 use std::ffi::{CStr, c_char, c_int};
 use std::sync::Arc;
+use std::sync::atomic::Ordering::SeqCst;
 
 use interpose::{export, raw};
 use libc::{AT_FDCWD, mode_t};
 use mysql_seam::Event;
+use mysql_seam::files::{is_reserved, is_reserved_database};
 
-use crate::descriptors::{self, Kind};
+use crate::descriptors::{self, Content, Kind};
 use crate::paths::{self, Place, classify};
+use crate::sessions::refusals;
 use crate::shim::{self, Shim};
 use crate::space::Space;
 use crate::support::{Outcome, fatal, lock, outcome, to_c};
@@ -28,6 +31,12 @@ unsafe fn open_here(path: *const c_char, flags: c_int, mode: mode_t) -> c_int {
     unsafe { open_at(AT_FDCWD, path, flags, mode) }
 }
 
+/// What a fortified build calls when it has no mode to pass.
+unsafe fn open_existing(path: *const c_char, flags: c_int) -> c_int {
+    // SAFETY: the caller's promises are passed on.
+    unsafe { open_at(AT_FDCWD, path, flags, 0) }
+}
+
 unsafe fn open_at(at: c_int, path: *const c_char, flags: c_int, mode: mode_t) -> c_int {
     let open = |kind: Option<Kind>| -> Outcome {
         // The cache reads into unaligned buffers.
@@ -45,6 +54,13 @@ unsafe fn open_at(at: c_int, path: *const c_char, flags: c_int, mode: mode_t) ->
     }
     let creates = flags & libc::O_CREAT != 0;
     let writes = creates || flags & libc::O_ACCMODE != libc::O_RDONLY;
+    if is_output(flags, mode) {
+        return to_c(match place {
+            Place::Outside => open(None),
+            Place::Carried(name) if !is_reserved(&name) => open(None),
+            _ => Err(refuse_name()),
+        });
+    }
     to_c(match place {
         Place::Refused if writes => Err(libc::EPERM),
         Place::Outside | Place::Refused => open(None),
@@ -59,15 +75,43 @@ unsafe fn open_at(at: c_int, path: *const c_char, flags: c_int, mode: mode_t) ->
             None => Err(libc::ENOENT),
         },
         Place::Carried(name) if writes && !shim.setup.is_replica => {
-            let mut sender = shim.stream.sender();
-            open(Some(Kind::Carried)).inspect(|fd| {
-                let length = ipc::sys::file_bytes(*fd as c_int);
-                let is_empty = length.unwrap_or_else(|_| fatal("cannot stat an open file")) == 0;
-                sender.send(Event::Open { handle: fd.cast_unsigned(), path: &name, is_empty });
-            })
+            open_carried(shim, &name, &open)
         }
         Place::Carried(_) | Place::Local => open(Some(Kind::Local)),
     })
+}
+
+/// Whether the server opens a text log, or the target of `INTO OUTFILE`, which alone it makes readable for everybody.
+/// Those stay out of the volume (rule M17).
+fn is_output(flags: c_int, mode: mode_t) -> bool {
+    let is_export = flags & libc::O_EXCL != 0 && mode == 0o644;
+    flags & libc::O_ACCMODE == libc::O_WRONLY && (is_export || flags & libc::O_APPEND != 0)
+}
+
+fn open_carried(shim: &Shim, path: &[u8], open: &dyn Fn(Option<Kind>) -> Outcome) -> Outcome {
+    let mut sender = shim.stream.sender();
+    let fd = open(Some(Kind::Carried(Content::at(path))))? as c_int;
+    if ipc::sys::file_bytes(fd).unwrap_or_else(|_| fatal("cannot stat an open file")) == 0 {
+        refusals::on_create(fd, path);
+        sender.send(Event::Open { handle: fd as u64, path, is_empty: true });
+    } else if sender.knows(path) {
+        sender.send(Event::Open { handle: fd as u64, path, is_empty: false });
+    } else {
+        close_any(fd);
+        return Err(refuse_foreign());
+    }
+    Ok(fd.into())
+}
+
+fn refuse_name() -> c_int {
+    refusals::refuse(1290, "That name is reserved for the server's own files; choose another")
+}
+
+fn refuse_foreign() -> c_int {
+    refusals::refuse(
+        1290,
+        "A file that was copied into the data directory is not in Sixfold's volume; load a dump instead",
+    )
 }
 
 /// On a writer, only a tablespace that the log has announced may be created.
@@ -96,6 +140,11 @@ fn create_space(
 }
 
 fn close_any(fd: c_int) -> c_int {
+    match descriptors::get(fd) {
+        Some((shim, Kind::Carried(_))) => shim.stream.on_close(fd),
+        Some((shim, Kind::Client(_))) => _ = shim.board.clients.fetch_sub(1, SeqCst),
+        _ => {}
+    }
     descriptors::set(fd, None);
     raw::close(fd)
 }
@@ -152,6 +201,10 @@ unsafe fn rename_any(from: *const c_char, to: *const c_char) -> c_int {
         (Place::Outside, Place::Outside) => rename(),
         (Place::Carried(from), Place::Carried(to)) if !is_directory(shim, &from) => {
             let mut sender = shim.stream.sender();
+            let exists = || ipc::sys::identity(&paths::absolute(&shim.setup, &from)).is_ok();
+            if !shim.setup.is_replica && !sender.knows(&from) && exists() {
+                return to_c(Err(refuse_foreign()));
+            }
             rename().inspect(|_| sender.send(Event::Rename(&from, &to)))
         }
         (Place::Space(from), Place::Space(to)) => move_space(shim, &from, Some(to), &rename),
@@ -201,6 +254,7 @@ unsafe fn make_directory(path: *const c_char, mode: mode_t) -> c_int {
     let make = || outcome(unsafe { raw::mkdirat(AT_FDCWD, path, mode) });
     // SAFETY: as above.
     to_c(match unsafe { place(AT_FDCWD, path) } {
+        Some((_, Place::Carried(name))) if is_reserved_database(&name) => Err(refuse_name()),
         Some((shim, Place::Carried(mut name))) => {
             name.push(b'/');
             let mut sender = shim.stream.sender();
@@ -223,6 +277,7 @@ unsafe fn make_link(target: *const c_char, link: *const c_char) -> c_int {
 
 export! {
     fn open64 (path: *const c_char, flags: c_int, mode: mode_t) -> c_int = open_here;
+    fn __open64_2 (path: *const c_char, flags: c_int) -> c_int = open_existing;
     fn openat64 (at: c_int, path: *const c_char, flags: c_int, mode: mode_t) -> c_int = open_at;
     fn close (fd: c_int) -> c_int = close_any;
     fn unlink (path: *const c_char) -> c_int = remove_file;

@@ -1,5 +1,6 @@
 //! What a path means to the volume.
 
+use std::collections::HashSet;
 use std::ffi::{CStr, CString, OsStr, c_int};
 use std::os::unix::ffi::{OsStrExt as _, OsStringExt as _};
 use std::path::{Path, PathBuf};
@@ -34,6 +35,7 @@ pub fn classify(setup: &Setup, at: c_int, path: &CStr) -> Place {
         Some(b"ib_logfile0") => Place::Log,
         Some(b"ib_logfile101") => Place::Refused,
         Some(b"" | b"ibtmp1") => Place::Local,
+        Some(path) if path.starts_with(mysql_seam::files::SCRATCH) => Place::Local,
         Some(path) if is_space || path == b"ibdata1" => Place::Space(path.to_vec()),
         Some(path) => Place::Carried(path.to_vec()),
     }
@@ -53,4 +55,23 @@ fn resolve(at: c_int, path: &Path) -> Option<PathBuf> {
 pub fn absolute(setup: &Setup, path: &[u8]) -> CString {
     let joined = Path::new(OsStr::from_bytes(&setup.directory)).join(OsStr::from_bytes(path));
     CString::new(joined.into_os_string().into_vec()).unwrap_or_default()
+}
+
+/// The paths of the files in a writer's new data directory.
+pub fn files(setup: &Setup) -> std::io::Result<HashSet<Vec<u8>>> {
+    let data = Path::new(OsStr::from_bytes(&setup.directory));
+    let mut found = HashSet::new();
+    let mut unread = Vec::from_iter((!setup.is_replica).then(PathBuf::new));
+    while let Some(directory) = unread.pop() {
+        for entry in data.join(&directory).read_dir()? {
+            let entry = entry?;
+            let path = directory.join(entry.file_name());
+            if entry.file_type()?.is_dir() {
+                unread.push(path);
+            } else {
+                found.insert(path.into_os_string().into_vec());
+            }
+        }
+    }
+    Ok(found)
 }

@@ -1,18 +1,23 @@
 //! The ordered stream of events to the daemon, and the waits for its durability (rules M1, M2). On a replica there is
 //! no stream: nothing is sent, and nothing waits.
+//!
+//! Redo is held back until something depends on it, so that a commit's redo and binary log travel in one batch.
 
 use std::cell::Cell;
+use std::collections::HashSet;
 use std::ffi::c_int;
-use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::SeqCst;
+use std::sync::atomic::{AtomicI32, AtomicU64};
 use std::sync::{Mutex, MutexGuard};
 
-use mysql_seam::{Event, SharedBoard};
+use mysql_seam::{Event, Note, SharedBoard, binlog_number};
 
 use crate::support::{fatal, lock};
 
 /// A larger buffer is freed after its event.
 const BUFFER_BYTES_KEPT: usize = 1 << 20;
+const HELD_BYTES_MAX: usize = 64 << 10;
+const NO_FILE: c_int = -1;
 
 thread_local! {
     /// The last file operation of this thread. The server replies after some without a sync.
@@ -22,48 +27,143 @@ thread_local! {
 pub struct Stream {
     fd: Option<c_int>,
     board: &'static SharedBoard,
-    buffer: Mutex<Vec<u8>>,
-    sent: AtomicU64,
+    state: Mutex<State>,
+    /// The redo up to here is known to be durable.
+    durable_lsn: AtomicU64,
+    /// The binary log that is being written. The server goes on without one after some errors.
+    binlog: AtomicI32,
+}
+
+struct State {
+    held: Vec<u8>,
+    /// Events so far, including those that are held.
+    events: u64,
+    /// Where their redo ends.
+    lsn: u64,
+    /// The paths of the volume's files.
+    files: HashSet<Vec<u8>>,
 }
 
 /// The right to send. Held across a file operation and its event, so that both have the same order.
 pub struct Sender<'a> {
     stream: &'a Stream,
-    buffer: MutexGuard<'a, Vec<u8>>,
+    state: MutexGuard<'a, State>,
 }
 
 impl Stream {
-    pub fn new(fd: Option<c_int>, board: &'static SharedBoard) -> Stream {
-        Stream { fd, board, buffer: Mutex::default(), sent: AtomicU64::new(0) }
+    pub fn new(
+        fd: Option<c_int>,
+        board: &'static SharedBoard,
+        lsn: u64,
+        files: HashSet<Vec<u8>>,
+    ) -> Stream {
+        let state = Mutex::new(State { held: Vec::new(), events: 0, lsn, files });
+        Stream { fd, board, state, durable_lsn: lsn.into(), binlog: NO_FILE.into() }
     }
 
     pub fn sender(&self) -> Sender<'_> {
-        Sender { stream: self, buffer: lock(&self.buffer) }
+        Sender { stream: self, state: lock(&self.state) }
     }
 
     /// Waits until every event so far is durable.
     pub fn sync(&self) {
-        self.board.wait_durable(self.sent.load(SeqCst));
+        let mut sender = self.sender();
+        sender.flush();
+        let State { events, lsn, .. } = *sender.state;
+        drop(sender);
+        self.board.wait_durable(events);
+        self.durable_lsn.fetch_max(lsn, SeqCst);
+    }
+
+    /// Leaves that wait to the commit's sync of the binary log, and at the latest to this thread's reply.
+    pub fn sync_with_binlog(&self) {
+        if self.binlog.load(SeqCst) == NO_FILE {
+            return self.sync();
+        }
+        OWN.set(lock(&self.state).events);
     }
 
     /// Waits until this thread's file operations are durable.
     pub fn sync_own(&self) {
-        self.board.wait_durable(OWN.get());
+        if self.board.durable() < OWN.get() {
+            self.sender().flush();
+            self.board.wait_durable(OWN.get());
+        }
+    }
+
+    /// Waits until storage can build a page with this LSN.
+    pub fn sync_redo(&self, lsn: u64) {
+        if lsn > self.durable_lsn.load(SeqCst) {
+            self.sync();
+        }
+    }
+
+    pub fn on_close(&self, fd: c_int) {
+        self.binlog.compare_exchange(fd, NO_FILE, SeqCst, SeqCst).ok(); // usually it is another file
     }
 }
 
 impl Sender<'_> {
+    /// Whether the volume has a file at this path.
+    pub fn knows(&self, path: &[u8]) -> bool {
+        self.state.files.contains(path)
+    }
+
     pub fn send(&mut self, event: Event<'_>) {
-        let Some(fd) = self.stream.fd else { return };
-        event.encode(&mut self.buffer);
-        if ipc::socket::send(fd, &self.buffer, true).is_err() {
+        if self.stream.fd.is_none() {
+            return;
+        }
+        self.track(event);
+        event.encode(&mut self.state.held);
+        self.state.events += 1;
+        if !matches!(event, Event::Redo(..)) || self.state.held.len() > HELD_BYTES_MAX {
+            self.flush();
+        }
+        if !matches!(event, Event::Redo(..) | Event::Open { is_empty: false, .. }) {
+            OWN.set(self.state.events);
+        }
+    }
+
+    /// Only on a writer.
+    pub fn note(&mut self, note: Note) {
+        note.encode(&mut self.state.held);
+        self.state.events += 1;
+        // The others are made under a lock of the server's, and matter only to the events after them.
+        if matches!(note, Note::End(_)) {
+            self.flush();
+            OWN.set(self.state.events);
+        }
+    }
+
+    fn track(&mut self, event: Event<'_>) {
+        let files = &mut self.state.files;
+        match event {
+            Event::Redo(start, bytes) => self.state.lsn = start + bytes.len() as u64,
+            Event::Open { handle, path, is_empty: true } => {
+                files.insert(path.to_vec());
+                if binlog_number(path).is_some() {
+                    self.stream.binlog.store(handle as c_int, SeqCst);
+                }
+            }
+            Event::Rename(from, to) => {
+                files.remove(from);
+                files.insert(to.to_vec());
+            }
+            Event::Remove(path) if path.ends_with(b"/") => {
+                files.retain(|file| !file.starts_with(path))
+            }
+            Event::Remove(path) => _ = files.remove(path),
+            _ => {}
+        }
+    }
+
+    fn flush(&mut self) {
+        let held = &mut self.state.held;
+        let Some(fd) = self.stream.fd.filter(|_| !held.is_empty()) else { return };
+        if ipc::socket::send(fd, held, true).is_err() {
             fatal("the daemon is gone");
         }
-        self.buffer.clear();
-        self.buffer.shrink_to(BUFFER_BYTES_KEPT);
-        let count = self.stream.sent.fetch_add(1, SeqCst) + 1;
-        if !matches!(event, Event::Redo(..) | Event::Open { is_empty: false, .. }) {
-            OWN.set(count);
-        }
+        held.clear();
+        held.shrink_to(BUFFER_BYTES_KEPT);
     }
 }

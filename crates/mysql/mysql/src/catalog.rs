@@ -10,6 +10,7 @@ use daemon::activation::Stamp;
 use innodb::keys::Key;
 use innodb::log::PageId;
 use innodb::page::PAGE_BYTES;
+use mysql_seam::binlog_number;
 use registry::VolumeInfo;
 use serde::{Deserialize, Serialize};
 use types::{GroupId, PageKey};
@@ -28,24 +29,58 @@ pub fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 pub struct Manifest {
     pub format: u32,
     pub extent_pages: u32,
-    /// The password with which replicas read the writer's binary log.
+    /// The password with which replicas of release 0.2.0 read the writer's binary log.
     pub replica_password: String,
     /// The mark that a restore or a clone leaves, and the first writer replaces with a stamp (rule M10).
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_new_copy: bool,
+    /// The first writer is to forget the server from which the volume was imported.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_import: bool,
     /// Whether the volume is an inactive copy. Earlier releases store none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stamp: Option<Stamp>,
+    /// The release series that the system tables are for. Earlier releases store none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub series: Option<String>,
 }
 
-/// A volume's manifest with the mark of a new copy. One that cannot be read is left to the writer, which refuses it.
-#[must_use]
-pub fn marked(manifest: Bytes) -> Bytes {
+impl Manifest {
+    pub fn series(&self) -> &str {
+        self.series.as_deref().unwrap_or("10.11")
+    }
+}
+
+/// A manifest that cannot be read is left to the writer, which refuses it.
+fn edited(
+    manifest: Bytes,
+    edit: impl FnOnce(&mut serde_json::Map<String, serde_json::Value>),
+) -> Bytes {
     let Ok(serde_json::Value::Object(mut fields)) = serde_json::from_slice(&manifest) else {
         return manifest;
     };
-    fields.insert("is_new_copy".to_owned(), true.into());
+    edit(&mut fields);
     serde_json::Value::Object(fields).to_string().into()
+}
+
+/// A volume's manifest with the mark of a new copy.
+#[must_use]
+pub fn marked(manifest: Bytes) -> Bytes {
+    edited(manifest, |fields| _ = fields.insert("is_new_copy".to_owned(), true.into()))
+}
+
+/// The same for a finished import.
+#[must_use]
+pub fn imported(manifest: Bytes) -> Bytes {
+    edited(marked(manifest), |fields| _ = fields.insert("is_import".to_owned(), true.into()))
+}
+
+/// The manifest of a volume that takes the place of this one. If this is active, so is that.
+#[must_use]
+pub fn upgraded(manifest: Bytes) -> Bytes {
+    let is_active =
+        |stamp: &serde_json::Value| Stamp::deserialize(stamp).is_ok_and(|stamp| stamp.is_active());
+    edited(manifest, |fields| fields.retain(|name, value| name != "stamp" || !is_active(value)))
 }
 
 #[derive(Clone, Copy)]
@@ -68,6 +103,8 @@ pub struct Catalog {
     /// File numbers by path.
     pub files: BTreeMap<Vec<u8>, u64>,
     pub next_file: u64,
+    /// The files that a data directory is built without.
+    pub left_out: fn(&[u8]) -> bool,
     allocator: ExtentAllocator,
     /// Pages in each group.
     filled: BTreeMap<GroupId, u64>,
@@ -82,6 +119,7 @@ impl Catalog {
             spaces: BTreeMap::new(),
             files: BTreeMap::new(),
             next_file: 0,
+            left_out: |_| false,
             allocator: ExtentAllocator { group, extent: (group / 8).clamp(8, 1024) },
             filled: volume.groups.iter().map(|group| (GroupId(group.id), 0)).collect(),
         }
@@ -113,6 +151,23 @@ impl Catalog {
             _ => bail!("unknown catalog key {key}"),
         }
         Ok(())
+    }
+
+    /// The binary logs, oldest first: each one's number and file.
+    pub fn binlogs(&self) -> Vec<(u64, u64)> {
+        let named = self.files.range(b"binlog.".to_vec()..b"binlog/".to_vec());
+        let mut found: Vec<_> =
+            named.filter_map(|(path, file)| Some((binlog_number(path)?, *file))).collect();
+        found.sort_unstable();
+        found
+    }
+
+    /// Whether a loaded extent is in a group that was added after the volume's record was read.
+    pub fn has_unknown_group(&self) -> bool {
+        self.spaces
+            .values()
+            .flat_map(|space| space.extents.values())
+            .any(|extent| !self.has_group(extent.group))
     }
 
     pub fn extent_pages(&self) -> u32 {

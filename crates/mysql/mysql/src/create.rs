@@ -74,9 +74,12 @@ impl FirstAccount {
         for host in hosts {
             add(format!("CREATE USER {user}@'{host}' IDENTIFIED BY PASSWORD {hash}"));
             add(format!("GRANT ALL ON *.* TO {user}@'{host}' WITH GRANT OPTION"));
+            add(format!(
+                "INSERT INTO mysql.proxies_priv (User, Host, With_grant) VALUES ({user}, '{host}', 1)"
+            ));
         }
         if let Some(database) = &self.database {
-            add(format!("CREATE DATABASE `{}`", database.replace('`', "``")));
+            add(format!("CREATE DATABASE {}", mywire::identifier(database)));
         }
         sql
     }
@@ -109,7 +112,7 @@ pub fn install(
         .args(["--no-defaults", "--datadir=./data", "--tmpdir=.", "--extra-file=account.sql"])
         .arg(format!("--basedir={}", programs.base.display()))
         .args(["--skip-test-db", "--skip-name-resolve", "--auth-root-authentication-method=normal"])
-        .args(settings.creation_arguments())
+        .args(settings.creation_arguments(programs.series()))
         .stdin(Stdio::null())
         .output()
         .with_context(|| format!("cannot run {}", programs.install.display()))?;
@@ -134,7 +137,7 @@ fn installer_messages(stderr: &[u8], stdout: &[u8]) -> String {
 /// Copies what [`install`] has made into the volume, and waits until it is durable.
 pub fn import(
     dir: &Path,
-    volume: &VolumeInfo,
+    (volume, series): (&VolumeInfo, &str),
     shipper: &mut Shipper,
     stop: &dyn Fn() -> bool,
 ) -> anyhow::Result<()> {
@@ -168,7 +171,9 @@ pub fn import(
             extent_pages,
             replica_password,
             is_new_copy: false,
+            is_import: false,
             stamp: None,
+            series: Some(series.to_owned()),
         };
         translator.complete(catalog, manifest)
     })?;

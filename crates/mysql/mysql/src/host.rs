@@ -1,8 +1,9 @@
 //! What every part of the daemon shares, whichever role the instance has.
 
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, Mutex, Weak};
 
 use daemon::{CacheStats, ComputeConfig, DaemonMetrics, DiskSpace, role};
 use innodb::page::PAGE_BYTES;
@@ -14,6 +15,7 @@ use types::VolumeId;
 use crate::create::FirstAccount;
 use crate::layout::DATA;
 use crate::programs::Programs;
+use crate::progress::Progress;
 use crate::settings::Settings;
 
 /// The file in an instance's directory that holds the id of its volume.
@@ -27,7 +29,7 @@ pub fn served_volume(dir: &Path) -> Option<VolumeId> {
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct Options {
-    /// MariaDB's programs.
+    /// MariaDB's programs. Others are looked for if the volume exists and has another series.
     pub programs: Programs,
     /// For a new volume.
     pub account: FirstAccount,
@@ -41,9 +43,32 @@ impl Options {
     }
 }
 
+/// The progress and the number of a replica's current server.
+type Current = (Weak<Mutex<Progress>>, Option<u64>);
+
+/// What the relay's threads need of the current role.
+#[derive(Default)]
+pub struct Shared {
+    pub replica: Mutex<Option<Current>>,
+    /// From the manifest, while the instance writes.
+    pub replica_password: Mutex<Option<String>>,
+}
+
+/// What one start of a writer leaves to the next (rule M18).
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+pub enum Repair {
+    #[default]
+    None,
+    Needed,
+    Tried,
+    Upgraded,
+}
+
 pub struct Host<'a> {
     pub config: &'a ComputeConfig,
-    pub options: &'a Options,
+    pub account: &'a FirstAccount,
+    /// Those of the volume's series.
+    pub programs: Programs,
     pub settings: Settings,
     pub control: Client,
     /// Where metrics are served.
@@ -53,6 +78,10 @@ pub struct Host<'a> {
     pub metrics: DaemonMetrics,
     pub lag: Gauge,
     pub stats: Arc<CacheStats>,
+    pub shared: Arc<Shared>,
+    pub repair: Mutex<Repair>,
+    /// Numbers the servers of a replica.
+    pub servers_started: AtomicU64,
 }
 
 impl Host<'_> {

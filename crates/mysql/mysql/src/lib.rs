@@ -1,34 +1,40 @@
 //! The daemon beside MariaDB: it ships InnoDB's redo and the server's other files to a volume, serves page misses and
 //! supervises the server. The README has the numbered rules (M1 and on) that comments cite.
 //!
-//! Reading order, each part using only those before it: [`settings`], [`programs`], `catalog`, `translate` (events to
-//! records), `storage` (reads), `commits` and `ship` (the commit path), `layout` and `create` (data directories), `host`,
-//! `server`, `relay`, [`verify`], `writer`, `replica` and `run`. The `daemon` crate has what does not depend on the engine.
+//! Reading order, each part using only those before it: [`settings`], `imports` and [`programs`], `catalog`, `activity`,
+//! `translate` (events to records), `storage` (reads), `commits` and `ship` (the commit path), `layout` and `create` (data
+//! directories), `progress`, `host`, `server`, [`export`], `status`, [`verify`], `relay`, `writer`, `replica` and `run`. The `daemon`
+//! crate has what does not depend on the engine.
 
+mod activity;
 mod catalog;
 mod commits;
 mod create;
+pub mod export;
 mod host;
+mod imports;
 mod layout;
 pub mod programs;
+mod progress;
 mod relay;
 mod replica;
 mod run;
 mod server;
 pub mod settings;
 mod ship;
+mod status;
 mod storage;
 mod translate;
 pub mod verify;
 mod writer;
 
-pub use catalog::marked;
-pub use create::FirstAccount;
+pub use catalog::{imported, marked, upgraded};
+pub use create::{FirstAccount, random_password};
 pub use host::Options;
 pub use run::run;
-pub use server::connect;
+pub use server::{connect, define_account};
 
-/// How the control plane records a volume of this engine.
+/// How the control plane records a volume of the oldest series; see [`programs::Programs::engine`].
 #[must_use]
 pub fn engine() -> registry::EngineVersion {
     registry::EngineVersion::new("mysql", "10.11")

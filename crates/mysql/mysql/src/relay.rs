@@ -1,26 +1,26 @@
-//! The binary log's way from a writer to its replicas, under the cluster's mutual TLS (rule M8).
-//!
-//! ```text
-//! replica's server ── loopback ──► Tunnel ══ TLS ══► Relay ── Unix socket ──► writer's server
-//! ```
+//! What other instances of the volume may ask of this one, under the cluster's mutual TLS (rule M8): a writer compares
+//! its tables with a replica's, and a replica of release 0.2.0 reads the binary log from the writer's server.
 
 use std::io::{self, Read as _, Write as _};
-use std::net::{Shutdown, TcpListener, TcpStream};
+use std::net::Shutdown;
 use std::os::unix::net::UnixStream;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::thread::Builder;
 
-use daemon::relay::{self as transport, ACCEPT_AGAIN_AFTER, Rejection, Service, pass_on};
+use daemon::relay::{self as transport, Rejection, Service, pass_on};
 use mywire::packet::{self, ServerError};
 use registry::Client;
 use tls::{Channel, audit};
 
 use crate::catalog::lock;
-use crate::host::served_volume;
-use crate::server::{REPLICA_USER, SOCKET, in_run};
+use crate::host::{Shared, served_volume};
+use crate::server::{SOCKET, connect, define_account, in_run};
+use crate::verify::replicas;
 
-/// A tunnel begins with this, because the relay tells plaintext from TLS by the caller's first bytes.
+/// The account with which the binary log is read.
+const REPLICA_USER: &str = "sixfold_replica";
+/// A reader of the log begins with this, because the relay tells plaintext from TLS by the caller's first bytes.
 const PREAMBLE: [u8; 16] = *b"sixfold binlog 1";
 /// A replica's packets are short.
 const PAYLOAD_BYTES_MAX: usize = 64 << 10;
@@ -34,11 +34,12 @@ fn error(code: u16, message: &str) -> Vec<u8> {
     ServerError { code, message: message.to_owned() }.instead_of_greeting()
 }
 
-/// The writer's end. The server takes its callers for local ones, so they may log in only as [`REPLICA_USER`].
+/// The server takes its callers for local ones, so they may log in only as [`REPLICA_USER`].
 pub struct Relay {
     /// The instance's directory.
     pub dir: PathBuf,
     pub control: Client,
+    pub shared: Arc<Shared>,
 }
 
 /// Why a session ends.
@@ -74,10 +75,17 @@ impl Relay {
     fn relay(&self, mut caller: &Channel) -> Result<(), Ended> {
         let mut preamble = [0; PREAMBLE.len()];
         caller.read_exact(&mut preamble)?;
-        if preamble != PREAMBLE {
+        if ![PREAMBLE, replicas::PREAMBLE].contains(&preamble) {
             return Err(Ended::Refused("this port is only for the volume's replicas".to_owned()));
         }
         transport::authorize(caller, &|| self.regional_volumes()).map_err(Ended::Refused)?;
+        if preamble == replicas::PREAMBLE {
+            replicas::answer(caller, &self.dir, &self.shared);
+            return Ok(());
+        }
+        if let Err(error) = self.provide_account() {
+            tracing::warn!(%error, "cannot create the account {REPLICA_USER}");
+        }
         let Ok(server) = in_run(&self.dir, SOCKET, UnixStream::connect) else {
             let message = "MariaDB is not running on this instance";
             return Ok(caller.write_all(&error(UNAVAILABLE, message))?);
@@ -91,6 +99,19 @@ impl Relay {
             server.shutdown(Shutdown::Both).ok(); // ends the other thread
             ended
         })
+    }
+
+    fn provide_account(&self) -> Result<(), mywire::Error> {
+        let Some(password) = lock(&self.shared.replica_password).clone() else { return Ok(()) };
+        let (mut session, hash) = (connect(&self.dir)?, mywire::password_hash(&password));
+        let found = session.query(&format!("SHOW CREATE USER {REPLICA_USER}@localhost"));
+        if !found
+            .is_ok_and(|rows| rows.value().is_some_and(|definition| definition.contains(&hash)))
+        {
+            let create = define_account(REPLICA_USER, "localhost", &hash);
+            session.query(&format!("SET sql_log_bin = 0; {create}; GRANT REPLICATION SLAVE ON *.* TO {REPLICA_USER}@localhost"))?;
+        }
+        Ok(())
     }
 
     /// What the regions of a global database call this volume.
@@ -129,64 +150,4 @@ fn read_packet(mut caller: &Channel) -> Result<Vec<u8>, Ended> {
     bytes.resize(header.len() + length, 0);
     caller.read_exact(&mut bytes[header.len()..])?;
     Ok(bytes)
-}
-
-/// A writer that a replica follows.
-#[derive(Clone, Default, PartialEq, Eq)]
-pub struct Source {
-    pub relay: String,
-    /// The name of its volume, if that is in another region.
-    pub volume: Option<String>,
-    pub epoch: u64,
-}
-
-/// The replica's end, for the life of the process. MariaDB replicates only over TCP. Other local users can reach the
-/// port too, but they do not have the account's password.
-pub struct Tunnel {
-    port: u16,
-    source: Arc<Mutex<Source>>,
-}
-
-impl Tunnel {
-    pub fn start() -> io::Result<Tunnel> {
-        let listener = TcpListener::bind("127.0.0.1:0")?;
-        let tunnel = Tunnel { port: listener.local_addr()?.port(), source: Arc::default() };
-        let source = Arc::clone(&tunnel.source);
-        let thread = || Builder::new().name("tunnel".to_owned());
-        thread().spawn(move || {
-            for local in listener.incoming() {
-                let source = lock(&source).clone();
-                if local.and_then(|local| thread().spawn(move || carry(&local, &source))).is_err() {
-                    std::thread::sleep(ACCEPT_AGAIN_AFTER);
-                }
-            }
-        })?;
-        Ok(tunnel)
-    }
-
-    /// Leads new connections to this writer; returns the port for them.
-    pub fn lead_to(&self, source: &Source) -> u16 {
-        *lock(&self.source) = source.clone();
-        self.port
-    }
-}
-
-fn carry(mut local: &TcpStream, source: &Source) -> io::Result<()> {
-    local.set_nodelay(true)?;
-    let remote = match transport::connect(&source.relay, source.volume.as_deref()) {
-        Ok(remote) => remote,
-        Err(why) => {
-            let message = format!("cannot connect to the relay at {}: {why}", source.relay);
-            return local.write_all(&error(UNAVAILABLE, &message));
-        }
-    };
-    (&remote).write_all(&PREAMBLE)?;
-    std::thread::scope(|scope| {
-        Builder::new().name("tunnel".to_owned()).spawn_scoped(scope, || {
-            pass_on(&remote, local);
-            local.shutdown(Shutdown::Both).ok(); // ends the other direction
-        })?;
-        pass_on(local, &remote);
-        remote.socket().shutdown(Shutdown::Both)
-    })
 }

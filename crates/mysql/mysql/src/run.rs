@@ -1,7 +1,7 @@
 //! MariaDB's daemon, as an edition of `daemon::lifecycle`.
 
 use std::fs;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::Instant;
 
 use anyhow::Context as _;
@@ -13,14 +13,14 @@ use registry::{Client, VolumeInfo, WithEngine};
 use telemetry::Metrics;
 use types::VolumeId;
 
+use crate::catalog::lock;
 use crate::host::{Host, Options, SERVED, served_volume};
-use crate::relay::{Relay, Tunnel};
+use crate::relay::Relay;
 use crate::settings::Settings;
-use crate::{replica, writer};
+use crate::{layout, programs, replica, status, writer};
 
 struct Daemon<'a> {
     host: Host<'a>,
-    tunnel: Tunnel,
 }
 
 /// Runs the daemon until it is asked to stop (SIGTERM, SIGINT) or cannot go on. Call it on the main thread: the server
@@ -37,10 +37,16 @@ pub fn run(config: &ComputeConfig, options: &Options) -> anyhow::Result<()> {
     let metrics = Metrics::new("compute", config.name.as_str());
     let http = telemetry::serve_http(&config.http, &metrics, axum::Router::new())?;
     let control = Client::new(&config.control);
-    let relay = Relay { dir: config.dir.clone(), control: control.clone() };
+    daemon::directory::make_directory(&config.dir.join(layout::RUN))?;
+    status::start(&config.dir, control.clone())
+        .context("cannot listen in the instance's run folder")?;
+    let shared = Arc::default();
+    let relay =
+        Relay { dir: config.dir.clone(), control: control.clone(), shared: Arc::clone(&shared) };
     let host = Host {
         config,
-        options,
+        account: &options.account,
+        programs: options.programs.clone(),
         settings: Settings::new(&config.settings)?,
         control,
         http: http.address().to_string(),
@@ -48,9 +54,11 @@ pub fn run(config: &ComputeConfig, options: &Options) -> anyhow::Result<()> {
         metrics: DaemonMetrics::new(&metrics),
         lag: replay_lag(&metrics),
         stats: Arc::default(),
+        shared,
+        repair: Mutex::default(),
+        servers_started: 0.into(),
     };
-    let tunnel = Tunnel::start().context("cannot listen on 127.0.0.1")?;
-    match lifecycle::run(&mut Daemon { host, tunnel }, begun) {
+    match lifecycle::run(&mut Daemon { host }, begun) {
         Err(error) if asked_to_stop() => {
             tracing::info!(interrupted = format!("{error:#}"), "stopped");
             Ok(())
@@ -69,9 +77,19 @@ impl Edition for Daemon<'_> {
     }
 
     fn find_volume(&mut self) -> anyhow::Result<VolumeInfo> {
-        let (ours, dir) = (crate::engine(), &self.host.config.dir);
+        let (ours, dir) = (self.host.programs.engine(), &self.host.config.dir);
         let WithEngine { volume, engine } = lifecycle::look_up(&self.host, &ours)?;
-        ours.check_volume(&volume.name, &engine).map_err(anyhow::Error::msg)?;
+        if engine.name == ours.name && engine != ours {
+            let found = programs::of_series(&engine.version);
+            self.host.programs =
+                found.with_context(|| format!("volume {} holds {engine}", volume.name))?;
+        }
+        self.host.repair = Mutex::default();
+        self.host
+            .programs
+            .engine()
+            .check_volume(&volume.name, &engine)
+            .map_err(anyhow::Error::msg)?;
         // Not again: the disk may be full until the old data directory is deleted.
         if served_volume(dir) != Some(volume.id) {
             fs::write(dir.join(SERVED), volume.id.to_string())
@@ -81,11 +99,13 @@ impl Edition for Daemon<'_> {
     }
 
     fn write(&self, volume: &VolumeInfo, begun: Instant) -> anyhow::Result<End> {
-        self.host.options.programs.check_again()?;
-        writer::run(&self.host, volume, begun)
+        self.host.programs.check_again()?;
+        let end = writer::run(&self.host, volume, begun);
+        *lock(&self.host.shared.replica_password) = None;
+        end
     }
 
     fn follow(&self, volume: VolumeId) -> anyhow::Result<End> {
-        replica::run(&self.host, volume, &self.tunnel)
+        replica::run(&self.host, volume)
     }
 }

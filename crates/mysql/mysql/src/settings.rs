@@ -26,6 +26,7 @@ const FIXED: &[(&str, &str, Change, &str)] = &[
     ("sync_frm", "1", AtRunTime, DURABLE),
     ("aria_group_commit", "none", AtRunTime, DURABLE),
     ("debug_no_sync", "0", AtStart, DURABLE),
+    ("init_rpl_role", "MASTER", AtStart, "recovery would otherwise roll back acknowledged commits"),
     ("binlog_format", "ROW", AtRunTime, BINLOG),
     ("log_bin", "binlog", AtStart, BINLOG),
     (
@@ -34,11 +35,16 @@ const FIXED: &[(&str, &str, Change, &str)] = &[
         AtRunTime,
         "the writer's daemon checks a replica's requests",
     ),
-    ("enforce_storage_engine", "InnoDB", AtRunTime, ENGINE),
+    // The preload library enforces it for permanent tables, whatever `SET` does.
+    ("enforce_storage_engine", "InnoDB", AtStart, ENGINE),
     ("innodb_flush_method", "fsync", AtStart, FILE_CALLS),
     ("innodb_use_native_aio", "0", AtStart, FILE_CALLS),
     ("innodb_use_atomic_writes", "0", AtStart, FILE_CALLS),
     ("innodb_log_file_buffering", "1", AtRunTime, FILE_CALLS),
+    ("innodb_log_file_write_through", "0", AtRunTime, FILE_CALLS),
+    ("innodb_data_file_write_through", "0", AtRunTime, FILE_CALLS),
+    ("innodb_data_file_buffering", "1", AtRunTime, FILE_CALLS),
+    ("binlog_large_commit_threshold", "18446744073709551615", AtRunTime, FILE_CALLS),
     ("innodb_log_file_mmap", "0", AtStart, FILE_CALLS),
     ("innodb_log_write_ahead_size", "512", AtStart, FILE_CALLS),
     ("innodb_log_buffer_size", "16777216", AtStart, FILE_CALLS),
@@ -50,7 +56,7 @@ const FIXED: &[(&str, &str, Change, &str)] = &[
     ("innodb_undo_tablespaces", "0", AtStart, FORMAT),
     ("innodb_encrypt_tables", "0", AtRunTime, ENCRYPTION),
     ("innodb_encrypt_log", "0", AtStart, ENCRYPTION),
-    ("innodb_doublewrite", "0", AtStart, CACHE),
+    ("innodb_doublewrite", "0", AtRunTime, CACHE),
     ("innodb_force_recovery", "0", AtStart, CACHE),
     ("innodb_read_only", "0", AtStart, CACHE),
     ("innodb_buffer_pool_dump_at_shutdown", "0", AtRunTime, CACHE),
@@ -85,9 +91,43 @@ const DEFAULTS: &[(&str, &str)] = &[
     // The volume needs no page to be written.
     ("innodb_fast_shutdown", "2"),
     ("slave_net_timeout", "5"),
+    ("slave_connections_needed_for_purge", "0"),
+    ("binlog_gtid_index", "0"),
     ("general_log_file", "../run/general.log"),
     ("slow_query_log_file", "../run/slow.log"),
 ];
+
+/// The options above that only one series has.
+const ONLY_IN: [(&str, &str); 2] = [
+    ("10.11", "innodb_change_buffering innodb_flush_method"),
+    (
+        "11.8",
+        "binlog_gtid_index binlog_large_commit_threshold innodb_data_file_buffering innodb_data_file_write_through \
+              innodb_log_file_write_through slave_connections_needed_for_purge",
+    ),
+];
+
+const REPLICA_DEFAULTS: &[(&str, &str)] =
+    &[("slave_parallel_threads", "4"), ("max_relay_log_size", "16M")];
+/// What keeps a replica equal to the writer (rule M12). These are locked there.
+const ON_REPLICAS: &[(&str, &str)] = &[
+    ("read_only", "1"),
+    ("event_scheduler", "OFF"),
+    ("gtid_strict_mode", "0"),
+    ("init_slave", ""),
+    ("secure_timestamp", "NO"),
+    ("slave_ddl_exec_mode", "STRICT"),
+    ("slave_exec_mode", "STRICT"),
+    ("slave_max_allowed_packet", "1G"),
+    ("slave_max_statement_time", "0"),
+    ("slave_net_timeout", "2000000"),
+    ("slave_run_triggers_for_rbr", "NO"),
+    ("slave_type_conversions", ""),
+    ("read_binlog_speed_limit", "0"),
+    ("rpl_semi_sync_slave_enabled", "0"),
+];
+/// Options with these words are meant for the writer's replication from other servers.
+const NOT_FOR_REPLICAS: [&str; 3] = ["replicate_", "master_info_file", "relay_log_in"];
 
 const LOG_SIZE: &str = "innodb_log_file_size";
 /// The file takes no space, and a large one means few page writes.
@@ -169,9 +209,11 @@ impl Settings {
         self.given.iter().rev().find(|(given, _)| given == name).map(|(_, value)| value.as_str())
     }
 
-    /// Whether the user decides how long binary logs are kept.
-    pub fn expires_binlogs(&self) -> bool {
-        self.get("binlog_expire_logs_seconds").or(self.get("expire_logs_days")).is_some()
+    /// Whether a server of this series would make a certificate for itself.
+    pub fn makes_certificate(&self, series: &str) -> bool {
+        let decides =
+            |name: &str| ["ssl", "ssl_cert", "ssl_key"].iter().any(|end| name.ends_with(end));
+        series != "10.11" && !self.given.iter().any(|(name, _)| decides(name))
     }
 
     /// Whether the user has switched the event scheduler on, in any spelling.
@@ -188,26 +230,34 @@ impl Settings {
     }
 
     /// The options of a server. Later ones win.
-    pub fn arguments(&self, is_replica: bool) -> Vec<String> {
+    pub fn arguments(&self, series: &str, is_replica: bool) -> Vec<String> {
+        let applies =
+            |name: &str| !is_replica || !NOT_FOR_REPLICAS.iter().any(|word| name.contains(word));
         let given = self.given.iter().map(|(name, value)| (name.as_str(), value.as_str()));
         let log_bytes = self.log_bytes.to_string();
-        let of_role: &[(&str, &str)] = match is_replica {
-            true => {
-                &[("read_only", "1"), ("event_scheduler", "DISABLED"), ("skip_slave_start", "1")]
-            }
+        let (defaults, of_role) = if is_replica {
+            (
+                REPLICA_DEFAULTS,
+                [ON_REPLICAS, &[("replicate_same_server_id", "1"), ("skip_slave_start", "1")]]
+                    .concat(),
+            )
+        } else {
             // A writer may replicate from a server outside the cluster.
-            false => &[("log_slave_updates", "1")],
+            (&[][..], vec![("log_slave_updates", "1")])
         };
+        let defaults =
+            DEFAULTS.iter().chain(defaults).copied().filter(|(name, _)| is_in(series, name));
+        let fixed = fixed().filter(|(name, _)| is_in(series, name));
         let all =
-            DEFAULTS.iter().copied().chain(given).chain(fixed()).chain(of_role.iter().copied());
+            defaults.chain(given.filter(|(name, _)| applies(name))).chain(fixed).chain(of_role);
         all.chain([(LOG_SIZE, log_bytes.as_str()), ("relay_log", "relay")]).map(option).collect()
     }
 
     /// The options of the server that creates the system tables.
-    pub fn creation_arguments(&self) -> Vec<String> {
+    pub fn creation_arguments(&self, series: &str) -> Vec<String> {
         let lasting = ["lower_case_table_names", "character_set_server", "collation_server"];
         let given = lasting.into_iter().filter_map(|name| Some((name, self.get(name)?)));
-        let innodb = fixed().filter(|(name, _)| name.starts_with("innodb_"));
+        let innodb = fixed().filter(|(name, _)| name.starts_with("innodb_") && is_in(series, name));
         let own = [("character_set_server", "utf8mb4"), (LOG_SIZE, "8M")];
         own.into_iter().chain(given).chain(innodb).map(option).collect()
     }
@@ -215,11 +265,15 @@ impl Settings {
 
 /// Sixfold's defaults, then the user's settings, then the fixed values.
 #[must_use]
-pub fn layers<'a>(given: impl Iterator<Item = (&'a str, &'a str)>) -> [Vec<(String, String)>; 3] {
+pub fn layers<'a>(
+    series: &str,
+    given: impl Iterator<Item = (&'a str, &'a str)>,
+) -> [Vec<(String, String)>; 3] {
     let owned = |(name, value): (&str, &str)| (normalized(name), value.to_owned());
+    let exists = |(name, _): &(&str, &str)| is_in(series, name);
     let log = (LOG_SIZE.to_owned(), LOG_BYTES_DEFAULT.to_string());
-    let defaults = DEFAULTS.iter().copied().map(owned).chain([log]);
-    [defaults.collect(), given.map(owned).collect(), fixed().map(owned).collect()]
+    let defaults = DEFAULTS.iter().copied().filter(exists).map(owned).chain([log]);
+    [defaults.collect(), given.map(owned).collect(), fixed().filter(exists).map(owned).collect()]
 }
 
 fn fixed<'a>() -> impl Iterator<Item = (&'a str, &'a str)> {
@@ -230,16 +284,16 @@ fn option((name, value): (&str, &str)) -> String {
     format!("--{}={value}", name.replace('_', "-"))
 }
 
-/// Whether the server's value of a variable is the fixed one, if there is one.
-pub(crate) fn is_kept(name: &str, value: &str) -> bool {
-    fixed().all(|(fixed, kept)| fixed != name || means_the_same(value, kept))
+fn is_in(series: &str, name: &str) -> bool {
+    ONLY_IN.iter().all(|(only, names)| *only == series || names.split(' ').all(|own| own != name))
 }
 
 /// The variables that `SET` must refuse.
-pub(crate) fn locked(is_replica: bool) -> Vec<&'static str> {
-    let dynamic = FIXED.iter().filter(|(_, _, change, _)| *change == AtRunTime);
-    let of_role = if is_replica { "read_only" } else { "sql_log_bin" };
-    dynamic.map(|(name, ..)| *name).chain([LOG_SIZE, of_role]).collect()
+pub(crate) fn locked(series: &str, is_replica: bool) -> Vec<&'static str> {
+    let dynamic =
+        FIXED.iter().filter(|(name, _, change, _)| *change == AtRunTime && is_in(series, name));
+    let of_role = ON_REPLICAS.iter().map(|(name, _)| *name).filter(|_| is_replica);
+    dynamic.map(|(name, ..)| *name).chain([LOG_SIZE]).chain(of_role).collect()
 }
 
 #[cfg(test)]

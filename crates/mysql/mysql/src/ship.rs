@@ -16,10 +16,11 @@ use anyhow::{Context as _, bail};
 use daemon::DaemonMetrics;
 use daemon::activation::Stamp;
 use daemon::maintenance::Command;
-use mysql_seam::{Board, Event};
+use mysql_seam::{Board, Event, Note};
 use types::{Lsn, WRITER_LEAD_BYTES_MAX};
 use volume::VolumeLog;
 
+use crate::activity::Tracker;
 use crate::catalog::{Catalog, lock};
 use crate::commits::Commits;
 use crate::storage::Storage;
@@ -28,6 +29,8 @@ use crate::translate::Translator;
 const READ_BYTES: usize = 256 << 10;
 /// The pause while too much is not yet durable.
 const BACK_PRESSURE: Duration = Duration::from_millis(5);
+/// The longest pause while a noted statement runs.
+const TICK: Duration = Duration::from_millis(50);
 
 /// A stamp to store, and who is told the position that makes it durable.
 pub type StampRequest = (Stamp, Sender<Lsn>);
@@ -47,6 +50,7 @@ struct Incoming {
     pending: Vec<u8>,
     events: u64,
     commits: Commits,
+    tracker: Tracker,
     waiting: VecDeque<Waiting>,
 }
 
@@ -102,8 +106,16 @@ impl Shipper {
         stream.set_nonblocking(true)?;
         self.log.links().watch(stream.as_raw_fd())?;
         let (scratch, pending, waiting) = (vec![0; READ_BYTES], Vec::new(), VecDeque::new());
-        let mut incoming =
-            Incoming { stream, scratch, pending, events: 0, commits: Commits::default(), waiting };
+        let tracker = Tracker::new(self.translator.activity, self.translator.end(), Instant::now());
+        let mut incoming = Incoming {
+            stream,
+            scratch,
+            pending,
+            events: 0,
+            commits: Commits::default(),
+            tracker,
+            waiting,
+        };
         let mut is_readable = true;
         while !stop.load(Ordering::Relaxed) {
             commands.try_iter().for_each(|command| command.apply(&mut self.log));
@@ -111,13 +123,22 @@ impl Shipper {
                 self.append(|translator, catalog| translator.stamp(catalog, stamp))?;
                 stored.send(self.log.writer().submitted().end).ok(); // the writer may be ending
             }
+            incoming.tracker.tick(Instant::now());
+            self.append(|translator, _| translator.set_activity(incoming.tracker.activity))?;
             let has_room = self.log.writer().lead_bytes() < WRITER_LEAD_BYTES_MAX;
             if is_readable && has_room {
                 is_readable = self.read(&mut incoming)?;
             }
+            board
+                .wants_quiet
+                .store(incoming.tracker.wants_quiet(Instant::now()), Ordering::Relaxed);
             self.log.send();
             self.publish(&mut incoming, board);
-            let idle = self.log.idle();
+            let idle = self.log.idle().min(if incoming.tracker.activity.is_busy {
+                TICK
+            } else {
+                Duration::MAX
+            });
             let busy = if has_room { Duration::ZERO } else { BACK_PRESSURE };
             is_readable |= self.log.turn(if is_readable { busy } else { idle })?;
             self.publish(&mut incoming, board);
@@ -128,7 +149,7 @@ impl Shipper {
 
     /// Appends what one read brings; returns whether there may be more.
     fn read(&mut self, incoming: &mut Incoming) -> anyhow::Result<bool> {
-        let Incoming { stream, scratch, pending, events, commits, waiting } = incoming;
+        let Incoming { stream, scratch, pending, events, commits, tracker, waiting } = incoming;
         let length = match stream.read(scratch) {
             Ok(length) => length,
             Err(error) if error.kind() == ErrorKind::Interrupted => return Ok(true),
@@ -144,10 +165,15 @@ impl Shipper {
         let (mut rest, noticed, mut committed) = (&pending[..], Instant::now(), 0);
         self.append(|translator, catalog| {
             while let Some(frame) = Event::take_frame(&mut rest) {
+                *events += 1;
+                if let Some(note) = Note::decode(frame) {
+                    tracker.take(note, translator.end(), noticed);
+                    translator.set_activity(tracker.activity)?;
+                    continue;
+                }
                 let event = Event::decode(frame).context("unknown event")?;
                 translator.event(catalog, event)?;
                 committed += commits.count(event);
-                *events += 1;
             }
             Ok(())
         })

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::ops::Range;
-use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::ScopedJoinHandle;
 use std::time::{Duration, Instant};
@@ -14,9 +14,10 @@ use innodb::keys::{self, Key};
 use innodb::log::PageId;
 use link::Party;
 use registry::VolumeInfo;
-use types::{GroupId, Lsn, NodeId, PageKey, SegmentId, VolumeId};
+use types::{GroupId, Lsn, PageKey, SegmentId, VolumeId};
 use volume::{HedgedReader, NodeReader, ReadAt, Route, Standing, Standings, VolumeState};
 
+use crate::activity::Activity;
 use crate::catalog::{Catalog, FIRST_GROUP, lock};
 
 /// Pages in one request.
@@ -31,32 +32,53 @@ pub type Stop<'a> = &'a (dyn Fn() -> bool + Sync);
 
 /// Finds complete members for a reader that gets no acknowledgements.
 pub struct Members {
-    standings: Standings,
+    /// For reads as of pins, and for surveys, which must not delay those.
+    cached: Standings,
+    fresh: Standings,
+    /// The highest durable point that a survey has found.
+    durable: AtomicU64,
     pub volume: Mutex<VolumeInfo>,
 }
 
 impl Members {
-    pub fn new(party: Party, volume: VolumeInfo) -> Members {
-        Members { standings: Standings::new(party), volume: Mutex::new(volume) }
+    pub fn new(party: &Party, volume: VolumeInfo) -> Members {
+        let [cached, fresh] = [party.clone(), party.clone()].map(Standings::new);
+        Members { cached, fresh, durable: 0.into(), volume: Mutex::new(volume) }
     }
 
-    /// How a group stands as of a durable position, and its members' addresses.
-    fn standing(&self, id: GroupId, at: Lsn) -> anyhow::Result<(Standing, Vec<(NodeId, String)>)> {
+    /// How to read a group as of a durable position.
+    fn route(&self, id: GroupId, at: Lsn, is_survey: bool) -> anyhow::Result<(Route, Standing)> {
         let volume = lock(&self.volume);
         let group = volume.groups.iter().find(|group| group.id == id.0);
         let members = &group.with_context(|| format!("group {id} is not known yet"))?.members;
-        let members: Vec<_> = members.iter().map(|of| (of.node, of.address.clone())).collect();
+        let mut readers: Vec<_> = members.iter().map(|of| (of.node, of.address.clone())).collect();
         let segment = SegmentId { volume: volume.id, group: id };
         drop(volume);
+        let (standings, wanted) =
+            if is_survey { (&self.fresh, Lsn::MAX) } else { (&self.cached, at) };
         let standing =
-            self.standings.of(segment, &members, at, || at).map_err(|why| anyhow!(why))?;
-        Ok((standing, members))
+            standings.of(segment, &readers, wanted, || at).map_err(|why| anyhow!(why))?;
+        readers.retain(|(node, _)| standing.readers.contains(node));
+        Ok((
+            Route {
+                read_point: at,
+                complete_to: standing.complete_to,
+                readers,
+                suspects: Vec::new(),
+            },
+            standing,
+        ))
     }
 
-    /// A recent durable point, and an InnoDB LSN that no page exceeds there.
-    pub fn durable(&self) -> anyhow::Result<(Lsn, u64)> {
-        let (standing, _) = self.standing(FIRST_GROUP, Lsn::ZERO)?;
-        Ok((standing.durable, standing.watermark))
+    /// Asks the members of group 0 how far they are. The route is for `at`, which was durable before they were asked.
+    pub fn survey(&self, at: Lsn) -> anyhow::Result<(Route, Standing)> {
+        let (route, standing) = self.route(FIRST_GROUP, at, true)?;
+        self.durable.fetch_max(standing.durable.0, Relaxed);
+        Ok((route, standing))
+    }
+
+    pub fn durable(&self) -> Lsn {
+        Lsn(self.durable.load(Relaxed))
     }
 }
 
@@ -76,35 +98,49 @@ pub struct Storage {
 }
 
 impl Storage {
-    /// Reads the catalog.
-    pub fn open(
-        volume: &VolumeInfo,
-        view: View,
-        party: Party,
-        stats: Arc<CacheStats>,
-    ) -> anyhow::Result<Storage> {
+    /// With an empty catalog.
+    pub fn new(volume: &VolumeInfo, view: View, party: Party, stats: Arc<CacheStats>) -> Storage {
         let counted = Arc::clone(&stats);
         let reader = HedgedReader::new(party.clone(), move || {
             counted.hedged.fetch_add(1, Relaxed);
         });
         let catalog = Mutex::new(Catalog::new(volume));
-        let storage = Storage { volume: volume.id, view, party, reader, catalog, stats };
-        let mut catalog = lock(&storage.catalog);
-        storage.scan(keys::catalog(), &mut |key, content| catalog.load(&key, &content))?;
-        drop(catalog);
-        Ok(storage)
+        Storage { volume: volume.id, view, party, reader, catalog, stats }
+    }
+
+    /// Reads the catalog.
+    pub fn with_catalog(self) -> anyhow::Result<Storage> {
+        self.scan(keys::catalog(), &mut |key, content| lock(&self.catalog).load(&key, &content))?;
+        Ok(self)
     }
 
     fn route(&self, group: GroupId) -> anyhow::Result<Route> {
         match &self.view {
             View::Durable(state) => Ok(state.route(group)),
-            View::Pinned(pin, members) => {
-                let (standing, mut readers) = members.standing(group, *pin)?;
-                readers.retain(|(node, _)| standing.readers.contains(node));
-                let complete_to = standing.complete_to;
-                Ok(Route { read_point: *pin, complete_to, readers, suspects: Vec::new() })
-            }
+            View::Pinned(pin, members) => Ok(members.route(group, *pin, false)?.0),
         }
+    }
+
+    /// How to read group 0.
+    pub fn first_route(&self) -> anyhow::Result<Route> {
+        self.route(FIRST_GROUP)
+    }
+
+    /// Reads keys of group 0, without waiting for storage.
+    pub fn read_at(&self, route: &Route, keys: &[PageKey]) -> anyhow::Result<Vec<Option<Bytes>>> {
+        if route.read_point == Lsn::ZERO {
+            return Ok(vec![None; keys.len()]);
+        }
+        let segment = SegmentId { volume: self.volume, group: FIRST_GROUP };
+        self.reader.pages(segment, route, keys).map_err(|why| anyhow!(why))
+    }
+
+    pub fn activity(&self) -> anyhow::Result<Activity> {
+        self.activity_at(&self.first_route()?)
+    }
+
+    pub fn activity_at(&self, route: &Route) -> anyhow::Result<Activity> {
+        Ok(Activity::decode(self.read_at(route, &[keys::activity()])?[0].as_deref()))
     }
 
     /// Reads a range of group 0 in key order, all as of one position.
@@ -113,7 +149,16 @@ impl Storage {
         keys: Range<PageKey>,
         take: &mut dyn FnMut(PageKey, Bytes) -> anyhow::Result<()>,
     ) -> anyhow::Result<()> {
-        let Route { read_point, complete_to, readers, .. } = self.route(FIRST_GROUP)?;
+        self.scan_at(&self.first_route()?, keys, take)
+    }
+
+    pub fn scan_at(
+        &self,
+        route: &Route,
+        keys: Range<PageKey>,
+        take: &mut dyn FnMut(PageKey, Bytes) -> anyhow::Result<()>,
+    ) -> anyhow::Result<()> {
+        let Route { read_point, complete_to, readers, .. } = route.clone();
         if read_point == Lsn::ZERO {
             return Ok(());
         }

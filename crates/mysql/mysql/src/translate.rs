@@ -17,6 +17,7 @@ use mysql_seam::Event;
 use types::{GroupId, Lsn, PageKey, Span};
 use wire::Change;
 
+use crate::activity::Activity;
 use crate::catalog::{Catalog, FIRST_GROUP, Manifest, is_inside};
 
 const CHUNK: u64 = CHUNK_BYTES as u64;
@@ -26,6 +27,8 @@ pub struct Translator {
     last: Span,
     /// InnoDB's LSN after the last mini-transaction. The volume stores it as its watermark.
     pub innodb_lsn: u64,
+    /// As last stored.
+    pub activity: Activity,
     /// File numbers by handle.
     handles: HashMap<u64, u64>,
     /// The changes of the record being built.
@@ -37,9 +40,24 @@ pub struct Translator {
 }
 
 impl Translator {
-    pub fn new(last: Span, innodb_lsn: u64) -> Translator {
+    pub fn new(last: Span, innodb_lsn: u64, activity: Activity) -> Translator {
         let (handles, draft, records) = (HashMap::new(), BTreeMap::new(), Vec::new());
-        Translator { last, innodb_lsn, handles, draft, records, now: 0 }
+        Translator { last, innodb_lsn, activity, handles, draft, records, now: 0 }
+    }
+
+    /// Where the last record ends.
+    pub fn end(&self) -> Lsn {
+        self.last.end
+    }
+
+    /// Stores it if it has changed.
+    pub fn set_activity(&mut self, activity: Activity) -> anyhow::Result<()> {
+        if std::mem::replace(&mut self.activity, activity) != activity {
+            let put = Change::Put(keys::activity(), serde_json::to_vec(&activity)?.into());
+            self.draft.entry(FIRST_GROUP).or_default().push(put);
+            self.finish(Body::Catalog, false);
+        }
+        Ok(())
     }
 
     pub fn event(&mut self, catalog: &mut Catalog, event: Event<'_>) -> anyhow::Result<()> {
@@ -83,6 +101,10 @@ impl Translator {
             Event::MakeDirectory(path) => {
                 self.remove(catalog, path);
                 self.create(catalog, path);
+            }
+            // A directory was empty, so any file that the catalog has in it was deleted by another process.
+            Event::Remove(path) if path.ends_with(b"/") => {
+                self.remove_all(catalog, |inside| inside.starts_with(path));
             }
             Event::Remove(path) => self.remove(catalog, path),
             Event::SpaceAt(space, path) => self.move_space(catalog, space, path),
@@ -191,6 +213,13 @@ impl Translator {
         self.handles.retain(|_, open| *open != file);
         self.delete(FIRST_GROUP, Key::File(file).onwards());
         self.delete(FIRST_GROUP, Key::Chunk(file, 0).onwards());
+    }
+
+    /// Removes the chosen files in one record.
+    pub fn remove_all(&mut self, catalog: &mut Catalog, is_chosen: impl Fn(&[u8]) -> bool) {
+        let paths: Vec<_> = catalog.files.keys().filter(|path| is_chosen(path)).cloned().collect();
+        paths.iter().for_each(|path| self.remove(catalog, path));
+        self.finish(Body::Catalog, true);
     }
 
     /// One record for each chunk.

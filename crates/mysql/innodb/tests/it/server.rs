@@ -13,13 +13,12 @@ use innodb::log::{
 };
 use innodb::page::{self, PAGE_BYTES};
 
-const SERVER: &str = "/usr/sbin/mariadbd";
 /// Large enough for one lap.
 const LOG_BYTES: u64 = 64 << 20;
 
 /// Runs statements in a server without clients, and shuts it down with every page written.
-fn run(data: &Path, sql: &str) {
-    let mut server = Command::new(SERVER)
+fn run(program: &Path, data: &Path, sql: &str) {
+    let mut server = Command::new(program)
         .args(["--no-defaults", "--bootstrap", "--user=root", "--innodb-doublewrite=0"])
         .args([
             "--innodb-use-native-aio=0",
@@ -27,11 +26,14 @@ fn run(data: &Path, sql: &str) {
             "--innodb-fast-shutdown=0",
         ])
         .args([
+            "--innodb-undo-tablespaces=0",
+            "--character-set-server=latin1",
             "--innodb-stats-persistent=0",
             "--innodb-log-file-buffering=1",
             "--innodb-log-file-mmap=0",
         ])
         .args([
+            format!("--basedir={}", program.ancestors().nth(2).expect("a prefix").display()),
             format!("--datadir={}", data.display()),
             format!("--innodb-log-file-size={LOG_BYTES}"),
         ])
@@ -77,12 +79,22 @@ fn kind(operation: &Operation<'_>) -> String {
 
 #[test]
 fn redo_gives_the_servers_own_pages_for_every_kind_of_record() {
-    if !Path::new(SERVER).exists() {
-        return println!("skipped: {SERVER} is not installed");
+    compare(Path::new("/usr/sbin/mariadbd"));
+}
+
+#[test]
+fn redo_gives_the_pages_of_mariadb_11_too() {
+    let given = std::env::var("SIXFOLD_MARIADBD_11_8");
+    compare(Path::new(given.as_deref().unwrap_or("/opt/sixfold/mariadb-11.8/usr/sbin/mariadbd")));
+}
+
+fn compare(program: &Path) {
+    if !program.exists() {
+        return println!("skipped: {} is not installed", program.display());
     }
     let dir = tempfile::tempdir().expect("a directory");
     let data = dir.path();
-    run(data, "CREATE DATABASE old;\nCREATE TABLE old.t (id INT PRIMARY KEY);\n");
+    run(program, data, "CREATE DATABASE old;\nCREATE TABLE old.t (id INT PRIMARY KEY);\n");
     let (mut paths, mut pages) = read(data);
     let lsn = pages.values().map(|content| page::lsn(content)).max().expect("pages");
     let fresh =
@@ -90,7 +102,7 @@ fn redo_gives_the_servers_own_pages_for_every_kind_of_record() {
     let file = fs::File::create(data.join("ib_logfile0")).expect("created");
     file.write_all_at(&fresh.bytes, 0).and_then(|()| file.set_len(LOG_BYTES)).expect("written");
 
-    run(data, &format!("INSERT INTO old.t VALUES (1);\n{}", include_str!("workload.sql")));
+    run(program, data, &format!("INSERT INTO old.t VALUES (1);\n{}", include_str!("workload.sql")));
     let log = fs::read(data.join("ib_logfile0")).expect("read");
     let mut kinds = BTreeSet::new();
     for mtr in Mtrs::new(&log[RING_START as usize..]) {

@@ -34,7 +34,10 @@ pub fn create(data: &Path, path: &[u8]) -> anyhow::Result<File> {
 
 /// Creates every file, and fills all but the old binary logs.
 pub fn copy(data: &Path, storage: &Storage) -> anyhow::Result<OldBinlogs> {
-    let files = lock(&storage.catalog).files.clone();
+    let catalog = lock(&storage.catalog);
+    let (left_out, files): (Vec<_>, Vec<_>) =
+        catalog.files.clone().into_iter().partition(|(path, _)| (catalog.left_out)(path));
+    drop(catalog);
     let (mut paths, mut binlogs) = (HashMap::new(), Vec::new());
     for (path, file) in &files {
         match path.ends_with(b"/") {
@@ -48,6 +51,7 @@ pub fn copy(data: &Path, storage: &Storage) -> anyhow::Result<OldBinlogs> {
     binlogs.pop();
 
     let mut skipped: Vec<u64> = binlogs.iter().map(|(_, file, _)| *file).collect();
+    skipped.extend(left_out.iter().map(|(_, file)| file));
     skipped.sort_unstable();
     let first_key = |file: u64| Key::Chunk(file, 0).encode();
     let starts = [0].into_iter().chain(skipped.iter().map(|file| file + 1)).map(first_key);
@@ -81,19 +85,29 @@ pub struct OldBinlogs(Vec<(u64, u64, PathBuf)>);
 impl OldBinlogs {
     /// Keeps the server from opening them.
     pub fn hold(&self, board: &Board) {
-        board.binlogs_missing_below.store(self.0.last().map_or(0, |(last, ..)| last + 1), SeqCst);
+        board.binlogs_missing_below.store(self.missing_below(), SeqCst);
     }
 
-    /// Fills and releases them, newest first. Waits for storage until `stop` says otherwise.
+    fn missing_below(&self) -> u64 {
+        self.0.last().map_or(0, |(last, ..)| last + 1)
+    }
+
+    pub fn fill_now(self, storage: &Storage) -> anyhow::Result<()> {
+        self.0.iter().try_for_each(|(_, file, path)| fill(storage, *file, path, &|| false))
+    }
+
+    /// Fills and releases them, newest first. Waits for storage until `stop` says otherwise, or all are released.
     pub fn fill(mut self, storage: &Storage, board: &Board, stop: &dyn Fn() -> bool) {
-        while let Some((_, file, path)) = self.0.last().filter(|_| !stop()) {
+        while let Some((_, file, path)) =
+            self.0.last().filter(|_| !stop() && board.binlogs_missing_below.load(SeqCst) > 0)
+        {
             if let Err(error) = fill(storage, *file, path, stop) {
                 tracing::warn!(error = format!("{error:#}"), "cannot copy a binary log yet");
                 std::thread::sleep(RETRY_AFTER);
                 continue;
             }
             self.0.pop();
-            self.hold(board);
+            board.binlogs_missing_below.fetch_min(self.missing_below(), SeqCst);
         }
     }
 }

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::FileExt as _;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use anyhow::Context as _;
 use daemon::directory;
@@ -23,6 +23,10 @@ use crate::storage::{Stop, Storage};
 pub const DATA: &str = "data";
 /// Temporary files, below the instance's directory.
 pub const TEMPORARY: &str = "tmp";
+/// Sockets, the daemon's login and logs, below the instance's directory.
+pub const RUN: &str = "run";
+/// Has a folder for each server of a replica, which looks like an instance's directory.
+const SERVERS: &str = "servers";
 /// The server reads this many pages of every tablespace when it starts, and most of the system tablespace's first.
 const FIRST_PAGES: u32 = 4;
 const FIRST_SYSTEM_PAGES: u32 = 768;
@@ -37,19 +41,42 @@ pub struct Layout {
     pub old_binlogs: OldBinlogs,
 }
 
-/// Replaces the data directory of the instance in `dir`. No page in storage has an LSN above `innodb_lsn`.
+/// Gets the data directories of an instance's last role out of the way.
+pub fn clear(dir: &Path) -> anyhow::Result<()> {
+    fs::remove_file(dir.join(DATA)).ok(); // only a replica's is a link
+    if directory::is_short_of_space(dir) {
+        for name in [directory::ASIDE, DATA, TEMPORARY, SERVERS] {
+            fs::remove_dir_all(dir.join(name)).ok(); // what is left is moved aside
+        }
+    }
+    directory::move_aside(dir, &[DATA, TEMPORARY, SERVERS])
+}
+
+/// The folder of a replica's server, relative to the instance's directory.
+pub fn home(number: u64) -> PathBuf {
+    Path::new(SERVERS).join(number.to_string())
+}
+
+pub fn make_home(dir: &Path, number: u64) -> anyhow::Result<PathBuf> {
+    directory::make_directory(&dir.join(SERVERS))?;
+    directory::make_afresh(&dir.join(SERVERS), &number.to_string())?;
+    let home = dir.join(home(number));
+    std::os::unix::fs::symlink(Path::new("../..").join(RUN), home.join(RUN))?;
+    Ok(home)
+}
+
+/// Whether a file is about the writer's replication from other servers.
+pub fn is_replication_state(path: &[u8]) -> bool {
+    !path.contains(&b'/') && (path.starts_with(b"relay") || path.ends_with(b".info"))
+}
+
+/// Creates a data directory in `dir`. No page in storage has an LSN above `innodb_lsn`.
 pub fn build(
     dir: &Path,
     storage: &Storage,
     (innodb_lsn, log_bytes): (u64, u64),
     stop: Stop<'_>,
 ) -> anyhow::Result<Layout> {
-    if directory::is_short_of_space(dir) {
-        for name in [directory::ASIDE, DATA, TEMPORARY] {
-            fs::remove_dir_all(dir.join(name)).ok(); // what is left is moved aside
-        }
-    }
-    directory::move_aside(dir, &[DATA, TEMPORARY])?;
     let data = dir.join(DATA);
     for directory in [&data, &dir.join(TEMPORARY)] {
         fs::create_dir(directory)
@@ -117,6 +144,9 @@ pub fn list(data: &Path) -> std::io::Result<Vec<Vec<u8>>> {
         for entry in fs::read_dir(path_in(data, &directory))? {
             let entry = entry?;
             let mut path = [&directory[..], entry.file_name().as_bytes()].concat();
+            if path == mysql_seam::files::SCRATCH {
+                continue;
+            }
             if entry.file_type()?.is_dir() {
                 path.push(b'/');
                 unread.push(path.clone());

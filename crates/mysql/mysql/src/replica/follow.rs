@@ -1,177 +1,193 @@
-//! Keeps a replica's server replicating from the current writer and read-only, and measures its lag.
+//! One server of a replica: it starts on a pin, in a directory of its own, and follows the binary log from there.
 
-use std::collections::VecDeque;
+use std::path::PathBuf;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, Mutex, Weak};
 use std::time::{Duration, Instant};
 
-use anyhow::{Context as _, bail, ensure};
-use daemon::{ReplicaHeartbeat, region};
-use mywire::{Rows, quote};
+use anyhow::{Context as _, ensure};
+use mywire::quote;
+use types::Lsn;
 
+use super::binlog::FIRST_EVENT_AT;
+use super::feed::{self, Feed, Sockets};
+use super::pin::Pinned;
+use super::tail::Tail;
+use crate::catalog::lock;
+use crate::create::random_password;
 use crate::host::Host;
-use crate::relay::{Source, Tunnel};
-use crate::replica::pin::Pin;
-use crate::server::{REPLICA_USER, Reconnecting};
+use crate::layout;
+use crate::progress::Progress;
+use crate::server::{Reconnecting, Role, Server};
+use crate::storage::Members;
 
-const LOOK_EVERY: Duration = Duration::from_millis(20);
-const POLL_EVERY: Duration = Duration::from_millis(200);
-/// A replica that has not caught up by then is declared ready with its lag.
-const READY_WITHIN: Duration = Duration::from_secs(3);
-/// Polls that may fail in a row, as when a user kills the session.
-const FAILURES_MAX: u32 = 10;
-/// The writer does not have the requested position in its binary log.
-const UNKNOWN_POSITION: &str = "1236";
+const ASK_EVERY: Duration = Duration::from_millis(50);
+const ANSWER_WITHIN: Duration = Duration::from_secs(2);
+/// A server that drains gives back all but this much of its buffer pool, or an eighth.
+const BUFFER_BYTES_KEPT: u64 = 128 << 20;
+const LAST_REGISTERED: &str = "SELECT MAX(transaction_id) FROM mysql.transaction_registry";
 
-pub struct Follower<'a> {
-    host: &'a Host<'a>,
-    heartbeat: &'a ReplicaHeartbeat<Pin>,
-    tunnel: &'a Tunnel,
-    password: &'a str,
-    session: Reconnecting<'a>,
-    /// The writer that the server was pointed at.
-    source: Option<Source>,
-    /// How much had been received at recent polls.
-    received: VecDeque<(u64, Instant)>,
-    /// Everything received until then has been applied.
-    current_at: Instant,
+/// Marks an error that another try would repeat.
+#[derive(Debug)]
+pub struct CannotStart;
+
+impl std::fmt::Display for CannotStart {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("cannot start the replica")
+    }
 }
 
-impl<'a> Follower<'a> {
-    pub fn new(
-        host: &'a Host<'a>,
-        heartbeat: &'a ReplicaHeartbeat<Pin>,
-        tunnel: &'a Tunnel,
-        password: &'a str,
-    ) -> Follower<'a> {
-        let session = Reconnecting::new(&host.config.dir);
-        let (source, received, current_at) = (None, VecDeque::new(), Instant::now());
-        Follower { host, heartbeat, tunnel, password, session, source, received, current_at }
+/// A directory that is deleted when this is dropped.
+struct Home(PathBuf);
+
+impl Drop for Home {
+    fn drop(&mut self) {
+        let path = self.0.clone();
+        // Otherwise the instance's next role deletes it.
+        std::thread::Builder::new().spawn(|| std::fs::remove_dir_all(path)).ok();
+    }
+}
+
+/// Dropping it ends the server and its threads.
+pub struct Follower {
+    pub server: Server,
+    pub pin: Lsn,
+    pub progress: Arc<Mutex<Progress>>,
+    /// How long its start took.
+    pub start_time: Duration,
+    sockets: Arc<Sockets>,
+    _home: Home,
+}
+
+impl Follower {
+    /// `check` ends the wait with its error.
+    pub fn start(
+        host: &Host<'_>,
+        (pinned, members): (Pinned, &Arc<Members>),
+        check: &(dyn Fn() -> anyhow::Result<()> + Sync),
+    ) -> anyhow::Result<Follower> {
+        let (begun, number) = (Instant::now(), host.servers_started.fetch_add(1, Relaxed));
+        let Pinned { at, innodb_lsn, storage } = pinned;
+        let tail = Tail::open(&storage)?;
+        let home = Home(layout::make_home(&host.config.dir, number)?);
+        let log = (innodb_lsn, host.settings.log_bytes);
+        let layout = layout::build(&home.0, &storage, log, &|| check().is_err())?;
+        let (mut server, _) =
+            Server::start(host, &storage, layout, Role::Replica(number)).context(CannotStart)?;
+        server.board.set_lease(Duration::MAX);
+        match server.wait_ready(&mut || check()) {
+            Err(error) if !server.board.has_recovered.load(Relaxed) => {
+                return Err(error.context(CannotStart));
+            }
+            started => started?,
+        }
+        let progress = Arc::new(Mutex::new(Progress::new(at, tail.place(), Instant::now())));
+        let (sockets, port) = Sockets::listen().context("cannot listen on 127.0.0.1")?;
+        let follower = Follower {
+            server,
+            pin: at,
+            progress,
+            start_time: begun.elapsed(),
+            sockets: Arc::new(sockets),
+            _home: home,
+        };
+        tracing::info!(pin = %at, ms = follower.start_time.as_millis(), "MariaDB has started on the volume");
+        follower.follow(tail, Arc::clone(members), port).map(|()| follower)
     }
 
-    /// Runs until `is_over`. An error means that the replica must rebase.
-    pub fn run(mut self, is_over: &dyn Fn() -> bool) -> anyhow::Result<()> {
+    fn follow(&self, tail: Tail, members: Arc<Members>, port: u16) -> anyhow::Result<()> {
+        let (sockets, password) = (Arc::clone(&self.sockets), random_password()?);
         // Recovery has committed exactly the transactions in the pinned binary log.
-        let start = self.session.query(
-            "RESET SLAVE ALL; SET GLOBAL gtid_slave_pos = @@gtid_binlog_pos; SELECT @@gtid_binlog_pos",
+        let start = format!(
+            "SET GLOBAL gtid_slave_pos = @@gtid_binlog_pos; \
+             CHANGE MASTER TO master_host = '127.0.0.1', master_port = {port}, master_user = 'sixfold', \
+             master_password = '{password}', master_ssl = 0, master_ssl_verify_server_cert = 0, master_use_gtid = no, \
+             master_log_file = '{}', master_log_pos = {FIRST_EVENT_AT}, master_connect_retry = 1; START SLAVE",
+            feed::FILE
         );
-        let own_position =
-            start.context("cannot prepare replication")?.value().unwrap_or("").to_owned();
-        let (begun, mut is_ready, mut failures) = (Instant::now(), false, 0);
-        while !is_over() {
-            let polled = Instant::now();
-            match self.poll(&own_position) {
-                Ok(lag) => {
-                    failures = 0;
-                    let ms = lag.map(|lag| lag.as_millis() as u64);
-                    self.heartbeat.set(|beat| beat.lag_ms = ms);
-                    self.host.lag.set(ms.map_or(-1, u64::cast_signed));
-                    if !is_ready && (ms.is_none_or(|ms| ms == 0) || begun.elapsed() > READY_WITHIN)
-                    {
-                        is_ready = true;
-                        self.heartbeat.set(|beat| "ready".clone_into(&mut beat.state));
-                        tracing::info!(port = self.host.config.port, "ready for reads");
-                    }
+        self.spawn("feed", move |progress, is_over| {
+            Feed::accept(&sockets, &password, progress, is_over)?.run(tail, &members)
+        })?;
+        // Only recovery reads the writer's older logs.
+        self.server.board.binlogs_missing_below.store(0, Relaxed);
+        let mut session = self.server.session();
+        self.spawn("follow", move |progress, is_over| {
+            let registered = session.query(LAST_REGISTERED).ok();
+            session.query(&start).context("cannot start replication")?;
+            let own = session.query("SHOW MASTER STATUS")?;
+            session
+                .query(&format!("PURGE BINARY LOGS TO {}", quote(own.value().unwrap_or_default())))
+                .ok();
+            for round in (0u64..).take_while(|_| !is_over()) {
+                ask_position(&mut session, progress)?;
+                if round.is_multiple_of(8) {
+                    let is_same = session.query(LAST_REGISTERED).ok() == registered;
+                    ensure!(is_same, "rows that are versioned by transaction got other numbers");
                 }
-                Err(error) if error.is::<mywire::Error>() && failures < FAILURES_MAX => {
-                    failures += 1;
-                }
-                Err(error) => return Err(error),
+                std::thread::sleep(ASK_EVERY);
             }
-            std::thread::sleep(LOOK_EVERY);
-            while is_ready && polled.elapsed() < POLL_EVERY && !is_over() {
-                std::thread::sleep(LOOK_EVERY);
+            Ok(())
+        })
+    }
+
+    /// An error of the work means that the server follows no more.
+    fn spawn(
+        &self,
+        name: &str,
+        work: impl FnOnce(&Mutex<Progress>, &dyn Fn() -> bool) -> anyhow::Result<()> + Send + 'static,
+    ) -> anyhow::Result<()> {
+        let (progress, alive): (_, Weak<()>) = (Arc::clone(&self.progress), self.server.alive());
+        std::thread::Builder::new().name(name.to_owned()).spawn(move || {
+            let is_over = || alive.strong_count() == 0 || lock(&progress).stopped.is_some();
+            if let Err(error) = work(&progress, &is_over) {
+                lock(&progress).stop(format!("{error:#}"), Instant::now());
             }
-        }
+        })?;
         Ok(())
     }
 
-    /// The writer to follow. In a secondary region it is the primary's: the volumes have the same binary log.
-    fn writer(&self) -> Option<Source> {
-        if region::is_secondary() {
-            let view = self.host.control.global_of(self.heartbeat.volume(), None).ok()??;
-            let writer = view.primary_writer().filter(|writer| writer.ready)?;
-            let volume = Some(view.config.region(view.config.primary())?.volume.clone());
-            return Some(Source { relay: writer.relay.clone(), volume, epoch: writer.epoch });
-        }
-        let writer = self.heartbeat.writer().filter(|writer| writer.state == "ready")?;
-        Some(Source { relay: writer.relay, volume: None, epoch: writer.epoch })
+    pub fn lag(&self) -> Option<Duration> {
+        lock(&self.progress).lag(Instant::now())
     }
 
-    /// Returns the lag, which is unknown without a writer.
-    fn poll(&mut self, own_position: &str) -> anyhow::Result<Option<Duration>> {
-        self.revoke_write_access()?;
-        let (now, status) = (Instant::now(), self.session.query("SHOW SLAVE STATUS")?);
-        let positions =
-            self.session.query("SELECT @@gtid_slave_pos AS applied, @@gtid_binlog_pos AS own")?;
-        ensure!(
-            positions.get("own") == Some(own_position),
-            "a session has written to this replica"
-        );
-        let Some(writer) = self.writer() else { return Ok(None) };
-        check_errors(&status, self.source.as_ref() == Some(&writer))?;
-        let is_stopped = |thread| status.get(thread).is_none_or(|running| running == "No");
-        if self.source.as_ref() != Some(&writer)
-            || is_stopped("Slave_IO_Running")
-            || is_stopped("Slave_SQL_Running")
-        {
-            self.connect(writer)?;
-        } else if status.get("Slave_IO_Running") == Some("Yes") {
-            self.received.push_back((transactions(status.get("Gtid_IO_Pos")), now));
-        }
-        let applied = transactions(positions.get("applied"));
-        while let Some((_, at)) = self.received.pop_front_if(|(received, _)| *received <= applied) {
-            self.current_at = at;
-        }
-        Ok(Some(now.saturating_duration_since(self.current_at)))
-    }
-
-    fn connect(&mut self, writer: Source) -> anyhow::Result<()> {
-        tracing::info!(relay = writer.relay, "following the writer's binary log");
-        let port = self.tunnel.lead_to(&writer);
-        self.session.query(&format!(
-            "STOP SLAVE; CHANGE MASTER TO master_host = '127.0.0.1', master_port = {port}, \
-             master_user = '{REPLICA_USER}', master_password = {}, master_use_gtid = slave_pos, \
-             master_ssl = 0, master_connect_retry = 1; START SLAVE",
-            quote(self.password)
-        ))?;
-        self.received.clear();
-        self.source = Some(writer);
-        Ok(())
-    }
-
-    /// `read_only` does not bind an account with READ_ONLY ADMIN, so on a replica none keeps that privilege.
-    fn revoke_write_access(&mut self) -> Result<(), mywire::Error> {
-        let accounts = self.session.query(
-            "SELECT User, Host FROM mysql.global_priv WHERE User <> 'sixfold' \
-             AND CAST(JSON_VALUE(Priv, '$.access') AS UNSIGNED) >> 33 & 1",
+    /// Repeats what users have set with `SET GLOBAL` on the server that this one replaces.
+    pub fn inherit_settings(&self, old: &Follower) -> Result<(), mywire::Error> {
+        let changed = old.server.session().within(ANSWER_WITHIN).query(
+            "SELECT CONCAT(variable_name, ' = ', IF(numeric_max_value IS NULL, QUOTE(global_value), global_value)) \
+             FROM information_schema.system_variables \
+             WHERE global_value_origin = 'SQL' AND variable_name NOT LIKE 'GTID%'",
         )?;
-        for account in &accounts.rows {
-            let parts = account.iter().flatten().filter(|part| !part.is_empty());
-            let name = match &account[..] {
-                [Some(user), Some(host)] if user.is_empty() => format!("''@{}", quote(host)),
-                // A role has no host.
-                _ => parts.map(|part| quote(part)).collect::<Vec<_>>().join("@"),
-            };
-            self.session.query(&format!(
-                "SET sql_log_bin = 0; REVOKE READ_ONLY ADMIN ON *.* FROM {name}"
-            ))?;
-        }
-        Ok(())
+        let mut session = self.server.session().within(ANSWER_WITHIN);
+        let settings = changed.rows.into_iter().flatten().flatten();
+        let outcomes: Vec<_> =
+            settings.map(|setting| session.query(&format!("SET GLOBAL {setting}"))).collect();
+        outcomes.into_iter().try_for_each(|outcome| outcome.map(drop))
+    }
+
+    /// Makes room in memory for its successor, in the background.
+    pub fn shrink(&self) {
+        let (mut session, size) = (self.server.session(), "@@innodb_buffer_pool_size");
+        let shrink = format!(
+            "SET GLOBAL innodb_buffer_pool_size = LEAST({size}, GREATEST({size} DIV 8, {BUFFER_BYTES_KEPT}))"
+        );
+        std::thread::Builder::new().spawn(move || session.query(&shrink)).ok(); // it then keeps its size
     }
 }
 
-fn check_errors(status: &Rows, is_current_writer: bool) -> anyhow::Result<()> {
+fn ask_position(session: &mut Reconnecting, progress: &Mutex<Progress>) -> anyhow::Result<()> {
+    let (was_connected, asked) = (lock(progress).polled.is_some(), Instant::now());
+    let status = session.query("SHOW SLAVE STATUS")?;
     let text = |column| status.get(column).unwrap_or_default();
-    if !matches!(text("Last_SQL_Errno"), "" | "0") {
-        bail!("replication failed: {}", text("Last_SQL_Error"));
-    }
-    if is_current_writer && text("Last_IO_Errno") == UNKNOWN_POSITION {
-        bail!("the writer cannot continue from this replica's position: {}", text("Last_IO_Error"));
-    }
+    lock(progress).on_applied(text("Exec_Master_Log_Pos").parse().unwrap_or(0), asked);
+    ensure!(text("Last_SQL_Errno") == "0", "replication failed: {}", text("Last_SQL_Error"));
+    let is_reading = match text("Slave_IO_Running") {
+        "Connecting" => !was_connected,
+        state => state != "No",
+    };
+    ensure!(
+        is_reading && text("Slave_SQL_Running") == "Yes",
+        "replication has stopped. {}",
+        text("Last_IO_Error")
+    );
     Ok(())
-}
-
-/// A number that grows with a position such as `0-17-350,1-4-2`.
-fn transactions(position: Option<&str>) -> u64 {
-    let sequence = |id: &str| id.rsplit('-').next()?.trim().parse::<u64>().ok();
-    position.unwrap_or_default().split(',').filter_map(sequence).fold(0, u64::saturating_add)
 }

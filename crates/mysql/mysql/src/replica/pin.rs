@@ -1,42 +1,42 @@
-//! The durable point at which a replica starts.
+//! The durable points at which a replica's servers start.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::time::{Duration, Instant};
 
-use daemon::{Position, ReplicaHeartbeat, role};
-use innodb::keys::Key;
+use anyhow::{Context as _, ensure};
+use daemon::{Position, role};
 use registry::VolumeInfo;
 use types::Lsn;
 
 use crate::catalog::lock;
 use crate::host::Host;
+use crate::layout;
 use crate::storage::{Members, Storage, View};
 
-/// The server's DDL log is a row of blocks, and the first byte of one says whether its statement is unfinished.
-const DDL_LOG: &[u8] = b"ddl_recovery.log";
-const DDL_BLOCK_BYTES: usize = 4096;
-const UNFINISHED: u8 = 1;
+const LOOK_EVERY: Duration = Duration::from_millis(10);
+/// A writer that runs leaves a gap between statements well before this.
+const QUIET_WITHIN: Duration = Duration::from_secs(3);
 
 /// What heartbeats report.
-pub struct Pin {
-    pub at: Lsn,
+pub struct Pins {
+    /// Of the server that gets new clients, and of the oldest that still has some.
+    pub current: Lsn,
+    pub oldest: Lsn,
     pub members: Arc<Members>,
-    /// The volume's durable point when it was last surveyed.
-    pub durable: AtomicU64,
 }
 
-impl Position for Pin {
+impl Position for Pins {
     /// A promotion starts from the volume, so it does not depend on how far the server has followed.
     fn replayed(&self) -> Lsn {
-        Lsn(self.durable.load(Relaxed))
+        self.members.durable()
     }
 
     fn read_point(&self) -> Lsn {
-        self.at
+        self.current
     }
 
     fn pin(&self) -> Option<Lsn> {
-        Some(self.at)
+        Some(self.oldest)
     }
 
     fn learn(&self, volume: &VolumeInfo) {
@@ -46,39 +46,55 @@ impl Position for Pin {
 
 /// The volume as of a pin.
 pub struct Pinned {
-    pub pin: Arc<Pin>,
+    pub at: Lsn,
     /// No page has a higher LSN of InnoDB's.
     pub innodb_lsn: u64,
     pub storage: Arc<Storage>,
 }
 
 impl Pinned {
-    /// Pins the newest durable point that the storage nodes know.
-    pub fn now(host: &Host<'_>, heartbeat: &ReplicaHeartbeat<Pin>) -> anyhow::Result<Pinned> {
-        let info = role::read(host, heartbeat.volume())?;
-        let party = host.config.party(&info);
-        let members = Arc::new(Members::new(party.clone(), info));
-        let (at, innodb_lsn) = members.durable()?;
-        let view = View::Pinned(at, Arc::clone(&members));
-        let pin = Arc::new(Pin { at, members, durable: at.0.into() });
-        heartbeat.report(Arc::<Pin>::clone(&pin));
-        // Read again: the pin may lie in a group that was added meanwhile.
-        let info = role::read(host, heartbeat.volume())?;
-        pin.learn(&info);
-        let storage = Storage::open(&info, view, party, Arc::clone(&host.stats))?;
-        Ok(Pinned { pin, innodb_lsn, storage: Arc::new(storage) })
-    }
-
-    /// Recovery may finish such a statement and log it as the replica's own. The writer would not know that position,
-    /// and the replica would have to rebase.
-    pub fn has_ddl_under_way(&self) -> anyhow::Result<bool> {
-        let log = lock(&self.storage.catalog).files.get(DDL_LOG).copied();
-        let Some(log) = log else { return Ok(false) };
-        let mut found = false;
-        self.storage.scan(Key::Chunk(log, 0).onwards(), &mut |_, chunk| {
-            found |= chunk.iter().step_by(DDL_BLOCK_BYTES).any(|kind| *kind == UNFINISHED);
-            Ok(())
-        })?;
-        Ok(found)
+    /// Pins the first durable point from now on that lies between statements (rule M11). If the writer has died in
+    /// one, it pins the state that the next writer will recover too.
+    pub fn now(
+        host: &Host<'_>,
+        members: &Arc<Members>,
+        check: &dyn Fn() -> anyhow::Result<()>,
+    ) -> anyhow::Result<Pinned> {
+        let begun = Instant::now();
+        let view = |at| {
+            let volume = lock(&members.volume);
+            let view = View::Pinned(at, Arc::clone(members));
+            Storage::new(&volume, view, host.config.party(&volume), Arc::clone(&host.stats))
+        };
+        members.survey(Lsn::ZERO)?;
+        let first = members.durable();
+        let reader = view(first);
+        let (at, innodb_lsn) = loop {
+            let (route, standing) = members.survey(members.durable())?;
+            let activity = reader.activity_at(&route)?;
+            if activity.is_busy && activity.quiet_at >= first.0 {
+                break (Lsn(activity.quiet_at), standing.watermark);
+            }
+            if !activity.is_busy || begun.elapsed() > QUIET_WITHIN {
+                break (route.read_point, standing.watermark);
+            }
+            check()?;
+            std::thread::sleep(LOOK_EVERY);
+        };
+        let storage = view(at).with_catalog()?;
+        let mut catalog = lock(&storage.catalog);
+        if catalog.has_unknown_group() {
+            let id = lock(&members.volume).id;
+            let volume = role::read(host, id)?;
+            *lock(&members.volume) = volume;
+        }
+        let manifest = catalog.manifest.as_ref().context("the volume holds no database yet")?;
+        ensure!(
+            manifest.series() == host.programs.series(),
+            "the writer has yet to upgrade the system tables"
+        );
+        catalog.left_out = layout::is_replication_state;
+        drop(catalog);
+        Ok(Pinned { at, innodb_lsn, storage: Arc::new(storage) })
     }
 }

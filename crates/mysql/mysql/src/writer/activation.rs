@@ -33,9 +33,24 @@ pub fn restamp(state: &WriterState<'_>, shipper: &mut Shipper) -> anyhow::Result
     Ok(stamp)
 }
 
+/// Creates the procedure, or drops it if there is no definition.
+pub fn define(session: &mut Reconnecting, definition: Option<&str>) -> Result<(), mywire::Error> {
+    let found = session
+        .query("SELECT 1 FROM mysql.proc WHERE db = 'mysql' AND name = 'sixfold_activate'")?;
+    let Some(statement) =
+        definition.or(found.value().map(|_| "DROP PROCEDURE mysql.sixfold_activate"))
+    else {
+        return Ok(());
+    };
+    session
+        .open()?
+        .query(&format!("SET sql_log_bin = 0; EXECUTE IMMEDIATE {}", mywire::quote(statement)))
+        .map(drop)
+}
+
 pub struct ServerWorkers<'a> {
     state: &'a WriterState<'a>,
-    session: Reconnecting<'a>,
+    session: Reconnecting,
     /// The start of the locks' names; `None` in a volume that was active from the start, which has no procedure.
     secret: Option<String>,
     is_released: bool,
@@ -44,7 +59,7 @@ pub struct ServerWorkers<'a> {
 impl<'a> ServerWorkers<'a> {
     pub fn new(state: &'a WriterState<'a>, stamp: &Stamp) -> anyhow::Result<ServerWorkers<'a>> {
         let secret = format!("sixfold-{:032x}", u128::from_le_bytes(random()?));
-        let session = Reconnecting::new(&state.host.config.dir);
+        let session = Reconnecting::new(&state.host.config.dir, None);
         Ok(ServerWorkers {
             state,
             session,
@@ -53,18 +68,20 @@ impl<'a> ServerWorkers<'a> {
         })
     }
 
-    /// The procedure's definition, on one line. Its `SET GLOBAL` changes nothing, and needs the caller to have `SUPER`.
+    /// The procedure's definition. The daemon's locks have no visible owner, so it tries to take the second. Its
+    /// `SET GLOBAL` changes nothing, and needs the caller to have `SUPER`.
     pub fn procedure(&self) -> Option<String> {
         let secret = self.secret.as_ref()?;
         Some(format!(
-            "CREATE OR REPLACE DEFINER = sixfold@localhost PROCEDURE mysql.sixfold_activate() SQL SECURITY INVOKER \
+            "CREATE OR REPLACE DEFINER = 'mariadb.sys'@localhost PROCEDURE mysql.sixfold_activate() SQL SECURITY INVOKER \
              BEGIN DECLARE polls INT DEFAULT 0; \
              SET GLOBAL max_error_count = @@GLOBAL.max_error_count; \
              DO GET_LOCK('{secret}-asked', 0); \
-             WHILE IS_FREE_LOCK('{secret}-done') AND polls < 300 DO DO SLEEP(0.1); SET polls = polls + 1; END WHILE; \
+             WHILE polls < 300 AND GET_LOCK('{secret}-done', 0.3) DO \
+             DO RELEASE_LOCK('{secret}-done'), SLEEP(0.1); SET polls = polls + 1; END WHILE; \
              DO RELEASE_LOCK('{secret}-asked'); \
-             IF IS_FREE_LOCK('{secret}-done') THEN SIGNAL SQLSTATE '45000' \
-             SET MESSAGE_TEXT = 'the copy was not activated; call this on the writer, or see its log'; END IF; END;\n"
+             IF polls = 300 THEN SIGNAL SQLSTATE '45000' \
+             SET MESSAGE_TEXT = 'the copy was not activated; call this on the writer, or see its log'; END IF; END"
         ))
     }
 
@@ -131,11 +148,11 @@ impl Workers for ServerWorkers<'_> {
         })
     }
 
-    /// Also gives the procedure its answer, anew after a user has killed the session that had the lock.
+    /// Also gives the procedure its answer, anew in each session.
     fn is_requested(&mut self) -> bool {
         let Some(secret) = &self.secret else { return false };
         let question = if self.is_released {
-            format!("SELECT IF(IS_FREE_LOCK('{secret}-done'), GET_LOCK('{secret}-done', 0), 1) < 0")
+            format!("SELECT GET_LOCK('{secret}-done', 0) < 0")
         } else {
             format!("SELECT NOT IS_FREE_LOCK('{secret}-asked')")
         };

@@ -2,13 +2,15 @@
 
 mod activation;
 mod chores;
+mod repair;
+mod retention;
 mod state;
 mod watch;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::mpsc::{self, Receiver};
 use std::sync::{Arc, Mutex};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use activation::ServerWorkers;
 use anyhow::{anyhow, ensure};
@@ -29,7 +31,7 @@ use crate::catalog::lock;
 use crate::create;
 use crate::host::Host;
 use crate::layout::{self, Layout};
-use crate::server::{Role, Server};
+use crate::server::{Reconnecting, Role, Server};
 use crate::ship::{Shipper, StampRequest};
 use crate::storage::{Storage, View};
 use crate::translate::Translator;
@@ -39,8 +41,7 @@ pub fn run(host: &Host<'_>, volume: &VolumeInfo, begun: Instant) -> anyhow::Resu
     let mut opening = StartupProgress::begin(host, volume, begun)?;
     if !volume.initialized {
         tracing::info!("creating MariaDB's system tables");
-        let options = host.options;
-        create::install(&host.config.dir, &options.programs, &host.settings, &options.account)?;
+        create::install(&host.config.dir, &host.programs, &host.settings, host.account)?;
     }
     let (opened, positions, mut shipper) = open(host, volume, &mut opening)?;
     opening.end_phase("catalog");
@@ -99,11 +100,12 @@ fn open(
     }
     host.metrics.epoch.set(info.epoch.cast_signed());
     let view = View::Durable(Arc::clone(&state));
-    let storage = Arc::new(Storage::open(&info, view, party, Arc::clone(&host.stats))?);
+    let storage =
+        Arc::new(Storage::new(&info, view, party, Arc::clone(&host.stats)).with_catalog()?);
     let owner = Arc::new(LogOwner(Arc::clone(&state), Arc::clone(&storage)));
     let shipper = Shipper {
+        translator: Translator::new(opened.vdl, opened.watermark, storage.activity()?),
         storage,
-        translator: Translator::new(opened.vdl, opened.watermark),
         log: VolumeLog::new(links, opened, &info.groups, owner, &host.metrics),
         metrics: host.metrics.clone(),
     };
@@ -124,8 +126,12 @@ fn lay_out(
             "volume {} was in use but holds no complete database; restore it from a backup",
             found.name
         );
-        create::import(dir, opened, shipper, &stop)?;
+        create::import(dir, (opened, state.host.programs.series()), shipper, &stop)?;
     }
+    repair::reset_binlogs(shipper)?;
+    repair::finish_import(shipper)?;
+    shipper.commit(&stop)?;
+    layout::clear(dir)?;
     let log = (shipper.translator.innodb_lsn, state.host.settings.log_bytes);
     let layout = layout::build(dir, &state.storage, log, &stop)?;
     for space in &layout.stillborn {
@@ -146,7 +152,10 @@ fn serve(
     let mut workers = ServerWorkers::new(state, &stamp)?;
     let procedure = workers.procedure();
     let activator = &Activator::new(stamp, state.volume.epoch().0);
-    let role = procedure.as_deref().map_or(Role::Writer, Role::HeldWriter);
+    let serving = if procedure.is_some() { Role::HeldWriter } else { Role::Writer };
+    let role = repair::role(state, &mut shipper)?.unwrap_or(serving);
+    let manifest = lock(&state.storage.catalog).manifest.clone();
+    *lock(&host.shared.replica_password) = manifest.map(|manifest| manifest.replica_password);
     let (server, stream) = Server::start(host, &state.storage, layout, role)?;
     let (_, board) = state.server.get_or_init(|| (server.pid(), Arc::clone(&server.board)));
     let leased = Arc::clone(board);
@@ -163,9 +172,27 @@ fn serve(
             let panicked = |_| Err(anyhow!("the shipping thread panicked"));
             catch_unwind(ship).unwrap_or_else(panicked).unwrap_or_else(|error| state.fail(error));
         });
+        if let Some(end) = watch.start(role)? {
+            return Ok(end);
+        }
+        let defining = scope.spawn(|| define_procedures(host, procedure.as_deref()));
+        watch.wait_until(&|| defining.is_finished())?;
         scope.spawn(|| chores::check_health(&host.config.dir, vitals, &state.stop));
-        scope.spawn(|| chores::run(host, &state.storage, &state.stop));
+        scope.spawn(|| chores::verify(host, &state.storage, &state.stop));
+        scope.spawn(|| chores::purge_binlogs(&host.config.dir, &state.storage, &state.stop));
         scope.spawn(move || activator.run(&host.control, &mut workers, &state.stop));
         watch.declare(activator, opening, begun).and_then(|()| watch.serve())
     })
+}
+
+/// The writer serves without them too.
+fn define_procedures(host: &Host<'_>, activation: Option<&str>) {
+    let session = &mut Reconnecting::new(&host.config.dir, None).within(Duration::from_secs(10));
+    let mut defined = activation::define(session, activation);
+    if defined.is_ok() && !retention::has_procedures(session) {
+        defined = retention::define_procedures(session);
+    }
+    if let Err(error) = defined {
+        tracing::warn!(%error, "cannot define Sixfold's procedures; `mariadb-upgrade --force` repairs mysql.proc");
+    }
 }

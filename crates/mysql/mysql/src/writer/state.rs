@@ -125,6 +125,10 @@ impl Writer for WriterState<'_> {
         }
     }
 
+    fn is_tailed(&self) -> bool {
+        true
+    }
+
     fn order(&self, command: Command) {
         // A shipping thread that has ended has stopped the writer.
         self.commands.send(command).ok();

@@ -5,16 +5,18 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
 use daemon::activation::Activator;
-use daemon::role::End;
+use daemon::role::{End, REOPENING};
 use daemon::signals::{asked_to_stop, check_stop};
 use daemon::{HangDetector, StartupProgress, directory, region};
 use registry::WriterReady;
 use types::Lsn;
 use volume::patiently;
 
+use super::repair;
 use super::state::WriterState;
 use crate::catalog::lock;
-use crate::server::Server;
+use crate::host::Repair;
+use crate::server::{Role, Server};
 
 const LOOK_EVERY: Duration = Duration::from_millis(20);
 /// A server that takes longer to shut down is killed, which loses nothing.
@@ -27,7 +29,39 @@ pub struct Watch<'a> {
 }
 
 impl Watch<'_> {
-    /// Waits until the server takes writes, and tells the control plane.
+    /// Waits until the server has started. Returns an end if the volume is to be opened again (rule M18).
+    pub fn start(&mut self, role: Role) -> anyhow::Result<Option<End>> {
+        let (state, repair) = (self.state, &self.state.host.repair);
+        let mut check = || state.check().and_then(|()| check_stop());
+        let again = Some(End::Free { state: REOPENING, epoch: state.volume.epoch().0 });
+        if let Err(error) = self.server.wait_ready(&mut check) {
+            // After recovery, a server only has its system tables left to read.
+            let gave_up =
+                self.server.exit().is_some() && self.server.board.has_recovered.load(Relaxed);
+            if !gave_up || *lock(repair) != Repair::None {
+                return Err(error);
+            }
+            *lock(repair) = Repair::Needed;
+            return Ok(again);
+        }
+        if matches!(role, Role::Repair | Role::Upgrade) {
+            repair::run(state.host, role, &check)?;
+            self.shut_down();
+            return Ok(again);
+        }
+        *lock(repair) = Repair::None;
+        Ok(None)
+    }
+
+    pub fn wait_until(&self, is_done: &dyn Fn() -> bool) -> anyhow::Result<()> {
+        while !is_done() {
+            self.state.check().and_then(|()| check_stop())?;
+            std::thread::sleep(LOOK_EVERY / 10);
+        }
+        Ok(())
+    }
+
+    /// Tells the control plane that the server takes writes.
     pub fn declare(
         &mut self,
         activator: &Activator,
@@ -35,7 +69,6 @@ impl Watch<'_> {
         begun: Instant,
     ) -> anyhow::Result<()> {
         let (state, host) = (self.state, self.state.host);
-        self.server.wait_ready(&mut || state.check().and_then(|()| check_stop()))?;
         opening.end_phase("mariadb");
         activator.await_check(&mut || state.check().and_then(|()| check_stop()))?;
         let ready = WriterReady { epoch: state.volume.epoch().0, timeline: state.timeline };
@@ -78,12 +111,16 @@ impl Watch<'_> {
             }
         };
         *lock(&self.state.phase) = "stopping";
+        self.shut_down();
+        Ok(end)
+    }
+
+    fn shut_down(&mut self) {
         self.server.terminate();
         let begun = Instant::now();
         while self.server.exit().is_none() && begun.elapsed() < STOP_WITHIN && !self.is_cut_off() {
             std::thread::sleep(LOOK_EVERY);
         }
-        Ok(end)
     }
 
     fn is_cut_off(&self) -> bool {

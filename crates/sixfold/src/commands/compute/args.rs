@@ -118,6 +118,9 @@ pub(crate) struct Tuning {
     /// else the oldest installed].
     #[arg(long, value_name = "VERSION")]
     pub pg_version: Option<pgwal::Version>,
+    /// The same for any engine, such as 18 or 11.8.
+    #[arg(long, value_name = "VERSION", conflicts_with = "pg_version")]
+    pub engine_version: Option<String>,
     /// Whether PostgreSQL keeps data checksums; fixed when the volume is created [default: on since version 18].
     #[arg(long, value_name = "on|off", ignore_case = true, hide_possible_values = true,
         value_parser = clap::builder::BoolishValueParser::new())]
@@ -155,7 +158,8 @@ impl Tuning {
     pub fn launch_options(&self) -> engine::LaunchOptions {
         let mut options = engine::LaunchOptions::default();
         options.parameters.clone_from(&self.set);
-        options.version = self.pg_version.map(|version| version.to_string());
+        options.version =
+            self.pg_version.map(|version| version.to_string()).or(self.engine_version.clone());
         options.data_checksums = self.data_checksums;
         options.locale.clone_from(&self.locale);
         options.encoding.clone_from(&self.encoding);

@@ -1,5 +1,7 @@
 //! `sixfold verify-volume` for MariaDB: the writer's daemon compares its cached pages and its files with storage, and
-//! answers on a socket in its directory.
+//! its tables with the `replicas`. It answers on a socket in its directory.
+
+pub(crate) mod replicas;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
@@ -13,12 +15,15 @@ use anyhow::{Context as _, anyhow};
 use innodb::keys::{self, CHUNK_BYTES, Key};
 use innodb::log::PageId;
 use innodb::page::{self, PAGE_BYTES};
+use mysql_seam::files::is_reserved;
+use registry::InstanceRole;
 use rustix::fs::SeekFrom;
 use serde::{Deserialize, Serialize};
 
 use crate::catalog::lock;
+use crate::host::{Host, served_volume};
 use crate::layout::{self, DATA, path_in};
-use crate::server::{connect, in_run};
+use crate::server::{connect, in_run, listen_in_run};
 use crate::storage::{Stop, Storage};
 
 const SOCKET: &str = "verify.sock";
@@ -39,6 +44,12 @@ pub struct Report {
     pub pages_not_compared: u64,
     /// Other files and directories that are equal.
     pub files_compared: u64,
+    /// Replicas in this region that are ready.
+    #[serde(default)]
+    pub replicas: u64,
+    /// Their tables that have the writer's checksum.
+    #[serde(default)]
+    pub replica_tables_compared: u64,
     /// What is different.
     pub differences: Vec<String>,
     /// Files that kept changing.
@@ -63,20 +74,20 @@ pub fn request(data_dir: &Path) -> anyhow::Result<Report> {
 }
 
 pub(crate) fn listen(dir: &Path) -> std::io::Result<UnixListener> {
-    in_run(dir, SOCKET, fs::remove_file).ok(); // binding fails if this did
-    let listener = in_run(dir, SOCKET, UnixListener::bind)?;
+    let listener = listen_in_run(dir, SOCKET)?;
     listener.set_nonblocking(true).map(|()| listener)
 }
 
 /// Answers a waiting request, if there is one.
-pub(crate) fn answer(listener: &UnixListener, dir: &Path, storage: &Storage, stop: Stop<'_>) {
+pub(crate) fn answer(listener: &UnixListener, host: &Host<'_>, storage: &Storage, stop: Stop<'_>) {
     let Ok((socket, _)) = listener.accept() else { return };
-    let report = compare(dir, storage, stop).map_err(|error| format!("{error:#}"));
+    let report = compare(host, storage, stop).map_err(|error| format!("{error:#}"));
     socket.set_write_timeout(Some(Duration::from_secs(5))).ok();
     serde_json::to_writer(socket, &report).ok(); // the requester may have gone
 }
 
-fn compare(dir: &Path, storage: &Storage, stop: Stop<'_>) -> anyhow::Result<Report> {
+fn compare(host: &Host<'_>, storage: &Storage, stop: Stop<'_>) -> anyhow::Result<Report> {
+    let dir = &host.config.dir;
     // Reading the oldest binary log waits until all are copied (rule M9).
     connect(dir)?.query("SHOW BINLOG EVENTS LIMIT 1; SET GLOBAL innodb_log_checkpoint_now = 1")?;
     let (data, mut report) = (dir.join(DATA), Report::default());
@@ -105,6 +116,15 @@ fn compare(dir: &Path, storage: &Storage, stop: Stop<'_>) -> anyhow::Result<Repo
         }
     }
     compare_files(&data, storage, &mut report)?;
+    let instances = host.control.instances(served_volume(dir).context("the volume is unknown")?)?;
+    let listed = daemon::topology::list(&instances, 0).into_iter().map(|listed| listed.heartbeat);
+    for replica in listed.filter(|instance| instance.role == InstanceRole::Replica && !stop()) {
+        let findings = replicas::compare(dir, storage, (&replica.name, &replica.relay));
+        report.replicas += 1;
+        report.replica_tables_compared += findings.equal;
+        report.differences.extend(findings.differences);
+        report.unsettled.extend(findings.unsettled);
+    }
     Ok(report)
 }
 
@@ -161,6 +181,7 @@ fn compare_files(data: &Path, storage: &Storage, report: &mut Report) -> anyhow:
     };
     let (files, spaces) = names();
     let all = layout::list(data)?.into_iter().chain(files.into_keys()).chain(spaces);
+    let all = all.filter(|path| path.ends_with(b"/") || is_reserved(path));
     let mut suspects: BTreeMap<Vec<u8>, Stamp> =
         all.map(|path| (path.clone(), stamp(&path))).collect();
     for _ in 0..ROUNDS {

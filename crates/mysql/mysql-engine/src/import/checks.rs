@@ -1,0 +1,154 @@
+//! What keeps a server from being imported, and what will be different afterwards.
+
+use anyhow::{Context as _, Result, ensure};
+use engine::migration::Inspection;
+use registry::EngineVersion;
+
+use super::remote::Remote;
+
+/// Earlier series have other privileges.
+const OLDEST: (u32, u32) = (10, 5);
+const NAMES_LISTED_MAX: usize = 10;
+pub(super) const USER_TABLES: &str = "FROM information_schema.tables WHERE table_type <> 'VIEW' \
+    AND table_schema NOT IN ('mysql', 'sys', 'information_schema', 'performance_schema')";
+pub(super) const NOT_INNODB: &str = "engine <> 'InnoDB'";
+/// Those that applications notice.
+const SETTINGS: &str = "'character_set_server', 'collation_server', 'event_scheduler', 'explicit_defaults_for_timestamp', \
+    'group_concat_max_len', 'innodb_buffer_pool_size', 'innodb_strict_mode', 'lower_case_table_names', \
+    'max_allowed_packet', 'max_connections', 'sql_mode', 'time_zone', 'tx_isolation', 'wait_timeout'";
+
+pub(super) fn series(version: &str) -> Option<(u32, u32)> {
+    let mut numbers = version.split('.').map(|number| number.parse().ok());
+    numbers.next()?.zip(numbers.next()?)
+}
+
+/// The quoted names of the users' tables for which the condition holds.
+pub(super) fn tables(remote: &mut Remote, condition: &str) -> Result<Vec<String>> {
+    let rows =
+        remote.rows(&format!("SELECT table_schema, table_name {USER_TABLES} AND ({condition})"))?;
+    let name = |row: &Vec<String>| {
+        row.iter().map(|part| mywire::identifier(part)).collect::<Vec<_>>().join(".")
+    };
+    Ok(rows.iter().map(name).collect())
+}
+
+fn listed(names: &[String]) -> String {
+    match names.split_at_checked(NAMES_LISTED_MAX) {
+        Some((first, rest @ [_, ..])) => format!("{} and {} more", first.join(", "), rest.len()),
+        _ => names.join(", "),
+    }
+}
+
+pub(super) fn inspect(remote: &mut Remote, replaced: Option<&EngineVersion>) -> Result<Inspection> {
+    let release = remote.value("VERSION()")?;
+    let own = series(&release).filter(|series| *series >= OLDEST && release.contains("MariaDB"));
+    ensure!(
+        own.is_some(),
+        "the source runs {release}, and an import needs MariaDB 10.5 or later; load a dump instead"
+    );
+    let least = own.max(replaced.and_then(|replaced| series(&replaced.version)));
+    let programs = crate::programs::installed().find(|programs| series(programs.series()) >= least);
+    let programs = programs.with_context(|| format!("the source runs {release}, and this host has no supported MariaDB as new as it and the volume"))?;
+    programs.tool("mariadb-dump")?;
+    check_privileges(remote)?;
+    check_binlog(remote)?;
+    for (condition, what) in [
+        (
+            "IFNULL(engine, '') NOT IN ('InnoDB', 'MyISAM', 'Aria', 'MEMORY', 'CSV', 'ARCHIVE')",
+            "an engine that InnoDB cannot replace",
+        ),
+        ("create_options RLIKE 'ENCRYPTED`?=.?YES|ENCRYPTION_KEY_ID'", "ENCRYPTED=YES"),
+    ] {
+        let names = tables(remote, condition)?;
+        ensure!(
+            names.is_empty(),
+            "these tables have {what}; change or drop them first: {}",
+            listed(&names)
+        );
+    }
+    let bytes = remote
+        .value(&format!("IFNULL(SUM(data_length + index_length), 0) {USER_TABLES}"))?
+        .parse()?;
+    Ok(Inspection { version: programs.engine(), bytes, warnings: warnings(remote)? })
+}
+
+/// Without these, a dump would leave things out in silence.
+fn check_privileges(remote: &mut Remote) -> Result<()> {
+    let grants = remote.column("SHOW GRANTS")?;
+    let global = grants
+        .iter()
+        .filter_map(|grant| Some(grant.strip_prefix("GRANT ")?.split_once(" ON *.* ")?.0));
+    let held: Vec<_> = global.flat_map(|list| list.split(", ")).collect();
+    let needed = [
+        "SELECT",
+        "SHOW VIEW",
+        "EXECUTE",
+        "TRIGGER",
+        "EVENT",
+        "LOCK TABLES",
+        "RELOAD",
+        "PROCESS",
+        "REPLICATION SLAVE",
+        "BINLOG MONITOR",
+        "SLAVE MONITOR",
+    ];
+    let missing: Vec<_> = needed
+        .into_iter()
+        .filter(|name| !held.contains(name) && !held.contains(&"ALL PRIVILEGES"))
+        .collect();
+    ensure!(
+        missing.is_empty(),
+        "the account lacks privileges; on the source, GRANT {} ON *.* to it",
+        missing.join(", ")
+    );
+    Ok(())
+}
+
+fn check_binlog(remote: &mut Remote) -> Result<()> {
+    let status = remote.rows("SHOW MASTER STATUS")?.pop();
+    let status = status.context("the source has no binary log; start it with --log-bin")?;
+    ensure!(
+        status.iter().skip(2).take(2).all(String::is_empty),
+        "the source's binary log leaves out databases; start it without binlog_do_db and binlog_ignore_db"
+    );
+    ensure!(
+        remote.rows("SHOW ALL SLAVES STATUS")?.is_empty()
+            || remote.value("@@log_slave_updates")? == "1",
+        "the source is a replica that does not log what it applies; import its primary, or set log_slave_updates"
+    );
+    ensure!(
+        remote.value("@@GLOBAL.binlog_format")? != "STATEMENT",
+        "statements can give other rows in the copy; on the source, SET GLOBAL binlog_format = ROW and reconnect its clients"
+    );
+    Ok(())
+}
+
+fn warnings(remote: &mut Remote) -> Result<Vec<String>> {
+    let settings = remote.column(&format!(
+        "SELECT CONCAT('--set ', CASE variable_name WHEN 'time_zone' THEN 'default_time_zone' WHEN 'tx_isolation' \
+         THEN 'transaction_isolation' ELSE LOWER(variable_name) END, '=', global_value) \
+         FROM information_schema.system_variables WHERE variable_name IN ({SETTINGS}) AND IF(variable_name = \
+         'character_set_server', global_value <> 'utf8mb4', global_value_origin NOT IN ('COMPILE-TIME', 'AUTO') \
+         OR variable_name RLIKE 'zone|isolation' AND global_value <> default_value) ORDER BY 1"
+    ))?;
+    let all = [
+        (
+            "these tables become InnoDB, and writes to them wait while the copy is made",
+            listed(&tables(remote, NOT_INNODB)?),
+        ),
+        (
+            "these tables lose ROW_FORMAT=COMPRESSED",
+            listed(&tables(remote, "row_format = 'Compressed'")?),
+        ),
+        (
+            "every database host needs these plugins",
+            listed(&remote.column("SELECT dl FROM mysql.plugin UNION SELECT dl FROM mysql.func")?),
+        ),
+        ("settings are not imported; give the cluster", settings.join(" ")),
+    ];
+    Ok(all
+        .into_iter()
+        .filter(|(_, names)| !names.is_empty())
+        .map(|(what, names)| format!("{what}: {names}"))
+        .collect())
+}

@@ -1,0 +1,200 @@
+//! The source server's address, and MariaDB's clients for it. They know its TLS and its login methods.
+
+use std::io::{BufRead as _, BufReader, Read as _, Write as _};
+use std::process::{Child, ChildStdout, Command, Stdio};
+
+use anyhow::{Context as _, Result, bail, ensure};
+use mysql::programs::Programs;
+use mywire::quote;
+use percent_encoding::percent_decode_str;
+use url::Url;
+
+const FORM: &str = "give it as mysql://USER@HOST:PORT, with the password in MYSQL_PWD";
+/// Follows each answer.
+const END: &str = "end of the answer to sixfold import";
+
+/// It has no `Debug`, and no error quotes the URL, because of the password.
+pub(super) struct Address {
+    pub host: String,
+    pub port: u16,
+    user: String,
+    password: String,
+    /// The certificate against which the server's is verified.
+    authority: Option<String>,
+}
+
+impl Address {
+    pub fn parse(text: &str) -> Result<Address> {
+        let url = Url::parse(text).with_context(|| format!("--from is not a valid URL; {FORM}"))?;
+        let decode =
+            |part| Ok::<_, anyhow::Error>(percent_decode_str(part).decode_utf8()?.into_owned());
+        let host = url.host_str().unwrap_or_default().trim_matches(['[', ']']).to_owned();
+        ensure!(
+            !host.is_empty() && !url.username().is_empty(),
+            "--from lacks a user or a host; {FORM}"
+        );
+        ensure!(
+            matches!(url.path(), "" | "/"),
+            "an import copies the whole server; remove the database from --from"
+        );
+        let mut authority = None;
+        for (name, value) in url.query_pairs() {
+            ensure!(
+                matches!(&*name, "ssl-ca" | "ssl_ca"),
+                "--from has the parameter {name}; only ssl-ca is known"
+            );
+            authority = Some(std::path::absolute(&*value)?.display().to_string());
+        }
+        let password = url.password().map(decode).transpose()?.or(std::env::var("MYSQL_PWD").ok());
+        let (port, user) = (url.port().unwrap_or(3306), decode(url.username())?);
+        Ok(Address { host, port, user, password: password.unwrap_or_default(), authority })
+    }
+
+    /// It uses TLS if the server offers that.
+    pub fn client(&self, programs: &Programs, tool: &str) -> Result<Command> {
+        let mut command = programs.tool(tool)?;
+        command.args([
+            "--no-defaults",
+            "--protocol=tcp",
+            "--default-character-set=utf8mb4",
+            "--ssl",
+        ]);
+        command.args([
+            format!("--host={}", self.host),
+            format!("--port={}", self.port),
+            format!("--user={}", self.user),
+        ]);
+        command.arg(format!("--ssl-verify-server-cert={}", u8::from(self.authority.is_some())));
+        command.args(self.authority.iter().map(|file| format!("--ssl-ca={file}")));
+        command.env("MYSQL_PWD", &self.password);
+        Ok(command)
+    }
+
+    /// The options of `CHANGE MASTER`.
+    pub fn as_master(&self, uses_tls: bool) -> String {
+        format!(
+            "master_host = {}, master_port = {}, master_user = {}, master_password = {}, master_ssl = {}, \
+             master_ssl_ca = {}, master_ssl_verify_server_cert = {}, master_use_gtid = slave_pos, master_connect_retry = 1",
+            // To a replica, `localhost` may mean the Unix socket.
+            quote(self.tcp_host()),
+            self.port,
+            quote(&self.user),
+            quote(&self.password),
+            u8::from(uses_tls),
+            quote(self.authority.as_deref().unwrap_or_default()),
+            u8::from(self.authority.is_some())
+        )
+    }
+
+    pub fn tcp_host(&self) -> &str {
+        if self.host == "localhost" && self.authority.is_none() { "127.0.0.1" } else { &self.host }
+    }
+}
+
+/// A client program. It is killed when this is dropped.
+pub(super) struct Running(pub Child);
+
+impl Running {
+    pub fn start(mut command: Command) -> Result<Running> {
+        command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
+        command
+            .spawn()
+            .map(Running)
+            .with_context(|| format!("cannot run {}", command.get_program().display()))
+    }
+
+    /// Waits for it; fails with its last words.
+    pub fn finish(&mut self) -> Result<()> {
+        let mut said = Vec::new();
+        drop(self.0.stdin.take());
+        self.0.stderr.take().map(|mut errors| errors.read_to_end(&mut said)).transpose()?;
+        let (status, said) = (self.0.wait()?, String::from_utf8_lossy(&said));
+        ensure!(
+            status.success(),
+            "{:.500}",
+            said.trim().lines().last().unwrap_or(&status.to_string())
+        );
+        Ok(())
+    }
+}
+
+impl Drop for Running {
+    fn drop(&mut self) {
+        self.0.kill().and_then(|()| self.0.wait()).ok(); // usually it has exited
+    }
+}
+
+/// A session on the source. It ends at its first error.
+pub(super) struct Remote {
+    client: Running,
+    output: BufReader<ChildStdout>,
+}
+
+impl Remote {
+    pub fn connect(address: &Address, programs: &Programs) -> Result<Remote> {
+        let mut command = address.client(programs, "mariadb")?;
+        command.args([
+            "--batch",
+            "--skip-column-names",
+            "--unbuffered",
+            "--binary-mode",
+            "--connect-timeout=10",
+        ]);
+        command.arg("--skip-print-query-on-error");
+        let mut client = Running::start(command)?;
+        let output = BufReader::new(client.0.stdout.take().context("no pipe")?);
+        let mut remote = Remote { client, output };
+        remote
+            .rows(
+                "SET sql_mode = '', wait_timeout = 2000000, lock_wait_timeout = 60, autocommit = 1",
+            )
+            .with_context(|| {
+                format!("cannot connect to {}, port {}", address.host, address.port)
+            })?;
+        Ok(remote)
+    }
+
+    /// NULL is returned as that word.
+    pub fn rows(&mut self, sql: &str) -> Result<Vec<Vec<String>>> {
+        let input = self.client.0.stdin.as_mut().context("the session on the source has ended")?;
+        writeln!(input, "{sql};\nSELECT '{END}';").ok(); // its output then ends too
+        let mut rows = Vec::new();
+        for line in (&mut self.output).lines() {
+            match line? {
+                line if line == END => return Ok(rows),
+                line => rows.push(line.split('\t').map(unescape).collect()),
+            }
+        }
+        self.client.finish()?;
+        bail!("the source has closed the connection")
+    }
+
+    pub fn column(&mut self, sql: &str) -> Result<Vec<String>> {
+        Ok(self.rows(sql)?.into_iter().filter_map(|row| row.into_iter().next()).collect())
+    }
+
+    pub fn value(&mut self, expression: &str) -> Result<String> {
+        Ok(self.column(&format!("SELECT {expression}"))?.concat())
+    }
+}
+
+fn unescape(value: &str) -> String {
+    let parts = value.split("\\\\").map(|part| part.replace("\\t", "\t").replace("\\n", "\n"));
+    parts.collect::<Vec<_>>().join("\\")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_url_is_decoded_and_no_error_shows_its_password() {
+        let address = Address::parse("mysql://a%40b:se%27cret@[::1]/").expect("valid");
+        assert_eq!((&*address.host, address.port, &*address.user), ("::1", 3306, "a@b"));
+        assert!(address.as_master(true).contains("'se''cret'"));
+        for rest in ["h/shop", "h:99999", "", "h?sslmode=x"] {
+            let error = Address::parse(&format!("mysql://u:secret@{rest}")).err().expect("refused");
+            assert!(!format!("{error:#}").contains("secret"), "{error:#}");
+        }
+    }
+}

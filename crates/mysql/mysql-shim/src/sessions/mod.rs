@@ -1,0 +1,30 @@
+//! What the library does inside sessions. `hooks` keeps the `phase` and calls the others: `refusals` and `engines` on every server, `notes`
+//! on a writer, `read_only` and `drain` on a replica. `service` runs the daemon's own sessions.
+
+pub mod drain;
+mod engines;
+mod hooks;
+pub mod notes;
+pub mod phase;
+mod read_only;
+pub mod refusals;
+mod service;
+
+use crate::server::variables;
+use crate::shim::Shim;
+
+/// Runs once, after the server has set up its engines, and before any client, event or replication thread.
+pub fn install(shim: &'static Shim) {
+    variables::install(&String::from_utf8_lossy(&shim.setup.locked));
+    refusals::install();
+    engines::install();
+    if shim.setup.is_replica {
+        read_only::install();
+        drain::start(shim);
+    } else {
+        // The daemon counts recovery as a statement.
+        shim.stream.sender().note(mysql_seam::Note::End(0));
+    }
+    hooks::install();
+    service::start(shim);
+}

@@ -1,0 +1,209 @@
+//! The daemon's sessions. They run on threads of this library through the server's SQL service for plugins, so they need
+//! no account, connection slot or pool thread, and users can neither see nor kill them (rule M14).
+
+use std::cell::Cell;
+use std::ffi::{CStr, c_char, c_int, c_uint, c_ulong, c_void};
+use std::io;
+use std::os::fd::FromRawFd as _;
+use std::os::unix::net::UnixStream;
+use std::ptr::null_mut;
+use std::slice;
+
+use mywire::packet::ServerError;
+use mywire::server::{Column, Connection, Reply};
+
+use super::phase::{self, Phase};
+use crate::server::symbols::{Session, functions, required, version};
+use crate::shim::Shim;
+use crate::support::spawn;
+
+type Handle = *mut c_void;
+
+const QUIT: u8 = 1;
+const USE: u8 = 2;
+const QUERY: u8 = 3;
+const PING: u8 = 14;
+
+/// A column in the client library's form.
+#[repr(C)]
+struct Field {
+    names: [*const c_char; 7],
+    widths: [c_ulong; 2],
+    name_lengths: [c_uint; 7],
+    flags: c_uint,
+    decimals: c_uint,
+    collation: c_uint,
+    kind: c_uint,
+    extension: Handle,
+}
+
+functions! {
+    fn begin_thread() -> c_char = c"my_thread_init";
+    fn end_thread() = c"my_thread_end";
+    fn allocate(handle: Handle) -> Handle = c"server_mysql_init";
+    fn connect(handle: Handle) -> Handle = c"mysql_real_connect_local";
+    fn disconnect(handle: Handle) = c"server_mysql_close";
+    fn execute(handle: Handle, text: *const u8, length: c_ulong) -> c_int = c"server_mysql_real_query";
+    fn error_code(handle: Handle) -> c_uint = c"server_mysql_errno";
+    fn error_message(handle: Handle) -> *const c_char = c"server_mysql_error";
+    fn affected_rows(handle: Handle) -> u64 = c"server_mysql_affected_rows";
+    fn take_result(handle: Handle) -> Handle = c"server_mysql_store_result";
+    fn free_result(result: Handle) = c"server_mysql_free_result";
+    fn field_count(result: Handle) -> c_uint = c"server_mysql_num_fields";
+    fn fields(result: Handle) -> *const Field = c"server_mysql_fetch_fields";
+    fn next_row(result: Handle) -> *const *const u8 = c"server_mysql_fetch_row";
+    fn lengths(result: Handle) -> *const usize = c"server_mysql_fetch_lengths";
+    fn set_current(session: Option<Session>) = c"_Z15set_current_thdP3THD";
+    fn reset(session: Session, clears_error: bool) = c"_ZN3THD22reset_for_next_commandEb";
+}
+
+thread_local! {
+    static IS_SERVICE: Cell<bool> = const { Cell::new(false) };
+    /// The service makes its session current only while a statement runs.
+    static SESSION: Cell<Option<Session>> = const { Cell::new(None) };
+}
+
+pub fn is_this_thread() -> bool {
+    IS_SERVICE.get()
+}
+
+/// Called by the hooks on this thread.
+pub fn learn(session: Session) {
+    SESSION.set(Some(session));
+}
+
+fn is_set(flag: &CStr) -> bool {
+    // SAFETY: the first byte of a boolean or of a small number.
+    unsafe { required::<*const u8>(flag).read_volatile() != 0 }
+}
+
+fn is_stopping() -> bool {
+    is_set(c"abort_loop")
+}
+
+/// Serves the socket once the server has started. Only the server's own user can reach it.
+pub fn start(shim: &'static Shim) {
+    spawn(move || {
+        while !is_set(c"mysqld_server_started") {
+            ipc::sys::sleep(2);
+        }
+        loop {
+            // SAFETY: no address is asked for. The C library's name would lead to this library.
+            let fd = unsafe {
+                libc::syscall(libc::SYS_accept4, shim.service, 0usize, 0usize, libc::SOCK_CLOEXEC)
+            };
+            if fd < 0 {
+                ipc::sys::sleep(20);
+                continue;
+            }
+            // SAFETY: the descriptor is new.
+            let socket = unsafe { UnixStream::from_raw_fd(fd as c_int) };
+            if !is_stopping() {
+                spawn(move || run(shim, socket));
+            }
+        }
+    });
+}
+
+fn run(shim: &Shim, socket: UnixStream) {
+    IS_SERVICE.set(true);
+    phase::replace(Phase::Running);
+    // SAFETY: the calls are in the order that the service asks for, and the handle stays on this thread.
+    unsafe {
+        begin_thread();
+        let handle = connect(allocate(null_mut()));
+        query(handle, mysql_seam::SESSION_SETTINGS.as_bytes());
+        query(handle, b"SET sql_log_bin = 1");
+        serve(shim, handle, socket).ok(); // the client has gone
+        if !is_stopping() {
+            disconnect(handle);
+        }
+        end_thread();
+    }
+}
+
+/// # Safety
+/// `handle` is this thread's connection.
+unsafe fn serve(shim: &Shim, handle: Handle, socket: UnixStream) -> io::Result<()> {
+    let mut client = Connection::accept(socket, version(), &[b'-'; 20], None)?;
+    loop {
+        shim.stream.sync_own();
+        let command = client.command()?;
+        let text = match command.split_first().filter(|_| !is_stopping()) {
+            None | Some((&QUIT, _)) => return Ok(()),
+            Some((&QUERY, text)) => text.to_vec(),
+            Some((&USE, name)) => {
+                format!("USE {}", mywire::identifier(&String::from_utf8_lossy(name))).into()
+            }
+            Some((&PING, _)) => Vec::new(),
+            Some(_) => {
+                let message = "This socket takes only text queries".to_owned();
+                client.reply(&Reply::Error(ServerError { code: 1047, message }), false);
+                continue;
+            }
+        };
+        let mut statements = mywire::sql::statements(&text).into_iter().peekable();
+        loop {
+            // SAFETY: the caller's promise.
+            let reply = unsafe { query(handle, statements.next().unwrap_or(b"DO 0")) };
+            let has_more = statements.peek().is_some() && !matches!(reply, Reply::Error(_));
+            client.reply(&reply, has_more);
+            if !has_more {
+                break;
+            }
+        }
+    }
+}
+
+/// # Safety
+/// As for [`serve`].
+unsafe fn query(handle: Handle, statement: &[u8]) -> Reply {
+    // SAFETY: the caller's promise.
+    unsafe {
+        // The service leaves out what the server does between a client's statements.
+        if let Some(session) = SESSION.get() {
+            set_current(Some(session));
+            reset(session, true);
+            set_current(None);
+        }
+        let has_failed = execute(handle, statement.as_ptr(), statement.len() as c_ulong) != 0;
+        let result = if has_failed { null_mut() } else { take_result(handle) };
+        if !result.is_null() {
+            let rows = read(result);
+            free_result(result);
+            return rows;
+        }
+        if !has_failed && error_code(handle) == 0 {
+            return Reply::Done(affected_rows(handle));
+        }
+        let message = CStr::from_ptr(error_message(handle)).to_string_lossy().into_owned();
+        Reply::Error(ServerError { code: error_code(handle) as u16, message })
+    }
+}
+
+/// # Safety
+/// `result` is a stored result set.
+unsafe fn read(result: Handle) -> Reply {
+    // SAFETY: the fields, each row and its lengths have `count` entries.
+    unsafe {
+        let count = field_count(result) as usize;
+        let describe = |field: &Field| {
+            let mut column = Column::new(CStr::from_ptr(field.names[0]).to_bytes());
+            column.kind = field.kind as u8;
+            column.collation = field.collation as u16;
+            column.flags = field.flags as u16;
+            column
+        };
+        let columns = slice::from_raw_parts(fields(result), count).iter().map(describe).collect();
+        let copy = |(start, length): (&*const u8, &usize)| {
+            (!start.is_null()).then(|| slice::from_raw_parts(*start, *length).to_vec())
+        };
+        let rows = std::iter::repeat_with(|| next_row(result))
+            .take_while(|row| !row.is_null())
+            .map(|row| {
+                let lengths = slice::from_raw_parts(lengths(result), count);
+                slice::from_raw_parts(row, count).iter().zip(lengths).map(copy).collect()
+            });
+        Reply::Rows(columns, rows.collect())
+    }
+}

@@ -1,0 +1,237 @@
+//! Cuts one file of the binary log into groups of events: transactions, and statements that stand alone. Pure.
+//!
+//! ```text
+//! event   time (4)  kind (1)  server (4)  length (4)  end in the file (4)  flags (2)  body  [checksum (4)]
+//! ```
+
+const MAGIC: &[u8] = b"\xfebin";
+pub const FIRST_EVENT_AT: u32 = 4;
+const HEADER_BYTES: usize = 19;
+const KIND_AT: usize = 4;
+const LENGTH_AT: usize = 9;
+const END_AT: usize = 13;
+const CHECKSUM_BYTES: usize = 4;
+/// In the body of a format description, of a GTID event, and of a query.
+const STARTED_AT: usize = 52;
+const GTID_FLAGS_AT: usize = 12;
+const STANDS_ALONE: u8 = 1;
+const QUERY_HEAD_BYTES: usize = 13;
+
+const QUERY: u8 = 2;
+const STOP: u8 = 3;
+const ROTATE: u8 = 4;
+const FORMAT: u8 = 15;
+const COMMIT: u8 = 16;
+const XA_PREPARE: u8 = 38;
+const ANNOTATION: u8 = 160;
+const CHECKPOINT: u8 = 161;
+const GTID: u8 = 162;
+const GTID_LIST: u8 = 163;
+const COMPRESSED_QUERY: u8 = 165;
+
+/// Starting anew is faster than replaying more.
+const GROUP_BYTES_MAX: usize = 32 << 20;
+pub const TOO_LARGE: &str = "a transaction is too large to replay";
+
+#[derive(Debug, Default, PartialEq, Eq)]
+pub struct Group {
+    /// Without checksums. Empty for an event that only concerns the file.
+    pub events: Vec<Vec<u8>>,
+    /// The text of its statements.
+    pub statements: Vec<Vec<u8>>,
+    /// Why it cannot be replayed, whatever those say.
+    pub obstacle: Option<&'static str>,
+    /// Where it ends in the file.
+    pub end: u64,
+    bytes: usize,
+    stands_alone: bool,
+}
+
+#[derive(Default)]
+pub struct Splitter {
+    /// An incomplete event, and where it begins.
+    pending: Vec<u8>,
+    at: u64,
+    /// The file's format description, changed to fit the events of a [`Group`].
+    pub format: Option<Vec<u8>>,
+    checksum_bytes: usize,
+    group: Option<Group>,
+    /// Whether the server has gone on to another file.
+    pub is_rotated: bool,
+}
+
+fn number(event: &[u8], at: usize) -> Option<u32> {
+    Some(u32::from_le_bytes(*event.get(at..)?.first_chunk()?))
+}
+
+impl Splitter {
+    /// The bytes taken so far.
+    pub fn length(&self) -> u64 {
+        self.at + self.pending.len() as u64
+    }
+
+    pub fn is_in_large_group(&self) -> bool {
+        self.pending.len() + self.group.as_ref().map_or(0, |group| group.bytes) > GROUP_BYTES_MAX
+    }
+
+    /// Takes the file's next bytes; returns the groups that they complete, or `None` if the file is malformed.
+    pub fn take(&mut self, bytes: &[u8]) -> Option<Vec<Group>> {
+        let mut pending = std::mem::take(&mut self.pending);
+        pending.extend_from_slice(bytes);
+        let (mut rest, mut groups) = (&pending[..], Vec::new());
+        if self.at == 0 && rest.len() >= MAGIC.len() {
+            rest = rest.strip_prefix(MAGIC)?;
+            self.at = FIRST_EVENT_AT.into();
+        }
+        while let Some(event) =
+            number(rest, LENGTH_AT).and_then(|length| rest.split_off(..length as usize))
+        {
+            self.at += event.len() as u64;
+            // MariaDB 11.8 leaves out the position inside a transaction.
+            number(event, END_AT).filter(|end| [0, self.at as u32].contains(end))?;
+            if self.add(event)? {
+                groups.push(Group { end: self.at, ..self.group.take().unwrap_or_default() });
+            }
+        }
+        pending.drain(..pending.len() - rest.len());
+        self.pending = pending;
+        Some(groups)
+    }
+
+    /// Returns whether the event ends a group.
+    fn add(&mut self, whole: &[u8]) -> Option<bool> {
+        let event = &whole[..whole.len().checked_sub(self.checksum_bytes)?];
+        let (body, kind) = (event.get(HEADER_BYTES..)?, event[KIND_AT]);
+        let group = match (kind, &mut self.group) {
+            (FORMAT, None) => return self.describe(whole).map(|()| true),
+            (STOP | ROTATE | CHECKPOINT | GTID_LIST, None) => {
+                self.is_rotated |= kind == ROTATE;
+                return Some(true);
+            }
+            (ANNOTATION, _) => return Some(false),
+            (GTID, open) => {
+                let stands_alone = body.get(GTID_FLAGS_AT)? & STANDS_ALONE != 0;
+                let obstacle =
+                    open.is_some().then_some("a transaction in the binary log has no end");
+                open.insert(Group { stands_alone, obstacle, ..Group::default() })
+            }
+            (_, Some(group)) => group,
+            (_, open) => {
+                *open = Some(Group {
+                    obstacle: Some("the binary log reports an incident"),
+                    ..Group::default()
+                });
+                return Some(true);
+            }
+        };
+        group.bytes += event.len();
+        group.events.push(event.to_vec());
+        if group.bytes > GROUP_BYTES_MAX {
+            group.obstacle = Some(TOO_LARGE);
+            group.events.clear();
+        }
+        match kind {
+            QUERY => group.add_query(body),
+            COMPRESSED_QUERY => {
+                group.obstacle = Some("a statement in the binary log is compressed");
+                Some(group.stands_alone)
+            }
+            _ => Some(matches!(kind, COMMIT | XA_PREPARE)),
+        }
+    }
+
+    /// This event always ends with the number of the checksum algorithm, and room for a checksum.
+    fn describe(&mut self, event: &[u8]) -> Option<()> {
+        let mut format = event.to_vec();
+        format.get_mut(HEADER_BYTES + STARTED_AT..)?.get_mut(..4)?.fill(0);
+        format[END_AT..HEADER_BYTES].fill(0);
+        let algorithm = std::mem::take(&mut format[event.len() - CHECKSUM_BYTES - 1]);
+        self.checksum_bytes = if algorithm == 0 { 0 } else { CHECKSUM_BYTES };
+        self.format = Some(format);
+        Some(())
+    }
+}
+
+impl Group {
+    fn add_query(&mut self, body: &[u8]) -> Option<bool> {
+        let (&[.., database_bytes, error_low, error_high, low, high], rest) =
+            body.split_first_chunk::<QUERY_HEAD_BYTES>()?;
+        let settings_bytes = usize::from(u16::from_le_bytes([low, high]));
+        let text = rest.get(settings_bytes + usize::from(database_bytes) + 1..)?;
+        if [error_low, error_high] != [0, 0] {
+            self.obstacle = Some("a statement failed halfway on the writer");
+        }
+        self.statements.push(text.to_vec());
+        Some(self.stands_alone || matches!(text, b"COMMIT" | b"ROLLBACK"))
+    }
+}
+
+/// Gives an event of a group its place in another file.
+pub fn place(event: &mut [u8], end: u32) {
+    let length = event.len() as u32;
+    event[LENGTH_AT..END_AT].copy_from_slice(&length.to_le_bytes());
+    event[END_AT..][..4].copy_from_slice(&end.to_le_bytes());
+}
+
+/// The event with which a source begins: it names the file that follows.
+pub fn announcement(name: &str) -> Vec<u8> {
+    const IS_NOT_IN_A_FILE: u8 = 0x20;
+    let position = u64::from(FIRST_EVENT_AT).to_le_bytes();
+    let mut event = [&[0; HEADER_BYTES][..], &position, name.as_bytes()].concat();
+    event[KIND_AT..][..2].copy_from_slice(&[ROTATE, 1]);
+    event[HEADER_BYTES - 2] = IS_NOT_IN_A_FILE;
+    place(&mut event, 0);
+    event
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+    use proptest::test_runner::RngSeed;
+
+    use super::*;
+
+    /// A transaction, a statement, and the beginning of another transaction.
+    fn file() -> Vec<u8> {
+        let query = [&[0; QUERY_HEAD_BYTES + 1][..], b"DROP TABLE t"].concat();
+        let events: [(u8, &[u8]); 8] = [
+            (FORMAT, &[1; 80]),
+            (GTID, &[0; 19]),
+            (ANNOTATION, b"x"),
+            (23, &[7; 40]),
+            (COMMIT, &[0; 8]),
+            (GTID, &[STANDS_ALONE; 19]),
+            (QUERY, &query),
+            (GTID, &[0; 19]),
+        ];
+        let mut file = MAGIC.to_vec();
+        for (kind, body) in events {
+            let mut event = [&[kind; HEADER_BYTES], body, &[0xcc; CHECKSUM_BYTES]].concat();
+            let end = file.len() + event.len();
+            place(&mut event, end as u32);
+            file.extend(event);
+        }
+        file
+    }
+
+    proptest! {
+        #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(39), ..ProptestConfig::default() })]
+
+        #[test]
+        fn only_whole_groups_come_out_however_the_file_is_cut(step in 1..400usize) {
+            let (file, mut splitter) = (file(), Splitter::default());
+            let groups: Vec<_> = file.chunks(step).flat_map(|bytes| splitter.take(bytes).expect("valid")).collect();
+            prop_assert_eq!(groups.iter().map(|group| group.events.len()).collect::<Vec<_>>(), [0, 3, 2]);
+            prop_assert_eq!(&groups[2].statements, &[b"DROP TABLE t"]);
+            prop_assert_eq!(splitter.length(), file.len() as u64);
+        }
+
+        #[test]
+        fn damage_causes_no_panic(changes in proptest::collection::vec((0..file().len(), 0..30u8), 1..8)) {
+            let mut file = file();
+            changes.into_iter().for_each(|(at, byte)| file[at] = byte);
+            let groups = Splitter::default().take(&file).unwrap_or_default();
+            prop_assert!(groups.iter().flat_map(|group| &group.events).all(|event| event.len() >= HEADER_BYTES));
+        }
+    }
+}

@@ -1,0 +1,231 @@
+//! A replica's servers: the current one, at times its successor, and those that drain. Runs on the main thread.
+
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, bail};
+use daemon::signals::check_stop;
+use daemon::{ReplicaHeartbeat, directory, role};
+use innodb::page::PAGE_BYTES;
+use types::Lsn;
+
+use super::follow::Follower;
+use super::pin::{Pinned, Pins};
+use super::policy::{Drain, Facts};
+use super::port::Port;
+use crate::catalog::lock;
+use crate::host::Host;
+use crate::storage::Members;
+
+const LOOK_EVERY: Duration = Duration::from_millis(20);
+/// From the end of one move to the next, so that moving does not take the host.
+const PAUSE: Duration = Duration::from_millis(500);
+const PAUSE_AFTER_FAILURE: Duration = Duration::from_secs(2);
+/// A server with less lag has caught up. One that has not in time takes clients anyway.
+const CAUGHT_UP: Duration = Duration::from_millis(100);
+const CATCH_UP_WITHIN: Duration = Duration::from_secs(3);
+/// A replica that has not followed for so long stops serving.
+const STALE_MAX: Duration = Duration::from_secs(30);
+/// Below this many changed pages a replica does not move, however small its cache: starting up changes some.
+const PRIVATE_PAGES_MIN: u64 = 2048;
+
+pub struct Servers<'a> {
+    host: &'a Host<'a>,
+    heartbeat: &'a ReplicaHeartbeat<Pins>,
+    port: &'a Port,
+    members: Arc<Members>,
+    current: Follower,
+    /// Oldest first, each with when it was replaced.
+    draining: Vec<(Follower, Instant)>,
+}
+
+/// Fails when all servers must end, however far they have got.
+fn check(heartbeat: &ReplicaHeartbeat<Pins>) -> anyhow::Result<()> {
+    check_stop()?;
+    match (heartbeat.called(), heartbeat.fallen()) {
+        (Some(_), _) => bail!("promoted"),
+        (None, Some(why)) => bail!(why),
+        (None, None) => Ok(()),
+    }
+}
+
+fn has_caught_up(follower: &Follower) -> bool {
+    let progress = lock(&follower.progress);
+    progress.stopped.is_none() && progress.lag(Instant::now()).is_some_and(|lag| lag < CAUGHT_UP)
+}
+
+impl<'a> Servers<'a> {
+    /// Starts the first server, and declares the replica ready.
+    pub fn start(
+        host: &'a Host<'a>,
+        heartbeat: &'a ReplicaHeartbeat<Pins>,
+        port: &'a Port,
+    ) -> anyhow::Result<Servers<'a>> {
+        let volume = role::read(host, heartbeat.volume())?;
+        let members = Arc::new(Members::new(&host.config.party(&volume), volume));
+        let pinned = Pinned::now(host, &members, &|| check(heartbeat))?;
+        heartbeat.follow(Pins {
+            current: pinned.at,
+            oldest: pinned.at,
+            members: Arc::clone(&members),
+        });
+        heartbeat.set(|beat| "starting".clone_into(&mut beat.state));
+        let current = Follower::start(host, (pinned, &members), &|| check(heartbeat))?;
+        directory::sweep_later(&host.config.dir)?;
+        let servers = Servers { host, heartbeat, port, members, current, draining: Vec::new() };
+        servers.catch_up(&servers.current, &|| false)?;
+        servers.publish()?;
+        heartbeat.set(|beat| "ready".clone_into(&mut beat.state));
+        tracing::info!(port = host.config.port, "ready for reads");
+        Ok(servers)
+    }
+
+    /// The error says why all servers have ended.
+    pub fn run(mut self) -> anyhow::Result<Infallible> {
+        let mut next_move = Instant::now();
+        loop {
+            std::thread::sleep(LOOK_EVERY);
+            self.report()?;
+            if let Some(status) = self.current.server.exit() {
+                bail!("MariaDB exited ({status})");
+            }
+            self.drain();
+            let slow = || self.facts(&self.current).is_slow().then(|| "replay is slow".to_owned());
+            let Some(why) = self.defect().or_else(slow).filter(|_| Instant::now() >= next_move)
+            else {
+                continue;
+            };
+            tracing::info!(why, "starting another server on a newer state of the volume");
+            let moved = self.replace();
+            check(self.heartbeat)?;
+            next_move = Instant::now() + if moved.is_ok() { PAUSE } else { PAUSE_AFTER_FAILURE };
+            match moved {
+                Err(error) if self.current.lag() > Some(STALE_MAX) => bail!("{why}, and {error:#}"),
+                Err(error) => {
+                    tracing::warn!(error = format!("{error:#}"), "cannot start another server yet")
+                }
+                Ok(()) => {}
+            }
+        }
+    }
+
+    /// Why the current server must be replaced even if it catches up.
+    fn defect(&self) -> Option<String> {
+        let wear = self.facts(&self.current).wear(self.host.config.name.as_str());
+        let progress = lock(&self.current.progress);
+        progress.stopped.clone().map(|(why, _)| why).or(progress.flaw.map(str::to_owned)).or(wear)
+    }
+
+    fn replace(&mut self) -> anyhow::Result<()> {
+        self.host.programs.check_again()?;
+        let pinned = Pinned::now(self.host, &self.members, &|| self.report())?;
+        let next = Follower::start(self.host, (pinned, &self.members), &|| self.report())?;
+        self.catch_up(&next, &|| {
+            let progress = lock(&next.progress);
+            progress.polled.is_some()
+                && progress.applied_at > lock(&self.current.progress).applied_at
+        })?;
+        if self.defect().is_none() && has_caught_up(&self.current) {
+            tracing::info!("the running server has caught up first");
+            return Ok(());
+        }
+        if let Err(error) = next.inherit_settings(&self.current) {
+            tracing::warn!(%error, "the new server lacks a value from SET GLOBAL");
+        }
+        let old = std::mem::replace(&mut self.current, next);
+        tracing::info!(
+            draining = old.server.board.clients.load(Relaxed),
+            "new connections go to the new server"
+        );
+        old.shrink();
+        self.draining.push((old, Instant::now()));
+        self.publish()
+    }
+
+    fn catch_up(&self, follower: &Follower, is_enough: &dyn Fn() -> bool) -> anyhow::Result<()> {
+        let begun = Instant::now();
+        let is_following = || lock(&follower.progress).stopped.is_none();
+        while is_following()
+            && !has_caught_up(follower)
+            && !is_enough()
+            && begun.elapsed() < CATCH_UP_WITHIN
+        {
+            self.report()?;
+            std::thread::sleep(LOOK_EVERY);
+        }
+        Ok(())
+    }
+
+    /// Leads clients, tools and comparisons to the current server.
+    fn publish(&self) -> anyhow::Result<()> {
+        let server = &self.current.server;
+        server.link().context("cannot link to the server's files")?;
+        self.port.lead_to(&server.clients);
+        *lock(&self.host.shared.replica) =
+            Some((Arc::downgrade(&self.current.progress), server.number));
+        self.heartbeat.set(|beat| beat.pid = Some(server.pid()));
+        self.report()
+    }
+
+    fn report(&self) -> anyhow::Result<()> {
+        let current = self.current.pin;
+        let oldest = self.draining.first().map_or(current, |(oldest, _)| oldest.pin);
+        self.heartbeat.follow(Pins { current, oldest, members: Arc::clone(&self.members) });
+        let lag_ms = self.current.lag().map(|lag| lag.as_millis() as u64);
+        self.heartbeat.set(|beat| beat.lag_ms = lag_ms);
+        self.host.lag.set(lag_ms.map_or(-1, u64::cast_signed));
+        self.host.show(&self.current.server.board);
+        check(self.heartbeat)
+    }
+
+    fn drain(&mut self) {
+        let low_water =
+            self.heartbeat.writer().and_then(|writer| writer.low_water_mark).unwrap_or(Lsn::ZERO);
+        let mut resident = self.current.server.board.resident_pages.load(Relaxed);
+        for index in (0..self.draining.len()).rev() {
+            let (facts, successors) =
+                (self.facts(&self.draining[index].0), self.draining.len() - index);
+            let (old, since) = &mut self.draining[index];
+            let drain = facts.drain(since.elapsed(), successors);
+            if drain == Drain::End || old.pin < low_water || old.server.exit().is_some() {
+                if facts.clients > 0 {
+                    tracing::warn!(
+                        sessions = facts.clients,
+                        "ending a replaced server that still has sessions"
+                    );
+                }
+                self.draining.remove(index);
+                continue;
+            }
+            if facts.is_over_cache {
+                lock(&old.progress).stop("its cache is full".to_owned(), Instant::now());
+            }
+            let board = &old.server.board;
+            board.closes_idle.store(drain >= Drain::CloseIdle, Relaxed);
+            board.closes_busy.store(drain >= Drain::CloseBusy, Relaxed);
+            resident += board.resident_pages.load(Relaxed);
+            board.surplus_pages.store(resident.saturating_sub(cache_pages(self.host)), Relaxed);
+        }
+    }
+
+    fn facts(&self, follower: &Follower) -> Facts {
+        let (progress, board, now) =
+            (lock(&follower.progress), &follower.server.board, Instant::now());
+        Facts {
+            lag: progress.lag(now).unwrap_or_default(),
+            stuck_for: progress.stuck_for(now),
+            start_time: follower.start_time,
+            has_stopped: progress.stopped.is_some(),
+            is_over_cache: board.private_pages.load(Relaxed)
+                > cache_pages(self.host).max(PRIVATE_PAGES_MIN),
+            age_bytes: self.members.durable().bytes_since(follower.pin),
+            clients: board.clients.load(Relaxed),
+        }
+    }
+}
+
+fn cache_pages(host: &Host<'_>) -> u64 {
+    host.config.cache_size / PAGE_BYTES as u64
+}

@@ -1,0 +1,112 @@
+//! A server's command line and environment.
+
+#![expect(unsafe_code, reason = "descriptors are handed over between fork and exec")]
+
+use std::os::fd::RawFd;
+use std::os::unix::process::CommandExt as _;
+use std::path::Path;
+use std::process::{Child, Command, Stdio};
+
+use mysql_seam::{INHERITED, INSTANCE, RELEASE};
+use rustix::process::{Signal, set_parent_process_death_signal};
+
+use super::session::{SOCKET, numbered};
+use crate::create::random;
+use crate::host::Host;
+use crate::layout::RUN;
+
+pub const PID_FILE: &str = "mysqld.pid";
+
+/// What a server is started as.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Role {
+    /// With its number.
+    Replica(u64),
+    Writer,
+    /// The writer of a copy that is not active (rule M10).
+    HeldWriter,
+    /// A writer without clients, for `mariadb-upgrade` (rule M18).
+    Upgrade,
+    /// The same without its privilege tables.
+    Repair,
+}
+
+impl Role {
+    pub fn number(self) -> Option<u64> {
+        if let Role::Replica(number) = self { Some(number) } else { None }
+    }
+}
+
+/// Without a certificate, MariaDB 11.8 spends seconds of every start on making one with RSA.
+fn certificate(host: &Host<'_>) -> anyhow::Result<Option<String>> {
+    if !host.settings.makes_certificate(host.programs.series()) {
+        return Ok(None);
+    }
+    let made = rcgen::generate_simple_self_signed(["localhost".to_owned()])?;
+    let path = host.config.dir.join(RUN).join("self-signed.pem");
+    std::fs::write(&path, made.cert.pem() + &made.signing_key.serialize_pem())?;
+    Ok(Some(format!("--ssl-cert={}", path.display())))
+}
+
+/// An `inherited` descriptor of -1 stands for none.
+pub fn spawn(
+    host: &Host<'_>,
+    data: &Path,
+    role: Role,
+    inherited: Vec<RawFd>,
+) -> anyhow::Result<Child> {
+    let config = host.config;
+    let run = config.dir.join(RUN).display().to_string();
+    let numbers = [std::process::id().cast_signed(), config.port.into()]
+        .into_iter()
+        .chain(inherited.iter().copied());
+    // A position in the binary log includes this number, so no two servers ever give one to different transactions.
+    let server_id = (u128::from_le_bytes(random()?) as u32).max(2);
+    // LD_PRELOAD cannot hold a space or a colon, which the directory's path may.
+    let shim = config.shim.strip_prefix(&config.dir).map(|name| Path::new(".").join(name));
+    let held: &[&str] = match role {
+        Role::HeldWriter if host.settings.runs_events() => {
+            &["--skip-slave-start", "--event-scheduler=OFF"]
+        }
+        Role::HeldWriter => &["--skip-slave-start"],
+        Role::Upgrade => &["--skip-slave-start", "--event-scheduler=DISABLED"],
+        Role::Repair => &["--skip-slave-start", "--skip-grant-tables", "--extra-port=0"],
+        Role::Replica(_) | Role::Writer => &[],
+    };
+    let mut command = Command::new(&host.programs.server);
+    command
+        .args(["--no-defaults", "--tmpdir=../tmp"])
+        .args(certificate(host)?)
+        .args(host.settings.arguments(host.programs.series(), role.number().is_some()))
+        .args(held)
+        .arg(format!("--basedir={}", host.programs.base.display()))
+        .arg(format!("--datadir={}", data.display()))
+        .args([format!("--port={}", config.port), format!("--bind-address={}", config.listen)])
+        .arg(format!("--socket=../{RUN}/{}", numbered(SOCKET, role.number())))
+        .arg(format!("--pid-file={run}/{}", numbered(PID_FILE, role.number())))
+        .arg(format!("--server-id={server_id}"))
+        .arg("--port-open-timeout=5")
+        .env("LD_PRELOAD", shim.as_ref().unwrap_or(&config.shim))
+        .env(INHERITED, numbers.map(|number| number.to_string()).collect::<Vec<_>>().join(","))
+        .env(INSTANCE, config.name.as_str())
+        .env(RELEASE, host.programs.release())
+        .env_remove("NOTIFY_SOCKET")
+        .current_dir(&config.dir)
+        .process_group(0)
+        .stdin(Stdio::null());
+    // SAFETY: the closure makes only system calls, which are safe between fork and exec.
+    unsafe {
+        command.pre_exec(move || {
+            let is_kept = |fd: &RawFd| *fd < 0 || libc::fcntl(*fd, libc::F_SETFD, 0) == 0;
+            inherited.iter().all(is_kept).then_some(()).ok_or_else(std::io::Error::last_os_error)
+        });
+    }
+    die_with_parent(&mut command);
+    Ok(command.spawn()?)
+}
+
+/// Has the program killed when the thread that starts it ends.
+pub fn die_with_parent(command: &mut Command) {
+    // SAFETY: the closure makes one system call.
+    unsafe { command.pre_exec(|| Ok(set_parent_process_death_signal(Some(Signal::KILL))?)) };
+}

@@ -1,0 +1,96 @@
+//! How long binary logs are kept: RDS's procedures for setting that, and the purge.
+
+use std::fs::File;
+use std::os::unix::fs::FileExt as _;
+use std::path::{Path, PathBuf};
+use std::time::UNIX_EPOCH;
+
+use mywire::quote;
+
+use crate::catalog::lock;
+use crate::layout::DATA;
+use crate::server::Reconnecting;
+use crate::storage::Storage;
+
+/// Binary log kept for replicas in any case, and the most files for that.
+const BYTES_KEPT: u64 = 8 << 20;
+const FILES_KEPT_MAX: usize = 16;
+const NO_SUCH_TABLE: u16 = 1146;
+
+/// Nothing here is logged, because an outside replica has none of it.
+const DEFINITIONS: [&str; 4] = [
+    "CREATE TABLE IF NOT EXISTS mysql.rds_configuration (name VARCHAR(100) PRIMARY KEY, value VARCHAR(100), \
+     description VARCHAR(300) NOT NULL) ENGINE = Aria TRANSACTIONAL = 1 CHARSET = ascii",
+    "INSERT IGNORE INTO mysql.rds_configuration VALUES ('binlog retention hours', NULL, \
+     'Hours for which binary logs are kept. With NULL, only the newest are.')",
+    "CREATE DEFINER = 'mariadb.sys'@localhost PROCEDURE IF NOT EXISTS mysql.rds_show_configuration() \
+     SQL SECURITY INVOKER SELECT name, value, description FROM mysql.rds_configuration",
+    "CREATE DEFINER = 'mariadb.sys'@localhost PROCEDURE IF NOT EXISTS mysql.rds_set_configuration(setting TEXT, hours TEXT) \
+     SQL SECURITY INVOKER BEGIN \
+     IF NOT (LOWER(setting) <=> 'binlog retention hours') THEN SIGNAL SQLSTATE '45000' \
+     SET MESSAGE_TEXT = 'Unknown setting; Sixfold has only ''binlog retention hours'''; END IF; \
+     IF hours NOT RLIKE '^[0-9]+$' OR hours NOT BETWEEN 1 AND 2160 THEN SIGNAL SQLSTATE '45000' \
+     SET MESSAGE_TEXT = 'binlog retention hours must be NULL, or from 1 to 2160'; END IF; \
+     COMMIT; SET STATEMENT sql_log_bin = 0 FOR INSERT INTO mysql.rds_configuration \
+     VALUES ('binlog retention hours', hours, '') ON DUPLICATE KEY UPDATE value = hours; COMMIT; END",
+];
+
+/// They are gone after a dump of another server's `mysql` database was loaded.
+pub fn has_procedures(session: &mut Reconnecting) -> bool {
+    let found = session.query(
+        "SELECT COUNT(*), (SELECT COUNT(*) FROM mysql.rds_configuration) FROM mysql.proc \
+         WHERE db = 'mysql' AND name IN ('rds_set_configuration', 'rds_show_configuration')",
+    );
+    found.is_ok_and(|rows| rows.value() == Some("2"))
+}
+
+pub fn define_procedures(session: &mut Reconnecting) -> Result<(), mywire::Error> {
+    let statements = DEFINITIONS.map(|text| format!("EXECUTE IMMEDIATE {};", quote(text)));
+    session.open()?.query(&format!("SET sql_log_bin = 0; {}", statements.concat())).map(drop)
+}
+
+/// The server keeps a file that recovery or a connected reader still needs.
+pub fn purge(session: &mut Reconnecting, dir: &Path, storage: &Storage) -> anyhow::Result<()> {
+    let name = |(number, _): &(u64, u64)| format!("binlog.{number:06}");
+    let names: Vec<String> = lock(&storage.catalog).binlogs().iter().map(name).collect();
+    let path = |name: &String| dir.join(DATA).join(name);
+    let (mut first_kept, mut bytes) = (names.len(), 0);
+    while first_kept > 0 && bytes < BYTES_KEPT && names.len() - first_kept < FILES_KEPT_MAX {
+        first_kept -= 1;
+        bytes += path(&names[first_kept]).metadata()?.len();
+    }
+    if first_kept == 0 {
+        return Ok(());
+    }
+    // A log has ended when the next was begun. The files' own times are those of the server's start.
+    let (seconds, now) = (retention_seconds(session)?, UNIX_EPOCH.elapsed()?.as_secs());
+    let is_old = |next: &&String| {
+        seconds == 0 || begun_at(path(next)).is_some_and(|at| at.saturating_add(seconds) < now)
+    };
+    if let Some(name) = names[1..=first_kept].iter().take_while(is_old).last() {
+        session.query(&format!("PURGE BINARY LOGS TO '{name}'"))?;
+    }
+    Ok(())
+}
+
+fn retention_seconds(session: &mut Reconnecting) -> Result<u64, mywire::Error> {
+    let mut number = |sql| {
+        Ok::<u64, mywire::Error>(
+            session.query(sql)?.value().and_then(|text| text.parse().ok()).unwrap_or(0),
+        )
+    };
+    let hours = match number(
+        "SELECT value FROM mysql.rds_configuration WHERE name = 'binlog retention hours'",
+    ) {
+        Err(error) if error.code() == Some(NO_SUCH_TABLE) => 0,
+        hours => hours?,
+    };
+    Ok(number("SELECT @@binlog_expire_logs_seconds")?.max(hours.saturating_mul(3600)))
+}
+
+/// The time of a log's first event; `None` while the file is being copied.
+fn begun_at(path: PathBuf) -> Option<u64> {
+    let mut time = [0; 4];
+    File::open(path).and_then(|file| file.read_exact_at(&mut time, 4)).ok()?;
+    Some(u32::from_le_bytes(time).into())
+}
