@@ -15,6 +15,7 @@ mod progress;
 mod reminder;
 pub mod replication;
 pub mod restore;
+mod scratch;
 pub mod settings;
 pub mod snapshots;
 pub mod status;

@@ -17,7 +17,7 @@ pub(crate) struct MigrationArgs {
     /// Only warn if this check fails; may be repeated.
     #[arg(long, value_enum, value_name = "CHECK", ignore_case = true, value_delimiter = ',')]
     pub ignore: Vec<CheckName>,
-    /// When started as root: the operating system user who runs PostgreSQL's programs and owns their files.
+    /// When started as root: the operating system user who runs the database's programs and owns their files.
     #[arg(long, default_value = "postgres")]
     pub user: String,
 }

@@ -124,9 +124,9 @@ pub(crate) enum Command {
     Backup(BackupCommand),
     /// Restore a backup into a new volume, as of any moment.
     Restore(RestoreArgs),
-    /// Copy a stock PostgreSQL server into a new volume, while it runs or from its directory.
+    /// Copy a stock server into a new volume, while it runs or from its directory.
     Import(ImportArgs),
-    /// Write a volume to a data directory that a stock PostgreSQL server starts on.
+    /// Write a volume to a data directory that a stock server starts on.
     Export(ExportArgs),
     /// Create, list and delete snapshots.
     #[command(subcommand)]

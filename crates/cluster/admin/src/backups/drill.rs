@@ -11,11 +11,11 @@ use engine::{LaunchOptions, TableCounts};
 use registry::{Client, VolumeInfo};
 use types::{Lsn, VolumeId};
 
-use super::scratch::{Scratch, ScratchOptions};
 use crate::Progress;
 use crate::engines::{self, BACKUP_HOOKS, EngineRef};
 use crate::progress::steps;
 use crate::reminder::Reminder;
+use crate::scratch::{Scratch, ScratchOptions};
 use crate::volumes::live_volume;
 
 /// Between two looks at which drills are due.
@@ -180,7 +180,8 @@ impl<'a> Verifier<'a> {
         let (engine, mut counts) = (engines::of(&plan.index.engine), None::<TableCounts>);
         let mut inspect = |volume: &VolumeInfo| -> anyhow::Result<()> {
             if let Some(options) = &self.scratch {
-                let scratch = Scratch::start(control, volume, engine, options, progress)?;
+                let scratch =
+                    Scratch::start(control, volume, engine, (options, &|_| Ok(())), progress)?;
                 counts = Some(engine.check_tables(&scratch.server(), &mut steps(progress))?);
             }
             Ok(())

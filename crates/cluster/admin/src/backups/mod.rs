@@ -5,7 +5,6 @@ mod drill;
 mod location;
 mod restart;
 mod retention;
-mod scratch;
 mod status;
 
 pub use current::{extend_to_reported_time, restorable};
@@ -14,9 +13,9 @@ pub use location::{OFF, own_bucket};
 pub use restart::restart;
 pub(crate) use retention::wait_until_applied;
 pub use retention::{Retention, RetentionReport, retention, set_retention};
-pub use scratch::ScratchOptions;
 pub use status::{Drill, Interval, Name, Period, Report, Volume, status};
 
 pub use crate::backup_deletion::{
     ClusterBackup, DeleteOptions, DeletedBackup, Snapshots, delete, free_unused,
 };
+pub use crate::scratch::ScratchOptions;

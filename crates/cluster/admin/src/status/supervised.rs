@@ -122,7 +122,7 @@ fn local_instances(
         let daemon = own.process;
         let told_by = line.daemon_pid;
         line.daemon_pid = daemon.map(|process| process.pid);
-        line.pid = postmaster(Path::new(&line.data_dir)).map(|process| process.pid);
+        line.pid = server(Path::new(&line.data_dir), line.pid).map(|process| process.pid);
         line.state = match daemon {
             None => "down".to_owned(),
             Some(process) if process.is_stopped() => "stopped".to_owned(),
@@ -139,9 +139,11 @@ fn local_instances(
     lines
 }
 
-/// The server that runs on a data directory of this machine, if one does.
-fn postmaster(data_dir: &Path) -> Option<Process> {
-    let text = std::fs::read_to_string(data_dir.join("postmaster.pid")).ok()?;
-    let process = Process::find(text.lines().next()?.trim().parse().ok()?)?;
+/// The server that runs on a data directory of this machine, if one does. A postmaster may outlive its daemon.
+fn server(data_dir: &Path, reported: Option<u32>) -> Option<Process> {
+    let text = std::fs::read_to_string(data_dir.join("postmaster.pid")).ok();
+    let process = Process::find(
+        text.and_then(|text| text.lines().next()?.trim().parse().ok()).or(reported)?,
+    )?;
     (process.cwd()? == data_dir.canonicalize().ok()?).then_some(process)
 }

@@ -2,6 +2,7 @@
 
 pub(crate) mod args;
 
+use admin::Terminal;
 use admin::migration::{Exported, export};
 use input::size;
 use serde_json::json;
@@ -12,11 +13,13 @@ use args::ExportArgs;
 /// Exports a volume.
 pub(crate) fn run(args: &ExportArgs) -> anyhow::Result<()> {
     let (context, name) = (args.migration.context(&args.of.cluster, None)?, &args.of.volume);
-    let Exported { directory, version, lsn, bytes, .. } = export(&context, name, &args.to)?;
+    let Exported { directory, engine, lsn, bytes, note, .. } =
+        export(&context, name, &args.to, &Terminal)?;
+    let (server, version) = (engine.profile().server, &engine.version);
     if !args.of.json {
         return print_result(&format!(
             "exported volume {name} ({}) at LSN {lsn} to {}\n\
-             Start PostgreSQL {version} on it. It has no replication slots, and its unlogged tables are empty.",
+             Start {server} {version} on it. {note}",
             size::format(bytes),
             directory.display()
         ));
@@ -24,7 +27,7 @@ pub(crate) fn run(args: &ExportArgs) -> anyhow::Result<()> {
     let exported = json!({ "exported": {
         "name": name,
         "directory": directory.to_string_lossy(),
-        "engine_version": version.to_string(),
+        "engine_version": version,
         "lsn": lsn.to_string(),
         "bytes": bytes,
     }});

@@ -21,13 +21,16 @@ impl std::fmt::Debug for Source {
   sixfold import --from postgres://admin@db1 --replace --cutover   once its clients have stopped: serve it as `main`
   sixfold import --from /var/lib/postgresql/15/main --volume shop --port 6000
   sixfold import --from postgres://admin@db1 --volume shop --check --control 10.0.0.1:7300
+  sixfold import --from mysql://admin@db2 --volume wiki
 
 Copies a whole PostgreSQL cluster physically into a new volume of the same major version. Run it on a host that has the
 PostgreSQL and the extensions that will serve the volume. An interrupted import resumes when it is run again.
 
-The role needs REPLICATION. Put its password into PGPASSWORD or ~/.pgpass, where `ps` does not show it.")]
+The role needs REPLICATION. Put its password into PGPASSWORD or ~/.pgpass, where `ps` does not show it.
+
+A MariaDB server is dumped with its accounts, and followed through its binary log. Its password goes into MYSQL_PWD.")]
 pub(crate) struct ImportArgs {
-    /// A running server, as a postgres:// URL or a libpq connection string, or a stopped server's data directory.
+    /// A running server, as a postgres:// or mysql:// URL or a libpq connection string, or a stopped PostgreSQL's data directory.
     #[arg(long, value_name = "SOURCE", env = "SIXFOLD_IMPORT_FROM", hide_env_values = true,
         value_parser = |text: &str| Ok::<_, String>(Source(text.to_owned())))]
     pub from: Source,

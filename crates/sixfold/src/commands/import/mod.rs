@@ -1,9 +1,9 @@
-//! `sixfold import`: a new volume from a stock PostgreSQL server. JSON field names are a contract.
+//! `sixfold import`: a new volume from a stock server. JSON field names are a contract.
 
 pub(crate) mod args;
 
 use admin::Terminal;
-use admin::migration::{Context, Destination, Imported, Outcome, Source, Step, import};
+use admin::migration::{Context, Destination, Imported, Outcome, Step, check_source, import};
 use admin::volumes::wait_for_writer;
 use anyhow::Context as _;
 use input::size;
@@ -15,9 +15,10 @@ use args::ImportArgs;
 
 /// Does the step that was asked for.
 pub(crate) fn run(args: &ImportArgs) -> anyhow::Result<()> {
-    let (source, name) = (Source::parse(&args.from.0)?, &args.volume);
+    let (source, name) = (&args.from.0, &args.volume);
+    check_source(source)?;
     let context = args.migration.context(&args.to.cluster, Some(&args.programs))?;
-    let destination = Destination::new(&context, name, args.replace, args.group_size)?;
+    let destination = Destination { name, replace: args.replace, group_bytes: args.group_size };
     let steps = [
         (args.check, Step::Check),
         (args.cancel, Step::Cancel),
@@ -46,7 +47,8 @@ pub(crate) fn run(args: &ImportArgs) -> anyhow::Result<()> {
 
 /// Waits for a server on the new volume where there is to be one, and says how to connect.
 fn serve(args: &ImportArgs, context: &Context, imported: &Imported) -> anyhow::Result<()> {
-    let Imported { volume, previous, version, lsn, .. } = imported;
+    let Imported { volume, previous, engine, lsn, .. } = imported;
+    let (server, version) = (engine.profile().server, &engine.version);
     let (name, cluster) = (&volume.name, &args.to.cluster);
     let layout =
         cluster.deployment()?.is_none().then(|| Layout::new(&cluster.dir.dir)).transpose()?;
@@ -65,7 +67,7 @@ fn serve(args: &ImportArgs, context: &Context, imported: &Imported) -> anyhow::R
     let address = started.as_ref().ok().copied().flatten().map(|port| format!("127.0.0.1:{port}"));
     let url = address.and_then(|at| admin::settings::url(&context.control, volume, &at).ok());
 
-    let mut text = format!("imported PostgreSQL {version} into volume {name} at LSN {lsn}\n");
+    let mut text = format!("imported {server} {version} into volume {name} at LSN {lsn}\n");
     if let Some(previous) = previous {
         text += &format!(
             "Its previous content is kept as {}; `sixfold volume rewind {name} --undo` returns to it.\n",
@@ -87,7 +89,7 @@ fn serve(args: &ImportArgs, context: &Context, imported: &Imported) -> anyhow::R
     let value = json!({ "imported": {
         "name": name,
         "id": volume.id.to_string(),
-        "engine_version": version.to_string(),
+        "engine_version": version,
         "lsn": lsn.to_string(),
         "previous": previous.as_ref().map(|old| json!({ "name": old.name, "id": old.id.to_string() })),
         "url": url,

@@ -73,7 +73,7 @@ free space. The regions of a global database have one limit, which can be set in
     Limit(LimitArgs),
     /// Take a volume back to an earlier point of its backup, or undo that.
     Rewind(super::rewind::RewindArgs),
-    /// Upgrade a volume to a later major version of PostgreSQL.
+    /// Upgrade a volume to a later major version of PostgreSQL or MariaDB.
     Upgrade(super::upgrade::UpgradeArgs),
 }
 

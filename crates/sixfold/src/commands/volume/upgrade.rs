@@ -1,9 +1,8 @@
-//! `sixfold volume upgrade`: a later major version of PostgreSQL. JSON field names are a contract.
+//! `sixfold volume upgrade`: a later major version. JSON field names are a contract.
 
 use admin::Terminal;
 use admin::migration::{Upgrade, Upgraded, check_upgrade, upgrade};
 use clap::Args;
-use pgwal::Version;
 use serde_json::json;
 
 use crate::cli::ListArgs;
@@ -15,18 +14,21 @@ use crate::output::print_either;
   sixfold volume upgrade main --to 18 --check     rehearse it on a clone; changes nothing
   sixfold volume upgrade main --to 18
   sixfold volume upgrade orders --to 18 --work-dir /mnt/scratch --control 10.0.0.1:7300
+  sixfold volume upgrade shop --to 11.8
   sixfold volume rewind main --undo               back to the old version, as it was at the upgrade
 
 The upgrade is first rehearsed on the schema. Then the writer shuts down, and the volume is copied to --work-dir, upgraded
 with pg_upgrade and copied back. Its instances restart on the new version, at the same endpoints, so every database host
 needs that version installed. Logical replication slots are carried over; their consumers must have caught up. The old
-volume is kept as NAME.before-N until you delete it.")]
+volume is kept as NAME.before-N until you delete it.
+
+A MariaDB volume is not copied: it is cloned, and its first writer runs mariadb-upgrade.")]
 pub(crate) struct UpgradeArgs {
     /// Volume name.
     pub name: String,
     /// The new major version.
     #[arg(long = "to", value_name = "VERSION")]
-    pub major: Version,
+    pub major: String,
     /// Rehearse the whole upgrade on a clone while the database runs, and change nothing.
     #[arg(long)]
     pub check: bool,
@@ -42,26 +44,26 @@ pub(crate) struct UpgradeArgs {
 }
 
 pub(super) fn run(args: &UpgradeArgs) -> anyhow::Result<()> {
-    let (name, to) = (&args.name, args.major);
+    let (name, to) = (&args.name, &args.major);
     let mut context = args.migration.context(&args.list.cluster, Some(&args.programs))?;
     context.drops_slots = args.drop_slots;
     if args.check {
-        check_upgrade(&context, name, to, &Terminal)?;
-        let value = json!({ "checked": { "name": name, "engine_version": to.to_string() } });
+        let to = check_upgrade(&context, name, to, &Terminal)?;
+        let value = json!({ "checked": { "name": name, "engine_version": to.version } });
         return print_either(args.list.json, &value, || {
-            format!("volume {name} can be upgraded to PostgreSQL {to}")
+            format!("volume {name} can be upgraded to {} {}", to.profile().server, to.version)
         });
     }
-    let Upgrade { volumes, pause, writer, .. } = upgrade(&context, name, to, &Terminal)?;
-    let Upgraded { volume, previous, from, kept_slots, dropped_slots, .. } = volumes;
+    let Upgrade { volumes, from, to, pause, writer, .. } = upgrade(&context, name, to, &Terminal)?;
+    let Upgraded { volume, previous, advice, kept_slots, dropped_slots, .. } = volumes;
     let value = json!({ "upgraded": {
         "name": name,
         "id": volume.id.to_string(),
-        "engine_version": to.to_string(),
+        "engine_version": to.version,
         "pause_ms": pause.as_millis() as u64,
         "kept_slots": kept_slots,
         "dropped_slots": dropped_slots,
-        "previous": { "name": previous.name, "id": previous.id.to_string(), "engine_version": from.to_string() },
+        "previous": { "name": previous.name, "id": previous.id.to_string(), "engine_version": from.version },
     }});
     if writer.is_err() && !args.list.json {
         return writer;
@@ -72,12 +74,15 @@ pub(super) fn run(args: &UpgradeArgs) -> anyhow::Result<()> {
     };
     print_either(args.list.json, &value, || {
         format!(
-            "upgraded volume {name} from PostgreSQL {from} to {to}; writes paused for {:.1} s\n\
-             {}{}Run `vacuumdb --all --analyze-in-stages` next.\n\
-             The old volume is kept as {}; `sixfold volume rewind {name} --undo` returns to it.",
+            "upgraded volume {name} from {} {} to {}; writes paused for {:.1} s\n\
+             {}{}{}The old volume is kept as {}; `sixfold volume rewind {name} --undo` returns to it.",
+            from.profile().server,
+            from.version,
+            to.version,
             pause.as_secs_f64(),
             slots("carried over", &kept_slots),
             slots("dropped", &dropped_slots),
+            advice.map_or_else(String::new, |advice| format!("{advice}\n")),
             previous.name
         )
     })?;

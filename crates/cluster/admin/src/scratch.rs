@@ -1,4 +1,5 @@
-//! The instance that a restore drill runs on its scratch volume. It is stopped, and its cache removed, when dropped.
+//! The instance that a restore drill, a rehearsal or an import runs on its scratch volume. It is stopped,
+//! and its cache removed, when dropped.
 
 use std::fs::{self, File};
 use std::net::TcpListener;
@@ -41,6 +42,24 @@ impl ScratchOptions {
     pub fn new(program: PathBuf, superuser: String) -> ScratchOptions {
         ScratchOptions { program, superuser, cache_dir: None }
     }
+
+    /// The directory of the instance on this volume. A drill's has the same name in every run.
+    pub(crate) fn directory(&self, volume: &VolumeInfo) -> anyhow::Result<PathBuf> {
+        let parent = self.cache_dir.clone().unwrap_or_else(std::env::temp_dir);
+        let (base, suffix) = volume.name.split_once('.').unwrap_or_default();
+        let id = base.parse().unwrap_or(volume.id).to_string();
+        Ok(parent
+            .canonicalize()
+            .with_context(|| cannot_create(&parent))?
+            .join(format!("sixfold-{id:.8}.{suffix}")))
+    }
+}
+
+/// Adds to the instance's command line.
+type Configure<'a> = &'a dyn Fn(&mut Command) -> anyhow::Result<()>;
+
+fn cannot_create(parent: &Path) -> String {
+    format!("cannot create a directory in {}; see --cache-dir or --work-dir", parent.display())
 }
 
 fn last_lines(log: &Path) -> String {
@@ -50,7 +69,7 @@ fn last_lines(log: &Path) -> String {
 }
 
 /// See the module's description.
-pub(super) struct Scratch<'a> {
+pub(crate) struct Scratch<'a> {
     progress: &'a dyn Progress,
     dir: PathBuf,
     port: u16,
@@ -64,24 +83,19 @@ impl<'a> Scratch<'a> {
         control: &Client,
         volume: &VolumeInfo,
         engine: EngineRef,
-        options: &ScratchOptions,
+        (options, configure): (&ScratchOptions, Configure<'_>),
         progress: &'a dyn Progress,
     ) -> anyhow::Result<Scratch<'a>> {
         let name = format!("verify-{:08x}", volume.id.0 >> 96);
-        let parent = options.cache_dir.clone().unwrap_or_else(std::env::temp_dir);
-        let cannot =
-            || format!("cannot create a directory in {}; see --cache-dir", parent.display());
-        let instance = parent
-            .canonicalize()
-            .with_context(cannot)?
-            .join(format!("sixfold-{:.8}.verifying", volume.name));
-        // Left by a drill of the same backup that was killed.
+        let instance = options.directory(volume)?;
+        let cannot = || cannot_create(instance.parent().unwrap_or(&instance));
+        // Left by a command that was killed.
         remove_instance(&instance).ok();
         let port = TcpListener::bind("127.0.0.1:0")?.local_addr()?.port();
         fs::DirBuilder::new().mode(0o700).create(&instance).with_context(cannot)?;
         let mut scratch = Scratch {
             progress,
-            dir: instance,
+            dir: instance.clone(),
             port,
             superuser: options.superuser.clone(),
             daemon: None,
@@ -93,7 +107,7 @@ impl<'a> Scratch<'a> {
         }
 
         let server = engine.profile().server;
-        progress.say(&format!("starting {server} on the restored volume"));
+        progress.say(&format!("starting {server} on the scratch volume"));
         let mut command = Command::new(&options.program);
         command.args([
             "compute",
@@ -106,6 +120,7 @@ impl<'a> Scratch<'a> {
         ]);
         command.args(["--port", &port.to_string(), "--cache-size=1GB"]);
         command.args(engine.table_checker().options);
+        configure(&mut command)?;
         command.args(["--supervisor", &std::process::id().to_string()]).arg("--dir").arg(dir);
         if let Some(own) = tls::for_cluster(volume.cluster) {
             command.arg("--tls").arg(own.directory());
@@ -120,7 +135,7 @@ impl<'a> Scratch<'a> {
             }
             ensure!(!progress.is_cancelled(), "interrupted");
             if daemon.try_wait()?.is_some() || begun.elapsed() > READY_WITHIN {
-                bail!("{server} did not start on the restored volume:\n{}", last_lines(&log));
+                bail!("{server} did not start on the scratch volume:\n{}", last_lines(&log));
             }
             std::thread::sleep(POLL_EVERY);
         }

@@ -1,0 +1,204 @@
+//! Import, export and the major upgrade. This chooses the step and waits for the effect. The `migrate` crate moves the
+//! default engine's data; `replicated` and `clones` that of an engine with a `Migration`.
+
+mod clones;
+mod outcomes;
+mod replicated;
+
+use std::path::Path;
+use std::time::Duration;
+
+use anyhow::{Context as _, anyhow, ensure};
+use migrate::import::{Online, Source, check_directory, from_directory};
+pub use migrate::{Check, Context};
+pub use outcomes::{Destination, Exported, Imported, Outcome, Step, Upgraded};
+use pgwal::Version;
+use registry::{EngineVersion, VolumeInfo, WithEngine};
+
+use crate::{Progress, engines, volumes, wait_for};
+
+/// Longest wait for the old writer after a failed upgrade.
+const RESUMES_WITHIN: Duration = Duration::from_secs(60);
+
+/// Fails unless the text names something that could be imported.
+pub fn check_source(from: &str) -> anyhow::Result<()> {
+    let known = engines::all().find_map(|engine| engine.migration()?.source(from));
+    known.map_or_else(|| Source::parse(from).map(drop), |source| source.map(drop))
+}
+
+/// Runs a step of an import.
+pub fn import(
+    context: &Context,
+    from: &str,
+    destination: Destination<'_>,
+    step: Step,
+    progress: &dyn Progress,
+) -> anyhow::Result<Outcome> {
+    for (engine, migration) in
+        engines::all().filter_map(|engine| Some((engine, engine.migration()?)))
+    {
+        if let Some(source) = migration.source(from).transpose()? {
+            return replicated::Import {
+                context,
+                engine,
+                migration,
+                source,
+                destination,
+                progress,
+            }
+            .run(step);
+        }
+    }
+    let Destination { name, replace, group_bytes } = destination;
+    let destination = migrate::import::Destination::new(context, name, replace, group_bytes)?;
+    let served = volumes::served_volumes(&context.control);
+    let imported = match Source::parse(from)? {
+        Source::Directory(path) => {
+            ensure!(
+                !matches!(step, Step::Cancel | Step::CutOverAfterShutdown),
+                "--cancel and --source-stopped are for a server, not a directory; give its URL with --from"
+            );
+            if step == Step::Check {
+                return check_directory(context, path, &destination).map(Outcome::Checked);
+            }
+            from_directory(context, path, &destination)?
+        }
+        Source::Server(url) => {
+            let online = Online::new(context, url, destination)?;
+            match step {
+                Step::Check => return online.check().map(Outcome::Checked),
+                Step::Copy => return online.follow().map(|()| Outcome::TakenOver),
+                Step::Cancel => return online.cancel().map(|()| Outcome::Cancelled),
+                Step::CutOver => online.cut_over()?,
+                Step::CutOverAfterShutdown => online.cut_over_after_shutdown()?,
+            }
+        }
+    };
+    if let Some(previous) = imported.previous.as_ref().filter(|old| served.contains(&old.id)) {
+        volumes::warn_of_unclean_stop(&context.control, previous, progress);
+    }
+    let migrate::import::Imported { volume, previous, version, lsn, .. } = imported;
+    let engine = EngineVersion::new(&EngineVersion::default().name, &version.to_string());
+    Ok(Outcome::Imported(Box::new(Imported { volume, previous, engine, lsn })))
+}
+
+/// Writes every commit of volume `name` that was acknowledged before the call to the directory `to`.
+pub fn export(
+    context: &Context,
+    name: &str,
+    to: &Path,
+    progress: &dyn Progress,
+) -> anyhow::Result<Exported> {
+    let WithEngine { volume, engine } = context.initialized(name)?;
+    if let Some(migration) = engines::of(&engine).migration() {
+        return clones::export(context, migration, (&volume, engine), to, progress);
+    }
+    let migrate::export::Exported { directory, lsn, bytes, .. } =
+        migrate::export::export(context, name, to)?;
+    let note = "It has no replication slots, and its unlogged tables are empty.".to_owned();
+    Ok(Exported { directory, engine, lsn, bytes, note })
+}
+
+/// A major upgrade whose new volume has the name.
+#[non_exhaustive]
+pub struct Upgrade {
+    /// The new and the old volume.
+    pub volumes: Upgraded,
+    /// The old version.
+    pub from: EngineVersion,
+    /// The new one.
+    pub to: EngineVersion,
+    /// How long there were no writes.
+    pub pause: Duration,
+    /// Whether the writer is back. The upgrade has succeeded only if it is (rule O2).
+    pub writer: anyhow::Result<()>,
+}
+
+/// Refuses an upgrade after which the instances of the volume's cluster would not start. Returns both versions.
+fn plan(
+    context: &Context,
+    name: &str,
+    to: &str,
+    progress: &dyn Progress,
+) -> anyhow::Result<(VolumeInfo, [EngineVersion; 2])> {
+    let WithEngine { volume, engine: from } = context.initialized(name)?;
+    let mut to = EngineVersion::new(&from.name, to);
+    let is_later = if let Some(migration) = engines::of(&from).migration() {
+        ensure!(!name.contains('.'), "volume {name} is not in use");
+        migration
+            .check_upgrade(&from, &to)
+            .with_context(|| format!("cannot upgrade volume {name}"))?;
+        context.check_not_global(&volume).map(|()| true)?
+    } else {
+        // `migrate` explains a version that is not later.
+        let major: Version = to.version.parse().context("invalid --to")?;
+        to.version = major.to_string();
+        from.version.parse().is_ok_and(|from: Version| from < major)
+    };
+    if is_later {
+        volumes::check_servable(&context.control, &volume, &to, progress)?;
+    }
+    Ok((volume, [from, to]))
+}
+
+/// Rehearses the whole upgrade on a clone, and changes nothing. Returns the new version.
+pub fn check_upgrade(
+    context: &Context,
+    name: &str,
+    to: &str,
+    progress: &dyn Progress,
+) -> anyhow::Result<EngineVersion> {
+    let (volume, [_, to]) = plan(context, name, to, progress)?;
+    match engines::of(&to).migration() {
+        Some(_) => clones::rehearse(context, &volume, &to, progress)?,
+        None => migrate::upgrade::check(context, name, to.version.parse()?)?,
+    }
+    Ok(to)
+}
+
+fn switch(
+    context: &Context,
+    old: &VolumeInfo,
+    to: &EngineVersion,
+    progress: &dyn Progress,
+) -> anyhow::Result<Upgraded> {
+    if let Some(migration) = engines::of(to).migration() {
+        return clones::upgrade(context, migration, (old, to), progress);
+    }
+    let migrate::upgrade::Upgraded {
+        volume, previous, kept_slots, dropped_slots, suspended, ..
+    } = migrate::upgrade::upgrade(context, &old.name, to.version.parse()?)?;
+    let advice = Some("Run `vacuumdb --all --analyze-in-stages` next.");
+    Ok(Upgraded { volume, previous, kept_slots, dropped_slots, advice, suspended })
+}
+
+/// Upgrades a volume to a later major version, and waits for its writer. If that fails after the writer was stopped, it
+/// waits for the writer of the old volume.
+pub fn upgrade(
+    context: &Context,
+    name: &str,
+    to: &str,
+    progress: &dyn Progress,
+) -> anyhow::Result<Upgrade> {
+    let (control, (old, [from, to])) = (&context.control, plan(context, name, to, progress)?);
+    let was_served = volumes::has_ready_writer(control, &old).then_some(&old);
+    let upgraded = switch(context, &old, &to, progress).map_err(|error| {
+        let now = was_served.as_ref().and_then(|old| control.volume(old.id).ok());
+        let Some(now) =
+            now.filter(|now| now.name == name && !volumes::has_ready_writer(control, now))
+        else {
+            return error;
+        };
+        progress.say("the upgrade has failed; waiting for the writer to start again");
+        let pending = || {
+            let is_ready = volumes::has_ready_writer(control, &now);
+            Ok((!is_ready).then(|| "its writer is not ready".to_owned()))
+        };
+        match wait_for(RESUMES_WITHIN, progress, pending) {
+            Ok(()) => anyhow!("{error:#}\nThe volume is unchanged, and takes writes again."),
+            Err(_) => anyhow!("{error:#}\nIts writer is not ready yet; see `sixfold status`."),
+        }
+    })?;
+    let writer = volumes::verify_replacement(control, &upgraded.volume, "upgraded", progress);
+    Ok(Upgrade { pause: upgraded.suspended.elapsed(), volumes: upgraded, from, to, writer })
+}
