@@ -245,18 +245,38 @@ install-mysql:
 	@missing=""; \
 	[ -n "$${SIXFOLD_MARIADBD:-}" ] || [ -x /usr/sbin/mariadbd ] || missing="mariadb-server-core"; \
 	command -v mariadb-dump >/dev/null || missing="$$missing mariadb-client"; \
+	$(if $(filter test-full,$(MAKECMDGOALS)),command -v myloader >/dev/null || missing="$$missing mydumper";) \
 	$(if $(filter bench,$(MAKECMDGOALS)),command -v sysbench >/dev/null || missing="$$missing sysbench";) \
 	[ -n "$$missing" ] || exit 0; \
 	$(call apt_install,$$missing)
+
+# Debian 13's MariaDB, beside the host's own.
+.PHONY: install-mariadb-11.8 lint-shell
+MARIADB_11 := $(PG_HOME)/mariadb-11.8
+test test-full test-mariadb install-mariadb-11.8: export SIXFOLD_MARIADBD_11_8 ?= $(MARIADB_11)/usr/sbin/mariadbd
+install-test: install-mariadb-11.8
+install-mariadb-11.8:
+	@[ "$$SIXFOLD_MARIADBD_11_8" = $(MARIADB_11)/usr/sbin/mariadbd ] && ! [ -e $(MARIADB_11)/installed ] || exit 0; \
+	if ! command -v patchelf >/dev/null; then $(call apt_install,patchelf debian-archive-keyring); fi; \
+	echo "installing MariaDB 11.8"; \
+	tests/shell/install-mariadb trixie $(MARIADB_11) || $(UNAVAILABLE)
+lint ci-tools: lint-shell
+lint-shell:
+	@if ! command -v shellcheck >/dev/null; then $(call apt_install,shellcheck); fi
+	shellcheck tests/shell/install-mariadb
 
 # MariaDB's own InnoDB tests. Their packages are only unpacked, because installing them would start a server.
 target/mariadb-test/extracted:
 	mkdir -p $(@D)
 	cd $(@D) && apt-get download mariadb-test mariadb-test-data libpcre2-posix3 && for deb in *.deb; do dpkg-deb -x "$$deb" .; done
 	@touch $@
-test-mariadb: install install-mysql build target/venv/installed target/mariadb-test/extracted
+target/mariadb-test-11.8/installed: | install-mariadb-11.8
+	tests/shell/install-mariadb trixie $(@D) mariadb-test mariadb-test-data
+test-mariadb: install install-mysql build target/venv/installed target/mariadb-test/extracted target/mariadb-test-11.8/installed
 	target/venv/bin/python tests/python/mariadb_suite.py --sixfold target/release/sixfold \
 	  --packages target/mariadb-test --report target/mariadb-suite.txt $(ARGS)
+	target/venv/bin/python tests/python/mariadb_suite.py --sixfold target/release/sixfold --server "$$SIXFOLD_MARIADBD_11_8" \
+	  --packages target/mariadb-test-11.8 --report target/mariadb-suite-11.8.txt $(ARGS)
 
 run: install $(if $(filter mysql mariadb,$(ENGINE)),install-mysql) build
 	./target/release/sixfold dev up --dir "$(DIR)" $(if $(ENGINE),--engine $(ENGINE)) $(if $(PG),--pg-version $(PG)) $(ARGS)

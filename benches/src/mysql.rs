@@ -1,11 +1,12 @@
 //! The MySQL edition beside MariaDB with two durable semi-synchronous replicas: sysbench, replica lag, reopening,
-//! failover and the daemon's memory. Every system has two replicas throughout, and the systems take turns.
+//! failover, import and the daemon's memory. Every system has two replicas throughout, and the systems take turns.
 
 use std::fs;
 use std::io::{BufRead as _, BufReader};
 use std::net::TcpStream;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
@@ -237,13 +238,16 @@ fn lag(writer: &mut Session, replica: &mut Session) -> Result<Duration> {
     Ok(begun.elapsed())
 }
 
-/// Connects anew for each look, because a replica may rebase.
+/// Connects anew for each look, because a replica may start another server, and twice, to reach both replicas.
 fn catch_up(ports: Ports) -> Result<()> {
     let read = "SELECT n FROM sbtest.mark";
     let written = login(ports.0)?.query(&format!("UPDATE sbtest.mark SET n = n + 1; {read}"))?;
     until(|| {
         std::thread::sleep(Duration::from_millis(50));
-        (login(ports.1)?.query(read)? == written).then_some(()).context("behind")
+        let (mut one, mut other) = (login(ports.1)?, login(ports.1)?);
+        (one.query(read)? == written && other.query(read)? == written)
+            .then_some(())
+            .context("behind")
     })
 }
 
@@ -258,6 +262,66 @@ fn lag_p99(arguments: &Arguments, ports: Ports) -> Result<f64> {
     }
     samples.sort();
     Ok(samples.get(samples.len() * 99 / 100).context("no samples")?.as_secs_f64() * 1000.0)
+}
+
+/// What is slow to replay: a name, its preparation and the statement.
+const SLOW: [[&str; 3]; 2] = [
+    [
+        "deleting 1,500 of 100,000 rows without a primary key",
+        "CREATE OR REPLACE TABLE slow (id INT, v CHAR(32)) SELECT seq AS id, MD5(seq) AS v FROM seq_1_to_100000",
+        "DELETE FROM slow WHERE id > 98500",
+    ],
+    [
+        "rebuilding a million rows",
+        "CREATE OR REPLACE TABLE slow (id INT PRIMARY KEY, v CHAR(32), KEY (v)) SELECT seq AS id, MD5(seq) AS v FROM seq_1_to_1000000",
+        "ALTER TABLE slow MODIFY id BIGINT",
+    ],
+];
+
+/// Seconds from a statement's end until new connections see it. Meanwhile one client keeps reading on its connection, and
+/// another connects for each read; no read may fail.
+fn time_to_current(ports: Ports, [_, prepare, statement]: [&str; 3]) -> Result<f64> {
+    let mut writer = login(ports.0)?;
+    writer.query(&format!("USE sbtest; {prepare}"))?;
+    catch_up(ports)?;
+    let stop = &AtomicBool::new(false);
+    let read = |reconnects: bool| -> Result<()> {
+        let mut session = login(ports.1)?;
+        while !stop.load(Relaxed) {
+            session.query("SELECT c FROM sbtest.sbtest1 WHERE id = 1")?;
+            std::thread::sleep(Duration::from_millis(10));
+            session = if reconnects { login(ports.1)? } else { session };
+        }
+        Ok(())
+    };
+    std::thread::scope(|scope| {
+        let readers = [false, true].map(|reconnects| scope.spawn(move || read(reconnects)));
+        let ended = writer.query(statement).map(|_| Instant::now()).map_err(Into::into);
+        let seconds =
+            ended.and_then(|ended| catch_up(ports).map(|()| ended.elapsed().as_secs_f64()));
+        std::thread::sleep(Duration::from_secs(2));
+        stop.store(true, Relaxed);
+        readers
+            .into_iter()
+            .try_for_each(|reader| reader.join().expect("no panic"))
+            .context("a read failed")
+            .and(seconds)
+    })
+}
+
+/// Seconds from the cutover command to the first commit through the writer endpoint.
+fn cutover(ours: &Ours, source: Ports) -> Result<f64> {
+    let import = ["import", "--replace", "--from", &format!("mysql://root@127.0.0.1:{}", source.0)];
+    let mut command = Command::new(&ours.binary);
+    command.args(import).arg("--dir").arg(&ours.dir).stdout(Stdio::null()).stderr(Stdio::piped());
+    let mut follower = Running(command.spawn()?);
+    let mut said = BufReader::new(follower.0.stderr.take().context("piped")?).lines();
+    said.find(|line| line.as_ref().is_ok_and(|line| line.contains("caught up")))
+        .context("the import failed")??;
+    let begun = Instant::now();
+    ours.run(&[&import[..], &["--cutover"]].concat())?;
+    login(ours.ports.0)?.query("UPDATE sbtest.mark SET n = n + 1")?;
+    Ok(begun.elapsed().as_secs_f64())
 }
 
 fn median(mut values: Vec<f64>) -> f64 {
@@ -343,6 +407,17 @@ pub fn run(arguments: &Arguments) -> Result<()> {
             "| Of that, opening the volume and starting MariaDB, s | {opening:.2} | | |"
         ));
     }
+    for slow @ [name, ..] in SLOW {
+        eprintln!("{name} ...");
+        let measure = |ports| {
+            (0..ROUNDS).map(|_| time_to_current(ports, slow)).collect::<Result<_>>().map(median)
+        };
+        let (own, stock) = (measure(ours.ports)?, measure(unsynced)?);
+        lines.push(format!("| Replicas are current after {name}, s | {own:.1} | | {stock:.1} |"));
+    }
+    eprintln!("import ...");
+    let pause = median((0..ROUNDS).map(|_| cutover(&ours, unsynced)).collect::<Result<_>>()?);
+    lines.push(format!("| From the cutover of an import to the next commit, s | {pause:.1} | | |"));
     let (table, path) = (lines.join("\n") + "\n", arguments.files.table("mysql"));
     print!("{table}");
     fs::create_dir_all(path.parent().unwrap_or(Path::new(".")))?;

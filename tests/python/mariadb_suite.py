@@ -21,7 +21,7 @@ from pathlib import Path
 
 import pymysql
 
-SUITE = "usr/share/mysql/mysql-test"
+SUITE = "usr/share/m*/m*-test"
 PASSED, FAILED, SKIPPED, DIFFERS, STOPS = "passed", "FAILED", "skips itself", "differs", "stops"
 LIKE_STOCK = "passed, with a stock server's output instead of the packaged one"
 TEST_SECONDS = 180
@@ -36,7 +36,7 @@ LEFT_OUT = {
     "uses ROW_FORMAT=COMPRESSED, which is refused": r"row_format\W+compressed|key_block_size",
     "uses another storage engine": r"engine\W+(myisam|aria|memory|heap|csv|merge)",
     "sets a variable that is read-only here": (
-        r"sql_log_bin|binlog_format|innodb_(flush_log_at_trx|checksum_alg|change_buffering"
+        r"binlog_format|innodb_(flush_log_at_trx|checksum_alg|change_buffering"
         r"|undo_log_trunc|log_file_(size|buff)|buffer_pool_dump|read_only_compressed)"
     ),
     "is marked as big": r"big_test",
@@ -52,7 +52,6 @@ EXCLUDED = {
 }
 # What the packaged results assume.
 ASSUMED = [
-    "character_set_server=latin1",
     "innodb_buffer_pool_size=8M",
     "innodb_log_file_size=10M",
     "key_buffer_size=1M",
@@ -61,6 +60,7 @@ ASSUMED = [
     "use_stat_tables=preferably",
     "histogram_type=json_hb",
     "local_infile=1",
+    "innodb_undo_tablespaces=0",
 ]
 # Those of Sixfold's fixed settings that a test can observe.
 FIXED = [
@@ -126,7 +126,7 @@ class Server:
     def run(self, name: str) -> tuple[str, str]:
         """The outcome, and what the test program said."""
         self.reset()
-        suite = self.packages / SUITE
+        suite = next(self.packages.glob(SUITE))
         combinations, wanted = options(suite / f"suite/innodb/t/{name}.test")
         for variable, value in wanted:
             # Many only enable a plugin that is on anyway.
@@ -135,7 +135,7 @@ class Server:
         command = [
             self.packages / "usr/bin/mariadb-test",
             *["--no-defaults", "--silent", "--user=root", "--database=test"],
-            *["--protocol=tcp", "--host=127.0.0.1"],
+            *["--protocol=tcp", "--skip-ssl", "--host=127.0.0.1"],
             *[f"--port={self.port}", f"--logdir={self.scratch}", f"--basedir={suite}/"],
             f"--suite-dir={suite}/suite/innodb/",
             f"--test-file=suite/innodb/t/{name}.test",
@@ -228,28 +228,33 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--sixfold", type=Path, required=True, help="the sixfold binary")
     parser.add_argument("--packages", type=Path, required=True, help="unpacked mariadb-test*.deb")
+    parser.add_argument("--server", type=Path, default="/usr/sbin/mariadbd", help="mariadbd of the same release")
     parser.add_argument("--report", type=Path, required=True, help="gets every test's outcome")
     parser.add_argument("--port", type=int, default=11306, help="the first of three free ports")
     parser.add_argument("words", nargs="*", help="run only tests whose names contain one")
     given = parser.parse_args()
     packages = given.packages.resolve()
-    os.environ["LD_LIBRARY_PATH"] = ":".join(str(path) for path in packages.glob("usr/lib/*-linux-gnu"))
+    os.environ["SIXFOLD_MARIADBD"] = str(given.server)
+    base, assumed = given.server.parents[1], ASSUMED
+    if b" 10.11." in subprocess.check_output([given.server, "--no-defaults", "--version"]):
+        assumed = [*ASSUMED, "character_set_server=latin1"]
+        os.environ["LD_LIBRARY_PATH"] = ":".join(str(path) for path in packages.glob("usr/lib/*-linux-gnu"))
     subprocess.run([packages / "usr/bin/mariadb-test", "--version"], check=True)
-    tests = sorted((packages / SUITE / "suite/innodb/t").glob("*.test"))
+    tests = sorted((next(packages.glob(SUITE)) / "suite/innodb/t").glob("*.test"))
     tests = [test for test in tests if any(word in test.stem for word in given.words or [""])]
 
     with tempfile.TemporaryDirectory(prefix="sixfold-mariadb-") as name:
         scratch = Path(name)
         scratch.chmod(0o755)
-        data = [f"--datadir={scratch}/stock", *(f"--{setting}" for setting in ASSUMED)]
-        install = ["mariadb-install-db", "--no-defaults", "--skip-test-db", *data]
+        data = [f"--basedir={base}", f"--datadir={scratch}/stock", *(f"--{setting}" for setting in assumed)]
+        install = [base / "bin/mariadb-install-db", "--no-defaults", "--skip-test-db", *data]
         install.append("--auth-root-authentication-method=normal")
         subprocess.run(install, capture_output=True, check=True)
-        stock = ["/usr/sbin/mariadbd", "--no-defaults", "--user=root", "--log-error=log", *data]
+        stock = [given.server, "--no-defaults", "--user=root", "--log-error=log", *data]
         stock += ["--socket=s", "--bind-address=127.0.0.1", f"--port={given.port + 2}"]
         stock += [f"--{setting}" for setting in FIXED]
         up = [given.sixfold, "dev", "up", "--engine=mysql", "--backup=off", f"--port={given.port}"]
-        up += [f"--dir={scratch}/cluster", *(f"--set={setting}" for setting in ASSUMED)]
+        up += [f"--dir={scratch}/cluster", *(f"--set={setting}" for setting in assumed)]
         with running(stock, {}), running(up, {"SIXFOLD_EVICT_EVERYTHING": "true"}) as cluster:
             if not cluster.stdout or not cluster.stdout.readline().startswith(b"ready: "):
                 sys.exit("the cluster did not start")

@@ -42,9 +42,14 @@ fn node(cluster: &Cluster, name: &str) -> Result<Value> {
 #[test]
 fn a_lost_node_is_rebuilt_on_another_of_its_zone_while_writing_goes_on() -> Result<()> {
     let cluster = with_spares("12")?;
-    let engines =
-        [("postgresql", "15"), ("postgresql", "17"), ("postgresql", "18"), ("mysql", "10.11")]
-            .map(|(engine, version)| json!({ "engine": engine, "engine_version": version }));
+    let engines = [
+        ("postgresql", "15"),
+        ("postgresql", "17"),
+        ("postgresql", "18"),
+        ("mysql", "10.11"),
+        ("mysql", "11.8"),
+    ]
+    .map(|(engine, version)| json!({ "engine": engine, "engine_version": version }));
     let listed = node(&cluster, "b1")?;
     ensure!(listed["engines"] == json!(engines), "{listed:#}");
     let mut client = cluster.connect()?;

@@ -12,6 +12,7 @@ use tests::{Cluster, rounds};
 use super::harness::{
     EVICT, Ledger, check, connect, crash, eventually, has, login, ready, refusal, up, value, verify,
 };
+use super::tools::{Stock, client, output};
 use crate::backup::wait_for_backup;
 use crate::restored_pages::{Pages, Way};
 
@@ -19,13 +20,6 @@ const WORKLOAD: &str = include_str!("../../../../crates/mysql/innodb/tests/it/wo
 
 fn repository() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("..")
-}
-
-fn output(command: &mut Command) -> Result<Vec<u8>> {
-    let output = command.output().with_context(|| format!("run {command:?}"))?;
-    let [out, error] = [&output.stdout, &output.stderr].map(|bytes| String::from_utf8_lossy(bytes));
-    ensure!(output.status.success(), "{command:?}: {out}\n{error}");
-    Ok(output.stdout)
 }
 
 /// Runs one of `tests/python`'s programs; false if their environment is not installed.
@@ -79,14 +73,12 @@ fn pymysql_the_client_and_a_dump_work_through_the_router() -> Result<()> {
         "CREATE TABLE packed (id INT PRIMARY KEY, v TEXT) PAGE_COMPRESSED=1;
          INSERT INTO packed SELECT seq, REPEAT('x', 3000) FROM seq_1_to_4000; CREATE DATABASE copy",
     )?;
-    let client = |program: &str| {
-        let mut command = Command::new(program);
-        command.args(["--no-defaults", "-h127.0.0.1", "-uroot", &format!("-P{port}")]);
-        command
-    };
     let dump = cluster.data_dir().join("shop.sql");
-    std::fs::write(&dump, output(client("mariadb-dump").args(["--single-transaction", "shop"]))?)?;
-    output(client("mariadb").arg("copy").stdin(std::fs::File::open(&dump)?))?;
+    std::fs::write(
+        &dump,
+        output(client("mariadb-dump", port).args(["--single-transaction", "shop"]))?,
+    )?;
+    output(client("mariadb", port).arg("copy").stdin(std::fs::File::open(&dump)?))?;
     let before = checksums(port, "shop")?;
     python("mysql_client.py", &[&port.to_string()])?;
     crash(&cluster, "writer")?;
@@ -349,5 +341,51 @@ fn the_agent_runs_a_mysql_cluster_with_its_master_user() -> Result<()> {
     eventually(|| {
         let seen = value(&mut owner("reader")?, "SELECT id + @@read_only FROM `a``b`.t")?;
         (seen == "2").then_some(()).context("the reader endpoint leads to no replica")
+    })
+}
+
+#[test]
+fn mariadb_11_keeps_everything_through_a_lost_cache_and_a_failover() -> Result<()> {
+    super::lose_the_cache_and_fail_over("11.8")
+}
+
+#[test]
+fn replicas_of_mariadb_11_equal_the_writer() -> Result<()> {
+    super::mixed::check(&["--engine-version=11.8"])
+}
+
+/// Both change how the server calls the preload library's hooks.
+#[test]
+fn replicas_work_with_the_performance_schema_and_a_thread_pool() -> Result<()> {
+    let options = [
+        "--set=performance_schema=ON",
+        "--set=thread_handling=pool-of-threads",
+        "--engine-version",
+    ];
+    ["10.11", "11.8"]
+        .into_iter()
+        .try_for_each(|series| super::replicas::check(&[&options[..], &[series]].concat()))
+}
+
+#[test]
+fn myloader_loads_views_and_replicas_get_its_unlogged_rows() -> Result<()> {
+    let Some(cluster) = up(&["--replicas=1"], &[])?.filter(|_| has("/usr/bin/myloader")) else {
+        return Ok(());
+    };
+    let (dir, replica) = (tempfile::tempdir()?, ready(&cluster, "replica-1", "replica")?);
+    let stock = Stock::create(&dir.path().join("stock"))?;
+    connect(stock.port)?.query(
+        "CREATE DATABASE a; CREATE TABLE a.t SELECT 7 AS id; CREATE VIEW a.v AS SELECT * FROM a.t",
+    )?;
+    for (program, port, option) in
+        [("mydumper", stock.port, "-o"), ("myloader", cluster.writer_port(), "-d")]
+    {
+        let options = ["-h", "127.0.0.1", "-P", &port.to_string(), "-u", "root", "-B", "a", option];
+        output(Command::new(program).args(options).arg(dir.path().join("dump")))?;
+    }
+    eventually(|| {
+        (value(&mut login(replica, "root", "")?, "SELECT * FROM a.v")? == "7")
+            .then_some(())
+            .context("no rows")
     })
 }

@@ -2,6 +2,11 @@
 
 mod full;
 pub(crate) mod harness;
+mod migration;
+mod mixed;
+mod replicas;
+pub(crate) mod tools;
+mod writer;
 
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
@@ -11,22 +16,12 @@ use harness::{Ledger, connect, crash, eventually, ready, refusal, up, value, ver
 use tests::Cluster;
 use tests::cluster::PATIENCE;
 
-/// The binary log travels only through the relay, which takes no plaintext and no other account.
+/// The relay takes no plaintext, and a replica does not need it.
 fn check_relay(cluster: &Cluster, replica: u16) -> Result<()> {
-    let dumps =
-        "SELECT MAX(host) FROM information_schema.processlist WHERE command = 'Binlog Dump'";
-    eventually(|| {
-        let from = value(&mut connect(cluster.writer_port())?, dumps)?;
-        ensure!(from == "localhost", "a replica reads from {from}, not the Unix socket");
-        let status = connect(replica)?.query("SHOW SLAVE STATUS")?;
-        let tunnel = status.get("Master_Port").context("no tunnel")?.parse()?;
-        let said = harness::login(tunnel, "root", "").err().context("root got in")?.to_string();
-        ensure!(said.contains("only sixfold_replica"), "{said}");
-        Ok(())
-    })?;
-    let log = std::fs::read_to_string(cluster.data_dir().join("log/replica-1.log"))?;
-    let (_, relay) = log.rsplit_once("relay=").context("the replica names no relay")?;
-    let relay = relay.split_whitespace().next().unwrap_or_default().trim_matches('"');
+    let status = connect(replica)?.query("SHOW SLAVE STATUS")?;
+    ensure!(status.get("Master_Log_File") == Some("volume.000001"), "{status:?}");
+    let instances = registry::Client::new(&cluster.control_address()?).status()?.instances;
+    let relay = &instances.first().context("no instance")?.heartbeat.relay;
     let (mut plain, mut reply) = (TcpStream::connect(relay)?, Vec::new());
     plain.set_read_timeout(Some(PATIENCE))?;
     plain.write_all(b"sixfold binlog 1")?;
@@ -39,7 +34,14 @@ fn check_relay(cluster: &Cluster, replica: u16) -> Result<()> {
 /// Every page that the server writes is compared with storage and every read is fetched, in a log that wraps.
 #[test]
 fn mariadb_keeps_everything_through_a_lost_cache_and_a_failover() -> Result<()> {
-    let Some(cluster) = up(&["--group-size", "8MB"], harness::EVICT)? else { return Ok(()) };
+    lose_the_cache_and_fail_over("10.11")
+}
+
+fn lose_the_cache_and_fail_over(series: &str) -> Result<()> {
+    let Some(cluster) = up(&["--group-size", "8MB", "--engine-version", series], harness::EVICT)?
+    else {
+        return Ok(());
+    };
     let mut root = connect(cluster.writer_port())?;
     root.query(
         "CREATE DATABASE app; USE app; CREATE USER app IDENTIFIED BY 'se''cret'; GRANT ALL ON app.* TO app;
@@ -52,11 +54,8 @@ fn mariadb_keeps_everything_through_a_lost_cache_and_a_failover() -> Result<()> 
     for (sql, named) in [
         ("SET GLOBAL innodb_flush_log_at_trx_commit = 2", "innodb_flush_log_at_trx_commit"),
         ("SET GLOBAL innodb_log_file_size = 16777216", "innodb_log_file_size"),
-        ("SET sql_log_bin = 0", "sql_log_bin"),
-        ("SET enforce_storage_engine = NULL", "enforce_storage_engine"),
         ("CREATE TABLE z (id INT) ROW_FORMAT=COMPRESSED", "ROW_FORMAT=COMPRESSED"),
-        ("CREATE TABLE z (id INT) ENGINE=MyISAM", "ENGINE=MyISAM is not supported"),
-        ("ALTER TABLE audit ENGINE aria", "ENGINE=Aria is not supported"),
+        ("CREATE TABLE z (id INT) ENGINE=MERGE", "ENGINE=Merge is not supported"),
         ("CREATE TABLE z (id INT) ENCRYPTED=YES", "ENCRYPTED=YES is not supported"),
         ("ALTER TABLE audit ENCRYPTED=YES", "ENCRYPTED=YES is not supported"),
         ("CREATE TABLE z (id INT) DATA DIRECTORY='/srv'", "DATA DIRECTORY is not supported"),
@@ -74,6 +73,7 @@ fn mariadb_keeps_everything_through_a_lost_cache_and_a_failover() -> Result<()> 
         ensure!(said.contains(named), "{sql}: {said}");
     }
     root.query("DROP TABLE z")?;
+    writer::check_table_options(&mut root)?;
     verify(&cluster)?;
 
     let mut ledger = Ledger::start(cluster.writer_port(), 2)?;
