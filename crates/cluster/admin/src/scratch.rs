@@ -119,8 +119,8 @@ impl<'a> Scratch<'a> {
             &volume.name,
         ]);
         command.args(["--port", &port.to_string(), "--cache-size=1GB"]);
-        command.args(engine.table_checker().options);
         configure(&mut command)?;
+        command.args(engine.table_checker().options);
         command.args(["--supervisor", &std::process::id().to_string()]).arg("--dir").arg(dir);
         if let Some(own) = tls::for_cluster(volume.cluster) {
             command.arg("--tls").arg(own.directory());

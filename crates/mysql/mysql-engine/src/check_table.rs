@@ -4,13 +4,16 @@ use anyhow::{Context as _, bail};
 use backup::restore::Report;
 use engine::{ScratchServer, TableChecker, TableCounts};
 
-pub(crate) const CHECKER: TableChecker =
-    TableChecker { name: "CHECK TABLE", json_field: "check_table", options: &["--engine=mysql"] };
+pub(crate) const CHECKER: TableChecker = TableChecker {
+    name: "CHECK TABLE",
+    json_field: "check_table",
+    options: &["--engine=mysql", "--set=extra_port=0", "--set=innodb_buffer_pool_size=512M"],
+};
 
 /// A table that cannot be opened has no engine. The log tables are CSV files.
 const TABLES: &str = "
     SELECT table_schema, table_name FROM information_schema.tables
-    WHERE table_type <> 'VIEW' AND table_schema NOT IN ('information_schema', 'performance_schema')
+    WHERE table_type NOT IN ('VIEW', 'SEQUENCE') AND table_schema NOT IN ('information_schema', 'performance_schema')
       AND IFNULL(engine, '') <> 'CSV' ORDER BY BINARY table_schema, 2";
 
 /// Fails at the first corruption, naming the table.

@@ -213,6 +213,7 @@ fn a_clone_and_a_restore_to_before_a_drop_are_whole() -> Result<()> {
 
     ledger.finish()?;
     let mut root = connect(cluster.writer_port())?;
+    root.query("CREATE DATABASE other; CREATE SEQUENCE other.unchecked")?;
     let time = value(&mut root, "SELECT DATE_FORMAT(UTC_TIMESTAMP(6), '%Y-%m-%dT%H:%i:%s.%fZ')")?;
     root.query("TRUNCATE bank.accounts; DROP DATABASE bank")?;
     for (name, method) in [("eager", "--eager"), ("lazy", "--lazy")] {

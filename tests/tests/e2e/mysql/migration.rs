@@ -23,6 +23,14 @@ fn import(cluster: &Cluster, stock: &Stock) -> Result<()> {
         "CREATE USER mover IDENTIFIED BY 'p@ss'; USE d; CREATE SEQUENCE s; DO NEXTVAL(s);
          CREATE TABLE history (id INT PRIMARY KEY, b BLOB) WITH SYSTEM VERSIONING;
          INSERT INTO history VALUES (1, x'00ff0d0a'); UPDATE history SET id = 2;
+         CREATE TABLE `odd; ``name` (f FLOAT, d DOUBLE, n DECIMAL(40, 9), b BIT(9), e ENUM('2', '1'), s SET('a', 'é'), y YEAR,
+           l TINYTEXT CHARSET latin1, w CHAR(4) CHARSET utf16, v VARCHAR(9), j JSON, g POINT, u UUID, i INET6, a TIMESTAMP(3),
+           t TIME, c TEXT COMPRESSED, k DOUBLE AS (f * 2) STORED, h INT INVISIBLE DEFAULT (RAND() * 1000));
+         INSERT INTO `odd; ``name` VALUES (1234567, PI(), -1.5, 257, '1', 'a,é', 0, 'é\t\\0', '😀', 'NULL', '[1]', POINT(1, 2),
+           UUID(), '1:2:3:4:5:6:7:88', NOW(3), '-100:00', '0x41', DEFAULT);
+         INSERT INTO `odd; ``name` (v, l) VALUES ('', '');
+         CREATE TABLE days (d DATE); SET STATEMENT sql_mode = ALLOW_INVALID_DATES FOR INSERT INTO days VALUES ('2020-02-31');
+         CREATE EVENT early ON SCHEDULE EVERY 1 DAY DISABLE DO DO 0;
          CREATE FUNCTION twice(n INT) RETURNS INT DETERMINISTIC RETURN 2 * n; CREATE VIEW v AS SELECT twice(id) FROM t;
          CREATE TRIGGER noted AFTER INSERT ON packed FOR EACH ROW INSERT INTO later VALUES (NEW.id)",
     )?;
@@ -31,8 +39,17 @@ fn import(cluster: &Cluster, stock: &Stock) -> Result<()> {
     expect_refusal(cluster, &step("--check"), "GRANT SELECT, SHOW VIEW")?;
     source.query(
         "GRANT SELECT, SHOW VIEW, EXECUTE, TRIGGER, EVENT, LOCK TABLES, RELOAD, PROCESS, REPLICATION SLAVE, BINLOG MONITOR, \
-         SLAVE MONITOR ON *.* TO mover; BEGIN; INSERT INTO history VALUES (9, '')",
+         SLAVE MONITOR ON *.* TO mover",
     )?;
+    expect_refusal(cluster, &step("--check"), "binlog_format = ROW")?;
+    source.query(
+        "SET GLOBAL binlog_format = ROW; CREATE TABLE grouped (g INT, id INT AUTO_INCREMENT, KEY (g, id)) ENGINE=MyISAM;
+         CREATE VIEW broken AS SELECT * FROM grouped",
+    )?;
+    expect_refusal(cluster, &step("--check"), "`d`.`grouped`")?;
+    source.query("DROP TABLE grouped")?;
+    expect_refusal(cluster, &step("--check"), "d.broken")?;
+    source.query("DROP VIEW broken; BEGIN; INSERT INTO history VALUES (9, '')")?;
     expect_refusal(cluster, &step("--cutover"), "still being written to")?;
 
     // It resumes the copy that the failed cutover has made.

@@ -42,7 +42,7 @@ pub fn copy(from: u16, to: u16, options: &[&str]) -> Result<()> {
 /// The checksum of every table of the users', then their events and prepared transactions.
 pub fn contents(session: &mut Session) -> Result<Vec<Vec<Option<String>>>> {
     let names = session.query(
-        "SELECT CONCAT('`', table_schema, '`.`', table_name, '`') FROM information_schema.tables \
+        "SELECT CONCAT('`', table_schema, '`.`', REPLACE(table_name, '`', '``'), '`') FROM information_schema.tables \
          WHERE table_type <> 'VIEW' AND table_schema NOT RLIKE '^mysql$|^sys$|_schema$'",
     )?;
     let names: Vec<_> = names.rows.into_iter().flatten().flatten().collect();

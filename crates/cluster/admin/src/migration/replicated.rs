@@ -1,6 +1,7 @@
 //! Imports a server through an instance that replicates from it, on the volume `NAME.loading`. The cutover clones that
 //! volume, so an attempt that fails leaves it following.
 
+use std::fs::{File, TryLockError};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
@@ -53,6 +54,10 @@ impl<'a> Import<'a> {
         );
         let replaced = volumes::lookup(&self.context.control, name)?;
         if let Some(old) = &replaced {
+            ensure!(
+                self.destination.replace || self.loading()?.is_none(),
+                "volume {name} exists, and an import into it is unfinished; add --replace, also after an interrupted cutover"
+            );
             ensure!(
                 self.destination.replace,
                 "volume {name} already exists; choose another name with --volume, or add --replace to serve the import at its \
@@ -114,6 +119,12 @@ impl<'a> Import<'a> {
     fn start(&self, volume: VolumeInfo) -> anyhow::Result<Copy<'a>> {
         let (control, options) = (&self.context.control, scratch_options(self.context)?);
         let dir = options.directory(&volume)?;
+        // Two commands must not both find that no instance runs.
+        let turn = File::open(dir.parent().unwrap_or(&dir))?;
+        while turn.try_lock().is_err_and(|error| matches!(error, TryLockError::WouldBlock)) {
+            self.context.progress(|| "waiting for another import to start".to_owned())?;
+            std::thread::sleep(POLL_EVERY);
+        }
         if self.source.is_running(&dir) {
             return Ok(Copy { volume, dir, instance: None });
         }
@@ -154,9 +165,8 @@ impl<'a> Import<'a> {
         let (id, total) = (volume.id, size::format(bytes));
         let copied = self.start(volume).and_then(|copy| {
             self.progress.say(&format!("copying about {total} of tables and indexes"));
-            let report = |bytes| {
-                self.context.progress(|| format!("loaded {} of the dump", size::format(bytes)))
-            };
+            let report =
+                |bytes| self.context.progress(|| format!("loaded {} of SQL", size::format(bytes)));
             self.source.copy(&copy.dir, &version, &report).map(|()| copy)
         });
         copied.inspect_err(|_| self.context.discard_or_warn(id))

@@ -58,6 +58,17 @@ pub(super) fn inspect(remote: &mut Remote, replaced: Option<&EngineVersion>) -> 
             "an engine that InnoDB cannot replace",
         ),
         ("create_options RLIKE 'ENCRYPTED`?=.?YES|ENCRYPTION_KEY_ID'", "ENCRYPTED=YES"),
+        (
+            "engine <> 'InnoDB' AND (table_schema, table_name) IN (SELECT table_schema, table_name FROM \
+          information_schema.columns JOIN information_schema.statistics USING (table_schema, table_name, column_name) \
+          WHERE extra LIKE '%auto_increment%' GROUP BY 1, 2 HAVING MIN(seq_in_index) > 1)",
+            "an AUTO_INCREMENT column that no key begins with",
+        ),
+        (
+            "table_type = 'SYSTEM VERSIONED' AND (table_schema, table_name) IN (SELECT table_schema, table_name FROM \
+          information_schema.columns WHERE generation_expression = 'ROW END' AND data_type = 'bigint')",
+            "versioning by transaction",
+        ),
     ] {
         let names = tables(remote, condition)?;
         ensure!(
@@ -66,6 +77,16 @@ pub(super) fn inspect(remote: &mut Remote, replaced: Option<&EngineVersion>) -> 
             listed(&names)
         );
     }
+    let views = remote.column(
+        "SELECT CONCAT(table_schema, '.', table_name) FROM information_schema.tables \
+         WHERE table_type = 'VIEW' AND table_schema NOT IN ('sys', 'mysql') AND (table_schema, table_name) \
+         NOT IN (SELECT table_schema, table_name FROM information_schema.columns)",
+    )?;
+    ensure!(
+        views.is_empty(),
+        "these views are broken; repair or drop them first: {}",
+        listed(&views)
+    );
     let bytes = remote
         .value(&format!("IFNULL(SUM(data_length + index_length), 0) {USER_TABLES}"))?
         .parse()?;
@@ -116,8 +137,10 @@ fn check_binlog(remote: &mut Remote) -> Result<()> {
             || remote.value("@@log_slave_updates")? == "1",
         "the source is a replica that does not log what it applies; import its primary, or set log_slave_updates"
     );
+    // Other engines keep the first rows of a statement that fails, and InnoDB would not.
+    let format = remote.value("@@GLOBAL.binlog_format")?;
     ensure!(
-        remote.value("@@GLOBAL.binlog_format")? != "STATEMENT",
+        format == "ROW" || format == "MIXED" && tables(remote, NOT_INNODB)?.is_empty(),
         "statements can give other rows in the copy; on the source, SET GLOBAL binlog_format = ROW and reconnect its clients"
     );
     Ok(())
@@ -133,7 +156,7 @@ fn warnings(remote: &mut Remote) -> Result<Vec<String>> {
     ))?;
     let all = [
         (
-            "these tables become InnoDB, and writes to them wait while the copy is made",
+            "these tables become InnoDB, and writes to them wait until they are copied",
             listed(&tables(remote, NOT_INNODB)?),
         ),
         (

@@ -1,18 +1,22 @@
-//! The copy: one consistent `mariadb-dump`, loaded as it is made. The database `mysql` brings accounts, routines and events.
+//! The copy. `mariadb-dump` brings the definitions and the database `mysql`, with its accounts and routines.
 
-use std::io::{BufRead as _, BufReader, BufWriter, Write as _};
+use std::io::{BufRead as _, BufReader, Write as _};
 use std::path::Path;
 use std::process::{Command, Stdio};
 
 use anyhow::{Context as _, Result, ensure};
 use mysql::programs::Programs;
 
-use super::checks::{self, NOT_INNODB, USER_TABLES};
+use super::checks::{self, USER_TABLES};
 use super::remote::{Address, Remote, Running};
+use super::rows::{self, Load};
 
-const DUMP: &str = "--all-databases --single-transaction --master-data=2 --gtid --hex-blob --max-allowed-packet=1G \
-                    --events --skip-add-locks --skip-disable-keys --ignore-table=mysql.innodb_table_stats \
-                    --ignore-table=mysql.innodb_index_stats --ignore-table=mysql.gtid_slave_pos";
+/// The dumps before the rows, and the one after them.
+const SYSTEM: &str = "--ignore-table=mysql.innodb_table_stats --ignore-table=mysql.innodb_index_stats \
+                      --ignore-table=mysql.gtid_slave_pos --ignore-table=mysql.event --skip-add-locks --databases mysql";
+const SCHEMA: &str = "--all-databases --ignore-database=mysql --no-data --skip-triggers --events";
+const TRIGGERS: &str =
+    "--all-databases --ignore-database=mysql --no-data --no-create-info --no-create-db";
 const ACCOUNT: &str = "sixfold_import";
 
 /// Returns the source's GTID position at the snapshot.
@@ -23,33 +27,37 @@ pub(super) fn copy(
     report: &dyn Fn(u64) -> Result<()>,
 ) -> Result<String> {
     let mut remote = Remote::connect(address, programs)?;
-    let definitions =
-        format!("SUM(CRC32(CONCAT_WS(' ', table_schema, table_name, create_time))) {USER_TABLES}");
-    let before = remote.value(&definitions)?;
-    let mut dump = address.client(programs, "mariadb-dump")?;
-    dump.args(DUMP.split(' '));
-    if !checks::tables(&mut remote, "table_type = 'SYSTEM VERSIONED'")?.is_empty() {
-        dump.arg("--dump-history");
-    }
-    // No snapshot covers these.
-    let others = checks::tables(&mut remote, NOT_INNODB)?;
-    if !others.is_empty() {
-        remote.rows(&format!("FLUSH LOCAL TABLES {} WITH READ LOCK", others.join(", ")))?;
-    }
-    let mut load = local_client(programs, "mariadb", dir)?;
-    load.args([
+    check_time_zone(&mut remote, dir)?;
+    let before = definitions(&mut remote)?;
+    let mut client = local_client(programs, "mariadb", dir)?;
+    client.args([
         "--binary-mode",
         "--comments",
         "--max-allowed-packet=1G",
         "--skip-print-query-on-error",
     ]);
-    load.arg("--init-command=SET sql_log_bin = 0, innodb_strict_mode = 0");
-    let position = pipe(Running::start(dump)?, Running::start(load)?, report)?;
-    remote.rows("UNLOCK TABLES")?;
+    client.arg("--init-command=SET sql_log_bin = 0, innodb_strict_mode = 0");
+    let (mut loader, mut bytes) = (Running::start(client)?, 0);
+    let mut results = loader.0.stdout.take().context("no pipe")?;
+    std::thread::spawn(move || std::io::copy(&mut results, &mut std::io::sink()));
+    let load: Load<'_> = &mut |line| {
+        if let Err(error) =
+            loader.0.stdin.as_mut().context("no pipe")?.write_all(&[line, b"\n"].concat())
+        {
+            return loader.finish().and(Err(error.into())).context("cannot load the copy");
+        }
+        bytes += line.len() as u64;
+        report(bytes)
+    };
+    dump(address, programs, SYSTEM, load)?;
+    dump(address, programs, SCHEMA, load)?;
+    let position = rows::copy(&mut remote, Remote::connect(address, programs)?, load)?;
+    dump(address, programs, TRIGGERS, load)?;
     ensure!(
-        remote.value(&definitions)? == before,
-        "tables were created, altered or dropped during the copy; import again without DDL"
+        definitions(&mut remote)? == before,
+        "definitions or accounts were changed during the copy; import again without DDL"
     );
+    loader.finish().context("cannot load the copy")?;
     if checks::series(&remote.value("VERSION()")?) != checks::series(programs.series()) {
         let mut upgrade = local_client(programs, "mariadb-upgrade", dir)?;
         let output =
@@ -66,6 +74,26 @@ pub(super) fn copy(
     Ok(position)
 }
 
+/// Something that DDL on the source changes. Its counters for tables would include temporary ones.
+fn definitions(remote: &mut Remote) -> Result<Vec<Vec<String>>> {
+    remote.rows(&format!(
+        "SELECT SUM(CRC32(CONCAT_WS(' ', table_schema, table_name, create_time))) {USER_TABLES}; \
+         CHECKSUM TABLE mysql.global_priv, mysql.db; SHOW GLOBAL STATUS WHERE Variable_name RLIKE \
+         '^Com_(create|alter|drop|rename|grant|revoke)' AND Variable_name NOT RLIKE 'table|index|sequence'"
+    ))
+}
+
+/// A statement in the binary log names the zone `SYSTEM`, which here is this host's.
+fn check_time_zone(remote: &mut Remote, dir: &Path) -> Result<()> {
+    let times = "SET STATEMENT time_zone = 'SYSTEM' FOR SELECT CONCAT(FROM_UNIXTIME(1768000000), FROM_UNIXTIME(1784000000))";
+    ensure!(
+        remote.value("@@GLOBAL.binlog_format")? == "ROW"
+            || mysql::connect(dir)?.query(times)?.value() == Some(&remote.column(times)?.concat()),
+        "the source's host has another time zone, and logs some changes as statements; set TZ to its zone for this command"
+    );
+    Ok(())
+}
+
 /// A client of the instance, with an account that is made for it.
 fn local_client(programs: &Programs, tool: &str, dir: &Path) -> Result<Command> {
     let password = mysql::random_password()?;
@@ -78,35 +106,16 @@ fn local_client(programs: &Programs, tool: &str, dir: &Path) -> Result<Command> 
     Ok(command)
 }
 
-fn pipe(
-    mut dump: Running,
-    mut load: Running,
-    report: &dyn Fn(u64) -> Result<()>,
-) -> Result<String> {
-    let (output, input) = dump.0.stdout.take().zip(load.0.stdin.take()).context("no pipe")?;
-    let mut results = load.0.stdout.take().context("no pipe")?;
-    std::thread::spawn(move || std::io::copy(&mut results, &mut std::io::sink()));
-    let (mut input, mut position, mut bytes) = (BufWriter::new(input), None, 0);
-    let mut written = Ok(());
-    for line in BufReader::new(output).split(b'\n') {
-        let line = adapted(line?);
-        if let Some(rest) = line.strip_prefix(b"-- SET GLOBAL gtid_slave_pos='") {
-            position = Some(String::from_utf8_lossy(rest).trim_end_matches(['\'', ';']).to_owned());
-        }
-        bytes += line.len() as u64 + 1;
-        report(bytes)?;
-        written = input.write_all(&line).and_then(|()| input.write_all(b"\n"));
-        if written.is_err() {
-            break;
-        }
+fn dump(address: &Address, programs: &Programs, options: &str, load: Load<'_>) -> Result<()> {
+    let mut command = address.client(programs, "mariadb-dump")?;
+    command
+        .args(["--single-transaction", "--hex-blob", "--max-allowed-packet=1G"])
+        .args(options.split(' '));
+    let mut dump = Running::start(command)?;
+    for line in BufReader::new(dump.0.stdout.take().context("no pipe")?).split(b'\n') {
+        load(&adapted(line?))?;
     }
-    let written = written.and_then(|()| input.flush());
-    drop(input);
-    if written.is_ok() {
-        dump.finish().context("cannot dump the source")?;
-    }
-    load.finish().and(written.map_err(Into::into)).context("cannot load the dump")?;
-    position.context("the dump has no GTID position")
+    dump.finish().context("cannot dump the source")
 }
 
 /// Takes compression out of a table's options, and has the server ignore `DATA DIRECTORY`.

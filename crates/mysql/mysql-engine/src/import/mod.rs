@@ -1,10 +1,11 @@
-//! Imports a running MariaDB: a dump into an instance on a scratch volume, which then replicates from it.
+//! Imports a running MariaDB: a copy into an instance on a scratch volume, which then replicates from it.
 //!
-//! Reading order: `remote`, `checks`, `dump`, here.
+//! Reading order: `remote`, `checks`, `rows`, `dump`, here.
 
 mod checks;
 mod dump;
 mod remote;
+mod rows;
 
 use std::path::Path;
 use std::process::Command;
@@ -43,7 +44,7 @@ impl ImportSource for Source {
     }
 
     fn configure(&self, command: &mut Command) -> Result<()> {
-        command.args(["--set=max_allowed_packet=1G", "--set=innodb_buffer_pool_size=512M"]);
+        command.arg("--set=max_allowed_packet=1G");
         command.env("SIXFOLD_MYSQL_PASSWORD", mysql::random_password()?);
         command.env_remove("SIXFOLD_MYSQL_DATABASE").env_remove("MYSQL_PWD");
         command.arg(format!(
@@ -127,7 +128,7 @@ impl ImportSource for Source {
                 "SET sql_log_bin = 0; UPDATE mysql.event SET status = {status}, created = created WHERE db = {database} AND name = {name}"
             ))?;
         }
-        Ok(position)
+        check_idle(&mut remote, &position).map(|()| position)
     }
 
     fn check_still_at(&self, position: &str) -> Result<()> {

@@ -1,6 +1,7 @@
 //! The source server's address, and MariaDB's clients for it. They know its TLS and its login methods.
 
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
+use std::os::unix::process::CommandExt as _;
 use std::process::{Child, ChildStdout, Command, Stdio};
 
 use anyhow::{Context as _, Result, bail, ensure};
@@ -10,8 +11,8 @@ use percent_encoding::percent_decode_str;
 use url::Url;
 
 const FORM: &str = "give it as mysql://USER@HOST:PORT, with the password in MYSQL_PWD";
-/// Follows each answer.
-const END: &str = "end of the answer to sixfold import";
+/// Follows each answer. A number looks the same in every character set.
+const END: &str = "-3900000000000000000000000000000000000039";
 
 /// It has no `Debug`, and no error quotes the URL, because of the password.
 pub(super) struct Address {
@@ -97,6 +98,8 @@ pub(super) struct Running(pub Child);
 impl Running {
     pub fn start(mut command: Command) -> Result<Running> {
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
+        // Ctrl-C is for this process, which then ends it.
+        command.process_group(0);
         command
             .spawn()
             .map(Running)
@@ -140,13 +143,19 @@ impl Remote {
             "--binary-mode",
             "--connect-timeout=10",
         ]);
-        command.arg("--skip-print-query-on-error");
+        command.args([
+            "--skip-print-query-on-error",
+            "--quick",
+            "--binary-as-hex",
+            "--max-allowed-packet=1G",
+        ]);
         let mut client = Running::start(command)?;
         let output = BufReader::new(client.0.stdout.take().context("no pipe")?);
         let mut remote = Remote { client, output };
         remote
             .rows(
-                "SET sql_mode = '', wait_timeout = 2000000, lock_wait_timeout = 60, autocommit = 1",
+                "SET sql_mode = '', wait_timeout = 2000000, lock_wait_timeout = 60, autocommit = 1, \
+                 max_statement_time = 0, sql_big_selects = 1, sql_select_limit = 18446744073709551615",
             )
             .with_context(|| {
                 format!("cannot connect to {}, port {}", address.host, address.port)
@@ -156,13 +165,26 @@ impl Remote {
 
     /// NULL is returned as that word.
     pub fn rows(&mut self, sql: &str) -> Result<Vec<Vec<String>>> {
-        let input = self.client.0.stdin.as_mut().context("the session on the source has ended")?;
-        writeln!(input, "{sql};\nSELECT '{END}';").ok(); // its output then ends too
         let mut rows = Vec::new();
+        self.for_each_line(sql, &mut |line| {
+            rows.push(line.split('\t').map(unescape).collect());
+            Ok(())
+        })?;
+        Ok(rows)
+    }
+
+    /// A line has the values of a row, between tabs.
+    pub fn for_each_line(
+        &mut self,
+        sql: &str,
+        take: &mut dyn FnMut(&str) -> Result<()>,
+    ) -> Result<()> {
+        let input = self.client.0.stdin.as_mut().context("the session on the source has ended")?;
+        writeln!(input, "{sql};\nSELECT {END};").ok(); // its output then ends too
         for line in (&mut self.output).lines() {
             match line? {
-                line if line == END => return Ok(rows),
-                line => rows.push(line.split('\t').map(unescape).collect()),
+                line if line == END => return Ok(()),
+                line => take(&line)?,
             }
         }
         self.client.finish()?;

@@ -76,14 +76,14 @@ fn serve(args: &ImportArgs, context: &Context, imported: &Imported) -> anyhow::R
     }
     text += &match (&url, &layout) {
         (Some(url), _) => format!("ready: {url}"),
-        (None, Some(layout)) => format!(
+        (None, Some(layout)) if previous.is_none() => format!(
             "Serve it with `sixfold dev serve {name} --port PORT --dir {}`.",
             layout.shell_word()
         ),
         (None, None) if previous.is_none() => {
             format!("Serve it with `sixfold cluster create {name} --existing-volume`.")
         }
-        (None, None) => String::new(),
+        (None, _) => String::new(),
     };
     text += &admin::volumes::copy_note(&context.control, volume);
     let value = json!({ "imported": {
