@@ -6,7 +6,7 @@ pub const SCRATCH: &[u8] = b"#binlog_cache_files";
 const TOP_LEVEL: &str = "aria_log binlog. ddl_recovery ib_ ibdata ibtmp relay. tc.log undo0";
 const TOP_LEVEL_ENDINGS: &str = ".index .info";
 const ENDINGS: &str =
-    ".cfg .CSM .CSN .CSV .frm .ibd .isl .MAD .MAI .MYD .MYI .opt .par .TMD .TMM .TRG .TRN";
+    ".CSM .CSN .CSV .frm .ibd .isl .MAD .MAI .MYD .MYI .opt .par .TMD .TMM .TRG .TRN";
 
 /// Whether the server could take the file at this path for a part of the database.
 #[must_use]

@@ -9,8 +9,8 @@ use types::Lsn;
 
 /// Replicas do not wait for a statement that takes longer. Their recovery undoes it.
 const LONG_AFTER: Duration = Duration::from_millis(500);
-/// Statements that have overlapped for so long are asked to leave a gap.
-const OVERLAP_MAX: Duration = Duration::from_millis(200);
+/// Statements that have overlapped for so long are asked to leave a gap. One alone never is.
+const OVERLAP_MAX: Duration = Duration::from_millis(550);
 
 /// The content of the page `keys::activity()`, as JSON.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -110,9 +110,11 @@ pub fn of_series(series: &str) -> anyhow::Result<Programs> {
         ensure!(found.series == series, "{variable} names MariaDB {}", found.release());
         return Ok(found);
     }
-    let usual = [DEBIAN.into(), format!("/opt/sixfold/mariadb-{series}{DEBIAN}").into()];
-    let places = std::env::var_os(VARIABLE).into_iter().chain(usual);
-    let mut found = places.filter_map(|place| find(Some(Path::new(&place))).ok());
+    let given =
+        std::env::var_os(VARIABLE).map(|given| find(Some(Path::new(&given)))).transpose()?;
+    let usual = [DEBIAN.to_owned(), format!("/opt/sixfold/mariadb-{series}{DEBIAN}")];
+    let mut found =
+        given.into_iter().chain(usual.iter().filter_map(|place| find(Some(Path::new(place))).ok()));
     found.find(|found| found.series == series).with_context(|| {
         format!("no supported release of MariaDB {series} is installed; install one, and set {variable} to its mariadbd")
     })

@@ -154,7 +154,10 @@ pub(super) fn check(options: &[&str]) -> Result<()> {
         log.lines()
             .filter_map(|line| line.split_once("why="))
             .for_each(|(_, why)| println!("{name} moved: {why}"));
-        ensure!(!log.contains("restarting this replica"), "{name} has ended its sessions");
+        // A promotion can be called off.
+        let is_restart =
+            |line: &str| line.contains("restarting this replica") && !line.contains("promoted");
+        ensure!(!log.lines().any(is_restart), "{name} has ended its sessions");
     }
     verify(&cluster)
 }

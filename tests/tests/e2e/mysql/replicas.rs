@@ -85,12 +85,15 @@ fn check_comparison(cluster: &Cluster, replica: u16) -> Result<()> {
     output(std::process::Command::new("mariadb").args([
         &options,
         "-e",
-        "DELETE FROM a.t LIMIT 1",
+        "DELETE FROM a.t LIMIT 1; ALTER TABLE a.c CHARSET latin1",
     ]))?;
     let compared = cluster.try_sixfold(&["verify-volume"])?;
     let said = String::from_utf8_lossy(&compared.stdout);
     ensure!(
-        compared.status.code() == Some(1) && said.contains("`a`.`t` on replica replica-1"),
+        compared.status.code() == Some(1)
+            && ["t", "c"]
+                .iter()
+                .all(|table| said.contains(&format!("`a`.`{table}` on replica replica-1"))),
         "{said}"
     );
     Ok(())
@@ -119,6 +122,8 @@ pub(super) fn check(options: &[&str]) -> Result<()> {
     for sql in [
         "RESET MASTER; INSERT INTO t (id) VALUES (4)",
         "SET sql_log_bin = 0; LOCK TABLES t WRITE; DELETE FROM t WHERE id = 1; UNLOCK TABLES; SET sql_log_bin = 1",
+        "CREATE TABLE c SELECT TIME'10:00' AS t; SET old_mode = ZERO_DATE_TIME_CAST, sql_mode = ''; \
+         ALTER TABLE c MODIFY t DATETIME; SET old_mode = DEFAULT",
         "CREATE EVENT e ON SCHEDULE EVERY 1 DAY DO DO 0",
         "CREATE TABLE v (id INT, b BIGINT UNSIGNED AS ROW START, e BIGINT UNSIGNED AS ROW END, PERIOD FOR SYSTEM_TIME (b, e)) \
          WITH SYSTEM VERSIONING; INSERT INTO v (id) VALUES (1)",

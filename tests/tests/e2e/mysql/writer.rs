@@ -150,7 +150,17 @@ fn no_statement_stops_the_writer_or_keeps_the_volume_from_opening() -> Result<()
     );
     ensure!(refusal(&mut root, "CREATE USER weak IDENTIFIED BY 'a'")?.contains("policy"));
     root.query("GRANT SELECT ON o.t TO strong IDENTIFIED BY 'Str0ng-enough'; DROP DATABASE o")?;
-    verify(&cluster)
+    verify(&cluster)?;
+
+    let first = value(&mut root, "SELECT @@server_id")?;
+    root.query("SHUTDOWN").ok(); // the connection may end first
+    eventually(|| {
+        let now = value(&mut login(cluster.writer_port(), "root", "")?, "SELECT @@server_id")?;
+        (now != first).then_some(()).context("no new server")
+    })?;
+    let log = std::fs::read_to_string(cluster.data_dir().join("log/writer.log"))?;
+    ensure!(!log.contains("threads didn't exit"), "the shutdown waited for the daemon's sessions");
+    Ok(())
 }
 
 /// Against the stock server that an import test has started anyway.

@@ -80,10 +80,53 @@ impl Variable {
         plain.shown(session).wrapping_offset(self.offset() - plain.offset()).cast()
     }
 
+    /// For a global enumeration: the address of its value's name.
+    fn choice(self) -> usize {
+        // SAFETY: it reads one word, and the names are constant.
+        unsafe { value(self, None, GLOBAL, &Text::NULL) }.addr()
+    }
+
     fn shown(self, session: Session) -> *mut u8 {
         // SAFETY: a session's own values need no lock.
         unsafe { value(self, Some(session), SESSION, &Text::NULL) }
     }
+}
+
+/// Session variables that change the result of DDL and that the binary log leaves out, with the bytes that they use.
+const UNLOGGED: [(&str, usize); 6] = [
+    ("old", 1),
+    ("old_mode", 8),
+    ("old_passwords", 1),
+    ("default_regex_flags", 1),
+    ("default_week_format", 1),
+    ("div_precision_increment", 1),
+];
+
+/// The values with which this server started, as replicas do.
+struct AtStart {
+    session: [(Variable, Vec<u8>); UNLOGGED.len()],
+    /// `innodb_default_row_format`, and the address of its value's name.
+    row_format: (Variable, usize),
+}
+
+static AT_START: LazyLock<AtStart> = LazyLock::new(|| {
+    let session = UNLOGGED.map(|(name, bytes)| {
+        let variable = Variable::named(name);
+        // SAFETY: the value has at least so many bytes.
+        (variable, unsafe { std::slice::from_raw_parts(variable.global(), bytes) }.to_vec())
+    });
+    let row_format = Variable::named("innodb_default_row_format");
+    AtStart { session, row_format: (row_format, row_format.choice()) }
+});
+
+/// Whether a replica would run the session's DDL under other settings.
+pub fn has_unlogged_settings(session: Session) -> bool {
+    let differs = |(variable, first): &(Variable, Vec<u8>)| {
+        // SAFETY: as in `AT_START`.
+        unsafe { std::slice::from_raw_parts::<u8>(variable.stored(session), first.len()) != first }
+    };
+    let (row_format, first) = AT_START.row_format;
+    AT_START.session.iter().any(differs) || row_format.choice() != first
 }
 
 pub fn is_logged(session: Session) -> bool {
@@ -123,6 +166,7 @@ pub fn install(locked: &str) {
         locked.split(',').for_each(|name| *flags(name) |= READ_ONLY);
     }
     LazyLock::force(&KNOWN);
+    LazyLock::force(&AT_START);
     raise_memory_minimum();
 }
 

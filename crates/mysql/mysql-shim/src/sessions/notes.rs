@@ -10,11 +10,11 @@ use mysql_seam::Note;
 use super::phase::{self, Phase};
 use crate::server::commands;
 use crate::server::symbols::{Session, functions};
-use crate::server::variables::is_logged;
+use crate::server::variables::{has_unlogged_settings, is_logged};
 use crate::shim::{self, Shim};
 
-/// The longest that a finished statement waits for the others to finish.
-const QUIET_WAIT_MS: u32 = 50;
+/// The longest that a finished statement waits for the others, which by then have finished or count as long.
+const QUIET_WAIT_MS: u32 = 600;
 
 static XA: LazyLock<Vec<usize>> =
     LazyLock::new(|| commands::numbers("xa_prepare xa_commit xa_rollback"));
@@ -57,7 +57,8 @@ fn begin(shim: &Shim, session: Session, is_unlogged: bool) {
         NOTED.with(|noted| noted.0.set(Some(command)));
         shim.stream.sender().note(Note::Begin(thread()));
     }
-    if is_unlogged || !is_logged(session) || NEVER_LOGGED.contains(&command) {
+    let may_differ = commands::commits_implicitly(command) && has_unlogged_settings(session);
+    if is_unlogged || may_differ || !is_logged(session) || NEVER_LOGGED.contains(&command) {
         shim.stream.sender().note(Note::Unlogged(thread()));
     }
 }
@@ -104,6 +105,8 @@ pub(super) fn end(shim: &Shim, only: Option<usize>) {
     write_redo();
     NOTED.with(|noted| noted.0.set(None));
     shim.stream.sender().note(Note::End(thread()));
+    // With a thread pool, another thread may send the reply.
+    shim.stream.sync_own();
     for _ in (0..QUIET_WAIT_MS).take_while(|_| shim.board.wants_quiet.load(Relaxed)) {
         ipc::sys::sleep(1);
     }

@@ -4,7 +4,7 @@
 use std::cell::Cell;
 use std::ffi::{CStr, c_char, c_int, c_uint, c_ulong, c_void};
 use std::io;
-use std::os::fd::FromRawFd as _;
+use std::os::fd::{AsRawFd as _, FromRawFd as _};
 use std::os::unix::net::UnixStream;
 use std::ptr::null_mut;
 use std::slice;
@@ -125,9 +125,16 @@ fn run(shim: &Shim, socket: UnixStream) {
 /// # Safety
 /// `handle` is this thread's connection.
 unsafe fn serve(shim: &Shim, handle: Handle, socket: UnixStream) -> io::Result<()> {
-    let mut client = Connection::accept(socket, version(), &[b'-'; 20], None)?;
+    let mut client = Connection::accept(&socket, version(), &[b'-'; 20], None)?;
     loop {
         shim.stream.sync_own();
+        client.flush()?;
+        // A server that shuts down waits for this thread.
+        while !ipc::descriptor::is_readable(socket.as_raw_fd(), 100) {
+            if is_stopping() {
+                return Ok(());
+            }
+        }
         let command = client.command()?;
         let text = match command.split_first().filter(|_| !is_stopping()) {
             None | Some((&QUIT, _)) => return Ok(()),

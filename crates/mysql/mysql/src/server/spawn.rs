@@ -69,7 +69,7 @@ pub fn spawn(
             &["--skip-slave-start", "--event-scheduler=OFF"]
         }
         Role::HeldWriter => &["--skip-slave-start"],
-        Role::Upgrade => &["--skip-slave-start", "--event-scheduler=DISABLED"],
+        Role::Upgrade => &["--skip-slave-start", "--event-scheduler=DISABLED", "--extra-port=0"],
         Role::Repair => &["--skip-slave-start", "--skip-grant-tables", "--extra-port=0"],
         Role::Replica(_) | Role::Writer => &[],
     };

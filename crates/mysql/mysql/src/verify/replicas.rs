@@ -1,4 +1,4 @@
-//! Compares replicas with the writer: the checksum of every table, in snapshots at one place of the binary log.
+//! Compares replicas with the writer: every table's checksum and definition, in snapshots at one place of the binary log.
 //!
 //! The writer calls each replica's relay, and they exchange lines of JSON. The replica holds its replay and says so.
 //! The writer takes its snapshot and sends the place. The replica replays up to there, takes its own, and goes on.
@@ -171,7 +171,8 @@ impl Drop for Hold<'_> {
 fn snapshot(dir: &Path, server: Option<u64>) -> Result<Session, mywire::Error> {
     let mut session = Reconnecting::new(dir, server).open()?;
     session.query(
-        "SET old_mode = '', lock_wait_timeout = 5; SET SESSION TRANSACTION ISOLATION LEVEL REPEATABLE READ; \
+        "SET old_mode = '', sql_quote_show_create = 1, time_zone = '+00:00', \
+         lock_wait_timeout = 5; SET SESSION TRANSACTION ISOLATION LEVEL REPEATABLE READ; \
          START TRANSACTION WITH CONSISTENT SNAPSHOT; SAVEPOINT unlocked",
     )?;
     Ok(session)
@@ -184,12 +185,25 @@ fn checksums(session: &mut Session, only: Option<&BTreeSet<String>>) -> anyhow::
         let name = format!("{}.{}", identifier(database), identifier(table));
         let description = format!("{kind} {name}");
         if only.is_none_or(|only| only.contains(&description)) {
-            let rows =
-                session.query(&format!("CHECKSUM TABLE {name} EXTENDED; ROLLBACK TO unlocked"))?;
-            found.insert(description, rows.get("Checksum").map(str::to_owned));
+            let sum = session.query(&format!("CHECKSUM TABLE {name} EXTENDED"))?;
+            let definition =
+                session.query(&format!("SHOW CREATE TABLE {name}")).unwrap_or_default();
+            session.query("ROLLBACK TO unlocked")?;
+            let both = sum.get("Checksum").zip(definition.get("Create Table"));
+            found.insert(
+                description,
+                both.map(|(sum, definition)| format!("{sum} {}", digest(definition))),
+            );
         }
     }
     Ok(found)
+}
+
+/// Leaves out the counter, and the partitions, which a server may add by itself.
+fn digest(definition: &str) -> u32 {
+    let words = definition.split("\n PARTITION BY").take(1).flat_map(|table| table.split(' '));
+    let kept = words.filter(|word| !word.starts_with("AUTO_INCREMENT="));
+    kept.fold(0, |sum, word| crc32c::crc32c_append(sum, word.as_bytes()))
 }
 
 fn send(mut peer: &Channel, value: &impl Serialize) -> anyhow::Result<()> {

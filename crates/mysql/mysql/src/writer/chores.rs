@@ -43,13 +43,16 @@ pub fn verify(host: &Host<'_>, storage: &Storage, stop: &AtomicBool) {
 
 pub fn purge_binlogs(dir: &Path, storage: &Storage, stop: &AtomicBool) {
     let (mut session, mut defined) = (Reconnecting::new(dir, None), Instant::now());
+    let mut pause = DEFINE_AFTER;
     every(stop, PURGE_EVERY, || {
         if retention::has_procedures(&mut session) {
-            defined = Instant::now();
-        } else if defined.elapsed() > DEFINE_AFTER {
+            (defined, pause) = (Instant::now(), DEFINE_AFTER);
+        } else if defined.elapsed() > pause {
+            // Each attempt makes the replicas move.
+            pause = pause.saturating_mul(8);
             defined = Instant::now();
             if let Err(error) = retention::define_procedures(&mut session) {
-                tracing::debug!(%error, "cannot define mysql.rds_set_configuration");
+                tracing::warn!(%error, "cannot define mysql.rds_set_configuration");
             }
         }
         if let Err(error) = retention::purge(&mut session, dir, storage) {
