@@ -31,9 +31,9 @@ LEFT_OUT = {
     "needs a debug build": r"have_debug|debug_sync|debug_dbug",
     "restarts the server or reads its files": (
         r"restart_mysqld|(shutdown|kill|start)_mysqld|datadir|\bperl\b|\bexec\b|search_pattern"
-        r"|(dis|im)(card|port) tablespace|data directory"
+        r"|(dis|im)(card|port) tablespace|import_(begin|end)\.inc|data directory"
     ),
-    "uses ROW_FORMAT=COMPRESSED, which is refused": r"row_format\W+compressed|key_block_size",
+    "uses ROW_FORMAT=COMPRESSED, which is refused": r"row_format\W+compressed|key_block_size|alter_algorithm\.inc",
     "uses another storage engine": r"engine\W+(myisam|aria|memory|heap|csv|merge)",
     "sets a variable that is read-only here": (
         r"binlog_format|innodb_(flush_log_at_trx|checksum_alg|change_buffering"

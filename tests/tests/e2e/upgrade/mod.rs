@@ -13,6 +13,7 @@ mod engines;
 mod fixture;
 mod hosts;
 mod large_volume;
+mod mariadb;
 mod outputs;
 mod rolling;
 mod v0_2;
