@@ -409,10 +409,9 @@ pub fn run(arguments: &Arguments) -> Result<()> {
     }
     for slow @ [name, ..] in SLOW {
         eprintln!("{name} ...");
-        let measure = |ports| {
-            (0..ROUNDS).map(|_| time_to_current(ports, slow)).collect::<Result<_>>().map(median)
-        };
-        let (own, stock) = (measure(ours.ports)?, measure(unsynced)?);
+        let own =
+            median((0..ROUNDS).map(|_| time_to_current(ours.ports, slow)).collect::<Result<_>>()?);
+        let stock = time_to_current(unsynced, slow)?;
         lines.push(format!("| Replicas are current after {name}, s | {own:.1} | | {stock:.1} |"));
     }
     eprintln!("import ...");

@@ -51,5 +51,5 @@ pub fn write_at(fd: c_int, from: &[u8], at: u64) -> Outcome {
 
 /// Starts a thread with room for the server's code. Without one, the work is dropped.
 pub fn spawn(work: impl FnOnce() + Send + 'static) {
-    std::thread::Builder::new().name("sixfold".to_owned()).stack_size(16 << 20).spawn(work).ok();
+    std::thread::Builder::new().stack_size(16 << 20).spawn(work).ok();
 }

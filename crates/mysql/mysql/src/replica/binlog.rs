@@ -14,7 +14,11 @@ const CHECKSUM_BYTES: usize = 4;
 /// In the body of a format description, of a GTID event, and of a query.
 const STARTED_AT: usize = 52;
 const GTID_FLAGS_AT: usize = 12;
+const DOMAIN_AT: usize = 8;
 const STANDS_ALONE: u8 = 1;
+const HAS_COMMIT_ID: u8 = 2;
+const IS_TRANSACTIONAL: u8 = 4;
+const MAY_RUN_EARLY: u8 = 8;
 const QUERY_HEAD_BYTES: usize = 13;
 
 const QUERY: u8 = 2;
@@ -29,6 +33,8 @@ const GTID: u8 = 162;
 const GTID_LIST: u8 = 163;
 const COMPRESSED_QUERY: u8 = 165;
 
+/// Transactions are joined up to this size.
+const JOINED_BYTES_MAX: usize = 32 << 10;
 /// Starting anew is faster than replaying more.
 const GROUP_BYTES_MAX: usize = 32 << 20;
 pub const TOO_LARGE: &str = "a transaction is too large to replay";
@@ -153,6 +159,40 @@ impl Splitter {
 }
 
 impl Group {
+    /// The GTID domain of a transaction that only changes InnoDB's rows.
+    fn plain_domain(&self) -> Option<u32> {
+        let (gtid, last) = self.events.first().zip(self.events.last())?;
+        let is_plain = self.obstacle.is_none()
+            && self.statements.is_empty()
+            && last[KIND_AT] == COMMIT
+            && gtid[HEADER_BYTES + GTID_FLAGS_AT] & IS_TRANSACTIONAL != 0;
+        number(gtid, HEADER_BYTES + DOMAIN_AT).filter(|_| is_plain)
+    }
+
+    /// Makes one transaction of this and the next, with the next one's GTID. Returns whether it has taken that.
+    pub fn join(&mut self, next: &mut Group) -> bool {
+        let domain = self.plain_domain();
+        if domain.is_none()
+            || domain != next.plain_domain()
+            || self.bytes + next.bytes > JOINED_BYTES_MAX
+        {
+            return false;
+        }
+        self.events.pop();
+        self.events.extend(next.events.drain(1..));
+        self.events[0] = next.events.remove(0);
+        self.bytes += next.bytes;
+        self.end = next.end;
+        // What committed together with the last part may depend on the others.
+        if let [flags, rest @ ..] = &mut self.events[0][HEADER_BYTES + GTID_FLAGS_AT..] {
+            *flags &= !MAY_RUN_EARLY;
+            if let Some(id) = rest.first_chunk_mut().filter(|_| *flags & HAS_COMMIT_ID != 0) {
+                *id = (!self.end).to_le_bytes();
+            }
+        }
+        true
+    }
+
     fn add_query(&mut self, body: &[u8]) -> Option<bool> {
         let (&[.., database_bytes, error_low, error_high, low, high], rest) =
             body.split_first_chunk::<QUERY_HEAD_BYTES>()?;
@@ -196,7 +236,7 @@ mod tests {
         let query = [&[0; QUERY_HEAD_BYTES + 1][..], b"DROP TABLE t"].concat();
         let events: [(u8, &[u8]); 8] = [
             (FORMAT, &[1; 80]),
-            (GTID, &[0; 19]),
+            (GTID, &[IS_TRANSACTIONAL; 19]),
             (ANNOTATION, b"x"),
             (23, &[7; 40]),
             (COMMIT, &[0; 8]),
@@ -212,6 +252,17 @@ mod tests {
             file.extend(event);
         }
         file
+    }
+
+    #[test]
+    fn only_plain_transactions_of_one_domain_are_joined() {
+        let group = |index| Splitter::default().take(&file()).expect("valid").remove(index);
+        let (mut joined, mut elsewhere) = (group(1), group(1));
+        elsewhere.events[0][HEADER_BYTES + DOMAIN_AT] += 1;
+        assert!(!joined.join(&mut group(2)) && !joined.join(&mut elsewhere));
+        assert!(joined.join(&mut group(1)));
+        let kinds: Vec<_> = joined.events.iter().map(|event| event[KIND_AT]).collect();
+        assert_eq!(kinds, [GTID, 23, 23, COMMIT]);
     }
 
     proptest! {

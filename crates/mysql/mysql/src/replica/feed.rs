@@ -25,6 +25,8 @@ const MANY_BYTES: u32 = 8 << 10;
 const IDLE_AFTER: Duration = Duration::from_secs(2);
 const LOGIN_WITHIN: Duration = Duration::from_secs(5);
 const BUFFERED_BYTES_MAX: u32 = 1 << 20;
+/// Up to this lag, transactions are joined, which takes less CPU. Beyond it they stay apart, to run in parallel.
+const JOINED_LAG_MAX: Duration = Duration::from_millis(300);
 const QUERY: u8 = 3;
 const DUMP: u8 = 0x12;
 
@@ -51,6 +53,8 @@ pub struct Feed<'a> {
     /// The end of the stream, and of what has left the buffer.
     sent: u32,
     flushed: u32,
+    /// The last group and its end, which the next may be joined to.
+    held: Option<(Group, Place)>,
 }
 
 impl<'a> Feed<'a> {
@@ -75,6 +79,7 @@ impl<'a> Feed<'a> {
                         is_over,
                         sent: FIRST_EVENT_AT,
                         flushed: 0,
+                        held: None,
                     });
                 }
                 Err(error) => tracing::warn!(%error, "refused a reader of the binary log"),
@@ -99,6 +104,7 @@ impl<'a> Feed<'a> {
                     })?;
                     Ok((newest.durable, learned))
                 });
+            self.release(durable)?;
             self.flush()?;
             match polled {
                 Ok(newest) if newest.0 > durable.0 => {
@@ -120,7 +126,7 @@ impl<'a> Feed<'a> {
 
     fn pass(
         &mut self,
-        group: Group,
+        mut group: Group,
         end: Place,
         durable: (Lsn, Instant),
         is_quiet: bool,
@@ -137,6 +143,23 @@ impl<'a> Feed<'a> {
                 Replay::Same => {}
             }
         }
+        let progress = lock(self.progress);
+        let may_join =
+            progress.limit.is_none() && progress.lag(Instant::now()) < Some(JOINED_LAG_MAX);
+        drop(progress);
+        if let Some((held, held_end)) = self.held.as_mut().filter(|_| may_join)
+            && held.join(&mut group)
+        {
+            *held_end = end;
+            return Ok(());
+        }
+        self.release(durable)?;
+        self.held = Some((group, end));
+        Ok(())
+    }
+
+    fn release(&mut self, durable: (Lsn, Instant)) -> anyhow::Result<()> {
+        let Some((group, end)) = self.held.take() else { return Ok(()) };
         let mut progress = lock(self.progress);
         while progress.limit.is_some_and(|limit| end > limit) {
             drop(progress);
