@@ -238,16 +238,13 @@ fn lag(writer: &mut Session, replica: &mut Session) -> Result<Duration> {
     Ok(begun.elapsed())
 }
 
-/// Connects anew for each look, because a replica may start another server, and twice, to reach both replicas.
+/// Connects anew for each look, because a replica may start another server.
 fn catch_up(ports: Ports) -> Result<()> {
     let read = "SELECT n FROM sbtest.mark";
     let written = login(ports.0)?.query(&format!("UPDATE sbtest.mark SET n = n + 1; {read}"))?;
     until(|| {
         std::thread::sleep(Duration::from_millis(50));
-        let (mut one, mut other) = (login(ports.1)?, login(ports.1)?);
-        (one.query(read)? == written && other.query(read)? == written)
-            .then_some(())
-            .context("behind")
+        (login(ports.1)?.query(read)? == written).then_some(()).context("behind")
     })
 }
 
@@ -278,12 +275,19 @@ const SLOW: [[&str; 3]; 2] = [
     ],
 ];
 
-/// Seconds from a statement's end until new connections see it. Meanwhile one client keeps reading on its connection, and
-/// another connects for each read; no read may fail.
-fn time_to_current(ports: Ports, [_, prepare, statement]: [&str; 3]) -> Result<f64> {
+/// Seconds from a statement's end until new connections to each replica's own port see it; a reader endpoint would turn to
+/// the writer. Meanwhile one client keeps reading through that endpoint, and another connects for each read; no read may fail.
+fn time_to_current(
+    ports: Ports,
+    replicas: &[u16],
+    [_, prepare, statement]: [&str; 3],
+) -> Result<f64> {
     let mut writer = login(ports.0)?;
     writer.query(&format!("USE sbtest; {prepare}"))?;
-    catch_up(ports)?;
+    let all_caught_up =
+        || replicas.iter().try_for_each(|replica| catch_up(Ports(ports.0, *replica)));
+    all_caught_up()?;
+    std::thread::sleep(Duration::from_secs(2));
     let stop = &AtomicBool::new(false);
     let read = |reconnects: bool| -> Result<()> {
         let mut session = login(ports.1)?;
@@ -298,7 +302,7 @@ fn time_to_current(ports: Ports, [_, prepare, statement]: [&str; 3]) -> Result<f
         let readers = [false, true].map(|reconnects| scope.spawn(move || read(reconnects)));
         let ended = writer.query(statement).map(|_| Instant::now()).map_err(Into::into);
         let seconds =
-            ended.and_then(|ended| catch_up(ports).map(|()| ended.elapsed().as_secs_f64()));
+            ended.and_then(|ended| all_caught_up().map(|()| ended.elapsed().as_secs_f64()));
         std::thread::sleep(Duration::from_secs(2));
         stop.store(true, Relaxed);
         readers
@@ -407,11 +411,18 @@ pub fn run(arguments: &Arguments) -> Result<()> {
             "| Of that, opening the volume and starting MariaDB, s | {opening:.2} | | |"
         ));
     }
+    ours.wait_for_replicas()?;
+    let port = |replica: &Value| replica["endpoint"].as_str()?.rsplit(':').next()?.parse().ok();
+    let replicas: Vec<u16> =
+        ours.ready("replica")?.iter().map(port).collect::<Option<_>>().context("no port")?;
     for slow @ [name, ..] in SLOW {
         eprintln!("{name} ...");
-        let own =
-            median((0..ROUNDS).map(|_| time_to_current(ours.ports, slow)).collect::<Result<_>>()?);
-        let stock = time_to_current(unsynced, slow)?;
+        let own = median(
+            (0..ROUNDS)
+                .map(|_| time_to_current(ours.ports, &replicas, slow))
+                .collect::<Result<_>>()?,
+        );
+        let stock = time_to_current(unsynced, &[unsynced.1], slow)?;
         lines.push(format!("| Replicas are current after {name}, s | {own:.1} | | {stock:.1} |"));
     }
     eprintln!("import ...");

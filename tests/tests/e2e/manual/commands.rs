@@ -7,8 +7,14 @@ use anyhow::{Context as _, Result};
 use tests::cluster::sixfold_binary;
 
 /// Options that the manual names by themselves, and that belong to other programs.
-const OTHER_PROGRAMS: &[&str] =
-    &["--endpoint-url", "--ssl-ca", "--ssl-verify-server-cert", "--system"];
+const OTHER_PROGRAMS: &[&str] = &[
+    "--all-databases",
+    "--endpoint-url",
+    "--master-data",
+    "--ssl-ca",
+    "--ssl-verify-server-cert",
+    "--system",
+];
 
 /// What a command's help lists.
 #[derive(Clone)]

@@ -24,7 +24,7 @@ const FREED_WITHIN: Duration = Duration::from_secs(60);
 /// Creates an empty volume, or finishes one that an earlier try has left half made.
 pub fn create(control: &Client, request: &CreateVolume) -> anyhow::Result<()> {
     let name = &request.name;
-    migrate::import::check_name(name)?;
+    check_name(name)?;
     ensure!(
         lookup(control, name)?.is_none_or(|volume| volume.groups.is_empty()),
         "volume {name} already exists; choose another name, or delete it first"
@@ -40,7 +40,7 @@ pub fn clone(
     name: &str,
     progress: &dyn Progress,
 ) -> anyhow::Result<Cloned> {
-    migrate::import::check_name(name)?;
+    check_name(name)?;
     let engine = engines::of(&control.volume_with_engine(source.id)?.engine);
     let hooks = (BACKUP_HOOKS, &engine.pages_changed_by_restore()[..]);
     backup::restore::clone::clone(control, source, name, hooks, &mut steps(progress))
@@ -74,4 +74,9 @@ fn waited_for(used: &VolumeUse) -> bool {
     let holds = |segments: &Vec<_>| !segments.is_empty();
     let mut holders = used.holders.iter();
     holders.any(|holder| here(holder.seen_ms_ago) && holder.segments.as_ref().is_none_or(holds))
+}
+
+/// Refuses `NAME.loading`, which the control plane accepts for imports. It checks unfinished restores' names itself.
+fn check_name(name: &str) -> anyhow::Result<()> {
+    if registry::final_name(name).is_some() { Ok(()) } else { migrate::import::check_name(name) }
 }

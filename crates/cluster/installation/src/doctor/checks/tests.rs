@@ -309,6 +309,7 @@ fn with_two_hosts_down_it_still_says_that_writes_have_stopped() {
         unasked("clocks"),
         unasked("certificates"),
         ("backup", Skipped, "control plane"),
+        ("regions", Skipped, "control plane"),
         unasked("versions"),
     ];
     expect(change, &expected);
