@@ -55,6 +55,8 @@ pub struct Follower {
     pub progress: Arc<Mutex<Progress>>,
     /// How long its start took.
     pub start_time: Duration,
+    /// The same for the last successor that turned out not to be needed.
+    pub wasted_start: Duration,
     sockets: Arc<Sockets>,
     _home: Home,
 }
@@ -88,6 +90,7 @@ impl Follower {
             pin: at,
             progress,
             start_time: begun.elapsed(),
+            wasted_start: Duration::ZERO,
             sockets: Arc::new(sockets),
             _home: home,
         };

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use types::REPLICA_BEHIND_BYTES_MAX;
 
-/// A new server is started when one transaction takes this long, and longer than a start; or at this lag.
-const STUCK_MAX: Duration = Duration::from_millis(500);
+/// A new server is started when one transaction takes this long, or at this lag.
+const STUCK_MAX: Duration = Duration::from_millis(300);
 const LAG_MAX: Duration = Duration::from_secs(5);
 /// Clients that were passed to a server have arrived by then.
 const ARRIVED_AFTER: Duration = Duration::from_secs(1);
@@ -27,6 +27,8 @@ pub struct Facts {
     pub lag: Duration,
     pub stuck_for: Duration,
     pub start_time: Duration,
+    /// How long the last start of a successor took, if this server caught up before it.
+    pub wasted_start: Duration,
     pub has_stopped: bool,
     pub is_over_cache: bool,
     /// Log written since its pin.
@@ -57,7 +59,7 @@ impl Facts {
 
     /// Whether a new server would probably be current sooner.
     pub fn is_slow(&self) -> bool {
-        self.stuck_for > STUCK_MAX.max(self.start_time)
+        self.stuck_for > STUCK_MAX.max(self.wasted_start)
             || self.lag > LAG_MAX.max(2 * self.start_time)
     }
 
@@ -103,6 +105,14 @@ mod tests {
         assert_eq!(drain(10, true, 1), Drain::CloseBusy);
         assert_eq!(drain(10_000, false, 1), Drain::CloseBusy);
         assert_eq!(drain(0, false, 0), Drain::End);
+    }
+
+    #[test]
+    fn only_a_start_in_vain_delays_the_next_move() {
+        let [second, long] = [1, 2].map(Duration::from_secs);
+        let stuck = Facts { stuck_for: second, start_time: long, ..Facts::default() };
+        assert!(stuck.is_slow());
+        assert!(!Facts { wasted_start: long, ..stuck }.is_slow());
     }
 
     #[test]

@@ -129,6 +129,7 @@ impl<'a> Servers<'a> {
         })?;
         if self.defect().is_none() && has_caught_up(&self.current) {
             tracing::info!("the running server has caught up first");
+            self.current.wasted_start = next.start_time;
             return Ok(());
         }
         if let Err(error) = next.inherit_settings(&self.current) {
@@ -217,6 +218,7 @@ impl<'a> Servers<'a> {
             lag: progress.lag(now).unwrap_or_default(),
             stuck_for: progress.stuck_for(now),
             start_time: follower.start_time,
+            wasted_start: follower.wasted_start,
             has_stopped: progress.stopped.is_some(),
             is_over_cache: board.private_pages.load(Relaxed)
                 > cache_pages(self.host).max(PRIVATE_PAGES_MIN),
