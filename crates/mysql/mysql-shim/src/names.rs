@@ -200,6 +200,9 @@ unsafe fn rename_any(from: *const c_char, to: *const c_char) -> c_int {
     to_c(match (from, to) {
         (Place::Outside, Place::Outside) => rename(),
         (Place::Carried(from), Place::Carried(to)) if !is_directory(shim, &from) => {
+            if let Err(errno) = check_definition(shim, &from, &to) {
+                return to_c(Err(errno));
+            }
             let mut sender = shim.stream.sender();
             let exists = || ipc::sys::identity(&paths::absolute(&shim.setup, &from)).is_ok();
             if !shim.setup.is_replica && !sender.knows(&from) && exists() {
@@ -213,6 +216,19 @@ unsafe fn rename_any(from: *const c_char, to: *const c_char) -> c_int {
         (Place::Carried(_), Place::Outside) => Err(libc::ENOENT),
         _ => Err(libc::EPERM),
     })
+}
+
+/// A table of another engine must not leave the system's databases.
+fn check_definition(shim: &Shim, from: &[u8], to: &[u8]) -> Outcome<()> {
+    if !to.ends_with(b".frm") {
+        return Ok(());
+    }
+    let (fd, mut header) =
+        (ipc::sys::open(&paths::absolute(&shim.setup, from), libc::O_RDONLY, 0)?, [0; 256]);
+    let read = ipc::sys::read(fd, &mut header);
+    ipc::sys::close(fd);
+    let is_refused = |path| mysql_seam::tables::refusal(path, &header).is_some();
+    if is_refused(to) && !is_refused(from) { Err(libc::EPERM) } else { read.map(drop) }
 }
 
 fn is_directory(shim: &Shim, name: &[u8]) -> bool {

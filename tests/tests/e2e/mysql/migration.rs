@@ -47,7 +47,11 @@ fn import(cluster: &Cluster, stock: &Stock) -> Result<()> {
          CREATE VIEW broken AS SELECT * FROM grouped",
     )?;
     expect_refusal(cluster, &step("--check"), "`d`.`grouped`")?;
-    source.query("DROP TABLE grouped")?;
+    source.query(
+        "DROP TABLE grouped; CREATE TABLE parts (id INT) ENGINE=MyISAM PARTITION BY HASH (id)",
+    )?;
+    expect_refusal(cluster, &step("--check"), "`d`.`parts`")?;
+    source.query("DROP TABLE parts")?;
     expect_refusal(cluster, &step("--check"), "d.broken")?;
     source.query("DROP VIEW broken; BEGIN; INSERT INTO history VALUES (9, '')")?;
     expect_refusal(cluster, &step("--cutover"), "still being written to")?;

@@ -57,6 +57,10 @@ pub(super) fn inspect(remote: &mut Remote, replaced: Option<&EngineVersion>) -> 
             "IFNULL(engine, '') NOT IN ('InnoDB', 'MyISAM', 'Aria', 'MEMORY', 'CSV', 'ARCHIVE')",
             "an engine that InnoDB cannot replace",
         ),
+        (
+            "engine <> 'InnoDB' AND create_options LIKE '%partitioned%'",
+            "partitions of another engine than InnoDB",
+        ),
         ("create_options RLIKE 'ENCRYPTED`?=.?YES|ENCRYPTION_KEY_ID'", "ENCRYPTED=YES"),
         (
             "engine <> 'InnoDB' AND (table_schema, table_name) IN (SELECT table_schema, table_name FROM \

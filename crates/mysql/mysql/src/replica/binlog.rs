@@ -20,6 +20,8 @@ const HAS_COMMIT_ID: u8 = 2;
 const IS_TRANSACTIONAL: u8 = 4;
 const MAY_RUN_EARLY: u8 = 8;
 const QUERY_HEAD_BYTES: usize = 13;
+/// Among a query's settings if it has used the time zone, and that was the host's.
+const HOST_TIME_ZONE: &[u8] = b"\x05\x06SYSTEM";
 
 const QUERY: u8 = 2;
 const STOP: u8 = 3;
@@ -200,6 +202,12 @@ impl Group {
         let text = rest.get(settings_bytes + usize::from(database_bytes) + 1..)?;
         if [error_low, error_high] != [0, 0] {
             self.obstacle = Some("a statement failed halfway on the writer");
+        }
+        let has = |bytes: &[u8], part: &[u8]| {
+            bytes.windows(part.len()).any(|found| found.eq_ignore_ascii_case(part))
+        };
+        if has(&rest[..settings_bytes], HOST_TIME_ZONE) && has(text, b"ALTER") {
+            self.obstacle = Some("an ALTER has used the time zone of the writer's host");
         }
         self.statements.push(text.to_vec());
         Some(self.stands_alone || matches!(text, b"COMMIT" | b"ROLLBACK"))

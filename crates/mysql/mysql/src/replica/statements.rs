@@ -14,12 +14,13 @@ pub enum Replay {
 
 pub fn judge(statement: &[u8]) -> Replay {
     let all: Vec<Token<'_>> = tokens(statement).collect();
-    let words = match &all[..] {
-        [set, second, rest @ ..] if set.is("SET") && second.is("STATEMENT") => {
-            rest.splitn(2, |token| token.is("FOR")).nth(1).unwrap_or_default()
-        }
-        whole => whole,
-    };
+    let mut words = &all[..];
+    while let [set, second, rest @ ..] = words
+        && set.is("SET")
+        && second.is("STATEMENT")
+    {
+        words = rest.splitn(2, |token| token.is("FOR")).nth(1).unwrap_or_default();
+    }
     let kinds = "TABLE INDEX VIEW EVENT SEQUENCE DATABASE SCHEMA FUNCTION PROCEDURE PACKAGE TRIGGER USER ROLE";
     let is_on = |kind| words.iter().find(|word| word.is(kinds)).is_some_and(|found| found.is(kind));
     let begins = |verbs| words.first().is_some_and(|verb| verb.is(verbs));
@@ -74,6 +75,7 @@ mod tests {
             "ALTER TABLE t ADD token CHAR(36) NOT NULL DEFAULT UUID()",
             "/* migration */ alter online table t add n double default (1 + rand())",
             "SET STATEMENT lock_wait_timeout = 1 FOR ALTER TABLE t ADD at DATETIME DEFAULT SYSDATE",
+            "SET STATEMENT a = 1 FOR SET STATEMENT b = 2 FOR ALTER TABLE t ADD u UUID DEFAULT UUID()",
             "/*!50001 ALTER TABLE t ADD id INT AUTO_INCREMENT PRIMARY KEY */",
             "ALTER TABLE t ADD n INT DEFAULT @n",
             "ALTER TABLE t ADD n INT DEFAULT NEXT VALUE FOR s",

@@ -180,8 +180,11 @@ fn compare_files(data: &Path, storage: &Storage, report: &mut Report) -> anyhow:
         (catalog.files.clone(), spaces)
     };
     let (files, spaces) = names();
-    let all = layout::list(data)?.into_iter().chain(files.into_keys()).chain(spaces);
-    let all = all.filter(|path| path.ends_with(b"/") || is_reserved(path));
+    let local =
+        layout::list(data)?.into_iter().filter(|path| path.ends_with(b"/") || is_reserved(path));
+    // `mariadb-upgrade` replaces its note from outside the server.
+    let stored = files.into_keys().filter(|path| !path.ends_with(b"_upgrade_info"));
+    let all = local.chain(stored).chain(spaces);
     let mut suspects: BTreeMap<Vec<u8>, Stamp> =
         all.map(|path| (path.clone(), stamp(&path))).collect();
     for _ in 0..ROUNDS {
