@@ -38,6 +38,11 @@ pub fn switch_over(
     progress: &dyn Progress,
 ) -> anyhow::Result<Switchover> {
     let (engine, started) = (client.volume_with_engine(volume.id)?.engine, Instant::now());
+    // An instance's name may differ from its daemon's.
+    let daemon = |name: &str| {
+        Some(client.cluster(&volume.name).ok()?.cluster.instance(name)?.process.clone())
+    };
+    let target = target.map(|name| daemon(&name).unwrap_or(name));
     let begun = client.switch_over(volume.id, &SwitchOver { target })?;
     say_switchover_note(&engine, progress);
     wait(client, volume, &begun, started, progress)

@@ -1,5 +1,7 @@
 //! What the agent needs from its host. The binary implements it with processes and SQL, and the tests in memory.
 
+use registry::annotations::{DEFERRED, USER_ID, deferred};
+use registry::sizes::Resources;
 use registry::{
     DbCluster, DbInstance, EngineVersion, ExternalCluster, HostSpec, MasterUser, Parameters,
     ParametersReport,
@@ -53,7 +55,8 @@ impl Instance {
         if !cluster.external {
             own.annotations.insert(CLUSTER_ID.to_owned(), cluster.id.to_string());
         }
-        for (key, _) in LOCALE_ANNOTATIONS {
+        own.annotations.insert(DEFERRED.to_owned(), deferred(cluster, record).join(","));
+        for key in LOCALE_ANNOTATIONS.map(|(key, _)| key).into_iter().chain([USER_ID]) {
             let value = cluster.annotations.get(key);
             own.annotations.extend(value.map(|value| (key.to_owned(), value.clone())));
         }
@@ -71,6 +74,22 @@ impl Instance {
             auto_pause: cluster.auto_pause_seconds.is_some(),
             forwards_writes: cluster.forwards_writes(),
         }
+    }
+
+    /// Its parameters for a server that runs with `loaded`: those that wait for a reboot stay as they are.
+    pub(crate) fn live_parameters(&self, loaded: &Parameters) -> Parameters {
+        let mut live = self.parameters.clone();
+        for name in self
+            .record
+            .annotations
+            .get(DEFERRED)
+            .into_iter()
+            .flat_map(|names| names.split_terminator(','))
+        {
+            live.remove(name);
+            live.extend(loaded.get(name).map(|value| (name.to_owned(), value.clone())));
+        }
+        live
     }
 
     /// The daemon's options for the locale and encoding that its cluster was created with.
@@ -121,6 +140,12 @@ pub trait Machine: Send + Sync {
     /// When that cannot be read.
     fn describe(&self) -> anyhow::Result<(HostSpec, Option<ExternalCluster>)>;
 
+    /// What it has for instances with a class.
+    #[doc(hidden)]
+    fn resources(&self) -> Option<Resources> {
+        None
+    }
+
     /// Starts the host's router unless it runs.
     ///
     /// # Errors
@@ -147,6 +172,12 @@ pub trait Machine: Send + Sync {
     /// # Errors
     /// When the file system refuses.
     fn remove(&self, instance: &Instance) -> anyhow::Result<()>;
+
+    /// Deletes the credentials that an instance had under its cluster's earlier name.
+    #[doc(hidden)]
+    fn forget_identity(&self, _instance: &Instance) -> anyhow::Result<()> {
+        Ok(())
+    }
 
     /// Why the daemon exited, from its log.
     fn last_error(&self, instance: &Instance) -> String;

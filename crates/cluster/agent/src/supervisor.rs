@@ -3,6 +3,7 @@
 
 use std::time::{Duration, Instant};
 
+use registry::sizes::Size;
 use registry::{InstanceAction, InstanceReport, Parameters, ParametersReport};
 
 use crate::{Files, Instance, Machine, NotInForce, Started};
@@ -104,12 +105,14 @@ impl<'a> Supervisor<'a> {
     /// What to tell it about the instance's parameters, once it has been started.
     #[must_use]
     pub fn parameters(&self) -> Option<ParametersReport> {
-        let (loaded, wanted) = (&self.started.as_ref()?.loaded, &self.wanted.as_ref()?.parameters);
+        let (started, instance) = (self.started.as_ref()?, self.wanted.as_ref()?);
+        let (loaded, wanted) = (&started.loaded, &instance.parameters);
         let failure = |error| format!("{}: {error}", ParametersReport::NONE_APPLIED);
         let problem = self.not_in_force.as_ref().map(|(problem, _)| problem.clone());
         Some(match problem.or_else(|| self.refusals.problem().map(failure)) {
-            Some(problem) if loaded != wanted => ParametersReport::new(wanted, Some(problem)),
-            _ => ParametersReport::new(loaded, None),
+            _ if *loaded == instance.live_parameters(loaded) => ParametersReport::new(wanted, None),
+            Some(problem) => ParametersReport::new(wanted, Some(problem)),
+            None => ParametersReport::new(loaded, None),
         })
     }
 
@@ -150,7 +153,11 @@ impl<'a> Supervisor<'a> {
             pid,
             reboots: self.started.as_ref().map_or(0, |started| started.instance.record.reboots),
             pending_reboot: running.is_some_and(|started| {
-                started.pending_reboot || started.instance.record.tier != instance.record.tier
+                let (before, after) = (&started.instance.record, &instance.record);
+                started.pending_reboot
+                    || before.tier != after.tier
+                    || Size::of(before) != Size::of(after)
+                    || instance.live_parameters(&started.loaded) != instance.parameters
             }),
             forwards_writes: running.is_some_and(|started| started.instance.forwards_writes),
             has_clients: instance.auto_pause && pid.is_some() && self.machine.has_clients(instance),
@@ -250,7 +257,10 @@ impl<'a> Supervisor<'a> {
         let is_due = self.started.as_ref().is_some_and(|started| {
             let (before, after) = (&started.instance.record, &instance.record);
             let has_moved = before.listener != after.listener && !after.listener.external;
-            started.stopped.is_some() || before.reboots != after.reboots || has_moved
+            started.stopped.is_some()
+                || before.reboots != after.reboots
+                || has_moved
+                || started.instance.cluster != instance.cluster
         });
         // What `sixfold dev kill` has killed stays down.
         if !is_due && (pid.is_some() || instance.record.listener.external) {
@@ -261,6 +271,11 @@ impl<'a> Supervisor<'a> {
         }
         if self.failures.is_due(now) {
             tracing::info!(instance = self.process, cluster = instance.cluster, "starting");
+            if let Some(old) =
+                self.started.as_ref().filter(|old| old.instance.cluster != instance.cluster)
+            {
+                self.machine.forget_identity(&old.instance)?;
+            }
             self.save_start(instance.clone())?;
             self.is_stopped = false;
             self.machine.start(instance)?;
@@ -284,11 +299,13 @@ impl<'a> Supervisor<'a> {
         if self.not_in_force.as_ref().is_some_and(|(_, found)| now < *found + RELOAD_EVERY) {
             return Ok(());
         }
-        let wanted = &instance.parameters;
-        let Some(started) = self.started.as_ref().filter(|started| started.loaded != *wanted)
-        else {
+        let Some(started) = &self.started else { return Ok(()) };
+        let parameters = instance.live_parameters(&started.loaded);
+        if started.loaded == parameters {
             return Ok(());
-        };
+        }
+        let instance = &Instance { parameters, ..instance.clone() };
+        let wanted = &instance.parameters;
         let initial = &started.instance.parameters;
         let changed = wanted.iter().filter(|(name, value)| initial.get(*name) != Some(value));
         let outcome = self.machine.reload(instance, changed.map(|it| it.0.clone()).collect());

@@ -7,6 +7,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
+use registry::sizes::Resources;
 use registry::{
     Assignment, Client, ClusterPhase, HostRegistration, HostReport, InstanceAction, Polled,
     ProblemCode,
@@ -63,6 +64,8 @@ struct Following {
     saved: Host,
     /// The last registration that was accepted, without its copies.
     registered: Option<HostRegistration>,
+    /// What was stored with it.
+    resources: Option<Resources>,
     /// Whether the control plane has been given the copies since its last answer.
     has_offered: bool,
     after: Option<u64>,
@@ -148,12 +151,18 @@ impl Agent {
         let known = &following.host.clusters;
         let is_shown = external.as_ref().is_none_or(|it| known.iter().any(|of| of.name == it.name));
         let is_same = |last: &HostRegistration| last.host == host && last.external == external;
-        if is_shown && following.registered.as_ref().is_some_and(is_same) {
+        let resources = self.machine.resources();
+        if is_shown
+            && resources == following.resources
+            && following.registered.as_ref().is_some_and(is_same)
+        {
             return Ok(());
         }
         let installation = following.host.installation.as_ref().and_then(|id| id.parse().ok());
         let request = HostRegistration { host, installation, clusters: known.clone(), external };
         following.host.installation = Some(self.control.register_host(&request)?);
+        resources.iter().try_for_each(|resources| resources.save(&self.control, &self.name))?;
+        following.resources = resources;
         following.registered = Some(HostRegistration { clusters: Vec::new(), ..request });
         following.has_offered = true;
         Ok(())

@@ -51,6 +51,7 @@ pub fn routes(api: Arc<Api>) -> Router {
         .route("/healthz", get(|| async { "ok\n" }))
         .route("/console/session", post(sign_in))
         .route("/console/overview", get(overview))
+        .route("/console/insight", get(insight))
         .route("/console/actions", post(act));
     for (path, kind, content) in FILES {
         router = router
@@ -113,6 +114,10 @@ fn address(head: &Parts) -> String {
     head.extensions.get::<ClientAddress>().map(|from| from.0.to_string()).unwrap_or_default()
 }
 
+fn query(head: &Parts) -> Result<Params> {
+    Params::new(pairs(head.uri.query().unwrap_or_default().as_bytes())?)
+}
+
 fn session_key(api: &Api, head: &Parts) -> Result<rds::keys::AccessKey> {
     let value = head.headers.get(header::AUTHORIZATION).and_then(|value| value.to_str().ok());
     session::check(
@@ -138,7 +143,7 @@ async fn sign_in(State(console): State<Console>, request: Request) -> Response {
 async fn overview(State(Console { api, monitor }): State<Console>, request: Request) -> Response {
     answer(api, request, move |api, head, _| {
         let key = session_key(api, head)?;
-        let query = Params::new(pairs(head.uri.query().unwrap_or_default().as_bytes())?)?;
+        let query = query(head)?;
         let mut overview = api.overview(query.text("cluster").unwrap_or_default())?;
         let seen = monitor.watch(overview["selected"].as_str().unwrap_or_default());
         overview["key"] = json!({ "name": key.name, "read_only": key.read_only });
@@ -146,6 +151,18 @@ async fn overview(State(Console { api, monitor }): State<Console>, request: Requ
         overview["storage"] = json!(seen.storage);
         overview["samples"] = json!(seen.samples);
         Ok(overview)
+    })
+    .await
+}
+
+async fn insight(State(console): State<Console>, request: Request) -> Response {
+    answer(console.api, request, |api, head, _| {
+        let (key, query) = (session_key(api, head)?, query(head)?);
+        api.insight(
+            &key,
+            query.required("instance")?,
+            query.number("seconds", 1..=u64::MAX)?.unwrap_or(3600),
+        )
     })
     .await
 }

@@ -11,6 +11,7 @@ use tokio::sync::Semaphore;
 
 use crate::actions::{self, overview};
 use crate::keys::AccessKey;
+use crate::model::defaults::Defaults;
 use crate::model::discovery::Discovery;
 use crate::model::names::SNAPSHOT;
 use crate::model::snapshots::{self, Status};
@@ -57,6 +58,7 @@ pub struct Api {
     pub(crate) backend: Arc<dyn Backend>,
     pub(crate) timelines: Arc<Timelines>,
     discovery: Arc<Discovery>,
+    pub(crate) defaults: Defaults,
     pub(crate) wakeup: Wakeup,
     slots: Arc<Semaphore>,
     actions: Counter,
@@ -78,6 +80,7 @@ impl Api {
             control,
             timelines: Arc::new(Timelines::new(Arc::clone(&backend))),
             backend,
+            defaults: Defaults::default(),
             wakeup: Wakeup::default(),
             slots: Arc::new(Semaphore::new(REQUESTS_MAX)),
             actions: metrics.counter("api_actions", "Authenticated requests for an action"),
@@ -133,7 +136,7 @@ impl Api {
         let action = actions::find(params)?;
         let Caller { key, address } = caller;
         let described = format!("{} by key {} ({})", actions::summary(params), key.id, key.name);
-        if key.read_only && !action.only_reads() {
+        if key.read_only && action.needs_full_key() {
             tls::audit::refused(None, address, &described, "the key is read-only");
             let message =
                 format!("access key {} is read-only and may not call {}", key.id, action.name);
@@ -171,6 +174,12 @@ impl Api {
             snapshots::matching(&all, &name)[..],
             [only] if matches!(only.value.status, Status::Creating | Status::Deleting)
         ))
+    }
+
+    /// What an instance has done in the last so many seconds. Only a full key gets the statements' text.
+    #[doc(hidden)]
+    pub fn insight(&self, key: &AccessKey, instance: &str, seconds: u64) -> Result<Value> {
+        actions::inside::report(&State::load(self)?, instance, seconds, !key.read_only)
     }
 
     /// Every resource, and the restorable periods and events of one cluster: this one if it exists, or else the first.

@@ -11,6 +11,7 @@ use types::VolumeId;
 
 use crate::cluster_states::SentStatus;
 use crate::documents::token;
+use crate::sizes::Size;
 use crate::{Client, EngineVersion, Error, Problem, ProblemCode, text};
 
 /// Names and values.
@@ -165,6 +166,13 @@ pub enum ClusterChange {
     RemoveEndpoint(String),
     /// Changes nothing, but refuses the request unless this endpoint listens on the cluster's port.
     RequirePort(String),
+    /// Gives an instance another name. Its daemon's name and its address stay.
+    RenameInstance {
+        /// The instance.
+        name: String,
+        /// Its new name.
+        to: String,
+    },
 }
 
 /// Changes of one cluster, applied together.
@@ -398,11 +406,19 @@ pub struct InstanceStatus {
     pub problem: Option<String>,
 }
 
+impl DbInstance {
+    /// Whether this is its name. An instance of `sixfold dev up` also goes by its daemon's.
+    #[must_use]
+    pub fn is_called(&self, name: &str) -> bool {
+        self.name == name || self.listener.external && self.process == name
+    }
+}
+
 impl DbCluster {
     /// The instance of this name.
     #[must_use]
     pub fn instance(&self, name: &str) -> Option<&DbInstance> {
-        self.instances.iter().find(|instance| instance.name == name)
+        self.instances.iter().find(|instance| instance.is_called(name))
     }
 
     /// The endpoint of this name.
@@ -437,10 +453,13 @@ impl DbCluster {
         self.id == other.id && (self.changes, self.version) > (other.changes, other.version)
     }
 
-    /// An instance's parameters over the cluster's.
+    /// An instance's parameters over the cluster's, with their formulas worked out.
     #[must_use]
     pub fn parameters_of(&self, instance: &DbInstance) -> Parameters {
-        self.parameters.clone().into_iter().chain(instance.parameters.clone()).collect()
+        let (size, port) =
+            (Size::of(instance).unwrap_or(Size::SMALLEST), instance.listener.address.port());
+        let all = self.parameters.clone().into_iter().chain(instance.parameters.clone());
+        all.map(|(name, value)| (name, size.resolve(&value, port).unwrap_or(value))).collect()
     }
 }
 
@@ -483,6 +502,14 @@ impl Client {
     /// in use or an engine that no host has; `TooFewNodes` without a responsive agent.
     pub fn create_cluster(&self, spec: &ClusterSpec) -> Result<ClusterStatus, Error> {
         self.post("/clusters", &CreateCluster { request: token(), spec: spec.clone() })
+    }
+
+    /// Gives the stopped cluster with this id, and its volumes, another name. Repeating the request changes nothing.
+    ///
+    /// # Errors
+    /// When the name is taken, or the cluster is in use.
+    pub fn rename_cluster(&self, id: u64, to: &str) -> Result<ClusterStatus, Error> {
+        self.post(&format!("{}/rename", path(to)?), &id)
     }
 
     /// Applies all the changes, or none.

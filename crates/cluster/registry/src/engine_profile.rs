@@ -46,6 +46,10 @@ pub struct EngineProfile {
     pub starts_tls_on_reload: bool,
     /// Whether copies of a volume inherit its writer's parameters, unless [`DISCARD_INHERITED`] names them.
     pub copies_inherit_parameters: bool,
+    /// The settings that an instance's class gives, as formulas.
+    pub class_defaults: &'static [(&'static str, &'static str)],
+    /// Aurora's major versions that stand for the newest installed one, because the server numbers its own otherwise.
+    pub aurora_versions: &'static [&'static str],
 }
 
 impl EngineProfile {
@@ -65,6 +69,13 @@ impl EngineProfile {
         has_cache_limit: true,
         starts_tls_on_reload: true,
         copies_inherit_parameters: true,
+        class_defaults: &[
+            ("effective_cache_size", "{DBInstanceClassMemory*3/32768}"),
+            ("maintenance_work_mem", "GREATEST({DBInstanceClassMemory/65536},65536)"),
+            ("max_connections", "LEAST({DBInstanceClassMemory/9531392},5000)"),
+            ("shared_buffers", "{DBInstanceClassMemory/16384}"),
+        ],
+        aurora_versions: &[],
     };
 
     /// The MySQL edition.
@@ -83,6 +94,11 @@ impl EngineProfile {
         has_cache_limit: false,
         starts_tls_on_reload: false,
         copies_inherit_parameters: false,
+        class_defaults: &[
+            ("innodb_buffer_pool_size", "{DBInstanceClassMemory/2}"),
+            ("max_connections", "LEAST({DBInstanceClassMemory/12582880},5000)"),
+        ],
+        aurora_versions: &["5.7", "8.0"],
     };
 
     /// The engine with this name or alias, in any case.

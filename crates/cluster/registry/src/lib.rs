@@ -11,6 +11,8 @@
 
 mod activation;
 mod address_block;
+#[doc(hidden)]
+pub mod annotations;
 mod backup;
 mod backup_history;
 mod backup_mail;
@@ -28,6 +30,7 @@ mod engine_profile;
 mod engine_reports;
 mod error;
 mod failover;
+mod formula;
 mod global;
 mod groups;
 mod health;
@@ -35,10 +38,14 @@ mod host_marks;
 mod hosts;
 mod idle;
 mod instances;
+#[doc(hidden)]
+pub mod local_names;
 mod metadata;
 mod nodes;
 mod rewind;
 mod seed;
+#[doc(hidden)]
+pub mod sizes;
 mod status;
 mod suspend;
 pub mod text;

@@ -28,11 +28,22 @@ pub fn is_root() -> bool {
     rustix::process::geteuid().is_root()
 }
 
+/// The group that may read the host's TLS keys. Debian puts `postgres` in it.
+fn key_group() -> Option<u32> {
+    let groups = fs::read_to_string("/etc/group").ok()?;
+    groups.lines().find_map(|line| line.strip_prefix("ssl-cert:")?.split(':').nth(1)?.parse().ok())
+}
+
 impl User {
-    /// Looks the user up in `/etc/passwd`.
+    /// Looks the user up in `/etc/passwd`. Any other number but 0 is a user without an account, with a group of that id.
     pub fn find(name: &str) -> anyhow::Result<User> {
         let text = fs::read_to_string("/etc/passwd").context("cannot read /etc/passwd")?;
-        match text.lines().find_map(|line| parse(line, name)) {
+        let bare = name.parse().ok().filter(|id| *id != 0).map(|id| User {
+            name: name.to_owned(),
+            uid: id,
+            gid: id,
+        });
+        match text.lines().find_map(|line| parse(line, name)).or(bare) {
             Some(user) => Ok(user),
             None => bail!(
                 "user `{name}` does not exist, and PostgreSQL cannot run as root; install postgresql-15, which creates `postgres`, or choose another user with --user"
@@ -83,10 +94,12 @@ impl User {
     /// Becomes the user, for good.
     pub fn become_for_good(&self) -> anyhow::Result<()> {
         let name = CString::new(self.name.as_str()).context("invalid user name")?;
+        let has_account = self.name != self.uid.to_string();
+        let group = if has_account { self.gid } else { key_group().unwrap_or(self.gid) };
         // SAFETY: plain system calls; `name` outlives the call. The C library applies the
         // change to all threads.
         unsafe {
-            ensure!(libc::initgroups(name.as_ptr(), self.gid) == 0, self.failed("initgroups"));
+            ensure!(libc::initgroups(name.as_ptr(), group) == 0, self.failed("initgroups"));
             ensure!(libc::setgid(self.gid) == 0, self.failed("setgid"));
             ensure!(libc::setuid(self.uid) == 0, self.failed("setuid"));
             // A change of user hides /proc/self from the process itself; undo that.

@@ -14,7 +14,7 @@ use types::PageKey;
 use crate::checks::{Comparison, ScratchServer, TableChecker, TableCounts};
 use crate::launch::{Launch, LaunchOptions};
 use crate::place::Place;
-use crate::settings::{Settings, SettingsOf};
+use crate::settings::{DefaultParameter, Settings, SettingsOf};
 
 /// How far parameters that showed no fault could be checked.
 #[derive(Debug)]
@@ -62,6 +62,10 @@ pub trait Engine: Sync {
     /// Fails, with the reason, unless an instance of this version accepts all of them.
     fn check_parameters(&self, version: &EngineVersion, all: &Parameters)
     -> Result<ParameterCheck>;
+
+    /// Every parameter of this version, with the value that it has unless a user sets it.
+    #[doc(hidden)]
+    fn default_parameters(&self, version: &EngineVersion) -> Result<Vec<DefaultParameter>>;
 
     /// Whether a new database takes `--locale`, `--encoding` and `--icu-locale`.
     fn takes_locale(&self) -> bool {

@@ -18,4 +18,4 @@ pub use checks::{
 pub use interface::{Engine, ParameterCheck, ReplicationSlots};
 pub use launch::{Launch, LaunchOptions};
 pub use place::{CERTIFICATE_FILE, KEY_FILE, Place};
-pub use settings::{Setting, SettingState, Settings, SettingsOf};
+pub use settings::{DefaultParameter, Setting, SettingState, Settings, SettingsOf};

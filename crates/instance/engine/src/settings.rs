@@ -16,6 +16,22 @@ pub struct SettingsOf<'a> {
     pub writer_dir: Option<&'a Path>,
 }
 
+/// A parameter as it is unless a user sets it.
+#[doc(hidden)]
+#[derive(Clone, Debug, Default)]
+pub struct DefaultParameter {
+    pub name: String,
+    pub value: String,
+    pub description: Option<String>,
+    /// `boolean`, `integer`, `float` or `string`.
+    pub data_type: Option<String>,
+    pub allowed_values: Option<String>,
+    pub needs_restart: bool,
+    /// Whether the value is Sixfold's, and not the server's own.
+    pub is_ours: bool,
+    pub is_modifiable: bool,
+}
+
 /// What becomes of a value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]

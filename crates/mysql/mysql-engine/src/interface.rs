@@ -12,15 +12,15 @@ use backup::restore::Report;
 use bytes::Bytes;
 use engine::migration::Migration;
 use engine::{
-    Comparison, Engine, Launch, LaunchOptions, ParameterCheck, Place, ScratchServer, Setting,
-    Settings, SettingsOf, TableChecker, TableCounts,
+    Comparison, DefaultParameter, Engine, Launch, LaunchOptions, ParameterCheck, Place,
+    ScratchServer, Setting, Settings, SettingsOf, TableChecker, TableCounts,
 };
 use innodb::keys::Key;
 use registry::{Client, EngineProfile, EngineVersion, MasterUser, Parameters};
 use types::PageKey;
 
 use crate::migration::Migrator;
-use crate::{check_table, managed, programs, verify};
+use crate::{check_table, defaults, managed, programs, verify};
 
 /// The MySQL edition.
 #[derive(Clone, Copy, Debug)]
@@ -47,9 +47,16 @@ impl Engine for Mariadb {
         programs::installed().map(|found| (name(found.series()), found.release())).collect()
     }
 
-    fn check_parameters(&self, _: &EngineVersion, all: &Parameters) -> Result<ParameterCheck> {
+    fn check_parameters(&self, engine: &EngineVersion, all: &Parameters) -> Result<ParameterCheck> {
         all.iter().try_for_each(|(name, value)| mysql::settings::check(name, value))?;
+        if mysql::programs::of_series(&engine.version).is_ok() {
+            defaults::try_out(&engine.version, all)?;
+        }
         Ok(ParameterCheck::Complete)
+    }
+
+    fn default_parameters(&self, version: &EngineVersion) -> Result<Vec<DefaultParameter>> {
+        defaults::list(&version.version)
     }
 
     /// The volume holds none of them.

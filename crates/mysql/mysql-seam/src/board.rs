@@ -19,6 +19,8 @@ pub struct Board {
     turn: AtomicU32,
     /// Clients may be answered until this [`sys::uptime`].
     lease_end: AtomicU64,
+    /// The threads that wait for a page from storage, each at a place that its id gives.
+    fetching: [AtomicU32; 1024],
     /// The volume is at its size limit.
     pub is_full: AtomicBool,
     /// The global database's RPO limit is exceeded, so the daemon publishes nothing as durable.
@@ -52,6 +54,13 @@ pub struct Board {
 }
 
 impl Board {
+    /// Holds this thread id while that thread waits for a page from storage.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn fetch_mark(&self, thread: u32) -> Option<&AtomicU32> {
+        self.fetching.get(thread as usize % self.fetching.len())
+    }
+
     /// Publishes that the first `events` are durable.
     pub fn set_durable(&self, events: u64) {
         self.durable.store(events, SeqCst);

@@ -29,3 +29,7 @@ pub const RELEASE: &str = "SIXFOLD_MYSQL_RELEASE";
 pub const SESSION_SETTINGS: &str = "SET NAMES utf8mb4, sql_mode = '', autocommit = 1, completion_type = 0, tx_read_only = 0, \
     max_statement_time = 0, max_session_mem_used = 9223372036854775807, sql_big_selects = 1, sql_safe_updates = 0, \
     sql_select_limit = 18446744073709551615, sql_log_off = 1";
+
+/// This variable is set for a server that starts with settings under which DDL may give other rows.
+#[doc(hidden)]
+pub const CHANGES_DDL: &str = "SIXFOLD_MYSQL_CHANGES_DDL";

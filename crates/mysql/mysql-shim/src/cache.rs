@@ -227,6 +227,9 @@ impl Cache {
     fn fetch(&self, space: &Space, first: u32, into: &mut [u8]) -> bool {
         let Some(space) = space.id else { return false };
         let request = PageRequest { space, first, count: (into.len() / PAGE_BYTES) as u32 };
+        // SAFETY: no memory is involved.
+        let thread = unsafe { libc::gettid() }.unsigned_abs();
+        let mark = self.board.fetch_mark(thread).inspect(|mark| mark.store(thread, Relaxed));
         let sockets = self.socket_returned.wait_while(lock(&self.sockets), |free| free.is_empty());
         let socket = sockets.unwrap_or_else(PoisonError::into_inner).pop().unwrap_or(-1);
         let answered = ipc::socket::send(socket, request.encode().as_flattened(), true)
@@ -234,6 +237,7 @@ impl Cache {
         if answered.is_err() {
             fatal("the daemon did not answer a page request");
         }
+        mark.inspect(|mark| mark.store(0, Relaxed));
         lock(&self.sockets).push(socket);
         self.socket_returned.notify_one();
         !page::is_blank(into)

@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, Weak};
 
 use daemon::{CacheStats, ComputeConfig, DaemonMetrics, DiskSpace, role};
 use innodb::page::PAGE_BYTES;
-use mysql_seam::Board;
+use mysql_seam::{Board, SharedBoard};
 use prometheus_client::metrics::gauge::Gauge;
 use registry::{Client, InstanceHeartbeat, InstanceRole};
 use types::VolumeId;
@@ -46,10 +46,12 @@ impl Options {
 /// The progress and the number of a replica's current server.
 type Current = (Weak<Mutex<Progress>>, Option<u64>);
 
-/// What the relay's threads need of the current role.
+/// What other threads need of the current role.
 #[derive(Default)]
 pub struct Shared {
     pub replica: Mutex<Option<Current>>,
+    /// The process id and the board of each server that may still run.
+    pub servers: Mutex<Vec<(u32, Weak<SharedBoard>)>>,
     /// From the manifest, while the instance writes.
     pub replica_password: Mutex<Option<String>>,
 }

@@ -20,6 +20,7 @@ mod relay;
 mod replica;
 mod run;
 mod server;
+mod sessions;
 pub mod settings;
 mod ship;
 mod status;

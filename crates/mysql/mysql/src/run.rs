@@ -17,7 +17,7 @@ use crate::catalog::lock;
 use crate::host::{Host, Options, SERVED, served_volume};
 use crate::relay::Relay;
 use crate::settings::Settings;
-use crate::{layout, programs, replica, status, writer};
+use crate::{layout, programs, replica, sessions, status, writer};
 
 struct Daemon<'a> {
     host: Host<'a>,
@@ -35,12 +35,13 @@ pub fn run(config: &ComputeConfig, options: &Options) -> anyhow::Result<()> {
     options.account.check()?;
     let _lock = daemon::directory::lock(&config.dir)?;
     let metrics = Metrics::new("compute", config.name.as_str());
-    let http = telemetry::serve_http(&config.http, &metrics, axum::Router::new())?;
+    let shared = Arc::default();
+    let routes = sessions::start(&config.dir, &metrics, Arc::clone(&shared))?;
+    let http = telemetry::serve_http_with(&config.http, &metrics, routes, &[insight::CPU_RULE])?;
     let control = Client::new(&config.control);
     daemon::directory::make_directory(&config.dir.join(layout::RUN))?;
-    status::start(&config.dir, control.clone())
+    status::start(&config.dir, config.name, control.clone())
         .context("cannot listen in the instance's run folder")?;
-    let shared = Arc::default();
     let relay =
         Relay { dir: config.dir.clone(), control: control.clone(), shared: Arc::clone(&shared) };
     let host = Host {

@@ -129,6 +129,10 @@ const ON_REPLICAS: &[(&str, &str)] = &[
 /// Options with these words are meant for the writer's replication from other servers.
 const NOT_FOR_REPLICAS: [&str; 3] = ["replicate_", "master_info_file", "relay_log_in"];
 
+/// These change what DDL does, and the binary log leaves them out.
+const UNLOGGED: [&str; 5] = ["old", "default_regex", "default_week", "div_prec", ROW_FORMAT];
+const ROW_FORMAT: &str = "innodb_default_row_format";
+
 const LOG_SIZE: &str = "innodb_log_file_size";
 /// The file takes no space, and a large one means few page writes.
 const LOG_BYTES_DEFAULT: u64 = 1 << 30;
@@ -150,6 +154,13 @@ fn means_the_same(given: &str, fixed: &str) -> bool {
     spellings.iter().any(|spelling| given.trim().eq_ignore_ascii_case(spelling))
 }
 
+#[doc(hidden)]
+pub fn is_only_on_aws(name: &str) -> bool {
+    ["aurora_", "aws_", "rds.", "server_audit_logs_upload"]
+        .iter()
+        .any(|start| name.starts_with(start))
+}
+
 /// Checks a user's setting. Whether the server knows the name is found out when it starts.
 ///
 /// # Errors
@@ -159,6 +170,13 @@ pub fn check(name: &str, value: &str) -> anyhow::Result<()> {
     let is_plain = |c: char| c.is_ascii_alphanumeric() || "_.".contains(c);
     ensure!(!full.is_empty() && full.chars().all(is_plain), "`{name}` is not a setting's name");
     ensure!(!value.contains('\0'), "the value of {name} contains a NUL character");
+    if is_only_on_aws(&full) {
+        ensure!(
+            means_the_same(value, "0"),
+            "cannot set {name}: it exists only on AWS, and can only be off"
+        );
+        return Ok(());
+    }
     if full == LOG_SIZE {
         return log_bytes(value).map(drop);
     }
@@ -199,7 +217,8 @@ pub(crate) struct Settings {
 impl Settings {
     pub fn new(given: &[(String, String)]) -> anyhow::Result<Settings> {
         given.iter().try_for_each(|(name, value)| check(name, value))?;
-        let given = given.iter().map(|(name, value)| (normalized(name), value.clone())).collect();
+        let given = given.iter().map(|(name, value)| (normalized(name), value.clone()));
+        let given = given.filter(|(name, _)| !is_only_on_aws(name)).collect();
         let mut settings = Settings { given, log_bytes: LOG_BYTES_DEFAULT };
         settings.log_bytes = settings.get(LOG_SIZE).map_or(Ok(LOG_BYTES_DEFAULT), log_bytes)?;
         Ok(settings)
@@ -209,11 +228,20 @@ impl Settings {
         self.given.iter().rev().find(|(given, _)| given == name).map(|(_, value)| value.as_str())
     }
 
-    /// Whether a server of this series would make a certificate for itself.
+    /// Whether a server of this series would make a certificate for itself, or admit no client without one.
     pub fn makes_certificate(&self, series: &str) -> bool {
         let decides =
             |name: &str| ["ssl", "ssl_cert", "ssl_key"].iter().any(|end| name.ends_with(end));
-        series != "10.11" && !self.given.iter().any(|(name, _)| decides(name))
+        let is_required =
+            self.get("require_secure_transport").is_some_and(|value| means_the_same(value, "1"));
+        (series != "10.11" || is_required) && !self.given.iter().any(|(name, _)| decides(name))
+    }
+
+    /// Whether DDL may give other rows here than on an instance with other settings.
+    pub fn changes_ddl(&self) -> bool {
+        self.given.iter().any(|(name, _)| {
+            UNLOGGED.iter().any(|start| name.trim_start_matches("loose_").starts_with(start))
+        })
     }
 
     /// Whether the user has switched the event scheduler on, in any spelling.
@@ -292,7 +320,8 @@ fn is_in(series: &str, name: &str) -> bool {
 pub(crate) fn locked(series: &str, is_replica: bool) -> Vec<&'static str> {
     let dynamic =
         FIXED.iter().filter(|(name, _, change, _)| *change == AtRunTime && is_in(series, name));
-    let of_role = ON_REPLICAS.iter().map(|(name, _)| *name).filter(|_| is_replica);
+    let of_role =
+        ON_REPLICAS.iter().map(|(name, _)| *name).chain([ROW_FORMAT]).filter(|_| is_replica);
     dynamic.map(|(name, ..)| *name).chain([LOG_SIZE]).chain(of_role).collect()
 }
 

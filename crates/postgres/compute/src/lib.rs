@@ -3,7 +3,7 @@
 //!
 //! Reading order, each part using only those before it: [`catalog`], [`ingest`], `disk`, [`server`], [`cache`],
 //! [`activation`], [`self::daemon`], [`auxiliary`], `functions`, [`bootstrap`], `slots`, [`prewarm`], [`writer`], [`relay`], [`replica`],
-//! `forwarding`, [`mod@run`]; [`mod@verify`] and [`upgrade`]. The storage client is the `volume` crate, and the `daemon` crate has
+//! `forwarding`, `sessions`, [`mod@run`]; [`mod@verify`] and [`upgrade`]. The storage client is the `volume` crate, and the `daemon` crate has
 //! what does not depend on the engine.
 
 pub mod activation;
@@ -23,6 +23,7 @@ pub mod replica;
 pub mod replication;
 pub mod run;
 pub mod server;
+mod sessions;
 mod slots;
 pub mod upgrade;
 pub mod verify;

@@ -31,6 +31,7 @@ use crate::catalog::read::PageReader;
 use crate::daemon::host::Host;
 use crate::daemon::options::ComputeOptions;
 use crate::daemon::version;
+use crate::functions::replica_failure;
 use crate::functions::status::Status;
 use crate::ingest::split::Router;
 use crate::ingest::wal_tail::WalTail;
@@ -41,7 +42,7 @@ use crate::server::attachment::Attachment;
 use crate::server::directories;
 use crate::server::files::make_directory;
 use crate::server::process::{Server, ServerConfig};
-use crate::server::settings;
+use crate::server::{parameters, rotation, settings};
 use crate::writer::serve::Serving;
 use crate::writer::threads::{Threads, Writing};
 
@@ -81,9 +82,22 @@ pub fn run_with(config: &ComputeConfig, options: &ComputeOptions) -> anyhow::Res
     }
     let _lock = lock(&config.dir)?;
     let metrics = Metrics::new("compute", config.name.as_str());
-    let http = telemetry::serve_http(&config.http, &metrics, axum::Router::new())?;
-    options.install();
+    let routes =
+        crate::sessions::start(&config.dir, &metrics)?.merge(replica_failure::routes(&config.dir));
+    let http = telemetry::serve_http_with(
+        &config.http,
+        &metrics,
+        routes,
+        &[insight::CPU_RULE, replica_failure::RULE],
+    )?;
+    for (name, _) in config.settings.iter().filter(|(name, _)| settings::is_only_on_aws(name)) {
+        tracing::warn!(name, "this parameter exists only on AWS, and has no effect");
+    }
+    ComputeOptions { shim: Some(config.shim.clone()), ..options.clone() }.install();
     let mut daemon = Daemon::new(config, &metrics, &http)?;
+    if config.settings.iter().any(|(name, _)| name == parameters::CLUSTER_ID) {
+        rotation::start(daemon.host.server.log()).context("cannot start a thread")?;
+    }
     if options.write_forwarding {
         crate::forwarding::start(&daemon.host, &metrics)?;
     }

@@ -13,13 +13,13 @@ use compute::server::session;
 use compute::server::worker::Worker;
 use engine::library::Library;
 use engine::{
-    Comparison, Engine, Launch, LaunchOptions, ParameterCheck, Place, ReplicationSlots,
-    ScratchServer, Settings, SettingsOf, TableChecker, TableCounts,
+    Comparison, DefaultParameter, Engine, Launch, LaunchOptions, ParameterCheck, Place,
+    ReplicationSlots, ScratchServer, Settings, SettingsOf, TableChecker, TableCounts,
 };
 use registry::{Client, EngineProfile, EngineVersion, MasterUser, Parameters};
 use types::PageKey;
 
-use crate::{amcheck, managed, programs, reload, restore, settings, verify};
+use crate::{amcheck, defaults, managed, programs, reload, restore, settings, verify};
 
 const LIBRARY: Library = Library { package: "sixfold-shim", variable: "SIXFOLD_SHIM" };
 
@@ -83,11 +83,15 @@ impl Engine for Postgresql {
         if all.is_empty() {
             return Ok(ParameterCheck::Complete);
         }
-        all.iter().try_for_each(|(name, value)| compute::settings::check(name, value))?;
+        all.iter().try_for_each(|(name, value)| compute::settings::check_new(name, value))?;
         match programs::of_version(version) {
             Ok(dir) => programs::check_settings(&dir, all).map(|()| ParameterCheck::Complete),
             Err(error) => Ok(ParameterCheck::ProgramsMissing(error)),
         }
+    }
+
+    fn default_parameters(&self, version: &EngineVersion) -> Result<Vec<DefaultParameter>> {
+        defaults::list(&programs::of_version(version)?)
     }
 
     fn takes_locale(&self) -> bool {

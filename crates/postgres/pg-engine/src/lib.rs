@@ -3,6 +3,7 @@
 //! `interface` implements the trait, and leaves anything longer to `programs`, `managed`, `restore`, `amcheck` and `verify`.
 
 mod amcheck;
+mod defaults;
 mod interface;
 mod managed;
 mod programs;

@@ -10,6 +10,7 @@ use compute::server::parameters::{CLUSTER_ID, RECORDED_FILE};
 use compute::server::session;
 use postgres::Client;
 use registry::MasterUser;
+use registry::sizes::{SIZE, Size};
 
 use engine::Place;
 use system::privileges::{User, is_root};
@@ -25,6 +26,7 @@ pub(crate) fn command_line(
     command: &mut Command,
 ) -> anyhow::Result<()> {
     command.args(instance.cluster_id().map(|id| format!("--set={CLUSTER_ID}={id}")));
+    command.args(Size::of(&instance.record).map(|size| format!("--set={SIZE}={}", size.encode())));
     command.args(instance.locale_options());
     // It is the last daemon's, if there is one.
     fs::remove_file(place.dir.join(RECORDED_FILE)).ok();

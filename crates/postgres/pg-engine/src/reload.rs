@@ -18,8 +18,11 @@ use crate::managed::{connect, hand_over_parameters};
 const WITHIN: Duration = Duration::from_secs(10);
 const POLL_EVERY: Duration = Duration::from_millis(10);
 
-const NEED_RESTART: &str =
-    "select lower(name) from pg_settings where context in ('postmaster', 'internal')";
+/// A server that release 0.2.0 has started would take RDS's parameters, and ignore them.
+const NEED_RESTART: &str = "select lower(name) from pg_settings where context in ('postmaster', 'internal')
+    union (values ('rds.force_ssl'), ('rds.logical_replication') except select name from pg_settings)";
+const ADMITS_NOBODY: &str = "select from pg_settings
+    where name = 'rds.force_ssl' and setting = 'on' and current_setting('ssl') = 'off'";
 const REFUSED: &str = "select lower(name), error from pg_file_settings
     where error is not null and name is not null and sourcefile not like '%/postgresql.auto.conf'";
 const APPLIED: &str = "select lower(name), '' from pg_file_settings where applied";
@@ -90,6 +93,14 @@ pub(crate) fn reload(
     for name in wanted.keys().filter(|name| !applied.contains_key(*name)) {
         let reason = "an error elsewhere keeps PostgreSQL from reloading; see pg_file_settings";
         reasons.entry(name.clone()).or_insert_with(|| reason.to_owned());
+    }
+    if !client.query(ADMITS_NOBODY, &[])?.is_empty() {
+        for name in ["rds.force_ssl", "ssl"].into_iter().filter(|name| wanted.contains_key(*name)) {
+            reasons.insert(
+                name.to_owned(),
+                "rds.force_ssl admits no client while ssl is off".to_owned(),
+            );
+        }
     }
     if wanted.contains_key(DISCARD_INHERITED) {
         is_whole &= client.query("select from pg_settings where pending_restart", &[])?.is_empty();

@@ -9,7 +9,8 @@ use compute::server::effective::{Effective, Entry, Origin};
 use compute::server::parameters::{Given, Owner, Record};
 use compute::server::session;
 use engine::{Setting, SettingState, Settings, SettingsOf};
-use registry::{ClusterStatus, DISCARD_INHERITED, NameSuffix, Parameters};
+use registry::sizes::SIZE;
+use registry::{ClusterStatus, DISCARD_INHERITED, DbInstance, NameSuffix, Parameters};
 
 /// The first condition holds after a reload, and the second before it too.
 const PENDING: &str = "select lower(name), current_setting(name) from pg_settings s
@@ -32,7 +33,10 @@ pub(crate) fn describe(of: &SettingsOf<'_>) -> anyhow::Result<Settings> {
     let mut wanted = if managed.is_some() { Parameters::new() } else { recorded.clone() };
     wanted.extend(of_cluster.clone());
 
-    let given = Given::new(owner, &wanted.clone().into_iter().collect::<Vec<_>>(), Path::new(""));
+    let size = of.cluster.and_then(writer_of).and_then(|writer| writer.annotations.get(SIZE));
+    let parameters =
+        wanted.clone().into_iter().chain(size.map(|size| (SIZE.to_owned(), size.clone())));
+    let given = Given::new(owner, &Vec::from_iter(parameters), Path::new(""));
     let effective = Effective::new(&catalog, &given);
     let all = effective.entries().iter().map(|entry| setting(entry, &of_cluster));
     let mut settings = Settings::new(all.collect(), Vec::new());
@@ -66,11 +70,14 @@ pub(crate) fn describe(of: &SettingsOf<'_>) -> anyhow::Result<Settings> {
     Ok(settings)
 }
 
+fn writer_of(status: &ClusterStatus) -> Option<&DbInstance> {
+    status.cluster.instances.get(status.instances.iter().position(|observed| observed.is_writer)?)
+}
+
 fn parameters_of_writer(status: &ClusterStatus) -> Parameters {
-    let ClusterStatus { cluster, instances, .. } = status;
-    let writer = cluster.instances.iter().zip(instances).find(|(_, observed)| observed.is_writer);
-    let all =
-        writer.map_or(cluster.parameters.clone(), |(record, _)| cluster.parameters_of(record));
+    let cluster = &status.cluster;
+    let all = writer_of(status)
+        .map_or(cluster.parameters.clone(), |record| cluster.parameters_of(record));
     all.iter().map(|(name, value)| (name.to_ascii_lowercase(), unquoted(value).into())).collect()
 }
 
@@ -80,6 +87,7 @@ fn setting(entry: &Entry, of_cluster: &Parameters) -> Setting {
         // An import turns it on, whatever the source had.
         Origin::Import if entry.name == "ssl" => "default",
         Origin::Import => "import",
+        Origin::Class => "instance_class",
         Origin::Inherited(_) => "inherited",
         Origin::Parameter if of_cluster.contains_key(&entry.name) => "cluster_parameter",
         Origin::Parameter => "command_line",

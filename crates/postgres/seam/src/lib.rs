@@ -27,6 +27,8 @@ pub mod map;
 pub mod name;
 pub mod pace;
 pub mod request;
+#[doc(hidden)]
+pub mod sample;
 pub mod slot;
 pub mod socket;
 pub mod space;

@@ -15,6 +15,17 @@ pub const ACTIVATE: u8 = 5;
 /// The answer to both if nothing is held.
 pub const ACTIVE: &str = "active";
 
+/// Sent in place of a [`Question`]: asks for the volume's numbers of groups and nodes, as a JSON array of one row.
+#[doc(hidden)]
+pub const SHOW_VOLUME: u8 = 6;
+/// Sent in place of a [`Question`], and followed by a text that describes a fault. The answer is [`INJECTED`], or an
+/// error's message.
+#[doc(hidden)]
+pub const INJECT: u8 = 7;
+/// The fault has begun.
+#[doc(hidden)]
+pub const INJECTED: &str = "injected";
+
 /// What a backend wants to know. An empty answer means that the daemon does not know.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]

@@ -28,7 +28,8 @@ pub const REFUSAL_ERRNO: i32 = libc::ENOTSUP;
 pub const REFUSAL_FILE: &std::ffi::CStr = c"pg_stat_tmp/sixfold.refusal";
 
 /// The kind of command that `buffers` sends. [`Command`] is released, and cannot grow.
-pub(crate) const LOAD_BUFFERS: u32 = 8;
+#[doc(hidden)]
+pub const LOAD_BUFFERS: u32 = 8;
 
 /// What the daemon has the worker do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -159,11 +160,15 @@ pub fn call(instance: &Instance, command: Command) -> Result<Values, i32> {
 
 pub(crate) fn exchange(instance: &Instance, command: [u8; 8]) -> Result<Values, i32> {
     let fd = socket::connect_to(&instance.worker_socket())?;
-    let mut answer = [[0; 8]; 6];
-    let exchanged = socket::send(fd, &command, true)
-        .and_then(|()| socket::receive(fd, answer.as_flattened_mut()));
+    let outcome = exchange_on(fd, command);
     sys::close(fd);
-    exchanged?;
+    outcome
+}
+
+pub(crate) fn exchange_on(fd: i32, command: [u8; 8]) -> Result<Values, i32> {
+    let mut answer = [[0; 8]; 6];
+    socket::send(fd, &command, true)?;
+    socket::receive(fd, answer.as_flattened_mut())?;
     match answer.map(u64::from_le_bytes) {
         [0, values @ ..] => Ok(values),
         [errno, ..] => Err(i32::try_from(errno).unwrap_or(libc::EPROTO)),
@@ -175,23 +180,22 @@ pub(crate) fn exchange(instance: &Instance, command: [u8; 8]) -> Result<Values, 
 /// # Errors
 /// The connection's errno.
 pub fn answer(fd: i32, execute: impl FnOnce(Command) -> Result<Values, i32>) -> Result<(), i32> {
-    answer_with_buffers(fd, execute, |_| Err(libc::EPROTO))
+    answer_with_others(fd, execute, |_, _| Err(libc::EPROTO))
 }
 
-/// [`answer`] for a worker that can also load the buffers of a database.
+/// [`answer`] for a worker that knows further kinds of command; `other` gets the kind and the argument.
 #[doc(hidden)]
-pub fn answer_with_buffers(
+pub fn answer_with_others(
     fd: i32,
     execute: impl FnOnce(Command) -> Result<Values, i32>,
-    load_buffers: impl FnOnce(u32) -> Result<(), i32>,
+    other: impl FnOnce(u32, u32) -> Result<(), i32>,
 ) -> Result<(), i32> {
     let mut words = [[0; 4]; 2];
     socket::receive(fd, words.as_flattened_mut())?;
-    let outcome = match words.map(u32::from_le_bytes) {
-        [LOAD_BUFFERS, database] => load_buffers(database).map(|()| Values::default()),
-        [kind, argument] => {
-            Command::decode(pack(kind, argument)).ok_or(libc::EPROTO).and_then(execute)
-        }
+    let [kind, argument] = words.map(u32::from_le_bytes);
+    let outcome = match Command::decode(pack(kind, argument)) {
+        Some(command) => execute(command),
+        None => other(kind, argument).map(|()| Values::default()),
     };
     let words = match outcome {
         Ok([a, b, c, d, e]) => [0, a, b, c, d, e],

@@ -9,7 +9,7 @@ use seam::mailbox::Mailbox;
 use seam::space::SpaceRequest;
 use seam::{Instance, Reply, Request, SegmentName, bypass, socket, sys};
 
-use crate::{process, replay};
+use crate::{process, replay, waits};
 
 const NONE: i32 = -1;
 /// Pause between attempts to reach a driver that is gone.
@@ -54,7 +54,7 @@ pub fn ring() {
 /// Makes blocks present; returns when they are.
 pub fn fetch(name: &SegmentName, first: u32, count: u32) -> Result<(), i32> {
     replay::note_replayed()?;
-    tell(&Request::Fetch { name: *name, first, count, hint: 0 })
+    waits::for_storage(|| tell(&Request::Fetch { name: *name, first, count, hint: 0 }))
 }
 
 /// Asks for one block. True if its page is in `page`; false if it has been made present, or the driver is gone.
@@ -65,9 +65,9 @@ pub fn fetch_page(name: &SegmentName, block: u32, page: &mut [u8]) -> Result<boo
         stop();
     }
     let request = bypass::request(name, block);
-    match with_mailbox(instance, |fd, mailbox| bypass::exchange(fd, mailbox, &request, page))
-        .unwrap_or(0)
-    {
+    let exchange =
+        || with_mailbox(instance, |fd, mailbox| bypass::exchange(fd, mailbox, &request, page));
+    match waits::for_storage(exchange).unwrap_or(0) {
         0 => Ok(false),
         bypass::PAGE_FOLLOWS => Ok(true),
         errno => Err(errno),

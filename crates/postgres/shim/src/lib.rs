@@ -10,6 +10,7 @@
 //! then the exported names: [`open`], [`io`], [`files`], [`tablespace`],
 //! [`restore`], [`slots`], [`answer`], [`backup`]. [`worker`] runs the daemon's commands inside the server;
 //! [`vacuum_counts`] calls into it too, by [`symbols`]. [`routed`] serves routers, and [`sql`] the SQL functions.
+//! [`waits`] marks reads from storage, and [`user`] names a user without an account.
 //! [`version`] lists what differs between PostgreSQL's major versions.
 
 #![expect(unsafe_code, reason = "exports of the C library's names, with its signatures")]
@@ -33,8 +34,10 @@ mod sql;
 mod symbols;
 mod table;
 mod tablespace;
+mod user;
 mod vacuum_counts;
 mod version;
+mod waits;
 mod wal;
 mod worker;
 

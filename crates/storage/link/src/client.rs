@@ -12,6 +12,7 @@ use types::NodeId;
 use wire::{Decoder, Frame, Message, Refusal, Welcome, frame, version};
 
 use crate::error::LinkError;
+use crate::faults::{self, Effect};
 use crate::party::Party;
 use crate::socket;
 
@@ -151,6 +152,13 @@ impl Client {
         if message.version() > self.version() {
             let refusal = Refusal::Version { ours: self.version(), theirs: message.version() };
             return Err(LinkError::Refused { peer: self.peer.clone(), refusal });
+        }
+        match faults::effect(self.welcome.node) {
+            Some(Effect::Blocked(_)) => {
+                return Err(self.io("cannot send to", std::io::Error::other("an injected fault")));
+            }
+            Some(Effect::Delayed(wait)) => thread::sleep(wait),
+            None => {}
         }
         self.request += 1;
         let bytes = frame::encode(self.request, message);

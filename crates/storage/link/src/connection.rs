@@ -24,6 +24,7 @@ use wire::version::{self, NEGOTIATES};
 use wire::{Decoder, Frame, Hello, Message, PROTOCOL_VERSION, Refusal, Welcome, frame};
 
 use crate::error::LinkError;
+use crate::faults::{self, Effect};
 use crate::party::{Host, Party};
 use crate::socket;
 
@@ -89,6 +90,8 @@ pub struct Connection {
     queued_bytes: usize,
     delay: Duration,
     delayed: bool,
+    /// An injected fault has held something back.
+    has_fault: bool,
     /// Requests that the node is too old for, until it has answered their substitutes.
     too_new: BTreeMap<u64, Refusal>,
     /// The last `receive` may have left whole frames in the decoder.
@@ -181,6 +184,7 @@ impl Connection {
             queued_bytes: 0,
             delay: Duration::ZERO,
             delayed,
+            has_fault: false,
             too_new: BTreeMap::new(),
             has_backlog: false,
         })
@@ -271,6 +275,12 @@ impl Connection {
 
     /// Queues bytes of whole frames.
     pub fn send_bytes(&mut self, bytes: Bytes) {
+        if let Side::Caller { node, .. } = self.side
+            && let Some(Effect::Delayed(wait) | Effect::Blocked(wait)) = faults::effect(node)
+        {
+            self.has_fault = true;
+            return self.enqueue(Some(Instant::now() + wait), bytes);
+        }
         self.enqueue(self.delayed.then(Instant::now), bytes);
     }
 
@@ -461,7 +471,7 @@ impl Connection {
 
     /// How many queued frames may leave now, and when the first of the others may.
     fn ready(&self) -> (usize, Option<Instant>) {
-        if self.delay.is_zero() {
+        if self.delay.is_zero() && !self.has_fault {
             return (self.queue.len(), None);
         }
         let now = Instant::now();

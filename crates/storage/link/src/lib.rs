@@ -10,6 +10,8 @@
 mod client;
 mod connection;
 mod error;
+#[doc(hidden)]
+pub mod faults;
 mod party;
 mod socket;
 mod timer;

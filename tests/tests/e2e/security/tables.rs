@@ -32,6 +32,7 @@ const READERS: &[&str] = &[INSTANCE, SIBLING, NODE, OTHER_NODE];
 /// The processes that serve a route.
 pub const CONTROL: &[&str] = &["control"];
 const STORAGE: &[&str] = &["a1"];
+const DAEMON: &[&str] = &["writer"];
 const ALL: &[&str] = &["control", "a1", "writer", "router"];
 
 /// Where, the method and path, and who.
@@ -47,6 +48,11 @@ pub const ROUTES: &[(&[&str], &str, &[&str])] = &[
     (&[], "GET /host/domain", NOBODY),
     (&[], "POST /host/domain", NOBODY),
     (&[], "GET /listeners", &[OPERATOR]),
+    (DAEMON, "GET /cpu", &[OPERATOR, INSTANCE, SIBLING, WRONG_VOLUME]),
+    (DAEMON, "GET /insight", NOBODY),
+    (DAEMON, "GET /logs", NOBODY),
+    // The daemon that is asked serves `main`.
+    (DAEMON, "POST /replica-failure", &[WRONG_VOLUME]),
     (STORAGE, "GET /check", &[OPERATOR]),
     (STORAGE, "POST /check", NOBODY),
     (CONTROL, "POST /nodes", &[NODE]),
@@ -60,6 +66,7 @@ pub const ROUTES: &[(&[&str], &str, &[&str])] = &[
     (CONTROL, "POST /clusters", NOBODY),
     (CONTROL, "GET /clusters/{name}", &[OPERATOR]),
     (CONTROL, "POST /clusters/{name}", NOBODY),
+    (CONTROL, "POST /clusters/{name}/rename", NOBODY),
     (CONTROL, "GET /hosts", &[OPERATOR]),
     (CONTROL, "POST /hosts", NOBODY),
     (CONTROL, "GET /out-of-service", &[OPERATOR]),
@@ -124,6 +131,7 @@ pub const API_ROUTES: &[(&str, u16)] = &[
     ("GET /healthz", 200),
     ("POST /console/session", 401),
     ("GET /console/overview", 401),
+    ("GET /console/insight", 401),
     ("POST /console/actions", 401),
 ];
 

@@ -1,5 +1,6 @@
 //! An idle volume's index is written only every few minutes. Its archiver knows up to which moment it still holds.
 
+use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use backup::archive::incremental::check_location;
@@ -96,5 +97,19 @@ pub fn restorable(
             history.indexes.push(index);
         }
     }
-    Ok(history.of(&name).periods())
+    // A cluster that was renamed keeps the moments that it had under its earlier names.
+    let own = history.tenures.iter().filter(|tenure| volumes.contains(&tenure.volume));
+    let names: BTreeSet<&str> =
+        own.map(|tenure| tenure.name.as_str()).chain([name.as_str()]).collect();
+    let mut periods: Vec<Period> =
+        names.into_iter().flat_map(|name| history.of(name).periods()).collect();
+    periods.sort_by_key(|period| period.from);
+    periods.dedup_by(|next, last| {
+        let is_joined = next.volume == last.volume && next.from.0 <= last.through.0 + 1;
+        if is_joined {
+            last.through = last.through.max(next.through);
+        }
+        is_joined
+    });
+    Ok(periods)
 }

@@ -1,5 +1,7 @@
 //! A cluster as scripts read it. Field names are a contract.
 
+use registry::annotations::USER_ID;
+use registry::sizes::{Size, class_of};
 use registry::{ClusterStatus, DbEndpoint, DbInstance, InstanceStatus};
 use serde_json::{Value, json};
 
@@ -24,6 +26,8 @@ pub fn describe(ClusterStatus { cluster, state, problem, instances }: &ClusterSt
             "address": record.listener.address,
             "dns_name": cluster.instance_dns_name(record),
             "tier": record.tier,
+            "class": class_of(record),
+            "size": Size::of(record),
             "lag_ms": status.lag_ms,
             "pending_reboot": status.pending_reboot,
             "problem": status.problem,
@@ -38,6 +42,7 @@ pub fn describe(ClusterStatus { cluster, state, problem, instances }: &ClusterSt
         "port": cluster.port,
         "user": cluster.master.as_ref().map(|master| &master.name),
         "database": cluster.database,
+        "os_user_id": cluster.annotations.get(USER_ID).and_then(|id| id.parse::<u32>().ok()),
         "parameters": cluster.parameters,
         "auto_pause_seconds": cluster.auto_pause_seconds,
         "write_forwarding": cluster.forwards_writes(),

@@ -10,6 +10,8 @@ mod wait;
 pub use delete::delete_with_backup;
 pub use describe::describe;
 pub use effect::wait_for_effect;
-pub use requests::{CreateOptions, ModifyOptions, Requested, Settings, create, free_names, modify};
+pub use requests::{
+    CreateOptions, ModifyOptions, Requested, Settings, create, free_names, instance_spec, modify,
+};
 pub use settings::{Unchecked, check_parameters, installed_engines, master_name, master_user};
 pub use wait::{Reasons, wait};

@@ -6,6 +6,7 @@ use std::io::Read as _;
 use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
+use registry::sizes::class_edits;
 use registry::{
     Client, ClusterChange, ClusterSpec, ClusterStatus, DISCARD_INHERITED, DbCluster, EngineProfile,
     EngineVersion, GlobalDatabase, InstanceSpec, MasterUser, Parameters, ProblemCode,
@@ -31,6 +32,8 @@ pub struct Settings {
     pub password: Option<String>,
     /// Parameters to set.
     pub parameters: Vec<(String, String)>,
+    /// The class of all its instances.
+    pub class: Option<String>,
     /// How long the instances run without a client.
     pub auto_pause: Option<Duration>,
     /// Whether replicas forward writes.
@@ -128,13 +131,25 @@ pub fn create(
         database: options.database.clone(),
         auto_pause_seconds: settings.auto_pause.map(|time| time.as_secs()),
         write_forwarding: write_forwarding(settings).unwrap_or_default(),
-        instances: names.map(|name| InstanceSpec { name, ..InstanceSpec::default() }).collect(),
+        instances: names
+            .map(|name| instance_spec(name, settings.class.as_deref()))
+            .collect::<anyhow::Result<_>>()?,
         annotations,
         ..ClusterSpec::default()
     })?;
     let changed =
         Changed { retention: finish_retention(control, name, settings)?, ..Changed::default() };
     Ok(Requested { status, generated_password: generated.flatten(), changed })
+}
+
+/// The request for an instance of this class.
+#[doc(hidden)]
+pub fn instance_spec(name: String, class: Option<&str>) -> anyhow::Result<InstanceSpec> {
+    let edits =
+        class.map(|class| class_edits(class, None)).transpose().map_err(anyhow::Error::msg)?;
+    let annotations =
+        edits.into_iter().flatten().filter_map(|(key, value)| Some((key, value?))).collect();
+    Ok(InstanceSpec { name, annotations, ..InstanceSpec::default() })
 }
 
 /// Checks the options and requests the changes.
@@ -151,6 +166,15 @@ pub fn modify(
         sets_parameters.then(|| parameters(settings, &cluster.engine, progress)).transpose()?;
     if settings.auto_pause.is_some() || options.no_auto_pause {
         changes.push(ClusterChange::AutoPause(settings.auto_pause.map(|time| time.as_secs())));
+    }
+    if let Some(class) = &settings.class {
+        let edits = class_edits(class, None).map_err(anyhow::Error::msg)?;
+        changes.extend(cluster.instances.iter().map(|instance| ClusterChange::ModifyInstance {
+            name: instance.name.clone(),
+            tier: None,
+            parameters: None,
+            annotations: edits.clone(),
+        }));
     }
     changes.extend(write_forwarding(settings).map(ClusterChange::WriteForwarding));
     if let Some(wanted) = settings.backup_retention {

@@ -2,6 +2,7 @@
 
 pub use agent::master_user;
 use engine::ParameterCheck;
+use registry::sizes::Size;
 use registry::{Client, DbCluster, EngineVersion, INHERITED_MASTER, Parameters};
 
 use crate::{Progress, engines};
@@ -24,6 +25,13 @@ pub fn check_parameters(
 ) -> anyhow::Result<()> {
     // The control plane explains an engine that does not exist.
     let Some(known) = engines::named(&engine.name) else { return Ok(()) };
+    let resolve = |(name, value): (&String, &String)| match Size::USUAL
+        .resolve(value, engine.default_port())
+    {
+        Ok(value) => Ok((name.clone(), value)),
+        Err(why) => Err(anyhow::anyhow!("the formula of {name} is invalid: {why}")),
+    };
+    let all = &all.iter().map(resolve).collect::<anyhow::Result<_>>()?;
     if let ParameterCheck::ProgramsMissing(error) = known.check_parameters(engine, all)? {
         let Unchecked::Warn(progress) = unchecked else {
             return Err(

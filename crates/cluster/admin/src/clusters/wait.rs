@@ -110,7 +110,7 @@ fn pending(status: &ClusterStatus, only: Option<&str>) -> anyhow::Result<Option<
     let holds_up = status.state == DbState::Modifying && lacks_master;
     let instances = instances.filter(|(instance, record)| {
         let is_needed = only.is_none() && holds_up && instance.is_writer;
-        (record.transition.is_some() || is_needed) && only.is_none_or(|only| instance.name == only)
+        (record.transition.is_some() || is_needed) && only.is_none_or(|only| record.is_called(only))
     });
     let instances = instances
         .map(|(instance, _)| ("instance", &instance.name, instance.state, &instance.problem));

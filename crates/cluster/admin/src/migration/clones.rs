@@ -9,6 +9,7 @@ use backup::restore::clone::{Cloned, clone_as};
 use engine::migration::{Export, Migration, PageHook};
 use migrate::Context;
 use migrate::upgrade::Lease;
+use registry::sizes::Size;
 use registry::{EngineVersion, NameSuffix, VolumeInfo};
 
 use super::outcomes::{Exported, Upgraded};
@@ -78,8 +79,11 @@ pub(super) fn rehearse(
     let parameters = clusters
         .filter(|cluster| cluster.name == volume.name)
         .flat_map(|cluster| cluster.parameters);
-    let parameters: Vec<_> =
-        parameters.map(|(name, value)| format!("--set={name}={value}")).collect();
+    let parameters: Vec<_> = parameters
+        .map(|(name, value)| {
+            format!("--set={name}={}", Size::SMALLEST.resolve(&value, 0).unwrap_or(value))
+        })
+        .collect();
     let configure = |command: &mut Command| {
         command.args(&parameters);
         Ok(())

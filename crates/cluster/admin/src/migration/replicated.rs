@@ -80,7 +80,14 @@ impl<'a> Import<'a> {
         );
         match self.follow(&copy) {
             Err(error) if self.loading()?.is_some() => Err(error),
-            _ => Ok(Outcome::TakenOver),
+            _ => {
+                let now = volumes::lookup(&self.context.control, name)?.map(|volume| volume.id);
+                ensure!(
+                    now != replaced.map(|old| old.id),
+                    "another command has cancelled the import"
+                );
+                Ok(Outcome::TakenOver)
+            }
         }
     }
 
@@ -201,6 +208,18 @@ impl<'a> Import<'a> {
             context.progress(|| "waiting for the copy to catch up".to_owned())
         })?;
         let WithEngine { volume: loaded, engine } = control.volume_with_engine(copy.volume.id)?;
+        // It may have been created or upgraded since the copy began.
+        if let Some(old) = &replaced {
+            let had = control.volume_with_engine(old.id)?.engine;
+            ensure!(
+                had == engine
+                    || had.name == engine.name
+                        && self.migration.check_upgrade(&had, &engine).is_ok(),
+                "volume {} holds {had}, and the copy {engine}; cancel the import and begin again",
+                old.name
+            );
+            volumes::check_servable(control, old, &engine, self.progress)?;
+        }
         let suffix = replaced.as_ref().map(|_| NameSuffix::Importing);
         let cloned = clone(
             context,
@@ -210,8 +229,11 @@ impl<'a> Import<'a> {
             self.progress,
         )?;
         if let Err(error) = self.source.check_still_at(&position) {
-            return volumes::delete(control, &cloned.volume.name, false, self.progress)
-                .and(Err(error));
+            let name = &cloned.volume.name;
+            if let Err(failure) = volumes::delete(control, name, false, self.progress) {
+                bail!("{error:#}\nVolume {name} is incomplete, and must be deleted: {failure:#}");
+            }
+            return Err(error);
         }
         let mut imported =
             Imported { volume: cloned.volume, previous: None, engine, lsn: cloned.end };

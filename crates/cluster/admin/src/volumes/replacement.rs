@@ -1,11 +1,11 @@
 //! What is checked before a volume's name moves to another volume, and verified afterwards (rules O2, O7).
 
 use anyhow::{Context as _, bail, ensure};
-use engine::ParameterCheck;
 use registry::{Client, EngineVersion, InstanceRole, InstanceState, NameSuffix, VolumeInfo};
 use types::VolumeId;
 
 use super::writer::wait_after_rename;
+use crate::clusters::{Unchecked, check_parameters};
 use crate::{Progress, engines};
 
 /// Refuses a volume that has no database, is set aside, or belongs to a global database.
@@ -49,18 +49,12 @@ pub fn check_servable(
             host.name
         );
     }
-    let checked = engines::of(engine).check_parameters(engine, &cluster.parameters).with_context(|| {
+    check_parameters(engine, &cluster.parameters, Unchecked::Warn(progress)).with_context(|| {
         format!(
             "cluster {name} would not start with {engine}; change the parameter with `sixfold cluster modify {name} --unset NAME` \
              and reboot the instances"
         )
-    })?;
-    if let ParameterCheck::ProgramsMissing(_) = checked {
-        progress.say(&format!(
-            "warning: {engine} is not installed here, so the parameters are not checked"
-        ));
-    }
-    Ok(())
+    })
 }
 
 /// The volumes whose writers took clients when they were last heard.

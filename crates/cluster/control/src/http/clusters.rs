@@ -36,6 +36,7 @@ pub(super) fn routes() -> Router<Arc<Service>> {
         .route("/documents", get(documents).post(write_documents))
         .route("/clusters", get(clusters).post(create))
         .route("/clusters/{name}", get(cluster).post(change))
+        .route("/clusters/{name}/rename", post(rename))
         .route("/hosts", get(hosts).post(register))
         .route("/out-of-service", get(out_of_service))
         .route("/hosts/{name}/heartbeat", post(heartbeat))
@@ -75,6 +76,11 @@ async fn change(
     body: Body<ClusterRequest>,
 ) -> Response {
     with_body(service, body, move |service, request| service.change_cluster(&name, request)).await
+}
+
+/// The path has the new name, and the body the cluster's id.
+async fn rename(State(service): Shared, Path(to): Path<String>, body: Body<u64>) -> Response {
+    with_body(service, body, move |service, id| service.rename_cluster(id, &to)).await
 }
 
 async fn hosts(State(service): Shared) -> Response {

@@ -81,7 +81,8 @@ impl Service {
             tracing::info!(cluster = cluster.name, phase = ?cluster.phase, "cluster changed");
         }
         let before = known.into_iter().flat_map(|known| &known.instances);
-        let removed = before.filter(|one| cluster.instance(&one.name).is_none());
+        let removed =
+            before.filter(|one| cluster.instances.iter().all(|kept| kept.process != one.process));
         let removed = removed.filter(|one| !one.listener.external);
         let removed: Vec<String> = removed.map(|one| one.process.clone()).collect();
         cluster.version += 1;

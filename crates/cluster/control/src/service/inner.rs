@@ -20,6 +20,7 @@ use crate::policy::backup::Archivers;
 use crate::policy::names::Copying;
 use crate::policy::replace::{self, Health};
 use crate::policy::staleness::Verification;
+use crate::store::records::RecordChange;
 use crate::store::state::{Change, GroupRecord, State};
 use crate::store::{CHANGES_AT_ONCE, Store};
 
@@ -69,13 +70,23 @@ pub(super) struct Stale {
 
 impl Inner {
     /// Makes changes durable, then believes them (rule C1).
-    pub(super) fn commit(&mut self, mut changes: Vec<Change>) -> Result<(), Problem> {
-        if changes.is_empty() {
+    pub(super) fn commit(&mut self, changes: Vec<Change>) -> Result<(), Problem> {
+        self.commit_with_records(changes, Vec::new())
+    }
+
+    /// The same together with records that storage knows nothing of.
+    pub(super) fn commit_with_records(
+        &mut self,
+        mut changes: Vec<Change>,
+        records: Vec<RecordChange>,
+    ) -> Result<(), Problem> {
+        if changes.is_empty() && records.is_empty() {
             return Ok(());
         }
         self.check_store()?;
         self.record_names(&mut changes);
-        self.store.commit(&changes)?;
+        self.store.commit_both(&changes, &records)?;
+        records.into_iter().for_each(|record| self.clusters.records.apply(record));
         let news = changes.iter().any(|change| self.state.is_news(change));
         changes.into_iter().for_each(|change| self.state.apply(change));
         self.news = self.news.wrapping_add(u64::from(news));

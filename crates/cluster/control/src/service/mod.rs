@@ -17,6 +17,7 @@ mod inner;
 mod names;
 mod nodes;
 mod observed;
+mod rename;
 mod replicas;
 mod rewind;
 mod seal;

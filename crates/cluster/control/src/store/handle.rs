@@ -109,11 +109,20 @@ impl Store {
     }
 
     pub(super) fn write(&mut self, changes: &[Change]) -> Result<Option<u64>, MetaError> {
+        self.write_along(changes, Vec::new())
+    }
+
+    /// The same with further writes in the last transaction.
+    pub(super) fn write_along(
+        &mut self,
+        changes: &[Change],
+        more: Vec<Write>,
+    ) -> Result<Option<u64>, MetaError> {
         let mut groups = match self.groups.take() {
             Some(groups) => groups,
             None => groups::read(&self.meta.read("")?.records).map_err(MetaError::Refused)?.1,
         };
-        let written = self.write_with(&mut groups, changes);
+        let written = self.write_with(&mut groups, changes, more);
         self.groups = OnceCell::from(groups);
         written
     }
@@ -122,6 +131,7 @@ impl Store {
         &mut self,
         groups: &mut Groups,
         changes: &[Change],
+        more: Vec<Write>,
     ) -> Result<Option<u64>, MetaError> {
         while !groups.garbage.is_empty() {
             let kept = groups.garbage.len().saturating_sub(WRITES_AT_ONCE);
@@ -132,6 +142,7 @@ impl Store {
         let mut update = Update::default();
         let writes = writes_of(changes, groups, &mut update);
         let mut writes = writes.map_err(|error| MetaError::Refused(error.into()))?;
+        writes.extend(more);
         let puts = std::mem::take(&mut update.puts);
         let is_new_kind = |change: &Change| match change {
             // Version 0.1 would let an instance write to a secondary region's volume.

@@ -9,7 +9,7 @@ use serde::de::DeserializeOwned;
 
 use super::handle::{Store, put};
 use super::meta::{MetaError, MetaStore, Write};
-use super::state::State;
+use super::state::{Change, State};
 
 const CLUSTERS: &str = "clusters";
 const HOSTS: &str = "hosts";
@@ -94,11 +94,25 @@ impl Store {
         })
     }
 
+    /// Makes changes of both kinds durable, all or none.
+    pub fn commit_both(
+        &mut self,
+        changes: &[Change],
+        records: &[RecordChange],
+    ) -> Result<(), Problem> {
+        if records.is_empty() {
+            return self.commit(changes);
+        }
+        self.commit_with(|store| store.write_along(changes, writes(records)?))
+    }
+
     /// [`Store::commit`] for these records.
     pub fn commit_records(&mut self, changes: &[RecordChange]) -> Result<(), Problem> {
-        self.commit_with(|store| {
-            let writes: serde_json::Result<_> = changes.iter().map(RecordChange::write).collect();
-            store.step(writes.map_err(|error| MetaError::Refused(error.into()))?)
-        })
+        self.commit_with(|store| store.step(writes(changes)?))
     }
+}
+
+fn writes(changes: &[RecordChange]) -> Result<Vec<Write>, MetaError> {
+    let writes: serde_json::Result<_> = changes.iter().map(RecordChange::write).collect();
+    writes.map_err(|error| MetaError::Refused(error.into()))
 }

@@ -94,6 +94,12 @@ fn read(tls: &Path, name: &str) -> anyhow::Result<Option<String>> {
 }
 
 impl ServerCa {
+    /// Its first and last second.
+    pub fn validity(&self) -> Option<[u64; 2]> {
+        let (_, pem) = parse_x509_pem(self.certificate.as_bytes()).ok()?;
+        tls::Certificate::parse(&pem.contents).ok().map(|own| [own.not_before, own.not_after])
+    }
+
     pub fn create(domain: Domain) -> anyhow::Result<ServerCa> {
         let key = new_key()?;
         // Clients that trust several installations look their CAs up by name.

@@ -20,6 +20,8 @@ use agent::{Instance, Machine};
 use anyhow::{Context as _, ensure};
 use compute::server::directories::remove_instance;
 use engine::Place;
+use registry::annotations::USER_ID;
+use registry::sizes::{Resources, Size};
 use registry::{EngineVersion, ExternalCluster, HostSpec};
 use system::logs::log_tail;
 use system::private;
@@ -28,11 +30,17 @@ use system::processes::Process;
 
 use super::children::{self, Children, ROUTER_NAME};
 use super::clients::Clients;
+use super::limits::Limits;
 use super::options::{AgentOptions, DevelopmentCluster};
-use super::{certificates, sql};
+use super::resources::Inventory;
+use super::{certificates, sql, users};
 use crate::host::identity::{ensure_identity_at, instance_identity};
 use crate::host::paths::stopped_file;
 use crate::host::server_ca::ServerCa;
+
+/// An instance's cache for each byte of its memory, and at least.
+const CACHE_FACTOR: u64 = 4;
+const CACHE_BYTES_MIN: u64 = 8 << 30;
 
 pub(crate) struct Host {
     options: AgentOptions,
@@ -43,6 +51,8 @@ pub(crate) struct Host {
     logs: PathBuf,
     router: PathBuf,
     engines: Vec<EngineVersion>,
+    limits: Limits,
+    inventory: Inventory,
     children: Children,
     clients: Clients,
     /// Held while an instance's certificate is written.
@@ -54,6 +64,10 @@ fn remove(path: &Path) -> anyhow::Result<()> {
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
         removed => removed.with_context(|| format!("cannot remove {}", path.display())),
     }
+}
+
+fn cgroup_name(instance: &Instance) -> String {
+    format!("sixfold-{}-{:x}", instance.record.process, instance.record.id)
 }
 
 impl Host {
@@ -80,6 +94,9 @@ impl Host {
         }
         let program = std::env::current_exe().context("cannot locate the sixfold executable")?;
         let (children, clients, issuing) = Default::default();
+        let limits = if is_root() && development.is_none() { Limits::find() } else { Limits::NONE };
+        let inventory =
+            Inventory::new(options.instance_memory, development.is_some(), limits.are_enforced());
         Ok(Host {
             options,
             development,
@@ -88,6 +105,8 @@ impl Host {
             logs,
             router,
             engines,
+            limits,
+            inventory,
             children,
             clients,
             issuing,
@@ -130,8 +149,27 @@ impl Host {
             dir: self.instances.join(name),
             parameters: self.instances.join(format!("{name}.conf")),
             hba: dev_hba.or_else(|| self.options.hba.clone()),
-            user: self.options.user.clone(),
+            user: users::own_user(instance)
+                .filter(|_| !self.options.shared_user)
+                .unwrap_or_else(|| self.options.user.clone()),
         }
+    }
+
+    /// [`Host::place`], with authentication rules that its user can read.
+    fn place_for_start(&self, instance: &Instance) -> anyhow::Result<Place> {
+        let mut place = self.place(instance);
+        if is_root() && place.user != self.options.user {
+            let (copies, user) = (place.dir.with_extension("rules"), User::find(&place.user)?);
+            remove(&copies)?;
+            place.hba =
+                place.hba.map(|hba| users::readable_rules(&hba, &copies, &user)).transpose()?;
+        } else if !self.options.shared_user && instance.record.annotations.contains_key(USER_ID) {
+            tracing::warn!(
+                cluster = instance.cluster,
+                "its own user needs root and all user ids; it shares one with the other clusters"
+            );
+        }
+        Ok(place)
     }
 
     fn dir(&self, instance: &Instance) -> PathBuf {
@@ -196,6 +234,11 @@ impl Machine for Host {
         Ok((host, external))
     }
 
+    fn resources(&self) -> Option<Resources> {
+        let ca_validity = self.server_ca().ok().flatten().and_then(|ca| ca.validity());
+        Some(Resources { ca_validity, ..self.inventory.get() })
+    }
+
     fn keep_router(&self) -> anyhow::Result<()> {
         if self.children.find(&self.router).is_some() || stopped_file(&self.options.dir).exists() {
             return Ok(());
@@ -219,7 +262,7 @@ impl Machine for Host {
     }
 
     fn start(&self, instance: &Instance) -> anyhow::Result<()> {
-        let (record, place) = (&instance.record, self.place(instance));
+        let (record, place) = (&instance.record, self.place_for_start(instance)?);
         if let Some(development) = self.owner(instance) {
             return development.start(&record.process);
         }
@@ -228,7 +271,7 @@ impl Machine for Host {
             !stopped_file(&self.options.dir).exists(),
             "its host's instances are stopped; run `systemctl start sixfold-instances` there"
         );
-        let (address, user) = (record.listener.address, &self.options.user);
+        let (address, user) = (record.listener.address, &place.user);
         let identity = instance_identity(&instance.cluster, &record.process);
         let mut command = self.command("compute", &identity, Some(user), address.ip())?;
         let internal =
@@ -247,7 +290,12 @@ impl Machine for Host {
         ];
         command.args(options.map(|(name, value)| format!("--{name}={value}")));
         command.arg("--dir").arg(&place.dir);
-        command.args(self.options.cache_size.map(|bytes| format!("--cache-size={bytes}")));
+        let size = Size::of(record);
+        let cache_size = self
+            .options
+            .cache_size
+            .or(size.map(|size| CACHE_BYTES_MIN.max(CACHE_FACTOR * size.memory_bytes)));
+        command.args(cache_size.map(|bytes| format!("--cache-size={bytes}")));
         command.args(instance.forwards_writes.then_some("--write-forwarding=on"));
         if let Some(file) = &self.options.audit_log {
             command.arg("--audit-log").arg(file);
@@ -268,22 +316,37 @@ impl Machine for Host {
             .args(instance.parameters.iter().map(|(name, value)| format!("--set={name}={value}")));
         remove(&place.parameters)?;
         engine.command_line(instance, &place, &mut command)?;
+        if let Some(size) = size {
+            command = self.limits.wrap(command, &cgroup_name(instance), size)?;
+        }
         self.children.spawn(command, dir, &self.log(&record.process))
     }
 
     fn stop(&self, instance: &Instance) -> anyhow::Result<()> {
-        children::stop(self.daemon(instance), &self.dir(instance))
+        children::stop(self.daemon(instance), &self.dir(instance))?;
+        self.limits.remove(&cgroup_name(instance));
+        Ok(())
     }
 
     fn remove(&self, instance: &Instance) -> anyhow::Result<()> {
         let (name, place) = (&instance.record.process, self.place(instance));
         self.children.find(&place.dir); // reaps it
-        let identity = instance_identity(&instance.cluster, name).replace('/', "-");
-        let identity = self.options.ca.as_ref().map(|ca| ca.join(identity));
-        let own = [place.dir.clone(), place.parameters, self.log(name)];
-        own.into_iter().chain(identity).try_for_each(|path| remove(&path))?;
+        let own = [
+            place.dir.clone(),
+            place.dir.with_extension("rules"),
+            place.parameters,
+            self.log(name),
+        ];
+        own.iter().try_for_each(|path| remove(path))?;
+        self.forget_identity(instance)?;
         self.children.forget(&place.dir);
         Ok(())
+    }
+
+    fn forget_identity(&self, instance: &Instance) -> anyhow::Result<()> {
+        let identity =
+            instance_identity(&instance.cluster, &instance.record.process).replace('/', "-");
+        self.options.ca.iter().try_for_each(|ca| remove(&ca.join(&identity)))
     }
 
     fn last_error(&self, instance: &Instance) -> String {

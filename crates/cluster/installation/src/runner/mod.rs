@@ -1,16 +1,19 @@
 //! Runs the instances and endpoints that the control plane assigns to this host.
 //!
 //! The `agent` crate decides. `machine` carries it out, with `children` (processes) and `clients` (connections). `domain`
-//! and `certificates` keep the certificates that clients verify.
+//! and `certificates` keep the certificates that clients verify. `users`, `limits` and `resources` keep clusters apart.
 
 mod certificates;
 pub(crate) mod children;
 mod clients;
 mod domain;
+mod limits;
 mod machine;
 mod options;
+mod resources;
 mod sql;
 mod start;
+mod users;
 
 pub use children::{ROUTER_NAME, is_service};
 pub use options::{AgentOptions, DevelopmentCluster};

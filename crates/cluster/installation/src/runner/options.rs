@@ -31,7 +31,11 @@ pub struct AgentOptions {
     pub cache_size: Option<u64>,
     /// The operating system user of the instances.
     pub user: String,
-    /// That of the router.
+    /// Whether clusters that have a user id of their own run as that one too.
+    pub shared_user: bool,
+    /// The memory for instances with a class. If it is given, one that does not fit is refused.
+    pub instance_memory: Option<u64>,
+    /// The operating system user of the router.
     pub router_user: Option<String>,
     /// The instances' audit log.
     pub audit_log: Option<PathBuf>,

@@ -6,10 +6,10 @@ use registry::DbCluster;
 use serde_json::{Value, json};
 
 use super::listing::{self, Listing};
-use super::restore::Periods;
 use super::{Action, action};
 use crate::model::backtracks::{self, Backtrack};
 use crate::model::notes::{self, Operation};
+use crate::model::periods::Periods;
 use crate::model::state::{State, invalid_state};
 use crate::model::store;
 use crate::protocol::error::require;

@@ -9,14 +9,14 @@ use registry::{
 use serde_json::{Value, json};
 
 use super::listing::{self, Listing};
-use super::options::{self, DAY_SECONDS, Options};
-use super::{Action, action, global, instances, snapshots, tags};
+use super::options::{self, DAY_SECONDS};
+use super::{Action, action, aws_options, global, instances, snapshots, tags};
 use crate::model::events::Source;
 use crate::model::login::Login;
 use crate::model::names::{CLUSTER, new_name};
 use crate::model::notes::{self, Operation};
 use crate::model::state::{self, State, invalid_state};
-use crate::model::{self, engines, groups, store};
+use crate::model::{self, engines, groups, store, subnets};
 use crate::protocol::error::require;
 use crate::{Error, Params, Result};
 
@@ -31,18 +31,11 @@ pub(super) const ACTIONS: &[Action] = &[
         &[
             options::PARAMETERS,
             "Engine EngineVersion MasterUsername MasterUserPassword DatabaseName AvailabilityZones",
-            "StorageEncrypted Tags GlobalClusterIdentifier",
+            "StorageEncrypted Tags GlobalClusterIdentifier DBSubnetGroupName",
+            aws_options::PARAMETERS,
         ],
     ),
     action("DescribeDBClusters", list, &["DBClusterIdentifier IncludeShared", listing::PARAMETERS]),
-    action(
-        "ModifyDBCluster",
-        modify,
-        &[
-            options::PARAMETERS,
-            "ApplyImmediately MasterUserPassword EngineVersion AllowMajorVersionUpgrade",
-        ],
-    ),
     action("StopDBCluster", stop, &["DBClusterIdentifier"]),
     action("StartDBCluster", start, &["DBClusterIdentifier"]),
     action("FailoverDBCluster", fail_over, &["DBClusterIdentifier TargetDBInstanceIdentifier"]),
@@ -57,9 +50,11 @@ const LISTING: Listing = Listing {
     name: "DBClusters",
     order: &["DBClusterIdentifier"],
     filters: &[
+        ("clone-group-id", "CloneGroupId"),
         ("db-cluster-id", "DBClusterIdentifier"),
         ("db-cluster-resource-id", "DbClusterResourceId"),
         ("engine", "Engine"),
+        ("engine-mode", "EngineMode"),
     ],
 };
 
@@ -131,10 +126,10 @@ pub(super) fn describe(state: &State<'_>, status: &ClusterStatus) -> Value {
         "DBClusterArn": state.arn(CLUSTER, &cluster.name),
         "DbClusterResourceId": resource_id(cluster.id),
         "Status": state.status(status),
-        "StatusInfos": problems.chain(elsewhere).chain(inactive).collect::<Vec<_>>(),
+        "StatusInfos": problems.chain(elsewhere).chain(inactive).chain(dialect_note(cluster)).collect::<Vec<_>>(),
         "ClusterCreateTime": annotations.get(notes::CREATED),
         "Engine": engines::name(&cluster.engine),
-        "EngineVersion": cluster.engine.version,
+        "EngineVersion": engines::version_of(cluster),
         "EngineMode": "provisioned",
         "Endpoint": host(registry::WRITER_ENDPOINT),
         "ReaderEndpoint": host(registry::READER_ENDPOINT),
@@ -145,7 +140,7 @@ pub(super) fn describe(state: &State<'_>, status: &ClusterStatus) -> Value {
         "AvailabilityZones": state.zones,
         "MultiAZ": cluster.instances.windows(2).any(|pair| pair[0].zone != pair[1].zone),
         "DBClusterMembers": members.collect::<Vec<_>>(),
-        "DBClusterParameterGroup": groups::name_in(annotations, &cluster.engine),
+        "DBClusterParameterGroup": groups::name_in(annotations, cluster),
         "StorageEncrypted": state.is_encrypted,
         "BackupRetentionPeriod": retention_days(state, cluster),
         "BacktrackWindow": notes::get::<u64>(annotations, notes::BACKTRACK_WINDOW),
@@ -158,9 +153,40 @@ pub(super) fn describe(state: &State<'_>, status: &ClusterStatus) -> Value {
         "GlobalClusterIdentifier": global.or_else(|| Operation::joins(cluster)),
         "TagList": tags::describe(&notes::tags(annotations)),
     });
+    aws_options::describe(&[annotations], &mut described);
+    // AWS leaves out the standard type, and Terraform expects that.
+    if described["StorageType"] == "aurora" {
+        described["StorageType"].take();
+    }
+    described["DBSubnetGroup"] = subnets::name_of(cluster).into();
+    described["CloneGroupId"] = clone_group(state, cluster).into();
+    described["ReadReplicaIdentifiers"] = json!([]);
+    described["HttpEndpointEnabled"] = false.into();
+    described["ActivityStreamStatus"] = "stopped".into();
     add_restorable_times(state, cluster, &mut described);
     add_write_forwarding(status, &mut described);
     described
+}
+
+/// Says which server is behind a version number of Aurora's.
+fn dialect_note(cluster: &DbCluster) -> Option<Value> {
+    let (engine, given) = (&cluster.engine, engines::version_of(cluster));
+    let message = format!(
+        "EngineVersion {given} runs as {} {}, with its SQL dialect",
+        engine.profile().server,
+        engine.version
+    );
+    engines::aurora_version(engine, given)
+        .map(|_| json!({ "StatusType": "engine", "Normal": true, "Message": message }))
+}
+
+/// As a UUID, if the cluster is a clone or has one.
+fn clone_group(state: &State<'_>, cluster: &DbCluster) -> Option<String> {
+    let of = |cluster: &DbCluster| notes::get::<u64>(&cluster.annotations, notes::CLONE_GROUP);
+    let id = of(cluster).or_else(|| {
+        state.clusters.iter().filter_map(|other| of(&other.cluster)).find(|id| *id == cluster.id)
+    })?;
+    Some(format!("{:08x}-0000-4000-8000-{:012x}", id >> 32, id as u32))
 }
 
 fn add_write_forwarding(
@@ -201,7 +227,7 @@ fn list(state: &State<'_>, params: &Params) -> Result<Value> {
     LISTING.page(params, chosen.iter().map(|status| describe(state, status)))
 }
 
-fn master(
+pub(super) fn master(
     state: &State<'_>,
     engine: &EngineVersion,
     name: &str,
@@ -244,35 +270,6 @@ fn create(state: &State<'_>, params: &Params) -> Result<Value> {
         spec.database = sql_name(params, "DatabaseName")?.or(spec.database);
     }
     Ok(answer(state, &options::create(state, &spec)?))
-}
-
-fn modify(state: &State<'_>, params: &Params) -> Result<Value> {
-    let status = state.named_cluster(params)?;
-    let cluster = &status.cluster;
-    require(state.status(status) != "deleting", || invalid_state(cluster, "is being deleted"))?;
-    engines::check_same(params, &cluster.engine)?;
-    require(params.number("Port", 0..=u16::MAX)?.is_none_or(|port| port == cluster.port), || {
-        Error::combination("Port cannot be changed; restore or clone the cluster with another one")
-    })?;
-    // A record of 0.2.0 must learn what its group sets before it leaves the group. The action then starts again.
-    groups::reconcile(state.control, [cluster])?;
-    let mut changes =
-        Options::read(state, params, &cluster.engine, Some(cluster))?.changes(cluster);
-    if let Some(password) = params.text("MasterUserPassword") {
-        require(state.global_of(cluster).is_none_or(registry::GlobalView::is_primary), || {
-            Error::combination("MasterUserPassword can be changed only in the primary region")
-        })?;
-        let login = Login::of(cluster);
-        let master = master(state, &cluster.engine, login.user(&cluster.engine), password)?;
-        changes.push(ClusterChange::Master(master));
-    }
-    let changed = state.change(cluster, changes)?;
-    Source::cluster(&cluster.name).record(
-        state.control,
-        "configuration change",
-        "DB cluster modified",
-    );
-    Ok(answer(state, &changed))
 }
 
 fn stop(state: &State<'_>, params: &Params) -> Result<Value> {

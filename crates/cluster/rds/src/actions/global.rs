@@ -61,6 +61,9 @@ const LISTING: Listing = Listing {
 pub(super) struct Record {
     name: String,
     engine: EngineVersion,
+    /// The `EngineVersion` that was asked for.
+    #[serde(default)]
+    label: Option<String>,
     database: Option<String>,
     deletion_protection: bool,
     pub tags: Tags,
@@ -236,7 +239,7 @@ fn describe(state: &State<'_>, Global { record, view }: &Global) -> Value {
         "GlobalClusterArn": GLOBAL.arn("", &record.name),
         "Status": view.as_ref().map_or("available", status),
         "Engine": engines::name(&record.engine),
-        "EngineVersion": record.engine.version,
+        "EngineVersion": engines::shown(record.label.as_ref(), &record.engine),
         "DatabaseName": record.database,
         "StorageEncrypted": state.is_encrypted && regions.all(|region| region.encrypted != Some(false)),
         "DeletionProtection": record.deletion_protection,
@@ -285,6 +288,7 @@ fn create(state: &State<'_>, params: &Params) -> Result<Value> {
     };
     engines::check_same(params, &engine)?;
     let mut record = new_record(&name, &engine);
+    record.value.label = params.text("EngineVersion").map(str::to_owned);
     record.value.deletion_protection = params.is_set("DeletionProtection")?;
     record.value.tags = tags::given(params)?;
     record.value.database = super::clusters::sql_name(params, "DatabaseName")?;

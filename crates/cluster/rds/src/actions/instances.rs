@@ -1,29 +1,40 @@
 //! Actions on instances.
 
-use registry::{ClusterChange, ClusterStatus, DbState, InstanceSpec, InstanceStatus, ProblemCode};
+use registry::sizes::{Size, WANTED, class_edits, class_of, shortfall};
+use registry::{
+    ClusterChange, ClusterPhase, ClusterStatus, DbState, InstanceSpec, InstanceStatus, ProblemCode,
+};
 use serde_json::{Value, json};
 
 use super::listing::{self, Listing};
-use super::{Action, action, clusters, options, tags};
+use super::{Action, action, aws_options, certificates, clusters, options, subnets, tags};
 use crate::model::events::Source;
 use crate::model::groups::{self, Group};
 use crate::model::login::Login;
 use crate::model::names::{INSTANCE, INSTANCE_GROUP, new_name};
-use crate::model::notes::{self, Edits};
+use crate::model::notes::{self, Edits, Operation};
 use crate::model::state::{self, State};
+use crate::model::subnets::name_of;
 use crate::model::{engines, store};
 use crate::protocol::error::require;
 use crate::{Error, Params, Result};
 
 const OPTIONS: &str = "DBInstanceIdentifier DBInstanceClass Engine EngineVersion PromotionTier \
-    DBParameterGroupName AutoMinorVersionUpgrade CopyTagsToSnapshot PreferredMaintenanceWindow";
-/// The class of an instance that was not created through this API.
-const CLASS_DEFAULT: &str = "db.sixfold";
+    DBParameterGroupName AutoMinorVersionUpgrade CopyTagsToSnapshot PreferredMaintenanceWindow DBSubnetGroupName";
+const NEW_NAME: &str = "NewDBInstanceIdentifier";
 
 pub(super) const ACTIONS: &[Action] = &[
-    action("CreateDBInstance", create, &[OPTIONS, "DBClusterIdentifier AvailabilityZone Tags"]),
+    action(
+        "CreateDBInstance",
+        create,
+        &[OPTIONS, aws_options::PARAMETERS, "DBClusterIdentifier AvailabilityZone Tags"],
+    ),
     action("DescribeDBInstances", list, &["DBInstanceIdentifier", listing::PARAMETERS]),
-    action("ModifyDBInstance", modify, &[OPTIONS, "ApplyImmediately"]),
+    action(
+        "ModifyDBInstance",
+        modify,
+        &[OPTIONS, aws_options::PARAMETERS, NEW_NAME, "ApplyImmediately"],
+    ),
     action("RebootDBInstance", reboot, &["DBInstanceIdentifier"]),
     action(
         "DeleteDBInstance",
@@ -67,7 +78,8 @@ fn describe(state: &State<'_>, status: &ClusterStatus, at: usize) -> Value {
     let failure =
         cluster.annotations.get(notes::FAILURE).filter(|_| observed.state != DbState::Deleting);
     let stall = status.problem.as_ref().filter(|_| state::is_stall(status.state));
-    let problems = failure.into_iter().chain(observed.problem.as_ref().or(stall));
+    let shortfall = shortfall(instance);
+    let problems = failure.into_iter().chain(observed.problem.as_ref().or(stall)).chain(&shortfall);
     let problems = problems
         .map(|message| json!({ "StatusType": "instance", "Normal": false, "Message": message }));
     let is_full = status.state == DbState::StorageFull && observed.is_writer;
@@ -75,27 +87,31 @@ fn describe(state: &State<'_>, status: &ClusterStatus, at: usize) -> Value {
         DbState::Available if is_full => DbState::StorageFull,
         state => state,
     };
-    json!({
+    let own_status = match Operation::of(cluster) {
+        _ if failure.is_some() => "failed",
+        Some(Operation::Rename { .. } | Operation::Upgrade(_)) => state.status(status),
+        _ => state::state_name(own_state),
+    };
+    let mut described = json!({
         "DBInstanceIdentifier": instance.name,
         "DBInstanceArn": state.arn(INSTANCE, &instance.name),
         "DbiResourceId": format!("db-{:016X}", instance.id),
         "DBClusterIdentifier": cluster.name,
-        "DBInstanceStatus": if failure.is_some() { "failed" } else { state::state_name(own_state) },
+        "DBInstanceStatus": own_status,
         "StatusInfos": problems.collect::<Vec<_>>(),
         "InstanceCreateTime": annotations.get(notes::CREATED),
-        "DBInstanceClass": annotations.get(notes::CLASS).map_or(CLASS_DEFAULT, String::as_str),
+        "DBInstanceClass": class_of(instance),
         "Engine": engines::name(&cluster.engine),
-        "EngineVersion": cluster.engine.version,
+        "EngineVersion": engines::version_of(cluster),
         "Endpoint": { "Address": host, "Port": address.port() },
         "AvailabilityZone": instance.zone,
         "PromotionTier": instance.tier,
         "MasterUsername": login.user(&cluster.engine),
         "DBName": login.database,
         "DBParameterGroups": [{
-            "DBParameterGroupName": groups::name_in(annotations, &cluster.engine),
+            "DBParameterGroupName": groups::name_in(annotations, cluster),
             "ParameterApplyStatus": apply_status(status, observed),
         }],
-        "StorageType": "aurora",
         "StorageEncrypted": state.is_encrypted,
         "BackupRetentionPeriod": clusters::retention_days(state, cluster),
         "PreferredMaintenanceWindow": annotations.get(notes::MAINTENANCE_WINDOW),
@@ -103,7 +119,19 @@ fn describe(state: &State<'_>, status: &ClusterStatus, at: usize) -> Value {
         "CopyTagsToSnapshot": notes::is_set(annotations, notes::COPY_TAGS),
         "PendingModifiedValues": {},
         "TagList": tags::describe(&notes::tags(annotations)),
-    })
+    });
+    aws_options::describe(&[annotations, &cluster.annotations], &mut described);
+    for list in ["DBSecurityGroups", "OptionGroupMemberships", "ReadReplicaDBInstanceIdentifiers"] {
+        described[list] = json!([]);
+    }
+    let subnets =
+        state.subnet_group(name_of(cluster)).map(|group| subnets::describe(state, &group.value));
+    described["DBSubnetGroup"] =
+        subnets.unwrap_or_else(|_| json!({ subnets::NAME: name_of(cluster) }));
+    described["CACertificateIdentifier"] = cluster.domain().map(|_| certificates::NAME).into();
+    described["PreferredBackupWindow"] = json!(cluster.annotations.get(notes::BACKUP_WINDOW));
+    described["MultiAZ"] = false.into();
+    described
 }
 
 pub(super) fn describe_all(state: &State<'_>) -> Vec<Value> {
@@ -136,13 +164,16 @@ fn read_options(
     let engine = &status.cluster.engine;
     state.require_alive(status)?;
     engines::check_same(params, engine)?;
-    let mut edits = options::shared_edits(params)?;
-    let class = params.parsed("DBInstanceClass", "a name such as db.r6g.large", |class| {
-        let allowed = |c: char| c.is_ascii_alphanumeric() || ".-".contains(c);
-        (class.starts_with("db.") && class.len() <= 63 && class.chars().all(allowed))
-            .then(|| class.to_owned())
-    })?;
-    edits.extend(class.map(|class| (notes::CLASS.to_owned(), Some(class))));
+    let (mut edits, subnets) = (options::shared_edits(state, params)?, name_of(&status.cluster));
+    require(
+        params.text(subnets::NAME).is_none_or(|given| given.eq_ignore_ascii_case(subnets)),
+        || Error::combination(format!("DBSubnetGroupName must be the cluster's, {subnets}")),
+    )?;
+    if let Some(class) = params.text("DBInstanceClass") {
+        let of_class =
+            class_edits(class, notes::get(&status.cluster.annotations, notes::CAPACITY_MAX));
+        edits.extend(of_class.map_err(|why| Error::value(format!("DBInstanceClass: {why}")))?);
+    }
     let group = options::group(state, params, ("DBParameterGroupName", INSTANCE_GROUP), engine)?;
     edits.extend(group.iter().flat_map(Group::edits));
     Ok((edits, params.number("PromotionTier", 0..=15)?, group))
@@ -191,13 +222,12 @@ fn change(
     state: &State<'_>,
     status: &ClusterStatus,
     name: &str,
-    change: ClusterChange,
+    changes: Vec<ClusterChange>,
 ) -> Result<Value> {
-    let changed =
-        state.change(&status.cluster, vec![change]).map_err(|error| match error.code {
-            "InvalidDBClusterStateFault" => Error::new("InvalidDBInstanceState", error),
-            _ => error,
-        })?;
+    let changed = state.change(&status.cluster, changes).map_err(|error| match error.code {
+        "InvalidDBClusterStateFault" => Error::new("InvalidDBInstanceState", error),
+        _ => error,
+    })?;
     Ok(answer(state, &changed, name))
 }
 
@@ -205,17 +235,31 @@ fn modify(state: &State<'_>, params: &Params) -> Result<Value> {
     let (status, InstanceStatus { name, .. }) = named(state, params)?;
     let (annotations, tier, group) = read_options(state, params, status)?;
     let parameters = group.map(|group| group.values());
-    change(
-        state,
-        status,
-        name,
-        ClusterChange::ModifyInstance { name: name.clone(), tier, parameters, annotations },
-    )
+    let size = status.cluster.instance(name).and_then(Size::wanted_by).map(Size::encode);
+    let is_resized = annotations.get(WANTED).is_some_and(|wanted| *wanted != size);
+    let mut changes =
+        vec![ClusterChange::ModifyInstance { name: name.clone(), tier, parameters, annotations }];
+    if is_resized
+        && params.is_set("ApplyImmediately")?
+        && status.cluster.phase == ClusterPhase::Running
+    {
+        changes.push(ClusterChange::Reboot(name.clone()));
+    }
+    let to = params
+        .text(NEW_NAME)
+        .map(|_| new_name(params, NEW_NAME))
+        .transpose()?
+        .filter(|to| to != name);
+    if let Some(to) = &to {
+        require(state.instance(to).is_err(), || INSTANCE.exists(to))?;
+        changes.push(ClusterChange::RenameInstance { name: name.clone(), to: to.clone() });
+    }
+    change(state, status, to.as_ref().unwrap_or(name), changes)
 }
 
 fn reboot(state: &State<'_>, params: &Params) -> Result<Value> {
     let (status, InstanceStatus { name, .. }) = named(state, params)?;
-    let answer = change(state, status, name, ClusterChange::Reboot(name.clone()))?;
+    let answer = change(state, status, name, vec![ClusterChange::Reboot(name.clone())])?;
     Source::instance(&status.cluster.name, name).record(
         state.control,
         "availability",
@@ -240,5 +284,5 @@ fn delete(state: &State<'_>, params: &Params) -> Result<Value> {
             super::clusters::how_to_unprotect(&cluster.name)
         ))
     })?;
-    change(state, status, name, ClusterChange::RemoveInstance(name.clone()))
+    change(state, status, name, vec![ClusterChange::RemoveInstance(name.clone())])
 }

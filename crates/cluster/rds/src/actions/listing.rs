@@ -66,11 +66,12 @@ impl Listing {
     }
 }
 
-/// Whether the field has this value, or lists a member cluster of this name.
+/// Whether the field has this value, or lists it or a member cluster of this name.
 fn has(item: &Value, field: &str, value: &str) -> bool {
     let members = item[field].as_array().into_iter().flatten();
-    let clusters =
-        members.filter_map(|member| Some(split_arn(member["DBClusterArn"].as_str()?)?.2));
+    let clusters = members.filter_map(|member| {
+        member.as_str().or_else(|| Some(split_arn(member["DBClusterArn"].as_str()?)?.2))
+    });
     item[field].as_str().into_iter().chain(clusters).any(|own| own.eq_ignore_ascii_case(value))
 }
 

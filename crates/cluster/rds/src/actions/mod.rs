@@ -1,10 +1,15 @@
 //! The actions. Each lists the parameters that it honours; any other is refused by name before it runs (rule A4).
 
+mod automated;
+mod aws_options;
 mod backtrack;
+mod certificates;
+mod cluster_changes;
 mod clusters;
 mod endpoints;
 mod events;
 mod global;
+pub(crate) mod inside;
 mod instances;
 mod listing;
 mod options;
@@ -12,6 +17,7 @@ pub(crate) mod overview;
 mod parameters;
 mod restore;
 mod snapshots;
+mod subnets;
 mod tags;
 mod versions;
 
@@ -26,14 +32,18 @@ const VERSION: &str = "2014-10-31";
 
 const ALL: &[&[Action]] = &[
     backtrack::ACTIONS,
+    certificates::ACTIONS,
+    cluster_changes::ACTIONS,
     clusters::ACTIONS,
     endpoints::ACTIONS,
     events::ACTIONS,
     global::ACTIONS,
+    inside::ACTIONS,
     instances::ACTIONS,
     parameters::ACTIONS,
     restore::ACTIONS,
     snapshots::ACTIONS,
+    subnets::ACTIONS,
     tags::ACTIONS,
     versions::ACTIONS,
 ];
@@ -44,6 +54,8 @@ const NEUTRAL: &[(&str, &str)] = &[
     ("DatabaseInsightsMode", "standard"),
     ("EngineLifecycleSupport", "open-source-rds-extended-support-disabled"),
     ("EngineMode", "provisioned"),
+    ("LicenseModel", "general-public-license"),
+    ("LicenseModel", "postgresql-license"),
     ("MasterUserAuthenticationType", "password"),
     ("MonitoringInterval", "0"),
     ("NetworkType", "IPV4"),
@@ -65,7 +77,12 @@ const fn action(name: &'static str, run: Run, parameters: &'static [&'static str
 
 impl Action {
     pub fn only_reads(&self) -> bool {
-        self.name.starts_with("Describe") || self.name.starts_with("List")
+        ["Describe", "Download", "List"].iter().any(|start| self.name.starts_with(start))
+    }
+
+    /// A log has the text of statements.
+    pub fn needs_full_key(&self) -> bool {
+        !self.only_reads() || self.name.starts_with("Download")
     }
 
     /// Whether its outcome depends on which snapshots there are.
@@ -87,7 +104,8 @@ impl Action {
         let refused = params.fields().filter(|(name, field)| {
             !is_known(name) && !field.value().is_some_and(|value| is_neutral(name, value))
         });
-        let refused: Vec<_> = refused.map(|(name, _)| abbreviate(name, 80)).collect();
+        let refused: Vec<_> =
+            refused.map(|(name, _)| aws_options::explained(&abbreviate(name, 80))).collect();
         require(refused.is_empty(), || {
             let (names, action) = (refused.join(", "), self.name);
             Error::combination(format!(

@@ -1,12 +1,13 @@
 //! The options that creating, restoring and modifying a cluster have in common.
 
+use registry::sizes::{SERVERLESS, class_edits, class_of};
 use registry::{
     ClusterChange, ClusterSpec, ClusterStatus, DbCluster, EngineVersion, WriteForwarding,
 };
 
-use super::tags;
+use super::{aws_options, certificates, subnets, tags};
 use crate::model::groups::{self, Group};
-use crate::model::names::{CLUSTER, CLUSTER_GROUP, Kind, new_name};
+use crate::model::names::{CLUSTER_GROUP, Kind, new_name};
 use crate::model::notes::{self, Edits};
 use crate::model::state::State;
 use crate::model::{engines, group_copies, store};
@@ -40,9 +41,13 @@ impl Options {
         engine: &EngineVersion,
         known: Option<&DbCluster>,
     ) -> Result<Options> {
-        let mut options = Options { edits: shared_edits(params)?, ..Options::default() };
+        let mut options = Options { edits: shared_edits(state, params)?, ..Options::default() };
         if let Some(protected) = params.flag("DeletionProtection")? {
             options.edits.insert(notes::DELETION_PROTECTION.into(), Some(protected.to_string()));
+        }
+        if let Some(version) = params.text("EngineVersion") {
+            engines::check_minor(state.control, engine, version)?;
+            options.edits.insert(notes::ENGINE_VERSION.into(), Some(version.to_owned()));
         }
         options.read_retention(state, params, known)?;
         let forwards = |parameter: &str| {
@@ -126,22 +131,42 @@ impl Options {
         }
     }
 
+    /// Takes out what belongs to the new version of an upgrade; returns the parameter group's name.
+    pub fn postpone(&mut self) -> Option<String> {
+        self.edits.remove(notes::ENGINE_VERSION);
+        self.group.take().map(|group| group.name)
+    }
+
     pub fn changes(self, cluster: &DbCluster) -> Vec<ClusterChange> {
         let forwarding = self.write_forwarding(cluster.write_forwarding);
         let parameters = self.group.iter().flat_map(|group| group_copies::apply(cluster, group));
         let auto_pause = self.auto_pause.map(ClusterChange::AutoPause);
+        let capacity =
+            self.edits.get(notes::CAPACITY_MAX).and_then(|most| most.as_ref()?.parse().ok());
+        let serverless = cluster
+            .instances
+            .iter()
+            .filter(|instance| capacity.is_some() && class_of(instance) == SERVERLESS);
+        let resized = serverless.map(|instance| ClusterChange::ModifyInstance {
+            name: instance.name.clone(),
+            tier: None,
+            parameters: None,
+            annotations: class_edits(SERVERLESS, capacity).unwrap_or_default(),
+        });
         [ClusterChange::Annotate(self.edits), ClusterChange::WriteForwarding(forwarding)]
             .into_iter()
             .chain(parameters)
             .chain(auto_pause)
+            .chain(resized)
             .collect()
     }
 }
 
 /// The options that instances have too. Sixfold backs up continuously and has no scheduled maintenance, so the
 /// windows are only kept.
-pub(super) fn shared_edits(params: &Params) -> Result<Edits> {
-    let mut edits = Edits::new();
+pub(super) fn shared_edits(state: &State<'_>, params: &Params) -> Result<Edits> {
+    certificates::check(state, params)?;
+    let mut edits = aws_options::edits(params)?;
     for (parameter, note) in [
         ("CopyTagsToSnapshot", notes::COPY_TAGS),
         ("AutoMinorVersionUpgrade", notes::MINOR_UPGRADES),
@@ -176,8 +201,8 @@ pub(super) fn group(
 ) -> Result<Option<Group>> {
     let Some(name) = params.text(parameter) else { return Ok(None) };
     let group = groups::find(state.control, kind, name)?.value;
-    require(group.engine == *engine, || {
-        let (own, needed) = (engines::family(&group.engine), engines::family(engine));
+    require(engines::has_family(engine, &group.family()), || {
+        let (own, needed) = (group.family(), engines::family(engine));
         Error::combination(format!("{parameter} {name} is of family {own}, but {needed} is needed"))
     })?;
     Ok(Some(group))
@@ -198,11 +223,7 @@ pub(super) fn new_cluster(
     engine: EngineVersion,
 ) -> Result<ClusterSpec> {
     let name = new_name(params, "DBClusterIdentifier")?;
-    require(state.cluster(&name).is_err(), || CLUSTER.exists(&name))?;
-    require(state.volume(&name).is_none(), || Error {
-        message: format!("a volume named {name} already exists; see `sixfold volume list`"),
-        ..CLUSTER.exists(&name)
-    })?;
+    state.require_free(&name)?;
     check_encryption(state, params)?;
     require(
         params.texts("AvailabilityZones")?.iter().all(|zone| state.zones.contains(*zone)),
@@ -213,6 +234,9 @@ pub(super) fn new_cluster(
     )?;
     let mut options = Options::read(state, params, &engine, None)?;
     options.edits.extend(options.group.iter().flat_map(group_copies::cluster_edits));
+    if let Some(name) = params.text(subnets::NAME) {
+        options.edits.extend(state.subnet_group(name)?.value.edits());
+    }
     Ok(ClusterSpec {
         name,
         engine,

@@ -1,5 +1,6 @@
 //! What the console shows of the API's resources, from one reading of the state.
 
+use registry::sizes::{Resources, reserved_bytes};
 use serde_json::{Value, json};
 
 use super::{clusters, events, global, instances, snapshots};
@@ -22,8 +23,20 @@ pub(crate) fn describe(state: &State<'_>, wanted: &str) -> Result<Value> {
     }
     recent.sort_by_key(|event| event.time);
     recent.drain(..recent.len().saturating_sub(EVENTS_MAX));
-    let own =
-        state.snapshots.iter().filter(|of| Some(of.value.cluster_id) == selected.map(|it| it.id));
+    let (hosts, resources) = (state.control.hosts()?, Resources::all(state.control)?);
+    let all_instances = || state.clusters.iter().flat_map(|status| &status.cluster.instances);
+    let hosts = hosts.iter().map(|status| {
+        let (name, mut described) = (&status.host.name, json!(status));
+        described["resources"] = json!(resources.get(name));
+        described["reserved_bytes"] = reserved_bytes(all_instances(), name).into();
+        described["instances"] =
+            all_instances().filter(|instance| instance.listener.host == *name).count().into();
+        described
+    });
+    let (own, others): (Vec<_>, Vec<_>) = state
+        .snapshots
+        .iter()
+        .partition(|of| Some(of.value.cluster_id) == selected.map(|it| it.id));
     Ok(json!({
         "now": Time::now().to_string(),
         "region": state.region,
@@ -31,7 +44,9 @@ pub(crate) fn describe(state: &State<'_>, wanted: &str) -> Result<Value> {
         "reader": selected.and_then(|cluster| cluster.client_address(registry::READER_ENDPOINT)),
         "clusters": state.clusters.iter().map(|of| clusters::describe(state, of)).collect::<Vec<_>>(),
         "instances": instances::describe_all(state),
-        "snapshots": own.map(|of| snapshots::describe(state, &of.value)).collect::<Vec<_>>(),
+        "hosts": Value::from_iter(hosts),
+        "snapshots": Value::from_iter(own.iter().map(|of| snapshots::describe(state, &of.value))),
+        "other_snapshots": Value::from_iter(others.iter().map(|of| snapshots::describe(state, &of.value))),
         "global_clusters": global::describe_all(state)?,
         "events": recent.iter().map(|event| events::describe(state, event)).collect::<Vec<_>>(),
         "restorable": state.retention.map(|_| periods),

@@ -15,6 +15,7 @@ use crate::{Error, Params, Result};
 
 const GROUPS_MAX: usize = 200;
 const SETTINGS_MAX: usize = 200;
+const FAMILY: &str = "DBParameterGroupFamily";
 const CREATE: &str = "DBParameterGroupFamily Description Tags";
 const RESET: &str = "ResetAllParameters Parameters";
 
@@ -77,6 +78,28 @@ pub(super) const ACTIONS: &[Action] = &[
     action("ModifyDBParameterGroup", |s, p| INSTANCE.modify(s, p), &[INSTANCE_NAME, "Parameters"]),
     action("ResetDBParameterGroup", |s, p| INSTANCE.reset(s, p), &[INSTANCE_NAME, RESET]),
     action("DeleteDBParameterGroup", |s, p| INSTANCE.delete(s, p), &[INSTANCE_NAME]),
+    action(
+        "CopyDBClusterParameterGroup",
+        |s, p| CLUSTER.copy(s, p),
+        &[
+            "SourceDBClusterParameterGroupIdentifier TargetDBClusterParameterGroupIdentifier",
+            "TargetDBClusterParameterGroupDescription Tags",
+        ],
+    ),
+    action(
+        "CopyDBParameterGroup",
+        |s, p| INSTANCE.copy(s, p),
+        &[
+            "SourceDBParameterGroupIdentifier TargetDBParameterGroupIdentifier",
+            "TargetDBParameterGroupDescription Tags",
+        ],
+    ),
+    action(
+        "DescribeEngineDefaultClusterParameters",
+        engine_defaults,
+        &[FAMILY, listing::PARAMETERS],
+    ),
+    action("DescribeEngineDefaultParameters", engine_defaults, &[FAMILY, listing::PARAMETERS]),
 ];
 
 const SETTINGS: Listing = Listing {
@@ -90,7 +113,7 @@ impl Level {
         json!({
             self.name: group.name,
             format!("{}Arn", self.group): state.arn(self.kind, &group.name),
-            "DBParameterGroupFamily": engines::family(&group.engine),
+            FAMILY: group.family(),
             "Description": group.description,
         })
     }
@@ -109,31 +132,47 @@ impl Level {
     }
 
     fn create(&self, state: &State<'_>, params: &Params) -> Result<Value> {
+        let (name, family) =
+            (new_name(params, self.name)?, params.required(FAMILY)?.to_ascii_lowercase());
+        let (engine, description) = (
+            engines::of_family(state.control, &family)?,
+            params.required("Description")?.to_owned(),
+        );
+        self.add(
+            state,
+            Group {
+                name,
+                engine,
+                family: Some(family),
+                description,
+                tags: tags::given(params)?,
+                ..Group::default()
+            },
+        )
+    }
+
+    fn copy(&self, state: &State<'_>, params: &Params) -> Result<Value> {
+        let source = groups::find(
+            state.control,
+            self.kind,
+            params.required(&format!("Source{}Identifier", self.group))?,
+        )?;
+        let name = new_name(params, &format!("Target{}Identifier", self.group))?;
+        let description = params.required(&format!("Target{}Description", self.group))?.to_owned();
+        self.add(state, Group { name, description, tags: tags::given(params)?, ..source.value })
+    }
+
+    fn add(&self, state: &State<'_>, group: Group) -> Result<Value> {
         // A group that a recovery has lost must not be replaced by an empty one.
         groups::reconcile(state.control, state.clusters.iter().map(|status| &status.cluster))?;
-        let (name, all) = (new_name(params, self.name)?, groups::all(state.control, self.kind)?);
-        require(all.iter().all(|group| group.value.name != name), || self.kind.exists(&name))?;
+        let (name, all) = (&group.name, groups::all(state.control, self.kind)?);
+        require(all.iter().all(|other| other.value.name != *name), || self.kind.exists(name))?;
         require(all.iter().filter(|group| !group.value.is_default()).count() < GROUPS_MAX, || {
             Error::new(
                 "DBParameterGroupQuotaExceeded",
                 format!("there may be at most {GROUPS_MAX} such groups"),
             )
         })?;
-        let (family, installed) =
-            (params.required("DBParameterGroupFamily")?, engines::installed(state.control)?);
-        let engine =
-            installed.iter().find(|engine| engines::family(engine).eq_ignore_ascii_case(family));
-        let engine = engine.ok_or_else(|| {
-            let families: Vec<String> = installed.iter().map(engines::family).collect();
-            Error::value(format!("DBParameterGroupFamily must be one of {}", families.join(", ")))
-        })?;
-        let group = Group {
-            name,
-            engine: engine.clone(),
-            description: params.required("Description")?.to_owned(),
-            tags: tags::given(params)?,
-            ..Group::default()
-        };
         let answer = json!({ self.group: self.describe(state, &group) });
         Stored::new(groups::key(self.kind, &group.name), group).save(state.control)?;
         Ok(answer)
@@ -149,16 +188,23 @@ impl Level {
     }
 
     fn settings(&self, state: &State<'_>, params: &Params) -> Result<Value> {
-        let all = self.named(state, params)?.value.parameters.into_iter().map(|(name, setting)| {
-            json!({
-                "ParameterName": name,
-                "ParameterValue": setting.value,
-                "ApplyMethod": setting.apply_method,
-                "Source": "user",
-                "IsModifiable": true,
-            })
-        });
-        SETTINGS.page(params, all.filter(|item| listing::matches(params, item, &["Source"])))
+        let (group, source) = (self.named(state, params)?.value, params.text("Source"));
+        let mut all = match state.api.defaults.of(&group.engine) {
+            Err(error) if source.is_some_and(|source| source != "user") => return Err(error),
+            found => found.unwrap_or_default(),
+        };
+        for (name, setting) in group.parameters {
+            let described = all
+                .entry(name.clone())
+                .or_insert_with(|| json!({ "ParameterName": name, "IsModifiable": true }));
+            described["ParameterValue"] = setting.value.into();
+            described["ApplyMethod"] = setting.apply_method.into();
+            described["Source"] = "user".into();
+        }
+        SETTINGS.page(
+            params,
+            all.into_values().filter(|item| listing::matches(params, item, &["Source"])),
+        )
     }
 
     fn modify(&self, state: &State<'_>, params: &Params) -> Result<Value> {
@@ -227,6 +273,16 @@ impl Level {
         }
         group.delete(state.control).map(|()| Value::Null)
     }
+}
+
+fn engine_defaults(state: &State<'_>, params: &Params) -> Result<Value> {
+    let family = params.required(FAMILY)?;
+    let mut page = SETTINGS.page(
+        params,
+        state.api.defaults.of(&engines::of_family(state.control, family)?)?.into_values(),
+    )?;
+    page[FAMILY] = family.into();
+    Ok(json!({ "EngineDefaults": page }))
 }
 
 fn invalid_state(group: &Group, problem: &str) -> Error {

@@ -3,13 +3,14 @@
 use registry::ClusterChange;
 use serde_json::{Value, json};
 
-use super::{Action, action, global};
-use crate::model::groups;
+use super::{Action, action, automated, global};
 use crate::model::names::{
-    CLUSTER, CLUSTER_GROUP, ENDPOINT, GLOBAL, INSTANCE, INSTANCE_GROUP, SNAPSHOT, split_arn,
+    CLUSTER, CLUSTER_GROUP, ENDPOINT, GLOBAL, INSTANCE, INSTANCE_GROUP, SNAPSHOT, SUBNET_GROUP,
+    split_arn,
 };
 use crate::model::notes::{self, Edits, Tags};
 use crate::model::state::State;
+use crate::model::{groups, subnets};
 use crate::protocol::error::require;
 use crate::{Error, Params, Result};
 
@@ -64,12 +65,34 @@ fn resource<'a>(state: &'a State<'_>, params: &Params) -> Result<(Tags, Save<'a>
     let (_, kind, name) =
         split_arn(arn).filter(|arn| [state.region, ""].contains(&arn.0)).ok_or_else(wrong)?;
     let control = state.control;
+    if kind == SNAPSHOT.arn
+        && let Some(snapshot) = automated::find(state, name)?
+    {
+        return Ok((
+            snapshot.tags,
+            Box::new(|_| {
+                Err(Error::value("an automated snapshot cannot be tagged; copy it first"))
+            }),
+        ));
+    }
     if kind == SNAPSHOT.arn {
         let mut snapshot = state.snapshot(name)?.clone();
         let old = snapshot.value.tags.clone();
         let save = move |tags| {
             snapshot.value.tags = tags;
             snapshot.save(control)
+        };
+        return Ok((old, Box::new(save)));
+    }
+    if kind == SUBNET_GROUP.arn {
+        let mut group = state.subnet_group(name)?.clone();
+        let old = group.value.tags.clone();
+        let save = move |tags| {
+            require(group.value.name != subnets::DEFAULT, || {
+                Error::value("the default subnet group cannot be tagged")
+            })?;
+            group.value.tags = tags;
+            group.save(control)
         };
         return Ok((old, Box::new(save)));
     }

@@ -196,6 +196,7 @@ fn describe(
         login: cluster.map(Login::of).unwrap_or_default(),
         tags: Tags::new(),
         is_missing: false,
+        source: None,
     };
     Stored::new(key, snapshot)
 }

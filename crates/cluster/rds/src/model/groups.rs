@@ -3,13 +3,14 @@
 
 use std::collections::BTreeMap;
 
+use registry::annotations::DEFERRED;
 use registry::{Client, ClusterChange, DbCluster, EngineVersion, Parameters};
 use serde::{Deserialize, Serialize};
 
 use super::engines;
 use super::events::Source;
 use super::group_copies::{self, Held, held};
-use super::names::Kind;
+use super::names::{Kind, split_arn};
 use super::notes::{self, Edits, Tags};
 use super::store::{self, Stored};
 use crate::Result;
@@ -20,6 +21,9 @@ const FOLDER: &str = "rds/groups/";
 pub(crate) struct Group {
     pub name: String,
     pub engine: EngineVersion,
+    /// As it was given; missing in a record of 0.2.0.
+    #[serde(default)]
+    pub family: Option<String>,
     pub description: String,
     /// Counts changes of the parameters.
     pub revision: u64,
@@ -41,6 +45,20 @@ impl Group {
         Group { name, engine: engine.clone(), description, ..Group::default() }
     }
 
+    pub fn family(&self) -> String {
+        self.family.clone().unwrap_or_else(|| engines::family(&self.engine))
+    }
+
+    /// Gives an instance this group.
+    pub fn for_instance(&self, name: &str) -> ClusterChange {
+        ClusterChange::ModifyInstance {
+            name: name.to_owned(),
+            tier: None,
+            parameters: Some(self.values()),
+            annotations: self.edits(),
+        }
+    }
+
     pub fn is_default(&self) -> bool {
         self.name.starts_with("default.")
     }
@@ -53,7 +71,10 @@ impl Group {
     pub fn edits(&self) -> Edits {
         let note = |name: &str, value: String| (name.into(), (!self.is_default()).then_some(value));
         let revision = note(notes::GROUP_REVISION, self.revision.to_string());
-        [note(notes::GROUP, self.name.clone()), revision].into()
+        let mut deferred = self.values();
+        deferred.retain(|name, _| self.parameters[name].apply_method == "pending-reboot");
+        let deferred = serde_json::to_string(&deferred).ok().filter(|_| !deferred.is_empty());
+        [note(notes::GROUP, self.name.clone()), revision, (DEFERRED.to_owned(), deferred)].into()
     }
 }
 
@@ -62,8 +83,11 @@ pub(crate) fn key(kind: Kind, name: &str) -> String {
 }
 
 /// The group of a cluster or an instance with these annotations.
-pub(crate) fn name_in(annotations: &Parameters, engine: &EngineVersion) -> String {
-    annotations.get(notes::GROUP).cloned().unwrap_or_else(|| Group::default_of(engine).name)
+pub(crate) fn name_in(annotations: &Parameters, cluster: &DbCluster) -> String {
+    let default = || {
+        format!("default.{}", engines::family_for(&cluster.engine, engines::version_of(cluster)))
+    };
+    annotations.get(notes::GROUP).cloned().unwrap_or_else(default)
 }
 
 /// The groups of one kind, with the default ones.
@@ -75,6 +99,17 @@ pub(crate) fn all(control: &Client, kind: Kind) -> Result<Vec<Stored<Group>>> {
 }
 
 pub(crate) fn find(control: &Client, kind: Kind, name: &str) -> Result<Stored<Group>> {
+    let name = &split_arn(name).map_or(name, |(.., name)| name).to_ascii_lowercase();
+    if let Some(family) = name.strip_prefix("default.")
+        && let Ok(engine) = engines::of_family(control, family)
+    {
+        let group = Group {
+            name: name.clone(),
+            family: Some(family.to_owned()),
+            ..Group::default_of(&engine)
+        };
+        return Ok(Stored::new(key(kind, name), group));
+    }
     let mut all = all(control, kind)?.into_iter();
     all.find(|group| group.value.name.eq_ignore_ascii_case(name))
         .ok_or_else(|| kind.not_found(name))
@@ -111,12 +146,7 @@ fn reconcile_one(control: &Client, cluster: &DbCluster, groups: &[Stored<Group>]
         match copy.instance {
             _ if group.revision == copy.revision && copy.values.is_some() => {}
             None => changes.extend(group_copies::apply(cluster, group)),
-            Some(name) => changes.push(ClusterChange::ModifyInstance {
-                name: name.to_owned(),
-                tier: None,
-                parameters: Some(group.values()),
-                annotations: group.edits(),
-            }),
+            Some(name) => changes.push(group.for_instance(name)),
         }
     }
     if !changes.is_empty() {

@@ -5,6 +5,7 @@
 
 pub(crate) mod backtracks;
 mod comparison;
+pub(crate) mod defaults;
 pub(crate) mod discovery;
 pub(crate) mod engines;
 pub(crate) mod events;
@@ -13,8 +14,10 @@ pub(crate) mod groups;
 pub(crate) mod login;
 pub(crate) mod names;
 pub(crate) mod notes;
+pub(crate) mod periods;
 pub(crate) mod regions;
 pub(crate) mod snapshots;
 pub(crate) mod state;
 pub(crate) mod store;
+pub(crate) mod subnets;
 pub(crate) mod timelines;

@@ -52,6 +52,8 @@ pub(crate) const CLUSTER_GROUP: Kind = kind(
 );
 pub(crate) const INSTANCE_GROUP: Kind =
     kind("pg", "DB parameter group", "DBParameterGroupNotFound", "DBParameterGroupAlreadyExists");
+pub(crate) const SUBNET_GROUP: Kind =
+    kind("subgrp", "DB subnet group", "DBSubnetGroupNotFoundFault", "DBSubnetGroupAlreadyExists");
 pub(crate) const GLOBAL: Kind = kind(
     "global-cluster",
     "global cluster",

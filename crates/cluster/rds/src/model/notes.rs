@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::str::FromStr;
 
 pub(crate) use registry::{DELETION_PROTECTION, INHERITED_MASTER};
-use registry::{DbCluster, Parameters, text};
+use registry::{DbCluster, EngineVersion, Parameters, text};
 use serde::{Deserialize, Serialize};
 use types::VolumeId;
 
@@ -22,7 +22,11 @@ pub(crate) const BACKUP_WINDOW: &str = "backup-window";
 pub(crate) const MAINTENANCE_WINDOW: &str = "maintenance-window";
 pub(crate) const CAPACITY_MIN: &str = "capacity-min";
 pub(crate) const CAPACITY_MAX: &str = "capacity-max";
-pub(crate) const CLASS: &str = "class";
+/// The `EngineVersion` that was asked for, such as a minor version.
+pub(crate) const ENGINE_VERSION: &str = "engine-version";
+pub(crate) const SUBNET_GROUP: &str = "subnet-group";
+/// In a clone, the id of the cluster that its line of clones began with.
+pub(crate) const CLONE_GROUP: &str = "clone-group";
 /// The database of a copy, which it has from its source.
 pub(crate) const DATABASE: &str = "database";
 pub(crate) const GROUP: &str = "parameter-group";
@@ -60,10 +64,26 @@ pub(crate) enum Operation {
         /// The primary's control plane.
         primary: Option<String>,
     },
+    Rename {
+        to: String,
+        /// A volume with a new name counts as a copy, so one that was active is activated again.
+        was_active: bool,
+    },
+    Upgrade(Upgrade),
     Delete {
         /// The final snapshot's identifier, and its name in the backup.
         snapshot: Option<(String, String)>,
     },
+}
+
+/// A major upgrade, and the parameter groups that the cluster and its instances get after it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Upgrade {
+    pub to: EngineVersion,
+    /// As it was asked for.
+    pub label: String,
+    pub cluster_group: Option<String>,
+    pub instance_group: Option<String>,
 }
 
 impl Operation {

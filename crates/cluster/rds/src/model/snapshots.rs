@@ -8,7 +8,7 @@ use types::VolumeId;
 use super::login::Login;
 use super::notes::{self, Tags};
 use super::store::{self, Stored};
-use crate::{Result, Time, keys};
+use crate::{Point, Result, Time, keys};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -38,9 +38,44 @@ pub(crate) struct Snapshot {
     /// Whether the backup's location does not show it, although nobody has deleted it: the backup has moved.
     #[serde(default)]
     pub is_missing: bool,
+    /// What it is a copy of (rule A10).
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub source: Option<Original>,
 }
 
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Original {
+    pub name: String,
+    #[serde(with = "text")]
+    pub volume: VolumeId,
+    pub point: Point,
+}
+
+/// Begins the identifier of an automated snapshot.
+pub(crate) const AUTOMATED: &str = "rds:";
+
 impl Snapshot {
+    pub fn is_automated(&self) -> bool {
+        self.name.starts_with(AUTOMATED)
+    }
+
+    /// Where it is in its volume's backup.
+    pub fn point(&self) -> Point {
+        if self.is_automated() {
+            Point::Time(self.time)
+        } else {
+            Point::Snapshot(self.backup_name.clone())
+        }
+    }
+
+    /// The name of the volume that it is taken from. A copy has a temporary one.
+    pub fn volume_name(&self) -> String {
+        let unique = self.backup_name.rsplit('_').next().unwrap_or_default();
+        self.source
+            .as_ref()
+            .map_or_else(|| self.cluster.clone(), |_| format!("snapshot-copy-{unique}"))
+    }
+
     /// Whether the command line took it. Its key is then its name, which a later snapshot may have too. The API's keys
     /// are unique, and end with a suffix that the identifier lacks.
     pub fn has_plain_key(&self) -> bool {
@@ -80,6 +115,7 @@ pub(crate) fn new(
         login: Login::of(cluster),
         tags: if copies_tags { notes::tags(&cluster.annotations) } else { Tags::new() },
         is_missing: false,
+        source: None,
     };
     Stored::new(format!("{FOLDER}{name}"), snapshot)
 }
@@ -118,6 +154,7 @@ pub(crate) fn example(name: &str, key: &str, time: i64) -> Snapshot {
         login: Login::default(),
         tags: Tags::new(),
         is_missing: false,
+        source: None,
     }
 }
 

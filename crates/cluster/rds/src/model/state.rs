@@ -1,5 +1,6 @@
 //! The installation as one request sees it.
 
+use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -9,10 +10,11 @@ use registry::{
 };
 use types::VolumeId;
 
-use super::names::{CLUSTER, ENDPOINT, INSTANCE, Kind, SNAPSHOT};
+use super::names::{CLUSTER, ENDPOINT, INSTANCE, Kind, SNAPSHOT, SUBNET_GROUP};
 use super::notes::{self, Operation};
 use super::snapshots::{self, Snapshot, Status};
 use super::store::Stored;
+use super::subnets::{self, SubnetGroup};
 use crate::protocol::error::require;
 use crate::{Api, Error, Params, Result, Time};
 
@@ -31,6 +33,8 @@ pub(crate) struct State<'a> {
     pub retention: Option<Duration>,
     /// The seconds of the clusters that have their own.
     pub retentions: BTreeMap<String, u64>,
+    /// Read when they are first needed.
+    subnet_groups: OnceCell<Vec<Stored<SubnetGroup>>>,
     /// The volumes whose backup must not be called restorable.
     endangered: BTreeSet<VolumeId>,
 }
@@ -54,6 +58,7 @@ impl State<'_> {
             clusters: control.clusters()?,
             volumes: control.volumes()?,
             snapshots: snapshots::all(control)?,
+            subnet_groups: OnceCell::new(),
             globals: control.globals()?,
             zones: nodes.iter().map(|node| node.az.to_string()).collect(),
             is_encrypted: !nodes.is_empty() && in_use.all(|node| encrypts(node.name.as_str())),
@@ -87,7 +92,7 @@ impl State<'_> {
     pub fn instance(&self, given: &str) -> Result<(&ClusterStatus, usize)> {
         let name = INSTANCE.name_in(self.region, given);
         let mut found = self.clusters.iter().filter_map(|status| {
-            Some((status, status.cluster.instances.iter().position(|of| of.name == name)?))
+            Some((status, status.cluster.instances.iter().position(|of| of.is_called(&name))?))
         });
         found.next().ok_or_else(|| INSTANCE.not_found(given))
     }
@@ -116,6 +121,40 @@ impl State<'_> {
                 )))
             }
         }
+    }
+
+    /// With the default one.
+    pub fn subnet_groups(&self) -> Result<&[Stored<SubnetGroup>]> {
+        if let Some(known) = self.subnet_groups.get() {
+            return Ok(known);
+        }
+        let all = subnets::all(self.control, &self.zones, &self.clusters)?;
+        Ok(self.subnet_groups.get_or_init(|| all))
+    }
+
+    pub fn subnet_group(&self, given: &str) -> Result<&Stored<SubnetGroup>> {
+        let found =
+            self.subnet_groups()?.iter().find(|group| group.value.name.eq_ignore_ascii_case(given));
+        found.ok_or_else(|| {
+            let error = SUBNET_GROUP.not_found(given);
+            Error::new(
+                error.code,
+                format!("{error}; create it, or use `default`, which has every zone"),
+            )
+        })
+    }
+
+    /// Fails if a cluster or a volume has this name, or is about to get it.
+    pub fn require_free(&self, name: &str) -> Result<()> {
+        let takes_it = |status: &ClusterStatus| {
+            status.cluster.name == name
+                || matches!(Operation::of(&status.cluster), Some(Operation::Rename { to, .. }) if to == name)
+        };
+        require(!self.clusters.iter().any(takes_it), || CLUSTER.exists(name))?;
+        require(self.volume(name).is_none(), || Error {
+            message: format!("a volume named {name} already exists; see `sixfold volume list`"),
+            ..CLUSTER.exists(name)
+        })
     }
 
     pub fn volume(&self, name: &str) -> Option<&VolumeInfo> {
@@ -174,7 +213,9 @@ impl State<'_> {
 
     fn status_in(&self, cluster: &DbCluster, state: DbState) -> &'static str {
         let is_taken = |of: &Stored<Snapshot>| {
-            of.value.cluster_id == cluster.id && of.value.status == Status::Creating
+            of.value.cluster_id == cluster.id
+                && of.value.status == Status::Creating
+                && of.value.source.is_none()
         };
         let is_switching = self.volume(&cluster.name).is_some_and(|of| of.next_writer.is_some());
         // A global cluster's primary joins once an instance has created the database. Terraform adds none until the
@@ -187,6 +228,8 @@ impl State<'_> {
             (Some(Operation::Delete { .. }), _) | (_, DbState::Deleting) => "deleting",
             _ if cluster.annotations.contains_key(notes::FAILURE) => "failed",
             (Some(Operation::Backtrack(_)), _) => "backtracking",
+            (Some(Operation::Rename { .. }), _) => "renaming",
+            (Some(Operation::Upgrade(_)), _) => "upgrading",
             (Some(_), _) => "creating",
             (None, DbState::Available | DbState::Paused) if is_switching => "failing-over",
             (None, DbState::Available | DbState::Paused) if self.snapshots.iter().any(is_taken) => {

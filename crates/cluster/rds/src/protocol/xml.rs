@@ -9,6 +9,7 @@ const NAMESPACE: &str = "http://rds.amazonaws.com/doc/2014-10-31/";
 /// What the items of each list are called, unless that is `member`. `StatusInfos` depends on its parent.
 const ITEMS: &[(&str, &str)] = &[
     ("AvailabilityZones", "AvailabilityZone"),
+    ("Certificates", "Certificate"),
     ("DBClusterBacktracks", "DBClusterBacktrack"),
     ("DBClusterEndpoints", "DBClusterEndpointList"),
     ("DBClusterMembers", "DBClusterMember"),
@@ -19,12 +20,17 @@ const ITEMS: &[(&str, &str)] = &[
     ("DBEngineVersions", "DBEngineVersion"),
     ("DBInstances", "DBInstance"),
     ("DBParameterGroups", "DBParameterGroup"),
+    ("DBSubnetGroups", "DBSubnetGroup"),
+    ("DescribeDBLogFiles", "DescribeDBLogFilesDetails"),
     ("EventCategories", "EventCategory"),
     ("Events", "Event"),
     ("GlobalClusterMembers", "GlobalClusterMember"),
     ("GlobalClusters", "GlobalClusterMember"),
+    ("OrderableDBInstanceOptions", "OrderableDBInstanceOption"),
     ("Parameters", "Parameter"),
+    ("Subnets", "Subnet"),
     ("TagList", "Tag"),
+    ("ValidUpgradeTarget", "UpgradeTarget"),
 ];
 
 /// Whether XML 1.0 can carry the character.

@@ -5,7 +5,9 @@ use admin::backups::ClusterBackup;
 use crate::Api;
 use crate::model::events::{MESSAGE_BYTES_MAX, Source};
 use crate::model::notes::Operation;
+use crate::model::snapshots::{self, Snapshot};
 use crate::model::state::is_being_removed;
+use crate::model::store::Stored;
 
 /// The folder of those decisions in the control store.
 pub(super) const FOLDER: &str = "rds/backup-deletions/";
@@ -20,7 +22,14 @@ pub(super) fn step(api: &Api, marked: &ClusterBackup, failures: u32) -> anyhow::
         cluster.name == marked.name() && (has_operation || is_being_removed(cluster))
     });
     if !marked.is_due(control)? {
-        return if is_deleting { Ok(()) } else { marked.unmark(control) };
+        let is_its_copy = |record: &Stored<Snapshot>| {
+            record.value.source.is_some() && record.value.volume_name() == marked.name()
+        };
+        return if is_deleting || snapshots::all(control)?.iter().any(is_its_copy) {
+            Ok(())
+        } else {
+            marked.unmark(control)
+        };
     }
     let report = |category, message: String| {
         source.record(

@@ -5,10 +5,13 @@
 
 mod backups;
 mod claims;
+mod copies;
 mod observer;
 mod operations;
+mod rename;
 mod snapshots;
 mod stalls;
+mod upgrade;
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Condvar, Mutex, PoisonError};
@@ -135,9 +138,8 @@ impl Reconciler {
         let health = control.health().inspect_err(|_| self.observer.miss(begun))?;
         let clusters = control.clusters()?;
         self.observer.observe(control, &clusters, &control.topology()?.nodes, &health);
-        let deletions = self.start_backups(api)?;
-        self.start_operations(api, &clusters, deletions)?;
-        self.start_snapshots(api)?;
+        let claimed = [self.start_backups(api)?, self.start_snapshots(api)?].concat();
+        self.start_operations(api, &clusters, claimed)?;
         let all = clusters.iter().map(|status| &status.cluster);
         groups::reconcile(control, all.filter(|it| !state::is_being_removed(it)))?;
         if self.expired.is_none_or(|at| at.elapsed() > EXPIRE_EVERY) {
@@ -184,17 +186,20 @@ impl Reconciler {
         self.claims.release_others(api, &keys)
     }
 
-    fn start_snapshots(&mut self, api: &Arc<Api>) -> Result<()> {
+    /// Returns the keys of the claims that it needs. Only a copy has one.
+    fn start_snapshots(&mut self, api: &Arc<Api>) -> Result<Vec<String>> {
         let mut keys = Vec::new();
         for snapshot in model::snapshots::all(&api.control)? {
             if matches!(snapshot.value.status, Status::Creating | Status::Deleting) {
-                let (api, key) = (Arc::clone(api), snapshot.key.clone());
-                self.snapshots
-                    .start(&key, move |failures| snapshots::step(&api, snapshot, failures));
+                let (api, key) = (Arc::clone(api), snapshot.key.replace('/', "."));
+                if snapshot.value.source.is_none() || self.claims.hold(&api, &key)? {
+                    self.snapshots
+                        .start(&key, move |failures| snapshots::step(&api, snapshot, failures));
+                }
                 keys.push(key);
             }
         }
         self.snapshots.keep(&keys);
-        Ok(())
+        Ok(keys)
     }
 }

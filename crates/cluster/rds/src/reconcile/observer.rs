@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use registry::{
-    Client, ClusterStatus, DbState, Health, InstanceStatus, NodeHealth, NodeInfo, NodeState,
+    Client, ClusterStatus, DbInstance, DbState, Health, InstanceStatus, NodeHealth, NodeInfo,
+    NodeState,
 };
 
 use super::stalls;
@@ -82,11 +83,16 @@ impl Observer {
 
     fn observe_writer(&mut self, control: &Client, status: &ClusterStatus) {
         let writes = |of: &&InstanceStatus| of.is_writer && of.state == DbState::Available;
-        let Some(writer) = status.instances.iter().find(writes) else { return };
+        let writer = status
+            .instances
+            .iter()
+            .find(writes)
+            .and_then(|writer| status.cluster.instance(&writer.name));
+        let Some(writer) = writer else { return };
         if self
             .writers
-            .insert(status.cluster.id, writer.name.clone())
-            .is_some_and(|old| old != writer.name)
+            .insert(status.cluster.id, writer.process.clone())
+            .is_some_and(|old| old != writer.process)
         {
             let message = format!("Completed failover to DB instance {}", writer.name);
             Source::cluster(&status.cluster.name).record(control, "failover", &message);
@@ -133,7 +139,21 @@ fn observe_cluster(control: &Client, old: Option<&ClusterStatus>, now: &ClusterS
     {
         Source::cluster(cluster).record(control, category, &format!("DB cluster {message}"));
     }
-    let before = old.map_or(&[][..], |old| &old.instances);
+    let mut before = old.map_or_else(Vec::new, |old| old.instances.clone());
+    for (status, record) in before.iter_mut().zip(old.iter().flat_map(|old| &old.cluster.instances))
+    {
+        let is_renamed = |new: &&DbInstance| {
+            (new.id, &new.process) == (record.id, &record.process) && new.name != record.name
+        };
+        if let Some(new) = now.cluster.instances.iter().find(is_renamed) {
+            Source::instance(cluster, &new.name).record(
+                control,
+                "configuration change",
+                &format!("Renamed from {}", record.name),
+            );
+            status.name.clone_from(&new.name);
+        }
+    }
     for instance in &now.instances {
         let old = before.iter().find(|old| old.name == instance.name).map(|old| old.state);
         if let Some((category, message)) = change(old, instance.state, instance.problem.as_deref())

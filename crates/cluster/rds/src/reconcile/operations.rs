@@ -6,6 +6,7 @@ use anyhow::{Context as _, ensure};
 use input::abbreviate;
 use registry::{Client, ClusterChange, DbCluster, DeleteVolume, GlobalChange, VolumeInfo};
 
+use super::{rename, upgrade};
 use crate::model::backtracks::{self, Backtrack, HISTORY_MAX};
 use crate::model::events::Source;
 use crate::model::notes::{self, Operation};
@@ -50,6 +51,19 @@ pub(super) fn step(
             }
             Err(error) => Err(error),
         },
+        Operation::Rename { to, was_active } => {
+            rename::step(&api.control, cluster, to, *was_active)
+        }
+        Operation::Upgrade(wanted) => {
+            let progress = ClusterProgress { control: &api.control, cluster: &cluster.name };
+            match upgrade::run(&api.control, cluster, wanted, &progress) {
+                // Each attempt may stop the writer, so it is not repeated.
+                Err(error) if !is_passing(&error) => {
+                    return finish(api, cluster, operation, Some(&format!("{error:#}")));
+                }
+                outcome => outcome.map(|()| true),
+            }
+        }
         Operation::Join { global, primary } => join(api, cluster, global, primary.as_deref()),
         Operation::Delete { snapshot } => delete(api, cluster, snapshot.as_ref()),
     };
@@ -77,6 +91,8 @@ fn finish(
         Operation::Clone { .. } => ("Clone", true),
         Operation::Join { .. } => ("Joining the global cluster", true),
         Operation::Backtrack(_) => ("Backtrack", false),
+        Operation::Rename { .. } => ("Rename", false),
+        Operation::Upgrade(_) => ("Upgrade", false),
         Operation::Delete { .. } => ("Deletion", false),
     };
     if let Operation::Backtrack(backtrack) = operation {
@@ -99,6 +115,7 @@ fn finish(
         changes.push(ClusterChange::Delete { keep_volume: false });
     }
     let is_deleted = changes.len() > 1;
+    changes.extend(matches!(operation, Operation::Rename { .. }).then_some(ClusterChange::Start));
     control.change_cluster_at(&now.name, Some(now.version), changes)?;
     match failure {
         Some(why) => Source::cluster(&now.name).record(control, "failure", &why),

@@ -5,6 +5,7 @@ use std::time::Duration;
 use anyhow::{Context as _, bail, ensure};
 use registry::BackupState;
 
+use super::copies;
 use super::operations::is_passing;
 use crate::model::events::{MESSAGE_BYTES_MAX, Source};
 use crate::model::snapshots::{Snapshot, Status};
@@ -19,6 +20,11 @@ const ARCHIVER_WITHIN: Duration = Duration::from_secs(60);
 const TAKEN_WITHIN: Duration = Duration::from_secs(3600);
 
 pub(super) fn step(api: &Api, mut stored: Stored<Snapshot>, failures: u32) -> anyhow::Result<()> {
+    let prepared = if stored.value.status == Status::Creating {
+        copies::prepare(api, &mut stored)
+    } else {
+        Ok(())
+    };
     let snapshot = stored.value.clone();
     let (control, source) = (&api.control, Source::snapshot(&snapshot.cluster, &snapshot.name));
     let backup = control.backup()?;
@@ -35,9 +41,10 @@ pub(super) fn step(api: &Api, mut stored: Stored<Snapshot>, failures: u32) -> an
         source.record(control, "deletion", "Snapshot deleted");
         return Ok(());
     }
-    let why = match take(api, &snapshot, &backup) {
+    let why = match prepared.and_then(|()| take(api, &snapshot, &backup)) {
         Ok(Progress::Requested) => return Ok(()),
         Ok(Progress::Taken(time)) => {
+            copies::clean_up(api, &snapshot)?;
             (stored.value.status, stored.value.time) = (Status::Available, time);
             stored.save(control)?;
             source.record(control, "backup", "Snapshot created");
@@ -49,6 +56,7 @@ pub(super) fn step(api: &Api, mut stored: Stored<Snapshot>, failures: u32) -> an
         Err(error) if is_passing(&error) || failures + 1 < FAILURES_MAX => return Err(error),
         Err(error) => format!("{error:#}"),
     };
+    copies::clean_up(api, &snapshot)?;
     stored.value.status = Status::Failed;
     stored.save(control)?;
     report(api, source, &format!("Snapshot failed: {why}"));
@@ -59,6 +67,9 @@ pub(super) fn step(api: &Api, mut stored: Stored<Snapshot>, failures: u32) -> an
 /// Withdraws the request for the snapshot, but not for a later one that has its key.
 fn withdraw(backend: &dyn Backend, snapshot: &Snapshot) -> anyhow::Result<()> {
     let Snapshot { volume, backup_name, time, .. } = snapshot;
+    if volume.0 == 0 {
+        return Ok(());
+    }
     if snapshot.has_plain_key() && backend.snapshot_time(*volume, backup_name)? != Some(*time) {
         // A snapshot has no time while a new archiver takes over, but is still listed.
         let mut listed = backend.snapshots()?.into_iter().flat_map(|backup| backup.snapshots);
@@ -85,12 +96,16 @@ enum Progress {
 }
 
 fn take(api: &Api, snapshot: &Snapshot, backup: &BackupState) -> anyhow::Result<Progress> {
-    let Snapshot { volume, backup_name, cluster, .. } = snapshot;
+    let Snapshot { volume, backup_name, .. } = snapshot;
     if backup.config.is_none() {
         return Ok(Progress::Impossible);
     }
     // Asked first: a volume that is deleted after this may still have had its snapshot taken.
-    let is_live = api.control.volumes()?.iter().any(|of| of.id == *volume && of.name == *cluster);
+    let is_live = api
+        .control
+        .volumes()?
+        .iter()
+        .any(|of| of.id == *volume && of.name == snapshot.volume_name());
     let unusable = "the API server cannot use the backup";
     if let Some(time) = api.backend.snapshot_time(*volume, backup_name).context(unusable)? {
         return Ok(Progress::Taken(time));

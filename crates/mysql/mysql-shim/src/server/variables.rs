@@ -102,8 +102,10 @@ const UNLOGGED: [(&str, usize); 6] = [
     ("div_precision_increment", 1),
 ];
 
-/// The values with which this server started, as replicas do.
+/// The values with which this server started.
 struct AtStart {
+    /// Whether a parameter has set one, which a replica may lack.
+    is_custom: bool,
     session: [(Variable, Vec<u8>); UNLOGGED.len()],
     /// `innodb_default_row_format`, and the address of its value's name.
     row_format: (Variable, usize),
@@ -116,7 +118,11 @@ static AT_START: LazyLock<AtStart> = LazyLock::new(|| {
         (variable, unsafe { std::slice::from_raw_parts(variable.global(), bytes) }.to_vec())
     });
     let row_format = Variable::named("innodb_default_row_format");
-    AtStart { session, row_format: (row_format, row_format.choice()) }
+    AtStart {
+        is_custom: std::env::var_os(mysql_seam::CHANGES_DDL).is_some(),
+        session,
+        row_format: (row_format, row_format.choice()),
+    }
 });
 
 /// Whether a replica would run the session's DDL under other settings.
@@ -126,7 +132,7 @@ pub fn has_unlogged_settings(session: Session) -> bool {
         unsafe { std::slice::from_raw_parts::<u8>(variable.stored(session), first.len()) != first }
     };
     let (row_format, first) = AT_START.row_format;
-    AT_START.session.iter().any(differs) || row_format.choice() != first
+    AT_START.is_custom || AT_START.session.iter().any(differs) || row_format.choice() != first
 }
 
 pub fn is_logged(session: Session) -> bool {

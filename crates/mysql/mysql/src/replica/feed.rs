@@ -89,10 +89,18 @@ impl<'a> Feed<'a> {
     }
 
     /// Runs until `is_over`. The error says why the server cannot follow any further.
-    pub fn run(mut self, mut tail: Tail, members: &Members) -> anyhow::Result<()> {
+    pub fn run(
+        mut self,
+        mut tail: Tail,
+        members: &Members,
+        changes_ddl: bool,
+    ) -> anyhow::Result<()> {
         self.send(&binlog::announcement(FILE));
         self.send(tail.splitter.format.as_deref().unwrap_or_default());
-        let is_quiet = tail.activity.is_quiet();
+        let was_busy = (!tail.activity.is_quiet())
+            .then_some("a statement may have been running when it started");
+        let ddl_obstacle =
+            was_busy.or(changes_ddl.then_some("its parameters may change what DDL does"));
         let mut durable = (tail.read_at, Instant::now());
         while !(self.is_over)() {
             let (before, is_read) = (self.sent, tail.read_at == durable.0);
@@ -100,7 +108,7 @@ impl<'a> Feed<'a> {
                 members.survey(durable.0).context(Unreachable).and_then(|(route, newest)| {
                     let learned = Instant::now();
                     tail.advance(&route, &mut |group, end| {
-                        self.pass(group, end, durable, is_quiet)
+                        self.pass(group, end, durable, ddl_obstacle)
                     })?;
                     Ok((newest.durable, learned))
                 });
@@ -129,7 +137,7 @@ impl<'a> Feed<'a> {
         mut group: Group,
         end: Place,
         durable: (Lsn, Instant),
-        is_quiet: bool,
+        ddl_obstacle: Option<&'static str>,
     ) -> anyhow::Result<()> {
         if let Some(why) = group.obstacle {
             bail!(why);
@@ -138,7 +146,7 @@ impl<'a> Feed<'a> {
             match judge(statement) {
                 Replay::Control => {}
                 Replay::Different(why) => bail!(why),
-                _ if !is_quiet => bail!("a statement may have been running when it started"),
+                _ if let Some(why) = ddl_obstacle => bail!(why),
                 Replay::Similar(why) => lock(self.progress).flaw = Some(why),
                 Replay::Same => {}
             }

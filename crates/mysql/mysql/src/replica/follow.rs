@@ -95,10 +95,18 @@ impl Follower {
             _home: home,
         };
         tracing::info!(pin = %at, ms = follower.start_time.as_millis(), "MariaDB has started on the volume");
-        follower.follow(tail, Arc::clone(members), port).map(|()| follower)
+        follower
+            .follow(tail, Arc::clone(members), port, host.settings.changes_ddl())
+            .map(|()| follower)
     }
 
-    fn follow(&self, tail: Tail, members: Arc<Members>, port: u16) -> anyhow::Result<()> {
+    fn follow(
+        &self,
+        tail: Tail,
+        members: Arc<Members>,
+        port: u16,
+        changes_ddl: bool,
+    ) -> anyhow::Result<()> {
         let (sockets, password) = (Arc::clone(&self.sockets), random_password()?);
         // Recovery has committed exactly the transactions in the pinned binary log.
         let start = format!(
@@ -109,7 +117,7 @@ impl Follower {
             feed::FILE
         );
         self.spawn("feed", move |progress, is_over| {
-            Feed::accept(&sockets, &password, progress, is_over)?.run(tail, &members)
+            Feed::accept(&sockets, &password, progress, is_over)?.run(tail, &members, changes_ddl)
         })?;
         // Only recovery reads the writer's older logs.
         self.server.board.binlogs_missing_below.store(0, Relaxed);

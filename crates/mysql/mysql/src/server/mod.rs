@@ -94,6 +94,7 @@ impl Server {
         let child = spawn(host, &data, role, inherited)
             .with_context(|| format!("cannot start {}", host.programs.server.display()))?;
         drop(theirs);
+        crate::catalog::lock(&host.shared.servers).push((child.id(), Arc::downgrade(&board)));
         let alive = Arc::new(());
         let watched = Arc::downgrade(&alive);
         let locked = settings::locked(host.programs.series(), is_replica);

@@ -65,7 +65,7 @@ pub fn define_account(user: &str, host: &str, password_hash: &str) -> String {
     );
     format!(
         "INSERT INTO mysql.global_priv (User, Host, Priv) VALUES ({}, {}, {login}) \
-         ON DUPLICATE KEY UPDATE Priv = JSON_MERGE_PATCH(JSON_REMOVE(Priv, '$.auth_or'), {login}); FLUSH PRIVILEGES",
+         ON DUPLICATE KEY UPDATE Priv = JSON_MERGE_PATCH(JSON_REMOVE(Priv, '$.auth_or', '$.account_locked'), {login}); FLUSH PRIVILEGES",
         quote(user),
         quote(host)
     )

@@ -90,6 +90,7 @@ pub fn spawn(
         .env(INHERITED, numbers.map(|number| number.to_string()).collect::<Vec<_>>().join(","))
         .env(INSTANCE, config.name.as_str())
         .env(RELEASE, host.programs.release())
+        .envs(host.settings.changes_ddl().then_some((mysql_seam::CHANGES_DDL, "1")))
         .env_remove("NOTIFY_SOCKET")
         .current_dir(&config.dir)
         .process_group(0)

@@ -24,7 +24,7 @@ use crate::functions;
 use crate::ingest::split::Router;
 use crate::ingest::state::Shared;
 use crate::ingest::xids::Xids;
-use crate::server::{certificate, settings};
+use crate::server::{certificate, preload, settings};
 
 /// A data directory that is removed when it is no longer needed.
 #[derive(Debug)]
@@ -54,6 +54,7 @@ impl Scratch {
         }
         let scratch = Scratch { path };
         let program = pg_bin.join("initdb");
+        let (preload, _open) = preload::for_user_name(options.shim.as_deref())?;
         let output = Command::new(&program)
             .arg("-D")
             .arg(&scratch.path)
@@ -61,7 +62,7 @@ impl Scratch {
             .args(&locale)
             .args(options.checksum_argument(pg_bin)?)
             .args(["--no-sync", "--no-instructions"])
-            .env_remove("LD_PRELOAD")
+            .env("LD_PRELOAD", preload)
             .output()
             .with_context(|| format!("cannot start {}", program.display()))?;
         if !output.status.success() {

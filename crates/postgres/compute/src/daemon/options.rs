@@ -36,6 +36,8 @@ pub struct ComputeOptions {
     pub write_forwarding: bool,
     /// The installation, once the volume has been found.
     pub(crate) installation: Option<types::ClusterId>,
+    /// The preload library, which gives `initdb` a name for a user without an account.
+    pub(crate) shim: Option<PathBuf>,
 }
 
 impl ComputeOptions {

@@ -4,7 +4,7 @@
 //! privileges, which `pg_dump` then prints, and take an object id from their range.
 
 /// Raised whenever a definition changes, so that writers install them again.
-pub(crate) const VERSION: u8 = 2;
+pub(crate) const VERSION: u8 = 3;
 
 /// The object ids follow this one in the order of [`FUNCTIONS`]. `initdb` stays far below, and users begin at 16384.
 const FIRST_OID: u32 = 16_350;
@@ -34,8 +34,12 @@ const fn rows(name: &'static str, setting: &'static str, columns: Fields) -> Fun
     Function { name, parameters: &[], returns: Returns::Rows(setting, columns), body: "" }
 }
 
+const fn fault(name: &'static str, parameters: Fields, body: &'static str) -> Function {
+    Function { name, parameters, returns: Returns::Value("void"), body }
+}
+
 /// Append only: a function keeps its object id.
-const FUNCTIONS: [Function; 9] = [
+const FUNCTIONS: [Function; 14] = [
     value(
         "aurora_db_instance_identifier",
         "text",
@@ -120,10 +124,51 @@ const FUNCTIONS: [Function; 9] = [
         "text",
         "SELECT current_setting('sixfold.activation') FROM set_config('sixfold.activate', 'on', true)",
     ),
+    rows(
+        "aurora_show_volume_status",
+        "sixfold.volume_status",
+        &[("disks", "integer"), ("nodes", "integer")],
+    ),
+    fault(
+        "aurora_inject_crash",
+        &[("crash_type", "text")],
+        "SELECT set_config('sixfold.inject', json_build_object('crash', json_build_array($1, pg_backend_pid()))::text, true)",
+    ),
+    fault(
+        "aurora_inject_replica_failure",
+        &[
+            ("percentage_of_failure", "double precision"),
+            ("time_interval", "integer"),
+            ("replica_name", "text"),
+        ],
+        "SELECT set_config('sixfold.inject', json_build_object('replica_failure', json_build_array($1, $2, $3))::text, true)",
+    ),
+    fault(
+        "aurora_inject_disk_failure",
+        &[
+            ("percentage_of_failure", "double precision"),
+            ("index", "integer"),
+            ("is_disk", "boolean"),
+            ("time_interval", "integer"),
+        ],
+        "SELECT set_config('sixfold.inject', json_build_object('disk_failure', json_build_array($1, $2, $3, $4))::text, true)",
+    ),
+    fault(
+        "aurora_inject_disk_congestion",
+        &[
+            ("percentage_of_failure", "double precision"),
+            ("index", "integer"),
+            ("is_disk", "boolean"),
+            ("time_interval", "integer"),
+            ("minimum", "double precision"),
+            ("maximum", "double precision"),
+        ],
+        "SELECT set_config('sixfold.inject', json_build_object('disk_congestion', json_build_array($1, $2, $3, $4, $5, $6))::text, true)",
+    ),
 ];
 
-/// SQL that installs or replaces the functions in the current database, without a blank line. It leaves the ids of the
-/// usable databases in the setting `sixfold.script_result`.
+/// SQL that installs or replaces the functions in the current database, without a blank line. It leaves
+/// the ids of the usable databases in the setting `sixfold.script_result`.
 pub(crate) fn script() -> String {
     let functions = (FIRST_OID..).zip(&FUNCTIONS).map(|(oid, function)| function.install(oid));
     // A database with this limit was being dropped.

@@ -10,13 +10,15 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, ensure};
 
-use super::definitions::{VERSION, script};
+use super::definitions::{self, VERSION};
 use super::scripts::Scripts;
 use crate::auxiliary::message::Carrier;
 use crate::catalog::file;
 use crate::daemon::host::Host;
+use crate::daemon::options::ComputeOptions;
 use crate::ingest::payload::Rider;
 use crate::ingest::state::Shared;
+use crate::server::preload;
 
 /// In a data directory that is about to be imported: the content of [`file::FUNCTIONS`].
 pub(crate) const MARKER: &str = "sixfold_functions";
@@ -24,6 +26,10 @@ pub(crate) const MARKER: &str = "sixfold_functions";
 const LOOK_EVERY: Duration = Duration::from_millis(50);
 /// The pause after a failure doubles from the first value up to the second.
 const RETRY_AFTER: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(600));
+
+fn script() -> String {
+    super::roles::script() + &definitions::script()
+}
 
 /// Installs them in a directory that `initdb` has just made. If that fails, the first writer does it.
 pub(crate) fn in_new_directory(pg_bin: &Path, directory: &Path) {
@@ -39,11 +45,12 @@ pub(crate) fn in_new_directory(pg_bin: &Path, directory: &Path) {
 }
 
 fn run_single_user(pg_bin: &Path, directory: &Path, database: &str) -> anyhow::Result<()> {
+    let (preload, _open) = preload::for_user_name(ComputeOptions::current().shim.as_deref())?;
     let mut server = Command::new(pg_bin.join("postgres"))
         .args(["--single", "-F", "-j", "-B", "128", "-c", "exit_on_error=on", "-D"])
         .arg(directory)
         .arg(database)
-        .env_remove("LD_PRELOAD")
+        .env("LD_PRELOAD", preload)
         .stdin(Stdio::piped())
         .stdout(Stdio::null())
         .stderr(Stdio::piped())

@@ -6,11 +6,14 @@
 //! - D107: a new volume gets them before it is imported. In any other, the writer installs them in the background,
 //!   database by database, and then notes that in the catalog. New databases copy them from their template.
 //!
-//! Reading order: [`definitions`], [`scripts`], [`install`], [`activation`], [`status`].
+//! Reading order: [`roles`], [`definitions`], [`scripts`], [`install`], [`activation`], [`replica_failure`], [`faults`], [`status`].
 
 pub(crate) mod activation;
 pub(crate) mod definitions;
+mod faults;
 pub(crate) mod install;
+pub(crate) mod replica_failure;
+mod roles;
 pub(crate) mod scripts;
 pub(crate) mod status;
 

@@ -15,11 +15,13 @@ use daemon::region;
 use daemon::topology::{Cached, Listed, list};
 use registry::{Client, GlobalView, InstanceInfo};
 use seam::Instance;
-use seam::sql::{ACTIVATE, Question, SHOW_ACTIVATION, send_text};
+use seam::sql::{
+    ACTIVATE, INJECT, INJECTED, Question, SHOW_ACTIVATION, SHOW_VOLUME, receive_length, send_text,
+};
 use serde_json::{Value, json};
 use types::{Lsn, VolumeId};
 
-use super::activation;
+use super::{activation, faults};
 use crate::daemon::host::Host;
 
 const ACCEPT_AGAIN_AFTER: Duration = Duration::from_millis(200);
@@ -74,21 +76,44 @@ impl Status {
         let answer = match question[0] {
             SHOW_ACTIVATION => Some(activation::show(&self.instance)),
             ACTIVATE => Some(activation::activate()),
+            SHOW_VOLUME => self
+                .volume()
+                .and_then(|id| self.control.volume(id).ok())
+                .map(|volume| faults::volume_status(&volume).to_string()),
+            INJECT => Some(
+                self.inject(backend)
+                    .map_or_else(|error| format!("{error:#}"), |()| INJECTED.to_owned()),
+            ),
             other => Question::decode(other).and_then(|question| self.answer(question)),
         };
         let sent = send_text(backend.as_raw_fd(), answer.unwrap_or_default().as_bytes());
         sent.map_err(io::Error::from_raw_os_error)
     }
 
+    fn volume(&self) -> Option<VolumeId> {
+        *self.volume.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn inject(&self, mut backend: &UnixStream) -> anyhow::Result<()> {
+        let mut request =
+            vec![0; receive_length(backend.as_raw_fd()).map_err(io::Error::from_raw_os_error)?];
+        backend.read_exact(&mut request)?;
+        faults::begin(
+            &self.control,
+            self.volume().context("the instance has no volume yet")?,
+            &request,
+        )
+    }
+
     fn answer(&self, question: Question) -> Option<String> {
-        let volume = *self.volume.lock().unwrap_or_else(PoisonError::into_inner);
+        let volume = self.volume();
         let control = self.control.clone();
         let rows = match question {
             Question::Name => return Some(self.name.clone()),
             Question::Instances => {
                 let volume = volume?;
                 let (heard, age) = self.instances.get(move || control.instances(volume))?;
-                instances(&heard, age)
+                instances(&heard, age, &self.name)
             }
             Question::Regions if !region::is_global() => Vec::new(),
             Question::Regions => {
@@ -106,7 +131,7 @@ fn number(lsn: Option<Lsn>) -> Option<u64> {
 }
 
 /// The rows of `aurora_replica_status()`.
-fn instances(heard: &[InstanceInfo], age: u64) -> Vec<Value> {
+fn instances(heard: &[InstanceInfo], age: u64, own_name: &str) -> Vec<Value> {
     let row = |listed: Listed<'_>| {
         let beat = listed.heartbeat;
         json!({
@@ -118,6 +143,7 @@ fn instances(heard: &[InstanceInfo], age: u64) -> Vec<Value> {
             "last_update_timestamp": listed.age_ms,
             "replica_lag_in_msec": beat.lag_ms,
             "oldest_read_view_lsn": number(beat.reads_from),
+            "cpu": insight::cpu_percent_of(beat, own_name),
         })
     };
     list(heard, age).into_iter().map(row).collect()
@@ -160,7 +186,7 @@ mod tests {
             heard("attaches", InstanceRole::Replica, 4, "starting", 10),
             heard("silent", InstanceRole::Replica, 4, "ready", 10_000),
         ];
-        let rows = instances(&all, 5);
+        let rows = instances(&all, 5, "");
         let column = |name: &str| rows.iter().map(|row| row[name].clone()).collect::<Vec<_>>();
         assert_eq!(column("server_id"), ["promoted", "serves"]);
         assert_eq!(column("session_id"), ["MASTER_SESSION_ID", "serves-0"]);

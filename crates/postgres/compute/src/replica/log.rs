@@ -60,6 +60,7 @@ impl ReplicaLog {
     /// Has a replay that was paused go on, and readers give way to one that waits for them: their statements, or
     /// `by_force` the sessions that are in a transaction.
     pub fn clear_the_way(&self, by_force: bool) {
+        crate::functions::replica_failure::end();
         let ended = self.ask(|worker| worker.unblock_replay(by_force));
         if let Some(ended) = ended.filter(|ended| *ended > 0) {
             tracing::warn!(ended, by_force, "cancelled queries that blocked WAL replay");

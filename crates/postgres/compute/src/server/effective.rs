@@ -6,13 +6,16 @@
 use std::fmt;
 
 use pgwal::{ControlFile, Version};
-use registry::InstanceRole;
+use registry::{EngineProfile, InstanceRole};
 
 use crate::catalog::{Catalog, file, origins};
 use crate::server::conf::{format_line, parse_line, unquoted};
 use crate::server::copy_mark;
 use crate::server::parameters::{Given, Record, TEMPORARY_SERVER};
-use crate::server::settings::{self, DEFAULTS, INITDB_LINE, NOT_BACKED_UP, Refused, SPARE_SLOTS};
+use crate::server::settings::{
+    self, DEFAULTS, INITDB_LINE, LOGICAL_REPLICATION, NOT_BACKED_UP, ONLY_ON_AWS, Refused,
+    SPARE_SLOTS,
+};
 
 /// Enclose the inherited parameters in `postgresql.conf`, so that they can change while the server runs.
 const INHERITED_BEGIN: &str = "# Parameters inherited from the volume's source:\n";
@@ -44,6 +47,8 @@ pub enum Origin {
     Initdb,
     /// The configuration of the server that was imported.
     Import,
+    /// A default of the instance's class.
+    Class,
     /// A parameter of the named cluster or volume, of which this one is a copy or another region.
     Inherited(String),
     /// A cluster's parameter, or `--set`.
@@ -62,6 +67,7 @@ impl fmt::Display for Origin {
             Origin::Default => "default",
             Origin::Initdb => "initdb",
             Origin::Import => "import",
+            Origin::Class => "instance class",
             Origin::Inherited(source) => return write!(f, "inherited from {source}"),
             Origin::Parameter => "parameter",
             Origin::Required => "required",
@@ -109,12 +115,24 @@ impl Effective {
         all.add_lines(settings::defaults_of(version), &Origin::Default);
         let is_created = initial.lines().any(|line| line.starts_with(INITDB_LINE));
         all.add_lines(&initial, if is_created { &Origin::Initdb } else { &Origin::Import });
+        for (name, value) in
+            given.size.iter().flat_map(|size| size.defaults(&EngineProfile::POSTGRESQL))
+        {
+            all.add(name, &value, Origin::Class);
+        }
         all.entries.extend(inherited(&record, given));
         for (name, value) in &given.values {
             all.add(name, value, Origin::Parameter);
         }
 
         all.add_required(catalog, version);
+        let logical = all.get(LOGICAL_REPLICATION).map(|entry| entry.value.as_str());
+        if settings::value_of(&[&altered], LOGICAL_REPLICATION)
+            .or(logical)
+            .is_some_and(settings::is_on)
+        {
+            all.add("wal_level", "logical", Origin::Required);
+        }
         if given.get(TEMPORARY_SERVER).is_some_and(settings::is_on) {
             let source = Effective::of_volume(catalog);
             for name in LIMITS_OF_DATA {
@@ -160,7 +178,7 @@ impl Effective {
         let is_of_version = |entry: &Entry| entry.origin == Origin::Default && !is_common(entry);
         let below = [
             lines(&is_of_version),
-            lines(&|entry| matches!(entry.origin, Origin::Initdb | Origin::Import)),
+            lines(&|entry| matches!(entry.origin, Origin::Initdb | Origin::Import | Origin::Class)),
             INHERITED_BEGIN.to_owned(),
             lines(&|entry| matches!(entry.origin, Origin::Inherited(_))),
             INHERITED_END.to_owned(),
@@ -170,7 +188,8 @@ impl Effective {
     }
 
     fn add(&mut self, name: &str, value: &str, origin: Origin) {
-        let left_out = settings::refusal(name, value);
+        let left_out = settings::refusal(name, value)
+            .or(settings::is_only_on_aws(name).then_some(ONLY_ON_AWS));
         self.entries.push(Entry { name: name.into(), value: value.into(), origin, left_out });
     }
 

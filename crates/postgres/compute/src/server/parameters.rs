@@ -11,6 +11,7 @@ use std::fmt::Write as _;
 use std::path::Path;
 
 use registry::DISCARD_INHERITED;
+use registry::sizes::{SIZE, Size};
 use types::ClusterId;
 
 use crate::catalog::{Catalog, file};
@@ -61,6 +62,8 @@ pub struct Given {
     pub(crate) owner: Owner,
     /// In order, with the content of included files in their place.
     pub(crate) values: Vec<(String, String)>,
+    /// What its class gives it. A copy does not inherit that.
+    pub(crate) size: Option<Size>,
 }
 
 impl Given {
@@ -73,11 +76,12 @@ impl Given {
             // The server reports a file that it cannot read.
             conf::expand(setting, pgdata, &mut values, &mut |_, _| {});
         }
-        let mut given = Given { owner, values };
+        let mut given = Given { owner, values, size: None };
+        given.size = given.get(SIZE).and_then(Size::decode);
         if let Some(id) = given.get(CLUSTER_ID).and_then(|id| id.parse().ok()) {
             given.owner = Owner::cluster(id, &given.owner.name);
         }
-        given.values.retain(|(name, _)| name != CLUSTER_ID);
+        given.values.retain(|(name, _)| name != CLUSTER_ID && name != SIZE);
         given
     }
 
@@ -208,7 +212,7 @@ pub(crate) mod tests {
             let pick = |at: u32| alphabet[seed / alphabet.len().pow(at) % alphabet.len()];
             let text: String = (0..4).map(pick).collect();
             let values = vec![("app.key".to_owned(), text.clone())];
-            let own = Given { owner: Owner::cluster(2, &text), values };
+            let own = Given { owner: Owner::cluster(2, &text), values, size: None };
             let record = Record::default().with(&given(1, "z=1")).with(&own);
             assert_eq!(Record::decode(record.encode().as_bytes()), record, "{text:?}");
             let decoded = Record::decode(text.as_bytes());

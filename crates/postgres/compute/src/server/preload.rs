@@ -5,6 +5,7 @@
 
 use std::fs;
 use std::io::ErrorKind;
+use std::os::fd::AsRawFd as _;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
@@ -40,6 +41,15 @@ pub(super) fn apply(command: &mut Command, shim: &Path, instance: &Path) -> anyh
     prepare(command);
     command.env(Instance::VARIABLE, instance);
     Ok(())
+}
+
+/// The `LD_PRELOAD` of a program that works on ordinary files. The shim then only names its user (`shim` L113). The
+/// path leads through the returned file, because such a program changes its working directory.
+pub(crate) fn for_user_name(shim: Option<&Path>) -> anyhow::Result<(String, Option<fs::File>)> {
+    let file = shim.map(fs::File::open).transpose().context("cannot open the preload library")?;
+    let path =
+        file.as_ref().map(|file| format!("/proc/{}/fd/{}", std::process::id(), file.as_raw_fd()));
+    Ok((path.unwrap_or_default(), file))
 }
 
 /// The shim's name in `LD_PRELOAD`, which is split at spaces and colons, expands `$LIB` and has no quoting.

@@ -98,6 +98,24 @@ pub const NOT_BACKED_UP_FILE: &str = "pg_stat_tmp/sixfold.conf";
 /// Settings of initdb's for which [`DEFAULTS`] have another value on purpose.
 const NOT_FROM_INITDB: &[&str] = &["max_wal_size"];
 
+/// What Sixfold sets on a new writer of any version, each with whether it is fixed.
+#[doc(hidden)]
+pub fn own_values() -> impl Iterator<Item = (&'static str, &'static str, bool)> {
+    let defaults = DEFAULTS
+        .iter()
+        .copied()
+        .chain(assignment(NOT_BACKED_UP))
+        .chain([("ssl", "on"), ("io_method", "sync")]);
+    let fixed = owned(InstanceRole::Writer).map(|(name, value)| (*name, *value, true));
+    defaults.map(|(name, value)| (name, unquoted(value), false)).chain(fixed)
+}
+
+/// The parameters of Amazon RDS that the preload library defines.
+const FORCE_SSL: &str = "rds.force_ssl";
+pub(crate) const LOGICAL_REPLICATION: &str = "rds.logical_replication";
+pub(crate) const ONLY_ON_AWS: &str =
+    "it exists only on AWS; Sixfold has rds.force_ssl and rds.logical_replication";
+
 /// A user setting that cannot be granted.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("setting `{name} = {value}` is refused: {reason}")]
@@ -117,6 +135,27 @@ pub fn check(name: &str, value: &str) -> Result<(), Refused> {
         None => Ok(()),
         Some(reason) => Err(Refused { name, value: value.to_owned(), reason }),
     }
+}
+
+/// [`check`] for a value that is being set now. Earlier releases accepted more, and those values do not stop a start.
+#[doc(hidden)]
+pub fn check_new(name: &str, value: &str) -> Result<(), Refused> {
+    let name = name.trim().to_ascii_lowercase();
+    let plain = unquoted(value).to_ascii_lowercase();
+    let is_boolean = is_on(&plain) || ["0", "off", "false", "no"].contains(&plain.as_str());
+    let reason = match name.as_str() {
+        FORCE_SSL | LOGICAL_REPLICATION if !is_boolean => "use 1 or 0",
+        _ if is_only_on_aws(&name) => ONLY_ON_AWS,
+        _ => return check(&name, value),
+    };
+    Err(Refused { name, value: value.to_owned(), reason })
+}
+
+/// PostgreSQL takes any name with a dot for an extension's, and so would ignore these silently.
+pub(crate) fn is_only_on_aws(name: &str) -> bool {
+    let is_theirs =
+        ["rds.", "apg_", "aurora", "babelfishpg_"].iter().any(|start| name.starts_with(start));
+    is_theirs && ![FORCE_SSL, LOGICAL_REPLICATION].contains(&name)
 }
 
 /// Whether PostgreSQL reads this as true. It accepts any beginning of `true` and `yes`.
@@ -347,7 +386,7 @@ pub fn accepted_auto_conf(text: &str) -> (String, Vec<Refused>) {
 pub(crate) fn refusal_of_change(old: &str, new: &str) -> Option<Refused> {
     let before: Vec<_> = old.lines().filter_map(parse_line).collect();
     let added = new.lines().filter_map(parse_line).filter(|setting| !before.contains(setting));
-    added.filter_map(|(name, value)| check(&name, &value).err()).next()
+    added.filter_map(|(name, value)| check_new(&name, &value).err()).next()
 }
 
 /// What the daemon needs itself, before everything else in `pg_hba.conf`. Only PostgreSQL's user reaches the socket.

@@ -97,6 +97,17 @@ impl Worker {
         self.call(Command::UnblockReplay { terminate }).map(|[signalled, ..]| signalled)
     }
 
+    /// The server's sessions, as [`seam::sample`] encodes them.
+    pub(crate) fn sample(&self) -> anyhow::Result<Vec<u8>> {
+        let fd = seam::sample::request(&self.instance()?).map_err(io::Error::from_raw_os_error)?;
+        let received = seam::sql::receive_length(fd).and_then(|length| {
+            let mut bytes = vec![0; length];
+            seam::socket::receive(fd, &mut bytes).map(|()| bytes)
+        });
+        seam::sys::close(fd);
+        Ok(received.map_err(io::Error::from_raw_os_error)?)
+    }
+
     /// See [`Command::RunScript`].
     pub(crate) fn run_script(&self, database: u32) -> anyhow::Result<()> {
         let started = self.call(Command::RunScript(database));

@@ -29,3 +29,11 @@ pub fn register() -> Result<(), &'static str> {
     session::define(server);
     Ok(())
 }
+
+/// Reports a `FATAL` error.
+pub fn end_session(sqlstate: [u8; 5], message: &std::ffi::CStr) {
+    const FATAL: std::ffi::c_int = 22;
+    if let Ok(server) = abi::server() {
+        server.report(FATAL, sqlstate, message);
+    }
+}

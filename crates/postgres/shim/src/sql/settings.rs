@@ -6,7 +6,9 @@ use std::ffi::{CStr, c_char, c_int, c_void};
 use std::ptr::{null, null_mut};
 use std::sync::atomic::AtomicPtr;
 
-use seam::sql::{ACTIVATE, ACTIVE, Question, SHOW_ACTIVATION};
+use seam::sql::{
+    ACTIVATE, ACTIVE, INJECT, INJECTED, Question, SHOW_ACTIVATION, SHOW_VOLUME, send_text,
+};
 use seam::{socket, sys};
 
 use super::abi::{self, ANY_USER, CheckHook, READ_ONLY, SUPERUSER, Server, ShowHook};
@@ -32,7 +34,7 @@ const fn computed(name: &'static CStr, description: &'static CStr, show: ShowHoo
     Setting { name, description, value: c"", context, flags, check: None, show: Some(show) }
 }
 
-const SETTINGS: [Setting; 8] = [
+const SETTINGS: [Setting; 10] = [
     Setting {
         name: c"rds.extensions",
         description: c"Lets AWS's drivers recognise the Aurora functions.",
@@ -60,6 +62,16 @@ const SETTINGS: [Setting; 8] = [
         check: Some(activate),
         show: None,
     },
+    Setting {
+        name: c"sixfold.inject",
+        description: c"Setting this injects a fault.",
+        value: c"",
+        context: SUPERUSER,
+        flags: HIDDEN,
+        check: Some(inject),
+        show: None,
+    },
+    computed(c"sixfold.volume_status", c"The volume's groups and nodes.", show_volume),
     computed(c"sixfold.activation", c"Whether the volume is an inactive copy.", show_activation),
     computed(c"sixfold.instance_name", c"This instance's name.", show_name),
     computed(c"sixfold.instances", c"The volume's instances.", show_instances),
@@ -107,16 +119,25 @@ extern "C" fn show_activation() -> *const c_char {
     ask(SHOW_ACTIVATION)
 }
 
+extern "C" fn show_volume() -> *const c_char {
+    ask(SHOW_VOLUME)
+}
+
 extern "C" fn show_blocked() -> *const c_char {
     if crate::worker::replay_waits_for_a_reader() { c"on" } else { c"off" }.as_ptr()
 }
 
 /// The daemon's answer, in the current memory context.
 fn ask(question: u8) -> *const c_char {
+    ask_about(question, None)
+}
+
+fn ask_about(question: u8, text: Option<&CStr>) -> *const c_char {
     let Ok(server) = abi::server() else { return c"".as_ptr() };
     let fd = process::instance().and_then(|at| socket::connect_to(&at.sql_socket()).ok());
     let answer = fd.and_then(|fd| {
-        let sent = socket::send(fd, &[question], true);
+        let sent = socket::send(fd, &[question], true)
+            .and_then(|()| text.map_or(Ok(()), |text| send_text(fd, text.to_bytes())));
         let answer = sent.ok().and_then(|()| server.receive_text(fd));
         sys::close(fd);
         answer
@@ -173,6 +194,26 @@ unsafe extern "C" fn activate(value: *mut *mut c_char, _: *mut *mut c_void, sour
         if answer.to_bytes() != ACTIVE.as_bytes() {
             server.raise(*b"55000", answer);
         }
+    }
+    true
+}
+
+/// The value is not kept, so that no parallel worker and no forwarded session repeats the fault.
+unsafe extern "C" fn inject(value: *mut *mut c_char, _: *mut *mut c_void, source: c_int) -> bool {
+    let Ok(server) = abi::server() else { return false };
+    // SAFETY: the server passes its own copy of the proposed value, null or terminated. The answer is terminated.
+    unsafe {
+        if (*value).is_null() || **value == 0 {
+            return true;
+        }
+        if source != BY_SESSION {
+            return false;
+        }
+        let answer = CStr::from_ptr(ask_about(INJECT, Some(CStr::from_ptr(*value))));
+        if answer.to_bytes() != INJECTED.as_bytes() {
+            server.raise(*b"22023", answer);
+        }
+        **value = 0;
     }
     true
 }

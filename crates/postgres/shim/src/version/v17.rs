@@ -5,7 +5,11 @@ use super::{Abi, Admission, BackendTypes, SettingFlags, v15};
 pub(super) const ABI: Abi = Abi {
     major: 17,
     marker: c"MyClientSocket",
-    renamed: &[(c"RelidByRelfilenode", c"RelidByRelfilenumber")],
+    renamed: &[
+        (c"RelidByRelfilenode", c"RelidByRelfilenumber"),
+        (c"ShmemVariableCache", c"TransamVariables"),
+        (c"pgstat_fetch_stat_local_beentry", c"pgstat_get_local_beentry_by_index"),
+    ],
     long_library_name: true,
     port_user_at: 328,
     admission: Admission::ByInheritedSlot,

@@ -5,7 +5,12 @@ use super::{Abi, Admission, BackendTypes, v17};
 pub(super) const ABI: Abi = Abi {
     major: 18,
     marker: c"io_method",
-    renamed: &[(c"RelidByRelfilenode", c"RelidByRelfilenumber"), (c"pqsignal", c"pqsignal_be")],
+    renamed: &[
+        (c"RelidByRelfilenode", c"RelidByRelfilenumber"),
+        (c"ShmemVariableCache", c"TransamVariables"),
+        (c"pgstat_fetch_stat_local_beentry", c"pgstat_get_local_beentry_by_index"),
+        (c"pqsignal", c"pqsignal_be"),
+    ],
     magic_size: 72,
     port_user_at: 392,
     admission: Admission::BySlot,

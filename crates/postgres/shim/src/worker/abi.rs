@@ -146,7 +146,36 @@ pub struct Role {
     pub can_replicate: bool,
 }
 
+/// The start of `PgBackendStatus`.
+#[repr(C)]
+pub struct BackendStatus {
+    change_count: c_int,
+    pub pid: c_int,
+    pub kind: c_int,
+    process_start: i64,
+    /// Zero outside a transaction.
+    pub transaction_start: i64,
+    pub statement_start: i64,
+    state_start: i64,
+    pub database: u32,
+    user: u32,
+    client: Address,
+    connection: [usize; 5],
+    pub state: c_int,
+    application: usize,
+    pub statement: *const c_char,
+}
+
+/// The start of `VariableCacheData`.
+#[repr(C)]
+pub struct Counters {
+    object_ids: [u32; 2],
+    pub next_xid: u64,
+    pub oldest_xid: u32,
+}
+
 const _: () = {
+    assert!(std::mem::offset_of!(BackendStatus, state) == 232);
     assert!(size_of::<BackgroundWorker>() == 544 && size_of::<BackgroundWorker<1024>>() == 1472);
     assert!(size_of::<Lock>() == 56 && std::mem::offset_of!(Lock, pid) == 40);
     assert!(std::mem::offset_of!(Port, remote) == 152 && size_of::<Magic>() == 72);
@@ -223,6 +252,28 @@ symbols! {
     my_wait_event_info: *const *const u8;
     pgstat_get_wait_event: unsafe extern "C" fn(u32) -> *const c_char;
 
+    pgstat_get_wait_event_type: unsafe extern "C" fn(u32) -> *const c_char;
+    pgstat_fetch_stat_numbackends: unsafe extern "C" fn() -> c_int;
+    pgstat_fetch_stat_local_beentry: unsafe extern "C" fn(c_int) -> *const BackendStatus;
+    pgstat_clear_snapshot: unsafe extern "C" fn();
+    DirectFunctionCall1Coll: unsafe extern "C" fn(*const c_void, u32, usize) -> usize;
+    pg_blocking_pids: *const c_void;
+    pg_stat_get_db_blocks_fetched: *const c_void;
+    pg_stat_get_db_blocks_hit: *const c_void;
+    GetCurrentTimestamp: unsafe extern "C" fn() -> i64;
+    ShmemVariableCache: *const *const Counters;
+    PostmasterPid: *const c_int;
+    CurrentMemoryContext: *mut *mut c_void;
+    AllocSetContextCreateInternal: unsafe extern "C" fn(*mut c_void, *const c_char, usize, usize, usize) -> *mut c_void;
+    MemoryContextDelete: unsafe extern "C" fn(*mut c_void);
+    palloc: unsafe extern "C" fn(usize) -> *mut u8;
+
+    DefineCustomBoolVariable: unsafe extern "C" fn(
+        *const c_char, *const c_char, *const c_char, *mut bool, bool, c_int, c_int, usize, usize, usize,
+    );
+    get_role_oid: unsafe extern "C" fn(*const c_char, bool) -> u32;
+    has_privs_of_role: unsafe extern "C" fn(u32, u32) -> bool;
+    RegisterXactCallback: unsafe extern "C" fn(unsafe extern "C" fn(c_int, *mut c_void), *mut c_void);
     ClientAuthentication_hook: *mut AuthenticationHook;
     am_walsender: *const bool;
     am_db_walsender: *const bool;

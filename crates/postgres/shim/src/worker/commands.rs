@@ -71,3 +71,16 @@ pub fn execute(server: &Server, command: Command) -> Result<Values, i32> {
         }
     }
 }
+
+/// Pauses or resumes replay, as `pg_wal_replay_pause` does.
+pub fn pause_replay(server: &Server, is_paused: bool) -> Result<(), i32> {
+    // SAFETY: as in `execute`.
+    unsafe {
+        if !(server.RecoveryInProgress)() {
+            return Err(libc::EROFS);
+        }
+        (server.SetRecoveryPause)(is_paused);
+        (server.WakeupRecovery)();
+    }
+    Ok(())
+}

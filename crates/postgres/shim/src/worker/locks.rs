@@ -48,19 +48,24 @@ pub fn replay_waits_for_a_reader() -> bool {
 
 /// Whether the process is the startup process, waiting for a reader's snapshot, lock or pin.
 fn is_blocked_replay(server: &Server, pid: c_int) -> bool {
-    // SAFETY: `PGPROC`s stay in shared memory for good. Our own wait event lies in ours, which tells where it lies
-    // in another. An event's name is a static string, or null for no event.
+    // SAFETY: `PGPROC`s stay in shared memory for good. An event's name is a static string, or null for no event.
     unsafe {
         let process = (server.AuxiliaryPidGetProc)(pid);
         if process.is_null() {
             return false;
         }
-        let offset = (*server.my_wait_event_info).offset_from(*server.MyProc);
-        let event = process.offset(offset).cast::<u32>().read_volatile();
+        let event = wait_event_of(server, process).read_volatile();
         let name = (server.pgstat_get_wait_event)(event);
         WAITS_FOR_A_READER.contains(&(event >> 24))
             || (!name.is_null() && CStr::from_ptr(name).to_bytes().starts_with(b"RecoveryConflict"))
     }
+}
+
+/// Where the wait event lies in a `PGPROC`: as far into it as this process's own.
+pub(super) fn wait_event_of(server: &Server, process: *const u8) -> *const u32 {
+    // SAFETY: variables of the program; the first points into what the second does.
+    let offset = unsafe { (*server.my_wait_event_info).offset_from(*server.MyProc) };
+    process.wrapping_offset(offset).cast()
 }
 
 /// The processes that own a lock of this kind.

@@ -1,7 +1,7 @@
 //! Code that the daemon runs inside the server, so that supervision needs no SQL session (rules L15, L16).
 //!
 //! Reading order: [`abi`] (PostgreSQL's functions and structures), [`process`] (the background worker),
-//! [`commands`], [`locks`], [`buffers`] (prewarming) and [`login`] (replicas' WAL senders).
+//! [`commands`], [`locks`], [`buffers`] (prewarming), [`sample`] (insight), [`rds`] (RDS's parameters) and [`login`].
 
 mod abi;
 mod buffers;
@@ -9,6 +9,8 @@ mod commands;
 mod locks;
 mod login;
 mod process;
+mod rds;
+mod sample;
 
 pub use abi::{Address, BackgroundWorker, Port, Tuple, symbol};
 pub use locks::replay_waits_for_a_reader;

@@ -6,10 +6,12 @@
 use std::ffi::{CStr, c_int, c_void};
 use std::sync::atomic::{AtomicBool, AtomicI32, Ordering::SeqCst};
 
+use seam::sample::{PAUSE_REPLAY, TAKE};
+use seam::worker::{LOAD_BUFFERS, answer_with_others};
 use seam::{PathText, socket, sys};
 
 use super::abi::{self, BackgroundWorker, Magic, Server, padded};
-use super::{buffers, commands, login};
+use super::{buffers, commands, login, rds, sample};
 use crate::{driver, process, symbols};
 
 const SHMEM_ACCESS: c_int = 1;
@@ -67,6 +69,7 @@ pub fn register() -> Result<(), i32> {
     }
     let worker = describe(b"sixfold", b"sixfold_worker_main")?;
     crate::sql::register().map_err(lacks)?;
+    crate::waits::share();
     // SAFETY: this is the postmaster before it loads libraries, which is when they may do all of this.
     unsafe {
         if *server.max_worker_processes == 0 {
@@ -75,6 +78,7 @@ pub fn register() -> Result<(), i32> {
         }
         *server.process_shared_preload_libraries_in_progress = true;
         worker.pass(|worker| (server.RegisterBackgroundWorker)(worker));
+        rds::define(server);
         *server.process_shared_preload_libraries_in_progress = false;
         *server.ClientAuthentication_hook = Some(login::after_authentication);
     }
@@ -197,11 +201,20 @@ fn answer_one(server: &Server, listener: c_int) {
     let Ok(fd) = socket::accept(listener, &RECEIVE_TIMEOUT) else {
         return sys::sleep(RETRY_MILLISECONDS);
     };
+    let mut wants_sample = false;
+    let other = |kind, argument| match kind {
+        LOAD_BUFFERS => start_prewarming(server, argument),
+        PAUSE_REPLAY => commands::pause_replay(server, argument == 1),
+        TAKE => {
+            wants_sample = true;
+            Ok(())
+        }
+        _ => Err(libc::EPROTO),
+    };
     // A daemon that got no answer asks again.
-    let _answered = seam::worker::answer_with_buffers(
-        fd,
-        |command| commands::execute(server, command),
-        |database| start_prewarming(server, database),
-    );
+    let answered = answer_with_others(fd, |command| commands::execute(server, command), other);
+    if answered.is_ok() && wants_sample {
+        sample::send(server, fd);
+    }
     sys::close(fd);
 }

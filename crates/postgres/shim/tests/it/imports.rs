@@ -343,8 +343,11 @@ fn every_file_call_of_the_server_is_handled_or_harmless() {
     let of_the_worker =
         ["Pg_magic_func", "sixfold_worker_main", "sixfold_script_main", "sixfold_buffers_main"];
     // `kill` announces cancellations to sessions that forward writes (rule L63), and `sigaction` holds workers (L70).
-    let is_file_call =
-        |name: &&String| !name.starts_with('_') && !["kill", "sigaction"].contains(&name.as_str());
+    // `getpwuid` names a user without an account (L113).
+    let is_file_call = |name: &&String| {
+        !name.starts_with('_')
+            && !["getpwuid", "getpwuid_r", "kill", "sigaction"].contains(&name.as_str())
+    };
     for export in exports.iter().filter(is_file_call) {
         assert!(
             calls.contains(export.as_str()) || of_the_worker.contains(&export.as_str()),

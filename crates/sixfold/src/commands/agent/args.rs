@@ -44,10 +44,17 @@ pub(crate) struct AgentArgs {
     /// Client authentication rules of the PostgreSQL instances, reloaded on reboot [default: passwords].
     #[arg(long, value_name = "FILE")]
     pub hba: Option<PathBuf>,
-    /// Target size of each instance's page cache [default: 8GB].
+    /// Target size of each instance's page cache [default: four times its class's memory, and at least 8GB].
     #[arg(long, value_name = "SIZE", value_parser = size::parse)]
     pub cache_size: Option<u64>,
-    /// Operating system user of the instances when started as root.
+    /// Memory for all instances with a class; one that does not fit is refused [default: 3/4 of the host's, and an
+    /// instance that does not fit gets less].
+    #[arg(long, value_name = "SIZE", value_parser = size::parse)]
+    pub instance_memory: Option<u64>,
+    /// Run every cluster as --user. One cluster's superuser can then read the others' files.
+    #[arg(long)]
+    pub shared_user: bool,
+    /// Operating system user, when started as root, of the clusters that have none of their own.
     #[arg(long, default_value = "postgres")]
     pub user: String,
     /// Operating system user of the router when started as root [default: root].

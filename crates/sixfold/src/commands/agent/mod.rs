@@ -42,6 +42,8 @@ fn options(args: AgentArgs) -> AgentOptions {
     options.hba = args.hba;
     options.cache_size = args.cache_size;
     options.user = args.user;
+    options.shared_user = args.shared_user;
+    options.instance_memory = args.instance_memory;
     options.router_user = args.router_user;
     options.audit_log = args.security.audit_log;
     options.supervisor = args.supervised.supervisor;

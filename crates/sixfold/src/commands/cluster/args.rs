@@ -16,7 +16,7 @@ pub(crate) enum ClusterCommand {
     /// Create a cluster: a volume, its endpoints and its first instances.
     #[command(after_help = "Examples:
   sixfold cluster create orders
-  sixfold cluster create orders --instances 3 --user app --database orders
+  sixfold cluster create orders --instances 3 --class db.r6g.large --user app --database orders
   sixfold cluster create preview --auto-pause 5m
   sixfold cluster create shop --locale de_DE.UTF-8
   sixfold volume clone main test && sixfold cluster create test --existing-volume
@@ -32,7 +32,7 @@ Without a password, one is generated and printed once. In a development cluster,
     #[command(after_help = "Example:
   sixfold cluster show orders")]
     Show(ShowArgs),
-    /// Change a cluster's parameters, auto-pause, write forwarding, backup retention or master password.
+    /// Change a cluster's parameters, class, auto-pause, write forwarding, backup retention or master password.
     #[command(after_help = "Examples:
   sixfold cluster modify orders --set work_mem=64MB --unset max_connections
   sixfold cluster modify preview --no-auto-pause
@@ -85,6 +85,9 @@ Without --delete-backup, the backup stays until `sixfold backup delete`.")]
         /// Failover priority, 0 to 15; the lowest tier is promoted first [default: 1].
         #[arg(long, value_parser = clap::value_parser!(u8).range(0..=15))]
         tier: Option<u8>,
+        /// Its class, such as db.r6g.large [default: that of the cluster's first instance].
+        #[arg(long)]
+        class: Option<String>,
     },
     /// Remove an instance; if it is the writer, a replica is promoted.
     #[command(after_help = "Example:
@@ -175,6 +178,9 @@ pub(crate) struct Settings {
     /// Set a parameter of the database server; may be repeated.
     #[arg(long, value_name = "NAME=VALUE", value_parser = name_value)]
     pub set: Vec<(String, String)>,
+    /// Class of all instances, such as db.t4g.medium; a change takes effect at each one's next reboot.
+    #[arg(long)]
+    pub class: Option<String>,
     /// Stop the instances after this long without a client, until the next one connects.
     #[arg(long, value_name = "DURATION", value_parser = duration::seconds)]
     pub auto_pause: Option<Duration>,

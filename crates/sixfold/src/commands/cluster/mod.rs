@@ -7,6 +7,7 @@ mod settings;
 use admin::Terminal;
 use admin::clusters::{self, free_names};
 use args::{ClusterCommand, EndpointArgs, InstanceArgs, Target};
+use registry::sizes::{Size, class_of};
 use registry::{Client, ClusterChange, ClusterStatus, EndpointTarget, InstanceSpec};
 
 use crate::cli::ListArgs;
@@ -48,13 +49,17 @@ pub(crate) fn run(command: ClusterCommand) -> anyhow::Result<()> {
             }
             Ok(())
         }
-        ClusterCommand::AddInstance { target, instance, az, tier } => {
+        ClusterCommand::AddInstance { target, instance, az, tier, class } => {
             let name = match instance {
                 Some(name) => name,
                 None => free_names(&connect(&target.of.list)?, &target.of.name, 1)?.concat(),
             };
+            let others = connect(&target.of.list)?.cluster(&target.of.name)?.cluster.instances;
+            let class = class
+                .as_deref()
+                .or(others.first().filter(|first| Size::of(first).is_some()).map(class_of));
             let spec =
-                InstanceSpec { name: name.clone(), zone: az, tier, ..InstanceSpec::default() };
+                InstanceSpec { zone: az, tier, ..clusters::instance_spec(name.clone(), class)? };
             change(&target, ClusterChange::AddInstance(spec), Some(&name))
         }
         ClusterCommand::RemoveInstance(InstanceArgs { target, part }) => {

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use admin::clusters::{Reasons, describe};
+use registry::sizes::{class_of, shortfall};
 use registry::{
     Client, ClusterStatus, DbCluster, DbEndpoint, DbInstance, HostStatus, InstanceStatus,
     WRITER_ENDPOINT,
@@ -71,14 +72,30 @@ pub(super) fn cluster(
     let mut rows = vec![row(["endpoint", "addresses"])];
     rows.extend(cluster.endpoints.iter().map(|it| row([&it.name, &shown(cluster, it)])));
     table(&mut out, &rows);
-    let mut rows = vec![row(["instance", "role", "state", "host", "az", "address", ""])];
+    let mut rows = vec![row(["instance", "role", "state", "host", "az", "address", "class", ""])];
     for (record, it) in cluster.instances.iter().zip(&status.instances) {
         let (host, address) = (&record.listener.host, shown_instance(cluster, record));
         let note = if it.pending_reboot { "needs a reboot" } else { "" };
-        rows.push(row([&it.name, role(it), it.state.as_str(), host, &record.zone, &address, note]));
+        rows.push(row([
+            &it.name,
+            role(it),
+            it.state.as_str(),
+            host,
+            &record.zone,
+            &address,
+            class_of(record),
+            note,
+        ]));
     }
     table(&mut out, &rows);
     out.extend(installation::host::port_warnings(cluster).map(|warning| format!("\n{warning}")));
+    out.extend(
+        cluster
+            .instances
+            .iter()
+            .filter_map(shortfall)
+            .map(|warning| format!("\nwarning: {warning}")),
+    );
     let inactive = activation.and_then(|known| admin::volumes::notice(&known, &cluster.name));
     out.extend(inactive.map(|notice| format!("\n{notice}")));
     out.push_str(&reasons.lines(status, "\n"));

@@ -37,6 +37,7 @@ fn settings(args: &Settings) -> anyhow::Result<clusters::Settings> {
     settings.password = args.password_file.as_deref().map(read_password).transpose()?;
     (settings.user, settings.parameters) = (args.user.clone(), args.set.clone());
     (settings.auto_pause, settings.write_forwarding) = (args.auto_pause, args.write_forwarding);
+    settings.class.clone_from(&args.class);
     settings.backup_retention = args.backup_retention;
     Ok(settings)
 }

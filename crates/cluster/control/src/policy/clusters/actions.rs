@@ -99,8 +99,9 @@ fn members(cluster: &DbCluster, target: &EndpointTarget, mut servers: Endpoints)
     };
     let is_member = |server: &ServerAt| {
         let instance = cluster.instances.iter().find(|instance| instance.process == server.name);
-        instance.is_some_and(|DbInstance { name, .. }| {
-            (members.is_empty() || members.contains(name)) && !excluded.contains(name)
+        instance.is_some_and(|instance| {
+            let is_in = |names: &[String]| names.iter().any(|name| instance.is_called(name));
+            (members.is_empty() || is_in(members)) && !is_in(excluded)
         })
     };
     servers.replicas.extend(servers.writer.clone().filter(|_| !replicas_only));

@@ -4,7 +4,7 @@
 use registry::{
     ClusterPhase, DbCluster, DbEndpoint, DbInstance, EndpointTarget, ExternalCluster, HostMark,
     HostRegistration, Listener, NameSuffix, Parameters, Problem, ProblemCode, READER_ENDPOINT,
-    WRITER_ENDPOINT,
+    WRITER_ENDPOINT, local_names,
 };
 use types::Az;
 
@@ -107,13 +107,21 @@ pub(crate) fn external(
     let is_listed = |process: &String| external.instances.iter().any(|(name, ..)| name == process);
     cluster.instances.retain(|one| !one.listener.external || is_listed(&one.process));
     for (process, zone, address) in &external.instances {
+        let is_free =
+            |name: &String| fleet.with(&cluster).all(|other| other.instance(name).is_none());
+        let name = local_names::of_daemon(process).filter(is_free);
         if let Some(known) = cluster.instances.iter_mut().find(|one| one.process == *process) {
             known.listener = listener(*address);
+            if let Some(name) = name.filter(|_| known.name == *process) {
+                known.name = name;
+            }
             continue;
         }
         let is_taken = fleet.with(&cluster).any(|other| other.instance(process).is_some());
         cluster.instances.push(DbInstance {
-            name: if is_taken { format!("{}-{process}", external.name) } else { process.clone() },
+            name: name.unwrap_or_else(|| {
+                if is_taken { format!("{}-{process}", external.name) } else { process.clone() }
+            }),
             process: process.clone(),
             id: 0,
             zone: zone.clone(),

@@ -1,7 +1,7 @@
 //! Database clusters: from requests to records, and from records and reports to what each host does. Pure (rules
 //! C60 to C64).
 //!
-//! Reading order: [`Fleet`] (what is known), [`requests`] (with [`validate`]), [`placement`], [`hosts`]
+//! Reading order: [`Fleet`] (what is known), [`requests`] (with [`validate`]), [`sizing`], [`placement`], [`rename`], [`hosts`]
 //! (registration), [`actions`] (what agents and routers are told), [`progress`] (what the control plane changes
 //! itself), [`status`].
 
@@ -9,7 +9,9 @@ pub(crate) mod actions;
 pub(crate) mod hosts;
 mod placement;
 pub(crate) mod progress;
+pub(crate) mod rename;
 pub(crate) mod requests;
+mod sizing;
 pub(crate) mod status;
 mod validate;
 pub(crate) mod waiting;

@@ -1,8 +1,11 @@
 //! Which host runs an instance or serves an endpoint, and on which address (rule C61).
 
+use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
+use registry::annotations::ZONES;
+use registry::sizes::Size;
 use registry::{
     DbCluster, DbInstance, EndpointTarget, HostMark, HostSpec, Listener, Problem, ProblemCode,
     RESTORE_WRITER,
@@ -148,36 +151,49 @@ impl Fleet<'_> {
         Ok(())
     }
 
-    /// A place in the zone with the fewest of the cluster's instances, on the least loaded host.
+    /// A place with room for `size`, in the zone with the fewest of the cluster's instances, on the least loaded host.
     pub(super) fn place_instance(
         &self,
         cluster: &DbCluster,
         zone: Option<&str>,
+        size: Option<Size>,
     ) -> Result<Place, Problem> {
         let wanted = |known: &str| zone.is_none_or(|zone| zone.eq_ignore_ascii_case(known));
-        let zones: BTreeSet<&str> =
+        let mut zones: BTreeSet<&str> =
             self.records.hosts.values().flat_map(|host| &host.zones).map(String::as_str).collect();
+        let allowed = cluster.annotations.get(ZONES);
+        zones.retain(|zone| {
+            allowed.is_none_or(|allowed| allowed.split(',').any(|one| one == *zone))
+        });
         if let Some(zone) = zone.filter(|_| !zones.iter().any(|known| wanted(known))) {
             let zones = Vec::from_iter(zones).join(", ");
             return Err(invalid(format!(
-                "there is no zone `{}`; choose one of {zones}",
-                shown(zone)
+                "there is no zone `{}`{}; choose one of {zones}",
+                shown(zone),
+                allowed.map_or("", |_| " in the subnet group")
             )));
         }
         let all: Vec<&DbInstance> = self.with(cluster).flat_map(|it| &it.instances).collect();
         let load = |(host, zone): &(&HostSpec, &String)| {
             let in_zone = |instance: &&DbInstance| instance.zone == **zone;
             let on_host = |instance: &&DbInstance| instance.listener.host == host.name;
-            [
+            let offered = size
+                .and_then(|size| self.offer(cluster, &host.name, "", size))
+                .map(|size| size.memory_bytes);
+            (
+                // A smaller instance in another zone is worth more than a full one beside the writer.
+                offered.is_none(),
                 cluster.instances.iter().filter(in_zone).count(),
+                Reverse(offered),
                 cluster.instances.iter().filter(on_host).count(),
                 all.iter().copied().filter(on_host).count(),
                 all.iter().copied().filter(in_zone).count(),
-            ]
+            )
         };
         let hosts = self.records.hosts.values().filter(|host| self.can_run_instances(&host.name));
         let hosts = hosts.filter(|host| host.engines.contains(&cluster.engine));
         let places = hosts.flat_map(|host| host.zones.iter().map(move |zone| (host, zone)));
+        let places = places.filter(|(_, zone)| zones.contains(zone.as_str()));
         let (host, zone) =
             places.filter(|(_, it)| wanted(it)).min_by_key(load).ok_or_else(|| {
                 let place = zone.map_or_else(String::new, |zone| format!(" in zone {zone}"));

@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use registry::sizes::Size;
 use registry::{ClusterPhase, DbCluster, DbInstance, DbState};
 
 use super::placement::Place;
@@ -47,6 +48,7 @@ pub(crate) fn advance(fleet: &Fleet<'_>, known: &DbCluster) -> Option<DbCluster>
         if let Some(Place { zone, listener, slot }) = new_place(fleet, &cluster, at) {
             let instance = &mut cluster.instances[at];
             (instance.zone, instance.listener, instance.slot) = (zone, listener, slot);
+            fleet.grant(&mut cluster, at).ok(); // the place has room
         }
     }
     if let Some(at) = next_to_restart(fleet, &cluster).filter(|_| is_open) {
@@ -109,8 +111,16 @@ fn new_place(fleet: &Fleet<'_>, cluster: &DbCluster, at: usize) -> Option<Place>
     if instance.listener.external || !must_move {
         return None;
     }
-    let in_zone = fleet.place_instance(cluster, Some(&instance.zone));
-    in_zone.or_else(|_| fleet.place_instance(cluster, None)).ok()
+    let size = Size::wanted_by(instance);
+    let has_room = |place: &Place| {
+        size.is_none_or(|size| {
+            fleet.offer(cluster, &place.listener.host, &instance.name, size).is_some()
+        })
+    };
+    [Some(instance.zone.as_str()), None]
+        .into_iter()
+        .filter_map(|zone| fleet.place_instance(cluster, zone, size).ok())
+        .find(has_room)
 }
 
 /// Whether the cluster would pause for lack of clients: it works, and nothing else is under way (rule C63). A member

@@ -3,6 +3,8 @@
 
 use std::collections::BTreeMap;
 
+use registry::annotations::USER_ID;
+use registry::sizes::{Size, WANTED};
 use registry::{
     ClusterChange, ClusterPhase, ClusterRequest, CreateCluster, DbCluster, DbEndpoint, DbInstance,
     DbState, EndpointTarget, InstanceSpec, Parameters, Problem, ProblemCode, READER_ENDPOINT,
@@ -19,6 +21,8 @@ use crate::policy::global::{check_independent, check_takes_master};
 /// Requests that a record remembers, to recognise their repetition.
 const REQUESTS_KEPT: usize = 16;
 const TIER_DEFAULT: u8 = 1;
+/// Neither distributions, nor systemd, nor container managers give out user ids in this range.
+const USER_IDS: std::ops::Range<u64> = 2_020_000_000..2_120_000_000;
 
 /// The record of a new cluster; none if this request has created it already.
 pub(crate) fn create(
@@ -59,6 +63,7 @@ pub(crate) fn create(
         annotations: spec.annotations,
         ..DbCluster::default()
     };
+    cluster.annotations.insert(USER_ID.to_owned(), free_user_id(fleet, request));
     fleet.check_engine(&cluster)?;
     let member = fleet.global(&cluster).filter(|_| cluster.master.is_some());
     member.map_or(Ok(()), check_takes_master)?;
@@ -69,6 +74,16 @@ pub(crate) fn create(
         add_instance(fleet, &mut cluster, instance, request)?;
     }
     validate::cluster(&cluster).map(|()| Some(cluster))
+}
+
+/// From a random start, so that a deleted cluster's files do not pass to the next one.
+fn free_user_id(fleet: &Fleet<'_>, random: u64) -> String {
+    let ids =
+        (USER_IDS.start + random % (USER_IDS.end - USER_IDS.start)..USER_IDS.end).chain(USER_IDS);
+    let is_free = |id: &String| {
+        fleet.records.clusters.values().all(|other| other.annotations.get(USER_ID) != Some(id))
+    };
+    ids.map(|id| id.to_string()).find(is_free).unwrap_or_default()
 }
 
 /// The cluster of this name.
@@ -162,13 +177,22 @@ fn apply(
             add_instance(fleet, cluster, spec, request)?;
         }
         ClusterChange::ModifyInstance { name, tier, parameters, annotations } => {
-            let instance = instance(cluster, &name)?;
+            let (at, is_resized) = (position(cluster, &name)?, annotations.contains_key(WANTED));
+            let instance = &mut cluster.instances[at];
+            let is_sized = annotations.get(WANTED).is_some_and(Option::is_some);
+            require(!is_sized || !instance.listener.external, || {
+                format!("{name} belongs to `sixfold dev up`, and takes no class")
+            })?;
             instance.tier = tier.unwrap_or(instance.tier);
             if let Some(parameters) = parameters {
                 instance.parameters = parameters;
             }
             annotate(&mut instance.annotations, annotations);
+            if is_resized {
+                fleet.grant(cluster, at)?;
+            }
         }
+        ClusterChange::RenameInstance { name, to } => rename_instance(fleet, cluster, &name, &to)?,
         ClusterChange::Reboot(name) => {
             require_started(cluster)?;
             let instance = instance(cluster, &name)?;
@@ -260,10 +284,44 @@ fn missing(cluster: &DbCluster, kind: &str, name: &str) -> Problem {
     problem(ProblemCode::NotFound, message)
 }
 
+fn position(cluster: &DbCluster, name: &str) -> Result<usize, Problem> {
+    let at = cluster.instances.iter().position(|instance| instance.is_called(name));
+    at.ok_or_else(|| missing(cluster, "instance", name))
+}
+
 fn instance<'a>(cluster: &'a mut DbCluster, name: &str) -> Result<&'a mut DbInstance, Problem> {
-    let at = cluster.instances.iter().position(|instance| instance.name == name);
-    let at = at.ok_or_else(|| missing(cluster, "instance", name))?;
-    Ok(&mut cluster.instances[at])
+    position(cluster, name).map(|at| &mut cluster.instances[at])
+}
+
+fn check_free(fleet: &Fleet<'_>, cluster: &DbCluster, name: &str) -> Result<(), Problem> {
+    validate::name("instance", name)?;
+    let Some(other) = fleet.with(cluster).find(|other| other.instance(name).is_some()) else {
+        return Ok(());
+    };
+    Err(problem(
+        ProblemCode::InUse,
+        format!("instance {name} already exists, in cluster {}", other.name),
+    ))
+}
+
+fn rename_instance(
+    fleet: &Fleet<'_>,
+    cluster: &mut DbCluster,
+    name: &str,
+    to: &str,
+) -> Result<(), Problem> {
+    check_free(fleet, cluster, to)?;
+    let old = std::mem::replace(&mut instance(cluster, name)?.name, to.to_owned());
+    for endpoint in &mut cluster.endpoints {
+        if let EndpointTarget::Custom { members, excluded, .. } = &mut endpoint.target {
+            members
+                .iter_mut()
+                .chain(excluded)
+                .filter(|listed| **listed == old)
+                .for_each(|listed| to.clone_into(listed));
+        }
+    }
+    Ok(())
 }
 
 fn add_instance(
@@ -272,12 +330,10 @@ fn add_instance(
     spec: InstanceSpec,
     request: u64,
 ) -> Result<(), Problem> {
-    validate::name("instance", &spec.name)?;
-    if let Some(other) = fleet.with(cluster).find(|other| other.instance(&spec.name).is_some()) {
-        let message = format!("instance {} already exists, in cluster {}", spec.name, other.name);
-        return Err(problem(ProblemCode::InUse, message));
-    }
-    let Place { zone, listener, slot } = fleet.place_instance(cluster, spec.zone.as_deref())?;
+    check_free(fleet, cluster, &spec.name)?;
+    let size = spec.annotations.get(WANTED).and_then(|size| Size::decode(size));
+    let Place { zone, listener, slot } =
+        fleet.place_instance(cluster, spec.zone.as_deref(), size)?;
     let id = request.wrapping_add(cluster.instances.len() as u64);
     cluster.instances.push(DbInstance {
         process: fleet.process_name(cluster, &spec.name, id),
@@ -292,6 +348,7 @@ fn add_instance(
         transition: Some(DbState::Creating),
         annotations: spec.annotations,
     });
+    fleet.grant(cluster, cluster.instances.len() - 1)?;
     // Stops an oversized request early.
     validate::cluster(cluster)
 }

@@ -1,0 +1,52 @@
+//! How much of its class an instance gets on a host (rule C110).
+
+use registry::sizes::{RESOURCES, Resources, SIZE, Size, class_of, reserved_bytes};
+use registry::{DbCluster, DbInstance, Problem, ProblemCode};
+use serde::Deserialize as _;
+
+use super::Fleet;
+use crate::error::problem;
+
+impl Fleet<'_> {
+    /// All of `wanted` if it fits, beside every instance but the one named `own`. `None` if the host refuses it.
+    pub(super) fn offer(
+        &self,
+        cluster: &DbCluster,
+        host: &str,
+        own: &str,
+        wanted: Size,
+    ) -> Option<Size> {
+        let document = self.records.documents.get(&format!("{RESOURCES}{host}"));
+        let has = document
+            .and_then(|document| Resources::deserialize(&document.value).ok())
+            .unwrap_or_default();
+        let others = self
+            .with(cluster)
+            .flat_map(|cluster| &cluster.instances)
+            .filter(|other| other.name != own);
+        let free = has.memory_bytes.saturating_sub(reserved_bytes(others, host));
+        let (least, cpus) =
+            (Size::SMALLEST.memory_bytes, wanted.cpus.min(has.cpus.max(Size::SMALLEST.cpus)));
+        if wanted.memory_bytes <= free {
+            return Some(Size { cpus, ..wanted });
+        }
+        // Half, so that the next one that does not fit gets something too.
+        (!has.is_strict).then_some(Size { memory_bytes: (free / 2 / least).max(1) * least, cpus })
+    }
+
+    /// Records what an instance gets on its host.
+    pub(super) fn grant(&self, cluster: &mut DbCluster, at: usize) -> Result<(), Problem> {
+        let instance @ DbInstance { name, listener, .. } = &cluster.instances[at];
+        let size = Size::wanted_by(instance).map(|wanted| {
+            self.offer(cluster, &listener.host, name, wanted).ok_or_else(|| {
+                let (host, class) = (&listener.host, class_of(instance));
+                let message = format!("host {host} has no room for the {wanted} of {class}; choose a smaller class, or add a host");
+                problem(ProblemCode::TooFewNodes, message)
+            })
+        });
+        let (size, annotations) = (size.transpose()?, &mut cluster.instances[at].annotations);
+        annotations.remove(SIZE);
+        annotations.extend(size.map(|size| (SIZE.to_owned(), size.encode())));
+        Ok(())
+    }
+}

@@ -1,0 +1,47 @@
+//! Renames a cluster, and tells the storage nodes its volumes' new names (rule C111).
+
+use registry::{ClusterStatus, DbCluster, NameSuffix, Problem, ProblemCode};
+
+use super::Service;
+use super::names::now_us;
+use crate::error::problem;
+use crate::policy::clusters::rename;
+use crate::store::records::RecordChange;
+
+impl Service {
+    pub(crate) fn rename_cluster(&self, id: u64, to: &str) -> Result<ClusterStatus, Problem> {
+        let mut inner = self.lock();
+        let cluster =
+            inner.clusters.records.clusters.values().find(|cluster| cluster.id == id).cloned();
+        let cluster =
+            cluster.ok_or_else(|| problem(ProblemCode::NotFound, "the cluster was deleted"))?;
+        if cluster.name != to {
+            if cluster.volume.is_some_and(|volume| !inner.is_current(volume)) {
+                return Err(problem(
+                    ProblemCode::NotReady,
+                    "the storage nodes have not reported yet; retry",
+                ));
+            }
+            let volumes = rename::volumes(&inner.fleet(), &cluster, to, now_us())?;
+            let from = cluster.name.clone();
+            let renamed = DbCluster {
+                name: to.to_owned(),
+                version: cluster.version + 1,
+                changes: cluster.changes + 1,
+                ..cluster
+            };
+            let records = vec![
+                RecordChange::RemoveCluster(from.clone()),
+                RecordChange::Cluster(Box::new(renamed)),
+            ];
+            inner.commit_with_records(volumes, records)?;
+            tracing::info!(from, to, "cluster renamed");
+            self.stir.send_replace(());
+        }
+        drop(inner);
+        let mut own =
+            self.volumes().into_iter().filter(|volume| NameSuffix::split(&volume.name).0 == to);
+        own.try_for_each(|volume| self.describe(volume.id))?;
+        self.db_cluster(to)
+    }
+}

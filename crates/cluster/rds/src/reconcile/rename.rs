@@ -1,0 +1,44 @@
+//! One step of a rename: stop the cluster, rename it with its volumes, start it, and activate it again.
+
+use admin::volumes;
+use anyhow::bail;
+use registry::{Client, ClusterChange, ClusterPhase, DbCluster, DbState, ProblemCode};
+
+use crate::standard::Log;
+
+/// Returns whether the cluster serves under its new name.
+pub(super) fn step(
+    control: &Client,
+    cluster: &DbCluster,
+    to: &str,
+    was_active: bool,
+) -> anyhow::Result<bool> {
+    if cluster.phase == ClusterPhase::Stopped {
+        match control.rename_cluster(cluster.id, to) {
+            Err(error) if error.code() == Some(ProblemCode::NotReady) => {}
+            renamed => {
+                drop(renamed.and_then(|_| control.change_cluster(to, vec![ClusterChange::Start]))?)
+            }
+        }
+        return Ok(false);
+    }
+    if cluster.name != to {
+        control.change_cluster_at(
+            &cluster.name,
+            Some(cluster.version),
+            vec![ClusterChange::Stop],
+        )?;
+        return Ok(false);
+    }
+    let now = control.cluster(to)?;
+    match now.instances.iter().find(|instance| instance.is_writer) {
+        Some(writer) if writer.state == DbState::Failed => {
+            bail!("the writer does not start: {}", writer.problem.as_deref().unwrap_or_default())
+        }
+        _ if matches!(now.state, DbState::Starting | DbState::Modifying) => Ok(false),
+        Some(_) if was_active => {
+            volumes::activate(control, &volumes::find_selected(control, to)?, &Log).map(|_| true)
+        }
+        _ => Ok(true),
+    }
+}

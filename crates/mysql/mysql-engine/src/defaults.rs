@@ -1,0 +1,121 @@
+//! What MariaDB's help says: its options' defaults, and whether it would start with given values.
+
+use std::process::{Command, Output, Stdio};
+
+use anyhow::{Context as _, ensure};
+use engine::DefaultParameter;
+use mysql::settings::{check, is_only_on_aws, layers};
+use registry::Parameters;
+
+fn help(series: &str, options: &[String]) -> anyhow::Result<Output> {
+    let server = mysql::programs::of_series(series)?.server;
+    let mut command = Command::new(&server);
+    command.args(["--no-defaults", "--datadir=/nonexistent", "--skip-grant-tables"]).args(options);
+    command.args(["--verbose", "--help"]).stdin(Stdio::null());
+    command.output().with_context(|| format!("cannot run {}", server.display()))
+}
+
+/// Refuses unknown names and bad values. No plugin is loaded and no path is passed on, so those count as valid.
+pub(crate) fn try_out(series: &str, all: &Parameters) -> anyhow::Result<()> {
+    let [_, mut given, _] = layers(series, all.iter().map(|(name, value)| (&**name, &**value)));
+    let loads_plugins = given.iter().any(|(name, _)| name.contains("plugin"));
+    // The daemon rewrites the size of the log.
+    given.retain(|(name, value)| {
+        !is_only_on_aws(name)
+            && !name.contains("plugin")
+            && !value.contains('/')
+            && name != "innodb_log_file_size"
+    });
+    if given.is_empty() {
+        return Ok(());
+    }
+    let dir = list(series)?
+        .into_iter()
+        .find(|option| option.name == "plugin_dir")
+        .unwrap_or_default()
+        .value;
+    let plugins: String = std::fs::read_dir(dir)
+        .into_iter()
+        .flatten()
+        .flatten()
+        .map(|file| format!("{} ", file.file_name().display()))
+        .collect();
+    let option = |(name, value): &(String, String)| {
+        let may_be_unknown = loads_plugins
+            || plugins.split(['_', '.', ' ']).any(|word| name.split('_').next() == Some(word));
+        format!("--{}{name}={value}", if may_be_unknown { "loose-" } else { "" })
+    };
+    let output = help(series, &Vec::from_iter(given.iter().map(option)))?;
+    let said = String::from_utf8_lossy(&output.stderr);
+    let reason = said
+        .lines()
+        .filter(|line| line.contains("[ERROR]"))
+        .find_map(|line| line.split_once("mariadbd: "));
+    ensure!(
+        output.status.success(),
+        "MariaDB {series} would not start: {:.300}",
+        reason.map_or(&*said, |(_, why)| why)
+    );
+    Ok(())
+}
+
+pub(crate) fn list(series: &str) -> anyhow::Result<Vec<DefaultParameter>> {
+    let output = help(series, &[])?;
+    let (help, [defaults, _, fixed]) =
+        (String::from_utf8_lossy(&output.stdout), layers(series, std::iter::empty()));
+    let (_, table) = help.split_once("-----\n").context("MariaDB did not list its options")?;
+    let describe = |line: &str| {
+        let (name, value) = line.split_once(' ').unwrap_or((line, ""));
+        let name = name.replace('-', "_");
+        let find = |layer: &[(String, String)]| {
+            layer.iter().find(|(known, _)| *known == name).map(|(_, value)| value.clone())
+        };
+        let own = find(&fixed).or(find(&defaults));
+        let value = own.clone().unwrap_or(value.trim().replace("(No default value)", ""));
+        let is_modifiable = find(&fixed).is_none() && check(&name, &value).is_ok();
+        DefaultParameter {
+            name,
+            value,
+            needs_restart: true,
+            is_ours: own.is_some(),
+            is_modifiable,
+            ..DefaultParameter::default()
+        }
+    };
+    let all = table.lines().take_while(|line| !line.is_empty()).map(describe);
+    Ok(all
+        .filter(|option| {
+            !["datadir", "skip_grant_tables", "verbose", "help"].contains(&option.name.as_str())
+        })
+        .collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn unknown_names_and_bad_values_are_refused_and_those_of_plugins_are_not() {
+        for found in mysql::programs::installed() {
+            let one = |name: &str, value: &str| {
+                try_out(found.series(), &[(name.into(), value.into())].into())
+            };
+            for (name, value) in
+                [("gtid_mode", "ON"), ("max_connections", "lots"), ("sql_mode", "x")]
+            {
+                assert!(
+                    one(name, value).is_err_and(|error| error.to_string().contains(name)),
+                    "{name}"
+                );
+            }
+            for (name, value) in [
+                ("Max-Connections", "50"),
+                ("server_audit_logging", "1"),
+                ("loose_x", "1"),
+                ("aurora_lab_mode", "0"),
+            ] {
+                one(name, value).expect(name);
+            }
+        }
+    }
+}

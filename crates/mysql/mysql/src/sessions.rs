@@ -1,0 +1,135 @@
+//! MariaDB's side of the `insight` crate: samples through the daemon's own session (rule M14), and the log files.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+use insight::{COMMIT_QUORUM, CPU, Dialect, STORAGE_READ, Sample, Sampler, Session, Statement};
+use telemetry::Metrics;
+
+use crate::catalog::lock;
+use crate::host::Shared;
+use crate::layout::RUN;
+use crate::server::Reconnecting;
+
+const DIALECT: Dialect = Dialect {
+    name_quote: '`',
+    always_escapes: true,
+    has_dollar_quotes: false,
+    has_hash_comments: true,
+};
+const ANSWER_WITHIN: Duration = Duration::from_secs(10);
+
+const COUNTS: &str = "SELECT variable_name, variable_value FROM information_schema.global_status WHERE variable_name IN \
+    ('INNODB_BUFFER_POOL_READ_REQUESTS', 'INNODB_BUFFER_POOL_READS', 'INNODB_ROW_LOCK_CURRENT_WAITS', 'THREADS_CONNECTED') \
+    UNION ALL SELECT 'MAX_CONNECTIONS', @@max_connections";
+const SESSIONS: &str = "SELECT id, tid, CONCAT_WS(' ', user, db, host), state, time_ms, LEFT(info, 1024) \
+    FROM information_schema.processlist WHERE id <> CONNECTION_ID() AND user <> 'system user'";
+const ROW_LOCKS: &str = "SELECT waiter.trx_mysql_thread_id, MIN(holder.trx_mysql_thread_id) \
+    FROM information_schema.innodb_trx waiter \
+    LEFT JOIN information_schema.innodb_lock_waits ON requesting_trx_id = waiter.trx_id \
+    LEFT JOIN information_schema.innodb_trx holder ON holder.trx_id = blocking_trx_id \
+    AND NOT holder.trx_requested_lock_id <=> blocking_lock_id \
+    WHERE waiter.trx_state = 'LOCK WAIT' GROUP BY 1";
+/// With more waiters the holders are not looked for, because the server lists every pair in a row's queue.
+const ROW_WAITERS_MAX: u64 = 64;
+
+/// Starts sampling the instance in this directory; returns the routes that serve the result.
+pub fn start(dir: &Path, metrics: &Metrics, shared: Arc<Shared>) -> anyhow::Result<axum::Router> {
+    let (own, mut current) = (dir.to_owned(), None);
+    let sampler = Sampler::start(dir, metrics, move || {
+        let number = lock(&shared.replica)
+            .as_ref()
+            .filter(|(progress, _)| progress.strong_count() > 0)
+            .and_then(|(_, number)| *number);
+        current.take_if(|(known, _)| *known != number);
+        let (_, session) = current
+            .get_or_insert_with(|| (number, Reconnecting::new(&own, number).within(ANSWER_WITHIN)));
+        take(session, &shared)
+    })?;
+    Ok(insight::routes(sampler, dir, log_files))
+}
+
+fn pairs(session: &mut Reconnecting, query: &str) -> anyhow::Result<BTreeMap<String, u64>> {
+    let pair = |row: Vec<Option<String>>| {
+        let [name, value] = row.try_into().ok()?;
+        Some((name?, value.and_then(|value| value.parse().ok()).unwrap_or(0)))
+    };
+    Ok(session.query(query)?.rows.into_iter().filter_map(pair).collect())
+}
+
+fn take(session: &mut Reconnecting, shared: &Shared) -> anyhow::Result<Sample> {
+    lock(&shared.servers).retain(|(_, board)| board.strong_count() > 0);
+    let servers = lock(&shared.servers).clone();
+    let is_fetching = |thread: u32| {
+        let mut boards = servers.iter().filter_map(|(_, board)| board.upgrade());
+        boards
+            .any(|board| board.fetch_mark(thread).is_some_and(|mark| mark.load(Relaxed) == thread))
+    };
+    let counts = pairs(session, COUNTS)?;
+    let count = |name: &str| counts.get(name).copied().unwrap_or(0);
+    let row_waiters = count("INNODB_ROW_LOCK_CURRENT_WAITS");
+    let holders = if (1..=ROW_WAITERS_MAX).contains(&row_waiters) {
+        pairs(session, ROW_LOCKS)?
+    } else {
+        BTreeMap::new()
+    };
+    let describe = |row: Vec<Option<String>>| {
+        let fields: [Option<String>; 6] = row.try_into().ok()?;
+        let [id, thread, client, state, milliseconds, statement] =
+            fields.map(Option::unwrap_or_default);
+        let wait = match wait(&state) {
+            _ if holders.contains_key(&id) => "Lock:row".to_owned(),
+            _ if thread.parse().is_ok_and(|thread| thread != 0 && is_fetching(thread)) => {
+                STORAGE_READ.to_owned()
+            }
+            wait if wait == CPU && row_waiters > ROW_WAITERS_MAX => "Lock:row".to_owned(),
+            wait => wait,
+        };
+        Some(Session {
+            blocked_by: Vec::from_iter(
+                wait.starts_with("Lock:").then(|| holders.get(&id).copied().unwrap_or(0)),
+            ),
+            id: id.parse().ok()?,
+            client,
+            wait: (!statement.is_empty()).then_some(wait),
+            statement: Statement::new(&statement, DIALECT),
+            seconds: milliseconds.parse::<f64>().ok()?.round() / 1e3,
+        })
+    };
+    let reads = count("INNODB_BUFFER_POOL_READS");
+    Ok(Sample {
+        sessions: session.query(SESSIONS)?.rows.into_iter().filter_map(describe).collect(),
+        processes: servers.iter().map(|(pid, _)| *pid).collect(),
+        connections: count("THREADS_CONNECTED"),
+        connections_max: count("MAX_CONNECTIONS"),
+        transaction_id_age: None,
+        buffers: [(0, [count("INNODB_BUFFER_POOL_READ_REQUESTS").saturating_sub(reads), reads])]
+            .into(),
+    })
+}
+
+/// By a thread's state in the process list.
+fn wait(state: &str) -> String {
+    match (state, state.strip_prefix("Waiting for ")) {
+        ("Commit" | "Commit implicit", _) => COMMIT_QUORUM.to_owned(),
+        ("User lock", _) => "Lock:user".to_owned(),
+        ("User sleep", _) => "Timeout:Sleep".to_owned(),
+        ("Writing to net", _) => "Client:Write".to_owned(),
+        (_, Some(what)) => what
+            .strip_suffix(" lock")
+            .map_or_else(|| format!("Wait:{what}"), |lock| format!("Lock:{lock}")),
+        _ => CPU.to_owned(),
+    }
+}
+
+/// The server's errors go to the daemon's own log.
+fn log_files(dir: &Path) -> Vec<(String, PathBuf)> {
+    let files = [
+        ("general/mysql-general.log", "general.log"),
+        ("slowquery/mysql-slowquery.log", "slow.log"),
+    ];
+    files.map(|(name, file)| (name.to_owned(), dir.join(RUN).join(file))).into()
+}

@@ -1,0 +1,84 @@
+//! PostgreSQL's parameters and their defaults. Only a running server tells those, so one runs on a scratch directory.
+
+use std::fs;
+use std::os::unix::process::CommandExt as _;
+use std::path::Path;
+use std::process::{Command, Stdio};
+
+use anyhow::{Context as _, ensure};
+use compute::settings::{check, own_values};
+use engine::DefaultParameter;
+use system::privileges::{User, is_root};
+
+/// The server prints each column after its name.
+const QUERY: &str = "SELECT json_agg(ARRAY[lower(name), boot_val, concat('(' || unit || ') ', short_desc), vartype, \
+    coalesce(min_val || '-' || max_val, array_to_string(enumvals, ',')), context])::jsonb AS found \
+    FROM pg_settings WHERE context <> 'internal'\n";
+
+/// In the columns of [`QUERY`].
+const ADDED: [[&str; 6]; 2] = [
+    [
+        "rds.force_ssl",
+        "0",
+        "Refuses TCP connections that are not encrypted.",
+        "bool",
+        "0,1",
+        "sighup",
+    ],
+    ["rds.logical_replication", "0", "Sets wal_level to logical.", "bool", "0,1", "postmaster"],
+];
+
+pub(crate) fn list(programs: &Path) -> anyhow::Result<Vec<DefaultParameter>> {
+    let added = ADDED.map(|row| row.map(|field| Some(field.to_owned())));
+    let describe = |[name, value, description, kind, allowed_values, context]: [Option<String>;
+                        6]| {
+        let name = name.unwrap_or_default();
+        let own = own_values().filter(|(known, ..)| *known == name).last();
+        let value = own.map(|(_, value, _)| value.to_owned()).or(value).unwrap_or_default();
+        DefaultParameter {
+            data_type: kind.map(|kind| {
+                kind.replace("bool", "boolean").replace("real", "float").replace("enum", "string")
+            }),
+            needs_restart: context.as_deref() == Some("postmaster"),
+            is_ours: own.is_some(),
+            is_modifiable: own.is_none_or(|(.., is_fixed)| !is_fixed)
+                && check(&name, &value).is_ok(),
+            name,
+            value,
+            description,
+            allowed_values,
+        }
+    };
+    Ok(ask(programs)?.into_iter().chain(added).map(describe).collect())
+}
+
+fn ask(programs: &Path) -> anyhow::Result<Vec<[Option<String>; 6]>> {
+    let scratch = tempfile::Builder::new().prefix("sixfold-defaults-").tempdir()?;
+    let (dir, user) = (scratch.path(), is_root().then(|| User::find("postgres")).transpose()?);
+    fs::write(dir.join("query"), QUERY)?;
+    let query = fs::File::open(dir.join("query"))?;
+    user.iter().try_for_each(|user| user.own_one(dir))?;
+    let run = |program: &str, arguments: &str, input: Stdio| {
+        let mut command = Command::new(programs.join(program));
+        if let Some(user) = &user {
+            command.uid(user.uid).gid(user.gid);
+        }
+        let output =
+            command.args(arguments.split(' ')).env_clear().current_dir(dir).stdin(input).output();
+        let output = output.with_context(|| format!("cannot run {program}"))?;
+        ensure!(
+            output.status.success(),
+            "{program} failed: {}",
+            String::from_utf8_lossy(&output.stderr)
+        );
+        Ok(String::from_utf8_lossy(&output.stdout).into_owned())
+    };
+    run("initdb", "-D data --no-sync --no-locale --wal-segsize=1", Stdio::null())?;
+    let printed = run("postgres", "--single -F -D data postgres", query.into())?;
+    let (_, json) =
+        printed.split_once("found = \"").context("PostgreSQL did not list its settings")?;
+    Ok(serde_json::Deserializer::from_str(json)
+        .into_iter()
+        .next()
+        .context("the list is empty")??)
+}
