@@ -9,6 +9,10 @@ export interface Cluster {
   EngineVersion: string;
   Endpoint: string | null;
   Port: number | null;
+  MasterUsername: string;
+  DatabaseName: string | null;
+  BackupRetentionPeriod: number;
+  DeletionProtection: boolean;
   DBClusterMembers: { DBInstanceIdentifier: string; IsClusterWriter: boolean }[];
   TagList: { Key: string; Value: string }[];
 }
@@ -17,6 +21,8 @@ export interface Instance {
   DBInstanceIdentifier: string;
   DBClusterIdentifier: string;
   DBInstanceStatus: string;
+  DBInstanceClass: string;
+  StatusInfos: { Message: string }[];
   AvailabilityZone: string | null;
   Endpoint: { Address: string; Port: number } | null;
   PromotionTier: number;
@@ -26,6 +32,7 @@ export interface Snapshot {
   DBClusterSnapshotIdentifier: string;
   DBClusterIdentifier: string;
   SnapshotCreateTime: string;
+  Engine: string;
   Status: string;
 }
 
@@ -39,6 +46,17 @@ export interface ClusterEvent {
   SourceIdentifier: string;
   Message: string;
   EventCategories: string[];
+}
+
+export interface Host {
+  name: string;
+  zones: string[];
+  engines: { engine: string; engine_version: string }[];
+  /** Null if its agent has not reported since the control plane started. */
+  seen_ms_ago: number | null;
+  resources: { memory_bytes: number; cpus: number; enforces_limits: boolean } | null;
+  reserved_bytes: number;
+  instances: number;
 }
 
 export interface StorageNode {
@@ -86,7 +104,10 @@ export interface Overview {
   reader: string | null;
   clusters: Cluster[];
   instances: Instance[];
+  hosts: Host[];
+  /** The selected cluster's, and all others. */
   snapshots: Snapshot[];
+  other_snapshots: Snapshot[];
   global_clusters: GlobalCluster[];
   events: ClusterEvent[];
   /** Null when backup is off. */
@@ -94,6 +115,53 @@ export interface Overview {
   nodes: StorageNode[];
   storage: Storage | null;
   samples: Sample[];
+}
+
+/** Average active sessions by wait event. */
+export type Load = Record<string, number>;
+
+/** A step in which nothing was sampled has only its time. */
+export interface Point {
+  time: number;
+  load?: Load;
+  connections?: number;
+  connections_max?: number;
+  transaction_id_age?: number | null;
+  cache_hit_percent?: number | null;
+  cpu_percent?: number;
+}
+
+/** Here and in a session, `text` is absent for a read-only key. */
+export interface Statement {
+  id: string;
+  text?: string;
+  load: Load;
+  longest_seconds: number;
+}
+
+export interface Session {
+  id: number;
+  client: string;
+  is_idle: boolean;
+  text?: string;
+}
+
+export interface Lock {
+  time: number;
+  seconds: number;
+  wait: string;
+  waiter: Session;
+  holder: Session | null;
+}
+
+export interface Insight {
+  step_seconds: number;
+  points: Point[];
+  load: Load;
+  statements: Statement[];
+  /** Now, and the longest of the whole period. */
+  blocked: Lock[];
+  locks: Lock[];
 }
 
 export class SignedOut extends Error {}
@@ -132,7 +200,11 @@ export function overview(cluster: string): Promise<Overview> {
   return request(`overview?cluster=${encodeURIComponent(cluster)}`);
 }
 
+export function insight(instance: string, seconds: string): Promise<Insight> {
+  return request(`insight?${new URLSearchParams({ instance, seconds }).toString()}`);
+}
+
 /** Runs an action of the RDS API. Empty parameters count as absent. */
-export async function call(action: string, parameters: Record<string, string>): Promise<void> {
-  await request("actions", { ...parameters, Action: action });
+export function call<Result = void>(action: string, parameters: Record<string, string>): Promise<Result> {
+  return request("actions", { ...parameters, Action: action });
 }

@@ -1,6 +1,6 @@
 // The dialog that confirms an action. Nothing is sent before its form is submitted.
 
-import { type Child, button, h } from "./dom";
+import { type Child, button, field, h } from "./dom";
 import { reason } from "./format";
 
 export interface Confirmation {
@@ -15,14 +15,15 @@ export interface Confirmation {
   run: () => Promise<string>;
 }
 
-export function confirm({ title, effect, fields, verb, disruptive, run }: Confirmation, done: (message: string) => void): void {
+export type Done = (message: string) => void;
+
+export function confirm({ title, effect, fields, verb, disruptive, run }: Confirmation, done: Done): void {
   const problem = h("p", { class: "problem", role: "alert" });
   const submit = h("button", { class: disruptive ? "danger" : "primary" }, verb);
   const cancel = button("Cancel", () => dialog.close());
   const form = h("form", {}, h("h2", { id: "dialog-title" }, title), h("p", {}, effect), ...fields, problem, h("div", { class: "actions" }, cancel, submit));
-  const dialog = h("dialog", { "aria-labelledby": "dialog-title" }, form);
+  const dialog = open(form);
   let running = false;
-  dialog.addEventListener("close", () => dialog.remove());
   form.addEventListener("submit", (event) => {
     event.preventDefault();
     if (running) return;
@@ -41,9 +42,29 @@ export function confirm({ title, effect, fields, verb, disruptive, run }: Confir
       },
     );
   });
+  if (disruptive) cancel.focus();
+}
+
+/** The form's title has the id `dialog-title`. */
+export function open(form: HTMLFormElement): HTMLDialogElement {
+  const dialog = h("dialog", { "aria-labelledby": "dialog-title" }, form);
+  dialog.addEventListener("close", () => dialog.remove());
   document.body.append(dialog);
   dialog.showModal();
-  if (disruptive) cancel.focus();
+  return dialog;
+}
+
+/** Runs a deletion only once the name has been typed. */
+export function confirmDeletion(name: string, { effect, fields, run }: Pick<Confirmation, "effect" | "fields" | "run">, done: Done): void {
+  const typed = h("input", { autocomplete: "off", spellcheck: "false" });
+  const checked = () => (typed.value.trim() === name ? run() : Promise.reject(new Error("The name does not match. Nothing was deleted.")));
+  confirm({ title: `Delete ${name}`, effect, fields: [...fields, field(`Type ${name} to confirm`, typed)], verb: "Delete", disruptive: true, run: checked }, done);
+  typed.focus();
+}
+
+export function checkbox(label: string, checked: boolean): { element: HTMLElement; input: HTMLInputElement } {
+  const input = Object.assign(h("input", { type: "checkbox" }), { checked });
+  return { element: h("label", { class: "check" }, input, label), input };
 }
 
 export function choice(options: [value: string, label: string][]): HTMLSelectElement {

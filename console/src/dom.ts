@@ -16,7 +16,7 @@ export function h<Tag extends keyof HTMLElementTagNameMap>(
 
 export function button(label: string, onClick: () => void, kind = ""): HTMLButtonElement {
   const element = h("button", { type: "button", class: kind }, label);
-  element.addEventListener("click", onClick);
+  element.onclick = onClick;
   return element;
 }
 
@@ -34,6 +34,7 @@ function patch(old: Element, wanted: Element): void {
     } else if (present instanceof Element && node instanceof Element && present.tagName === node.tagName) {
       for (const name of present.getAttributeNames()) if (!node.hasAttribute(name)) present.removeAttribute(name);
       for (const { name, value } of node.attributes) if (present.getAttribute(name) !== value) present.setAttribute(name, value);
+      if (present instanceof HTMLElement && node instanceof HTMLElement) present.onclick = node.onclick;
       patch(present, node);
     } else if (!present.isEqualNode(node)) {
       present.replaceWith(node);
@@ -70,6 +71,10 @@ export function table(headings: string[], rows: Child[][]): HTMLElement {
 
 export function field(label: string, control: HTMLElement): HTMLElement {
   return h("label", { class: "field" }, h("span", {}, label), control);
+}
+
+export function facts(all: [name: string, value: string][]): HTMLElement[] {
+  return all.map(([name, value]) => h("div", {}, h("dt", {}, name), h("dd", {}, value)));
 }
 
 export function brand(): HTMLElement {

@@ -11,6 +11,15 @@ export function number(value: number): string {
   return value.toLocaleString("en-US", { maximumFractionDigits: digits });
 }
 
+export function duration(seconds: number): string {
+  if (seconds < 1) return `${number(1000 * seconds)} ms`;
+  return seconds < 120 ? `${number(seconds)} s` : `${number(seconds / 60)} min`;
+}
+
+export function engine(name: string, version: string): string {
+  return `${name.endsWith("mysql") ? "MySQL edition" : "PostgreSQL"} ${version}`;
+}
+
 export function moment(time: string | number): string {
   return new Date(time).toISOString().slice(0, 19).replace("T", " ");
 }

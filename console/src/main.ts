@@ -3,13 +3,10 @@
 import { SignedOut, hasSession, overview, setSession } from "./api";
 import { reason } from "./format";
 import { Page } from "./page";
+import { fragment } from "./route";
 import { askToSignIn } from "./sign-in";
 
 const REFRESH_MS = 1000;
-
-function fragment(name: string): string | null {
-  return new URLSearchParams(location.hash.slice(1)).get(name);
-}
 
 /** Takes the token of a sign-in link out of the address bar. */
 function acceptLink(): void {
@@ -19,7 +16,7 @@ function acceptLink(): void {
   history.replaceState(null, "", location.pathname);
 }
 
-/** Resolves after the refresh period, or as soon as another cluster is chosen. */
+/** Resolves after the refresh period, or as soon as another page is chosen. */
 function pause(): Promise<void> {
   return new Promise((resolve) => {
     const end = () => {
@@ -39,7 +36,8 @@ async function watch(): Promise<string> {
     for (; hasSession(); await pause()) {
       if (document.hidden) continue;
       try {
-        page.show(await overview(fragment("cluster") ?? ""));
+        const cluster = fragment("cluster") ?? "";
+        page.show(await overview(cluster), cluster);
       } catch (error) {
         if (error instanceof SignedOut) return error.message;
         page.showProblem(reason(error));

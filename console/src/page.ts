@@ -1,83 +1,42 @@
-// The page's layout. It is built once; every overview updates its parts in place.
+// The frame around every page: navigation and banners. It is built once; every overview updates its parts in place.
 
+import { offering } from "./actions";
 import { type Overview, setSession } from "./api";
-import { ACTIONS, type Action } from "./actions";
-import { type Tone, badge, brand, button, card, h, note, toneOf, update } from "./dom";
-import { address, bytes } from "./format";
-import { Plots } from "./plots";
-import { events, instances, regions } from "./tables";
-import { drawTimeline } from "./timeline";
-import { type View, select } from "./view";
-import { quorum, repairs, zones } from "./zones";
+import { ClusterPage } from "./cluster";
+import { type Tone, brand, button, h, note, toneOf, update } from "./dom";
+import { home } from "./home";
+import { linkTo } from "./route";
+import { select } from "./view";
 
 const NOTICE_MS = 30_000;
 
 export class Page {
-  private view: View | undefined;
-  private readonly plots = new Plots();
+  private last: { overview: Overview; wanted: string } | undefined;
   private readonly problem = h("p", { class: "banner bad", role: "alert" });
   private readonly notice = h("p", { class: "banner good", role: "status" });
-  private readonly parts = {
-    region: h("p", { class: "note" }),
-    clusters: h("ul"),
-    key: h("p", { class: "note" }),
-    title: h("div", { class: "title" }),
-    facts: h("dl", { class: "facts" }),
-    quorum: h("div", { class: "quorum", role: "status" }),
-    zones: h("div", { class: "zones" }),
-    repairs: h("div", { class: "repairs" }),
-    instances: h("div"),
-    regions: h("div"),
-    timeline: h("div"),
-    events: h("div", { class: "events", tabindex: "0", role: "group", "aria-label": "Recent events" }),
-  };
-  private readonly buttons = ACTIONS.map((action) => ({
-    action,
-    element: button(action.label, () => this.press(action)),
-  }));
-  private readonly empty = note("Loading…");
-  private readonly content: HTMLElement;
+  private readonly region = h("p", { class: "note" });
+  private readonly links = h("ul");
+  private readonly key = h("p", { class: "note" });
+  private readonly home = h("div", { class: "content" }, note("Loading…"));
+  private readonly cluster = new ClusterPage();
+  private readonly content = h("div", {}, this.home);
 
   constructor() {
-    const { parts } = this;
-    const actions = h("div", { class: "actions" }, ...this.buttons.map(({ element }) => element));
-    this.content = h(
-      "div",
-      { class: "content", hidden: "" },
-      h("header", {}, parts.title, actions, parts.facts),
-      card("Zones", parts.quorum, parts.zones, parts.repairs),
-      this.plots.element,
-      h(
-        "div",
-        { class: "columns" },
-        h("div", { class: "content" }, card("Instances", parts.instances), card("Restorable", parts.timeline), card("Regions", parts.regions)),
-        card("Events", parts.events),
-      ),
-    );
-    const main = h("main", { tabindex: "-1" }, this.problem, this.notice, this.empty, this.content);
+    const main = h("main", { tabindex: "-1" }, this.problem, this.notice, this.content);
     const signOut = button("Sign out", () => {
       setSession(null);
       location.reload();
     });
     document.body.replaceChildren(
       button("Skip to content", () => main.focus(), "skip"),
-      h("nav", { "aria-label": "Clusters" }, brand(), parts.region, h("h2", {}, "Clusters"), parts.clusters, h("footer", {}, parts.key, signOut)),
+      h("nav", { "aria-label": "Clusters" }, brand(), this.region, this.links, h("footer", {}, this.key, signOut)),
       main,
     );
   }
 
-  /** A button that cannot be used stays focusable, and says why when it is pressed. */
-  private press(action: Action): void {
-    if (!this.view) return;
-    const obstacle = obstacleOf(action, this.view);
-    if (obstacle !== null) return this.notify(`${obstacle}.`, "busy");
-    update(this.notice);
-    action.open(this.view, (message) => this.notify(message, "good"));
-  }
-
   private notify(message: string, tone: Tone): void {
     this.notice.className = `banner ${tone}`;
-    update(this.notice, message);
+    update(this.notice, message || null);
     setTimeout(() => {
       if (this.notice.textContent === message) update(this.notice);
     }, NOTICE_MS);
@@ -86,87 +45,45 @@ export class Page {
   /** What was last seen stays, but no longer claims a status. */
   showProblem(message: string): void {
     update(this.problem, `Not up to date: ${message}. Retrying.`);
-    if (this.view) {
-      const unknown = <T>(one: T) => ({ ...one, Status: "unknown", DBInstanceStatus: "unknown" });
-      const view = { ...this.view, clusters: this.view.clusters.map(unknown), members: this.view.members.map(unknown) };
-      update(this.parts.clusters, ...clusterLinks(view));
-      update(this.parts.title, h("h1", {}, view.cluster.DBClusterIdentifier), badge("unknown"));
-      update(this.parts.quorum, note("The state of the copies is unknown."));
-      update(this.parts.zones);
-      update(this.parts.instances, instances(view));
-    }
+    if (!this.last) return;
+    const { overview, wanted } = this.last;
+    const unknown = <T>(all: T[]) => all.map((one) => ({ ...one, Status: "unknown", DBInstanceStatus: "unknown", StatusInfos: [], state: "unknown", seen_ms_ago: null }));
+    const { clusters, instances, nodes, hosts } = overview;
+    this.draw({ ...overview, clusters: unknown(clusters), instances: unknown(instances), nodes: unknown(nodes), hosts: unknown(hosts) }, wanted);
     this.content.classList.add("stale");
   }
 
-  show(overview: Overview): void {
-    const { parts } = this;
-    const view = select(overview);
-    if (view?.selected !== this.view?.selected) update(this.notice);
-    this.view = view;
+  /** Shows the first page unless there is a cluster of the wanted name. */
+  show(overview: Overview, wanted: string): void {
+    if (wanted !== this.last?.wanted) update(this.notice);
+    this.last = { overview, wanted };
     update(this.problem);
-    update(parts.region, `Region ${overview.region}`);
-    update(parts.key, `Key ${overview.key.name}${overview.key.read_only ? " (read-only)" : ""}`);
-    update(parts.clusters, ...clusterLinks(overview));
-    update(this.empty, "There is no cluster yet. Create one with sixfold cluster create.");
     this.content.classList.remove("stale");
-    this.content.hidden = !view;
-    this.empty.hidden = Boolean(view);
-    if (!view) return;
+    this.draw(overview, wanted);
+  }
 
-    const { cluster } = view;
-    document.title = `${cluster.DBClusterIdentifier} · Sixfold`;
-    update(
-      parts.title,
-      h("h1", {}, cluster.DBClusterIdentifier),
-      badge(cluster.Status),
-      ...cluster.TagList.map((tag) => h("span", { class: "tag" }, `${tag.Key}: ${tag.Value}`)),
-      ...cluster.StatusInfos.filter((info) => !info.Normal).map((info) => h("p", { class: "problem" }, info.Message)),
-    );
-    update(parts.facts, ...facts(view));
-    update(parts.quorum, ...quorum(view));
-    update(parts.zones, ...zones(view));
-    update(parts.repairs, ...repairs(view));
-    update(parts.instances, instances(view));
-    update(parts.regions, regions(view));
-    update(parts.events, events(view));
-    drawTimeline(parts.timeline, view);
-    this.plots.show(view);
-    for (const { action, element } of this.buttons) {
-      const obstacle = obstacleOf(action, view);
-      element.ariaDisabled = String(obstacle !== null);
-      element.title = obstacle ?? "";
-    }
+  private draw(overview: Overview, wanted: string): void {
+    const view = overview.selected === wanted.toLowerCase() ? select(overview) : undefined;
+    const offer = offering(overview, (message, tone) => this.notify(message, tone));
+    document.title = `${view?.selected ?? "Installation"} · Sixfold`;
+    update(this.region, `Region ${overview.region}`);
+    update(this.key, `Key ${overview.key.name}${overview.key.read_only ? " (read-only)" : ""}`);
+    update(this.links, ...links(overview, view?.selected));
+    const shown = view ? this.cluster.element : this.home;
+    if (!shown.isConnected) this.content.replaceChildren(shown);
+    if (view) this.cluster.show(view, offer);
+    else update(this.home, ...home(overview, offer));
   }
 
   close(): void {
-    this.plots.close();
+    this.cluster.close();
   }
 }
 
-function obstacleOf(action: Action, view: View): string | null {
-  return view.key.read_only ? "This key is read-only" : action.obstacle(view);
-}
-
-function clusterLinks({ clusters, selected }: Overview): HTMLElement[] {
-  return clusters.map(({ DBClusterIdentifier: name, Status: status }) => {
-    const link = h(
-      "a",
-      { href: `#cluster=${encodeURIComponent(name)}`, "aria-current": name === selected ? "page" : "false" },
-      h("span", { class: `dot ${toneOf(status)}`, role: "img", "aria-label": status }),
-      h("span", {}, name),
-    );
-    return h("li", {}, link);
-  });
-}
-
-function facts({ cluster, reader, storage }: View): HTMLElement[] {
-  const all: [string, string][] = [
-    ["Engine", `${cluster.Engine} ${cluster.EngineVersion}`],
-    ["Writer endpoint", address(cluster.Endpoint, cluster.Port)],
-    ["Reader endpoint", reader ?? "–"],
-    ["Size", typeof storage?.live_bytes === "number" ? bytes(storage.live_bytes) : "–"],
-    ["Durable LSN", storage?.durable_lsn ?? "–"],
-    ["Epoch", storage ? String(storage.epoch) : "–"],
-  ];
-  return all.map(([name, value]) => h("div", {}, h("dt", {}, name), h("dd", {}, value)));
+function links({ clusters }: Overview, selected: string | null | undefined): HTMLElement[] {
+  const link = (href: string, isCurrent: boolean, ...content: HTMLElement[]) => h("li", {}, h("a", { href, "aria-current": isCurrent ? "page" : "false" }, ...content));
+  const each = clusters.map(({ DBClusterIdentifier: name, Status: status }) =>
+    link(linkTo(name), name === selected, h("span", { class: `dot ${toneOf(status)}`, role: "img", "aria-label": status }), h("span", {}, name)),
+  );
+  return [link("#", !selected, h("span", {}, "Installation")), ...each];
 }

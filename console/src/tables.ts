@@ -1,20 +1,44 @@
-// The lists of instances, regions and events.
+// The lists of instances, snapshots, regions and events.
 
+import type { Offer } from "./actions";
+import { deleteSnapshot, restoreSnapshot } from "./actions/copies";
+import { deleteInstance, resize } from "./actions/instances";
+import type { Overview, Snapshot } from "./api";
 import { badge, h, note, table } from "./dom";
 import { address, moment, number } from "./format";
 import type { View } from "./view";
 
-export function instances({ members }: View): HTMLElement {
-  if (members.length === 0) return note("The cluster has no instance. The first one becomes its writer.");
+export function instances({ members }: View, offer: Offer): HTMLElement[] {
+  if (members.length === 0) return [note("The cluster has no instance. The first one becomes its writer.")];
   const rows = members.map((one) => [
     h("strong", {}, one.DBInstanceIdentifier),
     one.isWriter ? "Writer" : "Replica",
     one.AvailabilityZone ?? "–",
     badge(one.DBInstanceStatus),
+    one.DBInstanceClass,
     h("code", {}, address(one.Endpoint?.Address, one.Endpoint?.Port)),
     one.isWriter || one.lagMs === undefined ? "–" : `${number(one.lagMs)} ms`,
+    h("div", { class: "actions" }, offer("Resize", (done) => resize(one, done)), offer("Delete", (done) => deleteInstance(one, done))),
   ]);
-  return table(["Name", "Role", "Zone", "Status", "Address", "Lag"], rows);
+  const problems = new Set(members.flatMap((one) => one.StatusInfos.map((info) => info.Message)));
+  return [table(["Name", "Role", "Zone", "Status", "Class", "Address", "Lag", ""], rows), ...[...problems].map(note)];
+}
+
+export function snapshots(overview: Overview, all: Snapshot[], offer: Offer): HTMLElement {
+  if (all.length === 0) return note(overview.restorable ? "No snapshot has been taken." : "Snapshots need backup, which is off.");
+  const rows = [...all].sort((a, b) => b.SnapshotCreateTime.localeCompare(a.SnapshotCreateTime)).map((one) => [
+    h("strong", {}, one.DBClusterSnapshotIdentifier),
+    one.DBClusterIdentifier,
+    moment(one.SnapshotCreateTime),
+    badge(one.Status),
+    h(
+      "div",
+      { class: "actions" },
+      offer("Restore", (done) => restoreSnapshot(overview, one, done), one.Status === "available" ? null : `The snapshot is ${one.Status}`),
+      offer("Delete", (done) => deleteSnapshot(one, done)),
+    ),
+  ]);
+  return table(["Name", "Cluster", "Taken", "Status", ""], rows);
 }
 
 export function regions({ cluster, global_clusters, region }: View): HTMLElement {

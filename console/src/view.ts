@@ -30,3 +30,8 @@ export function zoneNames(view: View): string[] {
   const zones = [...view.nodes.map((node) => node.zone), ...view.members.map((one) => one.AvailabilityZone)];
   return [...new Set(zones.filter((zone) => zone !== null))].sort();
 }
+
+export const clusterNames = ({ clusters }: Overview): string[] => clusters.map((one) => one.DBClusterIdentifier);
+export const instanceNames = ({ instances }: Overview): string[] => instances.map((one) => one.DBInstanceIdentifier);
+export const allSnapshots = ({ snapshots, other_snapshots }: Overview): Snapshot[] => [...snapshots, ...other_snapshots];
+export const snapshotNames = (overview: Overview): string[] => allSnapshots(overview).map((one) => one.DBClusterSnapshotIdentifier);

@@ -1,102 +1,25 @@
 // Drives the console of a running development cluster with Chromium: browser.js SIXFOLD DIR quick|full
-// With SIXFOLD_SCREENSHOTS=DIR it saves a picture of each stage. tests/tests/e2e/rds_api.rs starts the cluster.
+// tests/tests/e2e/rds_api.rs starts the cluster.
 
 import assert from "node:assert/strict";
 import { execFileSync, spawn } from "node:child_process";
 import process from "node:process";
-import { chromium } from "playwright-core";
+import { MARKUP, button, card, connection, instance, open, page, picture, press, programs, run, signIn, sql, stage } from "./page.js";
 
 const [binary, directory, suite] = process.argv.slice(2);
-const programs = process.env.SIXFOLD_PG_BIN ?? "/usr/lib/postgresql/15/bin";
-const [DESKTOP, PHONE] = [{ width: 1360, height: 1000 }, { width: 420, height: 800 }];
-const MARKUP = '<img src=x onerror="document.title=1">';
 
 /** @type {(...args: string[]) => string} */
 const sixfold = (...args) => execFileSync(binary, [...args, "--dir", directory], { encoding: "utf8" });
 const settings = JSON.parse(sixfold("dev", "env", "--json"));
 const url = settings.AWS_ENDPOINT_URL;
-assert.match(url, /^http:\/\/127\.0\.0\.1:/);
-
-const browser = await chromium.launch({
-  executablePath: process.env.SIXFOLD_CHROMIUM ?? "/usr/bin/chromium",
-  args: ["--disable-background-networking", "--no-proxy-server", "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1"],
-});
-const page = await browser.newPage({ viewport: DESKTOP });
-page.setDefaultTimeout(180_000);
-const problems = [];
-page.on("pageerror", (error) => problems.push(error.message));
-page.on("console", (message) => message.text().includes("Content Security Policy") && problems.push(message.text()));
-page.on("request", (request) => request.url().startsWith(url) || problems.push(`request for ${request.url()}`));
-
-/** @type {(name: string) => import("playwright-core").Locator} */
-const card = (name) => page.getByRole("region", { name, exact: true });
-/** @type {(name: string) => import("playwright-core").Locator} */
-const button = (name) => page.getByRole("button", { name, exact: true });
-/** @type {(name: string, state: RegExp) => Promise<void>} */
-const instance = (name, state) => card("Instances").getByRole("row", { name }).filter({ hasText: state }).waitFor();
-
-/** @param {string} name */
-async function picture(name) {
-  if (process.env.SIXFOLD_SCREENSHOTS) await page.screenshot({ path: `${process.env.SIXFOLD_SCREENSHOTS}/${name}.png`, fullPage: true });
-}
-
-/** Checks that this stage also fits a phone, and takes both pictures.
- * @param {string} name */
-async function stage(name) {
-  await picture(name);
-  await page.setViewportSize(PHONE);
-  for (let looks = 0; await page.evaluate("document.documentElement.scrollWidth > innerWidth"); looks++) {
-    assert.ok(looks < 600, `${name} is wider than a phone`);
-    await page.waitForTimeout(100);
-  }
-  await picture(`${name}-narrow`);
-  await page.setViewportSize(DESKTOP);
-}
-
-/** The arguments with which PostgreSQL's clients reach the cluster that is shown. */
-async function connection() {
-  const [host, port] = (await page.getByText("Writer endpoint").locator("+ dd").innerText()).split(":");
-  return ["-h", host, "-p", port, "-U", "postgres"];
-}
-
-/** @param {string} query */
-async function sql(query) {
-  return execFileSync(`${programs}/psql`, ["-XAtqw", ...(await connection()), "-c", query], { encoding: "utf8" }).trim();
-}
-
-/** @type {(id: string, secret: string) => Promise<void>} */
-async function signIn(id, secret) {
-  await page.getByLabel("Access key ID").fill(id);
-  await page.keyboard.press("Tab");
-  await page.keyboard.press("Control+A");
-  await page.keyboard.type(secret);
-  await page.keyboard.press("Enter");
-}
-
-/** Tabs to a button and presses it, once it can be used or cannot.
- * @type {(name: string, disabled?: boolean) => Promise<void>} */
-async function press(name, disabled = false) {
-  await page.getByRole("button", { name, exact: true, disabled }).last().waitFor();
-  for (let tabs = 0; !(await page.locator("button:focus").allInnerTexts()).includes(name); tabs++) {
-    assert.ok(tabs < 40, `${name} cannot be reached by keyboard`);
-    await page.keyboard.press("Tab");
-  }
-  await page.keyboard.press("Enter");
-}
-
-/** @param {string} name */
-async function open(name) {
-  await page.getByRole("link", { name: `available ${name}`, exact: true }).click();
-  await page.getByRole("heading", { name, exact: true }).waitFor();
-}
 
 async function signInAndLoseAZone() {
   assert.equal((await page.request.get(`${url}/console/overview`)).status(), 401);
-  await page.goto(url);
   await signIn(settings.AWS_ACCESS_KEY_ID, "wrong");
   await page.getByRole("alert").getByText("is wrong").waitFor();
   await stage("sign-in");
   await signIn(settings.AWS_ACCESS_KEY_ID, settings.AWS_SECRET_ACCESS_KEY);
+  await open("main");
   await card("Zones").getByText("6 of 6 copies").waitFor();
 
   const token = await page.evaluate("sessionStorage.getItem('sixfold-token')");
@@ -157,7 +80,7 @@ async function addAReplicaAndFailOver() {
   await press("Fail over");
   await instance("main-2", /Writer.*available/);
   await card("Events").getByText("Completed failover to DB instance main-2").waitFor();
-  await instance("writer", /Replica.*available/);
+  await instance("local-1", /Replica.*available/);
 }
 
 async function watchALoadWithAZoneDown() {
@@ -214,20 +137,5 @@ async function loseAReadOnlyKey() {
   await page.getByText("The session has ended").waitFor();
 }
 
-try {
-  await signInAndLoseAZone();
-  if (suite === "full") {
-    await addAReplicaAndFailOver();
-    await watchALoadWithAZoneDown();
-    await restoreAndClone();
-    await loseTheQuorumAndTheControlPlane();
-    await loseAReadOnlyKey();
-  }
-  assert.deepEqual(problems, []);
-} catch (error) {
-  await picture("failure");
-  process.stderr.write(`The page showed:\n${await page.locator("body").innerText()}\n${problems.join("\n")}\n`);
-  throw error;
-} finally {
-  await browser.close();
-}
+const more = [addAReplicaAndFailOver, watchALoadWithAZoneDown, restoreAndClone, loseTheQuorumAndTheControlPlane, loseAReadOnlyKey];
+await run(url, [signInAndLoseAZone, ...(suite === "full" ? more : [])]);
