@@ -196,6 +196,62 @@ tests:
         exp_alerts:
           - exp_labels: {job: sixfold-bad, instance: h, name: "n", severity: critical}
             exp_annotations: {summary: "The disk of instance n is full."}
+  - name: SixfoldConnectionsNearLimit
+    interval: 1m
+    input_series:
+      - series: 'sixfold_db_connections{job="sixfold-bad",instance="h",name="n"}'
+        values: 95x40
+      - series: 'sixfold_db_connections{job="sixfold-good",instance="h",name="n"}'
+        values: 50x40
+      - series: 'sixfold_db_connections_max{job="sixfold-bad",instance="h",name="n"}'
+        values: 100x40
+      - series: 'sixfold_db_connections_max{job="sixfold-good",instance="h",name="n"}'
+        values: 100x40
+    alert_rule_test:
+      - eval_time: 30m
+        alertname: SixfoldConnectionsNearLimit
+        exp_alerts:
+          - exp_labels: {job: sixfold-bad, instance: h, name: "n", severity: warning}
+            exp_annotations: {summary: "n uses more than 90% of its connections."}
+  - name: SixfoldSessionBlocked
+    interval: 1m
+    input_series:
+      - series: 'sixfold_db_longest_blocked_seconds{job="sixfold-bad",instance="h",name="n"}'
+        values: 400x40
+      - series: 'sixfold_db_longest_blocked_seconds{job="sixfold-good",instance="h",name="n"}'
+        values: 10x40
+    alert_rule_test:
+      - eval_time: 30m
+        alertname: SixfoldSessionBlocked
+        exp_alerts:
+          - exp_labels: {job: sixfold-bad, instance: h, name: "n", severity: warning}
+            exp_annotations: {summary: "A statement on n has run for 5 minutes and waits for a lock."}
+  - name: SixfoldCpuSaturated
+    interval: 1m
+    input_series:
+      - series: 'sixfold_db_cpu_percent{job="sixfold-bad",instance="h",name="n"}'
+        values: 99x40
+      - series: 'sixfold_db_cpu_percent{job="sixfold-good",instance="h",name="n"}'
+        values: 40x40
+    alert_rule_test:
+      - eval_time: 30m
+        alertname: SixfoldCpuSaturated
+        exp_alerts:
+          - exp_labels: {job: sixfold-bad, instance: h, name: "n", severity: warning}
+            exp_annotations: {summary: "n uses more than 90% of its CPUs."}
+  - name: SixfoldTransactionIdAgeHigh
+    interval: 1m
+    input_series:
+      - series: 'sixfold_db_transaction_id_age{job="sixfold-bad",instance="h",name="n"}'
+        values: 1500000000x40
+      - series: 'sixfold_db_transaction_id_age{job="sixfold-good",instance="h",name="n"}'
+        values: 200000000x40
+    alert_rule_test:
+      - eval_time: 30m
+        alertname: SixfoldTransactionIdAgeHigh
+        exp_alerts:
+          - exp_labels: {job: sixfold-bad, instance: h, name: "n", severity: critical}
+            exp_annotations: {summary: "n is halfway to transaction ID wraparound."}
   - name: SixfoldReplicaLagging
     interval: 1m
     input_series:

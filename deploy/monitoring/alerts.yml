@@ -87,6 +87,30 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "The disk of instance {{ $labels.name }} is full."
+      - alert: SixfoldConnectionsNearLimit
+        expr: sixfold_db_connections / sixfold_db_connections_max > 0.9
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.name }} uses more than 90% of its connections."
+      - alert: SixfoldSessionBlocked
+        expr: sixfold_db_longest_blocked_seconds > 300
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "A statement on {{ $labels.name }} has run for 5 minutes and waits for a lock."
+      - alert: SixfoldCpuSaturated
+        expr: sixfold_db_cpu_percent > 90
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.name }} uses more than 90% of its CPUs."
+      - alert: SixfoldTransactionIdAgeHigh
+        expr: sixfold_db_transaction_id_age > 1e9
+        for: 10m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.name }} is halfway to transaction ID wraparound."
       - alert: SixfoldReplicaLagging
         expr: sixfold_replay_lag_milliseconds > 5000
         for: 5m
