@@ -33,6 +33,25 @@ pub(crate) fn needs_moments_of(annotations: &Parameters, volume: VolumeId) -> bo
         .any(|work| work["source"] == volume.to_string() && work["point"]["snapshot"].is_null())
 }
 
+/// Refuses while a copy is being made from this volume's backup, or with `key` from that snapshot in it.
+pub(crate) fn check_not_copied(
+    control: &registry::Client,
+    volume: VolumeId,
+    key: Option<&str>,
+) -> anyhow::Result<()> {
+    for copy in control.documents(API_RECORDS)?.into_iter().map(|record| record.value) {
+        let source = &copy["source"];
+        let is_source = source["volume"] == volume.to_string()
+            && key.is_none_or(|key| source["point"]["snapshot"] == key);
+        anyhow::ensure!(
+            !is_source || copy["status"] != "creating",
+            "snapshot {} is being copied from it; try again afterwards",
+            copy["name"]
+        );
+    }
+    Ok(())
+}
+
 fn operation(annotations: &Parameters) -> Value {
     let note = annotations.get(API_OPERATION);
     note.and_then(|note| serde_json::from_str(note).ok()).unwrap_or_default()

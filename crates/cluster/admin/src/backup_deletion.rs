@@ -11,7 +11,7 @@ use registry::{Client, DocumentWrite, NameSuffix, text};
 use serde::{Deserialize, Serialize};
 use types::VolumeId;
 
-use crate::api_records::{API_RECORDS, is_needed_by, needs_moments_of};
+use crate::api_records::{API_RECORDS, check_not_copied, is_needed_by, needs_moments_of};
 use crate::names::history;
 use crate::{Progress, wait_for};
 
@@ -151,6 +151,7 @@ pub fn delete(
 
 /// The RDS API accepts a restore before it has read anything.
 fn check_not_restoring(control: &Client, chosen: &[VolumeId]) -> anyhow::Result<()> {
+    chosen.iter().try_for_each(|id| check_not_copied(control, *id, None))?;
     for cluster in control.clusters()?.into_iter().map(|status| status.cluster) {
         ensure!(
             !chosen.iter().any(|id| needs_moments_of(&cluster.annotations, *id)),

@@ -1,7 +1,7 @@
 //! What the agent needs from its host. The binary implements it with processes and SQL, and the tests in memory.
 
 use registry::annotations::{DEFERRED, USER_ID, deferred};
-use registry::sizes::Resources;
+use registry::sizes::{Resources, Size};
 use registry::{
     DbCluster, DbInstance, EngineVersion, ExternalCluster, HostSpec, MasterUser, Parameters,
     ParametersReport,
@@ -10,6 +10,9 @@ use serde::{Deserialize, Serialize};
 
 /// The annotation in which an [`Instance`]'s copy of its record has the cluster's id.
 const CLUSTER_ID: &str = "sixfold.cluster_id";
+
+/// The same for the names of its parameters that are formulas.
+const FORMULAS: &str = "sixfold.formulas";
 
 /// The cluster's annotations for a new database's locale, encoding and ICU locale, and the daemon's option for each.
 pub const LOCALE_ANNOTATIONS: [(&str, &str); 3] = [
@@ -56,6 +59,11 @@ impl Instance {
             own.annotations.insert(CLUSTER_ID.to_owned(), cluster.id.to_string());
         }
         own.annotations.insert(DEFERRED.to_owned(), deferred(cluster, record).join(","));
+        let parameters = cluster.parameters_of(record);
+        let given = |name| record.parameters.get(name).or(cluster.parameters.get(name));
+        let formulas = parameters.iter().filter(|(name, value)| given(*name) != Some(value));
+        own.annotations
+            .insert(FORMULAS.to_owned(), formulas.map(|(name, _)| format!("{name},")).collect());
         for key in LOCALE_ANNOTATIONS.map(|(key, _)| key).into_iter().chain([USER_ID]) {
             let value = cluster.annotations.get(key);
             own.annotations.extend(value.map(|value| (key.to_owned(), value.clone())));
@@ -65,7 +73,7 @@ impl Instance {
             cluster: cluster.name.clone(),
             engine: cluster.engine.clone(),
             secondary: cluster.secondary,
-            parameters: cluster.parameters_of(record),
+            parameters,
             master: cluster.master.clone(),
             has_master: cluster.master.is_some()
                 || cluster.annotations.contains_key(registry::INHERITED_MASTER),
@@ -77,14 +85,13 @@ impl Instance {
     }
 
     /// Its parameters for a server that runs with `loaded`: those that wait for a reboot stay as they are.
-    pub(crate) fn live_parameters(&self, loaded: &Parameters) -> Parameters {
-        let mut live = self.parameters.clone();
-        for name in self
-            .record
-            .annotations
-            .get(DEFERRED)
-            .into_iter()
-            .flat_map(|names| names.split_terminator(','))
+    /// So do formulas, while it has another size than it was `started` with.
+    pub(crate) fn live_parameters(&self, started: &Instance, loaded: &Parameters) -> Parameters {
+        let (mut live, list) = (self.parameters.clone(), |key| self.record.annotations.get(key));
+        let formulas =
+            list(FORMULAS).filter(|_| Size::of(&started.record) != Size::of(&self.record));
+        for name in
+            list(DEFERRED).into_iter().chain(formulas).flat_map(|names| names.split_terminator(','))
         {
             live.remove(name);
             live.extend(loaded.get(name).map(|value| (name.to_owned(), value.clone())));

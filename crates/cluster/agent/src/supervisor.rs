@@ -110,7 +110,9 @@ impl<'a> Supervisor<'a> {
         let failure = |error| format!("{}: {error}", ParametersReport::NONE_APPLIED);
         let problem = self.not_in_force.as_ref().map(|(problem, _)| problem.clone());
         Some(match problem.or_else(|| self.refusals.problem().map(failure)) {
-            _ if *loaded == instance.live_parameters(loaded) => ParametersReport::new(wanted, None),
+            _ if *loaded == instance.live_parameters(&started.instance, loaded) => {
+                ParametersReport::new(wanted, None)
+            }
             Some(problem) => ParametersReport::new(wanted, Some(problem)),
             None => ParametersReport::new(loaded, None),
         })
@@ -157,7 +159,8 @@ impl<'a> Supervisor<'a> {
                 started.pending_reboot
                     || before.tier != after.tier
                     || Size::of(before) != Size::of(after)
-                    || instance.live_parameters(&started.loaded) != instance.parameters
+                    || instance.live_parameters(&started.instance, &started.loaded)
+                        != instance.parameters
             }),
             forwards_writes: running.is_some_and(|started| started.instance.forwards_writes),
             has_clients: instance.auto_pause && pid.is_some() && self.machine.has_clients(instance),
@@ -300,7 +303,7 @@ impl<'a> Supervisor<'a> {
             return Ok(());
         }
         let Some(started) = &self.started else { return Ok(()) };
-        let parameters = instance.live_parameters(&started.loaded);
+        let parameters = instance.live_parameters(&started.instance, &started.loaded);
         if started.loaded == parameters {
             return Ok(());
         }

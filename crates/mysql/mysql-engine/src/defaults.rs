@@ -96,7 +96,7 @@ mod tests {
 
     #[test]
     fn unknown_names_and_bad_values_are_refused_and_those_of_plugins_are_not() {
-        for found in mysql::programs::installed() {
+        for found in crate::programs::installed() {
             let one = |name: &str, value: &str| {
                 try_out(found.series(), &[(name.into(), value.into())].into())
             };

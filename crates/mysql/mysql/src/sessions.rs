@@ -128,6 +128,7 @@ fn wait(state: &str) -> String {
 /// The server's errors go to the daemon's own log.
 fn log_files(dir: &Path) -> Vec<(String, PathBuf)> {
     let files = [
+        ("audit/audit.log", "audit.log"),
         ("general/mysql-general.log", "general.log"),
         ("slowquery/mysql-slowquery.log", "slow.log"),
     ];

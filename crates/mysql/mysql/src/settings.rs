@@ -107,6 +107,10 @@ const ONLY_IN: [(&str, &str); 2] = [
     ),
 ];
 
+/// Aurora has this plugin built in, so any of its options loads it.
+const AUDIT: [(&str, &str); 2] =
+    [("plugin_load_add", "server_audit"), ("server_audit_file_path", "../run/audit.log")];
+
 const REPLICA_DEFAULTS: &[(&str, &str)] =
     &[("slave_parallel_threads", "4"), ("max_relay_log_size", "16M")];
 /// What keeps a replica equal to the writer (rule M12). These are locked there.
@@ -273,8 +277,16 @@ impl Settings {
             // A writer may replicate from a server outside the cluster.
             (&[][..], vec![("log_slave_updates", "1")])
         };
-        let defaults =
-            DEFAULTS.iter().chain(defaults).copied().filter(|(name, _)| is_in(series, name));
+        let audits = given.clone().any(|(name, _)| name.starts_with(AUDIT[0].1))
+            && !given
+                .clone()
+                .any(|(name, value)| name.starts_with("plugin_load") && value.contains(AUDIT[0].1));
+        let defaults = DEFAULTS
+            .iter()
+            .chain(defaults)
+            .chain(AUDIT.iter().filter(|_| audits))
+            .copied()
+            .filter(|(name, _)| is_in(series, name));
         let fixed = fixed().filter(|(name, _)| is_in(series, name));
         let all =
             defaults.chain(given.filter(|(name, _)| applies(name))).chain(fixed).chain(of_role);

@@ -84,6 +84,12 @@ impl Engine for Postgresql {
             return Ok(ParameterCheck::Complete);
         }
         all.iter().try_for_each(|(name, value)| compute::settings::check_new(name, value))?;
+        let is_on =
+            |name| all.get(name).map(|value| compute::settings::is_on(value.trim_matches('\'')));
+        anyhow::ensure!(
+            (is_on("rds.force_ssl"), is_on("ssl")) != (Some(true), Some(false)),
+            reload::LOCKED_OUT
+        );
         match programs::of_version(version) {
             Ok(dir) => programs::check_settings(&dir, all).map(|()| ParameterCheck::Complete),
             Err(error) => Ok(ParameterCheck::ProgramsMissing(error)),

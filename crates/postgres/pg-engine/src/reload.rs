@@ -21,6 +21,7 @@ const POLL_EVERY: Duration = Duration::from_millis(10);
 /// A server that release 0.2.0 has started would take RDS's parameters, and ignore them.
 const NEED_RESTART: &str = "select lower(name) from pg_settings where context in ('postmaster', 'internal')
     union (values ('rds.force_ssl'), ('rds.logical_replication') except select name from pg_settings)";
+pub(crate) const LOCKED_OUT: &str = "rds.force_ssl admits no client while ssl is off";
 const ADMITS_NOBODY: &str = "select from pg_settings
     where name = 'rds.force_ssl' and setting = 'on' and current_setting('ssl') = 'off'";
 const REFUSED: &str = "select lower(name), error from pg_file_settings
@@ -96,10 +97,7 @@ pub(crate) fn reload(
     }
     if !client.query(ADMITS_NOBODY, &[])?.is_empty() {
         for name in ["rds.force_ssl", "ssl"].into_iter().filter(|name| wanted.contains_key(*name)) {
-            reasons.insert(
-                name.to_owned(),
-                "rds.force_ssl admits no client while ssl is off".to_owned(),
-            );
+            reasons.insert(name.to_owned(), LOCKED_OUT.to_owned());
         }
     }
     if wanted.contains_key(DISCARD_INHERITED) {

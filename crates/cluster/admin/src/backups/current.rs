@@ -87,6 +87,9 @@ pub fn restorable(
     let name = NameSuffix::split(&control.volume(*last)?.name).0.to_owned();
     let mut history = History::new(tenures(bucket, known(Some(control), bucket))?, Vec::new());
     let mut wanted = history.of(&name).lineage(*last);
+    let renamed =
+        history.tenures.iter().filter(|of| of.name != name && volumes.contains(&of.volume));
+    wanted.extend(renamed.flat_map(|earlier| history.of(&earlier.name).lineage(earlier.volume)));
     wanted.extend(volumes);
     wanted.sort_unstable();
     wanted.dedup();

@@ -16,7 +16,7 @@ use super::list::{holders, of_index};
 use super::names::Names;
 use super::snapshot::Snapshot;
 use crate::Progress;
-use crate::api_records::is_needed_by;
+use crate::api_records::{check_not_copied, is_needed_by};
 use crate::backup_deletion::free_unused;
 use crate::reminder::Reminder;
 use crate::volumes::find_selected;
@@ -98,6 +98,7 @@ pub fn delete(
             cluster.name
         );
     }
+    check_not_copied(control, snapshot.volume, Some(&snapshot.key))?;
     // Repeating this deletion must not take an earlier volume's snapshot (rule O6).
     let may_be_shared = failure.is_some() || choice::is_shared(&holders, &snapshot);
     if live == Some(snapshot.volume) && may_be_shared {

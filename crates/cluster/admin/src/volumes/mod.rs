@@ -14,7 +14,7 @@ pub use files::{Files, NodeFiles, wait_for_download};
 pub use lifecycle::{clone, create, delete};
 pub use lookup::{find, find_selected};
 pub(crate) use lookup::{live_volume, lookup};
-pub use replacement::{check_rewindable, check_servable, verify_replacement};
+pub use replacement::{check_rewindable, check_same_database, check_servable, verify_replacement};
 pub(crate) use replacement::{served_volumes, warn_of_unclean_stop};
 pub use report::{Deleted, Group, Member, Volume, list, show};
 pub use rewind::{describe_undo, plan_undo, rewind, undo_rewind};

@@ -8,6 +8,29 @@ use super::writer::wait_after_rename;
 use crate::clusters::{Unchecked, check_parameters};
 use crate::{Progress, engines};
 
+/// Refuses to rewind a renamed cluster to the backup of the one that had its name before. `source` is that backup's name.
+#[doc(hidden)]
+pub fn check_same_database(
+    control: &Client,
+    volume: &VolumeInfo,
+    source: &str,
+) -> anyhow::Result<()> {
+    let (name, source) = (&volume.name, NameSuffix::split(source).0);
+    if source == name {
+        return Ok(());
+    }
+    let mut own = control.volumes()?;
+    own.retain(|other| NameSuffix::split(&other.name).0 == name);
+    let mut earlier = control.backup_history()?.tenures;
+    earlier
+        .retain(|tenure| tenure.name != *name && own.iter().any(|other| other.id == tenure.volume));
+    ensure!(
+        earlier.is_empty() || earlier.iter().any(|tenure| tenure.name == source),
+        "at that point the name {name} belonged to what is now {source}; BacktrackDBCluster follows a cluster through its renames"
+    );
+    Ok(())
+}
+
 /// Refuses a volume that has no database, is set aside, or belongs to a global database.
 pub fn check_rewindable(control: &Client, volume: &VolumeInfo) -> anyhow::Result<()> {
     let name = &volume.name;
@@ -49,7 +72,10 @@ pub fn check_servable(
             host.name
         );
     }
-    check_parameters(engine, &cluster.parameters, Unchecked::Warn(progress)).with_context(|| {
+    // No version refuses a name with a dot, and earlier releases have stored some that this one would.
+    let mut parameters = cluster.parameters.clone();
+    parameters.retain(|name, _| !name.contains('.'));
+    check_parameters(engine, &parameters, Unchecked::Warn(progress)).with_context(|| {
         format!(
             "cluster {name} would not start with {engine}; change the parameter with `sixfold cluster modify {name} --unset NAME` \
              and reboot the instances"

@@ -178,7 +178,10 @@ pub(crate) fn retention(
         return UNKNOWN;
     }
     let earlier = volume.backup.tenures.iter().map(|tenure| of(&tenure.name).unwrap_or(default));
-    of(NameSuffix::split(&volume.name).0).or(earlier.max()).unwrap_or(default)
+    // It was set aside before its cluster was renamed.
+    let base = NameSuffix::split(&volume.name).0;
+    let own = volume.backup.tenures.iter().all(|tenure| tenure.name != base).then_some(default);
+    of(base).or(earlier.chain(own).max()).unwrap_or(default)
 }
 
 /// Sets the retention in a volume's record.
@@ -447,6 +450,18 @@ mod tests {
         let changes = set_retention(&state, VolumeId(3), Some(60)).expect("allowed");
         commit(&mut state, changes, 60);
         assert_eq!([FIRST, VolumeId(3)].map(|id| retention_of(&state, id)), [9000, 60]);
+    }
+
+    #[test]
+    fn a_renamed_clusters_old_volume_does_not_take_the_retention_of_its_old_name() {
+        let mut state = State::default();
+        commit(&mut state, vec![volume(FIRST, "main"), volume(SECOND, "main.rewinding")], 10);
+        move_name(&mut state, FIRST, SECOND, 20);
+        commit(&mut state, vec![volume(FIRST, "old.before-1"), volume(SECOND, "old")], 30);
+        commit(&mut state, vec![volume(VolumeId(3), "main")], 40);
+        let changes = set_retention(&state, VolumeId(3), Some(60)).expect("allowed");
+        commit(&mut state, changes, 50);
+        assert_eq!([FIRST, SECOND].map(|id| retention_of(&state, id)), [600, 600]);
     }
 
     #[test]

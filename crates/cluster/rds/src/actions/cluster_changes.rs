@@ -1,9 +1,9 @@
 //! `ModifyDBCluster`, which may also begin a rename or a major upgrade.
 
-use registry::{ClusterChange, ClusterStatus, EngineVersion};
+use registry::{ClusterChange, ClusterPhase, ClusterStatus, EngineVersion};
 use serde_json::Value;
 
-use super::clusters::{answer, master};
+use super::clusters::{answer, master, resume};
 use super::options::{self, Options};
 use super::{Action, action, aws_options};
 use crate::model::events::Source;
@@ -156,6 +156,16 @@ fn upgrade(
             )));
         }
     }
+    // The new version starts with the old groups' values, before it gets the new ones.
+    let mut present = cluster.parameters.clone();
+    present.extend(cluster.instances.iter().flat_map(|instance| instance.parameters.clone()));
+    present.retain(|name, _| !name.contains('.'));
+    state.api.backend.check_parameters(&upgrade.to, &present).map_err(|error| {
+        Error::combination(format!(
+            "{} refuses a present parameter; reset it and reboot first: {error:#}",
+            upgrade.to
+        ))
+    })?;
     Ok(Operation::Upgrade(upgrade))
 }
 
@@ -170,6 +180,12 @@ fn rename(state: &State<'_>, params: &Params, status: &ClusterStatus) -> Result<
         invalid_state(cluster, "belongs to `sixfold dev up` and cannot be renamed")
     })?;
     check_outage(state, params, status, "a rename")?;
+    if cluster.phase == ClusterPhase::Paused {
+        return Err(resume(state, cluster)?);
+    }
     let known = state.control.activation(state.database_volume(cluster)?.id)?.reported;
+    require(known.is_some() || cluster.instances.is_empty(), || {
+        Error::unavailable("the writer has not reported yet; try again")
+    })?;
     Ok(Some(Operation::Rename { to, was_active: known.is_some_and(|known| known.is_active()) }))
 }

@@ -285,7 +285,7 @@ fn start(state: &State<'_>, params: &Params) -> Result<Value> {
 }
 
 /// Starts a paused cluster and waits for its instances. Returns the error with which the action starts again.
-fn resume(state: &State<'_>, cluster: &DbCluster) -> Result<Error> {
+pub(super) fn resume(state: &State<'_>, cluster: &DbCluster) -> Result<Error> {
     let (mut now, begun) = (state.change(cluster, vec![ClusterChange::Start])?, Instant::now());
     while now.state == DbState::Starting && begun.elapsed() < RESUMES_WITHIN {
         std::thread::sleep(POLL_EVERY);

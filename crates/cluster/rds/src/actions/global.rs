@@ -390,7 +390,7 @@ fn member<'a>(
 ) -> Result<(&'a GlobalView, &'a Region)> {
     let view = global.view.as_ref().ok_or_else(|| invalid_state(global, "has no members"))?;
     let is_it = |region: &&Region| match split_arn(given) {
-        Some(_) => member_arn(state, view, region) == given,
+        Some(_) => member_arn(state, view, region).eq_ignore_ascii_case(given),
         None => region.volume.eq_ignore_ascii_case(given),
     };
     match view.config.regions.iter().filter(is_it).collect::<Vec<_>>()[..] {

@@ -232,11 +232,12 @@ fn change(
 }
 
 fn modify(state: &State<'_>, params: &Params) -> Result<Value> {
-    let (status, InstanceStatus { name, .. }) = named(state, params)?;
+    let (status, InstanceStatus { name, pending_reboot, .. }) = named(state, params)?;
     let (annotations, tier, group) = read_options(state, params, status)?;
     let parameters = group.map(|group| group.values());
-    let size = status.cluster.instance(name).and_then(Size::wanted_by).map(Size::encode);
-    let is_resized = annotations.get(WANTED).is_some_and(|wanted| *wanted != size);
+    let size = status.cluster.instance(name).and_then(Size::of).map(Size::encode);
+    let is_resized =
+        annotations.get(WANTED).is_some_and(|wanted| *wanted != size || *pending_reboot);
     let mut changes =
         vec![ClusterChange::ModifyInstance { name: name.clone(), tier, parameters, annotations }];
     if is_resized

@@ -7,6 +7,7 @@ use super::listing::{self, Listing};
 use super::{Action, action, tags};
 use crate::model::groups::{self, Group, Setting};
 use crate::model::names::{self, Kind, new_name};
+use crate::model::notes::Operation;
 use crate::model::state::State;
 use crate::model::store::Stored;
 use crate::model::{engines, notes};
@@ -210,6 +211,9 @@ impl Level {
     fn modify(&self, state: &State<'_>, params: &Params) -> Result<Value> {
         let (mut group, given) = (self.changeable(state, params)?, params.list("Parameters")?);
         require(!given.is_empty(), || Error::new("MissingParameter", "Parameters is required"))?;
+        // Earlier releases accepted any name with a dot.
+        let mut values = group.value.values();
+        values.retain(|name, _| !name.contains('.') || name == "rds.force_ssl");
         for parameter in given {
             let name = setting_name(parameter)?;
             let value = parameter.field("ParameterValue").and_then(Params::value);
@@ -225,13 +229,13 @@ impl Level {
                 })?;
             let setting =
                 Setting { value: value.into(), apply_method: method.unwrap_or("immediate").into() };
+            values.insert(name.clone(), value.into());
             group.value.parameters.insert(name, setting);
         }
         require(group.value.parameters.len() <= SETTINGS_MAX, || {
             Error::value(format!("a group may have at most {SETTINGS_MAX} parameters"))
         })?;
-        let checked =
-            state.api.backend.check_parameters(&group.value.engine, &group.value.values());
+        let checked = state.api.backend.check_parameters(&group.value.engine, &values);
         checked.map_err(|error| Error::value(format!("{error:#}")))?;
         self.publish(state, group)
     }
@@ -267,7 +271,9 @@ impl Level {
                 true => uses(&cluster.annotations),
                 false => cluster.instances.iter().any(|instance| uses(&instance.annotations)),
             };
-            require(!is_used, || {
+            let is_wanted = matches!(Operation::of(cluster), Some(Operation::Upgrade(to))
+                if [&to.cluster_group, &to.instance_group].into_iter().flatten().any(|name| *name == group.value.name));
+            require(!is_used && !is_wanted, || {
                 invalid_state(&group.value, &format!("is in use in DB cluster {}", cluster.name))
             })?;
         }

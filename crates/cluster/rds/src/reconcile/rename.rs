@@ -13,25 +13,24 @@ pub(super) fn step(
     to: &str,
     was_active: bool,
 ) -> anyhow::Result<bool> {
-    if cluster.phase == ClusterPhase::Stopped {
+    let is_stopped = cluster.phase == ClusterPhase::Stopped;
+    if is_stopped || cluster.name != to {
+        // Every other refusal comes before this one, so a rename that must fail stops nothing.
         match control.rename_cluster(cluster.id, to) {
-            Err(error) if error.code() == Some(ProblemCode::NotReady) => {}
-            renamed => {
-                drop(renamed.and_then(|_| control.change_cluster(to, vec![ClusterChange::Start]))?)
-            }
-        }
-        return Ok(false);
-    }
-    if cluster.name != to {
-        control.change_cluster_at(
-            &cluster.name,
-            Some(cluster.version),
-            vec![ClusterChange::Stop],
-        )?;
+            Err(error) if error.code() != Some(ProblemCode::NotReady) => return Err(error.into()),
+            Err(_) if is_stopped => return Ok(false),
+            Err(_) => control.change_cluster_at(
+                &cluster.name,
+                Some(cluster.version),
+                vec![ClusterChange::Stop],
+            )?,
+            Ok(_) => control.change_cluster(to, vec![ClusterChange::Start])?,
+        };
         return Ok(false);
     }
     let now = control.cluster(to)?;
-    match now.instances.iter().find(|instance| instance.is_writer) {
+    let writer = now.instances.iter().find(|instance| instance.is_writer);
+    match writer.or(now.instances.first()) {
         Some(writer) if writer.state == DbState::Failed => {
             bail!("the writer does not start: {}", writer.problem.as_deref().unwrap_or_default())
         }

@@ -34,6 +34,9 @@ const OF_SOURCE_HOST: &[&str] = &[
     "ssl_passphrase_command",
     "unix_socket_",
 ];
+/// The source's values may not fit into the memory of a copy's class.
+const OF_SOURCE_CLASS: [&str; 3] =
+    ["effective_cache_size", "maintenance_work_mem", "shared_buffers"];
 /// A server with less than its source had may fail to start on the data, or to read all of it.
 const LIMITS_OF_DATA: [&str; 2] = ["max_locks_per_transaction", "max_prepared_transactions"];
 
@@ -260,6 +263,8 @@ fn inherited(record: &Record, given: &Given) -> Vec<Entry> {
             Some("sixfold.discard_inherited names it")
         } else if is_temporary {
             Some("the server is temporary")
+        } else if given.size.is_some() && OF_SOURCE_CLASS.contains(&name) {
+            Some("the instance's class sets it")
         } else if name == "ssl" || OF_SOURCE_HOST.iter().any(|start| name.starts_with(start)) {
             Some("it describes the source's hosts")
         } else {

@@ -159,7 +159,8 @@ pub(crate) fn is_only_on_aws(name: &str) -> bool {
 }
 
 /// Whether PostgreSQL reads this as true. It accepts any beginning of `true` and `yes`.
-pub(crate) fn is_on(value: &str) -> bool {
+#[doc(hidden)]
+pub fn is_on(value: &str) -> bool {
     let value = value.to_ascii_lowercase();
     let begins = |word: &str| !value.is_empty() && word.starts_with(&value);
     value == "on" || value == "1" || begins("true") || begins("yes")

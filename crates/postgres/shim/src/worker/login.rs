@@ -13,6 +13,7 @@ use super::abi::{self, NAME_BYTES, Port, Role, Server};
 
 const AUTHENTICATED: c_int = 0;
 const BOOTSTRAP_SUPERUSER: usize = 10;
+const PG_MONITOR: u32 = 3373;
 /// The caches `AUTHNAME` and `AUTHOID`.
 const BY_NAME: c_int = 10;
 const BY_OID: c_int = 11;
@@ -63,7 +64,10 @@ unsafe fn lend_replication(server: &Server, user: *const c_char) {
     unsafe {
         let [role, group] =
             [user, c"rds_replication".as_ptr()].map(|name| (server.get_role_oid)(name, true));
-        if role == 0 || group == 0 || !(server.has_privs_of_role)(role, group) {
+        let is_member = role != 0 && group != 0 && (server.has_privs_of_role)(role, group);
+        // The server remembers the last role's memberships, which lack `pg_database_owner` while there is no database.
+        (server.has_privs_of_role)(PG_MONITOR, group);
+        if !is_member {
             return;
         }
         change_cached_role(server, BY_OID, role as usize, |cached| {

@@ -71,7 +71,16 @@ pub(crate) fn recovered(fleet: &Fleet<'_>, registration: &HostRegistration) -> V
             .then(|| DbCluster { version: copy.version.max(known.version + 1), ..copy.clone() }),
         None => {
             let volume = fleet.state.volumes.get(&copy.volume?)?;
-            (is_new && NameSuffix::split(&volume.name).0 == copy.name).then(|| copy.clone())
+            let name = NameSuffix::split(&volume.name).0;
+            // The RDS API notes a rename in the record before the volumes get the name.
+            let is_renamed = |note: &String| {
+                serde_json::from_str(note)
+                    .is_ok_and(|note: serde_json::Value| note["rename"]["to"] == name)
+            };
+            let is_its = name == copy.name
+                || (copy.annotations.values().any(is_renamed)
+                    && !fleet.records.clusters.contains_key(name));
+            (is_new && is_its).then(|| DbCluster { name: name.to_owned(), ..copy.clone() })
         }
     };
     registration.clusters.iter().filter_map(recover).collect()

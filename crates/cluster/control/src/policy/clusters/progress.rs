@@ -49,6 +49,8 @@ pub(crate) fn advance(fleet: &Fleet<'_>, known: &DbCluster) -> Option<DbCluster>
             let instance = &mut cluster.instances[at];
             (instance.zone, instance.listener, instance.slot) = (zone, listener, slot);
             fleet.grant(&mut cluster, at).ok(); // the place has room
+        } else if Size::of(&cluster.instances[at]).is_none() {
+            fleet.grant(&mut cluster, at).ok(); // without room it stays as it is
         }
     }
     if let Some(at) = next_to_restart(fleet, &cluster).filter(|_| is_open) {

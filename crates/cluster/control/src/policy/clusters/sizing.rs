@@ -34,10 +34,12 @@ impl Fleet<'_> {
         (!has.is_strict).then_some(Size { memory_bytes: (free / 2 / least).max(1) * least, cpus })
     }
 
-    /// Records what an instance gets on its host.
+    /// Records what an instance gets on its host: no size, until the agent has said what the host has.
     pub(super) fn grant(&self, cluster: &mut DbCluster, at: usize) -> Result<(), Problem> {
         let instance @ DbInstance { name, listener, .. } = &cluster.instances[at];
-        let size = Size::wanted_by(instance).map(|wanted| {
+        let is_known =
+            self.records.documents.contains_key(&format!("{RESOURCES}{}", listener.host));
+        let size = Size::wanted_by(instance).filter(|_| is_known).map(|wanted| {
             self.offer(cluster, &listener.host, name, wanted).ok_or_else(|| {
                 let (host, class) = (&listener.host, class_of(instance));
                 let message = format!("host {host} has no room for the {wanted} of {class}; choose a smaller class, or add a host");

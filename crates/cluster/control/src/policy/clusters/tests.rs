@@ -282,6 +282,14 @@ fn a_missing_cluster_comes_back_only_from_an_unknown_host_and_with_its_own_volum
     let hosts = std::mem::take(&mut world.records.hosts);
     assert_eq!(hosts::recovered(&world.fleet(), &registration), registration.clusters);
 
+    let mut renamed = registration.clone();
+    renamed.clusters[0].name = "earlier".to_owned();
+    assert_eq!(hosts::recovered(&world.fleet(), &renamed), []);
+    renamed.clusters[0]
+        .annotations
+        .insert("operation".into(), r#"{"rename":{"to":"main"}}"#.into());
+    assert_eq!(hosts::recovered(&world.fleet(), &renamed)[0].name, "main");
+
     // Another volume has the name.
     let other = VolumeRecord { id: types::VolumeId(8), ..fixtures::volume() };
     world.state.volumes = [(other.id, other)].into();
@@ -383,4 +391,27 @@ fn a_first_writer_is_waited_for_only_until_it_has_failed() {
     world.reports.agents.insert(listener.host, (heartbeat, world.now));
     let unmet = WriterNeed::Unmet("there is no writer (one: bad value)".to_owned());
     assert_eq!(waiting::writer_need(&world.fleet(), world.main(), false), unmet);
+}
+
+#[test]
+fn a_class_goes_where_it_fits_and_waits_for_a_host_that_has_not_reported() {
+    use registry::sizes::{RESOURCES, Size, class_edits};
+    let mut world = World::new("0/24");
+    world.create("main", None, &[]).expect("valid");
+    let add = |world: &mut World, request: u64| {
+        let edits = class_edits("db.r6g.large", None).expect("a class").into_iter();
+        let annotations = edits.filter_map(|(key, value)| Some((key, value?))).collect();
+        let spec = InstanceSpec { name: format!("i{request}"), annotations, ..Default::default() };
+        world.change(request, vec![ClusterChange::AddInstance(spec)]).expect("valid");
+        let new = world.main().instances.last().expect("added");
+        (new.listener.host.clone(), Size::of(new).map(|size| size.memory_bytes >> 30))
+    };
+    assert_eq!(add(&mut world, 1).1, None);
+    for (host, gib) in [("a", 8_u64), ("b", 8), ("c", 24)] {
+        let (key, value) =
+            (format!("{RESOURCES}{host}"), serde_json::json!({ "memory_bytes": gib << 30 }));
+        world.records.documents.insert(key.clone(), registry::Document { key, version: 1, value });
+    }
+    assert_eq!(add(&mut world, 2), ("c".to_owned(), Some(16)));
+    assert_eq!(add(&mut world, 3).1, Some(4));
 }
