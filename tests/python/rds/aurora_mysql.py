@@ -28,13 +28,15 @@ def wait_for(region: Region, cluster: str, query: str, wanted: str, **options: s
 
 
 def create_with_parameters(region: Region) -> None:
-    [version] = region.call("DescribeDBEngineVersions", Engine=ENGINE)["DBEngineVersions"]
+    [version] = region.call("DescribeDBEngineVersions", Engine=ENGINE, DefaultOnly=True)["DBEngineVersions"]
     group = {"DBClusterParameterGroupName": "small"}
     family = version["DBParameterGroupFamily"]
     region.call("CreateDBClusterParameterGroup", **group, DBParameterGroupFamily=family, Description="small")
-    with refused("InvalidParameterValue", "sync_binlog"):
-        region.rds.modify_db_cluster_parameter_group(**group, Parameters=settings(sync_binlog="0"))
-    region.call("ModifyDBClusterParameterGroup", **group, Parameters=settings(max_connections="77"))
+    for name, value in [("sync_binlog", "0"), ("aurora_lab_mode", "1"), ("server_audit_logs_upload", "1")]:
+        with refused("InvalidParameterValue", name):
+            region.rds.modify_db_cluster_parameter_group(**group, Parameters=settings(**{name: value}))
+    values = settings(max_connections="77", server_audit_logging="1")
+    region.call("ModifyDBClusterParameterGroup", **group, Parameters=values)
 
     region.create_cluster("shop", Engine=ENGINE, **group)
     region.wait("db_cluster_available", **SHOP)
@@ -45,6 +47,8 @@ def create_with_parameters(region: Region) -> None:
     wait_for(region, "shop", "select @@max_connections", "77")
     assert sql(region, "shop", "create table t (n int primary key) select 1 n") == ""
     assert "Access denied" in sql(region, "shop", "select 1", password="wrong")
+    audit = region.call("DownloadDBLogFilePortion", DBInstanceIdentifier="shop-1", LogFileName="audit/audit.log")
+    assert "create table t" in audit["LogFileData"]
     wait_for(region, "shop", "select sum(n) + @@read_only from t", "2", endpoint="ReaderEndpoint")
 
 
@@ -83,6 +87,7 @@ def fail_over_restore_and_delete(region: Region) -> None:
     wait_for(region, "copy", "select sum(n) from t", "3")
     region.delete_cluster("copy")
 
+    assert sql(region, "shop", "alter user boss account lock") == ""
     region.call("ModifyDBCluster", **SHOP, MasterUserPassword="another one", ApplyImmediately=True)
     wait_for(
         region, "shop", "select sum(n) + @@read_only from t", "8", endpoint="ReaderEndpoint", password="another one"

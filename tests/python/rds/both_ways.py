@@ -20,7 +20,7 @@ def snapshots_are_one_list(region: Region) -> None:
     def listed() -> Json:
         """The snapshots' positions by name, once both lists are seen to agree."""
         lsns = {one["name"]: one["lsn"] for one in command(region, "snapshot", "list", *volume)["snapshots"]}
-        described = region.call("DescribeDBClusterSnapshots", **ORDERS)["DBClusterSnapshots"]
+        described = region.call("DescribeDBClusterSnapshots", **ORDERS, SnapshotType="manual")["DBClusterSnapshots"]
         statuses = {one["DBClusterSnapshotIdentifier"]: one["Status"] for one in described}
         identifiers = [name if name == "by-api" else f"orders.{name}" for name in lsns]
         assert statuses == dict.fromkeys(identifiers, "available"), (statuses, lsns)

@@ -149,7 +149,7 @@ class Region:
 
     def add_instance(self, cluster: str, name: str, **options: object) -> None:
         names = {"DBClusterIdentifier": cluster, "DBInstanceIdentifier": name}
-        self.call("CreateDBInstance", **names, DBInstanceClass="db.r6g.large", **{"Engine": ENGINE, **options})
+        self.call("CreateDBInstance", **names, **{"DBInstanceClass": "db.r6g.large", "Engine": ENGINE, **options})
         self.wait("db_instance_available", DBInstanceIdentifier=name)
         self.wait("db_cluster_available", DBClusterIdentifier=cluster)
 
@@ -159,13 +159,15 @@ class Region:
         self.call("DeleteDBCluster", DBClusterIdentifier=name, **(final or {"SkipFinalSnapshot": True}))
         self.wait("db_cluster_deleted", DBClusterIdentifier=name)
 
-    def sql(self, cluster: str, query: str, endpoint: str = "Endpoint", password: str = PASSWORD) -> str:
+    def sql(
+        self, cluster: str, query: str, endpoint: str = "Endpoint", password: str = PASSWORD, login: str = ""
+    ) -> str:
         """The query's output, or else psql's error. `endpoint` is a field of the cluster, or an address."""
         described = self.cluster(cluster)
         host = described.get(endpoint, endpoint)
         psql = os.path.join(os.environ.get("SIXFOLD_PG_BIN", "/usr/lib/postgresql/15/bin"), "psql")
-        login = ["-U", described["MasterUsername"], "-d", described.get("DatabaseName", "postgres")]
-        command = [psql, "-XAtqw", "-h", host, "-p", str(described["Port"]), *login, "-c", query]
+        user = ["-U", described["MasterUsername"], "-d", login or described.get("DatabaseName", "postgres")]
+        command = [psql, "-XAtqw", "-h", host, "-p", str(described["Port"]), *user, "-c", query]
         environment = {"PGPASSWORD": password, "PGCONNECT_TIMEOUT": "60"}
         done = subprocess.run(command, env=environment, capture_output=True, text=True, timeout=PATIENCE_SECONDS)
         return done.stderr.strip() if done.returncode else done.stdout.strip()

@@ -10,6 +10,7 @@ import tempfile
 from collections.abc import Callable
 from pathlib import Path
 
+import aurora
 import aurora_mysql
 import both_ways
 import metrics
@@ -56,11 +57,12 @@ def opentofu(region: Region, tools: Path) -> None:
 
         tofu("init", f"-plugin-dir={tools}/plugins")
         tofu("apply", "-auto-approve")
-        region.expect("orders", "show work_mem", "9MB")
+        region.expect("orders", "show work_mem; show rds.force_ssl; show max_connections", "9MB\non\n90")
+        assert aurora_mysql.sql(region, "shop", "select @@connect_timeout + @@max_connections") == "120"
         tofu("plan", "-detailed-exitcode")
         tofu("destroy", "-auto-approve")
     assert [cluster["DBClusterIdentifier"] for cluster in region.rds.describe_db_clusters()["DBClusters"]] == ["main"]
-    region.wait("db_cluster_snapshot_available", DBClusterSnapshotIdentifier="last")
+    region.wait("db_cluster_snapshot_available", DBClusterSnapshotIdentifier="orders-last")
 
 
 def main(binary: str, directory: str, suite: str, tools: str | None = None) -> None:
@@ -71,9 +73,11 @@ def main(binary: str, directory: str, suite: str, tools: str | None = None) -> N
         case "quick":
             run(region, QUICK)
         case "all":
-            run(region, QUICK + REST)
+            run(region, aurora.CASES + QUICK + REST)
             missing = protocol.documented_actions(region) - region.called - global_actions
             assert not missing, missing
+        case "aurora":
+            run(region, aurora.CASES)
         case "https":
             assert region.url.startswith("https:") and region.cluster("main")["StorageEncrypted"]
             run(region, [protocol.keys_limit_access, scenarios.interrupted_actions_finish])

@@ -14,39 +14,95 @@ provider "aws" {
   endpoints { rds = var.endpoint }
 }
 
-resource "aws_rds_cluster_parameter_group" "orders" {
-  name   = "orders"
-  family = "aurora-postgresql15"
-  parameter {
-    name  = "work_mem"
-    value = "9MB"
+locals {
+  clusters = {
+    orders = {
+      engine  = "aurora-postgresql"
+      version = "15.4"
+      family  = "aurora-postgresql15"
+      now     = { work_mem = "9MB" }
+      later   = { "rds.force_ssl" = 1 }
+    }
+    shop = {
+      engine  = "aurora-mysql"
+      version = "8.0"
+      family  = "aurora-mysql8.0"
+      now     = { connect_timeout = 30 }
+      later   = { aurora_parallel_query = 0, binlog_format = "ROW" }
+    }
+  }
+  instances = { orders-1 = "orders", orders-2 = "orders", shop-1 = "shop" }
+}
+
+resource "aws_db_subnet_group" "zones" {
+  name       = "zones"
+  subnet_ids = ["subnet-a", "subnet-b"]
+  tags       = { team = "shop" }
+}
+
+resource "aws_rds_cluster_parameter_group" "all" {
+  for_each    = local.clusters
+  name_prefix = "${each.key}-"
+  family      = each.value.family
+  dynamic "parameter" {
+    for_each = merge(each.value.now, each.value.later)
+    content {
+      name         = parameter.key
+      value        = parameter.value
+      apply_method = can(each.value.now[parameter.key]) ? "immediate" : "pending-reboot"
+    }
   }
 }
 
-resource "aws_rds_cluster" "orders" {
-  cluster_identifier              = "orders"
-  engine                          = "aurora-postgresql"
-  engine_version                  = "15"
+resource "aws_db_parameter_group" "all" {
+  for_each    = local.clusters
+  name_prefix = "${each.key}-"
+  family      = each.value.family
+  parameter {
+    name         = "max_connections"
+    value        = "LEAST({DBInstanceClassMemory/9531392},90)"
+    apply_method = "pending-reboot"
+  }
+}
+
+resource "aws_rds_cluster" "all" {
+  for_each                        = local.clusters
+  cluster_identifier              = each.key
+  engine                          = each.value.engine
+  engine_mode                     = "provisioned"
+  engine_version                  = each.value.version
+  engine_lifecycle_support        = "open-source-rds-extended-support-disabled"
+  storage_type                    = "aurora-iopt1"
   database_name                   = "shop"
   master_username                 = "boss"
   master_password                 = var.password
-  db_cluster_parameter_group_name = aws_rds_cluster_parameter_group.orders.name
+  db_subnet_group_name            = aws_db_subnet_group.zones.name
+  db_cluster_parameter_group_name = aws_rds_cluster_parameter_group.all[each.key].name
+  vpc_security_group_ids          = []
+  apply_immediately               = true
   backup_retention_period         = 5
   preferred_backup_window         = "03:00-04:00"
-  final_snapshot_identifier       = "last"
+  copy_tags_to_snapshot           = true
+  final_snapshot_identifier       = "${each.key}-last"
   tags                            = { team = "shop" }
 }
 
-resource "aws_rds_cluster_instance" "orders" {
-  count              = 2
-  identifier         = "orders-${count.index + 1}"
-  cluster_identifier = aws_rds_cluster.orders.id
-  engine             = aws_rds_cluster.orders.engine
-  instance_class     = "db.r6g.large"
+resource "aws_rds_cluster_instance" "all" {
+  for_each                = local.instances
+  identifier              = each.key
+  cluster_identifier      = aws_rds_cluster.all[each.value].id
+  engine                  = aws_rds_cluster.all[each.value].engine
+  engine_version          = aws_rds_cluster.all[each.value].engine_version
+  instance_class          = "db.r8g.large"
+  db_subnet_group_name    = aws_db_subnet_group.zones.name
+  db_parameter_group_name = aws_db_parameter_group.all[each.value].name
+  publicly_accessible     = each.key == "orders-1"
+  promotion_tier          = 15
 }
 
 resource "aws_rds_cluster_endpoint" "reports" {
-  cluster_identifier          = aws_rds_cluster.orders.id
+  cluster_identifier          = aws_rds_cluster.all["orders"].id
   cluster_endpoint_identifier = "reports"
   custom_endpoint_type        = "READER"
+  excluded_members            = [aws_rds_cluster_instance.all["orders-1"].id]
 }

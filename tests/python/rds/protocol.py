@@ -14,6 +14,7 @@ from botocore.awsrequest import AWSRequest
 from botocore.credentials import Credentials
 from harness import Region, refused
 
+MANUAL = Path(__file__).parents[3] / "docs/reference/rds-api.md"
 MARKUP = '</Value><script>alert("&amp;")</script>]]> é\r\n'
 
 
@@ -33,8 +34,7 @@ def post(region: Region, body: str, age: timedelta = timedelta(), sent: str | No
 
 
 def documented_actions(region: Region) -> set[str]:
-    page = (Path(__file__).parents[3] / "docs/reference/rds-api.md").read_text()
-    table = page.split("## Actions")[1].split("\n#")[0]
+    table = MANUAL.read_text().split("## Actions")[1].split("\n#")[0]
     return set(re.findall(r"`(\w+)`", table)) & set(region.rds.meta.service_model.operation_names)
 
 
@@ -67,7 +67,7 @@ def bad_requests_are_refused(region: Region) -> None:
         ({"DBClusterParameterGroupName": "none"}, "DBClusterParameterGroupNotFound", "none"),
         ({"MasterUsername": "a'; --"}, "InvalidParameterValue", "MasterUsername"),
         ({"MasterUsername": "pg_boss"}, "InvalidParameterValue", "reserves"),
-        ({"EngineVersion": "15.4"}, "InvalidParameterCombination", "major version"),
+        ({"EngineVersion": "15.99"}, "InvalidParameterCombination", "a host has only"),
     ]:
         valid = {"DBClusterIdentifier": "x", "Engine": "aurora-postgresql", "MasterUsername": "boss"}
         with refused(code, word):
@@ -84,6 +84,8 @@ def keys_limit_access(region: Region) -> None:
     assert viewer.describe_db_clusters()["DBClusters"]
     with refused("AccessDenied", "StopDBCluster"):
         viewer.stop_db_cluster(DBClusterIdentifier="main")
+    with refused("AccessDenied", "DownloadDBLogFilePortion"):
+        viewer.download_db_log_file_portion(DBInstanceIdentifier="local-1", LogFileName="error/postgres.log")
     listed = region.sixfold("access-key", "list")
     assert key["id"] in listed and key["secret"] not in listed
     region.sixfold("access-key", "delete", key["id"])
@@ -94,6 +96,7 @@ def keys_limit_access(region: Region) -> None:
 def exactly_the_documented_actions_exist(region: Region) -> None:
     documented = documented_actions(region)
     for action in region.rds.meta.service_model.operation_names:
+        assert f"`{action}`" in MANUAL.read_text(), f"the manual does not say why there is no {action}"
         status, text = post(region, f"Action={action}&Unheard=1")
         wanted = f"support Unheard in {action}" if action in documented else f"support the action {action}"
         assert status == 400 and wanted in text, text

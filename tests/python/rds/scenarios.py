@@ -47,7 +47,7 @@ def snapshot_and_restore(region: Region) -> None:
     region.wait("db_cluster_snapshot_available", **name)
     with refused("DBClusterSnapshotAlreadyExistsFault"):
         region.rds.create_db_cluster_snapshot(**ORDERS, **name)
-    [snapshot] = region.call("DescribeDBClusterSnapshots", **ORDERS)["DBClusterSnapshots"]
+    [snapshot] = region.call("DescribeDBClusterSnapshots", **ORDERS, SnapshotType="manual")["DBClusterSnapshots"]
     assert snapshot["TagList"] == region.cluster("orders")["TagList"]
     region.call("DescribeDBClusterSnapshotAttributes", **name)
     region.expect("orders", "insert into t values (3)", "")
@@ -143,7 +143,7 @@ def parameter_groups(region: Region) -> None:
     region.call("ModifyDBParameterGroup", **own, Parameters=settings(work_mem="11MB"))
     region.call("ModifyDBInstance", **writer, **own, PromotionTier=5, ApplyImmediately=True)
     shows("work_mem", "11MB")
-    assert region.call("DescribeDBParameters", **own)["Parameters"][0]["ParameterValue"] == "11MB"
+    assert region.call("DescribeDBParameters", **own, Source="user")["Parameters"][0]["ParameterValue"] == "11MB"
     region.call("ResetDBParameterGroup", **own, ResetAllParameters=True)
     shows("work_mem", "9MB")
     region.call("ResetDBClusterParameterGroup", **group, Parameters=settings(work_mem="9MB"))

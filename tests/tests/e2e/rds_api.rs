@@ -88,6 +88,14 @@ fn the_console_shows_a_lost_zone_and_boto3_manages_a_cluster() -> Result<()> {
     Ok(())
 }
 
+#[test]
+fn scripts_for_aurora_set_parameters_rename_copy_and_upgrade() -> Result<()> {
+    if tests::installed::python_clients() && tests::installed::postgresql(18) {
+        python(&cluster(&[])?.0, &["aurora"])?;
+    }
+    Ok(())
+}
+
 mod full {
     use super::*;
 

@@ -40,6 +40,7 @@ fn check_read_only(root: &mut Session, replica: u16) -> Result<()> {
         "SHUTDOWN",
         "SET GLOBAL read_only = 0",
         "SET GLOBAL event_scheduler = ON",
+        "SET GLOBAL innodb_default_row_format = compact",
         "SET GLOBAL slave_run_triggers_for_rbr = ENFORCE",
     ] {
         let said = refusal(&mut session, sql)?;
@@ -72,6 +73,24 @@ fn check_drain(root: &mut Session, replica: u16) -> Result<()> {
     root.query("INSERT INTO t (id) VALUES (3)")?;
     wait_until_equal(root, replica)?;
     ensure!(value(&mut blocker, "SELECT COUNT(*) FROM a.t")? == "2");
+    Ok(())
+}
+
+fn check_sampled_lock(cluster: &Cluster, root: &mut Session) -> Result<()> {
+    let holder = value(root, "BEGIN; DELETE FROM t; SELECT CONNECTION_ID()")?;
+    let mut waiter = connect(cluster.writer_port())?;
+    let waiting = std::thread::spawn(move || {
+        waiter.query("SELECT * FROM a.t WHERE id = 1 FOR UPDATE").is_ok()
+    });
+    let report = crate::insight::wait_for_sample(
+        cluster,
+        "writer",
+        "SELECT * FROM a.t WHERE id = ? FOR UPDATE",
+        "Lock:row",
+    )?;
+    ensure!(report["locks"][0]["holder"]["id"] == holder.parse::<u64>()?, "{}", report["locks"]);
+    root.query("ROLLBACK")?;
+    ensure!(waiting.join().is_ok_and(|has_rows| has_rows));
     Ok(())
 }
 
@@ -117,6 +136,8 @@ pub(super) fn check(options: &[&str]) -> Result<()> {
     ensure!(value(&mut connect(replica)?, identity)? == "replica-1 1 writer,replica-1");
     ensure!(cluster.writer()?["pid"].is_u64(), "status lacks the server's process");
     root.query("CREATE DATABASE a; USE a; CREATE TABLE t (id INT PRIMARY KEY); INSERT INTO t VALUES (1), (2)")?;
+    check_sampled_lock(&cluster, &mut root)?;
+    refusal(&mut root, "RENAME TABLE mysql.help_topic TO a.help")?;
     check_read_only(&mut root, replica)?;
     check_drain(&mut root, replica)?;
     for sql in [

@@ -31,6 +31,18 @@ fn check_handover(installation: &Installation, host: u8) -> Result<()> {
     Ok(())
 }
 
+/// The instances then run in scopes, outside the agent's service.
+fn give_a_class(installation: &Installation) -> Result<()> {
+    installation.json(1, "cluster modify main --class db.t4g.micro")?;
+    for number in [3, 2, 1] {
+        installation.json(1, &format!("cluster reboot main main-{number}"))?;
+    }
+    let limit =
+        installation.hosts.on(1, "systemctl show --value -p MemoryMax 'sixfold-*.scope'")?;
+    ensure!(limit.trim() == (1 << 30).to_string(), "the limit is `{limit}`");
+    installation.wait_until_whole()
+}
+
 #[test]
 fn the_guide_gives_a_database_that_outlives_a_reboot_and_a_reinstallation() -> Result<()> {
     let Some(mut installation) = hosts(Debian::Bookworm)? else { return Ok(()) };
@@ -52,6 +64,7 @@ fn the_guide_gives_a_database_that_outlives_a_reboot_and_a_reinstallation() -> R
         let elsewhere = installation.json(1, "cluster list --dir ./sixfold-dev");
         ensure!(elsewhere.is_err(), "a development cluster's directory led to the installation");
 
+        give_a_class(installation)?;
         let first = installation.writer(2)?;
         installation.hosts.shut_down(first)?;
         installation.hosts.boot(&[first])?;

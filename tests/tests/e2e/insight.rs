@@ -1,0 +1,122 @@
+//! Faults that SQL injects, and how the sampled sessions show them.
+
+use anyhow::{Context as _, Result, ensure};
+use postgres::Client;
+use serde_json::Value;
+use tests::cluster::connect_to;
+use tests::cluster::systemd::eventually;
+use tests::following::{catch_up, port_of};
+use tests::hard::{run, value};
+use tests::{Cluster, Options};
+
+use crate::functions::wait_for_rows;
+
+/// What an instance of a local cluster serves at this path.
+fn get(cluster: &Cluster, instance: &str, path: &str) -> Result<String> {
+    let saved: Value =
+        serde_json::from_slice(&std::fs::read(cluster.data_dir().join("dev.json"))?)?;
+    let address = saved["http"][instance].as_str().context("the instance's address")?;
+    Ok(crate::security::agent(None)
+        .get(format!("http://{address}{path}"))
+        .call()?
+        .body_mut()
+        .read_to_string()?)
+}
+
+/// Waits until the instance's history has this statement with this wait, and returns it.
+pub fn wait_for_sample(cluster: &Cluster, instance: &str, text: &str, wait: &str) -> Result<Value> {
+    eventually(|| sampled(cluster, instance, text, wait))
+}
+
+fn sampled(cluster: &Cluster, instance: &str, text: &str, wait: &str) -> Result<Value> {
+    let report: Value = serde_json::from_str(&get(cluster, instance, "/insight")?)?;
+    let mut all = report["statements"].as_array().into_iter().flatten();
+    ensure!(
+        all.any(|one| one["text"] == text && one["load"][wait].is_number()),
+        "no {wait} in {}",
+        report["statements"]
+    );
+    Ok(report)
+}
+
+fn check_refusals(writer: &mut Client) -> Result<()> {
+    for (sql, reason) in [
+        ("set local role rds_superuser; select aurora_inject_crash('node')", "permission denied"),
+        ("select aurora_inject_crash('disk')", "instance, dispatcher or node"),
+        ("select aurora_inject_disk_failure(100, 0, true, 121)", "1 to 120 seconds"),
+        ("select aurora_inject_disk_failure(100, 6, false, 1)", "0 to 5"),
+        ("select aurora_inject_disk_failure('NaN', 0, true, 1)", "invalid arguments"),
+        ("select aurora_inject_disk_congestion(100, 0, true, 1, 9, 1)", "in this order"),
+        ("select aurora_inject_replica_failure(100, 1, 'nobody')", "no such replica"),
+        ("alter system set rds.log_retention_period = 1440", "rds.log_retention_period"),
+    ] {
+        let refusal = format!("{:?}", writer.batch_execute(sql).err().context(sql)?);
+        ensure!(refusal.contains(reason), "{sql}: {refusal}");
+    }
+    Ok(())
+}
+
+fn check_replica_failure(cluster: &Cluster, writer: &mut Client) -> Result<()> {
+    let mut replica = connect_to(port_of(cluster, "replica-1")?)?;
+    catch_up(writer, &mut replica)?;
+    wait_for_rows(writer, "select count(cpu)::text from aurora_replica_status()", &["2"])?;
+    run(writer, "select aurora_inject_replica_failure(100, 120, '')")?;
+    wait_for_rows(&mut replica, "select pg_get_wal_replay_pause_state()", &["paused"])?;
+    run(writer, "insert into t values (0)")?;
+    ensure!(value::<i64>(&mut replica, "select count(*) from t")? == 0);
+    run(writer, "select aurora_inject_replica_failure(100, 1, 'replica-1')")?;
+    wait_for_rows(&mut replica, "select count(*)::text from t", &["1"])
+}
+
+#[test]
+fn injected_faults_end_by_themselves_and_their_waits_stay_in_the_history() -> Result<()> {
+    let cluster = Cluster::up(Options::with(&["--replicas", "1"]))?;
+    let mut writer = cluster.connect()?;
+    run(&mut writer, "create table t (n int)")?;
+    ensure!(value::<i32>(&mut writer, "select nodes from aurora_show_volume_status()")? == 6);
+    check_refusals(&mut writer)?;
+    check_replica_failure(&cluster, &mut writer)?;
+    cluster.sixfold(&["replica", "remove", "local-2"])?;
+    wait_for_rows(
+        &mut writer,
+        "select count(*)::text from pg_stat_activity where backend_type = 'client backend'",
+        &["1"],
+    )?;
+
+    let commit = ("insert into t values (?)", "Storage:CommitQuorum");
+    eventually(|| {
+        run(
+            &mut writer,
+            "select aurora_inject_disk_failure(100, 0, true, 2); insert into t values (1)",
+        )?;
+        sampled(&cluster, "writer", commit.0, commit.1)
+    })?;
+    let metrics = get(&cluster, "writer", "/metrics")?;
+    let line = metrics.lines().find(|line| {
+        line.starts_with("sixfold_db_session_seconds_total") && line.contains(commit.1)
+    });
+    ensure!(line.is_some_and(|line| !line.ends_with(" 0")), "{metrics}");
+
+    let rows = value::<i64>(&mut writer, "select count(*) from t")?;
+    for kind in ["instance", "node"] {
+        ensure!(writer.execute("select aurora_inject_crash($1)", &[&kind]).is_err());
+        writer = eventually(|| {
+            let mut writer = cluster.connect()?;
+            ensure!(value::<i64>(&mut writer, "select count(*) from t")? == rows);
+            Ok(writer)
+        })?;
+    }
+    cluster.kill("local-1", "TERM")?;
+    std::fs::remove_dir_all(cluster.data_dir().join("instances/writer/pgdata"))?;
+    cluster.start("local-1")?;
+    wait_for_sample(&cluster, "writer", commit.0, commit.1)?;
+
+    // Nothing has read this catalog into the new cache.
+    let (mut writer, read) =
+        (cluster.connect_when_ready()?, "select count(*) from information_schema.sql_features");
+    run(
+        &mut writer,
+        &format!("select aurora_inject_disk_congestion(100, 0, true, 4, 900, 1000); {read}"),
+    )?;
+    wait_for_sample(&cluster, "writer", read, "Storage:Read").map(drop)
+}
