@@ -51,6 +51,7 @@ mod router;
 #[expect(dead_code, reason = "the suites use more of it")]
 #[path = "../../tests/src/faults/s3_proxy.rs"]
 mod s3_proxy;
+mod sampling;
 mod scale;
 mod security;
 mod sixfold;
@@ -146,6 +147,8 @@ enum Command {
     Space(space::Arguments),
     /// One volume's commits alone and beside another volume's flood, in turn.
     Flood(flood::Arguments),
+    /// The share of the database host's CPU that sampling its sessions takes.
+    Sampling(sampling::Arguments),
     /// How long writes are away when the writer dies, hangs, is cut off, or is exchanged.
     Failover(failover::Arguments),
     /// From a failover to 90 % of the read rate, with and without prewarming.
@@ -188,6 +191,7 @@ fn main() -> Result<()> {
         Some(Command::Restart(arguments)) => return restart::run(arguments, &mut report),
         Some(Command::Scale(arguments)) => return scale::run(arguments, &mut report),
         Some(Command::Space(arguments)) => return space::run(arguments, &mut report),
+        Some(Command::Sampling(arguments)) => return sampling::run(arguments, &mut report),
         Some(Command::Flood(arguments)) => return flood::run(arguments, &mut report),
         Some(Command::Failover(arguments)) => return failover::run(arguments, &mut report),
         Some(Command::Prewarm(arguments)) => return prewarm::run(arguments, &mut report),
