@@ -20,7 +20,7 @@ const heaviest = (load: Load) => Object.entries(load).sort((a, b) => b[1] - a[1]
 export class DatabaseTab {
   private readonly period = choice([["300", "5 minutes"], ["3600", "1 hour"], ["21600", "6 hours"], ["86400", "24 hours"], ["604800", "7 days"]]);
   private readonly order = choice([["load", "Load"], ["longest", "Longest run"]]);
-  private readonly load = new Plot("Load by wait event", "active", true);
+  private readonly load = new Plot("Load by wait event", "on average", true);
   private readonly figures = [
     ["connections", new Plot("Connections", ""), "open"],
     ["cpu_percent", new Plot("CPU", "%"), "of its cores"],
@@ -105,6 +105,6 @@ function locks({ blocked, locks }: Insight): HTMLElement {
     lock.wait,
     h("span", { class: "share" }, duration(lock.seconds)),
   ];
-  const rows = [...blocked.sort((a, b) => b.seconds - a.seconds).slice(0, STATEMENTS_SHOWN), ...locks.filter(isOver).slice(0, LOCKS_SHOWN)].map(row);
-  return rows.length > 0 ? table(["When", "Waiting", "Blocked by", "Lock", "For"], rows) : note("No session waited for a lock in this period.");
+  const rows = [...blocked.sort((a, b) => b.seconds - a.seconds).slice(0, STATEMENTS_SHOWN), ...locks.filter((lock) => isOver(lock) && lock.seconds >= 1).slice(0, LOCKS_SHOWN)].map(row);
+  return rows.length > 0 ? table(["When", "Waiting", "Blocked by", "Lock", "For"], rows) : note("No session waited as long as a second for a lock in this period.");
 }

@@ -30,7 +30,10 @@ export class LogTab {
   }
 
   private async read(DBInstanceIdentifier: string): Promise<{ names: string[]; text: string }> {
-    const listed = await call<{ DescribeDBLogFiles: { LogFileName: string }[] }>("DescribeDBLogFiles", { DBInstanceIdentifier });
+    const listed = await call<{ DescribeDBLogFiles: { LogFileName: string }[] }>("DescribeDBLogFiles", { DBInstanceIdentifier }).catch((error: unknown) => {
+      setOptions(this.file, []);
+      throw error;
+    });
     const names = listed.DescribeDBLogFiles.map((file) => file.LogFileName);
     const LogFileName = names.find((name) => name === this.file.value) ?? names[0];
     if (!LogFileName) throw new Error("The instance has no log file.");

@@ -44,7 +44,7 @@ export class Plot {
   }
 
   show<T extends { time: number }>(samples: T[], lines: Line<T>[], headline: number | null | undefined): void {
-    update(this.headline, typeof headline === "number" ? `${number(headline)} ${this.unit}` : "–");
+    update(this.headline, typeof headline === "number" ? `${headline < 10_000 ? number(headline) : COMPACT.format(headline)} ${this.unit}` : "–");
     const below = (sample: T, index: number) => (this.isStacked ? lines.slice(index + 1).reduce((sum, { value }) => sum + (value(sample) ?? 0), 0) : 0);
     const heights = ({ value }: Line<T>, index: number) =>
       samples.map((sample) => {

@@ -77,6 +77,8 @@ def a_new_class_and_its_formulas_wait_for_a_reboot(region: Region) -> None:
 
 def rename(region: Region) -> None:
     region.wait("db_cluster_available", **STORE)
+    region.call("CreateDBClusterSnapshot", **STORE, DBClusterSnapshotIdentifier="older")
+    region.wait("db_cluster_snapshot_available", DBClusterSnapshotIdentifier="older")
     with refused("DBClusterAlreadyExistsFault"):
         region.rds.modify_db_cluster(**STORE, NewDBClusterIdentifier="main", ApplyImmediately=True)
     region.call("ModifyDBCluster", **STORE, NewDBClusterIdentifier="market", ApplyImmediately=True)
@@ -123,6 +125,8 @@ def upgrade(region: Region) -> None:
     region.call("ModifyDBCluster", **request)
     region.wait("db_cluster_available", DBClusterIdentifier="market")
     region.wait("db_instance_available", DBInstanceIdentifier="market-1")
+    automated = region.call("DescribeDBClusterSnapshots", DBClusterIdentifier="market", SnapshotType="automated")
+    assert automated["DBClusterSnapshots"][0]["EngineVersion"] == "15", automated
     assert region.cluster("market")["EngineVersion"] == "18", region.cluster("market")
     region.expect("market", f"select left(aurora_version(), 2); set role app; {ROWS}", "18\n1,2,3", login=PLAIN)
 
@@ -171,6 +175,7 @@ def clone_groups_and_subnets(region: Region) -> None:
         region.rds.delete_db_subnet_group(**SUBNETS)
     for name in ["twin", "market"]:
         region.delete_cluster(name)
+    assert region.call("DescribeDBClusterSnapshots", **STORE)["DBClusterSnapshots"] == []
     region.call("DeleteDBSubnetGroup", **SUBNETS)
 
 

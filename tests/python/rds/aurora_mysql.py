@@ -35,8 +35,7 @@ def create_with_parameters(region: Region) -> None:
     for name, value in [("sync_binlog", "0"), ("aurora_lab_mode", "1"), ("server_audit_logs_upload", "1")]:
         with refused("InvalidParameterValue", name):
             region.rds.modify_db_cluster_parameter_group(**group, Parameters=settings(**{name: value}))
-    values = settings(max_connections="77", server_audit_logging="1")
-    region.call("ModifyDBClusterParameterGroup", **group, Parameters=values)
+    region.call("ModifyDBClusterParameterGroup", **group, Parameters=settings(max_connections="77"))
 
     region.create_cluster("shop", Engine=ENGINE, **group)
     region.wait("db_cluster_available", **SHOP)
@@ -47,8 +46,8 @@ def create_with_parameters(region: Region) -> None:
     wait_for(region, "shop", "select @@max_connections", "77")
     assert sql(region, "shop", "create table t (n int primary key) select 1 n") == ""
     assert "Access denied" in sql(region, "shop", "select 1", password="wrong")
-    audit = region.call("DownloadDBLogFilePortion", DBInstanceIdentifier="shop-1", LogFileName="audit/audit.log")
-    assert "create table t" in audit["LogFileData"]
+    listed = region.call("DescribeDBClusterParameters", **group)["Parameters"]
+    assert {one["ParameterName"]: one["DataType"] for one in listed}["autocommit"] == "boolean"
     wait_for(region, "shop", "select sum(n) + @@read_only from t", "2", endpoint="ReaderEndpoint")
 
 

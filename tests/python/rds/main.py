@@ -59,6 +59,8 @@ def opentofu(region: Region, tools: Path) -> None:
         tofu("apply", "-auto-approve")
         region.expect("orders", "show work_mem; show rds.force_ssl; show max_connections", "9MB\non\n90")
         assert aurora_mysql.sql(region, "shop", "select @@connect_timeout + @@max_connections") == "120"
+        audit = region.rds.download_db_log_file_portion(DBInstanceIdentifier="shop-1", LogFileName="audit/audit.log")
+        assert "@@connect_timeout" in audit["LogFileData"]
         tofu("plan", "-detailed-exitcode")
         tofu("destroy", "-auto-approve")
     assert [cluster["DBClusterIdentifier"] for cluster in region.rds.describe_db_clusters()["DBClusters"]] == ["main"]

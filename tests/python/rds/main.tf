@@ -27,7 +27,7 @@ locals {
       engine  = "aurora-mysql"
       version = "8.0"
       family  = "aurora-mysql8.0"
-      now     = { connect_timeout = 30 }
+      now     = { connect_timeout = 30, server_audit_logging = 1 }
       later   = { aurora_parallel_query = 0, binlog_format = "ROW" }
     }
   }

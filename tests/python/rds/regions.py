@@ -73,7 +73,7 @@ def global_clusters(east: Region, west: Region) -> None:
 
     with refused("InvalidGlobalClusterStateFault", "not empty"):
         east.rds.delete_global_cluster(**name)
-    east.call("RemoveFromGlobalCluster", **name, DbClusterIdentifier=arns[west])
+    east.call("RemoveFromGlobalCluster", **name, DbClusterIdentifier=arns[west].replace("orders", "Orders"))
     promoted(west, 4)
     east.call("RemoveFromGlobalCluster", **name, DbClusterIdentifier=arns[east])
     east.expect("orders", ROWS, "1,2,3")

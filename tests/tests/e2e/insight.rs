@@ -58,6 +58,7 @@ fn check_refusals(writer: &mut Client) -> Result<()> {
 
 fn check_replica_failure(cluster: &Cluster, writer: &mut Client) -> Result<()> {
     let mut replica = connect_to(port_of(cluster, "replica-1")?)?;
+    run(&mut replica, "set sixfold.consistency = eventual")?;
     catch_up(writer, &mut replica)?;
     wait_for_rows(writer, "select count(cpu)::text from aurora_replica_status()", &["2"])?;
     run(writer, "select aurora_inject_replica_failure(100, 120, '')")?;
@@ -65,12 +66,14 @@ fn check_replica_failure(cluster: &Cluster, writer: &mut Client) -> Result<()> {
     run(writer, "insert into t values (0)")?;
     ensure!(value::<i64>(&mut replica, "select count(*) from t")? == 0);
     run(writer, "select aurora_inject_replica_failure(100, 1, 'replica-1')")?;
-    wait_for_rows(&mut replica, "select count(*)::text from t", &["1"])
+    wait_for_rows(&mut replica, "select count(*)::text from t", &["1"])?;
+    ensure!(replica.batch_execute("select aurora_inject_crash('instance')").is_err());
+    run(writer, "select pg_sleep(0.2)").context("the replica has forwarded its crash")
 }
 
 #[test]
 fn injected_faults_end_by_themselves_and_their_waits_stay_in_the_history() -> Result<()> {
-    let cluster = Cluster::up(Options::with(&["--replicas", "1"]))?;
+    let cluster = Cluster::up(Options::with(&["--replicas", "1", "--write-forwarding"]))?;
     let mut writer = cluster.connect()?;
     run(&mut writer, "create table t (n int)")?;
     ensure!(value::<i32>(&mut writer, "select nodes from aurora_show_volume_status()")? == 6);

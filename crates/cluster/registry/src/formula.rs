@@ -8,7 +8,7 @@ const RESULT_MAX: f64 = 9e15;
 
 /// The formula's value, rounded towards zero; `None` for a text that is not meant as one.
 pub(crate) fn evaluate(text: &str, values: [u64; 3]) -> Option<Result<i64, String>> {
-    let text = text.to_ascii_lowercase();
+    let text = text.to_ascii_lowercase().replace("${", "{");
     let is_arithmetic =
         |rest: &str| rest.contains(['*', '/']) && !rest.contains(['"', '%', ',', ':']);
     let is_meant = ["least(", "greatest(", "sum(", "log("]
@@ -122,6 +122,7 @@ mod tests {
         for (text, wanted) in [
             ("LEAST({DBInstanceClassMemory/9531392},5000)", 1802),
             ("SUM({DBInstanceClassMemory/12038}, -50003)", 1_377_133),
+            ("GREATEST(${DBInstanceVCPU/2},8)", 8),
             ("{DBInstanceClassMemory*3/4}", 12 << 30),
             (
                 "GREATEST({log(DBInstanceClassMemory/805306368)*45},{log(DBInstanceClassMemory/8187281408)*1000})",

@@ -11,6 +11,7 @@ fn help(series: &str, options: &[String]) -> anyhow::Result<Output> {
     let server = mysql::programs::of_series(series)?.server;
     let mut command = Command::new(&server);
     command.args(["--no-defaults", "--datadir=/nonexistent", "--skip-grant-tables"]).args(options);
+    command.args(server.ancestors().nth(2).map(|base| format!("--basedir={}", base.display())));
     command.args(["--verbose", "--help"]).stdin(Stdio::null());
     command.output().with_context(|| format!("cannot run {}", server.display()))
 }
@@ -70,12 +71,19 @@ pub(crate) fn list(series: &str) -> anyhow::Result<Vec<DefaultParameter>> {
         let find = |layer: &[(String, String)]| {
             layer.iter().find(|(known, _)| *known == name).map(|(_, value)| value.clone())
         };
+        let data_type = match value.trim() {
+            "TRUE" | "FALSE" => "boolean",
+            number if number.parse::<i128>().is_ok() => "integer",
+            number if number.parse::<f64>().is_ok() => "float",
+            _ => "string",
+        };
         let own = find(&fixed).or(find(&defaults));
         let value = own.clone().unwrap_or(value.trim().replace("(No default value)", ""));
         let is_modifiable = find(&fixed).is_none() && check(&name, &value).is_ok();
         DefaultParameter {
             name,
             value,
+            data_type: Some(data_type.to_owned()),
             needs_restart: true,
             is_ours: own.is_some(),
             is_modifiable,
@@ -95,7 +103,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn unknown_names_and_bad_values_are_refused_and_those_of_plugins_are_not() {
+    fn unknown_names_and_bad_values_are_refused_unless_they_are_loose() {
         for found in crate::programs::installed() {
             let one = |name: &str, value: &str| {
                 try_out(found.series(), &[(name.into(), value.into())].into())
@@ -108,12 +116,9 @@ mod tests {
                     "{name}"
                 );
             }
-            for (name, value) in [
-                ("Max-Connections", "50"),
-                ("server_audit_logging", "1"),
-                ("loose_x", "1"),
-                ("aurora_lab_mode", "0"),
-            ] {
+            for (name, value) in
+                [("Max-Connections", "50"), ("loose_x", "1"), ("aurora_lab_mode", "0")]
+            {
                 one(name, value).expect(name);
             }
         }

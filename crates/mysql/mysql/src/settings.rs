@@ -181,6 +181,10 @@ pub fn check(name: &str, value: &str) -> anyhow::Result<()> {
         );
         return Ok(());
     }
+    ensure!(
+        full != "time_zone",
+        "MariaDB calls it default_time_zone; give an offset such as +00:00"
+    );
     if full == LOG_SIZE {
         return log_bytes(value).map(drop);
     }

@@ -53,6 +53,9 @@ pub(crate) fn describe(of: &SettingsOf<'_>) -> anyhow::Result<Settings> {
                 .is_none_or(|entry| !matches!(entry.origin, Origin::AlterSystem | Origin::Fixed));
             if is_decisive && name != DISCARD_INHERITED && wanted.get(name) != recorded.get(name) {
                 settings.await_restart(name, recorded.get(name).cloned());
+                if name == "rds.logical_replication" {
+                    settings.await_restart("wal_level", None);
+                }
             }
         }
     }

@@ -58,7 +58,27 @@ pub(super) fn all(state: &State<'_>) -> Vec<Snapshot> {
         .api
         .timelines
         .refresh(&Vec::from_iter(clusters.clone().map(|cluster| state.lineage(cluster))));
-    clusters.flat_map(|cluster| of(state, cluster)).collect()
+    let located = |cluster| {
+        let mut own = of(state, cluster);
+        if state.lineage(cluster).len() > 1
+            && let Ok(periods) = Periods::read(state, cluster, "a snapshot")
+        {
+            own =
+                own.into_iter().filter_map(|snapshot| locate(state, &periods, snapshot)).collect();
+        }
+        own
+    };
+    clusters.flat_map(located).collect()
+}
+
+/// It may be from before a backtrack or a major upgrade.
+fn locate(state: &State<'_>, periods: &Periods, mut snapshot: Snapshot) -> Option<Snapshot> {
+    snapshot.volume = periods.volume_at(snapshot.time)?;
+    snapshot.engine = state
+        .control
+        .volume_with_engine(snapshot.volume)
+        .map_or(snapshot.engine, |volume| volume.engine);
+    Some(snapshot)
 }
 
 /// `None` if this is not the identifier of an automated one.
@@ -67,16 +87,12 @@ pub(super) fn find(state: &State<'_>, given: &str) -> Result<Option<Snapshot>> {
     if !name.starts_with(AUTOMATED) {
         return Ok(None);
     }
-    let mut found = all(state)
+    let found = all(state)
         .into_iter()
         .find(|snapshot| snapshot.name == name)
         .ok_or_else(|| SNAPSHOT.not_found(given))?;
     let periods = Periods::read(state, &state.cluster(&found.cluster)?.cluster, "a snapshot")?;
-    found.volume = periods.volume_at(found.time).ok_or_else(|| SNAPSHOT.not_found(given))?;
-    // It may be from before a major upgrade.
-    found.engine =
-        state.control.volume_with_engine(found.volume).map_or(found.engine, |volume| volume.engine);
-    Ok(Some(found))
+    locate(state, &periods, found).map(Some).ok_or_else(|| SNAPSHOT.not_found(given))
 }
 
 #[cfg(test)]

@@ -22,7 +22,8 @@ pub(super) const PARAMETERS: &str = "EnablePerformanceInsights EngineLifecycleSu
     PubliclyAccessible StorageType CACertificateIdentifier";
 
 /// A part of a refused parameter's name, and why.
-const REASONS: [(&str, &str); 9] = [
+const REASONS: [(&str, &str); 10] = [
+    ("ExpressConfiguration", "it has no IAM and no internet gateway"),
     ("SecurityGroup", "it filters no traffic, so use the hosts' firewall"),
     ("Kms", "it encrypts with its own master key"),
     ("KMS", "it encrypts with its own master key"),

@@ -37,7 +37,9 @@ fn ask(state: &State<'_>, given: &str, path: &str, query: &[(&str, String)]) -> 
     let beat = beats.find(|beat| {
         beat.name == instance.process && beat.state() != registry::InstanceState::Stopped
     });
-    let beat = beat.ok_or_else(|| not_ready("it is not running".to_owned()))?;
+    let beat = beat.ok_or_else(|| {
+        not_ready("it is not running; if its cluster is paused, connect to wake it".to_owned())
+    })?;
     insight::ask(beat, path, query, None).map_err(|error| not_ready(format!("{error:#}")))
 }
 

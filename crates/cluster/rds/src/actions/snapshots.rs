@@ -54,15 +54,10 @@ pub(super) fn invalid_state(snapshot: &Snapshot, problem: &str) -> Error {
 
 pub(super) fn describe(state: &State<'_>, snapshot: &Snapshot) -> Value {
     let is_missing = snapshot.is_missing && snapshot.status == Status::Available;
-    let renamed = state
-        .clusters
-        .iter()
-        .map(|status| &status.cluster)
-        .find(|cluster| cluster.id == snapshot.cluster_id);
     json!({
         NAME: snapshot.name,
         "DBClusterSnapshotArn": state.arn(SNAPSHOT, &snapshot.name),
-        "DBClusterIdentifier": renamed.map_or(&snapshot.cluster, |cluster| &cluster.name),
+        "DBClusterIdentifier": snapshot.cluster,
         "DbClusterResourceId": clusters::resource_id(snapshot.cluster_id),
         "Status": if is_missing { json!("unavailable") } else { json!(snapshot.status) },
         "PercentProgress": if snapshot.status == Status::Available { 100 } else { 0 },

@@ -4,6 +4,7 @@ use admin::volumes;
 use anyhow::bail;
 use registry::{Client, ClusterChange, ClusterPhase, DbCluster, DbState, ProblemCode};
 
+use crate::model::snapshots;
 use crate::standard::Log;
 
 /// Returns whether the cluster serves under its new name.
@@ -27,6 +28,12 @@ pub(super) fn step(
             Ok(_) => control.change_cluster(to, vec![ClusterChange::Start])?,
         };
         return Ok(false);
+    }
+    for mut snapshot in snapshots::all(control)? {
+        if snapshot.value.cluster_id == cluster.id && snapshot.value.cluster != to {
+            to.clone_into(&mut snapshot.value.cluster);
+            snapshot.save(control)?;
+        }
     }
     let now = control.cluster(to)?;
     let writer = now.instances.iter().find(|instance| instance.is_writer);

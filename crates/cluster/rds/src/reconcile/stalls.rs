@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use registry::{Client, ClusterStatus, DbState};
 
 use crate::model::events::{self, Event, Source};
+use crate::model::notes::Operation;
 
 /// These events' messages begin so, and no others do.
 const PREFIX: &str = "Writes ";
@@ -48,6 +49,11 @@ fn event(status: &ClusterStatus) -> Option<(&'static str, String)> {
         format!("{PREFIX}{}", problem.trim_start_matches("writes "))
     };
     match status.state {
+        DbState::Stalled
+            if matches!(Operation::of(&status.cluster), Some(Operation::Upgrade(_))) =>
+        {
+            Some(("maintenance", stopped()))
+        }
         DbState::Stalled => Some(("failure", stopped())),
         DbState::StorageFull => Some(("low storage", stopped())),
         DbState::Available | DbState::Paused => Some((RECOVERY, format!("{PREFIX}have resumed"))),

@@ -34,6 +34,7 @@ const fn rows(name: &'static str, setting: &'static str, columns: Fields) -> Fun
     Function { name, parameters: &[], returns: Returns::Rows(setting, columns), body: "" }
 }
 
+/// Its body reads a setting too, because a stock server would accept `set_config` and do nothing.
 const fn fault(name: &'static str, parameters: Fields, body: &'static str) -> Function {
     Function { name, parameters, returns: Returns::Value("void"), body }
 }
@@ -132,7 +133,8 @@ const FUNCTIONS: [Function; 14] = [
     fault(
         "aurora_inject_crash",
         &[("crash_type", "text")],
-        "SELECT set_config('sixfold.inject', json_build_object('crash', json_build_array($1, pg_backend_pid()))::text, true)",
+        "SELECT set_config('sixfold.inject', json_build_object('crash', $1)::text, true) \
+         WHERE current_setting('sixfold.instance_name') <> ''",
     ),
     fault(
         "aurora_inject_replica_failure",
@@ -141,7 +143,8 @@ const FUNCTIONS: [Function; 14] = [
             ("time_interval", "integer"),
             ("replica_name", "text"),
         ],
-        "SELECT set_config('sixfold.inject', json_build_object('replica_failure', json_build_array($1, $2, $3))::text, true)",
+        "SELECT set_config('sixfold.inject', json_build_object('replica_failure', json_build_array($1, $2, $3))::text, true) \
+         WHERE current_setting('sixfold.instance_name') <> ''",
     ),
     fault(
         "aurora_inject_disk_failure",
@@ -151,7 +154,8 @@ const FUNCTIONS: [Function; 14] = [
             ("is_disk", "boolean"),
             ("time_interval", "integer"),
         ],
-        "SELECT set_config('sixfold.inject', json_build_object('disk_failure', json_build_array($1, $2, $3, $4))::text, true)",
+        "SELECT set_config('sixfold.inject', json_build_object('disk_failure', json_build_array($1, $2, $3, $4))::text, true) \
+         WHERE current_setting('sixfold.instance_name') <> ''",
     ),
     fault(
         "aurora_inject_disk_congestion",
@@ -163,7 +167,8 @@ const FUNCTIONS: [Function; 14] = [
             ("minimum", "double precision"),
             ("maximum", "double precision"),
         ],
-        "SELECT set_config('sixfold.inject', json_build_object('disk_congestion', json_build_array($1, $2, $3, $4, $5, $6))::text, true)",
+        "SELECT set_config('sixfold.inject', json_build_object('disk_congestion', json_build_array($1, $2, $3, $4, $5, $6))::text, true) \
+         WHERE current_setting('sixfold.instance_name') <> ''",
     ),
 ];
 

@@ -3,6 +3,7 @@
 //! - D190: a fault touches only its own volume's instances, and ends by itself. Storage nodes and their data are left alone.
 
 use std::collections::BTreeSet;
+use std::os::unix::net::UnixStream;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, bail, ensure};
@@ -23,8 +24,7 @@ const DELAY_MS_MAX: f64 = 1000.0;
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "snake_case")]
 enum Request {
-    /// With the calling backend.
-    Crash(String, i32),
+    Crash(String),
     ReplicaFailure(f64, i64, String),
     DiskFailure(f64, i64, bool, i64),
     DiskCongestion(f64, i64, bool, i64, f64, f64),
@@ -40,12 +40,17 @@ pub(super) fn volume_status(volume: &VolumeInfo) -> Value {
 }
 
 /// Returns once the fault is in force.
-pub(super) fn begin(control: &Client, volume: VolumeId, request: &[u8]) -> anyhow::Result<()> {
+pub(super) fn begin(
+    control: &Client,
+    volume: VolumeId,
+    request: &[u8],
+    backend: &UnixStream,
+) -> anyhow::Result<()> {
     let request: Request =
         serde_json::from_slice(request).ok().context("invalid arguments for a fault")?;
     tracing::warn!(?request, "a fault was requested in SQL");
     match request {
-        Request::Crash(kind, backend) => crash(&kind, backend),
+        Request::Crash(kind) => crash(&kind, backend),
         Request::ReplicaFailure(percentage, seconds, name) => {
             extent(percentage, seconds)?;
             fail_replicas(control, volume, &name, &json!([percentage, seconds]))
@@ -71,7 +76,8 @@ pub(super) fn begin(control: &Client, volume: VolumeId, request: &[u8]) -> anyho
 }
 
 /// PostgreSQL answers the death of any backend with crash recovery. Without its postmaster, the instance starts afresh.
-fn crash(kind: &str, backend: i32) -> anyhow::Result<()> {
+fn crash(kind: &str, backend: &UnixStream) -> anyhow::Result<()> {
+    let backend = rustix::net::sockopt::socket_peercred(backend)?.pid.as_raw_nonzero().get();
     let victims = match kind.to_ascii_lowercase().as_str() {
         "instance" => vec![backend],
         "dispatcher" | "node" => vec![Process::new(backend)?.stat()?.ppid, backend],
@@ -95,7 +101,7 @@ fn fail_replicas(
     });
     ensure!(
         !chosen.is_empty(),
-        "no such replica is running; give a server_id from aurora_replica_status(), or '' for all"
+        "no such replica runs in this region; give a server_id from aurora_replica_status(), or '' for all"
     );
     chosen.into_iter().try_for_each(|replica| {
         let asked = insight::ask(replica, "/replica-failure", &[], Some(body));

@@ -102,6 +102,7 @@ impl Status {
             &self.control,
             self.volume().context("the instance has no volume yet")?,
             &request,
+            backend,
         )
     }
 

@@ -3,7 +3,7 @@
 
 use std::ffi::{CStr, c_char, c_int};
 use std::io::{self, Write as _};
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
 
 use seam::sample::{DATABASE, SERVER, SESSION};
 use seam::sql::{TEXT_BYTES_MAX, send_text};
@@ -85,25 +85,23 @@ fn write_databases(
     used: impl Iterator<Item = u32>,
     out: &mut &mut [u8],
 ) -> io::Result<()> {
-    /// Before a first session, the server may still be loading its statistics.
-    static HAS_READ: AtomicBool = AtomicBool::new(false);
+    /// Those that have had a session, which may be gone at the next sample. Before the first, the server may still be
+    /// loading its statistics.
+    static SEEN: [AtomicU32; DATABASES_MAX] = [const { AtomicU32::new(0) }; DATABASES_MAX];
     // SAFETY: both functions take a database's id, and never return NULL.
     let count = |function, database: u32| unsafe {
         (server.DirectFunctionCall1Coll)(function, 0, database as usize)
     };
-    if HAS_READ.load(Relaxed) {
-        // Any look-up lets go of the entries of dropped databases.
-        count(server.pg_stat_get_db_blocks_hit, 0);
-    }
-    let mut seen = [0; DATABASES_MAX];
     for database in used {
-        if let Some(free @ 0) = seen.iter_mut().find(|slot| [0, database].contains(slot)) {
-            *free = database;
-            HAS_READ.store(true, Relaxed);
-            let hits = count(server.pg_stat_get_db_blocks_hit, database);
-            let reads = count(server.pg_stat_get_db_blocks_fetched, database).saturating_sub(hits);
-            write!(out, "{DATABASE}\0{database}\0{hits}\0{reads}\0")?;
+        let slot = SEEN.iter().find(|slot| [0, database].contains(&slot.load(Relaxed)));
+        if let Some(slot) = slot.or(SEEN.get(database as usize % DATABASES_MAX)) {
+            slot.store(database, Relaxed);
         }
+    }
+    for database in SEEN.iter().map(|slot| slot.load(Relaxed)).take_while(|id| *id != 0) {
+        let hits = count(server.pg_stat_get_db_blocks_hit, database);
+        let reads = count(server.pg_stat_get_db_blocks_fetched, database).saturating_sub(hits);
+        write!(out, "{DATABASE}\0{database}\0{hits}\0{reads}\0")?;
     }
     Ok(())
 }
