@@ -5,6 +5,7 @@
 mod api_records;
 mod backup_deletion;
 pub mod backups;
+mod cluster_settings;
 pub mod clusters;
 pub mod engines;
 pub mod global;

@@ -4,14 +4,15 @@ mod delete;
 mod describe;
 mod effect;
 mod requests;
-mod settings;
 mod wait;
 
+pub use crate::cluster_settings::{
+    Unchecked, check_parameters, installed_engines, master_name, master_user,
+};
 pub use delete::delete_with_backup;
 pub use describe::describe;
 pub use effect::wait_for_effect;
 pub use requests::{
     CreateOptions, ModifyOptions, Requested, Settings, create, free_names, instance_spec, modify,
 };
-pub use settings::{Unchecked, check_parameters, installed_engines, master_name, master_user};
 pub use wait::{Reasons, wait};

@@ -13,9 +13,11 @@ use registry::{
     WriteForwarding,
 };
 
-use super::settings::{Unchecked, check_parameters, installed_engines, master_name, master_user};
 use crate::Progress;
 use crate::backups::Retention;
+use crate::cluster_settings::{
+    Unchecked, check_parameters, installed_engines, master_name, master_user,
+};
 use crate::global::unreachable_region;
 use crate::volumes::lookup;
 

@@ -5,7 +5,7 @@ use registry::{Client, EngineVersion, InstanceRole, InstanceState, NameSuffix, V
 use types::VolumeId;
 
 use super::writer::wait_after_rename;
-use crate::clusters::{Unchecked, check_parameters};
+use crate::cluster_settings::{Unchecked, check_parameters};
 use crate::{Progress, engines};
 
 /// Refuses to rewind a renamed cluster to the backup of the one that had its name before. `source` is that backup's name.
