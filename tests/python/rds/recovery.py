@@ -14,7 +14,7 @@ def clusters_keep_their_settings(region: Region) -> None:
 
     def is_back(value: str) -> bool:
         try:
-            found = region.rds.describe_db_cluster_parameters(**GROUP)["Parameters"]
+            found = region.rds.describe_db_cluster_parameters(**GROUP, Source="user")["Parameters"]
             return [one["ParameterValue"] for one in found] == [value]
         except ClientError:
             return False

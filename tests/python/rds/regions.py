@@ -8,6 +8,8 @@ def global_clusters(east: Region, west: Region) -> None:
     name, arns = {"GlobalClusterIdentifier": "world"}, {}
 
     def promoted(region: Region, row: int) -> None:
+        # Until then its endpoint leads to the old primary, whose last commits a failover may lose.
+        region.wait_for_sql("orders", "select aurora_db_instance_identifier()", "east" if region is east else "west")
         query = f"insert into t values ({row}) on conflict do nothing"
         until(f"{region.name} writes", lambda: region.sql("orders", query) == "")
 

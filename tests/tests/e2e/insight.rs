@@ -114,12 +114,9 @@ fn injected_faults_end_by_themselves_and_their_waits_stay_in_the_history() -> Re
     cluster.start("local-1")?;
     wait_for_sample(&cluster, "writer", commit.0, commit.1)?;
 
-    // Nothing has read this catalog into the new cache.
-    let (mut writer, read) =
-        (cluster.connect_when_ready()?, "select count(*) from information_schema.sql_features");
-    run(
-        &mut writer,
-        &format!("select aurora_inject_disk_congestion(100, 0, true, 4, 900, 1000); {read}"),
-    )?;
+    // Nothing has read these tables into the new cache.
+    let read = "select count(*) from sql_features, sql_implementation_info, sql_parts, sql_sizing";
+    let slow = "set search_path = information_schema; select aurora_inject_disk_congestion(100, 0, true, 6, 900, 1000)";
+    run(&mut cluster.connect_when_ready()?, &format!("{slow}; {read}"))?;
     wait_for_sample(&cluster, "writer", read, "Storage:Read").map(drop)
 }

@@ -241,7 +241,13 @@ mod tests {
 
     /// A transaction, a statement, and the beginning of another transaction.
     fn file() -> Vec<u8> {
-        let query = [&[0; QUERY_HEAD_BYTES + 1][..], b"DROP TABLE t"].concat();
+        file_with(b"", b"DROP TABLE t")
+    }
+
+    fn file_with(settings: &[u8], statement: &[u8]) -> Vec<u8> {
+        let query =
+            [&[0; QUERY_HEAD_BYTES - 2][..], &[settings.len() as u8, 0], settings, &[0], statement]
+                .concat();
         let events: [(u8, &[u8]); 8] = [
             (FORMAT, &[1; 80]),
             (GTID, &[IS_TRANSACTIONAL; 19]),
@@ -271,6 +277,16 @@ mod tests {
         assert!(joined.join(&mut group(1)));
         let kinds: Vec<_> = joined.events.iter().map(|event| event[KIND_AT]).collect();
         assert_eq!(kinds, [GTID, 23, 23, COMMIT]);
+    }
+
+    #[test]
+    fn an_alter_in_the_hosts_time_zone_is_not_replayed() {
+        for (zone, is_replayed) in [(HOST_TIME_ZONE, false), (b"\x05\x06+01:00", true)] {
+            let groups = Splitter::default()
+                .take(&file_with(zone, b"alter table t modify a datetime"))
+                .expect("valid");
+            assert_eq!(groups[2].obstacle.is_none(), is_replayed);
+        }
     }
 
     proptest! {
