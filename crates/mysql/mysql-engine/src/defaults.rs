@@ -30,11 +30,9 @@ pub(crate) fn try_out(series: &str, all: &Parameters) -> anyhow::Result<()> {
     if given.is_empty() {
         return Ok(());
     }
-    let dir = list(series)?
-        .into_iter()
-        .find(|option| option.name == "plugin_dir")
-        .unwrap_or_default()
-        .value;
+    let known = list(series)?;
+    let find = |name: &str| known.iter().find(|option| option.name == name);
+    let dir = find("plugin_dir").map_or("", |option| &option.value);
     let plugins: String = std::fs::read_dir(dir)
         .into_iter()
         .flatten()
@@ -44,7 +42,10 @@ pub(crate) fn try_out(series: &str, all: &Parameters) -> anyhow::Result<()> {
     let option = |(name, value): &(String, String)| {
         let may_be_unknown = loads_plugins
             || plugins.split(['_', '.', ' ']).any(|word| name.split('_').next() == Some(word));
-        format!("--{}{name}={value}", if may_be_unknown { "loose-" } else { "" })
+        format!(
+            "--{}{name}={value}",
+            if may_be_unknown && find(name).is_none() { "loose-" } else { "" }
+        )
     };
     let output = help(series, &Vec::from_iter(given.iter().map(option)))?;
     let said = String::from_utf8_lossy(&output.stderr);
