@@ -84,7 +84,7 @@ def main(binary: str, directory: str, suite: str, tools: str | None = None) -> N
             assert region.url.startswith("https:") and region.cluster("main")["StorageEncrypted"]
             run(region, [protocol.keys_limit_access, scenarios.interrupted_actions_finish])
         case "options":
-            run(region, [options.write_forwarding, options.auto_pause, options.engine_versions])
+            run(region, [options.write_forwarding, options.auto_pause, options.swap_names, options.engine_versions])
         case "mysql":
             run(region, aurora_mysql.CASES)
         case "recovery":

@@ -1,6 +1,7 @@
 """A cluster's options: engine versions, auto-pause and write forwarding."""
 
 import json
+from datetime import UTC, datetime
 
 from harness import ENGINE, Region, refused, until
 from scenarios import ORDERS, ROWS, settings
@@ -69,3 +70,32 @@ def auto_pause(region: Region) -> None:
     region.call("ModifyDBCluster", **ORDERS, ServerlessV2ScalingConfiguration={"MinCapacity": 1, "MaxCapacity": 4})
     region.wait("db_instance_available", DBInstanceIdentifier="orders-1")
     assert "SecondsUntilAutoPause" not in region.cluster("orders")["ServerlessV2ScalingConfiguration"]
+
+
+def swap_names(region: Region) -> None:
+    """Needs the cluster `orders` with two rows."""
+
+    def rename(name: str, to: str) -> None:
+        region.call("ModifyDBCluster", DBClusterIdentifier=name, NewDBClusterIdentifier=to, ApplyImmediately=True)
+        until("it has the name", lambda: not region.complaint("cluster", "show", to))
+        region.wait("db_cluster_available", DBClusterIdentifier=to)
+
+    scaling = {"MinCapacity": 0, "MaxCapacity": 1, "SecondsUntilAutoPause": 3}
+    region.create_cluster("green", ServerlessV2ScalingConfiguration=scaling)
+    region.add_instance("green", "green-1")
+    # Work that an inactive copy would hold.
+    feed = "create subscription feed connection 'host=/nonexistent' publication p with (connect = false)"
+    region.expect("green", f"{feed}; alter subscription feed enable; create table t as select 7 n", "")
+    until("it pauses", lambda: "paused" in region.sixfold("cluster", "show", "green").splitlines()[0])
+    for verb in ["kill", "start"]:
+        region.sixfold("dev", verb, "control")
+    until("the API is back", region.is_up)
+    moment = datetime.now(UTC)
+    rename("orders", "blue")
+    rename("green", "orders")
+    region.expect("orders", f"{ROWS}; select sixfold_activation()", "7\nactive")
+    assert "what is now blue" in region.complaint("volume", "rewind", "orders", "--to-time", moment.isoformat())
+    region.call("BacktrackDBCluster", **ORDERS, BacktrackTo=moment)
+    region.wait("db_cluster_available", **ORDERS)
+    region.expect("orders", ROWS, "7")
+    region.expect("blue", ROWS, "1,2")

@@ -8,18 +8,24 @@ use super::writer::wait_after_rename;
 use crate::cluster_settings::{Unchecked, check_parameters};
 use crate::{Progress, engines};
 
-/// Refuses to rewind a renamed cluster to the backup of the one that had its name before. `source` is that backup's name.
+/// Refuses to rewind a renamed cluster to the backup of the one that had its name before.
 #[doc(hidden)]
 pub fn check_same_database(
     control: &Client,
     volume: &VolumeInfo,
-    source: &str,
+    source: &backup::Index,
 ) -> anyhow::Result<()> {
-    let (name, source) = (&volume.name, NameSuffix::split(source).0);
+    let mut own = control.volumes()?;
+    // An index learns a new name only when it is next written.
+    let source = own
+        .iter()
+        .find(|live| live.id == source.volume)
+        .map_or(&source.name, |live| &live.name)
+        .clone();
+    let (name, source) = (&volume.name, NameSuffix::split(&source).0);
     if source == name {
         return Ok(());
     }
-    let mut own = control.volumes()?;
     own.retain(|other| NameSuffix::split(&other.name).0 == name);
     let mut earlier = control.backup_history()?.tenures;
     earlier

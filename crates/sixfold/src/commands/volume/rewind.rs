@@ -69,7 +69,7 @@ pub(super) fn run(args: &RewindArgs) -> anyhow::Result<()> {
         args.to.cluster.install_master_keys()?;
         let (location, target) = (args.to.cluster.backup_location()?, args.target.target());
         let planned = Planned::new(Some(&control), &location, name, &target, &Terminal)?;
-        volumes::check_same_database(&control, &old, &planned.plan.index.name)?;
+        volumes::check_same_database(&control, &old, &planned.plan.index)?;
         volumes::check_servable(&control, &old, &planned.plan.index.engine, &Terminal)?;
         if args.check {
             planned.check_space(&control)?;
