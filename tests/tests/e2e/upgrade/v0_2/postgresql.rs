@@ -48,6 +48,11 @@ fn write(release: &Build, dir: &Path) -> Result<()> {
 fn open(build: &Build, dir: &Path, expected: &Lines) -> Result<Lines> {
     let dev = Dev::up(build, dir, &[])?;
     check(&mut dev.connect()?, "before the snapshot, before the clone, in the source")?;
+    // Nothing is expected while the release itself is recorded.
+    if !expected.is_empty() {
+        let added = "select nodes::text from aurora_show_volume_status() where pg_has_role('rds_superuser', 'pg_monitor', 'usage')";
+        crate::functions::wait_for_rows(&mut dev.connect()?, added, &["6"])?;
+    }
     data::check_cluster(&dev)?;
     let mut tour = Tour::new(&dev)?;
     tour.run("restore --name restored --snapshot monday")?;
