@@ -464,3 +464,5 @@ ci-build: fmt tidy lint-rust docs instructions
 
 clean:
 	$(CARGO) clean
+
+include deploy/kubernetes/kubernetes.mk

@@ -1,0 +1,39 @@
+# The container image, and the tools of the Kubernetes tests.
+.PHONY: operator image install-image-tools install-helm install-kubernetes lint-kubernetes-shell
+
+IMAGE ?= localhost/sixfold:$(shell sed -n '/^version = /{s/.*"\(.*\)"/\1/p;q}' Cargo.toml)
+IMAGE_FILES := sixfold sixfold-operator libsixfold_shim.so libsixfold_mysql_shim.so
+
+operator:
+	$(CARGO) build --release --locked -p sixfold-operator
+
+image: install-image-tools build operator
+	deploy/kubernetes/build-image target/image/sixfold.tar $(IMAGE) $(addprefix target/release/,$(IMAGE_FILES))
+
+install-image-tools:
+	@missing=""; \
+	for name in buildah mmdebstrap jq; do command -v $$name >/dev/null || missing="$$missing $$name"; done; \
+	[ -n "$$missing" ] || exit 0; \
+	$(call apt_install,$$missing)
+
+install-test: install-helm
+install-helm:
+	@! [ -x target/helm/bin/helm ] || exit 0; \
+	if ! command -v micromamba >/dev/null; then echo "Missing: micromamba, which installs helm." >&2; $(UNAVAILABLE); fi; \
+	echo "installing helm"; \
+	micromamba create --yes --quiet --prefix "$(CURDIR)/target/helm" --channel conda-forge kubernetes-helm || $(UNAVAILABLE)
+
+# For tests/shell/kubernetes/cluster.
+install-kubernetes: install-test-packages install-helm target/kubernetes/installed
+target/kubernetes/installed: tests/shell/kubernetes/install
+	@if ! command -v micromamba >/dev/null; then echo "Missing: micromamba, which installs Kubernetes." >&2; $(UNAVAILABLE); fi; \
+	echo "installing Kubernetes"; \
+	[ "$$(id -u)" != 0 ] || apt-get update -qq || true; \
+	$< $(@D) || $(UNAVAILABLE); \
+	touch $@
+
+# lint-shell installs shellcheck.
+lint ci-tools: lint-kubernetes-shell
+lint-kubernetes-shell: lint-shell
+	shellcheck --external-sources deploy/kubernetes/build-image \
+	  $(addprefix tests/shell/kubernetes/,cluster common.sh control-plane install node volumes)
