@@ -7,6 +7,8 @@
 mod files;
 mod machine;
 mod password;
+#[doc(hidden)]
+pub mod pod;
 mod supervisor;
 mod threads;
 
@@ -14,4 +16,4 @@ pub use files::{Files, Started};
 pub use machine::{Instance, LOCALE_ANNOTATIONS, Machine, NotInForce};
 pub use password::{master_user, password_verifier};
 pub use supervisor::Supervisor;
-pub use threads::start;
+pub use threads::{is_forgotten, start};

@@ -71,16 +71,14 @@ struct Following {
     after: Option<u64>,
 }
 
-impl Following {
-    /// Whether the assignments lack one of the copies, or have an earlier record of it. Their store may then have been
-    /// restored from a backup.
-    fn knows_more_than(&self, assignments: &[Assignment]) -> bool {
-        self.host.clusters.iter().any(|copy| {
-            match assignments.iter().find(|assigned| assigned.cluster.id == copy.id) {
-                Some(assigned) => copy.supersedes(&assigned.cluster),
-                None => !matches!(copy.phase, ClusterPhase::Deleting { .. }),
-            }
-        })
+/// Whether the assignments lack this copy, or have an earlier record of it. Their store may then have been restored from a
+/// backup.
+#[doc(hidden)]
+#[must_use]
+pub fn is_forgotten(copy: &registry::DbCluster, assignments: &[Assignment]) -> bool {
+    match assignments.iter().find(|assigned| assigned.cluster.id == copy.id) {
+        Some(assigned) => copy.supersedes(&assigned.cluster),
+        None => !matches!(copy.phase, ClusterPhase::Deleting { .. }),
     }
 }
 
@@ -122,7 +120,9 @@ impl Agent {
         }
         let (polled, has_offered) = (polled?, std::mem::take(&mut following.has_offered));
         if let Polled { number, content: Some(assignments) } = polled {
-            if !has_offered && following.knows_more_than(&assignments) {
+            if !has_offered
+                && following.host.clusters.iter().any(|copy| is_forgotten(copy, &assignments))
+            {
                 following.registered = None;
                 return routed;
             }

@@ -146,7 +146,7 @@ impl Api {
             if action.concerns_snapshots(params) && !self.names_changing_snapshot(params)? {
                 self.discovery.refresh();
             }
-            let attempts = (0..CONFLICTS_MAX).map(|_| (action.run)(&State::load(self)?, params));
+            let attempts = (0..CONFLICTS_MAX).map(|_| action.run(&State::load(self)?, params));
             let mut settled =
                 attempts.filter(|outcome| !outcome.as_ref().is_err_and(|e| e.code == CONFLICT));
             settled

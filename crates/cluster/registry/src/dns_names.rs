@@ -1,10 +1,12 @@
-//! What clients are told to connect to: DNS names if the installation has a [`Domain`], and otherwise IP addresses.
+//! What clients are told to connect to: DNS names if the installation has a [`Domain`] or runs on Kubernetes, and
+//! otherwise IP addresses.
 //!
 //! The domain is a document. The control plane adds it to each cluster's status as an annotation, so that a reader
 //! needs neither a second request nor access to documents.
 
 use std::cmp::Reverse;
 
+use crate::kubernetes::Home;
 use crate::{DbCluster, DbEndpoint, DbInstance, Domain, EndpointTarget};
 
 /// Key of the document whose value is the installation's domain.
@@ -28,6 +30,9 @@ impl DbCluster {
     /// An endpoint's DNS name.
     #[must_use]
     pub fn dns_name(&self, endpoint: &DbEndpoint) -> Option<String> {
+        if let Some(home) = Home::of(self) {
+            return Some(home.dns_name(&home.service(endpoint)));
+        }
         let domain = self.domain()?;
         Some(match endpoint.target {
             EndpointTarget::Writer => domain.writer(&self.name),
@@ -54,6 +59,13 @@ impl DbCluster {
     /// An instance's DNS name.
     #[must_use]
     pub fn instance_dns_name(&self, instance: &DbInstance) -> Option<String> {
+        if let Some(home) = Home::of(self) {
+            return Some(format!(
+                "{}.{}",
+                instance.process,
+                home.dns_name(&home.instances_service())
+            ));
+        }
         Some(self.domain()?.instance(&instance.process))
     }
 

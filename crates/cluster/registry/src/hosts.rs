@@ -187,10 +187,13 @@ impl ParametersReport {
     }
 }
 
-/// FNV-1a, which is the same in every release.
 fn digest(parameters: &Parameters) -> u64 {
     let texts = parameters.iter().flat_map(|(name, value)| [name, value]);
-    let bytes = texts.flat_map(|text| text.bytes().chain([0]));
+    fnv(texts.flat_map(|text| text.bytes().chain([0])))
+}
+
+/// FNV-1a, which is the same in every release.
+pub(crate) fn fnv(bytes: impl Iterator<Item = u8>) -> u64 {
     bytes.fold(0xcbf2_9ce4_8422_2325, |hash, byte| {
         (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3)
     })

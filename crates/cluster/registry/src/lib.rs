@@ -39,6 +39,8 @@ mod hosts;
 mod idle;
 mod instances;
 #[doc(hidden)]
+pub mod kubernetes;
+#[doc(hidden)]
 pub mod local_names;
 mod metadata;
 mod nodes;

@@ -94,6 +94,13 @@ impl Certificate {
         })
     }
 
+    /// The first certificate of a text in PEM.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn from_pem(pem: &str) -> Option<Certificate> {
+        Certificate::parse(&files::certificates(Path::new(""), pem.as_bytes()).ok()?[0]).ok()
+    }
+
     /// The certificates of a PEM file, at least one.
     ///
     /// # Errors

@@ -11,7 +11,6 @@ use std::time::Duration;
 use rustls::pki_types::ServerName;
 use rustls::{ClientConfig, ClientConnection, StreamOwned};
 use ureq::config::Config;
-use ureq::unversioned::resolver::DefaultResolver;
 use ureq::unversioned::transport::{
     Buffers, ConnectionDetails, Connector, Either, LazyBuffers, NextTimeout, TcpConnector,
     Transport, TransportAdapter, time,
@@ -22,6 +21,7 @@ use crate::credentials::{Credentials, Snapshot};
 use crate::error::{TlsError, denied};
 use crate::files::{self, CERTIFICATE, KEY, Mode, TRUSTED};
 use crate::identity::Expect;
+use crate::resolver::CachingResolver;
 use crate::trust;
 
 /// The limit of a handshake when the request has none.
@@ -49,7 +49,7 @@ pub fn external_agent(dir: &Path, config: Config) -> Result<Agent, TlsError> {
 
 fn with(config: Config, wrap: Wrap) -> Agent {
     let connector = Connector::<()>::chain(TcpConnector::default(), wrap);
-    Agent::with_parts(config, connector, DefaultResolver::default())
+    Agent::with_parts(config, connector, <CachingResolver>::default())
 }
 
 fn external_config(dir: &Path) -> Result<ClientConfig, TlsError> {

@@ -19,6 +19,7 @@ mod identity;
 mod probe;
 mod process;
 mod renewal;
+mod resolver;
 mod session;
 mod signer;
 mod trust;

@@ -175,7 +175,8 @@ impl Signer {
     }
 
     /// The same CA for ten more years, if a third of its life is left and Sixfold has created it.
-    pub(crate) fn extended(&self, now: u64) -> Result<Option<Signer>, TlsError> {
+    #[doc(hidden)]
+    pub fn extended(&self, now: u64) -> Result<Option<Signer>, TlsError> {
         let Certificate { not_before, not_after, issuer, subject, .. } = &self.certificate;
         let is_due = *not_before > now || not_after.saturating_sub(now) < CA_VALID_SECONDS / 3;
         if !is_due || issuer != subject {
@@ -190,6 +191,21 @@ impl Signer {
     pub(crate) fn sign_probe(&self) -> Result<Signed, TlsError> {
         let validity = LONG_AGO.min(now())..=self.certificate.not_after;
         self.sign(&"operator/probe".parse()?, Vec::new(), &validity)
+    }
+
+    /// A certificate and its new key in PEM. Without an identity, it is only for clients that check host names.
+    #[doc(hidden)]
+    pub fn issue(
+        &self,
+        identity: Option<&Identity>,
+        hosts: Vec<String>,
+        validity: &RangeInclusive<u64>,
+    ) -> Result<[String; 2], TlsError> {
+        let signed = match identity {
+            Some(identity) => self.sign(identity, hosts, validity)?,
+            None => self.sign_params(params(hosts, validity)?)?,
+        };
+        Ok([signed.certificate.pem(), signed.key.serialize_pem()])
     }
 
     pub(crate) fn sign(
@@ -207,6 +223,10 @@ impl Signer {
         params.distinguished_name.push(field, identity.to_string());
         let uri = format!("{URI_PREFIX}{identity}").try_into().map_err(failed)?;
         params.subject_alt_names.push(SanType::URI(uri));
+        self.sign_params(params)
+    }
+
+    fn sign_params(&self, mut params: CertificateParams) -> Result<Signed, TlsError> {
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.extended_key_usages =
             vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];

@@ -41,6 +41,7 @@ use crate::commands::init::args::InitArgs;
 use crate::commands::join::args::JoinArgs;
 use crate::commands::key::args::KeyCommand;
 use crate::commands::node::args::NodeArgs;
+use crate::commands::pod::args::PodArgs;
 use crate::commands::replica::args::ReplicaCommand;
 use crate::commands::restore::args::RestoreArgs;
 use crate::commands::router::args::RouterArgs;
@@ -165,6 +166,9 @@ pub(crate) enum Command {
     /// Write the manual pages.
     #[command(hide = true)]
     Man(ManArgs),
+    /// Supervise the instance of a Kubernetes pod.
+    #[command(hide = true)]
+    Pod(PodArgs),
     /// Run a development cluster on this machine and inject failures.
     #[command(subcommand)]
     Dev(DevCommand),

@@ -21,6 +21,7 @@ pub(crate) mod init;
 pub(crate) mod join;
 pub(crate) mod key;
 pub(crate) mod node;
+pub(crate) mod pod;
 pub(crate) mod replica;
 pub(crate) mod restore;
 pub(crate) mod router;
@@ -49,6 +50,7 @@ pub(crate) fn run(command: Command) -> anyhow::Result<ExitCode> {
         Command::Node(args) => node::run(args),
         Command::Compute(args) => compute::run(args),
         Command::Agent(args) => agent::run(args),
+        Command::Pod(args) => pod::run(args),
         Command::Cluster(command) => cluster::run(command),
         Command::Init(args) => init::run(&args),
         Command::Join(args) => join::run(&args),

@@ -70,6 +70,35 @@ pub fn until_caught_up(
     }
 }
 
+/// The same question node by node, for a caller that cannot wait.
+#[doc(hidden)]
+pub struct CatchUp {
+    begun: Instant,
+    reached: Reached,
+}
+
+impl CatchUp {
+    #[must_use]
+    pub fn begin() -> CatchUp {
+        CatchUp { begun: Instant::now(), reached: Reached::new() }
+    }
+
+    /// The nodes that have been heard since the beginning, and have caught up to it.
+    pub fn nodes(&mut self, control: &Client) -> Result<BTreeSet<String>, registry::Error> {
+        let waited = self.begun.elapsed();
+        let survey = Survey::take(control)?;
+        let late = obstacles(&survey, &mut self.reached, waited);
+        let heard =
+            survey.status.nodes.iter().filter(|node| {
+                node.seen_ms_ago.is_some_and(|ms| Duration::from_millis(ms) < waited)
+            });
+        Ok(heard
+            .map(|node| node.name.to_string())
+            .filter(|name| !late.contains_key(name))
+            .collect())
+    }
+}
+
 /// Names the volumes without a writer that have a copy being rebuilt or moved.
 fn closed_volumes(survey: &Survey) -> String {
     closed::note(&survey.status, |volume| {

@@ -8,7 +8,7 @@ mod pace;
 mod scrub;
 mod survey;
 
-pub use catch_up::until_caught_up;
+pub use catch_up::{CatchUp, until_caught_up};
 pub use drain::evacuate;
 pub use list::Node;
 pub use scrub::{ScrubOptions, Scrubbed, scrub};

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::time::Instant;
 
+use registry::kubernetes;
 use registry::{
     Assignment, ClusterPhase, ClusterRequest, ClusterStatus, CreateCluster, CreateVolume,
     DbCluster, DeleteVolume, Document, DocumentTransaction, HostHeartbeat, HostRegistration,
@@ -202,7 +203,7 @@ impl Service {
         beat: RouterActivity,
     ) -> Result<(), Problem> {
         let mut inner = self.lock();
-        inner.check_host(&host)?;
+        inner.check_host(kubernetes::split_router_name(&host).0)?;
         for name in &beat.active {
             inner.clusters.idle.remove(name);
             let known = inner.clusters.records.clusters.get(name);
@@ -211,7 +212,15 @@ impl Service {
                 self.commit_cluster(&mut inner, woken)?;
             }
         }
-        inner.clusters.reports.routers.insert(host, (beat, Instant::now()));
+        let Clusters { records, reports, .. } = &mut inner.clusters;
+        if reports.routers.insert(host, (beat, Instant::now())).is_none() {
+            // Forgets the routers of clusters that were deleted.
+            reports.routers.retain(|name, _| {
+                kubernetes::split_router_name(name)
+                    .1
+                    .is_none_or(|own| records.clusters.contains_key(own))
+            });
+        }
         Ok(())
     }
 
@@ -236,7 +245,7 @@ impl Service {
         after: Option<u64>,
     ) -> Result<Polled<Vec<Route>>, Problem> {
         let mut inner = self.lock();
-        inner.check_host(host)?;
+        inner.check_host(kubernetes::split_router_name(host).0)?;
         // A stale store lacks the later clusters, and the router would close their endpoints before a node has told.
         if inner.is_deaf() && inner.heard.is_empty() {
             return Err(problem(

@@ -25,7 +25,7 @@ const RELOAD_DUE: &str = "reload-certificate";
 const FILE_BYTES_MAX: u64 = 64 << 10;
 
 /// A directory of the server's user. The agent is root, so it follows no link there.
-struct Folder {
+pub(super) struct Folder {
     path: PathBuf,
     handle: File,
     owner: Option<User>,
@@ -95,12 +95,15 @@ fn directory(instance: &Instance, dir: &Path) -> PathBuf {
     admin::engines::of(&instance.engine).certificate_directory(dir)
 }
 
-/// Gives an instance that is about to start a certificate, so that its first client can verify it.
-pub(crate) fn prepare(ca: &ServerCa, instance: &Instance, place: &Place) -> anyhow::Result<()> {
-    let has_files = |folder: &Folder| folder.has(KEY) || folder.has(CERTIFICATE);
+fn has_files(folder: &Folder) -> bool {
+    folder.has(KEY) || folder.has(CERTIFICATE)
+}
+
+/// Where a server that is about to start will find its files.
+pub(super) fn folder_for_start(instance: &Instance, place: &Place) -> anyhow::Result<Folder> {
     let own = Folder::open(directory(instance, &place.dir), place)?;
     // A directory below the instance's may be rebuilt at this start, and then gets the kept files.
-    let folder = match own.filter(|folder| folder.path == place.dir || has_files(folder)) {
+    Ok(match own.filter(|folder| folder.path == place.dir || has_files(folder)) {
         Some(folder) => folder,
         None => {
             let kept = place.dir.join(KEPT);
@@ -110,7 +113,43 @@ pub(crate) fn prepare(ca: &ServerCa, instance: &Instance, place: &Place) -> anyh
             folder.hand_over(&folder.handle).with_context(cannot)?;
             folder
         }
+    })
+}
+
+/// Where a running server has them; `None` while the daemon is moving them to a new data directory.
+pub(super) fn folder_in_use(instance: &Instance, place: &Place) -> anyhow::Result<Option<Folder>> {
+    Ok(Folder::open(directory(instance, &place.dir), place)?
+        .filter(|folder| folder.has(CERTIFICATE)))
+}
+
+/// Takes over the pair in a mounted Secret.
+pub(super) fn copy(source: &Path, folder: &Folder, place: &Place) -> anyhow::Result<()> {
+    // The kubelet replaces the directory that the files link to, so both are read from the same one.
+    let read = || -> io::Result<_> {
+        let key = source.join("tls.key").canonicalize()?;
+        Ok([
+            (KEY, fs::read_to_string(&key)?),
+            (CERTIFICATE, fs::read_to_string(key.with_file_name("tls.crt"))?),
+        ])
     };
+    for (name, text) in read().with_context(|| format!("cannot read {}", source.display()))? {
+        if folder.read(name).as_ref() != Some(&text) {
+            request_reload(folder, place)?;
+            folder.write(name, &text)?;
+        }
+    }
+    Ok(())
+}
+
+/// A new certificate needs no reload, but a server may have outlived its daemon.
+fn request_reload(folder: &Folder, place: &Place) -> anyhow::Result<()> {
+    let top = Folder::open(place.dir.clone(), place)?.filter(|_| folder.has(CERTIFICATE));
+    top.map_or(Ok(()), |top| top.write(RELOAD_DUE, ""))
+}
+
+/// Gives an instance that is about to start a certificate, so that its first client can verify it.
+pub(crate) fn prepare(ca: &ServerCa, instance: &Instance, place: &Place) -> anyhow::Result<()> {
+    let folder = folder_for_start(instance, place)?;
     if !has_files(&folder) {
         folder.write(KEY, &format!("{GENERATED}{}", new_key()?.serialize_pem()))?;
     }
@@ -124,12 +163,7 @@ fn replace(
     place: &Place,
 ) -> anyhow::Result<()> {
     let Some(pem) = folder.renewal(ca, instance)? else { return Ok(()) };
-    // A new certificate needs no reload, but a server may have outlived its daemon.
-    if folder.has(CERTIFICATE)
-        && let Some(top) = Folder::open(place.dir.clone(), place)?
-    {
-        top.write(RELOAD_DUE, "")?;
-    }
+    request_reload(folder, place)?;
     folder.write(CERTIFICATE, &pem)?;
     tracing::info!(instance = instance.record.process, "issued a certificate for clients");
     Ok(())
@@ -137,10 +171,7 @@ fn replace(
 
 /// Renews a running instance's certificate if that is due.
 pub(crate) fn renew(ca: &ServerCa, instance: &Instance, place: &Place) -> anyhow::Result<()> {
-    let folder = Folder::open(directory(instance, &place.dir), place)?;
-    // Otherwise the daemon is moving the files to a new data directory.
-    let folder = folder.filter(|folder| folder.has(CERTIFICATE));
-    folder.map_or(Ok(()), |folder| replace(&folder, ca, instance, place))
+    folder_in_use(instance, place)?.map_or(Ok(()), |folder| replace(&folder, ca, instance, place))
 }
 
 /// Has the server load a certificate that was renewed, even by an agent that was killed since.

@@ -124,6 +124,13 @@ impl Host {
 
     fn prepare_certificate(&self, instance: &Instance, place: &Place) -> anyhow::Result<()> {
         let _issuing = self.issuing();
+        if let Some(source) = &self.options.server_certificate {
+            return certificates::copy(
+                source,
+                &certificates::folder_for_start(instance, place)?,
+                place,
+            );
+        }
         self.server_ca()?.map_or(Ok(()), |ca| certificates::prepare(&ca, instance, place))
     }
 
@@ -135,6 +142,20 @@ impl Host {
         let (place, issuing) = (self.place(instance), self.issuing());
         certificates::renew(ca, instance, &place)?;
         drop(issuing);
+        certificates::reload(instance, place)
+    }
+
+    /// The same in a pod, whose certificate is renewed by others.
+    pub fn refresh_certificate(&self, instance: &Instance) -> anyhow::Result<()> {
+        let place = self.place(instance);
+        if let Some((source, folder)) = self
+            .options
+            .server_certificate
+            .as_ref()
+            .zip(certificates::folder_in_use(instance, &place)?)
+        {
+            certificates::copy(source, &folder, &place)?;
+        }
         certificates::reload(instance, place)
     }
 
@@ -206,6 +227,8 @@ impl Host {
         command.args([role, "--control", &self.options.control]).env_remove("SIXFOLD_TLS");
         if let Some(ca) = &self.options.ca {
             command.arg("--tls").arg(ensure_identity_at(ca, identity, user, Some(ip))?);
+        } else if let Some(dir) = &self.options.identity {
+            command.arg("--tls").arg(dir);
         }
         if let Some(pid) = self.options.supervisor {
             command.arg(format!("--supervisor={pid}"));

@@ -2,6 +2,7 @@
 //!
 //! The `agent` crate decides. `machine` carries it out, with `children` (processes) and `clients` (connections). `domain`
 //! and `certificates` keep the certificates that clients verify. `users`, `limits` and `resources` keep clusters apart.
+//! On Kubernetes, `pod` runs one instance with the same parts.
 
 mod certificates;
 pub(crate) mod children;
@@ -10,6 +11,8 @@ mod domain;
 mod limits;
 mod machine;
 mod options;
+mod pod;
+mod pod_logs;
 mod resources;
 mod sql;
 mod start;
@@ -17,4 +20,5 @@ mod users;
 
 pub use children::{ROUTER_NAME, is_service};
 pub use options::{AgentOptions, DevelopmentCluster};
+pub use pod::run_pod;
 pub use start::start_agent;

@@ -41,6 +41,10 @@ pub struct AgentOptions {
     pub audit_log: Option<PathBuf>,
     /// The children stop when this process exits.
     pub supervisor: Option<u32>,
+    /// In a pod: the directory of its instance's identity.
+    pub(crate) identity: Option<PathBuf>,
+    /// In a pod: the directory of the certificate and key that clients get.
+    pub(crate) server_certificate: Option<PathBuf>,
 }
 
 /// A development cluster, as its agent sees it. `dev up` runs that cluster's members, and the agent shows them.

@@ -62,11 +62,23 @@ const NEUTRAL: &[(&str, &str)] = &[
     ("StorageType", "aurora"),
 ];
 
+/// The actions that are refused for a cluster that a Kubernetes resource owns.
+const FOR_OWNERS: &[&str] = &[
+    "CreateDBInstance",
+    "CreateGlobalCluster",
+    "DeleteDBCluster",
+    "DeleteDBInstance",
+    "ModifyDBCluster",
+    "ModifyDBInstance",
+    "StartDBCluster",
+    "StopDBCluster",
+];
+
 type Run = fn(&State<'_>, &Params) -> Result<Value>;
 
 pub(crate) struct Action {
     pub name: &'static str,
-    pub run: Run,
+    run: Run,
     /// Lists of names, separated by spaces.
     parameters: &'static [&'static str],
 }
@@ -90,6 +102,23 @@ impl Action {
         self.name.contains("Snapshot")
             || params.text("FinalDBSnapshotIdentifier").is_some()
             || params.text("ResourceName").is_some_and(|arn| arn.contains(":cluster-snapshot:"))
+    }
+
+    /// Runs it, unless it would change what a Kubernetes resource decides.
+    pub fn run(&self, state: &State<'_>, params: &Params) -> Result<Value> {
+        if FOR_OWNERS.contains(&self.name) {
+            let named = ["DBClusterIdentifier", "SourceDBClusterIdentifier"]
+                .into_iter()
+                .find_map(|name| state.cluster(params.text(name)?).ok());
+            let status = named
+                .or_else(|| Some(state.instance(params.text("DBInstanceIdentifier")?).ok()?.0));
+            if let Some(refusal) =
+                status.and_then(|status| registry::kubernetes::refusal(&status.cluster))
+            {
+                return Err(Error::new("InvalidDBClusterStateFault", refusal));
+            }
+        }
+        (self.run)(state, params)
     }
 
     /// Refuses the parameters that it would not honour.

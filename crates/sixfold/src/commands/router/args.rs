@@ -31,6 +31,9 @@ pub(crate) struct RouterArgs {
     #[arg(long, value_name = "NAME", value_parser = crate::commands::agent::args::name)]
     #[arg(conflicts_with_all = ["volume", "writer", "reader", "custom"])]
     pub host: Option<String>,
+    /// For the Kubernetes operator: serve only this cluster, with a port for each endpoint.
+    #[arg(long, hide = true, requires = "host", value_parser = crate::commands::agent::args::name)]
+    pub cluster: Option<String>,
     /// Database engine of the volume, whose protocol the endpoints speak.
     #[arg(long, value_parser = crate::cli::engine::parser(), ignore_case = true, default_value_t)]
     pub engine: EngineRef,

@@ -34,7 +34,10 @@ pub(crate) fn run(args: RouterArgs) -> anyhow::Result<()> {
     options.forward_client_address = args.forward_client_address;
     options.clients_max = args.max_connections.map(usize::from);
     if let Some(host) = &args.host {
-        return router::run_assigned(host, &config, &options, signals::wait);
+        let name = args
+            .cluster
+            .map_or(host.clone(), |cluster| registry::kubernetes::router_name(host, &cluster));
+        return router::run_assigned(&name, &config, &options, signals::wait);
     }
     router::run_with(&config, &options, signals::wait)
 }

@@ -3,6 +3,7 @@
 //! The writer starts first and stops last. In any other order the control plane would see a dead writer beside a ready
 //! replica, and fail over.
 
+use registry::kubernetes;
 use registry::{
     Assignment, ClusterPhase, DbCluster, DbInstance, DbState, EndpointTarget, Endpoints,
     InstanceAction, Route, ServerAt,
@@ -65,14 +66,17 @@ pub(crate) fn assignments(fleet: &Fleet<'_>, host: &str) -> Vec<Assignment> {
     fleet.records.clusters.values().filter_map(assignment).collect()
 }
 
-/// The listeners of the host's router. `servers` gives those of a volume.
+/// The listeners of a host's router, or of one cluster's routers on Kubernetes. `servers` gives those of a volume.
 pub(crate) fn routes(
     fleet: &Fleet<'_>,
-    host: &str,
+    router: &str,
     servers: impl Fn(&VolumeRecord) -> Endpoints,
 ) -> Vec<Route> {
+    let (host, only) = kubernetes::split_router_name(router);
+    let is_its =
+        |cluster: &&DbCluster| is_served(cluster) && only.is_none_or(|name| name == cluster.name);
     let mut routes = Vec::new();
-    for cluster in fleet.records.clusters.values().filter(|cluster| is_served(cluster)) {
+    for cluster in fleet.records.clusters.values().filter(is_its) {
         let mut all = fleet.volume(cluster).map(&servers).unwrap_or_default();
         let is_open = cluster.phase == ClusterPhase::Running && !lacks_master(cluster);
         all.writer.iter_mut().chain(&mut all.replicas).for_each(|server| server.ready &= is_open);
@@ -82,7 +86,8 @@ pub(crate) fn routes(
                 cluster: cluster.name.clone(),
                 id: cluster.id,
                 engine: cluster.engine.name.clone(),
-                address: listener.address,
+                address:
+                    only.map_or(listener.address, |_| kubernetes::router_address(listener.address)),
                 target: endpoint.target.clone(),
                 servers: members(cluster, &endpoint.target, all.clone()),
                 is_paused: cluster.phase == ClusterPhase::Paused,

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
 use registry::annotations::ZONES;
+use registry::kubernetes;
 use registry::sizes::Size;
 use registry::{
     DbCluster, DbInstance, EndpointTarget, HostMark, HostSpec, Listener, Problem, ProblemCode,
@@ -224,6 +225,7 @@ impl Fleet<'_> {
                 && !self.records.hosts.values().any(|host| host.reserved.contains(process))
                 && recorded.all(|other| other.process != *process)
         };
+        let name = kubernetes::owner(cluster).map_or(name, |_| kubernetes::short_name(name));
         let start: String = name.chars().take(PROCESS_BYTES_MAX - 5).collect();
         let numbered =
             (0..=u16::MAX).map(|n| format!("{start}-{:04x}", (id as u16).wrapping_add(n)));

@@ -108,6 +108,7 @@ pub(crate) fn change(
         let message = format!("cluster {name} has changed; read it again");
         return Err(problem(ProblemCode::Changed, message));
     }
+    super::ownership::check(&cluster, &request.changes)?;
     for change in request.changes {
         apply(fleet, &mut cluster, change, request.request)?;
     }

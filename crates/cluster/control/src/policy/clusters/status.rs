@@ -1,5 +1,6 @@
 //! The states of a cluster and its instances, from the record and the reports.
 
+use registry::kubernetes;
 use registry::{
     ClusterPhase, ClusterStatus, DbCluster, DbInstance, DbState, InstanceStatus, Listener,
 };
@@ -14,8 +15,14 @@ enum Listening {
     Failed(String),
 }
 
-fn listening(fleet: &Fleet<'_>, Listener { host, address, external }: &Listener) -> Listening {
-    let router = fleet.reports.routers.get(host);
+fn listening(
+    fleet: &Fleet<'_>,
+    cluster: &str,
+    Listener { host, address, external }: &Listener,
+) -> Listening {
+    let own = fleet.reports.routers.get(&kubernetes::router_name(host, cluster));
+    let address = &own.map_or(*address, |_| kubernetes::router_address(*address));
+    let router = own.or(fleet.reports.routers.get(host));
     let router = router.filter(|(_, at)| fleet.since(Some(*at)) < DOWN_AFTER);
     match router.and_then(|(it, _)| it.listeners.iter().find(|(known, _)| known == address)) {
         _ if *external => Listening::Open,
@@ -77,14 +84,23 @@ pub(crate) fn status(fleet: &Fleet<'_>, known: &DbCluster) -> ClusterStatus {
     let instances: Vec<_> = known.instances.iter().map(|it| instance(fleet, known, it)).collect();
     let mut cluster = known.clone();
     cluster.set_domain(fleet.domain().as_ref());
+    let namespace = fleet
+        .records
+        .documents
+        .get(kubernetes::NAMESPACE)
+        .and_then(|document| document.value.as_str());
+    cluster
+        .annotations
+        .extend(namespace.map(|name| (kubernetes::NAMESPACE.to_owned(), name.to_owned())));
     cluster.master.iter_mut().for_each(|master| master.verifier.clear());
     let (mut problem, mut is_opening) = (None, false);
     for endpoint in &mut cluster.endpoints {
         endpoint.listeners.sort_by_key(|listener| {
-            let has_failed = matches!(listening(fleet, listener), Listening::Failed(_));
+            let has_failed =
+                matches!(listening(fleet, &known.name, listener), Listening::Failed(_));
             (has_failed, fleet.is_out_of_service(&listener.host))
         });
-        match endpoint.listeners.first().map(|listener| listening(fleet, listener)) {
+        match endpoint.listeners.first().map(|listener| listening(fleet, &known.name, listener)) {
             Some(Listening::Failed(why)) => {
                 problem = Some(format!("endpoint {}: {why}", endpoint.name));
             }

@@ -1,0 +1,151 @@
+//! How clusters that run as pods are named and addressed.
+//!
+//! To the control plane, Kubernetes is one host whose agent is the operator. That host's addresses are placeholders:
+//! they only number the listeners, and clients are given the names of Services.
+
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+
+use crate::hosts::fnv;
+use crate::{DbCluster, DbEndpoint, DbInstance, EndpointTarget};
+
+pub const HOST: &str = "kubernetes";
+/// From a range that is never routed.
+pub const ADDRESSES: &str = "240.0.0.0/18";
+/// A cluster's annotation: the `NAMESPACE/NAME` of the resource that owns it.
+pub const OWNER: &str = "sixfold.kubernetes.owner";
+/// The document that names the namespace of the other clusters. A status has it as an annotation.
+pub const NAMESPACE: &str = "sixfold.kubernetes.namespace";
+/// Comes before the name of a resource in that of its cluster. Neither a resource nor an RDS identifier may contain it.
+pub const SEPARATOR: &str = "--";
+
+const FIRST_ROUTER_PORT: u16 = 10_000;
+const LABEL_BYTES_MAX: usize = 63;
+/// Leaves room for the longest suffix.
+const STEM_BYTES_MAX: usize = 46;
+
+/// Where a cluster's Kubernetes objects are.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Home {
+    pub namespace: String,
+    /// What their names begin with.
+    pub stem: String,
+    is_owned: bool,
+}
+
+/// A DNS label of at most `limit` bytes.
+fn label(name: String, limit: usize) -> String {
+    if name.len() <= limit && !name.ends_with('-') {
+        return name;
+    }
+    format!("{name:.*}-{:08x}", limit - 9, fnv(name.bytes()) as u32)
+}
+
+impl Home {
+    #[must_use]
+    pub fn of_resource(namespace: &str, name: &str) -> Home {
+        Home { namespace: namespace.to_owned(), stem: name.to_owned(), is_owned: true }
+    }
+
+    /// For a record that is part of a [`crate::ClusterStatus`]; `None` outside Kubernetes.
+    #[must_use]
+    pub fn of(cluster: &DbCluster) -> Option<Home> {
+        if let Some((namespace, name)) = owner(cluster) {
+            return Some(Home::of_resource(namespace, name));
+        }
+        let stem = label(format!("rds{SEPARATOR}{}", cluster.name), STEM_BYTES_MAX);
+        Some(Home { namespace: cluster.annotations.get(NAMESPACE)?.clone(), stem, is_owned: false })
+    }
+
+    #[must_use]
+    pub fn object(&self, suffix: &str) -> String {
+        format!("{}-{suffix}", self.stem)
+    }
+
+    #[must_use]
+    pub fn service(&self, endpoint: &DbEndpoint) -> String {
+        match endpoint.target {
+            EndpointTarget::Writer => self.object("rw"),
+            EndpointTarget::Reader => self.object("ro"),
+            EndpointTarget::Custom { .. } => {
+                label(format!("{}{SEPARATOR}{}", self.stem, endpoint.name), LABEL_BYTES_MAX)
+            }
+        }
+    }
+
+    /// The headless Service under which each instance has its daemon's name.
+    #[must_use]
+    pub fn instances_service(&self) -> String {
+        self.object("instances")
+    }
+
+    #[must_use]
+    pub fn pod(&self, instance: &DbInstance) -> String {
+        if self.is_owned {
+            short_name(&instance.name).to_owned()
+        } else {
+            format!("rds{SEPARATOR}{}", instance.process)
+        }
+    }
+
+    #[must_use]
+    pub fn dns_name(&self, service: &str) -> String {
+        format!("{service}.{}.svc", self.namespace)
+    }
+}
+
+/// The namespace and the name of the resource that owns the cluster.
+#[must_use]
+pub fn owner(cluster: &DbCluster) -> Option<(&str, &str)> {
+    cluster.annotations.get(OWNER)?.split_once('/')
+}
+
+/// What anybody else is told who would change what that resource decides.
+#[must_use]
+pub fn refusal(cluster: &DbCluster) -> Option<String> {
+    let (namespace, name) = owner(cluster)?;
+    Some(format!(
+        "cluster {} belongs to a Kubernetes resource; change that with `kubectl -n {namespace} edit clusters.sixfold.io {name}`",
+        cluster.name
+    ))
+}
+
+/// The name of an owned cluster or instance without its namespace.
+#[must_use]
+pub fn short_name(name: &str) -> &str {
+    name.rsplit(SEPARATOR).next().unwrap_or(name)
+}
+
+/// The name under which the routers of one cluster ask for routes and report. No host's name has a dot.
+#[must_use]
+pub fn router_name(host: &str, cluster: &str) -> String {
+    format!("{host}.{cluster}")
+}
+
+/// The host in a router's name, and its cluster if it serves only one.
+#[must_use]
+pub fn split_router_name(name: &str) -> (&str, Option<&str>) {
+    name.split_once('.').map_or((name, None), |(host, cluster)| (host, Some(cluster)))
+}
+
+/// Where such a router listens for a placeholder. A pod has one address, so each endpoint gets a port.
+#[must_use]
+pub fn router_address(placeholder: SocketAddr) -> SocketAddr {
+    let IpAddr::V4(address) = placeholder.ip() else { return placeholder };
+    (Ipv4Addr::UNSPECIFIED, FIRST_ROUTER_PORT.saturating_add(address.to_bits() as u16)).into()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn long_names_give_valid_and_distinct_objects() {
+        let [first, second] = ["a", "b"].map(|last| {
+            let annotations = [(NAMESPACE.to_owned(), "sixfold".to_owned())].into();
+            let cluster =
+                DbCluster { name: "x".repeat(62) + last, annotations, ..DbCluster::default() };
+            Home::of(&cluster).unwrap().object("router-identity")
+        });
+        assert!(first != second && first.len() <= LABEL_BYTES_MAX, "{first}");
+    }
+}

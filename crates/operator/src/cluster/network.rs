@@ -1,0 +1,95 @@
+//! A cluster's Services, network policy and certificate names. Pure.
+
+use registry::kubernetes::{Home, router_address};
+use registry::{DbCluster, DbEndpoint};
+use serde_json::{Value, json};
+
+use super::pods::{METRICS_PORT, selector};
+use super::spec::Spec;
+use crate::config::{Authority, CertificateRequest, Config};
+use crate::names::{APPLICATION, RECORD};
+
+fn router_port(endpoint: &DbEndpoint) -> Option<u16> {
+    endpoint.listeners.first().map(|listener| router_address(listener.address).port())
+}
+
+/// It leads to the routers, which follow a failover without the operator or kube-proxy (rule K1).
+pub fn endpoint_service(cluster: &DbCluster, endpoint: &DbEndpoint, spec: &Spec) -> Value {
+    json!({
+        "metadata": { "annotations": spec.service["annotations"] },
+        "spec": {
+            "type": spec.service["type"].as_str().unwrap_or("ClusterIP"),
+            "selector": selector(cluster, "router"),
+            "ports": [{ "name": "database", "port": cluster.port, "targetPort": router_port(endpoint) }],
+        },
+    })
+}
+
+pub fn instances_service(cluster: &DbCluster) -> Value {
+    json!({ "spec": {
+        "clusterIP": "None",
+        "publishNotReadyAddresses": true,
+        "selector": selector(cluster, "instance"),
+        "ports": [{ "name": "database", "port": cluster.port }],
+    }})
+}
+
+pub fn policy(config: &Config, cluster: &DbCluster, spec: &Spec) -> Value {
+    let own = json!({ "matchLabels": { RECORD: cluster.name } });
+    let installation = json!({
+        "namespaceSelector": { "matchLabels": { "kubernetes.io/metadata.name": config.namespace } },
+        "podSelector": {
+            "matchLabels": { APPLICATION: "sixfold" },
+            "matchExpressions": [{ "key": RECORD, "operator": "DoesNotExist" }],
+        },
+    });
+    let ports = cluster.endpoints.iter().filter_map(router_port).chain([cluster.port]);
+    let ports = Value::from_iter(ports.map(|port| json!({ "port": port })));
+    let mut rules = vec![
+        json!({ "from": [{ "podSelector": own }, installation] }),
+        json!({ "from": config.monitoring_peers, "ports": [{ "port": METRICS_PORT }] }),
+        spec.allow_from
+            .as_ref()
+            .map_or(json!({ "ports": ports }), |peers| json!({ "from": peers, "ports": ports })),
+    ];
+    // To Kubernetes, an empty list means everybody.
+    rules.retain(|rule| rule["from"] != json!([]));
+    json!({ "spec": { "podSelector": own, "policyTypes": ["Ingress"], "ingress": rules } })
+}
+
+/// For the names under which clients reach any of its instances. A name without the namespace is left out: it would
+/// also be valid for a cluster of that name in another.
+pub fn server_certificate(config: &Config, cluster: &DbCluster, home: &Home) -> CertificateRequest {
+    let services = cluster.endpoints.iter().map(|endpoint| home.service(endpoint));
+    let names = services
+        .chain([format!("*.{}", home.instances_service())])
+        .map(|service| home.dns_name(&service));
+    let hosts =
+        names.flat_map(|name| [format!("{name}.{}", config.cluster_domain), name]).collect();
+    CertificateRequest {
+        secret: home.object("server"),
+        authority: Authority::Server,
+        identity: None,
+        hosts,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_empty_list_of_clients_admits_nobody() {
+        let open_ports = |allow_from| {
+            let cluster = DbCluster { port: 5432, ..DbCluster::default() };
+            let policy =
+                policy(&Config::default(), &cluster, &Spec { allow_from, ..Spec::default() });
+            let rules = crate::api::items(&policy["spec"]["ingress"]).iter();
+            Value::from_iter(
+                rules.filter(|rule| rule["from"][0].is_null()).map(|rule| rule["ports"].clone()),
+            )
+        };
+        assert_eq!(open_ports(None), json!([[{ "port": 5432 }]]));
+        assert_eq!(open_ports(Some(Vec::new())), json!([]));
+    }
+}

@@ -1,0 +1,213 @@
+//! What a resource shows of its cluster.
+
+use std::net::{IpAddr, TcpStream};
+use std::time::Duration;
+
+use admin::clusters::Reasons;
+use registry::{ActivationState, ClusterPhase, ClusterStatus, DbState};
+use serde_json::{Value, json};
+
+use super::instances::Instance;
+use super::workload::{SWITCHOVER, View};
+use crate::api::{Condition, Kind, ObjectExt as _, refusal, text, waiting};
+use crate::context::Context;
+use crate::names::{COMPONENT, RECORD};
+
+const CONNECT_WITHIN: Duration = Duration::from_millis(300);
+
+pub struct Observed<'a> {
+    pub context: &'a Context,
+    pub view: &'a View<'a>,
+    pub instances: &'a [Instance<'a>],
+}
+
+impl Observed<'_> {
+    fn writer(&self) -> Option<&Instance<'_>> {
+        self.instances.iter().find(|instance| instance.seen.is_writer)
+    }
+
+    pub fn fields(&self) -> Value {
+        let cluster = &self.view.status.cluster;
+        let ready = self.instances.iter().filter(|instance| instance.member().is_available).count();
+        let member = |instance: &Instance<'_>| {
+            let zone = instance
+                .pod
+                .as_ref()
+                .and_then(|pod| pod.node_label(&self.context.config.topology_key));
+            json!({ "pod": instance.pod_name, "role": instance.role(), "state": instance.seen.state, "zone": zone.unwrap_or_default() })
+        };
+        json!({
+            "identifier": cluster.name,
+            "volume": cluster.volume.map(|id| id.to_string()),
+            "engine": format!("{} {}", cluster.engine.profile().server, cluster.engine.version),
+            "instances": self.instances.len(),
+            "readyInstances": ready,
+            "writer": self.writer().map(|writer| &writer.pod_name),
+            "members": Value::from_iter(self.instances.iter().map(member)),
+            "selector": format!("{RECORD}={},{COMPONENT}=instance", cluster.name),
+        })
+    }
+
+    /// Whether the URI in its Secret works. `is_reached` remembers that the Services have led to a router.
+    pub fn ready(&self, is_reached: &mut bool) -> Condition {
+        let ClusterStatus { cluster, state, problem, .. } = self.view.status;
+        let unreachable = self.check_services(is_reached).err();
+        let problem = problem.clone().unwrap_or_default();
+        match (state, self.writer()) {
+            (DbState::Stopped, _) => waiting("Stopped", "spec.stopped is set"),
+            (DbState::Stopping, _) => waiting("Stopping", "spec.stopped is set"),
+            (DbState::Failed, _) => refusal("Failed", problem),
+            (DbState::Stalled, _) => refusal("Stalled", problem),
+            (DbState::StorageFull, _) => refusal("StorageFull", problem),
+            _ if cluster.phase == ClusterPhase::Paused => {
+                unreachable.unwrap_or(Condition::met("Paused", "it starts when a client connects"))
+            }
+            (_, None) => waiting("Starting", "it has no writer yet"),
+            (_, Some(writer)) if !writer.member().is_available => self.delay(writer, "Starting"),
+            _ if cluster.master_applied < cluster.master_version => {
+                waiting("Starting", "the password is being set")
+            }
+            (_, Some(writer)) => unreachable.unwrap_or(Condition::met(
+                "Available",
+                format!("{} accepts writes", writer.pod_name),
+            )),
+        }
+    }
+
+    /// Connects only until that has worked, since a connection keeps the cluster from pausing.
+    fn check_services(&self, is_reached: &mut bool) -> Result<(), Condition> {
+        let View { status, home, scope, .. } = self.view;
+        let routers = Vec::from_iter(
+            scope
+                .api
+                .pods(&home.namespace, "router")
+                .filter(|pod| pod.label(RECORD) == Some(&status.cluster.name)),
+        );
+        if !routers.iter().any(|router| router.is_ready()) {
+            *is_reached = false;
+            return Err(self
+                .router_problem()
+                .unwrap_or(waiting("Starting", "no router is ready yet")));
+        }
+        *is_reached |= status.cluster.phase == ClusterPhase::Paused;
+        for name in ["rw", "ro"].map(|suffix| home.object(suffix)).iter().filter(|_| !*is_reached) {
+            let address = scope.cached(Kind::Service, name).and_then(|service| {
+                text(&service.data["spec"]["clusterIP"]).parse::<IpAddr>().ok()
+            });
+            let connected = address.and_then(|address| {
+                TcpStream::connect_timeout(&(address, status.cluster.port).into(), CONNECT_WITHIN)
+                    .ok()
+            });
+            connected.ok_or_else(|| {
+                waiting(
+                    "Starting",
+                    format!("Service {name} does not accept the operator's connection yet"),
+                )
+            })?;
+        }
+        *is_reached = true;
+        Ok(())
+    }
+
+    fn router_problem(&self) -> Option<Condition> {
+        let View { status, home, scope, .. } = self.view;
+        let routers = scope
+            .api
+            .pods(&home.namespace, "router")
+            .filter(|pod| pod.label(RECORD) == Some(&status.cluster.name));
+        let deployment =
+            scope.api.cached(Kind::Deployment, &home.namespace, &home.object("router"))?;
+        let rejection =
+            deployment.condition("ReplicaFailure")["message"].as_str().map(str::to_owned);
+        routers
+            .filter_map(|router| router.problem())
+            .min()
+            .or(rejection)
+            .map(|problem| refusal("RouterFailed", problem))
+    }
+
+    /// Why an instance is not available.
+    fn delay(&self, instance: &Instance<'_>, reason: &'static str) -> Condition {
+        let name = &instance.pod_name;
+        if let Some(problem) = &instance.seen.problem {
+            return refusal(
+                "InstanceFailed",
+                format!("{name}: {}", problem.trim_start_matches(&format!("pod {name}: "))),
+            );
+        }
+        let why = match &instance.report {
+            _ if instance.seen.state == DbState::Deleting => "it is being removed".to_owned(),
+            _ if instance.pod.as_ref().is_none_or(|pod| pod.address().is_none()) => {
+                "its pod is not running yet".to_owned()
+            }
+            Err(why) => why.clone(),
+            Ok(_) => {
+                let reasons = Reasons::of(&self.context.control, self.view.status);
+                reasons
+                    .get(None)
+                    .or(reasons.get(Some(&instance.record.name)))
+                    .unwrap_or("it is starting")
+                    .replace(" on host kubernetes", "")
+            }
+        };
+        waiting(reason, format!("{name}: {why}"))
+    }
+
+    /// Whether all of the spec is in effect.
+    pub fn reconciled(&self) -> Condition {
+        let View { status, home, scope, resource, spec } = self.view;
+        let is_running = !matches!(status.state, DbState::Stopped | DbState::Paused);
+        let late = self.instances.iter().filter(|instance| {
+            is_running && (instance.seen.problem.is_some() || !instance.member().is_available)
+        });
+        if let Some(instance) = late.min_by_key(|instance| instance.seen.problem.is_none()) {
+            return self.delay(instance, "Progressing");
+        }
+        let routers = scope.api.cached(Kind::Deployment, &home.namespace, &home.object("router"));
+        let has_old_routers = routers.is_some_and(|routers| {
+            let counts = &routers.data["status"];
+            counts["observedGeneration"].as_i64() != routers.metadata.generation
+                || ["replicas", "updatedReplicas", "readyReplicas"]
+                    .iter()
+                    .any(|count| counts[count] != routers.data["spec"]["replicas"])
+        });
+        let members = || self.instances.iter().map(Instance::member);
+        let pending = [
+            (
+                self.context.image() != self.context.config.image,
+                "the storage nodes get the new image first",
+            ),
+            (members().any(|member| member.is_outdated), "pods are being replaced"),
+            (
+                members().any(|member| member.needs_reboot),
+                "servers are being restarted for their parameters",
+            ),
+            (
+                is_running
+                    && resource.is_some_and(|resource| resource.annotation(SWITCHOVER).is_some()),
+                "a switchover is requested",
+            ),
+            (
+                is_running && status.state != DbState::Available,
+                "the instances are applying a change",
+            ),
+            (
+                !spec.stopped && self.instances.len() != spec.instances,
+                "instances are being added or removed",
+            ),
+            (has_old_routers, "routers are starting"),
+        ];
+        match pending.into_iter().find(|(is_pending, _)| *is_pending) {
+            Some((_, what)) => self.router_problem().unwrap_or(waiting("Progressing", what)),
+            None => Condition::met("UpToDate", "the spec is in effect"),
+        }
+    }
+
+    /// For a copy whose subscriptions and scheduled jobs are held.
+    pub fn inactive(&self) -> Option<Condition> {
+        let cluster = &self.view.status.cluster;
+        let known = admin::volumes::activation(&self.context.control, cluster.volume?)
+            .filter(|known| known.state != ActivationState::Checking)?;
+        admin::volumes::notice(&known, &cluster.name).map(|notice| refusal("InactiveCopy", notice))
+    }
+}

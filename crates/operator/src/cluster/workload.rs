@@ -1,0 +1,290 @@
+//! From a cluster's record to everything that runs for it.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use anyhow::Result;
+use registry::kubernetes::Home;
+use registry::{
+    Assignment, ClusterChange, ClusterPhase, ClusterStatus, DbCluster, DbState, SwitchOver,
+};
+use serde_json::{Value, json};
+
+use super::instances::{self, Instance};
+use super::login::UsersSecret;
+use super::network;
+use super::pods::{Template, selector};
+use super::rollout::{self, Member, Step};
+use super::spec::Spec;
+use crate::api::{self, Condition, Kind, Object, ObjectExt as _};
+use crate::certificates;
+use crate::config::CertificateRequest;
+use crate::context::Context;
+use crate::names::ROLE;
+use crate::objects::Scope;
+
+/// A resource's annotation: the pod that is to become the writer, or `any`. It is removed when that is done.
+pub const SWITCHOVER: &str = "sixfold.io/switchover";
+/// After a step, until the control plane and the caches show its effect.
+const STEP_PAUSE: Duration = Duration::from_secs(2);
+
+/// A cluster in one pass.
+pub struct View<'a> {
+    pub status: &'a ClusterStatus,
+    pub home: &'a Home,
+    pub scope: &'a Scope<'a>,
+    /// `None`, and the default spec, for a cluster of the RDS API.
+    pub resource: Option<&'a Object>,
+    pub spec: &'a Spec,
+}
+
+pub struct Workload {
+    context: Arc<Context>,
+    client: ureq::Agent,
+    server_certificate: UsersSecret,
+    next_step: Instant,
+}
+
+impl Workload {
+    pub fn new(context: Arc<Context>, name: &str) -> Workload {
+        Workload {
+            context,
+            client: instances::client(name),
+            server_certificate: UsersSecret::default(),
+            next_step: Instant::now(),
+        }
+    }
+
+    /// A part that fails is added to `errors`, and keeps no other from going on.
+    pub fn run<'a>(
+        &mut self,
+        view: &View<'a>,
+        assignment: &Assignment,
+        errors: &mut Vec<anyhow::Error>,
+    ) -> Vec<Instance<'a>> {
+        let (context, cluster) = (Arc::clone(&self.context), &view.status.cluster);
+        let template = Template::new(&context);
+        errors.extend(self.keep_server_certificate(view).err());
+        let mut instances = Vec::new();
+        for (record, seen) in cluster.instances.iter().zip(&view.status.instances) {
+            let manifest = template.instance((cluster, view.home), record, view.spec);
+            let mut instance =
+                Instance::new(view.scope, (record, seen), view.home.pod(record), manifest);
+            if let Err(error) = instance.drive(&context, view.scope, &self.client, assignment) {
+                let cause = Condition::of_error(&error);
+                if let (Ok(report), None, true) =
+                    (&mut instance.report, &instance.pod, cause.is_warning)
+                {
+                    report.instance.problem = Some(cause.message);
+                }
+                errors.push(error);
+            }
+            instances.push(instance);
+        }
+        let reports = instances.iter().filter_map(|instance| {
+            Some((instance.record.process.clone(), instance.report.clone().ok()?))
+        });
+        context.host.report(&cluster.name, reports.collect());
+        errors.extend(self.keep_endpoints(view, &template).err());
+        errors.extend(keep_budgets(view).err());
+        if cluster.phase == ClusterPhase::Running && Instant::now() >= self.next_step {
+            let may_update = errors.is_empty() && template.image == context.config.image;
+            errors.extend(self.step(view, &instances, may_update).err());
+        }
+        instances
+    }
+
+    fn keep_server_certificate(
+        &mut self,
+        View { status, home, scope, spec, .. }: &View<'_>,
+    ) -> Result<()> {
+        let config = &self.context.config;
+        // Also beside the user's own: pods have it mounted until they are replaced.
+        certificates::keep(
+            config,
+            scope,
+            &network::server_certificate(config, &status.cluster, home),
+        )?;
+        let Some(name) = &spec.server_certificate_secret else { return Ok(()) };
+        ["tls.crt", "tls.key"]
+            .into_iter()
+            .try_for_each(|key| self.server_certificate.read(scope, name, key).map(drop))
+    }
+
+    fn keep_endpoints(
+        &self,
+        View { status, home, scope, spec, .. }: &View<'_>,
+        template: &Template<'_>,
+    ) -> Result<()> {
+        let (config, cluster) = (&self.context.config, &status.cluster);
+        certificates::keep(
+            config,
+            scope,
+            &CertificateRequest::internal(
+                home.object("router-identity"),
+                format!("router/{}", cluster.name),
+            ),
+        )?;
+        if config.network_policies {
+            scope.apply(
+                Kind::NetworkPolicy,
+                &home.object("database"),
+                network::policy(config, cluster, spec),
+            )?;
+        }
+        if cluster.phase != ClusterPhase::Stopped {
+            scope.apply(
+                Kind::Deployment,
+                &home.object("router"),
+                template.routers((cluster, home), spec, scope.labels.clone().into()),
+            )?;
+        }
+        for endpoint in &cluster.endpoints {
+            scope.apply(
+                Kind::Service,
+                &home.service(endpoint),
+                network::endpoint_service(cluster, endpoint, spec),
+            )?;
+        }
+        scope
+            .apply(Kind::Service, &home.instances_service(), network::instances_service(cluster))
+            .map(drop)
+    }
+
+    fn step(
+        &mut self,
+        view: &View<'_>,
+        instances: &[Instance<'_>],
+        may_update: bool,
+    ) -> Result<()> {
+        let (api, control, cluster) = (view.scope.api, &self.context.control, &view.status.cluster);
+        let mut members = Vec::from_iter(instances.iter().map(Instance::member));
+        // In the RDS API, users choose when to reboot.
+        members.iter_mut().for_each(|member| member.needs_reboot &= view.resource.is_some());
+        let requested = view
+            .resource
+            .map(|resource| requested_step(view, resource, instances, &members))
+            .transpose()?
+            .flatten();
+        let may_update = may_update && view.status.state == DbState::Available;
+        let Some(step) = requested.or_else(|| rollout::next_step(&members, may_update)) else {
+            return Ok(());
+        };
+        let (Step::Promote(at) | Step::Replace(at) | Step::Reboot(at)) = step;
+        let Instance { record, pod_name, pod: Some(pod), manifest, .. } = &instances[at] else {
+            return Ok(());
+        };
+        let (reason, message) = match step {
+            Step::Promote(_) => {
+                promote(control, cluster, &record.process)?;
+                let why = match members.iter().find(|member| member.is_writer) {
+                    _ if requested.is_some() => "as requested",
+                    Some(writer) if writer.is_leaving => {
+                        "because the writer's node is being drained"
+                    }
+                    _ => "so that the writer's pod can be replaced",
+                };
+                ("Switchover", format!("promoting {pod_name} {why}"))
+            }
+            Step::Replace(_) => {
+                check_valid(view.scope, pod_name, manifest)?;
+                api.delete(Kind::Pod, pod)?;
+                ("Updating", format!("replacing pod {pod_name}"))
+            }
+            Step::Reboot(_) => {
+                control.change_cluster_at(
+                    &cluster.name,
+                    Some(cluster.version),
+                    vec![ClusterChange::Reboot(record.name.clone())],
+                )?;
+                ("Restarting", format!("restarting the server in {pod_name} for its parameters"))
+            }
+        };
+        let (kind, about) =
+            view.resource.map_or((Kind::Pod, &**pod), |resource| (Kind::Cluster, resource));
+        api.event(kind, about, "Normal", reason, &message);
+        self.next_step = Instant::now() + STEP_PAUSE;
+        Ok(())
+    }
+}
+
+/// Only asks: the control plane stops the writer and orders the promotion (rule K1).
+fn promote(control: &registry::Client, cluster: &DbCluster, process: &str) -> Result<()> {
+    let request = SwitchOver { target: Some(process.to_owned()) };
+    let outcome = cluster.volume.map(|volume| control.switch_over(volume, &request)).transpose();
+    Ok(outcome
+        .map(drop)
+        .map_err(|error| api::waiting("Progressing", format!("cannot switch over yet: {error}")))?)
+}
+
+/// No pod is deleted for one that would be rejected. A quota may have room once the old one is gone.
+fn check_valid(scope: &Scope<'_>, name: &str, manifest: &Value) -> Result<()> {
+    match scope.api.create(Kind::Pod, scope.namespace, scope.complete(name, manifest.clone()), true)
+    {
+        Err(error)
+            if api::code(&error) != Some(409) && !error.to_string().contains("exceeded quota") =>
+        {
+            Err(error)
+        }
+        _ => Ok(()),
+    }
+}
+
+/// `any` is first replaced by a name, so that a restart of the operator cannot switch twice.
+fn requested_step(
+    view: &View<'_>,
+    resource: &Object,
+    instances: &[Instance<'_>],
+    members: &[Member],
+) -> Result<Option<Step>> {
+    let (api, Some(target)) = (view.scope.api, resource.annotation(SWITCHOVER)) else {
+        return Ok(None);
+    };
+    let annotate = |value: Option<&str>| {
+        api.update(
+            Kind::Cluster,
+            resource,
+            json!({ "metadata": { "annotations": { SWITCHOVER: value } } }),
+        )
+    };
+    let named = instances
+        .iter()
+        .position(|instance| instance.pod_name == target)
+        .map(|at| (at, &members[at]));
+    let has_writer = members.iter().any(|member| member.is_writer && member.is_available);
+    let refusal = match (named, rollout::successor(members)) {
+        _ if !has_writer => return Ok(None),
+        (Some((_, member)), _) if member.is_writer => return annotate(None).map(|()| None),
+        (Some((_, member)), _) if member.is_leaving => format!("the node of {target} is cordoned"),
+        (Some((_, member)), _) if member.is_broken => format!("{target} does not run"),
+        (Some((at, member)), _) => return Ok(member.is_available.then_some(Step::Promote(at))),
+        (None, Some(at)) if target == "any" => {
+            return annotate(Some(&instances[at].pod_name)).map(|()| None);
+        }
+        (None, None) if target == "any" => "no replica is available".to_owned(),
+        (None, _) => format!(
+            "there is no instance `{}`; give the name of a pod, or `any`",
+            input::abbreviate(target, 80)
+        ),
+    };
+    annotate(None)?;
+    api.event(Kind::Cluster, resource, "Warning", "SwitchoverRefused", &refusal);
+    Ok(None)
+}
+
+/// A writer with a replica cannot be evicted, so a drain waits for the switchover. Replicas and routers go one at a time.
+fn keep_budgets(View { status, home, scope, .. }: &View<'_>) -> Result<()> {
+    let apply = |suffix, labels: Value, field: &str, count: usize| {
+        let budget = json!({ "spec": { "selector": { "matchLabels": labels }, field: count, "unhealthyPodEvictionPolicy": "AlwaysAllow" } });
+        scope.apply(Kind::PodDisruptionBudget, &home.object(suffix), budget).map(drop)
+    };
+    let replicas = status.instances.len().saturating_sub(1);
+    for (role, least) in [("writer", replicas.min(1)), ("replica", replicas.saturating_sub(1))] {
+        if least > 0 {
+            let mut labels = selector(&status.cluster, "instance");
+            labels[ROLE] = role.into();
+            apply(role, labels, "minAvailable", least)?;
+        }
+    }
+    apply("router", selector(&status.cluster, "router"), "maxUnavailable", 1)
+}

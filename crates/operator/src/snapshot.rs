@@ -1,0 +1,149 @@
+//! A `Snapshot` resource: one named point in a cluster's backup.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use admin::{Terminal, snapshots};
+use anyhow::{Result, ensure};
+use backup::bucket::Store;
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+use crate::api::{
+    Condition, DeletionPolicy, Kind, Object, ObjectExt as _, StatusWriter, refusal, text, waiting,
+};
+use crate::context::Context;
+use crate::names;
+use crate::workers::Reconciler;
+
+const RETRY_AFTER: Duration = Duration::from_secs(3);
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Spec {
+    cluster: String,
+    #[serde(default)]
+    deletion_policy: DeletionPolicy,
+}
+
+pub struct Snapshot {
+    context: Arc<Context>,
+    namespace: String,
+    name: String,
+    status: StatusWriter,
+}
+
+/// The installation's backup location.
+pub fn location(context: &Context) -> Result<backup::Location> {
+    let off = || refusal("BackupIsOff", "backup is off; set backup.url in the chart's values");
+    context.control.backup()?.config.ok_or_else(off)?.url.parse().map_err(anyhow::Error::msg)
+}
+
+/// Its key in the backup. A repeated attempt finds its own snapshot by it, and a later resource of this name does not.
+pub fn key(resource: &Object) -> String {
+    let uid = resource.metadata.uid.as_deref().unwrap_or_default();
+    let derived = || {
+        snapshots::unique_key(
+            resource.name(),
+            u32::from_str_radix(&names::hash(uid)[..8], 16).unwrap_or(0),
+        )
+    };
+    resource.data["status"]["key"].as_str().map_or_else(derived, str::to_owned)
+}
+
+impl Snapshot {
+    pub fn new(context: Arc<Context>, namespace: &str, name: &str) -> Snapshot {
+        Snapshot {
+            context,
+            namespace: namespace.to_owned(),
+            name: name.to_owned(),
+            status: StatusWriter::default(),
+        }
+    }
+
+    fn find(&self, bucket: &Store, volume: &str, key: &str) -> Result<Option<snapshots::Snapshot>> {
+        Ok(snapshots::list(Some(&self.context.control), bucket, volume)?
+            .into_iter()
+            .find(|snapshot| snapshot.key == key))
+    }
+
+    /// Returns the fields of its status.
+    fn take(&mut self, resource: &Object, cluster: &str) -> Result<Value> {
+        let (control, name, key) =
+            (&self.context.control, names::record(&self.namespace, cluster), key(resource));
+        let bucket = Store::open(&location(&self.context)?)?;
+        let has_database =
+            control.volumes()?.iter().any(|volume| volume.name == name && volume.initialized);
+        ensure!(
+            has_database,
+            refusal(
+                "ClusterNotFound",
+                format!(
+                    "namespace {} has no cluster {cluster} with a database yet",
+                    self.namespace
+                )
+            )
+        );
+        if self.status.last(resource)["key"].is_null() {
+            let ready = [("Ready", waiting("Creating", "waiting for the backup"))];
+            self.status.write(
+                &self.context.api,
+                (Kind::Snapshot, resource),
+                &json!({ "key": key }),
+                &ready,
+            )?;
+        }
+        let taken = self
+            .find(&bucket, &name, &key)?
+            .map_or_else(|| snapshots::create(control, &bucket, &name, &key, &Terminal), Ok)?;
+        Ok(json!({ "time": taken.time.to_string(), "lsn": taken.lsn.to_string() }))
+    }
+
+    fn delete(&self, resource: &Object, spec: &Spec) -> Result<()> {
+        let key = text(&self.status.last(resource)["key"]);
+        if spec.deletion_policy == DeletionPolicy::Delete && !key.is_empty() {
+            let bucket = Store::open(&location(&self.context)?)?;
+            if let Some(found) =
+                self.find(&bucket, &names::record(&self.namespace, &spec.cluster), key)?
+            {
+                snapshots::delete(
+                    &self.context.control,
+                    &bucket,
+                    &found.volume.to_string(),
+                    key,
+                    &Terminal,
+                )?;
+            }
+        }
+        DeletionPolicy::Retain.enforce(&self.context.api, Kind::Snapshot, resource)
+    }
+}
+
+impl Reconciler for Snapshot {
+    fn pass(&mut self) -> Result<Option<Duration>> {
+        let api = Arc::clone(&self.context.api);
+        let Some(resource) = api.cached(Kind::Snapshot, &self.namespace, &self.name) else {
+            return Ok(None);
+        };
+        let spec = Spec::deserialize(&resource.data["spec"])?;
+        spec.deletion_policy.enforce(&api, Kind::Snapshot, &resource)?;
+        let outcome = if resource.is_deleted() {
+            let Err(error) = self.delete(&resource, &spec) else { return Ok(None) };
+            Err(error)
+        } else if self.status.last(&resource)["time"].is_null() {
+            self.take(&resource, &spec.cluster)
+        } else {
+            Ok(Value::Null)
+        };
+        let ready = outcome.as_ref().map_or_else(Condition::of_error, |_| {
+            Condition::met("Available", "it can be restored")
+        });
+        self.status.write(
+            &api,
+            (Kind::Snapshot, &resource),
+            outcome.as_ref().unwrap_or(&Value::Null),
+            &[("Ready", ready)],
+        )?;
+        Ok(outcome.is_err().then_some(RETRY_AFTER))
+    }
+}

@@ -1,0 +1,42 @@
+{{- /* What the schema cannot check. `lookup` finds nothing without a cluster, as in `helm template`. */}}
+{{- if and .Values.zones (or (ne (len .Values.zones) 3) (not .Values.topologyKey)) }}
+{{- fail "zones must name three values of topologyKey, or none" }}
+{{- end }}
+{{- if and .Values.backup.url .Values.backup.claim }}
+{{- fail "set backup.url or backup.claim, not both" }}
+{{- end }}
+{{- if ne (empty .Values.etcd.external.user) (empty .Values.etcd.external.passwordSecret) }}
+{{- fail "set both etcd.external.user and etcd.external.passwordSecret, or neither" }}
+{{- end }}
+{{- if regexMatch "^[1-9]m$" .Values.certificates.duration }}
+{{- fail "certificates.duration must be at least 10m" }}
+{{- end }}
+{{- with .Values.certificates.certManager }}
+{{- if ne (values . | uniq | len) 3 }}
+{{- fail "certificates.certManager needs three different ClusterIssuers (internal, etcd, server); with a shared one, a database pod could log in to etcd" }}
+{{- end }}
+{{- end }}
+
+{{- $nodes := (lookup "v1" "Node" "" "").items }}
+{{- if and $nodes .Release.IsInstall .Values.topologyKey (not .Values.zones) }}
+{{- $zones := list }}
+{{- range $nodes }}
+{{- $zones = append $zones (get .metadata.labels $.Values.topologyKey) | compact | uniq }}
+{{- end }}
+{{- if lt (len $zones) 3 }}
+{{- fail (printf "Sixfold needs three zones, and the nodes' label %s has %d values. For three nodes without zones, add --set topologyKey=kubernetes.io/hostname; for a trial on one node, --set topologyKey=; if an autoscaler will add the nodes, name the zones in `zones`" .Values.topologyKey (len $zones)) }}
+{{- end }}
+{{- end }}
+
+{{- with lookup "apps/v1" "StatefulSet" .Release.Namespace "sixfold-storage-a" }}
+{{- if and (gt (int .spec.replicas) (int $.Values.storage.nodesPerZone)) (not $.Values.storage.drained) }}
+{{- fail "lowering storage.nodesPerZone stops a node in every zone at once; run `sixfold node drain` for each of them first, then set storage.drained=true" }}
+{{- end }}
+{{- if and (has "--master-key-file=/encryption/master.key" (first .spec.template.spec.containers).args) (not $.Values.encryption.keySecret) }}
+{{- fail "the data is encrypted, so encryption.keySecret must stay set; pass your values again, or add --reset-then-reuse-values" }}
+{{- end }}
+{{- $hasOwnEtcd := not (empty (lookup "apps/v1" "StatefulSet" $.Release.Namespace "sixfold-etcd")) }}
+{{- if ne $hasOwnEtcd (empty $.Values.etcd.external.endpoints) }}
+{{- fail "an upgrade cannot move the control store to another etcd; keep etcd.external as it was" }}
+{{- end }}
+{{- end }}
