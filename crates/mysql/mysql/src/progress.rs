@@ -82,6 +82,10 @@ impl Progress {
         self.stopped.get_or_insert((why, now));
     }
 
+    pub fn backlog_bytes(&self) -> u32 {
+        self.unapplied.back().map_or(0, |sent| sent.end.saturating_sub(self.applied))
+    }
+
     pub fn is_idle(&self) -> bool {
         self.unapplied.is_empty()
     }

@@ -12,6 +12,7 @@ use types::Lsn;
 use super::binlog::FIRST_EVENT_AT;
 use super::feed::{self, Feed, Sockets};
 use super::pin::Pinned;
+use super::policy::WastedStart;
 use super::tail::Tail;
 use crate::catalog::lock;
 use crate::create::random_password;
@@ -55,8 +56,7 @@ pub struct Follower {
     pub progress: Arc<Mutex<Progress>>,
     /// How long its start took.
     pub start_time: Duration,
-    /// The same for the last successor that turned out not to be needed.
-    pub wasted_start: Duration,
+    pub wasted_start: WastedStart,
     sockets: Arc<Sockets>,
     _home: Home,
 }
@@ -90,7 +90,7 @@ impl Follower {
             pin: at,
             progress,
             start_time: begun.elapsed(),
-            wasted_start: Duration::ZERO,
+            wasted_start: WastedStart::default(),
             sockets: Arc::new(sockets),
             _home: home,
         };

@@ -21,14 +21,31 @@ const DRAIN_MAX: Duration = Duration::from_secs(6 * 3600);
 /// With so many newer servers, one closes its connections between transactions; with more than twice, it is ended.
 const SUCCESSORS_MAX: usize = 3;
 
+/// The last start of a successor, if the running server caught up first.
+#[derive(Clone, Copy, Default)]
+pub struct WastedStart {
+    pub time: Duration,
+    /// What the running server had to replay then.
+    pub backlog_bytes: u32,
+}
+
+impl WastedStart {
+    /// How long this much is expected to take. A small transaction that takes as long as a bulk load is another kind of
+    /// work, such as a table scan for each row.
+    fn allowance(self, backlog_bytes: u32) -> Duration {
+        self.time * backlog_bytes.min(self.backlog_bytes) / self.backlog_bytes.max(1)
+    }
+}
+
 /// What is known of a server.
 #[derive(Clone, Copy, Default)]
 pub struct Facts {
     pub lag: Duration,
     pub stuck_for: Duration,
     pub start_time: Duration,
-    /// How long the last start of a successor took, if this server caught up before it.
-    pub wasted_start: Duration,
+    /// Log that it has been given and has not applied.
+    pub backlog_bytes: u32,
+    pub wasted_start: WastedStart,
     pub has_stopped: bool,
     pub is_over_cache: bool,
     /// Log written since its pin.
@@ -59,7 +76,7 @@ impl Facts {
 
     /// Whether a new server would probably be current sooner.
     pub fn is_slow(&self) -> bool {
-        self.stuck_for > STUCK_MAX.max(self.wasted_start)
+        self.stuck_for > STUCK_MAX.max(self.wasted_start.allowance(self.backlog_bytes))
             || self.lag > LAG_MAX.max(2 * self.start_time)
     }
 
@@ -108,11 +125,13 @@ mod tests {
     }
 
     #[test]
-    fn only_a_start_in_vain_delays_the_next_move() {
+    fn a_wasted_start_delays_the_next_move_only_for_a_similar_backlog() {
         let [second, long] = [1, 2].map(Duration::from_secs);
         let stuck = Facts { stuck_for: second, start_time: long, ..Facts::default() };
         assert!(stuck.is_slow());
-        assert!(!Facts { wasted_start: long, ..stuck }.is_slow());
+        let wasted_start = WastedStart { time: long, backlog_bytes: 4 << 20 };
+        let is_slow = |backlog_bytes| Facts { wasted_start, backlog_bytes, ..stuck }.is_slow();
+        assert_eq!([60_000, 3 << 20, 9 << 20].map(is_slow), [true, false, false]);
     }
 
     #[test]

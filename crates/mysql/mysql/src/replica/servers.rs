@@ -13,7 +13,7 @@ use types::Lsn;
 
 use super::follow::Follower;
 use super::pin::{Pinned, Pins};
-use super::policy::{Drain, Facts};
+use super::policy::{Drain, Facts, WastedStart};
 use super::port::Port;
 use crate::catalog::lock;
 use crate::host::Host;
@@ -119,6 +119,7 @@ impl<'a> Servers<'a> {
     }
 
     fn replace(&mut self) -> anyhow::Result<()> {
+        let backlog_bytes = lock(&self.current.progress).backlog_bytes();
         self.host.programs.check_again()?;
         let pinned = Pinned::now(self.host, &self.members, &|| self.report())?;
         let next = Follower::start(self.host, (pinned, &self.members), &|| self.report())?;
@@ -129,7 +130,7 @@ impl<'a> Servers<'a> {
         })?;
         if self.defect().is_none() && has_caught_up(&self.current) {
             tracing::info!("the running server has caught up first");
-            self.current.wasted_start = next.start_time;
+            self.current.wasted_start = WastedStart { time: next.start_time, backlog_bytes };
             return Ok(());
         }
         if let Err(error) = next.inherit_settings(&self.current) {
@@ -218,6 +219,7 @@ impl<'a> Servers<'a> {
             lag: progress.lag(now).unwrap_or_default(),
             stuck_for: progress.stuck_for(now),
             start_time: follower.start_time,
+            backlog_bytes: progress.backlog_bytes(),
             wasted_start: follower.wasted_start,
             has_stopped: progress.stopped.is_some(),
             is_over_cache: board.private_pages.load(Relaxed)
