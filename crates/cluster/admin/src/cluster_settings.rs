@@ -25,6 +25,13 @@ pub fn check_parameters(
 ) -> anyhow::Result<()> {
     // The control plane explains an engine that does not exist.
     let Some(known) = engines::named(&engine.name) else { return Ok(()) };
+    // They become options of the server's program.
+    let is_word = |name: &&String| {
+        name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"_.-".contains(&byte))
+    };
+    if let Some(name) = all.keys().find(|name| !is_word(name)) {
+        anyhow::bail!("`{}` is not the name of a parameter", input::abbreviate(name, 80));
+    }
     let resolve = |(name, value): (&String, &String)| match Size::USUAL
         .resolve(value, engine.default_port())
     {

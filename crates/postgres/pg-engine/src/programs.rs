@@ -53,6 +53,11 @@ pub(crate) fn check_settings(programs: &Path, all: &Parameters) -> anyhow::Resul
     let mut command = Command::new(programs.join("postgres"));
     command.args(["-C", "port", "-D", "/proc/self", "--config-file=/dev/null"]).env_clear();
     for (name, value) in all {
+        // Only a command line takes that spelling, and `config-file` would print any file in its error.
+        anyhow::ensure!(
+            !name.contains('-'),
+            "`{name:.80}` is not the name of a parameter; use underscores"
+        );
         // Quotes as in a configuration file are accepted.
         let value =
             value.strip_prefix('\'').and_then(|rest| rest.strip_suffix('\'')).unwrap_or(value);
