@@ -1,9 +1,10 @@
 //! Keeps certificates in Secrets valid, by signing them or by asking cert-manager. The CAs' keys stay in Secrets of the
 //! installation's namespace that no pod mounts (rule K5).
 
+use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::{Arc, Mutex};
-use std::time::UNIX_EPOCH;
+use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use anyhow::{Context as _, Result};
 use serde_json::{Value, json};
@@ -19,8 +20,11 @@ pub const TRUSTED: &str = "ca.crt";
 /// For nodes whose clocks are behind.
 const BACKDATED_SECONDS: u64 = 24 * 3600;
 
-/// Two workers must not both create a CA.
-static CA_LOCK: Mutex<()> = Mutex::new(());
+const CA_FRESH_FOR: Duration = Duration::from_secs(10);
+
+/// With when each was read. The lock also keeps two workers from both creating one.
+static AUTHORITIES: Mutex<BTreeMap<Authority, (Arc<Object>, Instant)>> =
+    Mutex::new(BTreeMap::new());
 
 /// The identities of the chart's pods, and the operator's own with a copy in `own_dir`.
 pub fn keep_for_installation(config: &Config, api: &Kubernetes, own_dir: &Path) -> Result<()> {
@@ -58,16 +62,7 @@ pub fn keep(
     if let Some(issuers) = &config.issuers {
         let issuer =
             issuers.get(&request.authority).context("certificates.certManager lacks an issuer")?;
-        let order = scope.apply(
-            Kind::Certificate,
-            name,
-            order(request, issuer, seconds, &scope.marks(name)),
-        )?;
-        let message = format!(
-            "cert-manager has not issued Certificate {name} yet. {}",
-            text(&order.condition("Ready")["message"])
-        );
-        return Ok(found.ok_or_else(|| waiting("WaitingForCertificate", message))?);
+        return from_cert_manager(config, scope, request, issuer);
     }
     let now = UNIX_EPOCH.elapsed()?.as_secs();
     let ca = authority(config, scope.api, request.authority, now)?;
@@ -109,12 +104,62 @@ fn tls_secret<const N: usize>(values: [(&str, String); N]) -> Value {
     secret
 }
 
+/// Orders it in the installation's namespace, and copies it from there. With a ClusterIssuer, every namespace could order
+/// an administrator's identity.
+fn from_cert_manager(
+    config: &Config,
+    scope: &Scope<'_>,
+    request: &CertificateRequest,
+    issuer: &str,
+) -> Result<Arc<Object>> {
+    let (own, is_copied) =
+        (scope.objects.within(&config.namespace), scope.namespace != config.namespace);
+    let name = if is_copied {
+        format!("{}.{}", request.secret, scope.namespace)
+    } else {
+        request.secret.clone()
+    };
+    let request_there = CertificateRequest { secret: name.clone(), ..request.clone() };
+    let order = own.apply(
+        Kind::Certificate,
+        &name,
+        order(&request_there, issuer, config.certificate_duration.as_secs(), &own.marks(&name)),
+    )?;
+    let ready = order.condition("Ready");
+    let is_current = |secret: &Arc<Object>| {
+        let found = secret.secret(CERTIFICATE).and_then(|pem| Certificate::from_pem(&pem));
+        ready["status"] == "True"
+            && found.is_some_and(|found| {
+                found.identity.map(|identity| identity.to_string()) == request.identity
+            })
+    };
+    let message = format!(
+        "cert-manager has not issued Certificate {}/{name}. {}",
+        own.namespace,
+        text(&ready["message"])
+    );
+    let issued = own
+        .cached(Kind::Secret, &name)
+        .filter(is_current)
+        .ok_or_else(|| waiting("WaitingForCertificate", message))?;
+    if !is_copied {
+        return Ok(issued);
+    }
+    scope.apply(
+        Kind::Secret,
+        &request.secret,
+        tls_secret(
+            [CERTIFICATE, KEY, TRUSTED].map(|key| (key, issued.secret(key).unwrap_or_default())),
+        ),
+    )
+}
+
 /// cert-manager's `Certificate`.
 fn order(request: &CertificateRequest, issuer: &str, seconds: u64, marks: &Value) -> Value {
     json!({ "spec": {
         "secretName": request.secret,
         "secretTemplate": marks,
-        "issuerRef": { "kind": "ClusterIssuer", "name": issuer },
+        "issuerRef": { "kind": "Issuer", "name": issuer },
         "duration": format!("{seconds}s"),
         "subject": { "organizations": ["Sixfold"] },
         "dnsNames": request.hosts,
@@ -137,7 +182,20 @@ fn authority(
     authority: Authority,
     now: u64,
 ) -> Result<Arc<Object>> {
-    let (_lock, name) = (env::lock(&CA_LOCK), format!("sixfold-{authority:?}-ca").to_lowercase());
+    let mut known = env::lock(&AUTHORITIES);
+    if known.get(&authority).is_none_or(|(_, read)| read.elapsed() > CA_FRESH_FOR) {
+        known.insert(authority, (keep_authority(config, api, authority, now)?, Instant::now()));
+    }
+    Ok(Arc::clone(&known[&authority].0))
+}
+
+fn keep_authority(
+    config: &Config,
+    api: &Kubernetes,
+    authority: Authority,
+    now: u64,
+) -> Result<Arc<Object>> {
+    let name = format!("sixfold-{authority:?}-ca").to_lowercase();
     let signer = match api.get(Kind::Secret, &config.namespace, &name)? {
         Some(found) => match signer(&found)?.extended(now)? {
             Some(extended) => extended,

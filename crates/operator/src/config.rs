@@ -32,7 +32,7 @@ pub struct Config {
     pub master_key_file: Option<PathBuf>,
     #[serde(deserialize_with = "duration")]
     pub certificate_duration: Duration,
-    /// With these ClusterIssuers, cert-manager signs instead of the operator.
+    /// With these Issuers of its namespace, cert-manager signs instead of the operator.
     pub issuers: Option<BTreeMap<Authority, String>>,
     /// Those of the chart's pods.
     pub identities: Vec<CertificateRequest>,

@@ -34,6 +34,8 @@ pub struct Storage {
     context: Arc<Context>,
     /// Begun when exactly these containers ran.
     catch_up: Option<(BTreeSet<String>, CatchUp)>,
+    /// The nodes that take no writes.
+    down: BTreeSet<String>,
 }
 
 /// The storage pods of one StatefulSet.
@@ -73,18 +75,38 @@ fn is_rolled_out(set: &Object) -> bool {
 
 impl Storage {
     pub fn new(context: Arc<Context>) -> Storage {
-        Storage { context, catch_up: None }
+        Storage { context, catch_up: None, down: BTreeSet::new() }
     }
 
     fn caught_up(&mut self, pods: &[Pod]) -> Result<BTreeSet<String>> {
         let running = pods.iter().filter(|pod| pod.address().is_some());
         let runs: BTreeSet<_> = running.map(|pod| pod.run().to_owned()).collect();
         self.catch_up.take_if(|(earlier, _)| *earlier != runs);
-        Ok(self
+        let nodes = self
             .catch_up
             .get_or_insert_with(|| (runs, CatchUp::begin()))
             .1
-            .nodes(&self.context.control)?)
+            .nodes(&self.context.control)?;
+        Ok(&nodes - &self.down)
+    }
+
+    /// For a container that has restarted, and for a node that is full or cut off.
+    fn close_gates(&mut self, pods: &[Pod]) -> Result<()> {
+        let Context { api, control, .. } = &*self.context;
+        pods.iter()
+            .filter(|pod| !pod.has_open_gate())
+            .try_for_each(|pod| api.set_gate(pod, false))?;
+        let health = control.health()?;
+        for pod in pods.iter().filter(|_| !health.is_new_leader) {
+            if health.node(&node_name(pod)).is_some_and(|node| !node.state.takes_writes()) {
+                self.down.insert(node_name(pod));
+                api.set_gate(pod, false)?;
+            } else if self.down.remove(&node_name(pod)) {
+                // It must catch up to the present, not to the moment when it failed.
+                self.catch_up = None;
+            }
+        }
+        Ok(())
     }
 
     /// A pod counts for the disruption budget only once its copies count for the quorum.
@@ -166,9 +188,10 @@ impl Reconciler for Storage {
         if is_current {
             replace_failed_pods(&context, &before)?;
         }
+        let pods: Vec<Pod> = api.pods(&config.namespace, "storage").collect();
+        self.close_gates(&pods)?;
         self.publish_image(is_updated)?;
 
-        let pods: Vec<Pod> = api.pods(&config.namespace, "storage").collect();
         let must_roll = is_current
             && before.iter().all(|set| is_rolled_out(set))
             && storage.iter().any(|set| pods.iter().any(|pod| is_old(set, pod)));

@@ -88,7 +88,7 @@ fn lead(
     metrics: &Metrics,
 ) {
     let known = context.api.everything().filter_map(|(kind, object)| Key::of(kind, &object));
-    let keys = known.chain([Key::Identities, Key::Storage]).chain(changes);
+    let keys = [Key::Identities, Key::Storage].into_iter().chain(known).chain(changes);
     let start = |key: &Key| -> Box<dyn Reconciler> {
         let context = Arc::clone(context);
         match key {

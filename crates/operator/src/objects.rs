@@ -9,13 +9,11 @@ use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use serde_json::{Map, Value, json};
 
-use crate::api::{Kind, Kubernetes, Object, ObjectExt as _, refusal};
-use crate::names::{APPLICATION, CLUSTER, RECORD, hash};
+use crate::api::{Kind, Kubernetes, Object, ObjectExt as _, code, refusal};
+use crate::names::{APPLICATION, CLUSTER, RECORD};
 
 /// The object's own namespace and name, which tells it from a user's copy.
 const ORIGINAL: &str = "sixfold.io/original";
-/// A hash of what was last applied.
-const APPLIED: &str = "sixfold.io/applied";
 
 /// The objects that are wanted in one pass.
 pub struct Objects<'a> {
@@ -27,7 +25,7 @@ pub struct Objects<'a> {
 
 /// Those in one namespace and with one owner.
 pub struct Scope<'a> {
-    objects: &'a Objects<'a>,
+    pub objects: &'a Objects<'a>,
     pub api: &'a Kubernetes,
     pub namespace: &'a str,
     pub labels: Map<String, Value>,
@@ -122,21 +120,30 @@ impl Scope<'_> {
         object
     }
 
-    /// Makes no request while nothing has changed.
+    /// Makes no request while neither the object nor what is wanted has changed.
     pub fn apply(&self, kind: Kind, name: &str, object: Value) -> Result<Arc<Object>> {
-        let mut object = self.complete(name, object);
-        let applied = hash(&object.to_string());
-        let is_current = |found: &Arc<Object>| {
-            found.annotation(APPLIED) == Some(&applied) && contains(&found.data, &object)
-        };
-        if let Some(current) = self.get(kind, name)?.filter(is_current) {
+        let object = self.complete(name, object);
+        if let Some(current) =
+            self.get(kind, name)?.filter(|found| self.api.is_result_of(found, &object))
+        {
             return Ok(current);
         }
-        object["metadata"]["annotations"][APPLIED] = applied.into();
         self.api
             .apply(kind, self.namespace, name, object)
             .map(Arc::new)
             .with_context(|| format!("cannot apply {kind:?} {name}"))
+    }
+
+    /// Fails if the API server would reject the pod. A quota may have room once an old pod is gone.
+    pub fn check_pod(&self, name: &str, pod: Value) -> Result<()> {
+        match self.api.create(Kind::Pod, self.namespace, self.complete(name, pod), true) {
+            Err(error)
+                if code(&error) != Some(409) && !error.to_string().contains("exceeded quota") =>
+            {
+                Err(error)
+            }
+            _ => Ok(()),
+        }
     }
 
     /// For a pod, which cannot be changed.
@@ -149,11 +156,4 @@ impl Scope<'_> {
         }
         Ok(())
     }
-}
-
-/// Whether nobody has changed a Secret's values or a Deployment's size. The server rewrites too much of the rest to compare it.
-fn contains(found: &Value, wanted: &Value) -> bool {
-    let mut values = wanted["data"].as_object().into_iter().flatten();
-    values.all(|(key, value)| found["data"][key] == *value)
-        && found["spec"]["replicas"] == wanted["spec"]["replicas"]
 }

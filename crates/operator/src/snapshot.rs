@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use admin::{Terminal, snapshots};
-use anyhow::{Result, ensure};
+use anyhow::{Result, bail, ensure};
 use backup::bucket::Store;
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -16,7 +16,8 @@ use crate::context::Context;
 use crate::names;
 use crate::workers::Reconciler;
 
-const RETRY_AFTER: Duration = Duration::from_secs(3);
+/// The wait after a failure grows by a second each time, up to this.
+const RETRY_SECONDS_MAX: u64 = 60;
 
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
@@ -31,6 +32,7 @@ pub struct Snapshot {
     namespace: String,
     name: String,
     status: StatusWriter,
+    failures: u64,
 }
 
 /// The installation's backup location.
@@ -58,6 +60,7 @@ impl Snapshot {
             namespace: namespace.to_owned(),
             name: name.to_owned(),
             status: StatusWriter::default(),
+            failures: 0,
         }
     }
 
@@ -85,6 +88,18 @@ impl Snapshot {
             )
         );
         if self.status.last(resource)["key"].is_null() {
+            if let Some(earlier) = snapshots::list(Some(control), &bucket, &name)?
+                .iter()
+                .find(|other| other.name == self.name)
+            {
+                bail!(refusal(
+                    "NameTaken",
+                    format!(
+                        "the backup has kept a snapshot of this name from {}, which restores use; choose another name",
+                        earlier.time
+                    )
+                ));
+            }
             let ready = [("Ready", waiting("Creating", "waiting for the backup"))];
             self.status.write(
                 &self.context.api,
@@ -103,9 +118,12 @@ impl Snapshot {
         let key = text(&self.status.last(resource)["key"]);
         if spec.deletion_policy == DeletionPolicy::Delete && !key.is_empty() {
             let bucket = Store::open(&location(&self.context)?)?;
-            if let Some(found) =
-                self.find(&bucket, &names::record(&self.namespace, &spec.cluster), key)?
-            {
+            let name = names::record(&self.namespace, &spec.cluster);
+            // A backup that was deleted cannot be listed.
+            let (indexes, unreadable) = backup::catalog::indexes(&bucket)?;
+            let may_exist = !unreadable.is_empty()
+                || indexes.iter().any(|index| index.snapshots.contains_key(key));
+            if may_exist && let Some(found) = self.find(&bucket, &name, key)? {
                 snapshots::delete(
                     &self.context.control,
                     &bucket,
@@ -136,7 +154,7 @@ impl Reconciler for Snapshot {
             Ok(Value::Null)
         };
         let ready = outcome.as_ref().map_or_else(Condition::of_error, |_| {
-            Condition::met("Available", "it can be restored")
+            Condition::met("Available", "the snapshot was taken")
         });
         self.status.write(
             &api,
@@ -144,6 +162,7 @@ impl Reconciler for Snapshot {
             outcome.as_ref().unwrap_or(&Value::Null),
             &[("Ready", ready)],
         )?;
-        Ok(outcome.is_err().then_some(RETRY_AFTER))
+        self.failures += 1;
+        Ok(outcome.is_err().then(|| Duration::from_secs(self.failures.min(RETRY_SECONDS_MAX))))
     }
 }

@@ -78,12 +78,17 @@ pub fn run(
     std::thread::scope(|threads| {
         for key in keys {
             let mut running = env::lock(&running);
-            let wake = running.entry(key.clone()).or_insert_with(|| {
-                let (wake, woken) = mpsc::sync_channel(1);
-                threads.spawn(move || work(key, woken));
-                wake
-            });
-            wake.try_send(()).ok(); // or a pass is due already
+            if let Some(wake) = running.get(&key) {
+                wake.try_send(()).ok(); // or a pass is due already
+                continue;
+            }
+            let ((wake, woken), own) = (mpsc::sync_channel(1), key.clone());
+            match std::thread::Builder::new().spawn_scoped(threads, move || work(own, woken)) {
+                Ok(_) => drop(running.insert(key, wake)),
+                Err(error) => {
+                    tracing::error!(?key, %error, "cannot start a thread; this waits for its next change")
+                }
+            }
         }
     });
 }

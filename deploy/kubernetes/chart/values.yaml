@@ -20,8 +20,8 @@ logFormat: text
 storage:
   # At least two. A third is a spare on which a lost node's copies are rebuilt.
   nodesPerZone: 2
-  # Set this to lower nodesPerZone, after `sixfold node drain` has emptied the last nodes.
-  drained: false
+  # To lower nodesPerZone, empty the last nodes with `sixfold node drain`, and set this to the same number.
+  drainedTo: 0
   # Of each node's volume; with two nodes in a zone, each holds all data. Fixed at installation, as is the class.
   size: 100Gi
   storageClass: ""
@@ -75,7 +75,7 @@ operator:
   scheduling: {}
 
 backup:
-  # s3://BUCKET/PREFIX. Without it or a claim, backup is off.
+  # s3://BUCKET/PREFIX. Without it or a claim, backup is off. To turn it off later, write "off".
   url: ""
   # A Secret whose keys are variables: AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_REGION, AWS_ENDPOINT_URL.
   credentialsSecret: ""
@@ -94,7 +94,7 @@ encryption:
 certificates:
   # Each is renewed when a third is left.
   duration: 365d
-  # To have cert-manager sign them, name three different ClusterIssuers: {internal: A, etcd: B, server: C}.
+  # To have cert-manager sign them, name three different Issuers of this namespace: {internal: A, etcd: B, server: C}.
   certManager: {}
 
 import:

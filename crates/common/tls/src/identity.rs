@@ -61,7 +61,7 @@ impl Role {
     }
 }
 
-/// `node/NAME`, `instance/VOLUME/NAME`, or another role with an optional `/NAME`.
+/// `node/NAME`, `instance/VOLUME/NAME`, `router/VOLUME/NAME`, or another role with an optional `/NAME`.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Identity {
     role: Role,
@@ -82,7 +82,7 @@ impl Identity {
         self.name.as_deref()
     }
 
-    /// The name of an instance's volume.
+    /// The name of an instance's volume, or of the only one that a router may serve.
     #[must_use]
     pub fn volume(&self) -> Option<&str> {
         self.volume.as_deref()
@@ -92,7 +92,7 @@ impl Identity {
     /// volume of the same name.
     #[must_use]
     pub fn is_instance_of(&self, volume: &str) -> bool {
-        self.volume.is_some() && self.volume() == volume.split('.').next()
+        self.role == Role::Instance && self.volume() == volume.split('.').next()
     }
 
     /// The name of its directory, such as `node-a1`.
@@ -127,7 +127,7 @@ impl FromStr for Identity {
         let role =
             Role::ALL.into_iter().find(|role| role.as_str() == parts[0]).ok_or_else(usage)?;
         let (volume, name) = match (role, &parts[1..]) {
-            (Role::Instance, [volume, name]) => (Some(*volume), Some(*name)),
+            (Role::Instance | Role::Router, [volume, name]) => (Some(*volume), Some(*name)),
             (Role::Instance, _) | (Role::Node, []) => return Err(usage()),
             (_, [name]) => (None, Some(*name)),
             (_, []) => (None, None),

@@ -1,7 +1,7 @@
 //! Watches and requests. `kube` runs on one thread of its own.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, SystemTime};
 
 use anyhow::{Context as _, Result};
@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 use tokio::runtime::Handle;
 
 use super::kind::{Kind, Object, ObjectExt as _};
-use crate::names::APPLICATION;
+use crate::names::{APPLICATION, hash};
 
 const MANAGER: &str = "sixfold-operator";
 /// A request that began before the lease was lost ends before another operator takes over.
@@ -35,6 +35,8 @@ pub struct Kubernetes {
     client: kube::Client,
     runtime: Handle,
     stores: BTreeMap<Kind, Store<Object>>,
+    /// By uid: what was last applied, and the version that came of it.
+    applied: Arc<Mutex<BTreeMap<Option<String>, String>>>,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -60,6 +62,10 @@ fn unless_gone<T>(outcome: Result<T>) -> Result<()> {
         .or_else(|error| if matches!(code(&error), Some(404 | 409)) { Ok(()) } else { Err(error) })
 }
 
+fn fingerprint(object: &Object, wanted: &Value) -> String {
+    hash(&format!("{:?}{wanted}", object.metadata.resource_version))
+}
+
 impl Kubernetes {
     /// Returns once every cache is complete, since a resource that is not in it counts as deleted.
     pub fn connect(
@@ -74,8 +80,12 @@ impl Kubernetes {
                 anyhow::Ok(kube::Client::try_from(config)?)
             })
             .context("cannot find the Kubernetes API")?;
-        let mut api =
-            Kubernetes { client, runtime: runtime.handle().clone(), stores: BTreeMap::new() };
+        let mut api = Kubernetes {
+            client,
+            runtime: runtime.handle().clone(),
+            applied: Arc::default(),
+            stores: BTreeMap::new(),
+        };
         std::thread::Builder::new()
             .name("kubernetes".to_owned())
             .spawn(move || runtime.block_on(std::future::pending::<()>()))?;
@@ -100,8 +110,11 @@ impl Kubernetes {
         let events = watcher(api, watcher::Config { label_selector, ..Default::default() });
         let events =
             events.default_backoff().modify(|object| object.metadata.managed_fields = None);
-        let listed = store.clone();
+        let (listed, applied) = (store.clone(), Arc::clone(&self.applied));
         self.runtime.spawn(events.reflect(writer).for_each(move |event| {
+            if let Ok(watcher::Event::Delete(object)) = &event {
+                env::lock(&applied).remove(&object.metadata.uid);
+            }
             match event {
                 Ok(watcher::Event::Apply(object) | watcher::Event::Delete(object)) => {
                     changed(kind, &object)
@@ -167,12 +180,19 @@ impl Kubernetes {
         )
     }
 
-    pub fn apply(&self, kind: Kind, namespace: &str, name: &str, object: Value) -> Result<Object> {
-        self.wait(self.of(kind, namespace).patch(
+    pub fn apply(&self, kind: Kind, namespace: &str, name: &str, wanted: Value) -> Result<Object> {
+        let patch = Patch::Apply(kind.typed(wanted.clone()));
+        let object = self.wait(self.of(kind, namespace).patch(
             name,
             &PatchParams::apply(MANAGER).force(),
-            &Patch::Apply(kind.typed(object)),
-        ))
+            &patch,
+        ))?;
+        env::lock(&self.applied).insert(object.metadata.uid.clone(), fingerprint(&object, &wanted));
+        Ok(object)
+    }
+
+    pub fn is_result_of(&self, object: &Object, wanted: &Value) -> bool {
+        env::lock(&self.applied).get(&object.metadata.uid) == Some(&fingerprint(object, wanted))
     }
 
     /// Fails if the object has changed since it was read.

@@ -44,7 +44,9 @@ pub fn check(context: &Context, namespace: &str, uri: &str) -> Result<()> {
             "expected postgres://USER:PASSWORD@HOST/DATABASE or mysql://USER:PASSWORD@HOST, with no option but sslmode"
         )
     );
-    Ok(())
+    Ok(admin::migration::check_source(uri).map_err(|why| {
+        invalid("source.import.uriSecret", why.to_string().replace("--from", "the URI"))
+    })?)
 }
 
 fn is_plain_uri(uri: &str) -> bool {

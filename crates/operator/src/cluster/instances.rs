@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use agent::pod::{PATH, PORT, Report, Task};
 use anyhow::Result;
-use registry::kubernetes::Home;
+use registry::kubernetes::{self, Home};
 use registry::{
     Assignment, ClusterPhase, ClusterStatus, DbCluster, DbInstance, DbState, InstanceAction,
     InstanceReport, InstanceStatus,
@@ -13,7 +13,7 @@ use registry::{
 use serde_json::{Value, json};
 use tls::Expect;
 
-use super::pods::{CLASS_SIZE, REVISION};
+use super::pods::{REVISION, SIZE};
 use super::rollout::Member;
 use crate::api::{Kind, Kubernetes, ObjectExt as _, Pod};
 use crate::certificates;
@@ -113,7 +113,7 @@ impl<'a> Instance<'a> {
         let action = actions.get(&self.record.process).copied().unwrap_or(InstanceAction::Wait);
         let is_obsolete = action == InstanceAction::Remove
             || self.differs_in(INSTANCE_ID)
-            || self.differs_in(CLASS_SIZE) && self.record.transition == Some(DbState::Rebooting);
+            || self.differs_in(SIZE) && self.record.transition == Some(DbState::Rebooting);
         if let Some(address) = self.pod.as_ref().and_then(Pod::address).filter(|_| !is_obsolete) {
             match exchange(client, address, &self.task(context, cluster, address, action)) {
                 Ok(report) if report.instance.id == self.record.id => self.report = Ok(report),
@@ -182,6 +182,15 @@ impl<'a> Instance<'a> {
         let mut instance = agent::Instance::new(cluster, self.record);
         instance.record.listener.address.set_ip(address);
         instance.record.slot = 0;
+        // A server that restarts before its pod is replaced must still fit into that.
+        if let Some(size) = self
+            .pod
+            .as_ref()
+            .and_then(|pod| pod.annotation(SIZE))
+            .filter(|_| kubernetes::owner(cluster).is_some())
+        {
+            instance.record.annotations.insert(registry::sizes::SIZE.to_owned(), size.to_owned());
+        }
         let key = &context.config.topology_key;
         let own = self.pod.as_ref().and_then(|pod| pod.node_label(key));
         let neighbour = context

@@ -15,10 +15,13 @@ fn router_port(endpoint: &DbEndpoint) -> Option<u16> {
 
 /// It leads to the routers, which follow a failover without the operator or kube-proxy (rule K1).
 pub fn endpoint_service(cluster: &DbCluster, endpoint: &DbEndpoint, spec: &Spec) -> Value {
+    let kind = spec.service["type"].as_str().unwrap_or("ClusterIP");
     json!({
         "metadata": { "annotations": spec.service["annotations"] },
         "spec": {
-            "type": spec.service["type"].as_str().unwrap_or("ClusterIP"),
+            "type": kind,
+            // Otherwise network policies and the server see a node's address instead of the client's.
+            "externalTrafficPolicy": (kind != "ClusterIP").then_some("Local"),
             "selector": selector(cluster, "router"),
             "ports": [{ "name": "database", "port": cluster.port, "targetPort": router_port(endpoint) }],
         },

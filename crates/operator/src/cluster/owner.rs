@@ -13,11 +13,11 @@ use registry::{
 use super::changes::{self, Wanted};
 use super::import::{self, Import};
 use super::login::{Login, UsersSecret};
+use super::origin::{self, Origin};
+use super::pods::Template;
 use super::source::Copier;
 use super::spec::{self, Source, Spec};
-use crate::api::{
-    Condition, DeletionPolicy, Kind, Object, ObjectExt as _, invalid, refusal, waiting,
-};
+use crate::api::{Condition, Kind, Object, ObjectExt as _, invalid, refusal, waiting};
 use crate::context::Context;
 use crate::objects::{Objects, Scope};
 use crate::{names, snapshot};
@@ -51,6 +51,8 @@ pub struct Owner {
     copier: Copier,
     password: UsersSecret,
     import_uri: UsersSecret,
+    /// The last spec whose pods the API server would take.
+    admitted: Option<Spec>,
     /// The last parameters that were tried, since that runs the server's program.
     tried: Option<((EngineVersion, Parameters), Result<(), Condition>)>,
 }
@@ -58,7 +60,15 @@ pub struct Owner {
 impl Owner {
     pub fn new(context: Arc<Context>, name: &str) -> Owner {
         let (copier, password, import_uri) = Default::default();
-        Owner { context, name: name.to_owned(), copier, password, import_uri, tried: None }
+        Owner {
+            context,
+            name: name.to_owned(),
+            copier,
+            password,
+            import_uri,
+            tried: None,
+            admitted: None,
+        }
     }
 
     /// Updates `status` with each change.
@@ -77,7 +87,7 @@ impl Owner {
         let is_adopted = !owns(resource.object, cluster);
         if let Err(refusal) = check_usable(resource, status) {
             if is_adopted {
-                self.let_go(objects, DeletionPolicy::Retain, Some(status))?;
+                self.let_go(objects, None, Some(status))?;
             }
             return Err(refusal);
         }
@@ -105,25 +115,31 @@ impl Owner {
         Ok(())
     }
 
-    /// For a resource that is gone or going. Returns whether all is done.
+    /// For a resource that is gone or going; `deleter` if its data is to go too. Returns whether all is done.
     pub fn let_go(
         &mut self,
         objects: &Objects<'_>,
-        policy: DeletionPolicy,
+        deleter: Option<&Object>,
         status: Option<&mut ClusterStatus>,
     ) -> Result<bool> {
         let is_copying = self.copier.cancel_unless(None);
         let Some(status) = status else {
-            return Ok(!is_copying && !Import::new(&self.context, objects, &self.name).cancel()?);
+            if is_copying || Import::new(&self.context, objects, &self.name).cancel()? {
+                return Ok(false);
+            }
+            let uid = deleter.and_then(|resource| resource.metadata.uid.as_deref());
+            return origin::abandon(&self.context.control, &self.name, uid).map(|()| true);
         };
         let Some(owner) = status.cluster.annotations.get(OWNER) else { return Ok(true) };
-        let changes = match policy {
-            DeletionPolicy::Retain => changes::release(status),
-            DeletionPolicy::Delete if status.state == DbState::Deleting => Vec::new(),
-            DeletionPolicy::Delete => vec![
+        let changes = if status.state != DbState::Deleting
+            && deleter.is_some_and(|resource| owns(resource, &status.cluster))
+        {
+            vec![
                 ClusterChange::Annotate([(OWNER.to_owned(), Some(owner.clone()))].into()),
                 ClusterChange::Delete { keep_volume: false },
-            ],
+            ]
+        } else {
+            changes::release(status)
         };
         self.request(status, changes).map(|()| false)
     }
@@ -156,6 +172,8 @@ impl Owner {
                 spec.choose_engine(&installed_engines(&control)?)?
             }
         };
+        let origin = origin::read(&control, &self.name)?.map(|origin| origin.source);
+        check_source(spec, origin.as_deref())?;
         let wanted = self.check(resource, &engine)?;
         let original = spec.source.as_ref().and_then(Source::cluster);
         let original = original
@@ -172,10 +190,10 @@ impl Owner {
             LOGIN.to_owned(),
             login.publish(resource.scope, &resource.home(), &engine)?,
         )]);
-        annotations.extend(spec.source.as_ref().map(|source| (ORIGIN.to_owned(), source.origin())));
+        annotations.extend(origin.map(|origin| (ORIGIN.to_owned(), origin)));
         annotations
             .extend(wanted.annotations.into_iter().filter_map(|(key, value)| Some((key, value?))));
-        Ok(control.create_cluster(&ClusterSpec {
+        let status = control.create_cluster(&ClusterSpec {
             name: self.name.clone(),
             port: Some(engine.default_port()),
             engine,
@@ -186,7 +204,8 @@ impl Owner {
             write_forwarding: wanted.write_forwarding,
             annotations,
             ..ClusterSpec::default()
-        })?)
+        })?;
+        origin::write(&control, &self.name, None).map(|()| status)
     }
 
     /// Succeeds only if the cluster is to start empty. Otherwise the error says how far its source is.
@@ -201,6 +220,11 @@ impl Owner {
         if is_cancelling || !matches!(source, Some(Source::Import { .. })) && import.cancel()? {
             bail!(waiting("Copying", "cancelling the earlier source"));
         }
+        let origin = source.as_ref().map(|source| Origin {
+            source: source.origin(),
+            resource: resource.object.metadata.uid.clone(),
+        });
+        origin::write(&self.context.control, &self.name, origin)?;
         match source {
             Some(Source::Import { uri_secret, cutover, ignore }) => {
                 let uri =
@@ -248,6 +272,13 @@ impl Owner {
             spec.allow_from.is_none() || self.context.config.network_policies,
             invalid("allowFrom", "networkPolicies is off in the chart's values")
         );
+        let size = spec.size()?;
+        if self.admitted.as_ref() != Some(spec) {
+            for pod in Template::new(&self.context).samples(spec) {
+                resource.scope.check_pod(resource.object.name(), pod)?;
+            }
+            self.admitted = Some(spec.clone());
+        }
         let given = (engine.clone(), spec.parameters()?);
         self.tried.take_if(|(earlier, _)| *earlier != given);
         let try_out = || {
@@ -265,7 +296,7 @@ impl Owner {
         }
         Ok(Wanted {
             instances: spec.instances,
-            size: spec.size()?,
+            size,
             parameters: given.1,
             auto_pause_seconds: spec::seconds("autoPause", spec.auto_pause.as_ref())?,
             write_forwarding: WriteForwarding { local: spec.write_forwarding, global: false },
@@ -312,16 +343,7 @@ fn check_usable(
             )
         )
     );
-    let origin = cluster.annotations.get(ORIGIN).map_or("an empty database", String::as_str);
-    ensure!(
-        spec.source.as_ref().is_none_or(|source| source.origin() == origin),
-        invalid(
-            "source",
-            format!(
-                "this name already has data, which began as {origin}; remove the source to use that data, or choose another name"
-            )
-        )
-    );
+    check_source(spec, cluster.annotations.get(ORIGIN).map(String::as_str))?;
     for (field, given, fixed) in [
         ("user", &spec.user, master_name(cluster)),
         ("database", &spec.database, cluster.database.as_deref()),
@@ -333,4 +355,17 @@ fn check_usable(
         ensure!(given.is_none() || given.as_deref() == fixed, invalid(field, advice));
     }
     Ok(())
+}
+
+fn check_source(spec: &Spec, origin: Option<&str>) -> Result<(), Condition> {
+    if spec.source.as_ref().is_none_or(|source| Some(&*source.origin()) == origin) {
+        return Ok(());
+    }
+    let origin = origin.unwrap_or("another source");
+    Err(invalid(
+        "source",
+        format!(
+            "this name already has data, from {origin}; remove the source to use that data, or choose another name"
+        ),
+    ))
 }

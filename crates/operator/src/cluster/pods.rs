@@ -14,13 +14,16 @@ use crate::names::{COMPONENT, READY_GATE, RECORD, ZONE, hash};
 
 /// A pod's annotation: a hash of what it was made from.
 pub const REVISION: &str = "sixfold.io/revision";
-/// The same for what an instance's class gives it, which changes only with a reboot.
-pub const CLASS_SIZE: &str = "sixfold.io/class-size";
+/// The size that its resources are for; empty without one.
+pub const SIZE: &str = "sixfold.io/size";
 pub const METRICS_PORT: u16 = PORT + 1;
 /// The supervisor kills a daemon that has not stopped after 70 seconds.
 const GRACE_SECONDS: u32 = 90;
 /// An instance has no volume to wait for, so it leaves a lost node sooner than the default of five minutes.
 const LOST_NODE_SECONDS: u32 = 20;
+const DISK: &str = "ephemeral-storage";
+/// For the local WAL, logs and temporary files.
+const BESIDE_CACHE_MIB: u64 = 2048;
 
 pub struct Template<'a> {
     config: &'a Config,
@@ -66,6 +69,25 @@ fn prefer(pod: &mut Value, affinity: &str, weight: u8, term: Value) {
     push(preferred, json!({ "weight": weight, "podAffinityTerm": term }));
 }
 
+fn instance_resources(spec: &Spec) -> Value {
+    let mut resources = if spec.resources.is_object() {
+        spec.resources.clone()
+    } else {
+        json!({ "requests": { "cpu": "100m", "memory": "256Mi" } })
+    };
+    let has_disk = ["requests", "limits"].iter().any(|list| !resources[list][DISK].is_null());
+    if let Some(cache) = spec.cache_bytes().ok().flatten().filter(|_| !has_disk) {
+        resources["requests"][DISK] = format!("{}Mi", (cache >> 20) + BESIDE_CACHE_MIB).into();
+    }
+    resources
+}
+
+fn router_resources(spec: &Spec) -> Value {
+    spec.router_resources
+        .clone()
+        .unwrap_or_else(|| json!({ "requests": { "cpu": "20m", "memory": "32Mi" } }))
+}
+
 impl Template<'_> {
     pub fn new(context: &Context) -> Template<'_> {
         Template { config: &context.config, image: context.image() }
@@ -97,7 +119,7 @@ impl Template<'_> {
                     "args": ([start.into(), options].concat()),
                     "env": [{ "name": "SIXFOLD_LOG_FORMAT", "value": config.log_format }],
                     "securityContext": config.security_context,
-                    "resources": { "requests": { "cpu": "100m", "memory": "256Mi" } },
+                    "resources": instance_resources(&Spec::default()),
                     "terminationMessagePolicy": "FallbackToLogsOnError",
                 }],
             },
@@ -129,6 +151,16 @@ impl Template<'_> {
                 json!({ "key": key, "operator": "Exists", "effect": "NoExecute", "tolerationSeconds": LOST_NODE_SECONDS }),
             );
         }
+    }
+
+    /// Pods with the parts of a spec that only the API server can check.
+    pub fn samples(&self, spec: &Spec) -> [Value; 2] {
+        [instance_resources(spec), router_resources(spec)].map(|resources| {
+            let mut pod = self.pod("instance", "pod", "identity", Vec::new());
+            self.schedule(&mut pod, spec, &json!({}));
+            pod["spec"]["containers"][0]["resources"] = resources;
+            pod
+        })
     }
 
     pub fn instance(
@@ -172,15 +204,15 @@ impl Template<'_> {
         let container = &mut pod["spec"]["containers"][0];
         container["ports"] = json!([{ "name": "database", "containerPort": cluster.port }, { "name": "metrics", "containerPort": METRICS_PORT }]);
         container["livenessProbe"] = health_probe(PORT);
-        if spec.resources.is_object() {
-            container["resources"] = spec.resources.clone();
-        }
+        container["resources"] = instance_resources(spec);
         stamp(&mut pod, "");
 
         pod["metadata"]["annotations"]["cluster-autoscaler.kubernetes.io/safe-to-evict"] =
             "true".into();
+        pod["metadata"]["annotations"][SIZE] =
+            Size::of(instance).map(Size::encode).unwrap_or_default().into();
+        // A class is no part of the revision, since it changes only with a reboot.
         if let Some(size) = Size::of(instance).filter(|_| kubernetes::owner(cluster).is_none()) {
-            pod["metadata"]["annotations"][CLASS_SIZE] = size.encode().into();
             let resources = &mut pod["spec"]["containers"][0]["resources"];
             resources["limits"] =
                 json!({ "cpu": size.cpus, "memory": format!("{}Mi", size.memory_bytes >> 20) });
@@ -215,10 +247,7 @@ impl Template<'_> {
             .map(|address| kubernetes::router_address(address).port());
         let container = &mut pod["spec"]["containers"][0];
         container["ports"] = json!([{ "name": "metrics", "containerPort": METRICS_PORT }]);
-        container["resources"] = spec
-            .router_resources
-            .clone()
-            .unwrap_or_else(|| json!({ "requests": { "cpu": "20m", "memory": "32Mi" } }));
+        container["resources"] = router_resources(spec);
         // Only once: each connection counts as a client, and would keep the cluster from pausing.
         container["startupProbe"] = json!({ "tcpSocket": { "port": writer_port }, "periodSeconds": 1, "failureThreshold": 600 });
         container["livenessProbe"] = health_probe(METRICS_PORT);

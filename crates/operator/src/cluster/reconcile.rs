@@ -25,6 +25,9 @@ use crate::workers::Reconciler;
 const SOON: Duration = Duration::from_millis(150);
 const LATER: Duration = Duration::from_secs(1);
 
+/// Beside the copy of the record: the last spec that was accepted. Pods are made from it while the present one is refused.
+const ACCEPTED_KEY: &str = "spec.json";
+
 pub struct Cluster {
     context: Arc<Context>,
     name: String,
@@ -32,8 +35,6 @@ pub struct Cluster {
     workload: Workload,
     status: StatusWriter,
     is_reached: bool,
-    /// The last spec that was accepted. Pods are made from it while the present one is refused.
-    accepted: Option<Spec>,
 }
 
 /// What a pass has found.
@@ -80,7 +81,6 @@ impl Cluster {
             context,
             status: StatusWriter::default(),
             is_reached: false,
-            accepted: None,
         }
     }
 
@@ -118,18 +118,11 @@ impl Cluster {
                     .sync(&objects, &Resource { object, spec: &spec, scope }, &mut status)
                     .err(),
             );
-            if findings.errors.is_empty() {
-                self.accepted = Some(spec.clone());
-            }
         } else {
-            self.accepted = None;
             findings.ready = Some(waiting("Deleting", "the resource is being deleted"));
-            let is_its = resource
-                .zip(status.as_ref())
-                .is_some_and(|(resource, status)| owner::owns(resource, &status.cluster));
-            let policy = if is_its { spec.deletion_policy } else { DeletionPolicy::Retain };
-            is_done = self.owner.let_go(&objects, policy, status.as_mut())?;
-            if let Some(resource) = resource.filter(|_| policy == DeletionPolicy::Retain) {
+            let deleter = resource.filter(|_| spec.deletion_policy == DeletionPolicy::Delete);
+            is_done = self.owner.let_go(&objects, deleter.map(Arc::as_ref), status.as_mut())?;
+            if let Some(resource) = resource.filter(|_| is_done || deleter.is_none()) {
                 DeletionPolicy::Retain.enforce(&context.api, Kind::Cluster, resource)?;
             }
         }
@@ -144,11 +137,27 @@ impl Cluster {
         if version(&status.cluster) != version(&assignment.cluster) {
             return Ok(Some(SOON));
         }
-        let copy = objects::secret([(COPY_KEY, serde_json::to_string(&copy)?)]);
+        let given = live
+            .filter(|_| findings.errors.is_empty())
+            .map(|resource| resource.data["spec"].to_string());
+        let (scope, secret) = (
+            objects.owned_by(Kind::ConfigMap, &context.anchor),
+            format!("sixfold-record-{}", status.cluster.id),
+        );
+        let accepted = given
+            .or_else(|| scope.cached(Kind::Secret, &secret)?.secret(ACCEPTED_KEY))
+            .unwrap_or_default();
+        let spec = serde_json::from_str(&accepted).unwrap_or(spec);
         findings.errors.extend(
-            objects
-                .owned_by(Kind::ConfigMap, &context.anchor)
-                .apply(Kind::Secret, &format!("sixfold-record-{}", status.cluster.id), copy)
+            scope
+                .apply(
+                    Kind::Secret,
+                    &secret,
+                    objects::secret([
+                        (COPY_KEY, serde_json::to_string(&copy)?),
+                        (ACCEPTED_KEY, accepted),
+                    ]),
+                )
                 .err(),
         );
         self.run(
@@ -203,8 +212,7 @@ impl Cluster {
             || objects.owned_by(Kind::ConfigMap, &context.anchor),
             |resource| objects.owned_by(Kind::Cluster, resource),
         );
-        let spec =
-            &spec.map(|spec| self.accepted.as_ref().unwrap_or(spec)).cloned().unwrap_or_default();
+        let spec = &spec.cloned().unwrap_or_default();
         let view = &View { status, home, scope: &scope.of_cluster(&home.stem), resource, spec };
         let instances = &self.workload.run(view, assignment, &mut findings.errors);
         if resource.is_some() {

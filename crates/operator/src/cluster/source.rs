@@ -117,7 +117,14 @@ fn copy(context: &Context, resource: &Object, attempt: &Attempt) -> Result<Strin
 
 /// That of the resource with this name. Without one, the backup may still have a snapshot of the name.
 fn snapshot_key(context: &Context, namespace: &str, cluster: &str, name: &str) -> Result<String> {
-    let resource = context.api.cached(Kind::Snapshot, namespace, name);
+    // One that was applied again, as after a disaster, takes no snapshot of its own.
+    let is_refused = |found: &Object| {
+        ["NameTaken", "ClusterNotFound"]
+            .iter()
+            .any(|reason| found.condition("Ready")["reason"] == *reason)
+    };
+    let resource =
+        context.api.cached(Kind::Snapshot, namespace, name).filter(|found| !is_refused(found));
     let Some(resource) = resource.filter(|found| found.data["spec"]["cluster"] == cluster) else {
         return Ok(name.to_owned());
     };

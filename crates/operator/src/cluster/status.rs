@@ -158,7 +158,10 @@ impl Observed<'_> {
         let View { status, home, scope, resource, spec } = self.view;
         let is_running = !matches!(status.state, DbState::Stopped | DbState::Paused);
         let late = self.instances.iter().filter(|instance| {
-            is_running && (instance.seen.problem.is_some() || !instance.member().is_available)
+            is_running
+                && (instance.seen.problem.is_some()
+                    || instance.report.is_err()
+                    || !instance.member().is_available)
         });
         if let Some(instance) = late.min_by_key(|instance| instance.seen.problem.is_none()) {
             return self.delay(instance, "Progressing");
@@ -175,7 +178,7 @@ impl Observed<'_> {
         let pending = [
             (
                 self.context.image() != self.context.config.image,
-                "the storage nodes get the new image first",
+                "storage gets the new image first; `sixfold node wait` names any node that holds it up",
             ),
             (members().any(|member| member.is_outdated), "pods are being replaced"),
             (

@@ -88,7 +88,9 @@ impl Workload {
         errors.extend(self.keep_endpoints(view, &template).err());
         errors.extend(keep_budgets(view).err());
         if cluster.phase == ClusterPhase::Running && Instant::now() >= self.next_step {
-            let may_update = errors.is_empty() && template.image == context.config.image;
+            let may_update = errors.is_empty()
+                && instances.iter().all(|instance| instance.report.is_ok())
+                && template.image == context.config.image;
             errors.extend(self.step(view, &instances, may_update).err());
         }
         instances
@@ -122,7 +124,7 @@ impl Workload {
             scope,
             &CertificateRequest::internal(
                 home.object("router-identity"),
-                format!("router/{}", cluster.name),
+                format!("router/{}/pods", cluster.name),
             ),
         )?;
         if config.network_policies {
@@ -187,7 +189,7 @@ impl Workload {
                 ("Switchover", format!("promoting {pod_name} {why}"))
             }
             Step::Replace(_) => {
-                check_valid(view.scope, pod_name, manifest)?;
+                view.scope.check_pod(pod_name, manifest.clone())?;
                 api.delete(Kind::Pod, pod)?;
                 ("Updating", format!("replacing pod {pod_name}"))
             }
@@ -215,19 +217,6 @@ fn promote(control: &registry::Client, cluster: &DbCluster, process: &str) -> Re
     Ok(outcome
         .map(drop)
         .map_err(|error| api::waiting("Progressing", format!("cannot switch over yet: {error}")))?)
-}
-
-/// No pod is deleted for one that would be rejected. A quota may have room once the old one is gone.
-fn check_valid(scope: &Scope<'_>, name: &str, manifest: &Value) -> Result<()> {
-    match scope.api.create(Kind::Pod, scope.namespace, scope.complete(name, manifest.clone()), true)
-    {
-        Err(error)
-            if api::code(&error) != Some(409) && !error.to_string().contains("exceeded quota") =>
-        {
-            Err(error)
-        }
-        _ => Ok(()),
-    }
 }
 
 /// `any` is first replaced by a name, so that a restart of the operator cannot switch twice.

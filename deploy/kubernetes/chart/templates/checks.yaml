@@ -13,7 +13,7 @@
 {{- end }}
 {{- with .Values.certificates.certManager }}
 {{- if ne (values . | uniq | len) 3 }}
-{{- fail "certificates.certManager needs three different ClusterIssuers (internal, etcd, server); with a shared one, a database pod could log in to etcd" }}
+{{- fail "certificates.certManager needs three different Issuers (internal, etcd, server); with a shared one, a database pod could log in to etcd" }}
 {{- end }}
 {{- end }}
 
@@ -29,8 +29,8 @@
 {{- end }}
 
 {{- with lookup "apps/v1" "StatefulSet" .Release.Namespace "sixfold-storage-a" }}
-{{- if and (gt (int .spec.replicas) (int $.Values.storage.nodesPerZone)) (not $.Values.storage.drained) }}
-{{- fail "lowering storage.nodesPerZone stops a node in every zone at once; run `sixfold node drain` for each of them first, then set storage.drained=true" }}
+{{- if and (gt (int .spec.replicas) (int $.Values.storage.nodesPerZone)) (ne (int $.Values.storage.drainedTo) (int $.Values.storage.nodesPerZone)) }}
+{{- fail "lowering storage.nodesPerZone stops a node in every zone at once; run `sixfold node drain` for each of them first, then set storage.drainedTo to the new number" }}
 {{- end }}
 {{- if and (has "--master-key-file=/encryption/master.key" (first .spec.template.spec.containers).args) (not $.Values.encryption.keySecret) }}
 {{- fail "the data is encrypted, so encryption.keySecret must stay set; pass your values again, or add --reset-then-reuse-values" }}
@@ -38,5 +38,16 @@
 {{- $hasOwnEtcd := not (empty (lookup "apps/v1" "StatefulSet" $.Release.Namespace "sixfold-etcd")) }}
 {{- if ne $hasOwnEtcd (empty $.Values.etcd.external.endpoints) }}
 {{- fail "an upgrade cannot move the control store to another etcd; keep etcd.external as it was" }}
+{{- end }}
+{{- end }}
+
+{{- with lookup "apps/v1" "StatefulSet" .Release.Namespace "sixfold-control" }}
+{{- if and (regexMatch "--backup=(s3|file):" (toJson .spec)) (not $.Values.backup.url) (not $.Values.backup.claim) }}
+{{- fail "these values would turn backup off; pass your values again or add --reset-then-reuse-values, or set backup.url=off if you mean it" }}
+{{- end }}
+{{- end }}
+{{- with lookup "v1" "ConfigMap" .Release.Namespace "sixfold" }}
+{{- if and (get .data "operator.json" | fromJson).issuers (not $.Values.certificates.certManager) }}
+{{- fail "without certificates.certManager, all CAs would change at once; pass your values again, or add --reset-then-reuse-values" }}
 {{- end }}
 {{- end }}

@@ -54,7 +54,7 @@ spec:
                   description: Of each instance. From 1Gi on, the memory request sizes the server's buffers and connections.
                   {{- include "sixfold.schema.resources" . | nindent 18 }}
                 cacheSize:
-                  description: Target size of each instance's page cache on its node's disk. By default 8Gi, or four times its memory if that is more.
+                  description: Target size of each instance's page cache on its node's disk. By default 8Gi, or four times its memory if that is more. If given, it is requested from the node, plus 2Gi.
                   x-kubernetes-int-or-string: true
                 parameters:
                   description: The server's settings. Instances restart one by one for those that need it.

@@ -8,6 +8,7 @@ use axum::extract::{Request, State};
 use axum::http::{HeaderName, HeaderValue, Method};
 use axum::middleware::Next;
 use axum::response::Response;
+use registry::kubernetes;
 use serde_json::Value;
 use telemetry::{Caller, Rule, forbidden, request_body};
 use tls::Role::{Instance, Node, Operator, Router};
@@ -83,6 +84,12 @@ pub(super) async fn check(
             .extend(hint.map(|hint| (HeaderName::from_static(DEVELOPMENT_HEADER), hint)));
         return response;
     };
+    if let Some(only) = who.volume().filter(|_| who.role() == Router) {
+        let own = format!("/hosts/{}/", kubernetes::router_name(kubernetes::HOST, only));
+        if !request.uri().path().starts_with(&own) {
+            return forbidden(format!("{who} may only serve its own cluster"));
+        }
+    }
     if !matches!(who.role(), Node | Instance) {
         return next.run(request).await;
     }

@@ -203,8 +203,9 @@ impl Service {
         beat: RouterActivity,
     ) -> Result<(), Problem> {
         let mut inner = self.lock();
-        inner.check_host(kubernetes::split_router_name(&host).0)?;
-        for name in &beat.active {
+        let (own_host, only) = kubernetes::split_router_name(&host);
+        inner.check_host(own_host)?;
+        for name in beat.active.iter().filter(|name| only.is_none_or(|only| only == *name)) {
             inner.clusters.idle.remove(name);
             let known = inner.clusters.records.clusters.get(name);
             if let Some(paused) = known.filter(|it| it.phase == ClusterPhase::Paused).cloned() {

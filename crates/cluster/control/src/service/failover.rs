@@ -12,6 +12,7 @@ use tokio::sync::watch;
 use types::VolumeId;
 
 use super::{Inner, Service};
+use crate::policy::clusters::ownership;
 use crate::policy::failover::{self, Scene, Step};
 use crate::policy::{replace, replicas, rewind};
 use crate::store::state::{Change, VolumeRecord};
@@ -53,6 +54,11 @@ impl Service {
         let mut inner = self.lock();
         let volume = inner.state.volume(beat.volume)?;
         rewind::check_in_use(volume, registry::ProblemCode::Fenced)?;
+        ownership::check_daemon(
+            inner.clusters.records.clusters.values(),
+            &beat.name,
+            &volume.name,
+        )?;
         let epoch = volume.epoch;
         if beat.epoch > epoch {
             // The store may be stale, and an answer would extend this writer's lease.

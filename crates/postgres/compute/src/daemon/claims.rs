@@ -68,7 +68,10 @@ fn serve(mut backend: &UnixStream) -> io::Result<()> {
     let mut address = [0; ADDRESS_BYTES];
     (&channel).read_exact(&mut address)?;
     let identity = channel.identity();
-    let is_allowed = |who: &Identity| who.role() == Role::Router || region::is_peer(&own, who);
+    let is_allowed = |who: &Identity| {
+        who.role() == Role::Router && who.volume().is_none_or(|only| own.is_instance_of(only))
+            || region::is_peer(&own, who)
+    };
     if !identity.as_ref().is_some_and(is_allowed) {
         let why = "only a router or an instance of this volume may";
         tls::audit::refused(identity.as_ref(), &from, ACTION, why);

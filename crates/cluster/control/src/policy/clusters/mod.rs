@@ -7,7 +7,7 @@
 
 pub(crate) mod actions;
 pub(crate) mod hosts;
-mod ownership;
+pub(crate) mod ownership;
 mod placement;
 pub(crate) mod progress;
 pub(crate) mod rename;

@@ -1,9 +1,9 @@
-//! Keeps other callers from changing what a Kubernetes resource decides (rule C120).
+//! Keeps other callers from changing what a Kubernetes resource decides, and from speaking for its pods (rule C120).
 
 use registry::kubernetes::{self, OWNER};
 use registry::{BACKUP_RETENTION, ClusterChange, DbCluster, Problem};
 
-use super::validate::invalid;
+use super::validate::{invalid, require};
 
 /// The operator begins each request by restating or removing the owner. This prevents mistakes; it is no access
 /// control, since only administrators may change a cluster at all.
@@ -24,4 +24,20 @@ pub(super) fn check(cluster: &DbCluster, changes: &[ClusterChange]) -> Result<()
         Some(refusal) if !is_owners && !changes.iter().all(is_free) => Err(invalid(refusal)),
         _ => Ok(()),
     }
+}
+
+/// A daemon's name passes from one namespace to another, while the first may keep its certificate.
+pub(crate) fn check_daemon<'a>(
+    mut clusters: impl Iterator<Item = &'a DbCluster>,
+    daemon: &str,
+    volume: &str,
+) -> Result<(), Problem> {
+    let is_its_pod = |instance: &registry::DbInstance| {
+        instance.process == daemon && instance.listener.host == kubernetes::HOST
+    };
+    let holder = clusters.find(|cluster| cluster.instances.iter().any(is_its_pod));
+    require(
+        holder.is_none_or(|cluster| cluster.name == registry::NameSuffix::split(volume).0),
+        || format!("the name {daemon} belongs to an instance of another cluster"),
+    )
 }

@@ -415,3 +415,14 @@ fn a_class_goes_where_it_fits_and_waits_for_a_host_that_has_not_reported() {
     assert_eq!(add(&mut world, 2), ("c".to_owned(), Some(16)));
     assert_eq!(add(&mut world, 3).1, Some(4));
 }
+
+#[test]
+fn no_other_volume_takes_the_name_of_a_pods_daemon() {
+    let mut world = World::new("1");
+    world.create("main", None, &["one"]).expect("valid");
+    let mut cluster = world.main().clone();
+    cluster.instances[0].listener.host = registry::kubernetes::HOST.to_owned();
+    let may =
+        |volume| super::ownership::check_daemon([&cluster].into_iter(), "one", volume).is_ok();
+    assert_eq!(["main", "other"].map(may), [true, false]);
+}

@@ -1,0 +1,43 @@
+//! Which source and which resource a volume is being made for, until its cluster's record says so.
+
+use anyhow::Result;
+use registry::{Client, DeleteVolume, DocumentWrite};
+use serde::{Deserialize, Serialize};
+
+#[derive(PartialEq, Eq, Serialize, Deserialize)]
+pub struct Origin {
+    pub source: String,
+    /// Its uid.
+    pub resource: Option<String>,
+}
+
+fn key(volume: &str) -> String {
+    format!("kubernetes/origins/{volume}")
+}
+
+pub fn read(control: &Client, volume: &str) -> Result<Option<Origin>> {
+    Ok(control
+        .document(&key(volume))?
+        .map(|document| serde_json::from_value(document.value))
+        .transpose()?)
+}
+
+pub fn write(control: &Client, volume: &str, origin: Option<Origin>) -> Result<()> {
+    if read(control, volume)? != origin {
+        let value = origin.map(serde_json::to_value).transpose()?;
+        control.write_documents(vec![DocumentWrite { key: key(volume), expected: None, value }])?;
+    }
+    Ok(())
+}
+
+/// For a volume that never got its record. It is deleted if the resource with this uid has made it.
+pub fn abandon(control: &Client, name: &str, deleter: Option<&str>) -> Result<()> {
+    let Some(origin) = read(control, name)? else { return Ok(()) };
+    if let Some(volume) = control.volumes()?.into_iter().find(|volume| volume.name == name) {
+        if deleter.is_none() || origin.resource.as_deref() != deleter {
+            return Ok(());
+        }
+        control.delete_volume(volume.id, &DeleteVolume { force: false })?;
+    }
+    write(control, name, None)
+}
