@@ -29,12 +29,14 @@ help:
 	@echo "make run             Start a local cluster in $(DIR) (DIR=... PG=18 ENGINE=mysql ARGS='--port 6000')"
 	@echo "make build           Build the release binary and the preload library"
 	@echo "make deb             Build the Debian package, with units, completions and manual pages"
+	@echo "make image           Build the container image for Kubernetes, without a registry"
 	@echo "make console         Rebuild the web console's committed bundle from console/src"
 	@echo "make test            Run the unit, integration and end-to-end tests (ARGS=FILTER, JOBS=N)"
 	@echo "make test-full       Run all cases, seeds and rounds, then test-upgrade and PostgreSQL's own suites"
 	@echo "make test-postgres   Run only PostgreSQL's regression, isolation and contrib suites (ARGS=SUITE)"
 	@echo "make test-mariadb    Run only MariaDB's InnoDB tests (ARGS=WORD)"
 	@echo "make test-drivers    Run psycopg's and asyncpg's suites through write forwarding"
+	@echo "make test-kubernetes Test the chart and the operator on three nodes (bench-kubernetes times them)"
 	@echo "make test-upgrade    Test upgrades from the releases, built from git history (RELEASES=0.2.0 for one)"
 	@echo "make test-large      Test gigabyte-sized databases and values"
 	@echo "make test-groups     Run the end-to-end and large tests with many protection groups"
@@ -299,6 +301,7 @@ ifeq ($(ARGS),)
 	$(MAKE) --no-print-directory test-install
 	$(MAKE) --no-print-directory test-mariadb
 	$(MAKE) --no-print-directory test-drivers
+	$(MAKE) --no-print-directory test-kubernetes
 endif
 	$(MAKE) --no-print-directory test-postgres
 	$(MAKE) --no-print-directory test-postgres PG=17

@@ -1,14 +1,23 @@
 # The container image, and the tools of the Kubernetes tests.
-.PHONY: operator image install-image-tools install-helm install-kubernetes lint-kubernetes-shell
+.PHONY: image-files image test-kubernetes bench-kubernetes install-image-tools install-helm install-kubernetes lint-kubernetes-shell
 
 IMAGE ?= localhost/sixfold:$(shell sed -n '/^version = /{s/.*"\(.*\)"/\1/p;q}' Cargo.toml)
 IMAGE_FILES := sixfold sixfold-operator libsixfold_shim.so libsixfold_mysql_shim.so
 
-operator:
-	$(CARGO) build --release --locked -p sixfold-operator
+# In one build: the operator alone would compile the shared crates again with other features.
+image-files:
+	$(CARGO) build --release --locked $(addprefix -p sixfold-,sixfold shim mysql-shim operator)
 
-image: install-image-tools build operator
+image: install-image-tools image-files
 	deploy/kubernetes/build-image target/image/sixfold.tar $(IMAGE) $(addprefix target/release/,$(IMAGE_FILES))
+
+test-kubernetes: install install-mysql install-kubernetes install-image-tools
+	$(CARGO) build --locked --workspace
+	$(CARGO) test --locked --workspace --test e2e -- --ignored --nocapture --test-threads=1 kubernetes::full::$(ARGS)
+
+bench-kubernetes: install install-kubernetes install-image-tools image-files
+	$(CARGO) build --locked --workspace
+	target/debug/kubernetes target/release $(ARGS)
 
 install-image-tools:
 	@missing=""; \
@@ -16,14 +25,14 @@ install-image-tools:
 	[ -n "$$missing" ] || exit 0; \
 	$(call apt_install,$$missing)
 
-install-test: install-helm
+install-test: install-kubernetes
 install-helm:
 	@! [ -x target/helm/bin/helm ] || exit 0; \
 	if ! command -v micromamba >/dev/null; then echo "Missing: micromamba, which installs helm." >&2; $(UNAVAILABLE); fi; \
 	echo "installing helm"; \
 	micromamba create --yes --quiet --prefix "$(CURDIR)/target/helm" --channel conda-forge kubernetes-helm || $(UNAVAILABLE)
 
-# For tests/shell/kubernetes/cluster.
+# For tests/shell/kubernetes/cluster, and the API server of `make test`.
 install-kubernetes: install-test-packages install-helm target/kubernetes/installed
 target/kubernetes/installed: tests/shell/kubernetes/install
 	@if ! command -v micromamba >/dev/null; then echo "Missing: micromamba, which installs Kubernetes." >&2; $(UNAVAILABLE); fi; \
@@ -35,5 +44,5 @@ target/kubernetes/installed: tests/shell/kubernetes/install
 # lint-shell installs shellcheck.
 lint ci-tools: lint-kubernetes-shell
 lint-kubernetes-shell: lint-shell
-	shellcheck --external-sources deploy/kubernetes/build-image \
+	shellcheck --external-sources deploy/kubernetes/build-image deploy/kubernetes/chart/files/start-etcd \
 	  $(addprefix tests/shell/kubernetes/,cluster common.sh control-plane install node volumes)

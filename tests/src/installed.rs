@@ -36,6 +36,17 @@ pub fn mariadb() -> bool {
     program(&std::env::var("SIXFOLD_MARIADBD").unwrap_or_else(|_| "/usr/sbin/mariadbd".to_owned()))
 }
 
+/// Helm and Kubernetes' programs.
+#[must_use]
+pub fn kubernetes() -> bool {
+    report(
+        ["kubernetes/installed", "helm/bin/helm"]
+            .iter()
+            .all(|file| target_dir().join(file).exists()),
+        "Kubernetes",
+    )
+}
+
 /// The S3 server.
 #[must_use]
 pub fn minio() -> bool {

@@ -89,3 +89,13 @@ fn fill(dir: &Path) -> Result<()> {
     }
     Ok(())
 }
+
+/// The median and the range of the rounds' times.
+///
+/// # Errors
+/// When there are none.
+pub fn spread(mut times: Vec<std::time::Duration>) -> anyhow::Result<String> {
+    times.sort();
+    let Some((least, most)) = times.first().zip(times.last()) else { anyhow::bail!("no rounds") };
+    Ok(format!("median {:.2?}, from {least:.2?} to {most:.2?}", times[times.len() / 2]))
+}

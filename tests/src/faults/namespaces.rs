@@ -95,18 +95,7 @@ impl Namespaces {
     /// # Errors
     /// When the thread cannot go there.
     pub fn on<T: Send>(&self, host: &str, work: impl FnOnce() -> T + Send) -> Result<T> {
-        let path = self.path(host);
-        let namespace = File::open(&path).with_context(|| format!("open {path}"))?;
-        let work = move || {
-            // SAFETY: setns(2) touches no memory of ours, and the descriptor is open.
-            let entered = unsafe { libc::setns(namespace.as_raw_fd(), libc::CLONE_NEWNET) };
-            ensure!(entered == 0, "enter {path}: {}", std::io::Error::last_os_error());
-            Ok(work())
-        };
-        std::thread::scope(|scope| match scope.spawn(work).join() {
-            Ok(done) => done,
-            Err(panic) => std::panic::resume_unwind(panic),
-        })
+        inside(&self.path(host), work)
     }
 
     /// Pulls a host's cable.
@@ -193,4 +182,19 @@ fn remove_left() {
             remove(&name);
         }
     }
+}
+
+/// Does something in a thread that is in the network namespace at this path.
+pub(crate) fn inside<T: Send>(path: &str, work: impl FnOnce() -> T + Send) -> Result<T> {
+    let namespace = File::open(path).with_context(|| format!("open {path}"))?;
+    let work = move || {
+        // SAFETY: setns(2) touches no memory of ours, and the descriptor is open.
+        let entered = unsafe { libc::setns(namespace.as_raw_fd(), libc::CLONE_NEWNET) };
+        ensure!(entered == 0, "enter {path}: {}", std::io::Error::last_os_error());
+        Ok(work())
+    };
+    std::thread::scope(|scope| match scope.spawn(work).join() {
+        Ok(done) => done,
+        Err(panic) => std::panic::resume_unwind(panic),
+    })
 }

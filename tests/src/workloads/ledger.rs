@@ -12,6 +12,8 @@ use anyhow::{Context, Result, ensure};
 use postgres::config::TargetSessionAttrs;
 use postgres::{Client, NoTls};
 
+/// After a longer pause, commits count as not resuming.
+const PAUSE_MAX: Duration = Duration::from_secs(180);
 /// A paced client's rest after each transaction.
 const REST: Duration = Duration::from_millis(50);
 /// How long paced clients keep their full speed after a test has waited for them.
@@ -129,6 +131,25 @@ impl Ledger {
             std::thread::sleep(Duration::from_millis(10));
         }
         Ok(())
+    }
+
+    /// Does something, and also returns the longest time meanwhile in which no commit was acknowledged.
+    ///
+    /// # Errors
+    /// Those of the work, or when commits do not resume.
+    pub fn longest_pause<T>(&self, work: impl FnOnce() -> Result<T> + Send) -> Result<(Duration, T)>
+    where
+        T: Send,
+    {
+        std::thread::scope(|scope| {
+            let (work, mut longest) = (scope.spawn(work), Duration::ZERO);
+            while !work.is_finished() {
+                let begun = Instant::now();
+                self.wait_for_progress(1, PAUSE_MAX)?;
+                longest = longest.max(begun.elapsed());
+            }
+            Ok((longest, work.join().ok().context("the work panicked")??))
+        })
     }
 
     /// Asks the clients to stop without waiting for them.

@@ -44,6 +44,7 @@ mod input;
 mod insight;
 mod install;
 mod installation;
+mod kubernetes;
 mod large;
 mod lifecycle;
 mod manual;

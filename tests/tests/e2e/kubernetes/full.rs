@@ -1,0 +1,263 @@
+//! On three nodes, with backup and encryption. `make test-kubernetes` runs this.
+
+use anyhow::{Context as _, Result, ensure};
+use tests::Ledger;
+use tests::cluster::kubernetes::Nodes;
+use tests::cluster::systemd::eventually;
+use tests::cluster::{PATIENCE, sixfold_binary};
+use tests::hard::value;
+
+const MANUAL: &str = include_str!("../../../../docs/deploy/kubernetes.md");
+const SIXFOLD: &str = "kubectl -n sixfold exec deploy/sixfold-api -- sixfold";
+
+type Step = (&'static str, fn(&Nodes) -> Result<()>);
+
+const UNDER_THE_LEDGER: &[Step] = &[
+    ("the writer's pod", |nodes| nodes.delete_writer("shop")),
+    ("a zone's storage pods", |nodes| delete(nodes, "pods -l sixfold.io/zone=a")),
+    ("an etcd pod", |nodes| delete(nodes, "pod/sixfold-etcd-0")),
+    ("the operator's pods", |nodes| delete(nodes, "pods -l app.kubernetes.io/component=operator")),
+    ("a failover without the operator", fails_over_alone),
+    ("lost volumes", |nodes| delete(nodes, "{pvc/data-,pod/}sixfold-{etcd-1,storage-b-0}")),
+    ("a switchover and a restart", changes),
+    ("a drain", drains),
+    ("helm upgrade", upgrades),
+    ("a lost node", loses_a_node),
+];
+const AFTERWARDS: &[Step] = &[
+    ("copies", copies),
+    ("MariaDB, an import and a pause", imports),
+    ("a lost control store", recovers),
+    ("helm uninstall", reinstalls),
+];
+
+#[test]
+#[ignore = "needs root and builds the image; run `make test-kubernetes`"]
+fn a_ledger_loses_nothing_on_three_nodes() -> Result<()> {
+    let nodes = &Nodes::start(sixfold_binary().parent().context("a directory")?)?;
+    nodes.load("next")?;
+    nodes.inside(|| {
+        nodes.install("")?;
+        let first_steps = from_manual("helm install")?.replace("helm install", "# ").replace("psql", "psql -Atc 'select 6 * 7'");
+        ensure!(nodes.sh(&first_steps)?.ends_with("\n42"));
+        whole(nodes)?;
+        nodes.sh(&format!(
+            r#"echo '{}' > "$DIR/ca.crt"; export PGSSLMODE=verify-full PGSSLROOTCERT=$DIR/ca.crt
+            pgbench --initialize {writer}; pgbench --client 4 --transactions 200 {writer}; pgbench --no-vacuum --select-only {}"#,
+            nodes.secret("shop-app", "ca.crt")?, nodes.secret("shop-app", "reader-uri")?, writer = nodes.secret("shop-app", "uri")?
+        ))?;
+        assert_eq!(nodes.sh("kubectl get sfc/shop -o 'jsonpath={.status.members[*].zone}' | xargs -n1 | sort | xargs")?, "zone-a zone-b zone-c");
+
+        Ledger::create(&mut nodes.connect("shop")?)?;
+        let ledger = Ledger::connecting(&nodes.login("shop")?, 0, 2).paced();
+        for (name, step) in UNDER_THE_LEDGER {
+            eprintln!("{name}");
+            ledger.wait_for_progress(50, PATIENCE)?;
+            step(nodes).and_then(|()| whole(nodes)).context(*name)?;
+        }
+        ledger.wait_for_progress(50, PATIENCE)?;
+        let promises = ledger.stop();
+        for (name, step) in AFTERWARDS {
+            eprintln!("{name}");
+            step(nodes).and_then(|()| whole(nodes)).context(*name)?;
+            promises.verify(&mut eventually(|| nodes.connect("shop"))?)?;
+        }
+        Ok(())
+    })
+}
+
+/// The manual's block of commands that has this text.
+fn from_manual(text: &str) -> Result<&'static str> {
+    MANUAL
+        .split("```")
+        .filter_map(|block| block.strip_prefix("sh\n"))
+        .find(|block| block.contains(text))
+        .context("not in the manual")
+}
+
+fn whole(nodes: &Nodes) -> Result<()> {
+    nodes.until("kubectl -n sixfold get statefulsets,deployments -l app.kubernetes.io/component -o 'jsonpath={.items[*].status.readyReplicas}'", "3 3 2 2 2 1 2")?;
+    nodes.reconciled("shop")
+}
+
+fn delete(nodes: &Nodes, what: &str) -> Result<()> {
+    nodes.sh(&format!("kubectl -n sixfold delete {what} --timeout 3m")).map(drop)
+}
+
+/// The writer's pod and node.
+fn writer(nodes: &Nodes) -> Result<(String, String)> {
+    let pod = nodes.get("sfc/shop", ".status.writer")?;
+    nodes.get(&format!("pod/{pod}"), ".spec.nodeName").map(|node| (pod, node))
+}
+
+fn writes(nodes: &Nodes) -> Result<()> {
+    eventually(|| {
+        Ok(nodes
+            .connect("shop")?
+            .batch_execute("update pgbench_branches set bbalance = bbalance + 1")?)
+    })
+}
+
+fn fails_over_alone(nodes: &Nodes) -> Result<()> {
+    let (pod, _) = writer(nodes)?;
+    nodes.sh("kubectl -n sixfold scale deployment sixfold-operator --replicas 0")?;
+    nodes
+        .until("kubectl -n sixfold get pods -l app.kubernetes.io/component=operator -o name", "")?;
+    nodes.sh(&format!("kubectl delete pod {pod}"))?;
+    writes(nodes)?;
+    nodes.sh("kubectl -n sixfold scale deployment sixfold-operator --replicas 2")?;
+    eventually(|| nodes.sh(&format!("kubectl wait pod/{pod} --for condition=Ready"))).map(drop)
+}
+
+fn changes(nodes: &Nodes) -> Result<()> {
+    let before = writer(nodes)?;
+    nodes.sh("kubectl annotate sfc/shop sixfold.io/switchover=any")?;
+    nodes.apply("Cluster", "shop", "instances: 3, parameters: {max_connections: 77}")?;
+    nodes.reconciled("shop")?;
+    ensure!(writer(nodes)? != before, "the writer has stayed");
+    ensure!(value::<String>(&mut nodes.connect("shop")?, "show max_connections")? == "77");
+    Ok(())
+}
+
+fn drains(nodes: &Nodes) -> Result<()> {
+    let (_, node) = writer(nodes)?;
+    nodes.sh(&format!("kubectl drain {node} --delete-emptydir-data --timeout 3m"))?;
+    nodes.sh("kubectl events --for sfc/shop | grep 'node is being drained'")?;
+    writes(nodes)?;
+    let eviction =
+        r#"{"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": "'$pod'"}}"#;
+    let third = nodes.sh(&format!(
+        "pod=$(kubectl -n sixfold get pods -l sixfold.io/zone --field-selector status.phase=Running -o 'jsonpath={{.items[0].metadata.name}}')
+        kubectl create --raw /api/v1/namespaces/sixfold/pods/$pod/eviction -f - <<< '{eviction}'"
+    ));
+    super::refused(third, "disruption budget")?;
+    nodes.sh(&format!("kubectl uncordon {node}")).map(drop)
+}
+
+fn upgrades(nodes: &Nodes) -> Result<()> {
+    let (old_writer, _) = writer(nodes)?;
+    super::refused(nodes.sh("helm upgrade sixfold deploy/kubernetes/chart -n sixfold --set encryption.keySecret=key"), "turn backup off")?;
+    nodes.install("--set image.tag=next")?;
+    nodes.reconciled("shop")?;
+    nodes.until("kubectl get pods -A -o 'jsonpath={.items[*].spec.containers[*].image}' | xargs -n1 | sort -u", "localhost/sixfold:next")?;
+    let order = nodes.sh(
+        "kubectl get pods -A -l 'app.kubernetes.io/component in (control,storage,instance)' \
+        --sort-by .metadata.creationTimestamp -o 'jsonpath={.items[*].metadata.name}'",
+    )?;
+    let mut groups: Vec<_> = order.split(' ').filter_map(|pod| pod.rsplit('-').nth(1)).collect();
+    groups.dedup();
+    ensure!(
+        groups == ["control", "a", "b", "c", "shop"] && order.ends_with(&old_writer),
+        "{order}"
+    );
+    Ok(())
+}
+
+fn loses_a_node(nodes: &Nodes) -> Result<()> {
+    let (pod, node) = writer(nodes)?;
+    let number = node.trim_start_matches("node");
+    nodes.control("cut", number)?;
+    writes(nodes)?;
+    eventually(|| {
+        nodes.sh(&format!("kubectl wait pods --field-selector metadata.name={pod},spec.nodeName!={node} --for condition=Ready"))
+    })?;
+    nodes.control("join", number).map(drop)
+}
+
+fn copies(nodes: &Nodes) -> Result<()> {
+    let mut shop = nodes.connect("shop")?;
+    shop.batch_execute("create table steps as select 1 as step")?;
+    nodes.apply("Snapshot", "first", "cluster: shop, deletionPolicy: Delete")?;
+    nodes.sh("kubectl wait sfs/first --for condition=Ready --timeout 3m")?;
+    shop.batch_execute("update steps set step = 2")?;
+    let time: String = value(&mut shop, "select now()::text")?;
+    shop.batch_execute("update steps set step = 3")?;
+    let sources = [
+        "restore: {cluster: shop, snapshot: first}",
+        &format!("restore: {{cluster: shop, time: '{time}'}}"),
+        "clone: {cluster: shop}",
+    ];
+    for (step, source) in (1..).zip(sources) {
+        nodes.apply(
+            "Cluster",
+            &format!("copy{step}"),
+            &format!("deletionPolicy: Delete, source: {{{source}}}"),
+        )?;
+    }
+    for step in 1..=3 {
+        nodes.reconciled(&format!("copy{step}"))?;
+        let found: String = value(
+            &mut nodes.connect(&format!("copy{step}"))?,
+            "select step || ' ' || current_setting('max_connections') from steps",
+        )?;
+        ensure!(found == format!("{step} 100"), "copy {step} has {found}");
+    }
+    // A finished copy whose spec is refused must not pass for that of a corrected source.
+    nodes.apply(
+        "Cluster",
+        "wrong",
+        "deletionPolicy: Delete, engine: mysql, source: {clone: {cluster: copy1}}",
+    )?;
+    nodes.shows("wrong", "the data belongs to PostgreSQL")?;
+    nodes.apply("Cluster", "wrong", "deletionPolicy: Delete, source: {clone: {cluster: copy2}}")?;
+    nodes.shows("wrong", "already has data, from a clone of copy1")?;
+    nodes.sh("kubectl delete sfc/wrong --timeout 3m")?;
+    ensure!(!nodes.sh(&format!("{SIXFOLD} volume list"))?.contains("wrong"));
+
+    nodes.apply("Snapshot", "kept", "cluster: shop")?;
+    nodes
+        .sh("kubectl wait sfs/kept --for condition=Ready --timeout 3m; kubectl delete sfs/kept")?;
+    nodes.apply("Snapshot", "kept", "cluster: shop")?;
+    nodes
+        .until("kubectl get sfs/kept -o 'jsonpath={.status.conditions[0].reason}'", "NameTaken")?;
+    nodes.sh("kubectl delete sfc/copy{1..3} sfs/first --timeout 3m")?;
+    ensure!(
+        !nodes.sh(&format!("{SIXFOLD} snapshot list --volume default--shop"))?.contains("first")
+    );
+    Ok(())
+}
+
+fn imports(nodes: &Nodes) -> Result<()> {
+    let sql = |name: &str, text: &str| {
+        nodes.sh(&format!(
+            "mariadb --no-defaults -h {name}-rw -u root -p{} app -Ne '{text}'",
+            nodes.secret(&format!("{name}-app"), "password")?
+        ))
+    };
+    let spec = |cutover| {
+        format!(
+            "user: root, autoPause: 5s, source: {{import: {{uriSecret: {{name: source}}, cutover: {cutover}}}}}"
+        )
+    };
+    nodes.apply("Cluster", "old", "engine: mysql")?;
+    nodes.reconciled("old")?;
+    sql("old", "CREATE TABLE t (n INT PRIMARY KEY) SELECT 1 AS n")?;
+    nodes.sh(&format!(
+        "kubectl create secret generic source --from-literal uri={}",
+        nodes.secret("old-app", "uri")?.trim_end_matches("/app")
+    ))?;
+    nodes.apply("Cluster", "new", &spec(false))?;
+    nodes.shows("new", "caught up")?;
+    sql("old", "INSERT INTO t VALUES (2)")?;
+    nodes.apply("Cluster", "new", &spec(true))?;
+    nodes.shows("new", r#""state":"Paused""#)?;
+    nodes.until("kubectl get pod new-1 --ignore-not-found", "")?;
+    ensure!(sql("new", "SELECT SUM(n) FROM t")? == "3");
+    nodes.sh("kubectl delete sfc old new").map(drop)
+}
+
+/// The record of a cluster without a resource comes back from the operator's copy.
+fn recovers(nodes: &Nodes) -> Result<()> {
+    nodes.sh(&format!("{SIXFOLD} cluster create other"))?;
+    nodes.sh(from_manual("control recover")?)?;
+    eventually(|| nodes.sh(&format!("{SIXFOLD} cluster reboot other other-1")))?;
+    writes(nodes)
+}
+
+fn reinstalls(nodes: &Nodes) -> Result<()> {
+    nodes.sh("helm uninstall sixfold -n sixfold")?;
+    nodes.until("kubectl -n sixfold get pods -o name", "")?;
+    nodes.install("--set image.tag=next")?;
+    eventually(|| nodes.sh("kubectl -n sixfold wait pod/rds--other-1 --for condition=Ready"))?;
+    writes(nodes)
+}

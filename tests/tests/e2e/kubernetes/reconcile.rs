@@ -1,0 +1,232 @@
+//! What the operator makes of resources and of the control plane's records.
+
+use anyhow::{Context as _, Result, ensure};
+use tests::cluster::systemd::eventually;
+
+use super::refused;
+use super::without_nodes::WithoutNodes;
+
+const PODS: &str = "kubectl get pods -A -o 'jsonpath={.items[*].metadata.name}'";
+
+#[test]
+fn resources_become_objects_and_data_outlives_them() -> Result<()> {
+    if !tests::installed::kubernetes() {
+        return Ok(());
+    }
+    let mut site = WithoutNodes::start()?;
+    let steps = [
+        creates,
+        repairs,
+        refuses,
+        protects,
+        retains,
+        runs_other_clusters,
+        renews,
+        asks_cert_manager,
+    ];
+    let outcome = steps.into_iter().try_for_each(|step| step(&mut site));
+    outcome.with_context(|| site.sh(r#"tail -n 40 "$DIR/operator.log""#).unwrap_or_default())
+}
+
+fn creates(site: &mut WithoutNodes) -> Result<()> {
+    site.sh("kubectl create secret generic own --from-literal 'password=p@ss/w:rd'")?;
+    site.apply(
+        "Cluster",
+        "shop",
+        "instances: 3, parameters: {jit: off}, passwordSecret: {name: own}",
+    )?;
+    site.until(PODS, "shop-1 shop-2 shop-3")?;
+    let objects = "kubectl get services,deployments,pdb,networkpolicies -l sixfold.io/cluster=shop -o 'jsonpath={.items[*].metadata.name}'";
+    site.until(objects, "shop-instances shop-ro shop-rw shop-router shop-replica shop-router shop-writer shop-database")?;
+    assert_eq!(
+        site.secret("shop-app", "uri")?,
+        "postgresql://postgres:p%40ss%2Fw%3Ard@shop-rw.default.svc:5432/app"
+    );
+    assert_eq!(
+        site.get("pod/shop-2", ".spec.volumes[*].secret.secretName")?,
+        "shop-2-identity shop-server"
+    );
+    let shown = site.sh(&site.sixfold("cluster show default--shop"))?;
+    ensure!(shown.contains("jit = off") && shown.contains("shop-ro.default.svc:5432"), "{shown}");
+    site.shows("shop", "shop-1: its pod is not running yet")?;
+
+    site.sh("kubectl scale sfc/shop --replicas 2; kubectl delete pod/shop-1 service/shop-rw --wait=false")?;
+    site.until(PODS, "shop-1 shop-2")?;
+    site.until(
+        objects,
+        "shop-instances shop-ro shop-rw shop-router shop-router shop-writer shop-database",
+    )
+}
+
+/// Also after a restart, from the last spec that was accepted.
+fn repairs(site: &mut WithoutNodes) -> Result<()> {
+    site.apply(
+        "Cluster",
+        "shop",
+        "instances: 2, resources: {requests: {cpu: 2}, limits: {cpu: 1}}",
+    )?;
+    site.shows("shop", "less than or equal to cpu limit")?;
+    site.kill_operator()?;
+    site.sh("kubectl delete pod/shop-2")?;
+    site.install("")?;
+    site.until(
+        "kubectl get pod/shop-2 -o 'jsonpath={.spec.containers[0].resources.requests.cpu}'",
+        "100m",
+    )?;
+    site.sh("kubectl set selector service/shop-rw wrong=pods")?;
+    site.until("kubectl get service/shop-rw -o 'jsonpath={.spec.selector.wrong}'", "")
+}
+
+fn refuses(site: &mut WithoutNodes) -> Result<()> {
+    for (name, spec, text) in [
+        ("a--b", "", "single hyphens"),
+        ("bad", "instances: 17", "spec.instances"),
+        ("bad", "engine: oracle", "spec.engine"),
+        ("bad", "source: {}", "exactly one"),
+        ("bad", "source: {clone: {cluster: other--shop}}", "spec.source.clone.cluster"),
+        ("bad", "source: {import: {uriSecret: {name: own}}}", "needs spec.user"),
+    ] {
+        refused(site.apply("Cluster", name, spec), text)?;
+    }
+    site.sh("kubectl create secret generic bad-app --from-literal password=mine")?;
+    for (spec, text) in [
+        ("version: 9", "spec.version: the image has only"),
+        ("parameters: {work_mem: plenty}", "work_mem"),
+        ("parameters: {work_mem: [1]}", "spec.parameters.work_mem: expected"),
+        ("parameters: {config-file: /dev/null}", "`config-file` is not the name"),
+        ("parameters: {'config_file=/dev/null#': 1}", "null#` is not the name"),
+        ("autoPause: soon", "spec.autoPause"),
+        ("source: {clone: {cluster: none}}", "has no cluster none"),
+        ("source: {restore: {cluster: shop}}", "backup is off"),
+        ("user: a, source: {import: {uriSecret: {name: own, key: password}}}", "may not import"),
+        ("", "Secret bad-app exists and is not this cluster's"),
+    ] {
+        site.apply("Cluster", "bad", spec)?;
+        site.shows("bad", text)?;
+    }
+    site.sh("kubectl delete sfc/bad")?;
+    assert_eq!(site.secret("bad-app", "password")?, "mine");
+    Ok(())
+}
+
+/// From the command line, the RDS API, and another cluster's router.
+fn protects(site: &mut WithoutNodes) -> Result<()> {
+    let key =
+        site.sh(&site.sixfold("access-key create test --json"))?.parse::<serde_json::Value>()?;
+    for action in
+        ["ModifyDBCluster&NewDBClusterIdentifier=other", "DeleteDBCluster&SkipFinalSnapshot=true"]
+    {
+        let answer = site.sh(&format!(
+        "curl -s --noproxy '*' --aws-sigv4 aws:amz:us-east-1:rds -u {}:{} http://{} -d 'Action={action}&DBClusterIdentifier=default--shop'",
+        key["access_key"]["id"], key["access_key"]["secret"], site.api
+    ))?;
+        ensure!(answer.contains("belongs to a Kubernetes resource"), "{answer}");
+    }
+    site.mount("shop-router-identity", "router")?;
+    let router = registry::Client::with_credentials(
+        &site.control,
+        Some(tls::Credentials::load(&site.dir.path().join("router"))?),
+    );
+    assert_eq!(
+        router.routes("kubernetes.default--shop", None)?.content.map(|routes| routes.len()),
+        Some(2)
+    );
+    ensure!(
+        router.volumes().is_err()
+            && ["kubernetes", "kubernetes.other"]
+                .iter()
+                .all(|name| router.routes(name, None).is_err())
+    );
+    for words in [
+        "cluster delete default--shop --yes",
+        "cluster stop default--shop",
+        "cluster modify default--shop --set jit=on",
+    ] {
+        refused(site.sh(&site.sixfold(words)), "kubectl -n default edit clusters.sixfold.io shop")?;
+    }
+    Ok(())
+}
+
+fn retains(site: &mut WithoutNodes) -> Result<()> {
+    site.shows("shop", r#""volume""#)?;
+    let volume = site.get("sfc/shop", ".status.volume")?;
+    site.kill_operator()?;
+    site.sh("kubectl delete sfc/shop")?;
+    // It never gets the data, so it must not delete it either.
+    site.apply("Cluster", "shop", "deletionPolicy: Delete, source: {clone: {cluster: other}}")?;
+    site.install("")?;
+    site.shows("shop", "this name already has data")?;
+    site.sh("kubectl delete sfc/shop --timeout 3m")?;
+    site.until("kubectl get pods,services,secrets -l sixfold.io/cluster=shop -o name", "")?;
+
+    site.apply("Cluster", "shop", "deletionPolicy: Delete")?;
+    site.shows("shop", &volume)?;
+    site.sh("kubectl delete sfc/shop --timeout 3m")?;
+    let volumes: serde_json::Value = site.sh(&site.sixfold("volume list --json"))?.parse()?;
+    assert_eq!(volumes["volumes"], serde_json::json!([]));
+    site.until("kubectl get secrets -A -l sixfold.io/record -o name", "")
+}
+
+fn runs_other_clusters(site: &mut WithoutNodes) -> Result<()> {
+    site.sh(&site.sixfold("cluster create default--b --class db.t4g.small --no-wait"))?;
+    site.until(PODS, "rds--default--b-1")?;
+    assert_eq!(
+        site.get(
+            "-n sixfold pod/rds--default--b-1",
+            ".spec.containers[0].resources.limits.memory"
+        )?,
+        "2Gi"
+    );
+    site.apply("Cluster", "b", "deletionPolicy: Delete")?;
+    site.shows("b", "OwnedElsewhere")?;
+    site.sh("kubectl delete sfc/b --timeout 3m")?;
+    site.sh(&site.sixfold("cluster add-instance default--b --no-wait"))?;
+    site.until(PODS, "rds--default--b-1 rds--default--b-2")
+}
+
+/// With a longer duration, less than a third of it is left.
+fn renews(site: &mut WithoutNodes) -> Result<()> {
+    site.kill_operator()?;
+    site.install("--set certificates.duration=2000d")?;
+    ["sixfold-etcd-identity", "rds--default--b-1-identity", "rds--default--b-server"]
+        .iter()
+        .try_for_each(|name| {
+            eventually(|| {
+                let certificate = tls::Certificate::from_pem(
+                    &site.secret(&format!("-n sixfold {name}"), "tls.crt")?,
+                );
+                ensure!(
+                    certificate
+                        .and_then(|found| found.remaining())
+                        .is_some_and(|left| left.as_secs() > 1900 * 86_400),
+                    "{name} is not renewed"
+                );
+                Ok(())
+            })
+        })
+}
+
+fn asks_cert_manager(site: &mut WithoutNodes) -> Result<()> {
+    site.kill_operator()?;
+    site.sh("kubectl apply -f tests/shell/kubernetes/certificate-crd.yaml")?;
+    site.install("--set=certificates.certManager.{internal=inner,etcd=store,server=outer}")?;
+    site.apply("Cluster", "signed", "")?;
+    site.shows("signed", "cert-manager has not issued")?;
+    let orders = "kubectl -n sixfold get certificates -l sixfold.io/record=default--signed -o 'jsonpath={.items[*].spec.issuerRef.name} {.items[*].spec.uris[*]}'";
+    site.until(orders, "inner inner outer sixfold://instance/default--signed/signed-1 sixfold://router/default--signed/pods")?;
+
+    // What cert-manager would do.
+    let order = "-n sixfold certificate/signed-1-identity.default";
+    let (ca, identity) = (tls::Signer::generate()?, "instance/default--signed/signed-1".parse()?);
+    let [certificate, key] =
+        ca.issue(Some(&identity), Vec::new(), &(0..=ca.certificate().not_after))?;
+    let mut metadata: serde_json::Value = site.get(order, ".spec.secretTemplate")?.parse()?;
+    metadata["name"] = site.get(order, ".spec.secretName")?.into();
+    let files = serde_json::json!({ "tls.crt": certificate, "tls.key": key, "ca.crt": ca.certificate_pem() });
+    let secret = serde_json::json!({ "apiVersion": "v1", "kind": "Secret", "metadata": metadata, "stringData": files });
+    let ready = r#"{"status": {"conditions": [{"type": "Ready", "status": "True"}]}}"#;
+    site.sh(&format!("kubectl -n sixfold create -f - <<< '{secret}'; kubectl patch {order} --type merge -p '{ready}'"))?;
+    eventually(|| site.sh("kubectl get pod/signed-1"))?;
+    assert_eq!(site.secret("signed-1-identity", "tls.crt")?, certificate.trim());
+    Ok(())
+}
