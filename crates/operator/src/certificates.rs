@@ -128,10 +128,9 @@ fn from_cert_manager(
     let ready = order.condition("Ready");
     let is_current = |secret: &Arc<Object>| {
         let found = secret.secret(CERTIFICATE).and_then(|pem| Certificate::from_pem(&pem));
-        ready["status"] == "True"
-            && found.is_some_and(|found| {
-                found.identity.map(|identity| identity.to_string()) == request.identity
-            })
+        found.filter(|found| found.remaining().is_some()).is_some_and(|found| {
+            found.identity.map(|identity| identity.to_string()) == request.identity
+        })
     };
     let message = format!(
         "cert-manager has not issued Certificate {}/{name}. {}",

@@ -55,6 +55,8 @@ const WALL_CLOCK: &[(&str, &str)] = &[
     ("crates/cluster/rds/src/time.rs", "the age of a signature, and the times of events"),
     ("crates/instance/daemon/src/process/directory.rs", "a name that is new"),
     ("crates/postgres/compute/src/auxiliary/free_space.rs", "times of files, of hints"),
+    ("crates/operator/src/api/client.rs", "times of events and conditions"),
+    ("crates/operator/src/api/lease.rs", "a renewal time, only compared for change"),
 ];
 const NO_WALL_CLOCK: &[(&str, &str)] = &[(
     "SystemTime::now",

@@ -1,7 +1,4 @@
 {{- /* What the schema cannot check. `lookup` finds nothing without a cluster, as in `helm template`. */}}
-{{- if and .Values.zones (or (ne (len .Values.zones) 3) (not .Values.topologyKey)) }}
-{{- fail "zones must name three values of topologyKey, or none" }}
-{{- end }}
 {{- if and .Values.backup.url .Values.backup.claim }}
 {{- fail "set backup.url or backup.claim, not both" }}
 {{- end }}

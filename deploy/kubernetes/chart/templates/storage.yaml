@@ -1,3 +1,6 @@
+{{- if and .Values.zones (or (ne (len .Values.zones) 3) (not .Values.topologyKey)) }}
+{{- fail "zones must name three values of topologyKey, or none" }}
+{{- end }}
 {{- range $position, $zone := list "a" "b" "c" }}
 {{- $labels := set (include "sixfold.labels" "storage" | fromJson) "sixfold.io/zone" $zone | toJson }}
 ---

@@ -224,8 +224,7 @@ fn asks_cert_manager(site: &mut WithoutNodes) -> Result<()> {
     metadata["name"] = site.get(order, ".spec.secretName")?.into();
     let files = serde_json::json!({ "tls.crt": certificate, "tls.key": key, "ca.crt": ca.certificate_pem() });
     let secret = serde_json::json!({ "apiVersion": "v1", "kind": "Secret", "metadata": metadata, "stringData": files });
-    let ready = r#"{"status": {"conditions": [{"type": "Ready", "status": "True"}]}}"#;
-    site.sh(&format!("kubectl -n sixfold create -f - <<< '{secret}'; kubectl patch {order} --type merge -p '{ready}'"))?;
+    site.sh(&format!("kubectl -n sixfold create -f - <<< '{secret}'"))?;
     eventually(|| site.sh("kubectl get pod/signed-1"))?;
     assert_eq!(site.secret("signed-1-identity", "tls.crt")?, certificate.trim());
     Ok(())
