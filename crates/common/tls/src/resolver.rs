@@ -97,7 +97,12 @@ mod tests {
         let resolve_later = |answer| {
             *resolver.0.0.0.lock().unwrap() = answer;
             resolver.answers().values_mut().for_each(|(_, asked)| *asked -= FRESH_FOR);
-            let timeout = NextTimeout { after: FRESH_FOR.into(), reason: ureq::Timeout::Resolve };
+            let timeout = NextTimeout {
+                after: FRESH_FOR.into(),
+                reason: ureq::Timeout::Resolve,
+                per_read: None,
+                per_write: None,
+            };
             let found = resolver.resolve(
                 &Uri::from_static("http://control:1/"),
                 &Config::default(),

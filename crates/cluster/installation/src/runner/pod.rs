@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use agent::pod::{PATH, PORT, Report, Task};
+use agent::pod::{PORT, Report, Task};
 use agent::{Files, Supervisor};
 use axum::Json;
 use axum::routing::post;
@@ -50,7 +50,7 @@ pub fn run_pod(
         mailbox.task = Some(task);
         std::future::ready(Json(mailbox.report.clone()))
     };
-    let routes = axum::Router::new().route(PATH, post(exchange));
+    let routes = axum::Router::new().route("/task", post(exchange));
     let _http = telemetry::serve_http_with(
         &format!("0.0.0.0:{PORT}"),
         &Metrics::new("pod", &name),
