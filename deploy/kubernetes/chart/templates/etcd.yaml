@@ -24,7 +24,7 @@ spec:
         - {{ include "sixfold.container" (list . "etcd") | indent 10 | trim }}
           args: [bash, -c, {{ .Files.Get "files/start-etcd" | quote }}]
           env:
-            - {name: MEMBERS, value: {{ include "sixfold.etcd" . | quote }}}
+            - {name: ENDPOINTS, value: {{ include "sixfold.etcd" . | quote }}}
             - {name: ETCD_NAME, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
             - {name: ETCD_DATA_DIR, value: /data/etcd}
             - {name: ETCD_LISTEN_CLIENT_URLS, value: "https://0.0.0.0:2379"}
