@@ -157,7 +157,11 @@ impl Host {
         });
         let copies: Vec<RecordCopy> = secrets
             .iter()
-            .filter_map(|secret| serde_json::from_str(&secret.secret(COPY_KEY)?).ok())
+            .filter_map(|secret| {
+let warn = |error: &serde_json::Error| {
+    tracing::warn!(secret = secret.name(), %error, "ignoring a damaged record copy");
+};
+serde_json::from_str(&secret.secret(COPY_KEY)?).inspect_err(warn).ok() })
             .collect();
         let installation = self.control.register_host(&HostRegistration {
             host: host.clone(),

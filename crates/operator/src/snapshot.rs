@@ -18,6 +18,8 @@ use crate::workers::Reconciler;
 
 /// The wait after a failure grows by a second each time, up to this.
 const RETRY_SECONDS_MAX: u64 = 60;
+/// An administrator can delete a snapshot, or its whole backup, without its resource.
+const CHECK_EVERY: Duration = Duration::from_secs(3600);
 
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
@@ -51,6 +53,11 @@ pub fn key(resource: &Object) -> String {
         )
     };
     resource.data["status"]["key"].as_str().map_or_else(derived, str::to_owned)
+}
+
+fn may_exist(bucket: &Store, key: &str) -> Result<bool> {
+    let (indexes, unreadable) = backup::catalog::indexes(bucket)?;
+    Ok(!unreadable.is_empty() || indexes.iter().any(|index| index.snapshots.contains_key(key)))
 }
 
 impl Snapshot {
@@ -120,10 +127,9 @@ impl Snapshot {
             let bucket = Store::open(&location(&self.context)?)?;
             let name = names::record(&self.namespace, &spec.cluster);
             // A backup that was deleted cannot be listed.
-            let (indexes, unreadable) = backup::catalog::indexes(&bucket)?;
-            let may_exist = !unreadable.is_empty()
-                || indexes.iter().any(|index| index.snapshots.contains_key(key));
-            if may_exist && let Some(found) = self.find(&bucket, &name, key)? {
+            if may_exist(&bucket, key)?
+                && let Some(found) = self.find(&bucket, &name, key)?
+            {
                 snapshots::delete(
                     &self.context.control,
                     &bucket,
@@ -151,7 +157,16 @@ impl Reconciler for Snapshot {
         } else if self.status.last(&resource)["time"].is_null() {
             self.take(&resource, &spec.cluster)
         } else {
-            Ok(Value::Null)
+            // A backup that cannot be read leaves the status as it is.
+            match location(&self.context)
+                .and_then(|at| may_exist(&Store::open(&at)?, &key(&resource)))
+            {
+                Ok(true) => Ok(Value::Null),
+                Ok(false) => {
+                    Err(refusal("Missing", "the backup no longer has this snapshot").into())
+                }
+                Err(_) => return Ok(Some(Duration::from_secs(RETRY_SECONDS_MAX))),
+            }
         };
         let ready = outcome.as_ref().map_or_else(Condition::of_error, |_| {
             Condition::met("Available", "the snapshot was taken")
@@ -163,6 +178,11 @@ impl Reconciler for Snapshot {
             &[("Ready", ready)],
         )?;
         self.failures += 1;
-        Ok(outcome.is_err().then(|| Duration::from_secs(self.failures.min(RETRY_SECONDS_MAX))))
+        let is_settled = !resource.is_deleted() && !self.status.last(&resource)["time"].is_null();
+        Ok(Some(if is_settled {
+            CHECK_EVERY
+        } else {
+            Duration::from_secs(self.failures.min(RETRY_SECONDS_MAX))
+        }))
     }
 }

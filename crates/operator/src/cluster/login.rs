@@ -23,7 +23,7 @@ const READ_EVERY: Duration = Duration::from_secs(10);
 pub struct UsersSecret(Option<(Arc<Object>, Instant)>);
 
 impl UsersSecret {
-    pub fn read(&mut self, scope: &Scope<'_>, name: &str, key: &str) -> Result<String> {
+    pub fn find(&mut self, scope: &Scope<'_>, name: &str, key: &str) -> Result<Option<String>> {
         self.0.take_if(|(secret, read)| secret.name() != name || read.elapsed() > READ_EVERY);
         if self.0.is_none() {
             self.0 = scope
@@ -31,7 +31,11 @@ impl UsersSecret {
                 .get(Kind::Secret, scope.namespace, name)?
                 .map(|secret| (secret, Instant::now()));
         }
-        let value = self.0.as_ref().and_then(|(secret, _)| secret.secret(key));
+        Ok(self.0.as_ref().and_then(|(secret, _)| secret.secret(key)))
+    }
+
+    pub fn read(&mut self, scope: &Scope<'_>, name: &str, key: &str) -> Result<String> {
+        let value = self.find(scope, name, key)?;
         let missing = || {
             refusal(
                 "SecretNotFound",
@@ -51,6 +55,7 @@ pub struct Login {
     pub user: String,
     pub database: Option<String>,
     password: String,
+    ca: Option<String>,
 }
 
 impl Login {
@@ -60,6 +65,7 @@ impl Login {
         home: &Home,
         spec: &Spec,
         (user, database): (String, Option<String>),
+        ca: Option<String>,
         given: &mut UsersSecret,
     ) -> Result<Login> {
         let stored = scope
@@ -79,7 +85,7 @@ impl Login {
             (1..=1000).contains(&password.len()) && !password.contains('\0'),
             invalid("passwordSecret", "a password has 1 to 1,000 bytes and no NUL")
         );
-        Ok(Login { user, database, password })
+        Ok(Login { user, database, password, ca })
     }
 
     pub fn master(&self, engine: &EngineVersion) -> Result<MasterUser> {
@@ -114,14 +120,10 @@ impl Login {
             ("username", self.user.clone()),
             (PASSWORD, self.password.clone()),
         ];
-        let ca = scope
-            .api
-            .cached(Kind::Secret, scope.namespace, &home.object("server"))
-            .and_then(|server| server.secret(TRUSTED));
         let secret = scope.apply(
             Kind::Secret,
             &home.object("app"),
-            objects::secret(values.into_iter().chain(ca.map(|ca| (TRUSTED, ca)))),
+            objects::secret(values.into_iter().chain(self.ca.clone().map(|ca| (TRUSTED, ca)))),
         )?;
         Ok(hash(&format!(
             "{}:{user}:{password}",

@@ -1,14 +1,24 @@
 //! Which source and which resource a volume is being made for, until its cluster's record says so.
+//! Nothing is recorded while the source is failing, so that a volume made by hand does not pass for its result.
 
 use anyhow::Result;
 use registry::{Client, DeleteVolume, DocumentWrite};
 use serde::{Deserialize, Serialize};
+
+use super::spec::Source;
+use crate::api::Object;
 
 #[derive(PartialEq, Eq, Serialize, Deserialize)]
 pub struct Origin {
     pub source: String,
     /// Its uid.
     pub resource: Option<String>,
+}
+
+impl Origin {
+    pub fn new(source: &Source, resource: &Object) -> Origin {
+        Origin { source: source.origin(), resource: resource.metadata.uid.clone() }
+    }
 }
 
 fn key(volume: &str) -> String {

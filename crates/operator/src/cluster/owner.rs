@@ -1,6 +1,7 @@
 //! From a resource to its cluster's record: creates, adopts, changes, releases or deletes it (rules K3, K7).
 
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use admin::clusters::{Unchecked, check_parameters, installed_engines, master_name};
 use anyhow::{Result, bail, ensure};
@@ -18,6 +19,7 @@ use super::pods::Template;
 use super::source::Copier;
 use super::spec::{self, Source, Spec};
 use crate::api::{Condition, Kind, Object, ObjectExt as _, invalid, refusal, waiting};
+use crate::certificates::TRUSTED;
 use crate::context::Context;
 use crate::objects::{Objects, Scope};
 use crate::{names, snapshot};
@@ -28,6 +30,8 @@ const LOGIN: &str = "sixfold.kubernetes.login";
 /// The uid of its resource. A later one of the same name has to adopt it first.
 const RESOURCE: &str = "sixfold.kubernetes.uid";
 const RETENTION_SECONDS_MIN: u64 = 60;
+/// A check of parameters can also fail for lack of memory or disk space.
+const RECHECK_AFTER: Duration = Duration::from_secs(60);
 
 pub struct Resource<'a> {
     pub object: &'a Arc<Object>,
@@ -51,21 +55,29 @@ pub struct Owner {
     copier: Copier,
     password: UsersSecret,
     import_uri: UsersSecret,
+    server_certificate: UsersSecret,
     /// The last spec whose pods the API server would take.
     admitted: Option<Spec>,
-    /// The last parameters that were tried, since that runs the server's program.
-    tried: Option<((EngineVersion, Parameters), Result<(), Condition>)>,
+    tried: Option<Trial>,
+}
+
+/// The last check of parameters, which is remembered because it runs the server's program.
+struct Trial {
+    given: (EngineVersion, Parameters),
+    outcome: Result<(), Condition>,
+    at: Instant,
 }
 
 impl Owner {
     pub fn new(context: Arc<Context>, name: &str) -> Owner {
-        let (copier, password, import_uri) = Default::default();
+        let (copier, password, import_uri, server_certificate) = Default::default();
         Owner {
             context,
             name: name.to_owned(),
             copier,
             password,
             import_uri,
+            server_certificate,
             tried: None,
             admitted: None,
         }
@@ -220,20 +232,22 @@ impl Owner {
         if is_cancelling || !matches!(source, Some(Source::Import { .. })) && import.cancel()? {
             bail!(waiting("Copying", "cancelling the earlier source"));
         }
-        let origin = source.as_ref().map(|source| Origin {
-            source: source.origin(),
-            resource: resource.object.metadata.uid.clone(),
-        });
-        origin::write(&self.context.control, &self.name, origin)?;
+        let record = |origin| origin::write(&self.context.control, &self.name, origin);
         match source {
-            Some(Source::Import { uri_secret, cutover, ignore }) => {
-                let uri =
-                    self.import_uri.read(resource.scope, &uri_secret.name, &uri_secret.key)?;
-                import::check(&self.context, resource.scope.namespace, &uri)?;
-                bail!(import.advance(uri, *cutover, ignore)?)
+            Some(source @ Source::Import { uri_secret, cutover, ignore }) => {
+                let progress = self
+                    .import_uri
+                    .read(resource.scope, &uri_secret.name, &uri_secret.key)
+                    .and_then(|uri| {
+                        import::check(&self.context, resource.scope.namespace, &uri)?;
+                        import.advance(uri, *cutover, ignore)
+                    });
+                let progress = progress.or_else(anyhow::Error::downcast::<Condition>)?;
+                record((!progress.is_warning).then(|| Origin::new(source, resource.object)))?;
+                bail!(progress)
             }
             Some(source) => bail!(self.copier.advance(&self.context, resource.object, source)?),
-            None => Ok(()),
+            None => record(None),
         }
     }
 
@@ -251,13 +265,29 @@ impl Owner {
             .or(like.and_then(master_name))
             .unwrap_or(engine.profile().superuser);
         let database = spec.database.clone().or_else(|| like?.database.clone());
+        let ca = self.server_ca(resource)?;
         Login::new(
             resource.scope,
             &resource.home(),
             spec,
             (user.to_owned(), database),
+            ca,
             &mut self.password,
         )
+    }
+
+    /// The CA that clients verify the servers with. Refuses a user's Secret that pods could not start with.
+    fn server_ca(&mut self, resource: &Resource<'_>) -> Result<Option<String>> {
+        let scope = resource.scope;
+        let Some(name) = &resource.spec.server_certificate_secret else {
+            let own =
+                scope.api.cached(Kind::Secret, scope.namespace, &resource.home().object("server"));
+            return Ok(own.and_then(|secret| secret.secret(TRUSTED)));
+        };
+        for key in ["tls.crt", "tls.key"] {
+            self.server_certificate.read(scope, name, key)?;
+        }
+        self.server_certificate.find(scope, name, TRUSTED)
     }
 
     fn check(&mut self, resource: &Resource<'_>, engine: &EngineVersion) -> Result<Wanted> {
@@ -280,12 +310,17 @@ impl Owner {
             self.admitted = Some(spec.clone());
         }
         let given = (engine.clone(), spec.parameters()?);
-        self.tried.take_if(|(earlier, _)| *earlier != given);
-        let try_out = || {
-            check_parameters(engine, &given.1, Unchecked::Refuse)
-                .map_err(|why| invalid("parameters", why))
+        self.tried.take_if(|earlier| {
+            earlier.given != given
+                || earlier.outcome.is_err() && earlier.at.elapsed() > RECHECK_AFTER
+        });
+        let try_out = || Trial {
+            given: given.clone(),
+            outcome: check_parameters(engine, &given.1, Unchecked::Refuse)
+                .map_err(|why| invalid("parameters", why)),
+            at: Instant::now(),
         };
-        self.tried.get_or_insert_with(|| (given.clone(), try_out())).1.clone()?;
+        self.tried.get_or_insert_with(try_out).outcome.clone()?;
         let retention = spec::seconds("backupRetention", spec.backup_retention.as_ref())?;
         if let Some(seconds) = retention {
             ensure!(
@@ -335,7 +370,9 @@ fn check_usable(
     );
     ensure!(
         kubernetes::owner(cluster).is_some()
-            || cluster.instances.is_empty() && cluster.port == cluster.engine.default_port(),
+            || cluster.annotations.contains_key(RESOURCE)
+                && cluster.instances.is_empty()
+                && cluster.port == cluster.engine.default_port(),
         refusal(
             "OwnedElsewhere",
             format!(

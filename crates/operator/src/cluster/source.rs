@@ -10,6 +10,7 @@ use admin::restore::{Method, Planned};
 use anyhow::{Result, ensure};
 use backup::Target;
 
+use super::origin::{self, Origin};
 use super::spec::Source;
 use crate::api::{Condition, Kind, Object, ObjectExt as _, invalid, refusal, waiting};
 use crate::context::Context;
@@ -85,6 +86,9 @@ fn copy(context: &Context, resource: &Object, attempt: &Attempt) -> Result<Strin
     let (control, namespace, cluster) =
         (&context.control, resource.namespace_name(), attempt.source.cluster().unwrap_or_default());
     let [from, to] = [cluster, resource.name()].map(|name| names::record(namespace, name));
+    origin::abandon(control, &to, None)?;
+    let record = || origin::write(control, &to, Some(Origin::new(&attempt.source, resource)));
+    let forget = |error: anyhow::Error| origin::abandon(control, &to, None).err().unwrap_or(error);
     let summary = if let Source::Restore { time, snapshot, .. } = &attempt.source {
         let target = match (time, snapshot) {
             (Some(time), _) => {
@@ -97,7 +101,8 @@ fn copy(context: &Context, resource: &Object, attempt: &Attempt) -> Result<Strin
         };
         let planned =
             Planned::new(Some(control), &snapshot::location(context)?, &from, &target, attempt)?;
-        planned.run(control, &to, Method::Automatic, attempt)?;
+        record()?;
+        planned.run(control, &to, Method::Automatic, attempt).map_err(forget)?;
         planned.summary(&to)
     } else {
         let volume =
@@ -108,7 +113,9 @@ fn copy(context: &Context, resource: &Object, attempt: &Attempt) -> Result<Strin
                 format!("namespace {namespace} has no cluster {cluster} with a database yet"),
             )
         };
-        admin::volumes::clone(control, &volume.ok_or_else(missing)?, &to, attempt)?;
+        let volume = volume.ok_or_else(missing)?;
+        record()?;
+        admin::volumes::clone(control, &volume, &to, attempt).map_err(forget)?;
         format!("cloned {cluster}")
     };
     context.api.event(Kind::Cluster, resource, "Normal", "Copied", &summary);

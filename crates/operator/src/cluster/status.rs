@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 
 use super::instances::Instance;
 use super::workload::{SWITCHOVER, View};
-use crate::api::{Condition, Kind, ObjectExt as _, refusal, text, waiting};
+use crate::api::{Condition, Kind, ObjectExt as _, Pod, refusal, text, waiting};
 use crate::context::Context;
 use crate::names::{COMPONENT, RECORD};
 
@@ -77,13 +77,7 @@ impl Observed<'_> {
     /// Connects only until that has worked, since a connection keeps the cluster from pausing.
     fn check_services(&self, is_reached: &mut bool) -> Result<(), Condition> {
         let View { status, home, scope, .. } = self.view;
-        let routers = Vec::from_iter(
-            scope
-                .api
-                .pods(&home.namespace, "router")
-                .filter(|pod| pod.label(RECORD) == Some(&status.cluster.name)),
-        );
-        if !routers.iter().any(|router| router.is_ready()) {
+        if !self.routers().any(|router| router.is_ready()) {
             *is_reached = false;
             return Err(self
                 .router_problem()
@@ -109,17 +103,21 @@ impl Observed<'_> {
         Ok(())
     }
 
-    fn router_problem(&self) -> Option<Condition> {
+    fn routers(&self) -> impl Iterator<Item = Pod> {
         let View { status, home, scope, .. } = self.view;
-        let routers = scope
+        scope
             .api
             .pods(&home.namespace, "router")
-            .filter(|pod| pod.label(RECORD) == Some(&status.cluster.name));
+            .filter(|pod| pod.label(RECORD) == Some(&status.cluster.name))
+    }
+
+    fn router_problem(&self) -> Option<Condition> {
+        let View { home, scope, .. } = self.view;
         let deployment =
             scope.api.cached(Kind::Deployment, &home.namespace, &home.object("router"))?;
         let rejection =
             deployment.condition("ReplicaFailure")["message"].as_str().map(str::to_owned);
-        routers
+        self.routers()
             .filter_map(|router| router.problem())
             .min()
             .or(rejection)

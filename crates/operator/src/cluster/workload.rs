@@ -11,7 +11,6 @@ use registry::{
 use serde_json::{Value, json};
 
 use super::instances::{self, Instance};
-use super::login::UsersSecret;
 use super::network;
 use super::pods::{Template, selector};
 use super::rollout::{self, Member, Step};
@@ -41,18 +40,12 @@ pub struct View<'a> {
 pub struct Workload {
     context: Arc<Context>,
     client: ureq::Agent,
-    server_certificate: UsersSecret,
     next_step: Instant,
 }
 
 impl Workload {
     pub fn new(context: Arc<Context>, name: &str) -> Workload {
-        Workload {
-            context,
-            client: instances::client(name),
-            server_certificate: UsersSecret::default(),
-            next_step: Instant::now(),
-        }
+        Workload { context, client: instances::client(name), next_step: Instant::now() }
     }
 
     /// A part that fails is added to `errors`, and keeps no other from going on.
@@ -64,7 +57,9 @@ impl Workload {
     ) -> Vec<Instance<'a>> {
         let (context, cluster) = (Arc::clone(&self.context), &view.status.cluster);
         let template = Template::new(&context);
-        errors.extend(self.keep_server_certificate(view).err());
+        // Also beside the user's own: pods have it mounted until they are replaced.
+        let certificate = network::server_certificate(&context.config, cluster, view.home);
+        errors.extend(certificates::keep(&context.config, view.scope, &certificate).err());
         let mut instances = Vec::new();
         for (record, seen) in cluster.instances.iter().zip(&view.status.instances) {
             let manifest = template.instance((cluster, view.home), record, view.spec);
@@ -94,23 +89,6 @@ impl Workload {
             errors.extend(self.step(view, &instances, may_update).err());
         }
         instances
-    }
-
-    fn keep_server_certificate(
-        &mut self,
-        View { status, home, scope, spec, .. }: &View<'_>,
-    ) -> Result<()> {
-        let config = &self.context.config;
-        // Also beside the user's own: pods have it mounted until they are replaced.
-        certificates::keep(
-            config,
-            scope,
-            &network::server_certificate(config, &status.cluster, home),
-        )?;
-        let Some(name) = &spec.server_certificate_secret else { return Ok(()) };
-        ["tls.crt", "tls.key"]
-            .into_iter()
-            .try_for_each(|key| self.server_certificate.read(scope, name, key).map(drop))
     }
 
     fn keep_endpoints(

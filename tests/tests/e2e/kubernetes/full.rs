@@ -214,7 +214,14 @@ fn copies(nodes: &Nodes) -> Result<()> {
     ensure!(
         !nodes.sh(&format!("{SIXFOLD} snapshot list --volume default--shop"))?.contains("first")
     );
-    Ok(())
+
+    nodes.apply("Snapshot", "gone", "cluster: shop")?;
+    nodes.sh(&format!(
+        "kubectl wait sfs/gone --for condition=Ready --timeout 3m
+        {SIXFOLD} snapshot delete gone --volume default--shop
+        kubectl label sfs/gone look=again"
+    ))?;
+    nodes.until("kubectl get sfs/gone -o 'jsonpath={.status.conditions[0].reason}'", "Missing")
 }
 
 fn imports(nodes: &Nodes) -> Result<()> {

@@ -17,9 +17,11 @@ fn resources_become_objects_and_data_outlives_them() -> Result<()> {
     let steps = [
         creates,
         repairs,
+        uses_own_certificate,
         refuses,
         protects,
         retains,
+        spares_foreign_data,
         runs_other_clusters,
         renews,
         asks_cert_manager,
@@ -75,6 +77,19 @@ fn repairs(site: &mut WithoutNodes) -> Result<()> {
     )?;
     site.sh("kubectl set selector service/shop-rw wrong=pods")?;
     site.until("kubectl get service/shop-rw -o 'jsonpath={.spec.selector.wrong}'", "")
+}
+
+/// A pod must not wait for a Secret that does not exist.
+fn uses_own_certificate(site: &mut WithoutNodes) -> Result<()> {
+    site.apply("Cluster", "shop", "instances: 2, serverCertificateSecret: public")?;
+    site.shows("shop", "has no Secret public")?;
+    site.sh("kubectl delete pod/shop-2")?;
+    site.until(
+        "kubectl get pod/shop-2 -o 'jsonpath={.spec.volumes[*].secret.secretName}'",
+        "shop-2-identity shop-server",
+    )?;
+    site.sh("kubectl create secret generic public --from-literal={tls.crt=leaf,tls.key=key,ca.crt=root}")?;
+    site.until(r"kubectl get secret/shop-app -o 'jsonpath={.data.ca\.crt}' | base64 -d", "root")
 }
 
 fn refuses(site: &mut WithoutNodes) -> Result<()> {
@@ -165,6 +180,31 @@ fn retains(site: &mut WithoutNodes) -> Result<()> {
     let volumes: serde_json::Value = site.sh(&site.sixfold("volume list --json"))?.parse()?;
     assert_eq!(volumes["volumes"], serde_json::json!([]));
     site.until("kubectl get secrets -A -l sixfold.io/record -o name", "")
+}
+
+/// A volume that appears while a resource's source is failing, and a cluster that merely has no instances.
+fn spares_foreign_data(site: &mut WithoutNodes) -> Result<()> {
+    for (name, source, failure) in [
+        ("cloned", "clone: {cluster: none}", "has no cluster none"),
+        ("imported", "import: {uriSecret: {name: none}}", "has no Secret none"),
+    ] {
+        site.apply(
+            "Cluster",
+            name,
+            &format!("deletionPolicy: Delete, user: a, source: {{{source}}}"),
+        )?;
+        site.shows(name, failure)?;
+        site.sh(&site.sixfold(&format!("volume create default--{name}")))?;
+        site.shows(name, "this name already has data")?;
+    }
+    site.sh(&site.sixfold("cluster create default--idle --instances 0 --no-wait"))?;
+    site.apply("Cluster", "idle", "deletionPolicy: Delete")?;
+    site.shows("idle", "OwnedElsewhere")?;
+    site.sh("kubectl delete sfc --all --timeout 3m")?;
+    for name in ["cloned", "imported", "idle"] {
+        eventually(|| site.sh(&site.sixfold(&format!("volume show default--{name}"))))?;
+    }
+    Ok(())
 }
 
 fn runs_other_clusters(site: &mut WithoutNodes) -> Result<()> {
