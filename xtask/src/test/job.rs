@@ -27,7 +27,8 @@ pub(super) struct Running {
     began: Instant,
     test_began: Instant,
     tests: Vec<Test>,
-    was_killed: bool,
+    /// What it was doing when it was killed.
+    hang: Option<String>,
 }
 
 /// A test that has ended.
@@ -81,7 +82,7 @@ impl Running {
             began: Instant::now(),
             test_began: Instant::now(),
             tests: Vec::new(),
-            was_killed: false,
+            hang: None,
         })
     }
 
@@ -96,16 +97,14 @@ impl Running {
             self.test_began = Instant::now();
         }
         let Some(status) = status else {
-            if self.test_began.elapsed() > self.limit && !self.was_killed {
-                self.was_killed = true;
-                kill_tree(self.child.id())?;
+            if self.test_began.elapsed() > self.limit && self.hang.is_none() {
+                let processes = tree(self.child.id());
+                self.hang = Some(describe_hang(&stdout, self.limit, &processes));
+                kill(&processes)?;
             }
             return Ok(None);
         };
-        let failure = match self.was_killed {
-            true => Some(format!("killed: a test took more than {} s", self.limit.as_secs())),
-            false => (!status.success()).then(|| status.to_string()),
-        };
+        let failure = self.hang.take().or_else(|| (!status.success()).then(|| status.to_string()));
         Ok(Some(Outcome {
             name: self.name.clone(),
             failure,
@@ -136,19 +135,40 @@ fn children_cpu_time() -> Result<Duration> {
     Ok(Duration::from_millis(ticks.sum::<Result<u64, _>>()? * 10))
 }
 
-/// Kills a process and its descendants. They share our process group, so that Ctrl-C reaches them.
-fn kill_tree(root: u32) -> Result<()> {
+/// Names the test and the last commands that it started, since libtest has not printed its output yet.
+fn describe_hang(stdout: &str, limit: Duration, processes: &[String]) -> String {
+    let test = stdout.lines().last().unwrap_or_default().trim_end_matches(['.', ' ']);
+    let mut text = format!("killed: {test} took more than {} s", limit.as_secs());
+    for pid in children(&processes[0]).iter().rev().take(3) {
+        let command = fs::read_to_string(format!("/proc/{pid}/cmdline")).unwrap_or_default();
+        text += &format!("; running `{:.200}`", command.replace('\0', " ").trim());
+    }
+    text
+}
+
+fn children(pid: &str) -> Vec<String> {
+    let threads = fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten();
+    let lists = threads.flat_map(|thread| fs::read_to_string(thread.path().join("children")));
+    String::from_iter(lists).split_whitespace().map(str::to_owned).collect()
+}
+
+/// A process and its descendants. They share our process group, so that Ctrl-C reaches them.
+fn tree(root: u32) -> Vec<String> {
     let (mut found, mut next) = (vec![root.to_string()], 0);
     while let Some(pid) = found.get(next) {
-        for thread in fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten() {
-            let children = fs::read_to_string(thread.path().join("children")).unwrap_or_default();
-            found.extend(children.split_whitespace().map(str::to_owned));
-        }
+        found.extend(children(pid));
         next += 1;
     }
+    found
+}
+
+fn kill(processes: &[String]) -> Result<()> {
     // Some may have ended by now, so its status says nothing.
     let mut kill = Command::new("sh");
-    kill.args(["-c", "kill -KILL \"$@\"", "sh"]).args(found).output().context("cannot run sh")?;
+    kill.args(["-c", "kill -KILL \"$@\"", "sh"])
+        .args(processes)
+        .output()
+        .context("cannot run sh")?;
     Ok(())
 }
 
@@ -172,7 +192,10 @@ mod tests {
         let mut shell = shell.spawn()?;
         let mut output = std::io::BufReader::new(shell.stdout.take().context("piped")?);
         std::io::BufRead::read_line(&mut output, &mut String::new())?;
-        kill_tree(shell.id())?;
+        let processes = tree(shell.id());
+        let hang = describe_hang("test a ... ok\ntest b ... ", Duration::from_secs(9), &processes);
+        kill(&processes)?;
+        assert!(hang.starts_with("killed: test b took more than 9 s; running `"), "{hang}");
         assert!(!shell.wait()?.success());
         // The pipe ends only when `sleep` has ended, too.
         assert_eq!(std::io::read_to_string(output)?, "");

@@ -24,9 +24,9 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Context as _, Result, anyhow, ensure};
 use serde_json::Value;
-use tests::cluster::{PATIENCE, open_to_everyone, sixfold_binary};
+use tests::cluster::{PATIENCE, open_to_everyone, sixfold_binary, wait_for_exit};
 
 const NODES: [&str; 6] = ["a1", "a2", "b1", "b2", "c1", "c2"];
 
@@ -72,10 +72,8 @@ trait Cluster {
     fn http_address(&self, name: &str) -> Result<String>;
 
     fn sixfold(&self, arguments: &str) -> Result<String> {
-        let output = self.command(&arguments.split(' ').collect::<Vec<_>>()).output()?;
-        let (out, err) = (String::from_utf8(output.stdout)?, String::from_utf8(output.stderr)?);
-        ensure!(output.status.success(), "sixfold {arguments}: {out}{err}\n{}", self.logs());
-        Ok(out)
+        run(&mut self.command(&arguments.split(' ').collect::<Vec<_>>()))
+            .map_err(|error| anyhow!("{error:#}\n{}", self.logs()))
     }
 
     fn json(&self, arguments: &str) -> Result<Value> {
@@ -127,6 +125,18 @@ trait Cluster {
     }
 }
 
+/// Returns what a command prints. Some wait for longer than a test may take, so they are ended with their progress lines.
+fn run(command: &mut Command) -> Result<String> {
+    let (out, err) = (tempfile::NamedTempFile::new()?, tempfile::NamedTempFile::new()?);
+    let mut child =
+        command.stdin(Stdio::null()).stdout(out.reopen()?).stderr(err.reopen()?).spawn()?;
+    let status = wait_for_exit(&mut child, PATIENCE)
+        .or_else(|_| child.kill().and_then(|()| child.wait()))?;
+    let (out, err) = (std::io::read_to_string(out)?, std::io::read_to_string(err)?);
+    ensure!(status.success(), "{command:?}: {status}: {out}{err}");
+    Ok(out)
+}
+
 fn list(value: &Value) -> &[Value] {
     value.as_array().map_or(&[], Vec::as_slice)
 }
@@ -134,6 +144,7 @@ fn list(value: &Value) -> &[Value] {
 /// One request: the status and the body of its response.
 fn http(address: &str, method: &str, path: &str, body: &str) -> Result<(u16, String)> {
     let mut stream = TcpStream::connect(address)?;
+    stream.set_read_timeout(Some(PATIENCE))?;
     let head = format!("Content-Type: application/json\r\nContent-Length: {}", body.len());
     stream.write_all(format!("{method} {path} HTTP/1.0\r\n{head}\r\n\r\n{body}").as_bytes())?;
     let mut response = String::new();

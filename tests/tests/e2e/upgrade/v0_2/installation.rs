@@ -12,7 +12,7 @@ use tests::tools::pg_bin;
 use tests::{Clocks, Namespaces};
 
 use super::super::outputs::{Lines, note};
-use super::super::{Build, list};
+use super::super::{Build, list, run};
 use super::Fixture;
 use crate::mysql::harness::eventually;
 
@@ -48,12 +48,6 @@ struct Installation<'a> {
     build: &'a Build,
     dir: &'a Path,
     network: Namespaces,
-}
-
-fn run(command: &mut Command) -> Result<String> {
-    let output = command.output()?;
-    ensure!(output.status.success(), "{command:?}: {}", String::from_utf8_lossy(&output.stderr));
-    Ok(String::from_utf8(output.stdout)?)
 }
 
 impl<'a> Installation<'a> {
