@@ -7,6 +7,7 @@ use crate::error::{Error, Result};
 const LOWEST: [u64; 5] = [0, 0x80, 0x4080, 0x20_4080, 0x1020_4080];
 
 /// Takes a number from the front of `bytes`.
+#[inline]
 pub(super) fn take(bytes: &mut &[u8]) -> Result<u32> {
     let cut_short = || Error::Malformed("a number is cut short");
     let (first, rest) = bytes.split_first().ok_or_else(cut_short)?;

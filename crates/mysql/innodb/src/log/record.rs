@@ -182,6 +182,7 @@ impl<'a> Iterator for Mtrs<'a> {
 }
 
 /// Takes one record from the front: its first byte, and what follows its length.
+#[inline]
 fn frame<'a>(bytes: &mut &'a [u8]) -> Result<(u8, &'a [u8])> {
     let cut_short = || Error::Malformed("a record is cut short");
     let (first, all) = bytes.split_first().ok_or_else(cut_short)?;
@@ -211,6 +212,23 @@ impl<'a> Records<'a> {
         Records { rest: records, page: None, cursor: 0 }
     }
 
+    /// Without the records of other pages. A page split changes a few bytes of a tablespace's first pages, beside hundreds
+    /// of rows that are slow to decode.
+    pub(crate) fn for_page(mut self, id: PageId) -> impl Iterator<Item = Result<Record<'a>>> {
+        std::iter::from_fn(move || {
+            while self.skip_unless(id).is_some() {}
+            self.next()
+        })
+    }
+
+    /// Passes over the next record if it is another page's. Errors are left to [`Records::decode`].
+    fn skip_unless(&mut self, id: PageId) -> Option<()> {
+        let mut rest = self.rest;
+        let (first, mut payload) = frame(&mut rest).ok()?;
+        let page = if first & SAME_PAGE == 0 { page_id(&mut payload).ok()? } else { self.page? };
+        (page != id).then(|| (self.rest, self.page) = (rest, Some(page)))
+    }
+
     fn decode(&mut self) -> Result<Record<'a>> {
         let (first, mut payload) = frame(&mut self.rest)?;
         let page = match (first & SAME_PAGE != 0, self.page) {
@@ -218,8 +236,7 @@ impl<'a> Records<'a> {
             (true, Some(page)) => page,
             (false, _) => {
                 self.cursor = 0;
-                let space = number::take(&mut payload)?;
-                *self.page.insert(PageId { space, page: number::take(&mut payload)? })
+                *self.page.insert(page_id(&mut payload)?)
             }
         };
         let kind = first >> 4 & 7;
@@ -267,6 +284,10 @@ impl<'a> Iterator for Records<'a> {
     fn next(&mut self) -> Option<Result<Record<'a>>> {
         (!self.rest.is_empty()).then(|| self.decode().inspect_err(|_| self.rest = &[]))
     }
+}
+
+fn page_id(payload: &mut &[u8]) -> Result<PageId> {
+    Ok(PageId { space: number::take(payload)?, page: number::take(payload)? })
 }
 
 fn size(payload: &mut &[u8]) -> Result<usize> {

@@ -38,12 +38,11 @@ const TRAILER_AT: usize = PAGE_BYTES - 8;
 /// Applies a mini-transaction's records for one page. A page that is free or was never used is empty.
 ///
 /// # Errors
-/// When a record is unknown or malformed, or does not fit the page.
+/// When one of its records is unknown or malformed, or does not fit the page.
 pub fn apply(id: PageId, page: &mut Vec<u8>, records: &[u8], end_lsn: u64) -> Result<()> {
-    for record in Records::new(records) {
-        match record? {
-            Record::Page(of, operation) if of == id => change(id, page, operation)?,
-            _ => {}
+    for record in Records::new(records).for_page(id) {
+        if let Record::Page(_, operation) = record? {
+            change(id, page, operation)?;
         }
     }
     if page.is_empty() { Ok(()) } else { Page::new(page)?.put(LSN_AT, &end_lsn.to_be_bytes()) }
@@ -52,8 +51,8 @@ pub fn apply(id: PageId, page: &mut Vec<u8>, records: &[u8], end_lsn: u64) -> Re
 /// Whether these records leave nothing of the page's earlier content.
 #[must_use]
 pub fn replaces(id: PageId, records: &[u8]) -> bool {
-    let operation = Records::new(records).find_map(|record| match record {
-        Ok(Record::Page(of, operation)) if of == id => Some(operation),
+    let operation = Records::new(records).for_page(id).find_map(|record| match record {
+        Ok(Record::Page(_, operation)) => Some(operation),
         _ => None,
     });
     matches!(operation, Some(Operation::Free | Operation::Init))

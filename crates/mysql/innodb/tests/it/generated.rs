@@ -50,6 +50,20 @@ fn an_unknown_record_is_an_error_that_names_it() {
 }
 
 #[test]
+fn a_page_is_built_without_decoding_the_records_of_others() {
+    // A write to page 4, and a record for the same page that cannot be decoded.
+    let other = [0x34, 5, 4, 100, b'x', 0xe1, 1];
+    let write = [&record(3, &[100, b'a'])[..], &[0xb2, 0, b'b']].concat();
+    let records = [&other[..], &record(1, &[]), &other, &write, &other].concat();
+    let mut content = Vec::new();
+    page::apply(ID, &mut content, &records, 1).expect("valid");
+    assert_eq!(&content[99..103], b"\0ab\0");
+    assert!(page::replaces(ID, &records));
+    assert!(page::apply(PageId { page: 4, ..ID }, &mut content, &records, 1).is_err());
+    assert!(page::apply(ID, &mut content, &records[..records.len() - 1], 1).is_err());
+}
+
+#[test]
 fn a_change_to_a_page_that_does_not_exist_is_an_error() {
     let applied = page::apply(ID, &mut Vec::new(), &record(3, &[40, 1]), 1);
     assert!(matches!(applied, Err(Error::Mismatch(_))), "{applied:?}");
