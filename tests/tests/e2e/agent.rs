@@ -207,6 +207,14 @@ mod full {
 
         let shop = run(&dev, "add-instance shop", &[])?;
         ensure!(shop["instances"][0]["az"] != shop["instances"][1]["az"], "{shop:#}");
+        run(&dev, "modify shop --set shared_preload_libraries=nowhere", &[])?;
+        run(&dev, "reboot shop shop-2 --no-wait", &[])?;
+        until(&dev, "shop", "the replica names the cause", |shown| {
+            let replica = &shown["instances"][1];
+            replica["state"] == "failed" && replica["problem"].to_string().contains("nowhere")
+        })?;
+        run(&dev, "modify shop --unset shared_preload_libraries", &[])?;
+        until(&dev, "shop", "the replica recovers", all_available)?;
         run(&dev, "remove-instance shop shop-1", &[])?;
         expect(writer, login, "insert into t values (8) returning n", 8)
     }

@@ -1,6 +1,6 @@
 //! A replica's life: attach, serve, and attach again when it has fallen out of everything.
 
-use std::sync::atomic::AtomicU64;
+use std::sync::atomic::{AtomicU32, AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{Duration, Instant};
 
@@ -36,7 +36,7 @@ use crate::replica::settings::StandbySettings;
 use crate::replica::upstream::{PRIMARY, write_primary};
 use crate::replica::view::{ReplicaView, Whereabouts};
 use crate::server::directories;
-use crate::server::process::{Server, ask};
+use crate::server::process::{CannotStart, Server, ask};
 
 /// Bytes that a replica writes until it is ready.
 const ROOM_TO_ATTACH: u64 = 40 << 20;
@@ -50,6 +50,11 @@ const ASK_AGAIN: Duration = Duration::from_secs(1);
 const STOP_LIMIT: Duration = Duration::from_secs(30);
 /// A server that starts and hears of no writer for so long is given up.
 const STARTS_ALONE: Duration = Duration::from_secs(10);
+/// After more in a row the daemon exits, so that its agent reports the cause and starts it with the present parameters.
+const FAILED_STARTS_MAX: u32 = 2;
+
+/// In a secondary region, each attempt is a call of [`run`].
+static FAILED_STARTS: AtomicU32 = AtomicU32::new(0);
 
 /// How a replica's server is done with.
 enum Outcome {
@@ -84,7 +89,11 @@ pub fn run(host: &Host<'_>, volume: VolumeId, lag: &Gauge) -> anyhow::Result<End
         };
         let (pulse, begun) = (Arc::new(pulse), Instant::now());
         let beating = Beating::start(Arc::clone(&pulse))?;
-        match attach(host, volume, &pulse, beating, lag, begun) {
+        let outcome = attach(host, volume, &pulse, beating, lag, begun);
+        let cannot_start = outcome.as_ref().is_err_and(anyhow::Error::is::<CannotStart>);
+        let failed_starts = if cannot_start { FAILED_STARTS.load(Relaxed) + 1 } else { 0 };
+        FAILED_STARTS.store(failed_starts, Relaxed);
+        match outcome {
             Ok(Outcome::Over(end)) => return Ok(end),
             Ok(Outcome::Fallen(reason)) => tracing::warn!(reason, "restarting the replica"),
             Ok(Outcome::Asked | Outcome::Opened(..)) => break,
@@ -95,6 +104,7 @@ pub fn run(host: &Host<'_>, volume: VolumeId, lag: &Gauge) -> anyhow::Result<End
                 end_server_before(host)?;
                 return Ok(End::Free { state: role::REOPENING, epoch: 0 });
             }
+            Err(error) if failed_starts > FAILED_STARTS_MAX => return Err(error),
             Err(error) => {
                 let error = format!("{error:#}");
                 tracing::warn!(error, "cannot attach the replica; retrying");

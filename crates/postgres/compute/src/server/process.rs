@@ -332,10 +332,12 @@ impl Server {
         let (how, log) = (self.verdict(), self.config.log());
         let said = tail(&log, self.log_from);
         let advice = reset::advice(&self.config.instance, &said);
-        anyhow::anyhow!(
+        let text = format!(
             "PostgreSQL ended while starting ({how}); the end of {}:\n{said}{advice}",
             log.display()
-        )
+        );
+        let may_pass = ["startup process", "No space left"].iter().any(|sign| said.contains(sign));
+        if may_pass { anyhow::anyhow!(text) } else { CannotStart(text).into() }
     }
 
     /// Waits until the server takes connections and, if it writes, is out of recovery. `tick` is called between
@@ -381,6 +383,11 @@ impl Server {
         }
     }
 }
+
+/// The postmaster ended before recovery, as for a bad setting or a port in use. A newer checkpoint would not help.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub(crate) struct CannotStart(String);
 
 impl Drop for Server {
     fn drop(&mut self) {
