@@ -10,8 +10,8 @@ use anyhow::{Context as _, Result};
 use super::plan::{Build, Job};
 use super::scratch::Scratch;
 
-/// A test that takes longer hangs. It is above the harness's own limits, which give better messages.
-const TEST_TIME_MAX: Duration = Duration::from_secs(420);
+/// A test that takes longer hangs. It is above the limits of the harness and of the commands, which give better messages.
+const TEST_TIME_MAX: Duration = Duration::from_secs(720);
 /// The same with all seeds and rounds.
 const FULL_TEST_TIME_MAX: Duration = Duration::from_secs(1800);
 
