@@ -6,7 +6,10 @@ use std::path::Path;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
-use anyhow::{Context as _, Result};
+use anyhow::{Context as _, Result, ensure};
+use rustls::pki_types::pem::PemObject as _;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::sign::CertifiedKey;
 use serde_json::{Value, json};
 use tls::{Certificate, Identity, Signer};
 
@@ -96,6 +99,22 @@ pub fn keep(
             (TRUSTED, ca.secret(CERTIFICATE).unwrap_or_default()),
         ]),
     )
+}
+
+/// Checks a user's certificate for clients. A kind of key that only the server's OpenSSL knows passes.
+pub fn check_pair(certificate: &str, key: &str) -> Result<()> {
+    let certificate = CertificateDer::from_pem_slice(certificate.as_bytes())
+        .context("tls.crt is not a certificate in PEM")?;
+    let key = PrivateKeyDer::from_pem_slice(key.as_bytes())
+        .context("tls.key is not an unencrypted key in PEM")?;
+    #[expect(deprecated, reason = "that is about key exchange, and this only parses a key")]
+    let provider = rustls::crypto::ring::default_provider();
+    let pair = CertifiedKey::from_der(vec![certificate], key, &provider);
+    ensure!(
+        !matches!(pair, Err(rustls::Error::InconsistentKeys(_))),
+        "tls.key does not belong to the first certificate of tls.crt"
+    );
+    Ok(())
 }
 
 fn tls_secret<const N: usize>(values: [(&str, String); N]) -> Value {

@@ -37,10 +37,20 @@ pub struct Snapshot {
     failures: u64,
 }
 
+pub fn backup_is_off() -> Condition {
+    refusal("BackupIsOff", "backup is off; set backup.url in the chart's values")
+}
+
 /// The installation's backup location.
 pub fn location(context: &Context) -> Result<backup::Location> {
-    let off = || refusal("BackupIsOff", "backup is off; set backup.url in the chart's values");
-    context.control.backup()?.config.ok_or_else(off)?.url.parse().map_err(anyhow::Error::msg)
+    context
+        .control
+        .backup()?
+        .config
+        .ok_or_else(backup_is_off)?
+        .url
+        .parse()
+        .map_err(anyhow::Error::msg)
 }
 
 /// Its key in the backup. A repeated attempt finds its own snapshot by it, and a later resource of this name does not.

@@ -22,7 +22,8 @@ storage:
   nodesPerZone: 2
   # To lower nodesPerZone, empty the last nodes with `sixfold node drain`, and set this to the same number.
   drainedTo: 0
-  # Of each node's volume; with two nodes in a zone, each holds all data. Fixed at installation, as is the class.
+  # Of each node's volume; with two nodes in a zone, each holds all data. Fixed at installation, as is the class;
+  # for more space, expand the claims.
   size: 100Gi
   storageClass: ""
   # Further options of `sixfold node`, such as --memory=2GB.
@@ -86,6 +87,8 @@ backup:
   # Instead of a bucket: a ReadWriteMany claim.
   claim: ""
   retention: 7d
+  # To change the location, confirm the old one here. Its contents stay there.
+  movedFrom: ""
 
 encryption:
   # A Secret with the master keys under the key `master.key`. Without it, data is not encrypted at rest.

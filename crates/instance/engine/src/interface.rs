@@ -63,6 +63,12 @@ pub trait Engine: Sync {
     fn check_parameters(&self, version: &EngineVersion, all: &Parameters)
     -> Result<ParameterCheck>;
 
+    /// Fails if they name a library that this machine lacks. For a caller whose instances have the same files.
+    #[doc(hidden)]
+    fn check_libraries(&self, _version: &EngineVersion, _all: &Parameters) -> Result<()> {
+        Ok(())
+    }
+
     /// Every parameter of this version, with the value that it has unless a user sets it.
     #[doc(hidden)]
     fn default_parameters(&self, version: &EngineVersion) -> Result<Vec<DefaultParameter>>;

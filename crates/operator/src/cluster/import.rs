@@ -12,6 +12,8 @@ use crate::objects::{self, Objects, Scope};
 
 /// A source that cannot be reached keeps its replication slot.
 const CANCEL_RESTARTS_MAX: u64 = 2;
+/// It is not retried: a forgotten client would lose its later writes as soon as it paused.
+const CUTOVER: &str = "--cutover";
 
 pub struct Import<'a> {
     context: &'a Context,
@@ -78,23 +80,23 @@ impl<'a> Import<'a> {
         let options = ignore
             .iter()
             .map(|check| format!("--ignore={check}"))
-            .chain(cutover.then(|| "--cutover".to_owned()));
+            .chain(cutover.then(|| CUTOVER.to_owned()));
         let pod = self.run(options.collect(), &hash(&secret.data.to_string()))?;
-        if let Some(problem) = pod.as_ref().and_then(Pod::problem) {
+        if let Some(mut problem) = pod.as_ref().and_then(Pod::problem) {
+            if pod.is_some_and(|pod| pod.phase() == "Failed") {
+                problem += ". Set spec.source.import.cutover to false to go on following, and then to true to try again";
+            }
             return Ok(refusal("SourceFailed", problem));
         }
-        let line = pod
-            .and_then(|pod| self.scope.api.last_log_line(&pod).ok())
-            .filter(|line| !line.is_empty());
-        let advice = if cutover {
-            ""
-        } else {
-            " (to finish, stop the source's clients and set spec.source.import.cutover)"
-        };
-        Ok(waiting(
-            "Importing",
-            format!("{}{advice}", line.as_deref().map_or("starting", str::trim)),
-        ))
+        let line = pod.and_then(|pod| self.scope.api.last_log_line(&pod).ok()).unwrap_or_default();
+        Ok(match line.trim() {
+            "" => waiting("Importing", "starting"),
+            line if line.contains("caught up") && line.contains(CUTOVER) && !cutover => waiting(
+                "CaughtUp",
+                "the import has caught up; stop the source's clients and set spec.source.import.cutover",
+            ),
+            line => waiting("Importing", line),
+        })
     }
 
     /// Deletes an unfinished import, and its slot on the source. Returns whether that is still going on.
@@ -122,16 +124,18 @@ impl<'a> Import<'a> {
 
     /// Returns the pod once it has these options. An import goes on where the last pod has stopped.
     fn run(&self, mut options: Vec<String>, uri_hash: &str) -> Result<Option<Pod>> {
+        let is_retried = options.iter().all(|option| option != CUTOVER);
         options.push(format!("--volume={}", self.volume));
         let mut wanted =
             Template::new(self.context).pod("import", "import", "sixfold-import-identity", options);
-        wanted["spec"]["restartPolicy"] = "OnFailure".into();
+        wanted["spec"]["restartPolicy"] = if is_retried { "OnFailure" } else { "Never" }.into();
         let variable = json!({ "name": "SIXFOLD_IMPORT_FROM", "valueFrom": { "secretKeyRef": { "name": self.name, "key": "uri" } } });
         pods::push(&mut wanted["spec"]["containers"][0]["env"], variable);
         let revision = pods::stamp(&mut wanted, uri_hash);
         match self.scope.get(Kind::Pod, &self.name)?.map(|pod| self.scope.api.pod(pod)) {
             Some(pod)
-                if pod.annotation(pods::REVISION) == Some(&revision) && pod.phase() != "Failed" =>
+                if pod.annotation(pods::REVISION) == Some(&revision)
+                    && (pod.phase() != "Failed" || !is_retried && pod.problem().is_some()) =>
             {
                 Ok(Some(pod))
             }

@@ -4,6 +4,7 @@
 //! [`source`], [`import`], [`origin`], [`login`] and [`changes`]. From the record to pods: [`workload`], with [`pods`], [`network`],
 //! [`instances`] and [`rollout`]. Back to the resource: [`status`].
 
+mod archiving;
 mod changes;
 mod import;
 mod instances;

@@ -19,7 +19,7 @@ use super::pods::Template;
 use super::source::Copier;
 use super::spec::{self, Source, Spec};
 use crate::api::{Condition, Kind, Object, ObjectExt as _, invalid, refusal, waiting};
-use crate::certificates::TRUSTED;
+use crate::certificates::{TRUSTED, check_pair};
 use crate::context::Context;
 use crate::objects::{Objects, Scope};
 use crate::{names, snapshot};
@@ -105,7 +105,9 @@ impl Owner {
         }
         let mut wanted = self.check(resource, &cluster.engine)?;
         let login = self.login(resource, &cluster.engine, Some(cluster))?;
-        let stamp = login.publish(resource.scope, &resource.home(), &cluster.engine)?;
+        let mut stamp = login.publish(resource.scope, &resource.home(), &cluster.engine)?;
+        // A rewind brings another volume, with the password of its time.
+        stamp.extend(cluster.volume.map(|volume| format!(" {volume}")));
         let master = (cluster.annotations.get(LOGIN) != Some(&stamp))
             .then(|| login.master(&cluster.engine))
             .transpose()?;
@@ -284,9 +286,9 @@ impl Owner {
                 scope.api.cached(Kind::Secret, scope.namespace, &resource.home().object("server"));
             return Ok(own.and_then(|secret| secret.secret(TRUSTED)));
         };
-        for key in ["tls.crt", "tls.key"] {
-            self.server_certificate.read(scope, name, key)?;
-        }
+        let [certificate, key] =
+            ["tls.crt", "tls.key"].map(|file| self.server_certificate.read(scope, name, file));
+        check_pair(&certificate?, &key?).map_err(|why| invalid("serverCertificateSecret", why))?;
         self.server_certificate.find(scope, name, TRUSTED)
     }
 
@@ -317,6 +319,7 @@ impl Owner {
         let try_out = || Trial {
             given: given.clone(),
             outcome: check_parameters(engine, &given.1, Unchecked::Refuse)
+                .and_then(|()| admin::engines::of(engine).check_libraries(engine, &given.1))
                 .map_err(|why| invalid("parameters", why)),
             at: Instant::now(),
         };

@@ -10,6 +10,7 @@ use registry::{Assignment, ClusterPhase, ClusterStatus, DbState};
 use serde::Deserialize as _;
 use serde_json::Value;
 
+use super::archiving::Archiving;
 use super::owner::{self, Owner, Resource};
 use super::spec::Spec;
 use super::status::Observed;
@@ -34,6 +35,7 @@ pub struct Cluster {
     owner: Owner,
     workload: Workload,
     status: StatusWriter,
+    archiving: Archiving,
     is_reached: bool,
 }
 
@@ -45,6 +47,7 @@ struct Findings {
     ready: Option<Condition>,
     reconciled: Option<Condition>,
     inactive: Option<Condition>,
+    archiving: Option<Condition>,
 }
 
 impl Reconciler for Cluster {
@@ -80,6 +83,7 @@ impl Cluster {
             workload: Workload::new(Arc::clone(&context), name),
             context,
             status: StatusWriter::default(),
+            archiving: Archiving::default(),
             is_reached: false,
         }
     }
@@ -101,6 +105,13 @@ impl Cluster {
         // Nothing is done on the word of a store that may have forgotten something (rule K2).
         if status.as_ref().map(|status| version(&status.cluster))
             != assigned.as_ref().map(|(assigned, _)| version(&assigned.cluster))
+        {
+            return Ok(Some(SOON));
+        }
+        // A new leader shows instances as starting until it has heard from them.
+        let mut instances = status.iter().flat_map(|status| &status.instances);
+        if instances.any(|instance| instance.state == DbState::Starting)
+            && context.control.health().is_ok_and(|health| health.is_new_leader)
         {
             return Ok(Some(SOON));
         }
@@ -221,6 +232,7 @@ impl Cluster {
             findings.ready = Some(observed.ready(&mut self.is_reached));
             findings.reconciled = Some(observed.reconciled());
             findings.inactive = observed.inactive();
+            findings.archiving = self.archiving.condition(&context.control, cluster);
         }
         Ok(())
     }
@@ -238,10 +250,15 @@ impl Cluster {
         let summary = if reconciled.is_warning || is_usable && reconciled.holds != Some(true) {
             &reconciled
         } else {
-            &ready
+            findings
+                .archiving
+                .as_ref()
+                .filter(|backup| is_usable && backup.is_warning)
+                .unwrap_or(&ready)
         };
         findings.fields["state"] = summary.reason.into();
-        findings.fields["message"] = input::abbreviate(&summary.message, 200).to_string().into();
+        findings.fields["message"] =
+            input::abbreviate(&summary.message.replace('\n', " "), 600).to_string().into();
 
         let api = &self.context.api;
         let writers =
@@ -256,6 +273,7 @@ impl Cluster {
             );
         }
         let mut conditions = vec![("Ready", ready), ("Reconciled", reconciled)];
+        conditions.extend(findings.archiving.take().map(|archiving| ("Archiving", archiving)));
         conditions.extend(findings.inactive.take().map(|inactive| ("Active", inactive)));
         self.status.write(api, (Kind::Cluster, resource), &findings.fields, &conditions)
     }

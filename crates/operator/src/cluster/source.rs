@@ -70,9 +70,7 @@ impl Copier {
                 let outcome =
                     copy(&context, &resource, &shared).map(|summary| waiting("Copying", summary));
                 let failed = |error: anyhow::Error| {
-                    error
-                        .downcast()
-                        .unwrap_or_else(|error| refusal("SourceFailed", format!("{error:#}")))
+                    error.downcast().unwrap_or_else(|error| source_failed(&error))
                 };
                 *env::lock(&shared.state) = (outcome.unwrap_or_else(failed), Some(Instant::now()));
             })?;
@@ -80,6 +78,14 @@ impl Copier {
         }
         Ok(condition)
     }
+}
+
+/// Without the command line's list of volumes, which has those of other namespaces (rule K3).
+fn source_failed(error: &anyhow::Error) -> Condition {
+    refusal(
+        "SourceFailed",
+        format!("{error:#}").split("; --volume can be").next().unwrap_or_default(),
+    )
 }
 
 fn copy(context: &Context, resource: &Object, attempt: &Attempt) -> Result<String> {

@@ -75,6 +75,10 @@ impl Engine for Postgresql {
         programs::releases()
     }
 
+    fn check_libraries(&self, version: &EngineVersion, all: &Parameters) -> Result<()> {
+        programs::check_libraries(version, all)
+    }
+
     fn check_parameters(
         &self,
         version: &EngineVersion,

@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use anyhow::{Context as _, bail};
+use compute::activation::{find_library, library_directory};
 use compute::server::programs::{self, Release};
 use pgwal::Version;
 use registry::{EngineVersion, Parameters};
@@ -69,6 +70,23 @@ pub(crate) fn check_settings(programs: &Path, all: &Parameters) -> anyhow::Resul
         let lines: Vec<&str> =
             said.lines().map(|line| line.split_once(":  ").map_or(line, |of| of.1)).collect();
         bail!("{}", lines.join(". "));
+    }
+    Ok(())
+}
+
+/// Without one of these libraries, the server does not start or takes no session.
+pub(crate) fn check_libraries(engine: &EngineVersion, all: &Parameters) -> anyhow::Result<()> {
+    let value = |name| all.get(name).map(|value| value.trim_matches('\''));
+    let search_path = value("dynamic_library_path").unwrap_or("$libdir");
+    for parameter in ["shared_preload_libraries", "session_preload_libraries"] {
+        let Some(list) = value(parameter) else { continue };
+        let Some(libdir) = library_directory(&of_version(engine)?) else { break };
+        let mut names = list.split(',').map(|name| name.trim().trim_matches('"'));
+        if let Some(name) = names
+            .find(|name| !name.is_empty() && find_library(name, &libdir, search_path).is_none())
+        {
+            bail!("{parameter}: the library `{name:.80}` is not installed for {engine}");
+        }
     }
     Ok(())
 }

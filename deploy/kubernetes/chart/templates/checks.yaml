@@ -42,6 +42,16 @@
 {{- if and (regexMatch "--backup=(s3|file):" (toJson .spec)) (not $.Values.backup.url) (not $.Values.backup.claim) }}
 {{- fail "these values would turn backup off; pass your values again or add --reset-then-reuse-values, or set backup.url=off if you mean it" }}
 {{- end }}
+{{- $old := regexFind "--backup=(s3|file):[^\"]*" (toRawJson .spec) | trimPrefix "--backup=" }}
+{{- $new := $.Values.backup.url | default "file:///backup/sixfold" }}
+{{- if and $old (ne $new "off") (ne $old $new) (ne $old $.Values.backup.movedFrom) }}
+{{- fail (printf "the backup would start again at %s, and resources could no longer restore earlier times or snapshots; set backup.movedFrom=%s if you mean it" $new $old) }}
+{{- end }}
+{{- range list $.Values.encryption.keySecret $.Values.backup.credentialsSecret $.Values.backup.caSecret | compact }}
+{{- if not (lookup "v1" "Secret" $.Release.Namespace .) }}
+{{- fail (printf "create the Secret %s in namespace %s first; storage pods cannot restart without it" . $.Release.Namespace) }}
+{{- end }}
+{{- end }}
 {{- end }}
 {{- with lookup "v1" "ConfigMap" .Release.Namespace "sixfold" }}
 {{- if and (get .data "operator.json" | fromJson).issuers (not $.Values.certificates.certManager) }}

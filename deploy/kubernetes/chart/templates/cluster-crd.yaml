@@ -78,7 +78,7 @@ spec:
                   description: A Secret with the tls.crt and tls.key that clients get. By default one is issued for the Services' names.
                   {{- include "sixfold.schema.secretName" . | nindent 18 }}
                 autoPause:
-                  description: Remove the instances' pods after so long without a client, such as 10m, until the next one connects.
+                  description: Remove the instances' pods after so long without a client, such as 10m, until the next one connects. A bare number is seconds.
                   x-kubernetes-int-or-string: true
                 stopped:
                   description: Remove all pods, and keep the data.
@@ -137,7 +137,7 @@ spec:
                   maximum: 16
                 routerResources: {{- include "sixfold.schema.resources" . | nindent 18 }}
                 service:
-                  description: Applies to NAME-rw and NAME-ro.
+                  description: Applies to NAME-rw, NAME-ro and custom endpoints.
                   type: object
                   properties:
                     type: {type: string, enum: [ClusterIP, NodePort, LoadBalancer]}

@@ -17,15 +17,19 @@ const UNDER_THE_LEDGER: &[Step] = &[
     ("a zone's storage pods", |nodes| delete(nodes, "pods -l sixfold.io/zone=a")),
     ("an etcd pod", |nodes| delete(nodes, "pod/sixfold-etcd-0")),
     ("the operator's pods", |nodes| delete(nodes, "pods -l app.kubernetes.io/component=operator")),
+    ("the control plane's pods", replaces_the_leader),
     ("a failover without the operator", fails_over_alone),
     ("lost volumes", |nodes| delete(nodes, "{pvc/data-,pod/}sixfold-{etcd-1,storage-b-0}")),
     ("a switchover and a restart", changes),
     ("a drain", drains),
     ("helm upgrade", upgrades),
     ("a lost node", loses_a_node),
+    ("a backup that fails", shows_the_backup),
 ];
 const AFTERWARDS: &[Step] = &[
+    ("a new master key", rotates),
     ("copies", copies),
+    ("a refused cutover and a rewind", imports_and_rewinds),
     ("MariaDB, an import and a pause", imports),
     ("a lost control store", recovers),
     ("helm uninstall", reinstalls),
@@ -98,6 +102,21 @@ fn writes(nodes: &Nodes) -> Result<()> {
     })
 }
 
+fn replaces_the_leader(nodes: &Nodes) -> Result<()> {
+    let starts = || {
+        nodes.sh(
+            "kubectl get events --field-selector involvedObject.name=shop,reason=Starting -o name",
+        )
+    };
+    let before = starts()?;
+    for number in 0..3 {
+        delete(nodes, &format!("pod/sixfold-control-{number}"))?;
+        whole(nodes)?;
+    }
+    ensure!(starts()? == before, "a running writer was shown as starting");
+    Ok(())
+}
+
 fn fails_over_alone(nodes: &Nodes) -> Result<()> {
     let (pod, _) = writer(nodes)?;
     nodes.sh("kubectl -n sixfold scale deployment sixfold-operator --replicas 0")?;
@@ -164,6 +183,30 @@ fn loses_a_node(nodes: &Nodes) -> Result<()> {
     nodes.control("join", number).map(drop)
 }
 
+fn shows_the_backup(nodes: &Nodes) -> Result<()> {
+    nodes.sh(r#"chmod 0 "$DIR/backup""#)?;
+    nodes.shows("shop", r#""state":"BackupFailing""#)?;
+    nodes.sh(r#"chmod 777 "$DIR/backup"; kubectl wait sfc/shop --for condition=Archiving --timeout 3m"#).map(drop)
+}
+
+fn rotates(nodes: &Nodes) -> Result<()> {
+    let (old, new) =
+        (nodes.secret("-n sixfold key", "master.key")?, nodes.sh("openssl rand -hex 32")?);
+    let store = |keys: &str| {
+        // A changed pod gets its Secrets anew at once.
+        nodes.sh(&format!("kubectl -n sixfold create secret generic key --from-literal 'master.key={keys}' --dry-run=client -o yaml | kubectl replace -f -
+            kubectl -n sixfold annotate pods --all --overwrite changed=$RANDOM"))?;
+        nodes
+            .until("kubectl -n sixfold exec deploy/sixfold-api -- cat /encryption/master.key", keys)
+    };
+    store(&format!("{new}\n{old}"))?;
+    let said = nodes.sh(&format!("{SIXFOLD} key retire"))?;
+    ensure!(said.contains("remove the others"), "{said}");
+    let with_old = format!("{SIXFOLD} key rewrap --master-key-command 'echo {old}'");
+    super::refused(nodes.sh(&with_old), "wrong master key")?;
+    store(&new)
+}
+
 fn copies(nodes: &Nodes) -> Result<()> {
     let mut shop = nodes.connect("shop")?;
     shop.batch_execute("create table steps as select 1 as step")?;
@@ -192,6 +235,8 @@ fn copies(nodes: &Nodes) -> Result<()> {
         )?;
         ensure!(found == format!("{step} 100"), "copy {step} has {found}");
     }
+    nodes.apply("Cluster", "wrong", "source: {restore: {cluster: typo}}")?;
+    nodes.shows("wrong", r#"has no backup of volume default--typo""#)?;
     // A finished copy whose spec is refused must not pass for that of a corrected source.
     nodes.apply(
         "Cluster",
@@ -244,13 +289,49 @@ fn imports(nodes: &Nodes) -> Result<()> {
         nodes.secret("old-app", "uri")?.trim_end_matches("/app")
     ))?;
     nodes.apply("Cluster", "new", &spec(false))?;
-    nodes.shows("new", "caught up")?;
+    nodes.shows("new", "CaughtUp")?;
     sql("old", "INSERT INTO t VALUES (2)")?;
     nodes.apply("Cluster", "new", &spec(true))?;
     nodes.shows("new", r#""state":"Paused""#)?;
     nodes.until("kubectl get pod new-1 --ignore-not-found", "")?;
     ensure!(sql("new", "SELECT SUM(n) FROM t")? == "3");
     nodes.sh("kubectl delete sfc old new").map(drop)
+}
+
+fn imports_and_rewinds(nodes: &Nodes) -> Result<()> {
+    nodes.sh(concat!(
+        "sed s/VERSION/",
+        env!("CARGO_PKG_VERSION"),
+        "/ tests/shell/kubernetes/stock.yaml | kubectl apply -f -"
+    ))?;
+    nodes.sh("kubectl -n stock wait pod/stock --for condition=Ready --timeout 3m")?;
+    let uri = format!(
+        "postgres://postgres@{}/postgres",
+        nodes.get("-n stock pod/stock", ".status.podIP")?
+    );
+    let mut stock = eventually(|| Ok(postgres::Client::connect(&uri, postgres::NoTls)?))?;
+    nodes.sh(&format!("kubectl create secret generic stock --from-literal uri={uri}"))?;
+    let import = |cutover| {
+        nodes.apply("Cluster", "moved", &format!("user: postgres, source: {{import: {{uriSecret: {{name: stock}}, cutover: {cutover}}}}}"))
+    };
+    stock.batch_execute("begin; create table t as select 1 as n")?;
+    import(true)?;
+    nodes.shows("moved", "to go on following")?;
+    stock.batch_execute("commit")?;
+    import(false)?;
+    nodes.shows("moved", "CaughtUp")?;
+    stock.batch_execute("update t set n = 2")?;
+    import(true)?;
+    nodes.reconciled("moved")?;
+
+    eventually(|| nodes.sh(&format!("{SIXFOLD} snapshot create early --volume default--moved")))?;
+    nodes.sh(r#"kubectl patch secret moved-app -p '{"stringData": {"password": "later"}}'"#)?;
+    let login = nodes.login("moved")?.password("later").clone();
+    let connect = || eventually(|| Ok(login.connect(postgres::NoTls)?));
+    connect()?.batch_execute("update t set n = 3")?;
+    nodes.sh(&format!("{SIXFOLD} volume rewind default--moved --snapshot early"))?;
+    assert_eq!(value::<i32>(&mut connect()?, "select n from t")?, 2);
+    nodes.sh("kubectl delete sfc/moved namespace/stock --wait=false").map(drop)
 }
 
 /// The record of a cluster without a resource comes back from the operator's copy.

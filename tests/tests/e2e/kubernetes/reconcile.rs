@@ -24,6 +24,7 @@ fn resources_become_objects_and_data_outlives_them() -> Result<()> {
         spares_foreign_data,
         runs_other_clusters,
         renews,
+        guards_upgrades,
         asks_cert_manager,
     ];
     let outcome = steps.into_iter().try_for_each(|step| step(&mut site));
@@ -51,6 +52,7 @@ fn creates(site: &mut WithoutNodes) -> Result<()> {
     let shown = site.sh(&site.sixfold("cluster show default--shop"))?;
     ensure!(shown.contains("jit = off") && shown.contains("shop-ro.default.svc:5432"), "{shown}");
     site.shows("shop", "shop-1: its pod is not running yet")?;
+    site.shows("shop", "BackupIsOff")?;
 
     site.sh("kubectl scale sfc/shop --replicas 2; kubectl delete pod/shop-1 service/shop-rw --wait=false")?;
     site.until(PODS, "shop-1 shop-2")?;
@@ -88,7 +90,13 @@ fn uses_own_certificate(site: &mut WithoutNodes) -> Result<()> {
         "kubectl get pod/shop-2 -o 'jsonpath={.spec.volumes[*].secret.secretName}'",
         "shop-2-identity shop-server",
     )?;
-    site.sh("kubectl create secret generic public --from-literal={tls.crt=leaf,tls.key=key,ca.crt=root}")?;
+    let create = |name, key| {
+        site.sh(&format!(r#"cd "$DIR"; kubectl create secret generic {name} --from-file=api/tls.crt,{key}/tls.key --from-literal ca.crt=root"#))
+    };
+    create("public", "control")?;
+    site.shows("shop", "tls.key does not belong")?;
+    create("matching", "api")?;
+    site.apply("Cluster", "shop", "instances: 2, serverCertificateSecret: matching")?;
     site.until(r"kubectl get secret/shop-app -o 'jsonpath={.data.ca\.crt}' | base64 -d", "root")
 }
 
@@ -110,6 +118,7 @@ fn refuses(site: &mut WithoutNodes) -> Result<()> {
         ("parameters: {work_mem: [1]}", "spec.parameters.work_mem: expected"),
         ("parameters: {config-file: /dev/null}", "`config-file` is not the name"),
         ("parameters: {'config_file=/dev/null#': 1}", "null#` is not the name"),
+        ("parameters: {shared_preload_libraries: 'auto_explain, none'}", "`none` is not installed"),
         ("autoPause: soon", "spec.autoPause"),
         ("source: {clone: {cluster: none}}", "has no cluster none"),
         ("source: {restore: {cluster: shop}}", "backup is off"),
@@ -244,6 +253,17 @@ fn renews(site: &mut WithoutNodes) -> Result<()> {
                 Ok(())
             })
         })
+}
+
+fn guards_upgrades(site: &mut WithoutNodes) -> Result<()> {
+    let upgrade = |values| {
+        site.sh(&format!("helm upgrade sixfold deploy/kubernetes/chart -n sixfold --set {values}"))
+    };
+    refused(upgrade("encryption.keySecret=none"), "create the Secret none")?;
+    upgrade("backup.url=s3://old")?;
+    refused(upgrade("backup.url=s3://new"), "set backup.movedFrom=s3://old")?;
+    upgrade("backup.url=s3://new,backup.movedFrom=s3://old")?;
+    upgrade("backup.url=off").map(drop)
 }
 
 fn asks_cert_manager(site: &mut WithoutNodes) -> Result<()> {

@@ -41,6 +41,10 @@ pub struct DevelopmentFacts {
 pub fn examine_deployment(control: &str, join_file: Option<&Path>) -> Vec<Finding> {
     let client = Client::new(control);
     let mut facts = common_facts(&client, control);
+    // The chart's name for its control Services; this also works while they do not answer.
+    if control.starts_with("sixfold-control-") && control.contains(".svc") {
+        facts.setup = Setup::Kubernetes;
+    }
     if join_file.is_some() || facts.control.as_ref().is_ok_and(has_installed_names) {
         add_installation(&mut facts, &client, join_file.and_then(|file| Plan::read(file).ok()));
     } else if let Some(credentials) = tls::installed() {

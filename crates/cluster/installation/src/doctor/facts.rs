@@ -16,6 +16,8 @@ pub(crate) enum Setup {
     Installed,
     /// With `sixfold dev up`, on this machine.
     Development,
+    /// With the Helm chart.
+    Kubernetes,
     /// By hand.
     Manual,
 }

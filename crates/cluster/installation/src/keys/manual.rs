@@ -1,6 +1,7 @@
 //! Rotation without `sixfold init`: it changes one key file and the backups, and the operator copies the file.
 
 use std::fs::File;
+use std::io::ErrorKind;
 use std::path::Path;
 use std::time::Duration;
 
@@ -170,7 +171,7 @@ pub fn add_to_file<'a>(
 }
 
 /// Once the newest key opens every node and backup, also in the other regions that use these keys,
-/// removes the others from the backups and from a key file. Returns that key.
+/// removes the others from the backups and from a key file that is not mounted read-only. Returns that key.
 pub fn retire_from_source(
     source: &KeySource,
     timeout: Duration,
@@ -195,7 +196,11 @@ pub fn retire_from_source(
     }
     rewrap_all(&buckets, &masters)?;
     if let KeySource::File(path) = source {
-        replace_file(path, &newest).with_context(|| format!("cannot write {}", path.display()))?;
+        match replace_file(path, &newest) {
+            // A mounted secret is changed by its owner, like a command's output.
+            Err(error) if error.kind() == ErrorKind::ReadOnlyFilesystem => {}
+            written => written.with_context(|| format!("cannot write {}", path.display()))?,
+        }
     }
     rewrap_all(&buckets, &newest)?;
     Ok(newest)

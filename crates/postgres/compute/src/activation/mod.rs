@@ -8,7 +8,7 @@ mod libraries;
 mod limits;
 pub(crate) mod stored;
 
-pub use libraries::may_start_workers;
+pub use libraries::{find_library, library_directory, may_start_workers};
 pub(crate) use limits::zero_limit;
 pub use stored::{is_inactive, is_overtaken};
 

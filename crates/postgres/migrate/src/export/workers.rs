@@ -1,9 +1,8 @@
 //! An export is a copy too. A stock server has no preload library to hold its workers, so settings do that (rule M20).
 
 use std::path::PathBuf;
-use std::process::{Command, Stdio};
 
-use compute::activation::may_start_workers;
+use compute::activation::{library_directory, may_start_workers};
 use pgwal::Version;
 
 use super::snapshot::Snapshot;
@@ -43,10 +42,5 @@ fn switch_off(context: &Context, settings: &mut Settings, limit: &str, what: &st
 /// Where this host has the libraries of that version. An export does not need it to be installed.
 fn libdir(context: &Context, version: Version) -> Option<PathBuf> {
     let bin = compute::server::programs::find(version, context.pg_bin.as_deref()).ok()?;
-    let output = Command::new(bin.join("pg_config"))
-        .arg("--pkglibdir")
-        .stdin(Stdio::null())
-        .output()
-        .ok()?;
-    output.status.success().then(|| String::from_utf8_lossy(&output.stdout).trim_end().into())
+    library_directory(&bin)
 }

@@ -127,9 +127,17 @@ fn retire(options: &RetireArgs) -> anyhow::Result<()> {
             keys::retire_on_hosts(control.as_deref(), args.from.as_ref(), *timeout, *force)?;
         return print_retired(&newest, args.json);
     }
+    if source.load()?.ids().len() == 1 {
+        system::say(&format!(
+            "warning: the {source} has only one key; if you have added another, keep both and run this again once it is there"
+        ));
+    }
     let newest =
         keys::retire_from_source(source, *timeout, *force, || scope(args, *this_region_only))?;
     let next = match source {
+        KeySource::File(path) if source.load()?.ids().len() > 1 => {
+            format!("{} is read-only, so remove the others where it comes from", path.display())
+        }
         KeySource::File(path) => format!("copy {} to every storage host", path.display()),
         KeySource::Command(_) => "remove the others from the command's output".to_owned(),
     };

@@ -76,6 +76,7 @@ pub(crate) fn backup(facts: &Facts, findings: &mut Findings) {
         let remedy = match facts.setup {
             Setup::Installed => "run `sixfold backup enable LOCATION`",
             Setup::Development => "run `sixfold dev up --backup URL`",
+            Setup::Kubernetes => "set backup.url in the chart's values",
             Setup::Manual => "start every `sixfold control` with --backup URL",
         };
         return findings.problem(

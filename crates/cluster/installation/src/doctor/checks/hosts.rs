@@ -205,7 +205,9 @@ fn check_expiry<'a>(
         0 => String::new(),
         count => format!(", and {count} more within {} days", EXPIRY_WARNING / DAY),
     };
-    let remedy = if first.is_ca {
+    let remedy = if facts.setup == Setup::Kubernetes {
+        "renewal is automatic, so correct what the operator or cert-manager logs"
+    } else if first.is_ca {
         "replace the CA with `sixfold cert rotate-ca`"
     } else if facts.setup == Setup::Installed {
         RENEWAL_FAILS
@@ -248,6 +250,7 @@ pub(crate) fn versions(facts: &Facts, findings: &mut Findings) {
     }
     let remedy = match facts.setup {
         Setup::Installed => UPGRADE,
+        Setup::Kubernetes => "wait for `helm upgrade` to reach all pods; see `kubectl get sfc -A`",
         Setup::Development => {
             "stop `sixfold dev up` with Ctrl-C, then start it again with this version"
         }

@@ -17,6 +17,9 @@ pub(crate) fn skip_unreached_hosts(facts: &Facts, findings: &mut Findings, what:
     let silent: Vec<&str> = silent.map(|host| host.name.as_str()).collect();
     let why = match facts.setup {
         Setup::Development => return,
+        Setup::Kubernetes => {
+            "on Kubernetes, watch the nodes and volumes with its own monitoring".to_owned()
+        }
         Setup::Manual => {
             "only installations from `sixfold init` have a host service to ask".to_owned()
         }
@@ -35,6 +38,7 @@ pub(crate) fn start_remedy(facts: &Facts, name: &str) -> String {
     match facts.setup {
         Setup::Development => format!("run `sixfold dev start {name}`"),
         Setup::Installed => "bring its host back, or run `systemctl start --all 'sixfold-*'` there; `journalctl -u 'sixfold-*'` says why it stopped".to_owned(),
+        Setup::Kubernetes => "run `kubectl describe` and `kubectl logs` on its pod".to_owned(),
         Setup::Manual => "read its log, and start it again".to_owned(),
     }
 }

@@ -321,3 +321,18 @@ fn a_deployment_by_hand_says_what_was_not_checked() {
     let checks = ["services", "disks", "clocks", "certificates", "versions"];
     expect(change, &checks.map(|check| (check, Skipped, "sixfold init")));
 }
+
+#[test]
+fn on_kubernetes_the_advice_is_not_for_hosts() {
+    let change = |facts: &mut Facts| {
+        (facts.setup, facts.hosts) = (Setup::Kubernetes, Vec::new());
+        control(facts).backup.config = None;
+    };
+    let [services, disks, clocks, certificates, versions] =
+        ["services", "disks", "clocks", "certificates", "versions"]
+            .map(|check| (check, Skipped, "on Kubernetes"));
+    expect(
+        change,
+        &[services, disks, clocks, certificates, ("backup", Warning, "backup.url"), versions],
+    );
+}
