@@ -1,5 +1,6 @@
 //! `kubectl` and `helm` as a user types them, and a Kubernetes cluster of three nodes to use them on.
 
+use std::net::TcpStream;
 use std::ops::Deref;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -191,7 +192,15 @@ impl Nodes {
 
     /// A session on its writer.
     pub fn connect(&self, cluster: &str) -> Result<Client> {
-        Ok(self.login(cluster)?.connect(NoTls)?)
+        let login = self.login(cluster)?;
+        // This host's kube-proxy may learn of a new Service's pods later than the operator's node. The login is tried once.
+        eventually(|| {
+            Ok(TcpStream::connect_timeout(
+                &(login.get_hostaddrs()[0], login.get_ports()[0]).into(),
+                Duration::from_secs(2),
+            )?)
+        })?;
+        Ok(login.connect(NoTls)?)
     }
 
     /// Deletes its writer's pod, and waits until it is whole again.

@@ -283,6 +283,7 @@ fn imports(nodes: &Nodes) -> Result<()> {
     };
     nodes.apply("Cluster", "old", "engine: mysql")?;
     nodes.reconciled("old")?;
+    eventually(|| sql("old", "DO 1"))?;
     sql("old", "CREATE TABLE t (n INT PRIMARY KEY) SELECT 1 AS n")?;
     nodes.sh(&format!(
         "kubectl create secret generic source --from-literal uri={}",
