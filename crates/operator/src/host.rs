@@ -155,14 +155,19 @@ impl Host {
         secrets.retain(|secret| {
             secret.namespace_name() == self.namespace && secret.label(RECORD).is_some()
         });
-        let copies: Vec<RecordCopy> = secrets
-            .iter()
-            .filter_map(|secret| {
-let warn = |error: &serde_json::Error| {
-    tracing::warn!(secret = secret.name(), %error, "ignoring a damaged record copy");
-};
-serde_json::from_str(&secret.secret(COPY_KEY)?).inspect_err(warn).ok() })
-            .collect();
+        let mut copies = Vec::new();
+        for secret in &secrets {
+            match secret
+                .secret(COPY_KEY)
+                .map(|text| serde_json::from_str::<RecordCopy>(&text))
+                .transpose()
+            {
+                Ok(copy) => copies.extend(copy),
+                Err(error) => {
+                    tracing::warn!(secret = secret.name(), %error, "ignoring a damaged copy")
+                }
+            }
+        }
         let installation = self.control.register_host(&HostRegistration {
             host: host.clone(),
             installation: copies.first().and_then(|copy| copy.installation.parse().ok()),

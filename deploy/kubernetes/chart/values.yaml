@@ -87,7 +87,7 @@ backup:
   # Instead of a bucket: a ReadWriteMany claim.
   claim: ""
   retention: 7d
-  # To change the location, confirm the old one here. Its contents stay there.
+  # To change the URL, confirm the old one here. Its contents stay there.
   movedFrom: ""
 
 encryption:

@@ -14,6 +14,8 @@ use crate::objects::{self, Objects, Scope};
 const CANCEL_RESTARTS_MAX: u64 = 2;
 /// It is not retried: a forgotten client would lose its later writes as soon as it paused.
 const CUTOVER: &str = "--cutover";
+/// In the import's Secret: why the cutover has failed.
+const FAILURE: &str = "cutover-failure";
 
 pub struct Import<'a> {
     context: &'a Context,
@@ -76,16 +78,19 @@ impl<'a> Import<'a> {
 
     /// Says how far it is.
     pub fn advance(&self, uri: String, cutover: bool, ignore: &[String]) -> Result<Condition> {
-        let secret = self.scope.apply(Kind::Secret, &self.name, objects::secret([("uri", uri)]))?;
+        let failure = if cutover { self.failed_cutover()? } else { None };
+        let (cutover, uri_hash) = (cutover && failure.is_none(), hash(&uri));
+        let values = [("uri", uri)].into_iter().chain(failure.clone().map(|why| (FAILURE, why)));
+        self.scope.apply(Kind::Secret, &self.name, objects::secret(values))?;
         let options = ignore
             .iter()
             .map(|check| format!("--ignore={check}"))
             .chain(cutover.then(|| CUTOVER.to_owned()));
-        let pod = self.run(options.collect(), &hash(&secret.data.to_string()))?;
-        if let Some(mut problem) = pod.as_ref().and_then(Pod::problem) {
-            if pod.is_some_and(|pod| pod.phase() == "Failed") {
-                problem += ". Set spec.source.import.cutover to false to go on following, and then to true to try again";
-            }
+        let pod = self.run(options.collect(), &uri_hash)?;
+        let failure = failure.map(|why| {
+            format!("{why}. To try again, set spec.source.import.cutover to false and then to true")
+        });
+        if let Some(problem) = failure.or_else(|| pod.as_ref()?.problem()) {
             return Ok(refusal("SourceFailed", problem));
         }
         let line = pod.and_then(|pod| self.scope.api.last_log_line(&pod).ok()).unwrap_or_default();
@@ -97,6 +102,25 @@ impl<'a> Import<'a> {
             ),
             line => waiting("Importing", line),
         })
+    }
+
+    fn pod(&self) -> Option<Pod> {
+        let api = self.scope.api;
+        api.cached(Kind::Pod, self.scope.namespace, &self.name).map(|pod| api.pod(pod))
+    }
+
+    /// Whether its pod could still yield the volume.
+    pub fn is_running(&self) -> bool {
+        self.pod().is_some_and(|pod| pod.problem().is_none())
+    }
+
+    /// The Secret is not read from the cache, which may learn of the pod's removal first.
+    fn failed_cutover(&self) -> Result<Option<String>> {
+        let stored = self.scope.api.get(Kind::Secret, self.scope.namespace, &self.name)?;
+        let pod = self
+            .pod()
+            .filter(|pod| pod.phase() == "Failed" && pod.data["spec"]["restartPolicy"] == "Never");
+        Ok(stored.and_then(|secret| secret.secret(FAILURE)).or_else(|| pod?.problem()))
     }
 
     /// Deletes an unfinished import, and its slot on the source. Returns whether that is still going on.

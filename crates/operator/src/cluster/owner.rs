@@ -245,7 +245,8 @@ impl Owner {
                         import.advance(uri, *cutover, ignore)
                     });
                 let progress = progress.or_else(anyhow::Error::downcast::<Condition>)?;
-                record((!progress.is_warning).then(|| Origin::new(source, resource.object)))?;
+                let may_finish = !progress.is_warning || import.is_running();
+                record(may_finish.then(|| Origin::new(source, resource.object)))?;
                 bail!(progress)
             }
             Some(source) => bail!(self.copier.advance(&self.context, resource.object, source)?),

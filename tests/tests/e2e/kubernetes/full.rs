@@ -317,8 +317,13 @@ fn imports_and_rewinds(nodes: &Nodes) -> Result<()> {
     };
     stock.batch_execute("begin; create table t as select 1 as n")?;
     import(true)?;
-    nodes.shows("moved", "to go on following")?;
+    nodes.shows("moved", "To try again")?;
     stock.batch_execute("commit")?;
+    nodes.sh("kubectl -n sixfold delete pod sixfold-import-default--moved --ignore-not-found")?;
+    eventually(|| {
+        nodes
+            .sh("kubectl -n sixfold logs sixfold-import-default--moved | grep 'then add --cutover'")
+    })?;
     import(false)?;
     nodes.shows("moved", "CaughtUp")?;
     stock.batch_execute("update t set n = 2")?;
