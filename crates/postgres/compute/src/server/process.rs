@@ -336,7 +336,10 @@ impl Server {
             "PostgreSQL ended while starting ({how}); the end of {}:\n{said}{advice}",
             log.display()
         );
-        let may_pass = ["startup process", "No space left"].iter().any(|sign| said.contains(sign));
+        // Once a logging collector runs, the cause is in another file.
+        let may_pass = ["startup process", "No space left", "logging collector"]
+            .iter()
+            .any(|sign| said.contains(sign));
         if may_pass { anyhow::anyhow!(text) } else { CannotStart(text).into() }
     }
 
