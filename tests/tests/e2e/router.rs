@@ -79,6 +79,8 @@ fn clients_find_the_writer_wherever_it_is() -> Result<()> {
     // The writer's host is lost: its session ends with one error, and who comes now waits for the next.
     let sleeping = psql(write, "user=postgres sslmode=disable", SLEEP).spawn()?;
     wait_for_sleep(&mut direct)?;
+    // All at once: a backend that sees its postmaster die first exits without a message, as on a stock server.
+    cluster.kill("writer", "STOP")?;
     cluster.kill("writer", "KILL")?;
     let said = errors_of(sleeping)?;
     ensure!(
