@@ -134,14 +134,15 @@ fn retire(options: &RetireArgs) -> anyhow::Result<()> {
     }
     let newest =
         keys::retire_from_source(source, *timeout, *force, || scope(args, *this_region_only))?;
+    let (id, left) = (newest.ids()[0], source.load()?.ids());
+    ensure!(left[0] == id, "the {source} has changed meanwhile; keep all keys, and run this again");
     let next = match source {
-        KeySource::File(path) if source.load()?.ids().len() > 1 => {
+        KeySource::File(path) if left.len() > 1 => {
             format!("{} is read-only, so remove the others where it comes from", path.display())
         }
         KeySource::File(path) => format!("copy {} to every storage host", path.display()),
         KeySource::Command(_) => "remove the others from the command's output".to_owned(),
     };
-    let id = newest.ids()[0];
     print(&newest, args.json, &format!("only master key {id} is needed now; {next}"))
 }
 
