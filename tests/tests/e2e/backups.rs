@@ -47,7 +47,9 @@ fn a_physical_copy_is_safe_or_does_not_start() -> Result<()> {
     let copy = Stock::of_backup(cluster.port(), &dir, &[])?;
     let mut restored = connect_to(copy.port)?;
     ensure!(value::<String>(&mut restored, SUMMARY)? == "20000 200010000 on");
-    ensure!(fs::read(dir.join("data/PG_VERSION"))? == b"15\n");
+    let major: i32 =
+        value(&mut writer, "select current_setting('server_version_num')::int / 10000")?;
+    ensure!(fs::read_to_string(dir.join("data/PG_VERSION"))? == format!("{major}\n"));
     for client in [&mut restored, &mut writer] {
         let swedish =
             "select 'ä' > 'z' and 'a' < 'B' and current_setting('server_encoding') = 'LATIN1'";
@@ -73,7 +75,7 @@ fn of_a_replica(cluster: &Cluster, writer: &mut Client, scratch: &Path) -> Resul
         program("pg_basebackup", &arguments, dir)
     };
     let refused = backup(&scratch.join("refused"))?;
-    ensure!(!refused.status.success() && said(&refused).contains("Enable full_page_writes"));
+    ensure!(!refused.status.success() && said(&refused).contains("full_page_writes=off"));
 
     // As the refusal says. Only the checkpointer's second checkpoint is sure to have seen the setting.
     run(writer, "alter system set full_page_writes = on; select pg_reload_conf()")?;

@@ -16,6 +16,9 @@ const LOOK_MILLISECONDS: u32 = 20;
 /// A connection on which nothing can be sent now says so, and its process goes on to hear signals. One that would
 /// wait in the kernel waits here.
 unsafe fn send_confirmed(fd: c_int, from: *const c_void, bytes: size_t, flags: c_int) -> ssize_t {
+    if crate::slots::require_saved().is_err() {
+        return refuse(libc::EPIPE);
+    }
     if let Some(board) = board().filter(|_| says_something(bytes)) {
         while !board.may_answer() {
             if board.is_fenced() {

@@ -4,12 +4,20 @@
 //! real file instead.
 
 use std::ffi::{CStr, c_char, c_int};
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use interpose::export;
 use seam::{PathText, sys};
 
-use crate::symbols::{self, Backend};
-use crate::{process, replay};
+use crate::{checks, process, raw, replay, worker};
+
+/// Offset of `minRecoveryPoint` in `pg_control`, in every supported version.
+const RECOVERY_POINT_AT: libc::off_t = 136;
+/// A read that overlaps another process's write may be torn.
+const READ_ATTEMPTS: usize = 3;
+
+/// The minimum recovery point is known to have reached this position.
+static COVERED: AtomicU64 = AtomicU64::new(0);
 
 /// The file that the server is to see at this path, if that is another one.
 pub unsafe fn substitute(at: c_int, path: *const c_char) -> Option<PathText> {
@@ -30,22 +38,51 @@ pub fn chosen(substitute: Option<&PathText>, path: *const c_char) -> *const c_ch
     substitute.and_then(PathText::as_c_str).map_or(path, CStr::as_ptr)
 }
 
-/// Called before `pg_control` is read, which a base backup does last. A standby's backup is consistent from the
-/// minimum recovery point in that file. PostgreSQL moves the point past every page that it has written, but a page
-/// fetched from storage may show anything replayed so far: the point is moved there.
-pub fn reading_control_file() -> Option<()> {
-    if symbols::backend()? != Backend::WalSender {
-        return None;
+/// Called after every read of relation blocks, before the server sees them (rule L122).
+///
+/// A standby's backup ends at the minimum recovery point. PostgreSQL moves that past every page that it writes, but a
+/// page fetched from storage may show anything replayed so far. A WAL sender therefore moves the point there itself,
+/// so it does not matter when or how the backup reads it afterwards.
+///
+/// # Errors
+/// When `pg_control` does not show that the point has moved.
+pub fn cover_pages_read() -> Result<(), i32> {
+    if !replay::is_server() {
+        return Ok(());
     }
-    // SAFETY: the signatures of these functions; the first takes null for "no timeline wanted".
-    let (replayed, flush) = unsafe {
-        let replayed: extern "C" fn(*mut u32) -> u64 = symbols::function(c"GetXLogReplayRecPtr")?;
-        let flush: extern "C" fn(u64) = symbols::function(c"XLogFlush")?;
-        (replayed, flush)
-    };
-    // In recovery a flush moves the point; afterwards everything replayed is flushed already.
-    flush(replayed(std::ptr::null_mut()));
-    Some(())
+    let server = worker::server().map_err(|name| checks::lacks(name.as_bytes()))?;
+    // SAFETY: a WAL sender that reads a relation is attached to shared memory, and may flush as for any buffer that it
+    // evicts. Null stands for "no timeline wanted".
+    unsafe {
+        if !*server.am_walsender || !(server.RecoveryInProgress)() {
+            return Ok(());
+        }
+        let replayed = (server.GetXLogReplayRecPtr)(std::ptr::null_mut());
+        if replayed <= COVERED.load(Relaxed) {
+            return Ok(());
+        }
+        // In recovery a flush moves the point. A promotion resets it, and PostgreSQL then fails the backup.
+        (server.XLogFlush)(replayed);
+        for _attempt in 0..READ_ATTEMPTS {
+            if recovery_point()? >= replayed || !(server.RecoveryInProgress)() {
+                COVERED.store(replayed, Relaxed);
+                return Ok(());
+            }
+        }
+    }
+    Err(checks::unsupported(&[
+        b"its minimum recovery point does not move, so a replica's base backup would be unsafe",
+    ]))
+}
+
+fn recovery_point() -> Result<u64, i32> {
+    let mut path = process::instance().ok_or(libc::EIO)?.pgdata();
+    let path = path.push(b"/global/pg_control").as_c_str().ok_or(libc::ENAMETOOLONG)?;
+    let (fd, mut bytes) = (sys::open(path, libc::O_RDONLY, 0)?, [0; 8]);
+    // SAFETY: the buffer has that length.
+    let count = unsafe { raw::pread(fd, bytes.as_mut_ptr(), bytes.len(), RECOVERY_POINT_AT) };
+    sys::close(fd);
+    if count == 8 { Ok(u64::from_ne_bytes(bytes)) } else { Err(libc::EIO) }
 }
 
 /// A base backup takes a file's length from here.

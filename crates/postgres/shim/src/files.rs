@@ -117,6 +117,9 @@ fn sync(fd: c_int, plain: impl FnOnce() -> c_int) -> c_int {
                 }
                 return failed(errno);
             }
+            if matches!(request, Request::Settings) {
+                crate::sql::note_stored();
+            }
         }
         _ => {}
     }
@@ -250,7 +253,11 @@ unsafe fn rename_at2(
     if unsafe { is_relation(at, from) || is_relation(to_at, to) } {
         return failed(libc::EXDEV);
     }
-    unsafe { add_name(to, || raw::renameat2(at, from, to_at, to, flags)) }
+    let result = unsafe { add_name(to, || raw::renameat2(at, from, to_at, to, flags)) };
+    if result == 0 {
+        crate::slots::renamed(unsafe { CStr::from_ptr(to) }.to_bytes());
+    }
+    result
 }
 
 unsafe fn rename_at(at: c_int, from: *const c_char, to_at: c_int, to: *const c_char) -> c_int {

@@ -15,7 +15,7 @@ use seam::space::is_full;
 use seam::{Map, SegmentName, sys};
 
 use crate::table::{self, Meaning};
-use crate::{pacing, raw, relation, replay, space, wal};
+use crate::{backup, pacing, raw, relation, replay, space, wal};
 
 /// Runs a call piece by piece until it is done, comes up short, or fails.
 fn piecewise(whole: Extent, mut call: impl FnMut(Extent, usize) -> isize) -> ssize_t {
@@ -58,7 +58,7 @@ unsafe fn pread_relation(
         return unsafe { raw::pread(fd, into, bytes, offset) };
     };
     pacing::pause_if_due(whole.bytes);
-    piecewise(whole, |piece, done| {
+    let result = piecewise(whole, |piece, done| {
         let (bytes, offset) = numbers(piece);
         // SAFETY: `done + bytes` stays within what the caller gave.
         let into = unsafe { into.add(done) };
@@ -70,7 +70,14 @@ unsafe fn pread_relation(
         }
         let into = unsafe { std::slice::from_raw_parts_mut(into, bytes) };
         space::read_through(fd, map, name, piece, into)
-    })
+    });
+    if result > 0
+        && let Err(errno) = crate::process::quietly(backup::cover_pages_read)
+    {
+        sys::set_errno(errno);
+        return -1;
+    }
+    result
 }
 
 unsafe fn pwrite_relation(

@@ -11,12 +11,13 @@
 //! [`restore`], [`slots`], [`answer`], [`backup`]. [`worker`] runs the daemon's commands inside the server;
 //! [`vacuum_counts`] calls into it too, by [`symbols`]. [`routed`] serves routers, and [`sql`] the SQL functions.
 //! [`waits`] marks reads from storage, and [`user`] names a user without an account.
-//! [`version`] lists what differs between PostgreSQL's major versions.
+//! [`version`] lists what differs between PostgreSQL's major versions, and [`checks`] refuses a server that differs more.
 
 #![expect(unsafe_code, reason = "exports of the C library's names, with its signatures")]
 
 mod answer;
 mod backup;
+mod checks;
 mod driver;
 mod files;
 mod io;

@@ -54,7 +54,6 @@ unsafe fn open_at(at: c_int, path: *const c_char, flags: c_int, mode: mode_t) ->
                 return failed(errno);
             }
             if flags & libc::O_CREAT != 0
-                && crate::replay::is_server()
                 && let Err(errno) = process::quietly(crate::worker::register)
             {
                 return failed(errno);
@@ -72,12 +71,8 @@ unsafe fn open_at(at: c_int, path: *const c_char, flags: c_int, mode: mode_t) ->
 /// Opens a file that is neither log nor relation.
 unsafe fn open_local(at: c_int, path: *const c_char, flags: c_int, mode: mode_t) -> c_int {
     let name = unsafe { CStr::from_ptr(path) }.to_bytes();
-    if flags & libc::O_ACCMODE == libc::O_RDONLY {
-        if name == b"global/pg_control" {
-            process::quietly(backup::reading_control_file);
-        } else if name.ends_with(b"/pg_filenode.map") {
-            process::quietly(vacuum_counts::connecting);
-        }
+    if flags & libc::O_ACCMODE == libc::O_RDONLY && name.ends_with(b"/pg_filenode.map") {
+        process::quietly(vacuum_counts::connecting);
     }
     let substitute = unsafe { backup::substitute(at, path) };
     let path = backup::chosen(substitute.as_ref(), path);

@@ -4,9 +4,11 @@
 //! This file calls functions that PostgreSQL exports, from places where the server may call them itself.
 
 use std::ffi::{CStr, c_char, c_int, c_void};
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 use seam::{Request, sys};
 
+use crate::checks::{self, Constant, Names};
 use crate::symbols::{self, serves_a_client};
 use crate::{driver, raw, replay};
 
@@ -18,12 +20,66 @@ const NO_OPERATION: (u8, u8) = (0, 0x20);
 const UNIMPORTANT: u8 = 0x02;
 /// `CHECKPOINT_IMMEDIATE | CHECKPOINT_WAIT`.
 const AT_ONCE_AND_WAIT: c_int = 0x04 | 0x20;
-/// Offset of `ReplicationSlotAllocationLock` in `MainLWLockArray`.
-const ALLOCATION_LOCK_AT: usize = 36 * 128;
+/// Index of `ReplicationSlotAllocationLock` in `MainLWLockArray`, and the size of an entry.
+const ALLOCATION_LOCK: u16 = 36;
+const LOCK_BYTES: usize = 128;
+/// `PG_WAIT_LWLOCK`.
+const LOCK_CLASS: c_int = 0x0100_0000;
 /// `LW_EXCLUSIVE`.
 const EXCLUSIVE: c_int = 0;
 /// The field that is searched for lies among so many first words of `XLogCtl`, which is longer.
 const SEARCHED_WORDS: usize = 48;
+
+/// What this file uses beside the worker's symbols.
+pub const SYMBOLS: &[&CStr] = &[
+    c"LWLockAcquire",
+    c"LWLockRelease",
+    c"MainLWLockArray",
+    c"MyReplicationSlot",
+    c"MyWalSnd",
+    c"ReplicationSlotMarkDirty",
+    c"ReplicationSlotName",
+    c"SearchNamedReplicationSlot",
+    c"ShmemInitStruct",
+    c"StartupReplicationSlots",
+    c"XLOGShmemSize",
+    c"XLogBeginInsert",
+    c"XLogGetLastRemovedSegno",
+    c"XLogInsert",
+    c"XLogRegisterData",
+    c"XLogSetRecordFlags",
+    c"XLogSetReplicationSlotMinimumLSN",
+    c"max_replication_slots",
+];
+pub const CONSTANTS: &[Constant] = &[
+    (Names::Function(c"xlog_identify"), NO_OPERATION.1 as c_int, c"NOOP"),
+    (
+        Names::InClass(c"GetLWLockIdentifier", LOCK_CLASS),
+        ALLOCATION_LOCK as c_int,
+        c"ReplicationSlotAllocation",
+    ),
+];
+
+/// This process has changed a slot's files, and not synced `pg_replslot` since.
+static IS_UNSAVED: AtomicBool = AtomicBool::new(false);
+
+/// Called after every rename: that is how a slot is created, saved and dropped.
+pub fn renamed(to: &[u8]) {
+    if replay::is_server() && to.split(|byte| *byte == b'/').any(|part| part == b"pg_replslot") {
+        IS_UNSAVED.store(true, Relaxed);
+    }
+}
+
+/// L124: a client must not be told of a change that the volume lacks.
+///
+/// # Errors
+/// When this process has made one.
+pub fn require_saved() -> Result<(), i32> {
+    if !IS_UNSAVED.load(Relaxed) {
+        return Ok(());
+    }
+    Err(checks::unsupported(&[b"it changes a replication slot without syncing pg_replslot"]))
+}
 
 /// Address of one of the server's symbols.
 fn symbol(name: &CStr) -> Result<*mut c_void, i32> {
@@ -45,6 +101,7 @@ macro_rules! call {
 /// change. A client's process then logs a record and waits for it. The checkpointer must not, and need not: its own
 /// record follows.
 pub fn saved() -> Result<(), i32> {
+    IS_UNSAVED.store(false, Relaxed);
     if replay::follows() {
         return Ok(());
     }
@@ -139,7 +196,12 @@ fn load() -> Result<(), i32> {
         // A restartpoint that began without the slots would remove their snapshots and then invalidate them. After
         // this one there is no other, because no more checkpoints are replayed.
         call!(c"RequestCheckpoint"(AT_ONCE_AND_WAIT => c_int));
-        let lock = (*symbol(c"MainLWLockArray")?.cast::<*mut u8>()).add(ALLOCATION_LOCK_AT);
+        let locks = *symbol(c"MainLWLockArray")?.cast::<*mut u8>();
+        let lock = locks.add(usize::from(ALLOCATION_LOCK) * LOCK_BYTES);
+        // Such a lock begins with its own index.
+        if lock.cast::<u16>().read() != ALLOCATION_LOCK {
+            return Err(checks::unsupported(&[b"its lightweight locks have another size"]));
+        }
         call!(c"LWLockAcquire"(lock => *mut u8, EXCLUSIVE => c_int) -> bool);
         driver::tell(&Request::InstallSlots)?;
         forget_removed_segments()?;

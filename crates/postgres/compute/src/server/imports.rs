@@ -4,7 +4,9 @@
 //!   to move file data, is refused: it could read absent pages as zeros.
 
 use std::collections::BTreeSet;
-use std::path::Path;
+use std::fs::File;
+use std::io::Read as _;
+use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, bail, ensure};
 use pgwal::Version;
@@ -23,16 +25,32 @@ const BYPASSING: &[&str] = &[
 ];
 /// Since PostgreSQL 18 the server uses these only with `io_method = io_uring`, which is refused.
 const BY_SETTING: &str = "io_uring_";
-/// Every server needs these. One that does not import them brings its own.
-const REQUIRED: &[&str] = &["open", "pread", "pwrite", "fdatasync"];
+/// Every server needs these. One that does not import them brings its own, or uses a call that the shim does not guard.
+const REQUIRED: &[&str] =
+    &["open", "pread", "pwrite", "fdatasync", "fsync", "ftruncate", "unlink", "send", "sigaction"];
 
+/// Checks the program before it is started. A wrapper script passes; see [`check_running`].
 pub(super) fn check(program: &Path, version: Version) -> anyhow::Result<()> {
-    let shown = program.display();
-    let Some(imports) = daemon::imports_of(program)? else {
-        tracing::warn!("cannot check which functions {shown} imports: it has no ELF symbol table");
+    let mut start = [0; 2];
+    let read = File::open(program).and_then(|mut file| file.read_exact(&mut start));
+    if read.is_ok() && start == *b"#!" { Ok(()) } else { check_file(program, program, version) }
+}
+
+/// Checks what process `pid` runs, if `program` has started another one or has been replaced since.
+pub(super) fn check_running(program: &Path, pid: u32, version: Version) -> anyhow::Result<()> {
+    let link = PathBuf::from(format!("/proc/{pid}/exe"));
+    // A server that has just ended is reported with its log.
+    let Ok(running) = link.read_link() else { return Ok(()) };
+    if program.canonicalize().is_ok_and(|program| program == running) {
         return Ok(());
-    };
-    judge(&imports, version).with_context(|| {
+    }
+    check_file(&link, &running, version)
+}
+
+fn check_file(file: &Path, name: &Path, version: Version) -> anyhow::Result<()> {
+    let imports = daemon::imports_of(file)?.context("it has no ELF symbol table to check");
+    imports.and_then(|imports| judge(&imports, version)).with_context(|| {
+        let shown = name.display();
         format!("refusing to start {shown}; use the distribution's, PGDG's or conda-forge's build")
     })
 }
@@ -60,8 +78,8 @@ mod tests {
     #[test]
     fn a_server_with_other_ways_to_its_files_is_refused() {
         let refusal = |more: &str, version| {
-            let names = ["open64", "pread", "pwrite", "fdatasync", more];
-            judge(&names.map(str::to_owned).into(), version).err().map(|error| error.to_string())
+            let names = REQUIRED.iter().map(|name| format!("{name}64")).chain([more.to_owned()]);
+            judge(&names.collect(), version).err().map(|error| error.to_string())
         };
         assert_eq!(refusal("io_uring_submit", Version::V18), None);
         assert!(refusal("io_uring_submit", Version::V17).is_some());

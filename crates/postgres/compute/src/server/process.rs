@@ -21,7 +21,7 @@ use rustix::process::{Pid, PidfdFlags, Signal, kill_process, pidfd_open, pidfd_s
 
 use seam::SharedBoard;
 
-use super::preload;
+use super::{imports, preload};
 use crate::server::files::make_directory;
 use crate::server::reset;
 use crate::server::settings::{owned, owned_in};
@@ -327,6 +327,15 @@ impl Server {
         }
     }
 
+    /// Ends a server that turns out to be another program than the one that was checked, if it fails D121.
+    fn check_imports(&self) -> anyhow::Result<()> {
+        let (program, version) = (self.config.pg_bin.join("postgres"), version_of(&self.config));
+        imports::check_running(&program, self.pid(), version.unwrap_or_default()).map_err(|error| {
+            self.kill();
+            CannotStart(format!("{error:#}")).into()
+        })
+    }
+
     /// The error for a server that ended while starting.
     fn failed_start(&mut self) -> anyhow::Error {
         let (how, log) = (self.verdict(), self.config.log());
@@ -354,7 +363,7 @@ impl Server {
         tick: &mut dyn FnMut(&Server) -> anyhow::Result<()>,
     ) -> anyhow::Result<()> {
         let begun = Instant::now();
-        let mut told = begun;
+        let (mut told, mut is_checked) = (begun, false);
         loop {
             tick(self)?;
             let mut last = "it starts".to_owned();
@@ -362,6 +371,9 @@ impl Server {
             if self.config.says().is_some_and(|status| status == "ready") {
                 if self.config.shim.is_none() {
                     return Ok(()); // it has no worker to ask
+                }
+                if !std::mem::replace(&mut is_checked, true) {
+                    self.check_imports()?;
                 }
                 let (worker, asked) = (self.config.worker(), Instant::now());
                 let recovers = move || Ok(worker.status()?.in_recovery);

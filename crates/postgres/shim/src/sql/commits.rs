@@ -7,6 +7,7 @@ use std::ffi::{CStr, c_char, c_int, c_long, c_void};
 use std::ptr::null_mut;
 
 use super::abi::{self, LOG, Server};
+use super::alter_system;
 use crate::process;
 
 /// `XACT_EVENT_PRE_COMMIT`. A prepared transaction is held at `COMMIT PREPARED`.
@@ -57,20 +58,22 @@ unsafe extern "C" fn on_utility_statement(
     let Ok(server) = abi::server() else { return };
     // SAFETY: the server's own arguments are passed on. A tag's name is a static string.
     unsafe {
-        let tag =
-            || CStr::from_ptr((server.GetCommandTagName)((server.CreateCommandTag)(statement)));
-        if is_held() && tag() == c"COMMIT PREPARED" {
+        let tag = CStr::from_ptr((server.GetCommandTagName)((server.CreateCommandTag)(statement)));
+        if tag == c"COMMIT PREPARED" && is_held() {
             wait(server);
         }
-        (server.standard_ProcessUtility)(
-            statement,
-            text,
-            is_read_only,
-            context,
-            parameters,
-            environment,
-            receiver,
-            completion,
-        );
+        let run = || {
+            (server.standard_ProcessUtility)(
+                statement,
+                text,
+                is_read_only,
+                context,
+                parameters,
+                environment,
+                receiver,
+                completion,
+            );
+        };
+        if tag == c"ALTER SYSTEM" { alter_system::require_stored(server, run) } else { run() }
     }
 }

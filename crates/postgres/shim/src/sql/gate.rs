@@ -27,6 +27,11 @@ pub(super) fn install(server: &Server) {
     ENTRY.store(server.MyBgworkerEntry, SeqCst);
 }
 
+/// Whether this background worker has come through the gate.
+pub fn has_passed_gate() -> bool {
+    ENTRY.load(SeqCst).is_null()
+}
+
 /// The names in a `BackgroundWorker`.
 struct Names<'a> {
     kind: &'a [u8],

@@ -14,7 +14,35 @@ mod script;
 mod session;
 mod settings;
 
-pub use alter_system::raise_refusal;
+use crate::checks::{self, Constant, Names};
+pub use alter_system::{note_stored, raise_refusal};
+pub use gate::has_passed_gate;
+
+const FATAL: std::ffi::c_int = 22;
+const LEVELS: Names = Names::Function(c"error_severity");
+const CONTEXTS: Names = Names::Array(c"GucContext_Names");
+const SOURCES: Names = Names::Array(c"GucSource_Names");
+pub const CONSTANTS: &[Constant] = &[
+    (LEVELS, FATAL - 1, c"ERROR"),
+    (LEVELS, FATAL, c"FATAL"),
+    (CONTEXTS, abi::READ_ONLY, c"internal"),
+    (CONTEXTS, abi::SUPERUSER, c"superuser"),
+    (CONTEXTS, abi::ANY_USER, c"user"),
+    (SOURCES, session::BY_CLIENT, c"client"),
+    (SOURCES, session::BY_SESSION, c"session"),
+];
+
+/// Checks that write forwarding can read the server's table of settings.
+///
+/// # Errors
+/// An errno; the reason is in the server's log.
+pub fn check_settings() -> Result<(), i32> {
+    let server = abi::server().map_err(|name| checks::lacks(name.as_bytes()))?;
+    if session::knows_settings(server) {
+        return Ok(());
+    }
+    Err(checks::unsupported(&[b"its table of settings cannot be read"]))
+}
 
 /// Defines the settings and installs the hooks; called once, in the postmaster.
 ///
@@ -32,7 +60,6 @@ pub fn register() -> Result<(), &'static str> {
 
 /// Reports a `FATAL` error.
 pub fn end_session(sqlstate: [u8; 5], message: &std::ffi::CStr) {
-    const FATAL: std::ffi::c_int = 22;
     if let Ok(server) = abi::server() {
         server.report(FATAL, sqlstate, message);
     }

@@ -124,8 +124,19 @@ pub struct Address {
 /// `HeapTupleData`.
 #[repr(C)]
 pub struct Tuple {
-    identity: [u32; 4],
+    length_and_place: [u32; 3],
+    table: u32,
     pub header: *mut TupleHeader,
+}
+
+impl Tuple {
+    /// Ends the session unless this row of a system cache is from that catalog: caches are known only by number.
+    pub fn require_catalog(&self, catalog: u32) {
+        if self.table != catalog {
+            crate::checks::unsupported(&[b"its system caches have other numbers"]);
+            crate::sql::end_session(*b"0A000", c"Sixfold does not support this PostgreSQL release");
+        }
+    }
 }
 
 /// The start of `HeapTupleHeaderData`.

@@ -32,6 +32,7 @@ pub fn execute(server: &Server, command: Command) -> Result<Values, i32> {
                 status.may_answer = process::board()?.may_answer();
                 status.replayed = (server.GetXLogReplayRecPtr)(null_mut());
                 if !in_recovery {
+                    super::checks::after_recovery();
                     status.inserted = (server.GetXLogInsertRecPtr)();
                     status.flushed = (server.GetFlushRecPtr)(null_mut());
                 }

@@ -5,15 +5,29 @@ use std::ffi::{CStr, c_int};
 use seam::worker::Activity;
 
 use super::abi::{Lock, Server};
+use crate::checks::{Constant, Names};
 
 /// `LOCKTAG_TRANSACTION`: held by a transaction that has an id.
 const TRANSACTION: u8 = 5;
 /// `LOCKTAG_VIRTUALTRANSACTION`: held by every transaction, and by the startup process of a hot standby.
 const VIRTUAL_TRANSACTION: u8 = 6;
-const SHARE_UPDATE_EXCLUSIVE: c_int = 1 << 4;
-const EXCLUSIVE: c_int = 1 << 7;
+pub(super) const SHARE_UPDATE_EXCLUSIVE: c_int = 1 << 4;
+pub(super) const EXCLUSIVE: c_int = 1 << 7;
 /// `PG_WAIT_LOCK` and `PG_WAIT_BUFFER_PIN`, the top byte of a wait event.
 const WAITS_FOR_A_READER: [u32; 2] = [3, 4];
+
+const KINDS: Names = Names::Function(c"GetLockNameFromTagType");
+/// The modes of `DEFAULT_LOCKMETHOD`.
+const MODES: Names = Names::InClass(c"GetLockmodeName", 1);
+const WAITS: Names = Names::Function(c"pgstat_get_wait_event_type");
+pub const CONSTANTS: &[Constant] = &[
+    (KINDS, TRANSACTION as c_int, c"transactionid"),
+    (KINDS, VIRTUAL_TRANSACTION as c_int, c"virtualxid"),
+    (MODES, SHARE_UPDATE_EXCLUSIVE.trailing_zeros() as c_int, c"ShareUpdateExclusiveLock"),
+    (MODES, EXCLUSIVE.trailing_zeros() as c_int, c"ExclusiveLock"),
+    (WAITS, (WAITS_FOR_A_READER[0] << 24) as c_int, c"Lock"),
+    (WAITS, (WAITS_FOR_A_READER[1] << 24) as c_int, c"BufferPin"),
+];
 
 /// Whether any backend writes or vacuums.
 pub fn activity(server: &Server) -> Activity {
@@ -74,7 +88,7 @@ fn holders(locks: &[Lock], kind: u8) -> impl Iterator<Item = c_int> {
     locks.iter().filter(owned).map(|lock| lock.pid).filter(|pid| *pid > 0)
 }
 
-fn with_locks<T>(server: &Server, read: impl FnOnce(&[Lock]) -> T) -> T {
+pub(super) fn with_locks<T>(server: &Server, read: impl FnOnce(&[Lock]) -> T) -> T {
     // SAFETY: the server returns a private copy of `count` entries in two allocations, which are ours to free.
     unsafe {
         let data = (server.GetLockStatusData)();

@@ -13,6 +13,7 @@ use super::abi::{self, NAME_BYTES, Port, Role, Server};
 
 const AUTHENTICATED: c_int = 0;
 const BOOTSTRAP_SUPERUSER: usize = 10;
+const PG_AUTHID: u32 = 1260;
 const PG_MONITOR: u32 = 3373;
 /// The caches `AUTHNAME` and `AUTHOID`.
 const BY_NAME: c_int = 10;
@@ -103,6 +104,7 @@ unsafe fn change_cached_role(
         if tuple.is_null() {
             return;
         }
+        (*tuple).require_catalog(PG_AUTHID);
         let header = (*tuple).header;
         change(&mut *header.byte_add((*header).data_offset.into()).cast::<Role>());
         (server.ReleaseSysCache)(tuple);

@@ -11,7 +11,7 @@ use seam::worker::{LOAD_BUFFERS, answer_with_others};
 use seam::{PathText, socket, sys};
 
 use super::abi::{self, BackgroundWorker, Magic, Server, padded};
-use super::{buffers, commands, login, rds, sample};
+use super::{buffers, checks, commands, login, rds, sample};
 use crate::{driver, process, symbols};
 
 const SHMEM_ACCESS: c_int = 1;
@@ -57,6 +57,7 @@ pub fn keep_library_open() {
 pub fn register() -> Result<(), i32> {
     static REGISTERED: AtomicBool = AtomicBool::new(false);
     let server = abi::server().map_err(lacks)?;
+    crate::checks::before_start()?;
     if symbols::uses_io_uring() {
         driver::complain(
             b"sixfold: io_method = io_uring bypasses the volume; use sync or worker\n",
@@ -86,10 +87,7 @@ pub fn register() -> Result<(), i32> {
 }
 
 fn lacks(symbol: &str) -> i32 {
-    driver::complain(b"sixfold: this server is not a supported PostgreSQL; it lacks ");
-    driver::complain(symbol.as_bytes());
-    driver::complain(b"\n");
-    libc::ENOSYS
+    crate::checks::lacks(symbol.as_bytes())
 }
 
 /// A worker that runs a function of this library from the postmaster's start on.
@@ -157,6 +155,7 @@ extern "C" fn magic() -> &'static Magic {
 #[unsafe(no_mangle)]
 extern "C" fn sixfold_worker_main(_argument: usize) {
     let Ok(server) = abi::server() else { return };
+    checks::at_start(server);
     // SAFETY: a background worker's usual start. The handler only sets a flag and the latch.
     unsafe {
         (server.pqsignal)(libc::SIGTERM, server.SignalHandlerForShutdownRequest);

@@ -20,6 +20,7 @@ const EXECUTE: c_int = 4;
 const FIRST_USER_OID: u32 = 16_384;
 /// `FirstGenbkiObjectId`. The server finds a built-in function's code by such an ID, whatever `pg_proc` says.
 const BUILT_IN_OIDS: usize = 10_000;
+const PG_PROC: u32 = 1255;
 const INTERNAL_LANGUAGE: u32 = 12;
 const SQL_LANGUAGE: u32 = 14;
 
@@ -127,7 +128,8 @@ impl Function {
         // SAFETY: the caller's promise. A cached tuple is valid until it is released.
         unsafe {
             let tuple = (server.SearchSysCache1)(version::abi().function_cache, oid as usize);
-            let header = tuple.as_ref()?.header;
+            tuple.as_ref()?.require_catalog(PG_PROC);
+            let header = (*tuple).header;
             let function = header.byte_add((*header).data_offset.into()).cast::<Function>().read();
             (server.ReleaseSysCache)(tuple);
             Some(function)

@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicPtr, Ordering::Relaxed};
 use pgwire::report::Report;
 
 use super::{Flag, hooked, routing, send, settings};
-use crate::sql::abi::{ErrorContext, Server, ShowHook, Variable, error_code};
+use crate::sql::abi::{ANY_USER, ErrorContext, SUPERUSER, Server, ShowHook, Variable, error_code};
 
 const READ_ONLY: [u8; 5] = *b"25006";
 /// What a standby says to an unlogged table or serializable isolation, to a function that recovery excludes, and in a
@@ -39,12 +39,15 @@ pub(super) static IS_CLIENT_SHOWING: Flag = Flag::new();
 /// Called before each `ReadyForQuery`, because an error empties the stack.
 pub(super) fn arm(server: &Server, is_idle: bool) {
     if !IS_ARMED.get() {
-        let is_wanted =
-            |variable: &&&Variable| settings::name(variable) == c"transaction_read_only";
-        if let Some(found) = settings::variables(server).iter().find(is_wanted) {
-            READ_ONLY_SETTING.store(std::ptr::from_ref(*found).cast_mut(), Relaxed);
-            // SAFETY: it is that setting.
-            unsafe { hook_show(server, READ_ONLY_SETTING.load(Relaxed)) };
+        // Both were found before the server started.
+        if let Some(found) = find_setting(server, c"transaction_read_only") {
+            READ_ONLY_SETTING.store(std::ptr::from_ref(found).cast_mut(), Relaxed);
+            // SAFETY: it is that setting, in the server's writable data.
+            unsafe {
+                if let Some(hook) = show_hook(server, READ_ONLY_SETTING.load(Relaxed)) {
+                    hook.write(show_read_only);
+                }
+            }
         }
         IS_ARMED.set(true);
     }
@@ -61,20 +64,40 @@ pub(super) fn arm(server: &Server, is_idle: bool) {
     }
 }
 
+fn find_setting(server: &Server, name: &CStr) -> Option<&'static Variable> {
+    settings::variables(server).iter().copied().find(|variable| settings::name(variable) == name)
+}
+
+/// Whether the server's table of settings is laid out and flagged as assumed.
+pub fn knows_settings(server: &Server) -> bool {
+    let flags = &crate::version::abi().setting_flags;
+    let has = |setting: &Variable, context, flag| {
+        setting.context == context
+            && setting.flags & (flags.no_reset_all | flags.superuser_only) == flag
+    };
+    let is_read_only = |setting: &Variable| {
+        // SAFETY: it is that setting.
+        let hook = unsafe { show_hook(server, std::ptr::from_ref(setting).cast_mut()) };
+        has(setting, ANY_USER, flags.no_reset_all) && hook.is_some()
+    };
+    find_setting(server, c"transaction_read_only").is_some_and(is_read_only)
+        && find_setting(server, c"session_preload_libraries")
+            .is_some_and(|setting| has(setting, SUPERUSER, flags.superuser_only))
+}
+
+/// Where the setting's show hook is.
+///
 /// # Safety
 /// `setting` is `transaction_read_only`.
-unsafe fn hook_show(server: &Server, setting: *mut Variable) {
+unsafe fn show_hook(server: &Server, setting: *mut Variable) -> Option<*mut ShowHook> {
     /// `config_generic` is shorter than this in every version. In `config_bool` it is followed by a pointer to the
     /// variable, the default, and the check, assign and show hooks.
     const GENERIC_WORDS_MAX: usize = 24;
     const SHOW_HOOK_AFTER_WORDS: usize = 4;
     let mut words = (0..GENERIC_WORDS_MAX).map(|at| setting.cast::<*const bool>().wrapping_add(at));
-    // SAFETY: the caller's promise. The search ends at the pointer, and the struct is in the server's writable data.
-    unsafe {
-        if let Some(variable) = words.find(|word| word.read() == server.XactReadOnly) {
-            variable.add(SHOW_HOOK_AFTER_WORDS).cast::<ShowHook>().write(show_read_only);
-        }
-    }
+    // SAFETY: the caller's promise. The search ends at the pointer.
+    let variable = words.find(|word| unsafe { word.read() } == server.XactReadOnly)?;
+    Some(variable.wrapping_add(SHOW_HOOK_AFTER_WORDS).cast())
 }
 
 /// Queries and functions see the writer's value, or one that checks it before a write would skip that silently.

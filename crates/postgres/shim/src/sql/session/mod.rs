@@ -26,6 +26,8 @@ use super::abi::{
     self, ANY_USER, AccessHook, CheckHook, LookupHook, RelationHook, Server, Transport, UtilityHook,
 };
 use crate::symbols::{self, Backend};
+pub(super) use guard::knows_settings;
+pub(super) use settings::{BY_CLIENT, BY_SESSION};
 
 /// `PGC_BACKEND`: it cannot change after login.
 const AT_LOGIN: c_int = 4;

@@ -12,8 +12,8 @@ use crate::{process, routed, symbols, version};
 /// Values of `GucSource`.
 const BY_DEFAULT: c_int = 0;
 const BY_ROLE_OR_DATABASE: RangeInclusive<c_int> = 5..=8;
-pub(super) const BY_CLIENT: c_int = 9;
-const BY_SESSION: c_int = 13;
+pub const BY_CLIENT: c_int = 9;
+pub const BY_SESSION: c_int = 13;
 /// `PGC_SUSET`. Settings of a lower context cannot change in a session.
 const IN_SESSION: c_int = 5;
 /// Most bytes of settings in one report, counting [`OVERHEAD_BYTES`] for each.
