@@ -102,8 +102,9 @@ fn stopped_writes_and_a_node_without_a_store_are_reported_everywhere() -> Result
     main_is(&cluster, "available")?;
     let (_, report) = run(&cluster, "doctor")?;
     let is_fine = |finding: &Value| {
-        // The machine's disk is none of this test's business.
+        // The machine's disk and the age of its servers are none of this test's business.
         ["backup", "disks"].iter().any(|check| finding["check"] == *check)
+            || has(&finding["message"], "is newer than any release")
             || finding["level"] == "ok"
     };
     ensure!(list(&report["findings"]).iter().all(is_fine), "{report:#}");

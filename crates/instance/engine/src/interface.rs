@@ -57,6 +57,12 @@ pub trait Engine: Sync {
     /// Each installed server and its full release, such as `postgresql 15` and `15.18`.
     fn releases(&self) -> Vec<(String, String)>;
 
+    /// The releases that this Sixfold was tested with. With none, no release is reported as newer.
+    #[doc(hidden)]
+    fn checked_releases(&self) -> Vec<String> {
+        Vec::new()
+    }
+
     // Parameters.
 
     /// Fails, with the reason, unless an instance of this version accepts all of them.

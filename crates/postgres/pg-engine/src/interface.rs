@@ -9,8 +9,8 @@ use anyhow::{Context as _, Result};
 use backup::Time;
 use backup::restore::Report;
 use bytes::Bytes;
-use compute::server::session;
 use compute::server::worker::Worker;
+use compute::server::{minors, session};
 use engine::library::Library;
 use engine::{
     Comparison, DefaultParameter, Engine, Launch, LaunchOptions, ParameterCheck, Place,
@@ -73,6 +73,10 @@ impl Engine for Postgresql {
 
     fn releases(&self) -> Vec<(String, String)> {
         programs::releases()
+    }
+
+    fn checked_releases(&self) -> Vec<String> {
+        minors::checked().map(minors::name).collect()
     }
 
     fn check_libraries(&self, version: &EngineVersion, all: &Parameters) -> Result<()> {

@@ -5,6 +5,7 @@ use std::process::{Command, Stdio};
 
 use anyhow::{Context as _, bail};
 use compute::activation::{find_library, library_directory};
+use compute::server::minors;
 use compute::server::programs::{self, Release};
 use pgwal::Version;
 use registry::{EngineVersion, Parameters};
@@ -22,7 +23,7 @@ pub(crate) fn from_environment() -> Option<PathBuf> {
 /// The directory of PostgreSQL's programs: the one given, else that of the `wanted` or the oldest installed version.
 pub(crate) fn choose(wanted: Option<Version>, given: Option<&Path>) -> anyhow::Result<PathBuf> {
     let (dir, release) = programs::choose(wanted, given)?;
-    if let Some(warning) = too_old(release) {
+    if let Some(warning) = too_old(release).or_else(|| too_new(release)) {
         // `dev up` has no log.
         if tracing::enabled!(tracing::Level::WARN) {
             tracing::warn!("{warning}");
@@ -41,9 +42,10 @@ pub(crate) fn of_version(engine: &EngineVersion) -> anyhow::Result<PathBuf> {
 }
 
 pub(crate) fn releases() -> Vec<(String, String)> {
+    let given = from_environment();
     let release_of = |version| {
-        let (_, release) = programs::choose(Some(version), None).ok()?;
-        Some((format!("postgresql {version}"), format!("{version}.{}", release.minor)))
+        let release = programs::release(&programs::find(version, given.as_deref()).ok()?).ok()?;
+        Some((format!("postgresql {version}"), minors::name(release)))
     };
     programs::installed().into_iter().filter_map(release_of).collect()
 }
@@ -95,6 +97,13 @@ pub(crate) fn check_libraries(engine: &EngineVersion, all: &Parameters) -> anyho
 fn too_old(Release { version, minor }: Release) -> Option<String> {
     (version == Version::V15 && minor < MINOR_MIN).then(|| {
         format!("PostgreSQL 15.{minor} is older than 15.{MINOR_MIN} and trusts stale free space maps, so inserts can fail after a failover; upgrade to the latest 15.x")
+    })
+}
+
+/// A warning for a release after the checked ones.
+fn too_new(release: Release) -> Option<String> {
+    minors::is_unchecked(release).then(|| {
+        format!("PostgreSQL {} is newer than any release that this Sixfold was checked with; update Sixfold", minors::name(release))
     })
 }
 

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use admin::nodes::Survey;
+use registry::sizes::Resources;
 use registry::{Client, HostMark, ProblemCode};
 
 use super::checks;
@@ -62,11 +63,16 @@ pub fn examine_development(control: &str, development: DevelopmentFacts) -> Vec<
 
 fn common_facts(client: &Client, addresses: &str) -> Facts {
     let own_name = |address: &str| (address.to_owned(), address.to_owned());
+    let answers = ask_control(client).map_err(|error| error.to_string());
     Facts {
         setup: Setup::Manual,
         version: env!("CARGO_PKG_VERSION").to_owned(),
         now: now_ms() / 1000,
-        control: ask_control(client).map_err(|error| error.to_string()),
+        releases: answers
+            .as_ref()
+            .map(|control| reported_releases(client, control))
+            .unwrap_or_default(),
+        control: answers,
         control_ports: probe(addresses.split(',').map(own_name).collect()),
         node_ports: BTreeMap::new(),
         hosts: Vec::new(),
@@ -95,6 +101,22 @@ fn ask_control(client: &Client) -> Result<Control, registry::Error> {
     })
 }
 
+/// A removed host's report stays in the store.
+fn reported_releases(
+    client: &Client,
+    control: &Control,
+) -> BTreeMap<String, BTreeMap<String, Vec<String>>> {
+    let is_in_use = |host: &String| {
+        control.agents.iter().any(|agent| agent.host.name == *host)
+            && !control.marks.contains(&(host.clone(), HostMark::Removed))
+    };
+    let reports = Resources::all(client).unwrap_or_default().into_iter();
+    reports
+        .filter(|(host, _)| is_in_use(host))
+        .map(|(host, found)| (host, found.releases))
+        .collect()
+}
+
 fn is_administrator() -> bool {
     tls::installed().is_none_or(|credentials| credentials.identity().role().is_unrestricted())
 }
@@ -107,6 +129,11 @@ fn has_installed_names(control: &Control) -> bool {
 
 fn add_development(facts: &mut Facts, development: DevelopmentFacts) {
     facts.setup = Setup::Development;
+    let installed = admin::engines::all().map(|engine| {
+        let releases = engine.releases().into_iter().map(|(_, release)| release);
+        (engine.profile().name.to_owned(), releases.collect())
+    });
+    facts.releases = [("this machine".to_owned(), installed.collect())].into();
     facts.local.add_disks(development.directories);
     if let Some(dir) = &development.tls {
         // An instance gets a new certificate when it starts, and old ones stay behind.

@@ -36,6 +36,8 @@ pub(crate) struct Facts {
     pub node_ports: BTreeMap<String, bool>,
     /// An installation's hosts.
     pub hosts: Vec<Host>,
+    /// By host and engine, the releases that its agent has reported, or that a development cluster's machine has.
+    pub releases: BTreeMap<String, BTreeMap<String, Vec<String>>>,
     /// What this machine shows of a cluster without host services.
     pub local: Checkup,
     /// A development cluster's processes that do not run, other than nodes and instances.

@@ -8,6 +8,8 @@ pub mod directories;
 pub mod effective;
 pub mod files;
 mod imports;
+#[doc(hidden)]
+pub mod minors;
 pub mod operator_files;
 pub mod parameters;
 pub(crate) mod preload;

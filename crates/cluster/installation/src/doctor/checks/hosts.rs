@@ -1,5 +1,7 @@
 //! Checks of the control plane and of the hosts: services, clocks, certificates and versions.
 
+mod servers;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -268,8 +270,9 @@ pub(crate) fn versions(facts: &Facts, findings: &mut Findings) {
             remedy,
         );
     }
+    let checked = servers::unchecked(facts, findings);
     if facts.control.is_ok() || facts.answers().next().is_some() {
-        findings.otherwise(format!("Sixfold {}; no skew found", facts.version));
+        findings.otherwise(format!("Sixfold {}; no skew found{checked}", facts.version));
     } else if findings.all.is_empty() {
         findings.skip("not checked, since the control plane does not answer");
     }

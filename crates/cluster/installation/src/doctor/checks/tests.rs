@@ -84,6 +84,7 @@ fn healthy() -> Facts {
         control_ports: [("there".to_owned(), true)].into(),
         node_ports: BTreeMap::new(),
         hosts: ["host1", "host2", "host3"].map(host).into(),
+        releases: BTreeMap::new(),
         local: Checkup::default(),
         stopped_processes: Vec::new(),
     }
@@ -269,6 +270,24 @@ fn versions_may_differ_between_hosts_or_from_what_runs() {
     let newer = [("postgresql 15".to_owned(), "15.10".to_owned())].into();
     expect(|facts| host2(facts).servers = newer, &skew("15.10 (host2); 15.9 (host1, host3)"));
     expect(|facts| host2(facts).report.services[0].is_outdated = true, &skew("sixfold upgrade"));
+}
+
+#[test]
+fn a_server_that_is_newer_than_any_checked_is_named_with_its_hosts() {
+    let newer = |part| [("versions", Warning, part)];
+    let installed = |facts: &mut Facts| {
+        host2(facts).servers.insert("postgresql 17".to_owned(), "17.100".to_owned());
+    };
+    expect(installed, &newer("PostgreSQL 17.100 (host2) is newer"));
+    let reported_by = |host: &'static str| {
+        move |facts: &mut Facts| {
+            let releases = [("postgresql".to_owned(), vec!["15.9".to_owned(), "18.99".to_owned()])];
+            facts.releases.insert(host.to_owned(), releases.into());
+        }
+    };
+    expect(reported_by("kubernetes"), &newer("PostgreSQL 18.99 (kubernetes) is newer"));
+    // Its host service knows better.
+    expect(reported_by("host2"), &[]);
 }
 
 #[test]
