@@ -2,9 +2,10 @@
 //!
 //! All of it but the import is first rehearsed on the schema, while the database runs. Only then is the writer stopped.
 //!
-//! Reading order: `lease`, `pg_upgrade`, `subscriptions`, `slots`, here.
+//! Reading order: `lease`, `pg_upgrade`, `minors`, `subscriptions`, `slots`, here.
 
 mod lease;
+mod minors;
 mod pg_upgrade;
 mod slots;
 mod subscriptions;
@@ -229,6 +230,7 @@ impl<'a> Upgrade<'a> {
         let mut stored = snapshot.stored_settings();
         drop(snapshot);
         stored.keep_accepted(&self.new.programs)?;
+        source.slots.keep_plugins_allowed(&self.old.programs, &self.new.programs, &mut stored)?;
 
         context.say("running pg_upgrade");
         self.convert(&mut source, superuser)?;
@@ -269,7 +271,7 @@ impl<'a> Upgrade<'a> {
         settings.remove_refused(&new.programs)?;
         let (configured, altered) = settings.files();
         let origins = pg_upgrade::room_for_origins(version, subscriptions.origins);
-        let slots = source.slots.settings(subscriptions.origins);
+        let slots = source.slots.settings(&new.programs, subscriptions.origins)?;
         new.configure(&format!("{configured}{altered}{ON_THIS_HOST}{NO_LIMITS}{origins}{slots}"))?;
         // Single-user mode loads the libraries, but runs no background worker.
         new.execute("template1", "SELECT 1").with_context(|| {

@@ -7,6 +7,7 @@ use anyhow::{Context as _, anyhow};
 use compute::server::files::write_file;
 use pgwal::{ControlFile, Version};
 
+use super::minors;
 use crate::excerpt;
 use crate::programs::Programs;
 use crate::settings::Settings;
@@ -111,12 +112,18 @@ pub(super) fn run(
     command.arg("--new-bindir").arg(&new.programs.bin).arg("--new-datadir").arg(&new.pgdata);
     // The workspace is about to go, so the error quotes the reports that pg_upgrade refers to.
     new.programs.run(&mut command).map(drop).map_err(|error| {
+        let output = new.pgdata.join("pg_upgrade_output.d");
+        let logs_contain = |text: &str| contains(&output, text);
+        if let Some(cause) = minors::cause(&old.programs, &new.programs, logs_contain) {
+            return anyhow!(cause);
+        }
         let said = format!("{error:#}");
-        let reports = reports(&new.pgdata.join("pg_upgrade_output.d"), &said);
+        let reports = reports(&output, &said);
         let cause = excerpt::cause(&reports).map(|cause| {
             format!("{cause}\nChange or remove what this refers to, and try again.\n")
         });
-        anyhow!("{}{said}{reports}", cause.unwrap_or_default())
+        let suspicion = minors::suspicion(&old.programs, &new.programs).unwrap_or_default();
+        anyhow!("{}{said}{reports}{suspicion}", cause.unwrap_or_default())
     })?;
     if has_postgres { Ok(()) } else { new.execute("template1", "DROP DATABASE postgres") }
 }
@@ -133,6 +140,15 @@ fn free_oid_of_postgres(old: &Cluster<'_>, new: &Cluster<'_>) -> anyhow::Result<
         new.execute("template1", &script)?;
     }
     Ok(has_postgres == "true")
+}
+
+/// Whether a log below `path` has this text.
+fn contains(path: &Path, text: &str) -> bool {
+    if let Ok(names) = list(path) {
+        return names.iter().any(|name| contains(&path.join(name), text));
+    }
+    path.extension().is_some_and(|extension| extension == "log")
+        && fs::read(path).is_ok_and(|log| String::from_utf8_lossy(&log).contains(text))
 }
 
 /// The ends of the files below `path` that `said` names.

@@ -1,10 +1,12 @@
 //! Carries logical replication slots over, provided that they have delivered every change (rule M9).
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, bail};
 use bytes::Bytes;
+use compute::server::conf::format_line;
 use compute::upgrade::{Inheritance, live_slot};
 use pgwal::slot::{SlotFile, snapshot_name, snapshot_position};
 use registry::{Client, InstanceState, VolumeInfo};
@@ -13,11 +15,16 @@ use super::pg_upgrade::{Cluster, literal};
 use crate::checks;
 use crate::context::Context;
 use crate::export::snapshot::Snapshot;
+use crate::programs::Programs;
+use crate::settings::Settings;
 use crate::workspace::list;
 
 /// How long a connected consumer gets to confirm what was committed before the check. Most report every 10 seconds.
 const CONFIRMS_WITHIN: Duration = Duration::from_secs(30);
 const POLL_EVERY: Duration = Duration::from_millis(500);
+/// Since 15.19, 17.11 and 18.6 a slot may use only the output plugins that this lists.
+const PLUGIN_SETTING: &str = "output_plugin_libraries";
+const DEFAULT_PLUGINS: [&str; 2] = ["pgoutput", "test_decoding"];
 
 /// A volume's slots.
 pub(super) struct Slots {
@@ -75,11 +82,46 @@ impl Slots {
     }
 
     /// The settings that a server needs to create them.
-    pub fn settings(&self, origins: usize) -> String {
+    pub fn settings(&self, new: &Programs<'_>, origins: usize) -> anyhow::Result<String> {
         if self.kept.is_empty() {
-            return String::new();
+            return Ok(String::new());
         }
-        format!("wal_level = logical\nmax_replication_slots = {}\n", self.kept.len() + origins + 10)
+        let count = self.kept.len() + origins + 10;
+        let plugins = self.plugin_list(new)?.map(|list| format_line(PLUGIN_SETTING, &list));
+        let plugins = plugins.unwrap_or_default();
+        Ok(format!("wal_level = logical\nmax_replication_slots = {count}\n{plugins}"))
+    }
+
+    /// An old server that allows every plugin has no setting in which the user could list them for the new one.
+    pub fn keep_plugins_allowed(
+        &self,
+        old: &Programs<'_>,
+        new: &Programs<'_>,
+        stored: &mut Settings,
+    ) -> anyhow::Result<()> {
+        if let Some(list) = self.plugin_list(new)?
+            && self.plugin_list(old)?.is_none()
+            && stored.get(PLUGIN_SETTING).is_none()
+        {
+            new.context
+                .say(&format!("setting {PLUGIN_SETTING} = '{list}' for the replication slots"));
+            stored.set(PLUGIN_SETTING, &list);
+        }
+        Ok(())
+    }
+
+    /// The default plugins and the slots' own, if those are others and these programs have such a list.
+    fn plugin_list(&self, programs: &Programs<'_>) -> anyhow::Result<Option<String>> {
+        let own = self.kept.iter().map(SlotFile::plugin);
+        let all: BTreeSet<&str> = own.chain(DEFAULT_PLUGINS).collect();
+        if all.len() == DEFAULT_PLUGINS.len() {
+            return Ok(None);
+        }
+        let quoted = all.iter().map(|plugin| format!("\"{}\"", plugin.replace('"', "\"\"")));
+        let list = quoted.collect::<Vec<_>>().join(", ");
+        let mut trial = Settings::default();
+        trial.set(PLUGIN_SETTING, &list);
+        Ok(trial.remove_refused(programs)?.is_empty().then_some(list))
     }
 
     /// Has the new version create them. No transaction may write to the cluster afterwards.
