@@ -80,9 +80,14 @@ fn a_name_keeps_its_history_snapshots_and_retention_until_its_backup_is_deleted(
     run(&cluster, &format!("volume rewind main --to-time {between}"))?;
     assert_eq!(steps(&cluster)?, "ax");
     let third = id(&cluster, "main")?;
-    let status = wait_for_history(&cluster, "main", &[&first, &second, &first, &third])?;
-    let own = status["volumes"].as_array().context("volumes")?.last().context("a volume")?;
-    assert_eq!(own["archiver"]["retention_seconds"], 30 * 24 * 3600, "{status:#}");
+    // The history may reach the bucket before the new volume's archiver has reported.
+    let retention = eventually(|| {
+        let status = wait_for_history(&cluster, "main", &[&first, &second, &first, &third])?;
+        let own = status["volumes"].as_array().context("volumes")?.last().context("a volume")?;
+        let reported = own["archiver"]["retention_seconds"].as_u64().filter(|seconds| *seconds > 0);
+        reported.with_context(|| format!("no retention in {status:#}"))
+    })?;
+    assert_eq!(retention, 30 * 24 * 3600);
 
     // The snapshot is the first volume's.
     run(&cluster, "volume delete main.before-3 --force")?;
