@@ -139,6 +139,33 @@ install-pg%:
 	micromamba create --yes --quiet --prefix "$(PG_HOME)/pg$*" --channel conda-forge postgresql=$* pgvector || $(UNAVAILABLE); \
 	chmod -R a+rX "$(PG_HOME)/pg$*"; chmod a+x "$(PG_HOME)"
 
+# Debian's last release before 15.20, beside the system's. pg_upgrade of 18.6 cannot read the tables of later ones.
+.PHONY: install-pg15.18 update-postgres
+install-test: install-pg15.18
+install-pg15.18: | install
+	@! [ -x "$(PG_HOME)/pg15.18/usr/lib/postgresql/15/bin/pg_dump" ] || exit 0; \
+	echo "installing PostgreSQL 15.18"; \
+	version=$$(apt-cache madison postgresql-15 2>/dev/null | awk '$$3 ~ /^15\.18-/ && !found++ { print $$3 }') || true; \
+	if [ -z "$$version" ]; then echo "Debian no longer has it. The tests of major upgrades need PostgreSQL 18.7 or later instead." >&2; exit 0; fi; \
+	work=$$(mktemp -d); trap 'rm -rf "$$work"' EXIT; \
+	(cd "$$work" && apt-get download -qq -o "APT::Sandbox::User=$$(id -un)" {postgresql-15,postgresql-client-15}="$$version") || $(UNAVAILABLE); \
+	mkdir -p "$(PG_HOME)"; \
+	for package in postgresql-15 postgresql-client-15; do dpkg-deb -x "$$work/$$package"_*.deb "$(PG_HOME)/pg15.18"; done
+
+# CI tests what users install today, even on a machine that came with an older minor release.
+update-postgres: install
+	@if [ "$$(id -u)" = 0 ] && [ -z "$${SIXFOLD_PG_BIN:-}" ]; then \
+	  apt-get update -qq -o Acquire::Retries=0 -o Acquire::http::Timeout=30 || true; \
+	  DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends --only-upgrade $(PACKAGES); \
+	fi; \
+	for major in 17 18; do \
+	  if [ -d "$(PG_HOME)/pg$$major/conda-meta" ] && command -v micromamba >/dev/null; then \
+	    micromamba update --yes --quiet --prefix "$(PG_HOME)/pg$$major" --channel conda-forge "postgresql=$$major"; \
+	    chmod -R a+rX "$(PG_HOME)/pg$$major"; \
+	  fi; \
+	done; \
+	"$(PG_BIN)/postgres" --version
+
 # The Python clients of the end-to-end tests, and their linter.
 target/venv/installed: tests/python/requirements.txt
 	@if ! python3 -c 'import ensurepip' 2>/dev/null; then $(call apt_install,python3-venv); fi; \
@@ -290,7 +317,7 @@ test: install-test
 	$(TEST) $(ARGS)
 
 # With ARGS, only those of PostgreSQL's suites.
-ON_EVERY_VERSION := e2e::pacing:: e2e::prewarm:: e2e::failover:: e2e::slots:: e2e::backup:: e2e::client_address:: e2e::global:: e2e::forwarding::state:: e2e::forwarding::differential:: e2e::migrate::a_stock_server
+ON_EVERY_VERSION := e2e::pacing:: e2e::prewarm:: e2e::failover:: e2e::slots:: e2e::backup:: e2e::backups:: e2e::versions::minors::a_ e2e::client_address:: e2e::global:: e2e::forwarding::state:: e2e::forwarding::differential:: e2e::migrate::a_stock_server
 test-full: install-test install-ci install-pg17
 ifeq ($(ARGS),)
 	$(TEST) --full --strict

@@ -169,7 +169,8 @@ impl Cluster {
             self.options.environment.iter().any(|(name, _)| name == "SIXFOLD_LOG_RETAIN");
         let nodes = speed::node_environment().filter(|_| !sets_retention);
         let nodes = nodes.map(|(name, value)| (name, value.into()));
-        let programs = speed::programs_with_cached_initdb()?.map(|dir| ("SIXFOLD_PG_BIN", dir));
+        let programs = speed::programs_with_cached_initdb()?.or_else(super::minors::chosen);
+        let programs = programs.map(|dir| ("SIXFOLD_PG_BIN", dir));
         Ok(nodes.into_iter().chain(programs).collect())
     }
 

@@ -1,6 +1,7 @@
 //! Ways to run Sixfold, and stock PostgreSQL to compare it with.
 
 pub mod aged;
+pub mod altered;
 pub mod deployment;
 mod dev;
 mod directories;
@@ -10,6 +11,7 @@ pub mod installation;
 pub mod instance;
 pub mod kubernetes;
 pub mod minio;
+pub mod minors;
 mod ports;
 mod processes;
 pub mod regions;

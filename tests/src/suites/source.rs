@@ -4,7 +4,8 @@
 //! Nothing of the system is changed. When its own lists name no sources, an index of them is kept
 //! beside the cache and used for this alone. A server that is not Debian's package brings its own headers, and gets
 //! the newest source of its major version that Debian has. If that is another minor release, the server is built from
-//! it: a later release's tests crash an earlier server.
+//! it: a later release's tests crash an earlier server. If Debian's package has no source to be had, the newest release
+//! that has one is unpacked and tested instead.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -42,27 +43,27 @@ pub struct Source {
 /// # Errors
 /// Saying what is missing on this machine.
 pub fn prepare(cache: &Path, work: &Path) -> Result<Source> {
-    let release = output(Command::new(pg_bin().join("postgres")).arg("--version"))?;
-    let release = release.split_whitespace().nth(2).context("`postgres --version` names none")?;
+    let said = output(Command::new(pg_bin().join("postgres")).arg("--version"))?;
+    let release = said.split_whitespace().nth(2).context("`postgres --version` names none")?;
     let major: u32 = release.split('.').next().unwrap_or(release).parse()?;
     let server = format!("postgresql-{major}");
-    let packaged = pg_bin().starts_with("/usr/lib/postgresql").then(|| installed_version(&server));
-    let packaged = packaged.transpose()?;
-    let mut version = packaged.clone().unwrap_or_else(|| release.to_owned());
-    let fetched = cache.join(&version);
-    if !fetched.exists() {
-        // Only what was fetched whole gets the final name.
-        let draft = cache.join("draft");
-        remove(&draft)?;
-        fs::create_dir_all(&draft).with_context(|| format!("create {}", draft.display()))?;
-        match packaged {
-            Some(_) => fetch(&draft, major, &version)?,
-            None => fetch_from_other_suites(&draft, &server)?,
+    let packaged = package_version(&said).filter(|_| pg_bin().ends_with(package_bin(major)));
+    let mut version = match packaged {
+        Some(installed) => fetch_newest(cache, major, installed)?,
+        None => {
+            fetch_once(cache, release, |into| fetch_from_other_suites(into, &server))?;
+            release.to_owned()
         }
-        fs::rename(&draft, &fetched)?;
-    }
+    };
+    let fetched = cache.join(&version);
     let archive = find(&fetched, |name| name.contains(".orig.tar."))?;
     let mut programs = pg_bin();
+    if let Some(installed) = packaged.filter(|installed| *installed != version) {
+        eprintln!(
+            "the source of {installed} cannot be had; testing the packages of {version} instead"
+        );
+        programs = unpack_server(&fetched, major, &version, work)?;
+    }
     let of_archive = release_of(&archive).context("the source's file name has no version")?;
     if packaged.is_none() && of_archive != release {
         eprintln!(
@@ -84,7 +85,7 @@ pub fn prepare(cache: &Path, work: &Path) -> Result<Source> {
     .context("unpack the source")?;
     let headers = work.join("headers");
     let included = if packaged.is_some() {
-        let package = find(&fetched, |name| name.ends_with(".deb"))?;
+        let package = find(&fetched, |name| name.starts_with("postgresql-server-dev-"))?;
         run(Command::new("dpkg-deb").arg("-x").arg(&package).arg(&headers))?;
         headers.join(format!("usr/include/postgresql/{major}/server"))
     } else {
@@ -145,12 +146,56 @@ fn build_server(archive: &Path, cache: &Path, work: &Path) -> Result<PathBuf> {
     Ok(work.join("postgres/bin"))
 }
 
-/// Version of the installed server's package.
-fn installed_version(server: &str) -> Result<String> {
-    output(Command::new("dpkg-query").args(["-W", "-f", "${Version}", server])).context(
-        "the suites are fetched as Debian packages of the server's own version; install \
-         it from Debian's archive",
-    )
+/// The package's version in `postgres (PostgreSQL) 15.18 (Debian 15.18-0+deb12u1)`.
+fn package_version(said: &str) -> Option<&str> {
+    said.split_whitespace().nth(4)?.strip_suffix(')')
+}
+
+/// Where a package has its programs, below the root.
+fn package_bin(major: u32) -> String {
+    format!("usr/lib/postgresql/{major}/bin")
+}
+
+/// Fills `cache/name` unless it exists. Only what was fetched whole gets that name.
+fn fetch_once(cache: &Path, name: &str, fetch: impl FnOnce(&Path) -> Result<()>) -> Result<()> {
+    let (fetched, draft) = (cache.join(name), cache.join("draft"));
+    if !fetched.exists() {
+        remove(&draft)?;
+        fs::create_dir_all(&draft).with_context(|| format!("create {}", draft.display()))?;
+        fetch(&draft)?;
+        fs::rename(&draft, &fetched)?;
+    }
+    Ok(())
+}
+
+/// Fetches the files of the installed version, or else of the newest one for which they can be had. Returns that version.
+fn fetch_newest(cache: &Path, major: u32, installed: &str) -> Result<String> {
+    let listed =
+        output(Command::new("apt-cache").args(["madison", &format!("postgresql-{major}")]))?;
+    let others = listed.lines().filter_map(|line| Some(line.split('|').nth(1)?.trim()));
+    let mut failures = Vec::new();
+    for version in [installed].into_iter().chain(others.filter(|other| *other != installed)) {
+        match fetch_once(cache, version, |into| fetch(into, major, version)) {
+            Ok(()) => return Ok(version.to_owned()),
+            Err(error) => failures.push(format!("{error:#}")),
+        }
+    }
+    bail!("{}", failures.join("\n"))
+}
+
+/// Unpacks the server's and the clients' packages into `work`. Returns the directory of the programs.
+fn unpack_server(cache: &Path, major: u32, version: &str, work: &Path) -> Result<PathBuf> {
+    let root = work.join("packages");
+    for package in [format!("postgresql-{major}"), format!("postgresql-client-{major}")] {
+        let file = || {
+            find(cache, |name| name.starts_with(&format!("{package}_")) && name.ends_with(".deb"))
+        };
+        if file().is_err() {
+            apt_get(cache, &[], &["download"], &format!("{package}={version}"))?;
+        }
+        run(Command::new("dpkg-deb").arg("-x").arg(file()?).arg(&root))?;
+    }
+    Ok(root.join(package_bin(major)))
 }
 
 /// Fetches the headers (which would bring a whole compiler if installed) and the source, the latter from an index of our
@@ -286,6 +331,13 @@ mod tests {
     #[test]
     fn an_archive_names_its_release() {
         assert_eq!(release_of("/a_b/postgresql-17_17.12.orig.tar.bz2".as_ref()), Some("17.12"));
+    }
+
+    #[test]
+    fn a_packaged_server_names_its_package() {
+        let said = "postgres (PostgreSQL) 15.20 (Debian 15.20-0+deb12u1)\n";
+        assert_eq!(package_version(said), Some("15.20-0+deb12u1"));
+        assert_eq!(package_version("postgres (PostgreSQL) 18.6\n"), None);
     }
 
     #[test]

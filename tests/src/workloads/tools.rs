@@ -7,11 +7,12 @@ use anyhow::{Context, Result, ensure};
 
 use crate::Cluster;
 
-/// Directory of PostgreSQL's programs: `SIXFOLD_PG_BIN`, else Debian's for version 15.
+/// Directory of PostgreSQL's programs: those that the test has chosen, else `SIXFOLD_PG_BIN`, else Debian's for version 15.
 #[must_use]
 pub fn pg_bin() -> PathBuf {
-    std::env::var_os("SIXFOLD_PG_BIN")
-        .map_or_else(|| PathBuf::from("/usr/lib/postgresql/15/bin"), PathBuf::from)
+    let given = || std::env::var_os("SIXFOLD_PG_BIN").map(PathBuf::from);
+    let chosen = crate::cluster::minors::chosen().or_else(given);
+    chosen.unwrap_or_else(|| PathBuf::from("/usr/lib/postgresql/15/bin"))
 }
 
 /// Directory of a major version's programs: `SIXFOLD_PG18_BIN` and the like, else the one that `make install-pg18`

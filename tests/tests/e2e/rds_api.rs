@@ -90,7 +90,8 @@ fn the_console_shows_a_lost_zone_and_boto3_manages_a_cluster() -> Result<()> {
 
 #[test]
 fn scripts_for_aurora_set_parameters_rename_copy_and_upgrade() -> Result<()> {
-    if tests::installed::python_clients() && tests::installed::postgresql(18) {
+    let Some(_minor) = tests::cluster::minors::upgradable_to(18)? else { return Ok(()) };
+    if tests::installed::python_clients() {
         python(&cluster(&[])?.0, &["aurora"])?;
     }
     Ok(())

@@ -1,5 +1,7 @@
 //! PostgreSQL 17 and 18, and data checksums. `make test PG=18` runs the other end-to-end tests on another version.
 
+mod minors;
+
 use anyhow::{Context as _, Result, ensure};
 use postgres::Client;
 use tests::cluster::{PATIENCE, connect_to, free_port_pair};

@@ -245,6 +245,7 @@ fn a_directory_with_checksums_is_imported_and_exported_despite_kills() -> Result
 
 #[test]
 fn an_upgrade_that_is_killed_at_any_step_loses_nothing_and_can_be_undone() -> Result<()> {
+    let Some(_minor) = tests::cluster::minors::upgradable_to(18)? else { return Ok(()) };
     let cluster = Cluster::up(Options::with(&["--replicas=1"]))?;
     Ledger::create(&mut cluster.connect()?)?;
     let ledger = Ledger::start(cluster.writer_port(), 0, 2).paced();
@@ -294,6 +295,7 @@ fn an_upgrade_that_is_killed_at_any_step_loses_nothing_and_can_be_undone() -> Re
 
 #[test]
 fn the_copies_of_an_upgrade_do_not_consume_the_volumes_subscriptions() -> Result<()> {
+    let Some(_minor) = tests::cluster::minors::upgradable_to(18)? else { return Ok(()) };
     let publisher = Source::start(&[("wal_level", "logical"), ("log_connections", "on")])?;
     // So that only a copy could connect.
     let cluster = Cluster::up(Options::with(&["--set=max_logical_replication_workers=0"]))?;

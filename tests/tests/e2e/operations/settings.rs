@@ -188,6 +188,7 @@ mod full {
 
     #[test]
     fn settings_survive_an_export_an_import_and_an_upgrade_with_large_wal_segments() -> Result<()> {
+        let Some(_minor) = tests::cluster::minors::upgradable_to(17)? else { return Ok(()) };
         let (dev, dir) = (Cluster::up(Options::default())?, directory_for_postgres()?);
         let stock = source(dir.path())?;
         connect_to(stock.port)?.batch_execute("create role boss login superuser")?;

@@ -198,9 +198,10 @@ fn subscriptions_are_named_whatever_the_encodings_of_their_databases() -> Result
 
 #[test]
 fn an_import_and_an_export_are_copies_and_an_upgrade_keeps_the_state() -> Result<()> {
-    if !tests::installed::postgresql(17) || !tests::installed::postgresql(18) {
+    if !tests::installed::postgresql(17) {
         return Ok(());
     }
+    let Some(_minor) = tests::cluster::minors::upgradable_to(18)? else { return Ok(()) };
     let (dir, subscriber_dir) = (directory_for_postgres()?, directory_for_postgres()?);
     let (source, _) = publisher(dir.path())?;
     let subscriber = Stock::start(subscriber_dir.path(), &[])?;

@@ -173,6 +173,7 @@ fn a_subscription_with_a_name_in_another_encoding_stays_enabled() -> Result<()> 
 
 #[test]
 fn a_consumer_that_confirms_nothing_does_not_prevent_a_clean_stop() -> Result<()> {
+    let Some(_minor) = tests::cluster::minors::upgradable_to(18)? else { return Ok(()) };
     let cluster =
         Cluster::up(Options::with(&["--set=wal_level=logical", "--set=wal_sender_timeout=0"]))?;
     let mut session = cluster.connect()?;

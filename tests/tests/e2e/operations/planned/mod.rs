@@ -33,9 +33,7 @@ fn check_unlogged(client: &mut Client) -> Result<()> {
 
 /// A cluster of an older version than 18, unless the tests run on that one or it is missing.
 fn upgradable(arguments: &[&str]) -> Result<Option<Cluster>> {
-    if !tests::installed::postgresql(18) {
-        return Ok(None);
-    }
+    let Some(_minor) = tests::cluster::minors::upgradable_to(18)? else { return Ok(None) };
     let cluster = Cluster::up(Options::with(arguments))?;
     Ok((major(&mut cluster.connect()?)? < 18).then_some(cluster))
 }

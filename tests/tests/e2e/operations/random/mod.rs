@@ -88,6 +88,7 @@ fn run(seeds: &[u64]) -> Result<Option<Counts>> {
     if ![OLD_VERSION, NEW_VERSION].into_iter().all(tests::installed::postgresql) {
         return Ok(None);
     }
+    let Some(_minor) = tests::cluster::minors::upgradable_to(NEW_VERSION)? else { return Ok(None) };
     let (mut counts, mut failed, mut shared) = (Counts::default(), Vec::new(), None);
     for &seed in seeds {
         let installation = shared.take().map_or_else(Installation::start, Ok)?;
