@@ -13,7 +13,7 @@ static RELEASED: LazyLock<[EngineVersion; 4]> = LazyLock::new(|| {
         .map(|(name, version)| EngineVersion::new(name, version))
 });
 
-/// A [`NodeHeartbeat`] with the field `engines` beside its own.
+/// A [`NodeHeartbeat`] with further fields beside its own.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct NodeReport {
@@ -24,13 +24,16 @@ pub struct NodeReport {
     /// is built around an engine that does not say; such a node may be given any volume.
     #[serde(default)]
     pub engines: Option<Vec<EngineVersion>>,
+    /// The pages that it cannot build. Absent from 0.3.0 and earlier.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub unbuildable: Vec<crate::UnbuildablePages>,
 }
 
 impl NodeReport {
     /// The heartbeat of a node that can replay these.
     #[must_use]
     pub fn new(heartbeat: NodeHeartbeat, engines: Vec<EngineVersion>) -> NodeReport {
-        NodeReport { heartbeat, engines: Some(engines) }
+        NodeReport { heartbeat, engines: Some(engines), unbuildable: Vec::new() }
     }
 }
 

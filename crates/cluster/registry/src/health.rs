@@ -2,7 +2,7 @@
 //! an instance is waiting for.
 
 use serde::{Deserialize, Serialize};
-use types::NodeId;
+use types::{NodeId, VolumeId};
 
 use crate::client::BEAT_TIMEOUT;
 use crate::{Client, EngineVersion, Error, NodeInfo, text};
@@ -67,6 +67,30 @@ pub struct NodeHealth {
     /// or the control plane is 0.2.0 or older.
     #[serde(default)]
     pub engines: Option<Vec<EngineVersion>>,
+    /// The pages that it cannot build, as of its last heartbeat.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub unbuildable: Vec<UnbuildablePages>,
+}
+
+/// The pages of one volume that a node has met and cannot build from the log.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct UnbuildablePages {
+    /// The volume.
+    #[serde(with = "text")]
+    pub volume: VolumeId,
+    /// How many.
+    pub count: usize,
+    /// The errors of the first few. Each names its page.
+    pub errors: Vec<String>,
+}
+
+impl UnbuildablePages {
+    /// A report with these fields.
+    #[must_use]
+    pub fn new(volume: VolumeId, count: usize, errors: Vec<String>) -> UnbuildablePages {
+        UnbuildablePages { volume, count, errors }
+    }
 }
 
 /// A node cannot go on.
@@ -161,7 +185,14 @@ impl NodeHealth {
     /// A node in this state that has not failed.
     #[must_use]
     pub fn new(name: NodeId, state: NodeState) -> NodeHealth {
-        NodeHealth { name, state, failed_starts: 0, last_error: None, engines: None }
+        NodeHealth {
+            name,
+            state,
+            failed_starts: 0,
+            last_error: None,
+            engines: None,
+            unbuildable: Vec::new(),
+        }
     }
 
     /// Why it is not `up`, in a sentence that names it.

@@ -37,6 +37,13 @@ pub trait Engine: Send + Sync {
     /// initialisation), so that older versions need not be read to build the page.
     fn replaces(&self, key: &PageKey, body: &[u8]) -> bool;
 
+    /// Whether a record that fails on this page harms only the page: storage then keeps and serves a marker in its
+    /// place, until a record replaces it. Such a page must always have an even length, and its readers must refuse any
+    /// other. By default the page is refused instead, and so is every scan that includes it.
+    fn isolates(&self, _key: &PageKey) -> bool {
+        false
+    }
+
     /// The page's name for messages.
     fn describe(&self, key: &PageKey) -> String;
 

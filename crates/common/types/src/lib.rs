@@ -3,7 +3,7 @@
 //! Every number that could be confused with another has a type of its own. Nothing here does I/O,
 //! and nothing here knows PostgreSQL, except that an [`Lsn`] prints as PostgreSQL prints it.
 //!
-//! Reading order: [`lsn`], [`epoch`], [`identity`], [`members`], [`page_key`], [`engine`], [`limits`].
+//! Reading order: [`lsn`], [`epoch`], [`identity`], [`members`], [`page_key`], [`engine`], `unbuildable`, [`limits`].
 
 mod engine;
 mod epoch;
@@ -12,6 +12,8 @@ mod limits;
 mod lsn;
 mod members;
 mod page_key;
+#[doc(hidden)]
+pub mod unbuildable;
 
 pub use engine::{Engine, EngineError};
 pub use epoch::{Epoch, EpochStart, GeometryEpoch, History, MembershipEpoch, Timeline};

@@ -35,6 +35,10 @@ impl Engine for ByKey {
         ByKey::of(key).replaces(key, body)
     }
 
+    fn isolates(&self, key: &PageKey) -> bool {
+        ByKey::of(key).isolates(key)
+    }
+
     fn supported_versions(&self) -> Vec<(String, String)> {
         [redo::Postgres.supported_versions(), InnoDb.supported_versions()].concat()
     }

@@ -90,7 +90,9 @@ pub(crate) fn run(
         let summary = Some(shared.metadata.summary(&shared.copies()));
         let encryption = Some(shared.encryption.get());
         let heartbeat = NodeHeartbeat { node: now, summary, encryption };
-        match client.report_node(&NodeReport::new(heartbeat, engines.to_vec())) {
+        let mut report = NodeReport::new(heartbeat, engines.to_vec());
+        report.unbuildable.clone_from(&env::lock(&shared.unbuildable));
+        match client.report_node(&report) {
             Ok(registered) => {
                 taken = true;
                 if !reachable {

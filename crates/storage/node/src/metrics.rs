@@ -37,6 +37,7 @@ pub(crate) struct NodeMetrics {
     pub(crate) scrubs: Counter,
     pub(crate) scrubbed_bytes: Counter,
     pub(crate) mend_failures: Counter,
+    pub(crate) unbuildable_pages: Gauge,
     scl: Family<Labels, Gauge>,
     full: Family<Labels, Gauge>,
     store: Arc<StoreGauges>,
@@ -153,6 +154,8 @@ impl NodeMetrics {
             scrubs: metrics.counter("node_scrubs", "Completed scrubs of all stored data"),
             scrubbed_bytes: metrics.counter("node_scrubbed_bytes", "Bytes verified by scrubs"),
             mend_failures: metrics.counter("node_mend_failures", "Failed repair attempts"),
+            unbuildable_pages: metrics
+                .gauge("node_unbuildable_pages", "Pages that redo cannot build at present"),
             scl,
             full,
             store: Arc::new(store),

@@ -123,7 +123,8 @@ impl Node {
             http: http.as_ref().map(|http| http.address().to_string()),
         };
         let client = Client::new(&config.control);
-        let started = start::start(config, disk, engine, addresses, &client, stopping)?;
+        let started =
+            start::start(config, Arc::clone(&disk), engine, addresses, &client, stopping)?;
         let Started { store, metadata, identity, segments, registration, engines, registered } =
             started;
         let welcome = Welcome {
@@ -184,7 +185,9 @@ impl Node {
         node.spawn("background", move || maintenance::run(&with, &mailbox, hold))?;
         let (with, interval) = (Arc::clone(&shared), config.scrub_interval);
         let mailbox = post.clone();
-        node.spawn("scrub", move || scrub::run(&with, &mailbox, &desk, interval))?;
+        let unbuildable =
+            crate::repair::unbuildable::Reporter::new(&shared, disk, &config.data_dir);
+        node.spawn("scrub", move || scrub::run(&with, &mailbox, &desk, interval, unbuildable))?;
         node.spawn_keys()?;
         let (with, mailbox, control) = (Arc::downgrade(&shared), post.clone(), client.clone());
         node.spawn_detached("idle-volumes", move || {

@@ -6,6 +6,15 @@ use types::{Engine, EngineError, PageKey, Span};
 /// First byte of a body that leaves nothing of the page's earlier content.
 pub const REPLACES: u8 = 1;
 
+/// Of the records of the keys that [`refuses`] picks, one in so many is refused.
+const REFUSED_ONE_IN: u64 = 8;
+
+/// Whether the engine fails on this record, as a defect in redo would: on every node alike. Only one key in eight has
+/// such records, because a page that cannot be built hides what else happens to it.
+fn refuses(key: &PageKey, span: Span) -> bool {
+    key.0[19] % 8 == 5 && (mix(0, &span.end.0.to_le_bytes()) >> 32).is_multiple_of(REFUSED_ONE_IN)
+}
+
 /// The engine.
 pub struct Digest;
 
@@ -24,6 +33,8 @@ impl Engine for Digest {
     ) -> Result<(), EngineError> {
         if self.replaces(key, body) {
             page.clear();
+        } else if refuses(key, span) {
+            return Err(EngineError { key: key.to_string(), span, what: "refused".to_owned() });
         }
         let mut hash = mix(0xcbf2_9ce4_8422_2325, page);
         hash = mix(hash, &span.start.0.to_le_bytes());
@@ -37,6 +48,10 @@ impl Engine for Digest {
 
     fn replaces(&self, _: &PageKey, body: &[u8]) -> bool {
         body.first() == Some(&REPLACES)
+    }
+
+    fn isolates(&self, _: &PageKey) -> bool {
+        true
     }
 
     fn describe(&self, key: &PageKey) -> String {

@@ -5,12 +5,14 @@
 //! - one writer: once a newer epoch has decided its durable point, no older writer gets beyond it;
 //! - truncated records never return: what an opened epoch left out is in no later log;
 //! - a page served, at any read point, is what the promised log makes it: nothing else is ever returned;
+//! - a page that the engine refuses is served as its marker, and no other page is;
 //! - the engine watermark found at an open is above that of every surviving record (rule R6).
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use protocol::{Opened, Record};
 use segstore::{Chain, Store, StoreError};
+use types::unbuildable::{Marker, is_marker};
 use types::{Epoch, GroupId, History, Lsn, PageKey, SegmentId, Span};
 use wire::{PageAnswer, Part, PartMeta, Refusal};
 
@@ -54,6 +56,8 @@ pub struct Oracle {
     pub opens: u64,
     /// Pages served that were right.
     pub served: u64,
+    /// Those of them that were markers.
+    pub(crate) markers: u64,
 }
 
 type Checked = Result<(), Violation>;
@@ -243,6 +247,7 @@ impl Oracle {
             _ => false,
         };
         self.served += u64::from(right);
+        self.markers += u64::from(expected.as_ref().is_some_and(|(_, page)| is_marker(key, page)));
         match right {
             true => Ok(()),
             false => Err(broken(format!(
@@ -260,7 +265,10 @@ impl Oracle {
         let failed = |error: StoreError| broken(error.to_string());
         let (from, to) = (PageKey::MIN, PageKey::MAX);
         let (stored, _) = store.scan(segment, &from, &to, upto, usize::MAX).map_err(failed)?;
-        let stored = stored.into_iter().map(|(key, end, bytes)| (key, (end, bytes.to_vec())));
+        let stored = stored.into_iter().map(|(key, end, bytes)| {
+            let summary = Marker::parse(&key, &bytes).map(|marker| marker.summary());
+            (key, (end, summary.unwrap_or_else(|| bytes.to_vec())))
+        });
         let stored: Vec<_> = stored.collect();
         let expected = self.pages.all(group, upto).map_err(|error| broken(error.to_string()))?;
         if stored != expected {

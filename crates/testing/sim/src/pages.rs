@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use protocol::Record;
+use types::unbuildable::{Marker, is_marker};
 use types::{Engine as _, EngineError, GroupId, Lsn, PageKey, Span};
 use wire::Change;
 
@@ -46,7 +47,8 @@ impl Pages {
         }
     }
 
-    /// A page at a read point; none where it does not exist.
+    /// A page at a read point; none where it does not exist. From a refused record until one that replaces it, it is
+    /// a marker without a history.
     ///
     /// # Errors
     /// The engine's.
@@ -65,7 +67,11 @@ impl Pages {
             page = match step {
                 Step::Apply(body) => {
                     let mut content = page.map(|(_, content)| content).unwrap_or_default();
-                    Digest.apply(key, &mut content, *span, body)?;
+                    if (!is_marker(key, &content) || Digest.replaces(key, body))
+                        && let Err(error) = Digest.apply(key, &mut content, *span, body)
+                    {
+                        content = Marker::of(key, &error).summary();
+                    }
                     Some((span.end, content))
                 }
                 Step::Put(content) => Some((span.end, content.to_vec())),

@@ -37,6 +37,8 @@ pub struct Counts {
     pub opens: u64,
     /// Pages served and compared.
     pub served: u64,
+    /// Those of them that the engine cannot build.
+    pub markers: u64,
     /// Copies of files put in place.
     pub copies: u64,
     /// Disks that lost something without a word.
@@ -51,6 +53,7 @@ impl AddAssign for Counts {
         self.promised += other.promised;
         self.opens += other.opens;
         self.served += other.served;
+        self.markers += other.markers;
         self.copies += other.copies;
         self.hurts += other.hurts;
         self.mends += other.mends;
@@ -59,10 +62,10 @@ impl AddAssign for Counts {
 
 impl fmt::Display for Counts {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Counts { happenings, promised, opens, served, copies, hurts, mends } = self;
+        let Counts { happenings, promised, opens, served, markers, copies, hurts, mends } = self;
         write!(
             f,
-            "{happenings} happenings, {opens} opens, {promised} records promised, {served} pages served, \
+            "{happenings} happenings, {opens} opens, {promised} records promised, {served} pages served, {markers} of them unbuildable, \
              {copies} copies of files, {hurts} hurt disks, {mends} mends"
         )
     }
@@ -195,6 +198,7 @@ pub(crate) fn guarded<R: Rules>(
                 promised: world.oracle.promised() as u64,
                 opens: world.oracle.opens,
                 served: world.oracle.served,
+                markers: world.oracle.markers,
                 copies: world.copies,
                 hurts: world.hurts,
                 mends: world.mends,

@@ -83,6 +83,7 @@ impl Service {
             began: Instant::now(),
             replace_after: patience.replace_after,
             findings: Findings::new(patience.replace_slow_after, Instant::now()),
+            unbuildable: BTreeMap::new(),
             instances: BTreeMap::new(),
             declared: BTreeMap::new(),
             regions: Regions::new(random_id()? as u64, Instant::now()),

@@ -178,6 +178,7 @@ impl Service {
         let with_engines = |node| {
             let mut health = inner.node_health(node, fleet.now);
             health.engines = registered.get(&node).map(|record| record.engines().to_vec());
+            health.unbuildable = inner.unbuildable.get(&node).cloned().unwrap_or_default();
             health
         };
         health.nodes = nodes.map(with_engines).collect();

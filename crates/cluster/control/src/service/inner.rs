@@ -52,6 +52,8 @@ pub(super) struct Inner {
     pub accounts: Accounts,
     pub clusters: Clusters,
     pub findings: Findings,
+    /// What each node's last heartbeat said about pages that it cannot build.
+    pub unbuildable: BTreeMap<NodeId, Vec<registry::UnbuildablePages>>,
     pub regions: Regions,
     pub heartbeats: Heartbeats,
     /// The closed volume that was cared for last.

@@ -57,6 +57,7 @@ impl Service {
         encryption::admit(&self.lock().state, &beat.node, beat.encryption.as_ref())?;
         let answer = self.register(&beat.node, beat.summary.as_ref(), report.engines.as_deref())?;
         let mut inner = self.lock();
+        inner.unbuildable.insert(beat.node.name, report.unbuildable.clone());
         let change = beat
             .encryption
             .iter()

@@ -8,7 +8,7 @@ use anyhow::Context as _;
 use bytes::Bytes;
 use registry::text;
 use serde::{Deserialize, Serialize};
-use types::{Lsn, PageKey, VolumeId};
+use types::{Lsn, PageKey, VolumeId, unbuildable};
 
 use super::objects::Objects;
 use crate::bucket::lock;
@@ -166,7 +166,8 @@ impl Piece {
     }
 }
 
-/// Applies changes to pages. Like a storage node, it begins each page at the last change that replaces or deletes it.
+/// Applies changes to pages. Like a storage node, it begins each page at the last change that replaces or deletes it,
+/// and one that cannot be built becomes a marker (rule B41).
 fn fold(
     pages: &mut BTreeMap<PageKey, Bytes>,
     entries: Vec<Entry>,
@@ -194,18 +195,20 @@ fn fold(
             _ => true,
         });
         let base = pages.remove(&key).filter(|_| replacing.is_none());
-        let mut page = base.unwrap_or_default().to_vec();
+        let (mut page, mut records) = (base.unwrap_or_default(), Vec::new());
         for entry in &own[replacing.unwrap_or(0)..] {
             match &entry.action {
-                Action::Apply(body) => {
-                    let redo = redo.context("these pages need the engine's redo")?;
-                    redo.apply(&key, &mut page, entry.span, body)?;
-                }
-                Action::Put(content) => page = content.to_vec(),
+                Action::Apply(body) => records.push((entry.span, &body[..])),
+                // Only the first can be one. A copy, so that the page does not hold the whole file in memory.
+                Action::Put(content) => page = Bytes::copy_from_slice(content),
                 Action::Delete(_) => {}
             }
         }
-        pages.insert(key, page.into());
+        if !records.is_empty() {
+            let redo = redo.context("these pages need the engine's redo")?;
+            page = unbuildable::build(redo, &key, &page, records.iter().copied())?.into();
+        }
+        pages.insert(key, page);
     }
     Ok(())
 }

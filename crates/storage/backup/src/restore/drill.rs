@@ -4,10 +4,11 @@
 use std::ops::ControlFlow;
 use std::time::Duration;
 
-use anyhow::ensure;
+use anyhow::{bail, ensure};
 use link::Party;
 use registry::{Client, NameSuffix, VolumeInfo};
 use serde::Serialize;
+use types::unbuildable::Marker;
 use types::{GroupId, Lsn, PageKey};
 use wire::Speaker;
 
@@ -127,6 +128,14 @@ fn read_pages(
                     scan()
                 })
             })?;
+            for (key, content) in &chunk.pages {
+                if let Some(Marker { span, reason, .. }) = Marker::parse(key, content) {
+                    bail!(
+                        "the backup restores, but page {key} cannot be built (record {span}: {reason}); \
+                         see `sixfold doctor`"
+                    );
+                }
+            }
             (from, pages) = (chunk.to, pages + chunk.pages.len() as u64);
         }
     }

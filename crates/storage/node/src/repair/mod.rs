@@ -1,7 +1,8 @@
 //! Finding missing or corrupt data and fetching it from peers.
 //!
 //! Reading order: [`gossip`] (when to fill gaps in the log), [`lagging`] (peers that are behind),
-//! [`segment_copy`] (whole segments), [`scrub`] and [`check`] (periodic and on-demand verification), [`pages`] (corrupt blocks).
+//! [`segment_copy`] (whole segments), [`scrub`] and [`check`] (periodic and on-demand verification), [`pages`] (corrupt blocks),
+//! [`unbuildable`] (pages that no peer has either).
 
 pub(crate) mod check;
 pub(crate) mod gossip;
@@ -9,3 +10,4 @@ pub(crate) mod lagging;
 mod pages;
 pub(crate) mod scrub;
 pub(crate) mod segment_copy;
+pub(crate) mod unbuildable;

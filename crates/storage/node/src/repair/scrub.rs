@@ -17,6 +17,7 @@ use crate::maintenance::yield_to_everybody;
 use crate::net::channels::{LOG_LOOP, Mail, Post};
 use crate::repair::check::{Check, Desk};
 use crate::repair::pages::{self, Forgotten};
+use crate::repair::unbuildable::Reporter;
 use crate::shared::Shared;
 
 /// Bytes read in a step, about.
@@ -33,6 +34,7 @@ pub(crate) fn run(
     post: &Post,
     desk: &Desk,
     interval: Duration,
+    mut unbuildable: Reporter,
 ) -> anyhow::Result<()> {
     yield_to_everybody();
     shared.scrubber_is(thread::current());
@@ -43,6 +45,7 @@ pub(crate) fn run(
         pass.step(shared)?;
         let more = check.step(shared, desk)?;
         desk.tell_damage(medic.look(shared, post)?);
+        unbuildable.look(shared);
         if !more {
             thread::park_timeout(pass.pause());
         }

@@ -39,6 +39,8 @@ pub(crate) struct Shared {
     pub(crate) followers: Followers,
     pub(crate) images: Images,
     pub(crate) disk_reads: DiskReads,
+    /// For the next heartbeat.
+    pub(crate) unbuildable: Mutex<Vec<registry::UnbuildablePages>>,
     accounts: RwLock<Accounts>,
     /// Segments that nobody speaks for any more and that the background thread has not dropped yet.
     dropping: Mutex<BTreeSet<SegmentId>>,
@@ -70,6 +72,7 @@ impl Shared {
             followers: Followers::default(),
             images: Images::new(),
             disk_reads: DiskReads::default(),
+            unbuildable: Mutex::default(),
             accounts,
             dropping,
             assign_again,

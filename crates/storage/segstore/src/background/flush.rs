@@ -54,7 +54,8 @@ impl Store {
         let fold_parts = self.options.fold_parts;
         let engine = &*self.engine;
         let (older, tight) = (Layers::of(&files), false);
-        let mut folder = Folder { engine, low_water, fold_parts, tight, older, refused: 0 };
+        let mut folder =
+            Folder { engine, low_water, fold_parts, tight, older, refused: Vec::new() };
         let table = segment.write().freeze(upto);
         let mut unfolded = 0;
         for key in table.sorted_keys() {
@@ -68,7 +69,7 @@ impl Store {
                 }
             }
         }
-        self.counters.engine_errors.fetch_add(folder.refused, Ordering::Relaxed);
+        self.note_refused(segment.id, &folder.refused);
         let file = writer.finish().map_err(|error| self.unless_full(&error))?.map(Arc::new);
         let bytes = file.as_ref().map_or(0, |file| file.meta.stored);
         work.unfolded.retain(|file| file.strong_count() > 0);

@@ -143,7 +143,7 @@ impl Store {
 
     fn end_merge(&self, work: &mut Work, job: MergeJob) -> Result<(), StoreError> {
         let segment = Arc::clone(&job.segment);
-        self.counters.engine_errors.fetch_add(job.refused, Ordering::Relaxed);
+        self.note_refused(segment.id, &job.refused);
         let Merged { sources, outputs, horizon, patch } = job.finish();
         let is_repair = patch.is_some();
         patch.into_iter().for_each(|patch| work.discard(&segment, patch));

@@ -2,8 +2,9 @@
 //!
 //! Rules: nothing that a read point at or above the low-water mark can see changes (S7); a chain
 //! above about [`crate::Options::fold_parts`] parts gets an image (S8). What the engine refuses stays
-//! as it is: the page is not served from a guess.
+//! as it is while a marker could hold it, and then becomes one (S11): the page is not served from a guess.
 
+use types::unbuildable::{self, Marker};
 use types::{Engine, Lsn, PageKey};
 
 use crate::pages::Layers;
@@ -35,8 +36,8 @@ pub(crate) struct Folder<'a> {
     pub(crate) tight: bool,
     /// Files below the ones being written; none when there is nothing below.
     pub(crate) older: Layers<'a>,
-    /// Chains that the engine refused.
-    pub(crate) refused: u64,
+    /// Pages whose chains the engine refused.
+    pub(crate) refused: Vec<PageKey>,
 }
 
 impl Folder<'_> {
@@ -106,17 +107,25 @@ impl Folder<'_> {
         match found.build(self.engine, key) {
             Ok(page) => Some(page.map(|(_, bytes)| bytes.to_vec()).unwrap_or_default()),
             Err(_) => {
-                self.refused += 1;
+                self.refuse(key);
                 None
             }
+        }
+    }
+
+    fn refuse(&mut self, key: &PageKey) {
+        if self.refused.last() != Some(key) {
+            self.refused.push(*key);
         }
     }
 
     fn step(&mut self, key: &PageKey, page: &mut Vec<u8>, version: &Version) -> Option<()> {
         match &version.what {
             What::Apply(body) => {
-                if self.engine.apply(key, page, version.span, body).is_err() {
-                    self.refused += 1;
+                if unbuildable::is_marker(key, page) && self.engine.isolates(key)
+                    || self.engine.apply(key, page, version.span, body).is_err()
+                {
+                    self.refuse(key);
                     return None;
                 }
             }
@@ -131,9 +140,25 @@ impl Folder<'_> {
     /// The page after all of `versions`, as the last one's image.
     fn image(&mut self, key: &PageKey, versions: &[Version], whole: bool) -> Option<Version> {
         let last = versions.last()?;
-        let mut page = if whole { Vec::new() } else { self.below(key)? };
-        for version in versions {
-            self.step(key, &mut page, version)?;
+        let below = if whole { Vec::new() } else { self.below(key)? };
+        // Only the first can be a base: `fold` has dropped what was before the last one.
+        let (base, parts) = match versions.split_first()? {
+            (Version { what: What::Put(page) | What::Image(page), .. }, parts) => {
+                (&page[..], parts)
+            }
+            _ => (&below[..], versions),
+        };
+        let parts = parts.iter().map(|part| (part.span, &part.bytes()[..]));
+        let Ok(page) = unbuildable::build(self.engine, key, base, parts) else {
+            self.refuse(key);
+            return None;
+        };
+        if let Some(marker) = Marker::parse(key, &page).filter(|_| self.engine.isolates(key)) {
+            self.refuse(key);
+            // Every later flush would write the whole history again.
+            if marker.has_history() {
+                return None;
+            }
         }
         Some(Version { what: What::Image(page.into()), ..last.clone() })
     }

@@ -148,7 +148,7 @@ pub(crate) struct MergeJob {
     deletes: Vec<RangeDelete>,
     patch: Option<(Patch, Option<Cursor>)>,
     pub(crate) low_water: Lsn,
-    pub(crate) refused: u64,
+    pub(crate) refused: Vec<PageKey>,
     /// Blocks that begin with a version of the current key, in order.
     originals: Vec<Original>,
     writer: Option<PageWriter>,
@@ -189,7 +189,7 @@ impl MergeJob {
                     sweep: Sweep::new(deletes),
                     patch: patch.map(|patch| (patch, pages)),
                     low_water,
-                    refused: 0,
+                    refused: Vec::new(),
                     originals: Vec::new(),
                     writer: None,
                     done: Vec::new(),
@@ -262,10 +262,10 @@ impl MergeJob {
                 fold_parts,
                 tight: matches!(self.sources.what, Merge::Base(_)),
                 older: self.sources.below(),
-                refused: 0,
+                refused: Vec::new(),
             };
             let versions = folder.fold(&key, versions, &deletes);
-            self.refused += folder.refused;
+            self.refused.extend(folder.refused);
             self.write(&key, &versions, create).map_err(StepError::Output)?;
         }
         Ok(false)

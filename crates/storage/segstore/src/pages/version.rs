@@ -4,6 +4,7 @@
 //! an image stands after the change that it includes.
 
 use bytes::Bytes;
+use types::unbuildable;
 use types::{Engine, EngineError, Epoch, Lsn, PageKey, Span};
 
 /// Where a change stands in its segment's order.
@@ -149,7 +150,7 @@ impl Found {
         }
     }
 
-    /// Builds the page: `None` where no version exists.
+    /// Builds the page, or its marker (S11): `None` where no version exists.
     pub(crate) fn build(
         &self,
         engine: &dyn Engine,
@@ -157,13 +158,11 @@ impl Found {
     ) -> Result<Option<(Lsn, Bytes)>, EngineError> {
         let Some(version) = self.version() else { return Ok(None) };
         let base = self.base.as_ref().map(|(_, bytes)| bytes.clone()).unwrap_or_default();
-        if self.parts.is_empty() {
+        if self.parts.is_empty() && !unbuildable::is_marker(key, &base) {
             return Ok(Some((version, base)));
         }
-        let mut page = base.to_vec();
-        for (span, body) in self.parts.iter().rev() {
-            engine.apply(key, &mut page, *span, body)?;
-        }
+        let parts = self.parts.iter().rev().map(|(span, body)| (*span, &body[..]));
+        let page = unbuildable::build(engine, key, &base, parts)?;
         Ok(Some((version, Bytes::from(page))))
     }
 }

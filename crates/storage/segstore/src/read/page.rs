@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
+use types::unbuildable::{self, Marker};
 use types::{Lsn, PageKey, SegmentId};
 use wire::PageAnswer;
 
@@ -34,9 +35,15 @@ impl Store {
         read_point: Lsn,
     ) -> Option<PageAnswer> {
         let page = self.build(&*self.segment(segment).ok()?, key, read_point, true).ok()?;
-        Some(
-            page.map_or(PageAnswer::Absent, |(version, bytes)| PageAnswer::Page { version, bytes }),
-        )
+        Some(self.served(key, page))
+    }
+
+    /// Only scans, which copy pages, carry a marker's history.
+    fn served(&self, key: &PageKey, page: Option<(Lsn, Bytes)>) -> PageAnswer {
+        let Some((version, bytes)) = page else { return PageAnswer::Absent };
+        let marker = Marker::parse(key, &bytes).filter(|_| self.engine.isolates(key));
+        let summary = marker.map(|marker| Bytes::from(marker.summary()));
+        PageAnswer::Page { version, bytes: summary.unwrap_or(bytes) }
     }
 
     /// End of the newest record that changed the page; `None` where no version exists.
@@ -94,8 +101,11 @@ impl Store {
         only_memory: bool,
     ) -> Result<Option<(Lsn, Bytes)>, StoreError> {
         let (found, settled) = self.collect(segment, key, read_point, only_memory, |_| false)?;
-        let page = found.build(&*self.engine, key)?;
-        if found.part_count() > self.options.fold_parts * 2
+        let suspect = || self.suspects.note(segment.id, *key, found.version().unwrap_or_default());
+        let page = found.build(&*self.engine, key).inspect_err(|_| suspect())?;
+        if page.as_ref().is_some_and(|(_, content)| unbuildable::is_marker(key, content)) {
+            suspect();
+        } else if found.part_count() > self.options.fold_parts * 2
             && let Some((version, bytes)) = &page
             && *version <= settled
         {
@@ -109,8 +119,7 @@ impl Store {
     pub(crate) fn answer(&self, id: SegmentId, key: &PageKey, read_point: Lsn) -> PageAnswer {
         let page = self.segment(id).and_then(|segment| self.page(&segment, key, read_point));
         match page {
-            Ok(Some((version, bytes))) => PageAnswer::Page { version, bytes },
-            Ok(None) => PageAnswer::Absent,
+            Ok(page) => self.served(key, page),
             Err(error) => PageAnswer::Failed(error.refusal(read_point)),
         }
     }

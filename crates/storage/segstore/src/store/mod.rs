@@ -1,6 +1,6 @@
 //! The [`Store`]: its state, opening it, appending to it, and the steps that its other operations share.
 //!
-//! Reading order: `results`, `counters`, `space` and `image_cache` (plain data), `state`; `reserve` (a full
+//! Reading order: `results`, `counters`, `space`, `suspects` and `image_cache` (plain data), `state`; `reserve` (a full
 //! disk), `append`; `recover`, `open`; `commit`, `files`, `segments`, `key_maintenance`.
 
 mod append;
@@ -16,6 +16,7 @@ mod results;
 mod segments;
 pub(crate) mod space;
 mod state;
+pub(crate) mod suspects;
 
 pub use results::{Chain, RestoredSegment, ScanPage};
 pub use state::Store;

@@ -16,6 +16,7 @@ use super::reserve;
 use super::results::RestoredSegment;
 use super::space::{Claims, Reserve};
 use super::state::Store;
+use super::suspects::Suspects;
 use crate::error::StoreError;
 use crate::identity::Identity;
 use crate::keys::Keys;
@@ -152,6 +153,7 @@ impl Store {
             copied_until: AtomicU64::new(0),
             has_lagging_peers: AtomicBool::new(false),
             known_damage: Mutex::default(),
+            suspects: Suspects::default(),
         };
         recipes::remove_all(&*store.disk, &store.log_dir(), &replayed.unreadable)?;
         Ok((store, restored))

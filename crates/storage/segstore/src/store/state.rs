@@ -4,16 +4,17 @@
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, RwLock};
 
 use env::{Disk, DiskError, ErrorKind, Operation};
-use types::{Engine, SegmentId};
+use types::{Engine, Lsn, PageKey, SegmentId};
 use wire::{SegmentReport, SegmentSpec};
 
 use super::counters::{Counters, KnownDamage};
 use super::image_cache::ImageCache;
 use super::space::{Claims, Reserve};
+use super::suspects::Suspects;
 use crate::compaction::Work;
 use crate::error::StoreError;
 use crate::identity::Identity;
@@ -51,6 +52,7 @@ pub struct Store {
     pub(crate) copied_until: AtomicU64,
     pub(crate) has_lagging_peers: AtomicBool,
     pub(crate) known_damage: Mutex<KnownDamage>,
+    pub(crate) suspects: Suspects,
 }
 
 impl Store {
@@ -92,6 +94,12 @@ impl Store {
     pub(crate) fn work(&self) -> MutexGuard<'_, Work> {
         let _next = lock(&self.next);
         lock(&self.work)
+    }
+
+    /// A flush or a merge could not build these pages.
+    pub(crate) fn note_refused(&self, segment: SegmentId, keys: &[PageKey]) {
+        self.counters.engine_errors.fetch_add(keys.len() as u64, Ordering::Relaxed);
+        keys.iter().for_each(|key| self.suspects.note(segment, *key, Lsn::ZERO));
     }
 
     /// Stops the store for good after a failed write.

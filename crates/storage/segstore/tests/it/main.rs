@@ -20,3 +20,4 @@ mod scrub;
 mod seed;
 mod space;
 mod threads;
+mod unbuildable;

@@ -2,12 +2,14 @@
 //! quickest first; another is asked when it is late, the next one when it refuses or fails. Never a
 //! quorum read.
 
+use std::cell::RefCell;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use link::{LinkError, Party};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use types::unbuildable::is_marker;
 use types::{Lsn, NodeId, PageKey, SegmentId};
 use wire::{Message, PageAnswer};
 
@@ -242,7 +244,8 @@ impl HedgedReader {
         }
     }
 
-    /// The pages, in the order of their keys; `None` where a page does not exist.
+    /// The pages, in the order of their keys; `None` where a page does not exist. For one that no member which answers
+    /// can build, the content is a marker (see [`types::Engine::isolates`]).
     ///
     /// # Errors
     /// What each member said, when none has all of them.
@@ -254,7 +257,47 @@ impl HedgedReader {
     ) -> Result<Vec<Option<Bytes>>, String> {
         let Route { read_point, complete_to, .. } = *route;
         let message = Message::ReadPages { segment, read_point, complete_to, keys: keys.to_vec() };
-        self.ask(route, message, keys.len(), pages_in)
+        let pages = self.ask(route, message, keys.len(), &pages_in)?;
+        if keys.iter().zip(&pages).any(|(key, page)| is_unbuilt(key, page.as_ref())) {
+            return Ok(self.ask_others(segment, route, keys, pages));
+        }
+        Ok(pages)
+    }
+
+    /// Replaces markers with the pages of any member that can build them: it may run a later release.
+    fn ask_others(
+        &self,
+        segment: SegmentId,
+        route: &Route,
+        keys: &[PageKey],
+        pages: Vec<Option<Bytes>>,
+    ) -> Vec<Option<Bytes>> {
+        let all = keys.iter().zip(&pages).enumerate();
+        let unbuilt = all.filter(|(_, (key, page))| is_unbuilt(key, page.as_ref()));
+        let (places, keys): (Vec<usize>, Vec<PageKey>) =
+            unbuilt.map(|(at, (key, _))| (at, *key)).unzip();
+        let pages = RefCell::new(pages);
+        let take_built = |answer: &Message| {
+            let Message::Pages(answers) = answer else {
+                return Err("the answer is not pages".to_owned());
+            };
+            let (mut pages, mut built) = (pages.borrow_mut(), Vec::new());
+            for ((at, key), answer) in places.iter().zip(&keys).zip(answers) {
+                let Some(page) = pages.get_mut(*at) else { continue };
+                if let PageAnswer::Page { bytes, .. } = answer
+                    && !is_marker(key, bytes)
+                {
+                    *page = Some(bytes.clone());
+                }
+                built.extend((!is_unbuilt(key, page.as_ref())).then_some(()));
+            }
+            Ok(built)
+        };
+        let Route { read_point, complete_to, .. } = *route;
+        let message = Message::ReadPages { segment, read_point, complete_to, keys: keys.clone() };
+        // It fails if a marker is left, which is the answer then.
+        drop(self.ask(route, message, keys.len(), &take_built));
+        pages.into_inner()
     }
 
     /// The end of the newest record that changed each page, without building the page.
@@ -270,7 +313,7 @@ impl HedgedReader {
         let Route { read_point, complete_to, .. } = *route;
         let message =
             Message::ReadVersions { segment, read_point, complete_to, keys: keys.to_vec() };
-        self.ask(route, message, keys.len(), |answer| match answer {
+        self.ask(route, message, keys.len(), &|answer| match answer {
             Message::Versions(versions) => Ok(versions.clone()),
             _ => Err("the answer is not versions".to_owned()),
         })
@@ -288,7 +331,7 @@ impl HedgedReader {
         route: &Route,
         message: Message,
         keys: usize,
-        values: fn(&Message) -> Result<Vec<T>, String>,
+        values: &dyn Fn(&Message) -> Result<Vec<T>, String>,
     ) -> Result<Vec<T>, String> {
         let accept = |answer: &Message| match values(answer)?.len() {
             count if count == keys => Ok(()),
@@ -343,6 +386,10 @@ fn plan(paces: &mut Paces, route: &Route, now: Instant) -> (Vec<(NodeId, String)
         route.readers.iter().find(|(reader, _)| reader == node).cloned()
     };
     (members.iter().rev().filter_map(address).collect(), paces.patience(&members))
+}
+
+fn is_unbuilt(key: &PageKey, page: Option<&Bytes>) -> bool {
+    page.is_some_and(|content| is_marker(key, content))
 }
 
 /// The pages of an answer, which has all of them or is none.

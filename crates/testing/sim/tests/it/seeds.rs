@@ -21,6 +21,7 @@ fn every_seed_keeps_every_promise() {
     play(seeds, sound, |one| counts += one);
     assert!(counts.promised > 50 * seeds, "the seeds hardly write anything: {counts}");
     assert!(counts.served > 100 * seeds, "the seeds hardly read anything: {counts}");
+    assert!(counts.markers > seeds, "the seeds hardly meet an unbuildable page: {counts}");
     assert!(counts.copies > seeds * 3 / 20, "the seeds hardly copy anything: {counts}");
     assert!(counts.hurts > seeds / 4, "the seeds hardly hurt a disk: {counts}");
     assert!(counts.mends > seeds / 40, "the seeds hardly mend anything: {counts}");

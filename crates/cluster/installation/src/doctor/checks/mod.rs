@@ -5,17 +5,19 @@ use super::finding::{Finding, Findings};
 
 mod databases;
 mod hosts;
+mod pages;
 mod shared;
 mod storage;
 
 type Check = fn(&Facts, &mut Findings);
 
 /// In the order in which they are printed: causes before their effects.
-const CHECKS: [(&str, Check); 11] = [
+const CHECKS: [(&str, Check); 12] = [
     ("control", hosts::control),
     ("services", hosts::services),
     ("nodes", storage::nodes),
     ("quorum", storage::quorum),
+    ("pages", pages::pages),
     ("clusters", databases::clusters),
     ("disks", storage::disks),
     ("clocks", hosts::clocks),

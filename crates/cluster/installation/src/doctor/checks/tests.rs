@@ -323,6 +323,7 @@ fn with_two_hosts_down_it_still_says_that_writes_have_stopped() {
         down("c2"),
         ("nodes", Skipped, "control plane"),
         ("quorum", Failure, "writes have stopped"),
+        ("pages", Skipped, "control plane"),
         ("clusters", Skipped, "control plane"),
         unasked("disks"),
         unasked("clocks"),
@@ -332,6 +333,20 @@ fn with_two_hosts_down_it_still_says_that_writes_have_stopped() {
         unasked("versions"),
     ];
     expect(change, &expected);
+}
+
+#[test]
+fn a_page_that_cannot_be_built_is_reported_once_for_its_volume() {
+    let change = |facts: &mut Facts| {
+        let survey = &mut control(facts).survey;
+        for (node, count) in survey.health.nodes.iter_mut().zip([1, 2, 1]) {
+            let errors = vec!["block 7".to_owned()];
+            let volume = survey.status.volumes[0].id;
+            node.unbuildable = vec![registry::UnbuildablePages::new(volume, count, errors)];
+        }
+    };
+    let message = "volume main: at least 2 pages cannot be built from the log: block 7";
+    expect(change, &[("pages", Failure, message)]);
 }
 
 #[test]

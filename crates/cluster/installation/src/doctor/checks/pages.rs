@@ -1,0 +1,27 @@
+//! The check for pages that storage nodes cannot build.
+
+use super::shared::need_control;
+use crate::doctor::facts::Facts;
+use crate::doctor::finding::{Findings, Level};
+
+const REMEDY: &str = "reading such a page fails, and all others are unaffected: rebuild the index, or restore or empty \
+    the table; see \"A page cannot be built\" in docs/operate/troubleshooting.md, and report the error";
+
+pub(crate) fn pages(facts: &Facts, findings: &mut Findings) {
+    let Some(control) = need_control(facts, findings) else { return };
+    let survey = &control.survey;
+    for volume in &survey.status.volumes {
+        let up = survey.health.nodes.iter().filter(|node| node.state.takes_writes());
+        let reports = up.flat_map(|node| &node.unbuildable).filter(|of| of.volume == volume.id);
+        let Some(most) = reports.max_by_key(|report| report.count) else { continue };
+        let pages = if most.count == 1 { "page" } else { "pages" };
+        let message = format!(
+            "volume {}: at least {} {pages} cannot be built from the log: {}",
+            volume.name,
+            most.count,
+            most.errors.join("; ")
+        );
+        findings.problem(Level::Failure, message, REMEDY);
+    }
+    findings.otherwise("no storage node has met a page that it cannot build");
+}
