@@ -42,7 +42,8 @@ pub(crate) fn redo(step: &Step<'_>, page: &mut Page<'_>) -> Res<()> {
     if is_vm && matches!(step.record.rmid, rm::HEAP | rm::HEAP2) {
         return visibility::clear(step, page);
     }
-    if page.is_new() && !step.block.will_init && !step.is_hint() {
+    let fills = || step.record.rmid == rm::GENERIC && generic::fills_empty_page(step);
+    if page.is_new() && !step.block.will_init && !step.is_hint() && !fills() {
         return fault!("the page is empty and the record does not initialise it");
     }
     if page.lsn() >= step.lsn && !step.block.will_init {
