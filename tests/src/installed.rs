@@ -1,9 +1,10 @@
 //! Whether something that `make install-test` installs is there. If not, each function says that the test is skipped.
 
 use std::path::Path;
+use std::process::Command;
 
 use crate::cluster::{minio, target_dir};
-use crate::tools::pg_bin_of;
+use crate::tools::{pg_bin, pg_bin_of};
 
 fn report(is_there: bool, what: &str) -> bool {
     if !is_there {
@@ -28,6 +29,17 @@ pub fn program(name: &str) -> bool {
 #[must_use]
 pub fn postgresql(major: u32) -> bool {
     report(pg_bin_of(major).is_ok(), &format!("PostgreSQL {major}"))
+}
+
+/// An extension of the PostgreSQL that clusters use.
+#[must_use]
+pub fn extension(name: &str) -> bool {
+    let shared = Command::new(pg_bin().join("pg_config")).arg("--sharedir").output();
+    let is_there = shared.is_ok_and(|output| {
+        let shared = String::from_utf8_lossy(&output.stdout);
+        Path::new(shared.trim()).join(format!("extension/{name}.control")).is_file()
+    });
+    report(is_there, &format!("the extension {name}"))
 }
 
 /// MariaDB's server.

@@ -46,6 +46,11 @@ impl Engine for Postgres {
         }
     }
 
+    /// Without the catalog, an SLRU page or the counters, no server starts.
+    fn isolates(&self, key: &PageKey) -> bool {
+        matches!(Key::decode(key), Some(Key::Block(..)))
+    }
+
     fn supported_versions(&self) -> Vec<(String, String)> {
         let named = |version: &Version| ("postgresql".to_owned(), version.major().to_string());
         Version::ALL.iter().map(named).collect()

@@ -9,7 +9,8 @@
 //! their words), `life` (whether the driver lives), [`access`] (reads, writes and discards that obey
 //! them), [`request`] (messages on the driver's socket), [`socket`] (its addresses), [`worker`] (commands from
 //! the daemon to the server), [`vacuum`] (row counts for autovacuum), [`descriptor`] (passing sockets),
-//! [`sql`] (questions of the SQL functions), [`space`] (requests on a full disk), `bypass` and `mailbox` (single pages), [`pace`] (bulk writes), `buffers` (prewarming).
+//! [`sql`] (questions of the SQL functions), [`space`] (requests on a full disk), `bypass` and `mailbox` (single pages), [`pace`] (bulk writes), `buffers` (prewarming),
+//! `placeholder` (pages that storage cannot build).
 
 #![expect(unsafe_code, reason = "shared memory and raw system calls are this crate's subject")]
 
@@ -26,6 +27,8 @@ pub mod mailbox;
 pub mod map;
 pub mod name;
 pub mod pace;
+#[doc(hidden)]
+pub mod placeholder;
 pub mod request;
 #[doc(hidden)]
 pub mod sample;

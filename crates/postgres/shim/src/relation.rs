@@ -54,7 +54,8 @@ pub unsafe fn read_absent(
     let (block, is_whole) =
         (piece.first(), piece.bytes == BLOCK_BYTES && piece.offset.is_multiple_of(BLOCK_BYTES));
     let is_missing = |state: State| state.is_absent() && !state.is_claimed();
-    if !is_whole || !is_missing(map.state(block)) {
+    // Replay reads a block twice (rule L130), and is about to write it anyway.
+    if !is_whole || !is_missing(map.state(block)) || replay::in_recovery() {
         return None;
     }
     let before = map.look(block);

@@ -2,6 +2,10 @@
 //!
 //! PostgreSQL exports functions that tell it from shared memory. They are called only in processes
 //! of a standby (the board says so), which read relations only once they are attached to that memory.
+//! [`hook`] keeps replay going over pages on which it would stop.
+
+mod abi;
+mod hook;
 
 use std::ffi::c_void;
 use std::sync::atomic::{AtomicPtr, Ordering::SeqCst};
@@ -28,6 +32,7 @@ pub fn load() {
     UNDER_WAY.store(find(c"GetCurrentReplayRecPtr"), SeqCst);
     IN_RECOVERY.store(find(c"InRecovery"), SeqCst);
     RECOVERS.store(find(c"RecoveryInProgress"), SeqCst);
+    hook::install();
 }
 
 /// Whether this program is the server, not one that it has started.

@@ -3,7 +3,7 @@
 //!
 //! Reading order: [`local`] (one segment file and its map), `open_files`, [`claimants`], [`fill`] and `install`
 //! (absent to present), [`server`] and `connection` (requests from PostgreSQL's processes), `read_ahead`, `admission`, [`source`] and [`storage`]
-//! (pages from storage nodes), [`resident`] (what is there, and what goes next), `size`, [`evict`] and `punch`
+//! (pages from storage nodes), `unbuildable` (those that they cannot build), [`resident`] (what is there, and what goes next), `size`, [`evict`] and `punch`
 //! (present to absent), [`page`] (what eviction looks at in a page), [`writer`] (what a writer's cache knows of its
 //! volume), [`start`] (all of it together), [`init_forks`] (before a promotion). For a full disk: `overflow`,
 //! `low_space` and `preallocation`.
@@ -29,6 +29,8 @@ mod size;
 pub mod source;
 pub mod start;
 pub mod storage;
+#[doc(hidden)]
+pub mod unbuildable;
 pub mod writer;
 
 pub use claimants::Claimants;

@@ -12,6 +12,7 @@ use volume::HedgedReader;
 pub use volume::Route;
 
 use crate::cache::source::{FetchError, PageSource};
+use crate::cache::unbuildable::placeholder;
 
 /// One of [`HedgedReader`]'s requests: a value for each key.
 type Read<T> = fn(&HedgedReader, SegmentId, &Route, &[PageKey]) -> Result<Vec<Option<T>>, String>;
@@ -156,6 +157,13 @@ impl PageSource for StorageReader {
         blocks: &[u32],
     ) -> Result<Vec<Option<Bytes>>, FetchError> {
         let mut pages = self.by_group((rel, fork, blocks), HedgedReader::pages)?;
+        for (page, block) in pages.iter_mut().zip(blocks) {
+            let Some(page) = page else { continue };
+            if let Some((placeholder, cause)) = placeholder(rel, fork, *block, page) {
+                tracing::error!(cause, "PostgreSQL gets an invalid page; see `sixfold doctor`");
+                *page = placeholder;
+            }
+        }
         if self.view.has_checksums() {
             // D122: no record contains a page's checksum.
             for (page, block) in pages.iter_mut().zip(blocks) {

@@ -15,6 +15,7 @@ use pgwal::keys::{Fork, Key, Rel};
 use quorum::Quorum;
 use redo::State;
 use registry::VolumeInfo;
+use types::unbuildable::Marker;
 use types::{ClusterId, Epoch, GroupId, Lsn, NodeId, PageKey, SegmentId};
 use volume::read::Reports;
 use volume::{ReadAt, Standing};
@@ -244,7 +245,14 @@ impl Storage {
             for (index, answer) in wanted.into_iter().zip(answers) {
                 let answer = match answer {
                     PageAnswer::Absent => Stored::Absent,
-                    PageAnswer::Page { version, bytes } => Stored::Page(version, bytes),
+                    PageAnswer::Page { version, bytes } => {
+                        match keys.get(index).and_then(|key| Marker::parse(key, &bytes)) {
+                            Some(Marker { span, reason, .. }) => Stored::Refused(format!(
+                                "{node}: it cannot be built (record {span}: {reason})"
+                            )),
+                            None => Stored::Page(version, bytes),
+                        }
+                    }
                     PageAnswer::Failed(refusal) => Stored::Refused(format!("{node}: {refusal}")),
                 };
                 if let Some(place) = found.get_mut(index) {

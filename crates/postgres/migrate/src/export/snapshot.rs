@@ -13,6 +13,7 @@ use compute::bootstrap::checkpoint::start_point;
 use compute::bootstrap::datadir::{Contents, Skeleton, sparse_file};
 use compute::bootstrap::epoch_start::Found;
 use compute::bootstrap::open::Volume;
+use compute::cache::unbuildable::placeholder;
 use compute::catalog::changes::Draft;
 use compute::catalog::{BLOCK_BYTES, Catalog, file, origins};
 use input::size;
@@ -382,6 +383,11 @@ impl<'a> Snapshot<'a> {
         if !exists || self.catalog.group_of(rel, fork, block) != Some(group) {
             return Ok(());
         }
+        let unbuildable = placeholder(rel, fork, block, page);
+        if let Some((_, cause)) = &unbuildable {
+            self.context.say(&format!("warning: {cause}; it is written as an invalid page"));
+        }
+        let page = unbuildable.as_ref().map_or(page, |(placeholder, _)| &placeholder[..]);
         ensure!(page.len() == BLOCK_SIZE, "block {block} of {rel} has {} bytes", page.len());
         if run.next != Some((rel, fork, block))
             || block.is_multiple_of(BLOCKS_PER_SEGMENT)

@@ -9,7 +9,8 @@ use std::time::{Duration, Instant};
 use compute::cache::{CacheStats, FetchError, PageSource as _, Route, StorageReader, VolumeView};
 use link::Party;
 use pgwal::keys::{Fork, Key, Rel};
-use types::{ClusterId, GroupId, Incarnation, Lsn, NodeId, PageKey, VolumeId};
+use types::unbuildable::Marker;
+use types::{ClusterId, EngineError, GroupId, Incarnation, Lsn, NodeId, PageKey, Span, VolumeId};
 use wire::{Decoder, Frame, Message, PageAnswer, Refusal, Speaker, Welcome, frame};
 
 const REL: Rel = Rel { tablespace: 1663, database: 5, relation: 16384 };
@@ -24,6 +25,8 @@ enum Manner {
     Stands,
     /// Has this block damaged.
     Rotten(u32),
+    /// Cannot build these blocks.
+    Faulty([u32; 2]),
 }
 
 /// A node that answers every page with its own number, in its manner.
@@ -81,7 +84,7 @@ fn node(number: u8, manner: Manner) -> Node {
 
 fn answer(number: u8, manner: Manner, message: &Message) -> Option<Message> {
     match manner {
-        Manner::Prompt | Manner::Rotten(_) => {}
+        Manner::Prompt | Manner::Rotten(_) | Manner::Faulty(_) => {}
         Manner::Dawdles(milliseconds) => std::thread::sleep(Duration::from_millis(milliseconds)),
         Manner::Hangs | Manner::Stands => return None,
         Manner::Refuses => {
@@ -94,7 +97,9 @@ fn answer(number: u8, manner: Manner, message: &Message) -> Option<Message> {
             let rotten = |key: &PageKey| matches!(manner, Manner::Rotten(block) if Key::Block(REL, Fork::Main, block).encode() == *key);
             let page = |key: &PageKey| match rotten(key) {
                 true => PageAnswer::Failed(Refusal::Damaged("a block".to_owned())),
-                false => PageAnswer::Page { version: Lsn(5), bytes: vec![number; 8].into() },
+                false => {
+                    PageAnswer::Page { version: Lsn(5), bytes: content(number, manner, key).into() }
+                }
             };
             Message::Pages(keys.iter().map(page).collect())
         }
@@ -103,6 +108,15 @@ fn answer(number: u8, manner: Manner, message: &Message) -> Option<Message> {
         }
         _ => Message::Done,
     })
+}
+
+fn content(number: u8, manner: Manner, key: &PageKey) -> Vec<u8> {
+    let is_it = |block: &u32| Key::Block(REL, Fork::Main, *block).encode() == *key;
+    if matches!(manner, Manner::Faulty(blocks) if blocks.iter().any(is_it)) {
+        let error = EngineError { key: String::new(), span: Span::ZERO, what: "a defect".into() };
+        return Marker::of(key, &error).summary();
+    }
+    vec![number; 8]
 }
 
 /// Blocks below 1000 in group 0, below 2000 in group 1, none above.
@@ -226,6 +240,16 @@ fn members_that_each_have_another_block_damaged_answer_together() {
     let (reader, _) = self::reader(&[&[&both[0], &both[1]]]);
     let error = reader.pages(REL, Fork::Main, &[3, 4, 5]).expect_err("nobody has it whole");
     assert!(error.to_string().contains("block 4 of"), "{error}");
+}
+
+#[test]
+fn a_page_is_a_placeholder_only_if_no_member_builds_it() {
+    let (one, two) = (node(1, Manner::Faulty([3, 4])), node(2, Manner::Faulty([4, 5])));
+    let (reader, _) = reader(&[&[&one, &two, &node(3, Manner::Refuses)]]);
+    let pages = reader.pages(REL, Fork::Main, &[3, 4, 5]).expect("answered");
+    let [Some(third), Some(fourth), Some(fifth)] = &pages[..] else { panic!("{pages:?}") };
+    assert_eq!((third[0], fifth[0]), (2, 1));
+    assert!(seam::placeholder::is_one(fourth[..].try_into().expect("a whole page")));
 }
 
 #[test]
