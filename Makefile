@@ -81,7 +81,7 @@ apt_install = \
   DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends $(1) || $(UNAVAILABLE)
 
 # For tests only: etcd (tests start their own members; the packaged service stays off), `ip` for network
-# namespaces, openssl for certificates, libfaketime for clock skew and systemd-analyze for the unit files.
+# namespaces, openssl for certificates, libfaketime for clock skew, RUM for generic WAL and systemd-analyze for the unit files.
 FAKETIME := /usr/lib/x86_64-linux-gnu/faketime/libfaketimeMT.so.1
 .PHONY: install-test-packages install-host-packages
 install-test: install install-test-packages install-host-packages install-minio install-pg18 target/venv/installed
@@ -92,6 +92,7 @@ install-test-packages:
 	command -v mkfs.xfs >/dev/null || missing="$$missing xfsprogs"; \
 	command -v openssl >/dev/null || missing="$$missing openssl"; \
 	command -v curl >/dev/null || missing="$$missing curl"; \
+	[ -e /usr/share/postgresql/15/extension/rum.control ] || missing="$$missing postgresql-15-rum"; \
 	[ -e $(FAKETIME) ] || missing="$$missing libfaketime"; \
 	command -v systemd-analyze >/dev/null || missing="$$missing systemd"; \
 	[ -n "$$missing" ] || exit 0; \
@@ -317,7 +318,7 @@ test: install-test
 	$(TEST) $(ARGS)
 
 # With ARGS, only those of PostgreSQL's suites.
-ON_EVERY_VERSION := e2e::pacing:: e2e::prewarm:: e2e::failover:: e2e::slots:: e2e::backup:: e2e::backups:: e2e::versions::minors::a_ e2e::client_address:: e2e::global:: e2e::forwarding::state:: e2e::forwarding::differential:: e2e::migrate::a_stock_server
+ON_EVERY_VERSION := e2e::pacing:: e2e::prewarm:: e2e::failover:: e2e::unbuildable_pages::readers e2e::slots:: e2e::backup:: e2e::backups:: e2e::versions::minors::a_ e2e::client_address:: e2e::global:: e2e::forwarding::state:: e2e::forwarding::differential:: e2e::migrate::a_stock_server
 test-full: install-test install-ci install-pg17
 ifeq ($(ARGS),)
 	$(TEST) --full --strict

@@ -143,10 +143,12 @@ tests:
   - name: SixfoldRedoFailed
     interval: 1m
     input_series:
-      - series: 'sixfold_node_engine_errors{job="sixfold-bad",instance="h",name="n"}'
+      - series: 'sixfold_node_unbuildable_pages{job="sixfold-bad",instance="h",name="n"}'
         values: 1x40
-      - series: 'sixfold_node_engine_errors{job="sixfold-good",instance="h",name="n"}'
+      - series: 'sixfold_node_unbuildable_pages{job="sixfold-good",instance="h",name="n"}'
         values: 0x40
+      - series: 'sixfold_node_engine_errors{job="sixfold-good",instance="h",name="n"}'
+        values: 1x40
     alert_rule_test:
       - eval_time: 30m
         alertname: SixfoldRedoFailed

@@ -63,7 +63,8 @@ groups:
         annotations:
           summary: "Storage node {{ $labels.name }} cannot repair corrupt data."
       - alert: SixfoldRedoFailed
-        expr: sixfold_node_engine_errors > 0
+        # Nodes of 0.3.0 have only the second metric, which never falls.
+        expr: sixfold_node_unbuildable_pages > 0 or (sixfold_node_engine_errors > 0 unless sixfold_node_unbuildable_pages)
         labels: {severity: critical}
         annotations:
           summary: "Storage node {{ $labels.name }} cannot build a page from its WAL."
