@@ -1,5 +1,5 @@
 //! Any record on any page, under every key that the record has to do with: an error or some page of
-//! the same size, in bounded memory, the same twice; and the page's masks.
+//! the same size, in bounded memory, the same twice; the page's masks, command IDs and hints.
 
 #![no_main]
 
@@ -10,6 +10,7 @@ use pgwal::keys::{Fork, Key, Slru};
 use pgwal::{Record, effects};
 use redo::Postgres;
 use redo::mask::{manager_of, mask_page};
+use redo::table_page::{Outcome, TablePage};
 use types::Engine;
 
 fn keys(record: &Record) -> Vec<Key> {
@@ -34,6 +35,17 @@ fn keys(record: &Record) -> Vec<Key> {
     keys
 }
 
+/// Saved command IDs can be restored, and other bytes in their place do no harm.
+fn check_unlogged(mut page: [u8; 8192], block: u32, other: &[u8]) {
+    let Some(mut table) = TablePage::of(&mut page) else { return };
+    let saved = table.command_ids(|_| true);
+    assert!(table.restore_command_ids(&saved).is_ok());
+    assert!(table.command_ids(|_| true) == saved, "restoring has changed the command IDs");
+    table.restore_command_ids(other).ok();
+    let outcomes = [None, Some(Outcome::Committed), Some(Outcome::Aborted)];
+    table.set_hints(block, |xid| outcomes[xid as usize % 3]);
+}
+
 fn check(case: &Case, record: &Record, key: Key) {
     let key_bytes = key.encode();
     let apply = |mut page: Vec<u8>| {
@@ -49,6 +61,7 @@ fn check(case: &Case, record: &Record, key: Key) {
     let (Ok(mut page), Key::Block(_, _, block)) = (outcome, key) else { return };
     let page: &mut [u8; 8192] = page.as_mut_slice().try_into().expect("a page stays a page");
     std::hint::black_box(manager_of(page));
+    check_unlogged(*page, block, &case.body);
     mask_page(record.rmid, page, block).ok();
 }
 

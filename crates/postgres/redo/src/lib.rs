@@ -5,7 +5,7 @@
 //!
 //! Reading order: `engine` (dispatch by key), [`state`] (the server's counters), `slru`
 //! (transaction status and its like), `page` (a page's own structure), `rm` (what each resource
-//! manager's records do to it), [`mask`] (comparing pages).
+//! manager's records do to it), [`mask`] (comparing pages), `table_page` (what no record says of a table's page).
 
 pub mod diff;
 mod engine;
@@ -17,6 +17,8 @@ mod rm;
 mod slru;
 pub mod state;
 mod step;
+#[doc(hidden)]
+pub mod table_page;
 #[cfg(test)]
 mod tests;
 mod tuple;

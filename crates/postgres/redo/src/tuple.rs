@@ -1,11 +1,17 @@
 //! Heap tuple headers and index tuples (`access/htup_details.h`, `access/itup.h`).
 
 use crate::fault::{Res, ensure};
-use crate::page::aligned;
+use crate::page::{HEADER_SIZE, PAGE_SIZE, aligned};
 use crate::read::{put, u16_at};
 
 /// Bytes of a heap tuple before its null bitmap (`SizeofHeapTupleHeader`).
 pub const HEAP_HEADER: usize = 23;
+/// Most line pointers a heap page may have (`MaxHeapTuplesPerPage`).
+pub const HEAP_ITEMS_MAX: u16 = ((PAGE_SIZE - HEADER_SIZE) / (24 + 4)) as u16;
+/// The line pointer in a `t_ctid` that holds a speculative insertion's token (`SpecTokenOffsetNumber`).
+pub const SPECULATIVE: u16 = 0xfffe;
+/// `ItemPointerSetMovedPartitions`.
+pub const MOVED_PARTITIONS: Tid = Tid { block: u32::MAX, item: 0xfffd };
 
 /// Bits of `t_infomask` and `t_infomask2`.
 pub mod bits {
@@ -17,6 +23,10 @@ pub mod bits {
     pub const XMAX_EXCL_LOCK: u16 = 0x0040;
     /// `HEAP_XMAX_LOCK_ONLY`.
     pub const XMAX_LOCK_ONLY: u16 = 0x0080;
+    /// `HEAP_XMIN_COMMITTED`.
+    pub const XMIN_COMMITTED: u16 = 0x0100;
+    /// `HEAP_XMIN_INVALID`.
+    pub const XMIN_INVALID: u16 = 0x0200;
     /// `HEAP_XMIN_FROZEN`: both xmin hint bits.
     pub const XMIN_FROZEN: u16 = 0x0300;
     /// `HEAP_XMAX_COMMITTED`.
@@ -38,6 +48,11 @@ pub mod bits {
     pub const KEYS_UPDATED: u16 = 0x2000;
     /// `HEAP_HOT_UPDATED`, of `t_infomask2`.
     pub const HOT_UPDATED: u16 = 0x4000;
+
+    /// Whether `t_xmax` only locks a tuple with this `t_infomask` (`HEAP_XMAX_IS_LOCKED_ONLY`).
+    pub fn is_locked_only(infomask: u16) -> bool {
+        infomask & XMAX_LOCK_ONLY != 0 || infomask & (XMAX_IS_MULTI | LOCK_MASK) == XMAX_EXCL_LOCK
+    }
 }
 
 /// A tuple's position: block and line pointer (`ItemPointerData`, six bytes).

@@ -12,13 +12,12 @@ use crate::fault::{Res, ensure, fault};
 use crate::page::{ALL_VISIBLE, HAS_FREE_LINES, ItemId, LP_DEAD, LP_NORMAL, Page};
 use crate::read::Reader;
 use crate::step::Step;
-use crate::tuple::{HEAP_HEADER, HeapTuple, Tid, bits, xid_precedes};
+use crate::tuple::{
+    HEAP_HEADER, HeapTuple, MOVED_PARTITIONS, SPECULATIVE, Tid, bits, xid_precedes,
+};
 
 const DELETE_IS_SUPER: u8 = 0x08;
 const DELETE_IS_PARTITION_MOVE: u8 = 0x10;
-
-/// `ItemPointerSetMovedPartitions`.
-const MOVED_PARTITIONS: Tid = Tid { block: u32::MAX, item: 0xfffd };
 
 /// Applies a Heap record to one of its table pages.
 pub(crate) fn redo(step: &Step<'_>, page: &mut Page<'_>) -> Res<()> {
@@ -193,10 +192,7 @@ fn lock(step: &Step<'_>, page: &mut Page<'_>, newest: bool) -> Res<()> {
     let mut target = tuple(page, number)?;
     replace_xmax_bits(&mut target, set)?;
     if newest {
-        let mask = target.infomask()?;
-        let only_locked = mask & bits::XMAX_LOCK_ONLY != 0
-            || mask & (bits::XMAX_IS_MULTI | bits::LOCK_MASK) == bits::XMAX_EXCL_LOCK;
-        if only_locked {
+        if bits::is_locked_only(target.infomask()?) {
             set_hot_updated(&mut target, false)?;
             target.set_ctid(Tid { block: step.block.block, item: number })?;
         }
@@ -305,7 +301,6 @@ fn freeze(step: &Step<'_>, page: &mut Page<'_>) -> Res<()> {
 
 /// Masks a heap page as `heap_mask` does; `block` is its number.
 pub(crate) fn mask(page: &mut Page<'_>, block: u32) -> Res<()> {
-    const SPECULATIVE: u16 = 0xfffe;
     page.set_flag(HAS_FREE_LINES, false);
     for number in 1..=page.item_count() {
         let line = page.line(number)?;

@@ -1,9 +1,9 @@
 //! Building heap tuples from what records keep of them.
 
 use crate::fault::{Res, ensure, fault};
-use crate::page::{HEADER_SIZE, PAGE_SIZE, Page};
+use crate::page::Page;
 use crate::step::Step;
-use crate::tuple::{HEAP_HEADER, HeapTuple, Tid, bits, heap_tuple};
+use crate::tuple::{HEAP_HEADER, HEAP_ITEMS_MAX, HeapTuple, Tid, bits, heap_tuple};
 
 const PREFIX_FROM_OLD: u8 = 0x20;
 const SUFFIX_FROM_OLD: u8 = 0x40;
@@ -19,9 +19,6 @@ pub(super) fn infobits(set: u8) -> (u16, u16) {
     let mask = pairs.iter().filter(|(bit, _)| set & bit != 0).fold(0, |mask, (_, to)| mask | to);
     (mask, if set & 0x10 != 0 { bits::KEYS_UPDATED } else { 0 })
 }
-
-/// Most line pointers a heap page may have (`MaxHeapTuplesPerPage`).
-const HEAP_ITEMS_MAX: u16 = ((PAGE_SIZE - HEADER_SIZE) / (24 + 4)) as u16;
 
 /// Puts a tuple at an unused line pointer of a heap page.
 pub(super) fn put_tuple(page: &mut Page<'_>, number: u16, tuple: &[u8]) -> Res<()> {
