@@ -1,5 +1,6 @@
-//! What the writer's cache takes of the local disk.
+//! What the writer's cache takes of the local disk, and a process of memory.
 
+use std::io::ErrorKind;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
@@ -8,33 +9,38 @@ use anyhow::{Context, Result, ensure};
 use crate::Cluster;
 use crate::cluster::PATIENCE;
 
+/// Bytes that the files below a directory take on the disk. What is deleted meanwhile counts as nothing.
+///
+/// # Errors
+/// When the directory cannot be read.
+pub fn disk_bytes(dir: &Path) -> Result<u64> {
+    use std::os::unix::fs::MetadataExt;
+    let entries = match std::fs::read_dir(dir) {
+        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(0),
+        entries => entries?,
+    };
+    let mut total = 0;
+    for entry in entries {
+        let entry = entry?;
+        total += match entry.metadata() {
+            Ok(meta) if meta.is_dir() => disk_bytes(&entry.path())?,
+            Ok(meta) => meta.blocks() * 512,
+            Err(error) if error.kind() == ErrorKind::NotFound => 0,
+            Err(error) => return Err(error.into()),
+        };
+    }
+    Ok(total)
+}
+
 /// Bytes that relation files take on the local disk.
 ///
 /// # Errors
 /// When the writer's directory cannot be read.
 pub fn resident_bytes(cluster: &Cluster) -> Result<u64> {
-    fn walk(dir: &Path, total: &mut u64) -> Result<()> {
-        use std::os::unix::fs::MetadataExt;
-        for entry in std::fs::read_dir(dir)? {
-            let entry = entry?;
-            let meta = match entry.metadata() {
-                Ok(meta) => meta,
-                Err(error) if error.kind() == std::io::ErrorKind::NotFound => continue,
-                Err(error) => return Err(error.into()),
-            };
-            if meta.is_dir() {
-                walk(&entry.path(), total)?;
-            } else {
-                *total += meta.blocks() * 512;
-            }
-        }
-        Ok(())
-    }
     let writer = cluster.writer()?;
     let data = Path::new(writer["data_dir"].as_str().context("data_dir")?).join("base");
-    let mut total = 0;
-    walk(&data, &mut total)?;
-    Ok(total)
+    ensure!(data.exists(), "{} does not exist", data.display());
+    disk_bytes(&data)
 }
 
 /// Waits until relation files take at most `limit` bytes of the local disk.
@@ -55,4 +61,14 @@ pub fn wait_for_resident_below(cluster: &Cluster, limit: u64) -> Result<()> {
         );
         std::thread::sleep(Duration::from_millis(300));
     }
+}
+
+/// The largest resident size that a process has had, in bytes.
+///
+/// # Errors
+/// When it does not run.
+pub fn peak_memory(pid: u64) -> Result<u64> {
+    let sizes = std::fs::read_to_string(format!("/proc/{pid}/status"))?;
+    let peak = sizes.lines().find_map(|line| line.strip_prefix("VmHWM:")?.strip_suffix("kB"));
+    Ok(peak.context("VmHWM")?.trim().parse::<u64>()? << 10)
 }

@@ -1,10 +1,17 @@
 //! Databases of a gigabyte: minutes each, so `make test-large` runs them.
 
+use std::path::Path;
+use std::sync::Mutex;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
+
 use anyhow::{Context, Result, ensure};
 use postgres::Client;
-use tests::resident::{resident_bytes, wait_for_resident_below};
+use tests::resident::{disk_bytes, peak_memory, resident_bytes, wait_for_resident_below};
 use tests::tools::{amcheck, check_pgbench_sums, pgbench, pgbench_fingerprint};
 use tests::{Cluster, Options};
+
+use crate::small_cache::transactions::{command_ids_directory, data_directory, outgrow};
 
 const MIB: u64 = 1 << 20;
 
@@ -112,4 +119,58 @@ fn own_rows(client: &mut Client) -> Result<()> {
         ensure!(seen == ROWS && sum == expected, "cursor {cursor}: {seen} rows, sum {sum}");
     }
     Ok(transaction.rollback()?)
+}
+
+/// Bytes that the writer takes on its disk: for the cache, command IDs, temporary files and WAL.
+fn disk_use(data: &Path) -> Result<[u64; 4]> {
+    let mut cache = 0;
+    for entry in std::fs::read_dir(data.join("base"))? {
+        let path = entry?.path();
+        cache += if path.ends_with("pgsql_tmp") { 0 } else { disk_bytes(&path)? };
+    }
+    let (temporary, wal) = (data.join("base/pgsql_tmp"), data.join("pg_wal"));
+    let ids = disk_bytes(&command_ids_directory(data))?;
+    Ok([cache, ids, disk_bytes(&temporary)?, disk_bytes(&wal)?])
+}
+
+#[test]
+#[ignore = "minutes"]
+fn one_transaction_of_three_gigabytes_through_a_cache_of_256_mb() -> Result<()> {
+    const LIMIT: u64 = 512 * MIB;
+    const ROWS: u32 = 6_100_000;
+    let limits = ["--cache-size=256MB", "--cache-limit=512MB", "--backup=off"];
+    let cluster = Cluster::up(Options::with(&limits))?;
+    let data = data_directory(&cluster)?;
+    let daemon = cluster.writer()?["daemon_pid"].as_u64().context("daemon_pid")?;
+    let (peaks, is_done) = (Mutex::new([0; 4]), AtomicBool::new(false));
+    let sample = || -> Result<()> {
+        while !is_done.load(Ordering::SeqCst) {
+            let now = disk_use(&data)?;
+            let mut peaks = peaks.lock().expect("no panic");
+            peaks.iter_mut().zip(now).for_each(|(peak, bytes)| *peak = bytes.max(*peak));
+            drop(peaks);
+            std::thread::sleep(Duration::from_millis(200));
+        }
+        Ok(())
+    };
+    let mut begun = Instant::now();
+    let report = |step: &str| {
+        let peaks = std::mem::take(&mut *peaks.lock().expect("no panic"));
+        let [cache, ids, temporary, wal] = peaks.map(|bytes| bytes / MIB);
+        let (memory, seconds) = (peak_memory(daemon)? / MIB, begun.elapsed().as_secs());
+        eprintln!(
+            "{step}: {seconds} s; peak MiB: cache {cache}, command IDs {ids}, temporary files \
+             {temporary}, WAL {wal}, the daemon's memory {memory}"
+        );
+        // The limit stops growth; shared buffers are still written, and a measurement takes time.
+        ensure!(cache * MIB < LIMIT * 3 / 2 && ids < 128 && memory < 512, "that is too much");
+        begun = Instant::now();
+        Ok(())
+    };
+    std::thread::scope(|scope| {
+        let sampler = scope.spawn(sample);
+        let outcome = outgrow(&cluster, (ROWS, 3_000_000_000), || Ok(()), report);
+        is_done.store(true, Ordering::SeqCst);
+        outcome.and(sampler.join().expect("no panic"))
+    })
 }

@@ -24,6 +24,11 @@ const MAGIC: u64 = 0x4452_414f_4258_4953;
 const VERSION: u32 = 4;
 /// Set in the version while the driver holds pages in memory, so that older drivers refuse the board then.
 const OVERFLOW: u32 = 1 << 16;
+/// Set beside [`NoRoom::Cache`] while eviction may yet make room.
+const EVICTING: u32 = 1 << 16;
+/// How long a file's growth waits for that, and how often it looks.
+const EVICTION_PATIENCE_MILLISECONDS: u64 = 30_000;
+const EVICTION_LOOK_MILLISECONDS: u32 = 5;
 /// How long a waiter sleeps before it looks at the fence again and wakes the driver once more.
 const RECHECK_MILLISECONDS: u32 = 200;
 /// Places for processes that hold claims; also the number of owners a map word can name.
@@ -336,6 +341,30 @@ impl Board {
             true => self.no_room.fetch_or(why as u32, SeqCst),
             false => self.no_room.fetch_and(!(why as u32), SeqCst),
         };
+    }
+
+    /// Says whether the cache is at its limit, and whether growth is then to wait for eviction (rule H19).
+    #[doc(hidden)]
+    pub fn set_cache_full(&self, is_full: bool, is_evicting: bool) {
+        let cache = NoRoom::Cache as u32;
+        let bits = if is_full { cache | (u32::from(is_evicting) * EVICTING) } else { 0 };
+        let replace = |word| Some(word & !(cache | EVICTING) | bits);
+        self.no_room.fetch_update(SeqCst, SeqCst, replace).ok(); // it always has a value
+    }
+
+    /// Waits while eviction is making room. Returns whether files may grow.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn await_room(&self) -> bool {
+        let deadline = sys::uptime() + EVICTION_PATIENCE_MILLISECONDS;
+        loop {
+            let word = self.no_room.load(SeqCst);
+            let may_end = word == NoRoom::Cache as u32 | EVICTING && !self.is_fenced();
+            if !may_end || sys::uptime() >= deadline {
+                return word == 0;
+            }
+            sys::sleep(EVICTION_LOOK_MILLISECONDS);
+        }
     }
 
     /// Says whether the driver holds written blocks in its memory, for lack of disk space (rule H13).

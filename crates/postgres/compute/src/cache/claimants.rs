@@ -6,6 +6,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use seam::{Claimant, Instance, SharedBoard, slot};
 
+use crate::cache::command_ids::CommandIds;
 use crate::cache::overflow::Overflow;
 
 /// See the module's description.
@@ -15,6 +16,7 @@ pub struct Claimants {
     instance: Instance,
     free: Mutex<Vec<u32>>,
     overflow: Arc<Overflow>,
+    command_ids: CommandIds,
 }
 
 impl Claimants {
@@ -22,8 +24,13 @@ impl Claimants {
     #[must_use]
     pub fn new(board: SharedBoard, instance: Instance) -> Arc<Claimants> {
         slot::sweep(board, &instance);
-        let overflow = Overflow::of(board);
-        Arc::new(Claimants { board, instance, free: Mutex::new(Vec::new()), overflow })
+        let (overflow, command_ids) = (Overflow::of(board), CommandIds::open(instance));
+        Arc::new(Claimants { board, instance, free: Mutex::new(Vec::new()), overflow, command_ids })
+    }
+
+    /// What running transactions need of the blocks that are absent.
+    pub(super) fn command_ids(&self) -> &CommandIds {
+        &self.command_ids
     }
 
     /// The server's blocks that are in memory.

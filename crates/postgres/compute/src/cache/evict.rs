@@ -2,9 +2,9 @@
 //!
 //! The order is the rule. (1) Clear the candidates' WRITTEN marks. (2) Only then ask how far
 //! PostgreSQL has inserted, and wait until that is durable: whatever it had logged when it last wrote
-//! a candidate is durable now (R4c). (3) Compare LSNs with storage (R4b) and with the running
-//! transactions (R4d), and look for what only a running VACUUM needs (R4e). (4) Claim each block, which
-//! fails if it was written since (1); look at its LSN once more; make it absent; punch; release.
+//! a candidate is durable now (R4c). (3) Have `judge` compare with storage (R4b) and look for what
+//! only a running transaction (R4d) or VACUUM (R4e) needs. (4) Claim each block, which fails if it was
+//! written since (1); look at its LSN once more; keep its command IDs; make it absent; punch; release.
 
 use std::io;
 use std::sync::Arc;
@@ -12,16 +12,16 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use daemon::CacheStats;
-use seam::{SegmentName, slot};
+use seam::slot;
 use types::Lsn;
 
 use crate::cache::claimants::Claimants;
+use crate::cache::judge::Round;
 use crate::cache::local::{BLOCK, Local};
-use crate::cache::page;
 use crate::cache::punch::{Outcome, Verdict, claim_and_punch};
 use crate::cache::resident::{self, Candidates, Clock};
 use crate::cache::size::Measured;
-use crate::cache::source::{FetchError, Log, PageSource, fork_of};
+use crate::cache::source::{FetchError, Log, PageSource};
 use crate::disk::reserve::Reserve;
 use crate::disk::shortage::Supplier;
 
@@ -43,14 +43,10 @@ const PAUSE: Duration = Duration::from_millis(200);
 const MEASURE_AT_LEAST_EVERY: Duration = Duration::from_secs(3);
 /// How long eviction may fail before it is reported; a server that starts cannot be asked yet.
 const COMPLAIN_AFTER: Duration = Duration::from_secs(10);
-/// LSN of pages that a GiST build has not logged yet (`GistBuildLSN`, `access/gist.h`).
-const GIST_BUILD_LSN: Lsn = Lsn(1);
 /// WAL page headers: in front of a page, and of a segment's first page.
 const WAL_PAGE: u64 = 8192;
 const SHORT_HEADER: u64 = 24;
 const LONG_HEADER: u64 = 40;
-
-type ReadBlock<'a> = &'a dyn Fn(u32, &mut [u8]) -> io::Result<()>;
 
 /// How large the cache may be.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -89,7 +85,7 @@ pub enum EvictError {
 /// See the module's description.
 pub struct Evictor {
     pub(super) claimants: Arc<Claimants>,
-    source: Arc<dyn PageSource>,
+    pub(super) source: Arc<dyn PageSource>,
     pub(super) log: Arc<dyn Log>,
     pub(super) stats: Arc<CacheStats>,
     pub(super) limits: Limits,
@@ -97,6 +93,8 @@ pub struct Evictor {
     everything: bool,
     pub(super) clock: Clock,
     measured: Option<Measured>,
+    /// Bytes that the clock has passed over since it last evicted a block.
+    searched_bytes: u64,
     reserve: Option<Reserve>,
     /// Free bytes that the reserve is waiting for.
     pub(super) reserve_needs: u64,
@@ -128,6 +126,7 @@ impl Evictor {
             everything,
             clock,
             measured: None,
+            searched_bytes: 0,
             reserve: None,
             reserve_needs: 0,
         }
@@ -162,12 +161,12 @@ impl Evictor {
             };
             let turned = turned.and_then(|done| relieved.map(|()| done));
             // A search that found nothing to evict has passed over every file.
-            let is_stuck = matches!(turned, Ok(Evicted { blocks: 0, .. }))
+            let is_in_vain = matches!(turned, Ok(Evicted { blocks: 0, .. }))
                 && CacheStats::get(&self.stats.resident_bytes) > self.limits.cache_size;
             let pause = match (self.everything, &turned) {
                 (true, Ok(Evicted { blocks: 0, .. })) => (begun.elapsed() * 3).clamp(GLANCE, PAUSE),
                 (true, _) => GLANCE,
-                (false, _) if is_stuck => {
+                (false, _) if is_in_vain => {
                     PAUSE + self.measured.map_or(PAUSE, |last| last.pause()) / 8
                 }
                 (false, _) => PAUSE,
@@ -192,14 +191,15 @@ impl Evictor {
         }
     }
 
-    /// Serves those who wait for disk space, empties the overflow and fills the reserve.
+    /// Serves those who wait for disk space, drops unused command IDs, empties the overflow and fills the reserve.
     fn relieve(&mut self, supplier: &Supplier) -> Result<(), EvictError> {
         let mut given = Ok(false);
         supplier.supply(|bytes| {
             given = self.give_back(bytes);
             matches!(given, Ok(true))
         });
-        let drained = self.drain_overflow();
+        let expired = self.claimants.command_ids().expire(&*self.log);
+        let drained = self.drain_overflow().and(expired.map_err(EvictError::from));
         // Not at once, or it would take what was just freed for somebody else.
         if !given? && let Some(reserve) = &self.reserve {
             self.reserve_needs = reserve.replenish()?;
@@ -220,6 +220,7 @@ impl Evictor {
             let surplus = if resident > size { resident - (size - size / 8) } else { 0 };
             let want = usize::try_from(surplus.div_ceil(BLOCK as u64)).unwrap_or(usize::MAX);
             if want == 0 {
+                self.searched_bytes = 0;
                 self.stats.reachable_bytes.store(size, Ordering::Relaxed);
                 return Ok(total);
             }
@@ -233,10 +234,24 @@ impl Evictor {
             let now = CacheStats::get(&self.stats.resident_bytes);
             let reachable = now.max(size);
             self.stats.reachable_bytes.store(reachable, Ordering::Relaxed);
-            if done.blocks == 0 {
+            if done.blocks > 0 {
+                self.searched_bytes = 0;
+                continue;
+            }
+            // Nothing is picked while all blocks are in use. An empty pick clears their marks, and counts as a third.
+            let searched = if picked.is_empty() { now / 3 + 1 } else { done.pinned * BLOCK as u64 };
+            let was_stuck = self.is_stuck();
+            self.searched_bytes = self.searched_bytes.saturating_add(searched);
+            // At the limit statements wait, so the search goes on until it has been all round.
+            if was_stuck || CacheStats::get(&self.stats.full) == 0 {
                 return Ok(total);
             }
         }
+    }
+
+    /// Whether a whole search has found nothing to evict.
+    fn is_stuck(&self) -> bool {
+        self.searched_bytes > CacheStats::get(&self.stats.resident_bytes)
     }
 
     /// Lets everything go that rule R4 allows, comparing each block with storage before (the test
@@ -247,7 +262,8 @@ impl Evictor {
     pub fn evict_everything(&self) -> Result<Evicted, EvictError> {
         let all = resident::everything(self.claimants.instance())?;
         let done = self.evict(&all, true);
-        Measured::now(&self.claimants, &self.stats, self.limits.cache_limit)?;
+        let is_stuck = matches!(done, Ok(Evicted { blocks: 0, .. }));
+        Measured::now(&self.claimants, &self.stats, self.limits.cache_limit, is_stuck)?;
         done
     }
 
@@ -268,7 +284,8 @@ impl Evictor {
         match recent.map(|last| last.estimate(&self.claimants, &self.stats)) {
             Some(bytes) if bytes < limit && CacheStats::get(&self.stats.full) == 0 => Ok(bytes),
             _ => {
-                self.measured = Some(Measured::now(&self.claimants, &self.stats, limit)?);
+                let is_stuck = self.is_stuck();
+                self.measured = Some(Measured::now(&self.claimants, &self.stats, limit, is_stuck)?);
                 Ok(CacheStats::get(&self.stats.resident_bytes))
             }
         }
@@ -284,14 +301,12 @@ impl Evictor {
                 local.map.clear_written(*block);
             }
         }
-        self.await_log()?;
-        self.log.letting_go();
-        let (mut done, mut vacuuming) = (Evicted::default(), None);
+        let (mut round, mut done) = (self.begin_round(compare)?, Evicted::default());
         for Candidates { local, blocks } in candidates {
             self.prepare_punch(local)?;
             let read = |block: u32, into: &mut [u8]| local.read(block, into);
             for blocks in blocks.chunks(ASK_BLOCKS) {
-                let verdicts = self.judge(&local.name, &read, blocks, compare, &mut vacuuming)?;
+                let verdicts = self.judge(&local.name, &read, blocks, &mut round)?;
                 done.pinned += (blocks.len() - verdicts.len()) as u64;
                 for verdicts in verdicts.chunks(CLAIM_BLOCKS) {
                     self.let_go(local, verdicts, compare, &mut done)?;
@@ -305,14 +320,24 @@ impl Evictor {
         Ok(done)
     }
 
-    /// Rule R4c: waits until everything inserted by now is durable.
-    pub(super) fn await_log(&self) -> Result<(), EvictError> {
+    /// Prepares to judge the blocks that have been noted, and not written since.
+    pub(super) fn begin_round(&self, compare: bool) -> Result<Round, EvictError> {
+        let is_log_stalled = !self.await_log()?;
+        self.log.letting_go();
+        Ok(Round { compare, is_log_stalled, is_vacuuming: None })
+    }
+
+    /// Rule R4c: waits until everything inserted by now is durable. False if a replay stands still before that.
+    fn await_log(&self) -> Result<bool, EvictError> {
         let inserted =
             self.log.insert_position().map_err(|error| EvictError::Log(format!("{error:#}")))?;
         let inserted = record_end(inserted, self.claimants.board().wal_segment_bytes());
         let began = Instant::now();
         let mut hurried = false;
         while self.log.durable() < inserted {
+            if self.log.may_stall() && began.elapsed() > GLANCE {
+                return Ok(false);
+            }
             if !hurried && began.elapsed() > UNHURRIED {
                 hurried = true;
                 self.log.hurry().map_err(|error| EvictError::Log(format!("{error:#}")))?;
@@ -325,99 +350,7 @@ impl Evictor {
             }
             std::thread::sleep(Duration::from_millis(5));
         }
-        Ok(())
-    }
-
-    /// Those blocks that may go, in order. `read` gives a block's local copy.
-    pub(super) fn judge(
-        &self,
-        name: &SegmentName,
-        read: ReadBlock<'_>,
-        blocks: &[u32],
-        compare: bool,
-        vacuuming: &mut Option<bool>,
-    ) -> Result<Vec<Verdict>, EvictError> {
-        let mut verdicts = self.in_storage(name, read, blocks, compare, vacuuming)?;
-        let (routed, oldest_running) = self.log.running();
-        // Rule R4d: older than the first record of every transaction still running.
-        let newest = oldest_running.min(routed).min(self.log.durable());
-        verdicts.retain(|verdict| verdict.lsn <= newest);
-        verdicts.sort_unstable_by_key(|verdict| verdict.block);
-        Ok(verdicts)
-    }
-
-    /// Rule R4b: those blocks of which storage has the local copy's state or a later one.
-    ///
-    /// A later one is as good. A record may change a page without moving its LSN. Or PostgreSQL
-    /// holds the newer page in its buffers and has not written it yet (a page by which it has grown
-    /// a relation is all zeros until then): nobody reads this copy before it does.
-    fn in_storage(
-        &self,
-        name: &SegmentName,
-        read: ReadBlock<'_>,
-        blocks: &[u32],
-        compare: bool,
-        vacuuming: &mut Option<bool>,
-    ) -> Result<Vec<Verdict>, EvictError> {
-        let (rel, fork) = fork_of(name);
-        let in_fork = |blocks: &[u32]| -> Vec<u32> {
-            blocks.iter().map(|block| name.first_block() + block).collect()
-        };
-        let versions = self.source.versions(rel, fork, &in_fork(blocks))?;
-        let mut verdicts = Vec::new();
-        let mut doubtful = Vec::new();
-        for (block, version) in blocks.iter().copied().zip(versions) {
-            let mut content = [0; BLOCK];
-            match read(block, &mut content) {
-                Ok(()) => {}
-                // Truncated meanwhile.
-                Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => continue,
-                Err(error) => return Err(error.into()),
-            }
-            let Some(version) = version.filter(|_| !page::is_sequence(&content)) else { continue };
-            if page::is_split_under_vacuum(&content) && self.is_vacuuming(vacuuming)? {
-                continue;
-            }
-            let lsn = page::lsn_of(&content);
-            let verdict = Verdict { block, lsn, stored: None };
-            let logged = lsn > GIST_BUILD_LSN;
-            if logged && version < lsn {
-                // An imported page carries its old server's LSN, its version the import's.
-                doubtful.push(verdict);
-            } else if logged || content.iter().all(|byte| *byte == 0) {
-                verdicts.push(verdict);
-            }
-        }
-        let undoubted = verdicts.len();
-        verdicts.append(&mut doubtful);
-        let first_asked = if compare { 0 } else { undoubted };
-        let asked: Vec<u32> =
-            verdicts.iter().skip(first_asked).map(|verdict| verdict.block).collect();
-        if asked.is_empty() {
-            return Ok(verdicts);
-        }
-        let pages = self.source.pages(rel, fork, &in_fork(&asked))?;
-        for (verdict, stored) in verdicts.iter_mut().skip(first_asked).zip(pages) {
-            // Only versions of one LSN can be compared.
-            verdict.stored = stored.filter(|stored| page::lsn_of(stored) == verdict.lsn);
-        }
-        let mut index = 0;
-        verdicts.retain(|verdict| {
-            index += 1;
-            index <= undoubted || verdict.stored.is_some()
-        });
-        Ok(verdicts)
-    }
-
-    /// Rule R4e: whether a VACUUM may need what the log does not say of a page. Asked once, after the marks were
-    /// cleared: pages that are split under a later one are written again.
-    fn is_vacuuming(&self, known: &mut Option<bool>) -> Result<bool, EvictError> {
-        if let Some(known) = *known {
-            return Ok(known);
-        }
-        let asked = self.log.is_vacuuming();
-        let found = asked.map_err(|error| EvictError::Log(format!("{error:#}")))?;
-        Ok(*known.insert(found))
+        Ok(true)
     }
 
     fn let_go(
@@ -427,8 +360,10 @@ impl Evictor {
         compare: bool,
         done: &mut Evicted,
     ) -> Result<(), EvictError> {
-        let outcomes =
-            self.claimants.with(|claimant| claim_and_punch(local, verdicts, compare, claimant));
+        let keeper = self.claimants.command_ids().keeper(local.name);
+        let outcomes = self
+            .claimants
+            .with(|claimant| claim_and_punch(local, verdicts, compare, keeper, claimant));
         let outcomes =
             outcomes.unwrap_or_else(|| Err(io::Error::from_raw_os_error(libc::ENFILE)))?;
         for (verdict, outcome) in verdicts.iter().zip(outcomes) {

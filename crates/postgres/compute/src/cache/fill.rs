@@ -323,8 +323,8 @@ impl Filler {
         if flight.blocks.is_empty() {
             return Some(0);
         }
-        let (seen, (rel, fork)) = (look(local, &flight.blocks), fork_of(&local.name));
-        let pages = self.source.pages(rel, fork, &in_fork(&local.name, &flight.blocks)).ok()?;
+        let seen = look(local, &flight.blocks);
+        let pages = self.pages(&local.name, &flight.blocks).ok()?;
         let filled = self.put(local, &seen, &pages).ok()?;
         CacheStats::add(counter, filled);
         Some(filled)
@@ -418,13 +418,27 @@ impl Filler {
         }
     }
 
+    /// Storage's pages for blocks that were seen to be absent, with their command IDs (rule C25).
+    fn pages(&self, name: &SegmentName, blocks: &[u32]) -> Result<Vec<Option<Bytes>>, FetchError> {
+        let (rel, fork) = fork_of(name);
+        let mut pages = self.source.pages(rel, fork, &in_fork(name, blocks))?;
+        self.claimants.command_ids().restore(name, blocks, &mut pages).map_err(|error| {
+            let (what, why) = (format!("the command IDs of {rel}"), error.to_string());
+            match error.raw_os_error() {
+                Some(libc::EMFILE | libc::ENFILE) => FetchError::Unavailable { what, why },
+                _ => FetchError::Broken { what, why },
+            }
+        })?;
+        Ok(pages)
+    }
+
     /// Asks storage until it answers (rule C3).
     fn pages_at_last(&self, name: &SegmentName, blocks: &[u32]) -> Result<Vec<Option<Bytes>>, i32> {
-        let (rel, fork) = fork_of(name);
+        let (rel, _) = fork_of(name);
         let began = Instant::now();
         let mut complained = began;
         loop {
-            let error = match self.source.pages(rel, fork, &in_fork(name, blocks)) {
+            let error = match self.pages(name, blocks) {
                 Ok(pages) if pages.len() == blocks.len() => return Ok(pages),
                 Ok(pages) => FetchError::Broken {
                     what: format!("{} blocks of {rel}", blocks.len()),

@@ -9,6 +9,7 @@ use daemon::{CacheStats, DiskSpace};
 
 use crate::cache::evict::{ASK_BLOCKS, BATCH_BLOCKS, EvictError, Evictor};
 use crate::cache::install::install;
+use crate::cache::judge::Round;
 use crate::cache::local::{BLOCK, Local};
 use crate::cache::overflow::Entry;
 use crate::cache::resident;
@@ -90,12 +91,10 @@ impl Evictor {
             return Ok(());
         }
         shortage::note();
-        self.await_log()?;
-        self.log.letting_go();
-        let mut vacuuming = None;
+        let mut round = self.begin_round(false)?;
         for file in entries.chunk_by(|entry, next| entry.local.name == next.local.name) {
             for entries in file.chunks(ASK_BLOCKS) {
-                self.evict_entries(entries, &mut vacuuming)?;
+                self.evict_entries(entries, &mut round)?;
             }
         }
         self.claimants.overflow().current();
@@ -103,11 +102,7 @@ impl Evictor {
     }
 
     /// Evicts what may go of these entries, which are of one file.
-    fn evict_entries(
-        &self,
-        entries: &[Entry],
-        vacuuming: &mut Option<bool>,
-    ) -> Result<(), EvictError> {
+    fn evict_entries(&self, entries: &[Entry], round: &mut Round) -> Result<(), EvictError> {
         let name = entries.first().map(|entry| entry.local.name);
         let Some(name) = name.filter(|name| resident::may_go(self.claimants.instance(), name))
         else {
@@ -119,9 +114,13 @@ impl Evictor {
             Ok(())
         };
         let blocks: Vec<u32> = entries.iter().map(|entry| entry.block).collect();
-        let verdicts = self.judge(&name, &read, &blocks, false, vacuuming)?;
-        for entry in verdicts.iter().filter_map(|verdict| find(verdict.block)) {
-            if self.claimants.with(|claimant| entry.evict(claimant)) == Some(true) {
+        let verdicts = self.judge(&name, &read, &blocks, round)?;
+        let mut keeper = self.claimants.command_ids().keeper(name);
+        for verdict in &verdicts {
+            let Some(entry) = find(verdict.block) else { continue };
+            let prepare = || verdict.keep_command_ids(&mut keeper);
+            let evicted = self.claimants.with(|claimant| entry.evict(claimant, prepare));
+            if evicted.transpose()? == Some(true) {
                 CacheStats::add(&self.stats.evicted, 1);
             }
         }

@@ -3,18 +3,21 @@
 //!
 //! Reading order: [`local`] (one segment file and its map), `open_files`, [`claimants`], [`fill`] and `install`
 //! (absent to present), [`server`] and `connection` (requests from PostgreSQL's processes), `read_ahead`, `admission`, [`source`] and [`storage`]
-//! (pages from storage nodes), `unbuildable` (those that they cannot build), [`resident`] (what is there, and what goes next), `size`, [`evict`] and `punch`
+//! (pages from storage nodes), `unbuildable` (those that they cannot build), [`resident`] (what is there, and what goes next), `size`, [`evict`], `judge` and `punch`
 //! (present to absent), [`page`] (what eviction looks at in a page), [`writer`] (what a writer's cache knows of its
 //! volume), [`start`] (all of it together), [`init_forks`] (before a promotion). For a full disk: `overflow`,
-//! `low_space` and `preallocation`.
+//! `low_space` and `preallocation`. For what storage's pages lack: `command_ids` and `hints`.
 
 mod admission;
 pub mod claimants;
+mod command_ids;
 mod connection;
 pub mod evict;
 pub mod fill;
+mod hints;
 pub mod init_forks;
 mod install;
+mod judge;
 pub mod local;
 mod low_space;
 mod open_files;

@@ -131,16 +131,24 @@ impl Overflow {
 }
 
 impl Entry {
-    /// Ends the entry, unless its block was written since: storage has this page. Returns whether it did.
-    pub(super) fn evict(&self, claimant: Claimant<'_>) -> bool {
+    /// Ends the entry, unless its block was written since: storage has this page. `prepare` runs under the claim, and may
+    /// refuse. Returns whether it did.
+    pub(super) fn evict(
+        &self,
+        claimant: Claimant<'_>,
+        prepare: impl FnOnce() -> io::Result<bool>,
+    ) -> io::Result<bool> {
         let map = &self.local.map;
         claimant.publish(&self.local.name, self.block, 1);
-        let is_claimed = map.claim_fill(self.block, self.state, claimant);
-        if is_claimed {
-            map.make_absent(self.block);
+        let mut is_evicted = Ok(false);
+        if map.claim_fill(self.block, self.state, claimant) {
+            is_evicted = prepare();
+            if matches!(is_evicted, Ok(true)) {
+                map.make_absent(self.block);
+            }
             map.release_unchanged(self.block);
         }
         claimant.retire();
-        is_claimed
+        is_evicted
     }
 }

@@ -1,7 +1,9 @@
-//! What eviction looks at in a page: its LSN, what kind it is, and whether two copies are the same.
+//! What the cache looks at in a page: its LSN, what kind it is, and whether two copies are the same.
 
+use bytes::{Bytes, BytesMut};
 use pgwal::layout::op::rm;
 use redo::mask::{first_difference, manager_of};
+use redo::table_page::TablePage;
 use types::Lsn;
 
 use crate::cache::local::BLOCK;
@@ -12,6 +14,10 @@ pub const HEADER: usize = 24;
 const SEQUENCE_MAGIC: u32 = 0x1717;
 /// `PD_ALL_VISIBLE` in `pd_flags`.
 const ALL_VISIBLE: u16 = 4;
+/// `BTP_LEAF`.
+const BTREE_LEAF: u16 = 1;
+/// With at least two entries in a page, no B-tree is higher.
+const BTREE_LEVEL_MAX: u32 = 32;
 
 /// A page's LSN, which PostgreSQL stores as two 32-bit halves, the upper one first.
 #[must_use]
@@ -44,6 +50,54 @@ pub fn is_split_under_vacuum(page: &[u8]) -> bool {
     of_btree && (1..=0xFF7F).contains(&word16(page, BLOCK - 2))
 }
 
+/// Whether a table's page is marked as visible to every transaction.
+pub(super) fn is_all_visible(page: &[u8]) -> bool {
+    word16(page, 10) & ALL_VISIBLE != 0
+}
+
+/// Whether the page is of one of PostgreSQL's own index types. Those never change a logged page without a record,
+/// except for hints.
+pub(super) fn is_of_builtin_index(page: &[u8; BLOCK]) -> bool {
+    match manager_of(page) {
+        Some(rm::BTREE) => {
+            // A B-tree has no mark, and other special spaces have its size. Its flags and level must agree.
+            let (level, flags) = (word32(page, BLOCK - 8), word16(page, BLOCK - 4));
+            let (previous, next) = (word32(page, BLOCK - 16), word32(page, BLOCK - 12));
+            (flags & BTREE_LEAF != 0) == (level == 0)
+                && level <= BTREE_LEVEL_MAX
+                && ![previous, next].contains(&u32::MAX)
+        }
+        Some(rm::HASH | rm::GIST | rm::SPGIST | rm::BRIN | rm::GIN) => true,
+        _ => false,
+    }
+}
+
+/// Whether two pages differ only in their LSNs, checksums and unused space.
+pub(super) fn is_same(local: &[u8; BLOCK], stored: &[u8]) -> bool {
+    stored
+        .try_into()
+        .is_ok_and(|stored| first_difference(rm::GENERIC, local, stored, 0) == Ok(None))
+}
+
+/// Has `edit` work on a fetched page if it is a table's. If that returns true, the checksum is renewed.
+pub(super) fn edit_table(
+    page: &mut Bytes,
+    block: u32,
+    edit: impl FnOnce(&mut TablePage<'_>) -> bool,
+) {
+    // Spares the copy of an index's page.
+    if usize::from(word16(page, 16)) != BLOCK {
+        return;
+    }
+    let mut content = BytesMut::from(std::mem::take(page));
+    let has_changed = TablePage::of(&mut content).is_some_and(|mut table| edit(&mut table));
+    // No checksum is zero.
+    if has_changed && word16(&content, 8) != 0 {
+        pgwal::checksum::set(&mut content, block);
+    }
+    *page = content.freeze();
+}
+
 /// What the difference between a local page and storage's is, if there is one that matters. Hints
 /// may differ, and a page may be newly marked all-visible in storage; but an all-visible mark that
 /// only the local page has would be lost while the visibility map keeps its own (rule R4c).
@@ -61,7 +115,7 @@ pub fn difference(local: &[u8], stored: &[u8], block: u32) -> Result<Option<Stri
         let lsns = format!("LSN {} locally, {} in storage", lsn_of(&*local), lsn_of(&*stored));
         return Ok(Some(lsns));
     }
-    if word16(&*local, 10) & ALL_VISIBLE > word16(&*stored, 10) & ALL_VISIBLE {
+    if is_all_visible(&*local) && !is_all_visible(&*stored) {
         return Ok(Some("only the local page is marked all-visible".to_owned()));
     }
     let manager = manager_of(&local).unwrap_or(rm::GENERIC);

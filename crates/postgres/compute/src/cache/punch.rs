@@ -1,4 +1,4 @@
-//! The last step of an eviction: claim, check once more, make absent, punch, release. Each run of adjacent blocks
+//! The last step of an eviction: claim, check once more, keep command IDs, make absent, punch, release. Each run of adjacent blocks
 //! is punched with one call.
 
 use std::io;
@@ -7,14 +7,27 @@ use bytes::Bytes;
 use seam::Claimant;
 use types::Lsn;
 
+use crate::cache::command_ids::{Keeper, Saved};
 use crate::cache::local::{BLOCK, Local};
 use crate::cache::page::{self, HEADER};
+use crate::disk;
 
 /// A candidate with the LSN it must still have when it goes, and storage's page if it is compared.
 pub(super) struct Verdict {
     pub(super) block: u32,
     pub(super) lsn: Lsn,
     pub(super) stored: Option<Bytes>,
+    pub(super) command_ids: Option<Saved>,
+}
+
+impl Verdict {
+    /// Keeps the block's command IDs. False if the disk has no room for them.
+    pub(super) fn keep_command_ids(&self, keeper: &mut Keeper<'_>) -> io::Result<bool> {
+        match keeper.keep(self.block, self.command_ids.as_ref()) {
+            Err(error) if disk::is_full(&error) => Ok(false),
+            kept => kept.map(|()| true),
+        }
+    }
 }
 
 pub(super) enum Outcome {
@@ -28,6 +41,7 @@ pub(super) fn claim_and_punch(
     local: &Local,
     verdicts: &[Verdict],
     compare: bool,
+    mut keeper: Keeper<'_>,
     claimant: Claimant<'_>,
 ) -> io::Result<Vec<Outcome>> {
     let (Some(first), Some(last)) = (verdicts.first(), verdicts.last()) else {
@@ -42,6 +56,9 @@ pub(super) fn claim_and_punch(
         claimed.push(verdict.block);
         let outcome = check(local, verdict, verdict.stored.as_deref().filter(|_| compare))?;
         if matches!(outcome, Outcome::Gone) {
+            if !verdict.keep_command_ids(&mut keeper)? {
+                return Ok(Outcome::Kept);
+            }
             local.map.make_absent(verdict.block);
             absent.push(verdict.block);
         }

@@ -7,7 +7,6 @@ use std::time::{Duration, Instant};
 
 use daemon::CacheStats;
 use eviction::FEW_FILES;
-use seam::NoRoom;
 
 use crate::cache::claimants::Claimants;
 use crate::cache::local::BLOCK;
@@ -26,11 +25,13 @@ pub(super) struct Measured {
 }
 
 impl Measured {
-    /// Measures the cache and tells PostgreSQL's processes whether relation files may grow.
+    /// Measures the cache and tells PostgreSQL's processes whether relation files may grow. At the limit they wait, unless
+    /// eviction `is_stuck`.
     pub(super) fn now(
         claimants: &Claimants,
         stats: &CacheStats,
         cache_limit: u64,
+        is_stuck: bool,
     ) -> io::Result<Measured> {
         let (at, grown_blocks) = (Instant::now(), claimants.board().grown_blocks());
         let names = resident::segments(claimants.instance())?;
@@ -39,7 +40,7 @@ impl Measured {
             tracing::debug!(%error, "cannot release preallocated blocks");
         }
         let full = resident >= cache_limit;
-        claimants.board().set_no_room(NoRoom::Cache, full);
+        claimants.board().set_cache_full(full, !is_stuck);
         stats.resident_bytes.store(resident, Relaxed);
         stats.full.store(u64::from(full), Relaxed);
         Ok(Measured { at, files: names.len(), grown_blocks })

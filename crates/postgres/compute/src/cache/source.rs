@@ -1,9 +1,13 @@
 //! What the cache needs from its instance: a source of pages, and the state of the log.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use pgwal::keys::{Fork, Rel};
 use seam::SegmentName;
 use types::Lsn;
+
+use crate::ingest::ended::Ended;
 
 /// Why pages could not be had.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -73,6 +77,12 @@ pub trait Log: Send + Sync {
     /// When PostgreSQL cannot be asked.
     fn hurry(&self) -> anyhow::Result<()>;
 
+    /// Whether [`Log::durable`] may stay below that position for long, as a replay does that waits for a query.
+    #[doc(hidden)]
+    fn may_stall(&self) -> bool {
+        false
+    }
+
     /// Blocks are about to be made absent that show nothing beyond [`Log::durable`]: from now on none may
     /// be read as of an earlier position.
     fn letting_go(&self) {}
@@ -81,6 +91,18 @@ pub trait Log: Send + Sync {
     /// the oldest transaction that was running there ([`Lsn::MAX`]: none; [`Lsn::ZERO`]: unknown).
     /// A replica runs none.
     fn running(&self) -> (Lsn, Lsn);
+
+    /// Whether this transaction or subtransaction, which has written below that position, may run further commands.
+    #[doc(hidden)]
+    fn is_running(&self, _xid: u32) -> bool {
+        true
+    }
+
+    /// The transactions for which fetched pages may get hint bits. A replica sets none.
+    #[doc(hidden)]
+    fn ended(&self) -> Option<Arc<Ended>> {
+        None
+    }
 }
 
 /// The relation and fork that a segment file belongs to.

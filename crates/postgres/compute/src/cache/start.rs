@@ -13,6 +13,7 @@ use seam::{Instance, SharedBoard};
 use crate::cache::claimants::Claimants;
 use crate::cache::evict::{Evictor, Limits};
 use crate::cache::fill::Filler;
+use crate::cache::hints::Hinted;
 use crate::cache::server::Office;
 use crate::cache::server::Server;
 use crate::cache::source::{Log, PageSource};
@@ -61,7 +62,8 @@ impl Cache {
         let claimants = Claimants::new(config.board, config.instance);
         let source = Arc::new(StorageReader::new(config.party, view, Arc::clone(&stats)));
         let pages: Arc<dyn PageSource> = Arc::clone(&source) as Arc<dyn PageSource>;
-        let filler = Filler::new(Arc::clone(&claimants), Arc::clone(&pages), Arc::clone(&stats));
+        let hinted = Hinted::new(Arc::clone(&pages), Arc::clone(&log), &config.instance);
+        let filler = Filler::new(Arc::clone(&claimants), Arc::new(hinted), Arc::clone(&stats));
         let evictor = Evictor::new(claimants, pages, log, Arc::clone(&stats), config.limits);
         let reserve = Reserve::new(config.instance, config.board.wal_segment_bytes());
         let evictor = evictor.with_reserve(reserve);

@@ -10,6 +10,7 @@ use volume::VolumeState;
 
 use crate::cache::source::{FetchError, Log};
 use crate::cache::storage::{Route, VolumeView};
+use crate::ingest::ended::Ended;
 use crate::ingest::state::Shared;
 use crate::server::process::ServerConfig;
 
@@ -65,5 +66,13 @@ impl Log for WriterLog {
 
     fn running(&self) -> (Lsn, Lsn) {
         self.shared.running()
+    }
+
+    fn is_running(&self, xid: u32) -> bool {
+        self.shared.router().xids.may_be_running(xid)
+    }
+
+    fn ended(&self) -> Option<Arc<Ended>> {
+        Some(self.shared.router().xids.ended())
     }
 }

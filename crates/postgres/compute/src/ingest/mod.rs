@@ -1,8 +1,10 @@
 //! From PostgreSQL's WAL to the volume's records.
 //!
-//! Reading order: [`wal_tail`], `large_check`, [`split`], `drops`, [`xids`], `running`, [`vacuum_counts`], [`payload`], [`state`].
+//! Reading order: [`wal_tail`], `large_check`, [`split`], `drops`, [`xids`], `ended`, `running`, [`vacuum_counts`], [`payload`], [`state`].
 
 mod drops;
+#[doc(hidden)]
+pub mod ended;
 mod large_check;
 pub mod payload;
 pub(crate) mod running;

@@ -213,7 +213,7 @@ impl Router {
             self.riders.board(&mut self.catalog, draft);
         }
         self.note_signs(record, effects);
-        self.xids.note(record.span, record.xid, effects);
+        self.xids.note_record(record, effects);
         self.note_parameters(record);
         Ok(deletions)
     }

@@ -1,14 +1,17 @@
 //! Transaction ids seen in the log: which are still running, and what the next one must exceed.
 //!
-//! Two rules rest on this. R4d: a block may leave the local cache only if it is older than the
-//! first record of every running transaction. R6: whoever opens the volume next must hand out ids
+//! Two rules rest on this. R4d: a block that leaves the local cache keeps the command IDs
+//! of running transactions. R6: whoever opens the volume next must hand out ids
 //! above every one in the log, so each batch carries [`Xids::next`] as its watermark.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
-use pgwal::Effects;
-use pgwal::effects::CheckpointKind;
+use pgwal::effects::{CheckpointKind, XactKind};
+use pgwal::{Effects, Record};
 use types::{Lsn, Span};
+
+use crate::ingest::ended::Ended;
 
 /// First id of a normal transaction.
 const FIRST_NORMAL: u32 = 3;
@@ -18,11 +21,12 @@ const FIRST_NORMAL: u32 = 3;
 pub struct Xids {
     /// 64-bit id above every one seen.
     next: u64,
-    /// First record of every (sub)transaction that has not ended.
+    /// First record of every (sub)transaction that has neither ended nor been prepared.
     running: BTreeMap<u32, Lsn>,
     /// After re-attaching to a living server: transactions below this id may be running unseen,
     /// since records we never read.
     unseen_below: Option<u64>,
+    ended: Arc<Ended>,
 }
 
 impl Xids {
@@ -33,6 +37,7 @@ impl Xids {
             next: next.max(u64::from(FIRST_NORMAL)),
             running: BTreeMap::new(),
             unseen_below: None,
+            ended: Arc::default(),
         }
     }
 
@@ -49,13 +54,33 @@ impl Xids {
         self.next
     }
 
-    /// Position of the first record of the oldest running transaction: blocks changed at or above
-    /// it stay in the cache. [`Lsn::MAX`] when none is running, [`Lsn::ZERO`] when unknown.
+    /// Position of the first record of the oldest running transaction: no block changed below
+    /// it has command IDs that are needed. [`Lsn::MAX`] when none is running, [`Lsn::ZERO`] when unknown.
     #[must_use]
     pub fn oldest_running(&self) -> Lsn {
         match self.unseen_below {
             Some(_) => Lsn::ZERO,
             None => self.running.values().min().copied().unwrap_or(Lsn::MAX),
+        }
+    }
+
+    /// Whether this transaction or subtransaction may run further commands.
+    pub(crate) fn may_be_running(&self, xid: u32) -> bool {
+        self.running.contains_key(&xid)
+            || self.unseen_below.is_some_and(|below| precedes(xid, below as u32))
+    }
+
+    /// The transactions that PostgreSQL has finished with.
+    pub(crate) fn ended(&self) -> Arc<Ended> {
+        Arc::clone(&self.ended)
+    }
+
+    /// [`Xids::note`], and what the record adds to [`Xids::ended`].
+    #[inline]
+    pub(crate) fn note_record(&mut self, record: &Record, effects: &Effects) {
+        self.note(record.span, record.xid, effects);
+        if let Some(ended) = self.ended.after(record, effects) {
+            self.ended = Arc::new(ended);
         }
     }
 
@@ -69,7 +94,7 @@ impl Xids {
             self.advance(latest);
         }
         if let Some(xact) = &effects.xact
-            && xact.kind.is_end()
+            && (xact.kind.is_end() || xact.kind == XactKind::Prepare)
         {
             self.running.remove(&xid);
             self.running.remove(&xact.xid);
@@ -87,7 +112,7 @@ impl Xids {
             }
         }
         if effects.checkpoint == Some(CheckpointKind::Shutdown) {
-            self.running.clear(); // prepared ones run no more commands: nothing of theirs is re-read
+            self.running.clear();
             self.unseen_below = None;
         }
     }
@@ -111,7 +136,7 @@ fn precedes(a: u32, b: u32) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use pgwal::effects::{RunningXacts, Xact, XactKind};
+    use pgwal::effects::{RunningXacts, Xact};
 
     fn at(start: u64) -> Span {
         Span { start: Lsn(start), end: Lsn(start + 8) }
@@ -148,12 +173,12 @@ mod tests {
     }
 
     #[test]
-    fn a_prepared_transaction_stays_until_it_ends_under_another_id() {
+    fn a_prepared_transaction_runs_no_more_commands() {
         let mut xids = Xids::new(10);
-        xids.note(at(100), 10, &end(XactKind::Prepare, 10, vec![]));
-        assert_eq!(xids.oldest_running(), Lsn(100));
-        xids.note(at(200), 0, &end(XactKind::CommitPrepared, 10, vec![]));
+        xids.note(at(50), 11, &Effects::default());
+        xids.note(at(100), 10, &end(XactKind::Prepare, 10, vec![11]));
         assert_eq!(xids.oldest_running(), Lsn::MAX);
+        assert!(!xids.may_be_running(10) && !xids.may_be_running(11));
     }
 
     #[test]
@@ -168,8 +193,9 @@ mod tests {
     }
 
     #[test]
-    fn after_reattaching_everything_is_pinned_until_the_old_transactions_are_gone() {
+    fn after_reattaching_any_old_transaction_may_be_running_until_a_snapshot_says_otherwise() {
         let mut xids = Xids::reattached(50);
+        assert!(xids.may_be_running(49) && !xids.may_be_running(50));
         assert_eq!(xids.oldest_running(), Lsn::ZERO);
         xids.note(at(8), 60, &Effects::default());
         xids.note(at(16), 0, &snapshot(61, 49));

@@ -3,7 +3,8 @@
 //! - D30: rule R4 with the replay in the place of the log: storage must give back, as of the position from
 //!   which the block would be read again, everything that the local copy shows. A record being replayed
 //!   may have changed it already, without moving its LSN; so the replay must first have passed every
-//!   record that was under way when the block was written.
+//!   record that was under way when the block was written. While it stands still, storage's page must have
+//!   that change instead.
 
 use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -95,6 +96,10 @@ impl Log for ReplicaLog {
     /// Nothing is inserted here that would have to be flushed.
     fn hurry(&self) -> anyhow::Result<()> {
         Ok(())
+    }
+
+    fn may_stall(&self) -> bool {
+        true
     }
 
     fn letting_go(&self) {

@@ -28,9 +28,7 @@ fn check_peak_memory(status: &Value, name: &str, limit: u64) -> Result<()> {
     let mut processes = status["processes"].as_array().context("processes")?.iter();
     let pid = processes.find(|process| process["name"] == name).map(|process| &process["pid"]);
     let pid = pid.and_then(Value::as_u64).with_context(|| format!("{name} does not run"))?;
-    let sizes = std::fs::read_to_string(format!("/proc/{pid}/status"))?;
-    let peak = sizes.lines().find_map(|line| line.strip_prefix("VmHWM:")?.strip_suffix("kB"));
-    let peak = peak.context("VmHWM")?.trim().parse::<u64>()? >> 10;
+    let peak = tests::resident::peak_memory(pid)? >> 20;
     eprintln!("{name}: at most {peak} MiB");
     ensure!(peak <= limit, "{name} has used {peak} MiB");
     Ok(())

@@ -3,10 +3,10 @@
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::time::Duration;
 
-use compute::cache::CacheStats;
+use compute::cache::{CacheStats, Claimants};
 use seam::{Claimant, Map, SegmentName};
 
-use super::world::{NAME, World, page};
+use super::world::{NAME, World, page, row};
 
 const ALL: u64 = 0;
 const ROOM: u64 = 1 << 40;
@@ -41,8 +41,8 @@ fn r4a_only_main_forks_of_permanent_relations_go() {
 #[test]
 fn r4b_a_page_that_storage_does_not_have_stays() {
     let world = World::present(6);
-    world.put(0, &page(0)); // never logged
-    world.put(1, &page(1)); // a build's fake LSN
+    world.put(0, &row(0, 7, 0)); // never logged
+    world.put(1, &row(1, 7, 0)); // a build's fake LSN
     world.put(2, &page(101)); // newer than storage's
     world.memory.pages.lock().expect("not poisoned").remove(&3); // being built
     world.memory.store(4, 150, &page(150)); // an old copy: PostgreSQL has a newer page in memory
@@ -105,23 +105,74 @@ fn r4c_a_log_that_no_commit_flushes_is_hurried() {
 }
 
 #[test]
-fn r4d_a_page_that_a_running_transaction_may_have_written_stays() {
-    let world = World::present(3);
-    world.put(1, &page(200));
-    world.memory.store(1, 200, &page(200));
-    world.put(2, &page(600));
-    world.memory.store(2, 600, &page(600));
+fn r4b_a_page_whose_build_has_logged_it_without_its_lsn_goes() {
+    let world = World::present(1);
+    world.put(0, &page(1));
+    world.evictor(ALL, ROOM).evict_everything().expect("evicted");
+    assert_eq!(world.absent_blocks(1), [0]);
+}
+
+#[test]
+fn r4c_a_replay_that_stands_still_keeps_only_what_its_record_has_changed() {
+    let world = World::present(4);
+    world.log.is_replay.store(true, SeqCst);
+    world.log.inserted.store(1200, SeqCst);
+    let mut marked = page(100);
+    marked[10] = 4; // PD_ALL_VISIBLE
+    world.put(1, &page(1200));
+    world.put(2, &marked);
+    world.put(3, &marked);
+    world.memory.store(3, 140, &marked);
+    world.evictor(ALL, ROOM).turn().expect("evicted");
+    assert_eq!(world.absent_blocks(4), [0, 3]);
+}
+
+#[test]
+fn r4d_command_ids_come_back_while_their_transaction_runs_even_under_another_daemon() {
+    let mut world = World::present(3);
+    for (block, xid) in [(0, 7), (1, 8), (2, 7)] {
+        world.put(block, &row(200, xid, 5));
+        world.memory.store(block, 200, &row(200, xid, 0));
+    }
     world.log.oldest.store(150, SeqCst);
-    let done = world.evictor(ALL, ROOM).evict_everything().expect("evicted");
-    assert_eq!((world.absent_blocks(3), done.pinned), (vec![0], 2));
-    // It has ended, but the log was looked through to 500 only: who runs above is not known.
-    world.log.oldest.store(u64::MAX, SeqCst);
+    world.log.running_xid.store(7, SeqCst);
+    assert_eq!(world.evictor(ALL, ROOM).evict_everything().expect("evicted").blocks, 3);
+    // Its transaction writes this one again, and what it needs changes.
+    world.write(2, &row(300, 9, 0));
+    world.memory.store(2, 300, &row(300, 9, 0));
+    assert_eq!(world.evictor(ALL, ROOM).evict_everything().expect("evicted").blocks, 1);
+
+    world.claimants = Claimants::new(world.board, world.instance);
+    assert_eq!(world.filler().fetch(&NAME, 0, 3), Ok(()));
+    let expected = [row(200, 7, 5), row(200, 8, 0), row(300, 9, 0)];
+    assert!([0, 1, 2].map(|block| world.local(block)) == expected);
+}
+
+#[test]
+fn r4d_a_page_stays_whose_writers_are_not_known_yet_or_have_not_logged_all_of_it() {
+    let world = World::present(4);
+    world.log.oldest.store(150, SeqCst);
+    world.log.running_xid.store(7, SeqCst);
     world.log.routed.store(500, SeqCst);
-    let done = world.evictor(ALL, ROOM).evict_everything().expect("evicted");
-    assert_eq!((world.absent_blocks(3), done.pinned), (vec![0, 1], 1));
-    world.log.oldest.store(0, SeqCst); // unknown
-    world.log.routed.store(1000, SeqCst);
-    assert_eq!(world.evictor(ALL, ROOM).evict_everything().expect("evicted").blocks, 0);
+    let mut undecided = row(200, 7, 0);
+    undecided[8184..8186].copy_from_slice(&0xfffe_u16.to_le_bytes());
+    let mut of_extension = page(200);
+    of_extension[14..18].copy_from_slice(&[0xe0, 0x1f, 0xe0, 0x1f]); // 32 bytes of special space
+    let mut built_on = of_extension.clone();
+    built_on[8170] = 1;
+    let pairs = [
+        (page(600), page(600)),
+        (undecided, row(200, 7, 0)),
+        (built_on, of_extension.clone()),
+        (of_extension.clone(), of_extension),
+    ];
+    for (block, (local, stored)) in (0..).zip(&pairs) {
+        world.put(block, local);
+        world.memory.store(block, compute::cache::page::lsn_of(stored).0, stored);
+    }
+    let mut evictor = world.evictor(ALL, ROOM);
+    evictor.turn().expect("evicted");
+    assert_eq!(world.absent_blocks(4), [3]);
 }
 
 #[test]
@@ -194,15 +245,33 @@ fn the_size_is_kept_by_sparing_what_is_used() {
 #[test]
 fn growth_is_refused_past_the_limit_and_allowed_again_below_it() {
     let world = World::present(100);
-    world.log.oldest.store(0, SeqCst); // everything is pinned
+    world.log.routed.store(0, SeqCst); // everything is pinned
     let mut evictor = world.evictor(50 * 8192, 90 * 8192);
     evictor.turn().expect("nothing to do");
     evictor.turn().expect("nothing to do");
-    assert!(world.board.no_room());
-    world.log.oldest.store(u64::MAX, SeqCst);
+    assert!(world.board.no_room() && !world.board.await_room());
+    world.log.routed.store(1000, SeqCst);
     evictor.turn().expect("evicted");
     evictor.turn().expect("evicted");
     assert!(!world.board.no_room());
+}
+
+#[test]
+fn growth_at_the_limit_waits_for_an_eviction_that_is_under_way() {
+    let world = World::present(100);
+    world.log.inserted.store(1200, SeqCst);
+    let mut evictor = world.evictor(50 * 8192, 90 * 8192);
+    std::thread::scope(|scope| {
+        scope.spawn(move || evictor.turn().expect("evicted"));
+        while !world.board.no_room() {
+            std::thread::yield_now();
+        }
+        let growth = scope.spawn(|| world.board.await_room());
+        std::thread::sleep(Duration::from_millis(50));
+        assert!(!growth.is_finished(), "eviction waits for the log");
+        world.log.durable.store(1200, SeqCst);
+        assert!(growth.join().expect("no panic"));
+    });
 }
 
 /// PostgreSQL's crash restart ended a backend while it grew a file, and nobody ever used that block.

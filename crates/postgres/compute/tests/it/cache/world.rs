@@ -31,6 +31,20 @@ pub fn page(lsn: u64) -> Vec<u8> {
     page
 }
 
+/// A heap page with one row of no columns, which this transaction has inserted in this command.
+pub fn row(lsn: u64, xid: u32, command: u32) -> Vec<u8> {
+    const AT: usize = BLOCK - 24;
+    let mut page = page(lsn);
+    page[12..14].copy_from_slice(&28u16.to_le_bytes());
+    page[14..16].copy_from_slice(&(AT as u16).to_le_bytes());
+    page[24..28].copy_from_slice(&(AT as u32 | 1 << 15 | 24 << 17).to_le_bytes());
+    page[AT..AT + 4].copy_from_slice(&xid.to_le_bytes());
+    page[AT + 8..AT + 12].copy_from_slice(&command.to_le_bytes());
+    // Its own line pointer, no columns, no deleter, and where its data would begin.
+    page[AT + 16..AT + 23].copy_from_slice(&[1, 0, 0, 0, 0, 8, 24]);
+    page
+}
+
 /// Pages by block of the one relation, with the version that storage tells.
 #[derive(Default)]
 pub struct Memory {
@@ -85,9 +99,11 @@ pub struct Said {
     pub inserted: AtomicU64,
     pub routed: AtomicU64,
     pub oldest: AtomicU64,
+    pub running_xid: AtomicU64,
     pub vacuuming: AtomicBool,
     /// Nothing becomes durable before the server is hurried.
     pub lazy: AtomicBool,
+    pub is_replay: AtomicBool,
 }
 
 impl Log for Said {
@@ -110,8 +126,16 @@ impl Log for Said {
         Ok(())
     }
 
+    fn may_stall(&self) -> bool {
+        self.is_replay.load(SeqCst)
+    }
+
     fn running(&self) -> (Lsn, Lsn) {
         (Lsn(self.routed.load(SeqCst)), Lsn(self.oldest.load(SeqCst)))
+    }
+
+    fn is_running(&self, xid: u32) -> bool {
+        self.running_xid.load(SeqCst) == u64::from(xid)
     }
 }
 
@@ -143,11 +167,13 @@ impl World {
             claimants: Claimants::new(board, instance),
             memory: Arc::default(),
             log: Arc::new(Said {
+                is_replay: AtomicBool::new(false),
                 lazy: AtomicBool::new(false),
                 vacuuming: AtomicBool::new(false),
                 durable: AtomicU64::new(1000),
                 inserted: AtomicU64::new(1000),
                 routed: AtomicU64::new(1000),
+                running_xid: AtomicU64::new(0),
                 oldest: AtomicU64::new(u64::MAX),
             }),
             stats: Arc::default(),

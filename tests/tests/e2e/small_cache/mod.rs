@@ -1,5 +1,9 @@
 //! A cache much smaller than the database: right results, and local disk back within its bound.
 
+mod reads;
+mod reports;
+pub mod transactions;
+
 use anyhow::{Result, ensure};
 use tests::metrics::writer_metric;
 use tests::resident::wait_for_resident_below;

@@ -1,0 +1,201 @@
+//! Decides which candidates for eviction storage can give back (rules R4b, R4d and R4e), and what must be kept of them.
+
+use std::collections::BTreeMap;
+use std::io;
+
+use bytes::Bytes;
+use redo::table_page::{Author, TablePage};
+use seam::SegmentName;
+use types::Lsn;
+
+use crate::cache::command_ids::{Saved, Users};
+use crate::cache::evict::{EvictError, Evictor};
+use crate::cache::local::BLOCK;
+use crate::cache::page;
+use crate::cache::punch::Verdict;
+use crate::cache::source::{FetchError, Log, fork_of};
+
+/// LSN of pages that a GiST build has not logged yet (`GistBuildLSN`, `access/gist.h`).
+const GIST_BUILD_LSN: Lsn = Lsn(1);
+
+type ReadBlock<'a> = &'a dyn Fn(u32, &mut [u8]) -> io::Result<()>;
+
+/// What holds for all blocks that are judged after one wait for the log.
+pub(super) struct Round {
+    /// The test mode: every page is compared with storage's.
+    pub(super) compare: bool,
+    /// A replay is within a record, which may have changed any of the blocks already.
+    pub(super) is_log_stalled: bool,
+    /// `None` until it has been asked.
+    pub(super) is_vacuuming: Option<bool>,
+}
+
+/// What storage's page must show before the local one may go.
+enum Proof {
+    /// Its version is enough.
+    None,
+    /// The same LSN. An imported page carries its old server's LSN, and its version the import's.
+    SameLsn,
+    /// The same LSN, and the all-visible mark, which is all that a record changes without moving the LSN.
+    AllVisible,
+    /// The same content as this, since the LSN says nothing about it.
+    SameContent(Box<[u8; BLOCK]>),
+}
+
+impl Proof {
+    fn holds(&self, lsn: Lsn, stored: Option<&[u8]>) -> bool {
+        match self {
+            Proof::None => true,
+            Proof::SameLsn => stored.is_some_and(|stored| page::lsn_of(stored) == lsn),
+            Proof::AllVisible => {
+                stored.is_some_and(page::is_all_visible) && Proof::SameLsn.holds(lsn, stored)
+            }
+            Proof::SameContent(local) => stored.is_some_and(|stored| page::is_same(local, stored)),
+        }
+    }
+}
+
+/// Remembers the log's answers: each question takes a lock that the shipping thread needs.
+struct Transactions<'a> {
+    log: &'a dyn Log,
+    answers: BTreeMap<u32, bool>,
+}
+
+impl Transactions<'_> {
+    fn is_running(&mut self, xid: u32) -> bool {
+        *self.answers.entry(xid).or_insert_with(|| self.log.is_running(xid))
+    }
+
+    /// The command IDs on a page with this LSN that running transactions need.
+    fn command_ids(&mut self, table: &TablePage<'_>, lsn: Lsn) -> Option<Saved> {
+        let mut users = Users { newest: lsn, ..Users::default() };
+        let bytes = table.command_ids(|author| match author {
+            Author::Transaction(xid) if !self.is_running(xid) => false,
+            Author::Transaction(xid) => {
+                users.known.insert(xid);
+                true
+            }
+            Author::Unknown => {
+                users.has_unknown = true;
+                true
+            }
+        });
+        (!bytes.is_empty()).then_some(Saved { bytes, users })
+    }
+}
+
+impl Evictor {
+    /// Those blocks that may go, in the order given. `read` gives a block's local copy.
+    ///
+    /// A later version in storage is as good as the same. A record may change a page without moving its LSN. Or PostgreSQL
+    /// holds the newer page in its buffers and has not written it yet (a page by which it has grown a relation is all zeros
+    /// until then): nobody reads this copy before it does.
+    pub(super) fn judge(
+        &self,
+        name: &SegmentName,
+        read: ReadBlock<'_>,
+        blocks: &[u32],
+        round: &mut Round,
+    ) -> Result<Vec<Verdict>, EvictError> {
+        let (routed, oldest_running) = self.log.running();
+        // Who has written a newer page is not known yet.
+        let newest = routed.min(self.log.durable());
+        let mut transactions = Transactions { log: &*self.log, answers: BTreeMap::new() };
+        let (rel, fork) = fork_of(name);
+        let in_fork: Vec<u32> = blocks.iter().map(|block| name.first_block() + block).collect();
+        let versions = self.source.versions(rel, fork, &in_fork)?;
+        let mut candidates = Vec::new();
+        for (block, version) in blocks.iter().copied().zip(versions) {
+            let Some(version) = version else { continue };
+            let mut content = [0; BLOCK];
+            match read(block, &mut content) {
+                Ok(()) => {}
+                // Truncated meanwhile.
+                Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => continue,
+                Err(error) => return Err(error.into()),
+            }
+            let lsn = page::lsn_of(&content);
+            if lsn > newest
+                || page::is_sequence(&content)
+                || (page::is_split_under_vacuum(&content)
+                    && self.is_vacuuming(&mut round.is_vacuuming)?)
+            {
+                continue;
+            }
+            let mut is_logged = lsn > GIST_BUILD_LSN || content.iter().all(|byte| *byte == 0);
+            let mut command_ids = None;
+            if lsn > oldest_running {
+                if let Some(table) = TablePage::of(&mut content) {
+                    if table.speculative_inserters().any(|xid| transactions.is_running(xid)) {
+                        continue;
+                    }
+                    command_ids = transactions.command_ids(&table, lsn);
+                } else {
+                    // An extension may log a page, go on building on it, and log it again only at the end.
+                    is_logged &= page::is_of_builtin_index(&content);
+                }
+            }
+            let proof = if !is_logged {
+                Proof::SameContent(Box::new(content))
+            } else if round.is_log_stalled && page::is_all_visible(&content) {
+                Proof::AllVisible
+            } else if version < lsn {
+                Proof::SameLsn
+            } else {
+                Proof::None
+            };
+            candidates.push((Verdict { block, lsn, stored: None, command_ids }, proof));
+        }
+        self.proven(name, candidates, round.compare)
+    }
+
+    /// The candidates whose proof holds. With `compare`, each gets storage's page if that has the same LSN.
+    fn proven(
+        &self,
+        name: &SegmentName,
+        candidates: Vec<(Verdict, Proof)>,
+        compare: bool,
+    ) -> Result<Vec<Verdict>, EvictError> {
+        let is_asked = |proof: &Proof| compare || !matches!(proof, Proof::None);
+        let asked = candidates.iter().filter(|(_, proof)| is_asked(proof));
+        let asked: Vec<u32> =
+            asked.map(|(verdict, _)| name.first_block() + verdict.block).collect();
+        let mut pages = self.stored(name, &asked)?.into_iter();
+        let mut verdicts = Vec::with_capacity(candidates.len());
+        for (verdict, proof) in candidates {
+            let stored = if is_asked(&proof) { pages.next().flatten() } else { None };
+            if proof.holds(verdict.lsn, stored.as_deref()) {
+                let stored = stored.filter(|stored| page::lsn_of(stored) == verdict.lsn);
+                verdicts.push(Verdict { stored, ..verdict });
+            }
+        }
+        Ok(verdicts)
+    }
+
+    /// Storage's pages. One that it cannot build counts as missing, and does not keep the others in the cache.
+    fn stored(&self, name: &SegmentName, blocks: &[u32]) -> Result<Vec<Option<Bytes>>, FetchError> {
+        if blocks.is_empty() {
+            return Ok(Vec::new());
+        }
+        let (rel, fork) = fork_of(name);
+        match self.source.pages(rel, fork, blocks) {
+            Err(FetchError::Broken { .. }) if blocks.len() == 1 => Ok(vec![None]),
+            Err(FetchError::Broken { .. }) => {
+                let (first, second) = blocks.split_at(blocks.len() / 2);
+                Ok([self.stored(name, first)?, self.stored(name, second)?].concat())
+            }
+            pages => pages,
+        }
+    }
+
+    /// Rule R4e: whether a VACUUM may need what the log does not say of a page. Asked once, after the marks were
+    /// cleared: pages that are split under a later one are written again.
+    fn is_vacuuming(&self, known: &mut Option<bool>) -> Result<bool, EvictError> {
+        if let Some(known) = *known {
+            return Ok(known);
+        }
+        let asked = self.log.is_vacuuming();
+        let found = asked.map_err(|error| EvictError::Log(format!("{error:#}")))?;
+        Ok(*known.insert(found))
+    }
+}
