@@ -1,6 +1,5 @@
 //! What an installation goes through in its life, each under a ledger.
 
-use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
@@ -9,6 +8,7 @@ use tests::cluster::installation::{Installation, build_package};
 use tests::cluster::systemd::{Debian, eventually};
 
 use super::{check_handover, hosts, set_up};
+use crate::upgrade::Release;
 
 /// Waits until every host is up and has nothing left to upgrade.
 fn wait_for_hosts(installation: &Installation, count: usize) -> Result<()> {
@@ -237,18 +237,23 @@ fn certificates_are_renewed_before_they_expire_and_after_a_year_switched_off() -
 #[test]
 #[ignore = "needs the release's binaries; `make test-upgrade` runs it"]
 fn with_release_package_installed_one_command_upgrades_sixfold_and_then_postgresql() -> Result<()> {
-    let variable = |name| std::env::var_os(name).map(PathBuf::from).context(name);
-    let (source, binaries) =
-        (variable("SIXFOLD_RELEASE_SOURCE")?, variable("SIXFOLD_RELEASE_DIR")?);
+    Release::for_each_built(upgrade_package_of)
+}
+
+fn upgrade_package_of(release: Release) -> Result<()> {
+    let (source, binaries) = (release.source()?, release.binaries()?);
     let Some(mut installation) = hosts(Debian::Bookworm)? else { return Ok(()) };
     let released = build_package(&source.join("deploy"), &binaries, installation.hosts.dir())?;
     let current = installation.use_package(released);
-    let released_guide = std::fs::read_to_string(source.join("docs/deployment.md"))?;
-    installation.guide = released_guide;
-    // That release's nodes cannot start below the directory that its `init` creates.
-    (1..=3).try_for_each(|host| {
-        installation.hosts.on(host, "mkdir -m 755 /var/lib/sixfold").map(drop)
-    })?;
+    let mut guide = "docs/deploy/three-hosts.md";
+    if release == Release::V0_2 {
+        guide = "docs/deployment.md";
+        // That release's nodes cannot start below the directory that its `init` creates.
+        (1..=3).try_for_each(|host| {
+            installation.hosts.on(host, "mkdir -m 755 /var/lib/sixfold").map(drop)
+        })?;
+    }
+    installation.guide = std::fs::read_to_string(source.join(guide))?;
     set_up(&mut installation, "")?;
     installation.use_package(current);
     installation.under_ledger(None, |installation, _| {

@@ -9,7 +9,7 @@ use tests::hard::value;
 use super::dev::Dev;
 use super::fixture::{set_instances, unpack};
 use super::hosts::{Hosts, ZONES};
-use super::{Build, Cluster as _, data, list, scratch};
+use super::{Build, Cluster as _, Release, data, list, scratch};
 
 #[test]
 fn a_released_volume_is_backed_up_restored_and_cloned() -> Result<()> {
@@ -66,7 +66,11 @@ fn restart(hosts: &mut Hosts, name: &str) -> Result<()> {
 #[test]
 #[ignore = "needs the release's binaries: make test-upgrade"]
 fn with_release_its_backup_is_continued_without_a_gap_and_every_moment_restores() -> Result<()> {
-    let (release, dir) = (Build::released()?, scratch()?);
+    Release::for_each_built(continue_backup_of)
+}
+
+fn continue_backup_of(version: Release) -> Result<()> {
+    let (release, dir) = (version.build()?, scratch()?);
     let (mut hosts, bucket) = (Hosts::new(&release, dir.path())?, dir.path().join("backup"));
     (hosts.backup, hosts.log_retain) = (Some(format!("file://{}", bucket.display())), "128MB");
     hosts.start_database(&release)?;
@@ -111,11 +115,12 @@ fn with_release_its_backup_is_continued_without_a_gap_and_every_moment_restores(
     ensure!(intervals.len() == 1, "a gap: {ended:#}");
     hosts.sixfold("backup verify --storage-only")?;
 
-    // The release restores the last moment too, or says that it does not know the format.
+    // The release restores the last moment too. Only 0.2.0 may say that it does not know the format.
     hosts.cli = release;
     if let Err(error) = check_restore(&mut hosts, &points[points.len() - 1], "--eager") {
         let said = format!("{error:#}");
-        ensure!(said.lines().next().is_some_and(|line| line.contains("format 2")), "{said}");
+        let is_unknown = said.lines().next().is_some_and(|line| line.contains("format 2"));
+        ensure!(version == Release::V0_2 && is_unknown, "{said}");
     }
     Ok(())
 }

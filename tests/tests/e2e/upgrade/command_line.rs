@@ -8,18 +8,21 @@ use std::path::Path;
 
 use anyhow::{Result, ensure};
 
-use super::{Build, outputs, scratch};
+use super::{Build, Release, outputs, scratch};
 
 /// What a release's help does not show.
 pub struct Unlisted {
     /// Commands that take their options from a file.
     roles: &'static [&'static str],
+    /// Hidden commands, whose help is read like that of the others.
+    commands: &'static [&'static str],
     /// Hidden flags and aliases, and the values of positional arguments.
     lines: &'static [&'static str],
 }
 
 pub const FIRST: Unlisted = Unlisted {
     roles: &["node", "compute", "control", "router"],
+    commands: &[],
     lines: &[
         "run node --hold-background",
         "run node --flush-size=64MB",
@@ -29,8 +32,9 @@ pub const FIRST: Unlisted = Unlisted {
         "run dev up --through=a1=127.0.0.1:1",
     ],
 };
-pub const SECOND: Unlisted = Unlisted {
+const SECOND: Unlisted = Unlisted {
     roles: &["node", "compute", "control", "router", "agent", "api"],
+    commands: &[],
     lines: &[
         "run agent --dev",
         "run cert mode accept",
@@ -50,6 +54,41 @@ pub const SECOND: Unlisted = Unlisted {
         "run man",
     ],
 };
+const THIRD: Unlisted = Unlisted {
+    roles: &["dns"],
+    commands: &["host start-instances", "host stop-instances", "host task", "pod"],
+    lines: &[
+        "run backup retention 30d",
+        "run backup retention default",
+        "run completions bash",
+        "run completions elvish",
+        "run completions fish",
+        "run completions powershell",
+        "run completions zsh",
+        "run dev kill --signal=15",
+        "run dev kill --signal=9",
+        "run dev kill --signal=SIGCONT",
+        "run dev kill --signal=SIGKILL",
+        "run dev kill --signal=SIGSTOP",
+        "run dev kill --signal=SIGTERM",
+        "run dev up --api=false",
+        "run dev up --api=no",
+        "run dev up --api=true",
+        "run dev up --api=yes",
+        "run import --ignore=collation",
+        "run import --ignore=extension",
+        "run import --ignore=locales",
+    ],
+};
+
+/// What the help of a release does not show, including that of earlier releases.
+pub fn unlisted(release: Release) -> &'static [&'static Unlisted] {
+    match release {
+        Release::V0_2 => &[&SECOND],
+        Release::V0_3 => &[&FIRST, &SECOND, &THIRD],
+    }
+}
+
 /// Values to try for an option that does not accept the [`example`] of its placeholder.
 const OTHER_VALUES: [&str; 14] = [
     "5m",
@@ -93,6 +132,8 @@ fn example(placeholder: &str) -> &'static str {
         "ADDRESS" => "127.0.0.1:1",
         "ADDRESS=NAME,..." => "127.0.0.1:1=a1,a2",
         "AZ" => "a",
+        "CLASS" => "db.t4g.medium",
+        "DOMAIN" => "db.example.com",
         "FILE" | "DIR" | "IMAGES" => "file",
         "LISTEN" => "127.0.0.1",
         "MEMBERS" => "http://127.0.0.1:1",
@@ -145,10 +186,11 @@ fn option_lines(
 }
 
 /// Every line that the help of this build implies.
-pub fn describe(build: &Build, unlisted: &Unlisted) -> Result<String> {
+pub fn describe(build: &Build, unlisted: &[&Unlisted]) -> Result<String> {
     let dir = scratch()?;
     let mut lines = vec!["run --version".to_owned()];
-    let mut commands = vec![String::new()];
+    let hidden = unlisted.iter().flat_map(|part| part.commands);
+    let mut commands = Vec::from_iter(hidden.chain(&[""]).map(|name| (*name).to_owned()));
     while let Some(command) = commands.pop() {
         let text = help(build, dir.path(), &command, "-h")?.unwrap_or_default();
         // The title is `Commands`, or that of a group, such as `Database commands`.
@@ -162,13 +204,13 @@ pub fn describe(build: &Build, unlisted: &Unlisted) -> Result<String> {
         let options = text.split_once("Options:").map_or("", |(_, options)| options);
         let options = options.split("-h, --help").next().unwrap_or_default();
         let accepts = |words: &str| matches!(help(build, dir.path(), words, "-h"), Ok(Some(_)));
-        let is_role = unlisted.roles.contains(&command.as_str());
+        let is_role = unlisted.iter().any(|part| part.roles.contains(&command.as_str()));
         for entry in options.split("\n      --").skip(1) {
             lines.extend(option_lines(&command, entry, is_role, accepts));
         }
         lines.push(format!("run {command}").trim().to_owned());
     }
-    lines.extend(unlisted.lines.iter().map(|line| (*line).to_owned()));
+    lines.extend(unlisted.iter().flat_map(|part| part.lines).map(|line| (*line).to_owned()));
     lines.sort();
     let refused = refused(build, dir.path(), &lines)?;
     ensure!(refused.is_empty(), "the release does not accept:\n{}", refused.join("\n"));
@@ -210,7 +252,10 @@ fn released_commands_flags_and_config_keys_are_accepted() -> Result<()> {
     let lines = Vec::from_iter(wrong.into_iter().chain(["run node --name=a1"]).map(str::to_owned));
     let found = refused(&build, dir.path(), &lines)?;
     ensure!(found.len() == wrong.len(), "only {found:?} fail, so this test shows nothing");
-    let released = &outputs::read("command-line.txt")? | &outputs::read("0.2.0/command-line.txt")?;
+    let mut released = outputs::read("command-line.txt")?;
+    for release in Release::ALL {
+        released.extend(outputs::read(&release.file("command-line.txt"))?);
+    }
     let released = Vec::from_iter(released);
     let broken = refused(&build, dir.path(), &released)?;
     ensure!(broken.is_empty(), "no longer accepted (keep an alias):\n{}", broken.join("\n"));

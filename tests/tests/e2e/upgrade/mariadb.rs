@@ -3,16 +3,21 @@
 use anyhow::Result;
 use tests::cluster::{PATIENCE, free_port_pair, open_to_everyone, signal, wait_for_exit};
 
-use super::Build;
+use super::Release;
 use crate::mysql::harness::{Ledger, ready, up, verify};
 
 #[test]
 #[ignore = "needs the release's binaries: make test-upgrade"]
 fn with_release_mariadb_replicas_follow_a_writer_of_the_other_release() -> Result<()> {
+    Release::for_each_built(share_a_volume_with)
+}
+
+fn share_a_volume_with(release: Release) -> Result<()> {
     let Some(cluster) = up(&[], &[])? else { return Ok(()) };
     let dir = tempfile::tempdir()?;
     open_to_everyone(dir.path())?;
-    let mut old = Build::released()?
+    let mut old = release
+        .build()?
         .command()
         .args(["compute", "--engine=mysql", "--name=old", "--role=replica", "--volume=main"])
         .args(["--control", &cluster.control_address()?, "--port", &free_port_pair()?.to_string()])

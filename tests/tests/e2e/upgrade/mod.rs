@@ -2,9 +2,10 @@
 //! upgraded from the last one while it runs. See `docs/operate/upgrading.md`.
 //!
 //! Tests that need a release's binaries are ignored: `make test-upgrade` runs them. The others use
-//! what those binaries once wrote to `tests/released`. The fixtures of 0.1.0 are in [`fixture`], those of 0.2.0 in [`v0_2`].
+//! what those binaries once wrote to `tests/released`. The fixtures of 0.1.0 are in [`fixture`], those of later releases in [`archived`].
 
 mod archive;
+mod archived;
 mod backup;
 mod command_line;
 mod data;
@@ -12,11 +13,12 @@ mod dev;
 mod engines;
 mod fixture;
 mod hosts;
+mod kubernetes;
 mod large_volume;
 mod mariadb;
 mod outputs;
+mod release;
 mod rolling;
-mod v0_2;
 
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
@@ -28,20 +30,17 @@ use anyhow::{Context as _, Result, anyhow, ensure};
 use serde_json::Value;
 use tests::cluster::{PATIENCE, open_to_everyone, sixfold_binary, wait_for_exit};
 
+pub(crate) use release::Release;
+
 const NODES: [&str; 6] = ["a1", "a2", "b1", "b2", "c1", "c2"];
 
 /// A `sixfold` binary, with its preload library beside it.
-#[derive(Clone)]
+#[derive(Clone, PartialEq)]
 struct Build(PathBuf);
 
 impl Build {
     fn current() -> Build {
         Build(sixfold_binary())
-    }
-
-    /// The last release.
-    fn released() -> Result<Build> {
-        Build::named_by("SIXFOLD_RELEASE_DIR")
     }
 
     fn released_0_1() -> Result<Build> {
@@ -172,16 +171,16 @@ fn released_file(name: &str) -> PathBuf {
 fn regenerate_0_1() -> Result<()> {
     ensure!(std::env::var_os("SIXFOLD_REGENERATE").is_some(), "run `make upgrade-fixtures`");
     let release = Build::released_0_1()?;
-    let lines = command_line::describe(&release, &command_line::FIRST)?;
+    let lines = command_line::describe(&release, &[&command_line::FIRST])?;
     std::fs::write(released_file("command-line.txt"), lines)?;
     std::fs::write(released_file("outputs.txt"), outputs::describe(&release)?)?;
     fixture::write(&release)
 }
 
-/// The same for 0.2.0.
+/// The same for the later releases.
 #[test]
 #[ignore = "rewrites committed files"]
-fn regenerate_0_2() -> Result<()> {
+fn regenerate_later() -> Result<()> {
     let part = std::env::var("SIXFOLD_REGENERATE").context("run `make upgrade-fixtures`")?;
-    v0_2::regenerate(&Build::released()?, &part)
+    Release::for_each_built(|release| archived::regenerate(release, &part))
 }

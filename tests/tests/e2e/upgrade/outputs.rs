@@ -1,7 +1,7 @@
 //! The releases' JSON fields and states, HTTP routes and metrics are still there.
 //!
 //! One tour of a local cluster turns what it sees into lines. The lines of 0.1.0 are in
-//! `tests/released/outputs.txt`, those of 0.2.0 beside its archives; the current build may add to them.
+//! `tests/released/outputs.txt`, those of later releases beside their archives; the current build may add to them.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -65,6 +65,12 @@ pub fn note(seen: &mut Lines, source: &str, path: &str, value: &Value) {
     seen.insert(format!("{source} | {path} {}", kind.as_deref().unwrap_or("null")));
 }
 
+/// Adds a line for each metric of a process.
+pub fn note_metrics(seen: &mut Lines, source: &str, metrics: &str) {
+    let types = metrics.lines().filter_map(|line| line.strip_prefix("# TYPE "));
+    seen.extend(types.map(|metric| format!("metrics of {source} | {metric}")));
+}
+
 pub struct Tour<'a> {
     pub dev: &'a Dev,
     control: String,
@@ -124,8 +130,7 @@ impl<'a> Tour<'a> {
 
     pub fn metrics_as(&mut self, source: &str, process: &str) -> Result<()> {
         let (_, metrics) = http(&self.address(process), "GET", "/metrics", "")?;
-        let types = metrics.lines().filter_map(|line| line.strip_prefix("# TYPE "));
-        self.seen.extend(types.map(|metric| format!("metrics of {source} | {metric}")));
+        note_metrics(&mut self.seen, source, &metrics);
         Ok(())
     }
 

@@ -1,4 +1,4 @@
-//! A running deployment goes from the last release to the current build zone by zone, under a ledger.
+//! A running deployment goes from a release to the current build zone by zone, under a ledger.
 
 use anyhow::{Result, ensure};
 use tests::Ledger;
@@ -6,7 +6,7 @@ use tests::cluster::{PATIENCE, connect_to};
 use tests::hard::value;
 
 use super::hosts::{Hosts, ZONES};
-use super::{Build, Cluster as _, NODES, scratch};
+use super::{Build, Cluster as _, NODES, Release, scratch};
 
 fn switch_to(hosts: &Hosts, from: &str, to: &str, ledger: &Ledger) -> Result<()> {
     hosts.sixfold(&format!("failover --target {to}"))?;
@@ -70,7 +70,11 @@ fn upgrade_zone(hosts: &mut Hosts, az: &str, ledger: &Ledger) -> Result<()> {
 #[test]
 #[ignore = "needs the release's binaries: make test-upgrade"]
 fn with_release_a_deployment_is_upgraded_zone_by_zone_and_loses_nothing() -> Result<()> {
-    let (release, dir) = (Build::released()?, scratch()?);
+    Release::for_each_built(upgrade_from)
+}
+
+fn upgrade_from(release: Release) -> Result<()> {
+    let (release, dir) = (release.build()?, scratch()?);
     let mut hosts = Hosts::new(&release, dir.path())?;
     hosts.start_database(&release)?;
     // The release compresses its log, and would have nothing to trim otherwise.

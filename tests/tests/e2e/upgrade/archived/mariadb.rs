@@ -1,4 +1,4 @@
-//! A local cluster of MariaDB, with an encrypted store and backup.
+//! A local cluster of MariaDB, with an encrypted store and backup. It runs 10.11 in 0.2.0, and 11.8 from then on.
 //!
 //! Six copies under six keys do not compress. To keep the archive small, encryption is turned on after the server has
 //! created its own tables, and only one node has page files.
@@ -10,12 +10,14 @@ use tests::cluster::free_port_pair;
 
 use super::super::dev::{Dev, edit_saved};
 use super::super::outputs::{Lines, Tour};
-use super::super::{Build, Cluster as _, data};
-use super::{DEV_LEFT_OUT, Fixture, relocate_dev};
+use super::super::{Build, Cluster as _, Release, data};
+use super::{DEV_LEFT_OUT, Fixture, Opening, relocate_dev};
 use crate::mysql::harness::{connect, value};
+use crate::mysql::tools::server;
 
 pub(super) const FIXTURE: Fixture = Fixture {
     name: "mariadb-encrypted",
+    can_run,
     write,
     left_out: DEV_LEFT_OUT,
     relocate: relocate_dev,
@@ -26,6 +28,19 @@ const KEY_FILE: &str = "master.key";
 /// The rows of `shop.orders` after all statements, computed without it.
 const EXPECTED: &str = "SELECT seq, IF(seq % 10 = 0, 'shipped', CONCAT('order ', seq)) \
                         FROM shop.seq_1_to_2000 WHERE seq % 100 <> 1";
+/// Aurora's variables, table and procedures.
+const SQL_INTERFACE: &str = "
+    SELECT GROUP_CONCAT(line SEPARATOR ';') FROM (
+        SELECT CONCAT('sql variable | ', LOWER(variable_name)) line
+        FROM information_schema.global_variables WHERE variable_name LIKE 'aurora%'
+        UNION ALL SELECT CONCAT('sql column | replica_host_status.', LOWER(column_name))
+        FROM information_schema.columns WHERE table_name = 'REPLICA_HOST_STATUS'
+        UNION ALL SELECT CONCAT('sql procedure | ', routine_name)
+        FROM information_schema.routines WHERE routine_schema = 'mysql' AND routine_name LIKE 'rds%') found";
+
+fn can_run(release: Release) -> bool {
+    tests::installed::mariadb() && (release == Release::V0_2 || server("11.8").is_some())
+}
 
 fn up(build: &Build, dir: &Path) -> Result<Dev> {
     Dev::up(build, dir, &["--master-key-file", &dir.join(KEY_FILE).to_string_lossy()])
@@ -52,9 +67,14 @@ fn has_page_files(dev: &Dev) -> bool {
     dev.metric("a1", "sixfold_node_page_files").is_ok_and(|count| count > 0.0)
 }
 
-fn write(release: &Build, dir: &Path) -> Result<()> {
-    let small = ["--set=innodb_buffer_pool_size=8M", "--set=innodb_log_file_size=8M"];
-    drop(Dev::up(release, dir, &[&["--engine=mysql", "--backup=off"], &small[..]].concat())?);
+fn write(release: Release, dir: &Path) -> Result<()> {
+    let mut arguments = vec!["--engine=mysql", "--backup=off"];
+    arguments.extend(["--set=innodb_buffer_pool_size=8M", "--set=innodb_log_file_size=8M"]);
+    if release >= Release::V0_3 {
+        arguments.push("--engine-version=11.8");
+    }
+    let release = &release.build()?;
+    drop(Dev::up(release, dir, &arguments)?);
     ensure!(release.command().args(["key", "init"]).arg(dir.join(KEY_FILE)).status()?.success());
     edit_saved(dir, "backup", "backup")?;
     let dev = up(release, dir)?;
@@ -86,7 +106,7 @@ fn check(port: u16) -> Result<()> {
     Ok(session.query("INSERT INTO shop.orders VALUES (0, 'new')").map(drop)?)
 }
 
-fn open(build: &Build, dir: &Path, expected: &Lines) -> Result<Lines> {
+fn open(&Opening { build, release, expected }: &Opening<'_>, dir: &Path) -> Result<Lines> {
     let dev = up(build, dir)?;
     check(dev.port())?;
     data::check_nodes(&dev)?;
@@ -95,7 +115,12 @@ fn open(build: &Build, dir: &Path, expected: &Lines) -> Result<Lines> {
     dev.sixfold("restore --name restored --snapshot monday")?;
     dev.sixfold(&format!("dev serve restored --port {port}"))?;
     check(port)?;
+    let Some(expected) = expected else { return Ok(Lines::new()) };
     let mut tour = Tour::new(&dev)?;
+    if release >= Release::V0_3 {
+        let lines = value(&mut connect(dev.port())?, SQL_INTERFACE)?;
+        tour.seen.extend(lines.split(';').map(str::to_owned));
+    }
     tour.settle(expected, |tour| {
         ["status", "key status"].into_iter().try_for_each(|command| tour.run(command))?;
         ["a1", "writer", "router"].into_iter().try_for_each(|process| tour.metrics(process))

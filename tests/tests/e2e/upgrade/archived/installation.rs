@@ -1,6 +1,7 @@
 //! Three hosts that were set up with `init` and `join`, with a running cluster and a stopped one.
 //!
-//! The archive has their configuration, certificates, etcd members and storage nodes, without logs and caches.
+//! The archive has their configuration, certificates, etcd members and storage nodes, without logs and caches. From 0.3.0 on
+//! they also serve a domain.
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -11,13 +12,14 @@ use tests::cluster::open_to_everyone;
 use tests::tools::pg_bin;
 use tests::{Clocks, Namespaces};
 
-use super::super::outputs::{Lines, note};
-use super::super::{Build, list, run};
-use super::Fixture;
+use super::super::outputs::{Lines, note, note_metrics};
+use super::super::{Build, Release, list, run};
+use super::{Fixture, Opening};
 use crate::mysql::harness::eventually;
 
 pub(super) const FIXTURE: Fixture = Fixture {
     name: "installation",
+    can_run: |_| tests::installed::program("etcd") && network().is_some(),
     write,
     left_out: &[
         "var/log",
@@ -39,20 +41,37 @@ const PASSWORD: &str = "fixture-password";
 const BACKDATED_SECONDS: i64 = 365 * 24 * 60 * 60;
 const VALID_FOR: &str = "--valid-for=3640d";
 
-pub(super) fn network() -> Option<Namespaces> {
+/// The host service's routes. Those that change something get a body that is not JSON, or are left out if they take none.
+const HOST_ROUTES: [&str; 11] = [
+    "GET /host",
+    "GET /host/certificates",
+    "GET /host/checkup",
+    "GET /host/domain",
+    "GET /host/secrets",
+    "GET /host/servers",
+    "POST /host/certificates/rotation",
+    "POST /host/domain",
+    "POST /host/restart",
+    "POST /host/secrets",
+    "POST /host/secrets/task",
+];
+
+fn network() -> Option<Namespaces> {
     Namespaces::new(&HOSTS)
 }
 
 /// Every process is killed when this is dropped.
 struct Installation<'a> {
     build: &'a Build,
+    /// The release that sets it up.
+    release: Release,
     dir: &'a Path,
     network: Namespaces,
 }
 
 impl<'a> Installation<'a> {
-    fn new(build: &'a Build, dir: &'a Path) -> Result<Installation<'a>> {
-        Ok(Installation { build, dir, network: network().context("network namespaces")? })
+    fn new(build: &'a Build, release: Release, dir: &'a Path) -> Result<Installation<'a>> {
+        Ok(Installation { build, release, dir, network: network().context("network namespaces")? })
     }
 
     fn command(&self, host: &str, words: &str) -> Command {
@@ -100,6 +119,9 @@ impl<'a> Installation<'a> {
         clocks.set("setup", -BACKDATED_SECONDS)?;
         for (host, _) in HOSTS {
             let set_up = match host {
+                "host1" if self.release >= Release::V0_3 => {
+                    "init --hosts 10.0.0.1,10.0.0.2,10.0.0.3 --domain db.example.com"
+                }
                 "host1" => "init --hosts 10.0.0.1,10.0.0.2,10.0.0.3",
                 _ => "join host1/etc/sixfold/join.json",
             };
@@ -130,7 +152,7 @@ impl<'a> Installation<'a> {
         self.sql(5432, "insert into t select generate_series(1001, 2000)").map(drop)
     }
 
-    fn check(&self) -> Result<Lines> {
+    fn check(&self) -> Result<()> {
         self.start()?;
         let summary = "select count(*), sum(n), current_setting('work_mem') from t";
         let found = eventually(|| self.sql(5432, summary))?;
@@ -146,26 +168,66 @@ impl<'a> Installation<'a> {
         ensure!(self.manage("cluster show archive")?["state"] == "stopped");
         self.manage("cluster start archive")?;
         let found = eventually(|| self.sql(6000, summary))?;
-        ensure!(found == "1000|500500|4MB", "cluster archive has {found}");
+        // From 0.3.0 on, a clone has its source's parameters.
+        let work_mem = if self.release == Release::V0_2 { "4MB" } else { "7MB" };
+        ensure!(found == format!("1000|500500|{work_mem}"), "cluster archive has {found}");
         ensure!(self.manage("access-key list")?["access_keys"][0]["name"] == "terraform");
+        Ok(())
+    }
+
+    /// Asks a service of the first host, as its administrator. Returns the status and the body.
+    fn request(&self, port: u16, route: &str) -> Result<(u16, String)> {
+        let credentials =
+            tls::Credentials::load(&self.dir.join("host1/etc/sixfold-tls/admin-host1"))?;
+        let agent = crate::security::agent(Some(&credentials));
+        let (method, path) = route.split_once(' ').context("a method and a path")?;
+        let url = format!("http://10.0.0.1:{port}{path}");
+        self.network.on("host1", || {
+            let mut response = match method {
+                "GET" => agent.get(url).call()?,
+                _ => agent.post(url).content_type("application/json").send("[")?,
+            };
+            Ok((response.status().as_u16(), response.body_mut().read_to_string()?))
+        })?
+    }
+
+    fn tour(&self) -> Result<Lines> {
         let mut seen = Lines::new();
         for command in ["cluster show main", "cluster hosts"] {
             note(&mut seen, command, "", &self.manage(command)?);
+        }
+        if self.release == Release::V0_2 {
+            return Ok(seen);
+        }
+        for route in HOST_ROUTES {
+            seen.insert(format!("{route} {}", self.request(7310, route)?.0));
+        }
+        for (service, port) in [("control", 7300), ("host", 7310), ("dns", 7353)] {
+            note_metrics(&mut seen, service, &self.request(port, "GET /metrics")?.1);
+        }
+        for command in ["host list", "upgrade --dry-run", "host drain host3", "host undrain host3"]
+        {
+            note(&mut seen, command, "", &eventually(|| self.manage(command))?);
         }
         Ok(seen)
     }
 }
 
-pub(super) fn has_service_user() -> bool {
+fn has_service_user() -> bool {
     run(Command::new("id").arg("sixfold")).is_ok()
 }
 
-fn write(release: &Build, dir: &Path) -> Result<()> {
-    ensure!(!has_service_user(), "0.2.0 cannot start its nodes on a machine with a user `sixfold`");
+pub(super) fn can_write(release: Release) -> bool {
+    release > Release::V0_2 || !has_service_user()
+}
+
+fn write(release: Release, dir: &Path) -> Result<()> {
+    ensure!(can_write(release), "0.2.0 cannot start its nodes on a machine with a user `sixfold`");
     std::fs::create_dir(dir)?;
     open_to_everyone(dir)?;
     std::fs::write(dir.join(ORIGIN_FILE), dir.to_string_lossy().as_bytes())?;
-    let installation = Installation::new(release, dir)?;
+    let build = release.build()?;
+    let installation = Installation::new(&build, release, dir)?;
     installation.fill().with_context(|| installation.logs())
 }
 
@@ -190,7 +252,8 @@ fn relocate(dir: &Path) -> Result<()> {
     Ok(())
 }
 
-fn open(build: &Build, dir: &Path, _: &Lines) -> Result<Lines> {
-    let installation = Installation::new(build, dir)?;
-    installation.check().with_context(|| installation.logs())
+fn open(&Opening { build, release, expected }: &Opening<'_>, dir: &Path) -> Result<Lines> {
+    let installation = Installation::new(build, release, dir)?;
+    let tour = |()| expected.map_or_else(|| Ok(Lines::new()), |_| installation.tour());
+    installation.check().and_then(tour).with_context(|| installation.logs())
 }

@@ -8,12 +8,12 @@ use tests::hard::value;
 
 use super::super::dev::{Dev, REGION_PORTS};
 use super::super::outputs::{Lines, Tour};
-use super::super::{Build, Cluster as _, NODES, data};
-use super::{DEV_LEFT_OUT, Fixture, relocate_dev};
+use super::super::{Cluster as _, NODES, Release, data};
+use super::{DEV_LEFT_OUT, Fixture, Opening, relocate_dev};
 use crate::mysql::harness::eventually;
 
 pub(super) const FIXTURE: Fixture =
-    Fixture { name: "global", write, left_out: DEV_LEFT_OUT, relocate, open };
+    Fixture { name: "global", can_run: |_| true, write, left_out: DEV_LEFT_OUT, relocate, open };
 
 fn relocate(dir: &Path) -> Result<()> {
     relocate_dev(dir)?;
@@ -33,9 +33,9 @@ fn wait_for_west(dev: &Dev, count: i32) -> Result<()> {
     })
 }
 
-fn write(release: &Build, dir: &Path) -> Result<()> {
+fn write(release: Release, dir: &Path) -> Result<()> {
     let arguments = ["--regions=east,west", "--pg-version=15", "--backup=off", "--api=off"];
-    let dev = Dev::up(release, dir, &arguments)?;
+    let dev = Dev::up(&release.build()?, dir, &arguments)?;
     let mut client = dev.connect()?;
     client.batch_execute("create table t(n int primary key)")?;
     client.batch_execute("insert into t select generate_series(1, 1000)")?;
@@ -47,10 +47,11 @@ fn write(release: &Build, dir: &Path) -> Result<()> {
     dev.crash()
 }
 
-fn open(build: &Build, dir: &Path, expected: &Lines) -> Result<Lines> {
+fn open(&Opening { build, release, expected }: &Opening<'_>, dir: &Path) -> Result<Lines> {
     let dev = Dev::up(build, dir, &[])?;
     wait_for_west(&dev, 2000)?;
     data::check_nodes(&dev)?;
+    let Some(expected) = expected else { return Ok(Lines::new()) };
     let mut tour = Tour::new(&dev)?;
     let volume = dev.json("status")?["volume"]["id"].as_str().unwrap_or_default().to_owned();
     tour.settle(expected, |tour| {
@@ -58,6 +59,9 @@ fn open(build: &Build, dir: &Path, expected: &Lines) -> Result<Lines> {
         tour.get("/global", "")?;
         tour.get("/global/{id}", "main")?;
         tour.get("/volumes/{id}/global", &volume)?;
+        if release >= Release::V0_3 {
+            tour.get("/forwarders/{id}", "main")?;
+        }
         tour.metrics("control")?;
         // Any node may be the one that sends the log.
         NODES.into_iter().try_for_each(|node| tour.metrics_as("a node", node))

@@ -1,0 +1,220 @@
+//! What the releases from 0.2.0 on left behind when they were killed opens whole, and their outputs are still there.
+//!
+//! A fixture is an archive in a release's directory. Beside it are the lines of [`outputs`] that the release itself showed
+//! when it opened that archive. `make test` tours only the last release's archives, and expects the lines of all releases there.
+
+mod global;
+mod installation;
+mod interfaces;
+mod mariadb;
+mod postgresql;
+mod rds;
+
+use std::path::Path;
+
+use anyhow::{Context as _, Result};
+
+use super::outputs::{self, Lines};
+use super::{Build, Release, archive, command_line, kubernetes, released_file, scratch};
+
+/// The directory in every archive.
+const MEMBER: &str = "data";
+/// What a `dev up` directory can do without. Certificates would expire, and `dev up` issues new ones.
+const DEV_LEFT_OUT: &[&str] = &[
+    "data/instances",
+    "data/log",
+    "data/run",
+    "data/tls",
+    "data/regions/west/instances",
+    "data/regions/west/log",
+    "data/regions/west/pg_hba.conf",
+    "data/regions/west/run",
+];
+
+struct Fixture {
+    name: &'static str,
+    /// Whether this machine can run it. If not, it says that the test is skipped.
+    can_run: fn(Release) -> bool,
+    /// Fills a directory with the release's binaries, and ends every process with SIGKILL.
+    write: fn(Release, &Path) -> Result<()>,
+    left_out: &'static [&'static str],
+    /// Adapts the absolute paths in an unpacked directory.
+    relocate: fn(&Path) -> Result<()>,
+    /// Starts on the directory, checks its rows and returns what its tour has shown.
+    open: fn(&Opening<'_>, &Path) -> Result<Lines>,
+}
+
+/// How a fixture is opened.
+struct Opening<'a> {
+    build: &'a Build,
+    /// The release that has written it. The tour has the interfaces of that release.
+    release: Release,
+    /// The lines that the tour waits for; empty while they are being recorded. `None` leaves the tour out.
+    expected: Option<&'a Lines>,
+}
+
+const FIXTURES: [Fixture; 4] =
+    [postgresql::FIXTURE, mariadb::FIXTURE, global::FIXTURE, installation::FIXTURE];
+
+impl Fixture {
+    fn archive(&self, release: Release) -> String {
+        release.file(&format!("{}.tar.zst", self.name))
+    }
+
+    fn open_archive(&self, opening: &Opening<'_>) -> Result<Lines> {
+        let scratch = archive::unpack(&self.archive(opening.release), MEMBER)?;
+        let dir = scratch.path().join(MEMBER);
+        (self.relocate)(&dir)?;
+        (self.open)(opening, &dir).with_context(|| self.archive(opening.release))
+    }
+
+    /// Checks a release's data, and the outputs of that release and of earlier ones.
+    fn check(&self, release: Release) -> Result<()> {
+        if !(self.can_run)(release) {
+            return Ok(());
+        }
+        let released = released_lines(release, self.name)?;
+        let opening = Opening { build: &Build::current(), release, expected: Some(&released) };
+        outputs::compare(&released, &self.open_archive(&opening)?)
+    }
+
+    fn check_data(&self, release: Release) -> Result<()> {
+        if !(self.can_run)(release) {
+            return Ok(());
+        }
+        self.open_archive(&Opening { build: &Build::current(), release, expected: None }).map(drop)
+    }
+
+    fn regenerate(&self, release: Release) -> Result<()> {
+        let scratch = scratch()?;
+        (self.write)(release, &scratch.path().join(MEMBER))?;
+        archive::pack(&self.archive(release), scratch.path(), &[MEMBER], self.left_out)?;
+        let opening = Opening { build: &release.build()?, release, expected: Some(&Lines::new()) };
+        record(release, self.name, || self.open_archive(&opening))
+    }
+}
+
+/// The lines of a release and of those before it.
+fn released_lines(last: Release, name: &str) -> Result<Lines> {
+    let mut lines = Lines::new();
+    for release in Release::ALL.into_iter().filter(|release| *release <= last) {
+        lines.extend(outputs::read(&release.file(&format!("{name}.txt")))?);
+    }
+    Ok(lines)
+}
+
+/// Keeps only the name of a field whose value depends on the moment or the machine.
+fn generalize(line: &str) -> String {
+    let number = line.strip_suffix(" number").filter(|field| {
+        // Lags and ages are null until they are known, and only root has user ids to give.
+        ["lag_", "_ms", ".os_user_id"].iter().any(|part| field.contains(part))
+    });
+    // Each service has its own documents, and a new copy's writer may not have reported yet.
+    let object = [("GET /documents", "[].value."), ("cluster ", ".activation.")]
+        .into_iter()
+        .filter(|(source, _)| line.starts_with(source) && !line.starts_with("cluster show"))
+        .find_map(|(_, object)| Some(&line[..line.find(object)? + object.len() - 1]));
+    number.or(object).map_or_else(|| format!("{line}\n"), |field| format!("{field} null\n"))
+}
+
+/// Writes the lines that two tours agree on.
+fn record(release: Release, name: &str, tour: impl Fn() -> Result<Lines>) -> Result<()> {
+    let tours = [tour()?, tour()?];
+    let is_stable = |line: &&String| tours.iter().all(|seen| outputs::is_seen(seen, line));
+    let lines: Lines =
+        tours.iter().flatten().filter(is_stable).map(|line| generalize(line)).collect();
+    let file = released_file(&release.file(&format!("{name}.txt")));
+    Ok(std::fs::write(file, String::from_iter(lines))?)
+}
+
+fn relocate_dev(dir: &Path) -> Result<()> {
+    super::fixture::set_instances(dir, &dir.join("instances"))
+}
+
+/// Rewrites a release's directory, or only the parts that `SIXFOLD_REGENERATE` names, separated by commas.
+pub fn regenerate(release: Release, parts: &str) -> Result<()> {
+    let is_wanted = |name: &str| parts.split(',').any(|part| part == "all" || part == name);
+    std::fs::create_dir_all(released_file(&release.file("")))?;
+    if is_wanted("command-line") {
+        let lines = command_line::describe(&release.build()?, command_line::unlisted(release))?;
+        std::fs::write(released_file(&release.file("command-line.txt")), lines)?;
+    }
+    if is_wanted("kubernetes") && release >= Release::V0_3 {
+        kubernetes::regenerate(release)?;
+    }
+    for fixture in FIXTURES.iter().filter(|fixture| is_wanted(fixture.name)) {
+        fixture.regenerate(release).context(fixture.name)?;
+    }
+    if is_wanted("long-commands") {
+        record(release, "long-commands", || interfaces::long_commands(&release.build()?, release))?;
+    }
+    Ok(())
+}
+
+#[test]
+fn postgresql_18_with_a_clone_and_a_snapshot_opens_whole_and_keeps_its_interfaces() -> Result<()> {
+    postgresql::FIXTURE.check(Release::LAST)
+}
+
+#[test]
+fn mariadb_on_an_encrypted_store_opens_whole() -> Result<()> {
+    mariadb::FIXTURE.check(Release::LAST)
+}
+
+#[test]
+fn a_global_database_opens_whole_and_switches_over() -> Result<()> {
+    global::FIXTURE.check(Release::LAST)
+}
+
+#[test]
+fn an_installation_with_clusters_opens_whole() -> Result<()> {
+    installation::FIXTURE.check(Release::LAST)
+}
+
+/// These two have the formats that only 0.2.0 wrote: backup 1, plain and encrypted, and its SQL functions.
+#[test]
+fn both_engines_and_their_backups_from_0_2_open_whole() -> Result<()> {
+    postgresql::FIXTURE.check_data(Release::V0_2)?;
+    mariadb::FIXTURE.check_data(Release::V0_2)
+}
+
+/// Unlike the archives, these have the release's caches, certificates and lock files.
+#[test]
+#[ignore = "needs the release's binaries: make test-upgrade"]
+fn with_release_what_it_has_just_written_opens_in_place() -> Result<()> {
+    Release::for_each_built(|release| {
+        for fixture in &FIXTURES {
+            if fixture.name == installation::FIXTURE.name && !installation::can_write(release) {
+                eprintln!(
+                    "skipped: the nodes of 0.2.0's `init` do not start as the user `sixfold`"
+                );
+                continue;
+            }
+            let scratch = scratch()?;
+            let dir = scratch.path().join(MEMBER);
+            (fixture.write)(release, &dir).context(fixture.name)?;
+            let released = released_lines(release, fixture.name)?;
+            let opening = Opening { build: &Build::current(), release, expected: Some(&released) };
+            (fixture.open)(&opening, &dir).context(fixture.name)?;
+        }
+        Ok(())
+    })
+}
+
+mod full {
+    use super::*;
+
+    #[test]
+    fn import_export_upgrade_rewind_and_drills_keep_their_json() -> Result<()> {
+        let seen = interfaces::long_commands(&Build::current(), Release::LAST)?;
+        outputs::compare(&released_lines(Release::LAST, "long-commands")?, &seen)
+    }
+
+    #[test]
+    fn every_archive_of_the_earlier_releases_opens_whole_and_keeps_its_interfaces() -> Result<()> {
+        for release in Release::ALL.into_iter().filter(|release| *release < Release::LAST) {
+            FIXTURES.iter().try_for_each(|fixture| fixture.check(release))?;
+        }
+        Ok(())
+    }
+}
