@@ -1,4 +1,4 @@
-//! Any bytes as what an import reads from its source: a tar archive, settings, a relation map, a page of `pg_class`.
+//! Any bytes as what an import reads from its source: a tar archive, settings, a command line, a relation map, a page of `pg_class`.
 //!
 //! The parsers are included as files, because their crate depends on most of the workspace.
 
@@ -7,6 +7,8 @@
 
 #[path = "../../crates/postgres/compute/src/server/conf.rs"]
 mod conf;
+#[path = "../../crates/postgres/migrate/src/postmaster_opts.rs"]
+mod postmaster_opts;
 #[path = "../../crates/postgres/migrate/src/system_catalogs.rs"]
 mod system_catalogs;
 #[path = "../../crates/postgres/migrate/src/tar.rs"]
@@ -30,7 +32,9 @@ fn files(archive: &[u8], piece: usize) -> Result<Vec<(String, Vec<u8>)>, String>
 
 fuzz_target!(|input: &[u8]| {
     assert_eq!(files(input, 1 << 20), files(input, 100));
-    for (name, value) in String::from_utf8_lossy(input).lines().filter_map(conf::parse_line) {
+    let text = String::from_utf8_lossy(input);
+    let options = postmaster_opts::CommandLine::parse(&text).unwrap_or_default().settings;
+    for (name, value) in text.lines().filter_map(conf::parse_line).chain(options) {
         assert_eq!(conf::parse_line(&conf::format_line(&name, &value)), Some((name, value)));
     }
     assert!(system_catalogs::mapped(input).count() <= input.len() / 8);

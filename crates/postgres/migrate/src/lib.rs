@@ -1,6 +1,6 @@
 //! Moves PostgreSQL clusters into and out of volumes, physically. The README has the numbered rules (M1 and on).
 //!
-//! Reading order: `context`; the parsers [`tar`], [`conf`] and [`system_catalogs`]; `workspace`, `programs` and `libpq`
+//! Reading order: `context`; the parsers [`tar`], [`conf`], `postmaster_opts` and [`system_catalogs`]; `workspace`, `programs` and `libpq`
 //! (what PostgreSQL's installation does for us); `settings`, `checks`; then [`import`], [`mod@export`] and [`mod@upgrade`].
 
 mod checks;
@@ -9,6 +9,8 @@ mod excerpt;
 pub mod export;
 pub mod import;
 mod libpq;
+#[doc(hidden)]
+pub mod postmaster_opts;
 mod programs;
 mod settings;
 pub mod system_catalogs;

@@ -1,18 +1,15 @@
 //! The settings that move with a database: all but those that describe a host, its WAL or its replication (rule M7).
 
-use std::fs;
-use std::path::Path;
-
 use bytes::Bytes;
 use compute::catalog::changes::Draft;
 use compute::catalog::{Catalog, file};
-use compute::server::conf::{expand, format_line, parse_line};
+use compute::server::conf::{format_line, parse_line};
 use compute::server::effective::{Effective, Origin};
 use compute::server::files::{make_directory, write_file};
 use compute::server::parameters::Record;
 use redo::state::Parameters;
 
-use crate::context::Context;
+use crate::postmaster_opts::CommandLine;
 use crate::programs::Programs;
 use crate::workspace::hand_over;
 
@@ -114,14 +111,11 @@ impl Settings {
         (settings, left_out)
     }
 
-    /// Debian keeps `postgresql.conf` elsewhere; the last start's command line says where.
-    pub fn of_directory(context: &Context, pgdata: &Path) -> Settings {
-        let options = fs::read_to_string(pgdata.join("postmaster.opts")).unwrap_or_default();
-        let named = options.split('"').find_map(|word| word.strip_prefix("config_file="));
-        Settings {
-            configured: read(context, pgdata, named.unwrap_or("postgresql.conf")),
-            altered: read(context, pgdata, "postgresql.auto.conf"),
-            ..Settings::default()
+    /// Takes the settings of a server's command line, which override `ALTER SYSTEM` too.
+    pub fn override_with(&mut self, command_line: &CommandLine) {
+        for (name, value) in &command_line.settings {
+            self.altered.retain(|(known, _)| known != name);
+            self.set(name, value);
         }
     }
 
@@ -269,14 +263,6 @@ impl Settings {
 
 pub(crate) fn lines(list: &List) -> String {
     list.iter().map(|(name, value)| format_line(name, value)).collect()
-}
-
-fn read(context: &Context, pgdata: &Path, file: &str) -> List {
-    let mut settings = List::new();
-    expand(("include".to_owned(), file.to_owned()), pgdata, &mut settings, &mut |path, error| {
-        context.say(&format!("warning: the settings in {} are left out: {error}", path.display()));
-    });
-    settings
 }
 
 /// The least that a stock server needs to start on WAL segments of this size, where its defaults are too small.

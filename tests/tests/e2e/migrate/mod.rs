@@ -1,5 +1,6 @@
 //! `import`, `volume upgrade` and `export`: a stock server's ledger comes through all three with nothing lost.
 
+mod command_line;
 pub(crate) mod full;
 pub(crate) mod support;
 

@@ -1,10 +1,11 @@
 //! Imports a stock PostgreSQL cluster into a new volume.
 //!
-//! Reading order: `target` (the volume), `load` (files to records), `directory` (a stopped server); for a running one
-//! `server`, `settings`, `base_backup`, `follow` and `online`.
+//! Reading order: `target` (the volume), `load` (files to records), `directory` and `directory_settings` (a stopped server);
+//! for a running one `server`, `settings`, `base_backup`, `follow` and `online`.
 
 mod base_backup;
 pub(crate) mod directory;
+mod directory_settings;
 mod follow;
 mod load;
 mod online;
@@ -220,7 +221,7 @@ fn inspect_directory(
     let workspace = Workspace::new(context, "import", &destination.name)?;
     let programs = Programs::find(context, &workspace, directory.control.version())?;
     let (mut facts, mut settings) =
-        (directory.facts(&programs)?, Settings::of_directory(context, path));
+        (directory.facts(&programs)?, directory_settings::read(context, path));
     settings.set_parameters(&redo::State::of_control_file(&directory.control).parameters);
     let settings = check_host(&programs, &mut facts, settings, &directory.slots())?;
     Ok((directory, settings, facts))

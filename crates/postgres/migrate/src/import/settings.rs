@@ -2,12 +2,14 @@
 //!
 //! `pg_settings` has two gaps. The importing role's and database's own settings hide the server's, which a replication
 //! connection shows instead. And it omits applications' own settings, such as `app.region`, whose names only a
-//! privileged role may list. For other roles those come from the configuration files in the base backup.
+//! privileged role may list. For other roles those come from the configuration files in the base backup. Those on the
+//! command line are only in `postmaster.opts`, which a base backup omits and a superuser may read.
 
 use super::server::Server;
 use crate::conf::parse_line;
 use crate::context::Context;
 use crate::libpq::{Connection, first_row};
+use crate::postmaster_opts::CommandLine;
 use crate::settings::Settings;
 
 const AUTO_CONF: &str = "postgresql.auto.conf";
@@ -20,9 +22,37 @@ const ONLY_IN_FILES: &str = "SELECT lower(name), setting, sourcefile FROM pg_cat
 const HIDDEN: &str = "SELECT lower(name), source, coalesce(boot_val, '') FROM pg_catalog.pg_settings \
     WHERE source IN ('global', 'database', 'user', 'database user', 'client') \
     AND name NOT IN ('application_name', 'client_encoding')";
+const MAY_READ_FILES: &str = "SELECT pg_catalog.has_function_privilege(\
+    'pg_catalog.pg_read_binary_file(text, bigint, bigint, boolean)', 'EXECUTE')";
+/// In hexadecimal, because it may be in any encoding.
+const COMMAND_LINE: &str = "SELECT coalesce(pg_catalog.encode(\
+    pg_catalog.pg_read_binary_file('postmaster.opts', 0, 4194304, true), 'hex'), '')";
 
 /// Reads the settings from the server's files and its command line.
 pub(super) fn read(context: &Context, server: &mut Server<'_>) -> anyhow::Result<Settings> {
+    let mut settings = read_listed(context, server)?;
+    match read_command_line(server)? {
+        Some(command_line) => settings.override_with(&command_line),
+        None => context.say(
+            "applications' own settings on the source's command line, such as app.region, are left out; \
+             only a superuser can read them, from postmaster.opts",
+        ),
+    }
+    Ok(settings)
+}
+
+fn read_command_line(server: &mut Server<'_>) -> anyhow::Result<Option<CommandLine>> {
+    if server.value(MAY_READ_FILES)? != "t" {
+        return Ok(None);
+    }
+    let digits = server.value(COMMAND_LINE)?;
+    let byte = |at: usize| u8::from_str_radix(digits.get(at..at + 2)?, 16).ok();
+    let bytes: Option<Vec<u8>> = (0..digits.len()).step_by(2).map(byte).collect();
+    Ok(bytes.and_then(|bytes| CommandLine::parse(&String::from_utf8_lossy(&bytes))))
+}
+
+/// The settings that SQL shows.
+fn read_listed(context: &Context, server: &mut Server<'_>) -> anyhow::Result<Settings> {
     let mut may =
         |test: &str| anyhow::Ok(server.value(&format!("SELECT pg_catalog.{test}"))? == "t");
     let may_list =
