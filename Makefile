@@ -37,7 +37,7 @@ help:
 	@echo "make test-mariadb    Run only MariaDB's InnoDB tests (ARGS=WORD)"
 	@echo "make test-drivers    Run psycopg's and asyncpg's suites through write forwarding"
 	@echo "make test-kubernetes Test the chart and the operator on three nodes (bench-kubernetes times them)"
-	@echo "make test-upgrade    Test upgrades from the releases, built from git history (RELEASES=0.2.0 for one)"
+	@echo "make test-upgrade    Test upgrades from the releases, built from git history (RELEASES=0.3.0 for one)"
 	@echo "make test-large      Test gigabyte-sized databases and values"
 	@echo "make test-groups     Run the end-to-end and large tests with many protection groups"
 	@echo "make soak HOURS=N    Run workloads for N hours, injecting a fault every 30 seconds"
@@ -347,27 +347,35 @@ test-postgres: install build
 	$(CARGO) run --release --locked -p sixfold-tests --bin full -- $(ARGS)
 
 # The releases. Each is unpacked from git history into target/released-COMMIT, and built there unless
-# SIXFOLD_RELEASE_DIR (the last release) or SIXFOLD_RELEASE_0_1_DIR names its binaries.
-LAST_RELEASE := 0.2.0
-RELEASES ?= 0.1.0 $(LAST_RELEASE)
+# SIXFOLD_RELEASE_DIR (the last release), SIXFOLD_RELEASE_0_2_DIR or SIXFOLD_RELEASE_0_1_DIR names its binaries.
+LAST_RELEASE := 0.3.0
+ALL_RELEASES := 0.1.0 0.2.0 $(LAST_RELEASE)
+RELEASES ?= $(ALL_RELEASES)
 COMMIT_0.1.0 := 07f8ca0
 COMMIT_0.2.0 := b73bb48
+COMMIT_0.3.0 := ef0e47d7
 BINARIES_0.1.0 := $(SIXFOLD_RELEASE_0_1_DIR)
-BINARIES_0.2.0 := $(SIXFOLD_RELEASE_DIR)
+BINARIES_0.2.0 := $(SIXFOLD_RELEASE_0_2_DIR)
+BINARIES_0.3.0 := $(SIXFOLD_RELEASE_DIR)
 source_of = $(CURDIR)/target/released-$(COMMIT_$(1))
 binaries_of = $(abspath $(or $(BINARIES_$(1)),$(call source_of,$(1))/target/release))
 # As in the names of tests: 0_2.
 short_name_of = $(subst .,_,$(basename $(1)))
 RELEASE_SOURCE := $(call source_of,$(LAST_RELEASE))
-RELEASE_DIR := $(call binaries_of,$(LAST_RELEASE))
-WITH_RELEASE := SIXFOLD_RELEASE_SOURCE="$(RELEASE_SOURCE)" SIXFOLD_RELEASE_DIR="$(RELEASE_DIR)" \
-  SIXFOLD_RELEASE_0_1_DIR="$(call binaries_of,0.1.0)" \
+# The tests run with each release whose variables are not empty.
+variable_of = SIXFOLD_RELEASE$(if $(filter $(LAST_RELEASE),$(1)),,_$(call short_name_of,$(1)))
+variables_of = $(call variable_of,$(1))_SOURCE="$(call source_of,$(1))" \
+  $(call variable_of,$(1))_DIR="$(if $(filter $(1),$(RELEASES)),$(call binaries_of,$(1)))"
+# 0.1.0 has tests of its own, and the later releases share theirs.
+FIRST_RELEASE := $(filter 0.1.0,$(RELEASES))
+LATER_RELEASES := $(filter-out 0.1.0,$(RELEASES))
+WITH_RELEASE := $(foreach release,$(ALL_RELEASES),$(call variables_of,$(release))) \
   $(CARGO) test --locked --workspace --test e2e -- --ignored --test-threads=1 --nocapture
 
 released: $(addprefix release-,$(RELEASES))
 last-release: release-$(LAST_RELEASE)
 release-%: install
-	@[ -n "$(COMMIT_$*)" ] || { echo "There is no release $*; use 0.1.0 or $(LAST_RELEASE)." >&2; exit 1; }; \
+	@[ -n "$(COMMIT_$*)" ] || { echo "There is no release $*; use one of $(ALL_RELEASES)." >&2; exit 1; }; \
 	if git cat-file -e '$(COMMIT_$*)^{commit}' 2>/dev/null; then \
 	  mkdir -p "$(call source_of,$*)"; git archive $(COMMIT_$*) | tar -x -C "$(call source_of,$*)"; \
 	elif [ -z "$(BINARIES_$*)" ]; then \
@@ -378,16 +386,16 @@ release-%: install
 
 test-upgrade: install-test released
 	$(CARGO) build --locked --workspace
-	$(WITH_RELEASE) ::with_release_ $(if $(filter 0.1.0,$(RELEASES)),,--skip ::with_release_0_1_)
+	$(WITH_RELEASE) ::with_release_$(if $(LATER_RELEASES),,0_1_) $(if $(FIRST_RELEASE),,--skip ::with_release_0_1_)
 
 upgrade-fixtures: install-test released
-	SIXFOLD_REGENERATE=$(or $(ARGS),all) $(WITH_RELEASE) $(foreach release,$(RELEASES),upgrade::regenerate_$(call short_name_of,$(release)))
+	SIXFOLD_REGENERATE=$(or $(ARGS),all) $(WITH_RELEASE) $(if $(FIRST_RELEASE),upgrade::regenerate_0_1) $(if $(LATER_RELEASES),upgrade::regenerate_later)
 
 # Pins the last release's Rust items. rustdoc's JSON is unstable; pin_api.py reads that of Rust 1.95.
 released-api: last-release
 	cd "$(RELEASE_SOURCE)" && RUSTC_BOOTSTRAP=1 RUSTDOCFLAGS='-Z unstable-options --output-format json --cap-lints allow' \
 	  $(CARGO) doc --locked --no-deps --lib --target-dir target/api --workspace \
-	  $(addprefix --exclude sixfold-,sixfold sim model tests bench released-api shim mysql-shim) --exclude xtask
+	  $(addprefix --exclude sixfold-,sixfold sim model tests bench released-api shim mysql-shim operator) --exclude xtask
 	python3 tests/python/pin_api.py "$(RELEASE_SOURCE)/target/api/doc" tests/released/api/src/v$(call short_name_of,$(LAST_RELEASE))
 
 # Databases and fields of a gigabyte.
