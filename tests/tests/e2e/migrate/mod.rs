@@ -15,9 +15,7 @@ use support::{Exported, PASSWORD, Running, Source, check_contents};
 #[test]
 fn a_stock_server_under_a_ledger_is_imported_upgraded_and_exported_with_nothing_lost() -> Result<()>
 {
-    if !tests::installed::postgresql(18) {
-        return Ok(());
-    }
+    let Some(_minor) = tests::cluster::minors::upgradable_to(18)? else { return Ok(()) };
     let source = Source::start(&[])?;
     let cluster = Cluster::up(Options::with(&["--group-size", "16MB"]))?;
     let ledger = Ledger::start(source.port(), 0, 2).paced();
