@@ -16,12 +16,13 @@ use seam::slot;
 use types::Lsn;
 
 use crate::cache::claimants::Claimants;
-use crate::cache::judge::Round;
+pub use crate::cache::judge::EvictError;
+use crate::cache::judge::Judge;
 use crate::cache::local::{BLOCK, Local};
 use crate::cache::punch::{Outcome, Verdict, claim_and_punch};
 use crate::cache::resident::{self, Candidates, Clock};
 use crate::cache::size::Measured;
-use crate::cache::source::{FetchError, Log, PageSource};
+use crate::cache::source::{Log, PageSource};
 use crate::disk::reserve::Reserve;
 use crate::disk::shortage::Supplier;
 
@@ -68,24 +69,10 @@ pub struct Evicted {
     pub different: u64,
 }
 
-/// Why an eviction was given up; nothing is lost by it, the blocks stay.
-#[derive(Debug, thiserror::Error)]
-pub enum EvictError {
-    /// A file of the cache.
-    #[error("a file of the cache: {0}")]
-    Io(#[from] io::Error),
-    /// Storage does not answer.
-    #[error(transparent)]
-    Fetch(#[from] FetchError),
-    /// PostgreSQL cannot be asked, or its log does not become durable.
-    #[error("the log: {0}")]
-    Log(String),
-}
-
 /// See the module's description.
 pub struct Evictor {
     pub(super) claimants: Arc<Claimants>,
-    pub(super) source: Arc<dyn PageSource>,
+    source: Arc<dyn PageSource>,
     pub(super) log: Arc<dyn Log>,
     pub(super) stats: Arc<CacheStats>,
     pub(super) limits: Limits,
@@ -301,12 +288,12 @@ impl Evictor {
                 local.map.clear_written(*block);
             }
         }
-        let (mut round, mut done) = (self.begin_round(compare)?, Evicted::default());
+        let (mut judge, mut done) = (self.judge(compare)?, Evicted::default());
         for Candidates { local, blocks } in candidates {
             self.prepare_punch(local)?;
             let read = |block: u32, into: &mut [u8]| local.read(block, into);
             for blocks in blocks.chunks(ASK_BLOCKS) {
-                let verdicts = self.judge(&local.name, &read, blocks, &mut round)?;
+                let verdicts = judge.verdicts(&local.name, &read, blocks)?;
                 done.pinned += (blocks.len() - verdicts.len()) as u64;
                 for verdicts in verdicts.chunks(CLAIM_BLOCKS) {
                     self.let_go(local, verdicts, compare, &mut done)?;
@@ -321,10 +308,10 @@ impl Evictor {
     }
 
     /// Prepares to judge the blocks that have been noted, and not written since.
-    pub(super) fn begin_round(&self, compare: bool) -> Result<Round, EvictError> {
+    pub(super) fn judge(&self, compare: bool) -> Result<Judge<'_>, EvictError> {
         let is_log_stalled = !self.await_log()?;
         self.log.letting_go();
-        Ok(Round { compare, is_log_stalled, is_vacuuming: None })
+        Ok(Judge::new(&*self.source, &*self.log, compare, is_log_stalled))
     }
 
     /// Rule R4c: waits until everything inserted by now is durable. False if a replay stands still before that.

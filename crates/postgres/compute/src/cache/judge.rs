@@ -9,25 +9,40 @@ use seam::SegmentName;
 use types::Lsn;
 
 use crate::cache::command_ids::{Saved, Users};
-use crate::cache::evict::{EvictError, Evictor};
 use crate::cache::local::BLOCK;
 use crate::cache::page;
 use crate::cache::punch::Verdict;
-use crate::cache::source::{FetchError, Log, fork_of};
+use crate::cache::source::{FetchError, Log, PageSource, fork_of};
 
 /// LSN of pages that a GiST build has not logged yet (`GistBuildLSN`, `access/gist.h`).
 const GIST_BUILD_LSN: Lsn = Lsn(1);
 
 type ReadBlock<'a> = &'a dyn Fn(u32, &mut [u8]) -> io::Result<()>;
 
-/// What holds for all blocks that are judged after one wait for the log.
-pub(super) struct Round {
+/// Why an eviction was given up; nothing is lost by it, the blocks stay.
+#[derive(Debug, thiserror::Error)]
+pub enum EvictError {
+    /// A file of the cache.
+    #[error("a file of the cache: {0}")]
+    Io(#[from] io::Error),
+    /// Storage does not answer.
+    #[error(transparent)]
+    Fetch(#[from] FetchError),
+    /// PostgreSQL cannot be asked, or its log does not become durable.
+    #[error("the log: {0}")]
+    Log(String),
+}
+
+/// Judges the blocks that were noted before one wait for the log.
+pub(super) struct Judge<'a> {
+    source: &'a dyn PageSource,
+    log: &'a dyn Log,
     /// The test mode: every page is compared with storage's.
-    pub(super) compare: bool,
+    compare: bool,
     /// A replay is within a record, which may have changed any of the blocks already.
-    pub(super) is_log_stalled: bool,
+    is_log_stalled: bool,
     /// `None` until it has been asked.
-    pub(super) is_vacuuming: Option<bool>,
+    is_vacuuming: Option<bool>,
 }
 
 /// What storage's page must show before the local one may go.
@@ -84,23 +99,31 @@ impl Transactions<'_> {
     }
 }
 
-impl Evictor {
+impl<'a> Judge<'a> {
+    pub(super) fn new(
+        source: &'a dyn PageSource,
+        log: &'a dyn Log,
+        compare: bool,
+        is_log_stalled: bool,
+    ) -> Judge<'a> {
+        Judge { source, log, compare, is_log_stalled, is_vacuuming: None }
+    }
+
     /// Those blocks that may go, in the order given. `read` gives a block's local copy.
     ///
     /// A later version in storage is as good as the same. A record may change a page without moving its LSN. Or PostgreSQL
     /// holds the newer page in its buffers and has not written it yet (a page by which it has grown a relation is all zeros
     /// until then): nobody reads this copy before it does.
-    pub(super) fn judge(
-        &self,
+    pub(super) fn verdicts(
+        &mut self,
         name: &SegmentName,
         read: ReadBlock<'_>,
         blocks: &[u32],
-        round: &mut Round,
     ) -> Result<Vec<Verdict>, EvictError> {
         let (routed, oldest_running) = self.log.running();
         // Who has written a newer page is not known yet.
         let newest = routed.min(self.log.durable());
-        let mut transactions = Transactions { log: &*self.log, answers: BTreeMap::new() };
+        let mut transactions = Transactions { log: self.log, answers: BTreeMap::new() };
         let (rel, fork) = fork_of(name);
         let in_fork: Vec<u32> = blocks.iter().map(|block| name.first_block() + block).collect();
         let versions = self.source.versions(rel, fork, &in_fork)?;
@@ -117,8 +140,7 @@ impl Evictor {
             let lsn = page::lsn_of(&content);
             if lsn > newest
                 || page::is_sequence(&content)
-                || (page::is_split_under_vacuum(&content)
-                    && self.is_vacuuming(&mut round.is_vacuuming)?)
+                || (page::is_split_under_vacuum(&content) && self.is_vacuuming()?)
             {
                 continue;
             }
@@ -137,7 +159,7 @@ impl Evictor {
             }
             let proof = if !is_logged {
                 Proof::SameContent(Box::new(content))
-            } else if round.is_log_stalled && page::is_all_visible(&content) {
+            } else if self.is_log_stalled && page::is_all_visible(&content) {
                 Proof::AllVisible
             } else if version < lsn {
                 Proof::SameLsn
@@ -146,17 +168,16 @@ impl Evictor {
             };
             candidates.push((Verdict { block, lsn, stored: None, command_ids }, proof));
         }
-        self.proven(name, candidates, round.compare)
+        self.proven(name, candidates)
     }
 
-    /// The candidates whose proof holds. With `compare`, each gets storage's page if that has the same LSN.
+    /// The candidates whose proof holds. In the test mode, each gets storage's page if that has the same LSN.
     fn proven(
         &self,
         name: &SegmentName,
         candidates: Vec<(Verdict, Proof)>,
-        compare: bool,
     ) -> Result<Vec<Verdict>, EvictError> {
-        let is_asked = |proof: &Proof| compare || !matches!(proof, Proof::None);
+        let is_asked = |proof: &Proof| self.compare || !matches!(proof, Proof::None);
         let asked = candidates.iter().filter(|(_, proof)| is_asked(proof));
         let asked: Vec<u32> =
             asked.map(|(verdict, _)| name.first_block() + verdict.block).collect();
@@ -190,12 +211,12 @@ impl Evictor {
 
     /// Rule R4e: whether a VACUUM may need what the log does not say of a page. Asked once, after the marks were
     /// cleared: pages that are split under a later one are written again.
-    fn is_vacuuming(&self, known: &mut Option<bool>) -> Result<bool, EvictError> {
-        if let Some(known) = *known {
+    fn is_vacuuming(&mut self) -> Result<bool, EvictError> {
+        if let Some(known) = self.is_vacuuming {
             return Ok(known);
         }
         let asked = self.log.is_vacuuming();
         let found = asked.map_err(|error| EvictError::Log(format!("{error:#}")))?;
-        Ok(*known.insert(found))
+        Ok(*self.is_vacuuming.insert(found))
     }
 }

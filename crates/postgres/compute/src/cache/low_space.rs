@@ -9,7 +9,7 @@ use daemon::{CacheStats, DiskSpace};
 
 use crate::cache::evict::{ASK_BLOCKS, BATCH_BLOCKS, EvictError, Evictor};
 use crate::cache::install::install;
-use crate::cache::judge::Round;
+use crate::cache::judge::Judge;
 use crate::cache::local::{BLOCK, Local};
 use crate::cache::overflow::Entry;
 use crate::cache::resident;
@@ -91,10 +91,10 @@ impl Evictor {
             return Ok(());
         }
         shortage::note();
-        let mut round = self.begin_round(false)?;
+        let mut judge = self.judge(false)?;
         for file in entries.chunk_by(|entry, next| entry.local.name == next.local.name) {
             for entries in file.chunks(ASK_BLOCKS) {
-                self.evict_entries(entries, &mut round)?;
+                self.evict_entries(entries, &mut judge)?;
             }
         }
         self.claimants.overflow().current();
@@ -102,7 +102,7 @@ impl Evictor {
     }
 
     /// Evicts what may go of these entries, which are of one file.
-    fn evict_entries(&self, entries: &[Entry], round: &mut Round) -> Result<(), EvictError> {
+    fn evict_entries(&self, entries: &[Entry], judge: &mut Judge<'_>) -> Result<(), EvictError> {
         let name = entries.first().map(|entry| entry.local.name);
         let Some(name) = name.filter(|name| resident::may_go(self.claimants.instance(), name))
         else {
@@ -114,7 +114,7 @@ impl Evictor {
             Ok(())
         };
         let blocks: Vec<u32> = entries.iter().map(|entry| entry.block).collect();
-        let verdicts = self.judge(&name, &read, &blocks, round)?;
+        let verdicts = judge.verdicts(&name, &read, &blocks)?;
         let mut keeper = self.claimants.command_ids().keeper(name);
         for verdict in &verdicts {
             let Some(entry) = find(verdict.block) else { continue };
