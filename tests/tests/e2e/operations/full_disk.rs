@@ -17,6 +17,8 @@ const REPLICA: &str = "replica-1";
 const DISK_FULL: &str = "sixfold_cache_disk_full";
 const OVERFLOW: &str = "sixfold_cache_overflow_bytes";
 const RESIDENT: &str = "sixfold_cache_resident_bytes";
+/// Changes pages that are never evicted, so those that find no room in their files stay in the daemon's memory.
+const COUNT: &str = "select nextval('counter' || n) from generate_series(1, 50) n";
 const SUM: &str = "select sum(n + v)::int8 from cold";
 
 /// A cluster whose instances share a small disk.
@@ -57,7 +59,8 @@ impl Host {
         client.batch_execute(&format!(
             "create table cold (n int, v int, pad text) with (fillfactor = 30);
              insert into cold select n, 0, repeat('x', 250) from generate_series(1, {ROWS}) n;
-             create table grown (pad text)"
+             create table grown (pad text);
+             do $$ begin for n in 1..50 loop execute 'create sequence counter' || n; end loop; end $$"
         ))?;
         client.batch_execute("vacuum freeze cold")?;
         drop(client);
@@ -130,10 +133,11 @@ fn work_goes_on(kind: &str, megabytes: u64, arguments: &[&str]) -> Result<()> {
         check_sum(&mut client, 0)?;
         check_sum(&mut replica, 0)?;
 
-        // Storage has no command ids, so the cursor is right only if the written pages are kept (R4d).
+        // Storage has no command ids, so the cursor is right only if they, or their pages, are kept (R4d).
         client.batch_execute(&format!(
             "begin; update cold set v = v + 1; declare earlier cursor for {SUM}; update cold set v = v + 1"
         ))?;
+        other.batch_execute(COUNT)?;
         other.batch_execute("checkpoint")?;
         host.wait_for("writer", OVERFLOW, |bytes| bytes > 0.0)?;
         let earlier: i64 = value(&mut client, "fetch earlier")?;
@@ -240,6 +244,7 @@ mod full {
         host.while_full(|| {
             client.batch_execute("update cold set v = v + 1")?;
             client.batch_execute("begin; update cold set v = v + 1")?;
+            other.batch_execute(COUNT)?;
             other.batch_execute("checkpoint")?;
             host.wait_for("writer", OVERFLOW, |bytes| bytes > 0.0)?;
             tests::cluster::signal(host.cluster.pid("writer")?, libc::SIGKILL);

@@ -140,8 +140,8 @@ pub(crate) struct Tuning {
     /// Target size of the local page cache [default: 8GB].
     #[arg(long, value_name = "SIZE", value_parser = size::parse)]
     pub cache_size: Option<u64>,
-    /// Hard limit of the cache while a transaction or an index build pins pages; beyond it statements fail
-    /// with "no space left" [default: the disk's free space].
+    /// Hard limit of the cache. Tables wait for eviction there; if nothing can be evicted, as while a GIN index
+    /// is built, statements fail with "no space left" [default: the disk's free space].
     #[arg(long, value_name = "SIZE", value_parser = size::parse)]
     pub cache_limit: Option<u64>,
     /// Let replicas accept writes and forward them to the writer [default: off].
