@@ -8,6 +8,10 @@ use crate::{Instance, PathText};
 /// Bytes of an encoded entry: three `u32` and three `u64`, little-endian, in the order of the fields.
 pub const ENTRY_BYTES: usize = 36;
 
+/// Begins the data of a `NOOP` record with which the server reports a table's changed rows. An entry follows.
+#[doc(hidden)]
+pub const REPORT_MARK: &[u8] = b"sixfold rows";
+
 /// Rows changed in one table since it was last vacuumed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Counts {

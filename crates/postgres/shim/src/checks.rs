@@ -42,6 +42,19 @@ const OPTIONAL: &[(&str, &[&CStr])] = &[
         &[c"RelidByRelfilenode", c"pgstat_get_entry_ref_locked", c"pgstat_unlock_entry"],
     ),
     (
+        "logging ANALYZE for autovacuum's row counts",
+        &[
+            c"smgrGetPendingDeletes",
+            c"RelationIdGetRelation",
+            c"RelationClose",
+            c"GetCurrentStatementStartTimestamp",
+            c"pgstat_get_entry_ref",
+            c"pg_stat_get_xact_tuples_inserted",
+            c"pg_stat_get_xact_tuples_updated",
+            c"pg_stat_get_xact_tuples_deleted",
+        ],
+    ),
+    (
         "prewarming a replica's buffers",
         &[
             c"RelidByRelfilenode",

@@ -13,7 +13,7 @@ use seam::{BLOCK_BYTES, FileKind, Map, Request, SegmentName, sys};
 
 use crate::place::{self, Place};
 use crate::table::{self, Meaning};
-use crate::{driver, process, raw, relation, space, tablespace, wal};
+use crate::{driver, process, raw, relation, reserve, space, tablespace, wal};
 
 const HERE: c_int = libc::AT_FDCWD;
 
@@ -56,16 +56,17 @@ fn allocate(fd: c_int, offset: off_t, bytes: off_t) -> c_int {
     let plain = || sys::check(raw::fallocate(fd, 0, offset, bytes).into());
     let allocated = process::quietly(|| match table::meaning(fd) {
         Meaning::Nothing => plain(),
-        Meaning::Relation(_, Some(_)) if process::board().is_ok_and(relation::has_no_room) => {
-            Err(libc::ENOSPC)
+        Meaning::Relation(name, Some(map)) => {
+            reserve::admit(fd, &name, offset.saturating_add(bytes).unsigned_abs())?;
+            space::with_room(|| {
+                crate::pacing::pause_if_due(bytes.unsigned_abs());
+                if let Some(extent) = relation::extent(offset, usize::try_from(bytes).unwrap_or(0))
+                {
+                    map.make_room_for(extent.first()..extent.first() + extent.count())?;
+                }
+                plain()
+            })
         }
-        Meaning::Relation(_, Some(map)) => space::with_room(|| {
-            crate::pacing::pause_if_due(bytes.unsigned_abs());
-            if let Some(extent) = relation::extent(offset, usize::try_from(bytes).unwrap_or(0)) {
-                map.make_room_for(extent.first()..extent.first() + extent.count())?;
-            }
-            plain()
-        }),
         _ => space::with_room(plain),
     });
     allocated.err().unwrap_or(0)
@@ -208,6 +209,9 @@ fn remove_relation(name: &SegmentName, unlink: impl FnOnce() -> c_int) -> c_int 
         let gone = outcome.0 == 0 || outcome.1 == libc::ENOENT;
         gone && matches!(Map::remove(instance, name), Ok(()) | Err(libc::ENOENT))
     });
+    if outcome.0 == 0 {
+        reserve::refill(name, u64::from(blocks) * BLOCK_BYTES);
+    }
     sys::set_errno(outcome.1);
     outcome.0
 }

@@ -1,9 +1,9 @@
 //! Relation segment files: reads see only what is present, writes claim and win (rules R2, R2a).
 
 use seam::access::{self, Extent};
-use seam::{BLOCK_BYTES, Board, Map, SegmentName, State, sys};
+use seam::{BLOCK_BYTES, Map, SegmentName, State, sys};
 
-use crate::{driver, process, raw, replay};
+use crate::{driver, process, raw, replay, reserve};
 
 /// Most blocks that one `posix_fadvise` asks the driver for.
 const PREFETCH_BLOCKS: u32 = 1024;
@@ -17,11 +17,6 @@ pub fn extent(offset: i64, bytes: usize) -> Option<Extent> {
 fn failed(errno: i32) -> isize {
     sys::set_errno(errno);
     -1
-}
-
-/// Whether files may not grow. Replay may not be stopped by that: it would end the server.
-pub fn has_no_room(board: &Board) -> bool {
-    board.no_room() && !replay::in_recovery()
 }
 
 /// The map of a relation's file, if it has one. Once another server has taken over, the map of this name is that one's:
@@ -80,9 +75,7 @@ pub fn write(
 ) -> isize {
     let ready = || {
         let board = process::board()?;
-        if has_no_room(board) && piece.offset.saturating_add(piece.bytes) > sys::file_bytes(fd)? {
-            return Err(libc::ENOSPC);
-        }
+        reserve::admit(fd, name, piece.offset.saturating_add(piece.bytes))?;
         let blocks = (0..piece.count()).map(|at| piece.first() + at);
         let mut grown = 0;
         for block in blocks.filter(|block| map.is_untouched(*block)) {
@@ -120,9 +113,7 @@ pub fn truncate(fd: i32, map: &Map, name: &SegmentName, bytes: i64) -> i32 {
     let prepared = process::quietly(|| {
         let old = sys::file_bytes(fd)?;
         let new = u64::try_from(bytes).map_err(|_| libc::EINVAL)?;
-        if new > old && has_no_room(process::board()?) {
-            return Err(libc::ENOSPC);
-        }
+        reserve::admit(fd, name, new)?;
         let kept = new.div_ceil(BLOCK_BYTES);
         let edge = u32::try_from(new / BLOCK_BYTES).unwrap_or(u32::MAX);
         if new < old && !new.is_multiple_of(BLOCK_BYTES) && map.state(edge).is_absent() {
@@ -143,6 +134,9 @@ pub fn truncate(fd: i32, map: &Map, name: &SegmentName, bytes: i64) -> i32 {
         outcome = (raw::ftruncate(fd, bytes), sys::errno());
         outcome.0 == 0
     });
+    if outcome.0 == 0 {
+        reserve::refill(name, u64::from(old.saturating_sub(kept)) * BLOCK_BYTES);
+    }
     sys::set_errno(outcome.1);
     outcome.0
 }

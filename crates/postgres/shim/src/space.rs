@@ -7,7 +7,7 @@ use seam::access::Extent;
 use seam::space::{SPARE_SEGMENTS, SpaceRequest, WAL_PLACEHOLDERS, is_full};
 use seam::{BLOCK_BYTES, Map, SegmentName, sys};
 
-use crate::{driver, process, raw, relation, replay};
+use crate::{driver, process, raw, relation, replay, reserve};
 
 const BLOCK: usize = BLOCK_BYTES as usize;
 /// How often one call asks for the cache's space. Another program may take it first, or inodes may be what is missing.
@@ -147,7 +147,8 @@ pub fn write_again(fd: c_int, map: &Map, name: &SegmentName, piece: Extent, from
                 continue;
             }
             // A limit of the volume or the cache is not lifted by evicting.
-            let is_refused = process::quietly(|| process::board().is_ok_and(relation::has_no_room));
+            let is_refused =
+                process::quietly(|| reserve::refuses(fd, name, part.offset + part.bytes));
             if is_refused || attempts.next().is_none() || !make_room() {
                 return result;
             }

@@ -37,6 +37,10 @@ struct TableStatistics {
     dead: i64,
     changed: i64,
     inserted: i64,
+    blocks_and_vacuums: [i64; 6],
+    analyzed_at: i64,
+    analyses: i64,
+    autoanalyzed_at: i64,
 }
 
 /// Whether this process has looked for a file, and whether it has yet to enter one.
@@ -94,6 +98,27 @@ fn enter_file() -> Option<()> {
     }
     sys::close(fd);
     Some(())
+}
+
+/// A table's rows that have changed since its last `ANALYZE`, and the time of that. Zeros if it has no statistics.
+///
+/// # Safety
+/// The process is connected to the table's database.
+pub unsafe fn since_analyze(database: u32, table: u32) -> Option<(u64, i64)> {
+    type Find = extern "C" fn(c_int, u32, u64, bool, *mut bool) -> *mut EntryRef;
+    // SAFETY: the function's signature; see `Server::find`. A reference keeps its statistics in place, and each
+    // number is read whole.
+    unsafe {
+        let find: Find = symbols::function(c"pgstat_get_entry_ref")?;
+        let entry = find(RELATION, database, table.into(), false, std::ptr::null_mut());
+        let Some(entry) = entry.as_ref() else { return Some((0, 0)) };
+        if *entry.shared != MAGIC {
+            return None;
+        }
+        let shared = entry.shared.byte_add(version::abi().dead_tuples_at);
+        let table = shared.cast::<TableStatistics>().read_volatile();
+        Some((table.changed.max(0).unsigned_abs(), table.analyzed_at.max(table.autoanalyzed_at)))
+    }
 }
 
 /// PostgreSQL's functions.

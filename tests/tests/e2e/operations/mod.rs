@@ -1,4 +1,5 @@
-//! Operations do what they say or change nothing: upgrades, settings, copies, regions, large records and full disks.
+//! Operations do what they say or change nothing: upgrades, settings, copies, regions, large records, full disks and
+//! volumes, and what a change of the writer keeps or leaves behind.
 
 mod full_disk;
 mod inactive_copies;
@@ -6,4 +7,5 @@ mod large_records;
 mod planned;
 mod random;
 mod regions;
+mod reserve;
 mod settings;

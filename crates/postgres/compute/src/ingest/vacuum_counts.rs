@@ -3,6 +3,8 @@
 //!
 //! - D43: the counts are estimates. A table's are stored, with the record that changes them, once they differ from the
 //!   stored ones by 50 rows and a sixteenth; so no record is written for them and none lags behind a commit.
+//! - D235: the log shows neither an `ANALYZE` nor which table a new file belongs to. For both, the server logs its own
+//!   count of changed rows (`shim` L153), which replaces this one.
 //!
 //! A deleted or replaced row leaves one line pointer that only VACUUM frees. Heap-only updates leave none.
 
@@ -13,7 +15,7 @@ use pgwal::keys::{Fork, Rel};
 use pgwal::layout::op::{self, heap, heap2, rm};
 use pgwal::version::v17::{PRUNE_VACUUM_CLEANUP, PRUNE_VACUUM_SCAN, Prune};
 use pgwal::{Record, Version};
-use seam::vacuum::{Counts, ENTRY_BYTES, Entry};
+use seam::vacuum::{Counts, ENTRY_BYTES, Entry, REPORT_MARK};
 
 use crate::catalog::changes::Draft;
 use crate::catalog::{Catalog, file};
@@ -79,6 +81,11 @@ impl VacuumCounts {
         }
         if let Some((change, block)) = Rows::of(record).zip(record.blocks.first()) {
             self.count(block.rel, change, catalog, draft);
+        } else if let Some(Entry { tablespace, database, relation, counts }) = reported(record) {
+            let rel = Rel { tablespace, database, relation };
+            if catalog.blocks(rel, Fork::Main).is_some() {
+                self.count(rel, Rows::Reported(counts.changed), catalog, draft);
+            }
         }
     }
 
@@ -111,6 +118,8 @@ enum Rows {
     Freed(u16),
     /// VACUUM found a page all visible.
     Visited,
+    /// The server says that so many have changed since the last `ANALYZE`.
+    Reported(u64),
 }
 
 impl Rows {
@@ -147,9 +156,15 @@ impl Rows {
             Rows::UpdatedHeapOnly => add(&mut counts.changed, 1),
             // Only as they are freed: a VACUUM that is interrupted, or held back by a snapshot, leaves the rest.
             Rows::Freed(rows) => counts.dead = counts.dead.saturating_sub(rows.into()),
-            Rows::Visited => (counts.changed, counts.inserted) = (0, 0),
+            Rows::Visited => counts.inserted = 0,
+            Rows::Reported(rows) => counts.changed = rows,
         }
     }
+}
+
+fn reported(record: &Record) -> Option<Entry> {
+    let is_noop = record.rmid == rm::XLOG && record.op() == op::xlog::NOOP;
+    Entry::decode(is_noop.then_some(&record.main)?.strip_prefix(REPORT_MARK)?)
 }
 
 /// Whether a Heap2 record of this type is one with which VACUUM frees line pointers. Since PostgreSQL 17 it does that in
@@ -214,6 +229,9 @@ mod tests {
         // An interrupted VACUUM leaves half.
         repeat(&mut counts, &mut catalog, Rows::Freed(100), 500);
         repeat(&mut counts, &mut catalog, Rows::Visited, 1);
+        assert!((47_000..=53_200).contains(&stored(&catalog).dead));
+        assert!(stored(&catalog).changed >= 94_000, "only ANALYZE resets it");
+        repeat(&mut counts, &mut catalog, Rows::Reported(0), 1);
         assert_eq!(stored(&catalog), Counts { dead: 50_000, changed: 0, inserted: 0 });
         repeat(&mut counts, &mut catalog, Rows::Freed(100), 600);
         assert_eq!(stored(&catalog), Counts::default());

@@ -7,7 +7,7 @@ use std::ffi::{CStr, c_char, c_int, c_long, c_void};
 use std::ptr::null_mut;
 
 use super::abi::{self, LOG, Server};
-use super::alter_system;
+use super::{alter_system, maintenance};
 use crate::process;
 
 /// `XACT_EVENT_PRE_COMMIT`. A prepared transaction is held at `COMMIT PREPARED`.
@@ -74,6 +74,10 @@ unsafe extern "C" fn on_utility_statement(
                 completion,
             );
         };
-        if tag == c"ALTER SYSTEM" { alter_system::require_stored(server, run) } else { run() }
+        if tag == c"ALTER SYSTEM" {
+            alter_system::require_stored(server, run)
+        } else {
+            maintenance::run(tag, run)
+        }
     }
 }

@@ -3,13 +3,16 @@
 //!
 //! A function that raises an error leaves by `longjmp`, so callers hold nothing that needs dropping.
 //!
-//! Reading order: [`abi`], [`settings`], [`commits`], [`limits`], [`alter_system`], [`gate`], [`script`], [`session`].
+//! Reading order: [`abi`], [`settings`], [`commits`], [`limits`], [`alter_system`], [`gate`], [`row_counts`], [`maintenance`], [`script`],
+//! [`session`].
 
 mod abi;
 mod alter_system;
 mod commits;
 mod gate;
 mod limits;
+mod maintenance;
+mod row_counts;
 mod script;
 mod session;
 mod settings;
@@ -53,6 +56,7 @@ pub fn register() -> Result<(), &'static str> {
     settings::define(server);
     commits::hook(server);
     limits::hook(server);
+    maintenance::hook(server)?;
     gate::install(server);
     session::define(server);
     Ok(())

@@ -80,7 +80,9 @@ pub struct LockData {
 /// `LockInstanceData`.
 #[repr(C)]
 pub struct Lock {
-    object: [u8; 14],
+    /// Of a relation's lock: its database and its object id.
+    pub object: [u32; 2],
+    detail: [u8; 6],
     /// `LockTagType`.
     pub kind: u8,
     method: u8,

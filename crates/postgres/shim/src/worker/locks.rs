@@ -7,6 +7,8 @@ use seam::worker::Activity;
 use super::abi::{Lock, Server};
 use crate::checks::{Constant, Names};
 
+/// `LOCKTAG_RELATION`.
+const RELATION: u8 = 0;
 /// `LOCKTAG_TRANSACTION`: held by a transaction that has an id.
 const TRANSACTION: u8 = 5;
 /// `LOCKTAG_VIRTUALTRANSACTION`: held by every transaction, and by the startup process of a hot standby.
@@ -21,6 +23,7 @@ const KINDS: Names = Names::Function(c"GetLockNameFromTagType");
 const MODES: Names = Names::InClass(c"GetLockmodeName", 1);
 const WAITS: Names = Names::Function(c"pgstat_get_wait_event_type");
 pub const CONSTANTS: &[Constant] = &[
+    (KINDS, RELATION as c_int, c"relation"),
     (KINDS, TRANSACTION as c_int, c"transactionid"),
     (KINDS, VIRTUAL_TRANSACTION as c_int, c"virtualxid"),
     (MODES, SHARE_UPDATE_EXCLUSIVE.trailing_zeros() as c_int, c"ShareUpdateExclusiveLock"),
@@ -35,6 +38,19 @@ pub fn activity(server: &Server) -> Activity {
         is_writing: holders(locks, TRANSACTION).next().is_some(),
         is_vacuuming: locks.iter().any(|lock| lock.held & SHARE_UPDATE_EXCLUSIVE != 0),
     })
+}
+
+/// Calls `each` with the database and the id of every relation that this process has locked as VACUUM and ANALYZE do.
+pub fn each_maintained_relation(mut each: impl FnMut(u32, u32)) {
+    let Ok(server) = super::abi::server() else { return };
+    let own = seam::sys::own_pid().cast_signed();
+    with_locks(server, |locks| {
+        for lock in locks.iter().filter(|lock| lock.pid == own && lock.kind == RELATION) {
+            if lock.held & SHARE_UPDATE_EXCLUSIVE != 0 {
+                each(lock.object[0], lock.object[1]);
+            }
+        }
+    });
 }
 
 /// Signals every backend that is in a transaction, if replay waits for one of them; returns their number.

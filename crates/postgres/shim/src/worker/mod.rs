@@ -14,5 +14,5 @@ mod rds;
 mod sample;
 
 pub use abi::{Address, BackgroundWorker, Port, Tuple, server, symbol};
-pub use locks::{CONSTANTS, replay_waits_for_a_reader};
+pub use locks::{CONSTANTS, each_maintained_relation, replay_waits_for_a_reader};
 pub use process::{keep_library_open, register};
