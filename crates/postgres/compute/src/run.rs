@@ -245,7 +245,9 @@ impl<'a> Daemon<'a> {
         let board = Board::create(&host.instance, Mode::Write, attachment.segment_size.into())
             .map_err(|error| anyhow!("{error}"))?;
         let xids = Xids::new(volume.opened.watermark.max(state.checkpoint.next_xid));
-        let router = Router::new(catalog, xids, state.parameters.track_commit_timestamp);
+        let mut router = Router::new(catalog, xids, state.parameters.track_commit_timestamp);
+        // Any other start begins with a shutdown checkpoint, which tells it.
+        router.riders.running.orphans.server_starts(&router.catalog);
         let tail =
             self.tail_after(&volume, &router.catalog, &attachment).dialect(control.dialect());
         let writing = Writing::begin(host, volume, router, None, false);

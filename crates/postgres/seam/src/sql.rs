@@ -3,6 +3,9 @@
 //! A backend connects to [`Instance::sql_socket`](crate::Instance::sql_socket), sends one [`Question`] byte and
 //! receives one text. A text is its length as a little-endian `u32`, then so many bytes of UTF-8.
 
+#[doc(hidden)]
+pub mod cleanup;
+
 use crate::socket;
 
 /// Longest text, in bytes.

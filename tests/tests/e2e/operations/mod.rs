@@ -3,7 +3,9 @@
 
 mod full_disk;
 mod inactive_copies;
+mod kept;
 mod large_records;
+mod orphans;
 mod planned;
 mod random;
 mod regions;

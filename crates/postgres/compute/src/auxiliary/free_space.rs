@@ -20,6 +20,7 @@ use prometheus_client::metrics::gauge::Gauge;
 use seam::{Instance, SegmentName};
 
 use crate::auxiliary::message::Carrier;
+use crate::auxiliary::promoted_maps;
 use crate::cache::fork_of;
 use crate::cache::local::{BLOCK, Local};
 use crate::ingest::payload::Rider;
@@ -62,10 +63,13 @@ pub struct FreeSpace {
     looked_at: Option<SystemTime>,
     /// Pages that could not be carried yet.
     left: BTreeMap<(Rel, u32), Bytes>,
+    /// The server was a replica's.
+    pub(crate) is_promoted: bool,
 }
 
 impl FreeSpace {
-    /// A keeper for a server just started, or (`reattached`) for one that has run before.
+    /// A keeper for a server just started, or (`reattached`) for one that has run before. If that is a
+    /// standby about to be promoted, it gets the volume's maps here.
     #[must_use]
     pub fn new(
         instance: Instance,
@@ -76,6 +80,11 @@ impl FreeSpace {
         reattached: bool,
     ) -> FreeSpace {
         let looked_at = (!reattached).then_some(SystemTime::UNIX_EPOCH);
+        let is_promoted = server.pgdata().join("standby.signal").exists();
+        if is_promoted && let Err(error) = promoted_maps::lengthen_all(&instance, &shared) {
+            let error = format!("{error:#}");
+            tracing::warn!(error, "cannot take over all free space maps; VACUUM rebuilds them");
+        }
         FreeSpace {
             instance,
             server,
@@ -88,6 +97,7 @@ impl FreeSpace {
             rest_until: Instant::now(),
             looked_at,
             left: BTreeMap::new(),
+            is_promoted,
         }
     }
 

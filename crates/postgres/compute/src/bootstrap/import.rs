@@ -19,6 +19,7 @@ use wire::Change;
 
 use crate::catalog::changes::{CATALOG, Draft};
 use crate::catalog::{Catalog, file};
+use crate::ingest::running::orphans::Orphans;
 use crate::server::settings;
 
 /// Bytes of pages put by one record.
@@ -77,6 +78,8 @@ pub fn import(
             import.relations(&path)?;
         }
     }
+    // The directory comes from `initdb`.
+    Orphans::settle_all(import.catalog, &mut import.draft);
     for slru in Slru::ALL {
         import.slru(slru)?;
     }

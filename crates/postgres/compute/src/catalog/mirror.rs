@@ -53,6 +53,8 @@ pub mod file {
     pub const OLDEST_RUNNING: u32 = 0x4000;
     /// The last piece of a large WAL record that was stored, as [`pgwal::large::Piece::encode`] gives it.
     pub(crate) const LAST_PIECE: u32 = 0x4800;
+    /// Digests of the relations in each directory (D230).
+    pub(crate) const DIGESTS: std::ops::Range<u32> = 0x5800..0x5900;
     /// The exclusive locks of running transactions, as PostgreSQL logs them.
     pub const LOCKS: std::ops::Range<u32> = 0x0100_0000..0x0200_0000;
     /// Pieces of large `PREPARE` records.

@@ -79,6 +79,17 @@ pub(crate) fn run(
     database: u32,
     may_go_on: &dyn Fn() -> bool,
 ) -> anyhow::Result<String> {
+    run_and_stay(worker, script, database, may_go_on, |result, _| Ok(result))
+}
+
+/// [`run`], after which the worker stays while `then` has its connection.
+pub(crate) fn run_and_stay<T>(
+    worker: &Worker,
+    script: &str,
+    database: u32,
+    may_go_on: &dyn Fn() -> bool,
+    then: impl FnOnce(String, UnixStream) -> anyhow::Result<T>,
+) -> anyhow::Result<T> {
     let _turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
     ensure!(may_go_on(), "the server is stopping");
     let instance = worker.instance()?;
@@ -90,7 +101,7 @@ pub(crate) fn run(
         .map_err(io::Error::from_raw_os_error);
     let mut result = vec![0; length.context("the background worker failed")?];
     connection.read_exact(&mut result)?;
-    Ok(String::from_utf8_lossy(&result).into_owned())
+    then(String::from_utf8_lossy(&result).into_owned(), connection)
 }
 
 /// Registers a background worker, and waits for its connection.

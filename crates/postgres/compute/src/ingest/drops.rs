@@ -1,7 +1,7 @@
 //! Dropped relations, of which one record can name more than one batch can delete.
 //!
 //! - D174: those that do not fit are deleted with the next records. PostgreSQL has removed their files by then. A
-//!   crash in between leaves them in the volume, unused.
+//!   crash in between leaves them in the volume as orphans (D230).
 //!
 //! Pure.
 
@@ -24,6 +24,10 @@ pub(crate) struct Drops(BTreeSet<Rel>);
 impl Drops {
     pub(crate) fn add(&mut self, rel: Rel) {
         self.0.insert(rel);
+    }
+
+    pub(crate) fn contains(&self, rel: Rel) -> bool {
+        self.0.contains(&rel)
     }
 
     /// Deletes a relation now if it waits, because its number is used again.

@@ -19,6 +19,7 @@ use crate::catalog::Catalog;
 use crate::catalog::changes::Draft;
 use crate::ingest::drops::Drops;
 use crate::ingest::running::Running;
+use crate::ingest::running::orphans::{Existing, Orphans};
 use crate::ingest::vacuum_counts::VacuumCounts;
 
 /// Prefix of the carriers' messages.
@@ -95,6 +96,14 @@ impl Riders {
     /// A small file that is yet to be stored in this way.
     pub(crate) fn early_file(&self, number: u32) -> Option<&Bytes> {
         self.early.get(&number)
+    }
+
+    /// The search for orphans, and the relations among which it looks.
+    pub(crate) fn orphans_in<'a>(
+        &'a mut self,
+        catalog: &'a Catalog,
+    ) -> (&'a mut Orphans, Existing<'a>) {
+        (&mut self.running.orphans, Existing { catalog, drops: &self.drops })
     }
 
     pub(crate) fn put_early_file(&mut self, catalog: &mut Catalog, draft: &mut Draft) {

@@ -6,7 +6,11 @@
 //! The bound is the file [`file::OLDEST_RUNNING`], a little-endian `u32`. Locks are in the files [`file::LOCKS`] as
 //! PostgreSQL logs them, up to [`LOCKS_PER_FILE`] in each, so the cost of one lock does not grow with their number.
 //!
+//! [`orphans`] follows the relations that these transactions create.
+//!
 //! Pure.
+
+pub(crate) mod orphans;
 
 use std::collections::BTreeSet;
 
@@ -15,6 +19,7 @@ use pgwal::layout::op::{rm, standby};
 use pgwal::slru::xid_precedes;
 use pgwal::{CheckPoint, Effects, Record};
 
+use self::orphans::Orphans;
 use crate::catalog::changes::Draft;
 use crate::catalog::{Catalog, file};
 
@@ -50,11 +55,12 @@ fn files(catalog: &Catalog) -> impl Iterator<Item = (u32, &[Lock])> {
 pub(crate) struct Running {
     /// The stored locks, and so whether there are any.
     held: BTreeSet<Lock>,
+    pub(crate) orphans: Orphans,
 }
 
 impl Running {
     pub(crate) fn of(catalog: &Catalog) -> Running {
-        Running { held: locks(catalog).collect() }
+        Running { held: locks(catalog).collect(), orphans: Orphans::of(catalog) }
     }
 
     /// Takes note of one record, whose other changes the catalog already has.
@@ -66,6 +72,7 @@ impl Running {
         catalog: &mut Catalog,
         draft: &mut Draft,
     ) {
+        self.orphans.note(record, effects, catalog, draft);
         if let Some(xact) = &effects.xact {
             let ended = || xact.subxacts.iter().chain([&xact.xid]);
             if xact.kind.is_end() && ended().any(|xid| self.holds_any(*xid)) {

@@ -1,5 +1,5 @@
-//! A writer's work that may be slow, each kind on a thread of its own: [`maintenance`] of the volume, free space maps, and
-//! the check that nothing was flushed behind the daemon's back.
+//! A writer's work that may be slow, each kind on a thread of its own: [`maintenance`] of the volume, free space maps,
+//! cleaning up after a crash, and the check that nothing was flushed behind the daemon's back.
 //!
 //! - R3: PostgreSQL's flush position is compared with what the driver has published; when it is
 //!   ahead, some write went round the preload library, and the server is fenced.
@@ -19,6 +19,7 @@ use seam::{NoRoom, SharedBoard};
 use types::{GroupId, Lsn, Timeline};
 
 use crate::auxiliary::free_space::FreeSpace;
+use crate::cleanup::Cleanup;
 use crate::daemon::region;
 use crate::ingest::state::Shared;
 use crate::server::process::ServerConfig;
@@ -178,12 +179,24 @@ impl Writer for Tender {
 impl Tender {
     /// Runs until the daemon stops.
     pub fn run(self, free_space: FreeSpace) {
+        self.start_cleanup(free_space.is_promoted);
         std::thread::scope(|scope| {
             scope.spawn(|| free_space.run(&self.stop, &self.leave));
             scope.spawn(|| every(&self.stop, FLUSH_CHECK_EVERY, || self.check_flush()));
             maintenance::run(&self);
         });
         maintenance::heartbeat(&self);
+    }
+
+    /// Its thread is not waited for, so that it never delays a stop.
+    fn start_cleanup(&self, is_promoted: bool) {
+        let account = Arc::clone(&self.account);
+        let is_ready =
+            move || account.lock().unwrap_or_else(PoisonError::into_inner).state == "ready";
+        let server = (self.server.worker(), Arc::clone(&self.shared));
+        if let Err(error) = Cleanup::start(server, is_promoted, Arc::clone(&self.stop), is_ready) {
+            tracing::warn!(error = format!("{error:#}"), "cannot start the cleanup thread");
+        }
     }
 
     fn account(&self) -> Account {

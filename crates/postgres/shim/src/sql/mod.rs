@@ -4,10 +4,11 @@
 //! A function that raises an error leaves by `longjmp`, so callers hold nothing that needs dropping.
 //!
 //! Reading order: [`abi`], [`settings`], [`commits`], [`limits`], [`alter_system`], [`gate`], [`row_counts`], [`maintenance`], [`script`],
-//! [`session`].
+//! [`cleanup`], [`session`].
 
 mod abi;
 mod alter_system;
+mod cleanup;
 mod commits;
 mod gate;
 mod limits;

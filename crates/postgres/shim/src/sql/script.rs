@@ -8,6 +8,7 @@ use std::ffi::{CStr, c_int};
 use seam::{socket, sql};
 
 use super::abi::{self, ANY_USER};
+use super::cleanup;
 use crate::process;
 
 /// `BGWORKER_BYPASS_ALLOWCONN`, for `template0`.
@@ -31,6 +32,7 @@ extern "C" fn sixfold_script_main(database: usize) {
     };
     // SAFETY: a background worker's usual start and transaction. Without a role it is the bootstrap superuser.
     unsafe {
+        cleanup::end_only_where_safe();
         (server.BackgroundWorkerUnblockSignals)();
         (server.BackgroundWorkerInitializeConnectionByOid)(database as u32, 0, EVEN_IF_CLOSED);
         for (name, value) in SESSION {
@@ -50,6 +52,8 @@ extern "C" fn sixfold_script_main(database: usize) {
         let result = (server.GetConfigOption)(c"sixfold.script_result".as_ptr(), true, false);
         let result = if result.is_null() { c"" } else { CStr::from_ptr(result) };
         // A daemon that got no answer tries again.
-        let _sent = sql::send_text(fd, result.to_bytes());
+        if sql::send_text(fd, result.to_bytes()).is_ok() {
+            cleanup::serve(server, fd);
+        }
     }
 }
