@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::mpsc::{self, Receiver, Sender, SyncSender};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
@@ -28,6 +28,8 @@ struct Agent {
     machine: Arc<dyn Machine>,
     files: Files,
     heartbeat: Mutex<HostReport>,
+    /// Set once the control plane has accepted a registration.
+    accepted: OnceLock<()>,
     /// Sends the next heartbeat at once.
     urgent: SyncSender<()>,
     /// Each instance's thread and its latest task, by daemon name. A thread removes its own entry.
@@ -49,8 +51,9 @@ fn spawn(name: &str, work: impl FnOnce() + Send + 'static) -> anyhow::Result<()>
 /// When the host cannot be described, or a thread cannot be started.
 pub fn start(control: Client, machine: Arc<dyn Machine>, files: Files) -> anyhow::Result<()> {
     let (name, (urgent, is_urgent)) = (machine.describe()?.0.name, mpsc::sync_channel(1));
-    let (heartbeat, supervised) = Default::default();
-    let agent = Arc::new(Agent { name, control, machine, files, heartbeat, urgent, supervised });
+    let (heartbeat, accepted, supervised) = Default::default();
+    let agent =
+        Arc::new(Agent { name, control, machine, files, heartbeat, accepted, urgent, supervised });
     let reporter = Arc::clone(&agent);
     spawn("heartbeat", move || reporter.send_heartbeats(&is_urgent))?;
     spawn("assignments", move || agent.follow())
@@ -84,6 +87,8 @@ pub fn is_forgotten(copy: &registry::DbCluster, assignments: &[Assignment]) -> b
 
 impl Agent {
     fn send_heartbeats(&self, urgent: &Receiver<()>) {
+        // An earlier heartbeat would count for the host's old record, which then keeps a new address from registering.
+        self.accepted.wait();
         loop {
             urgent.recv_timeout(HEARTBEAT_EVERY).ok();
             let heartbeat = lock(&self.heartbeat).clone();
@@ -161,6 +166,7 @@ impl Agent {
         let installation = following.host.installation.as_ref().and_then(|id| id.parse().ok());
         let request = HostRegistration { host, installation, clusters: known.clone(), external };
         following.host.installation = Some(self.control.register_host(&request)?);
+        self.accepted.get_or_init(|| ());
         resources.iter().try_for_each(|resources| resources.save(&self.control, &self.name))?;
         following.resources = resources;
         following.registered = Some(HostRegistration { clusters: Vec::new(), ..request });

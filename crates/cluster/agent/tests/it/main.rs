@@ -1,4 +1,5 @@
 //! The agent against a host in memory.
 
 mod password;
+mod registration;
 mod supervisor;

@@ -22,7 +22,7 @@ struct State {
 }
 
 #[derive(Default)]
-struct Fake(Mutex<State>);
+pub struct Fake(Mutex<State>);
 
 impl Fake {
     fn state(&self) -> MutexGuard<'_, State> {
