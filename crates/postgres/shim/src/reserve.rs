@@ -74,19 +74,20 @@ fn cost(fd: c_int, name: &SegmentName, end: u64) -> Result<u64, i32> {
     Ok(end.saturating_sub(sys::file_bytes(fd)?))
 }
 
-/// Lets a relation's file reach `end`, after waiting for an eviction that may make room (`seam` H19).
+/// Lets a relation's file reach `end`. What the reserve does not cover waits for an eviction that may make room
+/// (`seam` H19).
 ///
 /// # Errors
 /// ENOSPC when it may not grow.
 pub fn admit(fd: c_int, name: &SegmentName, end: u64) -> Result<(), i32> {
     let bytes = cost(fd, name, end)?;
-    if bytes == 0 || process::board()?.await_room() {
+    if bytes == 0 {
         return Ok(());
     }
     let allowance = allowance();
     let add = |used: u64| used.checked_add(bytes).filter(|sum| *sum <= allowance);
     let drawn = used().and_then(|used| used.fetch_update(Relaxed, Relaxed, add).ok());
-    drawn.map(drop).ok_or(libc::ENOSPC)
+    if drawn.is_some() || process::board()?.await_room() { Ok(()) } else { Err(libc::ENOSPC) }
 }
 
 /// Whether [`admit`] would refuse.
