@@ -146,7 +146,7 @@ fn a_failover_drops_what_was_cut_off_everywhere_and_keeps_what_is_prepared() -> 
         ensure!(count(&mut client, table)? == 1000, "{table}");
     }
     ensure!(count(&mut client, "commits_old")? == 0);
-    sound(&cluster)
+    cluster.verify_volume().map(drop)
 }
 
 #[test]

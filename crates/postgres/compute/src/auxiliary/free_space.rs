@@ -47,7 +47,7 @@ const AT_ONCE: usize = 8 << 20;
 /// See the module's description.
 #[derive(Debug)]
 pub struct FreeSpace {
-    instance: Instance,
+    pub(crate) instance: Instance,
     server: ServerConfig,
     shared: Arc<Shared>,
     carrier: Arc<Carrier>,

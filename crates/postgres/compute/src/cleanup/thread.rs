@@ -27,14 +27,14 @@ pub(crate) struct Cleanup {
 }
 
 impl Cleanup {
-    /// Starts the thread, which ends with `stop`.
+    /// Starts the thread, which ends with `stop`. `instance` must know the server's version, for paths in tablespaces.
     pub(crate) fn start(
-        (worker, shared): (Worker, Arc<Shared>),
+        (instance, worker, shared): (Instance, Worker, Arc<Shared>),
         is_promoted: bool,
         stop: Arc<AtomicBool>,
         is_ready: impl Fn() -> bool + Send + 'static,
     ) -> anyhow::Result<()> {
-        let cleanup = Cleanup { instance: worker.instance()?, shared, worker, stop };
+        let cleanup = Cleanup { instance, shared, worker, stop };
         let run = move || {
             if is_promoted {
                 cleanup.update_free_space();

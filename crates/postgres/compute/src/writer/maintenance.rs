@@ -15,7 +15,7 @@ use daemon::maintenance::{self, Command, Parts, Writer, every};
 use daemon::{ComputeConfig, HangDetector};
 use mio::Waker;
 use registry::{Client, InstanceHeartbeat, InstanceRole};
-use seam::{NoRoom, SharedBoard};
+use seam::{Instance, NoRoom, SharedBoard};
 use types::{GroupId, Lsn, Timeline};
 
 use crate::auxiliary::free_space::FreeSpace;
@@ -179,7 +179,7 @@ impl Writer for Tender {
 impl Tender {
     /// Runs until the daemon stops.
     pub fn run(self, free_space: FreeSpace) {
-        self.start_cleanup(free_space.is_promoted);
+        self.start_cleanup(free_space.instance, free_space.is_promoted);
         std::thread::scope(|scope| {
             scope.spawn(|| free_space.run(&self.stop, &self.leave));
             scope.spawn(|| every(&self.stop, FLUSH_CHECK_EVERY, || self.check_flush()));
@@ -189,11 +189,11 @@ impl Tender {
     }
 
     /// Its thread is not waited for, so that it never delays a stop.
-    fn start_cleanup(&self, is_promoted: bool) {
+    fn start_cleanup(&self, instance: Instance, is_promoted: bool) {
         let account = Arc::clone(&self.account);
         let is_ready =
             move || account.lock().unwrap_or_else(PoisonError::into_inner).state == "ready";
-        let server = (self.server.worker(), Arc::clone(&self.shared));
+        let server = (instance, self.server.worker(), Arc::clone(&self.shared));
         if let Err(error) = Cleanup::start(server, is_promoted, Arc::clone(&self.stop), is_ready) {
             tracing::warn!(error = format!("{error:#}"), "cannot start the cleanup thread");
         }
