@@ -21,6 +21,9 @@ use crate::codec::Malformed;
 use crate::error::StoreError;
 use crate::keys::Keys;
 
+/// More blocks of one key are searched instead of read one by one.
+const WALKED_BLOCKS_MAX: usize = 8;
+
 /// Most bytes read at once.
 const BYTES_MAX: u64 = 8 << 20;
 
@@ -294,7 +297,8 @@ impl PageFile {
         if block::filter_may_hold(&loaded.filter, block::key_hash(key)) {
             // A key's versions may run over several blocks; the newest are in the last.
             let next = loaded.blocks.partition_point(|block| block.first <= *key);
-            for at in loaded.blocks[..next].iter().rev() {
+            let blocks = self.without_newer(&loaded.blocks[..next], key, read_point, found);
+            for at in blocks.iter().rev() {
                 let entries = self.block_again(at, found.only_memory)?;
                 let from = entries.partition_point(|(k, _)| k < key);
                 let upto = entries.partition_point(|(k, _)| k <= key);
@@ -310,6 +314,28 @@ impl PageFile {
         }
         found.close(deleted);
         Ok(())
+    }
+
+    /// `blocks` without the last ones, if those are many and have only versions of `key` above the read point. A replica
+    /// that is far behind would otherwise read all that has happened to a busy page since.
+    fn without_newer<'a>(
+        &self,
+        blocks: &'a [BlockAt],
+        key: &PageKey,
+        read_point: Lsn,
+        found: &Found,
+    ) -> &'a [BlockAt] {
+        let is_long = blocks.iter().rev().nth(WALKED_BLOCKS_MAX).is_some_and(|at| at.first == *key);
+        if !is_long || read_point >= self.meta.high {
+            return blocks;
+        }
+        // A block that cannot be read is kept, so the walk meets it if it is needed.
+        let is_newer = |at: &BlockAt| {
+            let entries = self.block_again(at, found.only_memory);
+            entries
+                .is_ok_and(|all| all.first().is_some_and(|(_, first)| first.span.end > read_point))
+        };
+        &blocks[..blocks.partition_point(|at| at.first < *key || !is_newer(at))]
     }
 
     /// Announces lookups of keys from `first` to `last`; `None` if they span only one block, or more than `blocks_max`.
