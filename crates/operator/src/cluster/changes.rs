@@ -14,6 +14,8 @@ pub struct Wanted {
     pub instances: usize,
     pub size: Option<Size>,
     pub parameters: Parameters,
+    /// By the number that ends an instance's name.
+    pub instance_parameters: BTreeMap<u32, Parameters>,
     pub auto_pause_seconds: Option<u64>,
     pub write_forwarding: WriteForwarding,
     pub is_stopped: bool,
@@ -56,6 +58,11 @@ impl Wanted {
         changes
     }
 
+    fn parameters_of(&self, instance: &str) -> Parameters {
+        let number = instance.rsplit_once('-').and_then(|(_, number)| number.parse().ok());
+        number.and_then(|number| self.instance_parameters.get(&number)).cloned().unwrap_or_default()
+    }
+
     /// Keeps the writer, then those that work, then the oldest.
     fn scale(
         &self,
@@ -85,6 +92,17 @@ impl Wanted {
                 annotations,
             });
         }
+        for (record, _) in &staying {
+            let wanted = self.parameters_of(&record.name);
+            if record.parameters != wanted {
+                changes.push(ClusterChange::ModifyInstance {
+                    name: record.name.clone(),
+                    tier: None,
+                    parameters: Some(wanted),
+                    annotations: BTreeMap::new(),
+                });
+            }
+        }
         // One that is being removed is waited for, so that the numbers stay small.
         let free = (1..)
             .map(|number| format!("{}-{number}", cluster.name))
@@ -92,6 +110,7 @@ impl Wanted {
         for name in free.take(self.instances.saturating_sub(instances.len())) {
             let annotations = size.iter().map(|size| (WANTED.to_owned(), size.clone())).collect();
             changes.push(ClusterChange::AddInstance(InstanceSpec {
+                parameters: self.parameters_of(&name),
                 name,
                 annotations,
                 ..InstanceSpec::default()
@@ -143,6 +162,23 @@ mod tests {
             json!({ "cluster": cluster, "state": "available", "instances": instances }),
         )
         .unwrap()
+    }
+
+    #[test]
+    fn an_instance_gets_the_parameters_of_its_number_and_loses_them_again() {
+        let own = Parameters::from([("work_mem".to_owned(), "1GB".to_owned())]);
+        let instance_parameters = [(2, own.clone()), (3, own.clone())].into();
+        let wanted = Wanted { instances: 3, instance_parameters, ..Wanted::default() };
+        let mut status = status(&["available"; 2]);
+        status.cluster.instances[0].parameters = own.clone();
+        let given = wanted.changes(&status).into_iter().filter_map(|change| match change {
+            ClusterChange::ModifyInstance { name, parameters, .. } => Some((name, parameters?)),
+            ClusterChange::AddInstance(spec) => Some((spec.name, spec.parameters)),
+            _ => None,
+        });
+        let expected = [("a--b-1", Parameters::new()), ("a--b-2", own.clone()), ("a--b-3", own)];
+        let expected = expected.map(|(name, parameters)| (name.to_owned(), parameters));
+        assert_eq!(BTreeMap::from_iter(given), expected.into());
     }
 
     #[test]

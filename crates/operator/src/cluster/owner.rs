@@ -1,5 +1,6 @@
 //! From a resource to its cluster's record: creates, adopts, changes, releases or deletes it (rules K3, K7).
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -63,7 +64,7 @@ pub struct Owner {
 
 /// The last check of parameters, which is remembered because it runs the server's program.
 struct Trial {
-    given: (EngineVersion, Parameters),
+    given: (EngineVersion, Parameters, BTreeMap<u32, Parameters>),
     outcome: Result<(), Condition>,
     at: Instant,
 }
@@ -312,16 +313,24 @@ impl Owner {
             }
             self.admitted = Some(spec.clone());
         }
-        let given = (engine.clone(), spec.parameters()?);
+        let given = (engine.clone(), spec.parameters()?, spec.instance_parameters()?);
         self.tried.take_if(|earlier| {
             earlier.given != given
                 || earlier.outcome.is_err() && earlier.at.elapsed() > RECHECK_AFTER
         });
+        let check = |field: &str, parameters: &Parameters| {
+            check_parameters(engine, parameters, Unchecked::Refuse)
+                .and_then(|()| admin::engines::of(engine).check_libraries(engine, parameters))
+                .map_err(|why| invalid(field, why))
+        };
         let try_out = || Trial {
             given: given.clone(),
-            outcome: check_parameters(engine, &given.1, Unchecked::Refuse)
-                .and_then(|()| admin::engines::of(engine).check_libraries(engine, &given.1))
-                .map_err(|why| invalid("parameters", why)),
+            outcome: check("parameters", &given.1).and_then(|()| {
+                let mut all = given.2.iter();
+                all.try_for_each(|(number, own)| {
+                    check(&format!("instanceParameters.{number}"), own)
+                })
+            }),
             at: Instant::now(),
         };
         self.tried.get_or_insert_with(try_out).outcome.clone()?;
@@ -337,6 +346,7 @@ impl Owner {
             instances: spec.instances,
             size,
             parameters: given.1,
+            instance_parameters: given.2,
             auto_pause_seconds: spec::seconds("autoPause", spec.auto_pause.as_ref())?,
             write_forwarding: WriteForwarding { local: spec.write_forwarding, global: false },
             is_stopped: spec.stopped,

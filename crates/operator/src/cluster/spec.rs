@@ -23,6 +23,8 @@ pub struct Spec {
     pub router_resources: Option<Value>,
     pub cache_size: Value,
     pub parameters: BTreeMap<String, Value>,
+    /// By the number that ends an instance's name.
+    pub instance_parameters: BTreeMap<String, BTreeMap<String, Value>>,
     pub user: Option<String>,
     pub database: Option<String>,
     pub password_secret: Option<SecretKey>,
@@ -98,6 +100,13 @@ fn scalar(field: &str, value: &Value) -> Result<String, Condition> {
     }
 }
 
+fn parameters(field: &str, given: &BTreeMap<String, Value>) -> Result<Parameters, Condition> {
+    let parse = |(name, value): (&String, &Value)| {
+        Ok((name.to_ascii_lowercase(), scalar(&format!("{field}.{name}"), value)?))
+    };
+    given.iter().map(parse).collect()
+}
+
 fn bytes(field: &str, value: &Value) -> Result<Option<u64>, Condition> {
     if value.is_null() {
         return Ok(None);
@@ -141,12 +150,18 @@ impl Spec {
     }
 
     pub fn parameters(&self) -> Result<Parameters, Condition> {
-        self.parameters
-            .iter()
-            .map(|(name, value)| {
-                Ok((name.to_ascii_lowercase(), scalar(&format!("parameters.{name}"), value)?))
-            })
-            .collect()
+        parameters("parameters", &self.parameters)
+    }
+
+    pub fn instance_parameters(&self) -> Result<BTreeMap<u32, Parameters>, Condition> {
+        let parse = |(key, given): (&String, _)| {
+            let field = format!("instanceParameters.{key}");
+            let number =
+                key.parse::<u32>().ok().filter(|number| *number > 0 && number.to_string() == *key);
+            let why = "expected the number at the end of an instance's name, such as \"3\"";
+            Ok((number.ok_or_else(|| invalid(&field, why))?, parameters(&field, given)?))
+        };
+        self.instance_parameters.iter().map(parse).collect()
     }
 
     pub fn cache_bytes(&self) -> Result<Option<u64>, Condition> {

@@ -61,6 +61,14 @@ spec:
                   type: object
                   maxProperties: 500
                   additionalProperties: {x-kubernetes-preserve-unknown-fields: true}
+                instanceParameters:
+                  description: Settings of single instances, which override `parameters`. Each key is the number at the end of an instance's name, such as "3".
+                  type: object
+                  maxProperties: 32
+                  additionalProperties:
+                    type: object
+                    maxProperties: 500
+                    additionalProperties: {x-kubernetes-preserve-unknown-fields: true}
                 user:
                   description: The administrator in the Secret NAME-app. By default postgres or root, or the source's. Fixed at creation.
                   type: string

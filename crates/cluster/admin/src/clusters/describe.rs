@@ -26,6 +26,7 @@ pub fn describe(ClusterStatus { cluster, state, problem, instances }: &ClusterSt
             "address": record.listener.address,
             "dns_name": cluster.instance_dns_name(record),
             "tier": record.tier,
+            "parameters": record.parameters,
             "class": class_of(record),
             "size": Size::of(record),
             "lag_ms": status.lag_ms,

@@ -3,6 +3,7 @@
 mod delete;
 mod describe;
 mod effect;
+mod instance_parameters;
 mod requests;
 mod wait;
 
@@ -12,6 +13,7 @@ pub use crate::cluster_settings::{
 pub use delete::delete_with_backup;
 pub use describe::describe;
 pub use effect::wait_for_effect;
+pub use instance_parameters::{InstanceChange, checked_parameters};
 pub use requests::{
     CreateOptions, ModifyOptions, Requested, Settings, create, free_names, instance_spec, modify,
 };

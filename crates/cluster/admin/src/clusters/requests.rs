@@ -22,7 +22,7 @@ use crate::global::unreachable_region;
 use crate::volumes::lookup;
 
 /// A change of parameters is given up when other changes have come first so many times.
-const CONFLICTS_MAX: usize = 16;
+pub(super) const CONFLICTS_MAX: usize = 16;
 
 /// What can be set at creation and changed later. It has no `Debug`, as it holds a password.
 #[derive(Clone, Default)]

@@ -72,7 +72,7 @@ Without --delete-backup, the backup stays until `sixfold backup delete`.")]
     /// Add an instance; it becomes a replica if there is a writer.
     #[command(after_help = "Examples:
   sixfold cluster add-instance orders
-  sixfold cluster add-instance orders reports --az c --tier 15")]
+  sixfold cluster add-instance orders reports --az c --tier 15 --set max_standby_streaming_delay=-1")]
     AddInstance {
         #[command(flatten)]
         target: Target,
@@ -88,6 +88,23 @@ Without --delete-backup, the backup stays until `sixfold backup delete`.")]
         /// Its class, such as db.r6g.large [default: that of the cluster's first instance].
         #[arg(long)]
         class: Option<String>,
+        /// Set a parameter on this instance, overriding the cluster's; may be repeated.
+        #[arg(long, value_name = "NAME=VALUE", value_parser = name_value)]
+        set: Vec<(String, String)>,
+    },
+    /// Change the parameters of one instance, which override the cluster's.
+    #[command(after_help = "Examples:
+  sixfold cluster modify-instance orders reports --set sixfold.replica_hold_time=12h
+  sixfold cluster modify-instance orders reports --unset sixfold.replica_hold_time")]
+    ModifyInstance {
+        #[command(flatten)]
+        instance: InstanceArgs,
+        /// Set a parameter; may be repeated.
+        #[arg(long, value_name = "NAME=VALUE", value_parser = name_value, required_unless_present = "unset")]
+        set: Vec<(String, String)>,
+        /// Remove one of its own parameters; may be repeated.
+        #[arg(long, value_name = "NAME")]
+        unset: Vec<String>,
     },
     /// Remove an instance; if it is the writer, a replica is promoted.
     #[command(after_help = "Example:

@@ -5,7 +5,7 @@ mod print;
 mod settings;
 
 use admin::Terminal;
-use admin::clusters::{self, free_names};
+use admin::clusters::{self, InstanceChange, free_names};
 use args::{ClusterCommand, EndpointArgs, InstanceArgs, Target};
 use registry::sizes::{Size, class_of};
 use registry::{Client, ClusterChange, ClusterStatus, EndpointTarget, InstanceSpec};
@@ -49,18 +49,31 @@ pub(crate) fn run(command: ClusterCommand) -> anyhow::Result<()> {
             }
             Ok(())
         }
-        ClusterCommand::AddInstance { target, instance, az, tier, class } => {
+        ClusterCommand::AddInstance { target, instance, az, tier, class, set } => {
             let name = match instance {
                 Some(name) => name,
                 None => free_names(&connect(&target.of.list)?, &target.of.name, 1)?.concat(),
             };
-            let others = connect(&target.of.list)?.cluster(&target.of.name)?.cluster.instances;
+            let cluster = connect(&target.of.list)?.cluster(&target.of.name)?.cluster;
+            let parameters = clusters::checked_parameters(&cluster, &set, &Terminal)?;
+            let others = cluster.instances;
             let class = class
                 .as_deref()
                 .or(others.first().filter(|first| Size::of(first).is_some()).map(class_of));
-            let spec =
-                InstanceSpec { zone: az, tier, ..clusters::instance_spec(name.clone(), class)? };
+            let spec = InstanceSpec {
+                zone: az,
+                tier,
+                parameters,
+                ..clusters::instance_spec(name.clone(), class)?
+            };
             change(&target, ClusterChange::AddInstance(spec), Some(&name))
+        }
+        ClusterCommand::ModifyInstance { instance: InstanceArgs { target, part }, set, unset } => {
+            let (control, names) = (connect(&target.of.list)?, (&*target.of.name, &*part));
+            let change = InstanceChange::request(&control, names, (&set, &unset), &Terminal)?;
+            let status =
+                if target.no_wait { change.status } else { change.wait(&control, &Terminal)? };
+            print::cluster(&control, &status, None, target.of.list.json)
         }
         ClusterCommand::RemoveInstance(InstanceArgs { target, part }) => {
             change(&target, ClusterChange::RemoveInstance(part.clone()), Some(&part))

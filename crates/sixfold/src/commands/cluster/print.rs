@@ -69,6 +69,10 @@ pub(super) fn cluster(
     facts.extend(own.map(|period| format!("backup kept for {}", input::duration::format(period))));
     let mut out = format!("cluster {}: {}\n", cluster.name, facts.join(", "));
     out.extend(cluster.parameters.iter().map(|(name, value)| format!("  {name} = {value}\n")));
+    for instance in &cluster.instances {
+        let line = |(name, value)| format!("  {name} = {value} (on {})\n", instance.name);
+        out.extend(instance.parameters.iter().map(line));
+    }
     let mut rows = vec![row(["endpoint", "addresses"])];
     rows.extend(cluster.endpoints.iter().map(|it| row([&it.name, &shown(cluster, it)])));
     table(&mut out, &rows);

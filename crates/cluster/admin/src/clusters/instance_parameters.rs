@@ -1,0 +1,108 @@
+//! Changes the parameters of one instance, which override its cluster's.
+
+use anyhow::{Context as _, bail, ensure};
+use registry::{
+    Client, ClusterChange, ClusterStatus, DbCluster, DbState, Parameters, ParametersReport,
+    ProblemCode,
+};
+
+use super::requests::CONFLICTS_MAX;
+use super::wait::wait;
+use crate::Progress;
+use crate::cluster_settings::{Unchecked, check_parameters};
+
+/// These parameters, if an instance of the cluster could start with them.
+#[doc(hidden)]
+pub fn checked_parameters(
+    cluster: &DbCluster,
+    given: &[(String, String)],
+    progress: &dyn Progress,
+) -> anyhow::Result<Parameters> {
+    let all = given.iter().map(|(name, value)| (name.to_ascii_lowercase(), value.clone()));
+    let all: Parameters = all.collect();
+    check_parameters(&cluster.engine, &all, Unchecked::Warn(progress))?;
+    Ok(all)
+}
+
+/// A change of one instance's parameters that is stored.
+#[doc(hidden)]
+#[derive(Debug)]
+pub struct InstanceChange {
+    /// The cluster.
+    pub status: ClusterStatus,
+    instance: String,
+    set: Parameters,
+    previous: Parameters,
+}
+
+fn replacement(instance: &str, parameters: Parameters) -> Vec<ClusterChange> {
+    let (name, parameters) = (instance.to_owned(), Some(parameters));
+    let annotations = std::collections::BTreeMap::new();
+    vec![ClusterChange::ModifyInstance { name, tier: None, parameters, annotations }]
+}
+
+impl InstanceChange {
+    /// Checks the parameters and requests the change, without undoing what a parameter group changes meanwhile.
+    pub fn request(
+        control: &Client,
+        (name, instance): (&str, &str),
+        (set, unset): (&[(String, String)], &[String]),
+        progress: &dyn Progress,
+    ) -> anyhow::Result<InstanceChange> {
+        let set = checked_parameters(&control.cluster(name)?.cluster, set, progress)?;
+        for _ in 0..CONFLICTS_MAX {
+            let cluster = control.cluster(name)?.cluster;
+            let record = cluster.instance(instance).with_context(|| {
+                format!(
+                    "cluster {name} has no instance {instance}; see `sixfold cluster show {name}`"
+                )
+            })?;
+            let (previous, mut all) = (record.parameters.clone(), record.parameters.clone());
+            for unset in unset {
+                let count = all.len();
+                all.retain(|own, _| !own.eq_ignore_ascii_case(unset));
+                ensure!(
+                    all.len() < count,
+                    "instance {instance} has no parameter {unset} of its own; `sixfold cluster modify` removes the cluster's"
+                );
+            }
+            all.extend(set.clone());
+            let instance = record.name.clone();
+            let changes = replacement(&instance, all);
+            match control.change_cluster_at(name, Some(cluster.version), changes) {
+                Err(error) if error.code() == Some(ProblemCode::Changed) => {}
+                outcome => return Ok(InstanceChange { status: outcome?, instance, set, previous }),
+            }
+        }
+        bail!("cluster {name} keeps changing; try again")
+    }
+
+    /// Waits until the instance has the parameters in force, or needs a reboot for them. If its server refuses or
+    /// overrides one, all of them are taken back.
+    pub fn wait(self, control: &Client, progress: &dyn Progress) -> anyhow::Result<ClusterStatus> {
+        let InstanceChange { status, instance, set, previous } = self;
+        let own =
+            |status: &ClusterStatus| Some(status.cluster.instance(&instance)?.parameters.clone());
+        let stored = own(&status);
+        let status =
+            wait(control, status, None, progress)?.context("the cluster has been deleted")?;
+        let seen = status.instances.iter().find(|seen| seen.name == instance);
+        let seen = seen.with_context(|| format!("instance {instance} has been removed"))?;
+        let Some(problem) = seen.problem.as_deref() else { return Ok(status) };
+        let has_none =
+            seen.state == DbState::Available && problem.starts_with(ParametersReport::NONE_APPLIED);
+        if !has_none && !set.keys().any(|name| ParametersReport::names(problem, name)) {
+            progress.say(&format!("warning: instance {instance}: {problem}"));
+            return Ok(status);
+        }
+        let (name, version) = (&status.cluster.name, Some(status.cluster.version));
+        let is_undone = own(&status) == stored
+            && control.change_cluster_at(name, version, replacement(&instance, previous)).is_ok();
+        ensure!(
+            is_undone,
+            "instance {instance}: {problem}\nIt keeps the value; remove it with --unset"
+        );
+        wait(control, control.cluster(name)?, None, progress)?;
+        bail!("instance {instance}: {problem}\nIts parameters are unchanged")
+    }
+}
