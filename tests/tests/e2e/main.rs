@@ -59,6 +59,7 @@ mod prewarm;
 mod rds_api;
 mod refusals;
 mod replicas;
+mod reports;
 mod restart;
 mod restored_pages;
 mod rewind;

@@ -24,6 +24,9 @@ pub struct NodeReport {
     /// is built around an engine that does not say; such a node may be given any volume.
     #[serde(default)]
     pub engines: Option<Vec<EngineVersion>>,
+    /// The free space on its disk. Absent up to 0.3.0, and before its store is open.
+    #[serde(default)]
+    pub free_bytes: Option<u64>,
     /// The pages that it cannot build. Absent from 0.3.0 and earlier.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub unbuildable: Vec<crate::UnbuildablePages>,
@@ -33,7 +36,7 @@ impl NodeReport {
     /// The heartbeat of a node that can replay these.
     #[must_use]
     pub fn new(heartbeat: NodeHeartbeat, engines: Vec<EngineVersion>) -> NodeReport {
-        NodeReport { heartbeat, engines: Some(engines), unbuildable: Vec::new() }
+        NodeReport { heartbeat, engines: Some(engines), free_bytes: None, unbuildable: Vec::new() }
     }
 }
 

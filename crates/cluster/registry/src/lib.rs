@@ -5,7 +5,7 @@
 //! readers ignore what they do not know.
 //!
 //! Reading order: [`text`] (how identities become JSON); one module per resource: `nodes`, `engine_reports`, `groups`, `volumes`,
-//! `engine`, `instances`, `failover`, `metadata`, `encryption`, `endpoints`, `status`, `backup`, `backup_history`, `backup_mail`, `rewind`, `seed`, `check` (served by the nodes themselves),
+//! `engine`, `instances`, `replay`, `failover`, `metadata`, `encryption`, `endpoints`, `status`, `backup`, `backup_history`, `backup_mail`, `rewind`, `seed`, `check` (served by the nodes themselves),
 //! `clusters`, `hosts`, `host_marks`, `documents`, `domain`, `dns_names`, `health`, `activation`; [`error`] (what a caller
 //! does next), [`client`].
 
@@ -44,6 +44,7 @@ pub mod kubernetes;
 pub mod local_names;
 mod metadata;
 mod nodes;
+mod replay;
 mod rewind;
 mod seed;
 #[doc(hidden)]
@@ -80,6 +81,7 @@ pub use idle::IdleVolume;
 pub use instances::*;
 pub use metadata::*;
 pub use nodes::*;
+pub use replay::*;
 pub use rewind::*;
 pub use seed::*;
 pub use status::*;

@@ -22,8 +22,11 @@ pub const FRAME_BYTES_MAX: usize = 72 << 20;
 pub const GROUP_BYTES_DEFAULT: u64 = 10 << 30;
 /// Smallest such number: below it a group could not hold what a new database begins with.
 pub const GROUP_BYTES_MIN: u64 = 1 << 20;
-/// Log that a replica may be behind its writer before it holds no versions of pages back any more, bytes.
+/// Log that a replica may be behind its writer and keep its page versions, unless it has limits of its own, bytes.
 pub const REPLICA_BEHIND_BYTES_MAX: u64 = 1 << 30;
+/// Log that a replica may have left to replay when it is promoted with its running server, bytes.
+#[doc(hidden)]
+pub const REPLICA_PROMOTION_BYTES_MAX: u64 = 256 << 20;
 /// Bytes that the writer may run ahead of the durable point before it waits (back-pressure). Storage nodes cannot
 /// flush them, so twice as much (a slot holds a copy) must fit into a node's smallest memory budget.
 pub const WRITER_LEAD_BYTES_MAX: u64 = 16 << 20;

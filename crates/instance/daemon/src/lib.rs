@@ -21,6 +21,8 @@ pub use process::health::HangDetector;
 pub use process::imports::imports_of;
 pub use process::{directory, signals};
 pub use replica::heartbeat::{HeartbeatThread, Position, ReplicaHeartbeat};
+#[doc(hidden)]
+pub use replica::hold::Observation;
 pub use replica::relay;
 pub use roles::{region, rewind, role};
 pub use writer::allocator::ExtentAllocator;

@@ -24,13 +24,15 @@ pub enum Step {
     Reboot(usize),
 }
 
-/// The replica to hand over to.
+/// The replica to hand over to. One that is seconds behind comes last.
 pub fn successor(members: &[Member]) -> Option<usize> {
     let able = members
         .iter()
         .enumerate()
         .filter(|(_, member)| member.is_available && !member.is_writer && !member.is_leaving);
-    able.min_by_key(|(_, member)| (member.is_outdated, member.rank)).map(|(at, _)| at)
+    let is_behind = |member: &Member| member.rank.1 >= Some(registry::BEHIND_MS);
+    able.min_by_key(|(_, member)| (is_behind(member), member.is_outdated, member.rank))
+        .map(|(at, _)| at)
 }
 
 /// `may_update` is false while storage has yet to get a new image.
@@ -110,6 +112,13 @@ mod tests {
         assert_eq!(steps(all.clone()), []);
         all[2].is_leaving = false;
         assert_eq!(steps(all), [Promote(2)]);
+    }
+
+    #[test]
+    fn a_replica_that_is_behind_is_passed_over_whatever_its_tier() {
+        let mut all = members(3, &Member { rank: (1, Some(2)), ..Member::default() });
+        all[1].rank = (0, Some(60_000));
+        assert_eq!((successor(&all), successor(&all[..2])), (Some(2), Some(1)));
     }
 
     #[test]

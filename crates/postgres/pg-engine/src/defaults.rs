@@ -16,7 +16,23 @@ const QUERY: &str = "SELECT json_agg(ARRAY[lower(name), boot_val, concat('(' || 
     FROM pg_settings WHERE context <> 'internal'\n";
 
 /// In the columns of [`QUERY`].
-const ADDED: [[&str; 6]; 2] = [
+const ADDED: [[&str; 6]; 4] = [
+    [
+        "sixfold.replica_hold_time",
+        "21600",
+        "(s) How far queries may keep a replica behind its writer.",
+        "integer",
+        "1-604800",
+        "sighup",
+    ],
+    [
+        "sixfold.replica_hold_percent",
+        "25",
+        "The share of a storage node's free space that a replica may take by being behind.",
+        "integer",
+        "0-90",
+        "sighup",
+    ],
     [
         "rds.force_ssl",
         "0",

@@ -18,9 +18,11 @@ use crate::managed::{connect, hand_over_parameters};
 const WITHIN: Duration = Duration::from_secs(10);
 const POLL_EVERY: Duration = Duration::from_millis(10);
 
-/// A server that release 0.2.0 has started would take RDS's parameters, and ignore them.
-const NEED_RESTART: &str = "select lower(name) from pg_settings where context in ('postmaster', 'internal')
-    union (values ('rds.force_ssl'), ('rds.logical_replication') except select name from pg_settings)";
+/// A server that an earlier release has started would take the preload library's newer parameters, and ignore them.
+const NEED_RESTART: &str =
+    "select lower(name) from pg_settings where context in ('postmaster', 'internal')
+    union (values ('rds.force_ssl'), ('rds.logical_replication'), ('sixfold.replica_hold_time'),
+        ('sixfold.replica_hold_percent') except select name from pg_settings)";
 pub(crate) const LOCKED_OUT: &str = "rds.force_ssl admits no client while ssl is off";
 const ADMITS_NOBODY: &str = "select from pg_settings
     where name = 'rds.force_ssl' and setting = 'on' and current_setting('ssl') = 'off'";

@@ -7,6 +7,9 @@
 //! answer,  48 bytes: errno u64 (0 = done), 5 x u64 as the command defines them
 //! ```
 
+#[doc(hidden)]
+pub mod hold;
+
 use crate::{Instance, socket, sys};
 
 /// Prefix of the logical messages that [`Command::Emit`] writes.

@@ -7,6 +7,8 @@
 mod abi;
 mod hook;
 
+pub mod hold;
+
 use std::ffi::c_void;
 use std::sync::atomic::{AtomicPtr, Ordering::SeqCst};
 

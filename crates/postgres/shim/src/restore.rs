@@ -32,6 +32,7 @@ unsafe fn run(command: *const c_char) -> c_int {
         // SAFETY: the caller's promise about `command`.
         let text = unsafe { CStr::from_ptr(command) };
         if let Some(request) = wanted(text.to_bytes()) {
+            crate::replay::hold::before_restore();
             return match process::quietly(|| driver::tell(&request)) {
                 Ok(()) => 0,
                 Err(_errno) => NOT_THERE,

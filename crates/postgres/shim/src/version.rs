@@ -19,11 +19,12 @@ pub struct BackendTypes {
     pub first_auxiliary: Option<c_int>,
 }
 
-/// `GUC_NO_RESET_ALL`, `GUC_CUSTOM_PLACEHOLDER` and `GUC_SUPERUSER_ONLY`.
+/// `GUC_NO_RESET_ALL`, `GUC_CUSTOM_PLACEHOLDER`, `GUC_SUPERUSER_ONLY` and `GUC_UNIT_S`.
 pub struct SettingFlags {
     pub no_reset_all: c_int,
     pub placeholder: c_int,
     pub superuser_only: c_int,
+    pub in_seconds: c_int,
 }
 
 /// How a new backend learns whether the postmaster takes connections.

@@ -92,6 +92,7 @@ pub(crate) fn run(
         let heartbeat = NodeHeartbeat { node: now, summary, encryption };
         let mut report = NodeReport::new(heartbeat, engines.to_vec());
         report.unbuildable.clone_from(&env::lock(&shared.unbuildable));
+        report.free_bytes = shared.store.free_bytes();
         match client.report_node(&report) {
             Ok(registered) => {
                 taken = true;

@@ -65,6 +65,8 @@ pub struct VolumeState {
     shipped: AtomicU64,
     /// The lowest position as of which a replica may still read.
     hold: AtomicU64,
+    /// The durable point when that was last set.
+    hold_set_at: AtomicU64,
     /// When the epoch was confirmed last.
     lease: Mutex<Lease>,
     unanswered: AtomicBool,
@@ -90,6 +92,7 @@ impl VolumeState {
             epoch,
             shipped: AtomicU64::new(0),
             hold: AtomicU64::new(u64::MAX),
+            hold_set_at: AtomicU64::new(positions.vdl.end.0),
             lease: Mutex::default(),
             unanswered: AtomicBool::new(false),
             is_tailed: AtomicBool::new(false),
@@ -132,6 +135,14 @@ impl VolumeState {
     /// Notes what the replicas hold back.
     pub fn set_hold(&self, hold: Option<Lsn>) {
         self.hold.store(hold.unwrap_or(Lsn::MAX).0, Ordering::Relaxed);
+        self.hold_set_at.store(self.vdl().end.0, Ordering::Relaxed);
+    }
+
+    /// Bytes of log that have become durable since [`VolumeState::set_hold`].
+    #[doc(hidden)]
+    #[must_use]
+    pub fn log_since_hold_was_set(&self) -> u64 {
+        self.vdl().end.0.saturating_sub(self.hold_set_at.load(Ordering::Relaxed))
     }
 
     /// Has the log tell the nodes its durable point within 10 ms of going quiet, for readers that follow it there.

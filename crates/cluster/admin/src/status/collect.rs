@@ -53,7 +53,18 @@ pub fn of_deployment(control: &Client, volume: &str) -> anyhow::Result<Report> {
     let of_it = status.instances.iter().filter(|told| Some(told.heartbeat.volume) == asked);
     let instances = of_it.map(instance_line).collect();
     let report = assemble(Some(&status), &answers, volume, processes, instances);
-    Ok(with_health(report, &control.health()?, &answers))
+    Ok(with_health(with_replicas(report, &control.replicas()?), &control.health()?, &answers))
+}
+
+/// Adds what the replicas report of their replay.
+pub(super) fn with_replicas(mut report: Report, replicas: &[registry::ReplicaHealth]) -> Report {
+    for line in report.instances.iter_mut().filter(|line| line.daemon_pid.is_some()) {
+        if let Some(replica) = replicas.iter().find(|replica| replica.name == line.name) {
+            line.hold.clone_from(&replica.report.hold);
+            line.waiting_for.clone_from(&replica.report.obstacle);
+        }
+    }
+    report
 }
 
 /// Adds what the control plane has observed of the nodes' starts and the volume's writes.
@@ -118,6 +129,8 @@ pub(super) fn instance_line(info: &InstanceInfo) -> Instance {
         lag_ms: beat.lag_ms,
         state: if alive { beat.state.clone() } else { "down".to_owned() },
         shipped_bytes_per_copy: beat.shipped_bytes_per_copy,
+        hold: None,
+        waiting_for: None,
     }
 }
 

@@ -6,7 +6,7 @@ use registry::{Client, InstanceInfo, NodeInfo};
 use system::processes::Process;
 use types::ClusterId;
 
-use super::collect::{assemble, instance_line, with_health};
+use super::collect::{assemble, instance_line, with_health, with_replicas};
 use super::report::{Endpoints, Instance, ProcessLine, Report};
 use crate::nodes::{Answers, ask_at};
 
@@ -89,7 +89,10 @@ pub fn of_supervised(own: &Supervised, volume: &str) -> Report {
     // Without a control plane, what the nodes hold is taken for the supervisor's volume, and for no other.
     let answers = if status.is_some() || volume == own.volume { answers } else { Answers::new() };
     let report = assemble(status.as_ref(), &answers, volume, processes.collect(), instances);
-    let health = status.and(own.control.as_ref()).and_then(|control| control.health().ok());
+    let control = status.and(own.control.as_ref());
+    let replicas = control.and_then(|control| control.replicas().ok());
+    let report = with_replicas(report, &replicas.unwrap_or_default());
+    let health = control.and_then(|control| control.health().ok());
     with_health(Report { endpoints, ..report }, &health.unwrap_or_default(), &answers)
 }
 

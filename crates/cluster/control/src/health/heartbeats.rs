@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use registry::{Order, WriterHeard};
+use registry::{Hold, Order, ReplayReport, WriterHeard};
 use types::{NodeId, VolumeId};
 
 use crate::store::state::{GroupRecord, VolumeRecord};
@@ -48,6 +48,8 @@ pub(crate) struct Heartbeats {
     /// For how long this process has listened, and [`BEFORE`].
     now: Duration,
     instances: BTreeMap<String, Duration>,
+    /// What came with each replica's last heartbeat.
+    replays: BTreeMap<String, ReplayReport>,
     nodes: BTreeMap<NodeId, Told>,
     /// Who was last told to take over which volume.
     ordered: BTreeMap<VolumeId, (String, u64, Duration)>,
@@ -119,6 +121,7 @@ impl Heartbeats {
             looked: now,
             now: BEFORE,
             instances: BTreeMap::new(),
+            replays: BTreeMap::new(),
             nodes: BTreeMap::new(),
             ordered: BTreeMap::new(),
             opened: BTreeMap::new(),
@@ -141,6 +144,24 @@ impl Heartbeats {
     /// An instance has spoken.
     pub(crate) fn heard(&mut self, instance: &str) {
         self.instances.insert(instance.to_owned(), self.now);
+    }
+
+    /// Takes what came with an instance's heartbeat.
+    pub(crate) fn note_replay(&mut self, instance: &str, replay: Option<ReplayReport>) {
+        match replay {
+            Some(replay) => self.replays.insert(instance.to_owned(), replay),
+            None => self.replays.remove(instance),
+        };
+    }
+
+    /// What a replica last reported of its replay.
+    pub(crate) fn replay(&self, instance: &str) -> Option<&ReplayReport> {
+        self.replays.get(instance)
+    }
+
+    /// The hold in that report.
+    pub(crate) fn hold(&self, instance: &str) -> Option<&Hold> {
+        self.replay(instance)?.hold.as_ref()
     }
 
     /// A volume has a new epoch, of which no node can have heard yet.

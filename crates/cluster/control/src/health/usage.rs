@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
-use registry::{Holder, InstanceHeartbeat, InstanceState, SegmentUse, VolumeUse};
+use registry::{Holder, InstanceHeartbeat, InstanceState, NodeSpace, SegmentUse, VolumeUse};
 use telemetry::Metrics;
 use types::{NodeId, VolumeId};
 
@@ -27,6 +27,10 @@ pub(crate) struct OpenBy {
 pub(crate) struct Accounts {
     started: Instant,
     held: BTreeMap<NodeId, Vec<SegmentUse>>,
+    /// The bytes of each volume in `held`.
+    stored: BTreeMap<NodeId, BTreeMap<VolumeId, u64>>,
+    /// Of the nodes that report it.
+    free: BTreeMap<NodeId, u64>,
     /// When each volume was last opened: its writer's first heartbeat may still be on its way.
     opened: BTreeMap<VolumeId, (String, Instant)>,
 }
@@ -37,7 +41,8 @@ pub(crate) fn milliseconds(duration: Duration) -> u64 {
 
 impl Accounts {
     pub(crate) fn new() -> Accounts {
-        Accounts { started: Instant::now(), held: BTreeMap::new(), opened: BTreeMap::new() }
+        let (held, stored, free, opened) = Default::default();
+        Accounts { started: Instant::now(), held, stored, free, opened }
     }
 
     /// How long until a writer that runs has certainly been heard.
@@ -46,7 +51,28 @@ impl Accounts {
     }
 
     pub(crate) fn note_held(&mut self, node: NodeId, holds: &[SegmentUse]) {
+        let mut stored = BTreeMap::new();
+        for segment in holds {
+            let sum: &mut u64 = stored.entry(segment.volume).or_default();
+            *sum = sum.saturating_add(segment.file_bytes).saturating_add(segment.log_bytes);
+        }
+        self.stored.insert(node, stored);
         self.held.insert(node, holds.to_vec());
+    }
+
+    pub(crate) fn note_free(&mut self, node: NodeId, bytes: Option<u64>) {
+        match bytes {
+            Some(bytes) => self.free.insert(node, bytes),
+            None => self.free.remove(&node),
+        };
+    }
+
+    /// The volume's bytes on each of its nodes that reports its free space.
+    pub(crate) fn space(&self, volume: VolumeId) -> impl Iterator<Item = NodeSpace> {
+        self.free.iter().filter_map(move |(&node, &free_bytes)| {
+            let stored_bytes = *self.stored.get(&node)?.get(&volume)?;
+            Some(NodeSpace { node, stored_bytes, free_bytes })
+        })
     }
 
     /// Whether the node has listed its segments in this term.

@@ -41,6 +41,7 @@ pub(crate) const RULES: &[Rule] = &[
     Rule::new("GET /hosts/{name}/routes", &[Router]),
     Rule::new("POST /hosts/{name}/activity", &[Router]).routine(),
     Rule::new("GET /status", &[Operator]),
+    Rule::new("GET /replicas", &[Operator]),
     Rule::new("GET /idle-volumes", &[Operator, Node]),
     Rule::new("GET /forwarders/{name}", &[Operator]),
     Rule::new("GET /backup", &[Operator, Node]),

@@ -9,9 +9,9 @@ use axum::response::Response;
 use axum::routing::{get, post};
 use axum::{Extension, Router, middleware};
 use registry::{
-    AddGroup, CreateVolume, DeleteVolume, HeartbeatAnswer, InstanceHeartbeat, LimitVolume,
-    NodeReport, OpenVolume, Order, Problem, ProblemCode, Rescue, SetDuty, SwitchOver, WithEngine,
-    WriterReady,
+    AddGroup, AnswerWithSpace, CreateVolume, DeleteVolume, HeartbeatAnswer, HeartbeatWithReplay,
+    InstanceHeartbeat, LimitVolume, NodeReport, OpenVolume, Order, Problem, ProblemCode, Rescue,
+    SetDuty, SwitchOver, WithEngine, WriterReady,
 };
 use serde::Deserialize;
 use telemetry::{Caller, JsonBody};
@@ -57,6 +57,7 @@ pub(crate) fn routes(service: Arc<Service>) -> Router {
         .route("/volumes/{id}/restored", post(restored))
         .route("/volumes/{id}/rewind", post(rewind))
         .route("/volumes/{id}/suspend", post(suspend))
+        .route("/replicas", get(replicas))
         .route("/idle-volumes", get(idle_volumes))
         .route("/volumes/{id}/activation", get(activation).post(report_activation))
         .route("/volumes/{id}/activate", post(request_activation))
@@ -76,6 +77,10 @@ pub(crate) fn routes(service: Arc<Service>) -> Router {
             access::check,
         ))
         .with_state(service)
+}
+
+async fn replicas(State(service): Shared) -> Response {
+    perform(service, |service| Ok(service.replicas())).await
 }
 
 async fn idle_volumes(State(service): Shared) -> Response {
@@ -229,12 +234,14 @@ async fn switch(
 }
 
 /// An answer without an order waits for one, or for another writer, as long as the instance wants it to.
-async fn heartbeat(State(service): Shared, body: Body<InstanceHeartbeat>) -> Response {
-    let Ok(JsonBody(beat)) = body else { return with_body(service, body, |_, _| Ok(())).await };
+async fn heartbeat(State(service): Shared, body: Body<HeartbeatWithReplay>) -> Response {
+    let Ok(JsonBody(report)) = body else { return with_body(service, body, |_, _| Ok(())).await };
+    let HeartbeatWithReplay { heartbeat: beat, replay } = report;
+    let wants_space = replay.is_some();
     let mut stirred = service.stirred();
     let until = Instant::now() + Duration::from_millis(beat.wait_ms.min(ANSWER_WAITS_MAX_MS));
     let (volume, name) = (beat.volume, beat.name.clone());
-    let mut answer = blocking(&service, move |service| service.heartbeat(beat)).await;
+    let mut answer = blocking(&service, move |service| service.heartbeat_with(beat, replay)).await;
     let first = gist(&answer);
     while first.as_ref().is_some_and(|(order, ..)| order.is_none())
         && gist(&answer) == first
@@ -246,7 +253,8 @@ async fn heartbeat(State(service): Shared, body: Body<InstanceHeartbeat>) -> Res
     }
     let with_role = move |service: &Service| {
         let region = service.region_role(volume);
-        answer.map(|answer| registry::AnswerWithRole { answer, region })
+        let answer = registry::AnswerWithRole { answer: answer?, region };
+        Ok(AnswerWithSpace { answer, space: wants_space.then(|| service.volume_space(volume)) })
     };
     respond(&service, spawn(&service, with_role).await)
 }

@@ -1,4 +1,4 @@
-//! Who writes next, and who is told to do what about it. Pure (rules C24 to C27, C30).
+//! Who writes next, and who is told to do what about it. Pure (rules C24 to C27, C30, C132).
 //!
 //! ```text
 //!   the writer works                      nothing to do
@@ -15,13 +15,14 @@ use std::cmp::Reverse;
 use std::time::Duration;
 
 use registry::{
-    InstanceHeartbeat, InstanceRole, InstanceState, Order, Problem, ProblemCode, SwitchBegun,
+    Hold, InstanceHeartbeat, InstanceRole, InstanceState, Order, Problem, ProblemCode, SwitchBegun,
     SwitchOver,
 };
-use types::Lsn;
+use types::{Lsn, REPLICA_PROMOTION_BYTES_MAX};
 
 use crate::error::problem;
 use crate::health::heartbeats::{DataPath, Heartbeats, Ordered};
+use crate::policy::holds;
 use crate::store::state::{Change, SwitchRecord, VolumeRecord};
 
 /// A writer that this process has not heard for so long is lost if the nodes have not either. Above the lease after
@@ -38,14 +39,14 @@ const DEAD_AFTER: Duration = Duration::from_millis(500);
 const AWAY_AFTER: Duration = Duration::from_millis(1_500);
 /// Somebody else is told when an order was not begun for so long.
 const ORDER_PATIENCE: Duration = Duration::from_secs(3);
-/// What a replica may have to replay when it is to take over from a writer that works.
-const BEHIND_BYTES_MAX: u64 = 256 << 20;
 
 /// An instance as it was last heard.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Seen<'a> {
     pub beat: &'a InstanceHeartbeat,
     pub silent: Duration,
+    /// A replica's, if it reports one.
+    pub hold: Option<&'a Hold>,
 }
 
 /// One volume at one moment.
@@ -99,6 +100,10 @@ impl Seen<'_> {
         self.is_here() && (self.follows() || self.is_free())
     }
 
+    fn is_behind(&self) -> bool {
+        self.hold.is_some_and(holds::is_behind)
+    }
+
     fn replayed(&self) -> Lsn {
         self.beat.replay_lsn.unwrap_or(Lsn::ZERO)
     }
@@ -112,8 +117,12 @@ impl<'a> Scene<'a> {
         heartbeats: &'a Heartbeats,
     ) -> Scene<'a> {
         let of_volume = beats.filter(|beat| beat.volume == volume.id);
-        let instances: Vec<_> =
-            of_volume.map(|beat| Seen { beat, silent: heartbeats.silent(&beat.name) }).collect();
+        let seen = |beat: &'a InstanceHeartbeat| Seen {
+            beat,
+            silent: heartbeats.silent(&beat.name),
+            hold: heartbeats.hold(&beat.name),
+        };
+        let instances: Vec<_> = of_volume.map(seen).collect();
         // A volume may have thousands of groups: they are looked at only if its writer is not well.
         let is_well = |Seen { beat, .. }: &Seen<'_>| {
             let writes = beat.role == InstanceRole::Writer && beat.epoch == volume.epoch;
@@ -166,7 +175,7 @@ impl<'a> Scene<'a> {
             return Writer::Over("it was stopped for a rewind or an upgrade".to_owned());
         }
         let seen = self.writer();
-        if let Some(Seen { beat, silent }) = seen
+        if let Some(Seen { beat, silent, .. }) = seen
             && beat.epoch == self.volume.epoch
             && *silent < LOST_AFTER
         {
@@ -213,7 +222,8 @@ impl<'a> Scene<'a> {
         }
     }
 
-    /// The best to take over: replicas by tier, then by how far they are; else who has no server to lose.
+    /// The best to take over: replicas by tier, then by how far they are; else who has no server to lose;
+    /// else a replica that is behind, since writes matter more than its report.
     /// Whoever was told in vain comes last, but for one that has the volume and does not reach its nodes.
     fn best(&self) -> Option<&Seen<'a>> {
         let in_vain = |seen: &Seen<'_>| {
@@ -223,7 +233,8 @@ impl<'a> Scene<'a> {
             let far = Reverse(seen.replayed());
             let stranded = self.nodes.awaited >= STRANDED_AFTER
                 && self.volume.writer.as_ref() == Some(&seen.beat.name);
-            (stranded, in_vain(seen), !seen.follows(), seen.beat.tier, far, seen.beat.name.as_str())
+            let kind = (seen.is_behind(), !seen.follows());
+            (stranded, in_vain(seen), kind, seen.beat.tier, far, seen.beat.name.as_str())
         };
         self.instances.iter().filter(|seen| seen.is_able()).min_by_key(rank)
     }
@@ -293,7 +304,7 @@ pub(crate) fn has_stopped(scene: &Scene<'_>) -> bool {
 /// Whether the writer may have acknowledged commits that only a clean stop makes durable. It `has_declared` itself
 /// ready before its heartbeat says so.
 pub(crate) fn may_have_clients(scene: &Scene<'_>, has_declared: bool) -> bool {
-    let Some(Seen { beat, silent }) = scene.writer() else {
+    let Some(Seen { beat, silent, .. }) = scene.writer() else {
         return scene.is_new() && scene.nodes.connected > 0;
     };
     if beat.state() == InstanceState::Stopped {
@@ -368,11 +379,19 @@ pub(crate) fn switch(
                 format!("{what}; replicas that can be promoted: {names}"),
             )
         })?,
-        None => scene.best().ok_or_else(|| invalid("no replica is responding".to_owned()))?,
+        None => (scene.best().filter(|seen| seen.follows()).or_else(|| replicas().next()))
+            .ok_or_else(|| invalid("no replica is responding".to_owned()))?,
     };
+    if let Some(hold) = to.hold.filter(|hold| hold.is_held_up() && holds::is_behind(hold)) {
+        return Err(invalid(format!(
+            "{} {}; wait for it to catch up, end what holds it up, or choose another replica",
+            to.beat.name,
+            hold.describe_lag()
+        )));
+    }
     let durable = scene.writer().and_then(|seen| seen.beat.vdl).unwrap_or(Lsn::ZERO);
     let behind = durable.0.saturating_sub(to.replayed().0);
-    if behind > BEHIND_BYTES_MAX {
+    if behind > REPLICA_PROMOTION_BYTES_MAX {
         return Err(invalid(format!(
             "{} is {} MB of log behind {writer}; wait for it to catch up (`sixfold status` shows \
              the lag), or choose another replica",

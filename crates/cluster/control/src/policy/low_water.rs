@@ -49,7 +49,8 @@ mod tests {
         volume: &'a VolumeRecord,
         heard: &[(&'a InstanceHeartbeat, Duration)],
     ) -> Scene<'a> {
-        let instances = heard.iter().map(|&(beat, silent)| Seen { beat, silent }).collect();
+        let instances =
+            heard.iter().map(|&(beat, silent)| Seen { beat, silent, hold: None }).collect();
         let nodes = DataPath { silent: LONG, awaited: LONG, connected: 0, hung_up: 0, reached: 0 };
         Scene { volume, instances, nodes, ordered: None, listened: LONG }
     }

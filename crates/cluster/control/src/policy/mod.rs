@@ -2,7 +2,7 @@
 //! The caller stores the changes before it answers or acts on them.
 //!
 //! Reading order: [`registration`] (nodes), [`volumes`], [`groups`], [`placement`], [`engines`], [`views`] (answers),
-//! [`replace`] (members), [`failover`], [`replicas`], [`endpoints`], [`idle_repair`], [`rewind`], [`names`], [`staleness`].
+//! [`replace`] (members), [`holds`], [`failover`], [`replicas`], [`endpoints`], [`idle_repair`], [`rewind`], [`names`], [`staleness`].
 
 pub(crate) mod backup;
 mod backup_mail;
@@ -14,6 +14,7 @@ mod engines;
 pub(crate) mod failover;
 pub(crate) mod global;
 pub(crate) mod groups;
+pub(crate) mod holds;
 pub(crate) mod idle_repair;
 pub(crate) mod low_water;
 pub(crate) mod names;

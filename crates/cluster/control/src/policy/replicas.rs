@@ -1,21 +1,25 @@
 //! Decisions about replicas, pure: who may attach, and what they hold back.
 //!
 //! A replica reads pages as of where it has replayed to, so the low-water mark may not pass that. The
-//! hold is bounded twice (C17): it ends with the replica's heartbeats, and where it is too far behind.
+//! hold is bounded twice (C17): it ends with the replica's heartbeats, and where it is too far behind,
+//! unless [`holds`] extends it.
 
 use std::time::Duration;
 
-use registry::{InstanceHeartbeat, InstanceRole, InstanceState, Problem, ProblemCode, WriterSeen};
+use registry::{
+    Hold, InstanceHeartbeat, InstanceRole, InstanceState, Problem, ProblemCode, WriterSeen,
+};
 use types::{Lsn, REPLICA_BEHIND_BYTES_MAX, VolumeId};
 
 use crate::error::problem;
 use crate::health::liveness::DOWN_AFTER;
+use crate::policy::holds;
 use crate::store::state::VolumeRecord;
 
 /// Replicas of one volume.
 const REPLICAS_MAX: usize = 15;
-/// By then every living replica has been heard.
-const UNHEARD_FOR: Duration = Duration::from_secs(3);
+/// A replica that a new leader has not heard may be alive for so long.
+const UNHEARD_FOR: Duration = DOWN_AFTER;
 
 /// An instance, and how long ago it was heard.
 type Heard<'a> = (&'a InstanceHeartbeat, Duration);
@@ -85,19 +89,33 @@ pub(crate) fn writer(volume: VolumeId, epoch: u64, heard: &[Heard<'_>]) -> Optio
     })
 }
 
+/// The volume's durable point, while a writer is heard.
+pub(crate) fn durable(volume: VolumeId, heard: &[Heard<'_>]) -> Option<Lsn> {
+    let living = heard.iter().filter(|one| lives(one) && one.0.volume == volume);
+    living.filter_map(|(beat, _)| beat.vdl).max()
+}
+
 /// The lowest position as of which a living replica, not too far behind, may still read. While some may not
 /// have been heard yet in this life of the process, the mark stays where it is.
-pub(crate) fn hold(volume: VolumeId, heard: &[Heard<'_>], age: Duration) -> Option<Lsn> {
+pub(crate) fn hold<'a>(
+    volume: VolumeId,
+    heard: &[Heard<'_>],
+    reported: impl Fn(&str) -> Option<&'a Hold>,
+    age: Duration,
+) -> Option<Lsn> {
     let living = || {
         let living = heard.iter().filter(|one| lives(one)).map(|(beat, _)| *beat);
         living.filter(|beat| beat.volume == volume)
     };
-    let durable = living().filter_map(|beat| beat.vdl).max().unwrap_or(Lsn::ZERO);
+    let durable = durable(volume, heard).unwrap_or(Lsn::ZERO);
     let replicas = living().filter(|beat| beat.role == InstanceRole::Replica);
-    let positions = replicas.filter_map(|beat| beat.reads_from);
-    let near = positions.filter(|at| at.0.saturating_add(REPLICA_BEHIND_BYTES_MAX) >= durable.0);
+    let held = replicas.filter_map(|beat| {
+        let is_near = |at: &Lsn| at.0.saturating_add(REPLICA_BEHIND_BYTES_MAX) >= durable.0;
+        beat.reads_from
+            .filter(|at| is_near(at) || reported(&beat.name).is_some_and(holds::is_extended))
+    });
     let mark = living().filter_map(|beat| beat.low_water_mark).filter(|_| age < UNHEARD_FOR);
-    near.chain(mark).min()
+    held.chain(mark).min()
 }
 
 #[cfg(test)]
@@ -126,16 +144,42 @@ mod tests {
         let (far, near, next) = (replica("a", 499), replica("b", 500), replica("c", 600));
         let hold = |silent| {
             let heard = [(&writer, NOW), (&far, NOW), (&near, silent), (&next, NOW)];
-            hold(VOLUME, &heard, UNHEARD_FOR)
+            hold(VOLUME, &heard, |_| None, UNHEARD_FOR)
         };
         assert_eq!(hold(NOW), Some(Lsn(500)));
         assert_eq!(hold(DOWN_AFTER), Some(Lsn(600)));
         let near = [(&near, NOW)];
-        assert_eq!(super::hold(VolumeId(8), &near, UNHEARD_FOR), None, "another volume's");
+        assert_eq!(
+            super::hold(VolumeId(8), &near, |_| None, UNHEARD_FOR),
+            None,
+            "another volume's"
+        );
         let writer = InstanceHeartbeat { low_water_mark: Some(Lsn(90)), ..writer };
         let heard = [(&writer, NOW)];
-        assert_eq!(super::hold(VOLUME, &heard, NOW), Some(Lsn(90)), "replicas may be there");
-        assert_eq!(super::hold(VOLUME, &heard, UNHEARD_FOR), None);
+        assert_eq!(
+            super::hold(VOLUME, &heard, |_| None, NOW),
+            Some(Lsn(90)),
+            "replicas may be there"
+        );
+        assert_eq!(super::hold(VOLUME, &heard, |_| None, UNHEARD_FOR), None);
+    }
+
+    #[test]
+    fn a_replica_with_limits_of_its_own_holds_back_from_any_distance_unless_it_is_silent() {
+        let writer = InstanceHeartbeat {
+            vdl: Some(Lsn(100 * REPLICA_BEHIND_BYTES_MAX)),
+            ..InstanceHeartbeat::first("writer".to_owned(), InstanceRole::Writer, VOLUME)
+        };
+        let (released, reports) = (replica("released", 400), replica("reports", 500));
+        let hold = |silent, reported: &Hold| {
+            let heard = [(&writer, NOW), (&released, NOW), (&reports, silent)];
+            hold(VOLUME, &heard, |name| (name == "reports").then_some(reported), UNHEARD_FOR)
+        };
+        let mut reported = holds::tests::of_report();
+        assert_eq!(hold(NOW, &reported), Some(Lsn(500)));
+        assert_eq!(hold(DOWN_AFTER, &reported), None);
+        reported.replay = registry::ReplayState::Stalled;
+        assert_eq!(hold(NOW, &reported), None);
     }
 
     #[test]

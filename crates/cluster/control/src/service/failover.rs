@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use registry::{
-    Filled, HeartbeatAnswer, InstanceHeartbeat, InstanceRole, Order, Problem, SwitchBegun,
-    SwitchOver,
+    Filled, HeartbeatAnswer, InstanceHeartbeat, InstanceRole, Order, Problem, ReplayReport,
+    SwitchBegun, SwitchOver,
 };
 use tokio::sync::watch;
 use types::VolumeId;
@@ -51,6 +51,15 @@ impl Service {
     }
 
     pub(crate) fn heartbeat(&self, beat: InstanceHeartbeat) -> Result<HeartbeatAnswer, Problem> {
+        self.heartbeat_with(beat, None)
+    }
+
+    /// A heartbeat, and what a replica has sent beside it.
+    pub(crate) fn heartbeat_with(
+        &self,
+        beat: InstanceHeartbeat,
+        replay: Option<ReplayReport>,
+    ) -> Result<HeartbeatAnswer, Problem> {
         let mut inner = self.lock();
         let volume = inner.state.volume(beat.volume)?;
         rewind::check_in_use(volume, registry::ProblemCode::Fenced)?;
@@ -77,6 +86,7 @@ impl Service {
         let (volume, name) = (beat.volume, beat.name.clone());
         inner.heartbeats.tick(Instant::now());
         inner.heartbeats.heard(&name);
+        inner.heartbeats.note_replay(&name, replay);
         let told = (beat.role, beat.epoch, beat.state.clone());
         let before = inner.instances.insert(name.clone(), (beat, Instant::now()));
         if before.map(|(beat, _)| (beat.role, beat.epoch, beat.state)) != Some(told) {

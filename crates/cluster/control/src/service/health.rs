@@ -198,7 +198,15 @@ impl Service {
                 Some((_, missing)) => stalls::lost_quorum(missing),
                 None => observed.creation_problems.get(&cluster.name).cloned(),
             };
-            health.waiting.extend(waiting::reasons(&fleet, cluster, obstacle.as_deref()));
+            for mut waiting in waiting::reasons(&fleet, cluster, obstacle.as_deref()) {
+                let instance = waiting.instance.as_deref().and_then(|name| cluster.instance(name));
+                let report =
+                    instance.and_then(|instance| inner.heartbeats.replay(&instance.process));
+                if let Some(obstacle) = report.and_then(|report| report.obstacle.as_ref()) {
+                    waiting.reason = format!("{}; {}", waiting.reason, obstacle.reason);
+                }
+                health.waiting.push(waiting);
+            }
         }
         health
     }

@@ -58,6 +58,7 @@ impl Service {
         let answer = self.register(&beat.node, beat.summary.as_ref(), report.engines.as_deref())?;
         let mut inner = self.lock();
         inner.unbuildable.insert(beat.node.name, report.unbuildable.clone());
+        inner.accounts.note_free(beat.node.name, report.free_bytes);
         let change = beat
             .encryption
             .iter()

@@ -2,10 +2,14 @@
 
 use std::time::{Duration, Instant};
 
-use registry::{HeartbeatAnswer, InstanceHeartbeat, InstanceRole, Problem, WriterSeen};
+use registry::{
+    HeartbeatAnswer, InstanceHeartbeat, InstanceRole, Problem, ReplicaHealth, VolumeSpace,
+    WriterSeen,
+};
 use types::{Lsn, VolumeId};
 
 use super::{Inner, Service};
+use crate::health::liveness::STALE_AFTER;
 use crate::policy::replicas;
 
 impl Inner {
@@ -20,9 +24,14 @@ impl Inner {
         volume: VolumeId,
         epoch: u64,
     ) -> (Option<Lsn>, Option<WriterSeen>) {
-        let heard = self.heard_instances();
+        let mut heard = self.heard_instances();
         let writer = replicas::writer(volume, epoch, &heard);
-        (replicas::hold(volume, &heard, self.began.elapsed()), writer)
+        // Time in which this process stood still costs no replica its hold.
+        for (beat, silent) in heard.iter_mut().filter(|(beat, _)| beat.volume == volume) {
+            *silent = self.heartbeats.silent(&beat.name).min(*silent);
+        }
+        let reported = |name: &str| self.heartbeats.hold(name);
+        (replicas::hold(volume, &heard, reported, self.began.elapsed()), writer)
     }
 }
 
@@ -36,6 +45,27 @@ impl Service {
             seen_ms_ago: crate::health::usage::milliseconds(at.elapsed()),
         };
         Ok(heard.map(info).collect())
+    }
+
+    /// The last reports of the replicas that run (rule C133).
+    pub(crate) fn replicas(&self) -> Vec<ReplicaHealth> {
+        let inner = self.lock();
+        let running = inner.instances.values().filter(|(_, at)| at.elapsed() < STALE_AFTER);
+        let health = running.filter_map(|(beat, _)| {
+            let report = inner.heartbeats.replay(&beat.name)?.clone();
+            Some(ReplicaHealth::new(beat.name.clone(), beat.volume, report))
+        });
+        health.collect()
+    }
+
+    /// What a replica works out the cost of its hold from (rule C131).
+    pub(crate) fn volume_space(&self, volume: VolumeId) -> VolumeSpace {
+        let inner = self.lock();
+        let is_alive = inner.alive();
+        VolumeSpace {
+            durable: replicas::durable(volume, &inner.heard_instances()),
+            nodes: inner.accounts.space(volume).filter(|space| is_alive(space.node)).collect(),
+        }
     }
 
     pub(crate) fn attach(

@@ -97,6 +97,7 @@ fn ask_control(client: &Client) -> Result<Control, registry::Error> {
             Err(error) if error.code() == Some(ProblemCode::NotFound) => Vec::new(),
             views => views?,
         },
+        replicas: client.replicas()?,
         leader: client.leader(),
     })
 }

@@ -54,6 +54,7 @@ pub(crate) struct Control {
     pub marks: Vec<(String, HostMark)>,
     pub backup: BackupState,
     pub globals: Vec<GlobalView>,
+    pub replicas: Vec<registry::ReplicaHealth>,
 }
 
 pub(crate) struct Host {

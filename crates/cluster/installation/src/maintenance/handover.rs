@@ -16,7 +16,8 @@ pub(crate) fn instances(
     status.cluster.instances.iter().zip(&status.instances)
 }
 
-/// The available replica with the best tier, and then the least lag, among the eligible instances.
+/// The available replica with the best tier, and then the least lag, among the eligible instances. One that is
+/// seconds behind comes last.
 pub(crate) fn best_replica(
     status: &ClusterStatus,
     is_eligible: impl Fn(&DbInstance) -> bool,
@@ -24,7 +25,9 @@ pub(crate) fn best_replica(
     let replicas = instances(status).filter(|(record, observed)| {
         !observed.is_writer && observed.state == DbState::Available && is_eligible(record)
     });
-    let best = replicas.min_by_key(|(record, observed)| (record.tier, observed.lag_ms));
+    let best = replicas.min_by_key(|(record, observed)| {
+        (observed.lag_ms >= Some(registry::BEHIND_MS), record.tier, observed.lag_ms)
+    });
     best.map(|(record, _)| record)
 }
 

@@ -10,10 +10,12 @@ use std::thread::{JoinHandle, Thread};
 use std::time::{Duration, Instant};
 
 use registry::{
-    Client, HeartbeatAnswer, InstanceHeartbeat, Order, ProblemCode, VolumeInfo, WriterSeen,
+    Client, HeartbeatAnswer, HeartbeatWithReplay, Hold, InstanceHeartbeat, InstanceRole, Order,
+    ProblemCode, ReplayReport, StartObstacle, VolumeInfo, WriterSeen,
 };
 use types::{Lsn, VolumeId};
 
+use crate::replica::hold::{HoldMeter, Observation};
 use crate::roles::region;
 
 /// The answer to a heartbeat waits so long for an order or for news.
@@ -22,6 +24,9 @@ const WAIT_MS: u64 = 500;
 const READ_FOR: Duration = Duration::from_millis(1_500);
 /// Between two heartbeats that were answered at once.
 const HEARTBEAT_PAUSE: Duration = Duration::from_millis(50);
+
+/// An older report is not sent: whatever made it would not end the hold at its limits either.
+const REPORT_LASTS: Duration = Duration::from_secs(10);
 
 /// What a replica's heartbeats say, and the last answer. Shared by the daemon's threads. `P` is the engine's [`Position`].
 #[derive(Debug)]
@@ -32,6 +37,9 @@ pub struct ReplicaHeartbeat<P> {
     /// Once there is a server.
     following: Mutex<Option<Arc<dyn Position>>>,
     steps: Mutex<Steps>,
+    meter: Mutex<HoldMeter>,
+    /// The engine's last report on its replay, and when that was made.
+    replay: Mutex<Option<(ReplayReport, Instant)>>,
     /// Why the control plane hears it no more.
     refused: Mutex<Option<String>>,
     /// Whether a rewind has set the volume aside.
@@ -108,6 +116,8 @@ impl<P: Position + 'static> ReplicaHeartbeat<P> {
             answer: Mutex::new(answer),
             following: Mutex::default(),
             steps: Mutex::default(),
+            meter: Mutex::default(),
+            replay: Mutex::default(),
             refused: Mutex::default(),
             set_aside: AtomicBool::new(false),
             over: AtomicBool::new(false),
@@ -129,6 +139,37 @@ impl<P: Position + 'static> ReplicaHeartbeat<P> {
     /// [`Self::follow`] for a position that the caller shares.
     pub fn report(&self, position: Arc<dyn Position>) {
         *lock(&self.following) = Some(position);
+    }
+
+    /// Reports why the server accepts no queries yet, if that is known.
+    #[doc(hidden)]
+    pub fn report_start(&self, obstacle: Option<StartObstacle>) {
+        let mut report = ReplayReport::default();
+        report.obstacle = obstacle;
+        *lock(&self.replay) = Some((report, Instant::now()));
+    }
+
+    /// Works out the hold of a server that accepts queries, and reports it. The caller has to end one that is
+    /// exceeded, and to call this every few seconds at least.
+    #[doc(hidden)]
+    pub fn measure_hold(&self, seen: &Observation) -> Hold {
+        let (mut report, now) = (ReplayReport::default(), Instant::now());
+        let hold = lock(&self.meter).measure(seen, now);
+        report.hold = Some(hold.clone());
+        *lock(&self.replay) = Some((report, now));
+        hold
+    }
+
+    /// The hold as last measured.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn hold(&self) -> Option<Hold> {
+        self.replay()?.hold
+    }
+
+    fn replay(&self) -> Option<ReplayReport> {
+        let (report, made) = lock(&self.replay).clone()?;
+        (made.elapsed() < REPORT_LASTS).then_some(report)
     }
 
     /// The volume's writer, when one was heard lately.
@@ -186,8 +227,11 @@ impl<P: Position + 'static> ReplicaHeartbeat<P> {
             beat.replay_lsn = replayed;
             beat.clone()
         };
-        let answer = match region::heartbeat(&self.control, &beat) {
-            Ok(answer) => answer,
+        let is_replica = beat.role == InstanceRole::Replica && beat.state != "stopped";
+        let (volume, replay) = (beat.volume, self.replay().filter(|_| is_replica));
+        let report = HeartbeatWithReplay { heartbeat: beat, replay };
+        let (answer, space) = match region::report(&self.control, &report) {
+            Ok(answered) => answered,
             Err(error) if error.code() == Some(ProblemCode::InUse) => {
                 *lock(&self.refused) = Some(error.to_string());
                 return;
@@ -199,10 +243,13 @@ impl<P: Position + 'static> ReplicaHeartbeat<P> {
             }
             Err(error) => return tracing::debug!(%error, "no heartbeat"),
         };
+        if let Some(space) = space {
+            lock(&self.meter).note(space, Instant::now());
+        }
         lock(&self.beat).epoch = answer.epoch;
         let news = std::mem::replace(&mut *lock(&self.answer), answer.clone()).news != answer.news;
         if news && let Some(following) = following {
-            match self.control.volume(beat.volume) {
+            match self.control.volume(volume) {
                 Ok(volume) => following.learn(&volume),
                 Err(error) => {
                     tracing::debug!(%error, "cannot refresh the volume's members");

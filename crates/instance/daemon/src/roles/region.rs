@@ -8,7 +8,9 @@
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use registry::{Client, HeartbeatAnswer, InstanceHeartbeat, RegionRole};
+use registry::{
+    Client, HeartbeatAnswer, HeartbeatWithReplay, InstanceHeartbeat, RegionRole, VolumeSpace,
+};
 use tls::Identity;
 
 /// A daemon serves one volume at a time, through several roles.
@@ -57,6 +59,17 @@ pub fn heartbeat(
     let (answer, role) = control.heartbeat_global(beat)?;
     known().record(role, sent);
     Ok(answer)
+}
+
+/// [`heartbeat`] with a replica's report.
+pub(crate) fn report(
+    control: &Client,
+    report: &HeartbeatWithReplay,
+) -> Result<(HeartbeatAnswer, Option<VolumeSpace>), registry::Error> {
+    let sent = Instant::now();
+    let registry::AnswerWithSpace { answer, space } = control.report_instance(report)?;
+    known().record(answer.region, sent);
+    Ok((answer.answer, space))
 }
 
 /// Whether the volume belongs to a global database.

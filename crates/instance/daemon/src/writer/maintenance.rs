@@ -160,12 +160,12 @@ pub fn heartbeat(writer: &impl Writer) {
     }
 }
 
-/// Keeps the page versions that replicas still read. Without an answer, it keeps no more than the control plane would.
+/// Keeps the page versions that replicas still read. Without answers, it keeps them for a bounded amount of
+/// further log (D226).
 fn hold_back(state: &VolumeState, answer: Option<&HeartbeatAnswer>) {
-    let behind = state.vdl().end.0.saturating_sub(state.hold().0);
     match answer {
         Some(answer) => state.set_hold(answer.hold),
-        None if behind > REPLICA_BEHIND_BYTES_MAX => state.set_hold(None),
+        None if state.log_since_hold_was_set() > REPLICA_BEHIND_BYTES_MAX => state.set_hold(None),
         None => {}
     }
 }

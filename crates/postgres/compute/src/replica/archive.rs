@@ -96,27 +96,8 @@ impl Archive {
         if own.is_none() && last.is_some_and(|(_, _, since)| since.elapsed() < AGAIN_AFTER) {
             return Ok(false);
         }
-        let rebuild = |from: Lsn| -> anyhow::Result<Vec<u8>> {
-            let geometry = (self.system_id, self.segment_size);
-            let records = self.records(from, end, durable)?;
-            let all = segments(&lineage, geometry, &records, start..end)?;
-            let segment = all.into_iter().find(|segment| segment.start == start);
-            Ok(segment.context("the records lie elsewhere")?.bytes)
-        };
         let replayed = Lsn(self.board.replayed());
-        let rebuilt = match rebuild(start) {
-            // The nodes' log begins within the segment in a new clone, and when other volumes' log has displaced it.
-            Err(_) if start < replayed && replayed < end => {
-                rebuild(replayed).and_then(|mut bytes| {
-                    // The file of a later timeline may still be arriving.
-                    let timelines = [lineage.at(Lsn(replayed.0 - 1)), timeline];
-                    let names = timelines.map(|of| segment_name(of, number, self.segment_size));
-                    let paths = names.map(|name| self.pgdata.join("pg_wal").join(name));
-                    keep_replayed(&paths, start..replayed, self.redo()?, &mut bytes).map(|()| bytes)
-                })
-            }
-            rebuilt => rebuilt,
-        };
+        let rebuilt = self.rebuild((&lineage, durable), timeline, start..end, replayed);
         // Later segments of a large record do not help a server that lacks the first, and reads it again and again.
         if rebuilt.is_err() || start <= replayed {
             self.note_missed(rebuilt.is_err().then_some(MISSED_FOR));
@@ -126,6 +107,52 @@ impl Archive {
         write_file(&directory.join("RECOVERYXLOG"), &bytes)?;
         *given = Some((timeline, start, Instant::now()));
         Ok(true)
+    }
+
+    /// The name and the bytes of the segment in which the server's own WAL ends; `None` until all of it is durable.
+    pub(super) fn complete_segment(&self, has: Lsn) -> anyhow::Result<Option<(String, Vec<u8>)>> {
+        let standing = self.whereabouts.standing(GroupId(0));
+        let Standing { history, durable, .. } = standing.map_err(|why| anyhow!(why))?;
+        let size = u64::from(self.segment_size);
+        let number = has.0 / size;
+        let (start, end) = (Lsn(number * size), Lsn((number + 1) * size));
+        if durable < end {
+            return Ok(None);
+        }
+        let lineage = Lineage::of(&history, self.segment_size, durable);
+        // The server looks for a segment under the newest timeline that has a part of it.
+        let timeline = lineage.at(Lsn(end.0 - 1));
+        let bytes = self.rebuild((&lineage, durable), timeline, start..end, has)?;
+        Ok(Some((segment_name(timeline, number, self.segment_size), bytes)))
+    }
+
+    /// The segment that begins at `start`, with the log up to `end`. The server's own files have the log up to `has`.
+    fn rebuild(
+        &self,
+        (lineage, durable): (&Lineage, Lsn),
+        timeline: Timeline,
+        Range { start, end }: Range<Lsn>,
+        has: Lsn,
+    ) -> anyhow::Result<Vec<u8>> {
+        let rebuild = |from: Lsn| -> anyhow::Result<Vec<u8>> {
+            let geometry = (self.system_id, self.segment_size);
+            let records = self.records(from, end, durable)?;
+            let all = segments(lineage, geometry, &records, start..end)?;
+            let segment = all.into_iter().find(|segment| segment.start == start);
+            Ok(segment.context("the records lie elsewhere")?.bytes)
+        };
+        match rebuild(start) {
+            // The nodes' log begins within the segment in a new clone, and when other volumes' log has displaced it.
+            Err(_) if start < has && has < end => {
+                let (mut bytes, number) = (rebuild(has)?, start.0 / u64::from(self.segment_size));
+                // The file of a later timeline may still be arriving.
+                let timelines = [lineage.at(Lsn(has.0 - 1)), timeline];
+                let names = timelines.map(|of| segment_name(of, number, self.segment_size));
+                let paths = names.map(|name| self.pgdata.join("pg_wal").join(name));
+                keep_replayed(&paths, start..has, self.redo()?, &mut bytes).map(|()| bytes)
+            }
+            rebuilt => rebuilt,
+        }
     }
 
     /// Where the server would begin its replay after a crash.

@@ -2,7 +2,8 @@
 //!
 //! No clocks are compared, and idle is not taken for fast. The writer is asked for the end of what is
 //! durable; the time from the question until the replay has reached it is the lag. While that takes, the
-//! lag is at least so long. When the writer does not answer it is not known.
+//! lag is at least so long. When the writer does not answer it is not known. A replica that is seconds behind
+//! reports the age of the oldest WAL that it has not replayed, if that is more (D227).
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -10,7 +11,8 @@ use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
 use prometheus_client::metrics::gauge::Gauge;
-use types::Lsn;
+use registry::Hold;
+use types::{Lsn, REPLICA_PROMOTION_BYTES_MAX};
 
 use crate::relay::allowlist;
 use crate::replica::feed::Feed;
@@ -24,6 +26,8 @@ const MEASURE_EVERY: Duration = Duration::from_millis(250);
 const GLANCE: Duration = Duration::from_millis(1);
 /// A lag longer than this is shown while it lasts.
 const SHOW_AFTER: Duration = Duration::from_millis(100);
+/// From here on, a hold's coarse age counts, and replay is looked at less often.
+const LONG_LAG: Duration = Duration::from_secs(2);
 const WAL_PAGE: u64 = 8192;
 /// After that nobody knows how far the writer is.
 const ANSWERS_WITHIN: Duration = Duration::from_secs(2);
@@ -101,6 +105,13 @@ impl Measuring {
     }
 
     fn show(&self, lag: Option<Duration>) {
+        // Without a writer, a replica that only lacks the last records stays in the reader endpoint.
+        let counts = |hold: &Hold| {
+            lag.is_some() || hold.is_held_up() || hold.behind_bytes > REPLICA_PROMOTION_BYTES_MAX
+        };
+        let age =
+            self.pulse.hold().filter(counts).map(|hold| Duration::from_millis(hold.behind_ms));
+        let lag = lag.max(age.filter(|age| *age >= LONG_LAG));
         let lag = lag.map(|lag| u64::try_from(lag.as_millis()).unwrap_or(u64::MAX));
         self.pulse.set(|beat| beat.lag_ms = lag);
         self.gauge.set(lag.map_or(-1, u64::cast_signed));
@@ -133,7 +144,7 @@ impl Measuring {
             if began.elapsed() > SHOW_AFTER {
                 self.show(Some(began.elapsed()));
             }
-            std::thread::sleep(GLANCE);
+            std::thread::sleep(if began.elapsed() < LONG_LAG { GLANCE } else { SHOW_AFTER });
         }
         Some(began.elapsed())
     }

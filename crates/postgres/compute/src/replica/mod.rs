@@ -7,13 +7,14 @@
 //! Reading order: [`mod@run`] (its life), `found` (where it starts), [`origin`] (what the writer says of itself), [`view`] (pages as of
 //! the replay), [`log`] (when a block may go), [`archive`] (files of the log from the volume), [`requests`]
 //! (what the server asks), [`heartbeat`], [`settings`], `activation`, [`lag`] (how far behind it is), [`promote`] (it becomes the writer),
-//! `feed` (following the volume without a writer).
+//! `hold` and `spool` (while queries keep it behind), `feed` (following the volume without a writer).
 
 mod activation;
 pub mod archive;
 mod feed;
 mod found;
 pub mod heartbeat;
+mod hold;
 pub mod lag;
 pub mod log;
 pub mod origin;
@@ -21,6 +22,7 @@ pub mod promote;
 pub mod requests;
 pub mod run;
 pub mod settings;
+mod spool;
 mod upstream;
 pub mod view;
 

@@ -18,7 +18,7 @@ use env::{RealDisk, room};
 use protocol::Timelines;
 use registry::InstanceRole;
 use seam::SharedBoard;
-use types::{Lsn, Timeline, VolumeId};
+use types::{Lsn, REPLICA_PROMOTION_BYTES_MAX, Timeline, VolumeId};
 
 use crate::bootstrap::datadir::Skeleton;
 use crate::bootstrap::epoch_start::{Beginning, Found};
@@ -32,6 +32,7 @@ use crate::ingest::wal_tail::WalTail;
 use crate::replica::archive::Archive;
 use crate::replica::feed::Feed;
 use crate::replica::heartbeat::{Beating, Pulse};
+use crate::replica::hold::end_for_promotion;
 use crate::replica::log::ReplicaLog;
 use crate::replica::settings::StandbySettings;
 use crate::replica::upstream::leave_primary;
@@ -81,6 +82,11 @@ struct Lowered(String);
     "the standby cannot replay to the end of the volume: PostgreSQL is restarted instead of promoted"
 )]
 struct CutOff;
+
+/// A new server needs no replay, and is ready sooner (D224).
+#[derive(Debug, thiserror::Error)]
+#[error("the standby is {0} MB of WAL behind: PostgreSQL is restarted instead of promoted")]
+struct FarBehind(u64);
 
 /// Where the server goes on as a writer.
 struct Start {
@@ -160,7 +166,7 @@ pub(super) fn go_on(
         Err(error) => {
             server.finish(board);
             check_stop()?;
-            if error.is::<Lowered>() || error.is::<CutOff>() {
+            if error.is::<Lowered>() || error.is::<CutOff>() || error.is::<FarBehind>() {
                 tracing::info!("{error}");
                 return Ok(End::Free { state: role::REOPENING, epoch });
             }
@@ -192,6 +198,12 @@ fn replay(
     volume: Volume,
     opening: &mut Opening,
 ) -> anyhow::Result<(Start, Writing)> {
+    let behind = volume.opened.vdl.end.0.saturating_sub(standby.board.replayed());
+    if behind > REPLICA_PROMOTION_BYTES_MAX {
+        // So that the queries in the way are told why they end.
+        end_for_promotion(host.instance);
+        return Err(FarBehind(behind >> 20).into());
+    }
     directories::free_up(&host.config.dir, room_needed(standby.board))?;
     // It may hang with the connection open: nothing is awaited from it any more.
     if !standby.feed.is_running() {
@@ -239,7 +251,7 @@ fn replay(
     let own = (start.attachment.timeline, start.end);
     ensure!(standby.archive.own.set(own).is_ok(), "it has been the writer before");
     standby.feed.continue_to(&history, start.end);
-    follow(standby, &mut writing, start.end)?;
+    follow(host, standby, &mut writing, start.end)?;
     if standby.feed.is_running() {
         standby.feed.leave(&standby.server)?;
     }
@@ -249,11 +261,17 @@ fn replay(
 
 /// Waits until the standby has replayed to `end`. PostgreSQL would wait half a minute for a reader in its way; the
 /// writes of everybody are worth more.
-fn follow(standby: &mut Standby, writing: &mut Writing, end: Lsn) -> anyhow::Result<()> {
+fn follow(
+    host: &Host<'_>,
+    standby: &mut Standby,
+    writing: &mut Writing,
+    end: Lsn,
+) -> anyhow::Result<()> {
     let begun = Instant::now();
     let log = Arc::clone(&standby.log);
     let replayed = || answered(&log, begun, ReplicaLog::replayed);
     let (mut at, mut moved, mut by_force) = (replayed()?, begun, false);
+    let mut has_hold = true;
     while at < end {
         writing.turn()?;
         check_stop()?;
@@ -268,6 +286,9 @@ fn follow(standby: &mut Standby, writing: &mut Writing, end: Lsn) -> anyhow::Res
         ensure!(standby.archive.stuck().or_else(|| standby.feed.stuck()).is_none(), CutOff);
         if now != at {
             (at, moved, by_force) = (now, Instant::now(), false);
+        } else if moved.elapsed() > STANDS_STILL && has_hold {
+            end_for_promotion(host.instance);
+            (moved, has_hold) = (Instant::now(), false);
         } else if moved.elapsed() > STANDS_STILL {
             answered(&log, begun, move |log| log.clear_the_way(by_force))?;
             (moved, by_force) = (Instant::now(), true);

@@ -27,6 +27,7 @@ use crate::replica::archive::Archive;
 use crate::replica::feed::{self, Feed};
 use crate::replica::found::{Found, Upstream};
 use crate::replica::heartbeat::{Beating, Following, Pulse};
+use crate::replica::hold::HoldWatch;
 use crate::replica::lag::LagMeter;
 use crate::replica::log::ReplicaLog;
 use crate::replica::origin;
@@ -201,6 +202,7 @@ fn attach(
     pulse.set(|beat| beat.state = "starting".to_owned());
     let mut server = Server::start(&host.server, InstanceRole::Replica)?;
     pulse.set(|beat| beat.pid = Some(server.pid()));
+    let holding = HoldWatch::start(host, pulse, &archive)?;
     let watch = Watch {
         host,
         pulse,
@@ -221,6 +223,7 @@ fn attach(
         )?;
         Ok((meter, crate::prewarm::follow::start(host, &cache, volume.id)?))
     });
+    drop(holding);
     match end {
         Ok(Outcome::Opened(volume, opening)) => {
             drop(watching);
@@ -420,7 +423,7 @@ impl Watch<'_> {
             }
             let is_reached = |now: &WriterSeen| self.feed.has_reached(Epoch(now.epoch));
             if is_wanted || !ready.as_ref().is_some_and(is_reached) {
-                return Ok(self.pulse.fallen().or_else(|| self.feed.stuck()));
+                return Ok(self.fallen_or(self.feed.stuck()));
             }
             self.feed.stop();
         }
@@ -449,7 +452,13 @@ impl Watch<'_> {
                 }
             }
         }
-        Ok(self.pulse.fallen().or_else(|| self.archive.stuck()))
+        Ok(self.fallen_or(self.archive.stuck()))
+    }
+
+    /// Why the replica cannot go on. WAL that it lacks is no reason while a query keeps its replay from getting there.
+    fn fallen_or(&self, lacks_wal: Option<String>) -> Option<String> {
+        let is_due = |_: &String| !self.pulse.hold().is_some_and(|hold| hold.is_held_up());
+        self.pulse.fallen().or(lacks_wal.filter(is_due))
     }
 
     /// A setting that the writer has more of than the server: its replay pauses then.

@@ -15,6 +15,8 @@ use crate::catalog::origins;
 use crate::catalog::{Catalog, file};
 use crate::server::conf::{format_line, parse_line, unquoted};
 
+mod hold_limits;
+
 /// Settings on every server's command line: a promise rests on each.
 const OWNED: &[(&str, &str)] = &[
     ("fsync", "on"),
@@ -146,7 +148,10 @@ pub fn check_new(name: &str, value: &str) -> Result<(), Refused> {
     let reason = match name.as_str() {
         FORCE_SSL | LOGICAL_REPLICATION if !is_boolean => "use 1 or 0",
         _ if is_only_on_aws(&name) => ONLY_ON_AWS,
-        _ => return check(&name, value),
+        _ => match hold_limits::refusal(&name, unquoted(value)) {
+            Some(reason) => reason,
+            None => return check(&name, value),
+        },
     };
     Err(Refused { name, value: value.to_owned(), reason })
 }

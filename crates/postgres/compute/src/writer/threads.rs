@@ -72,6 +72,8 @@ impl Writing {
         let epoch = Epoch(volume.info.epoch);
         let shared = Arc::new(Shared::new(volume.info.id, epoch, router, positions));
         shared.set_limit(volume.info.limit_bytes);
+        // Until the control plane has said what the replicas need (D226).
+        shared.set_hold(Some(Lsn::ZERO));
         for (node, address) in &addresses {
             shared.set_address(*node, address);
         }

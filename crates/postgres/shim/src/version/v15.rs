@@ -22,5 +22,10 @@ pub(super) const ABI: Abi = Abi {
     utility_at: 112,
     function_cache: 45,
     running_state: 2,
-    setting_flags: SettingFlags { no_reset_all: 0x8, placeholder: 0x80, superuser_only: 0x100 },
+    setting_flags: SettingFlags {
+        no_reset_all: 0x8,
+        placeholder: 0x80,
+        superuser_only: 0x100,
+        in_seconds: 0x2_0000,
+    },
 };

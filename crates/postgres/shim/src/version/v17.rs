@@ -23,6 +23,11 @@ pub(super) const ABI: Abi = Abi {
     },
     dead_tuples_at: 104,
     utility_at: 120,
-    setting_flags: SettingFlags { no_reset_all: 0x10, placeholder: 0x200, superuser_only: 0x400 },
+    setting_flags: SettingFlags {
+        no_reset_all: 0x10,
+        placeholder: 0x200,
+        superuser_only: 0x400,
+        in_seconds: 0x2000_0000,
+    },
     ..v15::ABI
 };

@@ -7,11 +7,13 @@ use std::ffi::{CStr, c_int, c_void};
 use std::sync::atomic::{AtomicBool, AtomicI32, Ordering::SeqCst};
 
 use seam::sample::{PAUSE_REPLAY, TAKE};
+use seam::worker::hold::WATCH_REPLAY;
 use seam::worker::{LOAD_BUFFERS, answer_with_others};
 use seam::{PathText, socket, sys};
 
 use super::abi::{self, BackgroundWorker, Magic, Server, padded};
-use super::{buffers, checks, commands, login, rds, sample};
+use super::{buffers, checks, commands, locks, login, rds, sample};
+use crate::replay::hold;
 use crate::{driver, process, symbols};
 
 const SHMEM_ACCESS: c_int = 1;
@@ -70,6 +72,7 @@ pub fn register() -> Result<(), i32> {
     }
     let worker = describe(b"sixfold", b"sixfold_worker_main")?;
     crate::sql::register().map_err(lacks)?;
+    hold::install().map_err(lacks)?;
     crate::waits::share();
     // SAFETY: this is the postmaster before it loads libraries, which is when they may do all of this.
     unsafe {
@@ -201,9 +204,13 @@ fn answer_one(server: &Server, listener: c_int) {
         return sys::sleep(RETRY_MILLISECONDS);
     };
     let mut wants_sample = false;
+    let mut replay = None;
     let other = |kind, argument| match kind {
         LOAD_BUFFERS => start_prewarming(server, argument),
         PAUSE_REPLAY => commands::pause_replay(server, argument == 1),
+        WATCH_REPLAY => {
+            hold::watch(argument, locks::replay_waits_for_a_reader).map(|seen| replay = Some(seen))
+        }
         TAKE => {
             wants_sample = true;
             Ok(())
@@ -214,6 +221,9 @@ fn answer_one(server: &Server, listener: c_int) {
     let answered = answer_with_others(fd, |command| commands::execute(server, command), other);
     if answered.is_ok() && wants_sample {
         sample::send(server, fd);
+    }
+    if let (Ok(()), Some(replay)) = (answered, replay) {
+        replay.send(fd).ok();
     }
     sys::close(fd);
 }

@@ -4,6 +4,9 @@ use admin::status::{Instance, Report};
 
 use crate::output::{row, table};
 
+/// A replica that is less behind has no hold to speak of.
+const HOLD_SHOWN_MS: u64 = 2_000;
+
 /// The report as text.
 pub(crate) fn text(report: &Report) -> String {
     let mut out = String::new();
@@ -64,6 +67,15 @@ pub(crate) fn instances(out: &mut String, instances: &[Instance]) {
         row([&i.name, &i.role, &i.endpoint, &pid, &daemon, replayed, &lag, &i.state])
     }));
     table(out, &rows);
+    for Instance { name, hold, waiting_for, .. } in instances {
+        if let Some(hold) = hold.as_ref().filter(|hold| hold.behind_ms >= HOLD_SHOWN_MS) {
+            out.push_str(&format!("{name} {}; {}\n", hold.describe_lag(), hold.describe_cost()));
+        }
+        if let Some(obstacle) = waiting_for {
+            let (reason, remedy) = (&obstacle.reason, &obstacle.remedy);
+            out.push_str(&format!("{name} is still starting: {reason}; {remedy}\n"));
+        }
+    }
 }
 
 fn optional(number: Option<u32>) -> String {

@@ -40,6 +40,8 @@ struct World {
     listened: u64,
     /// Milliseconds for which nodes have listened for the writer in vain.
     awaited: u64,
+    /// The hold of the replicas whose name begins with `reports`.
+    hold: Hold,
 }
 
 impl World {
@@ -52,6 +54,7 @@ impl World {
             ordered: None,
             listened: 60_000,
             awaited: 0,
+            hold: holds::tests::of_report(),
         }
     }
 
@@ -65,8 +68,10 @@ impl World {
 
     fn scene(&self) -> Scene<'_> {
         let (silent, connected, hung_up) = self.nodes;
-        let seen = |(beat, silent)| Seen { beat, silent };
-        let instances = self.instances.iter().map(|(beat, silent)| seen((beat, *silent)));
+        let instances = self.instances.iter().map(|(beat, silent)| {
+            let hold = beat.name.starts_with("reports").then_some(&self.hold);
+            Seen { beat, silent: *silent, hold }
+        });
         let ordered = self.ordered.map(|(to, epoch, ago)| Ordered {
             to,
             epoch,
@@ -95,6 +100,35 @@ impl World {
 
 const A: &str = "a replica ready 5 300 1 900";
 const B: &str = "b replica ready 5 300 1 950";
+
+#[test]
+fn a_replica_that_is_behind_takes_over_only_if_no_other_instance_can() {
+    const REPORTS: &str = "reports replica ready 5 300 0 990";
+    const STOPPED: &str = "w writer stopped 5 100 0 0";
+    for (instances, decided) in [
+        (&[STOPPED, REPORTS, A][..], "a takes over"),
+        (&["w writer idle 5 100 9 0", REPORTS], "w takes over"),
+        (&[STOPPED, REPORTS, "a replica ready 5 9000 1 900"], "reports takes over"),
+        (&[STOPPED, REPORTS], "reports takes over"),
+    ] {
+        assert_eq!(World::new(HEARD, instances).decided(), decided, "{instances:?}");
+    }
+    let mut world = World::new(HEARD, &[STOPPED, REPORTS, A]).ordered("a", 5, 3_000);
+    assert_eq!(world.decided(), "reports takes over", "the other was told in vain");
+    (world.ordered, world.hold) = (None, Hold::default());
+    assert_eq!(world.decided(), "reports takes over", "it has caught up, and has the lowest tier");
+
+    let switched = |others: &[&str], target: Option<&str>| {
+        let world = World::new(HEARD, &[&["w writer ready 5 100 0 0", REPORTS], others].concat());
+        let wish = SwitchOver { target: target.map(str::to_owned) };
+        switch(&world.scene(), &wish).map_or_else(|refusal| refusal.message, |(_, begun)| begun.to)
+    };
+    assert_eq!(switched(&[A], None), "a");
+    let idle = "i replica idle 5 300 1 0";
+    for refusal in [switched(&[A], Some("reports")), switched(&[], None), switched(&[idle], None)] {
+        assert!(refusal.contains("reports is 1m") && refusal.contains("a query"), "{refusal}");
+    }
+}
 
 #[test]
 fn a_writer_is_over_when_it_says_so_or_when_nobody_hears_it() {

@@ -6,19 +6,21 @@ use super::finding::{Finding, Findings};
 mod databases;
 mod hosts;
 mod pages;
+mod replicas;
 mod shared;
 mod storage;
 
 type Check = fn(&Facts, &mut Findings);
 
 /// In the order in which they are printed: causes before their effects.
-const CHECKS: [(&str, Check); 12] = [
+const CHECKS: [(&str, Check); 13] = [
     ("control", hosts::control),
     ("services", hosts::services),
     ("nodes", storage::nodes),
     ("quorum", storage::quorum),
     ("pages", pages::pages),
     ("clusters", databases::clusters),
+    ("replicas", replicas::replicas),
     ("disks", storage::disks),
     ("clocks", hosts::clocks),
     ("certificates", hosts::certificates),

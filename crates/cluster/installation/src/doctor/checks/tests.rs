@@ -53,6 +53,7 @@ fn healthy_control() -> Control {
         marks,
         backup,
         globals: Vec::new(),
+        replicas: Vec::new(),
     }
 }
 
@@ -121,6 +122,19 @@ fn expect(change: impl FnOnce(&mut Facts), expected: &[(&str, Level, &str)]) {
 #[test]
 fn a_healthy_installation_has_nothing_to_report() {
     expect(|_| {}, &[]);
+}
+
+#[test]
+fn a_replica_is_named_from_half_of_a_limit_of_its_hold_on() {
+    let behind = |seconds: u64| {
+        move |facts: &mut Facts| {
+            let hold = json!({ "replay": "waiting_for_query", "behind_ms": seconds * 1000, "limit_seconds": 600 });
+            let replica = json!({ "name": "reports", "volume": ID, "hold": hold });
+            control(facts).replicas = vec![serde_json::from_value(replica).expect("a replica")];
+        }
+    };
+    expect(behind(300), &[]);
+    expect(behind(301), &[("replicas", Warning, "replica reports of volume main is 5m 1s")]);
 }
 
 #[test]

@@ -1,0 +1,35 @@
+//! The check of the replicas: those that cannot finish their start, and those whose hold nears its end.
+
+use registry::{ReplayState, ReplicaHealth};
+
+use super::shared::need_control;
+use crate::doctor::facts::Facts;
+use crate::doctor::finding::{Findings, Level};
+
+const END_OR_RAISE: &str = "end its oldest transaction (see pg_stat_activity there), or raise the parameters \
+    sixfold.replica_hold_time and sixfold.replica_hold_percent on it; `sixfold status --json` also shows its own disk";
+const READ_LOG: &str =
+    "read its log, and check its host's CPU and disk; it restarts by itself once it is 1GB behind";
+
+pub(crate) fn replicas(facts: &Facts, findings: &mut Findings) {
+    let Some(control) = need_control(facts, findings) else { return };
+    let survey = &control.survey;
+    for ReplicaHealth { name, volume, report, .. } in &control.replicas {
+        let Some(volume) = survey.status.volumes.iter().find(|known| known.id == *volume) else {
+            continue;
+        };
+        let replica = format!("replica {name} of volume {}", volume.name);
+        if let Some(obstacle) = &report.obstacle {
+            let message = format!("{replica} is still starting: {}", obstacle.reason);
+            findings.problem(Level::Warning, message, &obstacle.remedy);
+        }
+        let Some(hold) = &report.hold else { continue };
+        let is_stalled = hold.replay == ReplayState::Stalled;
+        if is_stalled || hold.limit_beyond(2).is_some() {
+            let message = format!("{replica} {}; {}", hold.describe_lag(), hold.describe_cost());
+            let remedy = if is_stalled { READ_LOG } else { END_OR_RAISE };
+            findings.problem(Level::Warning, message, remedy);
+        }
+    }
+    findings.otherwise("no replica waits to start, or is near a limit of its hold");
+}
