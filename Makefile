@@ -318,7 +318,7 @@ test: install-test
 	$(TEST) $(ARGS)
 
 # With ARGS, only those of PostgreSQL's suites.
-ON_EVERY_VERSION := e2e::small_cache:: e2e::operations::kept:: e2e::operations::orphans:: e2e::operations::reserve:: e2e::pacing:: e2e::prewarm:: e2e::failover:: e2e::unbuildable_pages::readers e2e::slots:: e2e::backup:: e2e::backups:: e2e::versions::minors::a_ e2e::client_address:: e2e::global:: e2e::forwarding::state:: e2e::forwarding::differential:: e2e::migrate::a_stock_server e2e::migrate::command_line::
+ON_EVERY_VERSION := e2e::reports:: e2e::small_cache:: e2e::operations::kept:: e2e::operations::orphans:: e2e::operations::reserve:: e2e::pacing:: e2e::prewarm:: e2e::failover:: e2e::unbuildable_pages::readers e2e::slots:: e2e::backup:: e2e::backups:: e2e::versions::minors::a_ e2e::client_address:: e2e::global:: e2e::forwarding::state:: e2e::forwarding::differential:: e2e::migrate::a_stock_server e2e::migrate::command_line::
 test-full: install-test install-ci install-pg17
 ifeq ($(ARGS),)
 	$(TEST) --full --strict
