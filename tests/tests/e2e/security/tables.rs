@@ -77,6 +77,7 @@ pub const ROUTES: &[(&[&str], &str, &[&str])] = &[
     (CONTROL, "GET /hosts/{name}/routes", &[ROUTER]),
     (CONTROL, "POST /hosts/{name}/activity", &[ROUTER]),
     (CONTROL, "GET /status", &[OPERATOR]),
+    (CONTROL, "GET /replicas", &[OPERATOR]),
     (CONTROL, "GET /idle-volumes", &[OPERATOR, NODE, OTHER_NODE]),
     (CONTROL, "GET /forwarders/{name}", &[OPERATOR]),
     (CONTROL, "GET /backup", &[OPERATOR, NODE, OTHER_NODE]),
