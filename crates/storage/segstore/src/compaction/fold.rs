@@ -204,7 +204,10 @@ impl Folder<'_> {
             }
             out.push(version.clone());
             since = if matches!(version.what, What::Apply(_)) { since + 1 } else { 0 };
-            if since >= interval {
+            // An earlier fold may have put the image there already.
+            let has_image =
+                versions.get(at + 1).is_some_and(|next| next.place() == version.place());
+            if since >= interval && !has_image {
                 let what = What::Image(page.clone().into());
                 out.push(Version { what, ..version.clone() });
                 since = 0;

@@ -14,7 +14,7 @@ use super::policy::Merge;
 use crate::error::StoreError;
 use crate::pages::bad::WHOLE;
 use crate::pages::original::Original;
-use crate::pages::version::{Place, RangeDelete, Version};
+use crate::pages::version::{Place, RangeDelete, Version, What};
 use crate::pages::{Cursor, Layers, PageFile, PageWriter};
 use crate::segment::Segment;
 
@@ -132,6 +132,15 @@ impl Sources {
     }
 }
 
+/// A page whose versions are too many for one step (S31).
+#[derive(Default)]
+struct LongChain {
+    /// Read and folded, but not written. After a write they begin with an image, so they fold without the earlier ones.
+    pending: Vec<Version>,
+    /// Whether some are in the current output, which must then get the rest too.
+    is_begun: bool,
+}
+
 /// Makes the next output file.
 pub(crate) type Create<'a> = &'a dyn Fn() -> Result<PageWriter, DiskError>;
 
@@ -151,6 +160,8 @@ pub(crate) struct MergeJob {
     pub(crate) refused: Vec<PageKey>,
     /// Blocks that begin with a version of the current key, in order.
     originals: Vec<Original>,
+    /// Of the current key, if it takes several rounds.
+    chain: LongChain,
     writer: Option<PageWriter>,
     done: Vec<Arc<PageFile>>,
     /// Bytes at which an output is followed by another.
@@ -191,6 +202,7 @@ impl MergeJob {
                     low_water,
                     refused: Vec::new(),
                     originals: Vec::new(),
+                    chain: LongChain::default(),
                     writer: None,
                     done: Vec::new(),
                     cut_at: bytes / pieces + 1,
@@ -255,18 +267,29 @@ impl MergeJob {
                 self.finish_output(create).map_err(StepError::Output)?;
                 return Ok(true);
             };
-            let (versions, deletes) = self.take(&key)?;
+            let is_long = !self.chain.pending.is_empty();
+            let (versions, deletes) = self.take(&key, bytes)?;
             let mut folder = Folder {
                 engine,
                 low_water: self.low_water,
                 fold_parts,
-                tight: matches!(self.sources.what, Merge::Base(_)),
+                tight: is_long || matches!(self.sources.what, Merge::Base(_)),
                 older: self.sources.below(),
                 refused: Vec::new(),
             };
-            let versions = folder.fold(&key, versions, &deletes);
+            let mut versions = folder.fold(&key, versions, &deletes);
             self.refused.extend(folder.refused);
+            let goes_on = self.next_key()? == Some(key);
+            if goes_on {
+                // What is at or below the low-water mark may still be folded with what follows.
+                let is_cut = |version: &Version| {
+                    version.span.end > self.low_water && !matches!(version.what, What::Apply(_))
+                };
+                let cut = versions.iter().rposition(is_cut).unwrap_or(0);
+                self.chain.pending = versions.split_off(cut);
+            }
             self.write(&key, &versions, create).map_err(StepError::Output)?;
+            self.chain.is_begun = goes_on && (self.chain.is_begun || !versions.is_empty());
         }
         Ok(false)
     }
@@ -282,12 +305,15 @@ impl MergeJob {
         Ok(next.filter(|key| until.is_none_or(|until| *key < until)))
     }
 
-    /// Takes a key's versions and the deletions that cover it.
-    fn take(&mut self, key: &PageKey) -> Result<(Vec<Version>, Vec<Place>), StepError> {
-        let mut versions = Vec::new();
+    /// Takes a key's next versions, of about `bytes`, and the deletions that cover it.
+    fn take(&mut self, key: &PageKey, bytes: u64) -> Result<(Vec<Version>, Vec<Place>), StepError> {
+        let mut versions = std::mem::take(&mut self.chain.pending);
+        // What is pending is folded again, so at least as much is added. A patch goes before all of a key's versions.
+        let pending: u64 = versions.iter().map(Version::memory).sum();
+        let budget = &mut if self.is_repair() { u64::MAX } else { bytes.max(pending) };
         for cursor in &mut self.base {
             cursor
-                .take_with_blocks(key, &mut versions, &mut self.originals)
+                .take_with_blocks(key, &mut versions, &mut self.originals, budget)
                 .map_err(StepError::Input)?;
         }
         // What the base has already is not taken from delta layers again (S18).
@@ -295,7 +321,7 @@ impl MergeJob {
         let mut above = Vec::new();
         for cursor in &mut self.delta_layers {
             cursor
-                .take_with_blocks(key, &mut above, &mut self.originals)
+                .take_with_blocks(key, &mut above, &mut self.originals, budget)
                 .map_err(StepError::Input)?;
         }
         versions.extend(above.into_iter().filter(|version| version.span.end > covered));
@@ -324,7 +350,8 @@ impl MergeJob {
         create: Create<'_>,
     ) -> Result<(), DiskError> {
         let is_base = matches!(self.sources.what, Merge::Base(_));
-        if is_base && self.writer.as_ref().is_some_and(|writer| writer.bytes() >= self.cut_at) {
+        let is_full = self.writer.as_ref().is_some_and(|writer| writer.bytes() >= self.cut_at);
+        if is_base && is_full && !self.chain.is_begun {
             self.close()?;
         }
         let mut originals = std::mem::take(&mut self.originals).into_iter().peekable();

@@ -64,19 +64,24 @@ impl Cursor {
 
     /// Moves every version of `key`, if it is next, to `out`.
     pub(crate) fn take(&mut self, key: &PageKey, out: &mut Vec<Version>) -> Result<(), StoreError> {
-        self.take_with_blocks(key, out, &mut Vec::new())
+        let mut unlimited = u64::MAX;
+        self.take_with_blocks(key, out, &mut Vec::new(), &mut unlimited)
     }
 
-    /// The same, and adds the blocks that begin with one of them to `originals`.
+    /// The same, and adds the blocks that begin with one of them to `originals`. It takes their memory from `budget`,
+    /// and stops early when none is left.
     pub(crate) fn take_with_blocks(
         &mut self,
         key: &PageKey,
         out: &mut Vec<Version>,
         originals: &mut Vec<Original>,
+        budget: &mut u64,
     ) -> Result<(), StoreError> {
-        while self.peek()?.is_some_and(|next| next == *key) {
+        while *budget > 0 && self.peek()?.is_some_and(|next| next == *key) {
             originals.extend(self.original.take());
-            out.extend(self.entries.pop_front().map(|(_, version)| version));
+            let version = self.entries.pop_front().map(|(_, version)| version);
+            *budget = budget.saturating_sub(version.as_ref().map_or(0, Version::memory));
+            out.extend(version);
         }
         Ok(())
     }

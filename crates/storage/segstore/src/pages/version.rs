@@ -42,6 +42,11 @@ impl Version {
         }
     }
 
+    /// Bytes that it takes in memory.
+    pub(crate) fn memory(&self) -> u64 {
+        (size_of::<Version>() + self.bytes().len()) as u64
+    }
+
     /// Whether nothing before it matters to the page.
     pub(crate) fn is_base(&self, engine: &dyn Engine, key: &PageKey) -> bool {
         match &self.what {

@@ -11,6 +11,7 @@ mod hydrate;
 mod image;
 mod layers;
 mod limits;
+mod long_chains;
 mod model;
 mod outcomes;
 mod real;
