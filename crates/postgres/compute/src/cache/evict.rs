@@ -32,6 +32,8 @@ pub(super) const BATCH_BLOCKS: usize = 2048;
 pub(super) const ASK_BLOCKS: usize = 256;
 /// Blocks claimed at once; a write by PostgreSQL may wait for all of them.
 const CLAIM_BLOCKS: usize = 64;
+/// Fewer blocks out of a batch do not show that a full cache will get room: catalogs are evicted and fetched again.
+const PROGRESS_BLOCKS: u64 = 256;
 /// Longest wait for the log to become durable up to where PostgreSQL has inserted.
 const DURABLE_LIMIT: Duration = Duration::from_secs(5);
 /// Pause between looks at what fills have added meanwhile.
@@ -80,7 +82,7 @@ pub struct Evictor {
     everything: bool,
     pub(super) clock: Clock,
     measured: Option<Measured>,
-    /// Bytes that the clock has passed over since it last evicted a block.
+    /// Bytes of a full cache that the clock has passed over without progress.
     searched_bytes: u64,
     reserve: Option<Reserve>,
     /// Free bytes that the reserve is waiting for.
@@ -211,7 +213,8 @@ impl Evictor {
                 self.stats.reachable_bytes.store(size, Ordering::Relaxed);
                 return Ok(total);
             }
-            let picked = self.clock.pick(self.claimants.instance(), want.min(BATCH_BLOCKS))?;
+            let want = want.min(BATCH_BLOCKS);
+            let picked = self.clock.pick(self.claimants.instance(), want)?;
             let done = self.evict(&picked, false)?;
             total.blocks += done.blocks;
             total.pinned += done.pinned;
@@ -221,22 +224,24 @@ impl Evictor {
             let now = CacheStats::get(&self.stats.resident_bytes);
             let reachable = now.max(size);
             self.stats.reachable_bytes.store(reachable, Ordering::Relaxed);
-            if done.blocks > 0 {
-                self.searched_bytes = 0;
-                continue;
-            }
-            // Nothing is picked while all blocks are in use. An empty pick clears their marks, and counts as a third.
-            let searched = if picked.is_empty() { now / 3 + 1 } else { done.pinned * BLOCK as u64 };
-            let was_stuck = self.is_stuck();
-            self.searched_bytes = self.searched_bytes.saturating_add(searched);
-            // At the limit statements wait, so the search goes on until it has been all round.
-            if was_stuck || CacheStats::get(&self.stats.full) == 0 {
+            let (is_full, was_stuck) = (CacheStats::get(&self.stats.full) != 0, self.is_stuck());
+            let count: usize = picked.iter().map(|file| file.blocks.len()).sum();
+            self.searched_bytes = if !is_full || done.blocks >= PROGRESS_BLOCKS {
+                0
+            } else if count < want {
+                // The hand has been all round, but may only have cleared marks.
+                self.searched_bytes.saturating_add(resident / 3 + 1)
+            } else {
+                self.searched_bytes.saturating_add((count * BLOCK) as u64)
+            };
+            // At the limit statements wait, so the search goes on until it has failed.
+            if done.blocks == 0 && (was_stuck || !is_full) {
                 return Ok(total);
             }
         }
     }
 
-    /// Whether a whole search has found nothing to evict.
+    /// Whether a search of the whole cache has found too little to evict.
     fn is_stuck(&self) -> bool {
         self.searched_bytes > CacheStats::get(&self.stats.resident_bytes)
     }

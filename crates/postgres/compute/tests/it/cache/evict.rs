@@ -257,6 +257,30 @@ fn growth_is_refused_past_the_limit_and_allowed_again_below_it() {
 }
 
 #[test]
+fn growth_is_refused_at_once_when_unlogged_tables_fill_the_cache() {
+    let world = World::present(2);
+    let unlogged = SegmentName { relation: 20_000, ..NAME };
+    Map::create_absent(&world.instance, &unlogged, 0).expect("map");
+    std::fs::write(world.instance.data(&unlogged).as_str(), page(0).repeat(100)).expect("written");
+    let init = SegmentName { fork: 3, ..unlogged };
+    std::fs::write(world.instance.data(&init).as_str(), []).expect("written");
+    let mut evictor = world.evictor(50 * 8192, 90 * 8192);
+    evictor.turn().expect("evicted");
+    // What can be evicted comes back, and goes again.
+    assert_eq!(world.filler().fetch(&NAME, 0, 2), Ok(()));
+    assert_eq!(evictor.turn().expect("evicted").blocks, 2);
+    // If it were to wait, it would get this room.
+    std::thread::scope(|scope| {
+        let growth = scope.spawn(|| world.board.await_room());
+        for _ in (0..2_000).take_while(|_| !growth.is_finished()) {
+            std::thread::sleep(Duration::from_millis(10));
+        }
+        world.board.set_cache_full(false, false);
+        assert!(!growth.join().expect("no panic"));
+    });
+}
+
+#[test]
 fn growth_at_the_limit_waits_for_an_eviction_that_is_under_way() {
     let world = World::present(100);
     world.log.inserted.store(1200, SeqCst);
