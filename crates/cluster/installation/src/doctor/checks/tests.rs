@@ -339,6 +339,7 @@ fn with_two_hosts_down_it_still_says_that_writes_have_stopped() {
         ("quorum", Failure, "writes have stopped"),
         ("pages", Skipped, "control plane"),
         ("clusters", Skipped, "control plane"),
+        ("replicas", Skipped, "control plane"),
         unasked("disks"),
         unasked("clocks"),
         unasked("certificates"),
