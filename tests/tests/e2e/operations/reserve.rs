@@ -77,8 +77,7 @@ fn frees_space(client: &mut Client) -> Result<()> {
     }
     run(client, "drop index concurrently pending_tags_idx; drop table emptied, rewritten")?;
     is_refused(client, INSERT)?;
-    run(client, "drop table ballast")?;
-    eventually(|| run(client, INSERT))
+    run(client, "drop table ballast")
 }
 
 #[test]
@@ -89,6 +88,14 @@ fn space_is_freed_at_the_volumes_limit() -> Result<()> {
     run(&mut client, &pages("create table ballast", 5500))?;
     cluster.sixfold(&["volume", "limit", "main", "64MB"])?;
     frees_space(&mut client)?;
+    // Freed space is there for the very next statement.
+    run(&mut client, &pages("create table ballast", 4000))?;
+    run(&mut client, &pages("create table edge", 1))?;
+    let fill = "insert into edge select max(id) + n, repeat('x', 700) from edge, generate_series(1, 600) n group by n";
+    for _ in 0..3 {
+        eventually(|| is_refused(&mut client, fill))?;
+        run(&mut client, "truncate edge; insert into edge values (0, '')")?;
+    }
     cluster.verify_volume()?;
     let rows: i64 = value(&mut lose_host(&cluster)?, "select count(*) from thinned")?;
     ensure!(rows == 10, "{rows} rows");
@@ -116,6 +123,7 @@ mod full {
             is_refused(&mut client, more)
         })?;
         frees_space(&mut client)?;
+        eventually(|| run(&mut client, INSERT))?;
         sound(&cluster)
     }
 }

@@ -20,7 +20,7 @@ use daemon::maintenance::Command;
 pub use daemon::maintenance::Command as Order;
 use pgwal::large::LargeRecord;
 use pgwal::layout::op;
-use seam::SharedBoard;
+use seam::{NoRoom, SharedBoard};
 use types::{Lsn, Timeline, WRITER_LEAD_BYTES_MAX};
 use volume::write::limits::check_length;
 use volume::{LogError, VolumeLog};
@@ -252,6 +252,10 @@ impl Shipper {
             }
         }
         if let Some(Waiting { writes, end, .. }) = reached {
+            // Whoever has freed space may use it with the next statement.
+            if self.board.no_room() && self.shared.live_bytes() < self.shared.limit() {
+                self.board.set_no_room(NoRoom::Volume, false);
+            }
             self.shared.set_published(end); // before PostgreSQL can know
             self.board.set_flushed(writes);
         }
