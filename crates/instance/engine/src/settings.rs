@@ -113,7 +113,8 @@ impl Settings {
         for name in &names {
             if self.settings.iter().all(|setting| setting.name != *name) {
                 self.notes.push(format!(
-                    "Nothing sets {name}: it has the server's default, or the name is misspelled."
+                    "Nothing sets {name}: it has the server's default, or the name is misspelled. \
+                     An instance may have a value of its own; see `sixfold cluster show`."
                 ));
             }
         }

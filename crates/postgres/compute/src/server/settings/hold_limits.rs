@@ -5,13 +5,18 @@ use seam::worker::hold::{PERCENT, Setting, TIME};
 
 const TIME_UNITS: [(&str, i32); 5] = [("", 1), ("s", 1), ("min", 60), ("h", 3600), ("d", 86_400)];
 
-/// Why the value is refused, if the setting is one of these. The name is in lower case.
+/// Why the value is refused, if the setting is one of these or a misspelling. The name is in lower case.
 pub(crate) fn refusal(name: &str, value: &str) -> Option<&'static str> {
     let is_bad = |setting: &Setting, units: &[(&str, i32)]| {
         name.as_bytes() == setting.name.to_bytes()
             && parse(value, units).is_none_or(|value| !setting.range.contains(&value))
     };
-    if is_bad(&TIME, &TIME_UNITS) {
+    let is_known = [TIME, PERCENT].iter().any(|setting| name.as_bytes() == setting.name.to_bytes());
+    if name.starts_with("sixfold.replica_") && !is_known {
+        Some(
+            "there is no such setting; use sixfold.replica_hold_time or sixfold.replica_hold_percent",
+        )
+    } else if is_bad(&TIME, &TIME_UNITS) {
         Some("use a whole number of s, min, h or d, from 1s to 7d")
     } else {
         is_bad(&PERCENT, &[("", 1)]).then_some("use a whole number from 0 to 90")
@@ -43,6 +48,7 @@ mod tests {
         assert!(percent("0") && percent("90"));
         assert!(!percent("91") && !percent("25%") && !percent("1h"));
         assert_eq!(refusal("work_mem", "x"), None);
+        assert!(refusal("sixfold.replica_hold_tme", "1h").is_some());
     }
 
     #[test]
