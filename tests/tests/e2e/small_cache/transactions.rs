@@ -28,7 +28,7 @@ fn statements(rows: u32) -> Vec<String> {
          create table seen(id int, v int)
          create function v_of(int) returns int stable language sql as 'select v from loaded where id = $1'
          create function note() returns trigger language plpgsql as $$ begin insert into seen values (new.id, v_of(new.id - 50)); return new; end $$
-         create trigger note before update on loaded for each row when (new.id % 50 = 0) execute function note()
+         create trigger note before update on loaded for each row when (new.id % 50 = 0 and new.id <= {rows}) execute function note()
          declare as_loaded cursor for {SUMS}
          update loaded set v = v + 10 + coalesce(v_of(id % {few}), 0) where id % 10 = 0
          declare updated cursor for {SUMS}
@@ -76,6 +76,9 @@ fn large_transaction(
         "create table shared as select n as id, n as v, repeat('s', 200) from generate_series(1, 5000) n;
          begin; select from shared for key share",
     )?;
+    // The trigger sees rows that its statement has already updated, so its result depends on their order.
+    // Scans must start at the first page, and it skips the short rows, which go wherever there is free space.
+    run(&mut client, "set synchronize_seqscans = off")?;
     let mut seen = answers(&mut client, &statements(rows))?;
     // This writes the transaction's pages out of shared buffers, and takes their place there.
     run(&mut locker, "checkpoint")?;
