@@ -43,12 +43,12 @@ pub fn keep_for_installation(config: &Config, api: &Kubernetes, own_dir: &Path) 
             "admin/operator".to_owned(),
         ),
     )?;
-    std::fs::create_dir_all(own_dir)?;
+    durable::create_dir_all(own_dir)?;
     for name in [TRUSTED, KEY, CERTIFICATE] {
         let content =
             own.secret(name).with_context(|| format!("Secret {} has no {name}", own.name()))?;
         if std::fs::read_to_string(own_dir.join(name)).ok().as_ref() != Some(&content) {
-            std::fs::write(own_dir.join(name), content)?;
+            durable::replace(&own_dir.join(name), content)?;
         }
     }
     outcomes.into_iter().try_for_each(|outcome| outcome.map(drop))

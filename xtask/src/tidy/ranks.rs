@@ -17,6 +17,7 @@ const ENGINE_FREE: &[&str] = &[
     "sixfold-quorum",
     "sixfold-protocol",
     "sixfold-segstore",
+    "sixfold-durable",
     "sixfold-env",
     "sixfold-tls",
     "sixfold-encryption",

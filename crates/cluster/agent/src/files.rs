@@ -9,8 +9,6 @@ use std::fs;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
-use anyhow::Context as _;
-use env::{RealDisk, recipes};
 use registry::{DbCluster, Parameters};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -55,9 +53,9 @@ fn read<T: DeserializeOwned>(path: &Path) -> Option<T> {
 
 fn write(path: &Path, value: &impl Serialize) -> anyhow::Result<()> {
     if let Some(dir) = path.parent() {
-        fs::create_dir_all(dir).with_context(|| format!("cannot create {}", dir.display()))?;
+        durable::create_dir_all(dir)?;
     }
-    Ok(recipes::replace(&RealDisk, path, &serde_json::to_vec(value)?)?)
+    Ok(durable::replace(path, serde_json::to_vec(value)?)?)
 }
 
 impl Files {
@@ -91,11 +89,7 @@ impl Files {
     }
 
     pub(crate) fn forget(&self, process: &str) -> anyhow::Result<()> {
-        let path = self.path(process);
-        match fs::remove_file(&path) {
-            Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
-            removed => removed.with_context(|| format!("cannot remove {}", path.display())),
-        }
+        Ok(durable::remove_file(&self.path(process))?)
     }
 
     pub(crate) fn host(&self) -> Host {

@@ -11,7 +11,6 @@ use std::thread::{self, sleep};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, ensure};
-use env::{RealDisk, recipes};
 use prometheus_client::metrics::gauge::Gauge;
 use registry::{Client, Domain};
 use telemetry::Metrics;
@@ -164,7 +163,7 @@ impl Sources {
 
     fn save(&self, directory: &Directory) -> anyhow::Result<()> {
         let file = self.config.dir.join(SAVED);
-        Ok(recipes::replace(&RealDisk, &file, &serde_json::to_vec(directory)?)?)
+        Ok(durable::replace(&file, serde_json::to_vec(directory)?)?)
     }
 
     fn follow_control(

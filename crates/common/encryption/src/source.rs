@@ -1,9 +1,9 @@
 //! Where a process gets its master keys: a file, or the output of a command.
 
 use std::fmt;
-use std::fs::{File, OpenOptions};
-use std::io::{self, Read, Write as _};
-use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _};
+use std::fs::File;
+use std::io::{self, Read};
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::sync::{OnceLock, mpsc};
@@ -126,10 +126,7 @@ fn run(command: &str, timeout: Duration) -> io::Result<Zeroizing<Vec<u8>>> {
 /// # Errors
 /// When it exists or cannot be written.
 pub fn create_file(path: &Path, masters: &MasterKeys) -> io::Result<()> {
-    let aside = write_aside(path, masters)?;
-    let linked = std::fs::hard_link(&aside, path);
-    std::fs::remove_file(&aside)?;
-    linked.and_then(|()| sync_parent(path))
+    Ok(durable::create_new(path, masters.to_text().as_bytes())?)
 }
 
 /// Replaces a master key file atomically and durably, keeping its owner and mode.
@@ -138,29 +135,8 @@ pub fn create_file(path: &Path, masters: &MasterKeys) -> io::Result<()> {
 /// When it cannot be written; it is unchanged then.
 pub fn replace_file(path: &Path, masters: &MasterKeys) -> io::Result<()> {
     let path = path.canonicalize()?;
-    let (before, aside) = (std::fs::metadata(&path)?, write_aside(&path, masters)?);
-    std::os::unix::fs::chown(&aside, Some(before.uid()), Some(before.gid()))?;
-    std::fs::set_permissions(&aside, before.permissions())?;
-    File::open(&aside)?.sync_all()?;
-    std::fs::rename(&aside, &path)?;
-    sync_parent(&path)
-}
-
-fn write_aside(path: &Path, masters: &MasterKeys) -> io::Result<PathBuf> {
-    let aside = path.with_added_extension("new");
-    match std::fs::remove_file(&aside) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-        _ => {}
-    }
-    let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&aside)?;
-    file.write_all(masters.to_text().as_bytes())?;
-    file.sync_all()?;
-    Ok(aside)
-}
-
-fn sync_parent(path: &Path) -> io::Result<()> {
-    let parent = path.parent().filter(|parent| !parent.as_os_str().is_empty());
-    File::open(parent.unwrap_or(Path::new(".")))?.sync_all()
+    let access = durable::Access::of(&std::fs::metadata(&path)?);
+    Ok(durable::replace_as(&path, masters.to_text().as_bytes(), access)?)
 }
 
 #[cfg(test)]

@@ -128,14 +128,8 @@ impl Disk for RealDisk {
     }
 
     fn sync_name(&self, directory: &Path) -> Result<(), DiskError> {
-        let parent = directory.parent().unwrap_or(Path::new(""));
-        // The parent of a service's directory may only be searchable, and then cannot be opened.
-        if !fs::File::open(parent).is_err_and(|e| e.kind() == io::ErrorKind::PermissionDenied) {
-            return self.sync_dir(parent);
-        }
-        fs::File::open(directory)
-            .and_then(|handle| Ok(rustix::fs::syncfs(handle)?))
-            .map_err(|e| failed(Operation::SyncDir, directory, 0, &e))
+        durable::sync_name(directory)
+            .map_err(|e| failed(Operation::SyncDir, directory, 0, &e.into()))
     }
 
     fn create_dir(&self, directory: &Path) -> Result<(), DiskError> {

@@ -52,10 +52,13 @@ pub fn restrict_new_files() {
 pub fn create_passage(dir: &Path) -> io::Result<()> {
     // Through the umask, so that a process that starts at the same time never finds one closed.
     let denied = if is_root() { OTHERS & !SEARCH } else { OTHERS };
-    let before = rustix::process::umask(Mode::from_raw_mode(denied));
-    let created = fs::create_dir_all(dir);
-    rustix::process::umask(before);
-    created
+    let create = || {
+        let before = rustix::process::umask(Mode::from_raw_mode(denied));
+        let created = fs::create_dir_all(dir);
+        rustix::process::umask(before);
+        created
+    };
+    Ok(durable::create_dir_all_with(dir, create)?)
 }
 
 /// Creates the missing parents of a service's directory as passages: an instance's directory may lie beside it. A

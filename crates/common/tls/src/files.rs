@@ -6,9 +6,7 @@
 use std::collections::BTreeSet;
 use std::fs::{self, File, OpenOptions, Permissions};
 use std::io::{self, ErrorKind, Read as _, Write as _};
-use std::os::unix::fs::{
-    DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _, fchown,
-};
+use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _, fchown};
 use std::path::Path;
 use std::str::FromStr;
 use std::sync::Arc;
@@ -195,8 +193,7 @@ pub(crate) fn matching_key(
 }
 
 pub(crate) fn create_directory(path: &Path) -> Result<(), TlsError> {
-    let mut builder = fs::DirBuilder::new();
-    builder.recursive(true).mode(0o700).create(path).map_err(TlsError::file("create", path))
+    durable::create_dir_all(path).map_err(io::Error::from).map_err(TlsError::file("create", path))
 }
 
 /// Replaces a file, whole or not at all. A new one is private, and belongs to the owner of its directory.
@@ -205,18 +202,12 @@ pub(crate) fn write(dir: &Path, name: &str, content: &[u8]) -> Result<(), TlsErr
     if read_regular(&path).is_ok_and(|old| old == content) {
         return Ok(());
     }
-    let draft = dir.join(format!(".{name}.new"));
-    let replace = || {
-        // Never through a link that the directory's owner has put there.
-        fs::remove_file(&draft).ok();
-        let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&draft)?;
-        inherit_access(&file, dir, &path)?;
-        file.write_all(content)?;
-        file.sync_all()?;
-        fs::rename(&draft, &path)?;
-        File::open(dir)?.sync_all()
+    let fill = |file: &mut File| {
+        inherit_access(file, dir, &path)?;
+        file.write_all(content)
     };
-    replace().map_err(TlsError::file("write", &path))
+    let written = durable::replace_with(&path, fill);
+    written.map_err(io::Error::from).map_err(TlsError::file("write", &path))
 }
 
 /// Gives a new file the owner, group and mode of the one that it replaces. Root's go to the directory's owner.

@@ -1,9 +1,6 @@
 //! Creates a development cluster's directories, private to their owner.
 
-use std::fs;
-
 use anyhow::Context as _;
-use env::{RealDisk, recipes};
 use system::private;
 use system::privileges::{User, is_root};
 
@@ -20,7 +17,7 @@ impl Layout {
         private::create_passage(&self.dir)
             .with_context(|| format!("cannot create {}", self.dir.display()))?;
         for dir in [self.run(), self.logs(), self.dir.join("nodes")] {
-            fs::create_dir_all(&dir).with_context(|| format!("cannot create {}", dir.display()))?;
+            durable::create_dir_all(&dir)?;
         }
         private::tighten_entries(
             &self.dir,
@@ -39,7 +36,7 @@ impl Saved {
         private::tighten_passage(&self.instances);
         let hba = self.hba();
         if !hba.exists() {
-            recipes::replace(&RealDisk, &hba, HBA.as_bytes())?;
+            durable::replace(&hba, HBA)?;
         }
         // A link leads to a file of the user's, which stays as it is.
         if !hba.is_symlink() {

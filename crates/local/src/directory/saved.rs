@@ -7,7 +7,6 @@ use std::path::PathBuf;
 
 use admin::engines::EngineRef;
 use anyhow::{Context as _, bail, ensure};
-use env::{RealDisk, recipes};
 use installation::host::identity::act_as;
 use serde::{Deserialize, Serialize};
 use system::say;
@@ -208,7 +207,7 @@ impl Layout {
     /// Writes `dev.json`, whole or not at all.
     pub(crate) fn save(&self, saved: &Saved) -> anyhow::Result<()> {
         let text = serde_json::to_string_pretty(saved).context("options are plain values")? + "\n";
-        Ok(recipes::replace(&RealDisk, &self.saved_file(), text.as_bytes())?)
+        Ok(durable::replace(&self.saved_file(), text)?)
     }
 }
 

@@ -1,6 +1,5 @@
 //! MariaDB's daemon, as an edition of `daemon::lifecycle`.
 
-use std::fs;
 use std::sync::{Arc, Mutex};
 use std::time::Instant;
 
@@ -93,8 +92,7 @@ impl Edition for Daemon<'_> {
             .map_err(anyhow::Error::msg)?;
         // Not again: the disk may be full until the old data directory is deleted.
         if served_volume(dir) != Some(volume.id) {
-            fs::write(dir.join(SERVED), volume.id.to_string())
-                .with_context(|| format!("cannot write to {}", dir.display()))?;
+            durable::replace(&dir.join(SERVED), volume.id.to_string())?;
         }
         Ok(volume)
     }

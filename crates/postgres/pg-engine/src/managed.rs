@@ -5,7 +5,6 @@ use std::fs;
 use std::process::Command;
 
 use agent::Instance;
-use anyhow::Context as _;
 use compute::server::parameters::{CLUSTER_ID, RECORDED_FILE};
 use compute::server::session;
 use postgres::Client;
@@ -38,13 +37,17 @@ pub(crate) fn command_line(
     include.push(&place.parameters);
     command.arg(include);
     // Every process would log its absence at every reload.
-    let file = &place.parameters;
-    fs::write(file, "").with_context(|| format!("cannot create {}", file.display()))?;
-    hand_over_parameters(place)
+    write_parameters(place, "")
 }
 
-pub(crate) fn hand_over_parameters(place: &Place) -> anyhow::Result<()> {
-    if is_root() { User::find(&place.user)?.own_one(&place.parameters) } else { Ok(()) }
+/// Replaces the file of parameters, which belongs to the server's user.
+pub(crate) fn write_parameters(place: &Place, text: &str) -> anyhow::Result<()> {
+    let mut access = durable::Access::PRIVATE;
+    if is_root() {
+        let user = User::find(&place.user)?;
+        access = access.user(user.uid).group(user.gid);
+    }
+    Ok(durable::replace_as(&place.parameters, text, access)?)
 }
 
 pub(crate) fn connect(place: &Place) -> anyhow::Result<Client> {

@@ -8,12 +8,11 @@ use anyhow::ensure;
 use compute::server::conf::{format_line, unquoted};
 use compute::server::parameters::{NOT_RECORDED, RECORDED_FILE};
 use engine::Place;
-use env::{RealDisk, recipes};
 use postgres::Client;
 use postgres::error::SqlState;
 use registry::{DISCARD_INHERITED, Parameters};
 
-use crate::managed::{connect, hand_over_parameters};
+use crate::managed::{connect, write_parameters};
 
 const WITHIN: Duration = Duration::from_secs(10);
 const POLL_EVERY: Duration = Duration::from_millis(10);
@@ -116,8 +115,7 @@ fn pairs(client: &mut Client, query: &str) -> anyhow::Result<Parameters> {
 /// Replaces the file of parameters, and returns its text.
 fn write(place: &Place, parameters: &Parameters) -> anyhow::Result<String> {
     let text: String = parameters.iter().map(|(name, value)| format_line(name, value)).collect();
-    recipes::replace(&RealDisk, &place.parameters, text.as_bytes())?;
-    hand_over_parameters(place).map(|()| text)
+    write_parameters(place, &text).map(|()| text)
 }
 
 /// What the server says to `SET`, which is more than `pg_file_settings` has.

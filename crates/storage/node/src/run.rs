@@ -72,7 +72,8 @@ fn serve(
 /// One node a directory: two would write into the same log, each over what the other has acknowledged.
 fn lock(dir: &Path) -> anyhow::Result<File> {
     let name = dir.display();
-    let directory = std::fs::create_dir_all(dir).and_then(|()| File::open(dir));
+    let created = durable::create_dir_all(dir).map_err(std::io::Error::from);
+    let directory = created.and_then(|()| File::open(dir));
     let directory = directory.with_context(|| format!("cannot open {name}"))?;
     directory.try_lock().with_context(|| {
         format!("cannot lock {name}: another node may be running on it; stop that one first")

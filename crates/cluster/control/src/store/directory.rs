@@ -36,7 +36,8 @@ impl Home {
              --dir",
             dir.display()
         );
-        std::fs::create_dir_all(dir)
+        durable::create_dir_all(dir)
+            .map_err(std::io::Error::from)
             .with_context(|| format!("cannot create the control directory {}", dir.display()))?;
         Ok(Home { file: Some(dir.join(FILE)) })
     }
@@ -81,7 +82,7 @@ impl Home {
         if self.cluster(file)? == Some(cluster) {
             return Ok(());
         }
-        Ok(recipes::replace(&RealDisk, file, format!("{cluster}\n").as_bytes())?)
+        Ok(durable::replace(file, format!("{cluster}\n"))?)
     }
 }
 

@@ -116,7 +116,7 @@ impl Record {
         if record.step == Step::Done {
             record.old = Default::default();
         }
-        recipes::replace(&RealDisk, &Record::file(paths), &serde_json::to_vec(&record)?)?;
+        durable::replace(&Record::file(paths), serde_json::to_vec(&record)?)?;
         record.apply(&authorities)
     }
 

@@ -5,7 +5,7 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, ensure};
-use env::{RealDisk, recipes};
+use durable::Access;
 use registry::AddressBlock;
 use serde_json::{Value, json};
 use system::private;
@@ -27,10 +27,12 @@ pub(crate) fn create_directory(dir: &Path) -> anyhow::Result<()> {
 /// Writes a file that everybody may read, unless it exists.
 pub(crate) fn write_new(path: &Path, text: &str) -> anyhow::Result<()> {
     if !path.exists() {
-        recipes::replace(&RealDisk, path, text.as_bytes())?;
-    } else if fs::read(path).is_ok_and(|old| old != text.as_bytes()) {
+        return Ok(durable::replace_as(path, text, Access::PUBLIC)?);
+    }
+    if fs::read(path).is_ok_and(|old| old != text.as_bytes()) {
         return Ok(());
     }
+    // Earlier releases set the mode afterwards, and may have been interrupted.
     fs::set_permissions(path, Permissions::from_mode(0o644))
         .with_context(|| format!("cannot change the mode of {}", path.display()))
 }
@@ -54,11 +56,11 @@ fn install_ca(dir: &Path, ca: &Ca) -> anyhow::Result<()> {
     }
     create_directory(dir)?;
     let (certificate, key) = (dir.join("joining.crt"), dir.join("joining.key"));
-    recipes::replace(&RealDisk, &certificate, ca.certificate.as_bytes())?;
-    recipes::replace(&RealDisk, &key, ca.key.as_bytes())?;
+    durable::replace(&certificate, &ca.certificate)?;
+    durable::replace(&key, &ca.key)?;
     let created = Authority::create(dir, Some((&certificate, &key)));
-    fs::remove_file(certificate)
-        .and(fs::remove_file(key))
+    durable::remove_file(&certificate)
+        .and(durable::remove_file(&key))
         .context("cannot remove a copy of the CA")?;
     created.map(drop).context("the CA in the join file cannot be used")
 }
@@ -79,7 +81,7 @@ pub(crate) fn accept(paths: &Paths, plan: &Plan) -> anyhow::Result<()> {
     install_ca(&paths.tls, &plan.ca)?;
     install_ca(&paths.etcd_tls(), &plan.etcd_ca)?;
     create_directory(&paths.etc)?;
-    Ok(recipes::replace(&RealDisk, &file, format!("{:#}\n", json!(plan)).as_bytes())?)
+    Ok(durable::replace(&file, format!("{:#}\n", json!(plan)))?)
 }
 
 /// Writes one host's files.
@@ -173,7 +175,7 @@ impl Writer<'_> {
     fn data(&self, name: &str) -> anyhow::Result<PathBuf> {
         create_directory(&self.paths.data)?;
         let dir = self.paths.data.join(name);
-        fs::create_dir_all(&dir).with_context(|| format!("cannot create {}", dir.display()))?;
+        durable::create_dir_all(&dir)?;
         self.hand_over(dir)
     }
 

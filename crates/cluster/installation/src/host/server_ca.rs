@@ -5,14 +5,13 @@
 //! TLS/server/ca.crt, ca.key    the CA           TLS/server/domain    written last; the host has a domain once it exists
 //! ```
 
-use std::fs::{self, Permissions};
+use std::fs;
 use std::io::ErrorKind;
-use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use anyhow::Context as _;
-use env::{RealDisk, recipes};
+use durable::Access;
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose,
     GeneralSubtree, IsCa, Issuer, KeyPair, KeyUsagePurpose, NameConstraints,
@@ -149,10 +148,7 @@ impl ServerCa {
             (CERTIFICATE, &self.certificate, 0o644),
             (DOMAIN, &domain, 0o644),
         ] {
-            let path = dir.join(name);
-            recipes::replace(&RealDisk, &path, text.as_bytes())?;
-            fs::set_permissions(&path, Permissions::from_mode(mode))
-                .with_context(|| format!("cannot change the mode of {}", path.display()))?;
+            durable::replace_as(&dir.join(name), text, Access::mode(mode))?;
         }
         Ok(())
     }

@@ -8,7 +8,6 @@ use anyhow::{Context as _, ensure};
 use axum::Json;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse as _, Response};
-use env::{RealDisk, recipes};
 use registry::{Problem, ProblemCode};
 use serde::Serialize;
 use serde_json::Value;
@@ -38,7 +37,7 @@ impl Context {
         let mut plan: Value = serde_json::from_slice(&bytes).with_context(failed)?;
         ensure!(plan.is_object(), "{} is not a join file", file.display());
         change(&mut plan);
-        Ok(recipes::replace(&RealDisk, &file, format!("{plan:#}\n").as_bytes())?)
+        Ok(durable::replace(&file, format!("{plan:#}\n"))?)
     }
 }
 

@@ -10,7 +10,6 @@ use anyhow::Context as _;
 use axum::extract::State;
 use axum::routing::{get, post};
 use axum::{Json, Router};
-use env::{RealDisk, recipes};
 use serde_json::{Value, json};
 
 use super::context::{Context, respond};
@@ -69,7 +68,7 @@ fn store(context: &Context, secrets: &Secrets) -> anyhow::Result<BTreeSet<String
     // First: once the files are written, nothing else shows that a restart is due.
     if !due.is_empty() {
         let text: String = due.iter().map(|service| format!("{service}\n")).collect();
-        recipes::replace(&RealDisk, &path, text.as_bytes())?;
+        durable::replace(&path, text)?;
     }
     change.write()?;
     if files.has_systemd && !due.is_empty() {

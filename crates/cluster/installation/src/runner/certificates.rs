@@ -59,18 +59,11 @@ impl Folder {
     }
 
     fn write(&self, name: &str, text: &str) -> anyhow::Result<()> {
-        let (dir, draft) = (&self.handle, format!("{name}.draft"));
-        let replace = || -> io::Result<()> {
-            rustix::fs::unlinkat(dir, &draft, AtFlags::empty()).ok(); // usually there is none
-            let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::CLOEXEC;
-            let mut file =
-                File::from(rustix::fs::openat(dir, &draft, flags, Mode::RUSR | Mode::WUSR)?);
-            self.hand_over(&file)?;
-            file.write_all(text.as_bytes())?;
-            file.sync_all()?;
-            Ok(rustix::fs::renameat(dir, &draft, dir, name)?)
+        let fill = |file: &mut File| {
+            self.hand_over(file)?;
+            file.write_all(text.as_bytes())
         };
-        replace().with_context(|| format!("cannot write {}", self.path.join(name).display()))
+        Ok(durable::replace_in(&self.handle, &self.path.join(name), fill)?)
     }
 
     /// The new certificate, if the files here are Sixfold's and need one.
@@ -108,7 +101,7 @@ pub(super) fn folder_for_start(instance: &Instance, place: &Place) -> anyhow::Re
         None => {
             let kept = place.dir.join(KEPT);
             let cannot = || format!("cannot create {}", kept.display());
-            fs::create_dir_all(&kept).with_context(cannot)?;
+            durable::create_dir_all(&kept)?;
             let folder = Folder::open(kept.clone(), place)?.with_context(cannot)?;
             folder.hand_over(&folder.handle).with_context(cannot)?;
             folder

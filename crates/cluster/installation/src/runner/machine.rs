@@ -86,7 +86,7 @@ impl Host {
                 .with_context(|| format!("cannot create {}", dir.display()))?;
         }
         for dir in [&logs, &router] {
-            fs::create_dir_all(dir).with_context(|| format!("cannot create {}", dir.display()))?;
+            durable::create_dir_all(dir)?;
         }
         let engines = engines::all().flat_map(|engine| engine.installed()).collect::<Vec<_>>();
         if engines.is_empty() {
@@ -327,7 +327,7 @@ impl Machine for Host {
             command.args(development.options(instance)?);
         }
         let dir = &place.dir;
-        fs::create_dir_all(dir).with_context(|| format!("cannot create {}", dir.display()))?;
+        durable::create_dir_all(dir)?;
         // Clients that verify nothing can still be served, and the renewal tries again.
         if let Err(error) = self.prepare_certificate(instance, &place) {
             let (instance, error) = (&record.process, format!("{error:#}"));

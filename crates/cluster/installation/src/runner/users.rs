@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use agent::Instance;
 use anyhow::Context as _;
-use env::{RealDisk, recipes};
+use durable::Access;
 use registry::annotations::USER_ID;
 use system::private;
 use system::privileges::User;
@@ -41,8 +41,8 @@ pub(super) fn readable_rules(hba: &Path, copies: &Path, user: &User) -> anyhow::
         .with_context(|| format!("cannot create {}", copies.display()))?;
     for (name, path) in files.iter().filter(|(_, path)| path == hba || path.exists()) {
         let rules = fs::read(path).with_context(|| format!("cannot read {}", path.display()))?;
-        recipes::replace(&RealDisk, &copies.join(name), &rules)?;
-        user.own_one(&copies.join(name))?;
+        let access = Access::PRIVATE.user(user.uid).group(user.gid);
+        durable::replace_as(&copies.join(name), rules, access)?;
     }
     Ok(copies.join(files[0].0))
 }

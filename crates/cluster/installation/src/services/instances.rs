@@ -61,7 +61,7 @@ pub fn stop_instances(paths: &Paths) -> anyhow::Result<()> {
 /// Fails if the control plane could not be told. A handover that fails leaves an ordinary failover.
 fn announce(paths: &Paths) -> anyhow::Result<()> {
     let file = stopped_file(&paths.agent());
-    fs::write(&file, "").with_context(|| format!("cannot create {}", file.display()))?;
+    durable::replace(&file, "")?;
     let host = LocalHost::read(paths)?;
     host.identity.as_deref().map(act_as).transpose()?;
     let control = Client::new(&host.control);

@@ -1,11 +1,11 @@
 //! Starts a host's services under systemd. Without the package, the program and the units are installed first.
 
-use std::fs::{self, Permissions};
-use std::os::unix::fs::PermissionsExt as _;
+use std::fs::{self, File};
 use std::path::Path;
 use std::process::Command;
 
 use anyhow::{Context as _, ensure};
+use durable::Access;
 use system::privileges::User;
 use system::say;
 
@@ -16,6 +16,8 @@ use crate::host::paths::{Paths, SERVICE_USER};
 const PROGRAMS: &str = "/usr/local/bin";
 /// Where the package puts it.
 const PACKAGED: &str = "/usr/lib/sixfold";
+/// Where units are installed and enabled.
+const OWN_UNITS: &str = "/etc/systemd/system";
 
 macro_rules! units {
     ($($name:literal),*) => {
@@ -67,11 +69,10 @@ fn install_program(program: &Path, from: &Path) -> std::io::Result<()> {
         let text = name.to_string_lossy();
         if path == program || text.starts_with("libsixfold_") && text.ends_with(".so") {
             let to = Path::new(PROGRAMS).join(if path == program { "sixfold" } else { &text });
-            // By renaming: the old file may be running.
-            let draft = to.with_extension("new");
-            fs::copy(&path, &draft)?;
-            fs::set_permissions(&draft, Permissions::from_mode(0o755))?;
-            fs::rename(&draft, &to)?;
+            durable::replace_with(&to, |copy| {
+                Access::mode(0o755).apply(copy)?;
+                std::io::copy(&mut File::open(&path)?, copy).map(drop)
+            })?;
         }
     }
     Ok(())
@@ -90,8 +91,7 @@ pub(crate) fn start(paths: &Paths) -> anyhow::Result<()> {
             install_unit(name, text)?;
         }
     }
-    run(Command::new("systemctl").arg("daemon-reload"))?;
-    run(Command::new("systemctl").args(["enable", "--now"]).args(units(paths)?)).map(drop)
+    enable(units(paths)?)
 }
 
 /// Enables and starts a service that a host gets after its setup.
@@ -102,16 +102,24 @@ pub(crate) fn start_added(service: &str) -> anyhow::Result<()> {
     if let Some((_, text)) = own.filter(|_| !program.starts_with(PACKAGED)) {
         install_unit(&name, text)?;
     }
+    enable([name])
+}
+
+/// Starts units, now and at every boot.
+fn enable(units: impl IntoIterator<Item = String>) -> anyhow::Result<()> {
     run(Command::new("systemctl").arg("daemon-reload"))?;
-    run(Command::new("systemctl").args(["enable", "--now", &name])).map(drop)
+    let enabled = run(Command::new("systemctl").args(["enable", "--now"]).args(units));
+    // systemd does not sync the links that it has made.
+    durable::sync_file_system(Path::new(OWN_UNITS))?;
+    enabled.map(drop)
 }
 
 /// Writes a unit. One that differs, because it was edited or is an older version's, is kept beside it.
 fn install_unit(name: &str, text: &str) -> anyhow::Result<()> {
-    let path = Path::new("/etc/systemd/system").join(name);
+    let path = Path::new(OWN_UNITS).join(name);
     if fs::read(&path).is_ok_and(|old| old != text.as_bytes()) {
         let kept = path.with_extension("service.old");
-        fs::rename(&path, &kept).with_context(|| format!("cannot rename {}", path.display()))?;
+        durable::rename(&path, &kept)?;
         say(&format!("replacing {name}; the previous one is in {}", kept.display()));
     }
     write_new(&path, text)

@@ -9,11 +9,10 @@ use std::time::Duration;
 
 use admin::{Terminal, wait_for};
 use anyhow::{Context as _, ensure};
-use env::{RealDisk, recipes};
+use durable::Access;
 use system::say;
 
 use crate::client::etcd::{Etcd, Member};
-use crate::host::files::write_new;
 use crate::host::paths::Paths;
 use crate::host::plan::{ETCD_PEER_PORT, ETCD_PORT, Host, Plan};
 
@@ -98,8 +97,7 @@ fn join_existing(paths: &Paths) -> anyhow::Result<()> {
         return Ok(());
     }
     let text = format!("{}\n{JOIN_EXISTING}", text.trim_end());
-    recipes::replace(&RealDisk, &file, text.as_bytes())?;
-    write_new(&file, &text) // for its mode
+    Ok(durable::replace_as(&file, text, Access::PUBLIC)?)
 }
 
 #[cfg(test)]

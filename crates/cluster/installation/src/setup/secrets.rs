@@ -3,7 +3,6 @@
 use admin::backups::OFF;
 use anyhow::{Context as _, ensure};
 use encryption::MasterKeys;
-use env::{RealDisk, recipes};
 use registry::Client;
 use serde_json::json;
 use system::say;
@@ -139,7 +138,7 @@ pub(crate) fn install(files: &Files<'_>, plan: &Plan, host: &Host) -> anyhow::Re
     secrets.backup.iter().try_for_each(|backup| check_backup(files, backup, false))?;
     files.change(&secrets)?.write()?;
     let text = format!("{:#}\n", json!(Plan { secrets: secrets.clone(), ..plan.clone() }));
-    recipes::replace(&RealDisk, &paths.join_file(), text.as_bytes())?;
+    durable::replace(&paths.join_file(), text)?;
     Ok(secrets)
 }
 

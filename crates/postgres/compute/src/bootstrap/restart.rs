@@ -9,8 +9,8 @@
 //! crash at any other moment leaves no marker, and the directory is laid out afresh. A writer that retires keeps its
 //! marker in memory instead, so its successor waits for no sync.
 
-use std::fs::{self, File};
-use std::io::{self, Write as _};
+use std::fs;
+use std::io;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -24,6 +24,7 @@ use serde::{Deserialize, Serialize};
 use types::{Span, Timeline};
 
 use crate::server::attachment::Attachment;
+use crate::server::files::replace_durably;
 
 const MARKER: &str = "clean_stop.json";
 /// Changes when a directory of an earlier version must not be reused.
@@ -80,17 +81,7 @@ pub fn mark(dir: &Path, attachment: &Attachment, board: &Board) -> anyhow::Resul
     tracing::info!("syncing the data directory for the next start");
     stop.files = Some(fingerprint(dir)?);
     sync_file_systems(dir).with_context(|| format!("cannot sync {}", dir.display()))?;
-    // A marker that is cut short does not parse.
-    let path = dir.join(MARKER);
-    let text = serde_json::to_vec(&stop)?;
-    let write = || {
-        let mut file = File::create(&path)?;
-        file.write_all(&text)?;
-        file.sync_all()?;
-        File::open(dir)?.sync_all()
-    };
-    crate::disk::with_room(&path, text.len(), write)
-        .with_context(|| format!("cannot write {}", path.display()))?;
+    replace_durably(&dir.join(MARKER), &serde_json::to_vec(&stop)?)?;
     Ok(true)
 }
 
@@ -100,13 +91,7 @@ pub fn mark(dir: &Path, attachment: &Attachment, board: &Board) -> anyhow::Resul
 /// When the file system refuses.
 pub fn unmark(dir: &Path) -> anyhow::Result<()> {
     retired().take_if(|stop| stop.directory == dir);
-    let path = dir.join(MARKER);
-    match fs::remove_file(&path) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-        removed => removed
-            .and_then(|()| File::open(dir)?.sync_all())
-            .with_context(|| format!("cannot remove {}", path.display())),
-    }
+    Ok(durable::remove_file(&dir.join(MARKER))?)
 }
 
 impl CleanStop {
@@ -222,10 +207,10 @@ fn fingerprint(dir: &Path) -> anyhow::Result<(u64, u32)> {
 fn sync_file_systems(dir: &Path) -> io::Result<()> {
     let mut synced = Vec::new();
     for name in COMPARED {
-        let directory = File::open(dir.join(name))?;
-        let device = directory.metadata()?.dev();
+        let directory = dir.join(name);
+        let device = fs::metadata(&directory)?.dev();
         if !synced.contains(&device) {
-            rustix::fs::syncfs(&directory)?;
+            durable::sync_file_system(&directory)?;
             synced.push(device);
         }
     }

@@ -8,7 +8,7 @@ use std::process::Command;
 
 use anyhow::Context as _;
 
-use crate::server::files::replace_file;
+use crate::server::files::replace_durably;
 use crate::server::operator_files::GENERATED;
 use crate::server::settings::value_of;
 
@@ -41,8 +41,8 @@ pub(crate) fn ensure(pgdata: &Path, initial: &str, instance: &str) -> anyhow::Re
     }
     let (key_pem, certificate_pem) =
         generate(instance).context("cannot generate a TLS certificate")?;
-    replace_file(&key, format!("{GENERATED}{key_pem}").as_bytes())?;
-    replace_file(&certificate, certificate_pem.as_bytes())
+    replace_durably(&key, format!("{GENERATED}{key_pem}").as_bytes())?;
+    replace_durably(&certificate, certificate_pem.as_bytes())
 }
 
 /// A P-256 key and its certificate, which does not expire.

@@ -27,7 +27,13 @@ pub fn write_file(path: &Path, content: &[u8]) -> anyhow::Result<()> {
         .with_context(|| format!("cannot write {}", path.display()))
 }
 
-/// Writes a whole file under another name and renames it: readers see the old content or the new.
+/// Replaces a file that must survive a loss of power, for the owner only.
+pub(crate) fn replace_durably(path: &Path, content: &[u8]) -> anyhow::Result<()> {
+    with_room(path, content.len(), || Ok(durable::replace(path, content)?))
+        .with_context(|| format!("cannot write {}", path.display()))
+}
+
+/// Writes a whole file under another name and renames it: readers see the old content or the new. It is not synced.
 ///
 /// # Errors
 /// When the file system refuses.

@@ -12,7 +12,6 @@ use anyhow::{Context as _, ensure};
 use registry::DISCARD_INHERITED;
 
 use crate::server::effective::inherited_in;
-use crate::server::files::replace_file;
 use crate::server::settings::{assignment, value_of};
 
 const REQUEST: &str = "reset_settings.conf";
@@ -46,11 +45,10 @@ pub fn request(dir: &Path, names: &[String]) -> anyhow::Result<Vec<String>> {
     lines.sort_unstable();
     lines.dedup();
     let path = dir.join(REQUEST);
-    replace_file(&path, lines.join("\n").as_bytes())?;
     // This may be root, and the daemon is not.
     let owner = fs::metadata(dir).with_context(|| format!("cannot look at {shown}"))?;
-    std::os::unix::fs::lchown(&path, Some(std::os::unix::fs::MetadataExt::uid(&owner)), None)
-        .with_context(|| format!("cannot hand over {}", path.display()))?;
+    let access = durable::Access::PRIVATE.user(std::os::unix::fs::MetadataExt::uid(&owner));
+    durable::replace_as(&path, lines.join("\n"), access)?;
     Ok(lines.into_iter().map(ToOwned::to_owned).collect())
 }
 

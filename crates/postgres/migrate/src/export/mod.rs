@@ -81,7 +81,7 @@ pub fn fill<T>(
 ) -> anyhow::Result<(PathBuf, T)> {
     let cannot = || format!("cannot use {} as --to", to.display());
     let is_new = !to.exists();
-    fs::create_dir_all(to).with_context(cannot)?;
+    durable::create_dir_all(to).with_context(cannot)?;
     let to = to.canonicalize().with_context(cannot)?;
     let lock = File::open(&to).with_context(cannot)?;
     flock(&lock, FlockOperation::NonBlockingLockExclusive)

@@ -44,7 +44,7 @@ fn serve(args: DnsArgs) -> anyhow::Result<()> {
         User::find(&user)?.become_for_good()?;
     }
     args.security.install("operator")?;
-    std::fs::create_dir_all(&dir).with_context(|| format!("cannot create {}", dir.display()))?;
+    durable::create_dir_all(&dir)?;
     signals::install()?;
     let metrics = Metrics::new("dns", "dns");
     let _http = telemetry::serve_http(&args.http, &metrics, Default::default())?;

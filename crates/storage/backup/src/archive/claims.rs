@@ -57,12 +57,8 @@ pub(super) fn load_json<T: DeserializeOwned + Default>(path: Option<&Path>) -> T
 /// A failure is only logged, since the other nodes store the same.
 pub(super) fn store_json(path: Option<&Path>, value: &impl Serialize) {
     let Some(path) = path else { return };
-    let store = || -> anyhow::Result<()> {
-        let next = path.with_extension("new");
-        fs::write(&next, serde_json::to_vec(value)?)?;
-        fs::File::open(&next)?.sync_all()?;
-        Ok(fs::rename(&next, path)?)
-    };
+    let store =
+        || -> anyhow::Result<()> { Ok(durable::replace(path, serde_json::to_vec(value)?)?) };
     if let Err(error) = store() {
         tracing::warn!(%error, path = %path.display(), "cannot store the backups' settings");
     }

@@ -62,9 +62,7 @@ impl Store {
     /// As [`Store::open`].
     pub fn create(location: &Location) -> anyhow::Result<Store> {
         if let Location::Directory(path) = location {
-            use std::os::unix::fs::DirBuilderExt as _;
-            let made = std::fs::DirBuilder::new().recursive(true).mode(0o700).create(path);
-            made.with_context(|| format!("cannot create {}", path.display()))?;
+            durable::create_dir_all(path)?;
         }
         Store::open(location)
     }

@@ -7,7 +7,6 @@
 //! the last change is there.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::sync::{Condvar, Mutex, MutexGuard};
@@ -74,7 +73,8 @@ impl Embedded {
     /// # Errors
     /// When it is in use, or no such store.
     pub fn open(dir: &Path) -> anyhow::Result<Embedded> {
-        fs::create_dir_all(dir)
+        durable::create_dir_all(dir)
+            .map_err(std::io::Error::from)
             .with_context(|| format!("cannot create the control directory {}", dir.display()))?;
         let path = dir.join(FILE);
         if !path.exists() {
@@ -301,6 +301,8 @@ impl MetaStore for Embedded {
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
+
     use std::sync::Arc;
     use std::sync::atomic::{AtomicBool, Ordering};
 

@@ -9,14 +9,15 @@
 //! The first two are root's, and the services' group may read them. A file is written before any that names it, and
 //! each is replaced whole, so an interrupted change can be repeated.
 
-use std::fs::{self, File, Permissions};
-use std::io::{self, ErrorKind, Write as _};
-use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, fchown};
+use std::fs;
+use std::io::ErrorKind;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 use backup::Location;
+use durable::Access;
 use encryption::KeySource;
 use input::duration;
 use system::private;
@@ -32,7 +33,6 @@ pub(crate) const KEY_FILE: &str = "master.key";
 /// A command may contain a token, and everybody may read the configuration files.
 const COMMAND_FILE: &str = "master-key-command";
 const SECRET_MODE: u32 = 0o640;
-const PUBLIC_MODE: u32 = 0o644;
 /// The units that write to a backup directory.
 const UNITS: [&str; 2] = ["sixfold-node@.service", "sixfold-api.service"];
 /// The units' sandbox hides these, or replaces them with private ones.
@@ -64,31 +64,21 @@ impl Change {
 
     pub fn write(&self) -> anyhow::Result<()> {
         for Update { path, text, is_secret, .. } in &self.0 {
-            write(path, text, *is_secret)
-                .with_context(|| format!("cannot write {}", path.display()))?;
+            write(path, text, *is_secret)?;
         }
         Ok(())
     }
 }
 
-/// Replaces a file durably. It never has its name without its mode and group.
-fn write(path: &Path, text: &str, is_secret: bool) -> io::Result<()> {
-    let (dir, aside) = (path.parent().unwrap_or(path), path.with_added_extension("new"));
-    fs::create_dir_all(dir)?;
-    fs::remove_file(&aside).ok();
-    let mut file = File::create_new(&aside)?;
-    file.write_all(text.as_bytes())?;
-    let (owner, group, mode) = match (fs::metadata(path), service_user()) {
-        (_, Some(user)) if is_secret => (None, Some(user.gid), SECRET_MODE),
-        (_, None) if is_secret => (None, None, 0o600),
-        (Ok(old), _) => (Some(old.uid()), Some(old.gid()), old.mode() & 0o777),
-        (Err(_), _) => (None, None, PUBLIC_MODE),
+fn write(path: &Path, text: &str, is_secret: bool) -> Result<(), durable::Error> {
+    durable::create_dir_all(path.parent().unwrap_or(path))?;
+    let access = match (fs::metadata(path), service_user()) {
+        (_, Some(user)) if is_secret => Access::mode(SECRET_MODE).group(user.gid),
+        (_, None) if is_secret => Access::PRIVATE,
+        (Ok(old), _) => Access::of(&old),
+        (Err(_), _) => Access::PUBLIC,
     };
-    fchown(&file, owner, group)?;
-    file.set_permissions(Permissions::from_mode(mode))?;
-    file.sync_all()?;
-    fs::rename(&aside, path)?;
-    File::open(dir)?.sync_all()
+    durable::replace_as(path, text, access)
 }
 
 fn read(path: &Path) -> anyhow::Result<Option<String>> {
@@ -161,7 +151,7 @@ impl Files<'_> {
             return Ok(());
         }
         private::create_parents(dir);
-        fs::create_dir(dir).ok();
+        durable::create_dir_all(dir).ok();
         let is_roots = fs::metadata(dir).is_ok_and(|found| found.uid() == 0);
         let is_empty = fs::read_dir(dir)
             .is_ok_and(|entries| entries.flatten().all(|entry| entry.file_name() == "lost+found"));
