@@ -1,6 +1,11 @@
 //! Any text as a size, a duration or an address: a short error, or a value that survives printing.
+//!
+//! The parser of a replica's hold limits is included as a file, because its crate depends on most of the workspace.
 
 #![no_main]
+
+#[path = "../../crates/postgres/compute/src/server/settings/hold_limits.rs"]
+mod hold_limits;
 
 use fuzz::within;
 use input::{address, duration, size};
@@ -25,5 +30,11 @@ fuzz_target!(|bytes: &[u8]| {
         check(&text, duration::milliseconds, |value| duration::format(*value));
         check(&text, address::parse, String::clone);
         check(&text, address::parse_servers, String::clone);
+        if hold_limits::refusal("sixfold.replica_hold_percent", &text).is_none() {
+            assert!(text.trim_end().parse::<u8>().is_ok_and(|percent| percent <= 90));
+        }
+        if hold_limits::refusal("sixfold.replica_hold_time", &text).is_none() {
+            assert!(text.starts_with(|first| ('1'..='9').contains(&first)));
+        }
     });
 });
