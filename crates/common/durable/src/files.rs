@@ -107,7 +107,22 @@ pub fn replace_in(
     fill: impl FnOnce(&mut File) -> io::Result<()>,
 ) -> Result<(), Error> {
     let publish = |draft: &OsStr, name: &OsStr| Ok(renameat(dir, draft, dir, name)?);
-    write(dir, path, fill, publish).map_err(Error::of("write", path))
+    write(dir, path, &usual_draft(path), fill, publish).map_err(Error::of("write", path))
+}
+
+/// [`replace_with`] for a file that several processes may write at once. The caller chooses a name for the `draft` that
+/// no other uses, and sees to it that one which a crash leaves is removed.
+///
+/// # Errors
+/// The same.
+pub fn replace_via(
+    path: &Path,
+    draft: &OsStr,
+    fill: impl FnOnce(&mut File) -> io::Result<()>,
+) -> Result<(), Error> {
+    let dir = File::open(parent(path)).map_err(Error::of("write", path))?;
+    let publish = |draft: &OsStr, name: &OsStr| Ok(renameat(&dir, draft, &dir, name)?);
+    write(&dir, path, draft, fill, publish).map_err(Error::of("write", path))
 }
 
 /// Creates a file, for the owner only.
@@ -121,27 +136,33 @@ pub fn create_new(path: &Path, content: impl AsRef<[u8]>) -> Result<(), Error> {
             linkat(&dir, draft, &dir, name, AtFlags::empty())?;
             remove(&dir, draft)
         };
-        write(&dir, path, |file| file.write_all(content.as_ref()), publish)
+        write(&dir, path, &usual_draft(path), |file| file.write_all(content.as_ref()), publish)
     };
     create().map_err(Error::of("create", path))
+}
+
+/// Hidden, because an operator may be preparing `NAME.new`.
+fn usual_draft(path: &Path) -> OsString {
+    [OsStr::new("."), path.file_name().unwrap_or_default(), OsStr::new(".new")]
+        .into_iter()
+        .collect()
 }
 
 fn write(
     dir: &File,
     path: &Path,
+    draft: &OsStr,
     fill: impl FnOnce(&mut File) -> io::Result<()>,
     publish: impl FnOnce(&OsStr, &OsStr) -> io::Result<()>,
 ) -> io::Result<()> {
     let name = path.file_name().ok_or(ErrorKind::InvalidFilename)?;
-    // Hidden, because an operator may be preparing `NAME.new`.
-    let draft = OsString::from_iter([OsStr::new("."), name, OsStr::new(".new")]);
-    remove(dir, &draft)?;
+    remove(dir, draft)?;
     let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::CLOEXEC;
-    let mut file = File::from(openat(dir, draft.as_os_str(), flags, Mode::RUSR | Mode::WUSR)?);
+    let mut file = File::from(openat(dir, draft, flags, Mode::RUSR | Mode::WUSR)?);
     let written =
-        fill(&mut file).and_then(|()| file.sync_all()).and_then(|()| publish(&draft, name));
+        fill(&mut file).and_then(|()| file.sync_all()).and_then(|()| publish(draft, name));
     if written.is_err() {
-        remove(dir, &draft).ok(); // the first error says more
+        remove(dir, draft).ok(); // the first error says more
     }
     written.and_then(|()| dir.sync_all())
 }

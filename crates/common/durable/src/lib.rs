@@ -8,4 +8,4 @@ pub use directories::{
     create_dir_all, create_dir_all_with, remove_file, rename, sync_dir, sync_file_system, sync_name,
 };
 pub use error::Error;
-pub use files::{Access, create_new, replace, replace_as, replace_in, replace_with};
+pub use files::{Access, create_new, replace, replace_as, replace_in, replace_via, replace_with};

@@ -70,7 +70,9 @@ impl User {
         if meta.uid() == self.uid && meta.gid() == self.gid {
             return Ok(());
         }
-        self.own_tree(dir)
+        self.own_tree(dir)?;
+        // A service may be started as the user at the next boot, with no one left to repeat this.
+        Ok(durable::sync_dir(dir)?)
     }
 
     fn own_tree(&self, path: &Path) -> anyhow::Result<()> {

@@ -116,7 +116,7 @@ impl Edition for Daemon<'_> {
     }
 
     fn last_volume(&self) -> Option<VolumeId> {
-        Attachment::load(&self.host.config.dir).ok().map(|before| before.volume)
+        Attachment::last_volume(&self.host.config.dir)
     }
 
     fn end_orphan(&self) -> anyhow::Result<()> {

@@ -210,6 +210,10 @@ impl Skeleton {
         }
         self.write("postgresql.conf", contents.configuration.as_bytes())?;
         self.write("postgresql.auto.conf", contents.auto_configuration.as_bytes())?;
+        operator_files::recover(
+            &self.instance,
+            [&contents.configuration, &contents.auto_configuration],
+        )?;
         self.write("pg_hba.conf", contents.authentication.as_bytes())?;
         self.write("pg_ident.conf", b"")?;
         self.write(contents.signal, b"")

@@ -6,7 +6,12 @@ use anyhow::Context as _;
 use serde::{Deserialize, Serialize};
 use types::{Epoch, Timeline, VolumeId};
 
+use crate::server::files::{replace_durably, replace_file};
+
+/// Describes a running server, and so need not outlast a loss of power.
 const FILE: &str = "attachment.json";
+/// The volume alone, which must (rule D242). It rarely changes, so a failover waits for no sync.
+const VOLUME_FILE: &str = "last_volume";
 
 /// The epoch that a running server belongs to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -32,6 +37,10 @@ struct Text {
     segment_size: u32,
 }
 
+fn stored_volume(instance: &Path) -> Option<VolumeId> {
+    std::fs::read_to_string(instance.join(VOLUME_FILE)).ok()?.parse().ok()
+}
+
 impl Attachment {
     /// Writes it into the instance's directory.
     ///
@@ -45,11 +54,16 @@ impl Attachment {
             system_id: self.system_id,
             segment_size: self.segment_size,
         };
-        let (path, draft) = (instance.join(FILE), instance.join("attachment.json.new"));
-        let text = serde_json::to_vec(&text)?;
-        crate::disk::with_room(&draft, text.len(), || std::fs::write(&draft, &text))
-            .and_then(|()| std::fs::rename(&draft, &path))
-            .with_context(|| format!("cannot write {}", path.display()))
+        if stored_volume(instance) != Some(self.volume) {
+            replace_durably(&instance.join(VOLUME_FILE), text.volume.as_bytes())?;
+        }
+        replace_file(&instance.join(FILE), &serde_json::to_vec(&text)?)
+    }
+
+    /// The volume that the instance's directory was last used to write.
+    pub(crate) fn last_volume(instance: &Path) -> Option<VolumeId> {
+        // Earlier releases write only the first.
+        Attachment::load(instance).ok().map(|last| last.volume).or_else(|| stored_volume(instance))
     }
 
     /// Reads it.
@@ -69,5 +83,23 @@ impl Attachment {
             system_id: text.system_id,
             segment_size: text.segment_size,
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_last_volume_is_known_although_the_attachment_comes_back_empty() {
+        let scratch = tempfile::tempdir().expect("a directory");
+        assert_eq!(Attachment::last_volume(scratch.path()), None);
+        for volume in [VolumeId(1), VolumeId(2)] {
+            let (epoch, timeline) = (Epoch(1), Timeline(1));
+            let attachment = Attachment { volume, epoch, timeline, system_id: 1, segment_size: 1 };
+            attachment.save(scratch.path()).expect("saved");
+            std::fs::write(scratch.path().join(FILE), "").expect("emptied");
+            assert_eq!(Attachment::last_volume(scratch.path()), Some(volume));
+        }
     }
 }

@@ -6,6 +6,7 @@ use std::io::{self, ErrorKind};
 use std::path::{Component, Path};
 
 use anyhow::Context as _;
+use daemon::directory::ASIDE;
 
 use crate::server::files::make_directory;
 use crate::server::settings::value_of;
@@ -35,8 +36,7 @@ pub fn take_out(instance: &Path) -> anyhow::Result<()> {
     let (pgdata, kept) = (instance.join("pgdata"), instance.join(KEPT));
     let read = |name| fs::read_to_string(pgdata.join(name)).unwrap_or_default();
     let (configured, altered) = (read("postgresql.conf"), read("postgresql.auto.conf"));
-    let named = SETTINGS.iter().filter_map(|name| value_of(&[&configured, &altered], name));
-    for name in named.filter_map(top_level_name).chain(USUAL.iter().copied()) {
+    for name in named_in([&configured, &altered]).chain(USUAL.iter().copied()) {
         let (from, to) = (pgdata.join(name), kept.join(name));
         if from.symlink_metadata().is_ok() && to.symlink_metadata().is_err() {
             make_directory(&kept)?;
@@ -63,6 +63,28 @@ pub fn put_back(instance: &Path) -> anyhow::Result<()> {
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
         moved => moved.with_context(|| format!("cannot move the files in {}", kept.display())),
     }
+}
+
+/// Fetches what the new data directory's `settings` name, and [`take_out`] has missed because a loss of power had
+/// emptied the old directory's (rule D241).
+pub(crate) fn recover(instance: &Path, settings: [&str; 2]) -> anyhow::Result<()> {
+    let pgdata = instance.join("pgdata");
+    for name in named_in(settings).filter(|name| pgdata.join(name).symlink_metadata().is_err()) {
+        let old = fs::read_dir(instance.join(ASIDE)).into_iter().flatten().flatten();
+        let found = old.map(|old| old.path().join(name)).filter_map(|path| {
+            let changed = path.symlink_metadata().and_then(|file| file.modified()).ok()?;
+            Some((changed, path))
+        });
+        if let Some((_, newest)) = found.max() {
+            durable::rename(&newest, &pgdata.join(name))?;
+        }
+    }
+    Ok(())
+}
+
+/// The entries of the data directory that `postgresql.conf` and `postgresql.auto.conf` name.
+fn named_in(settings: [&str; 2]) -> impl Iterator<Item = &str> {
+    SETTINGS.iter().filter_map(move |name| value_of(&settings, name)).filter_map(top_level_name)
 }
 
 /// The entry of the data directory that a relative path leads through, unless it is PostgreSQL's own.
@@ -104,5 +126,19 @@ mod tests {
         left.sort();
         assert_eq!(left, ["audit", "log", "server.key"]);
         assert!(pgdata.join("audit/2026/b").exists());
+    }
+
+    #[test]
+    fn a_file_is_kept_although_the_old_settings_that_named_it_are_lost() {
+        let scratch = tempfile::tempdir().expect("a directory");
+        let (instance, pgdata) = (scratch.path(), scratch.path().join("pgdata"));
+        fs::create_dir(&pgdata).expect("made");
+        fs::write(pgdata.join("own.crt"), "mine").expect("written");
+        take_out(instance).expect("taken");
+        daemon::directory::move_aside(instance, &["pgdata"]).expect("moved");
+        fs::create_dir(&pgdata).expect("made");
+        recover(instance, ["ssl_ca_file = 'none.crt'\n", "ssl_cert_file = 'own.crt'\n"])
+            .expect("recovered");
+        assert_eq!(fs::read(pgdata.join("own.crt")).expect("there"), b"mine");
     }
 }

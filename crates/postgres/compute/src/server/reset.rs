@@ -5,7 +5,6 @@
 //!   first record. A request names the value too, so it cannot undo a later `ALTER SYSTEM` of another value.
 
 use std::fs;
-use std::io::ErrorKind;
 use std::path::Path;
 
 use anyhow::{Context as _, ensure};
@@ -70,11 +69,7 @@ pub fn applied(dir: &Path, stored: &[u8]) -> Option<Vec<u8>> {
 /// # Errors
 /// When the file system refuses.
 pub fn finish(dir: &Path) -> anyhow::Result<()> {
-    let path = dir.join(REQUEST);
-    match fs::remove_file(&path) {
-        Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
-        removed => removed.with_context(|| format!("cannot remove {}", path.display())),
-    }
+    Ok(durable::remove_file(&dir.join(REQUEST))?)
 }
 
 /// What to tell an operator whose server ended while starting, having logged `log`: where the setting that it
