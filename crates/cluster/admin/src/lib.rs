@@ -2,6 +2,8 @@
 //!
 //! Reading order: [`Progress`] (what every long operation takes), [`engines`], then any module.
 
+#[doc(hidden)]
+pub mod abandoned;
 mod api_records;
 mod backup_deletion;
 pub mod backups;

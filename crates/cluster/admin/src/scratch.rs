@@ -75,6 +75,8 @@ pub(crate) struct Scratch<'a> {
     port: u16,
     superuser: String,
     daemon: Option<Child>,
+    /// On the directory; see [`crate::abandoned`].
+    _lock: File,
 }
 
 impl<'a> Scratch<'a> {
@@ -93,12 +95,14 @@ impl<'a> Scratch<'a> {
         remove_instance(&instance).ok();
         let port = TcpListener::bind("127.0.0.1:0")?.local_addr()?.port();
         fs::DirBuilder::new().mode(0o700).create(&instance).with_context(cannot)?;
+        let lock = File::open(&instance).and_then(|dir| dir.lock().map(|()| dir));
         let mut scratch = Scratch {
             progress,
             dir: instance.clone(),
             port,
             superuser: options.superuser.clone(),
             daemon: None,
+            _lock: lock.with_context(cannot)?,
         };
         let (dir, log) = (&scratch.dir, scratch.log());
         let output = File::create(&log).with_context(cannot)?;

@@ -43,6 +43,9 @@ pub fn up(
     for port in [saved.port, saved.port.saturating_add(1)].into_iter().chain(others) {
         check_port(port)?;
     }
+    for dir in admin::abandoned::remove_all() {
+        say(&format!("deleted {}, which an interrupted command left", dir.display()));
+    }
     free_space::check(&layout, &saved)?;
     tls::configure(options, &layout, &mut saved, is_new)?;
     master_key::configure(options.master_key_file.as_deref(), &layout, &mut saved)?;

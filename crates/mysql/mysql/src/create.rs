@@ -20,8 +20,6 @@ use crate::programs::Programs;
 use crate::settings::Settings;
 use crate::ship::Shipper;
 
-const SCRATCH: &str = "new";
-
 /// What a new database begins with. It has no effect on an existing one.
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
@@ -102,7 +100,7 @@ pub fn install(
     settings: &Settings,
     account: &FirstAccount,
 ) -> anyhow::Result<()> {
-    let scratch = dir.join(SCRATCH);
+    let scratch = dir.join(layout::INSTALLED);
     fs::remove_dir_all(&scratch).ok(); // creating it fails if this did
     fs::create_dir(&scratch).with_context(|| format!("cannot create {}", scratch.display()))?;
     fs::write(scratch.join("account.sql"), account.statements())?;
@@ -141,7 +139,7 @@ pub fn import(
     shipper: &mut Shipper,
     stop: &dyn Fn() -> bool,
 ) -> anyhow::Result<()> {
-    let scratch = dir.join(SCRATCH);
+    let scratch = dir.join(layout::INSTALLED);
     let data = scratch.join("data");
     shipper.append(|translator, catalog| {
         *catalog = Catalog::new(volume);

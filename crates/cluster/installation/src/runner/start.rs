@@ -26,6 +26,12 @@ pub fn start_agent(
     private::create_passage(&options.dir).with_context(|| format!("cannot create {dir}"))?;
     let lock = File::open(&options.dir).with_context(|| format!("cannot open {dir}"))?;
     ensure!(lock.try_lock().is_ok(), "another agent is running on {dir}; stop it first");
+    let clean_up = || {
+        for dir in admin::abandoned::remove_all() {
+            tracing::info!(dir = %dir.display(), "deleted what an interrupted command left");
+        }
+    };
+    std::thread::Builder::new().spawn(clean_up).context("cannot start a thread")?;
     let (control, files) = (Client::new(&options.control), agent::Files::new(&options.dir));
     let ca = options.ca.clone().filter(|_| development.is_none());
     let host = Arc::new(Host::new(options, development)?);

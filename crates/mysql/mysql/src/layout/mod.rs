@@ -25,6 +25,8 @@ pub const DATA: &str = "data";
 pub const TEMPORARY: &str = "tmp";
 /// Sockets, the daemon's login and logs, below the instance's directory.
 pub const RUN: &str = "run";
+/// Where the installer makes a new volume's database, below the instance's directory.
+pub(crate) const INSTALLED: &str = "new";
 /// Has a folder for each server of a replica, which looks like an instance's directory.
 const SERVERS: &str = "servers";
 /// The server reads this many pages of every tablespace when it starts, and most of the system tablespace's first.
@@ -41,15 +43,15 @@ pub struct Layout {
     pub old_binlogs: OldBinlogs,
 }
 
-/// Gets the data directories of an instance's last role out of the way.
+/// Gets the data directories of an instance's last role out of the way, and what a crash has left of a new database.
 pub fn clear(dir: &Path) -> anyhow::Result<()> {
     fs::remove_file(dir.join(DATA)).ok(); // only a replica's is a link
     if directory::is_short_of_space(dir) {
-        for name in [directory::ASIDE, DATA, TEMPORARY, SERVERS] {
+        for name in [directory::ASIDE, DATA, TEMPORARY, SERVERS, INSTALLED] {
             fs::remove_dir_all(dir.join(name)).ok(); // what is left is moved aside
         }
     }
-    directory::move_aside(dir, &[DATA, TEMPORARY, SERVERS])
+    directory::move_aside(dir, &[DATA, TEMPORARY, SERVERS, INSTALLED])
 }
 
 /// The folder of a replica's server, relative to the instance's directory.

@@ -47,7 +47,7 @@ impl Scratch {
         options: &ComputeOptions,
     ) -> anyhow::Result<Scratch> {
         let locale = options.initdb_arguments();
-        let path = instance.join("initdb");
+        let path = instance.join(crate::server::directories::INITDB);
         if path.exists() {
             fs::remove_dir_all(&path)
                 .with_context(|| format!("cannot clear {}", path.display()))?;

@@ -13,12 +13,18 @@ use env::{RealDisk, room};
 use crate::disk::{reserve, shortage};
 use crate::server::{operator_files, shared_memory};
 
+/// Where a new volume's database is made, in the instance's directory.
+pub(crate) const INITDB: &str = "initdb";
+
 /// Deletes what was moved aside, in a thread of its own: nobody waits for it.
 ///
 /// # Errors
 /// When the thread cannot be had.
 pub fn sweep_later(instance: &Path) -> io::Result<()> {
-    directory::sweep_later_with(instance, sweep)
+    directory::sweep_later_with(instance, |instance| {
+        fs::remove_dir_all(instance.join(INITDB)).ok(); // only a crash leaves it
+        sweep(instance)
+    })
 }
 
 /// Makes sure that a directory can be laid out: where the disk is too full for it, what is there

@@ -93,6 +93,7 @@ impl Collect {
             }
             has_more |= !is_all;
         }
+        super::staged::remove(bucket, volume, self.root.id().generation);
         objects.check_mounted().map(|()| is_left || has_more)
     }
 }

@@ -4,7 +4,7 @@
 //! which share nothing with it and may run at once, and takes their results in any order.
 //!
 //! Reading order: `tuning`, `coordinator` (the log, and what is restorable), `start`, `space` and `hold` (log that
-//! waits), `standby`, `schedule` (which task is due, and its result), `task` and `job`; then the tasks `cut` (with `dense`), `compact` and `collect`.
+//! waits), `standby`, `schedule` (which task is due, and its result), `task` and `job`; then the tasks `cut` (with `dense`), `compact` and `collect` (with `staged`).
 
 mod collect;
 mod compact;
@@ -16,6 +16,7 @@ mod hold;
 mod job;
 mod schedule;
 mod space;
+mod staged;
 mod standby;
 mod start;
 mod task;
