@@ -7,6 +7,7 @@ pub mod moments;
 pub mod namespaces;
 pub mod network;
 pub mod node_disk;
+pub mod power;
 pub mod s3_proxy;
 pub mod small_disk;
 pub mod waiting;

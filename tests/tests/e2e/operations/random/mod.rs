@@ -16,7 +16,7 @@ mod scope;
 use std::collections::BTreeMap;
 use std::time::Instant;
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Result, ensure};
 
 use self::executor::Executor;
 use self::generator::{KINDS, sequence};
@@ -138,26 +138,9 @@ fn some_seeds_go_back_to_a_moment_that_was_undone() {
 mod full {
     use super::*;
 
-    /// From `SIXFOLD_TEST_SEEDS`: numbers and ranges, such as `7,50..100`.
-    fn seeds() -> Result<Vec<u64>> {
-        let given = std::env::var("SIXFOLD_TEST_SEEDS");
-        let mut seeds = Vec::new();
-        for part in given.unwrap_or_else(|_| format!("0..{}", KINDS.len())).split(',') {
-            let number = |text: &str| -> Result<u64> {
-                text.trim().parse().with_context(|| format!("SIXFOLD_TEST_SEEDS has `{part}`"))
-            };
-            match part.split_once("..") {
-                Some((first, end)) => seeds.extend(number(first)?..number(end)?),
-                None => seeds.push(number(part)?),
-            }
-        }
-        ensure!(!seeds.is_empty(), "SIXFOLD_TEST_SEEDS names no seed");
-        Ok(seeds)
-    }
-
     #[test]
     fn every_command_of_many_sequences_does_what_it_says_or_changes_nothing() -> Result<()> {
-        let seeds = seeds()?;
+        let seeds = tests::moments::seeds(0..KINDS.len() as u64)?;
         if let Some(counts) = run(&seeds)?.filter(|_| seeds.len() >= KINDS.len()) {
             let missing = counts.never_succeeded();
             ensure!(missing.is_empty(), "these never succeeded: {missing:?}");
