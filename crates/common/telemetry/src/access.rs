@@ -19,7 +19,8 @@ use crate::requests::request_body;
 
 /// Open to everyone, for load balancers; it tells nothing but that the process runs.
 const HEALTH: &str = "/healthz";
-const METRICS: Rule = Rule::new("GET /metrics", &[Role::Operator]);
+const MONITORING: &[Rule] =
+    &[Rule::new("GET /metrics", &[Role::Operator]), Rule::new("GET /jobs", &[Role::Operator])];
 
 /// Opens a route to more roles.
 #[derive(Clone, Copy, Debug)]
@@ -116,7 +117,7 @@ pub(crate) async fn authorize(
     next: Next,
 ) -> Response {
     let (method, path) = (request.method(), request.uri().path());
-    let rule = rules.iter().chain([&METRICS]).find(|rule| rule.covers(method, path));
+    let rule = rules.iter().chain(MONITORING).find(|rule| rule.covers(method, path));
     let who = remote.peer.as_ref().map(|peer| peer.identity());
     let may = |role: Role| {
         role.is_unrestricted()

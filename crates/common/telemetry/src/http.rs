@@ -1,16 +1,17 @@
-//! A small HTTP server in a thread of its own: `/metrics`, `/healthz`, and the caller's routes.
+//! A small HTTP server in a thread of its own: `/metrics`, `/jobs`, `/healthz`, and the caller's routes.
 
 use std::net::{SocketAddr, TcpListener};
 use std::thread::JoinHandle;
 
 use anyhow::Context as _;
-use axum::Router;
 use axum::http::header::CONTENT_TYPE;
 use axum::middleware::{from_fn, from_fn_with_state};
 use axum::routing::get;
+use axum::{Json, Router};
 use tokio::sync::oneshot;
 
 use crate::access::{self, Rule};
+use crate::jobs::{self, Job};
 use crate::listener::{Acceptor, Remote, Security};
 use crate::{Metrics, certificates, requests};
 
@@ -60,21 +61,46 @@ pub fn serve_http_with(
     routes: Router,
     rules: &'static [Rule],
 ) -> anyhow::Result<HttpServer> {
+    start(
+        address,
+        with_own_routes(metrics, routes, rules),
+        Security::Members(tls::installed()),
+        None,
+    )
+}
+
+/// [`serve_http_with`] for a process that can do without all its routes: the whole server belongs to the metrics job.
+///
+/// # Errors
+/// When the address cannot be bound.
+#[doc(hidden)]
+pub fn serve_http_as_job(
+    address: &str,
+    metrics: &Metrics,
+    routes: Router,
+    rules: &'static [Rule],
+) -> anyhow::Result<HttpServer> {
+    let router = with_own_routes(metrics, routes, rules);
+    start(address, router, Security::Members(tls::installed()), Some(&jobs::METRICS))
+}
+
+fn with_own_routes(metrics: &Metrics, routes: Router, rules: &'static [Rule]) -> Router {
     certificates::register(metrics, tls::installed());
     let metrics = metrics.clone();
-    let router = routes
+    routes
         .route("/healthz", get(|| async { "ok\n" }))
         .route("/metrics", get(move || async move { render(&metrics) }))
+        .route("/jobs", get(|| async { Json(jobs::reports()) }))
         .layer(from_fn_with_state(rules, access::authorize))
         .layer(from_fn(requests::guard))
-        .layer(from_fn_with_state(tls::installed(), access::authenticate));
-    start(address, router, Security::Members(tls::installed()))
+        .layer(from_fn_with_state(tls::installed(), access::authenticate))
 }
 
 pub(crate) fn start(
     address: &str,
     router: Router,
     security: Security,
+    job: Option<&'static Job>,
 ) -> anyhow::Result<HttpServer> {
     let listener = TcpListener::bind(address).with_context(|| {
         format!("cannot listen for HTTP on {address}; stop the process that uses it or choose another address")
@@ -85,13 +111,21 @@ pub(crate) fn start(
         .enable_all()
         .build()
         .context("cannot start the HTTP runtime")?;
-    let (stop, stopped) = oneshot::channel::<()>();
+    let (stop, mut stopped) = oneshot::channel::<()>();
     let thread = std::thread::Builder::new()
         .name("http".to_owned())
         .spawn(move || {
-            if let Err(error) = runtime.block_on(serve(listener, security, router, stopped)) {
-                tracing::error!(%error, "HTTP server failed");
+            let mut run = || {
+                let server = serve(&listener, security.clone(), router.clone(), &mut stopped);
+                if let Err(error) = runtime.block_on(server) {
+                    tracing::error!(%error, "HTTP server failed");
+                }
+            };
+            match job {
+                Some(job) => job.repeat(run),
+                None => run(),
             }
+            drop(listener);
             runtime.shutdown_background();
         })
         .context("cannot start the HTTP thread")?;
@@ -100,12 +134,13 @@ pub(crate) fn start(
 
 /// Serves until told to stop; connections still open are dropped then.
 async fn serve(
-    listener: TcpListener,
+    listener: &TcpListener,
     security: Security,
     router: Router,
-    stopped: oneshot::Receiver<()>,
+    stopped: &mut oneshot::Receiver<()>,
 ) -> std::io::Result<()> {
-    let listener = Acceptor::new(tokio::net::TcpListener::from_std(listener)?, security);
+    let listener =
+        Acceptor::new(tokio::net::TcpListener::from_std(listener.try_clone()?)?, security);
     let router = router.into_make_service_with_connect_info::<Remote>();
     tokio::select! {
         result = async { axum::serve(listener, router).await } => result,
@@ -115,7 +150,7 @@ async fn serve(
 
 fn render(metrics: &Metrics) -> ([(axum::http::HeaderName, &'static str); 1], String) {
     let kind = "application/openmetrics-text; version=1.0.0; charset=utf-8";
-    ([(CONTENT_TYPE, kind)], metrics.render())
+    ([(CONTENT_TYPE, kind)], metrics.render_with_jobs())
 }
 
 #[cfg(test)]
@@ -140,7 +175,10 @@ mod tests {
         let own = Router::new().route("/own", get(|| async { "mine" }));
         let server = serve_http("127.0.0.1:0", &metrics, own).expect("a free port");
         let address = server.address();
-        assert!(ask(address, "/metrics").contains("sixfold_events_total"));
+        let text = ask(address, "/metrics");
+        assert!(text.contains("sixfold_events_total") && text.ends_with("\n# EOF\n"), "{text}");
+        assert!(text.contains(r#"sixfold_job_panics_total{role="test",name="t",kind="dns"} 0"#));
+        assert!(ask(address, "/jobs").ends_with("[]"));
         assert!(ask(address, "/healthz").ends_with("ok\n"));
         assert!(ask(address, "/own").ends_with("mine"));
         drop(server);

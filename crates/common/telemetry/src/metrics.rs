@@ -2,11 +2,14 @@
 
 use std::sync::{Arc, Mutex, PoisonError};
 
-use prometheus_client::encoding::text::encode;
+use prometheus_client::encoding::text::{encode, encode_registry};
 use prometheus_client::metrics::counter::Counter;
+use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use prometheus_client::registry::Registry;
+
+use crate::jobs::{self, METRICS};
 
 /// The process's metrics. Every name begins `sixfold_`; every line is labelled with role and name.
 /// Clones share.
@@ -14,6 +17,8 @@ use prometheus_client::registry::Registry;
 pub struct Metrics {
     registry: Arc<Mutex<Registry>>,
     looks: Arc<Mutex<Vec<Look>>>,
+    /// The role and the name.
+    process: Arc<[String; 2]>,
 }
 
 type Look = Box<dyn Fn() + Send>;
@@ -24,14 +29,24 @@ impl std::fmt::Debug for Metrics {
     }
 }
 
+fn new_registry(process: &[String; 2]) -> Registry {
+    let labels = ["role", "name"].into_iter().zip(process.clone());
+    Registry::with_prefix_and_labels(
+        "sixfold",
+        labels.map(|(key, value)| (key.into(), value.into())),
+    )
+}
+
 impl Metrics {
     /// No metrics yet, for a process of this role and name.
     #[must_use]
     pub fn new(role: &str, name: &str) -> Metrics {
-        let labels = [("role", role), ("name", name)]
-            .map(|(key, value)| (key.to_owned().into(), value.to_owned().into()));
-        let registry = Registry::with_prefix_and_labels("sixfold", labels.into_iter());
-        Metrics { registry: Arc::new(Mutex::new(registry)), looks: Arc::default() }
+        let process = Arc::new([role, name].map(str::to_owned));
+        Metrics {
+            registry: Arc::new(new_registry(&process).into()),
+            looks: Arc::default(),
+            process,
+        }
     }
 
     /// A count of events. Name without the prefix and without `_total`, which Prometheus adds.
@@ -77,6 +92,35 @@ impl Metrics {
         let registry = self.registry.lock().unwrap_or_else(PoisonError::into_inner);
         encode(&mut text, &registry).expect("writing to a String does not fail");
         text
+    }
+
+    /// The same and the jobs' metrics. While a panic has stopped the others, only these are served.
+    pub(crate) fn render_with_jobs(&self) -> String {
+        let render = || {
+            crate::panic_point("metrics");
+            self.render()
+        };
+        let own = METRICS.pause().is_zero().then(|| METRICS.contain(render).ok()).flatten();
+        let mut text = String::new();
+        encode_registry(&mut text, &self.job_registry())
+            .expect("writing to a String does not fail");
+        text + own.as_deref().unwrap_or("# EOF\n")
+    }
+
+    fn job_registry(&self) -> Registry {
+        // Prometheus has a label `job` of its own.
+        type Kind = [(&'static str, &'static str); 1];
+        let (panics, stopped) =
+            (Family::<Kind, Counter>::default(), Family::<Kind, Gauge>::default());
+        for job in jobs::ALL {
+            let kind = [("kind", job.name())];
+            panics.get_or_create(&kind).inc_by(job.panics());
+            stopped.get_or_create(&kind).set(i64::from(!job.pause().is_zero()));
+        }
+        let mut registry = new_registry(&self.process);
+        registry.register("job_panics", "Internal errors that stopped a job", panics);
+        registry.register("job_stopped", "1 while a job waits to be retried", stopped);
+        registry
     }
 }
 

@@ -31,7 +31,7 @@ pub fn serve_public(
 ) -> anyhow::Result<HttpServer> {
     https.map(https_config).transpose()?;
     let security = https.map_or(Security::Members(None), |dir| Security::Https(dir.into()));
-    start(address, routes.layer(map_request(note_address)), security)
+    start(address, routes.layer(map_request(note_address)), security, None)
 }
 
 async fn note_address(ConnectInfo(remote): ConnectInfo<Remote>, mut request: Request) -> Request {

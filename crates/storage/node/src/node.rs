@@ -115,7 +115,7 @@ impl Node {
         let http = http
             .map(|http| {
                 let routes = check::routes(Arc::clone(&desk));
-                telemetry::serve_http_with(http, &metrics, routes, HTTP_RULES)
+                telemetry::serve_http_as_job(http, &metrics, routes, HTTP_RULES)
             })
             .transpose()?;
         let addresses = Addresses {
@@ -141,7 +141,11 @@ impl Node {
         let looked_at = Arc::downgrade(&shared);
         metrics.look_before_render(move || {
             if let Some(shared) = looked_at.upgrade() {
-                shared.metrics.store(&shared.store.stats());
+                let stats = telemetry::jobs::essential(|| {
+                    telemetry::panic_point("store");
+                    shared.store.stats()
+                });
+                shared.metrics.store(&stats);
             }
         });
 
