@@ -12,7 +12,7 @@ use libfuzzer_sys::fuzz_target;
 fuzz_target!(|input: &[u8]| {
     let text = String::from_utf8_lossy(input);
     let values = variables::profile(&text, "default");
-    assert!(values.values().all(|value| text.contains(value) && !value.contains(['\r', '\n'])));
+    assert!(values.values().all(|value| text.contains(value) && !value.contains('\n')));
     match variables::parse(&text, |name| name.len() < 24) {
         Ok(found) => {
             assert!(found.values().all(|value| text.lines().any(|line| line.contains(value))));

@@ -13,6 +13,7 @@ use link::Party;
 use prometheus_client::metrics::gauge::Gauge;
 use registry::{ArchiverOrder, BackupHeartbeat, BackupOrders, BackupReport, Client};
 use telemetry::Metrics;
+use telemetry::jobs::BACKUP;
 use types::{NodeId, VolumeId};
 
 use super::claims::Claims;
@@ -111,7 +112,7 @@ fn spawn(
         errors: metrics.counter("backup_errors", "Steps of an archiver that failed"),
     };
     let shared = Arc::new(shared);
-    let agent = Agent {
+    let mut agent = Agent {
         jobs: Jobs::new(Arc::clone(&shared)),
         shared,
         retentions: Retentions::load(claims.beside("backup-retentions.json")),
@@ -134,13 +135,15 @@ fn spawn(
         endangered: metrics
             .gauge("backup_endangered", "Volumes whose bucket deletes or archives their backup"),
     };
-    let thread = thread::Builder::new().name("backup".to_owned());
-    thread.spawn(move || agent.run()).map(drop).context("cannot start the backup thread")
+    // The workers go on meanwhile, as they do without the control plane.
+    let run = move || BACKUP.repeat(|| agent.run());
+    BACKUP.spawn("backup", run).context("cannot start the backup thread")
 }
 
 impl Agent {
-    fn run(mut self) {
+    fn run(&mut self) {
         loop {
+            telemetry::panic_point("backup-agent");
             let (standbys, archivers): (Vec<_>, Vec<_>) =
                 self.workers.values().partition(|worker| lock(&worker.orders).order.stand_by);
             let standbys = standbys.iter().map(|worker| worker.state().status.clone()).collect();

@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, ensure};
 use registry::{BackupConfig, BackupOrders};
+use telemetry::jobs::BACKUP;
 use types::VolumeId;
 
 use super::exchange::{Event, Ticket};
@@ -79,7 +80,7 @@ impl Jobs {
             let cluster = LiveCluster::new(shared.control.clone(), shared.party.clone(), *volume);
             let result = shared.turns.take((Lane::Compact, 0), || {
                 ensure!(lock(&shared.exchange).is_wanted(ticket), "the job was withdrawn");
-                job.run(&Store::open(&location)?, cluster)
+                BACKUP.attempt(|| job.run(&Store::open(&location)?, cluster))
             });
             shared.jobs.inc_by(result.is_ok().into());
             lock(&shared.exchange).finish(ticket, result.map_err(|error| format!("{error:#}")));

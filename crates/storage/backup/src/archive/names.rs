@@ -5,6 +5,7 @@ use std::thread::{self, JoinHandle};
 
 use anyhow::ensure;
 use registry::{BackupOrders, HistoryOrder, HistoryReport};
+use telemetry::jobs::{BACKUP, Panicked};
 
 use crate::bucket::Store;
 use crate::catalog::check_owner;
@@ -23,7 +24,11 @@ impl NameCopier {
         let work = move || {
             let mut report = HistoryReport::default();
             report.version = order.version;
-            report.problem = copy(&url, &order).err().map(|error| format!("{error:#}"));
+            let error = BACKUP.attempt(|| copy(&url, &order)).err();
+            if error.as_ref().is_some_and(anyhow::Error::is::<Panicked>) {
+                BACKUP.back_off();
+            }
+            report.problem = error.map(|error| format!("{error:#}"));
             report
         };
         // Without a report, the control plane asks again.

@@ -12,6 +12,7 @@ use bytes::Bytes;
 use link::Party;
 use prometheus_client::metrics::counter::Counter;
 use registry::{ArchiverOrder, ArchiverStatus, BACKUP_FORMAT, BackupClaim, BackupConfig, Client};
+use telemetry::jobs::{BACKUP, Panicked};
 use types::{Lsn, NodeId, VolumeId};
 
 use super::archiver::{Archiver, SURVEY_EVERY, Settings, newest_intact_index};
@@ -138,10 +139,10 @@ impl Worker {
             compacting: Arc::default(),
         });
         let own = Arc::clone(&worker);
-        thread::Builder::new().name("archiver".to_owned()).spawn(move || own.run())?;
+        BACKUP.spawn("archiver", move || own.run())?;
         let own = Arc::clone(&worker);
         // Without this thread the backup still works.
-        thread::Builder::new().name("bucket-watch".to_owned()).spawn(move || own.watch()).ok();
+        BACKUP.spawn("bucket-watch", move || BACKUP.repeat(|| own.watch())).ok();
         Ok(worker)
     }
 
@@ -174,7 +175,21 @@ impl Worker {
         }
     }
 
+    /// After a panic it begins again without the log that it held, which the standbys have too.
     fn run(self: Arc<Self>) {
+        while let Err(panic) = BACKUP.contain(|| self.archive()) {
+            {
+                let status = &mut self.state().status;
+                (status.image_bytes, status.complete_before_us) = (None, None);
+                (status.archived_lsn, status.reaches_bucket) = (None, Some(false));
+                (status.held_from_lsn, status.held_bytes) = (None, 0);
+            }
+            self.note_failure(&panic.into());
+            BACKUP.back_off();
+        }
+    }
+
+    fn archive(self: &Arc<Self>) {
         let (mut standby, mut pause) = (None, Duration::ZERO);
         while let Some(reached) = self.stand_by(&mut standby, pause) {
             let outcome = match reached {
@@ -235,7 +250,8 @@ impl Worker {
                 let (sender, receiver) = channel();
                 let own = Arc::clone(self);
                 // Nobody takes the result if the orders have changed meanwhile.
-                let spawned = spawn(move || drop(sender.send(own.reach_bucket(is_archiver))));
+                let reach = move || BACKUP.attempt(|| own.reach_bucket(is_archiver));
+                let spawned = spawn(move || drop(sender.send(reach())));
                 attempt =
                     spawned.inspect_err(|error| self.note_failure(error)).ok().map(|()| receiver);
             }
@@ -246,7 +262,11 @@ impl Worker {
             };
             let Ok(outcome) = running.recv_timeout(wait) else { continue };
             self.state().status.reaches_bucket = Some(outcome.is_ok());
-            let pause = if outcome.is_ok() { PROBE_EVERY } else { RESTART_AFTER };
+            let pause = match &outcome {
+                Ok(_) => PROBE_EVERY,
+                Err(error) if error.is::<Panicked>() => RESTART_AFTER.max(BACKUP.pause()),
+                Err(_) => RESTART_AFTER,
+            };
             (attempt, due) = (None, Instant::now() + pause);
             match outcome {
                 Ok(Reached::Probed) => {}
@@ -335,6 +355,7 @@ impl Worker {
         let sender = Arc::new(sender);
         let (mut stopping, mut requested) = (None::<Instant>, Instant::now());
         loop {
+            telemetry::panic_point("backup-archiver");
             let orders = self.orders();
             let Orders { order, stop, .. } = &orders;
             let restarts = order.restart && !last.order.restart;
@@ -397,9 +418,12 @@ impl Worker {
                 lower_priority();
             }
             let done = shared.turns.take((task.lane, task.upload_bytes()), || {
-                (results.strong_count() > 0).then(|| task.run(&*bucket, cluster))
+                (results.strong_count() > 0).then(|| task.run_contained(&*bucket, cluster))
             });
             drop(compacting);
+            if done.as_ref().is_some_and(Done::has_panicked) {
+                BACKUP.back_off();
+            }
             if let Some((results, done)) = results.upgrade().zip(done) {
                 results.send(done).ok();
             }
@@ -483,6 +507,5 @@ pub(super) fn lower_priority() {
 }
 
 pub(super) fn spawn(work: impl FnOnce() + Send + 'static) -> anyhow::Result<()> {
-    let thread = thread::Builder::new().name("backup-task".to_owned());
-    thread.spawn(work).map(drop).context("cannot start a thread")
+    BACKUP.spawn("backup-task", work).context("cannot start a thread")
 }

@@ -74,7 +74,10 @@ impl Signs {
         {
             self.expiration = Some(one_line(when));
         }
-        self.is_archived |= header(headers, "x-amz-storage-class").is_some_and(is_archive);
+        // Google's class ARCHIVE can be read at once.
+        let is_google = headers.contains_key("x-guploader-uploadid");
+        self.is_archived |=
+            !is_google && header(headers, "x-amz-storage-class").is_some_and(is_archive);
         self.is_versioned |= header(headers, "x-amz-version-id").is_some_and(|id| id != "null");
     }
 }
@@ -153,10 +156,7 @@ impl Transport {
         })?;
         let signs = &mut lock(&self.learned).signs;
         signs.note(response.headers());
-        // AWS_IMDSV1_FALLBACK has the library look at this status.
-        let is_for_library = response.status() == 403
-            && head.headers.contains_key("x-aws-ec2-metadata-token-ttl-seconds");
-        if response.status().is_success() || is_for_library {
+        if response.status().is_success() {
             return Ok(response);
         }
         let region = header(response.headers(), "x-amz-bucket-region");

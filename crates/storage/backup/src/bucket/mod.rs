@@ -2,9 +2,11 @@
 //! are not needed.
 //!
 //! Reading order: here, `location` (URLs), `store` (S3 and directories), `settings` (S3's endpoint and
-//! credentials), `variables` and `profile` (files of them), `http` (the S3 client's transport), `retry`, `errors`,
+//! credentials), `variables` and `profile` (files of them), `credentials` and `renewal` (checking and fetching them),
+//! `http` (the S3 client's transport), `retry`, `errors`,
 //! `refusal`, `encrypted`, `hazards` (what endangers a backup) and `lifecycle` (the bucket's rules).
 
+mod credentials;
 mod encrypted;
 mod errors;
 mod hazards;
@@ -14,6 +16,7 @@ mod location;
 mod owner;
 mod profile;
 mod refusal;
+mod renewal;
 mod retry;
 mod settings;
 mod store;
@@ -32,6 +35,7 @@ pub use hazards::Hazards;
 pub use location::Location;
 pub use settings::{S3Settings, use_host_file};
 pub use store::Store;
+use telemetry::jobs::inherit;
 use types::VolumeId;
 
 use crate::format::keys::{Folder, Name};
@@ -145,11 +149,13 @@ pub(crate) fn in_parallel<I: Send, T: Send>(
         }
     };
     std::thread::scope(|scope| {
-        for _ in 1..width {
-            // With fewer threads it only takes longer.
-            std::thread::Builder::new().spawn_scoped(scope, run).ok();
-        }
+        // With fewer threads it only takes longer.
+        let start = |_| std::thread::Builder::new().spawn_scoped(scope, inherit(run)).ok();
+        let threads: Vec<_> = (1..width).filter_map(start).collect();
         run();
+        for thread in threads {
+            thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic));
+        }
     });
     done.into_inner().unwrap_or_else(PoisonError::into_inner).into_values().collect()
 }

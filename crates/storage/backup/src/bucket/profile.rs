@@ -6,7 +6,7 @@ use std::sync::Arc;
 use object_store::CredentialProvider;
 use object_store::aws::AwsCredential;
 
-use super::variables;
+use super::{credentials, variables};
 
 /// One profile of such a file.
 #[derive(Debug)]
@@ -20,12 +20,13 @@ impl Profile {
     fn read(&self) -> Result<AwsCredential, String> {
         let text = std::fs::read_to_string(&self.path).map_err(|error| error.to_string())?;
         let values = variables::profile(&text, &self.name);
-        let get = |name: &str| values.get(name).map(|&value| value.to_owned());
-        let need = |name| get(name).ok_or_else(|| format!("profile {} has no {name}", self.name));
+        let get = |name: &str| values.get(name).map(|value| credentials::clean(name, value));
+        let need =
+            |name| get(name).ok_or_else(|| format!("profile {} has no {name}", self.name))?;
         Ok(AwsCredential {
             key_id: need("aws_access_key_id")?,
             secret_key: need("aws_secret_access_key")?,
-            token: get("aws_session_token"),
+            token: get("aws_session_token").transpose()?,
         })
     }
 }

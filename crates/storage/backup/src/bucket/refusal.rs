@@ -7,6 +7,33 @@ use serde::Deserialize;
 /// Longest text from a server that is shown.
 const QUOTED_MAX: usize = 300;
 
+/// The codes that AWS's SDKs retry whatever the status: throttling, timeouts, damage on the way, and STS's failure to
+/// reach an identity provider. Then further passing errors of S3.
+const PASSING: [&str; 22] = [
+    "BandwidthLimitExceeded",
+    "EC2ThrottledException",
+    "LimitExceededException",
+    "PriorRequestNotComplete",
+    "ProvisionedThroughputExceededException",
+    "RequestLimitExceeded",
+    "RequestThrottled",
+    "RequestThrottledException",
+    "SlowDown",
+    "ThrottledException",
+    "Throttling",
+    "ThrottlingException",
+    "TooManyRequestsException",
+    "TransactionInProgressException",
+    "RequestTimeout",
+    "RequestTimeoutException",
+    "BadDigest",
+    "IDPCommunicationError",
+    "IncompleteBody",
+    "InternalError",
+    "OperationAborted",
+    "ServiceUnavailable",
+];
+
 /// An answer that is no success. The rest of its body is dropped, because S3 repeats an expired token there.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
@@ -64,16 +91,18 @@ impl Refusal {
         self.code == "InvalidObjectState"
     }
 
-    /// As Amazon S3 answers a PUT to a bucket with Object Lock.
+    /// As a store answers a PUT to a bucket with Object Lock. Amazon's code is a general one, so the header's name decides.
     pub fn wants_checksum(&self) -> bool {
+        let names_header =
+            ["Content-MD5", "x-amz-checksum"].iter().any(|name| self.message.contains(name));
         self.status == 400
-            && self.message.contains("required")
-            && ["Content-MD5", "x-amz-checksum"].iter().any(|name| self.message.contains(name))
+            && (self.code == "MissingContentMD5" || (self.code == "InvalidRequest" && names_header))
     }
 
     pub fn may_pass(&self) -> bool {
-        let codes = ["RequestTimeout", "OperationAborted", "IncompleteBody", "Throttling"];
-        matches!(self.status, 408 | 429 | 500 | 502..=504 | 520..) || codes.contains(&&*self.code)
+        // S3 passes on the errors of a bucket's key with this prefix.
+        let code = self.code.strip_prefix("KMS.").unwrap_or(&self.code);
+        matches!(self.status, 408 | 429 | 500 | 502..=504 | 509 | 520..) || PASSING.contains(&code)
     }
 
     pub fn advice(&self) -> Option<String> {
@@ -137,6 +166,19 @@ mod tests {
         assert!(is_absent("<Error><Code>NoSuchKey</Code></Error>"));
         assert!(!is_absent("<Error><Code>NoSuchBucket</Code></Error>"));
         assert!(!is_absent("404 page not found"));
+    }
+
+    #[test]
+    fn a_code_can_make_a_client_error_pass() {
+        let may_pass = |status, code: &str| {
+            let body = format!("<Error><Code>{code}</Code></Error>");
+            Refusal::parse(status, None, body.as_bytes()).may_pass()
+        };
+        for code in ["ThrottlingException", "KMS.ThrottlingException", "SlowDown", "BadDigest"] {
+            assert!(may_pass(400, code), "{code}");
+        }
+        assert!(may_pass(509, "") && !may_pass(501, "NotImplemented"));
+        assert!(!may_pass(400, "KMS.DisabledException") && !may_pass(403, "AccessDenied"));
     }
 
     proptest! {

@@ -10,11 +10,14 @@ use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
 
 use anyhow::{Context as _, bail, ensure};
-use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey};
+use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey, AwsCredentialProvider};
 use serde::{Deserialize, Serialize};
 
+use super::credentials;
+use super::http::Transport;
 use super::location::Location;
 use super::profile::Profile;
+use super::renewal::{Renewed, Service};
 use crate::time::Time;
 
 const KEY_ID: &str = "AWS_ACCESS_KEY_ID";
@@ -27,6 +30,10 @@ const PROFILE_FILE: &str = "AWS_SHARED_CREDENTIALS_FILE";
 const PROFILE: &str = "AWS_PROFILE";
 const WEB_TOKEN: &str = "AWS_WEB_IDENTITY_TOKEN_FILE";
 const ROLE: &str = "AWS_ROLE_ARN";
+const ROLE_SESSION: &str = "AWS_ROLE_SESSION_NAME";
+const STS_ENDPOINT: &str = "AWS_ENDPOINT_URL_STS";
+const METADATA_ENDPOINT: &str = "AWS_METADATA_ENDPOINT";
+const METADATA_V1: &str = "AWS_IMDSV1_FALLBACK";
 const TASK_URI: &str = "AWS_CONTAINER_CREDENTIALS_RELATIVE_URI";
 const POD_URI: &str = "AWS_CONTAINER_CREDENTIALS_FULL_URI";
 const POD_TOKEN: &str = "AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE";
@@ -48,6 +55,7 @@ const CREDENTIALS: [&str; 12] = [
 ];
 const ENDPOINT: &str = "AWS_ENDPOINT_URL";
 const REGION: &str = "AWS_REGION";
+const VIRTUAL_HOST: &str = "AWS_VIRTUAL_HOSTED_STYLE_REQUEST";
 const CA_BUNDLE: &str = "AWS_CA_BUNDLE";
 /// The name that is kept, and all names of that setting, strongest first.
 const ALIASES: [(&str, &[&str]); 3] = [
@@ -104,8 +112,28 @@ fn is_known(name: &str) -> bool {
     CREDENTIALS.contains(&name) || name == CA_BUNDLE || library_key(name).is_some()
 }
 
+/// Whether both of the S3 client's parsers take it. It panics on a URL that only one does.
+fn is_url(text: &str) -> bool {
+    let Ok(url) = text.parse::<ureq::http::Uri>() else { return false };
+    let is_server = |server: &ureq::http::uri::Authority| {
+        !server.host().is_empty()
+            && (server.port_u16().is_some() || server.as_str() == server.host())
+    };
+    matches!(url.scheme_str(), Some("http" | "https"))
+        && url.authority().is_some_and(is_server)
+        && url::Url::parse(text).is_ok()
+}
+
+/// Whether a path can be appended to it.
+fn is_endpoint(text: &str) -> bool {
+    is_url(text) && !text.contains(['?', '#'])
+}
+
 impl S3Settings {
     fn new(mut variables: BTreeMap<String, String>) -> S3Settings {
+        for value in variables.values_mut() {
+            *value = credentials::trim(value).to_owned();
+        }
         variables.retain(|name, value| {
             is_known(name) && !value.is_empty() && (name != NO_METADATA || value == "false")
         });
@@ -221,7 +249,10 @@ impl S3Settings {
             format!("{} is corrupt; `sixfold backup enable` writes it again", path.display())
         })?;
         let is_elsewhere = file.location != location.to_string();
-        Ok(if is_elsewhere && has_credentials { environment } else { file.settings })
+        // An earlier release did not trim what it stored.
+        let S3Settings { variables, certificates } = file.settings;
+        let stored = S3Settings { certificates, ..S3Settings::new(variables) };
+        Ok(if is_elsewhere && has_credentials { environment } else { stored })
     }
 
     fn get(&self, name: &str) -> Option<&str> {
@@ -232,8 +263,8 @@ impl S3Settings {
         CREDENTIALS.iter().any(|name| self.get(name).is_some())
     }
 
-    /// The first source that is named at all must be complete. The library would go on to the next, and in the end
-    /// to the instance metadata service (rule B40).
+    /// The first source that is named at all must be complete. A mistake must not lead to the instance
+    /// metadata service (rule B40).
     fn source(&self) -> anyhow::Result<Source> {
         let sources: [(Source, &[&str]); 5] = [
             (Source::Keys, &[KEY_ID, SECRET]),
@@ -264,30 +295,69 @@ impl S3Settings {
     /// # Errors
     /// When a value is malformed, or the credentials are incomplete.
     pub fn check(&self) -> anyhow::Result<()> {
-        self.source()?;
+        let source = self.source()?;
         // These go into headers and URLs.
-        for name in [KEY_ID, SESSION_TOKEN] {
-            let is_plain =
-                self.get(name).unwrap_or_default().bytes().all(|c| !c.is_ascii_control());
-            ensure!(is_plain, "{name} contains a control character");
+        for (name, value) in &self.variables {
+            let checked = if [KEY_ID, SESSION_TOKEN].contains(&name.as_str()) {
+                credentials::clean(name, value).map(drop)
+            } else {
+                credentials::check_line(name, value)
+            };
+            checked.map_err(anyhow::Error::msg)?;
         }
         let in_region = |c: char| c.is_ascii_alphanumeric() || "-_.".contains(c);
-        let is_region = self.get(REGION).unwrap_or_default().chars().all(in_region);
+        let is_region = self.region().chars().all(in_region)
+            && (self.endpoint().is_some() || is_url(&self.amazon("s3")));
         ensure!(is_region, "{REGION} is not a region's name, such as us-east-1");
-        let is_url = |text: &str| {
-            let Ok(url) = text.parse::<ureq::http::Uri>() else { return false };
-            let is_server = |server: &ureq::http::uri::Authority| {
-                !server.host().is_empty()
-                    && (server.port_u16().is_some() || server.as_str() == server.host())
-            };
-            matches!(url.scheme_str(), Some("http" | "https"))
-                && url.authority().is_some_and(is_server)
-        };
         ensure!(
-            self.endpoint().is_none_or(is_url),
+            self.endpoint().is_none_or(is_endpoint),
             "{ENDPOINT} is not a URL, such as https://s3.example.com or http://10.0.0.9:9000"
         );
-        Ok(())
+        self.service(source).map(drop)
+    }
+
+    fn region(&self) -> &str {
+        self.get(REGION).unwrap_or("us-east-1")
+    }
+
+    fn amazon(&self, service: &str) -> String {
+        format!("https://{service}.{}.amazonaws.com", self.region())
+    }
+
+    /// The server that renews the credentials, if they come from one.
+    fn service(&self, source: Source) -> anyhow::Result<Option<Service>> {
+        let value = |name| self.get(name).unwrap_or_default().to_owned();
+        let endpoint = |name, default: &str| {
+            let url = self.get(name).unwrap_or(default);
+            ensure!(is_endpoint(url), "{name} is not a URL, such as https://example.com");
+            Ok(url.to_owned())
+        };
+        Ok(Some(match (source, self.get(TASK_URI)) {
+            (Source::Keys | Source::Profile, _) => return Ok(None),
+            (Source::WebIdentity, _) => Service::WebIdentity {
+                url: endpoint(STS_ENDPOINT, &self.amazon("sts"))?,
+                token_file: value(WEB_TOKEN),
+                role: value(ROLE),
+                session: self.get(ROLE_SESSION).unwrap_or("WebIdentitySession").to_owned(),
+            },
+            (Source::Container, Some(path)) => {
+                let url = format!("http://169.254.170.2{path}");
+                ensure!(
+                    path.starts_with('/') && is_url(&url),
+                    "{TASK_URI} is not a path, such as /v2/credentials/ID"
+                );
+                Service::Container { url, token_file: None }
+            }
+            (Source::Container, None) => {
+                ensure!(is_url(&value(POD_URI)), "{POD_URI} is not a URL");
+                Service::Container { url: value(POD_URI), token_file: Some(value(POD_TOKEN)) }
+            }
+            (Source::InstanceRole, _) => Service::Instance {
+                url: endpoint(METADATA_ENDPOINT, "http://169.254.169.254")?,
+                allows_v1: ["1", "true", "on", "yes", "y"]
+                    .contains(&value(METADATA_V1).to_ascii_lowercase().as_str()),
+            },
+        }))
     }
 
     /// The authorities to trust, in PEM, unless they are the public ones.
@@ -295,18 +365,34 @@ impl S3Settings {
         Ok(self.clone().with_certificates_read()?.certificates)
     }
 
-    pub(super) fn builder(&self) -> anyhow::Result<AmazonS3Builder> {
+    /// The library gets only credentials that were checked, and looks for none itself (rule B260).
+    pub(super) fn builder(
+        &self,
+        bucket: &str,
+        transport: &Transport,
+    ) -> anyhow::Result<AmazonS3Builder> {
         self.check()?;
+        let is_in_host = self.endpoint().is_none() && self.get(VIRTUAL_HOST).is_some();
+        ensure!(
+            !is_in_host || is_url(&self.amazon(&format!("{bucket}.s3"))),
+            "the bucket's name cannot be part of a host name; unset {VIRTUAL_HOST}"
+        );
         let mut builder = AmazonS3Builder::new();
         for (name, value) in &self.variables {
             if let Some(key) = library_key(name) {
                 builder = builder.with_config(key, value);
             }
         }
-        if let (Source::Profile, Some(path)) = (self.source()?, self.get(PROFILE_FILE)) {
-            let name = self.get(PROFILE).unwrap_or("default").to_owned();
-            builder = builder.with_credentials(Arc::new(Profile { path: path.to_owned(), name }));
-        }
-        Ok(builder)
+        let source = self.source()?;
+        let provider: AwsCredentialProvider = match (self.service(source)?, self.get(PROFILE_FILE))
+        {
+            (Some(service), _) => Arc::new(Renewed::new(service, transport.clone())),
+            (None, Some(path)) if source == Source::Profile => {
+                let name = self.get(PROFILE).unwrap_or("default").to_owned();
+                Arc::new(Profile { path: path.to_owned(), name })
+            }
+            (None, _) => return Ok(builder),
+        };
+        Ok(builder.with_credentials(provider))
     }
 }

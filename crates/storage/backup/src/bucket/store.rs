@@ -14,6 +14,7 @@ use object_store::local::LocalFileSystem;
 use object_store::path::Path;
 use object_store::signer::{SignedUrlOptions, Signer as _};
 use object_store::{ObjectStore, ObjectStoreExt as _, RetryConfig};
+use telemetry::jobs::BACKUP;
 use tokio::runtime::{Builder, Runtime};
 use types::VolumeId;
 use ureq::http::{Method, Request};
@@ -95,7 +96,10 @@ impl Store {
             client: Mutex::new(Arc::new(Client::new(location, settings.clone(), &learned)?)),
             follows_process: false,
             prefix,
-            runtime: Builder::new_current_thread().enable_time().build()?,
+            runtime: Builder::new_current_thread()
+                .enable_time()
+                .on_thread_start(|| BACKUP.adopt_thread())
+                .build()?,
             keys: DataKeys::new(encryption::configured().cloned()),
             learned,
         })
@@ -175,6 +179,7 @@ impl Store {
         (what, key): (&str, &str),
         send: impl AsyncFn(&dyn ObjectStore, &Path) -> object_store::Result<T>,
     ) -> anyhow::Result<Option<T>> {
+        telemetry::panic_point("backup-request");
         let (path, begun) = (self.path(key)?, Instant::now());
         loop {
             let client = self.client()?;
@@ -247,11 +252,11 @@ fn s3(
     sends_checksum: bool,
     learned: &Arc<Mutex<Learned>>,
 ) -> anyhow::Result<(AmazonS3, Transport)> {
-    let mut builder = settings.builder()?;
+    let transport = Transport::new(settings.certificates()?.as_deref(), Arc::clone(learned))?;
+    let mut builder = settings.builder(bucket, &transport)?;
     if sends_checksum {
         builder = builder.with_checksum_algorithm(Checksum::SHA256);
     }
-    let transport = Transport::new(settings.certificates()?.as_deref(), Arc::clone(learned))?;
     let builder = builder
         .with_http_connector(transport.clone())
         .with_bucket_name(bucket)

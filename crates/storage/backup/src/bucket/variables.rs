@@ -59,7 +59,6 @@ pub(crate) fn profile<'a>(text: &'a str, profile: &str) -> BTreeMap<String, &'a 
             values.insert(name.trim().to_ascii_lowercase(), value.trim());
         }
     }
-    // They go into headers.
-    values.retain(|_, value| !value.is_empty() && value.bytes().all(|c| c.is_ascii_graphic()));
+    values.retain(|_, value| !value.is_empty());
     values
 }

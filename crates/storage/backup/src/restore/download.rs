@@ -9,6 +9,7 @@ use bytes::Bytes;
 use registry::text;
 use segstore::ImageSource;
 use serde::{Deserialize, Serialize};
+use telemetry::jobs::BACKUP;
 use types::{PageKey, VolumeId};
 
 use crate::bucket::{Bucket, Store, lock};
@@ -160,7 +161,9 @@ impl Downloader {
         object: &[u8],
         redo: Option<&dyn types::Engine>,
     ) -> Result<Vec<(PageKey, Bytes)>, String> {
-        let pages = self.open(object).and_then(|(address, bucket)| {
+        // A panic must not reach the store, which has called this.
+        let pages = BACKUP.attempt(|| {
+            let (address, bucket) = self.open(object)?;
             self.renew_if_due(&bucket, &address);
             address.build(&*bucket, &self.tables, self.engine, redo)
         });
@@ -196,7 +199,8 @@ impl Downloader {
 
 impl ImageSource for Downloader {
     fn check(&self, object: &[u8]) -> Result<(), String> {
-        let checked = self.open(object).and_then(|(address, bucket)| {
+        let checked = BACKUP.attempt(|| {
+            let (address, bucket) = self.open(object)?;
             let pin = (address.url.clone(), address.pin_key());
             let is_image = matches!(address.source, Source::Chunk { .. });
             // An image's pin is the same for every restore.

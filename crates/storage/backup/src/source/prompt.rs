@@ -4,12 +4,12 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::sync::mpsc::channel;
-use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, ensure};
 use link::Party;
 use registry::{Client, Member, VolumeInfo, WithEngine};
+use telemetry::jobs::BACKUP;
 use types::VolumeId;
 use wire::Message;
 
@@ -56,17 +56,18 @@ impl Cluster for PromptCluster {
             (self.control.clone(), self.volume, Arc::clone(&self.request));
         let (sender, answer) = channel();
         let ask = move || {
-            let (begun, described) = (Instant::now(), control.volume_with_engine(volume));
+            let begun = Instant::now();
+            let described = BACKUP.attempt(|| Ok(control.volume_with_engine(volume)?));
             if described.is_ok() {
                 request.millis.store(begun.elapsed().as_millis() as u64, Relaxed);
             }
             request.is_running.store(false, Relaxed);
             sender.send(described).ok(); // unless it is late
         };
-        let spawned = thread::Builder::new().name("backup-describe".to_owned()).spawn(ask);
+        let spawned = BACKUP.spawn("backup-describe", ask);
         spawned.inspect_err(|_| self.request.is_running.store(false, Relaxed))?;
         let patience = PATIENCE + 2 * Duration::from_millis(self.request.millis.load(Relaxed));
-        Ok(answer.recv_timeout(patience.min(PATIENCE_MAX)).ok().context(IS_LATE)??)
+        answer.recv_timeout(patience.min(PATIENCE_MAX)).ok().context(IS_LATE)?
     }
 
     fn ask(&mut self, member: &Member, message: &Message) -> anyhow::Result<Message> {

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use telemetry::jobs::{BACKUP, Panicked};
 use types::VolumeId;
 
 use super::collect::Collect;
@@ -102,6 +103,12 @@ pub struct Done {
     pub(super) outcome: anyhow::Result<(Outcome, u64)>,
 }
 
+impl Done {
+    pub(in crate::archive) fn has_panicked(&self) -> bool {
+        self.outcome.as_ref().is_err_and(anyhow::Error::is::<Panicked>)
+    }
+}
+
 impl Task {
     /// The size of its log object, if it is an upload.
     #[must_use]
@@ -109,16 +116,31 @@ impl Task {
         if let Work::Upload(log, _) = &self.work { log.stored } else { 0 }
     }
 
-    /// Does the work. Only a compaction uses `cluster`.
-    pub fn run(self, bucket: &dyn Bucket, cluster: impl Cluster) -> Done {
-        let Task { lane, number, volume, generation, tuning, now, work } = self;
-        let objects = Objects { bucket, volume, generation: Some(generation) };
-        let names = &mut Names::new(generation, number);
-        let subject = match &work {
+    fn subject(&self) -> Option<u64> {
+        match &self.work {
             Work::Upload(log, _) => Some(log.number()),
             Work::Cut(Cut { series, .. }) | Work::Compact(Compact { series, .. }) => Some(*series),
             _ => None,
-        };
+        }
+    }
+
+    /// [`Task::run`], with a panic as one more way to fail. The log that waits for the bucket stays held.
+    pub(in crate::archive) fn run_contained(
+        self,
+        bucket: &dyn Bucket,
+        cluster: impl Cluster,
+    ) -> Done {
+        let (lane, number, subject) = (self.lane, self.number, self.subject());
+        let done = BACKUP.contain(|| self.run(bucket, cluster));
+        done.unwrap_or_else(|panic| Done { lane, number, subject, outcome: Err(panic.into()) })
+    }
+
+    /// Does the work. Only a compaction uses `cluster`.
+    pub fn run(self, bucket: &dyn Bucket, cluster: impl Cluster) -> Done {
+        let subject = self.subject();
+        let Task { lane, number, volume, generation, tuning, now, work } = self;
+        let objects = Objects { bucket, volume, generation: Some(generation) };
+        let names = &mut Names::new(generation, number);
         let outcome = match work {
             Work::Upload(log, stash) => upload(objects, &log, &stash),
             Work::Publish(index) => {
