@@ -14,6 +14,7 @@ use link::Party;
 use prometheus_client::metrics::gauge::Gauge;
 use registry::{Client, ControlClock, ReplicationHeartbeat, ReplicationTask};
 use telemetry::Metrics;
+use telemetry::jobs::REPLICATION;
 use types::{NodeId, VolumeId};
 
 use crate::follower::Follower;
@@ -57,6 +58,8 @@ struct Agent {
     beat: ReplicationHeartbeat,
     /// The control plane's last clock reading, and when it arrived.
     clock: Option<(ControlClock, Instant)>,
+    /// The job's panics when its tasks were last ended.
+    panics: u64,
     held_memory: Gauge,
     held_disk: Gauge,
 }
@@ -94,19 +97,37 @@ pub fn start(
         followers: BTreeMap::new(),
         beat,
         clock: None,
+        panics: 0,
         held_memory: metrics
             .gauge("replication_held_memory_bytes", "Log held in memory for other regions"),
         held_disk: metrics
             .gauge("replication_held_disk_bytes", "Log held on disk for other regions"),
     };
-    spawn("replication", move || {
-        loop {
-            std::thread::park_timeout(agent.turn());
-        }
-    })
+    spawn("replication", move || REPLICATION.repeat(|| agent.run()))
 }
 
 impl Agent {
+    /// The threads share their state, so after a panic in any of them all tasks end, as they do with the process. No
+    /// heartbeat is sent during the pause, so the control plane may give them to another node (rule X260).
+    fn run(&mut self) {
+        loop {
+            if REPLICATION.panics() != self.panics {
+                self.panics = REPLICATION.panics();
+                self.end_tasks();
+                std::thread::sleep(REPLICATION.pause());
+            }
+            let pause = REPLICATION.contain(|| self.turn());
+            std::thread::park_timeout(pause.unwrap_or(RETRY_BUSY));
+        }
+    }
+
+    fn end_tasks(&mut self) {
+        lock(&self.sources).clear();
+        std::mem::take(&mut self.followers).values().for_each(|follower| follower.stop());
+        self.held_memory.set(0);
+        self.held_disk.set(0);
+    }
+
     /// One heartbeat; returns the time until the next.
     fn turn(&mut self) -> Duration {
         self.gather();
@@ -209,7 +230,7 @@ impl Agent {
             _ => advertise.clone(),
         };
         let (sources, traffic) = (Arc::clone(&self.sources), self.around.traffic.clone());
-        spawn("regions", move || accept(&listener, &sources, &traffic))?;
+        spawn("regions", move || REPLICATION.repeat(|| accept(&listener, &sources, &traffic)))?;
         tracing::info!(address = %bound, advertise, "listening for other regions");
         (self.beat.listen, self.beat.advertise) = (Some(bound.to_string()), Some(advertise));
         Ok(())

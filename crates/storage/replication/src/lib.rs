@@ -19,8 +19,9 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Starts a thread that is never joined: it may be waiting for another region when its work ends.
+/// Starts a thread that is never joined: it may be waiting for another region when its work ends. A panic in it
+/// has the agent begin all its tasks again.
 fn spawn(name: &str, work: impl FnOnce() + Send + 'static) -> anyhow::Result<()> {
-    let thread = std::thread::Builder::new().name(name.to_owned()).spawn(work);
-    anyhow::Context::with_context(thread.map(drop), || format!("cannot start the {name} thread"))
+    let thread = telemetry::jobs::REPLICATION.spawn(name, work);
+    anyhow::Context::with_context(thread, || format!("cannot start the {name} thread"))
 }

@@ -207,6 +207,7 @@ struct Session<'a> {
 impl Session<'_> {
     /// Takes what has arrived and waits for more. Returns a reason if the volume must be replaced.
     fn turn(&mut self) -> anyhow::Result<Option<String>> {
+        telemetry::panic_point("replication-follower");
         self.take_news()?;
         while self.writer.has_room()
             && let Some((arrived, message)) = self.connection.as_ref().and_then(Connection::next)

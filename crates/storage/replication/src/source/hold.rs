@@ -99,6 +99,7 @@ fn fill(hold: &Weak<Hold>, feed: &mut Feed<LiveCluster>, stamps: &Mutex<Stamps>,
         let everywhere =
             stamp != searched && stamp.is_some() && written.elapsed() > POLL_UNATTENDED;
         searched = if everywhere { stamp } else { searched };
+        telemetry::panic_point("replication-source");
         let found = feed.turn(everywhere);
         let Some(hold) = hold.upgrade() else { return };
         let mut state = lock(&hold.state);
