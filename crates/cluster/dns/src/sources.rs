@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
 use std::net::{IpAddr, SocketAddr};
+use std::panic::resume_unwind;
 use std::path::{Path, PathBuf};
 use std::sync::mpsc::{self, Receiver, SyncSender};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -14,6 +15,7 @@ use anyhow::{Context as _, ensure};
 use prometheus_client::metrics::gauge::Gauge;
 use registry::{Client, Domain};
 use telemetry::Metrics;
+use telemetry::jobs::{DNS, inherit};
 use tls::{Expect, Role};
 use tokio::sync::watch;
 
@@ -105,7 +107,8 @@ impl Sources {
             |(number, address): (usize, &IpAddr)| (config.domain.name_server(number), *address);
         let servers: Vec<_> = (1..).zip(&config.servers).map(named).collect();
         let bare = Zone::new(&config.domain.to_string(), &servers)?;
-        let (saved, (urgent, is_urgent)) = (load(&config.dir.join(SAVED)), mpsc::sync_channel(1));
+        let (mut saved, (urgent, is_urgent)) =
+            (load(&config.dir.join(SAVED)), mpsc::sync_channel(1));
         let sources = Arc::new(Sources {
             config,
             zone: watch::Sender::new(Arc::new(bare.clone())),
@@ -120,10 +123,17 @@ impl Sources {
         });
         sources.update(|inputs| inputs.directory.clone_from(&saved));
         let (follower, prober) = (Arc::clone(&sources), Arc::clone(&sources));
-        let thread = |name: &str| thread::Builder::new().name(name.to_owned());
-        thread("control")
-            .spawn(move || follower.follow_control(&control, saved, &is_urgent))
-            .and_then(|_| thread("routers").spawn(move || prober.probe_routers()))
+        let follow = move || {
+            while DNS
+                .contain(|| follower.follow_control(&control, saved.take(), &is_urgent))
+                .is_err()
+            {
+                follower.control_reachable.set(0);
+                DNS.back_off();
+            }
+        };
+        DNS.spawn("control", follow)
+            .and_then(|()| DNS.spawn("routers", move || DNS.repeat(|| prober.probe_routers())))
             .context("cannot start a thread")?;
         Ok(sources)
     }
@@ -141,12 +151,14 @@ impl Sources {
 
     fn update(&self, change: impl FnOnce(&mut Inputs)) {
         let mut inputs = self.inputs.lock().unwrap_or_else(PoisonError::into_inner);
-        let before = inputs.clone();
-        change(&mut inputs);
-        if let Some(directory) = inputs.directory.as_ref().filter(|_| *inputs != before) {
-            let names = directory.names(&inputs.routers, inputs.has_control);
+        // On a copy, so that after a panic the same change is tried again.
+        let mut next = inputs.clone();
+        change(&mut next);
+        if let Some(directory) = next.directory.as_ref().filter(|_| *inputs != next) {
+            let names = directory.names(&next.routers, next.has_control);
             self.zone.send_replace(Arc::new(self.bare.with(names)));
         }
+        *inputs = next;
     }
 
     fn fetch(&self, control: &Client) -> anyhow::Result<Directory> {
@@ -174,6 +186,7 @@ impl Sources {
     ) {
         let mut last_error = None;
         loop {
+            telemetry::panic_point("dns-names");
             let (began, fetched) = (Instant::now(), self.fetch(control));
             self.update(|inputs| {
                 inputs.has_control = fetched.is_ok();
@@ -246,12 +259,14 @@ impl Sources {
         thread::scope(|scope| {
             let start = |(host, address)| {
                 let router = SocketAddr::new(address, self.config.router_port);
-                (host, scope.spawn(move || probe(agent, router)))
+                (host, scope.spawn(inherit(move || probe(agent, router))))
             };
             let probes: Vec<_> = hosts.into_iter().flatten().map(start).collect();
             let probes = probes.into_iter();
             probes
-                .map(|(host, probe)| (host, probe.join().expect("a probe does not panic")))
+                .map(|(host, probe)| {
+                    (host, probe.join().unwrap_or_else(|panic| resume_unwind(panic)))
+                })
                 .collect()
         })
     }

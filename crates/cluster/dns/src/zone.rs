@@ -6,6 +6,7 @@ use std::net::IpAddr;
 use domain::base::iana::{Class, Opcode, OptRcode, Rcode, Rtype};
 use domain::base::message_builder::{PushError, TreeCompressor};
 use domain::base::name::FromStrError;
+use domain::base::opt::Opt;
 use domain::base::{Message, MessageBuilder, Name, Serial, ToName, Ttl};
 use domain::rdata::{A, Aaaa, Ns, Soa, ZoneRecordData};
 
@@ -59,6 +60,48 @@ struct Sections {
     additional: Vec<Record>,
 }
 
+/// What a query says of EDNS (rule Z260).
+#[derive(Default)]
+struct Edns {
+    /// From its first OPT record. The response has one only if the query has.
+    options: Option<Options>,
+    /// A record cannot be read, or an OPT record is misplaced, malformed or not the only one.
+    is_malformed: bool,
+}
+
+#[derive(Clone, Copy)]
+struct Options {
+    udp_bytes: u16,
+    version: u8,
+    is_dnssec_ok: bool,
+}
+
+impl Edns {
+    fn of(query: &Message<&[u8]>) -> Edns {
+        let mut edns = Edns::default();
+        let Ok((_, answer, authority, additional)) = query.sections() else {
+            return Edns { is_malformed: true, ..edns };
+        };
+        for (section, is_additional) in [(answer, false), (authority, false), (additional, true)] {
+            for record in section {
+                let Ok(record) = record else { return Edns { is_malformed: true, ..edns } };
+                if record.rtype() != Rtype::OPT {
+                    continue;
+                }
+                edns.is_malformed |= edns.options.is_some()
+                    || !is_additional
+                    || !record.owner().is_root()
+                    || record.to_record::<Opt<_>>().is_err();
+                // An OPT record keeps these where others have a class and a TTL.
+                let [_, version, flags, _] = record.ttl().as_secs().to_be_bytes();
+                let (udp_bytes, is_dnssec_ok) = (record.class().to_int(), flags & 0x80 != 0);
+                edns.options.get_or_insert(Options { udp_bytes, version, is_dnssec_ok });
+            }
+        }
+        edns
+    }
+}
+
 impl Sections {
     fn empty(code: OptRcode) -> Sections {
         Sections { code, answers: Vec::new(), authority: Vec::new(), additional: Vec::new() }
@@ -103,28 +146,32 @@ impl Zone {
     /// The response to a message; none to a response, or to less than a header. `turn` chooses the first address.
     pub fn respond(&self, query: &[u8], transport: Transport, turn: usize) -> Option<Response> {
         let query = Message::from_octets(query).ok().filter(|query| !query.header().qr())?;
-        let mut sections = self.look_up(&query, turn);
+        let edns = Edns::of(&query);
+        let mut sections = self.look_up(&query, &edns, turn);
         let is_miss = [OptRcode::NXDOMAIN, OptRcode::SERVFAIL].contains(&sections.code);
-        let offered = query.opt().map_or(0, |options| options.udp_payload_size());
+        let offered = edns.options.map_or(0, |options| options.udp_bytes);
         let limit = usize::from(offered.clamp(UDP_BYTES_PLAIN, UDP_BYTES_MAX));
-        let mut bytes = encode(&query, &sections, false).ok()?;
+        let mut bytes = encode(&query, &edns, &sections, false).ok()?;
         if transport == Transport::Udp && bytes.len() > limit {
             sections = Sections::empty(sections.code);
-            bytes = encode(&query, &sections, true).ok()?;
+            bytes = encode(&query, &edns, &sections, true).ok()?;
         }
         Some(Response { bytes, is_miss })
     }
 
-    fn look_up(&self, query: &Message<&[u8]>, turn: usize) -> Sections {
+    fn look_up(&self, query: &Message<&[u8]>, edns: &Edns, turn: usize) -> Sections {
+        if edns.is_malformed {
+            return Sections::empty(OptRcode::FORMERR);
+        }
+        if edns.options.is_some_and(|options| options.version != 0) {
+            return Sections::empty(OptRcode::BADVERS);
+        }
         if query.header().opcode() != Opcode::QUERY {
             return Sections::empty(OptRcode::NOTIMP);
         }
         let Ok(question) = query.sole_question() else {
             return Sections::empty(OptRcode::FORMERR);
         };
-        if query.opt().is_some_and(|options| options.version() != 0) {
-            return Sections::empty(OptRcode::BADVERS);
-        }
         let (name, kind) = (question.qname().to_vec(), question.qtype());
         let is_transfer = [Rtype::AXFR, Rtype::IXFR].contains(&kind);
         if question.qclass() != Class::IN || is_transfer || !name.ends_with(&self.apex) {
@@ -171,6 +218,7 @@ impl Zone {
 
 fn encode(
     query: &Message<&[u8]>,
+    edns: &Edns,
     sections: &Sections,
     is_truncated: bool,
 ) -> Result<Vec<u8>, PushError> {
@@ -193,9 +241,10 @@ fn encode(
     sections.authority.iter().try_for_each(|record| message.push(record))?;
     let mut message = message.additional();
     sections.additional.iter().try_for_each(|record| message.push(record))?;
-    if query.opt().is_some() {
+    if let Some(asked) = edns.options {
         message.opt(|options| {
             options.set_udp_payload_size(UDP_BYTES_MAX);
+            options.set_dnssec_ok(asked.is_dnssec_ok);
             options.set_rcode(sections.code);
             Ok(())
         })?;
@@ -286,6 +335,43 @@ mod tests {
         assert!(ask(&zone(), "many.db.test", Rtype::A).header().tc());
         let query = query("many.db.test", Rtype::A).expect("a query");
         assert_eq!(answers(&send(&zone(), &query, Transport::Tcp, 0)).len(), 60);
+    }
+
+    /// An OPT record with this owner, these four bytes for its TTL, and this data.
+    fn opt(owner: &[u8], ttl: [u8; 4], data: &[u8]) -> Vec<u8> {
+        [owner, &[0, 41, 4, 208], &ttl, &[0, data.len() as u8], data].concat()
+    }
+
+    /// Asks with these additional records. Returns the code, and the TTL and the data's length of the response's OPT record.
+    fn ask_with(name: &str, records: &[&[u8]]) -> (OptRcode, Vec<u8>) {
+        let mut query = [query(name, Rtype::A).expect("a query"), records.concat()].concat();
+        query[11] = records.len() as u8;
+        let response = send(&zone(), &query, Transport::Udp, 0);
+        assert_eq!(response.header_counts().arcount(), 1);
+        let bytes = response.as_slice();
+        (response.opt_rcode(), bytes[bytes.len() - 6..].to_vec())
+    }
+
+    #[test]
+    fn the_do_bit_is_copied_and_unknown_flags_and_options_are_not() {
+        let unknown = opt(b"\0", [0, 0, 0xff, 0xff], &[0xfd, 0xe9, 0, 1, 7]);
+        assert_eq!(ask_with(WRITER, &[&unknown]), (OptRcode::NOERROR, vec![0, 0, 0x80, 0, 0, 0]));
+        assert_eq!(ask_with("example.com", &[&unknown]).1, [0, 0, 0x80, 0, 0, 0]);
+        assert_eq!(ask_with(WRITER, &[&opt(b"\0", [0; 4], &[])]).1, [0; 6]);
+        let newer = opt(b"\0", [0, 1, 0, 0], &[]);
+        assert_eq!(ask_with(WRITER, &[&newer]), (OptRcode::BADVERS, vec![1, 0, 0, 0, 0, 0]));
+        assert!(ask(&zone(), WRITER, Rtype::A).opt().is_none());
+    }
+
+    #[test]
+    fn a_wrong_opt_record_gets_a_format_error_that_has_one() {
+        let good = opt(b"\0", [0; 4], &[]);
+        let (named, cut) = (opt(b"\x01a\0", [0; 4], &[]), opt(b"\0", [0; 4], &[0, 10, 0, 8, 1]));
+        for records in
+            [&[&good[..], &good[..]][..], &[&named[..]], &[&cut[..]], &[&good[..], &good[..5]]]
+        {
+            assert_eq!(ask_with(WRITER, records), (OptRcode::FORMERR, vec![0; 6]));
+        }
     }
 
     proptest! {
