@@ -5,7 +5,7 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::process::{Command, Stdio};
 use std::time::UNIX_EPOCH;
 
 use anyhow::Context as _;
@@ -14,16 +14,17 @@ use rustix::fs::{Access, access};
 
 const MOUNT: &str = "/sys/fs/cgroup";
 const PERIOD_US: u64 = 100_000;
-/// From this version on, systemd stops a whole scope when the kernel has killed one of its processes.
-const STOPS_SCOPES_SINCE: u32 = 253;
+/// Given where systemd takes them. Without the first it stops a whole scope when the kernel has killed one of its
+/// processes, and without the second it may replace `$NAME` in the instance's arguments.
+const WHERE_KNOWN: [&str; 2] = ["--property=OOMPolicy=continue", "--expand-environment=no"];
+const SCOPE: [&str; 3] = ["--scope", "--quiet", "--collect"];
 /// Joins the cgroups whose files are listed before `--`, and becomes the program after it.
 const JOIN: &str =
     r#"while [ "$1" != -- ]; do echo $$ > "$1" || exit; shift; done; shift; exec "$@""#;
 
 #[derive(Debug)]
 pub(super) enum Limits {
-    /// With its version.
-    Systemd(u32),
+    Systemd,
     /// The cgroups below which this process may create others that have controllers.
     Direct(Vec<PathBuf>),
 }
@@ -32,10 +33,18 @@ fn has_memory_controller(list: &Path) -> bool {
     fs::read_to_string(list).is_ok_and(|list| list.contains("memory"))
 }
 
-fn systemd_version() -> Option<u32> {
-    Path::new("/run/systemd/system").exists().then_some(())?;
-    let output = Command::new("systemd-run").arg("--version").output().ok()?;
-    String::from_utf8_lossy(&output.stdout).split_whitespace().nth(1)?.parse().ok()
+fn systemd_run_succeeds(arguments: &[&str]) -> bool {
+    let mut command = Command::new("systemd-run");
+    command
+        .args(arguments)
+        .stdin(Stdio::null())
+        .output()
+        .is_ok_and(|output| output.status.success())
+}
+
+/// Tries it on an empty scope. The version does not tell, because distributions backport settings.
+fn systemd_takes(option: &str) -> bool {
+    systemd_run_succeeds(&[&SCOPE[..], &[option, "--", "true"]].concat())
 }
 
 /// For a line of `/proc/self/cgroup`.
@@ -52,17 +61,17 @@ impl Limits {
 
     /// What this host offers to root.
     pub fn find() -> Limits {
+        if Path::new("/run/systemd/system").exists() && systemd_run_succeeds(&["--version"]) {
+            return Limits::Systemd;
+        }
         let own = fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
-        systemd_version().map_or_else(
-            || Limits::Direct(own.lines().filter_map(parent).collect()),
-            Limits::Systemd,
-        )
+        Limits::Direct(own.lines().filter_map(parent).collect())
     }
 
     pub fn are_enforced(&self) -> bool {
         let mount = Path::new(MOUNT);
         match self {
-            Limits::Systemd(_) => {
+            Limits::Systemd => {
                 has_memory_controller(&mount.join("cgroup.controllers"))
                     || mount.join("memory/memory.limit_in_bytes").exists()
             }
@@ -84,7 +93,8 @@ impl Limits {
                 }
                 shell
             }
-            Limits::Systemd(version) => scope(name, size, *version),
+            // For every start, since systemd is upgraded while the agent runs.
+            Limits::Systemd => scope(name, size, systemd_takes),
         };
         outer.arg("--").arg(inner.get_program()).args(inner.get_args());
         for (variable, value) in inner.get_envs() {
@@ -116,18 +126,32 @@ fn create(dir: &Path, size: Size) -> std::io::Result<()> {
     present.try_for_each(|(file, value)| fs::write(dir.join(file), value.to_string()))
 }
 
-fn scope(name: &str, size: Size, version: u32) -> Command {
+fn scope(name: &str, size: Size, is_known: impl Fn(&str) -> bool) -> Command {
     let mut command = Command::new("systemd-run");
     // A server that has outlived its daemon still has the last scope.
     let unit = format!("--unit={name}-{:x}", UNIX_EPOCH.elapsed().unwrap_or_default().as_millis());
-    command.args(["--scope", "--quiet", "--collect", "--description=Sixfold instance", &unit]);
+    command.args(SCOPE).args(["--description=Sixfold instance", &unit]);
     command.args([
         format!("--property=MemoryMax={}", size.memory_bytes),
         format!("--property=CPUQuota={}%", 100 * size.cpus),
     ]);
     // At a shutdown, that service hands the writers over first.
     command.arg("--property=Before=sixfold-instances.service");
-    command.args((version >= STOPS_SCOPES_SINCE).then_some("--property=OOMPolicy=continue"));
-    command.args((version > STOPS_SCOPES_SINCE).then_some("--expand-environment=no"));
+    command.args(WHERE_KNOWN.into_iter().filter(|option| is_known(option)));
     command
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_scope_gets_each_optional_setting_that_systemd_takes() -> anyhow::Result<()> {
+        let size = Size::of_class("db.t4g.micro").context("a class")?;
+        // As on Debian 12.
+        let command = scope("one", size, |option| option.contains("OOMPolicy"));
+        let has = |option: &str| command.get_args().any(|given| given == option);
+        assert_eq!(WHERE_KNOWN.map(has), [true, false]);
+        Ok(())
+    }
 }
