@@ -3,6 +3,7 @@
 pub(crate) mod certificates;
 pub(crate) mod checkup;
 pub(crate) mod etcd;
+pub(crate) mod jobs;
 pub(crate) mod remote;
 pub(crate) mod report;
 pub(crate) mod secrets;

@@ -14,6 +14,7 @@ use super::facts::{Control, Facts, Host, HostAnswers, Setup};
 use super::finding::Finding;
 use crate::client::certificates;
 use crate::client::checkup::{Checkup, now_ms};
+use crate::client::jobs::{self, StoppedJob};
 use crate::client::remote::{RemoteHost, at_once};
 use crate::host::plan::Plan;
 
@@ -21,6 +22,8 @@ const CONNECT_WITHIN: Duration = Duration::from_secs(2);
 /// Longest wait for a new leader to hear from everybody.
 const SETTLES_WITHIN: Duration = Duration::from_secs(6);
 const POLL_EVERY: Duration = Duration::from_millis(200);
+/// A process with an older heartbeat is not asked.
+const SEEN_WITHIN_MS: u64 = 10_000;
 /// `sixfold init` gives a host's storage nodes these.
 const NODE_PORTS: [u16; 2] = [7401, 7402];
 
@@ -72,6 +75,7 @@ fn common_facts(client: &Client, addresses: &str) -> Facts {
             .as_ref()
             .map(|control| reported_releases(client, control))
             .unwrap_or_default(),
+        stopped_jobs: answers.as_ref().map(stopped_jobs).unwrap_or_default(),
         control: answers,
         control_ports: probe(addresses.split(',').map(own_name).collect()),
         node_ports: BTreeMap::new(),
@@ -100,6 +104,43 @@ fn ask_control(client: &Client) -> Result<Control, registry::Error> {
         replicas: client.replicas()?,
         leader: client.leader(),
     })
+}
+
+/// Those of the processes that the control plane knows, and has heard from lately.
+fn stopped_jobs(control: &Control) -> Vec<StoppedJob> {
+    let status = &control.survey.status;
+    let nodes =
+        status.nodes.iter().filter(|node| node.seen_ms_ago.is_some_and(|ms| ms < SEEN_WITHIN_MS));
+    let nodes = nodes.filter_map(|node| Some((format!("node {}", node.name), node.http.clone()?)));
+    let instances =
+        status.instances.iter().filter(|instance| instance.seen_ms_ago < SEEN_WITHIN_MS);
+    let instances = instances.map(|instance| &instance.heartbeat);
+    let instances =
+        instances.filter_map(|beat| Some((format!("instance {}", beat.name), beat.http.clone()?)));
+    let leader =
+        ("the control plane".to_owned(), control.leader.trim_start_matches("http://").to_owned());
+    jobs::ask(&nodes.chain(instances).chain([leader]).collect::<Vec<_>>())
+}
+
+/// Adds those of the hosts' other processes, such as name servers and routers.
+fn add_stopped_jobs(facts: &mut Facts, hosts: &[RemoteHost]) {
+    let answering: Vec<_> =
+        hosts.iter().filter(|host| facts.answers().any(|(name, _)| name == host.name)).collect();
+    // An older host service lacks the route.
+    let answers = at_once(&answering, |host| {
+        host.get::<Vec<StoppedJob>>(jobs::HOST_PATH).unwrap_or_default()
+    });
+    for (host, stopped) in answering.iter().zip(answers) {
+        for job in stopped {
+            let is_same = |known: &StoppedJob| {
+                known.address == job.address && known.report.kind == job.report.kind
+            };
+            if !host.has(&job.address) || !facts.stopped_jobs.iter().any(is_same) {
+                let process = format!("{} on {}", job.process, host.name);
+                facts.stopped_jobs.push(StoppedJob { process, ..job });
+            }
+        }
+    }
 }
 
 /// A removed host's report stays in the store.
@@ -171,6 +212,7 @@ fn add_installation(facts: &mut Facts, client: &Client, plan: Option<Plan>) {
             name: host.name.clone(),
             answers: ask_host(host).map_err(|error| format!("{error:#}")),
         });
+        add_stopped_jobs(facts, &hosts);
     }
     if let Some(credentials) = tls::installed().filter(|_| facts.answers().next().is_none()) {
         facts.local.add_identity(&credentials);

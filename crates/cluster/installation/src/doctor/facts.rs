@@ -7,6 +7,7 @@ use registry::{BackupState, ClusterStatus, GlobalView, HostMark, HostStatus};
 
 use crate::client::certificates;
 use crate::client::checkup::Checkup;
+use crate::client::jobs::StoppedJob;
 use crate::client::report::{HostReport, ServerReleases};
 
 /// How the cluster was set up.
@@ -42,6 +43,7 @@ pub(crate) struct Facts {
     pub local: Checkup,
     /// A development cluster's processes that do not run, other than nodes and instances.
     pub stopped_processes: Vec<String>,
+    pub stopped_jobs: Vec<StoppedJob>,
 }
 
 /// The control plane's answers.

@@ -17,8 +17,10 @@ use tls::{Identity, Role};
 
 use super::context::{Context, respond};
 use super::{certificates, domain, inspect, renewal, secrets};
+use crate::certificates::observe;
 use crate::client::checkup::Checkup;
 use crate::client::etcd::Etcd;
+use crate::client::jobs::{self, StoppedJob};
 use crate::client::report::{HOST_PORT, Restart};
 use crate::host::identity;
 use crate::host::local::LocalHost;
@@ -27,6 +29,13 @@ use crate::host::plan::{ETCD_PORT, Plan};
 use crate::services::manager::Manager;
 
 const MARK_CHECK_EVERY: Duration = Duration::from_millis(500);
+
+fn stopped_jobs(context: &Context) -> anyhow::Result<Vec<StoppedJob>> {
+    let listeners = observe::listeners(&context.paths)?.into_iter();
+    let processes: Vec<_> =
+        listeners.map(|found| (found.name, found.address.to_string())).collect();
+    Ok(jobs::ask(&processes))
+}
 
 fn routes() -> Router<Arc<Context>> {
     let restart = |State(context), Json(Restart { name })| {
@@ -41,6 +50,7 @@ fn routes() -> Router<Arc<Context>> {
             "/host/checkup",
             get(|State(context)| respond(context, |context| Checkup::of_host(&context.paths))),
         )
+        .route(jobs::HOST_PATH, get(|State(context)| respond(context, stopped_jobs)))
         .route("/host/restart", post(restart))
         .route("/host/retire", post(retire))
         .merge(certificates::routes())

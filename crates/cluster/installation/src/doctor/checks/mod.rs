@@ -5,6 +5,7 @@ use super::finding::{Finding, Findings};
 
 mod databases;
 mod hosts;
+mod jobs;
 mod pages;
 mod replicas;
 mod shared;
@@ -13,7 +14,7 @@ mod storage;
 type Check = fn(&Facts, &mut Findings);
 
 /// In the order in which they are printed: causes before their effects.
-const CHECKS: [(&str, Check); 13] = [
+const CHECKS: [(&str, Check); 14] = [
     ("control", hosts::control),
     ("services", hosts::services),
     ("nodes", storage::nodes),
@@ -24,6 +25,7 @@ const CHECKS: [(&str, Check); 13] = [
     ("disks", storage::disks),
     ("clocks", hosts::clocks),
     ("certificates", hosts::certificates),
+    ("jobs", jobs::jobs),
     ("backup", databases::backup),
     ("regions", databases::regions),
     ("versions", hosts::versions),

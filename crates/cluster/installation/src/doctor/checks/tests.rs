@@ -10,6 +10,7 @@ use registry::{
 use serde_json::json;
 
 use crate::client::checkup::{Checkup, Disk, Expiry};
+use crate::client::jobs::StoppedJob;
 use crate::client::report::{ServiceReport, ServiceState};
 use crate::doctor::facts::{Host, HostAnswers};
 use crate::doctor::finding::Level::{self, Failure, Skipped, Warning};
@@ -88,6 +89,7 @@ fn healthy() -> Facts {
         releases: BTreeMap::new(),
         local: Checkup::default(),
         stopped_processes: Vec::new(),
+        stopped_jobs: Vec::new(),
     }
 }
 
@@ -343,6 +345,7 @@ fn with_two_hosts_down_it_still_says_that_writes_have_stopped() {
         unasked("disks"),
         unasked("clocks"),
         unasked("certificates"),
+        ("jobs", Skipped, "control plane"),
         ("backup", Skipped, "control plane"),
         ("regions", Skipped, "control plane"),
         unasked("versions"),
@@ -362,6 +365,20 @@ fn a_page_that_cannot_be_built_is_reported_once_for_its_volume() {
     };
     let message = "volume main: at least 2 pages cannot be built from the log: block 7";
     expect(change, &[("pages", Failure, message)]);
+}
+
+#[test]
+fn a_stopped_job_fails_while_it_recurs_and_warns_for_a_day() {
+    let stopped = |seconds_ago| {
+        move |facts: &mut Facts| {
+            let mut job = StoppedJob { process: "node a1".to_owned(), ..StoppedJob::default() };
+            (job.report.kind, job.report.seconds_ago) = ("backup".to_owned(), seconds_ago);
+            facts.stopped_jobs = vec![job];
+        }
+    };
+    expect(stopped(61), &[("jobs", Failure, "node a1: an internal error stopped its backup job")]);
+    expect(stopped(3600), &[("jobs", Warning, "3600 s ago")]);
+    expect(stopped(2 * DAY), &[]);
 }
 
 #[test]
