@@ -18,7 +18,7 @@ pub(crate) fn last_lines(output: &str, count: usize) -> String {
     format!("  {}", lines[lines.len().saturating_sub(count)..].join("\n  "))
 }
 
-/// The server's last error in an excerpt.
+/// The server's last error in an excerpt, to be shown first. The programs' language is set to C.
 pub(crate) fn cause(excerpt: &str) -> Option<&str> {
     let after = |line| ["ERROR:", "FATAL:"].iter().find_map(|level| str::split_once(line, level));
     excerpt.lines().rev().find_map(after).map(|(_, message)| message.trim())

@@ -1,12 +1,13 @@
 //! Runs PostgreSQL's programs of one version in a workspace. They inherit no `PG*` variable, so no password either.
 
+use std::fmt;
 use std::fs::{self, File};
 use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::process::{Command, ExitStatus, Stdio};
 use std::time::{Duration, Instant};
 
-use anyhow::{Context as _, ensure};
+use anyhow::Context as _;
 use compute::server::files::write_file;
 use pgwal::Version;
 
@@ -24,6 +25,22 @@ pub(crate) struct Programs<'a> {
     pub workspace: &'a Path,
     pub version: Version,
     pub bin: PathBuf,
+}
+
+/// A program that has run, and has not succeeded.
+#[derive(thiserror::Error)]
+#[error("{} failed ({status}):\n{}", .program.display(), excerpt::last_lines(.output, LINES_SHOWN))]
+pub(crate) struct Failed {
+    program: PathBuf,
+    pub status: ExitStatus,
+    /// All of it. It may have secrets.
+    pub output: String,
+}
+
+impl fmt::Debug for Failed {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Display::fmt(self, f)
+    }
 }
 
 impl<'a> Programs<'a> {
@@ -48,6 +65,8 @@ impl<'a> Programs<'a> {
         }
         // A group of its own keeps Ctrl-C from it; the workspace ends it.
         command.env_remove("LD_PRELOAD").env("LC_ALL", "C").process_group(0);
+        // Errors are quoted in ours, whatever language a database or a role has chosen.
+        command.env("PGOPTIONS", "-c lc_messages=C");
         command.current_dir(self.workspace).stdin(Stdio::null());
         command
     }
@@ -76,8 +95,9 @@ impl<'a> Programs<'a> {
             std::thread::sleep(POLL_EVERY);
         };
         let said = String::from_utf8_lossy(&fs::read(&path)?).into_owned();
-        let tail = excerpt::last_lines(&said, LINES_SHOWN);
-        ensure!(status.success(), "{} failed ({status}):\n{tail}", program.display());
+        if !status.success() {
+            return Err(Failed { program, status, output: said }.into());
+        }
         Ok(said)
     }
 

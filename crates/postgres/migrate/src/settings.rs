@@ -10,7 +10,7 @@ use compute::server::parameters::Record;
 use redo::state::Parameters;
 
 use crate::postmaster_opts::CommandLine;
-use crate::programs::Programs;
+use crate::programs::{Failed, Programs};
 use crate::workspace::hand_over;
 
 /// Beginnings of the names that stay behind, beside those that Sixfold refuses.
@@ -184,15 +184,17 @@ impl Settings {
     pub fn remove_refused(&mut self, programs: &Programs<'_>) -> anyhow::Result<Vec<String>> {
         let directory = programs.workspace.join("settings");
         make_directory(&directory)?;
-        let accepts = |text: &str| -> anyhow::Result<bool> {
+        let load = |text: &str| {
             write_file(&directory.join("postgresql.conf"), text.as_bytes())?;
             hand_over(programs.context, &directory)?;
             let mut command = programs.command("postgres");
-            let outcome = programs.run(command.args(["-C", "work_mem", "-D"]).arg(&directory));
-            match outcome {
-                Err(error) if !error.to_string().contains("contains errors") => Err(error),
-                outcome => Ok(outcome.is_ok()),
-            }
+            programs.run(command.args(["-C", "work_mem", "-D"]).arg(&directory))
+        };
+        let is_refusal = |failed: &Failed| failed.status.code() == Some(1);
+        let accepts = |text: &str| match load(text) {
+            // The settings are the cause only if it works without them. They may have changed the message's language.
+            Err(error) if error.downcast_ref().is_some_and(is_refusal) => load("").map(|_| false),
+            outcome => outcome.map(|_| true),
         };
         let recorded: String =
             self.recorded.entries().map(|(name, value, _)| format_line(name, value)).collect();

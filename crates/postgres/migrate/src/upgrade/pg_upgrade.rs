@@ -9,7 +9,7 @@ use pgwal::{ControlFile, Version};
 
 use super::minors;
 use crate::excerpt;
-use crate::programs::Programs;
+use crate::programs::{Failed, Programs};
 use crate::settings::Settings;
 use crate::workspace::{hand_over, list};
 
@@ -110,20 +110,20 @@ pub(super) fn run(
     command.arg(format!("--username={superuser}")).arg("--socketdir").arg(new.programs.workspace);
     command.arg("--old-bindir").arg(&old.programs.bin).arg("--old-datadir").arg(&old.pgdata);
     command.arg("--new-bindir").arg(&new.programs.bin).arg("--new-datadir").arg(&new.pgdata);
-    // The workspace is about to go, so the error quotes the reports that pg_upgrade refers to.
+    // The workspace is about to go, so the error quotes the report that pg_upgrade refers to.
     new.programs.run(&mut command).map(drop).map_err(|error| {
         let output = new.pgdata.join("pg_upgrade_output.d");
         let logs_contain = |text: &str| contains(&output, text);
         if let Some(cause) = minors::cause(&old.programs, &new.programs, logs_contain) {
             return anyhow!(cause);
         }
-        let said = format!("{error:#}");
-        let reports = reports(&output, &said);
-        let cause = excerpt::cause(&reports).map(|cause| {
+        let said = error.downcast_ref().map_or("", |failed: &Failed| failed.output.as_str());
+        let report = first_named(&output, said).map(|(_, path)| report(&path)).unwrap_or_default();
+        let cause = excerpt::cause(&report).map(|cause| {
             format!("{cause}\nChange or remove what this refers to, and try again.\n")
         });
         let suspicion = minors::suspicion(&old.programs, &new.programs).unwrap_or_default();
-        anyhow!("{}{said}{reports}{suspicion}", cause.unwrap_or_default())
+        anyhow!("{}{error:#}{report}{suspicion}", cause.unwrap_or_default())
     })?;
     if has_postgres { Ok(()) } else { new.execute("template1", "DROP DATABASE postgres") }
 }
@@ -151,14 +151,45 @@ fn contains(path: &Path, text: &str) -> bool {
         && fs::read(path).is_ok_and(|log| String::from_utf8_lossy(&log).contains(text))
 }
 
-/// The ends of the files below `path` that `said` names.
-fn reports(path: &Path, said: &str) -> String {
+/// The file below `path` that `said` names first, and where. After one job has failed, `pg_upgrade` stops its server,
+/// and then names the other jobs' files too.
+fn first_named(path: &Path, said: &str) -> Option<(usize, PathBuf)> {
     if let Ok(names) = list(path) {
-        return names.iter().map(|name| reports(&path.join(name), said)).collect();
+        return names.iter().filter_map(|name| first_named(&path.join(name), said)).min();
     }
-    let name = path.file_name().unwrap_or_default().to_string_lossy();
-    let Some(text) = fs::read(path).ok().filter(|_| said.contains(&*name)) else {
-        return String::new();
-    };
-    format!("\n{name}:\n{}", excerpt::last_lines(&String::from_utf8_lossy(&text), LINES_SHOWN))
+    Some((said.find(path.file_name()?.to_str()?)?, path.to_owned()))
+}
+
+/// The end of a file.
+fn report(path: &Path) -> String {
+    let (name, text) = (path.file_name().unwrap_or_default(), fs::read(path).unwrap_or_default());
+    format!(
+        "\n{}:\n{}",
+        name.display(),
+        excerpt::last_lines(&String::from_utf8_lossy(&text), LINES_SHOWN)
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_first_failure_counts_wherever_its_file_sorts() -> anyhow::Result<()> {
+        let dir = tempfile::tempdir()?;
+        let log = |oid: u32| dir.path().join(format!("pg_upgrade_dump_{oid}.log"));
+        [1, 16384, 5].into_iter().try_for_each(|oid| fs::write(log(oid), ""))?;
+        let said = format!(
+            "\"{}\"\n\"{}\"\n\"{}\"",
+            log(16384).display(),
+            log(5).display(),
+            log(1).display()
+        );
+        assert_eq!(
+            first_named(dir.path(), &said),
+            Some((said.find("pg_upgrade_dump").unwrap_or(0), log(16384)))
+        );
+        assert_eq!(first_named(dir.path(), "out of memory"), None);
+        Ok(())
+    }
 }

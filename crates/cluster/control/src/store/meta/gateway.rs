@@ -230,6 +230,7 @@ impl Gateway {
                 |error| Failure::Refused(anyhow!("the reply to {path} is not from etcd: {error}"));
             return serde_json::from_str(&text).map_err(foreign);
         }
+        // Several errors share a code. Their texts are constants of etcd's API, which its own client compares too.
         match serde_json::from_str::<Refusal>(&text) {
             Ok(Refusal { message, code: EXHAUSTED }) if message.contains("space exceeded") => {
                 Err(Failure::Refused(EtcdFull(message).into()))
