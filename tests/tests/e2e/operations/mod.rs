@@ -4,8 +4,10 @@
 mod full_disk;
 mod inactive_copies;
 mod kept;
+mod languages;
 mod large_records;
 mod orphans;
+mod panics;
 mod planned;
 mod random;
 mod regions;
