@@ -14,6 +14,8 @@ use crate::server::effective::inherited_in;
 use crate::server::settings::{assignment, value_of};
 
 const REQUEST: &str = "reset_settings.conf";
+/// The quotation marks of PostgreSQL's translations.
+const QUOTES: [char; 8] = ['"', '«', '»', '“', '”', '„', '「', '」'];
 
 /// Asks for these settings of `ALTER SYSTEM` to be reset when the instance next starts; all of them if `names` is
 /// empty. Returns the lines that will go.
@@ -116,17 +118,32 @@ fn advice_on_configuration(dir: &Path, log: &str) -> Option<String> {
     })
 }
 
+/// The log without its routine lines, in any language: those from the server's version on that have that line's severity.
+fn complaints(log: &str) -> String {
+    fn severity(line: &str) -> Option<&str> {
+        line.split_once(":  ")?.0.rsplit(' ').next()
+    }
+    let mut routine = None;
+    let lines = log.lines().filter(|line| {
+        // This is a part of `version()`, which is not translated.
+        if line.contains(", compiled by ") {
+            routine = severity(line);
+        }
+        routine.is_none() || severity(line) != routine
+    });
+    lines.collect::<Vec<_>>().join("\n")
+}
+
 /// Settings whose name, or quoted value, is in the server's complaints. Of a list, any item counts.
 fn suspects<'a>(altered: &'a str, log: &str) -> Vec<&'a str> {
-    let is_routine = |line: &&str| line.contains("listening on") || line.contains("starting Postg");
-    let log = log.lines().filter(|line| !is_routine(line)).collect::<Vec<_>>().join("\n");
+    let log = complaints(log);
     let mentions = |name: &str| {
-        let mut words = log.split(|c: char| !c.is_alphanumeric() && c != '_' && c != '.');
+        let mut words = log.split(|c: char| !c.is_ascii_alphanumeric() && c != '_' && c != '.');
         words.any(|word| word.trim_end_matches('.').eq_ignore_ascii_case(name))
     };
     let quotes = |item: &str| {
         let item = item.trim().trim_matches('"');
-        !item.is_empty() && log.contains(&format!("\"{item}\""))
+        !item.is_empty() && log.split(QUOTES).any(|quoted| quoted.trim() == item)
     };
     let settings = altered.lines().filter_map(assignment);
     let suspects = settings.filter(|(name, value)| mentions(name) || value.split(',').any(quotes));
@@ -197,6 +214,18 @@ mod tests {
         let said = advise("FATAL:  could not access file \"no_such\": No such file");
         assert!(said.contains("reset shared_preload_libraries --dir '/"), "{said}");
         assert!(said.contains(r"it'\''s here"), "{said}");
+        for translated in [
+            "FATAL:  konnte nicht auf Datei »no_such« zugreifen",
+            "FATAL:  fichier « no_such » : absent",
+        ] {
+            assert!(
+                advise(translated).contains("reset shared_preload_libraries --dir"),
+                "{translated}"
+            );
+        }
+        let routine = "[7] СООБЩЕНИЕ:  запускается PostgreSQL 15.20 on x86_64, compiled by gcc\n\
+                       [7] СООБЩЕНИЕ:  открыт сокет \"no_such\"\n[8] ВАЖНО:  work_memを";
+        assert!(advise(routine).contains("reset work_mem --dir"));
         assert!(advise("HINT:  Reduce work_mem.").contains("reset work_mem --dir"));
         assert!(advise("HINT:  Reduce maintenance_work_mem.").contains("reset NAME --dir"));
 
