@@ -49,16 +49,3 @@ pub fn init_logging(role: &str, name: &str) -> anyhow::Result<()> {
     }
     Ok(())
 }
-
-/// Makes a panic in any thread end the process, after it was reported.
-///
-/// A thread that died half-way through its work has broken an invariant; a process without that
-/// thread would answer as if it had not. Peers handle a dead process.
-pub fn stop_on_panic() {
-    let report = std::panic::take_hook();
-    std::panic::set_hook(Box::new(move |info| {
-        report(info);
-        tracing::error!(panic = %info, "aborting: a thread panicked");
-        std::process::abort();
-    }));
-}
