@@ -94,6 +94,7 @@ install-test-packages:
 	command -v curl >/dev/null || missing="$$missing curl"; \
 	[ -e /usr/share/postgresql/15/extension/rum.control ] || missing="$$missing postgresql-15-rum"; \
 	[ -e $(FAKETIME) ] || missing="$$missing libfaketime"; \
+	[ -e /usr/share/i18n/locales/de_DE ] || missing="$$missing locales"; \
 	command -v systemd-analyze >/dev/null || missing="$$missing systemd"; \
 	[ -n "$$missing" ] || exit 0; \
 	if [ "$$(id -u)" = 0 ] && ! command -v etcd >/dev/null; then \

@@ -353,6 +353,19 @@ tests:
         exp_alerts:
           - exp_labels: {job: sixfold-bad, instance: h, name: "n", severity: critical}
             exp_annotations: {summary: "WAL was dropped before node n archived it."}
+  - name: SixfoldJobStopped
+    interval: 1m
+    input_series:
+      - series: 'sixfold_job_panics_total{job="sixfold-bad",instance="h",name="n",kind="backup"}'
+        values: 0x20 1x20
+      - series: 'sixfold_job_panics_total{job="sixfold-good",instance="h",name="n",kind="backup"}'
+        values: 1x40
+    alert_rule_test:
+      - eval_time: 30m
+        alertname: SixfoldJobStopped
+        exp_alerts:
+          - exp_labels: {job: sixfold-bad, instance: h, name: "n", kind: backup, severity: warning}
+            exp_annotations: {summary: "An internal error has stopped the backup job of n."}
   - name: SixfoldBackupEndangered
     interval: 1m
     input_series:

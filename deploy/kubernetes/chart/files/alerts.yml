@@ -154,6 +154,11 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "WAL was dropped before node {{ $labels.name }} archived it."
+      - alert: SixfoldJobStopped
+        expr: increase(sixfold_job_panics_total[15m]) > 0 or sixfold_job_stopped == 1
+        labels: {severity: warning}
+        annotations:
+          summary: "An internal error has stopped the {{ $labels.kind }} job of {{ $labels.name }}."
       - alert: SixfoldBackupEndangered
         expr: sixfold_backup_endangered > 0
         labels: {severity: critical}
