@@ -19,6 +19,8 @@ pub trait Rules: 'static {
     const COPIES_ARE_NAMED: bool = true;
     /// What a segment holds is measured by the newest history found, not by its own (rule V8).
     const NEWEST_HISTORY: bool = true;
+    /// Recovery turns to other members when those that it relies on do not deliver (rule V251).
+    const CHANGES_MEMBERS: bool = true;
 }
 
 /// The rules of production.

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! sealing    Seal to all; at least 4 of 6 sealed and 3 full ones among them, in every group
-//! measuring  AskTail to each group's most complete member; walk the volume chain: the VDL
+//! measuring  AskTail to the most complete member of a sufficient set; walk the volume chain: the VDL
 //! adopting   Adopt (history with the new epoch) to all; at least 4 in every group hold it all
 //! opened
 //! ```
@@ -12,9 +12,11 @@
 //! segment (rule V11). Until adoption is done nothing has been promised to anyone.
 //!
 //! Reading order: this file (events and phases), [`seats`] (what is known of each member),
-//! [`measure`] (candidates and the walk).
+//! [`choice`] (which of them are relied on), [`measure`] (the walk), [`opened`] (the result).
 
+mod choice;
 mod measure;
+mod opened;
 mod seats;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -28,8 +30,10 @@ use wire::{Message, PartMeta, Refusal, SegmentReport};
 
 use crate::rules::{Rules, Sound};
 use crate::writer::{GroupSetup, Held};
+use choice::Choice;
 use measure::Tail;
-use seats::{Asked, Group};
+pub use opened::Opened;
+use seats::{Asked, Group, Seat};
 
 /// A group to open: its number, its member set's generation, its members.
 pub type GroupMembers = (GroupId, MembershipEpoch, Members);
@@ -102,7 +106,7 @@ pub enum Event {
         /// The node.
         node: NodeId,
     },
-    /// Time passed: unanswered questions are asked again.
+    /// Time passed: unanswered questions are asked again, and after a few ticks of other members.
     Tick,
 }
 
@@ -159,56 +163,6 @@ pub enum RecoveryError {
     },
 }
 
-/// An opened volume.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Opened {
-    /// The volume.
-    pub volume: VolumeId,
-    /// The last durable record.
-    pub vdl: Span,
-    /// The epochs up to and including the new one.
-    pub history: History,
-    /// The groups, as a writer starts with them.
-    pub tails: Vec<GroupSetup>,
-    /// Highest engine watermark found (rule R6).
-    pub watermark: u64,
-    /// Highest low-water mark found.
-    pub low_water: Lsn,
-    /// What the members hold that follow the new history already.
-    pub reports: BTreeMap<(GroupId, NodeId), Held>,
-}
-
-impl Opened {
-    /// The epoch opened.
-    #[must_use]
-    pub fn epoch(&self) -> Epoch {
-        self.history.last_epoch()
-    }
-
-    /// The timeline that the epoch writes.
-    #[must_use]
-    pub fn timeline(&self) -> Timeline {
-        self.history.entries().last().map_or(Timeline(0), |entry| entry.timeline)
-    }
-
-    /// `Adopt` for members that come up before a writer runs; later use
-    /// [`crate::Writer::adopt_message`].
-    #[must_use]
-    pub fn adopt_message(&self, group: GroupId) -> Option<Message> {
-        let setup = self.tails.iter().find(|setup| setup.group == group)?;
-        let held = |node: &NodeId| self.reports.get(&(group, *node)).map(|held| held.scl);
-        let complete = |node: &NodeId| held(node) >= Some(setup.tail);
-        let peer = setup.members.present().into_iter().find(complete)?;
-        Some(Message::Adopt {
-            segment: SegmentId { volume: self.volume, group },
-            history: self.history.clone(),
-            vdl: self.vdl,
-            until: setup.tail,
-            peer,
-        })
-    }
-}
-
 /// What the recovery decided; fixed from the first `Adopt` on.
 struct Decision {
     vdl: Span,
@@ -229,6 +183,7 @@ pub struct Recovery<R: Rules = Sound> {
     known: Span,
     low_water: Lsn,
     watermark: u64,
+    choice: Choice,
     decision: Option<Decision>,
     outcome: Option<Result<Opened, RecoveryError>>,
     commands: VecDeque<Command>,
@@ -270,6 +225,7 @@ impl<R: Rules> Recovery<R> {
             known: Span::ZERO,
             low_water: Lsn::ZERO,
             watermark: 0,
+            choice: Choice::default(),
             decision: None,
             outcome: None,
             commands: VecDeque::new(),
@@ -277,6 +233,15 @@ impl<R: Rules> Recovery<R> {
         };
         recovery.drive();
         recovery
+    }
+
+    /// Makes this the successor of an attempt that stalled: it ends the log where most members have
+    /// it, because the others may be unable to pass on what only they hold (rule V251).
+    #[doc(hidden)]
+    pub fn follow_stalled_attempt(&mut self) {
+        if R::CHANGES_MEMBERS {
+            self.choice.prefer_common_log();
+        }
     }
 
     /// What to do next.
@@ -321,14 +286,22 @@ impl<R: Rules> Recovery<R> {
                     self.groups.get_mut(&group).and_then(|known| known.seat_mut(node))
                 {
                     seat.take_tail(Tail { history, after, base, parts });
+                    self.choice.got_tail(node);
                 }
             }
             Event::Refused { node, group, refusal } => self.on_refused(node, group, refusal),
             Event::Unreachable { node } => self.set_reachable(node, false),
             Event::Reachable { node } => self.set_reachable(node, true),
-            Event::Tick => self.groups.values_mut().for_each(Group::forget_asked),
+            Event::Tick => self.on_tick(),
         }
         self.drive();
+    }
+
+    fn on_tick(&mut self) {
+        self.groups.values_mut().for_each(Group::forget_asked);
+        if R::CHANGES_MEMBERS && !self.is_sealing() {
+            self.choice.tick();
+        }
     }
 
     fn on_report(&mut self, node: NodeId, group: GroupId, report: SegmentReport) {
@@ -417,7 +390,10 @@ impl<R: Rules> Recovery<R> {
         }
         if self.decision.is_none() {
             self.ask_seals();
-            if self.groups.values().all(Group::may_decide) {
+            let wants_all = self.choice.awaits_reports();
+            let is_ready =
+                |group: &Group| group.may_decide() && (!wants_all || group.has_all_reports());
+            if self.groups.values().all(is_ready) {
                 self.measure();
             }
         }
@@ -450,20 +426,22 @@ impl<R: Rules> Recovery<R> {
         }
     }
 
-    /// Asks each group's candidate for its tail; decides when all are there.
+    /// Asks each group's source for its tail; decides when all are there.
     fn measure(&mut self) {
         let asked = (self.newest.last_epoch(), self.known.end);
         let mut tails = BTreeMap::new();
         let mut missing = Vec::new();
-        for (group, state) in &mut self.groups {
-            let Some((node, seat)) = state.candidate(&self.newest, R::NEWEST_HISTORY) else {
-                return;
-            };
-            match seat.tail.as_ref().filter(|tail| (tail.history, tail.after) == asked) {
+        let is_current = |tail: &Tail| (tail.history, tail.after) == asked;
+        let has_tail = |seat: &Seat| seat.tail.as_ref().is_some_and(is_current);
+        let history = (&self.newest, R::NEWEST_HISTORY);
+        for (group, state) in &self.groups {
+            let Some((node, seat)) = self.choice.source(state, history, has_tail) else { return };
+            match seat.tail.as_ref().filter(|tail| is_current(tail)) {
                 Some(tail) => drop(tails.insert(*group, (node, tail.clone()))),
                 None => missing.push((*group, node)),
             }
         }
+        self.choice.await_tails(missing.iter().map(|(_, node)| *node));
         for (group, node) in &missing {
             self.ask_tail(*group, *node);
         }
@@ -510,6 +488,7 @@ impl<R: Rules> Recovery<R> {
             .filter_map(|(group, end)| Some((group, (end, tails.get(&group)?.0))))
             .collect();
         self.decision = Some(Decision { vdl: walked.vdl, history: self.newest.with(entry), until });
+        self.choice.decided();
         self.groups.values_mut().for_each(Group::forget_asked);
     }
 
@@ -519,8 +498,7 @@ impl<R: Rules> Recovery<R> {
             let Some((until, measured)) = decision.until.get(group).copied() else { continue };
             let segment = SegmentId { volume: self.volume, group: *group };
             let up = |node: &NodeId| self.reachable.get(node).copied().unwrap_or(false);
-            // The member measured holds it all; once it is gone, whoever else has got that far.
-            let peer = if up(&measured) { measured } else { state.adopted(up).unwrap_or(measured) };
+            let peer = self.choice.peer(state, measured, up);
             for (node, seat) in state.seats_mut() {
                 if up(&node) && seat.adopted.is_none() && seat.asked == Asked::Nothing {
                     seat.asked = Asked::Adopt;

@@ -50,6 +50,15 @@ impl Seat {
     fn votes(&self) -> bool {
         self.report.as_ref().is_some_and(|report| report.full)
     }
+
+    /// How much a voter holds of what is live under the newest history (rule V8). A follower of an
+    /// older one is complete at most up to where that newer one's epochs begin; on a tie a follower
+    /// of the newest ranks higher.
+    pub(super) fn completeness(&self, newest: &History, by_newest: bool) -> Option<(Lsn, bool)> {
+        let report = self.report.as_ref().filter(|report| report.full)?;
+        let bound = if by_newest { added_begin(&report.history, newest) } else { Lsn::MAX };
+        Some((report.scl.min(bound), report.history == *newest))
+    }
 }
 
 pub(super) struct Group {
@@ -110,7 +119,16 @@ impl Group {
 
     /// Four sealed can write again; three full ones know of everything durable (rule V7).
     pub(super) fn may_decide(&self) -> bool {
-        Rule::FourOfSix.writes(self.sealed()) && Rule::FourOfSix.decides(self.voters())
+        self.suffices(self.sealed())
+    }
+
+    fn suffices(&self, sealed: MemberSet) -> bool {
+        let voters = sealed.intersection(self.voters());
+        Rule::FourOfSix.writes(sealed) && Rule::FourOfSix.decides(voters)
+    }
+
+    pub(super) fn has_all_reports(&self) -> bool {
+        self.seats.iter().all(|seat| seat.report.is_some())
     }
 
     pub(super) fn lacks_decide(&self) -> Option<String> {
@@ -138,20 +156,28 @@ impl Group {
         })
     }
 
-    /// Some member that has adopted and that `up` holds for.
-    pub(super) fn adopted(&self, up: impl Fn(&NodeId) -> bool) -> Option<NodeId> {
-        self.seats().find(|(node, seat)| seat.adopted.is_some() && up(node)).map(|(node, _)| node)
+    /// The members that have adopted.
+    pub(super) fn adopted(&self) -> impl Iterator<Item = NodeId> {
+        self.seats().filter(|(_, seat)| seat.adopted.is_some()).map(|(node, _)| node)
     }
 
-    /// The voter that holds most of what is live under the newest history (rule V8). A follower of
-    /// an older one is complete at most up to where that newer one's epochs begin; on a tie a
-    /// follower of the newest is preferred.
+    /// The most complete voter.
     pub(super) fn candidate(&self, newest: &History, by_newest: bool) -> Option<(NodeId, &Seat)> {
-        let measure = |(_, seat): &(NodeId, &Seat)| {
-            let report = seat.report.as_ref()?;
-            let bound = if by_newest { added_begin(&report.history, newest) } else { Lsn::MAX };
-            Some((report.scl.min(bound), report.history == *newest))
-        };
-        self.seats().filter(|(_, seat)| seat.votes()).max_by_key(measure)
+        let voters = self.seats().filter(|(_, seat)| seat.votes());
+        voters.max_by_key(|(_, seat)| seat.completeness(newest, by_newest))
+    }
+
+    /// Every voter that is the most complete one of some sufficient set (rule V250).
+    pub(super) fn sources(
+        &self,
+        newest: &History,
+        by_newest: bool,
+    ) -> impl Iterator<Item = (NodeId, &Seat)> {
+        self.seats().filter(move |(_, source)| {
+            let own = source.completeness(newest, by_newest);
+            let is_within =
+                |seat: &Seat| seat.report.is_some() && seat.completeness(newest, by_newest) <= own;
+            self.suffices(self.set(is_within))
+        })
     }
 }

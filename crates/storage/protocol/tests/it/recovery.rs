@@ -239,3 +239,61 @@ fn an_epoch_that_was_issued_twice_is_an_error_and_nothing_is_adopted() {
     assert!(error.contains("sixfold control recover"), "{error}");
     assert_eq!(commands(&mut recovery), []);
 }
+
+/// Lets time pass until a member times out; returns whose tail is asked for then.
+fn asked_after_timeout(recovery: &mut Recovery) -> Vec<NodeId> {
+    (0..3).for_each(|_| recovery.handle(Event::Tick));
+    commands(recovery);
+    recovery.handle(Event::Tick);
+    asked_tail(recovery)
+}
+
+#[test]
+fn a_member_that_sends_no_tail_is_replaced_only_by_one_that_ends_a_sufficient_set() {
+    let mut recovery = recovery(&[ONE]);
+    (0..6).for_each(|index| tell(&mut recovery, index, ONE, report(100 + 10 * index as u64)));
+    assert_eq!(asked_tail(&mut recovery).last(), Some(&node(5)));
+    // The three least complete members may lack a durable record, so they are never asked.
+    for expected in [3, 4, 3, 4, 5, 3] {
+        assert_eq!(asked_after_timeout(&mut recovery), [node(expected)]);
+    }
+    tail(&mut recovery, 2, ONE, Vec::new());
+    assert_eq!(recovery.decided(), None);
+    tail(&mut recovery, 4, ONE, vec![meta(100, 92, &[])]);
+    assert_eq!(recovery.decided().unwrap().end, Lsn(110), "a late tail counts");
+}
+
+#[test]
+fn the_attempt_after_a_stalled_one_hears_all_members_and_ends_the_log_where_most_have_it() {
+    let mut recovery = recovery(&[ONE]);
+    recovery.follow_stalled_attempt();
+    for (index, scl) in [900, 890, 110, 100, 120].into_iter().enumerate() {
+        tell(&mut recovery, index, ONE, report(scl));
+    }
+    assert_eq!(asked_tail(&mut recovery), []);
+    tell(&mut recovery, 5, ONE, report(110));
+    assert_eq!(asked_tail(&mut recovery), [node(4)]);
+}
+
+#[test]
+fn the_attempt_after_a_stalled_one_does_not_wait_long_for_members_that_are_down() {
+    let mut recovery = recovery(&[ONE]);
+    recovery.follow_stalled_attempt();
+    (0..4).for_each(|index| tell(&mut recovery, index, ONE, report(100 + 10 * index as u64)));
+    assert_eq!(asked_after_timeout(&mut recovery), [node(3)]);
+}
+
+#[test]
+fn a_lagging_member_is_sent_to_each_member_that_has_the_log_in_turn() {
+    let mut recovery = recovery(&[ONE]);
+    (0..4).for_each(|index| tell(&mut recovery, index, ONE, report(110)));
+    tail(&mut recovery, 3, ONE, vec![meta(100, 92, &[])]);
+    let adopted = SegmentReport { history: history(&[(1, 0), (5, 110)]), ..report(110) };
+    (1..4).for_each(|index| tell(&mut recovery, index, ONE, adopted.clone()));
+    (0..4).for_each(|_| recovery.handle(Event::Tick));
+    let peers = commands(&mut recovery).into_iter().filter_map(|(to, message)| match message {
+        Message::Adopt { peer, .. } if to == node(0) => Some(peer),
+        _ => None,
+    });
+    assert_eq!(peers.collect::<Vec<_>>(), [3, 3, 3, 1, 2].map(node));
+}

@@ -2,8 +2,9 @@
 //!
 //! - D20: an opening never waits for one node. Too few nodes are waited for, loudly; but once a
 //!   decision is being made or carried out and nothing moves, some node on which it rests is dead or
-//!   dumb, and it is made anew without that one, in a newer epoch. The newer epoch is raised from
-//!   our own: whoever else has opened the volume meanwhile keeps it.
+//!   cannot send its log, and it is made anew in a newer epoch, from the log that most members have
+//!   (`protocol` V251). The newer epoch is raised from our own: whoever else has opened the volume
+//!   meanwhile keeps it.
 //!
 //! Connections belong to one attempt: no answer to an earlier one can be taken for an answer to this.
 
@@ -75,13 +76,16 @@ pub fn recover(
     timelines: Timelines,
     party: &Party,
 ) -> anyhow::Result<Recovered> {
-    let mut patience = PATIENCE;
+    let (mut patience, mut is_retry) = (PATIENCE, false);
     loop {
         let info = (means.raise)(expected_epoch)?;
         let epoch = Epoch(info.epoch);
         tracing::info!(volume = %info.id, %epoch, groups = info.groups.len(), "opening the volume");
         let mut links = Links::new(party.clone())?;
-        let recovery = begin(&info, timelines, &mut links)?;
+        let mut recovery = begin(&info, timelines, &mut links)?;
+        if std::mem::replace(&mut is_retry, true) {
+            recovery.follow_stalled_attempt();
+        }
         match attempt(recovery, &mut links, patience, &mut means)? {
             Attempt::Opened(opened) => {
                 let timeline = opened.timeline();
