@@ -94,7 +94,9 @@ impl<R: Rules> Node<R> {
 impl<R: Rules> World<R> {
     fn reaches(&self, copy: CopyOf) -> bool {
         let CopyOf { node, peer, peer_life, .. } = copy;
-        self.alive(peer, peer_life) && self.net.open(End::Node(peer), End::Node(node))
+        let (from, to) = (End::Node(peer), End::Node(node));
+        let is_lossy = self.sick.as_ref().is_some_and(|host| host.is_lossy(from, to));
+        self.alive(peer, peer_life) && self.net.open(from, to) && !is_lossy
     }
 
     /// A peer pins its files and gives out its manifest; what both do meanwhile is not waited for.

@@ -75,6 +75,7 @@ impl<R: Rules> World<R> {
     pub fn heal(&mut self) -> Result<(), Violation> {
         self.calm = true;
         self.net.heal();
+        self.sick = None;
         self.heal_disks();
         for node in &mut self.nodes {
             node.paused_until = node.paused_until.min(self.now);

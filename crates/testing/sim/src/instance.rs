@@ -58,6 +58,8 @@ pub struct Instance<R: Rules> {
     last_turn: u64,
     since: Option<u64>,
     told_decision: bool,
+    /// Its recovery took too long.
+    pub(crate) has_stalled: bool,
     watermark: u64,
     /// Nothing is read below this any more.
     low_water: Lsn,
@@ -80,6 +82,7 @@ impl<R: Rules> Instance<R> {
             last_turn: 0,
             since: None,
             told_decision: false,
+            has_stalled: false,
             watermark: 0,
             low_water: Lsn::ZERO,
         }
@@ -97,6 +100,14 @@ impl<R: Rules> Instance<R> {
         match &self.role {
             Role::Writing(writer, _) => Some(writer.vdl()),
             _ => None,
+        }
+    }
+
+    /// Does not time out its connection to this node yet.
+    pub(crate) fn overlook_silence(&mut self, node: NodeId, now: u64) {
+        let link = self.links.get_mut(&node);
+        if let Some(since) = link.and_then(|link| link.unanswered_since.as_mut()) {
+            *since = now;
         }
     }
 
@@ -230,7 +241,7 @@ impl<R: Rules> Instance<R> {
         if matches!(self.role, Role::Opening(_))
             && now > *self.since.get_or_insert(now) + OPEN_MICROS_MAX
         {
-            self.role = Role::Dead;
+            (self.role, self.has_stalled) = (Role::Dead, true);
         }
         match &mut self.role {
             Role::Opening(recovery) if again => recovery.handle(Event::Tick),

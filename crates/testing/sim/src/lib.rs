@@ -1,7 +1,7 @@
 //! A deterministic world for the protocol: the real writer, segments and recoveries in simulated
 //! time, over a simulated network and real stores on simulated disks, with one checker a promise.
 //!
-//! Reading order: [`mod@run`] (one seed), [`successions`] (one writer after another), [`options`], [`world`] and its `copies`, `nemesis`, `members`,
+//! Reading order: [`mod@run`] (one seed), [`successions`] (one writer after another), [`half_alive`] (a sick host), [`options`], [`world`] and its `copies`, `nemesis`, `members`,
 //! [`disks`] and `endings` (its faults), [`node`] and its [`storage`], [`instance`], [`net`], [`engine`],
 //! [`oracle`] with its [`pages`] and [`consumers`] (the checkers), [`planted`] (bugs that must be caught), [`rng`], [`trace`].
 
@@ -10,6 +10,7 @@ mod copies;
 pub mod disks;
 mod endings;
 pub mod engine;
+pub mod half_alive;
 pub mod instance;
 mod members;
 pub mod neighbour;

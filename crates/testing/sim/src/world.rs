@@ -15,6 +15,7 @@ use wire::{Message, SegmentSpec};
 
 use crate::copies::CopyOf;
 use crate::disks::{Hurt, Image};
+use crate::half_alive::SickHost;
 use crate::instance::{Instance, Load};
 use crate::net::{End, Net};
 use crate::node::{Effect, Node, Route};
@@ -28,6 +29,8 @@ use crate::trace::Trace;
 pub const VOLUME: VolumeId = VolumeId(0x51f0);
 
 const INSTANCE_TURN_MICROS: u64 = 12_000;
+/// How soon a write ends once its disk no longer hangs.
+const HUNG_DISK_LOOK_MICROS: u64 = 20_000;
 /// A sync of a node that is slow.
 const SLOW_SYNC_MICROS: u64 = 2_000_000;
 
@@ -137,6 +140,9 @@ pub struct World<R: Rules> {
     pub mends: u64,
     /// Nodes that never come back.
     pub gone: BTreeSet<usize>,
+    pub(crate) sick: Option<SickHost>,
+    /// Every second recovery begins as after a stalled one.
+    pub(crate) feigns_stalls: bool,
 }
 
 impl<R: Rules> World<R> {
@@ -173,6 +179,8 @@ impl<R: Rules> World<R> {
             hurts: 0,
             mends: 0,
             gone: BTreeSet::new(),
+            sick: None,
+            feigns_stalls: false,
             rng: Rng::new(rng.next_u64()),
             options,
         };
@@ -225,7 +233,8 @@ impl<R: Rules> World<R> {
     /// The control plane raises the epoch and a new instance opens the volume.
     pub fn open(&mut self) {
         self.epoch = self.epoch.next();
-        let instance = Instance::new(self.epoch, self.geometry.clone(), &self.names);
+        let mut instance = Instance::new(self.epoch, self.geometry.clone(), &self.names);
+        self.note_stall(&mut instance);
         self.trace.note("open", &[self.epoch.0], || format!("epoch {} opens", self.epoch));
         self.instances.push(instance);
         let delay = self.rng.between(1, INSTANCE_TURN_MICROS);
@@ -352,6 +361,10 @@ impl<R: Rules> World<R> {
         if !self.alive(node, life) {
             return Ok(());
         }
+        if self.sick.as_ref().is_some_and(|host| host.has_hung_disk(node)) {
+            self.schedule(HUNG_DISK_LOOK_MICROS, Happening::Written { node, life });
+            return Ok(());
+        }
         self.trace.note("written", &[node as u64], || format!("{} has written", self.names[node]));
         let mut effects = Vec::new();
         let written = self.nodes[node].written(&mut effects);
@@ -417,7 +430,7 @@ impl<R: Rules> World<R> {
                     let (peer, session) = (self.index(peer), self.nodes[node].life);
                     let life = self.nodes[peer].life;
                     let route = Route { to: End::Node(node), session, group };
-                    for delay in self.fate(End::Node(node), End::Node(peer)) {
+                    for delay in self.fate(End::Node(node), End::Node(peer), &message) {
                         let message = message.clone();
                         self.schedule(
                             delay,
@@ -450,10 +463,6 @@ impl<R: Rules> World<R> {
         Ok(())
     }
 
-    fn fate(&mut self, from: End, to: End) -> Vec<u64> {
-        self.net.fate(from, to, &self.options, &mut self.rng)
-    }
-
     fn send_answer(&mut self, node: usize, route: Route, message: &Message) {
         let Route { to, session, group } = route;
         if let End::Instance(instance) = to {
@@ -462,7 +471,7 @@ impl<R: Rules> World<R> {
                 return;
             }
         }
-        let fate = self.fate(End::Node(node), to);
+        let fate = self.fate(End::Node(node), to, message);
         if let (End::Instance(instance), true) = (to, fate.is_empty()) {
             self.break_link(instance, self.names[node], session);
         }
@@ -535,6 +544,7 @@ impl<R: Rules> World<R> {
             versions: self.options.versions,
             settle: self.calm,
         };
+        self.overlook_sick_host(instance);
         let state = &mut self.instances[instance];
         state.look(self.now, |node| lives.get(&node).copied());
         state.turn(self.now, load, &mut self.rng, &mut self.oracle);
@@ -555,7 +565,7 @@ impl<R: Rules> World<R> {
                 continue;
             }
             let route = Route { to: End::Instance(instance), session: link.session, group };
-            let fate = self.fate(End::Instance(instance), End::Node(node));
+            let fate = self.fate(End::Instance(instance), End::Node(node), &message);
             if fate.is_empty() {
                 self.break_link(instance, name, link.session);
             }

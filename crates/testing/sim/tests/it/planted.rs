@@ -1,5 +1,7 @@
 //! The simulator notices bugs: each planted one is caught within a bounded number of seeds.
 
+use protocol::Rules;
+use sim::half_alive::{Fault, run_half_alive};
 use sim::planted::run_with;
 
 fn caught(name: &str, within: u64) {
@@ -54,4 +56,15 @@ fn a_sleeper_measured_by_its_own_history_is_noticed() {
 #[test]
 fn the_word_of_a_copy_that_was_given_up_is_noticed() {
     caught("any-copy", 300);
+}
+
+#[test]
+fn a_recovery_that_keeps_asking_the_same_members_is_noticed() {
+    struct SameMembers;
+    impl Rules for SameMembers {
+        const CHANGES_MEMBERS: bool = false;
+    }
+    let run = |seed| run_half_alive::<SameMembers>(seed, Fault::LosesLargeOutgoing).err();
+    let failure = (1..=30).find_map(run).expect("some seed stalls");
+    assert!(failure.what.starts_with("no commits beside a host"), "{failure:#?}");
 }

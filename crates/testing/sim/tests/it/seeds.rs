@@ -1,6 +1,7 @@
 //! Every seed keeps every promise, and a seed is a run.
 
 use protocol::Sound;
+use sim::half_alive::{Fault, run_among_other_faults, run_half_alive};
 use sim::run::{Counts, run, run_neighbours, run_slow};
 
 use crate::play::play;
@@ -76,4 +77,28 @@ fn consumers_find_their_held_log_in_every_copy_whatever_happens() {
     });
     assert!(read > 5_000, "only {read} held records were read");
     assert!(counts.copies > 10 && counts.opens > 300, "the seeds are too calm: {counts}");
+}
+
+#[test]
+fn another_writer_commits_while_the_first_ones_host_is_half_alive() {
+    for fault in Fault::ALL {
+        let sound = |seed| {
+            if let Err(failure) = run_half_alive::<Sound>(seed, fault) {
+                panic!("{failure:#?}");
+            }
+        };
+        play(seeds(120), sound, |()| {});
+    }
+}
+
+#[test]
+fn half_alive_hosts_among_all_other_faults_break_no_promise() {
+    let mut counts = Counts::default();
+    let sound = |seed| match run_among_other_faults::<Sound>(seed) {
+        Ok(outcome) => outcome.counts,
+        Err(failure) => panic!("{failure:#?}"),
+    };
+    let seeds = seeds(600);
+    play(seeds, sound, |one| counts += one);
+    assert!(counts.opens > 2 * seeds, "the seeds hardly open the volume: {counts}");
 }
