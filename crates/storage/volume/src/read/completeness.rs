@@ -12,6 +12,7 @@ use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use types::{GroupId, Lsn, NodeId, SegmentId};
 use wire::Message;
 
+use super::late_nodes;
 use super::pool::{Had, Pool, Sent};
 use super::reports::Reports;
 pub use super::reports::Standing;
@@ -23,6 +24,10 @@ const DEADLINE: Duration = Duration::from_secs(2);
 const FRESH_FOR: Duration = Duration::from_secs(1);
 /// How long those who are asked are waited for before connections that are being made are looked at.
 const TURN: Duration = Duration::from_millis(4);
+/// How long further reports are awaited while all complete members may be in one zone.
+const WIDEN_FOR: Duration = Duration::from_millis(20);
+/// The same while all of them have lately left a read unanswered.
+const WIDEN_PAST_LATE_FOR: Duration = Duration::from_millis(500);
 /// Reading what has come.
 const AT_ONCE: Duration = Duration::from_millis(1);
 
@@ -87,7 +92,7 @@ impl Standings {
         let mut first = true;
         let mut asked: Vec<(NodeId, Sent)> = Vec::new();
         let mut reports = Reports::default();
-        while reports.newest_standing().is_err() && began.elapsed() < DEADLINE {
+        while began.elapsed() < patience(&reports, members) {
             for (node, address) in std::mem::take(&mut wanted) {
                 let pool = &self.pool;
                 let had = if first { pool.want(node, &address) } else { pool.look(node, &address) };
@@ -141,5 +146,44 @@ impl Standings {
                 Err(_) => self.pool.forget(node),
             }
         }
+    }
+}
+
+/// How long a survey with these reports goes on (rule D251). Three reports may name a single complete member, and each
+/// further one names another.
+fn patience(reports: &Reports, members: &[(NodeId, String)]) -> Duration {
+    let Ok(Standing { readers, .. }) = reports.newest_standing() else { return DEADLINE };
+    let mut complete = members.iter().filter(|(node, _)| readers.contains(node));
+    if Quorum::Read.is_met(readers.len()) {
+        Duration::ZERO
+    } else if complete.all(|(_, address)| late_nodes::contains(address)) {
+        WIDEN_PAST_LATE_FOR
+    } else {
+        WIDEN_FOR
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::read::fixtures::{node, report};
+
+    #[test]
+    fn a_survey_goes_on_while_one_zone_may_have_the_only_complete_members() {
+        let members: Vec<_> =
+            (0..6).map(|index| (node(index), format!("survey:{index}"))).collect();
+        let after = |scls: &[u64]| {
+            let mut reports = Reports::default();
+            for (index, scl) in scls.iter().enumerate() {
+                reports.add_node(node(index), report(1, *scl));
+            }
+            patience(&reports, &members)
+        };
+        assert_eq!(after(&[90, 80]), DEADLINE);
+        assert_eq!(after(&[50, 50, 50]), Duration::ZERO);
+        assert_eq!(after(&[90, 80, 50, 50]), WIDEN_FOR);
+        members[..2].iter().for_each(|(_, address)| late_nodes::note(address));
+        assert_eq!(after(&[90, 80, 50, 50]), WIDEN_PAST_LATE_FOR);
+        assert_eq!(after(&[90, 80, 50, 50, 40]), Duration::ZERO);
     }
 }

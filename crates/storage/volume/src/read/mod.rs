@@ -7,9 +7,11 @@ pub mod completeness;
 mod fixtures;
 mod hedging;
 pub mod held;
+mod late_nodes;
 pub mod log;
 pub mod pages;
 mod pool;
+mod race;
 mod reports;
 pub mod scan;
 

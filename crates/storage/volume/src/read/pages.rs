@@ -14,6 +14,7 @@ use types::{Lsn, NodeId, PageKey, SegmentId};
 use wire::{Message, PageAnswer};
 
 use super::hedging::Paces;
+use super::late_nodes;
 use super::pool::{Had, Pool, Sent};
 
 /// Longest time for one request, all members together.
@@ -204,6 +205,7 @@ impl Asking<'_> {
     /// Nobody has answered: who said what.
     fn reasons(mut self) -> String {
         for attempt in std::mem::take(&mut self.attempts) {
+            late_nodes::note(&attempt.address);
             let waited = attempt.since.elapsed().as_millis();
             self.failed(&attempt, &format!("no answer in {waited} ms"));
         }

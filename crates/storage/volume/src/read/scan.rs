@@ -1,8 +1,7 @@
 //! Blocking requests to storage nodes, and scans of a key range: one node at a time, the next one when it
-//! fails.
+//! fails or is silent.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 use anyhow::{Context as _, bail};
 use bytes::Bytes;
@@ -10,8 +9,8 @@ use link::{Client, Party};
 use types::{Lsn, NodeId, PageKey, SegmentId};
 use wire::Message;
 
-/// Longest wait for one answer.
-const TIMEOUT: Duration = Duration::from_secs(5);
+use super::race::{Race, call};
+
 /// Bytes asked for at once by a scan.
 pub(crate) const SCAN_BYTES: u32 = 4 << 20;
 
@@ -43,14 +42,19 @@ impl NodeReader {
         NodeReader { party, addresses, clients: BTreeMap::new() }
     }
 
-    /// Asks the members in turn until one answers.
+    /// The members' answers to one request, in the order of their arrival.
+    pub(super) fn race<'a>(&'a mut self, members: &[NodeId], message: &'a Message) -> Race<'a> {
+        Race::new((&self.party, &self.addresses, &mut self.clients), members, message)
+    }
+
+    /// Asks the members in turn until one answers. One that is silent for a second does not hold up the next.
     ///
     /// # Errors
     /// What each of them said, when none does.
     pub fn ask(&mut self, readers: &[NodeId], message: &Message) -> anyhow::Result<Message> {
         let mut reasons = Vec::new();
-        for node in readers {
-            match self.ask_one(*node, message) {
+        for (node, answer) in self.race(readers, message) {
+            match answer {
                 Ok(answer) => return Ok(answer),
                 Err(error) => reasons.push(format!("{node}: {error:#}")),
             }
@@ -63,16 +67,11 @@ impl NodeReader {
     /// # Errors
     /// When it does not answer, or refuses.
     pub fn ask_one(&mut self, node: NodeId, message: &Message) -> anyhow::Result<Message> {
-        if !self.clients.contains_key(&node) {
-            let address = self.addresses.get(&node).context("its address is not known")?;
-            self.clients.insert(node, Client::connect(node, address, &self.party, TIMEOUT)?);
-        }
-        let client = self.clients.get_mut(&node).context("just connected")?;
-        let answer = client.call(message);
-        if answer.is_err() {
-            self.clients.remove(&node);
-        }
-        Ok(answer?)
+        let address = self.addresses.get(&node).context("its address is not known")?;
+        let client = self.clients.remove(&node);
+        let (client, answer) = call(client, (node, address), &self.party, message)?;
+        self.clients.insert(node, client);
+        Ok(answer)
     }
 
     /// Reads the pages in `from..to` with their versions, in key order.

@@ -137,22 +137,25 @@ impl VolumeView for View {
     }
 }
 
+fn party() -> Party {
+    Party {
+        cluster: ClusterId(3),
+        from: Speaker::Instance { name: "w".parse().expect("name"), volume: VolumeId(9) },
+        az: None,
+        az_latency: Duration::ZERO,
+    }
+}
+
 fn reader(groups: &[&[&Node]]) -> (StorageReader, Arc<CacheStats>) {
     reader_suspecting(groups, &[])
 }
 
 fn reader_suspecting(groups: &[&[&Node]], suspects: &[&Node]) -> (StorageReader, Arc<CacheStats>) {
     let members = |nodes: &&[&Node]| nodes.iter().map(|n| (n.id, n.address.clone())).collect();
-    let party = Party {
-        cluster: ClusterId(3),
-        from: Speaker::Instance { name: "w".parse().expect("name"), volume: VolumeId(9) },
-        az: None,
-        az_latency: Duration::ZERO,
-    };
     let stats = Arc::new(CacheStats::default());
     let suspects = suspects.iter().map(|node| node.id).collect();
     let view = Arc::new(View(groups.iter().map(members).collect(), suspects));
-    (StorageReader::new(party, view, Arc::clone(&stats)), stats)
+    (StorageReader::new(party(), view, Arc::clone(&stats)), stats)
 }
 
 fn read(reader: &StorageReader, blocks: &[u32]) -> Vec<Option<u8>> {
@@ -263,4 +266,21 @@ fn when_nobody_answers_the_error_says_who_said_what() {
     assert!(why.contains("n1: no answer") && why.contains("n2: segment is behind"), "{why}");
     let error = reader.pages(REL, Fork::Main, &[1500]).expect_err("nobody is there");
     assert!(error.to_string().contains("no member is known to be complete"), "{error}");
+}
+
+#[test]
+fn blocking_readers_pass_over_a_silent_zone_once_and_still_wait_for_a_slow_member() {
+    let nodes = [node(1, Manner::Hangs), node(2, Manner::Hangs), node(3, Manner::Dawdles(1_200))];
+    let segment = types::SegmentId { volume: VolumeId(9), group: GroupId(0) };
+    let keys = vec![Key::Block(REL, Fork::Main, 1).encode()];
+    let request = Message::ReadPages { segment, read_point: Lsn(77), complete_to: Lsn(70), keys };
+    let ask = |nodes: &[&Node]| {
+        let addresses = nodes.iter().map(|node| (node.id, node.address.clone())).collect();
+        let members: Vec<NodeId> = nodes.iter().map(|node| node.id).collect();
+        volume::NodeReader::new(party(), addresses).ask(&members, &request).expect("answered")
+    };
+    assert!(matches!(ask(&nodes.each_ref()), Message::Pages(_)));
+    let prompt = node(4, Manner::Prompt);
+    assert!(matches!(ask(&[&nodes[0], &nodes[1], &prompt]), Message::Pages(_)));
+    assert_eq!(nodes[1].asked.load(SeqCst), 1, "a new reader knows that it was silent");
 }

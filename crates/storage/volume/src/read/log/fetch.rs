@@ -53,11 +53,24 @@ impl<'a> LogRequest<'a> {
         members: impl IntoIterator<Item = NodeId>,
         mut ask: impl FnMut(NodeId, &Message) -> anyhow::Result<Message>,
     ) -> anyhow::Result<Fetched> {
-        let LogRequest { segment, history, after, bytes_max, may_be_idle } = *self;
-        let message = Message::Pull { segment, history: history.clone(), after, bytes_max };
+        let message = self.message();
+        self.first_with_log(members.into_iter().map(|node| (node, ask(node, &message))))
+    }
+
+    pub(super) fn message(&self) -> Message {
+        let LogRequest { segment, history, after, bytes_max, .. } = *self;
+        Message::Pull { segment, history: history.clone(), after, bytes_max }
+    }
+
+    /// Takes distinct members' answers to [`LogRequest::message`] until one has the log.
+    pub(super) fn first_with_log(
+        &self,
+        answers: impl Iterator<Item = (NodeId, anyhow::Result<Message>)>,
+    ) -> anyhow::Result<Fetched> {
+        let LogRequest { segment, after, may_be_idle, .. } = *self;
         let (mut forgotten, mut reasons) = (0, Vec::new());
-        for node in members {
-            let reason = match ask(node, &message) {
+        for (node, answer) in answers {
+            let reason = match answer {
                 Ok(Message::Fill { report, mut batches, .. }) => {
                     batches.truncate(gapless(&batches, after));
                     if !batches.is_empty() {

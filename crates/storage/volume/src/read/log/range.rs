@@ -57,8 +57,9 @@ impl<'a, F: Fn(&LogRecord) -> bool> LogReader<'a, F> {
         let (group, mut after) = (segment.group, self.start);
         while after < standing.complete_to {
             let request = LogRequest::new(segment, &standing.history, after, PULL_BYTES);
-            let ask = |node, message: &_| self.nodes.ask_one(node, message);
-            let Fetched::Batches(batches, _) = request.fetch(standing.readers.clone(), ask)? else {
+            let message = request.message();
+            let answers = self.nodes.race(&standing.readers, &message);
+            let Fetched::Batches(batches, _) = request.first_with_log(answers)? else {
                 bail!("group {group} no longer has its log after {after}");
             };
             let last = batches.last().map_or(after, |batch| batch.header.last);
