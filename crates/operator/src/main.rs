@@ -48,7 +48,7 @@ struct Arguments {
 
 fn main() -> ExitCode {
     let Err(error) = run(Arguments::parse()) else { return ExitCode::SUCCESS };
-    system::say(&format!("sixfold-operator: {error:#}"));
+    telemetry::say_last(format!("sixfold-operator: {error:#}"));
     ExitCode::FAILURE
 }
 

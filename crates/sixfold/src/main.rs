@@ -21,7 +21,7 @@ fn main() -> ExitCode {
     match commands::run(cli.command) {
         Ok(code) => code,
         Err(error) => {
-            output::say(&format!("sixfold: {error:#}{}", advice(&error)));
+            telemetry::say_last(format!("sixfold: {error:#}{}", advice(&error)));
             ExitCode::FAILURE
         }
     }

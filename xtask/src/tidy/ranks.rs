@@ -18,6 +18,7 @@ const ENGINE_FREE: &[&str] = &[
     "sixfold-protocol",
     "sixfold-segstore",
     "sixfold-durable",
+    "sixfold-spool",
     "sixfold-env",
     "sixfold-tls",
     "sixfold-encryption",

@@ -86,6 +86,7 @@ pub fn serve_http_as_job(
 
 fn with_own_routes(metrics: &Metrics, routes: Router, rules: &'static [Rule]) -> Router {
     certificates::register(metrics, tls::installed());
+    crate::log_writer::register(metrics);
     let metrics = metrics.clone();
     routes
         .route("/healthz", get(|| async { "ok\n" }))

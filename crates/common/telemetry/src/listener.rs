@@ -2,6 +2,7 @@
 
 use std::io::{self, IoSlice};
 use std::net::SocketAddr;
+use std::os::fd::AsRawFd as _;
 use std::path::Path;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -25,6 +26,9 @@ const HANDSHAKES_MAX: usize = 512;
 /// A connection is closed when nothing could be sent on it for this long: it is idle, its request trickles in, or
 /// its caller does not read.
 const SILENT_MAX: Duration = Duration::from_secs(120);
+/// Largest TCP segment between an installation's processes, in both directions. It fits the smallest MTU of IPv6, so
+/// a failover's requests pass a link that loses large packets (rule T251).
+const SEGMENT_BYTES_MAX: libc::c_int = 1200;
 
 /// Who is at the other end of a connection.
 #[derive(Clone, Debug)]
@@ -59,6 +63,11 @@ pub(crate) struct Acceptor {
 
 impl Acceptor {
     pub(crate) fn new(socket: TcpListener, security: Security) -> Acceptor {
+        if matches!(security, Security::Members(_))
+            && let Err(error) = limit_segments(&socket)
+        {
+            tracing::debug!(%error, "cannot limit the size of TCP segments");
+        }
         let slots = Arc::new(Semaphore::new(CONNECTIONS_MAX));
         Acceptor { socket, security, slots, handshakes: JoinSet::new() }
     }
@@ -83,6 +92,17 @@ impl Acceptor {
             Some((stream, Remote { address, peer }))
         });
     }
+}
+
+/// Accepted connections inherit the limit, and announce it to their callers.
+fn limit_segments(socket: &TcpListener) -> io::Result<()> {
+    let bytes = SEGMENT_BYTES_MAX;
+    let (value, length) = ((&raw const bytes).cast(), size_of_val(&bytes) as libc::socklen_t);
+    // SAFETY: the descriptor is open, and the kernel reads `length` bytes of a live integer.
+    let result = unsafe {
+        libc::setsockopt(socket.as_raw_fd(), libc::IPPROTO_TCP, libc::TCP_MAXSEG, value, length)
+    };
+    if result == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
 }
 
 async fn shake_hands(

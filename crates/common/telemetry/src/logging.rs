@@ -2,13 +2,14 @@
 //!
 //! `SIXFOLD_LOG` filters (`info` by default; `debug`, `node=trace,info`, …), `SIXFOLD_LOG_FORMAT=json`
 //! switches to one JSON object a line, `SIXFOLD_LOG_FILE` appends to a file instead.
+//! No caller waits for a line to be written (`log_writer`).
 
 use std::fs::OpenOptions;
-use std::sync::Mutex;
 
 use anyhow::Context as _;
 use tracing_subscriber::EnvFilter;
-use tracing_subscriber::fmt::writer::BoxMakeWriter;
+
+use crate::log_writer::{self, LogWriter};
 
 /// Starts logging for a process of this role and name. Later calls change nothing.
 ///
@@ -21,8 +22,8 @@ pub fn init_logging(role: &str, name: &str) -> anyhow::Result<()> {
     })?;
     // The audit log is not for the filter to turn off.
     let filter = filter.add_directive("audit=info".parse().context("a valid directive")?);
-    let writer = match std::env::var_os("SIXFOLD_LOG_FILE") {
-        None => BoxMakeWriter::new(std::io::stderr),
+    match std::env::var_os("SIXFOLD_LOG_FILE") {
+        None => log_writer::start(std::io::stderr())?,
         Some(path) => {
             let file =
                 OpenOptions::new().create(true).append(true).open(&path).with_context(|| {
@@ -31,15 +32,14 @@ pub fn init_logging(role: &str, name: &str) -> anyhow::Result<()> {
                         path.to_string_lossy()
                     )
                 })?;
-            BoxMakeWriter::new(Mutex::new(file))
+            log_writer::start(file)?;
         }
-    };
+    }
     let json = std::env::var("SIXFOLD_LOG_FORMAT").is_ok_and(|format| format == "json");
-    // A line that cannot be written is lost. Reported, it would go to standard error, which may be
-    // the same full disk, and end the process.
+    // The subscriber's own errors would go straight to standard error, which may block.
     let builder = tracing_subscriber::fmt()
         .with_env_filter(filter)
-        .with_writer(writer)
+        .with_writer(|| LogWriter)
         .log_internal_errors(false);
     // An earlier subscriber (a test's) stays: both outcomes leave the process with one.
     let started =

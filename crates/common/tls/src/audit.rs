@@ -3,14 +3,19 @@
 //!
 //! Every change is recorded. Refusals are limited, separately for authenticated and anonymous callers, so that
 //! nobody can fill the disk or hide a known caller's refusals; those left out are counted (A6).
+//!
+//! A record is in the file before its request is answered, unless that file's disk hangs: a failover is an audited
+//! change too, and must not wait for it.
 
 use std::fs::{File, OpenOptions};
-use std::io::Write as _;
+use std::io::{self, Write};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
+
+use spool::Spool;
 
 use crate::certificate::{now, timestamp};
 use crate::error::TlsError;
@@ -21,8 +26,10 @@ const WINDOW: Duration = Duration::from_secs(10);
 const REFUSALS_MAX: u64 = 200;
 /// Longest text of one field.
 const FIELD_CHARS_MAX: usize = 300;
+/// Longest wait for the file. Records are queued while it takes longer.
+const WRITTEN_WITHIN: Duration = Duration::from_millis(500);
 
-static FILE: OnceLock<(File, String)> = OnceLock::new();
+static FILE: OnceLock<(Arc<Spool>, String)> = OnceLock::new();
 static REFUSALS: AtomicU64 = AtomicU64::new(0);
 /// For anonymous and for authenticated callers: when the window began, and its refusals.
 static WINDOWS: Mutex<[Option<(Instant, u64)>; 2]> = Mutex::new([None; 2]);
@@ -34,6 +41,8 @@ static WINDOWS: Mutex<[Option<(Instant, u64)>; 2]> = Mutex::new([None; 2]);
 pub fn open(path: &Path, process: &str) -> Result<(), TlsError> {
     let file = OpenOptions::new().append(true).create(true).mode(0o600).open(path);
     let file = file.map_err(TlsError::file("open the audit log", path))?;
+    let file = Spool::start("audit", Reporting(file), report_dropped);
+    let file = file.map_err(TlsError::file("start a thread for the audit log", path))?;
     FILE.get_or_init(|| (file, process.to_owned()));
     Ok(())
 }
@@ -83,8 +92,28 @@ fn record(event: &str, who: Option<&Identity>, from: &str, action: &str, detail:
         "action": action,
         "detail": detail,
     });
-    let mut file: &File = file;
-    if let Err(error) = file.write_all(format!("{line}\n").as_bytes()) {
-        tracing::error!(%error, "cannot write to the audit log");
+    file.add(format!("{line}\n").into_bytes());
+    // An omission may come from the thread that writes the file.
+    if event != "omission" {
+        file.flush(WRITTEN_WITHIN);
+    }
+}
+
+fn report_dropped(records: u64) {
+    let left_out = format!("{records} earlier records could not be written to the audit log");
+    record("omission", None, "", "", &left_out);
+}
+
+/// The audit file, whose errors go to the process's log.
+struct Reporting(File);
+
+impl Write for Reporting {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        let written = self.0.write(bytes);
+        written.inspect_err(|error| tracing::error!(%error, "cannot write to the audit log"))
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
     }
 }
