@@ -90,6 +90,23 @@ impl Process {
             Err(error) => Err(error).with_context(|| format!("cannot signal process {}", self.pid)),
         }
     }
+
+    /// Kills it and its children, without waiting for them and without touching a disk.
+    ///
+    /// # Errors
+    /// When it belongs to another user.
+    #[doc(hidden)]
+    pub fn kill_with_children(self) -> anyhow::Result<()> {
+        // Stopped first, so that it starts no further children.
+        if !self.signal(Signal::STOP)? {
+            return Ok(());
+        }
+        let children =
+            entry(self.pid).and_then(|entry| entry.task_main_thread().ok()?.children().ok());
+        let children = children.into_iter().flatten().filter_map(Process::find);
+        let outcomes: Vec<_> = children.chain([self]).map(|one| one.signal(Signal::KILL)).collect();
+        outcomes.into_iter().try_for_each(|outcome| outcome.map(drop))
+    }
 }
 
 fn entry(pid: u32) -> Option<procfs::process::Process> {

@@ -12,6 +12,7 @@ use types::{GroupId, NodeId, REPLICA_BEHIND_BYTES_MAX};
 use volume::{VolumeLog, VolumeState};
 
 use crate::roles::region;
+use crate::writer::watchdog::Watchdog;
 
 const BEAT_EVERY: Duration = Duration::from_millis(250);
 const LOOK_EVERY: Duration = Duration::from_millis(50);
@@ -101,11 +102,16 @@ pub trait Writer: Sync {
 
 /// Runs until [`Parts::stop`] is set. The caller may then send a last [`heartbeat`].
 pub fn run(writer: &impl Writer) {
-    let stop = writer.parts().stop;
+    let Parts { control, stop, .. } = writer.parts();
     std::thread::scope(|scope| {
         scope.spawn(|| every(stop, LOOK_EVERY, || grow(writer)));
         scope.spawn(|| enforce_limit(writer));
-        every(stop, BEAT_EVERY, || heartbeat(writer));
+        let watchdog = Watchdog::start(control);
+        every(stop, BEAT_EVERY, || {
+            if !watchdog.has_killed() {
+                watched_heartbeat(writer, Some(&watchdog));
+            }
+        });
     });
 }
 
@@ -123,6 +129,10 @@ pub fn every(stop: &AtomicBool, pause: Duration, mut work: impl FnMut()) {
 
 /// Sends one heartbeat and acts on its answer.
 pub fn heartbeat(writer: &impl Writer) {
+    watched_heartbeat(writer, None);
+}
+
+fn watched_heartbeat(writer: &impl Writer, watchdog: Option<&Watchdog>) {
     let Parts { control, state, news, retire, .. } = writer.parts();
     let (described, positions, epoch) = (writer.describe(), state.positions(), state.epoch().0);
     let beat = InstanceHeartbeat {
@@ -137,6 +147,9 @@ pub fn heartbeat(writer: &impl Writer) {
         unanswered: state.is_unanswered(),
         ..described
     };
+    if let Some(watchdog) = watchdog {
+        watchdog.note_heartbeat(&beat);
+    }
     let asked = Instant::now();
     let answer = region::heartbeat(control, &beat);
     writer.after_heartbeat();
@@ -149,6 +162,9 @@ pub fn heartbeat(writer: &impl Writer) {
         }
         Ok(answer) => {
             state.confirm(asked);
+            if let Some(watchdog) = watchdog {
+                watchdog.note_confirmed();
+            }
             retire.store(answer.order == Some(registry::Order::Retire { epoch }), Ordering::SeqCst);
             if answer.news != news.load(Ordering::SeqCst) && refresh(writer, answer.geometry_epoch)
             {

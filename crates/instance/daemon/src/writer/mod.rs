@@ -1,6 +1,7 @@
-//! A writer's work beside the log: `startup` until its server runs, `maintenance` from then on, and `allocator` (where
-//! new extents go).
+//! A writer's work beside the log: `startup` until its server runs, `maintenance` and its `watchdog` from then on, and
+//! `allocator` (where new extents go).
 
 pub(crate) mod allocator;
 pub mod maintenance;
 pub(crate) mod startup;
+mod watchdog;
