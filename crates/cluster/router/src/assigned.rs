@@ -23,6 +23,7 @@ use tokio::sync::{Semaphore, watch};
 use tokio::task::JoinHandle;
 
 use crate::measures::Measures;
+use crate::probe::{Contact, TIMEOUTS};
 use crate::routes::learn;
 use crate::{Door, END_WITHIN, Known, OVER_LIMIT_MAX, RouterConfig, RouterOptions, Wish};
 
@@ -84,6 +85,7 @@ struct Listeners {
     options: RouterOptions,
     measures: Measures,
     workers: Vec<Handle>,
+    contact: Arc<Contact>,
     /// `None` once the router is stopping.
     session: Option<mpsc::Sender<()>>,
     urgent: SyncSender<()>,
@@ -147,6 +149,7 @@ impl Listeners {
             session,
             arrivals: Some(Arc::clone(&arrivals)),
         };
+        handle.spawn(Arc::clone(&self.contact).guard(Arc::clone(&door.hall)));
         let (task, heard) = (handle.spawn(door.keep(socket)), Endpoints::default());
         let mut listener =
             Listener { route: route.clone(), known, heard, arrivals, accepted, capacity, task };
@@ -180,6 +183,7 @@ fn follow(control: &Client, host: &str, listeners: &Mutex<Listeners>) {
             Ok(polled) => {
                 after = Some(polled.number);
                 let mut listeners = lock(listeners);
+                listeners.contact.note_answer();
                 if polled.content.is_some() || !listeners.failed.is_empty() {
                     routes = polled.content.unwrap_or(routes);
                     listeners.apply(&routes);
@@ -224,12 +228,14 @@ pub fn run_assigned(
     let _http = telemetry::serve_http_with(&config.http, &metrics, routes, RULES)?;
     let (_stop, stopped) = watch::channel(());
     let workers = (0..crate::threads()).map(|_| Ok(crate::worker(stopped.clone())?.1));
+    let workers: Vec<Handle> = workers.collect::<anyhow::Result<_>>()?;
     let ((session, sessions), (urgent, is_urgent)) = (mpsc::channel(), mpsc::sync_channel(1));
     let listeners = Arc::new(Mutex::new(Listeners {
         config: config.clone(),
         options: options.clone(),
         measures: Measures::new(&metrics),
-        workers: workers.collect::<anyhow::Result<_>>()?,
+        contact: Contact::start(&workers[0], TIMEOUTS),
+        workers,
         session: Some(session),
         urgent,
         open: Vec::new(),

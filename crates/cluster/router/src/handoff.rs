@@ -73,7 +73,7 @@ pub(crate) async fn offer(server: &TcpStream, client: &TcpStream) -> io::Result<
     }
 }
 
-fn random() -> io::Result<u128> {
+pub(crate) fn random() -> io::Result<u128> {
     let bytes = ring::rand::generate(&ring::rand::SystemRandom::new());
     Ok(u128::from_le_bytes(bytes.map_err(|_| io::Error::other("no random numbers"))?.expose()))
 }

@@ -9,6 +9,7 @@ use registry::{Client, Endpoints, Error, ProblemCode, ServerAt};
 use tokio::sync::watch;
 use types::VolumeId;
 
+use crate::probe::Contact;
 use crate::routes::{REMOTE, has_remote_writer, learn};
 
 const ASK_AGAIN_AFTER: Duration = Duration::from_millis(100);
@@ -56,14 +57,16 @@ impl Known {
         }
         if let Some(writer) = servers.writer.as_ref().filter(|writer| writer.ready) {
             let address = &*writer.address;
-            self.writer.send_if_modified(|known| {
+            let moved = self.writer.send_if_modified(|known| {
                 let moved = **known != *address;
                 if moved {
-                    tracing::info!(address, name = writer.name, "writer endpoint changed");
                     *known = address.into();
                 }
                 moved
             });
+            if moved {
+                tracing::info!(address, name = writer.name, "writer endpoint changed");
+            }
         } else if has_remote_writer(&self.servers.borrow())
             && told.1.is_none()
             && !has_remote_writer(&servers)
@@ -85,14 +88,22 @@ impl Known {
 
 /// Starts to follow the volume of this name, as long as somebody wants to know. Nobody waits for the thread:
 /// its question may be open for seconds.
-pub(crate) fn follow(control: Client, volume: String, known: Weak<Known>) -> anyhow::Result<()> {
+pub(crate) fn follow(
+    control: Client,
+    volume: String,
+    known: Weak<Known>,
+    contact: Arc<Contact>,
+) -> anyhow::Result<()> {
     let work = move || {
         let mut follower = Follower { control, volume, id: None, heard: Endpoints::default() };
         loop {
             let news = follower.ask();
             let Some(known) = known.upgrade() else { return };
             match news {
-                Ok(news) => known.tell(news),
+                Ok(news) => {
+                    known.tell(news);
+                    contact.note_answer();
+                }
                 Err(error) => {
                     drop(known);
                     tracing::debug!(%error, "cannot get the volume's endpoints");

@@ -2,7 +2,7 @@
 //! A router forwards bytes, or hands the client's socket to a server on its host. It authenticates no clients.
 //!
 //! Reading order: [`routes`] (which server; pure); then `seats` (who is where), `refusal` (what a client is told), `relay` (bytes),
-//! `claim` (client addresses), `handoff` (sockets), `reach` (one attempt at a server), `session` (a client from beginning to end), `known` (news of the servers), `measures`;
+//! `claim` (client addresses), `handoff` (sockets), `reach` (one attempt at a server), `session` (a client from beginning to end), `known` (news of the servers), `probe` (when there is none), `measures`;
 //! `mysql` (a session in MySQL's protocol), `assigned` (the router of a host agent).
 
 mod assigned;
@@ -13,6 +13,7 @@ mod known;
 mod measures;
 mod mysql;
 mod options;
+mod probe;
 mod reach;
 mod refusal;
 mod relay;
@@ -38,6 +39,7 @@ pub use assigned::run_assigned;
 pub use known::Known;
 use measures::Measures;
 pub use options::{Protocol, RouterOptions};
+use probe::{Contact, TIMEOUTS, Timeouts};
 pub use routes::Wish;
 use session::{Hall, serve};
 
@@ -73,6 +75,8 @@ pub struct Router {
     /// All tasks end when nobody can tell them anything any more.
     known: Option<Arc<Known>>,
     addresses: Vec<SocketAddr>,
+    hall: Arc<Hall>,
+    first_worker: Handle,
     /// Disconnected when no session is left.
     sessions: mpsc::Receiver<()>,
     stop: Option<watch::Sender<()>>,
@@ -120,7 +124,15 @@ impl Router {
                 Door { hall, wish, workers, accepted, session: session.clone(), arrivals: None };
             handle.spawn(door.keep(listener));
         }
-        Ok(Router { known: Some(known), addresses, sessions, stop: Some(stop), workers })
+        let (known, first_worker) = (Some(known), handles[0].clone());
+        Ok(Router { known, addresses, hall, first_worker, sessions, stop: Some(stop), workers })
+    }
+
+    /// Probes the writer whenever the returned contact is lost.
+    fn guard_sessions(&self, timeouts: Timeouts) -> Arc<Contact> {
+        let contact = Contact::start(&self.first_worker, timeouts);
+        self.first_worker.spawn(Arc::clone(&contact).guard(Arc::clone(&self.hall)));
+        contact
     }
 
     /// Where it listens, in the order of its configuration.
@@ -169,6 +181,7 @@ fn hall(
     Arc::new(Hall {
         known: known.servers(),
         writer: known.writer(),
+        writer_is_silent: Arc::default(),
         seats: Arc::default(),
         waiting: Semaphore::new(config.hold_max.min(Semaphore::MAX_PERMITS)),
         hold_for: config.hold_for,
@@ -272,7 +285,8 @@ pub fn run_with(
     if options.global {
         global::follow(control.clone(), config.volume.clone(), Arc::downgrade(router.known()))?;
     }
-    known::follow(control, config.volume.clone(), Arc::downgrade(router.known()))?;
+    let contact = router.guard_sessions(TIMEOUTS);
+    known::follow(control, config.volume.clone(), Arc::downgrade(router.known()), contact)?;
     tracing::info!(addresses = ?router.addresses(), "router is listening");
     wait_for_stop();
     drop(router);

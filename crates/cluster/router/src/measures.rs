@@ -51,7 +51,11 @@ impl Measures {
     pub fn ended(&self, refusal: &Refusal) {
         match refusal {
             Refusal::Gone => {}
-            Refusal::Lost | Refusal::Moved | Refusal::Stopping | Refusal::Unspoken => {
+            Refusal::Lost
+            | Refusal::Moved
+            | Refusal::Silent
+            | Refusal::Stopping
+            | Refusal::Unspoken => {
                 self.cut.inc();
             }
             Refusal::Malformed(_)

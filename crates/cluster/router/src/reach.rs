@@ -87,7 +87,7 @@ pub(crate) async fn reach(
     }
 }
 
-async fn connect(server: &str, client: Option<SocketAddr>) -> io::Result<TcpStream> {
+pub(crate) async fn connect(server: &str, client: Option<SocketAddr>) -> io::Result<TcpStream> {
     let connected = timeout(CONNECT_WITHIN, TcpStream::connect(server)).await;
     let stream = connected.map_err(|_| io::Error::other("connection timed out"))??;
     prepare(&stream).ok(); // as for the client's

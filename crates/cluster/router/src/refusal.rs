@@ -32,9 +32,11 @@ pub(crate) enum Refusal {
     Lost,
     /// Another server writes now.
     Moved,
+    /// Neither the writer nor the control plane answers, so another server may write by now.
+    Silent,
     /// The router ends.
     Stopping,
-    /// One of the last three, where no message may begin.
+    /// One of the last four, where no message may begin.
     Unspoken,
 }
 
@@ -83,6 +85,11 @@ impl Refusal {
             Refusal::Moved => {
                 fatal("57P01", "terminating connection due to failover to another instance", AGAIN)
             }
+            Refusal::Silent => fatal(
+                "57P01",
+                "terminating connection because neither the database instance nor the control plane answers",
+                AGAIN,
+            ),
             Refusal::Stopping => {
                 fatal("57P01", "terminating connection because the router is shutting down", AGAIN)
             }

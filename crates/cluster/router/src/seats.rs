@@ -65,6 +65,11 @@ impl Seats {
         Some(Seat { seats: Arc::clone(self), server: address, writes, key: None, sealed: None })
     }
 
+    /// Whether a server has any session.
+    pub fn has_any_at(&self, address: &str) -> bool {
+        self.lock().servers.get(address).is_some_and(|server| server.now > 0)
+    }
+
     /// Where the session with this key is; if no server told it in clear, wherever this client's address
     /// has sessions that cannot be looked into. A server ignores a key that is not its own.
     pub fn to_cancel(&self, key: CancelKey, client: IpAddr) -> Vec<Arc<str>> {

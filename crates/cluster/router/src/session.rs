@@ -16,7 +16,7 @@ use pgwire::startup::{Asked, CancelKey, Malformed, Packet, client_hello, is_dire
 use registry::Endpoints;
 use tokio::io::Interest;
 use tokio::net::TcpStream;
-use tokio::sync::{Semaphore, SemaphorePermit, watch};
+use tokio::sync::{Notify, Semaphore, SemaphorePermit, watch};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, sleep_until, timeout};
 
@@ -47,6 +47,8 @@ pub(crate) struct Hall {
     pub known: watch::Receiver<Arc<Endpoints>>,
     /// The address of the writer that worked last.
     pub writer: watch::Receiver<Arc<str>>,
+    /// Ends the sessions that the writer has at that moment.
+    pub writer_is_silent: Arc<Notify>,
     /// Who sits where.
     pub seats: Arc<Seats>,
     /// Room for those who wait.
@@ -183,13 +185,23 @@ impl Hall {
         None
     }
 
-    /// Returns when a session must end: its server is no longer the writer, or the router stops.
+    /// Returns when a session must end: its server is no longer the writer or is silent, or the router stops.
     pub fn displaced(&self, seat: &Seat) -> impl Future<Output = Refusal> + use<> {
         let (server, writes) = (Arc::clone(&seat.server), seat.writes);
-        let mut writer = self.writer.clone();
+        let (mut writer, is_silent) = (self.writer.clone(), Arc::clone(&self.writer_is_silent));
+        // A former writer that is a replica now keeps that place until another writer is ready.
+        let was_writer = !writes && *writer.borrow() == server;
         async move {
-            let moved = writer.wait_for(|writer| writes && *writer != server).await.is_ok();
-            if moved { Refusal::Moved } else { Refusal::Stopping }
+            // A replica's session counts as the writer's from its promotion on.
+            if (was_writer && !until(&mut writer, &server, false).await)
+                || (!writes && !until(&mut writer, &server, true).await)
+            {
+                return Refusal::Stopping;
+            }
+            tokio::select! {
+                moved = until(&mut writer, &server, false) => if moved { Refusal::Moved } else { Refusal::Stopping },
+                () = is_silent.notified() => Refusal::Silent,
+            }
         }
     }
 
@@ -335,6 +347,11 @@ fn classify(bytes: &[u8], asked: &mut Asked) -> Result<Option<Packet>, Malformed
         return Ok(client_hello(bytes)?.map(|_| Packet::Tls));
     }
     Ok(parse(bytes, asked)?.map(|(packet, _)| packet))
+}
+
+/// Waits until a server is the writer, or is not. False if the router stops first.
+async fn until(writer: &mut watch::Receiver<Arc<str>>, server: &str, writes: bool) -> bool {
+    writer.wait_for(|writer| (**writer == *server) == writes).await.is_ok()
 }
 
 /// Returns when a server is no longer one to lead to.

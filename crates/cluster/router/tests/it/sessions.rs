@@ -233,3 +233,16 @@ fn clients_that_never_finish_their_first_packet_are_sent_away_and_hold_up_nobody
         client.last_error("08P01");
     }
 }
+
+#[test]
+fn a_session_from_before_a_promotion_ends_when_that_writer_is_replaced() {
+    let [first, second, third] = [1, 2, 3].map(Server::start);
+    let router = router(PATIENCE, 10);
+    router.known().tell(servers(1, Some(first.at()), &[&second]));
+    let mut reading = Client::connect(router.addresses()[1]);
+    assert_eq!(reading.begin(), 2);
+    router.known().tell(servers(2, Some(second.at()), &[&third]));
+    reading.echoes();
+    router.known().tell(servers(3, Some(third.at()), &[]));
+    reading.last_error("57P01");
+}
