@@ -6,6 +6,9 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use interpose::raw;
 use ipc::sys::{check, set_errno};
 
+/// Longest wait for the log before the server ends.
+const LAST_LINE_MILLISECONDS: u32 = 1000;
+
 /// A result, or an errno.
 pub type Outcome<T = i64> = Result<T, c_int>;
 
@@ -34,7 +37,16 @@ pub fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 
 /// Ends the server at once. The daemon then opens the volume again, or another instance does.
 pub fn fatal(why: &str) -> ! {
+    // The log may be a full pipe.
+    spawn(|| {
+        ipc::sys::sleep(LAST_LINE_MILLISECONDS);
+        exit()
+    });
     ipc::sys::write(2, format!("sixfold: stopping the server: {why}\n").as_bytes()).ok();
+    exit()
+}
+
+fn exit() -> ! {
     // SAFETY: ends the process.
     unsafe { libc::_exit(70) }
 }

@@ -7,7 +7,7 @@ use interpose::export;
 use libc::{size_t, ssize_t};
 use seam::{Board, sys};
 
-use crate::routed::handoff;
+use crate::routed::{handoff, port};
 use crate::{process, raw};
 
 /// How often one who waits looks again.
@@ -20,8 +20,9 @@ unsafe fn send_confirmed(fd: c_int, from: *const c_void, bytes: size_t, flags: c
         return refuse(libc::EPIPE);
     }
     if let Some(board) = board().filter(|_| says_something(bytes)) {
-        while !board.may_answer() {
-            if board.is_fenced() {
+        // A connection that is refused has read nothing, and no signal ends its process: a shutdown would wait for it.
+        while !board.may_answer() && !port::is_dead_end() {
+            if board.is_fenced() || is_quitting() {
                 return refuse(libc::EPIPE); // there is no later
             }
             process::quietly(|| sys::sleep(LOOK_MILLISECONDS));
@@ -47,6 +48,23 @@ fn board() -> Option<&'static Board> {
 /// One byte is the answer to whether TLS is spoken, which PostgreSQL does not try to give twice.
 fn says_something(bytes: size_t) -> bool {
     bytes > 1
+}
+
+/// Whether this is the last warning of a backend that has got SIGQUIT. Only its handler blocks that signal.
+fn is_quitting() -> bool {
+    let mut blocked = 0_u64;
+    let none = std::ptr::null::<u64>();
+    // SAFETY: the kernel writes one signal set of the given size, and changes nothing.
+    unsafe {
+        libc::syscall(
+            libc::SYS_rt_sigprocmask,
+            libc::SIG_BLOCK,
+            none,
+            &raw mut blocked,
+            size_of::<u64>(),
+        )
+    };
+    blocked & (1 << (libc::SIGQUIT - 1)) != 0
 }
 
 fn waits(fd: c_int) -> bool {

@@ -203,19 +203,37 @@ fn take_mailbox() -> Option<Mailbox> {
 
 /// Stops the server: a newer epoch has taken over. Never returns, so no call reports success.
 pub fn stop() -> ! {
+    // The server is told first, since its log may block. It passes the signal on, which must not cut the line short.
+    let quit = 1_u64 << (libc::SIGQUIT - 1);
+    let none = null_mut::<u64>();
+    // SAFETY: the kernel reads one signal set of the given size.
+    unsafe {
+        libc::syscall(
+            libc::SYS_rt_sigprocmask,
+            libc::SIG_BLOCK,
+            &raw const quit,
+            none,
+            size_of::<u64>(),
+        )
+    };
+    quit_postmaster();
     complain(b"sixfold: FENCED: another server has opened this volume; stopping this one, nothing acknowledged is lost\n");
-    stop_server()
+    exit_process(2)
 }
 
 /// Ends the server and this process.
 pub fn stop_server() -> ! {
+    quit_postmaster();
+    exit_process(2)
+}
+
+fn quit_postmaster() {
     if let Ok(board) = process::board()
         && let Ok(pid @ 1..) = i32::try_from(board.postmaster_pid())
     {
         // SAFETY: signalling a process involves no memory.
         let _signalled = unsafe { libc::syscall(libc::SYS_kill, pid, libc::SIGQUIT) };
     }
-    exit_process(2)
 }
 
 /// Writes one line to standard error, where PostgreSQL's log is.

@@ -8,7 +8,7 @@ use std::path::Path;
 use std::process::{Child, Command, Stdio};
 
 use mysql_seam::{INHERITED, INSTANCE, RELEASE};
-use rustix::process::{Signal, set_parent_process_death_signal};
+use rustix::process::{Signal, getpid, getppid, set_parent_process_death_signal};
 
 use super::session::{SOCKET, numbered};
 use crate::create::random;
@@ -108,6 +108,12 @@ pub fn spawn(
 
 /// Has the program killed when the thread that starts it ends.
 pub fn die_with_parent(command: &mut Command) {
-    // SAFETY: the closure makes one system call.
-    unsafe { command.pre_exec(|| Ok(set_parent_process_death_signal(Some(Signal::KILL))?)) };
+    let parent = getpid();
+    let arm = move || {
+        set_parent_process_death_signal(Some(Signal::KILL))?;
+        // A parent that has died already sends no signal.
+        if getppid() == Some(parent) { Ok(()) } else { Err(rustix::io::Errno::SRCH.into()) }
+    };
+    // SAFETY: the closure makes only system calls.
+    unsafe { command.pre_exec(arm) };
 }

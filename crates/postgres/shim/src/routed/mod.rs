@@ -75,6 +75,10 @@ fn next_preamble(fd: c_int) -> Option<Preamble> {
 fn admit(port: &Port) {
     let fd = port.socket;
     let Ok(board) = process::board() else { refuse(fd) };
+    // A router takes any answer as a sign that the lease holds (`router` T250).
+    if port::is_dead_end() && !board.may_answer() {
+        leave(fd);
+    }
     if port::is_refused(port::current()) {
         refuse(fd);
     }

@@ -12,6 +12,8 @@ use crate::symbols;
 use crate::version::{self, Admission};
 use crate::worker::Port;
 
+/// `CAC_OK`.
+const ADMITTED: c_int = 0;
 /// `CAC_STARTUP` to `CAC_NOTCONSISTENT`: PostgreSQL would answer 57P03.
 const NOT_NOW: std::ops::RangeInclusive<c_int> = 1..=4;
 
@@ -45,10 +47,21 @@ pub(super) fn current() -> *mut Port {
 
 /// Whether PostgreSQL is going to refuse this connection because it is starting, stopping or recovering.
 pub(super) fn is_refused(port: *const Port) -> bool {
+    is_refused_for(port, |reason| NOT_NOW.contains(&reason))
+}
+
+/// Whether this process exists only to refuse its connection, for any reason. It has no access to the data.
+pub fn is_dead_end() -> bool {
+    let port = current();
+    !port.is_null() && is_refused_for(port, |reason| reason != ADMITTED)
+}
+
+/// Only PostgreSQL 15 lets the reason be seen.
+fn is_refused_for(port: *const Port, counts: impl Fn(c_int) -> bool) -> bool {
     // SAFETY: the offset lies in this version's `Port`; the slot is null or a variable of the program.
     unsafe {
         match version::abi().admission {
-            Admission::InPort(at) => NOT_NOW.contains(&port.byte_add(at).cast::<c_int>().read()),
+            Admission::InPort(at) => counts(port.byte_add(at).cast::<c_int>().read()),
             Admission::BySlot | Admission::ByInheritedSlot => {
                 SLOT.load(SeqCst).as_ref() == Some(&0)
             }
