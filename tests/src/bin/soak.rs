@@ -2,10 +2,12 @@
 //!
 //! Loads: pgbench, the ledger (acknowledged numbers in two tables), and a bank whose sum must hold in
 //! every snapshot. Faults hit one storage node at a time (kill, stop, slow, partition, wipe, lost for
-//! good, bytes of its files flipped), or the writer, whom a replica succeeds; the report lists them. Clients come
+//! good, bytes of its files flipped), or the writer, whom a replica succeeds: its host is lost or half alive, or
+//! all logs are blocked. The report lists them, with the longest pause of writes for each kind. Clients come
 //! through the router. In the end every group must have six healthy members, every promise be kept, amcheck and
 //! the volume compare be clean.
 
+use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -16,8 +18,12 @@ use anyhow::{Context as _, Result, bail, ensure};
 use postgres::Client;
 use serde_json::Value;
 use tests::cluster::connect_to;
+use tests::faults::instance_disk::{promote_on_own_disk, remove_own_disk};
+use tests::faults::log_pipe::LogPipe;
+use tests::hosts::is;
+use tests::network::Loss;
 use tests::tools::{amcheck, pgbench};
-use tests::{Cluster, Ledger, Moments, Network, NodeDisk, Options};
+use tests::{Cluster, Ledger, Moments, Network, NodeDisk, Options, SmallDisk};
 
 /// Small groups, so that there are several of them, and more come meanwhile.
 const GROUP_SIZE: &str = "16MB";
@@ -31,9 +37,13 @@ const WHOLE_WITHIN: Duration = Duration::from_secs(900);
 const ACCOUNTS: i64 = 50;
 const BALANCE: i64 = 1_000;
 const NODES: [&str; 9] = ["a1", "a2", "a3", "b1", "b2", "b3", "c1", "c2", "c3"];
+const INSTANCES: [&str; 3] = ["writer", "replica-1", "replica-2"];
+/// How long a host stays half alive after another has taken over.
+const SICK_FOR: Duration = Duration::from_secs(5);
+const USAGE: &str = "usage: soak [--hours NUMBER] [--report FILE] [--faults NAME,NAME...]";
 
-/// What is done to a node.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// What is done to a node, or to the writer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Fault {
     /// Killed, and started again some seconds later.
     Kill,
@@ -51,9 +61,17 @@ enum Fault {
     Corrupt,
     /// The host of whoever writes is lost with its disk, and comes back.
     Writer,
+    /// The large pieces that the writer and one zone's nodes send to others are lost.
+    LargePackets,
+    /// They are not heard by others, or do not hear them.
+    OneWay,
+    /// The writer's disk hangs.
+    HungDisk,
+    /// The pipe that all processes log to is full, and the writer stands still until it is replaced.
+    FullLog,
 }
 
-const FAULTS: [Fault; 8] = [
+const FAULTS: [Fault; 12] = [
     Fault::Kill,
     Fault::Stop,
     Fault::Slow,
@@ -62,7 +80,29 @@ const FAULTS: [Fault; 8] = [
     Fault::Lose,
     Fault::Corrupt,
     Fault::Writer,
+    Fault::LargePackets,
+    Fault::OneWay,
+    Fault::HungDisk,
+    Fault::FullLog,
 ];
+
+/// The cluster, and the means to break it.
+#[derive(Clone, Copy)]
+struct Rig<'a> {
+    cluster: &'a Cluster,
+    network: &'a Network,
+    log: &'a LogPipe,
+}
+
+/// A fault that was injected.
+struct Injected {
+    second: u64,
+    fault: Fault,
+    whom: String,
+    acknowledged: u64,
+    /// The longest time without a commit, until the next fault.
+    pause: Duration,
+}
 
 fn main() -> ExitCode {
     match run() {
@@ -77,12 +117,14 @@ fn main() -> ExitCode {
 fn run() -> Result<()> {
     let mut arguments = std::env::args().skip(1);
     let (mut hours, mut report) = (2.0, PathBuf::from("soak.md"));
+    let mut chosen = Vec::new();
     while let Some(argument) = arguments.next() {
         let value = arguments.next().with_context(|| format!("{argument} needs a value"))?;
         match argument.as_str() {
             "--hours" => hours = value.parse().context("--hours takes a number")?,
             "--report" => report = PathBuf::from(value),
-            _ => bail!("usage: soak [--hours NUMBER] [--report FILE]"),
+            "--faults" => chosen = value.split(',').map(fault_named).collect::<Result<_>>()?,
+            _ => bail!(USAGE),
         }
     }
     let limit = Duration::from_secs_f64(hours * 3600.0);
@@ -92,6 +134,8 @@ fn run() -> Result<()> {
         Options::with(&[&["--spares", "--replace-after", "20"], &replicas[..]].concat());
     options.environment.push(("SIXFOLD_SCRUB_INTERVAL".to_owned(), SCRUB_SECONDS.to_owned()));
     options.network = Some(network.clone());
+    let log = LogPipe::new(&report.with_extension("log"))?;
+    options.environment.push(log.variable());
     let cluster = Cluster::up(options)?;
     let mut client = cluster.connect()?;
     Ledger::create(&mut client)?;
@@ -100,9 +144,14 @@ fn run() -> Result<()> {
          insert into bank select g, {BALANCE} from generate_series(1, {ACCOUNTS}) g"
     ))?;
     pgbench(&cluster, &["-i", "-q", "-s", "5"])?;
-    let text = soak(&cluster, &network, limit)?;
+    let text = soak(Rig { cluster: &cluster, network: &network, log: &log }, limit, &chosen)?;
     print!("{text}");
     std::fs::write(&report, text).with_context(|| format!("cannot write {}", report.display()))
+}
+
+fn fault_named(name: &str) -> Result<Fault> {
+    let found = FAULTS.into_iter().find(|fault| format!("{fault:?}") == name);
+    found.with_context(|| format!("there is no fault {name}; choose among {FAULTS:?}"))
 }
 
 /// What the loads did.
@@ -126,17 +175,18 @@ impl Counts {
     }
 }
 
-fn soak(cluster: &Cluster, network: &Network, limit: Duration) -> Result<String> {
+fn soak(rig: Rig<'_>, limit: Duration, chosen: &[Fault]) -> Result<String> {
+    let cluster = rig.cluster;
     let port = cluster.writer_port();
     let ledger = Ledger::start(port, 0, 4);
     let counts = Counts::default();
-    let lines = std::thread::scope(|scope| {
+    let injected = std::thread::scope(|scope| {
         scope.spawn(|| transfer(port, &counts));
         scope.spawn(|| sum_up(port, &counts));
         scope.spawn(|| run_pgbench(cluster, &counts));
-        let lines = faults(cluster, network, limit, &ledger);
+        let injected = faults(rig, (limit, chosen), &ledger);
         counts.stop.store(true, Ordering::SeqCst);
-        lines
+        injected
     })?;
     let whole = Instant::now();
     wait_until_whole(cluster)?;
@@ -161,8 +211,7 @@ fn soak(cluster: &Cluster, network: &Network, limit: Duration) -> Result<String>
          - bank: {} transfers, {} sums meanwhile, each {}\n\
          - pgbench: {} runs of five seconds, {} more that ended in an error while a writer was away\n\
          - six healthy members in each of {groups} groups {whole} s after the last fault\n\
-         - amcheck clean; volume compare: {}\n\n\
-         | second | fault | whom | acknowledged meanwhile |\n|---|---|---|---|\n",
+         - amcheck clean; volume compare: {}\n\n",
         promises.errors,
         of(&counts.transfers),
         of(&counts.sums),
@@ -171,55 +220,129 @@ fn soak(cluster: &Cluster, network: &Network, limit: Duration) -> Result<String>
         of(&counts.cut_off),
         compared["counts"],
     );
-    for line in lines {
-        writeln!(out, "{line}")?;
+    let mut kinds: BTreeMap<Fault, (u32, Duration)> = BTreeMap::new();
+    for one in &injected {
+        let (count, longest) = kinds.entry(one.fault).or_default();
+        (*count, *longest) = (*count + 1, one.pause.max(*longest));
+    }
+    writeln!(out, "| fault | count | longest pause of writes |\n|---|---|---|")?;
+    for (fault, (count, longest)) in kinds {
+        writeln!(out, "| {fault:?} | {count} | {:.1} s |", longest.as_secs_f64())?;
+    }
+    writeln!(
+        out,
+        "\n| second | fault | whom | acknowledged meanwhile | pause |\n|---|---|---|---|---|"
+    )?;
+    for one in &injected {
+        writeln!(out, "{}", one.line())?;
     }
     Ok(out)
 }
 
-/// Does one thing after another to the cluster; a line of the report each.
-fn faults(
-    cluster: &Cluster,
-    network: &Network,
-    limit: Duration,
-    ledger: &Ledger,
-) -> Result<Vec<String>> {
-    let mut moments = Moments::default();
-    let (begun, mut lines) = (Instant::now(), Vec::new());
-    while begun.elapsed() < limit {
-        let at = Instant::now();
-        let fault = FAULTS[moments.below(FAULTS.len() as u64) as usize];
-        let (seconds, before) = (begun.elapsed().as_secs(), ledger.acknowledged());
-        let whom = inflict(cluster, network, fault, &mut moments)?;
-        let meanwhile = ledger.acknowledged() - before;
-        let line = format!("| {seconds} | {fault:?} | {whom} | {meanwhile} |");
-        eprintln!("{line}");
-        lines.push(line);
-        std::thread::sleep(EVERY.saturating_sub(at.elapsed()));
+impl Injected {
+    fn line(&self) -> String {
+        let Injected { second, fault, whom, acknowledged, pause } = self;
+        format!("| {second} | {fault:?} | {whom} | {acknowledged} | {:.1} s |", pause.as_secs_f64())
     }
-    for name in NODES {
-        start_if_down(cluster, name)?;
-    }
-    Ok(lines)
 }
 
-fn inflict(
-    cluster: &Cluster,
-    network: &Network,
-    fault: Fault,
-    moments: &mut Moments,
-) -> Result<String> {
-    let name = NODES[moments.below(NODES.len() as u64) as usize];
-    let some_seconds = Duration::from_millis(1_000 + moments.below(9_000));
+/// Injects one fault after another: the chosen ones in turn, or else random ones.
+fn faults(
+    rig: Rig<'_>,
+    (limit, chosen): (Duration, &[Fault]),
+    ledger: &Ledger,
+) -> Result<Vec<Injected>> {
+    let (mut moments, mut chosen) = (Moments::default(), chosen.iter().copied().cycle());
+    let (begun, mut injected) = (Instant::now(), Vec::new());
+    while begun.elapsed() < limit {
+        let at = Instant::now();
+        let random = FAULTS[moments.below(FAULTS.len() as u64) as usize];
+        let fault = chosen.next().unwrap_or(random);
+        let own_disk = prepare(rig.cluster, fault)?;
+        let disk = own_disk.as_ref().map(|(_, disk)| disk);
+        ledger.wait_for_progress(1, WHOLE_WITHIN)?;
+        let (second, before) = (begun.elapsed().as_secs(), ledger.acknowledged());
+        let (pause, (whom, acknowledged)) = ledger.longest_pause(|| {
+            let whom = inflict(rig, fault, disk, &mut moments)?;
+            let acknowledged = ledger.acknowledged() - before;
+            std::thread::sleep(EVERY.saturating_sub(at.elapsed()));
+            Ok((whom, acknowledged))
+        })?;
+        let one = Injected { second, fault, whom, acknowledged, pause };
+        eprintln!("{}", one.line());
+        injected.push(one);
+        if let Some((name, disk)) = own_disk {
+            rig.cluster
+                .wait_until("the old writer follows", |status| is(status, name, "replica"))?;
+            remove_own_disk(rig.cluster, name, disk)?;
+        }
+    }
+    for name in NODES {
+        start_if_down(rig.cluster, name)?;
+    }
+    Ok(injected)
+}
+
+/// Waits until the cluster can bear a fault. For a hung disk, returns the writer and the disk that it has been given.
+fn prepare(cluster: &Cluster, fault: Fault) -> Result<Option<(&'static str, SmallDisk)>> {
     // One lost before is back by now: what others hold of it, it forgets.
     for other in NODES {
         start_if_down(cluster, other)?;
     }
     // What takes a copy away comes when all are there: on a machine that rebuilds one more slowly than faults come,
     // more would go than six copies can bear.
-    if matches!(fault, Fault::Wipe | Fault::Lose | Fault::Corrupt) {
+    if matches!(
+        fault,
+        Fault::Wipe | Fault::Lose | Fault::Corrupt | Fault::LargePackets | Fault::OneWay
+    ) {
         wait_until_whole(cluster)?;
     }
+    if !matches!(fault, Fault::LargePackets | Fault::OneWay | Fault::HungDisk | Fault::FullLog) {
+        return Ok(None);
+    }
+    let all_serve = |status: &Value| {
+        INSTANCES.iter().all(|name| is(status, name, "writer") || is(status, name, "replica"))
+    };
+    let status = cluster.wait_until("all instances serve", all_serve)?;
+    if fault != Fault::HungDisk {
+        return Ok(None);
+    }
+    let replica = INSTANCES.into_iter().find(|name| is(&status, name, "replica"));
+    let replica = replica.context("there is a replica")?;
+    let disk = promote_on_own_disk(cluster, replica)?;
+    cluster.wait_until("all instances serve", all_serve)?;
+    Ok(disk.map(|disk| (replica, disk)))
+}
+
+/// Waits until another instance writes, and a little longer.
+fn wait_until_replaced(cluster: &Cluster, old: &str) -> Result<()> {
+    cluster.wait_until("another instance writes", |status| {
+        INSTANCES.iter().any(|name| *name != old && is(status, name, "writer"))
+    })?;
+    std::thread::sleep(SICK_FOR);
+    Ok(())
+}
+
+/// Makes the writer and the zone of `node` one host that has this loss.
+fn lose(rig: Rig<'_>, node: &str, loss: Loss) -> Result<String> {
+    let old = writer(rig.cluster)?;
+    let zone = NODES.into_iter().filter(|other| other.get(..1) == node.get(..1));
+    let host: Vec<&str> = zone.chain([old.as_str()]).collect();
+    rig.network.begin_loss(&host, loss);
+    let replaced = wait_until_replaced(rig.cluster, &old);
+    rig.network.end_loss();
+    replaced.map(|()| format!("{}: {loss:?}", host.join(" ")))
+}
+
+fn inflict(
+    rig: Rig<'_>,
+    fault: Fault,
+    writers_disk: Option<&SmallDisk>,
+    moments: &mut Moments,
+) -> Result<String> {
+    let Rig { cluster, network, log } = rig;
+    let name = NODES[moments.below(NODES.len() as u64) as usize];
+    let some_seconds = Duration::from_millis(1_000 + moments.below(9_000));
     match fault {
         Fault::Kill => {
             cluster.kill(name, "KILL")?;
@@ -264,6 +387,23 @@ fn inflict(
             cluster.wipe(&name)?;
             cluster.start(&name)?;
             return Ok(name);
+        }
+        Fault::LargePackets => return lose(rig, name, Loss::LargeOutgoing),
+        Fault::OneWay => {
+            let loss = if moments.below(2) == 0 { Loss::Outgoing } else { Loss::Incoming };
+            return lose(rig, name, loss);
+        }
+        Fault::HungDisk => {
+            let Some(disk) = writers_disk else { return Ok("skipped: cannot mount".to_owned()) };
+            let (old, _frozen) = (writer(cluster)?, disk.freeze()?);
+            return wait_until_replaced(cluster, &old).map(|()| old);
+        }
+        Fault::FullLog => {
+            let (old, _full) = (writer(cluster)?, log.fill()?);
+            cluster.kill(&old, "STOP")?;
+            let replaced = wait_until_replaced(cluster, &old);
+            cluster.kill(&old, "CONT")?;
+            return replaced.map(|()| old);
         }
     }
     Ok(name.to_owned())

@@ -1,7 +1,8 @@
-//! What tests wait for and check: complete copies, replica lag, metrics, cache size, contents after a crash.
+//! What tests wait for and check: complete copies, replica lag, metrics, cache size, old sessions, contents after a crash.
 
 pub mod following;
 pub mod hard;
 pub mod metrics;
+pub mod old_sessions;
 pub mod resident;
 pub mod whole;

@@ -11,8 +11,8 @@ use anyhow::{Context, Result, bail, ensure};
 use postgres::{Client, NoTls};
 use serde_json::Value;
 
-use crate::Namespaces;
 use crate::cluster::{PATIENCE, open_to_everyone, signal, sixfold_binary, wait_for_exit};
+use crate::{Namespaces, SmallDisk};
 
 /// The hosts, each a zone of its own: the first is the one that the examples are written for.
 pub const HOSTS: [&str; 3] = ["host1", "host2", "host3"];
@@ -28,6 +28,8 @@ const PASSWORD: &str = "a password";
 pub struct Hosts {
     /// Dropped first: whatever runs there ends with it.
     pub network: Namespaces,
+    /// The first host's disk for data and logs, if it has one of its own. etcd is not on it.
+    pub disk: Option<SmallDisk>,
     dir: tempfile::TempDir,
     running: BTreeMap<(&'static str, &'static str), Child>,
 }
@@ -39,14 +41,32 @@ impl Hosts {
     /// # Errors
     /// When something cannot be started.
     pub fn start() -> Result<Option<Hosts>> {
+        Hosts::start_on(false)
+    }
+
+    /// The same with [`Hosts::disk`].
+    ///
+    /// # Errors
+    /// As [`Hosts::start`].
+    pub fn start_with_disk() -> Result<Option<Hosts>> {
+        Hosts::start_on(true)
+    }
+
+    fn start_on(has_disk: bool) -> Result<Option<Hosts>> {
         if !crate::installed::program("etcd") {
             return Ok(None);
         }
         let Some(network) = Namespaces::new(&ADDRESSES) else { return Ok(None) };
         let dir = tempfile::Builder::new().prefix("sixfold-e2e-").tempdir()?;
         open_to_everyone(dir.path())?;
-        let mut hosts = Hosts { network, dir, running: BTreeMap::new() };
+        let mut hosts = Hosts { network, disk: None, dir, running: BTreeMap::new() };
         HOSTS.into_iter().try_for_each(|host| hosts.configure(host))?;
+        if has_disk {
+            hosts.disk = SmallDisk::mount_at(Some(&hosts.lib("host1")), "ext4", 2048)?;
+            if hosts.disk.is_none() {
+                return Ok(None);
+            }
+        }
         for service in SERVICES {
             for host in HOSTS {
                 hosts.launch(host, service)?;
@@ -71,6 +91,8 @@ impl Hosts {
         let written = for_host.args([number, zone(host)]).arg(&etc).status();
         ensure!(written.context("run deploy/for-host")?.success(), "no files for {host}");
         open_to_everyone(&self.dir.path().join(host))?;
+        std::fs::create_dir_all(self.lib(host))?;
+        open_to_everyone(&self.lib(host))?;
         let (own_etc, own_lib) = (etc.display().to_string(), self.lib(host).display().to_string());
         for entry in std::fs::read_dir(&etc)? {
             let path = entry?.path();
@@ -129,7 +151,23 @@ impl Hosts {
     }
 
     fn log(&self, host: &str, service: &str) -> PathBuf {
-        self.dir.path().join(host).join(format!("{service}.log"))
+        let directory = if service == "etcd" { self.dir.path().join(host) } else { self.lib(host) };
+        directory.join(format!("{service}.log"))
+    }
+
+    /// The host of the control plane's leader, and that of etcd's, as far as their logs say.
+    #[must_use]
+    pub fn leaders(&self) -> [Option<&'static str>; 2] {
+        [("control", "elected control-plane leader"), ("etcd", "became leader at term")].map(
+            |(service, words)| {
+                let elected = HOSTS.into_iter().filter_map(|host| {
+                    let log = std::fs::read_to_string(self.log(host, service)).ok()?;
+                    // Lines begin with their time.
+                    Some((log.lines().rfind(|line| line.contains(words))?.to_owned(), host))
+                });
+                elected.max().map(|(_, host)| host)
+            },
+        )
     }
 
     /// Stops a service as systemd does.
@@ -218,8 +256,14 @@ impl Hosts {
     /// How clients connect, through whichever router answers: to write, or to read.
     #[must_use]
     pub fn clients(&self, port: u16) -> postgres::Config {
+        self.clients_through(&HOSTS, port)
+    }
+
+    /// The same through these hosts' routers only.
+    #[must_use]
+    pub fn clients_through(&self, hosts: &[&str], port: u16) -> postgres::Config {
         let mut config = postgres::Config::new();
-        for (_, address) in ADDRESSES.iter().filter(|(host, _)| *host != CLIENTS) {
+        for (_, address) in ADDRESSES.iter().filter(|(host, _)| hosts.contains(host)) {
             config.host(address).port(port);
         }
         config.user("app").password(PASSWORD).dbname("app");

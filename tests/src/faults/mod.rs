@@ -3,6 +3,8 @@
 pub mod clocks;
 pub mod failing;
 pub mod hold;
+pub mod instance_disk;
+pub mod log_pipe;
 pub mod moments;
 pub mod namespaces;
 pub mod network;

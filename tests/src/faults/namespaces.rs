@@ -123,7 +123,27 @@ impl Namespaces {
         self.ip(from, &format!("neigh replace {address} lladdr {NOWHERE} dev eth0 nud permanent"))
     }
 
-    /// All cables are in, and nothing is lost.
+    /// One host's packets of more than 1,400 bytes do not reach another, as with a wrong MTU. It needs `nft`.
+    ///
+    /// # Errors
+    /// As [`Namespaces::cut`].
+    pub fn lose_large(&self, from: &str, to: &str) -> Result<()> {
+        let (_, address) = self.hosts.iter().find(|(name, _)| *name == from).context("a host")?;
+        run(self.command(to, "nft").arg(format!(
+            "add table ip loss; add chain ip loss input {{ type filter hook input priority 0; }}; \
+             add rule ip loss input ip saddr {address} meta length > 1400 drop"
+        )))
+    }
+
+    /// Large packets reach a host again.
+    ///
+    /// # Errors
+    /// As [`Namespaces::cut`].
+    pub fn pass_large(&self, to: &str) -> Result<()> {
+        run(self.command(to, "nft").arg("delete table ip loss"))
+    }
+
+    /// All cables are in, and nothing is lost through [`Namespaces::lose`].
     ///
     /// # Errors
     /// As [`Namespaces::cut`].

@@ -2,6 +2,7 @@
 //! reached through a relay, and a relay knows by the system's tables which process calls. What a cut node
 //! sends and is sent is thrown away without a word, in both directions, by whichever side it connected;
 //! connections that lost something so are closed when it is joined again. Of what it changes it flips one bit.
+//! A set of processes can also lose what crosses its boundary in one direction, or only the large pieces of that.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{Read as _, Write as _};
@@ -17,6 +18,20 @@ use serde_json::Value;
 /// Whoever can be called.
 const CALLED: [&str; 10] = ["control", "a1", "a2", "a3", "b1", "b2", "b3", "c1", "c2", "c3"];
 const BUFFER_BYTES: usize = 64 << 10;
+
+/// A longer piece is large.
+const SMALL_BYTES_MAX: usize = 1400;
+
+/// What a half-alive host loses. Nothing more passes in that direction of the connection.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Loss {
+    /// Everything that it sends to others.
+    Outgoing,
+    /// Everything that others send to it.
+    Incoming,
+    /// The large pieces that it sends to others.
+    LargeOutgoing,
+}
 
 type Cut = (String, Option<&'static str>);
 
@@ -34,6 +49,8 @@ struct State {
     cluster: OnceLock<PathBuf>,
     /// Who is cut off, and from whom of those that it calls; none: from everybody.
     cut: Mutex<BTreeSet<Cut>>,
+    /// The processes of a half-alive host, and what it loses.
+    loss: Mutex<Option<(Vec<String>, Loss)>>,
     /// How many of the next pieces to and from whom are to be changed.
     spoil: Mutex<BTreeMap<String, u32>>,
     calls: Mutex<Vec<Weak<Call>>>,
@@ -65,6 +82,8 @@ struct Call {
     torn: AtomicBool,
     /// Something was changed on the way.
     spoilt: AtomicBool,
+    /// Something from this end was lost by a half-alive host.
+    stuck: [AtomicBool; 2],
 }
 
 impl Network {
@@ -139,6 +158,21 @@ impl Network {
         }
     }
 
+    /// Makes these processes one host with this loss, until [`Network::end_loss`].
+    pub fn begin_loss(&self, host: &[&str], loss: Loss) {
+        *self.state.loss() = Some((host.iter().map(ToString::to_string).collect(), loss));
+    }
+
+    /// Ends the loss, and closes the connections that it has affected.
+    pub fn end_loss(&self) {
+        *self.state.loss() = None;
+        for call in self.state.calls().iter().filter_map(Weak::upgrade) {
+            if call.stuck.iter().any(|stuck| stuck.load(Ordering::SeqCst)) {
+                call.close();
+            }
+        }
+    }
+
     /// Flips a bit in so many of the next pieces that go over connections to a node, in both directions.
     pub fn spoil(&self, name: &str, pieces: u32) {
         self.state.spoil().insert(name.to_owned(), pieces);
@@ -185,10 +219,34 @@ impl State {
         self.cut.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    fn loss(&self) -> MutexGuard<'_, Option<(Vec<String>, Loss)>> {
+        self.loss.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Whether a half-alive host loses a piece of this length from the end `at`.
+    fn loses(&self, call: &Call, at: usize, length: usize) -> bool {
+        let current = self.loss().clone();
+        if let Some((host, loss)) = current {
+            let is_inside = |name: &str| host.iter().any(|own| own == name);
+            let inside =
+                [self.caller(call).is_some_and(|name| is_inside(name)), is_inside(call.to)];
+            let (from, to) = (inside[at], inside[1 - at]);
+            let is_lost = match loss {
+                Loss::Outgoing => from && !to,
+                Loss::Incoming => !from && to,
+                Loss::LargeOutgoing => from && !to && length > SMALL_BYTES_MAX,
+            };
+            // Under the lock, so that the end of the loss finds every stuck connection.
+            let lasting = self.loss();
+            call.stuck[at].fetch_or(is_lost && lasting.is_some(), Ordering::SeqCst);
+        }
+        call.stuck[at].load(Ordering::SeqCst)
+    }
+
     fn relay(self: &Arc<State>, caller: TcpStream, to: &'static str) -> Result<()> {
         let dir = self.cluster.get().context("there is no cluster yet")?;
-        let (from, torn, spoilt) = Default::default();
-        let mut call = Call { from, to, ends: vec![caller], torn, spoilt };
+        let (from, torn, spoilt, stuck) = Default::default();
+        let mut call = Call { from, to, ends: vec![caller], torn, spoilt, stuck };
         if self.is_cut(&call) {
             call.torn.store(true, Ordering::SeqCst);
         } else {
@@ -239,6 +297,11 @@ impl State {
         loop {
             let read = from.read(&mut buffer).unwrap_or(0);
             self.inspect(&buffer[..read], std::mem::take(&mut is_first), &mut tail);
+            match (self.loses(call, at, read), read) {
+                (true, 0) => return,
+                (true, _) => continue,
+                (false, _) => {}
+            }
             if self.is_cut(call) {
                 call.torn.store(true, Ordering::SeqCst);
             }

@@ -1,9 +1,11 @@
-//! A small file system of a test's own, to run out of room on.
+//! A small file system of a test's own, to run out of room on, or to hang.
 
 use std::fs::OpenOptions;
-use std::io::Write as _;
+use std::io::{Read as _, Write as _};
+use std::os::unix::fs::MetadataExt as _;
+use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::process::{Child, Command, Stdio};
 
 use anyhow::{Context, Result, ensure};
 
@@ -83,6 +85,39 @@ impl SmallDisk {
         let zeros = vec![0; 4096];
         while filler.write_all(&zeros).is_ok() {}
         Ok(())
+    }
+
+    /// Makes every write to it wait, until the result is dropped. Not for a tmpfs.
+    ///
+    /// # Errors
+    /// When it cannot be frozen.
+    pub fn freeze(&self) -> Result<Frozen<'_>> {
+        let device = |path: &Path| std::fs::metadata(path).map(|found| found.dev());
+        ensure!(device(&self.path)? != device(&self.path.join(".."))?, "it is not mounted");
+        // A process of its own thaws it when its input ends, so also if the test is killed.
+        let script = r#"trap '' HUP INT PIPE TERM; fsfreeze -f "$1" || exit; echo; read -r _; fsfreeze -u "$1""#;
+        let mut command = Command::new("sh");
+        command.args(["-c", script, "sh"]).arg(&self.path).process_group(0);
+        let keeper = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?;
+        let mut frozen = Frozen { _disk: self, keeper };
+        let said = frozen.keeper.stdout.as_mut().context("it is piped")?;
+        said.read_exact(&mut [0]).context("fsfreeze has failed")?;
+        Ok(frozen)
+    }
+}
+
+/// A disk that hangs until this is dropped.
+pub struct Frozen<'a> {
+    _disk: &'a SmallDisk,
+    keeper: Child,
+}
+
+impl Drop for Frozen<'_> {
+    fn drop(&mut self) {
+        match self.keeper.wait() {
+            Ok(status) if status.success() => {}
+            outcome => eprintln!("a disk may still be frozen: {outcome:?}"),
+        }
     }
 }
 

@@ -1,10 +1,15 @@
 //! One writer: a stopped writer that wakes up behind another one is refused and stopped, also when
-//! only the nodes can tell it.
+//! only the nodes can tell it. No log holds that up, and a server without a daemon can be ended.
 
+mod full;
+
+use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
-use tests::cluster::{PATIENCE, signal};
+use tests::cluster::{PATIENCE, connect_to, signal};
+use tests::faults::log_pipe::LogPipe;
+use tests::hosts::is;
 use tests::{Cluster, Instance, Ledger, Options};
 
 #[test]
@@ -93,4 +98,63 @@ fn a_server_that_was_silent_when_its_daemon_died_answers_with_the_next_one() -> 
     let (_session, answer) = unanswered.join().expect("no panic");
     ensure!(answer? == 42);
     Ok(())
+}
+
+#[test]
+fn a_server_whose_daemon_is_gone_refuses_clients_and_ends_when_it_is_told_to_quit() -> Result<()> {
+    // No timeout may end a connection in the server's place.
+    let cluster = Cluster::up(Options::with(&["--set", "authentication_timeout=600"]))?;
+    let (port, daemon) = (cluster.port(), cluster.pid("writer")?);
+    let postmaster = u32::try_from(cluster.writer()?["pid"].as_u64().context("pid")?)?;
+    let (mut committing, mut slow) = (connect_to(port)?, connect_to(port)?);
+    let slow_backend: i32 = slow.query_one("select pg_backend_pid()", &[])?.get(0);
+    ["a1", "b1", "c1"].iter().try_for_each(|node| cluster.kill(node, "STOP"))?;
+    let stalled = std::thread::spawn(move || committing.batch_execute("create table never ()"));
+    signal(daemon, libc::SIGKILL);
+    // The shutdown waits for this backend, so the next connection arrives in the middle of it.
+    signal(slow_backend.cast_unsigned(), libc::SIGSTOP);
+    signal(postmaster, libc::SIGQUIT);
+    std::thread::sleep(Duration::from_millis(100));
+    let refused = std::thread::spawn(move || {
+        let url = format!("host=127.0.0.1 port={port} user=postgres");
+        postgres::Client::connect(&url, postgres::NoTls).is_err()
+    });
+    std::thread::sleep(Duration::from_millis(300));
+    signal(slow_backend.cast_unsigned(), libc::SIGCONT);
+    let begun = Instant::now();
+    while !refused.is_finished() || TcpStream::connect(("127.0.0.1", port)).is_ok() {
+        ensure!(begun.elapsed() < PATIENCE / 4, "PostgreSQL keeps its port\n{}", cluster.logs());
+        std::thread::sleep(Duration::from_millis(100));
+    }
+    ensure!(stalled.join().expect("no panic").is_err(), "a commit was acknowledged");
+    ensure!(refused.join().expect("no panic"), "a client was let in");
+    ["a1", "b1", "c1"].iter().try_for_each(|node| cluster.kill(node, "CONT"))
+}
+
+#[test]
+fn a_failover_needs_no_log_and_its_lines_are_written_afterwards() -> Result<()> {
+    let copy = tempfile::NamedTempFile::new()?;
+    let pipe = LogPipe::new(copy.path())?;
+    let mut options = Options::with(&["--replicas", "1"]);
+    options.environment.push(pipe.variable());
+    let cluster = Cluster::up(options)?;
+    cluster.wait_until("the replica follows", |status| is(status, "replica-1", "replica"))?;
+    let mut old = cluster.connect()?;
+
+    let full = pipe.fill()?;
+    cluster.kill("writer", "STOP")?;
+    cluster.wait_until("the replica writes", |status| is(status, "replica-1", "writer"))?;
+    ensure!(old.batch_execute("select 1").is_err(), "the old writer's session goes on");
+    cluster.connect_when_ready()?.batch_execute("create table t ()")?;
+    cluster.kill("writer", "CONT")?;
+    cluster.wait_until("the old writer follows", |status| is(status, "writer", "replica"))?;
+    drop(full);
+
+    // A process's last line is written before it exits.
+    cluster.kill("router", "TERM")?;
+    let has_all = |_: &_| {
+        let log = std::fs::read_to_string(copy.path()).unwrap_or_default();
+        ["promoting this replica", "router stopped"].iter().all(|line| log.contains(line))
+    };
+    cluster.wait_until("the lines are written", has_all).map(drop)
 }

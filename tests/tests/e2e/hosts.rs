@@ -1,6 +1,8 @@
 //! Three hosts set up as the guide tells, from its example files: clients on a fourth reach them, zones are restarted
 //! one after the other, and cables are pulled.
 
+mod full;
+
 use std::process::Command;
 use std::time::{Duration, Instant};
 

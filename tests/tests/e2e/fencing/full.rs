@@ -1,0 +1,97 @@
+//! For both engines: a writer's sessions outlast an outage of the control plane, and end when its disk hangs or when
+//! it is cut off together with its router.
+
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, ensure};
+use tests::checks::old_sessions::{OldSessions, Session};
+use tests::cluster::connect_to;
+use tests::faults::instance_disk::promote_on_own_disk;
+use tests::hosts::is;
+use tests::{Cluster, Network, Options};
+
+use crate::mysql::harness::{self, eventually, ready};
+
+/// Longer than a router takes to give up on a silent writer.
+const OUTAGE: Duration = Duration::from_secs(30);
+
+type Connect<S> = fn(u16) -> Result<S>;
+
+fn connect_to_mariadb(port: u16) -> Result<harness::Session> {
+    let mut session = harness::login(port, "root", "")?;
+    session.query("CREATE DATABASE IF NOT EXISTS app; USE app")?;
+    Ok(session)
+}
+
+#[test]
+fn postgresqls_sessions_end_with_a_half_alive_writer_and_not_with_the_control_plane() -> Result<()>
+{
+    check_sessions(&[], connect_to)
+}
+
+#[test]
+fn mariadbs_sessions_end_with_a_half_alive_writer_and_not_with_the_control_plane() -> Result<()> {
+    if !tests::installed::mariadb() {
+        return Ok(());
+    }
+    check_sessions(&["--engine", "mysql"], connect_to_mariadb)
+}
+
+fn check_sessions<S: Session>(engine: &[&str], connect: Connect<S>) -> Result<()> {
+    let network = Network::new()?;
+    let mut options = Options::with(&[engine, &["--replicas", "1"]].concat());
+    options.network = Some(network.clone());
+    let cluster = Cluster::up(options)?;
+    ready(&cluster, "replica-1", "replica")?;
+
+    let Some(disk) = promote_on_own_disk(&cluster, "replica-1")? else { return Ok(()) };
+    ready(&cluster, "writer", "replica")?;
+    let mut sessions = old_sessions(&cluster, connect)?;
+    let mut direct = connect(ready(&cluster, "replica-1", "writer")?)?;
+    let frozen = disk.freeze()?;
+    check_ended(&cluster, sessions, "writer", connect).context("with a hung disk")?;
+    // MariaDB's sockets stay open until its last thread has returned from the disk.
+    if engine.is_empty() {
+        let asked = std::thread::spawn(move || direct.run("select 1").is_ok());
+        eventually(|| asked.is_finished().then_some(()).context("the server was not killed"))?;
+        ensure!(!asked.join().expect("no panic"), "the old writer has answered");
+    }
+    drop(frozen);
+    ready(&cluster, "replica-1", "replica")?;
+
+    let mut session = connect(cluster.writer_port())?;
+    cluster.kill("control", "STOP")?;
+    std::thread::sleep(OUTAGE);
+    session.run("insert into filler values (2)").context("without a control plane")?;
+    cluster.kill("control", "CONT")?;
+    ready(&cluster, "replica-1", "replica")?;
+
+    sessions = old_sessions(&cluster, connect)?;
+    network.cut("router");
+    network.cut("writer");
+    check_ended(&cluster, sessions, "replica-1", connect).context("with the router cut off")?;
+    network.join("router");
+    network.join("writer");
+    cluster.wait_until("the old writer follows", |status| is(status, "writer", "replica")).map(drop)
+}
+
+fn old_sessions<S: Session>(cluster: &Cluster, connect: Connect<S>) -> Result<OldSessions> {
+    let port = cluster.writer_port();
+    let mut sessions = OldSessions::prepare(&mut eventually(|| connect(port))?)?;
+    sessions.open("through the router", || connect(port))?;
+    Ok(sessions)
+}
+
+fn check_ended<S: Session>(
+    cluster: &Cluster,
+    sessions: OldSessions,
+    successor: &str,
+    connect: Connect<S>,
+) -> Result<()> {
+    let begun = std::time::Instant::now();
+    let port = ready(cluster, successor, "writer")?;
+    let failover = begun.elapsed();
+    let took = sessions.check_ended(&mut connect(port)?).with_context(|| cluster.logs())?;
+    println!("failover after {failover:?}; all sessions ended {took:?} later");
+    Ok(())
+}
