@@ -39,6 +39,49 @@ fn sampled(cluster: &Cluster, instance: &str, text: &str, wait: &str) -> Result<
     Ok(report)
 }
 
+/// Waits until each of these statements has been sampled, and checks that no value of any is in the history.
+pub fn check_no_literals(cluster: &Cluster, wait: &str, texts: &[&str]) -> Result<()> {
+    eventually(|| {
+        let report = get(cluster, "writer", "/insight")?;
+        if report.contains("secret") {
+            return Ok(Err(anyhow::anyhow!("a literal is in the history: {report}")));
+        }
+        texts.iter().try_for_each(|text| sampled(cluster, "writer", text, wait).map(drop)).map(Ok)
+    })?
+}
+
+/// Stands for a statement whose literals depend on the session's settings.
+pub const UNREADABLE: &str = "(not shown: its literals could not be told apart)";
+
+/// The statements wait for a lock until they have been sampled.
+fn check_literals(cluster: &Cluster, writer: &mut Client) -> Result<()> {
+    const OFF: &str = "set standard_conforming_strings = off";
+    let cut = format!("'{}' as cut", "secret".repeat(200));
+    let cases = [
+        ("", "/* was: /* slow */ don't use */ 'secret' as nested", "? as nested"),
+        (OFF, r"'it\'s', 'secret' as escaped", "? as escaped"),
+        ("", "E'a'\n'\\' secret \\'' as continued", "? ? as continued"),
+        ("", &cut, "?"),
+        (OFF, r"'a\', secret, --'", ""),
+    ];
+    run(writer, "select pg_advisory_lock(1)")?;
+    let (mut sessions, mut texts) = (Vec::new(), Vec::new());
+    for (setting, values, kept) in cases {
+        let (mut session, start) = (cluster.connect()?, "select pg_advisory_xact_lock");
+        run(&mut session, setting)?;
+        let statement = format!("{start}(1), {values}");
+        sessions.push(std::thread::spawn(move || run(&mut session, &statement)));
+        texts.push(if kept.is_empty() {
+            UNREADABLE.to_owned()
+        } else {
+            format!("{start}(?), {kept}")
+        });
+    }
+    check_no_literals(cluster, "Lock:advisory", &Vec::from_iter(texts.iter().map(String::as_str)))?;
+    run(writer, "select pg_advisory_unlock(1)")?;
+    sessions.into_iter().try_for_each(|session| session.join().ok().context("a panic")?)
+}
+
 fn check_refusals(writer: &mut Client) -> Result<()> {
     for (sql, reason) in [
         ("set local role rds_superuser; select aurora_inject_crash('node')", "permission denied"),
@@ -78,6 +121,7 @@ fn injected_faults_end_by_themselves_and_their_waits_stay_in_the_history() -> Re
     run(&mut writer, "create table t (n int)")?;
     ensure!(value::<i32>(&mut writer, "select nodes from aurora_show_volume_status()")? == 6);
     check_refusals(&mut writer)?;
+    check_literals(&cluster, &mut writer)?;
     check_replica_failure(&cluster, &mut writer)?;
     cluster.sixfold(&["replica", "remove", "local-2"])?;
     wait_for_rows(

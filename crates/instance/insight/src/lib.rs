@@ -23,4 +23,4 @@ pub use logs::{LogFiles, open_own_log};
 pub use routes::{CPU_RULE, routes};
 pub use sample::{COMMIT_QUORUM, CPU, STORAGE_READ, Sample, Session};
 pub use sampler::Sampler;
-pub use statement::{Dialect, Statement};
+pub use statement::{Reading, STATEMENT_BYTES_MAX, Statement, TokenKind};

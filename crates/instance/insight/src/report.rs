@@ -74,12 +74,13 @@ pub(crate) fn build(
 mod tests {
     use super::*;
     use crate::sample::{Sample, Session};
-    use crate::statement::{Statement, tests::STANDARD};
+    use crate::statement::{Statement, TokenKind};
 
     #[test]
     fn executions_add_up_and_a_lock_names_its_holder() {
         let at = |time: u64| {
-            let statement = Statement::new(&format!("delete from t where n = {time}"), STANDARD);
+            let tokens = vec![(TokenKind::Code, 0..2), (TokenKind::Code, 3..4)];
+            let statement = Statement::new(format!("do {time}").as_bytes(), [tokens]);
             let (wait, seconds) = (Some("Lock:tuple".to_owned()), time as f64);
             let waiter = Session {
                 id: 1,

@@ -1,46 +1,50 @@
-//! A statement without its values, so that its executions add up and no data or password is kept (rule I2). Pure.
+//! A statement without its values, so that its executions add up and no data or password is kept (rules I2 and I270). Pure.
+//!
+//! Where a string ends depends on settings of the session, which a sample does not have. So an engine splits the text with
+//! its own lexer once for every setting that could matter, and only what no such reading takes for a value is kept.
+
+use std::ops::Range;
 
 /// The start of a statement that is looked at.
-const BYTES_MAX: usize = 1024;
+pub const STATEMENT_BYTES_MAX: usize = 1024;
+/// Stands for every statement of which nothing is kept.
+const UNREADABLE: &str = "(not shown: its literals could not be told apart)";
 
-/// How an engine writes literals.
-#[derive(Clone, Copy, Debug)]
-pub struct Dialect {
-    /// Encloses a name. Double quotes otherwise enclose a string.
-    pub name_quote: char,
-    /// Whether a backslash escapes in every string, and not only after `E`.
-    pub always_escapes: bool,
-    pub has_dollar_quotes: bool,
-    pub has_hash_comments: bool,
+/// What a token is.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum TokenKind {
+    /// A key word, a name, punctuation, or a part of a number.
+    Code,
+    /// A string, or anything else that must not be kept.
+    Value,
 }
+
+/// The tokens of a text under one choice of a session's settings. Between them are spaces and comments.
+pub type Reading = Vec<(TokenKind, Range<usize>)>;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Statement(String);
 
 impl Statement {
-    /// Replaces each literal, and each list of them, with `?`. The text may be cut off anywhere.
+    /// Replaces each literal of the first reading, and each list of them, with `?`. `readings` has every one that the server
+    /// may have accepted; the statement is unreadable without any.
     #[must_use]
-    pub fn new(text: &str, dialect: Dialect) -> Statement {
-        let (mut rest, mut out) = (&text[..text.floor_char_boundary(BYTES_MAX)], String::new());
-        while !rest.is_empty() {
-            let (token, length) = next_token(rest, dialect);
-            match token {
-                Token::Space if out.is_empty() || out.ends_with(' ') => {}
-                Token::Space => out.push(' '),
-                Token::Literal => out.push('?'),
-                Token::Other => out.push_str(&rest[..length]),
-            }
-            for repeated in ["?", "(?)"] {
-                let before =
-                    out.strip_suffix(repeated).and_then(|start| start.trim_end().strip_suffix(','));
-                if let Some(before) = before.filter(|before| before.ends_with(repeated)) {
-                    out.truncate(before.len());
-                }
-            }
-            rest = &rest[length..];
-        }
-        out.truncate(out.trim_end_matches([' ', ';']).len());
-        Statement(out)
+    pub fn new(text: &[u8], readings: impl IntoIterator<Item = Reading>) -> Statement {
+        let mut readings = readings.into_iter().map(|reading| with_numbers(text, reading));
+        let Some(first) = readings.next().filter(|first| !has_stray_quote(text, first)) else {
+            return Statement::unreadable();
+        };
+        let kept = code_bytes(text, &first);
+        let agrees = |other: Reading| {
+            let code = code_bytes(text, &other);
+            (0..text.len()).all(|at| !kept[at] || code[at] || text[at] == b' ')
+        };
+        if readings.all(agrees) { Statement(render(text, &first)) } else { Statement::unreadable() }
+    }
+
+    #[must_use]
+    pub fn unreadable() -> Statement {
+        Statement(UNREADABLE.to_owned())
     }
 
     #[must_use]
@@ -49,121 +53,86 @@ impl Statement {
     }
 }
 
-enum Token {
-    Space,
-    Literal,
-    Other,
+fn is_in_word(byte: u8) -> bool {
+    byte.is_ascii_alphanumeric() || byte == b'_' || !byte.is_ascii()
 }
 
-fn is_in_word(c: char) -> bool {
-    c.is_ascii_alphanumeric() || c == '_' || !c.is_ascii()
-}
-
-/// With its length, which is never zero.
-fn next_token(text: &str, dialect: Dialect) -> (Token, usize) {
-    let first = text.chars().next().unwrap_or_default();
-    let run = |is_part: fn(char) -> bool| text.find(|c| !is_part(c)).unwrap_or(text.len());
-    let through = |from: usize, end: &str| {
-        text[from..].find(end).map_or(text.len(), |at| from + at + end.len())
-    };
-    match first {
-        _ if first.is_whitespace() || first.is_control() => (Token::Space, first.len_utf8()),
-        '-' if text.starts_with("--") => (Token::Space, through(2, "\n")),
-        '#' if dialect.has_hash_comments => (Token::Space, through(1, "\n")),
-        '/' if text.starts_with("/*") => (Token::Space, through(2, "*/")),
-        _ if first == dialect.name_quote => (Token::Other, quoted(text, false)),
-        '\'' | '"' => (Token::Literal, quoted(text, dialect.always_escapes)),
-        'e' | 'E' if text[1..].starts_with('\'') => (Token::Literal, 1 + quoted(&text[1..], true)),
-        '0'..='9' => (Token::Literal, run(|c| is_in_word(c) || c == '.')),
-        '-' if text[1..].starts_with(|c: char| c.is_ascii_digit()) => {
-            (Token::Literal, 1 + next_token(&text[1..], dialect).1)
+/// Makes values of the tokens of each number, such as `-1.5e3` and `0xFF`, and of parameters such as `$1`.
+fn with_numbers(text: &[u8], mut reading: Reading) -> Reading {
+    let mut number_end = None;
+    for (kind, span) in reading.iter_mut().filter(|(kind, _)| *kind == TokenKind::Code) {
+        let is_number = match text[span.start..] {
+            [b'0'..=b'9', ..] | [b'-' | b'$', b'0'..=b'9', ..] => true,
+            [first, ..] => number_end == Some(span.start) && (is_in_word(first) || first == b'.'),
+            [] => false,
+        };
+        if is_number {
+            (*kind, number_end) = (TokenKind::Value, Some(span.end));
         }
-        '$' if dialect.has_dollar_quotes => {
-            let end = text[1..].find(|c| !is_in_word(c)).map_or(text.len(), |at| at + 1);
-            let is_tag = text[end..].starts_with('$');
-            (Token::Literal, if is_tag { through(end + 1, &text[..=end]) } else { end })
-        }
-        _ if is_in_word(first) => (Token::Other, run(|c| is_in_word(c) || c == '$')),
-        _ => (Token::Other, 1),
     }
+    reading
 }
 
-/// The length of what the text's first byte encloses. Inside, that byte is doubled.
-fn quoted(text: &str, escapes: bool) -> usize {
-    let (bytes, mut at) = (text.as_bytes(), 1);
-    while let Some(byte) = bytes.get(at) {
-        let is_quote = *byte == bytes[0];
-        if is_quote && bytes.get(at + 1) != Some(byte) {
-            return at + 1;
-        }
-        at += if is_quote || (escapes && *byte == b'\\') { 2 } else { 1 };
+/// Whether a word follows a string at once, as in `'it's'`. The server refuses that, but the word was meant as data.
+fn has_stray_quote(text: &[u8], reading: &Reading) -> bool {
+    reading.iter().any(|(kind, span)| {
+        *kind == TokenKind::Value
+            && text[span.clone()].ends_with(b"'")
+            && text.get(span.end).is_some_and(|next| is_in_word(*next))
+    })
+}
+
+fn code_bytes(text: &[u8], reading: &Reading) -> Vec<bool> {
+    let mut is_code = vec![false; text.len()];
+    for (kind, span) in reading {
+        is_code[span.clone()].fill(*kind == TokenKind::Code);
     }
-    text.len()
+    is_code
+}
+
+fn render(text: &[u8], reading: &Reading) -> String {
+    let (mut out, mut last) = (String::new(), None);
+    for (kind, span) in reading {
+        if last.is_some_and(|(_, end)| end < span.start) {
+            out.push(' ');
+        }
+        match kind {
+            TokenKind::Code => out.push_str(&String::from_utf8_lossy(&text[span.clone()])),
+            TokenKind::Value if last == Some((TokenKind::Value, span.start)) => {}
+            TokenKind::Value => out.push('?'),
+        }
+        for repeated in ["?", "(?)"] {
+            let before =
+                out.strip_suffix(repeated).and_then(|start| start.trim_end().strip_suffix(','));
+            if let Some(before) = before.filter(|before| before.ends_with(repeated)) {
+                out.truncate(before.len());
+            }
+        }
+        last = Some((*kind, span.end));
+    }
+    out.trim_end_matches([' ', ';']).to_owned()
 }
 
 #[cfg(test)]
-pub(crate) mod tests {
+mod tests {
     use super::*;
 
-    pub(crate) const STANDARD: Dialect = Dialect {
-        name_quote: '"',
-        always_escapes: false,
-        has_dollar_quotes: true,
-        has_hash_comments: false,
-    };
-    const OTHER: Dialect = Dialect {
-        name_quote: '`',
-        always_escapes: true,
-        has_dollar_quotes: false,
-        has_hash_comments: true,
-    };
-
-    #[test]
-    fn values_lists_and_comments_go_and_names_stay() {
-        for (dialect, given, wanted) in [
-            (
-                STANDARD,
-                "select \"it's\", t1.a\n from t1 where b in (1, -2.5,$3); -- x",
-                "select \"it's\", t1.a from t1 where b in (?)",
-            ),
-            (
-                STANDARD,
-                "/* it's */ insert into t values ('a\\', 1), (E'b\\'', 2)",
-                "insert into t values (?)",
-            ),
-            (
-                STANDARD,
-                "alter role r password $x$ $$ secret$x$ valid until 'cut o",
-                "alter role r password ? valid until ?",
-            ),
-            (OTHER, "SET `a'` = \"s\\\"\", b = 0x1F # it's", "SET `a'` = ?, b = ?"),
-        ] {
-            assert_eq!(Statement::new(given, dialect).text(), wanted);
-        }
+    /// A token for each character that is no space; those in `values` are values.
+    fn reading(text: &str, values: &str) -> Reading {
+        let kind = |c| if values.contains(c) { TokenKind::Value } else { TokenKind::Code };
+        let tokens = text.char_indices().filter(|(_, c)| *c != ' ');
+        tokens.map(|(at, c)| (kind(c), at..at + 1)).collect()
     }
 
     #[test]
-    fn any_text_is_read_and_no_string_shows_wherever_it_is_cut() {
-        let pieces = [
-            "'", "\"", "\\", "$", "$$", "--", "/*", "*/", "\n", "é", "E", "-1", ",", "(", ")", "`",
-            "#",
-        ];
-        for seed in 0..5000_u64 {
-            let random = seed.wrapping_mul(0x9e37_79b9_7f4a_7c15).to_be_bytes();
-            let text: String =
-                random.iter().map(|byte| pieces[usize::from(*byte) % pieces.len()]).collect();
-            for dialect in [STANDARD, OTHER] {
-                assert!(Statement::new(&text, dialect).text().len() <= text.len());
-                let whole =
-                    format!("set a = '{}secret'", text.replace('\\', "\\\\").replace('\'', "''"));
-                for end in (9..=whole.len()).filter(|end| whole.is_char_boundary(*end)) {
-                    assert_eq!(
-                        Statement::new(&whole[..end], dialect).text(),
-                        "set a = ?",
-                        "{whole}"
-                    );
-                }
-            }
-        }
+    fn nothing_is_kept_if_another_reading_takes_more_for_a_value() {
+        let text = "a (x, -1.5e3), ($2) b;";
+        let with = |values: &[&str]| {
+            Statement::new(text.as_bytes(), values.iter().map(|values| reading(text, values)))
+        };
+        assert_eq!(with(&["x"]).text(), "a (?) b");
+        assert_eq!(with(&["x", ""]), with(&["x"]));
+        assert_eq!(with(&["x", "xb"]), Statement::unreadable());
+        assert_eq!(with(&[]), Statement::unreadable());
     }
 }

@@ -1,12 +1,14 @@
 //! MariaDB's side of the `insight` crate: samples through the daemon's own session (rule M14), and the log files.
 
+mod statement_text;
+
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use insight::{COMMIT_QUORUM, CPU, Dialect, STORAGE_READ, Sample, Sampler, Session, Statement};
+use insight::{COMMIT_QUORUM, CPU, STORAGE_READ, Sample, Sampler, Session};
 use telemetry::Metrics;
 
 use crate::catalog::lock;
@@ -14,18 +16,13 @@ use crate::host::Shared;
 use crate::layout::RUN;
 use crate::server::Reconnecting;
 
-const DIALECT: Dialect = Dialect {
-    name_quote: '`',
-    always_escapes: true,
-    has_dollar_quotes: false,
-    has_hash_comments: true,
-};
 const ANSWER_WITHIN: Duration = Duration::from_secs(10);
 
 const COUNTS: &str = "SELECT variable_name, variable_value FROM information_schema.global_status WHERE variable_name IN \
     ('INNODB_BUFFER_POOL_READ_REQUESTS', 'INNODB_BUFFER_POOL_READS', 'INNODB_ROW_LOCK_CURRENT_WAITS', 'THREADS_CONNECTED') \
     UNION ALL SELECT 'MAX_CONNECTIONS', @@max_connections";
-const SESSIONS: &str = "SELECT id, tid, CONCAT_WS(' ', user, db, host), state, time_ms, LEFT(info, 1024) \
+/// A statement is in its client's character set, which `info` would take for UTF-8.
+const SESSIONS: &str = "SELECT id, tid, CONCAT_WS(' ', user, db, host), state, time_ms, HEX(LEFT(info_binary, 1024)) \
     FROM information_schema.processlist WHERE id <> CONNECTION_ID() AND user <> 'system user'";
 const ROW_LOCKS: &str = "SELECT waiter.trx_mysql_thread_id, MIN(holder.trx_mysql_thread_id) \
     FROM information_schema.innodb_trx waiter \
@@ -95,7 +92,7 @@ fn take(session: &mut Reconnecting, shared: &Shared) -> anyhow::Result<Sample> {
             id: id.parse().ok()?,
             client,
             wait: (!statement.is_empty()).then_some(wait),
-            statement: Statement::new(&statement, DIALECT),
+            statement: statement_text::read(&from_hex(&statement)?),
             seconds: milliseconds.parse::<f64>().ok()?.round() / 1e3,
         })
     };
@@ -109,6 +106,11 @@ fn take(session: &mut Reconnecting, shared: &Shared) -> anyhow::Result<Sample> {
         buffers: [(0, [count("INNODB_BUFFER_POOL_READ_REQUESTS").saturating_sub(reads), reads])]
             .into(),
     })
+}
+
+fn from_hex(text: &str) -> Option<Vec<u8>> {
+    let byte = |at: usize| u8::from_str_radix(text.get(at..at + 2)?, 16).ok();
+    (0..text.len()).step_by(2).map(byte).collect()
 }
 
 /// By a thread's state in the process list.

@@ -1,5 +1,7 @@
 //! Splits SQL text into tokens and statements, without parsing it. Pure.
 
+use std::ops::Range;
+
 /// A piece of a statement.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
@@ -22,8 +24,8 @@ impl Token<'_> {
 }
 
 /// The tokens of a text in which a backslash escapes. What is in `/*! ... */` counts, whatever version it names.
-pub fn tokens(mut text: &[u8]) -> impl Iterator<Item = Token<'_>> {
-    std::iter::from_fn(move || take(&mut text))
+pub fn tokens(text: &[u8]) -> impl Iterator<Item = Token<'_>> {
+    Lexer::new(text, Syntax::default()).map(|(token, _)| token)
 }
 
 /// The statements of a text that are not empty. A text with a compound statement is not split.
@@ -33,12 +35,11 @@ pub fn statements(text: &[u8]) -> Vec<&[u8]> {
     if pairs.any(|(token, next)| token.is("BEGIN") && next != Token::Symbol(b';')) {
         return vec![text];
     }
-    let (mut found, mut start, mut rest) = (Vec::new(), 0, text);
-    while let Some(token) = take(&mut rest) {
+    let (mut found, mut start) = (Vec::new(), 0);
+    for (token, span) in Lexer::new(text, Syntax::default()) {
         if token == Token::Symbol(b';') {
-            let end = text.len() - rest.len();
-            found.push(&text[start..end - 1]);
-            start = end;
+            found.push(&text[start..span.start]);
+            start = span.end;
         }
     }
     found.push(&text[start..]);
@@ -46,43 +47,175 @@ pub fn statements(text: &[u8]) -> Vec<&[u8]> {
     found
 }
 
-fn take<'a>(text: &mut &'a [u8]) -> Option<Token<'a>> {
-    skip_blanks(text);
-    let is_letter =
-        |byte: &&u8| byte.is_ascii_alphanumeric() || matches!(byte, b'_' | b'$' | 0x80..);
-    let (word, after) = text.split_at(text.iter().take_while(is_letter).count());
-    if !word.is_empty() {
-        *text = after;
-        return Some(Token::Word(word));
-    }
-    let first = *text.split_off_first()?;
-    if !matches!(first, b'\'' | b'"' | b'`') {
-        return Some(Token::Symbol(first));
-    }
-    while let Some(byte) = text.split_off_first().filter(|byte| **byte != first) {
-        if *byte == b'\\' && first != b'`' {
-            text.split_off_first();
-        }
-    }
-    Some(Token::Quoted(first))
+/// A client's character set, as far as a character's second byte may look like a backslash, a backtick or a bracket.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Charset {
+    /// Any in which it cannot.
+    #[default]
+    AsciiSafe,
+    Big5,
+    Gbk,
+    /// Also `cp932`.
+    Sjis,
 }
 
-fn skip_blanks(text: &mut &[u8]) {
-    fn after<'a>(text: &'a [u8], end: &[u8]) -> &'a [u8] {
-        let found = text.windows(end.len()).position(|window| window == end);
-        found.map_or(&[], |at| &text[at + end.len()..])
+impl Charset {
+    fn is_pair(self, first: u8, second: u8) -> bool {
+        matches!(
+            (self, first, second),
+            (Charset::Big5, 0xA1..=0xF9, 0x40..=0x7E | 0xA1..=0xFE)
+                | (Charset::Gbk, 0x81..=0xFE, 0x40..=0x7E | 0x80..=0xFE)
+                | (Charset::Sjis, 0x81..=0x9F | 0xE0..=0xFC, 0x40..=0x7E | 0x80..=0xFC)
+        )
     }
-    loop {
-        *text = match *text {
-            [b'*', b'/', b'*', ..] => return,
-            [..=b' ', rest @ ..] | [b'*', b'/', rest @ ..] => rest,
-            [b'/', b'*', b'!', rest @ ..] | [b'/', b'*', b'M', b'!', rest @ ..] => {
-                &rest[rest.iter().take_while(|byte| byte.is_ascii_digit()).count()..]
+}
+
+/// What decides where a session's strings, names and comments end.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Syntax {
+    /// The `sql_mode` of this name.
+    pub no_backslash_escapes: bool,
+    /// The same: double quotes enclose a name.
+    pub ansi_quotes: bool,
+    /// The same: so do brackets.
+    pub mssql: bool,
+    pub charset: Charset,
+    /// The server's version, such as 101104. Without one, every `/*! ... */` counts.
+    pub version: Option<u32>,
+}
+
+/// The tokens of a text, each with its position.
+#[doc(hidden)]
+#[derive(Clone, Debug)]
+pub struct Lexer<'a> {
+    text: &'a [u8],
+    at: usize,
+    syntax: Syntax,
+    /// Inside a `/*! ... */` that counts.
+    is_in_code_comment: bool,
+    /// Whether the text has ended inside quotes or a block comment.
+    pub is_unterminated: bool,
+    /// Whether the syntax is not enough to tell where one of the comments so far begins or ends.
+    pub is_unclear: bool,
+}
+
+/// The version with which the text after `/*!` begins, and its length.
+#[doc(hidden)]
+#[must_use]
+pub fn comment_version(text: &[u8]) -> Option<(u32, usize)> {
+    let digits = text.iter().take(6).take_while(|byte| byte.is_ascii_digit());
+    let (version, length) = digits.fold((0, 0), |(version, length), digit| {
+        (10 * version + u32::from(digit - b'0'), length + 1)
+    });
+    (length >= 5).then_some((version, length))
+}
+
+impl<'a> Lexer<'a> {
+    #[must_use]
+    pub fn new(text: &'a [u8], syntax: Syntax) -> Lexer<'a> {
+        let (is_in_code_comment, is_unterminated, is_unclear) = (false, false, false);
+        Lexer { text, at: 0, syntax, is_in_code_comment, is_unterminated, is_unclear }
+    }
+
+    fn rest(&self) -> &'a [u8] {
+        &self.text[self.at..]
+    }
+
+    fn skip_character(&mut self) {
+        let is_pair = matches!(*self.rest(), [first, second, ..] if self.syntax.charset.is_pair(first, second));
+        self.at += 1 + usize::from(is_pair);
+    }
+
+    fn skip_blanks(&mut self) {
+        loop {
+            match self.rest() {
+                [..=b' ', ..] => self.at += 1,
+                [b'*', b'/', ..] if self.is_in_code_comment => {
+                    (self.at, self.is_in_code_comment) = (self.at + 2, false);
+                }
+                [b'/', b'*', ..] => self.enter_comment(),
+                line @ ([b'#', ..] | [b'-', b'-'] | [b'-', b'-', ..=b' ' | 0x7F, ..]) => {
+                    self.at += line.iter().take_while(|byte| **byte != b'\n').count();
+                }
+                rest => {
+                    // Some character sets have spaces there.
+                    self.is_unclear |= matches!(rest, [b'-', b'-', 0x80.., ..]);
+                    self.is_unterminated |= rest.is_empty() && self.is_in_code_comment;
+                    return;
+                }
             }
-            [b'/', b'*', rest @ ..] => after(rest, b"*/"),
-            [b'#', ..] | [b'-', b'-', ..=b' ', ..] => after(text, b"\n"),
-            _ => return,
-        };
+        }
+    }
+
+    /// Skips a block comment, or only its opening if the server runs it.
+    fn enter_comment(&mut self) {
+        const ONLY_MYSQL: Range<u32> = 50_700..100_000;
+        let inside = &self.rest()[2..];
+        let is_mariadbs = inside.starts_with(b"M");
+        let marked = &inside[usize::from(is_mariadbs)..];
+        let version = marked.get(1..).and_then(comment_version);
+        let runs = version.zip(self.syntax.version).is_none_or(|((wanted, _), own)| {
+            wanted <= own && (is_mariadbs || !ONLY_MYSQL.contains(&wanted))
+        });
+        if marked.starts_with(b"!") && runs {
+            self.at += 3 + usize::from(is_mariadbs) + version.map_or(0, |(_, length)| length);
+            self.is_in_code_comment = true;
+            return;
+        }
+        let end = inside.windows(2).position(|pair| pair == b"*/");
+        self.is_unterminated |= end.is_none();
+        let inside = &inside[..end.map_or(inside.len(), |end| end + 2)];
+        // Only a comment for another version may have another one inside. The server overwrites its `!` with a space, so
+        // in the process list it looks like any comment that begins with a number.
+        self.is_unclear |= version.is_some() && inside.windows(2).any(|pair| pair == b"/*");
+        self.at += 2 + inside.len();
+    }
+
+    /// Skips what follows an opening quote.
+    fn skip_quoted(&mut self, quote: u8) {
+        let is_string = quote == b'\'' || quote == b'"' && !self.syntax.ansi_quotes;
+        let has_escapes = is_string && !self.syntax.no_backslash_escapes;
+        let closing = if quote == b'[' { b']' } else { quote };
+        loop {
+            match *self.rest() {
+                [] => {
+                    self.is_unterminated = true;
+                    return;
+                }
+                [b'\\', _, ..] if has_escapes => self.at += 2,
+                [b']', b']', ..] if quote == b'[' => self.at += 2,
+                [first, ..] if first == closing => {
+                    self.at += 1;
+                    return;
+                }
+                _ => self.skip_character(),
+            }
+        }
+    }
+}
+
+impl<'a> Iterator for Lexer<'a> {
+    type Item = (Token<'a>, Range<usize>);
+
+    fn next(&mut self) -> Option<Self::Item> {
+        self.skip_blanks();
+        let (start, first) = (self.at, *self.rest().first()?);
+        let is_letter =
+            |byte: &u8| byte.is_ascii_alphanumeric() || matches!(byte, b'_' | b'$' | 0x80..);
+        while self.rest().first().is_some_and(is_letter) {
+            self.skip_character();
+        }
+        if self.at > start {
+            return Some((Token::Word(&self.text[start..self.at]), start..self.at));
+        }
+        self.at += 1;
+        if !(matches!(first, b'\'' | b'"' | b'`') || first == b'[' && self.syntax.mssql) {
+            return Some((Token::Symbol(first), start..self.at));
+        }
+        self.skip_quoted(first);
+        Some((Token::Quoted(first), start..self.at))
     }
 }
 

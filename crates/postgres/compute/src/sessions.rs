@@ -1,21 +1,16 @@
 //! PostgreSQL's side of the `insight` crate: samples from the background worker, and the log files.
 
+mod statement_text;
+
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use insight::{COMMIT_QUORUM, CPU, Dialect, Sample, Sampler, Session, Statement};
+use insight::{COMMIT_QUORUM, CPU, Sample, Sampler, Session};
 use seam::sample::{DATABASE, SERVER, SESSION};
 use telemetry::Metrics;
 
 use crate::server::worker::Worker;
-
-const DIALECT: Dialect = Dialect {
-    name_quote: '"',
-    always_escapes: false,
-    has_dollar_quotes: true,
-    has_hash_comments: false,
-};
 
 /// Starts sampling the instance in this directory; returns the routes that serve the result.
 pub(crate) fn start(dir: &Path, metrics: &Metrics) -> anyhow::Result<axum::Router> {
@@ -29,6 +24,8 @@ pub(crate) fn start(dir: &Path, metrics: &Metrics) -> anyhow::Result<axum::Route
 fn decode(bytes: &[u8]) -> Sample {
     let (text, mut sample) = (String::from_utf8_lossy(bytes), Sample::default());
     let fields: Vec<&str> = text.split('\0').collect();
+    // A statement is in its database's encoding.
+    let raw: Vec<&[u8]> = bytes.split(|byte| *byte == 0).collect();
     let (mut rest, number) =
         (&fields[..fields.len() - 1], |field: &str| field.parse::<u64>().unwrap_or(0));
     loop {
@@ -43,22 +40,13 @@ fn decode(bytes: &[u8]) -> Sample {
                 sample.buffers.insert(number(id), [number(hits), number(reads)]);
                 rest
             }
-            [
-                SESSION,
-                pid,
-                is_running,
-                microseconds,
-                class,
-                name,
-                blockers,
-                statement,
-                rest @ ..,
-            ] => {
+            [SESSION, pid, is_running, microseconds, class, name, blockers, _, rest @ ..] => {
+                let statement = raw[raw.len() - rest.len() - 2];
                 sample.sessions.push(Session {
                     id: number(pid),
                     client: String::new(),
                     wait: (*is_running == "1").then(|| wait(class, name)),
-                    statement: Statement::new(statement, DIALECT),
+                    statement: statement_text::read(statement),
                     seconds: (number(microseconds) / 1000) as f64 / 1e3,
                     blocked_by: blockers.split_whitespace().map(number).collect(),
                 });
@@ -116,6 +104,7 @@ mod tests {
             "server|7|2|100|5|session|8|1|1500000|LWLock|WALWrite|9 0 |commit|".replace('|', "\0");
         assert!((0..whole.len()).all(|end| decode(&whole.as_bytes()[..end]).sessions.is_empty()));
         let session = decode(whole.as_bytes()).sessions.remove(0);
+        assert_eq!(session.statement.text(), "commit");
         assert_eq!(
             (session.wait.as_deref(), session.blocked_by),
             (Some(COMMIT_QUORUM), vec![9, 0])

@@ -94,6 +94,32 @@ fn check_sampled_lock(cluster: &Cluster, root: &mut Session) -> Result<()> {
     Ok(())
 }
 
+/// The statements wait for a lock until they have been sampled.
+fn check_sampled_literals(cluster: &Cluster, root: &mut Session) -> Result<()> {
+    // In GBK, the last byte of the first string's UTF-8 and the backslash are one character.
+    let cases = [
+        ("SET sql_mode = 'NO_BACKSLASH_ESCAPES'", r"'C:\', 'secret' AS plain", "? AS plain"),
+        ("SET sql_mode = 'ANSI_QUOTES'", r#"1 AS "a\", '"secret' AS ansi"#, "? AS ? AS ansi"),
+        ("SET NAMES gbk", r"'中\', 'secret' AS wide", "? AS wide"),
+        ("DO 0", "/*!50001 '*/ secret' */ AS runs", "? AS runs"),
+        ("DO 0", "/*!99999 /* a */ secret */ 1", ""),
+    ];
+    root.query("DO GET_LOCK('a', 0)")?;
+    let (mut sessions, mut texts) = (Vec::new(), Vec::new());
+    for (setting, values, kept) in cases {
+        let mut session = connect(cluster.writer_port())?;
+        session.query(setting)?;
+        let statement = format!("SELECT GET_LOCK('a', 600), {values}");
+        sessions.push(std::thread::spawn(move || session.query(&statement).map(drop)));
+        let known = format!("SELECT GET_LOCK(?), {kept}");
+        texts.push(if kept.is_empty() { crate::insight::UNREADABLE.to_owned() } else { known });
+    }
+    let texts = Vec::from_iter(texts.iter().map(String::as_str));
+    crate::insight::check_no_literals(cluster, "Lock:user", &texts)?;
+    root.query("DO RELEASE_LOCK('a')")?;
+    sessions.into_iter().try_for_each(|session| Ok(session.join().ok().context("a panic")??))
+}
+
 /// Only the daemon's own login can make a replica differ.
 fn check_comparison(cluster: &Cluster, replica: u16) -> Result<()> {
     verify(cluster)?;
@@ -137,6 +163,7 @@ pub(super) fn check(options: &[&str]) -> Result<()> {
     ensure!(cluster.writer()?["pid"].is_u64(), "status lacks the server's process");
     root.query("CREATE DATABASE a; USE a; CREATE TABLE t (id INT PRIMARY KEY); INSERT INTO t VALUES (1), (2)")?;
     check_sampled_lock(&cluster, &mut root)?;
+    check_sampled_literals(&cluster, &mut root)?;
     refusal(&mut root, "RENAME TABLE mysql.help_topic TO a.help")?;
     check_read_only(&mut root, replica)?;
     check_drain(&mut root, replica)?;

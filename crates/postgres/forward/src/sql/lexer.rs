@@ -1,7 +1,7 @@
 //! Splits SQL into tokens by PostgreSQL's rules for comments, strings and identifiers.
 //!
 //! Any bytes are accepted, in linear time: an unterminated string or comment runs to the end, and the server
-//! reports the error.
+//! reports the error. Sampled statements are read with it too.
 
 use std::ops::Range;
 
@@ -50,6 +50,9 @@ pub struct Lexer<'a> {
     text: &'a [u8],
     at: usize,
     standard_strings: bool,
+    /// The position of a quote whose meaning an earlier token has decided, and whether a backslash escapes after it.
+    decided: Option<(usize, bool)>,
+    is_unterminated: bool,
 }
 
 fn begins_word(byte: u8) -> bool {
@@ -60,11 +63,22 @@ fn continues_tag(byte: u8) -> bool {
     begins_word(byte) || byte.is_ascii_digit()
 }
 
+fn ends_line(byte: u8) -> bool {
+    byte == b'\n' || byte == b'\r'
+}
+
 impl<'a> Lexer<'a> {
     /// `standard_strings` is the session's `standard_conforming_strings`.
     #[must_use]
     pub fn new(text: &'a [u8], standard_strings: bool) -> Lexer<'a> {
-        Lexer { text, at: 0, standard_strings }
+        Lexer { text, at: 0, standard_strings, decided: None, is_unterminated: false }
+    }
+
+    /// Whether the text has ended inside a string, a quoted identifier or a block comment.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_unterminated(&self) -> bool {
+        self.is_unterminated
     }
 
     fn rest(&self) -> &'a [u8] {
@@ -77,11 +91,19 @@ impl<'a> Lexer<'a> {
 
     /// Skips white space and comments.
     fn skip_space(&mut self) {
+        self.skip_blanks();
+        while self.rest().starts_with(b"/*") {
+            self.skip_comment();
+            self.skip_blanks();
+        }
+    }
+
+    /// The same up to a block comment.
+    fn skip_blanks(&mut self) {
         loop {
             match self.rest() {
                 [b' ' | b'\t'..=b'\r', ..] => self.at += 1,
-                [b'-', b'-', ..] => self.skip_while(|byte| byte != b'\n' && byte != b'\r'),
-                [b'/', b'*', ..] => self.skip_comment(),
+                [b'-', b'-', ..] => self.skip_while(|byte| !ends_line(byte)),
                 _ => return,
             }
         }
@@ -91,7 +113,7 @@ impl<'a> Lexer<'a> {
         let mut depth = 0_usize;
         loop {
             match self.rest() {
-                [] => return,
+                [] => (depth, self.is_unterminated) = (0, true),
                 [b'/', b'*', ..] => (depth, self.at) = (depth + 1, self.at + 2),
                 [b'*', b'/', ..] => (depth, self.at) = (depth - 1, self.at + 2),
                 _ => self.at += 1,
@@ -108,7 +130,10 @@ impl<'a> Lexer<'a> {
         let start = self.at;
         loop {
             match *self.rest() {
-                [] => return &self.text[start..],
+                [] => {
+                    self.is_unterminated = true;
+                    return &self.text[start..];
+                }
                 [b'\\', _, ..] if has_escapes => self.at += 2,
                 [first, second, ..] if first == quote && second == quote => self.at += 2,
                 [first, ..] if first == quote => {
@@ -118,6 +143,28 @@ impl<'a> Lexer<'a> {
                 _ => self.at += 1,
             }
         }
+    }
+
+    /// Reads a string in single quotes. One on a later line continues it, and so has the same escapes.
+    fn string(&mut self, opening: usize, has_escapes: bool) -> &'a [u8] {
+        let inner = self.quoted(opening, b'\'', has_escapes);
+        let mut ahead = self.clone();
+        ahead.skip_blanks();
+        let is_continued = self.text[self.at..ahead.at].iter().copied().any(ends_line);
+        self.decided = is_continued.then_some((ahead.at, has_escapes));
+        inner
+    }
+
+    /// Reads a word. After the prefixes `B`, `X` and `U&`, no setting makes a backslash escape a quote.
+    fn word(&mut self) -> &'a [u8] {
+        let start = self.at;
+        self.decided = match self.rest() {
+            [b'b' | b'B' | b'x' | b'X', b'\'', ..] => Some((start + 1, false)),
+            [b'u' | b'U', b'&', b'\'', ..] => Some((start + 2, false)),
+            _ => None,
+        };
+        self.skip_while(|byte| continues_tag(byte) || byte == b'$');
+        &self.text[start..self.at]
     }
 
     /// Reads a dollar-quoted string, if one begins here.
@@ -133,6 +180,7 @@ impl<'a> Lexer<'a> {
             inner.len() - at >= tag.len() && tag.iter().zip(&inner[*at..]).all(|(a, b)| a == b)
         };
         let end = (0..inner.len()).find(is_end);
+        self.is_unterminated = end.is_none();
         self.at += tag.len() + end.map_or(inner.len(), |end| end + tag.len());
         Some(&inner[..end.unwrap_or(inner.len())])
     }
@@ -146,13 +194,14 @@ impl<'a> Iterator for Lexer<'a> {
         let start = self.at;
         let (kind, text) = match *self.rest() {
             [] => return None,
-            [b'\'', ..] => (Kind::String, self.quoted(1, b'\'', !self.standard_strings)),
-            [b'e' | b'E', b'\'', ..] => (Kind::String, self.quoted(2, b'\'', true)),
-            [b'"', ..] => (Kind::Quoted, self.quoted(1, b'"', false)),
-            [first, ..] if begins_word(first) => {
-                self.skip_while(|byte| continues_tag(byte) || byte == b'$');
-                (Kind::Word, &self.text[start..self.at])
+            [b'\'', ..] => {
+                let decided = self.decided.filter(|(at, _)| *at == start);
+                let has_escapes = decided.map_or(!self.standard_strings, |(_, has)| has);
+                (Kind::String, self.string(1, has_escapes))
             }
+            [b'e' | b'E', b'\'', ..] => (Kind::String, self.string(2, true)),
+            [b'"', ..] => (Kind::Quoted, self.quoted(1, b'"', false)),
+            [first, ..] if begins_word(first) => (Kind::Word, self.word()),
             [first, ..] => match (first == b'$').then(|| self.dollar_quoted()).flatten() {
                 Some(inner) => (Kind::String, inner),
                 None => {

@@ -107,6 +107,20 @@ fn fragments() -> impl Strategy<Value = String> {
     prop::collection::vec(prop::sample::select(PARTS), 0..24).prop_map(|parts| parts.concat())
 }
 
+#[test]
+fn a_prefix_decides_the_escapes_of_a_string_and_of_its_continuation() {
+    let last = |text: &'static str, standard| {
+        Lexer::new(text.as_bytes(), standard).last().map(|token| token.text)
+    };
+    assert_eq!(last("E'a' -- b\n 'c\\' d'", true), Some(&b"c\\' d"[..]));
+    for text in ["E'a' 'c\\' d", "E'a' /**/\n'c\\' d"] {
+        assert_eq!(last(text, true), Some(&b"d"[..]), "{text}");
+    }
+    for text in ["x'\\' d", "U&'a'\n'\\' d"] {
+        assert_eq!(last(text, false), Some(&b"d"[..]), "{text}");
+    }
+}
+
 proptest! {
     #![proptest_config(Config { cases: 2000, rng_seed: RngSeed::Fixed(26), failure_persistence: None, ..Config::default() })]
 
