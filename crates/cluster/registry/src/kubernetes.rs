@@ -49,11 +49,18 @@ impl Home {
     /// For a record that is part of a [`crate::ClusterStatus`]; `None` outside Kubernetes.
     #[must_use]
     pub fn of(cluster: &DbCluster) -> Option<Home> {
+        Home::within(cluster, cluster.annotations.get(NAMESPACE).map(String::as_str))
+    }
+
+    /// For any record, given the value of the document [`NAMESPACE`].
+    #[doc(hidden)]
+    #[must_use]
+    pub fn within(cluster: &DbCluster, namespace: Option<&str>) -> Option<Home> {
         if let Some((namespace, name)) = owner(cluster) {
             return Some(Home::of_resource(namespace, name));
         }
         let stem = label(format!("rds{SEPARATOR}{}", cluster.name), STEM_BYTES_MAX);
-        Some(Home { namespace: cluster.annotations.get(NAMESPACE)?.clone(), stem, is_owned: false })
+        Some(Home { namespace: namespace?.to_owned(), stem, is_owned: false })
     }
 
     #[must_use]
@@ -85,6 +92,21 @@ impl Home {
         } else {
             format!("rds{SEPARATOR}{}", instance.process)
         }
+    }
+
+    /// The kinds and names of a cluster's Services, pods and Secrets. Its other objects can clash only together with those.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn objects(&self, cluster: &DbCluster) -> Vec<(&'static str, String)> {
+        let services = cluster.endpoints.iter().map(|endpoint| self.service(endpoint));
+        let pods = cluster.instances.iter().map(|instance| self.pod(instance));
+        let secrets = ["app", "server", "router-identity"].map(|suffix| self.object(suffix));
+        let secrets = pods.clone().map(|pod| format!("{pod}-identity")).chain(secrets);
+        let services = services.chain([self.instances_service()]).map(|name| ("Service", name));
+        services
+            .chain(pods.map(|name| ("Pod", name)))
+            .chain(secrets.map(|name| ("Secret", name)))
+            .collect()
     }
 
     #[must_use]

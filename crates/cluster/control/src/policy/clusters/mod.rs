@@ -1,12 +1,13 @@
 //! Database clusters: from requests to records, and from records and reports to what each host does. Pure (rules
 //! C60 to C64).
 //!
-//! Reading order: [`Fleet`] (what is known), [`requests`] (with [`validate`]), [`sizing`], [`placement`], [`rename`], [`hosts`]
+//! Reading order: [`Fleet`] (what is known), [`requests`] (with [`validate`] and [`object_names`]), [`sizing`], [`placement`], [`rename`], [`hosts`]
 //! (registration), [`actions`] (what agents and routers are told), [`progress`] (what the control plane changes
 //! itself), [`status`].
 
 pub(crate) mod actions;
 pub(crate) mod hosts;
+mod object_names;
 pub(crate) mod ownership;
 mod placement;
 pub(crate) mod progress;

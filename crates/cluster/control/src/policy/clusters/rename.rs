@@ -34,6 +34,8 @@ pub(crate) fn volumes(
             format!("a cluster or volume named {to} already exists"),
         ));
     }
+    let renamed = DbCluster { name: to.to_owned(), ..cluster.clone() };
+    super::object_names::check(fleet, Some(cluster), &renamed)?;
     let own = named(name);
     require(own.len() <= VOLUMES_MAX, || {
         format!(

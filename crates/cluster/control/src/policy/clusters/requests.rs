@@ -73,6 +73,7 @@ pub(crate) fn create(
     for instance in spec.instances {
         add_instance(fleet, &mut cluster, instance, request)?;
     }
+    super::object_names::check(fleet, None, &cluster)?;
     validate::cluster(&cluster).map(|()| Some(cluster))
 }
 
@@ -112,6 +113,7 @@ pub(crate) fn change(
     for change in request.changes {
         apply(fleet, &mut cluster, change, request.request)?;
     }
+    super::object_names::check(fleet, fleet.records.clusters.get(name), &cluster)?;
     cluster.changes += 1;
     cluster.requests.insert(0, request.request);
     cluster.requests.truncate(REQUESTS_KEPT);

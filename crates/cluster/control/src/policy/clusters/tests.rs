@@ -426,3 +426,80 @@ fn no_other_volume_takes_the_name_of_a_pods_daemon() {
         |volume| super::ownership::check_daemon([&cluster].into_iter(), "one", volume).is_ok();
     assert_eq!(["main", "other"].map(may), [true, false]);
 }
+
+/// What two instances or endpoints must not share: user ids, daemons' names, DNS names, certificates' names and Kubernetes objects.
+fn built_names(cluster: &DbCluster) -> Vec<String> {
+    let domain: registry::Domain = "db.test".parse().expect("a domain");
+    let home = registry::kubernetes::Home::within(cluster, Some("ns")).expect("a namespace");
+    let mut names = vec![cluster.annotations[registry::annotations::USER_ID].clone()];
+    names.extend([
+        domain.writer(&cluster.name),
+        domain.reader(&cluster.name),
+        domain.custom(&cluster.name, "*"),
+    ]);
+    names.extend(
+        cluster.endpoints.iter().map(|endpoint| domain.custom(&cluster.name, &endpoint.name)),
+    );
+    names.extend(cluster.instances.iter().map(|instance| domain.instance(&instance.process)));
+    names.extend(home.objects(cluster).iter().map(|(kind, name)| format!("{kind}/{name}")));
+    names.into_iter().map(|name| name.to_ascii_lowercase()).collect()
+}
+
+#[test]
+fn whatever_names_are_accepted_give_every_cluster_its_own_objects_and_dns_names() {
+    const PIECES: [&str; 8] =
+        ["a", "a", "A", "a-", "rw", "router", "a.a", "llllllllllllllllllllllll"];
+    let mut clashes = 0;
+    for seed in 0..40_u64 {
+        let mut random = seed;
+        let mut below = |limit: usize| {
+            random = random
+                .wrapping_mul(6_364_136_223_846_793_005)
+                .wrapping_add(1_442_695_040_888_963_407);
+            (random >> 33) as usize % limit
+        };
+        let mut world = World::new("0/24");
+        let key = registry::kubernetes::NAMESPACE.to_owned();
+        world
+            .records
+            .documents
+            .insert(key.clone(), registry::Document { key, version: 1, value: "ns".into() });
+        for request in 0..60 {
+            let [cluster, instance, endpoint] = [(); 3].map(|()| {
+                Vec::from_iter((0..=below(2)).map(|_| PIECES[below(PIECES.len())])).join("-")
+            });
+            let (fleet, spec) = (
+                world.fleet(),
+                ClusterSpec { name: cluster.clone(), existing_volume: true, ..Default::default() },
+            );
+            let created = requests::create(&fleet, CreateCluster { request: request << 8, spec });
+            world.store(created.ok().flatten());
+            let target = registry::EndpointTarget::Custom {
+                members: Vec::new(),
+                excluded: Vec::new(),
+                replicas_only: false,
+            };
+            let changes = [
+                ClusterChange::AddInstance(InstanceSpec { name: instance, ..Default::default() }),
+                ClusterChange::PutEndpoint { name: endpoint, target, annotations: BTreeMap::new() },
+            ];
+            for (number, change) in (1..).zip(changes) {
+                let request = ClusterRequest {
+                    request: (request << 8) + number,
+                    expected_version: None,
+                    changes: vec![change],
+                };
+                let changed = requests::change(&world.fleet(), &cluster, request);
+                clashes += usize::from(
+                    changed.as_ref().is_err_and(|problem| problem.message.contains(" ns/")),
+                );
+                world.store(changed.ok().flatten());
+            }
+        }
+        let mut seen = BTreeSet::new();
+        for name in world.records.clusters.values().flat_map(built_names) {
+            assert!(seen.insert(name.clone()), "seed {seed}: {name} is used twice");
+        }
+    }
+    assert!(clashes > 0, "no name has clashed");
+}
