@@ -20,7 +20,9 @@ fuzz_target!(|input: &[u8]| {
     match text.parse::<Identity>() {
         Ok(identity) => {
             assert_eq!(identity.to_string(), text);
-            assert!(!identity.directory().contains('/') && !identity.directory().starts_with('.'));
+            for name in [identity.directory(), identity.unique_directory()] {
+                assert!(!name.contains('/') && !name.starts_with('.'));
+            }
         }
         Err(error) => assert!(error.to_string().len() < 2000),
     }

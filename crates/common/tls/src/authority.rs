@@ -11,6 +11,7 @@
 
 use std::fs::File;
 use std::ops::RangeInclusive;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -82,6 +83,10 @@ pub struct Authority {
 
 fn own_or_new(own: Option<(&Path, &Path)>) -> Result<Signer, TlsError> {
     own.map_or_else(Signer::generate, |(certificate, key)| Signer::import(certificate, key))
+}
+
+fn owner(path: &Path) -> Option<u32> {
+    path.metadata().ok().map(|found| found.uid())
 }
 
 fn write_signer(dir: &Path, signer: &Signer) -> Result<(), TlsError> {
@@ -164,7 +169,12 @@ impl Authority {
     /// The same.
     pub fn issue_until(&self, request: &Request, end: u64) -> Result<Issued, TlsError> {
         let identity = &request.identity;
-        let dir = request.into.clone().unwrap_or_else(|| self.dir.join(identity.directory()));
+        let existing = Some(self.dir.join(identity.unique_directory())).filter(|dir| dir.exists());
+        let dir = request
+            .into
+            .clone()
+            .or(existing)
+            .unwrap_or_else(|| self.dir.join(identity.directory()));
         let before = files::first_certificate(&dir.join(CERTIFICATE)).ok();
         if before.as_ref().is_some_and(|before| before.identity.as_ref() != Some(identity)) {
             return Err(TlsError::content(&dir, "it holds another identity; choose another name"));
@@ -226,7 +236,10 @@ impl Authority {
             }
             let certificate = files::first_certificate(&dir.join(CERTIFICATE))?;
             let is_revoked = revoked.contains(&certificate);
-            let identity = certificate.identity.clone();
+            // Another user could put any certificate into a directory of theirs, and have it renewed.
+            let is_genuine =
+                |identity: &Identity| identity.names(&dir) || owner(&dir) == owner(&self.ca);
+            let identity = certificate.identity.clone().filter(is_genuine);
             all.extend(identity.map(|identity| Issued { identity, dir, certificate, is_revoked }));
         }
         all.sort_by(|a, b| a.identity.cmp(&b.identity));

@@ -1,6 +1,7 @@
 //! Who a certificate stands for: a role and a name, and for an instance its volume.
 
 use std::fmt;
+use std::path::Path;
 use std::str::FromStr;
 
 use crate::error::TlsError;
@@ -95,10 +96,26 @@ impl Identity {
         self.role == Role::Instance && self.volume() == volume.split('.').next()
     }
 
-    /// The name of its directory, such as `node-a1`.
+    /// The name of the directory that `sixfold cert issue` gives it, such as `node-a1`. Two identities with a volume can have the same.
     #[must_use]
     pub fn directory(&self) -> String {
         self.to_string().replace('/', "-")
+    }
+
+    /// A name for its directory that no other identity has. It differs from [`Identity::directory`] where a hyphen is ambiguous.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn unique_directory(&self) -> String {
+        let Some((volume, name)) = self.volume().zip(self.name()) else { return self.directory() };
+        if self.role == Role::Instance && !volume.contains('-') && !name.contains('-') {
+            return self.directory();
+        }
+        format!("{}-{volume}+{name}", self.role.as_str())
+    }
+
+    /// Whether a directory has one of its two names.
+    pub(crate) fn names(&self, dir: &Path) -> bool {
+        dir.ends_with(self.directory()) || dir.ends_with(self.unique_directory())
     }
 }
 

@@ -5,13 +5,14 @@
 //!
 //! Reading order: `identity`, `certificate`, `files` (an identity's directory), `trust`, `credentials`,
 //! `process`, then the transports `session`, `channel` and [`http`]; `signer` and `authority` issue certificates,
-//! `renewal` keeps them valid, `probe` asks a server about its CAs, and [`audit`] records what was changed or refused.
+//! `directories` keeps their names apart, `renewal` keeps them valid, `probe` asks a server about its CAs, and [`audit`] records what was changed or refused.
 
 pub mod audit;
 mod authority;
 mod certificate;
 mod channel;
 mod credentials;
+mod directories;
 mod error;
 mod files;
 pub mod http;

@@ -256,7 +256,7 @@ impl Known {
             Certificate::parse(&chain[0]).map_err(|why| TlsError::content(&path, why))?;
         let is_signed_by = |trust: &Trust| trust.verify_at(&chain, certificate.not_before).is_ok();
         let Some(identity) = certificate.identity.clone() else { return Ok(None) };
-        if !dir.ends_with(identity.directory()) || !is_signed_by(&self.trusted) {
+        if !identity.names(dir) || !is_signed_by(&self.trusted) {
             return Ok(None);
         }
         let keys = files::read_regular(&key_path)?;

@@ -251,6 +251,17 @@ proptest! {
     #![proptest_config(Config { rng_seed: RngSeed::Fixed(9), failure_persistence: None, ..Config::default() })]
 
     #[test]
+    fn no_two_identities_share_a_directory(texts in prop::collection::btree_set("(instance|router|node)(/[a.-]{1,3}){0,2}", 200)) {
+        let all: Vec<Identity> = texts.iter().filter_map(|text| text.parse().ok()).collect();
+        let by_name = std::collections::BTreeMap::from_iter(all.iter().map(|one| (one.unique_directory(), one)));
+        prop_assert_eq!(by_name.len(), all.len());
+        // An instance's earlier name is no other's present one either.
+        for one in all.iter().filter(|one| one.role() == tls::Role::Instance) {
+            prop_assert!(by_name.get(&one.directory()).is_none_or(|owner| *owner == one));
+        }
+    }
+
+    #[test]
     fn parsers_take_any_input(text in "(node|instance|admin|[0-9a-f:#\n]*)(/\\PC{0,4}){0,3}", bytes: Vec<u8>) {
         if let Ok(identity) = text.parse::<Identity>() {
             prop_assert_eq!(identity.to_string(), text.clone());
