@@ -227,6 +227,38 @@ mod full {
     }
 
     #[test]
+    fn a_new_ca_reaches_mariadb_a_stopped_cluster_and_a_host_with_an_old_join_file() -> Result<()> {
+        Installation::test("--domain db.test", |hosts| {
+            hosts.create("main --instances 1 --set shared_buffers=32MB")?;
+            hosts.create("shop --engine mysql --instances 1 --user app")?;
+            hosts.manage("cluster stop main")?;
+            std::fs::copy(hosts.path("host1/etc/sixfold/join.json"), hosts.path("old.json"))?;
+            for step in ["prepare", "prepare", "switch", "switch", "finish", "finish"] {
+                hosts.on_host("host2", &format!("dns rotate-ca {step}"))?;
+            }
+            hosts.on_host("host3", "join old.json")?;
+            hosts.fetch_ca()?;
+            let mut client = hosts.client("mariadb");
+            client.args(["-h", "shop.cluster.db.test", "-u", "app", "--ssl-ca=ca.crt"]);
+            run(client
+                .args(["--ssl-verify-server-cert", "-e", "do 1"])
+                .env("MYSQL_PWD", PASSWORD))?;
+            hosts.manage("cluster start main")?;
+            hosts.psql(&format!("host={WRITER}"), "select")?;
+
+            let join = "join old.json --name host4 --az a --address 10.0.0.9";
+            let stale = hosts.on_host("client", join);
+            ensure!(stale.is_err_and(|error| error.to_string().contains("an earlier CA")));
+            let behind = hosts.on_host("client", "dns rotate-ca prepare");
+            ensure!(behind.is_err_and(|error| error.to_string().contains("lacks the newest CA")));
+            hosts.on_host("host1", "dns rotate-ca finish")?;
+            ensure!(hosts.on_host("client", join)?.starts_with("ready"));
+            ensure!(hosts.on_host("client", "dns ca")? == hosts.on_host("host1", "dns ca")?);
+            Ok(())
+        })
+    }
+
+    #[test]
     fn certificates_are_replaced_without_a_restart_and_a_users_own_wins() -> Result<()> {
         Installation::test("--domain db.test", |hosts| {
             hosts.create("main --instances 1 --set shared_buffers=32MB")?;

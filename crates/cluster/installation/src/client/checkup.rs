@@ -12,6 +12,8 @@ use tls::{Authority, Certificate, Credentials, Role};
 use crate::certificates::lifetime::is_meant_to_end;
 use crate::host::config_file;
 use crate::host::paths::Paths;
+use crate::host::plan::Plan;
+use crate::host::server_ca::PublicCa;
 
 /// The answer to `GET /host/checkup`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -24,6 +26,8 @@ pub(crate) struct Checkup {
     pub disk_errors: Vec<String>,
     pub certificates: Vec<Expiry>,
     pub certificate_errors: Vec<String>,
+    /// The CA that database clients trust, if the host has a domain.
+    pub client_ca: Option<PublicCa>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -67,6 +71,8 @@ impl Checkup {
         let exists = |instance: &str| paths.agent().join("instances").join(instance).exists();
         checkup.add_authority(&paths.tls, exists);
         checkup.add_authority(&paths.etcd_tls(), exists);
+        checkup.client_ca =
+            Plan::read(&paths.join_file()).ok().and_then(|plan| Some(plan.server_ca?.public()));
         checkup.now_ms = now_ms();
         Ok(checkup)
     }

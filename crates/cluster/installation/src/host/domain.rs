@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use admin::{Terminal, wait_for};
 use anyhow::{bail, ensure};
+use registry::sizes::Resources;
 use registry::{
     Client, DOMAIN_DOCUMENT, DbCluster, DocumentWrite, Domain, EndpointTarget, ProblemCode,
 };
@@ -61,10 +62,10 @@ pub(crate) fn write_files(paths: &Paths, address: IpAddr) -> anyhow::Result<bool
     Writer { paths, plan: &plan, host, user: service_user() }.domain().map(|()| true)
 }
 
-/// A join file from before `sixfold dns enable` takes the domain that this host has got since.
+/// A join file from before `sixfold dns enable` or `sixfold dns rotate-ca` takes the CA that this host has got since.
 pub(crate) fn keep(paths: &Paths, plan: &Plan) -> anyhow::Result<Plan> {
     let known = choose(paths, None)?;
-    Ok(Plan { server_ca: plan.server_ca.clone().or(known), ..plan.clone() })
+    Ok(Plan { server_ca: known.or_else(|| plan.server_ca.clone()), ..plan.clone() })
 }
 
 /// Checks that the name servers of these hosts answer, and that the control plane has the domain.
@@ -78,9 +79,20 @@ pub(crate) fn check_served(
     publish(control, &paths.tls)
 }
 
-/// Refuses a host that joined with a file from before `sixfold dns enable`: clients could not verify its instances.
+/// Refuses a host that joined with a file from before `sixfold dns enable`, or before a new CA began to sign: clients could not
+/// verify its instances.
 pub(crate) fn check_published(control: &Client, paths: &Paths) -> anyhow::Result<()> {
-    wait_for(CONTROL_ANSWERS_WITHIN, &Terminal, || publish(control, &paths.tls).map(|()| None))
+    wait_for(CONTROL_ANSWERS_WITHIN, &Terminal, || publish(control, &paths.tls).map(|()| None))?;
+    let Some([own, _]) = ServerCa::load(&paths.tls)?.and_then(|ca| ca.validity()) else {
+        return Ok(());
+    };
+    let is_newer = |host: &Resources| host.ca_validity.is_some_and(|[from, _]| from > own);
+    if let Some((host, _)) = Resources::all(control)?.iter().find(|(_, host)| is_newer(host)) {
+        bail!(
+            "this host has an earlier CA for clients than {host}; run `sixfold doctor`, which names the step to repeat"
+        );
+    }
+    Ok(())
 }
 
 /// What an operator has to do for clients to use the names.
@@ -136,7 +148,7 @@ pub fn port_warnings(cluster: &DbCluster) -> impl Iterator<Item = String> {
     })
 }
 
-/// The certificate with which clients verify the database servers, in PEM; `None` if this host has no domain.
+/// The certificates with which clients verify the database servers, in PEM; `None` if this host has no domain.
 pub fn client_ca(paths: &Paths) -> anyhow::Result<Option<String>> {
     ServerCa::certificate_in(&paths.tls)
 }

@@ -1,13 +1,14 @@
 //! One host's files, and the identity with which its processes act.
 //!
 //! Reading order: `paths`, `config_file`, `local` (what they say about this host), `plan` (the join file), `files` (what
-//! set-up writes), `identity`, `secrets`, then `server_ca` and `domain` (names and certificates for clients).
+//! set-up writes), `identity`, `secrets`, then `name_constraints`, `server_ca` and `domain` (names and certificates for clients).
 
 pub mod config_file;
 pub(crate) mod domain;
 pub(crate) mod files;
 pub mod identity;
 pub(crate) mod local;
+mod name_constraints;
 pub(crate) mod paths;
 pub(crate) mod plan;
 pub(crate) mod secrets;

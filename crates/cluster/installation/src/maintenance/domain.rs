@@ -35,7 +35,7 @@ pub fn enable_domain(paths: &Paths, domain: &Domain) -> anyhow::Result<String> {
         check_same(known.as_ref().map(|known| &known.domain), domain)?;
         ensure!(
             known.is_none_or(|known| known == ca.public()),
-            "this host lacks the domain's CA; run this command on {}, which has it",
+            "this host lacks the domain's CA, or has another one; run this command on {}, which has it, or see `sixfold doctor`",
             host.name
         );
     }

@@ -12,6 +12,7 @@ mod lock;
 mod remove;
 mod rolling;
 mod rotate_ca;
+mod rotate_client_ca;
 pub(crate) mod secrets;
 mod upgrade;
 
@@ -21,4 +22,6 @@ pub use enable_backup::{BackupEnabled, enable_backup};
 pub use list::{HostSummary, list_hosts};
 pub use remove::remove_host;
 pub use rotate_ca::{RotationOptions, rotate_cas};
+#[doc(hidden)]
+pub use rotate_client_ca::{ClientCaStep, rotate_client_ca};
 pub use upgrade::{Upgrade, upgrade};

@@ -3,7 +3,7 @@
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 
-use clap::{Args, Subcommand};
+use clap::{Args, Subcommand, ValueEnum};
 use input::address;
 use registry::Domain;
 
@@ -73,4 +73,31 @@ delegate the domain first. Running it again completes an interrupted change. A d
   ssh 10.0.0.1 sixfold dns ca > sixfold-ca.crt
   psql 'host=main.cluster.db.example.com sslmode=verify-full sslrootcert=sixfold-ca.crt user=postgres'")]
     Ca(RootArg),
+    /// Replace the CA with which clients verify the database servers.
+    #[command(after_help = "Example:
+  sixfold dns rotate-ca prepare
+  sixfold dns ca > sixfold-ca.crt      # both CAs; give this to every client
+  sixfold dns rotate-ca switch
+  sixfold dns rotate-ca finish
+  sixfold dns ca > sixfold-ca.crt      # only the new CA; give this to every client
+
+Run it on any host; all hosts must be up. Nothing restarts. Running a step again on the same host completes it.")]
+    RotateCa {
+        /// The step to take.
+        #[arg(value_enum, ignore_case = true)]
+        step: Step,
+        #[command(flatten)]
+        root: RootArg,
+    },
+}
+
+/// A step of `rotate-ca`.
+#[derive(Clone, Copy, Debug, ValueEnum)]
+pub(crate) enum Step {
+    /// Create the new CA; the old one still signs.
+    Prepare,
+    /// Give the servers certificates from the new CA, and delete the old key.
+    Switch,
+    /// Stop handing out the old CA.
+    Finish,
 }

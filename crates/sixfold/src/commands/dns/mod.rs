@@ -1,11 +1,11 @@
-//! `sixfold dns`: runs a name server, gives an installation its domain, and prints the CA of that domain's names.
+//! `sixfold dns`: runs a name server, gives an installation its domain, and prints or replaces the CA of that domain's names.
 
 pub(crate) mod args;
 
 use anyhow::Context as _;
-use args::{DnsArgs, DnsCommand};
+use args::{DnsArgs, DnsCommand, Step};
 use installation::host::{Paths, client_ca};
-use installation::maintenance::enable_domain;
+use installation::maintenance::{ClientCaStep, enable_domain, rotate_client_ca};
 use registry::Client;
 use telemetry::Metrics;
 
@@ -27,6 +27,14 @@ pub(crate) fn run(args: DnsArgs) -> anyhow::Result<()> {
                 "this host has no domain; run the command on a host of the installation, after \
                  `sixfold dns enable DOMAIN`",
             )?)
+        }
+        Some(DnsCommand::RotateCa { step, root }) => {
+            let step = match step {
+                Step::Prepare => ClientCaStep::Prepare,
+                Step::Switch => ClientCaStep::Switch,
+                Step::Finish => ClientCaStep::Finish,
+            };
+            print_result(rotate_client_ca(&Paths::new(&root.root)?, step)?)
         }
         None => serve(args),
     }

@@ -172,6 +172,55 @@ impl<'a> Installation<'a> {
         let work_mem = if self.release == Release::V0_2 { "4MB" } else { "7MB" };
         ensure!(found == format!("1000|500500|{work_mem}"), "cluster archive has {found}");
         ensure!(self.manage("access-key list")?["access_keys"][0]["name"] == "terraform");
+        if self.release == Release::V0_3 && *self.build == Build::current() {
+            self.replace_client_ca()?;
+        }
+        Ok(())
+    }
+
+    /// The release's CA for clients can sign for addresses. It is replaced, and clients that follow the steps always connect.
+    fn replace_client_ca(&self) -> Result<()> {
+        let fetch = |file: &str| {
+            let printed = run(&mut self.command("host3", "dns ca --root host3"))?;
+            anyhow::Ok(std::fs::write(self.dir.join(file), printed)?)
+        };
+        let step = |host: &str, step: &str| {
+            run(&mut self.command(host, &format!("dns rotate-ca {step} --root {host}")))
+        };
+        let connects = |file: &str| {
+            let target = format!(
+                "host=main.cluster.db.example.com hostaddr=10.0.0.3 user=postgres password={PASSWORD}"
+            );
+            let mut psql = self.network.command("host1", pg_bin().join("psql"));
+            psql.args([
+                "-Xc",
+                "select",
+                &format!("{target} sslmode=verify-full sslrootcert={file}"),
+            ]);
+            run(psql.current_dir(self.dir)).map(drop)
+        };
+        let doctor = || {
+            let output =
+                self.command("host1", "doctor --config host1/etc/sixfold/agent.toml").output()?;
+            anyhow::Ok(String::from_utf8(output.stdout)?)
+        };
+        let started = self.sql(5432, "select pg_postmaster_start_time()")?;
+        fetch("old.crt")?;
+        ensure!(doctor()?.contains("can sign for any IP address"));
+        ensure!(step("host1", "switch").is_err());
+        step("host1", "prepare")?;
+        fetch("both.crt")?;
+        ensure!(step("host2", "finish").is_err() && doctor()?.contains("rotate-ca switch"));
+        connects("old.crt").and(connects("both.crt"))?;
+        step("host2", "switch")?;
+        connects("both.crt")?;
+        ensure!(connects("old.crt").is_err(), "the old CA still signs");
+        step("host3", "finish")?;
+        fetch("new.crt")?;
+        connects("new.crt")?;
+        let said = doctor()?;
+        ensure!(!said.contains("CA for clients"), "{said}");
+        ensure!(self.sql(5432, "select pg_postmaster_start_time()")? == started);
         Ok(())
     }
 

@@ -1,5 +1,6 @@
 //! Checks of the control plane and of the hosts: services, clocks, certificates and versions.
 
+mod client_ca;
 mod servers;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -175,6 +176,7 @@ pub(crate) fn certificates(facts: &Facts, findings: &mut Findings) {
             check_expiry(facts, findings, host, of_kind);
         }
     }
+    client_ca::check(facts, findings);
     let all = facts.checkups().flat_map(|(_, checkup)| &checkup.certificates);
     match all.map(|expiry| expiry.not_after.saturating_sub(facts.now)).min() {
         Some(left) => findings.otherwise(format!("the first expires in {} days", left / DAY)),
