@@ -28,8 +28,14 @@ pub fn is_root() -> bool {
     rustix::process::geteuid().is_root()
 }
 
+/// The variable with which an agent asks a daemon for [`User::become_without_keys`].
+#[doc(hidden)]
+pub const OWN_GROUP_ONLY: &str = "SIXFOLD_OWN_GROUP_ONLY";
+
 /// The group that may read the host's TLS keys. Debian puts `postgres` in it.
-fn key_group() -> Option<u32> {
+#[doc(hidden)]
+#[must_use]
+pub fn key_group() -> Option<u32> {
     let groups = fs::read_to_string("/etc/group").ok()?;
     groups.lines().find_map(|line| line.strip_prefix("ssl-cert:")?.split(':').nth(1)?.parse().ok())
 }
@@ -93,11 +99,21 @@ impl User {
         })
     }
 
-    /// Becomes the user, for good.
+    /// Becomes the user, for good. One without an account is in the group `ssl-cert`.
     pub fn become_for_good(&self) -> anyhow::Result<()> {
+        self.become_with(key_group())
+    }
+
+    /// The same, but one without an account is only in its own group.
+    #[doc(hidden)]
+    pub fn become_without_keys(&self) -> anyhow::Result<()> {
+        self.become_with(None)
+    }
+
+    fn become_with(&self, key_group: Option<u32>) -> anyhow::Result<()> {
         let name = CString::new(self.name.as_str()).context("invalid user name")?;
         let has_account = self.name != self.uid.to_string();
-        let group = if has_account { self.gid } else { key_group().unwrap_or(self.gid) };
+        let group = if has_account { self.gid } else { key_group.unwrap_or(self.gid) };
         // SAFETY: plain system calls; `name` outlives the call. The C library applies the
         // change to all threads.
         unsafe {

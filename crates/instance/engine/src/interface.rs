@@ -119,6 +119,12 @@ pub trait Engine: Sync {
     /// Adds the options that make the server use that certificate, if it does not find it by itself.
     fn use_certificate(&self, _instance: &Instance, _place: &Place, _command: &mut Command) {}
 
+    /// The TLS files that a server's own settings name, over its parameters; `None` if its directory does not tell.
+    #[doc(hidden)]
+    fn altered_files(&self, _instance_dir: &Path) -> Option<Vec<PathBuf>> {
+        Some(Vec::new())
+    }
+
     /// Has the running server read its certificate again.
     fn reload_certificate(&self, place: &Place) -> Result<()>;
 

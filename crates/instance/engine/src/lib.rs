@@ -1,6 +1,6 @@
 //! The interface to a database engine, for everything above the page. The README has the rules.
 //!
-//! Reading order: [`Engine`], then what its methods take and return: `launch` (starting a daemon), `place` (an
+//! Reading order: [`Engine`], then what its methods take and return: `launch` and `parameters_file` (starting a daemon), `place` (an
 //! agent's instance), `settings` and `checks` (drills and comparisons). [`migration`] moves data in and out, and
 //! [`library`] finds preload libraries.
 
@@ -9,6 +9,7 @@ mod interface;
 mod launch;
 pub mod library;
 pub mod migration;
+mod parameters_file;
 mod place;
 mod settings;
 
@@ -17,5 +18,7 @@ pub use checks::{
 };
 pub use interface::{Engine, ParameterCheck, ReplicationSlots};
 pub use launch::{Launch, LaunchOptions};
+#[doc(hidden)]
+pub use parameters_file::hide_parameters;
 pub use place::{CERTIFICATE_FILE, KEY_FILE, Place};
 pub use settings::{DefaultParameter, Setting, SettingState, Settings, SettingsOf};

@@ -10,7 +10,8 @@ use registry::Parameters;
 fn help(series: &str, options: &[String]) -> anyhow::Result<Output> {
     let server = mysql::programs::of_series(series)?.server;
     let mut command = Command::new(&server);
-    command.args(["--no-defaults", "--datadir=/nonexistent", "--skip-grant-tables"]).args(options);
+    mysql::pass_options(&mut command, options).context("cannot create an option file")?;
+    command.args(["--datadir=/nonexistent", "--skip-grant-tables"]);
     command.args(server.ancestors().nth(2).map(|base| format!("--basedir={}", base.display())));
     command.args(["--verbose", "--help"]).stdin(Stdio::null());
     command.output().with_context(|| format!("cannot run {}", server.display()))

@@ -33,6 +33,8 @@ pub use catalog::{imported, marked, upgraded};
 pub use create::{FirstAccount, random_password};
 pub use host::Options;
 pub use run::run;
+#[doc(hidden)]
+pub use server::pass_options;
 pub use server::{connect, define_account};
 
 /// How the control plane records a volume of the oldest series; see [`programs::Programs::engine`].

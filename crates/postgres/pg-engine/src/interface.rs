@@ -177,6 +177,11 @@ impl Engine for Postgresql {
         instance_dir.join("pgdata")
     }
 
+    fn altered_files(&self, instance_dir: &Path) -> Option<Vec<PathBuf>> {
+        let all = compute::server::key_copies::altered(instance_dir)?;
+        Some(all.into_iter().map(|(_, file)| file).collect())
+    }
+
     fn reload_certificate(&self, place: &Place) -> Result<()> {
         managed::reload_certificate(place)
     }

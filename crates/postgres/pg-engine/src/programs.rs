@@ -1,10 +1,12 @@
 //! Where the stock server's programs are, and which parameters they accept.
 
+use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use anyhow::{Context as _, bail};
 use compute::activation::{find_library, library_directory};
+use compute::server::conf::{format_line, parse_line, unquoted};
 use compute::server::minors;
 use compute::server::programs::{self, Release};
 use pgwal::Version;
@@ -51,27 +53,31 @@ pub(crate) fn releases() -> Vec<(String, String)> {
 }
 
 /// Has PostgreSQL parse the settings. With `-C` it prints one and exits, before it loads a library or opens a file
-/// other than its configuration.
+/// other than its configuration. They are in a file, since every user of the host can read a command line.
 pub(crate) fn check_settings(programs: &Path, all: &Parameters) -> anyhow::Result<()> {
-    let mut command = Command::new(programs.join("postgres"));
-    command.args(["-C", "port", "-D", "/proc/self", "--config-file=/dev/null"]).env_clear();
+    let mut file = tempfile::NamedTempFile::with_prefix("sixfold-settings-")?;
     for (name, value) in all {
-        // Only a command line takes that spelling, and `config-file` would print any file in its error.
-        anyhow::ensure!(
-            !name.contains('-'),
-            "`{name:.80}` is not the name of a parameter; use underscores"
-        );
-        // Quotes as in a configuration file are accepted.
-        let value =
-            value.strip_prefix('\'').and_then(|rest| rest.strip_suffix('\'')).unwrap_or(value);
-        command.arg("-c").arg(format!("{name}={value}"));
+        let line = format_line(name, unquoted(value));
+        // An `include` would print any file in its error.
+        let is_name = parse_line(&line).is_some_and(|(read, _)| {
+            read.eq_ignore_ascii_case(name.trim())
+                && !["include", "include_dir", "include_if_exists"].contains(&&*read)
+        });
+        anyhow::ensure!(is_name, "`{name:.80}` is not the name of a parameter; use underscores");
+        file.write_all(line.as_bytes()).context("cannot write a temporary file")?;
     }
+    let (mut command, path) =
+        (Command::new(programs.join("postgres")), file.path().display().to_string());
+    command.args(["-C", "port", "-D", "/proc/self", &format!("--config-file={path}")]).env_clear();
     let output = command.stdin(Stdio::null()).output().context("cannot run postgres")?;
     if !output.status.success() {
-        let said = String::from_utf8_lossy(&output.stderr);
-        let lines: Vec<&str> =
-            said.lines().map(|line| line.split_once(":  ").map_or(line, |of| of.1)).collect();
-        bail!("{}", lines.join(". "));
+        // Without an environment, its messages are not translated.
+        let (said, place) =
+            (String::from_utf8_lossy(&output.stderr), format!(" in file \"{path}\""));
+        let lines = said.lines().map(|line| line.split_once(":  ").map_or(line, |of| of.1));
+        let lines = lines.map(|line| line.split(&place).next().unwrap_or(line));
+        let reasons = Vec::from_iter(lines.filter(|line| !line.contains(&path)));
+        bail!("{}", if reasons.is_empty() { said.trim().to_owned() } else { reasons.join(". ") });
     }
     Ok(())
 }
@@ -117,6 +123,28 @@ mod tests {
         assert!(warning.contains("15.6") && warning.contains("15.7"), "{warning}");
         assert_eq!(too_old(Release { version: Version::V15, minor: 7 }), None);
         assert_eq!(too_old(Release { version: Version::V18, minor: 0 }), None);
+    }
+
+    #[test]
+    fn a_refused_setting_is_named_without_the_file_that_it_was_checked_in() -> anyhow::Result<()> {
+        let programs = choose(None, from_environment().as_deref())?;
+        let check = |name: &str, value: &str| {
+            check_settings(&programs, &[(name.into(), value.into())].into())
+        };
+        for (name, value) in [("app.key", "it's \\ #"), ("Work_Mem", "'9MB'")] {
+            check(name, value)?;
+        }
+        for (name, value) in [
+            ("work_mme", "1"),
+            ("work_mem", "x"),
+            ("INCLUDE", "/dev/null"),
+            ("a=1\nb", "1"),
+            ("work-mem", "64"),
+        ] {
+            let refusal = check(name, value).expect_err(name).to_string();
+            assert!(refusal.contains(name) && !refusal.contains("sixfold-settings"), "{refusal}");
+        }
+        Ok(())
     }
 
     #[test]

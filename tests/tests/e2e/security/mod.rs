@@ -5,6 +5,7 @@ mod etcd;
 mod installed;
 mod rolling;
 pub mod tables;
+mod tenants;
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};

@@ -84,11 +84,11 @@ pub(super) fn rehearse(
             format!("--set={name}={}", Size::SMALLEST.resolve(&value, 0).unwrap_or(value))
         })
         .collect();
-    let configure = |command: &mut Command| {
-        command.args(&parameters);
-        Ok(())
-    };
     let (options, begun) = (scratch_options(context)?, Instant::now());
+    // Beside the instance's directory, whose user could change it before root has read it.
+    let file = options.directory(volume)?.with_added_extension("toml");
+    let configure =
+        |command: &mut Command| engine::hide_parameters(command.args(&parameters), &file);
     let copy = clone(
         context,
         volume,
@@ -99,6 +99,7 @@ pub(super) fn rehearse(
     .volume;
     let started =
         Scratch::start(&context.control, &copy, engines::of(to), (&options, &configure), progress);
+    std::fs::remove_file(&file).ok(); // the next rehearsal replaces it
     let seconds = started.map(|_| begun.elapsed().as_secs_f64());
     context.discard_or_warn(copy.id);
     progress.say(&format!("the steps during which writes will pause took {:.1} s", seconds?));

@@ -16,7 +16,9 @@ use engine::{CERTIFICATE_FILE as CERTIFICATE, KEY_FILE as KEY, Place};
 use rcgen::KeyPair;
 use rustix::fs::{AtFlags, Mode, OFlags};
 use system::privileges::{User, is_root};
+use system::processes::{INSTANCE_PROGRAMS, working_in};
 
+use super::children::is_service;
 use super::sql;
 use crate::host::server_ca::{ServerCa, Verdict, new_key, now};
 
@@ -33,12 +35,15 @@ pub(super) struct Folder {
 
 impl Folder {
     fn open(path: PathBuf, place: &Place) -> anyhow::Result<Option<Folder>> {
+        Folder::open_as(path, is_root().then(|| User::find(&place.user)).transpose()?)
+    }
+
+    fn open_as(path: PathBuf, owner: Option<User>) -> anyhow::Result<Option<Folder>> {
         let flags = OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
         let handle = match rustix::fs::open(&path, flags, Mode::empty()) {
             Err(rustix::io::Errno::NOENT) => return Ok(None),
             opened => opened.with_context(|| format!("cannot open {}", path.display()))?.into(),
         };
-        let owner = is_root().then(|| User::find(&place.user)).transpose()?;
         Ok(Some(Folder { path, handle, owner }))
     }
 
@@ -136,8 +141,12 @@ pub(super) fn copy(source: &Path, folder: &Folder, place: &Place) -> anyhow::Res
 
 /// A new certificate needs no reload, but a server may have outlived its daemon.
 fn request_reload(folder: &Folder, place: &Place) -> anyhow::Result<()> {
-    let top = Folder::open(place.dir.clone(), place)?.filter(|_| folder.has(CERTIFICATE));
-    top.map_or(Ok(()), |top| top.write(RELOAD_DUE, ""))
+    if folder.has(CERTIFICATE) { mark_reload(place) } else { Ok(()) }
+}
+
+/// Has the next [`reload`] take effect.
+pub(super) fn mark_reload(place: &Place) -> anyhow::Result<()> {
+    Folder::open(place.dir.clone(), place)?.map_or(Ok(()), |top| top.write(RELOAD_DUE, ""))
 }
 
 /// Gives an instance that is about to start a certificate, so that its first client can verify it.
@@ -175,4 +184,20 @@ pub(crate) fn reload(instance: &Instance, place: Place) -> anyhow::Result<()> {
     }
     sql::reload_certificate(instance, place).context("cannot load the new certificate")?;
     fs::remove_file(&marker).with_context(|| format!("cannot remove {}", marker.display()))
+}
+
+/// The running instances of the agent in this directory that have yet to load a certificate from the CA that signs.
+pub(crate) fn outdated(ca: &ServerCa, agent: &Path) -> anyhow::Result<Vec<String>> {
+    let mut names = Vec::new();
+    for agent::Started { instance, .. } in agent::Files::new(agent).all_started() {
+        let dir = agent.join("instances").join(&instance.record.process);
+        // The certificate first: the mark is written before it, and removed once it is loaded.
+        let folder = Folder::open_as(directory(&instance, &dir), None)?;
+        let is_due = folder.map_or(Ok(None), |folder| folder.renewal(ca, &instance))?.is_some()
+            || dir.join(RELOAD_DUE).symlink_metadata().is_ok();
+        if is_due && working_in(&dir, INSTANCE_PROGRAMS).into_iter().any(is_service) {
+            names.push(instance.record.name);
+        }
+    }
+    Ok(names)
 }

@@ -1,4 +1,4 @@
-//! The agent's background work for a domain. It looks for one anew each time, so one that is added later needs no restart.
+//! The agent's background work for certificates and a domain. It looks for a domain anew each time, so one that is added later needs no restart.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -15,17 +15,25 @@ use crate::host::domain::publish;
 const CHECK_EVERY: Duration = Duration::from_secs(1);
 const PUBLISH_EVERY: Duration = Duration::from_secs(10);
 
-/// Starts the threads. They are two, so that certificates are renewed while the control plane is silent.
+/// Starts the threads. They are two, so that certificates are renewed while the control plane is silent. Only a host with
+/// a `tls` directory can get a domain.
 pub(crate) fn start(
     host: Arc<Host>,
     files: agent::Files,
     control: Client,
-    tls: PathBuf,
+    tls: Option<PathBuf>,
 ) -> anyhow::Result<()> {
+    for agent::Started { instance, .. } in files.all_started() {
+        if let Err(error) = host.reclaim_identity(&instance) {
+            let (instance, error) = (instance.record.process, format!("{error:#}"));
+            tracing::warn!(instance, error, "cannot check who owns its identity; reboot it");
+        }
+    }
     let thread = |name: &str| std::thread::Builder::new().name(name.to_owned());
+    let publish = |tls: PathBuf| thread("domain").spawn(move || keep_published(&control, &tls));
     thread("certificates")
         .spawn(move || renew_certificates(&host, &files))
-        .and_then(|_| thread("domain").spawn(move || keep_published(&control, &tls)))
+        .and_then(|_| tls.map(publish).transpose())
         .map(drop)
         .context("cannot start a thread")
 }
@@ -35,19 +43,18 @@ fn renew_certificates(host: &Host, files: &agent::Files) {
     loop {
         let before = std::mem::take(&mut errors);
         // The other thread reports a CA that cannot be read.
-        if let Ok(Some(ca)) = host.server_ca() {
-            for agent::Started { instance, .. } in files.all_started() {
-                let Err(error) = host.renew_certificate(&ca, &instance) else { continue };
-                let (instance, error) = (instance.record.process, format!("{error:#}"));
-                if before.get(&instance) != Some(&error) {
-                    tracing::warn!(
-                        instance,
-                        error,
-                        "cannot renew the certificate for clients; retrying"
-                    );
-                }
-                errors.insert(instance, error);
+        let ca = host.server_ca().ok().flatten();
+        for agent::Started { instance, .. } in files.all_started() {
+            let Err(error) = host.renew_certificate(ca.as_ref(), &instance) else { continue };
+            let (instance, error) = (instance.record.process, format!("{error:#}"));
+            if before.get(&instance) != Some(&error) {
+                tracing::warn!(
+                    instance,
+                    error,
+                    "cannot renew the certificate for clients; retrying"
+                );
             }
+            errors.insert(instance, error);
         }
         sleep(CHECK_EVERY);
     }

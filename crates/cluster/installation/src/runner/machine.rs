@@ -3,6 +3,7 @@
 //! ```text
 //! DIR/instances/NAME        an instance's cache          DIR/log/NAME.log   its daemon's log
 //! DIR/instances/NAME.conf   parameters set since its start      DIR/endpoints   the router's working directory
+//! DIR/instances/NAME.toml   those of its start           DIR/instances/NAME.keys   copies of its TLS keys
 //! ```
 //!
 //! In a development cluster, `instances` and `log` are the cluster's.
@@ -10,6 +11,7 @@
 use std::fs;
 use std::io::ErrorKind;
 use std::net::{IpAddr, SocketAddr};
+use std::os::unix::fs::MetadataExt as _;
 use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -19,22 +21,24 @@ use admin::engines;
 use agent::{Instance, Machine};
 use anyhow::{Context as _, ensure};
 use compute::server::directories::remove_instance;
+use compute::server::key_copies;
 use engine::Place;
 use registry::annotations::USER_ID;
 use registry::sizes::{Resources, Size};
 use registry::{EngineVersion, ExternalCluster, HostSpec};
 use system::logs::log_tail;
 use system::private;
-use system::privileges::{User, is_root};
+use system::privileges::{OWN_GROUP_ONLY, User, is_root, key_group};
 use system::processes::Process;
 
 use super::children::{self, Children, ROUTER_NAME};
 use super::clients::Clients;
+use super::key_copies::KeyCopies;
 use super::limits::Limits;
 use super::options::{AgentOptions, DevelopmentCluster};
 use super::resources::Inventory;
 use super::{certificates, sql, users};
-use crate::host::identity::{ensure_identity_at, instance_identity};
+use crate::host::identity::{ensure_identity_at, instance_identity, reclaim_identity};
 use crate::host::paths::stopped_file;
 use crate::host::server_ca::ServerCa;
 
@@ -55,7 +59,7 @@ pub(crate) struct Host {
     inventory: Inventory,
     children: Children,
     clients: Clients,
-    /// Held while an instance's certificate is written.
+    /// Held while an instance's certificate, or a copy of a key, is written.
     issuing: Mutex<()>,
 }
 
@@ -134,13 +138,21 @@ impl Host {
         self.server_ca()?.map_or(Ok(()), |ca| certificates::prepare(&ca, instance, place))
     }
 
-    /// Keeps a running instance's certificate for clients valid.
-    pub fn renew_certificate(&self, ca: &ServerCa, instance: &Instance) -> anyhow::Result<()> {
-        if instance.record.listener.external || self.daemon(instance).is_none() {
+    /// Keeps a running instance's certificate for clients valid, and its copies of keys current.
+    pub fn renew_certificate(
+        &self,
+        ca: Option<&ServerCa>,
+        instance: &Instance,
+    ) -> anyhow::Result<()> {
+        let has_files = ca.is_some() || key_copies::directory(&self.dir(instance)).exists();
+        if !has_files || instance.record.listener.external || self.daemon(instance).is_none() {
             return Ok(());
         }
         let (place, issuing) = (self.place(instance), self.issuing());
-        certificates::renew(ca, instance, &place)?;
+        if let Some(copies) = self.key_copies(&place)? {
+            copies.refresh(&|| certificates::mark_reload(&place))?;
+        }
+        ca.map_or(Ok(()), |ca| certificates::renew(ca, instance, &place))?;
         drop(issuing);
         certificates::reload(instance, place)
     }
@@ -157,6 +169,67 @@ impl Host {
             certificates::copy(source, &folder, &place)?;
         }
         certificates::reload(instance, place)
+    }
+
+    /// See [`reclaim_identity`].
+    pub fn reclaim_identity(&self, instance: &Instance) -> anyhow::Result<()> {
+        let is_ours = is_root() && self.development.is_none();
+        let Some(ca) = self.options.ca.as_ref().filter(|_| is_ours) else { return Ok(()) };
+        let identity = instance_identity(&instance.cluster, &instance.record.process);
+        // A change of `shared-user` reaches a running instance only at its next start.
+        let running = self
+            .daemon(instance)
+            .and_then(|daemon| fs::metadata(format!("/proc/{}", daemon.pid)).ok());
+        let user = match running.filter(|daemon| daemon.uid() != 0) {
+            Some(daemon) => {
+                User { name: daemon.uid().to_string(), uid: daemon.uid(), gid: daemon.gid() }
+            }
+            None => User::find(&self.place(instance).user)?,
+        };
+        reclaim_identity(ca, &identity, &user)
+    }
+
+    fn has_own_user(&self, place: &Place) -> bool {
+        is_root() && place.user != self.options.user
+    }
+
+    fn key_copies(&self, place: &Place) -> anyhow::Result<Option<KeyCopies>> {
+        let Some(group) = self.has_own_user(place).then(key_group).flatten() else {
+            return Ok(None);
+        };
+        Ok(Some(KeyCopies { instance: place.dir.clone(), user: User::find(&place.user)?, group }))
+    }
+
+    /// The instance with parameters whose files its user can read.
+    fn with_key_copies(&self, instance: &Instance, place: &Place) -> anyhow::Result<Instance> {
+        let _issuing = self.issuing();
+        self.key_copies(place)?
+            .map_or_else(|| Ok(instance.clone()), |copies| copies.substitute(instance))
+    }
+
+    /// Adds the parameters and the engine's options, and keeps the parameters from other users.
+    fn add_parameters(
+        &self,
+        instance: &Instance,
+        place: &Place,
+        command: &mut Command,
+    ) -> anyhow::Result<()> {
+        let (engine, file) = (engines::of(&instance.engine), place.dir.with_extension("toml"));
+        if let Some(copies) = self.key_copies(place)? {
+            let _issuing = self.issuing();
+            // Earlier releases wrote no such file.
+            copies.prepare(instance, engine.altered_files(&place.dir), !file.exists())?;
+        }
+        if self.has_own_user(place) {
+            command.env(OWN_GROUP_ONLY, "true");
+        }
+        let instance = &self.with_key_copies(instance, place)?;
+        engine.use_certificate(instance, place, command);
+        command
+            .args(instance.parameters.iter().map(|(name, value)| format!("--set={name}={value}")));
+        remove(&place.parameters)?;
+        engine.command_line(instance, place, command)?;
+        engine::hide_parameters(command, &file)
     }
 
     fn log(&self, name: &str) -> PathBuf {
@@ -179,7 +252,7 @@ impl Host {
     /// [`Host::place`], with authentication rules that its user can read.
     fn place_for_start(&self, instance: &Instance) -> anyhow::Result<Place> {
         let mut place = self.place(instance);
-        if is_root() && place.user != self.options.user {
+        if self.has_own_user(&place) {
             let (copies, user) = (place.dir.with_extension("rules"), User::find(&place.user)?);
             remove(&copies)?;
             place.hba =
@@ -333,12 +406,7 @@ impl Machine for Host {
             let (instance, error) = (&record.process, format!("{error:#}"));
             tracing::warn!(instance, error, "cannot issue the certificate for clients");
         }
-        let engine = engines::of(&instance.engine);
-        engine.use_certificate(instance, &place, &mut command);
-        command
-            .args(instance.parameters.iter().map(|(name, value)| format!("--set={name}={value}")));
-        remove(&place.parameters)?;
-        engine.command_line(instance, &place, &mut command)?;
+        self.add_parameters(instance, &place, &mut command)?;
         if let Some(size) = size {
             command = self.limits.wrap(command, &cgroup_name(instance), size)?;
         }
@@ -357,6 +425,8 @@ impl Machine for Host {
         let own = [
             place.dir.clone(),
             place.dir.with_extension("rules"),
+            key_copies::directory(&place.dir),
+            place.dir.with_extension("toml"),
             place.parameters,
             self.log(name),
         ];
@@ -367,9 +437,9 @@ impl Machine for Host {
     }
 
     fn forget_identity(&self, instance: &Instance) -> anyhow::Result<()> {
-        let identity =
-            instance_identity(&instance.cluster, &instance.record.process).replace('/', "-");
-        self.options.ca.iter().try_for_each(|ca| remove(&ca.join(&identity)))
+        let Some(ca) = &self.options.ca else { return Ok(()) };
+        let identity = instance_identity(&instance.cluster, &instance.record.process).parse()?;
+        Ok(tls::Authority::open(ca)?.remove_directory(&identity)?)
     }
 
     fn last_error(&self, instance: &Instance) -> String {
@@ -384,7 +454,10 @@ impl Machine for Host {
         match self.owner(instance) {
             // Its command line names no file of parameters.
             Some(_) => Ok(changed.is_empty()),
-            None => sql::reload(instance, self.place(instance), changed),
+            None => {
+                let place = self.place(instance);
+                sql::reload(&self.with_key_copies(instance, &place)?, place, changed)
+            }
         }
     }
 

@@ -1,13 +1,14 @@
 //! Runs the instances and endpoints that the control plane assigns to this host.
 //!
 //! The `agent` crate decides. `machine` carries it out, with `children` (processes) and `clients` (connections). `domain`
-//! and `certificates` keep the certificates that clients verify. `users`, `limits` and `resources` keep clusters apart.
+//! and `certificates` keep the certificates that clients verify. `users`, `key_copies`, `limits` and `resources` keep clusters apart.
 //! On Kubernetes, `pod` runs one instance with the same parts.
 
-mod certificates;
+pub(crate) mod certificates;
 pub(crate) mod children;
 mod clients;
 mod domain;
+mod key_copies;
 mod limits;
 mod machine;
 mod options;

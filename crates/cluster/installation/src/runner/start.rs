@@ -35,9 +35,7 @@ pub fn start_agent(
     let (control, files) = (Client::new(&options.control), agent::Files::new(&options.dir));
     let ca = options.ca.clone().filter(|_| development.is_none());
     let host = Arc::new(Host::new(options, development)?);
-    if let Some(ca) = ca {
-        domain::start(Arc::clone(&host), files.clone(), control.clone(), ca)?;
-    }
+    domain::start(Arc::clone(&host), files.clone(), control.clone(), ca)?;
     agent::start(control, host, files)?;
     Ok(lock)
 }

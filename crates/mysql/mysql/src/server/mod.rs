@@ -1,6 +1,7 @@
 //! The MariaDB process: its descriptors and its page misses. It dies with the daemon. `spawn` has its command line, and
 //! `session` the daemon's sessions in it.
 
+mod option_file;
 mod session;
 mod spawn;
 
@@ -18,6 +19,7 @@ use anyhow::{Context as _, bail, ensure};
 use innodb::log::PageId;
 use innodb::page::PAGE_BYTES;
 use mysql_seam::{Board, PageRequest, Setup, SharedBoard};
+pub use option_file::pass_options;
 use rustix::fs::{MemfdFlags, memfd_create};
 use rustix::process::{Pid, Signal, kill_process};
 use session::{ADMIN_SOCKET, LOGIN, numbered};

@@ -74,10 +74,11 @@ pub fn spawn(
         Role::Replica(_) | Role::Writer => &[],
     };
     let mut command = Command::new(&host.programs.server);
+    let mut options = vec!["--tmpdir=../tmp".to_owned()];
+    options.extend(certificate(host)?);
+    options.extend(host.settings.arguments(host.programs.series(), role.number().is_some()));
+    super::option_file::pass_options(&mut command, &options)?;
     command
-        .args(["--no-defaults", "--tmpdir=../tmp"])
-        .args(certificate(host)?)
-        .args(host.settings.arguments(host.programs.series(), role.number().is_some()))
         .args(held)
         .arg(format!("--basedir={}", host.programs.base.display()))
         .arg(format!("--datadir={}", data.display()))

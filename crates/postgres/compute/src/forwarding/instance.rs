@@ -18,6 +18,7 @@ use tls::{Channel, Expect};
 use super::position::WriterPosition;
 use super::target::Target;
 use crate::daemon::host::Host;
+use crate::server::key_copies;
 use crate::server::settings::value_of;
 use crate::server::worker::Worker;
 
@@ -103,7 +104,8 @@ impl Cluster for Instance {
         let (configured, altered) = (read("postgresql.conf"), read("postgresql.auto.conf"));
         let file = |setting, default| {
             let quoted = value_of(&[&configured, &altered], setting).unwrap_or(default);
-            self.pgdata.join(quoted.replace("''", "'").replace(r"\\", r"\"))
+            let named = self.pgdata.join(quoted.replace("''", "'").replace(r"\\", r"\"));
+            self.pgdata.parent().and_then(|dir| key_copies::find(dir, &named)).unwrap_or(named)
         };
         (file("ssl_cert_file", "server.crt"), file("ssl_key_file", "server.key"))
     }

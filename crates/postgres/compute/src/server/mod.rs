@@ -9,6 +9,8 @@ pub mod effective;
 pub mod files;
 mod imports;
 #[doc(hidden)]
+pub mod key_copies;
+#[doc(hidden)]
 pub mod minors;
 pub mod operator_files;
 pub mod parameters;

@@ -21,7 +21,7 @@ use rustix::process::{Pid, PidfdFlags, Signal, kill_process, pidfd_open, pidfd_s
 
 use seam::SharedBoard;
 
-use super::{imports, preload};
+use super::{imports, key_copies, preload};
 use crate::server::files::make_directory;
 use crate::server::reset;
 use crate::server::settings::{owned, owned_in};
@@ -201,6 +201,8 @@ impl Server {
         let quoted = format!("\"{}\"", sockets.to_string_lossy().replace('"', "\"\""));
         set("unix_socket_directories", &quoted);
         owned(role).for_each(|(name, value)| set(name, value));
+        key_copies::replacements(&config.instance)
+            .for_each(|(name, copy)| set(name, &copy.to_string_lossy()));
         version_of(config)
             .into_iter()
             .flat_map(owned_in)

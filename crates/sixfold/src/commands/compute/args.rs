@@ -91,6 +91,9 @@ pub(crate) struct ComputeArgs {
     /// Operating system user to run as when started as root.
     #[arg(long, default_value = "postgres")]
     pub user: String,
+    /// For agents: keep a user without an account out of the group ssl-cert.
+    #[arg(long, hide = true, env = system::privileges::OWN_GROUP_ONLY)]
+    pub own_group_only: bool,
     #[command(flatten)]
     pub security: ServiceTls,
     #[command(flatten)]

@@ -22,7 +22,12 @@ const ALIASES: &str = "/var/tmp";
 
 /// Prepares the directory, drops root privileges and changes into it. Returns the paths by which the daemon and
 /// PostgreSQL know the directory and the preload library.
-pub(super) fn enter(dir: &Path, shim: &Path, user: &str) -> anyhow::Result<(PathBuf, PathBuf)> {
+pub(super) fn enter(
+    dir: &Path,
+    shim: &Path,
+    user: &str,
+    own_group_only: bool,
+) -> anyhow::Result<(PathBuf, PathBuf)> {
     let dir = std::path::absolute(dir).context("cannot find the current directory")?;
     let length = dir.as_os_str().len();
     ensure!(
@@ -35,7 +40,7 @@ pub(super) fn enter(dir: &Path, shim: &Path, user: &str) -> anyhow::Result<(Path
     if is_root() {
         let user = User::find(user)?;
         hand_over(&user, &dir)?;
-        user.become_for_good()?;
+        if own_group_only { user.become_without_keys() } else { user.become_for_good() }?;
     }
     private::tighten(&dir, private::INSTANCE);
     // The processes of an instance are found by their working directory.

@@ -38,7 +38,7 @@ pub(crate) fn run(args: ComputeArgs) -> anyhow::Result<()> {
         security.tls.map(|dir| directory::keep_reachable(dir, &args.user)).transpose()?;
     security.install(&identity)?;
     insight::open_own_log();
-    let (dir, shim) = directory::enter(&args.dir, &launch.shim, &args.user)?;
+    let (dir, shim) = directory::enter(&args.dir, &launch.shim, &args.user, args.own_group_only)?;
     follow(&args.supervised, Duration::ZERO)?;
     let cache_size = args.tuning.cache_size.unwrap_or(CACHE_BYTES_DEFAULT);
     let config = compute::ComputeConfig {
