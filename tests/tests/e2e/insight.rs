@@ -61,7 +61,7 @@ fn check_literals(cluster: &Cluster, writer: &mut Client) -> Result<()> {
         ("", "/* was: /* slow */ don't use */ 'secret' as nested", "? as nested"),
         (OFF, r"'it\'s', 'secret' as escaped", "? as escaped"),
         ("", "E'a'\n'\\' secret \\'' as continued", "? ? as continued"),
-        ("", &cut, "?"),
+        ("", cut.as_str(), "?"),
         (OFF, r"'a\', secret, --'", ""),
     ];
     run(writer, "select pg_advisory_lock(1)")?;

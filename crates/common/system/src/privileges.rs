@@ -126,6 +126,23 @@ impl User {
         Ok(())
     }
 
+    /// Has root do something with the user's access to files and sockets. Other threads are not affected.
+    #[doc(hidden)]
+    pub fn with_file_access<T>(&self, work: impl FnOnce() -> T) -> anyhow::Result<T> {
+        // SAFETY: plain system calls, which return the previous id. An id of -1 changes nothing.
+        let set = |uid, gid| unsafe {
+            (libc::setfsuid(uid).cast_unsigned(), libc::setfsgid(gid).cast_unsigned())
+        };
+        let (uid, gid) = set(self.uid, self.gid);
+        let outcome = (set(u32::MAX, u32::MAX) == (self.uid, self.gid)).then(work);
+        set(uid, gid);
+        // SAFETY: a plain system call. A change of these ids has turned core dumps off.
+        unsafe { libc::prctl(libc::PR_SET_DUMPABLE, 1, 0, 0, 0) };
+        outcome.with_context(|| {
+            format!("cannot act as user {}; that needs CAP_SETUID and CAP_SETGID", self.name)
+        })
+    }
+
     fn failed(&self, what: &str) -> String {
         let error = std::io::Error::last_os_error();
         format!("cannot switch to user {} ({what}): {error}", self.name)

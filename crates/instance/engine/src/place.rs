@@ -2,6 +2,8 @@
 
 use std::path::PathBuf;
 
+use system::privileges::{User, is_root};
+
 /// The certificate for clients, in [`Engine::certificate_directory`](crate::Engine::certificate_directory).
 pub const CERTIFICATE_FILE: &str = "server.crt";
 /// Its key.
@@ -18,4 +20,16 @@ pub struct Place {
     pub hba: Option<PathBuf>,
     /// The user that its server runs as.
     pub user: String,
+}
+
+impl Place {
+    /// Connects to its server with only its user's access. That user can change the files that lead to the socket, and root
+    /// would follow them to another cluster's server.
+    ///
+    /// # Errors
+    /// Those of `connect`, and when root cannot act as the user.
+    #[doc(hidden)]
+    pub fn connect<T>(&self, connect: impl FnOnce() -> anyhow::Result<T>) -> anyhow::Result<T> {
+        if is_root() { User::find(&self.user)?.with_file_access(connect)? } else { connect() }
+    }
 }

@@ -43,7 +43,7 @@ pub(crate) fn use_certificate(instance: &Instance, place: &Place, command: &mut 
 
 /// `LOCAL` keeps the statement out of the binary log.
 pub(crate) fn reload_certificate(place: &Place) -> anyhow::Result<()> {
-    mysql::connect(&place.dir)?.query("FLUSH LOCAL SSL")?;
+    place.connect(|| Ok(mysql::connect(&place.dir)?))?.query("FLUSH LOCAL SSL")?;
     Ok(())
 }
 
@@ -52,7 +52,7 @@ pub(crate) fn set_up(
     master: &MasterUser,
     database: Option<&str>,
 ) -> anyhow::Result<()> {
-    let mut session = mysql::connect(&place.dir)?;
+    let mut session = place.connect(|| Ok(mysql::connect(&place.dir)?))?;
     let name = quote(&master.name);
     for host in ["localhost", "%"] {
         // A dump of accounts grants PROXY, as the administrator of a stock server may.

@@ -141,7 +141,7 @@ impl<'a> Lexer<'a> {
                 }
                 rest => {
                     // Some character sets have spaces there.
-                    self.is_unclear |= matches!(rest, [b'-', b'-', 0x80.., ..]);
+                    self.is_unclear |= matches!(rest, [b'-', b'-', 0x80..=0xFF, ..]);
                     self.is_unterminated |= rest.is_empty() && self.is_in_code_comment;
                     return;
                 }

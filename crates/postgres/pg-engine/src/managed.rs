@@ -51,7 +51,7 @@ pub(crate) fn write_parameters(place: &Place, text: &str) -> anyhow::Result<()> 
 }
 
 pub(crate) fn connect(place: &Place) -> anyhow::Result<Client> {
-    session::connect(&place.dir, "sixfold agent", SESSION)
+    place.connect(|| session::connect(&place.dir, "sixfold agent", SESSION))
 }
 
 /// Runs the statement that a query builds, if any; the server quotes the names and values.

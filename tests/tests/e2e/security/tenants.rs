@@ -216,6 +216,43 @@ impl Host {
     }
 }
 
+/// Root works in the directory of `shop-eu`, whose user can put links there. That cluster is rebooted.
+fn check_links_are_not_followed(host: &Host) -> Result<()> {
+    let shell = |script: &str| {
+        host.sql(SHOP_EU, &format!("copy (select where false) to program '{script}'"))
+    };
+    let key = host.path("shop.key");
+    let before = fs::read(&key)?;
+    shell(&format!(
+        "rm ../libsixfold_shim.so && ln -s {} ../libsixfold_shim.so.new",
+        key.display()
+    ))?;
+    host.manage("cluster reboot shop-eu db")?;
+    ensure!(
+        key.metadata()?.uid() == 0 && fs::read(&key)? == before,
+        "root has followed a link to the key"
+    );
+
+    // The agent finds a server's socket in this file.
+    let lock = fs::read_to_string(host.path("agent/instances/eu-db/pgdata/postmaster.pid"))?;
+    let [port, sockets] = [3, 4].map(|line| lock.lines().nth(line).unwrap_or_default());
+    shell(&format!(
+        "sed -e 4c{port} -e 5c{sockets} postmaster.pid > ../lock && cat ../lock > postmaster.pid"
+    ))?;
+    fs::write(host.path("other-password"), "other")?;
+    host.manage("cluster modify shop-eu --password-file other-password --no-wait")?;
+    eventually(|| {
+        let is_refused =
+            fs::read_to_string(host.path("agent.log"))?.contains("cannot set up the master user");
+        (is_refused || host.sql(SHOP, "select").is_err())
+            .then_some(())
+            .context("the agent has not tried")
+    })?;
+    host.sql(SHOP, "select")
+        .map(drop)
+        .context("the agent has set the password in the other cluster")
+}
+
 fn check_mariadb(host: &Host) -> Result<()> {
     let own = host.make_certificate("third")?;
     let options =
@@ -256,13 +293,13 @@ fn clusters_whose_names_join_alike_read_neither_keys_nor_parameters_of_each_othe
         ))?;
         host.presents("postgres", SHOP_EU, "own")?;
 
-        // A superuser cannot ask for a key.
+        // A superuser cannot ask for a key, which it would get at the next start.
         host.sql(SHOP_EU, "alter system set ssl = off")?;
         host.sql(
             SHOP_EU,
             &format!("alter system set ssl_key_file = '{}'", host.path("shop.key").display()),
         )?;
-        host.manage("cluster reboot shop-eu db")?;
+        check_links_are_not_followed(host)?;
         let copies = host.readable(SHOP_EU, "agent/instances/db.keys")?;
         ensure!(copies.ends_with("own.key") && copies.lines().count() == 1, "{copies}");
 

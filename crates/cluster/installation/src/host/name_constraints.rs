@@ -22,7 +22,7 @@ const NO_HOST: &[u8] = b"invalid";
 /// A value in DER, of less than 64 kB.
 fn encoded(tag: u8, content: &[u8]) -> Vec<u8> {
     let length = match u16::try_from(content.len()).unwrap_or(u16::MAX).to_be_bytes() {
-        [0, short @ ..0x80] => vec![short],
+        [0, short @ 0..=0x7F] => vec![short],
         [0, low] => vec![0x81, low],
         [high, low] => vec![0x82, high, low],
     };

@@ -133,7 +133,7 @@ impl KeyCopies {
         let known = self.sources()?;
         let mut wanted = BTreeSet::from_iter(altered.unwrap_or_else(|| known.clone()));
         wanted.retain(|source| had_group || known.contains(source));
-        wanted.extend(instance.parameters.values().map(|value| unquoted(value).into()));
+        wanted.extend(instance.parameters.values().map(|value| PathBuf::from(unquoted(value))));
         let mut kept = BTreeSet::new();
         for source in &wanted {
             kept.extend(self.copy(source, &|| Ok(()))?);

@@ -61,7 +61,7 @@ fn syntaxes(text: &[u8]) -> Vec<Syntax> {
     if text.contains(&b'[') {
         vary(&mut all, [true], |syntax, mssql| Syntax { mssql, ..syntax });
     }
-    if text.windows(2).any(|pair| matches!(pair, [0x80.., b'\\' | b'`' | b'[' | b']'])) {
+    if text.windows(2).any(|pair| matches!(pair, [0x80..=0xFF, b'\\' | b'`' | b'[' | b']'])) {
         let charsets = [Charset::Big5, Charset::Gbk, Charset::Sjis];
         vary(&mut all, charsets, |syntax, charset| Syntax { charset, ..syntax });
     }

@@ -40,8 +40,9 @@ pub fn altered(instance: &Path) -> Option<Vec<(&'static str, PathBuf)>> {
     let file = options.open(instance.join("pgdata/postgresql.auto.conf")).ok()?;
     file.take(SETTINGS_BYTES_MAX).read_to_end(&mut bytes).ok()?;
     let all: Vec<_> = String::from_utf8_lossy(&bytes).lines().filter_map(parse_line).collect();
-    let value =
-        |setting| Some((setting, PathBuf::from(&all.iter().rfind(|(name, _)| name == setting)?.1)));
+    let value = |setting: &'static str| {
+        Some((setting, PathBuf::from(&all.iter().rfind(|(name, _)| name == setting)?.1)))
+    };
     Some(SETTINGS.into_iter().filter_map(value).collect())
 }
 

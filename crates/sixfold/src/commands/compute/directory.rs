@@ -1,9 +1,9 @@
 //! An instance's directory: created, given to PostgreSQL's user, and named by a path that works everywhere.
 
 use std::fs::{self, DirBuilder};
-use std::io::ErrorKind;
+use std::io::{ErrorKind, Write as _};
 use std::os::fd::IntoRawFd as _;
-use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, symlink};
+use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, lchown, symlink};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, bail, ensure};
@@ -98,13 +98,21 @@ fn alias(dir: &Path, aliases: &Path) -> anyhow::Result<PathBuf> {
 /// must not keep the daemon from that server.
 fn take_shim(shim: &Path, dir: &Path) -> anyhow::Result<()> {
     let (copy, draft) = (dir.join(SHIM), dir.join("libsixfold_shim.so.new"));
-    if fs::read(&copy).ok().is_some_and(|old| fs::read(shim).is_ok_and(|new| old == new)) {
-        return Ok(());
-    }
-    fs::copy(shim, &draft)
-        .and_then(|_| fs::rename(&draft, &copy))
-        .with_context(|| format!("cannot copy {} to {}", shim.display(), copy.display()))?;
-    Ok(())
+    let take = || {
+        let (new, found) = (fs::read(shim)?, fs::symlink_metadata(&copy));
+        if found.is_ok_and(|old| old.is_file() && old.len() == new.len() as u64)
+            && fs::read(&copy).is_ok_and(|old| old == new)
+        {
+            return Ok(());
+        }
+        // The directory's user may have put a link there, which root must not follow.
+        fs::remove_file(&draft).ok();
+        let mut file = fs::File::create_new(&draft)?;
+        file.set_permissions(fs::metadata(shim)?.permissions())?;
+        file.write_all(&new)?;
+        fs::rename(&draft, &copy)
+    };
+    take().with_context(|| format!("cannot copy {} to {}", shim.display(), copy.display()))
 }
 
 /// Gives the directory to PostgreSQL's user.
@@ -117,7 +125,9 @@ fn hand_over(user: &User, dir: &Path) -> anyhow::Result<()> {
         );
     }
     user.own(dir)?;
-    user.own_one(&dir.join(SHIM))
+    let copy = dir.join(SHIM);
+    lchown(&copy, Some(user.uid), Some(user.gid))
+        .with_context(|| format!("cannot change the owner of {} to {}", copy.display(), user.name))
 }
 
 #[cfg(test)]
