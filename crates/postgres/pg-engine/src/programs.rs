@@ -76,7 +76,9 @@ pub(crate) fn check_settings(programs: &Path, all: &Parameters) -> anyhow::Resul
             (String::from_utf8_lossy(&output.stderr), format!(" in file \"{path}\""));
         let lines = said.lines().map(|line| line.split_once(":  ").map_or(line, |of| of.1));
         let lines = lines.map(|line| line.split(&place).next().unwrap_or(line));
-        let reasons = Vec::from_iter(lines.filter(|line| !line.contains(&path)));
+        let reasons = Vec::from_iter(
+            lines.filter(|line| !line.contains(&path) && !line.contains("/proc/self/")),
+        );
         bail!("{}", if reasons.is_empty() { said.trim().to_owned() } else { reasons.join(". ") });
     }
     Ok(())
@@ -142,7 +144,7 @@ mod tests {
             ("work-mem", "64"),
         ] {
             let refusal = check(name, value).expect_err(name).to_string();
-            assert!(refusal.contains(name) && !refusal.contains("sixfold-settings"), "{refusal}");
+            assert!(refusal.contains(name) && !refusal.contains(" file "), "{refusal}");
         }
         Ok(())
     }

@@ -402,3 +402,27 @@ fn on_kubernetes_the_advice_is_not_for_hosts() {
         &[services, disks, clocks, certificates, ("backup", Warning, "backup.url"), versions],
     );
 }
+
+#[test]
+fn the_ca_for_clients_is_reported_during_a_rotation_and_on_a_host_that_missed_one() {
+    let old = crate::host::server_ca::ServerCa::create("db.test".parse().expect("a domain"))
+        .expect("a CA");
+    let prepared = old.advanced().expect("prepared");
+    let new = prepared.advanced().and_then(|switched| switched.advanced()).expect("finished");
+    let with = |[first, second]: [_; 2]| {
+        move |facts: &mut Facts| {
+            for (host, ca) in facts.hosts.iter_mut().zip([first, second]) {
+                host.answers.as_mut().expect("it answers").checkup.client_ca = Some(ca);
+            }
+        }
+    };
+    expect(with([new.public(), new.public()]), &[]);
+    expect(
+        with([prepared.public(), prepared.public()]),
+        &[("certificates", Warning, "rotate-ca switch")],
+    );
+    expect(
+        with([new.public(), old.public()]),
+        &[("certificates", Warning, "rotate-ca finish` on host1")],
+    );
+}
