@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use anyhow::ensure;
 use engine::SettingsOf;
 pub use engine::{Setting, SettingState, Settings};
-use registry::{Client, InstanceRole, ProblemCode, VolumeInfo};
+use registry::{Client, ClusterStatus, InstanceRole, ProblemCode, VolumeInfo};
 
 use crate::engines;
 
@@ -23,7 +23,36 @@ pub fn show(control: &Client, volume: &VolumeInfo) -> anyhow::Result<Settings> {
     };
     let dir = local_writer(control, volume);
     let of = SettingsOf { volume, cluster: cluster.as_ref(), writer_dir: dir.as_deref() };
-    engines::of(&control.volume_with_engine(volume.id)?.engine).settings(&of)
+    let mut all = engines::of(&control.volume_with_engine(volume.id)?.engine).settings(&of)?;
+    cluster.iter().for_each(|status| add_instances_values(&mut all.settings, status));
+    Ok(all)
+}
+
+/// An engine lists the writer's parameters as the cluster's. This tells the instances' own apart, and adds what they hide.
+fn add_instances_values(settings: &mut Vec<Setting>, status: &ClusterStatus) {
+    const OWN: &str = "instance_parameter";
+    const CLUSTERS: &str = "cluster_parameter";
+    for (record, observed) in status.cluster.instances.iter().zip(&status.instances) {
+        for (name, value) in &record.parameters {
+            let name = name.to_ascii_lowercase();
+            if !observed.is_writer {
+                let mut own = Setting::new(&name, Some(value), OWN);
+                own.state = SettingState::LeftOut;
+                own.reason = Some("it is not the writer's; see `sixfold cluster show`");
+                settings.insert(settings.partition_point(|other| other.name <= name), own);
+            } else if let Some(at) =
+                settings.iter().position(|one| one.name == name && one.origin == CLUSTERS)
+            {
+                settings[at].origin = OWN;
+                let mut shared = status.cluster.parameters.iter();
+                if let Some((_, value)) = shared.find(|(of, _)| of.eq_ignore_ascii_case(&name)) {
+                    let mut hidden = Setting::new(&name, Some(value), CLUSTERS);
+                    hidden.state = SettingState::Overridden;
+                    settings.insert(at + 1, hidden);
+                }
+            }
+        }
+    }
 }
 
 /// A further line of a message that names the parameters that a new copy does not get from its source, or nothing.

@@ -43,7 +43,7 @@ pub enum SettingState {
     PendingRestart,
     /// A later source overrides it.
     Overridden,
-    /// No server gets it.
+    /// The writer does not get it.
     LeftOut,
 }
 
@@ -113,8 +113,7 @@ impl Settings {
         for name in &names {
             if self.settings.iter().all(|setting| setting.name != *name) {
                 self.notes.push(format!(
-                    "Nothing sets {name}: it has the server's default, or the name is misspelled. \
-                     An instance may have a value of its own; see `sixfold cluster show`."
+                    "Nothing sets {name}: it has the server's default, or the name is misspelled."
                 ));
             }
         }

@@ -64,6 +64,21 @@ fn serve(dev: &Cluster, words: &str) -> Result<SocketAddr> {
     Ok(cluster["instances"][0]["address"].as_str().context("an address")?.parse()?)
 }
 
+/// The values of single instances are not shown as the cluster's, nor their addresses as its endpoints.
+fn check_instances_values(dev: &Cluster) -> Result<()> {
+    sixfold(dev, "cluster add-instance shop reports --set app.only=here")?;
+    assert_eq!(shown(dev, "shop", "app.only")?, ["here instance_parameter left_out"]);
+    sixfold(dev, "cluster modify-instance shop shop-1 --set statement_timeout=88s")?;
+    let values = ["88s instance_parameter effective", "77s cluster_parameter overridden"];
+    assert_eq!(shown(dev, "shop", "statement_timeout")?[..2], values);
+    let (status, cluster) = (json(dev, "status --volume shop")?, json(dev, "cluster show shop")?);
+    for (at, name) in ["writer", "reader"].into_iter().enumerate() {
+        assert_eq!(status["endpoints"][name], cluster["endpoints"][at]["addresses"][0]);
+    }
+    sixfold(dev, "cluster modify-instance shop shop-1 --unset statement_timeout")?;
+    sixfold(dev, "cluster remove-instance shop reports").map(drop)
+}
+
 /// A stock server with WAL segments of 64 MB and the settings [`CONFIGURED`].
 fn source(dir: &Path) -> Result<Stock> {
     let mut initdb = unprivileged(&pg_bin().join("initdb"))?;
@@ -118,12 +133,13 @@ fn settings_follow_a_database_through_its_import_its_cluster_and_a_clone() -> Re
     let said = refusal(&dev, "cluster modify shop --set work_mem=8MB --set temp_buffers=10MB")?;
     assert!(said.contains("ALTER SYSTEM overrides it"), "{said}");
     assert_eq!(now(shop, "work_mem temp_buffers")?, "7MB | 9MB");
-    let obstacle = dev.data_dir().join("instances/shop-1.conf.new");
+    let obstacle = dev.data_dir().join("instances/.shop-1.conf.new");
     fs::create_dir(&obstacle)?;
     let said = refusal(&dev, "cluster modify shop --set temp_buffers=12MB")?;
     assert!(said.contains("could not be applied") && said.contains("unchanged"), "{said}");
     fs::remove_dir(&obstacle)?;
     assert_eq!(shown(&dev, "shop", "temp_buffers")?, ["9MB cluster_parameter effective"]);
+    check_instances_values(&dev)?;
     let output = dev.try_sixfold(&["cluster", "modify", "shop", "--unset", "app.region"])?;
     let said = String::from_utf8_lossy(&output.stderr);
     assert!(said.contains("app.region is not a parameter of cluster shop"), "{said}");

@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use registry::{Client, InstanceInfo, NodeInfo};
+use registry::{Client, InstanceInfo, NodeInfo, READER_ENDPOINT, WRITER_ENDPOINT};
 use system::processes::Process;
 use types::ClusterId;
 
@@ -83,7 +83,9 @@ pub fn of_supervised(own: &Supervised, volume: &str) -> Report {
         (local_instances(&own.members, &told, status.is_some()), own.endpoints.clone())
     } else {
         let instances: Vec<_> = told.into_iter().map(instance_line).collect();
-        let endpoints = direct_endpoints(&instances);
+        let control = own.control.as_ref().filter(|_| status.is_some());
+        let endpoints = control.and_then(|control| cluster_endpoints(control, volume));
+        let endpoints = endpoints.unwrap_or_else(|| direct_endpoints(&instances));
         (instances, endpoints)
     };
     // Without a control plane, what the nodes hold is taken for the supervisor's volume, and for no other.
@@ -94,6 +96,13 @@ pub fn of_supervised(own: &Supervised, volume: &str) -> Report {
     let report = with_replicas(report, &replicas.unwrap_or_default());
     let health = control.and_then(|control| control.health().ok());
     with_health(Report { endpoints, ..report }, &health.unwrap_or_default(), &answers)
+}
+
+/// Those of the cluster of this name, which stay the same through a failover.
+fn cluster_endpoints(control: &Client, name: &str) -> Option<Endpoints> {
+    let cluster = control.cluster(name).ok()?.cluster;
+    let address = |endpoint| cluster.address(endpoint).map(|address| address.to_string());
+    Some(Endpoints { writer: Some(address(WRITER_ENDPOINT)?), reader: address(READER_ENDPOINT) })
 }
 
 /// Endpoints of a volume that has no router: its writer's address, and a replica's if there is one.

@@ -130,7 +130,7 @@ fn stall_remedy(cause: StallCause, volume: &str) -> String {
                 .to_owned()
         }
         StallCause::SizeLimit => {
-            format!("delete data, or run `sixfold volume limit {volume} SIZE`")
+            format!("drop or truncate tables, or run `sixfold volume limit {volume} SIZE`")
         }
         StallCause::Suspended => "wait for `sixfold volume upgrade` to finish".to_owned(),
         StallCause::RpoLimit => {
