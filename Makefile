@@ -81,7 +81,7 @@ apt_install = \
   DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends $(1) || $(UNAVAILABLE)
 
 # For tests only: etcd (tests start their own members; the packaged service stays off), `ip` for network
-# namespaces, openssl for certificates, libfaketime for clock skew, RUM for generic WAL and systemd-analyze for the unit files.
+# namespaces, nft for packet loss in them, openssl for certificates, libfaketime for clock skew, RUM for generic WAL and systemd-analyze for the unit files.
 FAKETIME := /usr/lib/x86_64-linux-gnu/faketime/libfaketimeMT.so.1
 .PHONY: install-test-packages install-host-packages
 install-test: install install-test-packages install-host-packages install-minio install-pg18 target/venv/installed
@@ -89,6 +89,7 @@ install-test-packages:
 	@missing=""; \
 	command -v etcd >/dev/null || missing="etcd-server"; \
 	command -v ip >/dev/null || missing="$$missing iproute2"; \
+	command -v nft >/dev/null || missing="$$missing nftables"; \
 	command -v mkfs.xfs >/dev/null || missing="$$missing xfsprogs"; \
 	command -v openssl >/dev/null || missing="$$missing openssl"; \
 	command -v curl >/dev/null || missing="$$missing curl"; \
@@ -413,7 +414,7 @@ test-groups: install-test
 HOURS ?= 2
 REPORT ?= target/soak.md
 soak: install build
-	$(CARGO) run --release --locked -p sixfold-tests --bin soak -- --hours $(HOURS) --report $(REPORT)
+	$(CARGO) run --release --locked -p sixfold-tests --bin soak -- --hours $(HOURS) --report $(REPORT) $(ARGS)
 
 bench: install build $(if $(filter mysql,$(ARGS)),install-mysql) $(if $(filter router,$(ARGS)),install-proxies) $(if $(filter backup bandwidth,$(ARGS)),install-bench)
 	$(CARGO) run --release --locked -p sixfold-bench -- $(ARGS)
