@@ -275,11 +275,16 @@ impl fmt::Display for Store {
 impl Bucket for Store {
     fn put(&self, key: &str, object: Bytes) -> anyhow::Result<()> {
         let object = self.keys.seal(self, key, object)?;
+        if let Location::Directory(root) = &self.location
+            && super::owner::is_anothers(root)
+        {
+            return super::owner::put(root, self.path(key)?.as_ref(), &object)
+                .with_context(|| format!("cannot write {self}/{key}"));
+        }
         self.request(("write", key), async |client, path| {
             client.put(path, object.clone().into()).await
-        })?;
-        let Location::Directory(root) = &self.location else { return Ok(()) };
-        super::owner::adopt(root, key).with_context(|| format!("cannot chown {self}/{key}"))
+        })
+        .map(drop)
     }
 
     fn get(&self, key: &str) -> anyhow::Result<Option<Bytes>> {
