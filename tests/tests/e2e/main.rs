@@ -55,6 +55,7 @@ mod mysql;
 mod nodes;
 mod operations;
 mod pacing;
+mod placement;
 mod power;
 mod prewarm;
 mod rds_api;

@@ -26,4 +26,4 @@ mod switchover;
 pub mod volumes;
 
 pub use progress::{Progress, Terminal, wait_for};
-pub use switchover::{Switchover, switch_over};
+pub use switchover::{Switchover, switch_over, switch_over_with};

@@ -3,6 +3,7 @@
 use std::time::{Duration, Instant};
 
 use anyhow::bail;
+use registry::fitness::SwitchRequest;
 use registry::{Client, ControlStatus, InstanceRole, SwitchBegun, SwitchOver, VolumeInfo};
 use serde::Serialize;
 
@@ -37,13 +38,26 @@ pub fn switch_over(
     target: Option<String>,
     progress: &dyn Progress,
 ) -> anyhow::Result<Switchover> {
+    switch_over_with(client, volume, target, false, progress)
+}
+
+/// [`switch_over`], with `force` also to a replica whose host cannot serve the databases.
+#[doc(hidden)]
+pub fn switch_over_with(
+    client: &Client,
+    volume: &VolumeInfo,
+    target: Option<String>,
+    force: bool,
+    progress: &dyn Progress,
+) -> anyhow::Result<Switchover> {
     let (engine, started) = (client.volume_with_engine(volume.id)?.engine, Instant::now());
     // An instance's name may differ from its daemon's.
     let daemon = |name: &str| {
         Some(client.cluster(&volume.name).ok()?.cluster.instance(name)?.process.clone())
     };
     let target = target.map(|name| daemon(&name).unwrap_or(name));
-    let begun = client.switch_over(volume.id, &SwitchOver { target })?;
+    let begun = client
+        .request_switch(volume.id, &SwitchRequest { switch: SwitchOver { target }, force })?;
     say_switchover_note(&engine, progress);
     wait(client, volume, &begun, started, progress)
 }

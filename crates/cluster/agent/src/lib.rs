@@ -2,9 +2,10 @@
 //! them. It is on no data path, and may be killed at any moment.
 //!
 //! Reading order: [`Machine`] (what the agent needs from its host), [`Files`] (what it remembers), [`Supervisor`] (one
-//! instance), [`start`] (the threads), [`master_user`].
+//! instance), `fitness` (what the host lacks), [`start`] (the threads), [`master_user`].
 
 mod files;
+mod fitness;
 mod machine;
 mod password;
 #[doc(hidden)]

@@ -1,7 +1,9 @@
 //! What the agent needs from its host. The binary implements it with processes and SQL, and the tests in memory.
 
-use registry::annotations::{DEFERRED, USER_ID, deferred};
+use registry::annotations::{DEFERRED, LOCALE, USER_ID, deferred};
+use registry::fitness::{Lack, Requirement};
 use registry::sizes::{Resources, Size};
+use registry::start_failures::Cause;
 use registry::{
     DbCluster, DbInstance, EngineVersion, ExternalCluster, HostSpec, MasterUser, Parameters,
     ParametersReport,
@@ -16,7 +18,7 @@ const FORMULAS: &str = "sixfold.formulas";
 
 /// The cluster's annotations for a new database's locale, encoding and ICU locale, and the daemon's option for each.
 pub const LOCALE_ANNOTATIONS: [(&str, &str); 3] = [
-    ("sixfold.locale", "--locale"),
+    (LOCALE, "--locale"),
     ("sixfold.encoding", "--encoding"),
     ("sixfold.icu_locale", "--icu-locale"),
 ];
@@ -188,6 +190,18 @@ pub trait Machine: Send + Sync {
 
     /// Why the daemon exited, from its log.
     fn last_error(&self, instance: &Instance) -> String;
+
+    /// Tries what an instance that does not run would need of the host. Returns what fails, also in words.
+    #[doc(hidden)]
+    fn obstacle(&self, _instance: &Instance) -> Option<(Cause, String)> {
+        None
+    }
+
+    /// Which of these requirements a new server of this engine would find unmet.
+    #[doc(hidden)]
+    fn lacks(&self, _engine: &EngineVersion, _requirements: &[Requirement]) -> Vec<Lack> {
+        Vec::new()
+    }
 
     /// Applies the parameters to the running server as far as possible. Returns whether all of `changed` are in effect.
     ///

@@ -4,6 +4,7 @@
 use std::time::{Duration, Instant};
 
 use registry::sizes::Size;
+use registry::start_failures::{Cause, StartFailure};
 use registry::{InstanceAction, InstanceReport, Parameters, ParametersReport};
 
 use crate::{Files, Instance, Machine, NotInForce, Started};
@@ -30,6 +31,8 @@ struct Failures {
     count: u32,
     last: String,
     retry_at: Option<Instant>,
+    /// What was found in the way of a start, and at which count.
+    diagnosis: Option<(StartFailure, u32)>,
 }
 
 impl Failures {
@@ -42,6 +45,7 @@ impl Failures {
             count: self.count.saturating_add(1),
             last: error,
             retry_at: Some(now + wait),
+            diagnosis: self.diagnosis.take(),
         };
     }
 
@@ -102,6 +106,13 @@ impl<'a> Supervisor<'a> {
         &self.report
     }
 
+    /// What to tell it about an instance that keeps failing.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn failure(&self) -> Option<&StartFailure> {
+        self.failures.diagnosis.as_ref().map(|(failure, _)| failure)
+    }
+
     /// What to tell it about the instance's parameters, once it has been started.
     #[must_use]
     pub fn parameters(&self) -> Option<ParametersReport> {
@@ -139,8 +150,31 @@ impl<'a> Supervisor<'a> {
         next
     }
 
+    /// Looks for the cause once after each failure that is reported (rule H280).
+    fn diagnose(&mut self, instance: &Instance) {
+        let Failures { count, diagnosis, .. } = &mut self.failures;
+        let is_known = diagnosis.as_ref().is_some_and(|(_, found_at)| found_at == count);
+        if *count < FAILURES_REPORTED || is_known || instance.record.listener.external {
+            return;
+        }
+        let (cause, detail) =
+            self.machine.obstacle(instance).unwrap_or((Cause::Other, String::new()));
+        let (id, address, slot) =
+            (instance.record.id, instance.record.listener.address, instance.record.slot);
+        *diagnosis = Some((StartFailure { id, address, slot, cause, detail }, *count));
+    }
+
     fn observe(&mut self, instance: &Instance) {
         let pid = self.machine.find(instance);
+        if pid.is_none() {
+            self.diagnose(instance);
+        }
+        let with_cause =
+            |problem: String| match self.failure().filter(|it| it.cause != Cause::Other) {
+                Some(failure) => format!("{}: {problem}", failure.detail),
+                None => problem,
+            };
+        let problem = self.failures.problem().map(with_cause);
         let running = self.started.as_ref().filter(|_| pid.is_some());
         let is_killed = instance.record.listener.external
             && pid.is_none()
@@ -164,7 +198,7 @@ impl<'a> Supervisor<'a> {
             }),
             forwards_writes: running.is_some_and(|started| started.instance.forwards_writes),
             has_clients: instance.auto_pause && pid.is_some() && self.machine.has_clients(instance),
-            problem: self.failures.problem().or_else(|| is_killed.then(killed)),
+            problem: problem.or_else(|| is_killed.then(killed)),
             master_problem: self.refusals.problem(),
             master_applied: self.report.master_applied,
             removed: self.report.removed,

@@ -1,5 +1,5 @@
-//! The agent's threads: one follows the assignments, one sends heartbeats, and one supervises each instance. None is
-//! ever joined; the agent just exits, and its children go on (rule H1).
+//! The agent's threads: one follows the assignments, one sends heartbeats, one tries what the clusters need, and one
+//! supervises each instance. None is ever joined; the agent just exits, and its children go on (rule H1).
 
 use std::collections::BTreeMap;
 use std::sync::mpsc::{self, Receiver, Sender, SyncSender};
@@ -14,7 +14,7 @@ use registry::{
 };
 
 use crate::files::Host;
-use crate::{Files, Instance, Machine, Supervisor};
+use crate::{Files, Instance, Machine, Supervisor, fitness};
 
 const HEARTBEAT_EVERY: Duration = Duration::from_secs(1);
 const RETRY_AFTER: Duration = Duration::from_millis(250);
@@ -56,6 +56,11 @@ pub fn start(control: Client, machine: Arc<dyn Machine>, files: Files) -> anyhow
         Arc::new(Agent { name, control, machine, files, heartbeat, accepted, urgent, supervised });
     let reporter = Arc::clone(&agent);
     spawn("heartbeat", move || reporter.send_heartbeats(&is_urgent))?;
+    let checker = Arc::clone(&agent);
+    spawn("fitness", move || {
+        checker.accepted.wait();
+        fitness::report(&checker.control, &checker.name, &*checker.machine);
+    })?;
     spawn("assignments", move || agent.follow())
 }
 
@@ -213,9 +218,15 @@ impl Agent {
             let wait = supervisor.step(assignment, Instant::now());
             let report = task.as_ref().map(|_| supervisor.report());
             let parameters = report.and_then(|_| supervisor.parameters());
+            let failure = report.and_then(|_| supervisor.failure());
             let mut heartbeat = lock(&self.heartbeat);
-            let HostReport { heartbeat: beat, parameters: told, .. } = &mut *heartbeat;
-            if beat.instances.get(process) != report || told.get(process) != parameters.as_ref() {
+            let HostReport { heartbeat: beat, parameters: told, failures, .. } = &mut *heartbeat;
+            if beat.instances.get(process) != report
+                || told.get(process) != parameters.as_ref()
+                || failures.get(process) != failure
+            {
+                failures.remove(process);
+                failures.extend(failure.map(|it| (process.to_owned(), it.clone())));
                 beat.instances.remove(process);
                 beat.instances.extend(report.map(|it| (process.to_owned(), it.clone())));
                 told.remove(process);

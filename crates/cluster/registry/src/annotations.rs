@@ -8,6 +8,12 @@ pub const ZONES: &str = "sixfold.zones";
 pub const USER_ID: &str = "sixfold.user_id";
 /// A cluster's or an instance's: the parameters that wait for a reboot, as a JSON object with their values.
 pub const DEFERRED: &str = "sixfold.deferred";
+/// A cluster's: the locale that its databases are created with.
+pub const LOCALE: &str = "sixfold.locale";
+/// An instance's: from where and why the control plane last moved it, to follow its name in a sentence.
+pub const LAST_MOVE: &str = "sixfold.last_move";
+/// An instance's: where it has failed to start since it was last ready. Only the control plane reads it.
+pub const FAILED_PLACES: &str = "sixfold.failed_places";
 
 /// The parameters that an instance is to get only at its next start. One that was set to another value since is not.
 #[must_use]

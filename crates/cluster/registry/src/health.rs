@@ -26,6 +26,52 @@ pub struct Health {
     pub volumes: Vec<VolumeHealth>,
     /// The clusters and instances that are being created or started.
     pub waiting: Vec<Waiting>,
+    /// The running instances whose hosts lack something.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub fitness: Vec<InstanceFitness>,
+}
+
+/// What an instance's host lacks of the locales, libraries and versions that its databases need.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct InstanceFitness {
+    /// Its daemon's name.
+    pub name: String,
+    /// Its volume.
+    #[serde(with = "text")]
+    pub volume: VolumeId,
+    /// It lacks something that the writer has. It is then the last choice for readers and for a promotion.
+    pub is_unfit: bool,
+    /// A database refuses connections on it.
+    pub refuses_connections: bool,
+    /// One sentence for each thing that it lacks, the worst first.
+    pub causes: Vec<String>,
+    /// Says that its server is of an earlier minor release than the writer's, which keeps it from nothing.
+    pub older_release: Option<String>,
+}
+
+impl InstanceFitness {
+    /// An instance that lacks nothing.
+    #[must_use]
+    pub fn new(name: String, volume: VolumeId) -> InstanceFitness {
+        InstanceFitness {
+            name,
+            volume,
+            is_unfit: false,
+            refuses_connections: false,
+            causes: Vec::new(),
+            older_release: None,
+        }
+    }
+
+    /// The first few causes in one line; `None` if there are none.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn summarize(causes: &[String]) -> Option<String> {
+        let (named, rest) = causes.split_at(causes.len().min(3));
+        let more = (!rest.is_empty()).then(|| format!("; and {} more", rest.len()));
+        (!named.is_empty()).then(|| named.join("; ") + &more.unwrap_or_default())
+    }
 }
 
 /// Whether a storage node serves.

@@ -6,6 +6,7 @@ use std::net::SocketAddr;
 use serde::{Deserialize, Serialize};
 use types::ClusterId;
 
+use crate::start_failures::StartFailure;
 use crate::{
     AddressBlock, Client, DbCluster, EndpointTarget, Endpoints, EngineVersion, Error, Parameters,
     text,
@@ -145,6 +146,10 @@ pub struct HostReport {
     /// By the instances' `process`.
     #[serde(default)]
     pub parameters: BTreeMap<String, ParametersReport>,
+    /// The same for those that keep failing. Agents up to 0.3.0 report none.
+    #[doc(hidden)]
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub failures: BTreeMap<String, StartFailure>,
 }
 
 /// Which parameters an agent has last dealt with for an instance, and with what result.

@@ -6,7 +6,7 @@
 //!
 //! Reading order: [`text`] (how identities become JSON); one module per resource: `nodes`, `engine_reports`, `groups`, `volumes`,
 //! `engine`, `instances`, `replay`, `failover`, `metadata`, `encryption`, `endpoints`, `status`, `backup`, `backup_history`, `backup_mail`, `rewind`, `seed`, `check` (served by the nodes themselves),
-//! `clusters`, `hosts`, `host_marks`, `documents`, `domain`, `dns_names`, `health`, `activation`; [`error`] (what a caller
+//! `clusters`, `hosts`, `host_marks`, `documents`, `domain`, `dns_names`, `health`, `fitness`, `start_failures`, `activation`; [`error`] (what a caller
 //! does next), [`client`].
 
 mod activation;
@@ -30,6 +30,8 @@ mod engine_profile;
 mod engine_reports;
 mod error;
 mod failover;
+#[doc(hidden)]
+pub mod fitness;
 mod formula;
 mod global;
 mod groups;
@@ -49,6 +51,8 @@ mod rewind;
 mod seed;
 #[doc(hidden)]
 pub mod sizes;
+#[doc(hidden)]
+pub mod start_failures;
 mod status;
 mod suspend;
 pub mod text;

@@ -2,9 +2,11 @@
 //! numbered rules that comments cite.
 //!
 //! Reading order, each part using only those before it: `process`, `metrics`, `roles`, `writer`, `replica`, [`activation`],
-//! [`topology`], [`lifecycle`].
+//! `fitness`, [`topology`], [`lifecycle`].
 
 pub mod activation;
+#[doc(hidden)]
+pub mod fitness;
 pub mod lifecycle;
 mod metrics;
 mod process;

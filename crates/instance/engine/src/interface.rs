@@ -8,6 +8,7 @@ use anyhow::Result;
 use backup::Time;
 use backup::restore::Report;
 use bytes::Bytes;
+use registry::fitness::{Lack, Requirement};
 use registry::{Client, EngineProfile, EngineVersion, MasterUser, Parameters, VolumeInfo};
 use types::PageKey;
 
@@ -60,6 +61,12 @@ pub trait Engine: Sync {
     /// The releases that this Sixfold was tested with. With none, no release is reported as newer.
     #[doc(hidden)]
     fn checked_releases(&self) -> Vec<String> {
+        Vec::new()
+    }
+
+    /// Which of these requirements a new server of this version would find unmet. What cannot be told is not lacking.
+    #[doc(hidden)]
+    fn lacks(&self, _version: &EngineVersion, _requirements: &[Requirement]) -> Vec<Lack> {
         Vec::new()
     }
 

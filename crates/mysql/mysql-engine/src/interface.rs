@@ -16,6 +16,7 @@ use engine::{
     ScratchServer, Setting, Settings, SettingsOf, TableChecker, TableCounts,
 };
 use innodb::keys::Key;
+use registry::fitness::{Lack, Requirement};
 use registry::{Client, EngineProfile, EngineVersion, MasterUser, Parameters};
 use types::PageKey;
 
@@ -45,6 +46,11 @@ impl Engine for Mariadb {
             if series == "10.11" { "mariadb".to_owned() } else { format!("mariadb {series}") }
         };
         programs::installed().map(|found| (name(found.series()), found.release())).collect()
+    }
+
+    fn lacks(&self, version: &EngineVersion, requirements: &[Requirement]) -> Vec<Lack> {
+        let programs = mysql::programs::of_series(&version.version);
+        programs.map_or_else(|_| Vec::new(), |found| mysql::needs::lacks(&found, requirements))
     }
 
     fn check_parameters(&self, engine: &EngineVersion, all: &Parameters) -> Result<ParameterCheck> {

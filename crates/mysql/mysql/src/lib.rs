@@ -3,7 +3,7 @@
 //!
 //! Reading order, each part using only those before it: [`settings`], `imports` and [`programs`], `catalog`, `activity`,
 //! `translate` (events to records), `storage` (reads), `commits` and `ship` (the commit path), `layout` and `create` (data
-//! directories), `progress`, `host`, `server`, [`export`], `status`, [`verify`], `relay`, `writer`, `replica` and `run`. The `daemon`
+//! directories), `progress`, `host`, `server`, `needs`, [`export`], `status`, [`verify`], `relay`, `writer`, `replica` and `run`. The `daemon`
 //! crate has what does not depend on the engine.
 
 mod activity;
@@ -14,6 +14,8 @@ pub mod export;
 mod host;
 mod imports;
 mod layout;
+#[doc(hidden)]
+pub mod needs;
 pub mod programs;
 mod progress;
 mod relay;

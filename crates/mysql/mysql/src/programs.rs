@@ -61,9 +61,13 @@ impl Programs {
         Ok(command)
     }
 
+    pub(crate) fn was_replaced(&self) -> bool {
+        stamp(&self.server) != self.checked
+    }
+
     /// Checks the server again if it was replaced, as by a package upgrade, while the daemon ran.
     pub(crate) fn check_again(&self) -> anyhow::Result<()> {
-        if stamp(&self.server) == self.checked {
+        if !self.was_replaced() {
             return Ok(());
         }
         let now = find(Some(&self.server))?;

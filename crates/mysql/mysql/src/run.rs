@@ -7,13 +7,14 @@ use anyhow::Context as _;
 use daemon::lifecycle::{self, Edition};
 use daemon::role::{Candidate, End};
 use daemon::signals::{self, asked_to_stop};
-use daemon::{ComputeConfig, DaemonMetrics, replay_lag};
+use daemon::{ComputeConfig, DaemonMetrics, fitness, replay_lag};
 use registry::{Client, VolumeInfo, WithEngine};
 use telemetry::Metrics;
 use types::VolumeId;
 
 use crate::catalog::lock;
 use crate::host::{Host, Options, SERVED, served_volume};
+use crate::needs::ServerProbe;
 use crate::relay::Relay;
 use crate::settings::Settings;
 use crate::{layout, programs, replica, sessions, status, writer};
@@ -94,6 +95,9 @@ impl Edition for Daemon<'_> {
         if served_volume(dir) != Some(volume.id) {
             durable::replace(&dir.join(SERVED), volume.id.to_string())?;
         }
+        let probe = ServerProbe::new(dir, self.host.programs.clone());
+        fitness::start((&self.host.control, self.host.config.name.as_str()), volume.id, probe)
+            .context("cannot start a thread")?;
         Ok(volume)
     }
 

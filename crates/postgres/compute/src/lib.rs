@@ -2,7 +2,7 @@
 //! The README has the numbered rules (D1 and on) that comments cite.
 //!
 //! Reading order, each part using only those before it: [`catalog`], [`ingest`], `disk`, [`server`], [`cache`],
-//! [`activation`], [`self::daemon`], [`auxiliary`], `functions`, `cleanup`, [`bootstrap`], `slots`, [`prewarm`], [`writer`], [`relay`], [`replica`],
+//! [`activation`], [`self::daemon`], [`auxiliary`], `functions`, `needs`, `cleanup`, [`bootstrap`], `slots`, [`prewarm`], [`writer`], [`relay`], [`replica`],
 //! `forwarding`, `sessions`, [`mod@run`]; [`mod@verify`] and [`upgrade`]. The storage client is the `volume` crate, and the `daemon` crate has
 //! what does not depend on the engine.
 
@@ -18,6 +18,8 @@ mod disk;
 mod forwarding;
 mod functions;
 pub mod ingest;
+#[doc(hidden)]
+pub mod needs;
 pub mod prewarm;
 pub mod relay;
 pub mod replica;

@@ -9,7 +9,7 @@ use bytes::Bytes;
 pub use daemon::directory::lock;
 use daemon::lifecycle::{self, Edition};
 use daemon::role::{Candidate, End};
-use daemon::{ComputeConfig, DaemonMetrics, replay_lag, signals};
+use daemon::{ComputeConfig, DaemonMetrics, fitness, replay_lag, signals};
 use prometheus_client::metrics::gauge::Gauge;
 use protocol::Timelines;
 use registry::{Client, InstanceRole, VolumeInfo};
@@ -36,6 +36,7 @@ use crate::functions::status::Status;
 use crate::ingest::split::Router;
 use crate::ingest::wal_tail::WalTail;
 use crate::ingest::xids::Xids;
+use crate::needs::host::ServerProbe;
 use crate::relay;
 use crate::replica;
 use crate::server::attachment::Attachment;
@@ -128,6 +129,13 @@ impl Edition for Daemon<'_> {
         let volume = version::find_volume(&mut self.host)?;
         crate::forwarding::follow(volume.id);
         self.status.set_volume(volume.id);
+        let Host { control, config, server, .. } = &self.host;
+        fitness::start(
+            (control, config.name.as_str()),
+            volume.id,
+            ServerProbe::new(server.clone()),
+        )
+        .context("cannot start a thread")?;
         Ok(volume)
     }
 

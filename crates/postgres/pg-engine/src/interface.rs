@@ -16,6 +16,7 @@ use engine::{
     Comparison, DefaultParameter, Engine, Launch, LaunchOptions, ParameterCheck, Place,
     ReplicationSlots, ScratchServer, Settings, SettingsOf, TableChecker, TableCounts,
 };
+use registry::fitness::{Lack, Requirement};
 use registry::{Client, EngineProfile, EngineVersion, MasterUser, Parameters};
 use types::PageKey;
 
@@ -77,6 +78,11 @@ impl Engine for Postgresql {
 
     fn checked_releases(&self) -> Vec<String> {
         minors::checked().map(minors::name).collect()
+    }
+
+    fn lacks(&self, version: &EngineVersion, requirements: &[Requirement]) -> Vec<Lack> {
+        let programs = programs::of_version(version);
+        programs.map_or_else(|_| Vec::new(), |bin| compute::needs::lacks(&bin, requirements))
     }
 
     fn check_libraries(&self, version: &EngineVersion, all: &Parameters) -> Result<()> {

@@ -1,6 +1,6 @@
 //! A cluster as scripts read it. Field names are a contract.
 
-use registry::annotations::USER_ID;
+use registry::annotations::{LAST_MOVE, USER_ID};
 use registry::sizes::{Size, class_of};
 use registry::{ClusterStatus, DbEndpoint, DbInstance, InstanceStatus};
 use serde_json::{Value, json};
@@ -32,6 +32,7 @@ pub fn describe(ClusterStatus { cluster, state, problem, instances }: &ClusterSt
             "lag_ms": status.lag_ms,
             "pending_reboot": status.pending_reboot,
             "problem": status.problem,
+            "last_move": record.annotations.get(LAST_MOVE),
         })
     };
     json!({

@@ -81,6 +81,9 @@ pub(super) fn with_health(mut report: Report, health: &Health, answers: &Answers
         }
         line.last_error = node.last_error.clone().filter(|_| line.state != "running");
     }
+    for line in report.instances.iter_mut().filter(|line| line.daemon_pid.is_some()) {
+        line.fitness = health.fitness.iter().find(|found| found.name == line.name).cloned();
+    }
     if let Some(stall) = health.stall(&report.volume.name) {
         report.volume.problem = Some(stall.message.clone());
         if report.volume.state == "writable" {
@@ -131,6 +134,7 @@ pub(super) fn instance_line(info: &InstanceInfo) -> Instance {
         shipped_bytes_per_copy: beat.shipped_bytes_per_copy,
         hold: None,
         waiting_for: None,
+        fitness: None,
     }
 }
 

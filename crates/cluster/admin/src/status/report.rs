@@ -135,6 +135,8 @@ pub struct Instance {
     pub hold: Option<registry::Hold>,
     /// Why a replica is still `starting`, if it knows.
     pub waiting_for: Option<registry::StartObstacle>,
+    /// What its host lacks of what the databases need, if anything.
+    pub fitness: Option<registry::InstanceFitness>,
 }
 
 #[cfg(test)]

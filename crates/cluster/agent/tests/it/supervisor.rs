@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use agent::{Files, Instance, Machine, NotInForce, Supervisor};
 use registry::InstanceAction::{Pause, Remove, Run, Stop};
+use registry::start_failures::Cause;
 use registry::{
     DbCluster, DbInstance, ExternalCluster, HostSpec, InstanceAction, InstanceReport, Listener,
 };
@@ -17,6 +18,7 @@ struct State {
     has_files: bool,
     has_clients: bool,
     exits_at_once: bool,
+    is_port_taken: bool,
     /// The agent is killed at the kill point with this number.
     kill_at: Option<u32>,
 }
@@ -77,6 +79,10 @@ impl Machine for Fake {
 
     fn last_error(&self, _: &Instance) -> String {
         "bad parameter".to_owned()
+    }
+
+    fn obstacle(&self, _: &Instance) -> Option<(Cause, String)> {
+        self.state().is_port_taken.then(|| (Cause::Port, "the port is taken".to_owned()))
     }
 
     fn reload(&self, _: &Instance, changed: Vec<String>) -> anyhow::Result<bool> {
@@ -166,6 +172,28 @@ fn a_dead_daemon_is_restarted_unless_dev_up_owns_it_and_one_that_keeps_failing_i
         );
         assert_eq!(host.state().starts == 0, external);
     }
+}
+
+#[test]
+fn a_repeated_failure_gets_a_cause_that_is_about_one_place() {
+    let (dir, host) = (tempfile::tempdir().expect("a directory"), Fake::default());
+    let (files, mut instance) = (Files::new(dir.path()), instance(false, 0, &[]));
+    *host.state() = State { exits_at_once: true, is_port_taken: true, ..State::default() };
+    let (mut supervisor, mut now) = (Supervisor::new(&host, &files, "db"), Instant::now());
+    let mut cause_after = |steps: u32, instance: &Instance| {
+        for _ in 0..steps {
+            now += Duration::from_secs(11);
+            supervisor.step(Some((instance, Run)), now);
+        }
+        assert!(supervisor.failure().is_none_or(|failure| failure.is_about(&instance.record)));
+        supervisor.failure().map(|failure| failure.cause)
+    };
+    assert_eq!(cause_after(2, &instance), None, "one failure may pass");
+    assert_eq!(cause_after(6, &instance), Some(Cause::Port));
+    host.state().is_port_taken = false;
+    assert_eq!(cause_after(2, &instance), Some(Cause::Other));
+    instance.record.slot += 1;
+    assert_eq!(cause_after(1, &instance), None);
 }
 
 #[test]

@@ -38,6 +38,7 @@ pub(crate) const RULES: &[Rule] = &[
     Rule::new("GET /hosts", &[Operator]),
     Rule::new("GET /out-of-service", &[Operator]),
     Rule::new("POST /hosts/{name}/heartbeat", &[]).routine(),
+    Rule::new("POST /hosts/{name}/fitness", &[]).routine(),
     Rule::new("GET /hosts/{name}/routes", &[Router]),
     Rule::new("POST /hosts/{name}/activity", &[Router]).routine(),
     Rule::new("GET /status", &[Operator]),
@@ -54,6 +55,7 @@ pub(crate) const RULES: &[Rule] = &[
     Rule::new("GET /volumes/{id}/endpoints", &[Operator, Instance, Router]),
     Rule::new("GET /volumes/{id}/activation", &[Operator, Instance]),
     Rule::new("POST /volumes/{id}/activation", &[Instance]).routine(),
+    Rule::new("POST /volumes/{id}/fitness", &[Instance]).routine(),
     Rule::new("POST /volumes", &[Instance]),
     Rule::new("POST /volumes/{id}/open", &[Instance]),
     Rule::new("POST /volumes/{id}/ready", &[Instance]).routine(),
@@ -142,6 +144,9 @@ fn named_volumes(
         (Instance, ["instances"]) => is_own("name", who.name()).and(Ok(vec![id(field("volume"))?])),
         (Instance, ["volumes", volume, "replicas"]) => {
             is_own("name", who.name()).and(Ok(vec![id(Some(*volume))?, id(field("volume"))?]))
+        }
+        (Instance, ["volumes", volume, "fitness"]) => {
+            is_own("name", who.name()).and(Ok(vec![id(Some(*volume))?]))
         }
         (Instance, ["volumes", volume, ..]) => Ok(vec![id(Some(*volume))?]),
         _ if method.is_safe() => Ok(Vec::new()),

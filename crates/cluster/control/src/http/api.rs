@@ -8,10 +8,11 @@ use axum::extract::{Path, Query, State};
 use axum::response::Response;
 use axum::routing::{get, post};
 use axum::{Extension, Router, middleware};
+use registry::fitness::{InstanceCheck, SwitchRequest};
 use registry::{
     AddGroup, AnswerWithSpace, CreateVolume, DeleteVolume, HeartbeatAnswer, HeartbeatWithReplay,
     InstanceHeartbeat, LimitVolume, NodeReport, OpenVolume, Order, Problem, ProblemCode, Rescue,
-    SetDuty, SwitchOver, WithEngine, WriterReady,
+    SetDuty, WithEngine, WriterReady,
 };
 use serde::Deserialize;
 use telemetry::{Caller, JsonBody};
@@ -61,6 +62,7 @@ pub(crate) fn routes(service: Arc<Service>) -> Router {
         .route("/idle-volumes", get(idle_volumes))
         .route("/volumes/{id}/activation", get(activation).post(report_activation))
         .route("/volumes/{id}/activate", post(request_activation))
+        .route("/volumes/{id}/fitness", post(fitness))
         .route("/backup", get(backup))
         .route("/backup/history", get(backup_history))
         .route("/backup/retentions", get(backup_retentions))
@@ -225,10 +227,19 @@ async fn delete(
     with_body(service, body, move |service, wish| service.delete(volume_id(&id)?, &wish)).await
 }
 
+async fn fitness(
+    State(service): Shared,
+    Path(id): Path<String>,
+    body: Body<InstanceCheck>,
+) -> Response {
+    with_body(service, body, move |service, check| service.check_instance(volume_id(&id)?, &check))
+        .await
+}
+
 async fn switch(
     State(service): Shared,
     Path(id): Path<String>,
-    body: Body<SwitchOver>,
+    body: Body<SwitchRequest>,
 ) -> Response {
     with_body(service, body, move |service, wish| service.switch_over(volume_id(&id)?, &wish)).await
 }

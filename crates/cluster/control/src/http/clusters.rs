@@ -8,6 +8,7 @@ use axum::extract::rejection::QueryRejection;
 use axum::extract::{Path, Query, State};
 use axum::response::Response;
 use axum::routing::{get, post};
+use registry::fitness::HostCheck;
 use registry::{
     ClusterRequest, CreateCluster, DocumentTransaction, HostRegistration, HostReport, Polled,
     Problem, ProblemCode, RouterActivity,
@@ -40,6 +41,7 @@ pub(super) fn routes() -> Router<Arc<Service>> {
         .route("/hosts", get(hosts).post(register))
         .route("/out-of-service", get(out_of_service))
         .route("/hosts/{name}/heartbeat", post(heartbeat))
+        .route("/hosts/{name}/fitness", post(fitness))
         .route("/hosts/{name}/assignments", get(assignments))
         .route("/hosts/{name}/routes", get(listeners))
         .route("/hosts/{name}/activity", post(activity))
@@ -101,6 +103,14 @@ async fn heartbeat(
     body: Body<HostReport>,
 ) -> Response {
     with_body(service, body, move |service, beat| service.host_heartbeat(host, beat)).await
+}
+
+async fn fitness(
+    State(service): Shared,
+    Path(host): Path<String>,
+    body: Body<HostCheck>,
+) -> Response {
+    with_body(service, body, move |service, check| service.check_host(&host, &check)).await
 }
 
 async fn activity(

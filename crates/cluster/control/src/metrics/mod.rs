@@ -19,6 +19,7 @@ pub(crate) struct Gauges {
     pub unconfirmed: Gauge,
     pub joining: Gauge,
     pub suspect: Gauge,
+    pub unfit: Gauge,
     pub opens: Counter,
     pub replaced: Counter,
     pub takeovers: Counter,
@@ -51,6 +52,10 @@ impl Gauges {
             suspect: metrics.gauge(
                 "control_nodes_suspect",
                 "Nodes that a writer reports as much slower than the others",
+            ),
+            unfit: metrics.gauge(
+                "control_instances_unfit",
+                "Running instances whose host cannot serve their databases",
             ),
             opens: metrics.counter("control_opens", "Writer epochs issued (volume opens)"),
             replaced: metrics.counter("control_places_replaced", "Member replacements completed"),

@@ -32,6 +32,18 @@ pub(crate) fn endpoints<'a>(
     Endpoints { number: hasher.finish(), ..found }
 }
 
+/// The same with the replicas that are unfit shown as not ready (rule C285).
+pub(crate) fn without_unfit(mut found: Endpoints, is_unfit: impl Fn(&str) -> bool) -> Endpoints {
+    let mut hasher = DefaultHasher::new();
+    found.number.hash(&mut hasher);
+    for replica in found.replicas.iter_mut().filter(|it| it.ready && is_unfit(&it.name)) {
+        replica.ready = false;
+        replica.name.hash(&mut hasher);
+        found.number = hasher.finish();
+    }
+    found
+}
+
 fn server(beat: &InstanceHeartbeat, ready: bool, lag_ms: Option<u64>) -> ServerAt {
     let (name, address) = (beat.name.clone(), beat.endpoint.clone());
     let lag_ms = lag_ms.map(|lag| lag.checked_next_power_of_two().unwrap_or(u64::MAX));

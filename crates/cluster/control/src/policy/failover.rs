@@ -1,4 +1,4 @@
-//! Who writes next, and who is told to do what about it. Pure (rules C24 to C27, C30, C132).
+//! Who writes next, and who is told to do what about it. Pure (rules C24 to C27, C30, C132, C286).
 //!
 //! ```text
 //!   the writer works                      nothing to do
@@ -12,6 +12,7 @@
 //! decided here needs no memory but the records, and may be decided again by anybody.
 
 use std::cmp::Reverse;
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use registry::{
@@ -22,6 +23,7 @@ use types::{Lsn, REPLICA_PROMOTION_BYTES_MAX};
 
 use crate::error::problem;
 use crate::health::heartbeats::{DataPath, Heartbeats, Ordered};
+use crate::policy::fitness::Unmet;
 use crate::policy::holds;
 use crate::store::state::{Change, SwitchRecord, VolumeRecord};
 
@@ -39,6 +41,8 @@ const DEAD_AFTER: Duration = Duration::from_millis(500);
 const AWAY_AFTER: Duration = Duration::from_millis(1_500);
 /// Somebody else is told when an order was not begun for so long.
 const ORDER_PATIENCE: Duration = Duration::from_secs(3);
+/// An unfit instance takes over from a writer that the nodes have not heard for so long, although a fit one is starting.
+const FIT_PATIENCE: Duration = Duration::from_secs(30);
 
 /// An instance as it was last heard.
 #[derive(Clone, Copy, Debug)]
@@ -58,6 +62,8 @@ pub(crate) struct Scene<'a> {
     pub ordered: Option<Ordered<'a>>,
     /// For how long this process has listened.
     pub listened: Duration,
+    /// By name, for the instances whose hosts lack something.
+    pub unmet: BTreeMap<&'a str, Unmet>,
 }
 
 /// What is to be done about a volume.
@@ -141,6 +147,7 @@ impl<'a> Scene<'a> {
             nodes,
             ordered: heartbeats.ordered(volume.id),
             listened: heartbeats.listened(),
+            unmet: BTreeMap::new(),
         }
     }
 
@@ -151,6 +158,24 @@ impl<'a> Scene<'a> {
 
     fn named(&self, name: &str) -> Option<&Seen<'a>> {
         self.instances.iter().find(|seen| seen.beat.name == name)
+    }
+
+    fn unmet(&self, seen: &Seen<'_>) -> Option<&Unmet> {
+        self.unmet.get(seen.beat.name.as_str())
+    }
+
+    fn is_unfit(&self, seen: &Seen<'_>) -> bool {
+        self.unmet(seen).is_some_and(Unmet::is_unfit)
+    }
+
+    /// Whether a fit instance will soon be able to take over. One that starts without a writer gives up and is then free.
+    fn awaits_fit(&self) -> bool {
+        let is_coming = |seen: &Seen<'_>| {
+            let state = seen.beat.state();
+            seen.is_here() && matches!(state, InstanceState::Opening | InstanceState::Starting)
+        };
+        self.nodes.silent < FIT_PATIENCE
+            && self.instances.iter().any(|seen| is_coming(seen) && !self.is_unfit(seen))
     }
 
     /// The current writer's account of itself, in the current epoch.
@@ -222,7 +247,7 @@ impl<'a> Scene<'a> {
         }
     }
 
-    /// The best to take over: replicas by tier, then by how far they are; else who has no server to lose;
+    /// The best to take over, among those whose hosts lack the least: replicas by tier, then by how far they are; else who has no server to lose;
     /// else a replica that is behind, since writes matter more than its report.
     /// Whoever was told in vain comes last, but for one that has the volume and does not reach its nodes.
     fn best(&self) -> Option<&Seen<'a>> {
@@ -234,7 +259,9 @@ impl<'a> Scene<'a> {
             let stranded = self.nodes.awaited >= STRANDED_AFTER
                 && self.volume.writer.as_ref() == Some(&seen.beat.name);
             let kind = (seen.is_behind(), !seen.follows());
-            (stranded, in_vain(seen), kind, seen.beat.tier, far, seen.beat.name.as_str())
+            let fitness = (self.is_unfit(seen), self.unmet(seen).map_or((0, 0), Unmet::shortfall));
+            let choice = (seen.beat.tier, self.unmet(seen).is_some_and(Unmet::is_older));
+            (stranded, in_vain(seen), fitness, kind, choice, far, seen.beat.name.as_str())
         };
         self.instances.iter().filter(|seen| seen.is_able()).min_by_key(rank)
     }
@@ -255,7 +282,7 @@ impl<'a> Scene<'a> {
             }
         };
         let preferred = preferred.and_then(|name| self.named(name)).filter(|seen| seen.is_able());
-        preferred.or_else(|| self.best())
+        preferred.or_else(|| self.best().filter(|best| !(self.is_unfit(best) && self.awaits_fit())))
     }
 }
 
@@ -329,6 +356,7 @@ pub(crate) fn first_writer(scene: &Scene<'_>) -> Step {
 pub(crate) fn switch(
     scene: &Scene<'_>,
     wish: &SwitchOver,
+    allows_unfit: bool,
 ) -> Result<(Change, SwitchBegun), Problem> {
     let (name, epoch) = (&scene.volume.name, scene.volume.epoch);
     let invalid = |message: String| problem(ProblemCode::Invalid, message);
@@ -379,9 +407,13 @@ pub(crate) fn switch(
                 format!("{what}; replicas that can be promoted: {names}"),
             )
         })?,
-        None => (scene.best().filter(|seen| seen.follows()).or_else(|| replicas().next()))
+        None => (scene.best().filter(|seen| seen.follows()))
+            .or_else(|| replicas().min_by_key(|seen| scene.is_unfit(seen)))
             .ok_or_else(|| invalid("no replica is responding".to_owned()))?,
     };
+    if !allows_unfit {
+        check_fit(scene, to)?;
+    }
     if let Some(hold) = to.hold.filter(|hold| hold.is_held_up() && holds::is_behind(hold)) {
         return Err(invalid(format!(
             "{} {}; wait for it to catch up, end what holds it up, or choose another replica",
@@ -403,6 +435,19 @@ pub(crate) fn switch(
     let switch = Some(SwitchRecord { to: to.clone(), epoch });
     let change = Change::Volume(VolumeRecord { switch, ..scene.volume.clone() });
     Ok((change, SwitchBegun { from: writer.clone(), to, epoch }))
+}
+
+fn check_fit(scene: &Scene<'_>, replica: &Seen<'_>) -> Result<(), Problem> {
+    let Some(causes) = scene.unmet(replica).filter(|it| it.is_unfit()).and_then(Unmet::summary)
+    else {
+        return Ok(());
+    };
+    let message = format!(
+        "{} cannot be promoted, because on its host {causes}; install that, choose another \
+         replica, or run `sixfold failover --force`",
+        replica.beat.name
+    );
+    Err(problem(ProblemCode::Invalid, message))
 }
 
 #[cfg(test)]

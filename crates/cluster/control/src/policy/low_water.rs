@@ -52,7 +52,7 @@ mod tests {
         let instances =
             heard.iter().map(|&(beat, silent)| Seen { beat, silent, hold: None }).collect();
         let nodes = DataPath { silent: LONG, awaited: LONG, connected: 0, hung_up: 0, reached: 0 };
-        Scene { volume, instances, nodes, ordered: None, listened: LONG }
+        Scene { volume, instances, nodes, ordered: None, listened: LONG, unmet: [].into() }
     }
 
     #[test]

@@ -2,7 +2,7 @@
 //! The caller stores the changes before it answers or acts on them.
 //!
 //! Reading order: [`registration`] (nodes), [`volumes`], [`groups`], [`placement`], [`engines`], [`views`] (answers),
-//! [`replace`] (members), [`holds`], [`failover`], [`replicas`], [`endpoints`], [`idle_repair`], [`rewind`], [`names`], [`staleness`].
+//! [`replace`] (members), [`holds`], [`fitness`], [`failover`], [`replicas`], [`endpoints`], [`idle_repair`], [`rewind`], [`names`], [`staleness`].
 
 pub(crate) mod backup;
 mod backup_mail;
@@ -12,6 +12,7 @@ pub(crate) mod encryption;
 pub(crate) mod endpoints;
 mod engines;
 pub(crate) mod failover;
+pub(crate) mod fitness;
 pub(crate) mod global;
 pub(crate) mod groups;
 pub(crate) mod holds;

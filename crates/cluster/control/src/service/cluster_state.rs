@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 use registry::Problem;
 
 use crate::policy::clusters::{Reports, requests};
+use crate::policy::fitness::Fitness;
 use crate::store::records::Records;
 use crate::store::state::VolumeRecord;
 
@@ -25,7 +26,8 @@ pub(super) struct Clusters {
 
 impl Clusters {
     pub(super) fn new(records: Records) -> Clusters {
-        Clusters { records, ..Clusters::default() }
+        let reports = Reports { fitness: Fitness::load(&records.documents), ..Reports::default() };
+        Clusters { records, reports, ..Clusters::default() }
     }
 
     /// Refuses to delete a volume that a cluster needs.

@@ -4,18 +4,20 @@ use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::time::Instant;
 
+use registry::annotations::LAST_MOVE;
 use registry::kubernetes;
 use registry::{
     Assignment, ClusterPhase, ClusterRequest, ClusterStatus, CreateCluster, CreateVolume,
-    DbCluster, DeleteVolume, Document, DocumentTransaction, HostHeartbeat, HostRegistration,
-    HostReport, HostStatus, NameSuffix, Polled, Problem, ProblemCode, Route, RouterActivity,
+    DbCluster, DbInstance, DeleteVolume, Document, DocumentTransaction, HostHeartbeat,
+    HostRegistration, HostReport, HostStatus, NameSuffix, Polled, Problem, ProblemCode, Route,
+    RouterActivity,
 };
 
 use super::cluster_state::Clusters;
 use super::{Inner, Service};
 use crate::error::problem;
 use crate::health::usage::milliseconds;
-use crate::policy::clusters::{Fleet, actions, hosts, progress, requests, status};
+use crate::policy::clusters::{Fleet, actions, hosts, plan, progress, requests, status};
 use crate::policy::{documents, endpoints, global};
 use crate::store::records::{RecordChange, Records};
 use crate::store::state::VolumeRecord;
@@ -35,6 +37,7 @@ impl Inner {
         Fleet {
             state: &self.state,
             records: &self.clusters.records,
+            planned: BTreeMap::new(),
             reports: &self.clusters.reports,
             instances: &self.instances,
             volumes: self.state.volumes.values().map(|it| (it.name.as_str(), it)).collect(),
@@ -66,6 +69,17 @@ impl Inner {
     }
 }
 
+/// The instances that have another place in the next record: as they were, and as they are.
+fn moves<'a>(
+    known: &'a DbCluster,
+    next: &'a DbCluster,
+) -> impl Iterator<Item = (&'a DbInstance, &'a DbInstance)> {
+    next.instances.iter().filter(|new| !new.listener.external).filter_map(|new| {
+        let old = known.instances.iter().find(|old| old.process == new.process)?;
+        ((&old.listener, old.slot) != (&new.listener, new.slot)).then_some((old, new))
+    })
+}
+
 fn polled<T>(content: T, hasher: &DefaultHasher, after: Option<u64>) -> Polled<T> {
     let number = hasher.finish();
     Polled { number, content: (after != Some(number)).then_some(content) }
@@ -86,10 +100,17 @@ impl Service {
             before.filter(|one| cluster.instances.iter().all(|kept| kept.process != one.process));
         let removed = removed.filter(|one| !one.listener.external);
         let removed: Vec<String> = removed.map(|one| one.process.clone()).collect();
+        let mut moved = Vec::new();
+        for (old, new) in known.into_iter().flat_map(|known| moves(known, &cluster)) {
+            let note = new.annotations.get(LAST_MOVE).map_or("was moved", String::as_str);
+            tracing::warn!(cluster = cluster.name, "instance {} {note}", new.name);
+            // Its last heartbeat would keep the new daemon from using the name.
+            moved.extend((old.listener != new.listener).then(|| new.process.clone()));
+        }
         cluster.version += 1;
         inner.clusters.idle.remove(&cluster.name);
         inner.commit_records(vec![RecordChange::Cluster(Box::new(cluster))])?;
-        inner.instances.retain(|name, _| !removed.contains(name));
+        inner.instances.retain(|name, _| !removed.contains(name) && !moved.contains(name));
         inner.accounts.note_removed(&removed);
         inner.note_reboots();
         self.stir.send_replace(());
@@ -187,8 +208,10 @@ impl Service {
         inner.check_host(&host)?;
         let beat = report.heartbeat;
         inner.clusters.reports.parameters.insert(host.clone(), report.parameters);
+        let has_failed =
+            inner.clusters.reports.note_failures(&host, report.failures, Instant::now());
         let agents = &mut inner.clusters.reports.agents;
-        let is_news = agents.get(&host).is_none_or(|(before, _)| *before != beat);
+        let is_news = has_failed || agents.get(&host).is_none_or(|(before, _)| *before != beat);
         agents.insert(host, (beat, Instant::now()));
         if is_news {
             self.advance(&mut inner)?;
@@ -275,11 +298,12 @@ impl Service {
     fn advance(&self, inner: &mut Inner) -> Result<(), Problem> {
         let removed = hosts::removed(&inner.fleet());
         inner.commit_records(removed.into_iter().map(RecordChange::RemoveHost).collect())?;
+        let mut planned = plan::plan(inner.fleet());
         let (fleet, mut idle, mut changed) = (inner.fleet(), BTreeMap::new(), Vec::new());
         for cluster in fleet.records.clusters.values() {
             let with_phase = |phase| DbCluster { phase, ..cluster.clone() };
             let limit = cluster.auto_pause_seconds.filter(|_| progress::may_pause(&fleet, cluster));
-            if let Some(next) = progress::advance(&fleet, cluster) {
+            if let Some(next) = planned.remove(&cluster.name) {
                 changed.push(next);
             } else if let Some(seconds) = limit {
                 let since = inner.clusters.idle.get(&cluster.name).copied().unwrap_or(fleet.now);

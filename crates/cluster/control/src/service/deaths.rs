@@ -422,6 +422,7 @@ fn fail_over(world: &mut World) {
 /// An operator wants `b` to write.
 fn switch_over(world: &mut World) {
     let (id, wish) = (world.volume, SwitchOver { target: Some("b".to_owned()) });
+    let wish = registry::fitness::SwitchRequest { switch: wish, force: false };
     let begun = world.ask(|service| service.switch_over(id, &wish)).expect("b is ready");
     assert_eq!((begun.from.as_str(), begun.to.as_str()), ("w", "b"));
     world.until("b writes", |world| world.is_settled(&["b"]));

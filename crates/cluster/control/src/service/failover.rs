@@ -4,9 +4,10 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
+use registry::fitness::SwitchRequest;
 use registry::{
     Filled, HeartbeatAnswer, InstanceHeartbeat, InstanceRole, Order, Problem, ReplayReport,
-    SwitchBegun, SwitchOver,
+    SwitchBegun,
 };
 use tokio::sync::watch;
 use types::VolumeId;
@@ -19,6 +20,8 @@ use crate::store::state::{Change, VolumeRecord};
 
 /// Between two looks for instances that were not heard yet.
 const LOOK_AGAIN: Duration = Duration::from_millis(50);
+/// A switchover waits so long for the instances to check needs that have just changed.
+const CHECKED_WITHIN: Duration = Duration::from_secs(2);
 
 impl Inner {
     fn answer(&self, volume: VolumeId, instance: &str) -> Result<HeartbeatAnswer, Problem> {
@@ -35,7 +38,9 @@ impl Inner {
     }
 
     pub(super) fn scene<'a>(&'a self, volume: &'a VolumeRecord) -> Scene<'a> {
-        Scene::new(volume, self.instances.values().map(|(beat, _)| beat), &self.heartbeats)
+        let beats = self.instances.values().map(|(beat, _)| beat);
+        let unmet = self.clusters.reports.fitness.of_instances(volume.id);
+        Scene { unmet, ..Scene::new(volume, beats, &self.heartbeats) }
     }
 }
 
@@ -170,17 +175,20 @@ impl Service {
     pub(crate) fn switch_over(
         &self,
         id: VolumeId,
-        wish: &SwitchOver,
+        SwitchRequest { switch: wish, force }: &SwitchRequest,
     ) -> Result<SwitchBegun, Problem> {
+        let asked = Instant::now();
         loop {
             let mut inner = self.lock_current(id)?;
             inner.check_region_writes(id)?;
+            let is_checking = asked.elapsed() < CHECKED_WITHIN
+                && inner.clusters.reports.fitness.is_checking(id, Instant::now());
             inner.heartbeats.tick(Instant::now());
             let (decided, may_change) = {
                 let scene = inner.scene(inner.state.volume(id)?);
-                (failover::switch(&scene, wish), scene.is_new())
+                (failover::switch(&scene, wish, *force), scene.is_new())
             };
-            if decided.is_err() && may_change {
+            if is_checking || decided.is_err() && may_change {
                 drop(inner);
                 std::thread::sleep(LOOK_AGAIN);
                 continue;

@@ -142,6 +142,12 @@ impl Service {
             return;
         }
         inner.observe_volumes();
+        let failing = inner.fitness_report().into_iter();
+        let failing = failing.filter(|it| it.is_unfit || it.refuses_connections).count();
+        self.gauges.unfit.set(i64::try_from(failing).unwrap_or(i64::MAX));
+        if let Err(Problem { message, .. }) = inner.expire_fitness() {
+            tracing::warn!(problem = message, "cannot forget what hosts lacked; will retry");
+        }
         let mut changes = inner.stall_changes();
         // The rest follows at the next looks.
         changes.truncate(registry::DOCUMENT_WRITES_MAX);
@@ -172,6 +178,7 @@ impl Service {
         let mut health = Health::default();
         health.version = Some(env!("CARGO_PKG_VERSION").to_owned());
         health.is_new_leader = inner.is_new_leader();
+        health.fitness = inner.fitness_report();
         let registered = &inner.state.nodes;
         let others = inner.starts.failing(fleet.now).filter(|node| !registered.contains_key(node));
         let nodes = registered.keys().copied().chain(others);

@@ -9,6 +9,7 @@ mod clean_stop;
 mod cluster_state;
 mod clusters;
 mod failover;
+mod fitness;
 mod global;
 mod handle;
 mod health;

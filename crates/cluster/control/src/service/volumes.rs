@@ -205,7 +205,8 @@ impl Service {
         rewind::check_in_use(volume, ProblemCode::NotFound)?;
         let declared = inner.declared.get(&id).copied().unwrap_or(0);
         let heard = inner.instances.values().map(|(beat, at)| (beat, at.elapsed()));
-        Ok(endpoints::endpoints(volume, declared, heard, inner.began.elapsed()))
+        let found = endpoints::endpoints(volume, declared, heard, inner.began.elapsed());
+        Ok(endpoints::without_unfit(found, |name| inner.is_unfit(id, name)))
     }
 
     pub(crate) fn rescue(&self, id: VolumeId, wish: &Rescue) -> Result<Rescued, Problem> {

@@ -6,7 +6,7 @@ use std::time::Duration;
 use admin::nodes::until_caught_up;
 use admin::{Terminal, wait_for};
 use anyhow::{Context as _, bail, ensure};
-use registry::{Client, ClusterPhase, DbState, HostMark};
+use registry::{Client, ClusterPhase, ClusterStatus, DbState, HostMark, InstanceFitness};
 use system::say;
 
 use super::handover::{self, instances};
@@ -81,6 +81,29 @@ pub fn drain_host(control: &Client, name: &str, force: bool) -> anyhow::Result<(
     Ok(())
 }
 
+/// Refuses to drain a writer that only unfit replicas could follow: it would wait for a switchover for ever.
+fn check_successor(
+    status: &ClusterStatus,
+    host: &str,
+    fitness: &[InstanceFitness],
+) -> anyhow::Result<()> {
+    let (here, others): (Vec<_>, Vec<_>) =
+        instances(status).partition(|(record, _)| record.listener.host == host);
+    let must_hand_over = here.iter().any(|(_, observed)| observed.is_writer)
+        && others.iter().all(|(_, it)| [DbState::Failed, DbState::Deleting].contains(&it.state));
+    let unfit = others.iter().find(|(record, _)| {
+        fitness.iter().any(|found| found.is_unfit && found.name == record.process)
+    });
+    let Some((record, observed)) = unfit.filter(|_| must_hand_over) else { return Ok(()) };
+    bail!(
+        "the writer of cluster {cluster} has no fit replica to hand over to ({}: {}); correct that, or run \
+         `sixfold failover --volume {cluster} --force`",
+        record.name,
+        observed.problem.as_deref().unwrap_or_default(),
+        cluster = status.cluster.name
+    )
+}
+
 /// Marks the host as drained, and waits until its instances have stopped and their clusters are served elsewhere.
 pub(crate) fn stop_instances(control: &Client, host: &str) -> anyhow::Result<()> {
     let (marks, mut affected) = (control.host_marks()?, control.clusters()?);
@@ -92,6 +115,8 @@ pub(crate) fn stop_instances(control: &Client, host: &str) -> anyhow::Result<()>
         "{host} is the last host in service; undrain another one first"
     );
     affected.retain(|status| instances(status).any(|(record, _)| record.listener.host == host));
+    let fitness = control.health()?.fitness;
+    affected.iter().try_for_each(|status| check_successor(status, host, &fitness))?;
     control.mark_host(host, HostMark::Drained, true)?;
     let pending = || {
         let clusters = control.clusters()?;

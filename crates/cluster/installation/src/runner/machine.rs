@@ -24,7 +24,9 @@ use compute::server::directories::remove_instance;
 use compute::server::key_copies;
 use engine::Place;
 use registry::annotations::USER_ID;
+use registry::fitness::{Lack, Requirement};
 use registry::sizes::{Resources, Size};
+use registry::start_failures::Cause;
 use registry::{EngineVersion, ExternalCluster, HostSpec};
 use system::logs::log_tail;
 use system::private;
@@ -35,6 +37,7 @@ use super::children::{self, Children, ROUTER_NAME};
 use super::clients::Clients;
 use super::key_copies::KeyCopies;
 use super::limits::Limits;
+use super::obstacles::Site;
 use super::options::{AgentOptions, DevelopmentCluster};
 use super::resources::Inventory;
 use super::{certificates, sql, users};
@@ -283,9 +286,15 @@ impl Host {
     }
 
     /// One of `--internal-ports`, or any port.
-    fn internal(&self, ip: IpAddr, offset: u16) -> String {
+    fn internal(&self, ip: IpAddr, offset: u16) -> SocketAddr {
         let port = self.options.internal_ports.and_then(|first| first.checked_add(offset));
-        SocketAddr::new(ip, port.unwrap_or(0)).to_string()
+        SocketAddr::new(ip, port.unwrap_or(0))
+    }
+
+    /// Where an instance's daemon serves its metrics, and its replicas.
+    fn internal_of(&self, instance: &Instance) -> [SocketAddr; 2] {
+        let (ip, slot) = (instance.record.listener.address.ip(), instance.record.slot);
+        [1, 2].map(|nth| self.internal(ip, slot.saturating_mul(2).saturating_add(nth)))
     }
 
     /// A subcommand with the options that all children have.
@@ -344,7 +353,7 @@ impl Machine for Host {
         let ip = self.options.addresses.iter().flat_map(|block| block.iter()).next();
         let ip = ip.context("the agent has no address")?;
         let mut command = self.command("router", &format!("router/{name}"), user, ip)?;
-        command.args(["--host", name, "--http", &self.internal(ip, 0)]);
+        command.args(["--host", name, "--http", &self.internal(ip, 0).to_string()]);
         command.args(self.options.ca.is_some().then_some("--forward-client-address"));
         if let Some(user) = user.map(User::find).transpose()? {
             command.uid(user.uid).gid(user.gid);
@@ -370,8 +379,7 @@ impl Machine for Host {
         let (address, user) = (record.listener.address, &place.user);
         let identity = instance_identity(&instance.cluster, &record.process);
         let mut command = self.command("compute", &identity, Some(user), address.ip())?;
-        let internal =
-            |nth| self.internal(address.ip(), record.slot.saturating_mul(2).saturating_add(nth));
+        let [http, relay] = self.internal_of(instance);
         let options = [
             ("name", record.process.clone()),
             ("volume", instance.cluster.clone()),
@@ -380,8 +388,8 @@ impl Machine for Host {
             ("az", record.zone.clone()),
             ("listen", address.ip().to_string()),
             ("port", address.port().to_string()),
-            ("http", internal(1)),
-            ("relay", internal(2)),
+            ("http", http.to_string()),
+            ("relay", relay.to_string()),
             ("user", user.clone()),
         ];
         command.args(options.map(|(name, value)| format!("--{name}={value}")));
@@ -448,6 +456,21 @@ impl Machine for Host {
         let run = tail.rsplit("process starts").next().unwrap_or_default();
         let error = run.rsplit_once("\nsixfold: ").map_or("its daemon exited", |(_, error)| error);
         format!("{} (see {})", input::abbreviate(error.trim(), 1000), log.display())
+    }
+
+    fn obstacle(&self, instance: &Instance) -> Option<(Cause, String)> {
+        let site = Site {
+            engine: &instance.engine,
+            dir: &self.dir(instance),
+            log: &self.log(&instance.record.process),
+            address: instance.record.listener.address,
+            internal: self.internal_of(instance),
+        };
+        site.obstacle()
+    }
+
+    fn lacks(&self, engine: &EngineVersion, requirements: &[Requirement]) -> Vec<Lack> {
+        engines::of(engine).lacks(engine, requirements)
     }
 
     fn reload(&self, instance: &Instance, changed: Vec<String>) -> anyhow::Result<bool> {

@@ -2,7 +2,7 @@
 //!
 //! The `agent` crate decides. `machine` carries it out, with `children` (processes) and `clients` (connections). `domain`
 //! and `certificates` keep the certificates that clients verify. `users`, `key_copies`, `limits` and `resources` keep clusters apart.
-//! On Kubernetes, `pod` runs one instance with the same parts.
+//! `obstacles` finds why an instance does not start. On Kubernetes, `pod` runs one instance with the same parts.
 
 pub(crate) mod certificates;
 pub(crate) mod children;
@@ -11,6 +11,7 @@ mod domain;
 mod key_copies;
 mod limits;
 mod machine;
+mod obstacles;
 mod options;
 mod pod;
 mod pod_logs;

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
+use registry::annotations::LAST_MOVE;
 use registry::{
     Client, ClusterStatus, DbInstance, DbState, Health, InstanceStatus, NodeHealth, NodeInfo,
     NodeState,
@@ -152,6 +153,15 @@ fn observe_cluster(control: &Client, old: Option<&ClusterStatus>, now: &ClusterS
                 &format!("Renamed from {}", record.name),
             );
             status.name.clone_from(&new.name);
+        }
+        let has_moved = |new: &&DbInstance| {
+            new.id == record.id && (&new.listener, new.slot) != (&record.listener, record.slot)
+        };
+        if let Some(new) = now.cluster.instances.iter().find(has_moved)
+            && let Some(note) = new.annotations.get(LAST_MOVE).filter(|_| !new.listener.external)
+        {
+            let message = format!("DB instance {note}");
+            Source::instance(cluster, &new.name).record(control, "recovery", &message);
         }
     }
     for instance in &now.instances {

@@ -114,6 +114,7 @@ impl<'a> Servers<'a> {
     /// Why the current server must be replaced even if it catches up.
     fn defect(&self) -> Option<String> {
         let wear = self.facts(&self.current).wear(self.host.config.name.as_str());
+        let wear = wear.or_else(|| daemon::fitness::restart_reason(self.current.server.pid()));
         let progress = lock(&self.current.progress);
         progress.stopped.clone().map(|(why, _)| why).or(progress.flaw.map(str::to_owned)).or(wear)
     }

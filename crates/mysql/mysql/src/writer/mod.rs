@@ -180,6 +180,7 @@ fn serve(
         scope.spawn(|| chores::check_health(&host.config.dir, vitals, &state.stop));
         scope.spawn(|| chores::verify(host, &state.storage, &state.stop));
         scope.spawn(|| chores::purge_binlogs(&host.config.dir, &state.storage, &state.stop));
+        scope.spawn(|| crate::needs::find(&host.config.dir, &state.stop));
         scope.spawn(move || activator.run(&host.control, &mut workers, &state.stop));
         watch.declare(activator, opening, begun).and_then(|()| watch.serve())
     })

@@ -45,6 +45,8 @@ pub mod file {
     pub const VACUUM_COUNTS: std::ops::Range<u32> = 0x1000..0x1400;
     /// The writer's working set, in pieces: see [`crate::prewarm`].
     pub const WORKING_SET: std::ops::Range<u32> = 0x2000..0x2010;
+    /// What the databases need from a host (D282).
+    pub(crate) const NEEDS: u32 = 0x3ffd;
     /// Whether the volume is an inactive copy: see [`crate::activation`].
     pub const ACTIVATION: u32 = 0x3ffe;
     /// The version of the SQL functions that every database has, one byte.

@@ -7,8 +7,10 @@ use std::os::unix::net::{UnixListener, UnixStream};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use anyhow::{Context as _, ensure};
+use anyhow::{Context as _, bail, ensure};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use rustix::net::sockopt::socket_peercred;
+use rustix::process::{Signal, kill_process};
 use seam::name::GLOBAL_TABLESPACE;
 
 use crate::daemon::host::Host;
@@ -18,6 +20,8 @@ use crate::server::worker::Worker;
 const LOOK_EVERY: Timespec = Timespec { tv_sec: 0, tv_nsec: 100_000_000 };
 const STARTS_WITHIN: Duration = Duration::from_secs(30);
 const ENDS_WITHIN: Duration = Duration::from_secs(120);
+/// PostgreSQL waits five seconds for other processes to leave a database.
+const BRIEF_WITHIN: Duration = Duration::from_secs(3);
 /// The previous worker may keep its slot for a moment after it has answered.
 const SLOT_FREE_WITHIN: Duration = Duration::from_secs(1);
 const SLOT_POLL_EVERY: Duration = Duration::from_millis(5);
@@ -82,11 +86,32 @@ pub(crate) fn run(
     run_and_stay(worker, script, database, may_go_on, |result, _| Ok(result))
 }
 
+/// [`run`] for a script that users must not notice. Its worker is ended before `CREATE DATABASE` or `DROP DATABASE`
+/// would give up waiting for it, also if it waits for a lock.
+pub(crate) fn run_briefly(
+    worker: &Worker,
+    script: &str,
+    database: u32,
+    may_go_on: &dyn Fn() -> bool,
+) -> anyhow::Result<String> {
+    exchange(worker, (script, database), true, may_go_on, |result, _| Ok(result))
+}
+
 /// [`run`], after which the worker stays while `then` has its connection.
 pub(crate) fn run_and_stay<T>(
     worker: &Worker,
     script: &str,
     database: u32,
+    may_go_on: &dyn Fn() -> bool,
+    then: impl FnOnce(String, UnixStream) -> anyhow::Result<T>,
+) -> anyhow::Result<T> {
+    exchange(worker, (script, database), false, may_go_on, then)
+}
+
+fn exchange<T>(
+    worker: &Worker,
+    (script, database): (&str, u32),
+    is_brief: bool,
     may_go_on: &dyn Fn() -> bool,
     then: impl FnOnce(String, UnixStream) -> anyhow::Result<T>,
 ) -> anyhow::Result<T> {
@@ -96,12 +121,28 @@ pub(crate) fn run_and_stay<T>(
     let listener = super::listen(&instance, &instance.script_socket())?;
     let mut connection = start_worker(&listener, || worker.run_script(database), may_go_on)?;
     let fd = connection.as_raw_fd();
-    let length = seam::sql::send_text(fd, script.as_bytes())
-        .and_then(|()| seam::sql::receive_length(fd))
-        .map_err(io::Error::from_raw_os_error);
+    let sent = seam::sql::send_text(fd, script.as_bytes());
+    if is_brief {
+        end_if_slow(&connection)?;
+    }
+    let length =
+        sent.and_then(|()| seam::sql::receive_length(fd)).map_err(io::Error::from_raw_os_error);
     let mut result = vec![0; length.context("the background worker failed")?];
     connection.read_exact(&mut result)?;
     then(String::from_utf8_lossy(&result).into_owned(), connection)
+}
+
+/// Waits until the worker answers or closes its connection. While it has done neither, its process id is still its own.
+fn end_if_slow(connection: &UnixStream) -> anyhow::Result<()> {
+    let begun = Instant::now();
+    while !matches!(poll(&mut [PollFd::new(connection, PollFlags::IN)], Some(&LOOK_EVERY)), Ok(1..))
+    {
+        if begun.elapsed() > BRIEF_WITHIN {
+            kill_process(socket_peercred(connection)?.pid, Signal::TERM)?;
+            bail!("the background worker took too long, and was ended");
+        }
+    }
+    Ok(())
 }
 
 /// Registers a background worker, and waits for its connection.

@@ -1,7 +1,8 @@
 //! From PostgreSQL's WAL to the volume's records.
 //!
-//! Reading order: [`wal_tail`], `large_check`, [`split`], `drops`, [`xids`], `ended`, `running`, [`vacuum_counts`], [`payload`], [`state`].
+//! Reading order: [`wal_tail`], `large_check`, [`split`], `drops`, [`xids`], `ended`, `running`, [`vacuum_counts`], `catalog_writes`, [`payload`], [`state`].
 
+pub(crate) mod catalog_writes;
 mod drops;
 #[doc(hidden)]
 pub mod ended;

@@ -17,6 +17,7 @@ use wire::Change;
 
 use crate::catalog::Catalog;
 use crate::catalog::changes::Draft;
+use crate::ingest::catalog_writes::CatalogWrites;
 use crate::ingest::drops::Drops;
 use crate::ingest::running::Running;
 use crate::ingest::running::orphans::{Existing, Orphans};
@@ -61,6 +62,8 @@ pub struct Riders {
     pub(crate) vacuum_counts: VacuumCounts,
     /// Running transactions, which are stored in the same way.
     pub(crate) running: Running,
+    /// Changes of the system catalogs, after which the needs are read and stored again.
+    pub(crate) catalog_writes: CatalogWrites,
     /// Dropped relations that the next records delete.
     pub(super) drops: Drops,
     /// The catalog's last piece of a large record, which every record's link is compared with.

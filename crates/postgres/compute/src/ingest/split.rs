@@ -208,6 +208,7 @@ impl Router {
         }
         self.riders.vacuum_counts.note(record, effects, &mut self.catalog, draft);
         self.riders.running.note(record, effects, &mut self.catalog, draft);
+        self.riders.catalog_writes.note(record, effects);
         self.riders.put_early_file(&mut self.catalog, draft);
         if is_carrier(record) {
             self.riders.board(&mut self.catalog, draft);

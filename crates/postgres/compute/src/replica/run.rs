@@ -5,9 +5,9 @@ use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{Duration, Instant};
 
 use anyhow::{anyhow, bail};
-use daemon::region;
 use daemon::role::{self, End};
 use daemon::signals::{asked_to_stop, check_stop};
+use daemon::{fitness, region};
 use pgwal::ControlFile;
 use prometheus_client::metrics::gauge::Gauge;
 use registry::{InstanceRole, ProblemCode, VolumeInfo, WriterSeen};
@@ -170,6 +170,8 @@ fn attach(
     };
     lay_out(host, &laid, &catalog, (&control, wal), &settings)?;
     let watching = super::activation::watch(host, &whereabouts, party.clone())?;
+    let storage = (party.clone(), Arc::clone(&whereabouts) as Arc<dyn VolumeView>);
+    crate::needs::stored::follow(storage, Arc::downgrade(&watching))?;
     let archive = Arc::new(Archive {
         whereabouts: Arc::clone(&whereabouts),
         party: party.clone(),
@@ -388,7 +390,8 @@ impl Watch<'_> {
                     }
                 }
             }
-            if let Some(reason) = self.look(server, &mut writer)? {
+            let outdated = || fitness::restart_reason(server.pid());
+            if let Some(reason) = self.look(server, &mut writer)?.or_else(outdated) {
                 return Ok(Outcome::Fallen(reason));
             }
             if asked_to_stop() {

@@ -27,6 +27,7 @@ use crate::functions::install::Installer;
 use crate::ingest::split::Router;
 use crate::ingest::state::Shared;
 use crate::ingest::wal_tail::WalTail;
+use crate::needs::thread::Finder;
 use crate::prewarm::Prewarm;
 use crate::server::attachment::Attachment;
 use crate::server::reset;
@@ -201,6 +202,7 @@ impl Threads {
         let activator = activation::start(host, attachment, volume.clone(), Arc::clone(&stop))?;
         Installer::start(host, volume.clone(), Arc::clone(&stop), is_ready.clone())?;
         let recorder = Recorder::start(host, volume.clone(), Arc::clone(&stop), is_ready.clone())?;
+        Finder::start(host.server.clone(), volume.clone(), Arc::clone(&stop), is_ready.clone())?;
         Prewarm::start(host, (&cache, board), volume, is_ready)?;
         let free_space = FreeSpace::new(
             host.instance,

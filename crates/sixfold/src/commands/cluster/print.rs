@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use admin::clusters::{Reasons, describe};
+use registry::annotations::LAST_MOVE;
 use registry::sizes::{class_of, shortfall};
 use registry::{
     Client, ClusterStatus, DbCluster, DbEndpoint, DbInstance, HostStatus, InstanceStatus,
@@ -100,6 +101,10 @@ pub(super) fn cluster(
             .filter_map(shortfall)
             .map(|warning| format!("\nwarning: {warning}")),
     );
+    for instance in &cluster.instances {
+        let note = instance.annotations.get(LAST_MOVE);
+        out.extend(note.map(|note| format!("\n{} {note}", instance.name)));
+    }
     let inactive = activation.and_then(|known| admin::volumes::notice(&known, &cluster.name));
     out.extend(inactive.map(|notice| format!("\n{notice}")));
     out.push_str(&reasons.lines(status, "\n"));

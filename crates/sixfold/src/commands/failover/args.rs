@@ -18,6 +18,9 @@ pub(crate) struct FailoverArgs {
     /// Replica to promote [default: the most up-to-date replica of the lowest tier].
     #[arg(long, value_name = "NAME")]
     pub target: Option<String>,
+    /// Promote it even if its host lacks a locale, a library or a collation version that the writer has.
+    #[arg(long)]
+    pub force: bool,
     #[command(flatten)]
     pub of: VolumeArgs,
 }

@@ -2,7 +2,7 @@
 
 pub(crate) mod args;
 
-use admin::{Switchover, Terminal, switch_over};
+use admin::{Switchover, Terminal, switch_over_with};
 use registry::Client;
 use serde_json::json;
 
@@ -14,7 +14,7 @@ pub(crate) fn run(args: &FailoverArgs) -> anyhow::Result<()> {
     let client = Client::new(&args.of.cluster.control_address()?);
     let name = &args.of.volume;
     let volume = admin::volumes::find_selected(&client, name)?;
-    let done = switch_over(&client, &volume, args.target.clone(), &Terminal)?;
+    let done = switch_over_with(&client, &volume, args.target.clone(), args.force, &Terminal)?;
     if args.of.json {
         return print_result(&json!({ "failover": done }).to_string());
     }

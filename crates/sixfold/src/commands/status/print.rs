@@ -1,6 +1,7 @@
 //! The status for people: short tables, aligned.
 
 use admin::status::{Instance, Report};
+use registry::InstanceFitness;
 
 use crate::output::{row, table};
 
@@ -67,7 +68,13 @@ pub(crate) fn instances(out: &mut String, instances: &[Instance]) {
         row([&i.name, &i.role, &i.endpoint, &pid, &daemon, replayed, &lag, &i.state])
     }));
     table(out, &rows);
-    for Instance { name, hold, waiting_for, .. } in instances {
+    for Instance { name, hold, waiting_for, fitness, .. } in instances {
+        if let Some(found) = fitness {
+            let verdict = if found.is_unfit { "is unfit" } else { "cannot serve everything" };
+            let causes = InstanceFitness::summarize(&found.causes);
+            out.extend(causes.map(|causes| format!("{name} {verdict}: {causes}\n")));
+            out.extend(found.older_release.iter().map(|note| format!("{name}: {note}\n")));
+        }
         if let Some(hold) = hold.as_ref().filter(|hold| hold.behind_ms >= HOLD_SHOWN_MS) {
             out.push_str(&format!("{name} {}; {}\n", hold.describe_lag(), hold.describe_cost()));
         }

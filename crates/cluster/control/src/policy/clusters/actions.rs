@@ -10,6 +10,7 @@ use registry::{
 };
 
 use super::{Fleet, is_master_pending, lacks_master};
+use crate::policy::endpoints::without_unfit;
 use crate::store::state::VolumeRecord;
 
 /// The instance that starts first: the last writer, or else the best one that can.
@@ -18,7 +19,10 @@ pub(super) fn first<'a>(fleet: &Fleet<'_>, cluster: &'a DbCluster) -> Option<&'a
         instance.transition != Some(DbState::Deleting)
             && fleet.can_run_instances(&instance.listener.host)
     });
-    able.min_by_key(|instance| (!fleet.is_writer(cluster, instance), instance.tier))
+    able.min_by_key(|instance| {
+        let unmet = fleet.reports.fitness.of_host(&instance.listener.host, cluster);
+        (!fleet.is_writer(cluster, instance), unmet.shortfall(), instance.tier)
+    })
 }
 
 pub(super) fn action(fleet: &Fleet<'_>, cluster: &DbCluster, own: &DbInstance) -> InstanceAction {
@@ -89,7 +93,7 @@ pub(crate) fn routes(
                 address:
                     only.map_or(listener.address, |_| kubernetes::router_address(listener.address)),
                 target: endpoint.target.clone(),
-                servers: members(cluster, &endpoint.target, all.clone()),
+                servers: fit_members(fleet, cluster, &endpoint.target, all.clone()),
                 is_paused: cluster.phase == ClusterPhase::Paused,
             }));
         }
@@ -97,7 +101,20 @@ pub(crate) fn routes(
     routes
 }
 
-/// The servers as a [`Route`] lists them.
+/// The servers as a [`Route`] lists them. A custom endpoint has no writer to fall back on, so it keeps unfit members
+/// while it has no others.
+fn fit_members(
+    fleet: &Fleet<'_>,
+    cluster: &DbCluster,
+    target: &EndpointTarget,
+    servers: Endpoints,
+) -> Endpoints {
+    let all = members(cluster, target, servers);
+    let fit = without_unfit(all.clone(), |process| fleet.unmet(cluster, process).is_unfit());
+    let is_custom = matches!(target, EndpointTarget::Custom { .. });
+    if is_custom && !fit.replicas.iter().any(|server| server.ready) { all } else { fit }
+}
+
 fn members(cluster: &DbCluster, target: &EndpointTarget, mut servers: Endpoints) -> Endpoints {
     let EndpointTarget::Custom { replicas_only, members, excluded } = target else {
         return servers;

@@ -2,15 +2,18 @@
 //! C60 to C64).
 //!
 //! Reading order: [`Fleet`] (what is known), [`requests`] (with [`validate`] and [`object_names`]), [`sizing`], [`placement`], [`rename`], [`hosts`]
-//! (registration), [`actions`] (what agents and routers are told), [`progress`] (what the control plane changes
-//! itself), [`status`].
+//! (registration), [`actions`] (what agents and routers are told), [`progress`], [`collisions`] and
+//! [`relocation`] (what the control plane changes itself), [`plan`] (those three for all clusters), [`status`].
 
 pub(crate) mod actions;
+mod collisions;
 pub(crate) mod hosts;
 mod object_names;
 pub(crate) mod ownership;
 mod placement;
+pub(crate) mod plan;
 pub(crate) mod progress;
+mod relocation;
 pub(crate) mod rename;
 pub(crate) mod requests;
 mod sizing;
@@ -21,6 +24,7 @@ pub(crate) mod waiting;
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
+use registry::start_failures::StartFailure;
 use registry::{
     DbCluster, DbInstance, HostHeartbeat, HostMark, HostSpec, InstanceHeartbeat, InstanceReport,
     InstanceRole, InstanceState, ParametersReport, RouterActivity,
@@ -28,6 +32,7 @@ use registry::{
 
 use crate::health::liveness::DOWN_AFTER;
 use crate::health::usage::Heard;
+use crate::policy::fitness::{Fitness, Unmet};
 use crate::policy::global;
 use crate::store::membership::Membership;
 use crate::store::records::Records;
@@ -40,12 +45,38 @@ pub(crate) struct Reports {
     /// By the instances' `process`. An agent of release 0.2.0 reports none.
     pub parameters: BTreeMap<String, BTreeMap<String, ParametersReport>>,
     pub routers: BTreeMap<String, (RouterActivity, Instant)>,
+    /// By the instances' `process`, each with since when it has failed in that place.
+    pub failures: BTreeMap<String, BTreeMap<String, (StartFailure, Instant)>>,
+    pub fitness: Fitness,
+}
+
+impl Reports {
+    /// Takes those of an agent's heartbeat. Returns whether an instance has begun to fail in its place.
+    pub fn note_failures(
+        &mut self,
+        host: &str,
+        failures: BTreeMap<String, StartFailure>,
+        now: Instant,
+    ) -> bool {
+        let before = self.failures.remove(host).unwrap_or_default();
+        let place = |failure: &StartFailure| (failure.id, failure.address, failure.slot);
+        let (mut dated, mut is_news) = (BTreeMap::new(), false);
+        for (process, failure) in failures {
+            let known = before.get(&process).filter(|(known, _)| place(known) == place(&failure));
+            is_news |= known.is_none();
+            dated.insert(process, (failure, known.map_or(now, |(_, since)| *since)));
+        }
+        self.failures.insert(host.to_owned(), dated);
+        is_news
+    }
 }
 
 /// The records and reports at one moment.
 pub(crate) struct Fleet<'a> {
     pub state: &'a State,
     pub records: &'a Records,
+    /// The records that the current pass has decided on, by name (rule C280).
+    pub planned: BTreeMap<String, DbCluster>,
     pub reports: &'a Reports,
     /// The instances' own heartbeats.
     pub instances: &'a BTreeMap<String, Heard>,
@@ -126,6 +157,19 @@ impl<'a> Fleet<'a> {
         let host = &instance.listener.host;
         let (heartbeat, _) = self.reports.agents.get(host).filter(|_| self.is_responsive(host))?;
         heartbeat.instances.get(&instance.process).filter(|report| report.id == instance.id)
+    }
+
+    /// Why it says that the instance keeps failing, perhaps in an earlier place, and for how long it has said so.
+    fn failure(&self, instance: &DbInstance) -> Option<(&'a StartFailure, Duration)> {
+        self.report(instance)?;
+        let of_host = self.reports.failures.get(&instance.listener.host)?;
+        of_host.get(&instance.process).map(|(failure, since)| (failure, self.since(Some(*since))))
+    }
+
+    /// The cluster's needs that one of its daemons has found unmet.
+    fn unmet(&self, cluster: &DbCluster, process: &str) -> Unmet {
+        let volume = self.volume(cluster);
+        volume.map(|it| self.reports.fitness.of_instance(it.id, process)).unwrap_or_default()
     }
 
     /// What it says about the parameters of an instance that accepts connections.

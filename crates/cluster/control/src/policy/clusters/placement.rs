@@ -4,13 +4,14 @@ use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
-use registry::annotations::ZONES;
+use registry::annotations::{LAST_MOVE, ZONES};
 use registry::kubernetes;
 use registry::sizes::Size;
 use registry::{
     DbCluster, DbInstance, EndpointTarget, HostMark, HostSpec, Listener, Problem, ProblemCode,
-    RESTORE_WRITER,
+    RESTORE_WRITER, WRITER_ENDPOINT,
 };
+use serde::{Deserialize, Serialize};
 
 use super::Fleet;
 use super::validate::{invalid, shown};
@@ -26,7 +27,17 @@ pub(super) struct Place {
     pub slot: u16,
 }
 
-fn listeners(cluster: &DbCluster) -> impl Iterator<Item = &Listener> {
+/// Where an instance is not to be put.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct Avoided {
+    pub hosts: Vec<String>,
+    /// On its present host.
+    pub addresses: Vec<SocketAddr>,
+    pub slots: Vec<u16>,
+}
+
+pub(super) fn listeners(cluster: &DbCluster) -> impl Iterator<Item = &Listener> {
     let endpoints = cluster.endpoints.iter().flat_map(|endpoint| &endpoint.listeners);
     endpoints.chain(cluster.instances.iter().map(|instance| &instance.listener))
 }
@@ -47,13 +58,34 @@ fn no_agent() -> Problem {
 }
 
 impl Fleet<'_> {
-    /// All clusters, with `own` in place of its stored record.
+    /// All clusters as they are planned, with `own` in place of its record.
     pub(super) fn with<'b>(&'b self, own: &'b DbCluster) -> impl Iterator<Item = &'b DbCluster> {
-        self.records.clusters.values().filter(|other| other.name != own.name).chain([own])
+        let others = self.records.clusters.values().filter(|other| other.name != own.name);
+        others.map(|other| self.planned.get(&other.name).unwrap_or(other)).chain([own])
     }
 
     fn used(&self, own: &DbCluster) -> BTreeSet<SocketAddr> {
         self.with(own).flat_map(listeners).map(|listener| listener.address).collect()
+    }
+
+    /// Whether one of an endpoint's listeners serves the host's zones.
+    fn is_covered(&self, listeners: &[Listener], host: &HostSpec) -> bool {
+        let serving = listeners.iter().filter(|listener| !self.is_lost(&listener.host));
+        let mut serving = serving.filter_map(|listener| self.records.hosts.get(&listener.host));
+        serving.any(|other| host.zones.iter().all(|zone| other.zones.contains(zone)))
+    }
+
+    /// What is used, and what writer endpoints are yet to get on this host: they can have no other port.
+    fn unavailable(&self, own: &DbCluster, host: &HostSpec) -> BTreeSet<SocketAddr> {
+        let mut used = self.used(own);
+        for cluster in self.with(own) {
+            let writer = cluster.endpoint(WRITER_ENDPOINT);
+            if writer.is_some_and(|it| !cluster.external && !self.is_covered(&it.listeners, host)) {
+                let reserved = free_address(host, cluster.port, &used);
+                used.extend(reserved);
+            }
+        }
+        used
     }
 
     /// Refuses a cluster that no host could run.
@@ -97,23 +129,21 @@ impl Fleet<'_> {
         }
         let mut listeners = endpoint.listeners.clone();
         listeners.retain(|listener| self.is_valid(listener));
-        let is_covered = |listeners: &[Listener], host: &HostSpec| {
-            let serving = listeners.iter().filter(|listener| !self.is_lost(&listener.host));
-            let mut serving = serving.filter_map(|listener| self.records.hosts.get(&listener.host));
-            serving.any(|other| host.zones.iter().all(|zone| other.zones.contains(zone)))
-        };
         let mut hosts: Vec<_> =
-            self.responsive_hosts().filter(|host| !is_covered(&listeners, host)).collect();
+            self.responsive_hosts().filter(|host| !self.is_covered(&listeners, host)).collect();
         hosts.sort_by_cached_key(|host| {
             let all = self.with(cluster).flat_map(self::listeners);
             all.filter(|listener| listener.host == host.name).count()
         });
         let named_port = hosts.first().and_then(|_| self.named_port(cluster, at));
         for host in hosts {
-            if is_covered(&listeners, host) {
+            if self.is_covered(&listeners, host) {
                 continue;
             }
-            let mut used = self.used(cluster);
+            let mut used = match endpoint.target {
+                EndpointTarget::Writer => self.used(cluster),
+                _ => self.unavailable(cluster, host),
+            };
             used.extend(listeners.iter().map(|listener| listener.address));
             let address = match endpoint.target {
                 EndpointTarget::Writer => free_address(host, cluster.port, &used),
@@ -152,12 +182,23 @@ impl Fleet<'_> {
         Ok(())
     }
 
-    /// A place with room for `size`, in the zone with the fewest of the cluster's instances, on the least loaded host.
+    /// A place with room for `size` on a host that can serve the databases, in the zone with the fewest of the cluster's
+    /// instances, on the least loaded host.
     pub(super) fn place_instance(
         &self,
         cluster: &DbCluster,
         zone: Option<&str>,
         size: Option<Size>,
+    ) -> Result<Place, Problem> {
+        self.place_except(cluster, zone, size, &[])
+    }
+
+    fn place_except(
+        &self,
+        cluster: &DbCluster,
+        zone: Option<&str>,
+        size: Option<Size>,
+        excluded: &[String],
     ) -> Result<Place, Problem> {
         let wanted = |known: &str| zone.is_none_or(|zone| zone.eq_ignore_ascii_case(known));
         let mut zones: BTreeSet<&str> =
@@ -181,18 +222,22 @@ impl Fleet<'_> {
             let offered = size
                 .and_then(|size| self.offer(cluster, &host.name, "", size))
                 .map(|size| size.memory_bytes);
+            let unmet = self.reports.fitness.of_host(&host.name, cluster);
             (
                 // A smaller instance in another zone is worth more than a full one beside the writer.
                 offered.is_none(),
+                unmet.shortfall(),
                 cluster.instances.iter().filter(in_zone).count(),
                 Reverse(offered),
                 cluster.instances.iter().filter(on_host).count(),
+                unmet.is_older(),
                 all.iter().copied().filter(on_host).count(),
                 all.iter().copied().filter(in_zone).count(),
             )
         };
         let hosts = self.records.hosts.values().filter(|host| self.can_run_instances(&host.name));
         let hosts = hosts.filter(|host| host.engines.contains(&cluster.engine));
+        let hosts = hosts.filter(|host| !excluded.contains(&host.name));
         let places = hosts.flat_map(|host| host.zones.iter().map(move |zone| (host, zone)));
         let places = places.filter(|(_, zone)| zones.contains(zone.as_str()));
         let (host, zone) =
@@ -204,15 +249,81 @@ impl Fleet<'_> {
                 );
                 problem(ProblemCode::TooFewNodes, message)
             })?;
-        let address = any_address(host, cluster.port, &self.used(cluster))
+        let address = any_address(host, cluster.port, &self.unavailable(cluster, host))
             .ok_or_else(|| invalid(format!("host {} has no free port left", host.name)))?;
-        let is_taken =
-            |slot| all.iter().any(|other| other.listener.host == host.name && other.slot == slot);
         Ok(Place {
             zone: zone.clone(),
             listener: Listener { host: host.name.clone(), address, external: false },
-            slot: (0..u16::MAX).find(|slot| !is_taken(*slot)).unwrap_or(u16::MAX),
+            slot: self.free_slot(cluster, &host.name, &[]),
         })
+    }
+
+    fn free_slot(&self, cluster: &DbCluster, host: &str, avoided: &[u16]) -> u16 {
+        let all = self.with(cluster).flat_map(|cluster| &cluster.instances);
+        let here = all.filter(|instance| instance.listener.host == host);
+        let taken: BTreeSet<u16> = here.map(|it| it.slot).chain(avoided.iter().copied()).collect();
+        (0..u16::MAX).find(|slot| !taken.contains(slot)).unwrap_or(u16::MAX)
+    }
+
+    pub(super) fn has_room(&self, cluster: &DbCluster, instance: &DbInstance, at: &Place) -> bool {
+        let offer = |size| self.offer(cluster, &at.listener.host, &instance.name, size);
+        Size::wanted_by(instance).is_none_or(|size| offer(size).is_some())
+    }
+
+    /// A new place with room for an instance. Its own zone is preferred, unless another can serve more.
+    pub(super) fn other_place(
+        &self,
+        cluster: &DbCluster,
+        instance: &DbInstance,
+        avoided: &Avoided,
+    ) -> Option<Place> {
+        let size = Size::wanted_by(instance);
+        [Some(instance.zone.as_str()), None]
+            .into_iter()
+            .filter_map(|zone| self.place_except(cluster, zone, size, &avoided.hosts).ok())
+            .filter(|place| self.has_room(cluster, instance, place))
+            .min_by_key(|it| self.reports.fitness.of_host(&it.listener.host, cluster).shortfall())
+    }
+
+    /// A place on the instance's own host, with a new address or a new slot or both.
+    pub(super) fn other_ports(
+        &self,
+        cluster: &DbCluster,
+        instance: &DbInstance,
+        (needs_address, needs_slot): (bool, bool),
+        avoided: &Avoided,
+    ) -> Option<Place> {
+        let host = self.records.hosts.get(&instance.listener.host)?;
+        let (mut listener, mut slot) = (instance.listener.clone(), instance.slot);
+        if needs_address {
+            let mut used = self.unavailable(cluster, host);
+            used.extend(&avoided.addresses);
+            // A port that was taken on two addresses is probably taken on all.
+            let is_open = |port: &u16| {
+                avoided.addresses.iter().filter(|address| address.port() == *port).count() < 2
+            };
+            let mut ports = (cluster.port..=u16::MAX).filter(is_open);
+            listener.address = ports.find_map(|port| free_address(host, port, &used))?;
+        }
+        if needs_slot {
+            slot = self.free_slot(cluster, &host.name, &avoided.slots);
+        }
+        Some(Place { zone: instance.zone.clone(), listener, slot })
+    }
+
+    /// Records an instance's new place, what it gets there, and why it has left the old one.
+    pub(super) fn move_instance(&self, cluster: &mut DbCluster, at: usize, to: Place, why: &str) {
+        let instance = &mut cluster.instances[at];
+        let Listener { host, address, .. } = &instance.listener;
+        let note = if to.listener == instance.listener {
+            format!("was given other internal ports on {host}: {why}")
+        } else {
+            let new = &to.listener;
+            format!("was moved from {address} on {host} to {} on {}: {why}", new.address, new.host)
+        };
+        instance.annotations.insert(LAST_MOVE.to_owned(), note);
+        (instance.zone, instance.listener, instance.slot) = (to.zone, to.listener, to.slot);
+        self.grant(cluster, at).ok(); // without room it keeps its size
     }
 
     /// A daemon's name that nothing else has: the instance's own if possible.

@@ -6,7 +6,7 @@ use std::time::Duration;
 use registry::sizes::Size;
 use registry::{ClusterPhase, DbCluster, DbInstance, DbState};
 
-use super::placement::Place;
+use super::placement::{Avoided, Place};
 use super::{Fleet, is_master_pending, lacks_master};
 use crate::health::liveness::DOWN_AFTER;
 use crate::store::membership::Membership;
@@ -45,10 +45,8 @@ pub(crate) fn advance(fleet: &Fleet<'_>, known: &DbCluster) -> Option<DbCluster>
         if is_open && has_rebooted && fleet.is_ready(instance) {
             instance.transition = None;
         }
-        if let Some(Place { zone, listener, slot }) = new_place(fleet, &cluster, at) {
-            let instance = &mut cluster.instances[at];
-            (instance.zone, instance.listener, instance.slot) = (zone, listener, slot);
-            fleet.grant(&mut cluster, at).ok(); // the place has room
+        if let Some((place, why)) = new_place(fleet, &cluster, at) {
+            fleet.move_instance(&mut cluster, at, place, why);
         } else if Size::of(&cluster.instances[at]).is_none() {
             fleet.grant(&mut cluster, at).ok(); // without room it stays as it is
         }
@@ -101,28 +99,23 @@ fn is_needed_elsewhere(fleet: &Fleet<'_>, cluster: &DbCluster, instance: &DbInst
         && !cluster.instances.iter().any(could_run)
 }
 
-/// Another place for an instance whose host is lost, out of service, or no longer has its address. Its own zone is
-/// preferred.
-fn new_place(fleet: &Fleet<'_>, cluster: &DbCluster, at: usize) -> Option<Place> {
+/// Another place for an instance whose host is lost, out of service, or no longer has its address, and the reason.
+fn new_place(fleet: &Fleet<'_>, cluster: &DbCluster, at: usize) -> Option<(Place, &'static str)> {
     let instance = &cluster.instances[at];
     let is_lost =
         fleet.is_lost(&instance.listener.host) && fleet.heartbeat(&instance.process).is_none();
-    let must_move = is_lost
-        || !fleet.is_valid(&instance.listener)
-        || is_needed_elsewhere(fleet, cluster, instance);
-    if instance.listener.external || !must_move {
+    let why = if instance.listener.external {
         return None;
-    }
-    let size = Size::wanted_by(instance);
-    let has_room = |place: &Place| {
-        size.is_none_or(|size| {
-            fleet.offer(cluster, &place.listener.host, &instance.name, size).is_some()
-        })
+    } else if is_lost {
+        "the host stopped responding"
+    } else if !fleet.is_valid(&instance.listener) {
+        "the host or the address was removed"
+    } else if is_needed_elsewhere(fleet, cluster, instance) {
+        "the host was drained or shut down"
+    } else {
+        return None;
     };
-    [Some(instance.zone.as_str()), None]
-        .into_iter()
-        .filter_map(|zone| fleet.place_instance(cluster, zone, size).ok())
-        .find(has_room)
+    Some((fleet.other_place(cluster, instance, &Avoided::default())?, why))
 }
 
 /// Whether the cluster would pause for lack of clients: it works, and nothing else is under way (rule C63). A member

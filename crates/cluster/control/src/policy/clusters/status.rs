@@ -33,6 +33,22 @@ fn listening(
     }
 }
 
+/// Why a ready instance does not do its job on its host (rule C285).
+fn unfitness(fleet: &Fleet<'_>, cluster: &DbCluster, instance: &DbInstance) -> Option<String> {
+    let (unmet, host) = (fleet.unmet(cluster, &instance.process), &instance.listener.host);
+    let is_writer = !cluster.secondary && fleet.is_writer(cluster, instance);
+    let is_settled =
+        instance.transition.is_none() && fleet.is_ready(instance) && !fleet.is_out_of_service(host);
+    let has_failed = unmet.refuses_connections() || unmet.is_unfit() && !is_writer;
+    let causes = unmet.summary().filter(|_| is_settled && has_failed)?;
+    let remedy = if is_writer {
+        "install that and reboot the instance, or promote a replica that has it"
+    } else {
+        "install the same packages there as on the writer's host"
+    };
+    Some(format!("host {host} cannot serve the databases: {causes}; {remedy}"))
+}
+
 fn instance(fleet: &Fleet<'_>, cluster: &DbCluster, instance: &DbInstance) -> InstanceStatus {
     let (report, host) = (fleet.report(instance), &instance.listener.host);
     let is_ready = fleet.is_ready(instance);
@@ -40,10 +56,16 @@ fn instance(fleet: &Fleet<'_>, cluster: &DbCluster, instance: &DbInstance) -> In
         Some(report) if is_ready => {
             report.master_problem.clone().filter(|_| is_master_pending(cluster))
         }
-        Some(report) => report.problem.clone(),
+        // It has been given other ports since.
+        Some(_) if fleet.failure(instance).is_some_and(|(it, _)| !it.is_about(instance)) => None,
+        Some(report) => report.problem.as_ref().map(|problem| {
+            let lacks = fleet.reports.fitness.of_host(host, cluster).summary();
+            lacks.map_or_else(|| problem.clone(), |lacks| format!("on {host}, {lacks}; {problem}"))
+        }),
         None if is_ready || fleet.is_responsive(host) => None,
         None => Some(format!("host {host} is not responding")),
     };
+    let problem = problem.or_else(|| unfitness(fleet, cluster, instance));
     let state = match (cluster.phase, instance.transition) {
         (_, Some(DbState::Deleting)) => DbState::Deleting,
         (ClusterPhase::Stopped, _) if fleet.is_down(instance) => DbState::Stopped,
@@ -107,6 +129,11 @@ pub(crate) fn status(fleet: &Fleet<'_>, known: &DbCluster) -> ClusterStatus {
             Some(Listening::NotYet) => is_opening = true,
             Some(Listening::Open) | None => {}
         }
+    }
+    let writer = known.instances.iter().find(|it| !known.secondary && fleet.is_writer(known, it));
+    if let Some((writer, why)) = writer.and_then(|it| Some((it, unfitness(fleet, known, it)?))) {
+        problem =
+            Some(format!("a database refuses connections on the writer {}: {why}", writer.name));
     }
     if fleet.volume(known).is_none() {
         problem = Some("its volume has been deleted; restore it, or delete the cluster".to_owned());

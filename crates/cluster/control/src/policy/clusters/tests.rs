@@ -49,6 +49,7 @@ impl World {
         Fleet {
             state,
             records,
+            planned: BTreeMap::new(),
             reports,
             instances,
             volumes,

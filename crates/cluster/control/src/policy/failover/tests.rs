@@ -2,9 +2,11 @@
 //! `name role state epoch silent-ms tier replayed`.
 
 use registry::InstanceHeartbeat;
+use registry::fitness::Need;
 
 use super::*;
 use crate::fixtures::{self, VOLUME};
+use crate::policy::fitness::tests::{library, locale, release, unmet};
 
 fn volume(wish: Option<(&str, u64)>) -> VolumeRecord {
     let switch = wish.map(|(to, epoch)| SwitchRecord { to: to.to_owned(), epoch });
@@ -81,7 +83,13 @@ impl World {
         let awaited = Duration::from_millis(self.awaited);
         let nodes = DataPath { silent, awaited, connected, hung_up, reached: connected };
         let (instances, listened) = (instances.collect(), Duration::from_millis(self.listened));
-        Scene { volume: &self.volume, instances, nodes, ordered, listened }
+        let unmet = [
+            ("no-locale", unmet(&[locale()])),
+            ("no-library", unmet(&[library()])),
+            ("like-writer", unmet(&[Need { writer_lacks: true, ..library() }])),
+            ("_older", unmet(&[release()])),
+        ];
+        Scene { volume: &self.volume, instances, nodes, ordered, listened, unmet: unmet.into() }
     }
 
     /// `name takes over`, `name retires`, `wish dropped`, or `-`.
@@ -100,6 +108,43 @@ impl World {
 
 const A: &str = "a replica ready 5 300 1 900";
 const B: &str = "b replica ready 5 300 1 950";
+
+const NO_LOCALE: &str = "no-locale replica ready 5 300 0 990";
+
+#[test]
+fn an_unfit_replica_takes_over_only_if_no_fit_instance_can() {
+    const STOPPED: &str = "w writer stopped 5 100 0 0";
+    const STARTING: &str = "a replica starting 5 300 1 0";
+    for (instances, decided) in [
+        (&[STOPPED, NO_LOCALE, A][..], "a takes over"),
+        (&[STOPPED, NO_LOCALE, "reports replica ready 5 300 9 10"], "reports takes over"),
+        (&["w writer idle 5 100 9 0", NO_LOCALE], "w takes over"),
+        (&[STOPPED, NO_LOCALE, "no-library replica ready 5 300 9 10"], "no-library takes over"),
+        (&[STOPPED, NO_LOCALE, STARTING], "-"),
+        (&[STOPPED, NO_LOCALE], "no-locale takes over"),
+        (&[STOPPED, "_older replica ready 5 300 1 990", A], "a takes over"),
+        (&[STOPPED, "_older replica ready 5 300 0 990", A], "_older takes over"),
+    ] {
+        assert_eq!(World::new(HEARD, instances).decided(), decided, "{instances:?}");
+    }
+    let waited = World::new((30_000, 0, 6), &[STOPPED, NO_LOCALE, STARTING]);
+    assert_eq!(waited.decided(), "no-locale takes over");
+}
+
+#[test]
+fn a_switchover_to_an_unfit_replica_is_refused_unless_it_is_forced() {
+    let switched = |replicas: &[&str], target: Option<&str>, force| {
+        let world = World::new(HEARD, &[&["w writer ready 5 100 0 0"], replicas].concat());
+        let wish = SwitchOver { target: target.map(str::to_owned) };
+        switch(&world.scene(), &wish, force).map_or_else(|it| it.message, |(_, begun)| begun.to)
+    };
+    let refusal = "no-locale cannot be promoted, because on its host the locale sv_SE.UTF-8";
+    assert_eq!(switched(&[NO_LOCALE, A], None, false), "a");
+    assert!(switched(&[NO_LOCALE, A], Some("no-locale"), false).starts_with(refusal));
+    assert!(switched(&[NO_LOCALE], None, false).starts_with(refusal));
+    assert_eq!(switched(&[NO_LOCALE], None, true), "no-locale");
+    assert_eq!(switched(&["like-writer replica ready 5 300 0 990"], None, false), "like-writer");
+}
 
 #[test]
 fn a_replica_that_is_behind_takes_over_only_if_no_other_instance_can() {
@@ -121,7 +166,8 @@ fn a_replica_that_is_behind_takes_over_only_if_no_other_instance_can() {
     let switched = |others: &[&str], target: Option<&str>| {
         let world = World::new(HEARD, &[&["w writer ready 5 100 0 0", REPORTS], others].concat());
         let wish = SwitchOver { target: target.map(str::to_owned) };
-        switch(&world.scene(), &wish).map_or_else(|refusal| refusal.message, |(_, begun)| begun.to)
+        switch(&world.scene(), &wish, false)
+            .map_or_else(|refusal| refusal.message, |(_, begun)| begun.to)
     };
     assert_eq!(switched(&[A], None), "a");
     let idle = "i replica idle 5 300 1 0";
@@ -246,7 +292,7 @@ fn a_switch_that_cannot_be_is_refused_with_the_reason() {
             world.instances[0].0.vdl = Some(Lsn(300 << 20));
         }
         let wish = SwitchOver { target: target.map(str::to_owned) };
-        match switch(&world.scene(), &wish) {
+        match switch(&world.scene(), &wish, false) {
             Ok((Change::Volume(volume), begun)) => {
                 assert_eq!((begun.from.as_str(), begun.epoch), ("w", 5));
                 assert_eq!(volume.switch, Some(SwitchRecord { to: begun.to.clone(), epoch: 5 }));

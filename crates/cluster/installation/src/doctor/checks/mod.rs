@@ -4,6 +4,7 @@ use super::facts::Facts;
 use super::finding::{Finding, Findings};
 
 mod databases;
+mod fitness;
 mod hosts;
 mod jobs;
 mod pages;
@@ -14,12 +15,13 @@ mod storage;
 type Check = fn(&Facts, &mut Findings);
 
 /// In the order in which they are printed: causes before their effects.
-const CHECKS: [(&str, Check); 14] = [
+const CHECKS: [(&str, Check); 15] = [
     ("control", hosts::control),
     ("services", hosts::services),
     ("nodes", storage::nodes),
     ("quorum", storage::quorum),
     ("pages", pages::pages),
+    ("fitness", fitness::fitness),
     ("clusters", databases::clusters),
     ("replicas", replicas::replicas),
     ("disks", storage::disks),

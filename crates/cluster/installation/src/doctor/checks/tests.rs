@@ -340,6 +340,7 @@ fn with_two_hosts_down_it_still_says_that_writes_have_stopped() {
         ("nodes", Skipped, "control plane"),
         ("quorum", Failure, "writes have stopped"),
         ("pages", Skipped, "control plane"),
+        ("fitness", Skipped, "control plane"),
         ("clusters", Skipped, "control plane"),
         ("replicas", Skipped, "control plane"),
         unasked("disks"),
