@@ -130,7 +130,9 @@ impl Candidate {
             answers = renewed.is_ok();
             if term.leadership.is_over() {
                 tracing::warn!("lost control-plane leadership");
-                return End::Lost;
+                // An election's small requests may pass where a record does not, so it would win again (rule C250).
+                let yields = self.yields_after.is_some() && term.leadership.has_lost_write();
+                return if yields { End::Yields } else { End::Lost };
             }
             // A write that waits for etcd holds the service's lock; renewals must not wait with it.
             let Some(hears_most) = term.service.hears_most() else { continue };
@@ -280,6 +282,14 @@ mod tests {
             term.service.register(&registration(node, None), None, None).expect("it is known");
         }
         assert!(hears_most(&term));
+        term.service.stop();
+        term.leadership.resign();
+
+        // So does one whose write got no answer, at once.
+        let Ok(Standing::Leads(term)) = one.campaign() else { panic!("it is the only one") };
+        term.leadership.lose_write();
+        let (_stop, stopped) = mpsc::channel();
+        assert!(one.lead(&term, &stopped) == End::Yields);
         term.service.stop();
         term.leadership.resign();
 

@@ -1,5 +1,5 @@
 //! The writer's host is half alive: it loses large packets, its disk hangs, or it hears no other host. The first host
-//! also leads the control plane, which makes that worse.
+//! also leads the control plane and etcd, which makes that worse.
 
 use std::time::{Duration, Instant};
 
@@ -19,9 +19,19 @@ fn connect(hosts: &Hosts, through: &[&str]) -> Result<Client> {
     hosts.as_client(|| Ok(hosts.clients_through(through, WRITE).connect(NoTls)?))
 }
 
-/// Restarts the other hosts' control processes until the sick one leads.
+/// Restarts the other hosts' etcd members and control processes until the sick one leads both.
 fn lead_on_the_sick_host(hosts: &mut Hosts) -> Result<()> {
     let begun = Instant::now();
+    while let [_, Some(leader)] = hosts.leaders()
+        && leader != SICK
+    {
+        ensure!(begun.elapsed() < PATIENCE, "{SICK} never leads etcd");
+        hosts.stop(leader, "etcd").ok(); // it ends by raising the signal again
+        hosts.wait_until("another member leads", |_| hosts.leaders()[1] != Some(leader))?;
+        hosts.launch(leader, "etcd")?;
+        // Time to rejoin, so that the next stop leaves a majority.
+        std::thread::sleep(Duration::from_secs(3));
+    }
     while let [Some(leader), _] = hosts.leaders()
         && leader != SICK
     {

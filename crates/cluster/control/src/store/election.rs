@@ -1,6 +1,7 @@
 //! Who leads: the one whose address is the record `leader`, written under a lease that it renews. Every change
 //! that it makes rests on that record being the one it wrote, so whoever has lost it can change nothing.
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
@@ -22,6 +23,7 @@ pub(crate) struct Leadership {
     revision: u64,
     /// When the last renewal that succeeded was asked for; none once the term is over.
     sure: Mutex<Option<Instant>>,
+    has_lost_write: AtomicBool,
 }
 
 /// How a campaign ends.
@@ -50,7 +52,8 @@ impl Leadership {
         match meta.write(&[Compare::absent(LEADER)], &writes)? {
             Some(revision) => {
                 let (meta, sure) = (Arc::clone(meta), Mutex::new(Some(asked)));
-                Ok(Campaign::Won(Leadership { meta, lease, revision, sure }))
+                let has_lost_write = AtomicBool::new(false);
+                Ok(Campaign::Won(Leadership { meta, lease, revision, sure, has_lost_write }))
             }
             None => {
                 // Another was quicker; the next campaign finds it.
@@ -88,6 +91,17 @@ impl Leadership {
     /// Ends the term here: what was written by whom is to be read again first.
     pub fn give_up(&self) {
         self.set(|_| None);
+    }
+
+    /// Ends the term because a write got no answer.
+    pub fn lose_write(&self) {
+        self.has_lost_write.store(true, Ordering::SeqCst);
+        self.give_up();
+    }
+
+    /// Whether the term has ended that way.
+    pub fn has_lost_write(&self) -> bool {
+        self.has_lost_write.load(Ordering::SeqCst)
     }
 
     /// Renews the lease; a store that does not answer ends no term by itself.

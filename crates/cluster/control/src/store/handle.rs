@@ -88,7 +88,7 @@ impl Store {
                 Err(over("another control process is the leader"))
             }
             Err(MetaError::Away(reason)) => {
-                self.leadership.give_up();
+                self.leadership.lose_write();
                 Err(over(&reason))
             }
             Err(MetaError::Refused(error)) => {

@@ -1,6 +1,7 @@
 //! The store of several control planes: records below a prefix of an etcd cluster (version 3.4 or newer).
 //!
 //! Long records are compressed: etcd takes a request of 1.5 MiB, and one may have the records of several volumes.
+//! A failover's write then usually fits one packet, too, which an etcd leader that loses large ones can still replicate.
 
 use std::io::Read as _;
 use std::time::Duration;
@@ -16,7 +17,7 @@ use super::gateway::Gateway;
 use super::{Compare, Lease, MetaError, MetaStore, Record, Snapshot, Write};
 
 /// Records longer than this are compressed.
-const PLAIN_BYTES_MAX: usize = 16 << 10;
+const PLAIN_BYTES_MAX: usize = 512;
 /// How a compressed record begins; no text does.
 const COMPRESSED: [u8; 4] = [0x28, 0xB5, 0x2F, 0xFD];
 /// Longest record taken.
