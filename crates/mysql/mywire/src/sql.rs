@@ -167,8 +167,8 @@ impl<'a> Lexer<'a> {
         let end = inside.windows(2).position(|pair| pair == b"*/");
         self.is_unterminated |= end.is_none();
         let inside = &inside[..end.map_or(inside.len(), |end| end + 2)];
-        // Only a comment for another version may have another one inside. The server overwrites its `!` with a space, so
-        // in the process list it looks like any comment that begins with a number.
+        // Only a comment for another version may have another one inside. The server first overwrites its `!` with a space,
+        // so in the process list it may look like any comment that begins with a number.
         self.is_unclear |= version.is_some() && inside.windows(2).any(|pair| pair == b"/*");
         self.at += 2 + inside.len();
     }

@@ -102,7 +102,8 @@ fn check_sampled_literals(cluster: &Cluster, root: &mut Session) -> Result<()> {
         ("SET sql_mode = 'ANSI_QUOTES'", r#"1 AS "a\", '"secret' AS ansi"#, "? AS ? AS ansi"),
         ("SET NAMES gbk", r"'中\', 'secret' AS wide", "? AS wide"),
         ("DO 0", "/*!50001 '*/ secret' */ AS runs", "? AS runs"),
-        ("DO 0", "/*!99999 /* a */ secret */ 1", ""),
+        ("DO 0", "/*!99999 /* a */ secret */ 1", "?"),
+        ("DO 0", r"'a\', ' secret -- '", ""),
     ];
     root.query("DO GET_LOCK('a', 0)")?;
     let (mut sessions, mut texts) = (Vec::new(), Vec::new());

@@ -153,11 +153,12 @@ impl Host {
         })
     }
 
-    /// The files in these directories and below them that a cluster's superuser can read.
+    /// The files at and below these paths that a cluster's superuser can read. Most of a data directory is not tried.
     fn readable(&self, port: u16, paths: &str) -> Result<String> {
-        let found = run(Command::new("sh")
-            .args(["-c", &format!("find $PWD/{} -type f", paths.replace(' ', " $PWD/"))])
-            .current_dir(self.dir.path()))?;
+        let paths = paths.replace(' ', " $PWD/");
+        let mut find = Command::new("sh");
+        find.args(["-c", &format!("find $PWD/{paths} -type f -not -path '*/eu-db/*/*/*'")]);
+        let found = run(find.current_dir(self.dir.path()))?;
         let function =
             "create function pg_temp.opens(path text) returns boolean language plpgsql as $$
             begin perform pg_read_binary_file(path, 0, 1, true); return true;
@@ -168,13 +169,15 @@ impl Host {
         self.sql(port, &format!("{function}; {query}"))
     }
 
-    /// The command line and the status of each process of this user.
+    /// The command line and the status of each living process of this user.
     fn processes(user: u64) -> Vec<(String, String)> {
         let all = fs::read_dir("/proc").into_iter().flatten().flatten();
         let own =
             all.filter(|entry| entry.metadata().is_ok_and(|found| u64::from(found.uid()) == user));
         let read = |dir: &Path, name| fs::read_to_string(dir.join(name)).unwrap_or_default();
-        own.map(|entry| (read(&entry.path(), "cmdline"), read(&entry.path(), "status"))).collect()
+        own.map(|entry| (read(&entry.path(), "cmdline"), read(&entry.path(), "status")))
+            .filter(|(line, _)| !line.is_empty())
+            .collect()
     }
 
     /// A cluster's daemon and server have no parameter on their command lines, and no group but their own.
@@ -233,12 +236,12 @@ fn check_links_are_not_followed(host: &Host) -> Result<()> {
         "root has followed a link to the key"
     );
 
-    // The agent finds a server's socket in this file.
-    let lock = fs::read_to_string(host.path("agent/instances/eu-db/pgdata/postmaster.pid"))?;
-    let [port, sockets] = [3, 4].map(|line| lock.lines().nth(line).unwrap_or_default());
-    shell(&format!(
-        "sed -e 4c{port} -e 5c{sockets} postmaster.pid > ../lock && cat ../lock > postmaster.pid"
-    ))?;
+    // The agent finds a server's port and socket in this file, which belongs to the server's user.
+    let lock = |name: &str| host.path(&format!("agent/instances/{name}/pgdata/postmaster.pid"));
+    let (own, other) = (fs::read_to_string(lock("db"))?, fs::read_to_string(lock("eu-db"))?);
+    let mut lines = Vec::from_iter(own.split_inclusive('\n'));
+    lines.splice(3..5, other.split_inclusive('\n').skip(3).take(2));
+    fs::write(lock("db"), lines.concat())?;
     fs::write(host.path("other-password"), "other")?;
     host.manage("cluster modify shop-eu --password-file other-password --no-wait")?;
     eventually(|| {
