@@ -2,11 +2,13 @@
 //!
 //! Reading order: [`ranks`] (who may depend on whom), [`cycles`] (the same within a crate), [`sources`] (headers, sizes, purity),
 //! [`size_ratchet`] (files that are too long, and may only shrink), [`aws_examples`] (no example addresses Amazon),
-//! [`engine_names`] (who may know which engine it has), [`quorums`] (only `quorum` counts members).
+//! [`engine_names`] (who may know which engine it has), [`quorums`] (only `quorum` counts members),
+//! [`durable_writes`] (files survive a loss of power).
 //! [`product_code`] leaves out comments and unit tests for them.
 
 mod aws_examples;
 mod cycles;
+mod durable_writes;
 mod engine_names;
 mod product_code;
 mod quorums;
@@ -47,6 +49,7 @@ pub(crate) fn run(root: &Path) -> Result<Vec<String>> {
     complaints.extend(size_ratchet::check(&sizes));
     complaints.extend(cycles::check(&texts));
     complaints.extend(quorums::check(&texts));
+    complaints.extend(durable_writes::check(&texts));
     complaints.extend(examples(root)?);
     Ok(complaints)
 }

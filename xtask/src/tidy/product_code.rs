@@ -22,6 +22,18 @@ pub(super) fn without_tests(text: &str) -> Vec<&str> {
     found
 }
 
+/// The product's files among these names and texts, except those whose names begin as one of `exempt`.
+pub(super) fn files<'a>(all: &'a [(String, String)], exempt: &[&str]) -> Vec<&'a (String, String)> {
+    let tests: Vec<String> = all.iter().flat_map(|(name, text)| test_modules(name, text)).collect();
+    let is_product = |name: &str| {
+        name.starts_with("crates/")
+            && name.contains("/src/")
+            && !exempt.iter().any(|prefix| name.starts_with(prefix))
+            && !tests.iter().any(|prefix| name.starts_with(prefix))
+    };
+    all.iter().filter(|(name, _)| is_product(name)).collect()
+}
+
 /// How the paths begin of the modules that this file declares for tests only.
 pub(super) fn test_modules(name: &str, text: &str) -> Vec<String> {
     let roots = ["/lib.rs", "/main.rs", "/mod.rs", ".rs"];

@@ -40,16 +40,8 @@ const SEPARATORS: &[&str] = &[";", ",", "&&", "||", " = ", "=>"];
 
 /// Complaints about all Rust files, given as names and texts.
 pub(super) fn check(files: &[(String, String)]) -> Vec<String> {
-    let tests: Vec<String> =
-        files.iter().flat_map(|(name, text)| product_code::test_modules(name, text)).collect();
-    let is_product = |name: &str| {
-        let mut exempt = EXEMPT.iter().copied().chain(tests.iter().map(String::as_str));
-        name.starts_with("crates/")
-            && name.contains("/src/")
-            && !exempt.any(|prefix| name.starts_with(prefix))
-    };
     let mut complaints = Vec::new();
-    for (name, text) in files.iter().filter(|(name, _)| is_product(name)) {
+    for (name, text) in product_code::files(files, EXEMPT) {
         let lines = product_code::without_tests(text);
         let mut found = [constants(&lines), comparisons(&lines)].concat();
         found.sort();

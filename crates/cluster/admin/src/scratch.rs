@@ -94,6 +94,7 @@ impl<'a> Scratch<'a> {
         // Left by a command that was killed.
         remove_instance(&instance).ok();
         let port = TcpListener::bind("127.0.0.1:0")?.local_addr()?.port();
+        // volatile: a temporary directory, which a crash leaves to be deleted
         fs::DirBuilder::new().mode(0o700).create(&instance).with_context(cannot)?;
         let lock = File::open(&instance).and_then(|dir| dir.lock().map(|()| dir));
         let mut scratch = Scratch {

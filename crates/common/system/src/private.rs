@@ -54,6 +54,7 @@ pub fn create_passage(dir: &Path) -> io::Result<()> {
     let denied = if is_root() { OTHERS & !SEARCH } else { OTHERS };
     let create = || {
         let before = rustix::process::umask(Mode::from_raw_mode(denied));
+        // volatile: `durable` syncs it below
         let created = fs::create_dir_all(dir);
         rustix::process::umask(before);
         created

@@ -43,6 +43,7 @@ impl Process {
 
     /// Writes the pid file.
     pub fn write_file(self, path: &Path) -> anyhow::Result<()> {
+        // volatile: no process outlives the machine, and a file that does not parse names none
         fs::write(path, format!("{} {}\n", self.pid, self.started))
             .with_context(|| format!("cannot write {}", path.display()))
     }

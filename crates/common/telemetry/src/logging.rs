@@ -25,6 +25,7 @@ pub fn init_logging(role: &str, name: &str) -> anyhow::Result<()> {
     match std::env::var_os("SIXFOLD_LOG_FILE") {
         None => log_writer::start(std::io::stderr())?,
         Some(path) => {
+            // volatile: a log
             let file =
                 OpenOptions::new().create(true).append(true).open(&path).with_context(|| {
                     format!(

@@ -39,6 +39,7 @@ static WINDOWS: Mutex<[Option<(Instant, u64)>; 2]> = Mutex::new([None; 2]);
 /// # Errors
 /// When it cannot be opened.
 pub fn open(path: &Path, process: &str) -> Result<(), TlsError> {
+    // volatile: a log
     let file = OpenOptions::new().append(true).create(true).mode(0o600).open(path);
     let file = file.map_err(TlsError::file("open the audit log", path))?;
     let file = Spool::start("audit", Reporting(file), report_dropped);

@@ -16,6 +16,7 @@ const DETAILED_BYTES_MAX: u64 = 1 << 20;
 const UNFINISHED: &str = "unfinished.json";
 
 pub(crate) fn save_unfinished(dir: &Path, period: &Period) -> io::Result<()> {
+    // volatile: a history of samples, whose reader skips what is damaged
     DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
     // Truncating a file would make ext4 flush it.
     let mut file =
@@ -44,6 +45,7 @@ pub(crate) struct Writer {
 impl Writer {
     pub fn append(&mut self, dir: &Path, mut period: Period) -> io::Result<()> {
         let hour = period.time / HOUR;
+        // volatile: a history of samples, whose reader skips what is damaged
         DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
         fs::remove_file(dir.join(UNFINISHED)).ok(); // an idle period has none
         if hour != self.hour {

@@ -18,6 +18,7 @@ impl Member {
     /// Starts it as a child of this process, its output appended to its log.
     pub fn spawn(self, layout: &Layout, saved: &Saved) -> anyhow::Result<Process> {
         let dir = self.dir(layout, saved);
+        // volatile: made again at every start
         fs::create_dir_all(&dir).with_context(|| format!("cannot create {}", dir.display()))?;
         let path = layout.log(self.name);
         let log = OpenOptions::new()

@@ -19,6 +19,7 @@ use crate::members::{agent, member};
 pub(crate) fn lock(layout: &Layout) -> anyhow::Result<File> {
     layout.create()?;
     let path = layout.run().join("dev.lock");
+    // volatile: only its lock matters
     let file = OpenOptions::new()
         .create(true)
         .truncate(false)

@@ -164,6 +164,7 @@ fn spawn(
     }
     theirs.save(&options)?;
     let path = layout.log(&format!("region-{name}"));
+    // volatile: a log
     let log = File::create(&path).with_context(|| format!("cannot create {}", path.display()))?;
     let mut command =
         Command::new(std::env::current_exe().context("cannot locate the sixfold executable")?);

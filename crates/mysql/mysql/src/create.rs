@@ -101,6 +101,7 @@ pub fn install(
     account: &FirstAccount,
 ) -> anyhow::Result<()> {
     let scratch = dir.join(layout::INSTALLED);
+    // volatile: a temporary directory, which a crash leaves to be deleted
     fs::remove_dir_all(&scratch).ok(); // creating it fails if this did
     fs::create_dir(&scratch).with_context(|| format!("cannot create {}", scratch.display()))?;
     fs::write(scratch.join("account.sql"), account.statements())?;

@@ -129,6 +129,7 @@ pub fn recover(
         &format!("--socket=../{RUN}/{SOCKET}"),
     ]);
     command.arg("--basedir").arg(&programs.base).arg("--datadir").arg(&data);
+    // volatile: a log
     command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(File::create(&log)?).process_group(0);
     if let Some((user, group)) = user {
         for path in layout::list(dir)?.into_iter().chain([b".".into(), b"..".into()]) {

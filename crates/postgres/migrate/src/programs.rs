@@ -75,6 +75,7 @@ impl<'a> Programs<'a> {
     pub fn run(&self, command: &mut Command) -> anyhow::Result<String> {
         let program = PathBuf::from(command.get_program());
         let (path, begun) = (self.workspace.join("output"), Instant::now());
+        // volatile: a log
         let output =
             File::create(&path).with_context(|| format!("cannot create {}", path.display()))?;
         let started = command.stdout(output.try_clone()?).stderr(output).spawn();

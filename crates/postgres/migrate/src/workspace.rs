@@ -86,6 +86,7 @@ impl Drop for Workspace<'_> {
 
 /// Creates and locks the directory; `None` while another process has it.
 fn try_lock(context: &Context, path: &Path) -> anyhow::Result<Option<File>> {
+    // volatile: a temporary directory, which a crash leaves to be deleted
     match fs::DirBuilder::new().mode(0o700).create(path) {
         Err(error) if error.kind() != ErrorKind::AlreadyExists => return Err(error.into()),
         _ => {}

@@ -71,6 +71,7 @@ pub(crate) fn list(programs: &Path) -> anyhow::Result<Vec<DefaultParameter>> {
 fn ask(programs: &Path) -> anyhow::Result<Vec<[Option<String>; 6]>> {
     let scratch = tempfile::Builder::new().prefix("sixfold-defaults-").tempdir()?;
     let (dir, user) = (scratch.path(), is_root().then(|| User::find("postgres")).transpose()?);
+    // volatile: a temporary directory, which a crash leaves to be deleted
     fs::write(dir.join("query"), QUERY)?;
     let query = fs::File::open(dir.join("query"))?;
     user.iter().try_for_each(|user| user.own_one(dir))?;

@@ -55,6 +55,7 @@ pub(crate) fn releases() -> Vec<(String, String)> {
 /// Has PostgreSQL parse the settings. With `-C` it prints one and exits, before it loads a library or opens a file
 /// other than its configuration. They are in a file, since every user of the host can read a command line.
 pub(crate) fn check_settings(programs: &Path, all: &Parameters) -> anyhow::Result<()> {
+    // volatile: only for this one check
     let mut file = tempfile::NamedTempFile::with_prefix("sixfold-settings-")?;
     for (name, value) in all {
         let line = format_line(name, unquoted(value));

@@ -60,6 +60,7 @@ impl Children {
 
     /// Starts a child in this directory, with its output appended to `log`.
     pub fn spawn(&self, mut command: Command, dir: &Path, log: &Path) -> anyhow::Result<()> {
+        // volatile: a log
         let file = OpenOptions::new().create(true).append(true).open(log);
         let file = file.with_context(|| format!("cannot open {}", log.display()))?;
         command.stdout(file.try_clone().context("cannot redirect output to the log")?).stderr(file);

@@ -114,6 +114,7 @@ impl Limits {
 
 /// Each version of cgroups has some of these files.
 fn create(dir: &Path, size: Size) -> std::io::Result<()> {
+    // volatile: the kernel's files
     fs::create_dir_all(dir)?;
     let quota = size.cpus * PERIOD_US;
     let limits = [

@@ -1,6 +1,6 @@
 //! Finds what keeps an instance from starting by trying the host, not by reading its log (`agent` H280).
 
-use std::fs::{self, OpenOptions};
+use std::fs::OpenOptions;
 use std::io::{self, ErrorKind};
 use std::net::{SocketAddr, TcpListener};
 use std::path::Path;
@@ -54,7 +54,7 @@ impl Site<'_> {
 
 /// With a file that has no name, since the directory belongs to the cluster's user.
 fn try_directory(dir: &Path) -> io::Result<()> {
-    fs::create_dir_all(dir)?;
+    durable::create_dir_all(dir)?;
     let flags = OFlags::TMPFILE | OFlags::WRONLY | OFlags::CLOEXEC;
     match rustix::fs::open(dir, flags, Mode::RUSR | Mode::WUSR) {
         Ok(file) => {
@@ -72,6 +72,7 @@ fn try_directory(dir: &Path) -> io::Result<()> {
 }
 
 fn try_log(log: &Path) -> io::Result<()> {
+    // volatile: a log
     OpenOptions::new().create(true).append(true).open(log).map(drop)
 }
 

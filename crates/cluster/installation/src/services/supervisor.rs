@@ -78,6 +78,7 @@ fn program() -> anyhow::Result<PathBuf> {
 
 fn create_logs(paths: &Paths) -> anyhow::Result<()> {
     let parent = paths.logs.parent().unwrap_or(&paths.root);
+    // volatile: logs, and counts that every boot resets
     system::private::create_passage(parent)
         .and_then(|()| fs::create_dir_all(&paths.logs))
         .with_context(|| format!("cannot create {}", paths.logs.display()))
@@ -85,6 +86,7 @@ fn create_logs(paths: &Paths) -> anyhow::Result<()> {
 
 fn spawn(paths: &Paths, name: &str, command: &mut Command) -> anyhow::Result<()> {
     let path = log_file(paths, name);
+    // volatile: logs, and counts that every boot resets
     let log = OpenOptions::new().create(true).append(true).open(&path);
     let log = log.with_context(|| format!("cannot open {}", path.display()))?;
     command.stdout(log.try_clone().context("cannot redirect output to the log")?).stderr(log);
@@ -135,6 +137,7 @@ fn start(paths: &Paths, service: &str, program: &Path) -> anyhow::Result<()> {
     let file = restarts_file(paths, service);
     let count = if file.exists() { restarts(paths, service).saturating_add(1) } else { 0 };
     // A full disk must not keep a service from starting.
+    // volatile: logs, and counts that every boot resets
     fs::write(file, count.to_string()).ok();
     spawn(paths, service, &mut command)
 }

@@ -25,6 +25,7 @@ pub const ASIDE: &str = "old";
 /// When another daemon has the directory.
 pub fn lock(dir: &Path) -> anyhow::Result<File> {
     let path = dir.join("daemon.lock");
+    // volatile: only its lock matters
     let file = File::create(&path).with_context(|| format!("cannot create {}", path.display()))?;
     rustix::fs::flock(&file, rustix::fs::FlockOperation::NonBlockingLockExclusive).with_context(
         || format!("another daemon is running on {}; stop it first", dir.display()),
@@ -37,6 +38,7 @@ pub fn lock(dir: &Path) -> anyhow::Result<File> {
 /// # Errors
 /// When the file system refuses.
 pub fn make_directory(path: &Path) -> anyhow::Result<()> {
+    // volatile: an instance's directory is a cache
     DirBuilder::new()
         .recursive(true)
         .mode(0o700)
@@ -56,6 +58,7 @@ pub fn move_aside(instance: &Path, names: &[&str]) -> anyhow::Result<()> {
         let from = instance.join(name);
         let free = (0u32..).map(|number| aside.join(number.to_string()));
         let Some(to) = free.into_iter().find(|path| !path.exists()) else { continue };
+        // volatile: an instance's directory is a cache
         match fs::rename(&from, &to) {
             Ok(()) => {}
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
@@ -79,6 +82,7 @@ pub fn make_afresh(instance: &Path, name: &str) -> anyhow::Result<()> {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_nanos());
     let (begun, to) = (aside.join(format!("new-{now}")), instance.join(name));
     make_directory(&begun)?;
+    // volatile: an instance's directory is a cache
     fs::rename(&begun, &to).with_context(|| format!("cannot make {}", to.display()))
 }
 

@@ -27,6 +27,7 @@ pub fn path_in(data: &Path, path: &[u8]) -> PathBuf {
 
 pub fn create(data: &Path, path: &[u8]) -> anyhow::Result<File> {
     let path = path_in(data, path);
+    // volatile: the data directory is a cache, which the next start lays out again
     let created =
         fs::create_dir_all(path.parent().unwrap_or(data)).and_then(|()| File::create(&path));
     created.with_context(|| format!("cannot create {}", path.display()))
@@ -41,6 +42,7 @@ pub fn copy(data: &Path, storage: &Storage) -> anyhow::Result<OldBinlogs> {
     let (mut paths, mut binlogs) = (HashMap::new(), Vec::new());
     for (path, file) in &files {
         match path.ends_with(b"/") {
+            // volatile: the data directory is a cache, which the next start lays out again
             true => fs::create_dir_all(path_in(data, path))?,
             false => drop(create(data, path)?),
         }

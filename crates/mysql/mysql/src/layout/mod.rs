@@ -81,6 +81,7 @@ pub fn build(
 ) -> anyhow::Result<Layout> {
     let data = dir.join(DATA);
     for directory in [&data, &dir.join(TEMPORARY)] {
+        // volatile: the data directory is a cache, which the next start lays out again
         fs::create_dir(directory)
             .with_context(|| format!("cannot create {}", directory.display()))?;
     }

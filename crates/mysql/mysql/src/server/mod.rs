@@ -72,6 +72,7 @@ impl Server {
             "[client]\nuser=sixfold\nskip-ssl\nsocket=\"{}\"\n",
             dir.join(RUN).join(ADMIN_SOCKET).display()
         );
+        // volatile: written again at every start
         let service = fs::write(dir.join(RUN).join(LOGIN), login)
             .and_then(|()| listen_in_run(dir, &numbered(ADMIN_SOCKET, number)))
             .context("cannot write the server's run folder")?;
@@ -150,6 +151,7 @@ impl Server {
     pub fn link(&self) -> std::io::Result<()> {
         let link = |target: &Path, path: PathBuf| {
             let new = path.with_extension("new");
+            // volatile: written again at every start
             fs::remove_file(&new).ok(); // usually there is none
             std::os::unix::fs::symlink(target, &new).and_then(|()| fs::rename(new, path))
         };

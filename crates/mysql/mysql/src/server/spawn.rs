@@ -44,6 +44,7 @@ fn certificate(host: &Host<'_>) -> anyhow::Result<Option<String>> {
     }
     let made = rcgen::generate_simple_self_signed(["localhost".to_owned()])?;
     let path = host.config.dir.join(RUN).join("self-signed.pem");
+    // volatile: written again at every start
     std::fs::write(&path, made.cert.pem() + &made.signing_key.serialize_pem())?;
     Ok(Some(format!("--ssl-cert={}", path.display())))
 }

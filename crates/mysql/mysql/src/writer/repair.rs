@@ -111,6 +111,7 @@ fn upgrade(
 ) -> anyhow::Result<()> {
     let run = host.config.dir.join(RUN);
     let path = run.join("upgrade.log");
+    // volatile: a log
     let log = fs::File::create(&path)?;
     let mut program = host.programs.tool("mariadb-upgrade")?;
     program.args([

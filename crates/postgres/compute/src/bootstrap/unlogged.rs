@@ -61,6 +61,7 @@ impl Kept {
         let mut parents = vec![PathBuf::from("base")];
         let tablespaces = entries(&pgdata, Path::new("pg_tblspc"))?;
         parents.extend(tablespaces.iter().map(|link| link.join(version.tablespace_directory())));
+        // volatile: any crash empties unlogged relations
         fs::create_dir_all(self.dir.join(KEPT))?;
         for parent in parents {
             for database in entries(&pgdata, &parent)? {
@@ -96,12 +97,15 @@ impl Kept {
             let path = pgdata.join(relative.as_str());
             let moved = if fork_of(name).1 == Fork::Init {
                 hidden.extend([relative.as_str(), "\n"]);
+                // volatile: any crash empties unlogged relations
                 fs::rename(&path, path.with_extension(HIDDEN_EXTENSION))
             } else {
+                // volatile: any crash empties unlogged relations
                 fs::rename(self.path(name), &path)
             };
             moved.with_context(|| format!("cannot keep the unlogged file {}", path.display()))?;
         }
+        // volatile: any crash empties unlogged relations
         fs::write(self.dir.join(HIDDEN_LIST), hidden).context("cannot list the init forks")?;
         tracing::info!(relations = relations.len(), "unlogged relations kept across the upgrade");
         Ok(())
@@ -123,6 +127,7 @@ pub(crate) fn finish(dir: &Path) -> anyhow::Result<()> {
         read => read.with_context(|| format!("cannot read {}", list.display()))?,
     };
     for path in hidden.lines().map(|relative| dir.join("pgdata").join(relative)) {
+        // volatile: any crash empties unlogged relations
         match fs::rename(path.with_extension(HIDDEN_EXTENSION), &path) {
             // The directory was laid out again, or an earlier daemon has done it.
             Err(error) if error.kind() == ErrorKind::NotFound => {}

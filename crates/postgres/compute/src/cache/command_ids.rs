@@ -114,6 +114,7 @@ impl CommandIds {
 
     fn create(&self, name: &SegmentName) -> io::Result<File> {
         let path = self.path(name);
+        // volatile: only for transactions that are running
         fs::create_dir_all(&self.directory)?;
         let file = options().create(true).open(&path)?;
         for path in [&self.directory, &path] {

@@ -50,6 +50,7 @@ impl Reserve {
     pub(crate) fn replenish(&self) -> io::Result<u64> {
         for number in 0..WAL_PLACEHOLDERS {
             // It usually exists. Otherwise the disk may be full, or the data directory not built yet.
+            // volatile: it only holds space, and is made again
             File::create_new(self.instance.wal_placeholder(number).as_str()).ok();
         }
         let shm = PathBuf::from(self.instance.shm().as_str());
@@ -66,6 +67,7 @@ impl Reserve {
                 return Ok(needed);
             }
             let draft = shm.join("reserve.new");
+            // volatile: it only holds space, and is made again
             if let Err(error) = self.create(&draft, bytes).and_then(|()| fs::rename(&draft, &path))
             {
                 fs::remove_file(&draft).ok(); // it may not exist
@@ -77,6 +79,7 @@ impl Reserve {
 
     fn create(&self, path: &Path, bytes: u64) -> io::Result<()> {
         let mut options = OpenOptions::new();
+        // volatile: it only holds space, and is made again
         allocate(&options.write(true).create(true).truncate(true).mode(0o600).open(path)?, bytes)
     }
 }
@@ -116,6 +119,7 @@ pub(crate) fn release_file(directory: &Path) -> bool {
     std::iter::once(directory.join(BALLAST)).chain(spares).any(|path| {
         // Renamed first, or PostgreSQL might just be taking it. Then cut: XFS frees a deleted file's space later.
         let taken = path.with_file_name("reserve.old");
+        // volatile: it only holds space, and is made again
         fs::rename(&path, &taken).is_ok()
             && File::create(&taken).and_then(|_| fs::remove_file(&taken)).is_ok()
     })

@@ -37,6 +37,7 @@ pub(crate) fn in_new_directory(pg_bin: &Path, directory: &Path) {
         for database in ["template0", "template1", "postgres"] {
             run_single_user(pg_bin, directory, database)?;
         }
+        // volatile: a temporary directory, which a crash leaves to be deleted
         Ok(std::fs::write(directory.join(MARKER), [VERSION])?)
     };
     if let Err(error) = install() {

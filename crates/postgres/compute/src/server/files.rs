@@ -11,6 +11,7 @@ pub use daemon::directory::make_directory;
 use crate::disk::with_room;
 
 pub(crate) fn open_for_writing(path: &Path) -> io::Result<fs::File> {
+    // volatile: the data directory is a cache, which the next start lays out again
     OpenOptions::new().write(true).create(true).truncate(false).mode(0o600).open(path)
 }
 
@@ -45,6 +46,7 @@ pub fn replace_file(path: &Path, content: &[u8]) -> anyhow::Result<()> {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
             _ => {}
         }
+        // volatile: the data directory is a cache, which the next start lays out again
         let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&draft)?;
         file.write_all(content)?;
         fs::rename(&draft, path)

@@ -40,6 +40,7 @@ pub fn take_out(instance: &Path) -> anyhow::Result<()> {
         let (from, to) = (pgdata.join(name), kept.join(name));
         if from.symlink_metadata().is_ok() && to.symlink_metadata().is_err() {
             make_directory(&kept)?;
+            // volatile: after a crash it has one name or the other, and is looked for at both
             fs::rename(&from, &to).with_context(|| format!("cannot move {}", from.display()))?;
         }
     }
@@ -55,6 +56,7 @@ pub fn put_back(instance: &Path) -> anyhow::Result<()> {
     let move_all = || -> io::Result<()> {
         for entry in fs::read_dir(&kept)? {
             let entry = entry?;
+            // volatile: after a crash it has one name or the other, and is looked for at both
             fs::rename(entry.path(), pgdata.join(entry.file_name()))?;
         }
         fs::remove_dir(&kept)

@@ -180,6 +180,7 @@ impl Server {
     pub fn start(config: &ServerConfig, role: InstanceRole) -> anyhow::Result<Server> {
         let program = config.pg_bin.join("postgres");
         let path = config.log();
+        // volatile: a log
         let log = OpenOptions::new()
             .create(true)
             .append(true)
@@ -297,6 +298,7 @@ impl Server {
     pub fn promote(&mut self) -> anyhow::Result<()> {
         self.role = InstanceRole::Writer;
         let path = self.config.pgdata().join("promote");
+        // volatile: only for the server that is running
         fs::write(&path, b"").with_context(|| format!("cannot write {}", path.display()))?;
         self.processes.signal_postmaster(Signal::USR1).context("cannot signal the server")
     }

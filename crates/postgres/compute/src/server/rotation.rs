@@ -22,6 +22,7 @@ pub(crate) fn start(log: PathBuf) -> io::Result<()> {
 /// The server keeps the file open and appends to it, so it is copied and emptied.
 fn rotate(log: &Path, bytes_max: u64) -> io::Result<()> {
     if fs::metadata(log).is_ok_and(|file| file.len() > bytes_max) {
+        // volatile: a log
         fs::copy(log, log.with_extension("log.1"))?;
         OpenOptions::new().write(true).truncate(true).open(log)?;
     }

@@ -59,6 +59,7 @@ impl HeldWal {
         // PostgreSQL removes files with this prefix after a crash.
         let temporary = path.with_file_name("xlogtemp.held");
         write_file(&temporary, &segment.context("the records lie elsewhere")?.bytes)?;
+        // volatile: the data directory is a cache, which the next start lays out again
         std::fs::rename(&temporary, &path).with_context(|| format!("cannot create {name}"))?;
         tracing::info!(segment = name, "WAL segment rebuilt from the held log");
         Ok(true)

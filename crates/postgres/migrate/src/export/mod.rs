@@ -135,6 +135,7 @@ fn write_settings(context: &Context, snapshot: &Snapshot<'_>) -> anyhow::Result<
 }
 
 fn move_into(to: &Path, from: &Path, name: &str) -> anyhow::Result<()> {
+    // volatile: `publish` syncs the whole export before it counts as finished
     fs::rename(from, to.join(name)).with_context(|| format!("cannot move {}", from.display()))
 }
 

@@ -268,6 +268,7 @@ impl<'a> Snapshot<'a> {
     /// Empties an unlogged relation, which a server does only after a crash.
     fn reset(&self, rel: Rel) -> anyhow::Result<()> {
         let main = self.path(rel, Fork::Main, 0);
+        // volatile: the whole export is synced at its end
         let copied = fs::copy(self.path(rel, Fork::Init, 0), &main);
         copied.map(drop).with_context(|| format!("cannot write {}", main.display()))
     }

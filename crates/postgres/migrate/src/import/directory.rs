@@ -118,6 +118,7 @@ impl Directory {
     pub fn facts(&self, programs: &Programs<'_>) -> anyhow::Result<Facts> {
         let copy = programs.workspace.join("catalogs");
         let copy_file = |name: &str| {
+            // volatile: a temporary directory, which a crash leaves to be deleted
             let copied = fs::copy(self.path.join(name), copy.join(name));
             copied.with_context(|| {
                 format!("cannot copy {name} from {} to {}", self.path.display(), copy.display())

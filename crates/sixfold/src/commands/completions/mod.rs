@@ -18,6 +18,7 @@ pub(crate) fn run(args: &CompletionsArgs) -> anyhow::Result<()> {
 
 /// Writes a manual page for every command.
 pub(crate) fn man(args: &ManArgs) -> anyhow::Result<()> {
+    // volatile: output, which no process reads
     std::fs::create_dir_all(&args.dir)
         .and_then(|()| clap_mangen::generate_to(Cli::command(), &args.dir))
         .with_context(|| format!("cannot write to {}", args.dir.display()))

@@ -76,6 +76,7 @@ fn alias(dir: &Path, aliases: &Path) -> anyhow::Result<PathBuf> {
         Err(error) if error.kind() == ErrorKind::AlreadyExists => Ok(()),
         made => made.with_context(cannot),
     };
+    // volatile: checked at every start, and made again
     or_exists(DirBuilder::new().mode(0o700).create(&home))?;
     // The preload library is loaded through the link, so no other user may be able to redirect it.
     let found = fs::symlink_metadata(&home).with_context(cannot)?;
@@ -107,6 +108,7 @@ fn take_shim(shim: &Path, dir: &Path) -> anyhow::Result<()> {
         }
         // The directory's user may have put a link there, which root must not follow.
         fs::remove_file(&draft).ok();
+        // volatile: checked at every start, and made again
         let mut file = fs::File::create_new(&draft)?;
         file.set_permissions(fs::metadata(shim)?.permissions())?;
         file.write_all(&new)?;

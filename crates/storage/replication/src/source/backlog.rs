@@ -119,6 +119,7 @@ impl Backlog {
             limit >> 20
         );
         let path = self.path(end);
+        // volatile: the next start deletes it
         fs::create_dir_all(&self.dir)
             .with_context(|| format!("cannot create {}", self.dir.display()))?;
         let disk = rustix::fs::statvfs(&self.dir)?;

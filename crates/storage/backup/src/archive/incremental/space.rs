@@ -65,6 +65,7 @@ impl Space {
             "the log that waits for the bucket has reached --backup-hold ({} MB)",
             self.disk_max >> 20
         );
+        // volatile: the next start deletes it
         fs::create_dir_all(&self.dir)
             .with_context(|| format!("cannot create {}", self.dir.display()))?;
         ensure!(
