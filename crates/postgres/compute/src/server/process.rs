@@ -10,7 +10,7 @@ use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::sync::mpsc::{RecvTimeoutError, channel};
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
 
 use anyhow::{Context as _, bail, ensure};
 use procfs::process::Process;
@@ -36,6 +36,8 @@ const LOOK_EVERY: Duration = Duration::from_millis(2);
 const WANTED_EVERY: Duration = Duration::from_millis(20);
 /// A server that starts is asked again when it has not answered for so long.
 const ANSWERS_WITHIN: Duration = Duration::from_secs(5);
+/// With less free space, a start may have failed for lack of it.
+const FREE_BYTES_MIN: u64 = 1 << 20;
 /// How long a killed server may take to be gone.
 const ENDS_WITHIN: Duration = Duration::from_secs(10);
 
@@ -125,6 +127,8 @@ pub struct Server {
     child: Option<Child>,
     /// Length of the log when it was started.
     log_from: u64,
+    /// When the last server before it wrote `postmaster.opts`.
+    options_before: Option<SystemTime>,
 }
 
 /// A server's processes.
@@ -186,7 +190,7 @@ impl Server {
             .append(true)
             .open(&path)
             .with_context(|| format!("cannot open the server's log {}", path.display()))?;
-        let log_from = log.metadata()?.len();
+        let (log_from, options_before) = (log.metadata()?.len(), options_written(config));
         let mut command = Command::new(&program);
         command.arg("-D").arg(config.pgdata());
         command.arg("-p").arg(config.port.to_string());
@@ -215,7 +219,14 @@ impl Server {
         let child =
             command.spawn().with_context(|| format!("cannot start {}", program.display()))?;
         let processes = Processes::of(Pid::from_child(&child))?;
-        Ok(Server { config: config.clone(), role, processes, child: Some(child), log_from })
+        Ok(Server {
+            config: config.clone(),
+            role,
+            processes,
+            child: Some(child),
+            log_from,
+            options_before,
+        })
     }
 
     /// The server that already runs on the data directory, if one does. Only one that writes is ever gone on with.
@@ -227,7 +238,14 @@ impl Server {
             return Ok(None);
         };
         let (processes, role) = (Processes::of(pid)?, InstanceRole::Writer);
-        Ok(Some(Server { config: config.clone(), role, processes, child: None, log_from: 0 }))
+        Ok(Some(Server {
+            config: config.clone(),
+            role,
+            processes,
+            child: None,
+            log_from: 0,
+            options_before: None,
+        }))
     }
 
     /// The postmaster's process id.
@@ -349,10 +367,12 @@ impl Server {
             "PostgreSQL ended while starting ({how}); the end of {}:\n{said}{advice}",
             log.display()
         );
-        // Once a logging collector runs, the cause is in another file.
-        let may_pass = ["startup process", "No space left", "logging collector"]
-            .iter()
-            .any(|sign| said.contains(sign));
+        // The postmaster writes its options once it has its settings, memory and sockets. After that only its
+        // `pg_hba.conf` can fail before recovery begins.
+        let has_begun =
+            options_written(&self.config) != self.options_before && !said.contains("pg_hba.conf");
+        let may_pass = has_begun
+            || [self.config.instance.as_path(), Path::new("/dev/shm")].into_iter().any(is_full);
         if may_pass { anyhow::anyhow!(text) } else { CannotStart(text).into() }
     }
 
@@ -440,6 +460,15 @@ pub fn ask<T: Send + 'static>(
     }
 }
 
+fn options_written(config: &ServerConfig) -> Option<SystemTime> {
+    fs::metadata(config.pgdata().join("postmaster.opts")).and_then(|file| file.modified()).ok()
+}
+
+fn is_full(dir: &Path) -> bool {
+    rustix::fs::statvfs(dir)
+        .is_ok_and(|disk| disk.f_bavail.saturating_mul(disk.f_frsize) < FREE_BYTES_MIN)
+}
+
 /// The version of the data directory.
 fn version_of(config: &ServerConfig) -> Option<pgwal::Version> {
     let control = config.worker().control_file().ok()?;
@@ -475,4 +504,41 @@ fn remove_stale_socket_lock(config: &ServerConfig) -> anyhow::Result<()> {
         fs::remove_file(&lock).with_context(|| format!("cannot remove {}", lock.display()))?;
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::PermissionsExt as _;
+
+    use super::*;
+
+    /// Whether a server that runs this script and fails is one that another try would not help.
+    fn cannot_start(script: &str) -> anyhow::Result<bool> {
+        let dir = tempfile::tempdir()?;
+        let (instance, program) = (dir.path().to_owned(), dir.path().join("postgres"));
+        fs::create_dir(instance.join("pgdata"))?;
+        fs::write(&program, format!("#!/bin/sh\n{script}\nexit 1\n"))?;
+        fs::set_permissions(&program, fs::Permissions::from_mode(0o755))?;
+        let config = ServerConfig {
+            pg_bin: instance.clone(),
+            shim: None,
+            instance,
+            listen: String::new(),
+            port: 1,
+        };
+        let mut server = Server::start(&config, InstanceRole::Replica)?;
+        let outcome = server.wait_ready(Duration::from_secs(60), &mut |_| Ok(()));
+        Ok(outcome.err().context("it has started")?.is::<CannotStart>())
+    }
+
+    #[test]
+    fn a_failed_recovery_is_told_from_a_failed_postmaster_in_any_language() -> anyhow::Result<()> {
+        let begins = "touch pgdata/postmaster.opts";
+        assert!(!cannot_start(&format!(
+            "{begins}; echo 'LOG:  Startprozess beendete mit Code 1'"
+        ))?);
+        assert!(cannot_start(&format!("{begins}; echo 'FATAL:  konnte pg_hba.conf nicht laden'"))?);
+        assert!(cannot_start("echo 'FATAL:  konnte keine TCP/IP-Sockets erstellen'")?);
+        Ok(())
+    }
 }
