@@ -55,7 +55,7 @@ fn serve(args: DnsArgs) -> anyhow::Result<()> {
     durable::create_dir_all(&dir)?;
     signals::install()?;
     let metrics = Metrics::new("dns", "dns");
-    let _http = telemetry::serve_http(&args.http, &metrics, Default::default())?;
+    let _http = telemetry::serve_http_as_job(&args.http, &metrics, Default::default(), &[])?;
     let config = dns::Config::new(domain.clone(), args.servers, args.router_port, dir);
     server.start(config, Client::new(&control), &metrics)?;
     tracing::info!(%domain, address = %listen, "serving DNS");
