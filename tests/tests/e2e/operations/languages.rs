@@ -173,7 +173,6 @@ mod full {
             ensure!(said.contains(words), "{sql}: {said}");
         }
         harness::crash(&cluster, "writer")?;
-        cluster.start("writer")?;
         let count = || {
             harness::value(
                 &mut harness::connect(cluster.writer_port())?,
