@@ -387,6 +387,27 @@ mod full {
     }
 
     #[test]
+    fn doctor_hears_of_a_name_servers_panic_through_its_host() -> Result<()> {
+        // Only a debug build has the point.
+        if !cfg!(debug_assertions) {
+            return Ok(());
+        }
+        Installation::test(|site| {
+            for host in FIRST {
+                site.boot(host, &[("SIXFOLD_TEST_PANICS", site.path(host, ""))])?;
+            }
+            site.create_cluster()?;
+            site.run("host1", "dns enable db.test --root .")?;
+            fs::write(site.path("host2", "dns-names"), "")?;
+            eventually("doctor names the job", || {
+                let doctor =
+                    site.command("host1", "doctor --config etc/sixfold/agent.toml").output()?;
+                Ok(String::from_utf8(doctor.stdout)?.contains("dns on host2: an internal error"))
+            })
+        })
+    }
+
+    #[test]
     fn writes_resume_when_the_clock_jumps_ahead_and_back() -> Result<()> {
         const DAY: i64 = 24 * 60 * 60;
         let Some(clocks) = Clocks::new()? else { return Ok(()) };
