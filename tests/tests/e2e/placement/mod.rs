@@ -217,11 +217,13 @@ mod full {
         let libdir =
             run(Command::new(tests::tools::pg_bin().join("pg_config")).arg("--pkglibdir"))?;
         let library = format!("{}/citext.so", libdir.trim());
+        let version = run(Command::new(tests::tools::pg_bin().join("pg_config")).arg("--version"))?;
+        let major = version.split([' ', '.']).nth(1).context("no version")?;
         let mut site = Site::start()?;
         add_host(&mut site, "a", true, "")?;
         add_host(&mut site, "b", true, &format!("&& mount --bind /dev/null '{library}'"))?;
         let port = free_port_pair()?;
-        site.create("db", port, &format!("{SMALL} --instances 2"))?;
+        site.create("db", port, &format!("{SMALL} --instances 2 --engine-version {major}"))?;
         let writer = (site.ip("a"), port).into();
         let mut session = connect(writer, "postgres")?;
         session.batch_execute(CREATE_SHOP)?;
