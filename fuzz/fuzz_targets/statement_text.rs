@@ -38,9 +38,10 @@ fuzz_target!(|input: &[u8]| {
         for text in [quoted(input, b'\'', b"'"), quoted(input, b'\\', b"'\\")] {
             let kept = read(&text);
             // A reading that ends the string early may add only what is a value to it, too.
-            let is_empty = kept.text().strip_prefix("select").is_some_and(|rest| {
-                rest.bytes().all(|byte| b" ?".contains(&byte))
-            });
+            let is_empty = kept
+                .text()
+                .strip_prefix("select")
+                .is_some_and(|rest| rest.bytes().all(|byte| b" ?".contains(&byte)));
             assert!(is_empty || kept == Statement::unreadable(), "{kept:?}");
         }
     }
