@@ -135,7 +135,9 @@ impl<'a> Scratch<'a> {
 
         let begun = Instant::now();
         loop {
-            if has_ready_writer(control, volume) {
+            // Until it has opened the volume, an earlier instance of its name may count as ready.
+            let has_opened = control.volume(volume.id).is_ok_and(|now| now.epoch > volume.epoch);
+            if has_opened && has_ready_writer(control, volume) {
                 return Ok(scratch);
             }
             ensure!(!progress.is_cancelled(), "interrupted");
