@@ -27,6 +27,8 @@ enum Fate {
     FallsDumb,
     /// It closes its connections and takes no more.
     Dies,
+    /// It answers, but no node adopts the first epoch.
+    FirstEpochStalls,
 }
 
 #[derive(Clone)]
@@ -47,7 +49,7 @@ impl World {
 
     /// Called by every node before it answers.
     fn before(&self, node: NodeId, message: &Message, down: &AtomicBool) {
-        if self.fate == Fate::Answers {
+        if matches!(self.fate, Fate::Answers | Fate::FirstEpochStalls) {
             return;
         }
         match message {
@@ -144,6 +146,11 @@ fn converse(
                     let welcome = Welcome { node: id, incarnation: Incarnation(1), az: b'a' };
                     stream.write_all(&frame::encode_welcome(&welcome)).expect("sent");
                     decoder.established();
+                }
+                Frame::Message { message: Message::Adopt { history, .. }, .. }
+                    if world.fate == Fate::FirstEpochStalls && history.last_epoch().0 == 1 =>
+                {
+                    world.struck.store(true, SeqCst);
                 }
                 Frame::Message { request, message } => {
                     world.before(id, &message, down);
@@ -273,8 +280,15 @@ fn a_measured_node_that_dies_is_replaced_in_the_same_epoch() {
 }
 
 #[test]
-fn a_measured_node_that_falls_dumb_is_left_behind_by_a_newer_epoch() {
+fn a_measured_node_that_sends_no_tail_is_replaced_in_the_same_epoch() {
     let (volume, raised) = opened_with(Fate::FallsDumb);
+    assert_eq!(raised, BTreeMap::from([(1, None)]));
+    assert!(volume.opened.reports.len() >= 4);
+}
+
+#[test]
+fn a_stalled_adoption_is_restarted_in_a_newer_epoch() {
+    let (volume, raised) = opened_with(Fate::FirstEpochStalls);
     // Raised from the own epoch: an opening by somebody else would have been respected.
     assert_eq!(raised, BTreeMap::from([(1, None), (2, Some(1))]));
     assert_eq!(volume.opened.epoch().0, 2);
