@@ -39,6 +39,7 @@ const ALL: &[&str] = &["control", "a1", "writer", "router"];
 pub const ROUTES: &[(&[&str], &str, &[&str])] = &[
     (ALL, "GET /healthz", &RESTRICTED),
     (ALL, "GET /metrics", &[OPERATOR]),
+    (ALL, "GET /jobs", &[OPERATOR]),
     // Only an instance's pod has this; `make test-kubernetes` uses it.
     (&[], "POST /task", NOBODY),
     // Only installed hosts have these; the `systemd` and `dns` tests use them.
