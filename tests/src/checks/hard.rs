@@ -6,6 +6,7 @@ use postgres::types::FromSqlOwned;
 use postgres::{Client, Row};
 
 use crate::Cluster;
+use crate::cluster::systemd::eventually;
 use crate::tools::amcheck;
 
 /// Kill -9 of the compute host, its disk thrown away, and a connection to what storage gives back.
@@ -77,6 +78,29 @@ pub fn value<T: FromSqlOwned>(client: &mut Client, sql: &str) -> Result<T> {
 /// # Errors
 /// When one fails, with the statement.
 pub fn run(client: &mut Client, script: &str) -> Result<()> {
+    for_each_statement(script, |statement| run_one(client, statement))
+}
+
+/// [`run`] for a script whose VACUUMs must remove every dead row. Each waits for the snapshots of the daemon's workers,
+/// such as the one that reads the catalogs after `CREATE EXTENSION`.
+///
+/// # Errors
+/// When a statement fails, or a worker never ends.
+pub fn run_with_vacuums(client: &mut Client, script: &str) -> Result<()> {
+    const WORKERS: &str = "select count(*) from pg_stat_activity where backend_xmin is not null
+        and datname = current_database() and backend_type not in ('client backend', 'walsender')";
+    for_each_statement(script, |statement| {
+        if statement.trim_start().starts_with("vacuum") {
+            eventually(|| {
+                ensure!(value::<i64>(client, WORKERS)? == 0, "a worker keeps its snapshot");
+                Ok(())
+            })?;
+        }
+        run_one(client, statement)
+    })
+}
+
+fn for_each_statement(script: &str, mut run: impl FnMut(&str) -> Result<()>) -> Result<()> {
     let mut statement = String::new();
     for (index, text) in script.split("$$").enumerate() {
         if index % 2 == 1 {
@@ -87,11 +111,11 @@ pub fn run(client: &mut Client, script: &str) -> Result<()> {
         while let Some(piece) = pieces.next() {
             statement += piece;
             if pieces.peek().is_some() {
-                run_one(client, &std::mem::take(&mut statement))?;
+                run(&std::mem::take(&mut statement))?;
             }
         }
     }
-    if statement.trim().is_empty() { Ok(()) } else { run_one(client, &statement) }
+    if statement.trim().is_empty() { Ok(()) } else { run(&statement) }
 }
 
 fn run_one(client: &mut Client, statement: &str) -> Result<()> {

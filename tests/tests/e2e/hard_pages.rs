@@ -7,7 +7,9 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 use postgres::Client;
 use tests::cluster::{PATIENCE, connect_to};
-use tests::hard::{change_host, column, lose_host, pairs, planned, run, same, sound, value};
+use tests::hard::{
+    change_host, column, lose_host, pairs, planned, run, run_with_vacuums, same, sound, value,
+};
 use tests::{Options, Shared};
 
 static EVICTING: Shared = Shared::new(|| {
@@ -260,7 +262,7 @@ fn entries_that_a_split_moves_behind_a_vacuum_are_removed_though_the_pages_were_
 fn pages_cut_off_by_a_truncation_come_back_unmarked() -> Result<()> {
     let cluster = EVICTING.take()?;
     let mut client = cluster.connect()?;
-    run(
+    run_with_vacuums(
         &mut client,
         "create extension if not exists pg_visibility;
          create table cut(n int primary key, pad text);

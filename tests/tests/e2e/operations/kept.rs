@@ -7,7 +7,7 @@ use serde_json::Value;
 use tests::cluster::connect_to;
 use tests::cluster::systemd::eventually;
 use tests::following::{catch_up, instance, is_ready, port_of};
-use tests::hard::{run, same, sound, value};
+use tests::hard::{run, run_with_vacuums, same, sound, value};
 use tests::metrics::metric;
 use tests::{Cluster, Options};
 
@@ -122,7 +122,7 @@ fn keeps_what_the_manual_says(cluster: &mut Cluster, end: End) -> Result<()> {
     // The server's own counts lag by up to a second otherwise.
     let script = SETUP.replace(":name", &name).replace(":pages", &pages.to_string());
     for line in script.split_inclusive(";\n") {
-        run(&mut client, &format!("{line} ; select pg_stat_force_next_flush()"))?;
+        run_with_vacuums(&mut client, &format!("{line} ; select pg_stat_force_next_flush()"))?;
     }
     let free_in_index = "select count(*) from pg_freespace('holes_n_pad_idx') where avail > 0";
     let index_pages = text(&mut client, free_in_index)?;
