@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 use types::VolumeId;
 
-use crate::{Client, EngineVersion, Error, RESTORING_SUFFIX, VolumeInfo, text};
+use crate::{Client, EngineVersion, Error, RESTORING_SUFFIX, VolumeInfo, is_temporary, text};
 
 /// Ends the name of a clone until it is complete.
 pub const CLONING_SUFFIX: &str = ".cloning";
@@ -12,6 +12,14 @@ pub const CLONING_SUFFIX: &str = ".cloning";
 #[must_use]
 pub fn final_name(name: &str) -> Option<&str> {
     name.strip_suffix(RESTORING_SUFFIX).or_else(|| name.strip_suffix(CLONING_SUFFIX))
+}
+
+/// Whether a volume of this name belongs to a restore, clone, drill, import or the like that has not ended. Its command
+/// may have died, and then its copies never catch up.
+#[doc(hidden)]
+#[must_use]
+pub fn is_unfinished(name: &str) -> bool {
+    final_name(name).is_some() || is_temporary(name)
 }
 
 /// A request for a volume with several groups whose segments are blank until the caller seeds them. Repeating it

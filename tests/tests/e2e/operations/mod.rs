@@ -13,3 +13,4 @@ mod random;
 mod regions;
 mod reserve;
 mod settings;
+mod unfinished;

@@ -12,8 +12,8 @@ const UNEXPLAINED_BYTES_MAX: u64 = 100 << 20;
 const LEFTOVERS: &str =
     r".*/(instances/[^/]+/(old/[^/]+|initdb|new)|tmp/sixfold-(upgrade-\w+|\w+\.\w+))";
 
-/// Commits resume, none is lost, and the crash has left nothing on the disks.
-pub fn is_serving(site: &mut Site<'_>) -> Result<()> {
+/// Commits resume, none is lost, every process runs, and the crash has left nothing on the disks.
+pub fn is_back(site: &mut Site<'_>) -> Result<()> {
     site.complete_setup()?;
     let count = site.ledger.as_ref().context("it runs")?.acknowledged().len();
     site.wait_for(|site| {
@@ -22,13 +22,6 @@ pub fn is_serving(site: &mut Site<'_>) -> Result<()> {
         let acknowledged = ledger.acknowledged();
         ledger.endpoint.connect()?.check(&acknowledged)
     })?;
-    (0..site.machines.len()).try_for_each(|host| eventually(|| is_clean(site, host)))
-}
-
-/// Also, every process runs and every copy has caught up. Those of an interrupted clone never do, so its command is
-/// repeated first; the control plane would delete it only after five minutes.
-pub fn is_back(site: &mut Site<'_>) -> Result<()> {
-    is_serving(site)?;
     site.wait_for(|site| {
         if site.layout == Layout::ThreeHosts {
             is_available(site, "main")?;
@@ -36,8 +29,9 @@ pub fn is_back(site: &mut Site<'_>) -> Result<()> {
             let hosts = listed["hosts"].as_array().context("hosts")?;
             ensure!(hosts.iter().filter(|host| host["state"] == "up").count() == 3, "{listed:#}");
         }
-        site.sixfold("node wait --timeout=20s").map(drop)
-    })
+        site.sixfold("node wait --timeout=20s")
+    })?;
+    (0..site.machines.len()).try_for_each(|host| eventually(|| is_clean(site, host)))
 }
 
 pub fn is_available(site: &Site<'_>, cluster: &str) -> Result<()> {

@@ -144,11 +144,11 @@ impl<'a, 'b> Cut<'a, 'b> {
         Ok(wait_for_exit(&mut command, PATIENCE * 2)?.success())
     }
 
-    /// Interrupts a command on any host, and waits until commits resume.
+    /// Interrupts a command on any host, and waits until the cluster is back.
     fn interrupt_command(&mut self, script: &str, most_ms: u64) -> Result<bool> {
         let host = self.moments.below(self.site.machines.len() as u64) as usize;
         let has_succeeded = self.interrupt(host, script, most_ms)?;
-        checks::is_serving(self.site).map(|()| has_succeeded)
+        checks::is_back(self.site).map(|()| has_succeeded)
     }
 
     /// The first of two cuts comes while the files are written; the second also while the services start.
@@ -201,12 +201,11 @@ impl<'a, 'b> Cut<'a, 'b> {
             }
             (_, false) => {
                 let clone = format!("volume clone main seed-{}", self.seed);
-                let show = format!("volume show seed-{}", self.seed);
                 if !self.interrupt_command(&self.site.command(&clone), 1000)? {
-                    // Perhaps only its answer was lost.
-                    eventually(|| self.site.sixfold(&show).or_else(|_| self.site.sixfold(&clone)))?;
+                    // It is refused if only its answer was lost.
+                    self.site.sixfold(&clone).ok();
                 }
-                return eventually(|| self.site.sixfold(&show)).map(drop);
+                return self.site.sixfold(&format!("volume show seed-{}", self.seed)).map(drop);
             }
         };
         self.repeat_if_interrupted(&script, most_ms)

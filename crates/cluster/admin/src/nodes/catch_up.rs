@@ -1,7 +1,7 @@
 //! Waits until a zone can be stopped safely.
 //!
 //! Clients write on, so the copies are never all at one place. What counts is that each has what the most complete
-//! one of its group had when the wait began.
+//! one of its group had when the wait began. Unfinished volumes do not count (rule O300).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use anyhow::ensure;
 use registry::{
     Client, ControlStatus, Duty, InstanceInfo, InstanceRole, NODE_SILENT_MS, NodeInfo, NodeState,
-    VolumeInfo,
+    VolumeInfo, is_unfinished,
 };
 use types::{COPIES, GroupId, Lsn, NodeId, SegmentId};
 
@@ -102,13 +102,14 @@ impl CatchUp {
 /// Names the volumes without a writer that have a copy being rebuilt or moved.
 fn closed_volumes(survey: &Survey) -> String {
     closed::note(&survey.status, |volume| {
-        volume.groups.iter().any(|group| {
-            let segment = SegmentId { volume: volume.id, group: GroupId(group.id) };
-            let members = group.members.iter();
-            let held = members.filter_map(|member| survey.answers.get(member.node.as_str()));
-            !group.joining.is_empty()
-                || held.flatten().any(|(id, report)| *id == segment && !report.full)
-        })
+        !is_unfinished(&volume.name)
+            && volume.groups.iter().any(|group| {
+                let segment = SegmentId { volume: volume.id, group: GroupId(group.id) };
+                let members = group.members.iter();
+                let held = members.filter_map(|member| survey.answers.get(member.node.as_str()));
+                !group.joining.is_empty()
+                    || held.flatten().any(|(id, report)| *id == segment && !report.full)
+            })
     })
 }
 
@@ -205,7 +206,7 @@ fn furthest(answers: &Answers) -> Reached {
 /// Nodes whose copies are not whole, or that are still to have one.
 fn behind(volumes: &[VolumeInfo], answers: &Answers, reached: &Reached) -> BTreeSet<String> {
     let (now, mut behind) = (furthest(answers), BTreeSet::new());
-    for volume in volumes {
+    for volume in volumes.iter().filter(|volume| !is_unfinished(&volume.name)) {
         for group in &volume.groups {
             let segment = SegmentId { volume: volume.id, group: GroupId(group.id) };
             // What a dead writer had sent to some nodes only, its successor may have dropped meanwhile.
@@ -284,6 +285,19 @@ mod tests {
         assert_eq!(names(&answers(&later), &["a3"]), "a3");
         let cut_back = later.map(|(node, _)| (node, 7));
         assert_eq!(names(&answers(&cut_back), &[]), "", "a newer epoch began below");
+    }
+
+    #[test]
+    fn the_copies_of_an_unfinished_volume_are_not_waited_for() {
+        let blank = answers(&[("a1", 9), ("a2", 1)]);
+        let is_awaited = |name: &str| {
+            let volume = VolumeInfo { name: name.to_owned(), ..volume(&["a3"]) };
+            !behind(&[volume], &blank, &furthest(&blank)).is_empty()
+        };
+        assert!(is_awaited("main") && is_awaited("main.before-1"));
+        for suffix in ["cloning", "restoring", "verifying", "verifying.restoring", "importing"] {
+            assert!(!is_awaited(&format!("main.{suffix}")), "{suffix}");
+        }
     }
 
     #[test]

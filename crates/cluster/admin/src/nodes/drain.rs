@@ -3,14 +3,14 @@
 use std::time::Instant;
 
 use anyhow::Context as _;
-use registry::{Client, Duty, NodeInfo, VolumeInfo};
+use registry::{Client, ControlStatus, Duty, GroupInfo, NodeInfo, VolumeInfo, is_unfinished};
 use types::NodeId;
 
 use super::closed;
 use super::pace::{POLL_EVERY, REPORT_EVERY};
 use crate::Progress;
 
-/// Marks the node as draining or lost, and waits until it has no segment left.
+/// Marks the node as draining or lost, and waits until it has no segment left, except those of unfinished volumes.
 pub fn evacuate(
     client: &Client,
     name: NodeId,
@@ -19,13 +19,24 @@ pub fn evacuate(
 ) -> anyhow::Result<NodeInfo> {
     let mut node = client.set_duty(name, duty)?;
     let mut told: Option<Instant> = None;
-    let is_on_node = |volume: &VolumeInfo| {
-        volume.groups.iter().flat_map(|group| &group.members).any(|member| member.node == name)
-    };
+    let is_on_node = |volume: &VolumeInfo| groups_on(volume, name).next().is_some();
     while node.segments > 0 {
         if told.is_none_or(|told| told.elapsed() >= REPORT_EVERY) {
-            let note = client.status().map(|status| closed::note(&status, is_on_node));
-            let note = note.unwrap_or_default();
+            let mut note = String::new();
+            if let Ok(status) = client.status() {
+                let unfinished = unfinished_on(&status, name);
+                if can_leave(&status, name) {
+                    progress.warn(&format!(
+                        "{name} still has copies of {unfinished}. They move when the command that makes such a \
+                         volume has ended; if it was interrupted, repeat it or run `sixfold volume delete`"
+                    ));
+                    break;
+                }
+                note = closed::note(&status, is_on_node);
+                if !unfinished.is_empty() {
+                    note += &format!("\n  unfinished: {unfinished}");
+                }
+            }
             progress.say(&format!("{name}: {} segments left to move{note}", node.segments));
             told = Some(Instant::now());
         }
@@ -39,4 +50,74 @@ pub fn evacuate(
         );
     }
     Ok(node)
+}
+
+fn groups_on(volume: &VolumeInfo, node: NodeId) -> impl Iterator<Item = &GroupInfo> {
+    volume.groups.iter().filter(move |group| group.members.iter().any(|member| member.node == node))
+}
+
+/// The names of the unfinished volumes that have a copy on the node.
+fn unfinished_on(status: &ControlStatus, node: NodeId) -> String {
+    let unfinished = status.volumes.iter().filter(|volume| is_unfinished(&volume.name));
+    let held = unfinished.filter(|volume| groups_on(volume, node).next().is_some());
+    held.map(|volume| volume.name.as_str()).collect::<Vec<_>>().join(", ")
+}
+
+/// Whether the node has segments, but only of unfinished volumes that keep a write quorum on the nodes that stay
+/// (rule O300). Only a writer hands a slot over, and they may never get one.
+fn can_leave(status: &ControlStatus, node: NodeId) -> bool {
+    let info = |name: NodeId| status.nodes.iter().find(|known| known.name == name);
+    let keeps_quorum = |group: &&GroupInfo| {
+        let members = group.members.iter().filter_map(|member| info(member.node));
+        quorum::can_write(members.filter(|member| member.duty == Duty::Serving).count())
+    };
+    let unfinished = status.volumes.iter().filter(|volume| is_unfinished(&volume.name));
+    let spare = unfinished.flat_map(|volume| groups_on(volume, node)).filter(keeps_quorum).count();
+    spare > 0 && info(node).is_some_and(|info| info.segments == spare)
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    const ID: &str = "00000000000000000000000000000001";
+    const NODES: [&str; 6] = ["a1", "a2", "b1", "b2", "c1", "c2"];
+
+    /// Volumes of one group each, on six nodes of which the first few are draining.
+    fn status(volumes: &[&str], draining: usize) -> ControlStatus {
+        let members = NODES
+            .map(|name| json!({"node": name, "az": &name[..1], "address": "", "incarnation": ID}));
+        let nodes = NODES.map(|name| {
+            json!({
+                "name": name, "az": &name[..1], "address": "", "incarnation": ID, "pid": 1,
+                "seen_ms_ago": 800, "segments": volumes.len()
+            })
+        });
+        let volume = |name: &&str| {
+            json!({
+                "cluster": ID, "id": ID, "name": name, "epoch": 0, "timeline": 0, "geometry_epoch": 1,
+                "group_bytes": 1, "initialized": false, "writer": null,
+                "groups": [{"id": 0, "membership_epoch": 2, "members": members, "joining": []}]
+            })
+        };
+        let volumes: Vec<_> = volumes.iter().map(volume).collect();
+        let status =
+            json!({"cluster": ID, "pid": 1, "nodes": nodes, "volumes": volumes, "instances": []});
+        let mut status: ControlStatus = serde_json::from_value(status).expect("a status");
+        status.nodes.iter_mut().take(draining).for_each(|node| node.duty = Duty::Draining);
+        status
+    }
+
+    #[test]
+    fn a_node_leaves_the_copies_of_unfinished_volumes_behind_unless_they_need_it() {
+        let node = "a1".parse().expect("a name");
+        let both = status(&["copy.cloning", "old.restoring"], 2);
+        assert!(can_leave(&both, node));
+        assert_eq!(unfinished_on(&both, node), "copy.cloning, old.restoring");
+        assert!(!can_leave(&status(&["copy.cloning", "main"], 1), node));
+        assert!(!can_leave(&status(&["old.restoring"], 3), node));
+        assert!(!can_leave(&status(&[], 1), node));
+    }
 }

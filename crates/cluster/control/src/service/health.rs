@@ -85,7 +85,7 @@ impl Inner {
         }
     }
 
-    /// Judges every volume.
+    /// Judges every volume but the unfinished ones (rule C81).
     fn observe_volumes(&mut self) {
         let (fleet, is_new_leader) = (self.fleet(), self.is_new_leader());
         let state = |node: &NodeId| (*node, self.node_health(*node, fleet.now).state);
@@ -94,7 +94,8 @@ impl Inner {
             rebuilding: self.accounts.rebuilding().collect(),
         };
         let mut volumes = BTreeMap::new();
-        for volume in self.state.volumes.values().filter(|volume| !volume.groups.is_empty()) {
+        let finished = self.state.volumes.values().filter(|it| !registry::is_unfinished(&it.name));
+        for volume in finished.filter(|volume| !volume.groups.is_empty()) {
             let (facts, mut watch) =
                 (self.stall_facts(&fleet, volume), self.watch(&fleet, volume.id));
             let (missing, before) = (stalls::missing_copies(&storage, &facts), watch.stall.clone());

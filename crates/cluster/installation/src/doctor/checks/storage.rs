@@ -90,7 +90,8 @@ pub(crate) fn quorum(facts: &Facts, findings: &mut Findings) {
     let survey = &control.survey;
     let up = survey.status.nodes.iter().map(|node| node.name);
     let up: Vec<_> = up.filter(|node| survey.check_up(node.as_str()).is_ok()).collect();
-    for volume in survey.status.volumes.iter().filter(|volume| !volume.groups.is_empty()) {
+    let finished = survey.status.volumes.iter().filter(|it| !registry::is_unfinished(&it.name));
+    for volume in finished.filter(|volume| !volume.groups.is_empty()) {
         let name = &volume.name;
         let of_group = |group: &GroupInfo| {
             group.members.iter().filter(|member| up.contains(&member.node)).count()

@@ -165,6 +165,18 @@ fn nodes_that_do_not_answer_count_as_down_whatever_the_control_plane_believes() 
 }
 
 #[test]
+fn an_unfinished_volume_lacks_no_quorum() {
+    let change = |facts: &mut Facts| {
+        let survey = &mut control(facts).survey;
+        let mut clone = survey.status.volumes[0].clone();
+        (clone.name, clone.initialized) = ("copy.cloning".to_owned(), false);
+        survey.health.volumes.push(VolumeHealth::new(clone.name.clone(), 0, None));
+        survey.status.volumes.push(clone);
+    };
+    expect(change, &[]);
+}
+
+#[test]
 fn replacing_a_node_is_suggested_only_if_its_zone_has_a_spare() {
     for (has_spare, remedy) in [(false, "on an empty disk"), (true, "sixfold node replace a1")] {
         let change = |facts: &mut Facts| {
