@@ -8,12 +8,11 @@ use serde_json::Value;
 use crate::hosts::is;
 use crate::{Cluster, SmallDisk};
 
-/// Starts a replica again on a new ext4 file system, and makes it the writer. None, with the reason printed, where
-/// nothing can be mounted.
+/// Starts a replica again on a new ext4 file system. None, with the reason printed, where nothing can be mounted.
 ///
 /// # Errors
 /// When the instance does not come back.
-pub fn promote_on_own_disk(cluster: &Cluster, replica: &str) -> Result<Option<SmallDisk>> {
+pub fn give_own_disk(cluster: &Cluster, replica: &str) -> Result<Option<SmallDisk>> {
     let saved = std::fs::read_to_string(cluster.data_dir().join("dev.json"))?;
     let saved: Value = serde_json::from_str(&saved)?;
     let instances = PathBuf::from(saved["instances"].as_str().context("the instances' folder")?);
@@ -27,6 +26,15 @@ pub fn promote_on_own_disk(cluster: &Cluster, replica: &str) -> Result<Option<Sm
     }
     cluster.start(replica)?;
     cluster.wait_until("the replica is back", |status| is(status, replica, "replica"))?;
+    Ok(disk)
+}
+
+/// [`give_own_disk`], and makes that replica the writer.
+///
+/// # Errors
+/// When it does not take over.
+pub fn promote_on_own_disk(cluster: &Cluster, replica: &str) -> Result<Option<SmallDisk>> {
+    let disk = give_own_disk(cluster, replica)?;
     if disk.is_some() {
         cluster.sixfold(&["failover", "--target", replica])?;
         cluster.wait_until("it writes", |status| is(status, replica, "writer"))?;

@@ -49,6 +49,8 @@ pub enum InstanceState {
     Idle,
     /// A state that a later version has added.
     Unknown,
+    /// It does not write yet, and its disk does not answer.
+    Hung,
 }
 
 /// An instance tells that it lives; sent every second or so.
@@ -70,7 +72,7 @@ pub struct InstanceHeartbeat {
     pub timeline: u32,
     /// What it is doing: `opening`, `starting`, `ready`, `fenced`, `stopping`, `stopped`; `retired` when it
     /// has stopped writing on order, `idle` when its server has ended or does not answer. Those two have
-    /// a daemon that can be given another order.
+    /// a daemon that can be given another order. `hung` when it does not write yet and its disk does not answer.
     pub state: String,
     /// Where clients connect, `host:port`.
     pub endpoint: String,
@@ -138,6 +140,7 @@ impl InstanceHeartbeat {
             "stopped" => InstanceState::Stopped,
             "retired" => InstanceState::Retired,
             "idle" => InstanceState::Idle,
+            "hung" => InstanceState::Hung,
             _ => InstanceState::Unknown,
         }
     }

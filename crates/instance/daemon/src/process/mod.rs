@@ -2,6 +2,7 @@
 
 pub(crate) mod config;
 pub mod directory;
+pub(crate) mod disk;
 mod elf;
 pub(crate) mod health;
 pub(crate) mod imports;

@@ -15,6 +15,7 @@ use registry::{
 };
 use types::{Lsn, VolumeId};
 
+use crate::process::disk::DiskWatch;
 use crate::replica::hold::{HoldMeter, Observation};
 use crate::roles::region;
 
@@ -214,7 +215,7 @@ impl<P: Position + 'static> ReplicaHeartbeat<P> {
         })
     }
 
-    fn send(&self) {
+    fn send(&self, disk: &mut DiskWatch) {
         let following = lock(&self.following).clone();
         let replayed: Option<Lsn> = following.as_ref().map(|following| following.replayed());
         let beat = {
@@ -227,6 +228,7 @@ impl<P: Position + 'static> ReplicaHeartbeat<P> {
             beat.replay_lsn = replayed;
             beat.clone()
         };
+        let beat = disk.check(beat);
         let is_replica = beat.role == InstanceRole::Replica && beat.state != "stopped";
         let (volume, replay) = (beat.volume, self.replay().filter(|_| is_replica));
         let report = HeartbeatWithReplay { heartbeat: beat, replay };
@@ -268,13 +270,14 @@ impl<P: Position + 'static> HeartbeatThread<P> {
     pub fn start(heartbeat: Arc<ReplicaHeartbeat<P>>) -> std::io::Result<Self> {
         let shared = Arc::clone(&heartbeat);
         let beat = move || {
+            let mut disk = DiskWatch::start();
             while !shared.over.load(Ordering::SeqCst) {
-                shared.send();
+                shared.send(&mut disk);
                 std::thread::park_timeout(HEARTBEAT_PAUSE);
             }
             if !shared.handed_over.load(Ordering::SeqCst) {
                 shared.set(|beat| beat.state = "stopped".to_owned());
-                shared.send();
+                shared.send(&mut disk);
             }
         };
         let thread = std::thread::Builder::new().name("heartbeat".to_owned()).spawn(beat)?;

@@ -13,6 +13,7 @@ use types::VolumeId;
 use volume::patiently;
 
 use crate::process::config::ComputeConfig;
+use crate::process::disk::DiskWatch;
 use crate::process::signals::asked_to_stop;
 use crate::roles::region;
 
@@ -102,7 +103,9 @@ pub fn next(
         ..host.introduction(role, volume)
     };
     let mut told: Option<Instant> = None;
+    let mut disk = DiskWatch::start();
     loop {
+        let beat = disk.check(beat.clone());
         let answer = patiently("send a heartbeat", &asked_to_stop, || {
             region::heartbeat(host.control(), &beat)
         })?;

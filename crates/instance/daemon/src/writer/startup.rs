@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 
 use registry::{Client, InstanceHeartbeat, InstanceRole, VolumeInfo};
 
+use crate::process::disk::DiskWatch;
 use crate::roles::role::Candidate;
 
 const BEAT_EVERY: Duration = Duration::from_secs(1);
@@ -94,9 +95,10 @@ impl Drop for StartupProgress {
 
 /// Nobody waits for this thread: a control plane that does not answer must not hold up anything.
 fn send_heartbeats(beat: &Beat, control: &Client, mut what: InstanceHeartbeat) {
+    let mut disk = DiskWatch::start();
     while !beat.over.load(Ordering::Relaxed) {
         what.epoch = beat.epoch.load(Ordering::Relaxed);
-        if let Err(error) = control.heartbeat(&what) {
+        if let Err(error) = control.heartbeat(&disk.check(what.clone())) {
             tracing::debug!(%error, "no heartbeat");
         }
         std::thread::park_timeout(BEAT_EVERY);

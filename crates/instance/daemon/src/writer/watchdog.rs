@@ -4,16 +4,15 @@
 //! the catalog's lock. This one shares only a copy of the last heartbeat with them, talks only to the control plane
 //! and sends signals. Nobody waits for it.
 
-use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
-use std::sync::mpsc::{SyncSender, sync_channel};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::{Duration, Instant};
 
 use registry::{Client, Endpoints, InstanceHeartbeat};
-use rustix::fs::{AtFlags, CWD, Timespec, Timestamps, UTIME_NOW, UTIME_OMIT, utimensat};
 use system::processes::Process;
 use types::Lsn;
+
+use crate::process::disk::DiskProbe;
 
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 /// Without a confirmed heartbeat for this long, the watchdog asks for the epoch itself.
@@ -87,7 +86,7 @@ fn watch(shared: &Weak<Watchdog>, control: &Client, disk: &DiskProbe) {
         }
         let Ok(endpoints) = control.endpoints(beat.volume, None) else { continue };
         // The disk may have answered during that request.
-        let is_hung = is_hung && disk.is_busy.load(SeqCst);
+        let is_hung = is_hung && disk.is_busy();
         let Some(reason) = reason_to_kill(&endpoints, beat.epoch, is_hung) else { continue };
         if let Err(error) = server.kill_with_children() {
             tracing::error!(error = format!("{error:#}"), reason, "cannot kill the server");
@@ -131,38 +130,6 @@ impl Stall {
         *self =
             Stall { durable, looks: if stands_still { self.looks.saturating_add(1) } else { 0 } };
         self.looks >= HUNG_AFTER_LOOKS
-    }
-}
-
-/// A thread that changes a directory's access time, which needs no space.
-struct DiskProbe {
-    requests: SyncSender<PathBuf>,
-    is_busy: Arc<AtomicBool>,
-}
-
-impl DiskProbe {
-    fn start() -> std::io::Result<DiskProbe> {
-        let ((requests, directories), is_busy) = (sync_channel::<PathBuf>(1), Arc::default());
-        let probe = DiskProbe { requests, is_busy: Arc::clone(&is_busy) };
-        let time = |tv_nsec| Timespec { tv_sec: 0, tv_nsec };
-        let times =
-            Timestamps { last_access: time(UTIME_NOW), last_modification: time(UTIME_OMIT) };
-        std::thread::Builder::new().name("disk-probe".to_owned()).spawn(move || {
-            for directory in directories {
-                utimensat(CWD, &directory, &times, AtFlags::empty()).ok(); // an error is an answer too
-                is_busy.store(false, SeqCst);
-            }
-        })?;
-        Ok(probe)
-    }
-
-    /// Whether the last probe is still under way. If not, the next one starts.
-    fn is_busy_or_starts(&self, directory: &str) -> bool {
-        let was_busy = self.is_busy.swap(true, SeqCst);
-        if !was_busy {
-            self.requests.send(directory.into()).ok(); // the thread lasts as long as this sender
-        }
-        was_busy
     }
 }
 

@@ -2,7 +2,8 @@
 
 use registry::kubernetes;
 use registry::{
-    ClusterPhase, ClusterStatus, DbCluster, DbInstance, DbState, InstanceStatus, Listener,
+    ClusterPhase, ClusterStatus, DbCluster, DbInstance, DbState, InstanceState, InstanceStatus,
+    Listener,
 };
 
 use super::{Fleet, actions, is_master_pending};
@@ -52,7 +53,10 @@ fn unfitness(fleet: &Fleet<'_>, cluster: &DbCluster, instance: &DbInstance) -> O
 fn instance(fleet: &Fleet<'_>, cluster: &DbCluster, instance: &DbInstance) -> InstanceStatus {
     let (report, host) = (fleet.report(instance), &instance.listener.host);
     let is_ready = fleet.is_ready(instance);
+    let is_hung =
+        fleet.heartbeat(&instance.process).is_some_and(|beat| beat.state() == InstanceState::Hung);
     let problem = match report {
+        _ if is_hung => Some(format!("its disk on host {host} does not answer")),
         Some(report) if is_ready => {
             report.master_problem.clone().filter(|_| is_master_pending(cluster))
         }

@@ -1,0 +1,113 @@
+//! Finds out whether the instance's disk answers, without waiting for it (rules D253, D301).
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
+use std::sync::mpsc::{SyncSender, sync_channel};
+use std::time::{Duration, Instant};
+
+use registry::{InstanceHeartbeat, InstanceState};
+use rustix::fs::{AtFlags, CWD, Timespec, Timestamps, UTIME_NOW, UTIME_OMIT, utimensat};
+use rustix::io::Errno;
+use types::Lsn;
+
+/// A disk hangs when it has not answered, and nothing was replayed, for this long.
+const HUNG_AFTER: Duration = Duration::from_secs(5);
+
+/// A thread that changes a directory's access time, which needs no space.
+#[derive(Debug)]
+pub(crate) struct DiskProbe {
+    requests: SyncSender<PathBuf>,
+    is_busy: Arc<AtomicBool>,
+}
+
+impl DiskProbe {
+    pub(crate) fn start() -> std::io::Result<DiskProbe> {
+        let ((requests, directories), is_busy) = (sync_channel::<PathBuf>(1), Arc::default());
+        let probe = DiskProbe { requests, is_busy: Arc::clone(&is_busy) };
+        let time = |tv_nsec| Timespec { tv_sec: 0, tv_nsec };
+        let times =
+            Timestamps { last_access: time(UTIME_NOW), last_modification: time(UTIME_OMIT) };
+        std::thread::Builder::new().name("disk-probe".to_owned()).spawn(move || {
+            for directory in directories {
+                // An error is an answer too. An instance without a server may have only the parent.
+                for path in directory.ancestors().take(2) {
+                    if utimensat(CWD, path, &times, AtFlags::empty()) != Err(Errno::NOENT) {
+                        break;
+                    }
+                }
+                is_busy.store(false, SeqCst);
+            }
+        })?;
+        Ok(probe)
+    }
+
+    /// Whether the last probe is still under way.
+    pub(crate) fn is_busy(&self) -> bool {
+        self.is_busy.load(SeqCst)
+    }
+
+    /// The same. If not, the next one starts.
+    pub(crate) fn is_busy_or_starts(&self, directory: &str) -> bool {
+        let was_busy = self.is_busy.swap(true, SeqCst);
+        if !was_busy {
+            self.requests.send(directory.into()).ok(); // the thread lasts as long as this sender
+        }
+        was_busy
+    }
+}
+
+/// Watches the disk of an instance that does not write yet, at each of its heartbeats.
+#[derive(Debug)]
+pub(crate) struct DiskWatch {
+    probe: Option<DiskProbe>,
+    /// The last sign of life, and the replay position then.
+    alive: (Instant, Option<Lsn>),
+}
+
+impl DiskWatch {
+    pub(crate) fn start() -> DiskWatch {
+        let probe = DiskProbe::start().inspect_err(|error| {
+            tracing::error!(%error, "cannot watch the disk; this instance may be promoted while it hangs");
+        });
+        DiskWatch { probe: probe.ok(), alive: (Instant::now(), None) }
+    }
+
+    /// The heartbeat, with the state `hung` if the disk is.
+    pub(crate) fn check(&mut self, beat: InstanceHeartbeat) -> InstanceHeartbeat {
+        let is_busy = self.probe.as_ref().is_some_and(|it| it.is_busy_or_starts(&beat.data_dir));
+        let is_hung = self.is_hung(is_busy, beat.replay_lsn, Instant::now());
+        if is_hung && beat.state() != InstanceState::Stopped {
+            return InstanceHeartbeat { state: "hung".to_owned(), ..beat };
+        }
+        beat
+    }
+
+    fn is_hung(&mut self, is_busy: bool, replayed: Option<Lsn>, now: Instant) -> bool {
+        if !is_busy || replayed != self.alive.1 {
+            self.alive = (now, replayed);
+        }
+        now.saturating_duration_since(self.alive.0) >= HUNG_AFTER
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_disk_hangs_only_while_it_does_not_answer_and_nothing_is_replayed() {
+        let begun = Instant::now();
+        let mut watch = DiskWatch { probe: None, alive: (begun, None) };
+        for (second, is_busy, replayed, is_hung) in [
+            (60, false, 1, false),
+            (70, true, 2, false),
+            (74, true, 2, false),
+            (75, true, 2, true),
+            (76, false, 2, false),
+        ] {
+            let now = begun + Duration::from_secs(second);
+            assert_eq!(watch.is_hung(is_busy, Some(Lsn(replayed)), now), is_hung, "at {second}");
+        }
+    }
+}
