@@ -29,7 +29,7 @@ pub enum Loss {
     Outgoing,
     /// Everything that others send to it.
     Incoming,
-    /// The large pieces that it sends to others. The control plane gets only small packets (`telemetry` T251).
+    /// The large pieces that it sends to others.
     LargeOutgoing,
 }
 
@@ -234,9 +234,7 @@ impl State {
             let is_lost = match loss {
                 Loss::Outgoing => from && !to,
                 Loss::Incoming => !from && to,
-                Loss::LargeOutgoing => {
-                    from && !to && length > SMALL_BYTES_MAX && call.to != "control"
-                }
+                Loss::LargeOutgoing => from && !to && length > SMALL_BYTES_MAX,
             };
             // Under the lock, so that the end of the loss finds every stuck connection.
             let lasting = self.loss();

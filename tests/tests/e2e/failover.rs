@@ -427,6 +427,15 @@ fn a_writer_and_its_successor_that_reach_control_but_only_three_nodes_make_way()
 
 #[test]
 fn a_writer_that_reaches_its_first_group_and_not_a_later_one_makes_way() -> Result<()> {
+    cut_off_from_a_later_group(&[])
+}
+
+#[test]
+fn a_writer_that_reaches_only_its_first_group_and_no_control_plane_is_replaced() -> Result<()> {
+    cut_off_from_a_later_group(&["control"])
+}
+
+fn cut_off_from_a_later_group(also: &[&'static str]) -> Result<()> {
     let network = Network::new()?;
     let arguments = ["--replicas", "1", "--spares", "--group-size", "8MB"];
     let options = Options { network: Some(network.clone()), ..Options::with(&arguments) };
@@ -443,7 +452,7 @@ fn a_writer_that_reaches_its_first_group_and_not_a_later_one_makes_way() -> Resu
     let nodes = ["a1", "a2", "a3", "b1", "b2", "b3", "c1", "c2", "c3"].into_iter();
     let later: Vec<_> = nodes.filter(|node| holds(1, node) && !holds(0, node)).collect();
     ensure!(later.len() == 3, "{status:#}");
-    network.cut_from("writer", &later);
+    network.cut_from("writer", &[&later[..], also].concat());
     successor(&cluster, "writer")?;
     ledger.wait_for_progress(100, PATIENCE)?;
     network.join("writer");

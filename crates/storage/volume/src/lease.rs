@@ -5,6 +5,8 @@
 //!   do when they acknowledge something. Three would not do: once the places of the other three are given to new
 //!   nodes, the next opening needs no more than three of those that this writer knows. The control plane gives the
 //!   volume to another only after a longer silence.
+//! - D300: the nodes confirm no moment that is more than a second after the last one at which a write quorum of every
+//!   group had answered. So the silence of any group shows the control plane that the lease is over.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -16,6 +18,8 @@ const LEASE: Duration = Duration::from_secs(2);
 /// While the writer is connected to no node: the control plane takes one that has hung up on them for dead when it
 /// misses two heartbeats (`control` C24), and something else may have closed the connections.
 const LEASE_ALONE: Duration = Duration::from_millis(400);
+/// How far the first group may confirm an epoch beyond the others, which are looked at only four times a second.
+const AHEAD_OF_OTHER_GROUPS: Duration = Duration::from_secs(1);
 /// Looks, of four a second, that find no new answer of a quorum: then it is not merely late.
 const UNANSWERED_LOOKS: u32 = 6;
 
@@ -67,6 +71,11 @@ impl Witnesses {
         let heard = quorum::by_slot(members, |node| self.0.get(&node).copied());
         quorum::reached_by_write_quorum(heard).flatten()
     }
+}
+
+/// The moment that the nodes confirm, from the last ones of the first group and of all groups (rule D300).
+pub(crate) fn confirmed_by_nodes(first: Option<Instant>, all: Option<Instant>) -> Option<Instant> {
+    first.min(all.map(|at| at + AHEAD_OF_OTHER_GROUPS))
 }
 
 /// For how long no write quorum has answered. Counted in looks: a driver that was busy has not asked.
@@ -128,6 +137,15 @@ mod tests {
         assert_eq!(witnesses.confirmed(&joint), Some(at(100)), "the place may be b3's by now");
         witnesses.heard(joining, at(600));
         assert_eq!(witnesses.confirmed(&joint), Some(at(600)));
+    }
+
+    #[test]
+    fn the_first_group_alone_confirms_an_epoch_for_only_a_second() {
+        let begun = Instant::now();
+        let at = |ms| Some(begun + Duration::from_millis(ms));
+        assert_eq!(confirmed_by_nodes(at(900), at(0)), at(900));
+        assert_eq!(confirmed_by_nodes(at(9_000), at(0)), at(1_000));
+        assert_eq!(confirmed_by_nodes(at(900), None), None);
     }
 
     #[test]

@@ -1,12 +1,12 @@
 //! For both engines: a writer's sessions outlast an outage of the control plane, and end when its disk hangs or when
-//! it is cut off together with its router.
+//! it is cut off together with its router. A replica whose disk hangs does not become the writer.
 
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use tests::checks::old_sessions::{OldSessions, Session};
 use tests::cluster::connect_to;
-use tests::faults::instance_disk::promote_on_own_disk;
+use tests::faults::instance_disk::{give_own_disk, promote_on_own_disk};
 use tests::hosts::is;
 use tests::{Cluster, Network, Options};
 
@@ -35,6 +35,40 @@ fn mariadbs_sessions_end_with_a_half_alive_writer_and_not_with_the_control_plane
         return Ok(());
     }
     check_sessions(&["--engine", "mysql"], connect_to_mariadb)
+}
+
+#[test]
+fn a_postgresql_replica_whose_disk_hangs_does_not_become_the_writer() -> Result<()> {
+    check_hung_replica(&[], connect_to)
+}
+
+#[test]
+fn a_mariadb_replica_whose_disk_hangs_does_not_become_the_writer() -> Result<()> {
+    if !tests::installed::mariadb() {
+        return Ok(());
+    }
+    check_hung_replica(&["--engine", "mysql"], connect_to_mariadb)
+}
+
+fn check_hung_replica<S: Session>(engine: &[&str], connect: Connect<S>) -> Result<()> {
+    let cluster = Cluster::up(Options::with(&[engine, &["--replicas", "1"]].concat()))?;
+    ready(&cluster, "replica-1", "replica")?;
+    let Some(disk) = give_own_disk(&cluster, "replica-1")? else { return Ok(()) };
+    let switch_over = || cluster.sixfold(&["failover", "--target", "replica-1"]);
+
+    // The command comes before anybody knows.
+    let frozen = disk.freeze()?;
+    ensure!(switch_over().is_err(), "it has taken over");
+    // It says that it hangs, unless its heartbeats wait for the disk, too.
+    cluster.wait_until("the replica is not ready", |status| !is(status, "replica-1", "replica"))?;
+    ready(&cluster, "writer", "writer")?;
+    eventually(|| connect(cluster.writer_port())?.run("create table if not exists t(n int)"))?;
+    let refusal = format!("{:#}", switch_over().err().context("it has taken over")?);
+    ensure!(refusal.contains("has no replica to promote"), "{refusal}");
+
+    drop(frozen);
+    ready(&cluster, "replica-1", "replica")?;
+    eventually(switch_over).map(drop)
 }
 
 fn check_sessions<S: Session>(engine: &[&str], connect: Connect<S>) -> Result<()> {

@@ -26,6 +26,8 @@ pub(crate) struct DataPath {
     pub silent: Duration,
     /// For how long three places of some group have listened for it in vain, or been down.
     pub awaited: Duration,
+    /// For how long three places of some group have listened for it in vain, if that was looked for (rule C300).
+    pub cut_off: Duration,
     /// Those that it is connected to, and those that it has hung up on.
     pub connected: usize,
     pub hung_up: usize,
@@ -212,6 +214,7 @@ impl Heartbeats {
         DataPath {
             silent: self.at_three_places(volume, &silent),
             awaited: self.at_three_places(volume, &|told| silent(told).min(listened(told))),
+            cut_off: Duration::ZERO,
             connected,
             reached: connected,
             hung_up: heard.count() - connected,
@@ -237,6 +240,32 @@ impl Heartbeats {
             all.reached = all.reached.min(slots.iter().filter(|slot| slot.connected).count());
         }
         all
+    }
+
+    /// [`DataPath::cut_off`]; zero unless every group has a write quorum of working nodes.
+    ///
+    /// The writer may no longer hear the control plane, so only what bounds its lease counts (`volume` D300). A node that
+    /// is down here may still answer it, and it may know neither a joining node nor the newest group.
+    pub(crate) fn cut_off(&self, volume: &VolumeRecord) -> Duration {
+        let has_heard = |node| {
+            let heard = self.nodes.get(&node).and_then(|told| told.writers.get(&volume.id));
+            heard.is_some_and(|heard| heard.epoch == volume.epoch)
+        };
+        let mut longest = Duration::ZERO;
+        for (index, group) in volume.groups.iter().enumerate() {
+            let members = group.members.iter().map(|it| (it.node, self.reach(volume, it.node)));
+            let members: Vec<_> = members.collect();
+            if !quorum::can_write(members.iter().filter(|(_, reach)| reach.works).count()) {
+                return Duration::ZERO;
+            }
+            let is_known = index + 1 < volume.groups.len();
+            let missed = members.iter().map(|(node, reach)| {
+                let counts = reach.works && (is_known || has_heard(*node));
+                if counts { reach.missed } else { Duration::ZERO }
+            });
+            longest = longest.max(quorum::reached_by_blocking_set(missed).unwrap_or_default());
+        }
+        longest
     }
 
     fn reach(&self, volume: &VolumeRecord, node: NodeId) -> Reach {

@@ -1,4 +1,4 @@
-//! Who writes next, and who is told to do what about it. Pure (rules C24 to C27, C30, C132, C286).
+//! Who writes next, and who is told to do what about it. Pure (rules C24 to C27, C30, C132, C286, C300, C301).
 //!
 //! ```text
 //!   the writer works                      nothing to do
@@ -32,6 +32,8 @@ use crate::store::state::{Change, SwitchRecord, VolumeRecord};
 const LOST_AFTER: Duration = Duration::from_millis(2_500);
 /// Nodes speak only every second, so they need to have said no more than that the lease is over.
 const UNHEARD_FOR: Duration = Duration::from_millis(2_100);
+/// The same in a group other than the first, which confirms its epoch for a second longer (`volume` D300).
+const CUT_OFF_FOR: Duration = Duration::from_millis(3_100);
 /// One that is heard here, and for which nodes have listened in vain for so long, does not reach them.
 const STRANDED_AFTER: Duration = Duration::from_secs(3);
 /// One whose connections to the nodes have ended needs to miss only two heartbeats: its server answers nobody then.
@@ -135,12 +137,17 @@ impl<'a> Scene<'a> {
             writes && beat.state() == InstanceState::Ready && !beat.unanswered
         };
         let is_writer = |seen: &&Seen<'_>| volume.writer.as_ref() == Some(&seen.beat.name);
-        let nodes = match instances.iter().find(is_writer) {
+        let writer = instances.iter().find(is_writer);
+        let mut nodes = match writer {
             Some(writer) if writer.is_here() && !is_well(writer) => {
                 heartbeats.data_path_of_all_groups(volume)
             }
             _ => heartbeats.data_path(volume),
         };
+        let is_lost = writer.map_or(heartbeats.listened(), |writer| writer.silent) >= LOST_AFTER;
+        if is_lost && nodes.connected > 0 && nodes.silent < UNHEARD_FOR {
+            nodes.cut_off = heartbeats.cut_off(volume);
+        }
         Scene {
             volume,
             instances,
@@ -200,6 +207,9 @@ impl<'a> Scene<'a> {
             return Writer::Over("it was stopped for a rewind or an upgrade".to_owned());
         }
         let seen = self.writer();
+        if seen.is_some_and(|seen| seen.is_here() && seen.beat.state() == InstanceState::Hung) {
+            return Writer::Over("its disk hangs while it starts".to_owned());
+        }
         if let Some(Seen { beat, silent, .. }) = seen
             && beat.epoch == self.volume.epoch
             && *silent < LOST_AFTER
@@ -225,6 +235,10 @@ impl<'a> Scene<'a> {
             return Writer::Over(format!(
                 "no contact with the control plane or the storage nodes for {ms} ms"
             ));
+        }
+        if self.nodes.cut_off >= CUT_OFF_FOR {
+            let why = "no contact with the control plane, or with a write quorum of some group";
+            return Writer::Over(why.to_owned());
         }
         seen.filter(|_| self.nodes.awaited >= STRANDED_AFTER)
             .map_or(Writer::Works, |writer| self.judge_awaited(writer))

@@ -51,7 +51,14 @@ mod tests {
     ) -> Scene<'a> {
         let instances =
             heard.iter().map(|&(beat, silent)| Seen { beat, silent, hold: None }).collect();
-        let nodes = DataPath { silent: LONG, awaited: LONG, connected: 0, hung_up: 0, reached: 0 };
+        let nodes = DataPath {
+            silent: LONG,
+            awaited: LONG,
+            cut_off: LONG,
+            connected: 0,
+            hung_up: 0,
+            reached: 0,
+        };
         Scene { volume, instances, nodes, ordered: None, listened: LONG, unmet: [].into() }
     }
 

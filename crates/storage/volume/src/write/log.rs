@@ -14,7 +14,7 @@ use types::{Epoch, GroupId, Lsn, Members, MembershipEpoch, NodeId, Span};
 use wire::{BatchHeader, Message, Refusal};
 
 use crate::connections::{LinkEvent, Links};
-use crate::lease::{Silence, Witnesses};
+use crate::lease::{Silence, Witnesses, confirmed_by_nodes};
 use crate::membership::members;
 use crate::metrics::LogMetrics;
 use crate::state::{GroupView, VolumeState};
@@ -93,6 +93,8 @@ pub struct VolumeLog {
     suspicion: Suspicion,
     paces: Requests,
     witnesses: Witnesses,
+    /// The last moment at which a write quorum of every group is known to have answered.
+    answered: Option<Instant>,
     silence: Silence,
     judge_at: Instant,
 }
@@ -139,6 +141,7 @@ impl VolumeLog {
             suspicion: Suspicion::default(),
             paces: Requests::default(),
             witnesses: Witnesses::default(),
+            answered: None,
             silence: Silence::default(),
             judge_at: Instant::now(),
         };
@@ -269,14 +272,14 @@ impl VolumeLog {
             let is_up = |(node, _): &(NodeId, u64)| self.links.is_up(*node);
             self.owner.state().set_alone(!self.nodes.iter().any(is_up));
         }
-        if acknowledged && let Some(at) = self.confirmed() {
-            self.owner.state().confirm(at);
-        }
         if self.adopt_at <= Instant::now() {
             self.adopt();
         }
         if self.judge_at <= Instant::now() {
             self.judge(Instant::now());
+        }
+        if acknowledged && let Some(at) = self.confirmed() {
+            self.owner.state().confirm(at);
         }
         // A gap that gossip fills is acknowledged only when the writer speaks: with two members away
         // a commit would wait for the next one's batch.
@@ -356,7 +359,9 @@ impl VolumeLog {
         let suspects = self.suspicion.suspects().collect::<Vec<_>>();
         let quiet = self.suspicion.quiet(now.checked_sub(ASK_AFTER).unwrap_or(now));
         let quiet: Vec<NodeId> = quiet.collect();
-        let unanswered = self.silence.lasts(self.answered_in_every_group());
+        let answered = self.answered_in_every_group();
+        self.answered = self.answered.max(answered);
+        let unanswered = self.silence.lasts(answered);
         self.owner.state().set_unanswered(unanswered);
         for (node, _) in &self.nodes {
             if unanswered || quiet.contains(node) || suspects.contains(node) {
@@ -377,7 +382,8 @@ impl VolumeLog {
 
     fn confirmed(&self) -> Option<Instant> {
         let first = self.writer.groups().find(|setup| setup.group == GroupId(0));
-        first.and_then(|setup| self.witnesses.confirmed(&setup.members))
+        let first = first.and_then(|setup| self.witnesses.confirmed(&setup.members));
+        confirmed_by_nodes(first, self.answered.or_else(|| self.answered_in_every_group()))
     }
 
     /// While places are handed over: asks how far the joining nodes are, and makes known which of them

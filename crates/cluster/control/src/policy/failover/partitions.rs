@@ -24,6 +24,8 @@ enum Node {
     Dead,
     /// It sends heartbeats and takes no writes.
     Full,
+    /// It works, and has never heard the writer.
+    Unknown,
 }
 
 fn has_quorums(nodes: &[Node], usable: &[Node]) -> bool {
@@ -32,7 +34,8 @@ fn has_quorums(nodes: &[Node], usable: &[Node]) -> bool {
     GROUPS.iter().all(|group| count(group) >= types::WRITE_QUORUM)
 }
 
-/// What is decided so long after the nodes became as given, about a writer in this state.
+/// What is decided so long after the nodes became as given, about a writer in this state, or a ready one that
+/// is `silent` from then on, or has `never` been heard here.
 fn decided(nodes: &[Node], state: &str, after_ms: u64) -> Step {
     let mut volume = volume();
     let mut second = group(1);
@@ -42,7 +45,14 @@ fn decided(nodes: &[Node], state: &str, after_ms: u64) -> Step {
     let mut heartbeats = Heartbeats::new(begun);
     for now in (0..=FAULT_AT_MS + after_ms).step_by(STEP_MS as usize) {
         heartbeats.tick(begun + Duration::from_millis(now));
+        if now <= FAULT_AT_MS {
+            heartbeats.heard("w");
+        }
         for (name, how) in NODES.iter().zip(nodes).filter(|_| now % 1_000 == 0) {
+            if *how == Node::Unknown {
+                heartbeats.told(name.parse().expect("valid"), &[], true);
+                continue;
+            }
             let how = if now > FAULT_AT_MS { *how } else { Node::Fine };
             let heard_ms_ago = if how == Node::Fine { 0 } else { now - FAULT_AT_MS };
             let connected = how != Node::Cut;
@@ -60,8 +70,13 @@ fn decided(nodes: &[Node], state: &str, after_ms: u64) -> Step {
     let mut beats =
         [beat("w", InstanceRole::Writer, state), beat("r", InstanceRole::Replica, "ready")];
     beats[0].unanswered = state == "ready" && !has_quorums(nodes, &[Node::Fine]);
-    beats.iter().for_each(|beat| heartbeats.heard(&beat.name));
-    decide(&Scene::new(&volume, beats.iter(), &heartbeats))
+    heartbeats.heard("r");
+    match state {
+        "silent" | "never" => "ready".clone_into(&mut beats[0].state),
+        _ => heartbeats.heard("w"),
+    }
+    let beats = beats.iter().skip(usize::from(state == "never"));
+    decide(&Scene::new(&volume, beats, &heartbeats))
 }
 
 fn order(step: Step) -> Option<(String, Order)> {
@@ -91,6 +106,25 @@ fn a_writer_is_replaced_when_it_lacks_a_quorum_that_a_replica_would_have() {
         replaced += u32::from(due);
     }
     assert!(replaced > 1_000, "only {replaced} failovers");
+}
+
+#[test]
+fn a_writer_without_the_control_plane_is_replaced_once_a_later_group_has_ended_its_lease() {
+    use Node::{Cut, Dead, Fine, Unknown};
+    let take_over = Some(("r".to_owned(), Order::TakeOver { epoch: 5 }));
+    for state in ["silent", "never"] {
+        let later = [Fine, Fine, Fine, Fine, Cut, Fine, Cut, Cut];
+        assert_eq!(decided(&later, state, 3_000), Step::Rest, "{state}");
+        assert_eq!(order(decided(&later, state, 4_000)), take_over, "{state}");
+        for (nodes, why) in [
+            ([Fine, Fine, Fine, Fine, Fine, Fine, Cut, Cut], "it has its quorums"),
+            ([Fine, Fine, Fine, Fine, Dead, Fine, Cut, Cut], "that node may still answer it"),
+            ([Fine, Fine, Fine, Fine, Cut, Fine, Unknown, Unknown], "it may not know that group"),
+            ([Dead, Dead, Fine, Dead, Cut, Fine, Cut, Cut], "another writer would wait, too"),
+        ] {
+            assert_eq!(decided(&nodes, state, 9_000), Step::Rest, "{state}: {why}");
+        }
+    }
 }
 
 #[test]

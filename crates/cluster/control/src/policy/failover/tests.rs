@@ -81,7 +81,14 @@ impl World {
         });
         let silent = Duration::from_millis(silent);
         let awaited = Duration::from_millis(self.awaited);
-        let nodes = DataPath { silent, awaited, connected, hung_up, reached: connected };
+        let nodes = DataPath {
+            silent,
+            awaited,
+            cut_off: Duration::ZERO,
+            connected,
+            hung_up,
+            reached: connected,
+        };
         let (instances, listened) = (instances.collect(), Duration::from_millis(self.listened));
         let unmet = [
             ("no-locale", unmet(&[locale()])),
@@ -335,5 +342,20 @@ fn a_writer_that_is_heard_here_and_does_not_reach_the_nodes_makes_way() {
         let mut world = World { awaited, ..World::new((9_000, connected, 0), &instances) };
         world.instances[0].0.unanswered = unanswered;
         assert_eq!(world.decided(), decided, "{instances:?} {unanswered} {awaited} {connected}");
+    }
+}
+
+#[test]
+fn an_instance_whose_disk_hangs_is_not_promoted_and_makes_way_if_it_was() {
+    let (failed, hung) = ("w writer idle 5 100 0 0", "h replica hung 5 100 0 999");
+    for (instances, decided) in [
+        (vec![failed, hung, A], "a takes over"),
+        (vec!["w writer stopped 5 100 0 0", hung], "-"),
+        (vec!["w replica hung 5 100 0 999", A], "a takes over"), // it has opened the volume
+        (vec!["w writer hung 5 100 0 999", A], "a takes over"),
+        (vec!["w writer hung 0 100 0 0", A], "a takes over"), // its daemon has restarted
+        (vec!["w writer hung 5 100 0 0"], "-"),
+    ] {
+        assert_eq!(World::new(HEARD, &instances).decided(), decided, "{instances:?}");
     }
 }
