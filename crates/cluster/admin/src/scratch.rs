@@ -135,7 +135,7 @@ impl<'a> Scratch<'a> {
 
         let begun = Instant::now();
         loop {
-            // Until it has opened the volume, an earlier instance of its name may count as ready.
+            // An earlier instance of its name that was killed counts as ready until this one is heard.
             let has_opened = control.volume(volume.id).is_ok_and(|now| now.epoch > volume.epoch);
             if has_opened && has_ready_writer(control, volume) {
                 return Ok(scratch);

@@ -56,7 +56,11 @@ fn writes(beat: &InstanceHeartbeat, epoch: u64, declared: u64) -> bool {
     match beat.state() {
         // One that is still being promoted is ready to read.
         InstanceState::Ready if beat.epoch == epoch && beat.role == InstanceRole::Writer => true,
-        InstanceState::Fenced | InstanceState::Stopping | InstanceState::Stopped
+        InstanceState::Fenced
+        | InstanceState::Stopping
+        | InstanceState::Stopped
+        | InstanceState::Retired
+        | InstanceState::Idle
             if beat.epoch == epoch =>
         {
             false
@@ -102,7 +106,7 @@ mod tests {
         assert!(ready("ready", 3, 4));
         assert!(!ready("ready", 3, 3), "opening again");
         assert!(!ready("opening", 4, 3));
-        assert!(!ready("stopping", 4, 4));
+        assert!(!ready("stopping", 4, 4) && !ready("retired", 4, 4) && !ready("idle", 4, 4));
         assert!(ready("stopped", 3, 4), "the stop was of the life before");
         let promoted = beat("w", InstanceRole::Replica, 4, "ready");
         let found = look(&volume(4, "w"), 3, &[(promoted, NOW)]);

@@ -73,7 +73,7 @@ impl Service {
             &beat.name,
             &volume.name,
         )?;
-        let epoch = volume.epoch;
+        let (epoch, is_writer) = (volume.epoch, volume.writer.as_ref() == Some(&beat.name));
         if beat.epoch > epoch {
             // The store may be stale, and an answer would extend this writer's lease.
             inner.verification.check(volume)?;
@@ -92,6 +92,10 @@ impl Service {
         inner.heartbeats.tick(Instant::now());
         inner.heartbeats.heard(&name);
         inner.heartbeats.note_replay(&name, replay);
+        if is_writer && beat.epoch == 0 {
+            // It begins anew. What it has declared was about its previous server (rule C18).
+            inner.declared.remove(&volume);
+        }
         let told = (beat.role, beat.epoch, beat.state.clone());
         let before = inner.instances.insert(name.clone(), (beat, Instant::now()));
         if before.map(|(beat, _)| (beat.role, beat.epoch, beat.state)) != Some(told) {

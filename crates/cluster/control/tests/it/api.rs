@@ -427,6 +427,11 @@ fn a_question_about_endpoints_is_answered_when_they_change() {
     assert_eq!(address, "127.0.0.1:5432");
     // On a slow machine the control plane settles meanwhile, or the time to wait is over.
     assert!(answers <= 4, "{answers} answers without news");
+
+    let restarted = InstanceHeartbeat { epoch: 0, ..beat(&volume, "opening") };
+    client.heartbeat(&restarted).expect("heard");
+    let after = client.endpoints(id, None).expect("at once");
+    assert!(!after.writer.expect("heard").ready, "it has yet to open the volume again");
 }
 
 fn delete(client: &Client, volume: &VolumeInfo, force: bool) -> Result<VolumeUse, registry::Error> {
