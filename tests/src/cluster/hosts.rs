@@ -150,6 +150,28 @@ impl Hosts {
         Ok(command)
     }
 
+    /// Stores so many bytes under a key of its own, through a host's etcd member.
+    ///
+    /// # Errors
+    /// When etcd has not committed that within three seconds.
+    pub fn put_in_etcd(&self, host: &str, bytes: usize) -> Result<()> {
+        let settings = std::fs::read_to_string(self.etc(host).join("etcd.env"))?;
+        let setting = |name: &str| {
+            let mut pairs = settings.lines().filter_map(|line| line.split_once('='));
+            pairs.find(|(key, _)| *key == name).map(|(_, value)| value).context("a setting")
+        };
+        let mut curl = self.network.command(host, "curl");
+        curl.args(["--fail", "--silent", "--show-error", "--noproxy", "*", "--max-time", "3"]);
+        for (option, file) in [("--cacert", "TRUSTED_CA"), ("--cert", "CERT"), ("--key", "KEY")] {
+            curl.args([option, setting(&format!("ETCD_{file}_FILE"))?]);
+        }
+        let put = serde_json::json!({"key": "dGVzdA==", "value": "AAAA".repeat(bytes / 3)});
+        let url = format!("{}/v3/kv/put", setting("ETCD_ADVERTISE_CLIENT_URLS")?);
+        let output = curl.args(["--data", &put.to_string(), &url]).output().context("run curl")?;
+        ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+        Ok(())
+    }
+
     fn log(&self, host: &str, service: &str) -> PathBuf {
         let directory = if service == "etcd" { self.dir.path().join(host) } else { self.lib(host) };
         directory.join(format!("{service}.log"))

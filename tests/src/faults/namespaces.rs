@@ -135,6 +135,17 @@ impl Namespaces {
         )))
     }
 
+    /// Gives a host the package's kernel settings. It then also sends each TCP segment as a packet of its own, as a
+    /// real network card does.
+    ///
+    /// # Errors
+    /// As [`Namespaces::cut`].
+    pub fn configure_tcp(&self, host: &str) -> Result<()> {
+        self.ip(host, "link set eth0 gso_max_segs 1")?;
+        let settings = concat!(env!("CARGO_MANIFEST_DIR"), "/../deploy/sysctl.conf");
+        run(self.command(host, "sysctl").args(["--quiet", "-p", settings]))
+    }
+
     /// Large packets reach a host again.
     ///
     /// # Errors

@@ -7,6 +7,7 @@ use anyhow::{Context as _, Result, ensure};
 use postgres::{Client, NoTls};
 use tests::checks::old_sessions::OldSessions;
 use tests::cluster::PATIENCE;
+use tests::cluster::systemd::eventually;
 use tests::hosts::{HOSTS, is};
 use tests::{Hosts, Ledger};
 
@@ -98,6 +99,24 @@ fn commits_resume_while_the_writers_host_loses_large_packets() -> Result<()> {
     hosts.wait_until("the old writer is a replica", |status| is(status, "db1", "replica"))?;
     hosts.sixfold(&["node", "wait"])?;
     hosts.sixfold(&["verify-volume"]).map(drop)
+}
+
+#[test]
+fn an_etcd_leader_that_loses_large_packets_replicates_a_long_record_and_a_failover() -> Result<()> {
+    if !["nft", "curl", "sysctl"].into_iter().all(tests::installed::program) {
+        return Ok(());
+    }
+    let Some(mut hosts) = Hosts::start()? else { return Ok(()) };
+    HOSTS.into_iter().try_for_each(|host| hosts.network.configure_tcp(host))?;
+    lead_on_the_sick_host(&mut hosts)?;
+    HEALTHY.into_iter().try_for_each(|other| hosts.network.lose_large(SICK, other))?;
+    let begun = Instant::now();
+    // Every later change waits behind this one.
+    eventually(|| hosts.put_in_etcd(HEALTHY[0], 6_000))?;
+    hosts.stop(SICK, "compute")?;
+    successor(&hosts)?.batch_execute("create table t as select generate_series(1, 2000)")?;
+    println!("another host has committed after {:?}", begun.elapsed());
+    Ok(())
 }
 
 #[test]
