@@ -103,7 +103,8 @@ pub(super) fn cluster(
     );
     for instance in &cluster.instances {
         let note = instance.annotations.get(LAST_MOVE);
-        out.extend(note.map(|note| format!("\n{} {note}", instance.name)));
+        // Only a row of the table begins with an instance's name.
+        out.extend(note.map(|note| format!("\ninstance {} {note}", instance.name)));
     }
     let inactive = activation.and_then(|known| admin::volumes::notice(&known, &cluster.name));
     out.extend(inactive.map(|notice| format!("\n{notice}")));
