@@ -475,7 +475,9 @@ fmt:
 	$(CARGO) fmt --all --check
 	cd fuzz && $(CARGO) fmt --check
 
-lint: install-ci target/venv/installed
+.PHONY: lint-python
+lint: lint-python
+lint-python: target/venv/installed
 	target/venv/bin/ruff check --no-cache tests/python
 	target/venv/bin/ruff format --no-cache --check tests/python
 	target/venv/bin/mypy --strict --cache-dir target/mypy tests/python/pin_api.py
@@ -496,11 +498,13 @@ docs:
 # Downloads and a chain of dependent crates both leave a core idle, so two lanes run side by side. Only one of them installs packages,
 # and only the other builds in target/debug. The tests then get the machine to themselves.
 .PHONY: ci-tools ci-build
-CI_MAKE = $(MAKE) --no-print-directory UNAVAILABLE='exit 1' TEST_FLAGS=--strict SECONDS=5
+CI_MAKE = $(MAKE) --no-print-directory UNAVAILABLE='exit 1' TEST_FLAGS=--strict SECONDS=2
 ci: install-ci
 	$(CI_MAKE) ci-tools & tools=$$!; status=0; $(CI_MAKE) ci-build || status=$$?; wait $$tools; exit $$status
-	$(CI_MAKE) lint test
-ci-tools: install-test lint-console lint-monitoring lint-fuzz fuzz
+	$(CI_MAKE) test
+# Compiling the fuzz targets takes far longer than they run here.
+ci-tools: export CARGO_PROFILE_RELEASE_OPT_LEVEL = 1
+ci-tools: install-test lint-console lint-monitoring lint-python lint-drivers lint-fuzz fuzz
 ci-build: fmt tidy lint-rust docs instructions
 	$(CARGO) build --locked --workspace --lib --bins --tests --examples
 

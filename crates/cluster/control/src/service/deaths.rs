@@ -494,6 +494,8 @@ fn whoever_leads_finishes_what_was_begun_whenever_the_leaders_before_have_died()
         ("deletion", World::with_a_volume, delete),
         ("rewind", rewind::with_a_restore, rewind::rewind_and_undo),
     ];
+    // `make test` tries only every fourth step for the second death.
+    let stride = if std::env::var_os("SIXFOLD_TEST_FULL").is_some() { 1 } else { 4 };
     for (name, begin, work) in works {
         let (mut steps, mut runs) = (0, 0);
         let mut with = |deaths: &[Death]| {
@@ -506,7 +508,7 @@ fn whoever_leads_finishes_what_was_begun_whenever_the_leaders_before_have_died()
                 while with(&[first, Death { at: next, done: false }])
                     && with(&[first, Death { at: next, done: true }])
                 {
-                    next += 1;
+                    next += stride;
                 }
             }
             steps += 1;

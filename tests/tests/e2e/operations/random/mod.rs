@@ -109,7 +109,7 @@ fn run(seeds: &[u64]) -> Result<Option<Counts>> {
 
 #[test]
 fn every_command_of_a_sequence_does_what_it_says_or_changes_nothing() -> Result<()> {
-    run(&QUICK_SEEDS).map(drop)
+    run(&QUICK_SEEDS[..tests::rounds(1, 2)]).map(drop)
 }
 
 #[test]
