@@ -9,9 +9,8 @@ use std::time::{Duration, Instant};
 use registry::{InstanceHeartbeat, InstanceState};
 use rustix::fs::{AtFlags, CWD, Timespec, Timestamps, UTIME_NOW, UTIME_OMIT, utimensat};
 use rustix::io::Errno;
-use types::Lsn;
 
-/// A disk hangs when it has not answered, and nothing was replayed, for this long.
+/// A disk hangs when it has not answered for this long. The replay position says nothing: MariaDB's moves without it.
 const HUNG_AFTER: Duration = Duration::from_secs(5);
 
 /// A thread that changes a directory's access time, which needs no space.
@@ -61,8 +60,8 @@ impl DiskProbe {
 #[derive(Debug)]
 pub(crate) struct DiskWatch {
     probe: Option<DiskProbe>,
-    /// The last sign of life, and the replay position then.
-    alive: (Instant, Option<Lsn>),
+    /// When the last probe began.
+    asked: Instant,
 }
 
 impl DiskWatch {
@@ -70,24 +69,24 @@ impl DiskWatch {
         let probe = DiskProbe::start().inspect_err(|error| {
             tracing::error!(%error, "cannot watch the disk; this instance may be promoted while it hangs");
         });
-        DiskWatch { probe: probe.ok(), alive: (Instant::now(), None) }
+        DiskWatch { probe: probe.ok(), asked: Instant::now() }
     }
 
     /// The heartbeat, with the state `hung` if the disk is.
     pub(crate) fn check(&mut self, beat: InstanceHeartbeat) -> InstanceHeartbeat {
         let is_busy = self.probe.as_ref().is_some_and(|it| it.is_busy_or_starts(&beat.data_dir));
-        let is_hung = self.is_hung(is_busy, beat.replay_lsn, Instant::now());
+        let is_hung = self.is_hung(is_busy, Instant::now());
         if is_hung && beat.state() != InstanceState::Stopped {
             return InstanceHeartbeat { state: "hung".to_owned(), ..beat };
         }
         beat
     }
 
-    fn is_hung(&mut self, is_busy: bool, replayed: Option<Lsn>, now: Instant) -> bool {
-        if !is_busy || replayed != self.alive.1 {
-            self.alive = (now, replayed);
+    fn is_hung(&mut self, is_busy: bool, now: Instant) -> bool {
+        if !is_busy {
+            self.asked = now;
         }
-        now.saturating_duration_since(self.alive.0) >= HUNG_AFTER
+        now.saturating_duration_since(self.asked) >= HUNG_AFTER
     }
 }
 
@@ -96,18 +95,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_disk_hangs_only_while_it_does_not_answer_and_nothing_is_replayed() {
+    fn a_disk_hangs_from_five_seconds_after_a_probe_until_it_answers() {
         let begun = Instant::now();
-        let mut watch = DiskWatch { probe: None, alive: (begun, None) };
-        for (second, is_busy, replayed, is_hung) in [
-            (60, false, 1, false),
-            (70, true, 2, false),
-            (74, true, 2, false),
-            (75, true, 2, true),
-            (76, false, 2, false),
-        ] {
+        let mut watch = DiskWatch { probe: None, asked: begun };
+        for (second, is_busy, is_hung) in
+            [(60, false, false), (64, true, false), (65, true, true), (99, false, false)]
+        {
             let now = begun + Duration::from_secs(second);
-            assert_eq!(watch.is_hung(is_busy, Some(Lsn(replayed)), now), is_hung, "at {second}");
+            assert_eq!(watch.is_hung(is_busy, now), is_hung, "at {second}");
         }
     }
 }
