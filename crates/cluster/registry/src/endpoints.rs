@@ -33,3 +33,9 @@ pub struct ServerAt {
     /// so that little changes are no news. None while it cannot be measured, as without a writer.
     pub lag_ms: Option<u64>,
 }
+
+impl ServerAt {
+    /// The lag of a replica that is silent or `hung` while its writer works.
+    #[doc(hidden)]
+    pub const LEFT_BEHIND_MS: u64 = u64::MAX;
+}

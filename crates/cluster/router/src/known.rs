@@ -20,6 +20,8 @@ pub struct Known {
     servers: watch::Sender<Arc<Endpoints>>,
     /// Apart, because every session on the writer waits for it to change.
     writer: watch::Sender<Arc<str>>,
+    /// The addresses of the replicas that are left behind. Apart, because every session on a replica waits for it.
+    left_behind: watch::Sender<Vec<String>>,
     /// This region's servers, and the writer of a global database, which takes the place of this region's.
     told: Mutex<(Endpoints, Option<ServerAt>)>,
 }
@@ -29,6 +31,7 @@ impl Default for Known {
         Known {
             servers: watch::Sender::default(),
             writer: watch::Sender::new("".into()),
+            left_behind: watch::Sender::default(),
             told: Mutex::default(),
         }
     }
@@ -74,11 +77,18 @@ impl Known {
             // The region has left its global database. Sessions on that writer end now, not when another is ready (T15).
             self.writer.send_replace("".into());
         }
+        let left = servers.replicas.iter().filter(|it| it.lag_ms == Some(ServerAt::LEFT_BEHIND_MS));
+        let left: Vec<String> = left.map(|replica| replica.address.clone()).collect();
+        self.left_behind.send_if_modified(|known| std::mem::replace(known, left) != *known);
         self.servers.send_replace(Arc::new(servers));
     }
 
     pub(crate) fn servers(&self) -> watch::Receiver<Arc<Endpoints>> {
         self.servers.subscribe()
+    }
+
+    pub(crate) fn left_behind(&self) -> watch::Receiver<Vec<String>> {
+        self.left_behind.subscribe()
     }
 
     pub(crate) fn writer(&self) -> watch::Receiver<Arc<str>> {

@@ -181,6 +181,7 @@ fn hall(
     Arc::new(Hall {
         known: known.servers(),
         writer: known.writer(),
+        left_behind: known.left_behind(),
         writer_is_silent: Arc::default(),
         seats: Arc::default(),
         waiting: Semaphore::new(config.hold_max.min(Semaphore::MAX_PERMITS)),

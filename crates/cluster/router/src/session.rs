@@ -35,6 +35,8 @@ const PACKET_WITHIN: Duration = Duration::from_secs(10);
 const READER_ANSWERS_WITHIN: Duration = Duration::from_secs(5);
 /// There is only one writer: it may be as slow as it is, as long as it is the writer.
 const WRITER_ANSWERS_WITHIN: Duration = Duration::from_secs(60);
+/// A replica that is shown as left behind for so long loses its sessions (rule T300).
+const LEFT_BEHIND_FOR: Duration = Duration::from_secs(10);
 /// Longest wait for a server to take note of a cancel request.
 const CANCEL_WITHIN: Duration = Duration::from_secs(5);
 /// Longest wait for a client to read its last error.
@@ -47,6 +49,8 @@ pub(crate) struct Hall {
     pub known: watch::Receiver<Arc<Endpoints>>,
     /// The address of the writer that worked last.
     pub writer: watch::Receiver<Arc<str>>,
+    /// The addresses of the replicas that no longer follow the writer.
+    pub left_behind: watch::Receiver<Vec<String>>,
     /// Ends the sessions that the writer has at that moment.
     pub writer_is_silent: Arc<Notify>,
     /// Who sits where.
@@ -185,18 +189,23 @@ impl Hall {
         None
     }
 
-    /// Returns when a session must end: its server is no longer the writer or is silent, or the router stops.
+    /// Returns when a session must end: its server is no longer the writer, is silent or is left behind, or the router stops.
     pub fn displaced(&self, seat: &Seat) -> impl Future<Output = Refusal> + use<> {
         let (server, writes) = (Arc::clone(&seat.server), seat.writes);
         let (mut writer, is_silent) = (self.writer.clone(), Arc::clone(&self.writer_is_silent));
         // A former writer that is a replica now keeps that place until another writer is ready.
         let was_writer = !writes && *writer.borrow() == server;
+        let mut left_behind = self.left_behind.clone();
         async move {
             // A replica's session counts as the writer's from its promotion on.
-            if (was_writer && !until(&mut writer, &server, false).await)
-                || (!writes && !until(&mut writer, &server, true).await)
-            {
+            if was_writer && !until(&mut writer, &server, false).await {
                 return Refusal::Stopping;
+            }
+            if !writes {
+                tokio::select! {
+                    runs = until(&mut writer, &server, true) => if !runs { return Refusal::Stopping },
+                    () = until_left_behind(&mut left_behind, &server) => return Refusal::Lost,
+                }
             }
             tokio::select! {
                 moved = until(&mut writer, &server, false) => if moved { Refusal::Moved } else { Refusal::Stopping },
@@ -352,6 +361,18 @@ fn classify(bytes: &[u8], asked: &mut Asked) -> Result<Option<Packet>, Malformed
 /// Waits until a server is the writer, or is not. False if the router stops first.
 async fn until(writer: &mut watch::Receiver<Arc<str>>, server: &str, writes: bool) -> bool {
     writer.wait_for(|writer| (**writer == *server) == writes).await.is_ok()
+}
+
+/// Returns when a replica has been left behind for [`LEFT_BEHIND_FOR`].
+async fn until_left_behind(all: &mut watch::Receiver<Vec<String>>, server: &str) {
+    let has_it = |all: &Vec<String>| all.iter().any(|address| address == server);
+    while all.wait_for(has_it).await.is_ok() {
+        // Boxed, so that an idle session does not pay for the timer (rule T8).
+        if Box::pin(timeout(LEFT_BEHIND_FOR, all.wait_for(|all| !has_it(all)))).await.is_err() {
+            return;
+        }
+    }
+    std::future::pending().await
 }
 
 /// Returns when a server is no longer one to lead to.

@@ -1,6 +1,7 @@
 //! For both engines: a writer's sessions outlast an outage of the control plane, and end when its disk hangs or when
-//! it is cut off together with its router. A replica whose disk hangs does not become the writer.
+//! it is cut off together with its router. A replica whose disk hangs does not become the writer, and its sessions end, as do those of one that is cut off.
 
+use std::thread::JoinHandle;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
@@ -48,6 +49,78 @@ fn a_mariadb_replica_whose_disk_hangs_does_not_become_the_writer() -> Result<()>
         return Ok(());
     }
     check_hung_replica(&["--engine", "mysql"], connect_to_mariadb)
+}
+
+#[test]
+fn sessions_end_with_a_half_alive_postgresql_replica() -> Result<()> {
+    check_readers(&[], connect_to)
+}
+
+#[test]
+fn sessions_end_with_a_half_alive_mariadb_replica() -> Result<()> {
+    if !tests::installed::mariadb() {
+        return Ok(());
+    }
+    check_readers(&["--engine", "mysql"], connect_to_mariadb_reader)
+}
+
+fn connect_to_mariadb_reader(port: u16) -> Result<harness::Session> {
+    harness::login(port, "root", "")
+}
+
+/// Reads in a thread of its own until the session ends.
+fn keep_reading(mut session: impl Session) -> JoinHandle<()> {
+    std::thread::spawn(move || {
+        while session.run("select 1").is_ok() {
+            std::thread::sleep(Duration::from_millis(200));
+        }
+    })
+}
+
+fn wait_for_end(readers: &[JoinHandle<()>], when: &str) -> Result<()> {
+    let begun = std::time::Instant::now();
+    while !readers.iter().all(JoinHandle::is_finished) {
+        ensure!(begun.elapsed() < 2 * OUTAGE, "a session goes on {when}");
+        std::thread::sleep(Duration::from_millis(100));
+    }
+    println!("the sessions ended after {:?} {when}", begun.elapsed());
+    Ok(())
+}
+
+fn check_readers<S: Session>(engine: &[&str], connect: Connect<S>) -> Result<()> {
+    let network = Network::new()?;
+    let mut options = Options::with(&[engine, &["--replicas", "1"]].concat());
+    options.network = Some(network.clone());
+    let cluster = Cluster::up(options)?;
+    ready(&cluster, "replica-1", "replica")?;
+    let Some(disk) = give_own_disk(&cluster, "replica-1")? else { return Ok(()) };
+    let direct = || connect(ready(&cluster, "replica-1", "replica")?).map(keep_reading);
+
+    // Time for the router to hear of the replica.
+    std::thread::sleep(Duration::from_secs(3));
+    let mut readers = vec![keep_reading(connect(cluster.reader_port())?)];
+    // MariaDB's sockets stay open until its last thread has returned from the disk.
+    if engine.is_empty() {
+        readers.push(direct()?);
+    }
+    let frozen = disk.freeze()?;
+    wait_for_end(&readers, "with a hung disk")?;
+    drop(frozen);
+
+    // The old server may be shown as ready for a moment.
+    std::thread::sleep(Duration::from_secs(5));
+    let reader = eventually(direct)?;
+    cluster.kill("control", "STOP")?;
+    cluster.kill("writer", "STOP")?;
+    std::thread::sleep(OUTAGE);
+    ensure!(!reader.is_finished(), "a session has ended without a control plane and a writer");
+    // As if its host were alone with its own zone.
+    network.cut_from("replica-1", &["control", "b1", "b2", "c1", "c2"]);
+    cluster.kill("writer", "CONT")?;
+    cluster.kill("control", "CONT")?;
+    wait_for_end(&[reader], "on a host that is cut off")?;
+    network.join("replica-1");
+    eventually(direct).map(drop)
 }
 
 fn check_hung_replica<S: Session>(engine: &[&str], connect: Connect<S>) -> Result<()> {

@@ -18,12 +18,21 @@ pub(crate) fn endpoints<'a>(
 ) -> Endpoints {
     let settled = running >= STALE_AFTER;
     let mut found = Endpoints { epoch: volume.epoch, settled, ..Endpoints::default() };
-    for (beat, ago) in heard.filter(|(beat, _)| beat.volume == volume.id) {
+    let heard: Vec<_> = heard.filter(|(beat, _)| beat.volume == volume.id).collect();
+    let is_written = heard.iter().any(|(beat, ago)| {
+        volume.writer.as_ref() == Some(&beat.name)
+            && *ago < STALE_AFTER
+            && writes(beat, volume.epoch, declared)
+    });
+    for (beat, ago) in heard {
         if volume.writer.as_ref() == Some(&beat.name) {
             found.writer = Some(server(beat, writes(beat, volume.epoch, declared), None));
         } else if beat.role == InstanceRole::Replica {
             let well = beat.state() == InstanceState::Ready && ago < STALE_AFTER;
-            found.replicas.push(server(beat, well, beat.lag_ms));
+            // Routers end the sessions of such a replica (rule C302).
+            let is_lost = ago >= STALE_AFTER || beat.state() == InstanceState::Hung;
+            let left_behind = (is_lost && is_written).then_some(ServerAt::LEFT_BEHIND_MS);
+            found.replicas.push(server(beat, well, left_behind.or(beat.lag_ms)));
         }
     }
     found.replicas.sort_by(|a, b| a.name.cmp(&b.name));
@@ -125,6 +134,21 @@ mod tests {
         let writer = during.writer.expect("heard");
         assert_eq!((writer.name.as_str(), writer.ready, during.replicas.len()), ("r", false, 0));
         assert!(look(&volume(5, "r"), 5, &beats).writer.expect("heard").ready);
+    }
+
+    #[test]
+    fn a_replica_is_left_behind_only_while_a_writer_works() {
+        let is_left = |(state, ago), (writers_state, writers_ago)| {
+            let beats = [
+                (beat("r", InstanceRole::Replica, 4, state), ago),
+                (beat("w", InstanceRole::Writer, 4, writers_state), writers_ago),
+            ];
+            look(&volume(4, "w"), 4, &beats).replicas[0].lag_ms == Some(ServerAt::LEFT_BEHIND_MS)
+        };
+        let works = ("ready", NOW);
+        assert!(is_left(("ready", LONG), works) && is_left(("hung", NOW), works));
+        assert!(!is_left(works, works) && !is_left(("starting", NOW), works));
+        assert!(!is_left(("hung", NOW), ("ready", LONG)) && !is_left(("hung", NOW), ("idle", NOW)));
     }
 
     #[test]

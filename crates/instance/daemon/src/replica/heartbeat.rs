@@ -15,8 +15,9 @@ use registry::{
 };
 use types::{Lsn, VolumeId};
 
-use crate::process::disk::DiskWatch;
+use crate::process::disk::{DiskProbe, DiskWatch};
 use crate::replica::hold::{HoldMeter, Observation};
+use crate::replica::watchdog::Watchdog;
 use crate::roles::region;
 
 /// The answer to a heartbeat waits so long for an order or for news.
@@ -41,7 +42,8 @@ pub struct ReplicaHeartbeat<P> {
     meter: Mutex<HoldMeter>,
     /// The engine's last report on its replay, and when that was made.
     replay: Mutex<Option<(ReplayReport, Instant)>>,
-    /// Why the control plane hears it no more.
+    watchdog: Arc<Watchdog>,
+    /// Why the control plane hears it no more, or the watchdog has given it up.
     refused: Mutex<Option<String>>,
     /// Whether a rewind has set the volume aside.
     set_aside: AtomicBool,
@@ -119,6 +121,7 @@ impl<P: Position + 'static> ReplicaHeartbeat<P> {
             steps: Mutex::default(),
             meter: Mutex::default(),
             replay: Mutex::default(),
+            watchdog: Arc::default(),
             refused: Mutex::default(),
             set_aside: AtomicBool::new(false),
             over: AtomicBool::new(false),
@@ -215,6 +218,22 @@ impl<P: Position + 'static> ReplicaHeartbeat<P> {
         })
     }
 
+    /// Its thread ends with the heartbeats.
+    fn start_watchdog(self: &Arc<Self>) -> std::io::Result<()> {
+        let (watchdog, control) = (Arc::clone(&self.watchdog), self.control.clone());
+        let (shared, disk) = (Arc::downgrade(self), DiskProbe::start()?);
+        let watch = move || {
+            let running = || shared.upgrade().filter(|it| !it.over.load(Ordering::SeqCst));
+            let current = || running().map(|it| lock(&it.beat).clone());
+            watchdog.run((&control, &disk), current, |reason| {
+                if let Some(heartbeat) = running() {
+                    *lock(&heartbeat.refused) = Some(reason.to_owned());
+                }
+            });
+        };
+        std::thread::Builder::new().name("watchdog".to_owned()).spawn(watch).map(drop)
+    }
+
     fn send(&self, disk: &mut DiskWatch) {
         let following = lock(&self.following).clone();
         let replayed: Option<Lsn> = following.as_ref().map(|following| following.replayed());
@@ -245,6 +264,7 @@ impl<P: Position + 'static> ReplicaHeartbeat<P> {
             }
             Err(error) => return tracing::debug!(%error, "no heartbeat"),
         };
+        self.watchdog.note_answer();
         if let Some(space) = space {
             lock(&self.meter).note(space, Instant::now());
         }
@@ -252,7 +272,10 @@ impl<P: Position + 'static> ReplicaHeartbeat<P> {
         let news = std::mem::replace(&mut *lock(&self.answer), answer.clone()).news != answer.news;
         if news && let Some(following) = following {
             match self.control.volume(volume) {
-                Ok(volume) => following.learn(&volume),
+                Ok(volume) => {
+                    self.watchdog.learn(&volume);
+                    following.learn(&volume);
+                }
                 Err(error) => {
                     tracing::debug!(%error, "cannot refresh the volume's members");
                     lock(&self.answer).news = answer.news.wrapping_sub(1); // once more
@@ -268,6 +291,7 @@ impl<P: Position + 'static> HeartbeatThread<P> {
     /// # Errors
     /// When it cannot be had.
     pub fn start(heartbeat: Arc<ReplicaHeartbeat<P>>) -> std::io::Result<Self> {
+        heartbeat.start_watchdog()?;
         let shared = Arc::clone(&heartbeat);
         let beat = move || {
             let mut disk = DiskWatch::start();
