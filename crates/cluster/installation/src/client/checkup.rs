@@ -4,8 +4,10 @@
 use std::collections::BTreeSet;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
-use std::time::{Duration, SystemTime};
+use std::sync::mpsc;
+use std::time::{Duration, Instant, SystemTime};
 
+use rustix::fs::{AtFlags, CWD, Timespec, Timestamps, UTIME_NOW, UTIME_OMIT, utimensat};
 use serde::{Deserialize, Serialize};
 use tls::{Authority, Certificate, Credentials, Role};
 
@@ -14,6 +16,8 @@ use crate::host::config_file;
 use crate::host::paths::Paths;
 use crate::host::plan::Plan;
 use crate::host::server_ca::PublicCa;
+
+const DISK_ANSWERS_WITHIN: Duration = Duration::from_secs(2);
 
 /// The answer to `GET /host/checkup`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -24,6 +28,8 @@ pub(crate) struct Checkup {
     /// One for each file system that holds a service's data.
     pub disks: Vec<Disk>,
     pub disk_errors: Vec<String>,
+    /// Directories whose file system does not answer.
+    pub hung: Vec<String>,
     pub certificates: Vec<Expiry>,
     pub certificate_errors: Vec<String>,
     /// The CA that database clients trust, if the host has a domain.
@@ -57,6 +63,27 @@ pub(crate) fn now_ms() -> u64 {
     u64::try_from(now.as_millis()).unwrap_or(u64::MAX)
 }
 
+/// The directories whose access time cannot be changed in time. A refusal is an answer too.
+fn hung(dirs: &[PathBuf]) -> Vec<String> {
+    let touch = |dir: &PathBuf| {
+        let ((answer, answered), path) = (mpsc::channel(), dir.clone());
+        let time = |tv_nsec| Timespec { tv_sec: 0, tv_nsec };
+        let times =
+            Timestamps { last_access: time(UTIME_NOW), last_modification: time(UTIME_OMIT) };
+        let probe = move || answer.send(utimensat(CWD, &path, &times, AtFlags::empty())).ok();
+        // Without a thread the channel closes, and the disk counts as answering.
+        std::thread::Builder::new().name("disk-probe".to_owned()).spawn(probe).ok();
+        answered
+    };
+    let (probes, deadline) =
+        (Vec::from_iter(dirs.iter().map(touch)), Instant::now() + DISK_ANSWERS_WITHIN);
+    let late = dirs.iter().zip(probes).filter(|(_, answered)| {
+        let left = deadline.saturating_duration_since(Instant::now());
+        answered.recv_timeout(left) == Err(mpsc::RecvTimeoutError::Timeout)
+    });
+    late.map(|(dir, _)| dir.display().to_string()).collect()
+}
+
 impl Checkup {
     /// That of an installed host.
     pub fn of_host(paths: &Paths) -> anyhow::Result<Checkup> {
@@ -79,11 +106,13 @@ impl Checkup {
 
     /// Adds the file systems of those directories that exist.
     pub fn add_disks(&mut self, dirs: impl IntoIterator<Item = PathBuf>) {
+        let dirs: Vec<PathBuf> = dirs.into_iter().collect();
+        self.hung.extend(hung(&dirs));
         let mut devices = BTreeSet::new();
-        for dir in dirs {
+        for dir in dirs.iter().filter(|dir| !self.hung.contains(&dir.display().to_string())) {
             let path = dir.display().to_string();
-            let found = std::fs::metadata(&dir)
-                .and_then(|metadata| Ok((metadata.dev(), rustix::fs::statvfs(&dir)?)));
+            let found = std::fs::metadata(dir)
+                .and_then(|metadata| Ok((metadata.dev(), rustix::fs::statvfs(dir)?)));
             match found {
                 Ok((device, usage)) if devices.insert(device) => self.disks.push(Disk {
                     path,

@@ -117,9 +117,14 @@ fn check_service(facts: &Facts, findings: &mut Findings, host: &str, service: &S
             Level::Failure,
             format!("correct the cause; `journalctl -u 'sixfold-*'` on {host} has its log"),
         ),
+        ServiceState::Starting if service.name == "etcd" && facts.control.is_ok() => (
+            Level::Failure,
+            format!("the other members work, so check the disk of {host} and its connections to them on port 2380"),
+        ),
         ServiceState::Starting if service.name == "etcd" => (
             Level::Failure,
-            "start etcd on the other hosts, and check that they reach each other on port 2380"
+            "start etcd where it is stopped, and check that the hosts reach each other on port 2380; if all members \
+             run, one host may lose large packets: run `sysctl net.ipv4.tcp_mtu_probing=1` on each"
                 .to_owned(),
         ),
         _ => (Level::Warning, start_remedy(facts, &service.name)),

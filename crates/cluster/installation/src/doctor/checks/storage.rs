@@ -148,6 +148,12 @@ pub(crate) fn disks(facts: &Facts, findings: &mut Findings) {
     let mut least = None::<u64>;
     for (host, checkup) in facts.checkups() {
         checkup.disk_errors.iter().for_each(|error| findings.skip(format!("{host}: {error}")));
+        if !checkup.hung.is_empty() {
+            let message =
+                format!("{host}: the disk of {} does not answer", checkup.hung.join(", "));
+            let remedy = "look for I/O errors with `dmesg` on that host; repair or replace the disk, or reboot the host";
+            findings.problem(Level::Warning, message, remedy);
+        }
         // Some network file systems report no size.
         for disk in checkup.disks.iter().filter(|disk| disk.total_bytes > 0) {
             let percent = disk.free_bytes.saturating_mul(100) / disk.total_bytes;

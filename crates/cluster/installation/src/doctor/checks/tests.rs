@@ -215,6 +215,14 @@ fn a_stall_has_the_remedy_of_its_cause() {
 }
 
 #[test]
+fn a_disk_that_hangs_is_named() {
+    expect(
+        |facts| host2(facts).checkup.hung.push("/data".to_owned()),
+        &[("disks", Warning, "host2: the disk of /data does not answer")],
+    );
+}
+
+#[test]
 fn disks_clocks_and_certificates_warn_before_they_fail() {
     for (gigabytes, level) in [(9, Warning), (1, Failure)] {
         expect(
