@@ -130,6 +130,7 @@ impl KeyCopies {
         altered: Option<Vec<PathBuf>>,
         had_group: bool,
     ) -> anyhow::Result<()> {
+        check_key_exists(&instance.parameters)?;
         let known = self.sources()?;
         let mut wanted = BTreeSet::from_iter(altered.unwrap_or_else(|| known.clone()));
         wanted.retain(|source| had_group || known.contains(source));
@@ -150,6 +151,20 @@ impl KeyCopies {
     }
 }
 
+/// The server cannot look into the directory of a key, so it would report a missing one as forbidden.
+fn check_key_exists(parameters: &registry::Parameters) -> anyhow::Result<()> {
+    let value = |name: &str| parameters.get(name).map(|value| unquoted(value));
+    let uses_tls = value("ssl").is_none_or(compute::server::settings::is_on);
+    let key = value("ssl_key_file").map(Path::new).filter(|key| uses_tls && key.is_absolute());
+    match key {
+        Some(key) if key.try_exists().is_ok_and(|exists| !exists) => anyhow::bail!(
+            "{} (ssl_key_file) does not exist on this host; copy it to every host, or reset that parameter",
+            key.display()
+        ),
+        _ => Ok(()),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use std::os::unix::fs::{PermissionsExt as _, lchown, symlink};
@@ -158,6 +173,18 @@ mod tests {
 
     const GROUP: u32 = 4242;
     const USER: u32 = 4243;
+
+    #[test]
+    fn a_missing_key_is_named_unless_tls_is_off() {
+        let check = |pairs: &[(&str, &str)]| {
+            let pairs = pairs.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned()));
+            check_key_exists(&pairs.collect()).map_err(|error| error.to_string())
+        };
+        let missing = ("ssl_key_file", "/nonexistent/eu.key");
+        assert!(check(&[missing]).is_err_and(|error| error.contains("does not exist")));
+        assert_eq!(check(&[missing, ("ssl", "off")]), Ok(()));
+        assert_eq!(check(&[("ssl_key_file", "server.key")]), Ok(()));
+    }
 
     #[test]
     fn only_what_the_group_alone_may_read_is_copied_and_never_by_way_of_the_users_links()
