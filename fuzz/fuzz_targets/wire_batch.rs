@@ -1,12 +1,12 @@
 //! Any bytes as a batch of either format whose checksums are right: an error, or a batch that encodes to the same bytes
-//! (rule F1), in bounded memory (rule F2).
+//! (rule F1), in bounded memory (rule F2). The same as an extension.
 
 #![no_main]
 
 use bytes::Bytes;
 use fuzz::within;
 use libfuzzer_sys::fuzz_target;
-use wire::{Batch, BatchHeader, PackedBatch};
+use wire::{Batch, BatchHeader, Extension, Message, PackedBatch};
 
 /// Puts magic, length and checksums right.
 fn seal(bytes: &mut [u8]) {
@@ -25,6 +25,10 @@ fuzz_target!(|input: &[u8]| {
     seal(&mut bytes);
     let bytes = Bytes::from(bytes);
     within((16 << 10) + 128 * input.len(), || {
+        let chunk = Bytes::copy_from_slice(input);
+        if let Ok(extension) = Extension::decode(chunk.clone()) {
+            assert_eq!(Message::from(extension), Message::Chunk(chunk));
+        }
         BatchHeader::peek(&bytes).ok();
         if let Ok(batch) = Batch::decode(bytes.clone()) {
             assert_eq!(batch.encode(), bytes, "one value has one encoding");

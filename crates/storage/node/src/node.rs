@@ -14,7 +14,7 @@ use link::{Host, Party, letter};
 use mio::net::TcpListener;
 use registry::Client;
 use telemetry::{HttpServer, Metrics, Rule};
-use types::Engine;
+use types::{Engine, SegmentId};
 use wire::{Speaker, Welcome};
 
 use crate::config::NodeConfig;
@@ -239,6 +239,12 @@ impl Node {
     /// Lets the node read the backups that volumes are lazily restored from.
     pub fn set_image_source(&self, source: Arc<dyn segstore::ImageSource>) {
         self.stopper.shared.images.set_source(source);
+    }
+
+    /// Lets archivers ask this node to upload its page files. `saver` gets each request, and must not wait.
+    #[doc(hidden)]
+    pub fn set_saver(&self, saver: impl Fn(SegmentId, &[u8]) -> Vec<u8> + Send + Sync + 'static) {
+        self.stopper.shared.saver.get_or_init(|| Box::new(saver));
     }
 
     fn spawn(

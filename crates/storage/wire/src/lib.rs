@@ -3,7 +3,7 @@
 //! Pure: bytes in, values out, and back. Whatever arrives is validated before anything is
 //! allocated for it; a frame that fails says which rule it broke ([`WireError`]).
 //!
-//! Reading order: [`batch`] (the unit of the log, on the wire and on disk), [`message`], [`frame`],
+//! Reading order: [`batch`] (the unit of the log, on the wire and on disk), [`message`], `extension`, [`frame`],
 //! [`version`];
 //! `FORMAT.md` for the bytes.
 
@@ -11,6 +11,7 @@ pub mod batch;
 mod batch_codec;
 mod codec;
 mod error;
+mod extension;
 pub mod frame;
 pub mod message;
 mod message_codec;
@@ -21,6 +22,8 @@ pub mod version;
 pub use batch::{Batch, BatchHeader, Change, Part, PartMeta};
 pub use codec::{CHANGES_MAX, PARTS_MAX, TEXT_BYTES_MAX};
 pub use error::WireError;
+#[doc(hidden)]
+pub use extension::Extension;
 pub use frame::{Decoder, Frame};
 pub use message::*;
 pub use packed::{BatchBuilder, PackedBatch};

@@ -12,7 +12,7 @@ use types::{
 use crate::batch::{Batch, PartMeta};
 
 /// The newest protocol version that this build speaks; see [`crate::version`] for older peers.
-pub const PROTOCOL_VERSION: u16 = 4;
+pub const PROTOCOL_VERSION: u16 = 5;
 
 /// First frame of a connection, from the side that connected.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -9,6 +9,7 @@ use types::Holder;
 use crate::batch::{Batch, PartMeta};
 use crate::codec::{Reader, Wire, get_shared, put_shared, put_varint, wire_struct};
 use crate::error::WireError;
+use crate::extension::Extension;
 use crate::message::{
     Hello, Message, PageAnswer, Peer, Refusal, SegmentReport, SegmentSpec, Speaker, Welcome,
 };
@@ -94,7 +95,16 @@ wire_variants!(Speaker, "speaker",
     {}
     { 3 Control, }
 );
-wire_tagged!(Refusal, PageAnswer, Speaker);
+wire_variants!(Extension, "extended message kind",
+    {
+        1 PullPacked { segment, history, after, bytes_max },
+        2 Packed { report, batches },
+        3 Save { segment, job },
+    }
+    { 4 Saving, }
+    {}
+);
+wire_tagged!(Refusal, PageAnswer, Speaker, Extension);
 
 wire_struct!(Hello, 2 + 16 + 1 + 1, { version, cluster, from, az });
 wire_struct!(Welcome, 2 + 16 + 1, { node, incarnation, az });

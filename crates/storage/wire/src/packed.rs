@@ -46,6 +46,15 @@ impl PackedBatch {
         Ok(PackedBatch { header: raw.header, encoded, parts, body_bytes })
     }
 
+    /// Checks both checksums of an encoded batch, without decompressing it.
+    ///
+    /// # Errors
+    /// When the bytes are not exactly one intact batch.
+    #[doc(hidden)]
+    pub fn check(encoded: Bytes) -> Result<BatchHeader, WireError> {
+        RawHeader::take(&mut Reader::new(encoded)).map(|(raw, _)| raw.header)
+    }
+
     /// What the batch says about itself.
     #[must_use]
     pub fn header(&self) -> &BatchHeader {

@@ -20,8 +20,12 @@ pub const PACKED_VERSION: u16 = 3;
 /// The version that introduced the `Pace` frame.
 pub const PACE_VERSION: u16 = 4;
 
+/// The version that introduced [`crate::Extension`].
+#[doc(hidden)]
+pub const EXTENSION_VERSION: u16 = 5;
+
 /// For each version older than the current one: its highest message kind and refusal tag.
-const HIGHEST_NUMBERS: [(u16, u8, u8); 2] = [(2, 43, 13), (3, 54, 13)];
+const HIGHEST_NUMBERS: [(u16, u8, u8); 3] = [(2, 43, 13), (3, 54, 13), (4, 54, 13)];
 
 /// The version of a connection whose peer announced `announced`, or nothing.
 #[must_use]

@@ -31,6 +31,8 @@ fn allowed(message: &Message) -> (&'static [Role], Option<SegmentId>) {
         Message::AskManifest { segment } | Message::AskFile { segment, .. } => {
             (&[Node], Some(*segment))
         }
+        // The extensions are the requests of archivers.
+        Message::Chunk(_) => (&[Node], None),
         Message::ListSegments | Message::AskFileUse { .. } => (&[Operator], None),
         Message::CreateSegment(_)
         | Message::DropSegment { .. }
@@ -45,7 +47,6 @@ fn allowed(message: &Message) -> (&'static [Role], Option<SegmentId>) {
         | Message::Tail { .. }
         | Message::Fill { .. }
         | Message::Manifest { .. }
-        | Message::Chunk(_)
         | Message::Pages(_)
         | Message::Versions(_)
         | Message::Entries { .. }

@@ -34,6 +34,7 @@ pub(crate) fn is_read(message: &Message) -> bool {
             | Message::AskStanding { .. }
             | Message::AskManifest { .. }
             | Message::AskFile { .. }
+            | Message::Chunk(_)
     )
 }
 
@@ -75,6 +76,7 @@ pub(crate) fn answer(
                      manifest"
             ))),
         },
+        Message::Chunk(bytes) => super::archivers::answer(shared, bytes),
         other => {
             Err(Refusal::Malformed(format!("message kind {} is not a read request", other.kind())))
         }

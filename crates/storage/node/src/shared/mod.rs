@@ -27,6 +27,9 @@ use crate::metrics::NodeMetrics;
 
 type Accounts = BTreeMap<SegmentId, Arc<Mutex<SegmentReport>>>;
 
+/// Takes an archiver's job for a segment, and returns its state at once.
+pub(crate) type Saver = Box<dyn Fn(SegmentId, &[u8]) -> Vec<u8> + Send + Sync>;
+
 /// Shared by all threads of one node.
 pub(crate) struct Shared {
     pub(crate) store: Store,
@@ -39,6 +42,7 @@ pub(crate) struct Shared {
     pub(crate) followers: Followers,
     pub(crate) images: Images,
     pub(crate) disk_reads: DiskReads,
+    pub(crate) saver: OnceLock<Saver>,
     /// For the next heartbeat.
     pub(crate) unbuildable: Mutex<Vec<registry::UnbuildablePages>>,
     accounts: RwLock<Accounts>,
@@ -72,6 +76,7 @@ impl Shared {
             followers: Followers::default(),
             images: Images::new(),
             disk_reads: DiskReads::default(),
+            saver: OnceLock::new(),
             unbuildable: Mutex::default(),
             accounts,
             dropping,

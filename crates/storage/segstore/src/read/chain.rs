@@ -1,5 +1,7 @@
 //! Reading a segment's batches back from the log, in chain order.
 
+use std::fmt::Display;
+
 use bytes::Bytes;
 use types::{Lsn, SegmentId};
 use wire::{Batch, PackedBatch};
@@ -47,6 +49,48 @@ impl Store {
         upto: Lsn,
         bytes_max: usize,
     ) -> Result<Chain, StoreError> {
+        let decode = |run: &Run, recent: Option<&PackedBatch>| match recent {
+            Some(packed) => Ok(live_parts(packed, run)),
+            None => self.read_run(id, run),
+        };
+        match self.read_runs(id, (after, upto), bytes_max, decode) {
+            Err(StoreError::Forgotten { horizon }) => Ok(Chain::Forgotten(horizon)),
+            read => read.map(Chain::Batches),
+        }
+    }
+
+    /// As [`Store::read_chain`], with the batches encoded as the log has them. Only one that was truncated is decoded.
+    ///
+    /// # Errors
+    /// Forgotten, damaged, or no such segment.
+    #[doc(hidden)]
+    pub fn read_packed_chain(
+        &self,
+        id: SegmentId,
+        (after, upto): (Lsn, Lsn),
+        bytes_max: usize,
+    ) -> Result<Vec<Bytes>, StoreError> {
+        self.read_runs(id, (after, upto), bytes_max, |run, recent| {
+            let (last, encoded) = match recent {
+                Some(packed) => (packed.header().last, packed.encoded().clone()),
+                None => self.read_encoded(id, run)?,
+            };
+            if last == run.last {
+                return Ok(encoded);
+            }
+            let packed = PackedBatch::parse(encoded).map_err(|why| damaged(id, run, &why))?;
+            Ok(live_parts(&packed, run).encode())
+        })
+    }
+
+    /// What `read` makes of each run, given its batch if that is in memory.
+    fn read_runs<T>(
+        &self,
+        id: SegmentId,
+        (after, upto): (Lsn, Lsn),
+        bytes_max: usize,
+        read: impl Fn(&Run, Option<&PackedBatch>) -> Result<T, StoreError>,
+    ) -> Result<Vec<T>, StoreError> {
         let segment = self.segment(id)?;
         let mut tries = 0;
         'again: loop {
@@ -54,15 +98,14 @@ impl Store {
             let runs: Vec<(Run, Option<PackedBatch>)> = {
                 let index = segment.read();
                 if after < index.floor() {
-                    return Ok(Chain::Forgotten(index.floor()));
+                    return Err(StoreError::Forgotten { horizon: index.floor() });
                 }
                 let runs = index.chain(after, upto, bytes_max).into_iter();
                 runs.map(|run| (run, index.recent.get(run.location))).collect()
             };
             let mut batches = Vec::with_capacity(runs.len());
             for (run, recent) in &runs {
-                let recent = recent.as_ref().map(|packed| Ok(live_parts(packed, run)));
-                match recent.unwrap_or_else(|| self.read_run(id, run)) {
+                match read(run, recent.as_ref()) {
                     Ok(batch) => batches.push(batch),
                     // The file may have been recycled under the read: then the run has moved.
                     Err(_) if tries < TRIES && !segment.read().has_run(run) => continue 'again,
@@ -72,26 +115,25 @@ impl Store {
                     }
                 }
             }
-            return Ok(Chain::Batches(batches));
+            return Ok(batches);
         }
     }
 
     /// Reads one batch back from the log, live parts only.
     pub(crate) fn read_run(&self, id: SegmentId, run: &Run) -> Result<Batch, StoreError> {
-        let damaged = |why: String| StoreError::Damaged {
-            what: format!(
-                "batch of segment {id} in log generation {} at offset {}",
-                run.location.life, run.location.offset
-            ),
-            why,
-        };
-        let payload = self.read_entry(run.location)?.payload;
-        let packed = PackedBatch::parse(payload).map_err(|error| damaged(error.to_string()))?;
-        let header = packed.header();
-        if header.segment != id || header.base != run.base || header.epoch != run.epoch {
-            return Err(damaged("found a different batch at that offset".to_owned()));
-        }
+        let (_, encoded) = self.read_encoded(id, run)?;
+        let packed = PackedBatch::parse(encoded).map_err(|why| damaged(id, run, &why))?;
         Ok(live_parts(&packed, run))
+    }
+
+    /// One batch from the log with its checksums checked, and the end of its last part, live or not.
+    fn read_encoded(&self, id: SegmentId, run: &Run) -> Result<(Lsn, Bytes), StoreError> {
+        let encoded = self.read_entry(run.location)?.payload;
+        let header = PackedBatch::check(encoded.clone()).map_err(|why| damaged(id, run, &why))?;
+        if header.segment != id || header.base != run.base || header.epoch != run.epoch {
+            return Err(damaged(id, run, &"found a different batch at that offset"));
+        }
+        Ok((header.last, encoded))
     }
 
     /// Reads one entry back from the log, decrypted. The unit's checksum is not looked at: the caller
@@ -109,6 +151,12 @@ impl Store {
         let entry = Entry { segment, kind, payload: Bytes::from(raw).slice(ENTRY_HEADER..) };
         open(&self.keys, entry).ok_or_else(|| damaged(Malformed("entry fails authentication")))
     }
+}
+
+fn damaged(id: SegmentId, run: &Run, why: &dyn Display) -> StoreError {
+    let Location { life, offset, .. } = run.location;
+    let what = format!("batch of segment {id} in log generation {life} at offset {offset}");
+    StoreError::Damaged { what, why: why.to_string() }
 }
 
 fn live_parts(packed: &PackedBatch, run: &Run) -> Batch {

@@ -6,7 +6,8 @@ use std::time::Duration;
 
 use link::{Client, LinkError, Party};
 use types::NodeId;
-use wire::Message;
+use wire::version::EXTENSION_VERSION;
+use wire::{Message, Refusal};
 
 /// Longest wait for a connection.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -42,6 +43,10 @@ impl NodeClients {
                 new.insert(Client::connect(node, address, &self.party, CONNECT_TIMEOUT)?)
             }
         };
+        if matches!(message, Message::Chunk(_)) && client.version() < EXTENSION_VERSION {
+            let refusal = Refusal::Version { ours: client.version(), theirs: EXTENSION_VERSION };
+            return Ok(Message::Refused(refusal));
+        }
         match client.set_timeout(timeout).and_then(|()| client.call(message)) {
             Ok(answer) => Ok(answer),
             Err(LinkError::Refused { refusal, .. }) => Ok(Message::Refused(refusal)),

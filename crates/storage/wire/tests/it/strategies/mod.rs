@@ -15,7 +15,7 @@ fn span() -> impl Strategy<Value = Span> {
     (lsn(), lsn()).prop_map(|(start, end)| Span { start, end })
 }
 
-fn segment() -> impl Strategy<Value = SegmentId> {
+pub fn segment() -> impl Strategy<Value = SegmentId> {
     (any::<u128>(), any::<u32>())
         .prop_map(|(volume, group)| SegmentId { volume: VolumeId(volume), group: GroupId(group) })
 }
@@ -103,7 +103,7 @@ pub fn batch() -> impl Strategy<Value = Batch> {
     })
 }
 
-fn history() -> impl Strategy<Value = History> {
+pub fn history() -> impl Strategy<Value = History> {
     (btree_set(any::<u64>(), 0..5), lsn(), any::<u32>()).prop_map(|(epochs, begins, timeline)| {
         let timeline = Timeline(timeline);
         let entry = |epoch| EpochStart { epoch: Epoch(epoch), begins, timeline };
@@ -111,7 +111,7 @@ fn history() -> impl Strategy<Value = History> {
     })
 }
 
-fn report() -> impl Strategy<Value = SegmentReport> {
+pub fn report() -> impl Strategy<Value = SegmentReport> {
     let marks = (lsn(), any::<u64>(), span(), lsn(), any::<u64>());
     let members = (any::<u64>(), any::<u64>());
     (marks, members, history(), any::<bool>()).prop_map(|(marks, members, history, full)| {

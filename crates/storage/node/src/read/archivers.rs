@@ -1,0 +1,49 @@
+//! Answers to archivers: the hot log's batches as they are, and the state of a save (rule N40).
+
+use std::time::Instant;
+
+use bytes::Bytes;
+use types::{History, Lsn, SegmentId};
+use wire::{Extension, Message, Refusal};
+
+use crate::shared::Shared;
+
+/// Bytes of log in one answer, before compression.
+const LOG_BYTES_MAX: u32 = 32 << 20;
+
+/// The answer to the extension in these bytes.
+pub(super) fn answer(shared: &Shared, bytes: Bytes) -> Result<Message, Refusal> {
+    let malformed = |why: &dyn std::fmt::Display| Refusal::Malformed(why.to_string());
+    let answer = match Extension::decode(bytes).map_err(|error| malformed(&error))? {
+        Extension::PullPacked { segment, history, after, bytes_max } => {
+            pull(shared, segment, &history, after, bytes_max.min(LOG_BYTES_MAX))?
+        }
+        Extension::Save { segment, job } => {
+            let saver =
+                shared.saver.get().ok_or_else(|| malformed(&"this node writes no backups"))?;
+            Extension::Saving(saver(segment, &job).into())
+        }
+        Extension::Packed { .. } | Extension::Saving(_) => {
+            return Err(malformed(&"an answer is not a request to a node"));
+        }
+    };
+    Ok(answer.into())
+}
+
+/// It goes by the published account, so the log loop does no work for it.
+fn pull(
+    shared: &Shared,
+    segment: SegmentId,
+    history: &History,
+    after: Lsn,
+    bytes_max: u32,
+) -> Result<Extension, Refusal> {
+    let report = shared.report(segment).ok_or(Refusal::NoSegment(segment))?;
+    let mut batches = Vec::new();
+    if report.history == *history && after < report.scl {
+        shared.followers.note(shared.store.log_bytes_since(segment, after), Instant::now());
+        let read = shared.store.read_packed_chain(segment, (after, report.scl), bytes_max as usize);
+        batches = read.map_err(|error| error.refusal(after))?;
+    }
+    Ok(Extension::Packed { report, batches })
+}
